@@ -17,6 +17,13 @@ const (
 // FeatureReadOnly is the feature of an image that refuses writes wherever it is opened.
 const FeatureReadOnly = "read-only"
 
+// FeatureLocal is the feature of an image that is not mirrored. In the directory's history it is empty: what is
+// written to it goes to a journal that stays at the primary's site, [LocalStream].
+const FeatureLocal = "local"
+
+// Features returns the features that an image can have, sorted.
+func Features() []string { return []string{FeatureLocal, FeatureReadOnly} }
+
 // An operation on images or snapshots is two entries. OperationStarted says what is about to
 // become true; when the operation is done, OperationFinished makes it true, or says why it
 // does not come to be. The number of an operation is the position of its start.

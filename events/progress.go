@@ -35,6 +35,8 @@ type PositionCommitted struct {
 	// Idle is for how long the client has committed nothing of what it lacks, as the owner has
 	// counted: it says so now and then, in the client's place. Zero in the client's own words.
 	Idle time.Duration `json:"idle,omitempty"` // nanoseconds
+	// Reads is what the client understands, and all who follow it.
+	Reads Revision `json:"reads,omitempty"`
 }
 
 // PositionsFenced says that the site takes no commit position any more from whoever holds

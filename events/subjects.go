@@ -72,7 +72,10 @@ func Token(name string) string {
 // DirectoryID identifies a directory at one site: 16 hexadecimal digits, random.
 type DirectoryID string
 
-const journalPrefix = "JOURNAL_"
+const (
+	journalPrefix = "JOURNAL_"
+	localPrefix   = "LOCAL_"
+)
 
 // IsJournal reports whether a stream is a directory's journal, by its name.
 func IsJournal(stream string) bool { return strings.HasPrefix(stream, journalPrefix) }
@@ -86,6 +89,23 @@ func JournalStream(name DirectoryName, id DirectoryID) string {
 func directoryInStream(name DirectoryName, id DirectoryID) string {
 	path := strings.ReplaceAll(strings.TrimPrefix(name.Path, "/"), "/", "_")
 	return shorten(Token(name.Pool)) + "_" + shorten(Token(path)) + "_" + string(id)
+}
+
+// LocalStream returns the name of a directory's local journal, which holds what is written to images with
+// [FeatureLocal]. No peer may read it.
+func LocalStream(name DirectoryName, id DirectoryID) string {
+	return localPrefix + directoryInStream(name, id)
+}
+
+// LocalSubject is where the tags and entries of a local journal are published. Its part "local" is no
+// directory's id.
+func LocalSubject(site string, id DirectoryID) string {
+	return "tidemark.journal." + Token(site) + ".local." + string(id)
+}
+
+// TakesWrites reports whether what clients write is acknowledged from a stream: a journal, or a local one.
+func TakesWrites(stream string) bool {
+	return IsJournal(stream) || strings.HasPrefix(stream, localPrefix)
 }
 
 // KeptStream returns the name of the stream with those former journals of a directory that resets have

@@ -191,8 +191,12 @@ func accessTo(i api.Image) string {
 	if i.Aside != nil {
 		return "set aside"
 	}
+	access := "read-write"
 	if i.ReadOnly {
-		return "read-only"
+		access = "read-only"
 	}
-	return "read-write"
+	if isLocal(i) {
+		access += ", local"
+	}
+	return access
 }

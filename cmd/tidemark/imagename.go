@@ -39,27 +39,3 @@ stays in its directory, because its data is in the directory's journal.`,
 		}),
 	}
 }
-
-func newImageFeature(c *cli) *cobra.Command {
-	turn := func(verb, short string, enabled bool) *cobra.Command {
-		return &cobra.Command{
-			Use: verb + " POOL/DIR/IMAGE FEATURE", Short: short, Args: takes(2, 2),
-			Long: short + `. There is one: read-only, which refuses writes to the image at
-whatever site it is primary.`,
-			RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-				name, err := parseImage(args[0])
-				if err != nil {
-					return err
-				}
-				image, err := holder[api.Image](ctx, s, name.DirectoryName, api.ImageFeature,
-					api.ImageFeatureRequest{Image: name.Image, Feature: args[1], Enabled: enabled})
-				if err != nil {
-					return err
-				}
-				return c.show(image, func(t *table) { imageRows(t, image) })
-			}),
-		}
-	}
-	return group("feature", "What an image does beside storing",
-		turn("enable", "Turn a feature on", true), turn("disable", "Turn a feature off", false))
-}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"tidemark/events"
 	"tidemark/internal/advice"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
@@ -15,14 +16,17 @@ import (
 
 func newJournalReset(c *cli) *cobra.Command {
 	var keep string
-	var discard bool
+	var discard, local bool
 	cmd := &cobra.Command{
 		Use: "reset POOL/DIR", Short: "Begin a journal anew, and forget its clients", Args: takes(1, 1),
 		Long: `Begins the journal of a directory anew, without clients. The images and their snapshots stay as
 they are; every replica must then be copied anew. It also opens a directory again whose journal
 is damaged or has lost something: the images keep all that can still be read of it. What is given
 up is said first; it does not ask whether you are sure. The old journal is kept: 'tidemark journal
-kept' lists it, 'tidemark journal discard' deletes it.`,
+kept' lists it, 'tidemark journal discard' deletes it.
+
+With --local it gives up only the content of the directory's local images, which are empty
+afterwards. That is refused while they can be opened. Other images and replicas notice nothing.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
 			name, err := parseDirectory(args[0])
 			if err != nil {
@@ -34,6 +38,9 @@ kept' lists it, 'tidemark journal discard' deletes it.`,
 				if _, err := s.keepsHere(ctx, name, keep); err != nil {
 					return err
 				}
+			}
+			if local {
+				return c.resetLocal(ctx, name)
 			}
 			lost, err := longWork[api.JournalLost](ctx, c, name, "reading the journal of "+name.String(), api.JournalLoss, api.Nothing{})
 			if err == nil {
@@ -59,7 +66,17 @@ kept' lists it, 'tidemark journal discard' deletes it.`,
 	}
 	cmd.Flags().StringVar(&keep, "keep", "", "the `site` whose images are kept as they are: every other refuses")
 	cmd.Flags().BoolVar(&discard, "discard", false, "delete the old journal instead of keeping it")
+	cmd.Flags().BoolVar(&local, "local", false, "empty the local images, if they cannot be opened, and leave all else")
 	return cmd
+}
+
+func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
+	emptied, err := shortWork[[]string](ctx, c, name, api.JournalResetLocal, api.Nothing{})
+	if err != nil {
+		return err
+	}
+	c.say("%s: these local images are empty now: %s", name, strings.Join(emptied, ", "))
+	return c.showDone("reset", name.String())
 }
 
 // givenUp says what a reset gives up.

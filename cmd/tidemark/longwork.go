@@ -30,3 +30,12 @@ func longWork[Reply any](ctx context.Context, c *cli, name events.DirectoryName,
 		}
 	})
 }
+
+// shortWork asks for what is done within the command's time-out, in a command that may also ask for [longWork].
+func shortWork[Reply any](ctx context.Context, c *cli, name events.DirectoryName, request string, body any) (Reply, error) {
+	s := c.client()
+	defer s.close()
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	return holder[Reply](ctx, s, name, request, body)
+}

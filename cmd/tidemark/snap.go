@@ -42,6 +42,11 @@ func newSnapCreate(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			if t.image == "" {
+				if local := s.localImages(ctx, t.directory); local != "" {
+					c.say("local images are left out: %s", local)
+				}
+			}
 			return c.show(list(made), func(t *table) { snapshotRows(t, made...) })
 		}),
 	}

@@ -40,12 +40,16 @@ type envelope struct {
 // Call sends a request and waits for its reply until ctx ends. It returns the
 // [*fault.Error] that the service answered with; [fault.Timeout] when nobody did.
 func Call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
+	return call[Reply](ctx, nc, subject, nil, request)
+}
+
+func call[Reply any](ctx context.Context, nc *nats.Conn, subject string, header nats.Header, request any) (Reply, error) {
 	var reply Reply
 	body, err := json.Marshal(request)
 	if err != nil {
 		return reply, fault.New(fault.Internal, "encode request: %w", err)
 	}
-	msg, err := nc.RequestWithContext(ctx, subject, body)
+	msg, err := nc.RequestMsgWithContext(ctx, &nats.Msg{Subject: subject, Header: header, Data: body})
 	if err != nil {
 		return reply, unanswered(nc, subject, body, err)
 	}

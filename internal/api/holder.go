@@ -14,7 +14,7 @@ const (
 	ImageRename = "image.rename" // ImageNameRequest -> Image
 	ImageLink   = "image.link"   // ImageNameRequest -> Image
 	ImageClone  = "image.clone"  // ImageCloneRequest -> Image
-	// ImageFlatten is answered when the image stands on its own: see [OnLong].
+	// ImageFlatten and ImageFeature may have to copy the image: see [OnLong].
 	ImageFlatten  = "image.flatten"  // ImageRequest -> Image
 	ImageFeature  = "image.feature"  // ImageFeatureRequest -> Image
 	ImageFill     = "image.fill"     // ImageFillRequest -> Nothing
@@ -38,6 +38,8 @@ const (
 	JournalLoss       = "journal.loss"       // Nothing -> JournalLost
 	JournalReset      = "journal.reset"      // JournalResetRequest -> JournalResetReply
 	JournalDisconnect = "journal.disconnect" // JournalClientRequest -> Nothing
+	// JournalResetLocal gives up a local journal that cannot be opened, and names the images that are empty then.
+	JournalResetLocal = "journal.reset-local" // Nothing -> []string
 	// JournalImport replays events that another journal, or this one, once held.
 	JournalImport = "journal.import" // JournalImportRequest -> JournalImportReply
 

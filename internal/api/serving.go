@@ -67,7 +67,7 @@ func (s *serving) answer(h Handler, msg *nats.Msg) {
 		if !take(ctx, s.nc, msg) {
 			return
 		}
-		ctx = withAsker(ctx, msg.Reply)
+		ctx = withReads(withAsker(ctx, msg.Reply), msg.Header)
 		if err := h.respond(ctx, s.nc, msg); err != nil {
 			s.log.Warn("answer not sent", "subject", h.subject, "error", err)
 		}

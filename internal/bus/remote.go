@@ -51,7 +51,7 @@ func (r *RemoteSyncer) Sync(ctx context.Context, stream string) error {
 	if err := r.ask(ctx, api.LogSyncRequest{Stream: stream}); err != nil {
 		return err
 	}
-	if events.IsJournal(stream) && r.restarted(stream) {
+	if events.TakesWrites(stream) && r.restarted(stream) {
 		return fmt.Errorf("sync %s: %w", stream, ErrRestarted)
 	}
 	return nil

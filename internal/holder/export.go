@@ -78,6 +78,12 @@ type ReadOnlyExport struct {
 	close func()
 }
 
+// Export returns a session that can only read the view; closed is called when it ends.
+func (v View) Export(closed func()) ReadOnlyExport {
+	v.ReadOnly = true
+	return ReadOnlyExport{View: v, close: closed}
+}
+
 // OpenReadOnly opens an image or a snapshot of a copy for reading. The export ends when
 // gone is closed or the snapshot is removed; closed is called when the session ends.
 func OpenReadOnly(r *replica.Replica, name events.ImageName, gone <-chan struct{}, closed func()) (ReadOnlyExport, error) {
@@ -85,7 +91,7 @@ func OpenReadOnly(r *replica.Replica, name events.ImageName, gone <-chan struct{
 	if !ok {
 		return ReadOnlyExport{}, fault.New(fault.NotFound, "there is no image %q", name)
 	}
-	e := ReadOnlyExport{View: View{Name: name.String(), Content: image, ReadOnly: true, Gone: gone}, close: closed}
+	e := View{Name: name.String(), Content: image, Gone: gone}.Export(closed)
 	if name.Snapshot == "" {
 		return e, image.Shown()
 	}

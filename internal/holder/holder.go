@@ -25,6 +25,8 @@ type Copy struct {
 	Conflicts *Conflicts
 	// Journal describes the journal that the copy is filled from. Nil: it is not asked.
 	Journal *Journal
+	// Local finds the content of a local image. It is nil where the site is not primary: there they are empty.
+	Local func(events.ImageID) (*replica.Image, bool)
 }
 
 // Handlers answer what can be asked about a copy without changing it.
@@ -102,6 +104,12 @@ func (c Copy) Image(name string) (api.Image, error) {
 }
 
 func (c Copy) describe(i replica.ImageInfo) api.Image {
+	if i.Local() && c.Local != nil {
+		if content, ok := c.Local(i.ID); ok {
+			held := content.Info()
+			i.Objects, i.UsedBytes, i.Aside = held.Objects, held.UsedBytes, held.Aside
+		}
+	}
 	limit := i.SnapshotLimit
 	if limit == events.SnapshotsMax {
 		limit = 0 // none of its own
@@ -193,7 +201,7 @@ func (c Copy) Refusals() []api.Handler {
 		api.ImageCreate, api.ImageResize, api.ImageRename, api.ImageLink, api.ImageClone,
 		api.ImageFlatten, api.ImageFeature, api.ImageFill, api.ImageCompare, api.MetadataSet, api.MetadataUnset,
 		api.SnapCreate, api.SnapRemove, api.SnapRename, api.SnapProtect, api.SnapUnprotect, api.SnapRollback,
-		api.SnapLimit, api.JournalLoss, api.JournalReset, api.JournalDisconnect, api.JournalImport,
+		api.SnapLimit, api.JournalLoss, api.JournalReset, api.JournalResetLocal, api.JournalDisconnect, api.JournalImport,
 	} {
 		handlers = append(handlers, api.On(api.HolderSubject(c.ID, request),
 			func(context.Context, any) (api.Nothing, error) { return api.Nothing{}, refuse() }))

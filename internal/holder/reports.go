@@ -31,7 +31,7 @@ func (r Reports) Handlers() []api.Handler {
 func (r Reports) report(ctx context.Context, request api.PositionReportRequest) (api.PositionReportReply, error) {
 	var reply api.PositionReportReply
 	f := request.Position
-	f.Directory, f.Registered, f.Role = r.Directory, false, events.Slave
+	f.Directory, f.Registered, f.Role, f.Reads = r.Directory, false, events.Slave, api.Reads(ctx)
 	known, err := r.known(ctx, f.Client)
 	switch {
 	case err != nil:

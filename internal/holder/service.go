@@ -104,8 +104,10 @@ func (s Service) Remove(ctx context.Context, id events.DirectoryID, name events.
 	if err := replica.DropAll(vfs.OS(), s.Node.ReplicaDir(id)); err != nil {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
-	if err := s.Bus.RemoveLog(ctx, events.JournalStream(name, id)); err != nil {
-		return fmt.Errorf("remove %s: %w", name, err)
+	for _, stream := range []string{events.LocalStream(name, id), events.JournalStream(name, id)} {
+		if err := s.Bus.RemoveLog(ctx, stream); err != nil {
+			return fmt.Errorf("remove %s: %w", name, err)
+		}
 	}
 	return s.removeKept(ctx, name, id)
 }

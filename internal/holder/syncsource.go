@@ -101,6 +101,9 @@ func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBegi
 	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
 		return SyncBeginReply{}, err
 	}
+	if err := s.readable(api.Reads(ctx)); err != nil {
+		return SyncBeginReply{}, err
+	}
 	if r.Tip != nil && !leadsThrough(HistoryOf(s.Replica), *r.Tip) {
 		return SyncBeginReply{Site: s.Site, Stream: s.Stream}, nil
 	}
@@ -116,7 +119,7 @@ func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBegi
 	if mark == (events.Mark{}) {
 		mark, _ = s.Replica.Committed()
 	}
-	err := s.Followers.Register(ctx, events.PositionCommitted{Directory: s.ID, Client: r.Client, Site: r.Site, Mark: mark})
+	err := s.Followers.Register(ctx, events.PositionCommitted{Directory: s.ID, Client: r.Client, Site: r.Site, Mark: mark, Reads: api.Reads(ctx)})
 	switch {
 	case errors.Is(err, tail.ErrTrimmed) && r.Mark != (events.Mark{}):
 		return SyncBeginReply{Site: s.Site, Stream: s.Stream, Disconnected: true}, nil

@@ -102,6 +102,7 @@ func (t *Tenure) Announce(ctx context.Context, f events.PositionCommitted) error
 	t.mu.Lock()
 	f.Incarnation, f.Epoch = t.assignment.Incarnation, t.assignment.Epoch
 	t.mu.Unlock()
+	f.Reads = events.RevisionNewest
 	return t.Publish(ctx, &f)
 }
 

@@ -109,7 +109,7 @@ func (f *streamFiles) stream(name string) *blockFiles {
 			held:      held{fsync: func(file *os.File) error { return f.fsync(file) }},
 			rewritten: name == events.StreamPositions,
 		}
-		if events.IsJournalStream(name) {
+		if events.TakesWrites(name) {
 			b.promises = promises{file: filepath.Join(f.promised, name), fsync: b.held.sync}
 		}
 		if _, err := os.Stat(b.dir); err == nil { // only streams that exist take memory

@@ -128,7 +128,7 @@ func (s *Server) torn(ctx context.Context) ([]string, error) {
 	var names []string
 	list := js.ListStreams(ctx)
 	for info := range list.Info() {
-		if !events.IsJournalStream(info.Config.Name) || info.State.NumDeleted == 0 {
+		if !events.TakesWrites(info.Config.Name) || info.State.NumDeleted == 0 {
 			continue
 		}
 		blocks, err := s.files.stream(info.Config.Name).unpromised()

@@ -158,7 +158,7 @@ func (d Line) wrong() (Worry, bool) {
 	case d.State == Resync:
 		return d.worry(Busy, "nothing: it goes on by itself", "resync: %s", Copied(d.Progress)), true
 	case d.Error != "":
-		return d.worry(Broken, "", "%s: %s", d.ShownState(), d.Error), true
+		return d.worry(Broken, remedy(d.Error), "%s: %s", d.ShownState(), d.Error), true
 	case d.Mapping != Mapped:
 		return d.worry(Moving, "", "it is not where it should be yet: %s", d.Mapping), true
 	}

@@ -57,6 +57,16 @@ func (img *Image) ReadOnly() bool {
 	return a.has(events.FeatureReadOnly)
 }
 
+// Local reports whether the image has [events.FeatureLocal]. Apply does not look at that either: the owner
+// keeps the content elsewhere.
+func (img *Image) Local() bool {
+	a := img.attributesNow()
+	return a.has(events.FeatureLocal)
+}
+
+// Local reports whether the image has [events.FeatureLocal].
+func (i ImageInfo) Local() bool { return slices.Contains(i.Features, events.FeatureLocal) }
+
 func (a *attributes) has(feature string) bool {
 	_, found := slices.BinarySearch(a.features, feature)
 	return found

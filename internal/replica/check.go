@@ -218,7 +218,7 @@ func (img *Image) check(fact events.Event) error {
 			return fault.New(fault.Usage, "image %q has no parent", a.names[0])
 		}
 	case events.FeatureChanged:
-		if e.Feature != events.FeatureReadOnly {
+		if !slices.Contains(events.Features(), e.Feature) {
 			return fault.New(fault.Usage, "there is no feature %.40q", e.Feature)
 		}
 	case events.MetadataSet:

@@ -27,6 +27,9 @@ const (
 // replica in dir.
 func Beside(dir string) string { return dir + besideSuffix }
 
+// Local returns the folder of the replica that holds the content of the local images of the one in dir.
+func Local(dir string) string { return dir + ".local" }
+
 // Refused returns the folder in which the replica of dir is kept once another has taken
 // its place; name tells it from others that are kept.
 func Refused(dir, name string) string { return dir + refusedSuffix + name }
@@ -186,8 +189,13 @@ func replace(fsys vfs.FS, dir, keep string) error {
 }
 
 // Drop destroys the copy beside dir, whatever there is of it; none is no error.
-func Drop(fsys vfs.FS, dir string) error {
-	err := Destroy(fsys, Beside(dir))
+func Drop(fsys vfs.FS, dir string) error { return destroyAny(fsys, Beside(dir)) }
+
+// DropLocal is [Drop] for the replica of the local images.
+func DropLocal(fsys vfs.FS, dir string) error { return destroyAny(fsys, Local(dir)) }
+
+func destroyAny(fsys vfs.FS, dir string) error {
+	err := Destroy(fsys, dir)
 	if errors.Is(err, ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -212,11 +220,11 @@ func RefusedFolders(fsys vfs.FS, dir string) ([]string, error) {
 	return folders, nil
 }
 
-// DropAll destroys all replicas beside dir: the one that was prepared, and those that are
-// kept.
+// DropAll destroys all replicas beside dir: the one that was prepared, that of the local images,
+// and those that are kept.
 func DropAll(fsys vfs.FS, dir string) error {
 	folders, err := RefusedFolders(fsys, dir)
-	errs := []error{err, Drop(fsys, dir)}
+	errs := []error{err, Drop(fsys, dir), DropLocal(fsys, dir)}
 	for _, folder := range folders {
 		errs = append(errs, Destroy(fsys, folder))
 	}

@@ -3,6 +3,7 @@ package tail
 import (
 	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -216,6 +217,27 @@ func (t *Tail) Run(ctx context.Context) error {
 		err = context.Cause(ctx)
 	}
 	t.fail(err)
+	return err
+}
+
+// While runs the tail while f does, and a little longer: what is applied is
+// checkpointed when it returns.
+func (t *Tail) While(ctx context.Context, f func(context.Context) error) error {
+	tailCtx, stopTail := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopTail()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	tailEnded := make(chan error, 1)
+	go func() {
+		err := t.Run(tailCtx)
+		cancel(err)
+		tailEnded <- err
+	}()
+	err := f(ctx)
+	stopTail()
+	if tailErr := <-tailEnded; !errors.Is(tailErr, context.Canceled) {
+		err = errors.Join(err, tailErr)
+	}
 	return err
 }
 

@@ -17,7 +17,7 @@ import (
 func (l *life) copy() holder.Copy {
 	return holder.Copy{
 		ID: l.directory.id, Name: l.directory.name, Replica: l.replica, Conflicts: l.conflicts,
-		Settled: l.operations.settled, Journal: l.journal(),
+		Settled: l.operations.settled, Journal: l.journal(), Local: l.local.content,
 	}
 }
 
@@ -42,6 +42,16 @@ func on[Request, Reply any](l *life, request string, change func(context.Context
 	})
 }
 
+// onLong is on for a change of an image that may take long.
+func onLong[Request any](l *life, request string, change func(context.Context, Request, func(api.Progress)) error, show func(Request) (api.Image, error)) api.Handler {
+	return api.OnLong(api.HolderSubject(l.directory.id, request), func(ctx context.Context, r Request, tell func(api.Progress)) (api.Image, error) {
+		if err := change(ctx, r, tell); err != nil {
+			return api.Image{}, l.directory.refuse(err)
+		}
+		return show(r)
+	})
+}
+
 func nothing[Request any](Request) (api.Nothing, error) { return api.Nothing{}, nil }
 
 // imageHandlers answer what is said about images.
@@ -53,7 +63,6 @@ func (l *life) imageHandlers(c holder.Copy) []api.Handler {
 		on(l, api.ImageRename, l.renameImage, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.NewName) }),
 		on(l, api.ImageLink, l.linkImage, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.Image) }),
 		on(l, api.ImageClone, l.cloneImage, func(r api.ImageCloneRequest) (api.Image, error) { return c.Image(r.NewName) }),
-		on(l, api.ImageFeature, l.changeFeature, func(r api.ImageFeatureRequest) (api.Image, error) { return c.Image(r.Image) }),
 		on(l, api.ImageFill, l.fillImage, nothing),
 		on(l, api.ImageCompare, l.compareImage, nothing),
 		on(l, api.MetadataSet, l.setMetadata, nothing),
@@ -63,13 +72,8 @@ func (l *life) imageHandlers(c holder.Copy) []api.Handler {
 				repaired, err := l.repairImage(ctx, r, tell)
 				return repaired, l.directory.refuse(err)
 			}),
-		api.OnLong(api.HolderSubject(l.directory.id, api.ImageFlatten),
-			func(ctx context.Context, r api.ImageRequest, tell func(api.Progress)) (api.Image, error) {
-				if err := l.flattenImage(ctx, r, tell); err != nil {
-					return api.Image{}, l.directory.refuse(err)
-				}
-				return c.Image(r.Image)
-			}),
+		onLong(l, api.ImageFlatten, l.flattenImage, func(r api.ImageRequest) (api.Image, error) { return c.Image(r.Image) }),
+		onLong(l, api.ImageFeature, l.changeFeature, func(r api.ImageFeatureRequest) (api.Image, error) { return c.Image(r.Image) }),
 	}
 }
 
@@ -205,7 +209,7 @@ func (l *life) describe(s *api.Status) {
 	s.Position, s.Safe, s.Applied, s.Committed = marks.Logged, marks.Safe, marks.Applied, marks.Committed
 	clients := l.consumers()
 	s.Clients = l.directory.describeClients(clients, marks.Logged)
-	if err := duplicated(clients); err != nil && s.Error == "" {
+	if err := cmp.Or(l.local.wrong(), duplicated(clients)); err != nil && s.Error == "" {
 		s.Error = err.Error()
 	}
 	s.Stream, s.History = l.log.Name(), l.replica.Identity().History

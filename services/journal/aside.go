@@ -1,6 +1,8 @@
 package journal
 
 import (
+	"cmp"
+
 	"tidemark/events"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
@@ -16,10 +18,7 @@ func (d *directory) damage() holder.DamageWatch {
 
 // allowed is what only the owner can object to an operation.
 func (l *life) allowed(intent events.Event) error {
-	if err := l.whole(intent); err != nil {
-		return err
-	}
-	return l.unused(intent)
+	return cmp.Or(l.whole(intent), l.local.allowed(intent), l.unused(intent))
 }
 
 // whole refuses an operation that needs content which this copy does not have: other copies may,

@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/site"
+	"tidemark/internal/tail"
 )
 
 // claimTries bounds how often a tag is claimed when a former owner is still writing.
@@ -29,7 +30,7 @@ func (l *life) claimPatiently(ctx context.Context, reason events.TagReason) erro
 			pause(ctx, fullRetryTime)
 		case errors.Is(err, bus.ErrOvertaken):
 			tries++
-			if err := l.replay(ctx); err != nil {
+			if err := replay(ctx, l.tail); err != nil {
 				return err
 			}
 		default:
@@ -118,27 +119,39 @@ func (l *life) gaveUp() bool {
 // logClaim logs a tag behind the log's end, which the caller knows to be its own. logged
 // is called before the tail goes on from there.
 func (l *life) logClaim(ctx context.Context, tag events.Tag, reason events.TagReason, logged func(events.Mark)) (events.Mark, error) {
-	deps := l.directory.service.deps
-	claim := events.TagClaimed{
-		Tag: tag, Reason: reason, Site: deps.Node.Site.UUID, Node: deps.Node.Name,
-		Incarnation: deps.Node.Incarnation, Predecessor: l.tail.Marks().Logged,
-	}
+	d := l.directory
+	claim := d.newClaim(tag, reason, l.tail)
 	if last := l.claim.Load(); last != nil {
 		claim.PredecessorSite = last.Site
 	} else if previous := l.replica.Tag(); previous != nil {
 		claim.PredecessorSite = previous.Site
 	}
+	err := appendClaim(ctx, l.log, l.tail, events.TagSubject(d.service.deps.Node.Site.Name, d.id), claim, func() {
+		l.claim.Store(claim)
+		logged(claim.Mark)
+	})
+	return claim.Mark, err
+}
+
+// newClaim returns this node's claim of a tag behind the end of a tail's log.
+func (d *directory) newClaim(tag events.Tag, reason events.TagReason, t *tail.Tail) *events.TagClaimed {
+	node := d.service.deps.Node
+	return &events.TagClaimed{
+		Tag: tag, Reason: reason, Site: node.Site.UUID, Node: node.Name, Incarnation: node.Incarnation, Predecessor: t.Marks().Logged,
+	}
+}
+
+// appendClaim gives a claim its mark, logs it, calls logged, and hands it to the tail.
+func appendClaim(ctx context.Context, log *bus.Log, t *tail.Tail, subject string, claim *events.TagClaimed, logged func()) error {
 	msg, mark := claim.Encode(events.InstantOf(time.Now()))
 	claim.Mark = mark
-	subject := events.TagSubject(deps.Node.Site.Name, l.directory.id)
-	seq, err := l.log.Append(ctx, subject, msg, l.tail.LastSequence())
+	seq, err := log.Append(ctx, subject, msg, t.LastSequence())
 	if err != nil {
-		return mark, fmt.Errorf("claim tag %d: %w", tag, err)
+		return fmt.Errorf("claim tag %d: %w", claim.Tag, err)
 	}
-	l.claim.Store(&claim)
-	logged(mark)
-	l.tail.Logged(&claim, seq, len(msg))
-	return mark, nil
+	logged()
+	t.Logged(claim, seq, len(msg))
+	return nil
 }
 
 // nextTag logs a tag that the writer has numbered. A site that was given another number

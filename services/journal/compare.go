@@ -29,17 +29,18 @@ func (l *life) fillImage(ctx context.Context, r api.ImageFillRequest) error {
 	if r.Length == 0 || r.Length > fillBytesMax || r.Length%unit != 0 {
 		return fault.New(fault.Usage, "a fill takes a multiple of the pattern's %d bytes, up to %d, not %d", unit, fillBytesMax, r.Length)
 	}
-	image, err := l.settledImage(ctx, r.Image, r.Offset, r.Length)
+	s, err := l.useRange(ctx, r.Image, r.Offset, r.Length)
 	if err != nil {
 		return err
 	}
+	defer s.close()
 	done := make(chan error, 1)
-	l.writer.submitRun(ctx, filling(image, r.Offset, r.Length, r.Pattern), func(err error) { done <- err })
+	s.writer.submitRun(ctx, filling(s.image, r.Offset, r.Length, r.Pattern), func(err error) { done <- err })
 	return <-done
 }
 
-// settledImage returns the image of a name, if it has the range.
-func (l *life) settledImage(ctx context.Context, name string, offset, length uint64) (*replica.Image, error) {
+// useRange returns a handle on the image of a name, if it has the range.
+func (l *life) useRange(ctx context.Context, name string, offset, length uint64) (*session, error) {
 	if err := l.operations.settled(ctx); err != nil {
 		return nil, err
 	}
@@ -50,7 +51,7 @@ func (l *life) settledImage(ctx context.Context, name string, offset, length uin
 	if size := image.Size(); offset > size || length > size-offset {
 		return nil, fault.New(fault.Usage, "%d bytes at %d do not lie in image %q of %d bytes", length, offset, name, size)
 	}
-	return image, nil
+	return l.use(image, name, false)
 }
 
 // compareImage writes data where it finds what the request expects, and is logged when it
@@ -60,12 +61,13 @@ func (l *life) compareImage(ctx context.Context, r api.ImageCompareRequest) erro
 	if len(r.Data) == 0 || len(r.Data) > most || len(r.Compare) != len(r.Data) {
 		return fault.New(fault.Usage, "compare and data have the same 1 to %d bytes, not %d and %d", most, len(r.Compare), len(r.Data))
 	}
-	image, err := l.settledImage(ctx, r.Image, r.Offset, uint64(len(r.Data)))
+	s, err := l.useRange(ctx, r.Image, r.Offset, uint64(len(r.Data)))
 	if err != nil {
 		return err
 	}
+	defer s.close()
 	done := make(chan error, 1)
-	l.writer.compareWrite(ctx, image, r, func(err error) { done <- err })
+	s.writer.compareWrite(ctx, s.image, r, func(err error) { done <- err })
 	return <-done
 }
 

@@ -77,7 +77,7 @@ func (d *directory) countImages(ctx context.Context) (images int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	if err = l.replay(ctx); err == nil {
+	if err = replay(ctx, l.tail); err == nil {
 		kept := holder.OpenConflicts(d.service.deps.FS, d.service.deps.Node.ReplicaDir(d.id), d.log)
 		images = len(l.replica.Images()) + len(kept.Names())
 		err = kept.Close()

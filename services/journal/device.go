@@ -14,9 +14,14 @@ import (
 // session is one NBD client's handle on an image that this node owns.
 type session struct {
 	holder.View
-	image *replica.Image
-	life  *life
-	close func()
+	image  *replica.Image
+	writer *writer // of the journal that holds the image
+	close  func()
+}
+
+// newSession returns a handle that is counted nowhere. gone is closed when the writer has ended.
+func newSession(name string, image *replica.Image, w *writer, gone <-chan struct{}) *session {
+	return &session{View: holder.View{Name: name, Content: image, Gone: gone}, image: image, writer: w, close: func() {}}
 }
 
 // ReadAt implements [nbd.Device]. Once the image was set aside it shows less than this session was
@@ -44,7 +49,7 @@ func (s *session) Write(ctx context.Context, p []byte, off uint64, fua bool, don
 		done(nil)
 		return
 	}
-	w := s.life.writer
+	w := s.writer
 	if len(p) <= w.settings.PayloadBytes {
 		w.submit(ctx, writeOf(s.image, off, p, fua), done)
 		return
@@ -62,7 +67,7 @@ func (s *session) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error))
 		return events.Discarded{Image: s.image.ID(), Offset: offset, Length: length}
 	})
 	done = s.toClient(done)
-	s.life.writer.submitRun(ctx, parts, func(err error) {
+	s.writer.submitRun(ctx, parts, func(err error) {
 		if z.Trim && errors.Is(err, errBeyond) { // only a write there lacks space
 			err = fault.New(fault.Usage, "%w", err)
 		}
@@ -78,17 +83,17 @@ func (s *session) Flush(_ context.Context, done func(error)) {
 		return
 	}
 	done = s.toClient(done)
-	if err := s.life.writer.flushed(); err != nil {
+	if err := s.writer.flushed(); err != nil {
 		done(err)
 		return
 	}
-	s.life.tail.WhenSafe(done)
+	s.writer.tail.WhenSafe(done)
 }
 
 // Close implements [nbd.Device]: what the session was acknowledged is safe afterwards.
 func (s *session) Close(ctx context.Context) error {
 	defer s.close()
-	return s.life.tail.Sync(ctx)
+	return s.writer.tail.Sync(ctx)
 }
 
 // toClient turns the errors of a directory that goes down into those that a client

@@ -97,7 +97,7 @@ func (d *directory) lives(ctx context.Context, reason events.TagReason) {
 		case ctx.Err() != nil:
 			d.end(err)
 			return
-		case errors.Is(err, bus.ErrOvertaken), errors.Is(err, tail.ErrFenced):
+		case takenOver(err):
 			d.fenced(err)
 			<-ctx.Done()
 			return
@@ -114,6 +114,11 @@ func (d *directory) lives(ctx context.Context, reason events.TagReason) {
 		}
 		wait = min(2*wait, reopenLast)
 	}
+}
+
+// takenOver reports whether an error says that another writer has the directory.
+func takenOver(err error) bool {
+	return errors.Is(err, bus.ErrOvertaken) || errors.Is(err, tail.ErrFenced)
 }
 
 // fenced notes that the directory is another's now.

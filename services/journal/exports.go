@@ -49,11 +49,22 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no image %q", name)
 	}
-	if name.Snapshot != "" || image.ReadOnly() || image.Aside() != nil {
-		return l.openReadOnly(image, name)
+	if name.Snapshot != "" {
+		return l.openSnapshot(image, name)
 	}
-	view := holder.View{Name: name.String(), Content: image, Gone: l.ended}
-	return &session{View: view, image: image, life: l, close: d.session(sessionKey{image: image.ID()})}, nil
+	readOnly := image.ReadOnly() || image.Aside() != nil
+	s, err := l.use(image, name.String(), readOnly)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.image.Shown(); err != nil {
+		s.close()
+		return nil, err
+	}
+	if readOnly || s.image.Aside() != nil {
+		return s.Export(s.close), nil
+	}
+	return s, nil
 }
 
 // opening returns the life that takes requests, and waits for one that is about to, also after a failure
@@ -63,17 +74,12 @@ func (d *directory) opening(ctx context.Context) (*life, error) {
 	return d.current()
 }
 
-// openReadOnly opens what cannot be written though its directory is owned here.
-func (l *life) openReadOnly(image *replica.Image, name events.ImageName) (nbd.Device, error) {
-	key := sessionKey{image: image.ID(), readOnly: true}
-	if name.Snapshot != "" {
-		snapshot, ok := image.Snapshot(name.Snapshot)
-		if !ok {
-			return nil, fault.New(fault.NotFound, "there is no snapshot %q", name)
-		}
-		key.snapshot = snapshot.ID()
+func (l *life) openSnapshot(image *replica.Image, name events.ImageName) (nbd.Device, error) {
+	snapshot, ok := image.Snapshot(name.Snapshot)
+	if !ok {
+		return nil, fault.New(fault.NotFound, "there is no snapshot %q", name)
 	}
-	closed := l.directory.session(key)
+	closed := l.directory.session(sessionKey{image: image.ID(), snapshot: snapshot.ID(), readOnly: true})
 	e, err := holder.OpenReadOnly(l.replica, name, l.ended, closed)
 	if err != nil {
 		closed()

@@ -3,6 +3,7 @@ package journal
 import (
 	"cmp"
 	"context"
+	"strings"
 
 	"tidemark/events"
 	"tidemark/internal/api"
@@ -232,9 +233,12 @@ func (l *life) flattenImage(ctx context.Context, r api.ImageRequest, tell func(a
 	return err
 }
 
-func (l *life) changeFeature(ctx context.Context, r api.ImageFeatureRequest) error {
+func (l *life) changeFeature(ctx context.Context, r api.ImageFeatureRequest, tell func(api.Progress)) error {
+	if r.Feature == events.FeatureLocal {
+		return l.local.change(ctx, r, tell)
+	}
 	if r.Feature != events.FeatureReadOnly {
-		return fault.New(fault.Usage, "there is no feature %q; there is %s", r.Feature, events.FeatureReadOnly)
+		return fault.New(fault.Usage, "there is no feature %q; there are %s", r.Feature, strings.Join(events.Features(), " and "))
 	}
 	_, err := l.operate(ctx, operation{isolation: excluding}, r.Image, func(image *replica.Image) (events.Event, error) {
 		return events.FeatureChanged{Image: image.ID(), Feature: r.Feature, Enabled: r.Enabled}, nil

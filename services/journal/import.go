@@ -100,6 +100,9 @@ func (i *importing) finish(result *importResult, err error) {
 // change logs a change of data again. What lies beyond the image's end now is left out.
 func (i *importing) change(ctx context.Context, result *importResult, name string, event events.Event) {
 	image, err := i.life.image(name)
+	if err == nil {
+		err = i.life.local.inHistory(image)
+	}
 	if err != nil {
 		i.finish(result, err)
 		return
@@ -132,6 +135,9 @@ func (i *importing) matches(image *replica.Image, e events.CompareWritten) bool 
 
 // operate carries out again what an operation made true.
 func (i *importing) operate(e api.ImportEntry, fact events.Event) (ignored bool, err error) {
+	if e, ok := fact.(events.FeatureChanged); ok && e.Feature == events.FeatureLocal {
+		return true, nil // the entries around it move the content, and need an image that is mirrored
+	}
 	l := i.life
 	isolation := isolationOf(fact)
 	op := operation{

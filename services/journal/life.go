@@ -27,6 +27,7 @@ type life struct {
 	tail       *tail.Tail
 	writer     *writer
 	operations *operations
+	local      *localImages
 	compaction *holder.Compaction
 	heads      *holder.Heads
 	conflicts  *holder.Conflicts                 // while requests are taken
@@ -45,9 +46,11 @@ func (l *life) claimed() bool {
 }
 
 // over reports whether requests are no longer taken: the state follows a little later.
-func (l *life) over() bool {
+func (l *life) over() bool { return isClosed(l.ended) }
+
+func isClosed(c <-chan struct{}) bool {
 	select {
-	case <-l.ended:
+	case <-c:
 		return true
 	default:
 		return false
@@ -68,12 +71,16 @@ func (d *directory) live(ctx context.Context, reason events.TagReason) (err erro
 // close lets go of the replica; the log stays open to those who follow it for a little longer.
 func (l *life) close() error {
 	l.heads.Close()
+	if err := l.local.close(); err != nil { // by its words alone: what mends the directory's journal does not help
+		return errors.Join(fault.New(fault.Internal, "local images: %s", err.Error()), l.replica.Close())
+	}
 	return l.replica.Close()
 }
 
 // newLife opens the replica and the log, and lays a tail between them.
 func (d *directory) newLife(ctx context.Context, reason events.TagReason) (*life, error) {
 	l := &life{directory: d, ended: make(chan struct{})}
+	l.local = newLocalImages(l)
 	deps := d.service.deps
 	err := d.service.shared.Replace(deps.FS, d.id, d.name)
 	if err != nil {
@@ -89,19 +96,21 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (*life
 	l.limited.Store(&limited{bytes: int64(limit)})
 	l.heads = d.service.shared.OpenHeads(d.id, d.name.Pool, l.log)
 	l.compaction = holder.NewCompaction(l.replica, func() bool { return deps.Bus.Room(space.Release) == nil }) // it runs once all is replayed
-	l.tail = tail.New(tail.Config{
-		Replica:   l.replica,
-		Log:       l.log,
-		Logger:    d.log,
-		Stage:     true,
-		NoteSafe:  d.service.deps.Durability != bus.Relaxed,
-		OnApplied: l.applied,
-
-		CheckpointAge: deps.Settings.CheckpointAge, CheckpointBytes: deps.Settings.CheckpointBytes,
-		OnCommit:  l.committed,
-		TrimBelow: func() events.Position { return d.service.clients.Needed(d.id, d.name.Pool, "") },
-	})
+	cfg := d.tailConfig(l.replica, l.log)
+	cfg.OnApplied = func(m events.JournalMessage) { l.writer.applied(m) }
+	cfg.OnCommit = l.committed
+	cfg.TrimBelow = func() events.Position { return d.service.clients.Needed(d.id, d.name.Pool, "") }
+	l.tail = tail.New(cfg)
 	return l, nil
+}
+
+// tailConfig is what the tails of all journals that clients write to have in common.
+func (d *directory) tailConfig(r *replica.Replica, log *bus.Log) tail.Config {
+	deps := d.service.deps
+	return tail.Config{
+		Replica: r, Log: log, Logger: d.log, Stage: true, NoteSafe: deps.Durability != bus.Relaxed,
+		CheckpointAge: deps.Settings.CheckpointAge, CheckpointBytes: deps.Settings.CheckpointBytes,
+	}
 }
 
 // openLog opens the journal of the directory's copy, a new one if there is none. Its limit does not keep the
@@ -193,7 +202,7 @@ func (l *life) run(ctx context.Context, reason events.TagReason) error {
 		l.directory.stopping()
 	}
 	if err == nil || errors.Is(err, context.Canceled) {
-		err = l.finish(context.WithoutCancel(ctx))
+		err = finish(context.WithoutCancel(ctx), l.tail)
 	}
 	if stopped.Err() != nil {
 		l.directory.enter(Closing, nil)
@@ -206,22 +215,18 @@ func (l *life) run(ctx context.Context, reason events.TagReason) error {
 	return errors.Join(err, tailErr)
 }
 
-// finish makes everything that was logged safe and applied.
-func (l *life) finish(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, fullTime)
-	defer cancel()
-	return l.tail.Drain(ctx)
-}
-
 // serve carries the log into the replica, claims a tag and takes requests until ctx ends
 // or a part fails. Followers are served before the tag is claimed: when the log is so
 // full that it does not take even that, it is they who make room.
 func (l *life) serve(ctx context.Context, reason events.TagReason) error {
 	l.directory.enter(Replaying, nil)
-	if err := l.replay(ctx); err != nil {
+	if err := replay(ctx, l.tail); err != nil {
 		return err
 	}
 	if err := l.mayClaim(reason); err != nil {
+		return err
+	}
+	if err := l.local.dropStale(ctx); err != nil {
 		return err
 	}
 	l.awaitReturn(ctx) // before that one can come
@@ -254,6 +259,7 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, l.conflicts.Close()) }()
 	group, inner := errgroup.WithContext(ctx)
 	l.operations = newOperations(inner, l.writer, l.allowed)
+	l.operations.after = l.local.follow
 	defer l.operations.wait()
 	group.Go(func() error { return l.configureWriter(inner) })
 	group.Go(func() error { return l.writer.run(inner) })
@@ -264,31 +270,31 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 		if err := l.operations.recover(inner); err != nil {
 			return err
 		}
+		l.local.begin(inner)
 		stop, err := api.Serve(inner, l.directory.service.deps.Bus.Conn(), l.directory.log, l.describingSettings(l.handlers())...)
 		if err != nil {
 			return err
 		}
 		defer stop()
 		l.directory.becameReady(l)
-		<-inner.Done()
-		return nil
+		return l.local.tend(inner)
 	})
 	return group.Wait()
 }
 
-// replay carries the log into the replica.
-func (l *life) replay(ctx context.Context) error {
-	if err := l.tail.Replay(ctx); err != nil {
-		return err
-	}
-	return l.tail.Drain(ctx)
+// finish makes everything that was logged safe and applied.
+func finish(ctx context.Context, t *tail.Tail) error {
+	ctx, cancel := context.WithTimeout(ctx, fullTime)
+	defer cancel()
+	return t.Drain(ctx)
 }
 
-// applied is told by the tail; what is replayed before the writer exists is not its.
-func (l *life) applied(m events.JournalMessage) {
-	if b, ok := m.(*events.Batch); ok && l.writer != nil {
-		l.writer.applied(b)
+// replay carries the log into the replica.
+func replay(ctx context.Context, t *tail.Tail) error {
+	if err := t.Replay(ctx); err != nil {
+		return err
 	}
+	return t.Drain(ctx)
 }
 
 // committed announces the replica's commit position.

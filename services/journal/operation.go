@@ -64,6 +64,7 @@ type operations struct {
 	writer *writer
 	ctx    context.Context                 //nolint:containedctx // of the life: an operation outlasts the request that asked for it
 	allow  func(intent events.Event) error // what only the owner can object
+	after  func(context.Context)           // is called at the end of each turn, before the answer
 	turn   chan struct{}                   // holds a token while an operation has its turn
 	line   chan struct{}                   // holds a token for each that waits, has its turn or works
 	due    chan struct{}                   // signalled when a checkpoint should follow
@@ -75,7 +76,7 @@ type operations struct {
 func newOperations(ctx context.Context, w *writer, allow func(events.Event) error) *operations {
 	return &operations{
 		writer: w, ctx: ctx, allow: allow, turn: make(chan struct{}, 1), line: make(chan struct{}, operationsWaiting),
-		due: make(chan struct{}, 1),
+		due: make(chan struct{}, 1), after: func(context.Context) {},
 	}
 }
 
@@ -111,7 +112,9 @@ func (o *operations) alone(ctx context.Context, f func(context.Context) error) e
 	done := make(chan error, 1)
 	o.running.Go(func() {
 		defer leave()
-		done <- f(o.ctx)
+		err := f(o.ctx)
+		o.after(o.ctx)
+		done <- err
 	})
 	select {
 	case err := <-done:

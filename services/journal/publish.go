@@ -231,8 +231,12 @@ func (w *writer) append(ctx context.Context, msg []byte, last uint64) (uint64, e
 }
 
 // applied forgets what the replica now has, and takes the batch's memory back. The tail
-// calls it in the order of the log.
-func (w *writer) applied(b *events.Batch) {
+// calls it in the order of the log, also with what it replays before there is a writer.
+func (w *writer) applied(m events.JournalMessage) {
+	b, ok := m.(*events.Batch)
+	if !ok || w == nil {
+		return
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for i, e := range b.Entries {

@@ -28,6 +28,9 @@ func (l *life) repairImage(ctx context.Context, r api.ImageRequest, tell func(ap
 	if err := l.operations.settled(ctx); err != nil {
 		return api.Repaired{}, err
 	}
+	if image.Local() && len(image.Snapshots()) == 0 {
+		return api.Repaired{}, fault.New(fault.Busy, "image %q is local: no other site has its blocks", r.Image)
+	}
 	if a := image.Aside(); a != nil {
 		return api.Repaired{}, fault.New(fault.Busy, "image %q was set aside, which no repair of blocks helps: %s", r.Image, a.Cause)
 	}

@@ -4,6 +4,7 @@ import (
 	"sync"
 
 	"tidemark/events"
+	"tidemark/internal/replica"
 )
 
 // sessionKey tells apart what NBD clients have open.
@@ -38,4 +39,28 @@ func (d *directory) count(of func(sessionKey) bool) int {
 		}
 	}
 	return n
+}
+
+// use counts a client of an image in, and returns its handle on the content, in whichever journal that is.
+func (l *life) use(image *replica.Image, name string, readOnly bool) (s *session, err error) {
+	closed := l.directory.session(sessionKey{image: image.ID(), readOnly: readOnly}) // first: no move begins after it
+	switch {
+	case l.local.moves(image.ID()):
+		err = errMoving(name)
+	case image.Local():
+		s, err = l.local.session(image.ID(), name)
+	default:
+		s = l.mirrored(image, name)
+	}
+	if err != nil {
+		closed()
+		return nil, err
+	}
+	s.close = closed
+	return s, nil
+}
+
+// mirrored returns a handle on what an image holds in the directory's history.
+func (l *life) mirrored(image *replica.Image, name string) *session {
+	return newSession(name, image, l.writer, l.ended)
 }

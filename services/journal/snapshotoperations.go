@@ -62,7 +62,7 @@ func (l *life) createSnapshot(ctx context.Context, r api.SnapRequest) ([]api.Sna
 	return made, nil
 }
 
-// snapshotted returns the image of a name, or all images that were not set aside.
+// snapshotted returns the image of a name, or all images that are neither local nor set aside.
 func (l *life) snapshotted(name string) ([]*replica.Image, error) {
 	if name != "" {
 		image, err := l.image(name)
@@ -73,12 +73,12 @@ func (l *life) snapshotted(name string) ([]*replica.Image, error) {
 	}
 	var images []*replica.Image
 	for _, info := range l.replica.Images() {
-		if image, ok := l.replica.Image(info.ID); ok && info.Aside == nil {
+		if image, ok := l.replica.Image(info.ID); ok && info.Aside == nil && !info.Local() {
 			images = append(images, image)
 		}
 	}
 	if len(images) == 0 {
-		return nil, fault.New(fault.NotFound, "the directory has no image to take a snapshot of")
+		return nil, fault.New(fault.NotFound, "the directory has no image to take a snapshot of: those that are local or set aside are left out")
 	}
 	return images, nil
 }
@@ -160,6 +160,15 @@ func (l *life) unprotectSnapshot(ctx context.Context, r api.SnapRequest) ([]stri
 // rollback gives an image the content of a snapshot again, while no client could be
 // confused by that: none has it open for writing.
 func (l *life) rollback(ctx context.Context, r api.SnapRequest) error {
+	if r.Image == "" { // a directory is not to be left half rolled back
+		for _, info := range l.replica.Images() {
+			if image, ok := l.replica.Image(info.ID); ok && info.Local() {
+				if _, has := image.Snapshot(r.Snapshot); has {
+					return l.local.errLocal(image)
+				}
+			}
+		}
+	}
 	op := operation{isolation: excluding, destroys: true, frees: true}
 	_, err := l.onSnapshots(ctx, r, op, func(image *replica.Image, s *replica.Snapshot) (events.Event, error) {
 		return events.SnapshotRolledBack{Image: image.ID(), Snapshot: s.ID()}, nil

@@ -122,7 +122,10 @@ func (l *life) fill(ctx context.Context, from removed, name string, info api.Rem
 	if err != nil {
 		return err
 	}
-	s := &session{View: holder.View{Name: name, Content: image}, image: image, life: l, close: l.directory.session(sessionKey{image: image.ID()})}
+	s, err := l.use(image, name, false)
+	if err != nil {
+		return err
+	}
 	defer func() { err = errors.Join(err, s.Close(ctx)) }() // all is safe then
 	var next, copied atomic.Uint64
 	group, inner := errgroup.WithContext(ctx)

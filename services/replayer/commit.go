@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
+	"tidemark/internal/replica"
 	"tidemark/internal/tail"
 )
 
@@ -37,4 +39,40 @@ func (f *follower) position(mark events.Mark) events.PositionCommitted {
 		Directory: f.id, Client: f.service.clients.Self(), Site: f.service.deps.Node.Site.UUID, Role: events.Slave,
 		State: state, Mark: mark, At: events.InstantOf(time.Now()),
 	}
+}
+
+// reads returns what this copy and all who follow it understand.
+func (f *follower) reads(src *source) events.Revision {
+	return f.service.clients.Oldest(f.id, src.peer.Peer).Reads
+}
+
+// keepTold announces the commit position to a new source, and again whenever a follower comes or goes that reads
+// less: the primary must hear of that also while nothing is written.
+func (f *follower) keepTold(ctx context.Context, own *ownCopy, src *source) error {
+	for {
+		told := f.reads(src)
+		if err := f.committed(ctx, own.tail.Marks().Committed); err != nil {
+			return err
+		}
+		for told == f.reads(src) {
+			select {
+			case <-beat.After(admitAge):
+			case <-ctx.Done():
+				return nil
+			}
+		}
+	}
+}
+
+// dropLocal gives the space back that local images took while this site was primary, once another has been.
+func (f *follower) dropLocal(ctx context.Context, r *replica.Replica) error {
+	if tag := r.Tag(); tag == nil || tag.Site == f.service.deps.Node.Site.UUID {
+		return nil
+	}
+	local := f.service.shared.Local(f.service.deps.FS, f.tenure, f.id, f.name)
+	if there, err := local.Exists(); !there {
+		return err
+	}
+	f.log.Info("the content of local images is dropped: another site has become primary")
+	return local.Drop(ctx)
 }

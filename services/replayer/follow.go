@@ -108,7 +108,7 @@ func (f *follower) carry(ctx context.Context, own *ownCopy, src *source, read fu
 	group.Go(func() error { return f.keepSafe(inner, own, src) })
 	group.Go(func() error { return f.seekBetter(inner, src) })
 	if !own.borrowed {
-		group.Go(func() error { return f.committed(inner, own.tail.Marks().Committed) })
+		group.Go(func() error { return f.keepTold(inner, own, src) })
 	}
 	group.Go(func() error { return read(inner) })
 	err := group.Wait()

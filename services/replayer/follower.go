@@ -237,7 +237,7 @@ func (f *follower) live(ctx context.Context) (err error) {
 		own.heads.Close()
 		err = errors.Join(err, own.conflicts.Close(), own.replica.Close())
 	}()
-	return withTail(ctx, own.tail, func(ctx context.Context) error {
+	return own.tail.While(ctx, func(ctx context.Context) error {
 		if err := own.tail.Replay(ctx); err != nil {
 			return err
 		}

@@ -75,14 +75,16 @@ func (f *follower) open(ctx context.Context) (*ownCopy, error) {
 	own.conflicts = holder.OpenConflicts(deps.FS, f.folder(), f.log)
 	own.compaction = holder.NewCompaction(r, func() bool { return own.complete() && deps.Bus.Room(space.Release) == nil })
 	own.tail = tail.New(tail.Config{
-		Replica:   r,
-		Log:       journal,
-		Logger:    f.log,
-		NoteSafe:  deps.Durability != bus.Relaxed,
-		Gathered:  true,
-		Delay:     f.delay,
-		Clock:     f.primaryTime,
-		OnCommit:  f.committed,
+		Replica:  r,
+		Log:      journal,
+		Logger:   f.log,
+		NoteSafe: deps.Durability != bus.Relaxed,
+		Gathered: true,
+		Delay:    f.delay,
+		Clock:    f.primaryTime,
+		OnCommit: func(ctx context.Context, mark events.Mark) error {
+			return errors.Join(f.committed(ctx, mark), f.dropLocal(ctx, r))
+		},
 		TrimBelow: func() events.Position { return f.service.clients.Needed(f.id, f.name.Pool, f.service.primaryOf(f.id)) },
 	})
 	return own, nil
@@ -102,25 +104,4 @@ func (f *follower) openReplica() (*replica.Replica, error) {
 		err = errors.Join(err, r.Close())
 	}
 	return r, err
-}
-
-// withTail runs a copy's tail while f does, and a little longer: what is applied is
-// checkpointed when it returns.
-func withTail(ctx context.Context, t *tail.Tail, f func(context.Context) error) error {
-	tailCtx, stopTail := context.WithCancel(context.WithoutCancel(ctx))
-	defer stopTail()
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	tailEnded := make(chan error, 1)
-	go func() {
-		err := t.Run(tailCtx)
-		cancel(err)
-		tailEnded <- err
-	}()
-	err := f(ctx)
-	stopTail()
-	if tailErr := <-tailEnded; !errors.Is(tailErr, context.Canceled) {
-		err = errors.Join(err, tailErr)
-	}
-	return err
 }

@@ -152,7 +152,7 @@ func (f *follower) resyncOnce(ctx context.Context, old *donor) (err error) {
 		f.kept = place{peer: src.peer.Peer, stream: src.begin.Stream, sequence: sequence, ends: mark}
 	}
 	run := &copying{follower: f, replica: fresh, source: src, donor: old}
-	err = withTail(ctx, next.tail, func(ctx context.Context) error {
+	err = next.tail.While(ctx, func(ctx context.Context) error {
 		return f.attend(ctx, next, src, func(ctx context.Context) error { return f.prepare(ctx, next, run) })
 	})
 	if !errors.Is(err, errLevel) {

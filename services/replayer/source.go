@@ -273,14 +273,19 @@ func (s *source) while(ctx context.Context) (context.Context, context.CancelFunc
 // askSource asks the source's holder of the directory. An answer that does not come in time
 // never will: it is lost when the source ends, and starts again, before it was sent.
 func askSource[Reply any](ctx context.Context, s *source, kind string, request any) (Reply, error) {
+	return askReading[Reply](ctx, s, events.RevisionNewest, kind, request)
+}
+
+// askReading is askSource for a copy that speaks for its followers, too.
+func askReading[Reply any](ctx context.Context, s *source, reads events.Revision, kind string, request any) (Reply, error) {
 	ctx, cancel := s.during(ctx, askTime)
 	defer cancel()
-	return api.Call[Reply](ctx, s.link.Talk.Conn(), api.HolderSubject(s.directory, kind), request)
+	return api.CallReading[Reply](ctx, s.link.Talk.Conn(), api.HolderSubject(s.directory, kind), reads, request)
 }
 
 // report tells the source how far its client has come. twice: another copy does so in its name.
-func (s *source) report(ctx context.Context, position events.PositionCommitted) (twice bool, err error) {
-	reply, err := askSource[api.PositionReportReply](ctx, s, api.PositionReport, api.PositionReportRequest{Position: position})
+func (s *source) report(ctx context.Context, position events.PositionCommitted, reads events.Revision) (twice bool, err error) {
+	reply, err := askReading[api.PositionReportReply](ctx, s, reads, api.PositionReport, api.PositionReportRequest{Position: position})
 	return reply.Twice, err
 }
 

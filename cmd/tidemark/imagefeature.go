@@ -1,0 +1,72 @@
+package main
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+)
+
+const featureHelp = `. There are two:
+
+  read-only  Writes to the image are refused, at whatever site it is primary.
+  local      The image is not mirrored: for swap and scratch disks. Its writes go to a journal
+             that stays at this site. Other sites hold it empty, and so does this one once
+             another has been primary. Snapshots leave it out.
+
+A change of local keeps the content here, and copies it; no client may have the image open.
+It cannot be enabled while a known replica runs a version that does not understand it.`
+
+func newImageFeature(c *cli) *cobra.Command {
+	turn := func(verb, short string, enabled bool) *cobra.Command {
+		return &cobra.Command{
+			Use: verb + " POOL/DIR/IMAGE FEATURE", Short: short, Long: short + featureHelp, Args: takes(2, 2),
+			ValidArgsFunction: completeFeature,
+			RunE: c.action(func(ctx context.Context, args []string) error {
+				name, err := parseImage(args[0])
+				if err != nil {
+					return err
+				}
+				image, err := c.changeFeature(ctx, name, api.ImageFeatureRequest{Image: name.Image, Feature: args[1], Enabled: enabled})
+				if err != nil {
+					return err
+				}
+				return c.show(image, func(t *table) { imageRows(t, image) })
+			}),
+		}
+	}
+	return group("feature", "What an image does beside storing",
+		turn("enable", "Turn a feature on", true), turn("disable", "Turn a feature off", false))
+}
+
+func (c *cli) changeFeature(ctx context.Context, name events.ImageName, r api.ImageFeatureRequest) (api.Image, error) {
+	if r.Feature == events.FeatureLocal {
+		return longWork[api.Image](ctx, c, name.DirectoryName, "moving the content of "+name.String(), api.ImageFeature, r)
+	}
+	return shortWork[api.Image](ctx, c, name.DirectoryName, api.ImageFeature, r)
+}
+
+func completeFeature(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+	if len(args) != 1 {
+		return nil, cobra.ShellCompDirectiveNoFileComp
+	}
+	return events.Features(), cobra.ShellCompDirectiveNoFileComp
+}
+
+func isLocal(i api.Image) bool { return slices.Contains(i.Features, events.FeatureLocal) }
+
+// localImages names the local images of a directory, for a message; none if that cannot be asked.
+func (s *client) localImages(ctx context.Context, d api.Directory) string {
+	images, _ := hold[[]api.Image](ctx, s, d, api.ImageList, api.Nothing{})
+	var names []string
+	for _, image := range images {
+		if isLocal(image) {
+			names = append(names, image.Image)
+		}
+	}
+	return strings.Join(names, ", ")
+}

@@ -1,0 +1,36 @@
+package api
+
+import (
+	"context"
+	"strconv"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+)
+
+// readsHeader says which revision of a journal the sender of a request reads. It is no field, because a source of
+// an earlier version refuses fields that it does not know, and passes over headers.
+const readsHeader = "Tidemark-Reads"
+
+// readsKey is under what a request's context holds its [Reads].
+type readsKey struct{}
+
+// CallReading is [Call] for a follower, which says what it reads.
+func CallReading[Reply any](ctx context.Context, nc *nats.Conn, subject string, reads events.Revision, request any) (Reply, error) {
+	return call[Reply](ctx, nc, subject, nats.Header{readsHeader: {strconv.Itoa(int(reads))}}, request)
+}
+
+// Reads returns what the sender of a request has said that it reads.
+func Reads(ctx context.Context) events.Revision {
+	reads, _ := ctx.Value(readsKey{}).(events.Revision)
+	return reads
+}
+
+func withReads(ctx context.Context, header nats.Header) context.Context {
+	reads, err := strconv.ParseUint(header.Get(readsHeader), 10, 16)
+	if err != nil {
+		return ctx
+	}
+	return context.WithValue(ctx, readsKey{}, events.Revision(reads))
+}

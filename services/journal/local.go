@@ -1,0 +1,181 @@
+package journal
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/fault"
+	"tidemark/internal/replica"
+)
+
+// localImages keeps the content of a directory's local images during one life. The directory's own history says
+// which there are; the local journal is aligned with it at the opening and after every operation, so that no
+// crash between the two needs a rule of its own. It is opened, aligned and dropped only by who has the turn of
+// the directory's operations.
+type localImages struct {
+	life    *life
+	trouble chan struct{} // signalled when something is left for tend
+
+	mu      sync.Mutex              // over what follows; never held during I/O
+	journal *localJournal           // nil while none is open
+	failure error                   // why it is not aligned
+	moving  map[events.ImageID]bool // whose content is copied from one journal to the other
+}
+
+func newLocalImages(l *life) *localImages {
+	return &localImages{life: l, trouble: make(chan struct{}, 1), moving: map[events.ImageID]bool{}}
+}
+
+// current returns the local journal, nil if none is open, and why local images are not served.
+func (s *localImages) current() (*localJournal, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.failure == nil && s.journal != nil && s.journal.over() {
+		return s.journal, cmp.Or[error](s.journal.err, errClosed)
+	}
+	return s.journal, s.failure
+}
+
+func (s *localImages) setJournal(j *localJournal) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.journal = j
+}
+
+// content returns the image that holds the content of a local one.
+func (s *localImages) content(id events.ImageID) (*replica.Image, bool) {
+	if j, _ := s.current(); j != nil {
+		return j.replica.Lookup(contentName(id))
+	}
+	return nil, false
+}
+
+// session returns a handle on the content of a local image.
+func (s *localImages) session(id events.ImageID, name string) (*session, error) {
+	j, err := s.current()
+	if err != nil {
+		return nil, s.unserved(err)
+	}
+	if j != nil {
+		if content, ok := j.replica.Lookup(contentName(id)); ok {
+			return newSession(name, content, j.writer, j.ended), nil
+		}
+	}
+	return nil, fault.New(fault.NotReady, "the content of image %s is not open", name)
+}
+
+// begin opens the local journal, if there are local images. One that cannot be opened keeps no other image from
+// being served.
+func (s *localImages) begin(ctx context.Context) {
+	there, err := s.life.directory.localPlace().Exists()
+	if there || err != nil || slices.ContainsFunc(s.life.replica.Images(), replica.ImageInfo.Local) {
+		_ = s.align(ctx) // tend tells of it
+		signal(s.trouble)
+	}
+}
+
+// follow aligns the local journal after an operation.
+func (s *localImages) follow(ctx context.Context) {
+	if j, err := s.current(); (j != nil || err != nil) && s.align(ctx) != nil {
+		signal(s.trouble)
+	}
+}
+
+// tend opens the local journal again when it has failed, and clears up after a move that was cut short, until ctx
+// ends. It returns an error only if another node has the directory.
+func (s *localImages) tend(ctx context.Context) error {
+	for wait := reopenFirst; ; pause(ctx, wait) {
+		select {
+		case <-s.trouble:
+		case <-ctx.Done():
+			return nil
+		}
+		err := s.life.operations.alone(ctx, s.emptyMirrored) // and follow comes behind that
+		if _, failure := s.current(); failure != nil {
+			err = s.unserved(failure)
+		}
+		switch {
+		case err == nil, ctx.Err() != nil:
+			wait = reopenFirst
+		case takenOver(err):
+			return err
+		default:
+			wait = min(2*wait, reopenLast)
+			s.life.directory.log.Error("local images are not in order; it will be tried again", "error", err, "wait", wait)
+			signal(s.trouble)
+		}
+	}
+}
+
+// align makes the local journal what the directory's history wants, and notes why if it cannot.
+func (s *localImages) align(ctx context.Context) (err error) {
+	defer func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.failure = err
+	}()
+	wanted, err := s.wanted(ctx)
+	if err != nil {
+		return err
+	}
+	if len(wanted) == 0 {
+		return s.drop(ctx)
+	}
+	j, err := s.open(ctx)
+	if err != nil {
+		return err
+	}
+	return j.align(wanted)
+}
+
+// wanted returns the images whose content the local journal has to hold. What it leaves out is deleted, so it
+// answers only while it is sure what the directory's journal holds, and counts an operation that may yet come true.
+func (s *localImages) wanted(ctx context.Context) ([]replica.ImageInfo, error) {
+	if err := cmp.Or(s.life.tail.Drain(ctx), s.life.writer.failed()); err != nil {
+		return nil, err
+	}
+	unfinished := s.life.replica.Unfinished()
+	return slices.DeleteFunc(s.life.replica.Images(), func(image replica.ImageInfo) bool {
+		enables := func(o replica.Operation) bool { return o.Intent == localChanged(image.ID, true) }
+		return !image.Local() && !s.moves(image.ID) && !slices.ContainsFunc(unfinished, enables)
+	}), nil
+}
+
+// open returns a local journal that takes changes.
+func (s *localImages) open(ctx context.Context) (*localJournal, error) {
+	j, _ := s.current()
+	switch {
+	case j == nil:
+	case !j.over():
+		return j, nil
+	case takenOver(j.close()):
+		return nil, j.err
+	default:
+		s.life.directory.log.Error("the local journal has failed; it is opened again", "error", j.err)
+	}
+	j, err := s.life.directory.openLocal(ctx, func() { signal(s.trouble) })
+	if err == nil { // else the one that has failed stays, for close to tell of
+		s.setJournal(j)
+	}
+	return j, err
+}
+
+// drop deletes the local journal with all that it holds.
+func (s *localImages) drop(ctx context.Context) error {
+	if err := s.close(); takenOver(err) { // any other is about what nobody wants any more
+		return err
+	}
+	s.setJournal(nil)
+	return s.life.directory.localPlace().Drop(ctx)
+}
+
+// close makes safe what was written to local images.
+func (s *localImages) close() error {
+	if j, _ := s.current(); j != nil {
+		return j.close()
+	}
+	return nil
+}

@@ -1,0 +1,160 @@
+package journal
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strconv"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/bus"
+	"tidemark/internal/holder"
+	"tidemark/internal/replica"
+	"tidemark/internal/tail"
+)
+
+// localBytesMax bounds a local journal. Nobody follows it, so it holds little more than what lies between two
+// checkpoints.
+const localBytesMax = 2 * tail.CheckpointBytes
+
+// localJournal is one opening of a directory's second history, which stays at the site: a log, a replica, and
+// the same writer and tail between them as the first one has.
+type localJournal struct {
+	directory  *directory
+	replica    *replica.Replica
+	log        *bus.Log
+	tail       *tail.Tail
+	writer     *writer
+	operations *operations
+
+	stop  context.CancelFunc
+	ended chan struct{} // closed when the replica is
+	err   error         // why; known once ended
+}
+
+// openLocal opens the local journal, an empty one if there is none. It takes changes until ctx ends or it is closed.
+// failed is called if it ends for another reason.
+func (d *directory) openLocal(ctx context.Context, failed func()) (*localJournal, error) {
+	j, err := d.newLocal(ctx)
+	if err != nil {
+		return nil, err
+	}
+	ctx, j.stop = context.WithCancel(ctx)
+	ready := make(chan struct{})
+	go func() {
+		err := j.tail.While(ctx, func(ctx context.Context) error { return j.serve(ctx, ready) })
+		j.err = errors.Join(err, j.replica.Close())
+		close(j.ended)
+		if ctx.Err() == nil {
+			failed()
+		}
+	}()
+	select {
+	case <-ready:
+	case <-j.ended:
+		return nil, cmp.Or(j.close(), ctx.Err())
+	}
+	if err := j.operations.recover(ctx); err != nil {
+		return nil, errors.Join(err, j.close())
+	}
+	return j, nil
+}
+
+// newLocal opens the replica and the log, and lays a tail between them.
+func (d *directory) newLocal(ctx context.Context) (*localJournal, error) {
+	deps, at := d.service.deps, d.localPlace()
+	r, err := replica.Open(at.FS, replica.Local(at.Folder))
+	if errors.Is(err, replica.ErrNotFound) {
+		r, err = replica.Create(at.FS, replica.Local(at.Folder), replica.Identity{Directory: d.id, Name: d.name, History: at.Stream})
+	}
+	if err != nil {
+		return nil, err
+	}
+	j := &localJournal{directory: d, replica: r, ended: make(chan struct{})}
+	j.log, err = deps.Bus.OpenLog(ctx, events.Stream{
+		Name: at.Stream, Subjects: []string{j.subject()}, MaxBytes: min(cmp.Or(deps.JournalBytesMax, localBytesMax), localBytesMax),
+	})
+	if err != nil {
+		return nil, errors.Join(err, r.Close())
+	}
+	cfg := d.tailConfig(r, j.log)
+	cfg.OnApplied = func(m events.JournalMessage) { j.writer.applied(m) }
+	cfg.TrimBelow = func() events.Position { return tail.Everything }
+	j.tail = tail.New(cfg)
+	return j, nil
+}
+
+func (d *directory) localPlace() holder.Local {
+	return d.service.shared.Local(d.service.deps.FS, d.tenure, d.id, d.name)
+}
+
+func (j *localJournal) subject() string {
+	return events.LocalSubject(j.directory.service.deps.Node.Site.Name, j.directory.id)
+}
+
+// serve takes the log over, and then changes until ctx ends. All of them are safe when it returns nil.
+func (j *localJournal) serve(ctx context.Context, ready chan<- struct{}) error {
+	err := bus.ErrOvertaken // a former owner may still be writing
+	for tries := 0; tries < claimTries && errors.Is(err, bus.ErrOvertaken); tries++ {
+		err = j.takeOver(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	j.operations = newOperations(ctx, j.writer, func(events.Event) error { return nil })
+	close(ready)
+	group, inner := errgroup.WithContext(ctx)
+	group.Go(func() error { return j.writer.run(inner) })
+	group.Go(func() error { return j.writer.watchRoom(inner) })
+	if err := group.Wait(); err != nil {
+		return err
+	}
+	return finish(context.WithoutCancel(ctx), j.tail)
+}
+
+// takeOver replays the log and claims a tag behind its end, which fences every earlier writer. The tenure is
+// looked at in between, for the reason that [life.claimTag] gives.
+func (j *localJournal) takeOver(ctx context.Context) error {
+	if err := replay(ctx, j.tail); err != nil {
+		return err
+	}
+	if err := j.directory.tenure.Check(ctx); err != nil {
+		return err
+	}
+	tag, err := j.tail.Marks().Logged.Position.Tag().Next(0) // no other site gives out tags of this history
+	if err != nil {
+		return err
+	}
+	if _, err := j.claim(ctx, tag, events.TagOpened); err != nil {
+		return err
+	}
+	return j.tail.Drain(ctx)
+}
+
+// claim logs a tag behind the log's end. The first one brings the writer.
+func (j *localJournal) claim(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error) {
+	claim := j.directory.newClaim(tag, reason, j.tail)
+	err := appendClaim(ctx, j.log, j.tail, j.subject(), claim, func() {
+		if j.writer == nil {
+			j.writer = newWriter(j.replica, j.log, j.tail, j.subject(), j.directory.service.deps.Settings, claim.Mark)
+			j.writer.claim = j.claim
+		}
+	})
+	return claim.Mark, err
+}
+
+// contentName is the name of the image that holds a local image's content. Numbers, unlike names, never change
+// and are never used again.
+func contentName(id events.ImageID) string { return strconv.FormatUint(uint64(id), 10) }
+
+// over reports whether it has ended.
+func (j *localJournal) over() bool { return isClosed(j.ended) }
+
+// close makes safe what was taken, or says why it could not.
+func (j *localJournal) close() error {
+	j.stop()
+	<-j.ended
+	return j.err
+}
