@@ -1,5 +1,12 @@
 package events
 
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/cespare/xxhash/v2"
+)
+
 // Direction says which way a peer's directories may flow.
 type Direction string
 
@@ -68,6 +75,29 @@ type PeerAdded struct {
 	Key string `json:"key,omitempty"`
 	// Auth is set if the peer's NATS lets only users in: this site comes with its own key.
 	Auth bool `json:"auth,omitempty"`
+	// RemotePool is the pool's name at the peer; empty where it is the same.
+	RemotePool string `json:"remote_pool,omitempty"`
+	// SameSite is set where the other pool is of this site. The pool that follows has the site itself for its peer;
+	// the one that is followed knows the other by [CopyPeer].
+	SameSite bool `json:"same_site,omitempty"`
+}
+
+// PoolThere returns the pool's name at the peer.
+func (f PeerAdded) PoolThere() string { return cmp.Or(f.RemotePool, f.Pool) }
+
+// There returns the name that a directory of the pool has at the peer.
+func (f PeerAdded) There(name DirectoryName) DirectoryName {
+	name.Pool = cmp.Or(f.RemotePool, name.Pool)
+	return name
+}
+
+// FollowsOwnSite reports whether the pool holds copies of another pool of its site.
+func (f PeerAdded) FollowsOwnSite() bool { return f.SameSite && f.Direction == ReceiveOnly }
+
+// CopyPeer returns the UUID and the name by which a pool that follows another of its own site is known to that one.
+// By those of the site, a journal would take the copy for its owner's.
+func CopyPeer(uuid, site, pool string) (peer, name string) {
+	return fmt.Sprintf("%016x", xxhash.Sum64String(uuid+"/"+pool)), site + ":" + pool
 }
 
 // PeerRemoved says that a site is no longer a peer of a pool.

@@ -31,7 +31,8 @@ func newImageFeature(c *cli) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				image, err := c.changeFeature(ctx, name, api.ImageFeatureRequest{Image: name.Image, Feature: args[1], Enabled: enabled})
+				image, err := longWork[api.Image](ctx, c, name.DirectoryName, "changing "+name.String(), api.ImageFeature,
+					api.ImageFeatureRequest{Image: name.Image, Feature: args[1], Enabled: enabled})
 				if err != nil {
 					return err
 				}
@@ -41,13 +42,6 @@ func newImageFeature(c *cli) *cobra.Command {
 	}
 	return group("feature", "What an image does beside storing",
 		turn("enable", "Turn a feature on", true), turn("disable", "Turn a feature off", false))
-}
-
-func (c *cli) changeFeature(ctx context.Context, name events.ImageName, r api.ImageFeatureRequest) (api.Image, error) {
-	if r.Feature == events.FeatureLocal {
-		return longWork[api.Image](ctx, c, name.DirectoryName, "moving the content of "+name.String(), api.ImageFeature, r)
-	}
-	return shortWork[api.Image](ctx, c, name.DirectoryName, api.ImageFeature, r)
 }
 
 func completeFeature(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
@@ -61,6 +55,8 @@ func isLocal(i api.Image) bool { return slices.Contains(i.Features, events.Featu
 
 // localImages names the local images of a directory, for a message; none if that cannot be asked.
 func (s *client) localImages(ctx context.Context, d api.Directory) string {
+	ctx, cancel := context.WithTimeout(ctx, lossTime)
+	defer cancel()
 	images, _ := hold[[]api.Image](ctx, s, d, api.ImageList, api.Nothing{})
 	var names []string
 	for _, image := range images {
@@ -69,4 +65,12 @@ func (s *client) localImages(ctx context.Context, d api.Directory) string {
 		}
 	}
 	return strings.Join(names, ", ")
+}
+
+// whatIsLocal says what a change of the primary does to local images.
+func whatIsLocal(ctx context.Context, s *client, d api.Directory) []string {
+	if local := s.localImages(ctx, d); local != "" {
+		return []string{"local images begin empty whenever another site becomes primary: " + local}
+	}
+	return nil
 }

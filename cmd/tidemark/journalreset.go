@@ -71,7 +71,7 @@ afterwards. That is refused while they can be opened. Other images and replicas 
 }
 
 func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
-	emptied, err := shortWork[[]string](ctx, c, name, api.JournalResetLocal, api.Nothing{})
+	emptied, err := longWork[[]string](ctx, c, name, "emptying the local images of "+name.String(), api.JournalResetLocal, api.Nothing{})
 	if err != nil {
 		return err
 	}

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"sync"
 
 	"tidemark/events"
 	"tidemark/internal/api"
@@ -22,20 +23,12 @@ func longWork[Reply any](ctx context.Context, c *cli, name events.DirectoryName,
 	}
 	bar := c.progress()
 	bar.unit = func(n uint64) string { return fmt.Sprintf("%d objects", n) }
-	bar.begin(stage)
+	begin := sync.OnceFunc(func() { bar.begin(stage) }) // not of what is refused, or done at once
 	defer bar.end()
 	return holdLong[Reply](ctx, s, d, c.timeout, request, body, func(p api.Progress) {
+		begin()
 		if p.ObjectsTotal > 0 { // else how much there is to do is not known yet
 			bar.at(p.Objects, p.ObjectsTotal)
 		}
 	})
-}
-
-// shortWork asks for what is done within the command's time-out, in a command that may also ask for [longWork].
-func shortWork[Reply any](ctx context.Context, c *cli, name events.DirectoryName, request string, body any) (Reply, error) {
-	s := c.client()
-	defer s.close()
-	ctx, cancel := context.WithTimeout(ctx, c.timeout)
-	defer cancel()
-	return holder[Reply](ctx, s, name, request, body)
 }

@@ -138,6 +138,7 @@ func isKept(name events.DirectoryName, role events.Role, keep, heard string, ope
 	case role == events.Slave && !open && !slices.ContainsFunc(copies, owns):
 		return nil
 	}
-	promote := advice.Place{URL: copies[i].URL}.Says("mirror", "promote", "--keep", keep, name.String())
+	there := advice.Place{URL: copies[i].URL, Pool: copies[i].RemotePool}
+	promote := there.Says("mirror", "promote", "--keep", keep, there.Calls(name))
 	return fault.New(fault.Busy, "site %s is not primary of %s, so nobody could follow it: `%s` makes it primary", keep, name, promote)
 }

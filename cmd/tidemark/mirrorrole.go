@@ -73,6 +73,7 @@ and POOL/ the pool's root directory.`,
 			d, err := s.promote(ctx, name, force)
 			return roleChange{Directory: d, Lost: lost}, err
 		},
+		notes: whatIsLocal,
 	})
 	return cmd
 }
@@ -93,7 +94,9 @@ means every directory of the pool that is primary here, and POOL/ the pool's roo
 			}
 			return roleChange{Directory: d}, err
 		},
-		notes: whoLacksTheEnd,
+		notes: func(ctx context.Context, s *client, d api.Directory) []string {
+			return append(whoLacksTheEnd(ctx, s, d), whatIsLocal(ctx, s, d)...)
+		},
 	})
 	return cmd
 }

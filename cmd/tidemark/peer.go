@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -79,6 +80,9 @@ func peerLines(peers []api.Peer, known api.Contacts) []peerLine {
 	lines := make([]peerLine, len(peers))
 	for i, p := range peers {
 		lines[i] = peerLine{p, api.Reach{State: api.ContactUnknown}}
+		if p.SameSite {
+			lines[i].State = api.Reachable
+		}
 		for _, c := range known.Peers {
 			if c.Peer == p.Peer {
 				lines[i].Reach = c.Reach
@@ -89,13 +93,13 @@ func peerLines(peers []api.Peer, known api.Contacts) []peerLine {
 }
 
 func contactRows(t *table, lines []peerLine) {
-	t.row("SITE", "PEER", "DIRECTION", "URL", "SINCE", "STATE", "STATE SINCE", "FAILURES", "RECOVERIES")
+	t.row("SITE", "PEER", "DIRECTION", "URL", "SINCE", "STATE", "STATE SINCE", "FAILURES", "RECOVERIES", "REMOTE POOL")
 	for _, p := range lines {
 		since := "-"
 		if p.StateSince != 0 {
 			since = p.StateSince.Time().Format(time.RFC3339)
 		}
-		t.row(p.Site, p.Peer.Peer, p.Direction, redact.URL(p.URL), p.Since.Time().Format(time.RFC3339), p.State, since, p.Failures, p.Recoveries)
+		t.row(p.Site, p.Peer.Peer, p.Direction, redact.URL(p.URL), p.Since.Time().Format(time.RFC3339), p.State, since, p.Failures, p.Recoveries, cmp.Or(p.RemotePool, "-"))
 	}
 }
 
@@ -136,10 +140,14 @@ func newTokenCreate(c *cli) *cobra.Command {
 }
 
 func newTokenImport(c *cli) *cobra.Command {
-	var file string
+	var file, remotePool string
 	direction := string(events.ReceiveAndSend)
 	cmd := &cobra.Command{
 		Use: "import-token POOL", Short: "Become a peer of the site that a token comes from", Args: takes(1, 1),
+		Long: `Makes this site a peer of the one that created a token, for one pool.
+
+With --remote-pool the pool here follows a pool of another name. That one may be of this very site:
+the pool here must then be new, it only receives, and its replicas cannot be promoted.`,
 		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
 			pool, err := parsePool(args[0])
 			if err != nil {
@@ -154,7 +162,7 @@ func newTokenImport(c *cli) *cobra.Command {
 				return err
 			}
 			peer, err := call[api.Peer](ctx, s, api.PeerImport, api.PeerImportRequest{
-				Pool: pool.Pool, Token: token, Direction: way,
+				Pool: pool.Pool, Token: token, Direction: way, RemotePool: remotePool,
 			})
 			if err != nil {
 				return err
@@ -163,6 +171,7 @@ func newTokenImport(c *cli) *cobra.Command {
 		}),
 	}
 	cmd.Flags().StringVar(&file, "token-file", "-", "`file` that holds the token, - for standard input")
+	cmd.Flags().StringVar(&remotePool, "remote-pool", "", "the `pool` that the token is for, if that has another name")
 	cmd.Flags().StringVar(&direction, "direction", direction, "rx-tx: both sites may follow each other; rx-only: this one follows")
 	return cmd
 }

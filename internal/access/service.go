@@ -23,8 +23,10 @@ func Services() []string { return []string{Journal, Replayer, Policy, Notifier} 
 // [Node] is all of them.
 func Service(site, service string) Grant {
 	switch service {
-	case Journal, Replayer:
+	case Journal:
 		return Join(service, process(), holder(site, service))
+	case Replayer:
+		return Join(service, process(), holder(site, service), copying())
 	case Policy:
 		return Join(service, process(), policy())
 	case Notifier:
@@ -90,6 +92,15 @@ func holder(site, service string) Grant {
 	}
 }
 
+// copying is what a replayer asks that follows a pool of its own site.
+func copying() Grant {
+	g := Grant{Publish: []string{api.SharedResolves}}
+	for _, request := range copyRequests() {
+		g.Publish = append(g.Publish, api.HolderSubject("*", request))
+	}
+	return g
+}
+
 // readOnly is what [read] grants beyond a look at how the stream stands, which everybody needs
 // who makes sure that it is there.
 func readOnly(stream string) []string {
@@ -105,6 +116,8 @@ func policy() Grant {
 				events.PoolsSubject, events.DirectoriesSubject, events.NotifySubject, events.LifecyclesSubject,
 				api.HolderSubject("*", api.DirectoryStatus),
 				api.HolderSubject("*", api.ImageList),
+				// A pool that follows another of the site asks here what it would ask a peer.
+				api.SharedResolves, api.SharedLists, api.HolderSubject("*", api.HistoryRead), api.PaceSubjects,
 				events.FenceSubject("*"),
 			},
 		),

@@ -5,6 +5,7 @@
 package advice
 
 import (
+	"cmp"
 	"regexp"
 	"strings"
 
@@ -16,6 +17,8 @@ import (
 type Place struct {
 	Site string
 	URL  string // where its NATS is reached; empty: not known
+	// Pool is what the directory's pool is called there; empty: as here.
+	Pool string
 	// Primary: it is, as far as is known.
 	Primary bool
 	// Broken: its copy cannot be opened, so nothing of it can be kept. Lost: only its journal has lost
@@ -24,7 +27,10 @@ type Place struct {
 }
 
 // PlaceOf returns a peer.
-func PlaceOf(p events.PeerAdded) Place { return Place{Site: p.Site, URL: p.URL} }
+func PlaceOf(p events.PeerAdded) Place { return Place{Site: p.Site, URL: p.URL, Pool: p.RemotePool} }
+
+// Calls returns what a directory is called at the site.
+func (p Place) Calls(name events.DirectoryName) string { return cmp.Or(p.Pool, name.Pool) + name.Path }
 
 // Keep returns the commands after which the content of one site is everywhere, in one line.
 func Keep(name events.DirectoryName, keep Place, others ...Place) string {
@@ -33,7 +39,7 @@ func Keep(name events.DirectoryName, keep Place, others ...Place) string {
 	case keep.Lost:
 		steps = append(steps, keep.reset(name))
 	case !keep.Primary:
-		steps = append(steps, keep.Says("mirror", "promote", "--force", "--keep", keep.Site, name.String()))
+		steps = append(steps, keep.Says("mirror", "promote", "--force", "--keep", keep.Site, keep.Calls(name)))
 	}
 	for _, p := range others {
 		if p.Lost {
@@ -45,20 +51,20 @@ func Keep(name events.DirectoryName, keep Place, others ...Place) string {
 }
 
 func (p Place) reset(name events.DirectoryName) string {
-	return p.Says("journal", "reset", "--keep", p.Site, name.String())
+	return p.Says("journal", "reset", "--keep", p.Site, p.Calls(name))
 }
 
 // Resync returns the command with which a site gives its own changes up for those of another, and
 // keeps them as conflict images. keep is empty where nobody knows who is primary.
 func Resync(name events.DirectoryName, at Place, keep string) string {
 	words := []string{"mirror", "resync"}
-	if keep != "" {
+	if keep != "" && keep != at.Site { // a copy in the site of its primary would refuse that
 		words = append(words, "--keep", keep)
 	}
 	if !at.Broken {
 		words = append(words, "--keep-refused")
 	}
-	return at.Says(append(words, name.String())...)
+	return at.Says(append(words, at.Calls(name))...)
 }
 
 // Command returns a command that is said to whichever site it is printed at; see [SaidTo].

@@ -27,6 +27,8 @@ type PeerImportRequest struct {
 	Pool      string           `json:"pool"`
 	Token     string           `json:"token"`
 	Direction events.Direction `json:"direction"`
+	// RemotePool is the pool that the token is for, if that has another name.
+	RemotePool string `json:"remote_pool,omitempty"`
 }
 
 // JoinRequest is what an importing site says to the token's site.
@@ -44,6 +46,8 @@ type JoinRequest struct {
 	Key string `json:"key,omitempty"`
 	// Auth: the NATS at URL lets only users in.
 	Auth bool `json:"auth,omitempty"`
+	// RemotePool is the pool's name at the importing site, if that is another. The first release refuses it.
+	RemotePool string `json:"remote_pool,omitempty"`
 }
 
 // JoinReply tells the importing site whom it joined, and which site numbers are taken.
@@ -67,6 +71,10 @@ type Peer struct {
 	URL       string           `json:"url"`
 	Direction events.Direction `json:"direction"`
 	Since     events.Instant   `json:"since"`
+	// RemotePool is the pool's name there, if that is another.
+	RemotePool string `json:"remote_pool,omitempty"`
+	// SameSite: that pool is of this site.
+	SameSite bool `json:"same_site,omitempty"`
 }
 
 // PeerRemoveRequest names a peer by UUID or site name.
@@ -161,7 +169,7 @@ type Address struct {
 type Greeting struct {
 	Correspondents
 	Address          // without a URL if it only receives
-	Pools   []string `json:"pools"` // that it shares with the other site, as far as it knows
+	Pools   []string `json:"pools"` // that it shares with the other site, as far as it knows, by their names there
 	// Answering: it is made to answer another greeting, and is answered from what is known.
 	Answering bool `json:"answering,omitempty"`
 }
@@ -178,7 +186,7 @@ type GreetingReply struct {
 	Ended []Ending `json:"ended,omitempty"`
 }
 
-// Ending names a relation of two sites that is over.
+// Ending names a relation of two sites that is over. The pool is called as at the site that is asked.
 type Ending struct {
 	Pool  string `json:"pool"`
 	Token string `json:"token,omitempty"` // that brought them together

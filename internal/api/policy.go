@@ -1,9 +1,12 @@
 package api
 
 import (
+	"context"
 	"fmt"
 	"strconv"
 	"time"
+
+	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
 )
@@ -49,6 +52,12 @@ func shared(pool, request string) string { return "tidemark.api.shared." + pool 
 
 // SharedResolve is where a peer asks for a directory of a pool: [DirectoryResolve].
 func SharedResolve(pool string) string { return shared(events.Token(pool), sharedResolve) }
+
+// ResolveAt asks a peer for its copy of a directory, which is named as it is here.
+func ResolveAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, name events.DirectoryName) (Directory, error) {
+	there := peer.There(name)
+	return Call[Directory](ctx, nc, SharedResolve(there.Pool), there)
+}
 
 // SharedList is where a peer asks for the directories of a pool: [DirectoryList].
 func SharedList(pool string) string { return shared(events.Token(pool), sharedList) }
@@ -197,6 +206,8 @@ type PeerCopy struct {
 	Site string      `json:"site"`
 	URL  string      `json:"url,omitempty"` // where its NATS is reached
 	Role events.Role `json:"role"`          // empty: it has no copy, or cannot be asked
+	// RemotePool is the pool's name there, if that is another.
+	RemotePool string `json:"remote_pool,omitempty"`
 	// Other: it is another directory of the name, and has nothing to do with the one here.
 	Other bool `json:"other,omitempty"`
 	// Promoting is set while it is about to own the directory.

@@ -23,6 +23,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -113,6 +114,7 @@ type Bus struct {
 	// that has more than 64 MiB outstanding.
 	pullBytes int
 	guest     bool
+	cfg       Config // see Entrance
 }
 
 // Connect reaches the server; it returns an error if that fails at the first try, and
@@ -131,7 +133,7 @@ func Connect(cfg Config) (*Bus, error) {
 		nc.Close()
 		return nil, fmt.Errorf("set up JetStream: %w", err)
 	}
-	b := &Bus{nc: nc, js: takenBy{js}, syncer: cfg.Syncer, space: cfg.Space, dial: cfg.Dial, key: cfg.Key, log: cfg.Log, pullBytes: pullBytes, guest: cfg.Guest}
+	b := &Bus{nc: nc, js: takenBy{js}, syncer: cfg.Syncer, space: cfg.Space, dial: cfg.Dial, key: cfg.Key, log: cfg.Log, pullBytes: pullBytes, guest: cfg.Guest, cfg: cfg}
 	if b.syncer == nil {
 		b.syncer = Unsynced{}
 	}
@@ -145,7 +147,8 @@ func Connect(cfg Config) (*Bus, error) {
 }
 
 func options(cfg Config) ([]nats.Option, error) {
-	opts := append([]nats.Option{
+	entrance, err := entrance(cfg)
+	return append([]nats.Option{
 		nats.Name(cfg.Name),
 		nats.MaxReconnects(-1),
 		nats.ReconnectWait(reconnectWait),
@@ -153,8 +156,17 @@ func options(cfg Config) ([]nats.Option, error) {
 		nats.PingInterval(pingInterval),
 		nats.MaxPingsOutstanding(pingsLost),
 		Reporting(cfg.Log),
-	}, cfg.Options...)
-	opts = append(opts, cfg.Key.Options()...)
+	}, entrance...), err
+}
+
+// Entrance returns what a further connection needs to reach the same server as the same user.
+func (b *Bus) Entrance() (url string, options []nats.Option, err error) {
+	options, err = entrance(b.cfg)
+	return b.cfg.URL, options, err
+}
+
+func entrance(cfg Config) ([]nats.Option, error) {
+	opts := slices.Concat(cfg.Options, cfg.Key.Options())
 	if cfg.Creds != "" {
 		credentials, err := keys.Credentials(cfg.Creds)
 		if err != nil {

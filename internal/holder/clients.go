@@ -34,6 +34,15 @@ func NewClients(node site.Node) *Clients {
 // Self is the name under which this node's own replicas keep their commit positions.
 func (c *Clients) Self() string { return clientName(c.node.Site.Name, c.node.Name) }
 
+// As returns the client's name and the site's UUID by which this node is known to a peer that it follows.
+func (c *Clients) As(peer events.PeerAdded) (client, site string) {
+	site, name := c.node.Site.UUID, c.node.Site.Name
+	if peer.SameSite {
+		site, name = events.CopyPeer(site, name, peer.Pool)
+	}
+	return events.DeriveName(clientName(name, c.node.Name), ""), site
+}
+
 func clientName(site, node string) string { return site + "." + node }
 
 // Follow keeps the folds of POOLS and POSITIONS up to date until ctx ends.

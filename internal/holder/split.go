@@ -51,7 +51,11 @@ func (p Parting) Describe(ctx context.Context, at Holding) *api.Split {
 // choices are the command lines of which one resolves a split brain with a peer.
 func (p Parting) choices(peer events.PeerAdded) []string {
 	ours := advice.Place{Site: p.Self.Site.Name, URL: p.Self.URL, Primary: p.Primary}
-	theirs := advice.Place{Site: peer.Site, URL: peer.URL, Primary: p.TheirsPrimary}
+	if peer.SameSite { // such a copy is never promoted
+		return []string{advice.Resync(p.Name, ours, "") + " # keeps the history of " + peer.There(p.Name).String()}
+	}
+	theirs := advice.PlaceOf(peer)
+	theirs.Primary = p.TheirsPrimary
 	var others []advice.Place
 	for _, o := range p.Others {
 		if o.Peer != peer.Peer && o.Peer != p.Self.Site.UUID {

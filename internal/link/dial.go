@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -129,11 +130,11 @@ func connect(ctx context.Context, to address) (*Wire, error) {
 	d := &dialer{ctx: ctx, traffic: newTraffic()}
 	b, err := bus.Connect(bus.Config{
 		Name: to.name, URL: to.url, Log: to.log, PullBytes: pullBytes, Guest: to.guest,
-		Options: append([]nats.Option{
-			nats.NoReconnect(), nats.Timeout(dialTime), nats.SetCustomDialer(d),
+		Options: slices.Concat(to.options, []nats.Option{
+			nats.NoReconnect(), nats.Timeout(dialTime), d.install,
 			nats.PingInterval(time.Hour), // the link asks by itself
 			nats.ClosedHandler(func(*nats.Conn) { end() }),
-		}, to.options...),
+		}),
 	})
 	if err == nil && !d.keep() {
 		b.Close()
@@ -151,11 +152,26 @@ type dialer struct {
 	ctx     context.Context //nolint:containedctx // nats.go has none to give
 	traffic *traffic
 	stop    []func() bool
+	inside  nats.InProcessConnProvider // of a server in this process
 }
+
+// install is an option that has the dialer make the connections, also those to a server in this process.
+func (d *dialer) install(o *nats.Options) error {
+	if o.CustomDialer = d; o.InProcessServer != nil {
+		d.inside, o.InProcessServer = o.InProcessServer, d
+	}
+	return nil
+}
+
+// InProcessConn implements [nats.InProcessConnProvider].
+func (d *dialer) InProcessConn() (net.Conn, error) { return d.watch(d.inside.InProcessConn()) }
 
 // Dial implements [nats.CustomDialer].
 func (d *dialer) Dial(network, address string) (net.Conn, error) {
-	conn, err := (&net.Dialer{}).DialContext(d.ctx, network, address)
+	return d.watch((&net.Dialer{}).DialContext(d.ctx, network, address))
+}
+
+func (d *dialer) watch(conn net.Conn, err error) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}

@@ -165,7 +165,7 @@ func (l *Links) pending(at key, peer events.PeerAdded) *pending {
 
 // connect makes both connections.
 func (l *Links) connect(peer events.PeerAdded) (*Link, error) {
-	options, err := l.dialer.Options(peer)
+	url, options, err := l.dialer.Route(peer)
 	if err != nil {
 		return nil, err
 	}
@@ -173,7 +173,7 @@ func (l *Links) connect(peer events.PeerAdded) (*Link, error) {
 	var group errgroup.Group
 	for what, wire := range map[string]**Wire{"": &link.Talk, ", data": &link.Bulk} {
 		group.Go(func() (err error) {
-			*wire, err = dial(l.ctx, address{l.name + what, peer.URL, peer.Auth, l.log.With("site", peer.Site), options})
+			*wire, err = dial(l.ctx, address{l.name + what, url, peer.Auth, l.log.With("site", peer.Site), options})
 			return err
 		})
 	}

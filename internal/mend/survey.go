@@ -23,6 +23,9 @@ type witness struct {
 	tag   *events.TagClaimed
 	// copied: there is a copy here; unlogged: and no journal that it could go on from.
 	copied, unlogged bool
+	history          string // as its copy here says
+	// second: the tags of this site in it may be those of a directory in another pool.
+	second bool
 }
 
 // survey is everything that is left of a site.
@@ -79,7 +82,11 @@ func lookAround(ctx context.Context, b *bus.Bus, data string) (*survey, error) {
 		l.damaged = l.damaged || l.misses(s.directories())
 		s.streams[l.Name] = l
 	}
-	return s, s.lookIntoJournals(ctx, b)
+	if err := s.lookIntoJournals(ctx, b); err != nil {
+		return nil, err
+	}
+	s.findSecondCopies()
+	return s, nil
 }
 
 // goOn has streams that have lost their end go on behind what was noted of them in others.
@@ -166,6 +173,7 @@ func (s *survey) lookIntoCopies(data string) error {
 		}
 		w := s.witness(id)
 		w.name, w.owned, w.copied = identity.Name, identity.History == string(id), true
+		w.history = identity.History
 		for _, t := range tags {
 			w.claimed(&t)
 		}
@@ -244,7 +252,7 @@ func (s *survey) identity() site.Site {
 
 // role returns what this site's copy of a directory is by the last tag that anybody here knows.
 func (w *witness) role(site string) events.Role {
-	if w.tag == nil && w.owned || w.tag != nil && w.tag.Site == site && w.tag.Reason != events.TagDemoted {
+	if w.tag == nil && w.owned || w.tag != nil && w.tag.Site == site && w.tag.Reason != events.TagDemoted && !w.second {
 		return events.Master
 	}
 	return events.Slave

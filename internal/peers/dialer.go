@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/keys"
 )
@@ -19,6 +20,9 @@ type Dialer struct {
 	Key *keys.Key
 	// Trust is what a peer's certificate is checked with.
 	Trust *tls.Config
+	// Home is the site's own NATS, where a pool follows another of the site. The address that peers are
+	// given may not lead there from here.
+	Home *bus.Bus
 }
 
 // Public returns the public half of the site's key; empty: it has none.
@@ -27,6 +31,15 @@ func (d Dialer) Public() string {
 		return ""
 	}
 	return d.Key.Public()
+}
+
+// Route returns where a peer is connected to, and with what.
+func (d Dialer) Route(peer events.PeerAdded) (url string, options []nats.Option, err error) {
+	if peer.SameSite {
+		return d.Home.Entrance()
+	}
+	options, err = d.Options(peer)
+	return peer.URL, options, err
 }
 
 // Options returns what a connection to a peer needs besides its address.

@@ -3,6 +3,7 @@
 package peers
 
 import (
+	"slices"
 	"sync"
 
 	"tidemark/events"
@@ -55,6 +56,11 @@ func (p *Peers) Receivable(pool string) []events.PeerAdded {
 		}
 	}
 	return list
+}
+
+// Elsewhere is [Peers.Receivable] without this site itself: those that may have what is primary in the pool.
+func (p *Peers) Elsewhere(pool string) []events.PeerAdded {
+	return slices.DeleteFunc(p.Receivable(pool), func(peer events.PeerAdded) bool { return peer.SameSite })
 }
 
 // Check returns an error if the site of that UUID may not follow a pool's directories

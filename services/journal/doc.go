@@ -62,6 +62,14 @@
 //   - Tag and entry numbers: a claim is entry 0 of its tag, so an opening starts at 1. A tag
 //     whose entries run out is followed by another inside the same life (marker.go, begin).
 //
+// # Local images
+//
+// The content of an image with the feature local lies in a second history, which stays at the site
+// (localjournal.go). A session is bound to the writer of the one or the other (life.use). local.go keeps the
+// second aligned with the first, localmove.go changes the feature, localdamage.go gives content up. A local
+// journal that fails is opened again by itself and holds up no other image; one that finds another writer
+// fences the directory.
+//
 // # States of a directory
 //
 //	closed ──> opening ──> replaying ──> flushing ──> ready <──> importing

@@ -92,7 +92,7 @@ func (w *watch) surveys() []survey {
 	}
 	var all []survey
 	for pool, directories := range pools {
-		peers := w.service.clients.Peers.Receivable(pool)
+		peers := w.service.clients.Peers.Elsewhere(pool)
 		for _, d := range directories {
 			d.keepSplits(func(peer string) bool {
 				return slices.ContainsFunc(peers, func(p events.PeerAdded) bool { return p.Peer == peer })
@@ -171,7 +171,7 @@ func (w *watch) close(unwatched func(url string) bool) {
 
 // ask looks at what a peer has of directories.
 func (w *watch) ask(ctx context.Context, conn *nats.Conn, s survey) error {
-	pool := s.directories[0].name.Pool
+	pool := s.peer.PoolThere()
 	list, err := api.CallParts[[]api.Directory](ctx, conn, api.SharedList(pool), api.PoolFilter{Pool: pool})
 	if err != nil {
 		return fmt.Errorf("list its directories: %w", err)

@@ -69,6 +69,10 @@ func (s *Service) poolCreate(ctx context.Context, r api.Pool) (api.Pool, error) 
 }
 
 func (s *Service) poolRemove(ctx context.Context, r api.Pool) (api.Nothing, error) {
+	empty := func(events.PeerAdded) bool { return s.state.directoriesIn(r.Pool) == 0 }
+	if err := s.partWithin(ctx, r.Pool, empty); err != nil {
+		return api.Nothing{}, err
+	}
 	return api.Nothing{}, s.changePool(ctx, "remove pool", r.Pool, func(*Pool) (events.Fact, error) {
 		if n := s.state.directoriesIn(r.Pool); n > 0 {
 			return nil, fault.New(fault.Busy, "the pool %q holds %s: remove them first", r.Pool, plural(n, "directory", "directories"))

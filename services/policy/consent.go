@@ -45,7 +45,7 @@ func (s *Service) propose(ctx context.Context, name events.DirectoryName) (id ev
 		if d.Intent.Role == events.Master || v.proposes() {
 			return nil, alreadyIs(name, "primary", v.proposes() || v.promotes())
 		}
-		if err := v.placeable(events.Master); err != nil {
+		if err := v.mayBecome(events.Master); err != nil {
 			return nil, err
 		}
 		id = d.ID
@@ -186,11 +186,11 @@ func (s *Service) askable(pool string) []events.PeerAdded {
 
 // connect connects to a peer for a few questions.
 func (s *Service) connect(peer events.PeerAdded, name string) (*nats.Conn, error) {
-	options, err := s.dialer.Options(peer)
+	url, options, err := s.dialer.Route(peer)
 	if err != nil {
 		return nil, err
 	}
-	nc, err := bus.Reach(peer.URL, append(options, nats.Name(name), nats.Timeout(askTime), nats.NoReconnect())...)
+	nc, err := bus.Reach(url, append(options, nats.Name(name), nats.Timeout(askTime), nats.NoReconnect())...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", redact.URL(peer.URL), peers.Refused(err, "the key of this site"))
 	}
@@ -199,14 +199,14 @@ func (s *Service) connect(peer events.PeerAdded, name string) (*nats.Conn, error
 
 // copyAt asks a peer what it has of a directory with a history; an empty one is any.
 func (s *Service) copyAt(ctx context.Context, peer events.PeerAdded, name events.DirectoryName, history string, patience time.Duration) api.PeerCopy {
-	c := api.PeerCopy{Site: peer.Site, URL: redact.URL(peer.URL)}
+	c := api.PeerCopy{Site: peer.Site, URL: redact.URL(peer.URL), RemotePool: peer.RemotePool}
 	err := func() error {
 		nc, err := s.connect(peer, "tidemark promote")
 		if err != nil {
 			return err
 		}
 		defer nc.Close()
-		d, err := api.Call[api.Directory](ctx, nc, api.SharedResolve(name.Pool), name)
+		d, err := api.ResolveAt(ctx, nc, peer, name)
 		if fault.CodeOf(err) == fault.NotFound {
 			return nil
 		}

@@ -211,6 +211,9 @@ func (v *view) whyStalled() string {
 	if v.awaitedUntil() > 0 {
 		return "its primary is not heard, and its copy is at node " + v.d.Mapping.Node + ", which is gone: start it"
 	}
+	if _, lives := v.s.Instances[Key{v.originalNode(), events.ServiceReplayer}]; lives {
+		return "its copy is at node " + v.d.Mapping.Node + ", which is gone, and the only other one has its original: start it"
+	}
 	role := v.d.Intent.Role
 	if v.mustDemote() {
 		role = events.Master
@@ -236,7 +239,7 @@ func apiState(d Decision) string {
 }
 
 func apiPeer(f events.PeerAdded) api.Peer {
-	return api.Peer{Peer: f.Peer, Site: f.Site, URL: redact.URL(f.URL), Direction: f.Direction, Since: f.At}
+	return api.Peer{Peer: f.Peer, Site: f.Site, URL: redact.URL(f.URL), Direction: f.Direction, Since: f.At, RemotePool: f.RemotePool, SameSite: f.SameSite}
 }
 
 func noPool(pool string) error { return fault.New(fault.NotFound, "there is no pool %q", pool) }

@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -326,7 +327,7 @@ func (s *Service) changeRole(ctx context.Context, r events.DirectoryName, role e
 		if err != nil {
 			return nil, err
 		}
-		if err := newView(s.state, d.ID, now(), "").placeable(role); err != nil {
+		if err := newView(s.state, d.ID, now(), "").mayBecome(role); err != nil {
 			return nil, err
 		}
 		id = d.ID
@@ -336,6 +337,14 @@ func (s *Service) changeRole(ctx context.Context, r events.DirectoryName, role e
 		return api.Directory{}, err
 	}
 	return s.awaitRole(ctx, id, name, role, seq)
+}
+
+// mayBecome returns an error if a directory cannot be given a role.
+func (v *view) mayBecome(role events.Role) error {
+	if role == events.Master {
+		return cmp.Or(v.promotable(), v.placeable(role))
+	}
+	return v.placeable(role)
 }
 
 // placeable returns an error if no node could hold a directory in a role, or none with its

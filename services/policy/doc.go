@@ -202,10 +202,13 @@
 // What flows between sites is directories, and each has one primary, which follows nobody.
 // So peers may form any graph: both ways (rx-tx is the default), chains, rings. Two that
 // follow each other only wait for whoever is primary, and any of several peers can be
-// primary of a directory. Refused is only what cannot be told apart: a site as its own
+// primary of a directory. Refused is only what cannot be told apart: a pool as its own
 // peer, whatever its token says, a site that is a peer of the pool already, and two sites
 // of one name. An import that adds the other direction to a peer that receives only makes
 // that both ways.
+//
+// A pool may have another name at a peer (poolname.go), and may follow another pool of its own site
+// (samesite.go). Such a copy keeps off the node of its original, and is never promoted.
 //
 // Each policy greets every peer that has an address about once a minute (peertend.go): it says where this site
 // is reached, hears whether it is reached there, and which pools the other one has ended. A removed peer stays

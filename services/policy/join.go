@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,12 +48,15 @@ func (s *Service) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 	if err != nil {
 		return api.Peer{}, err
 	}
+	if token.UUID == s.node.Site.UUID {
+		return s.joinWithin(ctx, r.Pool, token)
+	}
 	if s.receives(r.Pool, token.UUID) {
 		r.Direction = events.ReceiveAndSend // it follows us, and we are about to follow it
 	}
 	join := api.JoinRequest{
-		Pool: r.Pool, Token: token.Token, Secret: string(token.Secret), UUID: s.node.Site.UUID, Direction: r.Direction,
-		Key: s.dialer.Public(),
+		Pool: token.Pool, Token: token.Token, Secret: string(token.Secret), UUID: s.node.Site.UUID, Direction: r.Direction,
+		Key: s.dialer.Public(), RemotePool: otherName(r.Pool, token.Pool),
 	}
 	if r.Direction == events.ReceiveAndSend {
 		if err := checkURL(s.node.URL); err != nil {
@@ -71,12 +75,12 @@ func (s *Service) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 	}
 	var added *events.PeerAdded
 	err = s.changePool(ctx, "add a peer of", r.Pool, func(p *Pool) (events.Fact, error) {
-		if err := s.checkNewPeer(r.Pool, p, token.UUID, reply.Site); err != nil {
+		if err := s.checkNewPeer(r.Pool, p, token, reply.Site); err != nil {
 			return nil, err
 		}
 		added = &events.PeerAdded{
 			Pool: r.Pool, Peer: token.UUID, Site: reply.Site, URL: token.URL, Direction: r.Direction, Number: reply.Number, At: now(),
-			Token: token.Token, Key: reply.Key, Auth: token.Seed != "",
+			Token: token.Token, Key: reply.Key, Auth: token.Seed != "", RemotePool: otherName(token.Pool, r.Pool),
 		}
 		return added, nil
 	})
@@ -99,15 +103,18 @@ func (s *Service) checkImport(r api.PeerImportRequest) (bootstrap, error) {
 		return token, err
 	}
 	switch {
-	case token.Pool != r.Pool:
-		return token, fault.New(fault.Usage, "the token is for the pool %q, not for %q", token.Pool, r.Pool)
-	case token.UUID == s.node.Site.UUID:
+	case token.Pool != cmp.Or(r.RemotePool, r.Pool):
+		return token, fault.New(fault.Usage, "the token is for the pool %q, not for %q; `%s` has the pool here follow that one",
+			token.Pool, cmp.Or(r.RemotePool, r.Pool), advice.Command("mirror", "peer", "import-token", r.Pool, "--remote-pool", token.Pool))
+	case token.UUID == s.node.Site.UUID && token.Pool == r.Pool:
 		return token, fault.New(fault.Busy, "the token was created by this very site (%s): a site cannot be its own peer", token.Site)
 	case token.Expires <= now():
 		return token, fault.New(fault.Denied, "the token expired at %s: create a new one at site %s",
 			token.Expires.Time().Format(time.RFC3339), token.Site)
+	case token.UUID == s.node.Site.UUID:
+		return token, s.state.mayCopy(r.Pool, token.Pool)
 	}
-	return token, s.checkNewPeer(r.Pool, p, token.UUID, token.Site)
+	return token, s.checkNewPeer(r.Pool, p, token, token.Site)
 }
 
 // receives reports whether a site is a peer that came here to receive.
@@ -120,7 +127,8 @@ func (s *Service) receives(pool, uuid string) bool {
 
 // checkNewPeer says why a site cannot be added to those that a pool may follow: it is one
 // of them, or cannot be told from another. s.mu is held.
-func (s *Service) checkNewPeer(pool string, p *Pool, uuid, name string) error {
+func (s *Service) checkNewPeer(pool string, p *Pool, token bootstrap, name string) error {
+	uuid := token.UUID
 	// A peer without an address is one that came here to receive: its own token adds
 	// the other direction.
 	if known, ok := p.Peers[uuid]; ok && known.URL != "" {
@@ -128,7 +136,7 @@ func (s *Service) checkNewPeer(pool string, p *Pool, uuid, name string) error {
 			"site %s is a peer of the pool %q already: to change its address or direction, remove it first (%s)",
 			known.Site, pool, advice.Command("mirror", "peer", "remove", pool, uuid))
 	}
-	return s.checkPeerName(pool, p, uuid, name)
+	return cmp.Or(s.checkPeerName(pool, p, uuid, name), s.state.pairable(pool, uuid, token.Pool))
 }
 
 // checkPeerName refuses a site that is called like this one or like another peer of the
@@ -162,7 +170,7 @@ func (s *Service) join(ctx context.Context, token bootstrap, r api.JoinRequest) 
 		who := s.identity()
 		s.mu.Unlock()
 		r.Site, r.Number = who.Name, who.Number
-		reply, err := api.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
+		reply, err := askToJoin(ctx, nc, r)
 		if err != nil {
 			return reply, fault.New(fault.CodeOf(err), "import token: join site %s at %s: %w", token.Site, redact.URL(token.URL), err)
 		}

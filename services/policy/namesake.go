@@ -100,7 +100,7 @@ func (s *Service) identify(ctx context.Context, peer events.PeerAdded, name even
 		return "", err
 	}
 	defer nc.Close()
-	d, err := api.Call[api.Directory](ctx, nc, api.SharedResolve(name.Pool), name)
+	d, err := api.ResolveAt(ctx, nc, peer, name)
 	if err != nil {
 		return "", err
 	}

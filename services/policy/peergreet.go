@@ -31,14 +31,17 @@ type refusal struct{ error }
 // greet says that this site is there, and where it is reached if the other one may follow it. It returns an
 // error unless just that site answers.
 func (v visitor) greet(ctx context.Context, answering bool) (reply api.GreetingReply, err error) {
-	g := api.Greeting{Correspondents: v.correspondents(), Pools: v.at.shared, Answering: answering}
+	g := api.Greeting{Correspondents: v.correspondents(), Answering: answering}
+	for _, pool := range v.at.shared {
+		g.Pools = append(g.Pools, v.at.there[pool])
+	}
 	v.s.mu.Lock()
 	followed := v.s.state.followed(v.at.site)
 	v.s.mu.Unlock()
 	if followed {
 		g.Address = v.s.address()
 	}
-	pool := v.at.about
+	pool := v.at.there[v.at.about]
 	request, err := v.s.dialer.Sign(api.SharedGreet(pool), pool, g)
 	if err != nil {
 		return reply, err

@@ -32,13 +32,14 @@ func (v visitor) farewells(ctx context.Context) {
 }
 
 func (v visitor) leave(ctx context.Context, f events.PeerAdded) error {
-	request, err := v.s.dialer.Sign(api.SharedLeave(f.Pool), f.Pool, api.Leave{
-		Correspondents: v.correspondents(), Ending: api.Ending{Pool: f.Pool, Token: f.Token},
+	pool := f.PoolThere()
+	request, err := v.s.dialer.Sign(api.SharedLeave(pool), pool, api.Leave{
+		Correspondents: v.correspondents(), Ending: api.Ending{Pool: pool, Token: f.Token},
 	})
 	if err != nil {
 		return err
 	}
-	_, err = api.Call[api.Nothing](ctx, v.nc, api.SharedLeave(f.Pool), request)
+	_, err = api.Call[api.Nothing](ctx, v.nc, api.SharedLeave(pool), request)
 	return err
 }
 
@@ -59,6 +60,10 @@ func (s *Service) toldRemoval(ctx context.Context, f events.PeerAdded) {
 // endings ends what the other site says that it has ended, and tells it so.
 func (v visitor) endings(ctx context.Context, ended []api.Ending) {
 	for _, e := range ended {
+		var shared bool
+		if e.Pool, shared = v.at.here(e.Pool); !shared {
+			continue
+		}
 		known, err := v.s.endedBy(ctx, v.at.site, e, 0)
 		if err == nil && known.Peer != "" {
 			err = v.leave(ctx, known)
@@ -126,7 +131,7 @@ func (s *Service) staysPeer(ctx context.Context, l api.Leave) (stays bool) {
 	defer cancel()
 	err := s.meet(ctx, r, func(ctx context.Context, at visitor) error {
 		reply, err := at.greet(ctx, true)
-		stays = err == nil && !slices.ContainsFunc(reply.Ended, func(e api.Ending) bool { return e.Pool == l.Pool })
+		stays = err == nil && !slices.ContainsFunc(reply.Ended, func(e api.Ending) bool { return e.Pool == r.there[l.Pool] })
 		return err
 	})
 	return stays && err == nil

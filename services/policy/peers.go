@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -47,7 +48,10 @@ func (s *Service) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.Pe
 		return api.PeerTokenReply{}, err
 	}
 	var who SiteIdentity
-	err = s.changePool(ctx, "create a token for", r.Pool, func(*Pool) (events.Fact, error) {
+	err = s.changePool(ctx, "create a token for", r.Pool, func(p *Pool) (events.Fact, error) {
+		if err := p.shareable(r.Pool); err != nil {
+			return nil, err
+		}
 		who = s.identity()
 		return &events.TokenCreated{Pool: r.Pool, Token: id, SecretHash: hash, Expires: expires, At: now(), Key: public}, nil
 	})
@@ -90,7 +94,7 @@ func (s *Service) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 		if r.UUID == who.UUID {
 			return nil, fault.New(fault.Busy, "a site cannot be its own peer")
 		}
-		if err := s.checkPeerName(r.Pool, s.state.Pools[r.Pool], r.UUID, r.Site); err != nil {
+		if err := cmp.Or(s.checkPeerName(r.Pool, s.state.Pools[r.Pool], r.UUID, r.Site), s.state.pairable(r.Pool, r.UUID, cmp.Or(r.RemotePool, r.Pool))); err != nil {
 			return nil, err
 		}
 		numbers := s.numbers(r.UUID)
@@ -103,7 +107,7 @@ func (s *Service) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 		}
 		added := &events.PeerAdded{
 			Pool: r.Pool, Peer: r.UUID, Site: r.Site, URL: r.URL, Direction: opposite(r.Direction),
-			Number: r.Number, Token: r.Token, At: now(), Key: r.Key, Auth: r.Auth,
+			Number: r.Number, Token: r.Token, At: now(), Key: r.Key, Auth: r.Auth, RemotePool: otherName(r.RemotePool, r.Pool),
 		}
 		if known, ok := s.state.Pools[r.Pool].Peers[r.UUID]; ok {
 			known.At = added.At
@@ -117,7 +121,7 @@ func (s *Service) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 }
 
 func checkJoin(r api.JoinRequest) error {
-	if events.CheckName(r.Site) != nil || !isID(r.UUID) || r.Number > events.MaxSiteNumber {
+	if events.CheckName(r.Site) != nil || !isID(r.UUID) || r.Number > events.MaxSiteNumber || r.RemotePool != "" && events.CheckName(r.RemotePool) != nil {
 		return fault.New(fault.Usage, "the joining site does not say who it is")
 	}
 	if !isKey(r.Key) {
@@ -186,6 +190,10 @@ func (s *Service) numbers(except string) []uint16 {
 // peerRemove forgets a peer, which is told as soon as it is reached: it may be gone for ever. One that has
 // ended it itself is forgotten for good.
 func (s *Service) peerRemove(ctx context.Context, r api.PeerRemoveRequest) (api.Nothing, error) {
+	named := func(f events.PeerAdded) bool { return f.Peer == r.Peer || f.Site == r.Peer }
+	if err := s.partWithin(ctx, r.Pool, named); err != nil {
+		return api.Nothing{}, err
+	}
 	return api.Nothing{}, s.changePool(ctx, "remove a peer of", r.Pool, func(p *Pool) (events.Fact, error) {
 		found, err := called(r, p.Peers)
 		if err != nil {

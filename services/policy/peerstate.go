@@ -16,6 +16,9 @@ const farewellTime = 30 * 24 * time.Hour
 
 func (p *Pool) added(f *events.PeerAdded) {
 	p.Peers[f.Peer] = *f
+	if f.FollowsOwnSite() {
+		p.CopyOf = f.RemotePool
+	}
 	delete(p.Departed, f.Peer)
 	if t, ok := p.Tokens[f.Token]; ok && t.Bearer == "" {
 		t.Bearer = f.Peer
@@ -25,7 +28,7 @@ func (p *Pool) added(f *events.PeerAdded) {
 
 // removed keeps a former peer in mind, with the time at which it was removed, until both sites know that.
 func (p *Pool) removed(f *events.PeerRemoved) {
-	if was, known := p.Peers[f.Peer]; known {
+	if was, known := p.Peers[f.Peer]; known && !was.SameSite {
 		was.At = f.At
 		if f.ByPeer {
 			was.Direction = endedIt
@@ -79,11 +82,22 @@ type relation struct {
 	about  string           // the one of them that a greeting is about
 	// former are the relations of pools that the other site may still believe in.
 	former []events.PeerAdded
+	there  map[string]string // what the other site calls each shared pool
+}
+
+// here returns which of the shared pools has a name at the other site.
+func (r relation) here(there string) (pool string, ok bool) {
+	for pool, name := range r.there {
+		if name == there {
+			return pool, true
+		}
+	}
+	return "", false
 }
 
 // relation returns what there is to do with a site; one without an address is not reached, it comes here.
 func (s *State) relation(site string, now events.Instant) (r relation) {
-	r.site = site
+	r.site, r.there = site, map[string]string{}
 	newest := func(f events.PeerAdded) {
 		if r.peer.URL == "" || f.URL != "" && f.At > r.peer.At {
 			r.peer = f
@@ -91,7 +105,7 @@ func (s *State) relation(site string, now events.Instant) (r relation) {
 	}
 	for name, p := range s.Pools {
 		if f, ok := p.Peers[site]; ok {
-			r.shared = append(r.shared, name)
+			r.shared, r.there[name] = append(r.shared, name), f.PoolThere()
 			newest(f)
 		}
 	}
@@ -125,12 +139,14 @@ func (s *State) followed(site string) bool {
 	return false
 }
 
-// sites lists the UUIDs of all peers and former ones.
+// sites lists the UUIDs of all other sites that are peers, or were.
 func (s *State) sites() []string {
 	var all []string
 	for _, p := range s.all() {
-		for site := range p.Peers {
-			all = append(all, site)
+		for site, peer := range p.Peers {
+			if !peer.SameSite {
+				all = append(all, site)
+			}
 		}
 		for site := range p.Departed {
 			all = append(all, site)

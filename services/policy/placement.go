@@ -16,12 +16,12 @@ const DefaultThrottle = 300 * time.Second
 // where they are, and when the next one may; zero is never, unless something happens. What
 // moves is decided by the row "rebalance" of the table, one after the other.
 func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake events.Instant) {
-	p := s.Spreads[events.ServiceReplayer]
-	if !p.uneven() {
+	candidates := s.candidates(s.Spreads[events.ServiceReplayer])
+	if len(candidates) == 0 {
 		return nil, 0
 	}
 	plan := s.plan()
-	for _, d := range s.candidates(p) {
+	for _, d := range candidates {
 		v := newView(plan, d.ID, now, "")
 		if !v.mayMove() || !v.isBetterElsewhere() {
 			continue
@@ -64,7 +64,7 @@ func (v *view) movable() events.Instant {
 func (v *view) isBetterElsewhere() bool {
 	p := v.s.Spreads[events.ServiceReplayer]
 	from, to := p.share(v.d.Mapping.Node), v.least(events.ServiceReplayer, v.d.Mapping.Node)
-	return from.Alive && to.Node != "" && p.better(from, to, v.s.weight(v.d.ID), v.s.Placement.By)
+	return from.Alive && to.Node != "" && (v.besideOriginal() || p.better(from, to, v.s.weight(v.d.ID), v.s.Placement.By))
 }
 
 // mustMove is the condition of the row "rebalance".

@@ -65,6 +65,7 @@ type Service struct {
 
 // New returns a service that does nothing before Run.
 func New(d Deps) *Service {
+	d.Dialer.Home = d.Bus
 	s := &Service{
 		bus: d.Bus, node: d.Node, dialer: d.Dialer, log: d.Log.With("service", "policy"),
 		ready:      make(chan struct{}),

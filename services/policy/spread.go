@@ -46,10 +46,10 @@ func (p Spread) share(node string) Share {
 
 // least returns the live node with the least, "" if there is none; of equals the one with
 // fewer directories, then the one with fewer of the same pool, then the first by name.
-func (p Spread) least(except string, ofPool func(node string) int) Share {
+func (p Spread) least(ofPool func(node string) int, except ...string) Share {
 	var best Share
 	for _, h := range p {
-		if !h.Alive || h.Node == except {
+		if !h.Alive || slices.Contains(except, h.Node) {
 			continue
 		}
 		order := cmp.Or(cmp.Compare(h.Weight, best.Weight), cmp.Compare(h.Directories, best.Directories))
@@ -66,11 +66,16 @@ type poolShare struct {
 	Pool string
 }
 
-// least returns the live node with the least for the directory, besides one.
+// least returns the live node with the least for the directory, besides one. The copy of a directory of this site
+// goes to the node of its original only if there is no other, and it never had another: a restart of that one must
+// not fill the original's disk.
 func (v *view) least(service, except string) Share {
-	return v.s.Spreads[service].least(except, func(node string) int {
-		return v.s.Pooled[poolShare{Key{node, service}, v.d.Name.Pool}]
-	})
+	ofPool := func(node string) int { return v.s.Pooled[poolShare{Key{node, service}, v.d.Name.Pool}] }
+	best := v.s.Spreads[service].least(ofPool, except, v.originalNode())
+	if best.Node == "" && (v.d.Mapping.Node == "" || v.besideOriginal()) {
+		return v.s.Spreads[service].least(ofPool, except)
+	}
+	return best
 }
 
 // live returns how many nodes live, and what they have together.
@@ -133,16 +138,21 @@ func (p Spread) overfull(directories int) bool {
 // marginPart is which part of a node's mean weight a move must win.
 const marginPart = 10
 
-// candidates returns the directories of the nodes that have more than their part.
+// candidates returns the directories of the nodes that have more than their part, and the copies
+// that lie beside their originals.
 func (s *State) candidates(p Spread) []*Directory {
 	nodes, weight := p.live()
 	var of []*Directory
+	uneven, copies := p.uneven(), nodes > 1 && slices.ContainsFunc(s.all(), func(p *Pool) bool { return p.CopyOf != "" })
 	for _, h := range p {
-		if !h.Alive || h.Weight*uint64(nodes) <= weight {
+		surplus := uneven && h.Weight*uint64(nodes) > weight
+		if !h.Alive || !surplus && !copies {
 			continue
 		}
 		for id := range s.Mapped[Key{h.Node, events.ServiceReplayer}] {
-			of = append(of, s.Directories[id])
+			if surplus || newView(s, id, 0, "").besideOriginal() {
+				of = append(of, s.Directories[id])
+			}
 		}
 	}
 	slices.SortFunc(of, func(a, b *Directory) int {

@@ -64,6 +64,8 @@ type Pool struct {
 	Peers     map[string]events.PeerAdded // by UUID
 	// Departed are former peers that do not know yet that they are none any more; by UUID.
 	Departed map[string]events.PeerAdded
+	// CopyOf is the pool of this site that it follows, or did: its replicas stay what they are. See samesite.go.
+	CopyOf string
 }
 
 // Token is a bootstrap token that was handed out.
@@ -105,6 +107,8 @@ type Directory struct {
 	Journal JournalSettings
 	// History is that of the directory which is meant by the name; empty: that of the copies here.
 	History string
+	// Owned is set once it was mapped as a master: it may have given out tags.
+	Owned bool
 }
 
 // Proposal is an orderly promotion that waits for the consent of the other sites.
@@ -355,7 +359,7 @@ func (s *State) mapped(d *Directory, m Mapping) {
 	}
 	s.moveLoad(d, m)
 	s.unmap(d)
-	d.Mapping = m
+	d.Mapping, d.Owned = m, d.Owned || m.Role == events.Master
 	if s.Mapped[m.key()] == nil {
 		s.Mapped[m.key()] = map[events.DirectoryID]bool{}
 	}

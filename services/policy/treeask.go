@@ -54,7 +54,7 @@ func (s *Service) askShared(ctx context.Context, peer events.PeerAdded, pool str
 		return nil, err
 	}
 	defer nc.Close()
-	return listShared(ctx, nc, pool, followers)
+	return listShared(ctx, nc, peer.PoolThere(), followers)
 }
 
 // listShared asks a peer for its directories of a pool. One of an older version does not tell who follows them.

@@ -145,6 +145,10 @@ func (s *State) available(o offer) []api.AvailableDirectory {
 	if at, tree := s.Trees.of(o.name); tree.Followed {
 		line.Tree = api.TreeName(at)
 	}
+	self := s.Site.Name
+	if p := s.Pools[o.name.Pool]; p != nil && p.CopyOf != "" {
+		_, self = events.CopyPeer(s.Site.UUID, self, o.name.Pool)
+	}
 	ours := s.historyOf(s.Names[o.name])
 	var lines []api.AvailableDirectory
 	for _, d := range o.have {
@@ -156,11 +160,11 @@ func (s *State) available(o offer) []api.AvailableDirectory {
 		if v.followed && differ(ours, d.History) {
 			of.Followed, of.Reason = false, "another directory of this name is followed here"
 		}
-		of.Followers = o.followers(d.History, of.Followed, s.Site.Name)
+		of.Followers = o.followers(d.History, of.Followed, self)
 		lines = append(lines, of)
 	}
 	if lines == nil {
-		line.Followers = o.followers("", line.Followed, s.Site.Name)
+		line.Followers = o.followers("", line.Followed, self)
 		lines = append(lines, line)
 	}
 	return lines
@@ -207,8 +211,8 @@ func offersOf(pool string, answers []*answer) []offer {
 	var offers []offer
 	for _, a := range answers {
 		for _, d := range a.has {
-			name, err := checkName(events.DirectoryName{Pool: d.Pool, Path: d.Path})
-			if err != nil || name.Pool != pool || name.Path != d.Path || !isID(string(d.ID)) {
+			name, err := checkName(events.DirectoryName{Pool: pool, Path: d.Path})
+			if err != nil || d.Pool != a.peer.There(name).Pool || name.Path != d.Path || !isID(string(d.ID)) {
 				continue
 			}
 			if !isID(d.History) {

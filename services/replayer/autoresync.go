@@ -30,7 +30,7 @@ func (f *follower) mayResync(ctx context.Context, old *donor, src *source) error
 	}
 	asking, cancel := src.during(ctx, askTime)
 	defer cancel()
-	at := holder.Holding{Conn: src.link.Talk.Conn(), Directory: src.directory, Peer: src.peer, Self: f.service.deps.Node.Site.UUID}
+	at := f.holding(src)
 	theirs, err := at.History(asking, holder.HistoryOf(old.replica))
 	if err != nil {
 		return err

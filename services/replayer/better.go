@@ -56,7 +56,7 @@ func (s *source) owns() bool { return s.candidate.primary || s.promoted.Load() }
 // appraise asks a source how it stands.
 func (s *source) appraise(ctx context.Context, name events.DirectoryName) error {
 	asking, cancel := s.during(ctx, askTime)
-	at, err := api.Call[api.Directory](asking, s.link.Talk.Conn(), api.SharedResolve(name.Pool), name)
+	at, err := api.ResolveAt(asking, s.link.Talk.Conn(), s.peer, name)
 	cancel()
 	if err != nil {
 		return err
@@ -103,7 +103,7 @@ func (f *follower) seekBetter(ctx context.Context, src *source) error {
 
 // appraiseAgain asks a source that is followed how it stands now.
 func (f *follower) appraiseAgain(ctx context.Context, src *source) (candidate, error) {
-	again := &source{link: src.link, ended: src.ended}
+	again := &source{peer: src.peer, link: src.link, ended: src.ended}
 	err := again.appraise(ctx, f.name)
 	return again.candidate, err
 }

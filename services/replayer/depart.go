@@ -127,7 +127,7 @@ func (f *follower) sayRemoved(ctx context.Context, src *source) error {
 
 // lastWord returns the sequence of the source's last word on this client.
 func (f *follower) lastWord(ctx context.Context, src *source) (uint64, error) {
-	reply, err := askSource[api.PositionLastReply](ctx, src, api.PositionLast, api.PositionLastRequest{Client: f.service.clients.Self()})
+	reply, err := askSource[api.PositionLastReply](ctx, src, api.PositionLast, api.PositionLastRequest{Client: f.clientAt(src)})
 	return reply.Sequence, err
 }
 
@@ -136,7 +136,7 @@ func (f *follower) lastWord(ctx context.Context, src *source) (uint64, error) {
 func (f *follower) removeOver(ctx context.Context, src *source, over uint64) error {
 	reply, err := askSource[api.PositionReportReply](ctx, src, api.PositionReport, api.PositionReportRequest{
 		Position: events.PositionCommitted{
-			Client: f.service.clients.Self(), Site: f.service.deps.Node.Site.UUID, Role: events.Slave,
+			Client: f.clientAt(src), Site: f.siteAt(src), Role: events.Slave,
 			State: events.ClientRemoved, At: events.InstantOf(time.Now()),
 		},
 		Over: over,

@@ -40,7 +40,7 @@ func (f *follower) remainsDisconnected(own *ownCopy) bool {
 	if own.replica.Applied() == (events.Mark{}) {
 		return false
 	}
-	if tag := own.replica.Tag(); tag != nil && tag.Site == f.service.deps.Node.Site.UUID {
+	if tag := own.replica.Tag(); tag != nil && tag.Site == f.service.deps.Node.Site.UUID && !f.followsOwnSite() {
 		return false
 	}
 	return f.disconnected.Load() || f.service.shared.Disconnected(f.id, f.service.clients.Self())

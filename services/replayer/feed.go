@@ -16,7 +16,7 @@ import (
 
 // askFeed asks the source's holder to feed this site.
 func (f *follower) askFeed(ctx context.Context, src *source, r api.FeedRequest, begun feed.Part) (*feed.Feed, api.FeedReply, error) {
-	r.Client, r.Site = f.service.clients.Self(), f.service.deps.Node.Site.UUID
+	r.Client, r.Site = f.clientAt(src), f.siteAt(src)
 	return src.link.Feeds.Open(ctx, r, begun, func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
 		return askSource[api.FeedReply](ctx, src, api.SyncFeed, r)
 	})
@@ -57,14 +57,14 @@ func (f *follower) hearFeed(ctx context.Context, own *ownCopy, src *source) erro
 	}
 	heads, err := ask()
 	for err == nil {
-		if err = f.takeHeads(ctx, own, heads); err != nil && ctx.Err() == nil {
+		if err = f.takeHeads(ctx, own, src, heads); err != nil && ctx.Err() == nil {
 			heads, err = fedOn(ctx, src, err, ask)
 		}
 	}
 	return err
 }
 
-func (f *follower) takeHeads(ctx context.Context, own *ownCopy, heads *feed.Feed) error {
+func (f *follower) takeHeads(ctx context.Context, own *ownCopy, src *source, heads *feed.Feed) error {
 	defer heads.Close()
 	f.setFeed(heads)
 	defer f.setFeed(nil)
@@ -73,7 +73,7 @@ func (f *follower) takeHeads(ctx context.Context, own *ownCopy, heads *feed.Feed
 		if err != nil {
 			return err
 		}
-		if err := f.heardHead(own, head.HeadAdvanced, head.At); err != nil {
+		if err := f.heardHead(own, src, head.HeadAdvanced, head.At); err != nil {
 			return err
 		}
 		if f.isReading() {

@@ -231,7 +231,7 @@ func (f *follower) keepAsking(ctx context.Context, src *source) error {
 			return nil //nolint:nilerr // the end of ctx is how it ends
 		}
 		check, err := askSource[api.SyncCheckReply](ctx, src, api.SyncCheck,
-			api.SyncCheckRequest{Client: f.service.clients.Self(), Site: f.service.deps.Node.Site.UUID})
+			api.SyncCheckRequest{Client: f.clientAt(src), Site: f.siteAt(src)})
 		if check.Disconnected && src.begin.Feeds {
 			return errLookAgain // as when a head says so
 		}

@@ -39,7 +39,7 @@ func (f *follower) hear(ctx context.Context, own *ownCopy, src *source) error {
 		select {
 		case msg := <-heads:
 			quiet.Reset(patience())
-			if err := f.takeHead(own, msg.Data); err != nil {
+			if err := f.takeHead(own, src, msg.Data); err != nil {
 				return err
 			}
 		case <-quiet.C:
@@ -52,7 +52,7 @@ func (f *follower) hear(ctx context.Context, own *ownCopy, src *source) error {
 	}
 }
 
-func (f *follower) takeHead(own *ownCopy, data []byte) error {
+func (f *follower) takeHead(own *ownCopy, src *source, data []byte) error {
 	fact, err := events.Unmarshal(data)
 	if err != nil {
 		return fmt.Errorf("head of the source: %w", err)
@@ -61,7 +61,7 @@ func (f *follower) takeHead(own *ownCopy, data []byte) error {
 	if !ok {
 		return fault.New(fault.Corrupt, "the source sent a %s for a head", fact.Kind())
 	}
-	if err := f.heardHead(own, head, time.Now()); err != nil {
+	if err := f.heardHead(own, src, head, time.Now()); err != nil {
 		return err
 	}
 	if !f.isReading() || !own.inbox.allow(head.Safe.Position) {
@@ -80,12 +80,12 @@ func (f *follower) takeHead(own *ownCopy, data []byte) error {
 }
 
 // heardHead takes what a head says of lag, and of this copy.
-func (f *follower) heardHead(own *ownCopy, head *events.HeadAdvanced, at time.Time) error {
+func (f *follower) heardHead(own *ownCopy, src *source, head *events.HeadAdvanced, at time.Time) error {
 	f.noteHead(own, head, at)
 	if head.Pressed {
 		own.tail.Hurry()
 	}
-	if slices.Contains(head.Disconnected, f.service.clients.Self()) {
+	if slices.Contains(head.Disconnected, f.clientAt(src)) {
 		return errLookAgain // and be told so when registering, unless that has changed
 	}
 	return nil

@@ -70,7 +70,7 @@ func (f *follower) lastSaid() time.Time { return f.headAt.Add(f.still()) }
 // isEcho reports whether a head says of the primary only what this site has said itself: sites that follow
 // each other would hear it for ever.
 func (f *follower) isEcho(head *events.HeadAdvanced) bool {
-	return head.Origin != nil && slices.Contains(head.Origin.Through, f.service.deps.Node.Site.UUID)
+	return head.Origin != nil && slices.Contains(head.Origin.Through, f.service.deps.Node.Site.UUID) && !f.followsOwnSite()
 }
 
 // still returns for how long that has been so. It is called under the lock.

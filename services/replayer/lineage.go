@@ -45,9 +45,7 @@ func (f *follower) compare(ctx context.Context, own *ownCopy, src *source) error
 	if own.unsynced() {
 		return nil
 	}
-	at := holder.Holding{
-		Conn: src.link.Talk.Conn(), Directory: src.directory, Peer: src.peer, Self: f.service.deps.Node.Site.UUID,
-	}
+	at := f.holding(src)
 	asking, cancel := src.during(ctx, askTime)
 	defer cancel()
 	ours := holder.HistoryOf(own.replica)
@@ -123,7 +121,7 @@ func awaitSource(ctx context.Context, why error) error {
 func (f *follower) goesFurther(ctx context.Context, own *ownCopy, src *source) bool {
 	asking, cancel := src.during(ctx, askTime)
 	defer cancel()
-	journal, err := src.link.Bulk.ExistingLog(asking, events.JournalStream(f.name, src.directory))
+	journal, err := src.link.Bulk.ExistingLog(asking, events.JournalStream(src.peer.There(f.name), src.directory))
 	if err != nil {
 		return false
 	}

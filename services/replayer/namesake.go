@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"tidemark/internal/fault"
-	"tidemark/internal/holder"
 	"tidemark/internal/replica"
 )
 
@@ -46,7 +45,7 @@ type namesake struct{ site, history string }
 func (s *source) identify(ctx context.Context, f *follower) (history string) {
 	asking, cancel := s.during(ctx, askTime)
 	defer cancel()
-	at := holder.Holding{Conn: s.link.Talk.Conn(), Directory: s.directory, Peer: s.peer, Self: f.service.deps.Node.Site.UUID}
+	at := f.holding(s)
 	history, err := at.Identity(asking)
 	if err != nil {
 		f.log.Debug("a source does not tell which directory it has", "site", s.peer.Site, "error", err)

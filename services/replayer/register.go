@@ -44,7 +44,7 @@ func (f *follower) register(ctx context.Context, src *source, committed events.M
 	ctx, cancel := src.during(ctx, askTime)
 	defer cancel()
 	src.begin, err = askSource[holder.SyncBeginReply](ctx, src, api.SyncBegin,
-		api.SyncBeginRequest{Client: f.service.clients.Self(), Site: f.service.deps.Node.Site.UUID, Mark: committed, Copying: copying})
+		api.SyncBeginRequest{Client: f.clientAt(src), Site: f.siteAt(src), Mark: committed, Copying: copying})
 	if err != nil {
 		return err
 	}
@@ -93,7 +93,7 @@ func (f *follower) resume(ctx context.Context, own *ownCopy, src *source) *resum
 	f.service.departures.stop(f.id, src.peer.Peer)
 	at := &source{link: src.link, ended: src.ended, directory: last.directory}
 	begin, err := askSource[holder.SyncBeginReply](ctx, at, api.SyncBegin, api.SyncBeginRequest{
-		Client: f.service.clients.Self(), Site: f.service.deps.Node.Site.UUID, Mark: own.tail.Marks().Committed, Tip: tip,
+		Client: f.clientAt(src), Site: f.siteAt(src), Mark: own.tail.Marks().Committed, Tip: tip,
 	})
 	if err != nil || !begin.Linked || begin.Disconnected {
 		return nil

@@ -59,6 +59,7 @@ type Service struct {
 // New returns a service that follows nothing until it runs.
 func New(deps Deps) *Service {
 	clients := holder.NewClients(deps.Node)
+	deps.Dialer.Home = deps.Bus
 	if deps.FS == nil {
 		deps.FS = vfs.OS()
 	}

@@ -47,9 +47,7 @@ func (f *follower) speaksForPrimary(ctx context.Context, old *donor, src *source
 	if !src.hears && old.whole {
 		return false
 	}
-	at := holder.Holding{
-		Conn: src.link.Talk.Conn(), Directory: src.directory, Peer: src.peer, Self: f.service.deps.Node.Site.UUID,
-	}
+	at := f.holding(src)
 	asking, cancel := src.during(ctx, askTime)
 	defer cancel()
 	var ours lineage.History
@@ -72,9 +70,7 @@ func (f *follower) speaksForPrimary(ctx context.Context, old *donor, src *source
 // its files may hold parts of. There is no journal here that has it: whoever owned the
 // directory then does, and nobody else who may have been promoted since.
 func (f *follower) goesOn(ctx context.Context, fresh *replica.Replica, src *source) error {
-	at := holder.Holding{
-		Conn: src.link.Talk.Conn(), Directory: src.directory, Peer: src.peer, Self: f.service.deps.Node.Site.UUID,
-	}
+	at := f.holding(src)
 	asking, cancel := src.during(ctx, askTime)
 	defer cancel()
 	theirs, err := at.History(asking, holder.HistoryOf(fresh))

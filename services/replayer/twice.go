@@ -10,6 +10,7 @@ import (
 // report tells a source how far this copy has come, and hears whether another one does so in its
 // name.
 func (f *follower) report(ctx context.Context, src *source, position events.PositionCommitted) error {
+	position.Client, position.Site = f.service.clients.As(src.peer)
 	twice, err := src.report(ctx, position, f.reads(src))
 	if err == nil {
 		f.hearsTwice(twice)

@@ -1,0 +1,199 @@
+package journal
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+	"tidemark/internal/sitetest"
+)
+
+const localExport = "vms/prod/disk0"
+
+func setFeature(t *testing.T, d *directory, feature string, on bool) error {
+	t.Helper()
+	return d.life.changeFeature(t.Context(), api.ImageFeatureRequest{Image: "disk0", Feature: feature, Enabled: on}, func(api.Progress) {})
+}
+
+// fillDisk writes data to disk0, across the border of two objects, and returns what checks that they are there.
+func fillDisk(t *testing.T, s *Service) (demand func(*Service)) {
+	t.Helper()
+	const offset = 3<<20 + 100
+	data, dev := pattern(7, 2<<20), open(t, s, localExport)
+	write(t, dev, data, offset, false)
+	wantNil(t, dev.Close(t.Context()))
+	return func(s *Service) {
+		t.Helper()
+		dev := open(t, s, localExport)
+		if !bytes.Equal(read(t, dev, offset, len(data)), data) {
+			t.Error("the image lacks what was written")
+		}
+		wantNil(t, dev.Close(t.Context()))
+	}
+}
+
+func demandCode(t *testing.T, want fault.Code, errs ...error) {
+	t.Helper()
+	for i, err := range errs {
+		if err == nil || fault.CodeOf(err) != want {
+			t.Errorf("request %d: %v, want %s", i, err, want)
+		}
+	}
+}
+
+func hasLocalJournal(t *testing.T, d *directory) bool {
+	t.Helper()
+	folder, _ := d.localPlace().Exists()
+	_, err := d.service.deps.Bus.State(t.Context(), d.localPlace().Stream)
+	return folder || err == nil
+}
+
+func TestLocalImageFollowsOperations(t *testing.T) {
+	t.Parallel()
+	at, s, d, _ := owning(t, 8<<20)
+	l, ctx := d.life, t.Context()
+	demand := fillDisk(t, s)
+	must[[]api.Snapshot](t, at, d, api.SnapCreate, api.SnapRequest{Snapshot: "before"})
+	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
+	_, err := l.createSnapshot(ctx, api.SnapRequest{Image: "disk0", Snapshot: "after"})
+	demandCode(t, fault.Busy, err, l.rollback(ctx, api.SnapRequest{Image: "disk0", Snapshot: "before"}))
+
+	wantNil(t, l.resizeImage(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}),
+		l.fillImage(ctx, api.ImageFillRequest{Image: "disk0", Offset: 12 << 20, Length: 4096, Pattern: []byte{1}}),
+		l.compareImage(ctx, api.ImageCompareRequest{Image: "disk0", Offset: 12 << 20, Compare: []byte{1}, Data: []byte{2}}), l.tail.Drain(ctx))
+	if used := l.replica.Images()[0].UsedBytes; used != 0 {
+		t.Errorf("%d bytes are mirrored", used)
+	}
+	if used := l.copy().Images()[0].UsedBytes; used < 2<<20 {
+		t.Errorf("the image is said to use %d bytes", used)
+	}
+	dev := open(t, s, localExport)
+	wantNil(t, setFeature(t, d, events.FeatureReadOnly, true))
+	demandCode(t, fault.ReadOnly, <-later(t, dev, []byte{1}, 0, false), setFeature(t, d, events.FeatureLocal, false))
+	demand(s)
+	wantNil(t, dev.Close(ctx), l.removeSnapshot(ctx, api.SnapRequest{Snapshot: "before"}), l.removeImage(ctx, api.ImageRequest{Image: "disk0"}))
+	if hasLocalJournal(t, d) {
+		t.Error("the local journal outlasts its last image")
+	}
+}
+
+func TestNothingChangesAnImageThatMoves(t *testing.T) {
+	t.Parallel()
+	_, s, d, _ := owning(t, 8<<20)
+	l, ctx, demand := d.life, t.Context(), fillDisk(t, s)
+	meanwhile := sync.OnceFunc(func() {
+		_, err := s.Exports().Open(ctx, localExport)
+		demandCode(t, fault.Busy, err, l.removeImage(ctx, api.ImageRequest{Image: "disk0"}), setFeature(t, d, events.FeatureLocal, false),
+			l.resizeImage(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}), setFeature(t, d, events.FeatureReadOnly, true))
+		create(t, d, "other", 1<<20)
+	})
+	wantNil(t, l.changeFeature(ctx, api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureLocal, Enabled: true}, func(api.Progress) { meanwhile() }))
+	demand(s)
+	if len(l.replica.Images()) != 2 {
+		t.Error("nothing was tried during the move")
+	}
+}
+
+// TestMoveIsCutShort ends a life where a move has copied the content, before and after its operation has started.
+func TestMoveIsCutShort(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ toLocal, started bool }{{true, false}, {true, true}, {false, false}, {false, true}} {
+		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
+			t.Parallel()
+			at, s, d, stop := owning(t, 8<<20)
+			demand := fillDisk(t, s)
+			wantNil(t, setFeature(t, d, events.FeatureLocal, !c.toLocal))
+			d.life.operations.allow = func(intent events.Event) (err error) {
+				if c.started {
+					_, err = d.life.writer.logSafe(events.Entry{Event: events.OperationStarted{Intent: intent}})
+				}
+				if !c.started || !c.toLocal { // else it goes on, as when a full journal has refused the finish
+					d.life.writer.close(errClosed)
+				}
+				return cmp.Or[error](err, errClosed)
+			}
+			demandCode(t, fault.NotReady, setFeature(t, d, events.FeatureLocal, c.toLocal))
+			stop()
+
+			s, _ = start(t, at)
+			d = acquire(t, s)
+			demand(s)
+			local := c.toLocal == c.started
+			sitetest.Eventually(t, "the content is in one place", func() bool {
+				image := d.life.replica.Images()[0]
+				return image.Local() == local && (image.UsedBytes == 0) == local && hasLocalJournal(t, d) == local
+			})
+		})
+	}
+}
+
+func TestLostLocalJournalHoldsUpNoOtherImage(t *testing.T) {
+	t.Parallel()
+	at, s, d, stop := owning(t, 8<<20)
+	create(t, d, "other", 1<<20)
+	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
+	fillDisk(t, s)
+	_, err := call[[]string](t, at, d, api.JournalResetLocal, api.Nothing{})
+	demandCode(t, fault.Busy, err)
+	stop()
+	wantNil(t, at.Bus.RemoveLog(t.Context(), d.localPlace().Stream))
+
+	s, _ = start(t, at)
+	d = acquire(t, s)
+	write(t, open(t, s, "vms/prod/other"), []byte{1}, 0, true)
+	_, err = s.Exports().Open(t.Context(), localExport)
+	demandCode(t, fault.NotReady, err)
+	if said := d.standing().Error; !strings.Contains(said, "journal reset --local vms/prod") {
+		t.Errorf("the status says %q", said)
+	}
+	if emptied := must[[]string](t, at, d, api.JournalResetLocal, api.Nothing{}); !slices.Equal(emptied, []string{"disk0"}) {
+		t.Errorf("emptied: %v", emptied)
+	}
+	fillDisk(t, s)(s)
+}
+
+func TestAnotherNodeTakesLocalImagesOver(t *testing.T) {
+	t.Parallel()
+	at, s, d, _ := owning(t, 8<<20)
+	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
+	demand, dev := fillDisk(t, s), open(t, s, localExport)
+	data := t.TempDir()
+	next, _ := with(t, at, func(deps *Deps) { deps.Node.Name, deps.Node.Data = "next", data })
+	acquire(t, next)
+	if err := <-later(t, dev, pattern(9, 4096), 4<<20, false); err == nil {
+		t.Error("the former owner takes a write")
+	}
+	sitetest.Eventually(t, "it is fenced", func() bool { state, _ := d.condition(); return state == Fenced })
+	demand(next)
+}
+
+// TestPromotionDropsStaleContent has another site own the directory for a moment, without a follower here that would
+// notice.
+func TestPromotionDropsStaleContent(t *testing.T) {
+	t.Parallel()
+	at, s, d, stop := owning(t, 8<<20)
+	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
+	fillDisk(t, s)
+	stop()
+	end := d.life.tail.Marks().Logged
+	tag, _ := end.Position.Tag().Next(1)
+	claim, _ := events.TagClaimed{Tag: tag, Reason: events.TagDemoted, Site: "west", Predecessor: end}.Encode(1)
+	_, err := d.life.log.Append(t.Context(), events.TagSubject("east", d.id), claim, d.life.tail.LastSequence())
+	wantNil(t, err)
+
+	s, _ = start(t, at)
+	_, err = s.Acquire(t.Context(), &events.AcquireRequested{
+		Assignment: events.Assignment{Operation: "2", Directory: d.id, Role: events.Master, Epoch: 2}, Pool: "vms", Path: "/prod", Promote: events.TagPromoted,
+	})
+	wantNil(t, err)
+	if !bytes.Equal(read(t, open(t, s, localExport), 4<<20, 4096), make([]byte, 4096)) {
+		t.Error("the image holds what it did before the other site was primary")
+	}
+}

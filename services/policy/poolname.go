@@ -1,0 +1,53 @@
+package policy
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+)
+
+// A pool may have another name at a peer. Whoever asks uses the names of the site that is asked, so grants and
+// answers know nothing of that.
+
+// otherName returns a pool's name as [events.PeerAdded.RemotePool] has it: empty if it is the known one.
+func otherName(name, known string) string {
+	if name == known {
+		return ""
+	}
+	return name
+}
+
+// pairable says why a pool cannot be shared with one of another site. Two sites pair their pools one to one:
+// journals know a follower by its site and node.
+func (s *State) pairable(pool, site, there string) error {
+	for _, name := range slices.Sorted(maps.Keys(s.Pools)) {
+		if peer, ok := s.Pools[name].Peers[site]; ok && (name == pool) != (peer.PoolThere() == there) {
+			return fault.New(fault.Exists,
+				"the pool %q of site %s is shared with the pool %q of site %s already, and two sites pair their pools one to one: remove that peer first",
+				name, s.Site.Name, peer.PoolThere(), peer.Site)
+		}
+	}
+	return s.Pools[pool].shareable(pool)
+}
+
+// askToJoin asks a site to be let in. One of the first release knows no other name of a pool, and needs none for a
+// peer that it never asks anything.
+func askToJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinReply, error) {
+	reply, err := api.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
+	switch {
+	case fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), `unknown field "remote_pool"`):
+		return reply, err
+	case r.Direction != events.ReceiveOnly:
+		return reply, fault.New(fault.NotReady,
+			"its version of Tidemark cannot follow a pool of another name: update it, or only follow it (--direction %s)", events.ReceiveOnly)
+	}
+	r.RemotePool = ""
+	return api.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
+}

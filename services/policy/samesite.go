@@ -1,0 +1,140 @@
+package policy
+
+import (
+	"cmp"
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+)
+
+// A pool may follow another of its own site. The two are peers like any others, by one fact each, so that limits,
+// lists and removals need nothing of their own. Nobody is greeted, and nothing flows back.
+
+// joinWithin has a pool follow the one that a token of this site is for. As in every import the pool that
+// follows learns of its peer last.
+func (s *Service) joinWithin(ctx context.Context, pool string, token bootstrap) (api.Peer, error) {
+	self := s.node.Site
+	uuid, name := events.CopyPeer(self.UUID, self.Name, pool)
+	err := s.changePool(ctx, "add a peer of", token.Pool, func(p *Pool) (events.Fact, error) {
+		bearer := api.JoinRequest{Pool: token.Pool, Token: token.Token, Secret: string(token.Secret), UUID: uuid}
+		if err := cmp.Or(s.admit(bearer), p.shareable(token.Pool), s.checkPeerName(token.Pool, p, uuid, name)); err != nil {
+			return nil, err
+		}
+		return &events.PeerAdded{
+			Pool: token.Pool, Peer: uuid, Site: name, Direction: events.SendOnly, Token: token.Token, At: now(), RemotePool: pool, SameSite: true,
+		}, nil
+	})
+	if err != nil {
+		return api.Peer{}, err
+	}
+	if _, err := s.switchOn(ctx, pool); err != nil {
+		return api.Peer{}, err
+	}
+	added := events.PeerAdded{
+		Pool: pool, Peer: self.UUID, Site: self.Name, URL: token.URL, Direction: events.ReceiveOnly, Token: token.Token, At: now(),
+		RemotePool: token.Pool, SameSite: true,
+	}
+	return apiPeer(added), s.changePool(ctx, "add a peer of", pool, func(*Pool) (events.Fact, error) {
+		if err := s.state.mayCopy(pool, token.Pool); err != nil {
+			return nil, err
+		}
+		return &added, nil
+	})
+}
+
+// partWithin tells the other pools of this site that they are no peers of a pool any more, before that forgets
+// them: a removal that was cut short can be asked for again. which is called under s.mu.
+func (s *Service) partWithin(ctx context.Context, pool string, which func(events.PeerAdded) bool) error {
+	for told := true; told; {
+		err := s.changePool(ctx, "remove a peer of", pool, func(p *Pool) (events.Fact, error) {
+			for _, peer := range p.Peers {
+				if back, ok := s.state.counterpart(peer); ok && which(peer) {
+					return &events.PeerRemoved{Pool: back.Pool, Peer: back.Peer, At: now()}, nil
+				}
+			}
+			told = false
+			return nil, nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// counterpart returns the same relation as the other pool knows it, if that is of this site.
+func (s *State) counterpart(peer events.PeerAdded) (events.PeerAdded, bool) {
+	if other := s.Pools[peer.RemotePool]; peer.SameSite && other != nil {
+		for _, back := range other.Peers {
+			if back.SameSite && back.RemotePool == peer.Pool {
+				return back, true
+			}
+		}
+	}
+	return events.PeerAdded{}, false
+}
+
+// mayCopy says why a pool cannot follow another of this site. It does nothing else, for as long as it is there:
+// so its name says of each replica in it that it must not be promoted.
+func (s *State) mayCopy(pool, of string) error {
+	switch p := s.Pools[pool]; {
+	case p.CopyOf != "" && len(p.Peers) > 0:
+		return fault.New(fault.Exists, "the pool %q follows the pool %q of this site already", pool, p.CopyOf)
+	case len(p.Peers) > 0, p.CopyOf != of && s.directoriesIn(pool) > 0:
+		return fault.New(fault.Busy, "the pool %q has peers or directories: only a new pool can follow another of its own site", pool)
+	}
+	return nil
+}
+
+// shareable refuses further peers to a pool that follows another of this site.
+func (p *Pool) shareable(name string) error {
+	if p.CopyOf == "" {
+		return nil
+	}
+	return fault.New(fault.Busy, "the pool %q is a copy of the pool %q at the same site, and has no other peers: share that one", name, p.CopyOf)
+}
+
+// original returns the name of the directory of this site that a replica is a copy of.
+func (v *view) original() (name events.DirectoryName, ok bool) {
+	p := v.s.Pools[v.d.Name.Pool]
+	if p == nil || p.CopyOf == "" || v.s.Trees.Here[v.d.ID].Created {
+		return name, false
+	}
+	return events.DirectoryName{Pool: p.CopyOf, Path: v.d.Name.Path}, true
+}
+
+// originalNode returns the node that has the original of a replica; empty: there is none at this site.
+func (v *view) originalNode() string {
+	if name, ok := v.original(); ok {
+		if d := v.s.Directories[v.s.Names[name]]; d != nil {
+			return d.Mapping.Node
+		}
+	}
+	return ""
+}
+
+// besideOriginal reports whether a replica lies on the disk of its original, where it protects least.
+func (v *view) besideOriginal() bool {
+	return v.d.Mapping.Node != "" && v.d.Mapping.Node == v.originalNode()
+}
+
+// promotable refuses a second copy of a directory at this site, also one that came by way of other sites. A tag
+// carries the number of its site and nothing of a pool, so the two would give the same tag to different histories.
+func (v *view) promotable() error {
+	other, second := v.original()
+	history := v.s.historyOf(v.d.ID)
+	for pool := range v.s.Pools {
+		d := v.s.Directories[v.s.Names[events.DirectoryName{Pool: pool, Path: v.d.Name.Path}]]
+		if d != nil && d != v.d && (d.Owned || d.Intent.Role == events.Master) && history != "" && v.s.historyOf(d.ID) == history {
+			other, second = d.Name, true
+		}
+	}
+	if !second {
+		return nil
+	}
+	return fault.New(fault.Busy,
+		"%s is a second copy of %s at this site, and cannot be promoted: the two would give out the same tags. Its images can be read, and copied into new ones with nbdcopy",
+		v.d.Name, other)
+}
