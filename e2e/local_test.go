@@ -68,7 +68,7 @@ func TestLocalImage(t *testing.T) {
 	west.put(localSwap, 0, bytes.Repeat([]byte{0x3e}, 4096))
 	await(t, patience, "east gives the space back", func() error {
 		left, _ := filepath.Glob(filepath.Join(east.data(), "replicas", "*.local"))
-		return unless(len(left) == 0, "%v", left)
+		return unless(len(left) == 0 && len(east.lifecycle("local_dropped")) == 1, "%v", left)
 	})
 	west.must("mirror", "demote", localDir)
 	east.promote(localDir)
@@ -81,6 +81,48 @@ func TestLocalImage(t *testing.T) {
 	if east.digest(localSwap) != content || west.digest(localSwap) != content {
 		t.Error("an image that is mirrored again lacks what it held")
 	}
+}
+
+// TestLocalContentAtAnotherNode has a directory wait for the node that has its local images, whose journal was cut,
+// until an operator gives them up.
+func TestLocalContentAtAnotherNode(t *testing.T) {
+	t.Parallel()
+	east := startSite(t, "east", "--services", "replayer,policy,notifier")
+	node := func(name string) *site {
+		n := *east
+		n.socket += name
+		n.process = east.serveAt(east.data()+name, name, "--node", name, "--services", "journal", "--nats-url", east.url(),
+			"--journal-max-bytes", "64MiB", "--nbd", "unix:"+n.socket, "--http", "")
+		n.awaitReady(t)
+		return &n
+	}
+	says := func(text string) {
+		t.Helper()
+		await(t, patience, "the map says "+text, func() error {
+			out := east.must("-o", "json", "mirror", "dirmap", localDir)
+			return unless(contains(out, text), "%s", out)
+		})
+	}
+	first := node("first")
+	east.createImage(localSwap, "8MiB")
+	east.must("image", "feature", "enable", localSwap, "local")
+	for fill := range byte(10) {
+		first.put(localSwap, 0, bytes.Repeat([]byte{fill}, 8<<20))
+	}
+	content, second := first.digest(localSwap), node("second")
+	first.terminate()
+	says("is at node first")
+	first = node("first")
+	says(`"mapped"`)
+	if first.digest(localSwap) != content {
+		t.Error("the node that is back does not serve what it had")
+	}
+
+	first.terminate()
+	says("is at node first")
+	east.must("journal", "reset", "--local", localDir)
+	says(`"mapped"`)
+	second.awaitEmpty(localSwap)
 }
 
 // TestLocalPowerCut demands of local images what [TestPowerCut] does of others.

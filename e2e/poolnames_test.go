@@ -94,6 +94,7 @@ func TestCopyInTheSameSite(t *testing.T) {
 	follows()
 	east.must("mirror", "verify", "copy/prod")
 	east.refused(5, "busy", "mirror", "peer", "create-token", "copy")
+	east.refused(5, "busy", "dir", "create", "copy/own")
 
 	east.must("journal", "disconnect", "vms/prod", "--client", "east:copy.east-1")
 	obey(t, "export TIDEMARK_CREDS="+east.creds+"; "+named(east.awaitState("copy/prod", "disconnected").Error)[0])
@@ -147,4 +148,46 @@ func TestAnotherNameWithReleasedVersion(t *testing.T) {
 	}
 	west.must("mirror", "add", "copy/prod")
 	demandFollowing(t, east, "vms/prod", west, "copy/prod")
+
+	east.mustUnused("image", "remove", "vms/prod/a") // another directory of the name reaches the end of the chain
+	east.must("dir", "remove", "vms/prod")
+	east.createImage("vms/prod/a", "2MiB")
+	east.createImage("vms/prod/b", "1MiB")
+	east.createImage("vms/prod/c", "1MiB")
+	west.must("mirror", "resync", "--from", "east", "trial/prod")
+	demandFollowing(t, east, "vms/prod", west, "trial/prod")
+	west.must("mirror", "resync", "--from", "west", "copy/prod")
+	demandFollowing(t, east, "vms/prod", west, "copy/prod")
+}
+
+// TestPoolTakesThePlaceOfAnother pairs a second pool with one that the first has followed, and been promoted from.
+func TestPoolTakesThePlaceOfAnother(t *testing.T) {
+	t.Parallel()
+	east, west := pair(t)
+	for _, dir := range []string{"vms/promoted", "vms/followed"} {
+		east.createImage(dir+"/a", "1MiB")
+		west.must("mirror", "add", dir)
+		awaitLevel(t, east, west, dir)
+	}
+	west.must("mirror", "peer", "remove", "vms", "east")
+	east.awaitWithout("west", "mirror", "peer", "list", "vms")
+	west.must(west.importing("new", east)...)
+	west.must("mirror", "add", "new", "--all")
+	for _, path := range []string{"/promoted", "/followed"} {
+		demandFollowing(t, east, "vms"+path, west, "new"+path)
+	}
+	west.must("mirror", "remove", "vms/followed")
+	if clients := east.must("journal", "status", "vms/followed"); !contains(clients, "west.west-1") {
+		t.Errorf("the journal does not wait for the new copy:\n%s", clients)
+	}
+
+	west.must("mirror", "promote", "--force", "vms/promoted")
+	west.must("mirror", "demote", "vms/promoted")
+	given, _ := west.lastTag("vms/promoted")
+	west.refused(5, "busy", "mirror", "promote", "--force", "new/promoted")
+	west.must("mirror", "remove", "vms/promoted")
+	west.mustUnless("second copy", "mirror", "promote", "--force", "new/promoted")
+	if tag, _ := west.lastTag("new/promoted"); tag <= given {
+		t.Errorf("tag %d is given out after %d", tag, given)
+	}
 }

@@ -46,6 +46,7 @@ const (
 	Unique       Lifecycle = "unique"        // one does again
 	LostTail     Lifecycle = "lost_tail"     // the journal lacks what it had acknowledged
 	JournalReset Lifecycle = "journal_reset" // history and clients were dropped
+	LocalDropped Lifecycle = "local_dropped" // content of local images was given up; Detail says why
 
 	Diverged Lifecycle = "diverged" // split brain
 	Reunited Lifecycle = "reunited" // it is resolved

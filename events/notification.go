@@ -31,6 +31,9 @@ type AcquireRequested struct {
 	Elsewhere bool `json:"elsewhere,omitempty"`
 	// History is that of the directory which a slave follows, see [DirectoryTracked]; empty: not known.
 	History string `json:"history,omitempty"`
+	// Above, with a promotion, is a tag that this site may have given out in a copy which it has removed since. The
+	// next one lies above it, though the copy that is promoted may never have seen it.
+	Above Tag `json:"above,omitempty"`
 }
 
 // ReleaseRequested says that policy wants a node to let go of a directory.

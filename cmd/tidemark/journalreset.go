@@ -25,8 +25,9 @@ is damaged or has lost something: the images keep all that can still be read of 
 up is said first; it does not ask whether you are sure. The old journal is kept: 'tidemark journal
 kept' lists it, 'tidemark journal discard' deletes it.
 
-With --local it gives up only the content of the directory's local images, which are empty
-afterwards. That is refused while they can be opened. Other images and replicas notice nothing.`,
+With --local it gives up only the journal of the directory's local images, and does not keep it.
+They go on with what can be read of them: with nothing, if their node is gone. That is refused
+while they can be opened. Other images and replicas notice nothing.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
 			name, err := parseDirectory(args[0])
 			if err != nil {
@@ -66,16 +67,29 @@ afterwards. That is refused while they can be opened. Other images and replicas 
 	}
 	cmd.Flags().StringVar(&keep, "keep", "", "the `site` whose images are kept as they are: every other refuses")
 	cmd.Flags().BoolVar(&discard, "discard", false, "delete the old journal instead of keeping it")
-	cmd.Flags().BoolVar(&local, "local", false, "empty the local images, if they cannot be opened, and leave all else")
+	cmd.Flags().BoolVar(&local, "local", false, "reset only the journal of local images that cannot be opened")
 	return cmd
 }
 
 func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
-	emptied, err := longWork[[]string](ctx, c, name, "emptying the local images of "+name.String(), api.JournalResetLocal, api.Nothing{})
+	s := c.client()
+	defer s.close()
+	asking, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	d, err := call[api.Directory](asking, s, api.DirectoryResolve, name)
 	if err != nil {
 		return err
 	}
-	c.say("%s: these local images are empty now: %s", name, strings.Join(emptied, ", "))
+	outcome := "local images begin empty when it is opened next, within 30 s"
+	if strings.Contains(d.Error, advice.ResetLocal(name)) { // no node holds it, for just that reason
+		_, err = call[api.Nothing](asking, s, api.JournalDiscardLocal, api.JournalDiscardRequest{DirectoryName: name, Directory: d.ID})
+	} else {
+		outcome, err = holdLong[string](ctx, s, d, c.timeout, api.JournalResetLocal, api.Nothing{}, func(api.Progress) {})
+	}
+	if err != nil {
+		return err
+	}
+	c.say("%s: %s", name, outcome)
 	return c.showDone("reset", name.String())
 }
 

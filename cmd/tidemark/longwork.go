@@ -23,7 +23,10 @@ func longWork[Reply any](ctx context.Context, c *cli, name events.DirectoryName,
 	}
 	bar := c.progress()
 	bar.unit = func(n uint64) string { return fmt.Sprintf("%d objects", n) }
-	begin := sync.OnceFunc(func() { bar.begin(stage) }) // not of what is refused, or done at once
+	begin := sync.OnceFunc(func() { bar.begin(stage) })
+	if request != api.ImageFeature { // which is done at once, unless content moves
+		begin()
+	}
 	defer bar.end()
 	return holdLong[Reply](ctx, s, d, c.timeout, request, body, func(p api.Progress) {
 		begin()

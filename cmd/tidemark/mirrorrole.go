@@ -88,15 +88,17 @@ means every directory of the pool that is primary here, and POOL/ the pool's roo
 	cmd.RunE = c.changeRoles(&roleVerb{
 		role: events.Slave, done: "demoted",
 		change: func(ctx context.Context, s *client, name events.DirectoryName) (roleChange, error) {
+			var notes []string
+			if d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name); err == nil && d.Role == events.Master {
+				notes = whatIsLocal(ctx, s, d) // afterwards the copy may be closed for a moment
+			}
 			d, err := call[api.Directory](ctx, s, api.MirrorDemote, name)
 			if err == nil && d.Error == "" { // else the copy here waits for help, which it names
 				d, err = s.awaitRole(ctx, name, d, events.Slave)
 			}
-			return roleChange{Directory: d}, err
+			return roleChange{Directory: d, Notes: notes}, err
 		},
-		notes: func(ctx context.Context, s *client, d api.Directory) []string {
-			return append(whoLacksTheEnd(ctx, s, d), whatIsLocal(ctx, s, d)...)
-		},
+		notes: whoLacksTheEnd,
 	})
 	return cmd
 }
@@ -158,7 +160,7 @@ func (c *cli) changePoolRoles(ctx context.Context, s *client, v *roleVerb, pool 
 func (c *cli) changeRole(ctx context.Context, s *client, v *roleVerb, name events.DirectoryName) (roleChange, error) {
 	change, err := v.change(ctx, s, name)
 	if err == nil && v.notes != nil {
-		change.Notes = v.notes(ctx, s, change.Directory)
+		change.Notes = append(change.Notes, v.notes(ctx, s, change.Directory)...)
 	}
 	for _, note := range change.Notes {
 		c.say("note: %s: %s", name, note)

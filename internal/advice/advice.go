@@ -67,6 +67,11 @@ func Resync(name events.DirectoryName, at Place, keep string) string {
 	return at.Says(append(words, at.Calls(name))...)
 }
 
+// ResetLocal returns the command that gives up a directory's local journal.
+func ResetLocal(name events.DirectoryName) string {
+	return Command("journal", "reset", "--local", name.String())
+}
+
 // Command returns a command that is said to whichever site it is printed at; see [SaidTo].
 func Command(words ...string) string { return Place{}.Says(words...) }
 

@@ -38,8 +38,8 @@ const (
 	JournalLoss       = "journal.loss"       // Nothing -> JournalLost
 	JournalReset      = "journal.reset"      // JournalResetRequest -> JournalResetReply
 	JournalDisconnect = "journal.disconnect" // JournalClientRequest -> Nothing
-	// JournalResetLocal gives up a local journal that cannot be opened, and names the images that are empty then.
-	JournalResetLocal = "journal.reset-local" // Nothing -> []string
+	// JournalResetLocal gives up a local journal that cannot be opened, and says what has become of its images.
+	JournalResetLocal = "journal.reset-local" // Nothing -> string
 	// JournalImport replays events that another journal, or this one, once held.
 	JournalImport = "journal.import" // JournalImportRequest -> JournalImportReply
 

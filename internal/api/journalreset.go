@@ -5,6 +5,10 @@ import "tidemark/events"
 // JournalDiscard deletes a journal that was kept at a reset. Any service that holds directories does it.
 const JournalDiscard = "tidemark.api.holder.any.journal.discard" // JournalDiscardRequest -> Nothing
 
+// JournalDiscardLocal is [JournalDiscard] for the local journal of a directory that no node can open, because the
+// content of its local images is at one that is gone.
+const JournalDiscardLocal = "tidemark.api.holder.any.journal.discard-local" // JournalDiscardRequest -> Nothing
+
 // JournalLost is what a reset of a journal gives up.
 type JournalLost struct {
 	// Lost: of what was written behind After, up to Until at least, the images may lack something.

@@ -1,9 +1,11 @@
 package holder
 
 import (
+	"cmp"
 	"context"
 
 	"tidemark/events"
+	"tidemark/internal/api"
 	"tidemark/internal/replica"
 	"tidemark/internal/vfs"
 )
@@ -14,11 +16,16 @@ type Local struct {
 	Folder string // of the directory's own copy
 	Stream string
 	Tenure *Tenure
+
+	dropped func(why string)
 }
 
 // Local returns the place of the local images of a directory that is held under a tenure.
 func (s Service) Local(fsys vfs.FS, t *Tenure, id events.DirectoryID, name events.DirectoryName) Local {
-	return Local{FS: fsys, Folder: s.Node.ReplicaDir(id), Stream: events.LocalStream(name, id), Tenure: t}
+	return Local{
+		FS: fsys, Folder: s.Node.ReplicaDir(id), Stream: events.LocalStream(name, id), Tenure: t,
+		dropped: func(why string) { s.noteDropped(id, name, why) },
+	}
 }
 
 // Exists reports whether this node has anything of it.
@@ -33,4 +40,28 @@ func (l Local) Drop(ctx context.Context) error {
 		return err
 	}
 	return replica.DropLocal(l.FS, l.Folder)
+}
+
+// DropStale is Drop for when another site has become primary, and tells of what this node had.
+func (l Local) DropStale(ctx context.Context) error {
+	there, err := l.Exists()
+	if err = cmp.Or(err, l.Drop(ctx)); err == nil && there {
+		l.dropped("another site has become primary")
+	}
+	return err
+}
+
+// discardLocal answers [api.JournalDiscardLocal]. The files at the node that is gone stay.
+func (s Service) discardLocal(ctx context.Context, r api.JournalDiscardRequest) (api.Nothing, error) {
+	id := events.DirectoryID(events.Token(string(r.Directory)))
+	err := s.Bus.RemoveLog(ctx, events.LocalStream(r.DirectoryName, id))
+	if err == nil {
+		s.noteDropped(id, r.DirectoryName, "its node is gone")
+	}
+	return api.Nothing{}, err
+}
+
+func (s Service) noteDropped(id events.DirectoryID, name events.DirectoryName, why string) {
+	s.Log.Warn("the content of local images was dropped", "directory", name.String(), "reason", why)
+	s.Note(events.LifecycleNoted{What: events.LocalDropped, Directory: id, Pool: name.Pool, Path: name.Path, Detail: why})
 }

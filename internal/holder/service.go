@@ -50,7 +50,7 @@ func (s Service) Run(ctx context.Context, h instance.Holder, ready func()) error
 			return err
 		}
 		stop, err := api.Serve(inner, s.Bus.Conn(), s.Log, Reporting(s.Node.Name, s.Name, s.Standings, s.Needed),
-			api.On(api.JournalDiscard, s.discardJournal))
+			api.On(api.JournalDiscard, s.discardJournal), api.On(api.JournalDiscardLocal, s.discardLocal))
 		if err != nil {
 			return fmt.Errorf("answer for a report: %w", err)
 		}

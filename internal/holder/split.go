@@ -42,6 +42,9 @@ func (p Parting) Describe(ctx context.Context, at Holding) *api.Split {
 		Ours:   p.side(p.Self.Site.Name, p.Primary, p.Ours.End, p.Relation.Ours, at.Peer),
 		Theirs: p.side(at.Peer.Site, p.TheirsPrimary, p.Theirs.End, p.Relation.Theirs, at.Peer),
 	}
+	if at.Peer.SameSite {
+		_, s.Ours.Site = events.CopyPeer(p.Self.Site.UUID, p.Self.Site.Name, p.Name.Pool)
+	}
 	s.Ours.Objects = p.Replica.ChangedSince(common.Position)
 	s.Theirs.Objects, _ = at.changed(ctx, common.Position)
 	s.Resolve = p.choices(at.Peer)
@@ -63,7 +66,11 @@ func (p Parting) choices(peer events.PeerAdded) []string {
 		}
 	}
 	choice := func(keep, giveUp advice.Place) string {
-		return fmt.Sprintf("%s # keeps the history of %s", advice.Keep(p.Name, keep, append([]advice.Place{giveUp}, others...)...), keep.Site)
+		line := fmt.Sprintf("%s # keeps the history of %s", advice.Keep(p.Name, keep, append([]advice.Place{giveUp}, others...)...), keep.Site)
+		if p.Replica != nil && p.Replica.HasLocal() {
+			line += ", and deletes the content of local images at " + giveUp.Site
+		}
+		return line
 	}
 	return []string{choice(theirs, ours), choice(ours, theirs)}
 }

@@ -275,7 +275,7 @@ func (s *survey) directoryFacts(p *Plan, site string, now events.Instant) []even
 		case d == nil && role == events.Master:
 			facts = append(facts, &events.DirectoryCreated{Directory: id, Pool: pool, Path: path, At: now})
 		case d == nil:
-			facts = append(facts, &events.DirectoryTracked{Directory: id, Pool: pool, Path: path, At: now})
+			facts = append(facts, &events.DirectoryTracked{Directory: id, Pool: pool, Path: path, History: w.history, At: now})
 		case d.role != role && w.tag != nil:
 			facts = append(facts, &events.RoleChangeRefused{
 				Directory: id, Pool: pool, Role: role, Operation: nobody, Code: string(fault.Corrupt), Message: "the role is that of the last tag: what was asked for is lost", At: now,

@@ -3,7 +3,6 @@
 package peers
 
 import (
-	"slices"
 	"sync"
 
 	"tidemark/events"
@@ -15,11 +14,12 @@ type Peers struct {
 	mu      sync.Mutex
 	of      map[string]map[string]events.PeerAdded // by pool, by the peer's UUID
 	enabled map[string]bool                        // pools that may be mirrored
+	copyOf  map[string]string                      // see CopyOf
 }
 
 // New returns an empty fold.
 func New() *Peers {
-	return &Peers{of: map[string]map[string]events.PeerAdded{}, enabled: map[string]bool{}}
+	return &Peers{of: map[string]map[string]events.PeerAdded{}, enabled: map[string]bool{}, copyOf: map[string]string{}}
 }
 
 // Evolve takes one fact of the stream.
@@ -32,6 +32,9 @@ func (p *Peers) Evolve(_ uint64, fact events.Fact) error {
 			p.of[f.Pool] = map[string]events.PeerAdded{}
 		}
 		p.of[f.Pool][f.Peer] = *f
+		if f.FollowsOwnSite() {
+			p.copyOf[f.Pool] = f.RemotePool
+		}
 	case *events.PeerRemoved:
 		delete(p.of[f.Pool], f.Peer)
 	case *events.MirrorEnabled:
@@ -40,6 +43,7 @@ func (p *Peers) Evolve(_ uint64, fact events.Fact) error {
 		delete(p.enabled, f.Pool)
 	case *events.PoolRemoved:
 		delete(p.of, f.Pool)
+		delete(p.copyOf, f.Pool)
 		delete(p.enabled, f.Pool)
 	}
 	return nil
@@ -56,11 +60,6 @@ func (p *Peers) Receivable(pool string) []events.PeerAdded {
 		}
 	}
 	return list
-}
-
-// Elsewhere is [Peers.Receivable] without this site itself: those that may have what is primary in the pool.
-func (p *Peers) Elsewhere(pool string) []events.PeerAdded {
-	return slices.DeleteFunc(p.Receivable(pool), func(peer events.PeerAdded) bool { return peer.SameSite })
 }
 
 // Check returns an error if the site of that UUID may not follow a pool's directories
@@ -96,4 +95,24 @@ func (p *Peers) Find(pool, site string) (peer events.PeerAdded, ok bool) {
 func (p *Peers) Has(pool, site string) bool {
 	_, ok := p.Find(pool, site)
 	return ok
+}
+
+// Succeeded reports whether another pool is paired now with the one that a former peer has: that site knows
+// the followers of both by the same names.
+func (p *Peers) Succeeded(former events.PeerAdded) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for pool, peers := range p.of {
+		if peer, ok := peers[former.Peer]; ok && pool != former.Pool && !peer.SameSite && peer.PoolThere() == former.PoolThere() {
+			return true
+		}
+	}
+	return false
+}
+
+// CopyOf returns the pool of this site that a pool follows, or did; empty: none.
+func (p *Peers) CopyOf(pool string) string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.copyOf[pool]
 }

@@ -67,6 +67,9 @@ func (img *Image) Local() bool {
 // Local reports whether the image has [events.FeatureLocal].
 func (i ImageInfo) Local() bool { return slices.Contains(i.Features, events.FeatureLocal) }
 
+// HasLocal reports whether any image has [events.FeatureLocal].
+func (r *Replica) HasLocal() bool { return slices.ContainsFunc(r.Images(), ImageInfo.Local) }
+
 func (a *attributes) has(feature string) bool {
 	_, found := slices.BinarySearch(a.features, feature)
 	return found

@@ -119,7 +119,7 @@ func (r *Replica) DropTrashed(match func(*Trashed) bool) error {
 // mayKeep reports whether an image is whole, so that it is worth keeping when it goes. applying is
 // held.
 func (r *Replica) mayKeep(img *Image) bool {
-	return r.trash.keep > 0 && img.aside == nil && !r.syncing && !r.catchingUp()
+	return r.trash.keep > 0 && img.aside == nil && !img.has(events.FeatureLocal) && !r.syncing && !r.catchingUp()
 }
 
 // keepTrashed keeps an image that was just removed. applying and chain are held.

@@ -98,7 +98,7 @@ func (l *life) claimTag(ctx context.Context, reason events.TagReason) error {
 	}
 	// A tag of a tail that was lost was given out all the same.
 	noted, _ := l.replica.NotedSafe()
-	tag, err := max(l.tail.Marks().Logged.Position, noted.Position).Tag().Next(self.Number)
+	tag, err := max(l.tail.Marks().Logged.Position.Tag(), noted.Position.Tag(), l.directory.above).Next(self.Number)
 	if err != nil {
 		return err
 	}

@@ -30,6 +30,7 @@ type directory struct {
 	name    events.DirectoryName
 	log     *slog.Logger
 	tenure  *holder.Tenure
+	above   events.Tag // see [events.AcquireRequested]
 	cancel  context.CancelFunc
 	ended   chan struct{} // closed when run has returned
 	// closeErr is why the close could not make safe what was taken; known once ended.
@@ -60,6 +61,7 @@ func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 		id:        r.Directory,
 		name:      name,
 		tenure:    s.shared.Tenure(r.Assignment),
+		above:     r.Above,
 		log:       s.deps.Log.With("directory", name.String()),
 		ended:     make(chan struct{}),
 		state:     Closed,

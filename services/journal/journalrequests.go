@@ -45,7 +45,7 @@ func (l *life) journalHandlers() []api.Handler {
 			reply, err := l.resetJournal(ctx, r)
 			return reply, l.directory.refuse(err)
 		}),
-		api.On(api.HolderSubject(l.directory.id, api.JournalResetLocal), l.local.reset),
+		api.OnLong(api.HolderSubject(l.directory.id, api.JournalResetLocal), l.local.reset),
 		on(l, api.JournalDisconnect, l.disconnectClient, nothing),
 		api.On(api.HolderSubject(l.directory.id, api.JournalImport), func(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
 			reply, err := l.importEvents(ctx, r)

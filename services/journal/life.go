@@ -244,6 +244,9 @@ func (l *life) serve(ctx context.Context, reason events.TagReason) error {
 	group.Go(func() error { return l.directory.damage().Run(inner, l.replica) })
 	group.Go(func() error {
 		l.directory.enter(Flushing, nil)
+		if err := l.local.takeOver(inner, reason); err != nil {
+			return err
+		}
 		if err := l.claimPatiently(inner, reason); err != nil {
 			return err
 		}

@@ -71,7 +71,7 @@ func (s *localImages) session(id events.ImageID, name string) (*session, error) 
 // being served.
 func (s *localImages) begin(ctx context.Context) {
 	there, err := s.life.directory.localPlace().Exists()
-	if there || err != nil || slices.ContainsFunc(s.life.replica.Images(), replica.ImageInfo.Local) {
+	if there || err != nil || s.life.replica.HasLocal() {
 		_ = s.align(ctx) // tend tells of it
 		signal(s.trouble)
 	}

@@ -4,7 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
-	"slices"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -12,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
+	"tidemark/internal/replica"
 	"tidemark/internal/sitetest"
 )
 
@@ -139,8 +141,8 @@ func TestLostLocalJournalHoldsUpNoOtherImage(t *testing.T) {
 	at, s, d, stop := owning(t, 8<<20)
 	create(t, d, "other", 1<<20)
 	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
-	fillDisk(t, s)
-	_, err := call[[]string](t, at, d, api.JournalResetLocal, api.Nothing{})
+	demand := fillDisk(t, s)
+	_, err := call[string](t, at, d, api.JournalResetLocal, api.Nothing{})
 	demandCode(t, fault.Busy, err)
 	stop()
 	wantNil(t, at.Bus.RemoveLog(t.Context(), d.localPlace().Stream))
@@ -153,10 +155,24 @@ func TestLostLocalJournalHoldsUpNoOtherImage(t *testing.T) {
 	if said := d.standing().Error; !strings.Contains(said, "journal reset --local vms/prod") {
 		t.Errorf("the status says %q", said)
 	}
-	if emptied := must[[]string](t, at, d, api.JournalResetLocal, api.Nothing{}); !slices.Equal(emptied, []string{"disk0"}) {
-		t.Errorf("emptied: %v", emptied)
+	must[string](t, at, d, api.JournalResetLocal, api.Nothing{})
+	demand(s)
+}
+
+func TestDamagedLocalReplicaIsPutAside(t *testing.T) {
+	t.Parallel()
+	at, s, d, stop := owning(t, 8<<20)
+	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
+	demand, folder := fillDisk(t, s), replica.Local(d.localPlace().Folder)
+	stop()
+	wantNil(t, os.Remove(filepath.Join(folder, "meta.db")))
+
+	s, _ = start(t, at)
+	must[string](t, at, acquire(t, s), api.JournalResetLocal, api.Nothing{})
+	demand(s) // the journal was whole
+	if kept, _ := filepath.Glob(folder + ".aside-*/layers/*.img"); len(kept) != 1 {
+		t.Errorf("kept: %v", kept)
 	}
-	fillDisk(t, s)(s)
 }
 
 func TestAnotherNodeTakesLocalImagesOver(t *testing.T) {

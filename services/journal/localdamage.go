@@ -1,15 +1,18 @@
 package journal
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"strings"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/advice"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
+	"tidemark/internal/replica"
 )
 
 // beyondRepair reports whether a local journal stays closed however often it is tried: it is damaged, or its
@@ -21,8 +24,23 @@ func (s *localImages) unserved(why error) error {
 	if !beyondRepair(why) {
 		return fault.New(fault.NotReady, "local images are not served: %w", why)
 	}
-	return fault.New(fault.NotReady, "local images are not served, because their content is damaged or at another node: %w; `%s` makes them empty",
-		why, advice.Command("journal", "reset", "--local", s.life.directory.name.String()))
+	return fault.New(fault.NotReady, "local images are not served: %w; or `%s` goes on with what this node can read of them, and gives up the rest",
+		why, advice.ResetLocal(s.life.directory.name))
+}
+
+// takeOver opens the local journal of a directory that another node has owned until now, before the directory is
+// claimed. If that fails so does the opening, and policy gives the directory back when that node returns: it has the
+// content, and nothing has fenced it.
+func (s *localImages) takeOver(ctx context.Context, reason events.TagReason) error {
+	d, last := s.life.directory, s.life.replica.Tag()
+	if reason != events.TagOpened || last == nil || last.Node == d.service.deps.Node.Name || !s.life.replica.HasLocal() {
+		return nil
+	}
+	if _, err := s.open(ctx); !beyondRepair(err) {
+		return err
+	}
+	return fault.New(fault.NotReady, "the content of its local images is at node %s: start that node; only if it is gone for good, %s gives that content up",
+		last.Node, advice.ResetLocal(d.name))
 }
 
 // wrong returns what an operator has to know of the local images; nil: nothing.
@@ -41,6 +59,9 @@ func (s *localImages) wrong() error {
 	case len(damage.Unreadable) > 0:
 		return fmt.Errorf("local image %s cannot be read: %s; %s", s.nameOf(damage.Unreadable[0].Image), damage.Unreadable[0].Cause, remedy)
 	}
+	if why := j.full.Load(); why != nil {
+		return fmt.Errorf("writers of local images wait: %w", *why)
+	}
 	return j.log.Frozen()
 }
 
@@ -54,32 +75,54 @@ func (s *localImages) nameOf(content string) string {
 	return content
 }
 
-// reset gives up a local journal that cannot be opened, and returns the images that are empty then.
-func (s *localImages) reset(ctx context.Context, _ api.Nothing) ([]string, error) {
-	d, emptied := s.life.directory, []string{}
-	err := s.life.operations.alone(ctx, func(ctx context.Context) error {
+// reset gives up a local journal that cannot be opened, and says what has become of the images.
+func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(api.Progress)) (string, error) {
+	d, outcome := s.life.directory, ""
+	err := s.life.operations.alone(ctx, func(ctx context.Context) (err error) {
 		switch why := s.align(ctx); {
 		case why == nil:
 			return fault.New(fault.Busy, "nothing is wrong with its local images: they are left as they are")
 		case !beyondRepair(why):
 			return s.unserved(why)
 		}
-		if err := s.drop(ctx); err != nil {
+		if outcome, err = d.giveUpLocal(ctx); err != nil {
 			return err
 		}
-		for _, image := range s.life.replica.Images() {
-			if image.Local() {
-				emptied = append(emptied, image.Name)
-			}
-		}
-		d.log.Warn("the content of local images was given up", "images", emptied)
-		d.note(events.JournalReset, events.Mark{}, "the content of local images was given up: "+strings.Join(emptied, ", "))
+		d.log.Warn("the local journal was given up", "detail", outcome)
+		d.note(events.LocalDropped, events.Mark{}, outcome)
 		return s.align(ctx)
 	})
 	if err != nil {
-		return nil, d.refuse(err)
+		return "", d.refuse(err)
 	}
-	return emptied, nil
+	return outcome, nil
+}
+
+// giveUpLocal has the local images go on with what can be read of their replica and their log. A replica that does
+// not open is put aside: its layers are raw files.
+func (d *directory) giveUpLocal(ctx context.Context) (outcome string, err error) {
+	outcome = "local images hold what this node could read of them, as disks do that lost power"
+	if _, err = d.salvage(ctx, d.openClosedLocal); fault.CodeOf(err) == fault.Corrupt {
+		folder := replica.Local(d.localPlace().Folder)
+		aside := folder + ".aside-" + time.Now().UTC().Format("20060102T150405")
+		outcome = "local images hold only what their journal still had; their damaged files are kept in " + aside
+		if err = d.service.deps.FS.Rename(folder, aside); err == nil {
+			_, err = d.salvage(ctx, d.openClosedLocal)
+		}
+	}
+	if err != nil {
+		return "", err
+	}
+	c, err := d.openClosedLocal(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer func() { err = errors.Join(err, c.Close()) }()
+	state, err := c.log.State(ctx)
+	if err = cmp.Or(err, d.tenure.Check(ctx)); err != nil {
+		return "", err
+	}
+	return outcome, c.giveUpTo(ctx, state.Last)
 }
 
 // dropStale deletes what local images held when this site was primary last, if another one has been since. A guest
@@ -89,5 +132,5 @@ func (s *localImages) dropStale(ctx context.Context) error {
 	if tag := s.life.replica.Tag(); tag == nil || tag.Site == s.life.directory.service.deps.Node.Site.UUID {
 		return nil
 	}
-	return s.drop(ctx)
+	return s.life.directory.localPlace().DropStale(ctx)
 }

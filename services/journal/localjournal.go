@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"strconv"
+	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
 
@@ -28,6 +29,7 @@ type localJournal struct {
 	tail       *tail.Tail
 	writer     *writer
 	operations *operations
+	full       atomic.Pointer[error] // why there is no room for changes; nil while there is
 
 	stop  context.CancelFunc
 	ended chan struct{} // closed when the replica is
@@ -37,10 +39,15 @@ type localJournal struct {
 // openLocal opens the local journal, an empty one if there is none. It takes changes until ctx ends or it is closed.
 // failed is called if it ends for another reason.
 func (d *directory) openLocal(ctx context.Context, failed func()) (*localJournal, error) {
-	j, err := d.newLocal(ctx)
+	c, err := d.openClosedLocal(ctx)
 	if err != nil {
 		return nil, err
 	}
+	j := &localJournal{directory: d, replica: c.Replica, log: c.log, ended: make(chan struct{})}
+	cfg := d.tailConfig(j.replica, j.log)
+	cfg.OnApplied = func(m events.JournalMessage) { j.writer.applied(m) }
+	cfg.TrimBelow = func() events.Position { return tail.Everything }
+	j.tail = tail.New(cfg)
 	ctx, j.stop = context.WithCancel(ctx)
 	ready := make(chan struct{})
 	go func() {
@@ -62,36 +69,31 @@ func (d *directory) openLocal(ctx context.Context, failed func()) (*localJournal
 	return j, nil
 }
 
-// newLocal opens the replica and the log, and lays a tail between them.
-func (d *directory) newLocal(ctx context.Context) (*localJournal, error) {
+// openClosedLocal opens the replica and the log of the local journal.
+func (d *directory) openClosedLocal(ctx context.Context) (closed, error) {
 	deps, at := d.service.deps, d.localPlace()
 	r, err := replica.Open(at.FS, replica.Local(at.Folder))
 	if errors.Is(err, replica.ErrNotFound) {
 		r, err = replica.Create(at.FS, replica.Local(at.Folder), replica.Identity{Directory: d.id, Name: d.name, History: at.Stream})
 	}
 	if err != nil {
-		return nil, err
+		return closed{}, err
 	}
-	j := &localJournal{directory: d, replica: r, ended: make(chan struct{})}
-	j.log, err = deps.Bus.OpenLog(ctx, events.Stream{
-		Name: at.Stream, Subjects: []string{j.subject()}, MaxBytes: min(cmp.Or(deps.JournalBytesMax, localBytesMax), localBytesMax),
+	log, err := deps.Bus.OpenLog(ctx, events.Stream{
+		Name: at.Stream, Subjects: []string{d.localSubject()}, MaxBytes: min(cmp.Or(deps.JournalBytesMax, localBytesMax), localBytesMax),
 	})
 	if err != nil {
-		return nil, errors.Join(err, r.Close())
+		return closed{}, errors.Join(err, r.Close())
 	}
-	cfg := d.tailConfig(r, j.log)
-	cfg.OnApplied = func(m events.JournalMessage) { j.writer.applied(m) }
-	cfg.TrimBelow = func() events.Position { return tail.Everything }
-	j.tail = tail.New(cfg)
-	return j, nil
+	return closed{r, log}, nil
 }
 
 func (d *directory) localPlace() holder.Local {
 	return d.service.shared.Local(d.service.deps.FS, d.tenure, d.id, d.name)
 }
 
-func (j *localJournal) subject() string {
-	return events.LocalSubject(j.directory.service.deps.Node.Site.Name, j.directory.id)
+func (d *directory) localSubject() string {
+	return events.LocalSubject(d.service.deps.Node.Site.Name, d.id)
 }
 
 // serve takes the log over, and then changes until ctx ends. All of them are safe when it returns nil.
@@ -136,13 +138,22 @@ func (j *localJournal) takeOver(ctx context.Context) error {
 // claim logs a tag behind the log's end. The first one brings the writer.
 func (j *localJournal) claim(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error) {
 	claim := j.directory.newClaim(tag, reason, j.tail)
-	err := appendClaim(ctx, j.log, j.tail, j.subject(), claim, func() {
+	err := appendClaim(ctx, j.log, j.tail, j.directory.localSubject(), claim, func() {
 		if j.writer == nil {
-			j.writer = newWriter(j.replica, j.log, j.tail, j.subject(), j.directory.service.deps.Settings, claim.Mark)
-			j.writer.claim = j.claim
+			j.writer = newWriter(j.replica, j.log, j.tail, j.directory.localSubject(), j.directory.service.deps.Settings, claim.Mark)
+			j.writer.claim, j.writer.full = j.claim, j.becameFull
 		}
 	})
 	return claim.Mark, err
+}
+
+func (j *localJournal) becameFull(why error) {
+	if why == nil {
+		j.full.Store(nil)
+		return
+	}
+	j.full.Store(&why)
+	j.tail.Press()
 }
 
 // contentName is the name of the image that holds a local image's content. Numbers, unlike names, never change

@@ -86,7 +86,7 @@ func (s *localImages) understood(toLocal bool) error {
 		return nil
 	}
 	return fault.New(fault.Busy,
-		"the copy %s, or one that follows it, has not said that it understands the feature %s: update Tidemark there and let it connect, or give that copy up (`%s`)",
+		"the copy %s, or one that follows it, has not said that it understands the feature %s: let it connect with a version that does, or give that copy up (`%s`)",
 		oldest.Client, events.FeatureLocal, advice.Command("journal", "disconnect", d.name.String(), "--client", oldest.Client))
 }
 

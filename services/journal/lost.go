@@ -30,7 +30,7 @@ func (d *directory) rest(ctx context.Context, wait time.Duration, why error) (re
 	stop, err := api.Serve(ctx, d.service.deps.Bus.Conn(), d.log,
 		api.OnLong(api.HolderSubject(d.id, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(api.Progress)) (lost api.JournalLost, err error) {
 			err = t.have(ctx, func() (bool, error) {
-				lost, err = d.salvage(ctx)
+				lost, err = d.salvage(ctx, d.openClosed)
 				return false, d.refuse(err)
 			})
 			return lost, err
@@ -92,6 +92,14 @@ type closed struct {
 	log *bus.Log
 }
 
+// giveUpTo drops the journal up to a sequence, and has the copy go on behind that.
+func (c closed) giveUpTo(ctx context.Context, last uint64) error {
+	if err := c.log.Trim(ctx, last+1); err != nil {
+		return err
+	}
+	return c.ContinueBehind(last)
+}
+
 func (d *directory) openClosed(ctx context.Context) (closed, error) {
 	r, err := replica.Open(d.service.deps.FS, d.service.deps.Node.ReplicaDir(d.id))
 	if err != nil {
@@ -106,10 +114,10 @@ func (d *directory) openClosed(ctx context.Context) (closed, error) {
 
 // salvage carries into the copy what its journal holds, up to where that cannot be read or does not fit,
 // and returns what a reset would give up.
-func (d *directory) salvage(ctx context.Context) (lost api.JournalLost, err error) {
+func (d *directory) salvage(ctx context.Context, open func(context.Context) (closed, error)) (lost api.JournalLost, err error) {
 	part := journalPart{endOfJournal, endOfJournal}
 	for {
-		c, err := d.openClosed(ctx)
+		c, err := open(ctx)
 		if err != nil {
 			return lost, err
 		}
@@ -214,7 +222,7 @@ func (d *directory) held(state bus.State) api.JournalLost {
 // power loss. What the copy lacks is only dropped once it is kept, unless discard says so. A crash in
 // between leaves a journal that has lost even more, and the copy as it was: it can be asked for again.
 func (d *directory) giveUpJournal(ctx context.Context, discard bool) (reply api.JournalResetReply, err error) {
-	lost, err := d.salvage(ctx)
+	lost, err := d.salvage(ctx, d.openClosed)
 	if err != nil {
 		return reply, err
 	}
@@ -246,10 +254,7 @@ func (d *directory) giveUpJournal(ctx context.Context, discard bool) (reply api.
 	if err := d.disconnectAll(ctx); err != nil {
 		return reply, err
 	}
-	if err := c.log.Trim(ctx, state.Last+1); err != nil {
-		return reply, err
-	}
-	if err := c.ContinueBehind(state.Last); err != nil {
+	if err := c.giveUpTo(ctx, state.Last); err != nil {
 		return reply, err
 	}
 	mark, _ := c.Committed()

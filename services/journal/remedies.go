@@ -45,7 +45,7 @@ func (d *directory) replicas() []advice.Place {
 	slices.SortStableFunc(clients, func(a, b events.PositionCommitted) int {
 		return cmp.Compare(b.Mark.Position, a.Mark.Position)
 	})
-	peers := d.service.clients.Peers.Elsewhere(d.name.Pool)
+	peers := d.service.clients.Peers.Receivable(d.name.Pool)
 	var found []advice.Place
 	for _, c := range clients {
 		i := slices.IndexFunc(peers, func(p events.PeerAdded) bool { return p.Peer == c.Site })

@@ -42,7 +42,7 @@ func (l *life) repairImage(ctx context.Context, r api.ImageRequest, tell func(ap
 // others connects to the sites that may have copies of the directory. Why some could not be
 // reached is returned too.
 func (d *directory) others(ctx context.Context) (others []holder.Holding, closeAll func(), unreached error) {
-	for _, peer := range d.service.clients.Peers.Elsewhere(d.name.Pool) {
+	for _, peer := range d.service.clients.Peers.Receivable(d.name.Pool) {
 		at, err := d.reach(ctx, peer)
 		if err != nil {
 			unreached = errors.Join(unreached, fmt.Errorf("site %s: %w", peer.Site, err))

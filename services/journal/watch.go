@@ -92,7 +92,7 @@ func (w *watch) surveys() []survey {
 	}
 	var all []survey
 	for pool, directories := range pools {
-		peers := w.service.clients.Peers.Elsewhere(pool)
+		peers := w.service.clients.Peers.Receivable(pool)
 		for _, d := range directories {
 			d.keepSplits(func(peer string) bool {
 				return slices.ContainsFunc(peers, func(p events.PeerAdded) bool { return p.Peer == peer })

@@ -7,6 +7,8 @@ import (
 
 // Assignments is what NOTIFICATIONS says about one directory.
 type Assignments struct {
+	// Tag is the highest that a master has acknowledged with.
+	Tag events.Tag
 	// Holders are those that may hold the directory: they were asked to acquire it, and
 	// neither refused nor let go of it quiesced. One whose incarnation is gone counts
 	// for nothing; it stays here because an incarnation that was only silent returns.
@@ -123,6 +125,9 @@ func (a *Assignments) take(ack events.Assignment, release bool) (Request, bool) 
 
 func (a *Assignments) acquired(f *events.AcquireAcknowledged) {
 	r, ok := a.take(f.Assignment, false)
+	if ok && f.Role == events.Master {
+		a.Tag = max(a.Tag, f.Mark.Position.Tag())
+	}
 	if !ok {
 		return
 	}
@@ -148,6 +153,9 @@ func (a *Assignments) acquired(f *events.AcquireAcknowledged) {
 
 func (a *Assignments) released(f *events.ReleaseAcknowledged) {
 	r, ok := a.take(f.Assignment, true)
+	if ok && f.Role == events.Master {
+		a.Tag = max(a.Tag, f.Mark.Position.Tag())
+	}
 	if !ok {
 		return
 	}

@@ -212,7 +212,7 @@ func (v *view) whyStalled() string {
 		return "its primary is not heard, and its copy is at node " + v.d.Mapping.Node + ", which is gone: start it"
 	}
 	if _, lives := v.s.Instances[Key{v.originalNode(), events.ServiceReplayer}]; lives {
-		return "its copy is at node " + v.d.Mapping.Node + ", which is gone, and the only other one has its original: start it"
+		return "its copy is at node " + v.d.Mapping.Node + ", which is gone, and the only other one has its original: start it, or remove this copy and add it again"
 	}
 	role := v.d.Intent.Role
 	if v.mustDemote() {

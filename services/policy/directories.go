@@ -26,6 +26,9 @@ const (
 
 func (s *Service) directoryCreate(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
 	d, err := s.add(ctx, r, func(id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
+		if of := s.state.Pools[n.Pool].CopyOf; of != "" {
+			return nil, fault.New(fault.Busy, "the pool %q holds only copies of the pool %q: create the directory there", n.Pool, of)
+		}
 		if err := lookalike.CheckPath(n.Path, s.state.pathsIn(n.Pool)); err != nil {
 			return nil, err
 		}

@@ -35,7 +35,7 @@ func (v *view) acquire() events.Fact {
 		Assignment: v.assign(seat, v.d.Mapping.Role), Pool: v.d.Name.Pool, Path: v.d.Name.Path, At: v.now,
 	}
 	if v.d.Mapping.Role == events.Master && v.promotes() {
-		f.Promote = events.TagPromoted
+		f.Promote, f.Above = events.TagPromoted, v.forgottenTag()
 		if v.d.Intent.Force {
 			f.Promote = events.TagForced
 		}

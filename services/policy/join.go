@@ -104,8 +104,8 @@ func (s *Service) checkImport(r api.PeerImportRequest) (bootstrap, error) {
 	}
 	switch {
 	case token.Pool != cmp.Or(r.RemotePool, r.Pool):
-		return token, fault.New(fault.Usage, "the token is for the pool %q, not for %q; `%s` has the pool here follow that one",
-			token.Pool, cmp.Or(r.RemotePool, r.Pool), advice.Command("mirror", "peer", "import-token", r.Pool, "--remote-pool", token.Pool))
+		return token, fault.New(fault.Usage, "the token is for the pool %q, not for %q; add --remote-pool with that name if the pool here is to follow it",
+			token.Pool, cmp.Or(r.RemotePool, r.Pool))
 	case token.UUID == s.node.Site.UUID && token.Pool == r.Pool:
 		return token, fault.New(fault.Busy, "the token was created by this very site (%s): a site cannot be its own peer", token.Site)
 	case token.Expires <= now():

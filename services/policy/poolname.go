@@ -28,7 +28,9 @@ func otherName(name, known string) string {
 // journals know a follower by its site and node.
 func (s *State) pairable(pool, site, there string) error {
 	for _, name := range slices.Sorted(maps.Keys(s.Pools)) {
-		if peer, ok := s.Pools[name].Peers[site]; ok && (name == pool) != (peer.PoolThere() == there) {
+		peer, ok := s.Pools[name].Peers[site]
+		untold := peer.Direction == events.SendOnly && peer.RemotePool == "" // perhaps: see askToJoin. That site checks, too.
+		if ok && !untold && (name == pool) != (peer.PoolThere() == there) {
 			return fault.New(fault.Exists,
 				"the pool %q of site %s is shared with the pool %q of site %s already, and two sites pair their pools one to one: remove that peer first",
 				name, s.Site.Name, peer.PoolThere(), peer.Site)

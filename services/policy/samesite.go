@@ -82,10 +82,22 @@ func (s *State) mayCopy(pool, of string) error {
 	switch p := s.Pools[pool]; {
 	case p.CopyOf != "" && len(p.Peers) > 0:
 		return fault.New(fault.Exists, "the pool %q follows the pool %q of this site already", pool, p.CopyOf)
-	case len(p.Peers) > 0, p.CopyOf != of && s.directoriesIn(pool) > 0:
+	case len(p.Peers) > 0, p.CopyOf != of && !s.holdsOnlyCopies(pool, of):
 		return fault.New(fault.Busy, "the pool %q has peers or directories: only a new pool can follow another of its own site", pool)
 	}
 	return nil
+}
+
+// holdsOnlyCopies reports whether each directory of a pool is a replica of one in another: it is new, or the site has
+// lost what it knew of its pools.
+func (s *State) holdsOnlyCopies(pool, of string) bool {
+	for path := range s.pathsIn(pool) {
+		id, original := s.Names[events.DirectoryName{Pool: pool, Path: path}], s.Names[events.DirectoryName{Pool: of, Path: path}]
+		if history := s.historyOf(id); s.Directories[id].Owned || history == "" || history != s.historyOf(original) {
+			return false
+		}
+	}
+	return true
 }
 
 // shareable refuses further peers to a pool that follows another of this site.
@@ -99,7 +111,7 @@ func (p *Pool) shareable(name string) error {
 // original returns the name of the directory of this site that a replica is a copy of.
 func (v *view) original() (name events.DirectoryName, ok bool) {
 	p := v.s.Pools[v.d.Name.Pool]
-	if p == nil || p.CopyOf == "" || v.s.Trees.Here[v.d.ID].Created {
+	if p == nil || p.CopyOf == "" {
 		return name, false
 	}
 	return events.DirectoryName{Pool: p.CopyOf, Path: v.d.Name.Path}, true
@@ -137,4 +149,15 @@ func (v *view) promotable() error {
 	return fault.New(fault.Busy,
 		"%s is a second copy of %s at this site, and cannot be promoted: the two would give out the same tags. Its images can be read, and copied into new ones with nbdcopy",
 		v.d.Name, other)
+}
+
+// forgottenTag returns the highest tag of the removed directories that may have been of the same history. Any of
+// the same path counts: a tag that is higher than it need be does no harm.
+func (v *view) forgottenTag() (tag events.Tag) {
+	for id, d := range v.s.Forgotten {
+		if a := v.s.Assignments[id]; a != nil && d.Name.Path == v.d.Name.Path {
+			tag = max(tag, a.Tag)
+		}
+	}
+	return tag
 }

@@ -37,7 +37,6 @@ func TestSecondCopyIsNotPromoted(t *testing.T) {
 		"its original":              {twoPools(followsVMs(), demoted), "original", true},
 		"of another history":        {twoPools(&events.ResyncRequested{Directory: "second", Number: 1, History: "other"}), "second", true},
 		"without peer and original": {twoPools(followsVMs(), &events.PeerRemoved{Pool: "copy", Peer: "self"}, gone), "second", false},
-		"created among the copies":  {twoPools(followsVMs(), &events.DirectoryCreated{Directory: "own", Pool: "copy", Path: "/own"}), "own", true},
 	} {
 		if err := newView(c.state, c.id, 0, "").promotable(); (err == nil) != c.may {
 			t.Errorf("%s: %v", name, err)

@@ -73,6 +73,5 @@ func (f *follower) dropLocal(ctx context.Context, r *replica.Replica) error {
 	if there, err := local.Exists(); !there {
 		return err
 	}
-	f.log.Info("the content of local images is dropped: another site has become primary")
-	return local.Drop(ctx)
+	return local.DropStale(ctx)
 }

@@ -68,7 +68,7 @@ func (d *departures) stop(id events.DirectoryID, peer string) {
 // to be promoted does not wait for that: its source may be gone.
 func (s *Service) depart(ctx context.Context, f *follower, wait bool) {
 	last := f.lastSource()
-	if last == nil {
+	if last == nil || s.clients.Peers.Succeeded(last.peer) {
 		return
 	}
 	if !wait {

@@ -63,7 +63,8 @@ func (f *follower) speaksForPrimary(ctx context.Context, old *donor, src *source
 	}
 	beyond := !slices.ContainsFunc(f.service.clients.Peers.Receivable(f.name.Pool), func(p events.PeerAdded) bool { return p.Site == src.of })
 	kind := lineage.Compare(ours, theirs).Kind
-	return kind == lineage.Behind || kind == lineage.Diverged && beyond
+	rebound := kind == lineage.OtherLife && theirs.ID == f.asked.history
+	return kind == lineage.Behind || (kind == lineage.Diverged || rebound) && beyond
 }
 
 // goesOn demands, of a new copy that was left while it followed, that its source has all that

@@ -149,6 +149,9 @@ func (f *follower) mirrored() error {
 
 // alone says what helps a directory that was demoted where nobody else has it.
 func (f *follower) alone() string {
+	if of := f.service.clients.Peers.CopyOf(f.name.Pool); of != "" {
+		return fmt.Sprintf("import a new token of the pool %s, or remove this copy", of)
+	}
 	return fmt.Sprintf("`%s` makes this site its primary", f.here().Says("mirror", "promote", f.name.String()))
 }
 

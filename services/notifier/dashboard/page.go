@@ -446,7 +446,7 @@ func turnLevel(what events.Lifecycle) Level {
 		return Alarm
 	case events.Disconnected, events.Duplicated, events.RPOExceeded, events.Stalled, events.Lagging, events.Fenced, events.InstanceLost, events.InstanceDuplicated, events.JournalFilling, events.Unassigned:
 		return Warning
-	case events.Promoted, events.Demoted, events.JournalReset, events.ResyncStarted, events.ResyncAsked:
+	case events.Promoted, events.Demoted, events.JournalReset, events.LocalDropped, events.ResyncStarted, events.ResyncAsked:
 		return Notice
 	default:
 		return Plain
