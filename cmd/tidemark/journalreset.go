@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"tidemark/internal/advice"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
+	"tidemark/internal/overview"
 )
 
 func newJournalReset(c *cli) *cobra.Command {
@@ -80,10 +82,8 @@ func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
 	if err != nil {
 		return err
 	}
-	outcome := "local images begin empty when it is opened next, within 30 s"
-	if strings.Contains(d.Error, advice.ResetLocal(name)) { // no node holds it, for just that reason
-		_, err = call[api.Nothing](asking, s, api.JournalDiscardLocal, api.JournalDiscardRequest{DirectoryName: name, Directory: d.ID})
-	} else {
+	outcome := "a node that lacks the content of the local images opens it without, at the next try"
+	if held := d.Role == events.Master && d.State == overview.Mapped; held || !s.abandonLocal(asking, d.ID) {
 		outcome, err = holdLong[string](ctx, s, d, c.timeout, api.JournalResetLocal, api.Nothing{}, func(api.Progress) {})
 	}
 	if err != nil {
@@ -91,6 +91,16 @@ func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
 	}
 	c.say("%s: %s", name, outcome)
 	return c.showDone("reset", name.String())
+}
+
+// abandonLocal reports whether a node waited for the content of a directory's local images, and does no more.
+func (s *client) abandonLocal(ctx context.Context, id events.DirectoryID) bool {
+	b, err := s.connect()
+	if err != nil {
+		return false // the next request says why
+	}
+	waited, _ := api.CallEach[bool](ctx, b.Conn(), api.LocalAbandon, id)
+	return slices.Contains(waited, true)
 }
 
 // givenUp says what a reset gives up.

@@ -5,9 +5,9 @@ import "tidemark/events"
 // JournalDiscard deletes a journal that was kept at a reset. Any service that holds directories does it.
 const JournalDiscard = "tidemark.api.holder.any.journal.discard" // JournalDiscardRequest -> Nothing
 
-// JournalDiscardLocal is [JournalDiscard] for the local journal of a directory that no node can open, because the
-// content of its local images is at one that is gone.
-const JournalDiscardLocal = "tidemark.api.holder.any.journal.discard-local" // JournalDiscardRequest -> Nothing
+// LocalAbandon lets a directory be opened without the content of its local images, which is at a node that is gone.
+// Each journal service answers whether it has failed for want of that.
+const LocalAbandon = "tidemark.api.holder.any.local.abandon" // DirectoryID -> bool
 
 // JournalLost is what a reset of a journal gives up.
 type JournalLost struct {

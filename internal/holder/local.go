@@ -3,9 +3,10 @@ package holder
 import (
 	"cmp"
 	"context"
+	"errors"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/bus"
 	"tidemark/internal/replica"
 	"tidemark/internal/vfs"
 )
@@ -42,23 +43,17 @@ func (l Local) Drop(ctx context.Context) error {
 	return replica.DropLocal(l.FS, l.Folder)
 }
 
-// DropStale is Drop for when another site has become primary, and tells of what this node had.
-func (l Local) DropStale(ctx context.Context) error {
+// AnotherPrimary is why local images are emptied at a fail-over.
+const AnotherPrimary = "another site has become primary"
+
+// GiveUp is Drop for content that somebody may miss: listeners are told, if there was any.
+func (l Local) GiveUp(ctx context.Context, why string) error {
 	there, err := l.Exists()
-	if err = cmp.Or(err, l.Drop(ctx)); err == nil && there {
-		l.dropped("another site has become primary")
+	_, noLog := l.Tenure.bus.State(ctx, l.Stream)
+	if err = cmp.Or(err, l.Drop(ctx)); err == nil && (there || !errors.Is(noLog, bus.ErrNotFound)) {
+		l.dropped(why)
 	}
 	return err
-}
-
-// discardLocal answers [api.JournalDiscardLocal]. The files at the node that is gone stay.
-func (s Service) discardLocal(ctx context.Context, r api.JournalDiscardRequest) (api.Nothing, error) {
-	id := events.DirectoryID(events.Token(string(r.Directory)))
-	err := s.Bus.RemoveLog(ctx, events.LocalStream(r.DirectoryName, id))
-	if err == nil {
-		s.noteDropped(id, r.DirectoryName, "its node is gone")
-	}
-	return api.Nothing{}, err
 }
 
 func (s Service) noteDropped(id events.DirectoryID, name events.DirectoryName, why string) {

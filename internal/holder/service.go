@@ -41,16 +41,17 @@ type Service struct {
 }
 
 // Run has h told what to acquire and release until ctx ends. ready is called once it is
-// known who follows, so that nothing which a follower needs can be trimmed.
-func (s Service) Run(ctx context.Context, h instance.Holder, ready func()) error {
+// known who follows, so that nothing which a follower needs can be trimmed. more is answered
+// meanwhile.
+func (s Service) Run(ctx context.Context, h instance.Holder, ready func(), more ...api.Handler) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return s.Clients.Follow(inner, s.Bus) })
 	group.Go(func() error {
 		if err := s.Clients.Known(inner); err != nil {
 			return err
 		}
-		stop, err := api.Serve(inner, s.Bus.Conn(), s.Log, Reporting(s.Node.Name, s.Name, s.Standings, s.Needed),
-			api.On(api.JournalDiscard, s.discardJournal), api.On(api.JournalDiscardLocal, s.discardLocal))
+		stop, err := api.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Standings, s.Needed),
+			api.On(api.JournalDiscard, s.discardJournal))...)
 		if err != nil {
 			return fmt.Errorf("answer for a report: %w", err)
 		}

@@ -54,7 +54,8 @@ func (s *session) eachAllocated(ctx context.Context, f func(offset, end uint64, 
 	}
 	var changes underWay
 	defer func() { err = cmp.Or(err, changes.wait()) }()
-	for index, more := uint64(0), true; changes.failure.Load() == nil; index++ {
+	for index := uint64(0); changes.failure.Load() == nil; index++ {
+		var more bool
 		if index, more, err = s.writer.replica.NextObject(replica.View{Image: s.image.ID()}, index); err != nil || !more {
 			return err
 		}

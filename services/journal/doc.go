@@ -66,7 +66,8 @@
 //
 // The content of an image with the feature local lies in a second history, which stays at the site
 // (localjournal.go). A session is bound to the writer of the one or the other (life.use). local.go keeps the
-// second aligned with the first, localmove.go changes the feature, localdamage.go gives content up. A local
+// second aligned with the first, localmove.go changes the feature, localtakeover.go says which node has
+// the content, localdamage.go gives it up. A local
 // journal that fails is opened again by itself and holds up no other image; one that finds another writer
 // fences the directory.
 //

@@ -50,6 +50,7 @@ type Service struct {
 	started chan struct{}
 	// configured is what differs from the settings in deps.
 	configured *configured
+	stranded   stranded
 
 	mu          sync.Mutex
 	ctx         context.Context //nolint:containedctx // of Run: the directories' lives end with it
@@ -117,7 +118,9 @@ func (s *Service) Run(ctx context.Context) error {
 	defer s.shared.Feeds.Close()
 	defer s.running.Wait()
 	group, inner := errgroup.WithContext(ctx)
-	group.Go(func() error { return s.shared.Run(inner, s, func() { close(s.started) }) })
+	group.Go(func() error {
+		return s.shared.Run(inner, s, func() { close(s.started) }, api.OnEach(api.LocalAbandon, s.stranded.abandon))
+	})
 	group.Go(func() error { return s.configured.follow(inner, s) })
 	group.Go(func() error { return (&watch{s, map[string]*nats.Conn{}}).run(inner) })
 	return group.Wait()

@@ -190,6 +190,34 @@ func TestAnotherNodeTakesLocalImagesOver(t *testing.T) {
 	demand(next)
 }
 
+// TestOldLocalFilesAreNotTakenForTheContent has a node come back to a directory that another has served since, and
+// whose local journal is lost.
+func TestOldLocalFilesAreNotTakenForTheContent(t *testing.T) {
+	t.Parallel()
+	at, s, d, stop := owning(t, 8<<20)
+	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
+	fillDisk(t, s)
+	stop()
+	data := t.TempDir()
+	next, stop := with(t, at, func(deps *Deps) { deps.Node.Name, deps.Node.Data = "next", data })
+	acquire(t, next)
+	stop()
+	wantNil(t, at.Bus.RemoveLog(t.Context(), d.localPlace().Stream))
+
+	s, _ = start(t, at)
+	_, err := s.Acquire(t.Context(), &events.AcquireRequested{
+		Assignment: events.Assignment{Operation: "2", Directory: d.id, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod",
+	})
+	demandCode(t, fault.NotReady, err)
+	if known, _ := s.stranded.abandon(t.Context(), d.id); !known {
+		t.Fatal("the node does not know what it waits for")
+	}
+	acquire(t, s)
+	if !bytes.Equal(read(t, open(t, s, localExport), 4<<20, 4096), make([]byte, 4096)) {
+		t.Error("the image holds what it did before the other node served it")
+	}
+}
+
 // TestPromotionDropsStaleContent has another site own the directory for a moment, without a follower here that would
 // notice.
 func TestPromotionDropsStaleContent(t *testing.T) {
@@ -200,13 +228,13 @@ func TestPromotionDropsStaleContent(t *testing.T) {
 	stop()
 	end := d.life.tail.Marks().Logged
 	tag, _ := end.Position.Tag().Next(1)
-	claim, _ := events.TagClaimed{Tag: tag, Reason: events.TagDemoted, Site: "west", Predecessor: end}.Encode(1)
+	claim, _ := events.TagClaimed{Tag: tag, Reason: events.TagForced, Site: "west", Predecessor: end}.Encode(1)
 	_, err := d.life.log.Append(t.Context(), events.TagSubject("east", d.id), claim, d.life.tail.LastSequence())
 	wantNil(t, err)
 
 	s, _ = start(t, at)
 	_, err = s.Acquire(t.Context(), &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "2", Directory: d.id, Role: events.Master, Epoch: 2}, Pool: "vms", Path: "/prod", Promote: events.TagPromoted,
+		Assignment: events.Assignment{Operation: "2", Directory: d.id, Role: events.Master, Epoch: 2}, Pool: "vms", Path: "/prod", Promote: events.TagForced,
 	})
 	wantNil(t, err)
 	if !bytes.Equal(read(t, open(t, s, localExport), 4<<20, 4096), make([]byte, 4096)) {

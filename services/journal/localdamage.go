@@ -15,8 +15,7 @@ import (
 	"tidemark/internal/replica"
 )
 
-// beyondRepair reports whether a local journal stays closed however often it is tried: it is damaged, or its
-// replica lies at another node.
+// beyondRepair reports whether a local journal stays closed however often it is tried: it is damaged.
 func beyondRepair(err error) bool { return resettable(err) || fault.CodeOf(err) == fault.Corrupt }
 
 // unserved says why local images are not served, and what helps.
@@ -26,21 +25,6 @@ func (s *localImages) unserved(why error) error {
 	}
 	return fault.New(fault.NotReady, "local images are not served: %w; or `%s` goes on with what this node can read of them, and gives up the rest",
 		why, advice.ResetLocal(s.life.directory.name))
-}
-
-// takeOver opens the local journal of a directory that another node has owned until now, before the directory is
-// claimed. If that fails so does the opening, and policy gives the directory back when that node returns: it has the
-// content, and nothing has fenced it.
-func (s *localImages) takeOver(ctx context.Context, reason events.TagReason) error {
-	d, last := s.life.directory, s.life.replica.Tag()
-	if reason != events.TagOpened || last == nil || last.Node == d.service.deps.Node.Name || !s.life.replica.HasLocal() {
-		return nil
-	}
-	if _, err := s.open(ctx); !beyondRepair(err) {
-		return err
-	}
-	return fault.New(fault.NotReady, "the content of its local images is at node %s: start that node; only if it is gone for good, %s gives that content up",
-		last.Node, advice.ResetLocal(d.name))
 }
 
 // wrong returns what an operator has to know of the local images; nil: nothing.
@@ -105,7 +89,7 @@ func (d *directory) giveUpLocal(ctx context.Context) (outcome string, err error)
 	if _, err = d.salvage(ctx, d.openClosedLocal); fault.CodeOf(err) == fault.Corrupt {
 		folder := replica.Local(d.localPlace().Folder)
 		aside := folder + ".aside-" + time.Now().UTC().Format("20060102T150405")
-		outcome = "local images hold only what their journal still had; their damaged files are kept in " + aside
+		outcome = "local images are empty, unless their journal still had all of them; their damaged files are kept in " + aside
 		if err = d.service.deps.FS.Rename(folder, aside); err == nil {
 			_, err = d.salvage(ctx, d.openClosedLocal)
 		}
@@ -123,14 +107,4 @@ func (d *directory) giveUpLocal(ctx context.Context) (outcome string, err error)
 		return "", err
 	}
 	return outcome, c.giveUpTo(ctx, state.Last)
-}
-
-// dropStale deletes what local images held when this site was primary last, if another one has been since. A guest
-// that went on there must not find its old swap again: it might resume from it. This comes before the claim, after
-// which nothing tells that the content is old.
-func (s *localImages) dropStale(ctx context.Context) error {
-	if tag := s.life.replica.Tag(); tag == nil || tag.Site == s.life.directory.service.deps.Node.Site.UUID {
-		return nil
-	}
-	return s.life.directory.localPlace().DropStale(ctx)
 }

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/beat"
+	"tidemark/internal/holder"
 	"tidemark/internal/replica"
 	"tidemark/internal/tail"
 )
@@ -73,5 +74,5 @@ func (f *follower) dropLocal(ctx context.Context, r *replica.Replica) error {
 	if there, err := local.Exists(); !there {
 		return err
 	}
-	return local.DropStale(ctx)
+	return local.GiveUp(ctx, holder.AnotherPrimary)
 }
