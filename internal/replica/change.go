@@ -116,6 +116,10 @@ func (img *Image) stage(c *change, position events.Position) {
 		return
 	}
 	first, count := Objects(c.offset, c.length, img.objectSize)
+	if count > 1 {
+		img.spanning.Lock()
+		defer img.spanning.Unlock()
+	}
 	for index := first; index < first+count; index++ {
 		s := img.stripe(index)
 		g := c.segment(c.span(index, img.objectSize), position)

@@ -28,6 +28,9 @@ type Image struct {
 	objectSize uint64
 
 	stripes [stripeCount]stripe
+	// spanning keeps a read of several objects from seeing half of an entry that is staged over several. It is
+	// taken before the stripes.
+	spanning sync.RWMutex
 
 	// Changed by the applier with all stripes held, in this order.
 	size    atomic.Uint64
@@ -121,7 +124,8 @@ func (img *Image) checkRange(offset, length uint64) error {
 }
 
 // ReadAt fills p with what the image holds at off, staged changes included. Each block
-// is read as of one moment; blocks of one call may be of different moments. Unlike
+// is read as of one moment; blocks of one call may be of different moments, but a staged
+// entry shows in all of them or in none. Unlike
 // other readers it fails with [ErrRange], having read nothing, when the range ends
 // beyond the image.
 func (img *Image) ReadAt(p []byte, off int64) (int, error) {
@@ -131,6 +135,10 @@ func (img *Image) ReadAt(p []byte, off int64) (int, error) {
 	at := uint64(off)
 	if err := img.checkRange(at, uint64(len(p))); err != nil {
 		return 0, err
+	}
+	if at%img.objectSize+uint64(len(p)) > img.objectSize {
+		img.spanning.RLock()
+		defer img.spanning.RUnlock()
 	}
 	done := 0
 	for done < len(p) {
