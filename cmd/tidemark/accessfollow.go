@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/access"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/gate"
@@ -59,7 +60,7 @@ func awaitStreams(ctx context.Context, b *bus.Bus, log *slog.Logger, streams ...
 				return err
 			}
 			log.Info("waiting for a process of the site", "stream", stream)
-			_ = pause(ctx, time.Second) // the loop looks whether ctx has ended
+			beat.Sleep(ctx, time.Second) // the loop looks whether ctx has ended
 		}
 	}
 	return nil

@@ -17,6 +17,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/keys"
@@ -214,7 +215,7 @@ func settled[Reply any](ctx context.Context, wait time.Duration, ask func() (Rep
 		if !settling || time.Now().After(deadline) {
 			return reply, err
 		}
-		if pause(ctx, retryWait) != nil {
+		if !beat.Sleep(ctx, retryWait) {
 			return reply, err
 		}
 		before = err
@@ -267,17 +268,6 @@ func askHolders[Reply any](ctx context.Context, s *client, dirs []api.Directory,
 	}
 	asking.Wait()
 	return answers
-}
-
-func pause(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // parsePool reads a pool's name.

@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 	"tidemark/internal/workload"
 )
@@ -268,8 +269,8 @@ func (d *demo) catchUp(ctx context.Context) error {
 		if time.Since(moved) > d.cli.timeout {
 			return fault.New(fault.Timeout, "west does not catch up: %s at %s, %d entries behind (%s)", west.State, west.Position, west.Entries, west.Error)
 		}
-		if err := pause(ctx, pollInterval); err != nil {
-			return err
+		if !beat.Sleep(ctx, pollInterval) {
+			return ctx.Err()
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 	"tidemark/internal/nbdclient"
 	"tidemark/internal/workload"
@@ -55,7 +56,7 @@ func (d *demo) dial(ctx context.Context, s *demoSite, image int) (*nbdclient.Con
 		if err == nil {
 			return conn, nil
 		}
-		if pause(ctx, pollInterval) != nil {
+		if !beat.Sleep(ctx, pollInterval) {
 			return nil, fault.New(fault.Timeout, "%s: %w", s.name, err)
 		}
 	}
@@ -130,8 +131,8 @@ func (w *writers) write(ctx context.Context, image int, conn *nbdclient.Conn) er
 	for n := 1; !w.stop.Load(); n++ {
 		next, ok := load.Begin(image)
 		if !ok {
-			if err := pause(ctx, time.Millisecond); err != nil {
-				return err
+			if !beat.Sleep(ctx, time.Millisecond) {
+				return ctx.Err()
 			}
 			continue
 		}

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"tidemark/internal/beat"
 )
 
 // The monitor's key gets NATS' permission error from every kind of request, and still runs what only looks.
@@ -21,7 +23,7 @@ func TestMonitorIsDeniedAtOnce(t *testing.T) {
 		if code == 0 {
 			break
 		}
-		if time.Now().After(deadline) || pause(t.Context(), retryWait) != nil {
+		if time.Now().After(deadline) || !beat.Sleep(t.Context(), retryWait) {
 			t.Fatal(messages)
 		}
 	}

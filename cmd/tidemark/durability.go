@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/natsd"
@@ -75,7 +76,7 @@ func askEmbedder(ctx context.Context, b *bus.Bus, patience time.Duration) (api.L
 			return info, nobody // the time ran out while it was asked once more
 		}
 		again := api.Nobody(err) || fault.CodeOf(err) == fault.NotReady
-		if !again || pause(ctx, retryWait) != nil {
+		if !again || !beat.Sleep(ctx, retryWait) {
 			return info, err
 		}
 		nobody = err

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/services/journal"
 )
 
@@ -44,7 +45,7 @@ func (p *process) awaitDirectories(ctx context.Context) {
 		if !slices.ContainsFunc(list, func(d api.Directory) bool { return d.Role != events.Slave }) {
 			ready()
 		}
-		if err := pause(ctx, holdingPoll); err != nil {
+		if !beat.Sleep(ctx, holdingPoll) {
 			p.log.Warn("directories are not served yet", "count", len(list), "first", list[0].Name)
 			return
 		}

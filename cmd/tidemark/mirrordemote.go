@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/advice"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/overview"
 )
 
@@ -88,7 +89,7 @@ func whoLacksTheEnd(ctx context.Context, s *client, d api.Directory) []string {
 			return nil
 		}
 		lacking := lacksTheEnd(copies, status.Position)
-		if len(lacking) == 0 || time.Now().After(deadline) || pause(ctx, retryWait) != nil {
+		if len(lacking) == 0 || time.Now().After(deadline) || !beat.Sleep(ctx, retryWait) {
 			return lacking
 		}
 	}

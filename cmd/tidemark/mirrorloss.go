@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/overview"
 )
 
@@ -46,7 +47,7 @@ func (s *client) lossOf(ctx context.Context, name events.DirectoryName) *loss {
 	ctx, cancel := context.WithTimeout(ctx, lossTime)
 	defer cancel()
 	for err == nil && d.Role != events.Slave && d.State != "mapped" { // a promotion that was refused is being undone
-		if pause(ctx, retryWait) != nil {
+		if !beat.Sleep(ctx, retryWait) {
 			return &loss{}
 		}
 		d, err = call[api.Directory](ctx, s, api.DirectoryResolve, name)

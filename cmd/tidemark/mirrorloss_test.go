@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 	"tidemark/internal/sitetest"
 )
@@ -30,7 +31,7 @@ func TestForcedPromotionSaysItsLoss(t *testing.T) {
 			site := sitetest.Start(t, "west")
 			stop, err := api.Serve(t.Context(), site.Bus.Conn(), slog.New(slog.DiscardHandler),
 				api.On(api.DirectoryResolve, func(ctx context.Context, _ events.DirectoryName) (api.Directory, error) {
-					_ = pause(ctx, c.delay)
+					beat.Sleep(ctx, c.delay)
 					return api.Directory{ID: "d", Role: events.Slave, State: mapped}, c.err
 				}),
 				api.On(api.MirrorPromote, func(context.Context, api.Promote) (api.Directory, error) {

@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/advice"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 	"tidemark/internal/overview"
 )
@@ -206,7 +207,7 @@ func (s *client) awaitRole(ctx context.Context, name events.DirectoryName, asked
 		if d.Error != "" && d.Error != asked.Error {
 			return d, fault.New(fault.NotReady, "directory %s: %s", name, d.Error)
 		}
-		if pause(ctx, roleAge) != nil {
+		if !beat.Sleep(ctx, roleAge) {
 			return d, fault.New(fault.Timeout, "directory %s is not %s yet (%s); `%s` shows how it goes on", name, overview.RoleName(role), d.State, advice.Command("mirror", "status", name.String()))
 		}
 		var err error

@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/certificate"
 	"tidemark/internal/fault"
@@ -227,8 +228,8 @@ func connectPatiently(ctx context.Context, cfg bus.Config, patience time.Duratio
 			return nil, err
 		}
 		cfg.Log.Info("waiting for NATS", "error", err)
-		if err := pause(ctx, time.Second); err != nil {
-			return nil, err
+		if !beat.Sleep(ctx, time.Second) {
+			return nil, ctx.Err()
 		}
 	}
 }

@@ -1,10 +1,15 @@
-// Package beat makes what many goroutines do now and then happen at the same moments. Thousands of
+// Package beat is how goroutines wait for time to pass. [Sleep] waits with a context.
+//
+// [Until] makes what many goroutines do now and then happen at the same moments. Thousands of
 // open copies look after themselves every few seconds. If each did so at a moment of its own, an idle
 // process would be woken thousands of times a second, which takes several times as long as what is
 // done then.
 package beat
 
-import "time"
+import (
+	"context"
+	"time"
+)
 
 // every is how far moments are apart at which things happen together. With several in a second, what
 // is done at one of them keeps no request waiting for long.
@@ -18,3 +23,15 @@ func Until(d time.Duration) time.Duration {
 
 // After is [time.After], as late as [Until] says.
 func After(d time.Duration) <-chan time.Time { return time.After(Until(d)) }
+
+// Sleep waits for d. It reports false if ctx ends first.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

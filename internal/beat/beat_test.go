@@ -1,6 +1,7 @@
 package beat
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,6 +22,20 @@ func TestTogether(t *testing.T) {
 		}
 		if len(ends) != 1 {
 			t.Errorf("after %s: they end at %v", time.Since(begun), ends)
+		}
+	})
+}
+
+func TestSleepEndsWithItsContext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		begun := time.Now()
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		if slept := Sleep(ctx, 2*time.Second); !slept || time.Since(begun) != 2*time.Second {
+			t.Errorf("within the deadline: %v after %s", slept, time.Since(begun))
+		}
+		if slept := Sleep(ctx, 2*time.Second); slept || time.Since(begun) != 3*time.Second {
+			t.Errorf("past the deadline: %v after %s", slept, time.Since(begun))
 		}
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 )
 
 // pullBytes is how much a reader asks for at a time if nothing else is said. pullMessages bounds it for small messages; the
@@ -78,8 +79,8 @@ const brokenWait = 250 * time.Millisecond
 func (b *Bus) awaitStream(ctx context.Context, r reading, cause error) error {
 	stream := r.stream
 	for {
-		if err := pause(ctx, brokenWait); err != nil {
-			return err
+		if !beat.Sleep(ctx, brokenWait) {
+			return ctx.Err()
 		}
 		err := b.sameStream(ctx, r)
 		switch {

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/space"
 )
 
@@ -285,8 +286,8 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 		}
 		l.frozen.Store(lookErr == nil && errors.Is(err, context.DeadlineExceeded))
 		l.bus.log.Warn("append is tried again", "stream", l.name, "sequence", last+1, "error", err)
-		if err := pause(ctx, reconnectWait); err != nil {
-			return 0, l.undecided(err)
+		if !beat.Sleep(ctx, reconnectWait) {
+			return 0, l.undecided(ctx.Err())
 		}
 	}
 }
@@ -417,15 +418,4 @@ func (l *Log) Trim(ctx context.Context, below uint64) error {
 	}
 	_, err := l.State(ctx) // how much is left
 	return err
-}
-
-func pause(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

@@ -15,10 +15,10 @@ import (
 // made once, to whoever listens then; what is lost on the way shows by its number, and is read
 // anew.
 const (
-	// beat is how often the server says that there is nothing new. When three of them do not come
+	// heartbeat is how often the server says that there is nothing new. When three of them do not come
 	// the delivery has ended, or the link is slow: what the server says next comes behind all that
 	// it has sent, and so tells which.
-	beat      = 2 * time.Second
+	heartbeat = 2 * time.Second
 	beatsLost = 3
 	// windowBegin is how much the server sends before it is told that it was taken, and
 	// windowMax how much it is let send: it doubles each time, to far more than a slow link
@@ -119,7 +119,7 @@ func (p *pushed) next(ctx context.Context) (delivered, error) {
 
 func (p *pushed) wait(ctx context.Context) (*nats.Msg, error) {
 	for {
-		bounded, cancel := context.WithDeadline(ctx, p.heard.Add(beatsLost*beat))
+		bounded, cancel := context.WithDeadline(ctx, p.heard.Add(beatsLost*heartbeat))
 		msg, err := p.sub.NextMsgWithContext(bounded)
 		silent := err != nil && ctx.Err() == nil && bounded.Err() != nil
 		cancel()
@@ -182,7 +182,7 @@ func (b *Bus) deliver(ctx context.Context, stream string, from uint64) (in incom
 		return b.js.CreatePushConsumer(ctx, stream, jetstream.ConsumerConfig{
 			DeliverPolicy: jetstream.DeliverByStartSequencePolicy, OptStartSeq: from,
 			AckPolicy: jetstream.AckNonePolicy, MaxDeliver: 1, MemoryStorage: true, Replicas: 1,
-			DeliverSubject: sub.Subject, FlowControl: true, IdleHeartbeat: beat, InactiveThreshold: consumerAge,
+			DeliverSubject: sub.Subject, FlowControl: true, IdleHeartbeat: heartbeat, InactiveThreshold: consumerAge,
 		})
 	})
 	if err != nil {

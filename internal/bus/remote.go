@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 )
 
@@ -87,7 +88,7 @@ func (r *RemoteSyncer) ask(ctx context.Context, request api.LogSyncRequest) erro
 		if err == nil || ctx.Err() != nil || code != fault.Timeout && code != fault.NotReady {
 			return err
 		}
-		if pause(ctx, reconnectWait) != nil {
+		if !beat.Sleep(ctx, reconnectWait) {
 			return err
 		}
 	}

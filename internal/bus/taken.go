@@ -7,6 +7,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/beat"
 )
 
 // takenTime is how long a request to JetStream is sent again while nobody takes it, takenWait
@@ -23,7 +25,7 @@ func taken[T any](ctx context.Context, ask func() (T, error)) (T, error) {
 	deadline := time.Now().Add(takenTime)
 	for {
 		answer, err := ask()
-		if !errors.Is(err, nats.ErrNoResponders) || time.Now().After(deadline) || pause(ctx, takenWait) != nil {
+		if !errors.Is(err, nats.ErrNoResponders) || time.Now().After(deadline) || !beat.Sleep(ctx, takenWait) {
 			return answer, err
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/access"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 )
 
@@ -91,7 +92,7 @@ func (g *gate) run(ctx context.Context, known *sync.WaitGroup) error {
 	for {
 		began := time.Now()
 		wait := g.update()
-		settle(ctx, min(max(settleTime, settleShare*time.Since(began)), settleMax))
+		beat.Sleep(ctx, min(max(settleTime, settleShare*time.Since(began)), settleMax))
 		timer := time.NewTimer(wait)
 		select {
 		case <-g.changed:
@@ -141,13 +142,4 @@ func (g *gate) with(guests []access.User) []access.User {
 		}
 	}
 	return all
-}
-
-func settle(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
 }

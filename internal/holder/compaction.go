@@ -55,11 +55,7 @@ func NewCompaction(c Compactable, ready func() bool) *Compaction {
 func (c *Compaction) Run(ctx context.Context) error {
 	defer c.end(func(uint64, time.Time) bool { return true })
 	for rest, idle := time.Duration(0), compactionAge; ; {
-		timer := time.NewTimer(rest)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if !beat.Sleep(ctx, rest) {
 			return nil
 		}
 		rest, idle = beat.Until(idle), min(2*idle, compactionAgeMax)

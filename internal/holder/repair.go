@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 	"tidemark/internal/lineage"
 	"tidemark/internal/replica"
@@ -119,9 +120,7 @@ func (r Repair) mend(ctx context.Context, view replica.View, index uint64) error
 	}
 	for try := range repairTries {
 		if try > 0 {
-			select {
-			case <-time.After(repairPause):
-			case <-ctx.Done():
+			if !beat.Sleep(ctx, repairPause) {
 				return ctx.Err()
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/site"
 )
@@ -59,7 +60,7 @@ func (a *agent) incarnations(ctx context.Context) error {
 		held, err := a.live(ctx, log)
 		if err != nil && started && ctx.Err() == nil {
 			log.Warn("not announced", "error", err) // the link that was cut is cut again
-			pause(ctx)
+			beat.Sleep(ctx, pauseTime)
 			continue
 		}
 		if err != nil || ctx.Err() != nil {

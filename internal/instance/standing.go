@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 )
 
@@ -64,7 +65,7 @@ func (s *standing) gone(incarnation string) (gone bool, changed <-chan struct{})
 func (s *standing) awaitVacant(ctx context.Context, b *bus.Bus, former string) error {
 	end, err := b.State(ctx, events.StreamInstances)
 	for ; err != nil; end, err = b.State(ctx, events.StreamInstances) {
-		if !pause(ctx) {
+		if !beat.Sleep(ctx, pauseTime) {
 			return ctx.Err()
 		}
 	}
@@ -107,7 +108,7 @@ func (s *standing) follow(ctx context.Context, b *bus.Bus, next uint64, log *slo
 			return err
 		}
 		log.Warn("reading a stream again", "stream", events.StreamInstances, "from", next, "error", err)
-		if !pause(ctx) {
+		if !beat.Sleep(ctx, pauseTime) {
 			return nil
 		}
 	}
@@ -115,15 +116,3 @@ func (s *standing) follow(ctx context.Context, b *bus.Bus, next uint64, log *slo
 
 // pauseTime is between tries to read INSTANCES.
 const pauseTime = 250 * time.Millisecond
-
-// pause reports whether it lasted to its end.
-func pause(ctx context.Context) bool {
-	t := time.NewTimer(pauseTime)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"tidemark/internal/beat"
 	"tidemark/internal/keys"
 )
 
@@ -68,10 +69,8 @@ func awaitAddress(ctx context.Context, address string) error {
 		if !errors.Is(err, syscall.EADDRINUSE) {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !beat.Sleep(ctx, addressPoll) {
 			return err
-		case <-time.After(addressPoll):
 		}
 	}
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 )
 
 // Sync returns when every message that the stream acknowledged before the call
@@ -57,9 +58,7 @@ func patiently(ctx context.Context, sync func() error) error {
 		if !scarce || time.Since(began) > scarceTime {
 			return err
 		}
-		select {
-		case <-time.After(scarceRest):
-		case <-ctx.Done():
+		if !beat.Sleep(ctx, scarceRest) {
 			return errors.Join(ctx.Err(), err)
 		}
 	}

@@ -13,6 +13,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/semaphore"
+
+	"tidemark/internal/beat"
 )
 
 // Keys of log attributes.
@@ -90,7 +92,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 			// Out of file descriptors, most likely: others will end and give theirs back.
 			s.log.Warn("accepting an NBD connection failed", keyError, err)
 			pause = min(max(2*pause, 5*time.Millisecond), time.Second)
-			if !wait(ctx, pause) {
+			if !beat.Sleep(ctx, pause) {
 				return nil
 			}
 			continue
@@ -103,18 +105,6 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 			continue
 		}
 		sessions.Go(func() { s.connection(ctx, bounded, v) })
-	}
-}
-
-// wait waits for d; it reports false if ctx ends first.
-func wait(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }
 

@@ -22,7 +22,7 @@ func (t *Tail) Heads(ctx context.Context, send func(marks Marks, moved bool) (ag
 		if marks.Safe.Position != sent.Safe.Position || marks.Applied.Position != sent.Applied.Position {
 			age.Reset(beat.Until(send(marks, true)))
 			sent = marks
-			pause(ctx, headGap)
+			beat.Sleep(ctx, headGap)
 		}
 		select {
 		case <-changed:
@@ -31,14 +31,5 @@ func (t *Tail) Heads(ctx context.Context, send func(marks Marks, moved bool) (ag
 		case <-ctx.Done():
 			return nil
 		}
-	}
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
 	}
 }

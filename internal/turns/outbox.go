@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 )
 
@@ -159,12 +160,7 @@ func (o *Outbox) store(ctx context.Context, q queued) error {
 			continue
 		}
 		o.log.Debug("a turn is noted again", "what", string(q.turn.What), "error", err)
-		t := time.NewTimer(wait)
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			t.Stop()
-		}
+		beat.Sleep(ctx, wait)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/site"
@@ -27,7 +28,7 @@ func (l *life) claimPatiently(ctx context.Context, reason events.TagReason) erro
 		case errors.Is(err, bus.ErrFull):
 			l.directory.becameFull(err)
 			l.tail.Press()
-			pause(ctx, fullRetryTime)
+			beat.Sleep(ctx, fullRetryTime)
 		case errors.Is(err, bus.ErrOvertaken):
 			tries++
 			if err := replay(ctx, l.tail); err != nil {

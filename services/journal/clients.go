@@ -63,7 +63,7 @@ func (c *clientCare) run(ctx context.Context) error {
 		c.observe(ctx)
 		select {
 		case <-written:
-			pause(ctx, clientsAge)
+			beat.Sleep(ctx, clientsAge)
 		case <-configured:
 		case <-beat.After(clientsCalm):
 		case <-ctx.Done():

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/space"
 )
@@ -48,7 +49,7 @@ func (c *configured) follow(ctx context.Context, s *Service) error {
 			return nil //nolint:nilerr // the end of ctx is how it ends
 		}
 		s.deps.Log.Warn("settings of journals are read again", "error", err)
-		pause(ctx, reopenFirst)
+		beat.Sleep(ctx, reopenFirst)
 	}
 }
 

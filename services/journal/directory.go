@@ -223,15 +223,6 @@ func (d *directory) nextReason(reason events.TagReason) events.TagReason {
 	return reason
 }
 
-func pause(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
-}
-
 // enter changes the state. A transition outside the table is a defect: it is logged and
 // made anyway, because a directory that cannot say what it does helps nobody.
 func (d *directory) enter(to State, err error) {

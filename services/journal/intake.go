@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 	"tidemark/internal/space"
 )
@@ -158,7 +159,7 @@ func (w *writer) watchRoom(ctx context.Context) error {
 			return nil
 		}
 		for !w.fits(ctx) && ctx.Err() == nil {
-			pause(ctx, fullRetryTime)
+			beat.Sleep(ctx, fullRetryTime)
 		}
 		w.roomFor(space.Data)
 	}

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 	"tidemark/internal/replica"
 )
@@ -87,7 +88,7 @@ func (s *localImages) follow(ctx context.Context) {
 // tend opens the local journal again when it has failed, and clears up after a move that was cut short, until ctx
 // ends. It returns an error only if another node has the directory.
 func (s *localImages) tend(ctx context.Context) error {
-	for wait := reopenFirst; ; pause(ctx, wait) {
+	for wait := reopenFirst; ; beat.Sleep(ctx, wait) {
 		select {
 		case <-s.trouble:
 		case <-ctx.Done():

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/replica"
@@ -23,7 +24,7 @@ func resettable(err error) bool { return tail.InJournal(err) }
 // journal was given up meanwhile. What was begun is finished, however long it takes.
 func (d *directory) rest(ctx context.Context, wait time.Duration, why error) (reset bool) {
 	if !resettable(why) {
-		pause(ctx, wait)
+		beat.Sleep(ctx, wait)
 		return false
 	}
 	t, given := newRecoveryLock(), make(chan struct{})
@@ -47,7 +48,7 @@ func (d *directory) rest(ctx context.Context, wait time.Duration, why error) (re
 		}))
 	if err != nil {
 		d.log.Warn("a reset of the journal cannot be asked for", "error", err)
-		pause(ctx, wait)
+		beat.Sleep(ctx, wait)
 		return false
 	}
 	defer stop()

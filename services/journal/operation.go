@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 	"tidemark/internal/space"
 )
@@ -281,7 +282,7 @@ func (o *operations) commits(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		}
-		pause(ctx, commitAge)
+		beat.Sleep(ctx, commitAge)
 		if err := o.settled(ctx); err != nil {
 			return nil //nolint:nilerr // the tail reports its failure itself
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/replica"
@@ -209,11 +210,7 @@ func (w *writer) whileFull(ctx context.Context, store func() error) error {
 		if w.now().Sub(w.refusing) >= w.fullTime {
 			return fault.New(fault.NoSpace, "the journal is full: %w", err)
 		}
-		again := time.NewTimer(fullRetryTime)
-		select {
-		case <-again.C:
-		case <-ctx.Done():
-			again.Stop()
+		if !beat.Sleep(ctx, fullRetryTime) {
 			return fault.New(fault.NoSpace, "the journal is full: %w", err)
 		}
 	}

@@ -68,9 +68,7 @@ func (r *roomWatch) run(ctx context.Context) error {
 		if err := r.look(ctx); err != nil && ctx.Err() == nil {
 			d.log.Debug("how full the journal is could not be asked", "error", err)
 		}
-		select {
-		case <-beat.After(roomAge):
-		case <-ctx.Done():
+		if !beat.Sleep(ctx, beat.Until(roomAge)) {
 			return nil
 		}
 	}

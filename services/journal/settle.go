@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 )
@@ -31,7 +32,7 @@ func (o *operations) abandon(started events.Position, cause error) {
 		if _, err := o.writer.logSafe(failure(started, cause)); !errors.Is(err, bus.ErrFull) {
 			return // logged, or the life has ended
 		}
-		pause(o.ctx, fullRetryTime)
+		beat.Sleep(o.ctx, fullRetryTime)
 	}
 }
 
@@ -59,7 +60,7 @@ func (o *operations) settle(ctx context.Context, started events.Position, intent
 		case err == nil:
 			return o.applied(out.position)
 		case errors.Is(err, bus.ErrFull):
-			pause(ctx, fullRetryTime)
+			beat.Sleep(ctx, fullRetryTime)
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}

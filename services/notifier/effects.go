@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 )
 
@@ -275,7 +276,7 @@ func (s *Service) acknowledge(ctx context.Context, r Request, ack events.Fact) {
 		}
 		if ctx.Err() == nil {
 			s.log.Warn("acknowledgement not published", "operation", r.Assignment.Operation, "error", err)
-			sleep(ctx, retryAfter(attempt))
+			beat.Sleep(ctx, retryAfter(attempt))
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 )
 
@@ -45,7 +46,7 @@ func (s *Service) follow(ctx context.Context, stream string, next uint64) error 
 			return err
 		}
 		s.log.Warn("reading a stream again", "stream", stream, "from", next, "error", err)
-		if !sleep(ctx, pause) {
+		if !beat.Sleep(ctx, pause) {
 			return nil
 		}
 	}
@@ -143,17 +144,5 @@ func (s *Service) commit(ctx context.Context, stream string, decide func() event
 		if err := s.awaitFolded(ctx, stream, seq); err != nil {
 			return err
 		}
-	}
-}
-
-// sleep reports whether it slept to the end.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

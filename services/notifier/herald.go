@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 )
 
@@ -56,7 +57,7 @@ func (h *herald) run(ctx context.Context) {
 			return
 		}
 		h.log.Warn("turns are derived again", "error", err)
-		if !sleep(ctx, pause) {
+		if !beat.Sleep(ctx, pause) {
 			return
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 )
@@ -47,8 +48,8 @@ func (s *Service) follow(ctx context.Context, stream string, next uint64) error 
 			return err
 		}
 		s.log.Warn("reading a stream again", "stream", stream, "from", next, "error", err)
-		if sleep(ctx, pause) != nil {
-			return nil //nolint:nilerr // the end of ctx
+		if !beat.Sleep(ctx, pause) {
+			return nil
 		}
 	}
 }
@@ -69,21 +70,9 @@ func (s *Service) watchMeasures(ctx context.Context) error {
 			return nil //nolint:nilerr // the end of ctx is how it ends
 		}
 		s.log.Warn("reading measures again", "error", err)
-		if sleep(ctx, pause) != nil {
-			return nil //nolint:nilerr // the end of ctx
+		if !beat.Sleep(ctx, pause) {
+			return nil
 		}
-	}
-}
-
-// sleep returns ctx's error if it ends before d has passed.
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/advice"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/peers"
@@ -196,9 +197,7 @@ func (s *Service) reach(ctx context.Context, token bootstrap) (*nats.Conn, error
 	options := append(s.dialer.With(key), nats.Name("tidemark join"), nats.Timeout(dialTime), nats.NoReconnect(), nats.RetryOnFailedConnect(false))
 	nc, err := bus.Reach(token.URL, options...)
 	for began := time.Now(); errors.Is(err, nats.ErrAuthorization) && time.Since(began) < newTokenTime; {
-		select {
-		case <-time.After(newTokenWait):
-		case <-ctx.Done():
+		if !beat.Sleep(ctx, newTokenWait) {
 			return nil, ctx.Err()
 		}
 		nc, err = bus.Reach(token.URL, options...)

@@ -78,9 +78,7 @@ func (s *source) appraise(ctx context.Context, name events.DirectoryName) error 
 // source that has become primary, which is followed as before.
 func (f *follower) seekBetter(ctx context.Context, src *source) error {
 	for {
-		select {
-		case <-beat.After(betterAge):
-		case <-ctx.Done():
+		if !beat.Sleep(ctx, beat.Until(betterAge)) {
 			return nil
 		}
 		if src.owns() {
@@ -142,14 +140,14 @@ func (f *follower) moveOn(from *source) {
 		// The search for a source has just registered there again, without awaiting the answer
 		// (see resume). That may arrive after the first departure, so the loop repeats it.
 		_ = f.sayLeft(ctx, from)
-		pause(ctx, othersTime)
+		beat.Sleep(ctx, othersTime)
 		for ctx.Err() == nil && s.clients.Peers.Has(f.name.Pool, from.peer.Peer) {
 			err := f.sayLeft(ctx, from)
 			if err == nil || errors.Is(context.Cause(ctx), errFollowsAgain) {
 				return
 			}
 			f.log.Debug("the former source was not told that another is followed", "site", from.peer.Site, "error", err)
-			pause(ctx, jittered(moveOnWait))
+			beat.Sleep(ctx, jittered(moveOnWait))
 		}
 	})
 }

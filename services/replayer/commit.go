@@ -65,9 +65,7 @@ func (f *follower) keepTold(ctx context.Context, own *ownCopy, src *source) erro
 			return err
 		}
 		for reads == f.reads(src) && lag == f.lagAllowed() {
-			select {
-			case <-beat.After(admitAge):
-			case <-ctx.Done():
+			if !beat.Sleep(ctx, beat.Until(admitAge)) {
 				return nil
 			}
 		}

@@ -34,7 +34,7 @@ func fedOn(ctx context.Context, src *source, why error, ask func() (*feed.Feed, 
 	if fault.CodeOf(why) != fault.NotReady || errors.Is(why, errLookAgain) {
 		return nil, fmt.Errorf("site %s: %w", src.peer.Site, why)
 	}
-	for began := time.Now(); ; pause(ctx, heldAgainWait) {
+	for began := time.Now(); ; beat.Sleep(ctx, heldAgainWait) {
 		again, err := ask()
 		switch code := fault.CodeOf(err); {
 		case err == nil:
@@ -198,9 +198,7 @@ func (f *follower) keepPeer(ctx context.Context, src *source) error {
 		if err := f.mirrored(); err != nil {
 			return err
 		}
-		select {
-		case <-beat.After(admitAge):
-		case <-ctx.Done():
+		if !beat.Sleep(ctx, beat.Until(admitAge)) {
 			return nil
 		}
 	}

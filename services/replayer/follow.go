@@ -67,7 +67,7 @@ func (f *follower) copyAndRead(ctx context.Context, own *ownCopy, src *source) e
 	}
 	read, err := f.reader(ctx, own, src)
 	if errors.Is(err, tail.ErrAhead) && !src.primary && isPrefix(ctx, err, src, own.journal) {
-		pause(ctx, behindWait) // it has to catch up with us, not we with it
+		beat.Sleep(ctx, behindWait) // it has to catch up with us, not we with it
 		return errLookAgain
 	}
 	if err != nil {
@@ -226,7 +226,7 @@ func (f *follower) keepAsking(ctx context.Context, src *source) error {
 		calm = admitCalm
 	}
 	for age, again := admitAge, false; ; {
-		pause(ctx, beat.Until(age))
+		beat.Sleep(ctx, beat.Until(age))
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // the end of ctx is how it ends
 		}

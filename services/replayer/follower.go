@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/feed"
 	"tidemark/internal/holder"
@@ -186,7 +187,7 @@ func (f *follower) run(ctx context.Context) {
 		if !f.everOpened() || ctx.Err() != nil {
 			break
 		}
-		pause(ctx, wait)
+		beat.Sleep(ctx, wait)
 		wait = min(2*wait, reopenLast)
 		f.enter(Stopped, err)
 	}
@@ -352,7 +353,7 @@ func (f *follower) followAll(ctx context.Context, own *ownCopy) error {
 			wait = retryFirst
 		}
 		if !errors.Is(err, errLookAgain) {
-			pause(ctx, jittered(f.classify(ctx, err, wait)))
+			beat.Sleep(ctx, jittered(f.classify(ctx, err, wait)))
 			wait = min(2*wait, retryLast)
 		}
 		f.enter(Stopped, err)
@@ -375,12 +376,3 @@ func (f *follower) finish(ctx context.Context, own *ownCopy) error {
 // jittered returns a duration between half of d and d, so that many who wait for the same do not
 // all come at once.
 func jittered(d time.Duration) time.Duration { return d/2 + rand.N(d/2+1) }
-
-func pause(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
-}

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 )
 
@@ -99,7 +100,7 @@ func (f *follower) awaitHead(ctx context.Context) {
 		return
 	}
 	for ctx.Err() == nil && !f.hasHead() {
-		pause(ctx, headWait)
+		beat.Sleep(ctx, headWait)
 	}
 }
 

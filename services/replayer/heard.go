@@ -18,12 +18,7 @@ const headKept = 5 * time.Second
 func (f *follower) keepHead(ctx context.Context) error {
 	var kept events.Position
 	for {
-		ended := false
-		select {
-		case <-beat.After(headKept):
-		case <-ctx.Done():
-			ended = true
-		}
+		ended := !beat.Sleep(ctx, beat.Until(headKept))
 		fact := f.lastHeard()
 		if fact.Head.Position != kept || ended && fact.Head.Position != 0 { // an idle primary is heard too
 			kept = fact.Head.Position

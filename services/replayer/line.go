@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 )
 
@@ -84,7 +85,7 @@ func (l *line) follow(ctx context.Context, b *bus.Bus, log *slog.Logger) error {
 				err := b.Watch(ctx, stream, subject, k.close, func(seq uint64, fact events.Fact) error { l.evolve(seq, fact); return nil })
 				if ctx.Err() == nil {
 					log.Warn("reading the line of first syncs again", "stream", stream, "error", err)
-					pause(ctx, time.Second)
+					beat.Sleep(ctx, time.Second)
 				}
 			}
 			return nil

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/holder"
 	"tidemark/internal/lineage"
 	"tidemark/internal/tail"
@@ -83,7 +84,7 @@ func (f *follower) compare(ctx context.Context, own *ownCopy, src *source) error
 		if relation.Kind == lineage.Ahead {
 			return errAhead
 		}
-		pause(ctx, behindWait)
+		beat.Sleep(ctx, behindWait)
 		return errLookAgain
 	case lineage.Follow:
 	}
@@ -113,7 +114,7 @@ func awaitSource(ctx context.Context, why error) error {
 	if claims := (*claimsError)(nil); errors.As(why, &claims) {
 		return claims
 	}
-	pause(ctx, behindWait)
+	beat.Sleep(ctx, behindWait)
 	return errLookAgain
 }
 

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	limiter "golang.org/x/time/rate"
+
+	"tidemark/internal/beat"
 )
 
 const (
@@ -61,7 +63,7 @@ func (r *rate) take(ctx context.Context, n int) error {
 	for !r.bucket.AllowN(time.Now(), n) {
 		missing := float64(n) - r.bucket.Tokens()
 		wait := time.Duration(missing / float64(r.bucket.Limit()) * float64(time.Second))
-		pause(ctx, min(max(wait, time.Millisecond), rateStep))
+		beat.Sleep(ctx, min(max(wait, time.Millisecond), rateStep))
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}

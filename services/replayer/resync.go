@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
@@ -106,7 +107,7 @@ func (f *follower) resync(ctx context.Context, old *donor) error {
 			f.log.Warn("the resync waits", "error", err)
 		}
 		f.enter(Resyncing, err)
-		pause(ctx, wait)
+		beat.Sleep(ctx, wait)
 		wait = min(2*wait, retryLast)
 	}
 	return nil

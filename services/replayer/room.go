@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/space"
 )
@@ -50,7 +51,7 @@ func (f *follower) whileFull(ctx context.Context, store func() error) error {
 		if own := f.copy(); own != nil {
 			own.tail.Press()
 		}
-		pause(ctx, fullWait)
+		beat.Sleep(ctx, fullWait)
 	}
 }
 

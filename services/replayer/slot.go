@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/replica"
 	"tidemark/internal/space"
 )
@@ -79,7 +80,7 @@ func (f *follower) releaseSlot() {
 				return
 			}
 			f.log.Warn("a slot to be copied is not given back yet", "error", err)
-			pause(s.ctx, time.Second)
+			beat.Sleep(s.ctx, time.Second)
 		}
 	})
 }

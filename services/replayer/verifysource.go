@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
 	"tidemark/internal/replica"
@@ -66,7 +67,7 @@ func (v *verification) held(ctx context.Context, ask question) (release func(), 
 }
 
 func pauseOrEnd(ctx context.Context, d time.Duration) error {
-	pause(ctx, d)
+	beat.Sleep(ctx, d)
 	return ctx.Err()
 }
 
@@ -87,7 +88,7 @@ func (v *verification) ask(ctx context.Context, ask question) (at events.Positio
 		case time.Since(started) > verifyPatience:
 			return 0, fault.New(fault.Timeout, "the source did not answer for %s: %w", verifyPatience, err)
 		}
-		pause(ctx, 10*verifyRetry)
+		beat.Sleep(ctx, 10*verifyRetry)
 	}
 }
 

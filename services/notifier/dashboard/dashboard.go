@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/overview"
 	"tidemark/internal/site"
@@ -208,12 +209,7 @@ func (s *Service) keepFollowing(ctx context.Context, stream string, last uint64,
 			return
 		}
 		s.deps.Log.Warn("reading a stream again", "stream", stream, "from", next, "error", err)
-		wait := time.NewTimer(retryWait)
-		select {
-		case <-wait.C:
-		case <-ctx.Done():
-			wait.Stop()
-		}
+		beat.Sleep(ctx, retryWait)
 	}
 }
 

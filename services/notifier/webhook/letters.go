@@ -13,6 +13,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 )
@@ -54,7 +55,7 @@ func (l *letters) follow(ctx context.Context, b *bus.Bus, log *slog.Logger, m *m
 			return
 		}
 		log.Warn("dead letters are read again", "error", err)
-		if !sleep(ctx, pause) {
+		if !beat.Sleep(ctx, pause) {
 			return
 		}
 	}

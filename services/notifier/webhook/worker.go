@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 )
 
@@ -51,7 +52,7 @@ func (w *worker) run(ctx context.Context) {
 			return
 		}
 		w.log.Warn("notes for a webhook are read again", "webhook", w.endpoint, "stream", w.stream, "error", err)
-		if !sleep(ctx, pause) {
+		if !beat.Sleep(ctx, pause) {
 			return
 		}
 	}
@@ -168,7 +169,7 @@ func (w *worker) answer(ctx context.Context, d *bus.Delivery, l letter, o Outcom
 	case Again:
 	}
 	w.log.Debug("a webhook is tried again", "webhook", w.endpoint, "sequence", l.sequence, "tries", d.Tries, "outcome", o.String(), "wait", wait)
-	w.keeping(ctx, d, func() { sleep(ctx, wait) })
+	w.keeping(ctx, d, func() { beat.Sleep(ctx, wait) })
 	return d.Again(0)
 }
 
@@ -215,16 +216,4 @@ func shorten(s string) string {
 		return s[:errorBytesMax]
 	}
 	return s
-}
-
-// sleep reports whether it slept to the end.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
