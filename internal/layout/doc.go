@@ -1,8 +1,29 @@
-// Package layout holds no code, only the test of how this module's packages may import
-// each other: down, never up or sideways.
+// Package layout holds no code, only the tests of this module's structure.
+//
+// # Imports
+//
+// Packages import down, never up or sideways.
 //
 //	cmd, e2e ──> services ──> internal ──> events
 //
 // Services do not know each other, events knows nothing of ours, and JetStream is
 // reached through internal/bus alone (internal/natsd, which runs the server, aside).
+//
+// # Budgets
+//
+// A file has at most 500 lines and a function 70, without its comments. A type has at most 64 methods
+// and 32 fields. What it embeds of our own types counts too, so embedding makes no room. Fields with a JSON
+// tag do not count: programs rely on the shape of a reply.
+//
+// # Arrows between files
+//
+// A package whose files are layered says so in its comment, in a table under the heading "Files":
+//
+//	effects     service.go peer*.go
+//	            fold.go
+//	decisions   decide.go
+//	state       state.go
+//
+// Every file but doc.go and the tests stands in one row. A file may use what is declared in its own row
+// and in those below. A line without a title continues the row.
 package layout
