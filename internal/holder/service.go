@@ -28,6 +28,7 @@ type Service struct {
 	Bus     *bus.Bus
 	Node    site.Node
 	Log     *slog.Logger
+	FS      vfs.FS // holds the node's copies
 	Clients *Clients
 	Notes   *turns.Outbox
 	Feeds   *feed.Server
@@ -102,10 +103,10 @@ func (s Service) Replace(fsys vfs.FS, id events.DirectoryID, name events.Directo
 // Remove deletes this node's copy of a directory and its journal; what is not there is
 // no error.
 func (s Service) Remove(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
-	if err := replica.Destroy(vfs.OS(), s.Node.ReplicaDir(id)); err != nil && !errors.Is(err, replica.ErrNotFound) {
+	if err := replica.Destroy(s.FS, s.Node.ReplicaDir(id)); err != nil && !errors.Is(err, replica.ErrNotFound) {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
-	if err := replica.DropAll(vfs.OS(), s.Node.ReplicaDir(id)); err != nil {
+	if err := replica.DropAll(s.FS, s.Node.ReplicaDir(id)); err != nil {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
 	for _, stream := range []string{events.LocalStream(name, id), events.JournalStream(name, id)} {

@@ -70,7 +70,7 @@ func New(deps Deps) *Service {
 	s := &Service{
 		deps: deps,
 		shared: holder.Service{
-			Name: events.ServiceJournal, Bus: deps.Bus, Node: deps.Node, Log: deps.Log, Clients: clients,
+			Name: events.ServiceJournal, Bus: deps.Bus, Node: deps.Node, Log: deps.Log, FS: deps.FS, Clients: clients,
 			Ended: make(chan string, 1),
 			Notes: turns.NewOutbox(deps.Bus, deps.Log),
 			Feeds: feed.NewServer(deps.Bus.Conn(), deps.Log),

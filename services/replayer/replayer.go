@@ -66,7 +66,7 @@ func New(deps Deps) *Service {
 	s := &Service{
 		deps: deps,
 		shared: holder.Service{
-			Name: events.ServiceReplayer, Bus: deps.Bus, Node: deps.Node, Log: deps.Log, Clients: clients,
+			Name: events.ServiceReplayer, Bus: deps.Bus, Node: deps.Node, Log: deps.Log, FS: deps.FS, Clients: clients,
 			Ended: make(chan string, 1),
 			Notes: turns.NewOutbox(deps.Bus, deps.Log),
 			Feeds: feed.NewServer(deps.Bus.Conn(), deps.Log),
