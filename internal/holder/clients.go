@@ -236,7 +236,7 @@ func (c *Clients) publish(ctx context.Context, b *bus.Bus, f events.PositionComm
 
 // Gate is where followers of a directory are let in, whose journal is behind a tail.
 type Gate struct {
-	Service
+	*Service
 	Tail *tail.Tail
 }
 

@@ -282,7 +282,7 @@ func (c *Conflicts) Remove(name string) error {
 }
 
 // describe returns the conflict images of a directory, by name.
-func (c *Conflicts) describe(directory Copy) []api.Image {
+func (c *Conflicts) describe(directory Catalog) []api.Image {
 	if c == nil {
 		return nil
 	}
@@ -290,7 +290,7 @@ func (c *Conflicts) describe(directory Copy) []api.Image {
 	defer c.mu.Unlock()
 	var images []api.Image
 	for _, k := range c.all() {
-		from := Copy{ID: directory.ID, Name: directory.Name, Replica: k.of.replica, ReadOnly: true}
+		from := Catalog{ID: directory.ID, Name: directory.Name, Replica: k.of.replica, ReadOnly: true}
 		image := from.describe(k.image.Info())
 		image.ConflictOf = image.Image
 		image.Image, image.Name, image.Names = k.name(), directory.Name.Join(k.name()), []string{k.name()}

@@ -1,7 +1,7 @@
 // Package holder is what the services that hold directories have in common, whether they
 // own them (journal) or follow them (replayer). [Service] is where to begin.
 //
-//	answers       Copy, Journal, Conflicts   what images, snapshots and journal there are
+//	answers       Catalog, Journal, Conflicts   what images, snapshots and journal there are
 //	              Exports, ReadOnlyExport    images over NBD
 //	              SyncSource                 what a follower copies, compares and registers for
 //	              Reporting, Metrics         how all directories of the service are

@@ -12,7 +12,7 @@ import (
 )
 
 // change applies facts to a copy behind what it holds.
-func change(t *testing.T, c holder.Copy, facts ...events.Event) {
+func change(t *testing.T, c holder.Catalog, facts ...events.Event) {
 	t.Helper()
 	for _, fact := range facts {
 		before, err := c.Replica.Check(fact)

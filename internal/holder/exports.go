@@ -12,7 +12,7 @@ import (
 
 // Held is a directory that a service of this node holds, as NBD clients see it.
 type Held interface {
-	DirectoryName() events.DirectoryName
+	Directory() *Directory
 	// Served returns the copy whose images are exported now; an error while none is.
 	Served() (*replica.Replica, error)
 	// Kept returns the conflict images that are exported too; nil if there are none.
@@ -22,22 +22,22 @@ type Held interface {
 }
 
 // Exports are the images of the directories that a service holds.
-type Exports[Directory Held] struct {
-	Held func() []Directory
+type Exports[D Held] struct {
+	Held func() []D
 }
 
 // List implements [nbd.Exports].
-func (e Exports[Directory]) List(context.Context) ([]string, error) {
+func (e Exports[D]) List(context.Context) ([]string, error) {
 	var names []string
 	for _, d := range e.Held() {
 		for _, name := range d.Kept().Names() {
-			names = append(names, d.DirectoryName().Join(name))
+			names = append(names, d.Directory().Name.Join(name))
 		}
 		served, err := d.Served()
 		if err != nil {
 			continue
 		}
-		names = append(names, exported(d.DirectoryName(), served)...)
+		names = append(names, exported(d.Directory().Name, served)...)
 	}
 	slices.Sort(names)
 	return names, nil
@@ -62,13 +62,13 @@ func exported(directory events.DirectoryName, r *replica.Replica) []string {
 }
 
 // Open implements [nbd.Exports].
-func (e Exports[Directory]) Open(ctx context.Context, name string) (nbd.Device, error) {
+func (e Exports[D]) Open(ctx context.Context, name string) (nbd.Device, error) {
 	image, err := events.ParseImage(name)
 	if err != nil {
 		return nil, fault.New(fault.NotFound, "export: %w", err)
 	}
 	for _, d := range e.Held() {
-		if d.DirectoryName() == image.DirectoryName {
+		if d.Directory().Name == image.DirectoryName {
 			if kept := d.Kept(); kept.Has(image.Image) && !serves(d, image.Image) {
 				return kept.Export(image)
 			}

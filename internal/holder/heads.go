@@ -14,7 +14,7 @@ import (
 // Who listens to the directory's own subject is told as well, and, as long as there is a follower that
 // no feed tells, once a second even if nothing is new.
 type Heads struct {
-	service Service
+	service *Service
 	id      events.DirectoryID
 	journal *feed.Journal
 
@@ -22,14 +22,10 @@ type Heads struct {
 	last *events.HeadAdvanced // that feeds were told
 }
 
-// OpenHeads opens a journal to the followers of a directory. It is to be closed.
-func (s Service) OpenHeads(id events.DirectoryID, pool string, log *bus.Log) *Heads {
-	return &Heads{service: s, id: id, journal: s.Feeds.Open(log, func(site string) error { return s.Admit(pool, site) })}
-}
-
-// LetGo says that this process holds a directory no longer: followers are to look for who does.
-func (s Service) LetGo(id events.DirectoryID, name events.DirectoryName) {
-	s.Feeds.LetGo(events.JournalStream(name, id))
+// openHeads opens a journal to the followers of a directory.
+func openHeads(d *Directory, log *bus.Log) *Heads {
+	s, pool := d.Service, d.Name.Pool
+	return &Heads{service: s, id: d.ID, journal: s.Feeds.Open(log, func(site string) error { return s.Admit(pool, site) })}
 }
 
 // Journal is where followers get the directory's journal.
@@ -42,10 +38,10 @@ const (
 	headCalm = 2 * time.Second
 )
 
-// Tell says how far the journal reaches; last is the sequence of its last message, and moved says
-// whether it has moved since the last time. make makes the head, if anybody follows. Tell returns when
+// tell says how far the journal reaches; last is the sequence of its last message, and moved says
+// whether it has moved since the last time. make makes the head, if anybody follows. tell returns when
 // it is to be called again.
-func (h *Heads) Tell(last uint64, moved bool, make func() *events.HeadAdvanced) (again time.Duration, err error) {
+func (h *Heads) tell(last uint64, moved bool, make func() *events.HeadAdvanced) (again time.Duration, err error) {
 	others := h.othersFollow()
 	if !moved && !others && !h.journal.Followed() {
 		return headCalm, nil
@@ -92,6 +88,3 @@ func (h *Heads) othersFollow() bool {
 		return c.State != events.ClientRemoved && !h.service.Clients.Awaited(c) && !h.journal.Feeds(c.Client)
 	})
 }
-
-// Close says that the directory is let go of.
-func (h *Heads) Close() { h.journal.Close() }

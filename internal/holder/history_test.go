@@ -60,7 +60,7 @@ func TestHistoryOfAnotherSite(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	theirs := newCopy(t)
 	source := SyncSource{
-		Copy: Copy{ID: "00112233aabbccdd", Name: events.DirectoryName{Pool: "vms", Path: "/prod"}, Replica: theirs}, Followers: allowing{"stranger"},
+		Catalog: Catalog{ID: "00112233aabbccdd", Name: events.DirectoryName{Pool: "vms", Path: "/prod"}, Replica: theirs}, Followers: allowing{"stranger"},
 	}
 	stop, err := api.Serve(t.Context(), at.Bus.Conn(), at.Log, api.On(api.HolderSubject(source.ID, api.HistoryRead), source.history))
 	if err != nil {

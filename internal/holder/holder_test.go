@@ -26,7 +26,7 @@ const (
 
 // filled returns a copy with an image whose object 0 is full and whose every other
 // object holds one byte.
-func filled(t *testing.T) (holder.Copy, []byte) {
+func filled(t *testing.T) (holder.Catalog, []byte) {
 	t.Helper()
 	name := events.DirectoryName{Pool: "vms", Path: "/prod"}
 	r, err := replica.Create(vfs.OS(), t.TempDir(), replica.Identity{Directory: id, Name: name, History: "h"})
@@ -57,7 +57,7 @@ func filled(t *testing.T) (holder.Copy, []byte) {
 	}
 	msg, _ = b.Seal(0x1001, at, 0, 2)
 	apply(t, r, msg)
-	return holder.Copy{ID: id, Name: name, Replica: r, ReadOnly: true}, content
+	return holder.Catalog{ID: id, Name: name, Replica: r, ReadOnly: true}, content
 }
 
 func apply(t *testing.T, r *replica.Replica, msg []byte) {
@@ -118,7 +118,7 @@ func TestSyncSource(t *testing.T) {
 	site := sitetest.Start(t, "east")
 	known := &followers{marks: map[string]events.Mark{}, gone: map[string]bool{}}
 	serve(t, site, holder.SyncSource{
-		Copy: own, Site: "uuid", Stream: "JOURNAL_x", Complete: func() bool { return true }, Followers: known,
+		Catalog: own, Site: "uuid", Stream: "JOURNAL_x", Complete: func() bool { return true }, Followers: known,
 		Compaction: holder.NewCompaction(own.Replica, func() bool { return true }),
 	}.Handlers())
 

@@ -32,7 +32,7 @@ type Condition struct {
 }
 
 // handlers answer JournalInfo, JournalStatus and JournalTags.
-func (j *Journal) handlers(c Copy) []api.Handler {
+func (j *Journal) handlers(c Catalog) []api.Handler {
 	return []api.Handler{
 		api.On(api.HolderSubject(c.ID, api.JournalInfo), func(context.Context, api.Nothing) (api.Journal, error) {
 			info := j.Info

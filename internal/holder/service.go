@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -32,6 +31,8 @@ type Service struct {
 	Clients *Clients
 	Notes   *turns.Outbox
 	Feeds   *feed.Server
+	// Durability is that of the journals: "sync", "quorum" or "relaxed".
+	Durability string
 	// Standings describes what is held now, without asking anybody.
 	Standings func() []api.Standing
 	// Needed returns why an old copy stays, nil if it may be deleted; nil where there are none.
@@ -39,6 +40,14 @@ type Service struct {
 	// Ended is told the incarnation whose tenure of a directory was found to have ended; nil
 	// tells nobody. It has room for one.
 	Ended chan string
+}
+
+// NewService returns the common part of a service that holds nothing yet.
+func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.Logger) *Service {
+	return &Service{
+		Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
+		Notes: turns.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
+	}
 }
 
 // Run has h told what to acquire and release until ctx ends. ready is called once it is
@@ -92,8 +101,8 @@ func Reporting(node, service string, standings func() []api.Standing, needed fun
 // Replace has the copy that a resync prepared take the place of the node's own, if that was
 // decided; see [replica.Replace]. Whoever holds the directory calls it before the copy is
 // opened.
-func (s Service) Replace(fsys vfs.FS, id events.DirectoryID, name events.DirectoryName) error {
-	done, err := replica.Replace(fsys, s.Node.ReplicaDir(id))
+func (s Service) Replace(id events.DirectoryID, name events.DirectoryName) error {
+	done, err := replica.Replace(s.FS, s.Node.ReplicaDir(id))
 	if done {
 		s.Log.Info("a resynced copy has taken the place of the old one", "directory", name.String())
 	}
@@ -117,22 +126,6 @@ func (s Service) Remove(ctx context.Context, id events.DirectoryID, name events.
 	return s.removeKept(ctx, name, id)
 }
 
-// Note has a turn in a directory's life noted, see [turns.Outbox]. Nothing depends on it.
-func (s Service) Note(turn events.LifecycleNoted) (stored <-chan struct{}) {
-	turn.Node, turn.At = s.Node.Name, events.InstantOf(time.Now())
-	return s.Notes.Note(turn)
-}
-
-// Lasts reports whether a turn was noted at this site and has not ended; it is not known
-// to last while the log cannot be asked.
-func (s Service) Lasts(ctx context.Context, turn events.LifecycleNoted) bool {
-	lasts, err := turns.Lasts(ctx, s.Bus, turn)
-	if err != nil && ctx.Err() == nil {
-		s.Log.Warn("whether a turn lasts is not known", "what", string(turn.What), "error", err)
-	}
-	return lasts
-}
-
 // Admit returns an error if a site may not follow the directories of a pool now.
 func (s Service) Admit(pool, site string) error { return s.Clients.Admit(pool, site) }
 
@@ -150,4 +143,9 @@ func (s Service) Disconnected(id events.DirectoryID, client string) bool {
 // be trimmed.
 func (s Service) Register(ctx context.Context, f events.PositionCommitted) error {
 	return s.Clients.Register(ctx, s.Bus, f)
+}
+
+// LetGo says that this process holds a directory no longer: followers are to look for who does.
+func (s Service) LetGo(id events.DirectoryID, name events.DirectoryName) {
+	s.Feeds.LetGo(events.JournalStream(name, id))
 }

@@ -47,7 +47,7 @@ type SyncBeginReply struct {
 
 // SyncSource lets followers copy a directory's objects.
 type SyncSource struct {
-	Copy
+	Catalog
 	Site   string
 	Stream string
 	// Complete reports whether the copy holds what its versions say. After a crash its

@@ -33,8 +33,8 @@ const (
 // Trash is what this node keeps of the images that were removed from a directory: for a while, and as long
 // as there is room. It is in the node's copy, and in those whose place was taken by a resync.
 type Trash struct {
-	Copy Copy // with its conflicts
-	Log  *slog.Logger
+	Catalog Catalog // with its conflicts
+	Log     *slog.Logger
 	// Note has a turn noted that is about an image, or about none.
 	Note func(image string, what events.Lifecycle, detail string)
 	// Keep returns how long images are to be kept that are removed, and a channel that is closed when that
@@ -51,28 +51,28 @@ type Trash struct {
 // Handlers answer for what is kept.
 func (t *Trash) Handlers() []api.Handler {
 	return []api.Handler{
-		on(t.Copy, api.TrashList, func(api.Nothing) (api.Trash, error) { return t.list(), nil }),
-		on(t.Copy, api.TrashInfo, func(r api.ImageRequest) (api.RemovedImage, error) { return t.Info(r.Image) }),
-		on(t.Copy, api.TrashRead, t.Read),
-		on(t.Copy, api.TrashRemove, func(r api.ImageRequest) (api.Nothing, error) {
-			t.Copy.Conflicts.mu.Lock()
-			defer t.Copy.Conflicts.mu.Unlock()
-			return api.Nothing{}, t.Copy.Conflicts.removeTrash(r.Image)
+		on(t.Catalog, api.TrashList, func(api.Nothing) (api.Trash, error) { return t.list(), nil }),
+		on(t.Catalog, api.TrashInfo, func(r api.ImageRequest) (api.RemovedImage, error) { return t.Info(r.Image) }),
+		on(t.Catalog, api.TrashRead, t.Read),
+		on(t.Catalog, api.TrashRemove, func(r api.ImageRequest) (api.Nothing, error) {
+			t.Catalog.Conflicts.mu.Lock()
+			defer t.Catalog.Conflicts.mu.Unlock()
+			return api.Nothing{}, t.Catalog.Conflicts.removeTrash(r.Image)
 		}),
 	}
 }
 
 // all returns what is kept, oldest first.
 func (t *Trash) all() []trashed {
-	t.Copy.Conflicts.mu.Lock()
-	defer t.Copy.Conflicts.mu.Unlock()
-	all := t.Copy.Conflicts.trash()
+	t.Catalog.Conflicts.mu.Lock()
+	defer t.Catalog.Conflicts.mu.Unlock()
+	all := t.Catalog.Conflicts.trash()
 	slices.SortStableFunc(all, func(a, b trashed) int { return cmp.Compare(a.Since, b.Since) })
 	return all
 }
 
 func (t *Trash) list() api.Trash {
-	keep := t.Copy.Replica.KeepsRemoved()
+	keep := t.Catalog.Replica.KeepsRemoved()
 	out := api.Trash{Keep: keep.Seconds(), Images: []api.RemovedImage{}}
 	for _, one := range t.all() {
 		out.Images = append(out.Images, t.describe(one, keep))
@@ -82,15 +82,15 @@ func (t *Trash) list() api.Trash {
 
 func (t *Trash) describe(one trashed, keep time.Duration) api.RemovedImage {
 	return api.RemovedImage{
-		Name: t.Copy.Name.Join(one.Image.Name), Image: one.name(), Size: one.Image.Size, ObjectSize: one.Image.ObjectSize,
+		Name: t.Catalog.Name.Join(one.Image.Name), Image: one.name(), Size: one.Image.Size, ObjectSize: one.Image.ObjectSize,
 		UsedBytes: one.UsedBytes, Removed: one.Removed, KeptUntil: events.InstantOf(one.Since.Time().Add(keep)),
 	}
 }
 
 func (t *Trash) find(name string) (trashed, error) {
-	t.Copy.Conflicts.mu.Lock()
-	defer t.Copy.Conflicts.mu.Unlock()
-	return t.Copy.Conflicts.findTrash(name)
+	t.Catalog.Conflicts.mu.Lock()
+	defer t.Catalog.Conflicts.mu.Unlock()
+	return t.Catalog.Conflicts.findTrash(name)
 }
 
 // Info describes the image that is kept under a name.
@@ -100,7 +100,7 @@ func (t *Trash) Info(name string) (api.RemovedImage, error) {
 		return api.RemovedImage{}, err
 	}
 	t.reading(name)
-	out := t.describe(one, t.Copy.Replica.KeepsRemoved())
+	out := t.describe(one, t.Catalog.Replica.KeepsRemoved())
 	out.Metadata = one.Image.Metadata
 	return out, nil
 }
@@ -178,15 +178,15 @@ func (t *Trash) Run(ctx context.Context) {
 // heed has the copy keep what it is to; changed is closed when that may be something else.
 func (t *Trash) heed() (changed <-chan struct{}, err error) {
 	if t.Keep == nil {
-		return nil, t.Copy.Replica.KeepNoMore()
+		return nil, t.Catalog.Replica.KeepNoMore()
 	}
 	keep, changed := t.Keep()
-	return changed, t.Copy.Replica.KeepRemoved(keep)
+	return changed, t.Catalog.Replica.KeepRemoved(keep)
 }
 
 // tidy gives up the images whose time is over, and others while there is no room.
 func (t *Trash) tidy(now time.Time) error {
-	keep := t.Copy.Replica.KeepsRemoved()
+	keep := t.Catalog.Replica.KeepsRemoved()
 	kept := t.all()
 	kept = slices.DeleteFunc(kept, func(one trashed) bool { return t.isRead(one.name(), now) })
 	for len(kept) > 0 {
@@ -225,10 +225,10 @@ func goes(left, keep time.Duration, pressed, now time.Time) bool {
 }
 
 func (t *Trash) drop(one trashed) error {
-	t.Copy.Conflicts.mu.Lock()
-	defer t.Copy.Conflicts.mu.Unlock()
+	t.Catalog.Conflicts.mu.Lock()
+	defer t.Catalog.Conflicts.mu.Unlock()
 	t.Log.Info("an image that was removed is kept no longer", "image", one.name(), "removed", one.Removed.Time())
-	return t.Copy.Conflicts.removeTrash(one.name())
+	return t.Catalog.Conflicts.removeTrash(one.name())
 }
 
 // nearlyFull reports whether writes would soon be refused for want of room.
@@ -239,7 +239,7 @@ func (t *Trash) nearlyFull() (bool, error) {
 }
 
 // NewTrash returns the trash of an open copy in a folder, which is found among its conflicts from now on.
-func NewTrash(c Copy, folder string, w DamageWatch) *Trash {
+func NewTrash(c Catalog, folder string, w DamageWatch) *Trash {
 	c.Conflicts.showTrash(c.Replica)
-	return &Trash{Copy: c, Log: w.Log, Note: w.Note, Free: func() (uint64, uint64, error) { return space.Free(folder) }}
+	return &Trash{Catalog: c, Log: w.Log, Note: w.Note, Free: func() (uint64, uint64, error) { return space.Free(folder) }}
 }

@@ -76,7 +76,7 @@ func trashOf(t *testing.T, names ...string) *Trash {
 	msg, _ = b.Seal(0x1001, at, 0, 2)
 	apply(msg)
 	log := slog.New(slog.DiscardHandler)
-	c := Copy{ID: "d", Name: name, Replica: r, Conflicts: OpenConflicts(vfs.OS(), folder, log)}
+	c := Catalog{ID: "d", Name: name, Replica: r, Conflicts: OpenConflicts(vfs.OS(), folder, log)}
 	trash := NewTrash(c, folder, DamageWatch{Log: log, Note: func(string, events.Lifecycle, string) {}})
 	trash.Free = func() (uint64, uint64, error) { return 1 << 40, 1 << 40, nil }
 	return trash
@@ -129,14 +129,14 @@ func TestTrashGoes(t *testing.T) {
 func TestTrashByName(t *testing.T) {
 	trash := trashOf(t, "disk", "disk", "other")
 	list := trash.list()
-	if _, err := list.Find(trash.Copy.Name, "disk"); fault.CodeOf(err) != fault.Usage {
+	if _, err := list.Find(trash.Catalog.Name, "disk"); fault.CodeOf(err) != fault.Usage {
 		t.Errorf("two had the name: %v", err)
 	}
-	if found, err := list.Find(trash.Copy.Name, "other"); err != nil || found.Image != list.Images[2].Image {
+	if found, err := list.Find(trash.Catalog.Name, "other"); err != nil || found.Image != list.Images[2].Image {
 		t.Errorf("found %+v: %v", found, err)
 	}
 	second := list.Images[1].Image
-	if found, err := list.Find(trash.Copy.Name, second); err != nil || found.Image != second {
+	if found, err := list.Find(trash.Catalog.Name, second); err != nil || found.Image != second {
 		t.Errorf("found %+v: %v", found, err)
 	}
 	piece, err := trash.Read(api.TrashReadRequest{Image: second, End: 1 << 20})
@@ -149,7 +149,7 @@ func TestTrashByName(t *testing.T) {
 	if _, err := trash.Read(api.TrashReadRequest{Image: second, End: 1<<20 + 1}); fault.CodeOf(err) != fault.Usage {
 		t.Errorf("behind the end: %v", err)
 	}
-	conflicts := trash.Copy.Conflicts
+	conflicts := trash.Catalog.Conflicts
 	if !conflicts.Has(second) || len(conflicts.Names()) > 0 {
 		t.Errorf("it is exported: %v; listed are %v", conflicts.Has(second), conflicts.Names())
 	}

@@ -12,7 +12,7 @@ import (
 // serves the copy next; one that takes too long is told that.
 func TestAnswerThatIsCutShort(t *testing.T) {
 	v := verifier{source: SyncSource{
-		Copy:      Copy{Name: events.DirectoryName{Pool: "vms", Path: "/prod"}},
+		Catalog:   Catalog{Name: events.DirectoryName{Pool: "vms", Path: "/prod"}},
 		Followers: allowing{}, Complete: func() bool { return true },
 	}} // without a slot: everybody waits
 	stopped, stop := context.WithCancel(t.Context())

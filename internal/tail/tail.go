@@ -235,7 +235,7 @@ func (t *Tail) While(ctx context.Context, f func(context.Context) error) error {
 	}()
 	err := f(ctx)
 	stopTail()
-	if tailErr := <-tailEnded; !errors.Is(tailErr, context.Canceled) {
+	if tailErr := <-tailEnded; !errors.Is(tailErr, context.Canceled) && !errors.Is(err, tailErr) { // who waited for the tail has its error
 		err = errors.Join(err, tailErr)
 	}
 	return err

@@ -14,11 +14,10 @@ import (
 )
 
 // copy is what is asked about without changing it.
-func (l *life) copy() holder.Copy {
-	return holder.Copy{
-		ID: l.directory.id, Name: l.directory.name, Replica: l.replica, Conflicts: l.conflicts,
-		Settled: l.operations.settled, Journal: l.journal(), Local: l.local.content,
-	}
+func (l *life) copy() holder.Catalog {
+	c := l.Catalog()
+	c.Settled, c.Journal, c.Local = l.operations.settled, l.journal(), l.local.content
+	return c
 }
 
 // handlers answer the requests about the directory while it is ready.
@@ -27,13 +26,13 @@ func (l *life) handlers() []api.Handler {
 	handlers := c.Handlers()
 	handlers = append(handlers, l.imageHandlers(c)...)
 	handlers = append(handlers, l.snapshotHandlers(c)...)
-	handlers = append(handlers, holder.RefuseVerify(l.directory.id, l.directory.name), api.On(api.HolderSubject(c.ID, api.SessionList), l.listSessions))
+	handlers = append(handlers, holder.RefuseVerify(l.Dir.ID, l.Dir.Name), api.On(api.HolderSubject(c.ID, api.SessionList), l.listSessions))
 	return append(handlers, l.journalHandlers()...)
 }
 
 // on makes a handler of a function that changes the directory. show describes the result.
 func on[Request, Reply any](l *life, request string, change func(context.Context, Request) error, show func(Request) (Reply, error)) api.Handler {
-	return api.On(api.HolderSubject(l.directory.id, request), func(ctx context.Context, r Request) (Reply, error) {
+	return api.On(api.HolderSubject(l.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		var none Reply
 		if err := change(ctx, r); err != nil {
 			return none, l.directory.refuse(err)
@@ -44,7 +43,7 @@ func on[Request, Reply any](l *life, request string, change func(context.Context
 
 // onLong is on for a change of an image that may take long.
 func onLong[Request any](l *life, request string, change func(context.Context, Request, func(api.Progress)) error, show func(Request) (api.Image, error)) api.Handler {
-	return api.OnLong(api.HolderSubject(l.directory.id, request), func(ctx context.Context, r Request, tell func(api.Progress)) (api.Image, error) {
+	return api.OnLong(api.HolderSubject(l.Dir.ID, request), func(ctx context.Context, r Request, tell func(api.Progress)) (api.Image, error) {
 		if err := change(ctx, r, tell); err != nil {
 			return api.Image{}, l.directory.refuse(err)
 		}
@@ -55,7 +54,7 @@ func onLong[Request any](l *life, request string, change func(context.Context, R
 func nothing[Request any](Request) (api.Nothing, error) { return api.Nothing{}, nil }
 
 // imageHandlers answer what is said about images.
-func (l *life) imageHandlers(c holder.Copy) []api.Handler {
+func (l *life) imageHandlers(c holder.Catalog) []api.Handler {
 	return []api.Handler{
 		on(l, api.ImageCreate, l.createImage, func(r api.ImageCreateRequest) (api.Image, error) { return c.Image(r.Image) }),
 		on(l, api.ImageResize, l.resizeImage, func(r api.ImageResizeRequest) (api.Image, error) { return c.Image(r.Image) }),
@@ -67,7 +66,7 @@ func (l *life) imageHandlers(c holder.Copy) []api.Handler {
 		on(l, api.ImageCompare, l.compareImage, nothing),
 		on(l, api.MetadataSet, l.setMetadata, nothing),
 		on(l, api.MetadataUnset, l.unsetMetadata, nothing),
-		api.OnLong(api.HolderSubject(l.directory.id, api.ImageRepair),
+		api.OnLong(api.HolderSubject(l.Dir.ID, api.ImageRepair),
 			func(ctx context.Context, r api.ImageRequest, tell func(api.Progress)) (api.Repaired, error) {
 				repaired, err := l.repairImage(ctx, r, tell)
 				return repaired, l.directory.refuse(err)
@@ -78,7 +77,7 @@ func (l *life) imageHandlers(c holder.Copy) []api.Handler {
 }
 
 // snapshotHandlers answer what is said about snapshots.
-func (l *life) snapshotHandlers(c holder.Copy) []api.Handler {
+func (l *life) snapshotHandlers(c holder.Catalog) []api.Handler {
 	shown := func(ctx context.Context, r api.SnapRequest, change func(context.Context, api.SnapRequest) ([]string, error), name string) (api.Snapshot, error) {
 		images, err := change(ctx, r)
 		if err != nil {
@@ -86,7 +85,7 @@ func (l *life) snapshotHandlers(c holder.Copy) []api.Handler {
 		}
 		return shownSnapshot(c, images[0], name)
 	}
-	id := l.directory.id
+	id := l.Dir.ID
 	return []api.Handler{
 		api.On(api.HolderSubject(id, api.SnapCreate), func(ctx context.Context, r api.SnapRequest) ([]api.Snapshot, error) {
 			made, err := l.createSnapshot(ctx, r)
@@ -111,7 +110,7 @@ func (l *life) snapshotHandlers(c holder.Copy) []api.Handler {
 }
 
 // shownSnapshot describes one snapshot.
-func shownSnapshot(c holder.Copy, image, name string) (api.Snapshot, error) {
+func shownSnapshot(c holder.Catalog, image, name string) (api.Snapshot, error) {
 	all, err := c.Snapshots(image)
 	if err != nil {
 		return api.Snapshot{}, err
@@ -126,19 +125,9 @@ func shownSnapshot(c holder.Copy, image, name string) (api.Snapshot, error) {
 
 // sourceHandlers let followers copy and follow the directory.
 func (l *life) sourceHandlers(reason events.TagReason) []api.Handler {
-	deps := l.directory.service.deps
-	source := holder.SyncSource{
-		Copy:       holder.Copy{ID: l.directory.id, Name: l.directory.name, Replica: l.replica},
-		Site:       l.directory.service.deps.Node.Site.Name,
-		Stream:     l.log.Name(),
-		Complete:   func() bool { return reason != events.TagLost || l.claimed() }, // everything was replayed before
-		Followers:  holder.Gate{Service: l.directory.service.shared, Tail: l.tail},
-		Compaction: l.compaction,
-		Feed:       l.heads.Journal(),
-		Heard:      l.roster.hear,
-	}
-	reports := holder.Reports{Bus: deps.Bus, Site: deps.Node.Site.UUID, Directory: l.directory.id, Clients: l.directory.service.clients}
-	return append(source.Handlers(), reports.Handlers()...)
+	source := l.Source(func() bool { return reason != events.TagLost || l.claimed() }) // everything was replayed before
+	source.Heard = l.roster.hear
+	return append(source.Handlers(), l.Reports().Handlers()...)
 }
 
 // refuse says which directory an error is about and keeps its code.
@@ -148,26 +137,17 @@ func (d *directory) refuse(err error) error {
 	case err == nil:
 		return nil
 	case errors.As(err, &coded):
-		return fault.New(coded.Code, "%s: %w", d.name, err)
+		return fault.New(coded.Code, "%s: %w", d.dir.Name, err)
 	case errors.Is(err, replica.ErrNotFound):
-		return fault.New(fault.NotFound, "%s: %w", d.name, err)
+		return fault.New(fault.NotFound, "%s: %w", d.dir.Name, err)
 	}
-	return fault.New(fault.Internal, "%s: %w", d.name, err)
-}
-
-// answerStatus answers for the directory's state whatever it is; the returned function
-// ends that.
-func (d *directory) answerStatus(ctx context.Context) (stop func(), err error) {
-	return api.Serve(ctx, d.service.deps.Bus.Conn(), d.log,
-		api.On(api.HolderSubject(d.id, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) {
-			return d.status(ctx)
-		}))
+	return fault.New(fault.Internal, "%s: %w", d.dir.Name, err)
 }
 
 // status describes the directory, and asks for the size of its journal.
 func (d *directory) status(ctx context.Context) (api.Status, error) {
 	if l, err := d.current(); err == nil {
-		if _, err := l.log.State(ctx); err != nil {
+		if _, err := l.Journal.State(ctx); err != nil {
 			return api.Status{}, err
 		}
 	}
@@ -176,11 +156,9 @@ func (d *directory) status(ctx context.Context) (api.Status, error) {
 
 // standing describes the directory from what is known here.
 func (d *directory) standing() api.Status {
-	self := d.service.deps.Node
-	s := api.Status{
-		ID: d.id, Name: d.name.String(), Node: self.Name, Role: events.Master,
-		Primary: self.Site.Name, Owner: self.Site.Name, Durability: d.service.deps.Durability, Clients: []api.Client{},
-	}
+	s := d.dir.Status(events.Master)
+	s.Primary = d.dir.Service.Node.Site.Name
+	s.Owner = s.Primary
 	d.mu.Lock()
 	l, full := d.life, d.full
 	s.State = string(d.state)
@@ -194,7 +172,7 @@ func (d *directory) standing() api.Status {
 	s.Split = d.split()
 	l.describe(&s)
 	if full == nil {
-		full = cmp.Or(l.log.Frozen(), d.service.deps.Bus.Room(space.Data)) // nobody has written yet
+		full = cmp.Or(l.Journal.Frozen(), d.service.deps.Bus.Room(space.Data)) // nobody has written yet
 	}
 	if full != nil {
 		s.State, s.Error = "full", whyFull(full, s.Clients)
@@ -205,19 +183,14 @@ func (d *directory) standing() api.Status {
 
 // describe adds what only a directory that takes requests knows.
 func (l *life) describe(s *api.Status) {
-	marks := l.tail.Marks()
+	l.Describe(s)
 	s.Tag = l.claim.Load().Tag
-	s.Position, s.Safe, s.Applied, s.Committed = marks.Logged, marks.Safe, marks.Applied, marks.Committed
 	clients := l.consumers()
-	s.Clients = l.directory.describeClients(clients, marks.Logged)
-	s.Replication = l.replication(clients, marks.Logged)
+	s.Clients = l.directory.describeClients(clients, s.Position)
+	s.Replication = l.replication(clients, s.Position)
 	if err := cmp.Or(l.local.wrong(), duplicated(clients)); err != nil && s.Error == "" {
 		s.Error = err.Error()
 	}
-	s.Stream, s.History = l.log.Name(), l.replica.Identity().History
-	s.Bytes, s.BytesLimit = l.log.Size()
-	s.Since = l.log.Since()
-	s.Damage = holder.DamageOf(l.replica)
 }
 
 // describeClients describes the consumers of a journal that reaches to head.

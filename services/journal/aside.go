@@ -5,16 +5,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/fault"
-	"tidemark/internal/holder"
 	"tidemark/internal/replica"
 )
-
-// damage tells of what the files of the copy cannot take or give.
-func (d *directory) damage() holder.DamageWatch {
-	return holder.DamageWatch{Log: d.log, Note: func(image string, what events.Lifecycle, detail string) {
-		d.noteWith(image, what, events.Mark{}, detail)
-	}}
-}
 
 // allowed is what only the owner can object to an operation.
 func (l *life) allowed(intent events.Event) error {
@@ -38,7 +30,7 @@ func (l *life) whole(intent events.Event) error {
 		return l.clonable(e)
 	}
 	for _, id := range images {
-		if image, ok := l.replica.Image(id); ok && image.Aside() != nil {
+		if image, ok := l.Replica.Image(id); ok && image.Aside() != nil {
 			return fault.New(fault.ReadOnly, "image %q: %w: %s", image.Name(), replica.ErrAside, image.Aside().Cause)
 		}
 	}
@@ -47,7 +39,7 @@ func (l *life) whole(intent events.Event) error {
 
 // clonable refuses a clone of a snapshot that has no content here.
 func (l *life) clonable(e events.ImageCloned) error {
-	parent, ok := l.replica.Image(e.Parent)
+	parent, ok := l.Replica.Image(e.Parent)
 	if !ok {
 		return nil // the replica says so
 	}

@@ -39,7 +39,7 @@ func TestDiskThatWasAway(t *testing.T) {
 		if err != nil {
 			return false
 		}
-		image, _ := l.replica.Lookup("disk0")
+		image, _ := l.Replica.Lookup("disk0")
 		_, err = image.ReadAt(got, 0)
 		return err == nil && image.Aside() == nil && bytes.Equal(got, pattern(1, 4096))
 	})

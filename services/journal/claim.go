@@ -24,14 +24,14 @@ func (l *life) claimPatiently(ctx context.Context, reason events.TagReason) erro
 		err := l.claimTag(ctx, reason)
 		switch {
 		case err == nil:
-			return l.tail.Drain(ctx)
+			return l.Tail.Drain(ctx)
 		case errors.Is(err, bus.ErrFull):
 			l.directory.becameFull(err)
-			l.tail.Press()
+			l.Tail.Press()
 			beat.Sleep(ctx, fullRetryTime)
 		case errors.Is(err, bus.ErrOvertaken):
 			tries++
-			if err := replay(ctx, l.tail); err != nil {
+			if err := l.CatchUp(ctx); err != nil {
 				return err
 			}
 		default:
@@ -48,21 +48,21 @@ func (l *life) claimPatiently(ctx context.Context, reason events.TagReason) erro
 // replayed here, and an ordinary opening of what this site does not own: somebody else
 // may.
 func (l *life) mayClaim(reason events.TagReason) error {
-	name, self := l.directory.name, l.directory.service.deps.Node.Site
+	name, self := l.Dir.Name, l.directory.service.deps.Node.Site
 	promoting := reason == events.TagPromoted || reason == events.TagForced
-	if !l.replica.Consistent() || promoting && !l.replica.Complete() {
+	if !l.Replica.Consistent() || promoting && !l.Replica.Complete() {
 		return errIncomplete()
 	}
-	tag := l.replica.Tag()
+	tag := l.Replica.Tag()
 	demoted := tag != nil && tag.Reason == events.TagDemoted
 	// A promotion that failed may have logged its claim, and nothing else.
-	begun := tag != nil && tag.Reason == events.TagPromoted && tag.Site == self.UUID && l.tail.Marks().Logged.Same(tag.Mark)
+	begun := tag != nil && tag.Reason == events.TagPromoted && tag.Site == self.UUID && l.Tail.Marks().Logged.Same(tag.Mark)
 	switch {
 	case reason == events.TagForced:
 		return nil
-	case reason == events.TagPromoted && l.replica.Whole() != nil:
+	case reason == events.TagPromoted && l.Replica.Whole() != nil:
 		return fault.New(fault.Busy, "the copy of %s here is not whole: %w; promote another site's, or resync this one, or promote with --force and go on without what it lacks",
-			name, l.replica.Whole())
+			name, l.Replica.Whole())
 	case reason == events.TagPromoted && !demoted && !begun:
 		return fault.New(fault.Busy,
 			"the other site is still primary of %s, or its demotion has not arrived here: demote it first, or promote with --force and lose what has not arrived",
@@ -79,9 +79,9 @@ func (l *life) mayClaim(reason events.TagReason) error {
 // resync: no promotion fails because of it.
 func (l *life) awaitReturn(ctx context.Context) {
 	d := l.directory
-	err := d.service.clients.AwaitReturn(ctx, d.service.deps.Bus, d.id, d.name.Pool, l.replica.Tag(), l.tail.Marks().Logged)
+	err := d.service.clients.AwaitReturn(ctx, d.service.deps.Bus, d.dir.ID, d.dir.Name.Pool, l.Replica.Tag(), l.Tail.Marks().Logged)
 	if err != nil && ctx.Err() == nil {
-		d.log.Warn("the journal does not wait for the former primary, which may need a resync when it is back", "error", err)
+		d.dir.Log.Warn("the journal does not wait for the former primary, which may need a resync when it is back", "error", err)
 	}
 }
 
@@ -90,7 +90,7 @@ func (l *life) awaitReturn(ctx context.Context) {
 // replaced, claims behind an end that is none any more, and whoever was fenced before is
 // told so here. So a fenced node never takes a tag from its successor.
 func (l *life) claimTag(ctx context.Context, reason events.TagReason) error {
-	if err := l.committed(ctx, l.tail.Marks().Committed); err != nil {
+	if err := l.committed(ctx, l.Tail.Marks().Committed); err != nil {
 		return fmt.Errorf("claim a tag: %w", err)
 	}
 	self, err := site.Current(ctx, l.directory.service.deps.Bus)
@@ -98,8 +98,8 @@ func (l *life) claimTag(ctx context.Context, reason events.TagReason) error {
 		return err
 	}
 	// A tag of a tail that was lost was given out all the same.
-	noted, _ := l.replica.NotedSafe()
-	tag, err := max(l.tail.Marks().Logged.Position.Tag(), noted.Position.Tag(), l.directory.above).Next(self.Number)
+	noted, _ := l.Replica.NotedSafe()
+	tag, err := max(l.Tail.Marks().Logged.Position.Tag(), noted.Position.Tag(), l.directory.above).Next(self.Number)
 	if err != nil {
 		return err
 	}
@@ -113,21 +113,21 @@ func (l *life) claimTag(ctx context.Context, reason events.TagReason) error {
 // gaveUp reports whether the journal ends before what was noted to be safe in it: that was
 // given up, or it would not have been opened.
 func (l *life) gaveUp() bool {
-	noted, _ := l.replica.NotedSafe()
-	return noted.Position > l.tail.Marks().Logged.Position
+	noted, _ := l.Replica.NotedSafe()
+	return noted.Position > l.Tail.Marks().Logged.Position
 }
 
 // logClaim logs a tag behind the log's end, which the caller knows to be its own. logged
 // is called before the tail goes on from there.
 func (l *life) logClaim(ctx context.Context, tag events.Tag, reason events.TagReason, logged func(events.Mark)) (events.Mark, error) {
 	d := l.directory
-	claim := d.newClaim(tag, reason, l.tail)
+	claim := d.newClaim(tag, reason, l.Tail)
 	if last := l.claim.Load(); last != nil {
 		claim.PredecessorSite = last.Site
-	} else if previous := l.replica.Tag(); previous != nil {
+	} else if previous := l.Replica.Tag(); previous != nil {
 		claim.PredecessorSite = previous.Site
 	}
-	err := appendClaim(ctx, l.log, l.tail, events.TagSubject(d.service.deps.Node.Site.Name, d.id), claim, func() {
+	err := appendClaim(ctx, l.Journal, l.Tail, events.TagSubject(d.service.deps.Node.Site.Name, d.dir.ID), claim, func() {
 		l.claim.Store(claim)
 		logged(claim.Mark)
 	})
@@ -170,13 +170,13 @@ func (l *life) nextTag(ctx context.Context, tag events.Tag, reason events.TagRea
 
 func (l *life) newWriter(claim events.Mark) *writer {
 	deps := l.directory.service.deps
-	entries := events.EntriesSubject(deps.Node.Site.Name, l.directory.id)
-	w := newWriter(l.replica, l.log, l.tail, entries, deps.Settings, claim)
+	entries := events.EntriesSubject(deps.Node.Site.Name, l.Dir.ID)
+	w := newWriter(l.Replica, l.Journal, l.Tail, entries, deps.Settings, claim)
 	w.claim = l.nextTag
 	w.full = func(why error) {
 		l.directory.becameFull(why)
 		if why != nil {
-			l.tail.Press()
+			l.Tail.Press()
 		}
 	}
 	return w

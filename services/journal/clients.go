@@ -44,21 +44,21 @@ type clientCare struct {
 }
 
 func newClientCare(l *life) *clientCare {
-	k, _ := l.directory.service.keeping(l.directory.id)
+	k, _ := l.directory.service.keeping(l.Dir.ID)
 	return &clientCare{
 		life: l, limits: k.lag, waitsFor: k.waitsFor, now: time.Now,
 		alarmed: map[string]bool{}, gone: map[string]bool{}, over: map[string]time.Time{}, away: map[string]*absence{}, twice: map[string]bool{},
-		opened: time.Now(), began: l.tail.Marks().Logged,
+		opened: time.Now(), began: l.Tail.Marks().Logged,
 	}
 }
 
 // run looks now and then until ctx ends. What fails is tried again.
 func (c *clientCare) run(ctx context.Context) error {
 	for ctx.Err() == nil {
-		_, configured := c.life.directory.service.keeping(c.life.directory.id)
-		written := c.life.tail.Changed()
+		_, configured := c.life.directory.service.keeping(c.life.Dir.ID)
+		written := c.life.Tail.Changed()
 		if err := c.look(ctx); err != nil && ctx.Err() == nil {
-			c.life.directory.log.Warn("clients of the journal not looked after", "error", err)
+			c.life.Dir.Log.Warn("clients of the journal not looked after", "error", err)
 		}
 		c.observe(ctx)
 		select {
@@ -79,17 +79,17 @@ func (c *clientCare) look(ctx context.Context) error {
 	if !bus.Conn().IsConnected() {
 		return nil // nobody can say anything, nor is that held against anybody
 	}
-	k, _ := d.service.keeping(d.id)
+	k, _ := d.service.keeping(d.dir.ID)
 	c.limits, c.waitsFor = k.lag, k.waitsFor
-	if err := errors.Join(c.life.limit(ctx, k.bytesMax), clients.Overrule(ctx, bus, d.id)); err != nil {
+	if err := errors.Join(c.life.limit(ctx, k.bytesMax), clients.Overrule(ctx, bus, d.dir.ID)); err != nil {
 		return err
 	}
 	var all error
-	held, bound := c.life.log.Size()
+	held, bound := c.life.Journal.Size()
 	stretch, slow := false, false
-	for _, f := range clients.Others(d.id) {
-		if clients.Stranger(d.name.Pool, f) || c.alone(ctx, f) {
-			all = errors.Join(all, clients.Unregister(ctx, bus, d.id, f.Client))
+	for _, f := range clients.Others(d.dir.ID) {
+		if clients.Stranger(d.dir.Name.Pool, f) || c.alone(ctx, f) {
+			all = errors.Join(all, clients.Unregister(ctx, bus, d.dir.ID, f.Client))
 			delete(c.alarmed, f.Client)
 			delete(c.gone, f.Client)
 			continue
@@ -109,7 +109,7 @@ func (c *clientCare) look(ctx context.Context) error {
 	if !slow && held > bound && c.limits.Bytes > 0 { // it is only to be trimmed
 		return all
 	}
-	return errors.Join(all, c.life.log.Stretch(ctx, stretch))
+	return errors.Join(all, c.life.Journal.Stretch(ctx, stretch))
 }
 
 // recall learns, of a client that is seen for the first time, what listeners were told of it
@@ -119,15 +119,15 @@ func (c *clientCare) recall(ctx context.Context, client string) {
 		return
 	}
 	d := c.life.directory
-	c.alarmed[client] = d.lasts(ctx, client, events.Lagging)
-	c.gone[client] = d.lasts(ctx, client, events.Disconnected)
+	c.alarmed[client] = d.dir.Lasts(ctx, client, events.Lagging)
+	c.gone[client] = d.dir.Lasts(ctx, client, events.Disconnected)
 }
 
 // heard notes that a client was let in again.
 func (c *clientCare) heard(f events.PositionCommitted) {
 	gone := f.State == events.ClientDisconnected
 	if c.gone[f.Client] && !gone {
-		c.life.directory.noteWith(f.Client, events.Reconnected, f.Mark, "")
+		c.life.Dir.NoteAt(f.Client, events.Reconnected, f.Mark, "")
 	}
 	c.gone[f.Client] = gone
 }
@@ -140,18 +140,18 @@ func (c *clientCare) act(ctx context.Context, f events.PositionCommitted, action
 	case lagCalm:
 		if !c.gone[f.Client] { // one that is not waited for is not behind either
 			c.alarmed[f.Client] = false
-			d.noteWith(f.Client, events.CaughtUp, f.Mark, "")
+			d.dir.NoteAt(f.Client, events.CaughtUp, f.Mark, "")
 		}
 	case lagAlarm:
 		c.alarmed[f.Client] = true
-		d.log.Warn("a client of the journal lags", "client", f.Client, "detail", why)
-		d.noteWith(f.Client, events.Lagging, f.Mark, why)
+		d.dir.Log.Warn("a client of the journal lags", "client", f.Client, "detail", why)
+		d.dir.NoteAt(f.Client, events.Lagging, f.Mark, why)
 	case lagDisconnect:
 		if err := c.letGo(ctx, f); err != nil {
 			return err
 		}
-		d.log.Error("the journal does not wait for a client any more", "client", f.Client, "detail", why)
-		d.noteWith(f.Client, events.Disconnected, f.Mark, why)
+		d.dir.Log.Error("the journal does not wait for a client any more", "client", f.Client, "detail", why)
+		d.dir.NoteAt(f.Client, events.Disconnected, f.Mark, why)
 	}
 	return nil
 }
@@ -162,15 +162,15 @@ func (c *clientCare) letGo(ctx context.Context, f events.PositionCommitted) erro
 	d := c.life.directory
 	if d.service.clients.Awaited(f) {
 		delete(c.alarmed, f.Client) // it is looked up again what was told of it
-		return d.service.clients.Unregister(ctx, d.service.deps.Bus, d.id, f.Client)
+		return d.service.clients.Unregister(ctx, d.service.deps.Bus, d.dir.ID, f.Client)
 	}
-	_, err := d.service.clients.Disconnect(ctx, d.service.deps.Bus, d.id, f.Client)
+	_, err := d.service.clients.Disconnect(ctx, d.service.deps.Bus, d.dir.ID, f.Client)
 	return err
 }
 
 // lag measures how far a client is behind.
 func (c *clientCare) lag(ctx context.Context, f events.PositionCommitted) (lagged, error) {
-	head, now := c.life.tail.Marks().Logged, c.now()
+	head, now := c.life.Tail.Marks().Logged, c.now()
 	lag := lagged{PositionCommitted: f, kept: c.waitsFor(f.Site)}
 	if f.State != events.ClientDisconnected && f.Mark.Position < head.Position {
 		lag.bytes = head.Bytes - min(head.Bytes, f.Mark.Bytes)
@@ -188,7 +188,7 @@ func (c *clientCare) lag(ctx context.Context, f events.PositionCommitted) (lagge
 
 // spares reports whether clients are given time to return.
 func (c *clientCare) spares(now time.Time, head events.Mark) bool {
-	held, bound := c.life.log.Size()
+	held, bound := c.life.Journal.Size()
 	return mayReturn(now.Sub(c.opened), head.Bytes-min(head.Bytes, c.began.Bytes), held, bound)
 }
 
@@ -207,7 +207,7 @@ func (c *clientCare) measureIdle(ctx context.Context, lag *lagged, now time.Time
 	if !away.worthKeeping(c.limits.Age) {
 		return nil
 	}
-	_, err := tail.FirstAfter(ctx, c.life.log, lag.Mark)
+	_, err := tail.FirstAfter(ctx, c.life.Journal, lag.Mark)
 	if lag.cut = errors.Is(err, tail.ErrTrimmed); lag.cut {
 		return nil
 	}

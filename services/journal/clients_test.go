@@ -48,21 +48,21 @@ func lifeTurns(t *testing.T, at *sitetest.Site) func(events.Lifecycle) []events.
 // client lets a client in, or lets it say how far it has come.
 func client(d *directory, name, site string, mark events.Mark) events.PositionCommitted {
 	return events.PositionCommitted{
-		Directory: d.id, Client: name, Site: site, Mark: mark,
+		Directory: d.dir.ID, Client: name, Site: site, Mark: mark,
 		Role: events.Slave, State: events.ClientConnected, At: events.InstantOf(time.Now()),
 	}
 }
 
 func register(t *testing.T, s *Service, d *directory, name string, mark events.Mark) {
 	t.Helper()
-	at := holder.Gate{Service: s.shared, Tail: d.life.tail}
+	at := holder.Gate{Service: s.shared, Tail: d.life.Tail}
 	if err := at.Register(t.Context(), client(d, name, s.deps.Node.Site.UUID, mark)); err != nil {
 		t.Fatal(err)
 	}
 }
 
 func stateOf(s *Service, d *directory, name string) events.ClientState {
-	for _, f := range s.clients.Of(d.id) {
+	for _, f := range s.clients.Of(d.dir.ID) {
 		if f.Client == name {
 			return f.State
 		}
@@ -82,13 +82,13 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 	d := acquire(t, s)
 	noted := lifeTurns(t, at)
 	create(t, d, "disk0", 64<<20)
-	begin := d.life.tail.Marks().Logged
+	begin := d.life.Tail.Marks().Logged
 	register(t, s, d, "east.slow", begin)
 	dev := open(t, s, "vms/prod/disk0")
 	data := pattern(1, 1<<20)
 	for i := range uint64(160) { // more than the journal holds: the writer is never refused
 		write(t, dev, data, i%60<<20, false)
-		register(t, s, d, "east.fast", d.life.tail.Marks().Logged)
+		register(t, s, d, "east.fast", d.life.Tail.Marks().Logged)
 		if i == 30 && stateOf(s, d, "east.slow") != events.ClientConnected {
 			t.Fatal("disconnected long before the limit")
 		}
@@ -105,7 +105,7 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 		t.Errorf("alarms %+v, ends %+v", alarms, ends)
 	}
 	sitetest.Eventually(t, "trimmed past the client", func() bool {
-		begins, err := d.life.tail.Begins(t.Context())
+		begins, err := d.life.Tail.Begins(t.Context())
 		return err == nil && begins > begin.Position
 	})
 	headNames(t, at, d, "east.slow")
@@ -114,7 +114,7 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the stream says again what was decided", func() bool {
-		m, err := at.Bus.Last(t.Context(), events.StreamPositions, events.PositionSubject(d.id, "east.slow"))
+		m, err := at.Bus.Last(t.Context(), events.StreamPositions, events.PositionSubject(d.dir.ID, "east.slow"))
 		return err == nil && bytes.Contains(m.Data, []byte("disconnected"))
 	})
 	stop()
@@ -124,7 +124,7 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 		t.Errorf("after a restart it is %q", got)
 	}
 	// When it is let in again it is waited for again.
-	register(t, s, d, "east.slow", d.life.tail.Marks().Committed)
+	register(t, s, d, "east.slow", d.life.Tail.Marks().Committed)
 	if got := stateOf(s, d, "east.slow"); got != events.ClientConnected {
 		t.Errorf("let in again it is %q", got)
 	}
@@ -135,7 +135,7 @@ func ptr[T any](v T) *T { return &v }
 // headNames demands a head that names a client as disconnected.
 func headNames(t *testing.T, at *sitetest.Site, d *directory, name string) {
 	t.Helper()
-	sub, err := at.Bus.Conn().SubscribeSync(events.HeadSubject(d.id))
+	sub, err := at.Bus.Conn().SubscribeSync(events.HeadSubject(d.dir.ID))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -158,7 +158,7 @@ func headNames(t *testing.T, at *sitetest.Site, d *directory, name string) {
 func TestAbsenceIsKept(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 1<<20)
-	begin := d.life.tail.Marks().Logged
+	begin := d.life.Tail.Marks().Logged
 	register(t, s, d, "east.away", begin)
 	register(t, s, d, "east.new", begin)
 	now := time.Now()
@@ -168,7 +168,7 @@ func TestAbsenceIsKept(t *testing.T) {
 		return func() time.Duration {
 			t.Helper()
 			now = now.Add(absenceGapMax)
-			f := s.clients.Others(d.id)[0]
+			f := s.clients.Others(d.dir.ID)[0]
 			lag, err := care.lag(t.Context(), f)
 			if err != nil || lag.cut || f.Client != "east.away" {
 				t.Fatal(f.Client, lag.cut, err)
@@ -191,7 +191,7 @@ func TestAbsenceIsKept(t *testing.T) {
 	if next < (hours-1)*time.Hour || next > hours*time.Hour {
 		t.Errorf("after %d hours %v are kept", hours, next)
 	}
-	m, err := at.Bus.Last(t.Context(), events.StreamPositions, events.PositionSubject(d.id, "east.away"))
+	m, err := at.Bus.Last(t.Context(), events.StreamPositions, events.PositionSubject(d.dir.ID, "east.away"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -205,7 +205,7 @@ func TestDisconnectAndUnregister(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 1<<20)
 	disconnect := func(name string) ([]string, fault.Code) {
-		done, err := s.clients.Disconnect(t.Context(), at.Bus, d.id, name)
+		done, err := s.clients.Disconnect(t.Context(), at.Bus, d.dir.ID, name)
 		var names []string
 		for _, f := range done {
 			names = append(names, f.Client)
@@ -215,7 +215,7 @@ func TestDisconnectAndUnregister(t *testing.T) {
 	if names, code := disconnect(""); len(names) != 0 || code != fault.NotFound {
 		t.Errorf("nobody: %v, %q", names, code)
 	}
-	mark := d.life.tail.Marks().Logged
+	mark := d.life.Tail.Marks().Logged
 	for _, name := range []string{"east.a", "east.b", "east.c"} {
 		register(t, s, d, name, mark)
 	}
@@ -234,14 +234,14 @@ func TestDisconnectAndUnregister(t *testing.T) {
 			t.Errorf("disconnect %q: %v, %q", c.name, names, code)
 		}
 	}
-	if got := s.clients.Disconnected(d.id); !slices.Equal(got, []string{"east.a", "east.b", "east.c"}) {
+	if got := s.clients.Disconnected(d.dir.ID); !slices.Equal(got, []string{"east.a", "east.b", "east.c"}) {
 		t.Errorf("disconnected: %v", got)
 	}
-	if err := s.clients.Unregister(t.Context(), at.Bus, d.id, "east.a"); err != nil || stateOf(s, d, "east.a") != "" {
+	if err := s.clients.Unregister(t.Context(), at.Bus, d.dir.ID, "east.a"); err != nil || stateOf(s, d, "east.a") != "" {
 		t.Errorf("unregister: %v", err)
 	}
 	for _, name := range []string{"east.a", "east.x"} {
-		if err := s.clients.Unregister(t.Context(), at.Bus, d.id, name); fault.CodeOf(err) != fault.NotFound {
+		if err := s.clients.Unregister(t.Context(), at.Bus, d.dir.ID, name); fault.CodeOf(err) != fault.NotFound {
 			t.Errorf("unregister %s, who is none: %v", name, err)
 		}
 	}
@@ -265,7 +265,7 @@ func TestStrangersAreRemoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the peer is known", func() bool { return s.clients.Peers.Has("vms", "west-uuid") })
-	if err := s.clients.Register(t.Context(), at.Bus, client(d, "west.n", "west-uuid", d.life.tail.Marks().Logged)); err != nil {
+	if err := s.clients.Register(t.Context(), at.Bus, client(d, "west.n", "west-uuid", d.life.Tail.Marks().Logged)); err != nil {
 		t.Fatal(err)
 	}
 	care := newClientCare(d.life)
@@ -283,15 +283,15 @@ func TestLostTailIsNoted(t *testing.T) {
 	t.Parallel()
 	at, s, d, stop := owning(t, 1<<20)
 	write(t, open(t, s, "vms/prod/disk0"), pattern(1, 512), 0, true)
-	name := d.life.log.Name()
+	name := d.life.Journal.Name()
 	stop()
-	lost := d.life.tail.Marks().Committed.Position
+	lost := d.life.Tail.Marks().Committed.Position
 	if err := at.Bus.RemoveLog(t.Context(), name); err != nil {
 		t.Fatal(err)
 	}
 	noted := lifeTurns(t, at)
 	s, _ = start(t, at)
-	s.start(&events.AcquireRequested{Assignment: events.Assignment{Directory: d.id, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod"})
+	s.start(&events.AcquireRequested{Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod"})
 	sitetest.Eventually(t, "noted", func() bool { return len(noted(events.LostTail)) > 0 })
 	got := noted(events.LostTail)[0]
 	for _, part := range []string{lost.String(), "is empty", "journal reset --keep east vms/prod"} {
@@ -308,13 +308,13 @@ func TestLostTailIsGivenUp(t *testing.T) {
 	at, s, d, stop := owning(t, 1<<20)
 	write(t, open(t, s, "vms/prod/disk0"), pattern(1, 4096), 0, true)
 	stop()
-	name, tag := d.life.log.Name(), d.life.claim.Load().Tag
+	name, tag := d.life.Journal.Name(), d.life.claim.Load().Tag
 	if err := at.Bus.RemoveLog(t.Context(), name); err != nil {
 		t.Fatal(err)
 	}
 	for _, lost := range []bool{true, false} { // a journal that was reset is an ordinary one
 		s, stop = start(t, at)
-		d = s.start(&events.AcquireRequested{Assignment: events.Assignment{Directory: d.id, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod"})
+		d = s.start(&events.AcquireRequested{Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod"})
 		sitetest.Eventually(t, "reset or open", func() bool {
 			if state, _ := d.condition(); state == Ready {
 				return true
@@ -347,11 +347,11 @@ func TestLostTailIsGivenUpBeforeAKill(t *testing.T) {
 		d := acquire(t, s)
 		create(t, d, "disk0", 1<<20)
 		stop()
-		if err := at.Bus.RemoveLog(t.Context(), d.life.log.Name()); err != nil {
+		if err := at.Bus.RemoveLog(t.Context(), d.life.Journal.Name()); err != nil {
 			t.Fatal(err)
 		}
 		s, stop = start(t, at)
-		again := &events.AcquireRequested{Assignment: events.Assignment{Directory: d.id, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod"}
+		again := &events.AcquireRequested{Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod"}
 		if _, err := newDirectory(s, again).giveUpJournal(t.Context(), false); err != nil {
 			t.Fatal(err)
 		}
@@ -363,7 +363,7 @@ func TestLostTailIsGivenUpBeforeAKill(t *testing.T) {
 			t.Fatal(err)
 		}
 		stop()
-		r, err := replica.Open(vfs.OS(), at.Node.ReplicaDir(d.id))
+		r, err := replica.Open(vfs.OS(), at.Node.ReplicaDir(d.dir.ID))
 		if err != nil {
 			t.Fatal(err)
 		}

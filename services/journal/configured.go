@@ -126,7 +126,7 @@ func (k keeping) waitsFor(site string) bool {
 // configureWriter has the writer gather changes as is set, until ctx ends.
 func (l *life) configureWriter(ctx context.Context) error {
 	for {
-		k, changed := l.directory.service.keeping(l.directory.id)
+		k, changed := l.directory.service.keeping(l.Dir.ID)
 		l.writer.configure(k.group)
 		select {
 		case <-changed:
@@ -139,10 +139,10 @@ func (l *life) configureWriter(ctx context.Context) error {
 // describingSettings returns handlers that say of the journal how it is kept now: what they describe
 // it by is as the node was started.
 func (l *life) describingSettings(handlers []api.Handler) []api.Handler {
-	s, id := l.directory.service, l.directory.id
+	s, id := l.directory.service, l.Dir.ID
 	handlers = api.Amended(handlers, api.HolderSubject(id, api.JournalInfo), func(j *api.Journal) {
 		k, _ := s.keeping(id)
-		_, limit := l.log.Size()
+		_, limit := l.Journal.Size()
 		j.BytesLimit = limit
 		j.FlushBytes, j.FlushEntries, j.FlushSeconds = uint64(k.group.FlushBytes), uint64(k.group.FlushEntries), k.group.FlushAge.Seconds()
 		j.Writethrough = k.group.WritethroughUntilFlush
@@ -154,7 +154,7 @@ func (l *life) describingSettings(handlers []api.Handler) []api.Handler {
 		j.Settling, j.LimitRefused = has.bytes != k.bytesMax, has.refused
 		// A site that is no peer any more is not waited for, nor is another one of its name.
 		k.set.NeverDisconnect = maps.Clone(k.set.NeverDisconnect)
-		maps.DeleteFunc(k.set.NeverDisconnect, func(site, _ string) bool { return !s.clients.Peers.Has(l.directory.name.Pool, site) })
+		maps.DeleteFunc(k.set.NeverDisconnect, func(site, _ string) bool { return !s.clients.Peers.Has(l.Dir.Name.Pool, site) })
 		set := api.JournalSettingsOf(k.set)
 		j.Set = &set
 	})
@@ -187,14 +187,14 @@ func (l *life) limit(ctx context.Context, bytes int64) error {
 	if has := l.limited.Load(); has.bytes == bytes && (has.refused == "" || time.Since(has.at) < limitRetry) {
 		return nil
 	}
-	err := l.log.Limit(ctx, uint64(bytes))
+	err := l.Journal.Limit(ctx, uint64(bytes))
 	if err != nil && !errors.Is(err, bus.ErrFull) {
 		return err
 	}
 	now := limited{bytes: bytes, at: time.Now()}
 	if err != nil {
 		now.refused = cmp.Or(space.FullDisk(err), err.Error())
-		l.directory.log.Warn("the journal does not get the limit that is set", "bytes", bytes, "error", err)
+		l.Dir.Log.Warn("the journal does not get the limit that is set", "bytes", bytes, "error", err)
 	}
 	l.limited.Store(&now)
 	return nil

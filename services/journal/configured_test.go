@@ -65,7 +65,7 @@ func TestOnlyTheDirectoryIsWoken(t *testing.T) {
 // configure sets how the journal of a directory is kept, as policy does, and returns when that is in force.
 func configure(t *testing.T, at *sitetest.Site, d *directory, s events.JournalSettings) {
 	t.Helper()
-	f := &events.JournalConfigured{Directory: d.id, Pool: d.name.Pool, JournalSettings: s, At: events.InstantOf(time.Now())}
+	f := &events.JournalConfigured{Directory: d.dir.ID, Pool: d.dir.Name.Pool, JournalSettings: s, At: events.InstantOf(time.Now())}
 	if _, err := at.Bus.Publish(t.Context(), events.StreamDirectories, f); err != nil {
 		t.Fatal(err)
 	}
@@ -114,7 +114,7 @@ func TestLimitIsSetWhileWritersWait(t *testing.T) {
 	d := acquire(t, s)
 	create(t, d, "disk0", 32<<20)
 	d.life.writer.fullTime = time.Hour // it is the limit that lets them go on
-	begin := d.life.tail.Marks().Logged
+	begin := d.life.Tail.Marks().Logged
 	register(t, s, d, "east.away", begin)
 	waits := fillJournal(t, s, d)
 	configure(t, at, d, events.JournalSettings{LimitBytes: 256 << 20})
@@ -123,13 +123,13 @@ func TestLimitIsSetWhileWritersWait(t *testing.T) {
 	for i := range uint64(30) {
 		write(t, dev, data, i<<20, false)
 	}
-	held, _ := d.life.log.Size()
+	held, _ := d.life.Journal.Size()
 
 	configure(t, at, d, events.JournalSettings{LimitBytes: 64 << 20})
 	demand := func(what string) {
 		t.Helper()
-		state, err := d.life.log.State(t.Context())
-		if _, limit := d.life.log.Size(); err != nil || state.First != 1 || state.Bytes < held || limit != 64<<20 {
+		state, err := d.life.Journal.State(t.Context())
+		if _, limit := d.life.Journal.Size(); err != nil || state.First != 1 || state.Bytes < held || limit != 64<<20 {
 			t.Errorf("%s: a limit of %d, from message %d on %d bytes of %d, %v", what, limit, state.First, state.Bytes, held, err)
 		}
 		d.life.writer.fullTime = 0
@@ -191,7 +191,7 @@ func TestSiteIsNeverDisconnected(t *testing.T) {
 	d := acquire(t, s)
 	noted := lifeTurns(t, at)
 	create(t, d, "disk0", 32<<20)
-	begin := d.life.tail.Marks().Logged
+	begin := d.life.Tail.Marks().Logged
 	for _, site := range []string{"west", "north"} {
 		_, err := at.Bus.Publish(t.Context(), events.StreamPools, &events.PeerAdded{Pool: "vms", Peer: site + "-uuid", Site: site})
 		wantNil(t, err)
@@ -237,14 +237,14 @@ func TestLimitBackToDefault(t *testing.T) {
 	s, stop := start()
 	d := acquire(t, s)
 	create(t, d, "disk0", 32<<20)
-	register(t, s, d, "east.away", d.life.tail.Marks().Logged)
+	register(t, s, d, "east.away", d.life.Tail.Marks().Logged)
 	configure(t, at, d, events.JournalSettings{LimitBytes: 256 << 20})
 	dev := open(t, s, "vms/prod/disk0")
 	for i := range uint64(80) {
 		write(t, dev, pattern(2, 1<<20), i%32<<20, false)
 	}
 	stop()
-	f := &events.JournalConfigured{Directory: d.id, Pool: d.name.Pool, At: events.InstantOf(time.Now())}
+	f := &events.JournalConfigured{Directory: d.dir.ID, Pool: d.dir.Name.Pool, At: events.InstantOf(time.Now())}
 	_, err := at.Bus.Publish(t.Context(), events.StreamDirectories, f)
 	wantNil(t, err)
 	s, _ = start()

@@ -20,7 +20,7 @@ func (d *directory) openQuietly(ctx context.Context) (*life, func() error, error
 	}
 	tailCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var group errgroup.Group
-	group.Go(func() error { return l.tail.Run(tailCtx) })
+	group.Go(func() error { return l.Tail.Run(tailCtx) })
 	return l, func() error {
 		cancel()
 		err := group.Wait()
@@ -39,21 +39,21 @@ func (d *directory) openQuietly(ctx context.Context) (*life, func() error, error
 func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 	l, stop, err := d.openQuietly(ctx)
 	if fault.CodeOf(err) == fault.Corrupt {
-		d.log.Warn("demoted without a word of it in the journal, because the copy here cannot be read", "error", err)
-		d.note(events.Failed, events.Mark{}, err.Error())
+		d.dir.Log.Warn("demoted without a word of it in the journal, because the copy here cannot be read", "error", err)
+		d.dir.Note(events.Failed, err.Error())
 		return events.Mark{}, nil
 	}
 	if err != nil {
 		return events.Mark{}, err
 	}
 	err = func() error {
-		if err := l.tail.Replay(ctx); err != nil {
+		if err := l.Tail.Replay(ctx); err != nil {
 			return err
 		}
-		if err := l.tail.Drain(ctx); err != nil {
+		if err := l.Tail.Drain(ctx); err != nil {
 			return err
 		}
-		if tag := l.replica.Tag(); tag != nil && tag.Reason == events.TagDemoted {
+		if tag := l.Replica.Tag(); tag != nil && tag.Reason == events.TagDemoted {
 			return nil
 		}
 		if err := l.settle(ctx); err != nil {
@@ -62,11 +62,11 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 		if err := l.claimTag(ctx, events.TagDemoted); err != nil {
 			return err
 		}
-		err := l.tail.Drain(ctx)
-		l.sendHead(l.tail.Marks(), true) // who follows waits for the demotion
+		err := l.Tail.Drain(ctx)
+		l.SendHead(l.amendHead) // who follows waits for the demotion
 		return err
 	}()
-	mark := l.tail.Marks().Applied
+	mark := l.Tail.Marks().Applied
 	return mark, errors.Join(err, stop())
 }
 
@@ -77,9 +77,9 @@ func (d *directory) countImages(ctx context.Context) (images int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	if err = replay(ctx, l.tail); err == nil {
-		kept := holder.OpenConflicts(d.service.deps.FS, d.service.deps.Node.ReplicaDir(d.id), d.log)
-		images = len(l.replica.Images()) + len(kept.Names())
+	if err = l.CatchUp(ctx); err == nil {
+		kept := holder.OpenConflicts(d.service.deps.FS, d.dir.Folder(), d.dir.Log)
+		images = len(l.Replica.Images()) + len(kept.Names())
 		err = kept.Close()
 	}
 	return images, errors.Join(err, stop())
@@ -88,13 +88,13 @@ func (d *directory) countImages(ctx context.Context) (images int, err error) {
 // settle finishes what an earlier life left unfinished, under a tag of its own: the next
 // owner begins with nothing open.
 func (l *life) settle(ctx context.Context) error {
-	if len(l.replica.Unfinished()) == 0 && !l.gaveUp() {
+	if len(l.Replica.Unfinished()) == 0 && !l.gaveUp() {
 		return nil
 	}
 	if err := l.claimTag(ctx, events.TagOpened); err != nil {
 		return err
 	}
-	if err := l.tail.Drain(ctx); err != nil {
+	if err := l.Tail.Drain(ctx); err != nil {
 		return err
 	}
 	group, inner := errgroup.WithContext(ctx)

@@ -1,10 +1,10 @@
 package journal
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"sync"
 	"time"
 
@@ -26,13 +26,9 @@ const (
 // after another until it is released.
 type directory struct {
 	service *Service
-	id      events.DirectoryID
-	name    events.DirectoryName
-	log     *slog.Logger
-	tenure  *holder.Tenure
-	above   events.Tag // see [events.AcquireRequested]
-	cancel  context.CancelFunc
-	ended   chan struct{} // closed when run has returned
+	dir     *holder.Directory
+	reason  events.TagReason // why the first tag is claimed
+	above   events.Tag       // see [events.AcquireRequested]
 	// closeErr is why the close could not make safe what was taken; known once ended.
 	closeErr error
 
@@ -57,15 +53,11 @@ type directory struct {
 }
 
 func newDirectory(s *Service, r *events.AcquireRequested) *directory {
-	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
 	return &directory{
 		service:   s,
-		id:        r.Directory,
-		name:      name,
-		tenure:    s.shared.Tenure(r.Assignment),
+		dir:       holder.NewDirectory(s.shared, r),
+		reason:    cmp.Or(r.Promote, events.TagOpened),
 		above:     r.Above,
-		log:       s.deps.Log.With("directory", name.String()),
-		ended:     make(chan struct{}),
 		state:     Closed,
 		sessions:  map[sessionKey]int{},
 		splits:    map[string]*api.Split{},
@@ -76,18 +68,17 @@ func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 	}
 }
 
-// run opens the directory and serves it until ctx ends; what was acknowledged is safe
-// when it returns. reason says why the first tag is claimed.
-func (d *directory) run(ctx context.Context, reason events.TagReason) {
-	defer close(d.ended)
-	stop, err := d.answerStatus(ctx)
+// Run opens the directory and serves it until ctx ends; what was acknowledged is safe
+// when it returns.
+func (d *directory) Run(ctx context.Context) {
+	stop, err := d.dir.ServeStatus(ctx, d.status)
 	if err != nil {
 		d.enter(Opening, nil)
 		d.enter(Failed, err)
 		return
 	}
 	defer stop()
-	d.lives(ctx, reason)
+	d.lives(ctx, d.reason)
 	d.end(nil)
 }
 
@@ -132,18 +123,14 @@ func (d *directory) fenced(err error) {
 		err = fault.New(fault.Fenced, "another writer has taken the directory over: %w", err)
 	}
 	d.enter(Fenced, err)
-	d.log.Error("fenced", "error", err)
-	d.note(events.Fenced, events.Mark{}, err.Error())
+	d.dir.NoteFenced(err)
 }
 
 // failed notes that a life has ended with an error.
 func (d *directory) failed(err error, state State, wait time.Duration) {
 	d.enter(state, err)
-	d.log.Error("directory failed; it will be opened again", "error", err, "wait", wait)
-	d.note(events.Failed, events.Mark{}, err.Error())
-	if errors.Is(err, tail.ErrLostTail) || errors.Is(err, bus.ErrRolledBack) {
-		d.note(events.LostTail, events.Mark{}, err.Error())
-	}
+	d.dir.Log.Error("directory failed; it will be opened again", "error", err, "wait", wait)
+	d.dir.NoteFailed(err)
 }
 
 // end closes the directory; err is of its last life, if that could not make safe what it
@@ -234,7 +221,7 @@ func (d *directory) enter(to State, err error) {
 // change is enter under the lock.
 func (d *directory) change(to State, err error) {
 	if _, bad := next(d.state, to); bad != nil {
-		d.log.Error("impossible transition", "error", bad)
+		d.dir.Log.Error("impossible transition", "error", bad)
 	}
 	d.state = to
 	if err != nil || to == Ready {
@@ -258,7 +245,7 @@ func (d *directory) ready(ctx context.Context, hopeless func(State) bool) (*life
 		}
 		select {
 		case <-changed:
-		case <-d.ended:
+		case <-d.dir.Ended():
 			return nil, errClosed
 		case <-ctx.Done():
 			return nil, ctx.Err()
@@ -274,9 +261,9 @@ func (d *directory) current() (*life, error) {
 		return d.life, nil
 	}
 	if d.err != nil {
-		return nil, fault.New(fault.NotReady, "directory %s is %s: %w", d.name, d.state, d.err)
+		return nil, fault.New(fault.NotReady, "directory %s is %s: %w", d.dir.Name, d.state, d.err)
 	}
-	return nil, fault.New(fault.NotReady, "directory %s is %s", d.name, d.state)
+	return nil, fault.New(fault.NotReady, "directory %s is %s", d.dir.Name, d.state)
 }
 
 func (d *directory) becameReady(l *life) {
@@ -286,9 +273,9 @@ func (d *directory) becameReady(l *life) {
 	d.full = nil
 	d.shortage.is(false, time.Now())
 	d.mu.Unlock()
-	d.note(events.Opened, l.claim.Load().Mark, string(l.claim.Load().Reason))
+	d.dir.NoteAt("", events.Opened, l.claim.Load().Mark, string(l.claim.Load().Reason))
 	d.enter(Ready, nil)
-	d.log.Info("directory is ready", "tag", l.claim.Load().Tag, "position", l.claim.Load().Mark.Position.String())
+	d.dir.Log.Info("directory is ready", "tag", l.claim.Load().Tag, "position", l.claim.Load().Mark.Position.String())
 }
 
 // becameFull notes why there is no room for changes, or nil when there is again. Listeners are told
@@ -299,8 +286,8 @@ func (d *directory) becameFull(why error) {
 	tell := d.shortage.is(why != nil, time.Now())
 	d.mu.Unlock()
 	if tell {
-		d.log.Error("journal is full; writers wait", "error", why)
-		d.note(events.JournalFull, events.Mark{}, "")
+		d.dir.Log.Error("journal is full; writers wait", "error", why)
+		d.dir.Note(events.JournalFull, "")
 	}
 }
 
@@ -309,5 +296,5 @@ func (d *directory) wrap(err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("directory %s: %w", d.name, err)
+	return fmt.Errorf("directory %s: %w", d.dir.Name, err)
 }

@@ -66,7 +66,7 @@ func TestOpenFails(t *testing.T) {
 		if _, err := s.Acquire(t.Context(), asMaster()); !errors.Is(err, errBroken) {
 			t.Errorf("%s fails: %v", kind, err)
 		}
-		if len(s.held()) != 0 {
+		if len(s.directories.All()) != 0 {
 			t.Errorf("%s fails: the directory is held all the same", kind)
 		}
 	}
@@ -90,15 +90,15 @@ func TestDiskErrorWhileReplaying(t *testing.T) {
 	data := pattern(1, 300_000)
 	write(t, dev, data, 4096, true)
 	first := d.life
-	wantNil(t, first.tail.Drain(t.Context())) // else applying this fails, and the next write is not logged
-	marks := first.tail.Marks()
+	wantNil(t, first.Tail.Drain(t.Context())) // else applying this fails, and the next write is not logged
+	marks := first.Tail.Marks()
 	b.fail(vfs.OpWrite, 3) // one in this life, the others while it is replayed
 	more := pattern(2, 4096)
 	if err := <-later(t, dev, more, 1<<20, false); err != nil {
 		t.Fatalf("a write that was logged: %v", err)
 	}
 	<-dev.Ended()
-	if c, _ := first.replica.Committed(); c.Position >= first.tail.Marks().Logged.Position || c.Position > marks.Logged.Position {
+	if c, _ := first.Replica.Committed(); c.Position >= first.Tail.Marks().Logged.Position || c.Position > marks.Logged.Position {
 		t.Errorf("committed at %v what could not be applied", c.Position)
 	}
 	sitetest.Eventually(t, "the directory is ready again", func() bool {
@@ -119,9 +119,9 @@ func TestDiskErrorWhileReplaying(t *testing.T) {
 func TestCorruptMessage(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)
-	log, last, name := d.life.log, d.life.tail.LastSequence(), at.Node.Site.Name
+	log, last, name := d.life.Journal, d.life.Tail.LastSequence(), at.Node.Site.Name
 	release(t, s, d, false)
-	if _, err := log.Append(t.Context(), events.EntriesSubject(name, d.id), []byte("\x9bnot a message"), last); err != nil {
+	if _, err := log.Append(t.Context(), events.EntriesSubject(name, d.dir.ID), []byte("\x9bnot a message"), last); err != nil {
 		t.Fatal(err)
 	}
 	d = s.start(asMaster())
@@ -169,7 +169,7 @@ func TestSyncFails(t *testing.T) {
 	}
 	<-dev.Ended()
 	_, _, err := s.Release(t.Context(), &events.ReleaseRequested{
-		Assignment: events.Assignment{Directory: d.id, Role: events.Master}, Pool: "vms", Path: "/prod",
+		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master}, Pool: "vms", Path: "/prod",
 	})
 	if state, _ := d.condition(); state != Closed {
 		t.Errorf("after the release (%v) it is %s", err, state)
@@ -191,14 +191,14 @@ func TestStopFails(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 8<<20)
-	d.life.tail.Hurry()
+	d.life.Tail.Hurry()
 	dev := open(t, s, "vms/prod/disk0")
 	held.gate.Lock()
 	write(t, dev, pattern(1, 4096), 0, false)
 	syncer.bad.Store(true) // logged, and not safe yet: the close has to make it so
 	held.gate.Unlock()
 	_, quiesced, err := s.Release(t.Context(), &events.ReleaseRequested{
-		Assignment: events.Assignment{Directory: d.id, Role: events.Master}, Pool: "vms", Path: "/prod",
+		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master}, Pool: "vms", Path: "/prod",
 	})
 	if err == nil || quiesced {
 		t.Errorf("a close that made nothing safe: quiesced %v, %v", quiesced, err)
@@ -242,7 +242,7 @@ func TestReleaseAfterAFailure(t *testing.T) {
 	syncer.bad.Store(false)
 	sitetest.Eventually(t, "it is ready again", func() bool {
 		l, err := d.current()
-		return err == nil && l.replica.Applied().Position == l.tail.Marks().Logged.Position
+		return err == nil && l.Replica.Applied().Position == l.Tail.Marks().Logged.Position
 	})
 	release(t, s, d, false)
 }
@@ -274,7 +274,7 @@ func TestAppendFails(t *testing.T) {
 	if got := read(t, dev, 0, 4096); !bytes.Equal(got, was) {
 		t.Error("it changed the image")
 	}
-	wantNil(t, at.Bus.RemoveLog(t.Context(), first.log.Name())) // now there is no log at all
+	wantNil(t, at.Bus.RemoveLog(t.Context(), first.Journal.Name())) // now there is no log at all
 	if err := <-later(t, dev, pattern(2, 4096), 0, false); err == nil {
 		t.Error("a write was acknowledged by a log that is gone")
 	}
@@ -318,7 +318,7 @@ func notes(t testing.TB, at *sitetest.Site) []events.LifecycleNoted {
 func TestLostTailIsTold(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)
-	name := d.life.log.Name()
+	name := d.life.Journal.Name()
 	release(t, s, d, false)
 	wantNil(t, at.Bus.RemoveLog(t.Context(), name))
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)

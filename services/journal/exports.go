@@ -11,10 +11,10 @@ import (
 )
 
 // Exports returns the images of the directories that this node owns.
-func (s *Service) Exports() nbd.Exports { return holder.Exports[*directory]{Held: s.held} }
+func (s *Service) Exports() nbd.Exports { return holder.Exports[*directory]{Held: s.directories.All} }
 
-// DirectoryName implements [holder.Held].
-func (d *directory) DirectoryName() events.DirectoryName { return d.name }
+// Directory implements [holder.Held].
+func (d *directory) Directory() *holder.Directory { return d.dir }
 
 // Served implements [holder.Held].
 func (d *directory) Served() (*replica.Replica, error) {
@@ -22,7 +22,7 @@ func (d *directory) Served() (*replica.Replica, error) {
 	if err != nil {
 		return nil, err
 	}
-	return l.replica, nil
+	return l.Replica, nil
 }
 
 // Kept implements [holder.Held].
@@ -31,7 +31,7 @@ func (d *directory) Kept() *holder.Conflicts {
 	if err != nil {
 		return nil
 	}
-	return l.conflicts
+	return l.Conflicts
 }
 
 // Export implements [holder.Held].
@@ -45,7 +45,7 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 			return nil, err
 		}
 	}
-	image, ok := l.replica.Lookup(name.Image)
+	image, ok := l.Replica.Lookup(name.Image)
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no image %q", name)
 	}
@@ -80,7 +80,7 @@ func (l *life) openSnapshot(ctx context.Context, image *replica.Image, name even
 		return nil, fault.New(fault.NotFound, "there is no snapshot %q", name)
 	}
 	closed := l.directory.session(sessionKey{image: image.ID(), snapshot: snapshot.ID(), readOnly: true, client: nbd.Client(ctx)})
-	e, err := holder.OpenReadOnly(l.replica, name, l.ended, closed)
+	e, err := holder.OpenReadOnly(l.Replica, name, l.Ended(), closed)
 	if err != nil {
 		closed()
 	}

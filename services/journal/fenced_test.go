@@ -15,7 +15,7 @@ import (
 
 func logEnd(t *testing.T, at *sitetest.Site, d *directory) uint64 {
 	t.Helper()
-	state, err := at.Bus.State(t.Context(), events.JournalStream(d.name, d.id))
+	state, err := at.Bus.State(t.Context(), events.JournalStream(d.dir.Name, d.dir.ID))
 	wantNil(t, err)
 	return state.Last
 }
@@ -29,9 +29,9 @@ func TestFencedOwner(t *testing.T) {
 	at, s, d, _ := owning(t, 4<<20)
 	dev := open(t, s, "vms/prod/disk0")
 	write(t, dev, pattern(1, 4096), 0, true)
-	at.Fence(t, d.id, 1)
+	at.Fence(t, d.dir.ID, 1)
 	write(t, dev, pattern(2, 4096), 4096, true) // until the next owner claims a tag this is no harm
-	d.life.tail.Hurry()
+	d.life.Tail.Hurry()
 	sitetest.Eventually(t, "the owner is fenced", func() bool { state, _ := d.condition(); return state == Fenced })
 	if _, err := d.condition(); !errors.Is(err, tail.ErrFenced) || fault.CodeOf(err) != fault.Fenced {
 		t.Errorf("it says %v", err)
@@ -41,7 +41,7 @@ func TestFencedOwner(t *testing.T) {
 	}
 	end := logEnd(t, at, d)
 	r := &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "2", Directory: d.id, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod",
+		Assignment: events.Assignment{Operation: "2", Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod",
 	}
 	if _, err := s.Acquire(t.Context(), r); fault.CodeOf(err) != fault.Fenced {
 		t.Errorf("acquired in a fenced epoch: %v", err)
@@ -56,7 +56,7 @@ func TestFencedOwner(t *testing.T) {
 	r.Operation, r.Epoch = "3", 2
 	_, err = s.Acquire(t.Context(), r)
 	wantNil(t, err)
-	if m, err := at.Bus.Last(t.Context(), events.StreamPositions, events.PositionSubject(d.id, s.clients.Self())); err != nil {
+	if m, err := at.Bus.Last(t.Context(), events.StreamPositions, events.PositionSubject(d.dir.ID, s.clients.Self())); err != nil {
 		t.Fatal(err)
 	} else if fact, err := events.Unmarshal(m.Data); err != nil || fact.(*events.PositionCommitted).Epoch != 2 {
 		t.Errorf("the last word is %+v, %v", fact, err)
@@ -69,10 +69,10 @@ func TestFencedBeforeItClaims(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	s, _ := start(t, at)
 	d := acquire(t, s)
-	wantNil(t, d.life.committed(t.Context(), d.life.tail.Marks().Committed)) // it knows that there is no fence
+	wantNil(t, d.life.committed(t.Context(), d.life.Tail.Marks().Committed)) // it knows that there is no fence
 	overtake(t, at, d)                                                       // the successor's claim
 	end := logEnd(t, at, d)
-	at.Fence(t, d.id, 1)
+	at.Fence(t, d.dir.ID, 1)
 	if err := d.life.claimPatiently(t.Context(), events.TagOpened); !errors.Is(err, tail.ErrFenced) {
 		t.Errorf("the claim ended with %v", err)
 	}
@@ -95,7 +95,7 @@ func TestReplacedCopyIsNoOwners(t *testing.T) {
 
 	other := *at
 	other.Node.Name, other.Node.Data = "n2", t.TempDir()
-	fresh, err := replica.Create(vfs.OS(), replica.Beside(other.Node.ReplicaDir(d.id)), replica.Identity{Directory: d.id, Name: d.name})
+	fresh, err := replica.Create(vfs.OS(), replica.Beside(other.Node.ReplicaDir(d.dir.ID)), replica.Identity{Directory: d.dir.ID, Name: d.dir.Name})
 	wantNil(t, err)
 	wantNil(t, fresh.TakePlace(1, ""))
 	wantNil(t, fresh.Close())
@@ -106,7 +106,7 @@ func TestReplacedCopyIsNoOwners(t *testing.T) {
 	if now := logEnd(t, at, d); now != end {
 		t.Errorf("the journal ended at message %d, and ends at %d", end, now)
 	}
-	at.Fence(t, d.id, 2)
+	at.Fence(t, d.dir.ID, 2)
 	r := asMaster()
 	r.Operation, r.Epoch, r.Promote = "promote", 2, events.TagForced
 	if _, err := s.Acquire(t.Context(), r); fault.CodeOf(err) != fault.Fenced {

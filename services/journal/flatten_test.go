@@ -71,7 +71,7 @@ func TestOperationsGoOnWhileAFlattenCopies(t *testing.T) {
 	if reply.Refused != nil || reply.Executed != 1 {
 		t.Errorf("an import meanwhile: %+v", reply)
 	}
-	left := d.life.replica.Unfinished()
+	left := d.life.Replica.Unfinished()
 	if want := (events.ImageFlattened{Image: 2}); len(left) != 1 || left[0].Intent != want {
 		t.Errorf("unfinished while it copies: %+v", left)
 	}
@@ -82,7 +82,7 @@ func TestOperationsGoOnWhileAFlattenCopies(t *testing.T) {
 		if got := infoOf(t, at, d, "own"); got.Parent != "" {
 			t.Errorf("its parent is still %s", got.Parent)
 		}
-		if left := d.life.replica.Unfinished(); len(left) != 0 {
+		if left := d.life.Replica.Unfinished(); len(left) != 0 {
 			t.Errorf("unfinished: %+v", left)
 		}
 		dev := open(t, s, "vms/prod/own@during")
@@ -110,7 +110,7 @@ func TestFlattenOfAnImageThatIsRemovedMeanwhile(t *testing.T) {
 	if err := <-held.ended; fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("the flatten of what was removed: %v", err)
 	}
-	sitetest.Eventually(t, "nothing is unfinished", func() bool { return len(d.life.replica.Unfinished()) == 0 })
+	sitetest.Eventually(t, "nothing is unfinished", func() bool { return len(d.life.Replica.Unfinished()) == 0 })
 	recorded := slices.ContainsFunc(journalOf(t, at, d), func(e logEntry) bool {
 		f, ok := e.Event.(events.OperationFinished)
 		return ok && f.Failure == string(fault.NotFound)

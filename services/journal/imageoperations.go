@@ -47,7 +47,7 @@ func checkName(name string) error {
 // not looked at: it may be given its name in other characters.
 func (l *life) distinct(name string, of events.ImageID) error {
 	return lookalike.Check(name, func(yield func(string) bool) {
-		for _, info := range l.replica.Images() {
+		for _, info := range l.Replica.Images() {
 			if info.ID == of {
 				continue
 			}
@@ -68,7 +68,7 @@ func checkSize(size uint64) error {
 }
 
 func (l *life) image(name string) (*replica.Image, error) {
-	image, ok := l.replica.Lookup(name)
+	image, ok := l.Replica.Lookup(name)
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no image %q", name)
 	}
@@ -111,7 +111,7 @@ func (l *life) unused(intent events.Event) error {
 
 // roomForImage refuses an image more than a directory holds.
 func (l *life) roomForImage() error {
-	if len(l.replica.Images()) >= imagesInDirectory {
+	if len(l.Replica.Images()) >= imagesInDirectory {
 		return fault.New(fault.NoSpace, "the directory holds %d images, the most it can", imagesInDirectory)
 	}
 	return nil
@@ -133,7 +133,7 @@ func (l *life) createImage(ctx context.Context, r api.ImageCreateRequest) error 
 		return err
 	}
 	_, err := l.operations.run(ctx, operation{isolation: sharing, intend: func() (events.Event, error) {
-		return events.ImageCreated{Image: l.replica.NextImageID(), Name: r.Image, Size: r.Size, ObjectSize: r.ObjectSize}, l.roomFor(r.Image)
+		return events.ImageCreated{Image: l.Replica.NextImageID(), Name: r.Image, Size: r.Size, ObjectSize: r.ObjectSize}, l.roomFor(r.Image)
 	}})
 	return err
 }
@@ -147,7 +147,7 @@ func (l *life) cloneImage(ctx context.Context, r api.ImageCloneRequest) error {
 		if err != nil {
 			return nil, err
 		}
-		return events.ImageCloned{Image: l.replica.NextImageID(), Name: r.NewName, Parent: parent.ID(), Snapshot: snapshot.ID()}, l.roomFor(r.NewName)
+		return events.ImageCloned{Image: l.Replica.NextImageID(), Name: r.NewName, Parent: parent.ID(), Snapshot: snapshot.ID()}, l.roomFor(r.NewName)
 	})
 	return err
 }
@@ -171,8 +171,8 @@ func (l *life) resizeImage(ctx context.Context, r api.ImageResizeRequest) error 
 // removeImage removes an image that no client has open, or one of its names while it has
 // others.
 func (l *life) removeImage(ctx context.Context, r api.ImageRequest) error {
-	if _, ours := l.replica.Lookup(r.Image); !ours && l.conflicts.Has(r.Image) {
-		return l.conflicts.Remove(r.Image) // it is of no history
+	if _, ours := l.Replica.Lookup(r.Image); !ours && l.Conflicts.Has(r.Image) {
+		return l.Conflicts.Remove(r.Image) // it is of no history
 	}
 	op := operation{isolation: excluding, destroys: true, frees: true}
 	_, err := l.operate(ctx, op, r.Image, func(image *replica.Image) (events.Event, error) {
@@ -215,7 +215,7 @@ func (l *life) flattenImage(ctx context.Context, r api.ImageRequest, tell func(a
 				return err
 			}
 			l.directory.service.deps.Bus.Wrote(replica.StepBytes)
-			left, err := l.replica.Pull(ctx, id)
+			left, err := l.Replica.Pull(ctx, id)
 			if fault.CodeOf(err) == fault.NotReady {
 				return nil // a follower copies the layers: compaction goes on when it has
 			}

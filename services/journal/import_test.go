@@ -126,7 +126,7 @@ func TestImportMakesTheImageWhatItWas(t *testing.T) {
 func TestImportGoesAheadOfWaitingWriters(t *testing.T) {
 	t.Parallel()
 	at, _, d, _ := owning(t, 8<<20)
-	wantNil(t, d.life.tail.Room(t.Context(), tail.UnappliedBytesMax))
+	wantNil(t, d.life.Tail.Room(t.Context(), tail.UnappliedBytesMax))
 	reply := must[api.JournalImportReply](t, at, d, api.JournalImport, api.JournalImportRequest{Entries: []api.ImportEntry{
 		importOf(api.ImportEntry{Image: "disk0"}, events.Written{Image: 1, Data: []byte("abc")}),
 	}})
@@ -274,7 +274,7 @@ func TestReset(t *testing.T) {
 	s, stop := start(t, at)
 	d := acquire(t, s)
 	prepare(t, s, at, d, pattern(1, 100_000))
-	follower := events.PositionCommitted{Directory: d.id, Client: "east.other", Site: at.Node.Site.UUID, Mark: d.life.claim.Load().Mark}
+	follower := events.PositionCommitted{Directory: d.dir.ID, Client: "east.other", Site: at.Node.Site.UUID, Mark: d.life.claim.Load().Mark}
 	wantNil(t, s.clients.Register(t.Context(), at.Bus, follower))
 	must[api.Nothing](t, at, d, api.JournalReset, api.Nothing{})
 	if left := journalOf(t, at, d); len(left) != 0 {
@@ -319,7 +319,7 @@ func TestJournalStatus(t *testing.T) {
 	if after.Entry != before.Entry+10 || after.Entries != before.Entries+10 || after.Tag != before.Tag || after.State != string(Ready) {
 		t.Errorf("%+v after %+v", after, before)
 	}
-	if _, err := d.life.tail.Commit(t.Context()); err != nil {
+	if _, err := d.life.Tail.Commit(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the own copy stands at the last write", func() bool {
@@ -331,7 +331,7 @@ func TestJournalStatus(t *testing.T) {
 		return false
 	})
 	info := must[api.Journal](t, at, d, api.JournalInfo, api.Nothing{})
-	if info.Directory != d.id || info.FlushBytes != events.BatchBytesMax || info.InFlight != 1 || info.PayloadBytes != events.PayloadMax ||
+	if info.Directory != d.dir.ID || info.FlushBytes != events.BatchBytesMax || info.InFlight != 1 || info.PayloadBytes != events.PayloadMax ||
 		info.BytesLimit != 1<<30 || info.Stream == "" || info.Subject == "" {
 		t.Errorf("%+v", info)
 	}

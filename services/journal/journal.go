@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"sync"
 
 	"github.com/nats-io/nats.go"
 	"github.com/prometheus/client_golang/prometheus"
@@ -14,11 +13,9 @@ import (
 	"tidemark/internal/api"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
-	"tidemark/internal/feed"
 	"tidemark/internal/holder"
 	"tidemark/internal/peers"
 	"tidemark/internal/site"
-	"tidemark/internal/turns"
 	"tidemark/internal/vfs"
 )
 
@@ -44,7 +41,7 @@ type Deps struct {
 // Service is the journal service of one node.
 type Service struct {
 	deps    Deps
-	shared  holder.Service
+	shared  *holder.Service
 	clients *holder.Clients
 	metrics *metrics
 	started chan struct{}
@@ -52,33 +49,25 @@ type Service struct {
 	configured *configured
 	stranded   stranded
 
-	mu          sync.Mutex
-	ctx         context.Context //nolint:containedctx // of Run: the directories' lives end with it
-	directories map[events.DirectoryID]*directory
-	running     sync.WaitGroup
+	directories holder.Directories[*directory]
 }
 
 // New returns a service that holds nothing until it runs.
 func New(deps Deps) *Service {
-	clients := holder.NewClients(deps.Node)
 	if deps.Settings == (Settings{}) {
 		deps.Settings = DefaultSettings()
 	}
 	if deps.FS == nil {
 		deps.FS = vfs.OS()
 	}
+	shared := holder.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
+	shared.Durability = deps.Durability
 	s := &Service{
-		deps: deps,
-		shared: holder.Service{
-			Name: events.ServiceJournal, Bus: deps.Bus, Node: deps.Node, Log: deps.Log, FS: deps.FS, Clients: clients,
-			Ended: make(chan string, 1),
-			Notes: turns.NewOutbox(deps.Bus, deps.Log),
-			Feeds: feed.NewServer(deps.Bus.Conn(), deps.Log),
-		},
-		clients:     clients,
-		started:     make(chan struct{}),
-		configured:  newConfigured(),
-		directories: map[events.DirectoryID]*directory{},
+		deps:       deps,
+		shared:     shared,
+		clients:    shared.Clients,
+		started:    make(chan struct{}),
+		configured: newConfigured(),
 	}
 	s.shared.Standings = s.standings
 	s.metrics = newMetrics(deps.Metrics, s)
@@ -89,14 +78,7 @@ func New(deps Deps) *Service {
 func (s *Service) Fenced() <-chan string { return s.shared.Ended }
 
 // AwaitClosed implements [instance.Closing].
-func (s *Service) AwaitClosed() {
-	s.mu.Lock()
-	ended := s.ctx.Err() != nil
-	s.mu.Unlock()
-	if ended {
-		s.running.Wait()
-	}
-}
+func (s *Service) AwaitClosed() { s.directories.AwaitClosed() }
 
 // Ready is closed when the service can be told to acquire directories.
 func (s *Service) Ready() <-chan struct{} { return s.started }
@@ -105,18 +87,15 @@ func (s *Service) Ready() <-chan struct{} { return s.started }
 //
 //	notifier ──acquire/release──> instance.Run ──> Acquire, Release
 //	                                                   │ one goroutine each
-//	NBD ──> Exports ──> session ──> writer ──> log     directory.run
+//	NBD ──> Exports ──> session ──> writer ──> log     directory.Run
 //	                        └────── replica <── tail <─┘
 //	POSITIONS, POOLS ──> clients ──> who may follow, what may be trimmed
 //	DIRECTORIES ──> configured ──> how single journals are kept
 //	peers' directories and histories ──> watch ──> split brains, shown
 func (s *Service) Run(ctx context.Context) error {
-	s.mu.Lock()
-	s.ctx = ctx
-	s.mu.Unlock()
 	defer s.shared.Notes.Start(ctx)()
 	defer s.shared.Feeds.Close()
-	defer s.running.Wait()
+	defer s.directories.Begin(ctx)()
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error {
 		return s.shared.Run(inner, s, func() { close(s.started) }, api.OnEach(api.LocalAbandon, s.stranded.abandon))
@@ -147,30 +126,13 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 
 // start runs a directory, or returns the one that runs already.
 func (s *Service) start(r *events.AcquireRequested) *directory {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if d := s.directories[r.Directory]; d != nil {
-		d.tenure.Renew(r.Assignment)
-		return d
-	}
-	d := newDirectory(s, r)
-	var ctx context.Context
-	ctx, d.cancel = context.WithCancel(s.ctx)
-	s.directories[r.Directory] = d
-	reason := events.TagOpened
-	if r.Promote != "" {
-		reason = r.Promote
-	}
-	s.running.Go(func() { d.run(ctx, reason) })
-	return d
+	return s.directories.Start(r.Assignment, func() *directory { return newDirectory(s, r) })
 }
 
 // endFenced lets go of what an earlier assignment left behind that was fenced.
 func (s *Service) endFenced(id events.DirectoryID) {
-	s.mu.Lock()
-	d := s.directories[id]
-	s.mu.Unlock()
-	if d != nil && d.tenure.Over() {
+	d := s.directories.Get(id)
+	if d != nil && d.dir.Tenure.Over() {
 		_ = s.stop(d) // what it could not make safe, its successor has not seen either
 	}
 }
@@ -179,13 +141,7 @@ func (s *Service) endFenced(id events.DirectoryID) {
 // be made safe.
 func (s *Service) stop(d *directory) error {
 	d.announceClosing()
-	d.cancel()
-	<-d.ended
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.directories[d.id] == d {
-		delete(s.directories, d.id)
-	}
+	s.directories.Stop(d)
 	return d.closeErr
 }
 
@@ -195,9 +151,7 @@ func (s *Service) stop(d *directory) error {
 func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (events.Mark, bool, error) {
 	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
 	defer s.shared.LetGo(r.Directory, name)
-	s.mu.Lock()
-	d := s.directories[r.Directory]
-	s.mu.Unlock()
+	d := s.directories.Get(r.Directory)
 	if d != nil {
 		if err := s.stop(d); err != nil && !r.Demote && !r.Remove { // those begin anew from the log
 			return events.Mark{}, false, d.wrap(err)
@@ -247,21 +201,10 @@ func (s *Service) demandEmpty(ctx context.Context, id events.DirectoryID, name e
 
 // standings describes what the node was told to own.
 func (s *Service) standings() []api.Standing {
-	held := s.held()
+	held := s.directories.All()
 	all := make([]api.Standing, len(held))
 	for i, d := range held {
 		all[i].Status = d.standing()
-	}
-	return all
-}
-
-// held returns the directories that the node was told to own, in no order.
-func (s *Service) held() []*directory {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	all := make([]*directory, 0, len(s.directories))
-	for _, d := range s.directories {
-		all = append(all, d)
 	}
 	return all
 }

@@ -44,7 +44,7 @@ func acquire(t testing.TB, s *Service) *directory {
 	if _, err := s.Acquire(ctx, r); err != nil {
 		t.Fatalf("acquire: %v", err)
 	}
-	return s.directories[r.Directory]
+	return s.directories.Get(r.Directory)
 }
 
 func create(t testing.TB, d *directory, name string, size uint64) {
@@ -134,9 +134,9 @@ func overtake(t *testing.T, at *sitetest.Site, d *directory) {
 	l := d.life
 	tag, err := l.claim.Load().Tag.Next(at.Node.Site.Number)
 	wantNil(t, err)
-	claim := events.TagClaimed{Tag: tag, Reason: events.TagOpened, Site: at.Node.Site.UUID, Predecessor: l.tail.Marks().Logged}
+	claim := events.TagClaimed{Tag: tag, Reason: events.TagOpened, Site: at.Node.Site.UUID, Predecessor: l.Tail.Marks().Logged}
 	msg, _ := claim.Encode(1)
-	_, err = l.log.Append(t.Context(), events.TagSubject("east", d.id), msg, l.tail.LastSequence())
+	_, err = l.Journal.Append(t.Context(), events.TagSubject("east", d.dir.ID), msg, l.Tail.LastSequence())
 	wantNil(t, err)
 }
 
@@ -236,7 +236,7 @@ func TestFullJournalRefusesAndRecovers(t *testing.T) {
 	d.life.writer.fullTime = 0
 	// A follower that is away holds everything.
 	err := s.clients.Register(t.Context(), at.Bus, events.PositionCommitted{
-		Directory: d.id, Client: "west.node", Site: at.Node.Site.UUID, Mark: d.life.claim.Load().Mark,
+		Directory: d.dir.ID, Client: "west.node", Site: at.Node.Site.UUID, Mark: d.life.claim.Load().Mark,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -277,7 +277,7 @@ func TestFullJournalRefusesAndRecovers(t *testing.T) {
 	told(events.JournalFilling)
 	told(events.JournalFull)
 	// The follower is given up: the journal is trimmed and takes writes again.
-	gone := events.PositionCommitted{Directory: d.id, Client: "west.node", State: events.ClientDisconnected}
+	gone := events.PositionCommitted{Directory: d.dir.ID, Client: "west.node", State: events.ClientDisconnected}
 	if _, err := at.Bus.Publish(t.Context(), events.StreamPositions, &gone); err != nil {
 		t.Fatal(err)
 	}

@@ -15,9 +15,9 @@ func (l *life) journal() *holder.Journal {
 	deps := l.directory.service.deps
 	settings, lag := deps.Settings, deps.Lag.For(deps.JournalBytesMax)
 	return &holder.Journal{
-		Log: l.log,
+		Log: l.Journal,
 		Info: api.Journal{
-			Subject: events.JournalSubject(deps.Node.Site.Name, l.directory.id), Durability: deps.Durability,
+			Subject: events.JournalSubject(deps.Node.Site.Name, l.Dir.ID), Durability: deps.Durability,
 			BytesLimit: uint64(max(deps.JournalBytesMax, 0)),
 			FlushBytes: uint64(settings.FlushBytes), FlushSeconds: settings.FlushAge.Seconds(),
 			FlushEntries: uint64(settings.FlushEntries), Writethrough: settings.WritethroughUntilFlush,
@@ -27,7 +27,7 @@ func (l *life) journal() *holder.Journal {
 		Condition: func() holder.Condition {
 			state, cause := l.directory.condition()
 			return holder.Condition{
-				State: string(state), Cause: cause, Head: l.tail.Marks().Logged,
+				State: string(state), Cause: cause, Head: l.Tail.Marks().Logged,
 				Clients: l.consumers(),
 			}
 		},
@@ -37,17 +37,17 @@ func (l *life) journal() *holder.Journal {
 // journalHandlers answer what is said about the journal.
 func (l *life) journalHandlers() []api.Handler {
 	return []api.Handler{
-		api.OnLong(api.HolderSubject(l.directory.id, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(api.Progress)) (api.JournalLost, error) {
-			state, err := l.log.State(ctx)
+		api.OnLong(api.HolderSubject(l.Dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(api.Progress)) (api.JournalLost, error) {
+			state, err := l.Journal.State(ctx)
 			return l.directory.held(state), l.directory.refuse(err)
 		}),
-		api.OnLong(api.HolderSubject(l.directory.id, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(api.Progress)) (api.JournalResetReply, error) {
+		api.OnLong(api.HolderSubject(l.Dir.ID, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(api.Progress)) (api.JournalResetReply, error) {
 			reply, err := l.resetJournal(ctx, r)
 			return reply, l.directory.refuse(err)
 		}),
-		api.OnLong(api.HolderSubject(l.directory.id, api.JournalResetLocal), l.local.reset),
+		api.OnLong(api.HolderSubject(l.Dir.ID, api.JournalResetLocal), l.local.reset),
 		on(l, api.JournalDisconnect, l.disconnectClient, nothing),
-		api.On(api.HolderSubject(l.directory.id, api.JournalImport), func(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
+		api.On(api.HolderSubject(l.Dir.ID, api.JournalImport), func(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
 			reply, err := l.importEvents(ctx, r)
 			return reply, l.directory.refuse(err)
 		}),
@@ -60,9 +60,9 @@ func (l *life) disconnectClient(ctx context.Context, r api.JournalClientRequest)
 	if r.Client == "" {
 		return fault.New(fault.Usage, "say which client of the journal is meant")
 	}
-	gone, err := d.service.clients.Disconnect(ctx, d.service.deps.Bus, d.id, r.Client)
+	gone, err := d.service.clients.Disconnect(ctx, d.service.deps.Bus, d.dir.ID, r.Client)
 	for _, f := range gone {
-		d.noteWith(f.Client, events.Disconnected, f.Mark, "by request")
+		d.dir.NoteAt(f.Client, events.Disconnected, f.Mark, "by request")
 	}
 	return err
 }
@@ -73,13 +73,13 @@ func (l *life) disconnectClient(ctx context.Context, r api.JournalClientRequest)
 // what is kept lies in one piece.
 func (l *life) resetJournal(ctx context.Context, r api.JournalResetRequest) (api.JournalResetReply, error) {
 	if !l.resetting.TryLock() {
-		return api.JournalResetReply{}, fault.New(fault.Busy, "the journal of %s is being reset already", l.directory.name)
+		return api.JournalResetReply{}, fault.New(fault.Busy, "the journal of %s is being reset already", l.Dir.Name)
 	}
 	defer l.resetting.Unlock()
 	if l.justReset() {
 		r.Discard = true
 	}
-	keeping, err := l.directory.service.shared.Keep(ctx, l.directory.name, l.directory.id, l.log, r.Discard)
+	keeping, err := l.directory.service.shared.Keep(ctx, l.Dir.Name, l.Dir.ID, l.Journal, r.Discard)
 	if err == nil { // it is not left to itself: whether it has failed decides what is kept
 		err = l.operations.alone(context.WithoutCancel(ctx), func(ctx context.Context) error { return l.reset(ctx, keeping) })
 	}
@@ -92,18 +92,18 @@ func (l *life) resetJournal(ctx context.Context, r api.JournalResetRequest) (api
 // justReset reports whether the journal holds nothing but its reset.
 func (l *life) justReset() bool {
 	claim := l.claim.Load()
-	return claim.Reason == events.TagReset && l.tail.Marks().Logged.Position == claim.Mark.Position
+	return claim.Reason == events.TagReset && l.Tail.Marks().Logged.Position == claim.Mark.Position
 }
 
 func (l *life) reset(ctx context.Context, keeping *holder.Keeping) error {
-	if _, err := l.tail.Commit(ctx); err != nil { // most of it while writers go on
+	if _, err := l.Tail.Commit(ctx); err != nil { // most of it while writers go on
 		return err
 	}
 	if err := l.writer.pause(); err != nil {
 		return err
 	}
 	defer l.writer.resume()
-	if err := l.tail.Drain(ctx); err != nil {
+	if err := l.Tail.Drain(ctx); err != nil {
 		return err
 	}
 	if err := keeping.CatchUp(ctx); err != nil {
@@ -118,15 +118,15 @@ func (l *life) reset(ctx context.Context, keeping *holder.Keeping) error {
 		}
 	}
 	// From here on a crash finds the replica at the tag that is left.
-	if err := l.tail.Drain(ctx); err != nil {
+	if err := l.Tail.Drain(ctx); err != nil {
 		return err
 	}
-	if _, err := l.tail.Commit(ctx); err != nil {
+	if _, err := l.Tail.Commit(ctx); err != nil {
 		return err
 	}
-	err := l.tail.BetweenTrims(ctx, func(events.Position) error { return l.log.Trim(ctx, l.tail.LastSequence()) })
+	err := l.Tail.BetweenTrims(ctx, func(events.Position) error { return l.Journal.Trim(ctx, l.Tail.LastSequence()) })
 	if err == nil {
-		l.directory.note(events.JournalReset, l.claim.Load().Mark, "")
+		l.Dir.NoteAt("", events.JournalReset, l.claim.Load().Mark, "")
 	}
 	return err
 }

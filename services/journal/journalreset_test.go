@@ -26,14 +26,14 @@ func TestResetKeepsWhatFits(t *testing.T) {
 	all := journalOf(t, at, d)
 	last := all[len(all)-1]
 	stop()
-	log, end, sequence := d.life.log, d.life.tail.Marks().Logged, d.life.tail.LastSequence()
+	log, end, sequence := d.life.Journal, d.life.Tail.Marks().Logged, d.life.Tail.LastSequence()
 	data, version := pattern(2, 4096), last.position
 	for _, before := range []events.Position{version, 12345} { // the second one does not fit
 		b := events.NewBatchBuilder(nil)
 		b.Append(events.Entry{Before: []events.Position{before}, Event: events.Written{Image: last.Event.(events.Written).Image, Offset: 8192, Data: data}})
 		message, mark := b.Seal(end.Position.Tag(), end, 0, events.InstantOf(time.Now()))
 		var err error
-		if sequence, err = log.Append(t.Context(), events.EntriesSubject(at.Node.Site.Name, d.id), message, sequence); err != nil {
+		if sequence, err = log.Append(t.Context(), events.EntriesSubject(at.Node.Site.Name, d.dir.ID), message, sequence); err != nil {
 			t.Fatal(err)
 		}
 		end, data = mark, pattern(3, 4096)
@@ -69,7 +69,7 @@ func TestResetsAtOnce(t *testing.T) {
 	var asking sync.WaitGroup
 	for range 4 {
 		asking.Go(func() {
-			_, err := api.Call[api.JournalResetReply](t.Context(), at.Bus.Conn(), api.HolderSubject(d.id, api.JournalReset), api.JournalResetRequest{})
+			_, err := api.Call[api.JournalResetReply](t.Context(), at.Bus.Conn(), api.HolderSubject(d.dir.ID, api.JournalReset), api.JournalResetRequest{})
 			if err != nil && fault.CodeOf(err) != fault.Busy {
 				t.Error(err)
 			}
@@ -77,7 +77,7 @@ func TestResetsAtOnce(t *testing.T) {
 	}
 	asking.Wait()
 	var pieces []string
-	_, err := at.Bus.Readable(t.Context(), events.KeptStream(d.name, d.id), 0, func(m bus.Message) error {
+	_, err := at.Bus.Readable(t.Context(), events.KeptStream(d.dir.Name, d.dir.ID), 0, func(m bus.Message) error {
 		pieces = append(pieces, m.Subject)
 		return nil
 	})
@@ -95,13 +95,13 @@ func TestResetThatCannotKeep(t *testing.T) {
 	write(t, open(t, s, "vms/prod/disk0"), pattern(1, 4096), 0, true)
 	js, err := jetstream.New(at.Bus.Conn())
 	wantNil(t, err)
-	_, err = js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "inTheWay", Subjects: []string{events.KeptSubject(at.Node.Site.Name, d.id, "*")}})
+	_, err = js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "inTheWay", Subjects: []string{events.KeptSubject(at.Node.Site.Name, d.dir.ID, "*")}})
 	wantNil(t, err)
-	held := len(messagesIn(t, at, d.life.log.Name()))
+	held := len(messagesIn(t, at, d.life.Journal.Name()))
 	if _, err := call[api.JournalResetReply](t, at, d, api.JournalReset, api.JournalResetRequest{}); err == nil || !strings.Contains(err.Error(), "--discard") {
 		t.Errorf("a reset that keeps nothing: %v", err)
 	}
-	if got := len(messagesIn(t, at, d.life.log.Name())); got < held {
+	if got := len(messagesIn(t, at, d.life.Journal.Name())); got < held {
 		t.Errorf("%d of %d messages are left", got, held)
 	}
 	must[api.JournalResetReply](t, at, d, api.JournalReset, api.JournalResetRequest{Discard: true})
@@ -116,7 +116,7 @@ func TestResetOfAFullJournal(t *testing.T) {
 	d := acquire(t, s)
 	create(t, d, "disk0", 32<<20)
 	d.life.writer.fullTime = time.Hour
-	register(t, s, d, "east.away", d.life.tail.Marks().Logged)
+	register(t, s, d, "east.away", d.life.Tail.Marks().Logged)
 	waits := fillJournal(t, s, d)
 	reply := must[api.JournalResetReply](t, at, d, api.JournalReset, api.JournalResetRequest{})
 	if reply.Kept == "" {

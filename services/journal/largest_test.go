@@ -41,11 +41,11 @@ func TestRunThatCouldNotBeApplied(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	image, _ := l.replica.Image(1)
-	before, done := l.tail.Marks().Logged, make(chan error, 1)
+	image, _ := l.Replica.Image(1)
+	before, done := l.Tail.Marks().Logged, make(chan error, 1)
 	parts := l.writer.writing(image, 0, make([]byte, tail.RunBytesMax), false)
 	l.writer.submitRun(context.Background(), parts, func(err error) { done <- err })
-	if err := <-done; err == nil || l.tail.Marks().Logged != before {
-		t.Errorf("%v, and the log goes from %v to %v", err, before.Position, l.tail.Marks().Logged.Position)
+	if err := <-done; err == nil || l.Tail.Marks().Logged != before {
+		t.Errorf("%v, and the log goes from %v to %v", err, before.Position, l.Tail.Marks().Logged.Position)
 	}
 }

@@ -49,7 +49,7 @@ func (s *localImages) setJournal(j *localJournal) {
 // content returns the image that holds the content of a local one.
 func (s *localImages) content(id events.ImageID) (*replica.Image, bool) {
 	if j, _ := s.current(); j != nil {
-		return j.replica.Lookup(contentName(id))
+		return j.Replica.Lookup(contentName(id))
 	}
 	return nil, false
 }
@@ -61,8 +61,8 @@ func (s *localImages) session(id events.ImageID, name string) (*session, error) 
 		return nil, s.unserved(err)
 	}
 	if j != nil {
-		if content, ok := j.replica.Lookup(contentName(id)); ok {
-			return newSession(name, content, j.writer, j.ended), nil
+		if content, ok := j.Replica.Lookup(contentName(id)); ok {
+			return newSession(name, content, j.writer, j.Ended()), nil
 		}
 	}
 	return nil, fault.New(fault.NotReady, "the content of image %s is not open", name)
@@ -71,8 +71,8 @@ func (s *localImages) session(id events.ImageID, name string) (*session, error) 
 // begin opens the local journal, if there are local images. One that cannot be opened keeps no other image from
 // being served.
 func (s *localImages) begin(ctx context.Context) {
-	there, err := s.life.directory.localPlace().Exists()
-	if there || err != nil || s.life.replica.HasLocal() {
+	there, err := s.life.Dir.Local().Exists()
+	if there || err != nil || s.life.Replica.HasLocal() {
 		_ = s.align(ctx) // tend tells of it
 		signal(s.trouble)
 	}
@@ -105,7 +105,7 @@ func (s *localImages) tend(ctx context.Context) error {
 			return err
 		default:
 			wait = min(2*wait, reopenLast)
-			s.life.directory.log.Error("local images are not in order; it will be tried again", "error", err, "wait", wait)
+			s.life.Dir.Log.Error("local images are not in order; it will be tried again", "error", err, "wait", wait)
 			signal(s.trouble)
 		}
 	}
@@ -135,11 +135,11 @@ func (s *localImages) align(ctx context.Context) (err error) {
 // wanted returns the images whose content the local journal has to hold. What it leaves out is deleted, so it
 // answers only while it is sure what the directory's journal holds, and counts an operation that may yet come true.
 func (s *localImages) wanted(ctx context.Context) ([]replica.ImageInfo, error) {
-	if err := cmp.Or(s.life.tail.Drain(ctx), s.life.writer.failed()); err != nil {
+	if err := cmp.Or(s.life.Tail.Drain(ctx), s.life.writer.failed()); err != nil {
 		return nil, err
 	}
-	unfinished := s.life.replica.Unfinished()
-	return slices.DeleteFunc(s.life.replica.Images(), func(image replica.ImageInfo) bool {
+	unfinished := s.life.Replica.Unfinished()
+	return slices.DeleteFunc(s.life.Replica.Images(), func(image replica.ImageInfo) bool {
 		enables := func(o replica.Operation) bool { return o.Intent == localChanged(image.ID, true) }
 		return !image.Local() && !s.moves(image.ID) && !slices.ContainsFunc(unfinished, enables)
 	}), nil
@@ -155,7 +155,7 @@ func (s *localImages) open(ctx context.Context) (*localJournal, error) {
 	case takenOver(j.close()):
 		return nil, j.err
 	default:
-		s.life.directory.log.Error("the local journal has failed; it is opened again", "error", j.err)
+		s.life.Dir.Log.Error("the local journal has failed; it is opened again", "error", j.err)
 	}
 	j, err := s.life.directory.openLocal(ctx, func() { signal(s.trouble) })
 	if err == nil { // else the one that has failed stays, for close to tell of
@@ -170,7 +170,7 @@ func (s *localImages) drop(ctx context.Context) error {
 		return err
 	}
 	s.setJournal(nil)
-	return s.life.directory.localPlace().Drop(ctx)
+	return s.life.Dir.Local().Drop(ctx)
 }
 
 // close makes safe what was written to local images.

@@ -52,8 +52,8 @@ func demandCode(t *testing.T, want fault.Code, errs ...error) {
 
 func hasLocalJournal(t *testing.T, d *directory) bool {
 	t.Helper()
-	folder, _ := d.localPlace().Exists()
-	_, err := d.service.deps.Bus.State(t.Context(), d.localPlace().Stream)
+	folder, _ := d.dir.Local().Exists()
+	_, err := d.service.deps.Bus.State(t.Context(), d.dir.Local().Stream)
 	return folder || err == nil
 }
 
@@ -69,8 +69,8 @@ func TestLocalImageFollowsOperations(t *testing.T) {
 
 	wantNil(t, l.resizeImage(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}),
 		l.fillImage(ctx, api.ImageFillRequest{Image: "disk0", Offset: 12 << 20, Length: 4096, Pattern: []byte{1}}),
-		l.compareImage(ctx, api.ImageCompareRequest{Image: "disk0", Offset: 12 << 20, Compare: []byte{1}, Data: []byte{2}}), l.tail.Drain(ctx))
-	if used := l.replica.Images()[0].UsedBytes; used != 0 {
+		l.compareImage(ctx, api.ImageCompareRequest{Image: "disk0", Offset: 12 << 20, Compare: []byte{1}, Data: []byte{2}}), l.Tail.Drain(ctx))
+	if used := l.Replica.Images()[0].UsedBytes; used != 0 {
 		t.Errorf("%d bytes are mirrored", used)
 	}
 	if used := l.copy().Images()[0].UsedBytes; used < 2<<20 {
@@ -98,7 +98,7 @@ func TestNothingChangesAnImageThatMoves(t *testing.T) {
 	})
 	wantNil(t, l.changeFeature(ctx, api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureLocal, Enabled: true}, func(api.Progress) { meanwhile() }))
 	demand(s)
-	if len(l.replica.Images()) != 2 {
+	if len(l.Replica.Images()) != 2 {
 		t.Error("nothing was tried during the move")
 	}
 }
@@ -129,7 +129,7 @@ func TestMoveIsCutShort(t *testing.T) {
 			demand(s)
 			local := c.toLocal == c.started
 			sitetest.Eventually(t, "the content is in one place", func() bool {
-				image := d.life.replica.Images()[0]
+				image := d.life.Replica.Images()[0]
 				return image.Local() == local && (image.UsedBytes == 0) == local && hasLocalJournal(t, d) == local
 			})
 		})
@@ -145,7 +145,7 @@ func TestLostLocalJournalHoldsUpNoOtherImage(t *testing.T) {
 	_, err := call[string](t, at, d, api.JournalResetLocal, api.Nothing{})
 	demandCode(t, fault.Busy, err)
 	stop()
-	wantNil(t, at.Bus.RemoveLog(t.Context(), d.localPlace().Stream))
+	wantNil(t, at.Bus.RemoveLog(t.Context(), d.dir.Local().Stream))
 
 	s, _ = start(t, at)
 	d = acquire(t, s)
@@ -163,7 +163,7 @@ func TestDamagedLocalReplicaIsPutAside(t *testing.T) {
 	t.Parallel()
 	at, s, d, stop := owning(t, 8<<20)
 	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
-	demand, folder := fillDisk(t, s), replica.Local(d.localPlace().Folder)
+	demand, folder := fillDisk(t, s), replica.Local(d.dir.Local().Folder)
 	stop()
 	wantNil(t, os.Remove(filepath.Join(folder, "meta.db")))
 
@@ -202,14 +202,14 @@ func TestOldLocalFilesAreNotTakenForTheContent(t *testing.T) {
 	next, stop := with(t, at, func(deps *Deps) { deps.Node.Name, deps.Node.Data = "next", data })
 	acquire(t, next)
 	stop()
-	wantNil(t, at.Bus.RemoveLog(t.Context(), d.localPlace().Stream))
+	wantNil(t, at.Bus.RemoveLog(t.Context(), d.dir.Local().Stream))
 
 	s, _ = start(t, at)
 	_, err := s.Acquire(t.Context(), &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "2", Directory: d.id, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod",
+		Assignment: events.Assignment{Operation: "2", Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod",
 	})
 	demandCode(t, fault.NotReady, err)
-	if known, _ := s.stranded.abandon(t.Context(), d.id); !known {
+	if known, _ := s.stranded.abandon(t.Context(), d.dir.ID); !known {
 		t.Fatal("the node does not know what it waits for")
 	}
 	acquire(t, s)
@@ -226,15 +226,15 @@ func TestPromotionDropsStaleContent(t *testing.T) {
 	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
 	fillDisk(t, s)
 	stop()
-	end := d.life.tail.Marks().Logged
+	end := d.life.Tail.Marks().Logged
 	tag, _ := end.Position.Tag().Next(1)
 	claim, _ := events.TagClaimed{Tag: tag, Reason: events.TagForced, Site: "west", Predecessor: end}.Encode(1)
-	_, err := d.life.log.Append(t.Context(), events.TagSubject("east", d.id), claim, d.life.tail.LastSequence())
+	_, err := d.life.Journal.Append(t.Context(), events.TagSubject("east", d.dir.ID), claim, d.life.Tail.LastSequence())
 	wantNil(t, err)
 
 	s, _ = start(t, at)
 	_, err = s.Acquire(t.Context(), &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "2", Directory: d.id, Role: events.Master, Epoch: 2}, Pool: "vms", Path: "/prod", Promote: events.TagForced,
+		Assignment: events.Assignment{Operation: "2", Directory: d.dir.ID, Role: events.Master, Epoch: 2}, Pool: "vms", Path: "/prod", Promote: events.TagForced,
 	})
 	wantNil(t, err)
 	if !bytes.Equal(read(t, open(t, s, localExport), 4<<20, 4096), make([]byte, 4096)) {

@@ -40,7 +40,7 @@ func nextAlignment(wanted, have []replica.ImageInfo, next events.ImageID) events
 // align gives the local journal the images that are wanted.
 func (j *localJournal) align(wanted []replica.ImageInfo) error {
 	for {
-		fact := nextAlignment(wanted, j.replica.Images(), j.replica.NextImageID())
+		fact := nextAlignment(wanted, j.Replica.Images(), j.Replica.NextImageID())
 		if fact == nil {
 			return nil
 		}

@@ -12,7 +12,6 @@ import (
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
-	"tidemark/internal/replica"
 )
 
 // beyondRepair reports whether a local journal stays closed however often it is tried: it is damaged.
@@ -24,7 +23,7 @@ func (s *localImages) unserved(why error) error {
 		return fault.New(fault.NotReady, "local images are not served: %w", why)
 	}
 	return fault.New(fault.NotReady, "local images are not served: %w; or `%s` goes on with what this node can read of them, and gives up the rest",
-		why, advice.ResetLocal(s.life.directory.name))
+		why, advice.ResetLocal(s.life.Dir.Name))
 }
 
 // wrong returns what an operator has to know of the local images; nil: nothing.
@@ -37,7 +36,7 @@ func (s *localImages) wrong() error {
 		return nil
 	}
 	const remedy = "no other copy has it: save what it shows, remove it and create it again"
-	switch damage := holder.DamageOf(j.replica); {
+	switch damage := holder.DamageOf(j.Replica); {
 	case len(damage.Aside) > 0:
 		return fmt.Errorf("local image %s was set aside: %s; %s", s.nameOf(damage.Aside[0].Image), damage.Aside[0].Cause, remedy)
 	case len(damage.Unreadable) > 0:
@@ -46,12 +45,12 @@ func (s *localImages) wrong() error {
 	if why := j.full.Load(); why != nil {
 		return fmt.Errorf("writers of local images wait: %w", *why)
 	}
-	return j.log.Frozen()
+	return j.Journal.Frozen()
 }
 
 // nameOf returns what people call the image that has a [contentName].
 func (s *localImages) nameOf(content string) string {
-	for _, image := range s.life.replica.Images() {
+	for _, image := range s.life.Replica.Images() {
 		if contentName(image.ID) == content {
 			return image.Name
 		}
@@ -72,8 +71,8 @@ func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(api.Progr
 		if outcome, err = d.giveUpLocal(ctx); err != nil {
 			return err
 		}
-		d.log.Warn("the local journal was given up", "detail", outcome)
-		d.note(events.LocalDropped, events.Mark{}, outcome)
+		d.dir.Log.Warn("the local journal was given up", "detail", outcome)
+		d.dir.Note(events.LocalDropped, outcome)
 		return s.align(ctx)
 	})
 	if err != nil {
@@ -87,7 +86,7 @@ func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(api.Progr
 func (d *directory) giveUpLocal(ctx context.Context) (outcome string, err error) {
 	outcome = "local images hold what this node could read of them, as disks do that lost power"
 	if _, err = d.salvage(ctx, d.openClosedLocal); fault.CodeOf(err) == fault.Corrupt {
-		folder := replica.Local(d.localPlace().Folder)
+		folder := d.dir.Local().Folder
 		aside := folder + ".aside-" + time.Now().UTC().Format("20060102T150405")
 		outcome = "local images are empty, unless their journal still had all of them; their damaged files are kept in " + aside
 		if err = d.service.deps.FS.Rename(folder, aside); err == nil {
@@ -103,7 +102,7 @@ func (d *directory) giveUpLocal(ctx context.Context) (outcome string, err error)
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
 	state, err := c.log.State(ctx)
-	if err = cmp.Or(err, d.tenure.Check(ctx)); err != nil {
+	if err = cmp.Or(err, d.dir.Tenure.Check(ctx)); err != nil {
 		return "", err
 	}
 	return outcome, c.giveUpTo(ctx, state.Last)

@@ -23,17 +23,14 @@ const localBytesMax = 2 * tail.CheckpointBytes
 // localJournal is one opening of a directory's second history, which stays at the site: a log, a replica, and
 // the same writer and tail between them as the first one has.
 type localJournal struct {
+	*holder.Copy
 	directory  *directory
-	replica    *replica.Replica
-	log        *bus.Log
-	tail       *tail.Tail
 	writer     *writer
 	operations *operations
 	full       atomic.Pointer[error] // why there is no room for changes; nil while there is
 
-	stop  context.CancelFunc
-	ended chan struct{} // closed when the replica is
-	err   error         // why; known once ended
+	stop context.CancelFunc
+	err  error // why it has ended; known once it has
 }
 
 // openLocal opens the local journal, an empty one if there is none. It takes changes until ctx ends or it is closed.
@@ -43,24 +40,23 @@ func (d *directory) openLocal(ctx context.Context, failed func()) (*localJournal
 	if err != nil {
 		return nil, err
 	}
-	j := &localJournal{directory: d, replica: c.Replica, log: c.log, ended: make(chan struct{})}
-	cfg := d.tailConfig(j.replica, j.log)
-	cfg.OnApplied = func(m events.JournalMessage) { j.writer.applied(m) }
+	j := &localJournal{directory: d}
+	cfg := d.service.deps.Settings.tail(func(m events.JournalMessage) { j.writer.applied(m) })
 	cfg.TrimBelow = func() events.Position { return tail.Everything }
-	j.tail = tail.New(cfg)
+	j.Copy = holder.NewCopy(d.dir, c.Replica, c.log, cfg)
 	ctx, j.stop = context.WithCancel(ctx)
 	ready := make(chan struct{})
 	go func() {
-		err := j.tail.While(ctx, func(ctx context.Context) error { return j.serve(ctx, ready) })
-		j.err = errors.Join(err, j.replica.Close())
-		close(j.ended)
+		err := j.Tail.While(ctx, func(ctx context.Context) error { return j.serve(ctx, ready) })
+		j.err = errors.Join(err, j.Close())
+		j.End()
 		if ctx.Err() == nil {
 			failed()
 		}
 	}()
 	select {
 	case <-ready:
-	case <-j.ended:
+	case <-j.Ended():
 		return nil, cmp.Or(j.close(), ctx.Err())
 	}
 	if err := j.operations.recover(ctx); err != nil {
@@ -71,10 +67,10 @@ func (d *directory) openLocal(ctx context.Context, failed func()) (*localJournal
 
 // openClosedLocal opens the replica and the log of the local journal.
 func (d *directory) openClosedLocal(ctx context.Context) (closed, error) {
-	deps, at := d.service.deps, d.localPlace()
-	r, err := replica.Open(at.FS, replica.Local(at.Folder))
+	deps, at := d.service.deps, d.dir.Local()
+	r, err := replica.Open(deps.FS, at.Folder)
 	if errors.Is(err, replica.ErrNotFound) {
-		r, err = replica.Create(at.FS, replica.Local(at.Folder), replica.Identity{Directory: d.id, Name: d.name, History: at.Stream})
+		r, err = replica.Create(deps.FS, at.Folder, replica.Identity{Directory: d.dir.ID, Name: d.dir.Name, History: at.Stream})
 	}
 	if err != nil {
 		return closed{}, err
@@ -88,12 +84,8 @@ func (d *directory) openClosedLocal(ctx context.Context) (closed, error) {
 	return closed{r, log}, nil
 }
 
-func (d *directory) localPlace() holder.Local {
-	return d.service.shared.Local(d.service.deps.FS, d.tenure, d.id, d.name)
-}
-
 func (d *directory) localSubject() string {
-	return events.LocalSubject(d.service.deps.Node.Site.Name, d.id)
+	return events.LocalSubject(d.service.deps.Node.Site.Name, d.dir.ID)
 }
 
 // serve takes the log over, and then changes until ctx ends. All of them are safe when it returns nil.
@@ -113,34 +105,34 @@ func (j *localJournal) serve(ctx context.Context, ready chan<- struct{}) error {
 	if err := group.Wait(); err != nil {
 		return err
 	}
-	return finish(context.WithoutCancel(ctx), j.tail)
+	return finish(context.WithoutCancel(ctx), j.Tail)
 }
 
 // takeOver replays the log and claims a tag behind its end, which fences every earlier writer. The tenure is
 // looked at in between, for the reason that [life.claimTag] gives.
 func (j *localJournal) takeOver(ctx context.Context) error {
-	if err := replay(ctx, j.tail); err != nil {
+	if err := j.CatchUp(ctx); err != nil {
 		return err
 	}
-	if err := j.directory.tenure.Check(ctx); err != nil {
+	if err := j.Dir.Tenure.Check(ctx); err != nil {
 		return err
 	}
-	tag, err := j.tail.Marks().Logged.Position.Tag().Next(0) // no other site gives out tags of this history
+	tag, err := j.Tail.Marks().Logged.Position.Tag().Next(0) // no other site gives out tags of this history
 	if err != nil {
 		return err
 	}
 	if _, err := j.claim(ctx, tag, events.TagOpened); err != nil {
 		return err
 	}
-	return j.tail.Drain(ctx)
+	return j.Tail.Drain(ctx)
 }
 
 // claim logs a tag behind the log's end. The first one brings the writer.
 func (j *localJournal) claim(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error) {
-	claim := j.directory.newClaim(tag, reason, j.tail)
-	err := appendClaim(ctx, j.log, j.tail, j.directory.localSubject(), claim, func() {
+	claim := j.directory.newClaim(tag, reason, j.Tail)
+	err := appendClaim(ctx, j.Journal, j.Tail, j.directory.localSubject(), claim, func() {
 		if j.writer == nil {
-			j.writer = newWriter(j.replica, j.log, j.tail, j.directory.localSubject(), j.directory.service.deps.Settings, claim.Mark)
+			j.writer = newWriter(j.Replica, j.Journal, j.Tail, j.directory.localSubject(), j.directory.service.deps.Settings, claim.Mark)
 			j.writer.claim, j.writer.full = j.claim, j.becameFull
 		}
 	})
@@ -153,7 +145,7 @@ func (j *localJournal) becameFull(why error) {
 		return
 	}
 	j.full.Store(&why)
-	j.tail.Press()
+	j.Tail.Press()
 }
 
 // contentName is the name of the image that holds a local image's content. Numbers, unlike names, never change
@@ -161,11 +153,11 @@ func (j *localJournal) becameFull(why error) {
 func contentName(id events.ImageID) string { return strconv.FormatUint(uint64(id), 10) }
 
 // over reports whether it has ended.
-func (j *localJournal) over() bool { return isClosed(j.ended) }
+func (j *localJournal) over() bool { return isClosed(j.Ended()) }
 
 // close makes safe what was taken, or says why it could not.
 func (j *localJournal) close() error {
 	j.stop()
-	<-j.ended
+	<-j.Ended()
 	return j.err
 }

@@ -81,19 +81,19 @@ func (s *localImages) movable(image *replica.Image) error {
 // understood refuses the feature while a known copy would stop at it.
 func (s *localImages) understood(toLocal bool) error {
 	d := s.life.directory
-	oldest := d.service.clients.Oldest(d.id, "")
+	oldest := d.service.clients.Oldest(d.dir.ID, "")
 	if !toLocal || oldest.Reads >= events.RevisionLocal {
 		return nil
 	}
 	return fault.New(fault.Busy,
 		"the copy %s, or one that follows it, has not said that it understands the feature %s: let it connect with a version that does, or give that copy up (`%s`)",
-		oldest.Client, events.FeatureLocal, advice.Command("journal", "disconnect", d.name.String(), "--client", oldest.Client))
+		oldest.Client, events.FeatureLocal, advice.Command("journal", "disconnect", d.dir.Name.String(), "--client", oldest.Client))
 }
 
 // emptyMirrored discards what local images hold in the directory's own history, and so at all sites.
 func (s *localImages) emptyMirrored(ctx context.Context) error {
-	for _, info := range s.life.replica.Images() {
-		image, ok := s.life.replica.Image(info.ID)
+	for _, info := range s.life.Replica.Images() {
+		image, ok := s.life.Replica.Image(info.ID)
 		if !ok || !info.Local() || s.moves(info.ID) || image.ReadOnly() || info.Aside != nil {
 			continue
 		}
@@ -146,11 +146,11 @@ func (s *localImages) allowed(intent events.Event) error {
 		}
 	}
 	for _, id := range needed {
-		if image, ok := s.life.replica.Image(id); ok && image.Local() {
+		if image, ok := s.life.Replica.Image(id); ok && image.Local() {
 			return s.errLocal(image)
 		}
 	}
-	if image, ok := s.life.replica.Image(changed); ok && s.moves(changed) {
+	if image, ok := s.life.Replica.Image(changed); ok && s.moves(changed) {
 		return errMoving(image.Name())
 	}
 	return nil
@@ -169,5 +169,5 @@ func (s *localImages) inHistory(image *replica.Image) error {
 
 func (s *localImages) errLocal(image *replica.Image) error {
 	return fault.New(fault.Busy, "image %q is local, so its content is no part of the directory's history; `%s` makes it one",
-		image.Name(), advice.Command("image", "feature", "disable", s.life.directory.name.Join(image.Name()), events.FeatureLocal))
+		image.Name(), advice.Command("image", "feature", "disable", s.life.Dir.Name.Join(image.Name()), events.FeatureLocal))
 }

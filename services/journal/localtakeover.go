@@ -19,10 +19,10 @@ import (
 // that went on there must not find its old swap again: it might resume from it. This comes before the claim, after
 // which nothing tells that the content is old.
 func (s *localImages) dropStale(ctx context.Context) error {
-	if tag := s.life.replica.Tag(); tag == nil || tag.Site == s.life.directory.service.deps.Node.Site.UUID {
+	if tag := s.life.Replica.Tag(); tag == nil || tag.Site == s.life.directory.service.deps.Node.Site.UUID {
 		return nil
 	}
-	return s.life.directory.localPlace().GiveUp(ctx, holder.AnotherPrimary)
+	return s.life.Dir.Local().GiveUp(ctx, holder.AnotherPrimary)
 }
 
 // keeper returns the last tag under which a directory was served; a demotion may be claimed at any node.
@@ -39,11 +39,11 @@ func keeper(tags []events.TagClaimed) (last events.TagClaimed) {
 // fails so does the opening, and policy gives the directory back when that node returns. A promotion by force
 // waits for nobody.
 func (s *localImages) takeOver(ctx context.Context, reason events.TagReason) error {
-	d, last := s.life.directory, keeper(s.life.replica.Tags())
-	if node := d.service.deps.Node; last.Site != node.Site.UUID || last.Node == node.Name || !s.life.replica.HasLocal() {
+	d, last := s.life.directory, keeper(s.life.Replica.Tags())
+	if node := d.service.deps.Node; last.Site != node.Site.UUID || last.Node == node.Name || !s.life.Replica.HasLocal() {
 		return nil
 	}
-	log, err := d.service.deps.Bus.State(ctx, d.localPlace().Stream)
+	log, err := d.service.deps.Bus.State(ctx, d.dir.Local().Stream)
 	if err == nil && log.Last == 0 { // every opening leaves a tag: it is not to be taken for one of empty images
 		err = tail.ErrLostTail
 	}
@@ -53,12 +53,12 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason) err
 	switch {
 	case err == nil, ctx.Err() != nil, takenOver(err):
 		return err
-	case reason == events.TagForced && beyondRepair(err), d.service.stranded.abandoned(d.id, last.Tag):
-		return d.localPlace().GiveUp(ctx, "it was at node "+last.Node)
+	case reason == events.TagForced && beyondRepair(err), d.service.stranded.abandoned(d.dir.ID, last.Tag):
+		return d.dir.Local().GiveUp(ctx, "it was at node "+last.Node)
 	}
-	d.log.Warn("the content of local images cannot be had here", "error", err)
+	d.dir.Log.Warn("the content of local images cannot be had here", "error", err)
 	return fault.New(fault.NotReady, "the content of its local images is at node %s, which has to open it; only if that is gone for good, %s gives the content up",
-		last.Node, advice.ResetLocal(d.name))
+		last.Node, advice.ResetLocal(d.dir.Name))
 }
 
 // stranded are the directories that this node could not take over for want of their local images. What an operator

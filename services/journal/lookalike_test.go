@@ -38,7 +38,7 @@ func TestNewNamesDoNotLookLikeOthers(t *testing.T) {
 		}
 	}
 	_, err := l.operations.run(ctx, operation{isolation: sharing, intend: func() (events.Event, error) {
-		return events.ImageCreated{Image: l.replica.NextImageID(), Name: decomposed, Size: 1 << 20, ObjectSize: 4 << 20}, nil
+		return events.ImageCreated{Image: l.Replica.NextImageID(), Name: decomposed, Size: 1 << 20, ObjectSize: 4 << 20}, nil
 	}})
 	if err != nil {
 		t.Fatalf("an entry with such a name: %v", err)

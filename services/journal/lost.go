@@ -28,18 +28,18 @@ func (d *directory) rest(ctx context.Context, wait time.Duration, why error) (re
 		return false
 	}
 	t, given := newRecoveryLock(), make(chan struct{})
-	stop, err := api.Serve(ctx, d.service.deps.Bus.Conn(), d.log,
-		api.OnLong(api.HolderSubject(d.id, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(api.Progress)) (lost api.JournalLost, err error) {
+	stop, err := d.dir.Serve(ctx,
+		api.OnLong(api.HolderSubject(d.dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(api.Progress)) (lost api.JournalLost, err error) {
 			err = t.have(ctx, func() (bool, error) {
 				lost, err = d.salvage(ctx, d.openClosed)
 				return false, d.refuse(err)
 			})
 			return lost, err
 		}),
-		api.OnLong(api.HolderSubject(d.id, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(api.Progress)) (reply api.JournalResetReply, err error) {
+		api.OnLong(api.HolderSubject(d.dir.ID, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(api.Progress)) (reply api.JournalResetReply, err error) {
 			err = t.have(ctx, func() (bool, error) {
 				if reply, err = d.giveUpJournal(ctx, r.Discard); err != nil {
-					return false, fmt.Errorf("reset the journal of %s: %w", d.name, err)
+					return false, fmt.Errorf("reset the journal of %s: %w", d.dir.Name, err)
 				}
 				close(given)
 				return true, nil
@@ -47,7 +47,7 @@ func (d *directory) rest(ctx context.Context, wait time.Duration, why error) (re
 			return reply, err
 		}))
 	if err != nil {
-		d.log.Warn("a reset of the journal cannot be asked for", "error", err)
+		d.dir.Log.Warn("a reset of the journal cannot be asked for", "error", err)
 		beat.Sleep(ctx, wait)
 		return false
 	}
@@ -102,7 +102,7 @@ func (c closed) giveUpTo(ctx context.Context, last uint64) error {
 }
 
 func (d *directory) openClosed(ctx context.Context) (closed, error) {
-	r, err := replica.Open(d.service.deps.FS, d.service.deps.Node.ReplicaDir(d.id))
+	r, err := replica.Open(d.service.deps.FS, d.dir.Folder())
 	if err != nil {
 		return closed{}, err
 	}
@@ -156,7 +156,7 @@ func (p journalPart) without(applied events.Position) (journalPart, bool) {
 
 // carry has a part of the journal applied and in a checkpoint, and returns up to where it was applied.
 func (d *directory) carry(ctx context.Context, c closed, part journalPart) (applied events.Position, err error) {
-	t := tail.New(tail.Config{Replica: c.Replica, Log: c.log, Logger: d.log})
+	t := tail.New(tail.Config{Replica: c.Replica, Log: c.log, Logger: d.dir.Log})
 	running, stop := context.WithCancel(ctx)
 	ended := make(chan error, 1)
 	go func() { ended <- t.Run(running) }()
@@ -178,7 +178,7 @@ func (d *directory) carry(ctx context.Context, c closed, part journalPart) (appl
 	stop()
 	<-ended //nolint:errcheck // who waited for the tail has its error
 	applied = t.Marks().Applied.Position
-	d.log.Info("the journal was carried into the copy as far as it goes", "position", applied.String(), "ends", why)
+	d.dir.Log.Info("the journal was carried into the copy as far as it goes", "position", applied.String(), "ends", why)
 	return applied, err
 }
 
@@ -210,7 +210,7 @@ func (d *directory) held(state bus.State) api.JournalLost {
 	if state.Last >= state.First {
 		lost.Messages, lost.Since = state.Last+1-state.First, events.InstantOf(state.Since)
 	}
-	for _, c := range d.service.clients.Others(d.id) {
+	for _, c := range d.service.clients.Others(d.dir.ID) {
 		if c.State != events.ClientDisconnected {
 			lost.Clients = append(lost.Clients, c.Client)
 		}
@@ -235,7 +235,7 @@ func (d *directory) giveUpJournal(ctx context.Context, discard bool) (reply api.
 	if err != nil {
 		return reply, errors.Join(err, c.Close())
 	}
-	keeping, err := d.service.shared.Keep(ctx, d.name, d.id, c.log, discard)
+	keeping, err := d.service.shared.Keep(ctx, d.dir.Name, d.dir.ID, c.log, discard)
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, keeping.Abandon(ctx))
@@ -249,7 +249,7 @@ func (d *directory) giveUpJournal(ctx context.Context, discard bool) (reply api.
 		return reply, fault.New(fault.NoSpace, "%w; the journal holds what the images lack: make room, or drop it with --discard", why)
 	}
 	// To keep it took its time: another node may write to the journal by now. What came behind its end stays.
-	if err := d.tenure.Check(ctx); err != nil {
+	if err := d.dir.Tenure.Check(ctx); err != nil {
 		return reply, err
 	}
 	if err := d.disconnectAll(ctx); err != nil {
@@ -263,14 +263,14 @@ func (d *directory) giveUpJournal(ctx context.Context, discard bool) (reply api.
 	if !lost.Lost {
 		what = fmt.Sprintf("the images have all that was written up to %v", mark.Position)
 	}
-	d.log.Warn("the journal was given up", "position", mark.Position.String(), "lost", lost.Lost, "kept", keeping.Reply().Kept)
-	d.note(events.JournalReset, mark, what)
+	d.dir.Log.Warn("the journal was given up", "position", mark.Position.String(), "lost", lost.Lost, "kept", keeping.Reply().Kept)
+	d.dir.NoteAt("", events.JournalReset, mark, what)
 	return keeping.Reply(), nil
 }
 
 // disconnectAll makes the journal wait for no client but the copy here.
 func (d *directory) disconnectAll(ctx context.Context) error {
-	_, err := d.service.clients.Disconnect(ctx, d.service.deps.Bus, d.id, "")
+	_, err := d.service.clients.Disconnect(ctx, d.service.deps.Bus, d.dir.ID, "")
 	if coded := (*fault.Error)(nil); errors.As(err, &coded) && coded.Code == fault.NotFound {
 		return nil // there is none
 	}

@@ -61,8 +61,8 @@ func TestResetOfADamagedJournal(t *testing.T) {
 	written := pattern(1, 4096)
 	write(t, open(t, s, "vms/prod/disk0"), written, 0, true)
 	stop()
-	log, last, site := d.life.log, d.life.tail.LastSequence(), at.Node.Site.Name
-	if _, err := log.Append(t.Context(), events.EntriesSubject(site, d.id), []byte("\x9bnot a message"), last); err != nil {
+	log, last, site := d.life.Journal, d.life.Tail.LastSequence(), at.Node.Site.Name
+	if _, err := log.Append(t.Context(), events.EntriesSubject(site, d.dir.ID), []byte("\x9bnot a message"), last); err != nil {
 		t.Fatal(err)
 	}
 	held := messagesIn(t, at, log.Name())
@@ -93,11 +93,11 @@ func TestResetOfADamagedJournal(t *testing.T) {
 		t.Error("what the journal held before the damage is not there")
 	}
 
-	name := events.KeptStream(d.name, d.id)
+	name := events.KeptStream(d.dir.Name, d.dir.ID)
 	if kept := messagesIn(t, at, name); len(kept) != len(held) || !bytes.Equal(kept[len(kept)-1], held[len(held)-1]) {
 		t.Errorf("%d of %d messages are kept as %q", len(kept), len(held), reply.Kept)
 	}
-	discard := api.JournalDiscardRequest{DirectoryName: d.name, Directory: d.id, Kept: reply.Kept}
+	discard := api.JournalDiscardRequest{DirectoryName: d.dir.Name, Directory: d.dir.ID, Kept: reply.Kept}
 	for _, want := range []fault.Code{"", fault.NotFound} {
 		_, err := api.Call[api.Nothing](t.Context(), at.Bus.Conn(), api.JournalDiscard, discard)
 		if (err == nil) != (want == "") || err != nil && fault.CodeOf(err) != want {
@@ -138,14 +138,14 @@ func TestResetByAFencedNode(t *testing.T) {
 	t.Parallel()
 	at, _, d, stop := owning(t, 1<<20)
 	stop()
-	held := messagesIn(t, at, d.life.log.Name())
+	held := messagesIn(t, at, d.life.Journal.Name())
 	s, _ := start(t, at)
 	late := newDirectory(s, asMaster())
-	at.Fence(t, d.id, asMaster().Epoch)
+	at.Fence(t, d.dir.ID, asMaster().Epoch)
 	if _, err := late.giveUpJournal(t.Context(), true); !errors.Is(err, tail.ErrFenced) {
 		t.Errorf("it is not refused: %v", err)
 	}
-	if left := messagesIn(t, at, d.life.log.Name()); len(left) != len(held) {
+	if left := messagesIn(t, at, d.life.Journal.Name()); len(left) != len(held) {
 		t.Errorf("%d of %d messages are left", len(left), len(held))
 	}
 }

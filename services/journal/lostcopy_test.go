@@ -24,12 +24,12 @@ func TestCopyWithoutMetadataIsKept(t *testing.T) {
 	create(t, d, "disk0", 1<<20)
 	stop()
 
-	dir := at.Node.ReplicaDir(d.id)
+	dir := at.Node.ReplicaDir(d.dir.ID)
 	meta, aside := filepath.Join(dir, "meta.db"), filepath.Join(t.TempDir(), "meta.db")
 	wantNil(t, os.Rename(meta, aside))
 	s, stop = start(t, at)
 	request := &events.AcquireRequested{
-		Assignment: events.Assignment{Directory: d.id, Role: events.Master}, Pool: d.name.Pool, Path: d.name.Path,
+		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master}, Pool: d.dir.Name.Pool, Path: d.dir.Name.Path,
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
 	defer cancel()
@@ -38,7 +38,7 @@ func TestCopyWithoutMetadataIsKept(t *testing.T) {
 	}
 	for _, remove := range []bool{false, true} {
 		_, _, err := s.Release(ctx, &events.ReleaseRequested{
-			Assignment: request.Assignment, Pool: d.name.Pool, Path: d.name.Path, Demote: !remove, Remove: remove, IfEmpty: remove,
+			Assignment: request.Assignment, Pool: d.dir.Name.Pool, Path: d.dir.Name.Path, Demote: !remove, Remove: remove, IfEmpty: remove,
 		})
 		if (err != nil) != remove {
 			t.Errorf("release, to remove what is empty: %v: %v", remove, err)
@@ -51,7 +51,7 @@ func TestCopyWithoutMetadataIsKept(t *testing.T) {
 
 	wantNil(t, os.Rename(aside, meta))
 	s, _ = start(t, at)
-	if d = acquire(t, s); len(d.life.replica.Images()) != 1 {
+	if d = acquire(t, s); len(d.life.Replica.Images()) != 1 {
 		t.Error("the image is gone")
 	}
 }

@@ -72,22 +72,22 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	held := map[events.DirectoryID]written{}
-	for _, d := range m.service.held() {
-		before := m.written[d.id]
-		held[d.id] = before
+	for _, d := range m.service.directories.All() {
+		before := m.written[d.dir.ID]
+		held[d.dir.ID] = before
 		l, err := d.current()
 		if err != nil {
-			ch <- prometheus.MustNewConstMetric(m.ready, prometheus.GaugeValue, 0, holder.Labels(d.name)...)
+			ch <- prometheus.MustNewConstMetric(m.ready, prometheus.GaugeValue, 0, holder.Labels(d.dir.Name)...)
 			continue
 		}
-		ch <- prometheus.MustNewConstMetric(m.ready, prometheus.GaugeValue, 1, holder.Labels(d.name)...)
-		held[d.id] = m.collect(ch, d, l, before)
+		ch <- prometheus.MustNewConstMetric(m.ready, prometheus.GaugeValue, 1, holder.Labels(d.dir.Name)...)
+		held[d.dir.ID] = m.collect(ch, d, l, before)
 	}
 	m.written = held // no more is kept of one that is held no more
 }
 
 func (m *metrics) collect(ch chan<- prometheus.Metric, d *directory, l *life, before written) written {
-	marks, labels := l.tail.Marks(), holder.Labels(d.name)
+	marks, labels := l.Tail.Marks(), holder.Labels(d.dir.Name)
 	sum := before.next(marks.Logged)
 	ch <- prometheus.MustNewConstMetric(m.entries, prometheus.CounterValue, float64(sum.entries), labels...)
 	ch <- prometheus.MustNewConstMetric(m.bytes, prometheus.CounterValue, float64(sum.bytes), labels...)

@@ -1,7 +1,6 @@
 package journal
 
 import (
-	"context"
 	"time"
 
 	"tidemark/events"
@@ -10,23 +9,6 @@ import (
 // closingTime is how long a directory waits, before it is closed for its clients, until
 // listeners can know.
 const closingTime = time.Second
-
-// note has a turn in the directory's life noted. Nothing depends on it.
-func (d *directory) note(what events.Lifecycle, mark events.Mark, detail string) {
-	d.noteWith("", what, mark, detail)
-}
-
-// noteWith is note of a turn that is about a client of the journal, or another site.
-func (d *directory) noteWith(with string, what events.Lifecycle, mark events.Mark, detail string) (stored <-chan struct{}) {
-	return d.service.shared.Note(events.LifecycleNoted{
-		Directory: d.id, Pool: d.name.Pool, Path: d.name.Path, What: what, With: with, Mark: mark, Detail: detail,
-	})
-}
-
-// lasts reports whether a turn was noted, perhaps by an earlier owner, and has not ended.
-func (d *directory) lasts(ctx context.Context, with string, what events.Lifecycle) bool {
-	return d.service.shared.Lasts(ctx, events.LifecycleNoted{Directory: d.id, What: what, With: with})
-}
 
 // announceClosing notes that the directory will be closed for its clients, once in each
 // life. The channel is closed when that is stored, nil if there is nothing to say.
@@ -37,7 +19,7 @@ func (d *directory) announceClosing() (stored <-chan struct{}) {
 		return nil
 	}
 	if d.closing.life != d.life {
-		d.closing = closing{d.life, d.noteWith("", events.Closing, d.life.tail.Marks().Committed, "")}
+		d.closing = closing{d.life, d.dir.NoteAt("", events.Closing, d.life.Tail.Marks().Committed, "")}
 	}
 	return d.closing.stored
 }
@@ -65,7 +47,7 @@ func (d *directory) awaitAnnounced() {
 // announceClosed notes that the directory is closed, if it was open.
 func (d *directory) announceClosed() {
 	if mark := d.committed(); mark != (events.Mark{}) {
-		d.note(events.Closed, mark, "")
+		d.dir.NoteAt("", events.Closed, mark, "")
 	}
 }
 
@@ -76,5 +58,5 @@ func (d *directory) committed() events.Mark {
 	if d.life == nil {
 		return events.Mark{}
 	}
-	return d.life.tail.Marks().Committed
+	return d.life.Tail.Marks().Committed
 }

@@ -28,9 +28,9 @@ func TestLogEndsInsideARun(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	image, _ := l.replica.Image(1)
-	tag, end, log, seq := l.claim.Load().Tag, l.tail.Marks().Logged, l.log, l.tail.LastSequence()
-	subject := events.EntriesSubject("east", d.id)
+	image, _ := l.Replica.Image(1)
+	tag, end, log, seq := l.claim.Load().Tag, l.Tail.Marks().Logged, l.Journal, l.Tail.LastSequence()
+	subject := events.EntriesSubject("east", d.dir.ID)
 	version := image.ObjectVersion(0)
 	stop()
 

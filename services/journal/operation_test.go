@@ -112,7 +112,7 @@ func unfinished(t *testing.T, c operationCase, was []byte, demote bool) {
 	stop()
 	s, _ = start(t, at)
 	d = acquire(t, s)
-	if left := d.life.replica.Unfinished(); len(left) != 0 {
+	if left := d.life.Replica.Unfinished(); len(left) != 0 {
 		t.Errorf("unfinished: %+v", left)
 	}
 	c.check(t, s, at, d)
@@ -144,7 +144,7 @@ func TestUnfinishedOperationFails(t *testing.T) {
 	if finish.Started != begun.position || finish.Failure != string(fault.Busy) || len(ended.Before) != 0 {
 		t.Errorf("%+v ended by %+v", begun, ended)
 	}
-	if left := d.life.replica.Unfinished(); len(left) != 0 {
+	if left := d.life.Replica.Unfinished(); len(left) != 0 {
 		t.Errorf("unfinished: %+v", left)
 	}
 	if got := snapshotsOf(t, at, d, "disk0"); !got["safe"].Protected {
@@ -262,8 +262,8 @@ func TestRefusedOperationStaysRefused(t *testing.T) {
 	cut.arm(0)
 	want := pattern(2, 4096)
 	write(t, open(t, s, "vms/prod/disk0"), want, 0, true)
-	wantNil(t, d.life.tail.Drain(t.Context()))
-	if left := d.life.replica.Unfinished(); len(left) != 0 {
+	wantNil(t, d.life.Tail.Drain(t.Context()))
+	if left := d.life.Replica.Unfinished(); len(left) != 0 {
 		t.Errorf("a write went ahead of the end of %+v", left)
 	}
 	stop()
@@ -305,10 +305,10 @@ func TestOperationThatEndsWithItsLifeIsLeftToTheNext(t *testing.T) {
 	}
 	s, _ := start(t, at)
 	d = acquire(t, s)
-	if left := d.life.replica.Unfinished(); len(left) != 0 {
+	if left := d.life.Replica.Unfinished(); len(left) != 0 {
 		t.Errorf("unfinished: %+v", left)
 	}
-	if image, _ := d.life.replica.Lookup("disk0"); image.Metadata()["k"] != "v" {
+	if image, _ := d.life.Replica.Lookup("disk0"); image.Metadata()["k"] != "v" {
 		t.Error("what was started did not come true")
 	}
 }

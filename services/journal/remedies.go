@@ -23,7 +23,7 @@ func (d *directory) remedied(err error) error {
 	case fault.CodeOf(err) == fault.Corrupt:
 		here.Broken = true
 	default:
-		return space.Named(err, d.service.deps.Node.ReplicaDir(d.id))
+		return space.Named(err, d.dir.Folder())
 	}
 	if errors.Is(err, events.ErrFormat) {
 		err = fmt.Errorf("%w; a newer version of Tidemark has written it: start that one", err)
@@ -31,21 +31,21 @@ func (d *directory) remedied(err error) error {
 	replicas := d.replicas()
 	if len(replicas) > 0 {
 		others := append([]advice.Place{here}, replicas[1:]...)
-		err = fmt.Errorf("%w; or `%s` goes on with the replica of site %s", err, advice.Keep(d.name, replicas[0], others...), replicas[0].Site)
+		err = fmt.Errorf("%w; or `%s` goes on with the replica of site %s", err, advice.Keep(d.dir.Name, replicas[0], others...), replicas[0].Site)
 	}
 	if here.Lost {
-		err = fmt.Errorf("%w; or `%s` gives up what the journal lacks", err, advice.Keep(d.name, here, replicas...))
+		err = fmt.Errorf("%w; or `%s` gives up what the journal lacks", err, advice.Keep(d.dir.Name, here, replicas...))
 	}
 	return err
 }
 
 // replicas are the other sites that follow the directory, that which has most first.
 func (d *directory) replicas() []advice.Place {
-	clients := d.service.clients.Others(d.id)
+	clients := d.service.clients.Others(d.dir.ID)
 	slices.SortStableFunc(clients, func(a, b events.PositionCommitted) int {
 		return cmp.Compare(b.Mark.Position, a.Mark.Position)
 	})
-	peers := d.service.clients.Peers.Receivable(d.name.Pool)
+	peers := d.service.clients.Peers.Receivable(d.dir.Name.Pool)
 	var found []advice.Place
 	for _, c := range clients {
 		i := slices.IndexFunc(peers, func(p events.PeerAdded) bool { return p.Peer == c.Site })

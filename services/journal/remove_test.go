@@ -22,7 +22,7 @@ func TestOnlyWhatIsEmptyIsRemoved(t *testing.T) {
 	remove := func() error {
 		t.Helper()
 		_, quiesced, err := s.Release(t.Context(), &events.ReleaseRequested{
-			Assignment: events.Assignment{Directory: d.id, Role: events.Master}, Pool: "vms", Path: "/prod", Remove: true, IfEmpty: true,
+			Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master}, Pool: "vms", Path: "/prod", Remove: true, IfEmpty: true,
 		})
 		if (err == nil) != quiesced {
 			t.Errorf("quiesced %v, %v", quiesced, err)
@@ -35,7 +35,7 @@ func TestOnlyWhatIsEmptyIsRemoved(t *testing.T) {
 	}
 	// Nobody holds it, and its copy is gone: the log has the image all the same.
 	stop()
-	if err := replica.Destroy(vfs.OS(), at.Node.ReplicaDir(d.id)); err != nil {
+	if err := replica.Destroy(vfs.OS(), at.Node.ReplicaDir(d.dir.ID)); err != nil {
 		t.Fatal(err)
 	}
 	s, _ = start(t, at)
@@ -51,10 +51,10 @@ func TestOnlyWhatIsEmptyIsRemoved(t *testing.T) {
 			t.Errorf("an empty directory is not removed: %v", err)
 		}
 	}
-	if _, err := replica.Open(vfs.OS(), at.Node.ReplicaDir(d.id)); !errors.Is(err, replica.ErrNotFound) {
+	if _, err := replica.Open(vfs.OS(), at.Node.ReplicaDir(d.dir.ID)); !errors.Is(err, replica.ErrNotFound) {
 		t.Errorf("its copy is still there: %v", err)
 	}
-	if _, err := at.Bus.ExistingLog(t.Context(), events.JournalStream(d.name, d.id)); !errors.Is(err, bus.ErrNotFound) {
+	if _, err := at.Bus.ExistingLog(t.Context(), events.JournalStream(d.dir.Name, d.dir.ID)); !errors.Is(err, bus.ErrNotFound) {
 		t.Errorf("its journal is still there: %v", err)
 	}
 }

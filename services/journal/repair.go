@@ -36,13 +36,13 @@ func (l *life) repairImage(ctx context.Context, r api.ImageRequest, tell func(ap
 	}
 	others, closeAll, unreached := l.directory.others(ctx)
 	defer closeAll()
-	return holder.Repair{Replica: l.replica, Others: others, Unreached: unreached}.Image(ctx, image, tell)
+	return holder.Repair{Replica: l.Replica, Others: others, Unreached: unreached}.Image(ctx, image, tell)
 }
 
 // others connects to the sites that may have copies of the directory. Why some could not be
 // reached is returned too.
 func (d *directory) others(ctx context.Context) (others []holder.Holding, closeAll func(), unreached error) {
-	for _, peer := range d.service.clients.Peers.Receivable(d.name.Pool) {
+	for _, peer := range d.service.clients.Peers.Receivable(d.dir.Name.Pool) {
 		at, err := d.reach(ctx, peer)
 		if err != nil {
 			unreached = errors.Join(unreached, fmt.Errorf("site %s: %w", peer.Site, err))
@@ -64,13 +64,13 @@ func (d *directory) reach(ctx context.Context, peer events.PeerAdded) (holder.Ho
 	if err != nil {
 		return at, err
 	}
-	at.Conn, err = bus.Reach(peer.URL, append(options, nats.Name("tidemark repair of "+d.name.String()), nats.Timeout(repairDialTime))...)
+	at.Conn, err = bus.Reach(peer.URL, append(options, nats.Name("tidemark repair of "+d.dir.Name.String()), nats.Timeout(repairDialTime))...)
 	if err != nil {
 		return at, peers.Refused(err, "the key of this site")
 	}
 	ctx, cancel := context.WithTimeout(ctx, repairDialTime)
 	defer cancel()
-	there, err := api.ResolveAt(ctx, at.Conn, peer, d.name)
+	there, err := api.ResolveAt(ctx, at.Conn, peer, d.dir.Name)
 	if err != nil {
 		at.Conn.Close()
 	}

@@ -111,9 +111,9 @@ func (v vitals) hearing(at time.Time) vitals {
 // observe brings the roster up to date.
 func (c *clientCare) observe(ctx context.Context) {
 	l, now := c.life, time.Now()
-	head := l.tail.Marks().Logged
+	head := l.Tail.Marks().Logged
 	all := map[string]vitals{}
-	for _, f := range l.directory.service.clients.Others(l.directory.id) {
+	for _, f := range l.directory.service.clients.Others(l.Dir.ID) {
 		v, known := l.roster.vitals(f.Client, now)
 		switch {
 		case f.Mark.Position >= head.Position:
@@ -121,12 +121,12 @@ func (c *clientCare) observe(ctx context.Context) {
 		case !known, v.dated != f.Mark.Position && v.behind(f, now) > commitSlack:
 			// The estimate counts a pause between two writes as lag; the journal knows better.
 			v.lacking, v.dated = f.Mark.Time.Time(), f.Mark.Position
-			if next, err := tail.FirstAfter(ctx, l.log, f.Mark); err == nil {
+			if next, err := tail.FirstAfter(ctx, l.Journal, f.Mark); err == nil {
 				v.lacking = next.Ends().Time.Time()
 			}
 		}
 		v.alarmed = c.alarmed[f.Client]
-		all[f.Client] = v.hearing(l.heads.Journal().Heard(f.Client))
+		all[f.Client] = v.hearing(l.Heads.Journal().Heard(f.Client))
 	}
 	l.roster.replace(all)
 }
@@ -134,7 +134,7 @@ func (c *clientCare) observe(ctx context.Context) {
 // replication describes each site by its best client: a replica that has moved to another node
 // leaves a silent one behind.
 func (l *life) replication(clients []events.PositionCommitted, head events.Mark) api.Replication {
-	peers, pool, now := l.directory.service.clients.Peers, l.directory.name.Pool, time.Now()
+	peers, pool, now := l.directory.service.clients.Peers, l.Dir.Name.Pool, time.Now()
 	if !peers.Enabled(pool) {
 		return api.Replication{}
 	}
@@ -142,7 +142,7 @@ func (l *life) replication(clients []events.PositionCommitted, head events.Mark)
 	for _, f := range clients {
 		if peer, ok := peers.Find(pool, f.Site); ok {
 			v, _ := l.roster.vitals(f.Client, now)
-			v = v.hearing(l.heads.Journal().Heard(f.Client))
+			v = v.hearing(l.Heads.Journal().Heard(f.Client))
 			r := v.judge(f, head, now)
 			r.Site, r.SameSite = peer.Site, peer.SameSite
 			if r.Unheard == 0 || !l.directory.lacksCopy(f.Site, v.heard) { // else it was removed there, and could not say so

@@ -15,17 +15,17 @@ func TestFormerPrimaryIsAwaited(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)
 	for site, direction := range map[string]events.Direction{"west": events.ReceiveAndSend, "north": events.ReceiveOnly} {
-		wantNil(t, s.clients.Peers.Evolve(0, &events.PeerAdded{Pool: d.name.Pool, Peer: site + "-uuid", Site: site, Direction: direction}))
+		wantNil(t, s.clients.Peers.Evolve(0, &events.PeerAdded{Pool: d.dir.Name.Pool, Peer: site + "-uuid", Site: site, Direction: direction}))
 	}
-	mark := d.life.tail.Marks().Logged
+	mark := d.life.Tail.Marks().Logged
 	for _, site := range []string{"west-uuid", "north-uuid", "unknown", at.Node.Site.UUID} {
 		last := &events.TagClaimed{Site: site, Node: "n1"}
-		wantNil(t, s.clients.AwaitReturn(t.Context(), at.Bus, d.id, d.name.Pool, last, mark))
+		wantNil(t, s.clients.AwaitReturn(t.Context(), at.Bus, d.dir.ID, d.dir.Name.Pool, last, mark))
 	}
 	want := func(names ...string) {
 		t.Helper()
 		var got []string
-		for _, f := range s.clients.Others(d.id) {
+		for _, f := range s.clients.Others(d.dir.ID) {
 			got = append(got, f.Client)
 		}
 		if !slices.Equal(got, names) {
@@ -33,7 +33,7 @@ func TestFormerPrimaryIsAwaited(t *testing.T) {
 		}
 	}
 	want("west.n1")
-	gate := holder.Gate{Service: s.shared, Tail: d.life.tail}
+	gate := holder.Gate{Service: s.shared, Tail: d.life.Tail}
 	wantNil(t, gate.Register(t.Context(), client(d, "west.n2", "west-uuid", mark)))
 	want("west.n2")
 	wantNil(t, gate.Register(t.Context(), client(d, "west.n3", "west-uuid", mark))) // both follow
@@ -45,18 +45,18 @@ func TestFormerPrimaryIsAwaited(t *testing.T) {
 func TestFormerPrimaryReturnsBeyondTheLimits(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)
-	wantNil(t, s.clients.Peers.Evolve(0, &events.MirrorEnabled{Pool: d.name.Pool}))
-	wantNil(t, s.clients.Peers.Evolve(0, &events.PeerAdded{Pool: d.name.Pool, Peer: "west-uuid", Site: "west"}))
-	mark := d.life.tail.Marks().Logged
+	wantNil(t, s.clients.Peers.Evolve(0, &events.MirrorEnabled{Pool: d.dir.Name.Pool}))
+	wantNil(t, s.clients.Peers.Evolve(0, &events.PeerAdded{Pool: d.dir.Name.Pool, Peer: "west-uuid", Site: "west"}))
+	mark := d.life.Tail.Marks().Logged
 	last := &events.TagClaimed{Site: "west-uuid", Node: "n1"}
-	wantNil(t, s.clients.AwaitReturn(t.Context(), at.Bus, d.id, d.name.Pool, last, mark))
-	for _, f := range s.clients.Others(d.id) {
+	wantNil(t, s.clients.AwaitReturn(t.Context(), at.Bus, d.dir.ID, d.dir.Name.Pool, last, mark))
+	for _, f := range s.clients.Others(d.dir.ID) {
 		wantNil(t, newClientCare(d.life).act(t.Context(), f, lagDisconnect, "it was away"))
 	}
-	if left := s.clients.Others(d.id); len(left) > 0 {
+	if left := s.clients.Others(d.dir.ID); len(left) > 0 {
 		t.Errorf("the journal still waits for %v", left)
 	}
-	begun, err := api.Call[holder.SyncBeginReply](t.Context(), at.Bus.Conn(), api.HolderSubject(d.id, api.SyncBegin),
+	begun, err := api.Call[holder.SyncBeginReply](t.Context(), at.Bus.Conn(), api.HolderSubject(d.dir.ID, api.SyncBegin),
 		api.SyncBeginRequest{Client: "west.n1", Site: "west-uuid", Mark: mark})
 	wantNil(t, err)
 	if begun.Disconnected {

@@ -81,7 +81,7 @@ type logEntry struct {
 // journalOf reads a directory's log from its first message to its last.
 func journalOf(t testing.TB, at *sitetest.Site, d *directory) []logEntry {
 	t.Helper()
-	log, err := at.Bus.ExistingLog(t.Context(), events.JournalStream(d.name, d.id))
+	log, err := at.Bus.ExistingLog(t.Context(), events.JournalStream(d.dir.Name, d.dir.ID))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -138,7 +138,7 @@ func call[Reply any](t testing.TB, at *sitetest.Site, d *directory, request stri
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
 	defer cancel()
-	return api.Call[Reply](ctx, at.Bus.Conn(), api.HolderSubject(d.id, request), body)
+	return api.Call[Reply](ctx, at.Bus.Conn(), api.HolderSubject(d.dir.ID, request), body)
 }
 
 // must is call for a request that is not refused.

@@ -58,15 +58,15 @@ type roomWatch struct {
 // run looks now and then until ctx ends.
 func (r *roomWatch) run(ctx context.Context) error {
 	d := r.life.directory
-	r.filling = d.lasts(ctx, "", events.JournalFilling)
-	if d.lasts(ctx, "", events.JournalFull) { // as an earlier owner said
+	r.filling = d.dir.Lasts(ctx, "", events.JournalFilling)
+	if d.dir.Lasts(ctx, "", events.JournalFull) { // as an earlier owner said
 		d.mu.Lock()
 		d.shortage.told = true
 		d.mu.Unlock()
 	}
 	for {
 		if err := r.look(ctx); err != nil && ctx.Err() == nil {
-			d.log.Debug("how full the journal is could not be asked", "error", err)
+			d.dir.Log.Debug("how full the journal is could not be asked", "error", err)
 		}
 		if !beat.Sleep(ctx, beat.Until(roomAge)) {
 			return nil
@@ -76,25 +76,25 @@ func (r *roomWatch) run(ctx context.Context) error {
 
 func (r *roomWatch) look(ctx context.Context) error {
 	r.endShortage()
-	head := r.life.tail.Marks().Logged.Position
-	if _, bound := r.life.log.Size(); head == r.seen && bound == r.bound && !r.filling {
+	head := r.life.Tail.Marks().Logged.Position
+	if _, bound := r.life.Journal.Size(); head == r.seen && bound == r.bound && !r.filling {
 		return nil // it has not grown, nor got another limit
 	}
-	state, err := r.life.log.State(ctx)
+	state, err := r.life.Journal.State(ctx)
 	if err != nil {
 		return err
 	}
 	r.seen = head
 	was := r.filling
-	_, bound := r.life.log.Size()
+	_, bound := r.life.Journal.Size()
 	r.bound = bound
 	r.filling = nearlyFull(state.Bytes, bound, was)
 	switch d := r.life.directory; {
 	case r.filling && !was:
-		d.log.Warn("journal is nearly full", "bytes", state.Bytes, "bound", bound)
-		d.note(events.JournalFilling, r.life.tail.Marks().Logged, mebibytes(state.Bytes)+" of "+mebibytes(bound))
+		d.dir.Log.Warn("journal is nearly full", "bytes", state.Bytes, "bound", bound)
+		d.dir.NoteAt("", events.JournalFilling, r.life.Tail.Marks().Logged, mebibytes(state.Bytes)+" of "+mebibytes(bound))
 	case was && !r.filling:
-		d.note(events.JournalDrained, r.life.tail.Marks().Logged, mebibytes(state.Bytes)+" of "+mebibytes(bound))
+		d.dir.NoteAt("", events.JournalDrained, r.life.Tail.Marks().Logged, mebibytes(state.Bytes)+" of "+mebibytes(bound))
 	}
 	return nil
 }
@@ -106,8 +106,8 @@ func (r *roomWatch) endShortage() {
 	over := d.shortage.over(r.kept, time.Now())
 	d.mu.Unlock()
 	if over {
-		d.log.Info("journal has room again")
-		d.note(events.JournalRoom, events.Mark{}, "")
+		d.dir.Log.Info("journal has room again")
+		d.dir.Note(events.JournalRoom, "")
 	}
 }
 
@@ -117,7 +117,7 @@ const pressAge = time.Second
 // pressed reports whether the next head asks clients to commit: while half of the journal is
 // in use, now and then.
 func (l *life) pressed() bool {
-	held, bound := l.log.Size()
+	held, bound := l.Journal.Size()
 	if bound == 0 || held < bound/2 || time.Since(l.press) < pressAge {
 		return false
 	}

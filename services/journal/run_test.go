@@ -70,7 +70,7 @@ func cutRun(t *testing.T, n int64) (complete bool) {
 	dev := open(t, s, "vms/prod/disk0")
 	before, after := pattern(1, runBytes), pattern(2, runBytes)
 	write(t, dev, before, 4096, true)
-	cut.refused = d.cancel
+	cut.refused = d.dir.Cancel
 	cut.arm(n)
 	err := <-later(t, dev, after, 4096, false)
 	complete = err == nil
@@ -142,7 +142,7 @@ func TestRunRefusedInTheMiddle(t *testing.T) {
 	// The positions of what was refused are free again: writes to one object, the second of
 	// which names the first, are applied.
 	a, b := later(t, dev, after[:4096], 2<<20, false), later(t, dev, after[4096:8192], 2<<20, false)
-	wantNil(t, <-a, <-b, d.life.tail.Drain(t.Context()))
+	wantNil(t, <-a, <-b, d.life.Tail.Drain(t.Context()))
 	copy(before[2<<20:], after[4096:8192])
 	void := 0
 	for _, e := range journalOf(t, at, d) {
@@ -224,7 +224,7 @@ func TestLargestWrite(t *testing.T) {
 			dev := open(t, s, "vms/prod/disk0")
 			want := pattern(1, largestRequest)
 			write(t, dev, want, 512, false)
-			wantNil(t, d.life.tail.Drain(t.Context()))
+			wantNil(t, d.life.Tail.Drain(t.Context()))
 			if got := read(t, dev, 512, len(want)); !bytes.Equal(got, want) {
 				t.Errorf("%d bytes differ", differing(got, want))
 			}

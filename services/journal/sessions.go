@@ -56,7 +56,7 @@ func (l *life) listSessions(context.Context, api.Nothing) ([]api.Session, error)
 	l.directory.mu.Unlock()
 	all := []api.Session{}
 	for _, key := range keys {
-		if image, ok := l.replica.Image(key.image); ok && key.client != "" {
+		if image, ok := l.Replica.Image(key.image); ok && key.client != "" {
 			all = append(all, api.Session{Image: image.Name(), Client: key.client})
 		}
 	}
@@ -87,5 +87,5 @@ func (l *life) use(ctx context.Context, image *replica.Image, name string, readO
 
 // mirrored returns a handle on what an image holds in the directory's history.
 func (l *life) mirrored(image *replica.Image, name string) *session {
-	return newSession(name, image, l.writer, l.ended)
+	return newSession(name, image, l.writer, l.Ended())
 }

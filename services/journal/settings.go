@@ -86,3 +86,8 @@ func (s Settings) due(entries, bytes int, age time.Duration) (bool, time.Duratio
 	}
 	return false, s.FlushAge - age
 }
+
+// tail is what the tails of all journals that clients write to have in common.
+func (s Settings) tail(applied func(events.JournalMessage)) tail.Config {
+	return tail.Config{Stage: true, CheckpointAge: s.CheckpointAge, CheckpointBytes: s.CheckpointBytes, OnApplied: applied}
+}

@@ -41,7 +41,7 @@ func (l *life) createSnapshot(ctx context.Context, r api.SnapRequest) ([]api.Sna
 		if err != nil {
 			return nil, err
 		}
-		intent := events.SnapshotsCreated{Name: r.Snapshot, Group: r.Image == "", First: l.replica.NextSnapshotID()}
+		intent := events.SnapshotsCreated{Name: r.Snapshot, Group: r.Image == "", First: l.Replica.NextSnapshotID()}
 		for i, image := range images {
 			if err := distinctSnapshot(image, r.Snapshot, 0); err != nil {
 				return nil, err
@@ -72,8 +72,8 @@ func (l *life) snapshotted(name string) ([]*replica.Image, error) {
 		return []*replica.Image{image}, nil
 	}
 	var images []*replica.Image
-	for _, info := range l.replica.Images() {
-		if image, ok := l.replica.Image(info.ID); ok && info.Aside == nil && !info.Local() {
+	for _, info := range l.Replica.Images() {
+		if image, ok := l.Replica.Image(info.ID); ok && info.Aside == nil && !info.Local() {
 			images = append(images, image)
 		}
 	}
@@ -114,8 +114,8 @@ func (l *life) having(ctx context.Context, snapshot string) ([]string, error) {
 		return nil, err
 	}
 	var names []string
-	for _, info := range l.replica.Images() {
-		image, ok := l.replica.Image(info.ID)
+	for _, info := range l.Replica.Images() {
+		image, ok := l.Replica.Image(info.ID)
 		if !ok {
 			continue
 		}
@@ -161,8 +161,8 @@ func (l *life) unprotectSnapshot(ctx context.Context, r api.SnapRequest) ([]stri
 // confused by that: none has it open for writing.
 func (l *life) rollback(ctx context.Context, r api.SnapRequest) error {
 	if r.Image == "" { // a directory is not to be left half rolled back
-		for _, info := range l.replica.Images() {
-			if image, ok := l.replica.Image(info.ID); ok && info.Local() {
+		for _, info := range l.Replica.Images() {
+			if image, ok := l.Replica.Image(info.ID); ok && info.Local() {
 				if _, has := image.Snapshot(r.Snapshot); has {
 					return l.local.errLocal(image)
 				}

@@ -14,7 +14,7 @@ import (
 func (l *life) translate(e api.ImportEntry, fact events.Event) (events.Event, error) {
 	switch f := fact.(type) {
 	case events.ImageCreated:
-		f.Image = l.replica.NextImageID()
+		f.Image = l.Replica.NextImageID()
 		return f, errors.Join(checkImage(f.Name, f.Size, f.ObjectSize), l.roomForImage())
 	case events.SnapshotsCreated:
 		return l.translateSnapshots(e, f)
@@ -46,7 +46,7 @@ func (l *life) translate(e api.ImportEntry, fact events.Event) (events.Event, er
 // orThereAlready tells an image that is not there because it was renamed already.
 func (l *life) orThereAlready(err error, fact events.Event) error {
 	if renamed, ok := fact.(events.ImageRenamed); ok {
-		if _, there := l.replica.Lookup(renamed.To); there {
+		if _, there := l.Replica.Lookup(renamed.To); there {
 			return fault.New(fault.Exists, "it was renamed to %q already: %w", renamed.To, err)
 		}
 	}
@@ -58,7 +58,7 @@ func (l *life) translateSnapshots(e api.ImportEntry, f events.SnapshotsCreated) 
 	if len(e.Images) != len(f.Images) || len(e.Images) == 0 {
 		return nil, fault.New(fault.Corrupt, "a snapshot of %d images names %d", len(f.Images), len(e.Images))
 	}
-	f.First, f.Images = l.replica.NextSnapshotID(), nil
+	f.First, f.Images = l.Replica.NextSnapshotID(), nil
 	for _, name := range e.Images {
 		image, err := l.image(name)
 		if err != nil {
@@ -111,7 +111,7 @@ func aboutImage(image *replica.Image, name string, fact events.Event) events.Eve
 func (l *life) aboutSnapshot(image *replica.Image, snapshot *replica.Snapshot, fact events.Event) (events.Event, error) {
 	switch f := fact.(type) {
 	case events.ImageCloned:
-		f.Image, f.Parent, f.Snapshot = l.replica.NextImageID(), image.ID(), snapshot.ID()
+		f.Image, f.Parent, f.Snapshot = l.Replica.NextImageID(), image.ID(), snapshot.ID()
 		return f, errors.Join(checkName(f.Name), l.roomForImage())
 	case events.SnapshotRemoved:
 		f.Image, f.Snapshot = image.ID(), snapshot.ID()

@@ -28,15 +28,15 @@ const (
 // kept, until ctx ends.
 func (l *life) tendTrash(ctx context.Context) error {
 	d := l.directory
-	trash := holder.NewTrash(l.copy(), d.service.deps.Node.ReplicaDir(d.id), d.damage())
-	restore := api.OnLong(api.HolderSubject(d.id, api.TrashRestore),
+	trash := holder.NewTrash(l.copy(), d.dir.Folder(), d.dir.Damage())
+	restore := api.OnLong(api.HolderSubject(d.dir.ID, api.TrashRestore),
 		func(ctx context.Context, r api.TrashRestoreRequest, tell func(api.Progress)) (api.Image, error) {
 			if err := l.restore(ctx, l.removed(trash, r), r.NewName, tell); err != nil {
 				return api.Image{}, d.refuse(err)
 			}
 			return l.copy().Image(r.NewName)
 		})
-	stop, err := api.Serve(ctx, d.service.deps.Bus.Conn(), d.log, append(trash.Handlers(), restore)...)
+	stop, err := d.dir.Serve(ctx, append(trash.Handlers(), restore)...)
 	if err != nil {
 		return err
 	}
@@ -53,7 +53,7 @@ type removed struct {
 
 // removed finds what is to be restored: here, or at who holds the directory that it was in.
 func (l *life) removed(trash *holder.Trash, r api.TrashRestoreRequest) removed {
-	if r.From == l.directory.id {
+	if r.From == l.Dir.ID {
 		return removed{
 			func(context.Context) (api.RemovedImage, error) { return trash.Info(r.Image) },
 			func(_ context.Context, offset, end uint64) (api.TrashPiece, error) {
@@ -87,7 +87,7 @@ func (l *life) restore(ctx context.Context, from removed, name string, tell func
 	if err := checkName(name); err != nil {
 		return err
 	}
-	if _, there := l.replica.Lookup(name); there {
+	if _, there := l.Replica.Lookup(name); there {
 		return fault.New(fault.Exists, "image %q exists", name)
 	}
 	info, err := from.info(ctx)
@@ -95,7 +95,7 @@ func (l *life) restore(ctx context.Context, from removed, name string, tell func
 		return err
 	}
 	making := events.DeriveName(name, restoringSuffix)
-	if _, there := l.replica.Lookup(making); there {
+	if _, there := l.Replica.Lookup(making); there {
 		return fault.New(fault.Exists, "image %q exists: another restore is under way, or was broken off; if it was, remove that image first", making)
 	}
 	if err := l.createImage(ctx, api.ImageCreateRequest{Image: making, Size: info.Size, ObjectSize: info.ObjectSize}); err != nil {

@@ -25,13 +25,13 @@ func TestRestoreRemovedImage(t *testing.T) {
 		write(t, dev, data, 3<<20, true)
 		wantNil(t, dev.Close(t.Context()))
 		must[api.Nothing](t, at, d, api.MetadataSet, api.MetadataRequest{Image: "disk1", Key: "os", Value: "plan9"})
-		wantNil(t, d.life.replica.KeepRemoved(time.Hour)) // as a follower does, until an owner looks after it
+		wantNil(t, d.life.Replica.KeepRemoved(time.Hour)) // as a follower does, until an owner looks after it
 		must[api.Nothing](t, at, d, api.ImageRemove, api.ImageRequest{Image: "disk1"})
 		kept = must[api.Trash](t, at, d, api.TrashList, api.Nothing{}).Images
 		return len(kept) > 0
 	})
 
-	request := api.TrashRestoreRequest{From: d.id, Image: kept[0].Image, NewName: "back"}
+	request := api.TrashRestoreRequest{From: d.dir.ID, Image: kept[0].Image, NewName: "back"}
 	must[api.Image](t, at, d, api.TrashRestore, request)
 	dev := open(t, s, "vms/prod/back")
 	if !bytes.Equal(read(t, dev, 3<<20, len(data)), data) || dev.Info().Size != 8<<20 {

@@ -81,7 +81,7 @@ func TestOperationKeepsTheDirectoryUntilItIsApplied(t *testing.T) {
 func release(t testing.TB, s *Service, d *directory, demote bool) {
 	t.Helper()
 	_, quiesced, err := s.Release(t.Context(), &events.ReleaseRequested{
-		Assignment: events.Assignment{Directory: d.id, Role: events.Master}, Pool: "vms", Path: "/prod", Demote: demote,
+		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master}, Pool: "vms", Path: "/prod", Demote: demote,
 	})
 	if err != nil || !quiesced {
 		t.Fatalf("release: quiesced %v, %v", quiesced, err)
@@ -113,7 +113,7 @@ func TestDemotedDirectoryIsNotOpened(t *testing.T) {
 	release(t, s, d, true)
 	release(t, s, d, true) // again, as after a lost answer
 	r := &events.AcquireRequested{
-		Assignment: events.Assignment{Directory: d.id, Role: events.Master, Epoch: 2}, Pool: "vms", Path: "/prod",
+		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 2}, Pool: "vms", Path: "/prod",
 	}
 	if _, err := s.Acquire(t.Context(), r); fault.CodeOf(err) != fault.NotPrimary {
 		t.Fatalf("acquire what was demoted: %v", err)
@@ -136,7 +136,7 @@ func TestRefusedPromotionStaysRefused(t *testing.T) {
 	create(t, d, "disk0", 8<<20)
 	release(t, s, d, false)
 	d = s.start(&events.AcquireRequested{
-		Assignment: events.Assignment{Directory: d.id, Role: events.Master, Epoch: 2}, Pool: "vms", Path: "/prod",
+		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 2}, Pool: "vms", Path: "/prod",
 		Promote: events.TagPromoted, // though nobody has demoted it
 	})
 	sitetest.Eventually(t, "the promotion is refused three times", func() bool { return failed.n.Load() >= 3 })
@@ -165,7 +165,7 @@ func TestUsedUpTagIsFollowedByAnother(t *testing.T) {
 		t.Error("the session ended")
 	default:
 	}
-	for _, tag := range d.life.replica.Tags()[1:] {
+	for _, tag := range d.life.Replica.Tags()[1:] {
 		if tag.Predecessor.Position.Entry() > 20 {
 			t.Errorf("tag %d follows entry %v", tag.Tag, tag.Predecessor.Position)
 		}
@@ -186,7 +186,7 @@ func TestBrimfulJournalServesItsFollowers(t *testing.T) {
 	s, stop := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 1<<20)
-	name := d.life.log.Name()
+	name := d.life.Journal.Name()
 	stop()
 	js, err := jetstream.New(at.Bus.Conn())
 	wantNil(t, err)
@@ -199,13 +199,13 @@ func TestBrimfulJournalServesItsFollowers(t *testing.T) {
 
 	s, _ = start(t, at)
 	d = s.start(&events.AcquireRequested{
-		Assignment: events.Assignment{Directory: d.id, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod",
+		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod",
 	})
 	request := api.SyncBeginRequest{Client: "east.other", Site: at.Node.Site.UUID}
 	sitetest.Eventually(t, "a follower is answered", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, err := api.Call[holder.SyncBeginReply](ctx, at.Bus.Conn(), api.HolderSubject(d.id, api.SyncBegin), request)
+		_, err := api.Call[holder.SyncBeginReply](ctx, at.Bus.Conn(), api.HolderSubject(d.dir.ID, api.SyncBegin), request)
 		return err == nil
 	})
 	sitetest.Eventually(t, "a tag finds no room", func() bool {

@@ -22,10 +22,10 @@ func (c *clientCare) alone(ctx context.Context, f events.PositionCommitted) bool
 	}
 	d := c.life.directory
 	switch {
-	case d.service.clients.Twice(d.id, first):
-		if !c.twice[first] && !d.lasts(ctx, first, events.Duplicated) {
-			d.log.Error("two copies run under one name", "client", first)
-			d.noteWith(first, events.Duplicated, f.Mark, holder.Duplicated(first).Error())
+	case d.service.clients.Twice(d.dir.ID, first):
+		if !c.twice[first] && !d.dir.Lasts(ctx, first, events.Duplicated) {
+			d.dir.Log.Error("two copies run under one name", "client", first)
+			d.dir.NoteAt(first, events.Duplicated, f.Mark, holder.Duplicated(first).Error())
 		}
 		c.twice[first] = true
 		return false
@@ -33,7 +33,7 @@ func (c *clientCare) alone(ctx context.Context, f events.PositionCommitted) bool
 		return false
 	}
 	delete(c.twice, first)
-	d.noteWith(first, events.Unique, f.Mark, "")
+	d.dir.NoteAt(first, events.Unique, f.Mark, "")
 	return true
 }
 

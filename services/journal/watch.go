@@ -58,7 +58,7 @@ type survey struct {
 
 // look asks every peer once. One that does not answer changes nothing.
 func (w *watch) look(ctx context.Context) {
-	surveys := w.surveys()
+	surveys := w.surveys(ctx)
 	w.close(func(url string) bool {
 		return !slices.ContainsFunc(surveys, func(s survey) bool { return s.peer.URL == url })
 	})
@@ -83,11 +83,11 @@ func (w *watch) look(ctx context.Context) {
 
 // surveys lists whom to ask about what, and forgets what was seen of those who are no
 // peers any more.
-func (w *watch) surveys() []survey {
+func (w *watch) surveys(ctx context.Context) []survey {
 	pools := map[string][]*directory{}
-	for _, d := range w.service.held() {
+	for _, d := range w.service.directories.All() {
 		if state, _ := d.condition(); state.serves() {
-			pools[d.name.Pool] = append(pools[d.name.Pool], d)
+			pools[d.dir.Name.Pool] = append(pools[d.dir.Name.Pool], d)
 		}
 	}
 	var all []survey
@@ -99,7 +99,7 @@ func (w *watch) surveys() []survey {
 			})
 		}
 		for _, peer := range peers {
-			if unfed := w.unfed(directories, peer); len(unfed) > 0 {
+			if unfed := w.unfed(ctx, directories, peer); len(unfed) > 0 {
 				all = append(all, survey{peer, unfed})
 			}
 		}
@@ -110,7 +110,7 @@ func (w *watch) surveys() []survey {
 // unfed returns the directories that a peer is to be asked about. One that it follows from here, and
 // has all of, is no primary there, its history is this one, and no full disk holds it up. That is
 // most of them, most of the time.
-func (w *watch) unfed(directories []*directory, peer events.PeerAdded) []*directory {
+func (w *watch) unfed(ctx context.Context, directories []*directory, peer events.PeerAdded) []*directory {
 	var unfed []*directory
 	for _, d := range directories {
 		if l, err := d.current(); err != nil || !l.hasAll(peer.Peer) {
@@ -119,16 +119,16 @@ func (w *watch) unfed(directories []*directory, peer events.PeerAdded) []*direct
 		}
 		d.hasCopy(peer, true)
 		d.setFullDisk(peer.Peer, "")
-		d.setSplit(w.service.ctx, peer, nil)
+		d.setSplit(ctx, peer, nil)
 	}
 	return unfed
 }
 
 // hasAll reports whether a site follows the journal just now, and lacks nothing of it.
 func (l *life) hasAll(site string) bool {
-	d, safe := l.directory, l.tail.Marks().Safe.Position
-	return l.heads.Journal().FeedsSite(site) &&
-		!slices.ContainsFunc(d.service.clients.Others(d.id), func(f events.PositionCommitted) bool {
+	d, safe := l.directory, l.Tail.Marks().Safe.Position
+	return l.Heads.Journal().FeedsSite(site) &&
+		!slices.ContainsFunc(d.service.clients.Others(d.dir.ID), func(f events.PositionCommitted) bool {
 			return f.Site == site && f.State != events.ClientRemoved && f.Mark.Position < safe
 		})
 }
@@ -179,7 +179,7 @@ func (w *watch) ask(ctx context.Context, conn *nats.Conn, s survey) error {
 	var group errgroup.Group
 	group.SetLimit(watchesAtOnce)
 	for _, d := range s.directories {
-		i := slices.IndexFunc(list, func(there api.Directory) bool { return there.Path == d.name.Path })
+		i := slices.IndexFunc(list, func(there api.Directory) bool { return there.Path == d.dir.Name.Path })
 		if i < 0 {
 			d.hasCopy(s.peer, false)
 			d.setSplit(ctx, s.peer, nil)
@@ -188,7 +188,7 @@ func (w *watch) ask(ctx context.Context, conn *nats.Conn, s survey) error {
 		at := holder.Holding{Conn: conn, Directory: list[i].ID, Peer: s.peer, Self: w.service.deps.Node.Site.UUID}
 		group.Go(func() error {
 			if err := d.compare(ctx, at, list[i].Role == events.Master); err != nil {
-				d.log.Debug("directory not watched", "site", s.peer.Site, "error", err)
+				d.dir.Log.Debug("directory not watched", "site", s.peer.Site, "error", err)
 			}
 			return nil
 		})
@@ -202,7 +202,7 @@ func (d *directory) compare(ctx context.Context, at holder.Holding, primary bool
 	if err != nil {
 		return err
 	}
-	theirs, fullDisk, err := at.HistoryAndDisk(ctx, holder.HistoryOf(l.replica))
+	theirs, fullDisk, err := at.HistoryAndDisk(ctx, holder.HistoryOf(l.Replica))
 	if err != nil { // a copy that has failed tells no more than how it is
 		status, failed := api.Call[api.Status](ctx, at.Conn, api.HolderSubject(at.Directory, api.DirectoryStatus), api.Nothing{})
 		if failed == nil {
@@ -214,8 +214,8 @@ func (d *directory) compare(ctx context.Context, at holder.Holding, primary bool
 	d.setFullDisk(at.Peer.Peer, fullDisk)
 	self := d.service.deps.Node.Site
 	parting := holder.Parting{
-		Self: d.service.deps.Node, Others: d.copiesElsewhere(), Name: d.name, Replica: l.replica, Journal: l.log, Primary: true,
-		Ours: holder.HistoryOf(l.replica), Theirs: theirs, TheirsPrimary: primary && holder.Owns(theirs, at.Peer.Peer),
+		Self: d.service.deps.Node, Others: d.copiesElsewhere(), Name: d.dir.Name, Replica: l.Replica, Journal: l.Journal, Primary: true,
+		Ours: holder.HistoryOf(l.Replica), Theirs: theirs, TheirsPrimary: primary && holder.Owns(theirs, at.Peer.Peer),
 	}
 	parting.Relation = lineage.Compare(parting.Ours, theirs)
 	d.hasCopy(at.Peer, parting.Relation.Kind != lineage.OtherLife)
@@ -269,13 +269,13 @@ func (d *directory) setSplit(ctx context.Context, peer events.PeerAdded, split *
 	d.mu.Unlock()
 	switch {
 	case was == nil && split != nil:
-		d.log.Error("split brain", "site", split.Peer, "parted", split.Common.String())
-		d.noteWith(peer.Site, events.Diverged, events.Mark{Position: split.Common}, holder.Summary(split))
+		d.dir.Log.Error("split brain", "site", split.Peer, "parted", split.Common.String())
+		d.dir.NoteAt(peer.Site, events.Diverged, events.Mark{Position: split.Common}, holder.Summary(split))
 	case was != nil && split == nil:
-		d.log.Info("the split brain is resolved", "site", was.Peer)
-		d.noteWith(peer.Site, events.Reunited, events.Mark{}, "")
-	case !seen && d.lasts(ctx, peer.Site, events.Diverged):
-		d.noteWith(peer.Site, events.Reunited, events.Mark{}, "")
+		d.dir.Log.Info("the split brain is resolved", "site", was.Peer)
+		d.dir.NoteWith(peer.Site, events.Reunited, "")
+	case !seen && d.dir.Lasts(ctx, peer.Site, events.Diverged):
+		d.dir.NoteWith(peer.Site, events.Reunited, "")
 	}
 }
 

@@ -71,33 +71,33 @@ func TestPromotionFails(t *testing.T) {
 	release(t, s, d, true)
 
 	b.fail(vfs.OpOpen, 1)
-	if err := promote(); !errors.Is(err, errBroken) || len(s.held()) != 0 {
-		t.Errorf("the copy cannot be opened: %v, %d held", err, len(s.held()))
+	if err := promote(); !errors.Is(err, errBroken) || len(s.directories.All()) != 0 {
+		t.Errorf("the copy cannot be opened: %v, %d held", err, len(s.directories.All()))
 	}
 	syncer.bad.Store(true)
-	if err := promote(); !errors.Is(err, errBroken) || len(s.held()) != 0 {
-		t.Errorf("the claim cannot be made safe: %v, %d held", err, len(s.held()))
+	if err := promote(); !errors.Is(err, errBroken) || len(s.directories.All()) != 0 {
+		t.Errorf("the claim cannot be made safe: %v, %d held", err, len(s.directories.All()))
 	}
 	syncer.bad.Store(false)
 	if err := promote(); err != nil {
 		t.Fatalf("the cause is gone: %v", err)
 	}
-	d = s.held()[0]
+	d = s.directories.All()[0]
 	if got := infoOf(t, at, d, "disk0"); got.Size != 8<<20 {
 		t.Errorf("%+v", got)
 	}
 
 	release(t, s, d, true)
 	exhaust(t, at, d)
-	if err := promote(); !errors.Is(err, events.ErrTagsExhausted) || len(s.held()) != 0 {
-		t.Errorf("no tag is left: %v, %d held", err, len(s.held()))
+	if err := promote(); !errors.Is(err, events.ErrTagsExhausted) || len(s.directories.All()) != 0 {
+		t.Errorf("no tag is left: %v, %d held", err, len(s.directories.All()))
 	}
 }
 
 // exhaust claims the last tag that a directory can have.
 func exhaust(t *testing.T, at *sitetest.Site, d *directory) {
 	t.Helper()
-	log, err := at.Bus.ExistingLog(t.Context(), events.JournalStream(d.name, d.id))
+	log, err := at.Bus.ExistingLog(t.Context(), events.JournalStream(d.dir.Name, d.dir.ID))
 	wantNil(t, err)
 	state, err := log.State(t.Context())
 	wantNil(t, err)
@@ -109,7 +109,7 @@ func exhaust(t *testing.T, at *sitetest.Site, d *directory) {
 	}))
 	claim := events.TagClaimed{Tag: ^events.Tag(0), Reason: events.TagDemoted, Site: at.Node.Site.UUID, Predecessor: end}
 	msg, _ := claim.Encode(1)
-	_, err = log.Append(t.Context(), events.TagSubject(at.Node.Site.Name, d.id), msg, state.Last)
+	_, err = log.Append(t.Context(), events.TagSubject(at.Node.Site.Name, d.dir.ID), msg, state.Last)
 	wantNil(t, err)
 }
 
@@ -120,7 +120,7 @@ func TestNothingToPromote(t *testing.T) {
 	s, _ := start(t, at)
 	r := asMaster()
 	r.Promote = events.TagForced
-	if _, err := s.Acquire(t.Context(), r); fault.CodeOf(err) != fault.NotReady || len(s.held()) != 0 {
+	if _, err := s.Acquire(t.Context(), r); fault.CodeOf(err) != fault.NotReady || len(s.directories.All()) != 0 {
 		t.Errorf("%v", err)
 	}
 	// The first copy of a replica that another node had is prepared beside an empty one, and
@@ -131,7 +131,7 @@ func TestNothingToPromote(t *testing.T) {
 		wantNil(t, err)
 		wantNil(t, c.Close())
 	}
-	if _, err := s.Acquire(t.Context(), r); fault.CodeOf(err) != fault.NotReady || len(s.held()) != 0 {
+	if _, err := s.Acquire(t.Context(), r); fault.CodeOf(err) != fault.NotReady || len(s.directories.All()) != 0 {
 		t.Errorf("%v", err)
 	}
 	if there, err := vfs.OS().Exists(replica.Beside(dir)); err != nil || !there {

@@ -68,7 +68,7 @@ func (f *follower) watch(ctx context.Context) {
 	tick := time.NewTimer(watchAge)
 	defer tick.Stop()
 	// An earlier process may have raised some.
-	raised := alarms{rpo: f.lasts(ctx, "", events.RPOExceeded), stalled: f.lasts(ctx, "", events.Stalled)}
+	raised := alarms{rpo: f.dir.Lasts(ctx, "", events.RPOExceeded), stalled: f.dir.Lasts(ctx, "", events.Stalled)}
 	var done progressed
 	moved := time.Now()
 	for {
@@ -78,7 +78,7 @@ func (f *follower) watch(ctx context.Context) {
 			return
 		}
 		now := time.Now()
-		s := signs{lag: f.behind(now), settings: f.service.settings(f.id)}
+		s := signs{lag: f.behind(now), settings: f.service.settings(f.dir.ID)}
 		if is := f.progressed(); is != done || s.lag.Entries == 0 || f.isHalted() {
 			done, moved = is, now
 		}
@@ -90,8 +90,8 @@ func (f *follower) watch(ctx context.Context) {
 			tick.Reset(beat.Until(watchCalm))
 		}
 		for _, t := range turns {
-			f.log.Warn("replication alarm", "what", string(t.what), "detail", t.detail)
-			f.note(t.what, t.detail)
+			f.dir.Log.Warn("replication alarm", "what", string(t.what), "detail", t.detail)
+			f.dir.Note(t.what, t.detail)
 		}
 		came := f.came()
 		f.mu.Lock()

@@ -40,7 +40,7 @@ func (f *follower) mayResync(ctx context.Context, old *donor, src *source) error
 
 // resyncsItself returns nil if a copy whose source has cut off what it needs may be resynced by itself.
 func (f *follower) resyncsItself(ctx context.Context, own *ownCopy) error {
-	if !f.service.settings(f.id).resyncs() {
+	if !f.service.settings(f.dir.ID).resyncs() {
 		return errNotCovered
 	}
 	src, err := f.look(ctx, own, f.binds(own))
@@ -51,7 +51,7 @@ func (f *follower) resyncsItself(ctx context.Context, own *ownCopy) error {
 	if !src.primary { // only the owner's word is final
 		return errNotCovered
 	}
-	return f.mayResync(ctx, &donor{replica: own.replica, unasked: true}, src)
+	return f.mayResync(ctx, &donor{replica: own.Replica, unasked: true}, src)
 }
 
 // resyncs reports whether a disconnected copy is to resync by itself now.
@@ -68,7 +68,7 @@ func (f *follower) resyncUnasked(ctx context.Context, own *ownCopy) error {
 			break
 		}
 		f.enter(Stopped, nil)
-		f.log.Warn("the copy is resynced by itself: its source has cut off what it needs")
+		f.dir.Log.Warn("the copy is resynced by itself: its source has cut off what it needs")
 		if own.unsynced() { // it has nothing that could be lost, or be of use
 			return fmt.Errorf("%w: %w", errDisconnected, errStartOver)
 		}
@@ -94,7 +94,7 @@ func (f *follower) askedBy(old *donor) string {
 
 // staysDisconnected shows why a copy is not resynced by itself, until ctx ends.
 func (f *follower) staysDisconnected(ctx context.Context, disconnected, why error) {
-	f.log.Error("the copy stays disconnected", "error", why)
+	f.dir.Log.Error("the copy stays disconnected", "error", why)
 	f.enter(Stopped, nil)
 	f.enter(Disconnected, fmt.Errorf("%w; %w", disconnected, why))
 	<-ctx.Done()

@@ -21,7 +21,7 @@ func TestSiteThatIsBehindIsNotMadeToWait(t *testing.T) {
 	toEast := sitetest.NewLink(t, c.east.at.Server.URL())
 	befriend(t, c.east, c.north, toEast.URL, c.north.at.Server.URL())
 	sitetest.Eventually(t, "north follows the primary itself", func() bool { return c.north.lastSource().peer.Site == "east" })
-	free := func() bool { return c.west.waitsFor() > c.west.follower.followers[westID].marks().Logged.Position }
+	free := func() bool { return c.west.waitsFor() > c.west.follower.followers.Get(westID).marks().Logged.Position }
 	sitetest.Eventually(t, "west does not wait for north any more", free)
 	c.toEast.Cut()
 	c.east.write("disk0", noise(8<<10), 1<<20)
@@ -29,7 +29,7 @@ func TestSiteThatIsBehindIsNotMadeToWait(t *testing.T) {
 	toEast.Cut()
 	sitetest.Eventually(t, "north misses the primary", func() bool { return c.north.lag().Unheard > 0 })
 	// The status names the outage, and no longer what the last try has met.
-	north := c.north.follower.followers[northID]
+	north := c.north.follower.followers.Get(northID)
 	sitetest.Eventually(t, "north has looked at west", func() bool { return errors.Is(north.failure(), errLookAgain) })
 	toEast.Heal()
 	c.east.write("disk0", noise(8<<10), 2<<20)
@@ -52,8 +52,8 @@ func TestClaimsThatAreHeldBackAreNotGivenUp(t *testing.T) {
 	south.sameAs(c.east)
 	before := c.west.status().Applied
 	c.west.configure(time.Hour)
-	own := c.west.follower.followers[westID].copy()
-	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.replica.NotedDue(); return noted })
+	own := c.west.follower.followers.Get(westID).copy()
+	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.NotedDue(); return noted })
 	c.toEast.Cut()
 	c.east.stopOwner() // it is gone for good
 	c.east.owns.Store(false)
@@ -64,12 +64,12 @@ func TestClaimsThatAreHeldBackAreNotGivenUp(t *testing.T) {
 	if applied := c.west.status().Applied; !applied.Same(before) {
 		t.Fatalf("west has applied %v", applied.Position)
 	}
-	f := c.north.follower.followers[northID]
-	made, _ := f.copy().journal.Opened()
+	f := c.north.follower.followers.Get(northID)
+	made, _ := f.copy().Journal.Opened()
 	source := f.lastSource()
 	source.close()
 	sitetest.Eventually(t, "north follows again", func() bool { return f.copy() != nil && f.lastSource() != source })
-	if now, _ := f.copy().journal.Opened(); !now.Equal(made) {
+	if now, _ := f.copy().Journal.Opened(); !now.Equal(made) {
 		t.Error("north has given up what west has")
 	}
 }

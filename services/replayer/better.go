@@ -89,7 +89,7 @@ func (f *follower) seekBetter(ctx context.Context, src *source) error {
 			continue // whether it is there at all is for hear to say
 		}
 		if now.primary {
-			f.log.Info("the site that is followed has become primary", "site", src.peer.Site)
+			f.dir.Log.Info("the site that is followed has become primary", "site", src.peer.Site)
 			src.promoted.Store(true)
 			continue
 		}
@@ -102,7 +102,7 @@ func (f *follower) seekBetter(ctx context.Context, src *source) error {
 // appraiseAgain asks a source that is followed how it stands now.
 func (f *follower) appraiseAgain(ctx context.Context, src *source) (candidate, error) {
 	again := &source{peer: src.peer, link: src.link, ended: src.ended}
-	err := again.appraise(ctx, f.name)
+	err := again.appraise(ctx, f.dir.Name)
 	return again.candidate, err
 }
 
@@ -110,7 +110,7 @@ func (f *follower) appraiseAgain(ctx context.Context, src *source) (candidate, e
 // more of a history is a reason only where it does not come by itself: sites that follow
 // each other wait for what a third one has, for ever.
 func (f *follower) anyBeats(ctx context.Context, src *source, now candidate) bool {
-	others := f.service.clients.Peers.Receivable(f.name.Pool)
+	others := f.service.clients.Peers.Receivable(f.dir.Name.Pool)
 	for _, peer := range others {
 		if peer.Peer == src.peer.Peer {
 			continue
@@ -119,7 +119,7 @@ func (f *follower) anyBeats(ctx context.Context, src *source, now candidate) boo
 		if err != nil {
 			continue
 		}
-		err = other.appraise(ctx, f.name)
+		err = other.appraise(ctx, f.dir.Name)
 		is := other.candidate
 		beats := err == nil && (is.primary || !now.hears && is.beats(now)) && f.isOurs(ctx, other)
 		other.close()
@@ -134,19 +134,19 @@ func (f *follower) anyBeats(ctx context.Context, src *source, now candidate) boo
 // again and again, because it may be out of reach.
 func (f *follower) moveOn(from *source) {
 	s := f.service
-	ctx, end := s.departures.begin(s.ctx, f.id, from.peer.Peer)
-	s.running.Go(func() {
+	ctx, end := s.departures.begin(s.followers.Context(), f.dir.ID, from.peer.Peer)
+	s.followers.Go(func() {
 		defer end()
 		// The search for a source has just registered there again, without awaiting the answer
 		// (see resume). That may arrive after the first departure, so the loop repeats it.
 		_ = f.sayLeft(ctx, from)
 		beat.Sleep(ctx, othersTime)
-		for ctx.Err() == nil && s.clients.Peers.Has(f.name.Pool, from.peer.Peer) {
+		for ctx.Err() == nil && s.clients.Peers.Has(f.dir.Name.Pool, from.peer.Peer) {
 			err := f.sayLeft(ctx, from)
 			if err == nil || errors.Is(context.Cause(ctx), errFollowsAgain) {
 				return
 			}
-			f.log.Debug("the former source was not told that another is followed", "site", from.peer.Site, "error", err)
+			f.dir.Log.Debug("the former source was not told that another is followed", "site", from.peer.Site, "error", err)
 			beat.Sleep(ctx, jittered(moveOnWait))
 		}
 	})

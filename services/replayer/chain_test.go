@@ -54,7 +54,7 @@ func newChain(t *testing.T) *chain {
 	return c
 }
 
-func (p *party) lastSource() *source { return p.follower.followers[p.id].lastSource() }
+func (p *party) lastSource() *source { return p.follower.followers.Get(p.id).lastSource() }
 
 func (p *party) lag() api.Lag { return must[api.Status](p, api.DirectoryStatus, api.Nothing{}).Lag }
 
@@ -81,8 +81,8 @@ func TestChainOfSites(t *testing.T) {
 	if c.north.lastSource() != source {
 		t.Error("north has set up anew what it followed")
 	}
-	committed := c.north.follower.followers[northID].marks().Committed.Position
-	if needed := c.west.waitsFor(); needed > c.north.follower.followers[northID].marks().Applied.Position || needed == 0 {
+	committed := c.north.follower.followers.Get(northID).marks().Committed.Position
+	if needed := c.west.waitsFor(); needed > c.north.follower.followers.Get(northID).marks().Applied.Position || needed == 0 {
 		t.Errorf("west's journal waits for %v, north has committed %v", needed, committed)
 	}
 
@@ -142,7 +142,7 @@ func TestPeersComeAndGo(t *testing.T) {
 	c.east.write("disk0", noise(8<<10), 1<<20)
 	c.north.sameAs(c.east)
 	c.west.sameAs(c.east)
-	sitetest.Eventually(t, "west does not wait for north any more", func() bool { return c.west.waitsFor() > c.west.follower.followers[westID].marks().Logged.Position })
+	sitetest.Eventually(t, "west does not wait for north any more", func() bool { return c.west.waitsFor() > c.west.follower.followers.Get(westID).marks().Logged.Position })
 
 	c.toEast.Cut()
 	for _, p := range []*party{c.east, c.north} {
@@ -151,7 +151,7 @@ func TestPeersComeAndGo(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	behind := c.west.follower.followers[westID].marks().Committed.Position
+	behind := c.west.follower.followers.Get(westID).marks().Committed.Position
 	c.east.write("disk0", noise(8<<10), 2<<20)
 	c.north.sameAs(c.east)
 	sitetest.Eventually(t, "east does not wait for west any more", func() bool {
@@ -170,7 +170,7 @@ func TestPeersComeAndGo(t *testing.T) {
 func TestSourceThatLetsGo(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
-	f := c.north.follower.followers[c.north.id]
+	f := c.north.follower.followers.Get(c.north.id)
 	sitetest.Eventually(t, "north is level", func() bool { return c.north.status().State == string(Replaying) })
 	c.west.letGo()
 	sitetest.Eventually(t, "north is told so", func() bool {

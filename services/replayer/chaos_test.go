@@ -200,11 +200,11 @@ func TestReplicaHoldsWhatItsOwnerHolds(t *testing.T) {
 func sawDemotion(t *testing.T, follower, owner *party) {
 	t.Helper()
 	sitetest.Eventually(t, "the demotion arrives", func() bool {
-		own := follower.follower.followers[follower.id].copy()
+		own := follower.follower.followers.Get(follower.id).copy()
 		if own == nil {
 			return false
 		}
-		tag := own.replica.Tag()
+		tag := own.Replica.Tag()
 		return tag != nil && tag.Reason == events.TagDemoted && tag.Site == owner.at.Node.Site.UUID
 	})
 }

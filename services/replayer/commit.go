@@ -20,7 +20,7 @@ import (
 // a node which was fenced tells it nothing more. [tail.ErrFenced] says that this one was.
 func (f *follower) committed(ctx context.Context, mark events.Mark) error {
 	position := f.position(mark)
-	err := f.tenure.Announce(ctx, position)
+	err := f.dir.Tenure.Announce(ctx, position)
 	if errors.Is(err, tail.ErrFenced) {
 		return err
 	}
@@ -35,25 +35,22 @@ func (f *follower) committed(ctx context.Context, mark events.Mark) error {
 
 // position is what this copy says of itself to those that keep a journal for it.
 func (f *follower) position(mark events.Mark) events.PositionCommitted {
-	state := events.ClientConnected
+	position := f.dir.Position(events.Slave, mark)
 	if f.disconnected.Load() {
-		state = events.ClientDisconnected
+		position.State = events.ClientDisconnected
 	}
-	return events.PositionCommitted{
-		Directory: f.id, Client: f.service.clients.Self(), Site: f.service.deps.Node.Site.UUID, Role: events.Slave,
-		State: state, Mark: mark, At: events.InstantOf(time.Now()),
-	}
+	return position
 }
 
 // lagAllowed is how far this copy may be behind by its settings.
 func (f *follower) lagAllowed() time.Duration {
-	s := f.service.settings(f.id)
+	s := f.service.settings(f.dir.ID)
 	return s.Delay + cmp.Or(s.TargetRPO, overview.DefaultRPO)
 }
 
 // reads returns what this copy and all who follow it understand.
 func (f *follower) reads(src *source) events.Revision {
-	return f.service.clients.Oldest(f.id, src.peer.Peer).Reads
+	return f.service.clients.Oldest(f.dir.ID, src.peer.Peer).Reads
 }
 
 // keepTold announces the commit position to a new source, and again whenever a follower comes or goes that reads
@@ -61,7 +58,7 @@ func (f *follower) reads(src *source) events.Revision {
 func (f *follower) keepTold(ctx context.Context, own *ownCopy, src *source) error {
 	for {
 		reads, lag := f.reads(src), f.lagAllowed()
-		if err := f.committed(ctx, own.tail.Marks().Committed); err != nil {
+		if err := f.committed(ctx, own.Tail.Marks().Committed); err != nil {
 			return err
 		}
 		for reads == f.reads(src) && lag == f.lagAllowed() {
@@ -77,7 +74,7 @@ func (f *follower) dropLocal(ctx context.Context, r *replica.Replica) error {
 	if tag := r.Tag(); tag == nil || tag.Site == f.service.deps.Node.Site.UUID {
 		return nil
 	}
-	local := f.service.shared.Local(f.service.deps.FS, f.tenure, f.id, f.name)
+	local := f.dir.Local()
 	if there, err := local.Exists(); !there {
 		return err
 	}

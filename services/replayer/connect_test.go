@@ -119,7 +119,7 @@ func TestSourceRefusesOnce(t *testing.T) {
 	o.settle()
 	s, _, _ := west(t, t.TempDir(), o)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
-	f := s.followers[westID]
+	f := s.followers.Get(westID)
 	source := f.lastSource()
 	refusal := error(fault.New(fault.NotReady, "stopping"))
 	o.admitOnce.Store(&refusal)
@@ -148,7 +148,7 @@ func TestOtherLifeIsNoSplitBrain(t *testing.T) {
 	o.settle()
 	s, stop = follow(t, at)
 	sitetest.Eventually(t, "west does not follow", s.is(t, Disconnected, "another directory of this name"))
-	sitetest.Eventually(t, "west shows what it has", func() bool { _, err := s.followers[westID].served(); return err == nil })
+	sitetest.Eventually(t, "west shows what it has", func() bool { _, err := s.followers.Get(westID).served(); return err == nil })
 	if string(content(t, s, "disk0", 4<<20)) != string(before) {
 		t.Error("something of the other directory was applied")
 	}
@@ -168,7 +168,7 @@ func TestSourceJournalMissing(t *testing.T) {
 	}
 	s, _ := follow(t, at)
 	sitetest.Eventually(t, "west says what is missing", s.is(t, Errored, o.stream().Name))
-	if got := s.followers[westID].marks().Logged; !got.Same(o.mark()) {
+	if got := s.followers.Get(westID).marks().Logged; !got.Same(o.mark()) {
 		t.Errorf("west stands at %v", got.Position)
 	}
 }

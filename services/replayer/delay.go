@@ -9,7 +9,7 @@ const forever = 100 * 365 * 24 * time.Hour
 // what is closed when that may have changed.
 func (f *follower) delay() (time.Duration, <-chan struct{}) {
 	changed := f.service.settingsChanged()
-	s := f.service.settings(f.id)
+	s := f.service.settings(f.dir.ID)
 	if s.Paused { // what was received and is held back stays so
 		return forever, changed
 	}

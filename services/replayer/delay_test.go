@@ -46,9 +46,9 @@ func delayedPair(t *testing.T) (east, west *party, level events.Mark) {
 	west.follow()
 	west.sameAs(east)
 	west.configure(time.Hour)
-	own := west.follower.followers[west.id].copy()
-	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.replica.NotedDue(); return noted })
-	return east, west, own.tail.Marks().Applied
+	own := west.follower.followers.Get(west.id).copy()
+	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.NotedDue(); return noted })
+	return east, west, own.Tail.Marks().Applied
 }
 
 // A delayed replica applies late and reports its lag, also after a restart and with a changed
@@ -150,7 +150,7 @@ func TestDelayedFirstSync(t *testing.T) {
 	west.awaitDelayed(east, applied)
 	verified := make(chan api.Verified, 1)
 	go func() { verified <- west.sound(nil) }() // waits until this copy is where the source was
-	sitetest.Eventually(t, "the comparison has begun", func() bool { return west.follower.followers[west.id].verifying.Load() })
+	sitetest.Eventually(t, "the comparison has begun", func() bool { return west.follower.followers.Get(west.id).verifying.Load() })
 	select {
 	case v := <-verified:
 		t.Errorf("compared ahead of time: %+v", v)
@@ -178,8 +178,8 @@ func TestDelayedFollowerWithAFullJournal(t *testing.T) {
 	west.follow()
 	west.sameAs(east)
 	west.configure(time.Hour)
-	own := west.follower.followers[west.id].copy()
-	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.replica.NotedDue(); return noted })
+	own := west.follower.followers.Get(west.id).copy()
+	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.NotedDue(); return noted })
 	before := west.status().Applied
 	for i := range uint64(96) {
 		east.write("disk0", bytes.Repeat([]byte{byte(i + 1)}, 1<<20), i%64<<20)
@@ -199,9 +199,9 @@ func TestDelayedSiteInAChain(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
 	c.west.configure(time.Hour)
-	own := c.west.follower.followers[c.west.id].copy()
-	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.replica.NotedDue(); return noted })
-	before := own.tail.Marks().Applied
+	own := c.west.follower.followers.Get(c.west.id).copy()
+	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.NotedDue(); return noted })
+	before := own.Tail.Marks().Applied
 	for round := range 2 {
 		c.east.write("disk0", bytes.Repeat([]byte{byte(2 + round)}, 4096), 4096)
 		c.west.awaitDelayed(c.east, before)

@@ -72,9 +72,9 @@ func (s *Service) depart(ctx context.Context, f *follower, wait bool) {
 		return
 	}
 	if !wait {
-		ctx = s.ctx
+		ctx = s.followers.Context()
 	}
-	ctx, end := s.departures.begin(ctx, f.id, last.peer.Peer)
+	ctx, end := s.departures.begin(ctx, f.dir.ID, last.peer.Peer)
 	leave := func() {
 		defer end()
 		f.leave(ctx, last)
@@ -83,14 +83,14 @@ func (s *Service) depart(ctx context.Context, f *follower, wait bool) {
 		leave()
 		return
 	}
-	s.running.Go(leave)
+	s.followers.Go(leave)
 }
 
 // leave tells a source that this client is gone.
 func (f *follower) leave(ctx context.Context, last *source) {
 	err := f.sayLeft(ctx, last)
 	if err != nil && !errors.Is(context.Cause(ctx), errFollowsAgain) {
-		f.log.Warn("the source was not told that this site stopped following; its journal waits for this site until the peer is removed there",
+		f.dir.Log.Warn("the source was not told that this site stopped following; its journal waits for this site until the peer is removed there",
 			"site", last.peer.Site, "error", err)
 	}
 }

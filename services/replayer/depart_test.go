@@ -51,7 +51,7 @@ func (s *Service) acquire(t *testing.T) {
 func TestDepartureEndsNoLaterRegistration(t *testing.T) {
 	t.Parallel()
 	o, s, _, _ := levelWest(t, 4<<20, 20)
-	f := s.followers[westID]
+	f := s.followers.Get(westID)
 	last := f.lastSource()
 	s.release(t, false)
 	sitetest.Eventually(t, "west is no client", func() bool { return o.lastWord().State == events.ClientRemoved })
@@ -71,7 +71,7 @@ func TestDepartureEndsNoLaterRegistration(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.acquire(t)
-	sitetest.Eventually(t, "west follows again", func() bool { return s.followers[westID].lastSource() != nil })
+	sitetest.Eventually(t, "west follows again", func() bool { return s.followers.Get(westID).lastSource() != nil })
 	if !errors.Is(context.Cause(pending), errFollowsAgain) || elsewhere.Err() != nil {
 		t.Errorf("pending %v, elsewhere %v", context.Cause(pending), elsewhere.Err())
 	}
@@ -94,7 +94,7 @@ func TestDepartureWaitsForItsTurn(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	o, s, _, _ := levelWest(t, 4<<20, 20)
-	link := s.followers[westID].lastSource().link
+	link := s.followers.Get(westID).lastSource().link
 	busy, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	var ends []func()

@@ -34,7 +34,7 @@ const discardTime = 3 * time.Second
 func (s *Service) discard(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
 	fsys, dir := s.deps.FS, s.deps.Node.ReplicaDir(id)
 	if !s.follows(id) {
-		if err := s.shared.Replace(fsys, id, name); err != nil { // what was decided before comes first
+		if err := s.shared.Replace(id, name); err != nil { // what was decided before comes first
 			return err
 		}
 	}
@@ -73,9 +73,7 @@ func (s *Service) needed(ctx context.Context, r api.OldCopyRequest) error {
 }
 
 func (s *Service) follows(id events.DirectoryID) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.followers[id] != nil
+	return s.followers.Get(id) != nil
 }
 
 // erased deletes what an interrupted deletion has left of a copy.

@@ -66,7 +66,7 @@ func (m *moved) heard() {
 		if err := m.origin.site.Bus.Send(&head); err != nil {
 			m.t.Fatal(err)
 		}
-		return m.holder.followers[westID].described().State == string(Replaying)
+		return m.holder.followers.Get(westID).described().State == string(Replaying)
 	})
 }
 
@@ -147,7 +147,7 @@ func TestOldCopyStaysWhileItMayBeNeeded(t *testing.T) {
 	m.link.Heal()
 	m.goOn()
 	m.link.Cut()
-	sitetest.Eventually(t, "the primary is not heard", func() bool { return m.holder.followers[westID].described().State != string(Replaying) })
+	sitetest.Eventually(t, "the primary is not heard", func() bool { return m.holder.followers.Get(westID).described().State != string(Replaying) })
 	m.refused("the other node does not hear the primary", fault.NotReady)
 	m.link.Heal()
 	m.heard()
@@ -195,8 +195,8 @@ func TestOldCopyStaysForItsTrash(t *testing.T) {
 	}
 	first, stop := follow(t, m.at)
 	sitetest.Eventually(t, "removed images are kept", func() bool {
-		own := first.followers[westID].copy()
-		return own != nil && own.replica.KeepsRemoved() > 0
+		own := first.followers.Get(westID).copy()
+		return own != nil && own.Replica.KeepsRemoved() > 0
 	})
 	m.origin.settle()
 	sitetest.Eventually(t, "the first node has the image", first.level(m.origin.mark()))

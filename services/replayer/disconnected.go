@@ -18,14 +18,14 @@ var errDisconnected = errors.New("the primary's journal no longer waits for this
 func (f *follower) disconnect(ctx context.Context, own *ownCopy, why error) error {
 	f.disconnected.Store(true)
 	// Stored before it is shown, so that a restart does not undo what an operator has seen.
-	if err := f.committed(ctx, own.tail.Marks().Committed); err != nil {
-		f.log.Warn("commit position not published", "error", err)
+	if err := f.committed(ctx, own.Tail.Marks().Committed); err != nil {
+		f.dir.Log.Warn("commit position not published", "error", err)
 	}
 	f.failed(why)
-	err := fmt.Errorf("%w; `%s` brings it back", why, advice.Resync(f.name, f.here(), f.lastPrimary()))
+	err := fmt.Errorf("%w; `%s` brings it back", why, advice.Resync(f.dir.Name, f.here(), f.lastPrimary()))
 	f.enter(Disconnected, err)
-	f.log.Error("not following any more", "error", err)
-	f.noteWith(f.service.clients.Self(), events.Disconnected, err.Error())
+	f.dir.Log.Error("not following any more", "error", err)
+	f.dir.NoteWith(f.service.clients.Self(), events.Disconnected, err.Error())
 	ended := f.resyncUnasked(ctx, own)
 	if errors.Is(ended, errPoorer) {
 		f.staysDisconnected(ctx, err, ended)
@@ -38,13 +38,13 @@ func (f *follower) disconnect(ctx context.Context, own *ownCopy, why error) erro
 // remainsDisconnected reports whether this copy was disconnected, and has been neither
 // synced nor promoted since.
 func (f *follower) remainsDisconnected(own *ownCopy) bool {
-	if own.replica.Applied() == (events.Mark{}) {
+	if own.Replica.Applied() == (events.Mark{}) {
 		return false
 	}
-	if tag := own.replica.Tag(); tag != nil && tag.Site == f.service.deps.Node.Site.UUID && !f.followsOwnSite() {
+	if tag := own.Replica.Tag(); tag != nil && tag.Site == f.service.deps.Node.Site.UUID && !f.followsOwnSite() {
 		return false
 	}
-	return f.disconnected.Load() || f.service.shared.Disconnected(f.id, f.service.clients.Self())
+	return f.disconnected.Load() || f.service.shared.Disconnected(f.dir.ID, f.service.clients.Self())
 }
 
 // reconnected makes this site remember that a copy which is empty was let in again: said
@@ -54,5 +54,5 @@ func (f *follower) reconnected(ctx context.Context) error {
 	f.disconnected.Store(false)
 	position := f.position(events.Mark{})
 	position.Registered = true
-	return f.tenure.Announce(ctx, position)
+	return f.dir.Tenure.Announce(ctx, position)
 }

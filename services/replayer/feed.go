@@ -192,8 +192,8 @@ func (f *follower) newestHead() *events.HeadAdvanced {
 // keepPeer ends a following that is not wanted here any more.
 func (f *follower) keepPeer(ctx context.Context, src *source) error {
 	for {
-		if !f.service.clients.Peers.Has(f.name.Pool, src.peer.Peer) {
-			return fault.New(fault.NotReady, "site %s is no peer of pool %s any more", src.peer.Site, f.name.Pool)
+		if !f.service.clients.Peers.Has(f.dir.Name.Pool, src.peer.Peer) {
+			return fault.New(fault.NotReady, "site %s is no peer of pool %s any more", src.peer.Site, f.dir.Name.Pool)
 		}
 		if err := f.mirrored(); err != nil {
 			return err

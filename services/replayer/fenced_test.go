@@ -15,15 +15,15 @@ import (
 // as the origin is.
 func TestFencedFollower(t *testing.T) {
 	o, s, at, _ := levelWest(t, 4<<20, 50)
-	f := s.followers[westID]
+	f := s.followers.Get(westID)
 	at.Fence(t, westID, 1)
 	o.random(50)
 	o.settle()
 	sitetest.Eventually(t, "west is fenced", func() bool {
 		if own := f.copy(); own != nil {
-			own.tail.Hurry()
+			own.Tail.Hurry()
 		}
-		return f.tenure.Over() && f.copy() == nil
+		return f.dir.Tenure.Over() && f.copy() == nil
 	})
 	stood, there := f.marks(), o.lastWord()
 	o.random(100)
@@ -70,7 +70,7 @@ func TestFencedFollowerDropsNoJournal(t *testing.T) {
 	f := newFollower(s, &events.AcquireRequested{
 		Assignment: events.Assignment{Directory: westID, Role: events.Slave, Epoch: 1}, Pool: "vms", Path: "/prod",
 	})
-	r, err := f.openReplica()
+	r, err := f.openReplica(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

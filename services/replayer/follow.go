@@ -66,28 +66,28 @@ func (f *follower) copyAndRead(ctx context.Context, own *ownCopy, src *source) e
 		return fmt.Errorf("first sync from site %s: %w", src.peer.Site, err)
 	}
 	read, err := f.reader(ctx, own, src)
-	if errors.Is(err, tail.ErrAhead) && !src.primary && isPrefix(ctx, err, src, own.journal) {
+	if errors.Is(err, tail.ErrAhead) && !src.primary && isPrefix(ctx, err, src, own.Journal) {
 		beat.Sleep(ctx, behindWait) // it has to catch up with us, not we with it
 		return errLookAgain
 	}
 	if err != nil {
 		return fmt.Errorf("journal at site %s: %w", src.peer.Site, err)
 	}
-	if f.service.settings(f.id).AutoResync { // what a resync by itself had prepared is not wanted any more
-		if err := replica.Drop(f.service.deps.FS, f.folder()); err != nil {
+	if f.service.settings(f.dir.ID).AutoResync { // what a resync by itself had prepared is not wanted any more
+		if err := replica.Drop(f.service.deps.FS, f.dir.Folder()); err != nil {
 			return err
 		}
 	}
 	f.enter(Replaying, nil)
 	f.resolved(ctx, src.peer.Site)
-	f.log.Info("following", "site", src.peer.Site, "position", own.tail.Marks().Logged.Position.String())
+	f.dir.Log.Info("following", "site", src.peer.Site, "position", own.Tail.Marks().Logged.Position.String())
 	return f.carry(ctx, own, src, read)
 }
 
 // reader finds where a source's journal continues this copy's, and returns what reads it from
 // there. Errors are those of [tail.Find].
 func (f *follower) reader(ctx context.Context, own *ownCopy, src *source) (func(context.Context) error, error) {
-	mark := own.tail.Marks().Logged
+	mark := own.Tail.Marks().Logged
 	if src.begin.Feeds {
 		journal, err := f.openJournalFeed(ctx, src, mark)
 		return func(ctx context.Context) error { return f.readFeed(ctx, own, src, journal) }, err
@@ -100,14 +100,14 @@ func (f *follower) reader(ctx context.Context, own *ownCopy, src *source) (func(
 // ends, the link is lost, or the histories part.
 func (f *follower) carry(ctx context.Context, own *ownCopy, src *source, read func(context.Context) error) error {
 	f.awaitHead(ctx)
-	own.inbox.reset(own.tail.Marks().Logged)
+	own.inbox.reset(own.Tail.Marks().Logged)
 	if head := f.setReading(true); head != nil {
 		own.inbox.begin(head.Safe.Position)
 	}
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return f.keepSafe(inner, own, src) })
 	group.Go(func() error { return f.seekBetter(inner, src) })
-	if !own.borrowed {
+	if !own.Borrowed() {
 		group.Go(func() error { return f.keepTold(inner, own, src) })
 	}
 	group.Go(func() error { return read(inner) })

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
@@ -15,7 +14,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/beat"
-	"tidemark/internal/bus"
 	"tidemark/internal/feed"
 	"tidemark/internal/holder"
 	"tidemark/internal/replica"
@@ -35,12 +33,8 @@ const (
 // follower is one directory that this node was told to follow.
 type follower struct {
 	service *Service
-	id      events.DirectoryID // at this site
-	name    events.DirectoryName
+	dir     *holder.Directory
 	asked   request // the newest resync that is in force
-	log     *slog.Logger
-	tenure  *holder.Tenure
-	cancel  context.CancelFunc
 	// disconnected is set once the owner's journal waits for this copy no more.
 	disconnected atomic.Bool
 	twice        atomic.Bool   // another copy follows in this one's name
@@ -50,7 +44,6 @@ type follower struct {
 	rate         *rate         // of what is taken from sources
 	verifying    atomic.Bool   // a comparison is under way
 	opened       chan struct{} // closed when the node's own copy was opened
-	ended        chan struct{} // closed when run has returned
 	closeErr     error         // why the copy was not closed in order; known once ended
 
 	mu     sync.Mutex // over what is between here and the next empty line
@@ -107,28 +100,25 @@ type follower struct {
 }
 
 func newFollower(s *Service, r *events.AcquireRequested) *follower {
-	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
-	return &follower{
+	f := &follower{
 		service: s,
-		id:      r.Directory,
-		name:    name,
+		dir:     holder.NewDirectory(s.shared, r),
 		asked:   request{r.Resync, r.KeepRefused, r.Elsewhere, r.History},
-		log:     s.deps.Log.With("directory", name.String()),
-		tenure:  s.shared.Tenure(r.Assignment),
 		opened:  make(chan struct{}),
-		ended:   make(chan struct{}),
 		state:   Stopped,
 		rate:    newRate(0),
 		headAt:  time.Now(),
 		began:   time.Now(),
 	}
+	f.dir.Mark = func() events.Mark { return f.marks().Applied }
+	f.epoch.Store(r.Epoch)
+	return f
 }
 
-// run follows until ctx ends. A copy that fails is opened again from its last
+// Run follows until ctx ends. A copy that fails is opened again from its last
 // checkpoint; one that never opened ends the follower, and policy asks again.
-func (f *follower) run(ctx context.Context) {
-	defer close(f.ended)
-	stop, err := f.answerStatus(ctx)
+func (f *follower) Run(ctx context.Context) {
+	stop, err := f.dir.ServeStatus(ctx, f.status)
 	if err != nil {
 		f.enter(Errored, err)
 		return
@@ -155,7 +145,7 @@ func (f *follower) run(ctx context.Context) {
 			continue
 		}
 		if f.outdated(err) {
-			f.log.Warn("this node's copy is no longer, or not yet, one of the site's journal; a new one is prepared", "reason", err)
+			f.dir.Log.Warn("this node's copy is no longer, or not yet, one of the site's journal; a new one is prepared", "reason", err)
 			if f.resyncBroken(ctx, err) || ctx.Err() != nil {
 				f.enter(Stopped, nil)
 				continue
@@ -163,23 +153,20 @@ func (f *follower) run(ctx context.Context) {
 		}
 		err = f.remedied(err)
 		f.enter(Errored, err)
-		if f.tenure.Over() {
+		if f.dir.Tenure.Over() {
 			f.fenced(ctx, err)
 			break
 		}
 		if errors.Is(err, errStartOver) || errors.Is(err, replica.ErrAstray) {
-			f.log.Warn("the first sync starts over", "error", err)
-			if err := replica.Empty(f.service.deps.FS, f.folder()); err == nil {
+			f.dir.Log.Warn("the first sync starts over", "error", err)
+			if err := replica.Empty(f.service.deps.FS, f.dir.Folder()); err == nil {
 				f.enter(Stopped, nil)
 				continue
 			}
 		}
-		f.log.Error("this node's copy failed", "error", err)
+		f.dir.Log.Error("this node's copy failed", "error", err)
 		f.failed(err)
-		f.note(events.Failed, err.Error())
-		if errors.Is(err, tail.ErrLostTail) || errors.Is(err, bus.ErrRolledBack) {
-			f.note(events.LostTail, err.Error())
-		}
+		f.dir.NoteFailed(err)
 		if f.resyncBroken(ctx, err) {
 			f.enter(Stopped, nil)
 			continue
@@ -204,7 +191,7 @@ func (f *follower) putDown(forGood bool) {
 	defer f.mu.Unlock()
 	f.closedAs = last
 	if f.own != nil {
-		f.left = f.own.tail.Marks()
+		f.left = f.own.Tail.Marks()
 	}
 	f.own, f.source = nil, nil
 }
@@ -213,8 +200,7 @@ func (f *follower) putDown(forGood bool) {
 // said here any more. It is shown until the agent lets go of it, or it is acquired anew.
 func (f *follower) fenced(ctx context.Context, err error) {
 	f.enter(Errored, err)
-	f.log.Error("fenced", "error", err)
-	f.note(events.Fenced, err.Error())
+	f.dir.NoteFenced(err)
 	if f.everOpened() {
 		<-ctx.Done()
 	}
@@ -227,7 +213,7 @@ func (f *follower) closed(err error) {
 		return
 	}
 	f.closeErr = err
-	f.log.Error("this node's copy was not closed in order", "error", err)
+	f.dir.Log.Error("this node's copy was not closed in order", "error", err)
 }
 
 // live opens this node's copy, follows with it, and closes it.
@@ -236,12 +222,9 @@ func (f *follower) live(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() {
-		own.heads.Close()
-		err = errors.Join(err, own.conflicts.Close(), own.replica.Close())
-	}()
-	return own.tail.While(ctx, func(ctx context.Context) error {
-		if err := own.tail.Replay(ctx); err != nil {
+	defer func() { err = errors.Join(err, own.Close()) }()
+	return own.Tail.While(ctx, func(ctx context.Context) error {
+		if err := own.Tail.Replay(ctx); err != nil {
 			return err
 		}
 		return f.serve(ctx, own)
@@ -251,29 +234,25 @@ func (f *follower) live(ctx context.Context) (err error) {
 // serve answers for the copy and follows with it until ctx ends; what was received is
 // safe when it returns.
 func (f *follower) serve(ctx context.Context, own *ownCopy) error {
-	stop, err := api.Serve(ctx, f.service.deps.Bus.Conn(), f.log, f.handlers(own)...)
+	stop, err := f.dir.Serve(ctx, f.handlers(own)...)
 	if err != nil {
 		return err
 	}
 	defer stop()
 	// What was prepared beside the copy stays only if it is still wanted.
-	if !f.resyncDue(own.replica) && !f.service.settings(f.id).AutoResync {
-		if err := replica.Drop(f.service.deps.FS, f.folder()); err != nil {
+	if !f.resyncDue(own.Replica) && !f.service.settings(f.dir.ID).AutoResync {
+		if err := replica.Drop(f.service.deps.FS, f.dir.Folder()); err != nil {
 			return err
 		}
 	}
-	if !own.replica.Complete() {
+	if !own.Replica.Complete() {
 		f.tellUnfinished(ctx)
 	}
 	f.became(own)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	group, inner := errgroup.WithContext(ctx)
-	group.Go(func() error {
-		return own.tail.Heads(inner, func(m tail.Marks, moved bool) time.Duration { return f.sendHead(own, m, moved) })
-	})
-	group.Go(func() error { return own.compaction.Run(inner) })
-	group.Go(func() error { return f.damage().Run(inner, own.replica) })
+	own.Tend(inner, group, func(head *events.HeadAdvanced, now time.Time) { head.Origin = f.origin(own, now) })
 	group.Go(func() error { return own.replay(inner) })
 	group.Go(func() error { return f.tendTrash(inner, own) })
 	ended := f.unlessPaused(inner, func(ctx context.Context) error {
@@ -283,35 +262,16 @@ func (f *follower) serve(ctx context.Context, own *ownCopy) error {
 		}
 		return err
 	})
-	close(own.ended)
+	own.End()
 	cancel()
 	return errors.Join(ended, group.Wait(), f.finish(context.WithoutCancel(ctx), own))
 }
-
-// sendHead tells this copy's own followers how far it reaches. What its journal holds is safe
-// at its origin, also what the copy holds back: a delay is of this site alone. What is known of
-// the origin is passed on.
-func (f *follower) sendHead(own *ownCopy, marks tail.Marks, moved bool) (again time.Duration) {
-	again, err := own.heads.Tell(own.tail.LastSequence(), moved, func() *events.HeadAdvanced {
-		now := time.Now()
-		return &events.HeadAdvanced{
-			Directory: f.id, Logged: marks.Logged, Safe: marks.Safe, At: events.InstantOf(now), Origin: f.origin(own, now),
-		}
-	})
-	if err != nil {
-		f.log.Debug("head not sent", "error", err)
-	}
-	return again
-}
-
-// folder is where this node's copy is.
-func (f *follower) folder() string { return f.service.deps.Node.ReplicaDir(f.id) }
 
 // followAll follows the directory's source, whichever site that is, until ctx ends. It
 // returns an error only if the copy is of no use as it is open: errStartOver, errRewound,
 // errReplaced.
 func (f *follower) followAll(ctx context.Context, own *ownCopy) error {
-	if f.resyncDue(own.replica) {
+	if f.resyncDue(own.Replica) {
 		resync := f.resyncHealthy
 		if own.unsynced() {
 			resync = f.resyncEmpty
@@ -337,13 +297,13 @@ func (f *follower) followAll(ctx context.Context, own *ownCopy) error {
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // the end of ctx is how it ends
 		}
-		if errors.Is(err, errStartOver) || f.tenure.Over() {
+		if errors.Is(err, errStartOver) || f.dir.Tenure.Over() {
 			return err
 		}
 		if errors.Is(err, errSlot) {
 			continue
 		}
-		if f.resyncDue(own.replica) && f.useless(err) {
+		if f.resyncDue(own.Replica) && f.useless(err) {
 			return fmt.Errorf("a resync was asked for: %w: %w", err, errStartOver)
 		}
 		if errors.Is(err, errDisconnected) || errors.Is(err, tail.ErrTrimmed) && f.resyncsItself(ctx, own) == nil {
@@ -370,7 +330,7 @@ func (f *follower) finish(ctx context.Context, own *ownCopy) error {
 			return err
 		}
 	}
-	return own.tail.Sync(ctx)
+	return own.Tail.Sync(ctx)
 }
 
 // jittered returns a duration between half of d and d, so that many who wait for the same do not

@@ -117,7 +117,7 @@ func TestFullDiskHoldsUpNoOtherFirstSync(t *testing.T) {
 	sitetest.Eventually(t, "it is copied", func() bool { return west.status().Progress != nil })
 	disk.on.Store(true)
 	west.limit(0)
-	f := west.follower.followers[west.id]
+	f := west.follower.followers.Get(west.id)
 	sitetest.Eventually(t, "it waits for room, and nobody for it", func() bool {
 		f.mu.Lock()
 		full := f.full != nil
@@ -155,7 +155,7 @@ func TestResyncOnAFullDisk(t *testing.T) {
 	west.copying()
 	east.write("disk0", content[:4<<20], 32<<20)
 	west.limit(0)
-	f := west.follower.followers[west.id]
+	f := west.follower.followers.Get(west.id)
 	sitetest.Eventually(t, "it waits for room", func() bool {
 		f.mu.Lock()
 		defer f.mu.Unlock()

@@ -20,7 +20,7 @@ func (f *follower) unlessPaused(ctx context.Context, follow func(context.Context
 		if err != nil || !paused || ctx.Err() != nil {
 			return err
 		}
-		f.log.Info("paused")
+		f.dir.Log.Info("paused")
 		f.setPaused(true)
 		resumed, stop := f.until(ctx, func(s Settings) bool { return !s.Paused })
 		<-resumed.Done()
@@ -34,7 +34,7 @@ func (f *follower) unlessPaused(ctx context.Context, follow func(context.Context
 func (f *follower) until(ctx context.Context, holds func(Settings) bool) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	changed := f.service.settingsChanged()
-	if holds(f.service.settings(f.id)) {
+	if holds(f.service.settings(f.dir.ID)) {
 		cancel()
 		return ctx, cancel
 	}
@@ -46,7 +46,7 @@ func (f *follower) until(ctx context.Context, holds func(Settings) bool) (contex
 				return
 			}
 			changed = f.service.settingsChanged()
-			if holds(f.service.settings(f.id)) {
+			if holds(f.service.settings(f.dir.ID)) {
 				cancel()
 			}
 		}
@@ -69,7 +69,7 @@ func (f *follower) describeHalt(s *api.Status) {
 			s.Error = ""
 		}
 	case f.inLine.waits:
-		s.Place = f.service.line.ahead(f.id) + 1
+		s.Place = f.service.line.ahead(f.dir.ID) + 1
 		s.State, s.Error = string(f.state), api.InLine(s.Place) // a retry that has come so far has succeeded
 	}
 }

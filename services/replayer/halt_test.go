@@ -21,7 +21,7 @@ func (p *party) set(f events.DirectoryConfigured) {
 
 // standsStill reports whether the copy does, and shows no fault.
 func (p *party) standsStill() bool {
-	f := p.follower.followers[p.id]
+	f := p.follower.followers.Get(p.id)
 	status := f.described()
 	return f.isHalted() && status.State == string(Stopped) && status.Error == "" && status.Lag.Unheard == 0
 }
@@ -84,7 +84,7 @@ func TestPausedCopyAppliesNothingThatBecomesDue(t *testing.T) {
 	west.follow()
 	west.sameAs(east)
 	west.set(events.DirectoryConfigured{Delay: time.Hour})
-	sitetest.Eventually(t, "west holds back", func() bool { d, _ := west.follower.followers[westID].delay(); return d == time.Hour })
+	sitetest.Eventually(t, "west holds back", func() bool { d, _ := west.follower.followers.Get(westID).delay(); return d == time.Hour })
 	applied := west.status().Applied
 	east.write("disk0", []byte("held"), 0)
 	sitetest.Eventually(t, "west has received it", func() bool { return west.status().Position.Same(east.status().Position) })
@@ -127,7 +127,7 @@ func TestPausedFirstSyncGoesOnWhereItWas(t *testing.T) {
 	sitetest.Eventually(t, "some objects are copied", func() bool { return objects() >= 2 })
 	west.set(events.DirectoryConfigured{SyncRate: slowRate / 2, Paused: true})
 	sitetest.Eventually(t, "west is paused", west.standsStill)
-	if west.follower.followers[westID].inLine.has {
+	if west.follower.followers.Get(westID).inLine.has {
 		t.Error("a paused copy has a turn")
 	}
 	west.set(events.DirectoryConfigured{})

@@ -85,7 +85,7 @@ func (f *follower) takeHead(own *ownCopy, src *source, data []byte) error {
 func (f *follower) heardHead(own *ownCopy, src *source, head *events.HeadAdvanced, at time.Time) error {
 	f.noteHead(own, head, at)
 	if head.Pressed {
-		own.tail.Hurry()
+		own.Tail.Hurry()
 	}
 	if slices.Contains(head.Disconnected, f.clientAt(src)) {
 		return errLookAgain // and be told so when registering, unless that has changed
@@ -139,7 +139,7 @@ func (f *follower) isReading() bool {
 
 func (f *follower) noteHead(own *ownCopy, head *events.HeadAdvanced, at time.Time) {
 	origin, heard := heardOf(head, at)
-	applied := own.tail.Marks().Applied.Position
+	applied := own.Tail.Marks().Applied.Position
 	level := applied >= origin.Logged.Position
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -23,7 +23,7 @@ func (f *follower) keepHead(ctx context.Context) error {
 		if fact.Head.Position != kept || ended && fact.Head.Position != 0 { // an idle primary is heard too
 			kept = fact.Head.Position
 			if err := f.publishHead(ctx, fact); err != nil {
-				f.log.Warn("what was heard of the source is not kept", "error", err)
+				f.dir.Log.Warn("what was heard of the source is not kept", "error", err)
 			}
 		}
 		if ended {
@@ -35,7 +35,7 @@ func (f *follower) keepHead(ctx context.Context) error {
 func (f *follower) lastHeard() events.HeadHeard {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	fact := events.HeadHeard{Directory: f.id, Client: f.service.clients.Self(), Source: f.headOf, At: events.InstantOf(f.lastSaid())}
+	fact := events.HeadHeard{Directory: f.dir.ID, Client: f.service.clients.Self(), Source: f.headOf, At: events.InstantOf(f.lastSaid())}
 	if f.head != nil {
 		fact.Head = f.head.Logged
 		if f.head.Origin != nil {
@@ -49,29 +49,29 @@ func (f *follower) lastHeard() events.HeadHeard {
 func (f *follower) publishHead(ctx context.Context, fact events.HeadHeard) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTime)
 	defer cancel()
-	return f.tenure.Publish(ctx, &fact)
+	return f.dir.Tenure.Publish(ctx, &fact)
 }
 
 // recallHead brings back what an earlier process has heard of the source.
 func (f *follower) recallHead(ctx context.Context) {
-	subject := events.HeardSubject(f.id, f.service.clients.Self())
+	subject := events.HeardSubject(f.dir.ID, f.service.clients.Self())
 	m, err := f.service.deps.Bus.Last(ctx, events.StreamPositions, subject)
 	if err != nil {
 		if !errors.Is(err, bus.ErrNotFound) {
-			f.log.Warn("what was heard of the source is not known", "error", err)
+			f.dir.Log.Warn("what was heard of the source is not known", "error", err)
 		}
 		return
 	}
 	fact, err := events.Unmarshal(m.Data)
 	heard, ok := fact.(*events.HeadHeard)
 	if err != nil || !ok {
-		f.log.Warn("what was heard of the source cannot be read", "error", err)
+		f.dir.Log.Warn("what was heard of the source cannot be read", "error", err)
 		return
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.head == nil {
-		f.head, f.headAt = &events.HeadAdvanced{Directory: f.id, Logged: heard.Head}, heard.At.Time()
+		f.head, f.headAt = &events.HeadAdvanced{Directory: f.dir.ID, Logged: heard.Head}, heard.At.Time()
 		if heard.Primary != "" {
 			f.head.Origin = &events.Origin{Site: heard.Primary}
 		}
@@ -81,7 +81,7 @@ func (f *follower) recallHead(ctx context.Context) {
 
 // received returns how far this copy would reach if it were promoted now.
 func (o *ownCopy) received() events.Mark {
-	logged, last := o.tail.Marks().Logged, o.inbox.last()
+	logged, last := o.Tail.Marks().Logged, o.inbox.last()
 	if last.Position > logged.Position {
 		return last
 	}

@@ -22,5 +22,5 @@ func (f *follower) directoryAt(src *source) holder.Holding {
 // followsOwnSite reports whether the copy is of another pool of this site. What the site has claimed, or has
 // passed on, is then none of its own doing.
 func (f *follower) followsOwnSite() bool {
-	return f.service.clients.Peers.CopyOf(f.name.Pool) != ""
+	return f.service.clients.Peers.CopyOf(f.dir.Name.Pool) != ""
 }

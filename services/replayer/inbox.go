@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"tidemark/events"
+	"tidemark/internal/holder"
 )
 
 // inboxBytesMax bounds what is received and not kept yet, in bytes. A single message
@@ -18,7 +19,7 @@ const inboxBytesMax = 32 << 20
 // source reports them safe, or when the copy is promoted without the source.
 type inbox struct {
 	mu       sync.Mutex
-	messages []received
+	messages []holder.Message
 	bytes    int
 	end      events.Mark     // of the last message received
 	safe     events.Position // at the source
@@ -26,13 +27,6 @@ type inbox struct {
 	heard    events.Tag      // of what the source has reported safe last
 	// changed is closed when any of that changes; nil while nobody waits.
 	changed chan struct{}
-}
-
-// received is one message of a source's journal.
-type received struct {
-	message  events.JournalMessage
-	data     []byte
-	sequence uint64 // in the source's journal
 }
 
 // reset empties the inbox: what follows continues mark.
@@ -61,20 +55,20 @@ func (b *inbox) begin(p events.Position) {
 
 // errNoRoomForClaim says that the inbox is full of what only a later tag's claim makes safe, which
 // stands behind it. When it is read anew, that tag is known before.
-var errNoRoomForClaim = fmt.Errorf("the claim that settles what was received has no room: %w", errLookAgain)
+var errNoRoomForClaim = fmt.Errorf("the claim that settles what was holder.Message has no room: %w", errLookAgain)
 
 // put adds a message that continues the last one. It waits while the inbox is full.
-func (b *inbox) put(ctx context.Context, r received) error {
+func (b *inbox) put(ctx context.Context, r holder.Message) error {
 	never := false
 	err := b.wait(ctx, func() bool {
-		if b.bytes > 0 && b.bytes+len(r.data) > inboxBytesMax {
-			never = b.ahead(b.heard) && b.messages[0].message.Ends().Position > b.safe
+		if b.bytes > 0 && b.bytes+len(r.Data) > inboxBytesMax {
+			never = b.ahead(b.heard) && b.messages[0].Decoded.Ends().Position > b.safe
 			return never
 		}
 		b.messages = append(b.messages, r)
-		b.bytes += len(r.data)
-		b.end = r.message.Ends()
-		if batch, ok := r.message.(*events.Batch); ok {
+		b.bytes += len(r.Data)
+		b.end = r.Decoded.Ends()
+		if batch, ok := r.Decoded.(*events.Batch); ok {
 			b.safe = max(b.safe, batch.Safe)
 		}
 		b.announce()
@@ -112,9 +106,9 @@ func (b *inbox) allow(p events.Position) (ahead bool) {
 }
 
 // first waits for the oldest message to be safe, and returns it. It stays until dropped.
-func (b *inbox) first(ctx context.Context) (r received, err error) {
+func (b *inbox) first(ctx context.Context) (r holder.Message, err error) {
 	err = b.wait(ctx, func() bool {
-		if len(b.messages) == 0 || b.messages[0].message.Ends().Position > b.safe {
+		if len(b.messages) == 0 || b.messages[0].Decoded.Ends().Position > b.safe {
 			return false
 		}
 		r = b.messages[0]
@@ -123,22 +117,22 @@ func (b *inbox) first(ctx context.Context) (r received, err error) {
 	return r, err
 }
 
-// drop removes the oldest message: it was kept.
+// drop removes the oldest Decoded: it was kept.
 func (b *inbox) drop() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.bytes -= len(b.messages[0].data)
-	b.messages[0] = received{}
+	b.bytes -= len(b.messages[0].Data)
+	b.messages[0] = holder.Message{}
 	b.messages = b.messages[1:]
 	b.announce()
 }
 
 // oldest returns the oldest message, safe or not.
-func (b *inbox) oldest() (r received, ok bool) {
+func (b *inbox) oldest() (r holder.Message, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.messages) == 0 {
-		return received{}, false
+		return holder.Message{}, false
 	}
 	return b.messages[0], true
 }

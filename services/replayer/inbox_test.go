@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/holder"
 )
 
 // A backlog of an earlier tag than the source's is kept although its claim has not come: it
@@ -15,10 +16,10 @@ import (
 // was read before.
 func TestInboxOfABacklogBeforeALaterTag(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		earlier := func(entry uint32) received {
-			return received{
-				message: &events.Batch{Tag: 5, First: entry, End: events.Mark{Position: events.At(5, entry)}},
-				data:    make([]byte, inboxBytesMax),
+		earlier := func(entry uint32) holder.Message {
+			return holder.Message{
+				Decoded: &events.Batch{Tag: 5, First: entry, End: events.Mark{Position: events.At(5, entry)}},
+				Data:    make([]byte, inboxBytesMax),
 			}
 		}
 		var b inbox // each message fills it
@@ -48,10 +49,10 @@ func TestInboxWithoutRoomForTheClaim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
-		message := func(entry uint32, safe events.Position) received {
-			return received{
-				message: &events.Batch{Tag: 5, First: entry, End: events.Mark{Position: events.At(5, entry)}, Safe: safe},
-				data:    make([]byte, inboxBytesMax),
+		message := func(entry uint32, safe events.Position) holder.Message {
+			return holder.Message{
+				Decoded: &events.Batch{Tag: 5, First: entry, End: events.Mark{Position: events.At(5, entry)}, Safe: safe},
+				Data:    make([]byte, inboxBytesMax),
 			}
 		}
 		for _, c := range []struct {

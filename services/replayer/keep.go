@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/bus"
+	"tidemark/internal/holder"
 	"tidemark/internal/tail"
 )
 
@@ -20,7 +21,7 @@ func (f *follower) receive(ctx context.Context, own *ownCopy, m bus.Message) err
 	last := own.inbox.last()
 	switch {
 	case message.Follows(last):
-	case last.Same(own.tail.Marks().Logged):
+	case last.Same(own.Tail.Marks().Logged):
 		return fmt.Errorf("message %d does not continue %v: %w", m.Sequence, last.Position, tail.ErrDiverged)
 	default: // what was received and not kept may be lost at the source
 		return errLookAgain
@@ -31,7 +32,7 @@ func (f *follower) receive(ctx context.Context, own *ownCopy, m bus.Message) err
 	if err := f.rate.take(ctx, len(m.Data)); err != nil {
 		return err
 	}
-	err = own.inbox.put(ctx, received{message, m.Data, m.Sequence})
+	err = own.inbox.put(ctx, holder.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence})
 	if errors.Is(err, errNoRoomForClaim) {
 		f.missed.Store(true)
 	}
@@ -50,12 +51,12 @@ func (f *follower) keepSafe(ctx context.Context, own *ownCopy, src *source) erro
 		if err != nil {
 			return err
 		}
-		if err := f.keep(ctx, own, r); err != nil {
+		if err := own.Take(ctx, r, f.whileFull); err != nil {
 			return err
 		}
-		f.kept = place{src.peer.Peer, src.begin.Stream, r.sequence, r.message.Ends(), made}
+		f.kept = place{src.peer.Peer, src.begin.Stream, r.Sequence, r.Decoded.Ends(), made}
 		own.inbox.drop()
-		claim, isClaim := r.message.(*events.TagClaimed)
+		claim, isClaim := r.Decoded.(*events.TagClaimed)
 		if isClaim && claim.Reason == events.TagDemoted && f.followsPrimary() {
 			return errLookAgain
 		}
@@ -69,57 +70,15 @@ func (f *follower) keepReceived(ctx context.Context, own *ownCopy) error {
 		if !ok {
 			return nil
 		}
-		if err := f.keep(ctx, own, r); err != nil {
+		if err := own.Take(ctx, r, f.whileFull); err != nil {
 			return err
 		}
 		own.inbox.drop()
 	}
 }
 
-// keep stores a message in this site's journal. This is the commit point of following:
-// from here on the message survives the death of this process. A copy that borrows its
-// journal has it there already.
-func (f *follower) keep(ctx context.Context, own *ownCopy, r received) error {
-	if err := own.tail.Room(ctx, len(r.data)); err != nil {
-		return err
-	}
-	defer own.tail.Return(len(r.data))
-	if b, ok := r.message.(*events.Batch); ok {
-		grows := own.replica.Growth(b.Entries...)
-		own.tail.Grow(grows)
-		defer own.tail.Grow(-grows)
-	}
-	seq, err := r.sequence, error(nil)
-	if own.borrowed { // the images need room all the same
-		err = f.whileFull(ctx, func() error { return f.service.deps.Bus.Room(useOf(r.message)) })
-	} else {
-		seq, err = f.append(ctx, own, r.message, r.data)
-	}
-	if err != nil {
-		return err
-	}
-	own.tail.Logged(r.message, seq, len(r.data))
-	return nil
-}
-
 func (f *follower) followsPrimary() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.source != nil && f.source.owns()
-}
-
-func (f *follower) append(ctx context.Context, own *ownCopy, message events.JournalMessage, data []byte) (uint64, error) {
-	site := f.service.deps.Node.Site.Name
-	subject := events.EntriesSubject(site, f.id)
-	if _, isTag := message.(*events.TagClaimed); isTag {
-		subject = events.TagSubject(site, f.id)
-	}
-	var seq uint64
-	err := f.whileFull(ctx, func() (err error) {
-		if err = own.journal.Room(useOf(message), own.tail.Promised()); err == nil {
-			seq, err = own.journal.Append(ctx, subject, data, own.tail.LastSequence())
-		}
-		return err
-	})
-	return seq, err
 }

@@ -103,7 +103,7 @@ func (f *follower) keepStill() {
 // origin returns what a follower passes on of the primary, nil when there is none: its
 // history ends with a demotion.
 func (f *follower) origin(own *ownCopy, now time.Time) *events.Origin {
-	if tag := own.replica.Tag(); tag != nil && tag.Reason == events.TagDemoted {
+	if tag := own.Replica.Tag(); tag != nil && tag.Reason == events.TagDemoted {
 		return nil
 	}
 	f.mu.Lock()
@@ -193,7 +193,7 @@ func (f *follower) lag(applied events.Mark, now time.Time) api.Lag {
 // standing returns how far the copy has applied its history; a copy that is not complete
 // stands nowhere.
 func (f *follower) standing() events.Mark {
-	if own := f.copy(); own != nil && !own.replica.Complete() {
+	if own := f.copy(); own != nil && !own.Replica.Complete() {
 		return events.Mark{}
 	}
 	return f.marks().Applied

@@ -76,11 +76,11 @@ func steadyLag(b *testing.B, east, west *party, during time.Duration) []time.Dur
 		}
 	})
 	var lags []time.Duration
-	own := west.follower.followers[west.id].copy()
+	own := west.follower.followers.Get(west.id).copy()
 	for s := range samples {
 		for {
-			changed := own.tail.Changed()
-			if own.tail.Marks().Applied.Position >= s.mark {
+			changed := own.Tail.Changed()
+			if own.Tail.Marks().Applied.Position >= s.mark {
 				lags = append(lags, time.Since(s.at))
 				break
 			}

@@ -50,7 +50,7 @@ func (f *follower) compare(ctx context.Context, own *ownCopy, src *source) error
 	at := f.directoryAt(src)
 	asking, cancel := src.during(ctx, askTime)
 	defer cancel()
-	ours := holder.HistoryOf(own.replica)
+	ours := holder.HistoryOf(own.Replica)
 	theirs, err := at.History(asking, ours)
 	switch {
 	case api.Nobody(err): // nobody holds it there: registering will tell
@@ -68,7 +68,7 @@ func (f *follower) compare(ctx context.Context, own *ownCopy, src *source) error
 		return claims
 	case lineage.Parted:
 		parting := holder.Parting{
-			Self: f.service.deps.Node, Others: f.othersThan(src), Name: f.name, Replica: own.replica, Journal: own.journal,
+			Self: f.service.deps.Node, Others: f.othersThan(src), Name: f.dir.Name, Replica: own.Replica, Journal: own.Journal,
 			Ours: ours, Theirs: theirs, TheirsPrimary: src.primary, Relation: relation,
 		}
 		return &splitError{parting.Describe(asking, at)}
@@ -97,8 +97,8 @@ func (f *follower) othersThan(src *source) []events.PeerAdded {
 	f.mu.Lock()
 	primary := f.primary()
 	f.mu.Unlock()
-	clients := f.service.clients.Others(f.id)
-	return slices.DeleteFunc(f.service.clients.Peers.Receivable(f.name.Pool), func(p events.PeerAdded) bool {
+	clients := f.service.clients.Others(f.dir.ID)
+	return slices.DeleteFunc(f.service.clients.Peers.Receivable(f.dir.Name.Pool), func(p events.PeerAdded) bool {
 		follows := slices.ContainsFunc(clients, func(c events.PositionCommitted) bool { return c.Site == p.Peer })
 		return p.Peer == src.peer.Peer || !follows && p.Site != primary
 	})
@@ -123,11 +123,11 @@ func awaitSource(ctx context.Context, why error) error {
 func (f *follower) goesFurther(ctx context.Context, own *ownCopy, src *source) bool {
 	asking, cancel := src.during(ctx, askTime)
 	defer cancel()
-	journal, err := src.link.Bulk.ExistingLog(asking, events.JournalStream(src.peer.There(f.name), src.directory))
+	journal, err := src.link.Bulk.ExistingLog(asking, events.JournalStream(src.peer.There(f.dir.Name), src.directory))
 	if err != nil {
 		return false
 	}
-	last, err := tail.Ending(asking, journal, own.tail.Marks().Logged)
+	last, err := tail.Ending(asking, journal, own.Tail.Marks().Logged)
 	return err == nil && last != nil
 }
 
@@ -135,13 +135,13 @@ func (f *follower) goesFurther(ctx context.Context, own *ownCopy, src *source) b
 // nothing is lost. A mark inside of a change that spans messages is none to rewind to,
 // because what was claimed has made that change void.
 func (f *follower) rewind(ctx context.Context, own *ownCopy, to events.Mark) error {
-	if err := own.tail.Drain(ctx); err != nil {
+	if err := own.Tail.Drain(ctx); err != nil {
 		return err
 	}
-	if marks := own.tail.Marks(); !marks.Applied.Same(marks.Logged) {
+	if marks := own.Tail.Marks(); !marks.Applied.Same(marks.Logged) {
 		return fmt.Errorf("a change is incomplete at %v: %w", marks.Logged.Position, tail.ErrDiverged)
 	}
-	last, err := tail.Ending(ctx, own.journal, to)
+	last, err := tail.Ending(ctx, own.Journal, to)
 	if err != nil {
 		return fmt.Errorf("look at %v before rewinding: %w", to.Position, err)
 	}
@@ -151,13 +151,13 @@ func (f *follower) rewind(ctx context.Context, own *ownCopy, to events.Mark) err
 	if last != nil {
 		to = last.Ends() // with its time
 	}
-	if _, err := own.tail.Commit(ctx); err != nil {
+	if _, err := own.Tail.Commit(ctx); err != nil {
 		return err
 	}
-	if err := own.replica.Rewind(to); err != nil {
+	if err := own.Replica.Rewind(to); err != nil {
 		return err
 	}
-	f.log.Info("claims without entries are given up, to follow the primary", "position", to.Position.String())
+	f.dir.Log.Info("claims without entries are given up, to follow the primary", "position", to.Position.String())
 	return errRewound
 }
 

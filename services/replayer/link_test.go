@@ -70,7 +70,7 @@ func (l *linked) keepWriting(t *testing.T) {
 // resumes waits until west has applied more than it has now, and returns when the link was back.
 func (l *linked) resumes(t *testing.T, heal func()) (began time.Time) {
 	t.Helper()
-	f := l.west.follower.followers[westID]
+	f := l.west.follower.followers.Get(westID)
 	had := f.marks().Applied.Position
 	heal()
 	began = time.Now()
@@ -145,12 +145,12 @@ func TestJournalMovesWhileTheLinkIsDown(t *testing.T) {
 			o.settle()
 			sitetest.Eventually(t, "west is level", s.level(o.mark()))
 			move(o)
-			s.followers[westID].lastSource().link.Bulk.Close()
-			sitetest.Eventually(t, "the source is followed anew", func() bool { return s.followers[westID].lastSource().ended.Err() == nil })
+			s.followers.Get(westID).lastSource().link.Bulk.Close()
+			sitetest.Eventually(t, "the source is followed anew", func() bool { return s.followers.Get(westID).lastSource().ended.Err() == nil })
 			o.random(20)
 			o.settle()
 			sitetest.Eventually(t, "west follows", s.level(o.mark()))
-			if status := s.followers[westID].described(); status.Split != nil || status.State == string(SplitBrain) {
+			if status := s.followers.Get(westID).described(); status.Split != nil || status.State == string(SplitBrain) {
 				t.Errorf("%+v", status)
 			}
 		})
@@ -206,10 +206,10 @@ func TestSlowLinkIsNotTakenForADeadOne(t *testing.T) {
 	l.east.write("disk0", noise(6<<20), 8<<20)
 	began := time.Now()
 	l.west.follow()
-	f := l.west.follower.followers[westID]
+	f := l.west.follower.followers.Get(westID)
 	sitetest.Eventually(t, "the first sync is over", func() bool {
 		own := f.copy()
-		return own != nil && own.complete() && own.replica.Applied() != (events.Mark{})
+		return own != nil && own.complete() && own.Replica.Applied() != (events.Mark{})
 	})
 	t.Logf("first sync of 6 MiB: %s", time.Since(began).Round(time.Millisecond))
 	first := f.lastSource()
@@ -338,8 +338,8 @@ func TestStandstillWhileMoreComes(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	east, west := levelPair(t)
-	f := west.follower.followers[westID]
-	_, release := f.copy().replica.PauseApply()
+	f := west.follower.followers.Get(westID)
+	_, release := f.copy().Replica.PauseApply()
 	defer release()
 	sitetest.Eventually(t, "west is stalled", func() bool {
 		east.write("disk0", []byte("more"), 1<<20)

@@ -71,16 +71,16 @@ func (f *follower) measured() (m *events.DirectoryMeasured, written uint64) {
 	written = f.left.Applied.Bytes
 	f.mu.Unlock()
 	m = &events.DirectoryMeasured{
-		Directory: f.id, Client: f.service.clients.Self(), Node: f.service.deps.Node.Name, At: events.InstantOf(now),
+		Directory: f.dir.ID, Client: f.service.clients.Self(), Node: f.service.deps.Node.Name, At: events.InstantOf(now),
 		Unheard: unheard && known, History: f.asked.history,
 	}
 	switch {
-	case own != nil && own.replica.Complete() && !known:
+	case own != nil && own.Replica.Complete() && !known:
 	case own != nil:
-		applied := own.tail.Marks().Applied
-		m.Bytes, m.Complete, m.Applied = own.replica.ChangedSince(0)*objectBytes, own.replica.Complete(), applied.Position
-		m.Aside = len(own.replica.AsideImages())
-		m.History = cmp.Or(own.replica.Identity().History, m.History)
+		applied := own.Tail.Marks().Applied
+		m.Bytes, m.Complete, m.Applied = own.Replica.ChangedSince(0)*objectBytes, own.Replica.Complete(), applied.Position
+		m.Aside = len(own.Replica.AsideImages())
+		m.History = cmp.Or(own.Replica.Identity().History, m.History)
 		return m, applied.Bytes
 	case preparing:
 		if copied != nil {
@@ -95,7 +95,7 @@ func (f *follower) measured() (m *events.DirectoryMeasured, written uint64) {
 // directory: what was told of an earlier copy here is not to be believed of this one.
 func (f *follower) tellUnfinished(ctx context.Context) {
 	f.tell(ctx, &events.DirectoryMeasured{
-		Directory: f.id, Client: f.service.clients.Self(), Node: f.service.deps.Node.Name, At: events.InstantOf(time.Now()),
+		Directory: f.dir.ID, Client: f.service.clients.Self(), Node: f.service.deps.Node.Name, At: events.InstantOf(time.Now()),
 		History: f.asked.history,
 	})
 }
@@ -104,9 +104,9 @@ func (f *follower) tellUnfinished(ctx context.Context) {
 func (f *follower) tell(ctx context.Context, m *events.DirectoryMeasured) bool {
 	within, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTime)
 	defer cancel()
-	err := f.tenure.Publish(within, m)
+	err := f.dir.Tenure.Publish(within, m)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, tail.ErrFenced) {
-		f.log.Warn("what the copy amounts to is not told", "error", err)
+		f.dir.Log.Warn("what the copy amounts to is not told", "error", err)
 	}
 	return err == nil
 }

@@ -56,13 +56,13 @@ func (m *metrics) Describe(ch chan<- *prometheus.Desc) {
 
 // Collect implements [prometheus.Collector].
 func (m *metrics) Collect(ch chan<- prometheus.Metric) {
-	for _, f := range m.service.held() {
+	for _, f := range m.service.followers.All() {
 		m.collect(ch, f)
 	}
 }
 
 func (m *metrics) collect(ch chan<- prometheus.Metric, f *follower) {
-	l, settings, labels := f.behind(time.Now()), m.service.settings(f.id), holder.Labels(f.name)
+	l, settings, labels := f.behind(time.Now()), m.service.settings(f.dir.ID), holder.Labels(f.dir.Name)
 	f.mu.Lock()
 	last := f.verified
 	f.mu.Unlock()

@@ -34,7 +34,7 @@ func (f *follower) binds(own *ownCopy) binding {
 	if !own.unsynced() {
 		return binding{}
 	}
-	return f.bound(own.replica)
+	return f.bound(own.Replica)
 }
 
 // namesake is a directory of the name that is followed, at another site.
@@ -48,7 +48,7 @@ func (s *source) identify(ctx context.Context, f *follower) (history string) {
 	at := f.directoryAt(s)
 	history, err := at.Identity(asking)
 	if err != nil {
-		f.log.Debug("a source does not tell which directory it has", "site", s.peer.Site, "error", err)
+		f.dir.Log.Debug("a source does not tell which directory it has", "site", s.peer.Site, "error", err)
 	}
 	return history
 }
@@ -59,7 +59,7 @@ func (f *follower) isOurs(ctx context.Context, src *source) bool {
 	if own == nil {
 		return true
 	}
-	theirs, ours := src.identify(ctx, f), own.replica.Identity().History
+	theirs, ours := src.identify(ctx, f), own.Replica.Identity().History
 	return theirs == "" || ours == "" || theirs == ours
 }
 
@@ -90,7 +90,7 @@ func unfound(errs []error) error {
 // another says that a site has another directory of the name, and what follows that one.
 func (f *follower) another(site string) error {
 	return fmt.Errorf("%w; `%s` follows the one at site %s instead, and keeps what is here",
-		errOtherLife, f.here().Says("mirror", "resync", "--from", site, f.name.String()), site)
+		errOtherLife, f.here().Says("mirror", "resync", "--from", site, f.dir.Name.String()), site)
 }
 
 // only returns the source that was chosen, but an error if sites have different directories of the
@@ -103,5 +103,5 @@ func (f *follower) only(chosen *source, b binding, heard []namesake) (*source, e
 	}
 	chosen.close()
 	return nil, fault.New(fault.Busy, "sites %s and %s have different directories of this name; `%s` follows the one at site %s",
-		heard[0].site, heard[i].site, f.here().Says("mirror", "resync", "--from", heard[0].site, f.name.String()), heard[0].site)
+		heard[0].site, heard[i].site, f.here().Says("mirror", "resync", "--from", heard[0].site, f.dir.Name.String()), heard[0].site)
 }

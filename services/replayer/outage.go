@@ -99,7 +99,7 @@ func (f *follower) describeOutage(s *api.Status) {
 		return
 	}
 	isPrimary := func(p events.PeerAdded) bool { return p.Site == primary }
-	if f.err == nil && f.head != nil && f.head.Origin != nil && !slices.ContainsFunc(f.service.clients.Peers.Receivable(f.name.Pool), isPrimary) {
+	if f.err == nil && f.head != nil && f.head.Origin != nil && !slices.ContainsFunc(f.service.clients.Peers.Receivable(f.dir.Name.Pool), isPrimary) {
 		s.Outage.Site, s.Outage.Relay = primary, source
 	}
 	s.Outage.Since = events.InstantOf(f.lastSaid())
@@ -115,7 +115,7 @@ func (f *follower) primaryBy(tag *events.TagClaimed) string {
 		return ""
 	}
 	if tag != nil {
-		if peer, ok := f.service.clients.Peers.Find(f.name.Pool, tag.Site); ok {
+		if peer, ok := f.service.clients.Peers.Find(f.dir.Name.Pool, tag.Site); ok {
 			return peer.Site
 		}
 	}

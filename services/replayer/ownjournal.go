@@ -18,13 +18,7 @@ var errNoCopyYet = errors.New("there is no copy here yet")
 // journal that begins behind the beginning, but another copy may, and for one that holds nothing
 // since the copy of another node was filled: errNoCopyYet.
 func (f *follower) openJournal(ctx context.Context, r *replica.Replica) (*bus.Log, error) {
-	deps := f.service.deps
-	stream := events.Stream{
-		Name:     events.JournalStream(f.name, f.id),
-		Subjects: []string{events.JournalSubject(deps.Node.Site.Name, f.id) + ".>"},
-		MaxBytes: deps.JournalBytesMax,
-	}
-	log, err := f.tenure.OpenJournal(ctx, r, stream)
+	log, err := f.dir.Tenure.OpenJournal(ctx, r, f.dir.Stream(f.service.deps.JournalBytesMax))
 	if err != nil || r.Syncing() || r.Applied() != (events.Mark{}) {
 		return log, err
 	}

@@ -254,7 +254,7 @@ func (p *party) sameAs(owner *party) inventory {
 		here = must[api.Status](p, api.DirectoryStatus, api.Nothing{})
 		return at.Applied.Same(at.Position) && here.Applied.Same(at.Position) && here.State == string(Replaying)
 	})
-	for _, f := range p.follower.held() {
+	for _, f := range p.follower.followers.All() {
 		f.awaitOpen(p.t.Context()) // a list of exports does not wait
 	}
 	want, got := owner.inventory(), p.inventory()

@@ -75,7 +75,7 @@ func (r *rate) take(ctx context.Context, n int) error {
 func (f *follower) keepRate(ctx context.Context) {
 	for {
 		changed := f.service.settingsChanged()
-		f.rate.set(f.service.settings(f.id).SyncRate)
+		f.rate.set(f.service.settings(f.dir.ID).SyncRate)
 		select {
 		case <-changed:
 		case <-ctx.Done():

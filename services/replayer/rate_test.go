@@ -118,7 +118,7 @@ func TestRateFollowsItsSetting(t *testing.T) {
 // keepsTo waits until a site's rate is what its settings have.
 func (p *party) keepsTo(perSecond float64) {
 	p.t.Helper()
-	bucket := p.follower.followers[p.id].rate.bucket
+	bucket := p.follower.followers.Get(p.id).rate.bucket
 	sitetest.Eventually(p.t, "the rate is followed", func() bool { return float64(bucket.Limit()) == perSecond })
 }
 

@@ -12,7 +12,7 @@ import (
 // join makes this site known to a source. One whose history has parted from this copy's is
 // not told that it is followed: it would keep its journal for nothing.
 func (f *follower) join(ctx context.Context, own *ownCopy, src *source) error {
-	f.service.departures.stop(f.id, src.peer.Peer)
+	f.service.departures.stop(f.dir.ID, src.peer.Peer)
 	if src.begun {
 		return src.openOldJournal(ctx)
 	}
@@ -22,10 +22,10 @@ func (f *follower) join(ctx context.Context, own *ownCopy, src *source) error {
 	case behind && !f.goesFurther(ctx, own, src):
 		err = awaitSource(ctx, err)
 	case err == nil, behind:
-		if err = f.awaitSlot(ctx, src, own.replica); err != nil {
+		if err = f.awaitSlot(ctx, src, own.Replica); err != nil {
 			return err
 		}
-		err = f.register(ctx, src, own.tail.Marks().Committed, own.unsynced())
+		err = f.register(ctx, src, own.Tail.Marks().Committed, own.unsynced())
 		if errors.Is(err, errDisconnected) && !own.unsynced() {
 			err = f.registerAnew(ctx, own, src)
 		}
@@ -86,14 +86,14 @@ func (f *follower) resume(ctx context.Context, own *ownCopy, src *source) *resum
 	if own == nil || own.unsynced() || last == nil || last.peer.Peer != src.peer.Peer {
 		return nil
 	}
-	tip := holder.TipOf(own.replica)
+	tip := holder.TipOf(own.Replica)
 	if tip == nil {
 		return nil
 	}
-	f.service.departures.stop(f.id, src.peer.Peer)
+	f.service.departures.stop(f.dir.ID, src.peer.Peer)
 	at := &source{link: src.link, ended: src.ended, directory: last.directory}
 	begin, err := askSource[holder.SyncBeginReply](ctx, at, api.SyncBegin, api.SyncBeginRequest{
-		Client: f.clientAt(src), Site: f.siteAt(src), Mark: own.tail.Marks().Committed, Tip: tip,
+		Client: f.clientAt(src), Site: f.siteAt(src), Mark: own.Tail.Marks().Committed, Tip: tip,
 	})
 	if err != nil || !begin.Linked || begin.Disconnected {
 		return nil
@@ -105,12 +105,12 @@ func (f *follower) resume(ctx context.Context, own *ownCopy, src *source) *resum
 // checkpoint: after another one it may need less. A journal that begins at its site's own
 // first sync can lack what the owner's never did, so only the owner's refusal is final.
 func (f *follower) registerAnew(ctx context.Context, own *ownCopy, src *source) error {
-	before := own.tail.Marks().Committed
-	if _, err := own.tail.Commit(ctx); err != nil {
+	before := own.Tail.Marks().Committed
+	if _, err := own.Tail.Commit(ctx); err != nil {
 		return err
 	}
 	err := errDisconnected
-	if after := own.tail.Marks().Committed; after != before {
+	if after := own.Tail.Marks().Committed; after != before {
 		err = f.register(ctx, src, after, false)
 	}
 	if errors.Is(err, errDisconnected) && !src.primary {

@@ -14,8 +14,8 @@ import (
 func TestMadeKnownOnlyWithACommonHistory(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
-	own := west.follower.followers[westID].copy()
-	right := *holder.TipOf(own.replica)
+	own := west.follower.followers.Get(westID).copy()
+	right := *holder.TipOf(own.Replica)
 	otherLife, otherTag, otherChain, ahead := right, right, right, right
 	otherLife.History = "another"
 	otherTag.Claim.Mark.Chain++

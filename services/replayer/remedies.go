@@ -21,7 +21,7 @@ func (f *follower) lastPrimary() string {
 	if f.head != nil && f.head.Origin != nil && f.head.Origin.Site != "" {
 		return f.head.Origin.Site
 	}
-	if peers := f.service.clients.Peers.Receivable(f.name.Pool); f.headOf == "" && len(peers) == 1 {
+	if peers := f.service.clients.Peers.Receivable(f.dir.Name.Pool); f.headOf == "" && len(peers) == 1 {
 		return peers[0].Site
 	}
 	return f.headOf
@@ -29,11 +29,11 @@ func (f *follower) lastPrimary() string {
 
 // remedied says with an error of a copy what mends it, where that is known.
 func (f *follower) remedied(err error) error {
-	err = space.Named(err, f.folder())
+	err = space.Named(err, f.dir.Folder())
 	if !broken(err) {
 		return err
 	}
 	at := f.here()
 	at.Broken = true
-	return fmt.Errorf("%w; `%s` makes this copy anew", err, advice.Resync(f.name, at, f.lastPrimary()))
+	return fmt.Errorf("%w; `%s` makes this copy anew", err, advice.Resync(f.dir.Name, at, f.lastPrimary()))
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
@@ -12,12 +11,10 @@ import (
 	"tidemark/events"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
-	"tidemark/internal/feed"
 	"tidemark/internal/holder"
 	"tidemark/internal/link"
 	"tidemark/internal/peers"
 	"tidemark/internal/site"
-	"tidemark/internal/turns"
 	"tidemark/internal/vfs"
 )
 
@@ -40,16 +37,13 @@ type Deps struct {
 // Service is the replayer service of one node.
 type Service struct {
 	deps    Deps
-	shared  holder.Service
+	shared  *holder.Service
 	clients *holder.Clients
 	metrics *metrics
 	links   *link.Links // to peers
 	started chan struct{}
 
-	mu        sync.Mutex
-	ctx       context.Context //nolint:containedctx // of Run: the followers' lives end with it
-	followers map[events.DirectoryID]*follower
-	running   sync.WaitGroup
+	followers holder.Directories[*follower]
 
 	departures departures
 	configured *configured
@@ -58,23 +52,18 @@ type Service struct {
 
 // New returns a service that follows nothing until it runs.
 func New(deps Deps) *Service {
-	clients := holder.NewClients(deps.Node)
 	deps.Dialer.Home = deps.Bus
 	if deps.FS == nil {
 		deps.FS = vfs.OS()
 	}
+	shared := holder.NewService(events.ServiceReplayer, deps.Bus, deps.Node, deps.FS, deps.Log)
+	shared.Durability = deps.Durability
 	s := &Service{
-		deps: deps,
-		shared: holder.Service{
-			Name: events.ServiceReplayer, Bus: deps.Bus, Node: deps.Node, Log: deps.Log, FS: deps.FS, Clients: clients,
-			Ended: make(chan string, 1),
-			Notes: turns.NewOutbox(deps.Bus, deps.Log),
-			Feeds: feed.NewServer(deps.Bus.Conn(), deps.Log),
-		},
-		links:     link.New("tidemark replayer of "+deps.Node.Site.Name, deps.Dialer, deps.Log),
-		clients:   clients,
-		started:   make(chan struct{}),
-		followers: map[events.DirectoryID]*follower{},
+		deps:    deps,
+		shared:  shared,
+		links:   link.New("tidemark replayer of "+deps.Node.Site.Name, deps.Dialer, deps.Log),
+		clients: shared.Clients,
+		started: make(chan struct{}),
 
 		configured: newConfigured(),
 		line:       newLine(),
@@ -89,14 +78,7 @@ func New(deps Deps) *Service {
 func (s *Service) Fenced() <-chan string { return s.shared.Ended }
 
 // AwaitClosed implements [instance.Closing].
-func (s *Service) AwaitClosed() {
-	s.mu.Lock()
-	ended := s.ctx.Err() != nil
-	s.mu.Unlock()
-	if ended {
-		s.running.Wait()
-	}
-}
+func (s *Service) AwaitClosed() { s.followers.AwaitClosed() }
 
 // Ready is closed when the service can be told to acquire directories.
 func (s *Service) Ready() <-chan struct{} { return s.started }
@@ -105,17 +87,14 @@ func (s *Service) Ready() <-chan struct{} { return s.started }
 //
 //	notifier ──acquire/release──> instance.Run ──> Acquire, Release
 //	                                                   │ one goroutine each
-//	POOLS ──> clients ──> source ──journal, objects──> follower.run ──> journal here ──> tail
+//	POOLS ──> clients ──> source ──journal, objects──> follower.Run ──> journal here ──> tail
 //	DIRECTORIES ──> settings ─────────────────────────────┘
 func (s *Service) Run(ctx context.Context) error {
 	group, inner := errgroup.WithContext(ctx)
-	s.mu.Lock()
-	s.ctx = inner
-	s.mu.Unlock()
 	defer s.shared.Notes.Start(ctx)()
 	defer s.links.Close()
 	defer s.shared.Feeds.Close()
-	defer s.running.Wait()
+	defer s.followers.Begin(inner)()
 	group.Go(func() error { return s.configured.follow(inner, s.deps.Bus) })
 	group.Go(func() error { return s.line.follow(inner, s.deps.Bus, s.deps.Log) })
 	group.Go(func() error {
@@ -139,13 +118,14 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 		return events.Mark{}, fault.New(fault.Usage, "the replayer service serves replicas, not the role %s", r.Role)
 	}
 	s.endOutdated(r)
-	f := s.start(r)
+	f := s.followers.Start(r.Assignment, func() *follower { return newFollower(s, r) })
+	f.epoch.Store(r.Epoch)
 	select {
 	case <-f.opened:
 		return f.marks().Applied, nil
-	case <-f.ended:
-		s.forget(f)
-		return events.Mark{}, fmt.Errorf("directory %s: %w", f.name, f.failure())
+	case <-f.dir.Ended():
+		s.followers.Stop(f)
+		return events.Mark{}, fmt.Errorf("directory %s: %w", f.dir.Name, f.failure())
 	case <-ctx.Done():
 		return events.Mark{}, ctx.Err()
 	}
@@ -154,41 +134,11 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 // endOutdated ends a follower that was not told of a resync which is asked for, or that was
 // fenced.
 func (s *Service) endOutdated(r *events.AcquireRequested) {
-	s.mu.Lock()
-	f := s.followers[r.Directory]
-	s.mu.Unlock()
-	if f == nil || f.asked.number >= r.Resync && !f.tenure.Over() {
+	f := s.followers.Get(r.Directory)
+	if f == nil || f.asked.number >= r.Resync && !f.dir.Tenure.Over() {
 		return
 	}
-	f.cancel()
-	<-f.ended
-	s.forget(f)
-}
-
-// start runs a follower, or returns the one that runs already.
-func (s *Service) start(r *events.AcquireRequested) *follower {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if f := s.followers[r.Directory]; f != nil {
-		f.tenure.Renew(r.Assignment)
-		f.epoch.Store(r.Epoch)
-		return f
-	}
-	f := newFollower(s, r)
-	f.epoch.Store(r.Epoch)
-	var ctx context.Context
-	ctx, f.cancel = context.WithCancel(s.ctx)
-	s.followers[r.Directory] = f
-	s.running.Go(func() { f.run(ctx) })
-	return f
-}
-
-func (s *Service) forget(f *follower) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.followers[f.id] == f {
-		delete(s.followers, f.id)
-	}
+	s.followers.Stop(f)
 }
 
 // Release implements [instance.Holder]: the node stops following. What the source has
@@ -203,19 +153,15 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 		return events.Mark{}, true, s.discard(ctx, r.Directory, name)
 	}
 	defer s.shared.LetGo(r.Directory, name)
-	s.mu.Lock()
-	f := s.followers[r.Directory]
-	s.mu.Unlock()
+	f := s.followers.Get(r.Directory)
 	var mark events.Mark
 	if f != nil {
 		f.keepAll.Store(r.KeepAll)
-		f.cancel()
-		<-f.ended
+		s.followers.Stop(f)
 		mark = f.marks().Logged
-		s.forget(f)
 		s.depart(ctx, f, r.Remove)
 		if f.closeErr != nil && r.KeepAll {
-			return mark, true, fmt.Errorf("directory %s: %w", f.name, f.closeErr)
+			return mark, true, fmt.Errorf("directory %s: %w", f.dir.Name, f.closeErr)
 		}
 	}
 	if !r.Remove {
@@ -227,9 +173,7 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 // primaryOf returns the UUID of the site that a directory is followed at, empty while it
 // is followed at none.
 func (s *Service) primaryOf(id events.DirectoryID) string {
-	s.mu.Lock()
-	f := s.followers[id]
-	s.mu.Unlock()
+	f := s.followers.Get(id)
 	if f == nil {
 		return ""
 	}
@@ -239,15 +183,4 @@ func (s *Service) primaryOf(id events.DirectoryID) string {
 		return ""
 	}
 	return f.source.peer.Peer
-}
-
-// held returns the followers, in no order.
-func (s *Service) held() []*follower {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	all := make([]*follower, 0, len(s.followers))
-	for _, f := range s.followers {
-		all = append(all, f)
-	}
-	return all
 }

@@ -27,21 +27,16 @@ func (f *follower) setProgress(m *meter) {
 
 // handlers answer the requests about the directory's images while its copy is open.
 func (f *follower) handlers(own *ownCopy) []api.Handler {
-	images := holder.Copy{
-		ID: f.id, Name: f.name, Replica: own.replica, ReadOnly: true, Conflicts: own.conflicts,
-		Journal: &holder.Journal{Log: own.journal, Info: api.Journal{Durability: f.service.deps.Durability}, Condition: f.journalState},
-	}
-	source := holder.SyncSource{
-		Copy: images, Site: f.service.deps.Node.Site.Name, Stream: own.journal.Name(), Complete: own.complete,
-		Followers: holder.Gate{Service: f.service.shared, Tail: own.tail}, Compaction: own.compaction, Feed: own.heads.Journal(),
-		FullDisk: f.fullDisk,
-	}
-	verify := api.OnLong(api.HolderSubject(f.id, api.MirrorVerify),
+	images := own.Catalog()
+	images.ReadOnly = true
+	images.Journal = &holder.Journal{Log: own.Journal, Info: api.Journal{Durability: f.service.deps.Durability}, Condition: f.journalState}
+	source := own.Source(own.complete)
+	source.FullDisk = f.fullDisk
+	verify := api.OnLong(api.HolderSubject(f.dir.ID, api.MirrorVerify),
 		func(ctx context.Context, r api.VerifyRequest, tell func(api.Progress)) (api.Verified, error) {
 			return f.verify(ctx, own, r, tell)
 		})
-	reports := holder.Reports{Bus: f.service.deps.Bus, Site: f.service.deps.Node.Site.UUID, Directory: f.id, Clients: f.service.clients}
-	return slices.Concat(images.Handlers(), images.Refusals(), source.Handlers(), reports.Handlers(), []api.Handler{verify})
+	return slices.Concat(images.Handlers(), images.Refusals(), source.Handlers(), own.Reports().Handlers(), []api.Handler{verify})
 }
 
 // journalState says how far this site's copy of the journal has come, and who follows it.
@@ -51,25 +46,16 @@ func (f *follower) journalState() holder.Condition {
 	now := holder.Condition{State: string(f.state), Cause: f.err}
 	f.mu.Unlock()
 	if own != nil {
-		now.Head = own.tail.Marks().Logged
+		now.Head = own.Tail.Marks().Logged
 	}
-	now.Clients = f.service.clients.Of(f.id)
+	now.Clients = f.service.clients.Of(f.dir.ID)
 	return now
-}
-
-// answerStatus answers for the directory's state whatever it is; the returned function
-// ends that.
-func (f *follower) answerStatus(ctx context.Context) (stop func(), err error) {
-	return api.Serve(ctx, f.service.deps.Bus.Conn(), f.log,
-		api.On(api.HolderSubject(f.id, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) {
-			return f.status(ctx)
-		}))
 }
 
 // status describes the directory, and asks for the size of its journal.
 func (f *follower) status(ctx context.Context) (api.Status, error) {
 	if own := f.copy(); own != nil {
-		if _, err := own.journal.State(ctx); err != nil && !errors.Is(err, bus.ErrNotFound) { // it may just be begun anew
+		if _, err := own.Journal.State(ctx); err != nil && !errors.Is(err, bus.ErrNotFound) { // it may just be begun anew
 			return api.Status{}, err
 		}
 	}
@@ -78,11 +64,7 @@ func (f *follower) status(ctx context.Context) (api.Status, error) {
 
 // described describes the directory from one reading of its marks.
 func (f *follower) described() api.Status {
-	deps := f.service.deps
-	s := api.Status{
-		ID: f.id, Name: f.name.String(), Node: deps.Node.Name, Role: events.Slave,
-		Clients: []api.Client{}, Durability: deps.Durability,
-	}
+	s := f.dir.Status(events.Slave)
 	full := f.shortage()
 	f.mu.Lock()
 	own := f.own
@@ -101,15 +83,11 @@ func (f *follower) described() api.Status {
 	if own == nil {
 		return s
 	}
-	marks := own.tail.Marks()
-	s.Position, s.Safe, s.Applied, s.Committed = marks.Logged, marks.Safe, marks.Applied, marks.Committed
-	s.Tag, s.Stream, s.History = marks.Applied.Position.Tag(), own.journal.Name(), own.replica.Identity().History
-	s.Bytes, s.BytesLimit = own.journal.Size()
-	s.Since = own.journal.Since()
-	s.Damage = holder.DamageOf(own.replica)
-	s.Unpromotable = !own.replica.Complete() || f.service.clients.Peers.CopyOf(f.name.Pool) != ""
-	applied, tag := marks.Applied, own.replica.Tag()
-	if !own.replica.Complete() { // it stands nowhere until then
+	own.Describe(&s)
+	s.Tag = s.Applied.Position.Tag()
+	s.Unpromotable = !own.Replica.Complete() || f.service.clients.Peers.CopyOf(f.dir.Name.Pool) != ""
+	applied, tag := s.Applied, own.Replica.Tag()
+	if !own.Replica.Complete() { // it stands nowhere until then
 		applied = events.Mark{}
 		if s.State == string(Replaying) {
 			s.State = string(Syncing)
@@ -152,10 +130,10 @@ func (f *follower) describeTrouble(s *api.Status) {
 
 // standings describes the directories that this node follows, and how they are to be followed.
 func (s *Service) standings() []api.Standing {
-	held := s.held()
+	held := s.followers.All()
 	all := make([]api.Standing, len(held))
 	for i, f := range held {
-		settings := s.settings(f.id)
+		settings := s.settings(f.dir.ID)
 		all[i] = api.Standing{Status: f.described(), Following: api.Following{
 			Delay: settings.Delay.Seconds(), TargetRPO: settings.TargetRPO.Seconds(), Limit: settings.SyncRate,
 			Paused: settings.Paused, AutoResync: settings.AutoResync, KeepRemoved: settings.KeepRemoved.Seconds(),
@@ -165,10 +143,10 @@ func (s *Service) standings() []api.Standing {
 }
 
 // Exports returns the images of the directories that this node follows, read-only.
-func (s *Service) Exports() nbd.Exports { return holder.Exports[*follower]{Held: s.held} }
+func (s *Service) Exports() nbd.Exports { return holder.Exports[*follower]{Held: s.followers.All} }
 
-// DirectoryName implements [holder.Held].
-func (f *follower) DirectoryName() events.DirectoryName { return f.name }
+// Directory implements [holder.Held].
+func (f *follower) Directory() *holder.Directory { return f.dir }
 
 // Served implements [holder.Held]. A copy whose first sync has not ended is not served: it
 // is no disk that ever was.
@@ -177,17 +155,17 @@ func (f *follower) Served() (*replica.Replica, error) {
 	if err != nil {
 		return nil, err
 	}
-	return own.replica, nil
+	return own.Replica, nil
 }
 
 func (f *follower) served() (*ownCopy, error) {
 	own := f.copy()
 	switch {
-	case own != nil && !own.replica.Complete():
-		err := fault.New(fault.NotReady, "the replica of %s here is not complete yet: its first sync has not ended", f.name)
+	case own != nil && !own.Replica.Complete():
+		err := fault.New(fault.NotReady, "the replica of %s here is not complete yet: its first sync has not ended", f.dir.Name)
 		return nil, errors.Join(err, nbd.ErrWithheld)
 	case own == nil || !own.complete():
-		return nil, fault.New(fault.NotReady, "the replica of %s here is not open yet", f.name)
+		return nil, fault.New(fault.NotReady, "the replica of %s here is not open yet", f.dir.Name)
 	}
 	return own, nil
 }
@@ -195,7 +173,7 @@ func (f *follower) served() (*ownCopy, error) {
 // Kept implements [holder.Held].
 func (f *follower) Kept() *holder.Conflicts {
 	if own := f.copy(); own != nil {
-		return own.conflicts
+		return own.Conflicts
 	}
 	return nil
 }
@@ -207,5 +185,5 @@ func (f *follower) Export(ctx context.Context, name events.ImageName) (nbd.Devic
 	if err != nil {
 		return nil, err
 	}
-	return holder.OpenReadOnly(own.replica, name, own.ended, func() {})
+	return holder.OpenReadOnly(own.Replica, name, own.Ended(), func() {})
 }

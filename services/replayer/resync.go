@@ -43,16 +43,16 @@ func (f *follower) resyncDue(r *replica.Replica) bool { return f.asked.number > 
 // the new one is prepared; nothing is applied to it any more.
 func (f *follower) resyncHealthy(ctx context.Context, own *ownCopy) error {
 	f.enter(Resyncing, nil)
-	if err := own.tail.Drain(ctx); err != nil {
+	if err := own.Tail.Drain(ctx); err != nil {
 		return ignoreEnd(ctx, err)
 	}
 	// What is given up, and perhaps kept, is what the files hold from here on. A copy that
 	// was kept behind is not any more.
-	if _, err := own.tail.Commit(ctx); err != nil {
+	if _, err := own.Tail.Commit(ctx); err != nil {
 		return ignoreEnd(ctx, err)
 	}
-	defer own.replica.PinLayers()()
-	return f.resync(ctx, &donor{replica: own.replica, whole: own.replica.Complete(), unasked: !f.resyncDue(own.replica)})
+	defer own.Replica.PinLayers()()
+	return f.resync(ctx, &donor{replica: own.Replica, whole: own.Replica.Complete(), unasked: !f.resyncDue(own.Replica)})
 }
 
 // resyncEmpty carries out a resync of a copy that has no content yet, whose first sync is what
@@ -60,8 +60,8 @@ func (f *follower) resyncHealthy(ctx context.Context, own *ownCopy) error {
 // as soon as it does (see fill); if the source waits for it no more, it starts over.
 func (f *follower) resyncEmpty(_ context.Context, own *ownCopy) error {
 	switch {
-	case !own.replica.Syncing():
-		return own.replica.SetResynced(f.asked.number)
+	case !own.Replica.Syncing():
+		return own.Replica.SetResynced(f.asked.number)
 	case f.remainsDisconnected(own):
 		return fmt.Errorf("a resync was asked for: %w", errStartOver)
 	}
@@ -79,7 +79,7 @@ func ignoreEnd(ctx context.Context, err error) error {
 // take the place of that: errReplaced. It goes on until ctx ends.
 func (f *follower) resync(ctx context.Context, old *donor) error {
 	f.enter(Resyncing, nil)
-	f.note(events.ResyncStarted, f.askedBy(old))
+	f.dir.Note(events.ResyncStarted, f.askedBy(old))
 	wait := retryFirst
 	for ctx.Err() == nil {
 		err := f.resyncOnce(ctx, old)
@@ -92,19 +92,19 @@ func (f *follower) resync(ctx context.Context, old *donor) error {
 			return err
 		case ctx.Err() != nil:
 			return nil //nolint:nilerr // the end of ctx is how it ends
-		case f.tenure.Over():
+		case f.dir.Tenure.Over():
 			return err
 		case errors.Is(err, errSlot):
 			continue
 		case errors.Is(err, errPoorer):
 			return f.keepOld(old, err)
 		case f.useless(err):
-			f.log.Warn("the resync starts over", "error", err)
-			if dropErr := replica.Drop(f.service.deps.FS, f.folder()); dropErr != nil {
+			f.dir.Log.Warn("the resync starts over", "error", err)
+			if dropErr := replica.Drop(f.service.deps.FS, f.dir.Folder()); dropErr != nil {
 				err = errors.Join(err, dropErr)
 			}
 		default:
-			f.log.Warn("the resync waits", "error", err)
+			f.dir.Log.Warn("the resync waits", "error", err)
 		}
 		f.enter(Resyncing, err)
 		beat.Sleep(ctx, wait)
@@ -136,30 +136,26 @@ func (f *follower) resyncOnce(ctx context.Context, old *donor) (err error) {
 	defer src.close()
 	f.setSource(src)
 	f.enter(Resyncing, nil)
-	next := &ownCopy{replica: fresh, journal: src.journal, borrowed: true}
-	next.tail = tail.New(tail.Config{
-		Replica: fresh, Log: src.journal, Logger: f.log, Account: f.service.deps.Bus.Account(),
-		OnCommit: func(ctx context.Context, mark events.Mark) error {
-			if err := f.tenure.Check(ctx); err != nil {
-				return err
-			}
-			if err := f.report(ctx, src, f.position(mark)); err != nil { // it learns the next one
-				f.log.Debug("commit position of the new copy not published", "error", err)
-			}
-			return nil
-		},
-	})
+	next := &ownCopy{Copy: holder.Borrow(f.dir, fresh, src.journal, func(ctx context.Context, mark events.Mark) error {
+		if err := f.dir.Tenure.Check(ctx); err != nil {
+			return err
+		}
+		if err := f.report(ctx, src, f.position(mark)); err != nil { // it learns the next one
+			f.dir.Log.Debug("commit position of the new copy not published", "error", err)
+		}
+		return nil
+	})}
 	if mark, sequence := fresh.Committed(); sequence > 0 {
 		f.kept = place{peer: src.peer.Peer, stream: src.begin.Stream, sequence: sequence, ends: mark}
 	}
 	run := &copying{follower: f, replica: fresh, source: src, donor: old}
-	err = next.tail.While(ctx, func(ctx context.Context) error {
+	err = next.Tail.While(ctx, func(ctx context.Context) error {
 		return f.attend(ctx, next, src, func(ctx context.Context) error { return f.prepare(ctx, next, run) })
 	})
 	if !errors.Is(err, errLevel) {
 		return err
 	}
-	if err := f.tenure.Check(ctx); err != nil { // another may hold the directory by now
+	if err := f.dir.Tenure.Check(ctx); err != nil { // another may hold the directory by now
 		return err
 	}
 	return f.takePlace(old, fresh, run)
@@ -167,11 +163,11 @@ func (f *follower) resyncOnce(ctx context.Context, old *donor) (err error) {
 
 // openBeside opens the copy that is prepared, an empty one if there is none.
 func (f *follower) openBeside() (*replica.Replica, error) {
-	fsys, dir := f.service.deps.FS, replica.Beside(f.folder())
+	fsys, dir := f.service.deps.FS, replica.Beside(f.dir.Folder())
 	r, err := replica.Open(fsys, dir)
 	switch {
 	case errors.Is(err, replica.ErrNotFound):
-		return replica.Create(fsys, dir, replica.Identity{Directory: f.id, Name: f.name})
+		return replica.Create(fsys, dir, replica.Identity{Directory: f.dir.ID, Name: f.dir.Name})
 	case fault.CodeOf(err) == fault.Corrupt:
 		return nil, fmt.Errorf("%w: %w", err, errStartOver)
 	}
@@ -186,7 +182,7 @@ func (f *follower) prepare(ctx context.Context, next *ownCopy, run *copying) err
 		if err := f.fill(ctx, next, run); err != nil {
 			return fmt.Errorf("resync from site %s: %w", run.source.peer.Site, err)
 		}
-	} else if err := f.goesOn(ctx, next.replica, run.source); err != nil {
+	} else if err := f.goesOn(ctx, next.Replica, run.source); err != nil {
 		return err
 	}
 	read, err := f.reader(ctx, next, run.source)
@@ -217,14 +213,14 @@ func (f *follower) awaitLevel(ctx context.Context, next *ownCopy, since time.Tim
 	defer tick.Stop()
 	reach := events.Position(0)
 	for {
-		changed := next.tail.Changed()
+		changed := next.Tail.Changed()
 		if head := f.headSince(since); head != nil {
 			if reach == 0 {
 				reach = head.Safe.Position
 			}
-			applied := next.tail.Marks().Applied
+			applied := next.Tail.Marks().Applied
 			near := applied.Bytes+levelBytes >= head.Logged.Bytes || time.Since(since) > levelPatience
-			if next.replica.Complete() && applied.Position >= reach && near {
+			if next.Replica.Complete() && applied.Position >= reach && near {
 				return errLevel
 			}
 		}
@@ -256,8 +252,8 @@ func (f *follower) takePlace(old *donor, fresh *replica.Replica, run *copying) e
 	if keep != "" {
 		detail += "; what is given up is kept in images named NAME.conflict-" + keep
 	}
-	f.note(events.ResyncEnded, detail)
-	f.damage().Restored(before, fresh.AsideImages())
+	f.dir.Note(events.ResyncEnded, detail)
+	f.dir.Damage().Restored(before, fresh.AsideImages())
 	return errReplaced
 }
 
@@ -277,7 +273,7 @@ func (f *follower) resyncBroken(ctx context.Context, cause error) bool {
 	if !broken(cause) && !outdated {
 		return false
 	}
-	old, err := replica.Open(f.service.deps.FS, f.folder())
+	old, err := replica.Open(f.service.deps.FS, f.dir.Folder())
 	if err != nil {
 		return fault.CodeOf(err) == fault.Corrupt && f.resyncUnreadable(ctx, cause)
 	}
@@ -291,9 +287,9 @@ func (f *follower) resyncBroken(ctx context.Context, cause error) bool {
 // resyncUnreadable is a resync whose old copy cannot even be opened. What requests it has
 // carried out nobody knows, so only one counts that is asked for after that was noticed.
 func (f *follower) resyncUnreadable(ctx context.Context, cause error) bool {
-	seen, err := replica.NoteDamage(f.service.deps.FS, f.folder(), f.asked.number)
+	seen, err := replica.NoteDamage(f.service.deps.FS, f.dir.Folder(), f.asked.number)
 	if err != nil {
-		f.log.Error("a resync cannot be asked for", "error", err)
+		f.dir.Log.Error("a resync cannot be asked for", "error", err)
 		return false
 	}
 	return f.asked.number > seen && f.resyncFailed(ctx, cause, &donor{})
@@ -340,9 +336,9 @@ func (f *follower) keepRefused(old *donor, fresh *replica.Replica) (name string,
 	}
 	name = ours.End.Position.String()
 	// Positions are unique: what is kept under this name ended there too, and is the same.
-	there, err := f.service.deps.FS.Exists(replica.Refused(f.folder(), name))
+	there, err := f.service.deps.FS.Exists(replica.Refused(f.dir.Folder(), name))
 	if err != nil || there {
 		return "", err
 	}
-	return name, holder.NoteRefused(f.service.deps.FS, f.folder(), ours.End.Position, images)
+	return name, holder.NoteRefused(f.service.deps.FS, f.dir.Folder(), ours.End.Position, images)
 }

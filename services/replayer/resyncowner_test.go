@@ -33,7 +33,7 @@ func TestPreparedCopyGoesOnWithItsOwner(t *testing.T) {
 	fresh := copied()
 	goesOn := func(p *party) error {
 		t.Helper()
-		f := p.follower.followers[p.id]
+		f := p.follower.followers.Get(p.id)
 		src, err := f.look(t.Context(), nil, binding{})
 		if err != nil {
 			t.Fatal(err)

@@ -30,13 +30,13 @@ func replaceable(old *donor, fresh *replica.Replica) (aside []replica.AsideImage
 // is carried out as far as it can be, and the old copy is gone on with. Asked again, a resync
 // finds out whether the cause was mended.
 func (f *follower) keepOld(old *donor, why error) error {
-	if err := replica.Drop(f.service.deps.FS, f.folder()); err != nil {
+	if err := replica.Drop(f.service.deps.FS, f.dir.Folder()); err != nil {
 		return errors.Join(why, err)
 	}
 	if old.unasked { // the copy stays disconnected
 		return why
 	}
-	f.log.Error("the resync was given up; mend the cause and ask for it again", "error", why)
+	f.dir.Log.Error("the resync was given up; mend the cause and ask for it again", "error", why)
 	if err := old.replica.SetResynced(f.asked.number); err != nil {
 		return errors.Join(why, err)
 	}

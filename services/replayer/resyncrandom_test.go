@@ -106,8 +106,8 @@ func TestResyncOfRandomHistories(t *testing.T) {
 				keeps.release()
 				keeps.follow()
 				sitetest.Eventually(t, "the demotion arrives", func() bool {
-					own := gives.follower.followers[gives.id].copy()
-					return own != nil && own.replica.Tag().Reason == events.TagDemoted
+					own := gives.follower.followers.Get(gives.id).copy()
+					return own != nil && own.Replica.Tag().Reason == events.TagDemoted
 				})
 				gives.release()
 				gives.own(events.TagPromoted)

@@ -21,7 +21,7 @@ func (f *follower) findGood(ctx context.Context, old *donor, fresh *replica.Repl
 	src, err := f.look(ctx, nil, f.bound(old.replica))
 	if err == nil && !src.primary && !old.outdated && !f.speaksForPrimary(ctx, old, src) {
 		src.close()
-		err = fault.New(fault.NotReady, "no site that can be reached is primary of %s", f.name)
+		err = fault.New(fault.NotReady, "no site that can be reached is primary of %s", f.dir.Name)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("the resync waits for a primary: %w", err)
@@ -29,7 +29,7 @@ func (f *follower) findGood(ctx context.Context, old *donor, fresh *replica.Repl
 	if err = f.mayResync(ctx, old, src); err != nil {
 		return src.unless(err)
 	}
-	f.service.departures.stop(f.id, src.peer.Peer)
+	f.service.departures.stop(f.dir.ID, src.peer.Peer)
 	committed, _ := fresh.Committed()
 	if err = f.awaitSlot(ctx, src, fresh); err == nil {
 		err = f.register(ctx, src, committed, unsynced(fresh))
@@ -61,7 +61,7 @@ func (f *follower) speaksForPrimary(ctx context.Context, old *donor, src *source
 	if demoted := theirs.Tags[len(theirs.Tags)-1].Reason == events.TagDemoted; demoted || !old.whole {
 		return demoted && !old.whole
 	}
-	beyond := !slices.ContainsFunc(f.service.clients.Peers.Receivable(f.name.Pool), func(p events.PeerAdded) bool { return p.Site == src.of })
+	beyond := !slices.ContainsFunc(f.service.clients.Peers.Receivable(f.dir.Name.Pool), func(p events.PeerAdded) bool { return p.Site == src.of })
 	kind := lineage.Compare(ours, theirs).Kind
 	rebound := kind == lineage.OtherLife && theirs.ID == f.asked.history
 	return kind == lineage.Behind || (kind == lineage.Diverged || rebound) && beyond
@@ -79,7 +79,7 @@ func (f *follower) goesOn(ctx context.Context, fresh *replica.Replica, src *sour
 		return err
 	}
 	if !continues(fresh.Tag(), theirs.Tags) {
-		return fmt.Errorf("%s has another primary than when its copy was left: %w", f.name, errStartOver)
+		return fmt.Errorf("%s has another primary than when its copy was left: %w", f.dir.Name, errStartOver)
 	}
 	return nil
 }

@@ -4,10 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"time"
 
-	"tidemark/events"
 	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/space"
@@ -16,23 +14,6 @@ import (
 // fullWait is how long a full disk or journal at this site is waited for before it is tried
 // again: a checkpoint may trim the journal meanwhile.
 const fullWait = 500 * time.Millisecond
-
-// useOf says what room a message of a history wants. It goes deeper into the reserve than its
-// owner let it: of two disks of one size the replica's may be the fuller one, and what makes
-// room again lies behind it.
-func useOf(m events.JournalMessage) space.Use {
-	batch, ok := m.(*events.Batch)
-	if ok && slices.ContainsFunc(batch.Entries, carriesData) {
-		return space.Release
-	}
-	return space.Placed
-}
-
-func carriesData(e events.Entry) bool {
-	_, frees := e.Event.(events.Discarded)
-	_, _, _, changes := events.Range(e.Event)
-	return changes && !frees
-}
 
 // whileFull calls store again while it finds no room at this site, and has status say so.
 func (f *follower) whileFull(ctx context.Context, store func() error) error {
@@ -45,11 +26,11 @@ func (f *follower) whileFull(ctx context.Context, store func() error) error {
 			return err
 		}
 		if !waited {
-			f.log.Warn("there is no room at this site; following waits", "error", err)
+			f.dir.Log.Warn("there is no room at this site; following waits", "error", err)
 		}
 		f.setFull(err)
 		if own := f.copy(); own != nil {
-			own.tail.Press()
+			own.Tail.Press()
 		}
 		beat.Sleep(ctx, fullWait)
 	}
@@ -71,7 +52,7 @@ func (f *follower) shortage() error {
 	}
 	f.mu.Unlock()
 	if full == nil && own != nil {
-		full = own.journal.Frozen()
+		full = own.Journal.Frozen()
 	}
 	return cmp.Or(full, f.service.deps.Bus.Room(space.Release))
 }

@@ -296,7 +296,7 @@ func (s *script) want(name string) []byte {
 func (s *script) handlers() []api.Handler {
 	source := func() holder.SyncSource {
 		return holder.SyncSource{
-			Copy: holder.Copy{ID: eastID, Replica: s.replica}, Site: "east", Stream: s.stream().Name,
+			Catalog: holder.Catalog{ID: eastID, Replica: s.replica}, Site: "east", Stream: s.stream().Name,
 			Complete: func() bool { return true }, Followers: s,
 			Compaction: s.compaction,
 		}

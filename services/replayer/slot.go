@@ -29,7 +29,7 @@ func (f *follower) awaitSlot(ctx context.Context, src *source, r *replica.Replic
 	if f.inLine.has || !unsynced(r) {
 		return nil
 	}
-	if err := f.tenure.Check(ctx); err != nil { // it must not speak over who has the directory now
+	if err := f.dir.Tenure.Check(ctx); err != nil { // it must not speak over who has the directory now
 		return err
 	}
 	if f.inLine.left != nil {
@@ -70,23 +70,23 @@ func (f *follower) releaseSlot() {
 	f.inLine.asked, f.inLine.has = false, false
 	s, word, left := f.service, f.queued(), make(chan struct{})
 	f.inLine.left = left
-	s.running.Go(func() {
+	s.followers.Go(func() {
 		defer close(left)
 		for {
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(s.ctx), askTime)
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(s.followers.Context()), askTime)
 			err := s.line.leave(ctx, s.deps.Bus, word)
 			cancel()
-			if err == nil || s.ctx.Err() != nil {
+			if err == nil || s.followers.Context().Err() != nil {
 				return
 			}
-			f.log.Warn("a slot to be copied is not given back yet", "error", err)
-			beat.Sleep(s.ctx, time.Second)
+			f.dir.Log.Warn("a slot to be copied is not given back yet", "error", err)
+			beat.Sleep(s.followers.Context(), time.Second)
 		}
 	})
 }
 
 func (f *follower) queued() events.SyncQueued {
-	return events.SyncQueued{Directory: f.id, Node: f.service.deps.Node.Name, Epoch: f.epoch.Load()}
+	return events.SyncQueued{Directory: f.dir.ID, Node: f.service.deps.Node.Name, Epoch: f.epoch.Load()}
 }
 
 func (f *follower) setWaits(waits bool) {

@@ -119,11 +119,11 @@ func (f *follower) look(ctx context.Context, own *ownCopy, of binding, not ...st
 	if err := f.mirrored(); err != nil {
 		return nil, err
 	}
-	peers := slices.DeleteFunc(f.service.clients.Peers.Receivable(f.name.Pool), func(p events.PeerAdded) bool {
+	peers := slices.DeleteFunc(f.service.clients.Peers.Receivable(f.dir.Name.Pool), func(p events.PeerAdded) bool {
 		return slices.Contains(not, p.Peer)
 	})
 	if len(peers) == 0 {
-		return nil, fault.New(fault.NotReady, "pool %s has no peer to follow; %s", f.name.Pool, f.alone())
+		return nil, fault.New(fault.NotReady, "pool %s has no peer to follow; %s", f.dir.Name.Pool, f.alone())
 	}
 	found, err := f.askAll(ctx, own, of, peers)
 	if found == nil {
@@ -137,21 +137,21 @@ var errSwitchedOff = errors.New("mirroring is off at this site")
 
 // mirrored returns an error while the pool is not mirrored here.
 func (f *follower) mirrored() error {
-	if f.service.clients.Peers.Enabled(f.name.Pool) {
+	if f.service.clients.Peers.Enabled(f.dir.Name.Pool) {
 		return nil
 	}
-	if len(f.service.clients.Peers.Receivable(f.name.Pool)) == 0 {
+	if len(f.service.clients.Peers.Receivable(f.dir.Name.Pool)) == 0 {
 		return fault.New(fault.NotReady, "%w; %s", errSwitchedOff, f.alone())
 	}
-	return fault.New(fault.NotReady, "%w; `%s` turns it on", errSwitchedOff, f.here().Says("mirror", "enable", f.name.Pool))
+	return fault.New(fault.NotReady, "%w; `%s` turns it on", errSwitchedOff, f.here().Says("mirror", "enable", f.dir.Name.Pool))
 }
 
 // alone says what helps a directory that was demoted where nobody else has it.
 func (f *follower) alone() string {
-	if of := f.service.clients.Peers.CopyOf(f.name.Pool); of != "" {
+	if of := f.service.clients.Peers.CopyOf(f.dir.Name.Pool); of != "" {
 		return fmt.Sprintf("import a new token of the pool %s, or remove this copy", of)
 	}
-	return fmt.Sprintf("`%s` makes this site its primary", f.here().Says("mirror", "promote", f.name.String()))
+	return fmt.Sprintf("`%s` makes this site its primary", f.here().Says("mirror", "promote", f.dir.Name.String()))
 }
 
 // othersTime is how long the other peers are waited for when one has answered that is no
@@ -235,7 +235,7 @@ func (f *follower) ask(ctx context.Context, own *ownCopy, of binding, peer event
 	inner, cancel := context.WithCancel(ctx)
 	defer cancel()
 	going.Go(func() { again <- f.resume(inner, own, src) })
-	if err = src.appraise(ctx, f.name); err != nil {
+	if err = src.appraise(ctx, f.dir.Name); err != nil {
 		cancel()
 	}
 	going.Wait()

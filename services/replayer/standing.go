@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"tidemark/events"
-	"tidemark/internal/holder"
 	"tidemark/internal/tail"
 )
 
@@ -25,10 +23,10 @@ func (f *follower) everOpened() bool {
 func (f *follower) awaitOpen(ctx context.Context) {
 	select {
 	case <-f.opened:
-	case <-f.ended:
+	case <-f.dir.Ended():
 	case <-ctx.Done():
 	}
-	if own := f.copy(); own != nil && own.replica.Complete() && !own.replayed.Load() {
+	if own := f.copy(); own != nil && own.Replica.Complete() && !own.replayed.Load() {
 		_ = own.replay(ctx) // a failure ends the copy, which reports it
 	}
 }
@@ -58,7 +56,7 @@ func (f *follower) enter(to State, err error) {
 	defer f.mu.Unlock()
 	if f.state != to {
 		if _, bad := next(f.state, to); bad != nil {
-			f.log.Error("impossible transition", "error", bad)
+			f.dir.Log.Error("impossible transition", "error", bad)
 		}
 	}
 	f.retry = retry{}
@@ -108,31 +106,7 @@ func (f *follower) marks() tail.Marks {
 	own, left := f.own, f.left
 	f.mu.Unlock()
 	if own != nil {
-		return own.tail.Marks()
+		return own.Tail.Marks()
 	}
 	return left
-}
-
-// note has a turn in the directory's life noted. Nothing depends on it.
-func (f *follower) note(what events.Lifecycle, detail string) { f.noteWith("", what, detail) }
-
-// noteWith is note of a turn that is about another site, or a client of a journal.
-func (f *follower) noteWith(with string, what events.Lifecycle, detail string) {
-	turn := f.turn(with, what)
-	turn.Mark, turn.Detail = f.marks().Applied, detail
-	f.service.shared.Note(turn)
-}
-
-// damage tells of what this copy's files cannot take or give.
-func (f *follower) damage() holder.DamageWatch {
-	return holder.DamageWatch{Log: f.log, Note: f.noteWith}
-}
-
-// lasts reports whether a turn was noted, perhaps by an earlier process, and has not ended.
-func (f *follower) lasts(ctx context.Context, with string, what events.Lifecycle) bool {
-	return f.service.shared.Lasts(ctx, f.turn(with, what))
-}
-
-func (f *follower) turn(with string, what events.Lifecycle) events.LifecycleNoted {
-	return events.LifecycleNoted{Directory: f.id, Pool: f.name.Pool, Path: f.name.Path, What: what, With: with}
 }

@@ -20,16 +20,16 @@ func (f *follower) classify(ctx context.Context, err error, wait time.Duration) 
 		return wait
 	}
 	if !isStuck {
-		if len(f.service.clients.Peers.Receivable(f.name.Pool)) == 0 {
+		if len(f.service.clients.Peers.Receivable(f.dir.Name.Pool)) == 0 {
 			f.resolved(ctx, "") // there is nobody to have parted from
 		}
 		f.enter(Errored, err)
-		f.log.Warn("not following", "error", err)
+		f.dir.Log.Warn("not following", "error", err)
 		return wait
 	}
 	if f.parted(state, err) {
-		f.log.Error("not following", "state", state, "error", err)
-		f.noteWith(f.partedFrom(turn), turn, err.Error())
+		f.dir.Log.Error("not following", "state", state, "error", err)
+		f.dir.NoteWith(f.partedFrom(turn), turn, err.Error())
 	}
 	f.enter(state, err)
 	return retryStuck
@@ -86,10 +86,10 @@ func (f *follower) resolved(ctx context.Context, site string) {
 	if !recalled && noted == "" {
 		from = site
 	}
-	if noted == SplitBrain || !recalled && f.lasts(ctx, from, events.Diverged) {
-		f.noteWith(from, events.Reunited, "")
+	if noted == SplitBrain || !recalled && f.dir.Lasts(ctx, from, events.Diverged) {
+		f.dir.NoteWith(from, events.Reunited, "")
 	}
-	if noted == Disconnected || !recalled && f.lasts(ctx, self, events.Disconnected) {
-		f.noteWith(self, events.Reconnected, "")
+	if noted == Disconnected || !recalled && f.dir.Lasts(ctx, self, events.Disconnected) {
+		f.dir.NoteWith(self, events.Reconnected, "")
 	}
 }

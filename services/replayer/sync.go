@@ -36,13 +36,13 @@ func (f *follower) firstSync(ctx context.Context, own *ownCopy, src *source) err
 		return nil
 	}
 	f.enter(Syncing, nil)
-	run := &copying{follower: f, replica: own.replica, source: src}
+	run := &copying{follower: f, replica: own.Replica, source: src}
 	if err := f.fill(ctx, own, run); err != nil {
 		return err
 	}
 	f.setProgress(nil)
 	done := run.meter.progress(time.Now())
-	f.note(events.SyncEnded, fmt.Sprintf("%d objects, %d bytes", done.Objects, done.Bytes))
+	f.dir.Note(events.SyncEnded, fmt.Sprintf("%d objects, %d bytes", done.Objects, done.Bytes))
 	return nil
 }
 
@@ -53,30 +53,30 @@ func (f *follower) fill(ctx context.Context, own *ownCopy, run *copying) error {
 	if err != nil {
 		return err
 	}
-	resumed := own.replica.Syncing()
+	resumed := own.Replica.Syncing()
 	if !resumed {
 		err = f.beginSync(ctx, own, src, start)
-	} else if !continues(own.replica.Tag(), start.Tags) {
-		err = fmt.Errorf("site %s owns %s in another history than the site where its copying began: %w", src.peer.Site, f.name, errStartOver)
+	} else if !continues(own.Replica.Tag(), start.Tags) {
+		err = fmt.Errorf("site %s owns %s in another history than the site where its copying began: %w", src.peer.Site, f.dir.Name, errStartOver)
 	}
 	if err != nil {
 		return err
 	}
-	layers := own.replica.Layers()
+	layers := own.Replica.Layers()
 	if resumed && !f.held(ctx, src) {
 		if err := start.Continues(layers); err != nil {
 			return fmt.Errorf("site %s, since the copying was interrupted: %w: %w", src.peer.Site, err, errStartOver)
 		}
 	}
 	if run.donor == nil { // a resync that was asked for meanwhile would be the same
-		if err := own.replica.SetResynced(f.asked.number); err != nil {
+		if err := own.Replica.SetResynced(f.asked.number); err != nil {
 			return err
 		}
 	}
 	f.hold = src.begin.Hold
-	run.donor.trust(holder.HistoryOf(own.replica))
+	run.donor.trust(holder.HistoryOf(own.Replica))
 	if run.donor == nil {
-		f.note(events.SyncStarted, "from site "+src.peer.Site)
+		f.dir.Note(events.SyncStarted, "from site "+src.peer.Site)
 	}
 	if err := run.all(ctx, layers); err != nil {
 		return err
@@ -87,7 +87,7 @@ func (f *follower) fill(ctx context.Context, own *ownCopy, run *copying) error {
 	if err != nil {
 		return err
 	}
-	if err := own.replica.EndSync(at.Applied.Position, at.Position.Position); err != nil {
+	if err := own.Replica.EndSync(at.Applied.Position, at.Position.Position); err != nil {
 		return err
 	}
 	// A source that does not hear that lets go by itself, later.
@@ -106,7 +106,7 @@ func (f *follower) held(ctx context.Context, src *source) bool {
 }
 
 // unsynced reports whether the copy is empty, or its first sync has not ended.
-func (o *ownCopy) unsynced() bool { return unsynced(o.replica) }
+func (o *ownCopy) unsynced() bool { return unsynced(o.Replica) }
 
 func unsynced(r *replica.Replica) bool { return r.Applied() == (events.Mark{}) || r.Syncing() }
 
@@ -115,10 +115,10 @@ func (f *follower) beginSync(ctx context.Context, own *ownCopy, src *source, sta
 	if err := f.reconnected(ctx); err != nil {
 		return err
 	}
-	if err := own.replica.BeginSync(start); err != nil {
+	if err := own.Replica.BeginSync(start); err != nil {
 		return err
 	}
-	own.tail.Rebase()
+	own.Tail.Rebase()
 	f.kept = place{peer: src.peer.Peer, stream: src.begin.Stream, sequence: start.Sequence, ends: start.Mark}
 	return nil
 }

@@ -15,15 +15,15 @@ import (
 // answers for them, until ctx ends.
 func (f *follower) tendTrash(ctx context.Context, own *ownCopy) error {
 	s := f.service
-	trash := holder.NewTrash(holder.Copy{ID: f.id, Name: f.name, Replica: own.replica, Conflicts: own.conflicts}, f.folder(), f.damage())
+	trash := holder.NewTrash(own.Catalog(), f.dir.Folder(), f.dir.Damage())
 	trash.Keep = func() (time.Duration, <-chan struct{}) {
 		changed := s.settingsChanged()
-		return s.settings(f.id).KeepRemoved, changed
+		return s.settings(f.dir.ID).KeepRemoved, changed
 	}
-	restore := api.On(api.HolderSubject(f.id, api.TrashRestore), func(context.Context, api.TrashRestoreRequest) (api.Image, error) {
-		return api.Image{}, fault.New(fault.NotPrimary, "directory %s is not primary at this site: promote it, or restore the image in a directory that is", f.name)
+	restore := api.On(api.HolderSubject(f.dir.ID, api.TrashRestore), func(context.Context, api.TrashRestoreRequest) (api.Image, error) {
+		return api.Image{}, fault.New(fault.NotPrimary, "directory %s is not primary at this site: promote it, or restore the image in a directory that is", f.dir.Name)
 	})
-	stop, err := api.Serve(ctx, s.deps.Bus.Conn(), f.log, append(trash.Handlers(), restore)...)
+	stop, err := f.dir.Serve(ctx, append(trash.Handlers(), restore)...)
 	if err != nil {
 		return err
 	}

@@ -14,7 +14,7 @@ import (
 // tend has the trash of a follower's copy looked after until the returned function is called.
 func (p *party) tend() (stop func()) {
 	p.t.Helper()
-	f := p.follower.held()[0]
+	f := p.follower.followers.All()[0]
 	var own *ownCopy
 	sitetest.Eventually(p.t, "the copy is open", func() bool { own = f.copy(); return own != nil })
 	stop = sitetest.Run(p.t, func(ctx context.Context) error { return f.tendTrash(ctx, own) })

@@ -26,10 +26,10 @@ func (f *follower) hearsTwice(twice bool) {
 	}
 	self := f.service.clients.Self()
 	if !twice {
-		f.noteWith(self, events.Unique, "")
+		f.dir.NoteWith(self, events.Unique, "")
 		return
 	}
 	err := holder.Duplicated(self)
-	f.log.Error("this copy follows under a name that another one has", "error", err)
-	f.noteWith(self, events.Duplicated, err.Error())
+	f.dir.Log.Error("this copy follows under a name that another one has", "error", err)
+	f.dir.NoteWith(self, events.Duplicated, err.Error())
 }

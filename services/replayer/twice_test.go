@@ -30,14 +30,14 @@ func TestOneSiteRunsTwice(t *testing.T) {
 	twin.follow()
 	commit := func(p *party) events.Position {
 		t.Helper()
-		own := p.follower.held()[0].copy()
+		own := p.follower.followers.All()[0].copy()
 		if own == nil {
 			return 0
 		}
-		if _, err := own.tail.Commit(t.Context()); err != nil {
+		if _, err := own.Tail.Commit(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		return own.tail.Marks().Committed.Position
+		return own.Tail.Marks().Committed.Position
 	}
 	told := func(p *party) bool {
 		return strings.Contains(must[api.Status](p, api.DirectoryStatus, api.Nothing{}).Error, "two running copies call themselves west.node")
@@ -59,7 +59,7 @@ func TestOneSiteRunsTwice(t *testing.T) {
 			}
 			return clients["west.node"] >= ahead
 		})
-		behind := twin.follower.held()[0].marks().Committed.Position
+		behind := twin.follower.followers.All()[0].marks().Committed.Position
 		if kept, known := clients["west.node@2"]; !known || kept > behind {
 			t.Errorf("west has committed %v and its twin %v, and the journal is kept for %v", ahead, behind, clients)
 		}

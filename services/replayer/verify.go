@@ -55,30 +55,30 @@ type verified struct {
 // verify compares the copy with its source, one comparison at a time.
 func (f *follower) verify(ctx context.Context, own *ownCopy, r api.VerifyRequest, tell func(api.Progress)) (api.Verified, error) {
 	if !f.verifying.CompareAndSwap(false, true) {
-		return api.Verified{}, fault.New(fault.Busy, "directory %s is being verified already", f.name)
+		return api.Verified{}, fault.New(fault.Busy, "directory %s is being verified already", f.dir.Name)
 	}
 	defer f.verifying.Store(false)
 	if !own.complete() || f.isIn(Resyncing) {
-		return api.Verified{}, fault.New(fault.NotReady, "the copy of %s here is not complete yet: verify it when `tidemark mirror status` shows it as replaying", f.name)
+		return api.Verified{}, fault.New(fault.NotReady, "the copy of %s here is not complete yet: verify it when `tidemark mirror status` shows it as replaying", f.dir.Name)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() { // nothing is held up that ends the copy
 		select {
-		case <-own.ended:
+		case <-own.Ended():
 			cancel()
 		case <-ctx.Done():
 		}
 	}()
 	v := &verification{follower: f, own: own, repair: r.Repair, tell: tell}
 	v.found.Mismatches = []api.Mismatch{}
-	f.note(events.VerifyStarted, "")
+	f.dir.Note(events.VerifyStarted, "")
 	started := time.Now()
 	err := v.run(ctx)
 	v.found.Seconds = time.Since(started).Seconds()
-	f.note(events.VerifyEnded, v.summary(err))
+	f.dir.Note(events.VerifyEnded, v.summary(err))
 	if err != nil {
-		return api.Verified{}, fmt.Errorf("verify %s: %w", f.name, err)
+		return api.Verified{}, fmt.Errorf("verify %s: %w", f.dir.Name, err)
 	}
 	f.mu.Lock()
 	f.verified = &verified{time.Now(), v.found.MismatchesTotal - v.found.Repaired, v.damaged}
@@ -126,7 +126,7 @@ func (v *verification) run(ctx context.Context) error {
 	}
 	for _, view := range views {
 		c := comparison{verification: v, view: view, image: v.images[view.Image], snapshot: names[view.Snapshot]}
-		if image, ok := v.own.replica.Image(view.Image); ok && image.Aside() != nil {
+		if image, ok := v.own.Replica.Image(view.Image); ok && image.Aside() != nil {
 			c.unknown("it was set aside here; " + needsResync)
 			continue
 		}
@@ -135,7 +135,7 @@ func (v *verification) run(ctx context.Context) error {
 		}
 	}
 	if v.found.Repaired > 0 {
-		_, err = v.own.replica.Checkpoint(ctx)
+		_, err = v.own.Replica.Checkpoint(ctx)
 	}
 	return err
 }
@@ -145,7 +145,7 @@ func (v *verification) count(ctx context.Context, views []replica.View) (objects
 	for _, view := range views {
 		for index := uint64(0); ctx.Err() == nil; index++ {
 			var ok bool
-			index, ok, err = v.own.replica.NextObject(view, index)
+			index, ok, err = v.own.Replica.NextObject(view, index)
 			if err != nil || !ok {
 				break // a view that went meanwhile has none
 			}
@@ -166,7 +166,7 @@ func (v *verification) outline(ctx context.Context) (replica.Outline, error) {
 		if err != nil {
 			return replica.Outline{}, err
 		}
-		w, passed := v.own.replica.OutlineAt(theirs.Mark.Position)
+		w, passed := v.own.Replica.OutlineAt(theirs.Mark.Position)
 		release()
 		if passed {
 			continue
@@ -217,10 +217,10 @@ func (v *verification) add(m api.Mismatch) {
 		v.found.Mismatches = append(v.found.Mismatches, m)
 	}
 	v.mu.Unlock()
-	v.follower.log.Error("the copy differs from its source", "image", m.Image, "snapshot", m.Snapshot,
+	v.follower.dir.Log.Error("the copy differs from its source", "image", m.Image, "snapshot", m.Snapshot,
 		"object", m.Object, "offset", m.Offset, "blocks", m.Blocks, "repaired", m.Repaired, "detail", m.Detail)
 	if first {
-		v.follower.note(events.VerifyMismatched, fmt.Sprintf("image %q, object %d, %d blocks", m.Image, m.Object, m.Blocks))
+		v.follower.dir.Note(events.VerifyMismatched, fmt.Sprintf("image %q, object %d, %d blocks", m.Image, m.Object, m.Blocks))
 	}
 }
 

@@ -26,7 +26,7 @@ func (p *party) verify(repair bool, tell func(api.Progress)) (api.Verified, erro
 		return api.CallLong[api.Verified](ctx, p.at.Bus.Conn(), api.HolderSubject(p.id, api.MirrorVerify),
 			api.VerifyRequest{Repair: repair}, time.Minute, func(api.Progress) {})
 	}
-	f := p.follower.followers[p.id]
+	f := p.follower.followers.Get(p.id)
 	return f.verify(ctx, f.copy(), api.VerifyRequest{Repair: repair}, tell)
 }
 
@@ -66,7 +66,7 @@ func meanwhile(t testing.TB, do func(i int)) (stop func()) {
 func (p *party) replaying() {
 	p.t.Helper()
 	sitetest.Eventually(p.t, p.at.Node.Site.Name+" replays", func() bool {
-		f := p.follower.followers[p.id]
+		f := p.follower.followers.Get(p.id)
 		own := f.copy()
 		_, err := f.followed()
 		return err == nil && own != nil && own.complete()
@@ -129,8 +129,8 @@ func TestVerifyOfObjectsThatAlwaysChange(t *testing.T) {
 // flip changes a byte in the replica's files: where content is found, which lies in one place.
 func (p *party) flip(content []byte) {
 	p.t.Helper()
-	own := p.follower.followers[p.id].copy()
-	if _, err := own.replica.Checkpoint(context.Background()); err != nil {
+	own := p.follower.followers.Get(p.id).copy()
+	if _, err := own.Replica.Checkpoint(context.Background()); err != nil {
 		p.t.Fatal(err)
 	}
 	names, err := filepath.Glob(filepath.Join(p.at.Node.ReplicaDir(p.id), "layers", "*.img"))
@@ -322,7 +322,7 @@ func TestVerifyAcrossInterruptions(t *testing.T) {
 	})
 	t.Run("the connection to the source breaks", func(*testing.T) {
 		west.sound(once(func() {
-			if src, err := west.follower.followers[west.id].followed(); err == nil {
+			if src, err := west.follower.followers.Get(west.id).followed(); err == nil {
 				src.link.Bulk.Close()
 			}
 		}))
@@ -364,7 +364,7 @@ func TestVerifyRefused(t *testing.T) {
 	}
 	west.follow()
 	west.replaying()
-	f := west.follower.followers[west.id]
+	f := west.follower.followers.Get(west.id)
 	f.copy().replayed.Store(false) // as while a crash is made good, and a first sync copies
 	if _, err := west.verify(false, nil); fault.CodeOf(err) != fault.NotReady {
 		t.Errorf("of a copy that is not complete: %v", err)

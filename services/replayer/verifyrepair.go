@@ -42,7 +42,7 @@ func (c *comparison) differs(ctx context.Context, index uint64) error {
 		c.add(out)
 		return nil
 	case len(blocks) == 0:
-		c.follower.log.Warn("an object differed from the source's until it was written again", "image", c.image.Name, "object", index)
+		c.follower.dir.Log.Warn("an object differed from the source's until it was written again", "image", c.image.Name, "object", index)
 		return nil
 	}
 	out.Offset = base + blocks[0]*replica.BlockSize
@@ -114,9 +114,9 @@ func (c *comparison) overwrite(ctx context.Context, index uint64, m meeting) err
 func (c *comparison) overwriteAt(ctx context.Context, index uint64, content replica.ObjectCopy, release func()) (done bool, err error) {
 	defer release()
 	if c.view.Snapshot != 0 {
-		return true, c.own.replica.RepairSnapshot(c.view, index, content)
+		return true, c.own.Replica.RepairSnapshot(c.view, index, content)
 	}
-	w, err := c.own.replica.RepairAt(c.view.Image, index, content)
+	w, err := c.own.Replica.RepairAt(c.view.Image, index, content)
 	if err != nil {
 		return false, err
 	}

@@ -49,7 +49,7 @@ func (v *verification) ahead(ctx context.Context, try int, ask question) (releas
 func (v *verification) held(ctx context.Context, ask question) (release func(), err error) {
 	ctx, cancel := context.WithTimeout(ctx, verifyHold)
 	defer cancel()
-	at, release := v.own.replica.PauseApply()
+	at, release := v.own.Replica.PauseApply()
 	for {
 		theirs, err := v.ask(ctx, ask)
 		if err == nil && theirs < at {
@@ -116,7 +116,7 @@ func (f *follower) followed() (*source, error) {
 	case f.state == Disconnected:
 		return nil, fault.New(fault.Busy, "the copy follows nobody: %w", f.err)
 	case f.paused:
-		return nil, fault.New(fault.Busy, "the copy is paused, and follows nobody: `%s` first", f.here().Says("mirror", "resume", f.name.String()))
+		return nil, fault.New(fault.Busy, "the copy is paused, and follows nobody: `%s` first", f.here().Says("mirror", "resume", f.dir.Name.String()))
 	case f.state != Replaying || f.source == nil:
 		return nil, fault.New(fault.NotReady, "no source is followed at the moment")
 	}
@@ -129,7 +129,7 @@ func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo eve
 	look := time.NewTicker(time.Second)
 	defer look.Stop()
 	for {
-		changed, passed := v.own.tail.Changed(), v.own.tail.Marks().Applied.Position >= upTo
+		changed, passed := v.own.Tail.Changed(), v.own.Tail.Marks().Applied.Position >= upTo
 		select {
 		case <-done:
 			return true, nil

@@ -12,8 +12,8 @@ import (
 	"tidemark/internal/replica"
 )
 
-// Copy is one node's copy of a directory, as it is asked about.
-type Copy struct {
+// Catalog describes the images and snapshots of a copy to those who ask.
+type Catalog struct {
 	ID       events.DirectoryID
 	Name     events.DirectoryName
 	Replica  *replica.Replica
@@ -30,7 +30,7 @@ type Copy struct {
 }
 
 // Handlers answer what can be asked about a copy without changing it.
-func (c Copy) Handlers() []api.Handler {
+func (c Catalog) Handlers() []api.Handler {
 	handlers := []api.Handler{
 		on(c, api.ImageList, func(api.Nothing) ([]api.Image, error) { return c.Images(), nil }),
 		on(c, api.ImageInfo, func(r api.ImageRequest) (api.Image, error) { return c.Image(r.Image) }),
@@ -50,7 +50,7 @@ func (c Copy) Handlers() []api.Handler {
 }
 
 // on makes a handler of a function that looks at the settled copy.
-func on[Request, Reply any](c Copy, request string, f func(Request) (Reply, error)) api.Handler {
+func on[Request, Reply any](c Catalog, request string, f func(Request) (Reply, error)) api.Handler {
 	return api.On(api.HolderSubject(c.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		if err := c.settle(ctx); err != nil {
 			var none Reply
@@ -60,14 +60,14 @@ func on[Request, Reply any](c Copy, request string, f func(Request) (Reply, erro
 	})
 }
 
-func (c Copy) settle(ctx context.Context) error {
+func (c Catalog) settle(ctx context.Context) error {
 	if c.Settled == nil {
 		return nil
 	}
 	return c.Settled(ctx)
 }
 
-func (c Copy) lookup(name string) (*replica.Image, error) {
+func (c Catalog) lookup(name string) (*replica.Image, error) {
 	image, ok := c.Replica.Lookup(name)
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no image %q", c.Name.Join(name))
@@ -76,7 +76,7 @@ func (c Copy) lookup(name string) (*replica.Image, error) {
 }
 
 // Images describes all images, by name.
-func (c Copy) Images() []api.Image {
+func (c Catalog) Images() []api.Image {
 	infos := c.Replica.Images()
 	slices.SortFunc(infos, func(a, b replica.ImageInfo) int { return strings.Compare(a.Name, b.Name) })
 	images := make([]api.Image, len(infos))
@@ -88,7 +88,7 @@ func (c Copy) Images() []api.Image {
 
 // Image describes one image, under the name that it was asked by; [fault.NotFound] if
 // there is none of that name.
-func (c Copy) Image(name string) (api.Image, error) {
+func (c Catalog) Image(name string) (api.Image, error) {
 	image, err := c.lookup(name)
 	if err != nil {
 		for _, conflict := range c.Conflicts.describe(c) {
@@ -103,7 +103,7 @@ func (c Copy) Image(name string) (api.Image, error) {
 	return c.describe(info), nil
 }
 
-func (c Copy) describe(i replica.ImageInfo) api.Image {
+func (c Catalog) describe(i replica.ImageInfo) api.Image {
 	if i.Local() && c.Local != nil {
 		if content, ok := c.Local(i.ID); ok {
 			held := content.Info()
@@ -129,7 +129,7 @@ func (c Copy) describe(i replica.ImageInfo) api.Image {
 }
 
 // parentName names the snapshot that a clone stands on.
-func (c Copy) parentName(id events.ImageID, snapshot events.SnapshotID) string {
+func (c Catalog) parentName(id events.ImageID, snapshot events.SnapshotID) string {
 	parent, ok := c.Replica.Image(id)
 	if !ok {
 		return ""
@@ -144,7 +144,7 @@ func (c Copy) parentName(id events.ImageID, snapshot events.SnapshotID) string {
 
 // Snapshots describes the snapshots of an image, or of all images where name is empty, by
 // image and position.
-func (c Copy) Snapshots(name string) ([]api.Snapshot, error) {
+func (c Catalog) Snapshots(name string) ([]api.Snapshot, error) {
 	all := []api.Snapshot{}
 	if name != "" {
 		image, err := c.lookup(name)
@@ -161,7 +161,7 @@ func (c Copy) Snapshots(name string) ([]api.Snapshot, error) {
 	return all, nil
 }
 
-func (c Copy) appendSnapshots(all []api.Snapshot, image *replica.Image, name string) []api.Snapshot {
+func (c Catalog) appendSnapshots(all []api.Snapshot, image *replica.Image, name string) []api.Snapshot {
 	for _, info := range image.Snapshots() {
 		all = append(all, c.DescribeSnapshot(name, info))
 	}
@@ -169,7 +169,7 @@ func (c Copy) appendSnapshots(all []api.Snapshot, image *replica.Image, name str
 }
 
 // DescribeSnapshot describes a snapshot of the image of a name.
-func (c Copy) DescribeSnapshot(image string, s replica.SnapshotInfo) api.Snapshot {
+func (c Catalog) DescribeSnapshot(image string, s replica.SnapshotInfo) api.Snapshot {
 	return api.Snapshot{
 		ID: s.ID, Name: c.Name.Join(image) + "@" + s.Name, Image: image, Snapshot: s.Name, Size: s.Size,
 		Position: s.Position, Created: s.Created, Protected: s.Protected, Group: s.Group,
@@ -179,7 +179,7 @@ func (c Copy) DescribeSnapshot(image string, s replica.SnapshotInfo) api.Snapsho
 
 // Refusals answer the requests that only a primary can serve. What is this node's alone can
 // be removed here all the same.
-func (c Copy) Refusals() []api.Handler {
+func (c Catalog) Refusals() []api.Handler {
 	refuse := func() error {
 		return fault.New(fault.NotPrimary, "directory %s is not primary at this site; change it at its primary, or promote it first", c.Name)
 	}
