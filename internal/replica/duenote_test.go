@@ -58,7 +58,7 @@ func TestDamagedDueNoteIsNone(t *testing.T) {
 	if err := r.NoteDue(7); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.due.file.WriteAt([]byte{8}, 0); err != nil {
+	if _, err := r.notes.due.file.WriteAt([]byte{8}, 0); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.Close(); err != nil {

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"fmt"
 	"slices"
 
 	"go.etcd.io/bbolt"
@@ -99,8 +100,8 @@ func (r *Replica) NewJournal() bool {
 // JournalReplaced says, durably, that the journal's stream is empty. Nothing was noted to be
 // safe in it: that comes first, so that a crash in between has the stream replaced again.
 func (r *Replica) JournalReplaced() error {
-	noted, _ := r.NotedSafe() // its position stays, as in ContinueBehind
-	if err := r.renote(noted, 0); err != nil {
+	noted, _ := r.notes.NotedSafe() // its position stays, as in ContinueBehind
+	if err := r.notes.renote(noted, 0); err != nil {
 		return err
 	}
 	r.applying.Lock()
@@ -124,4 +125,27 @@ func (c *commit) storeHistory(tx *bbolt.Tx) error {
 		return tx.Bucket([]byte(bucketReplica)).Delete([]byte(keyNewJournal))
 	}
 	return put(tx, bucketReplica, []byte(keyNewJournal), []byte{recordVersion})
+}
+
+// ContinueBehind makes the replica one whose journal goes on behind the message with a
+// sequence, durably: what the journal held between the last checkpoint and there is given
+// up. The note keeps its position, because a tag that was given out must not be given out
+// again. It is behind the checkpoint at least, which says that something was given up until
+// something else is noted.
+func (r *Replica) ContinueBehind(sequence uint64) error {
+	r.applying.Lock()
+	r.mu.Lock()
+	r.seq = sequence
+	r.mu.Unlock()
+	r.altered = true
+	r.applying.Unlock()
+	mark, err := r.checkpoint()
+	if err != nil {
+		return fmt.Errorf("continue behind message %d: %w", sequence, err)
+	}
+	noted, _ := r.notes.NotedSafe()
+	if noted.Position <= mark.Position {
+		noted = events.Mark{Position: mark.Position + 1}
+	}
+	return r.notes.renote(noted, sequence)
 }

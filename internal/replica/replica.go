@@ -59,8 +59,7 @@ type Replica struct {
 	meta   *metadata
 	zeroes []byte   // one block, never written
 	step   stepSize // of compaction
-	safe   safeNote
-	due    dueNote
+	notes  *Notes
 	bad    badReads
 
 	// compacting makes steps of compaction serial.
@@ -236,16 +235,14 @@ func open(fsys vfs.FS, dir string) (*Replica, error) {
 func openLocked(fsys vfs.FS, dir string, lock io.Closer) (*Replica, error) {
 	r := &Replica{
 		fs: fsys, files: &layerFiles{FS: fsys}, dir: dir, lock: lock, zeroes: make([]byte, BlockSize), step: defaultStep(),
+		notes:  newNotes(fsys, dir),
 		images: make(map[events.ImageID]*Image),
 		names:  make(map[string]*Image),
 		layers: make(map[LayerID]*layer), snapshots: make(map[events.SnapshotID]*Snapshot),
 	}
 	err := r.load()
 	if err == nil {
-		err = r.loadSafeNote()
-	}
-	if err == nil {
-		err = r.loadDueNote()
+		err = r.notes.load()
 	}
 	if err == nil {
 		err = r.tidyFiles()
@@ -284,11 +281,7 @@ func (r *Replica) closeFiles() error {
 	for _, l := range r.doomed {
 		errs = append(errs, l.file.Close())
 	}
-	for _, note := range []vfs.File{r.safe.file, r.due.file} {
-		if note != nil {
-			errs = append(errs, note.Close())
-		}
-	}
+	errs = append(errs, r.notes.close())
 	if r.meta != nil {
 		errs = append(errs, r.meta.close())
 	}

@@ -68,7 +68,7 @@ func noteGoesWithItsJournal(t *testing.T, seed uint64, always bool, giveUp func(
 	if err := r.NoteSafe(j.mark, 100); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.safe.file.Sync(); err != nil { // the kernel has written it back by itself
+	if err := r.notes.safe.file.Sync(); err != nil { // the kernel has written it back by itself
 		t.Fatal(err)
 	}
 	if err := fsys.SyncDir(dir); err != nil {

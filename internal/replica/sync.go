@@ -386,3 +386,14 @@ func (r *Replica) checkCaughtUp() error {
 	}
 	return nil
 }
+
+// Reach returns the position that replay must have passed before a copy that was synced is
+// consistent; zero once it is.
+func (r *Replica) Reach() events.Position {
+	r.applying.Lock()
+	defer r.applying.Unlock()
+	if !r.catchingUp() {
+		return 0
+	}
+	return r.reach
+}
