@@ -1,12 +1,6 @@
 package replica
 
-import (
-	"cmp"
-	"fmt"
-	"slices"
-
-	"tidemark/events"
-)
+import "tidemark/events"
 
 // verdict is what is to be done with one object of an entry.
 type verdict uint8
@@ -23,75 +17,9 @@ type decision struct {
 	object  int
 }
 
-// follows reports whether a message continues the history up to a mark.
-func (r *Replica) follows(m events.JournalMessage, applied events.Mark) error {
-	end := m.Ends()
-	if m.Follows(applied) {
-		return nil
-	}
-	gap := &GapError{Applied: applied, Message: end}
-	diverged := &DivergedError{Applied: applied, Message: end}
-	at := applied.Position
-	if end.Position == at && end.Chain != applied.Chain {
-		return diverged
-	}
-	if end.Position <= at {
-		if r.ours(end) {
-			return gap
-		}
-		return diverged
-	}
-	switch m := m.(type) {
-	case *events.Batch:
-		// A writer's messages end where they end: one that begins at or before what
-		// was applied, and ends beyond it, is another writer's.
-		if m.Tag == at.Tag() && m.First <= at.Entry()+1 {
-			return diverged
-		}
-	case *events.TagClaimed:
-		// The new owner continues a history that lacks what was applied here, or
-		// holds something else there.
-		if m.Predecessor.Position <= at {
-			return diverged
-		}
-	}
-	return gap
-}
-
-// ours reports whether the end of a message at or before what was applied lies in the
-// history that led here, as far as the tags kept can tell: in one of them, and not
-// behind the entry that the next one continues.
-func (r *Replica) ours(end events.Mark) bool {
-	i, found := slices.BinarySearchFunc(r.tags, end.Position.Tag(), func(t events.TagClaimed, tag events.Tag) int {
-		return cmp.Compare(t.Tag, tag)
-	})
-	switch {
-	case !found:
-		return i == 0 // older than any tag that we know
-	case end.Position == r.tags[i].Mark.Position && end.Chain != r.tags[i].Mark.Chain:
-		return false
-	case i+1 < len(r.tags):
-		return end.Position <= r.tags[i+1].Predecessor.Position
-	}
-	return true
-}
-
-func (r *Replica) applyTag(t *events.TagClaimed) error {
-	if t.Tag > r.reach.Tag() && t.Predecessor.Position < r.reach {
-		return r.fail(fmt.Errorf("tag %d continues %v, and objects were copied as of %v: %w", t.Tag, t.Predecessor.Position, r.reach, ErrAstray))
-	}
-	if _, mark := t.Encode(t.Mark.Time); !mark.Same(t.Mark) {
-		return corrupt("tag %d: its chain is %v where its content gives %v", t.Tag, t.Mark.Chain, mark.Chain)
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.tags = append(r.tags, *t)
-	return nil
-}
-
 // checkChange decides for each object of a change what to do, before any is touched.
-func (r *Replica) checkChange(c *change, at stamp, before []events.Position) (*Image, error) {
-	img := r.images[c.image]
+func (a *applier) checkChange(c *change, at stamp, before []events.Position) (*Image, error) {
+	img := a.catalogue.images[c.image]
 	if img == nil {
 		return nil, corrupt("entry %v: there is no image %d", at.position, c.image)
 	}
@@ -103,25 +31,25 @@ func (r *Replica) checkChange(c *change, at stamp, before []events.Position) (*I
 	if uint64(len(before)) != count {
 		return nil, corrupt("entry %v carries %d versions for %d objects", at.position, len(before), count)
 	}
-	r.verdicts = r.verdicts[:0]
+	a.verdicts = a.verdicts[:0]
 	for i, want := range before {
-		object := r.plan.object(img, first+uint64(i))
-		v, err := r.decide(&r.plan.objects[object], at, want)
+		object := a.plan.object(img, first+uint64(i))
+		v, err := a.decide(&a.plan.objects[object], at, want)
 		if err != nil {
 			return nil, err
 		}
-		r.verdicts = append(r.verdicts, decision{v, object})
+		a.verdicts = append(a.verdicts, decision{v, object})
 	}
 	return img, nil
 }
 
 // decide compares the version that an object will have with those of an entry.
-func (r *Replica) decide(o *plannedObject, at stamp, want events.Position) (verdict, error) {
+func (a *applier) decide(o *plannedObject, at stamp, want events.Position) (verdict, error) {
 	have := o.version
 	if have == at.version {
 		return skip, nil
 	}
-	if r.catchingUp() {
+	if a.progress.catchingUp() {
 		// Objects were copied at various later positions of this history, and a
 		// version only ever grows along a history: one at or above the entry's has
 		// the entry in it. One below what the entry wants was not brought: what shows
@@ -140,20 +68,20 @@ func (r *Replica) decide(o *plannedObject, at stamp, want events.Position) (verd
 }
 
 // planChange checks a change against what will be, and plans it.
-func (r *Replica) planChange(c *change, at stamp, before []events.Position) error {
-	if r.images[c.image].passes(c, at) {
+func (a *applier) planChange(c *change, at stamp, before []events.Position) error {
+	if a.catalogue.images[c.image].passes(c, at) {
 		return nil
 	}
-	img, err := r.checkChange(c, at, before)
+	img, err := a.checkChange(c, at, before)
 	if err != nil {
 		return err
 	}
 	first, _ := Objects(c.offset, c.length, img.objectSize)
-	for i, d := range r.verdicts {
-		r.plan.add(d.object, plannedSpan{change: *c, span: c.span(first+uint64(i), img.objectSize), verdict: d.verdict, stamp: at})
+	for i, d := range a.verdicts {
+		a.plan.add(d.object, plannedSpan{change: *c, span: c.span(first+uint64(i), img.objectSize), verdict: d.verdict, stamp: at})
 	}
-	if r.witnesses.waiting.Load() > 0 { // for what this entry makes, perhaps
-		return r.carryOut()
+	if a.witnesses.waiting.Load() > 0 { // for what this entry makes, perhaps
+		return a.carryOut()
 	}
 	return nil
 }

@@ -133,7 +133,7 @@ func (j *journal) checkAside(t *testing.T, r *Replica, now *model) {
 			t.Fatalf("absent image %d is shown", id)
 		}
 		for _, s := range now.images[id].snapshots {
-			got := r.snapshots[s.id]
+			got := r.catalogue.snapshots[s.id]
 			if got.Shown() == nil {
 				checkShown(t, fmt.Sprintf("snapshot %d of image %d", s.id, id), got, got.Size(), s.size, s.data)
 			} else if a == nil || s.at < a.From && !a.Absent {

@@ -20,17 +20,17 @@ type attributes struct {
 }
 
 func (img *Image) attributesNow() attributes {
-	img.replica.mu.RLock()
-	defer img.replica.mu.RUnlock()
+	img.core.mu.RLock()
+	defer img.core.mu.RUnlock()
 	return img.attributes
 }
 
 // change changes the attributes, which the next checkpoint records.
 func (img *Image) change(f func(a *attributes)) {
-	img.replica.mu.Lock()
-	defer img.replica.mu.Unlock()
+	img.core.mu.Lock()
+	defer img.core.mu.Unlock()
 	f(&img.attributes)
-	img.stale, img.replica.altered = true, true
+	img.stale, img.core.altered = true, true
 }
 
 // Name returns the image's oldest name.
@@ -67,9 +67,6 @@ func (img *Image) Local() bool {
 // Local reports whether the image has [events.FeatureLocal].
 func (i ImageInfo) Local() bool { return slices.Contains(i.Features, events.FeatureLocal) }
 
-// HasLocal reports whether any image has [events.FeatureLocal].
-func (r *Replica) HasLocal() bool { return slices.ContainsFunc(r.Images(), ImageInfo.Local) }
-
 func (a *attributes) has(feature string) bool {
 	_, found := slices.BinarySearch(a.features, feature)
 	return found
@@ -90,10 +87,9 @@ func (img *Image) Parent() (image events.ImageID, snapshot events.SnapshotID, ok
 
 // Snapshots describes the image's snapshots, by position, as they are between two messages.
 func (img *Image) Snapshots() []SnapshotInfo {
-	r := img.replica
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	children := r.children()
+	img.core.applying.Lock()
+	defer img.core.applying.Unlock()
+	children := img.catalogue.children()
 	out := make([]SnapshotInfo, 0, len(img.snapshots))
 	for _, s := range img.snapshots {
 		out = append(out, s.info(children[s]))
@@ -103,8 +99,8 @@ func (img *Image) Snapshots() []SnapshotInfo {
 
 // Snapshot returns a snapshot of the image by its name.
 func (img *Image) Snapshot(name string) (*Snapshot, bool) {
-	img.replica.mu.RLock()
-	defer img.replica.mu.RUnlock()
+	img.core.mu.RLock()
+	defer img.core.mu.RUnlock()
 	return img.attributes.snapshot(name)
 }
 
@@ -115,15 +111,4 @@ func (a *attributes) snapshot(name string) (*Snapshot, bool) {
 		}
 	}
 	return nil, false
-}
-
-// children counts the clones of each snapshot. applying is held.
-func (r *Replica) children() map[*Snapshot]int {
-	out := make(map[*Snapshot]int)
-	for _, img := range r.images {
-		if img.parent != nil {
-			out[img.parent]++
-		}
-	}
-	return out
 }

@@ -21,12 +21,12 @@ func bequeath(fsys vfs.FS, dir string, fresh *Replica) error {
 	if err != nil {
 		return nil //nolint:nilerr // see above
 	}
-	keep := old.KeepsRemoved()
-	if keep > 0 && fresh.KeepsRemoved() == 0 {
-		_ = fresh.KeepRemoved(keep) // on a full disk it is told again by whoever holds the copy
+	keep := old.trash.KeepsRemoved()
+	if keep > 0 && fresh.trash.KeepsRemoved() == 0 {
+		_ = fresh.trash.KeepRemoved(keep) // on a full disk it is told again by whoever holds the copy
 	}
 	left := false
-	if fresh.resync.keep == "" && (keep > 0 || old.HasTrash()) {
+	if fresh.progress.resync.keep == "" && (keep > 0 || old.trash.Any()) {
 		old.trashMissing(fresh)
 		left, err = old.KeepOnlyTrash()
 	}
@@ -57,38 +57,38 @@ func setBeside(fsys vfs.FS, dir, name string) error {
 // trashMissing removes the images that a newer copy of the same directory lacks: their removal is in a
 // part of the journal that this copy was never given.
 func (r *Replica) trashMissing(newer *Replica) {
-	r.applying.Lock()
-	defer r.applying.Unlock()
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
 	if r.Identity().History != newer.Identity().History {
 		return
 	}
-	at := stamp{position: r.applied.Position, time: r.applied.Time}
-	for _, img := range slices.Collect(maps.Values(r.images)) {
-		if _, there := newer.Image(img.id); there || img.id >= newer.NextImageID() || !r.mayKeep(img) {
+	at := stamp{position: r.progress.applied.Position, time: r.progress.applied.Time}
+	for _, img := range slices.Collect(maps.Values(r.catalogue.images)) {
+		if _, there := newer.Image(img.id); there || img.id >= newer.NextImageID() || !r.trash.mayKeep(img) {
 			continue
 		}
 		for _, s := range img.snapshots {
-			r.removeSnapshot(s)
+			r.catalogue.removeSnapshot(s)
 		}
-		r.removeImage(img, at, true)
+		r.catalogue.removeImage(img, at, true)
 	}
 }
 
 // KeepOnlyTrash gives up, durably, all of a copy that nobody follows a journal with any more but the
 // images that were removed and are kept, and reports whether there is one.
 func (r *Replica) KeepOnlyTrash() (left bool, err error) {
-	if !r.HasTrash() {
+	if !r.trash.Any() {
 		return false, nil
 	}
-	r.applying.Lock()
-	for _, s := range slices.Collect(maps.Values(r.snapshots)) {
-		r.removeSnapshot(s)
+	r.core.applying.Lock()
+	for _, s := range slices.Collect(maps.Values(r.catalogue.snapshots)) {
+		r.catalogue.removeSnapshot(s)
 	}
-	for _, img := range slices.Collect(maps.Values(r.images)) {
-		r.removeImage(img, stamp{}, false)
+	for _, img := range slices.Collect(maps.Values(r.catalogue.images)) {
+		r.catalogue.removeImage(img, stamp{}, false)
 	}
-	r.altered = true
-	r.applying.Unlock()
-	_, err = r.checkpoint()
+	r.core.altered = true
+	r.core.applying.Unlock()
+	_, err = r.checkpointer.checkpoint()
 	return true, err
 }

@@ -1,23 +1,19 @@
 package replica
 
-import (
-	"fmt"
-
-	"tidemark/events"
-)
+import "fmt"
 
 // carryOut does what is planned. Readers see each block change once, from what was staged
 // or applied before to what the last change in the plan leaves there. Where nothing was
 // staged (a follower), a reader would see a later change of one object before an earlier
 // one of another: there all of the plan shows at once.
-func (r *Replica) carryOut() error {
-	p := &r.plan
+func (a *applier) carryOut() error {
+	p := &a.plan
 	if len(p.spans) == 0 {
 		p.reset()
 		return nil
 	}
 	p.arrange()
-	together := p.last > r.shown()
+	together := p.last > a.progress.shown()
 	if together {
 		for img := range p.images {
 			img.lockAll()
@@ -26,30 +22,25 @@ func (r *Replica) carryOut() error {
 	}
 	defer p.reset()
 	for img, objects := range p.images {
-		w := &r.spans
+		w := &a.spans
 		w.layer = img.active
 		err := w.carryOut(p, objects, together)
-		r.lost += w.lost
+		a.layers.lost += w.lost
 		w.lost = 0
 		if err != nil {
-			err = r.salvage(img, objects, together, err)
+			err = a.salvage(img, objects, together, err)
 		}
 		if err != nil {
-			return r.fail(err)
+			return a.core.fail(err)
 		}
 	}
 	return nil
 }
 
-// shown returns how far entries were staged.
-func (r *Replica) shown() events.Position {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	return r.staged
-}
-
 // spanWriter carries out what is planned for the objects of one layer.
 type spanWriter struct {
+	witnesses *Witnesses
+
 	layer    *layer
 	writes   segments // of the object at hand, not in the file yet
 	pieces   [][]byte
@@ -115,7 +106,7 @@ func (w *spanWriter) object(p *plan, planned *plannedObject, locked bool) error 
 		w.layer.touch(o, planned.index)
 	}
 	s.unstageTo(planned.index, p.last)
-	planned.image.replica.witnesses.changed(planned.image, planned.index)
+	w.witnesses.changed(planned.image, planned.index)
 	return nil
 }
 

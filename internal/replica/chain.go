@@ -13,7 +13,7 @@ import "tidemark/events"
 //	base       [ A x A A A A ]
 //	shows        A A A A 0 A   0 0
 //
-// Whoever walks a chain holds Replica.chain, or is the applier.
+// Whoever walks a chain holds core.chain, or is the applier.
 
 // shownBlocks returns how many blocks of an object may show what lies below, from its
 // first on.

@@ -86,31 +86,6 @@ func (c *change) phase(at uint64) uint64 { return (at - c.offset) % uint64(len(c
 // part returns the data that a write has for a span.
 func (c *change) part(s span) []byte { return c.data[s.base+s.from-c.offset:][:s.to-s.from] }
 
-// Stage makes the IO entries of a logged batch visible to reads before they may be
-// applied: they are logged, but not yet safe. Nothing but memory is touched. The
-// batch's memory is read until [Replica.Apply] of the same batch returned nil, or
-// until [Replica.Close]. Batches are staged in the journal's order; one that was
-// applied is left out. Entries of images that do not exist yet, and whatever lies beyond an
-// image's end, show only when applied.
-func (r *Replica) Stage(b *events.Batch) {
-	r.mu.Lock()
-	applied := r.applied.Position
-	r.staged = b.End.Position
-	r.mu.Unlock()
-	if b.End.Position <= applied {
-		return // nothing would take it away again
-	}
-	for i := range b.Entries {
-		c, ok := changeOf(b.Entries[i].Event)
-		if !ok || !c.sound() {
-			continue
-		}
-		if img, ok := r.Image(c.image); ok {
-			img.stage(&c, b.Position(i))
-		}
-	}
-}
-
 func (img *Image) stage(c *change, position events.Position) {
 	if c.offset+c.length > ObjectsMax*img.objectSize {
 		return

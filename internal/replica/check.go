@@ -6,7 +6,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/fault"
-	"tidemark/internal/vfs"
 )
 
 // Bounds of what an image has.
@@ -17,57 +16,23 @@ const (
 	MetadataMax = 256
 )
 
-// Check reports whether what an operation intends could be made true now, as of the
-// messages applied, and returns the versions that the entry names which makes it true. It
-// looks at metadata, and at what the filesystem can hold, and changes nothing. The owner decides by it, recovery does, and
-// so does Apply. An error has one of the codes exists, not_found, busy, usage, read_only
-// and no_space.
-//
-// A number that the intent gives out is demanded to be new, but need not be the next one.
-func (r *Replica) Check(intent events.Event) (before []events.Position, err error) {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	if err := r.check(intent); err != nil {
-		return nil, err
-	}
-	switch e := intent.(type) {
-	case events.ImageCreated:
-		err = r.checkLargest(e.Size)
-	case events.ImageResized:
-		err = r.checkLargest(e.Size)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return r.versions(intent), nil
-}
-
-// checkLargest reports whether the filesystem could hold an image of a size if it were full of
-// data. An entry is not checked by it: other copies may have what this one cannot.
-func (r *Replica) checkLargest(size uint64) error {
-	if err := vfs.CheckLarge(r.fs, r.dir, size); err != nil {
-		return fault.New(fault.NoSpace, "an image of %d bytes: %w", size, err)
-	}
-	return nil
-}
-
 // versions returns the versions that the entry names which makes a fact true: zero for
 // what is not there.
-func (r *Replica) versions(fact events.Event) []events.Position {
+func (cat *catalogue) versions(fact events.Event) []events.Position {
 	switch e := fact.(type) {
 	case events.ImageCreated:
-		return []events.Position{r.names[e.Name].versionOrZero()}
+		return []events.Position{cat.names[e.Name].versionOrZero()}
 	case events.ImageCloned:
-		return []events.Position{r.names[e.Name].versionOrZero()}
+		return []events.Position{cat.names[e.Name].versionOrZero()}
 	case events.SnapshotsCreated:
 		out := make([]events.Position, 0, len(e.Images))
 		for _, id := range e.Images {
-			out = append(out, r.images[id].versionOrZero())
+			out = append(out, cat.images[id].versionOrZero())
 		}
 		return out
 	}
 	id, _ := imageOfFact(fact)
-	return []events.Position{r.images[id].versionOrZero()}
+	return []events.Position{cat.images[id].versionOrZero()}
 }
 
 func (img *Image) versionOrZero() events.Position {
@@ -123,69 +88,69 @@ func snapshotOfFact(fact events.Event) (image events.ImageID, snapshot events.Sn
 	return 0, 0, false
 }
 
-// check is Check without the versions. applying is held.
-func (r *Replica) check(fact events.Event) error {
+// check is [Replica.Check] without the versions. applying is held.
+func (cat *catalogue) check(fact events.Event) error {
 	switch e := fact.(type) {
 	case events.ImageCreated:
 		if err := CheckImage(e.Size, e.ObjectSize); err != nil {
 			return err
 		}
-		return r.checkNew(e.Image, e.Name)
+		return cat.checkNew(e.Image, e.Name)
 	case events.ImageCloned:
-		return r.checkClone(e)
+		return cat.checkClone(e)
 	case events.SnapshotsCreated:
-		return r.checkSnapshots(e)
+		return cat.checkSnapshots(e)
 	}
 	id, ok := imageOfFact(fact)
 	if !ok {
 		return fault.New(fault.Usage, "%T is no operation", fact)
 	}
-	img := r.images[id]
+	img := cat.images[id]
 	if img == nil {
 		return fault.New(fault.NotFound, "there is no image %d (%T): %w", id, fact, ErrNotFound)
 	}
 	if _, snapshot, ok := snapshotOfFact(fact); ok {
-		return r.checkSnapshot(img, snapshot, fact)
+		return cat.checkSnapshot(img, snapshot, fact)
 	}
 	return img.check(fact)
 }
 
 // checkNew reports whether there could be a new image.
-func (r *Replica) checkNew(id events.ImageID, name string) error {
+func (cat *catalogue) checkNew(id events.ImageID, name string) error {
 	switch {
 	case id == math.MaxUint32: // there has to be a next one
 		return fault.New(fault.NoSpace, "the directory has no numbers for images left")
-	case id < r.nextImage:
-		return fault.New(fault.Exists, "image number %d was used before, the next is %d: it %w", id, r.nextImage, ErrExists)
+	case id < cat.nextImage:
+		return fault.New(fault.Exists, "image number %d was used before, the next is %d: it %w", id, cat.nextImage, ErrExists)
 	}
-	return r.checkName(name)
+	return cat.checkName(name)
 }
 
 // checkName reports whether a name is free.
-func (r *Replica) checkName(name string) error {
+func (cat *catalogue) checkName(name string) error {
 	if err := events.CheckName(name); err != nil {
 		return fault.New(fault.Usage, "%w", err)
 	}
-	if r.names[name] != nil {
+	if cat.names[name] != nil {
 		return fault.New(fault.Exists, "image %q %w", name, ErrExists)
 	}
 	return nil
 }
 
-func (r *Replica) checkClone(e events.ImageCloned) error {
-	s := r.snapshots[e.Snapshot]
+func (cat *catalogue) checkClone(e events.ImageCloned) error {
+	s := cat.snapshots[e.Snapshot]
 	if s == nil || s.image.id != e.Parent {
 		return fault.New(fault.NotFound, "there is no snapshot %d of image %d: %w", e.Snapshot, e.Parent, ErrNotFound)
 	}
 	if !s.protected {
 		return fault.New(fault.Busy, "snapshot %q is not protected: a clone needs that", s.name)
 	}
-	return r.checkNew(e.Image, e.Name)
+	return cat.checkNew(e.Image, e.Name)
 }
 
 // check reports whether a fact about an image could be made true.
 func (img *Image) check(fact events.Event) error {
-	r, a := img.replica, &img.attributes
+	cat, a := img.catalogue, &img.attributes
 	switch e := fact.(type) {
 	case events.ImageResized:
 		if a.has(events.FeatureReadOnly) {
@@ -200,12 +165,12 @@ func (img *Image) check(fact events.Event) error {
 		if err := img.checkOwn(e.From); err != nil {
 			return err
 		}
-		return r.checkName(e.To)
+		return cat.checkName(e.To)
 	case events.ImageLinked:
 		if len(a.names) >= NamesMax {
 			return fault.New(fault.NoSpace, "image %q has %d names, the most there can be", a.names[0], len(a.names))
 		}
-		return r.checkName(e.Name)
+		return cat.checkName(e.Name)
 	case events.ImageUnlinked:
 		if err := img.checkOwn(e.Name); err != nil {
 			return err

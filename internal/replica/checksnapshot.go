@@ -8,21 +8,21 @@ import (
 )
 
 // checkSnapshots reports whether images could have a new snapshot.
-func (r *Replica) checkSnapshots(e events.SnapshotsCreated) error {
+func (cat *catalogue) checkSnapshots(e events.SnapshotsCreated) error {
 	if err := checkSnapshotName(e.Name); err != nil {
 		return err
 	}
 	switch {
 	case len(e.Images) == 0:
 		return fault.New(fault.Usage, "a snapshot of no image")
-	case e.First < r.nextSnapshot:
-		return fault.New(fault.Exists, "snapshot number %d was used before, the next is %d: it %w", e.First, r.nextSnapshot, ErrExists)
+	case e.First < cat.nextSnapshot:
+		return fault.New(fault.Exists, "snapshot number %d was used before, the next is %d: it %w", e.First, cat.nextSnapshot, ErrExists)
 	case uint64(e.First)+uint64(len(e.Images)) > math.MaxUint32:
 		return fault.New(fault.NoSpace, "the directory has no numbers for snapshots left")
 	}
 	seen := make(map[events.ImageID]bool, len(e.Images))
 	for _, id := range e.Images {
-		img := r.images[id]
+		img := cat.images[id]
 		if img == nil {
 			return fault.New(fault.NotFound, "there is no image %d: %w", id, ErrNotFound)
 		}
@@ -48,8 +48,8 @@ func checkSnapshotName(name string) error {
 }
 
 // checkSnapshot reports whether a fact about a snapshot could be made true.
-func (r *Replica) checkSnapshot(img *Image, id events.SnapshotID, fact events.Event) error {
-	s := r.snapshots[id]
+func (cat *catalogue) checkSnapshot(img *Image, id events.SnapshotID, fact events.Event) error {
+	s := cat.snapshots[id]
 	if s == nil || s.image != img {
 		return fault.New(fault.NotFound, "there is no snapshot %d of image %q: %w", id, img.names[0], ErrNotFound)
 	}
@@ -73,7 +73,7 @@ func (r *Replica) checkSnapshot(img *Image, id events.SnapshotID, fact events.Ev
 		if !s.protected {
 			return fault.New(fault.Usage, "snapshot %q is not protected", s.name)
 		}
-		if n := r.children()[s]; n > 0 {
+		if n := cat.children()[s]; n > 0 {
 			return fault.New(fault.Busy, "snapshot %q has %d clones", s.name, n)
 		}
 	case events.SnapshotRolledBack:

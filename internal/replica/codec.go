@@ -248,3 +248,11 @@ func bitmapOf(raw []byte, full *bitmap) *bitmap {
 	}
 	return checkedBitmap(words, full)
 }
+
+func appendResync(b []byte, s resync) []byte {
+	b = binary.AppendUvarint(b, s.number)
+	b = binary.AppendUvarint(b, number(s.replaces))
+	return appendString(b, s.keep)
+}
+
+func (d *decoder) resync() resync { return resync{d.uint(), d.bool(), d.string()} }

@@ -137,3 +137,25 @@ func (d *decoder) operation(started events.Position) (Operation, error) {
 	}
 	return Operation{started, start.Intent}, nil
 }
+
+// appendAside writes the notes of images that were set aside.
+func appendAside(b []byte, all []AsideImage) []byte {
+	b = binary.AppendUvarint(b, uint64(len(all)))
+	for _, a := range all {
+		for _, v := range []uint64{uint64(a.ID), uint64(a.From), uint64(a.Since), number(a.Absent)} {
+			b = binary.AppendUvarint(b, v)
+		}
+		b = appendString(b, a.Cause)
+	}
+	return b
+}
+
+func (d *decoder) aside() []AsideImage {
+	var all []AsideImage
+	for range d.count() {
+		a := AsideImage{ID: events.ImageID(d.uint32())}
+		a.From, a.Since, a.Absent, a.Cause = events.Position(d.uint()), events.Instant(d.uint()), d.bool(), d.string()
+		all = append(all, a)
+	}
+	return all
+}

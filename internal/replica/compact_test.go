@@ -308,7 +308,7 @@ func TestPullAfterAPartOfAMerge(t *testing.T) {
 	if err := replay(r, j.messages); err != nil {
 		t.Fatal(err)
 	}
-	r.step.objects = 1
+	r.compactor.step.objects = 1
 	if more, err := r.Compact(t.Context()); !more || err != nil {
 		t.Fatalf("%v, %v", more, err)
 	}
@@ -340,11 +340,11 @@ func TestMergeUnderWrites(t *testing.T) {
 	}
 	mustCheckpoint(t, r)
 	mustApply(t, r, j.batch(fillBlocks(1, 0, 4, 3)))
-	r.step = stepSize{bytes: BlockSize, objects: 2}
+	r.compactor.step = stepSize{bytes: BlockSize, objects: 2}
 	step := func() bool {
-		r.applying.Lock()
-		defer r.applying.Unlock()
-		again, err := r.mergeStep(r.layers[1], r.layers[2])
+		r.core.applying.Lock()
+		defer r.core.applying.Unlock()
+		again, err := r.compactor.mergeStep(r.layers.byID[1], r.layers.byID[2])
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -356,13 +356,13 @@ func TestMergeUnderWrites(t *testing.T) {
 		}
 	}
 	for range 2 {
-		if used := r.layers[2].used; step() || used != 4 {
+		if used := r.layers.byID[2].used; step() || used != 4 {
 			t.Errorf("%d blocks left, and more to do at once", used)
 		}
 	}
 	compactAll(t, r)
-	if len(r.layers) != 1 {
-		t.Errorf("%d layers", len(r.layers))
+	if len(r.layers.byID) != 1 {
+		t.Errorf("%d layers", len(r.layers.byID))
 	}
 	j.now.check(t, r)
 }

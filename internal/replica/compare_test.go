@@ -94,17 +94,18 @@ func (m *modelImage) differs(img *Image, info ImageInfo) error {
 	if img.active.parent == nil && info.UsedBytes != used {
 		return fmt.Errorf("%d bytes are used, not %d", info.UsedBytes, used)
 	}
-	if err := unlisted(img.replica, View{Image: img.id}, img.objectSize, m.allocated); err != nil {
+	if err := unlisted(img.catalogue, View{Image: img.id}, img.objectSize, m.allocated); err != nil {
 		return err
 	}
 	return extentsDiffer(extents, m.size, m.allocated)
 }
 
 // unlisted demands that [Replica.NextObject] leaves no object out that has data.
-func unlisted(r *Replica, v View, objectSize uint64, allocated []bool) error {
+func unlisted(cat *catalogue, v View, objectSize uint64, allocated []bool) error {
+	reader := &Reader{core: cat.core, catalogue: cat}
 	listed := map[uint64]bool{}
 	for from := uint64(0); ; {
-		index, ok, err := r.NextObject(v, from)
+		index, ok, err := reader.NextObject(v, from)
 		if err != nil {
 			return err
 		}
@@ -177,7 +178,7 @@ func (m *modelSnapshot) differs(s *Snapshot) error {
 	if err != nil {
 		return err
 	}
-	if err := unlisted(s.image.replica, View{Image: s.image.id, Snapshot: s.id}, s.image.objectSize, m.allocated); err != nil {
+	if err := unlisted(s.image.catalogue, View{Image: s.image.id, Snapshot: s.id}, s.image.objectSize, m.allocated); err != nil {
 		return err
 	}
 	return extentsDiffer(extents, m.size, m.allocated)

@@ -78,8 +78,8 @@ func (c *crasher) run(messages []events.JournalMessage) error {
 		}
 		var nestedErr error
 		goOn := func() {
-			if c.r.applying.TryLock() { // it does not hold the applier up
-				c.r.applying.Unlock()
+			if c.r.core.applying.TryLock() { // it does not hold the applier up
+				c.r.core.applying.Unlock()
 				nestedErr = errors.Join(step(), step())
 			}
 		}
@@ -186,7 +186,7 @@ func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, dir string, on fun
 		t.Fatal(err)
 	}
 	c.r = r
-	r.step = stepSize{bytes: 4 * BlockSize, objects: 1 + rng.IntN(4)}
+	r.compactor.step = stepSize{bytes: 4 * BlockSize, objects: 1 + rng.IntN(4)}
 	j.checkRecords(t, r)
 	if err := c.run(j.messages); err != nil {
 		t.Fatal(err)
@@ -295,7 +295,7 @@ func failEach(t *testing.T, kind vfs.OpKind, seed uint64) {
 		if !errors.Is(err, errInjected) {
 			t.Fatalf("%s %d failed, and the run returned %v", kind, n, err)
 		}
-		if r.usable() != nil { // else a step of compaction failed, which changes nothing
+		if r.core.usable() != nil { // else a step of compaction failed, which changes nothing
 			checkFailed(t, r, j)
 		}
 		if err := r.Close(); err != nil {

@@ -108,18 +108,18 @@
 //     removal or a crash left is removed when the replica is opened, if that is certain: a file
 //     lies beside a mark, N.img.new, until right before metadata name it, and numbers below the
 //     next one were given out. Any other file that the metadata do not name is put aside, as
-//     N.img.stray: the metadata may be an old backup. See strays.go.
+//     N.img.stray: the metadata may be an old backup. See layerfiles.go.
 //   - A layer stands on one that was made before it: there are no circles.
 //
 // # Compaction
 //
 // When a snapshot goes, nothing can tell its layer from the one above it any more, if that
-// is the only one. [Replica.Compact] makes one of the two, some objects at a time: the
+// is the only one. [Compactor.Compact] makes one of the two, some objects at a time: the
 // smaller one's are moved into the other. First the upper layer is made to show all of the
 // lower one (what it did not show is dropped, and its floor handed down), so that it makes
 // no difference in which of them an object is; what was moved last decides which layer is
 // dropped, and the upper one's number stays. A flattened image has no parent from its
-// finish on; its lowest layer stands on the parent's until [Replica.Pull], or Compact, has
+// finish on; its lowest layer stands on the parent's until [Compactor.Pull], or Compact, has
 // copied what it shows of that.
 //
 // Compaction is neither logged nor replayed, so a crash must leave nothing of it but what
@@ -133,7 +133,7 @@
 //   - What is freed is punched after the checkpoint that has it freed, unless it was
 //     allocated again.
 //
-// It holds still while a first sync runs here, or is served ([Replica.PinLayers]).
+// It holds still while a first sync runs here, or is served ([Compactor.PinLayers]).
 //
 // # Failure at each stage
 //
@@ -181,8 +181,8 @@
 //
 // # Images that were removed
 //
-// A copy can be told to keep the images that entries remove, for a time ([Replica.KeepRemoved]). Such an
-// image is in nobody's way: its name is free, no record of it is left but in [Replica.Trash], who copies or
+// A copy can be told to keep the images that entries remove, for a time ([Trash.KeepRemoved]). Such an
+// image is in nobody's way: its name is free, no record of it is left but in [Trash.Images], who copies or
 // compares the directory does not meet it. Its layers stay, as if it had left a snapshot behind, so keeping
 // it costs nothing but their space. The note of it is part of the checkpoint that has the image removed: a
 // crash before that applies the removal again. Not kept is what is not whole: an image that was set aside,
@@ -229,4 +229,24 @@
 // neighbouring objects of which one was touched. How many of the files are open at a time is
 // the filesystem's business: see vfs.Bounded. Reading through 200 layers of which none has the
 // object costs about 2 µs, and so does [Image.ObjectVersion]; see BenchmarkDeepChain.
+//
+// # Files
+//
+// A [Replica] is made of parts, each of which keeps one kind of state and is handed the parts that it works
+// with (see assemble). None knows the Replica. They share its locks, whose order is in core.go.
+//
+//	the replica     replica.go open.go presence.go peek.go run.go images.go growth.go history.go
+//	                sync*.go resync.go bequeath.go parts.go
+//	applying        applier.go apply.go plan.go carryout.go salvage.go
+//	compaction      compact.go merge.go
+//	checkpoints     checkpoint.go writeback.go
+//	witnesses       witness.go
+//	reading         reader.go view.go imprint.go unreadable.go
+//	operations      operation.go
+//	the catalogue   catalogue.go check.go checksnapshot.go checkrecords.go fact*.go trash.go aside.go
+//	                image.go attributes.go snapshot.go change.go extents.go outline.go repair.go
+//	layers          layer*.go chain.go badreads.go unsaved.go
+//	positions       progress.go note*.go
+//	metadata        metadata.go commit.go codec*.go pages.go records.go
+//	basics          core.go errors.go object*.go bitmap.go staged.go digest.go
 package replica

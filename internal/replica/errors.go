@@ -3,9 +3,11 @@ package replica
 import (
 	"errors"
 	"fmt"
+	"syscall"
 
 	"tidemark/events"
 	"tidemark/internal/fault"
+	"tidemark/internal/vfs"
 )
 
 // What a replica refuses.
@@ -111,4 +113,20 @@ func corrupt(format string, args ...any) error { return fault.New(fault.Corrupt,
 func refusal(err error) bool {
 	var mismatch *MismatchError
 	return errors.As(err, &mismatch) || fault.CodeOf(err) == fault.Corrupt
+}
+
+// lasting reports whether an error says that the file at hand cannot take something, now and
+// later. What passes by (no space, no memory, too many open files, an interruption) does not,
+// nor does what is unknown: the copy is opened again then, and the journal replayed.
+func lasting(err error) bool {
+	return errors.Is(err, vfs.ErrTooLarge) || errors.Is(err, syscall.EFBIG) || errors.Is(err, syscall.EIO) ||
+		fault.CodeOf(err) == fault.Corrupt // a block that is written in part cannot be read
+}
+
+// plain says why a file cannot take something, without the way on which that was found out.
+func plain(err error) string {
+	if errors.Is(err, vfs.ErrTooLarge) || errors.Is(err, syscall.EFBIG) {
+		return "the file system here lets no file be as large as that needs"
+	}
+	return err.Error()
 }

@@ -39,8 +39,8 @@ func (img *Image) objectExtents(out []Extent, index, from, to uint64) []Extent {
 	defer s.mu.RUnlock()
 	l := img.active
 	if l.parent != nil {
-		img.replica.chain.RLock()
-		defer img.replica.chain.RUnlock()
+		img.core.chain.RLock()
+		defer img.core.chain.RUnlock()
 	}
 	segs := s.staged[index]
 	var words [ObjectSizeMax / BlockSize / 64]uint64

@@ -15,11 +15,11 @@ type stamp struct {
 }
 
 // applyFact makes a fact true, once: an entry that was applied before changes nothing.
-func (r *Replica) applyFact(fact events.Event, at stamp, before []events.Position) error {
-	if r.isTrue(fact, at.version) {
+func (cat *catalogue) applyFact(fact events.Event, at stamp, before []events.Position) error {
+	if cat.isTrue(fact, at.version) {
 		return nil
 	}
-	have := r.versions(fact)
+	have := cat.versions(fact)
 	if len(before) != len(have) {
 		return corrupt("entry %v carries %d versions where %d were expected", at.position, len(before), len(have))
 	}
@@ -30,10 +30,10 @@ func (r *Replica) applyFact(fact events.Event, at stamp, before []events.Positio
 			return &MismatchError{Position: at.position, Image: imageAt(fact, i, image), Record: true, Want: want, Have: have[i]}
 		}
 	}
-	if err := r.check(fact); err != nil {
+	if err := cat.check(fact); err != nil {
 		return corrupt("entry %v cannot be applied: %w", at.position, err)
 	}
-	if err := r.makeTrue(fact, at); err != nil {
+	if err := cat.makeTrue(fact, at); err != nil {
 		return fmt.Errorf("apply entry %v: %w", at.position, err)
 	}
 	return nil
@@ -58,8 +58,8 @@ func imageAt(fact events.Event, i int, image events.ImageID) events.ImageID {
 }
 
 // isTrue reports whether a fact was made true by an entry of this version.
-func (r *Replica) isTrue(fact events.Event, version events.Position) bool {
-	is := func(id events.ImageID) bool { return r.images[id].versionOrZero() == version }
+func (cat *catalogue) isTrue(fact events.Event, version events.Position) bool {
+	is := func(id events.ImageID) bool { return cat.images[id].versionOrZero() == version }
 	switch e := fact.(type) {
 	case events.ImageCreated:
 		return is(e.Image)
@@ -73,24 +73,24 @@ func (r *Replica) isTrue(fact events.Event, version events.Position) bool {
 }
 
 // makeTrue carries out a fact that was checked.
-func (r *Replica) makeTrue(fact events.Event, at stamp) error {
+func (cat *catalogue) makeTrue(fact events.Event, at stamp) error {
 	switch e := fact.(type) {
 	case events.ImageCreated:
-		return r.createImage(e, at)
+		return cat.createImage(e, at)
 	case events.ImageCloned:
-		return r.cloneImage(e, at)
+		return cat.cloneImage(e, at)
 	case events.SnapshotsCreated:
-		return r.createSnapshots(e, at)
+		return cat.createSnapshots(e, at)
 	}
 	id, _ := imageOfFact(fact)
-	img := r.images[id]
+	img := cat.images[id]
 	var err error
 	if _, snapshot, ok := snapshotOfFact(fact); ok {
-		err = r.changeSnapshot(r.snapshots[snapshot], fact, at)
+		err = cat.changeSnapshot(cat.snapshots[snapshot], fact, at)
 	} else {
-		err = r.changeImage(img, fact, at)
+		err = cat.changeImage(img, fact, at)
 	}
 	img.version.Store(uint64(at.version))
-	img.stale, r.altered = true, true
+	img.stale, cat.core.altered = true, true
 	return err
 }

@@ -8,27 +8,27 @@ import (
 	"tidemark/events"
 )
 
-func (r *Replica) createImage(e events.ImageCreated, at stamp) error {
-	img := r.newImage(e.Image, e.ObjectSize, e.Size, at.version)
-	l, err := r.newLayer(img, e.Size, nil)
+func (cat *catalogue) createImage(e events.ImageCreated, at stamp) error {
+	img := cat.newImage(e.Image, e.ObjectSize, e.Size, at.version)
+	l, err := cat.layers.create(img.id, img.objectSize, e.Size, nil)
 	if err != nil {
 		return err
 	}
-	r.addImage(img, l, attributes{names: []string{e.Name}, limit: events.SnapshotsMax})
+	cat.addImage(img, l, attributes{names: []string{e.Name}, limit: events.SnapshotsMax})
 	return nil
 }
 
 // cloneImage makes an image whose layer stands on a snapshot's. What it never touched has
 // the version of the clone, not those that the parent's entries gave.
-func (r *Replica) cloneImage(e events.ImageCloned, at stamp) error {
-	s := r.snapshots[e.Snapshot]
-	img := r.newImage(e.Image, s.image.objectSize, s.size, at.version)
-	l, err := r.newLayer(img, s.size, s.layer)
+func (cat *catalogue) cloneImage(e events.ImageCloned, at stamp) error {
+	s := cat.snapshots[e.Snapshot]
+	img := cat.newImage(e.Image, s.image.objectSize, s.size, at.version)
+	l, err := cat.layers.create(img.id, img.objectSize, s.size, s.layer)
 	if err != nil {
 		return err
 	}
 	l.floor, l.floorEnd = at.version, l.overlap
-	r.addImage(img, l, attributes{names: []string{e.Name}, limit: events.SnapshotsMax, parent: s})
+	cat.addImage(img, l, attributes{names: []string{e.Name}, limit: events.SnapshotsMax, parent: s})
 	if s.lacks() {
 		img.setAside(Aside{From: at.position, Since: at.time, Absent: true, Cause: "what it is a clone of is not here: " + s.image.aside.Cause})
 	}
@@ -36,36 +36,36 @@ func (r *Replica) cloneImage(e events.ImageCloned, at stamp) error {
 }
 
 // newImage returns an image that has no layer yet.
-func (r *Replica) newImage(id events.ImageID, objectSize, size uint64, version events.Position) *Image {
-	img := &Image{replica: r, id: id, objectSize: objectSize}
+func (cat *catalogue) newImage(id events.ImageID, objectSize, size uint64, version events.Position) *Image {
+	img := &Image{core: cat.core, catalogue: cat, id: id, objectSize: objectSize}
 	img.size.Store(size)
 	img.version.Store(uint64(version))
 	return img
 }
 
 // addImage makes an image known.
-func (r *Replica) addImage(img *Image, active *layer, a attributes) {
+func (cat *catalogue) addImage(img *Image, active *layer, a attributes) {
 	img.active, img.attributes = active, a
-	img.stale, r.altered = true, true
-	r.nextImage = max(r.nextImage, img.id+1)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.images[img.id] = img
+	img.stale, cat.core.altered = true, true
+	cat.nextImage = max(cat.nextImage, img.id+1)
+	cat.core.mu.Lock()
+	defer cat.core.mu.Unlock()
+	cat.images[img.id] = img
 	for _, name := range a.names {
-		r.names[name] = img
+		cat.names[name] = img
 	}
 }
 
 // changeImage carries out a fact about an image.
-func (r *Replica) changeImage(img *Image, fact events.Event, at stamp) error {
+func (cat *catalogue) changeImage(img *Image, fact events.Event, at stamp) error {
 	switch e := fact.(type) {
 	case events.ImageResized:
 		if img.aside != nil {
 			return nil // it stays what it was
 		}
-		return r.resizeImage(img, e.Size, at)
+		return cat.resizeImage(img, e.Size, at)
 	case events.ImageRemoved:
-		r.removeImage(img, at, r.mayKeep(img) && !r.trash.closed)
+		cat.removeImage(img, at, cat.trash.mayKeep(img) && !cat.trash.closed)
 	case events.ImageRenamed:
 		img.rename(e.From, e.To)
 	case events.ImageLinked:
@@ -107,7 +107,6 @@ func (a *attributes) apply(fact events.Event) {
 
 // rename replaces a name by another; an empty one is none.
 func (img *Image) rename(from, to string) {
-	r := img.replica
 	img.change(func(a *attributes) {
 		names := slices.Clone(a.names)
 		i := slices.Index(names, from)
@@ -120,25 +119,25 @@ func (img *Image) rename(from, to string) {
 			names[i] = to
 		}
 		a.names = names
-		delete(r.names, from)
+		delete(img.catalogue.names, from)
 		if to != "" {
-			r.names[to] = img
+			img.catalogue.names[to] = img
 		}
 	})
 }
 
-func (r *Replica) resizeImage(img *Image, size uint64, at stamp) error {
+func (cat *catalogue) resizeImage(img *Image, size uint64, at stamp) error {
 	img.lockAll()
 	defer img.unlockAll()
 	l := img.active
 	from := l.size
 	if size < from {
-		if err := r.shrink(img, from, size, at); err != nil {
+		if err := cat.shrink(img, from, size, at); err != nil {
 			return fmt.Errorf("shrink image %d: %w", img.id, err)
 		}
 	}
-	r.chain.Lock()
-	defer r.chain.Unlock()
+	cat.core.chain.Lock()
+	defer cat.core.chain.Unlock()
 	l.objects = l.objects.resized(objectCount(size, img.objectSize))
 	l.size, l.overlap, l.floorEnd, l.stale = size, min(l.overlap, blockEnd(size)), min(l.floorEnd, blockEnd(size)), true
 	img.size.Store(size)
@@ -147,15 +146,15 @@ func (r *Replica) resizeImage(img *Image, size uint64, at stamp) error {
 
 // shrink drops what lies beyond the new end. The file keeps its size, so that what the
 // last checkpoint calls allocated can be read after a crash. All stripes are held.
-func (r *Replica) shrink(img *Image, from, to uint64, at stamp) error {
+func (cat *catalogue) shrink(img *Image, from, to uint64, at stamp) error {
 	l := img.active
 	count := objectCount(to, img.objectSize)
-	r.lost -= l.drop(count)
+	cat.layers.lost -= l.drop(count)
 	punchFrom := count * img.objectSize
 	if index, ok := Boundary(from, to, img.objectSize); ok {
 		o := l.objects.make(index)
 		// A copy made after this entry has its effect, and perhaps what came after.
-		if !r.catchingUp() || o.version < at.position {
+		if !cat.progress.catchingUp() || o.version < at.position {
 			if err := l.discard(o, index, to-index*img.objectSize, img.objectSize); err != nil {
 				return err
 			}
@@ -168,7 +167,7 @@ func (r *Replica) shrink(img *Image, from, to uint64, at stamp) error {
 }
 
 // removeImage forgets an image. If it is kept, its layers stay.
-func (r *Replica) removeImage(img *Image, at stamp, kept bool) {
+func (cat *catalogue) removeImage(img *Image, at stamp, kept bool) {
 	img.lockAll()
 	defer img.unlockAll()
 	img.removed.Store(true)
@@ -176,19 +175,19 @@ func (r *Replica) removeImage(img *Image, at stamp, kept bool) {
 		img.stripes[i].staged = nil
 	}
 	if img.recorded {
-		r.goneImages = append(r.goneImages, img.id)
+		cat.goneImages = append(cat.goneImages, img.id)
 	}
-	r.mu.Lock()
-	delete(r.images, img.id)
+	cat.core.mu.Lock()
+	delete(cat.images, img.id)
 	for _, name := range img.names {
-		delete(r.names, name)
+		delete(cat.names, name)
 	}
-	r.mu.Unlock()
-	r.chain.Lock()
-	defer r.chain.Unlock()
+	cat.core.mu.Unlock()
+	cat.core.chain.Lock()
+	defer cat.core.chain.Unlock()
 	if kept {
-		r.keepTrashed(img, at)
+		cat.trash.take(img, at)
 		return
 	}
-	r.sweep(img.active)
+	cat.sweep(img.active)
 }

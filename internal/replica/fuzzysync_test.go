@@ -101,7 +101,7 @@ func (s *fuzzySync) run() {
 	for range s.rng.IntN(6) {
 		s.advance()
 	}
-	reached := s.follower.reach
+	reached := s.follower.progress.reach
 	for s.follower.Applied() != s.j.mark {
 		for i, m := range s.j.messages {
 			if m.Ends().Position <= s.follower.Applied().Position {

@@ -23,7 +23,8 @@ type stripe struct {
 // Image is a block device of a directory. Its methods may be called concurrently, and
 // fail with [ErrNotFound] once the image was removed.
 type Image struct {
-	replica    *Replica
+	core       *core
+	catalogue  *catalogue
 	id         events.ImageID
 	objectSize uint64
 
@@ -38,7 +39,7 @@ type Image struct {
 	removed atomic.Bool
 	active  *layer // read with a stripe held
 
-	attributes // guarded by Replica.mu; only the applier changes them
+	attributes // guarded by core.mu; only the applier changes them
 
 	stale    bool // its record differs from the metadata; the applier's
 	recorded bool // the metadata hold a record of the image; the applier's
@@ -79,8 +80,8 @@ func (img *Image) Version() events.Position { return events.Position(img.version
 
 // Info describes the image as it is between two messages.
 func (img *Image) Info() ImageInfo {
-	img.replica.applying.Lock()
-	defer img.replica.applying.Unlock()
+	img.core.applying.Lock()
+	defer img.core.applying.Unlock()
 	return img.info()
 }
 
@@ -187,8 +188,8 @@ func (img *Image) readObject(index, from uint64, p []byte) error {
 // readApplied reads a part of one object, leaving out what is staged. The stripe is held.
 func (img *Image) readApplied(index, from uint64, p []byte) error {
 	if img.active.parent != nil {
-		img.replica.chain.RLock()
-		defer img.replica.chain.RUnlock()
+		img.core.chain.RLock()
+		defer img.core.chain.RUnlock()
 	}
 	return img.active.read(index, from, p)
 }
@@ -212,8 +213,8 @@ func (img *Image) versionOf(index uint64) events.Position {
 		return v
 	}
 	if l.parent != nil {
-		img.replica.chain.RLock()
-		defer img.replica.chain.RUnlock()
+		img.core.chain.RLock()
+		defer img.core.chain.RUnlock()
 	}
 	return l.version(index)
 }

@@ -17,10 +17,10 @@ type Imprint struct {
 	Bitmaps Digest
 }
 
-// ImprintObject describes one object of a layer, as [Replica.CopyObject] copies it. A layer
+// ImprintObject describes one object of a layer, as [Reader.CopyObject] copies it. A layer
 // that is not there is [ErrNotFound]; an object that the layer does not have has the version
 // zero.
-func (r *Replica) ImprintObject(id LayerID, index uint64) (Imprint, error) {
+func (r *Reader) ImprintObject(id LayerID, index uint64) (Imprint, error) {
 	var out Imprint
 	ok, err := r.withObject(id, index, func(l *layer, o *object) error {
 		if o != nil {
@@ -54,7 +54,7 @@ func (t *table) digest(o *object) Digest {
 // that object size, the image's active one is looked at instead, and if there is none nothing
 // is shown. Data uses the room of buf if it suffices. What is shown is good for comparing by
 // digests, whatever state the replica is in.
-func (r *Replica) ShownObject(like LayerRecord, index uint64, buf []byte) (ObjectCopy, error) {
+func (r *Reader) ShownObject(like LayerRecord, index uint64, buf []byte) (ObjectCopy, error) {
 	out := ObjectCopy{Data: buf[:0]}
 	id, ok := r.layerLike(like)
 	if !ok {
@@ -75,13 +75,13 @@ func (r *Replica) ShownObject(like LayerRecord, index uint64, buf []byte) (Objec
 }
 
 // layerLike returns the layer that most likely shows what a layer of another replica does.
-func (r *Replica) layerLike(like LayerRecord) (LayerID, bool) {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	if l := r.layers[like.ID]; l != nil && l.owner == like.Owner && l.objectSize == like.ObjectSize {
+func (r *Reader) layerLike(like LayerRecord) (LayerID, bool) {
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	if l := r.layers.byID[like.ID]; l != nil && l.owner == like.Owner && l.objectSize == like.ObjectSize {
 		return l.id, true
 	}
-	if img := r.images[like.Owner]; img != nil && img.objectSize == like.ObjectSize {
+	if img := r.catalogue.images[like.Owner]; img != nil && img.objectSize == like.ObjectSize {
 		return img.active.id, true
 	}
 	return 0, false

@@ -89,9 +89,9 @@ func TestFormerLayer(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustCheckpoint(t, r)
-	former := appendLayer(nil, layerRecord{LayerRecord: r.layerRecords()[0], number: 1})
+	former := appendLayer(nil, layerRecord{LayerRecord: r.catalogue.layerRecords()[0], number: 1})
 	for _, write := range []events.Event{fillBlocks(1, 0, 7, 2), fillBlocks(1, 6, 20, 3)} {
-		l := r.layers[1]
+		l := r.layers.byID[1]
 		if got := appendLayer(nil, layerRecord{l.record(), l.number, l.layout}); !bytes.Equal(got, former) {
 			t.Fatalf("a layer in one file has the record %x, formerly %x", got, former)
 		}

@@ -29,7 +29,7 @@ type layer struct {
 	zeroes     []byte // one block of zeroes, never written
 	bad        *badReads
 
-	// What follows is changed with Replica.chain held and, of an active layer, all
+	// What follows is changed with core.chain held and, of an active layer, all
 	// stripes of its image.
 	parent   *layer
 	size     uint64          // bytes, of the image or snapshot that it holds
@@ -38,7 +38,7 @@ type layer struct {
 	floorEnd uint64          // bytes: where the floor ends to hold
 	objects  *table
 
-	// What follows is the applier's (Replica.applying).
+	// What follows is the applier's (core.applying).
 	used     uint64     // blocks allocated
 	filled   uint64     // objects that have blocks
 	records  uint64     // objects that the metadata hold

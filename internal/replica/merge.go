@@ -5,51 +5,51 @@ import "fmt"
 // mergeStep moves some objects of two layers that are to become one: those of the smaller
 // into the larger. The lower one is seen by nothing but the upper. again says that the next
 // step can go on at once; otherwise all that is left was changed since the last checkpoint.
-func (r *Replica) mergeStep(lower, upper *layer) (again bool, err error) {
+func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 	if !aligned(lower, upper) {
-		r.align(lower, upper)
+		c.align(lower, upper)
 	}
 	if lower.used <= upper.used {
-		done, err := r.moveObjects(lower, 0, func(index uint64, o *object) (uint64, error) { return r.raise(lower, upper, index, o) })
+		done, err := c.moveObjects(lower, 0, func(index uint64, o *object) (uint64, error) { return c.raise(lower, upper, index, o) })
 		if err == nil && done {
-			r.dissolve(lower, upper)
+			c.dissolve(lower, upper)
 		}
 		return err == nil, err
 	}
-	sink := func(index uint64, o *object) (uint64, error) { return r.sink(lower, upper, index, o) }
-	done, err := r.moveObjects(upper, dirty, sink)
+	sink := func(index uint64, o *object) (uint64, error) { return c.sink(lower, upper, index, o) }
+	done, err := c.moveObjects(upper, dirty, sink)
 	if err != nil || !done {
 		return err == nil, err
 	}
 	// What is left is dirty. If it is little, nothing is applied until it is moved too; else
 	// it has to wait for a later checkpoint. One for each step would be in vain for as long
 	// as as much is written in the meantime.
-	if upper.used*BlockSize > r.step.bytes {
+	if upper.used*BlockSize > c.step.bytes {
 		return false, nil
 	}
 	if upper.objects.any() {
-		snap, err := r.gather()
+		snap, err := c.checkpointer.gather()
 		if err != nil {
 			return false, err
 		}
-		if _, err := r.commit(snap); err != nil {
+		if _, err := c.checkpointer.commit(snap); err != nil {
 			return false, err
 		}
 		if snap != nil {
-			r.freed = append(r.freed, snap.freed...) // for the next checkpoint
+			c.layers.freed = append(c.layers.freed, snap.freed...) // for the next checkpoint
 		}
-		if done, err := r.moveObjects(upper, dirty, sink); err != nil || !done {
+		if done, err := c.moveObjects(upper, dirty, sink); err != nil || !done {
 			return err == nil, err
 		}
 	}
-	r.replaceBy(lower, upper)
+	c.replaceBy(lower, upper)
 	return true, nil
 }
 
 // moveObjects calls move, which returns how many bytes it copied, with the objects of a
 // layer until a step is full, but for those with one of the flags in but. done says that it
 // came to the end.
-func (r *Replica) moveObjects(l *layer, but objectFlags, move func(index uint64, o *object) (uint64, error)) (done bool, err error) {
+func (c *Compactor) moveObjects(l *layer, but objectFlags, move func(index uint64, o *object) (uint64, error)) (done bool, err error) {
 	bytes, moved := uint64(0), 0
 	done = true
 	l.objects.touched(0, func(index uint64, o *object) bool {
@@ -60,7 +60,7 @@ func (r *Replica) moveObjects(l *layer, but objectFlags, move func(index uint64,
 		n, err = move(index, o)
 		bytes += n
 		moved++
-		done = err == nil && bytes < r.step.bytes && moved < r.step.objects
+		done = err == nil && bytes < c.step.bytes && moved < c.step.objects
 		return done
 	})
 	return done, err
@@ -74,8 +74,8 @@ func aligned(lower, upper *layer) bool {
 
 // align takes from the lower layer what the upper one does not show of it, and gives it
 // the upper one's floor and size.
-func (r *Replica) align(lower, upper *layer) {
-	defer r.lockLayer(upper)()
+func (c *Compactor) align(lower, upper *layer) {
+	defer c.catalogue.lockLayer(upper)()
 	blocks := lower.objectSize / BlockSize
 	lower.objects.touched(0, func(index uint64, o *object) bool {
 		shown := upper.shownBlocks(index)
@@ -83,7 +83,7 @@ func (r *Replica) align(lower, upper *layer) {
 			return true
 		}
 		if o.blocks != nil && shown < blocks {
-			r.freed = append(r.freed, hole{lower, index, shown, blocks})
+			c.layers.freed = append(c.layers.freed, hole{lower, index, shown, blocks})
 		}
 		if shown == 0 {
 			lower.forget(o, index)
@@ -110,23 +110,23 @@ func (r *Replica) align(lower, upper *layer) {
 	lower.overlap, lower.size = min(lower.overlap, upper.overlap), upper.size
 	lower.objects = lower.objects.resized(objectCount(upper.size, upper.objectSize))
 	upper.overlap, upper.floor, upper.floorEnd = blockEnd(upper.size), 0, 0
-	lower.stale, upper.stale, r.altered = true, true, true
+	lower.stale, upper.stale, c.core.altered = true, true, true
 }
 
 // sink moves an object from the upper layer down. Its data overwrite only what the upper
 // layer covers, and the object is as the last checkpoint has it: so whatever a crash
 // leaves of it in the lower file is not seen.
-func (r *Replica) sink(lower, upper *layer, index uint64, o *object) (uint64, error) {
+func (c *Compactor) sink(lower, upper *layer, index uint64, o *object) (uint64, error) {
 	n, err := copyBlocks(lower, upper, index, o.blocks)
 	if err != nil {
 		return 0, err
 	}
-	defer r.lockObject(upper, index)()
+	defer c.catalogue.lockObject(upper, index)()
 	below := lower.objects.make(index)
 	all := uint64(lower.objects.full.count)
 	_ = o.blocks.runs(all, func(from, to uint64) error { // fails only where f does
 		lower.allocate(below, from, to)
-		r.freed = append(r.freed, hole{upper, index, from, to})
+		c.layers.freed = append(c.layers.freed, hole{upper, index, from, to})
 		return nil
 	})
 	_ = o.hidden.runs(all, func(from, to uint64) error {
@@ -134,7 +134,7 @@ func (r *Replica) sink(lower, upper *layer, index uint64, o *object) (uint64, er
 		if shown := lower.shownBlocks(index); from < shown {
 			lower.objects.hide(below, from, min(to, shown))
 		}
-		r.freed = append(r.freed, hole{lower, index, from, to})
+		c.layers.freed = append(c.layers.freed, hole{lower, index, from, to})
 		return nil
 	})
 	below.version = o.version
@@ -146,14 +146,14 @@ func (r *Replica) sink(lower, upper *layer, index uint64, o *object) (uint64, er
 // raise moves an object from the lower layer up: those blocks that show. They go to where
 // nothing is allocated, so a crash leaves nothing that is seen. Until the next checkpoint
 // their old places must stay as they are: see saveRaised.
-func (r *Replica) raise(lower, upper *layer, index uint64, o *object) (uint64, error) {
+func (c *Compactor) raise(lower, upper *layer, index uint64, o *object) (uint64, error) {
 	above := upper.objects.make(index)
 	shown := o.blocks.except(above.blocks, above.hidden)
 	n, err := copyBlocks(upper, lower, index, shown)
 	if err != nil {
 		return 0, err
 	}
-	defer r.lockObject(upper, index)()
+	defer c.catalogue.lockObject(upper, index)()
 	all := uint64(upper.objects.full.count)
 	hidden := o.hidden.except(above.blocks, above.hidden)
 	_ = shown.runs(all, func(from, to uint64) error { // fails only where f does
@@ -169,7 +169,7 @@ func (r *Replica) raise(lower, upper *layer, index uint64, o *object) (uint64, e
 	}
 	upper.touch(above, index)
 	lower.forget(o, index)
-	r.raised = true
+	c.layers.raised = true
 	return n, nil
 }
 
@@ -198,52 +198,52 @@ func copyBlocks(to, from *layer, index uint64, blocks *bitmap) (n uint64, err er
 }
 
 // dissolve takes an emptied layer out from under the one that it was raised into.
-func (r *Replica) dissolve(lower, upper *layer) {
-	defer r.lockLayer(upper)()
+func (c *Compactor) dissolve(lower, upper *layer) {
+	defer c.catalogue.lockLayer(upper)()
 	upper.parent, upper.overlap = lower.parent, lower.overlap
 	upper.floor, upper.floorEnd = lower.floor, lower.floorEnd
 	upper.stale = true
-	r.dropLayer(lower)
+	c.layers.drop(lower)
 }
 
 // replaceBy puts a layer in the place of the emptied one above it, whose number and
 // viewers it takes over.
-func (r *Replica) replaceBy(lower, upper *layer) {
+func (c *Compactor) replaceBy(lower, upper *layer) {
 	// Readers look whether an image's own layer stands on another before they hold the chain.
-	for _, img := range r.images {
+	for _, img := range c.catalogue.images {
 		if img.active.parent == upper {
 			img.lockAll()
 			defer img.unlockAll()
 		}
 	}
-	defer r.lockLayer(upper)()
+	defer c.catalogue.lockLayer(upper)()
 	if lower.recorded {
-		r.goneLayers = append(r.goneLayers, lower.id)
+		c.layers.gone = append(c.layers.gone, lower.id)
 	}
 	gone, recorded := lower.id, upper.recorded
 	upper.recorded = false // its record is the lower one's now
-	r.dropLayer(upper)
-	r.mu.Lock()
-	delete(r.layers, gone)
+	c.layers.drop(upper)
+	c.core.mu.Lock()
+	delete(c.layers.byID, gone)
 	lower.id, lower.owner, lower.stale, lower.recorded = upper.id, upper.owner, true, recorded
-	r.layers[lower.id] = lower
-	r.mu.Unlock()
-	for _, l := range r.layers {
+	c.layers.byID[lower.id] = lower
+	c.core.mu.Unlock()
+	for _, l := range c.layers.byID {
 		if l.parent == upper {
 			l.parent = lower
 		}
 	}
-	for _, s := range r.snapshots {
+	for _, s := range c.catalogue.snapshots {
 		if s.layer == upper {
 			s.layer = lower
 		}
 	}
-	for _, t := range r.trash.images {
+	for _, t := range c.trash.images {
 		if t.Content.layer == upper {
 			t.Content.layer = lower
 		}
 	}
-	if img := r.images[lower.owner]; img != nil && img.active == upper {
+	if img := c.catalogue.images[lower.owner]; img != nil && img.active == upper {
 		img.active = lower
 	}
 }
@@ -251,10 +251,10 @@ func (r *Replica) replaceBy(lower, upper *layer) {
 // pullStep copies into a layer some of what it shows of those below it, which others may
 // show too, and returns how many objects are still to be looked at. With the last one the
 // layer stands on nothing any more.
-func (r *Replica) pullStep(l *layer) (left uint64, err error) {
+func (c *Compactor) pullStep(l *layer) (left uint64, err error) {
 	end := min(objectCount(l.overlap, l.objectSize), l.objects.count)
-	for bytes := uint64(0); l.pulled < end && bytes < r.step.bytes; l.pulled++ {
-		n, err := r.pullObject(l, l.pulled)
+	for bytes := uint64(0); l.pulled < end && bytes < c.step.bytes; l.pulled++ {
+		n, err := c.pullObject(l, l.pulled)
 		if err != nil {
 			return 0, err
 		}
@@ -263,15 +263,15 @@ func (r *Replica) pullStep(l *layer) (left uint64, err error) {
 	if l.pulled < end {
 		return end - l.pulled, nil
 	}
-	defer r.lockLayer(l)()
+	defer c.catalogue.lockLayer(l)()
 	parent := l.parent
-	l.parent, l.overlap, l.stale, r.altered = nil, 0, true, true
-	r.sweep(parent)
+	l.parent, l.overlap, l.stale, c.core.altered = nil, 0, true, true
+	c.catalogue.sweep(parent)
 	return 0, nil
 }
 
 // pullObject copies into a layer what it shows of an object from below.
-func (r *Replica) pullObject(l *layer, index uint64) (n uint64, err error) {
+func (c *Compactor) pullObject(l *layer, index uint64) (n uint64, err error) {
 	shown := l.visible(index, make([]uint64, len(l.objects.full.words)))
 	if o := l.objects.get(index); o != nil {
 		shown = shown.except(o.blocks, nil)
@@ -293,7 +293,7 @@ func (r *Replica) pullObject(l *layer, index uint64) (n uint64, err error) {
 		return 0, fmt.Errorf("pull %s: %w", layerObjectName(l.id, index), err)
 	}
 	version := l.version(index)
-	defer r.lockObject(l, index)()
+	defer c.catalogue.lockObject(l, index)()
 	o := l.objects.make(index)
 	_ = shown.runs(uint64(l.objects.full.count), func(from, to uint64) error { // fails only where f does
 		l.allocate(o, from, to)

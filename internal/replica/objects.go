@@ -269,3 +269,8 @@ func (t *table) compact(b *bitmap) *bitmap {
 func objectName(image events.ImageID, index uint64) string {
 	return fmt.Sprintf("object %d of image %d", index, image)
 }
+
+// blockEnd rounds bytes up to whole blocks.
+func blockEnd(size uint64) uint64 { return (size + BlockSize - 1) / BlockSize * BlockSize }
+
+func objectCount(size, objectSize uint64) uint64 { return (size + objectSize - 1) / objectSize }

@@ -39,8 +39,8 @@ func withSnapshots(t *testing.T) (*journal, *Replica) {
 	return j, r
 }
 
-// operations has one operation of each kind.
-var operations = []struct {
+// operationCases has one operation of each kind.
+var operationCases = []struct {
 	name   string
 	intent events.Event
 }{
@@ -66,7 +66,7 @@ var operations = []struct {
 // TestOperation starts an operation, goes through a checkpoint and a restart, and finishes
 // it: nothing but the list of unfinished ones changes before the finish.
 func TestOperation(t *testing.T) {
-	for _, o := range operations {
+	for _, o := range operationCases {
 		t.Run(o.name, func(t *testing.T) {
 			j, r := withSnapshots(t)
 			if o.name == "SnapUnprotect" {
@@ -139,7 +139,7 @@ func TestRepeatedEntry(t *testing.T) {
 			if i == 4 {
 				mustApply(t, r, j.batch(events.SnapshotProtected{Image: 1, Snapshot: 1}))
 			}
-			intent := operations[i].intent
+			intent := operationCases[i].intent
 			before := j.now.before(intent)
 			mustApply(t, r, j.batch(intent))
 			again := *j
@@ -210,7 +210,7 @@ func TestRefusedOperations(t *testing.T) {
 			continue
 		}
 		e := events.Entry{Event: c.intent}
-		e.Before = r.versions(c.intent)
+		e.Before = r.catalogue.versions(c.intent)
 		if err := r.Apply(j.entries(e), 1); fault.CodeOf(err) != fault.Corrupt && fault.CodeOf(err) != fault.VersionMismatch {
 			t.Errorf("apply %s: %v", c.name, err)
 		}
@@ -317,7 +317,7 @@ func imageNamed(t *testing.T, r *Replica, name string) *Image {
 
 // TestOperationJSON carries an unfinished operation as a first sync does.
 func TestOperationJSON(t *testing.T) {
-	for _, o := range operations {
+	for _, o := range operationCases {
 		in := Operation{events.At(3, 4), o.intent}
 		b, err := json.Marshal(in)
 		if err != nil {

@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
 )
 
 // Outline is everything that a directory has besides data, between two messages. It is the
@@ -23,30 +22,19 @@ type Outline struct {
 	NextSnapshot events.SnapshotID `json:"next_snapshot"`
 }
 
-// Outline returns the replica's outline as of the last message applied. It fails with
-// [ErrSyncing] while the replica is not consistent.
-func (r *Replica) Outline() (Outline, error) {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	if r.syncing || r.catchingUp() {
-		return Outline{}, fault.New(fault.NotReady, "describe the directory: %w", ErrSyncing)
-	}
-	return r.outline(), nil
-}
-
-// outline is Outline for the holder of applying.
-func (r *Replica) outline() Outline {
+// outline is [Replica.Outline] for the holder of applying.
+func (cat *catalogue) outline(unfinished []Operation) Outline {
 	o := Outline{
-		History: r.Identity().History, Mark: r.Applied(), Unfinished: slices.Clone(r.unfinished),
-		NextImage: r.nextImage, NextSnapshot: r.nextSnapshot,
+		History: cat.progress.identityNow().History, Mark: cat.progress.appliedNow(), Unfinished: slices.Clone(unfinished),
+		NextImage: cat.nextImage, NextSnapshot: cat.nextSnapshot,
 	}
-	for _, img := range r.images {
+	for _, img := range cat.images {
 		record := img.record()
 		record.Layer = 0
 		record.Metadata = maps.Clone(record.Metadata)
 		o.Images = append(o.Images, record)
 	}
-	for _, snapshot := range r.snapshots {
+	for _, snapshot := range cat.snapshots {
 		record := snapshot.record()
 		record.Layer = 0
 		o.Snapshots = append(o.Snapshots, record)
@@ -56,62 +44,6 @@ func (r *Replica) outline() Outline {
 		return cmp.Or(cmp.Compare(a.Position, b.Position), cmp.Compare(a.ID, b.ID))
 	})
 	return o
-}
-
-// OutlineWitness waits for the outline of the replica at exactly a position.
-type OutlineWitness struct {
-	at      events.Position
-	done    chan struct{}
-	Outline Outline // once Done is closed
-}
-
-// Done is closed when the position is reached.
-func (w *OutlineWitness) Done() <-chan struct{} { return w.done }
-
-// OutlineAt returns the replica's outline when it comes to a position, at which a message
-// ends. passed is true when it is behind that already: then nothing comes.
-func (r *Replica) OutlineAt(at events.Position) (w *OutlineWitness, passed bool) {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	w = &OutlineWitness{at: at, done: make(chan struct{})}
-	switch now := r.Applied().Position; {
-	case now > at:
-		return w, true
-	case now == at:
-		w.Outline = r.outline()
-		close(w.done)
-		return w, false
-	}
-	ws := &r.witnesses
-	ws.mu.Lock()
-	defer ws.mu.Unlock()
-	ws.outlines = append(ws.outlines, w)
-	ws.waiting.Add(1)
-	return w, false
-}
-
-// arrived tells the witnesses that a message was applied. applying is held.
-func (r *Replica) arrived(at events.Position) {
-	ws := &r.witnesses
-	if ws.waiting.Load() == 0 {
-		return
-	}
-	ws.mu.Lock()
-	defer ws.mu.Unlock()
-	left := ws.outlines[:0]
-	for _, w := range ws.outlines {
-		switch {
-		case w.at > at:
-			left = append(left, w)
-			continue
-		case w.at == at:
-			w.Outline = r.outline()
-			close(w.done)
-		}
-		ws.waiting.Add(-1) // it was reached, or never will be
-	}
-	clear(ws.outlines[len(left):])
-	ws.outlines = left
 }
 
 // Difference is what two outlines do not agree about.

@@ -30,12 +30,13 @@ func peek(fsys vfs.FS, dir string) (id Identity, tags []events.TagClaimed, err e
 		return id, nil, err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
-	r := &Replica{}
-	if r.meta, err = openMetadata(filepath.Join(dir, metaName)); err != nil {
+	meta, err := openMetadata(filepath.Join(dir, metaName))
+	if err != nil {
 		return id, nil, err
 	}
-	defer func() { err = errors.Join(err, r.meta.close()) }()
-	err = r.meta.view(func(tx *bbolt.Tx) error {
+	defer func() { err = errors.Join(err, meta.close()) }()
+	var p progress
+	err = meta.view(func(tx *bbolt.Tx) error {
 		d, err := record(tx, bucketReplica, keyIdentity)
 		if err != nil {
 			return err
@@ -46,7 +47,7 @@ func peek(fsys vfs.FS, dir string) (id Identity, tags []events.TagClaimed, err e
 		if d, err = record(tx, bucketReplica, keyState); err != nil {
 			return err
 		}
-		return r.loadTags(tx, d.state().tags)
+		return p.loadTags(tx, d.state().tags)
 	})
-	return id, r.tags, err
+	return id, p.tags, err
 }

@@ -116,13 +116,13 @@ func (j *journal) applyInSteps(t *testing.T, rng *rand.Rand, most int, staged bo
 		if rng.IntN(10) == 0 {
 			mustCheckpoint(t, r)
 		}
-		if r.lost != 0 || len(r.plan.spans) != 0 {
-			t.Fatalf("%d objects are missing, %d changes were left out", r.lost, len(r.plan.spans))
+		if r.layers.lost != 0 || len(r.applier.plan.spans) != 0 {
+			t.Fatalf("%d objects are missing, %d changes were left out", r.layers.lost, len(r.applier.plan.spans))
 		}
 		next = end
 	}
 	j.now.check(t, r)
-	for _, img := range r.images {
+	for _, img := range r.catalogue.images {
 		for i := range img.stripes {
 			if n := len(img.stripes[i].staged); n != 0 {
 				t.Fatalf("%d objects of image %d have something staged", n, img.id)
@@ -145,13 +145,13 @@ func (j *journal) applyInSteps(t *testing.T, rng *rand.Rand, most int, staged bo
 // describeLayers says what a replica knows of its layers' objects.
 func describeLayers(r *Replica) string {
 	var out strings.Builder
-	ids := make([]LayerID, 0, len(r.layers))
-	for id := range r.layers {
+	ids := make([]LayerID, 0, len(r.layers.byID))
+	for id := range r.layers.byID {
 		ids = append(ids, id)
 	}
 	slices.Sort(ids)
 	for _, id := range ids {
-		l := r.layers[id]
+		l := r.layers.byID[id]
 		fmt.Fprintf(&out, "layer %d: %+v, %d blocks, %d objects filled, %d recorded\n", id, l.record(), l.used, l.filled, l.records)
 		l.objects.touched(0, func(index uint64, o *object) bool {
 			if o.version != 0 || o.blocks != nil || o.hidden != nil {

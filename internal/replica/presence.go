@@ -114,7 +114,7 @@ func empty(fsys vfs.FS, dir string) (err error) {
 	id := r.Identity()
 	id.History = "" // that of its next source
 	fresh := filepath.Join(dir, metaNewName)
-	if err := createMetadata(fresh, id, true, r.nextFile); err != nil {
+	if err := createMetadata(fresh, id, true, r.files.next); err != nil {
 		return err
 	}
 	if err := fsys.Rename(fresh, filepath.Join(dir, metaName)); err != nil {

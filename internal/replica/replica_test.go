@@ -115,7 +115,7 @@ func replaySteps(r *Replica, messages []events.JournalMessage, n int) error {
 // compactSome takes some steps of compaction.
 func compactSome(t testing.TB, r *Replica, rng *rand.Rand) {
 	t.Helper()
-	r.step = stepSize{bytes: 4 * BlockSize, objects: 1 + rng.IntN(4)}
+	r.compactor.step = stepSize{bytes: 4 * BlockSize, objects: 1 + rng.IntN(4)}
 	for range 1 + rng.IntN(4) {
 		if _, err := r.Compact(t.Context()); err != nil {
 			t.Fatal(err)
@@ -232,7 +232,7 @@ func applyRandom(t *testing.T, rng *rand.Rand) {
 			staged = i + 1
 		}
 	}
-	for _, img := range r.images {
+	for _, img := range r.catalogue.images {
 		for i := range img.stripes {
 			if n := len(img.stripes[i].staged); n > 0 {
 				t.Errorf("%d objects are still staged over after all was applied", n)

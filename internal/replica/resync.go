@@ -1,17 +1,12 @@
 package replica
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
 	"path/filepath"
-	"slices"
 	"strings"
 
-	"go.etcd.io/bbolt"
-
-	"tidemark/events"
 	"tidemark/internal/fault"
 	"tidemark/internal/vfs"
 )
@@ -34,58 +29,27 @@ func Local(dir string) string { return dir + ".local" }
 // its place; name tells it from others that are kept.
 func Refused(dir, name string) string { return dir + refusedSuffix + name }
 
-// resync is what a replica knows of the requests to give its changes up.
-type resync struct {
-	number uint64 // of the last one that was carried out
-	// replaces: the copy takes the place of the one beside which it was made. It stays so.
-	replaces bool
-	keep     string // under which name the other one is kept; empty: it is not
-}
-
-func appendResync(b []byte, s resync) []byte {
-	b = binary.AppendUvarint(b, s.number)
-	b = binary.AppendUvarint(b, number(s.replaces))
-	return appendString(b, s.keep)
-}
-
-func (d *decoder) resync() resync { return resync{d.uint(), d.bool(), d.string()} }
-
-// loadResync reads the resync record. A copy has none before its first checkpoint.
-func (r *Replica) loadResync(tx *bbolt.Tx) error {
-	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keyResync)) == nil {
-		return nil
-	}
-	d, err := record(tx, bucketReplica, keyResync)
-	if err != nil {
-		return err
-	}
-	if r.resync = d.resync(); !d.finish() {
-		return corrupt("what the metadata say of resyncs is damaged")
-	}
-	return nil
-}
-
 // Resynced returns the number of the last request to give changes up that was carried out;
 // zero if there was none.
 func (r *Replica) Resynced() uint64 {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	return r.resync.number
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	return r.progress.resync.number
 }
 
 // SetResynced notes, durably, that all requests up to a number are carried out, or are void.
 // A smaller number than is known changes nothing.
 func (r *Replica) SetResynced(number uint64) error {
-	r.applying.Lock()
-	known := number <= r.resync.number
+	r.core.applying.Lock()
+	known := number <= r.progress.resync.number
 	if !known {
-		r.resync.number, r.altered = number, true
+		r.progress.resync.number, r.core.altered = number, true
 	}
-	r.applying.Unlock()
+	r.core.applying.Unlock()
 	if known {
 		return nil
 	}
-	if _, err := r.checkpoint(); err != nil {
+	if _, err := r.checkpointer.checkpoint(); err != nil {
 		return fmt.Errorf("note resync %d: %w", number, err)
 	}
 	return nil
@@ -97,32 +61,12 @@ func (r *Replica) SetResynced(number uint64) error {
 // copy is kept under a name, or, if that is empty, destroyed. A copy that is not consistent is
 // refused with [ErrSyncing].
 func (r *Replica) TakePlace(number uint64, keep string) error {
-	if err := r.takePlace(number, keep); err != nil {
+	if err := r.progress.takePlace(number, keep); err != nil {
 		return fmt.Errorf("take the place of another copy: %w", err)
 	}
-	if _, err := r.checkpoint(); err != nil {
+	if _, err := r.checkpointer.checkpoint(); err != nil {
 		return fmt.Errorf("take the place of another copy: %w", err)
 	}
-	return nil
-}
-
-func (r *Replica) takePlace(number uint64, keep string) error {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	if err := r.usable(); err != nil {
-		return err
-	}
-	if r.syncing || r.catchingUp() {
-		return fault.New(fault.NotReady, "%w", ErrSyncing)
-	}
-	if len(keep) > stringMax {
-		return fault.New(fault.Usage, "a name of %d bytes", len(keep))
-	}
-	r.resync = resync{max(number, r.resync.number), true, keep}
-	r.newJournal, r.altered = true, true
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.seq = 0
 	return nil
 }
 
@@ -158,7 +102,7 @@ func besideState(fsys vfs.FS, dir string) (resync, error) {
 	if err != nil {
 		return resync{}, err
 	}
-	state := r.resync
+	state := r.progress.resync
 	if state.replaces {
 		err = bequeath(fsys, dir, r)
 	}
@@ -229,31 +173,4 @@ func DropAll(fsys vfs.FS, dir string) error {
 		errs = append(errs, Destroy(fsys, folder))
 	}
 	return errors.Join(errs...)
-}
-
-// ImagesChangedSince returns the images, by number, that have something which was not there
-// at a position of this history.
-func (r *Replica) ImagesChangedSince(p events.Position) []events.ImageID {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	var changed []events.ImageID
-	for id, img := range r.images {
-		if img.Version() > p || img.active.changedSince(p) {
-			changed = append(changed, id)
-		}
-	}
-	slices.Sort(changed)
-	return changed
-}
-
-// changedSince reports whether a layer, or one below it, has an object of a later version.
-func (l *layer) changedSince(p events.Position) (changed bool) {
-	for ; l != nil && !changed; l = l.parent {
-		changed = l.floor > p
-		l.objects.touched(0, func(_ uint64, o *object) bool {
-			changed = changed || o.version > p
-			return !changed
-		})
-	}
-	return changed
 }

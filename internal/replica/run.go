@@ -1,6 +1,10 @@
 package replica
 
 import (
+	"context"
+	"fmt"
+	"sync"
+
 	"tidemark/events"
 	"tidemark/internal/fault"
 )
@@ -32,169 +36,80 @@ func (r *Replica) Apply(m events.JournalMessage, seq uint64) error {
 // of the last message. Errors are those of [Replica.Apply], which is ApplyRun of one
 // message; of a step that fails the messages before the wrong one may be applied or not.
 func (r *Replica) ApplyRun(ms []events.JournalMessage, seq uint64) error {
-	r.gate.Lock()
-	defer r.gate.Unlock()
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	if err := r.usable(); err != nil || len(ms) == 0 {
+	r.core.gate.Lock()
+	defer r.core.gate.Unlock()
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	if err := r.core.usable(); err != nil || len(ms) == 0 {
 		return err
 	}
 	end := ms[len(ms)-1].Ends()
-	if r.syncing {
+	if r.progress.syncing {
 		return fault.New(fault.NotReady, "apply message that ends at %v: %w", end.Position, ErrSyncing)
 	}
-	mark := r.applied
+	mark := r.progress.applied
 	for _, m := range ms {
-		if err := r.follows(m, mark); err != nil {
+		if err := r.progress.follows(m, mark); err != nil {
 			return err
 		}
 		mark = m.Ends()
 	}
-	r.mu.Lock()
-	r.begun = end.Position
-	r.mu.Unlock()
-	if err := r.applyMessages(ms); err != nil {
-		r.plan.reset()
+	r.core.mu.Lock()
+	r.progress.begun = end.Position
+	r.core.mu.Unlock()
+	if err := r.applier.applyMessages(ms); err != nil {
+		r.applier.plan.reset()
 		return err
 	}
-	r.mu.Lock()
-	r.applied, r.seq = end, seq
-	r.mu.Unlock()
-	r.arrived(end.Position)
-	return r.checkCaughtUp()
+	r.core.mu.Lock()
+	r.progress.applied, r.progress.seq = end, seq
+	r.core.mu.Unlock()
+	r.witnesses.arrived(end.Position)
+	return r.applier.checkCaughtUp()
 }
 
-func (r *Replica) applyMessages(ms []events.JournalMessage) error {
-	defer func() { r.passed = 0 }()
-	whole := 0 // entries from here on that belong to a run which is complete
-	for i, m := range ms {
-		var err error
-		switch m := m.(type) {
-		case *events.Batch:
-			whole, err = r.applyBatch(m, ms[i+1:], whole, i == 0)
-		case *events.TagClaimed:
-			if err = r.carryOut(); err == nil {
-				err = r.applyTag(m)
-			}
-		}
-		switch {
-		case err == nil:
-		case i > 0 && refusal(err):
-			return r.fail(err) // messages before it were applied
-		default:
-			return err
-		}
-		if err := r.pass(m.Ends(), whole == 0); err != nil {
-			return err
-		}
-	}
-	return r.carryOut()
+// PauseApply keeps messages from being applied until release is called, and returns the
+// position between two messages at which the replica stands.
+func (r *Replica) PauseApply() (at events.Position, release func()) {
+	r.core.gate.Lock()
+	return r.Applied().Position, sync.OnceFunc(r.core.gate.Unlock)
 }
 
-// pass notes that a message was dealt with; between says that no run goes on behind it.
-// From where catching up ends versions are exact, and nothing may be missing. Who waits for
-// a message's end is told of it.
-func (r *Replica) pass(end events.Mark, between bool) error {
-	was := r.catchingUp()
-	r.passed = end.Position
-	caughtUp := was && !r.catchingUp()
-	witnessed := between && r.witnesses.waiting.Load() > 0
-	if caughtUp || witnessed || between && len(r.plan.spans) >= plannedMax {
-		if err := r.carryOut(); err != nil {
-			return err
-		}
+// Stage makes the IO entries of a logged batch visible to reads before they may be
+// applied: they are logged, but not yet safe. Nothing but memory is touched. The
+// batch's memory is read until [Replica.Apply] of the same batch returned nil, or
+// until [Replica.Close]. Batches are staged in the journal's order; one that was
+// applied is left out. Entries of images that do not exist yet, and whatever lies beyond an
+// image's end, show only when applied.
+func (r *Replica) Stage(b *events.Batch) {
+	r.core.mu.Lock()
+	applied := r.progress.applied.Position
+	r.progress.staged = b.End.Position
+	r.core.mu.Unlock()
+	if b.End.Position <= applied {
+		return // nothing would take it away again
 	}
-	if witnessed {
-		r.mu.Lock()
-		r.applied = end
-		r.mu.Unlock()
-		r.arrived(end.Position)
-	}
-	if caughtUp {
-		return r.checkCaughtUp()
-	}
-	return nil
-}
-
-// applyBatch applies a batch, of which the first whole entries are known to belong to a
-// complete run; it returns how many of the next batch do. untouched says that nothing was
-// applied before it.
-func (r *Replica) applyBatch(b *events.Batch, next []events.JournalMessage, whole int, untouched bool) (int, error) {
 	for i := range b.Entries {
-		e := &b.Entries[i]
-		at := stamp{position: b.Position(i), version: e.Version, time: b.End.Time}
-		if at.version == 0 {
-			at.version = at.position
+		c, ok := changeOf(b.Entries[i].Event)
+		if !ok || !c.sound() {
+			continue
 		}
-		if whole == 0 && e.Part.Count != 0 {
-			if e.Part.Index != 0 || !complete(b.Entries[i:], next) {
-				r.void(e, at.position)
-				continue
-			}
-			whole = int(e.Part.Count)
+		if img, ok := r.Image(c.image); ok {
+			img.stage(&c, b.Position(i))
 		}
-		whole = max(0, whole-1)
-		err := r.applyEntry(e, at)
-		switch {
-		case err == nil:
-		case i == 0 && untouched && refusal(err):
-			return 0, err // nothing was changed
-		default:
-			return 0, r.fail(err)
-		}
-	}
-	return whole, nil
-}
-
-// complete reports whether the run that begins with the first of entries ends, in them or
-// in the messages that follow.
-func complete(entries []events.Entry, next []events.JournalMessage) bool {
-	last, rest := entries[0].Part, entries[1:]
-	for !last.Last() {
-		for len(rest) == 0 {
-			if len(next) == 0 {
-				return false
-			}
-			b, ok := next[0].(*events.Batch)
-			if !ok {
-				return false // a tag breaks it off
-			}
-			rest, next = b.Entries, next[1:]
-		}
-		if !rest[0].Part.Continues(last) {
-			return false
-		}
-		last, rest = rest[0].Part, rest[1:]
-	}
-	return true
-}
-
-// void takes away what was staged of an entry that changes nothing.
-func (r *Replica) void(e *events.Entry, position events.Position) {
-	c, ok := changeOf(e.Event)
-	if !ok || !c.sound() {
-		return
-	}
-	if img := r.images[c.image]; img != nil {
-		img.unstage(&c, position)
 	}
 }
 
-func (r *Replica) applyEntry(e *events.Entry, at stamp) error {
-	if c, ok := changeOf(e.Event); ok {
-		return r.planChange(&c, at, e.Before)
+// Checkpoint makes what was applied durable and returns the mark that a replica opened
+// after a crash has: first the data is written back and synced, then versions, allocation and the mark
+// are committed in one transaction. Apply and reads go on meanwhile. Without changes it
+// does nothing. ctx is looked at before it begins; a sync cannot be stopped.
+//
+// After a failure of a sync or of the transaction nothing is known about the disk, and
+// the kernel may have dropped what it could not write: the replica has failed for good.
+func (r *Replica) Checkpoint(ctx context.Context) (events.Mark, error) {
+	if err := ctx.Err(); err != nil {
+		return events.Mark{}, fmt.Errorf("checkpoint: %w", err)
 	}
-	if err := r.carryOut(); err != nil {
-		return err
-	}
-	defer r.rearranged()
-	switch ev := e.Event.(type) {
-	case events.Flushed:
-		return nil
-	case events.OperationStarted:
-		return r.startOperation(ev, at)
-	case events.OperationFinished:
-		return r.finishOperation(ev, at, e.Before)
-	}
-	return r.applyFact(e.Event, at, e.Before)
+	return r.checkpointer.checkpoint()
 }

@@ -12,27 +12,27 @@ import (
 // are made again, one entry after the other, as far as that goes: so the image holds all
 // entries before the first that cannot be applied. From there on it is set aside, and the
 // other images go on. It returns an error that concerns all of them.
-func (r *Replica) salvage(img *Image, objects []plannedObject, locked bool, cause error) error {
+func (a *applier) salvage(img *Image, objects []plannedObject, locked bool, cause error) error {
 	if !lasting(cause) {
 		return cause
 	}
-	p, w := &r.plan, &r.spans
+	p, w := &a.plan, &a.spans
 	w.forget()
 	w.holes = holes{} // what was freed keeps its space
-	if r.catchingUp() {
-		if r.forgives(img, p.firstOf(img).position, cause) {
+	if a.progress.catchingUp() {
+		if a.failed.forgives(img.active.number, p.firstOf(img).position, p.last, cause) {
 			return cause
 		}
 		// Its objects were copied at different moments: they show none of them.
-		r.setAsideAbove(img.active, Aside{From: p.firstOf(img).position, Since: p.firstOf(img).time, Cause: plain(cause)})
+		a.catalogue.setAsideAbove(img.active, Aside{From: p.firstOf(img).position, Since: p.firstOf(img).time, Cause: plain(cause)})
 	} else if refused, err := w.inOrder(p, img, objects, locked); err != nil {
-		if !lasting(err) || r.forgives(img, refused.position, err) {
+		if !lasting(err) || a.failed.forgives(img.active.number, refused.position, p.last, err) {
 			return err
 		}
 		img.setAside(Aside{From: refused.position, Since: refused.time, Cause: plain(err)})
 	}
 	for i := range objects {
-		img.unstagePlanned(objects[i].index, p.last, locked)
+		w.unstage(img, objects[i].index, p.last, locked)
 	}
 	return nil
 }
@@ -86,16 +86,16 @@ func (w *spanWriter) one(planned *plannedObject, s *plannedSpan, locked bool) er
 	return nil
 }
 
-// unstagePlanned lets go of what was staged of an object up to a position, once that is
+// unstage lets go of what was staged of an object up to a position, once that is
 // applied or never will be.
-func (img *Image) unstagePlanned(index uint64, to events.Position, locked bool) {
+func (w *spanWriter) unstage(img *Image, index uint64, to events.Position, locked bool) {
 	s := img.stripe(index)
 	if !locked {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 	}
 	s.unstageTo(index, to)
-	img.replica.witnesses.changed(img, index)
+	w.witnesses.changed(img, index)
 }
 
 // passes reports whether an entry's change of an image is passed over, because the image was set

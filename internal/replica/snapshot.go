@@ -28,11 +28,11 @@ type Snapshot struct {
 	position events.Position
 	created  events.Instant
 	group    bool
-	removed  chan struct{} // closed with Replica.chain held
+	removed  chan struct{} // closed with core.chain held
 
-	layer *layer // guarded by Replica.chain; only the applier and Compact change it
+	layer *layer // guarded by core.chain; only the applier and Compact change it
 
-	// Guarded by Replica.mu; only the applier changes them.
+	// Guarded by core.mu; only the applier changes them.
 	name      string
 	protected bool
 
@@ -45,8 +45,8 @@ func (s *Snapshot) ID() events.SnapshotID { return s.id }
 
 // Name returns the snapshot's name.
 func (s *Snapshot) Name() string {
-	s.image.replica.mu.RLock()
-	defer s.image.replica.mu.RUnlock()
+	s.image.core.mu.RLock()
+	defer s.image.core.mu.RUnlock()
 	return s.name
 }
 
@@ -55,9 +55,9 @@ func (s *Snapshot) Size() uint64 { return s.size }
 
 // Info describes the snapshot as it is between two messages.
 func (s *Snapshot) Info() SnapshotInfo {
-	s.image.replica.applying.Lock()
-	defer s.image.replica.applying.Unlock()
-	return s.info(s.image.replica.children()[s])
+	s.image.core.applying.Lock()
+	defer s.image.core.applying.Unlock()
+	return s.info(s.image.catalogue.children()[s])
 }
 
 func (s *Snapshot) info(children int) SnapshotInfo {
@@ -70,10 +70,10 @@ func (s *Snapshot) info(children int) SnapshotInfo {
 // change changes what a snapshot is called and whether it is protected; the next
 // checkpoint records it.
 func (s *Snapshot) change(f func()) {
-	s.image.replica.mu.Lock()
-	defer s.image.replica.mu.Unlock()
+	s.image.core.mu.Lock()
+	defer s.image.core.mu.Unlock()
 	f()
-	s.stale, s.image.replica.altered = true, true
+	s.stale, s.image.core.altered = true, true
 }
 
 // Removed is closed when the snapshot is gone: its export ends then.
@@ -117,8 +117,8 @@ func (s *Snapshot) ReadAt(p []byte, off int64) (int, error) {
 
 // locked calls f with the layers kept as they are, if a range can be read.
 func (s *Snapshot) locked(offset, length uint64, f func(l *layer) error) error {
-	s.image.replica.chain.RLock()
-	defer s.image.replica.chain.RUnlock()
+	s.image.core.chain.RLock()
+	defer s.image.core.chain.RUnlock()
 	if err := s.usable(offset, length); err != nil {
 		return err
 	}

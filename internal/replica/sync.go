@@ -9,34 +9,6 @@ import (
 	"tidemark/internal/fault"
 )
 
-// ImageRecord is an image as a first sync carries it.
-type ImageRecord struct {
-	ID            events.ImageID    `json:"id"`
-	Name          string            `json:"name"`
-	Size          uint64            `json:"size"`        // bytes
-	ObjectSize    uint64            `json:"object_size"` // bytes
-	Version       events.Position   `json:"version"`
-	Links         []string          `json:"links"` // its other names, oldest first
-	Layer         LayerID           `json:"layer"` // that writes go to
-	Features      []string          `json:"features"`
-	Metadata      map[string]string `json:"metadata"`
-	SnapshotLimit uint32            `json:"snapshot_limit"`
-	Parent        events.SnapshotID `json:"parent"` // that a clone stands on; 0: none
-}
-
-// SnapshotRecord is a snapshot as a first sync carries it.
-type SnapshotRecord struct {
-	ID        events.SnapshotID `json:"id"`
-	Image     events.ImageID    `json:"image"`
-	Name      string            `json:"name"`
-	Size      uint64            `json:"size"` // bytes
-	Position  events.Position   `json:"position"`
-	Created   events.Instant    `json:"created"`
-	Protected bool              `json:"protected"`
-	Group     bool              `json:"group"`
-	Layer     LayerID           `json:"layer"`
-}
-
 // SyncStart is what a first sync begins with: the source between two messages.
 type SyncStart struct {
 	History   string              `json:"history"`
@@ -54,47 +26,28 @@ type SyncStart struct {
 	Sequence uint64 `json:"sequence,omitempty"`
 }
 
-// ObjectCopy is one object's content and version.
-type ObjectCopy struct {
-	Version events.Position `json:"version"`
-	// AtLeast and AtMost bound the entries in the content: all up to AtLeast, none
-	// behind AtMost.
-	AtLeast events.Position `json:"at_least"`
-	AtMost  events.Position `json:"at_most"`
-	// Blocks has a bit for each block of [BlockSize] bytes, the lowest of the first
-	// word being the first, and set when it is allocated. Nil: none is.
-	Blocks []uint64 `json:"blocks"`
-	// Hidden has a bit, like Blocks, for each block that reads as zeroes whatever the
-	// layer below holds. Nil: none does.
-	Hidden []uint64 `json:"hidden"`
-	// Data holds the allocated blocks one behind the other, but those in Same.
-	Data []byte `json:"data"`
-	// Same has a bit, like Blocks, for each block that was left out because whoever asked
-	// has it: see [ObjectCopy.LeaveOut]. Nil: none was.
-	Same []uint64 `json:"same,omitempty"`
-}
-
 // SyncStart returns what a follower begins a first sync from this replica with. It
 // then copies the objects of all layers in any order, and afterwards replays from the
-// mark. Until they are copied [Replica.PinLayers] should be in force. It fails
+// mark. Until they are copied [Compactor.PinLayers] should be in force. It fails
 // with [ErrSyncing] while this replica is not consistent itself.
 func (r *Replica) SyncStart() (SyncStart, error) {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	if r.syncing || r.catchingUp() {
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	if !r.progress.consistent() {
 		return SyncStart{}, fault.New(fault.NotReady, "be the source of a sync: %w", ErrSyncing)
 	}
 	if err := r.Whole(); err != nil {
 		return SyncStart{}, fmt.Errorf("be the source of a sync: %w", err)
 	}
 	s := SyncStart{
-		History: r.Identity().History, Mark: r.Applied(), Tags: r.Tags(), Layers: r.layerRecords(), Unfinished: slices.Clone(r.unfinished),
-		NextImage: r.nextImage, NextSnapshot: r.nextSnapshot, NextLayer: r.nextLayer, Sequence: r.seq,
+		History: r.Identity().History, Mark: r.Applied(), Tags: r.Tags(),
+		Layers: r.catalogue.layerRecords(), Unfinished: slices.Clone(r.operations.unfinished),
+		NextImage: r.catalogue.nextImage, NextSnapshot: r.catalogue.nextSnapshot, NextLayer: r.layers.next, Sequence: r.progress.seq,
 	}
-	for _, img := range r.images {
+	for _, img := range r.catalogue.images {
 		s.Images = append(s.Images, img.record())
 	}
-	for _, snapshot := range r.snapshots {
+	for _, snapshot := range r.catalogue.snapshots {
 		s.Snapshots = append(s.Snapshots, snapshot.record())
 	}
 	slices.SortFunc(s.Images, func(a, b ImageRecord) int { return cmp.Compare(a.ID, b.ID) })
@@ -111,50 +64,46 @@ func (r *Replica) BeginSync(start SyncStart) error {
 	if err := r.adopt(start); err != nil {
 		return fmt.Errorf("begin the first sync: %w", err)
 	}
-	if _, err := r.checkpoint(); err != nil {
+	if _, err := r.checkpointer.checkpoint(); err != nil {
 		return fmt.Errorf("begin the first sync: %w", err)
 	}
 	return nil
 }
 
 func (r *Replica) adopt(start SyncStart) error {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	if err := r.usable(); err != nil {
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	if err := r.core.usable(); err != nil {
 		return err
 	}
-	if r.syncing || r.applied != (events.Mark{}) || len(r.layers) > 0 || r.nextImage > 1 {
+	if r.progress.syncing || r.progress.applied != (events.Mark{}) || len(r.layers.byID) > 0 || r.catalogue.nextImage > 1 {
 		return fault.New(fault.Exists, "the replica holds something: it %w", ErrExists)
 	}
 	rs, err := start.check()
 	if err != nil {
 		return err
 	}
-	identity := r.identity
+	identity := r.progress.identity
 	identity.History = start.History
 	if err := identity.check(); err != nil {
 		return err
 	}
 	for _, record := range rs.layers {
 		l := newLayerOf(record)
-		l.parent = r.layers[record.Parent]
-		if err := r.addLayer(l); err != nil {
-			return r.fail(err)
+		l.parent = r.layers.byID[record.Parent]
+		if err := r.layers.add(l); err != nil {
+			return r.core.fail(err)
 		}
 	}
-	r.arrange(rs)
-	for _, img := range r.images {
-		if err := r.checkLargest(img.Size()); err != nil {
+	r.catalogue.arrange(rs)
+	for _, img := range r.catalogue.images {
+		if err := r.files.checkLargest(img.Size()); err != nil {
 			img.setAside(Aside{From: start.Mark.Position, Since: start.Mark.Time, Cause: plain(err), Absent: true})
 		}
 	}
-	r.unfinished, r.newOperations = slices.Clone(start.Unfinished), slices.Clone(start.Unfinished)
-	r.syncing, r.altered, r.reach = true, true, start.Mark.Position
-	r.nextImage, r.nextSnapshot, r.nextLayer = start.NextImage, start.NextSnapshot, start.NextLayer
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.identity, r.applied, r.begun = identity, start.Mark, start.Mark.Position
-	r.tags = slices.Clone(start.Tags)
+	r.operations.unfinished, r.operations.started = slices.Clone(start.Unfinished), slices.Clone(start.Unfinished)
+	r.catalogue.nextImage, r.catalogue.nextSnapshot, r.layers.next = start.NextImage, start.NextSnapshot, start.NextLayer
+	r.progress.beginSync(identity, start.Mark, start.Tags)
 	return nil
 }
 
@@ -185,13 +134,13 @@ func (s *SyncStart) check() (*records, error) {
 // Wants reports whether a first sync is to copy the objects of a layer: not if nothing that stands
 // on it can be shown, because it was set aside.
 func (r *Replica) Wants(id LayerID) bool {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	l := r.layers[id]
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	l := r.layers.byID[id]
 	if l == nil || r.Whole() == nil {
 		return true
 	}
-	for _, img := range r.images {
+	for _, img := range r.catalogue.images {
 		if (img.aside == nil || !img.aside.Absent) && img.standsOn(l) {
 			return true
 		}
@@ -204,26 +153,26 @@ func (r *Replica) Wants(id LayerID) bool {
 // sync's start is left out, because replay makes it. A copy that is older than the
 // sync's start is [ErrStale], one that contradicts itself has the code [fault.Corrupt].
 func (r *Replica) InstallObject(layer LayerID, index uint64, c ObjectCopy) error {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	if err := r.usable(); err != nil {
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	if err := r.core.usable(); err != nil {
 		return err
 	}
-	if !r.syncing {
+	if !r.progress.syncing {
 		return fault.New(fault.NotReady, "install %s: %w", layerObjectName(layer, index), ErrNotSyncing)
 	}
-	l := r.layers[layer]
+	l := r.layers.byID[layer]
 	if l == nil {
 		return fault.New(fault.NotFound, "install %s: %w", layerObjectName(layer, index), ErrNotFound)
 	}
 	if index >= l.objects.count {
 		return nil
 	}
-	blocks, hidden, err := c.check(r.applied.Position, l.objects.full)
+	blocks, hidden, err := c.check(r.progress.applied.Position, l.objects.full)
 	if err != nil {
 		return fmt.Errorf("install %s: %w", layerObjectName(layer, index), err)
 	}
-	defer r.lockObject(l, index)()
+	defer r.catalogue.lockObject(l, index)()
 	err = l.install(index, c, blocks, hidden)
 	if err != nil && lasting(err) { // does it?
 		err = l.install(index, c, blocks, hidden)
@@ -233,33 +182,12 @@ func (r *Replica) InstallObject(layer LayerID, index uint64, c ObjectCopy) error
 	}
 	switch {
 	case err != nil && lasting(err):
-		r.setAsideAbove(l, Aside{From: r.applied.Position, Since: r.applied.Time, Cause: plain(err)})
+		r.catalogue.setAsideAbove(l, Aside{From: r.progress.applied.Position, Since: r.progress.applied.Time, Cause: plain(err)})
 	case err != nil:
-		return r.fail(err)
+		return r.core.fail(err)
 	}
-	r.reach = max(r.reach, c.AtMost)
+	r.progress.reach = max(r.progress.reach, c.AtMost)
 	return nil
-}
-
-// check returns the copy's bitmaps.
-func (c *ObjectCopy) check(start events.Position, full *bitmap) (blocks, hidden *bitmap, err error) {
-	if c.AtLeast < start {
-		return nil, nil, fault.New(fault.NotReady, "copy of %v, sync from %v: %w", c.AtLeast, start, ErrStale)
-	}
-	blocks, hidden = copiedBitmap(c.Blocks, full), copiedBitmap(c.Hidden, full)
-	if blocks == nil || hidden == nil || c.Same != nil || blocks.meets(hidden) || blocks.count*BlockSize != len(c.Data) ||
-		c.Version == 0 && blocks.count+hidden.count > 0 || max(c.Version, c.AtLeast) > c.AtMost {
-		return nil, nil, corrupt("a copy with %d bytes contradicts itself", len(c.Data))
-	}
-	return blocks, hidden, nil
-}
-
-// copiedBitmap returns the bitmap that a copy carries, nil when it cannot be.
-func copiedBitmap(words []uint64, full *bitmap) *bitmap {
-	if words == nil {
-		return &bitmap{words: make([]uint64, len(full.words))}
-	}
-	return checkedBitmap(slices.Clone(words), full)
 }
 
 // install writes a copy into the layer. The object's stripe is held.
@@ -298,9 +226,9 @@ func (l *layer) install(index uint64, c ObjectCopy, blocks, hidden *bitmap) erro
 // only the others. An object that the source never touched is not told apart from one
 // that is still to come.
 func (r *Replica) Synced(layer LayerID, index uint64) (version events.Position, ok bool) {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	l := r.layers[layer]
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	l := r.layers.byID[layer]
 	if l == nil {
 		return 0, false
 	}
@@ -310,18 +238,18 @@ func (r *Replica) Synced(layer LayerID, index uint64) (version events.Position, 
 
 // Syncing reports whether a first sync has begun and not ended.
 func (r *Replica) Syncing() bool {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	return r.syncing
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	return r.progress.syncing
 }
 
 // Consistent reports whether the replica holds exactly what [Replica.Applied] names:
 // no first sync runs, and replay has gone as far as the newest copy that it installed.
 // It knows nothing of what a crash interrupted: see [Open].
 func (r *Replica) Consistent() bool {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	return !r.syncing && !r.catchingUp()
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	return r.progress.consistent()
 }
 
 // Complete reports whether the replica is a disk that once was. One that waits for its first
@@ -335,54 +263,11 @@ func (r *Replica) Complete() bool { return r.Consistent() && r.Applied() != (eve
 // reached then. A copy that claims to hold what lies behind that would be waited for for
 // ever: it has the code [fault.Corrupt].
 func (r *Replica) EndSync(reached, logged events.Position) error {
-	if err := r.endSync(reached, logged); err != nil {
+	if err := r.progress.endSync(reached, logged); err != nil {
 		return fmt.Errorf("end the first sync: %w", err)
 	}
-	if _, err := r.checkpoint(); err != nil {
+	if _, err := r.checkpointer.checkpoint(); err != nil {
 		return fmt.Errorf("end the first sync: %w", err)
-	}
-	return nil
-}
-
-func (r *Replica) endSync(reached, logged events.Position) error {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	if err := r.usable(); err != nil {
-		return err
-	}
-	if !r.syncing {
-		return fault.New(fault.NotReady, "%w", ErrNotSyncing)
-	}
-	if reached < r.applied.Position {
-		return fault.New(fault.NotReady, "source at %v, sync from %v: %w", reached, r.applied.Position, ErrStale)
-	}
-	if max(r.reach, reached) > logged {
-		return corrupt("copies up to %v of a source at %v whose journal ends at %v", r.reach, reached, logged)
-	}
-	r.syncing, r.altered, r.reach = false, true, max(r.reach, reached)
-	return nil
-}
-
-// catchingUp reports whether objects may include entries behind what was applied.
-func (r *Replica) catchingUp() bool { return max(r.applied.Position, r.passed) < r.reach }
-
-// checkCaughtUp demands, when replay has reached all that was installed, that nothing
-// is missing any more.
-func (r *Replica) checkCaughtUp() error {
-	if r.lost == 0 || r.catchingUp() {
-		return nil
-	}
-	for _, l := range r.layers {
-		var err error
-		l.objects.touched(0, func(index uint64, o *object) bool {
-			if o.flags&missing != 0 {
-				err = &MismatchError{Position: r.applied.Position, Image: l.owner, Object: index, Want: o.version}
-			}
-			return err == nil
-		})
-		if err != nil {
-			return r.fail(fmt.Errorf("the first sync did not bring an object: %w", err))
-		}
 	}
 	return nil
 }
@@ -390,10 +275,57 @@ func (r *Replica) checkCaughtUp() error {
 // Reach returns the position that replay must have passed before a copy that was synced is
 // consistent; zero once it is.
 func (r *Replica) Reach() events.Position {
-	r.applying.Lock()
-	defer r.applying.Unlock()
-	if !r.catchingUp() {
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	if !r.progress.catchingUp() {
 		return 0
 	}
-	return r.reach
+	return r.progress.reach
+}
+
+// Layers returns all layers, parents before their children, as they are between two
+// messages. A first sync copies the objects of each: [Reader.LayerObjects] lists them at
+// the source, [Reader.CopyObject] reads one there, [Replica.InstallObject] puts it here.
+//
+// A layer that the source no longer has was dropped by an entry behind the sync's start,
+// which replay comes to: its objects are left out. That is so while the source holds its
+// layers together ([Compactor.PinLayers]). A sync that was interrupted, so that it may
+// not have, goes on only if [SyncStart.Continues] says so.
+func (r *Replica) Layers() []LayerRecord {
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	return r.catalogue.layerRecords()
+}
+
+// Continues reports whether the layers of a source are those that a first sync waits for,
+// begun from other layers, so that what was copied of them counts: none was merged into
+// another, none was taken apart again (the source was killed before it had saved a merge),
+// and none may be merged in part, for that nothing would show.
+func (s *SyncStart) Continues(waiting []LayerRecord) error {
+	now, known, last := make(map[LayerID]LayerRecord, len(s.Layers)), make(map[LayerID]bool, len(waiting)), LayerID(0)
+	for _, l := range s.Layers {
+		now[l.ID] = l
+	}
+	for _, l := range waiting {
+		known[l.ID], last = true, max(last, l.ID)
+		if l.Parent != now[l.ID].Parent || now[l.ID].ID == 0 {
+			return fault.New(fault.NotReady, "the source has merged or dropped layer %d, or what it stood on", l.ID)
+		}
+	}
+	children := make(map[LayerID]int, len(s.Layers))
+	for _, l := range s.Layers {
+		children[l.Parent]++
+		if l.ID < last && !known[l.ID] {
+			return fault.New(fault.NotReady, "the source has layer %d apart again", l.ID)
+		}
+	}
+	for _, snapshot := range s.Snapshots {
+		delete(children, snapshot.Layer)
+	}
+	for _, l := range s.Layers {
+		if children[l.ID] == 1 { // see nextWork
+			return fault.New(fault.NotReady, "the source may have merged a part of layer %d", l.ID)
+		}
+	}
+	return nil
 }

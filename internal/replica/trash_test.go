@@ -81,8 +81,8 @@ func TestTrashKeepsContent(t *testing.T) {
 				t.Fatal(err)
 			}
 			j.now.check(t, r)
-			if live := r.live(); r.HasTrash() || len(live) != len(r.layers) {
-				t.Errorf("%d layers are there, %d are of use", len(r.layers), len(live))
+			if live := r.catalogue.live(); r.HasTrash() || len(live) != len(r.layers.byID) {
+				t.Errorf("%d layers are there, %d are of use", len(r.layers.byID), len(live))
 			}
 		})
 	}
@@ -173,8 +173,8 @@ func TestTrashOutlastsItsCopy(t *testing.T) {
 	for _, one := range old.Trash() {
 		names = append(names, one.Image.Name)
 	}
-	if !slices.Equal(names, []string{"disk1", "disk2"}) || len(old.Images()) > 0 || len(old.layers) != 2 {
-		t.Errorf("%v are kept in %d layers, with %d images", names, len(old.layers), len(old.Images()))
+	if !slices.Equal(names, []string{"disk1", "disk2"}) || len(old.Images()) > 0 || len(old.layers.byID) != 2 {
+		t.Errorf("%v are kept in %d layers, with %d images", names, len(old.layers.byID), len(old.Images()))
 	}
 	j.now.checkTrash(t, old)
 }
@@ -202,8 +202,8 @@ func TestTrashIsCompacted(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if len(r.layers) != 1 {
-			t.Errorf("it is kept in %d layers", len(r.layers))
+		if len(r.layers.byID) != 1 {
+			t.Errorf("it is kept in %d layers", len(r.layers.byID))
 		}
 		if used := r.Trash()[0].UsedBytes; used != uint64(4096+max(12288, later)) {
 			t.Errorf("%d bytes are said to go with it", used)

@@ -2,14 +2,8 @@ package replica
 
 import (
 	"cmp"
-	"errors"
-	"io/fs"
 	"slices"
-	"sync"
 )
-
-// unreadableMax bounds the places that are remembered; more are only counted.
-const unreadableMax = 64
 
 // Unreadable is a place of an image that could not be read when it was last tried.
 type Unreadable struct {
@@ -19,49 +13,8 @@ type Unreadable struct {
 	Cause  string
 }
 
-// badReads remembers which reads of a copy's files have failed.
-type badReads struct {
-	mu     sync.Mutex
-	count  uint64
-	places map[badPlace]badRange
-}
-
-// badPlace is an object of a layer.
-type badPlace struct {
-	layer *layer
-	index uint64
-}
-
-// badRange is what could not be read of it, in bytes of the file.
-type badRange struct {
-	from, to uint64
-	cause    error
-}
-
-// note remembers a read that has failed, and returns why. A file that was closed is none.
-func (b *badReads) note(l *layer, off, length uint64, cause error) error {
-	if errors.Is(cause, fs.ErrClosed) {
-		return cause
-	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.count++
-	place := badPlace{l, off / l.objectSize}
-	known, again := b.places[place]
-	switch {
-	case again:
-		b.places[place] = badRange{min(off, known.from), max(off+length, known.to), known.cause}
-	case len(b.places) < unreadableMax:
-		if b.places == nil {
-			b.places = make(map[badPlace]badRange)
-		}
-		b.places[place] = badRange{off, off + length, cause}
-	}
-	return cause
-}
-
 // ReadErrors returns how many reads of this copy's files have failed since it was opened.
-func (r *Replica) ReadErrors() uint64 {
+func (r *Reader) ReadErrors() uint64 {
 	r.bad.mu.Lock()
 	defer r.bad.mu.Unlock()
 	return r.bad.count
@@ -69,19 +22,19 @@ func (r *Replica) ReadErrors() uint64 {
 
 // Unreadable returns the places that could not be read when that was last tried, by image: the
 // first ones, if there are many.
-func (r *Replica) Unreadable() []Unreadable {
+func (r *Reader) Unreadable() []Unreadable {
 	r.bad.mu.Lock()
 	places := make(map[badPlace]badRange, len(r.bad.places))
 	for place, bad := range r.bad.places {
 		places[place] = bad
 	}
 	r.bad.mu.Unlock()
-	r.mu.RLock()
-	defer r.mu.RUnlock()
+	r.core.mu.RLock()
+	defer r.core.mu.RUnlock()
 	var all []Unreadable
 	for place, bad := range places {
 		u := Unreadable{Offset: bad.from, Length: bad.to - bad.from, Cause: bad.cause.Error()}
-		if img := r.images[place.layer.owner]; img != nil {
+		if img := r.catalogue.images[place.layer.owner]; img != nil {
 			u.Image = img.names[0]
 		}
 		all = append(all, u)
@@ -94,7 +47,7 @@ func (r *Replica) Unreadable() []Unreadable {
 
 // ReadAgain tries again what could not be read, and forgets what can be now, or is not needed
 // any more. It holds nobody up: a failing disk may take long to say so.
-func (r *Replica) ReadAgain() {
+func (r *Reader) ReadAgain() {
 	r.bad.mu.Lock()
 	places := make([]badPlace, 0, len(r.bad.places))
 	for place := range r.bad.places {
@@ -111,7 +64,7 @@ func (r *Replica) ReadAgain() {
 }
 
 // readable reports whether all that an object has in a layer can be read.
-func (r *Replica) readable(p badPlace) bool {
+func (r *Reader) readable(p badPlace) bool {
 	base, blocks := p.index*p.layer.objectSize, p.layer.objectSize/BlockSize
 	var needed *bitmap
 	there, _ := r.withObject(p.layer.id, p.index, func(l *layer, o *object) error { // fails only where f does

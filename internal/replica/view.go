@@ -9,20 +9,6 @@ import (
 	"tidemark/internal/fault"
 )
 
-// View names content that can be read: that of an image, or of one of its snapshots.
-type View struct {
-	Image    events.ImageID    `json:"image"`
-	Snapshot events.SnapshotID `json:"snapshot"` // 0: what the image holds now
-}
-
-// String names the view in an error.
-func (v View) String() string {
-	if v.Snapshot == 0 {
-		return fmt.Sprintf("image %d", v.Image)
-	}
-	return fmt.Sprintf("snapshot %d of image %d", v.Snapshot, v.Image)
-}
-
 // ObjectDigest is an object as a view shows it at one moment.
 type ObjectDigest struct {
 	Version events.Position `json:"version"`
@@ -40,13 +26,13 @@ type ObjectDigest struct {
 // Digest returns the digests of an object as a view shows it, and its version, both of one
 // moment: what was applied, never what is only staged. An object behind the view's end has
 // version 0 and reads as zeroes. A view that is not there is [ErrNotFound]. What was said of
-// crashes at [Replica.CopyObject] holds here too.
-func (r *Replica) Digest(v View, index uint64) (ObjectDigest, error) {
-	out := ObjectDigest{AtLeast: r.Applied().Position}
+// crashes at [Reader.CopyObject] holds here too.
+func (r *Reader) Digest(v View, index uint64) (ObjectDigest, error) {
+	out := ObjectDigest{AtLeast: r.progress.appliedNow().Position}
 	err := r.withView(v, index, func(l *layer) error {
-		r.mu.RLock()
-		out.AtMost = r.begun
-		r.mu.RUnlock()
+		r.core.mu.RLock()
+		out.AtMost = r.progress.begun
+		r.core.mu.RUnlock()
 		return l.digest(index, &out)
 	})
 	if err != nil {
@@ -57,8 +43,8 @@ func (r *Replica) Digest(v View, index uint64) (ObjectDigest, error) {
 
 // withView calls f with the uppermost layer of a view, of which an object does not change
 // meanwhile.
-func (r *Replica) withView(v View, index uint64, f func(l *layer) error) error {
-	img, snapshot, err := r.view(v)
+func (r *Reader) withView(v View, index uint64, f func(l *layer) error) error {
+	img, snapshot, err := r.catalogue.view(v)
 	if err != nil {
 		return err
 	}
@@ -71,28 +57,9 @@ func (r *Replica) withView(v View, index uint64, f func(l *layer) error) error {
 	if err := img.checkRange(0, 0); err != nil {
 		return err
 	}
-	r.chain.RLock()
-	defer r.chain.RUnlock()
+	r.core.chain.RLock()
+	defer r.core.chain.RUnlock()
 	return f(img.active)
-}
-
-// view finds what a view names; snapshot is nil for an image's own content.
-func (r *Replica) view(v View) (*Image, *Snapshot, error) {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	img := r.images[v.Image]
-	if img == nil {
-		return nil, nil, fault.New(fault.NotFound, "%v: %w", v, ErrNotFound)
-	}
-	if v.Snapshot == 0 {
-		return img, nil, nil
-	}
-	for _, s := range img.snapshots {
-		if s.id == v.Snapshot {
-			return img, s, nil
-		}
-	}
-	return nil, nil, fault.New(fault.NotFound, "%v: %w", v, ErrNotFound)
 }
 
 // digestRoom is how many bytes of content are read at a time for its digests.
@@ -169,13 +136,13 @@ func (d *ObjectDigest) Unread() []uint64 {
 
 // ReadBlocks returns the content of an object's blocks, of which wanted has a bit each, as a
 // view shows them, and the object's version, both of one moment. Bounds and errors are those
-// of [Replica.Digest]; blocks that no object of the view has are [fault.Usage].
-func (r *Replica) ReadBlocks(v View, index uint64, wanted []uint64) (ObjectCopy, error) {
-	out := ObjectCopy{AtLeast: r.Applied().Position, Blocks: wanted}
+// of [Reader.Digest]; blocks that no object of the view has are [fault.Usage].
+func (r *Reader) ReadBlocks(v View, index uint64, wanted []uint64) (ObjectCopy, error) {
+	out := ObjectCopy{AtLeast: r.progress.appliedNow().Position, Blocks: wanted}
 	err := r.withView(v, index, func(l *layer) error {
-		r.mu.RLock()
-		out.AtMost = r.begun
-		r.mu.RUnlock()
+		r.core.mu.RLock()
+		out.AtMost = r.progress.begun
+		r.core.mu.RUnlock()
 		which := checkedBitmap(wanted, l.objects.full)
 		if which == nil || index >= l.objects.count {
 			return fault.New(fault.Usage, "it has no such blocks")
@@ -198,7 +165,7 @@ func (r *Replica) ReadBlocks(v View, index uint64, wanted []uint64) (ObjectCopy,
 // the layers that the view shows; ok is false when there is none. The others read as zeroes,
 // whatever version a clone or a rollback has given them, and cost nothing. One that comes to be
 // meanwhile may be missed. A view that is not there is [ErrNotFound].
-func (r *Replica) NextObject(v View, index uint64) (next uint64, ok bool, err error) {
+func (r *Reader) NextObject(v View, index uint64) (next uint64, ok bool, err error) {
 	for end := false; !end && !ok && err == nil; {
 		err = r.withView(v, index, func(l *layer) error {
 			next, ok = index, l.everChanged(index)

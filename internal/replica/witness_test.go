@@ -156,7 +156,7 @@ func withNoise(t *testing.T) (j *journal, source, follower *Replica) {
 // spoil changes a byte of a block in the file of the layer that a view reads it from.
 func spoil(t *testing.T, r *Replica, v View, index, block uint64) {
 	t.Helper()
-	err := r.withView(v, index, func(l *layer) error {
+	err := r.reader.withView(v, index, func(l *layer) error {
 		at := l.layerOf(index, block)
 		if at == nil {
 			t.Fatal("the block lies nowhere")

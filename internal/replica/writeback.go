@@ -21,12 +21,13 @@ const (
 
 // writeBack writes back what was changed since the last checkpoint, but for what is changed
 // meanwhile. checkpointing is held.
-func (r *Replica) writeBack() error {
+func (cp *checkpointer) writeBack() error {
 	for range writebackPasses {
 		begun := time.Now()
-		for _, c := range r.unwritten() {
+		for _, c := range cp.unwritten() {
 			if err := c.writeBack(); err != nil {
-				return r.fail(fmt.Errorf("checkpoint: layer %d: %w", c.layer.id, r.noteUnsaved(c.layer.number, r.Applied().Position, err)))
+				err = cp.failed.noteUnsaved(c.layer.number, cp.progress.appliedNow().Position, err)
+				return cp.core.fail(fmt.Errorf("checkpoint: layer %d: %w", c.layer.id, err))
 			}
 		}
 		if time.Since(begun) < writebackEnough {
@@ -44,12 +45,12 @@ type dirtyLayer struct {
 }
 
 // unwritten returns what differs from the metadata, and so perhaps from the disk.
-func (r *Replica) unwritten() []dirtyLayer {
-	r.applying.Lock()
-	defer r.applying.Unlock()
+func (cp *checkpointer) unwritten() []dirtyLayer {
+	cp.core.applying.Lock()
+	defer cp.core.applying.Unlock()
 	var out []dirtyLayer
-	for _, l := range r.layers {
-		if !l.unsynced || len(l.changed) == 0 || r.usable() != nil {
+	for _, l := range cp.layers.byID {
+		if !l.unsynced || len(l.changed) == 0 || cp.core.usable() != nil {
 			continue
 		}
 		d := dirtyLayer{layer: l, objects: slices.Clone(l.changed), piece: l.objectSize}

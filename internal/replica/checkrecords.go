@@ -1,8 +1,10 @@
 package replica
 
 import (
-	"cmp"
+	"encoding/binary"
 	"slices"
+
+	"go.etcd.io/bbolt"
 
 	"tidemark/events"
 )
@@ -154,30 +156,43 @@ func (rs *records) checkParents() error {
 	return nil
 }
 
-// arrange makes images and snapshots as checked records describe them. The layers are
-// there already.
-func (r *Replica) arrange(rs *records) {
-	for _, record := range rs.images {
-		img := r.newImage(record.ID, record.ObjectSize, record.Size, record.Version)
-		r.addImage(img, r.layers[record.Layer], attributes{
-			names: append([]string{record.Name}, record.Links...), features: record.Features,
-			metadata: record.Metadata, limit: record.SnapshotLimit,
-		})
+// readRecords reads images, snapshots and layers, and what else is known of the layers here.
+func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err error) {
+	rs.next.image, rs.next.snapshot, rs.next.layer = s.nextImage, s.nextSnapshot, s.nextLayer
+	err = each(tx, bucketImages, 4, s.images, func(key []byte, d *decoder) error {
+		record := d.image()
+		rs.images = append(rs.images, record)
+		return misplaced(d, key, uint32(record.ID))
+	})
+	if err != nil {
+		return rs, nil, err
 	}
-	slices.SortFunc(rs.snapshots, func(a, b SnapshotRecord) int { return cmp.Compare(a.ID, b.ID) })
-	for _, record := range rs.snapshots {
-		img := r.images[record.Image]
-		s := &Snapshot{
-			image: img, id: record.ID, name: record.Name, size: record.Size, position: record.Position, created: record.Created,
-			protected: record.Protected, group: record.Group, layer: r.layers[record.Layer],
-			removed: make(chan struct{}), stale: true,
+	err = each(tx, bucketSnapshots, 4, s.snapshots, func(key []byte, d *decoder) error {
+		record := d.snapshot()
+		rs.snapshots = append(rs.snapshots, record)
+		return misplaced(d, key, uint32(record.ID))
+	})
+	if err != nil {
+		return rs, nil, err
+	}
+	taken := make(map[uint32]bool)
+	err = each(tx, bucketLayers, 4, s.layers, func(key []byte, d *decoder) error {
+		record := d.layer()
+		if !d.failed && (record.number >= s.nextFile || taken[record.number]) {
+			return corrupt("layer %d in the metadata has the file %d", record.ID, record.number)
 		}
-		r.snapshots[s.id] = s
-		img.snapshots = append(img.snapshots, s)
+		taken[record.number] = true
+		rs.layers, layers = append(rs.layers, record.LayerRecord), append(layers, record)
+		return misplaced(d, key, uint32(record.ID))
+	})
+	return rs, layers, err
+}
+
+// misplaced returns an error for a record that lies under another's key. Of one that could
+// not be read each says so.
+func misplaced(d *decoder, key []byte, id uint32) error {
+	if !d.failed && id != binary.BigEndian.Uint32(key) {
+		return corrupt("record %d in the metadata lies under %x", id, key)
 	}
-	for _, record := range rs.images {
-		if record.Parent != 0 {
-			r.images[record.ID].parent = r.snapshots[record.Parent]
-		}
-	}
+	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 
+	"tidemark/internal/fault"
 	"tidemark/internal/vfs"
 )
 
@@ -26,6 +27,10 @@ const (
 // metadata cannot: they may be a backup that is older than the file.
 type layerFiles struct {
 	vfs.FS
+	dir    string   // of the replica
+	next   uint32   // number of the next file; guarded by core.applying
+	strays []string // see [Replica.Strays]; never changed once opened
+
 	mu    sync.Mutex
 	fresh []string // marks; guarded by mu
 }
@@ -56,16 +61,16 @@ func (f *layerFiles) take() []string {
 
 // settle makes the names of new files durable, and takes their marks away: it comes before the
 // metadata name them.
-func (r *Replica) settle(fresh []string) error {
+func (f *layerFiles) settle(fresh []string) error {
 	if len(fresh) == 0 {
 		return nil
 	}
 	for _, mark := range fresh {
-		if err := r.fs.Remove(mark); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := f.Remove(mark); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("settle a new file of a layer: %w", err)
 		}
 	}
-	if err := r.fs.SyncDir(filepath.Join(r.dir, layersFolder)); err != nil {
+	if err := f.SyncDir(filepath.Join(f.dir, layersFolder)); err != nil {
 		return fmt.Errorf("sync the names of layers: %w", err)
 	}
 	return nil
@@ -99,79 +104,93 @@ func (f folder) leftover(name string) bool {
 	return number > 0 && number < f.next && !f.known[strconv.FormatUint(uint64(number), 10)+layerSuffix]
 }
 
-// tidyFiles removes the files that are left over from a crash, and puts aside what else the
+// tidy removes the files that are left over from a crash, and puts aside what else the
 // metadata do not name. No new file gets the number of one that is aside.
-func (r *Replica) tidyFiles() error {
-	dir := filepath.Join(r.dir, layersFolder)
-	names, err := r.fs.ReadDir(dir)
+func (f *layerFiles) tidy(layers map[LayerID]*layer) error {
+	dir := filepath.Join(f.dir, layersFolder)
+	names, err := f.ReadDir(dir)
 	if err != nil {
 		return fmt.Errorf("list layers: %w", err)
 	}
-	f := folder{names: names, known: make(map[string]bool, len(r.layers)), next: r.nextFile}
-	for _, l := range r.layers {
+	found := folder{names: names, known: make(map[string]bool, len(layers)), next: f.next}
+	for _, l := range layers {
 		for _, name := range l.file.Names() {
-			f.known[filepath.Base(name)] = true
+			found.known[filepath.Base(name)] = true
 		}
 	}
 	var marks []string
 	for _, name := range names {
 		switch {
-		case f.known[name]:
+		case found.known[name]:
 		case strings.HasSuffix(name, freshSuffix):
 			marks = append(marks, name) // they go last: without one its file would be kept
 		case strings.HasSuffix(name, straySuffix):
-			r.strays = append(r.strays, name)
-		case f.leftover(name):
-			err = r.fs.Remove(filepath.Join(dir, name))
+			f.strays = append(f.strays, name)
+		case found.leftover(name):
+			err = f.Remove(filepath.Join(dir, name))
 		default:
-			err = r.putAside(filepath.Join(dir, name))
-			r.strays = append(r.strays, name+straySuffix)
+			err = f.putAside(filepath.Join(dir, name))
+			f.strays = append(f.strays, name+straySuffix)
 		}
 		if err != nil {
 			return fmt.Errorf("tidy the files of layers: %w", err)
 		}
 	}
 	for _, name := range marks {
-		if err := r.fs.Remove(filepath.Join(dir, name)); err != nil {
+		if err := f.Remove(filepath.Join(dir, name)); err != nil {
 			return fmt.Errorf("tidy the files of layers: %w", err)
 		}
 	}
-	for _, name := range r.strays {
-		r.nextFile = max(r.nextFile, fileNumber(name)+1)
+	for _, name := range f.strays {
+		f.next = max(f.next, fileNumber(name)+1)
 	}
 	return nil
 }
 
 // putAside gives a file the name of a stray. One that has that name gives way: the newest is
 // the one that is taken back.
-func (r *Replica) putAside(path string) error {
+func (f *layerFiles) putAside(path string) error {
 	aside := path + straySuffix
-	there, err := r.fs.Exists(aside)
+	there, err := f.Exists(aside)
 	if err == nil && there {
-		err = r.putAside(aside)
+		err = f.putAside(aside)
 	}
 	if err != nil {
 		return err
 	}
-	return r.fs.Rename(path, aside)
+	return f.Rename(path, aside)
 }
 
-// openFile opens the file of a layer. What of it was put aside, because the metadata were
+// openLarge opens the file of a layer. What of it was put aside, because the metadata were
 // older for a while, is taken back.
-func (r *Replica) openFile(record layerRecord) (*vfs.Large, error) {
-	path := layerPath(r.dir, record.number)
-	file, err := vfs.OpenLarge(r.files, path, record.layout)
+func (f *layerFiles) openLarge(record layerRecord) (*vfs.Large, error) {
+	path := layerPath(f.dir, record.number)
+	file, err := vfs.OpenLarge(f, path, record.layout)
 	for missing := (*fs.PathError)(nil); errors.As(err, &missing) && errors.Is(err, fs.ErrNotExist); {
-		if r.fs.Rename(missing.Path+straySuffix, missing.Path) != nil {
+		if f.Rename(missing.Path+straySuffix, missing.Path) != nil {
 			break
 		}
-		file, err = vfs.OpenLarge(r.files, path, record.layout)
+		file, err = vfs.OpenLarge(f, path, record.layout)
 	}
 	return file, err
 }
 
-// Strays returns the names of files in the layers' folder that the metadata do not know, and
-// that may yet be the newest data of images: the metadata are older than they, or power was
-// lost in the moment before a checkpoint named them. They are kept until somebody deletes
-// them, or puts the metadata back that name them.
-func (r *Replica) Strays() []string { return slices.Clone(r.strays) }
+// bury removes the files of layers that are committed as forgotten. What cannot be
+// removed now is no layer's any more, and goes when the replica is opened.
+func (f *layerFiles) bury(doomed []*layer) {
+	for _, l := range doomed {
+		_ = l.file.Close()
+		for _, name := range l.file.Names() {
+			_ = f.Remove(name)
+		}
+	}
+}
+
+// checkLargest reports whether the filesystem could hold an image of a size if it were full of
+// data. An entry is not checked by it: other copies may have what this one cannot.
+func (f *layerFiles) checkLargest(size uint64) error {
+	if err := vfs.CheckLarge(f.FS, f.dir, size); err != nil {
+		return fault.New(fault.NoSpace, "an image of %d bytes: %w", size, err)
+	}
+	return nil
+}

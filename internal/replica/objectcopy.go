@@ -1,5 +1,53 @@
 package replica
 
+import (
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/fault"
+)
+
+// ObjectCopy is one object's content and version.
+type ObjectCopy struct {
+	Version events.Position `json:"version"`
+	// AtLeast and AtMost bound the entries in the content: all up to AtLeast, none
+	// behind AtMost.
+	AtLeast events.Position `json:"at_least"`
+	AtMost  events.Position `json:"at_most"`
+	// Blocks has a bit for each block of [BlockSize] bytes, the lowest of the first
+	// word being the first, and set when it is allocated. Nil: none is.
+	Blocks []uint64 `json:"blocks"`
+	// Hidden has a bit, like Blocks, for each block that reads as zeroes whatever the
+	// layer below holds. Nil: none does.
+	Hidden []uint64 `json:"hidden"`
+	// Data holds the allocated blocks one behind the other, but those in Same.
+	Data []byte `json:"data"`
+	// Same has a bit, like Blocks, for each block that was left out because whoever asked
+	// has it: see [ObjectCopy.LeaveOut]. Nil: none was.
+	Same []uint64 `json:"same,omitempty"`
+}
+
+// check returns the copy's bitmaps.
+func (c *ObjectCopy) check(start events.Position, full *bitmap) (blocks, hidden *bitmap, err error) {
+	if c.AtLeast < start {
+		return nil, nil, fault.New(fault.NotReady, "copy of %v, sync from %v: %w", c.AtLeast, start, ErrStale)
+	}
+	blocks, hidden = copiedBitmap(c.Blocks, full), copiedBitmap(c.Hidden, full)
+	if blocks == nil || hidden == nil || c.Same != nil || blocks.meets(hidden) || blocks.count*BlockSize != len(c.Data) ||
+		c.Version == 0 && blocks.count+hidden.count > 0 || max(c.Version, c.AtLeast) > c.AtMost {
+		return nil, nil, corrupt("a copy with %d bytes contradicts itself", len(c.Data))
+	}
+	return blocks, hidden, nil
+}
+
+// copiedBitmap returns the bitmap that a copy carries, nil when it cannot be.
+func copiedBitmap(words []uint64, full *bitmap) *bitmap {
+	if words == nil {
+		return &bitmap{words: make([]uint64, len(full.words))}
+	}
+	return checkedBitmap(slices.Clone(words), full)
+}
+
 // DigestSize is the length of a [Digest] in bytes.
 const DigestSize = len(Digest{})
 
