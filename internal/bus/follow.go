@@ -347,6 +347,20 @@ func streamError(err error) error {
 	return err
 }
 
+// Newest gives f the newest fact of each subject that matches filter, and returns.
+func (b *Bus) Newest(ctx context.Context, stream, filter string, f func(events.Fact)) error {
+	watching, enough := context.WithCancel(ctx)
+	defer enough()
+	err := b.Watch(watching, stream, filter, enough, func(_ uint64, fact events.Fact) error {
+		f(fact)
+		return nil
+	})
+	if watching.Err() == nil {
+		return err
+	}
+	return ctx.Err()
+}
+
 // Watch gives f the newest fact of each subject that matches filter, with its sequence,
 // and then every new one, until ctx ends. caughtUp is called once, when f has seen all that was there at the
 // start. It is for streams that keep the last message of a subject, whose sequences are

@@ -12,7 +12,7 @@ import (
 // What is to be looked at in a while does not wait for as long again as the clock is set back.
 func TestWakesAfterTheClockWasSetBack(t *testing.T) {
 	const hour = events.Instant(time.Hour)
-	s := &Service{state: NewState(), stale: map[events.DirectoryID]bool{}, wakes: map[events.DirectoryID]events.Instant{"d": 100*hour + 30}}
+	s := &Service{ledger: &ledger{state: NewState()}, stale: map[events.DirectoryID]bool{}, wakes: map[events.DirectoryID]events.Instant{"d": 100*hour + 30}}
 	if due, next := s.due(100 * hour); len(due) != 0 || next != 100*hour+30 {
 		t.Fatalf("due before its time: %v, next %d", due, next)
 	}
@@ -39,15 +39,15 @@ func TestProposalsAndClocks(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := &Service{
-				state: NewState(), stale: map[events.DirectoryID]bool{}, folded: map[string]uint64{}, changed: make(chan struct{}),
+				ledger: &ledger{state: NewState()}, stale: map[events.DirectoryID]bool{},
 				ready: make(chan struct{}), work: make(chan struct{}, 1),
 			}
 			if c.serving {
 				close(s.ready)
 			}
-			s.apply(events.StreamPools, 1, &events.PoolCreated{Pool: "p"})
-			s.apply(events.StreamDirectories, 1, &events.DirectoryTracked{Directory: "d", Pool: "p", Path: "/"})
-			s.apply(events.StreamDirectories, 2, &events.PromotionProposed{Directory: "d", Pool: "p", At: now() - events.Instant(c.age)})
+			s.apply(1, &events.PoolCreated{Pool: "p"})
+			s.apply(1, &events.DirectoryTracked{Directory: "d", Pool: "p", Path: "/"})
+			s.apply(2, &events.PromotionProposed{Directory: "d", Pool: "p", At: now() - events.Instant(c.age)})
 			proposes := func() bool {
 				s.mu.Lock()
 				defer s.mu.Unlock()

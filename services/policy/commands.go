@@ -18,10 +18,7 @@ func (s *Service) change(ctx context.Context, what, stream string, check func() 
 	if err := s.current(ctx); err != nil {
 		return 0, err
 	}
-	seq, err := s.commit(ctx, func() (string, events.Fact, error) {
-		f, err := check()
-		return stream, f, err
-	})
+	seq, err := s.commit(ctx, stream, check)
 	if err != nil {
 		if code := codeOf(err); code == fault.Internal || code == fault.NoSpace || code == fault.Timeout {
 			return 0, fault.New(code, "%s: %w", what, err)

@@ -57,12 +57,12 @@ func (s *Service) propose(ctx context.Context, name events.DirectoryName) (id ev
 func (s *Service) withdraw(ctx context.Context, id events.DirectoryID, seq uint64) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTime)
 	defer cancel()
-	_, err := s.commit(ctx, func() (string, events.Fact, error) {
+	_, err := s.commit(ctx, events.StreamDirectories, func() (events.Fact, error) {
 		d := s.state.Directories[id]
 		if d == nil || d.Proposal.Sequence != seq {
-			return events.StreamDirectories, nil, nil
+			return nil, nil
 		}
-		return events.StreamDirectories, &events.PromotionWithdrawn{Directory: id, Pool: d.Name.Pool, At: now()}, nil
+		return &events.PromotionWithdrawn{Directory: id, Pool: d.Name.Pool, At: now()}, nil
 	})
 	if err != nil {
 		s.log.Warn("proposed promotion not withdrawn: it ends by itself", "directory", id, "error", err)

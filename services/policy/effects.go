@@ -56,7 +56,7 @@ func (s *Service) steer(ctx context.Context) {
 func (s *Service) round(ctx context.Context, due []events.DirectoryID) {
 	reading, cancel := context.WithTimeout(ctx, catchUpTime)
 	defer cancel()
-	if err := s.catchUp(reading, events.StreamInstances, events.StreamDirectories, events.StreamNotifications); err != nil {
+	if err := s.fold.CatchUp(reading, events.StreamInstances, events.StreamDirectories, events.StreamNotifications); err != nil {
 		if ctx.Err() == nil {
 			s.retry(due, fmt.Errorf("read the state of the site: %w", err))
 		}
@@ -112,48 +112,13 @@ func earlier(a, b events.Instant) events.Instant {
 	return a
 }
 
-// planned is what is to be published in one stream, and what it is about.
-type planned struct {
-	stream string
-	last   uint64 // of the stream, as it was decided
-	about  []events.DirectoryID
-	facts  []events.Fact
-}
-
 // step looks at directories, and publishes what the table says of them. What it publishes
 // makes a directory stale again, so that the next step follows.
 func (s *Service) step(ctx context.Context, ids []events.DirectoryID) {
 	ids, fenced := s.fenceAll(ctx, ids)
-	select {
-	case <-s.publishing:
-		defer func() { s.publishing <- struct{}{} }()
-	case <-ctx.Done():
-		return
-	}
-	plans, err := s.plan(ids, fenced)
-	if err != nil {
+	err := s.fold.CommitAll(ctx, func() ([]bus.Batch, error) { return s.plan(ids, fenced) })
+	if err != nil && ctx.Err() == nil {
 		s.retry(ids, err)
-		return
-	}
-	for _, p := range plans {
-		stored, err := s.bus.PublishAll(ctx, p.stream, p.last, p.facts) // the commit point
-		for _, f := range p.facts[:stored] {
-			s.metrics.published.WithLabelValues(f.Kind()).Inc()
-		}
-		seen := p.last + uint64(stored)
-		switch {
-		case ctx.Err() != nil:
-			return
-		case errors.Is(err, bus.ErrOvertaken):
-			s.metrics.overtaken.Inc()
-			seen++ // of whoever was faster
-			s.again(p.about[stored:])
-		case err != nil:
-			s.retry(p.about[stored:], err)
-		}
-		if s.await(ctx, func() bool { return s.folded[p.stream] >= seen }) != nil {
-			return
-		}
 	}
 }
 
@@ -191,11 +156,10 @@ func (s *Service) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]eve
 }
 
 // plan decides about directories, one after the other, on the newest state. fenced says which
-// fences stand.
-func (s *Service) plan(ids []events.DirectoryID, fenced map[events.DirectoryID]uint64) ([]*planned, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	var plans []*planned
+// fences stand. It is called under the lock.
+func (s *Service) plan(ids []events.DirectoryID, fenced map[events.DirectoryID]uint64) ([]bus.Batch, error) {
+	var batches []bus.Batch
+	about := map[string][]events.DirectoryID{} // the directory of each fact, by stream
 	state, at := s.state.plan(), now()
 	for _, id := range ids {
 		if s.stale[id] {
@@ -220,15 +184,26 @@ func (s *Service) plan(ids []events.DirectoryID, fenced map[events.DirectoryID]u
 		}
 		state.anticipate(d.Fact)
 		s.log.Debug("decided", "directory", id, "rule", d.Rule, "fact", d.Fact.Kind())
-		i := slices.IndexFunc(plans, func(p *planned) bool { return p.stream == d.Stream })
+		i := slices.IndexFunc(batches, func(b bus.Batch) bool { return b.Stream == d.Stream })
 		if i < 0 {
-			i = len(plans)
-			plans = append(plans, &planned{stream: d.Stream, last: s.folded[d.Stream]})
+			i = len(batches)
+			stream := d.Stream
+			batches = append(batches, bus.Batch{Stream: stream, Done: func(stored int, err error) { s.unpublished(about[stream][stored:], err) }})
 		}
-		plans[i].about = append(plans[i].about, id)
-		plans[i].facts = append(plans[i].facts, d.Fact)
+		about[d.Stream] = append(about[d.Stream], id)
+		batches[i].Facts = append(batches[i].Facts, d.Fact)
 	}
-	return plans, nil
+	return batches, nil
+}
+
+// unpublished looks again at the directories whose facts err kept out of the log.
+func (s *Service) unpublished(ids []events.DirectoryID, err error) {
+	switch {
+	case errors.Is(err, bus.ErrOvertaken):
+		s.again(ids)
+	case err != nil:
+		s.retry(ids, err)
+	}
 }
 
 // again looks at directories again at once: another writer was faster.

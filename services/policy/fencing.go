@@ -72,7 +72,7 @@ func (s *Service) fenceFirst(ctx context.Context, id events.DirectoryID) (uint64
 // The streams are caught up with first: who let go in order since is not fenced, because the
 // fence would also hit its successor in the same epoch.
 func (s *Service) fence(ctx context.Context, f *events.DirectoryFenced) (needed bool, err error) {
-	if err := s.catchUp(ctx, events.StreamInstances, events.StreamNotifications); err != nil {
+	if err := s.fold.CatchUp(ctx, events.StreamInstances, events.StreamNotifications); err != nil {
 		return false, fmt.Errorf("fence epoch %d of %s: %w", f.Epoch, f.Directory, err)
 	}
 	if !s.stillUnfenced(f) {

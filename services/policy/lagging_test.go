@@ -55,30 +55,35 @@ func TestPromotionIsShownByALaggingPolicy(t *testing.T) {
 	}
 }
 
+// apply takes a fact as if a stream had brought it.
+func (s *Service) apply(seq uint64, fact events.Fact) {
+	s.state.Evolve(seq, fact)
+	s.observe(seq, fact)
+}
+
 // laggingPolicy stores facts and returns a policy that has folded them, but for those of one
 // stream from an index on. That stream's reader goes on when the policy asks where the stream ends.
 func laggingPolicy(t *testing.T, facts []events.Fact, lagging string, from int) *Service {
 	site := sitetest.Start(t, "west")
 	p := New(Deps{Bus: site.Bus, Node: site.Node, Log: slog.New(slog.DiscardHandler)})
+	folded := map[string]uint64{}
 	for i, f := range facts {
 		seq, err := site.Bus.Publish(t.Context(), streamOf(f), f)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if i < from || streamOf(f) != lagging {
-			p.apply(streamOf(f), seq, f)
+			p.apply(seq, f)
+			folded[streamOf(f)] = seq
 		}
 	}
 	asked := overhear(t, site.Bus, "$JS.API.STREAM.INFO."+lagging)
 	for _, stream := range streams() {
-		p.mu.Lock()
-		next := p.folded[stream] + 1
-		p.mu.Unlock()
 		sitetest.Run(t, func(ctx context.Context) error {
 			if stream == lagging {
 				_, _ = asked.NextMsgWithContext(ctx) // or the test has ended
 			}
-			return p.follow(ctx, stream, next)
+			return p.fold.Follow(ctx, bus.Source{Stream: stream, From: folded[stream] + 1, Evolve: p.apply})
 		})
 	}
 	return p
@@ -148,10 +153,12 @@ func TestLaggingPolicyAnswersWithWhatWasAcknowledged(t *testing.T) {
 func TestLaggingPolicyLeavesNewFactsToTheNextRound(t *testing.T) {
 	p := laggingPolicy(t, held(t, created()).facts, events.StreamNotifications, 0)
 	due, _ := p.due(now())
-	p.apply(events.StreamDirectories, 3, demote())
+	p.mu.Lock()
+	p.apply(3, demote())
 	if plans, err := p.plan(due, nil); err != nil || len(plans) > 0 {
 		t.Errorf("%d plans, %v", len(plans), err)
 	}
+	p.mu.Unlock()
 	if due, _ = p.due(now()); len(due) != 1 {
 		t.Errorf("due next: %v", due)
 	}

@@ -28,22 +28,24 @@ type oldCopies struct {
 	bytes  uint64
 }
 
-// newMetrics registers the service's metrics; r may be nil.
-func newMetrics(r prometheus.Registerer, count func() counts) *metrics {
+func newMetrics() *metrics {
 	opts := func(name, help string) prometheus.CounterOpts {
 		return prometheus.CounterOpts{Namespace: "tidemark", Subsystem: "policy", Name: name, Help: help}
 	}
-	m := &metrics{
+	return &metrics{
 		published:  prometheus.NewCounterVec(opts("facts_total", "Facts published, by kind."), []string{"kind"}),
 		overtaken:  prometheus.NewCounter(opts("overtaken_total", "Publications that another writer was faster than, and that were decided again.")),
 		unreadable: prometheus.NewCounter(opts("unreadable_total", "Messages of streams that could not be read and were skipped.")),
 		refused:    prometheus.NewCounter(opts("joins_denied_total", "Sites that came with a token and were not let in.")),
 		contacts:   newContacts(),
 	}
+}
+
+// register has r collect the metrics, and call count at any time from here on; r may be nil.
+func (m *metrics) register(r prometheus.Registerer, count func() counts) {
 	if r != nil {
 		r.MustRegister(m.published, m.overtaken, m.unreadable, m.refused, m.contacts, newCounted(count))
 	}
-	return m
 }
 
 // counted is what is counted when it is asked for: a state follows from facts and from the

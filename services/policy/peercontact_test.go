@@ -15,7 +15,8 @@ import (
 // Contact is lost when tries have failed for a while, which is one failure, and comes back once.
 func TestContactIsCounted(t *testing.T) {
 	r := prometheus.NewRegistry()
-	m := newMetrics(r, func() counts { return counts{} })
+	m := newMetrics()
+	m.register(r, func() counts { return counts{} })
 	peer, down, at := events.PeerAdded{Peer: "w", Site: "west"}, errors.New("refused"), time.Unix(1000, 0)
 	for _, step := range []struct {
 		after                time.Duration

@@ -43,16 +43,18 @@ func (s *Service) tendPeers(ctx context.Context) error {
 	var tending sync.WaitGroup
 	defer tending.Wait()
 	for tended := []string{}; ; {
-		s.mu.Lock()
-		sites, seen := s.state.sites(), s.folded[events.StreamPools]
-		s.mu.Unlock()
+		changed := s.fold.Changed(events.StreamPools)
+		var sites []string
+		s.read(func(state *State) { sites = state.sites() })
 		for _, site := range sites {
 			if !slices.Contains(tended, site) {
 				tended = append(tended, site)
 				tending.Go(func() { s.tendPeer(ctx, site) })
 			}
 		}
-		if s.await(ctx, func() bool { return s.folded[events.StreamPools] != seen }) != nil {
+		select {
+		case <-changed:
+		case <-ctx.Done():
 			return nil
 		}
 	}
@@ -99,12 +101,7 @@ func (s *Service) relationTo(site string) relation {
 func (s *Service) awaitNews(ctx context.Context, was relation, patience time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	seen := uint64(0)
-	_ = s.await(ctx, func() bool { // its end is as good as news
-		if s.folded[events.StreamPools] == seen {
-			return false
-		}
-		seen = s.folded[events.StreamPools]
+	_ = s.fold.Await(ctx, events.StreamPools, func() bool { // its end is as good as news
 		return !reflect.DeepEqual(s.state.relation(was.site, now()), was)
 	})
 }

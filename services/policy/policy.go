@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
@@ -35,18 +34,10 @@ type Service struct {
 	log     *slog.Logger
 	metrics *metrics
 	ready   chan struct{}
-	// measured is closed once it is known what directories amount to.
-	measured chan struct{}
 	// work wakes the steering: a directory must be looked at.
 	work chan struct{}
-	// publishing holds a token while nobody publishes: a fact is decided, published and
-	// folded by one goroutine at a time. It is never held while another site is reached.
-	publishing chan struct{}
 
-	mu      sync.Mutex // protects what follows; never held during I/O
-	state   *State
-	folded  map[string]uint64 // last sequence folded, by stream
-	changed chan struct{}     // closed at the next change of state
+	*ledger // its lock protects what follows
 	// stale holds the directories whose decision may have changed, and wakes those that
 	// must be looked at again at a time, in Unix nanoseconds.
 	stale map[events.DirectoryID]bool
@@ -69,29 +60,20 @@ func New(d Deps) *Service {
 	s := &Service{
 		bus: d.Bus, node: d.Node, dialer: d.Dialer, log: d.Log.With("service", "policy"),
 		ready:      make(chan struct{}),
-		measured:   make(chan struct{}),
 		work:       make(chan struct{}, 1),
-		publishing: make(chan struct{}, 1),
-		state:      NewState(),
-		folded:     map[string]uint64{},
-		changed:    make(chan struct{}),
 		stale:      map[events.DirectoryID]bool{},
 		wakes:      map[events.DirectoryID]events.Instant{},
 		unassigned: map[events.DirectoryID]bool{},
 		notes:      turns.NewOutbox(d.Bus, d.Log),
 	}
-	s.metrics = newMetrics(d.Metrics, s.count)
-	s.publishing <- struct{}{}
+	s.metrics = newMetrics()
+	s.ledger = newLedger(d.Bus, s.log, s.metrics)
+	s.metrics.register(d.Metrics, s.count)
 	return s
 }
 
 // Ready is closed once the streams are folded and requests are answered.
 func (s *Service) Ready() <-chan struct{} { return s.ready }
-
-// streams returns what the state is folded from.
-func streams() []string {
-	return []string{events.StreamPools, events.StreamDirectories, events.StreamInstances, events.StreamNotifications}
-}
 
 // Run runs the service until ctx ends, which is no error.
 //
@@ -107,14 +89,7 @@ func (s *Service) Run(ctx context.Context) error {
 		return fmt.Errorf("policy: %w", err)
 	}
 	g, gctx := errgroup.WithContext(ctx)
-	for _, stream := range streams() {
-		from, err := s.begin(gctx, stream)
-		if err != nil {
-			return fmt.Errorf("policy: %w", err)
-		}
-		g.Go(func() error { return s.follow(gctx, stream, from) })
-	}
-	g.Go(func() error { return s.watchMeasures(gctx) })
+	g.Go(func() error { return s.follow(gctx, s.observe) })
 	g.Go(func() error { return s.serve(gctx) })
 	g.Go(func() error { return s.followTrees(gctx) })
 	g.Go(func() error { return s.tendPeers(gctx) })
@@ -126,13 +101,8 @@ func (s *Service) Run(ctx context.Context) error {
 
 // serve answers requests and steers directories, once the state is the log's.
 func (s *Service) serve(ctx context.Context) error {
-	if err := s.catchUp(ctx, streams()...); err != nil {
+	if err := s.fold.Known(ctx); err != nil {
 		return err
-	}
-	select {
-	case <-s.measured:
-	case <-ctx.Done():
-		return nil
 	}
 	stop, err := api.Serve(ctx, s.bus.Conn(), s.log, s.handlers()...)
 	if err != nil {

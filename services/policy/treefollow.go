@@ -208,40 +208,25 @@ func (s *Service) those(offers []offer, hold func(offer, verdict) bool) []offer 
 // addOffers follows directories, each as `mirror add` does, all at a time. It decides again where another writer
 // was faster.
 func (s *Service) addOffers(ctx context.Context, offers []offer) (added int, err error) {
-	select {
-	case <-s.publishing:
-		defer func() { s.publishing <- struct{}{} }()
-	case <-ctx.Done():
-		return 0, ctx.Err()
-	}
 	for {
-		last, facts, err := s.tracking(offers)
+		var facts []events.Fact
+		var refused error
+		done := func(stored int, err error) { added, refused = added+stored, err }
+		err := s.fold.CommitAll(ctx, func() (_ []bus.Batch, err error) {
+			facts, err = s.tracking(offers)
+			return []bus.Batch{{Stream: events.StreamDirectories, Facts: facts, Done: done}}, err
+		})
 		if len(facts) == 0 || err != nil {
 			return added, err
 		}
-		stored, err := s.bus.PublishAll(ctx, events.StreamDirectories, last, facts) // the commit point
-		overtaken := errors.Is(err, bus.ErrOvertaken)
-		added += stored
-		s.metrics.published.WithLabelValues(facts[0].Kind()).Add(float64(stored))
-		seen := last + uint64(stored)
-		if overtaken {
-			s.metrics.overtaken.Inc()
-			seen++ // of whoever was faster
-		}
-		if folded := s.await(ctx, func() bool { return s.folded[events.StreamDirectories] >= seen }); folded != nil {
-			return added, folded
-		}
-		if err != nil && !overtaken {
-			return added, err
+		if refused != nil && !errors.Is(refused, bus.ErrOvertaken) {
+			return added, refused
 		}
 	}
 }
 
-// tracking returns the facts that follow those of some offers which are to be followed, and what they are
-// decided on.
-func (s *Service) tracking(offers []offer) (last uint64, facts []events.Fact, err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// tracking returns the facts that follow those of some offers which are to be followed. It is called under the lock.
+func (s *Service) tracking(offers []offer) (facts []events.Fact, err error) {
 	for _, o := range offers {
 		v := s.state.judge(o)
 		if !v.add {
@@ -249,11 +234,11 @@ func (s *Service) tracking(offers []offer) (last uint64, facts []events.Fact, er
 		}
 		id, err := site.NewID()
 		if err != nil {
-			return 0, nil, err
+			return nil, err
 		}
 		facts = append(facts, &events.DirectoryTracked{
 			Directory: events.DirectoryID(id), Pool: o.name.Pool, Path: o.name.Path, History: v.history, At: now(),
 		})
 	}
-	return s.folded[events.StreamDirectories], facts, nil
+	return facts, nil
 }

@@ -2,7 +2,6 @@ package policy
 
 import (
 	"context"
-	"errors"
 	"slices"
 
 	"tidemark/events"
@@ -38,22 +37,16 @@ func (s *Service) followers(ctx context.Context, pool string) (map[events.Direct
 	for _, peer := range s.peersOf(pool) {
 		names[peer.Peer] = peer.Site
 	}
-	reading, done := context.WithCancel(ctx)
-	defer done()
 	followers := map[events.DirectoryID][]string{}
-	err := s.bus.Watch(reading, events.StreamPositions, events.ClientsSubject("*"), done, func(_ uint64, fact events.Fact) error {
+	err := s.bus.Newest(ctx, events.StreamPositions, events.ClientsSubject("*"), func(fact events.Fact) {
 		f, ok := fact.(*events.PositionCommitted)
 		if !ok || f.Role == events.Master || f.State == events.ClientRemoved || f.State == events.ClientDisconnected {
-			return nil
+			return
 		}
 		if site := names[f.Site]; site != "" && !slices.Contains(followers[f.Directory], site) {
 			followers[f.Directory] = append(followers[f.Directory], site)
 		}
-		return nil
 	})
-	if errors.Is(err, context.Canceled) && ctx.Err() == nil {
-		err = nil
-	}
 	return followers, err
 }
 
