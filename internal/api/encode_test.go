@@ -23,7 +23,7 @@ func TestEncode(t *testing.T) {
 		{nil, errors.New("broken"), `{"error":{"code":"internal","message":"broken"}}`},
 		{func() {}, nil, `{"error":{"code":"internal","message":"json: unsupported type: func()"}}`},
 	} {
-		if got := string(encode(c.reply, c.err)); got != c.want {
+		if got := string(encodeAnswer(c.reply, c.err)); got != c.want {
 			t.Errorf("%T, %v: %s, want %s", c.reply, c.err, got, c.want)
 		}
 	}
@@ -37,6 +37,20 @@ func BenchmarkEncodeDirectories(b *testing.B) {
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		b.SetBytes(int64(len(encode(all, nil))))
+		b.SetBytes(int64(len(encodeAnswer(all, nil))))
+	}
+}
+
+// A null reply is an empty one, and a missing reply is an error.
+func TestDecodeAnswer(t *testing.T) {
+	for data, want := range map[string]int{`{"reply":7}`: 7, `{"reply":null}`: 0, `{"more":1,"reply":7}`: 7} {
+		if got, err := decodeAnswer[int]("test", []byte(data)); err != nil || got != want {
+			t.Errorf("%s: %d, %v", data, got, err)
+		}
+	}
+	for _, data := range []string{``, `{}`, `null`, `7`, `{"reply":"7"}`, `{"reply":7`} {
+		if _, err := decodeAnswer[int]("test", []byte(data)); fault.CodeOf(err) != fault.Corrupt {
+			t.Errorf("%s: %v", data, err)
+		}
 	}
 }

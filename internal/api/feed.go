@@ -62,9 +62,3 @@ type FeedPace struct {
 	Resume []uint32 `json:"resume,omitempty"`
 	End    []uint32 `json:"end,omitempty"`
 }
-
-// PaceSubject returns a new one of [PaceSubjects].
-func PaceSubject() string { return newPace() }
-
-// Answerable reports whether an answer may go to a subject that somebody has named.
-func Answerable(reply string) bool { return answerable(reply) }

@@ -1,9 +1,6 @@
 package api
 
-import (
-	"tidemark/events"
-	"tidemark/internal/fault"
-)
+import "tidemark/events"
 
 // Journal describes a directory's journal: what does not change while it is written.
 type Journal struct {
@@ -130,10 +127,4 @@ type JournalImportReply struct {
 	// Refused says why the entry behind those was not executed, nor any behind it; absent
 	// when all were. Its index in the request is Executed + Ignored.
 	Refused *Refusal `json:"refused,omitempty"`
-}
-
-// Refusal is an error as an answer holds it.
-type Refusal struct {
-	Code    fault.Code `json:"code"`
-	Message string     `json:"message"`
 }

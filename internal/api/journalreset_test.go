@@ -13,10 +13,10 @@ func TestResetIsRefusedWhereNothingIsKept(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := decode[Nothing](JournalReset, asked); fault.CodeOf(err) != fault.Usage {
+	if _, err := decodeRequest[Nothing](JournalReset, asked); fault.CodeOf(err) != fault.Usage {
 		t.Errorf("the first release takes %s: %v", asked, err)
 	}
-	if _, err := decode[JournalResetRequest](JournalReset, []byte("{}")); err != nil {
+	if _, err := decodeRequest[JournalResetRequest](JournalReset, []byte("{}")); err != nil {
 		t.Errorf("what the first release asks: %v", err)
 	}
 }

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"math"
 	"slices"
 	"time"
@@ -112,20 +111,4 @@ func seconds(d time.Duration) *float64 {
 	}
 	s := time.Duration(*v).Seconds()
 	return &s
-}
-
-// Amended returns handlers of which the one for a subject has its reply changed before that is sent: by
-// who knows more of what is described than the one that describes it.
-func Amended[Reply any](handlers []Handler, subject string, amend func(*Reply)) []Handler {
-	i := slices.IndexFunc(handlers, func(h Handler) bool { return h.subject == subject })
-	answer := handlers[i].handle
-	handlers[i].handle = func(ctx context.Context, subject string, body []byte) (any, error) {
-		reply, err := answer(ctx, subject, body)
-		if described, ok := reply.(Reply); ok && err == nil {
-			amend(&described)
-			return described, nil
-		}
-		return reply, err
-	}
-	return handlers
 }

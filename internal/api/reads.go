@@ -17,13 +17,13 @@ const readsHeader = "Tidemark-Reads"
 // readsKey is under what a request's context holds its [Reads].
 type readsKey struct{}
 
-// CallReading is [Call] for a follower, which says what it reads.
-func CallReading[Reply any](ctx context.Context, nc *nats.Conn, subject string, reads events.Revision, request any) (Reply, error) {
+// followerHeader returns the header of a request of [CallReading].
+func followerHeader(ctx context.Context, reads events.Revision) nats.Header {
 	header := nats.Header{readsHeader: {strconv.Itoa(int(reads))}}
 	if lag := LagAllowed(ctx); lag > 0 {
 		header.Set(lagAllowedHeader, lag.String())
 	}
-	return call[Reply](ctx, nc, subject, header, request)
+	return header
 }
 
 // Reads returns what the sender of a request has said that it reads.
@@ -41,4 +41,20 @@ func withReads(ctx context.Context, header nats.Header) context.Context {
 		return ctx
 	}
 	return context.WithValue(ctx, readsKey{}, events.Revision(reads))
+}
+
+// lagAllowedHeader carries [events.PositionCommitted.LagAllowed]; see readsHeader for why it is no field.
+const lagAllowedHeader = "Tidemark-Lag-Allowed"
+
+type lagAllowedKey struct{}
+
+// WithLagAllowed makes [CallReading] say how far the sender may be behind.
+func WithLagAllowed(ctx context.Context, lag time.Duration) context.Context {
+	return context.WithValue(ctx, lagAllowedKey{}, lag)
+}
+
+// LagAllowed returns how far the sender of a request may be behind; zero if it does not say.
+func LagAllowed(ctx context.Context) time.Duration {
+	lag, _ := ctx.Value(lagAllowedKey{}).(time.Duration)
+	return lag
 }

@@ -1,11 +1,6 @@
 package api
 
-import (
-	"context"
-	"time"
-
-	"tidemark/events"
-)
+import "tidemark/events"
 
 // ReplicaState is how a primary sees one of its replicas.
 type ReplicaState string
@@ -61,20 +56,4 @@ type Outage struct {
 type Session struct {
 	Image  string `json:"image"`
 	Client string `json:"client"` // its address
-}
-
-// lagAllowedHeader carries [events.PositionCommitted.LagAllowed]; see readsHeader for why it is no field.
-const lagAllowedHeader = "Tidemark-Lag-Allowed"
-
-type lagAllowedKey struct{}
-
-// WithLagAllowed makes [CallReading] say how far the sender may be behind.
-func WithLagAllowed(ctx context.Context, lag time.Duration) context.Context {
-	return context.WithValue(ctx, lagAllowedKey{}, lag)
-}
-
-// LagAllowed returns how far the sender of a request may be behind; zero if it does not say.
-func LagAllowed(ctx context.Context) time.Duration {
-	lag, _ := ctx.Value(lagAllowedKey{}).(time.Duration)
-	return lag
 }

@@ -2,13 +2,13 @@ package api
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"log/slog"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nuid"
 
 	"tidemark/internal/fault"
 )
@@ -16,6 +16,34 @@ import (
 // requestsMax bounds the requests that one Serve handles at a time; further ones wait
 // in the subscription.
 const requestsMax = 64
+
+// requestTime bounds the handling of one request: a client that waits longer has a
+// timeout of its own, and nobody holds a handler for ever.
+const requestTime = 60 * time.Second
+
+// Serve answers requests until the returned function is called, which waits for the
+// handlers that run. Each request has a goroutine of its own; instances that serve the
+// same subject share the requests.
+func Serve(ctx context.Context, nc *nats.Conn, log *slog.Logger, handlers ...Handler) (stop func(), err error) {
+	s := newServing(ctx, nc, log)
+	for _, h := range handlers {
+		queue := "tidemark"
+		if h.each {
+			queue = nuid.Next() // shared with nobody
+		}
+		sub, err := nc.QueueSubscribe(h.subject, queue, func(msg *nats.Msg) { s.answer(h, msg) })
+		if err != nil {
+			s.stop()
+			return nil, err
+		}
+		s.subscriptions = append(s.subscriptions, sub)
+	}
+	if err := nc.Flush(); err != nil {
+		s.stop()
+		return nil, err
+	}
+	return s.stop, nil
+}
 
 // serving is one call of Serve: its subscriptions and the requests under way.
 type serving struct {
@@ -40,44 +68,41 @@ func newServing(ctx context.Context, nc *nats.Conn, log *slog.Logger) *serving {
 
 // answer starts a request's handler. The subscription's own goroutine waits for a slot.
 func (s *serving) answer(h Handler, msg *nats.Msg) {
-	if !answerable(msg.Reply) {
+	if !Answerable(msg.Reply) {
 		s.log.Warn("request not answered: its reply would go to where facts are", "subject", h.subject)
 		return
 	}
+	r := newResponse(s.nc, msg)
 	slots := s.slots
-	if h.long != nil {
+	if h.long {
 		slots = s.longSlots
 	}
 	select {
 	case slots <- struct{}{}:
 	case <-s.ctx.Done():
-		s.refuseLate(h, msg)
+		s.refuseLate(h, r)
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopped {
-		s.refuseLate(h, msg)
+		s.refuseLate(h, r)
 		return
 	}
 	s.running.Go(func() {
 		defer func() { <-slots }()
-		ctx, cancel := s.bounded(h, msg)
+		ctx, cancel := s.bounded(h, r)
 		defer cancel()
-		if !take(ctx, s.nc, msg) {
-			return
-		}
-		ctx = withReads(withAsker(ctx, msg.Reply), msg.Header)
-		if err := h.respond(ctx, s.nc, msg); err != nil {
+		if err := h.respond(ctx, r); err != nil {
 			s.log.Warn("answer not sent", "subject", h.subject, "error", err)
 		}
 	})
 }
 
 // bounded returns the context of a request. Its cancel is to be called, or it stays until
-// serving ends.
-func (s *serving) bounded(h Handler, msg *nats.Msg) (context.Context, context.CancelFunc) {
-	if h.long != nil || paced(h, msg) {
+// serving ends. The asker of a paced series decides how long that takes.
+func (s *serving) bounded(h Handler, r *response) (context.Context, context.CancelFunc) {
+	if h.long || h.series && r.terms.has(termPaced) {
 		return context.WithCancel(s.ctx)
 	}
 	return context.WithTimeout(s.ctx, requestTime)
@@ -85,74 +110,21 @@ func (s *serving) bounded(h Handler, msg *nats.Msg) (context.Context, context.Ca
 
 // refuseLate answers a request that arrived while serving ended: its sender would wait for
 // an answer that nobody gives. Who waits for its request to be taken asks again by itself.
-func (s *serving) refuseLate(h Handler, msg *nats.Msg) {
-	if msg.Header.Get(takeHeader) != "" {
+func (s *serving) refuseLate(h Handler, r *response) {
+	if r.terms.has(termTake) {
 		return
 	}
 	err := fault.New(fault.NotReady, "who answers %s is stopping, or begins anew", h.subject)
-	if err := msg.Respond(encode(nil, err)); err != nil {
+	if err := r.end(encodeAnswer(nil, err)); err != nil {
 		s.log.Warn("refusal not sent", "subject", h.subject, "error", err)
 	}
 }
 
-// answerable reports whether an answer may go to a subject: not where facts, requests or the
+// Answerable reports whether an answer may go to a subject: not where facts, requests or the
 // server's own commands are. The server lets a user name any subject for the reply, also one
 // that the user may not publish to, and the service may.
-func answerable(reply string) bool {
+func Answerable(reply string) bool {
 	return !strings.HasPrefix(reply, "tidemark.") && !strings.HasPrefix(reply, "$")
-}
-
-// paced reports whether a receiver decides how long a request takes.
-func paced(h Handler, msg *nats.Msg) bool {
-	return h.series != nil && msg.Header.Get(pacedHeader) != ""
-}
-
-func (h Handler) respond(ctx context.Context, nc *nats.Conn, msg *nats.Msg) error {
-	switch {
-	case paced(h, msg):
-		p, err := newPacer(nc, msg)
-		if err != nil {
-			return err
-		}
-		defer p.close()
-		if err := h.series(ctx, msg.Data, func(data []byte) error { return p.send(ctx, data) }); err != nil {
-			return msg.Respond(encode(nil, err))
-		}
-		return nil
-	case h.series != nil:
-		if err := h.series(ctx, msg.Data, msg.Respond); err != nil {
-			return msg.Respond(encode(nil, err))
-		}
-		return nil
-	case h.long != nil:
-		return h.reply(msg, encode(h.telling(ctx, msg)))
-	case msg.Header.Get(partsHeader) != "":
-		return sendParts(msg, encode(h.handle(ctx, msg.Subject, msg.Data)))
-	}
-	return h.reply(msg, encode(h.handle(ctx, msg.Subject, msg.Data)))
-}
-
-func (h Handler) reply(msg *nats.Msg, answer []byte) error {
-	err := msg.Respond(answer)
-	if errors.Is(err, nats.ErrMaxPayload) {
-		err = msg.Respond(encode(nil, fault.New(fault.Internal, "the answer to %s is too large: %w", h.subject, err)))
-	}
-	return err
-}
-
-// encode encodes a reply, or an error, as an envelope. A reply may be large: it is encoded once.
-func encode(reply any, err error) []byte {
-	if err == nil {
-		var out []byte
-		out, err = json.Marshal(struct {
-			Reply any `json:"reply"`
-		}{reply})
-		if err == nil {
-			return out
-		}
-	}
-	out, _ := json.Marshal(envelope{Error: &Refusal{fault.CodeOf(err), err.Error()}}) // strings always encode
-	return out
 }
 
 // stop ends the subscriptions and waits for the handlers that run. What the server has

@@ -1,0 +1,119 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/nats-io/nats.go"
+)
+
+// remindInterval is how long an asker waits in silence before it repeats a request that nobody has taken,
+// or tells the sender of a series that it is still there. Senders of the first release wait 5 s for that.
+const remindInterval = time.Second
+
+// exchange is the asker's end of one request: it receives the frames and says the words.
+type exchange struct {
+	nc      *nats.Conn
+	request *nats.Msg
+	terms   terms
+	inbox   *nats.Subscription
+	begun   bool   // a member was told to execute the request, or has done so untold
+	pace    string // where that member waits for a word; empty if it waits for none
+}
+
+// openExchange sends a request. It states the terms in both forms, since a member of any version may get it.
+func openExchange(nc *nats.Conn, subject string, body []byte, t terms) (*exchange, error) {
+	inbox, err := nc.SubscribeSync(nc.NewInbox())
+	if err != nil {
+		return nil, err
+	}
+	request := &nats.Msg{Subject: subject, Reply: inbox.Subject, Header: nats.Header{}, Data: body}
+	t.announce(request.Header)
+	setLegacyTerms(request.Header, t)
+	x := &exchange{nc: nc, request: request, terms: t, inbox: inbox}
+	if err := nc.PublishMsg(request); err != nil {
+		x.close()
+		return nil, err
+	}
+	return x, nil
+}
+
+func (x *exchange) close() { _ = x.inbox.Unsubscribe() } // fails only with the connection
+
+// untaken reports whether the request still needs a member.
+func (x *exchange) untaken() bool { return x.terms.has(termTake) && !x.begun }
+
+// next returns the next progress, part or end. On the way it tells one member, and never two, to go.
+func (x *exchange) next(ctx context.Context) (frame, error) {
+	for {
+		msg, err := x.receive(ctx)
+		if err != nil {
+			return frame{}, err
+		}
+		f, ok := frameOf(msg)
+		if !ok {
+			f = legacyFrame(msg, x.terms)
+		}
+		switch f.kind {
+		case frameTaken:
+			if x.untaken() {
+				x.begun, x.pace = true, f.pace
+				err = x.say(wordGo)
+			}
+		case frameReturned:
+			if x.pace != "" && x.pace == string(f.data) {
+				x.begun, x.pace = false, ""
+				err = x.nc.PublishMsg(x.request)
+			}
+		case frameProgress, framePart, frameEnd:
+			x.begun, x.pace = true, f.pace
+			return f, nil
+		}
+		if err != nil {
+			return frame{}, err
+		}
+	}
+}
+
+// nextWithin is next with a timeout.
+func (x *exchange) nextWithin(ctx context.Context, timeout time.Duration) (frame, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return x.next(ctx)
+}
+
+// receive waits for a message, and reminds the service meanwhile where the terms call for it.
+func (x *exchange) receive(ctx context.Context) (*nats.Msg, error) {
+	for x.untaken() || x.terms.has(termPaced) {
+		msg, err := receiveWithin(ctx, x.inbox, remindInterval)
+		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
+			return msg, err
+		}
+		if err := x.remind(); err != nil {
+			return nil, err
+		}
+	}
+	return x.inbox.NextMsgWithContext(ctx)
+}
+
+func (x *exchange) remind() error {
+	if x.untaken() {
+		return x.nc.PublishMsg(x.request)
+	}
+	return x.say(wordHold)
+}
+
+func (x *exchange) say(word string) error {
+	if x.pace == "" {
+		return nil
+	}
+	return x.nc.Publish(x.pace, []byte(word))
+}
+
+// receiveWithin waits for a message. The server's notice that nobody listens comes as [nats.ErrNoResponders].
+func receiveWithin(ctx context.Context, sub *nats.Subscription, timeout time.Duration) (*nats.Msg, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return sub.NextMsgWithContext(ctx)
+}

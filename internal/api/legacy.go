@@ -1,0 +1,98 @@
+package api
+
+import (
+	"encoding/json"
+	"slices"
+
+	"github.com/nats-io/nats.go"
+)
+
+// The first release has the same frames in another form. A request has a header for each term,
+// and the kind of a message follows from those terms and from its shape:
+//
+//	taken     an empty message with a reply subject
+//	returned  the pace subject in legacyTakeHeader
+//	progress  {"progress":…}
+//	part      the data; with termParts, behind legacyMore
+//	end       the data; with termParts, behind legacyLast
+//
+// Without terms that leaves the bare answer, which is what a plain NATS request expects.
+const (
+	legacyTakeHeader = "Tidemark-Take"
+	legacyMore       = 'm'
+	legacyLast       = 'e'
+)
+
+type legacyHeader struct {
+	term term
+	name string
+}
+
+func legacyHeaders() [4]legacyHeader {
+	return [...]legacyHeader{
+		{termTake, legacyTakeHeader},
+		{termProgress, "Tidemark-Progress"},
+		{termParts, "Tidemark-Parts"},
+		{termPaced, "Tidemark-Paced"},
+	}
+}
+
+// setLegacyTerms states terms in a request's header.
+func setLegacyTerms(header nats.Header, t terms) {
+	for _, h := range legacyHeaders() {
+		if t.has(h.term) {
+			header.Set(h.name, "yes")
+		}
+	}
+}
+
+// legacyTerms reverses [setLegacyTerms].
+func legacyTerms(header nats.Header) (t terms) {
+	for _, h := range legacyHeaders() {
+		if header.Get(h.name) != "" {
+			t = append(t, h.term)
+		}
+	}
+	return t
+}
+
+// legacyMessage translates a frame for an asker that has not announced the exchange.
+func legacyMessage(f frame, t terms) nats.Msg {
+	data := f.data
+	switch {
+	case f.kind == frameReturned:
+		return nats.Msg{Header: nats.Header{legacyTakeHeader: {string(data)}}}
+	case f.kind == frameProgress:
+		data = slices.Concat([]byte(`{"progress":`), data, []byte(`}`))
+	case f.kind == framePart && t.has(termParts):
+		data = append([]byte{legacyMore}, data...)
+	case f.kind == frameEnd && t.has(termParts):
+		data = append([]byte{legacyLast}, data...)
+	}
+	return nats.Msg{Reply: f.pace, Data: data}
+}
+
+// legacyFrame reverses [legacyMessage]. A service that ignores the terms sends the bare answer, which is an end.
+func legacyFrame(msg *nats.Msg, t terms) frame {
+	data := msg.Data
+	switch {
+	case t.has(termTake) && msg.Header.Get(legacyTakeHeader) != "":
+		return frame{kind: frameReturned, data: []byte(msg.Header.Get(legacyTakeHeader))}
+	case t.has(termTake) && msg.Reply != "":
+		return frame{kind: frameTaken, pace: msg.Reply}
+	case t.has(termParts) && len(data) > 0 && data[0] == legacyMore:
+		return frame{kind: framePart, data: data[1:]}
+	case t.has(termParts) && len(data) > 0 && data[0] == legacyLast:
+		return frame{kind: frameEnd, data: data[1:]}
+	case t.has(termPaced) && AnsweredError(data) == nil:
+		return frame{kind: framePart, pace: msg.Reply, data: data}
+	case t.has(termProgress):
+		var news struct {
+			Progress *json.RawMessage `json:"progress"`
+		}
+		if json.Unmarshal(data, &news) == nil && news.Progress != nil {
+			return frame{kind: frameProgress, data: *news.Progress}
+		}
+	}
+	return frame{kind: frameEnd, data: data}
+}
