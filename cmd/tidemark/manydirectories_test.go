@@ -6,10 +6,14 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/sitetest"
 	"tidemark/internal/sitetest/largesite"
@@ -132,4 +136,60 @@ func TestManyDirectoriesAreTold(t *testing.T) {
 	if err := json.Unmarshal([]byte(out), &whole); err != nil || len(whole.Directories) != directories || len(whole.Attention) != 2 {
 		t.Errorf("status as JSON has %d directories and %d worries (%v)", len(whole.Directories), len(whole.Attention), err)
 	}
+}
+
+// Status sends no request twice, and lists the directories only of a site that is small enough to show them.
+func TestStatusAsksOnce(t *testing.T) {
+	for directories, unasked := range map[int]string{directoriesShown: api.DirectorySummary, directoriesShown + 1: api.DirectoryList} {
+		t.Run(strconv.Itoa(directories), func(t *testing.T) {
+			_, at, _ := largeSite(t, directories, 1)
+			asked := statusRequests(t, at)
+			if asked[api.SiteInfo] == 0 || asked[unasked] > 0 {
+				t.Errorf("asked %v, want %s and not %s", asked, api.SiteInfo, unasked)
+			}
+			for subject, n := range asked {
+				if n > 1 {
+					t.Errorf("%s was asked %d times", subject, n)
+				}
+			}
+		})
+	}
+}
+
+// statusRequests counts by subject the requests that status sends to a site.
+func statusRequests(t *testing.T, at string) map[string]int {
+	t.Helper()
+	const inbox = "_INBOX.counted"
+	s := &client{url: at, options: []nats.Option{nats.CustomInboxPrefix(inbox)}}
+	defer s.close()
+	b, err := s.connect()
+	if err != nil {
+		t.Fatal(err)
+	}
+	// Only subjects that somebody serves: a listener elsewhere would make status wait for an answer.
+	sent := make(chan *nats.Msg, 1000)
+	for _, subject := range []string{
+		api.SiteInfo, api.PoolList, api.PeerContacts, api.DirectoryList, api.DirectorySummary, api.ReportSubjects(events.ServiceReplayer),
+	} {
+		if _, err := b.Conn().ChanSubscribe(subject, sent); err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	defer cancel()
+	if _, err := s.status(ctx, false); err != nil {
+		t.Fatal(err)
+	}
+	if err := b.Conn().FlushWithContext(ctx); err != nil {
+		t.Fatal(err)
+	}
+	asked, seen := map[string]int{}, map[string]bool{}
+	for len(sent) > 0 {
+		// A request that is taken late is repeated with the same reply subject.
+		if msg := <-sent; strings.HasPrefix(msg.Reply, inbox) && !seen[msg.Reply] {
+			seen[msg.Reply] = true
+			asked[msg.Subject]++
+		}
+	}
+	return asked
 }

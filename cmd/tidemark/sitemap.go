@@ -17,13 +17,18 @@ func (s *client) siteMap(ctx context.Context) (overview.Map, error) {
 		return overview.Map{}, err
 	}
 	m, err := overview.AskMap(ctx, b.Conn())
-	if api.Nobody(err) {
-		return s.readMap(ctx, s.policyError(ctx, api.SiteInfo, err))
-	}
 	if err != nil {
-		return m, s.policyError(ctx, api.SiteInfo, err)
+		return s.mapWithoutPolicy(ctx, err)
 	}
 	return m, nil
+}
+
+// mapWithoutPolicy reads the map from the log if err says that no policy service runs. Any other err it explains.
+func (s *client) mapWithoutPolicy(ctx context.Context, err error) (overview.Map, error) {
+	if err = s.policyError(ctx, api.SiteInfo, err); !isNobody(err) {
+		return overview.Map{}, err
+	}
+	return s.readMap(ctx, err)
 }
 
 // readMap reads what policy would answer from the log. Where that cannot be read, nobody

@@ -83,41 +83,33 @@ exits with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown).`, directoriesShown)
 	return cmd
 }
 
-// status asks for the site: for everything, or for what is unusual in it.
+// status asks for the site: for everything, or for what is unusual in it. Its outline tells whether
+// it is so small that everything is shown anyway.
 func (s *client) status(ctx context.Context, everything bool) (siteStatus, error) {
-	if !everything {
-		if status, complete, err := s.briefStatus(ctx); complete && err == nil {
-			return status, nil
-		}
-	}
-	m, err := s.siteMap(ctx)
+	b, err := s.connect()
 	if err != nil {
 		return siteStatus{}, err
+	}
+	m, err := overview.AskOutline(ctx, b.Conn())
+	if err == nil {
+		if !everything && m.DirectoryCount() > directoriesShown {
+			if brief, complete, err := overview.AskBrief(ctx, b.Conn(), m.Site.Instances); complete && err == nil {
+				status := s.statusOf(ctx, m, brief.Lines, brief.Reports)
+				status.brief = true
+				return status, nil
+			}
+		}
+		m.Directories, err = overview.AskDirectories(ctx, b.Conn())
+	}
+	if err != nil {
+		if m, err = s.mapWithoutPolicy(ctx, err); err != nil {
+			return siteStatus{}, err
+		}
 	}
 	lines, reports := s.lines(ctx, m.Directories, m.Site.Instances)
 	status := s.statusOf(ctx, m, lines, reports)
 	status.brief = !everything && len(m.Directories) > directoriesShown
 	return status, nil
-}
-
-// briefStatus asks for what is unusual. It is not complete where everything is to be shown,
-// or has to be looked at.
-func (s *client) briefStatus(ctx context.Context) (status siteStatus, complete bool, err error) {
-	b, err := s.connect()
-	if err != nil {
-		return status, false, err
-	}
-	brief, complete, err := overview.AskBrief(ctx, b.Conn())
-	directories := 0
-	for _, p := range brief.Pools {
-		directories += p.Directories
-	}
-	if err != nil || directories <= directoriesShown {
-		return status, false, err
-	}
-	status = s.statusOf(ctx, brief.Map, brief.Lines, brief.Reports)
-	status.brief = true
-	return status, complete, nil
 }
 
 func (s *client) statusOf(ctx context.Context, m overview.Map, lines []overview.Line, reports overview.Reports) siteStatus {

@@ -34,8 +34,8 @@ type Map struct {
 	Webhooks    []api.Webhook // as the notifier has them
 }
 
-// ask fills in everything but the directories.
-func ask(ctx context.Context, nc *nats.Conn) (m Map, err error) {
+// AskOutline asks for the map without its directories.
+func AskOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 	if m.Site, err = api.CallParts[api.Site](ctx, nc, api.SiteInfo, api.Nothing{}); err != nil {
 		return m, err
 	}
@@ -63,12 +63,24 @@ func ask(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 
 // AskMap asks policy for everything that it knows.
 func AskMap(ctx context.Context, nc *nats.Conn) (Map, error) {
-	m, err := ask(ctx, nc)
-	if err != nil {
-		return m, err
+	m, err := AskOutline(ctx, nc)
+	if err == nil {
+		m.Directories, err = AskDirectories(ctx, nc)
 	}
-	m.Directories, err = api.CallParts[[]api.Directory](ctx, nc, api.DirectoryList, api.PoolFilter{})
 	return m, err
+}
+
+// AskDirectories asks for what [AskOutline] leaves out.
+func AskDirectories(ctx context.Context, nc *nats.Conn) ([]api.Directory, error) {
+	return api.CallParts[[]api.Directory](ctx, nc, api.DirectoryList, api.PoolFilter{})
+}
+
+// DirectoryCount returns how many directories the site has, which an outline knows too.
+func (m Map) DirectoryCount() (n int) {
+	for _, p := range m.Pools {
+		n += p.Directories
+	}
+	return n
 }
 
 // PeersOf says of which pool peers are.
@@ -155,21 +167,17 @@ func (r Reports) Worries() []Worry {
 	return found
 }
 
-// Brief is a site without the directories that are well.
+// Brief tells of the directories of a site, without those that are well.
 type Brief struct {
-	Map
 	Reports Reports
 	Lines   []Line // of what is unusual, by name
 }
 
 // AskBrief asks for what is unusual. complete is false when the holders do not have what the
 // map says that they have: then only the whole site tells which directories that is about.
-func AskBrief(ctx context.Context, nc *nats.Conn) (b Brief, complete bool, err error) {
-	if b.Map, err = ask(ctx, nc); err != nil {
-		return b, false, err
-	}
+func AskBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b Brief, complete bool, err error) {
 	reported := make(chan Reports, 1)
-	go func() { reported <- AskHolders(ctx, nc, b.Site.Instances, true) }()
+	go func() { reported <- AskHolders(ctx, nc, instances, true) }()
 	summary, err := api.CallParts[api.Summary](ctx, nc, api.DirectorySummary, api.Nothing{})
 	b.Reports = <-reported
 	if err != nil {
