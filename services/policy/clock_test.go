@@ -12,7 +12,7 @@ import (
 // What is to be looked at in a while does not wait for as long again as the clock is set back.
 func TestWakesAfterTheClockWasSetBack(t *testing.T) {
 	const hour = events.Instant(time.Hour)
-	s := &Service{ledger: &ledger{state: NewState()}, stale: map[events.DirectoryID]bool{}, wakes: map[events.DirectoryID]events.Instant{"d": 100*hour + 30}}
+	s := &steering{ledger: &ledger{state: NewState()}, stale: map[events.DirectoryID]bool{}, wakes: map[events.DirectoryID]events.Instant{"d": 100*hour + 30}}
 	if due, next := s.due(100 * hour); len(due) != 0 || next != 100*hour+30 {
 		t.Fatalf("due before its time: %v, next %d", due, next)
 	}
@@ -38,10 +38,8 @@ func TestProposalsAndClocks(t *testing.T) {
 		{"found, and the clock was set back", false, -48 * time.Hour, false, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			s := &Service{
-				ledger: &ledger{state: NewState()}, stale: map[events.DirectoryID]bool{},
-				ready: make(chan struct{}), work: make(chan struct{}, 1),
-			}
+			l := &ledger{state: NewState()}
+			s := &Service{ledger: l, steering: newSteering(l, nil, nil, nil), ready: make(chan struct{})}
 			if c.serving {
 				close(s.ready)
 			}
@@ -49,9 +47,7 @@ func TestProposalsAndClocks(t *testing.T) {
 			s.apply(1, &events.DirectoryTracked{Directory: "d", Pool: "p", Path: "/"})
 			s.apply(2, &events.PromotionProposed{Directory: "d", Pool: "p", At: now() - events.Instant(c.age)})
 			proposes := func() bool {
-				s.mu.Lock()
-				defer s.mu.Unlock()
-				return newView(s.state, "d", now(), "").proposes()
+				return look(l, func(state *State) bool { return newView(state, "d", now(), "").proposes() })
 			}
 			if got := proposes(); got != c.at {
 				t.Errorf("%s: in force: %v", c.name, got)

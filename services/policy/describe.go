@@ -2,40 +2,14 @@ package policy
 
 import (
 	"cmp"
-	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
 	"tidemark/internal/redact"
 )
-
-// Read folds the state of a site from its streams as they are now: what the service would
-// answer, for who cannot ask it. It changes nothing.
-func Read(ctx context.Context, b *bus.Bus) (*State, error) {
-	state := NewState()
-	for _, stream := range streams() {
-		end, err := b.State(ctx, stream)
-		if err != nil {
-			return nil, fmt.Errorf("read the state of the site: %w", err)
-		}
-		err = b.ReadTo(ctx, stream, end.First, end.Last, func(m bus.Message) error {
-			if fact, err := events.Unmarshal(m.Data); err == nil { // as the service does
-				state.Evolve(m.Sequence, fact)
-			}
-			return nil
-		})
-		if err != nil {
-			return nil, fmt.Errorf("read the state of the site: %w", err)
-		}
-	}
-	return state, nil
-}
 
 // SiteInfo describes the site as its log has it, and who lives in it.
 func (s *State) SiteInfo() api.Site {
@@ -243,5 +217,3 @@ func apiState(d Decision) string {
 func apiPeer(f events.PeerAdded) api.Peer {
 	return api.Peer{Peer: f.Peer, Site: f.Site, URL: redact.URL(f.URL), Direction: f.Direction, Since: f.At, RemotePool: f.RemotePool, SameSite: f.SameSite}
 }
-
-func noPool(pool string) error { return fault.New(fault.NotFound, "there is no pool %q", pool) }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"sync"
 	"time"
@@ -13,11 +14,8 @@ import (
 	"tidemark/events"
 	"tidemark/internal/bus"
 	"tidemark/internal/site"
+	"tidemark/internal/turns"
 )
-
-// batchMax is how many directories are decided about at a time: what is decided is under way
-// to the log together, and a command waits for one batch at most.
-const batchMax = 128
 
 // balanceEvery is how often it is looked at most how directories are spread.
 const balanceEvery = time.Second
@@ -25,8 +23,46 @@ const balanceEvery = time.Second
 // catchUpTime is how long a round waits for its streams before it logs that and tries again.
 const catchUpTime = 5 * time.Second
 
+// steering brings each directory to where the log says that it should be: it publishes what [Decide]
+// says, step by step.
+type steering struct {
+	ledger *ledger
+	bus    *bus.Bus
+	log    *slog.Logger
+	notes  *turns.Outbox
+	// work wakes the steering: a directory must be looked at.
+	work chan struct{}
+
+	// The ledger's lock protects what follows: a fact changes the state and makes its directory
+	// stale at one moment. See round.
+
+	// stale holds the directories whose decision may have changed, and wakes those that
+	// must be looked at again at a time, in Unix nanoseconds.
+	stale map[events.DirectoryID]bool
+	wakes map[events.DirectoryID]events.Instant
+	// uneven is set when directories may have to move for the sake of balance, and rebalance
+	// is when that must be looked at again; zero is never. It was looked at last when balanced
+	// says.
+	uneven              bool
+	rebalance, balanced events.Instant
+	looked              events.Instant // when it was looked last what is due
+	// unassigned holds the directories of which listeners were told that no live node can
+	// hold them.
+	unassigned map[events.DirectoryID]bool
+}
+
+func newSteering(l *ledger, b *bus.Bus, log *slog.Logger, notes *turns.Outbox) *steering {
+	return &steering{
+		ledger: l, bus: b, log: log, notes: notes,
+		work:       make(chan struct{}, 1),
+		stale:      map[events.DirectoryID]bool{},
+		wakes:      map[events.DirectoryID]events.Instant{},
+		unassigned: map[events.DirectoryID]bool{},
+	}
+}
+
 // steer carries decisions out until ctx ends.
-func (s *Service) steer(ctx context.Context) {
+func (s *steering) steer(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -53,10 +89,10 @@ func (s *Service) steer(ctx context.Context) {
 // release without the demotion that another policy carried out by it. Hence the streams are caught
 // up with first, and a directory that is stale again waits for the next round. Of the others the
 // state held all that the log did when they were taken.
-func (s *Service) round(ctx context.Context, due []events.DirectoryID) {
+func (s *steering) round(ctx context.Context, due []events.DirectoryID) {
 	reading, cancel := context.WithTimeout(ctx, catchUpTime)
 	defer cancel()
-	if err := s.fold.CatchUp(reading, events.StreamInstances, events.StreamDirectories, events.StreamNotifications); err != nil {
+	if err := s.ledger.fold.CatchUp(reading, events.StreamInstances, events.StreamDirectories, events.StreamNotifications); err != nil {
 		if ctx.Err() == nil {
 			s.retry(due, fmt.Errorf("read the state of the site: %w", err))
 		}
@@ -67,56 +103,11 @@ func (s *Service) round(ctx context.Context, due []events.DirectoryID) {
 	}
 }
 
-func now() events.Instant { return events.InstantOf(time.Now()) }
-
-// due takes the directories that must be looked at, in a fixed order, and says when the
-// next one must. How directories are spread is looked at when nothing else is to be done.
-func (s *Service) due(at events.Instant) (due []events.DirectoryID, next events.Instant) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for id := range s.stale {
-		due = append(due, id)
-	}
-	clear(s.stale)
-	again := s.wasSetBack(at)
-	s.uneven = s.uneven || again
-	for id, wake := range s.wakes {
-		switch {
-		case wake <= at || again:
-			due = append(due, id)
-			delete(s.wakes, id)
-		default:
-			next = earlier(next, wake)
-		}
-	}
-	if len(due) > 0 {
-		slices.Sort(due)
-		return slices.Compact(due), next
-	}
-	if s.uneven {
-		s.uneven = false
-		s.rebalance = earlier(s.rebalance, max(at, min(at, s.balanced)+events.Instant(balanceEvery)))
-	}
-	if s.rebalance > 0 && s.rebalance <= at {
-		s.balanced = at
-		due, s.rebalance = s.state.Rebalance(at)
-	}
-	return due, earlier(next, s.rebalance)
-}
-
-// earlier returns the earlier of two times, of which zero is never.
-func earlier(a, b events.Instant) events.Instant {
-	if a == 0 || b != 0 && b < a {
-		return b
-	}
-	return a
-}
-
 // step looks at directories, and publishes what the table says of them. What it publishes
 // makes a directory stale again, so that the next step follows.
-func (s *Service) step(ctx context.Context, ids []events.DirectoryID) {
+func (s *steering) step(ctx context.Context, ids []events.DirectoryID) {
 	ids, fenced := s.fenceAll(ctx, ids)
-	err := s.fold.CommitAll(ctx, func() ([]bus.Batch, error) { return s.plan(ids, fenced) })
+	err := s.ledger.commitAll(ctx, func(state *State) ([]bus.Batch, error) { return s.plan(state, ids, fenced) })
 	if err != nil && ctx.Err() == nil {
 		s.retry(ids, err)
 	}
@@ -127,14 +118,14 @@ const fencesMax = 16
 
 // fenceAll fences what must be before the next step of each directory, and returns those whose
 // step can be taken, and the epochs up to which they are fenced.
-func (s *Service) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]events.DirectoryID, map[events.DirectoryID]uint64) {
-	s.mu.Lock()
-	at := now()
-	due := slices.DeleteFunc(slices.Clone(ids), func(id events.DirectoryID) bool {
-		v := newView(s.state, id, at, "")
-		return v == nil || v.unfenced() == nil
+func (s *steering) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]events.DirectoryID, map[events.DirectoryID]uint64) {
+	due := look(s.ledger, func(state *State) []events.DirectoryID {
+		at := now()
+		return slices.DeleteFunc(slices.Clone(ids), func(id events.DirectoryID) bool {
+			v := newView(state, id, at, "")
+			return v == nil || v.unfenced() == nil
+		})
 	})
-	s.mu.Unlock()
 	var mu sync.Mutex // protects fenced and failed
 	fenced, failed := map[events.DirectoryID]uint64{}, map[events.DirectoryID]bool{}
 	var g errgroup.Group
@@ -156,11 +147,11 @@ func (s *Service) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]eve
 }
 
 // plan decides about directories, one after the other, on the newest state. fenced says which
-// fences stand. It is called under the lock.
-func (s *Service) plan(ids []events.DirectoryID, fenced map[events.DirectoryID]uint64) ([]bus.Batch, error) {
+// fences stand.
+func (s *steering) plan(state *State, ids []events.DirectoryID, fenced map[events.DirectoryID]uint64) ([]bus.Batch, error) {
 	var batches []bus.Batch
 	about := map[string][]events.DirectoryID{} // the directory of each fact, by stream
-	state, at := s.state.plan(), now()
+	planned, at := state.plan(), now()
 	for _, id := range ids {
 		if s.stale[id] {
 			continue // see round
@@ -169,12 +160,12 @@ func (s *Service) plan(ids []events.DirectoryID, fenced map[events.DirectoryID]u
 		if err != nil {
 			return nil, err
 		}
-		d := Decide(state, id, at, operation)
+		d := Decide(planned, id, at, operation)
 		if f, ok := d.Fact.(*events.DirectoryFenced); ok && f.Epoch > fenced[id] {
 			s.stale[id] = true // somebody else is gone since: another step
 			continue
 		}
-		s.noteStalled(id, d.Stalled)
+		s.noteStalled(state, id, d.Stalled)
 		delete(s.wakes, id)
 		if d.Wake > 0 {
 			s.wakes[id] = d.Wake
@@ -182,7 +173,7 @@ func (s *Service) plan(ids []events.DirectoryID, fenced map[events.DirectoryID]u
 		if d.Fact == nil {
 			continue
 		}
-		state.anticipate(d.Fact)
+		planned.anticipate(d.Fact)
 		s.log.Debug("decided", "directory", id, "rule", d.Rule, "fact", d.Fact.Kind())
 		i := slices.IndexFunc(batches, func(b bus.Batch) bool { return b.Stream == d.Stream })
 		if i < 0 {
@@ -197,7 +188,7 @@ func (s *Service) plan(ids []events.DirectoryID, fenced map[events.DirectoryID]u
 }
 
 // unpublished looks again at the directories whose facts err kept out of the log.
-func (s *Service) unpublished(ids []events.DirectoryID, err error) {
+func (s *steering) unpublished(ids []events.DirectoryID, err error) {
 	switch {
 	case errors.Is(err, bus.ErrOvertaken):
 		s.again(ids)
@@ -207,21 +198,113 @@ func (s *Service) unpublished(ids []events.DirectoryID, err error) {
 }
 
 // again looks at directories again at once: another writer was faster.
-func (s *Service) again(ids []events.DirectoryID) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, id := range ids {
-		s.stale[id] = true
-	}
+func (s *steering) again(ids []events.DirectoryID) {
+	s.ledger.read(func(*State) {
+		for _, id := range ids {
+			s.stale[id] = true
+		}
+	})
 }
 
 // retry looks at directories again soon: the log did not take the facts, or did and the
 // answer was lost; the next decision is made on what the log then holds.
-func (s *Service) retry(ids []events.DirectoryID, err error) {
+func (s *steering) retry(ids []events.DirectoryID, err error) {
 	s.log.Warn("decisions not published", "directories", len(ids), "error", err)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, id := range ids {
-		s.wakes[id] = now() + events.Instant(retryFirst)
+	s.ledger.read(func(*State) {
+		for _, id := range ids {
+			s.wakes[id] = now() + events.Instant(retryFirst)
+		}
+	})
+}
+
+// fenceFirst fences what must be before the directory's next step, and returns the epoch up
+// to which that is done; 0: nothing had to be.
+func (s *steering) fenceFirst(ctx context.Context, id events.DirectoryID) (uint64, error) {
+	decision := look(s.ledger, func(state *State) Decision { return Decide(state, id, now(), "") })
+	f, ok := decision.Fact.(*events.DirectoryFenced)
+	if !ok {
+		return 0, nil
 	}
+	needed, err := s.fence(ctx, f)
+	if err != nil || !needed {
+		return 0, err
+	}
+	return f.Epoch, nil
+}
+
+// fence makes the log refuse what a gone instance still says of a directory, before the fact
+// that says so is published. It is needed no more if the instance has let go in order.
+//
+// The streams are caught up with first: who let go in order since is not fenced, because the
+// fence would also hit its successor in the same epoch.
+func (s *steering) fence(ctx context.Context, f *events.DirectoryFenced) (needed bool, err error) {
+	if err := s.ledger.fold.CatchUp(ctx, events.StreamInstances, events.StreamNotifications); err != nil {
+		return false, fmt.Errorf("fence epoch %d of %s: %w", f.Epoch, f.Directory, err)
+	}
+	if !s.stillUnfenced(f) {
+		return false, nil
+	}
+	for {
+		err := fenceOnce(ctx, s.bus, f)
+		if err == nil {
+			return true, nil
+		}
+		if !errors.Is(err, bus.ErrOvertaken) {
+			return false, fmt.Errorf("fence epoch %d of %s: %w", f.Epoch, f.Directory, err)
+		}
+	}
+}
+
+func (s *steering) stillUnfenced(f *events.DirectoryFenced) bool {
+	return look(s.ledger, func(state *State) bool {
+		v := newView(state, f.Directory, f.At, "")
+		if v == nil {
+			return false
+		}
+		h := v.unfenced()
+		return h != nil && h.Assignment.Epoch == f.Epoch
+	})
+}
+
+// fenceOnce stores the fence over the newest one, unless that covers it.
+// [bus.ErrOvertaken]: another policy stored one meanwhile.
+func fenceOnce(ctx context.Context, b *bus.Bus, f *events.DirectoryFenced) error {
+	newest, err := b.Last(ctx, events.StreamPositions, events.FenceSubject(f.Directory))
+	if err != nil && !errors.Is(err, bus.ErrNotFound) {
+		return err
+	}
+	if err == nil {
+		if fact, err := events.Unmarshal(newest.Data); err == nil {
+			if before, ok := fact.(*events.PositionsFenced); ok && before.Epoch >= f.Epoch {
+				return nil
+			}
+		}
+	}
+	_, err = b.PublishOver(ctx, events.StreamPositions, newest.Sequence, &events.PositionsFenced{
+		Directory: f.Directory, Epoch: f.Epoch, At: f.At,
+	})
+	return err
+}
+
+// noteStalled tells listeners, once, that no live node can hold a directory, and why; that a node
+// has it again, the notifier tells them.
+func (s *steering) noteStalled(state *State, id events.DirectoryID, stalled bool) {
+	if s.unassigned[id] == stalled {
+		return
+	}
+	if !stalled {
+		delete(s.unassigned, id)
+		return
+	}
+	d := state.Directories[id]
+	if d == nil {
+		return
+	}
+	s.unassigned[id] = true
+	s.notes.NoteWhile(events.LifecycleNoted{
+		Directory: id, Pool: d.Name.Pool, Path: d.Name.Path, What: events.Unassigned, At: now(),
+		Detail: newView(state, id, now(), "").whyStalled(),
+	}, func() bool {
+		return look(s.ledger, func(*State) bool { return s.unassigned[id] })
+	})
 }

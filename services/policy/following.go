@@ -12,21 +12,21 @@ import (
 
 // mirrorResync makes it durable that this site's copy gives up what the primary has not.
 // Whoever holds the copy may be down: it is told when it is back.
-func (s *Service) mirrorResync(ctx context.Context, r api.Resync) (api.Directory, error) {
+func (c *directoryCommands) mirrorResync(ctx context.Context, r api.Resync) (api.Directory, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
 		return api.Directory{}, err
 	}
 	history := ""
 	if r.From != "" {
-		if history, err = s.meant(ctx, name, r.From); err != nil {
+		if history, err = c.asker.meant(ctx, name, r.From); err != nil {
 			return api.Directory{}, err
 		}
 	}
 	var id events.DirectoryID
 	var number uint64
-	_, err = s.change(ctx, "resync "+name.String(), events.StreamDirectories, func() (events.Fact, error) {
-		d, err := s.resyncable(name)
+	_, err = c.ledger.change(ctx, "resync "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
+		d, err := resyncable(state, name)
 		if err != nil {
 			return nil, err
 		}
@@ -36,17 +36,17 @@ func (s *Service) mirrorResync(ctx context.Context, r api.Resync) (api.Directory
 	if err != nil {
 		return api.Directory{}, err
 	}
-	s.settle(ctx, func() bool { return s.toldToResync(id, number) })
-	return s.describeIfKnown(id, name)
+	c.ledger.settle(ctx, func(state *State) bool { return toldToResync(state, id, number) })
+	return c.describeIfKnown(id, name)
 }
 
-// resyncable finds a directory that can be resynced; s.mu is held.
-func (s *Service) resyncable(name events.DirectoryName) (*Directory, error) {
-	d, err := s.findStaying(name)
+// resyncable finds a directory that can be resynced.
+func resyncable(state *State, name events.DirectoryName) (*Directory, error) {
+	d, err := state.findStaying(name)
 	if err != nil {
 		return nil, err
 	}
-	p := s.state.Pools[name.Pool]
+	p := state.Pools[name.Pool]
 	switch {
 	case !p.Mirroring:
 		return nil, fault.New(fault.NotReady, "the directory %s is not mirrored: mirroring of the pool %q is off", name, name.Pool)
@@ -59,42 +59,34 @@ func (s *Service) resyncable(name events.DirectoryName) (*Directory, error) {
 	return d, nil
 }
 
-// followable reports whether a pool has a peer that can be reached.
-func (p *Pool) followable() bool {
-	for _, peer := range p.Peers {
-		if peer.URL != "" {
-			return true
-		}
-	}
-	return false
-}
-
 // toldToResync reports whether there is nothing to wait for: the holder was told, or there
-// is none that could be. s.mu is held.
-func (s *Service) toldToResync(id events.DirectoryID, number uint64) bool {
-	v := newView(s.state, id, now(), "")
+// is none that could be.
+func toldToResync(state *State, id events.DirectoryID, number uint64) bool {
+	v := newView(state, id, now(), "")
 	if v == nil || v.forgotten {
 		return true
 	}
 	if h := v.holder(); v.settled() && h.Resync >= number {
 		return true
 	}
-	d := Decide(s.state, id, v.now, "")
+	d := Decide(state, id, v.now, "")
 	return d.Stalled || d.Wake > 0
 }
 
 // describeIfKnown reports a directory; that it was removed meanwhile is an error.
-func (s *Service) describeIfKnown(id events.DirectoryID, name events.DirectoryName) (api.Directory, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.state.Directories[id] == nil {
-		return api.Directory{}, fault.New(fault.Busy, "the directory %s was removed meanwhile", name)
-	}
-	return s.state.describe(id, now()), nil
+func (c *directoryCommands) describeIfKnown(id events.DirectoryID, name events.DirectoryName) (d api.Directory, err error) {
+	c.ledger.read(func(state *State) {
+		if state.Directories[id] == nil {
+			err = fault.New(fault.Busy, "the directory %s was removed meanwhile", name)
+			return
+		}
+		d = state.describe(id, now())
+	})
+	return d, err
 }
 
 // mirrorSet changes how a directory follows. A primary keeps it for when it is a replica.
-func (s *Service) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Directory, error) {
+func (c *directoryCommands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Directory, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
 		return api.Directory{}, err
@@ -103,8 +95,8 @@ func (s *Service) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Dire
 		return api.Directory{}, err
 	}
 	var id events.DirectoryID
-	_, err = s.change(ctx, "configure "+name.String(), events.StreamDirectories, func() (events.Fact, error) {
-		d, err := s.findStaying(name)
+	_, err = c.ledger.change(ctx, "configure "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
+		d, err := state.findStaying(name)
 		if err != nil {
 			return nil, err
 		}
@@ -125,7 +117,7 @@ func (s *Service) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Dire
 	if err != nil {
 		return api.Directory{}, err
 	}
-	return s.describeIfKnown(id, name)
+	return c.describeIfKnown(id, name)
 }
 
 func checkSettings(r api.MirrorSettings) error {
@@ -138,43 +130,4 @@ func checkSettings(r api.MirrorSettings) error {
 		}
 	}
 	return nil
-}
-
-// Settings is how a replica follows; the fields are those of [events.DirectoryConfigured].
-type Settings struct {
-	Delay, TargetRPO time.Duration
-	SyncRate         uint64 // bytes per second
-
-	Paused, AutoResync bool
-	KeepRemoved        time.Duration
-}
-
-func settingsOf(f *events.DirectoryConfigured) Settings {
-	return Settings{
-		Delay: f.Delay, TargetRPO: f.TargetRPO, SyncRate: f.SyncRate,
-		Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: f.KeepRemoved,
-	}
-}
-
-// with returns the settings after a change.
-func (s Settings) with(r api.MirrorSettings) Settings {
-	if r.Delay != nil {
-		s.Delay = *r.Delay
-	}
-	if r.TargetRPO != nil {
-		s.TargetRPO = *r.TargetRPO
-	}
-	if r.Limit != nil {
-		s.SyncRate = *r.Limit
-	}
-	if r.Paused != nil {
-		s.Paused = *r.Paused
-	}
-	if r.AutoResync != nil {
-		s.AutoResync = *r.AutoResync
-	}
-	if r.KeepRemoved != nil {
-		s.KeepRemoved = *r.KeepRemoved
-	}
-	return s
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -35,48 +36,45 @@ const (
 
 // peerImport brings this site to the site that created a token, as a peer of a pool.
 // Nothing is held while the other site is reached.
-func (s *Service) peerImport(ctx context.Context, r api.PeerImportRequest) (api.Peer, error) {
+func (c *peerCommands) peerImport(ctx context.Context, r api.PeerImportRequest) (api.Peer, error) {
 	if r.Direction == "" {
 		r.Direction = events.ReceiveAndSend
 	}
 	if r.Direction != events.ReceiveAndSend && r.Direction != events.ReceiveOnly {
 		return api.Peer{}, badDirection(r.Direction)
 	}
-	if err := s.current(ctx); err != nil {
-		return api.Peer{}, err
-	}
-	token, err := s.checkImport(r)
+	token, err := query(ctx, c.ledger, func(state *State) (bootstrap, error) { return c.checkImport(state, r) })
 	if err != nil {
 		return api.Peer{}, err
 	}
-	if token.UUID == s.node.Site.UUID {
-		return s.joinWithin(ctx, r.Pool, token)
+	if token.UUID == c.node.Site.UUID {
+		return c.joinWithin(ctx, r.Pool, token)
 	}
-	if s.receives(r.Pool, token.UUID) {
+	if c.receives(r.Pool, token.UUID) {
 		r.Direction = events.ReceiveAndSend // it follows us, and we are about to follow it
 	}
 	join := api.JoinRequest{
-		Pool: token.Pool, Token: token.Token, Secret: string(token.Secret), UUID: s.node.Site.UUID, Direction: r.Direction,
-		Key: s.dialer.Public(), RemotePool: otherName(r.Pool, token.Pool),
+		Pool: token.Pool, Token: token.Token, Secret: string(token.Secret), UUID: c.node.Site.UUID, Direction: r.Direction,
+		Key: c.dialer.Public(), RemotePool: otherName(r.Pool, token.Pool),
 	}
 	if r.Direction == events.ReceiveAndSend {
-		if err := checkURL(s.node.URL); err != nil {
+		if err := checkURL(c.node.URL); err != nil {
 			return api.Peer{}, fault.New(fault.NotReady, "this site cannot be reached by a peer (--direction %s needs no address): %w", events.ReceiveOnly, err)
 		}
-		join.URL, join.Auth = s.node.URL, s.node.Auth
+		join.URL, join.Auth = c.node.URL, c.node.Auth
 	}
-	reply, err := s.join(ctx, token, join)
+	reply, err := c.join(ctx, token, join)
 	if err != nil {
 		return api.Peer{}, err
 	}
 	// The peer is added last: while it is unknown here, an import that was cut short can be
 	// made again with the same token.
-	if _, err := s.switchOn(ctx, r.Pool); err != nil {
+	if _, err := c.pools.switchOn(ctx, r.Pool); err != nil {
 		return api.Peer{}, err
 	}
 	var added *events.PeerAdded
-	err = s.changePool(ctx, "add a peer of", r.Pool, func(p *Pool) (events.Fact, error) {
-		if err := s.checkNewPeer(r.Pool, p, token, reply.Site); err != nil {
+	err = c.ledger.changePool(ctx, "add a peer of", r.Pool, func(state *State, p *Pool) (events.Fact, error) {
+		if err := c.checkNewPeer(state, r.Pool, p, token, reply.Site); err != nil {
 			return nil, err
 		}
 		added = &events.PeerAdded{
@@ -92,10 +90,8 @@ func (s *Service) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 }
 
 // checkImport checks everything that can be known before the other site is reached.
-func (s *Service) checkImport(r api.PeerImportRequest) (bootstrap, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	p := s.state.Pools[r.Pool]
+func (c *peerCommands) checkImport(state *State, r api.PeerImportRequest) (bootstrap, error) {
+	p := state.Pools[r.Pool]
 	if p == nil {
 		return bootstrap{}, fault.New(fault.NotFound, "there is no pool %q: create it first (%s)", r.Pool, advice.Command("pool", "create", r.Pool))
 	}
@@ -107,28 +103,28 @@ func (s *Service) checkImport(r api.PeerImportRequest) (bootstrap, error) {
 	case token.Pool != cmp.Or(r.RemotePool, r.Pool):
 		return token, fault.New(fault.Usage, "the token is for the pool %q, not for %q; add --remote-pool with that name if the pool here is to follow it",
 			token.Pool, cmp.Or(r.RemotePool, r.Pool))
-	case token.UUID == s.node.Site.UUID && token.Pool == r.Pool:
+	case token.UUID == c.node.Site.UUID && token.Pool == r.Pool:
 		return token, fault.New(fault.Busy, "the token was created by this very site (%s): a site cannot be its own peer", token.Site)
 	case token.Expires <= now():
 		return token, fault.New(fault.Denied, "the token expired at %s: create a new one at site %s",
 			token.Expires.Time().Format(time.RFC3339), token.Site)
-	case token.UUID == s.node.Site.UUID:
-		return token, s.state.mayCopy(r.Pool, token.Pool)
+	case token.UUID == c.node.Site.UUID:
+		return token, state.mayCopy(r.Pool, token.Pool)
 	}
-	return token, s.checkNewPeer(r.Pool, p, token, token.Site)
+	return token, c.checkNewPeer(state, r.Pool, p, token, token.Site)
 }
 
 // receives reports whether a site is a peer that came here to receive.
-func (s *Service) receives(pool, uuid string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	p := s.state.Pools[pool]
-	return p != nil && p.Peers[uuid].Direction == events.SendOnly
+func (c *peerCommands) receives(pool, uuid string) bool {
+	return look(c.ledger, func(state *State) bool {
+		p := state.Pools[pool]
+		return p != nil && p.Peers[uuid].Direction == events.SendOnly
+	})
 }
 
 // checkNewPeer says why a site cannot be added to those that a pool may follow: it is one
-// of them, or cannot be told from another. s.mu is held.
-func (s *Service) checkNewPeer(pool string, p *Pool, token bootstrap, name string) error {
+// of them, or cannot be told from another.
+func (c *peerCommands) checkNewPeer(state *State, pool string, p *Pool, token bootstrap, name string) error {
 	uuid := token.UUID
 	// A peer without an address is one that came here to receive: its own token adds
 	// the other direction.
@@ -137,15 +133,15 @@ func (s *Service) checkNewPeer(pool string, p *Pool, token bootstrap, name strin
 			"site %s is a peer of the pool %q already: to change its address or direction, remove it first (%s)",
 			known.Site, pool, advice.Command("mirror", "peer", "remove", pool, uuid))
 	}
-	return cmp.Or(s.checkPeerName(pool, p, uuid, name), s.state.pairable(pool, uuid, token.Pool))
+	return cmp.Or(c.checkPeerName(state, pool, p, uuid, name), state.pairable(pool, uuid, token.Pool))
 }
 
 // checkPeerName refuses a site that is called like this one or like another peer of the
 // pool: nodes are known at other sites as SITE.NODE, and journals would take the followers
-// at both for one. s.mu is held.
-func (s *Service) checkPeerName(pool string, p *Pool, uuid, name string) error {
+// at both for one.
+func (c *peerCommands) checkPeerName(state *State, pool string, p *Pool, uuid, name string) error {
 	const tell = "a site keeps the name that it was founded with, so found one of them anew under another"
-	if who := s.identity(); who.UUID != uuid && who.Name == name {
+	if who := state.identity(c.node.Site); who.UUID != uuid && who.Name == name {
 		return fault.New(fault.Exists, "two sites are both called %q, and sites that share a pool are told apart by name: %s", name, tell)
 	}
 	for _, known := range p.Peers {
@@ -158,8 +154,8 @@ func (s *Service) checkPeerName(pool string, p *Pool, uuid, name string) error {
 }
 
 // join asks the token's site to be let in, under another number if ours is taken.
-func (s *Service) join(ctx context.Context, token bootstrap, r api.JoinRequest) (api.JoinReply, error) {
-	nc, err := s.reach(ctx, token)
+func (c *peerCommands) join(ctx context.Context, token bootstrap, r api.JoinRequest) (api.JoinReply, error) {
+	nc, err := c.reach(ctx, token)
 	if err != nil {
 		return api.JoinReply{}, fault.New(fault.CodeOf(err), "import token: connect to site %s at %s: %w", token.Site, redact.URL(token.URL), err)
 	}
@@ -167,9 +163,7 @@ func (s *Service) join(ctx context.Context, token bootstrap, r api.JoinRequest) 
 	ctx, cancel := context.WithTimeout(ctx, joinTime)
 	defer cancel()
 	for range joinTries {
-		s.mu.Lock()
-		who := s.identity()
-		s.mu.Unlock()
+		who := look(c.ledger, func(state *State) SiteIdentity { return state.identity(c.node.Site) })
 		r.Site, r.Number = who.Name, who.Number
 		reply, err := askToJoin(ctx, nc, r)
 		if err != nil {
@@ -181,7 +175,7 @@ func (s *Service) join(ctx context.Context, token bootstrap, r api.JoinRequest) 
 		if !reply.Taken {
 			return reply, nil
 		}
-		if err := s.renumber(ctx, reply.Numbers); err != nil {
+		if err := c.renumber(ctx, reply.Numbers); err != nil {
 			return reply, fault.New(codeOf(err), "import token: choose another site number: %w", err)
 		}
 	}
@@ -189,12 +183,12 @@ func (s *Service) join(ctx context.Context, token bootstrap, r api.JoinRequest) 
 }
 
 // reach connects to a token's site as the bearer of the token.
-func (s *Service) reach(ctx context.Context, token bootstrap) (*nats.Conn, error) {
+func (c *peerCommands) reach(ctx context.Context, token bootstrap) (*nats.Conn, error) {
 	key, err := token.key()
 	if err != nil {
 		return nil, fault.New(fault.Usage, "the token's key: %w", err)
 	}
-	options := append(s.dialer.With(key), nats.Name("tidemark join"), nats.Timeout(dialTime), nats.NoReconnect(), nats.RetryOnFailedConnect(false))
+	options := append(c.dialer.With(key), nats.Name("tidemark join"), nats.Timeout(dialTime), nats.NoReconnect(), nats.RetryOnFailedConnect(false))
 	nc, err := bus.Reach(token.URL, options...)
 	for began := time.Now(); errors.Is(err, nats.ErrAuthorization) && time.Since(began) < newTokenTime; {
 		if !beat.Sleep(ctx, newTokenWait) {
@@ -219,15 +213,62 @@ func checkReply(token bootstrap, r api.JoinReply) error {
 }
 
 // renumber gives the site a number that nobody known here or there has.
-func (s *Service) renumber(ctx context.Context, taken []uint16) error {
-	_, err := s.change(ctx, "number the site", events.StreamPools, func() (events.Fact, error) {
-		who := s.identity()
-		number, err := site.RandomNumber(append(s.numbers(""), taken...))
+func (c *peerCommands) renumber(ctx context.Context, taken []uint16) error {
+	_, err := c.ledger.change(ctx, "number the site", events.StreamPools, func(state *State) (events.Fact, error) {
+		who := state.identity(c.node.Site)
+		number, err := site.RandomNumber(append(c.numbers(state, ""), taken...))
 		if err != nil {
 			return nil, err
 		}
-		s.log.Info("site number changed: a peer has the same", "former", who.Number, "number", number)
+		c.log.Info("site number changed: a peer has the same", "former", who.Number, "number", number)
 		return &events.SiteNumbered{Site: who.UUID, Name: who.Name, Number: number, At: now()}, nil
 	})
 	return err
+}
+
+// askToJoin asks a site to be let in. One of the first release knows no other name of a pool, and needs none for a
+// peer that it never asks anything.
+func askToJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinReply, error) {
+	reply, err := api.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
+	switch {
+	case fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), `unknown field "remote_pool"`):
+		return reply, err
+	case r.Direction != events.ReceiveOnly:
+		return reply, fault.New(fault.NotReady,
+			"its version of Tidemark cannot follow a pool of another name: update it, or only follow it (--direction %s)", events.ReceiveOnly)
+	}
+	r.RemotePool = ""
+	return api.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
+}
+
+// joinWithin has a pool follow the one that a token of this site is for. As in every import the pool that
+// follows learns of its peer last.
+func (c *peerCommands) joinWithin(ctx context.Context, pool string, token bootstrap) (api.Peer, error) {
+	self := c.node.Site
+	uuid, name := events.CopyPeer(self.UUID, self.Name, pool)
+	err := c.ledger.changePool(ctx, "add a peer of", token.Pool, func(state *State, p *Pool) (events.Fact, error) {
+		bearer := api.JoinRequest{Pool: token.Pool, Token: token.Token, Secret: string(token.Secret), UUID: uuid}
+		if err := cmp.Or(c.admit(state, bearer), p.shareable(token.Pool), c.checkPeerName(state, token.Pool, p, uuid, name)); err != nil {
+			return nil, err
+		}
+		return &events.PeerAdded{
+			Pool: token.Pool, Peer: uuid, Site: name, Direction: events.SendOnly, Token: token.Token, At: now(), RemotePool: pool, SameSite: true,
+		}, nil
+	})
+	if err != nil {
+		return api.Peer{}, err
+	}
+	if _, err := c.pools.switchOn(ctx, pool); err != nil {
+		return api.Peer{}, err
+	}
+	added := events.PeerAdded{
+		Pool: pool, Peer: self.UUID, Site: self.Name, URL: token.URL, Direction: events.ReceiveOnly, Token: token.Token, At: now(),
+		RemotePool: token.Pool, SameSite: true,
+	}
+	return apiPeer(added), c.ledger.changePool(ctx, "add a peer of", pool, func(state *State, _ *Pool) (events.Fact, error) {
+		if err := state.mayCopy(pool, token.Pool); err != nil {
+			return nil, err
+		}
+		return &added, nil
+	})
 }

@@ -12,17 +12,8 @@ import (
 	"tidemark/internal/fault"
 )
 
-// JournalSettings is how the journal of a directory is kept, as it was said last.
-type JournalSettings events.JournalConfigured
-
-func journalSettingsOf(f *events.JournalConfigured) JournalSettings { return JournalSettings(*f) }
-
-func (s *Service) journalHandlers() []api.Handler {
-	return []api.Handler{api.On(api.JournalSet, s.journalSet)}
-}
-
 // journalSet changes how the journal of a directory is kept. A replica keeps it for when it is primary.
-func (s *Service) journalSet(ctx context.Context, r api.JournalSetRequest) (api.JournalSettings, error) {
+func (c *directoryCommands) journalSet(ctx context.Context, r api.JournalSetRequest) (api.JournalSettings, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
 		return api.JournalSettings{}, err
@@ -31,14 +22,14 @@ func (s *Service) journalSet(ctx context.Context, r api.JournalSetRequest) (api.
 		return api.JournalSettings{}, err
 	}
 	var reply api.JournalSettings
-	_, err = s.change(ctx, "configure the journal of "+name.String(), events.StreamDirectories, func() (events.Fact, error) {
-		d, err := s.findStaying(name)
+	_, err = c.ledger.change(ctx, "configure the journal of "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
+		d, err := state.findStaying(name)
 		if err != nil {
 			return nil, err
 		}
 		f := events.JournalConfigured(d.Journal)
 		f.Directory, f.Pool = d.ID, name.Pool
-		if f.JournalSettings, err = s.state.Pools[name.Pool].journalWith(f.JournalSettings, r); err != nil {
+		if f.JournalSettings, err = state.Pools[name.Pool].journalWith(f.JournalSettings, r); err != nil {
 			return nil, err
 		}
 		changes := !reflect.DeepEqual(f.JournalSettings, d.Journal.JournalSettings)

@@ -57,8 +57,8 @@ func TestPromotionIsShownByALaggingPolicy(t *testing.T) {
 
 // apply takes a fact as if a stream had brought it.
 func (s *Service) apply(seq uint64, fact events.Fact) {
-	s.state.Evolve(seq, fact)
-	s.observe(seq, fact)
+	s.ledger.state.Evolve(seq, fact)
+	s.observe(s.ledger.state, seq, fact)
 }
 
 // laggingPolicy stores facts and returns a policy that has folded them, but for those of one
@@ -83,7 +83,7 @@ func laggingPolicy(t *testing.T, facts []events.Fact, lagging string, from int) 
 			if stream == lagging {
 				_, _ = asked.NextMsgWithContext(ctx) // or the test has ended
 			}
-			return p.fold.Follow(ctx, bus.Source{Stream: stream, From: folded[stream] + 1, Evolve: p.apply})
+			return p.ledger.fold.Follow(ctx, bus.Source{Stream: stream, From: folded[stream] + 1, Evolve: p.apply})
 		})
 	}
 	return p
@@ -100,7 +100,7 @@ func overhear(t *testing.T, b *bus.Bus, subject string) *nats.Subscription {
 // firstDecision lets a policy steer, and returns the first fact that it publishes.
 func firstDecision(t *testing.T, p *Service) events.Fact {
 	published := overhear(t, p.bus, "tidemark.>")
-	sitetest.Run(t, func(ctx context.Context) error { p.steer(ctx); return nil })
+	sitetest.Run(t, func(ctx context.Context) error { p.steering.steer(ctx); return nil })
 	m, err := published.NextMsg(sitetest.Patience)
 	if err != nil {
 		t.Fatal(err)
@@ -143,7 +143,7 @@ func TestLaggingPolicyAnswersWithWhatWasAcknowledged(t *testing.T) {
 	if _, err := p.bus.Publish(t.Context(), events.StreamPools, &events.PoolCreated{Pool: "p"}); err != nil {
 		t.Fatal(err)
 	}
-	d, err := p.directoryResolve(t.Context(), events.DirectoryName{Pool: "p", Path: "/d"})
+	d, err := p.queries.directoryResolve(t.Context(), events.DirectoryName{Pool: "p", Path: "/d"})
 	if err != nil || d.State != "mapped" {
 		t.Errorf("resolved: %+v, %v", d, err)
 	}
@@ -152,14 +152,14 @@ func TestLaggingPolicyAnswersWithWhatWasAcknowledged(t *testing.T) {
 // A fact that arrives within a round may be ahead of its cause too.
 func TestLaggingPolicyLeavesNewFactsToTheNextRound(t *testing.T) {
 	p := laggingPolicy(t, held(t, created()).facts, events.StreamNotifications, 0)
-	due, _ := p.due(now())
-	p.mu.Lock()
+	due, _ := p.steering.due(now())
+	p.ledger.mu.Lock()
 	p.apply(3, demote())
-	if plans, err := p.plan(due, nil); err != nil || len(plans) > 0 {
+	if plans, err := p.steering.plan(p.ledger.state, due, nil); err != nil || len(plans) > 0 {
 		t.Errorf("%d plans, %v", len(plans), err)
 	}
-	p.mu.Unlock()
-	if due, _ = p.due(now()); len(due) != 1 {
+	p.ledger.mu.Unlock()
+	if due, _ = p.steering.due(now()); len(due) != 1 {
 		t.Errorf("due next: %v", due)
 	}
 }
@@ -183,8 +183,8 @@ func TestRoundIsRepeatedWhenTheLogIsUnreachable(t *testing.T) {
 	site := sitetest.Start(t, "west")
 	p := New(Deps{Bus: site.Bus, Node: site.Node, Log: slog.New(slog.DiscardHandler)})
 	site.Bus.Conn().Close()
-	p.round(t.Context(), []events.DirectoryID{"d"})
-	if due, _ := p.due(now() + events.Instant(retryMax)); len(due) != 1 {
+	p.steering.round(t.Context(), []events.DirectoryID{"d"})
+	if due, _ := p.steering.due(now() + events.Instant(retryMax)); len(due) != 1 {
 		t.Errorf("due later: %v", due)
 	}
 }

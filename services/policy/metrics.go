@@ -1,31 +1,12 @@
 package policy
 
-import (
-	"github.com/prometheus/client_golang/prometheus"
-
-	"tidemark/internal/api"
-)
+import "github.com/prometheus/client_golang/prometheus"
 
 type metrics struct {
 	published  *prometheus.CounterVec
 	overtaken  prometheus.Counter
 	unreadable prometheus.Counter
 	refused    prometheus.Counter
-	contacts   *contacts
-}
-
-// counts is what is counted of the map.
-type counts struct {
-	states map[string]int // directories in each state of the interface
-	pools  []api.Pool
-	old    map[string]oldCopies // by node
-}
-
-// oldCopies are the copies of directories that have left a node, and about how many bytes they
-// take.
-type oldCopies struct {
-	copies int
-	bytes  uint64
 }
 
 func newMetrics() *metrics {
@@ -37,14 +18,6 @@ func newMetrics() *metrics {
 		overtaken:  prometheus.NewCounter(opts("overtaken_total", "Publications that another writer was faster than, and that were decided again.")),
 		unreadable: prometheus.NewCounter(opts("unreadable_total", "Messages of streams that could not be read and were skipped.")),
 		refused:    prometheus.NewCounter(opts("joins_denied_total", "Sites that came with a token and were not let in.")),
-		contacts:   newContacts(),
-	}
-}
-
-// register has r collect the metrics, and call count at any time from here on; r may be nil.
-func (m *metrics) register(r prometheus.Registerer, count func() counts) {
-	if r != nil {
-		r.MustRegister(m.published, m.overtaken, m.unreadable, m.refused, m.contacts, newCounted(count))
 	}
 }
 

@@ -2,18 +2,12 @@ package policy
 
 import (
 	"cmp"
-	"context"
 	"slices"
 	"strings"
-	"sync"
-
-	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
 	"tidemark/internal/advice"
-	"tidemark/internal/api"
 	"tidemark/internal/fault"
-	"tidemark/internal/holder"
 )
 
 // A directory's name does not say which one it is: each site may have one of its own. What tells them
@@ -66,52 +60,4 @@ func at(name events.DirectoryName, site string, have []namesake) (history string
 		return "", fault.New(fault.NotReady, "which directory %s site %s has is not known: %w", name, site, have[i].err)
 	}
 	return have[i].history, nil
-}
-
-// meant returns the history of the directory that is meant by a name; see which. Where there is one peer
-// alone, nobody is asked in vain.
-func (s *Service) meant(ctx context.Context, name events.DirectoryName, from string) (history string, err error) {
-	peers := s.askable(name.Pool)
-	if from == "" && len(peers) < 2 {
-		return "", nil
-	}
-	return which(name, from, s.namesakes(ctx, name, peers))
-}
-
-// namesakes asks peers, all at a time, which directory of a name they have.
-func (s *Service) namesakes(ctx context.Context, name events.DirectoryName, peers []events.PeerAdded) []namesake {
-	found := make([]namesake, len(peers))
-	ctx, cancel := context.WithTimeout(ctx, askTime)
-	defer cancel()
-	var asking sync.WaitGroup
-	for i, peer := range peers {
-		asking.Go(func() {
-			history, err := s.identify(ctx, peer, name)
-			found[i] = namesake{peer.Site, history, err}
-		})
-	}
-	asking.Wait()
-	return slices.DeleteFunc(found, func(n namesake) bool { return fault.CodeOf(n.err) == fault.NotFound })
-}
-
-func (s *Service) identify(ctx context.Context, peer events.PeerAdded, name events.DirectoryName) (history string, err error) {
-	nc, err := s.connect(peer, "tidemark question")
-	if err != nil {
-		return "", err
-	}
-	defer nc.Close()
-	d, err := api.ResolveAt(ctx, nc, peer, name)
-	if err != nil {
-		return "", err
-	}
-	return s.historyAt(ctx, nc, peer, d.ID)
-}
-
-// historyAt asks which directory one at a peer is.
-func (s *Service) historyAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, id events.DirectoryID) (history string, err error) {
-	history, err = holder.Holding{Conn: nc, Directory: id, Peer: peer, Self: s.node.Site.UUID}.Identity(ctx)
-	if err == nil && history == "" {
-		err = fault.New(fault.NotReady, "its copy is empty")
-	}
-	return history, err
 }

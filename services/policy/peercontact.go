@@ -179,25 +179,26 @@ func (c *contacts) Collect(out chan<- prometheus.Metric) {
 }
 
 // peerContacts says how this site and its peers reach each other.
-func (s *Service) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts, error) {
-	if err := s.current(ctx); err != nil {
+func (g *greeter) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts, error) {
+	if err := g.ledger.current(ctx); err != nil {
 		return api.Contacts{}, err
 	}
-	s.mu.Lock()
-	at := now()
-	out := api.Contacts{Peers: []api.Contact{}, Ended: s.state.endedPeers()}
+	out := api.Contacts{Peers: []api.Contact{}}
 	var relations []relation
-	for _, site := range s.state.sites() {
-		if r := s.state.relation(site, at); len(r.shared) > 0 {
-			relations = append(relations, r)
+	g.ledger.read(func(state *State) {
+		at := now()
+		out.Ended = state.endedPeers()
+		for _, site := range state.sites() {
+			if r := state.relation(site, at); len(r.shared) > 0 {
+				relations = append(relations, r)
+			}
 		}
-	}
-	s.mu.Unlock()
+	})
 	for _, r := range relations {
 		p := r.peer
 		c := api.Contact{Peer: p.Peer, Site: p.Site, URL: redact.URL(p.URL), Pools: r.shared, Reach: api.Reach{State: api.ReceivesOnly}}
 		if p.URL != "" {
-			known := s.metrics.contacts.look(p)
+			known := g.contacts.look(p)
 			c.Reach = known.Reach
 			c.Error, c.BackURL = cmp.Or(c.Error, known.elsewhere), redact.URL(c.BackURL)
 		}

@@ -15,8 +15,8 @@ import (
 // Contact is lost when tries have failed for a while, which is one failure, and comes back once.
 func TestContactIsCounted(t *testing.T) {
 	r := prometheus.NewRegistry()
-	m := newMetrics()
-	m.register(r, func() counts { return counts{} })
+	known := newContacts()
+	r.MustRegister(known)
 	peer, down, at := events.PeerAdded{Peer: "w", Site: "west"}, errors.New("refused"), time.Unix(1000, 0)
 	for _, step := range []struct {
 		after                time.Duration
@@ -34,7 +34,7 @@ func TestContactIsCounted(t *testing.T) {
 		{time.Minute, nil, api.Reachable, 1, 1, greetAge},
 	} {
 		at = at.Add(step.after)
-		c := m.contacts.change(peer, func(c *contact) {
+		c := known.change(peer, func(c *contact) {
 			if next := c.tried(step.err, at); next != step.next {
 				t.Errorf("%+v: next after %s", step, next)
 			}

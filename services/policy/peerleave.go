@@ -15,25 +15,25 @@ import (
 
 // farewells tells a site that it is no peer of some pools any more. What it does not take is told again.
 func (v visitor) farewells(ctx context.Context) {
-	if ctx.Err() != nil || time.Since(v.s.metrics.contacts.look(v.at.peer).deniedFarewell) < farewellAge {
+	if ctx.Err() != nil || time.Since(v.from.contacts.look(v.at.peer).deniedFarewell) < farewellAge {
 		return
 	}
 	for _, f := range v.at.former {
 		if err := v.leave(ctx, f); err != nil {
-			v.s.log.Debug("former peer not told", "pool", f.Pool, "site", f.Site, "error", err)
+			v.from.log.Debug("former peer not told", "pool", f.Pool, "site", f.Site, "error", err)
 			if peers.Denied(ctx) {
-				v.s.metrics.contacts.change(v.at.peer, func(c *contact) { c.deniedFarewell = time.Now() })
+				v.from.contacts.change(v.at.peer, func(c *contact) { c.deniedFarewell = time.Now() })
 				return
 			}
 			continue
 		}
-		v.s.toldRemoval(ctx, f)
+		v.from.toldRemoval(ctx, f)
 	}
 }
 
 func (v visitor) leave(ctx context.Context, f events.PeerAdded) error {
 	pool := f.PoolThere()
-	request, err := v.s.dialer.Sign(api.SharedLeave(pool), pool, api.Leave{
+	request, err := v.from.dialer.Sign(api.SharedLeave(pool), pool, api.Leave{
 		Correspondents: v.correspondents(), Ending: api.Ending{Pool: pool, Token: f.Token},
 	})
 	if err != nil {
@@ -44,16 +44,16 @@ func (v visitor) leave(ctx context.Context, f events.PeerAdded) error {
 }
 
 // toldRemoval notes that a former peer knows that it is one, unless it has joined anew.
-func (s *Service) toldRemoval(ctx context.Context, f events.PeerAdded) {
-	_, err := s.change(ctx, "part from a peer of "+f.Pool, events.StreamPools, func() (events.Fact, error) {
-		if p := s.state.poolOrFormer(f.Pool); p == nil || p.Departed[f.Peer].At != f.At {
+func (g *greeter) toldRemoval(ctx context.Context, f events.PeerAdded) {
+	_, err := g.ledger.change(ctx, "part from a peer of "+f.Pool, events.StreamPools, func(state *State) (events.Fact, error) {
+		if p := state.poolOrFormer(f.Pool); p == nil || p.Departed[f.Peer].At != f.At {
 			return nil, nil
 		}
-		s.log.Info("a former peer knows that it is none any more", "pool", f.Pool, "site", f.Site)
+		g.log.Info("a former peer knows that it is none any more", "pool", f.Pool, "site", f.Site)
 		return &events.PeerRemovalTold{Pool: f.Pool, Peer: f.Peer, At: now()}, nil
 	})
 	if err != nil {
-		s.log.Warn("a former peer is told again that it is none any more", "pool", f.Pool, "site", f.Site, "error", err)
+		g.log.Warn("a former peer is told again that it is none any more", "pool", f.Pool, "site", f.Site, "error", err)
 	}
 }
 
@@ -64,56 +64,56 @@ func (v visitor) endings(ctx context.Context, ended []api.Ending) {
 		if e.Pool, shared = v.at.here(e.Pool); !shared {
 			continue
 		}
-		known, err := v.s.endedBy(ctx, v.at.site, e, 0)
+		known, err := v.from.endedBy(ctx, v.at.site, e, 0)
 		if err == nil && known.Peer != "" {
 			err = v.leave(ctx, known)
 		}
 		if err != nil {
-			v.s.log.Warn("a pool that a site has ended", "pool", e.Pool, "site", v.at.peer.Site, "error", err)
+			v.from.log.Warn("a pool that a site has ended", "pool", e.Pool, "site", v.at.peer.Site, "error", err)
 		}
 	}
 }
 
 // endedBy removes a peer that has ended it, and returns what it was; nothing if it was none, or has joined anew.
 // since is when it joined, as far as the ending was looked into; zero: that is not known.
-func (s *Service) endedBy(ctx context.Context, site string, e api.Ending, since events.Instant) (was events.PeerAdded, err error) {
-	_, err = s.change(ctx, "part from a peer of "+e.Pool, events.StreamPools, func() (events.Fact, error) {
+func (g *greeter) endedBy(ctx context.Context, site string, e api.Ending, since events.Instant) (was events.PeerAdded, err error) {
+	_, err = g.ledger.change(ctx, "part from a peer of "+e.Pool, events.StreamPools, func(state *State) (events.Fact, error) {
 		was = events.PeerAdded{}
-		p := s.state.poolOrFormer(e.Pool)
+		p := state.poolOrFormer(e.Pool)
 		if p == nil || p.Peers[site].Peer == "" || !ends(e, p.Peers[site]) || since != 0 && since != p.Peers[site].At {
 			return nil, nil
 		}
 		was = p.Peers[site]
-		s.log.Info("a peer ended it", "pool", e.Pool, "site", was.Site)
+		g.log.Info("a peer ended it", "pool", e.Pool, "site", was.Site)
 		return &events.PeerRemoved{Pool: e.Pool, Peer: site, At: now(), ByPeer: true}, nil
 	})
 	return was, err
 }
 
 // left answers a site that says that it is no peer of a pool any more.
-func (s *Service) left(ctx context.Context, signed api.Signed) (api.Nothing, error) {
+func (g *greeter) left(ctx context.Context, signed api.Signed) (api.Nothing, error) {
 	var l api.Leave
 	if err := json.Unmarshal(signed.Body, &l); err != nil {
 		return api.Nothing{}, fault.New(fault.Usage, "farewell: %w", err)
 	}
-	if l.To != s.node.Site.UUID || l.Pool != signed.Pool {
+	if l.To != g.node.Site.UUID || l.Pool != signed.Pool {
 		return api.Nothing{}, fault.New(fault.Usage, "this farewell is for another site or pool")
 	}
-	known, err := s.recognise(ctx, signed, api.SharedLeave(signed.Pool), l.From)
+	known, err := g.recognise(ctx, signed, api.SharedLeave(signed.Pool), l.From)
 	if err != nil || known.Peer == "" { // it is none, as it says
 		return api.Nothing{}, err
 	}
-	if ends(l.Ending, known) && s.staysPeer(ctx, l) {
+	if ends(l.Ending, known) && g.staysPeer(ctx, l) {
 		return api.Nothing{}, fault.New(fault.Denied,
 			"site %s is reached at %s, and there it still is a peer of the pool %q: who says that it is none runs from a copy of its data folder",
 			known.Site, redact.URL(known.URL), l.Pool)
 	}
-	if was, err := s.endedBy(ctx, l.From, l.Ending, known.At); err != nil || was.Peer != "" {
+	if was, err := g.endedBy(ctx, l.From, l.Ending, known.At); err != nil || was.Peer != "" {
 		return api.Nothing{}, err
 	}
-	for _, f := range s.relationTo(l.From).former {
+	for _, f := range g.relationTo(l.From).former {
 		if f.Pool == l.Pool {
-			s.toldRemoval(ctx, f)
+			g.toldRemoval(ctx, f)
 		}
 	}
 	return api.Nothing{}, nil
@@ -121,15 +121,15 @@ func (s *Service) left(ctx context.Context, signed api.Signed) (api.Nothing, err
 
 // staysPeer reports whether the site that is reached as a peer knows nothing of a farewell. Whoever copies a site to
 // try something with it removes its peers there.
-func (s *Service) staysPeer(ctx context.Context, l api.Leave) (stays bool) {
-	r := s.relationTo(l.From)
+func (g *greeter) staysPeer(ctx context.Context, l api.Leave) (stays bool) {
+	r := g.relationTo(l.From)
 	if !slices.Contains(r.shared, l.Pool) || r.peer.URL == "" {
 		return false
 	}
 	r.shared, r.about = []string{l.Pool}, l.Pool
 	ctx, cancel := context.WithTimeout(ctx, dialTime)
 	defer cancel()
-	err := s.meet(ctx, r, func(ctx context.Context, at visitor) error {
+	err := g.meet(ctx, r, func(ctx context.Context, at visitor) error {
 		reply, err := at.greet(ctx, true)
 		stays = err == nil && !slices.ContainsFunc(reply.Ended, func(e api.Ending) bool { return e.Pool == r.there[l.Pool] })
 		return err

@@ -13,21 +13,21 @@ import (
 // heard takes note of where a site says that it is reached. It is reached there from then on if it has moved
 // and answers there: a wrong address must not take the place of one that works. Several nodes of a site may
 // each have an address of their own: what one of them always said is no news while the known one works.
-func (s *Service) heard(ctx context.Context, r relation, a api.Address) (moved bool, err error) {
+func (g *greeter) heard(ctx context.Context, r relation, a api.Address) (moved bool, err error) {
 	if a.URL == "" || r.peer.URL == "" {
 		return false, nil
 	}
-	c := s.metrics.contacts.look(r.peer)
+	c := g.contacts.look(r.peer)
 	before, told := c.said[a.Node]
 	switch {
 	case a.URL == r.peer.URL && a.Auth == r.peer.Auth:
 	case told && before == a && c.State == api.Reachable:
 	default:
-		if moved, err = s.hasMoved(ctx, r, a, told && before != a); moved {
-			err = s.move(ctx, r, a)
+		if moved, err = g.hasMoved(ctx, r, a, told && before != a); moved {
+			err = g.move(ctx, r, a)
 		}
 	}
-	s.metrics.contacts.change(r.peer, func(c *contact) {
+	g.contacts.change(r.peer, func(c *contact) {
 		c.elsewhere = ""
 		if err != nil {
 			c.elsewhere = fmt.Sprintf("it says that it is reached at %s now, and is not taken to be: %s", redact.URL(a.URL), err)
@@ -41,7 +41,7 @@ func (s *Service) heard(ctx context.Context, r relation, a api.Address) (moved b
 // hasMoved reports whether a site is to be reached at another address from now on; news: one of its nodes has said
 // something else before. Both addresses are tried at a time: at the old one there may be no machine any more, and
 // nobody who says so.
-func (s *Service) hasMoved(ctx context.Context, r relation, a api.Address, news bool) (bool, error) {
+func (g *greeter) hasMoved(ctx context.Context, r relation, a api.Address, news bool) (bool, error) {
 	type answer struct {
 		api.Address
 		err error
@@ -50,13 +50,13 @@ func (s *Service) hasMoved(ctx context.Context, r relation, a api.Address, news 
 	before, cancel := context.WithTimeout(ctx, dialTime)
 	defer cancel()
 	go func() {
-		there, err := s.answersAt(before, r, api.Address{URL: r.peer.URL, Auth: r.peer.Auth})
+		there, err := g.answersAt(before, r, api.Address{URL: r.peer.URL, Auth: r.peer.Auth})
 		old <- answer{there, err}
 	}()
-	_, err := s.answersAt(ctx, r, a)
+	_, err := g.answersAt(ctx, r, a)
 	known := <-old
 	if known.err != nil && err == nil && before.Err() == nil { // it may have been starting just then, and be there by now
-		known.Address, known.err = s.answersAt(before, r, api.Address{URL: r.peer.URL, Auth: r.peer.Auth})
+		known.Address, known.err = g.answersAt(before, r, api.Address{URL: r.peer.URL, Auth: r.peer.Auth})
 	}
 	switch {
 	case known.err != nil:
@@ -70,12 +70,12 @@ func (s *Service) hasMoved(ctx context.Context, r relation, a api.Address, news 
 }
 
 // answersAt returns where a site says that it is reached, if it answers at an address.
-func (s *Service) answersAt(ctx context.Context, r relation, a api.Address) (said api.Address, err error) {
+func (g *greeter) answersAt(ctx context.Context, r relation, a api.Address) (said api.Address, err error) {
 	if err := checkURL(a.URL); err != nil {
 		return said, err
 	}
 	r.peer.URL, r.peer.Auth = a.URL, a.Auth
-	err = s.meet(ctx, r, func(ctx context.Context, at visitor) error {
+	err = g.meet(ctx, r, func(ctx context.Context, at visitor) error {
 		reply, err := at.greet(ctx, true)
 		said = reply.Address
 		return err
@@ -84,14 +84,14 @@ func (s *Service) answersAt(ctx context.Context, r relation, a api.Address) (sai
 }
 
 // move records the new address of a peer, in every pool in which it had one.
-func (s *Service) move(ctx context.Context, r relation, a api.Address) error {
+func (g *greeter) move(ctx context.Context, r relation, a api.Address) error {
 	for _, pool := range r.shared {
-		err := s.changePool(ctx, "note the address of a peer of", pool, func(p *Pool) (events.Fact, error) {
+		err := g.ledger.changePool(ctx, "note the address of a peer of", pool, func(_ *State, p *Pool) (events.Fact, error) {
 			peer, ok := p.Peers[r.site]
 			if !ok || peer.URL == "" || peer.URL == a.URL && peer.Auth == a.Auth {
 				return nil, nil
 			}
-			s.log.Info("a peer has moved", "pool", pool, "site", peer.Site, "from", redact.URL(peer.URL), "to", redact.URL(a.URL))
+			g.log.Info("a peer has moved", "pool", pool, "site", peer.Site, "from", redact.URL(peer.URL), "to", redact.URL(a.URL))
 			peer.URL, peer.Auth = a.URL, a.Auth
 			return &peer, nil
 		})

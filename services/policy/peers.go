@@ -3,13 +3,17 @@ package policy
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"maps"
 	"slices"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
+	"tidemark/internal/peers"
 	"tidemark/internal/site"
 )
 
@@ -18,8 +22,27 @@ const (
 	tokenLifeMax     = 30 * 24 * time.Hour
 )
 
+// peerCommands makes sites peers of a pool, by a token that one creates and the other imports, and removes them.
+type peerCommands struct {
+	ledger  *ledger
+	pools   *poolCommands
+	node    site.Node
+	dialer  peers.Dialer
+	log     *slog.Logger
+	refused prometheus.Counter // sites that came with a token and were not let in
+}
+
+func (c *peerCommands) handlers() []api.Handler {
+	return []api.Handler{
+		api.On(api.PeerToken, c.peerToken),
+		api.On(api.PeerImport, c.peerImport),
+		api.On(api.PeerJoin, c.peerJoin),
+		api.On(api.PeerRemove, c.peerRemove),
+	}
+}
+
 // peerToken hands out a token, and turns mirroring of the pool on if it was off.
-func (s *Service) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.PeerTokenReply, error) {
+func (c *peerCommands) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.PeerTokenReply, error) {
 	life := r.Expires
 	if life == 0 {
 		life = tokenLifeDefault
@@ -27,7 +50,7 @@ func (s *Service) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.Pe
 	if life < 0 || life > tokenLifeMax {
 		return api.PeerTokenReply{}, fault.New(fault.Usage, "a token lives more than 0 and at most %s, not %s", tokenLifeMax, life)
 	}
-	if err := checkURL(s.node.URL); err != nil {
+	if err := checkURL(c.node.URL); err != nil {
 		return api.PeerTokenReply{}, fault.New(fault.NotReady, "this site cannot be reached by a peer: %w", err)
 	}
 	id, err := site.NewID()
@@ -38,69 +61,57 @@ func (s *Service) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.Pe
 	if err != nil {
 		return api.PeerTokenReply{}, err
 	}
-	public, seed, err := s.newEntry()
+	public, seed, err := c.newEntry()
 	if err != nil {
 		return api.PeerTokenReply{}, err
 	}
 	expires := events.InstantOf(time.Now().Add(life))
-	enabled, err := s.switchOn(ctx, r.Pool)
+	enabled, err := c.pools.switchOn(ctx, r.Pool)
 	if err != nil {
 		return api.PeerTokenReply{}, err
 	}
 	var who SiteIdentity
-	err = s.changePool(ctx, "create a token for", r.Pool, func(p *Pool) (events.Fact, error) {
+	err = c.ledger.changePool(ctx, "create a token for", r.Pool, func(state *State, p *Pool) (events.Fact, error) {
 		if err := p.shareable(r.Pool); err != nil {
 			return nil, err
 		}
-		who = s.identity()
+		who = state.identity(c.node.Site)
 		return &events.TokenCreated{Pool: r.Pool, Token: id, SecretHash: hash, Expires: expires, At: now(), Key: public}, nil
 	})
 	if err != nil {
 		return api.PeerTokenReply{}, err
 	}
 	token, err := bootstrap{
-		Version: tokenVersion, Pool: r.Pool, Site: who.Name, UUID: who.UUID, URL: s.node.URL,
+		Version: tokenVersion, Pool: r.Pool, Site: who.Name, UUID: who.UUID, URL: c.node.URL,
 		Token: id, Secret: text, Expires: expires, Seed: seed,
 	}.encode()
 	return api.PeerTokenReply{Token: token, Expires: expires, Enabled: enabled}, err
 }
 
-// switchOn turns mirroring of a pool on, and reports whether it was off.
-func (s *Service) switchOn(ctx context.Context, pool string) (enabled bool, err error) {
-	err = s.changePool(ctx, "enable mirroring of", pool, func(p *Pool) (events.Fact, error) {
-		enabled = !p.Mirroring
-		if p.Mirroring {
-			return nil, nil
-		}
-		return &events.MirrorEnabled{Pool: pool, At: now()}, nil
-	})
-	return enabled, err
-}
-
 // peerJoin lets another site in that comes with a token of ours.
-func (s *Service) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinReply, error) {
+func (c *peerCommands) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinReply, error) {
 	if err := checkJoin(r); err != nil {
 		return api.JoinReply{}, err
 	}
 	var reply api.JoinReply
-	_, err := s.change(ctx, "let site "+r.Site+" in", events.StreamPools, func() (events.Fact, error) {
-		if err := s.admit(r); err != nil {
+	_, err := c.ledger.change(ctx, "let site "+r.Site+" in", events.StreamPools, func(state *State) (events.Fact, error) {
+		if err := c.admit(state, r); err != nil {
 			return nil, err
 		}
-		if r.Key == "" && s.node.Auth {
+		if r.Key == "" && c.node.Auth {
 			return nil, fault.New(fault.Denied, "this site's NATS lets only users in, and the joining site has no key: start it with --site-key")
 		}
-		who := s.identity()
+		who := state.identity(c.node.Site)
 		if r.UUID == who.UUID {
 			return nil, fault.New(fault.Busy, "a site cannot be its own peer")
 		}
-		if err := cmp.Or(s.checkPeerName(r.Pool, s.state.Pools[r.Pool], r.UUID, r.Site), s.state.pairable(r.Pool, r.UUID, cmp.Or(r.RemotePool, r.Pool))); err != nil {
+		if err := cmp.Or(c.checkPeerName(state, r.Pool, state.Pools[r.Pool], r.UUID, r.Site), state.pairable(r.Pool, r.UUID, cmp.Or(r.RemotePool, r.Pool))); err != nil {
 			return nil, err
 		}
-		numbers := s.numbers(r.UUID)
+		numbers := c.numbers(state, r.UUID)
 		reply = api.JoinReply{
 			Site: who.Name, UUID: who.UUID, Number: who.Number, Numbers: numbers,
-			Taken: r.Number != 0 && slices.Contains(numbers, r.Number), Key: s.dialer.Public(),
+			Taken: r.Number != 0 && slices.Contains(numbers, r.Number), Key: c.dialer.Public(),
 		}
 		if reply.Taken {
 			return nil, nil
@@ -109,7 +120,7 @@ func (s *Service) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 			Pool: r.Pool, Peer: r.UUID, Site: r.Site, URL: r.URL, Direction: opposite(r.Direction),
 			Number: r.Number, Token: r.Token, At: now(), Key: r.Key, Auth: r.Auth, RemotePool: otherName(r.RemotePool, r.Pool),
 		}
-		if known, ok := s.state.Pools[r.Pool].Peers[r.UUID]; ok {
+		if known, ok := state.Pools[r.Pool].Peers[r.UUID]; ok {
 			known.At = added.At
 			if known == *added {
 				return nil, nil // it asks again: the answer was lost
@@ -148,13 +159,13 @@ func badDirection(d events.Direction) error {
 
 // admit checks a token. Whatever is wrong with it, the answer is the same: it must not
 // help to guess. Only who knows its secret is told that it expired or was used.
-func (s *Service) admit(r api.JoinRequest) error {
+func (c *peerCommands) admit(state *State, r api.JoinRequest) error {
 	var token Token
-	if p := s.state.Pools[r.Pool]; p != nil {
+	if p := state.Pools[r.Pool]; p != nil {
 		token = p.Tokens[r.Token]
 	}
 	if !token.opens(r.Secret) {
-		s.metrics.refused.Inc()
+		c.refused.Inc()
 		return fault.New(fault.Denied, "the token is not valid for the pool %q", r.Pool)
 	}
 	var why string
@@ -168,15 +179,15 @@ func (s *Service) admit(r api.JoinRequest) error {
 	default:
 		return nil
 	}
-	s.metrics.refused.Inc()
+	c.refused.Inc()
 	return fault.New(fault.Denied, "%s", why)
 }
 
 // numbers returns the site numbers that are taken as far as known here: ours and our
 // peers', except that of one peer.
-func (s *Service) numbers(except string) []uint16 {
-	taken := []uint16{s.identity().Number}
-	for _, p := range s.state.Pools {
+func (c *peerCommands) numbers(state *State, except string) []uint16 {
+	taken := []uint16{state.identity(c.node.Site).Number}
+	for _, p := range state.Pools {
 		for _, peer := range p.Peers {
 			if peer.Peer != except && peer.Number != 0 {
 				taken = append(taken, peer.Number)
@@ -189,12 +200,12 @@ func (s *Service) numbers(except string) []uint16 {
 
 // peerRemove forgets a peer, which is told as soon as it is reached: it may be gone for ever. One that has
 // ended it itself is forgotten for good.
-func (s *Service) peerRemove(ctx context.Context, r api.PeerRemoveRequest) (api.Nothing, error) {
-	named := func(f events.PeerAdded) bool { return f.Peer == r.Peer || f.Site == r.Peer }
-	if err := s.partWithin(ctx, r.Pool, named); err != nil {
+func (c *peerCommands) peerRemove(ctx context.Context, r api.PeerRemoveRequest) (api.Nothing, error) {
+	named := func(_ *State, f events.PeerAdded) bool { return f.Peer == r.Peer || f.Site == r.Peer }
+	if err := c.pools.partWithin(ctx, r.Pool, named); err != nil {
 		return api.Nothing{}, err
 	}
-	return api.Nothing{}, s.changePool(ctx, "remove a peer of", r.Pool, func(p *Pool) (events.Fact, error) {
+	return api.Nothing{}, c.ledger.changePool(ctx, "remove a peer of", r.Pool, func(_ *State, p *Pool) (events.Fact, error) {
 		found, err := called(r, p.Peers)
 		if err != nil {
 			return nil, err

@@ -8,7 +8,10 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/advice"
 	"tidemark/internal/api"
+	"tidemark/internal/fault"
+	"tidemark/internal/site"
 )
 
 // farewellTime is how long a former peer is tried to be told that it is none any more.
@@ -176,4 +179,34 @@ func (s *State) endedPeers() []api.EndedPeer {
 // new token began; the first release does not keep the token of an import, so it names none.
 func ends(e api.Ending, known events.PeerAdded) bool {
 	return e.Token == known.Token || e.Token == "" || known.Token == ""
+}
+
+// identity is the site as the log has it; the process may know an older name or number.
+func (s *State) identity(known site.Site) SiteIdentity {
+	if s.Site.UUID == known.UUID {
+		return s.Site
+	}
+	return SiteIdentity{known.UUID, known.Name, known.Number}
+}
+
+// follows returns an error if no directory of a peer can be followed in the pool.
+func (p *Pool) follows(name string) error {
+	switch {
+	case !p.Mirroring:
+		return fault.New(fault.NotReady, "mirroring of the pool %q is off: %s", name, advice.Command("mirror", "enable", name))
+	case !p.followable():
+		return fault.New(fault.NotReady,
+			"the pool %q has no peer to follow: import a token that the other site created (%s)", name, advice.Command("mirror", "peer", "import-token", name))
+	}
+	return nil
+}
+
+// followable reports whether a pool has a peer that can be reached.
+func (p *Pool) followable() bool {
+	for _, peer := range p.Peers {
+		if peer.URL != "" {
+			return true
+		}
+	}
+	return false
 }

@@ -9,16 +9,17 @@ import (
 	"tidemark/internal/api"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
+	"tidemark/internal/site"
 )
 
 // mirrorPlacement changes how replicas are spread over the site's nodes, and says how they are.
-func (s *Service) mirrorPlacement(ctx context.Context, r api.PlacementSettings) (api.Placement, error) {
+func (c *directoryCommands) mirrorPlacement(ctx context.Context, r api.PlacementSettings) (api.Placement, error) {
 	if err := checkPlacement(r); err != nil {
 		return api.Placement{}, err
 	}
-	_, err := s.change(ctx, "configure the placement of replicas", events.StreamPools, func() (events.Fact, error) {
-		next := s.state.Placement.with(r)
-		if next == s.state.Placement {
+	_, err := c.ledger.change(ctx, "configure the placement of replicas", events.StreamPools, func(state *State) (events.Fact, error) {
+		next := state.Placement.with(r)
+		if next == state.Placement {
 			return nil, nil
 		}
 		return &events.PlacementConfigured{Throttle: next.Throttle, By: next.By, At: now()}, nil
@@ -26,21 +27,19 @@ func (s *Service) mirrorPlacement(ctx context.Context, r api.PlacementSettings) 
 	if err != nil {
 		return api.Placement{}, err
 	}
-	syncs, err := s.boundFirstSyncs(ctx, r.FirstSyncs)
+	syncs, err := c.boundFirstSyncs(ctx, r.FirstSyncs)
 	if err != nil {
 		return api.Placement{}, err
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	p := s.state.Placement
+	p := look(c.ledger, func(state *State) Placement { return state.Placement })
 	return api.Placement{Throttle: max(p.Throttle, 0).Seconds(), By: p.By, FirstSyncs: syncs}, nil
 }
 
 // boundFirstSyncs changes how many first syncs may be under way at a time, if that is wanted, and returns how
 // many may. Only those who sync heed it, so it is read from the log when it is asked for.
-func (s *Service) boundFirstSyncs(ctx context.Context, wanted *int) (int, error) {
+func (c *directoryCommands) boundFirstSyncs(ctx context.Context, wanted *int) (int, error) {
 	most := events.FirstSyncsDefault
-	m, err := s.bus.Last(ctx, events.StreamPools, (&events.FirstSyncsBounded{}).Subject())
+	m, err := c.bus.Last(ctx, events.StreamPools, (&events.FirstSyncsBounded{}).Subject())
 	if err != nil && !errors.Is(err, bus.ErrNotFound) {
 		return 0, fault.New(codeOf(err), "read how many first syncs there may be at a time: %w", err)
 	}
@@ -52,7 +51,7 @@ func (s *Service) boundFirstSyncs(ctx context.Context, wanted *int) (int, error)
 	if wanted == nil || *wanted == most {
 		return most, nil
 	}
-	_, err = s.change(ctx, "bound first syncs", events.StreamPools, func() (events.Fact, error) {
+	_, err = c.ledger.change(ctx, "bound first syncs", events.StreamPools, func(*State) (events.Fact, error) {
 		return &events.FirstSyncsBounded{Most: *wanted, At: now()}, nil
 	})
 	return *wanted, err
@@ -84,4 +83,67 @@ func (p Placement) with(r api.PlacementSettings) Placement {
 		p.By = *r.By
 	}
 	return p
+}
+
+// mirrorDiscard has a node delete the copy that it kept when a replica left it. The request is
+// durable before the node gets it; it is not made again when the node dies or refuses.
+func (c *directoryCommands) mirrorDiscard(ctx context.Context, r api.Discard) (api.Directory, error) {
+	name, err := checkName(r.DirectoryName)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	if err := events.CheckName(r.Node); err != nil {
+		return api.Directory{}, fault.New(fault.Usage, "node: %w", err)
+	}
+	operation, err := site.NewID()
+	if err != nil {
+		return api.Directory{}, err
+	}
+	var id events.DirectoryID
+	_, err = c.ledger.change(ctx, "discard the copy of "+name.String()+" at node "+r.Node, events.StreamNotifications, func(state *State) (events.Fact, error) {
+		d, err := state.findStaying(name)
+		if err != nil {
+			return nil, err
+		}
+		v := newView(state, d.ID, now(), operation)
+		if err := v.discardable(r.Node); err != nil {
+			return nil, err
+		}
+		id = d.ID
+		k := Key{r.Node, events.ServiceReplayer}
+		f := v.release(Seat{k.Node, k.Service, state.Instances[k].Incarnation}, events.Slave)
+		f.Discard = true
+		return f, nil
+	})
+	if err != nil {
+		return api.Directory{}, err
+	}
+	return c.awaitDiscarded(ctx, id, name, r.Node, operation)
+}
+
+// awaitDiscarded waits for a node's answer, or its end.
+func (c *directoryCommands) awaitDiscarded(ctx context.Context, id events.DirectoryID, name events.DirectoryName, node, operation string) (api.Directory, error) {
+	ctx, cancel := context.WithTimeout(ctx, roleTime)
+	defer cancel()
+	var kept error
+	err := c.ledger.await(ctx, func(state *State) bool {
+		a := state.Assignments[id]
+		if a == nil {
+			return true
+		}
+		if a.Kept != nil && a.Kept.Assignment.Operation == operation {
+			kept = fault.New(a.Kept.Code, "the copy of %s at node %s stays: %s", name, node, a.Kept.Message)
+		}
+		_, asked := a.Pending[operation]
+		return !asked
+	})
+	switch {
+	case errors.Is(err, context.DeadlineExceeded):
+		return api.Directory{}, fault.New(fault.Timeout, "node %s was asked to delete its copy of %s, and has not answered yet", node, name)
+	case err != nil:
+		return api.Directory{}, err
+	case kept != nil:
+		return api.Directory{}, kept
+	}
+	return c.describeIfKnown(id, name)
 }

@@ -28,47 +28,43 @@ type Deps struct {
 
 // Service is the policy service.
 type Service struct {
-	bus     *bus.Bus
-	node    site.Node
-	dialer  peers.Dialer
-	log     *slog.Logger
-	metrics *metrics
-	ready   chan struct{}
-	// work wakes the steering: a directory must be looked at.
-	work chan struct{}
+	bus   *bus.Bus
+	log   *slog.Logger
+	ready chan struct{}
 
-	*ledger // its lock protects what follows
-	// stale holds the directories whose decision may have changed, and wakes those that
-	// must be looked at again at a time, in Unix nanoseconds.
-	stale map[events.DirectoryID]bool
-	wakes map[events.DirectoryID]events.Instant
-	// uneven is set when directories may have to move for the sake of balance, and rebalance
-	// is when that must be looked at again; zero is never. It was looked at last when balanced
-	// says.
-	uneven              bool
-	rebalance, balanced events.Instant
-	looked              events.Instant // when it was looked last what is due
-	// unassigned holds the directories of which listeners were told that no live node can
-	// hold them.
-	unassigned map[events.DirectoryID]bool
-	notes      *turns.Outbox
+	ledger   *ledger
+	notes    *turns.Outbox
+	steering *steering
+	greeter  *greeter
+	trees    *treeFollower
+	queries  *queries
+	handlers []api.Handler
 }
 
 // New returns a service that does nothing before Run.
 func New(d Deps) *Service {
 	d.Dialer.Home = d.Bus
+	log, m, notes := d.Log.With("service", "policy"), newMetrics(), turns.NewOutbox(d.Bus, d.Log)
+	l := newLedger(d.Bus, log, m)
+	ask := &asker{ledger: l, bus: d.Bus, dialer: d.Dialer, self: d.Node.Site.UUID}
 	s := &Service{
-		bus: d.Bus, node: d.Node, dialer: d.Dialer, log: d.Log.With("service", "policy"),
-		ready:      make(chan struct{}),
-		work:       make(chan struct{}, 1),
-		stale:      map[events.DirectoryID]bool{},
-		wakes:      map[events.DirectoryID]events.Instant{},
-		unassigned: map[events.DirectoryID]bool{},
-		notes:      turns.NewOutbox(d.Bus, d.Log),
+		bus: d.Bus, log: log, ready: make(chan struct{}), ledger: l, notes: notes,
+		steering: newSteering(l, d.Bus, log, notes),
+		greeter:  &greeter{ledger: l, node: d.Node, dialer: d.Dialer, log: log, contacts: newContacts()},
+		trees:    &treeFollower{ledger: l, asker: ask, log: log},
+		queries:  &queries{ledger: l, bus: d.Bus, node: d.Node},
 	}
-	s.metrics = newMetrics()
-	s.ledger = newLedger(d.Bus, s.log, s.metrics)
-	s.metrics.register(d.Metrics, s.count)
+	pools := &poolCommands{ledger: l}
+	peering := &peerCommands{ledger: l, pools: pools, node: d.Node, dialer: d.Dialer, log: log, refused: m.refused}
+	directories := &directoryCommands{ledger: l, bus: d.Bus, asker: ask}
+	roles := &roleCommands{ledger: l, bus: d.Bus, asker: ask, log: log}
+	s.handlers = slices.Concat(
+		s.trees.handlers(), s.greeter.handlers(), s.queries.handlers(),
+		pools.handlers(), directories.handlers(), roles.handlers(), peering.handlers(),
+	)
+	if d.Metrics != nil {
+		d.Metrics.MustRegister(m.published, m.overtaken, m.unreadable, m.refused, s.greeter.contacts, newCounted(s.queries.count))
+	}
 	return s
 }
 
@@ -89,10 +85,10 @@ func (s *Service) Run(ctx context.Context) error {
 		return fmt.Errorf("policy: %w", err)
 	}
 	g, gctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return s.follow(gctx, s.observe) })
+	g.Go(func() error { return s.ledger.follow(gctx, s.observe) })
 	g.Go(func() error { return s.serve(gctx) })
-	g.Go(func() error { return s.followTrees(gctx) })
-	g.Go(func() error { return s.tendPeers(gctx) })
+	g.Go(func() error { return s.whenReady(gctx, s.trees.followTrees) })
+	g.Go(func() error { return s.whenReady(gctx, s.greeter.tendPeers) })
 	if err := g.Wait(); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("policy: %w", err)
 	}
@@ -101,49 +97,61 @@ func (s *Service) Run(ctx context.Context) error {
 
 // serve answers requests and steers directories, once the state is the log's.
 func (s *Service) serve(ctx context.Context) error {
-	if err := s.fold.Known(ctx); err != nil {
+	if err := s.ledger.fold.Known(ctx); err != nil {
 		return err
 	}
-	stop, err := api.Serve(ctx, s.bus.Conn(), s.log, s.handlers()...)
+	stop, err := api.Serve(ctx, s.bus.Conn(), s.log, s.handlers...)
 	if err != nil {
 		return fmt.Errorf("answer requests: %w", err)
 	}
 	defer stop()
 	close(s.ready)
 	s.log.Info("policy serves")
-	s.steer(ctx)
+	s.steering.steer(ctx)
 	return nil
 }
 
-// handlers lists what the service answers.
-func (s *Service) handlers() []api.Handler {
-	return slices.Concat(s.treeHandlers(), s.tendHandlers(), s.journalHandlers(), []api.Handler{
-		api.On(api.SiteInfo, s.siteInfo),
-		api.On(api.PoolCreate, s.poolCreate),
-		api.On(api.PoolList, s.poolList),
-		api.On(api.PoolRemove, s.poolRemove),
-		api.On(api.DirectoryCreate, s.directoryCreate),
-		api.On(api.DirectoryResolve, s.directoryResolve),
-		api.On(api.DirectoryList, s.directoryList),
-		api.On(api.DirectorySummary, s.directorySummary),
-		api.On(api.DirectoryRemove, s.directoryRemove),
-		api.OnShared(api.SharedResolves, func(r events.DirectoryName) string { return r.Pool }, s.directoryResolve),
-		api.OnShared(api.SharedLists, func(r api.SharedFilter) string { return r.Pool }, s.sharedList),
-		api.On(api.MirrorEnable, s.mirrorEnable),
-		api.On(api.MirrorDisable, s.mirrorDisable),
-		api.On(api.MirrorAdd, s.mirrorAdd),
-		api.On(api.MirrorRemove, s.mirrorRemove),
-		api.On(api.MirrorPromote, s.mirrorPromote),
-		api.On(api.MirrorDemote, s.mirrorDemote),
-		api.On(api.MirrorResync, s.mirrorResync),
-		api.On(api.MirrorSet, s.mirrorSet),
-		api.On(api.MirrorPlacement, s.mirrorPlacement),
-		api.On(api.MirrorDiscard, s.mirrorDiscard),
-		api.On(api.MirrorPeers, s.mirrorPeers),
-		api.On(api.PeerToken, s.peerToken),
-		api.On(api.PeerImport, s.peerImport),
-		api.On(api.PeerJoin, s.peerJoin),
-		api.On(api.PeerList, s.peerList),
-		api.On(api.PeerRemove, s.peerRemove),
-	})
+// whenReady runs a part once requests are answered, or returns ctx's error.
+func (s *Service) whenReady(ctx context.Context, run func(context.Context)) error {
+	select {
+	case <-s.ready:
+		run(ctx)
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// observe is told of each fact that the state has taken.
+func (s *Service) observe(state *State, seq uint64, fact events.Fact) {
+	if f, ok := fact.(*events.PromotionProposed); ok {
+		select {
+		case <-s.ready:
+			s.ledger.endProposal(seq, f)
+		default: // it was found in the log at the start
+		}
+	}
+	s.steering.touch(state, fact)
+}
+
+// Read folds the state of a site from its streams as they are now: what the service would
+// answer, for who cannot ask it. It changes nothing.
+func Read(ctx context.Context, b *bus.Bus) (*State, error) {
+	state := NewState()
+	for _, stream := range streams() {
+		end, err := b.State(ctx, stream)
+		if err != nil {
+			return nil, fmt.Errorf("read the state of the site: %w", err)
+		}
+		err = b.ReadTo(ctx, stream, end.First, end.Last, func(m bus.Message) error {
+			if fact, err := events.Unmarshal(m.Data); err == nil { // as the service does
+				state.Evolve(m.Sequence, fact)
+			}
+			return nil
+		})
+		if err != nil {
+			return nil, fmt.Errorf("read the state of the site: %w", err)
+		}
+	}
+	return state, nil
 }

@@ -1,15 +1,10 @@
 package policy
 
 import (
-	"context"
 	"maps"
 	"slices"
-	"strings"
-
-	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/api"
 	"tidemark/internal/fault"
 )
 
@@ -37,19 +32,4 @@ func (s *State) pairable(pool, site, there string) error {
 		}
 	}
 	return s.Pools[pool].shareable(pool)
-}
-
-// askToJoin asks a site to be let in. One of the first release knows no other name of a pool, and needs none for a
-// peer that it never asks anything.
-func askToJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinReply, error) {
-	reply, err := api.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
-	switch {
-	case fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), `unknown field "remote_pool"`):
-		return reply, err
-	case r.Direction != events.ReceiveOnly:
-		return reply, fault.New(fault.NotReady,
-			"its version of Tidemark cannot follow a pool of another name: update it, or only follow it (--direction %s)", events.ReceiveOnly)
-	}
-	r.RemotePool = ""
-	return api.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
 }

@@ -1,68 +1,12 @@
 package policy
 
 import (
-	"cmp"
-	"context"
-
 	"tidemark/events"
-	"tidemark/internal/api"
 	"tidemark/internal/fault"
 )
 
 // A pool may follow another of its own site. The two are peers like any others, by one fact each, so that limits,
 // lists and removals need nothing of their own. Nobody is greeted, and nothing flows back.
-
-// joinWithin has a pool follow the one that a token of this site is for. As in every import the pool that
-// follows learns of its peer last.
-func (s *Service) joinWithin(ctx context.Context, pool string, token bootstrap) (api.Peer, error) {
-	self := s.node.Site
-	uuid, name := events.CopyPeer(self.UUID, self.Name, pool)
-	err := s.changePool(ctx, "add a peer of", token.Pool, func(p *Pool) (events.Fact, error) {
-		bearer := api.JoinRequest{Pool: token.Pool, Token: token.Token, Secret: string(token.Secret), UUID: uuid}
-		if err := cmp.Or(s.admit(bearer), p.shareable(token.Pool), s.checkPeerName(token.Pool, p, uuid, name)); err != nil {
-			return nil, err
-		}
-		return &events.PeerAdded{
-			Pool: token.Pool, Peer: uuid, Site: name, Direction: events.SendOnly, Token: token.Token, At: now(), RemotePool: pool, SameSite: true,
-		}, nil
-	})
-	if err != nil {
-		return api.Peer{}, err
-	}
-	if _, err := s.switchOn(ctx, pool); err != nil {
-		return api.Peer{}, err
-	}
-	added := events.PeerAdded{
-		Pool: pool, Peer: self.UUID, Site: self.Name, URL: token.URL, Direction: events.ReceiveOnly, Token: token.Token, At: now(),
-		RemotePool: token.Pool, SameSite: true,
-	}
-	return apiPeer(added), s.changePool(ctx, "add a peer of", pool, func(*Pool) (events.Fact, error) {
-		if err := s.state.mayCopy(pool, token.Pool); err != nil {
-			return nil, err
-		}
-		return &added, nil
-	})
-}
-
-// partWithin tells the other pools of this site that they are no peers of a pool any more, before that forgets
-// them: a removal that was cut short can be asked for again. which is called under s.mu.
-func (s *Service) partWithin(ctx context.Context, pool string, which func(events.PeerAdded) bool) error {
-	for told := true; told; {
-		err := s.changePool(ctx, "remove a peer of", pool, func(p *Pool) (events.Fact, error) {
-			for _, peer := range p.Peers {
-				if back, ok := s.state.counterpart(peer); ok && which(peer) {
-					return &events.PeerRemoved{Pool: back.Pool, Peer: back.Peer, At: now()}, nil
-				}
-			}
-			told = false
-			return nil, nil
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
 
 // counterpart returns the same relation as the other pool knows it, if that is of this site.
 func (s *State) counterpart(peer events.PeerAdded) (events.PeerAdded, bool) {

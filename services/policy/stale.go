@@ -1,17 +1,13 @@
 package policy
 
-import "tidemark/events"
+import (
+	"slices"
 
-// observe is told of each fact that the state has taken. It is called under the lock.
-func (s *Service) observe(seq uint64, fact events.Fact) {
-	if f, ok := fact.(*events.PromotionProposed); ok {
-		s.endProposal(seq, f)
-	}
-	s.touch(fact)
-}
+	"tidemark/events"
+)
 
 // touch notes which decisions a fact may have changed.
-func (s *Service) touch(fact events.Fact) {
+func (s *steering) touch(state *State, fact events.Fact) {
 	id, about := directoryOf(fact)
 	switch fact.(type) {
 	case *events.InstanceAdded, *events.InstanceRemoved, *events.DirectoryMapped, *events.DirectoryForgotten,
@@ -20,10 +16,10 @@ func (s *Service) touch(fact events.Fact) {
 	}
 	switch fact.(type) {
 	case *events.InstanceAdded, *events.InstanceRemoved:
-		for d := range s.state.Directories {
+		for d := range state.Directories {
 			s.stale[d] = true
 		}
-		for d := range s.state.Forgotten {
+		for d := range state.Forgotten {
 			s.stale[d] = true
 		}
 	default:
@@ -34,7 +30,7 @@ func (s *Service) touch(fact events.Fact) {
 	s.wake()
 }
 
-func (s *Service) wake() {
+func (s *steering) wake() {
 	select {
 	case s.work <- struct{}{}:
 	default: // it is awake
@@ -75,4 +71,58 @@ func directoryOf(fact events.Fact) (id events.DirectoryID, about bool) {
 		return f.Directory, true
 	}
 	return "", false
+}
+
+// due takes the directories that must be looked at, in a fixed order, and says when the
+// next one must. How directories are spread is looked at when nothing else is to be done.
+func (s *steering) due(at events.Instant) (due []events.DirectoryID, next events.Instant) {
+	s.ledger.read(func(state *State) { due, next = s.takeDue(state, at) })
+	return due, next
+}
+
+func (s *steering) takeDue(state *State, at events.Instant) (due []events.DirectoryID, next events.Instant) {
+	for id := range s.stale {
+		due = append(due, id)
+	}
+	clear(s.stale)
+	again := s.wasSetBack(at)
+	s.uneven = s.uneven || again
+	for id, wake := range s.wakes {
+		switch {
+		case wake <= at || again:
+			due = append(due, id)
+			delete(s.wakes, id)
+		default:
+			next = earlier(next, wake)
+		}
+	}
+	if len(due) > 0 {
+		slices.Sort(due)
+		return slices.Compact(due), next
+	}
+	if s.uneven {
+		s.uneven = false
+		s.rebalance = earlier(s.rebalance, max(at, min(at, s.balanced)+events.Instant(balanceEvery)))
+	}
+	if s.rebalance > 0 && s.rebalance <= at {
+		s.balanced = at
+		due, s.rebalance = state.Rebalance(at)
+	}
+	return due, earlier(next, s.rebalance)
+}
+
+// wasSetBack reports whether the clock was set back since it was asked last: what was to be looked
+// at by it is looked at now, or it would wait for as long again. It is called under the lock.
+func (s *steering) wasSetBack(at events.Instant) bool {
+	before := s.looked
+	s.looked = at
+	return at < before
+}
+
+// earlier returns the earlier of two times, of which zero is never.
+func earlier(a, b events.Instant) events.Instant {
+	if a == 0 || b != 0 && b < a {
+		return b
+	}
+	return a
 }

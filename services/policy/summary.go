@@ -2,22 +2,12 @@ package policy
 
 import (
 	"cmp"
-	"context"
 	"slices"
 	"strings"
 
 	"tidemark/events"
 	"tidemark/internal/api"
 )
-
-func (s *Service) directorySummary(ctx context.Context, _ api.Nothing) (api.Summary, error) {
-	if err := s.current(ctx); err != nil {
-		return api.Summary{}, err
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.state.Summary(now()), nil
-}
 
 // Summary describes the directories that are not where they should be, and counts the others.
 func (s *State) Summary(now events.Instant) api.Summary {
@@ -38,5 +28,42 @@ func (s *State) Summary(now events.Instant) api.Summary {
 		return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Service, b.Service))
 	})
 	slices.SortFunc(out.Unusual, func(a, b api.Directory) int { return strings.Compare(a.Name, b.Name) })
+	return out
+}
+
+// counts is what is counted of the map.
+type counts struct {
+	states map[string]int // directories in each state of the interface
+	pools  []api.Pool
+	old    map[string]oldCopies // by node
+}
+
+// oldCopies are the copies of directories that have left a node, and about how many bytes they
+// take.
+type oldCopies struct {
+	copies int
+	bytes  uint64
+}
+
+// count counts the directories in each state, those without any included, describes the pools,
+// and adds up what nodes keep of directories that have left them.
+func (s *State) count(at events.Instant) counts {
+	out := counts{
+		states: map[string]int{"mapped": 0, "mapping": 0, "shuffling": 0, "unmapping": 0, "fencing": 0, "stalled": 0},
+		old:    map[string]oldCopies{},
+	}
+	for k := range s.Instances {
+		if k.Service == events.ServiceReplayer {
+			out.old[k.Node] = oldCopies{} // none is told too
+		}
+	}
+	for id := range s.Directories {
+		out.states[apiState(Decide(s, id, at, ""))]++
+		for _, c := range newView(s, id, at, "").oldCopies() {
+			of := out.old[c.Node]
+			out.old[c.Node] = oldCopies{of.copies + 1, of.bytes + c.Bytes}
+		}
+	}
+	out.pools = s.PoolList()
 	return out
 }

@@ -133,8 +133,8 @@ func (b bootstrap) key() (*keys.Key, error) {
 }
 
 // newEntry draws the key of a token, where the site's NATS lets only users in.
-func (s *Service) newEntry() (public string, seed secret, err error) {
-	if !s.node.Auth {
+func (c *peerCommands) newEntry() (public string, seed secret, err error) {
+	if !c.node.Auth {
 		return "", "", nil
 	}
 	key, err := keys.New()
@@ -150,11 +150,6 @@ func (s *Service) newEntry() (public string, seed secret, err error) {
 
 // isKey reports whether s is the public half of a key, or empty: none.
 func isKey(s string) bool { return s == "" || keys.IsPublic(s) }
-
-// isID reports whether s can be an id that a site drew.
-func isID(s string) bool {
-	return s != "" && len(s) <= 64 && events.Token(s) == s
-}
 
 // checkURL checks where a site says that its NATS answers. Credentials in it are refused:
 // it is stored in the log and shown.

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/api"
 )
 
 // Trees are what is followed whole. All of it is folded from DIRECTORIES, except Ended.
@@ -104,13 +105,15 @@ func (t *Trees) nearest(name events.DirectoryName, after events.Instant) (at eve
 	}
 }
 
-// now returns the time for a fact about a pool's trees: behind the end of a former pool of the name, whatever the
+// stamp returns the time for a fact about a pool's trees: behind the end of a former pool of the name, whatever the
 // clock says.
-func (t *Trees) now(pool string) events.Instant { return max(now(), t.Ended[pool]+1) }
+func (t *Trees) stamp(pool string, now events.Instant) events.Instant {
+	return max(now, t.Ended[pool]+1)
+}
 
 // end returns the time for the fact that a pool is removed: not before anything that was said of its trees.
-func (t *Trees) end(pool string) events.Instant {
-	last := t.now(pool)
+func (t *Trees) end(pool string, now events.Instant) events.Instant {
+	last := t.stamp(pool, now)
 	for at, tree := range t.Marks {
 		if at.Pool == pool {
 			last = max(last, tree.At)
@@ -137,4 +140,30 @@ func (t *Trees) followed(pool string) []events.DirectoryName {
 // within reports whether a directory is the one at a path, or lies below it.
 func within(name, at events.DirectoryName) bool {
 	return name.Pool == at.Pool && (name.Path == at.Path || strings.HasPrefix(name.Path, strings.TrimSuffix(at.Path, "/")+"/"))
+}
+
+// wantedTrees returns the trees that something can be followed in.
+func (s *State) wantedTrees() map[events.DirectoryName]Tree {
+	wanted := map[events.DirectoryName]Tree{}
+	for _, at := range s.Trees.followed("") {
+		if p := s.Pools[at.Pool]; p != nil && p.follows(at.Pool) == nil {
+			wanted[at] = s.Trees.Marks[at]
+		}
+	}
+	return wanted
+}
+
+// tree describes a path.
+func (s *State) tree(at events.DirectoryName) api.Tree {
+	_, mark := s.Trees.of(at)
+	out := api.Tree{Tree: api.TreeName(at), Followed: mark.Followed}
+	if p := s.Pools[at.Pool]; p != nil && mark.Peer != "" {
+		out.From = p.nameOf(mark.Peer)
+	}
+	for _, d := range s.Directories {
+		if d.Intent.Role == events.Slave && !d.Removing && within(d.Name, at) {
+			out.Copies++
+		}
+	}
+	return out
 }

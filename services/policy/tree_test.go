@@ -108,11 +108,11 @@ func TestTreesEndThoughTheClockWasSetBack(t *testing.T) {
 	w := newScript(t)
 	w.fold(&events.TreeTracked{Pool: "p", Path: "/", At: now() + events.Instant(time.Hour)})
 	for range 2 {
-		w.fold(&events.PoolRemoved{Pool: "p", At: w.state.Trees.end("p")})
+		w.fold(&events.PoolRemoved{Pool: "p", At: w.state.Trees.end("p", now())})
 		if all := w.state.Trees.followed("p"); len(all) != 0 {
 			t.Errorf("followed: %v", all)
 		}
-		w.fold(&events.TreeTracked{Pool: "p", Path: "/", At: w.state.Trees.now("p")})
+		w.fold(&events.TreeTracked{Pool: "p", Path: "/", At: w.state.Trees.stamp("p", now())})
 		if all := w.state.Trees.followed("p"); len(all) != 1 {
 			t.Errorf("followed: %v", all)
 		}

@@ -21,35 +21,27 @@ const (
 	identifyMax = 16
 )
 
-// answer is what a peer has of a pool.
-type answer struct {
-	peer events.PeerAdded
-	has  []api.SharedDirectory
-	err  error
-	took time.Duration
-}
-
 // survey asks all peers of a pool at a time what they have.
-func (s *Service) survey(ctx context.Context, pool string, followers bool) []*answer {
+func (a *asker) survey(ctx context.Context, pool string, followers bool) []*answer {
 	var answers []*answer
 	var asking sync.WaitGroup
-	for _, peer := range s.askable(pool) {
-		a := &answer{peer: peer}
-		answers = append(answers, a)
+	for _, peer := range a.askable(pool) {
+		got := &answer{peer: peer}
+		answers = append(answers, got)
 		asking.Go(func() {
 			began := time.Now()
-			a.has, a.err = s.askShared(ctx, peer, pool, followers)
-			a.took = time.Since(began)
+			got.has, got.err = a.askShared(ctx, peer, pool, followers)
+			got.took = time.Since(began)
 		})
 	}
 	asking.Wait()
 	return answers
 }
 
-func (s *Service) askShared(ctx context.Context, peer events.PeerAdded, pool string, followers bool) ([]api.SharedDirectory, error) {
+func (a *asker) askShared(ctx context.Context, peer events.PeerAdded, pool string, followers bool) ([]api.SharedDirectory, error) {
 	// By its name the connection is for one directory, and for none that there is: it gets the grant of a question
 	// like this one, and not those of thousands of directories each time.
-	nc, err := s.connect(peer, access.ConnectionFor("tidemark trees", pool))
+	nc, err := a.connect(peer, access.ConnectionFor("tidemark trees", pool))
 	if err != nil {
 		return nil, err
 	}
@@ -75,7 +67,7 @@ func listShared(ctx context.Context, nc *nats.Conn, pool string, followers bool)
 }
 
 // identifyAll asks the peers which directories they mean, where that decides what is followed.
-func (s *Service) identifyAll(ctx context.Context, offers []offer) {
+func (a *asker) identifyAll(ctx context.Context, offers []offer) {
 	unknown := map[string][]*offered{} // by peer
 	for _, o := range offers {
 		for i := range o.have {
@@ -86,14 +78,14 @@ func (s *Service) identifyAll(ctx context.Context, offers []offer) {
 	}
 	var asking sync.WaitGroup
 	for _, all := range unknown {
-		asking.Go(func() { s.identifyAt(ctx, all[0].peer, all) })
+		asking.Go(func() { a.identifyAt(ctx, all[0].peer, all) })
 	}
 	asking.Wait()
 }
 
 // identifyAt asks one peer about its directories.
-func (s *Service) identifyAt(ctx context.Context, peer events.PeerAdded, all []*offered) {
-	nc, err := s.connect(peer, "tidemark question")
+func (a *asker) identifyAt(ctx context.Context, peer events.PeerAdded, all []*offered) {
+	nc, err := a.connect(peer, "tidemark question")
 	if err != nil {
 		for _, d := range all {
 			d.err = err
@@ -107,7 +99,7 @@ func (s *Service) identifyAt(ctx context.Context, peer events.PeerAdded, all []*
 		g.Go(func() error {
 			ctx, cancel := context.WithTimeout(ctx, askTime)
 			defer cancel()
-			d.History, d.err = s.historyAt(ctx, nc, peer, d.ID)
+			d.History, d.err = a.historyAt(ctx, nc, peer, d.ID)
 			return nil
 		})
 	}

@@ -3,6 +3,7 @@ package policy
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -27,51 +28,40 @@ const (
 	treePools = 8
 )
 
+// treeFollower follows whole trees: it records which ones are wanted, and adds the directories that
+// peers have in them.
+type treeFollower struct {
+	ledger *ledger
+	asker  *asker
+	log    *slog.Logger
+}
+
 // followTrees adds what peers have in a followed tree, until ctx ends. A change of what is followed is heeded at
 // once.
-func (s *Service) followTrees(ctx context.Context) error {
-	select {
-	case <-s.ready:
-	case <-ctx.Done():
-		return nil
-	}
+func (t *treeFollower) followTrees(ctx context.Context) {
 	said := complaints{}
 	wait := treeSoon
 	for ctx.Err() == nil {
-		s.mu.Lock()
-		wanted := s.state.wantedTrees()
-		s.mu.Unlock()
-		all := s.followPools(ctx, poolsOf(wanted))
+		wanted := look(t.ledger, (*State).wantedTrees)
+		all := t.followPools(ctx, poolsOf(wanted))
 		if ctx.Err() == nil {
-			said.say(s, all.complaints)
+			said.say(t.log, all.complaints)
 		}
 		wait = all.next(wait)
-		if s.rest(ctx, wait, wanted) {
+		if t.rest(ctx, wait, wanted) {
 			wait = treeSoon
 		}
 	}
-	return nil
 }
 
 // rest waits until it is time to look again, and reports whether that is because other trees are wanted.
-func (s *Service) rest(ctx context.Context, wait time.Duration, wanted map[events.DirectoryName]Tree) (changed bool) {
+func (t *treeFollower) rest(ctx context.Context, wait time.Duration, wanted map[events.DirectoryName]Tree) (changed bool) {
 	if len(wanted) > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, wait)
 		defer cancel()
 	}
-	return s.await(ctx, func() bool { return !maps.Equal(s.state.wantedTrees(), wanted) }) == nil
-}
-
-// wantedTrees returns the trees that something can be followed in.
-func (s *State) wantedTrees() map[events.DirectoryName]Tree {
-	wanted := map[events.DirectoryName]Tree{}
-	for _, at := range s.Trees.followed("") {
-		if p := s.Pools[at.Pool]; p != nil && p.follows(at.Pool) == nil {
-			wanted[at] = s.Trees.Marks[at]
-		}
-	}
-	return wanted
+	return t.ledger.await(ctx, func(state *State) bool { return !maps.Equal(state.wantedTrees(), wanted) }) == nil
 }
 
 func poolsOf(trees map[events.DirectoryName]Tree) []string {
@@ -90,13 +80,13 @@ type round struct {
 	complaints complaints
 }
 
-func (s *Service) followPools(ctx context.Context, pools []string) round {
+func (t *treeFollower) followPools(ctx context.Context, pools []string) round {
 	rounds := make([]round, len(pools))
 	var g errgroup.Group
 	g.SetLimit(treePools)
 	for i, pool := range pools {
 		g.Go(func() error {
-			rounds[i] = s.followPool(ctx, pool)
+			rounds[i] = t.followPool(ctx, pool)
 			return nil
 		})
 	}
@@ -132,7 +122,7 @@ type complaints map[about]string
 const saidMax = 20
 
 // say logs what was not said before, and forgets what is over.
-func (c complaints) say(s *Service, now complaints) {
+func (c complaints) say(log *slog.Logger, now complaints) {
 	fresh := 0
 	for of, why := range now {
 		if _, said := c[of]; said {
@@ -141,24 +131,24 @@ func (c complaints) say(s *Service, now complaints) {
 		switch fresh++; {
 		case fresh > saidMax:
 		case of.site != "":
-			s.log.Warn("what a site has is not known: new directories of it are not followed", "site", of.site, "pool", of.Pool, "error", why)
+			log.Warn("what a site has is not known: new directories of it are not followed", "site", of.site, "pool", of.Pool, "error", why)
 		case of.Path == "":
-			s.log.Warn("directories of peers are not followed yet, and tried again", "pool", of.Pool, "error", why)
+			log.Warn("directories of peers are not followed yet, and tried again", "pool", of.Pool, "error", why)
 		default:
-			s.log.Warn("directory not followed, though it lies in a followed tree", "directory", of.String(), "reason", why)
+			log.Warn("directory not followed, though it lies in a followed tree", "directory", of.String(), "reason", why)
 		}
 	}
 	if fresh > saidMax {
-		s.log.Warn("more directories are not followed, though they lie in followed trees: `tidemark mirror available` says why", "count", fresh-saidMax)
+		log.Warn("more directories are not followed, though they lie in followed trees: `tidemark mirror available` says why", "count", fresh-saidMax)
 	}
 	clear(c)
 	maps.Copy(c, now)
 }
 
 // followPool follows what the peers of a pool have in followed trees, and this site has not.
-func (s *Service) followPool(ctx context.Context, pool string) round {
+func (t *treeFollower) followPool(ctx context.Context, pool string) round {
 	r := round{complaints: complaints{}}
-	answers := s.survey(ctx, pool, false)
+	answers := t.asker.survey(ctx, pool, false)
 	for _, a := range answers {
 		if a.err != nil {
 			r.complaints[about{events.DirectoryName{Pool: pool}, a.peer.Site}] = a.err.Error()
@@ -170,11 +160,11 @@ func (s *Service) followPool(ctx context.Context, pool string) round {
 	// Where nobody says which directories are meant, that takes its time; others have their turn first the next time.
 	asking, cancel := context.WithTimeout(ctx, surveyTime)
 	defer cancel()
-	wanted := s.those(offers, missing)
+	wanted := t.those(offers, missing)
 	rand.Shuffle(len(wanted), func(i, j int) { wanted[i], wanted[j] = wanted[j], wanted[i] })
 	for batch := range slices.Chunk(wanted, batchMax) {
-		s.identifyAll(asking, s.those(batch, unclear))
-		added, err := s.addOffers(ctx, batch)
+		t.asker.identifyAll(asking, t.those(batch, unclear))
+		added, err := t.addOffers(ctx, batch)
 		r.added += added
 		if err != nil {
 			if ctx.Err() == nil {
@@ -183,13 +173,13 @@ func (s *Service) followPool(ctx context.Context, pool string) round {
 			break
 		}
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, o := range offers {
-		if v := s.state.judge(o); v.troubled {
-			r.complaints[about{o.name, ""}] = v.why
+	t.ledger.read(func(state *State) {
+		for _, o := range offers {
+			if v := state.judge(o); v.troubled {
+				r.complaints[about{o.name, ""}] = v.why
+			}
 		}
-	}
+	})
 	return r
 }
 
@@ -199,21 +189,21 @@ func missing(_ offer, v verdict) bool { return v.add || v.ask }
 func unclear(_ offer, v verdict) bool { return v.ask }
 
 // those returns the offers for which something holds now.
-func (s *Service) those(offers []offer, hold func(offer, verdict) bool) []offer {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(offers), func(o offer) bool { return !hold(o, s.state.judge(o)) })
+func (t *treeFollower) those(offers []offer, hold func(offer, verdict) bool) []offer {
+	return look(t.ledger, func(state *State) []offer {
+		return slices.DeleteFunc(slices.Clone(offers), func(o offer) bool { return !hold(o, state.judge(o)) })
+	})
 }
 
 // addOffers follows directories, each as `mirror add` does, all at a time. It decides again where another writer
 // was faster.
-func (s *Service) addOffers(ctx context.Context, offers []offer) (added int, err error) {
+func (t *treeFollower) addOffers(ctx context.Context, offers []offer) (added int, err error) {
 	for {
 		var facts []events.Fact
 		var refused error
 		done := func(stored int, err error) { added, refused = added+stored, err }
-		err := s.fold.CommitAll(ctx, func() (_ []bus.Batch, err error) {
-			facts, err = s.tracking(offers)
+		err := t.ledger.commitAll(ctx, func(state *State) (_ []bus.Batch, err error) {
+			facts, err = tracking(state, offers)
 			return []bus.Batch{{Stream: events.StreamDirectories, Facts: facts, Done: done}}, err
 		})
 		if len(facts) == 0 || err != nil {
@@ -225,10 +215,10 @@ func (s *Service) addOffers(ctx context.Context, offers []offer) (added int, err
 	}
 }
 
-// tracking returns the facts that follow those of some offers which are to be followed. It is called under the lock.
-func (s *Service) tracking(offers []offer) (facts []events.Fact, err error) {
+// tracking returns the facts that follow those of some offers which are to be followed.
+func tracking(state *State, offers []offer) (facts []events.Fact, err error) {
 	for _, o := range offers {
-		v := s.state.judge(o)
+		v := state.judge(o)
 		if !v.add {
 			continue
 		}

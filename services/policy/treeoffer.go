@@ -4,12 +4,21 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/advice"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
 )
+
+// answer is what a peer has of a pool.
+type answer struct {
+	peer events.PeerAdded
+	has  []api.SharedDirectory
+	err  error
+	took time.Duration
+}
 
 // offer is a directory's name, and the peers that have a directory of it.
 type offer struct {

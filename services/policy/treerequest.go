@@ -17,22 +17,22 @@ const (
 	surveyTime = 20 * time.Second
 )
 
-func (s *Service) treeHandlers() []api.Handler {
+func (t *treeFollower) handlers() []api.Handler {
 	return []api.Handler{
-		api.On(api.MirrorFollow, s.mirrorFollow),
-		api.On(api.MirrorUnfollow, s.mirrorUnfollow),
-		api.On(api.MirrorAvailable, s.mirrorAvailable),
+		api.On(api.MirrorFollow, t.mirrorFollow),
+		api.On(api.MirrorUnfollow, t.mirrorUnfollow),
+		api.On(api.MirrorAvailable, t.mirrorAvailable),
 	}
 }
 
 // mirrorFollow follows a tree, and what is there already at once.
-func (s *Service) mirrorFollow(ctx context.Context, r api.Track) (api.Tree, error) {
+func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree, error) {
 	at, err := checkName(r.DirectoryName)
 	if err != nil {
 		return api.Tree{}, err
 	}
-	_, err = s.change(ctx, "follow "+api.TreeName(at), events.StreamDirectories, func() (events.Fact, error) {
-		p := s.state.Pools[at.Pool]
+	_, err = t.ledger.change(ctx, "follow "+api.TreeName(at), events.StreamDirectories, func(state *State) (events.Fact, error) {
+		p := state.Pools[at.Pool]
 		if p == nil {
 			return nil, noPool(at.Pool)
 		}
@@ -43,17 +43,15 @@ func (s *Service) mirrorFollow(ctx context.Context, r api.Track) (api.Tree, erro
 		if err != nil {
 			return nil, err
 		}
-		return &events.TreeTracked{Pool: at.Pool, Path: at.Path, Peer: peer, At: s.state.Trees.now(at.Pool)}, nil
+		return &events.TreeTracked{Pool: at.Pool, Path: at.Path, Peer: peer, At: state.Trees.stamp(at.Pool, now())}, nil
 	})
 	if err != nil {
 		return api.Tree{}, err
 	}
 	first, cancel := context.WithTimeout(ctx, firstTime)
 	defer cancel()
-	complaints := s.followPool(first, at.Pool).complaints
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	tree := s.state.tree(at)
+	complaints := t.followPool(first, at.Pool).complaints
+	tree := t.describeTree(at)
 	for of := range complaints {
 		switch {
 		case of.site != "":
@@ -80,76 +78,63 @@ func (p *Pool) source(pool, site string) (peer string, err error) {
 }
 
 // mirrorUnfollow ends the following of a tree. What was followed in it stays, and is followed on.
-func (s *Service) mirrorUnfollow(ctx context.Context, r events.DirectoryName) (api.Tree, error) {
+func (t *treeFollower) mirrorUnfollow(ctx context.Context, r events.DirectoryName) (api.Tree, error) {
 	at, err := checkName(r)
 	if err != nil {
 		return api.Tree{}, err
 	}
-	_, err = s.change(ctx, "no longer follow "+api.TreeName(at), events.StreamDirectories, func() (events.Fact, error) {
-		if s.state.Pools[at.Pool] == nil {
+	_, err = t.ledger.change(ctx, "no longer follow "+api.TreeName(at), events.StreamDirectories, func(state *State) (events.Fact, error) {
+		if state.Pools[at.Pool] == nil {
 			return nil, noPool(at.Pool)
 		}
-		_, around := s.state.Trees.of(at)
-		if !around.Followed && !slices.ContainsFunc(s.state.Trees.followed(at.Pool), func(n events.DirectoryName) bool { return within(n, at) }) {
+		_, around := state.Trees.of(at)
+		if !around.Followed && !slices.ContainsFunc(state.Trees.followed(at.Pool), func(n events.DirectoryName) bool { return within(n, at) }) {
 			return nil, unfollowable(at)
 		}
-		return &events.TreeDropped{Pool: at.Pool, Path: at.Path, At: s.state.Trees.now(at.Pool)}, nil
+		return &events.TreeDropped{Pool: at.Pool, Path: at.Path, At: state.Trees.stamp(at.Pool, now())}, nil
 	})
 	if err != nil {
 		return api.Tree{}, err
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.state.tree(at), nil
+	return t.describeTree(at), nil
 }
 
-// tree describes a path.
-func (s *State) tree(at events.DirectoryName) api.Tree {
-	_, mark := s.Trees.of(at)
-	out := api.Tree{Tree: api.TreeName(at), Followed: mark.Followed}
-	if p := s.Pools[at.Pool]; p != nil && mark.Peer != "" {
-		out.From = p.nameOf(mark.Peer)
-	}
-	for _, d := range s.Directories {
-		if d.Intent.Role == events.Slave && !d.Removing && within(d.Name, at) {
-			out.Copies++
-		}
-	}
-	return out
+func (t *treeFollower) describeTree(at events.DirectoryName) api.Tree {
+	return look(t.ledger, func(state *State) api.Tree { return state.tree(at) })
 }
 
 // mirrorAvailable lists what the other sites of a pool have.
-func (s *Service) mirrorAvailable(ctx context.Context, r api.PoolFilter) (api.Available, error) {
+func (t *treeFollower) mirrorAvailable(ctx context.Context, r api.PoolFilter) (api.Available, error) {
 	if err := events.CheckName(r.Pool); err != nil {
 		return api.Available{}, fault.New(fault.Usage, "pool: %w", err)
 	}
-	if err := s.current(ctx); err != nil {
+	if err := t.ledger.current(ctx); err != nil {
 		return api.Available{}, err
 	}
-	s.mu.Lock()
-	known := s.state.Pools[r.Pool] != nil
-	s.mu.Unlock()
-	if !known {
+	if look(t.ledger, func(state *State) bool { return state.Pools[r.Pool] == nil }) {
 		return api.Available{}, noPool(r.Pool)
 	}
 	asking, cancel := context.WithTimeout(ctx, surveyTime)
 	defer cancel()
-	answers := s.survey(asking, r.Pool, true)
+	answers := t.asker.survey(asking, r.Pool, true)
 	offers := offersOf(r.Pool, answers)
-	s.identifyAll(asking, s.those(offers, func(o offer, v verdict) bool { return v.ask || o.disputed() }))
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	t.asker.identifyAll(asking, t.those(offers, func(o offer, v verdict) bool { return v.ask || o.disputed() }))
+	return look(t.ledger, func(state *State) api.Available { return availableIn(state, r.Pool, offers, answers) }), nil
+}
+
+// availableIn describes what the peers of a pool offer, the peers that did not answer, and the followed trees.
+func availableIn(state *State, pool string, offers []offer, answers []*answer) api.Available {
 	out := api.Available{Directories: []api.AvailableDirectory{}, Trees: []api.Tree{}}
 	for _, o := range offers {
-		out.Directories = append(out.Directories, s.state.available(o)...)
+		out.Directories = append(out.Directories, state.available(o)...)
 	}
 	for _, a := range answers {
 		if a.err != nil {
 			out.Directories = append(out.Directories, api.AvailableDirectory{Site: a.peer.Site, Followers: []string{}, Error: a.err.Error()})
 		}
 	}
-	for _, at := range s.state.Trees.followed(r.Pool) {
-		out.Trees = append(out.Trees, s.state.tree(at))
+	for _, at := range state.Trees.followed(pool) {
+		out.Trees = append(out.Trees, state.tree(at))
 	}
-	return out, nil
+	return out
 }

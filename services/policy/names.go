@@ -1,0 +1,79 @@
+package policy
+
+import (
+	"iter"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/fault"
+)
+
+// checkName checks and normalises the name of a directory.
+func checkName(n events.DirectoryName) (events.DirectoryName, error) {
+	if err := events.CheckName(n.Pool); err != nil {
+		return n, fault.New(fault.Usage, "pool: %w", err)
+	}
+	if !strings.HasPrefix(n.Path, "/") {
+		return n, fault.New(fault.Usage, "directory: the path %q is not absolute", n.Path)
+	}
+	path, err := events.CleanPath(n.Path)
+	if err != nil {
+		return n, fault.New(fault.Usage, "directory: %w", err)
+	}
+	return events.DirectoryName{Pool: n.Pool, Path: path}, nil
+}
+
+// isID reports whether s can be an id that a site drew.
+func isID(s string) bool {
+	return s != "" && len(s) <= 64 && events.Token(s) == s
+}
+
+func noPool(pool string) error { return fault.New(fault.NotFound, "there is no pool %q", pool) }
+
+// find returns a directory by name.
+func (s *State) find(name events.DirectoryName) (*Directory, error) {
+	if s.Pools[name.Pool] == nil {
+		return nil, noPool(name.Pool)
+	}
+	id, ok := s.Names[name]
+	if !ok {
+		return nil, fault.New(fault.NotFound, "there is no directory %s", name)
+	}
+	return s.Directories[id], nil
+}
+
+// findStaying is find for a directory that is not being removed.
+func (s *State) findStaying(name events.DirectoryName) (*Directory, error) {
+	d, err := s.find(name)
+	if err == nil && d.Removing {
+		return nil, fault.New(fault.Busy, "the directory %s is being removed", name)
+	}
+	return d, err
+}
+
+// free says why a name cannot be given to a new directory.
+func (s *State) free(name events.DirectoryName) error {
+	id, taken := s.Names[name]
+	if !taken {
+		return nil
+	}
+	d := s.Directories[id]
+	switch {
+	case d.Removing:
+		return fault.New(fault.Busy, "the directory %s is being removed: try again when that is done", name)
+	case d.Intent.Role == events.Slave:
+		return fault.New(fault.Exists, "the directory %s exists already: it follows a peer", name)
+	}
+	return fault.New(fault.Exists, "the directory %s exists already: it is primary here", name)
+}
+
+// pathsIn returns the paths of a pool's directories.
+func (s *State) pathsIn(pool string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for name := range s.Names {
+			if name.Pool == pool && !yield(name.Path) {
+				return
+			}
+		}
+	}
+}

@@ -1,0 +1,123 @@
+package policy
+
+import (
+	"context"
+	"fmt"
+	"maps"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+	"tidemark/internal/lookalike"
+)
+
+// poolCommands creates and removes pools, and turns their mirroring on and off.
+type poolCommands struct {
+	ledger *ledger
+}
+
+func (c *poolCommands) handlers() []api.Handler {
+	return []api.Handler{
+		api.On(api.PoolCreate, c.poolCreate),
+		api.On(api.PoolRemove, c.poolRemove),
+		api.On(api.MirrorEnable, c.mirrorEnable),
+		api.On(api.MirrorDisable, c.mirrorDisable),
+	}
+}
+
+func (c *poolCommands) describePool(name string) api.Pool {
+	return look(c.ledger, func(state *State) api.Pool { return state.pool(name) })
+}
+
+func (c *poolCommands) poolCreate(ctx context.Context, r api.Pool) (api.Pool, error) {
+	if err := events.CheckName(r.Pool); err != nil {
+		return api.Pool{}, fault.New(fault.Usage, "pool: %w", err)
+	}
+	_, err := c.ledger.change(ctx, "create pool "+r.Pool, events.StreamPools, func(state *State) (events.Fact, error) {
+		if state.Pools[r.Pool] != nil {
+			return nil, fault.New(fault.Exists, "the pool %q exists already", r.Pool)
+		}
+		if err := lookalike.Check(r.Pool, maps.Keys(state.Pools)); err != nil {
+			return nil, err
+		}
+		return &events.PoolCreated{Pool: r.Pool, At: now()}, nil
+	})
+	if err != nil {
+		return api.Pool{}, err
+	}
+	return c.describePool(r.Pool), nil
+}
+
+func (c *poolCommands) poolRemove(ctx context.Context, r api.Pool) (api.Nothing, error) {
+	empty := func(state *State, _ events.PeerAdded) bool { return state.directoriesIn(r.Pool) == 0 }
+	if err := c.partWithin(ctx, r.Pool, empty); err != nil {
+		return api.Nothing{}, err
+	}
+	return api.Nothing{}, c.ledger.changePool(ctx, "remove pool", r.Pool, func(state *State, _ *Pool) (events.Fact, error) {
+		if n := state.directoriesIn(r.Pool); n > 0 {
+			return nil, fault.New(fault.Busy, "the pool %q holds %s: remove them first", r.Pool, plural(n, "directory", "directories"))
+		}
+		return &events.PoolRemoved{Pool: r.Pool, At: state.Trees.end(r.Pool, now())}, nil
+	})
+}
+
+func (c *poolCommands) mirrorEnable(ctx context.Context, r api.Pool) (api.Pool, error) {
+	if _, err := c.switchOn(ctx, r.Pool); err != nil {
+		return api.Pool{}, err
+	}
+	return c.describePool(r.Pool), nil
+}
+
+// switchOn turns mirroring of a pool on, and reports whether it was off.
+func (c *poolCommands) switchOn(ctx context.Context, pool string) (enabled bool, err error) {
+	err = c.ledger.changePool(ctx, "enable mirroring of", pool, func(_ *State, p *Pool) (events.Fact, error) {
+		enabled = !p.Mirroring
+		if p.Mirroring {
+			return nil, nil
+		}
+		return &events.MirrorEnabled{Pool: pool, At: now()}, nil
+	})
+	return enabled, err
+}
+
+// mirrorDisable ends mirroring both ways: nobody follows the pool's directories, and those
+// that follow a peer stand still. Peers, map and copies stay, and go on when it is enabled.
+func (c *poolCommands) mirrorDisable(ctx context.Context, r api.Pool) (api.Pool, error) {
+	err := c.ledger.changePool(ctx, "disable mirroring of", r.Pool, func(_ *State, p *Pool) (events.Fact, error) {
+		if !p.Mirroring {
+			return nil, nil
+		}
+		return &events.MirrorDisabled{Pool: r.Pool, At: now()}, nil
+	})
+	if err != nil {
+		return api.Pool{}, err
+	}
+	return c.describePool(r.Pool), nil
+}
+
+// partWithin tells the other pools of this site that they are no peers of a pool any more, before that forgets
+// them: a removal that was cut short can be asked for again.
+func (c *poolCommands) partWithin(ctx context.Context, pool string, which func(*State, events.PeerAdded) bool) error {
+	for told := true; told; {
+		err := c.ledger.changePool(ctx, "remove a peer of", pool, func(state *State, p *Pool) (events.Fact, error) {
+			for _, peer := range p.Peers {
+				if back, ok := state.counterpart(peer); ok && which(state, peer) {
+					return &events.PeerRemoved{Pool: back.Pool, Peer: back.Peer, At: now()}, nil
+				}
+			}
+			told = false
+			return nil, nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func plural(n int, one, many string) string {
+	if n == 1 {
+		return "1 " + one
+	}
+	return fmt.Sprintf("%d %s", n, many)
+}

@@ -1,0 +1,158 @@
+package policy
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/bus"
+	"tidemark/internal/fault"
+	"tidemark/internal/overview"
+)
+
+// roleCommands promotes and demotes directories, and gets the consent of the other sites.
+type roleCommands struct {
+	ledger *ledger
+	bus    *bus.Bus
+	asker  *asker
+	log    *slog.Logger
+}
+
+func (c *roleCommands) handlers() []api.Handler {
+	return []api.Handler{
+		api.On(api.MirrorPromote, c.mirrorPromote),
+		api.On(api.MirrorDemote, c.mirrorDemote),
+		api.On(api.MirrorPeers, c.mirrorPeers),
+	}
+}
+
+// mirrorPromote makes a directory primary here. Unless it is forced, the pool's other
+// sites are asked first: what has arrived here may not be the newest turn.
+func (c *roleCommands) mirrorPromote(ctx context.Context, r api.Promote) (api.Directory, error) {
+	name, err := checkName(r.DirectoryName)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	if r.Force {
+		return c.promoteForced(ctx, name)
+	}
+	proposed := time.Now()
+	id, proposal, err := c.propose(ctx, name)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	defer c.withdraw(ctx, id, proposal) // unless it was carried out
+	if err := c.consent(ctx, id, name); err != nil {
+		return api.Directory{}, err
+	}
+	return c.changeRole(ctx, name, events.Master, func(state *State, d *Directory) (events.Fact, error) {
+		if d.Intent.Role == events.Master {
+			return nil, alreadyIs(d.Name, "primary", newView(state, d.ID, now(), "").promotes())
+		}
+		if d.Proposal.Sequence != proposal || time.Since(proposed) > consentTime {
+			return nil, fault.New(fault.Busy, "promote %s: the consent of the other sites is too old: try again", name)
+		}
+		return &events.PromotionRequested{Directory: d.ID, Pool: d.Name.Pool, At: now()}, nil
+	})
+}
+
+// promoteForced asks nobody. An orderly promotion that is under way becomes a forced one.
+func (c *roleCommands) promoteForced(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
+	return c.changeRole(ctx, name, events.Master, func(state *State, d *Directory) (events.Fact, error) {
+		if d.Intent.Role == events.Master {
+			underWay := newView(state, d.ID, now(), "").promotes()
+			if !underWay || d.Intent.Force {
+				return nil, alreadyIs(d.Name, "primary", underWay)
+			}
+		}
+		return &events.PromotionRequested{Directory: d.ID, Pool: d.Name.Pool, Force: true, At: now()}, nil
+	})
+}
+
+func alreadyIs(name events.DirectoryName, what string, underWay bool) error {
+	if underWay {
+		return fault.New(fault.Busy, "the directory %s is being made %s already", name, what)
+	}
+	return fault.New(fault.Busy, "the directory %s is already %s", name, what)
+}
+
+func (c *roleCommands) mirrorDemote(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
+	return c.changeRole(ctx, r, events.Slave, func(_ *State, d *Directory) (events.Fact, error) {
+		if d.Intent.Role == events.Slave {
+			return nil, fault.New(fault.NotPrimary, "the directory %s is not primary here", d.Name)
+		}
+		return &events.DemotionRequested{Directory: d.ID, Pool: d.Name.Pool, At: now()}, nil
+	})
+}
+
+// changeRole makes the wish durable and waits until it is fulfilled or refused.
+func (c *roleCommands) changeRole(ctx context.Context, r events.DirectoryName, role events.Role,
+	fact func(*State, *Directory) (events.Fact, error),
+) (api.Directory, error) {
+	name, err := checkName(r)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	var id events.DirectoryID
+	seq, err := c.ledger.change(ctx, "make "+name.String()+" a "+overview.RoleName(role), events.StreamDirectories, func(state *State) (events.Fact, error) {
+		d, err := state.findStaying(name)
+		if err != nil {
+			return nil, err
+		}
+		f, err := fact(state, d)
+		if err != nil {
+			return nil, err
+		}
+		if err := newView(state, d.ID, now(), "").mayBecome(role); err != nil {
+			return nil, err
+		}
+		id = d.ID
+		return f, nil
+	})
+	if err != nil {
+		return api.Directory{}, err
+	}
+	return c.awaitRole(ctx, id, name, role, seq)
+}
+
+func (c *roleCommands) awaitRole(ctx context.Context, id events.DirectoryID, name events.DirectoryName, role events.Role, seq uint64) (api.Directory, error) {
+	ctx, cancel := context.WithTimeout(ctx, roleTime)
+	defer cancel()
+	var out api.Directory
+	var outcome error
+	err := c.ledger.await(ctx, func(state *State) bool {
+		d := state.Directories[id]
+		switch {
+		case d == nil || d.Removing:
+			outcome = fault.New(fault.Busy, "the directory %s was removed meanwhile", name)
+		case d.Refusal.Sequence > seq:
+			outcome = fault.New(fault.Code(d.Refusal.Code), "the directory %s cannot be made %s: %s", name, roleName(role), d.Refusal.Message)
+		case d.Intent.Role != role || d.Intent.Sequence > seq:
+			outcome = fault.New(fault.Busy, "another change of role of %s took the place of this one", name)
+		default:
+			out = state.describe(id, now())
+			return out.Role == role && (out.State == "mapped" || role == events.Slave && newView(state, id, now(), "").damaged())
+		}
+		return true
+	})
+	if errors.Is(err, context.DeadlineExceeded) {
+		if out.Error != "" {
+			return out, fault.New(fault.Timeout, "the directory %s is not %s yet, and still tries to be: %s", name, roleName(role), out.Error)
+		}
+		return out, fault.New(fault.Timeout, "the directory %s is not %s yet, and still tries to be: it is %s", name, roleName(role), out.State)
+	}
+	if err != nil {
+		return out, err
+	}
+	return out, outcome
+}
+
+func roleName(r events.Role) string {
+	if r == events.Master {
+		return "primary"
+	}
+	return "a replica"
+}

@@ -1,0 +1,126 @@
+package policy
+
+import (
+	"context"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/bus"
+	"tidemark/internal/fault"
+	"tidemark/internal/site"
+)
+
+// queries answers what operators and peers ask about the site. It changes nothing.
+type queries struct {
+	ledger *ledger
+	bus    *bus.Bus
+	node   site.Node
+}
+
+func (q *queries) handlers() []api.Handler {
+	return []api.Handler{
+		api.On(api.SiteInfo, q.siteInfo),
+		api.On(api.PoolList, q.poolList),
+		api.On(api.PeerList, q.peerList),
+		api.On(api.DirectoryList, q.directoryList),
+		api.On(api.DirectoryResolve, q.directoryResolve),
+		api.On(api.DirectorySummary, q.directorySummary),
+		api.OnShared(api.SharedResolves, func(r events.DirectoryName) string { return r.Pool }, q.directoryResolve),
+		api.OnShared(api.SharedLists, func(r api.SharedFilter) string { return r.Pool }, q.sharedList),
+	}
+}
+
+// siteInfo describes the site and who lives in it.
+func (q *queries) siteInfo(ctx context.Context, _ api.Nothing) (api.Site, error) {
+	return query(ctx, q.ledger, func(state *State) (api.Site, error) {
+		out := state.SiteInfo()
+		id := state.identity(q.node.Site)
+		out.Name, out.UUID, out.Number = id.Name, id.UUID, id.Number
+		return out, nil
+	})
+}
+
+func (q *queries) poolList(ctx context.Context, _ api.Nothing) ([]api.Pool, error) {
+	return query(ctx, q.ledger, func(state *State) ([]api.Pool, error) {
+		return state.PoolList(), nil
+	})
+}
+
+func (q *queries) directoryList(ctx context.Context, r api.PoolFilter) ([]api.Directory, error) {
+	return query(ctx, q.ledger, func(state *State) ([]api.Directory, error) {
+		return state.DirectoryList(r.Pool, now())
+	})
+}
+
+func (q *queries) directoryResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
+	name, err := checkName(r)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	return query(ctx, q.ledger, func(state *State) (api.Directory, error) {
+		d, err := state.find(name)
+		if err != nil {
+			return api.Directory{}, err
+		}
+		return state.describe(d.ID, now()), nil
+	})
+}
+
+func (q *queries) peerList(ctx context.Context, r api.Pool) ([]api.Peer, error) {
+	return query(ctx, q.ledger, func(state *State) ([]api.Peer, error) {
+		return state.PeerList(r.Pool)
+	})
+}
+
+func (q *queries) directorySummary(ctx context.Context, _ api.Nothing) (api.Summary, error) {
+	return query(ctx, q.ledger, func(state *State) (api.Summary, error) {
+		return state.Summary(now()), nil
+	})
+}
+
+// sharedList tells a peer which directories of a pool there are: more than [queries.directoryList] does, so that it
+// need not ask for each.
+func (q *queries) sharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
+	all, err := q.directoryList(ctx, api.PoolFilter{Pool: r.Pool})
+	if err != nil {
+		return nil, err
+	}
+	var followers map[events.DirectoryID][]string
+	if r.Followers {
+		if followers, err = q.followers(ctx, r.Pool); err != nil {
+			return nil, fault.New(codeOf(err), "read who follows the directories of the pool %q: %w", r.Pool, err)
+		}
+	}
+	out := make([]api.SharedDirectory, len(all))
+	q.ledger.read(func(state *State) {
+		for i, d := range all {
+			out[i] = api.SharedDirectory{Directory: d, History: state.historyOf(d.ID), Followers: followers[d.ID]}
+		}
+	})
+	return out, nil
+}
+
+// followers returns the names of the peers that are clients of the directories' journals.
+func (q *queries) followers(ctx context.Context, pool string) (map[events.DirectoryID][]string, error) {
+	names := map[string]string{}
+	for _, peer := range q.ledger.peersOf(pool) {
+		names[peer.Peer] = peer.Site
+	}
+	followers := map[events.DirectoryID][]string{}
+	err := q.bus.Newest(ctx, events.StreamPositions, events.ClientsSubject("*"), func(fact events.Fact) {
+		f, ok := fact.(*events.PositionCommitted)
+		if !ok || f.Role == events.Master || f.State == events.ClientRemoved || f.State == events.ClientDisconnected {
+			return
+		}
+		if site := names[f.Site]; site != "" && !slices.Contains(followers[f.Directory], site) {
+			followers[f.Directory] = append(followers[f.Directory], site)
+		}
+	})
+	return followers, err
+}
+
+// count does not catch up with the log: metrics are collected also while that is unreachable.
+func (q *queries) count() counts {
+	return look(q.ledger, func(state *State) counts { return state.count(now()) })
+}
