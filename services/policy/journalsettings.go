@@ -72,12 +72,6 @@ func (p *Pool) journalWith(s events.JournalSettings, r api.JournalSetRequest) (e
 	return s, nil
 }
 
-func take[T any](setting, asked *T) {
-	if asked != nil {
-		*setting = *asked
-	}
-}
-
 // peerNamed returns the peer with the name of a site.
 func (p *Pool) peerNamed(pool, site string) (events.PeerAdded, error) {
 	var names []string

@@ -74,17 +74,6 @@ func checkPlacement(r api.PlacementSettings) error {
 	return fault.New(fault.Usage, "directories are spread by count, size or writes, not by %q", *r.By)
 }
 
-// with returns the placement after a change.
-func (p Placement) with(r api.PlacementSettings) Placement {
-	if r.Throttle != nil {
-		p.Throttle = *r.Throttle
-	}
-	if r.By != nil {
-		p.By = *r.By
-	}
-	return p
-}
-
 // mirrorDiscard has a node delete the copy that it kept when a replica left it. The request is
 // durable before the node gets it; it is not made again when the node dies or refuses.
 func (c *directoryCommands) mirrorDiscard(ctx context.Context, r api.Discard) (api.Directory, error) {

@@ -25,24 +25,12 @@ func settingsOf(f *events.DirectoryConfigured) Settings {
 
 // with returns the settings after a change.
 func (s Settings) with(r api.MirrorSettings) Settings {
-	if r.Delay != nil {
-		s.Delay = *r.Delay
-	}
-	if r.TargetRPO != nil {
-		s.TargetRPO = *r.TargetRPO
-	}
-	if r.Limit != nil {
-		s.SyncRate = *r.Limit
-	}
-	if r.Paused != nil {
-		s.Paused = *r.Paused
-	}
-	if r.AutoResync != nil {
-		s.AutoResync = *r.AutoResync
-	}
-	if r.KeepRemoved != nil {
-		s.KeepRemoved = *r.KeepRemoved
-	}
+	take(&s.Delay, r.Delay)
+	take(&s.TargetRPO, r.TargetRPO)
+	take(&s.SyncRate, r.Limit)
+	take(&s.Paused, r.Paused)
+	take(&s.AutoResync, r.AutoResync)
+	take(&s.KeepRemoved, r.KeepRemoved)
 	return s
 }
 
@@ -50,3 +38,17 @@ func (s Settings) with(r api.MirrorSettings) Settings {
 type JournalSettings events.JournalConfigured
 
 func journalSettingsOf(f *events.JournalConfigured) JournalSettings { return JournalSettings(*f) }
+
+// with returns the placement after a change.
+func (p Placement) with(r api.PlacementSettings) Placement {
+	take(&p.Throttle, r.Throttle)
+	take(&p.By, r.By)
+	return p
+}
+
+// take changes a setting if a request names it.
+func take[T any](setting, asked *T) {
+	if asked != nil {
+		*setting = *asked
+	}
+}
