@@ -258,4 +258,25 @@
 //   - A pool is removed at one policy while a directory is created in it at another: both
 //     can succeed, since they are facts of two streams. The directory is listed, and is
 //     reachable again once the pool is created again.
+//
+// # Files
+//
+// [Service] wires and runs parts that have one job each, and share the state through the ledger. A file
+// uses only its own row and those below. The last two rows are pure: no I/O, no lock and no clock.
+//
+//	the service          policy.go
+//	steering             effects.go stale.go
+//	following trees      treefollow.go treerequest.go
+//	greeting peers       peertend.go peergreet.go peerleave.go peermove.go peercontact.go
+//	peer commands        peers.go join.go token.go
+//	role commands        promote.go consent.go
+//	directory commands   directories.go following.go journalsettings.go placing.go
+//	pool commands        pools.go
+//	queries              queries.go
+//	asking peers         ask.go treeask.go
+//	the ledger           ledger.go clock.go metrics.go
+//	descriptions         describe.go summary.go
+//	state and decisions  state.go assignments.go names.go settings.go decide.go facts.go fencing.go
+//	                     roles.go copies.go discard.go placement.go spread.go unheard.go
+//	                     peerstate.go poolname.go samesite.go namesake.go tree.go treeoffer.go
 package policy
