@@ -64,11 +64,11 @@ func (a alarms) next(s signs) (alarms, []turn) {
 
 // watch raises alarms and takes them back until ctx ends. It needs nothing from the source:
 // one that says nothing is what it is for.
-func (f *follower) watch(ctx context.Context) {
+func (st *standing) watch(ctx context.Context) {
 	tick := time.NewTimer(watchAge)
 	defer tick.Stop()
 	// An earlier process may have raised some.
-	raised := alarms{rpo: f.dir.Lasts(ctx, "", events.RPOExceeded), stalled: f.dir.Lasts(ctx, "", events.Stalled)}
+	raised := alarms{rpo: st.dir.Lasts(ctx, "", events.RPOExceeded), stalled: st.dir.Lasts(ctx, "", events.Stalled)}
 	var done progressed
 	moved := time.Now()
 	for {
@@ -78,8 +78,8 @@ func (f *follower) watch(ctx context.Context) {
 			return
 		}
 		now := time.Now()
-		s := signs{lag: f.behind(now), settings: f.service.settings(f.dir.ID)}
-		if is := f.progressed(); is != done || s.lag.Entries == 0 || f.isHalted() {
+		s := signs{lag: st.behind(now), settings: st.dir.settings()}
+		if is := st.progressed(); is != done || s.lag.Entries == 0 || st.isHalted() {
 			done, moved = is, now
 		}
 		s.still = now.Sub(moved)
@@ -90,14 +90,14 @@ func (f *follower) watch(ctx context.Context) {
 			tick.Reset(beat.Until(watchCalm))
 		}
 		for _, t := range turns {
-			f.dir.Log.Warn("replication alarm", "what", string(t.what), "detail", t.detail)
-			f.dir.Note(t.what, t.detail)
+			st.dir.Log.Warn("replication alarm", "what", string(t.what), "detail", t.detail)
+			st.dir.Note(t.what, t.detail)
 		}
-		came := f.came()
-		f.mu.Lock()
-		f.caught.note(came, s.lag.Bytes, now)
-		f.raised = raised
-		f.mu.Unlock()
+		came := st.came()
+		st.mu.Lock()
+		st.caught.note(came, s.lag.Bytes, now)
+		st.raised = raised
+		st.mu.Unlock()
 	}
 }
 
@@ -108,15 +108,15 @@ type progressed struct {
 	copied  uint64 // and of objects
 }
 
-func (f *follower) progressed() progressed {
-	p := progressed{applied: f.marks().Applied.Position}
-	if own := f.copy(); own != nil && own.received().Position <= p.applied { // else there is something to apply
-		p.came = f.came()
+func (st *standing) progressed() progressed {
+	p := progressed{applied: st.marks().Applied.Position}
+	if own := st.copy(); own != nil && own.received().Position <= p.applied { // else there is something to apply
+		p.came = st.came()
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.progress != nil {
-		p.copied = f.progress.progress(time.Now()).Bytes
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if st.progress != nil {
+		p.copied = st.progress.progress(time.Now()).Bytes
 	}
 	return p
 }

@@ -45,7 +45,7 @@ func (p *party) followOn(fsys vfs.FS) {
 func (p *party) awaitDemotion() {
 	p.t.Helper()
 	sitetest.Eventually(p.t, p.at.Node.Site.Name+" has the demotion", func() bool {
-		own := p.follower.followers.Get(p.id).copy()
+		own := p.follower.followers.Get(p.id).standing.copy()
 		return own != nil && own.Replica.Tag().Reason == events.TagDemoted
 	})
 }
@@ -92,7 +92,7 @@ func TestAnImageIsSetAsideAtAReplica(t *testing.T) {
 		t.Errorf("%+v", info)
 	}
 	sitetest.Eventually(t, "listeners are told", func() bool { return len(west.notes(events.ImageAside)) == 1 })
-	if _, err := west.follower.followers.Get(west.id).copy().Replica.SyncStart(); fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), "disk0") {
+	if _, err := west.follower.followers.Get(west.id).standing.copy().Replica.SyncStart(); fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), "disk0") {
 		t.Errorf("it is a source of a first sync: %v", err)
 	}
 

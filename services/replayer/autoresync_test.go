@@ -106,5 +106,5 @@ func TestDisconnectedFirstSyncStartsOverByItself(t *testing.T) {
 	}
 	s, _ := follow(t, at)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
-	same(t, o.replica, s.followers.Get(westID).copy().Replica)
+	same(t, o.replica, s.followers.Get(westID).standing.copy().Replica)
 }

@@ -21,7 +21,9 @@ func TestSiteThatIsBehindIsNotMadeToWait(t *testing.T) {
 	toEast := sitetest.NewLink(t, c.east.at.Server.URL())
 	befriend(t, c.east, c.north, toEast.URL, c.north.at.Server.URL())
 	sitetest.Eventually(t, "north follows the primary itself", func() bool { return c.north.lastSource().peer.Site == "east" })
-	free := func() bool { return c.west.waitsFor() > c.west.follower.followers.Get(westID).marks().Logged.Position }
+	free := func() bool {
+		return c.west.waitsFor() > c.west.follower.followers.Get(westID).standing.marks().Logged.Position
+	}
 	sitetest.Eventually(t, "west does not wait for north any more", free)
 	c.toEast.Cut()
 	c.east.write("disk0", noise(8<<10), 1<<20)
@@ -30,7 +32,7 @@ func TestSiteThatIsBehindIsNotMadeToWait(t *testing.T) {
 	sitetest.Eventually(t, "north misses the primary", func() bool { return c.north.lag().Unheard > 0 })
 	// The status names the outage, and no longer what the last try has met.
 	north := c.north.follower.followers.Get(northID)
-	sitetest.Eventually(t, "north has looked at west", func() bool { return errors.Is(north.failure(), errLookAgain) })
+	sitetest.Eventually(t, "north has looked at west", func() bool { return errors.Is(north.standing.failure(), errLookAgain) })
 	toEast.Heal()
 	c.east.write("disk0", noise(8<<10), 2<<20)
 	c.north.sameAs(c.east)
@@ -52,7 +54,7 @@ func TestClaimsThatAreHeldBackAreNotGivenUp(t *testing.T) {
 	south.sameAs(c.east)
 	before := c.west.status().Applied
 	c.west.configure(time.Hour)
-	own := c.west.follower.followers.Get(westID).copy()
+	own := c.west.follower.followers.Get(westID).standing.copy()
 	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.NotedDue(); return noted })
 	c.toEast.Cut()
 	c.east.stopOwner() // it is gone for good
@@ -65,11 +67,11 @@ func TestClaimsThatAreHeldBackAreNotGivenUp(t *testing.T) {
 		t.Fatalf("west has applied %v", applied.Position)
 	}
 	f := c.north.follower.followers.Get(northID)
-	made, _ := f.copy().Journal.Opened()
-	source := f.lastSource()
+	made, _ := f.standing.copy().Journal.Opened()
+	source := f.finder.last.Load()
 	source.close()
-	sitetest.Eventually(t, "north follows again", func() bool { return f.copy() != nil && f.lastSource() != source })
-	if now, _ := f.copy().Journal.Opened(); !now.Equal(made) {
+	sitetest.Eventually(t, "north follows again", func() bool { return f.standing.copy() != nil && f.finder.last.Load() != source })
+	if now, _ := f.standing.copy().Journal.Opened(); !now.Equal(made) {
 		t.Error("north has given up what west has")
 	}
 }

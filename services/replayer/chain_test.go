@@ -54,13 +54,13 @@ func newChain(t *testing.T) *chain {
 	return c
 }
 
-func (p *party) lastSource() *source { return p.follower.followers.Get(p.id).lastSource() }
+func (p *party) lastSource() *remote { return p.follower.followers.Get(p.id).finder.last.Load() }
 
 func (p *party) lag() api.Lag { return must[api.Status](p, api.DirectoryStatus, api.Nothing{}).Lag }
 
 // waitsFor returns the position that a follower's journal waits for, of its own followers.
 func (p *party) waitsFor() events.Position {
-	return p.follower.clients.Needed(p.id, "vms", p.follower.primaryOf(p.id))
+	return p.follower.shared.Clients.Needed(p.id, "vms", p.follower.followers.Get(p.id).standing.hearing.primaryID())
 }
 
 // A follower of a follower goes on following it as long as there is nothing better, over a
@@ -81,8 +81,8 @@ func TestChainOfSites(t *testing.T) {
 	if c.north.lastSource() != source {
 		t.Error("north has set up anew what it followed")
 	}
-	committed := c.north.follower.followers.Get(northID).marks().Committed.Position
-	if needed := c.west.waitsFor(); needed > c.north.follower.followers.Get(northID).marks().Applied.Position || needed == 0 {
+	committed := c.north.follower.followers.Get(northID).standing.marks().Committed.Position
+	if needed := c.west.waitsFor(); needed > c.north.follower.followers.Get(northID).standing.marks().Applied.Position || needed == 0 {
 		t.Errorf("west's journal waits for %v, north has committed %v", needed, committed)
 	}
 
@@ -142,7 +142,9 @@ func TestPeersComeAndGo(t *testing.T) {
 	c.east.write("disk0", noise(8<<10), 1<<20)
 	c.north.sameAs(c.east)
 	c.west.sameAs(c.east)
-	sitetest.Eventually(t, "west does not wait for north any more", func() bool { return c.west.waitsFor() > c.west.follower.followers.Get(westID).marks().Logged.Position })
+	sitetest.Eventually(t, "west does not wait for north any more", func() bool {
+		return c.west.waitsFor() > c.west.follower.followers.Get(westID).standing.marks().Logged.Position
+	})
 
 	c.toEast.Cut()
 	for _, p := range []*party{c.east, c.north} {
@@ -151,7 +153,7 @@ func TestPeersComeAndGo(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	behind := c.west.follower.followers.Get(westID).marks().Committed.Position
+	behind := c.west.follower.followers.Get(westID).standing.marks().Committed.Position
 	c.east.write("disk0", noise(8<<10), 2<<20)
 	c.north.sameAs(c.east)
 	sitetest.Eventually(t, "east does not wait for west any more", func() bool {
@@ -174,9 +176,7 @@ func TestSourceThatLetsGo(t *testing.T) {
 	sitetest.Eventually(t, "north is level", func() bool { return c.north.status().State == string(Replaying) })
 	c.west.letGo()
 	sitetest.Eventually(t, "north is told so", func() bool {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		return f.feed == nil
+		return f.standing.hearing.snapshot().feed == nil
 	})
 	if s := c.north.status(); s.State == string(Replaying) {
 		t.Errorf("north goes on to be %s, %d entries behind", s.State, s.Lag.Entries)

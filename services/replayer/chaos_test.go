@@ -200,7 +200,7 @@ func TestReplicaHoldsWhatItsOwnerHolds(t *testing.T) {
 func sawDemotion(t *testing.T, follower, owner *party) {
 	t.Helper()
 	sitetest.Eventually(t, "the demotion arrives", func() bool {
-		own := follower.follower.followers.Get(follower.id).copy()
+		own := follower.follower.followers.Get(follower.id).standing.copy()
 		if own == nil {
 			return false
 		}

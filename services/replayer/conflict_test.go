@@ -89,7 +89,7 @@ func TestResyncKeepsWhatIsRefused(t *testing.T) {
 	east.release()
 	east.follow() // its journal holds the demotion
 	sitetest.Eventually(t, "west has the demotion", func() bool {
-		tag := west.follower.followers.Get(westID).copy().Replica.Tag()
+		tag := west.follower.followers.Get(westID).standing.copy().Replica.Tag()
 		return tag != nil && tag.Reason == events.TagDemoted
 	})
 	west.release()

@@ -120,14 +120,14 @@ func TestSourceRefusesOnce(t *testing.T) {
 	s, _, _ := west(t, t.TempDir(), o)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
 	f := s.followers.Get(westID)
-	source := f.lastSource()
+	source := f.finder.last.Load()
 	refusal := error(fault.New(fault.NotReady, "stopping"))
 	o.admitOnce.Store(&refusal)
 	sitetest.Eventually(t, "it is refused", func() bool { return o.admitOnce.Load() == nil })
 	asked := o.admitted.Load()
 	sitetest.Eventually(t, "it is asked again", func() bool { return o.admitted.Load() > asked })
-	if !f.isIn(Replaying) || f.lastSource() != source {
-		t.Errorf("it does not go on after one refusal: %v", f.failure())
+	if !f.standing.isIn(Replaying) || f.finder.last.Load() != source {
+		t.Errorf("it does not go on after one refusal: %v", f.standing.failure())
 	}
 	o.forbid(refusal)
 	sitetest.Eventually(t, "the reason is shown", s.is(t, Errored, refusal.Error()))
@@ -168,7 +168,7 @@ func TestSourceJournalMissing(t *testing.T) {
 	}
 	s, _ := follow(t, at)
 	sitetest.Eventually(t, "west says what is missing", s.is(t, Errored, o.stream().Name))
-	if got := s.followers.Get(westID).marks().Logged; !got.Same(o.mark()) {
+	if got := s.followers.Get(westID).standing.marks().Logged; !got.Same(o.mark()) {
 		t.Errorf("west stands at %v", got.Position)
 	}
 }

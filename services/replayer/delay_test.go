@@ -20,7 +20,7 @@ func (p *party) configure(delay time.Duration) {
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	sitetest.Eventually(p.t, "the delay is known", func() bool { return p.follower.settings(p.id).Delay == delay })
+	sitetest.Eventually(p.t, "the delay is known", func() bool { return p.follower.configured.settings(p.id).Delay == delay })
 }
 
 // awaitDelayed waits until a follower has stored all that its owner has logged, and checks that it
@@ -46,7 +46,7 @@ func delayedPair(t *testing.T) (east, west *party, level events.Mark) {
 	west.follow()
 	west.sameAs(east)
 	west.configure(time.Hour)
-	own := west.follower.followers.Get(west.id).copy()
+	own := west.follower.followers.Get(west.id).standing.copy()
 	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.NotedDue(); return noted })
 	return east, west, own.Tail.Marks().Applied
 }
@@ -150,7 +150,7 @@ func TestDelayedFirstSync(t *testing.T) {
 	west.awaitDelayed(east, applied)
 	verified := make(chan api.Verified, 1)
 	go func() { verified <- west.sound(nil) }() // waits until this copy is where the source was
-	sitetest.Eventually(t, "the comparison has begun", func() bool { return west.follower.followers.Get(west.id).verifying.Load() })
+	sitetest.Eventually(t, "the comparison has begun", func() bool { return west.follower.followers.Get(west.id).verifier.busy.Load() })
 	select {
 	case v := <-verified:
 		t.Errorf("compared ahead of time: %+v", v)
@@ -178,7 +178,7 @@ func TestDelayedFollowerWithAFullJournal(t *testing.T) {
 	west.follow()
 	west.sameAs(east)
 	west.configure(time.Hour)
-	own := west.follower.followers.Get(west.id).copy()
+	own := west.follower.followers.Get(west.id).standing.copy()
 	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.NotedDue(); return noted })
 	before := west.status().Applied
 	for i := range uint64(96) {
@@ -199,7 +199,7 @@ func TestDelayedSiteInAChain(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
 	c.west.configure(time.Hour)
-	own := c.west.follower.followers.Get(c.west.id).copy()
+	own := c.west.follower.followers.Get(c.west.id).standing.copy()
 	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.NotedDue(); return noted })
 	before := own.Tail.Marks().Applied
 	for round := range 2 {
@@ -223,12 +223,12 @@ func TestDelayedSiteInAChain(t *testing.T) {
 func TestPrimaryTime(t *testing.T) {
 	const ahead, ago = 48 * time.Hour, time.Minute
 	now := time.Now()
-	f := &follower{headAt: now.Add(-ago)}
-	if got := f.primaryTime(); got.Sub(now).Abs() > time.Hour {
+	h := &hearing{heard: heard{headAt: now.Add(-ago)}}
+	if got := h.primaryTime(); got.Sub(now).Abs() > time.Hour {
 		t.Errorf("before it was heard it is %s there", got)
 	}
-	f.head = &events.HeadAdvanced{At: events.InstantOf(now.Add(ahead))}
-	if got := f.primaryTime().Sub(now); got < ahead+ago || got > ahead+time.Hour {
+	h.heard.head = &events.HeadAdvanced{At: events.InstantOf(now.Add(ahead))}
+	if got := h.primaryTime().Sub(now); got < ahead+ago || got > ahead+time.Hour {
 		t.Errorf("a minute after it said that it is %s later it is %s later", ahead, got)
 	}
 }

@@ -7,9 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
+	"tidemark/internal/beat"
 )
 
 // errFollowsAgain says that a source need not be told any more that this site left.
@@ -18,7 +16,7 @@ var errFollowsAgain = errors.New("the directory is followed there again")
 // departures are the sources that are being told that this node needs nothing of them any
 // more. That may take as long as it likes, so it must never be said of a registration that
 // comes later: registering anew stops what was not said yet, and what was is said over the
-// source's last word on this client as it was before (see [follower.leave]).
+// source's last word on this client as it was before (see [source.sayRemoved]).
 type departures struct {
 	mu sync.Mutex
 	of map[departure]*leaving
@@ -66,15 +64,15 @@ func (d *departures) stop(id events.DirectoryID, peer string) {
 
 // depart tells the last source that this node needs nothing of it any more. What is
 // to be promoted does not wait for that: its source may be gone.
-func (s *Service) depart(ctx context.Context, f *follower, wait bool) {
-	last := f.lastSource()
-	if last == nil || s.clients.Peers.Succeeded(last.peer) {
+func (f *finder) depart(ctx context.Context, wait bool) {
+	last := f.last.Load()
+	if last == nil || f.dir.Service.Clients.Peers.Succeeded(last.peer) {
 		return
 	}
 	if !wait {
-		ctx = s.followers.Context()
+		ctx = f.background.Context()
 	}
-	ctx, end := s.departures.begin(ctx, f.dir.ID, last.peer.Peer)
+	ctx, end := f.departures.begin(ctx, f.dir.ID, last.siteID)
 	leave := func() {
 		defer end()
 		f.leave(ctx, last)
@@ -83,66 +81,49 @@ func (s *Service) depart(ctx context.Context, f *follower, wait bool) {
 		leave()
 		return
 	}
-	s.followers.Go(leave)
+	f.background.Go(leave)
 }
 
 // leave tells a source that this client is gone.
-func (f *follower) leave(ctx context.Context, last *source) {
+func (f *finder) leave(ctx context.Context, last *remote) {
 	err := f.sayLeft(ctx, last)
 	if err != nil && !errors.Is(context.Cause(ctx), errFollowsAgain) {
 		f.dir.Log.Warn("the source was not told that this site stopped following; its journal waits for this site until the peer is removed there",
-			"site", last.peer.Site, "error", err)
+			"site", last.site, "error", err)
 	}
 }
 
 // sayLeft does so once.
-func (f *follower) sayLeft(ctx context.Context, last *source) error {
+func (f *finder) sayLeft(ctx context.Context, last *remote) error {
 	src, err := f.reach(ctx, last.peer)
 	if err != nil {
 		return err
 	}
 	defer src.close()
 	src.directory = last.directory
-	return f.sayRemoved(ctx, src)
+	return src.sayRemoved(ctx)
 }
 
-// sayRemoved puts the word that this client is none any more over the last one that the
-// source has on it, as long as ctx lasts. A registration that comes in between stands.
-func (f *follower) sayRemoved(ctx context.Context, src *source) error {
-	bounded, cancel := src.during(ctx, askTime)
-	defer cancel()
-	for {
-		over, err := f.lastWord(bounded, src)
-		if fault.CodeOf(err) == fault.NotFound {
-			return nil // it is none there
+// moveOn tells a site that was followed, and is no more, that it need not wait for this one:
+// again and again, because it may be out of reach.
+func (f *finder) moveOn(from *remote) {
+	ctx, end := f.departures.begin(f.background.Context(), f.dir.ID, from.siteID)
+	f.background.Go(func() {
+		defer end()
+		// The search for a source has just registered there again, without awaiting the answer
+		// (see resume). That may arrive after the first departure, so the loop repeats it.
+		_ = f.sayLeft(ctx, from)
+		beat.Sleep(ctx, othersTime)
+		for ctx.Err() == nil && f.dir.Service.Clients.Peers.Has(f.dir.Name.Pool, from.siteID) {
+			err := f.sayLeft(ctx, from)
+			if err == nil || errors.Is(context.Cause(ctx), errFollowsAgain) {
+				return
+			}
+			f.dir.Log.Debug("the former source was not told that another is followed", "site", from.site, "error", err)
+			beat.Sleep(ctx, jittered(moveOnWait))
 		}
-		if err == nil {
-			err = f.removeOver(bounded, src, over)
-		}
-		if !errors.Is(err, bus.ErrOvertaken) {
-			return err
-		}
-	}
-}
-
-// lastWord returns the sequence of the source's last word on this client.
-func (f *follower) lastWord(ctx context.Context, src *source) (uint64, error) {
-	reply, err := askSource[api.PositionLastReply](ctx, src, api.PositionLast, api.PositionLastRequest{Client: f.clientAt(src)})
-	return reply.Sequence, err
-}
-
-// removeOver says that this client is none any more, if over is the last word on it;
-// [bus.ErrOvertaken] if it is not.
-func (f *follower) removeOver(ctx context.Context, src *source, over uint64) error {
-	reply, err := askSource[api.PositionReportReply](ctx, src, api.PositionReport, api.PositionReportRequest{
-		Position: events.PositionCommitted{
-			Client: f.clientAt(src), Site: f.siteAt(src), Role: events.Slave,
-			State: events.ClientRemoved, At: events.InstantOf(time.Now()),
-		},
-		Over: over,
 	})
-	if reply.Overtaken {
-		return bus.ErrOvertaken
-	}
-	return err
 }
+
+// moveOnWait is how long is waited between tries to tell a former source.
+const moveOnWait = 20 * time.Second

@@ -52,7 +52,7 @@ func TestDepartureEndsNoLaterRegistration(t *testing.T) {
 	t.Parallel()
 	o, s, _, _ := levelWest(t, 4<<20, 20)
 	f := s.followers.Get(westID)
-	last := f.lastSource()
+	last := f.finder.last.Load()
 	s.release(t, false)
 	sitetest.Eventually(t, "west is no client", func() bool { return o.lastWord().State == events.ClientRemoved })
 	sitetest.Eventually(t, "the departure has ended", func() bool {
@@ -66,20 +66,21 @@ func TestDepartureEndsNoLaterRegistration(t *testing.T) {
 	elsewhere, end := s.departures.begin(t.Context(), westID, "another peer")
 	defer end()
 	east := sourceAt(o.site)
-	over, err := f.lastWord(pending, east)
+	east.client, east.clientSite = last.client, last.clientSite
+	over, err := east.lastWord(pending)
 	if err != nil {
 		t.Fatal(err)
 	}
 	s.acquire(t)
-	sitetest.Eventually(t, "west follows again", func() bool { return s.followers.Get(westID).lastSource() != nil })
+	sitetest.Eventually(t, "west follows again", func() bool { return s.followers.Get(westID).finder.last.Load() != nil })
 	if !errors.Is(context.Cause(pending), errFollowsAgain) || elsewhere.Err() != nil {
 		t.Errorf("pending %v, elsewhere %v", context.Cause(pending), elsewhere.Err())
 	}
-	f.leave(pending, last)
+	f.finder.leave(pending, last)
 	if got := o.lastWord().State; got != events.ClientConnected {
 		t.Errorf("west follows and is %s", got)
 	}
-	if err := f.removeOver(t.Context(), east, over); !errors.Is(err, bus.ErrOvertaken) {
+	if err := east.removeOver(t.Context(), over); !errors.Is(err, bus.ErrOvertaken) {
 		t.Errorf("a word that was sent before west registered is heard: %v", err)
 	}
 	if got := o.lastWord().State; got != events.ClientConnected {
@@ -94,7 +95,7 @@ func TestDepartureWaitsForItsTurn(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	o, s, _, _ := levelWest(t, 4<<20, 20)
-	link := s.followers.Get(westID).lastSource().link
+	link := s.followers.Get(westID).finder.last.Load().link
 	busy, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	var ends []func()

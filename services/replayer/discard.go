@@ -133,3 +133,30 @@ func (s *Service) heldWhole(ctx context.Context, id events.DirectoryID, ours lin
 	}
 	return nil
 }
+
+// trashKept returns an error while a copy that nobody holds has an image that was removed and is still to be
+// kept. Nobody gives up there what is over.
+func trashKept(r *replica.Replica) error {
+	keep, until := r.KeepsRemoved(), time.Now()
+	for _, t := range r.Trash() {
+		if end := t.Since.Time().Add(keep); end.After(until) {
+			until = end
+		}
+	}
+	if !until.After(time.Now()) {
+		return nil
+	}
+	return fault.New(fault.Busy, "images that were removed at the primary are kept in it until %s", until.Format(time.RFC3339))
+}
+
+// givenUp returns an error if something is still to be kept of a copy whose place was taken.
+func (s *Service) givenUp(folder string) error {
+	r, err := replica.Open(s.deps.FS, folder)
+	if err == nil && len(r.Images()) == 0 {
+		return errors.Join(trashKept(r), r.Close())
+	}
+	if err == nil {
+		_ = r.Close() // it was only read
+	}
+	return fault.New(fault.Busy, "what a resync gave up is kept beside it, as conflict images")
+}

@@ -66,7 +66,7 @@ func (m *moved) heard() {
 		if err := m.origin.site.Bus.Send(&head); err != nil {
 			m.t.Fatal(err)
 		}
-		return m.holder.followers.Get(westID).described().State == string(Replaying)
+		return m.holder.followers.Get(westID).standing.described().State == string(Replaying)
 	})
 }
 
@@ -147,7 +147,7 @@ func TestOldCopyStaysWhileItMayBeNeeded(t *testing.T) {
 	m.link.Heal()
 	m.goOn()
 	m.link.Cut()
-	sitetest.Eventually(t, "the primary is not heard", func() bool { return m.holder.followers.Get(westID).described().State != string(Replaying) })
+	sitetest.Eventually(t, "the primary is not heard", func() bool { return m.holder.followers.Get(westID).standing.described().State != string(Replaying) })
 	m.refused("the other node does not hear the primary", fault.NotReady)
 	m.link.Heal()
 	m.heard()
@@ -195,7 +195,7 @@ func TestOldCopyStaysForItsTrash(t *testing.T) {
 	}
 	first, stop := follow(t, m.at)
 	sitetest.Eventually(t, "removed images are kept", func() bool {
-		own := first.followers.Get(westID).copy()
+		own := first.followers.Get(westID).standing.copy()
 		return own != nil && own.Replica.KeepsRemoved() > 0
 	})
 	m.origin.settle()

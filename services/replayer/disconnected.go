@@ -9,50 +9,83 @@ import (
 	"tidemark/internal/advice"
 )
 
-// errDisconnected says that the owner's journal no longer waits for this copy: what the
-// copy lacks may be gone there, so it stops for good rather than when it finds out.
-var errDisconnected = errors.New("the primary's journal no longer waits for this copy, which was too far behind or was disconnected by an operator")
-
 // disconnect stops following until the directory is released, unless the copy resyncs by itself. This site remembers it, in
 // POSITIONS, across restarts; an operator has the way out. It returns an error if another copy takes the place of this one.
 func (f *follower) disconnect(ctx context.Context, own *ownCopy, why error) error {
-	f.disconnected.Store(true)
+	f.reporter.disconnected.Store(true)
 	// Stored before it is shown, so that a restart does not undo what an operator has seen.
-	if err := f.committed(ctx, own.Tail.Marks().Committed); err != nil {
+	if err := f.reporter.committed(ctx, own.Tail.Marks().Committed); err != nil {
 		f.dir.Log.Warn("commit position not published", "error", err)
 	}
-	f.failed(why)
-	err := fmt.Errorf("%w; `%s` brings it back", why, advice.Resync(f.dir.Name, f.here(), f.lastPrimary()))
-	f.enter(Disconnected, err)
+	f.standing.failed(why)
+	err := fmt.Errorf("%w; `%s` brings it back", why, advice.Resync(f.dir.Name, f.dir.here(), f.standing.hearing.lastPrimary()))
+	f.standing.enter(Disconnected, err)
 	f.dir.Log.Error("not following any more", "error", err)
-	f.dir.NoteWith(f.service.clients.Self(), events.Disconnected, err.Error())
+	f.dir.NoteWith(f.dir.Service.Clients.Self(), events.Disconnected, err.Error())
 	ended := f.resyncUnasked(ctx, own)
 	if errors.Is(ended, errPoorer) {
 		f.staysDisconnected(ctx, err, ended)
 		ended = nil
 	}
-	f.enter(Stopped, nil)
+	f.standing.enter(Stopped, nil)
 	return ended
 }
 
-// remainsDisconnected reports whether this copy was disconnected, and has been neither
-// synced nor promoted since.
-func (f *follower) remainsDisconnected(own *ownCopy) bool {
-	if own.Replica.Applied() == (events.Mark{}) {
-		return false
+// A copy that was disconnected may be set to resync by itself. Nobody is asked then what is given up, so that must
+// be nothing: its primary goes on with all of its history, which is looked at before anything is copied, and
+// once more before the new copy takes the old one's place.
+
+// resyncsItself returns nil if a copy whose source has cut off what it needs may be resynced by itself.
+func (f *follower) resyncsItself(ctx context.Context, own *ownCopy) error {
+	if !f.dir.settings().resyncs() {
+		return errNotCovered
 	}
-	if tag := own.Replica.Tag(); tag != nil && tag.Site == f.service.deps.Node.Site.UUID && !f.followsOwnSite() {
-		return false
+	src, err := f.finder.look(ctx, own, f.finder.binds(own))
+	if err != nil {
+		return err
 	}
-	return f.disconnected.Load() || f.service.shared.Disconnected(f.dir.ID, f.service.clients.Self())
+	defer src.close()
+	if !src.primary { // only the owner's word is final
+		return errNotCovered
+	}
+	old := &donor{replica: own.Replica, unasked: true}
+	return old.mayResync(ctx, src)
 }
 
-// reconnected makes this site remember that a copy which is empty was let in again: said
-// before the first sync begins, because a copy that is not empty is believed to be
-// disconnected still.
-func (f *follower) reconnected(ctx context.Context) error {
-	f.disconnected.Store(false)
-	position := f.position(events.Mark{})
-	position.Registered = true
-	return f.dir.Tenure.Announce(ctx, position)
+// resyncs reports whether a disconnected copy is to resync by itself now.
+func (s Settings) resyncs() bool { return s.AutoResync && !s.Paused }
+
+// resyncUnasked resyncs a disconnected copy as soon as that is allowed, and for as long. It returns
+// errPoorer if it cannot be done without a loss, and nil if ctx ends.
+func (f *follower) resyncUnasked(ctx context.Context, own *ownCopy) error {
+	for ctx.Err() == nil {
+		allowed, stop := f.dir.until(ctx, Settings.resyncs)
+		<-allowed.Done()
+		stop()
+		if ctx.Err() != nil {
+			break
+		}
+		f.standing.enter(Stopped, nil)
+		f.dir.Log.Warn("the copy is resynced by itself: its source has cut off what it needs")
+		if own.unsynced() { // it has nothing that could be lost, or be of use
+			return fmt.Errorf("%w: %w", errDisconnected, errStartOver)
+		}
+		while, stop := f.dir.until(ctx, func(s Settings) bool { return !s.resyncs() })
+		err := f.resyncHealthy(while, own)
+		stop()
+		if err != nil {
+			return err
+		}
+		f.standing.enter(Stopped, nil)
+		f.standing.enter(Disconnected, errDisconnected)
+	}
+	return nil //nolint:nilerr // the end of ctx is how it ends
+}
+
+// staysDisconnected shows why a copy is not resynced by itself, until ctx ends.
+func (f *follower) staysDisconnected(ctx context.Context, disconnected, why error) {
+	f.dir.Log.Error("the copy stays disconnected", "error", why)
+	f.standing.enter(Stopped, nil)
+	f.standing.enter(Disconnected, fmt.Errorf("%w; %w", disconnected, why))
+	<-ctx.Done()
 }

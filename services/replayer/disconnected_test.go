@@ -12,7 +12,7 @@ import (
 // is reports whether the followed directory's status names a state, and why.
 func (s *Service) is(t *testing.T, state State, why string) func() bool {
 	return func() bool {
-		status, err := s.followers.Get(westID).status(t.Context())
+		status, err := s.followers.Get(westID).standing.status(t.Context())
 		return err == nil && status.State == string(state) && strings.Contains(status.Error, why)
 	}
 }
@@ -36,7 +36,7 @@ func TestDisconnectedFollowerStopsUntilItIsSyncedAgain(t *testing.T) {
 	stop()
 	s, stop = follow(t, at)
 	sitetest.Eventually(t, "west stays disconnected", s.is(t, Disconnected, "mirror resync --keep east --keep-refused vms/prod"))
-	if got := s.followers.Get(westID).marks().Logged; !got.Same(kept) {
+	if got := s.followers.Get(westID).standing.marks().Logged; !got.Same(kept) {
 		t.Fatalf("west went on to %v", got.Position)
 	}
 	content(t, s, "disk0", 4<<20) // what it has it still shows
@@ -69,10 +69,10 @@ func TestFollowerIsToldThatItWasDisconnectedWhileAway(t *testing.T) {
 	o.random(20)
 	s, _ := follow(t, at)
 	sitetest.Eventually(t, "west is disconnected", s.is(t, Disconnected, errDisconnected.Error()))
-	if got := s.followers.Get(westID).marks().Logged; !got.Same(kept) {
+	if got := s.followers.Get(westID).standing.marks().Logged; !got.Same(kept) {
 		t.Fatalf("west went on to %v", got.Position)
 	}
-	if got := s.followers.Get(westID).position(kept).State; got != events.ClientDisconnected {
+	if got := s.followers.Get(westID).reporter.position(kept).State; got != events.ClientDisconnected {
 		t.Errorf("west calls itself %s", got)
 	}
 }

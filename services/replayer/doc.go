@@ -16,6 +16,22 @@
 // a promoted replica must be able to show its history to those who follow it. So
 // recovery and promotion need nothing but what this site holds.
 //
+// # Who does what
+//
+//	lives as long as         type        job
+//	the directory is held    follower    opens the copy, and decides what comes after each failure
+//	                         finder      chooses a source among the pool's peers, and registers there
+//	                         reporter    tells the commit position, here and to the source
+//	                         slot        waits in the site's line of first syncs
+//	                         standing    what is told of the copy: state, lag, alarms, tallies
+//	                         hearing     what was heard of the primary
+//	                         verifier    runs one verification at a time
+//	a new copy is prepared   resync      fills it, and has it take the old one's place
+//	one source is followed   following   takes objects, heads and journal into one copy
+//
+// A following knows no peers, so its source may be at any site. Whoever chose the source ends the following through
+// its terms. What the next one needs of it is in the bookmark.
+//
 // # States of a followed directory
 //
 //	stopped ──> syncing ──> replaying ──> stopped
@@ -57,7 +73,7 @@
 // A source that has parted is not told that it is followed. Of two primaries the one is
 // followed whose history the copy is of, before claims are given up for another one.
 //
-// What the source had logged when it was last heard is kept in POSITIONS (heard.go): a forced
+// What the source had logged when it was last heard is kept in POSITIONS (hearing.go): a forced
 // promotion says from it what it loses, also after a restart.
 //
 // # First sync
@@ -74,7 +90,7 @@
 // # Resync
 //
 // An operator may give up what only this site has. The request has a number that grows, and
-// comes with each acquire; a copy whose metadata know a lower one carries it out (resync.go),
+// comes with each acquire; a copy whose metadata know a lower one carries it out (replace.go),
 // whatever died meanwhile, and once. A copy that is empty has nothing to give up; one whose first
 // sync has not ended goes on with it, and starts over only if that cannot be.
 //
@@ -166,4 +182,21 @@
 // On request the copy is compared with its source while both go on: each object in exactly
 // one version of both sides, what is not data at the end of one message (verify.go). What
 // differs is reported and, if asked for, overwritten with what the source has.
+//
+// # Files
+//
+// Each row uses only itself and the rows below.
+//
+//	the service        replayer.go metrics.go discard.go
+//	the follower       follower.go open.go serve.go replace.go disconnected.go
+//	resync             resync*.go
+//	finding a source   finder.go better.go register.go lineage.go namesake.go depart.go remote.go
+//	verification       verify*.go
+//	following          following.go feed.go heads.go keep.go sync.go
+//	its parts          bookmark.go copying.go donor.go reporter.go slot.go
+//	what is told       standing.go status.go state.go stuck.go outage.go room.go
+//	                   alarm.go tally.go catchup.go measure.go
+//	what was heard     hearing.go heard.go lag.go
+//	a source           source.go fetch.go
+//	the ground         directory.go own.go inbox.go settings.go line.go rate.go meter.go errors.go
 package replayer

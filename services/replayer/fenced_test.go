@@ -20,15 +20,15 @@ func TestFencedFollower(t *testing.T) {
 	o.random(50)
 	o.settle()
 	sitetest.Eventually(t, "west is fenced", func() bool {
-		if own := f.copy(); own != nil {
+		if own := f.standing.copy(); own != nil {
 			own.Tail.Hurry()
 		}
-		return f.dir.Tenure.Over() && f.copy() == nil
+		return f.dir.Tenure.Over() && f.standing.copy() == nil
 	})
-	stood, there := f.marks(), o.lastWord()
+	stood, there := f.standing.marks(), o.lastWord()
 	o.random(100)
 	o.settle()
-	if err := f.failure(); !errors.Is(err, tail.ErrFenced) {
+	if err := f.standing.failure(); !errors.Is(err, tail.ErrFenced) {
 		t.Errorf("it says %v", err)
 	}
 	r := &events.AcquireRequested{
@@ -37,13 +37,13 @@ func TestFencedFollower(t *testing.T) {
 	if _, err := s.Acquire(t.Context(), r); fault.CodeOf(err) != fault.Fenced {
 		t.Errorf("acquired in a fenced epoch: %v", err)
 	}
-	if now := f.marks(); now != stood || f.copy() != nil {
+	if now := f.standing.marks(); now != stood || f.standing.copy() != nil {
 		t.Errorf("a fenced follower went on from %+v to %+v", stood, now)
 	}
 	if said := o.lastWord(); *said != *there {
 		t.Errorf("a fenced follower told the source %+v", said)
 	}
-	m, err := at.Bus.Last(t.Context(), events.StreamPositions, events.PositionSubject(westID, s.clients.Self()))
+	m, err := at.Bus.Last(t.Context(), events.StreamPositions, events.PositionSubject(westID, s.shared.Clients.Self()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +67,7 @@ func TestFencedFollowerDropsNoJournal(t *testing.T) {
 	sitetest.Eventually(t, "west has a journal", s.level(o.mark()))
 	stop()
 	s = New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log})
-	f := newFollower(s, &events.AcquireRequested{
+	f := s.newFollower(&events.AcquireRequested{
 		Assignment: events.Assignment{Directory: westID, Role: events.Slave, Epoch: 1}, Pool: "vms", Path: "/prod",
 	})
 	r, err := f.openReplica(t.Context())

@@ -20,6 +20,11 @@ const (
 	startBytesMax = 256 << 20
 )
 
+type objectID struct {
+	layer replica.LayerID
+	index uint64
+}
+
 // start asks for where the source stands.
 func (s *source) start(ctx context.Context) (replica.SyncStart, error) {
 	var start replica.SyncStart
@@ -28,7 +33,7 @@ func (s *source) start(ctx context.Context) (replica.SyncStart, error) {
 		start, err = replica.DecodeSyncStart(copied.Data)
 	}
 	if err != nil {
-		return start, fmt.Errorf("ask where site %s stands: %w", s.peer.Site, err)
+		return start, fmt.Errorf("ask where site %s stands: %w", s.site, err)
 	}
 	return start, nil
 }
@@ -57,7 +62,7 @@ func (s *source) objectsListed() int { return s.partBytes() / 20 }
 
 // partTime is how long a part of an object may be on its way: a slow link is given its time.
 func (s *source) partTime() time.Duration {
-	wait := copyTime + tripsMax*s.link.Window.Trip()
+	wait := s.patience(copyTime)
 	if rate := s.link.Window.Rate(); rate > 0 {
 		wait += time.Duration(4 * events.ObjectPartBytesMax / rate * float64(time.Second))
 	}

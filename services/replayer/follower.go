@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,163 +11,82 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/api"
 	"tidemark/internal/beat"
-	"tidemark/internal/feed"
-	"tidemark/internal/holder"
 	"tidemark/internal/replica"
 	"tidemark/internal/tail"
 )
 
-// Back-off between tries to follow, doubling from the first to the last: replay is to go on
-// soon after a link is back. reopenLast is the last between tries to open this node's own
-// copy; retryStuck is how often a directory asks again that only an operator can help.
-const (
-	retryFirst = 250 * time.Millisecond
-	retryLast  = 750 * time.Millisecond
-	reopenLast = 5 * time.Second
-	retryStuck = 10 * time.Second
-)
-
-// follower is one directory that this node was told to follow.
+// follower holds one directory: it opens the node's copy, has it follow one source after the other, and decides
+// what comes after each failure.
 type follower struct {
-	service *Service
-	dir     *holder.Directory
-	asked   request // the newest resync that is in force
-	// disconnected is set once the owner's journal waits for this copy no more.
-	disconnected atomic.Bool
-	twice        atomic.Bool   // another copy follows in this one's name
-	keepAll      atomic.Bool   // keep what was received before letting go
-	epoch        atomic.Uint64 // of the assignment
-	inLine       inLine        // to be copied whole
-	rate         *rate         // of what is taken from sources
-	verifying    atomic.Bool   // a comparison is under way
-	opened       chan struct{} // closed when the node's own copy was opened
-	closeErr     error         // why the copy was not closed in order; known once ended
+	dir      *directory
+	standing *standing
+	reporter *reporter
+	slot     *slot
+	finder   *finder
+	verifier *verifier
+	rate     *rate // of what is taken from sources
 
-	mu     sync.Mutex // over what is between here and the next empty line
-	own    *ownCopy   // nil while it is not open
-	state  State
-	err    error
-	source *source    // nil while there is none
-	last   *source    // the one that was followed last
-	left   tail.Marks // how far the copy had come when it was closed
-	// closedAs is what the copy amounted to when it was closed at the end; nil before.
-	closedAs *events.DirectoryMeasured
-	paused   bool // it stands still
-	head     *events.HeadAdvanced
-	level    time.Time // when this copy was last seen to be level with its source
-	began    time.Time
-	retry    retry
-	headAt   time.Time // when the primary was heard last, perhaps by an earlier process; or when the following began
-	// feed tells heads while a source feeds, and toldAt is when the newest came.
-	feed    *feed.Feed
-	toldAt  time.Time
-	coming  *feed.Feed // what the journal comes by; nil: by no feed
-	echo    bool       // the newest head has of the primary only what this site has said
-	raised  alarms
-	headOf  string     // whose site's head it is
-	named   string     // the primary that a relay named last: one that has lost it names none
-	split   *api.Split // how this copy's history and its source's have parted; nil: they have not
-	splitAt time.Time  // when that was seen last
-	noted   State      // the state of which listeners were told last that only an operator can help
-	// splitFrom is the site that listeners were told last of a split brain with; recalled is set
-	// once it was looked what an earlier process told them.
-	splitFrom string
-	recalled  bool
-	full      error                // why there is no room here for what comes; nil while there is
-	progress  *meter               // of what is being copied, nil while nothing is
-	reading   bool                 // the source's journal is read, after what had to be copied
-	unread    *events.HeadAdvanced // the newest head of the source that is followed now
-	verified  *verified            // nil: never since this process started
-	tally     tally
-	caught    catchUp
-
-	// hold names what held the source's layers together when they were copied last; zero:
-	// nothing is known of it. Only follow uses it.
-	hold uint64
-
-	// kept is what was kept last of a source's journal; only following uses it.
-	kept place
-	// begun is what had come of a message when a feed ended; only following uses it.
-	begun feed.Part
-
-	// aheadSince is since when the source's heads name a tag whose claim has not come;
-	// only hear uses it.
-	aheadSince time.Time
-	missed     atomic.Bool // such a claim did not come in time
-}
-
-func newFollower(s *Service, r *events.AcquireRequested) *follower {
-	f := &follower{
-		service: s,
-		dir:     holder.NewDirectory(s.shared, r),
-		asked:   request{r.Resync, r.KeepRefused, r.Elsewhere, r.History},
-		opened:  make(chan struct{}),
-		state:   Stopped,
-		rate:    newRate(0),
-		headAt:  time.Now(),
-		began:   time.Now(),
-	}
-	f.dir.Mark = func() events.Mark { return f.marks().Applied }
-	f.epoch.Store(r.Epoch)
-	return f
+	journalBytesMax int64
+	keepAll         atomic.Bool   // keep what was received before letting go
+	opened          chan struct{} // closed when the node's own copy was opened
+	closeErr        error         // why the copy was not closed in order; known once ended
 }
 
 // Run follows until ctx ends. A copy that fails is opened again from its last
 // checkpoint; one that never opened ends the follower, and policy asks again.
 func (f *follower) Run(ctx context.Context) {
-	stop, err := f.dir.ServeStatus(ctx, f.status)
+	stop, err := f.dir.ServeStatus(ctx, f.standing.status)
 	if err != nil {
-		f.enter(Errored, err)
+		f.standing.enter(Errored, err)
 		return
 	}
 	defer stop()
-	defer f.releaseSlot()
+	defer f.slot.release()
 	var keeping sync.WaitGroup
 	defer keeping.Wait()
 	keepCtx, end := context.WithCancel(context.WithoutCancel(ctx)) // until the copy is closed
 	defer end()
 	keeping.Go(func() { f.keepRate(keepCtx) })
-	keeping.Go(func() { f.watch(keepCtx) })
-	keeping.Go(func() { f.measure(keepCtx) })
+	keeping.Go(func() { f.standing.watch(keepCtx) })
+	keeping.Go(func() { f.standing.measure(keepCtx) })
 	wait := retryFirst
 	for ctx.Err() == nil {
 		err := f.live(ctx)
-		f.putDown(ctx.Err() != nil)
+		f.standing.putDown(ctx.Err() != nil)
 		if ctx.Err() != nil {
 			f.closed(err)
 			break
 		}
 		if errors.Is(err, errRewound) || errors.Is(err, errReplaced) {
-			f.enter(Stopped, nil)
+			f.standing.enter(Stopped, nil)
 			continue
 		}
 		if f.outdated(err) {
 			f.dir.Log.Warn("this node's copy is no longer, or not yet, one of the site's journal; a new one is prepared", "reason", err)
 			if f.resyncBroken(ctx, err) || ctx.Err() != nil {
-				f.enter(Stopped, nil)
+				f.standing.enter(Stopped, nil)
 				continue
 			}
 		}
 		err = f.remedied(err)
-		f.enter(Errored, err)
+		f.standing.enter(Errored, err)
 		if f.dir.Tenure.Over() {
 			f.fenced(ctx, err)
 			break
 		}
 		if errors.Is(err, errStartOver) || errors.Is(err, replica.ErrAstray) {
 			f.dir.Log.Warn("the first sync starts over", "error", err)
-			if err := replica.Empty(f.service.deps.FS, f.dir.Folder()); err == nil {
-				f.enter(Stopped, nil)
+			if err := replica.Empty(f.dir.Service.FS, f.dir.Folder()); err == nil {
+				f.standing.enter(Stopped, nil)
 				continue
 			}
 		}
 		f.dir.Log.Error("this node's copy failed", "error", err)
-		f.failed(err)
+		f.standing.failed(err)
 		f.dir.NoteFailed(err)
 		if f.resyncBroken(ctx, err) {
-			f.enter(Stopped, nil)
+			f.standing.enter(Stopped, nil)
 			continue
 		}
 		if !f.everOpened() || ctx.Err() != nil {
@@ -176,30 +94,15 @@ func (f *follower) Run(ctx context.Context) {
 		}
 		beat.Sleep(ctx, wait)
 		wait = min(2*wait, reopenLast)
-		f.enter(Stopped, err)
+		f.standing.enter(Stopped, err)
 	}
-	f.enter(Stopped, nil)
-}
-
-// putDown keeps what is known of the copy that has just been closed; for good: it is measured once more.
-func (f *follower) putDown(forGood bool) {
-	var last *events.DirectoryMeasured
-	if forGood {
-		last, _ = f.measured()
-	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.closedAs = last
-	if f.own != nil {
-		f.left = f.own.Tail.Marks()
-	}
-	f.own, f.source = nil, nil
+	f.standing.enter(Stopped, nil)
 }
 
 // fenced says that another node may have the directory now: nothing is followed, applied or
 // said here any more. It is shown until the agent lets go of it, or it is acquired anew.
 func (f *follower) fenced(ctx context.Context, err error) {
-	f.enter(Errored, err)
+	f.standing.enter(Errored, err)
 	f.dir.NoteFenced(err)
 	if f.everOpened() {
 		<-ctx.Done()
@@ -240,25 +143,26 @@ func (f *follower) serve(ctx context.Context, own *ownCopy) error {
 	}
 	defer stop()
 	// What was prepared beside the copy stays only if it is still wanted.
-	if !f.resyncDue(own.Replica) && !f.service.settings(f.dir.ID).AutoResync {
-		if err := replica.Drop(f.service.deps.FS, f.dir.Folder()); err != nil {
+	if !f.dir.resyncDue(own.Replica) && !f.dir.settings().AutoResync {
+		if err := replica.Drop(f.dir.Service.FS, f.dir.Folder()); err != nil {
 			return err
 		}
 	}
 	if !own.Replica.Complete() {
-		f.tellUnfinished(ctx)
+		f.dir.tellUnfinished(ctx)
 	}
-	f.became(own)
+	f.standing.became(own)
+	f.becameOpen()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	group, inner := errgroup.WithContext(ctx)
-	own.Tend(inner, group, func(head *events.HeadAdvanced, now time.Time) { head.Origin = f.origin(own, now) })
+	own.Tend(inner, group, func(head *events.HeadAdvanced, now time.Time) { head.Origin = f.standing.hearing.origin(own, now) })
 	group.Go(func() error { return own.replay(inner) })
 	group.Go(func() error { return f.tendTrash(inner, own) })
 	ended := f.unlessPaused(inner, func(ctx context.Context) error {
 		err := f.followAll(ctx, own)
 		if err == nil {
-			f.enter(Stopped, nil)
+			f.standing.enter(Stopped, nil)
 		}
 		return err
 	})
@@ -271,7 +175,7 @@ func (f *follower) serve(ctx context.Context, own *ownCopy) error {
 // returns an error only if the copy is of no use as it is open: errStartOver, errRewound,
 // errReplaced.
 func (f *follower) followAll(ctx context.Context, own *ownCopy) error {
-	if f.resyncDue(own.Replica) {
+	if f.dir.resyncDue(own.Replica) {
 		resync := f.resyncHealthy
 		if own.unsynced() {
 			resync = f.resyncEmpty
@@ -280,16 +184,16 @@ func (f *follower) followAll(ctx context.Context, own *ownCopy) error {
 			return err
 		}
 	}
-	if f.remainsDisconnected(own) {
+	if f.reporter.remainsDisconnected(own) {
 		return f.disconnect(ctx, own, errDisconnected)
 	}
 	wait := retryFirst
 	for ctx.Err() == nil {
 		started := time.Now()
 		err := f.follow(ctx, own)
-		f.setSource(nil)
+		f.standing.hearing.setSource(nil)
 		if ctx.Err() != nil || !errors.Is(err, errLookAgain) {
-			f.releaseSlot()
+			f.slot.release()
 		}
 		if errors.Is(err, errRewound) { // the copy must not be gone on with as it is open
 			return err
@@ -303,7 +207,7 @@ func (f *follower) followAll(ctx context.Context, own *ownCopy) error {
 		if errors.Is(err, errSlot) {
 			continue
 		}
-		if f.resyncDue(own.Replica) && f.useless(err) {
+		if f.dir.resyncDue(own.Replica) && useless(err) {
 			return fmt.Errorf("a resync was asked for: %w: %w", err, errStartOver)
 		}
 		if errors.Is(err, errDisconnected) || errors.Is(err, tail.ErrTrimmed) && f.resyncsItself(ctx, own) == nil {
@@ -313,12 +217,59 @@ func (f *follower) followAll(ctx context.Context, own *ownCopy) error {
 			wait = retryFirst
 		}
 		if !errors.Is(err, errLookAgain) {
-			beat.Sleep(ctx, jittered(f.classify(ctx, err, wait)))
+			beat.Sleep(ctx, jittered(f.standing.classify(ctx, err, wait)))
 			wait = min(2*wait, retryLast)
 		}
-		f.enter(Stopped, err)
+		f.standing.enter(Stopped, err)
 	}
 	return nil
+}
+
+// follow follows one source until ctx ends, the link is lost, or the histories part.
+func (f *follower) follow(ctx context.Context, own *ownCopy) error {
+	src, err := f.finder.find(ctx, own)
+	if err != nil {
+		return err
+	}
+	defer src.close()
+	return f.finder.adopt(own, src).run(ctx)
+}
+
+// unlessPaused has a copy follow while it is not paused, until ctx ends or follow comes to an end of its own.
+// In between it stands still: it is kept, open and served, and asks and tells nobody.
+func (f *follower) unlessPaused(ctx context.Context, follow func(context.Context) error) error {
+	for ctx.Err() == nil {
+		going, stop := f.dir.until(ctx, func(s Settings) bool { return s.Paused })
+		var err error
+		if going.Err() == nil {
+			err = follow(going)
+		}
+		paused := going.Err() != nil
+		stop()
+		if err != nil || !paused || ctx.Err() != nil {
+			return err
+		}
+		f.dir.Log.Info("paused")
+		f.standing.setPaused(true)
+		resumed, stop := f.dir.until(ctx, func(s Settings) bool { return !s.Paused })
+		<-resumed.Done()
+		stop()
+		f.standing.setPaused(false)
+	}
+	return nil
+}
+
+// keepRate keeps the rate as the directory's settings have it until ctx ends.
+func (f *follower) keepRate(ctx context.Context) {
+	for {
+		changed := f.dir.configured.changes()
+		f.rate.set(f.dir.settings().SyncRate)
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 // finish makes what was kept safe.
@@ -333,6 +284,16 @@ func (f *follower) finish(ctx context.Context, own *ownCopy) error {
 	return own.Tail.Sync(ctx)
 }
 
-// jittered returns a duration between half of d and d, so that many who wait for the same do not
-// all come at once.
-func jittered(d time.Duration) time.Duration { return d/2 + rand.N(d/2+1) }
+// keepReceived keeps also what the source has not reported safe.
+func (f *follower) keepReceived(ctx context.Context, own *ownCopy) error {
+	for {
+		r, ok := own.inbox.oldest()
+		if !ok {
+			return nil
+		}
+		if err := own.Take(ctx, r, f.standing.whileFull); err != nil {
+			return err
+		}
+		own.inbox.drop()
+	}
+}

@@ -119,9 +119,9 @@ func TestFullDiskHoldsUpNoOtherFirstSync(t *testing.T) {
 	west.limit(0)
 	f := west.follower.followers.Get(west.id)
 	sitetest.Eventually(t, "it waits for room, and nobody for it", func() bool {
-		f.mu.Lock()
-		full := f.full != nil
-		f.mu.Unlock()
+		f.standing.mu.Lock()
+		full := f.standing.full != nil
+		f.standing.mu.Unlock()
 		return full && len(west.follower.line.inOrder()) == 0
 	})
 	disk.on.Store(false)
@@ -157,9 +157,9 @@ func TestResyncOnAFullDisk(t *testing.T) {
 	west.limit(0)
 	f := west.follower.followers.Get(west.id)
 	sitetest.Eventually(t, "it waits for room", func() bool {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		return f.full != nil
+		f.standing.mu.Lock()
+		defer f.standing.mu.Unlock()
+		return f.standing.full != nil
 	})
 	disk.on.Store(false)
 	west.sameAs(east)

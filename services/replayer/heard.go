@@ -2,88 +2,134 @@ package replayer
 
 import (
 	"cmp"
-	"context"
-	"errors"
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
+	"tidemark/internal/feed"
 )
 
-// headKept is how often the source's head is kept, if it has moved.
-const headKept = 5 * time.Second
+// heard is what is known of a source, and through it of the primary. Its heads are replaced, never changed.
+type heard struct {
+	source   *source              // nil while there is none
+	lastSite string               // that of the source which was followed last
+	feed     *feed.Feed           // tells heads while the source feeds
+	newest   *events.HeadAdvanced // the last head of that source
+	toldAt   time.Time            // when it came
+	echo     bool                 // it has of the primary only what this site has said
 
-// keepHead keeps what is heard of the source for whoever asks after a restart what it had.
-func (f *follower) keepHead(ctx context.Context) error {
-	var kept events.Position
-	for {
-		ended := !beat.Sleep(ctx, beat.Until(headKept))
-		fact := f.lastHeard()
-		if fact.Head.Position != kept || ended && fact.Head.Position != 0 { // an idle primary is heard too
-			kept = fact.Head.Position
-			if err := f.publishHead(ctx, fact); err != nil {
-				f.dir.Log.Warn("what was heard of the source is not kept", "error", err)
-			}
-		}
-		if ended {
-			return nil
-		}
+	head   *events.HeadAdvanced // the primary's
+	headAt time.Time            // when the primary was heard last, perhaps by an earlier process; else began
+	headOf string               // the site that told it
+	named  string               // the primary that a relay named last: one that has lost it names none
+	level  time.Time            // when this copy was last seen to be level with its source
+	began  time.Time            // when this process began to follow
+}
+
+// note takes a head that came at a time, when the copy had applied up to a position.
+func (h *heard) note(head *events.HeadAdvanced, at time.Time, applied events.Position, echo bool) {
+	if h.head != nil && applied >= h.head.Logged.Position { // and was as long as nothing else was told
+		h.level = later(h.level, h.lastSaid())
 	}
-}
-
-func (f *follower) lastHeard() events.HeadHeard {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	fact := events.HeadHeard{Directory: f.dir.ID, Client: f.service.clients.Self(), Source: f.headOf, At: events.InstantOf(f.lastSaid())}
-	if f.head != nil {
-		fact.Head = f.head.Logged
-		if f.head.Origin != nil {
-			fact.Primary = cmp.Or(f.head.Origin.Site, f.named)
-		}
+	if echo {
+		h.keepStill()
 	}
-	return fact
-}
-
-// publishHead keeps a head, also when the following has just ended.
-func (f *follower) publishHead(ctx context.Context, fact events.HeadHeard) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTime)
-	defer cancel()
-	return f.dir.Tenure.Publish(ctx, &fact)
-}
-
-// recallHead brings back what an earlier process has heard of the source.
-func (f *follower) recallHead(ctx context.Context) {
-	subject := events.HeardSubject(f.dir.ID, f.service.clients.Self())
-	m, err := f.service.deps.Bus.Last(ctx, events.StreamPositions, subject)
-	if err != nil {
-		if !errors.Is(err, bus.ErrNotFound) {
-			f.dir.Log.Warn("what was heard of the source is not known", "error", err)
-		}
+	h.toldAt, h.newest, h.echo = at, head, echo
+	if echo {
 		return
 	}
-	fact, err := events.Unmarshal(m.Data)
-	heard, ok := fact.(*events.HeadHeard)
-	if err != nil || !ok {
-		f.dir.Log.Warn("what was heard of the source cannot be read", "error", err)
-		return
+	origin, said := heardOf(head, at)
+	if h.head != nil && said.Before(h.headAt) && h.head.At != 0 {
+		return // it was heard later from another site
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.head == nil {
-		f.head, f.headAt = &events.HeadAdvanced{Directory: f.dir.ID, Logged: heard.Head}, heard.At.Time()
-		if heard.Primary != "" {
-			f.head.Origin = &events.Origin{Site: heard.Primary}
-		}
-		f.headOf, f.named = heard.Source, heard.Primary
+	h.head, h.headAt = origin, said
+	if h.source != nil {
+		h.headOf = h.source.site
+		h.named = cmp.Or(h.primary(), h.named)
+	}
+	if applied >= origin.Logged.Position {
+		h.level = said
 	}
 }
 
-// received returns how far this copy would reach if it were promoted now.
-func (o *ownCopy) received() events.Mark {
-	logged, last := o.Tail.Marks().Logged, o.inbox.last()
-	if last.Position > logged.Position {
-		return last
+func later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
 	}
-	return logged
+	return b
+}
+
+// lastSaid returns when the primary was heard last. A source that feeds says only what is new: as
+// long as it is heard, all is as it was told.
+func (h *heard) lastSaid() time.Time { return h.headAt.Add(h.still()) }
+
+// still returns for how long that has been so.
+func (h *heard) still() time.Duration {
+	if h.feed == nil || h.toldAt.IsZero() || h.echo {
+		return 0
+	}
+	return max(0, h.feed.Heard().Sub(h.toldAt))
+}
+
+// keepStill keeps when the primary was heard last, before what was told of it counts no more.
+func (h *heard) keepStill() {
+	still := h.still()
+	h.headAt = h.headAt.Add(still)
+	if h.head != nil && h.head.At != 0 {
+		head := *h.head
+		head.At += events.Instant(still)
+		h.head = &head
+	}
+}
+
+// primary names the site that owns the directory, as far as the source knows.
+func (h *heard) primary() string {
+	switch {
+	case h.source == nil:
+		return ""
+	case h.source.owns():
+		return h.source.site
+	case h.newest != nil && h.newest.Origin != nil && !h.echo:
+		return h.newest.Origin.Site
+	}
+	return ""
+}
+
+// headFrom names the site that logged the newest head; empty if a relay never said.
+func (h *heard) headFrom() string {
+	if h.head != nil && h.head.Origin != nil {
+		return cmp.Or(h.head.Origin.Site, h.named)
+	}
+	return h.headOf
+}
+
+// headSince returns what is known of the source, if it was heard since a moment; nil: not yet.
+func (h *heard) headSince(moment time.Time) *events.HeadAdvanced {
+	if h.lastSaid().Before(moment) {
+		return nil
+	}
+	return h.head
+}
+
+// atAll reports whether the primary was heard since this follower began: not only by an
+// earlier one.
+func (h *heard) atAll() bool { return h.head != nil && h.head.At != 0 }
+
+// untold reports whether nobody at the source says how far it is: a process has let go of the directory there,
+// and another one may have logged more already.
+func (h *heard) untold() bool {
+	return h.source != nil && h.source.begin.Feeds && (h.feed == nil || h.toldAt.IsZero())
+}
+
+// view takes a reading.
+func (h *heard) view(applied events.Mark) view {
+	v := view{heard: h.lastSaid(), level: h.level, applied: applied, began: h.began}
+	if h.head != nil {
+		v.known, v.head, v.said = true, h.head.Logged, h.head.At
+		if v.said == 0 { // it was heard by an earlier process
+			v.said = v.head.Time
+		} else {
+			v.said += events.Instant(h.still())
+		}
+	}
+	return v
 }

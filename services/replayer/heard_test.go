@@ -20,7 +20,7 @@ func TestWhatAForcedPromotionLoses(t *testing.T) {
 	s, at, stop := west(t, t.TempDir(), o)
 	ahead := func() *api.Ahead {
 		t.Helper()
-		status, err := s.followers.Get(westID).status(t.Context())
+		status, err := s.followers.Get(westID).standing.status(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -28,8 +28,8 @@ func TestHoldIsRenewedWhileNothingIsAskedFor(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer stop()
-	f := &follower{hold: 7}
-	run := &copying{follower: f, source: sourceAt(at)}
+	run := &copying{source: sourceAt(at)}
+	run.source.begin.Hold = 7
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan struct{})
 	go func() {

@@ -50,9 +50,9 @@ func interrupt(t *testing.T, o *origin) *sitetest.Site {
 	s, stop := follow(t, at)
 	f := s.followers.Get(westID)
 	sitetest.Eventually(t, "some objects are copied", func() bool {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		return f.progress != nil && f.progress.progress(time.Now()).Objects >= 2
+		f.standing.mu.Lock()
+		defer f.standing.mu.Unlock()
+		return f.standing.progress != nil && f.standing.progress.progress(time.Now()).Objects >= 2
 	})
 	stop()
 	rate(0)
@@ -102,7 +102,7 @@ func TestInterruptedFirstSyncGoesOn(t *testing.T) {
 	s, _ := follow(t, at)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
 	sitetest.Eventually(t, "the end is noted", func() bool { _, bytes := synced(t, at); return bytes > 0 })
-	same(t, o.replica, s.followers.Get(westID).copy().Replica)
+	same(t, o.replica, s.followers.Get(westID).standing.copy().Replica)
 	if begun, bytes := synced(t, at); begun != 2 || bytes >= 32<<20 {
 		t.Errorf("begun %d times, the last one copied %d bytes", begun, bytes)
 	}
@@ -122,7 +122,7 @@ func TestResyncDuringFirstSync(t *testing.T) {
 		s, _ := followAsked(t, at, 1)
 		sitetest.Eventually(t, "west is level", s.level(o.mark()))
 		sitetest.Eventually(t, "the end is noted", func() bool { _, bytes := synced(t, at); return bytes > 0 })
-		west := s.followers.Get(westID).copy().Replica
+		west := s.followers.Get(westID).standing.copy().Replica
 		same(t, o.replica, west)
 		if begun, bytes := synced(t, at); begun != 2 || (bytes >= 32<<20) != disconnected {
 			t.Errorf("disconnected %v: begun %d times, the last one copied %d bytes", disconnected, begun, bytes)
@@ -160,7 +160,7 @@ func TestInterruptedFirstSyncStartsOverWhenALayerIsGone(t *testing.T) {
 	s, _ := follow(t, at)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
 	sitetest.Eventually(t, "the end is noted", func() bool { _, bytes := synced(t, at); return bytes > 0 })
-	same(t, o.replica, s.followers.Get(westID).copy().Replica)
+	same(t, o.replica, s.followers.Get(westID).standing.copy().Replica)
 	if begun, bytes := synced(t, at); begun != 2 || bytes < 32<<20 {
 		t.Errorf("begun %d times, the last one copied %d bytes", begun, bytes)
 	}

@@ -76,7 +76,7 @@ func steadyLag(b *testing.B, east, west *party, during time.Duration) []time.Dur
 		}
 	})
 	var lags []time.Duration
-	own := west.follower.followers.Get(west.id).copy()
+	own := west.follower.followers.Get(west.id).standing.copy()
 	for s := range samples {
 		for {
 			changed := own.Tail.Changed()

@@ -1,7 +1,6 @@
 package replayer
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,9 +18,6 @@ import (
 // again with an empty journal.
 var errRewound = errors.New("the copy was rewound")
 
-// errOtherLife says that a source has another directory of the same name.
-var errOtherLife = errors.New("it has another directory of this name, not the one that this copy is of")
-
 // claimsError says that a copy can follow a source only if it gives up the claims behind a
 // mark, which no entry follows.
 type claimsError struct{ behind events.Mark }
@@ -31,23 +27,14 @@ func (e *claimsError) Error() string {
 	return fmt.Sprintf("tags that this copy has behind %v, and that no entry follows, are not of its history", e.behind.Position)
 }
 
-// splitError is a history that has parted from its source's, and how.
-type splitError struct{ split *api.Split }
-
-// Error implements error.
-func (e *splitError) Error() string { return holder.Summary(e.split) }
-
-// Is matches [tail.ErrDiverged].
-func (e *splitError) Is(target error) bool { return target == tail.ErrDiverged }
-
 // compare asks a source for its history before it is followed, and says what stands against
 // that: a [*splitError], a [*claimsError], [tail.ErrTrimmed] or errOtherLife. A history that is not known to have parted is for the journal to check,
 // message by message.
-func (f *follower) compare(ctx context.Context, own *ownCopy, src *source) error {
+func (f *finder) compare(ctx context.Context, own *ownCopy, src *remote) error {
 	if own.unsynced() {
 		return nil
 	}
-	at := f.directoryAt(src)
+	at := src.holding()
 	asking, cancel := src.during(ctx, askTime)
 	defer cancel()
 	ours := holder.HistoryOf(own.Replica)
@@ -68,7 +55,7 @@ func (f *follower) compare(ctx context.Context, own *ownCopy, src *source) error
 		return claims
 	case lineage.Parted:
 		parting := holder.Parting{
-			Self: f.service.deps.Node, Others: f.othersThan(src), Name: f.dir.Name, Replica: own.Replica, Journal: own.Journal,
+			Self: f.dir.Service.Node, Others: f.othersThan(src), Name: f.dir.Name, Replica: own.Replica, Journal: own.Journal,
 			Ours: ours, Theirs: theirs, TheirsPrimary: src.primary, Relation: relation,
 		}
 		return &splitError{parting.Describe(asking, at)}
@@ -77,9 +64,9 @@ func (f *follower) compare(ctx context.Context, own *ownCopy, src *source) error
 			return errJournalTooShort
 		}
 		return fmt.Errorf("site %s keeps too little of its history to tell whether this copy, at %v, is of it: %w",
-			src.peer.Site, ours.End.Position, tail.ErrTrimmed)
+			src.site, ours.End.Position, tail.ErrTrimmed)
 	case lineage.Foreign:
-		return f.another(src.peer.Site)
+		return f.another(src.site)
 	case lineage.Await:
 		if relation.Kind == lineage.Ahead {
 			return errAhead
@@ -93,14 +80,13 @@ func (f *follower) compare(ctx context.Context, own *ownCopy, src *source) error
 
 // othersThan are the sites besides a source that have a copy, as far as they are known here: who
 // follows this one, and the primary that the source follows.
-func (f *follower) othersThan(src *source) []events.PeerAdded {
-	f.mu.Lock()
-	primary := f.primary()
-	f.mu.Unlock()
-	clients := f.service.clients.Others(f.dir.ID)
-	return slices.DeleteFunc(f.service.clients.Peers.Receivable(f.dir.Name.Pool), func(p events.PeerAdded) bool {
+func (f *finder) othersThan(src *remote) []events.PeerAdded {
+	heard := f.standing.hearing.snapshot()
+	primary := heard.primary()
+	clients := f.dir.Service.Clients.Others(f.dir.ID)
+	return slices.DeleteFunc(f.dir.peers(), func(p events.PeerAdded) bool {
 		follows := slices.ContainsFunc(clients, func(c events.PositionCommitted) bool { return c.Site == p.Peer })
-		return p.Peer == src.peer.Peer || !follows && p.Site != primary
+		return p.Peer == src.siteID || !follows && p.Site != primary
 	})
 }
 
@@ -120,7 +106,7 @@ func awaitSource(ctx context.Context, why error) error {
 
 // goesFurther reports whether a source's journal has all that this copy's has, also what the
 // source holds back.
-func (f *follower) goesFurther(ctx context.Context, own *ownCopy, src *source) bool {
+func (f *finder) goesFurther(ctx context.Context, own *ownCopy, src *remote) bool {
 	asking, cancel := src.during(ctx, askTime)
 	defer cancel()
 	journal, err := src.link.Bulk.ExistingLog(asking, events.JournalStream(src.peer.There(f.dir.Name), src.directory))
@@ -134,7 +120,7 @@ func (f *follower) goesFurther(ctx context.Context, own *ownCopy, src *source) b
 // rewind gives up the claims of this site behind a common mark: no entry followed them, so
 // nothing is lost. A mark inside of a change that spans messages is none to rewind to,
 // because what was claimed has made that change void.
-func (f *follower) rewind(ctx context.Context, own *ownCopy, to events.Mark) error {
+func (f *finder) rewind(ctx context.Context, own *ownCopy, to events.Mark) error {
 	if err := own.Tail.Drain(ctx); err != nil {
 		return err
 	}
@@ -159,24 +145,4 @@ func (f *follower) rewind(ctx context.Context, own *ownCopy, to events.Mark) err
 	}
 	f.dir.Log.Info("claims without entries are given up, to follow the primary", "position", to.Position.String())
 	return errRewound
-}
-
-// ahead is how far the source was ahead of what this copy has received, as it was last
-// heard: what a forced promotion would lose. It is called under the lock.
-func (f *follower) ahead(received events.Mark) api.Ahead {
-	a := api.Ahead{}
-	switch {
-	case f.split != nil:
-		a.Entries, a.Bytes, a.Known = f.split.Theirs.Entries, f.split.Theirs.Bytes, true
-		a.Site, a.Heard = f.split.Peer, events.InstantOf(f.splitAt)
-	case f.head != nil:
-		head := f.head.Logged
-		a.Site, a.Heard, a.Known = cmp.Or(f.headFrom(), f.headOf), events.InstantOf(f.lastSaid()), true
-		if head.Position > received.Position {
-			a.Entries = head.Entries - min(received.Entries, head.Entries)
-			a.Bytes = head.Bytes - min(received.Bytes, head.Bytes)
-			a.Seconds = max(0, head.Time.Sub(received.Time).Seconds())
-		}
-	}
-	return a
 }

@@ -71,10 +71,10 @@ func (l *linked) keepWriting(t *testing.T) {
 func (l *linked) resumes(t *testing.T, heal func()) (began time.Time) {
 	t.Helper()
 	f := l.west.follower.followers.Get(westID)
-	had := f.marks().Applied.Position
+	had := f.standing.marks().Applied.Position
 	heal()
 	began = time.Now()
-	sitetest.Eventually(t, "west goes on", func() bool { return f.marks().Applied.Position > had })
+	sitetest.Eventually(t, "west goes on", func() bool { return f.standing.marks().Applied.Position > had })
 	return began
 }
 
@@ -145,12 +145,12 @@ func TestJournalMovesWhileTheLinkIsDown(t *testing.T) {
 			o.settle()
 			sitetest.Eventually(t, "west is level", s.level(o.mark()))
 			move(o)
-			s.followers.Get(westID).lastSource().link.Bulk.Close()
-			sitetest.Eventually(t, "the source is followed anew", func() bool { return s.followers.Get(westID).lastSource().ended.Err() == nil })
+			s.followers.Get(westID).finder.last.Load().link.Bulk.Close()
+			sitetest.Eventually(t, "the source is followed anew", func() bool { return s.followers.Get(westID).finder.last.Load().ended.Err() == nil })
 			o.random(20)
 			o.settle()
 			sitetest.Eventually(t, "west follows", s.level(o.mark()))
-			if status := s.followers.Get(westID).described(); status.Split != nil || status.State == string(SplitBrain) {
+			if status := s.followers.Get(westID).standing.described(); status.Split != nil || status.State == string(SplitBrain) {
 				t.Errorf("%+v", status)
 			}
 		})
@@ -208,16 +208,16 @@ func TestSlowLinkIsNotTakenForADeadOne(t *testing.T) {
 	l.west.follow()
 	f := l.west.follower.followers.Get(westID)
 	sitetest.Eventually(t, "the first sync is over", func() bool {
-		own := f.copy()
+		own := f.standing.copy()
 		return own != nil && own.complete() && own.Replica.Applied() != (events.Mark{})
 	})
 	t.Logf("first sync of 6 MiB: %s", time.Since(began).Round(time.Millisecond))
-	first := f.lastSource()
+	first := f.finder.last.Load()
 	l.keepWriting(t)
 	l.east.write("disk0", noise(6<<20), 0) // the backlog of a few seconds
 	want := must[api.Status](l.east, api.DirectoryStatus, api.Nothing{}).Position.Position
-	sitetest.Eventually(t, "west has caught up", func() bool { return f.marks().Applied.Position >= want })
-	if got := f.lastSource(); got != first {
+	sitetest.Eventually(t, "west has caught up", func() bool { return f.standing.marks().Applied.Position >= want })
+	if got := f.finder.last.Load(); got != first {
 		t.Error("the source was dialled anew")
 	}
 	l.stop()
@@ -339,13 +339,13 @@ func TestStandstillWhileMoreComes(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
 	f := west.follower.followers.Get(westID)
-	_, release := f.copy().Replica.PauseApply()
+	_, release := f.standing.copy().Replica.PauseApply()
 	defer release()
 	sitetest.Eventually(t, "west is stalled", func() bool {
 		east.write("disk0", []byte("more"), 1<<20)
 		<-time.After(100 * time.Millisecond)
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		return f.raised.stalled
+		f.standing.mu.Lock()
+		defer f.standing.mu.Unlock()
+		return f.standing.raised.stalled
 	})
 }

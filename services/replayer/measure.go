@@ -23,7 +23,7 @@ const (
 // measure tells until ctx ends what the copy amounts to, for whoever spreads directories over
 // nodes: seldom, and only what has changed by much. What it was at the end is told too, because
 // the copy may stay here when the directory leaves.
-func (f *follower) measure(ctx context.Context) {
+func (st *standing) measure(ctx context.Context) {
 	next := time.NewTimer(unfinishedAge)
 	defer next.Stop()
 	var told, last *events.DirectoryMeasured
@@ -35,7 +35,7 @@ func (f *follower) measure(ctx context.Context) {
 		case <-ctx.Done():
 			ended = true
 		}
-		if now, at := f.measured(); now != nil {
+		if now, at := st.measured(); now != nil {
 			last, counted = now, at
 		}
 		next.Reset(unfinishedAge)
@@ -53,7 +53,7 @@ func (f *follower) measure(ctx context.Context) {
 		if told != nil && counted > written {
 			last.Rate = uint64(float64(counted-written) / time.Since(since).Seconds())
 		}
-		if (last.Worth(before) || ended && last.Applied != told.Applied) && f.tell(ctx, last) {
+		if (last.Worth(before) || ended && last.Applied != told.Applied) && st.dir.tell(ctx, last) {
 			told, written, since = last, counted, time.Now()
 		}
 	}
@@ -63,16 +63,16 @@ func (f *follower) measure(ctx context.Context) {
 // not open is not measured, but for one whose successor is being prepared: that is not complete.
 // Nor is a complete one before it is known whether its primary is heard: what was told of that
 // before is still to be believed. At the end it is what the copy was when it was closed.
-func (f *follower) measured() (m *events.DirectoryMeasured, written uint64) {
+func (st *standing) measured() (m *events.DirectoryMeasured, written uint64) {
 	now := time.Now()
-	unheard, known := f.unheard(now)
-	f.mu.Lock()
-	own, preparing, copied, closed := f.own, f.state == Resyncing, f.progress.progress(now), f.closedAs
-	written = f.left.Applied.Bytes
-	f.mu.Unlock()
+	unheard, known := st.unheard(now)
+	st.mu.Lock()
+	own, preparing, copied, closed := st.own, st.state == Resyncing, st.progress.progress(now), st.closedAs
+	written = st.left.Applied.Bytes
+	st.mu.Unlock()
 	m = &events.DirectoryMeasured{
-		Directory: f.dir.ID, Client: f.service.clients.Self(), Node: f.service.deps.Node.Name, At: events.InstantOf(now),
-		Unheard: unheard && known, History: f.asked.history,
+		Directory: st.dir.ID, Client: st.dir.Service.Clients.Self(), Node: st.dir.Service.Node.Name, At: events.InstantOf(now),
+		Unheard: unheard && known, History: st.dir.asked.history,
 	}
 	switch {
 	case own != nil && own.Replica.Complete() && !known:
@@ -93,20 +93,34 @@ func (f *follower) measured() (m *events.DirectoryMeasured, written uint64) {
 
 // tellUnfinished says that this node has no complete copy, before anybody hears that it holds the
 // directory: what was told of an earlier copy here is not to be believed of this one.
-func (f *follower) tellUnfinished(ctx context.Context) {
-	f.tell(ctx, &events.DirectoryMeasured{
-		Directory: f.dir.ID, Client: f.service.clients.Self(), Node: f.service.deps.Node.Name, At: events.InstantOf(time.Now()),
-		History: f.asked.history,
+func (d *directory) tellUnfinished(ctx context.Context) {
+	d.tell(ctx, &events.DirectoryMeasured{
+		Directory: d.ID, Client: d.Service.Clients.Self(), Node: d.Service.Node.Name, At: events.InstantOf(time.Now()),
+		History: d.asked.history,
 	})
 }
 
 // tell publishes a measure, also when the following has just ended.
-func (f *follower) tell(ctx context.Context, m *events.DirectoryMeasured) bool {
+func (d *directory) tell(ctx context.Context, m *events.DirectoryMeasured) bool {
 	within, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTime)
 	defer cancel()
-	err := f.dir.Tenure.Publish(within, m)
+	err := d.Tenure.Publish(within, m)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, tail.ErrFenced) {
-		f.dir.Log.Warn("what the copy amounts to is not told", "error", err)
+		d.Log.Warn("what the copy amounts to is not told", "error", err)
 	}
 	return err == nil
+}
+
+// unheard reports whether the primary has fallen silent, and whether that is known: who has just
+// begun to follow may not have heard it yet.
+func (st *standing) unheard(now time.Time) (silent, known bool) {
+	silent = st.behind(now).Unheard > stallPeriod.Seconds()
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if st.halted() { // while it is paused no other node could get a copy; one that waits for its turn gets one
+		return st.paused, st.paused
+	}
+	h := st.hearing.snapshot()
+	heard := h.atAll() || h.lastSite != ""
+	return silent || !heard, heard || now.Sub(h.began) > stallPeriod
 }

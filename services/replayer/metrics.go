@@ -62,10 +62,8 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 }
 
 func (m *metrics) collect(ch chan<- prometheus.Metric, f *follower) {
-	l, settings, labels := f.behind(time.Now()), m.service.settings(f.dir.ID), holder.Labels(f.dir.Name)
-	f.mu.Lock()
-	last := f.verified
-	f.mu.Unlock()
+	l, settings, labels := f.standing.behind(time.Now()), f.dir.settings(), holder.Labels(f.dir.Name)
+	last := f.verifier.last.Load()
 	gauge := func(d *prometheus.Desc, v float64) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}

@@ -20,9 +20,14 @@ type binding struct {
 	history string // empty: of any, as long as all sites that answer have the same one
 }
 
+// excludes reports whether a history is that of another directory than the copy is bound to.
+func (b binding) excludes(history string) bool {
+	return b.history != "" && history != "" && history != b.history
+}
+
 // bound returns what binds a copy to be filled; that which it replaces, if there is one, is old.
-func (f *follower) bound(old *replica.Replica) binding {
-	b := binding{filling: true, history: f.asked.history}
+func (f *finder) bound(old *replica.Replica) binding {
+	b := binding{filling: true, history: f.dir.asked.history}
 	if b.history == "" && old != nil {
 		b.history = old.Identity().History
 	}
@@ -30,7 +35,7 @@ func (f *follower) bound(old *replica.Replica) binding {
 }
 
 // binds returns what binds a copy that is open.
-func (f *follower) binds(own *ownCopy) binding {
+func (f *finder) binds(own *ownCopy) binding {
 	if !own.unsynced() {
 		return binding{}
 	}
@@ -40,35 +45,14 @@ func (f *follower) binds(own *ownCopy) binding {
 // namesake is a directory of the name that is followed, at another site.
 type namesake struct{ site, history string }
 
-// identify asks a source which directory it has. One whose copy is not open cannot tell, and is not
-// copied from either.
-func (s *source) identify(ctx context.Context, f *follower) (history string) {
-	asking, cancel := s.during(ctx, askTime)
-	defer cancel()
-	at := f.directoryAt(s)
-	history, err := at.Identity(asking)
-	if err != nil {
-		f.dir.Log.Debug("a source does not tell which directory it has", "site", s.peer.Site, "error", err)
-	}
-	return history
-}
-
 // isOurs reports whether a source has the directory that the copy here is of, as far as is known.
-func (f *follower) isOurs(ctx context.Context, src *source) bool {
-	own := f.copy()
+func (f *finder) isOurs(ctx context.Context, src *remote) bool {
+	own := f.standing.copy()
 	if own == nil {
 		return true
 	}
-	theirs, ours := src.identify(ctx, f), own.Replica.Identity().History
+	theirs, ours := src.identify(ctx, f.dir.Log), own.Replica.Identity().History
 	return theirs == "" || ours == "" || theirs == ours
-}
-
-// check refuses a source that has another directory than the copy is bound to.
-func (b binding) check(f *follower, n namesake) error {
-	if b.history == "" || n.history == "" || n.history == b.history {
-		return nil
-	}
-	return f.another(n.site)
 }
 
 // awayError says that a site did not answer which may have the directory.
@@ -88,14 +72,14 @@ func unfound(errs []error) error {
 }
 
 // another says that a site has another directory of the name, and what follows that one.
-func (f *follower) another(site string) error {
+func (f *finder) another(site string) error {
 	return fmt.Errorf("%w; `%s` follows the one at site %s instead, and keeps what is here",
-		errOtherLife, f.here().Says("mirror", "resync", "--from", site, f.dir.Name.String()), site)
+		errOtherLife, f.dir.here().Says("mirror", "resync", "--from", site, f.dir.Name.String()), site)
 }
 
 // only returns the source that was chosen, but an error if sites have different directories of the
 // name, and nothing says which of them is meant.
-func (f *follower) only(chosen *source, b binding, heard []namesake) (*source, error) {
+func (f *finder) only(chosen *remote, b binding, heard []namesake) (*remote, error) {
 	heard = slices.DeleteFunc(heard, func(n namesake) bool { return n.history == "" })
 	i := slices.IndexFunc(heard, func(n namesake) bool { return n.history != heard[0].history })
 	if b.history != "" || i < 0 {
@@ -103,5 +87,5 @@ func (f *follower) only(chosen *source, b binding, heard []namesake) (*source, e
 	}
 	chosen.close()
 	return nil, fault.New(fault.Busy, "sites %s and %s have different directories of this name; `%s` follows the one at site %s",
-		heard[0].site, heard[i].site, f.here().Says("mirror", "resync", "--from", heard[0].site, f.dir.Name.String()), heard[0].site)
+		heard[0].site, heard[i].site, f.dir.here().Says("mirror", "resync", "--from", heard[0].site, f.dir.Name.String()), heard[0].site)
 }

@@ -84,48 +84,37 @@ func outageOf(err error, unheard bool, primary, source string) *api.Outage {
 
 // describeOutage shows a replica as stalled while a site is silent, whichever step of trying again it
 // is at. It is called under the lock.
-func (f *follower) describeOutage(s *api.Status) {
-	if f.halted() || s.Split != nil || s.FullDisk != "" || f.state == Disconnected || f.state == SplitBrain {
+func (st *standing) describeOutage(h *heard, s *api.Status) {
+	if st.halted() || s.Split != nil || s.FullDisk != "" || st.state == Disconnected || st.state == SplitBrain {
 		return
 	}
-	primary, source := cmp.Or(s.Primary, s.LastPrimary), f.headOf
-	if f.last != nil {
-		source = f.last.peer.Site
-	}
-	if s.Outage = outageOf(f.err, s.Lag.Unheard > 0, primary, source); s.Outage == nil {
-		if s.State == string(Stopped) && s.Lag.Unheard > 0 && !errors.Is(f.err, errSwitchedOff) {
+	primary, source := cmp.Or(s.Primary, s.LastPrimary), cmp.Or(h.lastSite, h.headOf)
+	if s.Outage = outageOf(st.err, s.Lag.Unheard > 0, primary, source); s.Outage == nil {
+		if s.State == string(Stopped) && s.Lag.Unheard > 0 && !errors.Is(st.err, errSwitchedOff) {
 			s.State = overview.Stalled // the try after a refusal gets no answer
 		}
 		return
 	}
 	isPrimary := func(p events.PeerAdded) bool { return p.Site == primary }
-	if f.err == nil && f.head != nil && f.head.Origin != nil && !slices.ContainsFunc(f.service.clients.Peers.Receivable(f.dir.Name.Pool), isPrimary) {
+	if st.err == nil && h.head != nil && h.head.Origin != nil && !slices.ContainsFunc(st.dir.peers(), isPrimary) {
 		s.Outage.Site, s.Outage.Relay = primary, source
 	}
-	s.Outage.Since = events.InstantOf(f.lastSaid())
-	if f.state != Resyncing { // programs wait for the end of that state
+	s.Outage.Since = events.InstantOf(h.lastSaid())
+	if st.state != Resyncing { // programs wait for the end of that state
 		s.State, s.Error = overview.Stalled, overview.OutageText(*s.Outage, time.Now())
 	}
 }
 
 // primaryBy names the site that was primary when the copy, whose newest claim is tag, last heard of
 // one. It is called under the lock.
-func (f *follower) primaryBy(tag *events.TagClaimed) string {
-	if f.split != nil || tag != nil && tag.Reason == events.TagDemoted {
+func (st *standing) primaryBy(h *heard, tag *events.TagClaimed) string {
+	if st.impasse.split != nil || tag != nil && tag.Reason == events.TagDemoted {
 		return ""
 	}
 	if tag != nil {
-		if peer, ok := f.service.clients.Peers.Find(f.dir.Name.Pool, tag.Site); ok {
+		if peer, ok := st.dir.Service.Clients.Peers.Find(st.dir.Name.Pool, tag.Site); ok {
 			return peer.Site
 		}
 	}
-	return f.headFrom()
-}
-
-// headFrom names the site that logged the newest head; empty if a relay never said. It is called under the lock.
-func (f *follower) headFrom() string {
-	if f.head != nil && f.head.Origin != nil {
-		return cmp.Or(f.head.Origin.Site, f.named)
-	}
-	return f.headOf
+	return h.headFrom()
 }

@@ -43,11 +43,11 @@ func TestOutage(t *testing.T) {
 // A replica that its primary refuses does not change its state with each retry.
 func TestRefusalIsShownDuringARetry(t *testing.T) {
 	for _, state := range []State{Errored, Disconnected} {
-		f := &follower{service: &Service{configured: newConfigured()}, state: state}
-		f.enter(Stopped, siteError{events.PeerAdded{Site: "east"}, fault.New(fault.Denied, "no peer")})
+		st := &standing{state: state}
+		st.enter(Stopped, siteError{events.PeerAdded{Site: "east"}, fault.New(fault.Denied, "no peer")})
 		for waited, want := range map[time.Duration]string{time.Second: string(state), time.Minute: overview.Stalled} {
-			s := api.Status{State: string(f.retry.shown(f.state, f.retry.began.Add(waited))), Lag: api.Lag{Unheard: 60}}
-			if f.describeOutage(&s); s.State != want {
+			s := api.Status{State: string(st.retry.shown(st.state, st.retry.began.Add(waited))), Lag: api.Lag{Unheard: 60}}
+			if st.describeOutage(&heard{}, &s); s.State != want {
 				t.Errorf("%s into a retry: state %s, want %s", waited, s.State, want)
 			}
 		}

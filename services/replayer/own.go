@@ -2,13 +2,11 @@ package replayer
 
 import (
 	"context"
-	"errors"
 	"sync/atomic"
 
 	"tidemark/events"
 	"tidemark/internal/holder"
 	"tidemark/internal/replica"
-	"tidemark/internal/tail"
 )
 
 // ownCopy is this node's copy while it is open: from its last checkpoint to the end of
@@ -38,47 +36,16 @@ func (o *ownCopy) replay(ctx context.Context) error {
 // and what a crash may have left half-applied beyond the checkpoint was applied again.
 func (o *ownCopy) complete() bool { return o.Replica.Complete() && o.replayed.Load() }
 
-// open opens this node's copy, an empty one if there is none, and its journal.
-func (f *follower) open(ctx context.Context) (_ *ownCopy, err error) {
-	if err := f.dir.Tenure.Check(ctx); err != nil {
-		return nil, err
+// received returns how far this copy would reach if it were promoted now.
+func (o *ownCopy) received() events.Mark {
+	logged, last := o.Tail.Marks().Logged, o.inbox.last()
+	if last.Position > logged.Position {
+		return last
 	}
-	own := &ownCopy{}
-	own.Copy, err = holder.Open(ctx, f.dir, holder.Opening{
-		Replica: f.openReplica,
-		Journal: f.openJournal,
-		Tail: tail.Config{
-			Gathered: true, Delay: f.delay, Clock: f.primaryTime,
-			OnCommit: func(ctx context.Context, mark events.Mark) error {
-				return errors.Join(f.committed(ctx, mark), f.dropLocal(ctx, own.Replica))
-			},
-		},
-		Primary:     func() string { return f.service.primaryOf(f.dir.ID) },
-		Compactable: own.complete,
-	})
-	if err != nil {
-		return nil, err
-	}
-	own.OpenConflicts()
-	return own, nil
+	return logged
 }
 
-// openReplica opens this node's copy. An empty one has nothing to give up.
-func (f *follower) openReplica(ctx context.Context) (*replica.Replica, error) {
-	if err := f.service.clients.AwaitNobody(ctx, f.service.deps.Bus, f.dir.ID); err != nil {
-		return nil, err
-	}
-	f.recallHead(ctx) // also for who is told what mends a copy that cannot be opened
-	fsys, dir := f.service.deps.FS, f.dir.Folder()
-	r, err := replica.Open(fsys, dir)
-	if errors.Is(err, replica.ErrNotFound) {
-		r, err = replica.Create(fsys, dir, replica.Identity{Directory: f.dir.ID, Name: f.dir.Name})
-		if err == nil {
-			err = r.SetResynced(f.asked.number)
-		}
-	}
-	if err != nil && r != nil {
-		err = errors.Join(err, r.Close())
-	}
-	return r, err
-}
+// unsynced reports whether the copy is empty, or its first sync has not ended.
+func (o *ownCopy) unsynced() bool { return unsynced(o.Replica) }
+
+func unsynced(r *replica.Replica) bool { return r.Applied() == (events.Mark{}) || r.Syncing() }

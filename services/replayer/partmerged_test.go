@@ -85,7 +85,7 @@ func goesOn(t *testing.T, o *origin, at *sitetest.Site) {
 	addPeer(t, at, o.site.Node.Site, o.site.Server.URL())
 	s, _ := follow(t, at)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
-	same(t, o.replica, s.followers.Get(westID).copy().Replica)
+	same(t, o.replica, s.followers.Get(westID).standing.copy().Replica)
 }
 
 // A first sync whose source has merged a part of two layers meanwhile cannot tell what of

@@ -70,16 +70,3 @@ func (r *rate) take(ctx context.Context, n int) error {
 	}
 	return ctx.Err()
 }
-
-// keepRate keeps the rate as the directory's settings have it until ctx ends.
-func (f *follower) keepRate(ctx context.Context) {
-	for {
-		changed := f.service.settingsChanged()
-		f.rate.set(f.service.settings(f.dir.ID).SyncRate)
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return
-		}
-	}
-}

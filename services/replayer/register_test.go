@@ -14,7 +14,7 @@ import (
 func TestMadeKnownOnlyWithACommonHistory(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
-	own := west.follower.followers.Get(westID).copy()
+	own := west.follower.followers.Get(westID).standing.copy()
 	right := *holder.TipOf(own.Replica)
 	otherLife, otherTag, otherChain, ahead := right, right, right, right
 	otherLife.History = "another"

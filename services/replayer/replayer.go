@@ -9,10 +9,12 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/api"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
 	"tidemark/internal/link"
+	"tidemark/internal/nbd"
 	"tidemark/internal/peers"
 	"tidemark/internal/site"
 	"tidemark/internal/vfs"
@@ -38,7 +40,6 @@ type Deps struct {
 type Service struct {
 	deps    Deps
 	shared  *holder.Service
-	clients *holder.Clients
 	metrics *metrics
 	links   *link.Links // to peers
 	started chan struct{}
@@ -62,7 +63,6 @@ func New(deps Deps) *Service {
 		deps:    deps,
 		shared:  shared,
 		links:   link.New("tidemark replayer of "+deps.Node.Site.Name, deps.Dialer, deps.Log),
-		clients: shared.Clients,
 		started: make(chan struct{}),
 
 		configured: newConfigured(),
@@ -118,24 +118,48 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 		return events.Mark{}, fault.New(fault.Usage, "the replayer service serves replicas, not the role %s", r.Role)
 	}
 	s.endOutdated(r)
-	f := s.followers.Start(r.Assignment, func() *follower { return newFollower(s, r) })
-	f.epoch.Store(r.Epoch)
+	f := s.followers.Start(r.Assignment, func() *follower { return s.newFollower(r) })
+	f.slot.epoch.Store(r.Epoch)
 	select {
 	case <-f.opened:
-		return f.marks().Applied, nil
+		return f.standing.marks().Applied, nil
 	case <-f.dir.Ended():
 		s.followers.Stop(f)
-		return events.Mark{}, fmt.Errorf("directory %s: %w", f.dir.Name, f.failure())
+		return events.Mark{}, fmt.Errorf("directory %s: %w", f.dir.Name, f.standing.failure())
 	case <-ctx.Done():
 		return events.Mark{}, ctx.Err()
 	}
+}
+
+// newFollower puts together the parts that live as long as a directory is held.
+func (s *Service) newFollower(r *events.AcquireRequested) *follower {
+	dir := &directory{holder.NewDirectory(s.shared, r), request{r.Resync, r.KeepRefused, r.Elsewhere, r.History}, s.configured}
+	standing := newStanding(dir, s.line)
+	dir.Mark = func() events.Mark { return standing.marks().Applied }
+	f := &follower{
+		dir:      dir,
+		standing: standing,
+		reporter: &reporter{dir: dir, standing: standing},
+		slot:     &slot{dir: dir, standing: standing, line: s.line, background: &s.followers},
+		verifier: &verifier{dir: dir, standing: standing},
+		rate:     newRate(0),
+
+		journalBytesMax: s.deps.JournalBytesMax,
+		opened:          make(chan struct{}),
+	}
+	f.finder = &finder{
+		dir: dir, standing: standing, reporter: f.reporter, slot: f.slot, rate: f.rate,
+		links: s.links, departures: &s.departures, background: &s.followers,
+	}
+	f.slot.epoch.Store(r.Epoch)
+	return f
 }
 
 // endOutdated ends a follower that was not told of a resync which is asked for, or that was
 // fenced.
 func (s *Service) endOutdated(r *events.AcquireRequested) {
 	f := s.followers.Get(r.Directory)
-	if f == nil || f.asked.number >= r.Resync && !f.dir.Tenure.Over() {
+	if f == nil || f.dir.asked.number >= r.Resync && !f.dir.Tenure.Over() {
 		return
 	}
 	s.followers.Stop(f)
@@ -158,8 +182,8 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	if f != nil {
 		f.keepAll.Store(r.KeepAll)
 		s.followers.Stop(f)
-		mark = f.marks().Logged
-		s.depart(ctx, f, r.Remove)
+		mark = f.standing.marks().Logged
+		f.finder.depart(ctx, r.Remove)
 		if f.closeErr != nil && r.KeepAll {
 			return mark, true, fmt.Errorf("directory %s: %w", f.dir.Name, f.closeErr)
 		}
@@ -170,17 +194,19 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	return mark, true, s.shared.Remove(ctx, r.Directory, name)
 }
 
-// primaryOf returns the UUID of the site that a directory is followed at, empty while it
-// is followed at none.
-func (s *Service) primaryOf(id events.DirectoryID) string {
-	f := s.followers.Get(id)
-	if f == nil {
-		return ""
+// standings describes the directories that this node follows, and how they are to be followed.
+func (s *Service) standings() []api.Standing {
+	held := s.followers.All()
+	all := make([]api.Standing, len(held))
+	for i, f := range held {
+		settings := f.dir.settings()
+		all[i] = api.Standing{Status: f.standing.described(), Following: api.Following{
+			Delay: settings.Delay.Seconds(), TargetRPO: settings.TargetRPO.Seconds(), Limit: settings.SyncRate,
+			Paused: settings.Paused, AutoResync: settings.AutoResync, KeepRemoved: settings.KeepRemoved.Seconds(),
+		}}
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.source == nil || !f.source.owns() {
-		return ""
-	}
-	return f.source.peer.Peer
+	return all
 }
+
+// Exports returns the images of the directories that this node follows, read-only.
+func (s *Service) Exports() nbd.Exports { return holder.Exports[*follower]{Held: s.followers.All} }

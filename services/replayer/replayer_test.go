@@ -98,14 +98,14 @@ func followAsked(t testing.TB, at *sitetest.Site, resync uint64) (*Service, func
 
 func (s *Service) level(mark events.Mark) func() bool {
 	return func() bool {
-		own := s.followers.Get(westID).copy()
+		own := s.followers.Get(westID).standing.copy()
 		return own != nil && own.Tail.Marks().Applied.Same(mark) && own.complete()
 	}
 }
 
 func (s *Service) received(mark events.Mark) func() bool {
 	return func() bool {
-		own := s.followers.Get(westID).copy()
+		own := s.followers.Get(westID).standing.copy()
 		return own != nil && own.inbox.last().Same(mark)
 	}
 }
@@ -158,7 +158,7 @@ func TestNothingIsKeptBeforeItsOriginReportsItSafe(t *testing.T) {
 	kept := o.mark()
 	o.random(50) // logged; no head says that it is safe
 	sitetest.Eventually(t, "west has received it", s.received(o.mark()))
-	if got := s.followers.Get(westID).marks().Logged; !got.Same(kept) {
+	if got := s.followers.Get(westID).standing.marks().Logged; !got.Same(kept) {
 		t.Fatalf("west kept up to %v, which its origin may still lose", got.Position)
 	}
 	o.settle()
@@ -250,9 +250,9 @@ func TestDivergedHistoryIsNeverApplied(t *testing.T) {
 	s, _ = follow(t, at)
 	sitetest.Eventually(t, "the divergence is noticed", func() bool {
 		f := s.followers.Get(westID)
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		return f.state == SplitBrain
+		f.standing.mu.Lock()
+		defer f.standing.mu.Unlock()
+		return f.standing.state == SplitBrain
 	})
 	if !bytes.Equal(content(t, s, "disk0", 4<<20), before) {
 		t.Fatal("another history was applied")
@@ -271,7 +271,7 @@ func TestDamagedMessageStopsTheFollower(t *testing.T) {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "west says what is wrong", s.is(t, Errored, "checksum is wrong"))
-	if got := s.followers.Get(westID).marks().Logged; !got.Same(kept) {
+	if got := s.followers.Get(westID).standing.marks().Logged; !got.Same(kept) {
 		t.Errorf("west went on to %v", got.Position)
 	}
 	if !bytes.Equal(content(t, s, "disk0", 4<<20), o.want("disk0")) {
@@ -306,12 +306,12 @@ func TestFollowerStopsWhenItsSourceSaysSo(t *testing.T) {
 	before := o.mark()
 	o.forbid(fault.New(fault.Denied, "no peer any more"))
 	sitetest.Eventually(t, "west stops and says why", func() bool {
-		status, err := s.followers.Get(westID).status(t.Context())
+		status, err := s.followers.Get(westID).standing.status(t.Context())
 		return err == nil && status.State != string(Replaying) && strings.Contains(status.Error, "no peer any more")
 	})
 	o.random(20)
 	o.settle()
-	if got := s.followers.Get(westID).marks().Logged; !got.Same(before) {
+	if got := s.followers.Get(westID).standing.marks().Logged; !got.Same(before) {
 		t.Errorf("west went on to %v", got.Position)
 	}
 	o.forbid(nil)

@@ -34,12 +34,12 @@ func TestPreparedCopyGoesOnWithItsOwner(t *testing.T) {
 	goesOn := func(p *party) error {
 		t.Helper()
 		f := p.follower.followers.Get(p.id)
-		src, err := f.look(t.Context(), nil, binding{})
+		src, err := f.finder.look(t.Context(), nil, binding{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer src.close()
-		return f.goesOn(t.Context(), fresh, src)
+		return f.newResync(nil).goesOn(t.Context(), fresh, src)
 	}
 	west.follow()
 	if err := goesOn(west); err != nil {

@@ -1,10 +1,12 @@
 package replayer
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
 	"tidemark/internal/holder"
+	"tidemark/internal/lineage"
 	"tidemark/internal/replica"
 )
 
@@ -29,16 +31,39 @@ func replaceable(old *donor, fresh *replica.Replica) (aside []replica.AsideImage
 // keepOld ends a resync that would make the copy here poorer: what was prepared goes, the request
 // is carried out as far as it can be, and the old copy is gone on with. Asked again, a resync
 // finds out whether the cause was mended.
-func (f *follower) keepOld(old *donor, why error) error {
-	if err := replica.Drop(f.service.deps.FS, f.dir.Folder()); err != nil {
+func (r *resync) keepOld(why error) error {
+	if err := replica.Drop(r.dir.Service.FS, r.dir.Folder()); err != nil {
 		return errors.Join(why, err)
 	}
-	if old.unasked { // the copy stays disconnected
+	if r.old.unasked { // the copy stays disconnected
 		return why
 	}
-	f.dir.Log.Error("the resync was given up; mend the cause and ask for it again", "error", why)
-	if err := old.replica.SetResynced(f.asked.number); err != nil {
+	r.dir.Log.Error("the resync was given up; mend the cause and ask for it again", "error", why)
+	if err := r.old.replica.SetResynced(r.dir.asked.number); err != nil {
 		return errors.Join(why, err)
 	}
 	return errReplaced // by itself
+}
+
+// errNotCovered says why a copy is not resynced by itself.
+var errNotCovered = fmt.Errorf("it is not resynced by itself, because it may hold what its primary lacks: %w", errPoorer)
+
+// losesNothing returns errNotCovered if a copy that nobody has given up has something that another history lacks.
+func (d *donor) losesNothing(other lineage.History) error {
+	if !d.unasked || other.Covers(holder.HistoryOf(d.replica)) {
+		return nil
+	}
+	return errNotCovered
+}
+
+// mayResync is losesNothing for the history of a source.
+func (d *donor) mayResync(ctx context.Context, src *remote) error {
+	if !d.unasked {
+		return nil
+	}
+	theirs, err := src.askHistory(ctx, holder.HistoryOf(d.replica))
+	if err != nil {
+		return err
+	}
+	return d.losesNothing(theirs)
 }

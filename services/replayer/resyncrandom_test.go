@@ -106,7 +106,7 @@ func TestResyncOfRandomHistories(t *testing.T) {
 				keeps.release()
 				keeps.follow()
 				sitetest.Eventually(t, "the demotion arrives", func() bool {
-					own := gives.follower.followers.Get(gives.id).copy()
+					own := gives.follower.followers.Get(gives.id).standing.copy()
 					return own != nil && own.Replica.Tag().Reason == events.TagDemoted
 				})
 				gives.release()

@@ -216,7 +216,7 @@ func TestSecondResyncAndRemovalWhileAResyncRuns(t *testing.T) {
 	west.resync(2, false)
 	west.limit(0)
 	west.sameAs(east)
-	if got := west.follower.followers.Get(westID).copy().Replica.Resynced(); got != 2 {
+	if got := west.follower.followers.Get(westID).standing.copy().Replica.Resynced(); got != 2 {
 		t.Errorf("carried out up to %d", got)
 	}
 	west.limit(256 << 10)

@@ -21,7 +21,7 @@ func TestFollowerAwaitsNobody(t *testing.T) {
 	c.west.release()
 	c.west.own(events.TagPromoted)
 	awaited := func() (n int) {
-		for _, f := range c.west.follower.clients.Others(c.west.id) {
+		for _, f := range c.west.follower.shared.Clients.Others(c.west.id) {
 			if f.Site == c.east.at.Node.Site.UUID {
 				n++
 			}

@@ -80,16 +80,16 @@ func (c *configured) evolve(fact events.Fact) {
 }
 
 // settings returns how a directory is to be followed now.
-func (s *Service) settings(id events.DirectoryID) Settings {
-	s.configured.mu.Lock()
-	defer s.configured.mu.Unlock()
-	return s.configured.of[id]
+func (c *configured) settings(id events.DirectoryID) Settings {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.of[id]
 }
 
-// settingsChanged returns a channel that is closed at the next change of any directory's
+// changes returns a channel that is closed at the next change of any directory's
 // settings. Whoever waits for one takes the channel first, and looks at the settings then.
-func (s *Service) settingsChanged() <-chan struct{} {
-	s.configured.mu.Lock()
-	defer s.configured.mu.Unlock()
-	return s.configured.changed
+func (c *configured) changes() <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.changed
 }

@@ -3,6 +3,7 @@ package replayer
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"tidemark/events"
@@ -15,82 +16,81 @@ import (
 // have to be followed by now.
 var errSlot = fmt.Errorf("this copy has got a slot: %w", errLookAgain)
 
-// inLine is where a follower stands in the site's line of first syncs and resyncs. But for waits only following
-// uses it.
-type inLine struct {
+// slot is a directory's place in the site's line of first syncs and resyncs. One goroutine at a time awaits or
+// releases it.
+type slot struct {
+	dir        *directory
+	standing   *standing
+	line       *line
+	background background
+
+	epoch      atomic.Uint64 // of the assignment
 	asked, has bool
 	left       chan struct{} // closed when the last slot was given back; nil: there was none
-	waits      bool          // under the follower's lock
 }
 
-// awaitSlot waits until a copy may be filled, if it has to be. A source was found by then, and is not told yet:
+// await waits until a copy may be filled, if it has to be. A source was found by then, and is not told yet:
 // it would keep its journal for as long as the line takes, and what has no source is in nobody's way.
-func (f *follower) awaitSlot(ctx context.Context, src *source, r *replica.Replica) error {
-	if f.inLine.has || !unsynced(r) {
+func (s *slot) await(ctx context.Context, src *source, r *replica.Replica) error {
+	if s.has || !unsynced(r) {
 		return nil
 	}
-	if err := f.dir.Tenure.Check(ctx); err != nil { // it must not speak over who has the directory now
+	if err := s.dir.Tenure.Check(ctx); err != nil { // it must not speak over who has the directory now
 		return err
 	}
-	if f.inLine.left != nil {
-		if err := awaitClosed(ctx, f.inLine.left); err != nil {
+	if s.left != nil {
+		if err := awaitClosed(ctx, s.left); err != nil {
 			return err
 		}
 	}
 	if r.Syncing() { // it may have ended for want of room: others have some at their nodes
-		if err := f.whileFull(ctx, func() error { return f.service.deps.Bus.Room(space.Data) }); err != nil {
+		if err := s.standing.whileFull(ctx, func() error { return s.dir.Service.Bus.Room(space.Data) }); err != nil {
 			return err
 		}
 	}
-	f.setWaits(true)
-	defer f.setWaits(false)
-	f.inLine.asked = true
+	s.standing.setWaits(true)
+	defer s.standing.setWaits(false)
+	s.asked = true
 	began := time.Now()
 	while, cancel := src.while(ctx)
 	defer cancel()
-	if err := f.service.line.join(while, f.service.deps.Bus, f.queued(), r.Syncing()); err != nil {
+	if err := s.line.join(while, s.dir.Service.Bus, s.queued(), r.Syncing()); err != nil {
 		if src.ended.Err() != nil {
 			err = errLost
 		}
 		return fmt.Errorf("wait for a slot: %w", err)
 	}
-	f.inLine.has = true
+	s.has = true
 	if time.Since(began) > admitAge {
 		return errSlot
 	}
 	return nil
 }
 
-// releaseSlot gives a slot back, or a place in the line. That is tried for as long as the service runs: nobody
+// release gives a slot back, or a place in the line. That is tried for as long as the service runs: nobody
 // else would.
-func (f *follower) releaseSlot() {
-	if !f.inLine.asked {
+func (s *slot) release() {
+	if !s.asked {
 		return
 	}
-	f.inLine.asked, f.inLine.has = false, false
-	s, word, left := f.service, f.queued(), make(chan struct{})
-	f.inLine.left = left
-	s.followers.Go(func() {
+	s.asked, s.has = false, false
+	running, word, left := s.background.Context(), s.queued(), make(chan struct{})
+	s.left = left
+	s.background.Go(func() {
 		defer close(left)
 		for {
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(s.followers.Context()), askTime)
-			err := s.line.leave(ctx, s.deps.Bus, word)
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(running), askTime)
+			err := s.line.leave(ctx, s.dir.Service.Bus, word)
 			cancel()
-			if err == nil || s.followers.Context().Err() != nil {
+			if err == nil || running.Err() != nil {
 				return
 			}
-			f.dir.Log.Warn("a slot to be copied is not given back yet", "error", err)
-			beat.Sleep(s.followers.Context(), time.Second)
+			s.dir.Log.Warn("a slot to be copied is not given back yet", "error", err)
+			beat.Sleep(running, time.Second)
 		}
 	})
 }
 
-func (f *follower) queued() events.SyncQueued {
-	return events.SyncQueued{Directory: f.dir.ID, Node: f.service.deps.Node.Name, Epoch: f.epoch.Load()}
-}
-
-func (f *follower) setWaits(waits bool) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.inLine.waits = waits
+func (s *slot) queued() events.SyncQueued {
+	return events.SyncQueued{Directory: s.dir.ID, Node: s.dir.Service.Node.Name, Epoch: s.epoch.Load()}
 }

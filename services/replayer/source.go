@@ -3,11 +3,11 @@ package replayer
 import (
 	"context"
 	"errors"
-	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
 	"tidemark/internal/api"
@@ -24,233 +24,164 @@ const (
 	tripsMax = 4
 )
 
-// errLost says that the link to a source is gone, or that it says nothing any more.
-var errLost = feed.ErrLost
+// admitAge is how often a source is asked whether it may still be followed, and admitCalm how often one
+// that feeds is.
+const (
+	admitAge  = 3 * time.Second
+	admitCalm = 5 * time.Minute
+)
 
-// source is a site whose journal of a directory is followed, over the link that all directories
-// share which are followed there.
+// source is the holder of another copy of a directory, at any site. It gives its journal, heads and objects, and
+// takes positions.
 type source struct {
-	peer      events.PeerAdded
-	link      *link.Link
-	ended     context.Context    //nolint:containedctx // ends when it is left, or the link ends
-	leave     func()             // may be called again
-	directory events.DirectoryID // at the source
-	candidate                    // as it stood when it was chosen
-	promoted  atomic.Bool        // it has become primary since then
-	before    uint64             // how many bytes had travelled over the link when it was joined
-	// from is where its journal goes on that was followed before; zero if that is not known.
-	from  place
-	begin holder.SyncBeginReply
-	// begun is set if begin was answered while it was asked how the source stands.
-	begun   bool
+	site, siteID       string             // name and UUID of its site
+	directory          events.DirectoryID // there
+	client, clientSite string             // the name, and the site's UUID, by which its journal knows this copy
+	owner              atomic.Bool        // it is the directory's primary
+
+	link   *link.Link
+	rate   *rate           // nil: no bound
+	before uint64          // how many bytes had travelled over the link when it was joined
+	ended  context.Context //nolint:containedctx // ends when it is left, or the link ends
+	leave  func()          // may be called again
+
+	begin   holder.SyncBeginReply // its answer to the registration
 	journal *bus.Log
+	from    place     // where its journal goes on that was followed before; zero: not known
 	made    time.Time // when the journal was that is fed; zero: none is yet
-	rate    *rate     // nil: no bound
 }
 
-// reach joins the link to a peer. What it returns is to be closed.
-func (f *follower) reach(ctx context.Context, peer events.PeerAdded) (*source, error) {
-	links := f.service.links
-	joined, err := links.Join(ctx, peer)
+// place is where a message stands in a source's journal.
+type place struct {
+	siteID, stream string
+	sequence       uint64
+	ends           events.Mark
+	made           time.Time // when the stream was; zero: not known
+}
+
+// in reports whether a journal has the place.
+func (p place) in(ctx context.Context, journal *bus.Log) bool {
+	m, err := journal.Get(ctx, p.sequence)
 	if err != nil {
-		return nil, err
+		return false
 	}
-	s := &source{peer: peer, link: joined, rate: f.rate}
-	var end context.CancelFunc
-	s.ended, end = context.WithCancel(joined.Ended)
-	s.leave = sync.OnceFunc(func() { end(); links.Leave(joined) })
-	s.before = s.onLink()
-	return s, nil
+	message, err := events.DecodeJournal(m.Data)
+	return err == nil && message.Ends().Same(p.ends)
 }
 
-// findSource asks the pool's peers for the directory and connects to its primary.
-// While there is none, it connects to another follower: that may hold more of the
-// history than this site, above all the demotion of the last primary. Of several primaries
-// it connects to one whose history this copy's is of, if there is one; else the copy gives up
-// claims for one for which that is enough (errRewound).
-func (f *follower) findSource(ctx context.Context, own *ownCopy) (*source, error) {
-	of := f.binds(own)
-	src, err := f.look(ctx, own, of)
-	var parted []string // the UUIDs of those that cannot be followed
-	var why, other error
-	var claims *claimsError // what can be given up for one of them
-	for ; err == nil && (src.primary || why == nil); src, err = f.look(ctx, own, of, parted...) {
-		peer := src.peer.Peer
-		if src, err = src.unless(f.join(ctx, own, src)); err == nil {
-			return src, nil
-		}
-		if claims == nil {
-			errors.As(err, &claims)
-		}
-		if _, _, isStuck := stuck(err); !isStuck && claims == nil {
-			return nil, err
-		}
-		if errors.Is(err, errOtherLife) {
-			other = err // the right one may be at another site
-		} else if why == nil {
-			why = err
-		}
-		parted = append(parted, peer)
+// owns reports whether the source is the directory's primary, now.
+func (s *source) owns() bool { return s.owner.Load() }
+
+// register makes this site known to the source, which then trims nothing that it needs.
+func (s *source) register(ctx context.Context, committed events.Mark, copying bool) (err error) {
+	ctx, cancel := s.during(ctx, askTime)
+	defer cancel()
+	s.begin, err = askSource[holder.SyncBeginReply](ctx, s, api.SyncBegin,
+		api.SyncBeginRequest{Client: s.client, Site: s.clientSite, Mark: committed, Copying: copying})
+	if err != nil {
+		return err
 	}
-	src.close()
-	switch {
-	case claims != nil:
-		return nil, f.rewind(ctx, own, claims.behind)
-	case why != nil:
-		return nil, why
-	case other != nil && !errors.As(err, new(awayError)):
-		return nil, other
+	if s.begin.Disconnected {
+		return errDisconnected
 	}
-	return nil, err
+	return nil
 }
 
-// unless returns the source, or closes it because of an error.
-func (s *source) unless(err error) (*source, error) {
-	if err == nil {
-		return s, nil
-	}
-	s.close()
-	return nil, siteError{s.peer, err}
-}
-
-// look connects to the site that is best followed, but to none of some. The one that was
-// followed last is asked to go on at once, if there is a copy that may.
-func (f *follower) look(ctx context.Context, own *ownCopy, of binding, not ...string) (*source, error) {
-	if err := f.mirrored(); err != nil {
-		return nil, err
-	}
-	peers := slices.DeleteFunc(f.service.clients.Peers.Receivable(f.dir.Name.Pool), func(p events.PeerAdded) bool {
-		return slices.Contains(not, p.Peer)
-	})
-	if len(peers) == 0 {
-		return nil, fault.New(fault.NotReady, "pool %s has no peer to follow; %s", f.dir.Name.Pool, f.alone())
-	}
-	found, err := f.askAll(ctx, own, of, peers)
-	if found == nil {
-		return nil, err
-	}
-	return found, nil
-}
-
-// errSwitchedOff says that an operator turned mirroring of the pool off at this site.
-var errSwitchedOff = errors.New("mirroring is off at this site")
-
-// mirrored returns an error while the pool is not mirrored here.
-func (f *follower) mirrored() error {
-	if f.service.clients.Peers.Enabled(f.dir.Name.Pool) {
+// openOldJournal opens the journal of a source of the first release, which does not feed.
+func (s *source) openOldJournal(ctx context.Context) error {
+	if s.begin.Feeds {
 		return nil
 	}
-	if len(f.service.clients.Peers.Receivable(f.dir.Name.Pool)) == 0 {
-		return fault.New(fault.NotReady, "%w; %s", errSwitchedOff, f.alone())
-	}
-	return fault.New(fault.NotReady, "%w; `%s` turns it on", errSwitchedOff, f.here().Says("mirror", "enable", f.dir.Name.Pool))
+	return s.openJournal(ctx)
 }
 
-// alone says what helps a directory that was demoted where nobody else has it.
-func (f *follower) alone() string {
-	if of := f.service.clients.Peers.CopyOf(f.dir.Name.Pool); of != "" {
-		return fmt.Sprintf("import a new token of the pool %s, or remove this copy", of)
+// openJournal opens the journal that a source has named.
+func (s *source) openJournal(ctx context.Context) (err error) {
+	if s.journal == nil || s.journal.Name() != s.begin.Stream {
+		s.journal, err = s.existingLog(ctx, s.begin.Stream)
 	}
-	return fmt.Sprintf("`%s` makes this site its primary", f.here().Says("mirror", "promote", f.dir.Name.String()))
+	return err
 }
 
-// othersTime is how long the other peers are waited for when one has answered that is no
-// primary.
-const othersTime = time.Second
-
-// askAll asks all peers at a time, so that one that is out of reach holds up nothing. It
-// returns the first primary that answers, else another that has the directory, else why
-// there is none. Where nothing says yet which directory is meant, it hears the others out.
-func (f *follower) askAll(ctx context.Context, own *ownCopy, of binding, peers []events.PeerAdded) (found *source, err error) {
-	ctx, cancel := context.WithCancel(ctx)
-	type answer struct {
-		source *source
-		err    error
-	}
-	answers := make(chan answer, len(peers))
-	var asking sync.WaitGroup
-	for _, peer := range peers {
-		asking.Go(func() {
-			src, err := f.ask(ctx, own, of, peer)
-			if err != nil {
-				err = siteError{peer, err}
-			}
-			answers <- answer{src, err}
-		})
-	}
-	defer func() {
-		cancel()
-		asking.Wait()
-		close(answers)
-		for late := range answers {
-			late.source.close()
-		}
-	}()
-	var enough <-chan time.Time
-	var heard []namesake
-	var errs []error
-	for range peers {
-		select {
-		case a := <-answers:
-			if a.source == nil {
-				errs = append(errs, a.err)
-				continue
-			}
-			heard = append(heard, namesake{a.source.peer.Site, a.source.history})
-			found, a.source = better(found, a.source)
-			a.source.close()
-			if found.primary && (!of.filling || of.history != "") {
-				return found, nil
-			}
-			if enough == nil {
-				enough = time.After(othersTime)
-			}
-		case <-enough:
-			return f.only(found, of, heard)
-		}
-	}
-	if found == nil {
-		return nil, unfound(errs)
-	}
-	return f.only(found, of, heard)
-}
-
-// better returns which of two sources is to be followed, and the other one.
-func better(a, b *source) (follow, leave *source) {
-	if a == nil || b.beats(a.candidate) {
-		return b, a
-	}
-	return a, b
-}
-
-// ask connects to a peer that has the directory.
-func (f *follower) ask(ctx context.Context, own *ownCopy, of binding, peer events.PeerAdded) (*source, error) {
-	src, err := f.reach(ctx, peer)
-	if err != nil {
-		return nil, err
-	}
-	var going sync.WaitGroup
-	going.Go(func() { f.expect(ctx, src) })
-	again := make(chan *resumed, 1)
-	inner, cancel := context.WithCancel(ctx)
+// existingLog opens a journal at the source.
+func (s *source) existingLog(ctx context.Context, stream string) (*bus.Log, error) {
+	ctx, cancel := s.during(ctx, askTime)
 	defer cancel()
-	going.Go(func() { again <- f.resume(inner, own, src) })
-	if err = src.appraise(ctx, f.dir.Name); err != nil {
-		cancel()
+	return s.link.Bulk.ExistingLog(ctx, stream)
+}
+
+// askFeed asks the source's holder to feed this site.
+func (s *source) askFeed(ctx context.Context, r api.FeedRequest, begun feed.Part) (*feed.Feed, api.FeedReply, error) {
+	r.Client, r.Site = s.client, s.clientSite
+	return s.link.Feeds.Open(ctx, r, begun, func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
+		return askSource[api.FeedReply](ctx, s, api.SyncFeed, r)
+	})
+}
+
+// subscribeHeads listens to a source that does not feed.
+func (s *source) subscribeHeads(heads chan *nats.Msg) (*nats.Subscription, error) {
+	return s.link.Talk.Conn().ChanSubscribe(events.HeadSubject(s.directory), heads)
+}
+
+// holds renews a hold, and reports whether the source has held its layers together ever since it gave that.
+func (s *source) holds(ctx context.Context, hold uint64) bool {
+	if hold == 0 {
+		return false
 	}
-	going.Wait()
-	if err == nil && of.filling {
-		src.history = src.identify(ctx, f)
-		err = of.check(f, namesake{peer.Site, src.history})
+	_, err := askSource[api.SyncObjectsReply](ctx, s, api.SyncObjects, api.SyncObjectsRequest{Hold: hold})
+	return fault.CodeOf(err) == fault.NotFound // there is no layer zero, but the hold is there
+}
+
+// report tells the source how far its client has come. twice: another copy does so in its name.
+func (s *source) report(ctx context.Context, position events.PositionCommitted, reads events.Revision) (twice bool, err error) {
+	reply, err := askReading[api.PositionReportReply](ctx, s, reads, api.PositionReport, api.PositionReportRequest{Position: position})
+	return reply.Twice, err
+}
+
+// sayRemoved puts the word that this client is none any more over the last one that the
+// source has on it, as long as ctx lasts. A registration that comes in between stands.
+func (s *source) sayRemoved(ctx context.Context) error {
+	bounded, cancel := s.during(ctx, askTime)
+	defer cancel()
+	for {
+		over, err := s.lastWord(bounded)
+		if fault.CodeOf(err) == fault.NotFound {
+			return nil // it is none there
+		}
+		if err == nil {
+			err = s.removeOver(bounded, over)
+		}
+		if !errors.Is(err, bus.ErrOvertaken) {
+			return err
+		}
 	}
-	if err != nil {
-		src.close()
-		return nil, err
+}
+
+// lastWord returns the sequence of the source's last word on this client.
+func (s *source) lastWord(ctx context.Context) (uint64, error) {
+	reply, err := askSource[api.PositionLastReply](ctx, s, api.PositionLast, api.PositionLastRequest{Client: s.client})
+	return reply.Sequence, err
+}
+
+// removeOver says that this client is none any more, if over is the last word on it;
+// [bus.ErrOvertaken] if it is not.
+func (s *source) removeOver(ctx context.Context, over uint64) error {
+	reply, err := askSource[api.PositionReportReply](ctx, s, api.PositionReport, api.PositionReportRequest{
+		Position: events.PositionCommitted{
+			Client: s.client, Site: s.clientSite, Role: events.Slave,
+			State: events.ClientRemoved, At: events.InstantOf(time.Now()),
+		},
+		Over: over,
+	})
+	if reply.Overtaken {
+		return bus.ErrOvertaken
 	}
-	if r := <-again; r != nil && r.directory == src.directory {
-		src.begun, src.begin = true, r.begin
-	}
-	return src, nil
+	return err
+}
+
+// patience returns a limit with the time added that a slow or busy link needs.
+func (s *source) patience(limit time.Duration) time.Duration {
+	return limit + tripsMax*s.link.Window.Trip()
 }
 
 // during returns a context for one question: it ends after limit, or when the source does, whose
@@ -261,7 +192,7 @@ func (s *source) during(ctx context.Context, limit time.Duration) (context.Conte
 	if err != nil { // ctx has ended
 		return ctx, cancel
 	}
-	ctx, stop := context.WithTimeout(ctx, limit+tripsMax*s.link.Window.Trip())
+	ctx, stop := context.WithTimeout(ctx, s.patience(limit))
 	return ctx, sync.OnceFunc(func() { stop(); cancel(); done() })
 }
 
@@ -283,19 +214,6 @@ func askReading[Reply any](ctx context.Context, s *source, reads events.Revision
 	ctx, cancel := s.during(ctx, askTime)
 	defer cancel()
 	return api.CallReading[Reply](ctx, s.link.Talk.Conn(), api.HolderSubject(s.directory, kind), reads, request)
-}
-
-// report tells the source how far its client has come. twice: another copy does so in its name.
-func (s *source) report(ctx context.Context, position events.PositionCommitted, reads events.Revision) (twice bool, err error) {
-	reply, err := askReading[api.PositionReportReply](ctx, s, reads, api.PositionReport, api.PositionReportRequest{Position: position})
-	return reply.Twice, err
-}
-
-// close leaves the source; one that is none has none.
-func (s *source) close() {
-	if s != nil {
-		s.leave()
-	}
 }
 
 // travelled returns how many bytes have come and gone over the link since the source was joined: those of

@@ -19,7 +19,19 @@ import (
 // sourceAt is the directory at a site that is reached over its own connection.
 func sourceAt(at *sitetest.Site) *source {
 	wire := &link.Wire{Bus: at.Bus}
-	return &source{link: link.Over(wire, wire), ended: context.Background(), directory: eastID}
+	return &source{link: link.Over(wire, wire), ended: context.Background(), leave: func() {}, directory: eastID}
+}
+
+// fedSourceAt is sourceAt of a source that can be asked to feed.
+func fedSourceAt(t *testing.T, at *sitetest.Site) *source {
+	t.Helper()
+	src := sourceAt(at)
+	var err error
+	if src.link.Feeds, err = feed.NewClient(at.Bus.Conn(), src.link.Window, at.Log); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(src.link.Feeds.Close)
+	return src
 }
 
 // A source that is started again between a request and its answer never answers, and the
@@ -49,7 +61,7 @@ func TestFirstHeadMayBeLate(t *testing.T) {
 	src := sourceAt(sitetest.Start(t, "east"))
 	src.link.Window.Fit(feed.Sample{Trip: 500 * time.Millisecond})
 	began := time.Now()
-	err := new(follower).hear(t.Context(), nil, src)
+	err := (&following{src: src}).hear(t.Context())
 	if waited := time.Since(began); !errors.Is(err, errLost) || waited < silenceMax+tripsMax*500*time.Millisecond {
 		t.Errorf("after %s: %v", waited, err)
 	}
@@ -58,19 +70,13 @@ func TestFirstHeadMayBeLate(t *testing.T) {
 // What has come of a message is kept until a source is there that goes on with it.
 func TestBegunMessageOutlivesAFailedRequest(t *testing.T) {
 	t.Parallel()
-	west := newParty(t, "west", westID)
-	src := sourceAt(west.at) // where nobody feeds
-	var err error
-	if src.link.Feeds, err = feed.NewClient(west.at.Bus.Conn(), src.link.Window, west.at.Log); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(src.link.Feeds.Close)
-	f := newFollower(west.follower, &events.AcquireRequested{Pool: "vms", Path: "/prod"})
-	f.begun = feed.Part{Sequence: 7, Data: []byte("begun")}
-	if _, err := f.openJournalFeed(t.Context(), src, events.Mark{}); err == nil {
+	src := fedSourceAt(t, sitetest.Start(t, "west")) // where nobody feeds
+	f := &following{src: src, bookmark: &bookmark{}}
+	f.bookmark.begun = feed.Part{Sequence: 7, Data: []byte("begun")}
+	if _, err := f.openJournalFeed(t.Context(), events.Mark{}); err == nil {
 		t.Fatal("somebody feeds")
 	}
-	if f.begun.Sequence != 7 || string(f.begun.Data) != "begun" {
-		t.Errorf("%+v is left", f.begun)
+	if f.bookmark.begun.Sequence != 7 || string(f.bookmark.begun.Data) != "begun" {
+		t.Errorf("%+v is left", f.bookmark.begun)
 	}
 }

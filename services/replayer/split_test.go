@@ -317,14 +317,14 @@ func TestSessionsEndWithTheRole(t *testing.T) {
 func TestAlarmIsToldOnce(t *testing.T) {
 	t.Parallel()
 	p, _ := newPair(t)
-	f := newFollower(p.follower, &events.AcquireRequested{
+	f := p.follower.newFollower(&events.AcquireRequested{
 		Assignment: events.Assignment{Directory: eastID, Role: events.Slave}, Pool: "vms", Path: "/prod",
 	})
 	parted := &splitError{&api.Split{Peer: "east", Ours: api.SplitSide{Site: "west"}, Theirs: api.SplitSide{Site: "east"}}}
 	try := func(times int, err error) {
 		for range times {
-			f.classify(t.Context(), err, time.Second)
-			f.enter(Stopped, err)
+			f.standing.classify(t.Context(), err, time.Second)
+			f.standing.enter(Stopped, err)
 		}
 	}
 	try(3, parted)
@@ -333,7 +333,7 @@ func TestAlarmIsToldOnce(t *testing.T) {
 	if n := p.told(events.Diverged); n != 1 {
 		t.Errorf("told %d times", n)
 	}
-	f.resolved(t.Context(), "east")
+	f.standing.resolved(t.Context(), "east")
 	try(2, parted)
 	try(2, errOtherLife)
 	if n, m := p.told(events.Diverged), p.told(events.Disconnected); n != 2 || m != 1 {

@@ -1,112 +1,207 @@
 package replayer
 
 import (
-	"context"
+	"sync"
+	"sync/atomic"
 	"time"
 
+	"tidemark/events"
+	"tidemark/internal/fault"
+	"tidemark/internal/feed"
+	"tidemark/internal/holder"
 	"tidemark/internal/tail"
 )
 
-// everOpened reports whether this node's copy was opened once: then it is opened again
-// for as long as it takes, because policy, which was told so, does not ask again.
-func (f *follower) everOpened() bool {
-	select {
-	case <-f.opened:
-		return true
-	default:
-		return false
-	}
+// standing is what is told of a directory's copy: its state, lag, alarms and tallies. Those who do the work write it;
+// status, metrics and listeners are served from it.
+type standing struct {
+	dir  *directory
+	line *line
+	// hearing has its own lock. A snapshot that is taken under mu is of one moment with the fields below.
+	hearing *hearing
+	twice   atomic.Bool // another copy follows in this one's name
+
+	mu       sync.Mutex
+	own      *ownCopy                  // nil while it is not open
+	left     tail.Marks                // how far the copy had come when it was closed
+	closedAs *events.DirectoryMeasured // what it amounted to when it was closed for good; nil before
+	state    State
+	err      error
+	retry    retry
+	paused   bool  // it stands still
+	waits    bool  // for a slot
+	full     error // why there is no room here for what comes; nil while there is
+	impasse  impasse
+	progress *meter     // of what is being copied, nil while nothing is
+	coming   *feed.Feed // what the journal comes by; nil: by no feed
+	caught   catchUp
+	raised   alarms
+	tally    tally
 }
 
-// awaitOpen waits for a copy that is being opened for the first time, and for its replay. It does
-// not wait for a first sync, which can take days.
-func (f *follower) awaitOpen(ctx context.Context) {
-	select {
-	case <-f.opened:
-	case <-f.dir.Ended():
-	case <-ctx.Done():
-	}
-	if own := f.copy(); own != nil && own.Replica.Complete() && !own.replayed.Load() {
-		_ = own.replay(ctx) // a failure ends the copy, which reports it
-	}
-}
-
-// became makes a copy the one that is asked about.
-func (f *follower) became(own *ownCopy) {
-	f.mu.Lock()
-	f.own = own
-	f.mu.Unlock()
-	f.becameOpen()
-}
-
-// becameOpen says that there is a copy here: policy need not ask again.
-func (f *follower) becameOpen() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	select {
-	case <-f.opened:
-	default:
-		close(f.opened)
-	}
+func newStanding(dir *directory, line *line) *standing {
+	return &standing{dir: dir, line: line, hearing: newHearing(dir), state: Stopped}
 }
 
 // enter changes the state.
-func (f *follower) enter(to State, err error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.state != to {
-		if _, bad := next(f.state, to); bad != nil {
-			f.dir.Log.Error("impossible transition", "error", bad)
+func (st *standing) enter(to State, err error) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if st.state != to {
+		if _, bad := next(st.state, to); bad != nil {
+			st.dir.Log.Error("impossible transition", "error", bad)
 		}
 	}
-	f.retry = retry{}
-	if (f.state == Errored || f.state == Disconnected) && to == Stopped && err != nil {
-		f.retry = retry{after: f.state, began: time.Now()}
+	st.retry = retry{}
+	if (st.state == Errored || st.state == Disconnected) && to == Stopped && err != nil {
+		st.retry = retry{after: st.state, began: time.Now()}
 	}
-	f.state = to
+	st.state = to
 	if to == Replaying {
-		f.tally.follows()
+		st.tally.follows()
 	}
 	if to == Replaying || to == Syncing || to == Resyncing || err != nil {
-		f.err = err
+		st.err = err
 	}
 }
 
-func (f *follower) failure() error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.err
+func (st *standing) isIn(s State) bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.state == s
 }
 
-func (f *follower) setSource(s *source) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.source = s
-	if s != nil {
-		f.last = s
+func (st *standing) failure() error {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.err
+}
+
+func (st *standing) failed(err error) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.tally.failed(err)
+}
+
+// became makes a copy the one that is asked about.
+func (st *standing) became(own *ownCopy) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.own = own
+}
+
+// putDown keeps what is known of the copy that has just been closed; for good: it is measured once more.
+func (st *standing) putDown(forGood bool) {
+	var last *events.DirectoryMeasured
+	if forGood {
+		last, _ = st.measured()
 	}
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.closedAs = last
+	if st.own != nil {
+		st.left = st.own.Tail.Marks()
+	}
+	st.own = nil
 }
 
 // copy returns this node's copy, nil while it is not open.
-func (f *follower) copy() *ownCopy {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.own
-}
-
-func (f *follower) lastSource() *source {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.last
+func (st *standing) copy() *ownCopy {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.own
 }
 
 // marks returns how far this copy has come; zero before it was opened.
-func (f *follower) marks() tail.Marks {
-	f.mu.Lock()
-	own, left := f.own, f.left
-	f.mu.Unlock()
+func (st *standing) marks() tail.Marks {
+	st.mu.Lock()
+	own, left := st.own, st.left
+	st.mu.Unlock()
 	if own != nil {
 		return own.Tail.Marks()
 	}
 	return left
+}
+
+// followed returns the source that is followed now: one whose history is this copy's.
+func (st *standing) followed() (*source, error) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	src := st.hearing.snapshot().source
+	switch {
+	case st.state == SplitBrain:
+		return nil, fault.New(fault.SplitBrain, "there is nothing to compare with: %w", st.err)
+	case st.state == Disconnected:
+		return nil, fault.New(fault.Busy, "the copy follows nobody: %w", st.err)
+	case st.paused:
+		return nil, fault.New(fault.Busy, "the copy is paused, and follows nobody: `%s` first", st.dir.here().Says("mirror", "resume", st.dir.Name.String()))
+	case st.state != Replaying || src == nil:
+		return nil, fault.New(fault.NotReady, "no source is followed at the moment")
+	}
+	return src, nil
+}
+
+func (st *standing) setPaused(paused bool) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.paused = paused
+}
+
+func (st *standing) setWaits(waits bool) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.waits = waits
+}
+
+func (st *standing) isHalted() bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.halted()
+}
+
+// halted reports whether the copy stands still on purpose. It is called under the lock.
+func (st *standing) halted() bool { return st.paused || st.waits }
+
+func (st *standing) setProgress(m *meter) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.progress = m
+}
+
+func (st *standing) setComing(journal *feed.Feed) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.coming = journal
+}
+
+// came returns how many bytes of the history are here, applied or not. Over a slow link the next
+// message can be on its way for a minute.
+func (st *standing) came() uint64 {
+	st.mu.Lock()
+	own, coming := st.own, st.coming
+	st.mu.Unlock()
+	if own == nil {
+		return 0
+	}
+	bytes := own.received().Bytes
+	if coming != nil {
+		bytes += coming.Waiting()
+	}
+	return bytes
+}
+
+// hearsTwice takes what the source says: whether another running copy reports to it under this
+// node's name. Both go on, and both are told.
+func (st *standing) hearsTwice(twice bool) {
+	if st.twice.Swap(twice) == twice {
+		return
+	}
+	self := st.dir.Service.Clients.Self()
+	if !twice {
+		st.dir.NoteWith(self, events.Unique, "")
+		return
+	}
+	err := holder.Duplicated(self)
+	st.dir.Log.Error("this copy follows under a name that another one has", "error", err)
+	st.dir.NoteWith(self, events.Duplicated, err.Error())
 }

@@ -40,9 +40,3 @@ func (t *tally) follows() {
 	}
 	t.tries, t.failing = 0, false
 }
-
-func (f *follower) failed(err error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.tally.failed(err)
-}

@@ -16,7 +16,7 @@ func (p *party) tend() (stop func()) {
 	p.t.Helper()
 	f := p.follower.followers.All()[0]
 	var own *ownCopy
-	sitetest.Eventually(p.t, "the copy is open", func() bool { own = f.copy(); return own != nil })
+	sitetest.Eventually(p.t, "the copy is open", func() bool { own = f.standing.copy(); return own != nil })
 	stop = sitetest.Run(p.t, func(ctx context.Context) error { return f.tendTrash(ctx, own) })
 	sitetest.Eventually(p.t, "somebody answers for the trash", func() bool {
 		_, err := ask[api.Trash](p, api.TrashList, api.Nothing{})

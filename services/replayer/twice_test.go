@@ -30,7 +30,7 @@ func TestOneSiteRunsTwice(t *testing.T) {
 	twin.follow()
 	commit := func(p *party) events.Position {
 		t.Helper()
-		own := p.follower.followers.All()[0].copy()
+		own := p.follower.followers.All()[0].standing.copy()
 		if own == nil {
 			return 0
 		}
@@ -59,7 +59,7 @@ func TestOneSiteRunsTwice(t *testing.T) {
 			}
 			return clients["west.node"] >= ahead
 		})
-		behind := twin.follower.followers.All()[0].marks().Committed.Position
+		behind := twin.follower.followers.All()[0].standing.marks().Committed.Position
 		if kept, known := clients["west.node@2"]; !known || kept > behind {
 			t.Errorf("west has committed %v and its twin %v, and the journal is kept for %v", ahead, behind, clients)
 		}

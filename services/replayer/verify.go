@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"tidemark/events"
@@ -20,6 +21,53 @@ const (
 	mismatchesListed = 1000
 )
 
+// verifier compares a directory's copy with its source on request, and remembers the last result.
+type verifier struct {
+	dir      *directory
+	standing *standing
+	busy     atomic.Bool              // a comparison is under way
+	last     atomic.Pointer[verified] // nil: none has ended since the directory is held
+}
+
+// verified is what the last comparison of a directory found, for the metrics.
+type verified struct {
+	at         time.Time
+	mismatches uint64 // that were not repaired
+	bytes      uint64 // in those
+}
+
+// verify compares the copy with its source, one comparison at a time.
+func (vr *verifier) verify(ctx context.Context, own *ownCopy, r api.VerifyRequest, tell func(api.Progress)) (api.Verified, error) {
+	if !vr.busy.CompareAndSwap(false, true) {
+		return api.Verified{}, fault.New(fault.Busy, "directory %s is being verified already", vr.dir.Name)
+	}
+	defer vr.busy.Store(false)
+	if !own.complete() || vr.standing.isIn(Resyncing) {
+		return api.Verified{}, fault.New(fault.NotReady, "the copy of %s here is not complete yet: verify it when `tidemark mirror status` shows it as replaying", vr.dir.Name)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() { // nothing is held up that ends the copy
+		select {
+		case <-own.Ended():
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	v := &verification{dir: vr.dir, standing: vr.standing, own: own, repair: r.Repair, tell: tell}
+	v.found.Mismatches = []api.Mismatch{}
+	vr.dir.Note(events.VerifyStarted, "")
+	started := time.Now()
+	err := v.run(ctx)
+	v.found.Seconds = time.Since(started).Seconds()
+	vr.dir.Note(events.VerifyEnded, v.summary(err))
+	if err != nil {
+		return api.Verified{}, fmt.Errorf("verify %s: %w", vr.dir.Name, err)
+	}
+	vr.last.Store(&verified{time.Now(), v.found.MismatchesTotal - v.found.Repaired, v.damaged})
+	return v.found, nil
+}
+
 // verification is one comparison of this copy with what it follows, while both go on.
 //
 // An object's version says which entry changed it last, so two copies of an object in the
@@ -33,7 +81,8 @@ const (
 // Content is compared as images and snapshots show it. Layers are not, because they are
 // merged at another time at every copy.
 type verification struct {
-	follower *follower
+	dir      *directory
+	standing *standing
 	own      *ownCopy
 	repair   bool
 	tell     func(api.Progress)
@@ -43,53 +92,6 @@ type verification struct {
 	found   api.Verified
 	damaged uint64 // bytes that differ and were not repaired
 	total   uint64 // objects to be compared, about
-}
-
-// verified is what the last comparison of a directory found, for the metrics.
-type verified struct {
-	at         time.Time
-	mismatches uint64 // that were not repaired
-	bytes      uint64 // in those
-}
-
-// verify compares the copy with its source, one comparison at a time.
-func (f *follower) verify(ctx context.Context, own *ownCopy, r api.VerifyRequest, tell func(api.Progress)) (api.Verified, error) {
-	if !f.verifying.CompareAndSwap(false, true) {
-		return api.Verified{}, fault.New(fault.Busy, "directory %s is being verified already", f.dir.Name)
-	}
-	defer f.verifying.Store(false)
-	if !own.complete() || f.isIn(Resyncing) {
-		return api.Verified{}, fault.New(fault.NotReady, "the copy of %s here is not complete yet: verify it when `tidemark mirror status` shows it as replaying", f.dir.Name)
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	go func() { // nothing is held up that ends the copy
-		select {
-		case <-own.Ended():
-			cancel()
-		case <-ctx.Done():
-		}
-	}()
-	v := &verification{follower: f, own: own, repair: r.Repair, tell: tell}
-	v.found.Mismatches = []api.Mismatch{}
-	f.dir.Note(events.VerifyStarted, "")
-	started := time.Now()
-	err := v.run(ctx)
-	v.found.Seconds = time.Since(started).Seconds()
-	f.dir.Note(events.VerifyEnded, v.summary(err))
-	if err != nil {
-		return api.Verified{}, fmt.Errorf("verify %s: %w", f.dir.Name, err)
-	}
-	f.mu.Lock()
-	f.verified = &verified{time.Now(), v.found.MismatchesTotal - v.found.Repaired, v.damaged}
-	f.mu.Unlock()
-	return v.found, nil
-}
-
-func (f *follower) isIn(s State) bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.state == s
 }
 
 func (v *verification) summary(err error) string {
@@ -217,10 +219,10 @@ func (v *verification) add(m api.Mismatch) {
 		v.found.Mismatches = append(v.found.Mismatches, m)
 	}
 	v.mu.Unlock()
-	v.follower.dir.Log.Error("the copy differs from its source", "image", m.Image, "snapshot", m.Snapshot,
+	v.dir.Log.Error("the copy differs from its source", "image", m.Image, "snapshot", m.Snapshot,
 		"object", m.Object, "offset", m.Offset, "blocks", m.Blocks, "repaired", m.Repaired, "detail", m.Detail)
 	if first {
-		v.follower.dir.Note(events.VerifyMismatched, fmt.Sprintf("image %q, object %d, %d blocks", m.Image, m.Object, m.Blocks))
+		v.dir.Note(events.VerifyMismatched, fmt.Sprintf("image %q, object %d, %d blocks", m.Image, m.Object, m.Blocks))
 	}
 }
 
@@ -234,4 +236,4 @@ func (v *verification) compared(bytes uint64) {
 	v.tell(p)
 }
 
-func (v *verification) site() string { return v.follower.service.deps.Node.Site.UUID }
+func (v *verification) site() string { return v.dir.Service.Node.Site.UUID }

@@ -27,7 +27,7 @@ func (p *party) verify(repair bool, tell func(api.Progress)) (api.Verified, erro
 			api.VerifyRequest{Repair: repair}, time.Minute, func(api.Progress) {})
 	}
 	f := p.follower.followers.Get(p.id)
-	return f.verify(ctx, f.copy(), api.VerifyRequest{Repair: repair}, tell)
+	return f.verifier.verify(ctx, f.standing.copy(), api.VerifyRequest{Repair: repair}, tell)
 }
 
 // sound demands that a comparison finds nothing.
@@ -67,8 +67,8 @@ func (p *party) replaying() {
 	p.t.Helper()
 	sitetest.Eventually(p.t, p.at.Node.Site.Name+" replays", func() bool {
 		f := p.follower.followers.Get(p.id)
-		own := f.copy()
-		_, err := f.followed()
+		own := f.standing.copy()
+		_, err := f.standing.followed()
 		return err == nil && own != nil && own.complete()
 	})
 }
@@ -129,7 +129,7 @@ func TestVerifyOfObjectsThatAlwaysChange(t *testing.T) {
 // flip changes a byte in the replica's files: where content is found, which lies in one place.
 func (p *party) flip(content []byte) {
 	p.t.Helper()
-	own := p.follower.followers.Get(p.id).copy()
+	own := p.follower.followers.Get(p.id).standing.copy()
 	if _, err := own.Replica.Checkpoint(context.Background()); err != nil {
 		p.t.Fatal(err)
 	}
@@ -322,7 +322,7 @@ func TestVerifyAcrossInterruptions(t *testing.T) {
 	})
 	t.Run("the connection to the source breaks", func(*testing.T) {
 		west.sound(once(func() {
-			if src, err := west.follower.followers.Get(west.id).followed(); err == nil {
+			if src, err := west.follower.followers.Get(west.id).standing.followed(); err == nil {
 				src.link.Bulk.Close()
 			}
 		}))
@@ -365,11 +365,11 @@ func TestVerifyRefused(t *testing.T) {
 	west.follow()
 	west.replaying()
 	f := west.follower.followers.Get(west.id)
-	f.copy().replayed.Store(false) // as while a crash is made good, and a first sync copies
+	f.standing.copy().replayed.Store(false) // as while a crash is made good, and a first sync copies
 	if _, err := west.verify(false, nil); fault.CodeOf(err) != fault.NotReady {
 		t.Errorf("of a copy that is not complete: %v", err)
 	}
-	f.copy().replayed.Store(true)
+	f.standing.copy().replayed.Store(true)
 	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20})
 	east.write("disk0", []byte("x"), 0)
 	west.sameAs(east)
@@ -378,11 +378,11 @@ func TestVerifyRefused(t *testing.T) {
 			t.Errorf("a second one at a time: %v", err)
 		}
 	}))
-	f.enter(Resyncing, nil)
+	f.standing.enter(Resyncing, nil)
 	if _, err := west.verify(false, nil); fault.CodeOf(err) != fault.NotReady {
 		t.Errorf("in a resync: %v", err)
 	}
-	f.enter(SplitBrain, fault.New(fault.SplitBrain, "the histories have parted"))
+	f.standing.enter(SplitBrain, fault.New(fault.SplitBrain, "the histories have parted"))
 	if _, err := west.verify(false, nil); fault.CodeOf(err) != fault.SplitBrain {
 		t.Errorf("in a split brain: %v", err)
 	}

@@ -175,8 +175,8 @@ func (c *comparison) request(index uint64) api.VerifyObjectRequest {
 // meanwhile.
 func (c *comparison) pace(ctx context.Context, bytes uint64) error {
 	for left := float64(bytes); left > 0; {
-		changed := c.follower.service.settingsChanged()
-		rate := float64(c.follower.service.settings(c.follower.dir.ID).SyncRate)
+		changed := c.dir.configured.changes()
+		rate := float64(c.dir.settings().SyncRate)
 		if rate == 0 {
 			return ctx.Err()
 		}

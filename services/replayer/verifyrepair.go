@@ -42,7 +42,7 @@ func (c *comparison) differs(ctx context.Context, index uint64) error {
 		c.add(out)
 		return nil
 	case len(blocks) == 0:
-		c.follower.dir.Log.Warn("an object differed from the source's until it was written again", "image", c.image.Name, "object", index)
+		c.dir.Log.Warn("an object differed from the source's until it was written again", "image", c.image.Name, "object", index)
 		return nil
 	}
 	out.Offset = base + blocks[0]*replica.BlockSize
@@ -138,7 +138,7 @@ func (c *comparison) overwriteAt(ctx context.Context, index uint64, content repl
 func (s *source) content(ctx context.Context, r api.VerifyContentRequest) (replica.ObjectCopy, error) {
 	content, err := s.fetch(ctx, api.VerifyContent, r, objectID{}, replica.ObjectSizeMax, func(int) {})
 	if err == nil && !slices.Equal(content.Blocks, r.Blocks) {
-		err = fault.New(fault.Corrupt, "site %s sent other blocks of object %d than it was asked for", s.peer.Site, r.Index)
+		err = fault.New(fault.Corrupt, "site %s sent other blocks of object %d than it was asked for", s.site, r.Index)
 	}
 	return content, err
 }

@@ -75,7 +75,7 @@ func pauseOrEnd(ctx context.Context, d time.Duration) error {
 func (v *verification) ask(ctx context.Context, ask question) (at events.Position, err error) {
 	for started := time.Now(); ; {
 		var src *source
-		if src, err = v.follower.followed(); err == nil {
+		if src, err = v.standing.followed(); err == nil {
 			at, err = ask(ctx, src)
 		}
 		switch {
@@ -106,23 +106,6 @@ func passing(err error) bool {
 	}
 }
 
-// followed returns the source that is followed now: one whose history is this copy's.
-func (f *follower) followed() (*source, error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	switch {
-	case f.state == SplitBrain:
-		return nil, fault.New(fault.SplitBrain, "there is nothing to compare with: %w", f.err)
-	case f.state == Disconnected:
-		return nil, fault.New(fault.Busy, "the copy follows nobody: %w", f.err)
-	case f.paused:
-		return nil, fault.New(fault.Busy, "the copy is paused, and follows nobody: `%s` first", f.here().Says("mirror", "resume", f.dir.Name.String()))
-	case f.state != Replaying || f.source == nil:
-		return nil, fault.New(fault.NotReady, "no source is followed at the moment")
-	}
-	return f.source, nil
-}
-
 // await waits until done is closed, or this copy has applied everything up to a position:
 // then done never will be, unless it was just now.
 func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo events.Position) (happened bool, err error) {
@@ -142,19 +125,14 @@ func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo eve
 		case <-done:
 		case <-changed:
 		case <-look.C:
-			if quiet := v.follower.quiet(time.Now()); quiet > verifyPatience {
+			quiet := time.Duration(v.standing.behind(time.Now()).Unheard * float64(time.Second))
+			if quiet > verifyPatience {
 				return false, fault.New(fault.Timeout, "nothing was heard of the source for %s", quiet.Round(time.Second))
 			}
 		case <-ctx.Done():
 			return false, ctx.Err()
 		}
 	}
-}
-
-// quiet returns for how long nothing was heard of the primary, zero while that is nothing
-// to tell.
-func (f *follower) quiet(now time.Time) time.Duration {
-	return time.Duration(f.behind(now).Unheard * float64(time.Second))
 }
 
 // outline asks for everything that the source has besides data.
@@ -165,7 +143,7 @@ func (s *source) outline(ctx context.Context, site string) (replica.Outline, err
 		outline, err = replica.DecodeOutline(copied.Data)
 	}
 	if err != nil {
-		return outline, fmt.Errorf("ask what site %s has: %w", s.peer.Site, err)
+		return outline, fmt.Errorf("ask what site %s has: %w", s.site, err)
 	}
 	return outline, nil
 }

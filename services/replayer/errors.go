@@ -1,0 +1,64 @@
+package replayer
+
+import (
+	"errors"
+	"math/rand/v2"
+	"time"
+
+	"tidemark/internal/api"
+	"tidemark/internal/feed"
+	"tidemark/internal/holder"
+	"tidemark/internal/replica"
+	"tidemark/internal/tail"
+)
+
+// errLookAgain ends a following that must be set up anew, without anything being wrong.
+var errLookAgain = errors.New("the source is to be looked for again")
+
+// errLost says that the link to a source is gone, or that it says nothing any more.
+var errLost = feed.ErrLost
+
+// errSwitchedOff says that an operator turned mirroring of the pool off at this site.
+var errSwitchedOff = errors.New("mirroring is off at this site")
+
+// errDisconnected says that the owner's journal no longer waits for this copy: what the
+// copy lacks may be gone there, so it stops for good rather than when it finds out.
+var errDisconnected = errors.New("the primary's journal no longer waits for this copy, which was too far behind or was disconnected by an operator")
+
+// errStartOver says that what was copied so far may not belong to the source's history.
+var errStartOver = errors.New("what was copied so far is dropped")
+
+// errOtherLife says that a source has another directory of the same name.
+var errOtherLife = errors.New("it has another directory of this name, not the one that this copy is of")
+
+// splitError is a history that has parted from its source's, and how.
+type splitError struct{ split *api.Split }
+
+// Error implements error.
+func (e *splitError) Error() string { return holder.Summary(e.split) }
+
+// Is matches [tail.ErrDiverged].
+func (e *splitError) Is(target error) bool { return target == tail.ErrDiverged }
+
+// useless reports whether an error means that what was prepared is of no history that could
+// be gone on with.
+func useless(err error) bool {
+	var diverged *replica.DivergedError
+	var mismatch *replica.MismatchError
+	return errors.Is(err, errStartOver) || errors.Is(err, replica.ErrAstray) || errors.Is(err, errDisconnected) || errors.Is(err, tail.ErrTrimmed) ||
+		errors.Is(err, tail.ErrDiverged) || errors.As(err, &diverged) || errors.As(err, &mismatch)
+}
+
+// Back-off between tries to follow, doubling from the first to the last: replay is to go on
+// soon after a link is back. reopenLast is the last between tries to open this node's own
+// copy; retryStuck is how often a directory asks again that only an operator can help.
+const (
+	retryFirst = 250 * time.Millisecond
+	retryLast  = 750 * time.Millisecond
+	reopenLast = 5 * time.Second
+	retryStuck = 10 * time.Second
+)
+
+// jittered returns a duration between half of d and d, so that many who wait for the same do not
+// all come at once.
+func jittered(d time.Duration) time.Duration { return d/2 + rand.N(d/2+1) }

@@ -1,0 +1,98 @@
+package replayer
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/beat"
+	"tidemark/internal/tail"
+)
+
+// reporter tells the copy's commit position to those that keep a journal for it: this site, and the source.
+type reporter struct {
+	dir      *directory
+	standing *standing
+	// disconnected is set once the owner's journal waits for this copy no more.
+	disconnected atomic.Bool
+}
+
+// committed announces the copy's commit position at both sites. The source is told on
+// a best effort: it learns the next one; and only if this site's log has taken it, so that
+// a node which was fenced tells it nothing more. [tail.ErrFenced] says that this one was.
+func (r *reporter) committed(ctx context.Context, mark events.Mark) error {
+	position := r.position(mark)
+	err := r.dir.Tenure.Announce(ctx, position)
+	if errors.Is(err, tail.ErrFenced) {
+		return err
+	}
+	if src := r.standing.hearing.snapshot().source; src != nil {
+		err = errors.Join(err, r.report(api.WithLagAllowed(ctx, r.dir.lagAllowed()), src, position))
+	}
+	return err
+}
+
+// position is what this copy says of itself to those that keep a journal for it.
+func (r *reporter) position(mark events.Mark) events.PositionCommitted {
+	position := r.dir.Position(events.Slave, mark)
+	if r.disconnected.Load() {
+		position.State = events.ClientDisconnected
+	}
+	return position
+}
+
+// report tells a source how far this copy has come, and hears whether another one does so in its
+// name.
+func (r *reporter) report(ctx context.Context, src *source, position events.PositionCommitted) error {
+	position.Client, position.Site = src.client, src.clientSite
+	twice, err := src.report(ctx, position, r.reads(src))
+	if err == nil {
+		r.standing.hearsTwice(twice)
+	}
+	return err
+}
+
+// reads returns what this copy and all who follow it understand.
+func (r *reporter) reads(src *source) events.Revision {
+	return r.dir.Service.Clients.Oldest(r.dir.ID, src.siteID).Reads
+}
+
+// keepTold announces the commit position to a new source, and again whenever a follower comes or goes that reads
+// less, or the allowed lag changes: the primary must hear of that also while nothing is written.
+func (r *reporter) keepTold(ctx context.Context, own *ownCopy, src *source) error {
+	for {
+		reads, lag := r.reads(src), r.dir.lagAllowed()
+		if err := r.committed(ctx, own.Tail.Marks().Committed); err != nil {
+			return err
+		}
+		for reads == r.reads(src) && lag == r.dir.lagAllowed() {
+			if !beat.Sleep(ctx, beat.Until(admitAge)) {
+				return nil
+			}
+		}
+	}
+}
+
+// remainsDisconnected reports whether this copy was disconnected, and has been neither
+// synced nor promoted since.
+func (r *reporter) remainsDisconnected(own *ownCopy) bool {
+	if own.Replica.Applied() == (events.Mark{}) {
+		return false
+	}
+	if tag := own.Replica.Tag(); tag != nil && tag.Site == r.dir.Service.Node.Site.UUID && !r.dir.followsOwnSite() {
+		return false
+	}
+	return r.disconnected.Load() || r.dir.Service.Disconnected(r.dir.ID, r.dir.Service.Clients.Self())
+}
+
+// reconnected makes this site remember that a copy which is empty was let in again: said
+// before the first sync begins, because a copy that is not empty is believed to be
+// disconnected still.
+func (r *reporter) reconnected(ctx context.Context) error {
+	r.disconnected.Store(false)
+	position := r.position(events.Mark{})
+	position.Registered = true
+	return r.dir.Tenure.Announce(ctx, position)
+}
