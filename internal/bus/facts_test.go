@@ -143,7 +143,7 @@ func fold(t *testing.T, b *bus.Bus) {
 		}
 	}
 	var seen []string
-	err := b.Fold(within(t), events.StreamPools, func() {
+	err := b.FollowFacts(within(t), events.StreamPools, func() {
 		seen = append(seen, "caught up")
 		if _, err := b.Publish(within(t), events.StreamPools, &events.PoolCreated{Pool: "later"}); err != nil {
 			t.Error(err)
@@ -168,7 +168,7 @@ func fold(t *testing.T, b *bus.Bus) {
 		t.Fatal(err)
 	}
 	seen = nil
-	err = b.Fold(within(t), events.StreamPools, func() { seen = append(seen, "caught up") }, func(seq uint64, f events.Fact) error {
+	err = b.FollowFacts(within(t), events.StreamPools, func() { seen = append(seen, "caught up") }, func(seq uint64, f events.Fact) error {
 		seen = append(seen, fmt.Sprint(seq, f.(*events.PoolCreated).Pool))
 		if seq == 6 {
 			return errEnough
@@ -186,7 +186,7 @@ func foldEmpty(t *testing.T, b *bus.Bus) {
 		t.Errorf("state: %+v, %v", st, err)
 	}
 	calls := 0
-	err := b.Fold(within(t), events.StreamPools, func() {
+	err := b.FollowFacts(within(t), events.StreamPools, func() {
 		calls++
 		for range 2 {
 			if _, err := b.Publish(within(t), events.StreamPools, &events.PoolCreated{Pool: "p"}); err != nil {

@@ -262,11 +262,12 @@ func (b *Bus) readTo(ctx context.Context, r reading, from uint64, f func(Message
 	return err
 }
 
-// Fold gives f every fact of a stream from its first message on and goes on until ctx
+// FollowFacts gives f every fact of a stream from its first message on and goes on until ctx
 // ends, with the errors of [Bus.Follow]. caughtUp is called once, when f has seen all that the
 // stream held at the start. A message that does not decode is passed over and logged: who
-// may publish one must not be able to stop a service for good.
-func (b *Bus) Fold(ctx context.Context, stream string, caughtUp func(), f func(seq uint64, fact events.Fact) error) error {
+// may publish one must not be able to stop a service for good. A state that is waited for, or
+// published on, takes a [Fold].
+func (b *Bus) FollowFacts(ctx context.Context, stream string, caughtUp func(), f func(seq uint64, fact events.Fact) error) error {
 	state, err := b.State(ctx, stream)
 	if err != nil {
 		return err

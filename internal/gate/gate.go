@@ -47,7 +47,7 @@ func Keep(ctx context.Context, b *bus.Bus, server Server, site string, own []acc
 	group, inner := errgroup.WithContext(ctx)
 	for _, stream := range []string{events.StreamPools, events.StreamDirectories} {
 		known.Add(1)
-		group.Go(func() error { return b.Fold(inner, stream, known.Done, g.evolve) })
+		group.Go(func() error { return b.FollowFacts(inner, stream, known.Done, g.evolve) })
 	}
 	group.Go(func() error { return g.run(inner, &known) })
 	if err := group.Wait(); err != nil && ctx.Err() == nil {

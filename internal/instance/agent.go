@@ -30,13 +30,13 @@ const (
 //	Run ──────┤ beat: each second, at a roll call, once when leaving
 //	          └ desk: control requests, a goroutine each, in order per directory
 func Run(ctx context.Context, b *bus.Bus, node site.Node, service string, h Holder, log *slog.Logger) error {
-	standing := newStanding(node.Name, service)
+	standing := newStanding(b, node.Name, service, log)
 	end, err := b.State(ctx, events.StreamInstances)
 	if err != nil {
 		return fmt.Errorf("read the instances: %w", err)
 	}
 	group, ctx := errgroup.WithContext(ctx)
-	group.Go(func() error { return standing.follow(ctx, b, end.Last+1, log) })
+	group.Go(func() error { return standing.follow(ctx, end.Last+1) })
 	group.Go(func() error {
 		a := &agent{bus: b, node: node, service: service, holder: h, standing: standing, log: log}
 		return a.incarnations(ctx)

@@ -18,7 +18,7 @@ func (a *agent) awaitAlone(ctx context.Context, log *slog.Logger) error {
 		log.Error("another process has this node's name", "its_incarnation", rival, "detail", detail)
 		a.noteRival(ctx, log, detail)
 	}
-	return a.standing.awaitVacant(ctx, a.bus, a.node.Incarnation)
+	return a.standing.awaitVacant(ctx, a.node.Incarnation)
 }
 
 // noteTime bounds how long a turn is tried to be noted: nothing depends on it.

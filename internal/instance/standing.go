@@ -2,7 +2,6 @@ package instance
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"sync"
 	"time"
@@ -15,23 +14,26 @@ import (
 // standing is what INSTANCES says of one service of a node, from a moment on.
 type standing struct {
 	node, service string
+	fold          *bus.Fold
 
-	mu      sync.Mutex // over what follows
-	alive   string     // the incarnation that lives by the log; "" if none does, or none was named yet
-	ended   map[string]bool
-	folded  uint64
-	changed chan struct{} // closed at the next change
+	mu    sync.Mutex // over what follows
+	alive string     // the incarnation that lives by the log; "" if none does, or none was named yet
+	ended map[string]bool
 }
 
-func newStanding(node, service string) *standing {
-	return &standing{node: node, service: service, ended: map[string]bool{}, changed: make(chan struct{})}
+func newStanding(b *bus.Bus, node, service string, log *slog.Logger) *standing {
+	s := &standing{node: node, service: service, ended: map[string]bool{}}
+	s.fold = bus.NewFold(b, &s.mu, bus.FoldConfig{Log: log})
+	return s
 }
 
-// note folds one message; fact is nil if it could not be read.
-func (s *standing) note(sequence uint64, fact events.Fact) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.folded = sequence
+// follow folds INSTANCES from a sequence on until ctx ends. Only a gap in the log is an error.
+func (s *standing) follow(ctx context.Context, from uint64) error {
+	return s.fold.Follow(ctx, bus.Source{Stream: events.StreamInstances, From: from, Evolve: s.evolve})
+}
+
+// evolve runs under the lock.
+func (s *standing) evolve(_ uint64, fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.InstanceAdded:
 		if f.Node == s.node && f.Service == s.service {
@@ -48,70 +50,26 @@ func (s *standing) note(sequence uint64, fact events.Fact) {
 			}
 		}
 	}
-	close(s.changed)
-	s.changed = make(chan struct{})
 }
 
 // gone reports whether the log says that an incarnation lives no more; changed is closed
 // when that may have changed.
 func (s *standing) gone(incarnation string) (gone bool, changed <-chan struct{}) {
+	changed = s.fold.Changed(events.StreamInstances)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.ended[incarnation], s.changed
+	return s.ended[incarnation], changed
 }
 
 // awaitVacant returns when nobody lives by the name but former, by all that the log has at
 // the call, or with ctx's error.
-func (s *standing) awaitVacant(ctx context.Context, b *bus.Bus, former string) error {
-	end, err := b.State(ctx, events.StreamInstances)
-	for ; err != nil; end, err = b.State(ctx, events.StreamInstances) {
+func (s *standing) awaitVacant(ctx context.Context, former string) error {
+	for s.fold.CatchUp(ctx, events.StreamInstances) != nil {
 		if !beat.Sleep(ctx, pauseTime) {
 			return ctx.Err()
 		}
 	}
-	for {
-		s.mu.Lock()
-		vacant := s.folded >= end.Last && (s.alive == "" || s.alive == former)
-		changed := s.changed
-		s.mu.Unlock()
-		if vacant {
-			return nil
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-}
-
-// follow folds INSTANCES from a sequence on until ctx ends. A reader that breaks off is
-// started again; only a gap in the log is an error.
-func (s *standing) follow(ctx context.Context, b *bus.Bus, next uint64, log *slog.Logger) error {
-	s.mu.Lock()
-	s.folded = next - 1
-	s.mu.Unlock()
-	for {
-		err := b.Follow(ctx, events.StreamInstances, next, func(m bus.Message) error {
-			next = m.Sequence + 1
-			fact, err := events.Unmarshal(m.Data)
-			if err != nil {
-				log.Error("message passed over: it cannot be read", "stream", events.StreamInstances, "sequence", m.Sequence, "error", err)
-			}
-			s.note(m.Sequence, fact)
-			return nil
-		})
-		switch {
-		case ctx.Err() != nil:
-			return nil //nolint:nilerr // the end of ctx is how it ends
-		case errors.Is(err, bus.ErrGap):
-			return err
-		}
-		log.Warn("reading a stream again", "stream", events.StreamInstances, "from", next, "error", err)
-		if !beat.Sleep(ctx, pauseTime) {
-			return nil
-		}
-	}
+	return s.fold.Await(ctx, events.StreamInstances, func() bool { return s.alive == "" || s.alive == former })
 }
 
 // pauseTime is between tries to read INSTANCES.

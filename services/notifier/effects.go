@@ -77,7 +77,7 @@ func (s *Service) publishLiveness(ctx context.Context) error {
 		s.roster.Refresh(time.Now())
 	}
 	s.mu.Unlock()
-	return s.commit(ctx, events.StreamInstances, func() events.Fact {
+	return s.fold.Reconcile(ctx, events.StreamInstances, func() events.Fact {
 		facts := s.roster.Decide(s.state, time.Now())
 		s.metrics.instances.Set(float64(s.alive()))
 		if len(facts) == 0 {
@@ -185,10 +185,16 @@ func (s *Service) gone(ctx context.Context, a events.Assignment) (bool, error) {
 	if alive() {
 		return false, nil
 	}
-	if err := s.catchUp(ctx, events.StreamInstances); err != nil {
+	if err := s.fold.CatchUp(ctx, events.StreamInstances); err != nil {
 		return false, err
 	}
 	return !alive(), nil
+}
+
+// awaitGone returns when an incarnation lives no more, or ctx has ended. Thousands may wait for that, so
+// only INSTANCES wakes them.
+func (s *Service) awaitGone(ctx context.Context, a events.Assignment) {
+	_ = s.fold.Await(ctx, events.StreamInstances, func() bool { return !s.state.Alive(a) })
 }
 
 // request makes one attempt, which ends early when the instance is found gone.
@@ -265,7 +271,7 @@ func (s *Service) pauseWhileAlive(ctx context.Context, a events.Assignment, d ti
 // state knows it, or ctx ended.
 func (s *Service) acknowledge(ctx context.Context, r Request, ack events.Fact) {
 	for attempt := 1; ctx.Err() == nil; attempt++ {
-		err := s.commit(ctx, events.StreamNotifications, func() events.Fact {
+		err := s.fold.Reconcile(ctx, events.StreamNotifications, func() events.Fact {
 			if !s.state.Waits(r.Assignment) {
 				return nil
 			}

@@ -50,16 +50,12 @@ type Service struct {
 	beat chan struct{}
 	// work wakes the dispatch: a directory has something to deliver.
 	work chan struct{}
-	// publishing holds a token while nobody publishes: a fact is decided, published and
-	// folded by one goroutine at a time.
-	publishing chan struct{}
+	// fold keeps state up to date with INSTANCES and NOTIFICATIONS, and adds to them.
+	fold *bus.Fold
 
 	mu       sync.Mutex // protects what follows; never held during I/O
 	state    *State
 	roster   *Roster
-	folded   map[string]uint64              // last sequence folded, by stream
-	changed  chan struct{}                  // closed at the next change of state
-	turned   chan struct{}                  // closed when an instance is added or removed next
 	fresh    map[events.DirectoryID]bool    // got a request since the last dispatch
 	couriers map[events.DirectoryID]courier // under way
 }
@@ -71,18 +67,15 @@ type courier struct{}
 func New(d Deps) *Service {
 	s := &Service{
 		bus: d.Bus, node: d.Node, log: d.Log.With("service", "notifier"), silence: d.Silence,
-		metrics:    newMetrics(d.Metrics),
-		ready:      make(chan struct{}),
-		beat:       make(chan struct{}, 1),
-		work:       make(chan struct{}, 1),
-		publishing: make(chan struct{}, 1),
-		state:      NewState(),
-		folded:     map[string]uint64{},
-		changed:    make(chan struct{}),
-		turned:     make(chan struct{}),
-		fresh:      map[events.DirectoryID]bool{},
-		couriers:   map[events.DirectoryID]courier{},
+		metrics:  newMetrics(d.Metrics),
+		ready:    make(chan struct{}),
+		beat:     make(chan struct{}, 1),
+		work:     make(chan struct{}, 1),
+		state:    NewState(),
+		fresh:    map[events.DirectoryID]bool{},
+		couriers: map[events.DirectoryID]courier{},
 	}
+	s.fold = bus.NewFold(d.Bus, &s.mu, bus.FoldConfig{Log: s.log, OnUnreadable: s.metrics.unreadable.Inc})
 	s.webhooks = webhook.New(webhook.Deps{Bus: d.Bus, Site: d.Node.Site, Log: s.log, Metrics: d.Metrics, Config: d.Webhooks})
 	if s.silence <= 0 {
 		s.silence = DefaultSilence
@@ -90,7 +83,6 @@ func New(d Deps) *Service {
 	if d.Metrics != nil {
 		d.Metrics.MustRegister(newSilence(s))
 	}
-	s.publishing <- struct{}{}
 	return s
 }
 
@@ -112,15 +104,12 @@ func (s *Service) Run(ctx context.Context) error {
 		return fmt.Errorf("notifier: %w", err)
 	}
 	g, gctx := errgroup.WithContext(ctx)
-	for _, stream := range []string{events.StreamInstances, events.StreamNotifications} {
-		from, err := s.begin(gctx, stream)
-		if err != nil {
-			return fmt.Errorf("notifier: %w", err)
-		}
-		g.Go(func() error { return s.follow(gctx, stream, from) })
-	}
+	g.Go(func() error {
+		return s.fold.Follow(gctx,
+			bus.Source{Stream: events.StreamInstances, Evolve: s.evolve}, bus.Source{Stream: events.StreamNotifications, Evolve: s.evolve})
+	})
 	g.Go(func() error { return s.serve(gctx) })
-	g.Go(func() error { newHerald(s.bus, s.log).run(gctx); return nil })
+	g.Go(func() error { keepHeralding(gctx, s.bus, s.log); return nil })
 	g.Go(func() error { return s.webhooks.Run(gctx) })
 	if err := g.Wait(); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("notifier: %w", err)
@@ -128,12 +117,22 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
+// evolve adds a fact to the state, and wakes the dispatch for a request. It runs under the lock.
+func (s *Service) evolve(seq uint64, fact events.Fact) {
+	s.state.Evolve(seq, fact)
+	if asked, _ := askedOf(fact); asked != (events.Assignment{}) {
+		s.fresh[asked.Directory] = true
+		select {
+		case s.work <- struct{}{}:
+		default: // it is awake
+		}
+	}
+}
+
 // serve listens and delivers, once the state is the log's.
 func (s *Service) serve(ctx context.Context) error {
-	for _, stream := range []string{events.StreamInstances, events.StreamNotifications} {
-		if err := s.catchUp(ctx, stream); err != nil {
-			return err
-		}
+	if err := s.fold.Known(ctx); err != nil {
+		return err
 	}
 	s.mu.Lock()
 	s.roster = NewRoster(s.silence, time.Now())

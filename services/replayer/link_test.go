@@ -239,7 +239,7 @@ func gatherTurns(t *testing.T, p *party) func(events.Lifecycle) int {
 	ctx, cancel := context.WithCancel(context.Background())
 	var listening sync.WaitGroup
 	listening.Go(func() {
-		_ = p.at.Bus.Fold(ctx, events.StreamLifecycle, func() {}, func(_ uint64, fact events.Fact) error {
+		_ = p.at.Bus.FollowFacts(ctx, events.StreamLifecycle, func() {}, func(_ uint64, fact events.Fact) error {
 			mu.Lock()
 			defer mu.Unlock()
 			if noted, ok := fact.(*events.LifecycleNoted); ok {

@@ -39,7 +39,7 @@ func newConfigured() *configured {
 
 // follow keeps the fold up to date until ctx ends.
 func (c *configured) follow(ctx context.Context, b *bus.Bus) error {
-	return b.Fold(ctx, events.StreamDirectories, func() { close(c.known) }, func(_ uint64, fact events.Fact) error {
+	return b.FollowFacts(ctx, events.StreamDirectories, func() { close(c.known) }, func(_ uint64, fact events.Fact) error {
 		c.evolve(fact)
 		return nil
 	})

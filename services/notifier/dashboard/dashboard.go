@@ -12,7 +12,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
-	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/overview"
 	"tidemark/internal/site"
@@ -51,10 +50,10 @@ type Service struct {
 	ended    chan struct{} // closed when Run returns
 	hurry    chan struct{} // something happened: look again soon
 	seen     chan struct{} // a browser has come: look sooner
+	fold     *bus.Fold
 
-	mu      sync.Mutex // protects what follows; never held during I/O
-	state   *State
-	changed chan struct{} // closed at the next change
+	mu    sync.Mutex // protects state; never held during I/O
+	state *State
 }
 
 // New returns a service that shows nothing before Run.
@@ -63,10 +62,13 @@ func New(d Deps) (*Service, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Service{
+	s := &Service{
 		deps: d, renderer: r, streams: make(chan struct{}, streamsMax), ended: make(chan struct{}), hurry: make(chan struct{}, 1), seen: make(chan struct{}, 1),
-		state: NewState(time.Now()), changed: make(chan struct{}),
-	}, nil
+		state: NewState(time.Now()),
+	}
+	// What cannot be read is passed over: nothing depends on the page.
+	s.fold = bus.NewFold(d.Bus, &s.mu, bus.FoldConfig{Recovery: bus.Skip, Pause: retryWait, Quiet: true, Log: d.Log})
+	return s, nil
 }
 
 // Run keeps the page up to date until ctx ends, which is no error.
@@ -87,12 +89,9 @@ func (s *Service) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { s.keepLooking(ctx); return nil })
 	g.Go(func() error {
-		s.keepFollowing(ctx, events.StreamLifecycle, turnsMax, s.noted)
-		return nil
-	})
-	g.Go(func() error {
-		s.keepFollowing(ctx, events.StreamInstances, 0, func(s *State, f events.Fact) { s.Instance(f) })
-		return nil
+		return s.fold.Follow(ctx,
+			bus.Source{Stream: events.StreamLifecycle, Tail: turnsMax, Evolve: s.noted},
+			bus.Source{Stream: events.StreamInstances, Evolve: func(_ uint64, fact events.Fact) { s.state.Instance(fact) }})
 	})
 	return g.Wait()
 }
@@ -188,10 +187,10 @@ func why(err error) string {
 	return err.Error()
 }
 
-// noted takes a fact of LIFECYCLE.
-func (s *Service) noted(state *State, fact events.Fact) {
+// noted takes a fact of LIFECYCLE. It runs under the lock.
+func (s *Service) noted(_ uint64, fact events.Fact) {
 	if f, ok := fact.(*events.LifecycleNoted); ok {
-		state.Noted(*f)
+		s.state.Noted(*f)
 		select {
 		case s.hurry <- struct{}{}:
 		default: // it looks soon anyway
@@ -199,54 +198,8 @@ func (s *Service) noted(state *State, fact events.Fact) {
 	}
 }
 
-// keepFollowing folds a stream until ctx ends: the last messages of it, or all where last is
-// zero. What cannot be read is passed over: nothing depends on the page.
-func (s *Service) keepFollowing(ctx context.Context, stream string, last uint64, fold func(*State, events.Fact)) {
-	var next uint64
-	for ctx.Err() == nil {
-		err := s.follow(ctx, stream, last, &next, fold)
-		if ctx.Err() != nil {
-			return
-		}
-		s.deps.Log.Warn("reading a stream again", "stream", stream, "from", next, "error", err)
-		beat.Sleep(ctx, retryWait)
-	}
-}
-
-func (s *Service) follow(ctx context.Context, stream string, last uint64, next *uint64, fold func(*State, events.Fact)) error {
-	is, err := s.deps.Bus.State(ctx, stream)
-	if err != nil {
-		return err
-	}
-	from := is.First
-	if last > 0 && is.Last > last {
-		from = max(from, is.Last-last+1)
-	}
-	*next = max(*next, from)
-	return s.deps.Bus.Follow(ctx, stream, *next, func(m bus.Message) error {
-		*next = m.Sequence + 1
-		if fact, err := events.Unmarshal(m.Data); err == nil {
-			s.change(func(state *State) { fold(state, fact) })
-		}
-		return nil
-	})
-}
-
 // change changes the state and wakes those who show it.
-func (s *Service) change(f func(*State)) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	f(s.state)
-	close(s.changed)
-	s.changed = make(chan struct{})
-}
-
-// changes is closed at the next change.
-func (s *Service) changes() <-chan struct{} {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.changed
-}
+func (s *Service) change(f func(*State)) { s.fold.Update(func() { f(s.state) }) }
 
 // current makes the page as it is now.
 func (s *Service) current(q Query) Page {

@@ -8,6 +8,8 @@ import (
 	"net/http"
 	"path"
 	"time"
+
+	"tidemark/internal/bus"
 )
 
 const (
@@ -111,7 +113,7 @@ func (s *Service) send(ctx context.Context, w http.ResponseWriter, out *http.Res
 	defer alive.Stop()
 	var sent string
 	for {
-		changed := s.changes()
+		changed := s.fold.Changed(bus.AnyStream)
 		p := s.current(q)
 		html, err := s.renderer.live(p)
 		if err != nil {
