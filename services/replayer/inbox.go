@@ -55,7 +55,7 @@ func (b *inbox) begin(p events.Position) {
 
 // errNoRoomForClaim says that the inbox is full of what only a later tag's claim makes safe, which
 // stands behind it. When it is read anew, that tag is known before.
-var errNoRoomForClaim = fmt.Errorf("the claim that settles what was holder.Message has no room: %w", errLookAgain)
+var errNoRoomForClaim = fmt.Errorf("the claim that settles what was received has no room: %w", errLookAgain)
 
 // put adds a message that continues the last one. It waits while the inbox is full.
 func (b *inbox) put(ctx context.Context, r holder.Message) error {
@@ -117,7 +117,7 @@ func (b *inbox) first(ctx context.Context) (r holder.Message, err error) {
 	return r, err
 }
 
-// drop removes the oldest Decoded: it was kept.
+// drop removes the oldest message: it was kept.
 func (b *inbox) drop() {
 	b.mu.Lock()
 	defer b.mu.Unlock()

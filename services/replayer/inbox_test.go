@@ -77,3 +77,11 @@ func TestInboxWithoutRoomForTheClaim(t *testing.T) {
 		}
 	})
 }
+
+// Status shows it as the reason why the copy has stopped.
+func TestNoRoomForTheClaimIsSaidInWords(t *testing.T) {
+	const want = "the claim that settles what was received has no room: the source is to be looked for again"
+	if got := errNoRoomForClaim.Error(); got != want {
+		t.Errorf("it says %q", got)
+	}
+}
