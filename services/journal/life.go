@@ -24,7 +24,6 @@ type life struct {
 	writer     *writer
 	operations *operations
 	local      *localImages
-	compaction *holder.Compaction
 	roster     roster
 	claim      atomic.Pointer[events.TagClaimed] // the latest of this life
 	press      time.Time                         // when clients were last asked to commit; only amendHead uses it
