@@ -1,7 +1,9 @@
 // Package holder is what the services that hold directories have in common, whether they
 // own them (journal) or follow them (replayer). [Service] is where to begin.
 //
-//	answers       Catalog, Journal, Conflicts   what images, snapshots and journal there are
+//	what is held  Directories, Directory     each runs by itself, and outlives the openings of its copy
+//	              Copy                       one opening: replica, journal (its own or borrowed) and tail
+//	answers       Catalog, Journal, Conflicts  what images, snapshots and journal there are
 //	              Exports, ReadOnlyExport    images over NBD
 //	              SyncSource                 what a follower copies, compares and registers for
 //	              Reporting, Metrics         how all directories of the service are
