@@ -53,8 +53,8 @@ type RemovalRefused struct {
 	At        Instant     `json:"at"`
 }
 
-// DirectoryMapped says which node holds a directory, in which role. Node is empty
-// when nobody does. Epoch grows with each mapping of the directory and never returns.
+// DirectoryMapped says which node has the owner's seat of a directory, in which role. Node is
+// empty when nobody has. Epoch grows with each mapping of the directory and never returns.
 type DirectoryMapped struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`

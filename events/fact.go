@@ -26,7 +26,7 @@ func everyFact() []Fact {
 		&DirectoryCreated{}, &DirectoryTracked{}, &DirectoryRemoved{}, &DirectoryMapped{},
 		&PromotionRequested{}, &DemotionRequested{}, &RoleChangeRefused{}, &DirectoryForgotten{},
 		&DirectoryConfigured{}, &ResyncRequested{}, &PromotionProposed{}, &PromotionWithdrawn{}, &RemovalRefused{},
-		&DirectoryFenced{}, &PositionsFenced{},
+		&DirectoryFenced{}, &PositionsFenced{}, &CopyMapped{}, &CopyUnmapped{}, &CopyFenced{},
 		&InstanceAdded{}, &InstanceRemoved{}, &Heartbeat{},
 		&AcquireRequested{}, &ReleaseRequested{}, &AcquireAcknowledged{}, &ReleaseAcknowledged{},
 		&PlacementConfigured{}, &DirectoryMeasured{}, &JournalConfigured{},

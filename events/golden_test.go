@@ -64,6 +64,9 @@ func sampleFacts() []Fact {
 			Directory: sampleID, Pool: "vms", Node: "n1", Service: "replayer", Incarnation: "cafe", Epoch: 300, At: sampleTime,
 		},
 		&PositionsFenced{Directory: sampleID, Epoch: 300, At: sampleTime},
+		&CopyMapped{Directory: sampleID, Pool: "vms", Node: "n2", Role: Slave, Epoch: 301, At: sampleTime},
+		&CopyUnmapped{Directory: sampleID, Pool: "vms", Node: "n2", At: sampleTime},
+		&CopyFenced{Directory: sampleID, Pool: "vms", Node: "n2", Service: "replayer", Incarnation: "cafe", Epoch: 301, At: sampleTime},
 		&RemovalRefused{Directory: sampleID, Pool: "vms", Operation: "op1", Code: "busy", Message: "2 images", At: sampleTime},
 		&PromotionProposed{Directory: sampleID, Pool: "vms", At: sampleTime},
 		&PromotionWithdrawn{Directory: sampleID, Pool: "vms", At: sampleTime},
@@ -253,8 +256,12 @@ func fixtures() []fixture {
 		Assignment: sampleAssignment(), Pool: "vms", Path: "/prod/db", Resync: 300, KeepRefused: true, At: sampleTime,
 	}
 	resync.Role = Slave
+	ofCopy := sampleAssignment()
+	ofCopy.Copy = true
 	turn := sampleTurn()
 	return append(all,
+		factFixture("acquire_copy", &AcquireRequested{Assignment: ofCopy, Pool: "vms", Path: "/prod/db", At: sampleTime}),
+		factFixture("positions_fenced_copy", &PositionsFenced{Directory: sampleID, Node: "n2", Epoch: 301, At: sampleTime}),
 		factFixture("lifecycle_derived", &turn),
 		factFixture("acquire_resync", &resync),
 		factFixture("token_created_key", &TokenCreated{
@@ -407,6 +414,8 @@ func TestGoldenIsComplete(t *testing.T) {
 		"feed":                        true,
 		"part":                        true,
 		"peer_added_key":              true,
+		"acquire_copy":                true,
+		"positions_fenced_copy":       true,
 		"position_held":               true,
 		"position_idle":               true,
 		"tag":                         true,

@@ -9,6 +9,8 @@ type Assignment struct {
 	Incarnation string      `json:"incarnation"` // of the service that is asked
 	Role        Role        `json:"role"`
 	Epoch       uint64      `json:"epoch"` // of the mapping that the request carries out
+	// Copy is set for the seat of a copy at Node, and not for the owner's; see [SeatID].
+	Copy bool `json:"copy,omitempty"`
 }
 
 // AcquireRequested says that policy wants a node to hold a directory.

@@ -44,14 +44,19 @@ type PositionCommitted struct {
 }
 
 // PositionsFenced says that the site takes no commit position any more from whoever holds
-// a directory under an assignment up to an epoch: holders publish theirs on the condition
-// that the newest of these is the one that they know. The stream keeps the newest of each
-// directory, whose epoch only grows.
+// a seat of a directory under an assignment up to an epoch: holders publish theirs on the
+// condition that the newest of these is the one that they know. The stream keeps the newest
+// of each seat, whose epoch only grows.
 type PositionsFenced struct {
 	Directory DirectoryID `json:"directory"`
 	Epoch     uint64      `json:"epoch"`
 	At        Instant     `json:"at"`
+	// Node is that of a copy's seat; empty for the owner's, whose fence covers every node that had it.
+	Node string `json:"node,omitempty"`
 }
+
+// Seat returns the seat that is fenced.
+func (f *PositionsFenced) Seat() SeatID { return SeatID{f.Directory, f.Node} }
 
 // HeadAdvanced says how far a directory's journal reaches. Its owner publishes it when
 // the safe position moves and once a second; it is not stored.
@@ -102,6 +107,6 @@ func (*HeadAdvanced) Kind() string      { return "head_advanced" }
 func (*HeadHeard) Kind() string         { return "head_heard" }
 
 func (f *PositionCommitted) Subject() string { return PositionSubject(f.Directory, f.Client) }
-func (f *PositionsFenced) Subject() string   { return FenceSubject(f.Directory) }
+func (f *PositionsFenced) Subject() string   { return f.Seat().FenceSubject() }
 func (f *HeadAdvanced) Subject() string      { return HeadSubject(f.Directory) }
 func (f *HeadHeard) Subject() string         { return HeardSubject(f.Directory, f.Client) }

@@ -165,7 +165,7 @@ func HeardSubject(id DirectoryID, client string) string {
 	return PositionSubject(id, client) + ".heard"
 }
 
-// FenceSubject is where policy fences the holders of a directory that are gone. It has a
+// FenceSubject is where policy fences the owners of a directory that are gone. It has a
 // token more than those that peers publish to.
 func FenceSubject(id DirectoryID) string { return "tidemark.position." + string(id) + ".holder.fence" }
 

@@ -191,10 +191,10 @@ func addOldCopies(of map[string]share, dirs []api.Directory) {
 
 // distribution counts the directories that each node is named for, by the nodes' names.
 func distribution(dirs []api.Directory, instances []api.Instance) []share {
-	type seat struct{ node, service string }
-	of, live := map[string]share{}, map[seat]bool{}
+	type instance struct{ node, service string }
+	of, live := map[string]share{}, map[instance]bool{}
 	for _, i := range instances {
-		live[seat{i.Node, i.Service}] = true
+		live[instance{i.Node, i.Service}] = true
 		of[i.Node] = share{Node: i.Node, State: nodeLives}
 	}
 	for _, d := range dirs {
@@ -209,7 +209,7 @@ func distribution(dirs []api.Directory, instances []api.Instance) []share {
 		} else {
 			n.Replicas++
 		}
-		if !live[seat{d.MappedTo, events.ServiceOf(d.Role)}] {
+		if !live[instance{d.MappedTo, events.ServiceOf(d.Role)}] {
 			n.State = nodeDead
 		}
 		of[d.MappedTo] = n

@@ -44,11 +44,15 @@ var attempts = []struct {
 			"$JS.API.STREAM.DELETE.POOLS", "$JS.API.STREAM.UPDATE.POSITIONS", "$JS.API.STREAM.PURGE.POSITIONS",
 			"$JS.API.CONSUMER.CREATE.NOTIFICATIONS.c", "$JS.API.STREAM.MSG.GET.NOTIFICATIONS",
 			"tidemark.api.pool.create", "tidemark.heartbeat.n.replayer", "tidemark.position." + mine + ".holder.fence",
+			"tidemark.position." + mine + "@n.holder.fence",
 		},
 	},
 	{
 		access.Service("east", access.Policy),
-		[]string{"tidemark.pool.vms.pool_removed", "tidemark.notify.n", "tidemark.directory.x.y", "tidemark.position." + mine + ".holder.fence", "$JS.API.CONSUMER.CREATE.INSTANCES.c"},
+		[]string{
+			"tidemark.pool.vms.pool_removed", "tidemark.notify.n", "tidemark.directory.x.y", "tidemark.position." + mine + ".holder.fence",
+			"tidemark.position." + mine + "@n.holder.fence", "$JS.API.CONSUMER.CREATE.INSTANCES.c",
+		},
 		[]string{
 			"tidemark.journal.east." + mine + ".entries", "tidemark.ack.n", "tidemark.instance.n.journal", "tidemark.position." + mine + ".x",
 			"$JS.API.STREAM.DELETE.JOURNAL_a", "$JS.API.CONSUMER.CREATE.JOURNAL_a.c", "tidemark.control.n.journal",
@@ -72,7 +76,7 @@ var attempts = []struct {
 	},
 	{
 		access.Monitor("east"),
-		[]string{"tidemark.api.site.info", "tidemark.api.holder." + mine + ".status"},
+		[]string{"tidemark.api.site.info", "tidemark.api.holder." + mine + ".status", "tidemark.api.holder." + mine + "@n.status"},
 		[]string{
 			"tidemark.api.pool.create", "tidemark.api.peer.token", "tidemark.api.holder." + mine + ".image.remove",
 			"$JS.API.STREAM.MSG.GET.JOURNAL_a", "$JS.API.CONSUMER.CREATE.POOLS.c",
@@ -88,6 +92,7 @@ var attempts = []struct {
 		[]string{
 			"tidemark.api.shared.other.resolve", "tidemark.api.directory.list", "tidemark.api.pool.list", "tidemark.api.peer.token",
 			"tidemark.api.holder." + mine + ".image.remove", "tidemark.api.holder." + mine + ".journal.reset",
+			"tidemark.api.holder." + mine + "@n.sync.begin",
 			"tidemark.api.holder." + theirs + ".status", "$JS.API.CONSUMER.CREATE.JOURNAL_vms_private_" + theirs + ".c",
 			"$JS.API.STREAM.MSG.GET.JOURNAL_vms_private_" + theirs,
 			// What is answered with empty messages, anywhere.

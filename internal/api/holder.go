@@ -1,6 +1,11 @@
 package api
 
-import "tidemark/events"
+import (
+	"slices"
+	"strings"
+
+	"tidemark/events"
+)
 
 // Requests about one directory, answered by the service that holds it: the journal
 // service where the site is primary, the replayer where it follows. A request that
@@ -67,9 +72,26 @@ const (
 // HolderSubjects matches every request about a directory.
 const HolderSubjects = "tidemark.api.holder.>"
 
-// HolderSubject returns the subject of a request about a directory.
+// SeatSubject returns the subject of a request to the holder of one seat. Holders that shared a subject would
+// get each other's requests.
+func SeatSubject(seat events.SeatID, request string) string {
+	return "tidemark.api.holder." + seat.Token() + "." + request
+}
+
+// AtSeat returns handlers of a directory that answer at the subjects of a seat, not at the owner's.
+func AtSeat(seat events.SeatID, handlers []Handler) []Handler {
+	owners, moved := HolderSubject(seat.Directory, ""), slices.Clone(handlers)
+	for i, h := range handlers {
+		if request, ok := strings.CutPrefix(h.subject, owners); ok && seat.Node != "" {
+			moved[i].subject = SeatSubject(seat, request)
+		}
+	}
+	return moved
+}
+
+// HolderSubject returns the subject of a request about a directory, which its owner answers.
 func HolderSubject(id events.DirectoryID, request string) string {
-	return "tidemark.api.holder." + string(id) + "." + request
+	return SeatSubject(events.SeatID{Directory: id}, request)
 }
 
 // Image describes an image.

@@ -26,6 +26,7 @@ type Directory struct {
 	// Cancel tells the directory's [Runner] to end. [Directories.Start] sets it.
 	Cancel context.CancelFunc
 
+	seat  events.SeatID
 	ended chan struct{}
 }
 
@@ -34,7 +35,7 @@ func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
 	return &Directory{
 		Service: s, ID: r.Directory, Name: name, Log: s.Log.With("directory", name.String()),
-		Tenure: s.Tenure(r.Assignment), ended: make(chan struct{}),
+		Tenure: s.Tenure(r.Assignment), seat: r.Seat(), ended: make(chan struct{}),
 	}
 }
 
@@ -68,9 +69,10 @@ func (d *Directory) Status(role events.Role) api.Status {
 	}
 }
 
-// Serve answers requests about the directory until stop is called. All of its handlers are served here.
+// Serve answers requests about the directory until stop is called, at the subjects of its seat. All of its
+// handlers are served here.
 func (d *Directory) Serve(ctx context.Context, handlers ...api.Handler) (stop func(), err error) {
-	return api.Serve(ctx, d.Service.Bus.Conn(), d.Log, handlers...)
+	return api.Serve(ctx, d.Service.Bus.Conn(), d.Log, api.AtSeat(d.seat, handlers)...)
 }
 
 // ServeStatus answers for the directory's state, whatever it is, until stop is called.

@@ -12,8 +12,8 @@ import (
 	"tidemark/internal/tail"
 )
 
-// Tenure is an assignment under which this node holds a directory, for as long as the log
-// goes along with it. Policy ends it by a fence ([events.PositionsFenced]) with the epoch of
+// Tenure is an assignment under which this node holds a seat of a directory, for as long as the log
+// goes along with it. Policy ends it by a fence of that seat ([events.PositionsFenced]) with the epoch of
 // the assignment or a later one.
 //
 // What is published under a tenure names the newest fence that it knows, and is refused by
@@ -35,7 +35,7 @@ func (s Service) Tenure(a events.Assignment) *Tenure {
 	return &Tenure{bus: s.Bus, ended: s.Ended, assignment: a}
 }
 
-// Renew goes on with the same directory under a later assignment.
+// Renew goes on with the same seat under a later assignment.
 func (t *Tenure) Renew(a events.Assignment) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -60,7 +60,7 @@ func (t *Tenure) Check(ctx context.Context) error {
 	if over != nil {
 		return over
 	}
-	newest, err := t.bus.Last(ctx, events.StreamPositions, events.FenceSubject(a.Directory))
+	newest, err := t.bus.Last(ctx, events.StreamPositions, a.Seat().FenceSubject())
 	if errors.Is(err, bus.ErrNotFound) {
 		err = nil
 	}
@@ -110,13 +110,13 @@ func (t *Tenure) Announce(ctx context.Context, f events.PositionCommitted) error
 func (t *Tenure) Publish(ctx context.Context, f events.Fact) error {
 	for {
 		t.mu.Lock()
-		known, fence, over, id := t.known, t.fence, t.over, t.assignment.Directory
+		known, fence, over, seat := t.known, t.fence, t.over, t.assignment.Seat()
 		t.mu.Unlock()
 		if over != nil {
 			return over
 		}
 		if known {
-			_, err := t.bus.PublishWhile(ctx, events.StreamPositions, events.FenceSubject(id), fence, f)
+			_, err := t.bus.PublishWhile(ctx, events.StreamPositions, seat.FenceSubject(), fence, f)
 			if !errors.Is(err, bus.ErrOvertaken) {
 				return err
 			}

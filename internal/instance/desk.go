@@ -59,9 +59,9 @@ func (d *desk) check(fact events.Fact) (*request, error) {
 	switch {
 	case a.Operation == "" || a.Directory == "":
 		return r, fault.New(fault.Usage, "control request: no operation or no directory")
-	case a.Node != d.node.Name || events.ServiceOf(a.Role) != d.service:
+	case a.Node != d.node.Name || a.Service() != d.service:
 		return r, fault.New(fault.Usage, "control request for %s of %q came to %s of %q",
-			events.ServiceOf(a.Role), a.Node, d.service, d.node.Name)
+			a.Service(), a.Node, d.service, d.node.Name)
 	case a.Incarnation != d.node.Incarnation:
 		r.assignment.Incarnation = d.node.Incarnation
 		return r, fault.New(fault.Fenced, "%s of %s was started again since", d.service, d.node.Name)

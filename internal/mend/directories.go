@@ -13,11 +13,40 @@ type directory struct {
 	id        events.DirectoryID
 	name      events.DirectoryName
 	role      events.Role // that it is to have
-	node      string
-	mapped    events.Role // that it had last at node
-	epoch     uint64      // of that
-	fenced    uint64
+	owner     seat
+	copies    map[string]*seat // by node
 	forgotten bool
+}
+
+// seat is what they say of one seat of a directory.
+type seat struct {
+	id     events.SeatID
+	node   string      // empty: nobody is to hold it
+	role   events.Role // that it had last at node
+	epoch  uint64      // of that
+	fenced uint64
+}
+
+func (s *seat) mapped(f *events.DirectoryMapped) {
+	if f.Epoch > s.epoch {
+		s.node, s.role, s.epoch = f.Node, f.Role, f.Epoch
+	}
+}
+
+func (d *directory) copyAt(node string) *seat {
+	if d.copies[node] == nil {
+		d.copies[node] = &seat{id: events.SeatID{Directory: d.id, Node: node}}
+	}
+	return d.copies[node]
+}
+
+// seats returns the owner's seat, then those of copies by node.
+func (d *directory) seats() []*seat {
+	all := []*seat{&d.owner}
+	for _, node := range slices.Sorted(maps.Keys(d.copies)) {
+		all = append(all, d.copies[node])
+	}
+	return all
 }
 
 // directories folds DIRECTORIES as far as that matters here.
@@ -25,7 +54,10 @@ func (l left) directories() map[events.DirectoryID]*directory {
 	all := map[events.DirectoryID]*directory{}
 	add := func(id events.DirectoryID, pool, path string, role events.Role) {
 		if d := all[id]; d == nil || d.forgotten {
-			all[id] = &directory{id: id, name: events.DirectoryName{Pool: pool, Path: path}, role: role}
+			all[id] = &directory{
+				id: id, name: events.DirectoryName{Pool: pool, Path: path}, role: role,
+				owner: seat{id: events.SeatID{Directory: id}}, copies: map[string]*seat{},
+			}
 		}
 	}
 	of := func(id events.DirectoryID, change func(*directory)) {
@@ -42,13 +74,13 @@ func (l left) directories() map[events.DirectoryID]*directory {
 		case *events.DirectoryForgotten:
 			of(f.Directory, func(d *directory) { d.forgotten = true })
 		case *events.DirectoryMapped:
-			of(f.Directory, func(d *directory) {
-				if f.Epoch > d.epoch {
-					d.node, d.mapped, d.epoch = f.Node, f.Role, f.Epoch
-				}
-			})
+			of(f.Directory, func(d *directory) { d.owner.mapped(f) })
 		case *events.DirectoryFenced:
-			of(f.Directory, func(d *directory) { d.fenced = max(d.fenced, f.Epoch) })
+			of(f.Directory, func(d *directory) { d.owner.fenced = max(d.owner.fenced, f.Epoch) })
+		case *events.CopyMapped:
+			of(f.Directory, func(d *directory) { d.copyAt(f.Node).mapped((*events.DirectoryMapped)(f)) })
+		case *events.CopyFenced:
+			of(f.Directory, func(d *directory) { d.copyAt(f.Node).fenced = max(d.copyAt(f.Node).fenced, f.Epoch) })
 		case *events.PromotionRequested:
 			of(f.Directory, func(d *directory) { d.role = events.Master })
 		case *events.DemotionRequested:

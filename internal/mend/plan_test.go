@@ -46,14 +46,14 @@ func TestDirectoriesFromWhatIsLeft(t *testing.T) {
 	i := slices.IndexFunc(p.refills, func(r refilled) bool { return r.Name == events.StreamDirectories })
 	after := left{messages: p.refills[i].messages}.directories()
 	for id, want := range map[events.DirectoryID]directory{
-		"ours":    {role: events.Master, node: "n1", epoch: 10},
-		"theirs":  {role: events.Slave, node: "n2", epoch: 3},
-		"demoted": {role: events.Slave, node: "n1", epoch: 4},
-		"new":     {role: events.Master, epoch: 1},
-		"fresh":   {role: events.Master, epoch: 1},
+		"ours":    {role: events.Master, owner: seat{node: "n1", epoch: 10}},
+		"theirs":  {role: events.Slave, owner: seat{node: "n2", epoch: 3}},
+		"demoted": {role: events.Slave, owner: seat{node: "n1", epoch: 4}},
+		"new":     {role: events.Master, owner: seat{epoch: 1}},
+		"fresh":   {role: events.Master, owner: seat{epoch: 1}},
 	} {
 		d := after[id]
-		if d == nil || d.forgotten || d.role != want.role || d.mapped != want.role || d.node != want.node || d.epoch != want.epoch || d.name != name("/"+string(id)) {
+		if d == nil || d.forgotten || d.role != want.role || d.owner.role != want.role || d.owner.node != want.owner.node || d.owner.epoch != want.owner.epoch || d.name != name("/"+string(id)) {
 			t.Errorf("%s: %+v", id, d)
 		}
 	}

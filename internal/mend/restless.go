@@ -10,33 +10,36 @@ import (
 	"tidemark/internal/bus"
 )
 
-// refillNotifications says again of each directory what NOTIFICATIONS may have said last: it was
+// refillNotifications says again of each seat what NOTIFICATIONS may have said last: it was
 // acquired as the map has it, by somebody of whom nobody has heard, so who is gone, and is
-// fenced before the directory is given on. Where that can be read nothing is said.
+// fenced before the seat is given on. Where that can be read nothing is said.
 func refillNotifications(l left, directories map[events.DirectoryID]*directory, now events.Instant) (refilled, error) {
 	asked := map[events.Assignment]bool{}
-	held := map[events.DirectoryID]uint64{} // the newest epoch that was asked for and acknowledged
+	held := map[events.SeatID]uint64{} // the newest epoch that was asked for and acknowledged
 	l.facts(func(fact events.Fact) {
 		switch f := fact.(type) {
 		case *events.AcquireRequested:
 			asked[f.Assignment] = true
 		case *events.AcquireAcknowledged:
 			if f.Code == "" && asked[f.Assignment] {
-				held[f.Directory] = max(held[f.Directory], f.Epoch)
+				held[f.Seat()] = max(held[f.Seat()], f.Epoch)
 			}
 		}
 	})
 	var said []events.Fact
 	for _, d := range staying(directories) {
-		if d.epoch == 0 || d.node == "" || held[d.id] >= d.epoch {
-			continue
+		for _, s := range d.seats() {
+			if s.epoch == 0 || s.node == "" || held[s.id] >= s.epoch {
+				continue
+			}
+			a := events.Assignment{
+				Operation: nobody + "-" + s.id.Token(), Directory: d.id, Node: s.node, Incarnation: nobody, Role: s.role, Epoch: s.epoch,
+				Copy: s != &d.owner,
+			}
+			said = append(said,
+				&events.AcquireRequested{Assignment: a, Pool: d.name.Pool, Path: d.name.Path, At: now},
+				&events.AcquireAcknowledged{Assignment: a, At: now})
 		}
-		a := events.Assignment{
-			Operation: nobody + "-" + string(d.id), Directory: d.id, Node: d.node, Incarnation: nobody, Role: d.mapped, Epoch: d.epoch,
-		}
-		said = append(said,
-			&events.AcquireRequested{Assignment: a, Pool: d.name.Pool, Path: d.name.Path, At: now},
-			&events.AcquireAcknowledged{Assignment: a, At: now})
 	}
 	return l.refill(said...)
 }
@@ -44,16 +47,18 @@ func refillNotifications(l left, directories map[events.DirectoryID]*directory, 
 // refillPositions restores the fences, and has the journals wait for the clients whose word is
 // lost, from their beginning on. begin returns where a directory's journal begins.
 func refillPositions(l left, directories map[events.DirectoryID]*directory, peers map[string]string, begin func(*directory) (events.Mark, error), now events.Instant) (refilled, error) {
-	fences := map[events.DirectoryID]uint64{}
+	fences := map[events.SeatID]uint64{}
 	l.facts(func(fact events.Fact) {
 		if f, ok := fact.(*events.PositionsFenced); ok {
-			fences[f.Directory] = f.Epoch
+			fences[f.Seat()] = f.Epoch
 		}
 	})
 	var said []events.Fact
 	for _, d := range staying(directories) {
-		if d.fenced > fences[d.id] {
-			said = append(said, &events.PositionsFenced{Directory: d.id, Epoch: d.fenced, At: now})
+		for _, s := range d.seats() {
+			if s.fenced > fences[s.id] {
+				said = append(said, &events.PositionsFenced{Directory: d.id, Node: s.id.Node, Epoch: s.fenced, At: now})
+			}
 		}
 	}
 	for _, subject := range l.lost {

@@ -143,3 +143,37 @@ func TestWhatMustNotBeForgotten(t *testing.T) {
 		t.Errorf("%+v", said)
 	}
 }
+
+// What is known of a copy's seat says nothing of the owner's, nor the other way round.
+func TestEachSeatIsRestored(t *testing.T) {
+	t.Parallel()
+	directories := leftWith(t, events.StreamDirectories, 1,
+		&events.DirectoryCreated{Directory: "d", Pool: "vms", Path: "/a"},
+		&events.DirectoryMapped{Directory: "d", Pool: "vms", Node: "n1", Role: events.Master, Epoch: 1},
+		&events.CopyFenced{Directory: "d", Pool: "vms", Node: "n2", Epoch: 2},
+		&events.CopyMapped{Directory: "d", Pool: "vms", Node: "n2", Role: events.Slave, Epoch: 3},
+		&events.CopyMapped{Directory: "d", Pool: "vms", Node: "n3", Role: events.Slave, Epoch: 4},
+	).directories()
+	known := events.Assignment{Operation: "1", Directory: "d", Node: "n3", Role: events.Slave, Epoch: 4, Copy: true}
+	r, err := refillNotifications(leftWith(t, events.StreamNotifications, 1, nil,
+		&events.AcquireRequested{Assignment: known}, &events.AcquireAcknowledged{Assignment: known}), directories, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var seats []string
+	for _, fact := range say(t, r)[3:] {
+		if f, ok := fact.(*events.AcquireRequested); ok {
+			seats = append(seats, f.Seat().Token())
+		}
+	}
+	if got := strings.Join(seats, " "); got != "d d@n2" {
+		t.Errorf("said again of %q", got)
+	}
+	if r, err = refillPositions(leftWith(t, events.StreamPositions, 5, nil), directories, nil, nil, 1); err != nil {
+		t.Fatal(err)
+	}
+	said := say(t, r)
+	if fence, ok := said[0].(*events.PositionsFenced); len(said) != 1 || !ok || fence.Node != "n2" || fence.Epoch != 2 {
+		t.Errorf("%+v", said)
+	}
+}

@@ -133,7 +133,7 @@ func (s *survey) hearStreams() {
 				held(f.Assignment)
 				named(f.Directory, f.Pool, f.Path)
 			case *events.AcquireAcknowledged:
-				if held(f.Assignment); f.Code == "" {
+				if held(f.Assignment); f.Code == "" && !f.Copy {
 					s.witness(f.Directory).node = f.Node
 				}
 			case *events.PositionsFenced:
@@ -147,7 +147,10 @@ func (s *survey) hearStreams() {
 	}
 	for id, d := range s.directories() {
 		w := s.witness(id)
-		w.name, w.epoch, w.node = d.name, max(w.epoch, d.epoch, d.fenced), cmp.Or(d.node, w.node)
+		w.name, w.node = d.name, cmp.Or(d.owner.node, w.node)
+		for _, seat := range d.seats() {
+			w.epoch = max(w.epoch, seat.epoch, seat.fenced)
+		}
 	}
 }
 

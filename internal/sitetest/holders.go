@@ -22,7 +22,7 @@ type Stored struct {
 	Fact     events.Fact
 }
 
-// DemandOneHolder reads a site's control streams and fails the test where a directory could
+// DemandOneHolder reads a site's control streams and fails the test where a seat could
 // have been held by two at a time; see [HolderFaults]. It is called at the end of each test
 // that moves a directory.
 func DemandOneHolder(t testing.TB, nc *nats.Conn) {
@@ -82,15 +82,16 @@ func readStored(ctx context.Context, nc *nats.Conn, streams ...string) ([]Stored
 //
 //   - An incarnation that was removed, or that another one took the place of, is never added
 //     again.
-//   - From the request to acquire a directory to a refusal, to a release that is quiesced, or
-//     to the fence of its epoch, nobody else is asked to acquire it.
+//   - From the request to acquire a seat to a refusal, to a release that is quiesced, or
+//     to the fence of its epoch, nobody else is asked to acquire it, and its node is asked to
+//     acquire no other seat of the directory.
 //   - Only who is gone is fenced; the fence stands in POSITIONS before DIRECTORIES says so;
 //     epochs of mappings grow, beyond each fence.
 //   - A commit position was said under an assignment that was asked for, and none stands
-//     behind a fence of its epoch.
+//     behind a fence of its seat and epoch.
 func HolderFaults(facts []Stored) []string {
 	c := holderCheck{
-		alive: map[seat]string{}, gone: map[seat]bool{}, directories: map[events.DirectoryID]*heldDirectory{},
+		alive: map[occupant]string{}, gone: map[occupant]bool{}, directories: map[events.DirectoryID]*heldDirectory{},
 	}
 	for _, f := range facts {
 		c.fold(f)
@@ -99,12 +100,12 @@ func HolderFaults(facts []Stored) []string {
 	return c.faults
 }
 
-// seat is one incarnation of a service of a node; without an incarnation the service itself.
-type seat struct{ node, service, incarnation string }
+// occupant is one incarnation of a service of a node; without an incarnation the service itself.
+type occupant struct{ node, service, incarnation string }
 
-func (s seat) vague() seat { return seat{s.node, s.service, ""} }
+func (o occupant) vague() occupant { return occupant{o.node, o.service, ""} }
 
-func seatOf(a events.Assignment) seat { return seat{a.Node, events.ServiceOf(a.Role), a.Incarnation} }
+func occupantOf(a events.Assignment) occupant { return occupant{a.Node, a.Service(), a.Incarnation} }
 
 // tenure is one incarnation in one epoch of a directory.
 type tenure struct {
@@ -112,13 +113,21 @@ type tenure struct {
 	epoch       uint64
 }
 
+// held is an occupant in a seat.
+type held struct {
+	occupant
+	seat events.SeatID
+}
+
+func heldBy(a events.Assignment) held { return held{occupantOf(a), a.Seat()} }
+
 type heldDirectory struct {
-	holds   map[seat]events.Assignment
+	holds   map[held]events.Assignment
 	pending map[string]events.Assignment // by operation
-	asked   map[tenure]bool
-	mapped  uint64 // the newest epoch
-	fenced  uint64 // the greatest epoch that DIRECTORIES calls fenced
-	fence   Stored // in POSITIONS
+	asked   map[tenure]events.SeatID
+	mapped  uint64                   // the newest epoch
+	fenced  map[events.SeatID]uint64 // the greatest epoch that DIRECTORIES calls fenced
+	fences  map[events.SeatID]Stored // in POSITIONS
 	said    []word
 }
 
@@ -129,8 +138,8 @@ type word struct {
 }
 
 type holderCheck struct {
-	alive       map[seat]string
-	gone        map[seat]bool
+	alive       map[occupant]string
+	gone        map[occupant]bool
 	directories map[events.DirectoryID]*heldDirectory
 	faults      []string
 }
@@ -142,7 +151,8 @@ func (c *holderCheck) fault(s Stored, format string, args ...any) {
 func (c *holderCheck) directory(id events.DirectoryID) *heldDirectory {
 	if c.directories[id] == nil {
 		c.directories[id] = &heldDirectory{
-			holds: map[seat]events.Assignment{}, pending: map[string]events.Assignment{}, asked: map[tenure]bool{},
+			holds: map[held]events.Assignment{}, pending: map[string]events.Assignment{}, asked: map[tenure]events.SeatID{},
+			fenced: map[events.SeatID]uint64{}, fences: map[events.SeatID]Stored{},
 		}
 	}
 	return c.directories[id]
@@ -151,33 +161,33 @@ func (c *holderCheck) directory(id events.DirectoryID) *heldDirectory {
 func (c *holderCheck) fold(s Stored) {
 	switch f := s.Fact.(type) {
 	case *events.InstanceAdded:
-		c.added(s, seat{f.Node, f.Service, f.Incarnation})
+		c.added(s, occupant{f.Node, f.Service, f.Incarnation})
 	case *events.InstanceRemoved:
-		c.gone[seat{f.Node, f.Service, f.Incarnation}] = true
+		c.gone[occupant{f.Node, f.Service, f.Incarnation}] = true
 	case *events.DirectoryMapped:
-		d := c.directory(f.Directory)
-		if f.Epoch <= max(d.mapped, d.fenced) {
-			c.fault(s, "epoch %d of %s follows %d, and %d is fenced", f.Epoch, f.Directory, d.mapped, d.fenced)
-		}
-		d.mapped = max(d.mapped, f.Epoch)
+		c.mapped(s, events.SeatID{Directory: f.Directory}, f.Epoch)
+	case *events.CopyMapped:
+		c.mapped(s, events.SeatID{Directory: f.Directory, Node: f.Node}, f.Epoch)
 	case *events.DirectoryFenced:
-		c.fenced(s, f)
+		c.fenced(s, events.SeatID{Directory: f.Directory}, f)
+	case *events.CopyFenced:
+		c.fenced(s, events.SeatID{Directory: f.Directory, Node: f.Node}, (*events.DirectoryFenced)(f))
 	case *events.AcquireRequested:
 		c.asked(s, f.Assignment)
 	case *events.ReleaseRequested:
 		d := c.directory(f.Directory)
 		d.pending[f.Operation] = f.Assignment
-		d.asked[tenure{f.Incarnation, f.Epoch}] = true
+		d.asked[tenure{f.Incarnation, f.Epoch}] = f.Seat()
 	case *events.AcquireAcknowledged:
 		if d := c.directory(f.Directory); d.answered(f.Assignment) && f.Code != "" && f.Code != "fenced" {
-			delete(d.holds, seatOf(f.Assignment))
+			delete(d.holds, heldBy(f.Assignment))
 		}
 	case *events.ReleaseAcknowledged:
 		if d := c.directory(f.Directory); d.answered(f.Assignment) && (f.Code == "" && f.Quiesced || f.Code == "not_found") {
-			delete(d.holds, seatOf(f.Assignment))
+			delete(d.holds, heldBy(f.Assignment))
 		}
 	case *events.PositionsFenced:
-		c.directory(f.Directory).fence = s
+		c.directory(f.Directory).fences[f.Seat()] = s
 	case *events.PositionCommitted:
 		if f.Incarnation != "" {
 			d := c.directory(f.Directory)
@@ -186,28 +196,36 @@ func (c *holderCheck) fold(s Stored) {
 	}
 }
 
-func (c *holderCheck) added(s Stored, who seat) {
+func (c *holderCheck) added(s Stored, who occupant) {
 	if c.gone[who] {
 		c.fault(s, "%v comes back", who)
 	}
 	if before := c.alive[who.vague()]; before != "" && before != who.incarnation {
-		c.gone[seat{who.node, who.service, before}] = true
+		c.gone[occupant{who.node, who.service, before}] = true
 	}
 	c.alive[who.vague()] = who.incarnation
 }
 
-func (c *holderCheck) fenced(s Stored, f *events.DirectoryFenced) {
+func (c *holderCheck) mapped(s Stored, seat events.SeatID, epoch uint64) {
+	d := c.directory(seat.Directory)
+	if epoch <= max(d.mapped, d.fenced[seat]) {
+		c.fault(s, "epoch %d of %s follows %d, and %d is fenced", epoch, seat.Token(), d.mapped, d.fenced[seat])
+	}
+	d.mapped = max(d.mapped, epoch)
+}
+
+func (c *holderCheck) fenced(s Stored, seat events.SeatID, f *events.DirectoryFenced) {
 	d := c.directory(f.Directory)
-	if !c.gone[seat{f.Node, f.Service, f.Incarnation}] {
+	if !c.gone[occupant{f.Node, f.Service, f.Incarnation}] {
 		c.fault(s, "%+v is fenced while it lives", f)
 	}
-	fence, ok := d.fence.Fact.(*events.PositionsFenced)
+	fence, ok := d.fences[seat].Fact.(*events.PositionsFenced)
 	// The stream keeps the newest fence only: one of a later epoch may have taken the place.
-	if d.fenced = max(d.fenced, f.Epoch); ok && fence.Epoch < f.Epoch {
+	if d.fenced[seat] = max(d.fenced[seat], f.Epoch); ok && fence.Epoch < f.Epoch {
 		c.fault(s, "epoch %d is called fenced, and %d is", f.Epoch, fence.Epoch)
 	}
 	for who, a := range d.holds {
-		if a.Epoch <= f.Epoch {
+		if who.seat == seat && a.Epoch <= f.Epoch {
 			delete(d.holds, who)
 		}
 	}
@@ -216,15 +234,15 @@ func (c *holderCheck) fenced(s Stored, f *events.DirectoryFenced) {
 func (c *holderCheck) asked(s Stored, a events.Assignment) {
 	d := c.directory(a.Directory)
 	for who, other := range d.holds {
-		if who != seatOf(a) {
+		if who != heldBy(a) && (who.seat == a.Seat() || who.node == a.Node) {
 			c.fault(s, "%+v is asked while this one may hold it: %+v", a, other)
 		}
 	}
-	if d.fenced > 0 && a.Epoch <= d.fenced {
-		c.fault(s, "epoch %d is asked for, and %d is fenced", a.Epoch, d.fenced)
+	if fenced := d.fenced[a.Seat()]; fenced > 0 && a.Epoch <= fenced {
+		c.fault(s, "epoch %d is asked for, and %d is fenced", a.Epoch, fenced)
 	}
-	d.holds[seatOf(a)], d.pending[a.Operation] = a, a
-	d.asked[tenure{a.Incarnation, a.Epoch}] = true
+	d.holds[heldBy(a)], d.pending[a.Operation] = a, a
+	d.asked[tenure{a.Incarnation, a.Epoch}] = a.Seat()
 }
 
 // answered reports whether an acknowledgement is the first for its request.
@@ -240,16 +258,18 @@ func (d *heldDirectory) answered(a events.Assignment) bool {
 func (c *holderCheck) checkPositions() {
 	for _, id := range slices.Sorted(maps.Keys(c.directories)) {
 		d := c.directories[id]
-		fence, _ := d.fence.Fact.(*events.PositionsFenced)
-		if d.fenced > 0 && (fence == nil || fence.Epoch < d.fenced) {
-			c.faults = append(c.faults, fmt.Sprintf("directory %s: epoch %d is called fenced, and POSITIONS has %+v", id, d.fenced, fence))
+		for seat, epoch := range d.fenced {
+			if fence, _ := d.fences[seat].Fact.(*events.PositionsFenced); fence == nil || fence.Epoch < epoch {
+				c.faults = append(c.faults, fmt.Sprintf("directory %s: epoch %d is called fenced, and POSITIONS has %+v", seat.Token(), epoch, fence))
+			}
 		}
 		for _, s := range d.said {
 			f := s.position
-			if !d.asked[tenure{f.Incarnation, f.Epoch}] {
+			seat, asked := d.asked[tenure{f.Incarnation, f.Epoch}]
+			if !asked {
 				c.fault(s.Stored, "%s says it in epoch %d as %s, which was asked for nothing", f.Client, f.Epoch, f.Incarnation)
 			}
-			if fence != nil && s.Sequence > d.fence.Sequence && f.Epoch <= fence.Epoch {
+			if fence, ok := d.fences[seat].Fact.(*events.PositionsFenced); ok && s.Sequence > d.fences[seat].Sequence && f.Epoch <= fence.Epoch {
 				c.fault(s.Stored, "%s says it in epoch %d as %s, behind the fence of epoch %d", f.Client, f.Epoch, f.Incarnation, fence.Epoch)
 			}
 		}

@@ -26,6 +26,11 @@ func TestHolderFaults(t *testing.T) {
 		return &events.PositionCommitted{Directory: "d", Incarnation: incarnation, Epoch: epoch}
 	}
 	first := at("a", "1", "1", 1)
+	copyAt := func(node string, epoch uint64) events.Assignment {
+		a := at(node, "2", "c", epoch)
+		a.Copy = true
+		return a
+	}
 	for _, c := range []struct {
 		name  string
 		fault string // "" is none
@@ -41,6 +46,13 @@ func TestHolderFaults(t *testing.T) {
 		}},
 		{"refused, then given on", "", []events.Fact{
 			acquire(first), &events.AcquireAcknowledged{Assignment: first, Code: "no_space"}, acquire(at("b", "2", "2", 2)),
+		}},
+		{"a copy outlives the owner's fence", "", []events.Fact{
+			acquire(copyAt("b", 1)), acquire(first), down("a", "1"), fence, fenced, said("2", 1),
+		}},
+		{"two seats at a node", "may hold it", []events.Fact{acquire(first), acquire(copyAt("a", 2))}},
+		{"a copy's word behind its fence", "behind the fence", []events.Fact{
+			acquire(copyAt("b", 2)), &events.PositionsFenced{Directory: "d", Node: "b", Epoch: 2}, said("2", 2),
 		}},
 		{"not quiesced", "may hold it", []events.Fact{
 			acquire(first), &events.ReleaseRequested{Assignment: at("a", "1", "2", 2)},

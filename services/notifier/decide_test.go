@@ -229,7 +229,7 @@ func TestWaitingIsTheDifference(t *testing.T) {
 				}
 			}
 			var got []string
-			for _, w := range s.Waiting[d] {
+			for _, w := range s.Waiting[events.SeatID{Directory: d}] {
 				got = append(got, w.Assignment.Operation)
 			}
 			if !reflect.DeepEqual(got, expected) {

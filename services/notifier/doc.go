@@ -61,8 +61,8 @@
 //
 // Invariants:
 //
-//   - Requests of one directory are delivered one at a time, in the order of the log;
-//     those of different directories side by side, so a holder that hangs delays nobody
+//   - Requests of one seat ([events.SeatID]) are delivered one at a time, in the order of the
+//     log; those of different seats side by side, so a holder that hangs delays nobody
 //     else.
 //   - Each request gets exactly one acknowledgement: it is published on the condition
 //     that the log still lacks it. It repeats the request's assignment exactly.

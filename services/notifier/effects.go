@@ -107,32 +107,32 @@ func (s *Service) alive() int {
 	return n
 }
 
-// needCourier returns the directories that have something to deliver and nobody who does.
-func (s *Service) needCourier() []events.DirectoryID {
+// needCourier returns the seats that have something to deliver and nobody who does.
+func (s *Service) needCourier() []events.SeatID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var need []events.DirectoryID
-	for d := range s.fresh {
-		_, busy := s.couriers[d]
-		if _, waits := s.state.Next(d); waits && !busy {
-			s.couriers[d] = courier{}
-			need = append(need, d)
+	var need []events.SeatID
+	for seat := range s.fresh {
+		_, busy := s.couriers[seat]
+		if _, waits := s.state.Next(seat); waits && !busy {
+			s.couriers[seat] = courier{}
+			need = append(need, seat)
 		}
 	}
 	clear(s.fresh)
-	slices.Sort(need)
+	slices.SortFunc(need, compareSeats)
 	return need
 }
 
 // nextFor returns what a courier delivers next. The courier ends with false: under the
 // same lock it is struck off, so that no request falls between two couriers.
-func (s *Service) nextFor(d events.DirectoryID) (Request, bool) {
+func (s *Service) nextFor(seat events.SeatID) (Request, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.metrics.waiting.Set(float64(len(s.state.Waiting)))
-	r, ok := s.state.Next(d)
+	r, ok := s.state.Next(seat)
 	if !ok {
-		delete(s.couriers, d)
+		delete(s.couriers, seat)
 	}
 	return r, ok
 }
@@ -152,7 +152,7 @@ func (s *Service) deliver(ctx context.Context, r Request) events.Fact {
 		if gone {
 			log.Warn("request given up", "reason", "its instance is gone")
 			return refusal(r, fault.New(fault.Fenced, "%s of node %s (incarnation %s) is gone",
-				events.ServiceOf(a.Role), a.Node, a.Incarnation))
+				a.Service(), a.Node, a.Incarnation))
 		}
 		if err == nil {
 			var ack events.Fact
@@ -209,7 +209,7 @@ func (s *Service) request(ctx context.Context, r Request, body []byte) (events.F
 	defer func() { cancel(); <-watched }()
 
 	s.metrics.sent.Inc()
-	subject := events.ControlSubject(r.Assignment.Node, events.ServiceOf(r.Assignment.Role))
+	subject := events.ControlSubject(r.Assignment.Node, r.Assignment.Service())
 	m, err := s.bus.Conn().RequestWithContext(ctx, subject, body)
 	if err != nil {
 		return nil, fmt.Errorf("ask %s: %w", subject, err)

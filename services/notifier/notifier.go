@@ -48,7 +48,7 @@ type Service struct {
 	webhooks *webhook.Service
 	// beat wakes the watch: somebody new was heard, or somebody left.
 	beat chan struct{}
-	// work wakes the dispatch: a directory has something to deliver.
+	// work wakes the dispatch: a seat has something to deliver.
 	work chan struct{}
 	// fold keeps state up to date with INSTANCES and NOTIFICATIONS, and adds to them.
 	fold *bus.Fold
@@ -56,11 +56,11 @@ type Service struct {
 	mu       sync.Mutex // protects what follows; never held during I/O
 	state    *State
 	roster   *Roster
-	fresh    map[events.DirectoryID]bool    // got a request since the last dispatch
-	couriers map[events.DirectoryID]courier // under way
+	fresh    map[events.SeatID]bool    // got a request since the last dispatch
+	couriers map[events.SeatID]courier // under way
 }
 
-// courier marks that one goroutine delivers for a directory.
+// courier marks that one goroutine delivers for a seat.
 type courier struct{}
 
 // New returns a service that does nothing before Run.
@@ -72,8 +72,8 @@ func New(d Deps) *Service {
 		beat:     make(chan struct{}, 1),
 		work:     make(chan struct{}, 1),
 		state:    NewState(),
-		fresh:    map[events.DirectoryID]bool{},
-		couriers: map[events.DirectoryID]courier{},
+		fresh:    map[events.SeatID]bool{},
+		couriers: map[events.SeatID]courier{},
 	}
 	s.fold = bus.NewFold(d.Bus, &s.mu, bus.FoldConfig{Log: s.log, OnUnreadable: s.metrics.unreadable.Inc})
 	s.webhooks = webhook.New(webhook.Deps{Bus: d.Bus, Site: d.Node.Site, Log: s.log, Metrics: d.Metrics, Config: d.Webhooks})
@@ -91,7 +91,7 @@ func (s *Service) Ready() <-chan struct{} { return s.ready }
 
 // Run runs the service until ctx ends, which is no error.
 //
-//	INSTANCES ─────► follow ─┐                          ┌─► courier (one per directory)
+//	INSTANCES ─────► follow ─┐                          ┌─► courier (one per seat)
 //	                         ├─► State ─► dispatch ─────┤        │ request ▲ answer
 //	NOTIFICATIONS ─► follow ─┘     │                    └─► …    ▼         │
 //	                               ▼                           node's agent
@@ -121,7 +121,7 @@ func (s *Service) Run(ctx context.Context) error {
 func (s *Service) evolve(seq uint64, fact events.Fact) {
 	s.state.Evolve(seq, fact)
 	if asked, _ := askedOf(fact); asked != (events.Assignment{}) {
-		s.fresh[asked.Directory] = true
+		s.fresh[asked.Seat()] = true
 		select {
 		case s.work <- struct{}{}:
 		default: // it is awake
@@ -171,14 +171,14 @@ func (s *Service) watch(ctx context.Context) error {
 	}
 }
 
-// dispatch starts a courier for each directory that needs one, and waits for all of them
+// dispatch starts a courier for each seat that needs one, and waits for all of them
 // at the end.
 func (s *Service) dispatch(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
 	for {
-		for _, d := range s.needCourier() {
-			running.Go(func() { s.courier(ctx, d) })
+		for _, seat := range s.needCourier() {
+			running.Go(func() { s.courier(ctx, seat) })
 		}
 		select {
 		case <-s.work:
@@ -188,10 +188,10 @@ func (s *Service) dispatch(ctx context.Context) error {
 	}
 }
 
-// courier delivers what waits for a directory, oldest first, until nothing does.
-func (s *Service) courier(ctx context.Context, d events.DirectoryID) {
+// courier delivers what waits for a seat, oldest first, until nothing does.
+func (s *Service) courier(ctx context.Context, seat events.SeatID) {
 	for {
-		r, ok := s.nextFor(d)
+		r, ok := s.nextFor(seat)
 		if !ok || ctx.Err() != nil {
 			return
 		}

@@ -12,7 +12,7 @@ import (
 // Report is a snapshot of the service.
 type Report struct {
 	Instances []api.Instance      `json:"instances"` // those alive, by node and service
-	Waiting   []events.Assignment `json:"waiting"`   // not acknowledged, by directory, oldest first
+	Waiting   []events.Assignment `json:"waiting"`   // not acknowledged, by seat, oldest first
 }
 
 // Report returns what the service knows now.
@@ -33,6 +33,10 @@ func (s *Service) Report() Report {
 			r.Waiting = append(r.Waiting, w.Assignment)
 		}
 	}
-	slices.SortStableFunc(r.Waiting, func(a, b events.Assignment) int { return strings.Compare(string(a.Directory), string(b.Directory)) })
+	slices.SortStableFunc(r.Waiting, func(a, b events.Assignment) int { return compareSeats(a.Seat(), b.Seat()) })
 	return r
+}
+
+func compareSeats(a, b events.SeatID) int {
+	return cmp.Or(cmp.Compare(a.Directory, b.Directory), cmp.Compare(a.Node, b.Node))
 }

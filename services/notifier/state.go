@@ -38,14 +38,14 @@ type Request struct {
 // depends on the other, so it does not matter how the two streams interleave.
 type State struct {
 	Instances map[Key]Instance
-	// Waiting holds, for each directory, what is not acknowledged, in the order of the
-	// log. A directory without any is not in it.
-	Waiting map[events.DirectoryID][]Request
+	// Waiting holds, for each seat, what is not acknowledged, in the order of the
+	// log. A seat without any is not in it.
+	Waiting map[events.SeatID][]Request
 }
 
 // NewState returns the state of empty streams.
 func NewState() *State {
-	return &State{Instances: map[Key]Instance{}, Waiting: map[events.DirectoryID][]Request{}}
+	return &State{Instances: map[Key]Instance{}, Waiting: map[events.SeatID][]Request{}}
 }
 
 // Evolve adds one fact. Facts that make no sense change nothing.
@@ -101,34 +101,34 @@ func (i *Instance) retire(incarnation string) {
 func (i Instance) gone(incarnation string) bool { return slices.Contains(i.Former, incarnation) }
 
 func (s *State) requested(r Request) {
-	d := r.Assignment.Directory
-	for _, w := range s.Waiting[d] {
+	seat := r.Assignment.Seat()
+	for _, w := range s.Waiting[seat] {
 		if w.Assignment.Operation == r.Assignment.Operation {
 			return
 		}
 	}
-	s.Waiting[d] = append(s.Waiting[d], r)
+	s.Waiting[seat] = append(s.Waiting[seat], r)
 }
 
 func (s *State) acknowledged(a events.Assignment) {
-	waiting := s.Waiting[a.Directory]
+	waiting := s.Waiting[a.Seat()]
 	for i, w := range waiting {
 		if w.Assignment != a {
 			continue
 		}
 		rest := append(append([]Request(nil), waiting[:i]...), waiting[i+1:]...)
 		if len(rest) == 0 {
-			delete(s.Waiting, a.Directory)
+			delete(s.Waiting, a.Seat())
 		} else {
-			s.Waiting[a.Directory] = rest
+			s.Waiting[a.Seat()] = rest
 		}
 		return
 	}
 }
 
-// Next returns the oldest request of a directory that waits.
-func (s *State) Next(d events.DirectoryID) (Request, bool) {
-	if waiting := s.Waiting[d]; len(waiting) > 0 {
+// Next returns the oldest request of a seat that waits.
+func (s *State) Next(seat events.SeatID) (Request, bool) {
+	if waiting := s.Waiting[seat]; len(waiting) > 0 {
 		return waiting[0], true
 	}
 	return Request{}, false
@@ -136,7 +136,7 @@ func (s *State) Next(d events.DirectoryID) (Request, bool) {
 
 // Waits reports whether an operation is still unacknowledged.
 func (s *State) Waits(a events.Assignment) bool {
-	for _, w := range s.Waiting[a.Directory] {
+	for _, w := range s.Waiting[a.Seat()] {
 		if w.Assignment == a {
 			return true
 		}
@@ -146,6 +146,6 @@ func (s *State) Waits(a events.Assignment) bool {
 
 // Alive reports whether the addressed incarnation lives.
 func (s *State) Alive(a events.Assignment) bool {
-	i := s.Instances[Key{a.Node, events.ServiceOf(a.Role)}]
+	i := s.Instances[Key{a.Node, a.Service()}]
 	return i.Alive && i.Incarnation == a.Incarnation
 }

@@ -83,7 +83,8 @@ func (t *Turns) about(id events.DirectoryID, pool string, what events.Lifecycle,
 	return events.LifecycleNoted{Directory: id, Pool: pool, Path: t.names[id].Path, What: what, Detail: detail, At: at}
 }
 
-// acquired is an acquire that a node answered: a refused one is no turn.
+// acquired is an acquire that a node answered: a refused one is no turn. Nor is a copy's, which
+// listeners would take for a move of the directory.
 func (t *Turns) acquired(f *events.AcquireAcknowledged) []events.LifecycleNoted {
 	r, asked := t.requests[f.Operation].(*events.AcquireRequested)
 	if !asked || r.Assignment != f.Assignment {
@@ -91,7 +92,7 @@ func (t *Turns) acquired(f *events.AcquireAcknowledged) []events.LifecycleNoted 
 	}
 	delete(t.requests, f.Operation)
 	t.rejected.accepted(f.Operation)
-	if f.Code != "" {
+	if f.Code != "" || f.Copy {
 		return nil
 	}
 	turn := events.LifecycleNoted{
@@ -117,7 +118,7 @@ func (t *Turns) released(f *events.ReleaseAcknowledged) []events.LifecycleNoted 
 	}
 	delete(t.requests, f.Operation)
 	t.rejected.accepted(f.Operation)
-	if f.Code != "" || r.Discard {
+	if f.Code != "" || f.Copy || r.Discard {
 		return nil
 	}
 	turn := events.LifecycleNoted{

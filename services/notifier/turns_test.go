@@ -57,6 +57,15 @@ func TestRejectionsAreBounded(t *testing.T) {
 	}
 }
 
+func TestCopiesAreNoTurns(t *testing.T) {
+	taken, given := assignment("a", events.Slave), assignment("r", events.Slave)
+	taken.Copy, given.Copy = true, true
+	if got := told(&events.AcquireRequested{Assignment: taken}, &events.AcquireAcknowledged{Assignment: taken},
+		&events.ReleaseRequested{Assignment: given}, &events.ReleaseAcknowledged{Assignment: given, Quiesced: true}); len(got) > 0 {
+		t.Errorf("told %q", got)
+	}
+}
+
 // A requested resync and a promotion each become a lifecycle event. A promotion is reported
 // neither as a resync nor as a closing.
 func TestTurns(t *testing.T) {

@@ -9,38 +9,51 @@ import (
 type Assignments struct {
 	// Tag is the highest that a master has acknowledged with.
 	Tag events.Tag
-	// Holders are those that may hold the directory: they were asked to acquire it, and
-	// neither refused nor let go of it quiesced. One whose incarnation is gone counts
-	// for nothing; it stays here because an incarnation that was only silent returns.
-	Holders map[Seat]Holder
-	Pending map[string]Request // not acknowledged, by operation
+	// Owner is about the owner's seat, and Others about those of copies, by node. What follows is said
+	// by the owner's seat alone, but for Copies.
+	Owner  Occupancy
+	Others map[string]*Occupancy
 	// Owned is set while the site owns the directory: from the first acquire as master
 	// to a release that demoted, or an acquire as slave.
 	Owned bool
 	// Held is set once any acquire succeeded: there is a copy. Copies are the nodes that have
 	// acquired the directory and did not delete their copy since, with the epoch in which they
-	// did so last.
+	// did so last as the owner; see [copyRank].
 	Held   bool
 	Copies map[string]uint64
 	// Removed is set once a release that removes the copy succeeded.
 	Removed bool
-	// Failure is the newest failed operation; nil once one succeeded.
-	Failure *Failure
 	// Kept is the newest refusal to delete an old copy. It says nothing about who holds the
 	// directory, and is no Failure.
 	Kept *Failure
 }
 
-// Seat is one incarnation of a service of a node.
-type Seat struct{ Node, Service, Incarnation string }
+// copyRank stands in Copies for a node that never was the owner. Its copy may be in its first sync, so
+// it must not count as newer than any that an owner left.
+const copyRank = 1
 
-// Holder is who may hold a directory.
+// Occupancy is what NOTIFICATIONS says about one seat. The zero value is that of a seat that nobody was
+// asked about.
+type Occupancy struct {
+	// Holders are those that may hold the seat: they were asked to acquire it, and
+	// neither refused nor let go of it quiesced. One whose incarnation is gone counts
+	// for nothing; it stays here because an incarnation that was only silent returns.
+	Holders map[Occupant]Holder
+	Pending map[string]Request // not acknowledged, by operation
+	// Failure is the newest failed operation; nil once one succeeded.
+	Failure *Failure
+}
+
+// Occupant is one incarnation of a service of a node.
+type Occupant struct{ Node, Service, Incarnation string }
+
+// Holder is who may hold a seat.
 type Holder struct {
 	Assignment events.Assignment
 	// Acquired is set when it said that it holds the directory; Doubtful when it was
 	// asked to let go since, whatever came of that.
 	Acquired, Doubtful bool
-	// Replaced is set when another was asked to acquire the directory since: what it
+	// Replaced is set when another was asked to acquire the seat since: what it
 	// said before says nothing about what it holds now.
 	Replaced bool
 	// Resync is the number of the resync that it was asked for as it was asked to acquire.
@@ -65,29 +78,40 @@ type Failure struct {
 	Count   int // failures in a row of the same request to the same instance
 }
 
-func newAssignments() *Assignments {
-	return &Assignments{Holders: map[Seat]Holder{}, Pending: map[string]Request{}, Copies: map[string]uint64{}}
+func occupantOf(a events.Assignment) Occupant { return Occupant{a.Node, a.Service(), a.Incarnation} }
+
+// occupancy returns that of the seat which an assignment is for.
+func (a *Assignments) occupancy(of events.Assignment) *Occupancy {
+	if !of.Copy {
+		return &a.Owner
+	}
+	if a.Others == nil {
+		a.Others = map[string]*Occupancy{}
+	}
+	if a.Others[of.Node] == nil {
+		a.Others[of.Node] = &Occupancy{}
+	}
+	return a.Others[of.Node]
 }
 
-func seatOf(a events.Assignment) Seat {
-	return Seat{a.Node, events.ServiceOf(a.Role), a.Incarnation}
-}
-
-func (a *Assignments) requested(r Request) {
-	a.Pending[r.Assignment.Operation] = r
-	seat := seatOf(r.Assignment)
-	h, known := a.Holders[seat]
+func (o *Occupancy) requested(r Request) {
+	if o.Pending == nil {
+		o.Pending, o.Holders = map[string]Request{}, map[Occupant]Holder{}
+	}
+	o.Pending[r.Assignment.Operation] = r
+	who := occupantOf(r.Assignment)
+	h, known := o.Holders[who]
 	switch {
 	case !r.Release:
-		for other, h := range a.Holders {
+		for other, h := range o.Holders {
 			h.Replaced = true
-			a.Holders[other] = h
+			o.Holders[other] = h
 		}
-		a.Holders[seat] = Holder{Assignment: r.Assignment, Resync: r.Resync}
-		a.forgetOldest(seat)
+		o.Holders[who] = Holder{Assignment: r.Assignment, Resync: r.Resync}
+		o.forgetOldest(who)
 	case known && !r.Discard:
 		h.Doubtful = true
-		a.Holders[seat] = h
+		o.Holders[who] = h
 	}
 }
 
@@ -96,70 +120,72 @@ const incarnationsMax = 16
 
 // forgetOldest forgets the oldest incarnation of a service of a node where there are too many:
 // each start leaves one. Whoever is fenced for a later one is fenced for it too.
-func (a *Assignments) forgetOldest(of Seat) {
+func (o *Occupancy) forgetOldest(of Occupant) {
 	count, oldest := 0, of
-	for seat, h := range a.Holders {
-		if seat.Node != of.Node || seat.Service != of.Service {
+	for who, h := range o.Holders {
+		if who.Node != of.Node || who.Service != of.Service {
 			continue
 		}
 		count++
-		if o := a.Holders[oldest]; h.before(o) {
-			oldest = seat
+		if h.before(o.Holders[oldest]) {
+			oldest = who
 		}
 	}
 	if count > incarnationsMax && oldest != of {
-		delete(a.Holders, oldest)
+		delete(o.Holders, oldest)
 	}
 }
 
 // take returns the request that an acknowledgement answers. One that does not repeat an
 // open request exactly changes nothing.
-func (a *Assignments) take(ack events.Assignment, release bool) (Request, bool) {
-	r, ok := a.Pending[ack.Operation]
+func (a *Assignments) take(ack events.Assignment, release bool, mark events.Mark) (Request, bool) {
+	o := a.occupancy(ack)
+	r, ok := o.Pending[ack.Operation]
 	if !ok || r.Assignment != ack || r.Release != release {
 		return Request{}, false
 	}
-	delete(a.Pending, ack.Operation)
+	delete(o.Pending, ack.Operation)
+	if ack.Role == events.Master && !ack.Copy {
+		a.Tag = max(a.Tag, mark.Position.Tag())
+	}
 	return r, true
 }
 
 func (a *Assignments) acquired(f *events.AcquireAcknowledged) {
-	r, ok := a.take(f.Assignment, false)
-	if ok && f.Role == events.Master {
-		a.Tag = max(a.Tag, f.Mark.Position.Tag())
-	}
+	r, ok := a.take(f.Assignment, false, f.Mark)
 	if !ok {
 		return
 	}
-	seat := seatOf(f.Assignment)
-	current := a.Holders[seat].Assignment == f.Assignment
+	o, who := a.occupancy(f.Assignment), occupantOf(f.Assignment)
+	current := o.Holders[who].Assignment == f.Assignment
 	if f.Code != "" {
-		a.fail(r, fault.Code(f.Code), f.Message, f.At)
+		o.fail(r, fault.Code(f.Code), f.Message, f.At)
 		// Fenced is what the notifier answers in the place of an instance that is gone:
 		// it may have acquired the directory, and may yet come back.
 		if current && f.Code != string(fault.Fenced) {
-			delete(a.Holders, seat)
+			delete(o.Holders, who)
 		}
 		return
 	}
-	a.Failure = nil
+	o.Failure = nil
+	if current {
+		o.Holders[who] = Holder{Assignment: f.Assignment, Acquired: true, Resync: r.Resync}
+	}
+	if f.Copy {
+		a.Copies[f.Node] = max(a.Copies[f.Node], copyRank)
+		return
+	}
 	a.Held, a.Removed = true, false
 	a.Copies[f.Node] = f.Epoch
 	a.Owned = f.Role == events.Master
-	if current {
-		a.Holders[seat] = Holder{Assignment: f.Assignment, Acquired: true, Resync: r.Resync}
-	}
 }
 
 func (a *Assignments) released(f *events.ReleaseAcknowledged) {
-	r, ok := a.take(f.Assignment, true)
-	if ok && f.Role == events.Master {
-		a.Tag = max(a.Tag, f.Mark.Position.Tag())
-	}
+	r, ok := a.take(f.Assignment, true, f.Mark)
 	if !ok {
 		return
 	}
-	code, message := fault.Code(f.Code), f.Message
+	o, code, message := a.occupancy(f.Assignment), fault.Code(f.Code), f.Message
 	switch {
 	case r.Discard && code == "":
 		delete(a.Copies, f.Node)
@@ -169,18 +195,18 @@ func (a *Assignments) released(f *events.ReleaseAcknowledged) {
 		return
 	case code == fault.NotFound:
 		// Nothing was held. That is no demotion: it is tried again after an acquire.
-		delete(a.Holders, seatOf(f.Assignment))
+		delete(o.Holders, occupantOf(f.Assignment))
 		a.removed(r)
 		return
 	case code == "" && !f.Quiesced:
 		code, message = fault.Timeout, "the directory was let go, but is still in motion"
 	}
 	if code != "" {
-		a.fail(r, code, message, f.At)
+		o.fail(r, code, message, f.At)
 		return
 	}
-	delete(a.Holders, seatOf(f.Assignment))
-	a.Failure = nil
+	delete(o.Holders, occupantOf(f.Assignment))
+	o.Failure = nil
 	a.Owned = a.Owned && !r.Demote
 	a.removed(r)
 }
@@ -193,12 +219,12 @@ func (a *Assignments) removed(r Request) {
 	}
 }
 
-func (a *Assignments) fail(r Request, code fault.Code, message string, at events.Instant) {
+func (o *Occupancy) fail(r Request, code fault.Code, message string, at events.Instant) {
 	count := 1
-	if a.Failure != nil && sameTask(a.Failure.Request, r) {
-		count += a.Failure.Count
+	if o.Failure != nil && sameTask(o.Failure.Request, r) {
+		count += o.Failure.Count
 	}
-	a.Failure = &Failure{r, code, message, at, count}
+	o.Failure = &Failure{r, code, message, at, count}
 }
 
 // sameTask reports whether two requests ask the same of the same instance.

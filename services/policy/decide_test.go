@@ -25,6 +25,9 @@ func TestTableIsDocumented(t *testing.T) {
 	for _, r := range table() {
 		want = append(want, string(r.status)+": "+r.name)
 	}
+	for _, r := range copyTable() {
+		want = append(want, string(r.status)+": "+r.name)
+	}
 	if !reflect.DeepEqual(rows, want) {
 		t.Errorf("doc.go has\n%s\nthe code\n%s", strings.Join(rows, "\n"), strings.Join(want, "\n"))
 	}

@@ -92,34 +92,34 @@ func (s *State) PeerList(pool string) ([]api.Peer, error) {
 // describe reports a directory that is known.
 func (s *State) describe(id events.DirectoryID, now events.Instant) api.Directory {
 	v := newView(s, id, now, "")
-	decision := Decide(s, id, now, "")
+	decision := v.decide()
 	out := api.Directory{
 		ID: id, Pool: v.d.Name.Pool, Path: v.d.Name.Path, Name: v.d.Name.String(),
-		Role: v.d.Intent.Role, Epoch: v.d.Mapping.Epoch, State: v.shownState(decision), MappedTo: v.d.Mapping.Node,
+		Role: v.d.Intent.Role, Epoch: v.d.Mapping.Owner.Epoch, State: v.shownState(decision), MappedTo: v.d.Mapping.Owner.Node,
 		Following: api.Following{
 			Delay: v.d.Settings.Delay.Seconds(), TargetRPO: v.d.Settings.TargetRPO.Seconds(), Limit: v.d.Settings.SyncRate,
 			Paused: v.d.Settings.Paused, AutoResync: v.d.Settings.AutoResync, KeepRemoved: v.d.Settings.KeepRemoved.Seconds(),
 		},
 	}
-	if v.d.Mapping.Epoch > 0 {
-		out.Role, out.OldCopies = v.d.Mapping.Role, v.oldCopies()
+	if v.d.Mapping.Owner.Epoch > 0 {
+		out.Role, out.OldCopies = v.d.Mapping.Owner.Role, v.oldCopies()
 	}
 	switch out.State {
 	case "stalled":
 		out.Reason = v.whyStalled()
 	case "mapping":
 	default:
-		out.InstanceID, out.LastShuffled = v.instance(), api.UnixTime(float64(v.d.Mapping.At)/float64(time.Second))
+		out.InstanceID, out.LastShuffled = v.owner.instance(), api.UnixTime(float64(v.d.Mapping.Owner.At)/float64(time.Second))
 	}
 	// Other sites promote on this answer. Proposal, intent and mapping are facts of one stream, so
 	// they leave no gap between them, whatever is known of acknowledgements.
 	out.Promoting = v.proposes() || v.d.Intent.Role == events.Master && (v.changesRole() || v.promotes())
-	if v.holderAcquired() || decision.Status == Fencing {
-		out.Node = v.d.Mapping.Node
+	if v.owner.holderAcquired() || decision.Status == Fencing {
+		out.Node = v.d.Mapping.Owner.Node
 	}
-	if f := v.a.Failure; f != nil && (decision.Status != Associated || v.failure() != nil) {
+	if f := v.a.Owner.Failure; f != nil && (decision.Status != Associated || v.owner.failure() != nil) {
 		out.Error = f.Message
-		if node := v.newestAtDead(); node != "" {
+		if node := v.copies.newestAtDead(); node != "" {
 			// The node that failed knows of no other copy here: a replica that it advises to go on with may have less.
 			why, _, _ := strings.Cut(f.Message, "; or `")
 			out.Error = why + "; the newest copy is at node " + node + ", which does not run its journal service: start it"
@@ -130,15 +130,15 @@ func (s *State) describe(id events.DirectoryID, now events.Instant) api.Director
 
 // newestAtDead is the node with the newest copy of a master that is mapped to another one, if it does
 // not run: what fails is an older copy then, or none, and nothing need be given up.
-func (v *view) newestAtDead() string {
-	newest := v.d.Mapping.Node
+func (v *copyView) newestAtDead() string {
+	newest := v.d.Mapping.Owner.Node
 	for node, epoch := range v.a.Copies {
 		if epoch > v.a.Copies[newest] {
 			newest = node
 		}
 	}
 	_, lives := v.s.Instances[Key{newest, events.ServiceJournal}]
-	if v.d.Mapping.Role != events.Master || newest == v.d.Mapping.Node || lives {
+	if v.d.Mapping.Owner.Role != events.Master || newest == v.d.Mapping.Owner.Node || lives {
 		return ""
 	}
 	return newest
@@ -147,16 +147,16 @@ func (v *view) newestAtDead() string {
 // shownState tells a directory that goes on where it was, after its node started again,
 // from one that goes to a node for the first time.
 func (v *view) shownState(d Decision) string {
-	if state := apiState(d); state != "mapping" || !v.targetLives() || !v.wasHeld() {
+	if state := apiState(d); state != "mapping" || !v.owner.targetLives() || !v.owner.wasHeld() {
 		return state
 	}
 	return "resolving"
 }
 
 // wasHeld reports whether the node had the directory before, as whichever incarnation.
-func (v *view) wasHeld() bool {
-	for seat, h := range v.a.Holders {
-		if h.Acquired && (Key{seat.Node, seat.Service}) == v.d.Mapping.key() {
+func (v *seatView) wasHeld() bool {
+	for o, h := range v.occupancy.Holders {
+		if h.Acquired && (Key{o.Node, o.Service}) == v.key() {
 			return true
 		}
 	}
@@ -165,17 +165,17 @@ func (v *view) wasHeld() bool {
 
 // instance is the incarnation that the directory is mapped to, or, if its node is gone, the
 // one that was asked for it last.
-func (v *view) instance() string {
-	if seat, lives := v.target(); lives {
-		return seat.Incarnation
+func (v *seatView) instance() string {
+	if target, lives := v.target(); lives {
+		return target.Incarnation
 	}
-	for _, r := range v.a.Pending {
-		if r.Assignment.Epoch == v.d.Mapping.Epoch {
+	for _, r := range v.occupancy.Pending {
+		if r.Assignment.Epoch == v.Epoch {
 			return r.Assignment.Incarnation
 		}
 	}
-	for _, h := range v.a.Holders {
-		if h.Assignment.Epoch == v.d.Mapping.Epoch {
+	for _, h := range v.occupancy.Holders {
+		if h.Assignment.Epoch == v.Epoch {
 			return h.Assignment.Incarnation
 		}
 	}
@@ -185,10 +185,10 @@ func (v *view) instance() string {
 // whyStalled says what a directory waits for that no live node can hold.
 func (v *view) whyStalled() string {
 	if v.awaitedUntil() > 0 {
-		return "its primary is not heard, and its copy is at node " + v.d.Mapping.Node + ", which is gone: start it"
+		return "its primary is not heard, and its copy is at node " + v.owner.Node + ", which is gone: start it"
 	}
-	if _, lives := v.s.Instances[Key{v.originalNode(), events.ServiceReplayer}]; lives {
-		return "its copy is at node " + v.d.Mapping.Node + ", which is gone, and the only other one has its original: start it, or remove this copy and add it again"
+	if _, lives := v.s.Instances[Key{v.placer.originalNode(), events.ServiceReplayer}]; lives {
+		return "its copy is at node " + v.owner.Node + ", which is gone, and the only other one has its original: start it, or remove this copy and add it again"
 	}
 	role := v.d.Intent.Role
 	if v.mustDemote() {

@@ -12,17 +12,17 @@ import (
 
 // oldCopies describes the copies at nodes that the directory has left, by the nodes' names.
 func (v *view) oldCopies() (all []api.OldCopy) {
-	if len(v.a.Copies) == 1 && v.a.Copies[v.d.Mapping.Node] > 0 {
+	if len(v.a.Copies) == 1 && v.a.Copies[v.owner.Node] > 0 {
 		return nil // as most have it
 	}
 	for _, node := range slices.Sorted(maps.Keys(v.a.Copies)) {
-		if node == v.d.Mapping.Node {
+		if v.d.Mapping.seats(node) {
 			continue
 		}
 		_, lives := v.s.Instances[Key{node, events.ServiceReplayer}]
 		old := api.OldCopy{
 			Node: node, Lives: lives, Bytes: v.s.Told[v.d.ID][node].Bytes,
-			Since: api.UnixTime(float64(v.d.Mapping.At) / float64(time.Second)),
+			Since: api.UnixTime(float64(v.owner.At) / float64(time.Second)),
 		}
 		if err := v.discardable(node); err != nil {
 			old.Needed = err.Error()
@@ -37,18 +37,18 @@ func (v *view) oldCopies() (all []api.OldCopy) {
 func (v *view) discardable(node string) error {
 	name := v.d.Name
 	_, lives := v.s.Instances[Key{node, events.ServiceReplayer}]
-	holds := slices.ContainsFunc(v.liveHolders(func(Seat) bool { return true }), func(h Holder) bool { return h.Assignment.Node == node })
+	holds := v.owner.firstHolder(func(o Occupant) bool { return o.Node == node }) != nil || v.copySeat(node).occupies(node)
 	switch {
-	case v.d.Mapping.Epoch > 0 && node == v.d.Mapping.Node, holds:
+	case v.d.Mapping.seats(node), holds:
 		return fault.New(fault.Busy, "the copy of %s at node %s is the one in use", name, node)
 	case v.a.Copies[node] == 0:
 		return fault.New(fault.NotFound, "no copy of %s is known at node %q", name, node)
-	case v.d.Mapping.Role != events.Slave:
+	case v.owner.Role != events.Slave:
 		return fault.New(fault.Busy, "%s is primary here: its other copies stay", name)
-	case !v.settled():
+	case !v.owner.settled():
 		return fault.New(fault.NotReady, "%s is held by nobody, or on its way: the copy at node %s may be needed", name, node)
-	case v.unfinished(v.d.Mapping.Node):
-		return fault.New(fault.NotReady, "the copy of %s at node %s is not complete yet: the one at node %s may be needed", name, v.d.Mapping.Node, node)
+	case v.copies.unfinished(v.owner.Node):
+		return fault.New(fault.NotReady, "the copy of %s at node %s is not complete yet: the one at node %s may be needed", name, v.owner.Node, node)
 	case !lives:
 		return fault.New(fault.NotReady, "node %s does not run the replayer service: start it", node)
 	}

@@ -74,14 +74,14 @@ func TestDiscardChangesNoAssignment(t *testing.T) {
 		s := left(t)
 		s.fold(&events.DirectoryMeasured{Directory: "d", Node: "b", Complete: true})
 		v := newView(s.state, "d", s.now, "op")
-		f := v.release(Seat{"a", events.ServiceReplayer, "3"}, events.Slave)
+		f := v.owner.release(Occupant{"a", events.ServiceReplayer, "3"}, events.Slave)
 		f.Discard = true
 		s.fold(f)
 		s.step("held")
 		s.acknowledge(f, code)
 		s.step("held")
 		a, d := s.state.Assignments["d"], s.state.describe("d", s.now)
-		if _, kept := a.Copies["a"]; kept != (code != "") || len(a.Pending) != 0 || a.Copies["b"] == 0 || a.Removed || a.Failure != nil {
+		if _, kept := a.Copies["a"]; kept != (code != "") || len(a.Owner.Pending) != 0 || a.Copies["b"] == 0 || a.Removed || a.Owner.Failure != nil {
 			t.Errorf("answered %q: %+v", code, a)
 		}
 		if (a.Kept != nil) != (code != "") || d.Error != "" || d.State != "mapped" || d.Node != "b" || len(d.OldCopies) == 0 != (code == "") {

@@ -1,5 +1,5 @@
-// Package policy owns the map: which directories there are, which node holds each of
-// them, and in which role; the pools that they lie in, and the sites that share a pool.
+// Package policy owns the map: which directories there are, which nodes hold each of
+// them, and in which roles; the pools that they lie in, and the sites that share a pool.
 //
 //	in   tidemark.pool.>       its own facts, and the site's identity
 //	     tidemark.position.*.*.measured  DirectoryMeasured (of the replayers)
@@ -12,6 +12,18 @@
 //	     tidemark.directory.>  DirectoryCreated, DirectoryMapped, PromotionRequested,
 //	                           ResyncRequested, DirectoryConfigured, TreeTracked, …
 //	     tidemark.notify.NODE  AcquireRequested, ReleaseRequested
+//
+// # Seats
+//
+// The unit of the map is the seat: a node, a role and an epoch ([Mapping]). Every directory has the
+// owner's seat, whose holder writes the site's journal, and which policy moves from node to node. A seat
+// for a copy belongs to one node, from CopyMapped to CopyUnmapped or until the owner comes there. Each
+// seat has its own requests, failures, fence and subjects ([events.SeatID]), so one that hangs or dies
+// delays no other. Two things tie them together: a node has one folder for a directory, so it holds one
+// seat at a time; and copies read the site's journal, so they let go before that is removed.
+//
+// No command gives a seat to a copy, and the replayer refuses to hold one. Whoever gives one must know
+// that all nodes of the site understand it: an older version takes a copy's request for the owner's.
 //
 // # The state of a directory
 //
@@ -32,10 +44,10 @@
 // [Intent] together with Removing: it can change at any time, and the step under way is
 // acknowledged before the next one begins.
 //
-// A state is not stored. It follows from the facts by the table below, which is [Decide]'s
-// own (func table), read from the top: the first row that holds decides. "Asked" is a
-// request that a live instance has not acknowledged; a "holder" was asked to acquire, has
-// not let go, and lives; the "target" is the live instance that the mapping names.
+// A state is not stored. It is that of the owner's seat, and follows from the facts by the table
+// below, which is [Decide]'s own (func table), read from the top: the first row that holds decides.
+// "Asked" is a request that a live instance has not acknowledged; a "holder" was asked to acquire,
+// has not let go, and lives; the "target" is the live instance that the seat names.
 //
 //	state           row                        when                                            then
 //	fencing         fence                      a gone instance was asked to acquire            fence, DirectoryFenced
@@ -44,6 +56,7 @@
 //	shuffling       release asked                                                              wait
 //	unassociated    forgotten                  removed, and nobody is left who has it          nothing
 //	disassociating  removal refused            it failed for good: not empty                   RemovalRefused
+//	disassociating  copies let go first        removing, a copy's seat may be held             wait
 //	disassociating  remove from holder         removing, a holder                              ReleaseRequested (remove)
 //	disassociating  remove copy                removing, the mapped node lives                 ReleaseRequested (remove)
 //	disassociating  remove other copy          removing, a node that had it before lives       ReleaseRequested (remove)
@@ -51,6 +64,7 @@
 //	shuffling       superseded holder          a holder not the target, or replaced once       ReleaseRequested
 //	shuffling       change of role refused     it failed for good                              RoleChangeRefused
 //	associating     map again                  its epoch was fenced, the node lives anew       DirectoryMapped
+//	shuffling       await the copy's seat      the target's node may hold it as a copy         wait
 //	shuffling       demote                     owned, wanted as slave, held                    ReleaseRequested (demote)
 //	shuffling       demote unheld              the same, not held, the target lives            ReleaseRequested (demote)
 //	shuffling       place to demote            the same, another node lives                    DirectoryMapped (master)
@@ -67,6 +81,22 @@
 //	associated      held                       the target acknowledged this epoch              nothing
 //	associating     return to the copy         a master failed, a newer copy is elsewhere      DirectoryMapped
 //	associating     move elsewhere             a replica, 8 failures, another node lives       DirectoryMapped
+//	associating     acquire                    otherwise                                       AcquireRequested
+//
+// Where the owner's seat has nothing to publish, the seats of copies are decided, each by this table
+// (func copyTable):
+//
+//	state           row                        when                                            then
+//	fencing         fence                      a gone instance was asked to acquire            fence, CopyFenced
+//	associating     acquire asked                                                              wait
+//	shuffling       release asked                                                              wait
+//	disassociating  let go                     vacated or removing, a holder                   ReleaseRequested
+//	unassociated    vacant                     vacated or removing                             nothing
+//	shuffling       superseded holder          a holder not the target, or replaced once       ReleaseRequested
+//	unassociated    await its node             no target                                       wait
+//	associating     map again                  its epoch was fenced, the node lives anew       CopyMapped
+//	associated      held                       the target acknowledged this epoch              nothing
+//	shuffling       await the owner's seat     its node may hold it as the owner               wait
 //	associating     acquire                    otherwise                                       AcquireRequested
 //
 // A resync is asked for by a number that grows (ResyncRequested). Whoever holds the replica
@@ -131,10 +161,10 @@
 //
 // # Invariants
 //
-//   - A node is asked to acquire a directory only when every other instance that may hold
-//     it has let go of it, quiesced, or its incarnation is gone and its epoch fenced.
-//   - The epoch of a directory grows with each mapping, and every request carries the one
-//     in force. It outlives the directory: one that is created under the same name later
+//   - A node is asked to acquire a seat only when every other instance that may hold it, or
+//     another seat at that node, has let go, quiesced, or its incarnation is gone and its epoch fenced.
+//   - The epoch of a directory grows with each mapping of any seat, and every request carries
+//     that of its seat. It outlives the directory: one that is created under the same name later
 //     goes on from there. An acknowledgement counts only if it repeats an open request exactly.
 //   - A directory that the site owns is mapped as a slave only after a release that
 //     demoted it: the end of the ownership stands in the journal. The site owns it once an
@@ -171,7 +201,8 @@
 // the newest of its subject (package holder, Tenure). So from the first message on, the log
 // itself refuses every word of an assignment up to that epoch, and the holder learns it from
 // the refusal; what stands there of it was stored before. One fence covers all earlier
-// epochs, hence whoever was fenced before.
+// epochs of its seat, hence whoever was fenced before, and no other seat: a copy's fence names its
+// node, stands at DIRECTORY@NODE, and is followed by CopyFenced and CopyMapped.
 //
 // A replica's holder writes nothing else that others rely on: its copy is its own, and what it
 // appends to the site's journal is refused once its successor has appended. A primary's
@@ -276,7 +307,8 @@
 //	asking peers         ask.go treeask.go
 //	the ledger           ledger.go clock.go metrics.go
 //	descriptions         describe.go summary.go
-//	state and decisions  state.go assignments.go names.go settings.go decide.go facts.go fencing.go
-//	                     roles.go copies.go discard.go placement.go spread.go unheard.go
-//	                     peerstate.go poolname.go samesite.go namesake.go tree.go treeoffer.go
+//	state and decisions  state.go mapping.go assignments.go names.go settings.go decide.go view.go
+//	                     seat.go facts.go fencing.go roles.go copies.go discard.go placement.go
+//	                     spread.go unheard.go peerstate.go poolname.go samesite.go namesake.go
+//	                     tree.go treeoffer.go
 package policy

@@ -117,28 +117,30 @@ func (s *steering) step(ctx context.Context, ids []events.DirectoryID) {
 const fencesMax = 16
 
 // fenceAll fences what must be before the next step of each directory, and returns those whose
-// step can be taken, and the epochs up to which they are fenced.
-func (s *steering) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]events.DirectoryID, map[events.DirectoryID]uint64) {
+// step can be taken, and the epochs up to which their seats are fenced.
+func (s *steering) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]events.DirectoryID, map[events.SeatID]uint64) {
 	due := look(s.ledger, func(state *State) []events.DirectoryID {
 		at := now()
 		return slices.DeleteFunc(slices.Clone(ids), func(id events.DirectoryID) bool {
 			v := newView(state, id, at, "")
-			return v == nil || v.unfenced() == nil
+			return v == nil || !v.owner.mustFence() && !slices.ContainsFunc(v.copySeats(), (*seatView).mustFence)
 		})
 	})
 	var mu sync.Mutex // protects fenced and failed
-	fenced, failed := map[events.DirectoryID]uint64{}, map[events.DirectoryID]bool{}
+	fenced, failed := map[events.SeatID]uint64{}, map[events.DirectoryID]bool{}
 	var g errgroup.Group
 	g.SetLimit(fencesMax)
 	for _, id := range due {
 		g.Go(func() error {
-			epoch, err := s.fenceFirst(ctx, id)
+			fence, err := s.fenceFirst(ctx, id)
 			if err != nil && ctx.Err() == nil {
 				s.retry([]events.DirectoryID{id}, err)
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			fenced[id], failed[id] = epoch, err != nil
+			if failed[id] = err != nil; fence != nil {
+				fenced[fence.Seat()] = fence.Epoch
+			}
 			return nil
 		})
 	}
@@ -148,7 +150,7 @@ func (s *steering) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]ev
 
 // plan decides about directories, one after the other, on the newest state. fenced says which
 // fences stand.
-func (s *steering) plan(state *State, ids []events.DirectoryID, fenced map[events.DirectoryID]uint64) ([]bus.Batch, error) {
+func (s *steering) plan(state *State, ids []events.DirectoryID, fenced map[events.SeatID]uint64) ([]bus.Batch, error) {
 	var batches []bus.Batch
 	about := map[string][]events.DirectoryID{} // the directory of each fact, by stream
 	planned, at := state.plan(), now()
@@ -161,7 +163,7 @@ func (s *steering) plan(state *State, ids []events.DirectoryID, fenced map[event
 			return nil, err
 		}
 		d := Decide(planned, id, at, operation)
-		if f, ok := d.Fact.(*events.DirectoryFenced); ok && f.Epoch > fenced[id] {
+		if f := fenceOf(d.Fact); f != nil && f.Epoch > fenced[f.Seat()] {
 			s.stale[id] = true // somebody else is gone since: another step
 			continue
 		}
@@ -217,19 +219,17 @@ func (s *steering) retry(ids []events.DirectoryID, err error) {
 	})
 }
 
-// fenceFirst fences what must be before the directory's next step, and returns the epoch up
-// to which that is done; 0: nothing had to be.
-func (s *steering) fenceFirst(ctx context.Context, id events.DirectoryID) (uint64, error) {
-	decision := look(s.ledger, func(state *State) Decision { return Decide(state, id, now(), "") })
-	f, ok := decision.Fact.(*events.DirectoryFenced)
-	if !ok {
-		return 0, nil
+// fenceFirst fences what must be before the directory's next step, and returns the fence; nil:
+// nothing had to be.
+func (s *steering) fenceFirst(ctx context.Context, id events.DirectoryID) (*events.PositionsFenced, error) {
+	f := fenceOf(look(s.ledger, func(state *State) Decision { return Decide(state, id, now(), "") }).Fact)
+	if f == nil {
+		return nil, nil
 	}
-	needed, err := s.fence(ctx, f)
-	if err != nil || !needed {
-		return 0, err
+	if needed, err := s.fence(ctx, f); !needed {
+		return nil, err
 	}
-	return f.Epoch, nil
+	return f, nil
 }
 
 // fence makes the log refuse what a gone instance still says of a directory, before the fact
@@ -237,7 +237,7 @@ func (s *steering) fenceFirst(ctx context.Context, id events.DirectoryID) (uint6
 //
 // The streams are caught up with first: who let go in order since is not fenced, because the
 // fence would also hit its successor in the same epoch.
-func (s *steering) fence(ctx context.Context, f *events.DirectoryFenced) (needed bool, err error) {
+func (s *steering) fence(ctx context.Context, f *events.PositionsFenced) (needed bool, err error) {
 	if err := s.ledger.fold.CatchUp(ctx, events.StreamInstances, events.StreamNotifications); err != nil {
 		return false, fmt.Errorf("fence epoch %d of %s: %w", f.Epoch, f.Directory, err)
 	}
@@ -255,21 +255,21 @@ func (s *steering) fence(ctx context.Context, f *events.DirectoryFenced) (needed
 	}
 }
 
-func (s *steering) stillUnfenced(f *events.DirectoryFenced) bool {
+func (s *steering) stillUnfenced(f *events.PositionsFenced) bool {
 	return look(s.ledger, func(state *State) bool {
 		v := newView(state, f.Directory, f.At, "")
 		if v == nil {
 			return false
 		}
-		h := v.unfenced()
+		h := v.seat(f.Seat()).unfenced()
 		return h != nil && h.Assignment.Epoch == f.Epoch
 	})
 }
 
 // fenceOnce stores the fence over the newest one, unless that covers it.
 // [bus.ErrOvertaken]: another policy stored one meanwhile.
-func fenceOnce(ctx context.Context, b *bus.Bus, f *events.DirectoryFenced) error {
-	newest, err := b.Last(ctx, events.StreamPositions, events.FenceSubject(f.Directory))
+func fenceOnce(ctx context.Context, b *bus.Bus, f *events.PositionsFenced) error {
+	newest, err := b.Last(ctx, events.StreamPositions, f.Subject())
 	if err != nil && !errors.Is(err, bus.ErrNotFound) {
 		return err
 	}
@@ -280,9 +280,7 @@ func fenceOnce(ctx context.Context, b *bus.Bus, f *events.DirectoryFenced) error
 			}
 		}
 	}
-	_, err = b.PublishOver(ctx, events.StreamPositions, newest.Sequence, &events.PositionsFenced{
-		Directory: f.Directory, Epoch: f.Epoch, At: f.At,
-	})
+	_, err = b.PublishOver(ctx, events.StreamPositions, newest.Sequence, f)
 	return err
 }
 

@@ -2,21 +2,26 @@ package policy
 
 import "tidemark/events"
 
-// unfenced returns who may hold the directory though its incarnation is gone, until the log
+// lacksFence reports whether the log would still take the word of a holder that is gone. A directory that
+// was forgotten is given to nobody.
+func (v *seatView) lacksFence(h Holder) bool {
+	return !v.forgotten && !v.alive(occupantOf(h.Assignment)) && h.Assignment.Epoch > v.Fenced
+}
+
+// unfenced returns who may hold the seat though its incarnation is gone, until the log
 // refuses what it still says: of several, the one with the greatest epoch, because a fence
-// covers every epoch before its own. A directory that was forgotten is given to nobody.
-func (v *view) unfenced() *Holder {
+// covers every epoch of its seat before its own.
+func (v *seatView) unfenced() *Holder {
 	var newest *Holder
-	for seat, h := range v.a.Holders {
-		if v.forgotten || v.alive(seat) || h.Assignment.Epoch <= v.d.Fenced {
-			continue
-		}
-		if newest == nil || newest.before(h) {
+	for _, h := range v.occupancy.Holders {
+		if v.lacksFence(h) && (newest == nil || newest.before(h)) {
 			newest = &h
 		}
 	}
 	return newest
 }
+
+func (v *seatView) mustFence() bool { return v.unfenced() != nil }
 
 // before orders holders by epoch, and those of one epoch in a fixed order.
 func (h *Holder) before(o Holder) bool {
@@ -26,19 +31,31 @@ func (h *Holder) before(o Holder) bool {
 	return h.Assignment.Operation < o.Assignment.Operation
 }
 
-func (v *view) fence() events.Fact {
-	seat, epoch := seatOf(v.unfenced().Assignment), v.unfenced().Assignment.Epoch
-	return &events.DirectoryFenced{
+func (v *seatView) fence() events.Fact {
+	a := v.unfenced().Assignment
+	f := &events.DirectoryFenced{
 		Directory: v.d.ID, Pool: v.d.Name.Pool,
-		Node: seat.Node, Service: seat.Service, Incarnation: seat.Incarnation, Epoch: epoch, At: v.now,
+		Node: a.Node, Service: a.Service(), Incarnation: a.Incarnation, Epoch: a.Epoch, At: v.now,
 	}
+	if v.Copy {
+		return (*events.CopyFenced)(f)
+	}
+	return f
 }
 
-// mustMapAgain reports whether the mapping's epoch was fenced and its node lives, as a new
-// incarnation: that keeps the directory, because it has the copy, with an epoch of its own.
-// A change of role maps it anyway.
-func (v *view) mustMapAgain() bool {
-	return v.targetLives() && v.d.Mapping.Epoch <= v.d.Fenced && !v.forgotten && (!v.changesRole() || v.mustDemote())
+// fenceOf returns the fence that must stand in POSITIONS before a fact is published; nil if there is none.
+func fenceOf(fact events.Fact) *events.PositionsFenced {
+	switch f := fact.(type) {
+	case *events.DirectoryFenced:
+		return &events.PositionsFenced{Directory: f.Directory, Epoch: f.Epoch, At: f.At}
+	case *events.CopyFenced:
+		return &events.PositionsFenced{Directory: f.Directory, Node: f.Node, Epoch: f.Epoch, At: f.At}
+	}
+	return nil
 }
 
-func (v *view) mapAgain() events.Fact { return v.mapTo(v.d.Mapping.Node, v.d.Mapping.Role) }
+// mustMapAgain reports whether the seat's epoch was fenced and its node lives, as a new
+// incarnation: that keeps the seat, because it has the copy, with an epoch of its own.
+func (v *seatView) mustMapAgain() bool { return v.targetLives() && v.Epoch <= v.Fenced && !v.forgotten }
+
+func (v *seatView) mapAgain() events.Fact { return v.mapTo(v.Node, v.Role) }

@@ -94,8 +94,8 @@ func TestOneFenceForAll(t *testing.T) {
 	s.step("held")
 	// A fence that is read again, or of an epoch that was covered, changes nothing.
 	s.fold(&events.DirectoryFenced{Directory: "d", Pool: "p", Node: "a", Incarnation: "1", Epoch: 1})
-	if s.state.Directories["d"].Fenced != 2 {
-		t.Errorf("fenced up to %d", s.state.Directories["d"].Fenced)
+	if s.state.Directories["d"].Mapping.Owner.Fenced != 2 {
+		t.Errorf("fenced up to %d", s.state.Directories["d"].Mapping.Owner.Fenced)
 	}
 	s.step("held")
 }
@@ -113,7 +113,7 @@ func TestManyStarts(t *testing.T) {
 		s.acknowledge(s.step("acquire"), "")
 		s.step("held")
 	}
-	if n := len(s.state.Assignments["d"].Holders); n > incarnationsMax {
+	if n := len(s.state.Assignments["d"].Owner.Holders); n > incarnationsMax {
 		t.Errorf("%d holders are remembered", n)
 	}
 }

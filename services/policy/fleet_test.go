@@ -28,7 +28,7 @@ type fleet struct {
 	// count what was asked.
 	moves, releases, acquires int
 	// owners are the incarnations that were asked to hold a directory and did not let go.
-	owners map[events.DirectoryID]map[Seat]bool
+	owners map[events.DirectoryID]map[Occupant]bool
 	// refuses says what a node answers to an acquire.
 	refuses func(events.Assignment) fault.Code
 	failed  map[events.DirectoryID]int // acquires in a row
@@ -37,7 +37,7 @@ type fleet struct {
 func newFleet(t testing.TB, nodes ...string) *fleet {
 	f := &fleet{
 		t: t, state: NewState(), log: map[string][]events.Fact{}, now: events.InstantOf(time.Unix(1_800_000_000, 0)),
-		alive: map[string]int{}, owners: map[events.DirectoryID]map[Seat]bool{}, failed: map[events.DirectoryID]int{},
+		alive: map[string]int{}, owners: map[events.DirectoryID]map[Occupant]bool{}, failed: map[events.DirectoryID]int{},
 		refuses: func(events.Assignment) fault.Code { return "" },
 	}
 	for _, n := range nodes {
@@ -73,7 +73,7 @@ func (f *fleet) die(node string) {
 	}
 }
 
-func (f *fleet) isAlive(s Seat) bool { return fmt.Sprint(f.alive[s.Node]) == s.Incarnation }
+func (f *fleet) isAlive(s Occupant) bool { return fmt.Sprint(f.alive[s.Node]) == s.Incarnation }
 
 // track adds directories of a pool, by their number.
 func (f *fleet) track(pool string, from, to int) {
@@ -101,7 +101,7 @@ func (f *fleet) step(id events.DirectoryID) bool {
 	case *events.ReleaseRequested:
 		f.fold(d.Stream, fact)
 		f.releases++
-		delete(f.owners[id], seatOf(fact.Assignment))
+		delete(f.owners[id], occupantOf(fact.Assignment))
 		f.fold(events.StreamNotifications, &events.ReleaseAcknowledged{Assignment: fact.Assignment, Quiesced: true, At: f.now})
 	default:
 		f.fold(d.Stream, fact)
@@ -121,7 +121,7 @@ func (f *fleet) finish(id events.DirectoryID) {
 // checkMove demands that a replica leaves a node that lives only when its throttle is over,
 // or when it fails there, and that it goes from more to less.
 func (f *fleet) checkMove(to *events.DirectoryMapped) {
-	from := f.state.Directories[to.Directory].Mapping
+	from := f.state.Directories[to.Directory].Mapping.Owner
 	if from.Epoch == 0 || from.Node == to.Node || f.alive[from.Node] == 0 || f.failed[to.Directory] >= moveAfter {
 		return
 	}
@@ -136,16 +136,16 @@ func (f *fleet) checkMove(to *events.DirectoryMapped) {
 }
 
 func (f *fleet) acquire(r *events.AcquireRequested) {
-	seat := seatOf(r.Assignment)
+	who := occupantOf(r.Assignment)
 	f.acquires++
 	for other := range f.owners[r.Directory] {
-		if other != seat && f.isAlive(other) {
-			f.t.Fatalf("%+v is asked to acquire %s, which %+v holds", seat, r.Directory, other)
+		if other != who && f.isAlive(other) {
+			f.t.Fatalf("%+v is asked to acquire %s, which %+v holds", who, r.Directory, other)
 		}
 	}
 	code := f.refuses(r.Assignment)
 	if f.failed[r.Directory]++; code == "" {
-		f.owners[r.Directory] = map[Seat]bool{seat: true}
+		f.owners[r.Directory] = map[Occupant]bool{who: true}
 		delete(f.failed, r.Directory)
 	}
 	f.fold(events.StreamNotifications, &events.AcquireAcknowledged{Assignment: r.Assignment, Code: string(code), At: f.now})
@@ -186,8 +186,8 @@ func (f *fleet) counts(in func(*Directory) bool) []int {
 		byNode[n] = 0
 	}
 	for _, d := range f.state.Directories {
-		if _, lives := byNode[d.Mapping.Node]; lives && in(d) {
-			byNode[d.Mapping.Node]++
+		if _, lives := byNode[d.Mapping.Owner.Node]; lives && in(d) {
+			byNode[d.Mapping.Owner.Node]++
 		}
 	}
 	var n []int

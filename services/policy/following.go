@@ -63,10 +63,10 @@ func resyncable(state *State, name events.DirectoryName) (*Directory, error) {
 // is none that could be.
 func toldToResync(state *State, id events.DirectoryID, number uint64) bool {
 	v := newView(state, id, now(), "")
-	if v == nil || v.forgotten {
+	if v == nil || v.owner.forgotten {
 		return true
 	}
-	if h := v.holder(); v.settled() && h.Resync >= number {
+	if h := v.owner.holder(); v.owner.settled() && h.Resync >= number {
 		return true
 	}
 	d := Decide(state, id, v.now, "")

@@ -23,7 +23,7 @@ func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake e
 	plan := s.plan()
 	for _, d := range candidates {
 		v := newView(plan, d.ID, now, "")
-		if !v.mayMove() || !v.isBetterElsewhere() {
+		if !v.mayMove() || !v.placer.isBetterElsewhere() {
 			continue
 		}
 		if until := v.movable(); until > now {
@@ -40,46 +40,53 @@ func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake e
 
 // mayMove reports whether a directory is one that balance may move: a replica that is held
 // and complete, not paused, and whose primary is heard. A master stays with its data, and what is in motion is left alone.
+// So is an owner with copies: it could take the place of one.
 func (v *view) mayMove() bool {
-	return v.d.Mapping.Role == events.Slave && v.d.Intent.Role == events.Slave && !v.d.Removing && !v.d.Settings.Paused &&
-		v.settled() && !v.incomplete() && !v.unheard()
+	return v.owner.Role == events.Slave && v.d.Intent.Role == events.Slave && !v.d.Removing && !v.d.Settings.Paused &&
+		v.owner.settled() && !v.placer.incomplete() && !v.unheard() && !v.d.Mapping.hasCopies()
 }
 
 // incomplete reports whether the replica was said to be in its first sync or a resync: moved
 // now, it would begin again.
-func (v *view) incomplete() bool {
+func (v *placer) incomplete() bool {
 	m, known := v.s.Measures[v.d.ID]
-	return known && m.Node == v.d.Mapping.Node && !m.Complete
+	return known && m.Node == v.d.Mapping.Owner.Node && !m.Complete
 }
 
 // movable is when the throttle of the directory ends. One that seems to begin only in a
 // throttle's time does not count: the clock was put back.
 func (v *view) movable() events.Instant {
-	if v.s.Placement.Throttle <= 0 || v.d.Mapping.At > v.now+events.Instant(v.s.Placement.Throttle) {
+	if v.s.Placement.Throttle <= 0 || v.owner.At > v.now+events.Instant(v.s.Placement.Throttle) {
 		return 0
 	}
-	return v.d.Mapping.At + events.Instant(v.s.Placement.Throttle)
+	return v.owner.At + events.Instant(v.s.Placement.Throttle)
 }
 
-func (v *view) isBetterElsewhere() bool {
+func (v *placer) isBetterElsewhere() bool {
 	p := v.s.Spreads[events.ServiceReplayer]
-	from, to := p.share(v.d.Mapping.Node), v.least(events.ServiceReplayer, v.d.Mapping.Node)
+	from, to := p.share(v.d.Mapping.Owner.Node), v.least(events.ServiceReplayer, v.d.Mapping.Owner.Node)
 	return from.Alive && to.Node != "" && (v.besideOriginal() || p.better(from, to, v.s.weight(v.d.ID), v.s.Placement.By))
 }
 
 // mustMove is the condition of the row "rebalance".
 func (v *view) mustMove() bool {
-	return v.mayMove() && v.movable() <= v.now && v.isBetterElsewhere()
+	return v.mayMove() && v.movable() <= v.now && v.placer.isBetterElsewhere()
 }
 
 // rebalance maps a replica to the node that has the least. Whoever holds it lets go of it
 // then, quiesced, before the other node is asked to acquire it.
 func (v *view) rebalance() events.Fact {
-	return v.mapTo(v.pick(events.Slave, v.d.Mapping.Node), events.Slave)
+	return v.owner.mapTo(v.placer.pick(events.Slave, v.owner.Node), events.Slave)
+}
+
+// placer finds nodes for a directory by what they have.
+type placer struct {
+	s *State
+	d *Directory
 }
 
 // pick returns the live node with the least, "" if there is none.
-func (v *view) pick(role events.Role, except string) string {
+func (v *placer) pick(role events.Role, except string) string {
 	return v.least(events.ServiceOf(role), except).Node
 }
 
@@ -103,7 +110,7 @@ func (s *State) anticipate(fact events.Fact) {
 		return
 	}
 	if d := s.Directories[f.Directory]; d != nil {
-		s.moveLoad(d, Mapping{Node: f.Node, Role: f.Role, Epoch: f.Epoch})
+		s.moveLoad(d, d.Mapping.Owner, d.Mapping.Owner.remapped(f))
 	}
 }
 

@@ -159,7 +159,7 @@ func TestFailOverIgnoresTheThrottle(t *testing.T) {
 		t.Errorf("they lie as %v", n)
 	}
 	for id, d := range f.state.Directories {
-		if d.Mapping.Node == "b" || !newView(f.state, id, f.now, "").settled() {
+		if d.Mapping.Owner.Node == "b" || !newView(f.state, id, f.now, "").owner.settled() {
 			t.Errorf("%s: %+v", id, d.Mapping)
 		}
 	}
@@ -208,8 +208,8 @@ func TestGlobalBalance(t *testing.T) {
 		}
 	}
 	for id, d := range f.state.Directories {
-		seat := Seat{d.Mapping.Node, events.ServiceReplayer, fmt.Sprint(f.alive[d.Mapping.Node])}
-		if !reflect.DeepEqual(f.owners[id], map[Seat]bool{seat: true}) {
+		who := Occupant{d.Mapping.Owner.Node, events.ServiceReplayer, fmt.Sprint(f.alive[d.Mapping.Owner.Node])}
+		if !reflect.DeepEqual(f.owners[id], map[Occupant]bool{who: true}) {
 			t.Errorf("%s is mapped to %+v and held by %v", id, d.Mapping, f.owners[id])
 		}
 	}
@@ -244,7 +244,7 @@ func TestMastersStay(t *testing.T) {
 	f.join("b")
 	f.pass(10 * DefaultThrottle)
 	for id, d := range f.state.Directories {
-		if d.Mapping.Role == events.Master && d.Mapping.Node != "a" {
+		if d.Mapping.Owner.Role == events.Master && d.Mapping.Owner.Node != "a" {
 			t.Errorf("%s went to %+v", id, d.Mapping)
 		}
 	}
@@ -270,7 +270,7 @@ func TestMoveToANodeThatDies(t *testing.T) {
 		t.Errorf("they lie as %v", n)
 	}
 	for id := range f.state.Directories {
-		if v := newView(f.state, id, f.now, ""); !v.settled() {
+		if v := newView(f.state, id, f.now, ""); !v.owner.settled() {
 			t.Errorf("%s is not held", id)
 		}
 	}
@@ -292,7 +292,7 @@ func TestFailingNodeIsLeft(t *testing.T) {
 		f.now += events.Instant(30 * time.Second)
 		f.stirred = true
 	}
-	if n := f.counts(func(d *Directory) bool { return newView(f.state, d.ID, f.now, "").settled() }); n[1] < 2 || n[0] != 0 {
+	if n := f.counts(func(d *Directory) bool { return newView(f.state, d.ID, f.now, "").owner.settled() }); n[1] < 2 || n[0] != 0 {
 		t.Errorf("held by the nodes: %v", n)
 	}
 	asked := f.acquires

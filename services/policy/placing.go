@@ -100,7 +100,7 @@ func (c *directoryCommands) mirrorDiscard(ctx context.Context, r api.Discard) (a
 		}
 		id = d.ID
 		k := Key{r.Node, events.ServiceReplayer}
-		f := v.release(Seat{k.Node, k.Service, state.Instances[k].Incarnation}, events.Slave)
+		f := v.owner.release(Occupant{k.Node, k.Service, state.Instances[k].Incarnation}, events.Slave)
 		f.Discard = true
 		return f, nil
 	})
@@ -123,7 +123,7 @@ func (c *directoryCommands) awaitDiscarded(ctx context.Context, id events.Direct
 		if a.Kept != nil && a.Kept.Assignment.Operation == operation {
 			kept = fault.New(a.Kept.Code, "the copy of %s at node %s stays: %s", name, node, a.Kept.Message)
 		}
-		_, asked := a.Pending[operation]
+		_, asked := a.Owner.Pending[operation]
 		return !asked
 	})
 	switch {

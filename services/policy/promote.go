@@ -134,7 +134,7 @@ func (c *roleCommands) awaitRole(ctx context.Context, id events.DirectoryID, nam
 			outcome = fault.New(fault.Busy, "another change of role of %s took the place of this one", name)
 		default:
 			out = state.describe(id, now())
-			return out.Role == role && (out.State == "mapped" || role == events.Slave && newView(state, id, now(), "").damaged())
+			return out.Role == role && (out.State == "mapped" || role == events.Slave && newView(state, id, now(), "").owner.damaged())
 		}
 		return true
 	})

@@ -2,6 +2,7 @@ package policy
 
 import (
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"testing"
@@ -25,31 +26,31 @@ type model struct {
 	silent  map[Key]string // may come back
 	started int
 	open    []events.Fact // requests that are not acknowledged
-	// holds is who was asked to acquire a directory and has neither refused nor let go.
-	holds  map[events.DirectoryID]map[Seat]bool
+	// holds is who was asked to acquire a seat and has neither refused nor let go.
+	holds  map[events.SeatID]map[Occupant]bool
 	epochs map[events.DirectoryID]uint64
-	// intended is the node that the newest mapping in the log names.
-	intended map[events.DirectoryID]string
-	// asked is the epoch in which each incarnation was asked to acquire a directory last, and
+	// intended is the node and epoch that the newest mapping in the log names.
+	intended map[events.SeatID]Seat
+	// asked is the epoch in which each incarnation was asked to acquire a seat last, and
 	// fenced up to which epoch the log refuses what is said of it.
-	asked  map[events.DirectoryID]map[Seat]uint64
-	fenced map[events.DirectoryID]uint64
+	asked  map[events.SeatID]map[Occupant]uint64
+	fenced map[events.SeatID]uint64
 	// done are operations that were acknowledged.
 	done map[string]bool
 	// resync is the newest request of each directory that no promotion ended, and told
 	// is what each incarnation was asked to acquire with while it did not let go.
 	resync map[events.DirectoryID]uint64
-	told   map[events.DirectoryID]map[Seat]uint64
+	told   map[events.DirectoryID]map[Occupant]uint64
 }
 
 func newModel() *model {
 	return &model{
 		state: NewState(), log: map[string][]events.Fact{}, now: 1,
 		alive: map[Key]string{}, silent: map[Key]string{},
-		holds: map[events.DirectoryID]map[Seat]bool{}, epochs: map[events.DirectoryID]uint64{},
-		intended: map[events.DirectoryID]string{}, done: map[string]bool{},
-		asked: map[events.DirectoryID]map[Seat]uint64{}, fenced: map[events.DirectoryID]uint64{},
-		resync: map[events.DirectoryID]uint64{}, told: map[events.DirectoryID]map[Seat]uint64{},
+		holds: map[events.SeatID]map[Occupant]bool{}, epochs: map[events.DirectoryID]uint64{},
+		intended: map[events.SeatID]Seat{}, done: map[string]bool{},
+		asked: map[events.SeatID]map[Occupant]uint64{}, fenced: map[events.SeatID]uint64{},
+		resync: map[events.DirectoryID]uint64{}, told: map[events.DirectoryID]map[Occupant]uint64{},
 	}
 }
 
@@ -69,43 +70,89 @@ func (m *model) decide(t *rapid.T, id events.DirectoryID) bool {
 	case nil:
 		return false
 	case *events.DirectoryMapped:
-		if f.Epoch <= m.epochs[id] {
-			t.Fatalf("epoch %d after %d", f.Epoch, m.epochs[id])
-		}
-		m.epochs[id] = f.Epoch
 		m.checkMove(t, d.Rule, f)
+		m.checkMapping(t, events.SeatID{Directory: id}, f)
+	case *events.CopyMapped:
+		if m.intended[events.SeatID{Directory: id, Node: f.Node}].Epoch == 0 {
+			t.Fatalf("%+v, and nobody has asked for that copy", f)
+		}
+		m.checkMapping(t, events.SeatID{Directory: id, Node: f.Node}, (*events.DirectoryMapped)(f))
 	case *events.DirectoryFenced:
-		m.checkFence(t, f)
+		m.checkFence(t, events.SeatID{Directory: id}, f)
+	case *events.CopyFenced:
+		m.checkFence(t, events.SeatID{Directory: id, Node: f.Node}, (*events.DirectoryFenced)(f))
 	case *events.AcquireRequested:
 		m.checkAcquire(t, f)
 		m.open = append(m.open, f)
 	case *events.ReleaseRequested:
+		if f.Remove || f.Demote { // these open or delete files that the release does not hold
+			m.checkAlone(t, f.Assignment, f.Remove)
+		}
 		m.open = append(m.open, f)
 	case *events.DirectoryForgotten:
-		for seat := range m.holds[id] {
-			if m.isAlive(seat) {
-				t.Fatalf("%s is forgotten while %+v holds it", id, seat)
-			}
-		}
-	}
-	if _, forgotten := d.Fact.(*events.DirectoryForgotten); forgotten {
+		m.checkUnheld(t, id)
 		delete(m.resync, id) // whoever takes the id again begins anew
+		maps.DeleteFunc(m.intended, func(seat events.SeatID, _ Seat) bool { return seat.Directory == id })
 	}
 	m.publish(d.Stream, d.Fact)
 	return true
 }
 
-func (m *model) isAlive(s Seat) bool { return m.alive[Key{s.Node, s.Service}] == s.Incarnation }
+func (m *model) isAlive(s Occupant) bool { return m.alive[Key{s.Node, s.Service}] == s.Incarnation }
+
+// mayHold reports whether the log would take the word of who was asked to acquire a seat.
+func (m *model) mayHold(seat events.SeatID, who Occupant) bool {
+	return m.isAlive(who) || m.asked[seat][who] > m.fenced[seat] && m.state.Directories[seat.Directory] != nil
+}
+
+// checkAlone demands that no other seat of the directory may be held at an assignment's node, or at any.
+func (m *model) checkAlone(t *rapid.T, a events.Assignment, anywhere bool) {
+	for seat, holders := range m.holds {
+		for who := range holders {
+			if seat.Directory == a.Directory && seat != a.Seat() && (anywhere || who.Node == a.Node) && m.mayHold(seat, who) {
+				t.Fatalf("%+v, while %+v may hold %s", a, who, seat.Token())
+			}
+		}
+	}
+}
+
+// checkMapping demands that epochs grow, over all seats. The owner takes the place of a copy.
+func (m *model) checkMapping(t *rapid.T, seat events.SeatID, f *events.DirectoryMapped) {
+	if f.Epoch <= m.epochs[f.Directory] {
+		t.Fatalf("epoch %d after %d", f.Epoch, m.epochs[f.Directory])
+	}
+	m.epochs[f.Directory] = f.Epoch
+	delete(m.intended, events.SeatID{Directory: f.Directory, Node: f.Node})
+	m.intended[seat] = Seat{Node: f.Node, Epoch: f.Epoch}
+}
+
+// seat gives a node a copy of one of the last two directories, or takes it away.
+func (m *model) seat(t *rapid.T) {
+	seat := events.SeatID{
+		Directory: rapid.SampledFrom(directories()[3:]).Draw(t, "directory"), Node: rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "node"),
+	}
+	d := m.state.Directories[seat.Directory]
+	switch {
+	case d == nil || d.Mapping.Owner.Node == seat.Node:
+	case rapid.IntRange(0, 3).Draw(t, "unmap") == 0:
+		delete(m.intended, seat)
+		m.publish(events.StreamDirectories, &events.CopyUnmapped{Directory: d.ID, Pool: "p", Node: seat.Node})
+	default:
+		role := rapid.SampledFrom([]events.Role{events.Master, events.Slave}).Draw(t, "role")
+		f := newView(m.state, d.ID, m.now, "").copySeat(seat.Node).mapTo(seat.Node, role).(*events.CopyMapped)
+		m.checkMapping(t, seat, (*events.DirectoryMapped)(f))
+		m.publish(events.StreamDirectories, f)
+	}
+}
 
 // checkMove demands that a directory leaves a node that lives for balance only if it is a
 // surplus there, and only when its throttle is over; that the only other reason is that it
 // fails there; and that whoever is mapped to lives.
 func (m *model) checkMove(t *rapid.T, rule string, to *events.DirectoryMapped) {
-	from := m.state.Directories[to.Directory].Mapping
+	from := m.state.Directories[to.Directory].Mapping.Owner
 	if m.alive[Key{to.Node, events.ServiceOf(to.Role)}] == "" {
 		t.Fatalf("mapped to a dead node: %+v", to)
 	}
-	m.intended[to.Directory] = to.Node
 	if from.Epoch == 0 || from.Node == to.Node || from.Role != to.Role || m.alive[from.key()] == "" || rule == "move elsewhere" || rule == "return to the copy" || rule == "return to a complete copy" {
 		return
 	}
@@ -114,9 +161,9 @@ func (m *model) checkMove(t *rapid.T, rule string, to *events.DirectoryMapped) {
 		t.Fatalf("%+v leaves %+v after %s", to, from, m.now.Sub(from.At))
 	}
 	have := map[string]int{}
-	for _, d := range m.state.Directories {
-		if d.Mapping.Epoch > 0 && d.Mapping.Role == events.Slave {
-			have[d.Mapping.Node]++
+	for seat, at := range m.intended {
+		if seat.Node != "" || m.state.Directories[seat.Directory].Mapping.Owner.Role == events.Slave {
+			have[at.Node]++
 		}
 	}
 	if to.Role != events.Slave || placement.By == events.BalanceCount && have[from.Node] < have[to.Node]+2 {
@@ -141,52 +188,52 @@ func (m *model) configure(t *rapid.T) {
 }
 
 func (m *model) checkAcquire(t *rapid.T, f *events.AcquireRequested) {
-	seat := seatOf(f.Assignment)
-	if !m.isAlive(seat) {
+	who, seat := occupantOf(f.Assignment), f.Seat()
+	if !m.isAlive(who) {
 		t.Fatalf("a dead instance is asked: %+v", f)
 	}
-	for other := range m.holds[f.Directory] {
-		if other != seat && (m.isAlive(other) || m.asked[f.Directory][other] > m.fenced[f.Directory]) {
-			t.Fatalf("%+v is asked to acquire %s, which %+v may hold", seat, f.Directory, other)
+	for other := range m.holds[seat] {
+		if other != who && (m.isAlive(other) || m.asked[seat][other] > m.fenced[seat]) {
+			t.Fatalf("%+v is asked to acquire %s, which %+v may hold", who, f.Directory, other)
 		}
 	}
 	for _, o := range m.open {
-		if r, _ := requestOf(o); r.Assignment.Directory == f.Directory && m.isAlive(seatOf(r.Assignment)) {
+		if r, _ := requestOf(o); r.Assignment.Seat() == seat && m.isAlive(occupantOf(r.Assignment)) {
 			t.Fatalf("%+v while %+v is not answered", f, o)
 		}
 	}
-	if f.Node != m.intended[f.Directory] {
-		t.Fatalf("%+v, and the log maps it to %s", f, m.intended[f.Directory])
+	m.checkAlone(t, f.Assignment, false)
+	if at := m.intended[seat]; f.Node != at.Node || f.Epoch != at.Epoch {
+		t.Fatalf("%+v, and the log maps it to %s in epoch %d", f, at.Node, at.Epoch)
 	}
-	if f.Epoch != m.epochs[f.Directory] {
-		t.Fatalf("epoch %d, the mapping has %d", f.Epoch, m.epochs[f.Directory])
+	if f.Epoch <= m.fenced[seat] {
+		t.Fatalf("%+v, and epoch %d is fenced", f, m.fenced[seat])
 	}
-	if f.Epoch <= m.fenced[f.Directory] {
-		t.Fatalf("%+v, and epoch %d is fenced", f, m.fenced[f.Directory])
+	if m.holds[seat] == nil {
+		m.holds[seat], m.asked[seat] = map[Occupant]bool{}, map[Occupant]uint64{}
 	}
-	if m.holds[f.Directory] == nil {
-		m.holds[f.Directory], m.asked[f.Directory] = map[Seat]bool{}, map[Seat]uint64{}
+	m.asked[seat][who] = f.Epoch
+	if !f.Copy {
+		m.checkResync(t, f, who)
 	}
-	m.asked[f.Directory][seat] = f.Epoch
-	m.checkResync(t, f, seat)
-	m.holds[f.Directory][seat] = true
+	m.holds[seat][who] = true
 }
 
 // checkFence demands that only who is gone is fenced, and nobody who came later.
-func (m *model) checkFence(t *rapid.T, f *events.DirectoryFenced) {
-	seat := Seat{f.Node, f.Service, f.Incarnation}
-	if m.isAlive(seat) || !m.holds[f.Directory][seat] {
+func (m *model) checkFence(t *rapid.T, seat events.SeatID, f *events.DirectoryFenced) {
+	who := Occupant{f.Node, f.Service, f.Incarnation}
+	if m.isAlive(who) || !m.holds[seat][who] {
 		t.Fatalf("%+v is fenced, which lives or holds nothing", f)
 	}
-	if f.Epoch <= m.fenced[f.Directory] {
+	if f.Epoch <= m.fenced[seat] {
 		t.Fatalf("%+v says nothing new", f)
 	}
-	m.fenced[f.Directory] = f.Epoch
+	m.fenced[seat] = f.Epoch
 }
 
 // checkResync demands that a slave is told of the newest resync, and that who may hold the
 // directory already, and would not listen, let go of it first.
-func (m *model) checkResync(t *rapid.T, f *events.AcquireRequested, seat Seat) {
+func (m *model) checkResync(t *rapid.T, f *events.AcquireRequested, who Occupant) {
 	want := m.resync[f.Directory]
 	if f.Role == events.Master {
 		want = 0
@@ -195,12 +242,12 @@ func (m *model) checkResync(t *rapid.T, f *events.AcquireRequested, seat Seat) {
 		t.Fatalf("acquire with resync %d, want %d: %+v", f.Resync, want, f)
 	}
 	if m.told[f.Directory] == nil {
-		m.told[f.Directory] = map[Seat]uint64{}
+		m.told[f.Directory] = map[Occupant]uint64{}
 	}
-	if m.holds[f.Directory][seat] && m.told[f.Directory][seat] < want {
-		t.Fatalf("%+v holds %s, and is not asked to let go before resync %d", seat, f.Directory, want)
+	if m.holds[f.Seat()][who] && m.told[f.Directory][who] < want {
+		t.Fatalf("%+v holds %s, and is not asked to let go before resync %d", who, f.Directory, want)
 	}
-	m.told[f.Directory][seat] = f.Resync
+	m.told[f.Directory][who] = f.Resync
 }
 
 // answer acknowledges an open request: as the node would, or as the notifier does in the
@@ -209,14 +256,14 @@ func (m *model) answer(i int, code fault.Code, quiesced bool) {
 	f := m.open[i]
 	m.open = slices.Delete(m.open, i, i+1)
 	r, _ := requestOf(f)
-	seat := seatOf(r.Assignment)
-	if !m.isAlive(seat) {
+	who := occupantOf(r.Assignment)
+	if !m.isAlive(who) {
 		code, quiesced = fault.Fenced, false
 	}
 	m.done[r.Assignment.Operation] = true
 	if r.Release {
 		if code == "" && quiesced || code == fault.NotFound {
-			delete(m.holds[r.Assignment.Directory], seat)
+			delete(m.holds[r.Assignment.Seat()], who)
 		}
 		m.publish(events.StreamNotifications, &events.ReleaseAcknowledged{
 			Assignment: r.Assignment, Code: string(code), Quiesced: quiesced && code == "", At: m.now,
@@ -224,7 +271,7 @@ func (m *model) answer(i int, code fault.Code, quiesced bool) {
 		return
 	}
 	if code != "" && code != fault.Fenced {
-		delete(m.holds[r.Assignment.Directory], seat)
+		delete(m.holds[r.Assignment.Seat()], who)
 	}
 	m.publish(events.StreamNotifications, &events.AcquireAcknowledged{Assignment: r.Assignment, Code: string(code), At: m.now})
 }
@@ -327,6 +374,7 @@ func TestAnyHistory(t *testing.T) {
 					i := rapid.IntRange(0, len(m.open)-1).Draw(t, "request")
 					m.answer(i, rapid.SampledFrom(codes).Draw(t, "code"), rapid.Bool().Draw(t, "quiesced"))
 				},
+				"seat":      m.seat,
 				"configure": m.configure,
 				"wait":      func(*rapid.T) { m.now += events.Instant(retryMax) },
 				"go on": func(t *rapid.T) {
@@ -392,11 +440,23 @@ func (m *model) calmDown(t *rapid.T) {
 			continue
 		}
 		decision := Decide(m.state, id, m.now, "op")
-		if d.Removing || decision.Status != Associated || d.Mapping.Role != d.Intent.Role {
+		if d.Removing || decision.Status != Associated || d.Mapping.Owner.Role != d.Intent.Role {
 			t.Fatalf("%s ends as %+v, wanted %+v", id, decision, d.Intent)
 		}
-		if h := newView(m.state, id, m.now, "").holder(); d.Intent.Role == events.Slave && h.Resync < m.resync[id] {
+		if h := newView(m.state, id, m.now, "").owner.holder(); d.Intent.Role == events.Slave && h.Resync < m.resync[id] {
 			t.Fatalf("%s ends acquired with resync %d, wanted %d", id, h.Resync, m.resync[id])
+		}
+	}
+	for seat := range m.intended {
+		if v := newView(m.state, seat.Directory, m.now, "").seat(seat); v.targetLives() && !v.settled() {
+			t.Fatalf("%s ends unheld", seat.Token())
+		}
+	}
+	for seat, holders := range m.holds {
+		for who := range holders {
+			if _, wanted := m.intended[seat]; seat.Node != "" && !wanted && m.isAlive(who) {
+				t.Fatalf("%+v keeps %s, which was vacated", who, seat.Token())
+			}
 		}
 	}
 	m.refold(t)
@@ -408,9 +468,15 @@ func (m *model) checkForgotten(t *rapid.T, id events.DirectoryID) {
 	if v := newView(m.state, id, m.now, ""); v != nil && v.keepsCopy() {
 		return
 	}
-	for seat := range m.holds[id] {
-		if m.isAlive(seat) {
-			t.Fatalf("%+v holds %s, which was forgotten", seat, id)
+	m.checkUnheld(t, id)
+}
+
+func (m *model) checkUnheld(t *rapid.T, id events.DirectoryID) {
+	for seat, holders := range m.holds {
+		for who := range holders {
+			if seat.Directory == id && m.isAlive(who) {
+				t.Fatalf("%+v holds %s, which is forgotten", who, seat.Token())
+			}
 		}
 	}
 }

@@ -18,8 +18,8 @@ func (v *view) mayBecome(role events.Role) error {
 // placeable returns an error if no node could hold a directory in a role, or none with its
 // newest copy.
 func (v *view) placeable(role events.Role) error {
-	if role == events.Master && v.copyLacksJournal() {
-		return fault.New(fault.NotReady, "the newest copy of %s is at node %s, where no journal service runs: start one there", v.d.Name, v.d.Mapping.Node)
+	if role == events.Master && v.copies.copyLacksJournal() {
+		return fault.New(fault.NotReady, "the newest copy of %s is at node %s, where no journal service runs: start one there", v.d.Name, v.owner.Node)
 	}
 	if v.canPlace(role) {
 		return nil
@@ -29,7 +29,7 @@ func (v *view) placeable(role events.Role) error {
 
 // damaged reports whether the copy cannot be opened where the directory is mapped to. It is in its
 // role all the same, and says what it needs.
-func (v *view) damaged() bool {
+func (v *seatView) damaged() bool {
 	f := v.failure()
 	return f != nil && f.Code == fault.Corrupt
 }

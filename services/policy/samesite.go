@@ -53,7 +53,7 @@ func (p *Pool) shareable(name string) error {
 }
 
 // original returns the name of the directory of this site that a replica is a copy of.
-func (v *view) original() (name events.DirectoryName, ok bool) {
+func (v *placer) original() (name events.DirectoryName, ok bool) {
 	p := v.s.Pools[v.d.Name.Pool]
 	if p == nil || p.CopyOf == "" {
 		return name, false
@@ -62,24 +62,24 @@ func (v *view) original() (name events.DirectoryName, ok bool) {
 }
 
 // originalNode returns the node that has the original of a replica; empty: there is none at this site.
-func (v *view) originalNode() string {
+func (v *placer) originalNode() string {
 	if name, ok := v.original(); ok {
 		if d := v.s.Directories[v.s.Names[name]]; d != nil {
-			return d.Mapping.Node
+			return d.Mapping.Owner.Node
 		}
 	}
 	return ""
 }
 
 // besideOriginal reports whether a replica lies on the disk of its original, where it protects least.
-func (v *view) besideOriginal() bool {
-	return v.d.Mapping.Node != "" && v.d.Mapping.Node == v.originalNode()
+func (v *placer) besideOriginal() bool {
+	return v.d.Mapping.Owner.Node != "" && v.d.Mapping.Owner.Node == v.originalNode()
 }
 
 // promotable refuses a second copy of a directory at this site, also one that came by way of other sites. A tag
 // carries the number of its site and nothing of a pool, so the two would give the same tag to different histories.
 func (v *view) promotable() error {
-	other, second := v.original()
+	other, second := v.placer.original()
 	history := v.s.historyOf(v.d.ID)
 	for pool := range v.s.Pools {
 		d := v.s.Directories[v.s.Names[events.DirectoryName{Pool: pool, Path: v.d.Name.Path}]]

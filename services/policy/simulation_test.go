@@ -70,7 +70,7 @@ func (f *fleet) measure(told map[events.DirectoryID]*events.DirectoryMeasured, r
 	for _, id := range slices.Sorted(maps.Keys(f.state.Directories)) {
 		d := f.state.Directories[id]
 		m := &events.DirectoryMeasured{
-			Directory: id, Client: "west." + d.Mapping.Node, Node: d.Mapping.Node, Complete: true, At: f.now,
+			Directory: id, Client: "west." + d.Mapping.Owner.Node, Node: d.Mapping.Owner.Node, Complete: true, At: f.now,
 			Bytes: uint64(real[id] * (0.8 + 0.4*random.Float64())), Rate: uint64(real[id] / 1000 * (0.8 + 0.4*random.Float64())),
 		}
 		if last := told[id]; last == nil || last.Node != m.Node || m.Worth(last) {

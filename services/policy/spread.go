@@ -69,10 +69,10 @@ type poolShare struct {
 // least returns the live node with the least for the directory, besides one. The copy of a directory of this site
 // goes to the node of its original only if there is no other, and it never had another: a restart of that one must
 // not fill the original's disk.
-func (v *view) least(service, except string) Share {
+func (v *placer) least(service, except string) Share {
 	ofPool := func(node string) int { return v.s.Pooled[poolShare{Key{node, service}, v.d.Name.Pool}] }
 	best := v.s.Spreads[service].least(ofPool, except, v.originalNode())
-	if best.Node == "" && (v.d.Mapping.Node == "" || v.besideOriginal()) {
+	if best.Node == "" && (v.d.Mapping.Owner.Node == "" || v.besideOriginal()) {
 		return v.s.Spreads[service].least(ofPool, except)
 	}
 	return best
@@ -150,33 +150,39 @@ func (s *State) candidates(p Spread) []*Directory {
 			continue
 		}
 		for id := range s.Mapped[Key{h.Node, events.ServiceReplayer}] {
-			if surplus || newView(s, id, 0, "").besideOriginal() {
+			if surplus || newView(s, id, 0, "").placer.besideOriginal() {
 				of = append(of, s.Directories[id])
 			}
 		}
 	}
 	slices.SortFunc(of, func(a, b *Directory) int {
-		return cmp.Or(cmp.Compare(a.Mapping.At, b.Mapping.At), strings.Compare(string(a.ID), string(b.ID)))
+		return cmp.Or(cmp.Compare(a.Mapping.Owner.At, b.Mapping.Owner.At), strings.Compare(string(a.ID), string(b.ID)))
 	})
 	return of
 }
 
-// moveLoad carries what a directory weighs from its present mapping to the next.
-func (s *State) moveLoad(d *Directory, next Mapping) {
-	s.load(d, d.Mapping, -1)
-	s.load(d, next, 1)
+// moveLoad carries what a directory weighs from one seat to the next.
+func (s *State) moveLoad(d *Directory, from, to Seat) {
+	s.load(d, from, -1)
+	s.load(d, to, 1)
 }
 
-func (s *State) load(d *Directory, m Mapping, sign int) {
-	if m.Epoch == 0 || m.Node == "" {
+func (s *State) loadAll(d *Directory, sign int) {
+	for seat := range d.Mapping.all() {
+		s.load(d, seat, sign)
+	}
+}
+
+func (s *State) load(d *Directory, seat Seat, sign int) {
+	if !seat.wanted() || seat.Node == "" {
 		return
 	}
-	pooled := poolShare{m.key(), d.Name.Pool}
+	pooled := poolShare{seat.key(), d.Name.Pool}
 	if s.Pooled[pooled] += sign; s.Pooled[pooled] == 0 {
 		delete(s.Pooled, pooled)
 	}
 	weight := s.weight(d.ID)
-	s.changeShare(m.key(), func(h *Share) {
+	s.changeShare(seat.key(), func(h *Share) {
 		h.Directories += sign
 		if sign < 0 {
 			h.Weight -= weight
@@ -212,11 +218,11 @@ const weightMax = 1 << 50
 // weigh adds up anew what the nodes have, after what counts has changed.
 func (s *State) weigh(change func()) {
 	for _, d := range s.Directories {
-		s.load(d, d.Mapping, -1)
+		s.loadAll(d, -1)
 	}
 	change()
 	for _, d := range s.Directories {
-		s.load(d, d.Mapping, 1)
+		s.loadAll(d, 1)
 	}
 }
 
@@ -224,7 +230,7 @@ func (s *State) weigh(change func()) {
 func (s *State) measured(f *events.DirectoryMeasured) {
 	d := s.Directories[f.Directory]
 	if d != nil {
-		s.load(d, d.Mapping, -1)
+		s.loadAll(d, -1)
 	}
 	if s.Told[f.Directory] == nil {
 		s.Told[f.Directory] = map[string]Measure{}
@@ -232,6 +238,6 @@ func (s *State) measured(f *events.DirectoryMeasured) {
 	m := Measure{f.Node, f.Bytes, f.Rate, f.Complete, f.Unheard, f.Applied, f.Aside, f.History}
 	s.Told[f.Directory][f.Node], s.Measures[f.Directory] = m, m
 	if d != nil {
-		s.load(d, d.Mapping, 1)
+		s.loadAll(d, 1)
 	}
 }

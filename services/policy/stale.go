@@ -11,6 +11,7 @@ func (s *steering) touch(state *State, fact events.Fact) {
 	id, about := directoryOf(fact)
 	switch fact.(type) {
 	case *events.InstanceAdded, *events.InstanceRemoved, *events.DirectoryMapped, *events.DirectoryForgotten,
+		*events.CopyMapped, *events.CopyUnmapped,
 		*events.AcquireAcknowledged, *events.DirectoryMeasured, *events.PlacementConfigured:
 		s.uneven = true
 	}
@@ -48,6 +49,12 @@ func directoryOf(fact events.Fact) (id events.DirectoryID, about bool) {
 	case *events.DirectoryMapped:
 		return f.Directory, true
 	case *events.DirectoryFenced:
+		return f.Directory, true
+	case *events.CopyMapped:
+		return f.Directory, true
+	case *events.CopyUnmapped:
+		return f.Directory, true
+	case *events.CopyFenced:
 		return f.Directory, true
 	case *events.PromotionRequested:
 		return f.Directory, true
@@ -117,12 +124,4 @@ func (s *steering) wasSetBack(at events.Instant) bool {
 	before := s.looked
 	s.looked = at
 	return at < before
-}
-
-// earlier returns the earlier of two times, of which zero is never.
-func earlier(a, b events.Instant) events.Instant {
-	if a == 0 || b != 0 && b < a {
-		return b
-	}
-	return a
 }

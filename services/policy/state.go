@@ -20,9 +20,9 @@ type State struct {
 	// DIRECTORIES
 	Directories map[events.DirectoryID]*Directory
 	Names       map[events.DirectoryName]events.DirectoryID
-	// Mapped are the directories that are mapped to each service of a node.
+	// Mapped are the directories whose owner's seat is at each service of a node.
 	Mapped map[Key]map[events.DirectoryID]bool
-	// Spreads is how directories lie over the nodes, by service, and Pooled how many there are
+	// Spreads is how seats lie over the nodes, by service, and Pooled how many there are
 	// of each pool.
 	Spreads map[string]Spread
 	Pooled  map[poolShare]int
@@ -92,10 +92,7 @@ type Directory struct {
 	Removing bool
 	// IfEmpty: it is removed only if it holds no images.
 	IfEmpty bool
-	// Mapping is the newest; its epoch is zero before the first.
 	Mapping Mapping
-	// Fenced is the greatest epoch whose holders can say nothing any more; see fencing.go.
-	Fenced uint64
 	// Refusal is the newest refused change of role or removal.
 	Refusal Refusal
 	Resync  Resync
@@ -136,14 +133,6 @@ type Intent struct {
 	// first acquire in it is a promotion; Force when that needs no consent.
 	Promoted, Force bool
 	Sequence        uint64 // of the fact in DIRECTORIES
-}
-
-// Mapping says who is to hold a directory, in which role.
-type Mapping struct {
-	Node  string
-	Role  events.Role
-	Epoch uint64
-	At    events.Instant // when the node got the role: mapped to it again, it keeps this
 }
 
 // Placement is how replicas are spread over nodes; see [events.PlacementConfigured].
@@ -213,7 +202,7 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 		}
 	case *events.AcquireRequested, *events.ReleaseRequested:
 		r, _ := requestOf(fact)
-		s.assignments(r.Assignment.Directory).requested(r)
+		s.assignments(r.Assignment.Directory).occupancy(r.Assignment).requested(r)
 	case *events.AcquireAcknowledged:
 		s.assignments(f.Directory).acquired(f)
 	case *events.ReleaseAcknowledged:
@@ -223,6 +212,7 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 	default:
 		s.evolvePool(fact)
 		s.evolveDirectory(seq, fact)
+		s.evolveMapping(fact)
 		s.Trees.evolve(fact)
 	}
 }
@@ -230,7 +220,7 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 func (s *State) assignments(d events.DirectoryID) *Assignments {
 	a := s.Assignments[d]
 	if a == nil {
-		a = newAssignments()
+		a = &Assignments{Copies: map[string]uint64{}}
 		s.Assignments[d] = a
 	}
 	return a
@@ -286,10 +276,6 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 		})
 	case *events.DirectoryForgotten:
 		s.forget(f.Directory)
-	case *events.DirectoryMapped:
-		s.changeDirectory(f.Directory, func(d *Directory) { s.mapped(d, Mapping{f.Node, f.Role, f.Epoch, f.At}) })
-	case *events.DirectoryFenced:
-		s.changeDirectory(f.Directory, func(d *Directory) { d.Fenced = max(d.Fenced, f.Epoch) })
 	case *events.PromotionRequested:
 		s.changeDirectory(f.Directory, func(d *Directory) {
 			d.Intent = Intent{Role: events.Master, Promoted: true, Force: f.Force, Sequence: seq}
@@ -336,7 +322,7 @@ func (s *State) addDirectory(id events.DirectoryID, name events.DirectoryName, i
 	}
 	d := &Directory{ID: id, Name: name, Intent: intent, History: history}
 	if former := s.Forgotten[id]; former != nil {
-		d.Fenced = former.Fenced
+		d.Mapping = former.Mapping.fences()
 	}
 	delete(s.Forgotten, id)
 	s.Directories[id] = d
@@ -349,43 +335,17 @@ func (s *State) changeDirectory(id events.DirectoryID, change func(*Directory)) 
 	}
 }
 
-// mapped takes a mapping over if its epoch is newer.
-func (s *State) mapped(d *Directory, m Mapping) {
-	if m.Epoch <= d.Mapping.Epoch {
-		return
-	}
-	if before := d.Mapping; before.key() == m.key() {
-		m.At = before.At
-	}
-	s.moveLoad(d, m)
-	s.unmap(d)
-	d.Mapping, d.Owned = m, d.Owned || m.Role == events.Master
-	if s.Mapped[m.key()] == nil {
-		s.Mapped[m.key()] = map[events.DirectoryID]bool{}
-	}
-	s.Mapped[m.key()][d.ID] = true
-}
-
-func (s *State) unmap(d *Directory) {
-	k := d.Mapping.key()
-	if delete(s.Mapped[k], d.ID); len(s.Mapped[k]) == 0 {
-		delete(s.Mapped, k)
-	}
-}
-
 func (s *State) forget(id events.DirectoryID) {
 	s.changeDirectory(id, func(d *Directory) {
-		s.load(d, d.Mapping, -1)
+		s.loadAll(d, -1)
 		s.unmap(d)
 		delete(s.Directories, id)
 		delete(s.Names, d.Name)
 		d.Removing = true
 		s.Forgotten[id] = d
-		s.Epochs[d.Name] = max(s.Epochs[d.Name], d.Mapping.Epoch)
+		s.Epochs[d.Name] = max(s.Epochs[d.Name], d.Mapping.epoch())
 	})
 }
-
-func (m Mapping) key() Key { return Key{m.Node, events.ServiceOf(m.Role)} }
 
 // directoriesIn counts the directories of a pool.
 func (s *State) directoriesIn(pool string) int {

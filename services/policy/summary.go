@@ -58,8 +58,9 @@ func (s *State) count(at events.Instant) counts {
 		}
 	}
 	for id := range s.Directories {
-		out.states[apiState(Decide(s, id, at, ""))]++
-		for _, c := range newView(s, id, at, "").oldCopies() {
+		v := newView(s, id, at, "")
+		out.states[apiState(v.decide())]++
+		for _, c := range v.oldCopies() {
 			of := out.old[c.Node]
 			out.old[c.Node] = oldCopies{of.copies + 1, of.bytes + c.Bytes}
 		}

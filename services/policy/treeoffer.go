@@ -131,7 +131,7 @@ func (s *State) judgeTaken(d *Directory, o offer) verdict {
 // historyOf returns which directory one here is; empty: it is not known without asking who holds it.
 func (s *State) historyOf(id events.DirectoryID) string {
 	v := newView(s, id, 0, "")
-	if v == nil || v.forgotten {
+	if v == nil || v.owner.forgotten {
 		return ""
 	}
 	if h := v.history(); h != "" || !s.Trees.Here[id].Created {

@@ -16,12 +16,12 @@ const awayTime = 15 * time.Minute
 // unheard reports whether whoever followed last said so: that it does not hear the primary. A node
 // that gets the replica back is left in peace until it has listened itself.
 func (v *view) unheard() bool {
-	return v.d.Mapping.Role == events.Slave && v.s.Measures[v.d.ID].Unheard
+	return v.owner.Role == events.Slave && v.s.Measures[v.d.ID].Unheard
 }
 
 // completeFor is the live node with the newest complete copy that could hold the directory in a
 // role; "" if none is known.
-func (v *view) completeFor(role events.Role) string {
+func (v *copyView) completeFor(role events.Role) string {
 	if node := v.copyFor(role); v.s.Told[v.d.ID][node].Complete {
 		return node
 	}
@@ -32,11 +32,11 @@ func (v *view) completeFor(role events.Role) string {
 // copy; zero: it does not. A node that seems to have gone only later does not count: the clock was
 // put back.
 func (v *view) awaitedUntil() events.Instant {
-	node := v.d.Mapping.key()
+	node := v.owner.key()
 	gone, known := v.s.Gone[node]
 	until := gone + events.Instant(awayTime)
 	if !known || v.d.Intent.Role != events.Slave || !v.unheard() || !v.s.Told[v.d.ID][node.Node].Complete ||
-		v.completeFor(events.Slave) != "" || until <= v.now || gone > v.now+events.Instant(awayTime) {
+		v.copies.completeFor(events.Slave) != "" || until <= v.now || gone > v.now+events.Instant(awayTime) {
 		return 0
 	}
 	return until
@@ -46,5 +46,5 @@ func (v *view) awaitedUntil() events.Instant {
 // the primary, while one lives that has a complete copy.
 func (v *view) isStranded() bool {
 	m := v.s.Measures[v.d.ID]
-	return v.unheard() && m.Node == v.d.Mapping.Node && !m.Complete && m.Bytes == 0 && v.settled() && v.completeFor(events.Slave) != ""
+	return v.unheard() && m.Node == v.owner.Node && !m.Complete && m.Bytes == 0 && v.owner.settled() && v.copies.completeFor(events.Slave) != ""
 }

@@ -31,7 +31,7 @@ type line struct {
 	positions, bound known
 
 	mu     sync.Mutex
-	places map[events.DirectoryID]seat
+	places map[events.DirectoryID]ticket
 	// claims and waits are those in the line, in the order of their words.
 	claims, waits []spot
 	most          int
@@ -49,8 +49,8 @@ type known struct {
 
 func (k *known) close() { k.once.Do(func() { close(k.done) }) }
 
-// seat is what was said last of a directory.
-type seat struct {
+// ticket is what was said last of a directory.
+type ticket struct {
 	sequence uint64 // of the word in the stream; zero: there is none
 	epoch    uint64
 	standing events.SyncStanding
@@ -67,12 +67,12 @@ type spot struct {
 func newLine() *line {
 	return &line{
 		positions: known{done: make(chan struct{})}, bound: known{done: make(chan struct{})},
-		places: map[events.DirectoryID]seat{}, most: events.FirstSyncsDefault, wakes: map[events.DirectoryID]chan struct{}{},
+		places: map[events.DirectoryID]ticket{}, most: events.FirstSyncsDefault, wakes: map[events.DirectoryID]chan struct{}{},
 	}
 }
 
 // stands reports whether the directory is in the line.
-func (p seat) stands() bool {
+func (p ticket) stands() bool {
 	return (p.standing == events.SyncWaits || p.standing == events.SyncClaims) && p.epoch >= p.since && !p.gone
 }
 
@@ -102,12 +102,13 @@ func (l *line) evolve(seq uint64, fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.SyncQueued:
 		if p := l.places[f.Directory]; seq > p.sequence {
-			l.move(f.Directory, seat{seq, f.Epoch, f.Standing, p.since, p.gone})
+			l.move(f.Directory, ticket{seq, f.Epoch, f.Standing, p.since, p.gone})
 		}
 	case *events.PositionsFenced:
-		p := l.places[f.Directory]
-		p.since = max(p.since, f.Epoch+1)
-		l.move(f.Directory, p)
+		if p := l.places[f.Directory]; f.Node == "" { // only owners stand in the line
+			p.since = max(p.since, f.Epoch+1)
+			l.move(f.Directory, p)
+		}
 	case *events.FirstSyncsBounded:
 		l.most = max(f.Most, 1)
 		l.wakeFirst()
@@ -124,7 +125,7 @@ func (l *line) forget(id events.DirectoryID) {
 }
 
 // move changes a directory's place. It is called under the lock, as what follows.
-func (l *line) move(id events.DirectoryID, to seat) {
+func (l *line) move(id events.DirectoryID, to ticket) {
 	if from := l.places[id]; from.stands() {
 		part := l.part(from.standing)
 		if i, found := slices.BinarySearchFunc(*part, from.sequence, bySequence); found {
@@ -195,7 +196,7 @@ func (l *line) ahead(id events.DirectoryID) int {
 }
 
 // look returns a directory's place, how many are before it, and what is closed when that may have changed.
-func (l *line) look(id events.DirectoryID) (p seat, before int, changed <-chan struct{}) {
+func (l *line) look(id events.DirectoryID) (p ticket, before int, changed <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.wakes[id] == nil {
@@ -284,15 +285,15 @@ func (l *line) leave(ctx context.Context, b *bus.Bus, f events.SyncQueued) error
 }
 
 // newest reads the last word of a directory, which the fold may not have yet.
-func newest(ctx context.Context, b *bus.Bus, id events.DirectoryID) (seat, error) {
+func newest(ctx context.Context, b *bus.Bus, id events.DirectoryID) (ticket, error) {
 	m, err := b.Last(ctx, events.StreamPositions, events.SyncSubject(id))
 	if errors.Is(err, bus.ErrNotFound) {
-		return seat{}, nil
+		return ticket{}, nil
 	}
 	if err != nil {
-		return seat{}, err
+		return ticket{}, err
 	}
-	at := seat{sequence: m.Sequence}
+	at := ticket{sequence: m.Sequence}
 	if fact, err := events.Unmarshal(m.Data); err == nil {
 		if f, ok := fact.(*events.SyncQueued); ok {
 			at.epoch, at.standing = f.Epoch, f.Standing

@@ -47,6 +47,7 @@ func TestLine(t *testing.T) {
 	check("c", "e", "a", "b", "d")
 	l.evolve(8, joins("c", events.SyncLeft))
 	l.evolve(9, &events.PositionsFenced{Directory: "a", Epoch: 1})
+	l.evolve(9, &events.PositionsFenced{Directory: "b", Node: "other", Epoch: 1}) // of a copy
 	check("e", "b", "d")
 	l.forget("b")
 	l.evolve(10, &events.SyncQueued{Directory: "a", Epoch: 2, Standing: events.SyncWaits})

@@ -117,6 +117,9 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 	if r.Role != events.Slave {
 		return events.Mark{}, fault.New(fault.Usage, "the replayer service serves replicas, not the role %s", r.Role)
 	}
+	if r.Copy {
+		return events.Mark{}, fault.New(fault.Usage, "this replayer follows other sites and pools, and holds no copy beside the owner")
+	}
 	s.endOutdated(r)
 	f := s.followers.Start(r.Assignment, func() *follower { return s.newFollower(r) })
 	f.slot.epoch.Store(r.Epoch)

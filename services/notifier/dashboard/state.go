@@ -24,8 +24,8 @@ type Snapshot struct {
 // turnsMax are kept of what happened last.
 const turnsMax = 40
 
-// seat names a service of a node.
-type seat struct{ Node, Service string }
+// instance names a service of a node.
+type instance struct{ Node, Service string }
 
 // well sorts behind every rank.
 const well overview.Rank = 1 << 10
@@ -52,7 +52,7 @@ type State struct {
 	sampled time.Time
 	since   map[string]time.Time // when a directory was first seen to need attention
 
-	silent map[seat]time.Time
+	silent map[instance]time.Time
 	turns  []events.LifecycleNoted // newest first
 }
 
@@ -60,7 +60,7 @@ type State struct {
 func NewState(now time.Time) *State {
 	return &State{
 		failed: now, failure: "it was not asked yet",
-		lags: map[string]*series{}, since: map[string]time.Time{}, silent: map[seat]time.Time{},
+		lags: map[string]*series{}, since: map[string]time.Time{}, silent: map[instance]time.Time{},
 	}
 }
 
@@ -119,11 +119,11 @@ func (s *State) Noted(f events.LifecycleNoted) {
 func (s *State) Instance(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.InstanceAdded:
-		delete(s.silent, seat{f.Node, f.Service})
+		delete(s.silent, instance{f.Node, f.Service})
 	case *events.InstanceRemoved:
-		delete(s.silent, seat{f.Node, f.Service})
+		delete(s.silent, instance{f.Node, f.Service})
 		if f.Reason == events.ReasonSilent {
-			s.silent[seat{f.Node, f.Service}] = f.At.Time()
+			s.silent[instance{f.Node, f.Service}] = f.At.Time()
 		}
 	}
 }

@@ -1,0 +1,166 @@
+package policy
+
+import (
+	"iter"
+
+	"tidemark/events"
+)
+
+// Mapping says who is to hold a directory: a set of seats, at most one at a node.
+type Mapping struct {
+	// Owner is the seat of who writes the site's journal; its epoch is zero before the first mapping.
+	Owner Seat
+	// Copies are the other seats, by node. A vacated one stays, for its epoch and its fence.
+	Copies map[string]Seat
+}
+
+// Seat is the place of one holder in a mapping.
+type Seat struct {
+	Node  string
+	Role  events.Role
+	Epoch uint64
+	At    events.Instant // when the node got the seat: mapped to it again, it keeps this
+	// Fenced is the greatest epoch whose holders of this seat can say nothing any more; see fencing.go.
+	Fenced uint64
+	// Copy is set unless it is the owner's, and Vacated when a copy is wanted no longer.
+	Copy, Vacated bool
+}
+
+// key names the service that is to hold the seat.
+func (s Seat) key() Key {
+	return Key{s.Node, events.Assignment{Role: s.Role, Copy: s.Copy}.Service()}
+}
+
+// wanted reports whether somebody is to hold the seat.
+func (s Seat) wanted() bool { return s.Epoch > 0 && !s.Vacated }
+
+// all returns the seats, in no order.
+func (m Mapping) all() iter.Seq[Seat] {
+	return func(yield func(Seat) bool) {
+		for _, seat := range m.Copies {
+			if !yield(seat) {
+				return
+			}
+		}
+		yield(m.Owner)
+	}
+}
+
+// epoch is that of the newest mapping of any seat.
+func (m Mapping) epoch() (newest uint64) {
+	for seat := range m.all() {
+		newest = max(newest, seat.Epoch)
+	}
+	return newest
+}
+
+// copyAt returns the seat of the copy at a node, a vacated one if there never was any.
+func (m Mapping) copyAt(node string) Seat {
+	if seat, ok := m.Copies[node]; ok {
+		return seat
+	}
+	return Seat{Node: node, Copy: true, Vacated: true}
+}
+
+func (m *Mapping) setCopy(seat Seat) {
+	if m.Copies == nil {
+		m.Copies = map[string]Seat{}
+	}
+	m.Copies[seat.Node] = seat
+}
+
+// seats reports whether a node has a seat.
+func (m Mapping) seats(node string) bool {
+	return m.Owner.wanted() && m.Owner.Node == node || m.copyAt(node).wanted()
+}
+
+// hasCopies reports whether anybody but the owner has a seat.
+func (m Mapping) hasCopies() bool {
+	for _, seat := range m.Copies {
+		if seat.wanted() {
+			return true
+		}
+	}
+	return false
+}
+
+// fences returns what outlives a directory, for one that takes its id: no seat, and all fences.
+func (m Mapping) fences() Mapping {
+	left := Mapping{Owner: Seat{Fenced: m.Owner.Fenced}}
+	for _, seat := range m.Copies {
+		seat.Vacated = true
+		left.setCopy(seat)
+	}
+	return left
+}
+
+// evolveMapping adds a fact about a seat.
+func (s *State) evolveMapping(fact events.Fact) {
+	switch f := fact.(type) {
+	case *events.DirectoryMapped:
+		s.changeDirectory(f.Directory, func(d *Directory) { s.mapOwner(d, f) })
+	case *events.DirectoryFenced:
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Mapping.Owner.Fenced = max(d.Mapping.Owner.Fenced, f.Epoch) })
+	case *events.CopyMapped:
+		s.changeDirectory(f.Directory, func(d *Directory) { s.mapCopy(d, f) })
+	case *events.CopyUnmapped:
+		s.changeDirectory(f.Directory, func(d *Directory) { s.vacate(d, f.Node) })
+	case *events.CopyFenced:
+		s.changeDirectory(f.Directory, func(d *Directory) {
+			seat := d.Mapping.copyAt(f.Node)
+			seat.Fenced = max(seat.Fenced, f.Epoch)
+			d.Mapping.setCopy(seat)
+		})
+	}
+}
+
+// remapped returns the seat as a mapping leaves it.
+func (s Seat) remapped(f *events.DirectoryMapped) Seat {
+	next := Seat{Node: f.Node, Role: f.Role, Epoch: f.Epoch, At: f.At, Fenced: s.Fenced, Copy: s.Copy}
+	if !s.Vacated && s.key() == next.key() {
+		next.At = s.At
+	}
+	return next
+}
+
+// mapOwner takes a mapping over if its epoch is newer. A copy at the owner's new node gives way.
+func (s *State) mapOwner(d *Directory, f *events.DirectoryMapped) {
+	if f.Epoch <= d.Mapping.epoch() {
+		return
+	}
+	next := d.Mapping.Owner.remapped(f)
+	s.vacate(d, f.Node)
+	s.moveLoad(d, d.Mapping.Owner, next)
+	s.unmap(d)
+	d.Mapping.Owner, d.Owned = next, d.Owned || next.Role == events.Master
+	if s.Mapped[next.key()] == nil {
+		s.Mapped[next.key()] = map[events.DirectoryID]bool{}
+	}
+	s.Mapped[next.key()][d.ID] = true
+}
+
+func (s *State) unmap(d *Directory) {
+	k := d.Mapping.Owner.key()
+	if delete(s.Mapped[k], d.ID); len(s.Mapped[k]) == 0 {
+		delete(s.Mapped, k)
+	}
+}
+
+// mapCopy takes a mapping over if its epoch is newer, and its node is not the owner's.
+func (s *State) mapCopy(d *Directory, f *events.CopyMapped) {
+	if f.Epoch <= d.Mapping.epoch() || f.Node == "" || f.Node == d.Mapping.Owner.Node {
+		return
+	}
+	before := d.Mapping.copyAt(f.Node)
+	next := before.remapped((*events.DirectoryMapped)(f))
+	s.moveLoad(d, before, next)
+	d.Mapping.setCopy(next)
+}
+
+func (s *State) vacate(d *Directory, node string) {
+	if seat := d.Mapping.copyAt(node); seat.wanted() {
+		s.load(d, seat, -1)
+		seat.Vacated = true
+		d.Mapping.setCopy(seat)
+	}
+}

@@ -1,0 +1,96 @@
+package policy
+
+import (
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/fault"
+)
+
+// withCopy brings a directory to node a, and a copy of it to node b.
+func withCopy(t *testing.T, f events.Fact) *script {
+	s := held(t, f)
+	s.fold(up("b", "1")...)
+	s.fold(&events.CopyMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 2})
+	acquire := s.step("acquire").(*events.AcquireRequested)
+	if !acquire.Copy || acquire.Node != "b" || acquire.Epoch != 2 {
+		t.Fatalf("acquire %+v", acquire)
+	}
+	s.acknowledge(acquire, "")
+	s.step("held")
+	return s
+}
+
+// A copy is no stray and no old copy, and what becomes of it says nothing about the owner.
+func TestCopyBesideTheOwner(t *testing.T) {
+	s := withCopy(t, created())
+	owned := func() {
+		t.Helper()
+		if d := s.state.describe("d", s.now); d.State != "mapped" || d.Node != "a" || d.Epoch != 1 || d.Error != "" || !s.state.Assignments["d"].Owned {
+			t.Errorf("shown as %+v", d)
+		}
+	}
+	s.fold(up("b", "2")...)
+	owned()
+	if f := s.step("fence").(*events.CopyFenced); f.Node != "b" || f.Incarnation != "1" || f.Epoch != 2 {
+		t.Errorf("fence %+v", f)
+	}
+	if f := s.step("map again").(*events.CopyMapped); f.Node != "b" || f.Epoch != 3 {
+		t.Errorf("mapped %+v", f)
+	}
+	s.acknowledge(s.step("acquire"), fault.NoSpace)
+	owned()
+	if s.now = Decide(s.state, "d", s.now, "").Wake; s.now == 0 {
+		t.Fatal("the copy is not asked again")
+	}
+	s.acknowledge(s.step("acquire"), "")
+	if v := newView(s.state, "d", s.now, ""); len(v.oldCopies()) > 0 || fault.CodeOf(v.discardable("b")) != fault.Busy {
+		t.Errorf("old copies: %+v; discard: %v", v.oldCopies(), v.discardable("b"))
+	}
+	s.fold(&events.CopyUnmapped{Directory: "d", Pool: "p", Node: "b"})
+	s.acknowledge(s.step("let go"), "")
+	s.step("held")
+	owned()
+	if old := s.state.describe("d", s.now).OldCopies; len(old) != 1 || s.state.Spreads[events.ServiceReplayer].share("b").Directories != 0 {
+		t.Errorf("old copies %+v, spread %+v", old, s.state.Spreads)
+	}
+}
+
+// The owner's fence leaves a copy of a lower epoch alone.
+func TestCopyOutlivesOwners(t *testing.T) {
+	s := withCopy(t, created())
+	for _, incarnation := range []string{"2", "3"} {
+		s.fold(up("a", incarnation)...)
+		s.step("fence")
+		s.step("map again")
+		s.acknowledge(s.step("acquire"), "")
+		if s.step("held"); !newView(s.state, "d", s.now, "").copySeat("b").settled() {
+			t.Fatal("the copy is not held")
+		}
+	}
+}
+
+func TestOwnerTakesThePlaceOfACopy(t *testing.T) {
+	s := withCopy(t, created())
+	s.fold(down("a", "1")...)
+	s.step("fence")
+	s.step("map")
+	release := s.step("let go")
+	s.step("await the copy's seat")
+	s.acknowledge(release, "")
+	if f := s.step("acquire").(*events.AcquireRequested); f.Copy || f.Node != "b" || f.Role != events.Master || f.Epoch != 3 {
+		t.Errorf("acquire %+v", f)
+	}
+}
+
+func TestCopiesLetGoBeforeARemoval(t *testing.T) {
+	s := withCopy(t, tracked())
+	s.fold(removed())
+	release := s.step("let go")
+	s.step("copies let go first")
+	s.acknowledge(release, "")
+	s.acknowledge(s.step("remove from holder"), "")
+	s.acknowledge(s.step("remove other copy"), "")
+	s.step("forget")
+	s.step("forgotten")
+}
