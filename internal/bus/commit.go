@@ -67,6 +67,7 @@ type Batch struct {
 	Facts  []events.Fact
 	// Done is told, without the lock, how many of the facts are durable: always the first ones.
 	// err says why the next one is not, [ErrOvertaken] if another writer was faster.
+	// It is not called for a batch that was not sent, or under way when the context ended.
 	Done func(stored int, err error)
 }
 
@@ -74,6 +75,7 @@ type Batch struct {
 // the condition that the state is its stream's newest. decide runs once, under the lock. What a batch
 // stored, and the message that overtook it, is folded before the next batch is sent and before
 // CommitAll returns, so the caller can decide again at once. A batch that fails tells only its Done.
+// When CommitAll returns an error, a batch whose Done was not called may be stored, in part or whole.
 func (f *Fold) CommitAll(ctx context.Context, decide func() ([]Batch, error)) error {
 	if err := f.beginCommit(ctx); err != nil {
 		return err

@@ -45,12 +45,12 @@ type FoldConfig struct {
 	Recovery Recovery
 	Pause    time.Duration // before a reader that failed starts again; zero is 250 ms
 	Log      *slog.Logger  // nil is that of the bus
-	// Quiet keeps messages that do not decode out of the log. They are passed over either way:
-	// whoever may publish one must not be able to stop a service for good.
+	// Quiet keeps messages that do not decode out of the log, except with [Source.Newest]. They are
+	// passed over either way: whoever may publish one must not be able to stop a service for good.
 	Quiet bool
 
 	// The hooks are called without the lock.
-	OnUnreadable func()                             // a stream that is read whole has such a message
+	OnUnreadable func()                             // a source without Newest has such a message
 	OnOvertaken  func()                             // another writer was faster
 	OnPublished  func(seq uint64, fact events.Fact) // a fact is durable, and perhaps not folded yet
 }
@@ -62,8 +62,10 @@ const (
 	// Resume reads on where the reader stopped. Only a gap ends the fold, or a stream whose
 	// start cannot be looked up.
 	Resume Recovery = iota
-	// Skip reads on with what the stream holds by then, and never ends the fold. It is for a
-	// state that nothing depends on.
+	// Skip never ends the fold, and is for a state that nothing depends on. It reads on where the
+	// reader stopped, or where the source starts by then if that is later, which it never is with
+	// From. So it stays at a hole until the start has passed it, and leaves out the messages of a
+	// stream that was created again, up to the sequence that it had reached.
 	Skip
 	// Abort ends the fold, for a caller that starts over with a new state. Such a caller is also
 	// told of a stream that has lost what was folded: CatchUp and commits return [ErrRolledBack].
