@@ -28,7 +28,7 @@ const (
 	holdAge = 60 * time.Second
 )
 
-// Compactable is a [*replica.Replica], as far as its space is concerned.
+// Compactable is a [*replica.Compactor], as far as [Compaction] needs it.
 type Compactable interface {
 	Compact(ctx context.Context) (more bool, err error)
 	PinLayers() (release func())

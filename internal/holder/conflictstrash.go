@@ -37,7 +37,7 @@ func (c *Conflicts) showTrash(own *replica.Replica) {
 func (c *Conflicts) trash() []trashed {
 	var all []trashed
 	add := func(in *replica.Replica) {
-		for _, t := range in.Trash() {
+		for _, t := range in.Trash().Images() {
 			all = append(all, trashed{t, in})
 		}
 	}
@@ -81,7 +81,7 @@ func (c *Conflicts) removeTrash(name string) error {
 	if err != nil {
 		return err
 	}
-	err = t.in.DropTrashed(func(o *replica.Trashed) bool { return o.Content == t.Content })
+	err = t.in.Trash().Drop(func(o *replica.Trashed) bool { return o.Content == t.Content })
 	if err = errors.Join(err, c.removeSpent()); err != nil {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
@@ -101,4 +101,4 @@ func (c *Conflicts) removeSpent() error {
 	return errors.Join(errs...)
 }
 
-func (k *refused) spent() bool { return len(k.shown.Images) == 0 && !k.replica.HasTrash() }
+func (k *refused) spent() bool { return len(k.shown.Images) == 0 && !k.replica.Trash().Any() }

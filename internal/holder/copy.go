@@ -68,7 +68,7 @@ func Open(ctx context.Context, d *Directory, o Opening) (*Copy, error) {
 	}
 	c := NewCopy(d, r, journal, o.Tail)
 	c.Heads = openHeads(d, journal)
-	c.Compaction = NewCompaction(r, func() bool { return (compactable == nil || compactable()) && s.Bus.Room(space.Release) == nil })
+	c.Compaction = NewCompaction(r.Compactor(), func() bool { return (compactable == nil || compactable()) && s.Bus.Room(space.Release) == nil })
 	return c, nil
 }
 

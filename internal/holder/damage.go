@@ -22,11 +22,11 @@ const (
 
 // DamageOf describes what the files of a copy cannot take or give.
 func DamageOf(r *replica.Replica) api.Damage {
-	d := api.Damage{ReadErrors: r.ReadErrors(), StrayFiles: r.Strays()}
+	d := api.Damage{ReadErrors: r.Reader().ReadErrors(), StrayFiles: r.Strays()}
 	for _, a := range r.AsideImages() {
 		d.Aside = append(d.Aside, asideOf(a.Name, a.Aside))
 	}
-	for _, u := range r.Unreadable() {
+	for _, u := range r.Reader().Unreadable() {
 		d.Unreadable = append(d.Unreadable, api.Unreadable(u))
 	}
 	return d
@@ -55,11 +55,11 @@ func (w DamageWatch) Run(ctx context.Context, r *replica.Replica) error {
 		w.setAside(aside, now)
 		w.Restored(aside, now)
 		aside = now
-		unreadable = w.unreadable(unreadable, r.Unreadable())
+		unreadable = w.unreadable(unreadable, r.Reader().Unreadable())
 		select {
 		case <-beat.After(damageAge):
 			if looked%readAgainEvery == 0 {
-				r.ReadAgain()
+				r.Reader().ReadAgain()
 			}
 		case <-ctx.Done():
 			return nil

@@ -119,7 +119,7 @@ func TestSyncSource(t *testing.T) {
 	known := &followers{marks: map[string]events.Mark{}, gone: map[string]bool{}}
 	serve(t, site, holder.SyncSource{
 		Catalog: own, Site: "uuid", Stream: "JOURNAL_x", Complete: func() bool { return true }, Followers: known,
-		Compaction: holder.NewCompaction(own.Replica, func() bool { return true }),
+		Compaction: holder.NewCompaction(own.Replica.Compactor(), func() bool { return true }),
 	}.Handlers())
 
 	mark := events.Mark{Position: events.At(0x1001, 3), Chain: 5}

@@ -58,7 +58,7 @@ func (r Repair) Image(ctx context.Context, image *replica.Image, tell func(api.P
 	}
 	for _, view := range append(views, replica.View{Image: image.ID()}) {
 		for from := uint64(0); ; {
-			index, ok, err := r.Replica.NextObject(view, from)
+			index, ok, err := r.Replica.Reader().NextObject(view, from)
 			if errors.Is(err, replica.ErrNotFound) || err == nil && !ok {
 				break // it went, or that was the last one
 			}
@@ -73,19 +73,19 @@ func (r Repair) Image(ctx context.Context, image *replica.Image, tell func(api.P
 			tell(api.Progress{Objects: out.Objects, ObjectsTotal: max(out.Objects, image.Info().Objects)})
 		}
 	}
-	r.Replica.ReadAgain()
+	r.Replica.Reader().ReadAgain()
 	return out, nil
 }
 
 // object repairs one object of a view, if need be, and notes what is left.
 func (r Repair) object(ctx context.Context, image *replica.Image, view replica.View, index uint64, out *api.Repaired) error {
-	before, err := r.Replica.Digest(view, index)
+	before, err := r.Replica.Reader().Digest(view, index)
 	if err != nil || before.Failure == nil {
 		return ignoreGone(err)
 	}
 	out.Damaged += uint64(len(before.Unread()))
 	why := r.mend(ctx, view, index)
-	after, err := r.Replica.Digest(view, index)
+	after, err := r.Replica.Reader().Digest(view, index)
 	if err != nil {
 		return ignoreGone(err)
 	}
@@ -124,7 +124,7 @@ func (r Repair) mend(ctx context.Context, view replica.View, index uint64) error
 				return ctx.Err()
 			}
 		}
-		now, err := r.Replica.Digest(view, index)
+		now, err := r.Replica.Reader().Digest(view, index)
 		if err != nil || now.Failure == nil {
 			return err
 		}
@@ -170,7 +170,7 @@ func (r Repair) from(ctx context.Context, other Holding, view replica.View, inde
 	if view.Snapshot != 0 {
 		return true, r.Replica.RepairSnapshot(view, index, content)
 	}
-	w, err := r.Replica.RepairAt(view.Image, index, content)
+	w, err := r.Replica.Witnesses().RepairAt(view.Image, index, content)
 	if err != nil {
 		return true, err
 	}

@@ -172,7 +172,7 @@ func (s SyncSource) objects(_ context.Context, r api.SyncObjectsRequest) (api.Sy
 	if err := s.Compaction.Renew(r.Hold); err != nil {
 		return api.SyncObjectsReply{}, err
 	}
-	objects, err := s.Replica.LayerObjects(replica.LayerID(r.Layer))
+	objects, err := s.Replica.Reader().LayerObjects(replica.LayerID(r.Layer))
 	if err != nil {
 		return api.SyncObjectsReply{}, err
 	}
@@ -201,7 +201,7 @@ func (s SyncSource) objects(_ context.Context, r api.SyncObjectsRequest) (api.Sy
 // imprint adds imprints to a list of objects.
 func (s SyncSource) imprint(layer replica.LayerID, reply *api.SyncObjectsReply) error {
 	for _, index := range reply.Objects {
-		o, err := s.Replica.ImprintObject(layer, index)
+		o, err := s.Replica.Reader().ImprintObject(layer, index)
 		if err != nil {
 			return err
 		}
@@ -234,7 +234,7 @@ func (c *copies) send(ctx context.Context, r api.SyncObjectRequest, send func([]
 		buf = new([]byte)
 	}
 	defer c.spare.Put(buf)
-	object, err := c.source.Replica.CopyObject(replica.LayerID(r.Layer), r.Index, *buf)
+	object, err := c.source.Replica.Reader().CopyObject(replica.LayerID(r.Layer), r.Index, *buf)
 	if errors.Is(err, replica.ErrNotFound) {
 		return fault.New(fault.NotFound, "%w", err)
 	}

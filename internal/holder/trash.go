@@ -72,7 +72,7 @@ func (t *Trash) all() []trashed {
 }
 
 func (t *Trash) list() api.Trash {
-	keep := t.Catalog.Replica.KeepsRemoved()
+	keep := t.Catalog.Replica.Trash().KeepsRemoved()
 	out := api.Trash{Keep: keep.Seconds(), Images: []api.RemovedImage{}}
 	for _, one := range t.all() {
 		out.Images = append(out.Images, t.describe(one, keep))
@@ -100,7 +100,7 @@ func (t *Trash) Info(name string) (api.RemovedImage, error) {
 		return api.RemovedImage{}, err
 	}
 	t.reading(name)
-	out := t.describe(one, t.Catalog.Replica.KeepsRemoved())
+	out := t.describe(one, t.Catalog.Replica.Trash().KeepsRemoved())
 	out.Metadata = one.Image.Metadata
 	return out, nil
 }
@@ -178,15 +178,15 @@ func (t *Trash) Run(ctx context.Context) {
 // heed has the copy keep what it is to; changed is closed when that may be something else.
 func (t *Trash) heed() (changed <-chan struct{}, err error) {
 	if t.Keep == nil {
-		return nil, t.Catalog.Replica.KeepNoMore()
+		return nil, t.Catalog.Replica.Trash().KeepNoMore()
 	}
 	keep, changed := t.Keep()
-	return changed, t.Catalog.Replica.KeepRemoved(keep)
+	return changed, t.Catalog.Replica.Trash().KeepRemoved(keep)
 }
 
 // tidy gives up the images whose time is over, and others while there is no room.
 func (t *Trash) tidy(now time.Time) error {
-	keep := t.Catalog.Replica.KeepsRemoved()
+	keep := t.Catalog.Replica.Trash().KeepsRemoved()
 	kept := t.all()
 	kept = slices.DeleteFunc(kept, func(one trashed) bool { return t.isRead(one.name(), now) })
 	for len(kept) > 0 {

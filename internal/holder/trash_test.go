@@ -51,7 +51,7 @@ func trashOf(t *testing.T, names ...string) *Trash {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = r.Close() })
-	if err := r.KeepRemoved(time.Hour); err != nil {
+	if err := r.Trash().KeepRemoved(time.Hour); err != nil {
 		t.Fatal(err)
 	}
 	msg, at := events.TagClaimed{Tag: 0x1001, Site: "s"}.Encode(1)

@@ -113,7 +113,7 @@ func (v verifier) objects(ctx context.Context, r api.VerifyObjectsRequest) (Veri
 		return reply, err
 	}
 	for from, read := r.From, 0; ; {
-		index, ok, err := v.source.Replica.NextObject(view, from)
+		index, ok, err := v.source.Replica.Reader().NextObject(view, from)
 		switch {
 		case err != nil:
 			return reply, gone(err)
@@ -147,7 +147,7 @@ func (v verifier) object(ctx context.Context, r api.VerifyObjectRequest) (replic
 
 // digest returns the digests of an object that can be read.
 func (v verifier) digest(view replica.View, index uint64) (replica.ObjectDigest, error) {
-	object, err := v.source.Replica.Digest(view, index)
+	object, err := v.source.Replica.Reader().Digest(view, index)
 	if err == nil && object.Failure != nil {
 		err = fault.New(fault.Internal, "site %s cannot read object %d of %v: %w", v.source.Site, index, view, object.Failure)
 	}
@@ -163,7 +163,7 @@ func (v verifier) content(ctx context.Context, r api.VerifyContentRequest, send 
 	if err := v.whole(r.Image); err != nil {
 		return err
 	}
-	object, err := v.source.Replica.ReadBlocks(replica.View{Image: r.Image, Snapshot: r.Snapshot}, r.Index, r.Blocks)
+	object, err := v.source.Replica.Reader().ReadBlocks(replica.View{Image: r.Image, Snapshot: r.Snapshot}, r.Index, r.Blocks)
 	if err != nil {
 		return gone(err)
 	}

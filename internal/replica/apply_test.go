@@ -236,7 +236,7 @@ func TestReadRange(t *testing.T) {
 	if _, err := img.ReadAt(make([]byte, 1), 0); !errors.Is(err, ErrNotFound) {
 		t.Errorf("read of a removed image: %v", err)
 	}
-	if _, err := r.CopyObject(1, 0, nil); !errors.Is(err, ErrNotFound) {
+	if _, err := r.Reader().CopyObject(1, 0, nil); !errors.Is(err, ErrNotFound) {
 		t.Errorf("copy of a removed image: %v", err)
 	}
 	mustCheckpoint(t, r)
@@ -329,7 +329,7 @@ func watch(t *testing.T, r *Replica, img *Image, rng *rand.Rand, done <-chan str
 			if _, err := img.Extents(0, img.Size()); err != nil {
 				t.Error(err)
 			}
-			if _, err := r.CopyObject(img.Info().Layer, rng.Uint64N(uint64(len(last)/2)), nil); err != nil && !errors.Is(err, ErrNotFound) { // closed and merged
+			if _, err := r.Reader().CopyObject(img.Info().Layer, rng.Uint64N(uint64(len(last)/2)), nil); err != nil && !errors.Is(err, ErrNotFound) { // closed and merged
 				t.Error(err)
 			}
 		}

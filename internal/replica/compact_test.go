@@ -37,7 +37,7 @@ func diskUsed(t *testing.T, r *Replica) (bytes uint64, files int) {
 func compactAll(t *testing.T, r *Replica) {
 	t.Helper()
 	for steps := 0; ; steps++ {
-		more, err := r.Compact(t.Context())
+		more, err := r.Compactor().Compact(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -107,7 +107,7 @@ func TestSpaceComesBack(t *testing.T) {
 func TestPull(t *testing.T) {
 	j, r := withSnapshots(t)
 	for {
-		left, err := r.Pull(t.Context(), 2)
+		left, err := r.Compactor().Pull(t.Context(), 2)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -119,7 +119,7 @@ func TestPull(t *testing.T) {
 	if img := imageNamed(t, r, "c"); img.active.parent != nil {
 		t.Error("the clone still stands on its parent's layer")
 	}
-	if _, err := r.Pull(t.Context(), 9); fault.CodeOf(err) != fault.NotFound {
+	if _, err := r.Compactor().Pull(t.Context(), 9); fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("pull of nothing: %v", err)
 	}
 	mustApply(t, r, j.batch(events.ImageFlattened{Image: 2}, events.SnapshotUnprotected{Image: 1, Snapshot: 2},
@@ -134,15 +134,15 @@ func TestPull(t *testing.T) {
 func TestHoldCompaction(t *testing.T) {
 	j, r := withSnapshots(t)
 	mustApply(t, r, j.batch(events.SnapshotRemoved{Image: 1, Snapshot: 1}))
-	release, again := r.PinLayers(), r.PinLayers()
+	release, again := r.Compactor().PinLayers(), r.Compactor().PinLayers()
 	layers := len(r.Layers())
 	for _, let := range []func(){func() {}, release, release} {
 		let() // twice is once
-		if more, err := r.Compact(t.Context()); more || err != nil || len(r.Layers()) != layers {
+		if more, err := r.Compactor().Compact(t.Context()); more || err != nil || len(r.Layers()) != layers {
 			t.Fatalf("compaction under a hold: %v, %v", more, err)
 		}
 	}
-	if _, err := r.Pull(t.Context(), 2); fault.CodeOf(err) != fault.NotReady {
+	if _, err := r.Compactor().Pull(t.Context(), 2); fault.CodeOf(err) != fault.NotReady {
 		t.Errorf("pull under a hold: %v", err)
 	}
 	again()
@@ -204,7 +204,7 @@ func TestConcurrentStructure(t *testing.T) {
 				return
 			default:
 			}
-			if _, err := r.Compact(t.Context()); err != nil {
+			if _, err := r.Compactor().Compact(t.Context()); err != nil {
 				t.Error(err)
 				return
 			}
@@ -277,7 +277,7 @@ func TestCompactionWithoutSpace(t *testing.T) {
 	r = reopen(t, vfs.NewFaulty(vfs.OS(), vfs.FailNth(vfs.OpWrite, 1, errInjected)), r.dir)
 	more, err := true, error(nil)
 	for more && err == nil { // the first step has nothing to copy
-		more, err = r.Compact(t.Context())
+		more, err = r.Compactor().Compact(t.Context())
 	}
 	if !errors.Is(err, errInjected) {
 		t.Fatalf("compaction without space: %v", err)
@@ -309,10 +309,10 @@ func TestPullAfterAPartOfAMerge(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.compactor.step.objects = 1
-	if more, err := r.Compact(t.Context()); !more || err != nil {
+	if more, err := r.Compactor().Compact(t.Context()); !more || err != nil {
 		t.Fatalf("%v, %v", more, err)
 	}
-	if _, err := r.Pull(t.Context(), 2); err != nil {
+	if _, err := r.Compactor().Pull(t.Context(), 2); err != nil {
 		t.Fatal(err)
 	}
 	j.now.check(t, r)

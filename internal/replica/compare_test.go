@@ -100,7 +100,7 @@ func (m *modelImage) differs(img *Image, info ImageInfo) error {
 	return extentsDiffer(extents, m.size, m.allocated)
 }
 
-// unlisted demands that [Replica.NextObject] leaves no object out that has data.
+// unlisted demands that [Reader.NextObject] leaves no object out that has data.
 func unlisted(cat *catalogue, v View, objectSize uint64, allocated []bool) error {
 	reader := &Reader{core: cat.core, catalogue: cat}
 	listed := map[uint64]bool{}

@@ -115,13 +115,13 @@ func (c *crasher) compact() error {
 	for c.rng.IntN(3) == 0 {
 		if c.rng.IntN(4) == 0 {
 			for _, info := range c.r.Images() {
-				_, err := c.r.Pull(c.t.Context(), info.ID)
+				_, err := c.r.Compactor().Pull(c.t.Context(), info.ID)
 				if err != nil && !errors.Is(err, ErrNotFound) { // it may go while Pull takes a checkpoint
 					return err
 				}
 			}
 		}
-		if _, err := c.r.Compact(c.t.Context()); err != nil {
+		if _, err := c.r.Compactor().Compact(c.t.Context()); err != nil {
 			return err
 		}
 	}
@@ -155,7 +155,7 @@ func crashRounds(t *testing.T, rounds uint64, depth int, on func(fsys vfs.FS, se
 			dir := filepath.Join(memDir(t), "r")
 			r := create1(t, vfs.OS(), dir)
 			if largestFile(seed) > 1<<30 && seed%2 == 0 { // no image is set aside
-				if err := r.KeepRemoved(time.Hour); err != nil {
+				if err := r.Trash().KeepRemoved(time.Hour); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -192,7 +192,7 @@ func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, dir string, on fun
 		t.Fatal(err)
 	}
 	j.now.check(t, r)
-	if r.KeepsRemoved() > 0 {
+	if r.Trash().KeepsRemoved() > 0 {
 		j.now.checkTrash(t, r)
 	}
 	mustCheckpoint(t, r)

@@ -233,7 +233,8 @@
 // # Files
 //
 // A [Replica] is made of parts, each of which keeps one kind of state and is handed the parts that it works
-// with (see assemble). None knows the Replica. They share its locks, whose order is in core.go.
+// with (see assemble). None knows the Replica. They share its locks, whose order is in core.go. Those that other
+// packages work with are handed out (parts.go).
 //
 //	the replica     replica.go open.go presence.go peek.go run.go images.go growth.go history.go
 //	                sync*.go resync.go bequeath.go parts.go

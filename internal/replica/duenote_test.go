@@ -23,7 +23,7 @@ func TestDueNoteSurvivesPowerLoss(t *testing.T) {
 				t.Fatal(err)
 			}
 			opened := reopen(t, vfs.OS(), after)
-			if got, ok := opened.NotedDue(); got != want || ok != noted {
+			if got, ok := opened.Notes().NotedDue(); got != want || ok != noted {
 				t.Fatalf("seed %d: after power loss %d, %v; want %d, %v", seed, got, ok, want, noted)
 			}
 			if err := opened.Close(); err != nil {
@@ -32,7 +32,7 @@ func TestDueNoteSurvivesPowerLoss(t *testing.T) {
 		}
 		cut(0, false)
 		for _, sequence := range []uint64{0, 7, 1 << 40} {
-			if err := r.NoteDue(sequence); err != nil {
+			if err := r.Notes().NoteDue(sequence); err != nil {
 				t.Fatal(err)
 			}
 			cut(sequence, true)
@@ -41,7 +41,7 @@ func TestDueNoteSurvivesPowerLoss(t *testing.T) {
 			t.Fatal(err)
 		}
 		cut(3, true)
-		if err := r.ForgetDue(); err != nil {
+		if err := r.Notes().ForgetDue(); err != nil {
 			t.Fatal(err)
 		}
 		cut(0, false)
@@ -55,7 +55,7 @@ func TestDueNoteSurvivesPowerLoss(t *testing.T) {
 func TestDamagedDueNoteIsNone(t *testing.T) {
 	dir := filepath.Join(memDir(t), "r")
 	r := create1(t, vfs.OS(), dir)
-	if err := r.NoteDue(7); err != nil {
+	if err := r.Notes().NoteDue(7); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := r.notes.due.file.WriteAt([]byte{8}, 0); err != nil {
@@ -64,7 +64,7 @@ func TestDamagedDueNoteIsNone(t *testing.T) {
 	if err := r.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if got, ok := reopen(t, vfs.OS(), dir).NotedDue(); ok {
+	if got, ok := reopen(t, vfs.OS(), dir).Notes().NotedDue(); ok {
 		t.Errorf("a damaged note of %d counts", got)
 	}
 }

@@ -80,7 +80,7 @@ func (s *fuzzySync) run() {
 		for range s.rng.IntN(6) {
 			s.advance()
 		}
-		release := s.source.PinLayers()
+		release := s.source.Compactor().PinLayers()
 		complete := s.copyAll(start)
 		release()
 		if complete {
@@ -167,7 +167,7 @@ func (s *fuzzySync) copyAll(start SyncStart) bool {
 	}
 	var todo []object
 	for _, record := range start.Layers {
-		indices, err := s.source.LayerObjects(record.ID)
+		indices, err := s.source.Reader().LayerObjects(record.ID)
 		if errors.Is(err, ErrNotFound) {
 			continue // dropped meanwhile: replay will
 		}
@@ -183,7 +183,7 @@ func (s *fuzzySync) copyAll(start SyncStart) bool {
 		if s.rng.IntN(3) == 0 {
 			s.advance()
 		}
-		c, err := s.source.CopyObject(o.layer, o.index, buf)
+		c, err := s.source.Reader().CopyObject(o.layer, o.index, buf)
 		if errors.Is(err, ErrNotFound) {
 			continue
 		}

@@ -59,12 +59,12 @@ func copyAll(t *testing.T, source, follower *Replica) {
 		t.Fatal(err)
 	}
 	for _, l := range start.Layers {
-		objects, err := source.LayerObjects(l.ID)
+		objects, err := source.Reader().LayerObjects(l.ID)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for index := range objects {
-			c, err := source.CopyObject(l.ID, index, nil)
+			c, err := source.Reader().CopyObject(l.ID, index, nil)
 			if err == nil {
 				err = follower.InstallObject(l.ID, index, c)
 			}

@@ -117,13 +117,13 @@ func compactSome(t testing.TB, r *Replica, rng *rand.Rand) {
 	t.Helper()
 	r.compactor.step = stepSize{bytes: 4 * BlockSize, objects: 1 + rng.IntN(4)}
 	for range 1 + rng.IntN(4) {
-		if _, err := r.Compact(t.Context()); err != nil {
+		if _, err := r.Compactor().Compact(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, info := range r.Images() {
 		if rng.IntN(4) == 0 {
-			if _, err := r.Pull(t.Context(), info.ID); err != nil {
+			if _, err := r.Compactor().Pull(t.Context(), info.ID); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -228,26 +228,26 @@ func TestImprintsTellMergedLayers(t *testing.T) {
 		}
 		for more := true; more; {
 			var err error
-			if more, err = merged.Compact(t.Context()); err != nil {
+			if more, err = merged.Compactor().Compact(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 		}
 		for _, l := range merged.Layers() {
-			indices, err := merged.LayerObjects(l.ID)
+			indices, err := merged.Reader().LayerObjects(l.ID)
 			if err != nil {
 				t.Fatal(err)
 			}
 			for index := range indices {
-				a, err := merged.ImprintObject(l.ID, index)
+				a, err := merged.Reader().ImprintObject(l.ID, index)
 				if err != nil {
 					t.Fatal(err)
 				}
-				b, err := apart.ImprintObject(l.ID, index)
+				b, err := apart.Reader().ImprintObject(l.ID, index)
 				if err != nil || a.Version != b.Version {
 					continue
 				}
-				x, errX := merged.CopyObject(l.ID, index, nil)
-				y, errY := apart.CopyObject(l.ID, index, nil)
+				x, errX := merged.Reader().CopyObject(l.ID, index, nil)
+				y, errY := apart.Reader().CopyObject(l.ID, index, nil)
 				if err := errors.Join(errX, errY); err != nil {
 					t.Fatal(err)
 				}

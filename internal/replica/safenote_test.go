@@ -45,7 +45,7 @@ func noteGoesWithItsJournal(t *testing.T, seed uint64, always bool, giveUp func(
 		opened := reopen(t, vfs.OS(), after)
 		_, seq := opened.Committed()
 		again := opened.NewJournal() || !done && !always // or it is asked for again
-		if _, noted := opened.NotedSafe(); noted > seq && !again {
+		if _, noted := opened.Notes().NotedSafe(); noted > seq && !again {
 			t.Fatalf("seed %d: the journal goes on behind message %d, and message %d is noted", seed, seq, noted)
 		}
 		if err := opened.Close(); err != nil {
@@ -65,7 +65,7 @@ func noteGoesWithItsJournal(t *testing.T, seed uint64, always bool, giveUp func(
 		t.Fatal(err)
 	}
 	mustCheckpoint(t, r)
-	if err := r.NoteSafe(j.mark, 100); err != nil {
+	if err := r.Notes().NoteSafe(j.mark, 100); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.notes.safe.file.Sync(); err != nil { // the kernel has written it back by itself

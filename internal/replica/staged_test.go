@@ -132,7 +132,7 @@ func TestStagedReads(t *testing.T) {
 			if got, want := img.ObjectVersion(object), j.states[applied-1].images[1].versions[object]; got != want {
 				t.Fatalf("object %d has version %v, not %v", object, got, want)
 			}
-			c, err := r.CopyObject(img.active.id, object, nil)
+			c, err := r.Reader().CopyObject(img.active.id, object, nil)
 			if err != nil {
 				t.Fatal(err)
 			}

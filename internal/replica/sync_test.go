@@ -24,7 +24,7 @@ func TestSyncRefusals(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := source.CopyObject(1, 0, nil)
+	c, err := source.Reader().CopyObject(1, 0, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -179,7 +179,7 @@ func TestSyncAcrossMerge(t *testing.T) {
 	}
 	install := func() {
 		t.Helper()
-		c, err := source.CopyObject(2, 0, nil)
+		c, err := source.Reader().CopyObject(2, 0, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -190,7 +190,7 @@ func TestSyncAcrossMerge(t *testing.T) {
 	install()
 	mustApply(t, source, j.batch(events.SnapshotRemoved{Image: 1, Snapshot: 1}))
 	compactAll(t, source)
-	if _, err := source.CopyObject(1, 0, nil); !errors.Is(err, ErrNotFound) {
+	if _, err := source.Reader().CopyObject(1, 0, nil); !errors.Is(err, ErrNotFound) {
 		t.Fatalf("copy from a merged layer: %v", err)
 	}
 	if there, here := source.Layers()[0], follower.Layers()[1]; there.ID != 2 || here.ID != 2 || there.Parent == here.Parent {
@@ -265,7 +265,7 @@ func TestSyncedBeyondTheHistory(t *testing.T) {
 		}
 		lost := j.batch(events.Written{Image: 1, Data: []byte("nobody else has it")})
 		mustApply(t, source, lost)
-		copied, err := source.CopyObject(follower.Layers()[0].ID, 0, nil)
+		copied, err := source.Reader().CopyObject(follower.Layers()[0].ID, 0, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

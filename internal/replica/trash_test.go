@@ -18,7 +18,7 @@ import (
 func (m *model) checkTrash(t testing.TB, r *Replica) {
 	t.Helper()
 	kept := map[events.ImageID]bool{}
-	for _, one := range r.Trash() {
+	for _, one := range r.Trash().Images() {
 		kept[one.Image.ID] = true
 		want := m.trash[one.Image.ID]
 		if want == nil {
@@ -43,7 +43,7 @@ func (m *model) checkTrash(t testing.TB, r *Replica) {
 func keeping(t *testing.T) *Replica {
 	t.Helper()
 	r := create1(t, vfs.OS(), filepath.Join(memDir(t), "r"))
-	if err := r.KeepRemoved(time.Hour); err != nil {
+	if err := r.Trash().KeepRemoved(time.Hour); err != nil {
 		t.Fatal(err)
 	}
 	return r
@@ -77,11 +77,11 @@ func TestTrashKeepsContent(t *testing.T) {
 			j.now.check(t, r)
 			j.now.checkTrash(t, r)
 			removed += len(j.now.trash)
-			if err := r.DropTrashed(func(*Trashed) bool { return true }); err != nil {
+			if err := r.Trash().Drop(func(*Trashed) bool { return true }); err != nil {
 				t.Fatal(err)
 			}
 			j.now.check(t, r)
-			if live := r.catalogue.live(); r.HasTrash() || len(live) != len(r.layers.byID) {
+			if live := r.catalogue.live(); r.Trash().Any() || len(live) != len(r.layers.byID) {
 				t.Errorf("%d layers are there, %d are of use", len(r.layers.byID), len(live))
 			}
 		})
@@ -112,7 +112,7 @@ func oneRemoved(t *testing.T, r *Replica) *journal {
 func TestTrashIsNotCopied(t *testing.T) {
 	r := keeping(t)
 	oneRemoved(t, r)
-	if all := r.Trash(); len(all) != 1 || all[0].UsedBytes != 8192 {
+	if all := r.Trash().Images(); len(all) != 1 || all[0].UsedBytes != 8192 {
 		t.Fatalf("it keeps %+v", all)
 	}
 	start, err := r.SyncStart()
@@ -128,14 +128,14 @@ func TestTrashIsNotCopied(t *testing.T) {
 func TestOwnerKeepsNothingMore(t *testing.T) {
 	r := keeping(t)
 	j := oneRemoved(t, r)
-	if err := r.KeepNoMore(); err != nil {
+	if err := r.Trash().KeepNoMore(); err != nil {
 		t.Fatal(err)
 	}
 	mustApply(t, r, j.batch(events.ImageRemoved{Image: 2}))
 	mustCheckpoint(t, r)
 	dir := r.dir
 	_ = r.Close()
-	if all := reopen(t, vfs.OS(), dir).Trash(); len(all) != 1 || all[0].Image.Name != "disk1" {
+	if all := reopen(t, vfs.OS(), dir).Trash().Images(); len(all) != 1 || all[0].Image.Name != "disk1" {
 		t.Errorf("it keeps %+v", all)
 	}
 }
@@ -161,8 +161,8 @@ func TestTrashOutlastsItsCopy(t *testing.T) {
 	}
 	now := reopen(t, vfs.OS(), dir)
 	j.now.check(t, now)
-	if now.KeepsRemoved() != time.Hour || now.HasTrash() {
-		t.Errorf("the new copy keeps %v for %v", now.Trash(), now.KeepsRemoved())
+	if now.Trash().KeepsRemoved() != time.Hour || now.Trash().Any() {
+		t.Errorf("the new copy keeps %v for %v", now.Trash().Images(), now.Trash().KeepsRemoved())
 	}
 	folders, err := RefusedFolders(vfs.OS(), dir)
 	if err != nil || len(folders) != 1 {
@@ -170,7 +170,7 @@ func TestTrashOutlastsItsCopy(t *testing.T) {
 	}
 	old := reopen(t, vfs.OS(), folders[0])
 	var names []string
-	for _, one := range old.Trash() {
+	for _, one := range old.Trash().Images() {
 		names = append(names, one.Image.Name)
 	}
 	if !slices.Equal(names, []string{"disk1", "disk2"}) || len(old.Images()) > 0 || len(old.layers.byID) != 2 {
@@ -198,14 +198,14 @@ func TestTrashIsCompacted(t *testing.T) {
 		}
 		for more := true; more; {
 			var err error
-			if more, err = r.Compact(t.Context()); err != nil {
+			if more, err = r.Compactor().Compact(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 		}
 		if len(r.layers.byID) != 1 {
 			t.Errorf("it is kept in %d layers", len(r.layers.byID))
 		}
-		if used := r.Trash()[0].UsedBytes; used != uint64(4096+max(12288, later)) {
+		if used := r.Trash().Images()[0].UsedBytes; used != uint64(4096+max(12288, later)) {
 			t.Errorf("%d bytes are said to go with it", used)
 		}
 		j.now.checkTrash(t, r)

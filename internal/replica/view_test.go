@@ -51,7 +51,7 @@ func TestObjectsOfALargeClone(t *testing.T) {
 	} {
 		var got []uint64
 		for from := uint64(0); ; {
-			index, ok, err := r.NextObject(v, from)
+			index, ok, err := r.Reader().NextObject(v, from)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -29,7 +29,7 @@ func sampling(r *Replica, seed uint64) (stop func() []sampled) {
 	one := func() {
 		for _, info := range r.Images() {
 			index := rng.Uint64N(info.Size/info.ObjectSize + 2)
-			if object, err := r.Digest(View{Image: info.ID}, index); err == nil {
+			if object, err := r.Reader().Digest(View{Image: info.ID}, index); err == nil {
 				out = append(out, sampled{info.ID, index, object})
 			}
 		}
@@ -88,13 +88,13 @@ func compareAll(t *testing.T, follower, source *Replica, samples []sampled, mess
 	if err != nil {
 		t.Fatal(err)
 	}
-	outline, passed := follower.OutlineAt(theirs.Mark.Position)
+	outline, passed := follower.Witnesses().OutlineAt(theirs.Mark.Position)
 	if passed {
 		t.Fatal("the follower is ahead")
 	}
 	witnesses := make([]*DigestWitness, len(samples))
 	for i, s := range samples {
-		w, err := follower.DigestAt(s.image, s.index, s.object.Version)
+		w, err := follower.Witnesses().DigestAt(s.image, s.index, s.object.Version)
 		if errors.Is(err, ErrNotFound) {
 			continue // it comes to be later
 		}
@@ -176,7 +176,7 @@ func spoil(t *testing.T, r *Replica, v View, index, block uint64) {
 
 func digestOfView(t *testing.T, r *Replica, v View) ObjectDigest {
 	t.Helper()
-	d, err := r.Digest(v, 0)
+	d, err := r.Reader().Digest(v, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -201,7 +201,7 @@ func TestRepair(t *testing.T) {
 		return []uint64{word}
 	}
 	content := func(v View, which []uint64) ObjectCopy {
-		c, err := source.ReadBlocks(v, 0, which)
+		c, err := source.Reader().ReadBlocks(v, 0, which)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -215,10 +215,10 @@ func TestRepair(t *testing.T) {
 			t.Errorf("%v does not differ", v)
 		}
 	}
-	if _, err := follower.RepairAt(1, 0, content(image, blocks(2))); err != nil {
+	if _, err := follower.Witnesses().RepairAt(1, 0, content(image, blocks(2))); err != nil {
 		t.Fatal(err)
 	}
-	w, err := follower.RepairAt(1, 0, content(image, blocks(7)))
+	w, err := follower.Witnesses().RepairAt(1, 0, content(image, blocks(7)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -246,7 +246,7 @@ func TestRepair(t *testing.T) {
 	b := j.batch(fillBlocks(1, 5, 1, 9))
 	mustApply(t, source, b)
 	spoil(t, follower, image, 0, 2)
-	w, err = follower.RepairAt(1, 0, content(image, blocks(2)))
+	w, err = follower.Witnesses().RepairAt(1, 0, content(image, blocks(2)))
 	if err != nil {
 		t.Fatal(err)
 	}

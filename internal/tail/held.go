@@ -15,7 +15,7 @@ import (
 //
 //	Logged ──> log ┄┄ due ┄┄> read again ──> queue ──Apply──> …
 //
-// What is due is noted durably before it is queued ([replica.Replica.NoteDue]): so it is known
+// What is due is noted durably before it is queued ([replica.Notes.NoteDue]): so it is known
 // after a crash what the files may hold parts of, and nothing else is applied early. While
 // there is no delay nothing is noted, and messages go to the queue at once.
 
@@ -94,12 +94,12 @@ func (t *Tail) beginDelay() error {
 	t.holding = holding{on: true, next: t.lastSeq + 1, due: t.lastSeq}
 	noted := t.lastSeq
 	t.mu.Unlock()
-	return t.cfg.Replica.NoteDue(noted)
+	return t.cfg.Replica.Notes().NoteDue(noted)
 }
 
 // endDelay ends it, unless something is held back.
 func (t *Tail) endDelay() error {
-	if err := t.cfg.Replica.ForgetDue(); err != nil {
+	if err := t.cfg.Replica.Notes().ForgetDue(); err != nil {
 		return err
 	}
 	t.mu.Lock()
@@ -219,7 +219,7 @@ func (h *release) queue() error {
 		return nil
 	}
 	last := h.items[len(h.items)-1].seq
-	if err := h.tail.cfg.Replica.NoteDue(last); err != nil {
+	if err := h.tail.cfg.Replica.Notes().NoteDue(last); err != nil {
 		return err
 	}
 	t := h.tail

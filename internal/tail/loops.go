@@ -31,7 +31,7 @@ func (t *Tail) syncLoop(ctx context.Context) error {
 			return fmt.Errorf("sync journal: %w", err)
 		}
 		if t.cfg.NoteSafe {
-			if err := t.cfg.Replica.NoteSafe(target, seq); err != nil {
+			if err := t.cfg.Replica.Notes().NoteSafe(target, seq); err != nil {
 				return err
 			}
 		}

@@ -20,7 +20,7 @@ func (t *Tail) Replay(ctx context.Context) error {
 	}
 	marks := t.Marks()
 	start := t.LastSequence() + 1
-	noted, notedSeq := t.cfg.Replica.NotedSafe()
+	noted, notedSeq := t.cfg.Replica.Notes().NotedSafe()
 	switch {
 	case state.Last+1 < start:
 		return t.lostTail(ctx, state, "the copy here was checkpointed", marks.Logged, start-1)

@@ -322,7 +322,7 @@ func TestLogOlderThanWhatWasSafe(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.open(owner)
-	if err := r.replica.NoteSafe(events.Mark{Position: r.mark.Position + 1, Chain: 7}, 8); err != nil {
+	if err := r.replica.Notes().NoteSafe(events.Mark{Position: r.mark.Position + 1, Chain: 7}, 8); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.replica.Close(); err != nil {
@@ -335,7 +335,7 @@ func TestLogOlderThanWhatWasSafe(t *testing.T) {
 	if err := r.replayed(); err != nil {
 		t.Fatalf("replay of a log that reaches what was noted: %v", err)
 	}
-	if noted, seq := r.replica.NotedSafe(); !noted.Same(r.mark) || seq != 8 {
+	if noted, seq := r.replica.Notes().NotedSafe(); !noted.Same(r.mark) || seq != 8 {
 		t.Errorf("noted %v at message %d, safe is %v at message 8", noted, seq, r.mark)
 	}
 }

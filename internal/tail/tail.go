@@ -171,7 +171,7 @@ func New(cfg Config) *Tail {
 		heldMore:      make(chan struct{}, 1),
 		replayed:      make(chan struct{}),
 	}
-	if noted, ok := cfg.Replica.NotedDue(); ok && cfg.Delay != nil {
+	if noted, ok := cfg.Replica.Notes().NotedDue(); ok && cfg.Delay != nil {
 		t.holding = holding{on: true, next: seq + 1, due: noted}
 	}
 	t.trimmer = trimmer{log: cfg.Log, below: cfg.TrimBelow}
@@ -197,7 +197,7 @@ func (t *Tail) Rebase() {
 // once more.
 func (t *Tail) Run(ctx context.Context) error {
 	if t.cfg.Delay == nil { // then nothing is noted before it is applied
-		if err := t.cfg.Replica.ForgetDue(); err != nil {
+		if err := t.cfg.Replica.Notes().ForgetDue(); err != nil {
 			t.fail(err)
 			return err
 		}

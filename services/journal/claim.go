@@ -98,7 +98,7 @@ func (l *life) claimTag(ctx context.Context, reason events.TagReason) error {
 		return err
 	}
 	// A tag of a tail that was lost was given out all the same.
-	noted, _ := l.Replica.NotedSafe()
+	noted, _ := l.Replica.Notes().NotedSafe()
 	tag, err := max(l.Tail.Marks().Logged.Position.Tag(), noted.Position.Tag(), l.directory.above).Next(self.Number)
 	if err != nil {
 		return err
@@ -113,7 +113,7 @@ func (l *life) claimTag(ctx context.Context, reason events.TagReason) error {
 // gaveUp reports whether the journal ends before what was noted to be safe in it: that was
 // given up, or it would not have been opened.
 func (l *life) gaveUp() bool {
-	noted, _ := l.Replica.NotedSafe()
+	noted, _ := l.Replica.Notes().NotedSafe()
 	return noted.Position > l.Tail.Marks().Logged.Position
 }
 

@@ -215,7 +215,7 @@ func (l *life) flattenImage(ctx context.Context, r api.ImageRequest, tell func(a
 				return err
 			}
 			l.directory.service.deps.Bus.Wrote(replica.StepBytes)
-			left, err := l.Replica.Pull(ctx, id)
+			left, err := l.Replica.Compactor().Pull(ctx, id)
 			if fault.CodeOf(err) == fault.NotReady {
 				return nil // a follower copies the layers: compaction goes on when it has
 			}

@@ -189,7 +189,7 @@ func (d *directory) lost(ctx context.Context, c closed) (api.JournalLost, error)
 		return api.JournalLost{}, err
 	}
 	mark, sequence := c.Committed()
-	noted, _ := c.NotedSafe()
+	noted, _ := c.Notes().NotedSafe()
 	until := noted.Position
 	if m, err := c.log.Get(ctx, state.Last); err == nil {
 		if last, err := events.DecodeJournal(m.Data); err == nil {

@@ -55,7 +55,7 @@ func TestClaimsThatAreHeldBackAreNotGivenUp(t *testing.T) {
 	before := c.west.status().Applied
 	c.west.configure(time.Hour)
 	own := c.west.follower.followers.Get(westID).standing.copy()
-	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.NotedDue(); return noted })
+	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.Notes().NotedDue(); return noted })
 	c.toEast.Cut()
 	c.east.stopOwner() // it is gone for good
 	c.east.owns.Store(false)

@@ -47,7 +47,7 @@ func delayedPair(t *testing.T) (east, west *party, level events.Mark) {
 	west.sameAs(east)
 	west.configure(time.Hour)
 	own := west.follower.followers.Get(west.id).standing.copy()
-	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.NotedDue(); return noted })
+	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.Notes().NotedDue(); return noted })
 	return east, west, own.Tail.Marks().Applied
 }
 
@@ -179,7 +179,7 @@ func TestDelayedFollowerWithAFullJournal(t *testing.T) {
 	west.sameAs(east)
 	west.configure(time.Hour)
 	own := west.follower.followers.Get(west.id).standing.copy()
-	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.NotedDue(); return noted })
+	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.Notes().NotedDue(); return noted })
 	before := west.status().Applied
 	for i := range uint64(96) {
 		east.write("disk0", bytes.Repeat([]byte{byte(i + 1)}, 1<<20), i%64<<20)
@@ -200,7 +200,7 @@ func TestDelayedSiteInAChain(t *testing.T) {
 	c := newChain(t)
 	c.west.configure(time.Hour)
 	own := c.west.follower.followers.Get(c.west.id).standing.copy()
-	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.NotedDue(); return noted })
+	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.Notes().NotedDue(); return noted })
 	before := own.Tail.Marks().Applied
 	for round := range 2 {
 		c.east.write("disk0", bytes.Repeat([]byte{byte(2 + round)}, 4096), 4096)

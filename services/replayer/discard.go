@@ -137,8 +137,8 @@ func (s *Service) heldWhole(ctx context.Context, id events.DirectoryID, ours lin
 // trashKept returns an error while a copy that nobody holds has an image that was removed and is still to be
 // kept. Nobody gives up there what is over.
 func trashKept(r *replica.Replica) error {
-	keep, until := r.KeepsRemoved(), time.Now()
-	for _, t := range r.Trash() {
+	keep, until := r.Trash().KeepsRemoved(), time.Now()
+	for _, t := range r.Trash().Images() {
 		if end := t.Since.Time().Add(keep); end.After(until) {
 			until = end
 		}

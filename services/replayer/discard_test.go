@@ -196,7 +196,7 @@ func TestOldCopyStaysForItsTrash(t *testing.T) {
 	first, stop := follow(t, m.at)
 	sitetest.Eventually(t, "removed images are kept", func() bool {
 		own := first.followers.Get(westID).standing.copy()
-		return own != nil && own.Replica.KeepsRemoved() > 0
+		return own != nil && own.Replica.Trash().KeepsRemoved() > 0
 	})
 	m.origin.settle()
 	sitetest.Eventually(t, "the first node has the image", first.level(m.origin.mark()))
@@ -224,7 +224,7 @@ func TestOldCopyStaysForItsTrash(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	over := func(r *replica.Replica) error { return r.KeepRemoved(1) }
+	over := func(r *replica.Replica) error { return r.Trash().KeepRemoved(1) }
 	change(beside, func(r *replica.Replica) error { _, err := r.KeepOnlyTrash(); return err })
 	change(m.dir, over)
 	m.refused("a removed image is kept beside it", fault.Busy)

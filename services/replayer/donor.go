@@ -44,7 +44,7 @@ func (d *donor) has(id objectID, page api.SyncObjectsReply, i int) bool {
 	if !d.exact() || len(page.Versions) != len(page.Objects) || len(page.Bitmaps) != replica.DigestSize*len(page.Objects) {
 		return false
 	}
-	mine, err := d.replica.ImprintObject(id.layer, id.index)
+	mine, err := d.replica.Reader().ImprintObject(id.layer, id.index)
 	return err == nil && d.unsure < mine.Version && mine.Version <= d.common && uint64(mine.Version) == page.Versions[i] &&
 		mine.Bitmaps == replica.Digest(page.Bitmaps[replica.DigestSize*i:][:replica.DigestSize])
 }
@@ -52,7 +52,7 @@ func (d *donor) has(id objectID, page api.SyncObjectsReply, i int) bool {
 // take returns an object of which the donor has the very same as the source. Nothing is
 // applied to the donor, and nothing is merged in it, since that was found.
 func (d *donor) take(w wanted) (replica.ObjectCopy, error) {
-	object, err := d.replica.CopyObject(w.layer, w.index, nil)
+	object, err := d.replica.Reader().CopyObject(w.layer, w.index, nil)
 	object.AtLeast, object.AtMost = w.here, max(w.here, object.Version)
 	return object, err
 }
@@ -62,7 +62,7 @@ func (d *donor) shown(w wanted) (replica.ObjectCopy, error) {
 	if d == nil || d.replica == nil {
 		return replica.ObjectCopy{}, nil
 	}
-	object, err := d.replica.ShownObject(w.like, w.index, nil)
+	object, err := d.replica.Reader().ShownObject(w.like, w.index, nil)
 	object.Data = slices.Clip(object.Data)
 	return object, err
 }

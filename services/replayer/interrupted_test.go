@@ -148,7 +148,7 @@ func TestInterruptedFirstSyncStartsOverWhenALayerIsGone(t *testing.T) {
 	layers := len(o.replica.Layers())
 	for more := true; more; {
 		var err error
-		if more, err = o.replica.Compact(t.Context()); err != nil {
+		if more, err = o.replica.Compactor().Compact(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}

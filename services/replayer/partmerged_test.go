@@ -62,12 +62,12 @@ func begunFrom(t *testing.T, o *origin, at *sitetest.Site, start replica.SyncSta
 	}
 	err = r.BeginSync(start)
 	for _, layer := range layers {
-		indices, listed := o.replica.LayerObjects(layer)
+		indices, listed := o.replica.Reader().LayerObjects(layer)
 		if err = errors.Join(err, listed); err != nil {
 			break
 		}
 		for index := range indices {
-			object, copied := o.replica.CopyObject(layer, index, nil)
+			object, copied := o.replica.Reader().CopyObject(layer, index, nil)
 			err = errors.Join(err, copied, r.InstallObject(layer, index, object))
 		}
 	}
@@ -98,7 +98,7 @@ func TestInterruptedFirstSyncWhileLayersAreMerged(t *testing.T) {
 			o := overlaid(t)
 			at := sitetest.Start(t, "west")
 			begun(t, o, at, have)
-			if more, err := o.replica.Compact(t.Context()); err != nil || !more || len(o.replica.Layers()) != 2 {
+			if more, err := o.replica.Compactor().Compact(t.Context()); err != nil || !more || len(o.replica.Layers()) != 2 {
 				t.Fatalf("%d layers, more: %v, %v", len(o.replica.Layers()), more, err)
 			}
 			goesOn(t, o, at)

@@ -29,7 +29,7 @@ func (f *follower) resyncHealthy(ctx context.Context, own *ownCopy) error {
 	if _, err := own.Tail.Commit(ctx); err != nil {
 		return ignoreEnd(ctx, err)
 	}
-	defer own.Replica.PinLayers()()
+	defer own.Replica.Compactor().PinLayers()()
 	old := &donor{replica: own.Replica, whole: own.Replica.Complete(), unasked: !f.dir.resyncDue(own.Replica)}
 	return f.newResync(old).run(ctx)
 }

@@ -19,7 +19,7 @@ func TestDonorHasTheVerySameOnly(t *testing.T) {
 	o.entry(o.images[0], events.Written{Image: 1, Data: data}, 0, data)
 	o.publish()
 	o.settle()
-	mine, err := o.replica.ImprintObject(1, 0)
+	mine, err := o.replica.Reader().ImprintObject(1, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -146,7 +146,7 @@ func (s *script) begin() {
 		s.t.Fatal(err)
 	}
 	r := s.replica
-	s.compaction = holder.NewCompaction(r, func() bool { return true })
+	s.compaction = holder.NewCompaction(r.Compactor(), func() bool { return true })
 	s.t.Cleanup(func() { _ = r.Close() })
 	s.claim()
 }

@@ -73,7 +73,7 @@ func (vr *verifier) verify(ctx context.Context, own *ownCopy, r api.VerifyReques
 // An object's version says which entry changed it last, so two copies of an object in the
 // same version must hold the same, wherever their replicas stand. The source says how an
 // object is now, and in which version; this copy, which is behind, waits until it has the
-// object in exactly that version, and compares then ([replica.Replica.DigestAt]). If it
+// object in exactly that version, and compares then ([replica.Witnesses.DigestAt]). If it
 // turns out to be ahead, because the source's answer took its time, it asks again, and
 // after a few times holds its own replay for as long as it asks. So each comparison ends.
 // What is not data is compared in the same way, at the end of one message.
@@ -147,7 +147,7 @@ func (v *verification) count(ctx context.Context, views []replica.View) (objects
 	for _, view := range views {
 		for index := uint64(0); ctx.Err() == nil; index++ {
 			var ok bool
-			index, ok, err = v.own.Replica.NextObject(view, index)
+			index, ok, err = v.own.Replica.Reader().NextObject(view, index)
 			if err != nil || !ok {
 				break // a view that went meanwhile has none
 			}
@@ -168,7 +168,7 @@ func (v *verification) outline(ctx context.Context) (replica.Outline, error) {
 		if err != nil {
 			return replica.Outline{}, err
 		}
-		w, passed := v.own.Replica.OutlineAt(theirs.Mark.Position)
+		w, passed := v.own.Replica.Witnesses().OutlineAt(theirs.Mark.Position)
 		release()
 		if passed {
 			continue

@@ -71,7 +71,7 @@ func (c *comparison) page(ctx context.Context, from, to uint64, theirs map[uint6
 		group.Go(func() error { return c.object(inner, index, &sample) })
 	}
 	for {
-		index, ok, err := c.own.Replica.NextObject(c.view, from)
+		index, ok, err := c.own.Replica.Reader().NextObject(c.view, from)
 		if err != nil || !ok || to != 0 && index >= to {
 			return errors.Join(err, group.Wait())
 		}
@@ -142,7 +142,7 @@ func (c *comparison) meet(ctx context.Context, index uint64, sample *replica.Obj
 // was ahead of that. release lets the replay here go on.
 func (c *comparison) meetAt(ctx context.Context, index uint64, m *meeting, release func()) (done bool, err error) {
 	defer release()
-	m.mine, err = c.own.Replica.Digest(c.view, index)
+	m.mine, err = c.own.Replica.Reader().Digest(c.view, index)
 	if err != nil {
 		return false, err
 	}
@@ -150,7 +150,7 @@ func (c *comparison) meetAt(ctx context.Context, index uint64, m *meeting, relea
 		m.met = true // a snapshot never changes
 		return true, nil
 	}
-	w, err := c.own.Replica.DigestAt(c.view.Image, index, m.theirs.Version)
+	w, err := c.own.Replica.Witnesses().DigestAt(c.view.Image, index, m.theirs.Version)
 	if err != nil {
 		return false, err
 	}

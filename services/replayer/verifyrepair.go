@@ -116,7 +116,7 @@ func (c *comparison) overwriteAt(ctx context.Context, index uint64, content repl
 	if c.view.Snapshot != 0 {
 		return true, c.own.Replica.RepairSnapshot(c.view, index, content)
 	}
-	w, err := c.own.Replica.RepairAt(c.view.Image, index, content)
+	w, err := c.own.Replica.Witnesses().RepairAt(c.view.Image, index, content)
 	if err != nil {
 		return false, err
 	}
