@@ -137,5 +137,5 @@ func TestSalvageWithoutTheLog(t *testing.T) {
 	if _, err := d.carry(t.Context(), c, journalPart{endOfJournal, endOfJournal}); err == nil || tail.InJournal(err) {
 		t.Errorf("carried what cannot be read: %v", err)
 	}
-	wantNil(t, c.Close())
+	wantNil(t, c.replica.Close())
 }

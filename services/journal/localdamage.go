@@ -100,7 +100,7 @@ func (d *directory) giveUpLocal(ctx context.Context) (outcome string, err error)
 	if err != nil {
 		return "", err
 	}
-	defer func() { err = errors.Join(err, c.Close()) }()
+	defer func() { err = errors.Join(err, c.replica.Close()) }()
 	state, err := c.log.State(ctx)
 	if err = cmp.Or(err, d.dir.Tenure.Check(ctx)); err != nil {
 		return "", err

@@ -43,7 +43,7 @@ func (d *directory) openLocal(ctx context.Context, failed func()) (*localJournal
 	j := &localJournal{directory: d}
 	cfg := d.service.deps.Settings.tail(func(m events.JournalMessage) { j.writer.applied(m) })
 	cfg.TrimBelow = func() events.Position { return tail.Everything }
-	j.Copy = holder.NewCopy(d.dir, c.Replica, c.log, cfg)
+	j.Copy = holder.NewCopy(d.dir, c.replica, c.log, cfg)
 	ctx, j.stop = context.WithCancel(ctx)
 	ready := make(chan struct{})
 	go func() {

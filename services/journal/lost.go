@@ -89,8 +89,8 @@ func (t recoveryLock) have(ctx context.Context, work func() (given bool, err err
 
 // closed is the copy of a directory that is closed, with its journal.
 type closed struct {
-	*replica.Replica
-	log *bus.Log
+	replica *replica.Replica
+	log     *bus.Log
 }
 
 // giveUpTo drops the journal up to a sequence, and has the copy go on behind that.
@@ -98,7 +98,7 @@ func (c closed) giveUpTo(ctx context.Context, last uint64) error {
 	if err := c.log.Trim(ctx, last+1); err != nil {
 		return err
 	}
-	return c.ContinueBehind(last)
+	return c.replica.ContinueBehind(last)
 }
 
 func (d *directory) openClosed(ctx context.Context) (closed, error) {
@@ -127,11 +127,11 @@ func (d *directory) salvage(ctx context.Context, open func(context.Context) (clo
 		switch {
 		case err == nil, tail.InJournal(err) && !smaller:
 			lost, err = d.lost(ctx, c)
-			return lost, errors.Join(err, c.Close())
+			return lost, errors.Join(err, c.replica.Close())
 		case !tail.InJournal(err):
-			return lost, errors.Join(err, c.Close())
+			return lost, errors.Join(err, c.replica.Close())
 		}
-		if err := c.Close(); err != nil {
+		if err := c.replica.Close(); err != nil {
 			return lost, err
 		}
 		part = less
@@ -156,7 +156,7 @@ func (p journalPart) without(applied events.Position) (journalPart, bool) {
 
 // carry has a part of the journal applied and in a checkpoint, and returns up to where it was applied.
 func (d *directory) carry(ctx context.Context, c closed, part journalPart) (applied events.Position, err error) {
-	t := tail.New(tail.Config{Replica: c.Replica, Log: c.log, Logger: d.dir.Log})
+	t := tail.New(tail.Config{Replica: c.replica, Log: c.log, Logger: d.dir.Log})
 	running, stop := context.WithCancel(ctx)
 	ended := make(chan error, 1)
 	go func() { ended <- t.Run(running) }()
@@ -188,8 +188,8 @@ func (d *directory) lost(ctx context.Context, c closed) (api.JournalLost, error)
 	if err != nil {
 		return api.JournalLost{}, err
 	}
-	mark, sequence := c.Committed()
-	noted, _ := c.Notes().NotedSafe()
+	mark, sequence := c.replica.Committed()
+	noted, _ := c.replica.Notes().NotedSafe()
 	until := noted.Position
 	if m, err := c.log.Get(ctx, state.Last); err == nil {
 		if last, err := events.DecodeJournal(m.Data); err == nil {
@@ -233,14 +233,14 @@ func (d *directory) giveUpJournal(ctx context.Context, discard bool) (reply api.
 	}
 	state, err := c.log.State(ctx)
 	if err != nil {
-		return reply, errors.Join(err, c.Close())
+		return reply, errors.Join(err, c.replica.Close())
 	}
 	keeping, err := d.service.shared.Keep(ctx, d.dir.Name, d.dir.ID, c.log, discard)
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, keeping.Abandon(ctx))
 		}
-		err = errors.Join(err, c.Close())
+		err = errors.Join(err, c.replica.Close())
 	}()
 	if err != nil {
 		return reply, err
@@ -258,7 +258,7 @@ func (d *directory) giveUpJournal(ctx context.Context, discard bool) (reply api.
 	if err := c.giveUpTo(ctx, state.Last); err != nil {
 		return reply, err
 	}
-	mark, _ := c.Committed()
+	mark, _ := c.replica.Committed()
 	what := fmt.Sprintf("what was written behind %v was given up; the journal had reached %v", lost.After, lost.Until)
 	if !lost.Lost {
 		what = fmt.Sprintf("the images have all that was written up to %v", mark.Position)

@@ -115,8 +115,8 @@ func (d *directory) closedAt(t *testing.T) events.Position {
 		if err != nil { // it is tried just now
 			return false
 		}
-		at = c.Applied().Position
-		return c.Close() == nil
+		at = c.replica.Applied().Position
+		return c.replica.Close() == nil
 	})
 	return at
 }
