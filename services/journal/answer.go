@@ -169,7 +169,7 @@ func (d *directory) standing() api.Status {
 	if !State(s.State).serves() {
 		return s
 	}
-	s.Split = d.split()
+	s.Split = d.elsewhere.split()
 	l.describe(&s)
 	if full == nil {
 		full = cmp.Or(l.Journal.Frozen(), d.service.deps.Bus.Room(space.Data)) // nobody has written yet
@@ -201,7 +201,7 @@ func (d *directory) describeClients(known []events.PositionCommitted, head event
 			ID: f.Client, Role: f.Role, State: f.State, Position: f.Mark.Position,
 			Entries: head.Entries - min(f.Mark.Entries, head.Entries),
 			Bytes:   head.Bytes - min(f.Mark.Bytes, head.Bytes), Seen: f.At,
-			FullDisk: d.fullDiskAt(f.Site),
+			FullDisk: d.elsewhere.fullDiskAt(f.Site),
 		})
 	}
 	return clients

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
@@ -32,38 +31,30 @@ type directory struct {
 	// closeErr is why the close could not make safe what was taken; known once ended.
 	closeErr error
 
+	sessions  *sessions
+	elsewhere *elsewhere
+
 	mu       sync.Mutex
 	state    State
-	err      error // of the last life
-	life     *life // the latest that was ready
-	sessions map[sessionKey]int
+	err      error         // of the last life
+	life     *life         // the latest that was ready
 	opened   int           // lives so far
 	changed  chan struct{} // closed and replaced when state changes
 	full     error         // why there is no room for changes; nil while there is
 	shortage shortage
 	closing  closing
-	// splits are the split brains that were seen, by the UUID of the other site.
-	splits map[string]*api.Split
-	// copies are the other sites that have one, as the last look at each found; by UUID.
-	copies map[string]events.PeerAdded
-	// noCopy is when a site answered that it has none, if that was its last answer; by UUID.
-	noCopy map[string]time.Time
-	// fullDisks are those that were heard of at other sites, by the site's UUID.
-	fullDisks map[string]string
 }
 
 func newDirectory(s *Service, r *events.AcquireRequested) *directory {
+	dir := holder.NewDirectory(s.shared, r)
 	return &directory{
 		service:   s,
-		dir:       holder.NewDirectory(s.shared, r),
+		dir:       dir,
 		reason:    cmp.Or(r.Promote, events.TagOpened),
 		above:     r.Above,
 		state:     Closed,
-		sessions:  map[sessionKey]int{},
-		splits:    map[string]*api.Split{},
-		copies:    map[string]events.PeerAdded{},
-		noCopy:    map[string]time.Time{},
-		fullDisks: map[string]string{},
+		sessions:  newSessions(),
+		elsewhere: newElsewhere(dir),
 		changed:   make(chan struct{}),
 	}
 }

@@ -79,7 +79,7 @@ func (l *life) openSnapshot(ctx context.Context, image *replica.Image, name even
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no snapshot %q", name)
 	}
-	closed := l.directory.session(sessionKey{image: image.ID(), snapshot: snapshot.ID(), readOnly: true, client: nbd.Client(ctx)})
+	closed := l.directory.sessions.add(sessionKey{image: image.ID(), snapshot: snapshot.ID(), readOnly: true, client: nbd.Client(ctx)})
 	e, err := holder.OpenReadOnly(l.Replica, name, l.Ended(), closed)
 	if err != nil {
 		closed()

@@ -92,7 +92,7 @@ func (l *life) operate(ctx context.Context, op operation, name string, intend fu
 // it open: an image or a snapshot that is removed, or the content of an image that is
 // open for writing.
 func (l *life) unused(intent events.Event) error {
-	n := l.directory.count(func(k sessionKey) bool {
+	n := l.directory.sessions.count(func(k sessionKey) bool {
 		switch e := intent.(type) {
 		case events.ImageRemoved:
 			return k.image == e.Image && k.snapshot == 0

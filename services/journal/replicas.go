@@ -145,7 +145,7 @@ func (l *life) replication(clients []events.PositionCommitted, head events.Mark)
 			v = v.hearing(l.Heads.Journal().Heard(f.Client))
 			r := v.judge(f, head, now)
 			r.Site, r.SameSite = peer.Site, peer.SameSite
-			if r.Unheard == 0 || !l.directory.lacksCopy(f.Site, v.heard) { // else it was removed there, and could not say so
+			if r.Unheard == 0 || !l.directory.elsewhere.lacksCopy(f.Site, v.heard) { // else it was removed there, and could not say so
 				all = append(all, r)
 			}
 		}

@@ -50,9 +50,9 @@ func TestSiteCountsByItsBestCopy(t *testing.T) {
 
 // A replica that came and died between two looks at its site is unheard, not missing.
 func TestAnswerOfNoCopyIsOutdatedByALaterWord(t *testing.T) {
-	d := &directory{noCopy: map[string]time.Time{}}
-	d.hasCopy(events.PeerAdded{Peer: "west"}, false)
-	if !d.lacksCopy("west", time.Time{}) || d.lacksCopy("west", time.Now().Add(time.Second)) || d.lacksCopy("north", time.Time{}) {
+	e := newElsewhere(nil)
+	e.hasCopy(events.PeerAdded{Peer: "west"}, false)
+	if !e.lacksCopy("west", time.Time{}) || e.lacksCopy("west", time.Now().Add(time.Second)) || e.lacksCopy("north", time.Time{}) {
 		t.Error("only an answer after the replica's last word counts")
 	}
 }

@@ -125,20 +125,6 @@ func (l *life) pressed() bool {
 	return true
 }
 
-// setFullDisk notes which disk of another site has no room for what that follows; empty: none.
-func (d *directory) setFullDisk(site, disk string) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.fullDisks[site] = disk
-}
-
-// fullDiskAt returns what is known of a site's disks.
-func (d *directory) fullDiskAt(site string) string {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.fullDisks[site]
-}
-
 // whyFull says for a person what writers wait for, and who can help: a disk is never the fault
 // of a client.
 func whyFull(why error, clients []api.Client) string {

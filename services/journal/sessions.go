@@ -22,26 +22,34 @@ type sessionKey struct {
 	client   string // its address; empty for a command that uses the image
 }
 
-// session counts a client in; the returned function counts it out.
-func (d *directory) session(key sessionKey) func() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.sessions[key]++
+// sessions counts what is open of a directory. It outlasts the directory's lives, as a client's handle may.
+type sessions struct {
+	mu   sync.Mutex
+	open map[sessionKey]int
+}
+
+func newSessions() *sessions { return &sessions{open: map[sessionKey]int{}} }
+
+// add counts a client in; the returned function counts it out.
+func (s *sessions) add(key sessionKey) func() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.open[key]++
 	return sync.OnceFunc(func() {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		if d.sessions[key]--; d.sessions[key] == 0 {
-			delete(d.sessions, key)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.open[key]--; s.open[key] == 0 {
+			delete(s.open, key)
 		}
 	})
 }
 
 // count returns how many sessions are open on what is asked for.
-func (d *directory) count(of func(sessionKey) bool) int {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+func (s *sessions) count(of func(sessionKey) bool) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	n := 0
-	for key, open := range d.sessions {
+	for key, open := range s.open {
 		if of(key) {
 			n += open
 		}
@@ -49,13 +57,17 @@ func (d *directory) count(of func(sessionKey) bool) int {
 	return n
 }
 
+// keys returns what is open, in no order.
+func (s *sessions) keys() []sessionKey {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Keys(s.open))
+}
+
 // listSessions names the NBD clients of the directory's images and snapshots.
 func (l *life) listSessions(context.Context, api.Nothing) ([]api.Session, error) {
-	l.directory.mu.Lock()
-	keys := slices.Collect(maps.Keys(l.directory.sessions))
-	l.directory.mu.Unlock()
 	all := []api.Session{}
-	for _, key := range keys {
+	for _, key := range l.directory.sessions.keys() {
 		if image, ok := l.Replica.Image(key.image); ok && key.client != "" {
 			all = append(all, api.Session{Image: image.Name(), Client: key.client})
 		}
@@ -68,7 +80,7 @@ func (l *life) listSessions(context.Context, api.Nothing) ([]api.Session, error)
 
 // use counts a client of an image in, and returns its handle on the content, in whichever journal that is.
 func (l *life) use(ctx context.Context, image *replica.Image, name string, readOnly bool) (s *session, err error) {
-	closed := l.directory.session(sessionKey{image: image.ID(), readOnly: readOnly, client: nbd.Client(ctx)}) // first: no move begins after it
+	closed := l.directory.sessions.add(sessionKey{image: image.ID(), readOnly: readOnly, client: nbd.Client(ctx)}) // first: no move begins after it
 	switch {
 	case l.local.moves(image.ID()):
 		err = errMoving(name)

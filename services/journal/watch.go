@@ -3,9 +3,7 @@ package journal
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -94,7 +92,7 @@ func (w *watch) surveys(ctx context.Context) []survey {
 	for pool, directories := range pools {
 		peers := w.service.clients.Peers.Receivable(pool)
 		for _, d := range directories {
-			d.keepSplits(func(peer string) bool {
+			d.elsewhere.keepOnly(func(peer string) bool {
 				return slices.ContainsFunc(peers, func(p events.PeerAdded) bool { return p.Peer == peer })
 			})
 		}
@@ -117,9 +115,9 @@ func (w *watch) unfed(ctx context.Context, directories []*directory, peer events
 			unfed = append(unfed, d)
 			continue
 		}
-		d.hasCopy(peer, true)
-		d.setFullDisk(peer.Peer, "")
-		d.setSplit(ctx, peer, nil)
+		d.elsewhere.hasCopy(peer, true)
+		d.elsewhere.setFullDisk(peer.Peer, "")
+		d.elsewhere.setSplit(ctx, peer, nil)
 	}
 	return unfed
 }
@@ -181,8 +179,8 @@ func (w *watch) ask(ctx context.Context, conn *nats.Conn, s survey) error {
 	for _, d := range s.directories {
 		i := slices.IndexFunc(list, func(there api.Directory) bool { return there.Path == d.dir.Name.Path })
 		if i < 0 {
-			d.hasCopy(s.peer, false)
-			d.setSplit(ctx, s.peer, nil)
+			d.elsewhere.hasCopy(s.peer, false)
+			d.elsewhere.setSplit(ctx, s.peer, nil)
 			continue
 		}
 		at := holder.Holding{Conn: conn, Directory: list[i].ID, Peer: s.peer, Self: w.service.deps.Node.Site.UUID}
@@ -206,24 +204,24 @@ func (d *directory) compare(ctx context.Context, at holder.Holding, primary bool
 	if err != nil { // a copy that has failed tells no more than how it is
 		status, failed := api.Call[api.Status](ctx, at.Conn, api.HolderSubject(at.Directory, api.DirectoryStatus), api.Nothing{})
 		if failed == nil {
-			d.setFullDisk(at.Peer.Peer, status.FullDisk)
+			d.elsewhere.setFullDisk(at.Peer.Peer, status.FullDisk)
 		}
-		d.hasCopy(at.Peer, true)
+		d.elsewhere.hasCopy(at.Peer, true)
 		return err
 	}
-	d.setFullDisk(at.Peer.Peer, fullDisk)
+	d.elsewhere.setFullDisk(at.Peer.Peer, fullDisk)
 	self := d.service.deps.Node.Site
 	parting := holder.Parting{
-		Self: d.service.deps.Node, Others: d.copiesElsewhere(), Name: d.dir.Name, Replica: l.Replica, Journal: l.Journal, Primary: true,
+		Self: d.service.deps.Node, Others: d.elsewhere.withCopy(), Name: d.dir.Name, Replica: l.Replica, Journal: l.Journal, Primary: true,
 		Ours: holder.HistoryOf(l.Replica), Theirs: theirs, TheirsPrimary: primary && holder.Owns(theirs, at.Peer.Peer),
 	}
 	parting.Relation = lineage.Compare(parting.Ours, theirs)
-	d.hasCopy(at.Peer, parting.Relation.Kind != lineage.OtherLife)
+	d.elsewhere.hasCopy(at.Peer, parting.Relation.Kind != lineage.OtherLife)
 	if !splitBrain(parting.Relation, parting.TheirsPrimary, self.UUID, at.Peer.Peer) {
-		d.setSplit(ctx, at.Peer, nil)
+		d.elsewhere.setSplit(ctx, at.Peer, nil)
 		return nil
 	}
-	d.setSplit(ctx, at.Peer, parting.Describe(ctx, at))
+	d.elsewhere.setSplit(ctx, at.Peer, parting.Describe(ctx, at))
 	return nil
 }
 
@@ -258,76 +256,4 @@ func handedOver(tags []events.TagClaimed, site string) bool {
 		}
 	}
 	return false
-}
-
-// setSplit notes what is so with a peer; nil: nothing is wrong. Listeners are told once as a
-// split brain begins and once as it ends, whatever owner saw it first.
-func (d *directory) setSplit(ctx context.Context, peer events.PeerAdded, split *api.Split) {
-	d.mu.Lock()
-	was, seen := d.splits[peer.Peer]
-	d.splits[peer.Peer] = split
-	d.mu.Unlock()
-	switch {
-	case was == nil && split != nil:
-		d.dir.Log.Error("split brain", "site", split.Peer, "parted", split.Common.String())
-		d.dir.NoteAt(peer.Site, events.Diverged, events.Mark{Position: split.Common}, holder.Summary(split))
-	case was != nil && split == nil:
-		d.dir.Log.Info("the split brain is resolved", "site", was.Peer)
-		d.dir.NoteWith(peer.Site, events.Reunited, "")
-	case !seen && d.dir.Lasts(ctx, peer.Site, events.Diverged):
-		d.dir.NoteWith(peer.Site, events.Reunited, "")
-	}
-}
-
-// keepSplits forgets what was seen of peers that are not to be kept.
-func (d *directory) keepSplits(keep func(peer string) bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for peer := range d.splits {
-		if !keep(peer) {
-			delete(d.splits, peer)
-		}
-	}
-	maps.DeleteFunc(d.copies, func(peer string, _ events.PeerAdded) bool { return !keep(peer) })
-}
-
-// hasCopy notes whether another site has a copy.
-func (d *directory) hasCopy(peer events.PeerAdded, has bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	delete(d.copies, peer.Peer)
-	delete(d.noCopy, peer.Peer)
-	if has {
-		d.copies[peer.Peer] = peer
-	} else {
-		d.noCopy[peer.Peer] = time.Now()
-	}
-}
-
-// lacksCopy reports whether a site has answered, after its replica was last heard, that it has no copy.
-func (d *directory) lacksCopy(site string, heard time.Time) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.noCopy[site].After(heard)
-}
-
-// copiesElsewhere returns the other sites that have a copy, by name.
-func (d *directory) copiesElsewhere() []events.PeerAdded {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return slices.SortedFunc(maps.Values(d.copies), func(a, b events.PeerAdded) int { return strings.Compare(a.Site, b.Site) })
-}
-
-// split returns the split brain that the directory is in, nil if it is in none. Of several
-// it is that with the first site, by name.
-func (d *directory) split() *api.Split {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	var first *api.Split
-	for _, s := range d.splits {
-		if s != nil && (first == nil || s.Peer < first.Peer) {
-			first = s
-		}
-	}
-	return first
 }
