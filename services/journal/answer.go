@@ -56,23 +56,23 @@ func nothing[Request any](Request) (api.Nothing, error) { return api.Nothing{}, 
 // imageHandlers answer what is said about images.
 func (l *life) imageHandlers(c holder.Catalog) []api.Handler {
 	return []api.Handler{
-		on(l, api.ImageCreate, l.createImage, func(r api.ImageCreateRequest) (api.Image, error) { return c.Image(r.Image) }),
-		on(l, api.ImageResize, l.resizeImage, func(r api.ImageResizeRequest) (api.Image, error) { return c.Image(r.Image) }),
-		on(l, api.ImageRemove, l.removeImage, nothing),
-		on(l, api.ImageRename, l.renameImage, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.NewName) }),
-		on(l, api.ImageLink, l.linkImage, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.Image) }),
-		on(l, api.ImageClone, l.cloneImage, func(r api.ImageCloneRequest) (api.Image, error) { return c.Image(r.NewName) }),
-		on(l, api.ImageFill, l.fillImage, nothing),
-		on(l, api.ImageCompare, l.compareImage, nothing),
-		on(l, api.MetadataSet, l.setMetadata, nothing),
-		on(l, api.MetadataUnset, l.unsetMetadata, nothing),
+		on(l, api.ImageCreate, l.images.create, func(r api.ImageCreateRequest) (api.Image, error) { return c.Image(r.Image) }),
+		on(l, api.ImageResize, l.images.resize, func(r api.ImageResizeRequest) (api.Image, error) { return c.Image(r.Image) }),
+		on(l, api.ImageRemove, l.images.remove, nothing),
+		on(l, api.ImageRename, l.images.rename, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.NewName) }),
+		on(l, api.ImageLink, l.images.link, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.Image) }),
+		on(l, api.ImageClone, l.images.clone, func(r api.ImageCloneRequest) (api.Image, error) { return c.Image(r.NewName) }),
+		on(l, api.ImageFill, l.ranges.fill, nothing),
+		on(l, api.ImageCompare, l.ranges.compare, nothing),
+		on(l, api.MetadataSet, l.images.setMetadata, nothing),
+		on(l, api.MetadataUnset, l.images.unsetMetadata, nothing),
 		api.OnLong(api.HolderSubject(l.Dir.ID, api.ImageRepair),
 			func(ctx context.Context, r api.ImageRequest, tell func(api.Progress)) (api.Repaired, error) {
 				repaired, err := l.repairImage(ctx, r, tell)
 				return repaired, l.directory.refuse(err)
 			}),
-		onLong(l, api.ImageFlatten, l.flattenImage, func(r api.ImageRequest) (api.Image, error) { return c.Image(r.Image) }),
-		onLong(l, api.ImageFeature, l.changeFeature, func(r api.ImageFeatureRequest) (api.Image, error) { return c.Image(r.Image) }),
+		onLong(l, api.ImageFlatten, l.images.flatten, func(r api.ImageRequest) (api.Image, error) { return c.Image(r.Image) }),
+		onLong(l, api.ImageFeature, l.images.changeFeature, func(r api.ImageFeatureRequest) (api.Image, error) { return c.Image(r.Image) }),
 	}
 }
 
@@ -88,21 +88,21 @@ func (l *life) snapshotHandlers(c holder.Catalog) []api.Handler {
 	id := l.Dir.ID
 	return []api.Handler{
 		api.On(api.HolderSubject(id, api.SnapCreate), func(ctx context.Context, r api.SnapRequest) ([]api.Snapshot, error) {
-			made, err := l.createSnapshot(ctx, r)
+			made, err := l.snapshots.create(ctx, r)
 			return made, l.directory.refuse(err)
 		}),
-		on(l, api.SnapRemove, l.removeSnapshot, nothing),
-		on(l, api.SnapRollback, l.rollback, nothing),
-		on(l, api.SnapLimit, l.limitSnapshots, nothing),
+		on(l, api.SnapRemove, l.snapshots.remove, nothing),
+		on(l, api.SnapRollback, l.snapshots.rollback, nothing),
+		on(l, api.SnapLimit, l.snapshots.limit, nothing),
 		api.On(api.HolderSubject(id, api.SnapProtect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
-			return shown(ctx, r, l.protectSnapshot, r.Snapshot)
+			return shown(ctx, r, l.snapshots.protect, r.Snapshot)
 		}),
 		api.On(api.HolderSubject(id, api.SnapUnprotect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
-			return shown(ctx, r, l.unprotectSnapshot, r.Snapshot)
+			return shown(ctx, r, l.snapshots.unprotect, r.Snapshot)
 		}),
 		api.On(api.HolderSubject(id, api.SnapRename), func(ctx context.Context, r api.SnapRenameRequest) (api.Snapshot, error) {
 			rename := func(ctx context.Context, from api.SnapRequest) ([]string, error) {
-				return l.renameSnapshot(ctx, from, r.NewName)
+				return l.snapshots.rename(ctx, from, r.NewName)
 			}
 			return shown(ctx, api.SnapRequest{Image: r.Image, Snapshot: r.Snapshot}, rename, r.NewName)
 		}),

@@ -19,17 +19,25 @@ const (
 	fillStepBytes = 16 << 20
 )
 
-// fillImage fills a range with copies of a pattern: a run of entries, logged when it
+// rangeWriter carries out the writes that are asked for by a request, and not over NBD.
+type rangeWriter struct {
+	replica      *replica.Replica
+	operations   *operations
+	use          useImage
+	payloadBytes int // see [Settings]
+}
+
+// fill fills a range with copies of a pattern: a run of entries, logged when it
 // returns.
-func (l *life) fillImage(ctx context.Context, r api.ImageFillRequest) error {
-	if len(r.Pattern) == 0 || len(r.Pattern) > l.writer.settings.PayloadBytes {
-		return fault.New(fault.Usage, "a pattern has 1 to %d bytes, not %d", l.writer.settings.PayloadBytes, len(r.Pattern))
+func (w *rangeWriter) fill(ctx context.Context, r api.ImageFillRequest) error {
+	if len(r.Pattern) == 0 || len(r.Pattern) > w.payloadBytes {
+		return fault.New(fault.Usage, "a pattern has 1 to %d bytes, not %d", w.payloadBytes, len(r.Pattern))
 	}
 	unit := uint64(len(r.Pattern))
 	if r.Length == 0 || r.Length > fillBytesMax || r.Length%unit != 0 {
 		return fault.New(fault.Usage, "a fill takes a multiple of the pattern's %d bytes, up to %d, not %d", unit, fillBytesMax, r.Length)
 	}
-	s, err := l.useRange(ctx, r.Image, r.Offset, r.Length)
+	s, err := w.useRange(ctx, r.Image, r.Offset, r.Length)
 	if err != nil {
 		return err
 	}
@@ -40,28 +48,28 @@ func (l *life) fillImage(ctx context.Context, r api.ImageFillRequest) error {
 }
 
 // useRange returns a handle on the image of a name, if it has the range.
-func (l *life) useRange(ctx context.Context, name string, offset, length uint64) (*session, error) {
-	if err := l.operations.settled(ctx); err != nil {
+func (w *rangeWriter) useRange(ctx context.Context, name string, offset, length uint64) (*session, error) {
+	if err := w.operations.settled(ctx); err != nil {
 		return nil, err
 	}
-	image, err := l.image(name)
+	image, err := imageOf(w.replica, name)
 	if err != nil {
 		return nil, err
 	}
 	if size := image.Size(); offset > size || length > size-offset {
 		return nil, fault.New(fault.Usage, "%d bytes at %d do not lie in image %q of %d bytes", length, offset, name, size)
 	}
-	return l.use(ctx, image, name, false)
+	return w.use(ctx, image, name, false)
 }
 
-// compareImage writes data where it finds what the request expects, and is logged when it
+// compare writes data where it finds what the request expects, and is logged when it
 // returns.
-func (l *life) compareImage(ctx context.Context, r api.ImageCompareRequest) error {
-	most := min(events.ComparedMax, l.writer.settings.PayloadBytes/2) // it carries both
+func (w *rangeWriter) compare(ctx context.Context, r api.ImageCompareRequest) error {
+	most := min(events.ComparedMax, w.payloadBytes/2) // it carries both
 	if len(r.Data) == 0 || len(r.Data) > most || len(r.Compare) != len(r.Data) {
 		return fault.New(fault.Usage, "compare and data have the same 1 to %d bytes, not %d and %d", most, len(r.Compare), len(r.Data))
 	}
-	s, err := l.useRange(ctx, r.Image, r.Offset, uint64(len(r.Data)))
+	s, err := w.useRange(ctx, r.Image, r.Offset, uint64(len(r.Data)))
 	if err != nil {
 		return err
 	}

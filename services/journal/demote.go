@@ -102,7 +102,7 @@ func (l *life) settle(ctx context.Context) error {
 	group.Go(func() error { return l.writer.run(writing) })
 	group.Go(func() error {
 		defer stop()
-		return newOperations(inner, l.writer, l.allowed).recover(inner)
+		return newOperations(inner, l.writer, l.objections.allowed).recover(inner)
 	})
 	return group.Wait()
 }

@@ -31,8 +31,10 @@
 //
 // # The path of an operation
 //
+//	imageOperations,                 what a request intends
+//	snapshotOperations
 //	operations.run     operation.go  its turn: one at a time, a bounded line waits
-//	replica.Check                    decides, and gives the versions
+//	replica.Check                    decides, and gives the versions; the owner may object (objections.go)
 //	OperationStarted                 logged and safe
 //	work                             flatten copies, others have their turn meanwhile,
 //	                                 and Check decides again; the others have none

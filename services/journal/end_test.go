@@ -42,9 +42,9 @@ func TestNothingIsTakenAfterTheEnd(t *testing.T) {
 			"run":       <-later(t, dev, pattern(2, 1<<20), 0, false),
 			"zero":      <-result,
 			"flush":     <-flushed,
-			"fill":      l.fillImage(t.Context(), api.ImageFillRequest{Image: "disk0", Length: 4, Pattern: []byte("ab")}),
-			"compare":   l.compareImage(t.Context(), compare),
-			"operation": l.setMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: "k"}),
+			"fill":      l.ranges.fill(t.Context(), api.ImageFillRequest{Image: "disk0", Length: 4, Pattern: []byte("ab")}),
+			"compare":   l.ranges.compare(t.Context(), compare),
+			"operation": l.images.setMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: "k"}),
 			"reset":     second(l.resetJournal(t.Context(), api.JournalResetRequest{})),
 		} {
 			if err == nil {

@@ -38,7 +38,7 @@ func pauseFlatten(t *testing.T, s *Service, at *sitetest.Site, d *directory, con
 	told := false
 	l := d.life
 	go func() {
-		ended <- l.flattenImage(context.Background(), api.ImageRequest{Image: "clone"}, func(api.Progress) {
+		ended <- l.images.flatten(context.Background(), api.ImageRequest{Image: "clone"}, func(api.Progress) {
 			if !told {
 				told = true
 				close(copies)
@@ -137,7 +137,7 @@ func TestFinishSeesWhatCameBetween(t *testing.T) {
 				return events.MetadataSet{Image: 1, Key: "k", Value: fmt.Sprint(i)}, nil
 			},
 			work: func(ctx context.Context) error {
-				_, err := l.createSnapshot(ctx, snapRequest("disk0", fmt.Sprint("s", i)))
+				_, err := l.snapshots.create(ctx, snapRequest("disk0", fmt.Sprint("s", i)))
 				return err
 			},
 		})

@@ -99,7 +99,7 @@ func (i *importing) finish(result *importResult, err error) {
 
 // change logs a change of data again. What lies beyond the image's end now is left out.
 func (i *importing) change(ctx context.Context, result *importResult, name string, event events.Event) {
-	image, err := i.life.image(name)
+	image, err := imageOf(i.life.Replica, name)
 	if err == nil {
 		err = i.life.local.inHistory(image)
 	}
@@ -142,7 +142,7 @@ func (i *importing) operate(e api.ImportEntry, fact events.Event) (ignored bool,
 	isolation := isolationOf(fact)
 	op := operation{
 		isolation: isolation, held: true, destroys: isolation == excluding,
-		intend: func() (events.Event, error) { return l.translate(e, fact) },
+		intend: func() (events.Event, error) { return translator{l.Replica}.translate(e, fact) },
 	}
 	if isolation == 0 {
 		return false, fault.New(fault.Usage, "an import holds changes and facts, not %T", fact)

@@ -103,11 +103,11 @@ func TestFullDiskRefusesCompareAndWrite(t *testing.T) {
 
 	disk.free.Store(30)
 	sitetest.Eventually(t, "it is looked at", func() bool { return d.life.Journal.Room(space.Data, 0) != nil })
-	if err := d.life.compareImage(t.Context(), request); fault.CodeOf(err) != fault.NoSpace {
+	if err := d.life.ranges.compare(t.Context(), request); fault.CodeOf(err) != fault.NoSpace {
 		t.Errorf("on a full disk: %v", err)
 	}
 	disk.free.Store(900)
-	sitetest.Eventually(t, "there is room", func() bool { return d.life.compareImage(t.Context(), request) == nil })
+	sitetest.Eventually(t, "there is room", func() bool { return d.life.ranges.compare(t.Context(), request) == nil })
 }
 
 // What is zeroed or filled needs room for all of its range, of which the log carries next to
@@ -130,7 +130,7 @@ func TestFullDiskRefusesWhatFillsIt(t *testing.T) {
 		return <-done
 	}
 	fill := func(offset, length uint64) error {
-		return d.life.fillImage(t.Context(), api.ImageFillRequest{Image: "disk0", Offset: offset, Length: length, Pattern: []byte{1, 2}})
+		return d.life.ranges.fill(t.Context(), api.ImageFillRequest{Image: "disk0", Offset: offset, Length: length, Pattern: []byte{1, 2}})
 	}
 	for what, change := range map[string]func(offset, length uint64) error{"zeroed": zero, "filled": fill} {
 		if err := change(0, 64<<20); fault.CodeOf(err) != fault.NoSpace {

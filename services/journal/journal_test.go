@@ -53,7 +53,7 @@ func create(t testing.TB, d *directory, name string, size uint64) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := l.createImage(t.Context(), api.ImageCreateRequest{Image: name, Size: size}); err != nil {
+	if err := l.images.create(t.Context(), api.ImageCreateRequest{Image: name, Size: size}); err != nil {
 		t.Fatalf("create image: %v", err)
 	}
 }
@@ -173,13 +173,13 @@ func TestImageOperations(t *testing.T) {
 	dev := open(t, s, "vms/prod/disk0")
 	write(t, dev, pattern(1, 8192), 6<<20, false)
 
-	if err := l.createImage(ctx, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20}); fault.CodeOf(err) != fault.Exists {
+	if err := l.images.create(ctx, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20}); fault.CodeOf(err) != fault.Exists {
 		t.Errorf("create twice: %v", err)
 	}
-	if err := l.resizeImage(ctx, api.ImageResizeRequest{Image: "disk0", Size: 5 << 20}); fault.CodeOf(err) != fault.Busy {
+	if err := l.images.resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 5 << 20}); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("shrink unasked: %v", err)
 	}
-	if err := l.resizeImage(ctx, api.ImageResizeRequest{Image: "disk0", Size: 6<<20 + 4096, AllowShrink: true}); err != nil {
+	if err := l.images.resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 6<<20 + 4096, AllowShrink: true}); err != nil {
 		t.Errorf("shrink: %v", err)
 	}
 	done := make(chan error, 1)
@@ -199,11 +199,11 @@ func TestImageOperations(t *testing.T) {
 	if _, err := dev.Extents(ctx, 6<<20, 1<<20); nbd.Errno(err) != wire.EINVAL {
 		t.Errorf("block status beyond the new end: %v", err)
 	}
-	if err := l.resizeImage(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}); err != nil {
+	if err := l.images.resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}); err != nil {
 		t.Errorf("grow: %v", err)
 	}
 	remove := api.ImageRequest{Image: "disk0"}
-	if err := l.removeImage(ctx, remove); fault.CodeOf(err) != fault.Busy {
+	if err := l.images.remove(ctx, remove); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("remove while open: %v", err)
 	}
 	if err := dev.Close(ctx); err != nil {
@@ -215,10 +215,10 @@ func TestImageOperations(t *testing.T) {
 		t.Error("after shrinking and growing the lost part does not read as zeroes")
 	}
 	_ = dev.Close(ctx)
-	if err := l.removeImage(ctx, remove); err != nil {
+	if err := l.images.remove(ctx, remove); err != nil {
 		t.Errorf("remove: %v", err)
 	}
-	if err := l.removeImage(ctx, remove); fault.CodeOf(err) != fault.NotFound {
+	if err := l.images.remove(ctx, remove); fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("remove twice: %v", err)
 	}
 }

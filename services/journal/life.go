@@ -24,11 +24,17 @@ type life struct {
 	writer     *writer
 	operations *operations
 	local      *localImages
+	objections *objections
 	roster     roster
 	claim      atomic.Pointer[events.TagClaimed] // the latest of this life
 	press      time.Time                         // when clients were last asked to commit; only amendHead uses it
 	limited    atomic.Pointer[limited]           // the log's
 	resetting  sync.Mutex                        // held by who resets the journal
+
+	// Those who carry requests out; nil, like operations, before takeRequests.
+	images    *imageOperations
+	snapshots *snapshotOperations
+	ranges    *rangeWriter
 }
 
 // claimed reports whether the claim of this life was applied: whoever copies from here on
@@ -84,6 +90,7 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *li
 		return nil, err
 	}
 	l.local = newLocalImages(l)
+	l.objections = &objections{replica: l.Replica, local: l.local, sessions: d.sessions}
 	_, limit := l.Journal.Size()
 	l.limited.Store(&limited{bytes: int64(limit)})
 	return l, nil
@@ -217,8 +224,13 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 	l.OpenConflicts()
 	defer func() { err = errors.Join(err, l.Conflicts.Close()) }()
 	group, inner := errgroup.WithContext(ctx)
-	l.operations = newOperations(inner, l.writer, l.allowed)
+	l.operations = newOperations(inner, l.writer, l.objections.allowed)
 	l.operations.after = l.local.follow
+	l.images = &imageOperations{
+		replica: l.Replica, conflicts: l.Conflicts, operations: l.operations, writer: l.writer, local: l.local, bus: l.directory.service.deps.Bus,
+	}
+	l.snapshots = &snapshotOperations{replica: l.Replica, catalog: l.copy(), operations: l.operations, local: l.local}
+	l.ranges = &rangeWriter{replica: l.Replica, operations: l.operations, use: l.use, payloadBytes: l.writer.settings.PayloadBytes}
 	defer l.operations.wait()
 	group.Go(func() error { return l.configureWriter(inner) })
 	group.Go(func() error { return l.writer.run(inner) })

@@ -21,7 +21,7 @@ const localExport = "vms/prod/disk0"
 
 func setFeature(t *testing.T, d *directory, feature string, on bool) error {
 	t.Helper()
-	return d.life.changeFeature(t.Context(), api.ImageFeatureRequest{Image: "disk0", Feature: feature, Enabled: on}, func(api.Progress) {})
+	return d.life.images.changeFeature(t.Context(), api.ImageFeatureRequest{Image: "disk0", Feature: feature, Enabled: on}, func(api.Progress) {})
 }
 
 // fillDisk writes data to disk0, across the border of two objects, and returns what checks that they are there.
@@ -64,12 +64,12 @@ func TestLocalImageFollowsOperations(t *testing.T) {
 	demand := fillDisk(t, s)
 	must[[]api.Snapshot](t, at, d, api.SnapCreate, api.SnapRequest{Snapshot: "before"})
 	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
-	_, err := l.createSnapshot(ctx, api.SnapRequest{Image: "disk0", Snapshot: "after"})
-	demandCode(t, fault.Busy, err, l.rollback(ctx, api.SnapRequest{Image: "disk0", Snapshot: "before"}))
+	_, err := l.snapshots.create(ctx, api.SnapRequest{Image: "disk0", Snapshot: "after"})
+	demandCode(t, fault.Busy, err, l.snapshots.rollback(ctx, api.SnapRequest{Image: "disk0", Snapshot: "before"}))
 
-	wantNil(t, l.resizeImage(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}),
-		l.fillImage(ctx, api.ImageFillRequest{Image: "disk0", Offset: 12 << 20, Length: 4096, Pattern: []byte{1}}),
-		l.compareImage(ctx, api.ImageCompareRequest{Image: "disk0", Offset: 12 << 20, Compare: []byte{1}, Data: []byte{2}}), l.Tail.Drain(ctx))
+	wantNil(t, l.images.resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}),
+		l.ranges.fill(ctx, api.ImageFillRequest{Image: "disk0", Offset: 12 << 20, Length: 4096, Pattern: []byte{1}}),
+		l.ranges.compare(ctx, api.ImageCompareRequest{Image: "disk0", Offset: 12 << 20, Compare: []byte{1}, Data: []byte{2}}), l.Tail.Drain(ctx))
 	if used := l.Replica.Images()[0].UsedBytes; used != 0 {
 		t.Errorf("%d bytes are mirrored", used)
 	}
@@ -80,7 +80,7 @@ func TestLocalImageFollowsOperations(t *testing.T) {
 	wantNil(t, setFeature(t, d, events.FeatureReadOnly, true))
 	demandCode(t, fault.ReadOnly, <-later(t, dev, []byte{1}, 0, false), setFeature(t, d, events.FeatureLocal, false))
 	demand(s)
-	wantNil(t, dev.Close(ctx), l.removeSnapshot(ctx, api.SnapRequest{Snapshot: "before"}), l.removeImage(ctx, api.ImageRequest{Image: "disk0"}))
+	wantNil(t, dev.Close(ctx), l.snapshots.remove(ctx, api.SnapRequest{Snapshot: "before"}), l.images.remove(ctx, api.ImageRequest{Image: "disk0"}))
 	if hasLocalJournal(t, d) {
 		t.Error("the local journal outlasts its last image")
 	}
@@ -92,11 +92,11 @@ func TestNothingChangesAnImageThatMoves(t *testing.T) {
 	l, ctx, demand := d.life, t.Context(), fillDisk(t, s)
 	meanwhile := sync.OnceFunc(func() {
 		_, err := s.Exports().Open(ctx, localExport)
-		demandCode(t, fault.Busy, err, l.removeImage(ctx, api.ImageRequest{Image: "disk0"}), setFeature(t, d, events.FeatureLocal, false),
-			l.resizeImage(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}), setFeature(t, d, events.FeatureReadOnly, true))
+		demandCode(t, fault.Busy, err, l.images.remove(ctx, api.ImageRequest{Image: "disk0"}), setFeature(t, d, events.FeatureLocal, false),
+			l.images.resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}), setFeature(t, d, events.FeatureReadOnly, true))
 		create(t, d, "other", 1<<20)
 	})
-	wantNil(t, l.changeFeature(ctx, api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureLocal, Enabled: true}, func(api.Progress) { meanwhile() }))
+	wantNil(t, l.images.changeFeature(ctx, api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureLocal, Enabled: true}, func(api.Progress) { meanwhile() }))
 	demand(s)
 	if len(l.Replica.Images()) != 2 {
 		t.Error("nothing was tried during the move")

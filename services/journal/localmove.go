@@ -19,7 +19,7 @@ func localChanged(image events.ImageID, enabled bool) events.Event {
 // is logged, which is the commit point, and then the first place is emptied.
 func (s *localImages) change(ctx context.Context, r api.ImageFeatureRequest, tell func(api.Progress)) error {
 	return s.life.operations.alone(ctx, func(ctx context.Context) error {
-		image, err := s.life.image(r.Image)
+		image, err := imageOf(s.life.Replica, r.Image)
 		if err != nil {
 			return err
 		}

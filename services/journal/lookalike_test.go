@@ -17,11 +17,11 @@ func TestNewNamesDoNotLookLikeOthers(t *testing.T) {
 	l, ctx := d.life, t.Context()
 	const composed, decomposed = "Pr\u00fcfung", "Pru\u0308fung"
 	snap := func(name string) error {
-		_, err := l.createSnapshot(ctx, api.SnapRequest{Image: "disk0", Snapshot: name})
+		_, err := l.snapshots.create(ctx, api.SnapRequest{Image: "disk0", Snapshot: name})
 		return err
 	}
 	create := func(name string) error {
-		return l.createImage(ctx, api.ImageCreateRequest{Image: name, Size: 1 << 20})
+		return l.images.create(ctx, api.ImageCreateRequest{Image: name, Size: 1 << 20})
 	}
 	for _, err := range []error{create(composed), snap(composed)} {
 		if err != nil {
@@ -30,8 +30,8 @@ func TestNewNamesDoNotLookLikeOthers(t *testing.T) {
 	}
 	for what, err := range map[string]error{
 		"create": create(decomposed), "snapshot": snap(decomposed),
-		"link":   l.linkImage(ctx, api.ImageNameRequest{Image: "disk0", NewName: decomposed}),
-		"rename": l.renameImage(ctx, api.ImageNameRequest{Image: "disk0", NewName: decomposed}),
+		"link":   l.images.link(ctx, api.ImageNameRequest{Image: "disk0", NewName: decomposed}),
+		"rename": l.images.rename(ctx, api.ImageNameRequest{Image: "disk0", NewName: decomposed}),
 	} {
 		if fault.CodeOf(err) != fault.Exists {
 			t.Errorf("%s: %v", what, err)
@@ -44,11 +44,11 @@ func TestNewNamesDoNotLookLikeOthers(t *testing.T) {
 		t.Fatalf("an entry with such a name: %v", err)
 	}
 	for _, name := range []string{composed, decomposed} {
-		if err := l.removeImage(ctx, api.ImageRequest{Image: name}); err != nil {
+		if err := l.images.remove(ctx, api.ImageRequest{Image: name}); err != nil {
 			t.Errorf("remove %+q: %v", name, err)
 		}
 	}
-	if err := errors.Join(create(composed), l.renameImage(ctx, api.ImageNameRequest{Image: composed, NewName: decomposed})); err != nil {
+	if err := errors.Join(create(composed), l.images.rename(ctx, api.ImageNameRequest{Image: composed, NewName: decomposed})); err != nil {
 		t.Errorf("an image gets its own name in other characters: %v", err)
 	}
 }

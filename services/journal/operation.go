@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/beat"
 	"tidemark/internal/fault"
+	"tidemark/internal/replica"
 	"tidemark/internal/space"
 )
 
@@ -101,6 +102,19 @@ func (o *operations) run(ctx context.Context, op operation) (outcome, error) {
 		return outcome{}, err
 	}
 	return out, nil
+}
+
+// onImage carries out an operation on an image. intend is called with the image when the
+// operation's turn has come.
+func (o *operations) onImage(ctx context.Context, op operation, name string, intend func(*replica.Image) (events.Event, error)) (outcome, error) {
+	op.intend = func() (events.Event, error) {
+		image, err := imageOf(o.writer.replica, name)
+		if err != nil {
+			return nil, err
+		}
+		return intend(image)
+	}
+	return o.run(ctx, op)
 }
 
 // alone calls f, with the life's context, while no other has the turn. When ctx ends

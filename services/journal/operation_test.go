@@ -216,7 +216,7 @@ func TestOperationsWaitInABoundedLine(t *testing.T) {
 	begun, release := make(chan struct{}), make(chan struct{})
 	var running sync.WaitGroup
 	running.Go(func() {
-		_, err := l.operate(t.Context(), operation{isolation: sharing}, "disk0", func(image *replica.Image) (events.Event, error) {
+		_, err := l.operations.onImage(t.Context(), operation{isolation: sharing}, "disk0", func(image *replica.Image) (events.Event, error) {
 			close(begun)
 			<-release
 			return events.MetadataSet{Image: image.ID(), Key: "k", Value: "first"}, nil
@@ -226,14 +226,14 @@ func TestOperationsWaitInABoundedLine(t *testing.T) {
 	<-begun
 	for i := range operationsWaiting - 1 {
 		running.Go(func() {
-			err := l.setMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: fmt.Sprint(i)})
+			err := l.images.setMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: fmt.Sprint(i)})
 			if err != nil {
 				t.Errorf("an operation that waited: %v", err)
 			}
 		})
 	}
 	sitetest.Eventually(t, "all wait", func() bool { return len(l.operations.line) == operationsWaiting })
-	if err := l.setMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: "k"}); fault.CodeOf(err) != fault.Busy {
+	if err := l.images.setMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: "k"}); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("one too many: %v", err)
 	}
 	close(release)

@@ -21,7 +21,7 @@ const repairDialTime = 5 * time.Second
 
 // repairImage reads an image, and fetches from other sites what cannot be read here.
 func (l *life) repairImage(ctx context.Context, r api.ImageRequest, tell func(api.Progress)) (api.Repaired, error) {
-	image, err := l.image(r.Image)
+	image, err := imageOf(l.Replica, r.Image)
 	if err != nil {
 		return api.Repaired{}, err
 	}

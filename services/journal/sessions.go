@@ -78,6 +78,9 @@ func (l *life) listSessions(context.Context, api.Nothing) ([]api.Session, error)
 	return all, nil
 }
 
+// useImage is [life.use], for those who write to images as a client would.
+type useImage func(ctx context.Context, image *replica.Image, name string, readOnly bool) (*session, error)
+
 // use counts a client of an image in, and returns its handle on the content, in whichever journal that is.
 func (l *life) use(ctx context.Context, image *replica.Image, name string, readOnly bool) (s *session, err error) {
 	closed := l.directory.sessions.add(sessionKey{image: image.ID(), readOnly: readOnly, client: nbd.Client(ctx)}) // first: no move begins after it

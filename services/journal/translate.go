@@ -9,19 +9,22 @@ import (
 	"tidemark/internal/replica"
 )
 
+// translator makes intents for a replica of the facts that are imported.
+type translator struct{ replica *replica.Replica }
+
 // translate gives a fact of another journal the numbers that its images and snapshots
 // have here.
-func (l *life) translate(e api.ImportEntry, fact events.Event) (events.Event, error) {
+func (t translator) translate(e api.ImportEntry, fact events.Event) (events.Event, error) {
 	switch f := fact.(type) {
 	case events.ImageCreated:
-		f.Image = l.Replica.NextImageID()
-		return f, errors.Join(checkImage(f.Name, f.Size, f.ObjectSize), l.roomForImage())
+		f.Image = t.replica.NextImageID()
+		return f, errors.Join(checkImage(f.Name, f.Size, f.ObjectSize), roomForImage(t.replica))
 	case events.SnapshotsCreated:
-		return l.translateSnapshots(e, f)
+		return t.translateSnapshots(e, f)
 	}
-	image, err := l.image(e.Image)
+	image, err := imageOf(t.replica, e.Image)
 	if err != nil {
-		return nil, l.orThereAlready(err, fact)
+		return nil, t.orThereAlready(err, fact)
 	}
 	if resized, ok := fact.(events.ImageResized); ok {
 		if err := checkSize(resized.Size); err != nil {
@@ -40,13 +43,13 @@ func (l *life) translate(e api.ImportEntry, fact events.Event) (events.Event, er
 		}
 		return nil, err
 	}
-	return l.aboutSnapshot(image, snapshot, fact)
+	return t.aboutSnapshot(image, snapshot, fact)
 }
 
 // orThereAlready tells an image that is not there because it was renamed already.
-func (l *life) orThereAlready(err error, fact events.Event) error {
+func (t translator) orThereAlready(err error, fact events.Event) error {
 	if renamed, ok := fact.(events.ImageRenamed); ok {
-		if _, there := l.Replica.Lookup(renamed.To); there {
+		if _, there := t.replica.Lookup(renamed.To); there {
 			return fault.New(fault.Exists, "it was renamed to %q already: %w", renamed.To, err)
 		}
 	}
@@ -54,13 +57,13 @@ func (l *life) orThereAlready(err error, fact events.Event) error {
 }
 
 // translateSnapshots gives a snapshot of several images the numbers of those here.
-func (l *life) translateSnapshots(e api.ImportEntry, f events.SnapshotsCreated) (events.Event, error) {
+func (t translator) translateSnapshots(e api.ImportEntry, f events.SnapshotsCreated) (events.Event, error) {
 	if len(e.Images) != len(f.Images) || len(e.Images) == 0 {
 		return nil, fault.New(fault.Corrupt, "a snapshot of %d images names %d", len(f.Images), len(e.Images))
 	}
-	f.First, f.Images = l.Replica.NextSnapshotID(), nil
+	f.First, f.Images = t.replica.NextSnapshotID(), nil
 	for _, name := range e.Images {
-		image, err := l.image(name)
+		image, err := imageOf(t.replica, name)
 		if err != nil {
 			return nil, err
 		}
@@ -108,11 +111,11 @@ func aboutImage(image *replica.Image, name string, fact events.Event) events.Eve
 }
 
 // aboutSnapshot returns a fact about a snapshot.
-func (l *life) aboutSnapshot(image *replica.Image, snapshot *replica.Snapshot, fact events.Event) (events.Event, error) {
+func (t translator) aboutSnapshot(image *replica.Image, snapshot *replica.Snapshot, fact events.Event) (events.Event, error) {
 	switch f := fact.(type) {
 	case events.ImageCloned:
-		f.Image, f.Parent, f.Snapshot = l.Replica.NextImageID(), image.ID(), snapshot.ID()
-		return f, errors.Join(checkName(f.Name), l.roomForImage())
+		f.Image, f.Parent, f.Snapshot = t.replica.NextImageID(), image.ID(), snapshot.ID()
+		return f, errors.Join(checkName(f.Name), roomForImage(t.replica))
 	case events.SnapshotRemoved:
 		f.Image, f.Snapshot = image.ID(), snapshot.ID()
 		return f, nil

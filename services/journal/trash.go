@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
+	"tidemark/internal/replica"
 )
 
 const (
@@ -31,7 +32,7 @@ func (l *life) tendTrash(ctx context.Context) error {
 	trash := holder.NewTrash(l.copy(), d.dir.Folder(), d.dir.Damage())
 	restore := api.OnLong(api.HolderSubject(d.dir.ID, api.TrashRestore),
 		func(ctx context.Context, r api.TrashRestoreRequest, tell func(api.Progress)) (api.Image, error) {
-			if err := l.restore(ctx, l.removed(trash, r), r.NewName, tell); err != nil {
+			if err := newRestorer(l).restore(ctx, l.removed(trash, r), r.NewName, tell); err != nil {
 				return api.Image{}, d.refuse(err)
 			}
 			return l.copy().Image(r.NewName)
@@ -79,15 +80,30 @@ func askHolder[Reply any](ctx context.Context, l *life, id events.DirectoryID, r
 	return api.Call[Reply](ctx, l.directory.service.deps.Bus.Conn(), subject, body)
 }
 
+// restorer makes images of those that were removed.
+type restorer struct {
+	replica *replica.Replica
+	images  *imageOperations
+	use     useImage
+	ready   func() error // why the directory takes no requests
+}
+
+func newRestorer(l *life) *restorer {
+	return &restorer{replica: l.Replica, images: l.images, use: l.use, ready: func() error {
+		_, err := l.directory.current()
+		return err
+	}}
+}
+
 // restore makes an image with the content of one that was removed. It has its name when it is whole.
-func (l *life) restore(ctx context.Context, from removed, name string, tell func(api.Progress)) error {
-	if _, err := l.directory.current(); err != nil {
+func (r *restorer) restore(ctx context.Context, from removed, name string, tell func(api.Progress)) error {
+	if err := r.ready(); err != nil {
 		return err
 	}
 	if err := checkName(name); err != nil {
 		return err
 	}
-	if _, there := l.Replica.Lookup(name); there {
+	if _, there := r.replica.Lookup(name); there {
 		return fault.New(fault.Exists, "image %q exists", name)
 	}
 	info, err := from.info(ctx)
@@ -95,34 +111,34 @@ func (l *life) restore(ctx context.Context, from removed, name string, tell func
 		return err
 	}
 	making := events.DeriveName(name, restoringSuffix)
-	if _, there := l.Replica.Lookup(making); there {
+	if _, there := r.replica.Lookup(making); there {
 		return fault.New(fault.Exists, "image %q exists: another restore is under way, or was broken off; if it was, remove that image first", making)
 	}
-	if err := l.createImage(ctx, api.ImageCreateRequest{Image: making, Size: info.Size, ObjectSize: info.ObjectSize}); err != nil {
+	if err := r.images.create(ctx, api.ImageCreateRequest{Image: making, Size: info.Size, ObjectSize: info.ObjectSize}); err != nil {
 		return err
 	}
 	for key, value := range info.Metadata {
-		err = errors.Join(err, l.setMetadata(ctx, api.MetadataRequest{Image: making, Key: key, Value: value}))
+		err = errors.Join(err, r.images.setMetadata(ctx, api.MetadataRequest{Image: making, Key: key, Value: value}))
 	}
 	if err == nil {
-		err = l.fill(ctx, from, making, info, tell)
+		err = r.fill(ctx, from, making, info, tell)
 	}
 	if err == nil {
-		err = l.renameImage(ctx, api.ImageNameRequest{Image: making, NewName: name})
+		err = r.images.rename(ctx, api.ImageNameRequest{Image: making, NewName: name})
 	}
 	if err != nil {
-		return errors.Join(err, l.removeImage(context.WithoutCancel(ctx), api.ImageRequest{Image: making}))
+		return errors.Join(err, r.images.remove(context.WithoutCancel(ctx), api.ImageRequest{Image: making}))
 	}
 	return nil
 }
 
 // fill writes the content of an image that was removed to a new one, as a client would.
-func (l *life) fill(ctx context.Context, from removed, name string, info api.RemovedImage, tell func(api.Progress)) (err error) {
-	image, err := l.image(name)
+func (r *restorer) fill(ctx context.Context, from removed, name string, info api.RemovedImage, tell func(api.Progress)) (err error) {
+	image, err := imageOf(r.replica, name)
 	if err != nil {
 		return err
 	}
-	s, err := l.use(ctx, image, name, false)
+	s, err := r.use(ctx, image, name, false)
 	if err != nil {
 		return err
 	}

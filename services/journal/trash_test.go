@@ -77,7 +77,7 @@ func TestRestoreBrokenOff(t *testing.T) {
 			return api.TrashPiece{Data: []byte{1}, Next: 4096}, nil
 		},
 	}
-	if err := d.life.restore(t.Context(), from, "back", func(api.Progress) {}); fault.CodeOf(err) != fault.Timeout {
+	if err := newRestorer(d.life).restore(t.Context(), from, "back", func(api.Progress) {}); fault.CodeOf(err) != fault.Timeout {
 		t.Errorf("it returned %v", err)
 	}
 	if images := must[[]api.Image](t, at, d, api.ImageList, api.Nothing{}); len(images) != 1 {

@@ -57,7 +57,7 @@ func TestOperationKeepsTheDirectoryUntilItIsApplied(t *testing.T) {
 	operated, wrote := make(chan error, 1), make(chan error, 1)
 	g.gate.Lock()
 	go func() {
-		_, err := l.operate(ctx, operation{isolation: excluding}, "disk0", func(image *replica.Image) (events.Event, error) {
+		_, err := l.operations.onImage(ctx, operation{isolation: excluding}, "disk0", func(image *replica.Image) (events.Event, error) {
 			defer giveUp()
 			return events.ImageResized{Image: image.ID(), Size: 5 << 20}, nil
 		})

@@ -1,0 +1,80 @@
+package journal
+
+import (
+	"cmp"
+
+	"tidemark/events"
+	"tidemark/internal/fault"
+	"tidemark/internal/replica"
+)
+
+// objections are what only the owner can object to an operation: [replica.Replica.Check] knows the rest.
+type objections struct {
+	replica  *replica.Replica
+	local    *localImages
+	sessions *sessions
+}
+
+// allowed returns the first objection to an intent, nil if there is none.
+func (o *objections) allowed(intent events.Event) error {
+	return cmp.Or(o.whole(intent), o.local.allowed(intent), o.unused(intent))
+}
+
+// whole refuses an operation that needs content which this copy does not have: other copies may,
+// and would become something else by it.
+func (o *objections) whole(intent events.Event) error {
+	var images []events.ImageID
+	switch e := intent.(type) {
+	case events.ImageResized:
+		images = []events.ImageID{e.Image}
+	case events.ImageFlattened:
+		images = []events.ImageID{e.Image}
+	case events.SnapshotRolledBack:
+		images = []events.ImageID{e.Image}
+	case events.SnapshotsCreated:
+		images = e.Images
+	case events.ImageCloned:
+		return o.clonable(e)
+	}
+	for _, id := range images {
+		if image, ok := o.replica.Image(id); ok && image.Aside() != nil {
+			return fault.New(fault.ReadOnly, "image %q: %w: %s", image.Name(), replica.ErrAside, image.Aside().Cause)
+		}
+	}
+	return nil
+}
+
+// clonable refuses a clone of a snapshot that has no content here.
+func (o *objections) clonable(e events.ImageCloned) error {
+	parent, ok := o.replica.Image(e.Parent)
+	if !ok {
+		return nil // the replica says so
+	}
+	for _, info := range parent.Snapshots() {
+		if snapshot, ok := parent.Snapshot(info.Name); ok && info.ID == e.Snapshot {
+			return snapshot.Shown()
+		}
+	}
+	return nil
+}
+
+// unused refuses an operation that would pull something from under the clients that have
+// it open: an image or a snapshot that is removed, or the content of an image that is
+// open for writing.
+func (o *objections) unused(intent events.Event) error {
+	n := o.sessions.count(func(k sessionKey) bool {
+		switch e := intent.(type) {
+		case events.ImageRemoved:
+			return k.image == e.Image && k.snapshot == 0
+		case events.SnapshotRemoved:
+			return k.image == e.Image && k.snapshot == e.Snapshot
+		case events.SnapshotRolledBack:
+			return k == sessionKey{image: e.Image}
+		}
+		return false
+	})
+	if n > 0 {
+		return fault.New(fault.Busy, "it is open in %d NBD sessions", n)
+	}
+	return nil
+}
