@@ -11,24 +11,12 @@ import (
 	"tidemark/internal/holder"
 )
 
-// openQuietly opens replica, log and tail; the returned function makes what was done
-// safe and closes them.
-func (d *directory) openQuietly(ctx context.Context) (*life, func() error, error) {
-	l, err := d.newLife(ctx, events.TagDemoted)
-	if err != nil {
-		return nil, nil, err
-	}
-	tailCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	var group errgroup.Group
-	group.Go(func() error { return l.Tail.Run(tailCtx) })
-	return l, func() error {
-		cancel()
-		err := group.Wait()
-		if errors.Is(err, context.Canceled) {
-			err = nil
-		}
-		return errors.Join(err, l.close())
-	}, nil
+// quietly runs the tail of a life that takes no requests while work does, and then closes the life. The
+// context that ends with the tail is not passed on: work is to fail with the tail's error, whose code counts,
+// and not with that of a step that was cut short.
+func (l *life) quietly(ctx context.Context, work func() error) error {
+	err := l.Tail.While(ctx, func(context.Context) error { return work() })
+	return errors.Join(err, l.close())
 }
 
 // demote opens the directory without taking requests, claims a tag that says that
@@ -37,7 +25,7 @@ func (d *directory) openQuietly(ctx context.Context) (*life, func() error, error
 // One whose copy cannot be read is let go of without that tag, so that it can be copied anew
 // from another site. That one can only be promoted with force: no journal ends with a demotion.
 func (d *directory) demote(ctx context.Context) (events.Mark, error) {
-	l, stop, err := d.openQuietly(ctx)
+	l, err := d.newLife(ctx, events.TagDemoted)
 	if fault.CodeOf(err) == fault.Corrupt {
 		d.dir.Log.Warn("demoted without a word of it in the journal, because the copy here cannot be read", "error", err)
 		d.dir.Note(events.Failed, err.Error())
@@ -46,11 +34,10 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 	if err != nil {
 		return events.Mark{}, err
 	}
-	err = func() error {
-		if err := l.Tail.Replay(ctx); err != nil {
-			return err
-		}
-		if err := l.Tail.Drain(ctx); err != nil {
+	var mark events.Mark
+	err = l.quietly(ctx, func() error {
+		defer func() { mark = l.Tail.Marks().Applied }()
+		if err := l.CatchUp(ctx); err != nil {
 			return err
 		}
 		if tag := l.Replica.Tag(); tag != nil && tag.Reason == events.TagDemoted {
@@ -65,24 +52,26 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 		err := l.Tail.Drain(ctx)
 		l.SendHead(l.amendHead) // who follows waits for the demotion
 		return err
-	}()
-	mark := l.Tail.Marks().Applied
-	return mark, errors.Join(err, stop())
+	})
+	return mark, err
 }
 
 // countImages says how many images the directory holds at the end of its log, those that a
 // resync gave up and that are kept here among them.
 func (d *directory) countImages(ctx context.Context) (images int, err error) {
-	l, stop, err := d.openQuietly(ctx)
+	l, err := d.newLife(ctx, events.TagDemoted)
 	if err != nil {
 		return 0, err
 	}
-	if err = l.CatchUp(ctx); err == nil {
+	err = l.quietly(ctx, func() error {
+		if err := l.CatchUp(ctx); err != nil {
+			return err
+		}
 		kept := holder.OpenConflicts(d.service.deps.FS, d.dir.Folder(), d.dir.Log)
 		images = len(l.Replica.Images()) + len(kept.Names())
-		err = kept.Close()
-	}
-	return images, errors.Join(err, stop())
+		return kept.Close()
+	})
+	return images, err
 }
 
 // settle finishes what an earlier life left unfinished, under a tag of its own: the next

@@ -157,26 +157,26 @@ func (p journalPart) without(applied events.Position) (journalPart, bool) {
 // carry has a part of the journal applied and in a checkpoint, and returns up to where it was applied.
 func (d *directory) carry(ctx context.Context, c closed, part journalPart) (applied events.Position, err error) {
 	t := tail.New(tail.Config{Replica: c.replica, Log: c.log, Logger: d.dir.Log})
-	running, stop := context.WithCancel(ctx)
-	ended := make(chan error, 1)
-	go func() { ended <- t.Run(running) }()
-	why := t.Salvage(ctx, func(end events.Position) error {
-		switch {
-		case end > part.until:
-			return tail.ErrUnfit
-		case end > part.sure:
-			return t.Drain(ctx)
+	var why error
+	// Who waited for the tail has its error. One that comes after the checkpoint takes nothing back.
+	_ = t.While(ctx, func(context.Context) error {
+		why = t.Salvage(ctx, func(end events.Position) error {
+			switch {
+			case end > part.until:
+				return tail.ErrUnfit
+			case end > part.sure:
+				return t.Drain(ctx)
+			}
+			return nil
+		})
+		if err = t.Drain(ctx); err == nil {
+			_, err = t.Commit(ctx)
 		}
 		return nil
 	})
-	if err = t.Drain(ctx); err == nil {
-		_, err = t.Commit(ctx)
-	}
 	if err == nil && why != nil && !tail.InJournal(why) { // what was not read just now is not lost
 		err = why
 	}
-	stop()
-	<-ended //nolint:errcheck // who waited for the tail has its error
 	applied = t.Marks().Applied.Position
 	d.dir.Log.Info("the journal was carried into the copy as far as it goes", "position", applied.String(), "ends", why)
 	return applied, err
