@@ -13,7 +13,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
-	"tidemark/internal/replica"
 	"tidemark/internal/sitetest"
 )
 
@@ -163,7 +162,7 @@ func TestDamagedLocalReplicaIsPutAside(t *testing.T) {
 	t.Parallel()
 	at, s, d, stop := owning(t, 8<<20)
 	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
-	demand, folder := fillDisk(t, s), replica.Local(d.dir.Local().Folder)
+	demand, folder := fillDisk(t, s), d.dir.Local().Folder
 	stop()
 	wantNil(t, os.Remove(filepath.Join(folder, "meta.db")))
 
