@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
 	"tidemark/internal/replica"
@@ -30,9 +31,10 @@ const (
 func (l *life) tendTrash(ctx context.Context) error {
 	d := l.directory
 	trash := holder.NewTrash(l.copy(), d.dir.Folder(), d.dir.Damage())
+	restorer := newRestorer(l)
 	restore := api.OnLong(api.HolderSubject(d.dir.ID, api.TrashRestore),
 		func(ctx context.Context, r api.TrashRestoreRequest, tell func(api.Progress)) (api.Image, error) {
-			if err := newRestorer(l).restore(ctx, l.removed(trash, r), r.NewName, tell); err != nil {
+			if err := restorer.restore(ctx, restorer.find(trash, r), r.NewName, tell); err != nil {
 				return api.Image{}, d.refuse(err)
 			}
 			return l.copy().Image(r.NewName)
@@ -52,36 +54,18 @@ type removed struct {
 	read func(ctx context.Context, offset, end uint64) (api.TrashPiece, error)
 }
 
-// removed finds what is to be restored: here, or at who holds the directory that it was in.
-func (l *life) removed(trash *holder.Trash, r api.TrashRestoreRequest) removed {
-	if r.From == l.Dir.ID {
-		return removed{
-			func(context.Context) (api.RemovedImage, error) { return trash.Info(r.Image) },
-			func(_ context.Context, offset, end uint64) (api.TrashPiece, error) {
-				return trash.Read(api.TrashReadRequest{Image: r.Image, Offset: offset, End: end})
-			},
-		}
-	}
-	return removed{
-		func(ctx context.Context) (api.RemovedImage, error) {
-			return askHolder[api.RemovedImage](ctx, l, r.From, api.TrashInfo, api.ImageRequest{Image: r.Image})
-		},
-		func(ctx context.Context, offset, end uint64) (api.TrashPiece, error) {
-			return askHolder[api.TrashPiece](ctx, l, r.From, api.TrashRead, api.TrashReadRequest{Image: r.Image, Offset: offset, End: end})
-		},
-	}
-}
-
 // askHolder asks who holds another directory of the site.
-func askHolder[Reply any](ctx context.Context, l *life, id events.DirectoryID, request string, body any) (Reply, error) {
+func askHolder[Reply any](ctx context.Context, b *bus.Bus, id events.DirectoryID, request string, body any) (Reply, error) {
 	ctx, cancel := context.WithTimeout(ctx, removedTime)
 	defer cancel()
 	subject := api.HolderSubject(events.DirectoryID(events.Token(string(id))), request) // a wildcard would ask everybody
-	return api.Call[Reply](ctx, l.directory.service.deps.Bus.Conn(), subject, body)
+	return api.Call[Reply](ctx, b.Conn(), subject, body)
 }
 
 // restorer makes images of those that were removed.
 type restorer struct {
+	here    events.DirectoryID
+	bus     *bus.Bus
 	replica *replica.Replica
 	images  *imageOperations
 	use     useImage
@@ -89,10 +73,31 @@ type restorer struct {
 }
 
 func newRestorer(l *life) *restorer {
-	return &restorer{replica: l.Replica, images: l.images, use: l.use, ready: func() error {
+	ready := func() error {
 		_, err := l.directory.current()
 		return err
-	}}
+	}
+	return &restorer{here: l.Dir.ID, bus: l.directory.service.deps.Bus, replica: l.Replica, images: l.images, use: l.use, ready: ready}
+}
+
+// find looks for what is to be restored: here, or at who holds the directory that it was in.
+func (r *restorer) find(trash *holder.Trash, asked api.TrashRestoreRequest) removed {
+	if asked.From == r.here {
+		return removed{
+			func(context.Context) (api.RemovedImage, error) { return trash.Info(asked.Image) },
+			func(_ context.Context, offset, end uint64) (api.TrashPiece, error) {
+				return trash.Read(api.TrashReadRequest{Image: asked.Image, Offset: offset, End: end})
+			},
+		}
+	}
+	return removed{
+		func(ctx context.Context) (api.RemovedImage, error) {
+			return askHolder[api.RemovedImage](ctx, r.bus, asked.From, api.TrashInfo, api.ImageRequest{Image: asked.Image})
+		},
+		func(ctx context.Context, offset, end uint64) (api.TrashPiece, error) {
+			return askHolder[api.TrashPiece](ctx, r.bus, asked.From, api.TrashRead, api.TrashReadRequest{Image: asked.Image, Offset: offset, End: end})
+		},
+	}
 }
 
 // restore makes an image with the content of one that was removed. It has its name when it is whole.
