@@ -94,3 +94,18 @@ func TestCopiesLetGoBeforeARemoval(t *testing.T) {
 	s.step("forget")
 	s.step("forgotten")
 }
+
+// The owner's former node may still be closing the files that the copy would open.
+func TestCopyWaitsForTheFormerOwner(t *testing.T) {
+	s := held(t, tracked())
+	s.fold(up("b", "1")...)
+	s.fold(&events.DirectoryMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 2},
+		&events.CopyMapped{Directory: "d", Pool: "p", Node: "a", Role: events.Slave, Epoch: 3})
+	release := s.step("superseded holder")
+	s.step("release asked")
+	s.acknowledge(release, "")
+	s.step("acquire")
+	if f := s.step("acquire").(*events.AcquireRequested); !f.Copy || f.Node != "a" {
+		t.Errorf("acquire %+v", f)
+	}
+}
