@@ -71,15 +71,18 @@ func members(t types.Type, within []*types.Named) (methods, fields int) {
 	if named == nil || slices.Contains(within, named) {
 		return 0, 0
 	}
+	if i, ok := named.Underlying().(*types.Interface); ok {
+		return i.NumMethods(), 0
+	}
 	methods = named.NumMethods()
 	s, ok := named.Underlying().(*types.Struct)
 	for i := 0; ok && i < s.NumFields(); i++ {
-		_, tagged := reflect.StructTag(s.Tag(i)).Lookup("json")
+		key, tagged := reflect.StructTag(s.Tag(i)).Lookup("json")
 		switch field := s.Field(i); {
 		case field.Embedded() && ours(field.Type()) != nil:
 			m, f := members(field.Type(), append(within, named))
 			methods, fields = methods+m, fields+f
-		case !tagged:
+		case !tagged || key == "-":
 			fields++
 		}
 	}
@@ -105,6 +108,8 @@ func TestExceededBudgetIsNoticed(t *testing.T) {
 		"type a int; func (a) f() {}; func (*a) g() {}; func (a) h() {}":                    "a has 3 methods, over 2",
 		"type a struct{ *b; x int }; type b struct{ y, z int }":                             "a has 3 fields, over 2",
 		"type a struct{ b }; type b int; func (a) f() {}; func (b) g() {}; func (b) h() {}": "a has 3 methods, over 2",
+		"type a struct{ b }; type b interface{ f(); g() }; func (a) h() {}":                 "a has 3 methods, over 2",
+		"type a struct{ x, y int; Z int `json:\"-\"` }":                                     "a has 3 fields, over 2",
 		"type a struct{ *a }":              "",
 		"func f() {\nf()\n// why\nf()\n}":  "",
 		"func f() {\nif true {\nf()\n}\n}": "f has 3 lines, over 2",
