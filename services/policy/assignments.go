@@ -17,7 +17,7 @@ type Assignments struct {
 	// to a release that demoted, or an acquire as slave.
 	Owned bool
 	// Held is set once any acquire succeeded: there is a copy. Copies are the nodes that have
-	// acquired the directory and did not delete their copy since, with the epoch in which they
+	// acquired the directory and did not delete their copy since, ranked by the epoch in which they
 	// did so last as the owner; see [copyRank].
 	Held   bool
 	Copies map[string]uint64
@@ -29,7 +29,7 @@ type Assignments struct {
 }
 
 // copyRank stands in Copies for a node that never was the owner. Its copy may be in its first sync, so
-// it must not count as newer than any that an owner left.
+// it counts as older than any that an owner left: that one's rank is this plus its epoch.
 const copyRank = 1
 
 // Occupancy is what NOTIFICATIONS says about one seat. The zero value is that of a seat that nobody was
@@ -176,7 +176,7 @@ func (a *Assignments) acquired(f *events.AcquireAcknowledged) {
 		return
 	}
 	a.Held, a.Removed = true, false
-	a.Copies[f.Node] = f.Epoch
+	a.Copies[f.Node] = copyRank + f.Epoch
 	a.Owned = f.Role == events.Master
 }
 

@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"strings"
 	"testing"
 
 	"tidemark/events"
@@ -107,5 +108,22 @@ func TestCopyWaitsForTheFormerOwner(t *testing.T) {
 	s.step("acquire")
 	if f := s.step("acquire").(*events.AcquireRequested); !f.Copy || f.Node != "a" {
 		t.Errorf("acquire %+v", f)
+	}
+}
+
+// What the first owner left is newer than a copy, which may be in its first sync.
+func TestMasterReturnsFromACopy(t *testing.T) {
+	s := withCopy(t, created())
+	s.fold(down("a", "1")...)
+	s.step("fence")
+	s.step("map")
+	s.acknowledge(s.step("let go"), "")
+	s.acknowledge(s.step("acquire"), fault.NotReady)
+	if d := s.state.describe("d", s.now); !strings.Contains(d.Error, "the newest copy is at node a") {
+		t.Errorf("shown as %+v", d)
+	}
+	s.fold(up("a", "2")...)
+	if f := s.step("return to the copy").(*events.DirectoryMapped); f.Node != "a" {
+		t.Errorf("mapped %+v", f)
 	}
 }
