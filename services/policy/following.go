@@ -69,7 +69,7 @@ func toldToResync(state *State, id events.DirectoryID, number uint64) bool {
 	if h := v.owner.holder(); v.owner.settled() && h.Resync >= number {
 		return true
 	}
-	d := Decide(state, id, v.now, "")
+	d := v.decide()
 	return d.Stalled || d.Wake > 0
 }
 

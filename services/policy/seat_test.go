@@ -127,3 +127,19 @@ func TestMasterReturnsFromACopy(t *testing.T) {
 		t.Errorf("mapped %+v", f)
 	}
 }
+
+// That a copy is to be asked again later does not end the wait for the owner.
+func TestResyncWaitsForTheOwnerAlone(t *testing.T) {
+	s := withCopy(t, tracked())
+	s.fold(&events.CopyMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 3})
+	for range refuseAfter {
+		s.now = now() + events.Instant(retryMax)
+		acquire := s.step("acquire").(*events.AcquireRequested)
+		s.fold(&events.AcquireAcknowledged{Assignment: acquire.Assignment, Code: string(fault.NoSpace), At: now()})
+	}
+	s.fold(&events.ResyncRequested{Directory: "d", Pool: "p", Number: 1})
+	s.step("let go to resync")
+	if toldToResync(s.state, "d", 1) {
+		t.Error("the owner counts as told before it has let go")
+	}
+}
