@@ -110,6 +110,7 @@ func (s *State) anticipate(fact events.Fact) {
 		return
 	}
 	if d := s.Directories[f.Directory]; d != nil {
+		s.load(d, d.Mapping.copyAt(f.Node), -1) // it gives way, if there is one
 		s.moveLoad(d, d.Mapping.Owner, d.Mapping.Owner.remapped(f))
 	}
 }

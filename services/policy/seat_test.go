@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"reflect"
 	"strings"
 	"testing"
 
@@ -141,5 +142,18 @@ func TestResyncWaitsForTheOwnerAlone(t *testing.T) {
 	s.step("let go to resync")
 	if toldToResync(s.state, "d", 1) {
 		t.Error("the owner counts as told before it has let go")
+	}
+}
+
+// A plan counts what the log will: an owner that takes the place of a copy adds nothing to its node.
+func TestPlanSeesACopyGiveWay(t *testing.T) {
+	s := withCopy(t, tracked())
+	s.fold(down("a", "1")...)
+	s.step("fence")
+	plan := s.state.plan()
+	plan.anticipate(Decide(plan, "d", s.now, "").Fact)
+	s.step("map")
+	if !reflect.DeepEqual(plan.Spreads, s.state.Spreads) || !reflect.DeepEqual(plan.Pooled, s.state.Pooled) {
+		t.Errorf("planned %+v, and it is %+v", plan.Spreads, s.state.Spreads)
 	}
 }
