@@ -37,7 +37,7 @@ func (a Assignment) Service() string {
 	return ServiceOf(a.Role)
 }
 
-// The facts about the seat of a copy have kinds of their own: a version that knows only the owner's
+// In DIRECTORIES the seat of a copy has kinds of its own: a version that knows only the owner's
 // seat would take a new field for a move of the owner.
 type (
 	// CopyMapped says that a node is to hold a copy of a directory beside the owner, in a role. Epoch is
