@@ -143,7 +143,7 @@ linters:
         text: file-length-limit|receiver-naming
         linters: [revive]
       # Fixed tables.
-      - text: (transitions|commandNames) is a global variable
+      - text: (transitions|copyTransitions|commandNames|factTypes) is a global variable
         linters: [gochecknoglobals]
       # As wide as the system calls, and the commands of the protocol, that they stand for.
       - path: internal/(vfs/vfs|nbd/backend)\.go

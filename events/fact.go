@@ -3,6 +3,7 @@ package events
 import (
 	"bytes"
 	"fmt"
+	"reflect"
 
 	"github.com/vmihailenco/msgpack/v5"
 )
@@ -37,12 +38,20 @@ func everyFact() []Fact {
 	}
 }
 
+// factTypes are the structs by kind, so that decoding one fact does not cost more with each kind.
+var factTypes = func() map[string]reflect.Type {
+	types := map[string]reflect.Type{}
+	for _, f := range everyFact() {
+		types[f.Kind()] = reflect.TypeOf(f).Elem()
+	}
+	return types
+}()
+
 // newFact returns a pointer to a zero fact of a kind.
 func newFact(kind string) (Fact, error) {
-	for _, f := range everyFact() {
-		if f.Kind() == kind {
-			return f, nil
-		}
+	if t, known := factTypes[kind]; known {
+		f, _ := reflect.TypeAssert[Fact](reflect.New(t)) // it was made from one
+		return f, nil
 	}
 	return nil, fmt.Errorf("kind %.40q: %w", kind, ErrFormat)
 }
