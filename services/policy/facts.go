@@ -5,9 +5,11 @@ import "tidemark/events"
 // What the rows of the owner's table publish.
 
 func (v *view) place() events.Fact { return v.owner.mapTo(v.choose(v.d.Intent.Role), v.d.Intent.Role) }
+
 func (v *view) placeMaster() events.Fact {
 	return v.owner.mapTo(v.choose(events.Master), events.Master)
 }
+
 func (v *view) placeAtCopy() events.Fact {
 	return v.owner.mapTo(v.copies.copyFor(events.Master), events.Master)
 }
