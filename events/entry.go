@@ -41,7 +41,7 @@ func (p Part) Continues(before Part) bool {
 
 // Event is a fact that a journal holds. The set is closed; io.go has those that change
 // data, operation.go those about images and snapshots, each with the versions that its
-// entry names.
+// entry names, job.go and history.go those about jobs and the past.
 type Event interface {
 	kind() eventKind
 	append(b []byte) []byte
@@ -77,6 +77,16 @@ const (
 	kindSnapshotLimitChanged eventKind = 38
 	kindOperationStarted     eventKind = 48
 	kindOperationFinished    eventKind = 49
+
+	kindJobCreated           eventKind = 64
+	kindJobChanged           eventKind = 65
+	kindJobBecameReady       eventKind = 66
+	kindJobDecided           eventKind = 67
+	kindJobConcluded         eventKind = 68
+	kindHistoryConfigured    eventKind = 80
+	kindRestorePointSet      eventKind = 81
+	kindRestorePointsDropped eventKind = 82
+	kindImageRestored        eventKind = 83
 )
 
 // An entry is [kind, version, [before…], fields…], and behind the fields of its kind
@@ -96,17 +106,23 @@ func fieldsOf(k eventKind) (fields int, known bool) {
 	switch k {
 	case kindFlushed:
 		return 0, true
-	case kindImageRemoved, kindImageFlattened, kindOperationStarted:
+	case kindImageRemoved, kindImageFlattened, kindOperationStarted, kindRestorePointsDropped:
 		return 1, true
 	case kindImageResized, kindImageLinked, kindImageUnlinked, kindMetadataRemoved, kindSnapshotRemoved,
 		kindSnapshotProtected, kindSnapshotUnprotected, kindSnapshotRolledBack, kindSnapshotLimitChanged,
-		kindOperationFinished:
+		kindOperationFinished, kindJobConcluded, kindHistoryConfigured, kindRestorePointSet:
 		return 2, true
 	case kindWritten, kindDiscarded, kindZeroed, kindImageRenamed, kindFeatureChanged, kindMetadataSet,
-		kindSnapshotRenamed:
+		kindSnapshotRenamed, kindJobBecameReady:
 		return 3, true
 	case kindPatternWritten, kindCompareWritten, kindImageCreated, kindImageCloned, kindSnapshotsCreated:
 		return 4, true
+	case kindJobChanged, kindJobDecided:
+		return 5, true
+	case kindImageRestored:
+		return 8, true
+	case kindJobCreated:
+		return 9, true
 	}
 	return 0, false
 }

@@ -81,10 +81,19 @@ const Unreadable Lifecycle = "unreadable"
 // name. It is of no directory, and over when the service joins again.
 const InstanceDuplicated Lifecycle = "instance_duplicated"
 
-// Turns of block jobs. Nobody notes them yet: there are no jobs. With is the image.
+// Turns of jobs, each noted once at a site. With is the image, if the job has one, and Mark has the position of
+// the entry.
 const (
-	JobReady Lifecycle = "job_ready" // base and overlay hold the same: it may be ended
-	JobEnded Lifecycle = "job_ended" // Detail says how
+	JobBegan    Lifecycle = "job_created" // Detail is its type
+	JobReady    Lifecycle = "job_ready"   // parent and clone show the same: it may be ended
+	JobHitError Lifecycle = "job_error"   // an error has paused it
+	JobEnded    Lifecycle = "job_ended"   // Detail begins with its ending
+)
+
+// Turns of a directory's history, noted for each copy.
+const (
+	HistoryFilling Lifecycle = "history_nearly_full" // its oldest moments will go before their time
+	HistoryRoom    Lifecycle = "history_room"        // it has room again
 )
 
 // standing lists the turns that last until another one ends them.
@@ -92,6 +101,7 @@ func standing() map[Lifecycle]Lifecycle {
 	return map[Lifecycle]Lifecycle{
 		JournalFilling: JournalDrained,
 		JournalFull:    JournalRoom,
+		HistoryFilling: HistoryRoom,
 		Lagging:        CaughtUp,
 		Disconnected:   Reconnected,
 		Duplicated:     Unique,

@@ -254,7 +254,7 @@ func (e SnapshotsCreated) append(b []byte) []byte {
 	b = appendString(b, e.Name)
 	b = appendBool(b, e.Group)
 	b = appendUint(b, uint64(e.First))
-	return appendImages(b, e.Images)
+	return appendList(b, e.Images)
 }
 
 func (e SnapshotRemoved) append(b []byte) []byte {
@@ -288,14 +288,6 @@ func appendBool(b []byte, v bool) []byte {
 		return append(b, mpTrue)
 	}
 	return append(b, mpFalse)
-}
-
-func appendImages(b []byte, images []ImageID) []byte {
-	b = appendArray(b, len(images))
-	for _, image := range images {
-		b = appendUint(b, uint64(image))
-	}
-	return b
 }
 
 // operationEvent reads an event of an operation.
@@ -338,6 +330,9 @@ func (r *reader) intent() Event {
 
 // fact reads what an operation makes true; nil for another kind.
 func (r *reader) fact(k eventKind) Event {
+	if k >= kindJobCreated {
+		return r.jobFact(k)
+	}
 	if k >= kindSnapshotsCreated {
 		return r.snapshotFact(k)
 	}
@@ -372,7 +367,7 @@ func (r *reader) fact(k eventKind) Event {
 func (r *reader) snapshotFact(k eventKind) Event {
 	switch k {
 	case kindSnapshotsCreated:
-		return SnapshotsCreated{r.string(), r.bool(), r.snapshot(), r.images()}
+		return SnapshotsCreated{r.string(), r.bool(), r.snapshot(), list(r, r.image)}
 	case kindSnapshotRemoved:
 		return SnapshotRemoved{r.image(), r.snapshot()}
 	case kindSnapshotRenamed:
@@ -393,16 +388,3 @@ func (r *reader) snapshotFact(k eventKind) Event {
 func (r *reader) snapshot() SnapshotID { return SnapshotID(r.uint32("a snapshot's number")) }
 
 func (r *reader) uint32(what string) uint32 { return uint32(r.limited(1<<32-1, what)) }
-
-func (r *reader) images() []ImageID {
-	n := r.array()
-	if n > ObjectsPerEntryMax {
-		r.fail("an operation is about too many images")
-		return nil
-	}
-	images := make([]ImageID, 0, n)
-	for range n {
-		images = append(images, r.image())
-	}
-	return images
-}

@@ -8,7 +8,16 @@ type Revision uint16
 // The revisions.
 const (
 	RevisionLocal Revision = 1 // [FeatureLocal]
+	RevisionJobs  Revision = 2 // jobs and restore points: job.go, history.go
 
 	// RevisionNewest is what this program reads.
-	RevisionNewest = RevisionLocal
+	RevisionNewest = RevisionJobs
 )
+
+// RevisionOf returns the revision that brought a kind of event.
+func RevisionOf(e Event) Revision {
+	if e.kind() >= kindJobCreated {
+		return RevisionJobs
+	}
+	return 0
+}

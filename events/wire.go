@@ -221,3 +221,34 @@ func (r *reader) skip() {
 	}
 	r.b = rest
 }
+
+func appendUints(b []byte, all ...uint64) []byte {
+	for _, v := range all {
+		b = appendUint(b, v)
+	}
+	return b
+}
+
+func appendList[N ~uint32 | ~uint64](b []byte, all []N) []byte {
+	b = appendArray(b, len(all))
+	for _, v := range all {
+		b = appendUint(b, uint64(v))
+	}
+	return b
+}
+
+// list reads an array of at most [ObjectsPerEntryMax] values.
+func list[T any](r *reader, one func() T) []T {
+	n := r.array()
+	if n > ObjectsPerEntryMax {
+		r.fail("an operation is about too many things")
+		return nil
+	}
+	all := make([]T, 0, n)
+	for range n {
+		all = append(all, one())
+	}
+	return all
+}
+
+func (r *reader) position() Position { return Position(r.uint()) }

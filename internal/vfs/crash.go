@@ -192,6 +192,20 @@ func (c *Crash) Rename(from, to string) error {
 	return nil
 }
 
+// Link implements [FS].
+func (c *Crash) Link(from, to string) error {
+	c.announce(OpCreate, to)
+	if err := c.FS.Link(from, to); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if n := c.live[from]; n != nil {
+		c.rename(nameOp{[]string{to}, []*inode{n}})
+	}
+	return nil
+}
+
 // SyncDir implements [FS].
 func (c *Crash) SyncDir(dir string) error {
 	c.announce(OpSyncDir, dir)

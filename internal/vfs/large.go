@@ -104,6 +104,19 @@ func (f *Large) Names() []string {
 	return names
 }
 
+// Link gives all of its files further names: those of a Large called name.
+func (f *Large) Link(name string) error {
+	for i, from := range f.Names() {
+		if err := f.fs.Link(from, partName(name, i)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Linked reports whether it has another name, too.
+func (f *Large) Linked() (bool, error) { return f.fs.Linked(f.name) }
+
 // piece is the part of a range that one file holds.
 type piece struct {
 	file        File // nil: there is none yet

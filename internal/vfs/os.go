@@ -25,6 +25,16 @@ func (osFS) Remove(name string) error     { return os.Remove(name) }
 func (osFS) RemoveAll(dir string) error   { return os.RemoveAll(dir) }
 func (osFS) Rename(from, to string) error { return os.Rename(from, to) }
 
+func (osFS) Link(from, to string) error { return os.Link(from, to) }
+
+func (osFS) Linked(name string) (bool, error) {
+	var stat unix.Stat_t
+	if err := unix.Stat(name, &stat); err != nil {
+		return false, &fs.PathError{Op: "stat", Path: name, Err: err}
+	}
+	return stat.Nlink > 1, nil
+}
+
 func (osFS) Open(name string) (File, error) {
 	return openFile(name, os.O_RDWR)
 }

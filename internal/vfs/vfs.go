@@ -29,6 +29,10 @@ type FS interface {
 	RemoveAll(dir string) error
 	// Rename gives a file another name, replacing what has it.
 	Rename(from, to string) error
+	// Link gives a file a further name. It goes with the last one.
+	Link(from, to string) error
+	// Linked reports whether a file has another name besides this one.
+	Linked(name string) (bool, error)
 	// ReadDir returns the sorted names of what a folder holds.
 	ReadDir(dir string) ([]string, error)
 	// Exists reports whether there is something of that name.
