@@ -252,7 +252,9 @@ func fixtures() []fixture {
 	for name, e := range sampleEvents() {
 		all = append(all, batchFixture(name, []Entry{sampleEntry(e)}))
 	}
-	all = append(all, batchFixture("batch", entriesOf(firstEvents())), batchFixture("batch_all", entriesOf(sampleEvents())))
+	released := sampleEvents()
+	maps.DeleteFunc(released, func(_ string, e Event) bool { return RevisionOf(e) > 0 })
+	all = append(all, batchFixture("batch", entriesOf(firstEvents())), batchFixture("batch_all", entriesOf(released)))
 	part := sampleEntry(Written{Image: 3, Offset: 1 << 20, Data: []byte("part")})
 	part.Part = Part{Index: 1, Count: 128}
 	all = append(all, batchFixture("part", []Entry{part}))

@@ -101,7 +101,7 @@ func (a *applier) checkCaughtUp() error {
 func (a *applier) applyBatch(b *events.Batch, next []events.JournalMessage, whole int, untouched bool) (int, error) {
 	for i := range b.Entries {
 		e := &b.Entries[i]
-		at := stamp{position: b.Position(i), version: e.Version, time: b.End.Time}
+		at := stamp{position: b.Position(i), version: e.Version, time: b.End.Time, bytes: b.End.Bytes}
 		if at.version == 0 {
 			at.version = at.position
 		}

@@ -34,6 +34,7 @@ func (img *Image) setAside(a Aside) {
 // applying is held.
 func (cat *catalogue) setAsideAbove(bad *layer, a Aside) {
 	a.Absent = true
+	cat.past.spoil()
 	for _, img := range cat.images {
 		if img.standsOn(bad) {
 			img.setAside(a)
@@ -44,13 +45,7 @@ func (cat *catalogue) setAsideAbove(bad *layer, a Aside) {
 
 // standsOn reports whether an image, or a snapshot of it, shows a layer. applying is held.
 func (img *Image) standsOn(below *layer) bool {
-	stands := func(l *layer) bool {
-		for l != nil && l != below {
-			l = l.parent
-		}
-		return l != nil
-	}
-	return stands(img.active) || slices.ContainsFunc(img.snapshots, func(s *Snapshot) bool { return stands(s.layer) })
+	return img.active.above(below) || slices.ContainsFunc(img.snapshots, func(s *Snapshot) bool { return s.layer.above(below) })
 }
 
 // lacks reports whether a snapshot was taken of what its image did not have. applying is held.
@@ -62,7 +57,9 @@ func (s *Snapshot) lacks() bool {
 // Shown returns an error if a snapshot holds nothing that could be shown: it was taken of an
 // image that had been set aside.
 func (s *Snapshot) Shown() error {
-	a := s.image.Aside()
+	s.catalogue.core.mu.RLock()
+	a := s.image.aside
+	s.catalogue.core.mu.RUnlock()
 	if a == nil || !a.Absent && s.position < a.From {
 		return nil
 	}

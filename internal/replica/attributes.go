@@ -16,7 +16,10 @@ type attributes struct {
 	limit     uint32      // of snapshots
 	snapshots []*Snapshot // by position
 	parent    *Snapshot   // that a clone stands on
-	aside     *Aside      // nil: all that was applied is in it
+	// grafted says that a commit or a restore has put it on layers that were made for others. Unlike a flattened
+	// clone it is not to copy them.
+	grafted bool
+	aside   *Aside // nil: all that was applied is in it
 }
 
 func (img *Image) attributesNow() attributes {

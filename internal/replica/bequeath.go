@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"tidemark/events"
 	"tidemark/internal/vfs"
 )
 
@@ -87,7 +88,8 @@ func (r *Replica) KeepOnlyTrash() (left bool, err error) {
 	for _, img := range slices.Collect(maps.Values(r.catalogue.images)) {
 		r.catalogue.removeImage(img, stamp{}, false)
 	}
-	r.core.altered = true
+	r.jobs.set(nil)
+	r.past.replace(events.HistoryConfigured{}, nil)
 	r.core.applying.Unlock()
 	_, err = r.checkpointer.checkpoint()
 	return true, err

@@ -142,3 +142,18 @@ func (b *bitmap) except(x, y *bitmap) *bitmap {
 	out.recount()
 	return out
 }
+
+// union returns the blocks of two bitmaps, either of which may be nil. It changes the first.
+func (b *bitmap) union(o *bitmap) *bitmap {
+	switch {
+	case o == nil:
+		return b
+	case b == nil:
+		return o.clone()
+	}
+	for i, w := range o.words {
+		b.words[i] |= w
+	}
+	b.recount()
+	return b
+}

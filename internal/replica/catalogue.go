@@ -18,6 +18,7 @@ type catalogue struct {
 	progress *progress
 	layers   *layerStore
 	trash    *Trash
+	past     *Past
 
 	// Guarded by core.mu.
 	images map[events.ImageID]*Image
@@ -76,7 +77,7 @@ func (cat *catalogue) children() map[*Snapshot]int {
 }
 
 // references counts what stands on each layer: other layers, images, snapshots, what is kept of
-// images that were removed.
+// images that were removed, restore points.
 func (cat *catalogue) references() map[*layer]int {
 	refs := make(map[*layer]int, len(cat.layers.byID))
 	for _, l := range cat.layers.byID {
@@ -93,48 +94,106 @@ func (cat *catalogue) references() map[*layer]int {
 	for _, t := range cat.trash.images {
 		refs[t.Content.layer]++
 	}
+	for id, n := range cat.past.held {
+		refs[cat.layers.byID[id]] += n
+	}
 	return refs
 }
 
-// sweep drops a layer that nothing refers to, and then those below it of which the same
+// sweep drops layers that nothing refers to, and then those below them of which the same
 // becomes true. Readers cannot come to any of them: chain is held.
-func (cat *catalogue) sweep(l *layer) {
+func (cat *catalogue) sweep(layers ...*layer) {
 	refs := cat.references()
-	for l != nil && refs[l] == 0 {
-		cat.layers.drop(l)
-		l = l.parent
-		refs[l]--
+	for _, l := range layers {
+		for l != nil && refs[l] == 0 && cat.layers.byID[l.id] == l {
+			cat.layers.drop(l)
+			l = l.parent
+			refs[l]--
+		}
+	}
+}
+
+// layerSet holds layers together with all that they stand on.
+type layerSet map[*layer]bool
+
+func (s layerSet) add(l *layer) {
+	for ; l != nil && !s[l]; l = l.parent {
+		s[l] = true
 	}
 }
 
 // live returns the layers that an image or a snapshot shows.
-func (cat *catalogue) live() map[*layer]bool {
-	live := make(map[*layer]bool, len(cat.layers.byID))
-	add := func(l *layer) {
-		for ; l != nil && !live[l]; l = l.parent {
-			live[l] = true
-		}
-	}
+func (cat *catalogue) live() layerSet {
+	live := make(layerSet, len(cat.layers.byID))
 	for _, img := range cat.images {
-		add(img.active)
+		live.add(img.active)
 	}
 	for _, s := range cat.snapshots {
-		add(s.layer)
+		live.add(s.layer)
 	}
 	return live
+}
+
+// liveWithPast adds those that a restore point shows.
+func (cat *catalogue) liveWithPast() layerSet {
+	live := cat.live()
+	for id := range cat.past.held {
+		live.add(cat.layers.byID[id])
+	}
+	return live
+}
+
+// snapshotted returns the layers that snapshots have closed.
+func (cat *catalogue) snapshotted() map[*layer]bool {
+	closed := make(map[*layer]bool, len(cat.snapshots))
+	for _, s := range cat.snapshots {
+		closed[s.layer] = true
+	}
+	return closed
+}
+
+// stretch returns a layer of an image, and those below that only restore points keep apart from it: to a user
+// they are one.
+func (cat *catalogue) stretch(img *Image, l *layer) []*layer {
+	all := []*layer{l}
+	for l = l.parent; l != nil && l.owner == img.id && cat.past.held[l.id] > 0; l = l.parent {
+		if slices.ContainsFunc(img.snapshots, func(s *Snapshot) bool { return s.layer == l }) {
+			break
+		}
+		all = append(all, l)
+	}
+	return all
+}
+
+// usage returns how many objects of a stretch hold data, and how many bytes; at most, if it has several layers.
+func (cat *catalogue) usage(img *Image, top *layer) (objects, bytes uint64) {
+	for _, l := range cat.stretch(img, top) {
+		objects, bytes = objects+l.filled, bytes+l.used*BlockSize
+	}
+	return min(objects, top.objects.count), min(bytes, blockEnd(top.size))
 }
 
 // layerRecords leaves out what is only kept here.
 func (cat *catalogue) layerRecords() []LayerRecord {
 	out := make([]LayerRecord, 0, len(cat.layers.byID))
-	live := cat.live()
-	for _, l := range cat.layers.byID {
-		if live[l] {
-			out = append(out, l.record())
-		}
+	for l := range cat.liveWithPast() {
+		out = append(out, l.record())
 	}
 	slices.SortFunc(out, func(a, b LayerRecord) int { return cmp.Compare(a.ID, b.ID) })
 	return out
+}
+
+// records returns those of all images and snapshots, by number.
+func (cat *catalogue) records() (images []ImageRecord, snapshots []SnapshotRecord) {
+	for _, img := range cat.images {
+		images = append(images, img.record())
+	}
+	for _, s := range cat.snapshots {
+		snapshots = append(snapshots, s.record())
+	}
+	slices.SortFunc(images, func(a, b ImageRecord) int { return cmp.Compare(a.ID, b.ID) })
+	slices.SortFunc(snapshots, func(a, b SnapshotRecord) int { return cmp.Compare(a.ID, b.ID) })
+	return images, snapshots
 }
 
 // lockLayer protects all of a layer, and what stands on what, from readers until the
@@ -193,6 +252,7 @@ func (img *Image) record() ImageRecord {
 	record := ImageRecord{
 		ID: img.id, Name: a.names[0], Size: img.Size(), ObjectSize: img.objectSize, Version: img.Version(),
 		Links: a.names[1:], Layer: img.active.id, Features: a.features, Metadata: a.metadata, SnapshotLimit: a.limit,
+		Grafted: a.grafted,
 	}
 	if a.parent != nil {
 		record.Parent = a.parent.id
@@ -238,14 +298,14 @@ func (cat *catalogue) arrange(rs *records) {
 		img := cat.newImage(record.ID, record.ObjectSize, record.Size, record.Version)
 		cat.addImage(img, cat.layers.byID[record.Layer], attributes{
 			names: append([]string{record.Name}, record.Links...), features: record.Features,
-			metadata: record.Metadata, limit: record.SnapshotLimit,
+			metadata: record.Metadata, limit: record.SnapshotLimit, grafted: record.Grafted,
 		})
 	}
 	slices.SortFunc(rs.snapshots, func(a, b SnapshotRecord) int { return cmp.Compare(a.ID, b.ID) })
 	for _, record := range rs.snapshots {
 		img := cat.images[record.Image]
 		s := &Snapshot{
-			image: img, id: record.ID, name: record.Name, size: record.Size, position: record.Position, created: record.Created,
+			catalogue: cat, objectSize: img.objectSize, image: img, id: record.ID, name: record.Name, size: record.Size, position: record.Position, created: record.Created,
 			protected: record.Protected, group: record.Group, layer: cat.layers.byID[record.Layer],
 			removed: make(chan struct{}), stale: true,
 		}

@@ -115,6 +115,11 @@ func (l *layer) readMixed(o *object, index, from uint64, p []byte) error {
 // visible sets in words a bit for each block of an object that a layer shows allocated,
 // its own or from below. words are zero, and enough for an object.
 func (l *layer) visible(index uint64, words []uint64) *bitmap {
+	return l.visibleDownTo(nil, index, words)
+}
+
+// visibleDownTo is visible without what lies below a layer; nil: with all.
+func (l *layer) visibleDownTo(lowest *layer, index uint64, words []uint64) *bitmap {
 	out := &bitmap{words: words}
 	var room [ObjectSizeMax / BlockSize / 64]uint64
 	covered := room[:len(words)] // what layers above decide
@@ -131,7 +136,7 @@ func (l *layer) visible(index uint64, words []uint64) *bitmap {
 			}
 		}
 		shown, blocks := l.shownBlocks(index), l.objectSize/BlockSize
-		if shown == 0 {
+		if shown == 0 || l == lowest {
 			break
 		}
 		for w := shown / 64; w*64 < blocks; w++ {
@@ -141,4 +146,29 @@ func (l *layer) visible(index uint64, words []uint64) *bitmap {
 	}
 	out.recount()
 	return out
+}
+
+// above reports whether a layer is another, or stands on it.
+func (l *layer) above(below *layer) bool {
+	for l != nil && l != below {
+		l = l.parent
+	}
+	return l != nil
+}
+
+// borrowedBlocks returns the blocks of an object that a layer shows from those below it, down to lowest.
+func (l *layer) borrowedBlocks(lowest *layer, index uint64) *bitmap {
+	shown := l.visibleDownTo(lowest, index, make([]uint64, len(l.objects.full.words)))
+	if o := l.objects.get(index); o != nil {
+		return shown.except(o.blocks, nil)
+	}
+	return shown
+}
+
+// borrowed returns how many bytes those are of all objects.
+func (l *layer) borrowed(lowest *layer) (bytes uint64) {
+	for index := uint64(0); index < l.objects.count && l.shownBlocks(index) > 0; index = l.after(index) {
+		bytes += uint64(l.borrowedBlocks(lowest, index).count) * BlockSize
+	}
+	return bytes
 }

@@ -70,6 +70,17 @@ func imageOfFact(fact events.Event) (image events.ImageID, ok bool) {
 	return image, ok
 }
 
+// ImagesOf returns the images that are there and that a fact changes, or whose snapshots it does.
+func ImagesOf(fact events.Event) []events.ImageID {
+	if e, ok := fact.(events.SnapshotsCreated); ok {
+		return e.Images
+	}
+	if image, ok := imageOfFact(fact); ok {
+		return []events.ImageID{image}
+	}
+	return nil
+}
+
 // snapshotOfFact returns the snapshot that a fact is about, of those about one that is
 // there, and its image.
 func snapshotOfFact(fact events.Event) (image events.ImageID, snapshot events.SnapshotID, ok bool) {

@@ -20,6 +20,8 @@ type checkpointer struct {
 	catalogue  *catalogue
 	trash      *Trash
 	operations *operations
+	jobs       *Jobs
+	past       *Past
 }
 
 // checkpoint is [Replica.Checkpoint] without a context.
@@ -91,6 +93,7 @@ func (cp *checkpointer) gather() (*changes, error) {
 		cp.catalogue.gatherRecords(c)
 		cp.layers.gatherRecords(c)
 		cp.operations.gatherRecords(c)
+		c.ledger = gatherLedger(cp.jobs, cp.past)
 	}
 	cp.progress.gather(c)
 	c.trash = cp.trash.record()
@@ -105,6 +108,7 @@ func (cp *checkpointer) state(objects uint64) state {
 		nextImage: cp.catalogue.nextImage, nextSnapshot: cp.catalogue.nextSnapshot, nextLayer: cp.layers.next, nextFile: cp.files.next,
 		tags: uint64(len(cp.progress.tags)), images: uint64(len(cp.catalogue.images)), snapshots: uint64(len(cp.catalogue.snapshots)),
 		layers: uint64(len(cp.layers.byID)), operations: uint64(len(cp.operations.unfinished)), objects: objects,
+		ledger: cp.past.used || len(cp.jobs.open()) > 0, points: uint64(len(cp.past.points)),
 	}
 }
 

@@ -160,7 +160,7 @@ func (rs *records) checkParents() error {
 func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err error) {
 	rs.next.image, rs.next.snapshot, rs.next.layer = s.nextImage, s.nextSnapshot, s.nextLayer
 	err = each(tx, bucketImages, 4, s.images, func(key []byte, d *decoder) error {
-		record := d.image()
+		record := d.graftedImage()
 		rs.images = append(rs.images, record)
 		return misplaced(d, key, uint32(record.ID))
 	})

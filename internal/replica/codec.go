@@ -147,6 +147,11 @@ type state struct {
 	layers       uint64
 	operations   uint64
 	objects      uint64
+
+	// ledger says that a job is open, or that restore points were ever kept. The record is longer then, so that a
+	// version which knows neither refuses it: that would merge kept layers, and write to shared files.
+	ledger bool
+	points uint64
 }
 
 func appendState(b []byte, s state) []byte {
@@ -158,11 +163,14 @@ func appendState(b []byte, s state) []byte {
 	} {
 		b = binary.AppendUvarint(b, v)
 	}
+	if s.ledger {
+		b = binary.AppendUvarint(b, s.points)
+	}
 	return b
 }
 
 func (d *decoder) state() state {
-	return state{
+	s := state{
 		commit:       commitPoint{d.mark(), d.uint()},
 		nextImage:    events.ImageID(d.uint32()),
 		nextSnapshot: events.SnapshotID(d.uint32()),
@@ -172,6 +180,10 @@ func (d *decoder) state() state {
 		syncing:      d.bool(),
 		tags:         d.uint(), images: d.uint(), snapshots: d.uint(), layers: d.uint(), operations: d.uint(), objects: d.uint(),
 	}
+	if len(d.b) > 0 {
+		s.ledger, s.points = true, d.uint()
+	}
+	return s
 }
 
 func number(v bool) uint64 {

@@ -51,6 +51,21 @@ func (d *decoder) image() ImageRecord {
 	return record
 }
 
+// appendGraftedImage is appendImage at the end of a record, where there is room for what the first release did
+// not know.
+func appendGraftedImage(b []byte, record ImageRecord) []byte {
+	if b = appendImage(b, record); record.Grafted {
+		b = binary.AppendUvarint(b, number(true))
+	}
+	return b
+}
+
+func (d *decoder) graftedImage() ImageRecord {
+	record := d.image()
+	record.Grafted = len(d.b) > 0 && d.bool()
+	return record
+}
+
 func appendStrings(b []byte, list []string) []byte {
 	b = binary.AppendUvarint(b, uint64(len(list)))
 	for _, s := range list {

@@ -28,6 +28,7 @@ type commit struct {
 	newJournal     bool
 	aside          []AsideImage
 	trash          []byte // its record; nil: as it was
+	ledger         ledgerChanges
 	unsaved        map[uint32]unsaved
 	goneFiles      []uint32
 	goneObjects    []objectKey
@@ -54,7 +55,7 @@ func (m *metadata) store(c *commit) error {
 			if err := c.storeRecords(tx); err != nil {
 				return err
 			}
-			if err := errors.Join(c.storeAside(tx), c.storeTrash(tx), putUnsaved(tx, c.unsaved)); err != nil {
+			if err := errors.Join(c.storeAside(tx), c.storeTrash(tx), c.ledger.store(tx), putUnsaved(tx, c.unsaved)); err != nil {
 				return err
 			}
 			if err := put(tx, bucketReplica, []byte(keyIdentity), appendIdentity([]byte{recordVersion}, c.identity)); err != nil {
@@ -105,7 +106,7 @@ func (c *commit) storeRecords(tx *bbolt.Tx) error {
 		}
 	}
 	for _, img := range c.images {
-		if err := put(tx, bucketImages, keyOfNumber(uint32(img.ID)), appendImage([]byte{recordVersion}, img)); err != nil {
+		if err := put(tx, bucketImages, keyOfNumber(uint32(img.ID)), appendGraftedImage([]byte{recordVersion}, img)); err != nil {
 			return err
 		}
 	}

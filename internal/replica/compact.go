@@ -28,10 +28,19 @@ type Compactor struct {
 	layers       *layerStore
 	catalogue    *catalogue
 	trash        *Trash
+	jobs         *Jobs
+	past         *Past
 	checkpointer *checkpointer
 
 	step  stepSize
 	holds int // calls of PinLayers in force; guarded by core.applying
+
+	// Guarded by core.compacting.
+	copied  uint64 // bytes, ever
+	saved   work   // what was worked on after the last checkpoint that was taken here
+	savedAt uint64 // copied then
+	weighed work   // the pair that covered is about
+	covered bool
 }
 
 // Compact takes one bounded step of giving back the space that removed snapshots and
@@ -45,24 +54,36 @@ type Compactor struct {
 func (c *Compactor) Compact(ctx context.Context) (more bool, err error) {
 	c.core.compacting.Lock()
 	defer c.core.compacting.Unlock()
+	return c.advance(ctx, false, c.nextWork)
+}
+
+// unsavedBytes is how much a job copies between two checkpoints of its own: a kill costs that much.
+const unsavedBytes = 256 << 20
+
+// advance takes a step of the work that next finds. One in a hurry takes no checkpoint while it goes on with the
+// same layers. compacting is held.
+func (c *Compactor) advance(ctx context.Context, hurry bool, next func() (work, error)) (more bool, err error) {
 	if err := ctx.Err(); err != nil {
 		return false, err
 	}
 	c.core.applying.Lock()
-	w, err := c.nextWork()
+	w, err := next()
 	c.core.applying.Unlock()
 	if err != nil || w == (work{}) {
 		return false, err
 	}
 	// What merges is in the metadata before a byte moves, and so are most objects.
-	if _, err := c.checkpointer.checkpoint(); err != nil {
-		return false, err
+	if !hurry || w != c.saved || c.copied-c.savedAt >= unsavedBytes {
+		if _, err := c.checkpointer.checkpoint(); err != nil {
+			return false, err
+		}
+		c.saved, c.savedAt = w, c.copied
 	}
 	c.core.checkpointing.Lock()
 	defer c.core.checkpointing.Unlock()
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
-	if again, err := c.nextWork(); err != nil || again != w {
+	if again, err := next(); err != nil || again != w {
 		return err == nil, err
 	}
 	if w.lower == nil {
@@ -70,6 +91,9 @@ func (c *Compactor) Compact(ctx context.Context) (more bool, err error) {
 		more = err == nil
 	} else {
 		more, err = c.mergeStep(w.lower, w.upper)
+	}
+	if hurry && err != nil {
+		return false, err // the job tells of it
 	}
 	return c.putOff(w, more, err)
 }
@@ -79,44 +103,60 @@ func (c *Compactor) Compact(ctx context.Context) (more bool, err error) {
 // objects are left to be looked at. It changes no content and no version. It fails with
 // the code not_ready while compaction may not run: see [Compactor.Compact].
 func (c *Compactor) Pull(ctx context.Context, image events.ImageID) (left uint64, err error) {
+	_, left, err = c.PullBytes(ctx, image)
+	return left, err
+}
+
+// PullBytes is Pull that also says how much it has copied. A layer that is shared with another directory stays as it
+// is: compaction pulls it when it is shared no more.
+func (c *Compactor) PullBytes(ctx context.Context, image events.ImageID) (bytes, left uint64, err error) {
+	err = c.copying(ctx, func() (err error) {
+		img := c.catalogue.images[image]
+		if img == nil {
+			return fault.New(fault.NotFound, "pull image %d: %w", image, ErrNotFound)
+		}
+		if l, before := img.root(), c.copied; l.parent != nil && !l.shared() {
+			left, err = c.pullStep(l)
+			bytes = c.copied - before
+		}
+		return err
+	})
+	return bytes, left, err
+}
+
+// copying calls step, which copies blocks to where a layer has none, while nothing is applied.
+func (c *Compactor) copying(ctx context.Context, step func() error) error {
 	c.core.compacting.Lock()
 	defer c.core.compacting.Unlock()
 	if err := ctx.Err(); err != nil {
-		return 0, err
+		return err
 	}
 	if err := c.saveRaised(); err != nil {
-		return 0, err
+		return err
 	}
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
-	img := c.catalogue.images[image]
-	if img == nil {
-		return 0, fault.New(fault.NotFound, "pull image %d: %w", image, ErrNotFound)
-	}
-	l := img.root()
-	if l.parent == nil {
-		return 0, nil
-	}
 	if err := c.core.usable(); err != nil {
-		return 0, err
+		return err
 	}
 	if c.held() {
-		return 0, fault.New(fault.NotReady, "pull image %d: layers may not be merged now", image)
+		return errHeld()
 	}
-	return c.pullStep(l)
+	return step()
 }
 
 // saveRaised takes a checkpoint if the last one has objects in layers from which they were
-// moved up since: what is pulled would be written over them. compacting is held.
+// moved up since: what is pulled would be written over them. So it does when much was copied. compacting is held.
 func (c *Compactor) saveRaised() error {
 	c.core.checkpointing.Lock() // one that is under way has not saved anything yet
 	c.core.applying.Lock()
 	raised := c.layers.raised
 	c.core.applying.Unlock()
 	c.core.checkpointing.Unlock()
-	if !raised {
+	if !raised && c.copied-c.savedAt < unsavedBytes {
 		return nil
 	}
+	c.savedAt = c.copied
 	_, err := c.checkpointer.checkpoint()
 	return err
 }
@@ -150,17 +190,16 @@ func (c *Compactor) nextWork() (work, error) {
 	if err := c.core.usable(); err != nil || c.held() {
 		return work{}, err
 	}
-	kept := make(map[*layer]bool, len(c.catalogue.snapshots))
-	for _, s := range c.catalogue.snapshots {
-		kept[s.layer] = true
-	}
-	children := make(map[*layer]int, len(c.layers.byID))
-	for _, l := range c.layers.byID {
-		children[l.parent]++
+	left := layerSet{} // to the job that merges them at its pace
+	for _, j := range c.jobs.open() {
+		if img := c.catalogue.images[j.Intent.Image]; img != nil && j.State() == events.JobIsFinalizing {
+			left.add(img.active)
+		}
 	}
 	var found work
+	mergeable := c.mergeable()
 	for _, l := range c.layers.byID {
-		if p := l.parent; p != nil && !l.stuck && !kept[p] && children[p] == 1 && (found.lower == nil || p.id < found.lower.id) {
+		if p := l.parent; p != nil && !left[l] && (found.lower == nil || p.id < found.lower.id) && mergeable(l) {
 			found = work{p, l}
 		}
 	}
@@ -168,11 +207,30 @@ func (c *Compactor) nextWork() (work, error) {
 		return found, nil
 	}
 	for _, img := range c.catalogue.images {
-		if l := img.root(); img.parent == nil && l.parent != nil && !l.stuck && (found.upper == nil || l.id < found.upper.id) {
+		if l := img.root(); img.parent == nil && !img.grafted && l.parent != nil && !l.stuck && (found.upper == nil || l.id < found.upper.id) && !l.shared() {
 			found.upper = l
 		}
 	}
 	return found, nil
+}
+
+// mergeable returns what reports whether a layer and the one below it are to become one. A file that is shared
+// with another directory is copied out of only if it is the smaller one: else a clone would cost its source's size.
+func (c *Compactor) mergeable() func(upper *layer) bool {
+	kept, children := c.catalogue.snapshotted(), make(map[*layer]int, len(c.layers.byID))
+	for _, l := range c.layers.byID {
+		children[l.parent]++
+	}
+	return func(upper *layer) bool {
+		lower := upper.parent
+		switch {
+		case lower == nil || upper.stuck || kept[lower] || c.past.held[lower.id] > 0 || children[lower] != 1:
+			return false
+		case lower.used <= upper.used:
+			return !upper.shared()
+		}
+		return !lower.shared()
+	}
 }
 
 // root returns the lowest layer that is the image's own: a clone's stands on its parent's.

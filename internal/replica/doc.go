@@ -237,15 +237,16 @@
 // packages work with are handed out (parts.go).
 //
 //	the replica     replica.go open.go presence.go peek.go run.go images.go growth.go history.go
-//	                sync*.go resync.go bequeath.go parts.go
+//	                sync*.go resync.go bequeath.go parts.go fork.go
 //	applying        applier.go apply.go plan.go carryout.go salvage.go
-//	compaction      compact.go merge.go
+//	compaction      compact*.go merge.go
 //	checkpoints     checkpoint.go writeback.go
 //	witnesses       witness.go
 //	reading         reader.go view.go imprint.go unreadable.go
 //	operations      operation.go
 //	the catalogue   catalogue.go check.go checksnapshot.go checkrecords.go fact*.go trash.go aside.go
 //	                image.go attributes.go snapshot.go change.go extents.go outline.go repair.go
+//	                jobs.go jobcommit.go past.go
 //	layers          layer*.go chain.go badreads.go unsaved.go
 //	positions       progress.go note*.go
 //	metadata        metadata.go commit.go codec*.go pages.go records.go

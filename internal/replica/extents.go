@@ -14,6 +14,7 @@ const ExtentsMax = 64 << 10
 // extents adjoin and begin at offset; they end early when there would be more than
 // [ExtentsMax]. It fails with [ErrRange] when the range ends beyond the image.
 func (img *Image) Extents(offset, length uint64) ([]Extent, error) {
+	img = img.shown()
 	if err := img.checkRange(offset, length); err != nil {
 		return nil, err
 	}

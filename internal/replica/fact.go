@@ -12,6 +12,7 @@ type stamp struct {
 	position events.Position
 	version  events.Position
 	time     events.Instant
+	bytes    uint64 // of the history, up to the end of its message
 }
 
 // applyFact makes a fact true, once: an entry that was applied before changes nothing.

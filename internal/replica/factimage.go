@@ -82,7 +82,7 @@ func (cat *catalogue) changeImage(img *Image, fact events.Event, at stamp) error
 func (a *attributes) apply(fact events.Event) {
 	switch e := fact.(type) {
 	case events.ImageFlattened:
-		a.parent = nil
+		a.parent, a.grafted = nil, false
 	case events.FeatureChanged:
 		features := slices.DeleteFunc(slices.Clone(a.features), func(f string) bool { return f == e.Feature })
 		if e.Enabled {
@@ -180,7 +180,9 @@ func (cat *catalogue) removeImage(img *Image, at stamp, kept bool) {
 	cat.core.mu.Lock()
 	delete(cat.images, img.id)
 	for _, name := range img.names {
-		delete(cat.names, name)
+		if cat.names[name] == img { // else its heir has it
+			delete(cat.names, name)
+		}
 	}
 	cat.core.mu.Unlock()
 	cat.core.chain.Lock()

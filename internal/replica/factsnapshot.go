@@ -11,22 +11,30 @@ import (
 func (cat *catalogue) createSnapshots(e events.SnapshotsCreated, at stamp) error {
 	for i, id := range e.Images {
 		img := cat.images[id]
-		closed := img.active
-		active, err := cat.layers.create(img.id, img.objectSize, closed.size, closed)
+		closed, err := cat.closeLayer(img)
 		if err != nil {
 			return err
 		}
 		s := &Snapshot{
-			image: img, id: e.First + events.SnapshotID(i), name: e.Name, size: closed.size, position: at.version,
+			catalogue: cat, objectSize: img.objectSize, image: img, id: e.First + events.SnapshotID(i), name: e.Name, size: closed.size, position: at.version,
 			created: at.time, group: e.Group, layer: closed, removed: make(chan struct{}), stale: true,
 		}
 		cat.snapshots[s.id] = s
 		cat.nextSnapshot = max(cat.nextSnapshot, s.id+1)
-		img.activate(active)
 		img.version.Store(uint64(at.version))
 		img.change(func(a *attributes) { a.snapshots = append(slices.Clone(a.snapshots), s) })
 	}
 	return nil
+}
+
+// closeLayer gives an image an empty layer on top of its active one, and returns that.
+func (cat *catalogue) closeLayer(img *Image) (closed *layer, err error) {
+	closed = img.active
+	active, err := cat.layers.create(img.id, img.objectSize, closed.size, closed)
+	if err == nil {
+		img.activate(active)
+	}
+	return closed, err
 }
 
 // activate gives an image another active layer, which is at least as large as what is
@@ -53,7 +61,7 @@ func (cat *catalogue) changeSnapshot(s *Snapshot, fact events.Event, at stamp) e
 	case events.SnapshotUnprotected:
 		s.change(func() { s.protected = false })
 	case events.SnapshotRolledBack:
-		return cat.rollBack(s, at)
+		return cat.standOn(s.image, s.layer, s.size, blockEnd(s.size), at)
 	}
 	return nil
 }
@@ -74,20 +82,20 @@ func (cat *catalogue) removeSnapshot(s *Snapshot) {
 	cat.sweep(s.layer)
 }
 
-// rollBack puts an empty layer on the snapshot's in place of the active one. Every object
-// has the entry's version from now on: versions never go back.
-func (cat *catalogue) rollBack(s *Snapshot, at stamp) error {
-	if s.image.aside != nil {
+// standOn puts an empty layer in place of an image's active one, on another of which overlap bytes
+// show. Every object has the entry's version from now on: versions never go back.
+func (cat *catalogue) standOn(img *Image, below *layer, size, overlap uint64, at stamp) error {
+	if img.aside != nil {
 		cat.layers.next++ // as on every replica; what the image shows stays
 		return nil
 	}
-	old := s.image.active
-	l, err := cat.layers.create(s.image.id, s.image.objectSize, s.size, s.layer)
+	old := img.active
+	l, err := cat.layers.create(img.id, img.objectSize, size, below)
 	if err != nil {
 		return err
 	}
-	l.floor, l.floorEnd = at.version, l.overlap
-	s.image.activate(l)
+	l.overlap, l.floor, l.floorEnd = overlap, at.version, blockEnd(size)
+	img.activate(l)
 	cat.core.chain.Lock()
 	defer cat.core.chain.Unlock()
 	cat.sweep(old)

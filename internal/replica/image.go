@@ -39,6 +39,9 @@ type Image struct {
 	removed atomic.Bool
 	active  *layer // read with a stripe held
 
+	// mirror is the clone that readers are shown in its place, while an active commit is ready; else nil.
+	mirror atomic.Pointer[Image]
+
 	attributes // guarded by core.mu; only the applier changes them
 
 	stale    bool // its record differs from the metadata; the applier's
@@ -89,14 +92,23 @@ func (img *Image) info() ImageInfo {
 	a, l := img.attributesNow(), img.active
 	info := ImageInfo{
 		ID: img.id, Name: a.names[0], Size: img.Size(), ObjectSize: img.objectSize, Version: img.Version(),
-		Objects: l.filled, UsedBytes: l.used * BlockSize,
 		Names: slices.Sorted(slices.Values(a.names)), Features: slices.Clone(a.features),
 		Snapshots: len(a.snapshots), SnapshotLimit: a.limit, Metadata: len(a.metadata), Layer: l.id, Aside: a.aside,
 	}
+	info.Objects, info.UsedBytes = img.catalogue.usage(img, l)
 	if a.parent != nil {
 		info.Parent, info.Snapshot = a.parent.image.id, a.parent.id
 	}
 	return info
+}
+
+// shown returns the image whose content the readers of this one get. The parent of a clone that was committed
+// and pivoted may lead on, if the same has happened to that.
+func (img *Image) shown() *Image {
+	for clone := img.mirror.Load(); clone != nil; clone = img.mirror.Load() {
+		img = clone
+	}
+	return img
 }
 
 func (img *Image) stripe(index uint64) *stripe { return &img.stripes[index%stripeCount] }
@@ -130,6 +142,16 @@ func (img *Image) checkRange(offset, length uint64) error {
 // other readers it fails with [ErrRange], having read nothing, when the range ends
 // beyond the image.
 func (img *Image) ReadAt(p []byte, off int64) (int, error) {
+	for {
+		shown := img.shown()
+		// Once it is another, what was read may be of a later moment than this one has ever shown.
+		if n, err := shown.readAt(p, off); shown == img.shown() {
+			return n, err
+		}
+	}
+}
+
+func (img *Image) readAt(p []byte, off int64) (int, error) {
 	if off < 0 {
 		return 0, fmt.Errorf("read at %d: %w", off, ErrRange)
 	}

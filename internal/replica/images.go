@@ -74,6 +74,9 @@ func (r *Replica) Unfinished() []Operation {
 func (r *Replica) Check(intent events.Event) (before []events.Position, err error) {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
+	if events.RevisionOf(intent) == events.RevisionJobs {
+		return nil, r.jobs.check(intent)
+	}
 	if err := r.catalogue.check(intent); err != nil {
 		return nil, err
 	}
@@ -105,12 +108,16 @@ func (r *Replica) ChangedSince(p events.Position) (objects uint64) {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	for _, img := range r.catalogue.images {
-		img.active.objects.touched(0, func(_ uint64, o *object) bool {
-			if o.version > p {
-				objects++
-			}
-			return true
-		})
+		changed := map[uint64]bool{}
+		for _, l := range r.catalogue.stretch(img, img.active) {
+			l.objects.touched(0, func(index uint64, o *object) bool {
+				if o.version > p {
+					changed[index] = true
+				}
+				return true
+			})
+		}
+		objects += uint64(len(changed))
 	}
 	return objects
 }

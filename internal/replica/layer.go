@@ -58,6 +58,13 @@ func layerPath(dir string, number uint32) string {
 	return filepath.Join(dir, layersFolder, strconv.FormatUint(uint64(number), 10)+layerSuffix)
 }
 
+// shared reports whether another directory may stand on the layer's file, which is then neither written nor
+// punched. The file's names are all that says so: no record can be out of date.
+func (l *layer) shared() bool {
+	linked, err := l.file.Linked()
+	return linked || err != nil
+}
+
 func (l *layer) readFile(off uint64, p []byte) error {
 	n, err := l.file.ReadAt(p, int64(off))
 	switch {

@@ -207,10 +207,14 @@ type hole struct {
 // punchFreed punches what compaction freed before the checkpoint that was just made, as
 // far as it was not allocated again. checkpointing and applying are held.
 func (ls *layerStore) punchFreed(freed []hole) error {
+	own := map[*layer]bool{} // its file is there, and nobody else's
 	for _, h := range freed {
 		l := h.layer
-		if ls.byID[l.id] != l {
-			continue // its file is gone
+		if _, asked := own[l]; !asked {
+			own[l] = ls.byID[l.id] == l && !l.shared()
+		}
+		if !own[l] {
+			continue
 		}
 		var blocks *bitmap
 		if o := l.objects.get(h.index); o != nil {

@@ -9,7 +9,7 @@ func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 	if !aligned(lower, upper) {
 		c.align(lower, upper)
 	}
-	if lower.used <= upper.used {
+	if c.raises(work{lower, upper}) {
 		done, err := c.moveObjects(lower, 0, func(index uint64, o *object) (uint64, error) { return c.raise(lower, upper, index, o) })
 		if err == nil && done {
 			c.dissolve(lower, upper)
@@ -46,6 +46,33 @@ func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 	return true, nil
 }
 
+// raises reports whether the lower layer of a pair is moved up: that copies less, because it is the smaller one
+// or because the upper one covers most of it.
+func (c *Compactor) raises(w work) bool {
+	if w.lower.used <= w.upper.used {
+		return true
+	}
+	if c.weighed != w { // it takes a look at every object
+		c.weighed, c.covered = w, w.uncovered() <= w.upper.used
+	}
+	return c.covered && !w.upper.shared()
+}
+
+// uncovered returns how many blocks of the lower layer the upper one neither has nor hides.
+func (w work) uncovered() (blocks uint64) {
+	w.lower.objects.touched(0, func(index uint64, o *object) bool {
+		switch above := w.upper.objects.get(index); {
+		case o.blocks == nil:
+		case above == nil || above.version == 0:
+			blocks += uint64(o.blocks.count)
+		default:
+			blocks += uint64(o.blocks.except(above.blocks, above.hidden).count)
+		}
+		return true
+	})
+	return blocks
+}
+
 // moveObjects calls move, which returns how many bytes it copied, with the objects of a
 // layer until a step is full, but for those with one of the flags in but. done says that it
 // came to the end.
@@ -58,7 +85,7 @@ func (c *Compactor) moveObjects(l *layer, but objectFlags, move func(index uint6
 		}
 		var n uint64
 		n, err = move(index, o)
-		bytes += n
+		bytes, c.copied = bytes+n, c.copied+n
 		moved++
 		done = err == nil && bytes < c.step.bytes && moved < c.step.objects
 		return done
@@ -254,7 +281,7 @@ func (c *Compactor) replaceBy(lower, upper *layer) {
 func (c *Compactor) pullStep(l *layer) (left uint64, err error) {
 	end := min(objectCount(l.overlap, l.objectSize), l.objects.count)
 	for bytes := uint64(0); l.pulled < end && bytes < c.step.bytes; l.pulled++ {
-		n, err := c.pullObject(l, l.pulled)
+		n, err := c.pullObject(l, l.pulled, nil)
 		if err != nil {
 			return 0, err
 		}
@@ -270,12 +297,9 @@ func (c *Compactor) pullStep(l *layer) (left uint64, err error) {
 	return 0, nil
 }
 
-// pullObject copies into a layer what it shows of an object from below.
-func (c *Compactor) pullObject(l *layer, index uint64) (n uint64, err error) {
-	shown := l.visible(index, make([]uint64, len(l.objects.full.words)))
-	if o := l.objects.get(index); o != nil {
-		shown = shown.except(o.blocks, nil)
-	}
+// pullObject copies into a layer what it shows of an object from below, down to lowest; nil: from all.
+func (c *Compactor) pullObject(l *layer, index uint64, lowest *layer) (n uint64, err error) {
+	shown := l.borrowedBlocks(lowest, index)
 	if shown.count == 0 {
 		return 0, nil
 	}
@@ -301,5 +325,6 @@ func (c *Compactor) pullObject(l *layer, index uint64) (n uint64, err error) {
 	})
 	o.version = version
 	l.touch(o, index)
+	c.copied += n
 	return n, nil
 }

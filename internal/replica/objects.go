@@ -265,6 +265,14 @@ func (t *table) compact(b *bitmap) *bitmap {
 	return b
 }
 
+// copyOf returns a bitmap of another table of the same object size, which may be nil, for this one.
+func (t *table) copyOf(b *bitmap) *bitmap {
+	if compact := t.compact(b); compact == nil || compact == t.full {
+		return compact
+	}
+	return b.clone()
+}
+
 // objectName names an object in an error.
 func objectName(image events.ImageID, index uint64) string {
 	return fmt.Sprintf("object %d of image %d", index, image)

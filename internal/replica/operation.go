@@ -15,6 +15,7 @@ import (
 type operations struct {
 	core      *core
 	catalogue *catalogue
+	jobs      *Jobs
 
 	// Guarded by core.applying.
 	unfinished []Operation       // by start
@@ -43,15 +44,25 @@ func (ops *operations) finish(e events.OperationFinished, at stamp, before []eve
 	if !found {
 		return nil
 	}
+	// First: a restore point notes the operations that are unfinished behind it.
+	intent, was := ops.unfinished[i].Intent, ops.unfinished
+	ops.unfinished = slices.Delete(slices.Clone(was), i, i+1)
 	if e.Failure == "" {
-		if err := ops.catalogue.applyFact(ops.unfinished[i].Intent, at, before); err != nil {
+		if err := ops.makeTrue(intent, at, before); err != nil {
+			ops.unfinished = was
 			return err
 		}
 	}
-	ops.unfinished = slices.Delete(ops.unfinished, i, i+1)
 	ops.ended = append(ops.ended, e.Started)
 	ops.core.altered = true
 	return nil
+}
+
+func (ops *operations) makeTrue(intent events.Event, at stamp, before []events.Position) error {
+	if events.RevisionOf(intent) == events.RevisionJobs {
+		return ops.jobs.apply(intent, at)
+	}
+	return ops.catalogue.applyFact(intent, at, before)
 }
 
 // gatherRecords takes the operations that have begun or ended since the last checkpoint.

@@ -30,7 +30,7 @@ func (cat *catalogue) outline(unfinished []Operation) Outline {
 	}
 	for _, img := range cat.images {
 		record := img.record()
-		record.Layer = 0
+		record.Layer, record.Grafted = 0, false
 		record.Metadata = maps.Clone(record.Metadata)
 		o.Images = append(o.Images, record)
 	}

@@ -14,3 +14,9 @@ func (r *Replica) Compactor() *Compactor { return r.compactor }
 
 // Trash returns the images that were removed and are kept.
 func (r *Replica) Trash() *Trash { return r.trash }
+
+// Jobs returns the jobs of the history.
+func (r *Replica) Jobs() *Jobs { return r.jobs }
+
+// Past returns the restore points.
+func (r *Replica) Past() *Past { return r.past }

@@ -45,7 +45,8 @@ type ImageRecord struct {
 	Features      []string          `json:"features"`
 	Metadata      map[string]string `json:"metadata"`
 	SnapshotLimit uint32            `json:"snapshot_limit"`
-	Parent        events.SnapshotID `json:"parent"` // that a clone stands on; 0: none
+	Parent        events.SnapshotID `json:"parent"`            // that a clone stands on; 0: none
+	Grafted       bool              `json:"grafted,omitempty"` // see attributes
 }
 
 // SnapshotRecord is a snapshot as a first sync carries it.

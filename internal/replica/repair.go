@@ -24,6 +24,9 @@ func (cat *catalogue) repair(l *layer, index uint64, repair ObjectCopy, hasSay f
 			if target == nil || cat.readElsewhere(target, index, block, hasSay) {
 				return fmt.Errorf("block %d of object %d: %w", block, index, ErrNotRepairable)
 			}
+			if target.shared() {
+				return fmt.Errorf("block %d of object %d lies in a file that a clone of the directory shares: %w", block, index, ErrNotRepairable)
+			}
 			targets, blocks = append(targets, target), append(blocks, block)
 		}
 		return nil

@@ -25,6 +25,8 @@ type Replica struct {
 	catalogue    *catalogue
 	trash        *Trash
 	operations   *operations
+	jobs         *Jobs
+	past         *Past
 	reader       *Reader
 	witnesses    *Witnesses
 	checkpointer *checkpointer
@@ -45,22 +47,27 @@ func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Replica 
 	}
 	r.trash = &Trash{core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue}
 	r.operations = &operations{core: r.core, catalogue: r.catalogue}
+	r.past = &Past{
+		core: r.core, layers: r.layers, catalogue: r.catalogue, operations: r.operations, changed: make(chan struct{}),
+	}
+	r.jobs = &Jobs{core: r.core, catalogue: r.catalogue, past: r.past, changed: make(chan struct{})}
 	r.reader = &Reader{core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue}
 	r.witnesses = &Witnesses{core: r.core, progress: r.progress, catalogue: r.catalogue, operations: r.operations}
 	r.checkpointer = &checkpointer{
 		core: r.core, meta: meta, files: r.files, failed: r.failed, progress: r.progress, layers: r.layers,
-		catalogue: r.catalogue, trash: r.trash, operations: r.operations,
+		catalogue: r.catalogue, trash: r.trash, operations: r.operations, jobs: r.jobs, past: r.past,
 	}
 	r.compactor = &Compactor{
 		core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue, trash: r.trash,
-		checkpointer: r.checkpointer, step: defaultStep(),
+		jobs: r.jobs, past: r.past, checkpointer: r.checkpointer, step: defaultStep(),
 	}
 	r.applier = &applier{
 		core: r.core, failed: r.failed, progress: r.progress, layers: r.layers, catalogue: r.catalogue,
 		operations: r.operations, witnesses: r.witnesses, spans: spanWriter{witnesses: r.witnesses},
 	}
-	// These three lead to a part that is made later.
+	// These lead to a part that is made later.
 	r.layers.bad, r.catalogue.trash, r.trash.checkpoint = &r.reader.bad, r.trash, r.checkpointer.checkpoint
+	r.catalogue.past, r.operations.jobs, r.past.jobs, r.past.compactor = r.past, r.jobs, r.jobs, r.compactor
 	return r
 }
 

@@ -165,10 +165,10 @@ func RefusedFolders(fsys vfs.FS, dir string) ([]string, error) {
 }
 
 // DropAll destroys all replicas beside dir: the one that was prepared, that of the local images,
-// and those that are kept.
+// a fork, and those that are kept.
 func DropAll(fsys vfs.FS, dir string) error {
 	folders, err := RefusedFolders(fsys, dir)
-	errs := []error{err, Drop(fsys, dir), DropLocal(fsys, dir)}
+	errs := []error{err, Drop(fsys, dir), DropLocal(fsys, dir), DropFork(fsys, dir)}
 	for _, folder := range folders {
 		errs = append(errs, Destroy(fsys, folder))
 	}

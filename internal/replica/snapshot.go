@@ -22,17 +22,19 @@ type SnapshotInfo struct {
 // Snapshot is an image as it was at one position: a layer that is written to no more. Its
 // methods may be called concurrently, and fail with [ErrNotFound] once it was removed.
 type Snapshot struct {
-	image    *Image
-	id       events.SnapshotID
-	size     uint64 // bytes
-	position events.Position
-	created  events.Instant
-	group    bool
-	removed  chan struct{} // closed with core.chain held
+	catalogue  *catalogue
+	objectSize uint64
+	id         events.SnapshotID
+	size       uint64 // bytes
+	position   events.Position
+	created    events.Instant
+	group      bool
+	removed    chan struct{} // closed with core.chain held
 
 	layer *layer // guarded by core.chain; only the applier and Compact change it
 
 	// Guarded by core.mu; only the applier changes them.
+	image     *Image // a pivot gives it another
 	name      string
 	protected bool
 
@@ -45,8 +47,8 @@ func (s *Snapshot) ID() events.SnapshotID { return s.id }
 
 // Name returns the snapshot's name.
 func (s *Snapshot) Name() string {
-	s.image.core.mu.RLock()
-	defer s.image.core.mu.RUnlock()
+	s.catalogue.core.mu.RLock()
+	defer s.catalogue.core.mu.RUnlock()
 	return s.name
 }
 
@@ -55,25 +57,26 @@ func (s *Snapshot) Size() uint64 { return s.size }
 
 // Info describes the snapshot as it is between two messages.
 func (s *Snapshot) Info() SnapshotInfo {
-	s.image.core.applying.Lock()
-	defer s.image.core.applying.Unlock()
-	return s.info(s.image.catalogue.children()[s])
+	s.catalogue.core.applying.Lock()
+	defer s.catalogue.core.applying.Unlock()
+	return s.info(s.catalogue.children()[s])
 }
 
 func (s *Snapshot) info(children int) SnapshotInfo {
+	_, used := s.catalogue.usage(s.image, s.layer)
 	return SnapshotInfo{
 		ID: s.id, Name: s.name, Size: s.size, Position: s.position, Created: s.created,
-		Protected: s.protected, Group: s.group, Children: children, UsedBytes: s.layer.used * BlockSize,
+		Protected: s.protected, Group: s.group, Children: children, UsedBytes: used,
 	}
 }
 
 // change changes what a snapshot is called and whether it is protected; the next
 // checkpoint records it.
 func (s *Snapshot) change(f func()) {
-	s.image.core.mu.Lock()
-	defer s.image.core.mu.Unlock()
+	s.catalogue.core.mu.Lock()
+	defer s.catalogue.core.mu.Unlock()
 	f()
-	s.stale, s.image.core.altered = true, true
+	s.stale, s.catalogue.core.altered = true, true
 }
 
 // Removed is closed when the snapshot is gone: its export ends then.
@@ -101,7 +104,7 @@ func (s *Snapshot) ReadAt(p []byte, off int64) (int, error) {
 	if err := s.locked(uint64(off), uint64(len(p)), func(*layer) error { return nil }); err != nil {
 		return 0, err
 	}
-	objectSize := s.image.objectSize
+	objectSize := s.objectSize
 	for done := 0; done < len(p); {
 		at := uint64(off) + uint64(done)
 		index, from := at/objectSize, at%objectSize
@@ -117,8 +120,8 @@ func (s *Snapshot) ReadAt(p []byte, off int64) (int, error) {
 
 // locked calls f with the layers kept as they are, if a range can be read.
 func (s *Snapshot) locked(offset, length uint64, f func(l *layer) error) error {
-	s.image.core.chain.RLock()
-	defer s.image.core.chain.RUnlock()
+	s.catalogue.core.chain.RLock()
+	defer s.catalogue.core.chain.RUnlock()
 	if err := s.usable(offset, length); err != nil {
 		return err
 	}

@@ -2,6 +2,7 @@ package replica
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -22,6 +23,11 @@ type SyncStart struct {
 	Unfinished   []Operation       `json:"unfinished"`
 	NextSnapshot events.SnapshotID `json:"next_snapshot"`
 	NextLayer    LayerID           `json:"next_layer"`
+	// The first release knows none of these three.
+	Jobs   []Job                    `json:"jobs,omitempty"`
+	Keep   events.HistoryConfigured `json:"keep,omitzero"`
+	Points []*RestorePoint          `json:"points,omitempty"`
+
 	// Sequence is that of the message that ends at Mark in the source's journal: a hint.
 	Sequence uint64 `json:"sequence,omitempty"`
 }
@@ -44,14 +50,8 @@ func (r *Replica) SyncStart() (SyncStart, error) {
 		Layers: r.catalogue.layerRecords(), Unfinished: slices.Clone(r.operations.unfinished),
 		NextImage: r.catalogue.nextImage, NextSnapshot: r.catalogue.nextSnapshot, NextLayer: r.layers.next, Sequence: r.progress.seq,
 	}
-	for _, img := range r.catalogue.images {
-		s.Images = append(s.Images, img.record())
-	}
-	for _, snapshot := range r.catalogue.snapshots {
-		s.Snapshots = append(s.Snapshots, snapshot.record())
-	}
-	slices.SortFunc(s.Images, func(a, b ImageRecord) int { return cmp.Compare(a.ID, b.ID) })
-	slices.SortFunc(s.Snapshots, func(a, b SnapshotRecord) int { return cmp.Compare(a.ID, b.ID) })
+	s.Images, s.Snapshots = r.catalogue.records()
+	s.Jobs, s.Keep, s.Points = r.jobs.all, r.past.keep, r.past.points
 	return s, nil
 }
 
@@ -96,9 +96,13 @@ func (r *Replica) adopt(start SyncStart) error {
 		}
 	}
 	r.catalogue.arrange(rs)
+	if err := errors.Join(r.jobs.adopt(start.Jobs), r.past.adopt(start.Keep, start.Points)); err != nil {
+		return r.core.fail(fmt.Errorf("the source: %w", err))
+	}
 	for _, img := range r.catalogue.images {
 		if err := r.files.checkLargest(img.Size()); err != nil {
 			img.setAside(Aside{From: start.Mark.Position, Since: start.Mark.Time, Cause: plain(err), Absent: true})
+			r.past.spoil()
 		}
 	}
 	r.operations.unfinished, r.operations.started = slices.Clone(start.Unfinished), slices.Clone(start.Unfinished)
@@ -321,6 +325,14 @@ func (s *SyncStart) Continues(waiting []LayerRecord) error {
 	}
 	for _, snapshot := range s.Snapshots {
 		delete(children, snapshot.Layer)
+	}
+	for _, point := range s.Points {
+		if point == nil {
+			return corrupt("the source has a restore point that is none")
+		}
+		for _, id := range point.layers() {
+			delete(children, id)
+		}
 	}
 	for _, l := range s.Layers {
 		if children[l.ID] == 1 { // see nextWork

@@ -140,7 +140,7 @@ func (tr *Trash) take(img *Image, at stamp) {
 // add gives an image that is kept its content.
 func (tr *Trash) add(img *Image, t Trashed) {
 	t.Content = &Snapshot{
-		image: img, name: t.Image.Name, size: img.Size(), position: t.At, created: t.Removed,
+		catalogue: tr.catalogue, objectSize: img.objectSize, image: img, name: t.Image.Name, size: img.Size(), position: t.At, created: t.Removed,
 		layer: img.active, removed: make(chan struct{}),
 	}
 	tr.core.mu.Lock()
