@@ -69,6 +69,10 @@ type Space interface {
 	Account() *space.Account
 	// Wrote counts bytes that were written without being in an account.
 	Wrote(bytes int)
+	// Spare returns how many bytes history could still take.
+	Spare() uint64
+	// Freed says that room was made.
+	Freed()
 }
 
 const (
@@ -220,6 +224,10 @@ func (b *Bus) Conn() *nats.Conn { return b.nc }
 
 // Room returns [ErrFull] while no disk that this process knows has room for a use.
 func (b *Bus) Room(u space.Use) error { return full(b.space.Check(u)) }
+
+// Spare returns how many bytes history could still take on the disk that has least for it;
+// [math.MaxUint64] if that is not known.
+func (b *Bus) Spare() uint64 { return b.space.Spare() }
 
 // Account returns where one directory says what it has under way to the disks of this process.
 func (b *Bus) Account() *space.Account { return b.space.Account() }

@@ -54,6 +54,7 @@ const (
 	codeResourcesExceeded     = 10023 // the server's limit
 	codeAccountExceeded       = 10002 // the account's
 	codeStorageExceeded       = 10047 // either, by the limit that a stream was to get
+	codeStreamTooLarge        = 10122 // the account's limit for one stream
 )
 
 // publishError says what the server's refusal means.

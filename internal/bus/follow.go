@@ -294,6 +294,7 @@ type State struct {
 	First, Last     uint64 // sequences; Last < First when it is empty
 	Bytes, MaxBytes uint64
 	Since           time.Time // when the first message was stored; zero when it is empty
+	granted         uint64    // how much of MaxBytes is for history
 }
 
 // State asks for a stream's state.
@@ -309,6 +310,7 @@ func stateOf(info *jetstream.StreamInfo) State {
 	state := State{
 		First: max(info.State.FirstSeq, 1), // a stream that never held anything says 0
 		Last:  info.State.LastSeq, Bytes: info.State.Bytes, MaxBytes: uint64(max(info.Config.MaxBytes, 0)),
+		granted: grantedIn(info.Config),
 	}
 	if state.First <= state.Last {
 		state.Since = info.State.FirstTime

@@ -40,6 +40,12 @@ type Log struct {
 	since     atomic.Int64 // when its first message was stored, in Unix nanoseconds; zero: it is empty
 	frozen    atomic.Bool  // see Frozen
 
+	// kept is how much of held only history needs, keptBelow the sequence where that ends, and granted
+	// how much the stream may hold for it beside its limit; see history.go.
+	kept, keptBelow, granted atomic.Uint64
+
+	// resizing is held while the stream is given another limit.
+	resizing sync.Mutex
 	// sizing is over what is known of the limit; it is never held during I/O.
 	sizing sync.Mutex
 	// sized changes whenever the limit is set, and is odd until it is known how that ended: what the
@@ -47,29 +53,37 @@ type Log struct {
 	sized uint64
 	// given is the limit that the server was given: it may be more than the one that holds here.
 	given uint64
+	// trims counts them: what the server said before one is not noted behind it.
+	trims uint64
 }
 
 // storedBytes is about what the server's file store adds to a message: its own record, and the
 // headers that an append carries without the stream's name.
 const storedBytes = 30 + 74
 
-// Size returns how many bytes the stream holds and may hold, as last known: it asks nobody,
-// and is off by little more than what others have appended since [Log.State]. Zero is no limit.
-func (l *Log) Size() (bytes, limit uint64) { return l.held.Load(), l.limit.Load() }
+// Size returns how many bytes the stream holds and may hold beside what is [Log.Kept], as last known: it
+// asks nobody, and is off by little more than what others have appended since [Log.State]. Zero is no limit.
+func (l *Log) Size() (bytes, limit uint64) {
+	held := l.held.Load()
+	return held - min(held, l.kept.Load()), l.limit.Load()
+}
 
 // Since returns when the first message that the stream holds was stored, as last known; zero
 // for none.
 func (l *Log) Since() events.Instant { return events.Instant(l.since.Load()) }
 
-// note remembers the state that the stream was in a moment ago, when sized was what is given.
+// note remembers the state that the stream was in a moment ago, when sized was what is given. It is
+// called under sizing.
 func (l *Log) note(s State, sized uint64) {
 	l.held.Store(s.Bytes)
-	l.sizing.Lock()
 	if !l.stretched.Load() && sized == l.sized && sized%2 == 0 && s.MaxBytes != l.given { // an operator has changed it
-		l.limit.Store(s.MaxBytes)
+		if s.granted >= s.MaxBytes {
+			s.granted = 0
+		}
+		l.limit.Store(s.MaxBytes - s.granted)
+		l.granted.Store(s.granted)
 		l.given = s.MaxBytes
 	}
-	l.sizing.Unlock()
 	l.since.Store(0)
 	if !s.Since.IsZero() {
 		l.since.Store(s.Since.UnixNano())
@@ -77,7 +91,7 @@ func (l *Log) note(s State, sized uint64) {
 }
 
 // OpenLog opens a journal stream, and creates it if it is missing. An existing one gets
-// the byte limit of s.
+// the byte limit of s, beside the room that it had for history.
 func (b *Bus) OpenLog(ctx context.Context, s events.Stream) (*Log, error) {
 	if err := b.EnsureStreams(ctx, []events.Stream{s}); err != nil {
 		return nil, err
@@ -92,18 +106,16 @@ func (b *Bus) OpenLog(ctx context.Context, s events.Stream) (*Log, error) {
 // bound gives the stream the byte limit that it should have. Nothing is dropped when it
 // holds more already: it is full until it was trimmed.
 func (l *Log) bound(ctx context.Context, s events.Stream) error {
-	want, have := streamConfig(s).MaxBytes, l.stream.CachedInfo().Config
-	if have.MaxBytes == want {
+	have := l.stream.CachedInfo().Config
+	b := bounds{limit: uint64(max(s.MaxBytes, 0)), granted: grantedIn(have)}
+	l.granted.Store(b.granted)
+	l.limit.Store(b.limit)
+	if b.total() == l.given {
 		return nil
 	}
-	have.MaxBytes, have.AllowDirect = want, streamConfig(s).AllowDirect
-	stream, err := l.bus.js.UpdateStream(ctx, have)
-	if err != nil {
+	if err := l.giveBeforeHistory(ctx, b); err != nil {
 		return l.bus.boundError("set the limit of", s, err)
 	}
-	l.stream = stream
-	l.limit.Store(uint64(max(want, 0)))
-	l.given = l.limit.Load()
 	return nil
 }
 
@@ -118,7 +130,9 @@ func (b *Bus) ExistingLog(ctx context.Context, name string) (*Log, error) {
 		bus: b, name: name, stream: stream, made: info.Created,
 		direct: direct{dial: b.dial, key: b.key, newInbox: b.nc.NewInbox, stream: name},
 	}
-	l.note(stateOf(info), 0)
+	state := stateOf(info)
+	l.note(state, 0)
+	l.kept.Store(min(state.Bytes, state.granted))
 	return l, nil
 }
 
@@ -193,36 +207,10 @@ func (l *Log) Limit(ctx context.Context, limit uint64) error {
 }
 
 func (l *Log) resize(ctx context.Context, limit uint64, stretched bool) error {
-	given := limit
-	if limit > 0 {
-		given = max(limit, l.held.Load()+space.JournalReserve(limit))
-	}
-	if stretched {
-		given += stretchBytes
-	}
-	cfg := l.stream.CachedInfo().Config
-	cfg.MaxBytes = int64(given)
-	if given == 0 {
-		cfg.MaxBytes = -1
-	}
-	l.sizing.Lock()
-	l.sized += 1 + l.sized%2
-	l.sizing.Unlock()
-	_, err := l.bus.js.UpdateStream(ctx, cfg)
-	err = l.bus.publishError(err)
-	l.sizing.Lock()
-	defer l.sizing.Unlock()
-	switch {
-	case err == nil:
-		l.limit.Store(limit)
-		l.stretched.Store(stretched)
-		l.given = given
-		l.sized++
-	case errors.Is(err, ErrFull):
-		l.sized++
-	}
-	if err != nil {
-		return fmt.Errorf("set the limit of %s: %w", l.name, err)
+	l.resizing.Lock()
+	defer l.resizing.Unlock()
+	if err := l.giveBeforeHistory(ctx, l.bounds(limit, l.granted.Load(), stretched)); err != nil {
+		return fmt.Errorf("set the limit of %s: %w", l.name, l.bus.publishError(err))
 	}
 	return nil
 }
@@ -380,10 +368,12 @@ func (l *Log) Next(ctx context.Context, seq uint64, subject string) (Message, er
 // State asks for the stream's state.
 func (l *Log) State(ctx context.Context) (State, error) {
 	l.sizing.Lock()
-	sized := l.sized
+	sized, trims := l.sized, l.trims
 	l.sizing.Unlock()
 	state, err := l.bus.State(ctx, l.name)
-	if err == nil {
+	l.sizing.Lock()
+	defer l.sizing.Unlock()
+	if err == nil && trims == l.trims {
 		l.note(state, sized)
 	}
 	return state, err
@@ -410,12 +400,22 @@ func (l *Log) Sync(ctx context.Context) error { return l.bus.syncer.Sync(ctx, l.
 // Trim drops all messages below a sequence. The caller has checked that no consumer
 // needs them, and that what it drops lies far enough behind its own checkpoint.
 func (l *Log) Trim(ctx context.Context, below uint64) error {
+	held := l.held.Load()
 	if err := l.stream.Purge(ctx, jetstream.WithPurgeSequence(below)); err != nil {
 		return fmt.Errorf("trim %s: %w", l.name, err)
+	}
+	l.sizing.Lock()
+	l.trims++
+	l.sizing.Unlock()
+	if l.kept.Load() > 0 {
+		l.bus.space.Freed()
 	}
 	if err := l.bus.syncer.Trimmed(ctx, l.name); err != nil {
 		return err
 	}
-	_, err := l.State(ctx) // how much is left
+	left, err := l.State(ctx)
+	if kept := l.kept.Load(); err == nil {
+		l.kept.Store(kept - min(kept, held-min(held, left.Bytes)))
+	}
 	return err
 }

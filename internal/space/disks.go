@@ -3,6 +3,7 @@ package space
 import (
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"sync"
@@ -132,13 +133,12 @@ func (d *Disks) check(u Use, onlyLogs bool, more uint64) error {
 	if d.err != nil {
 		return d.err
 	}
-	written := uint64(max(d.written.Load(), 0))
-	for i, s := range d.stores {
+	for i := range d.stores {
 		if onlyLogs && !d.places[i].log {
 			continue
 		}
-		s.Free -= min(s.Free, written)
-		s.Underway = uint64(max(d.underway.Load(), 0)) + more
+		s := d.store(i)
+		s.Underway += more
 		if !s.Admits(u) {
 			return &FullError{Where: d.places[i].where, Free: s.Free, Underway: s.Free - s.left(u), Kept: u.keeps(s.Reserve)}
 		}
@@ -146,11 +146,48 @@ func (d *Disks) check(u Use, onlyLogs bool, more uint64) error {
 	return nil
 }
 
+// Spare returns how many bytes [History] could still take on the disk that has least for it;
+// [math.MaxUint64] if nothing is known of any.
+func (d *Disks) Spare() uint64 {
+	spare := uint64(math.MaxUint64)
+	if d == nil {
+		return spare
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.look()
+	for i := range d.stores {
+		if s := d.store(i); s.Reserve > 0 { // else its size is not known
+			left := s.left(History)
+			spare = min(spare, left-min(left, History.keeps(s.Reserve)))
+		}
+	}
+	return spare
+}
+
+// store returns a place as it is by now. It is called under the lock.
+func (d *Disks) store(i int) Store {
+	s := d.stores[i]
+	s.Free -= min(s.Free, uint64(max(d.written.Load(), 0)))
+	s.Underway = uint64(max(d.underway.Load(), 0))
+	return s
+}
+
 // Wrote counts bytes that were written: the next look shows them.
 func (d *Disks) Wrote(bytes int) {
 	if d != nil {
 		d.written.Add(int64(bytes))
 	}
+}
+
+// Freed says that room was made, so that nobody makes it once more: the last look is void.
+func (d *Disks) Freed() {
+	if d == nil {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.looked = time.Time{}
 }
 
 // look asks the file systems when the last look is too old. It is called under the lock.

@@ -8,6 +8,7 @@
 //
 //	free beyond what is under way    who may still write
 //
+//	three times the reserve          [History]   what is kept only to go back to; it is cut, and nobody waits
 //	an eighth more than the reserve  [Again]     the same as below, once some of it was refused
 //	the whole reserve                [Data]      writes, new images, snapshots and clones, first syncs
 //	half of it                       [Release]   discards, removals, resets, merged layers

@@ -6,7 +6,8 @@ type Use uint8
 // The uses, from the one that is refused first to the one that is refused last; see the
 // package comment.
 const (
-	Again Use = iota
+	History Use = iota
+	Again
 	Data
 	Release
 	Placed
@@ -16,6 +17,8 @@ const (
 // keeps returns how much a use leaves free.
 func (u Use) keeps(reserve uint64) uint64 {
 	switch u {
+	case History: // more than a fast writer takes from one trim to the next
+		return 3 * reserve
 	case Again:
 		return reserve + reserve/8
 	case Release:

@@ -2,6 +2,7 @@ package space
 
 import (
 	"errors"
+	"math"
 	"os"
 	"path/filepath"
 	"strings"
@@ -143,4 +144,21 @@ func TestRealDisk(t *testing.T) {
 		t.Error(err)
 	}
 	(*Disks)(nil).Account().Set(1)
+}
+
+func TestHistoryGivesWayBeforeData(t *testing.T) {
+	const total = 100 << 30
+	for _, c := range []struct {
+		free, spare uint64
+		refused     bool
+	}{{5 << 30, 2 << 30, false}, {2 << 30, 0, true}} {
+		d := WatchBy(func(string) (uint64, uint64, error) { return c.free, total, nil }, "a")
+		d.AddLog("unknown", func() (uint64, uint64, error) { return math.MaxInt64, 0, nil })
+		if d.Spare() != c.spare || (d.Check(History) != nil) != c.refused || d.Check(Again) != nil {
+			t.Errorf("%d bytes free: %d to spare, history: %v", c.free, d.Spare(), d.Check(History))
+		}
+	}
+	if spare := Watch().Spare(); spare != math.MaxUint64 {
+		t.Errorf("%d bytes to spare where no disk is known", spare)
+	}
 }

@@ -27,6 +27,8 @@
 //   - A commit position is announced only after the checkpoint that it names.
 //   - The log is cut only below what every client needs ([Positions]), and not while one
 //     is being let in ([Tail.BetweenTrims]).
+//   - History ([Config.Keep]) is what would have been cut otherwise. It counts towards no
+//     limit of the log, and is cut, oldest first, before a writer would wait for its room.
 //
 // # When a step fails
 //

@@ -237,6 +237,9 @@ func (t *Tail) awaitCheckpointDue(ctx context.Context) error {
 		select {
 		case <-idle.C:
 			marks := t.Marks()
+			if t.cfg.Keep != nil && t.cfg.Log.Crowded() { // a small disk is full before the checkpoint is due
+				t.trim(ctx, marks.Committed)
+			}
 			quiet := marks.Applied == before && marks.Applied == marks.Logged
 			if quiet && marks.Applied.Bytes-marks.Committed.Bytes >= t.cfg.CheckpointBytes/idlePart && !t.isReplaying() {
 				return nil
@@ -306,7 +309,7 @@ func (t *Tail) trim(ctx context.Context, committed events.Mark) {
 		step = trimStepPressed
 	}
 	if err := t.trimmer.trim(ctx, committed, step); err != nil && ctx.Err() == nil {
-		t.trimmer.needed = 0 // look again
+		t.trimmer.needed, t.trimmer.wish = 0, wish{} // look again
 		t.cfg.Logger.Warn("journal not trimmed", "error", err)
 	}
 }

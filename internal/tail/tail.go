@@ -78,6 +78,11 @@ type Config struct {
 	// TrimBelow returns the greatest position that no consumer needs any more. It may
 	// be nil: nothing is trimmed.
 	TrimBelow func() events.Position
+	// Keep returns from which entry on the log is kept as history although no consumer needs it, zero
+	// for not at all, and how many bytes that may take, zero for as many as the disk can spare. Beyond
+	// that the oldest messages go all the same. It is asked from the moment that the tail runs, and may
+	// be nil. See history.go.
+	Keep func() (from events.Position, room uint64)
 	// Delay returns how long after it was written a message is applied, zero for at once,
 	// and a channel that is closed when that may have changed. It may be nil: never a
 	// delay. See held.go.
@@ -174,7 +179,7 @@ func New(cfg Config) *Tail {
 	if noted, ok := cfg.Replica.Notes().NotedDue(); ok && cfg.Delay != nil {
 		t.holding = holding{on: true, next: seq + 1, due: noted}
 	}
-	t.trimmer = trimmer{log: cfg.Log, below: cfg.TrimBelow}
+	t.trimmer = trimmer{log: cfg.Log, below: cfg.TrimBelow, keep: cfg.Keep}
 	t.account = cmp.Or(cfg.Account, cfg.Log.Account())
 	return t
 }

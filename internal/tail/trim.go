@@ -22,53 +22,53 @@ const trimStepPressed = 1 << 20
 type trimmer struct {
 	log   *bus.Log
 	below func() events.Position
-	// bytes is the history's byte count at the last cut.
+	keep  func() (from events.Position, room uint64)
+	// bytes is the history's byte count at the last cut, or where that would have been if nothing were kept.
 	bytes uint64
-	// needed is what the clients needed at the last look.
+	// needed is what the clients needed at the last look, and wish what was to be kept.
 	needed events.Position
+	wish   wish
 }
 
-// moved reports whether the clients need less than at the last look.
-func (t *trimmer) moved() bool { return t.below != nil && t.below() > t.needed }
+// moved reports whether the clients need less than at the last look, or history is to be another.
+func (t *trimmer) moved() bool {
+	return t.below != nil && (t.below() > t.needed || t.wished() != t.wish || t.log.Crowded())
+}
 
 // trim drops what lies below every consumer's commit position, and at least
-// [natsd.TrimSlack] behind this replica's own checkpoint, if that is a step at least.
+// [natsd.TrimSlack] behind this replica's own checkpoint, if that is a step at least, and is
+// not kept as history.
 func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) error {
 	if t.below == nil {
 		return nil
 	}
-	t.needed = t.below()
-	if committed.Bytes < t.bytes+natsd.TrimSlack+step {
+	before := t.wish
+	t.needed, t.wish = t.below(), t.wished()
+	keeps := t.wish.from != 0 || t.log.Kept() > 0
+	urgent := keeps && (t.wish != before || t.wish.from == 0 || t.log.Crowded() || t.guessed())
+	if !urgent && committed.Bytes < t.bytes+natsd.TrimSlack+step {
 		return nil
 	}
 	limit := min(t.needed, committed.Position)
+	unneeded := func(_ uint64, m events.Mark) bool {
+		return m.Position <= limit && m.Bytes+natsd.TrimSlack <= committed.Bytes
+	}
 	state, err := t.log.State(ctx)
 	if err != nil {
 		return err
 	}
-	// Invariant: every message below first may go, those from end on must stay.
-	first, end := state.First, state.Last+1
-	var cut events.Mark
-	for first < end {
-		middle := first + (end-first)/2
-		mark, err := t.markAt(ctx, middle)
-		if err != nil {
-			return err
-		}
-		if mark.Position <= limit && mark.Bytes+natsd.TrimSlack <= committed.Bytes {
-			first, cut = middle+1, mark
-		} else {
-			end = middle
-		}
+	if keeps {
+		return t.trimHistory(ctx, state, unneeded)
 	}
-	if cut.Bytes < t.bytes+step {
-		return nil
-	}
-	if err := t.log.Trim(ctx, first); err != nil {
+	cut, err := t.search(ctx, state.First, state.Last+1, nearEnd, unneeded)
+	if err != nil || cut.behind.Bytes < t.bytes+step {
 		return err
 	}
-	t.bytes = cut.Bytes
-	return nil
+	if err := t.log.Trim(ctx, cut.seq); err != nil {
+		return err
+	}
+	t.bytes = cut.behind.Bytes
+	return t.log.Keep(ctx, 0, 0) // room that it may still have for history
 }
 
 // BetweenTrims calls f while the log is not trimmed, with the position behind which the
@@ -98,26 +98,30 @@ func (t *Tail) begins(ctx context.Context) (events.Position, error) {
 	if err != nil || state.Last < state.First {
 		return logged, err
 	}
-	m, err := t.cfg.Log.Get(ctx, state.First)
+	message, err := t.trimmer.messageAt(ctx, state.First)
 	if err != nil {
 		return 0, err
-	}
-	message, err := events.DecodeJournal(m.Data)
-	if err != nil {
-		return 0, fmt.Errorf("message %d: %w", state.First, err)
 	}
 	begins, _ := message.Continues()
 	return begins, nil
 }
 
-func (t *trimmer) markAt(ctx context.Context, seq uint64) (events.Mark, error) {
+func (t *trimmer) messageAt(ctx context.Context, seq uint64) (events.JournalMessage, error) {
 	m, err := t.log.Get(ctx, seq)
 	if err != nil {
-		return events.Mark{}, err
+		return nil, err
 	}
 	message, err := events.DecodeJournal(m.Data)
 	if err != nil {
-		return events.Mark{}, fmt.Errorf("message %d: %w", seq, err)
+		return nil, fmt.Errorf("message %d: %w", seq, err)
+	}
+	return message, nil
+}
+
+func (t *trimmer) markAt(ctx context.Context, seq uint64) (events.Mark, error) {
+	message, err := t.messageAt(ctx, seq)
+	if err != nil {
+		return events.Mark{}, err
 	}
 	return message.Ends(), nil
 }
@@ -128,39 +132,14 @@ func (t *trimmer) markAt(ctx context.Context, seq uint64) (events.Mark, error) {
 // [ErrTrimmed]: the log begins later. [ErrDiverged]: it holds another history, or, with
 // [ErrAhead], one that may be the same and is shorter.
 func Find(ctx context.Context, log *bus.Log, mark events.Mark) (uint64, error) {
-	for {
-		state, err := log.State(ctx)
-		if err != nil {
-			return 0, err
-		}
-		seq, err := findIn(ctx, log, state, mark)
-		if !errors.Is(err, bus.ErrNotFound) {
-			return seq, err
-		}
-		now, stateErr := log.State(ctx)
-		if stateErr != nil || now.First == state.First {
-			return 0, err
-		}
-		// It was trimmed meanwhile.
-	}
-}
-
-func findIn(ctx context.Context, log *bus.Log, state bus.State, mark events.Mark) (uint64, error) {
 	t := &trimmer{log: log}
-	first, end := state.First, state.Last+1
-	for first < end { // the first message that ends behind mark
-		middle := first + (end-first)/2
-		m, err := t.markAt(ctx, middle)
+	return t.lookUp(ctx, func(state bus.State) (uint64, error) {
+		next, err := t.search(ctx, state.First, state.Last+1, nearEnd, func(_ uint64, m events.Mark) bool { return m.Position <= mark.Position })
 		if err != nil {
 			return 0, err
 		}
-		if m.Position <= mark.Position {
-			first = middle + 1
-		} else {
-			end = middle
-		}
-	}
-	return first, t.connects(ctx, state, first, mark)
+		return next.seq, t.connects(ctx, state, next.seq, mark)
+	})
 }
 
 // FirstAfter returns the message that continues a history which ends at mark: see
