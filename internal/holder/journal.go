@@ -54,8 +54,9 @@ func (j *Journal) status(ctx context.Context) (api.JournalState, error) {
 	}
 	now := j.Condition()
 	head := now.Head
+	held, _ := j.Log.Size()
 	s := api.JournalState{
-		State: now.State, Tag: head.Position.Tag(), Entry: head.Position.Entry(), Entries: head.Entries, Bytes: log.Bytes,
+		State: now.State, Tag: head.Position.Tag(), Entry: head.Position.Entry(), Entries: head.Entries, Bytes: held,
 		Clients: []api.JournalClient{},
 	}
 	if now.Cause != nil {

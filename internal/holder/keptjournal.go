@@ -28,7 +28,8 @@ type Keeping struct {
 	err    error // why it is not kept
 }
 
-// Keep begins to keep a journal. With discard nothing is kept.
+// Keep begins to keep a journal. With discard nothing is kept. Nor is its history, where it is known how far
+// that reaches: the images have all of it, and it may take most of the disk.
 func (s Service) Keep(ctx context.Context, name events.DirectoryName, id events.DirectoryID, log *bus.Log, discard bool) (*Keeping, error) {
 	site := s.Node.Site.Name
 	k := &Keeping{bus: s.Bus, log: log, site: site, id: id}
@@ -37,6 +38,9 @@ func (s Service) Keep(ctx context.Context, name events.DirectoryName, id events.
 	k.last = state.Last
 	if err != nil || discard || state.Last < state.First {
 		return k, err
+	}
+	if below := log.KeptBelow(); below > state.First {
+		k.next, state.Bytes = below, state.Bytes-min(state.Bytes, log.Kept())
 	}
 	if err := s.Bus.Fits(state.Bytes); err != nil {
 		k.err = fault.New(fault.NoSpace, "there is no room to keep a journal of %d MiB: %w", state.Bytes>>20, err)

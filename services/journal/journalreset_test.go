@@ -58,6 +58,31 @@ func TestResetKeepsWhatFits(t *testing.T) {
 	}
 }
 
+// History counts in no status, and a reset keeps no copy of it.
+func TestHistoryIsNoPartOfTheJournal(t *testing.T) {
+	t.Parallel()
+	at, s, d, _ := owning(t, 1<<20)
+	dev, log := open(t, s, "vms/prod/disk0"), d.life.Journal
+	write(t, dev, pattern(1, 64<<10), 0, true)
+	history, err := log.State(t.Context())
+	wantNil(t, err)
+	write(t, dev, pattern(2, 4096), 0, true)
+	err = d.life.Tail.BetweenTrims(t.Context(), func(events.Position) error {
+		wantNil(t, log.Keep(t.Context(), history.Last+1, history.Bytes))
+		if state := must[api.JournalState](t, at, d, api.JournalStatus, api.Nothing{}); state.Bytes >= 64<<10 {
+			t.Errorf("the journal holds %d bytes", state.Bytes)
+		}
+		keeping, err := s.shared.Keep(t.Context(), d.dir.Name, d.dir.ID, log, false)
+		wantNil(t, err)
+		kept, err := at.Bus.State(t.Context(), events.KeptStream(d.dir.Name, d.dir.ID))
+		if said := keeping.Reply().Bytes; kept.Bytes < 4096 || kept.Bytes >= 64<<10 || said >= 64<<10 {
+			t.Errorf("%d bytes are kept, and %d are said to be", kept.Bytes, said)
+		}
+		return err
+	})
+	wantNil(t, err)
+}
+
 // Several who reset a journal at once do not mix what is kept for them.
 func TestResetsAtOnce(t *testing.T) {
 	t.Parallel()

@@ -80,21 +80,20 @@ func (r *roomWatch) look(ctx context.Context) error {
 	if _, bound := r.life.Journal.Size(); head == r.seen && bound == r.bound && !r.filling {
 		return nil // it has not grown, nor got another limit
 	}
-	state, err := r.life.Journal.State(ctx)
-	if err != nil {
+	if _, err := r.life.Journal.State(ctx); err != nil {
 		return err
 	}
 	r.seen = head
 	was := r.filling
-	_, bound := r.life.Journal.Size()
+	held, bound := r.life.Journal.Size()
 	r.bound = bound
-	r.filling = nearlyFull(state.Bytes, bound, was)
+	r.filling = nearlyFull(held, bound, was)
 	switch d := r.life.directory; {
 	case r.filling && !was:
-		d.dir.Log.Warn("journal is nearly full", "bytes", state.Bytes, "bound", bound)
-		d.dir.NoteAt("", events.JournalFilling, r.life.Tail.Marks().Logged, mebibytes(state.Bytes)+" of "+mebibytes(bound))
+		d.dir.Log.Warn("journal is nearly full", "bytes", held, "bound", bound)
+		d.dir.NoteAt("", events.JournalFilling, r.life.Tail.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
 	case was && !r.filling:
-		d.dir.NoteAt("", events.JournalDrained, r.life.Tail.Marks().Logged, mebibytes(state.Bytes)+" of "+mebibytes(bound))
+		d.dir.NoteAt("", events.JournalDrained, r.life.Tail.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
 	}
 	return nil
 }
