@@ -242,7 +242,7 @@
 //	compaction      compact*.go merge.go
 //	checkpoints     checkpoint.go writeback.go
 //	witnesses       witness.go
-//	reading         reader.go view.go imprint.go unreadable.go
+//	reading         reader.go view.go changed.go imprint.go unreadable.go
 //	operations      operation.go
 //	the catalogue   catalogue.go check.go checksnapshot.go checkrecords.go fact*.go trash.go aside.go
 //	                image.go attributes.go snapshot.go change.go extents.go outline.go repair.go
