@@ -23,6 +23,8 @@ type Content interface {
 	Size() uint64
 	ReadAt(p []byte, off int64) (int, error)
 	Extents(offset, length uint64) ([]replica.Extent, error)
+	Bases() []*replica.Snapshot
+	Changed(since *replica.Snapshot, offset, length uint64, most int) ([]replica.Stretch, error)
 }
 
 // View is what every session on an export has: its description and its content.
@@ -31,6 +33,8 @@ type View struct {
 	Content  Content
 	ReadOnly bool
 	Gone     <-chan struct{} // closed when the export ends
+	// Settled returns when the copy has the snapshots that commands have been answered about; nil: it always has.
+	Settled func(context.Context) error
 }
 
 // Info implements [nbd.Device].
@@ -67,6 +71,26 @@ func (v View) Extents(_ context.Context, off, length uint64) ([]nbd.Extent, erro
 		extents[i] = nbd.Extent{Length: e.Length, Hole: e.Hole, Zero: e.Zero}
 	}
 	return extents, nil
+}
+
+// Bitmaps implements [nbd.Device]: each snapshot of the image gives its name to what has changed since.
+func (v View) Bitmaps(ctx context.Context) []nbd.Bitmap {
+	if v.Settled != nil && v.Settled(ctx) != nil {
+		return nil
+	}
+	var all []nbd.Bitmap
+	for _, since := range v.Content.Bases() {
+		changed := func(_ context.Context, off, length uint64, most int) ([]nbd.Extent, error) {
+			found, err := v.Content.Changed(since, off, length, most)
+			extents := make([]nbd.Extent, len(found))
+			for i, s := range found {
+				extents[i] = nbd.Extent{Length: s.Length, Dirty: s.Changed}
+			}
+			return extents, outside(err)
+		}
+		all = append(all, nbd.Bitmap{Name: since.Name(), Extents: changed})
+	}
+	return all
 }
 
 // Ended implements [nbd.Device].

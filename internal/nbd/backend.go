@@ -40,6 +40,9 @@ type Device interface {
 	// Extents describes the range from off: at least its first byte; it may stop early
 	// and does not go beyond off+length. Several goroutines call it.
 	Extents(ctx context.Context, off, length uint64) ([]Extent, error)
+	// Bitmaps returns the dirty bitmaps that the export has now. It may wait until ctx
+	// ends, and has none then.
+	Bitmaps(ctx context.Context) []Bitmap
 	// Ended is closed when the export ends (its role changed, it was removed): the
 	// session answers what is in flight, refuses the rest with ESHUTDOWN and closes.
 	Ended() <-chan struct{}
@@ -79,4 +82,13 @@ type Extent struct {
 	Length uint64 // bytes
 	Hole   bool   // takes no space: a write there may fail for want of it
 	Zero   bool   // reads as zeroes
+	Dirty  bool   // has changed; only a [Bitmap] says this, and nothing else
+}
+
+// Bitmap says which parts of an export have changed since some moment. Clients know it as the
+// metadata context qemu:dirty-bitmap:NAME.
+type Bitmap struct {
+	Name string // not empty, and no other of the export has it
+	// Extents is like that of [Device]; the client has no use for more extents than most.
+	Extents func(ctx context.Context, off, length uint64, most int) ([]Extent, error)
 }

@@ -1,6 +1,6 @@
 // Package nbd is Tidemark's NBD server: fixed newstyle handshake, STARTTLS, simple and
-// structured replies, base:allocation. It knows the protocol and nothing of images;
-// what an export name serves comes from [Exports].
+// structured replies, base:allocation and qemu's dirty bitmaps. It knows the protocol and
+// nothing of images; what an export name serves comes from [Exports].
 //
 // # A connection
 //

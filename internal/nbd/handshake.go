@@ -37,8 +37,8 @@ type handshake struct {
 
 // selection is what SET_META_CONTEXT chose. It counts only for the export it names.
 type selection struct {
-	export     string
-	allocation bool
+	export   string
+	contexts []string // their names; each has its place here, from 1, as its number
 }
 
 // agreed is the outcome of a handshake. Whoever has it closes the device.
@@ -47,7 +47,7 @@ type agreed struct {
 	dev        Device
 	info       Info
 	structured bool
-	allocation bool
+	contexts   []metaContext
 }
 
 // run negotiates until the client enters transmission. Any error means that the

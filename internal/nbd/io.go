@@ -79,13 +79,21 @@ func (t *session) read(ctx context.Context, r *request) {
 	t.answered(r, 0)
 }
 
-// blockStatus answers a BLOCK_STATUS.
+// blockStatus answers a BLOCK_STATUS: a chunk for each context, or the error of one alone.
 func (t *session) blockStatus(ctx context.Context, r *request) {
-	extents, err := t.dev.Extents(ctx, r.Offset, uint64(r.Length))
-	if err != nil {
-		r.fail(err)
-		return
+	most := max(maxDescriptors/len(t.contexts), 1)
+	if r.Flags&wire.CmdFlagReqOne != 0 {
+		most = 1
 	}
-	r.reply = r.status(extents)
+	var reply []byte
+	for i, c := range t.contexts {
+		extents, err := c.extents(ctx, r.Offset, uint64(r.Length), most)
+		if err != nil {
+			r.fail(err)
+			return
+		}
+		reply = r.appendStatus(reply, i, extents, most)
+	}
+	r.reply = reply
 	t.answered(r, 0)
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
-	"errors"
 	"math/bits"
 	"unicode/utf8"
 
@@ -64,13 +63,15 @@ func (h *handshake) keep(ctx context.Context, dev Device, name string) {
 }
 
 // enter hands the kept device over to transmission.
-func (h *handshake) enter(name string) *agreed {
+func (h *handshake) enter(ctx context.Context, name string) *agreed {
 	g := &agreed{
 		conn:       h.conn,
 		dev:        h.dev,
 		info:       h.described(h.dev),
 		structured: h.structured,
-		allocation: h.meta.allocation && h.meta.export == name,
+	}
+	if h.meta.export == name {
+		g.contexts = h.selected(ctx)
 	}
 	h.dev = nil
 	return g
@@ -121,7 +122,7 @@ func (h *handshake) exportName(ctx context.Context, name string) (*agreed, error
 	if !h.noZeroes {
 		h.out = append(h.out, make([]byte, wire.ExportPadding)...)
 	}
-	return h.enter(name), nil
+	return h.enter(ctx, name), nil
 }
 
 // list answers LIST: one answer for each export.
@@ -181,74 +182,7 @@ func (h *handshake) info(ctx context.Context, opt wire.Option, data []byte) *agr
 	if opt == wire.OptInfo {
 		return nil
 	}
-	return h.enter(name)
-}
-
-// allocationContext is the number that base:allocation has in a session.
-const allocationContext = 1
-
-// metaContext answers LIST_META_CONTEXT and SET_META_CONTEXT.
-func (h *handshake) metaContext(ctx context.Context, opt wire.Option, data []byte) {
-	set := opt == wire.OptSetMetaContext
-	if set { // whatever comes of it, the choice before is void
-		h.meta = selection{}
-		if !h.structured {
-			h.refuse(opt, wire.RepErrInvalid, "structured replies must be agreed first")
-			return
-		}
-	}
-	name, chosen, err := parseQueries(data, !set)
-	if err != nil {
-		h.refuse(opt, wire.RepErrInvalid, err.Error())
-		return
-	}
-	if _, err := h.open(ctx, name); err != nil {
-		h.refuseFor(opt, err)
-		return
-	}
-	if chosen {
-		id := uint32(allocationContext)
-		if !set {
-			id = 0
-		}
-		h.reply(opt, wire.RepMetaContext, append(binary.BigEndian.AppendUint32(nil, id), wire.BaseAllocation...))
-	}
-	if set {
-		h.meta = selection{export: name, allocation: chosen}
-	}
-	h.ack(opt)
-}
-
-// parseQueries reads the export's name and whether a query asks for base:allocation.
-// When listing, "base:" stands for all of the namespace, and no query at all for
-// everything. Namespaces that are not known here are passed over.
-func parseQueries(data []byte, listing bool) (name string, chosen bool, err error) {
-	r := optionReader{b: data}
-	name = r.string()
-	n := r.uint32()
-	for range n {
-		q := r.string()
-		if r.bad {
-			break
-		}
-		if !hasNamespace(q) {
-			return "", false, errors.New("a query has no namespace")
-		}
-		chosen = chosen || q == wire.BaseAllocation || listing && q == "base:"
-	}
-	if r.bad || len(r.b) != 0 {
-		return "", false, errors.New("the lengths in the option do not add up")
-	}
-	return name, chosen || listing && n == 0, nil
-}
-
-func hasNamespace(query string) bool {
-	for i := range len(query) {
-		if query[i] == ':' {
-			return i > 0
-		}
-	}
-	return false
+	return h.enter(ctx, name)
 }
 
 // optionReader reads the fields of an option's data. After one that is not there, bad

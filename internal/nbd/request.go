@@ -2,6 +2,7 @@ package nbd
 
 import (
 	"encoding/binary"
+	"slices"
 	"time"
 
 	"tidemark/internal/nbd/wire"
@@ -61,20 +62,17 @@ func (r *request) dataHeader(b []byte) []byte {
 	return binary.BigEndian.AppendUint64(b, r.Offset)
 }
 
-// maxDescriptors bounds the extents in one answer; what lies beyond, a client asks for
-// again. The protocol allows 2^20.
+// maxDescriptors bounds the extents in one answer, of all its contexts together; what lies
+// beyond, a client asks for again. The protocol allows 2^20 for each.
 const maxDescriptors = 1 << 16
 
-// status makes the answer to BLOCK_STATUS. Extents beyond the request and empty ones
-// are cut off, equal neighbours joined; where nothing is known the status is 0, which
-// promises nothing.
-func (r *request) status(extents []Extent) []byte {
+// appendStatus appends the chunk of one of the session's contexts to the answer to
+// BLOCK_STATUS. Extents beyond the request or the limit and empty ones are cut off, equal
+// neighbours joined; where nothing is known the status promises nothing.
+func (r *request) appendStatus(b []byte, which int, extents []Extent, limit int) []byte {
 	const fixed = wire.StructuredSize + 4
-	limit := maxDescriptors
-	if r.Flags&wire.CmdFlagReqOne != 0 {
-		limit = 1
-	}
-	b := make([]byte, fixed, fixed+8*min(len(extents)+1, limit))
+	start := len(b)
+	b = slices.Grow(b, fixed+8*min(len(extents)+1, limit))[:start+fixed]
 	left := uint64(r.Length)
 	var length uint64 // of the extent under way
 	var state uint32
@@ -105,11 +103,15 @@ func (r *request) status(extents []Extent) []byte {
 	}
 	flush()
 	if count == 0 {
-		length, state = uint64(r.Length), 0
+		length, state = uint64(r.Length), r.session.contexts[which].unknown
 		flush()
 	}
-	wire.AppendChunk(b[:0], wire.ChunkDone, wire.ChunkBlockStatus, r.Cookie, uint32(len(b)-wire.StructuredSize))
-	binary.BigEndian.PutUint32(b[wire.StructuredSize:], allocationContext)
+	var flags uint16
+	if which == len(r.session.contexts)-1 {
+		flags = wire.ChunkDone
+	}
+	wire.AppendChunk(b[:start], flags, wire.ChunkBlockStatus, r.Cookie, uint32(len(b)-start-wire.StructuredSize))
+	binary.BigEndian.PutUint32(b[start+wire.StructuredSize:], uint32(which+1))
 	return b
 }
 
@@ -120,6 +122,9 @@ func stateOf(e Extent) uint32 {
 	}
 	if e.Zero {
 		s |= wire.StateZero
+	}
+	if e.Dirty {
+		s |= wire.StateDirty
 	}
 	return s
 }

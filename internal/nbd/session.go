@@ -23,8 +23,8 @@ type session struct {
 	conn       net.Conn
 	dev        Device
 	info       Info
-	structured bool // structured replies were agreed
-	allocation bool // base:allocation was selected
+	structured bool          // structured replies were agreed
+	contexts   []metaContext // that were selected
 	payloadMax uint32
 
 	in  *inbox
@@ -42,7 +42,7 @@ func newSession(s *Server, g *agreed) *session {
 		dev:        g.dev,
 		info:       g.info,
 		structured: g.structured,
-		allocation: g.allocation,
+		contexts:   g.contexts,
 		payloadMax: g.info.BlockMax,
 		in:         newInbox(g.conn, s.limits.StallTime),
 	}
@@ -255,7 +255,7 @@ func (t *session) check(r *request) error {
 	case wire.CmdBlockStatus:
 		changes = false
 		allowed |= wire.CmdFlagReqOne
-		if !t.allocation || r.Length == 0 { // an answer cannot be empty
+		if len(t.contexts) == 0 || r.Length == 0 { // an answer cannot be empty
 			return wire.EINVAL
 		}
 	default:

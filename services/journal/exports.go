@@ -61,6 +61,7 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 		s.close()
 		return nil, err
 	}
+	s.Settled = l.operations.settled
 	if readOnly || s.image.Aside() != nil {
 		return s.Export(s.close), nil
 	}

@@ -218,3 +218,5 @@ func (h *handle) Extents(_ context.Context, off, length uint64) ([]nbd.Extent, e
 	}
 	return out, nil
 }
+
+func (*handle) Bitmaps(context.Context) []nbd.Bitmap { return nil }

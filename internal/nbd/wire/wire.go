@@ -135,6 +135,12 @@ const (
 	StateZero = 1 << 1 // reads as zeroes
 )
 
+// DirtyBitmap begins the names of qemu's metadata contexts of which ranges have changed.
+const DirtyBitmap = "qemu:dirty-bitmap:"
+
+// StateDirty is the one flag of an extent in a [DirtyBitmap] context.
+const StateDirty = 1 << 0
+
 // Bounds that the protocol names.
 const (
 	StringMax      = 4096     // bytes of a name or a text

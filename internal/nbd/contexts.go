@@ -1,0 +1,126 @@
+package nbd
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+
+	"tidemark/internal/fault"
+	"tidemark/internal/nbd/wire"
+)
+
+// metaContext is one kind of answer to BLOCK_STATUS.
+type metaContext struct {
+	name    string
+	extents func(ctx context.Context, off, length uint64, most int) ([]Extent, error)
+	unknown uint32 // the state that promises nothing
+}
+
+// offered returns the contexts of the device that is kept. Who has no use for bitmaps does not wait for them.
+func (h *handshake) offered(ctx context.Context, bitmaps bool) []metaContext {
+	dev := h.dev
+	all := []metaContext{{
+		name: wire.BaseAllocation,
+		extents: func(ctx context.Context, off, length uint64, _ int) ([]Extent, error) {
+			return dev.Extents(ctx, off, length)
+		},
+	}}
+	if !bitmaps {
+		return all
+	}
+	ctx, cancel := h.opening(ctx)
+	defer cancel()
+	for _, b := range dev.Bitmaps(ctx) {
+		all = append(all, metaContext{name: wire.DirtyBitmap + b.Name, extents: b.Extents, unknown: wire.StateDirty})
+	}
+	return all
+}
+
+func isBitmap(name string) bool { return strings.HasPrefix(name, wire.DirtyBitmap) }
+
+// selected returns the contexts that were chosen, which a session keeps whatever they are called later. One
+// that has gone since it was selected answers with an error: the client was told that it has it.
+func (h *handshake) selected(ctx context.Context) []metaContext {
+	names, byName := h.meta.contexts, make(map[string]metaContext)
+	for _, c := range h.offered(ctx, slices.ContainsFunc(names, isBitmap)) {
+		byName[c.name] = c
+	}
+	out := make([]metaContext, len(names))
+	for i, name := range names {
+		c, ok := byName[name]
+		if !ok {
+			c.extents = func(context.Context, uint64, uint64, int) ([]Extent, error) {
+				return nil, fault.New(fault.NotFound, "%s is not there any more", name)
+			}
+		}
+		out[i] = c
+	}
+	return out
+}
+
+// metaContext answers LIST_META_CONTEXT and SET_META_CONTEXT.
+func (h *handshake) metaContext(ctx context.Context, opt wire.Option, data []byte) {
+	set := opt == wire.OptSetMetaContext
+	if set { // whatever comes of it, the choice before is void
+		h.meta = selection{}
+		if !h.structured {
+			h.refuse(opt, wire.RepErrInvalid, "structured replies must be agreed first")
+			return
+		}
+	}
+	name, asked, err := parseQueries(data)
+	if err != nil {
+		h.refuse(opt, wire.RepErrInvalid, err.Error())
+		return
+	}
+	if _, err := h.open(ctx, name); err != nil {
+		h.refuseFor(opt, err)
+		return
+	}
+	var chosen []string
+	for _, c := range h.offered(ctx, !set || slices.ContainsFunc(slices.Collect(maps.Keys(asked)), isBitmap)) {
+		var id uint32
+		switch {
+		case set && asked[c.name]:
+			chosen = append(chosen, c.name)
+			id = uint32(len(chosen))
+		case set || !listed(c.name, asked):
+			continue
+		}
+		h.reply(opt, wire.RepMetaContext, append(binary.BigEndian.AppendUint32(nil, id), c.name...))
+	}
+	if set {
+		h.meta = selection{export: name, contexts: chosen}
+	}
+	h.ack(opt)
+}
+
+// listed reports whether the queries of a LIST ask for a context: by its name, by its namespace, as
+// one of all dirty bitmaps, or by being none at all.
+func listed(name string, asked map[string]bool) bool {
+	namespace, _, _ := strings.Cut(name, ":")
+	return len(asked) == 0 || asked[name] || asked[namespace+":"] || asked[wire.DirtyBitmap] && isBitmap(name)
+}
+
+// parseQueries reads the export's name and the queries.
+func parseQueries(data []byte) (name string, asked map[string]bool, err error) {
+	r := optionReader{b: data}
+	name, asked = r.string(), make(map[string]bool)
+	for range r.uint32() {
+		q := r.string()
+		if r.bad {
+			break
+		}
+		if strings.IndexByte(q, ':') <= 0 {
+			return "", nil, errors.New("a query has no namespace")
+		}
+		asked[q] = true
+	}
+	if r.bad || len(r.b) != 0 {
+		return "", nil, errors.New("the lengths in the option do not add up")
+	}
+	return name, asked, nil
+}
