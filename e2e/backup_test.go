@@ -1,0 +1,174 @@
+package e2e_test
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// backupScript returns the script of docs/BACKUP.md, with the addresses of a site in it.
+func backupScript(t *testing.T, s *site) string {
+	t.Helper()
+	text, err := os.ReadFile("../docs/BACKUP.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	script := regexp.MustCompile("(?s)```sh\n(# backup.sh .*?)```").FindSubmatch(text)
+	if script == nil {
+		t.Fatal("docs/BACKUP.md has no backup.sh")
+	}
+	return strings.NewReplacer(
+		"nbd://127.0.0.1:10809/vms/db/$image@$new", s.uri("vms/db/$image@$new"),
+		"tidemark ", fmt.Sprintf("'%s' --nats-url %s --timeout 60s ", s.program(), s.url()),
+	).Replace(string(script[1]))
+}
+
+// byteRange is the offset and the length of some bytes.
+type byteRange [2]uint64
+
+// dirty returns what has changed in an export since a snapshot, on which nbdinfo and qemu-img have to agree.
+func (s *site) dirty(t *testing.T, export, since string) (ranges []byteRange) {
+	t.Helper()
+	context := "qemu:dirty-bitmap:" + since
+	var byInfo, byQemu []struct {
+		Offset, Start, Length, Type uint64
+		Data                        bool
+	}
+	options := fmt.Sprintf("driver=nbd,path=%s,export=%s,x-dirty-bitmap=%s", s.socket, export, strings.ReplaceAll(context, ",", ",,"))
+	if err := json.Unmarshal([]byte(runTool(t, "", "nbdinfo", "--json", "--map="+context, s.uri(export))), &byInfo); err != nil {
+		t.Fatal(err)
+	}
+	if err := json.Unmarshal([]byte(runTool(t, "", "qemu-img", "map", "--output=json", "--image-opts", options)), &byQemu); err != nil {
+		t.Fatal(err)
+	}
+	var others []byteRange
+	for _, e := range byInfo {
+		if e.Type == 1 {
+			ranges = append(ranges, byteRange{e.Offset, e.Length})
+		}
+	}
+	for _, e := range byQemu {
+		if !e.Data {
+			others = append(others, byteRange{e.Start, e.Length})
+		}
+	}
+	if !slices.Equal(ranges, others) {
+		t.Errorf("%s since %s: nbdinfo finds %v, qemu-img %v", export, since, ranges, others)
+	}
+	return ranges
+}
+
+// bytesRead returns how much NBD clients have read at a site.
+func (s *site) bytesRead(t *testing.T) uint64 {
+	t.Helper()
+	_, page := get(t, "http://"+s.http+"/metrics")
+	_, rest, _ := strings.Cut(page, "\ntidemark_nbd_read_bytes_total ")
+	value, _, _ := strings.Cut(rest, "\n")
+	n, err := strconv.ParseFloat(value, 64)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return uint64(n)
+}
+
+func (s *site) qemuIO(t *testing.T, image string, commands ...string) {
+	t.Helper()
+	args := []string{"-f", "raw", "-d", "unmap", s.uri(image)}
+	for _, c := range commands {
+		args = append(args, "-c", c)
+	}
+	runTool(t, "", "qemu-io", args...)
+}
+
+// TestNightlyBackup runs the script of docs/BACKUP.md while a guest writes: the later nights read what has
+// changed and not a byte more, and the file of each night restores that night's snapshot.
+func TestNightlyBackup(t *testing.T) {
+	t.Parallel()
+	need(t, "qemu-img", "qemu-io", "nbdinfo", "nbdcopy")
+	const busy, quiet = "vms/db/disk0", "vms/db/disk1"
+	s, dir := startSite(t, "east"), t.TempDir()
+	for _, image := range []string{busy, quiet} {
+		s.createImage(image, "8MiB")
+		s.qemuIO(t, image, "write -P 1 2M 5M")
+	}
+	w := newLoad(t, 2<<20, busy).start(s)
+	script, last := backupScript(t, s), ""
+	held := map[string][sha256.Size]byte{} // by the file of the backup
+	for _, night := range []struct {
+		name    string
+		day     []string
+		changed []byteRange // of the quiet disk
+	}{
+		{name: "mon"},
+		{"tue", []string{"write -P 2 4097 10", "discard 3M 64k", "write -z 4M 4k"}, []byteRange{{4096, 4096}, {3 << 20, 64 << 10}, {4 << 20, 4096}}},
+		{"wed", []string{"write -P 3 3M 4k", "discard 7M 1M"}, []byteRange{{3 << 20, 4096}}},
+	} {
+		s.qemuIO(t, quiet, append(night.day, "flush")...)
+		w.awaitWrites(20)
+		before := s.bytesRead(t)
+		// The old snapshot goes a little later than the script has it, so that its bitmap can be looked at.
+		steps, giveBack, _ := strings.Cut(script, "sync .\n")
+		runTool(t, dir, "sh", "-c", steps, "backup.sh", night.name, last)
+		if read := s.bytesRead(t) - before; last != "" {
+			known := s.dirty(t, quiet+"@"+night.name, last)
+			var changed uint64
+			for _, r := range slices.Concat(known, s.dirty(t, busy+"@"+night.name, last)) {
+				changed += r[1]
+			}
+			if read != changed || !slices.Equal(known, night.changed) {
+				t.Errorf("%s: %d bytes were read, %d have changed; in the quiet disk %v", night.name, read, changed, known)
+			}
+		}
+		runTool(t, dir, "env", "old="+last, "sh", "-c", giveBack)
+		for _, image := range []string{busy, quiet} {
+			held[filepath.Base(image)+"."+night.name+".qcow2"] = s.digest(image + "@" + night.name)
+		}
+		last = night.name
+	}
+	runTool(t, dir, "nbdcopy", s.uri(busy+"@wed"), "disk0.raw")
+	w.end()
+	runTool(t, dir, "qemu-img", "compare", "-f", "raw", "-F", "qcow2", "disk0.raw", "disk0.wed.qcow2")
+	s.createImage("vms/restored/disk", "8MiB")
+	for file, want := range held {
+		runTool(t, dir, "qemu-img", "convert", "-n", "-f", "qcow2", "-O", "raw", file, s.uri("vms/restored/disk"))
+		if s.digest("vms/restored/disk") != want {
+			t.Errorf("%s does not restore its snapshot", file)
+		}
+	}
+	if out := runTool(t, dir, "nbdinfo", s.uri(busy)); strings.Count(out, "qemu:dirty-bitmap:") != 1 || !contains(out, "qemu:dirty-bitmap:wed") {
+		t.Errorf("more or less than the last night's bitmap is left: %s", out)
+	}
+}
+
+// TestDirtyBitmapAtBothSites asks an image and its snapshot, at the primary and at a replica.
+func TestDirtyBitmapAtBothSites(t *testing.T) {
+	t.Parallel()
+	need(t, "qemu-img", "qemu-io", "nbdinfo")
+	const image, since = "vms/db/disk", "día 1: a,b"
+	east, west := pair(t)
+	east.createImage(image, "6GiB")
+	west.must("mirror", "add", "vms/db")
+	east.qemuIO(t, image, "write 0 64k")
+	east.must("snap", "create", image+"@"+since)
+	east.qemuIO(t, image, "write 5G 1")
+	east.must("snap", "create", image+"@next")
+	east.qemuIO(t, image, "discard 8k 4k")
+	awaitLevel(t, east, west, "vms/db")
+	for _, s := range []*site{east, west} {
+		for export, want := range map[string][]byteRange{image: {{8 << 10, 4096}, {5 << 30, 4096}}, image + "@next": {{5 << 30, 4096}}} {
+			if got := s.dirty(t, export, since); !slices.Equal(got, want) {
+				t.Errorf("%s at %s: %v, not %v", export, s.name, got, want)
+			}
+		}
+	}
+	if out, err := tryTool(t, "", "nbdinfo", "--map=qemu:dirty-bitmap:none", east.uri(image)); err == nil {
+		t.Errorf("the bitmap of no snapshot: %s", out)
+	}
+}
