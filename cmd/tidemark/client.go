@@ -185,15 +185,20 @@ func heldError(ctx context.Context, d api.Directory, request string, err error) 
 // askLong is askSettled for a request that may take hours: silence is how long its
 // holder may say nothing.
 func askLong[Reply any](ctx context.Context, s *client, d api.Directory, silence time.Duration, request string, body any, tell func(api.Progress)) (Reply, error) {
-	return settled(ctx, settleTime, func() (Reply, error) {
-		var none Reply
-		b, err := s.connect()
-		if err != nil {
-			return none, err
-		}
-		reply, err := api.CallLong[Reply](ctx, b.Conn(), api.HolderSubject(d.ID, request), body, silence, tell)
-		return reply, s.holderError(ctx, d, request, err)
-	})
+	return settled(ctx, settleTime, func() (Reply, error) { return askLongOnce[Reply](ctx, s, d, silence, request, body, tell) })
+}
+
+// askLongOnce is askLong that does not wait for a holder.
+func askLongOnce[Reply any](ctx context.Context, s *client, d api.Directory, silence time.Duration, request string, body any, tell func(api.Progress)) (Reply, error) {
+	var none Reply
+	b, err := s.connect()
+	if err != nil {
+		return none, err
+	}
+	reply, err := api.CallLong[Reply](ctx, b.Conn(), api.HolderSubject(d.ID, request), body, silence, tell)
+	explaining, cancel := context.WithTimeout(ctx, silence) // ctx has no deadline
+	defer cancel()
+	return reply, s.holderError(explaining, d, request, err)
 }
 
 // askSettled is askHolder for a directory that may just be on its way to a node: while

@@ -33,22 +33,3 @@ directory: give its name alone or POOL/DIR/NEWIMAGE.`,
 		}),
 	}
 }
-
-func newFlatten(c *cli) *cobra.Command {
-	return &cobra.Command{
-		Use: "flatten POOL/DIR/IMAGE", Short: "Make a clone independent of its snapshot", Args: takes(1, 1),
-		Long: `Makes a clone independent of its snapshot and waits until that is done.
---timeout limits the time without a progress report, not the total time.`,
-		RunE: c.action(func(ctx context.Context, args []string) error {
-			name, err := parseImage(args[0])
-			if err != nil {
-				return err
-			}
-			image, err := longWork[api.Image](ctx, c, name.DirectoryName, "flattening "+name.String(), api.ImageFlatten, api.ImageRequest{Image: name.Image})
-			if err != nil {
-				return err
-			}
-			return c.show(image, func(t *table) { imageRows(t, image) })
-		}),
-	}
-}

@@ -65,6 +65,7 @@ func flagWords(flag string) []string {
 		"direction":                {string(events.ReceiveAndSend), string(events.ReceiveOnly)},
 		"by":                       {string(events.BalanceCount), string(events.BalanceSize), string(events.BalanceWrites)},
 		"check":                    {"nagios"},
+		"on-error":                 namesOf(events.ErrorPolicies(), func(p events.ErrorPolicy) string { return string(p) }),
 		"stream":                   streams,
 		"writethrough-until-flush": {"true", "false", "default"},
 	}[flag]

@@ -31,6 +31,8 @@ func (n nameSearch) names(ctx context.Context, kind string) []string {
 	switch {
 	case kind == "ID" && n.command == "journal disconnect" && len(n.args) > 0:
 		return n.clients(ctx)
+	case kind == "layer" && len(n.args) > 0:
+		return n.layers(ctx)
 	case !strings.Contains(kind, "POOL"), n.command == "pool create":
 		return nil
 	case kind == "POOL":
@@ -66,6 +68,16 @@ func (n nameSearch) clients(ctx context.Context) []string {
 	}
 	j, _ := askByName[api.JournalState](ctx, n.site, name, api.JournalStatus, api.Nothing{})
 	return namesOf(j.Clients, func(c api.JournalClient) string { return c.ID })
+}
+
+// layers returns the snapshots of the image in the first argument, by their names alone.
+func (n nameSearch) layers(ctx context.Context) []string {
+	name, err := parseImage(n.args[0])
+	if err != nil {
+		return nil
+	}
+	snapshots, _ := askByName[[]api.Snapshot](ctx, n.site, name.DirectoryName, api.SnapList, api.ImageRequest{Image: name.Image})
+	return namesOf(snapshots, func(s api.Snapshot) string { return s.Snapshot })
 }
 
 // available returns the directories of peers that this site does not follow yet.

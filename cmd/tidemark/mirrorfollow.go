@@ -11,12 +11,15 @@ import (
 	"tidemark/internal/fault"
 )
 
+// unlimited is the word for a rate of 0.
+const unlimited = "unlimited"
+
 // rate is a flag for bytes per second: a size, with or without /s; 0 is no bound.
 type rate uint64
 
 // Set implements pflag.Value.
 func (r *rate) Set(text string) error {
-	if text == "0" {
+	if text == "0" || text == unlimited {
 		*r = 0
 		return nil
 	}

@@ -46,6 +46,11 @@ type Job struct {
 	Ended   events.Instant  `json:"ended,omitzero"`
 }
 
+// Troubled reports whether an error has paused the job.
+func (j Job) Troubled() bool {
+	return j.Error != "" && (j.State == events.JobIsPaused || j.State == events.JobIsStandby)
+}
+
 // Take returns the one refusal that there is for a verb which a job does not take in its state; nil if it does.
 func (j Job) Take(verb events.JobVerb) error {
 	if j.State.Takes(verb) {

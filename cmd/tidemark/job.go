@@ -1,0 +1,253 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+)
+
+func newJob(c *cli) *cobra.Command {
+	cmd := group("job", "Watch and steer long work on images and directories",
+		newJobList(c), newJobInfo(c), newJobWait(c), newJobPivot(c), newJobCancel(c),
+		newJobVerb(c, events.JobPause, "Let a job rest until it is resumed"),
+		newJobVerb(c, events.JobResume, "Let a paused job go on"), newJobLimit(c))
+	cmd.Long = `A commit and a flatten are jobs of an image; a restore, a first sync, a resync
+and a verification are jobs of a directory. A job outlives the command that
+started it, and a restart. One that has ended stays listed for 7 days.
+A name stands for the newest job of that image or directory.`
+	return cmd
+}
+
+func newJobList(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "list [POOL[/DIR[/IMAGE]]]", Short: "List jobs, oldest first", Args: takes(0, 1),
+		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
+			var jobs []api.Job
+			var err error
+			if len(args) > 0 && strings.Contains(args[0], "/") {
+				jobs, err = jobsByName(ctx, s, args[0])
+			} else {
+				jobs, err = jobsOfAll(ctx, c, s, args)
+			}
+			if err != nil {
+				return err
+			}
+			return c.show(list(jobs), func(t *table) { jobRows(t, jobs...) })
+		}),
+	}
+}
+
+// jobsByName lists the jobs of an image, or all that are in a directory.
+func jobsByName(ctx context.Context, s *client, name string) ([]api.Job, error) {
+	t, err := findJobs(ctx, s, name)
+	if err != nil {
+		return nil, err
+	}
+	return askSettled[[]api.Job](ctx, s, t.directory, settleTime, api.JobList, api.ImageRequest{Image: t.image})
+}
+
+// jobsOfAll lists the jobs of a pool or of the site. A directory that does not answer is named, and left out.
+func jobsOfAll(ctx context.Context, c *cli, s *client, pool []string) ([]api.Job, error) {
+	dirs, err := s.directories(ctx, pool)
+	var jobs []api.Job
+	for _, a := range askHolders[[]api.Job](ctx, s, dirs, api.JobList) {
+		if jobs = append(jobs, a.reply...); a.err != nil {
+			c.say("%s is left out: %s", a.directory.Name, a.err)
+		}
+	}
+	slices.SortStableFunc(jobs, func(a, b api.Job) int { return cmp.Compare(a.Created, b.Created) })
+	return jobs, err
+}
+
+// findJobs is [client.find] that also knows an image by a name that only its jobs still have, as a clone's after
+// the pivot.
+func findJobs(ctx context.Context, s *client, text string) (target, error) {
+	if strings.Contains(text, "@") {
+		return target{}, fault.New(fault.Usage, "%q names a snapshot, and jobs belong to images and directories", text)
+	}
+	t, missing := s.find(ctx, text)
+	name, err := parseImage(text)
+	if fault.CodeOf(missing) != fault.NotFound || err != nil {
+		return t, missing
+	}
+	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name.DirectoryName)
+	if err != nil {
+		return t, missing
+	}
+	jobs, err := askSettled[[]api.Job](ctx, s, d, settleTime, api.JobList, api.ImageRequest{Image: name.Image})
+	if len(jobs) == 0 && (err == nil || fault.CodeOf(err) == fault.NotFound) {
+		return t, missing
+	}
+	return target{directory: d, image: name.Image}, err
+}
+
+// jobAction makes a command's code out of a function that is given the job which the first argument names, and
+// returns the job to print. Its context has no deadline.
+func jobAction(c *cli, f func(context.Context, *client, api.Directory, api.Job) (api.Job, error)) func(*cobra.Command, []string) error {
+	return c.action(func(ctx context.Context, args []string) error {
+		s := c.client()
+		defer s.close()
+		asking, cancel := context.WithTimeout(ctx, c.timeout)
+		defer cancel()
+		t, err := findJobs(asking, s, args[0])
+		if err != nil {
+			return err
+		}
+		job, err := askSettled[api.Job](asking, s, t.directory, settleTime, api.JobInfo, api.JobRequest{Image: t.image})
+		if err != nil {
+			return err
+		}
+		if job, err = f(ctx, s, t.directory, job); err != nil {
+			return err
+		}
+		return showJob(c, job)
+	})
+}
+
+func newJobInfo(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "info POOL/DIR[/IMAGE]", Short: "Show a job", Args: takes(1, 1),
+		RunE: jobAction(c, func(_ context.Context, _ *client, _ api.Directory, job api.Job) (api.Job, error) { return job, nil }),
+	}
+}
+
+func newJobWait(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "wait POOL/DIR[/IMAGE]", Short: "Wait until a job is ready or has ended", Args: takes(1, 1),
+		Long: `Waits until a job is ready or has ended. It fails if the job fails, is paused by
+an error, or is given up. An interrupt leaves the job running.
+--timeout limits the time without a progress report, not the total time.`,
+		RunE: jobAction(c, func(ctx context.Context, s *client, d api.Directory, job api.Job) (api.Job, error) {
+			return awaitSuccess(ctx, c, s, d, job)
+		}),
+	}
+}
+
+func newJobPivot(c *cli) *cobra.Command {
+	return endingCommand(c, &api.JobVerbRequest{Verb: events.JobPivot}, &cobra.Command{
+		Use: "pivot POOL/DIR/IMAGE", Short: "End a ready commit: the clone takes its parent's place",
+		Long: `Ends an active commit that is ready. The clone takes the names and snapshots of
+its parent and loses its own names. Whoever has it open notices nothing.`,
+	})
+}
+
+func newJobCancel(c *cli) *cobra.Command {
+	request := &api.JobVerbRequest{Verb: events.JobCancel}
+	cmd := endingCommand(c, request, &cobra.Command{
+		Use: "cancel POOL/DIR[/IMAGE]", Short: "End a job without a pivot",
+		Long: `Ends a job. Before it is ready, everything stays as it was: it is cancelled.
+After that, the parent is an exact copy of the clone as of now, and the clone
+goes on: it is stopped. With --force the parent is the clone as of ready: it is
+abandoned.`,
+	})
+	cmd.Flags().BoolVar(&request.Force, "force", false, "leave out of the parent what was written since the job became ready")
+	return cmd
+}
+
+// endingCommand completes a command that ends a job.
+func endingCommand(c *cli, request *api.JobVerbRequest, cmd *cobra.Command) *cobra.Command {
+	async := cmd.Flags().Bool("async", false, "do not wait until the job has ended")
+	cmd.Args = takes(1, 1)
+	cmd.RunE = jobAction(c, func(ctx context.Context, s *client, d api.Directory, job api.Job) (api.Job, error) {
+		if *async {
+			return sayToJob(ctx, c, s, d, job, *request)
+		}
+		return endJob(ctx, c, s, d, job, *request)
+	})
+	return cmd
+}
+
+func newJobVerb(c *cli, verb events.JobVerb, short string) *cobra.Command {
+	return &cobra.Command{
+		Use: string(verb) + " POOL/DIR[/IMAGE]", Short: short, Args: takes(1, 1),
+		RunE: jobAction(c, func(ctx context.Context, s *client, d api.Directory, job api.Job) (api.Job, error) {
+			return sayToJob(ctx, c, s, d, job, api.JobVerbRequest{Verb: verb})
+		}),
+	}
+}
+
+func newJobLimit(c *cli) *cobra.Command {
+	var limit rate
+	return &cobra.Command{
+		Use: "limit POOL/DIR[/IMAGE] RATE", Short: "Change how fast a job may copy",
+		Long: "Changes how many bytes a job may copy per second, like 10MiB; 0 or unlimited: no bound.",
+		Args: cobra.MatchAll(takes(2, 2), func(_ *cobra.Command, args []string) error { return limit.Set(args[1]) }),
+		RunE: jobAction(c, func(ctx context.Context, s *client, d api.Directory, job api.Job) (api.Job, error) {
+			return sayToJob(ctx, c, s, d, job, api.JobVerbRequest{Verb: events.JobLimit, Bandwidth: uint64(limit)})
+		}),
+	}
+}
+
+// sayToJob says a verb to a job, and returns the job as it is when that is recorded.
+func sayToJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job, request api.JobVerbRequest) (api.Job, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	request.JobRequest = api.JobRequest{Image: job.Image, ID: job.ID}
+	return askSettled[api.Job](ctx, s, d, settleTime, api.JobSay, request)
+}
+
+// endJob says pivot or cancel to a job, and waits until it is concluded.
+func endJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job, request api.JobVerbRequest) (api.Job, error) {
+	job, err := sayToJob(ctx, c, s, d, job, request)
+	if err != nil {
+		return job, err
+	}
+	return followJob(ctx, c, s, d, job, events.JobIsConcluded)
+}
+
+// jobRows writes one line for each job.
+func jobRows(t *table, jobs ...api.Job) {
+	t.row("JOB OF", "TYPE", "STATE", "ENDING", "PROGRESS", "BANDWIDTH", "ID", "ERROR")
+	for _, j := range jobs {
+		t.row(j.Name, j.Type, j.State, j.Ending, jobProgress(j), jobBandwidth(j), j.ID, j.Error)
+	}
+}
+
+// showJob prints all that is known of a job.
+func showJob(c *cli, job api.Job) error {
+	return c.show(job, func(t *table) {
+		var ready, moment, ended string
+		if job.ReadyAt != nil {
+			ready = job.ReadyAt.String()
+		}
+		if job.Moment != 0 {
+			moment = job.Moment.String()
+		}
+		if job.Ended != 0 {
+			ended = job.Ended.Time().Format(time.RFC3339)
+		}
+		for _, row := range [][2]string{
+			{"job of", job.Name}, {"id", job.ID}, {"type", string(job.Type)}, {"state", string(job.State)}, {"ending", string(job.Ending)},
+			{"progress", jobProgress(job)}, {"ready at", ready}, {"bandwidth", jobBandwidth(job)}, {"on error", string(job.OnError)},
+			{"error", job.Error}, {"base", job.Base}, {"top", job.Top}, {"parent kept as", job.Kept}, {"back to", moment},
+			{"created", job.Created.Time().Format(time.RFC3339)}, {"ended", ended},
+		} {
+			if row[1] != "" {
+				t.row(row[0]+":", row[1])
+			}
+		}
+	})
+}
+
+func jobProgress(job api.Job) string {
+	if job.End == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d%% of %s", min(job.Cur, job.End)*100/job.End, formatSize(job.End))
+}
+
+func jobBandwidth(job api.Job) string {
+	if job.Bandwidth == 0 {
+		return unlimited
+	}
+	return formatSize(job.Bandwidth) + "/s"
+}

@@ -1,0 +1,103 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/advice"
+	"tidemark/internal/api"
+	"tidemark/internal/beat"
+	"tidemark/internal/fault"
+)
+
+const (
+	// jobSilence is how long the holder of a job, which speaks every second, may say nothing before it is asked
+	// again: another may have taken its place.
+	jobSilence = 3 * time.Second
+	// jobRest is the time between two questions about a job that stands still.
+	jobRest = 250 * time.Millisecond
+)
+
+// awaitJob waits until a job is ready or concluded, and shows its progress. That it has failed, or that an error
+// has paused it, is an error. The command's time-out is for how long no holder may speak of it, so ctx should
+// have no deadline.
+func (c *cli) awaitJob(ctx context.Context, s *client, d api.Directory, job api.Job) (api.Job, error) {
+	return followJob(ctx, c, s, d, job, events.JobIsReady, events.JobIsStandby, events.JobIsConcluded)
+}
+
+// followJob is awaitJob until the job is in one of some states.
+func followJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job, until ...events.JobState) (api.Job, error) {
+	bar := c.progress()
+	defer bar.end()
+	heard := time.Now()
+	tell := func(p api.Progress) {
+		if heard = time.Now(); p.BytesTotal > 0 {
+			bar.at(p.Bytes, p.BytesTotal)
+		}
+	}
+	for jobError(job) == nil && !slices.Contains(until, job.State) {
+		stage := jobTitle(job)
+		if job.State == events.JobIsPaused || job.State == events.JobIsStandby {
+			stage += " is paused"
+		}
+		if stage != bar.stage {
+			bar.begin(stage)
+		} else {
+			beat.Sleep(ctx, jobRest)
+		}
+		now, err := askLongOnce[api.Job](ctx, s, d, min(c.timeout, jobSilence), api.JobWait, api.JobRequest{Image: job.Image, ID: job.ID}, tell)
+		switch {
+		case err == nil:
+			job, heard = now, time.Now()
+		case ctx.Err() != nil:
+			return job, goesOn(job, errors.New("interrupted"))
+		case !holderAway(err):
+			return job, err
+		case time.Since(heard) >= c.timeout:
+			return job, goesOn(job, err)
+		}
+	}
+	if bar.stage != "" && job.End > 0 {
+		bar.at(job.Cur, job.End)
+	}
+	return job, jobError(job)
+}
+
+// holderAway reports whether an error may pass when the directory is opened again, here or at another node.
+func holderAway(err error) bool {
+	return slices.Contains([]fault.Code{fault.Timeout, fault.NotReady, fault.Fenced}, fault.CodeOf(err))
+}
+
+// goesOn adds to the reason why a job is no longer waited for that this does not end it.
+func goesOn(job api.Job, why error) error {
+	return fmt.Errorf("%w; %s goes on: see `%s`", why, jobTitle(job), advice.Command("job", "info", job.Name))
+}
+
+// jobError returns what has made a job fail or pause; nil if nothing has.
+func jobError(job api.Job) error {
+	code := cmp.Or(job.Code, fault.Internal)
+	switch {
+	case job.Ending == events.JobFailed:
+		return fault.New(code, "%s has failed: %s", jobTitle(job), job.Error)
+	case job.Troubled():
+		return fault.New(code, "%s is paused by an error: %s; go on with `%s`, or end it with `%s`", jobTitle(job), job.Error,
+			advice.Command("job", "resume", job.Name), advice.Command("job", "cancel", job.Name))
+	}
+	return nil
+}
+
+// awaitSuccess is awaitJob for which it is an error, too, that somebody gives the job up.
+func awaitSuccess(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job) (api.Job, error) {
+	job, err := c.awaitJob(ctx, s, d, job)
+	if err == nil && (job.Ending == events.JobCancelled || job.Ending == events.JobAbandoned) {
+		err = fmt.Errorf("%s was %s", jobTitle(job), job.Ending)
+	}
+	return job, err
+}
+
+func jobTitle(job api.Job) string { return fmt.Sprintf("job %s of %s", job.Type, job.Name) }
