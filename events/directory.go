@@ -19,6 +19,20 @@ type DirectoryCreated struct {
 	Pool      string      `json:"pool"`
 	Path      string      `json:"path"`
 	At        Instant     `json:"at"`
+	// ClonedFrom is what it holds at first; nil: nothing.
+	ClonedFrom *Source `json:"cloned_from,omitempty"`
+}
+
+// Source is the moment of another directory of the site that a clone begins with.
+type Source struct {
+	Directory DirectoryID `json:"directory"`
+	Name      string      `json:"name"` // POOL/DIR
+	Position  Position    `json:"position"`
+	Time      Instant     `json:"time"` // of the position
+	// Node held that directory then. The clone shares its files, so it is built there.
+	Node string `json:"node"`
+	// Drill is set when that directory was a replica: the clone rehearses a fail-over.
+	Drill bool `json:"drill,omitempty"`
 }
 
 // DirectoryTracked says that this site follows the directory of that name at a peer.

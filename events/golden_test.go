@@ -270,7 +270,10 @@ func fixtures() []fixture {
 	ofCopy := sampleAssignment()
 	ofCopy.Copy = true
 	turn := sampleTurn()
+	source := &Source{Directory: "fedcba9876543210", Name: "vms/prod", Position: At(0x2007, 41), Time: sampleTime - 1000, Node: "n1", Drill: true}
 	return append(all,
+		factFixture("directory_created_clone", &DirectoryCreated{Directory: sampleID, Pool: "vms", Path: "/drill", At: sampleTime, ClonedFrom: source}),
+		factFixture("acquire_clone", &AcquireRequested{Assignment: sampleAssignment(), Pool: "vms", Path: "/drill", At: sampleTime, ClonedFrom: source}),
 		factFixture("acquire_copy", &AcquireRequested{Assignment: ofCopy, Pool: "vms", Path: "/prod/db", At: sampleTime}),
 		factFixture("positions_fenced_copy", &PositionsFenced{Directory: sampleID, Node: "n2", Epoch: 301, At: sampleTime}),
 		factFixture("lifecycle_derived", &turn),
@@ -426,6 +429,8 @@ func TestGoldenIsComplete(t *testing.T) {
 		"part":                        true,
 		"peer_added_key":              true,
 		"acquire_copy":                true,
+		"acquire_clone":               true,
+		"directory_created_clone":     true,
 		"positions_fenced_copy":       true,
 		"position_held":               true,
 		"position_idle":               true,

@@ -36,6 +36,8 @@ type AcquireRequested struct {
 	// Above, with a promotion, is a tag that this site may have given out in a copy which it has removed since. The
 	// next one lies above it, though the copy that is promoted may never have seen it.
 	Above Tag `json:"above,omitempty"`
+	// ClonedFrom is that of [DirectoryCreated], whether or not the clone has been built.
+	ClonedFrom *Source `json:"cloned_from,omitempty"`
 }
 
 // ReleaseRequested says that policy wants a node to let go of a directory.
