@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/access"
+	"tidemark/internal/api"
 	"tidemark/internal/keys"
 	"tidemark/internal/natsd"
 	"tidemark/internal/sitetest"
@@ -24,6 +25,14 @@ const (
 
 func directory(id events.DirectoryID, path string) access.Directory {
 	return access.Directory{ID: id, Name: events.DirectoryName{Pool: "vms", Path: path}}
+}
+
+// ofHolder returns the subjects of requests about a directory.
+func ofHolder(requests ...string) []string {
+	for i, request := range requests {
+		requests[i] = api.HolderSubject(mine, request)
+	}
+	return requests
 }
 
 // attempts are subjects that a grant lets its user publish to, and that it does not.
@@ -102,6 +111,15 @@ var attempts = []struct {
 			"tidemark.head." + mine, "$JS.API.STREAM.PURGE.JOURNAL_vms_prod_" + mine, "_INBOX.x.y",
 		},
 	},
+	{
+		access.Monitor("east"),
+		ofHolder(api.JobList, api.JobInfo, api.JobWait, api.PastInfo, api.PastFind, api.PastAround),
+		append(ofHolder(api.JobSay, api.ImageCommit, api.ImagePull, api.PastSet, api.PastClone, api.PastRestore, api.MarkSet, api.MarkRemove),
+			api.DirectoryClone, api.DirectoryRemove),
+	},
+	{access.Service("east", access.Journal), ofHolder(api.PastClone), ofHolder(api.PastRestore, api.PastSet)},
+	{access.Service("east", access.Policy), ofHolder(api.SessionList), ofHolder(api.PastClone)},
+	{access.Peer("east", "vms", directory(mine, "/prod")), nil, ofHolder(api.PastClone, api.PastRestore, api.PastAround, api.JobSay)},
 	{
 		access.Joining("east", "vms"),
 		[]string{"tidemark.api.peer.join"},

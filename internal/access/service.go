@@ -24,7 +24,7 @@ func Services() []string { return []string{Journal, Replayer, Policy, Notifier} 
 func Service(site, service string) Grant {
 	switch service {
 	case Journal:
-		return Join(service, process(), holder(site, service))
+		return Join(service, process(), holder(site, service), cloning())
 	case Replayer:
 		return Join(service, process(), holder(site, service), copying())
 	case Policy:
@@ -92,6 +92,9 @@ func holder(site, service string) Grant {
 	}
 }
 
+// cloning is what the journal service asks that opens the clone of a directory for the first time.
+func cloning() Grant { return Grant{Publish: []string{api.HolderSubject("*", api.PastClone)}} }
+
 // copying is what a replayer asks that follows a pool of its own site.
 func copying() Grant {
 	g := Grant{Publish: []string{api.SharedResolves}}
@@ -115,7 +118,7 @@ func policy() Grant {
 			[]string{
 				events.PoolsSubject, events.DirectoriesSubject, events.NotifySubject, events.LifecyclesSubject,
 				api.HolderSubject("*", api.DirectoryStatus),
-				api.HolderSubject("*", api.ImageList),
+				api.HolderSubject("*", api.ImageList), api.HolderSubject("*", api.SessionList),
 				// A pool that follows another of the site asks here what it would ask a peer.
 				api.SharedResolves, api.SharedLists, api.HolderSubject("*", api.HistoryRead), api.PaceSubjects,
 				events.FenceSubject("*"),
@@ -150,6 +153,7 @@ func reports() []string {
 	for _, request := range []string{
 		api.DirectoryStatus, api.ImageList, api.ImageInfo, api.MetadataList, api.SnapList, api.TrashList,
 		api.JournalInfo, api.JournalStatus, api.JournalTags,
+		api.JobList, api.JobInfo, api.JobWait, api.PastInfo, api.PastFind, api.PastAround,
 	} {
 		all = append(all, api.HolderSubject("*", request))
 	}

@@ -18,9 +18,10 @@ const (
 	PoolList         = "tidemark.api.pool.list"         // Nothing -> []Pool
 	PoolRemove       = "tidemark.api.pool.remove"       // Pool -> Nothing
 	DirectoryCreate  = "tidemark.api.directory.create"  // DirectoryName -> Directory
+	DirectoryClone   = "tidemark.api.directory.clone"   // Clone -> Directory
 	DirectoryResolve = "tidemark.api.directory.resolve" // DirectoryName -> Directory
 	DirectoryList    = "tidemark.api.directory.list"    // PoolFilter -> []Directory
-	DirectoryRemove  = "tidemark.api.directory.remove"  // DirectoryName -> Nothing
+	DirectoryRemove  = "tidemark.api.directory.remove"  // Removal -> Nothing
 	MirrorEnable     = "tidemark.api.mirror.enable"     // Pool -> Pool
 	MirrorDisable    = "tidemark.api.mirror.disable"    // Pool -> Pool
 	MirrorAdd        = "tidemark.api.mirror.add"        // Track -> Directory
@@ -151,6 +152,24 @@ type Directory struct {
 	Following
 	// OldCopies are those that nodes kept when the directory left them.
 	OldCopies []OldCopy `json:"old_copies,omitempty"`
+	// ClonedFrom is the moment that a clone began with, and DrillSince when it was made, if that was of a replica.
+	ClonedFrom *events.Source `json:"cloned_from,omitempty"`
+	DrillSince events.Instant `json:"drill_since,omitzero"`
+}
+
+// Clone asks for a new directory that begins as a moment of another one. The reply does not wait until it is
+// built: then it is mapped, or has an error.
+type Clone struct {
+	events.DirectoryName
+	Source events.DirectoryID `json:"source"`
+	At     Reached            `json:"at"` // see [PastFind]
+}
+
+// Removal asks for a directory to be removed. It must hold no images, unless it is a drill.
+type Removal struct {
+	events.DirectoryName
+	// Force removes any clone with all that it holds.
+	Force bool `json:"force,omitempty"`
 }
 
 // OldCopy is a copy of a directory at a node that does not hold it any more.

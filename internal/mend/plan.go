@@ -274,7 +274,7 @@ func (s *survey) directoryFacts(p *Plan, site string, now events.Instant) []even
 			p.lose("directory %s (%s): nothing but its name is left, or another one has that", w.name, id)
 			continue
 		case d == nil && role == events.Master:
-			facts = append(facts, &events.DirectoryCreated{Directory: id, Pool: pool, Path: path, At: now})
+			facts = append(facts, &events.DirectoryCreated{Directory: id, Pool: pool, Path: path, At: now, ClonedFrom: w.clonedFrom})
 		case d == nil:
 			facts = append(facts, &events.DirectoryTracked{Directory: id, Pool: pool, Path: path, History: w.history, At: now})
 		case d.role != role && w.tag != nil:

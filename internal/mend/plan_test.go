@@ -70,6 +70,22 @@ func TestDirectoriesFromWhatIsLeft(t *testing.T) {
 	}
 }
 
+func TestADrillStaysOne(t *testing.T) {
+	t.Parallel()
+	source := events.Source{Directory: "replica", Name: "vms/db", Position: events.At(1, 1), Node: "n1", Drill: true}
+	s := &survey{witnesses: map[events.DirectoryID]*witness{}, streams: map[string]left{
+		events.StreamNotifications: leftWith(t, events.StreamNotifications, 1, nil, &events.AcquireRequested{
+			Assignment: events.Assignment{Directory: "drill"}, Pool: "vms", Path: "/drill", ClonedFrom: &source,
+		}),
+	}}
+	s.hearStreams()
+	s.witness("drill").owned = true
+	f, ok := s.directoryFacts(&Plan{}, "us", 1)[0].(*events.DirectoryCreated)
+	if !ok || f.ClonedFrom == nil || *f.ClonedFrom != source {
+		t.Errorf("%+v", f)
+	}
+}
+
 // Without a word of who the site was nothing is made up.
 func TestNobodyKnowsTheSite(t *testing.T) {
 	t.Parallel()

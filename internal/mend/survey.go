@@ -26,6 +26,8 @@ type witness struct {
 	history          string // as its copy here says
 	// second: the tags of this site in it may be those of a directory in another pool.
 	second bool
+	// clonedFrom is what acquires said: a drill stays one.
+	clonedFrom *events.Source
 }
 
 // survey is everything that is left of a site.
@@ -132,6 +134,7 @@ func (s *survey) hearStreams() {
 			case *events.AcquireRequested:
 				held(f.Assignment)
 				named(f.Directory, f.Pool, f.Path)
+				s.witness(f.Directory).clonedFrom = cmp.Or(f.ClonedFrom, s.witness(f.Directory).clonedFrom)
 			case *events.AcquireAcknowledged:
 				if held(f.Assignment); f.Code == "" && !f.Copy {
 					s.witness(f.Directory).node = f.Node

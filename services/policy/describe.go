@@ -101,6 +101,9 @@ func (s *State) describe(id events.DirectoryID, now events.Instant) api.Director
 			Paused: v.d.Settings.Paused, AutoResync: v.d.Settings.AutoResync, KeepRemoved: v.d.Settings.KeepRemoved.Seconds(),
 		},
 	}
+	if out.ClonedFrom = v.d.ClonedFrom; v.d.isDrill() {
+		out.DrillSince = v.d.Created
+	}
 	if v.d.Mapping.Owner.Epoch > 0 {
 		out.Role, out.OldCopies = v.d.Mapping.Owner.Role, v.oldCopies()
 	}
@@ -184,6 +187,9 @@ func (v *seatView) instance() string {
 
 // whyStalled says what a directory waits for that no live node can hold.
 func (v *view) whyStalled() string {
+	if v.s.unbuilt(v.d) {
+		return noBuilder(v.d.ClonedFrom)
+	}
 	if v.awaitedUntil() > 0 {
 		return "its primary is not heard, and its copy is at node " + v.owner.Node + ", which is gone: start it"
 	}

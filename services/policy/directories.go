@@ -30,6 +30,7 @@ type directoryCommands struct {
 func (c *directoryCommands) handlers() []api.Handler {
 	return []api.Handler{
 		api.On(api.DirectoryCreate, c.directoryCreate),
+		api.On(api.DirectoryClone, c.directoryClone),
 		api.On(api.DirectoryRemove, c.directoryRemove),
 		api.On(api.JournalSet, c.journalSet),
 		api.On(api.MirrorAdd, c.mirrorAdd),
@@ -42,6 +43,11 @@ func (c *directoryCommands) handlers() []api.Handler {
 }
 
 func (c *directoryCommands) directoryCreate(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
+	return c.create(ctx, r, func(*State) (none *events.Source, _ error) { return none, nil })
+}
+
+// create adds a directory that is primary here, and waits a while until it is held.
+func (c *directoryCommands) create(ctx context.Context, r events.DirectoryName, from func(*State) (*events.Source, error)) (api.Directory, error) {
 	d, err := c.add(ctx, r, func(state *State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
 		if of := state.Pools[n.Pool].CopyOf; of != "" {
 			return nil, fault.New(fault.Busy, "the pool %q holds only copies of the pool %q: create the directory there", n.Pool, of)
@@ -49,7 +55,11 @@ func (c *directoryCommands) directoryCreate(ctx context.Context, r events.Direct
 		if err := lookalike.CheckPath(n.Path, state.pathsIn(n.Pool)); err != nil {
 			return nil, err
 		}
-		return &events.DirectoryCreated{Directory: id, Pool: n.Pool, Path: n.Path, At: now()}, nil
+		source, err := from(state)
+		if err != nil {
+			return nil, err
+		}
+		return &events.DirectoryCreated{Directory: id, Pool: n.Pool, Path: n.Path, At: now(), ClonedFrom: source}, nil
 	})
 	if err != nil {
 		return api.Directory{}, err
@@ -145,31 +155,38 @@ func (c *directoryCommands) nameOwner(ctx context.Context, name events.Directory
 	return err
 }
 
-// directoryRemove gives up a directory that is primary here and holds no images.
-func (c *directoryCommands) directoryRemove(ctx context.Context, r events.DirectoryName) (api.Nothing, error) {
-	name, err := checkName(r)
+// directoryRemove gives up a directory that is primary here and holds no images, or a clone that is disposable.
+func (c *directoryCommands) directoryRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
+	name, err := checkName(r.DirectoryName)
 	if err != nil {
 		return api.Nothing{}, err
 	}
-	var id events.DirectoryID
+	var found Directory
 	held, err := query(ctx, c.ledger, func(state *State) (bool, error) {
 		d, err := findPrimary(state, name)
 		if err != nil {
 			return false, err
 		}
-		id = d.ID
-		a := state.Assignments[id]
+		found = *d
+		a := state.Assignments[d.ID]
 		return a != nil && a.Held, nil
 	})
 	if err != nil {
 		return api.Nothing{}, err
 	}
-	if held {
-		if err := c.checkEmpty(ctx, id, name); err != nil {
-			return api.Nothing{}, err
-		}
+	whole, err := c.disposable(ctx, found, held, r.Force)
+	if err == nil && held && !whole {
+		err = c.checkEmpty(ctx, found)
 	}
-	return api.Nothing{}, c.remove(ctx, name, findPrimary, true)
+	if err != nil {
+		return api.Nothing{}, err
+	}
+	return api.Nothing{}, c.remove(ctx, name, func(state *State, name events.DirectoryName) (*Directory, error) {
+		if id := state.Names[name]; whole && id != found.ID { // another one may have its name by now
+			return nil, fault.New(fault.NotFound, "the directory %s was removed meanwhile", name)
+		}
+		return findPrimary(state, name)
+	}, !whole)
 }
 
 // findPrimary finds a directory that is primary here.
@@ -191,7 +208,8 @@ func findReplica(state *State, name events.DirectoryName) (*Directory, error) {
 }
 
 // checkEmpty asks the holder of a directory whether it holds images.
-func (c *directoryCommands) checkEmpty(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
+func (c *directoryCommands) checkEmpty(ctx context.Context, d Directory) error {
+	id, name := d.ID, d.Name
 	ctx, cancel := context.WithTimeout(ctx, holderTime)
 	defer cancel()
 	images, err := api.Call[[]api.Image](ctx, c.bus.Conn(), api.HolderSubject(id, api.ImageList), api.Nothing{})
@@ -200,6 +218,9 @@ func (c *directoryCommands) checkEmpty(ctx context.Context, id events.DirectoryI
 		return fault.New(fault.NotReady, "whether the directory %s holds images is unknown: nobody who holds it answers", name)
 	case err != nil:
 		return fault.New(fault.CodeOf(err), "list the images of %s: %w", name, err)
+	case len(images) > 0 && d.ClonedFrom != nil:
+		return fault.New(fault.Busy, "the directory %s holds %s: `%s` throws the clone away with all that it holds",
+			name, plural(len(images), "image", "images"), advice.Command("dir", "remove", name.String(), "--force"))
 	case len(images) > 0:
 		return fault.New(fault.Busy, "the directory %s holds %s: remove them first", name, plural(len(images), "image", "images"))
 	}
@@ -219,6 +240,9 @@ func (c *directoryCommands) remove(ctx context.Context, name events.DirectoryNam
 	var id events.DirectoryID
 	seq, err := c.ledger.change(ctx, "remove directory "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
 		d, err := find(state, name)
+		if err == nil {
+			err = state.dispensable(d)
+		}
 		if err != nil {
 			return nil, err
 		}

@@ -218,6 +218,15 @@
 // history (namesake.go): an operator says which where that is not clear, every acquire carries it, and only a
 // resync that names a site changes it. The others have no say in its promotion.
 //
+// # Clones
+//
+// A directory can begin as a moment of another one (clone.go). It shares that one's files, so until it has been
+// opened it is mapped to the node that held its source and to no other, it is not demoted, and its source is not
+// removed. Every acquire names the source; the journal service builds the copy, and may take as long as it needs.
+//
+// The clone of a replica is a drill. Peers are not told of it when they list a pool. A drill, a clone that was never
+// opened, and with force any clone, is removed with all that it holds, unless an NBD client has it open.
+//
 // # Whole trees
 //
 // A site can follow everything that its peers have at a path and below (tree.go). What was said last of the nearest
@@ -301,7 +310,7 @@
 //	greeting peers       peertend.go peergreet.go peerleave.go peermove.go peercontact.go
 //	peer commands        peers.go join.go token.go
 //	role commands        promote.go consent.go
-//	directory commands   directories.go following.go journalsettings.go placing.go
+//	directory commands   directories.go following.go journalsettings.go placing.go cloning.go
 //	pool commands        pools.go
 //	queries              queries.go
 //	asking peers         ask.go treeask.go
@@ -310,5 +319,5 @@
 //	state and decisions  state.go mapping.go assignments.go names.go settings.go decide.go view.go
 //	                     seat.go facts.go fencing.go roles.go copies.go discard.go placement.go
 //	                     spread.go unheard.go peerstate.go poolname.go samesite.go namesake.go
-//	                     tree.go treeoffer.go
+//	                     tree.go treeoffer.go clone.go
 package policy

@@ -26,7 +26,7 @@ func (q *queries) handlers() []api.Handler {
 		api.On(api.DirectoryList, q.directoryList),
 		api.On(api.DirectoryResolve, q.directoryResolve),
 		api.On(api.DirectorySummary, q.directorySummary),
-		api.OnShared(api.SharedResolves, func(r events.DirectoryName) string { return r.Pool }, q.directoryResolve),
+		api.OnShared(api.SharedResolves, func(r events.DirectoryName) string { return r.Pool }, q.sharedResolve),
 		api.OnShared(api.SharedLists, func(r api.SharedFilter) string { return r.Pool }, q.sharedList),
 	}
 }
@@ -79,13 +79,21 @@ func (q *queries) directorySummary(ctx context.Context, _ api.Nothing) (api.Summ
 	})
 }
 
+// sharedResolve tells a peer of a directory, but not what it was cloned from: that may lie in another pool.
+func (q *queries) sharedResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
+	d, err := q.directoryResolve(ctx, r)
+	d.ClonedFrom = nil
+	return d, err
+}
+
 // sharedList tells a peer which directories of a pool there are: more than [queries.directoryList] does, so that it
-// need not ask for each.
+// need not ask for each. Drills are left out, or a peer of any version that follows a whole tree would copy them.
 func (q *queries) sharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
 	all, err := q.directoryList(ctx, api.PoolFilter{Pool: r.Pool})
 	if err != nil {
 		return nil, err
 	}
+	all = slices.DeleteFunc(all, func(d api.Directory) bool { return d.ClonedFrom != nil && d.ClonedFrom.Drill })
 	var followers map[events.DirectoryID][]string
 	if r.Followers {
 		if followers, err = q.followers(ctx, r.Pool); err != nil {
@@ -95,6 +103,7 @@ func (q *queries) sharedList(ctx context.Context, r api.SharedFilter) ([]api.Sha
 	out := make([]api.SharedDirectory, len(all))
 	q.ledger.read(func(state *State) {
 		for i, d := range all {
+			d.ClonedFrom = nil // see sharedResolve
 			out[i] = api.SharedDirectory{Directory: d, History: state.historyOf(d.ID), Followers: followers[d.ID]}
 		}
 	})

@@ -9,6 +9,9 @@ import (
 
 // mayBecome returns an error if a directory cannot be given a role.
 func (v *view) mayBecome(role events.Role) error {
+	if role == events.Slave && v.s.unbuilt(v.d) {
+		return fault.New(fault.NotReady, "the clone %s is not built yet", v.d.Name)
+	}
 	if role == events.Master {
 		return cmp.Or(v.promotable(), v.placeable(role))
 	}

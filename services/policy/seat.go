@@ -153,7 +153,9 @@ func (v *seatView) assign(o Occupant, role events.Role) events.Assignment {
 
 func (v *seatView) acquire() *events.AcquireRequested {
 	target, _ := v.target()
-	return &events.AcquireRequested{Assignment: v.assign(target, v.Role), Pool: v.d.Name.Pool, Path: v.d.Name.Path, At: v.now}
+	return &events.AcquireRequested{
+		Assignment: v.assign(target, v.Role), Pool: v.d.Name.Pool, Path: v.d.Name.Path, At: v.now, ClonedFrom: v.d.ClonedFrom,
+	}
 }
 
 func (v *seatView) release(o Occupant, role events.Role) *events.ReleaseRequested {

@@ -106,6 +106,9 @@ type Directory struct {
 	History string
 	// Owned is set once it was mapped as a master: it may have given out tags.
 	Owned bool
+	// ClonedFrom is the moment that a clone began with, and Created when the directory was created here.
+	ClonedFrom *events.Source
+	Created    events.Instant
 }
 
 // Proposal is an orderly promotion that waits for the consent of the other sites.
@@ -264,9 +267,14 @@ func (s *State) changePool(name string, change func(*Pool)) {
 func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.DirectoryCreated:
-		s.addDirectory(f.Directory, events.DirectoryName{Pool: f.Pool, Path: f.Path}, Intent{Role: events.Master, Sequence: seq}, "")
+		s.addDirectory(&Directory{
+			ID: f.Directory, Name: events.DirectoryName{Pool: f.Pool, Path: f.Path}, Intent: Intent{Role: events.Master, Sequence: seq},
+			ClonedFrom: f.ClonedFrom, Created: f.At,
+		})
 	case *events.DirectoryTracked:
-		s.addDirectory(f.Directory, events.DirectoryName{Pool: f.Pool, Path: f.Path}, Intent{Role: events.Slave, Sequence: seq}, f.History)
+		s.addDirectory(&Directory{
+			ID: f.Directory, Name: events.DirectoryName{Pool: f.Pool, Path: f.Path}, Intent: Intent{Role: events.Slave, Sequence: seq}, History: f.History,
+		})
 	case *events.DirectoryRemoved:
 		s.changeDirectory(f.Directory, func(d *Directory) { d.Removing, d.IfEmpty = true, f.IfEmpty })
 	case *events.RemovalRefused:
@@ -313,14 +321,14 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 	}
 }
 
-func (s *State) addDirectory(id events.DirectoryID, name events.DirectoryName, intent Intent, history string) {
+func (s *State) addDirectory(d *Directory) {
+	id, name := d.ID, d.Name
 	clean, err := events.CleanPath(name.Path)
 	_, taken := s.Names[name]
 	if err != nil || clean != name.Path || events.CheckName(name.Pool) != nil || taken ||
 		id == "" || events.Token(string(id)) != string(id) || s.Directories[id] != nil {
 		return
 	}
-	d := &Directory{ID: id, Name: name, Intent: intent, History: history}
 	if former := s.Forgotten[id]; former != nil {
 		d.Mapping = former.Mapping.fences()
 	}

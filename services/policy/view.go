@@ -135,6 +135,9 @@ func (v *view) failsHere() bool {
 
 // choose keeps the present node if it lives: it has the copy, unless that is not complete.
 func (v *view) choose(role events.Role) string {
+	if role == events.Master && v.s.unbuilt(v.d) {
+		return v.s.builder(v.d.ClonedFrom)
+	}
 	if twin := v.wholeTwin(); role == events.Master && twin != "" {
 		return twin
 	}

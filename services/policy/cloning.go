@@ -1,0 +1,41 @@
+package policy
+
+import (
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+)
+
+// directoryClone creates a directory that begins as a moment of another one. It does not wait long: the
+// journal service builds it when it is asked to acquire it.
+func (c *directoryCommands) directoryClone(ctx context.Context, r api.Clone) (api.Directory, error) {
+	if r.Source == "" || r.At.Position == 0 {
+		return api.Directory{}, fault.New(fault.Usage, "a clone needs a source and a position")
+	}
+	return c.create(ctx, r.DirectoryName, func(state *State) (*events.Source, error) { return state.sourceOf(r.Source, r.At) })
+}
+
+// disposable reports whether a clone goes with all that it holds. Its holder is asked even if it is not known to be
+// built: it takes writes before the log says so.
+func (c *directoryCommands) disposable(ctx context.Context, d Directory, held, force bool) (bool, error) {
+	agreed := force || d.isDrill()
+	switch {
+	case d.ClonedFrom == nil && force:
+		return false, fault.New(fault.Busy, "--force is for clones, and the directory %s is none: remove its images, and then it without --force", d.Name)
+	case d.ClonedFrom == nil, held && !agreed:
+		return false, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, holderTime)
+	defer cancel()
+	sessions, err := api.Call[[]api.Session](ctx, c.bus.Conn(), api.HolderSubject(d.ID, api.SessionList), api.Nothing{})
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return false, fault.New(fault.NotReady, "whether the directory %s is in use is unknown: its holder does not answer", d.Name)
+	case len(sessions) > 0:
+		return false, fault.New(fault.Busy, "the directory %s is open in %s, such as %s by %s: close them first",
+			d.Name, plural(len(sessions), "NBD session", "NBD sessions"), sessions[0].Image, sessions[0].Client)
+	}
+	return agreed || err != nil, nil
+}
