@@ -19,7 +19,7 @@ const completionTime = 2 * time.Second
 // from its placeholder in the help text.
 func (c *cli) addCompletion(root *cobra.Command) {
 	eachCommand(root, func(cmd *cobra.Command) {
-		if cmd.ValidArgsFunction == nil && !cmd.HasSubCommands() {
+		if cmd.ValidArgsFunction == nil && !isGroup(cmd) {
 			cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
 				return c.complete(cmd, placeholder(cmd.Use, len(args)), args, typed)
 			}

@@ -33,6 +33,8 @@ func (n nameSearch) names(ctx context.Context, kind string) []string {
 		return n.clients(ctx)
 	case kind == "layer" && len(n.args) > 0:
 		return n.layers(ctx)
+	case kind == "moment" && len(n.args) > 0:
+		return n.marks(ctx)
 	case !strings.Contains(kind, "POOL"), n.command == "pool create":
 		return nil
 	case kind == "POOL":
@@ -104,7 +106,7 @@ func (n nameSearch) paths(ctx context.Context, kind string) []string {
 	around := func(d api.Directory) bool { return strings.HasPrefix(path+"/", inside(d)) }
 	dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return !around(d) && !strings.HasPrefix(inside(d), n.typed) })
 	switch {
-	case n.command == "dir create", n.command == "image create":
+	case n.command == "dir create", n.command == "image create", kind == "POOL/NEWDIR":
 		return append(n.pools(ctx, "/"), namesOf(dirs, inside)...)
 	case strings.Contains(kind, "[/DIR]"):
 		return append(n.pools(ctx, ""), namesOf(dirs, name)...)

@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"slices"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -31,16 +33,26 @@ func newDir(c *cli) *cobra.Command {
 			Use: "info POOL/DIR", Short: "Show a directory's role, state and journal positions", Args: takes(1, 1),
 			RunE: c.requestDirectory(c.directoryInfo),
 		},
-		&cobra.Command{
-			Use: "remove POOL/DIR", Short: "Remove a directory that has no images", Args: takes(1, 1),
-			RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
-				if _, err := call[api.Nothing](ctx, s, api.DirectoryRemove, name); err != nil {
-					return err
-				}
-				return c.showRemoved(name.String())
-			}),
-		},
+		newDirRemove(c),
 	)
+}
+
+func newDirRemove(c *cli) *cobra.Command {
+	var force bool
+	cmd := &cobra.Command{
+		Use: "remove POOL/DIR", Short: "Remove a directory that has no images, or a drill", Args: takes(1, 1),
+		Long: `Removes a directory that has no images. A drill, which is the clone of a replica,
+is removed with all that it holds; with --force, so is any directory that
+'tidemark clone --at' has made. Neither is while an NBD client has it open.`,
+		RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
+			if _, err := call[api.Nothing](ctx, s, api.DirectoryRemove, api.Removal{DirectoryName: name, Force: force}); err != nil {
+				return err
+			}
+			return c.showRemoved(name.String())
+		}),
+	}
+	cmd.Flags().BoolVar(&force, "force", false, "remove a clone with all its images and snapshots")
+	return cmd
 }
 
 // requestDirectory makes a command's code out of a function that takes one directory.
@@ -63,11 +75,27 @@ func (c *cli) changeDirectory(ctx context.Context, s *client, subject string, na
 	return c.show(d, func(t *table) { directoryRows(t, d) })
 }
 
+// directoryRows has a column for drills only where there is one.
 func directoryRows(t *table, all ...api.Directory) {
-	t.row("DIRECTORY", "ROLE", "NODE", "STATE", "ERROR")
-	for _, d := range all {
-		t.row(d.Name, d.Role, d.Node, d.State, d.Error)
+	drills := slices.ContainsFunc(all, func(d api.Directory) bool { return d.DrillSince != 0 })
+	row := func(name, role, node, state, drill, err any) {
+		if drills {
+			t.row(name, role, node, state, drill, err)
+		} else {
+			t.row(name, role, node, state, err)
+		}
 	}
+	row("DIRECTORY", "ROLE", "NODE", "STATE", "DRILL SINCE", "ERROR")
+	for _, d := range all {
+		row(d.Name, d.Role, d.Node, d.State, drillSince(d), d.Error)
+	}
+}
+
+func drillSince(d api.Directory) string {
+	if d.DrillSince == 0 {
+		return ""
+	}
+	return d.DrillSince.Time().Format(time.RFC3339)
 }
 
 // directoryInfo is what `dir info` shows: the map's view and the holder's.
@@ -95,6 +123,12 @@ func (c *cli) directoryInfo(ctx context.Context, s *client, name events.Director
 		t.row("role:", d.Role)
 		t.row("node:", d.Node)
 		t.row("mapping:", d.State)
+		if from := d.ClonedFrom; from != nil {
+			t.row("cloned from:", from.Name+" at "+reachedText(api.Reached{Time: from.Time, Position: from.Position}))
+		}
+		if d.DrillSince != 0 {
+			t.row("drill since:", drillSince(d))
+		}
 		if d.Following != (api.Following{}) {
 			t.row("delay:", setting(d.Delay))
 			t.row("target rpo:", setting(d.TargetRPO))

@@ -35,7 +35,7 @@ func parseExample(t *testing.T, words []string) {
 	if err == nil {
 		err = cmd.ValidateArgs(cmd.Flags().Args())
 	}
-	if err != nil || words[0] != "tidemark" || cmd.HasSubCommands() {
+	if err != nil || words[0] != "tidemark" || isGroup(cmd) {
 		t.Errorf("%q is no complete command: %v", words, err)
 	}
 	for word := range strings.FieldsSeq(cmd.Use) {

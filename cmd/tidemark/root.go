@@ -68,7 +68,7 @@ Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not found, 4 already exists,
 	root.AddCommand(
 		newServe(c), newConfig(c), newDemo(c), newStatus(c),
 		newPool(c), newDir(c), newImage(c), newSnap(c), newClone(c), newFlatten(c), newJournal(c), newMirror(c),
-		newCommit(c), newJob(c),
+		newCommit(c), newJob(c), newHistory(c), newMark(c), newRestore(c),
 		newWebhook(c), newEvents(c), newDecode(c), newBench(c), newAccess(c), newHealth(c), newMend(c), newVersion(c), newMan(c),
 	)
 	addHelp(root)
@@ -92,7 +92,7 @@ func (c *cli) register(flags *pflag.FlagSet) {
 func (c *cli) execute(ctx context.Context, root *cobra.Command, args []string) error {
 	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) {
 		c.addCompletion(root)
-	} else if cmd, rest, _ := root.Find(args); cmd.HasSubCommands() { // Find fails only for an unknown command
+	} else if cmd, rest, _ := root.Find(args); isGroup(cmd) { // Find fails only for an unknown command
 		err := cmd.ParseFlags(rest) // cobra parses them again, and reports the error
 		if words := cmd.Flags().Args(); len(words) > 0 {
 			return unknownCommand(cmd, words[0])
@@ -135,6 +135,9 @@ func group(use, short string, commands ...*cobra.Command) *cobra.Command {
 	}
 	return cmd
 }
+
+// isGroup reports whether a command only holds others, and takes no arguments of its own.
+func isGroup(cmd *cobra.Command) bool { return cmd.HasSubCommands() && cmd.Use == cmd.Name() }
 
 // action makes a command's code out of a function, after the shared flags were checked.
 func (c *cli) action(f func(ctx context.Context, args []string) error) func(*cobra.Command, []string) error {

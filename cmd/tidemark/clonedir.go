@@ -1,0 +1,109 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/advice"
+	"tidemark/internal/api"
+	"tidemark/internal/beat"
+	"tidemark/internal/fault"
+	"tidemark/internal/overview"
+)
+
+// cloneDirectory makes a moment of a directory a directory of its own, and returns when that takes writes.
+func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.Moment) error {
+	if strings.Contains(from, "@") {
+		return fault.New(fault.Usage, "%q names a snapshot, and --at is for a directory: leave out one of the two", from)
+	}
+	source, err := parseDirectory(from)
+	if err != nil {
+		return err
+	}
+	name, err := parseDirectory(to)
+	if err != nil {
+		return err
+	}
+	s := c.client()
+	defer s.close()
+	d, err := createClone(ctx, c, s, source, name, at)
+	if err != nil {
+		return err
+	}
+	if d, err = awaitClone(ctx, c, s, d); err != nil {
+		return fmt.Errorf("%w; %s is still being built: `%s` gives it up", err, name, advice.Command("dir", "remove", name.String()))
+	}
+	if d.State != overview.Mapped {
+		return abandonClone(ctx, c, s, d)
+	}
+	c.say("%s is %s as of %s", name, source, reachedText(api.Reached{Time: d.ClonedFrom.Time, Position: d.ClonedFrom.Position}))
+	return c.show(d, func(t *table) { directoryRows(t, d) })
+}
+
+func createClone(ctx context.Context, c *cli, s *client, source, name events.DirectoryName, at api.Moment) (api.Directory, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, source)
+	if err != nil {
+		return d, err
+	}
+	found, err := askSettled[api.Reached](ctx, s, d, patience(d), api.PastFind, at)
+	if err != nil {
+		return d, err
+	}
+	for d.Node == "" && beat.Sleep(ctx, retryWait) { // its holder answers before the map knows that it does
+		if d, err = call[api.Directory](ctx, s, api.DirectoryResolve, source); err != nil {
+			return d, err
+		}
+	}
+	return call[api.Directory](ctx, s, api.DirectoryClone, api.Clone{DirectoryName: name, Source: d.ID, At: found})
+}
+
+// awaitClone waits until a clone is built, or an attempt at that has failed. The command's time-out is for how long
+// nobody may be at work on it.
+func awaitClone(ctx context.Context, c *cli, s *client, d api.Directory) (api.Directory, error) {
+	bar := c.progress()
+	defer bar.end()
+	for heard := time.Now(); d.State != overview.Mapped && d.Error == ""; {
+		if bar.stage == "" {
+			bar.begin("building " + d.Name)
+		}
+		if !beat.Sleep(ctx, retryWait) {
+			return d, errors.New("interrupted")
+		}
+		asking, cancel := context.WithTimeout(ctx, c.timeout)
+		now, err := call[api.Directory](asking, s, api.DirectoryResolve, events.DirectoryName{Pool: d.Pool, Path: d.Path})
+		cancel()
+		switch {
+		case fault.CodeOf(err) == fault.NotFound, err == nil && now.ID != d.ID:
+			return api.Directory{Name: d.Name}, nil
+		case err == nil && now.State == stalled:
+			err = fault.New(fault.Timeout, "%s", now.Reason)
+		case err == nil:
+			d, heard = now, time.Now()
+		}
+		if err != nil && time.Since(heard) >= c.timeout {
+			return d, err
+		}
+	}
+	return d, nil
+}
+
+// abandonClone removes a clone that could not be built, and says why that was. One without an id is gone already.
+func abandonClone(ctx context.Context, c *cli, s *client, d api.Directory) error {
+	if d.ID == "" {
+		return fmt.Errorf("%s was removed while it was built", d.Name)
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	why := fmt.Errorf("%s cannot be built: %s", d.Name, strings.TrimPrefix(d.Error, "directory "+d.Name+": "))
+	removal := api.Removal{DirectoryName: events.DirectoryName{Pool: d.Pool, Path: d.Path}, Force: true}
+	if _, err := call[api.Nothing](ctx, s, api.DirectoryRemove, removal); err != nil {
+		return fmt.Errorf("%w; nor is it removed again: %w", why, err)
+	}
+	return why
+}

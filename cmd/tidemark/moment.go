@@ -1,0 +1,159 @@
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+)
+
+// momentHelp is for the help of commands that take one.
+const momentHelp = `A MOMENT is a mark, a position (TAG.ENTRY), 'now', or a time: 14:03 (the last
+one), 'yesterday 14:03', '2026-12-18 14:03:20', 2026-12-18T13:03:20.5Z,
+'10m ago' or -10m. A time without a zone is local.`
+
+// moment is a flag for a moment of a directory's past.
+type moment struct {
+	api.Moment
+	text string // as it was typed; empty: not given
+}
+
+// Set implements pflag.Value.
+func (m *moment) Set(text string) (err error) {
+	m.text = text
+	m.Moment, err = parsePast(text, time.Now())
+	return err
+}
+
+// String implements pflag.Value.
+func (m *moment) String() string { return m.text }
+
+// Type implements pflag.Value.
+func (m *moment) Type() string { return "moment" }
+
+// atFlag gives a command the flag --at.
+func atFlag(cmd *cobra.Command, usage string) *moment {
+	at := new(moment)
+	cmd.Flags().Var(at, "at", usage+": a time, TAG.ENTRY, a mark, or now")
+	return at
+}
+
+// parsePast reads a moment, also as JSON output has it. now has the local zone.
+func parsePast(text string, now time.Time) (api.Moment, error) {
+	text = strings.TrimSpace(text)
+	bare := strings.Trim(text, `"`)
+	switch {
+	case strings.EqualFold(bare, "now"):
+		return api.Moment{}, nil
+	case strings.HasPrefix(bare, "{"), regexp.MustCompile(`^\d+\.\d+$`).MatchString(bare):
+		position, err := parsePosition(bare)
+		return api.Moment{Position: position}, err
+	case !meansTime(bare):
+		return api.Moment{Mark: text}, events.CheckName(text)
+	}
+	at, err := parsePastTime(bare, now)
+	if err != nil {
+		return api.Moment{}, err
+	}
+	instant := events.InstantOf(at)
+	if instant <= 0 || !instant.Time().Equal(at) { // zero would be the present
+		return api.Moment{}, errors.New("the time is out of range")
+	}
+	return api.Moment{Time: instant}, nil
+}
+
+// parsePosition reads TAG.ENTRY, or {"tag": TAG, "entry": ENTRY}.
+func parsePosition(text string) (events.Position, error) {
+	var p events.Position
+	var err error
+	if tag, entry, dotted := strings.Cut(text, "."); dotted {
+		t, tagErr := strconv.ParseUint(tag, 10, 32)
+		e, entryErr := strconv.ParseUint(entry, 10, 32)
+		p, err = events.At(events.Tag(t), uint32(e)), cmp.Or(tagErr, entryErr)
+	} else {
+		err = json.Unmarshal([]byte(text), &p)
+	}
+	if err != nil || p.Tag() == 0 {
+		return 0, errors.New("there is no such position: write it like 4097.120")
+	}
+	return p, nil
+}
+
+// meansTime reports whether a text is a time, or a mistyped one: that is not to be looked for among the marks.
+func meansTime(text string) bool {
+	return regexp.MustCompile(`(?i)^(-.*|.*\sago|((today|yesterday)\s+)?\d+:\d.*|\d{4}-\d\d?-\d\d?([T\s]+\d+:.*)?|\d+/\d+/\d.*)$`).MatchString(text)
+}
+
+// parsePastTime reads a time as people type it when they look back.
+func parsePastTime(text string, now time.Time) (time.Time, error) {
+	text = strings.ToLower(strings.Join(strings.Fields(text), " "))
+	if span := strings.TrimSuffix(strings.TrimPrefix(text, "-"), " ago"); span != text {
+		back, err := parseDuration(span)
+		if err == nil && back < 0 {
+			err = errors.New("that is in the future")
+		}
+		return now.Add(-back), err
+	}
+	onDay := func(days int, clock string) (time.Time, error) {
+		return parseLocal(now.AddDate(0, 0, days).Format(time.DateOnly)+" "+clock, now.Location())
+	}
+	switch day, clock, _ := strings.Cut(text, " "); {
+	case day == "today":
+		return onDay(0, clock)
+	case day == "yesterday":
+		return onDay(-1, clock)
+	case strings.Index(text, ":") > len("14"), !strings.Contains(text, ":"):
+		return parseLocal(text, now.Location())
+	}
+	at, err := onDay(0, text)
+	if at.After(now) {
+		return onDay(-1, text)
+	}
+	return at, err
+}
+
+// parseLocal is parseMoment that takes more ways to write a zone, and does not guess where the clocks were put back.
+func parseLocal(text string, local *time.Location) (time.Time, error) {
+	text = regexp.MustCompile(` ?(UTC|Z)$`).ReplaceAllString(strings.ToUpper(text), "Z")
+	text = regexp.MustCompile(`(:[\d.,]+) ?([+-]\d\d):?(\d\d)$`).ReplaceAllString(text, "$1$2:$3")
+	at, ok := parseMoment(text, local)
+	if !ok {
+		return at, errors.New("write a time like 14:03, 2026-12-18 14:03:20 or 10m ago")
+	}
+	if elsewhere, _ := parseMoment(text, time.FixedZone("", 1)); elsewhere.Equal(at) { // it names its zone
+		return at, nil
+	}
+	for _, other := range []time.Time{at.Add(-time.Hour), at.Add(time.Hour)} {
+		if other.Format(time.DateTime) == at.Format(time.DateTime) {
+			return at, fmt.Errorf("the clocks showed that twice: write %s or %s", at.Format(time.RFC3339Nano), other.Format(time.RFC3339Nano))
+		}
+	}
+	return at, nil
+}
+
+// checkMarkName refuses a name that --at would not take for a mark.
+func checkMarkName(name string) error {
+	if err := events.CheckName(name); err != nil {
+		return fault.New(fault.Usage, "mark: %w", err)
+	}
+	if m, _ := parsePast(name, time.Now()); m.Mark != name {
+		return fault.New(fault.Usage, "mark %q: --at would read that as a time or a position; take a name like before-upgrade", name)
+	}
+	return nil
+}
+
+// exactTime writes a time so that --at finds the same moment by it.
+func exactTime(i events.Instant) string { return i.Time().Format(time.RFC3339Nano) }
+
+// reachedText writes a position with its time.
+func reachedText(r api.Reached) string { return r.Position.String() + " (" + exactTime(r.Time) + ")" }
