@@ -34,7 +34,7 @@ type Replica struct {
 
 // Replication is what a primary knows of its replicas.
 type Replication struct {
-	// Mirrored says that the pool is mirrored, so the directory should have a replica.
+	// Mirrored says that the pool is mirrored, so the directory should have a replica; never of a drill.
 	Mirrored bool      `json:"mirrored,omitempty"`
 	Replicas []Replica `json:"replicas,omitempty"` // by site
 }

@@ -25,6 +25,8 @@ type Directory struct {
 	Mark func() events.Mark
 	// Cancel tells the directory's [Runner] to end. [Directories.Start] sets it.
 	Cancel context.CancelFunc
+	// Drill is set for the clone of a replica.
+	Drill bool
 
 	seat  events.SeatID
 	ended chan struct{}
@@ -36,6 +38,7 @@ func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 	return &Directory{
 		Service: s, ID: r.Directory, Name: name, Log: s.Log.With("directory", name.String()),
 		Tenure: s.Tenure(r.Assignment), seat: r.Seat(), ended: make(chan struct{}),
+		Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill,
 	}
 }
 

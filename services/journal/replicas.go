@@ -150,7 +150,7 @@ func (l *life) replication(clients []events.PositionCommitted, head events.Mark)
 			}
 		}
 	}
-	return api.Replication{Mirrored: true, Replicas: bestOfEachSite(all)}
+	return api.Replication{Mirrored: !l.Dir.Drill, Replicas: bestOfEachSite(all)}
 }
 
 func bestOfEachSite(all []api.Replica) []api.Replica {
