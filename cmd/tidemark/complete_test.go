@@ -28,20 +28,23 @@ func TestCompletionOfNames(t *testing.T) {
 		}
 	}
 	for line, want := range map[string]string{
-		east + "pool rm ":                     "lab vms :4",
-		east + "pool rm vms ":                 ":4",
-		east + "pool create ":                 ":4",
-		east + "dir info v":                   "vms/db :4",
-		east + "mirror status v":              "vms vms/db :4",
-		east + "image create v":               "vms/ vms/db/ :6",
-		east + "image info vms/db/d":          "vms/db/disk :4",
-		east + "snap create v":                "vms/db/disk@ vms/db@ :6",
-		east + "snap rollback ":               "vms/db/disk@nightly :4",
-		east + "snap rm vms/db@":              "vms/db@nightly :4",
-		east + "mirror discard --node ":       "n1 :4",
-		west + "mirror peer rm vms ":          "east :4",
-		west + "mirror add vms/":              "vms/db :4",
-		west + "mirror resync vms/db --keep ": "east west :4",
+		east + "pool rm ":                          "lab vms :4",
+		east + "pool rm vms ":                      ":4",
+		east + "pool create ":                      ":4",
+		east + "dir info v":                        "vms/db :4",
+		east + "mirror status v":                   "vms vms/db :4",
+		east + "image create v":                    "vms/ vms/db/ :6",
+		east + "image info vms/db/d":               "vms/db/disk :4",
+		east + "snap create v":                     "vms/db/disk@ vms/db@ :6",
+		east + "snap rollback ":                    "vms/db/disk@nightly :4",
+		east + "job info v":                        "vms/db vms/db/disk :4",
+		east + "commit vms/db/disk --top ":         "nightly :4",
+		east + "flatten vms/db/disk --on-error re": "report retry :4",
+		east + "snap rm vms/db@":                   "vms/db@nightly :4",
+		east + "mirror discard --node ":            "n1 :4",
+		west + "mirror peer rm vms ":               "east :4",
+		west + "mirror add vms/":                   "vms/db :4",
+		west + "mirror resync vms/db --keep ":      "east west :4",
 	} {
 		if got := completed(t, line); got != want {
 			t.Errorf("%q: %q, want %q", line, got, want)

@@ -31,41 +31,39 @@ func newJobList(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "list [POOL[/DIR[/IMAGE]]]", Short: "List jobs, oldest first", Args: takes(0, 1),
 		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-			var jobs []api.Job
-			var err error
-			if len(args) > 0 && strings.Contains(args[0], "/") {
-				jobs, err = jobsByName(ctx, s, args[0])
-			} else {
-				jobs, err = jobsOfAll(ctx, c, s, args)
+			if len(args) == 0 || !strings.Contains(args[0], "/") {
+				return listAllJobs(ctx, c, s, args)
 			}
+			t, err := findJobs(ctx, s, args[0])
 			if err != nil {
 				return err
 			}
-			return c.show(list(jobs), func(t *table) { jobRows(t, jobs...) })
+			jobs, err := askSettled[[]api.Job](ctx, s, t.directory, settleTime, api.JobList, api.ImageRequest{Image: t.image})
+			if err != nil {
+				return err
+			}
+			return showJobs(c, jobs)
 		}),
 	}
 }
 
-// jobsByName lists the jobs of an image, or all that are in a directory.
-func jobsByName(ctx context.Context, s *client, name string) ([]api.Job, error) {
-	t, err := findJobs(ctx, s, name)
-	if err != nil {
-		return nil, err
-	}
-	return askSettled[[]api.Job](ctx, s, t.directory, settleTime, api.JobList, api.ImageRequest{Image: t.image})
-}
-
-// jobsOfAll lists the jobs of a pool or of the site. A directory that does not answer is named, and left out.
-func jobsOfAll(ctx context.Context, c *cli, s *client, pool []string) ([]api.Job, error) {
+// listAllJobs prints the jobs of a pool or of the site, and fails afterwards if a directory has not answered.
+func listAllJobs(ctx context.Context, c *cli, s *client, pool []string) error {
 	dirs, err := s.directories(ctx, pool)
+	if err != nil {
+		return err
+	}
 	var jobs []api.Job
+	var missing error
 	for _, a := range askHolders[[]api.Job](ctx, s, dirs, api.JobList) {
-		if jobs = append(jobs, a.reply...); a.err != nil {
-			c.say("%s is left out: %s", a.directory.Name, a.err)
-		}
+		jobs, missing = append(jobs, a.reply...), cmp.Or(missing, a.err)
 	}
 	slices.SortStableFunc(jobs, func(a, b api.Job) int { return cmp.Compare(a.Created, b.Created) })
-	return jobs, err
+	return cmp.Or(showJobs(c, jobs), missing)
+}
+
+func showJobs(c *cli, jobs []api.Job) error {
+	return c.show(list(jobs), func(t *table) { jobRows(t, jobs...) })
 }
 
 // findJobs is [client.find] that also knows an image by a name that only its jobs still have, as a clone's after

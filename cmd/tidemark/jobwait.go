@@ -69,8 +69,9 @@ func followJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.
 }
 
 // holderAway reports whether an error may pass when the directory is opened again, here or at another node.
+// A holder that is closing may answer with whatever has ended its work.
 func holderAway(err error) bool {
-	return slices.Contains([]fault.Code{fault.Timeout, fault.NotReady, fault.Fenced}, fault.CodeOf(err))
+	return !slices.Contains([]fault.Code{fault.NotFound, fault.Usage, fault.Denied, fault.VersionMismatch}, fault.CodeOf(err))
 }
 
 // goesOn adds to the reason why a job is no longer waited for that this does not end it.
