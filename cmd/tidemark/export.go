@@ -97,6 +97,11 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 	if err == nil {
 		snapshots, err = askSettled[[]api.Snapshot](asking, e.client, d, patience(d), api.SnapList, api.ImageRequest{})
 	}
+	var jobs []api.Job
+	if err == nil {
+		// A holder of the first release has none. Without them less is named, and nothing wrongly.
+		jobs, _ = askHolder[[]api.Job](asking, e.client, d, api.JobList, api.ImageRequest{})
+	}
 	if unopened(err) {
 		e.cli.say("what images are called is only known from the journal itself: %v", err)
 	} else if err != nil {
@@ -115,16 +120,7 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 			parts = append(parts, &exporter{journal: j, past: true})
 		}
 	}
-	e.names = journaltext.NewNames()
-	for _, image := range images {
-		e.names.AddImage(image.ID, image.Image)
-		for _, name := range image.Names {
-			e.names.AddImage(image.ID, name)
-		}
-	}
-	for _, snapshot := range snapshots {
-		e.names.AddSnapshot(snapshot.ID, snapshot.Snapshot)
-	}
+	e.names = namesNow(images, snapshots, jobs)
 	for _, part := range slices.Backward(parts) {
 		facts, err := part.facts(ctx)
 		if err != nil {
@@ -135,6 +131,24 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 		}
 	}
 	return nil
+}
+
+// namesNow returns what the holder of a directory calls things.
+func namesNow(images []api.Image, snapshots []api.Snapshot, jobs []api.Job) *journaltext.Names {
+	names := journaltext.NewNames()
+	for _, image := range images {
+		names.AddImage(image.ID, image.Image)
+		for _, name := range image.Names {
+			names.AddImage(image.ID, name)
+		}
+	}
+	for _, snapshot := range snapshots {
+		names.AddSnapshot(snapshot.ID, snapshot.Snapshot)
+	}
+	for _, job := range jobs {
+		names.AddJob(job.ID, job.Image, job.Base)
+	}
+	return names
 }
 
 // facts returns what the journal's operations made true, in order.

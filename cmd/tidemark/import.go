@@ -33,7 +33,9 @@ func newJournalImport(c *cli) *cobra.Command {
 Images that start as they were at the beginning of the export end as they were
 at its end. Images and snapshots are matched by name. Failed operations and
 incomplete writes are left out. An operation that is unfinished at the end of
-the export runs last.
+the export runs last. Jobs and restore points are left out, but a commit removes
+its snapshots and a flatten detaches its clone. An active commit and a restore
+cannot be replayed: they are bad lines.
 
 The import stops at the first bad line and keeps what it has imported.
 --no-error skips bad lines; the exit code is still 1.`,
@@ -80,7 +82,7 @@ func (c *cli) importSender(s *client, name events.DirectoryName) func(context.Co
 type imported struct {
 	Executed uint64 `json:"executed"`
 	Ignored  uint64 `json:"ignored"`  // what they make true was so already
-	LeftOut  uint64 `json:"left_out"` // entries that change nothing: failed or broken off
+	LeftOut  uint64 `json:"left_out"` // entries that change nothing: failed, broken off, or bookkeeping
 	Skipped  uint64 `json:"skipped"`  // bad lines
 }
 
@@ -210,11 +212,25 @@ func (i *importer) line(number int, l journaltext.Line) error {
 		i.breakRun()
 		return nil
 	}
-	one, err := importOfLine(number, l, fact)
+	return i.fact(number, l, fact)
+}
+
+// fact takes in what a line makes true.
+func (i *importer) fact(number int, l journaltext.Line, fact events.Event) error {
+	lines, err := importsOf(number, l, fact)
 	if err != nil {
 		return err
 	}
-	return i.place(l.Entry.Part, one)
+	if len(lines) == 0 {
+		i.breakRun()
+		i.count.LeftOut++
+	}
+	for _, one := range lines {
+		if err := i.place(l.Entry.Part, one); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // importOfLine returns a fact or a change with the names that its line gives it.

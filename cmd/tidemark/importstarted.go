@@ -21,9 +21,9 @@ type startedLine struct {
 func (i *importer) finishStarted(ctx context.Context) error {
 	for _, at := range slices.Sorted(maps.Keys(i.started)) {
 		o := i.started[at]
-		one, err := importOfLine(o.number, o.line, o.intent)
+		lines, err := importsOf(o.number, o.line, o.intent)
 		if err == nil {
-			i.add(one)
+			i.add(lines...)
 			continue
 		}
 		if err := i.bad(ctx, badLine(o.number, err)); err != nil {

@@ -68,3 +68,14 @@ func TestInspectionFindsWhatIsWrong(t *testing.T) {
 		}
 	}
 }
+
+// The journal of a directory that was cloned from a moment begins behind a position of its source.
+func TestInspectionAcceptsAFirstClaimWithAPredecessor(t *testing.T) {
+	claim, mark := events.TagClaimed{Tag: 8193, Reason: events.TagOpened, Predecessor: events.Mark{Position: events.At(4097, 50)}}.Encode(1)
+	b := events.NewBatchBuilder(nil)
+	b.Append(events.Entry{Event: events.OperationStarted{Intent: events.RestorePointSet{Name: "m"}}})
+	batch, _ := b.Seal(8193, mark, mark.Position, 2)
+	if got := inspect(t, [][]byte{claim, batch}); got.Errors != 0 || got.Entries != 1 {
+		t.Errorf("%+v", got)
+	}
+}

@@ -7,5 +7,5 @@
 // An export is a file of lines. Those that begin with '#', and empty ones, are comments.
 // Every other one is an entry: its length in decimal digits, a space, one JSON document
 // of so many bytes, a newline (line.go). Beside the numbers of images and snapshots it
-// gives the names that they had then (names.go): in another directory the numbers differ.
+// gives the names that they had then (names.go, jobs.go): in another directory the numbers differ.
 package journaltext

@@ -8,6 +8,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 
 	"tidemark/events"
 )
@@ -25,7 +26,15 @@ func filled() []events.Event {
 				field.Set(reflect.ValueOf([]events.ImageID{3, 1 << 31}))
 			case *events.Event:
 				field.Set(reflect.ValueOf(events.ImageCloned{Image: 2, Name: "c<d>", Parent: 1, Snapshot: 4}))
-			case *string:
+			case *[]events.SnapshotID:
+				field.Set(reflect.ValueOf([]events.SnapshotID{3, 1 << 31}))
+			case *[]events.Position:
+				field.Set(reflect.ValueOf([]events.Position{events.At(1, 2)}))
+			case *[]string:
+				field.Set(reflect.ValueOf([]string{"a", "b"}))
+			case *time.Duration:
+				field.SetInt(int64(time.Hour))
+			case *string, *events.JobType, *events.JobEnding, *events.ErrorPolicy:
 				field.SetString("näme \"x\"")
 			case *bool:
 				field.SetBool(true)
@@ -42,7 +51,7 @@ func TestEveryEventIsReadAsItWasWritten(t *testing.T) {
 	var file []byte
 	var want []Line
 	for i, e := range filled() {
-		l := Line{Position: events.At(4097, uint32(i+1)), Time: 5, Entry: events.Entry{Event: e}, Named: Named{"disk", "snap", []string{"a", "b"}}}
+		l := Line{Position: events.At(4097, uint32(i+1)), Time: 5, Entry: events.Entry{Event: e}, Named: Named{"disk", "snap", []string{"a", "b"}, []string{"c"}}}
 		if i%2 == 0 {
 			l.Entry.Part, l.Entry.Version, l.Named = events.Part{Index: 1, Count: 3}, events.At(7, 7), Named{}
 		}
@@ -84,7 +93,9 @@ func TestKindsAreComplete(t *testing.T) {
 	}
 	const want = "image_created image_resized image_removed image_cloned image_renamed image_linked image_unlinked image_flattened " +
 		"feature_changed metadata_set metadata_removed snapshots_created snapshot_removed snapshot_renamed snapshot_protected " +
-		"snapshot_unprotected snapshot_rolled_back snapshot_limit_changed written discarded zeroed pattern_written compare_written " +
+		"snapshot_unprotected snapshot_rolled_back snapshot_limit_changed " +
+		"job_created job_changed job_became_ready job_decided job_concluded " +
+		"history_configured restore_point_set restore_points_dropped image_restored written discarded zeroed pattern_written compare_written " +
 		"flushed operation_started operation_finished"
 	if got := strings.Join(names, " "); got != want {
 		t.Errorf("kinds are\n%s, want\n%s", got, want)

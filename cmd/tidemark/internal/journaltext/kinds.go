@@ -48,6 +48,15 @@ func facts() []events.Event {
 		events.SnapshotUnprotected{},
 		events.SnapshotRolledBack{},
 		events.SnapshotLimitChanged{},
+		events.JobCreated{},
+		events.JobChanged{},
+		events.JobBecameReady{},
+		events.JobDecided{},
+		events.JobConcluded{},
+		events.HistoryConfigured{},
+		events.RestorePointSet{},
+		events.RestorePointsDropped{},
+		events.ImageRestored{},
 	}
 }
 
@@ -95,6 +104,9 @@ func (o *object) addEvent(e events.Event, how detail) {
 			inner.addEvent(field, how)
 			o.add(name, inner)
 		default:
+			if list := v.Field(i); list.Kind() == reflect.Slice && list.IsNil() {
+				field = []any{} // null is read as missing
+			}
 			o.add(name, field)
 		}
 	}

@@ -46,6 +46,9 @@ func (l Line) object() object {
 	if len(l.Images) > 0 {
 		o.add("image_names", l.Images)
 	}
+	if len(l.Snapshots) > 0 {
+		o.add("snapshot_names", l.Snapshots)
+	}
 	o.addEvent(l.Entry.Event, whole)
 	return o
 }
@@ -60,7 +63,8 @@ func (l *Line) UnmarshalJSON(text []byte) error {
 	var p part
 	err := errors.Join(
 		f.take("position", &l.Position), f.takeIf("time", &l.Time), f.takeIf("version", &l.Entry.Version), f.takeIf("part", &p),
-		f.takeIf("image_name", &l.Image), f.takeIf("snapshot_name", &l.Snapshot), f.takeIf("image_names", &l.Images))
+		f.takeIf("image_name", &l.Image), f.takeIf("snapshot_name", &l.Snapshot), f.takeIf("image_names", &l.Images),
+		f.takeIf("snapshot_names", &l.Snapshots))
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package journaltext
 
 import (
+	"cmp"
 	"slices"
 
 	"tidemark/events"
@@ -11,6 +12,8 @@ type Named struct {
 	Image    string   `json:"image_name,omitempty"`    // of its image; of a clone, the parent's
 	Snapshot string   `json:"snapshot_name,omitempty"` // of the snapshot that it numbers
 	Images   []string `json:"image_names,omitempty"`   // of the images of new snapshots
+	// Snapshots are those that a job's decision removes.
+	Snapshots []string `json:"snapshot_names,omitempty"`
 }
 
 // Names knows what the images and snapshots of a directory are called at one point of its
@@ -18,12 +21,18 @@ type Named struct {
 type Names struct {
 	images    map[events.ImageID][]string
 	snapshots map[events.SnapshotID]string
-	intents   map[events.Position]events.Event // of operations that are not finished
+	intents   map[events.Position]events.Event  // of operations that are not finished
+	jobs      map[string]job                    // by ID
+	parents   map[events.ImageID]events.ImageID // of the clones whose creation was passed
+	since     events.Position                   // of the first entry that was passed
 }
 
 // NewNames returns names that know nothing.
 func NewNames() *Names {
-	return &Names{map[events.ImageID][]string{}, map[events.SnapshotID]string{}, map[events.Position]events.Event{}}
+	return &Names{
+		images: map[events.ImageID][]string{}, snapshots: map[events.SnapshotID]string{}, intents: map[events.Position]events.Event{},
+		jobs: map[string]job{}, parents: map[events.ImageID]events.ImageID{},
+	}
 }
 
 // AddImage says that an image has a name.
@@ -72,6 +81,9 @@ func (n *Names) Of(e events.Event) Named {
 	case nil:
 		return Named{}
 	default:
+		if named, ok := n.ofJob(e); ok {
+			return named
+		}
 		image, snapshot := subjectOf(e)
 		return Named{Image: n.image(image), Snapshot: n.snapshots[snapshot]}
 	}
@@ -135,28 +147,32 @@ func snapshotSubject(e events.Event) (events.ImageID, events.SnapshotID) {
 	return 0, 0
 }
 
-func (n *Names) image(id events.ImageID) string {
-	if names := n.images[id]; len(names) > 0 {
+func (n *Names) image(id events.ImageID) string { return first(n.images[id]) }
+
+func first(names []string) string {
+	if len(names) > 0 {
 		return names[0]
 	}
 	return ""
 }
 
-// Pass moves on over an entry. It returns the fact that the entry made true, nil for none.
+// Pass moves on over an entry. It returns the fact that the entry made true, for [Names.Undo]; nil for none.
 func (n *Names) Pass(at events.Position, e events.Event) events.Event {
 	fact := n.Becomes(e)
+	n.since = cmp.Or(n.since, at)
 	switch e := e.(type) {
 	case events.OperationStarted:
 		n.intents[at] = e.Intent
 		return nil
 	case events.OperationFinished:
 		delete(n.intents, e.Started)
+		at = e.Started
 	}
 	switch e := fact.(type) {
 	case events.ImageCreated:
 		n.images[e.Image] = []string{e.Name}
 	case events.ImageCloned:
-		n.images[e.Image] = []string{e.Name}
+		n.images[e.Image], n.parents[e.Image] = []string{e.Name}, e.Parent
 	case events.ImageRemoved:
 		delete(n.images, e.Image)
 	case events.ImageRenamed:
@@ -174,7 +190,7 @@ func (n *Names) Pass(at events.Position, e events.Event) events.Event {
 	case events.SnapshotRemoved:
 		delete(n.snapshots, e.Snapshot)
 	}
-	return fact
+	return n.passJob(at, fact)
 }
 
 // Undo goes back over a fact that [Names.Pass] would return. What the fact took away and
@@ -197,6 +213,8 @@ func (n *Names) Undo(fact events.Event) {
 		}
 	case events.SnapshotRenamed:
 		delete(n.snapshots, e.Snapshot)
+	default:
+		n.undoJob(fact)
 	}
 }
 
