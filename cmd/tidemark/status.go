@@ -31,6 +31,7 @@ type siteStatus struct {
 	Nodes       []nodeStatus         `json:"nodes"`
 	Pools       []api.Pool           `json:"pools"`
 	Directories []overview.Line      `json:"directories"`
+	Jobs        []api.Job            `json:"jobs"` // that are not concluded
 	Peers       []overview.PoolPeer  `json:"peers"`
 	// Certificates are what the site's listeners show over TLS.
 	Certificates []api.Certificate `json:"certificates,omitempty"`
@@ -61,7 +62,7 @@ func newStatus(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show the whole site at a glance, what needs attention first", Args: check.args,
 		Long: fmt.Sprintf(`Status shows first what needs attention, with its reason and what helps; then the site, its
-nodes, pools, directories and peers. A site with more than %d directories lists only those
+nodes, pools, directories, jobs and peers. A site with more than %d directories lists only those
 that need attention; --all and -o json list all of them.
 
 --check prints one line for monitoring plugins, with performance data. It exits with 0 when
@@ -117,7 +118,10 @@ func (s *client) statusOf(ctx context.Context, m overview.Map, lines []overview.
 	status := siteStatus{
 		Site: siteName{m.Site.Name, m.Site.UUID, m.Site.Number}, Nodes: nodesOf(m.Site.Instances),
 		Pools: list(m.Pools), Peers: list(m.Peers), Directories: list(lines), FromLog: s.fromLog,
-		Certificates: doors.certificates, worstLag: reports.WorstLag,
+		Certificates: doors.certificates, worstLag: reports.WorstLag, Jobs: []api.Job{},
+	}
+	for _, d := range lines {
+		status.Jobs = append(status.Jobs, d.Jobs...)
 	}
 	now := time.Now()
 	shared := overview.SharedWorries(lines, m.Pools, s.contacts(ctx), now)
@@ -186,6 +190,7 @@ func (a siteStatus) table(t *table) {
 	t.gap()
 	a.poolRows(t)
 	a.directoryRows(t)
+	a.jobRows(t)
 	if len(a.Peers) > 0 {
 		t.gap()
 		t.row("PEER", "POOL", "DIRECTION", "URL")
@@ -222,5 +227,20 @@ func (a siteStatus) directoryRows(t *table) {
 	t.row("DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "NODE", "DURABILITY", "JOURNAL")
 	for _, d := range shown {
 		t.row(d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.Behind(d.Lag), d.Node, d.Durability, formatSize(d.Bytes))
+	}
+}
+
+func (a siteStatus) jobRows(t *table) {
+	shown := a.Jobs
+	if a.brief {
+		shown = shown[:min(len(shown), directoriesShown)]
+	}
+	if len(shown) == 0 {
+		return
+	}
+	t.gap()
+	jobRows(t, shown...)
+	if more := len(a.Jobs) - len(shown); more > 0 {
+		t.line(fmt.Sprintf("and %d more: tidemark job list", more))
 	}
 }

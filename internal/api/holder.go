@@ -175,6 +175,7 @@ type Status struct {
 	Clients    []Client    `json:"clients"`
 	Durability string      `json:"durability"`
 	Progress   *Progress   `json:"progress,omitempty"` // of a first sync or resync
+	Jobs       []Job       `json:"jobs,omitempty"`     // that are not concluded
 	// Split is set while the history here and that of another site have parted, or the
 	// other site is primary too.
 	Split *Split `json:"split,omitempty"`

@@ -37,7 +37,7 @@ func ReportSubject(node, service string) string {
 
 // ReportRequest asks a holder for what it holds.
 type ReportRequest struct {
-	// Unusual leaves out what needs no attention.
+	// Unusual leaves out what needs no attention and has no job.
 	Unusual bool `json:"unusual"`
 	// OldCopy asks a replayer, instead, whether it would delete the copy that its node kept.
 	OldCopy *OldCopyRequest `json:"old_copy,omitempty"`

@@ -92,7 +92,7 @@ func Reporting(node, service string, standings func() []api.Standing, needed fun
 			out.WorstLag = max(out.WorstLag, overview.WorstLag(d.Lag, d.Replicas).Seconds)
 		}
 		if r.Unusual {
-			out.Directories = slices.DeleteFunc(all, func(d api.Standing) bool { return overview.LineOfStanding(d).Well() })
+			out.Directories = slices.DeleteFunc(all, func(d api.Standing) bool { return len(d.Jobs) == 0 && overview.LineOfStanding(d).Well() })
 		}
 		return out, nil
 	})

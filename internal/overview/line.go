@@ -20,6 +20,8 @@ type Line struct {
 	Durability string `json:"durability"`
 	Bytes      uint64 `json:"journal_bytes"`
 	BytesLimit uint64 `json:"journal_limit_bytes"`
+	// Jobs are those that are not concluded. `status` lists them for the whole site.
+	Jobs []api.Job `json:"-"`
 }
 
 // errNobody is why nothing is known of a directory that no report names.
@@ -37,7 +39,7 @@ func LineOf(d api.Directory, status *api.Status) Line {
 	}
 	return Line{
 		Mirror: Mirrored(d, *status), Mapping: d.State,
-		Durability: status.Durability, Bytes: status.Bytes, BytesLimit: status.BytesLimit,
+		Durability: status.Durability, Bytes: status.Bytes, BytesLimit: status.BytesLimit, Jobs: status.Jobs,
 	}
 }
 
@@ -86,7 +88,7 @@ func (d Line) Worries() []Worry {
 	if w, wrong := d.wrong(); wrong {
 		found = append(found, w)
 	}
-	found = append(found, d.damage()...)
+	found = slices.Concat(found, d.damage(), d.troubledJobs())
 	for _, c := range d.Nodes {
 		if c.FullDisk != "" {
 			found = append(found, d.worry(Broken, makeRoomReplica, "at %s %s", c.Node, c.FullDisk))
@@ -102,6 +104,25 @@ func (d Line) Worries() []Worry {
 	}
 	for i, w := range found {
 		found[i] = scarce(w)
+	}
+	return found
+}
+
+// troubledJobs tells of the jobs that an error has paused, where they can be resumed.
+func (d Line) troubledJobs() []Worry {
+	var found []Worry
+	for _, j := range d.Jobs {
+		if !j.Troubled() || d.Role != events.Master {
+			continue
+		}
+		rank := Moving
+		if j.Type == events.JobRestore { // the directory takes no writes meanwhile
+			rank = Broken
+		}
+		found = append(found, Worry{rank, Attention{
+			j.Name, fmt.Sprintf("job %s is paused by an error: %s", j.Type, j.Error),
+			advice.Command("job", "resume", j.Name) + Or + advice.Command("job", "cancel", j.Name),
+		}})
 	}
 	return found
 }

@@ -130,3 +130,17 @@ func TestAttention(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyAJobThatAnErrorHasPausedNeedsAttention(t *testing.T) {
+	status := api.Status{Role: events.Master, Jobs: []api.Job{
+		{Name: "vms/a/busy", Type: events.JobFlatten, State: events.JobIsRunning},
+		{Name: "vms/a/rests", Type: events.JobFlatten, State: events.JobIsPaused},
+		{Name: "vms/a/stuck", Type: events.JobCommit, State: events.JobIsPaused, Error: "no room"},
+	}}
+	want := Worry{Moving, Attention{
+		"vms/a/stuck", "job commit is paused by an error: no room", "tidemark job resume vms/a/stuck, or tidemark job cancel vms/a/stuck",
+	}}
+	if got := LineOfStanding(api.Standing{Status: status}).Worries(); len(got) != 1 || got[0] != want {
+		t.Errorf("%+v, want %+v", got, want)
+	}
+}
