@@ -176,6 +176,7 @@ type Status struct {
 	Durability string      `json:"durability"`
 	Progress   *Progress   `json:"progress,omitempty"` // of a first sync or resync
 	Jobs       []Job       `json:"jobs,omitempty"`     // that are not concluded
+	Past       *Past       `json:"past,omitempty"`     // as of the last look at it; nil: no history is kept
 	// Split is set while the history here and that of another site have parted, or the
 	// other site is primary too.
 	Split *Split `json:"split,omitempty"`

@@ -202,6 +202,7 @@ func (c Catalog) Refusals() []api.Handler {
 		api.ImageFlatten, api.ImageFeature, api.ImageFill, api.ImageCompare, api.MetadataSet, api.MetadataUnset,
 		api.SnapCreate, api.SnapRemove, api.SnapRename, api.SnapProtect, api.SnapUnprotect, api.SnapRollback,
 		api.SnapLimit, api.JournalLoss, api.JournalReset, api.JournalResetLocal, api.JournalDisconnect, api.JournalImport,
+		api.ImageCommit, api.ImagePull, api.PastSet, api.PastRestore, api.MarkSet, api.MarkRemove,
 	} {
 		handlers = append(handlers, api.On(api.HolderSubject(c.ID, request),
 			func(context.Context, any) (api.Nothing, error) { return api.Nothing{}, refuse() }))

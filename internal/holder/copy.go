@@ -22,9 +22,10 @@ type Copy struct {
 	Replica *replica.Replica
 	Journal *bus.Log
 	Tail    *tail.Tail
-	// Heads and Compaction are nil unless [Open] has made the copy: nobody follows the others.
+	// Heads, Compaction and Past are nil unless [Open] has made the copy: nobody follows the others.
 	Heads      *Heads
 	Compaction *Compaction
+	Past       *Past
 	Conflicts  *Conflicts // nil before [Copy.OpenConflicts]
 
 	borrowed bool
@@ -55,7 +56,10 @@ func Open(ctx context.Context, d *Directory, o Opening) (*Copy, error) {
 	if err != nil {
 		return nil, err
 	}
-	journal, err := o.Journal(ctx, r)
+	var journal *bus.Log
+	if err = replica.DropFork(s.FS, d.Folder()); err == nil { // what a restore left would keep files shared
+		journal, err = o.Journal(ctx, r)
+	}
 	if err != nil {
 		return nil, errors.Join(err, r.Close())
 	}
@@ -66,7 +70,9 @@ func Open(ctx context.Context, d *Directory, o Opening) (*Copy, error) {
 		}
 		return s.Clients.Needed(d.ID, d.Name.Pool, primary())
 	}
+	o.Tail.Keep = func() (events.Position, uint64) { return keptFrom(r) }
 	c := NewCopy(d, r, journal, o.Tail)
+	c.Past = &Past{copy: c}
 	c.Heads = openHeads(d, journal)
 	c.Compaction = NewCompaction(r.Compactor(), func() bool { return (compactable == nil || compactable()) && s.Bus.Room(space.Release) == nil })
 	return c, nil
@@ -167,6 +173,9 @@ func (c *Copy) Describe(s *api.Status) {
 	s.Bytes, s.BytesLimit = c.Journal.Size()
 	s.Since = c.Journal.Since()
 	s.Damage = DamageOf(c.Replica)
+	if c.Past != nil {
+		s.Past = c.Past.known.Load()
+	}
 }
 
 // End tells the copy's clients that it serves them no longer. It is called at most once.

@@ -99,10 +99,19 @@ func (d *Directory) NoteWith(with string, what events.Lifecycle, detail string) 
 
 // NoteAt is NoteWith of a turn at a mark. stored is closed when the note is stored, or was given up.
 func (d *Directory) NoteAt(with string, what events.Lifecycle, mark events.Mark, detail string) (stored <-chan struct{}) {
-	return d.Service.Notes.Note(events.LifecycleNoted{
+	return d.Service.Notes.Note(d.turn(with, what, mark, events.InstantOf(time.Now()), detail))
+}
+
+// NoteOnce is NoteAt of a turn that happened at a time, and may have been noted before: see [turns.Outbox.NoteOnce].
+func (d *Directory) NoteOnce(with string, what events.Lifecycle, mark events.Mark, at events.Instant, detail string) {
+	d.Service.Notes.NoteOnce(d.turn(with, what, mark, at, detail))
+}
+
+func (d *Directory) turn(with string, what events.Lifecycle, mark events.Mark, at events.Instant, detail string) events.LifecycleNoted {
+	return events.LifecycleNoted{
 		Directory: d.ID, Pool: d.Name.Pool, Path: d.Name.Path, What: what, With: with, Mark: mark, Detail: detail,
-		Node: d.Service.Node.Name, At: events.InstantOf(time.Now()),
-	})
+		Node: d.Service.Node.Name, At: at,
+	}
 }
 
 // NoteFenced tells the log and listeners that another node may have the directory.

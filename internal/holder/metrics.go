@@ -20,6 +20,7 @@ type Metrics struct {
 	replicas  replicaMetrics
 
 	state, split, applied, bytes, limit, history, aside, readErrors *prometheus.Desc
+	pastBytes, pastReach, pastRoom                                  *prometheus.Desc
 
 	mu     sync.Mutex
 	failed map[events.DirectoryID]failedReads
@@ -61,6 +62,9 @@ func NewMetrics(role events.Role, states []string, standings func() []api.Standi
 		bytes:      Desc("tidemark_journal_bytes", "Bytes that the directory's journal takes at this site.", role),
 		limit:      Desc("tidemark_journal_limit_bytes", "Bytes that the directory's journal may take; 0: there is no limit.", role),
 		history:    Desc("tidemark_history_seconds", "How far back the directory's journal reaches at this site.", role),
+		pastBytes:  Desc("tidemark_history_bytes", "About how many bytes the kept history of the directory takes at this node.", role),
+		pastReach:  Desc("tidemark_history_reach_seconds", "How far back any moment of the directory can be reached at this node.", role),
+		pastRoom:   Desc("tidemark_history_room_seconds", "How far back the room of the history reaches at the present rate; 0: nothing is written.", role),
 		aside:      Desc("tidemark_images_aside", "Images of the directory that were set aside at this node, because an entry can never be applied to them here.", role),
 		readErrors: Desc("tidemark_read_errors_total", "Reads of the files of this node's copy that have failed.", role),
 	}
@@ -68,7 +72,7 @@ func NewMetrics(role events.Role, states []string, standings func() []api.Standi
 
 // Describe implements [prometheus.Collector].
 func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range append(m.replicas.descs(), m.state, m.split, m.applied, m.bytes, m.limit, m.history, m.aside, m.readErrors) {
+	for _, d := range append(m.replicas.descs(), m.state, m.split, m.applied, m.bytes, m.limit, m.history, m.aside, m.readErrors, m.pastBytes, m.pastReach, m.pastRoom) {
 		ch <- d
 	}
 }
@@ -109,6 +113,11 @@ func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.Standing, now event
 		history = max(0, now.Sub(s.Since).Seconds())
 	}
 	gauge(m.history, history)
+	if s.Past != nil && s.Past.Reaches != nil {
+		gauge(m.pastBytes, float64(s.Past.Bytes))
+		gauge(m.pastReach, max(0, now.Sub(s.Past.Reaches.Time).Seconds()))
+		gauge(m.pastRoom, s.Past.RoomSeconds)
+	}
 	gauge(m.aside, float64(len(s.Aside)))
 	ch <- prometheus.MustNewConstMetric(m.readErrors, prometheus.CounterValue, float64(readErrors), Labels(name)...)
 }

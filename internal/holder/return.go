@@ -11,7 +11,7 @@ import (
 // AwaitReturn has the journal of a directory that is promoted here keep what follows mark for the copy
 // that was primary before, whose tag is last: when it comes back, it follows from there. Like any client
 // it is waited for only up to the journal's limits.
-func (c *Clients) AwaitReturn(ctx context.Context, b *bus.Bus, id events.DirectoryID, pool string, last *events.TagClaimed, mark events.Mark) error {
+func (c *Clients) AwaitReturn(ctx context.Context, b *bus.Bus, id events.DirectoryID, pool string, last *events.TagClaimed, mark events.Mark, reads events.Revision) error {
 	if last == nil || last.Site == c.node.Site.UUID {
 		return nil
 	}
@@ -20,7 +20,7 @@ func (c *Clients) AwaitReturn(ctx context.Context, b *bus.Bus, id events.Directo
 		return nil
 	}
 	return c.publish(ctx, b, events.PositionCommitted{
-		Directory: id, Client: clientName(peer.Site, last.Node), Site: last.Site, Mark: mark, Role: wasPrimary, Registered: true,
+		Directory: id, Client: clientName(peer.Site, last.Node), Site: last.Site, Mark: mark, Role: wasPrimary, Registered: true, Reads: reads,
 	}, events.ClientConnected)
 }
 

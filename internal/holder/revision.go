@@ -2,7 +2,9 @@ package holder
 
 import (
 	"tidemark/events"
+	"tidemark/internal/advice"
 	"tidemark/internal/fault"
+	"tidemark/internal/replica"
 )
 
 // Oldest returns the client of a directory's journal that reads the least; one without a name if all read what this
@@ -18,8 +20,38 @@ func (c *Clients) Oldest(id events.DirectoryID, followed string) events.Position
 	return oldest
 }
 
+// Understood returns an error, which names the copy to update, while one that is known would stop at what a
+// revision has brought.
+func (d *Directory) Understood(revision events.Revision, what string) error {
+	oldest := d.Service.Clients.Oldest(d.ID, "")
+	if oldest.Reads >= revision {
+		return nil
+	}
+	return fault.New(fault.Busy,
+		"the copy %s, or one that follows it, has not said that it understands %s: let it connect with a version that does, or give that copy up (`%s`)",
+		oldest.Client, what, advice.Command("journal", "disconnect", d.Name.String(), "--client", oldest.Client))
+}
+
+// logsJobs reports whether entries of [events.RevisionJobs] are to come without another command.
+func logsJobs(r *replica.Replica) bool {
+	keep, points, _ := r.Past().Points()
+	_, working := r.Jobs().Find(replica.Job.Open)
+	return working || len(points) > 0 || keep.Keep > 0
+}
+
+// Applied returns a revision that whoever was the owner of a copy's history last is known to read.
+func Applied(r *replica.Replica) events.Revision {
+	if jobs, _ := r.Jobs().All(); len(jobs) > 0 || logsJobs(r) {
+		return events.RevisionJobs
+	}
+	return 0
+}
+
 // readable refuses a follower that would take the directory for a damaged one.
 func (s SyncSource) readable(reads events.Revision) error {
+	if reads < events.RevisionJobs && logsJobs(s.Replica) {
+		return fault.New(fault.NotReady, "%s keeps a history or has a job, which this site's version of Tidemark does not understand: update it", s.Name)
+	}
 	if reads >= events.RevisionLocal {
 		return nil
 	}

@@ -115,19 +115,26 @@ func (l *layer) readMixed(o *object, index, from uint64, p []byte) error {
 // visible sets in words a bit for each block of an object that a layer shows allocated,
 // its own or from below. words are zero, and enough for an object.
 func (l *layer) visible(index uint64, words []uint64) *bitmap {
-	return l.visibleDownTo(nil, index, words)
+	return l.visibleAbove(nil, index, words)
 }
 
-// visibleDownTo is visible without what lies below a layer; nil: with all.
-func (l *layer) visibleDownTo(lowest *layer, index uint64, words []uint64) *bitmap {
+// visibleAbove is visible of the layers above one of the chain; nil: of all.
+func (l *layer) visibleAbove(end *layer, index uint64, words []uint64) *bitmap {
+	var covered [ObjectSizeMax / BlockSize / 64]uint64
+	l.cover(end, index, words, covered[:len(words)])
 	out := &bitmap{words: words}
-	var room [ObjectSizeMax / BlockSize / 64]uint64
-	covered := room[:len(words)] // what layers above decide
-	for {
+	out.recount()
+	return out
+}
+
+// cover looks at an object in the layers from l down to, and without, one of its chain or nil. It sets in
+// data the blocks that l shows allocated in those, and in covered the ones that do not show through them.
+func (l *layer) cover(end *layer, index uint64, data, covered []uint64) {
+	for blocks := l.objectSize / BlockSize; l != end; l = l.parent {
 		if o := l.objects.get(index); o != nil {
-			for i := range words {
+			for i := range data {
 				if o.blocks != nil {
-					words[i] |= o.blocks.words[i] &^ covered[i]
+					data[i] |= o.blocks.words[i] &^ covered[i]
 					covered[i] |= o.blocks.words[i]
 				}
 				if o.hidden != nil {
@@ -135,17 +142,14 @@ func (l *layer) visibleDownTo(lowest *layer, index uint64, words []uint64) *bitm
 				}
 			}
 		}
-		shown, blocks := l.shownBlocks(index), l.objectSize/BlockSize
-		if shown == 0 || l == lowest {
-			break
-		}
-		for w := shown / 64; w*64 < blocks; w++ {
+		shown := l.shownBlocks(index)
+		for w := shown / 64; shown < blocks && w*64 < blocks; w++ {
 			covered[w] |= mask(w, shown, blocks)
 		}
-		l = l.parent
+		if shown == 0 {
+			return
+		}
 	}
-	out.recount()
-	return out
 }
 
 // above reports whether a layer is another, or stands on it.
@@ -156,9 +160,9 @@ func (l *layer) above(below *layer) bool {
 	return l != nil
 }
 
-// borrowedBlocks returns the blocks of an object that a layer shows from those below it, down to lowest.
-func (l *layer) borrowedBlocks(lowest *layer, index uint64) *bitmap {
-	shown := l.visibleDownTo(lowest, index, make([]uint64, len(l.objects.full.words)))
+// borrowedBlocks returns the blocks of an object that a layer shows from those below it and above end.
+func (l *layer) borrowedBlocks(end *layer, index uint64) *bitmap {
+	shown := l.visibleAbove(end, index, make([]uint64, len(l.objects.full.words)))
 	if o := l.objects.get(index); o != nil {
 		return shown.except(o.blocks, nil)
 	}
@@ -166,9 +170,9 @@ func (l *layer) borrowedBlocks(lowest *layer, index uint64) *bitmap {
 }
 
 // borrowed returns how many bytes those are of all objects.
-func (l *layer) borrowed(lowest *layer) (bytes uint64) {
+func (l *layer) borrowed(end *layer) (bytes uint64) {
 	for index := uint64(0); index < l.objects.count && l.shownBlocks(index) > 0; index = l.after(index) {
-		bytes += uint64(l.borrowedBlocks(lowest, index).count) * BlockSize
+		bytes += uint64(l.borrowedBlocks(end, index).count) * BlockSize
 	}
 	return bytes
 }

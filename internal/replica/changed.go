@@ -22,7 +22,12 @@ func (img *Image) Bases() []*Snapshot {
 }
 
 // Bases returns those of the snapshot's image, itself and later ones among them.
-func (s *Snapshot) Bases() []*Snapshot { return s.image.Bases() }
+func (s *Snapshot) Bases() []*Snapshot {
+	s.catalogue.core.mu.RLock()
+	img := s.image
+	s.catalogue.core.mu.RUnlock()
+	return img.Bases()
+}
 
 // Changed says which blocks of a range may read otherwise than in a snapshot, which counts as zeroes behind
 // its end. Those are the blocks that either of them has written since they parted, and those that only one
@@ -33,7 +38,7 @@ func (s *Snapshot) Bases() []*Snapshot { return s.image.Bases() }
 // with [ErrRange] when the range ends beyond the image, and with [ErrNotFound] once since was removed.
 func (img *Image) Changed(since *Snapshot, offset, length uint64, most int) ([]Stretch, error) {
 	return gatherChanges(since, offset, length, most, func(index uint64, changed *bitmap) error {
-		shown := img // whose top layer and staged changes a reader of img gets
+		shown := img.shown()
 		s := shown.stripe(index)
 		s.mu.RLock()
 		defer s.mu.RUnlock()
@@ -109,8 +114,8 @@ func markDifferences(changed *bitmap, a, b *layer, index uint64) {
 	var room [3][ObjectSizeMax / BlockSize / 64]uint64
 	n := len(changed.words)
 	coveredA, coveredB := room[0][:n], room[1][:n]
-	a.above(common, index, changed.words, coveredA)
-	b.above(common, index, changed.words, coveredB)
+	a.cover(common, index, changed.words, coveredA)
+	b.cover(common, index, changed.words, coveredB)
 	if common != nil {
 		for i, shared := range common.visible(index, room[2][:n]).words {
 			changed.words[i] |= shared & (coveredA[i] ^ coveredB[i])
@@ -135,29 +140,4 @@ func (l *layer) belowOr(other *layer) *layer {
 		return other
 	}
 	return l.parent
-}
-
-// above looks at an object in the layers from l down to, and without, one of its chain or nil. It sets in
-// data the blocks that l shows allocated in those, and in covered the ones that do not show through them.
-func (l *layer) above(end *layer, index uint64, data, covered []uint64) {
-	for blocks := l.objectSize / BlockSize; l != end; l = l.parent {
-		if o := l.objects.get(index); o != nil {
-			for i := range data {
-				if o.blocks != nil {
-					data[i] |= o.blocks.words[i] &^ covered[i]
-					covered[i] |= o.blocks.words[i]
-				}
-				if o.hidden != nil {
-					covered[i] |= o.hidden.words[i]
-				}
-			}
-		}
-		shown := l.shownBlocks(index)
-		for w := shown / 64; shown < blocks && w*64 < blocks; w++ {
-			covered[w] |= mask(w, shown, blocks)
-		}
-		if shown == 0 {
-			return
-		}
-	}
 }

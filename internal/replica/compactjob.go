@@ -99,7 +99,7 @@ func (c *Compactor) cost(top, lowest *layer) (lifts bool, bytes uint64) {
 		l = l.parent
 		all, largest, alone = all+l.used, max(largest, l.used), alone && c.past.held[l.id] == 0
 	}
-	sunk, lifted := (all-largest)*BlockSize, top.borrowed(lowest)
+	sunk, lifted := (all-largest)*BlockSize, top.borrowed(lowest.parent)
 	if alone && lifted <= max(sunk, liftedMax) {
 		return true, lifted
 	}
@@ -120,7 +120,7 @@ func (c *Compactor) Lift(ctx context.Context, commit Commit, index uint64) (byte
 			return nil
 		}
 		for next = index; next < l.objects.count && bytes < c.step.bytes; next = l.after(next) {
-			n, err := c.pullObject(l, next, base.layer)
+			n, err := c.pullObject(l, next, base.layer.parent)
 			if bytes += n; err != nil {
 				return err
 			}

@@ -36,7 +36,7 @@ type Job struct {
 	Done   uint64           `json:"done"` // bytes, once it is concluded
 
 	Created   Turn `json:"created"`
-	Changed   Turn `json:"changed"`
+	Stopped   Turn `json:"stopped"` // by an error, last
 	Ready     Turn `json:"ready"`
 	Concluded Turn `json:"concluded"`
 }
@@ -258,7 +258,10 @@ func (js *Jobs) apply(fact events.Event, at stamp) error {
 	var err error
 	switch e := fact.(type) {
 	case events.JobChanged:
-		j.Changed, j.Paused, j.Intent.Bandwidth, j.Code, j.Error = turn, e.Paused, e.Bandwidth, fault.Code(e.Code), e.Error
+		if e.Paused && !j.Paused && e.Error != "" {
+			j.Stopped = turn
+		}
+		j.Paused, j.Intent.Bandwidth, j.Code, j.Error = e.Paused, e.Bandwidth, fault.Code(e.Code), e.Error
 	case events.JobBecameReady:
 		j.Ready, j.Kept = turn, e.Keep
 		err = js.becomeReady(j, e, at)

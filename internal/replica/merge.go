@@ -53,7 +53,7 @@ func (c *Compactor) raises(w work) bool {
 		return true
 	}
 	if c.weighed != w { // it takes a look at every object
-		c.weighed, c.covered = w, w.uncovered() <= w.upper.used
+		c.weighed, c.covered = w, w.uncovered() < w.upper.used
 	}
 	return c.covered && !w.upper.shared()
 }
@@ -297,9 +297,9 @@ func (c *Compactor) pullStep(l *layer) (left uint64, err error) {
 	return 0, nil
 }
 
-// pullObject copies into a layer what it shows of an object from below, down to lowest; nil: from all.
-func (c *Compactor) pullObject(l *layer, index uint64, lowest *layer) (n uint64, err error) {
-	shown := l.borrowedBlocks(lowest, index)
+// pullObject copies into a layer what it shows of an object from those below it and above end.
+func (c *Compactor) pullObject(l *layer, index uint64, end *layer) (n uint64, err error) {
+	shown := l.borrowedBlocks(end, index)
 	if shown.count == 0 {
 		return 0, nil
 	}

@@ -47,6 +47,7 @@ type Outbox struct {
 type queued struct {
 	turn   events.LifecycleNoted // without What: nothing is stored
 	still  func() bool           // whether it is still so; nil: it is
+	once   bool                  // see NoteOnce
 	stored chan struct{}         // closed when it is not in line any more
 }
 
@@ -63,7 +64,13 @@ func (o *Outbox) Note(turn events.LifecycleNoted) (stored <-chan struct{}) {
 // NoteWhile is Note for what may be over before its turn comes: then it is not stored, or its end,
 // which another process has noted, would stand before it.
 func (o *Outbox) NoteWhile(turn events.LifecycleNoted, still func() bool) (stored <-chan struct{}) {
-	return o.enqueue(queued{turn, still, make(chan struct{})})
+	return o.enqueue(queued{turn: turn, still: still, stored: make(chan struct{})})
+}
+
+// NoteOnce is Note for a turn that is known from something durable, and has the time of that. It is not stored
+// if the newest note of its subject is as new, so whoever learns of it after a restart notes it again.
+func (o *Outbox) NoteOnce(turn events.LifecycleNoted) (stored <-chan struct{}) {
+	return o.enqueue(queued{turn: turn, once: true, stored: make(chan struct{})})
 }
 
 // Flush returns a channel that is closed when nothing is in line that is now.
@@ -173,6 +180,9 @@ func (o *Outbox) tryStore(ctx context.Context, q queued) error {
 	}
 	if same.turn.At == turn.At && same.turn.Node == turn.Node && same.sequence > 0 {
 		return nil // its acknowledgement was lost
+	}
+	if q.once && same.turn.At >= turn.At {
+		return nil
 	}
 	if other, paired := counterpart(turn); paired {
 		opposite, err := last(ctx, o.bus, other)

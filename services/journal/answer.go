@@ -26,6 +26,8 @@ func (l *life) handlers() []api.Handler {
 	handlers := c.Handlers()
 	handlers = append(handlers, l.imageHandlers(c)...)
 	handlers = append(handlers, l.snapshotHandlers(c)...)
+	handlers = append(handlers, l.jobs.handlers(l.directory)...)
+	handlers = append(handlers, l.past.handlers(l.directory, c)...)
 	handlers = append(handlers, holder.RefuseVerify(l.Dir.ID, l.Dir.Name), api.On(api.HolderSubject(c.ID, api.SessionList), l.listSessions))
 	return append(handlers, l.journalHandlers()...)
 }
@@ -87,10 +89,7 @@ func (l *life) snapshotHandlers(c holder.Catalog) []api.Handler {
 	}
 	id := l.Dir.ID
 	return []api.Handler{
-		api.On(api.HolderSubject(id, api.SnapCreate), func(ctx context.Context, r api.SnapRequest) ([]api.Snapshot, error) {
-			made, err := l.snapshots.create(ctx, r)
-			return made, l.directory.refuse(err)
-		}),
+		asked(l.directory, api.SnapCreate, l.snapshots.create),
 		on(l, api.SnapRemove, l.snapshots.remove, nothing),
 		on(l, api.SnapRollback, l.snapshots.rollback, nothing),
 		on(l, api.SnapLimit, l.snapshots.limit, nothing),
@@ -107,6 +106,27 @@ func (l *life) snapshotHandlers(c holder.Catalog) []api.Handler {
 			return shown(ctx, api.SnapRequest{Image: r.Image, Snapshot: r.Snapshot}, rename, r.NewName)
 		}),
 	}
+}
+
+// asked makes a handler of a function that changes the directory and describes the result itself.
+func asked[Request, Reply any](d *directory, request string, f func(context.Context, Request) (Reply, error)) api.Handler {
+	return api.On(api.HolderSubject(d.dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
+		reply, err := f(ctx, r)
+		return reply, d.refuse(err)
+	})
+}
+
+// handlers answer what is said about jobs.
+func (js *jobs) handlers(d *directory) []api.Handler {
+	return append(js.served().Handlers(), asked(d, api.ImageCommit, js.commit), asked(d, api.ImagePull, js.pull), asked(d, api.PastRestore, js.restore))
+}
+
+// handlers answer what is said about the past.
+func (o *pastOperations) handlers(d *directory, c holder.Catalog) []api.Handler {
+	unmark := func(ctx context.Context, r api.MarkRequest) (api.Nothing, error) {
+		return api.Nothing{}, o.unmark(ctx, r)
+	}
+	return append(o.past.Handlers(c), asked(d, api.PastSet, o.set), asked(d, api.MarkSet, o.mark), asked(d, api.MarkRemove, unmark))
 }
 
 // shownSnapshot describes one snapshot.
@@ -184,7 +204,7 @@ func (d *directory) standing() api.Status {
 // describe adds what only a directory that takes requests knows.
 func (l *life) describe(s *api.Status) {
 	l.Describe(s)
-	s.Tag = l.claim.Load().Tag
+	s.Tag, s.Jobs = l.claim.Load().Tag, l.jobs.served().Open()
 	clients := l.consumers()
 	s.Clients = l.directory.describeClients(clients, s.Position)
 	s.Replication = l.replication(clients, s.Position)

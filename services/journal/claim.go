@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
+	"tidemark/internal/holder"
 	"tidemark/internal/site"
 	"tidemark/internal/tail"
 )
@@ -79,7 +80,7 @@ func (l *life) mayClaim(reason events.TagReason) error {
 // resync: no promotion fails because of it.
 func (l *life) awaitReturn(ctx context.Context) {
 	d := l.directory
-	err := d.service.clients.AwaitReturn(ctx, d.service.deps.Bus, d.dir.ID, d.dir.Name.Pool, l.Replica.Tag(), l.Tail.Marks().Logged)
+	err := d.service.clients.AwaitReturn(ctx, d.service.deps.Bus, d.dir.ID, d.dir.Name.Pool, l.Replica.Tag(), l.Tail.Marks().Logged, holder.Applied(l.Replica))
 	if err != nil && ctx.Err() == nil {
 		d.dir.Log.Warn("the journal does not wait for the former primary, which may need a resync when it is back", "error", err)
 	}

@@ -92,7 +92,7 @@ func (s *session) Flush(_ context.Context, done func(error)) {
 
 // Close implements [nbd.Device]: what the session was acknowledged is safe afterwards.
 func (s *session) Close(ctx context.Context) error {
-	defer s.close()
+	s.close() // first: the client has gone, and its script may ask for what needs that
 	return s.writer.tail.Sync(ctx)
 }
 

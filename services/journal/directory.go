@@ -28,6 +28,7 @@ type directory struct {
 	dir     *holder.Directory
 	reason  events.TagReason // why the first tag is claimed
 	above   events.Tag       // see [events.AcquireRequested]
+	source  *events.Source   // of a clone
 	// closeErr is why the close could not make safe what was taken; known once ended.
 	closeErr error
 
@@ -52,6 +53,7 @@ func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 		dir:       dir,
 		reason:    cmp.Or(r.Promote, events.TagOpened),
 		above:     r.Above,
+		source:    r.ClonedFrom,
 		state:     Closed,
 		sessions:  newSessions(),
 		elsewhere: newElsewhere(dir),

@@ -52,7 +52,8 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 	if name.Snapshot != "" {
 		return l.openSnapshot(ctx, image, name)
 	}
-	readOnly := image.ReadOnly() || image.Aside() != nil
+	_, engaged := l.jobs.engaged(image.ID())
+	readOnly := image.ReadOnly() || image.Aside() != nil || engaged
 	s, err := l.use(ctx, image, name.String(), readOnly)
 	if err != nil {
 		return nil, err

@@ -101,6 +101,7 @@ type imageOperations struct {
 	writer     *writer
 	local      *localImages
 	bus        *bus.Bus
+	jobs       *jobs
 }
 
 func (o *imageOperations) create(ctx context.Context, r api.ImageCreateRequest) error {
@@ -183,8 +184,12 @@ func (o *imageOperations) link(ctx context.Context, r api.ImageNameRequest) erro
 }
 
 // flatten copies into a clone what it still reads from its parent, and then cuts the
-// two apart. The copying ends with the life; the next one only cuts.
+// two apart. That is a job, unless a copy is known that reads none: then it is one operation, whose copying ends
+// with the life. The next one only cuts.
 func (o *imageOperations) flatten(ctx context.Context, r api.ImageRequest, tell func(api.Progress)) error {
+	if o.jobs.dir.Understood(events.RevisionJobs, "jobs") == nil {
+		return o.jobs.flatten(ctx, r, tell)
+	}
 	var id events.ImageID
 	op := operation{isolation: sharing, work: func(ctx context.Context) error {
 		total := uint64(0)

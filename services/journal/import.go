@@ -37,6 +37,9 @@ func (l *life) importEvents(ctx context.Context, r api.JournalImportRequest) (ap
 }
 
 func (i *importing) run(ctx context.Context, entries []api.ImportEntry) error {
+	if err := i.life.jobs.vacant("import"); err != nil {
+		return err
+	}
 	w := i.life.writer
 	if err := w.pause(); err != nil {
 		return err

@@ -35,6 +35,8 @@ type life struct {
 	images    *imageOperations
 	snapshots *snapshotOperations
 	ranges    *rangeWriter
+	jobs      *jobs
+	past      *pastOperations
 }
 
 // claimed reports whether the claim of this life was applied: whoever copies from here on
@@ -82,7 +84,7 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *li
 	cfg := d.service.deps.Settings.tail(func(m events.JournalMessage) { l.writer.applied(m) })
 	cfg.OnCommit = l.committed
 	l.Copy, err = holder.Open(ctx, d.dir, holder.Opening{
-		Replica: func(context.Context) (*replica.Replica, error) { return d.openReplica(reason) },
+		Replica: func(ctx context.Context) (*replica.Replica, error) { return d.openReplica(ctx, reason) },
 		Journal: d.openLog,
 		Tail:    cfg,
 	})
@@ -90,7 +92,7 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *li
 		return nil, err
 	}
 	l.local = newLocalImages(l)
-	l.objections = &objections{replica: l.Replica, local: l.local, sessions: d.sessions}
+	l.objections = &objections{replica: l.Replica, local: l.local, sessions: d.sessions, jobs: holder.Jobs{Catalog: l.Catalog()}}
 	_, limit := l.Journal.Size()
 	l.limited.Store(&limited{bytes: int64(limit)})
 	return l, nil
@@ -122,17 +124,22 @@ func (d *directory) openLog(ctx context.Context, r *replica.Replica) (*bus.Log, 
 	return log, err
 }
 
-// openReplica opens the node's copy. A directory that is new gets an empty one: if it
+// openReplica opens the node's copy. A new directory gets an empty one, unless it is a clone: if it
 // should not be empty, Replay notices, because the log does not begin at the beginning.
 // Only a complete copy is promoted. What a resync was preparing is void: the copy that it
 // was to replace is the owner's now.
-func (d *directory) openReplica(reason events.TagReason) (*replica.Replica, error) {
+func (d *directory) openReplica(ctx context.Context, reason events.TagReason) (*replica.Replica, error) {
 	dir, fsys := d.dir.Folder(), d.service.deps.FS
 	r, err := replica.Open(fsys, dir)
 	promoting := reason == events.TagPromoted || reason == events.TagForced
 	switch {
 	case errors.Is(err, replica.ErrNotFound) && promoting:
 		return nil, fault.New(fault.NotReady, "there is no copy of %s here to promote", d.dir.Name)
+	case errors.Is(err, replica.ErrNotFound) && d.source != nil:
+		if err := d.build(ctx, d.source); err != nil {
+			return nil, err
+		}
+		return replica.Open(fsys, dir)
 	case errors.Is(err, replica.ErrNotFound):
 		if err := replica.Drop(fsys, dir); err != nil {
 			return nil, err
@@ -231,6 +238,12 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 	}
 	l.snapshots = &snapshotOperations{replica: l.Replica, catalog: l.copy(), operations: l.operations, local: l.local}
 	l.ranges = &rangeWriter{replica: l.Replica, operations: l.operations, use: l.use, payloadBytes: l.writer.settings.PayloadBytes}
+	l.past = &pastOperations{replica: l.Replica, dir: l.Dir, past: l.Past, operations: l.operations}
+	l.jobs = &jobs{
+		replica: l.Replica, dir: l.Dir, past: l.Past, catalog: l.copy(), operations: l.operations, objections: l.objections,
+		writer: l.writer, workers: map[events.Position]*worker{},
+	}
+	l.images.jobs = l.jobs
 	defer l.operations.wait()
 	group.Go(func() error { return l.configureWriter(inner) })
 	group.Go(func() error { return l.writer.run(inner) })
@@ -248,6 +261,8 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 		}
 		defer stop()
 		l.directory.becameReady(l)
+		group.Go(func() error { return l.jobs.run(inner) })
+		group.Go(func() error { return l.Past.Run(inner, l.past.record) })
 		return l.local.tend(inner)
 	})
 	return group.Wait()

@@ -80,14 +80,10 @@ func (s *localImages) movable(image *replica.Image) error {
 
 // understood refuses the feature while a known copy would stop at it.
 func (s *localImages) understood(toLocal bool) error {
-	d := s.life.directory
-	oldest := d.service.clients.Oldest(d.dir.ID, "")
-	if !toLocal || oldest.Reads >= events.RevisionLocal {
+	if !toLocal {
 		return nil
 	}
-	return fault.New(fault.Busy,
-		"the copy %s, or one that follows it, has not said that it understands the feature %s: let it connect with a version that does, or give that copy up (`%s`)",
-		oldest.Client, events.FeatureLocal, advice.Command("journal", "disconnect", d.dir.Name.String(), "--client", oldest.Client))
+	return s.life.Dir.Understood(events.RevisionLocal, "the feature "+events.FeatureLocal)
 }
 
 // emptyMirrored discards what local images hold in the directory's own history, and so at all sites.

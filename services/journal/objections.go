@@ -2,9 +2,11 @@ package journal
 
 import (
 	"cmp"
+	"slices"
 
 	"tidemark/events"
 	"tidemark/internal/fault"
+	"tidemark/internal/holder"
 	"tidemark/internal/replica"
 )
 
@@ -13,11 +15,36 @@ type objections struct {
 	replica  *replica.Replica
 	local    *localImages
 	sessions *sessions
+	jobs     holder.Jobs
 }
 
 // allowed returns the first objection to an intent, nil if there is none.
 func (o *objections) allowed(intent events.Event) error {
-	return cmp.Or(o.whole(intent), o.local.allowed(intent), o.unused(intent))
+	return cmp.Or(o.unengaged(intent), o.whole(intent), o.local.allowed(intent), o.unused(intent))
+}
+
+// unengaged refuses an operation that would change what a job has planned with. A flatten job plans nothing, and
+// one that is decided only merges, unless it restores.
+func (o *objections) unengaged(intent events.Event) error {
+	what := "this operation"
+	switch intent.(type) {
+	case events.MetadataSet, events.MetadataRemoved:
+		what = ""
+	case events.ImageResized:
+		what = "resize"
+	case events.SnapshotsCreated:
+		what = "snapshot"
+	case events.ImageRemoved:
+		what = "remove"
+	}
+	job, ok := o.replica.Jobs().Find(func(j replica.Job) bool {
+		plans := j.Open() && j.Ending == "" && j.Intent.Type != events.JobFlatten
+		return j.Restores() || plans && what != "" && slices.ContainsFunc(replica.ImagesOf(intent), j.About)
+	})
+	if ok {
+		return o.jobs.Describe(job).Refuse(cmp.Or(what, "metadata"))
+	}
+	return nil
 }
 
 // whole refuses an operation that needs content which this copy does not have: other copies may,
@@ -67,9 +94,9 @@ func (o *objections) unused(intent events.Event) error {
 		case events.ImageRemoved:
 			return k.image == e.Image && k.snapshot == 0
 		case events.SnapshotRemoved:
-			return k.image == e.Image && k.snapshot == e.Snapshot
+			return k.snapshot == e.Snapshot // a pivot may have given it to another image
 		case events.SnapshotRolledBack:
-			return k == sessionKey{image: e.Image}
+			return k.writes(e.Image)
 		}
 		return false
 	})

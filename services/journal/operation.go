@@ -46,12 +46,16 @@ type operation struct {
 	// frees says that the operation makes room: it is carried out while there is none for
 	// others.
 	frees bool
+	// ofJob says that a job takes this step, which has looked for objections by itself.
+	ofJob bool
 	// intend decides what is to become true. It is called when the operation's turn has
 	// come, so it sees what all operations before it did.
 	intend func() (events.Event, error)
 	// work is the operation's own work between its start and its finish; nil: none. Only
 	// one that is sharing has any: others have their turn meanwhile.
 	work func(ctx context.Context) error
+	// ended is called at the end of its turn, if it had one; nil: nothing is.
+	ended func()
 }
 
 // outcome is an operation that was done.
@@ -95,7 +99,9 @@ func (o *operations) run(ctx context.Context, op operation) (outcome, error) {
 	}
 	var out outcome
 	err := o.alone(ctx, func(context.Context) (err error) {
-		out, err = o.execute(op)
+		if out, err = o.execute(op); op.ended != nil {
+			op.ended()
+		}
 		return err
 	})
 	if err != nil {
@@ -208,8 +214,10 @@ func (o *operations) execute(op operation) (outcome, error) {
 	if err != nil {
 		return outcome{}, err
 	}
-	if err := o.allow(intent); err != nil {
-		return outcome{}, err
+	if !op.ofJob {
+		if err := o.allow(intent); err != nil {
+			return outcome{}, err
+		}
 	}
 	before, err := w.replica.Check(intent)
 	if err != nil {

@@ -22,6 +22,9 @@ type sessionKey struct {
 	client   string // its address; empty for a command that uses the image
 }
 
+// writes reports whether it is of a client that may write to an image.
+func (k sessionKey) writes(image events.ImageID) bool { return k.image == image && !k.readOnly }
+
 // sessions counts what is open of a directory. It outlasts the directory's lives, as a client's handle may.
 type sessions struct {
 	mu   sync.Mutex
@@ -83,8 +86,9 @@ type useImage func(ctx context.Context, image *replica.Image, name string, readO
 
 // use counts a client of an image in, and returns its handle on the content, in whichever journal that is.
 func (l *life) use(ctx context.Context, image *replica.Image, name string, readOnly bool) (s *session, err error) {
-	closed := l.directory.sessions.add(sessionKey{image: image.ID(), readOnly: readOnly, client: nbd.Client(ctx)}) // first: no move begins after it
-	switch {
+	closed := l.directory.sessions.add(sessionKey{image: image.ID(), readOnly: readOnly, client: nbd.Client(ctx)}) // first: no move or job begins after it
+	switch err = l.jobs.admit(image.ID(), readOnly); {
+	case err != nil:
 	case l.local.moves(image.ID()):
 		err = errMoving(name)
 	case image.Local():

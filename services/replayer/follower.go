@@ -159,6 +159,7 @@ func (f *follower) serve(ctx context.Context, own *ownCopy) error {
 	own.Tend(inner, group, func(head *events.HeadAdvanced, now time.Time) { head.Origin = f.standing.hearing.origin(own, now) })
 	group.Go(func() error { return own.replay(inner) })
 	group.Go(func() error { return f.tendTrash(inner, own) })
+	group.Go(func() error { return own.Past.Run(inner, nil) })
 	ended := f.unlessPaused(inner, func(ctx context.Context) error {
 		err := f.followAll(ctx, own)
 		if err == nil {

@@ -25,7 +25,7 @@ func (f *follower) handlers(own *ownCopy) []api.Handler {
 		func(ctx context.Context, r api.VerifyRequest, tell func(api.Progress)) (api.Verified, error) {
 			return f.verifier.verify(ctx, own, r, tell)
 		})
-	return slices.Concat(images.Handlers(), images.Refusals(), source.Handlers(), own.Reports().Handlers(), []api.Handler{verify})
+	return slices.Concat(images.Handlers(), images.Refusals(), own.Past.Handlers(images), source.Handlers(), own.Reports().Handlers(), []api.Handler{verify})
 }
 
 // Directory implements [holder.Held].

@@ -1,0 +1,206 @@
+package holder
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/advice"
+	"tidemark/internal/api"
+	"tidemark/internal/bus"
+	"tidemark/internal/fault"
+	"tidemark/internal/replica"
+	"tidemark/internal/tail"
+)
+
+// clockSlack is by how much a time may lie in the future and still mean the present: the asker has its own clock.
+const clockSlack = 5 * time.Second
+
+// Find says which position a moment is, if the copy can show it. c describes the same copy.
+func (p *Past) Find(ctx context.Context, c Catalog, m api.Moment) (api.Reached, error) {
+	if err := c.settle(ctx); err != nil {
+		return api.Reached{}, err
+	}
+	if !c.Replica.Complete() {
+		return api.Reached{}, fault.New(fault.NotReady, "the copy of %s here is not complete yet", c.Name)
+	}
+	position, err := p.positionOf(ctx, c, m)
+	if err != nil {
+		return api.Reached{}, err
+	}
+	way, err := p.wayTo(ctx, position)
+	return api.Reached{Time: way.time, Position: position}, err
+}
+
+func (p *Past) positionOf(ctx context.Context, c Catalog, m api.Moment) (events.Position, error) {
+	switch {
+	case m.Mark != "":
+		if mark := c.Replica.Past().Mark(m.Mark); mark != nil {
+			return mark.Position, nil
+		}
+		return 0, fault.New(fault.NotFound, "%s has no mark %.100q", c.Name, m.Mark)
+	case m.Position != 0:
+		return m.Position, nil
+	case time.Until(m.Time.Time()) > clockSlack:
+		return 0, fault.New(fault.Usage, "%s lies in the future", m.Time.Time().UTC().Format(time.RFC3339))
+	case m.Time == 0 && c.ReadOnly: // a delayed replica has logged more than it shows
+		return c.Replica.Applied().Position, nil
+	case m.Time == 0:
+		return p.copy.Tail.Marks().Logged.Position, nil
+	}
+	sequence, err := tail.LocateTime(ctx, p.copy.Journal, m.Time)
+	if err != nil {
+		return 0, p.unreached(ctx, err)
+	}
+	message, err := p.message(ctx, sequence)
+	if err != nil {
+		return 0, err
+	}
+	return message.Ends().Position, nil
+}
+
+func (p *Past) message(ctx context.Context, sequence uint64) (events.JournalMessage, error) {
+	m, err := p.copy.Journal.Get(ctx, sequence)
+	if err != nil {
+		return nil, err
+	}
+	return events.DecodeJournal(m.Data)
+}
+
+// way leads to a position: a restore point, and the messages from the one that holds it to the one that holds
+// the position. There are none if the two are the same.
+type way struct {
+	point       *replica.RestorePoint
+	first, last uint64
+	time        events.Instant // of the position
+	bytes       uint64         // of the messages, about
+}
+
+func (p *Past) wayTo(ctx context.Context, position events.Position) (w way, err error) {
+	c := p.copy
+	if w.point = pointBefore(c.Replica, position); w.point == nil {
+		return w, p.unreached(ctx, tail.ErrTrimmed)
+	}
+	if w.time = w.point.Time; w.point.Position == position {
+		return w, nil
+	}
+	if job, ok := c.Replica.Jobs().Find(func(j replica.Job) bool {
+		return j.Intent.Type == events.JobRestore && j.ID() < position && (j.Open() || position < j.Concluded.Position)
+	}); ok {
+		return w, fault.New(fault.NotFound, "at %v %s was being restored; %v is the last moment before that", position, c.Dir.Name, job.ID())
+	}
+	if err := c.Tail.Sync(ctx); err != nil { // what may still be lost is no moment
+		return w, err
+	}
+	if position > c.Tail.Marks().Safe.Position {
+		return w, p.unreached(ctx, tail.ErrAhead)
+	}
+	if w.first, err = tail.Locate(ctx, c.Journal, w.point.Position); err == nil {
+		w.last, err = tail.Locate(ctx, c.Journal, position)
+	}
+	if err != nil {
+		return w, p.unreached(ctx, err)
+	}
+	last, err := p.message(ctx, w.last)
+	if err == nil {
+		w.time, w.bytes = last.Ends().Time, last.Ends().Bytes-w.point.Bytes
+	}
+	return w, err
+}
+
+// unreached says why a moment was not found in the journal, and what can be.
+func (p *Past) unreached(ctx context.Context, why error) error {
+	name := p.copy.Dir.Name
+	switch {
+	case errors.Is(why, tail.ErrAhead):
+		return fault.New(fault.NotFound, "%s has not come so far here: it is at %v", name, p.copy.Tail.Marks().Logged.Position)
+	case errors.Is(why, tail.ErrDiverged):
+		return fault.New(fault.NotFound, "the history of %s has no such position", name)
+	case !errors.Is(why, tail.ErrTrimmed):
+		return why
+	}
+	past, err := p.Info(ctx)
+	switch {
+	case err != nil:
+		return err
+	case past.Reaches != nil:
+		return fault.New(fault.NotFound, "the history of %s reaches back to %s (%v) here; before that there are only marks",
+			name, past.Reaches.Time.Time().UTC().Format(time.RFC3339Nano), past.Reaches.Position)
+	case past.KeepSeconds > 0:
+		return fault.New(fault.NotFound, "the history of %s begins with the next restore point here; until then there are only marks", name)
+	}
+	return fault.New(fault.NotFound, "%s keeps no history, so there are only marks; `%s` at its primary begins one",
+		name, advice.Command("history", "set", name.String(), "--keep", "48h"))
+}
+
+// Fork returns the directory as it was at a position, for the replica in a folder. The caller discards it.
+func (p *Past) Fork(ctx context.Context, position events.Position, folder string, id replica.Identity, tell func(api.Progress)) (*replica.Fork, events.Instant, error) {
+	w, err := p.wayTo(ctx, position)
+	if err != nil {
+		return nil, 0, err
+	}
+	fork, err := p.copy.Replica.Fork(folder, id, w.point.Position, position)
+	if err != nil {
+		return nil, 0, err
+	}
+	if w.last != 0 {
+		var reached events.Position
+		err = p.read(ctx, w.first, w.last, func(m events.JournalMessage) error {
+			reached = m.Ends().Position
+			tell(api.Progress{Bytes: m.Ends().Bytes - w.point.Bytes, BytesTotal: w.bytes})
+			return fork.Replay(m)
+		})
+		if err == nil && reached < position {
+			err = fmt.Errorf("the journal ends at %v: %w", reached, tail.ErrTrimmed)
+		}
+	}
+	if err == nil {
+		err = fork.Arrive()
+	}
+	if err != nil {
+		return nil, 0, errors.Join(err, fork.Discard())
+	}
+	return fork, w.time, nil
+}
+
+// read calls each with the messages of the journal from one sequence to another, if they continue each other.
+func (p *Past) read(ctx context.Context, first, last uint64, each func(events.JournalMessage) error) error {
+	var previous events.Mark
+	next := first
+	return p.copy.Journal.ReadTo(ctx, first, last, func(stored bus.Message) error {
+		m, err := events.DecodeJournal(stored.Data)
+		switch {
+		case err != nil:
+			return fmt.Errorf("message %d: %w", stored.Sequence, err)
+		case stored.Sequence != next:
+			return fault.New(fault.NotFound, "the journal was cut meanwhile: %w", tail.ErrTrimmed)
+		case next > first && !m.Follows(previous):
+			return fault.New(fault.Corrupt, "message %d of the journal does not continue %v", stored.Sequence, previous.Position)
+		}
+		previous, next = m.Ends(), next+1
+		return each(m)
+	})
+}
+
+// clone answers [api.PastClone]. A clone that is there is left as it is: the answer may have been lost.
+func (p *Past) clone(ctx context.Context, r api.PastCloneRequest, tell func(api.Progress)) (api.Nothing, error) {
+	d := p.copy.Dir
+	if ok, _ := regexp.MatchString(`^[0-9a-f]{16}$`, string(r.Into)); !ok { // it names a folder
+		return api.Nothing{}, fault.New(fault.Usage, "%.40q is no id of a directory", r.Into)
+	}
+	if r.Node != d.Service.Node.Name {
+		return api.Nothing{}, fault.New(fault.NotReady, "the files of %s are at node %s, not at %.100s", d.Name, d.Service.Node.Name, r.Node)
+	}
+	folder := d.Service.Node.ReplicaDir(r.Into)
+	if there, err := d.Service.FS.Exists(folder); there || err != nil {
+		return api.Nothing{}, err
+	}
+	fork, at, err := p.Fork(ctx, r.Position, folder, replica.Identity{Directory: r.Into, Name: r.Name, History: string(r.Into)}, tell)
+	if err != nil {
+		return api.Nothing{}, err
+	}
+	return api.Nothing{}, errors.Join(fork.Settle(ctx, at), fork.Discard())
+}

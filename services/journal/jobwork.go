@@ -1,0 +1,231 @@
+package journal
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"syscall"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/beat"
+	"tidemark/internal/fault"
+	"tidemark/internal/replica"
+)
+
+const (
+	// jobTries is how often a job with the policy retry meets an error in a row before it fails; it waits from
+	// retryFirst to reopenLast in between, about a minute in all.
+	jobTries   = 8
+	retryFirst = 500 * time.Millisecond
+	// errorBytesMax bounds what the journal holds of an error.
+	errorBytesMax = 1024
+)
+
+// errOvertaken ends a piece of work that a verb has made needless: the job is looked at again.
+var errOvertaken = errors.New("the job has changed")
+
+// worker does the work of one job, from whatever state it finds it in.
+type worker struct {
+	*jobs
+	id    events.Position
+	meter meter
+	pacer pacer
+}
+
+// run works until the job is concluded or ctx ends.
+func (w *worker) run(ctx context.Context) {
+	for failures := 0; ctx.Err() == nil; {
+		_, changed := w.replica.Jobs().All()
+		job, ok := w.replica.Jobs().Get(w.id)
+		if !ok || !job.Open() {
+			return
+		}
+		if job.Paused || job.Mirrors() {
+			w.measure(job)
+			select {
+			case <-changed:
+			case <-ctx.Done():
+			}
+			continue
+		}
+		before, _, _ := w.meter.read()
+		err := w.work(ctx, job)
+		if done, _, _ := w.meter.read(); err == nil || done > before {
+			failures = 0
+		}
+		if err != nil && !errors.Is(err, errOvertaken) && ctx.Err() == nil && w.writer.open() {
+			failures++
+			w.failed(ctx, job, err, failures)
+		}
+	}
+}
+
+// work takes a job from its state to the next one.
+func (w *worker) work(ctx context.Context, job replica.Job) error {
+	w.measure(job)
+	w.pacer = pacer{jobs: w.jobs, id: w.id, ending: job.Ending, meter: &w.meter}
+	if job.Ending != "" {
+		return w.finalize(ctx, job)
+	}
+	switch job.Intent.Type {
+	case events.JobActiveCommit:
+		return w.next(ctx, job, excluding, w.ready)
+	case events.JobCommit:
+		return w.commitLayers(ctx, job)
+	case events.JobRestore:
+		if err := w.restoreTo(ctx, job.Intent.Moment); err != nil {
+			return err
+		}
+	default:
+		if err := w.copyAll(ctx, func() (uint64, bool, error) {
+			bytes, left, err := w.replica.Compactor().PullBytes(ctx, job.Intent.Image)
+			return bytes, left > 0, err
+		}); err != nil {
+			return err
+		}
+	}
+	return w.next(ctx, job, sharing, func(replica.Job) (events.Event, error) {
+		return events.JobDecided{Job: w.id, Ending: events.JobCompleted}, nil
+	})
+}
+
+// next logs what follows a job's work, unless a verb has changed its state meanwhile.
+func (w *worker) next(ctx context.Context, was replica.Job, isolation isolation, intend func(replica.Job) (events.Event, error)) error {
+	return w.turn(ctx, w.id, isolation, func(job replica.Job) (events.Event, error) {
+		if job.State() != was.State() {
+			return nil, errOvertaken
+		}
+		return intend(job)
+	})
+}
+
+// measure finds out from the layers how much is left: progress is in no log.
+func (w *worker) measure(job replica.Job) {
+	c, left := w.replica.Compactor(), job.Intent.Bytes
+	switch {
+	case job.Intent.Type == events.JobRestore:
+		w.meter.set(0, left)
+		return
+	case job.Ending == events.JobCancelled || job.Ending == events.JobFailed:
+		if _, _, known := w.meter.read(); known {
+			return
+		}
+	case job.Ending != "":
+		left = c.ToMerge(job.Intent.Image)
+	case job.Intent.Type == events.JobFlatten:
+		left = c.ToPull(job.Intent.Image)
+	case job.Intent.Type == events.JobCommit:
+		if plan, err := w.plan(job); err == nil {
+			left = plan.Bytes
+		}
+	}
+	done, _, _ := w.meter.read()
+	w.meter.set(max(done, job.Intent.Bytes-min(left, job.Intent.Bytes)), left)
+}
+
+func (w *worker) plan(job replica.Job) (replica.Commit, error) {
+	return w.replica.Compactor().PlanCommit(job.Intent.Image, job.Intent.Top, job.Intent.Base, false)
+}
+
+// commitLayers lifts what an intermediate commit can before its snapshots go, and has them go.
+func (w *worker) commitLayers(ctx context.Context, job replica.Job) error {
+	plan, err := w.plan(job)
+	if err == nil && plan.Lifts {
+		index := uint64(0)
+		err = w.copyAll(ctx, func() (bytes uint64, more bool, err error) {
+			bytes, index, err = w.replica.Compactor().Lift(ctx, plan, index)
+			return bytes, index > 0, err
+		})
+	}
+	if err != nil {
+		return err
+	}
+	return w.next(ctx, job, sharing, func(replica.Job) (events.Event, error) {
+		decided := events.JobDecided{Job: w.id, Ending: events.JobCompleted}
+		for _, s := range plan.Going {
+			decided.Remove = append(decided.Remove, s.ID)
+		}
+		return decided, w.mayGo(plan.Going)
+	})
+}
+
+// copyAll takes steps at the job's pace until none is left. While a follower copies the layers they stay as they
+// are: compaction does the rest when it has.
+func (w *worker) copyAll(ctx context.Context, step func() (bytes uint64, more bool, err error)) error {
+	for more := true; more; {
+		_, left, _ := w.meter.read()
+		err := w.pacer.step(ctx, min(left, replica.StepBytes), func() (bytes uint64, err error) {
+			bytes, more, err = step()
+			return bytes, err
+		})
+		if fault.CodeOf(err) == fault.NotReady && w.writer.open() {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// finalize does what is left of a job that is decided, and concludes it.
+func (w *worker) finalize(ctx context.Context, job replica.Job) error {
+	switch {
+	case job.Intent.Type == events.JobRestore && job.Ending != events.JobCompleted:
+		err := w.restoreTo(ctx, job.ID())
+		if errors.Is(err, replica.ErrNoRestorePoint) || fault.CodeOf(err) == fault.NotFound {
+			w.dir.Log.Error("a restore cannot be undone: the images stay as it has left them", "error", err)
+		} else if err != nil {
+			return err
+		}
+	case job.Ending == events.JobCompleted && job.Intent.Type == events.JobCommit, job.Ending == events.JobPivoted && job.Intent.Delete:
+		err := w.copyAll(ctx, func() (uint64, bool, error) { return w.replica.Compactor().Merge(ctx, job.Intent.Image) })
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if err != nil { // it would only have given space back
+			w.dir.Log.Warn("layers are left to be merged later", "image", job.Name, "error", err)
+		}
+	}
+	return w.next(ctx, job, sharing, func(replica.Job) (events.Event, error) {
+		done, _, _ := w.meter.read()
+		return events.JobConcluded{Job: w.id, Bytes: done}, nil
+	})
+}
+
+// failed does what a job's policy says of an error. One that is decided can only try again.
+func (w *worker) failed(ctx context.Context, job replica.Job, cause error, failures int) {
+	w.dir.Log.Warn("a job has met an error", "job", string(job.Intent.Type), "image", job.Name, "error", cause)
+	if verdict := verdictOn(job, cause, failures); verdict != nil {
+		err := w.next(ctx, job, sharing, func(now replica.Job) (events.Event, error) { return verdictOn(now, cause, failures), nil })
+		if err == nil || errors.Is(err, errOvertaken) {
+			return
+		}
+	}
+	_, changed := w.replica.Jobs().All()
+	if now, _ := w.replica.Jobs().Get(w.id); now.State() != job.State() {
+		return
+	}
+	select {
+	case <-changed: // a cancel does not wait
+	case <-beat.After(min(retryFirst<<min(failures-1, jobTries), reopenLast)):
+	case <-ctx.Done():
+	}
+}
+
+// verdictOn decides what is logged of a job that has met an error so many times in a row; nil: it tries again.
+func verdictOn(job replica.Job, cause error, failures int) events.Event {
+	code := fault.CodeOf(cause)
+	if errors.Is(cause, syscall.ENOSPC) || errors.Is(cause, syscall.EDQUOT) {
+		code = fault.NoSpace
+	}
+	text := strings.ToValidUTF8(cause.Error()[:min(len(cause.Error()), errorBytesMax)], "")
+	switch policy := job.Intent.OnError; {
+	case job.Ending != "", policy == events.OnErrorRetry && failures < jobTries:
+		return nil
+	case policy == events.OnErrorStop:
+		return events.JobChanged{Job: job.ID(), Paused: true, Bandwidth: job.Intent.Bandwidth, Code: string(code), Error: text}
+	}
+	return events.JobDecided{Job: job.ID(), Ending: events.JobFailed, Code: string(code), Error: text}
+}

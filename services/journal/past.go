@@ -1,0 +1,136 @@
+package journal
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+	"tidemark/internal/holder"
+	"tidemark/internal/lookalike"
+	"tidemark/internal/replica"
+)
+
+// Bounds of a history.
+const (
+	keepMin, keepMax = time.Second, 10 * 366 * 24 * time.Hour
+	keepBytesMin     = 16 << 20 // the journal is cut in steps of as much
+)
+
+// pastOperations makes operations of what changes a directory's history.
+type pastOperations struct {
+	replica    *replica.Replica
+	dir        *holder.Directory
+	past       *holder.Past
+	operations *operations
+}
+
+// record implements [holder.Record].
+func (o *pastOperations) record(ctx context.Context, fact events.Event) error {
+	_, err := o.run(ctx, func() (events.Event, error) { return fact, nil })
+	return err
+}
+
+// run logs a fact without stopping writers, and returns when it is applied. Only a further restore point can
+// make a disk fuller, and that by little: all of it is taken while there is no room for writes.
+func (o *pastOperations) run(ctx context.Context, intend func() (events.Event, error)) (outcome, error) {
+	out, err := o.operations.run(ctx, operation{isolation: ordering, frees: true, intend: intend})
+	if err != nil {
+		return out, err
+	}
+	return out, o.operations.settled(ctx)
+}
+
+// set says how long the history is kept. One that begins reaches back to this moment when it returns.
+func (o *pastOperations) set(ctx context.Context, r api.PastSetRequest) (api.Past, error) {
+	if err := o.dir.Understood(events.RevisionJobs, "histories"); err != nil {
+		return api.Past{}, err
+	}
+	_, err := o.run(ctx, func() (events.Event, error) {
+		keep, _, _ := o.replica.Past().Points()
+		return retained(keep, r)
+	})
+	if err != nil {
+		return api.Past{}, err
+	}
+	if err := o.past.Look(ctx, o.record); err != nil {
+		return api.Past{}, err
+	}
+	return o.past.Info(ctx)
+}
+
+// retained decides what a request makes of the settings of a history.
+func retained(keep events.HistoryConfigured, r api.PastSetRequest) (events.HistoryConfigured, error) {
+	if r.Keep != nil {
+		keep.Keep = *r.Keep
+	}
+	if r.KeepBytes != nil {
+		keep.KeepBytes = *r.KeepBytes
+	}
+	if keep.Keep == 0 && r.Keep == nil && keep.KeepBytes > 0 { // as far back as that reaches
+		keep.Keep = keepMax
+	}
+	switch {
+	case keep.Keep == 0:
+		return events.HistoryConfigured{}, nil
+	case keep.Keep < keepMin || keep.Keep > keepMax:
+		return keep, fault.New(fault.Usage, "a history is kept for a second to ten years, not for %v", keep.Keep)
+	case keep.KeepBytes != 0 && keep.KeepBytes < keepBytesMin:
+		return keep, fault.New(fault.Usage, "a history has room for 16 MiB or more, not for %d bytes", keep.KeepBytes)
+	}
+	return keep, nil
+}
+
+// mark names the present moment.
+func (o *pastOperations) mark(ctx context.Context, r api.MarkRequest) (api.NamedMoment, error) {
+	if err := checkName(r.Name); err != nil {
+		return api.NamedMoment{}, err
+	}
+	if err := o.dir.Understood(events.RevisionJobs, "marks"); err != nil {
+		return api.NamedMoment{}, err
+	}
+	out, err := o.run(ctx, func() (events.Event, error) {
+		var names []string
+		_, points, _ := o.replica.Past().Points()
+		for _, point := range points {
+			if point.Name != "" {
+				names = append(names, point.Name)
+			}
+		}
+		if len(names) >= replica.MarksMax {
+			return nil, fault.New(fault.NoSpace, "the directory has %d marks, the most it can: remove one", len(names))
+		}
+		return events.RestorePointSet{Name: r.Name}, lookalike.Check(r.Name, slices.Values(names))
+	})
+	return api.NamedMoment{Name: r.Name, Reached: api.Reached{Time: out.at, Position: out.position}}, err
+}
+
+func (o *pastOperations) unmark(ctx context.Context, r api.MarkRequest) error {
+	_, err := o.run(ctx, func() (events.Event, error) {
+		mark := o.replica.Past().Mark(r.Name)
+		if mark == nil {
+			return nil, fault.New(fault.NotFound, "there is no mark %.100q", r.Name)
+		}
+		return events.RestorePointsDropped{Points: []events.Position{mark.Position}}, nil
+	})
+	return err
+}
+
+// cloneSilence is how long the holder of a clone's source may say nothing while it builds the clone.
+const cloneSilence = 30 * time.Second
+
+// build has the holder of a clone's source put the clone's copy into its folder.
+func (d *directory) build(ctx context.Context, from *events.Source) error {
+	subject := api.HolderSubject(events.DirectoryID(events.Token(string(from.Directory))), api.PastClone)
+	request := api.PastCloneRequest{Position: from.Position, Into: d.dir.ID, Name: d.dir.Name, Node: d.service.deps.Node.Name}
+	if _, err := api.CallLong[api.Nothing](ctx, d.service.deps.Bus.Conn(), subject, request, cloneSilence, func(api.Progress) {}); err != nil {
+		code := fault.CodeOf(err)
+		if code == fault.Corrupt || api.Nobody(err) { // nothing is wrong with this directory
+			code = fault.NotReady
+		}
+		return fault.New(code, "clone %s as of %v: %s", from.Name, from.Position, err.Error())
+	}
+	return nil
+}
