@@ -1,6 +1,7 @@
 package holder
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -63,7 +64,7 @@ type chronicle struct {
 	started   map[events.Position]events.Event
 }
 
-// newChronicle knows the names that a copy has or had at a restore point, the newest of each.
+// newChronicle knows the names that a copy has or had at a restore point or in a job, the newest of each.
 func newChronicle(r *replica.Replica) *chronicle {
 	c := &chronicle{
 		Around: api.Around{Minutes: []api.Minute{}, Operations: []api.Happened{}},
@@ -78,16 +79,20 @@ func newChronicle(r *replica.Replica) *chronicle {
 			c.snapshots[s.ID] = s.Name
 		}
 	}
+	jobs, _ := r.Jobs().All()
+	for _, job := range jobs {
+		c.jobs[job.ID()] = strings.TrimSpace(string(job.Intent.Type) + " " + job.Name)
+		c.images[job.Intent.Image] = job.Name
+		if job.Parent != 0 {
+			c.images[job.Parent] = job.Base
+		}
+	}
 	_, points, _ := r.Past().Points()
 	for _, point := range points {
 		learn(point.Images, point.Snapshots)
 	}
 	if now, err := r.Outline(); err == nil {
 		learn(now.Images, now.Snapshots)
-	}
-	jobs, _ := r.Jobs().All()
-	for _, job := range jobs {
-		c.jobs[job.ID()] = strings.TrimSpace(string(job.Intent.Type) + " " + job.Name)
 	}
 	return c
 }
@@ -101,7 +106,7 @@ func (c *chronicle) add(b *events.Batch, counts bool) {
 		case events.OperationFinished:
 			intent := c.started[e.Started]
 			delete(c.started, e.Started)
-			if what := c.tell(intent); what != "" && e.Failure == "" && counts {
+			if what := c.tell(intent, b.Position(i)); what != "" && e.Failure == "" && counts {
 				at := api.Reached{Time: b.End.Time, Position: b.Position(i)}
 				c.Operations = append(c.Operations, api.Happened{Reached: at, Before: at.Position - 1, What: what})
 			}
@@ -133,10 +138,10 @@ func (c *chronicle) count(e events.Event, position events.Position, at events.In
 }
 
 // tell says what an operation has done, and learns the names that it gave; empty for bookkeeping.
-func (c *chronicle) tell(intent events.Event) string {
+func (c *chronicle) tell(intent events.Event, position events.Position) string {
 	image := ""
 	if ids := replica.ImagesOf(intent); len(ids) > 0 {
-		image = c.images[ids[0]]
+		image = cmp.Or(c.images[ids[0]], fmt.Sprint("#", ids[0]))
 	}
 	switch e := intent.(type) {
 	case events.ImageCreated:
@@ -169,7 +174,8 @@ func (c *chronicle) tell(intent events.Event) string {
 			return "mark " + e.Name + " set"
 		}
 	case events.JobCreated:
-		return strings.TrimSpace(fmt.Sprintf("job %s %s", e.Type, c.images[e.Image])) + " created"
+		c.jobs[position] = cmp.Or(c.jobs[position], strings.TrimSpace(string(e.Type)+" "+c.images[e.Image]))
+		return "job " + c.jobs[position] + " created"
 	case events.JobBecameReady:
 		return "job " + c.jobs[e.Job] + " ready"
 	case events.JobDecided:
