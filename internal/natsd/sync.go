@@ -159,7 +159,11 @@ func (b *blockFiles) syncNew() error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if b.newest == 0 || b.rewritten || !sameContent(b.meta, meta) {
+	// A stream that was only given another limit still has the block that is held open. Its older ones, which a
+	// history makes thousands, are not synced again while flushes wait.
+	_, held := b.held.files[b.path(b.newest)]
+	updated := !sameContent(b.meta, meta)
+	if b.newest == 0 || b.rewritten || updated && !held {
 		return b.syncAll(meta)
 	}
 	// The newest block is found before anything is synced: a block changes until the next
@@ -183,6 +187,9 @@ func (b *blockFiles) syncNew() error {
 		if err != nil {
 			return err
 		}
+	}
+	if updated {
+		return b.syncStream(meta, newest)
 	}
 	if newest == b.newest {
 		return nil
@@ -252,6 +259,11 @@ func (b *blockFiles) syncAll(meta os.FileInfo) error {
 			b.held.close(b.path(n))
 		}
 	}
+	return b.syncStream(meta, newest)
+}
+
+// syncStream syncs all of a stream but its blocks, which are synced up to newest.
+func (b *blockFiles) syncStream(meta os.FileInfo, newest uint64) error {
 	stream := filepath.Dir(b.dir)
 	for _, file := range []string{b.metaFile(), filepath.Join(stream, "meta.sum")} {
 		if err := b.held.syncName(file); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -361,5 +362,33 @@ func TestProbeFailureFallsBack(t *testing.T) {
 	connect(t, s).publish(1)
 	if err := s.Sync(t.Context(), testStream); err != nil {
 		t.Error(err)
+	}
+}
+
+// TestAnotherLimitSyncsNoOldBlock: a journal that keeps a history has thousands, and gets a new limit as that grows.
+func TestAnotherLimitSyncsNoOldBlock(t *testing.T) {
+	s := start(t, config(t.TempDir()))
+	d := watch(t, s)
+	c := connect(t, s)
+	c.publishBytes(1, 18<<20)
+	if err := s.Sync(t.Context(), testStream); err != nil {
+		t.Fatal(err)
+	}
+	d.taken()
+	stream, err := c.js.Stream(t.Context(), testStream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	limited := stream.CachedInfo().Config
+	limited.MaxBytes = 1 << 30
+	if _, err := c.js.UpdateStream(t.Context(), limited); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Sync(t.Context(), testStream); err != nil {
+		t.Fatal(err)
+	}
+	synced := d.taken()
+	if slices.Contains(synced, block("1")) || !slices.Contains(synced, block("3")) || !slices.Contains(synced, testStream+"/meta.inf") {
+		t.Errorf("synced %q, want the newest block and the stream's description", synced)
 	}
 }
