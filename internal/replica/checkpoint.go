@@ -93,7 +93,7 @@ func (cp *checkpointer) gather() (*changes, error) {
 		cp.catalogue.gatherRecords(c)
 		cp.layers.gatherRecords(c)
 		cp.operations.gatherRecords(c)
-		c.ledger = gatherLedger(cp.jobs, cp.past)
+		c.ledger = gatherLedger(cp.jobs, cp.past).store
 	}
 	cp.progress.gather(c)
 	c.trash = cp.trash.record()

@@ -27,8 +27,8 @@ type commit struct {
 	goneTags       []events.Tag
 	newJournal     bool
 	aside          []AsideImage
-	trash          []byte // its record; nil: as it was
-	ledger         ledgerChanges
+	trash          []byte                // its record; nil: as it was
+	ledger         func(*bbolt.Tx) error // stores jobs and restore points; nil: as they were
 	unsaved        map[uint32]unsaved
 	goneFiles      []uint32
 	goneObjects    []objectKey
@@ -52,10 +52,15 @@ func (m *metadata) store(c *commit) error {
 			if err := c.storeHistory(tx); err != nil {
 				return err
 			}
+			if c.ledger != nil {
+				if err := c.ledger(tx); err != nil {
+					return err
+				}
+			}
 			if err := c.storeRecords(tx); err != nil {
 				return err
 			}
-			if err := errors.Join(c.storeAside(tx), c.storeTrash(tx), c.ledger.store(tx), putUnsaved(tx, c.unsaved)); err != nil {
+			if err := errors.Join(c.storeAside(tx), c.storeTrash(tx), putUnsaved(tx, c.unsaved)); err != nil {
 				return err
 			}
 			if err := put(tx, bucketReplica, []byte(keyIdentity), appendIdentity([]byte{recordVersion}, c.identity)); err != nil {

@@ -12,10 +12,6 @@ import (
 // time is worth it that the job can be cancelled.
 const liftedMax = 256 << 20
 
-func errHeld() error {
-	return fault.New(fault.NotReady, "layers are being copied, and stay as they are until then")
-}
-
 // Commit is what an intermediate commit would do to an image's layers as they are here.
 type Commit struct {
 	Base, Top events.SnapshotID

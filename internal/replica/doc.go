@@ -7,7 +7,7 @@
 //
 //	DIR/lock            held while the replica is open
 //	DIR/meta.db         bbolt, format 2: identity, state, tags, images, snapshots, layers,
-//	                    unfinished operations, objects
+//	                    unfinished operations, objects; jobs and restore points (ledger.go)
 //	DIR/safe            how far the journal was known to be safe; see notes.go
 //	DIR/due             how far a journal was due that is applied with a delay
 //	DIR/damaged         which resyncs had been asked for when meta.db was found damaged
@@ -114,8 +114,8 @@
 // # Compaction
 //
 // When a snapshot goes, nothing can tell its layer from the one above it any more, if that
-// is the only one. [Compactor.Compact] makes one of the two, some objects at a time: the
-// smaller one's are moved into the other. First the upper layer is made to show all of the
+// is the only one. [Compactor.Compact] makes one of the two, some objects at a time: those
+// are moved into the other that take less copying. First the upper layer is made to show all of the
 // lower one (what it did not show is dropped, and its floor handed down), so that it makes
 // no difference in which of them an object is; what was moved last decides which layer is
 // dropped, and the upper one's number stays. A flattened image has no parent from its
@@ -133,7 +133,20 @@
 //   - What is freed is punched after the checkpoint that has it freed, unless it was
 //     allocated again.
 //
-// It holds still while a first sync runs here, or is served ([Compactor.PinLayers]).
+// It holds still while a first sync runs here, or is served ([Compactor.PinLayers]), and leaves the
+// chain of an image to a job that is finalizing ([Compactor.Merge]).
+//
+// # Jobs, restore points and forks
+//
+// [Jobs] and [Past] are folded from entries like images are, and are part of checkpoints and of a first
+// sync. A restore point keeps closed layers as a snapshot does, by their numbers. A [Fork] links their
+// files into another folder:
+//
+//	DIR/layers/7.img  =  NEW.fork/layers/1.img     one file, two names; NEW.fork becomes NEW
+//
+// A file with two names is neither written nor punched, by entries (its layer is closed in a checkpoint
+// before it is linked), by compaction or by a repair. A copy that has dropped a restore point by itself
+// cannot follow a restore to it: [ErrNoRestorePoint].
 //
 // # Failure at each stage
 //
@@ -246,7 +259,7 @@
 //	operations      operation.go
 //	the catalogue   catalogue.go check.go checksnapshot.go checkrecords.go fact*.go trash.go aside.go
 //	                image.go attributes.go snapshot.go change.go extents.go outline.go repair.go
-//	                jobs.go jobcommit.go past.go
+//	                jobs.go jobcommit.go past.go ledger.go
 //	layers          layer*.go chain.go badreads.go unsaved.go
 //	positions       progress.go note*.go
 //	metadata        metadata.go commit.go codec*.go pages.go records.go

@@ -130,3 +130,8 @@ func plain(err error) string {
 	}
 	return err.Error()
 }
+
+// errHeld refuses what would change layers while a first sync copies them.
+func errHeld() error {
+	return fault.New(fault.NotReady, "layers are being copied, and stay as they are until then")
+}

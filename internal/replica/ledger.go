@@ -43,7 +43,7 @@ func gatherLedger(js *Jobs, p *Past) (c ledgerChanges) {
 	return c
 }
 
-func (c *ledgerChanges) store(tx *bbolt.Tx) error {
+func (c ledgerChanges) store(tx *bbolt.Tx) error {
 	if c.jobs != nil {
 		if err := putJSON(tx, bucketReplica, []byte(keyJobs), *c.jobs); err != nil {
 			return err

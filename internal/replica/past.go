@@ -53,9 +53,9 @@ type Past struct {
 	core       *core
 	layers     *layerStore
 	catalogue  *catalogue
-	operations *operations
 	jobs       *Jobs
-	compactor  *Compactor
+	unfinished func() []Operation
+	pinned     func() bool // layers have to stay as they are
 
 	// Guarded by core.mu; only holders of applying change them. points is replaced, never changed.
 	keep    events.HistoryConfigured
@@ -213,7 +213,7 @@ func (p *Past) set(point RestorePoint, at stamp) error {
 	point.Position, point.Time, point.Bytes = at.position, at.time, at.bytes
 	point.Images, point.Snapshots = cat.records()
 	point.NextImage, point.NextSnapshot, point.Jobs = cat.nextImage, cat.nextSnapshot, p.jobs.open()
-	point.Unfinished = slices.Clone(p.operations.unfinished)
+	point.Unfinished = p.unfinished()
 	for _, record := range point.Images { // by number: so are the new layers, on every replica
 		img := cat.images[record.ID]
 		if _, err := cat.closeLayer(img); err != nil {
@@ -239,7 +239,7 @@ func (p *Past) Drop(positions []events.Position) error {
 	if err := p.core.usable(); err != nil {
 		return err
 	}
-	if p.compactor.held() {
+	if p.pinned() {
 		return errHeld()
 	}
 	p.drop(positions)

@@ -48,7 +48,8 @@ func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Replica 
 	r.trash = &Trash{core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue}
 	r.operations = &operations{core: r.core, catalogue: r.catalogue}
 	r.past = &Past{
-		core: r.core, layers: r.layers, catalogue: r.catalogue, operations: r.operations, changed: make(chan struct{}),
+		core: r.core, layers: r.layers, catalogue: r.catalogue, changed: make(chan struct{}),
+		unfinished: func() []Operation { return slices.Clone(r.operations.unfinished) },
 	}
 	r.jobs = &Jobs{core: r.core, catalogue: r.catalogue, past: r.past, changed: make(chan struct{})}
 	r.reader = &Reader{core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue}
@@ -67,7 +68,7 @@ func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Replica 
 	}
 	// These lead to a part that is made later.
 	r.layers.bad, r.catalogue.trash, r.trash.checkpoint = &r.reader.bad, r.trash, r.checkpointer.checkpoint
-	r.catalogue.past, r.operations.jobs, r.past.jobs, r.past.compactor = r.past, r.jobs, r.jobs, r.compactor
+	r.catalogue.past, r.operations.jobs, r.past.jobs, r.past.pinned = r.past, r.jobs, r.jobs, r.compactor.held
 	return r
 }
 

@@ -187,16 +187,3 @@ func (l *layer) everChanged(index uint64) bool {
 	}
 	return true
 }
-
-// after returns the index behind one at which the next object may be that was changed in a layer
-// or in one below that it shows; that of the end if there is none.
-func (l *layer) after(index uint64) uint64 {
-	next := l.objects.after(index)
-	for l.shownBlocks(index+1) > 0 {
-		l = l.parent
-		if index+1 < l.objects.count {
-			next = min(next, l.objects.after(index))
-		}
-	}
-	return next
-}
