@@ -292,7 +292,7 @@ func (c *commandLine) check(t *testing.T, words []string) string {
 		case slices.Contains(node.subs, word):
 			path = append(path, word)
 			node = c.at(t, path)
-		case len(node.subs) > 0:
+		case len(node.subs) > 0 && (len(path) == 0 || !strings.Contains(word, "/")): // history takes a directory, too
 			return "tidemark " + strings.Join(path, " ") + " has no command " + word
 		}
 	}

@@ -10,6 +10,8 @@
 //	the right     Tenure                     to hold a directory: it ends when policy fences it
 //	the journal   OpenJournal, Clients       its stream, and who still needs what of it
 //	the history   HistoryOf, Holding, Parting  ours and a peer's, and where they parted
+//	jobs          Jobs                       those of the journal and of this copy, as one list
+//	the past      Past                       restore points within age and room; moments, and forks of them
 //	space         Compaction                 gives back what a copy needs no more
 //
 // # Invariants

@@ -64,6 +64,19 @@
 //   - Tag and entry numbers: a claim is entry 0 of its tag, so an opening starts at 1. A tag
 //     whose entries run out is followed by another inside the same life (marker.go, begin).
 //
+// # Jobs and the past
+//
+//	jobstart.go, restore.go   what a request intends, and what refuses it: JobCreated
+//	jobs.go                   a worker for each open job; verbs: JobChanged, JobDecided
+//	jobwork.go, jobpace.go    the work of each state, at the job's bandwidth: JobBecameReady, JobDecided,
+//	                          JobConcluded; what an error leads to
+//	jobherald.go              turns for listeners, each once
+//	past.go                   settings, marks, and the first opening of a clone
+//
+// All of these are operations. A worker reads its job from the replica, never from a request, so a
+// new life needs no recovery for it. States and verbs are in events/jobstate.go. Which restore points
+// come and go is decided in package holder.
+//
 // # Local images
 //
 // The content of an image with the feature local lies in a second history, which stays at the site
