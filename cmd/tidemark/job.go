@@ -175,7 +175,7 @@ func newJobVerb(c *cli, verb events.JobVerb, short string) *cobra.Command {
 
 func newJobLimit(c *cli) *cobra.Command {
 	var limit rate
-	return &cobra.Command{
+	cmd := &cobra.Command{
 		Use: "limit POOL/DIR[/IMAGE] RATE", Short: "Change how fast a job may copy",
 		Long: "Changes how many bytes a job may copy per second, like 10MiB; 0 or unlimited: no bound.",
 		Args: cobra.MatchAll(takes(2, 2), func(_ *cobra.Command, args []string) error { return limit.Set(args[1]) }),
@@ -183,6 +183,13 @@ func newJobLimit(c *cli) *cobra.Command {
 			return sayToJob(ctx, c, s, d, job, api.JobVerbRequest{Verb: events.JobLimit, Bandwidth: uint64(limit)})
 		}),
 	}
+	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+		if _, word, _ := strings.Cut(err.Error(), " in -"); strings.IndexAny(word, "0123456789") == 0 { // it was taken for a flag
+			return fmt.Errorf("rate -%s: it cannot be negative; 0 is no bound", word)
+		}
+		return suggestFlag(cmd, err)
+	})
+	return cmd
 }
 
 // sayToJob says a verb to a job, and returns the job as it is when that is recorded.

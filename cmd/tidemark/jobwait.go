@@ -42,8 +42,8 @@ func followJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.
 	}
 	for jobError(job) == nil && !slices.Contains(until, job.State) {
 		stage := jobTitle(job)
-		if job.State == events.JobIsPaused || job.State == events.JobIsStandby {
-			stage += " is paused"
+		if job.State != events.JobIsCreated && job.State != events.JobIsRunning {
+			stage += " is " + string(job.State)
 		}
 		if stage != bar.stage {
 			bar.begin(stage)
