@@ -59,6 +59,9 @@ func followJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.
 		case !holderAway(err):
 			return job, err
 		case time.Since(heard) >= c.timeout:
+			if fault.CodeOf(err) == fault.Timeout && !isNobody(err) { // which would tell of subjects and buffers
+				err = fault.New(fault.Timeout, "the holder of directory %s has said nothing for %s", d.Name, c.timeout)
+			}
 			return job, goesOn(job, err)
 		}
 	}
