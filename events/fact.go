@@ -32,7 +32,7 @@ func everyFact() []Fact {
 		&AcquireRequested{}, &ReleaseRequested{}, &AcquireAcknowledged{}, &ReleaseAcknowledged{},
 		&PlacementConfigured{}, &DirectoryMeasured{}, &JournalConfigured{},
 		&TreeTracked{}, &TreeDropped{}, &PeerRemovalTold{},
-		&SyncQueued{}, &FirstSyncsBounded{},
+		&SyncQueued{}, &FirstSyncsBounded{}, &CopyJobsRecorded{},
 		&PositionCommitted{}, &HeadAdvanced{}, &HeadHeard{}, &LifecycleNoted{},
 		&TurnDerived{}, &LetterDied{}, &LetterResent{}, &LetterDiscarded{},
 	}

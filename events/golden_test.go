@@ -99,6 +99,13 @@ func sampleFacts() []Fact {
 		},
 		&HeadAdvanced{Directory: sampleID, Logged: sampleMark(), Safe: Mark{Position: At(0x2007, 40)}, At: sampleTime},
 		&HeadHeard{Directory: sampleID, Client: "west.n1", Head: sampleMark(), At: sampleTime},
+		&CopyJobsRecorded{
+			Directory: sampleID, CancelledRequest: 2, CancelledAt: At(0x2007, 40), At: sampleTime,
+			Jobs: []CopyJob{
+				{Number: 1, Type: JobVerify, Created: sampleTime, Ending: JobFailed, Ended: sampleTime, Bytes: 1 << 33, Error: "it differs", Code: "corrupt"},
+				{Number: 2, Type: JobResync, Created: sampleTime, LacksPoint: true, Decided: true},
+			},
+		},
 		&PlacementConfigured{Throttle: 300_000_000_000, By: BalanceSize, At: sampleTime},
 		&DirectoryMeasured{Directory: sampleID, Client: "west.n1", Node: "n1", Bytes: 1 << 33, Rate: 70_000, Complete: true, At: sampleTime},
 		&LifecycleNoted{

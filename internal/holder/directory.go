@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"sync"
 	"time"
 
 	"tidemark/events"
@@ -30,6 +31,8 @@ type Directory struct {
 
 	seat  events.SeatID
 	ended chan struct{}
+
+	copyJobs sync.Mutex // so that only one of two who ask ends a job that was cut off
 }
 
 // NewDirectory returns the directory that a service is asked to acquire.

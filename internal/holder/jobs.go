@@ -23,6 +23,8 @@ const (
 // Jobs answers for all jobs of a directory, whatever their type: those of its journal, and those of this copy.
 type Jobs struct {
 	Catalog Catalog // its Replica may be nil: no copy is open
+	// Current returns what stands for Catalog at the moment, where the handlers outlive the copy. It may be nil.
+	Current func() Catalog
 	// Others returns the jobs that are not in the journal. It may be nil.
 	Others func(ctx context.Context) ([]api.Job, error)
 	// Say carries out a verb that the job takes in its state.
@@ -71,6 +73,9 @@ func (j Jobs) logged(match func(replica.Job) bool) (described []api.Job) {
 
 // list returns the jobs of an image, by a name that it has or had, or all.
 func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
+	if j.Current != nil {
+		j.Catalog = j.Current()
+	}
 	if r.Image == "" {
 		all := append([]api.Job{}, j.logged(func(replica.Job) bool { return true })...)
 		if j.Others == nil {
