@@ -45,6 +45,7 @@ type wanted struct {
 	// here is not zero if the donor has the very same: all entries up to here are in it
 	// that changed it.
 	here events.Position
+	size uint64 // in bytes; 1 where the source does not tell
 }
 
 // all copies every object of layers that this copy does not have, several at a time, and
@@ -96,18 +97,23 @@ func (s *copying) renewHold(ctx context.Context, every time.Duration) {
 // has none: replay drops it here too.
 func (s *copying) list(ctx context.Context, layers []replica.LayerRecord) ([]wanted, error) {
 	var missing []wanted
-	var have, bytes uint64
+	var have, bytes, done, size uint64
 	for _, layer := range layers {
 		if !s.replica.Wants(layer.ID) {
 			continue
 		}
 		err := s.pages(ctx, layer.ID, func(page api.SyncObjectsReply) {
 			for i, index := range page.Objects {
+				object := wanted{objectID: objectID{layer.ID, index}, like: layer, size: 1}
+				if i < len(page.Bytes) {
+					object.size = page.Bytes[i]
+				}
+				size += object.size
 				if _, synced := s.replica.Synced(layer.ID, index); synced {
 					have++
+					done += object.size
 					continue
 				}
-				object := wanted{objectID: objectID{layer.ID, index}, like: layer}
 				if s.donor.has(object.objectID, page, i) {
 					object.here = page.AtLeast
 				}
@@ -122,6 +128,7 @@ func (s *copying) list(ctx context.Context, layers []replica.LayerRecord) ([]wan
 		}
 	}
 	s.meter = newMeter(have, uint64(len(missing)), bytes, time.Now())
+	s.meter.done, s.meter.size = done, size
 	return missing, nil
 }
 
@@ -161,6 +168,7 @@ func (s *copying) copy(ctx context.Context, id wanted) error {
 		return err
 	}
 	s.meter.add(1, 0, time.Now())
+	s.meter.finished(id.size)
 	return nil
 }
 

@@ -52,11 +52,14 @@ func (f *follower) resyncsItself(ctx context.Context, own *ownCopy) error {
 	return old.mayResync(ctx, src)
 }
 
+// errNotAgain says why a copy is not resynced by itself.
+var errNotAgain = fmt.Errorf("its resync was cancelled: %w", errPoorer)
+
 // resyncs reports whether a disconnected copy is to resync by itself now.
 func (s Settings) resyncs() bool { return s.AutoResync && !s.Paused }
 
 // resyncUnasked resyncs a disconnected copy as soon as that is allowed, and for as long. It returns
-// errPoorer if it cannot be done without a loss, and nil if ctx ends.
+// errPoorer if it cannot be done without a loss or was cancelled, and nil if ctx ends.
 func (f *follower) resyncUnasked(ctx context.Context, own *ownCopy) error {
 	for ctx.Err() == nil {
 		allowed, stop := f.dir.until(ctx, Settings.resyncs)
@@ -64,6 +67,9 @@ func (f *follower) resyncUnasked(ctx context.Context, own *ownCopy) error {
 		stop()
 		if ctx.Err() != nil {
 			break
+		}
+		if f.standing.resyncCancelled(own) {
+			return errNotAgain
 		}
 		f.standing.enter(Stopped, nil)
 		f.dir.Log.Warn("the copy is resynced by itself: its source has cut off what it needs")
@@ -75,6 +81,9 @@ func (f *follower) resyncUnasked(ctx context.Context, own *ownCopy) error {
 		stop()
 		if err != nil {
 			return err
+		}
+		if !f.dir.settings().AutoResync {
+			f.standing.jobs.end(ctx, events.JobCancelled, errors.New("the copy is not to resync by itself any more"), events.JobResync)
 		}
 		f.standing.enter(Stopped, nil)
 		f.standing.enter(Disconnected, errDisconnected)

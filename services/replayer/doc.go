@@ -25,6 +25,7 @@
 //	                         slot        waits in the site's line of first syncs
 //	                         standing    what is told of the copy: state, lag, alarms, tallies
 //	                         hearing     what was heard of the primary
+//	                         jobs        the record of first syncs, resyncs and verifications
 //	                         verifier    runs one verification at a time
 //	a new copy is prepared   resync      fills it, and has it take the old one's place
 //	one source is followed   following   takes objects, heads and journal into one copy
@@ -183,19 +184,36 @@
 // one version of both sides, what is not data at the end of one message (verify.go). What
 // differs is reported and, if asked for, overwritten with what the source has.
 //
+// # Jobs
+//
+// A first sync, a resync and a verification are jobs, one at a time, recorded in POSITIONS
+// ([events.CopyJobsRecorded]) when they begin and end. Progress is known to this process alone.
+//
+//   - A first sync or resync is one job until there is a complete copy, whatever is restarted or begun anew, and
+//     on whichever node. It is created while it waits for a source or a slot. A verification that is cut off
+//     has failed, and so has one that leaves a difference.
+//   - Pause and limit are the directory's settings, and no facts of the job.
+//   - A cancel is recorded, and then the copy is opened anew, which drops what was prepared. The request counts as
+//     carried out, and the copy is not resynced by itself while it stands where it stood. Without a complete
+//     copy that is open there is nothing to go back to, and no cancel.
+//   - That the new copy takes the old one's place is recorded first, and shuts a cancel out. If the process
+//     dies then, the resync has completed exactly if nothing is left beside the copy once that is open.
+//   - A copy that lacks the restore point of a restore is resynced by itself when that entry is applied, from any
+//     source that has all of its history. Its files stay until then, but it is not served.
+//
 // # Files
 //
 // Each row uses only itself and the rows below.
 //
 //	the service        replayer.go metrics.go discard.go
-//	the follower       follower.go open.go serve.go replace.go disconnected.go
+//	the follower       follower.go open.go serve.go servejobs.go replace.go disconnected.go
 //	resync             resync*.go
 //	finding a source   finder.go better.go register.go lineage.go namesake.go depart.go remote.go
 //	verification       verify*.go
 //	following          following.go feed.go heads.go keep.go sync.go
 //	its parts          bookmark.go copying.go donor.go reporter.go slot.go
 //	what is told       standing.go status.go state.go stuck.go outage.go room.go
-//	                   alarm.go tally.go catchup.go measure.go
+//	                   jobs.go alarm.go tally.go catchup.go measure.go
 //	what was heard     hearing.go heard.go lag.go
 //	a source           source.go fetch.go
 //	the ground         directory.go own.go inbox.go settings.go line.go rate.go meter.go errors.go

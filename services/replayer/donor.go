@@ -22,6 +22,8 @@ type donor struct {
 	outdated bool
 	// unasked: nobody has given up what only this copy has, so it must have nothing that its primary lacks.
 	unasked bool
+	// lacksPoint: it cannot apply a restore, because it lacks the restore point, and has no way on but the resync.
+	lacksPoint bool
 	// A version stands for one content only if it is of the history that the donor and the
 	// source have in common, which ends at common, and lies behind unsure.
 	common, unsure events.Position
@@ -35,6 +37,10 @@ func (d *donor) trust(source lineage.History) {
 		d.unsure, d.common = holder.ExactVersions(holder.HistoryOf(d.replica), source)
 	}
 }
+
+// takesAnySource reports whether a source will do that is not primary: all that is wanted is a later state of the
+// same history, and [donor.mayResync] sees to that.
+func (d *donor) takesAnySource() bool { return d.lacksPoint && d.unasked }
 
 func (d *donor) exact() bool { return d != nil && d.replica != nil && d.whole }
 

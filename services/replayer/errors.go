@@ -18,6 +18,12 @@ var errLookAgain = errors.New("the source is to be looked for again")
 // errLost says that the link to a source is gone, or that it says nothing any more.
 var errLost = feed.ErrLost
 
+// errPaused says why there is no source to ask.
+var errPaused = errors.New("the copy is paused, and follows nobody")
+
+// errUnwanted says why a resync ends that nobody has cancelled.
+var errUnwanted = errors.New("the copy here goes on without it")
+
 // errSwitchedOff says that an operator turned mirroring of the pool off at this site.
 var errSwitchedOff = errors.New("mirroring is off at this site")
 
@@ -46,7 +52,7 @@ func useless(err error) bool {
 	var diverged *replica.DivergedError
 	var mismatch *replica.MismatchError
 	return errors.Is(err, errStartOver) || errors.Is(err, replica.ErrAstray) || errors.Is(err, errDisconnected) || errors.Is(err, tail.ErrTrimmed) ||
-		errors.Is(err, tail.ErrDiverged) || errors.As(err, &diverged) || errors.As(err, &mismatch)
+		errors.Is(err, replica.ErrNoRestorePoint) || errors.Is(err, tail.ErrDiverged) || errors.As(err, &diverged) || errors.As(err, &mismatch)
 }
 
 // Back-off between tries to follow, doubling from the first to the last: replay is to go on

@@ -42,6 +42,12 @@ func (f *follower) Run(ctx context.Context) {
 		return
 	}
 	defer stop()
+	stopJobs, err := f.dir.Serve(ctx, f.jobHandlers()...)
+	if err != nil {
+		f.standing.enter(Errored, err)
+		return
+	}
+	defer stopJobs()
 	defer f.slot.release()
 	var keeping sync.WaitGroup
 	defer keeping.Wait()
@@ -50,6 +56,13 @@ func (f *follower) Run(ctx context.Context) {
 	keeping.Go(func() { f.keepRate(keepCtx) })
 	keeping.Go(func() { f.standing.watch(keepCtx) })
 	keeping.Go(func() { f.standing.measure(keepCtx) })
+	keeping.Go(func() { f.standing.jobs.keepStored(keepCtx) })
+	f.keepOpen(ctx)
+	f.standing.enter(Stopped, nil)
+}
+
+// keepOpen has the copy live one life after the other, and decides what comes between them.
+func (f *follower) keepOpen(ctx context.Context) {
 	wait := retryFirst
 	for ctx.Err() == nil {
 		err := f.live(ctx)
@@ -62,8 +75,8 @@ func (f *follower) Run(ctx context.Context) {
 			f.standing.enter(Stopped, nil)
 			continue
 		}
-		if f.outdated(err) {
-			f.dir.Log.Warn("this node's copy is no longer, or not yet, one of the site's journal; a new one is prepared", "reason", err)
+		if f.outdated(err) || errors.Is(err, replica.ErrNoRestorePoint) {
+			f.dir.Log.Warn("this node's copy cannot go on with the site's journal; a new one is prepared", "reason", err)
 			if f.resyncBroken(ctx, err) || ctx.Err() != nil {
 				f.standing.enter(Stopped, nil)
 				continue
@@ -96,7 +109,6 @@ func (f *follower) Run(ctx context.Context) {
 		wait = min(2*wait, reopenLast)
 		f.standing.enter(Stopped, err)
 	}
-	f.standing.enter(Stopped, nil)
 }
 
 // fenced says that another node may have the directory now: nothing is followed, applied or
@@ -126,6 +138,9 @@ func (f *follower) live(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, own.Close()) }()
+	if err := f.recoverJob(ctx, own); err != nil {
+		return err
+	}
 	return own.Tail.While(ctx, func(ctx context.Context) error {
 		if err := own.Tail.Replay(ctx); err != nil {
 			return err
@@ -142,24 +157,27 @@ func (f *follower) serve(ctx context.Context, own *ownCopy) error {
 		return err
 	}
 	defer stop()
-	// What was prepared beside the copy stays only if it is still wanted.
-	if !f.dir.resyncDue(own.Replica) && !f.dir.settings().AutoResync {
-		if err := replica.Drop(f.dir.Service.FS, f.dir.Folder()); err != nil {
-			return err
-		}
+	if err := f.beginJob(ctx, own); err != nil {
+		return err
 	}
 	if !own.Replica.Complete() {
 		f.dir.tellUnfinished(ctx)
 	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	f.standing.jobs.setGiveUp(func() events.Position {
+		cancel(errCancelled)
+		return own.Replica.Applied().Position
+	})
+	defer f.standing.jobs.setGiveUp(nil)
 	f.standing.became(own)
 	f.becameOpen()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	group, inner := errgroup.WithContext(ctx)
 	own.Tend(inner, group, func(head *events.HeadAdvanced, now time.Time) { head.Origin = f.standing.hearing.origin(own, now) })
 	group.Go(func() error { return own.replay(inner) })
 	group.Go(func() error { return f.tendTrash(inner, own) })
 	group.Go(func() error { return own.Past.Run(inner, nil) })
+	group.Go(func() error { f.awaitFirstSync(inner, own); return nil })
 	ended := f.unlessPaused(inner, func(ctx context.Context) error {
 		err := f.followAll(ctx, own)
 		if err == nil {
@@ -168,7 +186,10 @@ func (f *follower) serve(ctx context.Context, own *ownCopy) error {
 		return err
 	})
 	own.End()
-	cancel()
+	cancel(nil)
+	if errors.Is(context.Cause(ctx), errCancelled) {
+		ended = errReplaced // by itself
+	}
 	return errors.Join(ended, group.Wait(), f.finish(context.WithoutCancel(ctx), own))
 }
 

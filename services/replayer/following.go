@@ -81,6 +81,9 @@ func (f *following) copyAndRead(ctx context.Context) error {
 		return fmt.Errorf("journal at site %s: %w", f.src.site, err)
 	}
 	if f.dir.settings().AutoResync { // what a resync by itself had prepared is not wanted any more
+		if !f.own.filling.Load() {
+			f.standing.jobs.end(ctx, events.JobCancelled, errUnwanted, events.JobResync)
+		}
 		if err := replica.Drop(f.dir.Service.FS, f.dir.Folder()); err != nil {
 			return err
 		}

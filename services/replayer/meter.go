@@ -21,6 +21,8 @@ type meter struct {
 	began   time.Time
 	// readings are of the last meterWindow, oldest first.
 	readings []reading
+	// done and size are those of the job, in bytes: with what was here before, and what need not travel.
+	done, size uint64
 }
 
 // reading says how much was copied at a time.
@@ -53,6 +55,23 @@ func (m *meter) add(objects, bytes uint64, now time.Time) {
 	for len(m.readings) > 2 && now.Sub(m.readings[1].at) > meterWindow {
 		m.readings = m.readings[1:]
 	}
+}
+
+// finished counts bytes of the job that need no more work.
+func (m *meter) finished(bytes uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.done += bytes
+}
+
+// extent returns how much of a job is done, and its size. A nil meter knows neither.
+func (m *meter) extent() (done, size uint64) {
+	if m == nil {
+		return 0, 0
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.done, m.size
 }
 
 // progress tells how far the copying has come. Time that passes without anything lowers

@@ -16,6 +16,9 @@ func (f *follower) open(ctx context.Context) (_ *ownCopy, err error) {
 	if err := f.dir.Tenure.Check(ctx); err != nil {
 		return nil, err
 	}
+	if err := f.standing.jobs.recall(ctx); err != nil {
+		return nil, err
+	}
 	own := &ownCopy{}
 	own.Copy, err = holder.Open(ctx, f.dir.Directory, holder.Opening{
 		Replica: f.openReplica,

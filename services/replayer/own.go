@@ -2,6 +2,7 @@ package replayer
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 
 	"tidemark/events"
@@ -17,6 +18,9 @@ type ownCopy struct {
 	// replayed is set when all is applied again that the copy may have applied before a
 	// crash, and that its files may hold parts of.
 	replayed atomic.Bool
+	// filling is set from the opening of a copy that is not complete until its job has ended.
+	filling atomic.Bool
+	filled  sync.Once // ends that job
 }
 
 // replay waits until everything is applied again that may have been applied before the copy

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"tidemark/events"
 	"tidemark/internal/advice"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
@@ -64,7 +65,8 @@ func (f *follower) outdated(cause error) bool {
 }
 
 // resyncBroken is a resync whose old copy failed, and cannot be served: the new one is
-// prepared all the same. It returns false if none was asked for, unless the copy is outdated.
+// prepared all the same. It returns false if none was asked for, unless the copy is outdated or
+// lacks a restore point.
 func (f *follower) resyncBroken(ctx context.Context, cause error) bool {
 	outdated := f.outdated(cause)
 	if !broken(cause) && !outdated {
@@ -75,10 +77,11 @@ func (f *follower) resyncBroken(ctx context.Context, cause error) bool {
 		return fault.CodeOf(err) == fault.Corrupt && f.resyncUnreadable(ctx, cause)
 	}
 	defer func() { _ = old.Close() }() // it was only read
-	if !f.dir.resyncDue(old) && !outdated {
+	due, lacksPoint := f.dir.resyncDue(old), errors.Is(cause, replica.ErrNoRestorePoint)
+	if !due && !outdated && !lacksPoint {
 		return false
 	}
-	return f.resyncFailed(ctx, cause, &donor{replica: old, outdated: outdated})
+	return f.resyncFailed(ctx, cause, &donor{replica: old, outdated: outdated, lacksPoint: lacksPoint, unasked: !due && !outdated})
 }
 
 // resyncUnreadable is a resync whose old copy cannot even be opened. What requests it has
@@ -94,11 +97,12 @@ func (f *follower) resyncUnreadable(ctx context.Context, cause error) bool {
 
 // resyncFailed prepares a new copy beside one that failed.
 func (f *follower) resyncFailed(ctx context.Context, cause error, old *donor) bool {
-	if f.dir.asked.keep && !old.outdated {
+	if f.dir.asked.keep && !old.outdated && !old.unasked {
 		f.standing.enter(Errored, errors.Join(cause, errNotKept))
 		return false
 	}
 	f.standing.enter(Stopped, cause)
+	f.standing.jobs.beginCopying(ctx, events.JobResync, old.lacksPoint)
 	f.dir.tellUnfinished(ctx)
 	f.becameOpen()
 	return errors.Is(f.unlessPaused(ctx, f.newResync(old).run), errReplaced)
@@ -112,7 +116,7 @@ func broken(err error) bool {
 	var diverged *replica.DivergedError
 	var mismatch *replica.MismatchError
 	return errors.Is(err, tail.ErrLostTail) || errors.Is(err, tail.ErrDiverged) || errors.Is(err, bus.ErrRolledBack) ||
-		errors.As(err, &diverged) || errors.As(err, &mismatch) || fault.CodeOf(err) == fault.Corrupt
+		errors.Is(err, replica.ErrNoRestorePoint) || errors.As(err, &diverged) || errors.As(err, &mismatch) || fault.CodeOf(err) == fault.Corrupt
 }
 
 // remedied says with an error of a copy what mends it, where that is known.

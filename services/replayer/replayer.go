@@ -2,6 +2,7 @@ package replayer
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 
@@ -186,6 +187,9 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 		f.keepAll.Store(r.KeepAll)
 		s.followers.Stop(f)
 		mark = f.standing.marks().Logged
+		if r.Remove {
+			f.standing.jobs.endCopying(ctx, events.JobCancelled, errors.New("the replica was removed"))
+		}
 		f.finder.depart(ctx, r.Remove)
 		if f.closeErr != nil && r.KeepAll {
 			return mark, true, fmt.Errorf("directory %s: %w", f.dir.Name, f.closeErr)

@@ -39,6 +39,7 @@ func (r *resync) run(ctx context.Context) error {
 	r.dir.Note(events.ResyncStarted, r.askedBy())
 	wait := retryFirst
 	for ctx.Err() == nil {
+		r.standing.jobs.beginCopying(ctx, events.JobResync, r.old.lacksPoint)
 		err := r.try(ctx)
 		r.standing.hearing.setSource(nil)
 		if ctx.Err() != nil || !errors.Is(err, errLookAgain) {
@@ -53,7 +54,11 @@ func (r *resync) run(ctx context.Context) error {
 			return err
 		case errors.Is(err, errSlot):
 			continue
+		case errors.Is(err, errPoorer) && r.old.lacksPoint && r.old.unasked: // it would only fail again
+			r.dir.Log.Warn("the resync waits", "error", err)
+			wait = retryStuck
 		case errors.Is(err, errPoorer):
+			r.standing.jobs.endCopying(ctx, events.JobFailed, err)
 			return r.keepOld(err)
 		case useless(err):
 			r.dir.Log.Warn("the resync starts over", "error", err)
@@ -105,7 +110,7 @@ func (r *resync) try(ctx context.Context) (err error) {
 	if err := r.dir.Tenure.Check(ctx); err != nil { // another may hold the directory by now
 		return err
 	}
-	return r.takePlace(fresh, src)
+	return r.takePlace(ctx, fresh, src)
 }
 
 // openBeside opens the copy that is prepared, an empty one if there is none.
@@ -184,7 +189,7 @@ func (r *resync) awaitLevel(ctx context.Context, next *ownCopy, since time.Time)
 
 // takePlace decides that the new copy takes the old one's place: from here on a crash does
 // not stop it. The rest is done when the copy is opened anew.
-func (r *resync) takePlace(fresh *replica.Replica, src *remote) error {
+func (r *resync) takePlace(ctx context.Context, fresh *replica.Replica, src *remote) error {
 	before, err := replaceable(r.old, fresh)
 	if err != nil {
 		return err
@@ -193,9 +198,13 @@ func (r *resync) takePlace(fresh *replica.Replica, src *remote) error {
 	if err != nil {
 		return fmt.Errorf("keep what is given up: %w", err)
 	}
+	if err := r.standing.jobs.setDecided(ctx, true); err != nil {
+		return err
+	}
 	if err := fresh.TakePlace(r.dir.asked.number, keep); err != nil {
 		return err
 	}
+	r.standing.jobs.endCopying(ctx, events.JobCompleted, nil)
 	r.standing.setProgress(nil)
 	detail := fmt.Sprintf("%s: %d bytes travelled", r.askedBy(), src.travelled())
 	if keep != "" {

@@ -19,7 +19,7 @@ import (
 // its last primary ended in order: it is made anew from that, though nobody is primary now.
 func (r *resync) findGood(ctx context.Context, fresh *replica.Replica) (*remote, error) {
 	src, err := r.finder.look(ctx, nil, r.finder.bound(r.old.replica))
-	if err == nil && !src.primary && !r.old.outdated && !r.speaksForPrimary(ctx, src) {
+	if err == nil && !src.primary && !r.old.outdated && !r.old.takesAnySource() && !r.speaksForPrimary(ctx, src) {
 		src.close()
 		err = fault.New(fault.NotReady, "no site that can be reached is primary of %s", r.dir.Name)
 	}

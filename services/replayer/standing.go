@@ -1,6 +1,7 @@
 package replayer
 
 import (
+	"context"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,6 +18,7 @@ import (
 type standing struct {
 	dir  *directory
 	line *line
+	jobs *jobs // has its own lock, which is never taken under mu
 	// hearing has its own lock. A snapshot that is taken under mu is of one moment with the fields below.
 	hearing *hearing
 	twice   atomic.Bool // another copy follows in this one's name
@@ -40,7 +42,7 @@ type standing struct {
 }
 
 func newStanding(dir *directory, line *line) *standing {
-	return &standing{dir: dir, line: line, hearing: newHearing(dir), state: Stopped}
+	return &standing{dir: dir, line: line, jobs: newJobs(dir), hearing: newHearing(dir), state: Stopped}
 }
 
 // enter changes the state.
@@ -134,7 +136,7 @@ func (st *standing) followed() (*source, error) {
 	case st.state == Disconnected:
 		return nil, fault.New(fault.Busy, "the copy follows nobody: %w", st.err)
 	case st.paused:
-		return nil, fault.New(fault.Busy, "the copy is paused, and follows nobody: `%s` first", st.dir.here().Says("mirror", "resume", st.dir.Name.String()))
+		return nil, fault.New(fault.Busy, "%w: `%s` first", errPaused, st.dir.here().Says("mirror", "resume", st.dir.Name.String()))
 	case st.state != Replaying || src == nil:
 		return nil, fault.New(fault.NotReady, "no source is followed at the moment")
 	}
@@ -162,7 +164,24 @@ func (st *standing) isHalted() bool {
 // halted reports whether the copy stands still on purpose. It is called under the lock.
 func (st *standing) halted() bool { return st.paused || st.waits }
 
+// settleFirstSync ends the job of a copy that was being filled, if that is complete.
+func (st *standing) settleFirstSync(ctx context.Context, own *ownCopy) {
+	if own.filling.Load() && own.Replica.Complete() {
+		own.filled.Do(func() { st.jobs.endCopying(ctx, events.JobCompleted, nil) })
+		own.filling.Store(false)
+	}
+}
+
+// resyncCancelled reports whether a resync of the copy was cancelled where it stands now.
+func (st *standing) resyncCancelled(own *ownCopy) bool {
+	_, at := st.jobs.cancelled()
+	return at != 0 && at == own.Replica.Applied().Position
+}
+
 func (st *standing) setProgress(m *meter) {
+	if m != nil { // the job goes on after the copying
+		st.jobs.progress.Store(m)
+	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.progress = m

@@ -38,9 +38,28 @@ func (st *standing) status(ctx context.Context) (api.Status, error) {
 	return st.described(), nil
 }
 
+// atWork adds to the job that goes on what only this process knows.
+func (st *standing) atWork(job api.Job) api.Job {
+	settings, progress := st.dir.settings(), st.jobs.progress.Load()
+	done, size := progress.extent()
+	job.End, job.Bandwidth = max(size, 1), settings.SyncRate
+	job.Cur = min(done, job.End-1)
+	switch {
+	case job.State == events.JobIsFinalizing:
+	case settings.Paused:
+		job.State = events.JobIsPaused
+	case job.Type != events.JobVerify && (progress == nil || st.isHalted()):
+		job.State = events.JobIsCreated
+	}
+	return job
+}
+
 // described describes the directory from one reading of its marks.
 func (st *standing) described() api.Status {
 	s := st.dir.Status(events.Slave)
+	if job := st.jobs.shown.Load(); job != nil && job.Type != "" && job.Ending == "" {
+		s.Jobs = []api.Job{st.atWork(*job)}
+	}
 	full := st.shortage()
 	st.mu.Lock()
 	own := st.own
@@ -61,6 +80,7 @@ func (st *standing) described() api.Status {
 		return s
 	}
 	own.Describe(&s)
+	s.Jobs = append(s.Jobs, holder.Jobs{Catalog: own.Catalog()}.Open()...)
 	s.Tag = s.Applied.Position.Tag()
 	s.Unpromotable = !own.Replica.Complete() || st.dir.followsOwnSite()
 	applied, tag := s.Applied, own.Replica.Tag()

@@ -23,6 +23,7 @@ func (f *following) firstSync(ctx context.Context) error {
 		return err
 	}
 	f.standing.setProgress(nil)
+	f.standing.settleFirstSync(ctx, f.own) // there may be nothing to replay
 	done := copied.progress(time.Now())
 	f.dir.Note(events.SyncEnded, fmt.Sprintf("%d objects, %d bytes", done.Objects, done.Bytes))
 	return nil

@@ -2,6 +2,7 @@ package replayer
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -45,12 +46,19 @@ func (vr *verifier) verify(ctx context.Context, own *ownCopy, r api.VerifyReques
 	if !own.complete() || vr.standing.isIn(Resyncing) {
 		return api.Verified{}, fault.New(fault.NotReady, "the copy of %s here is not complete yet: verify it when `tidemark mirror status` shows it as replaying", vr.dir.Name)
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	if _, err := vr.standing.followed(); errors.Is(err, errPaused) {
+		return api.Verified{}, fmt.Errorf("verify %s: %w", vr.dir.Name, err)
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	vr.standing.settleFirstSync(ctx, own)
+	if err := vr.standing.jobs.beginVerifying(ctx, func() { cancel(errCancelled) }); err != nil {
+		return api.Verified{}, err
+	}
 	go func() { // nothing is held up that ends the copy
 		select {
 		case <-own.Ended():
-			cancel()
+			cancel(nil)
 		case <-ctx.Done():
 		}
 	}()
@@ -60,6 +68,11 @@ func (vr *verifier) verify(ctx context.Context, own *ownCopy, r api.VerifyReques
 	started := time.Now()
 	err := v.run(ctx)
 	v.found.Seconds = time.Since(started).Seconds()
+	if err != nil && errors.Is(context.Cause(ctx), errCancelled) {
+		err = fault.New(fault.Busy, "%w", errCancelled)
+	}
+	ending, why := v.ending(ctx, err)
+	vr.standing.jobs.end(ctx, ending, why, events.JobVerify)
 	vr.dir.Note(events.VerifyEnded, v.summary(err))
 	if err != nil {
 		return api.Verified{}, fmt.Errorf("verify %s: %w", vr.dir.Name, err)
@@ -87,11 +100,25 @@ type verification struct {
 	repair   bool
 	tell     func(api.Progress)
 	images   map[events.ImageID]replica.ImageRecord
+	meter    *meter // of the job
 
 	mu      sync.Mutex // protects what follows
 	found   api.Verified
 	damaged uint64 // bytes that differ and were not repaired
 	total   uint64 // objects to be compared, about
+}
+
+// ending says how the job has ended. It has failed if it leaves a difference.
+func (v *verification) ending(ctx context.Context, err error) (events.JobEnding, error) {
+	switch left := v.found.MismatchesTotal - v.found.Repaired; {
+	case err != nil && ctx.Err() != nil:
+		return events.JobFailed, errors.New("the copy was closed: verify again")
+	case err != nil:
+		return events.JobFailed, err
+	case left > 0:
+		return events.JobFailed, fault.New(fault.Corrupt, "%d of %d differences to the source are left", left, v.found.MismatchesTotal)
+	}
+	return events.JobCompleted, nil
 }
 
 func (v *verification) summary(err error) string {
@@ -119,9 +146,11 @@ func (v *verification) run(ctx context.Context) error {
 		v.images[img.ID] = img
 	}
 	v.found.Position, v.found.Images, v.found.Snapshots = outline.Mark.Position, len(outline.Images), len(outline.Snapshots)
-	if v.total, err = v.count(ctx, views); err != nil {
+	v.meter = &meter{}
+	if v.total, v.meter.size, err = v.count(ctx, views); err != nil {
 		return err
 	}
+	v.standing.jobs.progress.Store(v.meter)
 	names := map[events.SnapshotID]string{}
 	for _, s := range outline.Snapshots {
 		names[s.ID] = s.Name
@@ -142,8 +171,8 @@ func (v *verification) run(ctx context.Context) error {
 	return err
 }
 
-// count returns how many objects this copy has.
-func (v *verification) count(ctx context.Context, views []replica.View) (objects uint64, err error) {
+// count returns how many objects this copy has, and how many bytes they stand for.
+func (v *verification) count(ctx context.Context, views []replica.View) (objects, bytes uint64, err error) {
 	for _, view := range views {
 		for index := uint64(0); ctx.Err() == nil; index++ {
 			var ok bool
@@ -152,9 +181,10 @@ func (v *verification) count(ctx context.Context, views []replica.View) (objects
 				break // a view that went meanwhile has none
 			}
 			objects++
+			bytes += bytesInObject(v.images[view.Image].ObjectSize, v.images[view.Image].Size, index)
 		}
 	}
-	return objects, ctx.Err()
+	return objects, bytes, ctx.Err()
 }
 
 // outline compares what is not data, and returns what both sides have.
@@ -233,6 +263,7 @@ func (v *verification) compared(bytes uint64) {
 	v.found.Bytes += bytes
 	p := api.Progress{Objects: v.found.Objects, ObjectsTotal: max(v.total, v.found.Objects), Bytes: v.found.Bytes}
 	v.mu.Unlock()
+	v.meter.finished(bytes)
 	v.tell(p)
 }
 

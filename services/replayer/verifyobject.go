@@ -84,7 +84,7 @@ func (c *comparison) page(ctx context.Context, from, to uint64, theirs map[uint6
 
 // object compares an object. sample is what the source said of it, nil if it said nothing.
 func (c *comparison) object(ctx context.Context, index uint64, sample *replica.ObjectDigest) error {
-	bytes := min(c.image.ObjectSize, c.size()-min(c.size(), index*c.image.ObjectSize))
+	bytes := bytesInObject(c.image.ObjectSize, c.size(), index)
 	if err := c.pace(ctx, bytes); err != nil {
 		return err
 	}
@@ -97,6 +97,11 @@ func (c *comparison) object(ctx context.Context, index uint64, sample *replica.O
 		return nil
 	}
 	return c.differs(ctx, index)
+}
+
+// bytesInObject returns how much of an image lies in one of its objects.
+func bytesInObject(objectSize, imageSize, index uint64) uint64 {
+	return min(objectSize, imageSize-min(imageSize, index*objectSize))
 }
 
 // size returns how many bytes the image has, as far as it is known.
@@ -172,11 +177,18 @@ func (c *comparison) request(index uint64) api.VerifyObjectRequest {
 }
 
 // pace waits as long as the directory's bound on bytes per second demands, which may change
-// meanwhile.
+// meanwhile, and as long as it is paused.
 func (c *comparison) pace(ctx context.Context, bytes uint64) error {
 	for left := float64(bytes); left > 0; {
 		changed := c.dir.configured.changes()
-		rate := float64(c.dir.settings().SyncRate)
+		settings := c.dir.settings()
+		if settings.Paused {
+			if err := awaitClosed(ctx, changed); err != nil {
+				return err
+			}
+			continue
+		}
+		rate := float64(settings.SyncRate)
 		if rate == 0 {
 			return ctx.Err()
 		}

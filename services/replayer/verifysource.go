@@ -71,7 +71,7 @@ func pauseOrEnd(ctx context.Context, d time.Duration) error {
 	return ctx.Err()
 }
 
-// ask asks the source that is followed, again and again while it is out of reach.
+// ask asks the source that is followed, again and again while it is out of reach or the copy is paused.
 func (v *verification) ask(ctx context.Context, ask question) (at events.Position, err error) {
 	for started := time.Now(); ; {
 		var src *source
@@ -83,6 +83,8 @@ func (v *verification) ask(ctx context.Context, ask question) (at events.Positio
 			return at, nil
 		case ctx.Err() != nil:
 			return 0, ctx.Err()
+		case errors.Is(err, errPaused):
+			started = time.Now()
 		case !passing(err):
 			return 0, err
 		case time.Since(started) > verifyPatience:
@@ -111,7 +113,7 @@ func passing(err error) bool {
 func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo events.Position) (happened bool, err error) {
 	look := time.NewTicker(time.Second)
 	defer look.Stop()
-	for {
+	for listening := time.Now(); ; {
 		changed, passed := v.own.Tail.Changed(), v.own.Tail.Marks().Applied.Position >= upTo
 		select {
 		case <-done:
@@ -126,7 +128,10 @@ func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo eve
 		case <-changed:
 		case <-look.C:
 			quiet := time.Duration(v.standing.behind(time.Now()).Unheard * float64(time.Second))
-			if quiet > verifyPatience {
+			if v.standing.isHalted() {
+				listening = time.Now()
+			}
+			if min(quiet, time.Since(listening)) > verifyPatience {
 				return false, fault.New(fault.Timeout, "nothing was heard of the source for %s", quiet.Round(time.Second))
 			}
 		case <-ctx.Done():
