@@ -34,13 +34,16 @@ type jobs struct {
 
 // served answers for the directory's jobs.
 func (js *jobs) served() holder.Jobs {
-	return holder.Jobs{Catalog: js.catalog, Say: js.say, Progress: js.progress}
+	return holder.Jobs{Catalog: js.catalog, Others: js.dir.CopyJobs, Say: js.say, Progress: js.progress}
 }
 
 // run gives each job that is open a worker, and tells listeners what happens to jobs, until ctx ends.
 func (js *jobs) run(ctx context.Context) error {
 	var working sync.WaitGroup
 	defer working.Wait()
+	if _, err := js.dir.CopyJobs(ctx); err != nil && ctx.Err() == nil { // the next list tries again
+		js.dir.Log.Warn("a job that the promotion may have cut off is not ended yet", "error", err)
+	}
 	herald := newJobHerald(js.dir, js.replica)
 	for {
 		all, changed := js.replica.Jobs().All()
