@@ -196,6 +196,9 @@ func newJobLimit(c *cli) *cobra.Command {
 func sayToJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job, request api.JobVerbRequest) (api.Job, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
+	if job.Type.OfCopy() {
+		return sayToCopyJob(ctx, s, d, job, request)
+	}
 	request.JobRequest = api.JobRequest{Image: job.Image, ID: job.ID}
 	return askSettled[api.Job](ctx, s, d, settleTime, api.JobSay, request)
 }

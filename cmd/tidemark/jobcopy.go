@@ -1,0 +1,50 @@
+package main
+
+import (
+	"context"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/beat"
+)
+
+// settingLooks is how often a holder is asked whether a setting has reached it, settingPause the time in between.
+// There is an end to it because somebody else may change the setting back.
+const (
+	settingLooks = 250
+	settingPause = 20 * time.Millisecond
+)
+
+// sayToCopyJob says a verb to a first sync, a resync or a verification. Pause, resume and limit are the settings
+// that `mirror pause`, `mirror resume` and `mirror set` change, and so outlast the job.
+func sayToCopyJob(ctx context.Context, s *client, d api.Directory, job api.Job, r api.JobVerbRequest) (api.Job, error) {
+	if err := job.Take(r.Verb); err != nil {
+		return api.Job{}, err
+	}
+	r.JobRequest = api.JobRequest{ID: job.ID}
+	settings := api.MirrorSettings{DirectoryName: events.DirectoryName{Pool: d.Pool, Path: d.Path}}
+	paused := r.Verb == events.JobPause
+	arrived := func() bool { return (job.State == events.JobIsPaused) == paused }
+	switch r.Verb {
+	case events.JobPause, events.JobResume:
+		settings.Paused = &paused
+	case events.JobLimit:
+		settings.Limit = &r.Bandwidth
+		arrived = func() bool { return job.Bandwidth == r.Bandwidth }
+	default:
+		return askSettled[api.Job](ctx, s, d, settleTime, api.JobSay, r)
+	}
+	if _, err := call[api.Directory](ctx, s, api.MirrorSet, settings); err != nil {
+		return api.Job{}, err
+	}
+	for range settingLooks {
+		var err error
+		job, err = askSettled[api.Job](ctx, s, d, settleTime, api.JobInfo, r.JobRequest)
+		if err != nil || job.Ending != "" || arrived() {
+			return job, err
+		}
+		beat.Sleep(ctx, settingPause)
+	}
+	return job, nil
+}
