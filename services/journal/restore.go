@@ -13,6 +13,9 @@ import (
 	"tidemark/internal/replica"
 )
 
+// beforeRestore, and the job's number, end the name of an image that had to make way.
+const beforeRestore = ".before-restore-"
+
 // restore starts a job that puts the directory back to a moment.
 func (js *jobs) restore(ctx context.Context, r api.RestoreRequest) (api.Job, error) {
 	job, err := newJob(events.JobRestore, r.Pacing)
@@ -54,7 +57,11 @@ func (w *worker) restoreTo(ctx context.Context, position events.Position) (err e
 		left += image.Bytes
 	}
 	w.meter.set(0, left)
-	if err := w.makeTrue(ctx, clearing(now, then, spared, ".before-restore-"+w.id.String())...); err != nil {
+	ending := beforeRestore
+	if position == w.id { // the names with the other one may be taken
+		ending = ".undone-restore-"
+	}
+	if err := w.makeTrue(ctx, clearing(now, then, spared, ending+w.id.String())...); err != nil {
 		return err
 	}
 	for _, image := range then {
