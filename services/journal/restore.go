@@ -69,7 +69,26 @@ func (w *worker) restoreTo(ctx context.Context, position events.Position) (err e
 			return err
 		}
 	}
-	return nil
+	if position != w.id {
+		return nil
+	}
+	return w.makeTrue(ctx, returning(w.replica.Images(), fork.Images(), beforeRestore+w.id.String())...)
+}
+
+// returning decides what gives images that were spared the names back that a restore has taken from them.
+func returning(now []replica.ImageInfo, then []replica.ForkedImage, ending string) (facts []events.Event) {
+	has := map[events.ImageID][]string{}
+	for _, image := range now {
+		has[image.ID] = image.Names
+	}
+	for _, image := range then {
+		for _, name := range image.Restored.Names {
+			if moved := events.DeriveName(name, ending); slices.Contains(has[image.ID], moved) {
+				facts = append(facts, events.ImageRenamed{Image: image.ID, From: moved, To: name})
+			}
+		}
+	}
+	return facts
 }
 
 // restorable leaves out, and spares, the images that are local, or are there and were: the history has nothing of
