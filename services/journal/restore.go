@@ -91,17 +91,14 @@ func returning(now []replica.ImageInfo, then []replica.ForkedImage, ending strin
 	return facts
 }
 
-// restorable leaves out, and spares, the images that are local, or are there and were: the history has nothing of
-// their content.
+// restorable leaves out, and spares, the images that are local or were: the history has nothing of their content.
 func restorable(now []replica.ImageInfo, then []replica.ForkedImage) (_ []replica.ForkedImage, spared map[events.ImageID]bool) {
 	spared = map[events.ImageID]bool{}
 	for _, image := range now {
 		spared[image.ID] = image.Local()
 	}
 	return slices.DeleteFunc(then, func(image replica.ForkedImage) bool {
-		if _, there := spared[image.ID]; there && slices.Contains(image.Features, events.FeatureLocal) {
-			spared[image.ID] = true
-		}
+		spared[image.ID] = spared[image.ID] || slices.Contains(image.Features, events.FeatureLocal)
 		return spared[image.ID]
 	}), spared
 }
