@@ -29,7 +29,11 @@ func (js *jobs) onImage(ctx context.Context, what events.JobType, name string, p
 	if err != nil {
 		return api.Job{}, err
 	}
-	return js.create(ctx, sharing, func() (replica.Job, error) {
+	isolation := sharing
+	if what == events.JobActiveCommit {
+		isolation = excluding // what the parent was written to is seen only when that is applied
+	}
+	return js.create(ctx, isolation, func() (replica.Job, error) {
 		image, err := imageOf(js.replica, name)
 		if err != nil {
 			return job, err
