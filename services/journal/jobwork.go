@@ -104,10 +104,7 @@ func (w *worker) next(ctx context.Context, was replica.Job, isolation isolation,
 func (w *worker) measure(job replica.Job) {
 	c, left := w.replica.Compactor(), job.Intent.Bytes
 	switch {
-	case job.Intent.Type == events.JobRestore:
-		w.meter.set(0, left)
-		return
-	case job.Ending == events.JobCancelled || job.Ending == events.JobFailed:
+	case job.Intent.Type == events.JobRestore, job.Ending == events.JobCancelled, job.Ending == events.JobFailed:
 		if _, _, known := w.meter.read(); known {
 			return
 		}
