@@ -33,9 +33,9 @@ type worker struct {
 	pacer pacer
 }
 
-// run works until the job is concluded or ctx ends.
+// run works until the job is concluded, or ctx or the writer ends.
 func (w *worker) run(ctx context.Context) {
-	for failures := 0; ctx.Err() == nil; {
+	for failures := 0; ctx.Err() == nil && w.writer.open(); {
 		_, changed := w.replica.Jobs().All()
 		job, ok := w.replica.Jobs().Get(w.id)
 		if !ok || !job.Open() {
