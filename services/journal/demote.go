@@ -50,7 +50,9 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 			return err
 		}
 		err := l.Tail.Drain(ctx)
-		l.SendHead(l.amendHead) // who follows waits for the demotion
+		jobs, _ := l.Replica.Jobs().All()
+		newJobHerald(l.Dir, l.Replica).tell(jobs) // no other site tells of what this one has logged
+		l.SendHead(l.amendHead)                   // who follows waits for the demotion
 		return err
 	})
 	return mark, err
