@@ -20,7 +20,7 @@ type pausedFlatten struct {
 }
 
 // pauseFlatten starts a flatten of a clone, which is named clone and holds content, and
-// returns while it copies.
+// returns while it copies. It is an operation, not a job: an older copy is known.
 func pauseFlatten(t *testing.T, s *Service, at *sitetest.Site, d *directory, content []byte) pausedFlatten {
 	t.Helper()
 	create(t, d, "disk0", uint64(len(content)))
@@ -32,6 +32,7 @@ func pauseFlatten(t *testing.T, s *Service, at *sitetest.Site, d *directory, con
 	must[[]api.Snapshot](t, at, d, api.SnapCreate, snapRequest("disk0", "safe"))
 	must[api.Snapshot](t, at, d, api.SnapProtect, snapRequest("disk0", "safe"))
 	must[api.Image](t, at, d, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "safe", NewName: "clone"})
+	register(t, s, d, "west.old", d.life.Tail.Marks().Logged)
 	copies, held, ended := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 	h := pausedFlatten{sync.OnceFunc(func() { close(held) }), ended}
 	t.Cleanup(h.resume)
@@ -149,4 +150,27 @@ func TestFinishSeesWhatCameBetween(t *testing.T) {
 	if got := must[map[string]string](t, at, d, api.MetadataList, api.ImageRequest{Image: "disk0"}); got["k"] != "19" {
 		t.Errorf("%v", got)
 	}
+}
+
+// A flatten job is in the way of as little, and fails likewise.
+func TestOperationsGoOnBesideAFlattenJob(t *testing.T) {
+	r := newJobRig(t)
+	r.family()
+	r.clone("parent", "origin", "doomed")
+	slowly := api.Pacing{Bandwidth: crawl}
+	job, doomed := r.begin(api.ImagePull, api.PullRequest{Image: "clone", Pacing: slowly}), r.begin(api.ImagePull, api.PullRequest{Image: "doomed", Pacing: slowly})
+	r.snap("clone", "during")
+	r.put("clone", 0, 12)
+	r.rename("clone", "own")
+	r.do(api.ImageRemove, api.ImageRequest{Image: "doomed"})
+	want := r.all()
+	if doomed = r.ends(r.say(doomed, events.JobLimit), events.JobFailed); doomed.Code != fault.NotFound {
+		t.Errorf("%+v", doomed)
+	}
+	r.ends(r.say(job, events.JobLimit), events.JobCompleted)
+	r.do(api.SnapUnprotect, snapRequest("parent", "origin"))
+	r.do(api.SnapRemove, snapRequest("parent", "origin"))
+	r.do(api.ImageRemove, api.ImageRequest{Image: "parent"})
+	r.restart()
+	r.shows(want.without("parent", "parent@origin"))
 }

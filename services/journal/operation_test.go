@@ -50,6 +50,14 @@ func prepare(t *testing.T, s *Service, at *sitetest.Site, d *directory, was []by
 	wantNil(t, dev.Close(t.Context()))
 }
 
+// prepare also makes an older copy known where only that makes the case one operation, and no job.
+func (c operationCase) prepare(t *testing.T, s *Service, at *sitetest.Site, d *directory, was []byte) {
+	t.Helper()
+	if prepare(t, s, at, d, was); c.request == api.ImageFlatten {
+		register(t, s, d, "west.old", d.life.Tail.Marks().Logged)
+	}
+}
+
 // Each operation leaves exactly a start and a finish, is shown at once and after a
 // restart, and another one works then. The same holds for one whose finish was lost with
 // its owner: the next one finishes it.
@@ -61,7 +69,7 @@ func TestOperations(t *testing.T) {
 			at := sitetest.Start(t, "east")
 			s, stop := start(t, at)
 			d := acquire(t, s)
-			prepare(t, s, at, d, was)
+			c.prepare(t, s, at, d, was)
 			before := len(journalOf(t, at, d))
 			must[any](t, at, d, c.request, c.body)
 			all := journalOf(t, at, d)
@@ -88,7 +96,7 @@ func unfinished(t *testing.T, c operationCase, was []byte, demote bool) {
 	at := sitetest.Start(t, "east")
 	s, stop := start(t, at)
 	d := acquire(t, s)
-	prepare(t, s, at, d, was)
+	c.prepare(t, s, at, d, was)
 	l := d.life
 	var intent events.Event
 	l.operations.allow = func(e events.Event) error {

@@ -1,0 +1,262 @@
+package journal
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+	"unicode/utf8"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+	"tidemark/internal/replica"
+	"tidemark/internal/sitetest"
+	"tidemark/internal/vfs"
+)
+
+// copies reports whether an operation on a file is one with which a job copies. A restore's own files are those of
+// its fork: what it logs is applied like any write.
+func (p plannedJob) copies(op vfs.Op, kind vfs.OpKind) bool {
+	return op.Kind == kind && strings.Contains(op.Name, "/layers/") && (p.request != api.PastRestore || strings.Contains(op.Name, ".fork"))
+}
+
+// Scenarios 16, 21, 56, 57. Ours is better: a job that failed has polluted no base.
+func TestErrorPolicies(t *testing.T) {
+	t.Parallel()
+	const always = -1
+	for name, c := range map[string]struct {
+		kind vfs.OpKind
+		err  error
+	}{"read": {vfs.OpRead, syscall.EIO}, "write": {vfs.OpWrite, syscall.EIO}, "space": {vfs.OpWrite, syscall.ENOSPC}} {
+		meet := func(r *jobRig, p plannedJob, policy events.ErrorPolicy, times int) api.Job {
+			r.failBy(func(op vfs.Op) error {
+				if !p.copies(op, c.kind) || times == 0 {
+					return nil
+				}
+				times--
+				return c.err
+			})
+			return r.begin(p.request, p.body(api.Pacing{OnError: policy}))
+		}
+		says := func(r *jobRig, job api.Job) {
+			r.t.Helper()
+			if !strings.Contains(job.Error, c.err.Error()) || (job.Code == fault.NoSpace) != (name == "space") || job.Cur >= job.End {
+				r.t.Errorf("%+v", job)
+			}
+		}
+		t.Run(name+" is reported, then stops", func(t *testing.T) {
+			eachCopyingJob(t, 4*piece, func(r *jobRig, p plannedJob) {
+				before := r.all()
+				says(r, r.ends(meet(r, p, "", always), events.JobFailed))
+				r.mend()
+				r.shows(before)
+				job := r.reaches(meet(r, p, events.OnErrorStop, always), events.JobIsPaused)
+				says(r, r.say(job, events.JobLimit))
+				says(r, r.reaches(r.say(job, events.JobResume), events.JobIsPaused))
+				r.mend()
+				if job = r.ends(r.say(job, events.JobResume), events.JobCompleted); job.Error != "" || job.Code != "" {
+					r.t.Errorf("%+v", job)
+				}
+				r.shows(p.after)
+				r.told(events.JobBegan, events.JobEnded, events.JobBegan, events.JobHitError, events.JobHitError, events.JobEnded)
+			})
+		})
+		t.Run(name+" is retried", func(t *testing.T) {
+			eachCopyingJob(t, 4*piece, func(r *jobRig, p plannedJob) {
+				r.ends(meet(r, p, events.OnErrorRetry, 1), events.JobCompleted)
+				r.shows(p.after)
+			})
+		})
+	}
+}
+
+func TestRetryGivesUp(t *testing.T) {
+	t.Parallel()
+	job := replica.Job{Intent: events.JobCreated{OnError: events.OnErrorRetry}}
+	cause := errors.New("x" + strings.Repeat("ä", errorBytesMax))
+	if verdict := verdictOn(job, cause, jobTries-1); verdict != nil {
+		t.Errorf("before the last try: %+v", verdict)
+	}
+	verdict, _ := verdictOn(job, cause, jobTries).(events.JobDecided)
+	if verdict.Ending != events.JobFailed || len(verdict.Error) > errorBytesMax || !utf8.ValidString(verdict.Error) {
+		t.Errorf("after it: %+v", verdict)
+	}
+	job.Ending = events.JobCancelled
+	if verdict := verdictOn(job, cause, jobTries); verdict != nil {
+		t.Errorf("of one that is decided: %+v", verdict)
+	}
+}
+
+// A disk that has only its reserve left stops a job, and takes the entries that end it.
+func TestJobEndsOnAFullDisk(t *testing.T) {
+	t.Parallel()
+	for what, prepare := range copyingJobs(4 * piece) {
+		t.Run(string(what), func(t *testing.T) {
+			t.Parallel()
+			r, disk := &jobRig{t: t, at: sitetest.Start(t, "east")}, &disk{}
+			disk.free.Store(900)
+			withSpace(t, r.at, disk.space(), nil)
+			r.mend()
+			r.start()
+			r.d.life.writer.fullTime = 0
+			p := prepare(r)
+			before := r.all()
+			job := r.begin(p.request, p.body(api.Pacing{Bandwidth: crawl, OnError: events.OnErrorStop}))
+			disk.free.Store(30)
+			sitetest.Eventually(t, "it is looked at", func() bool { return r.d.standing().State == "full" })
+			if job = r.reaches(r.say(job, events.JobLimit), events.JobIsPaused); job.Code != fault.NoSpace {
+				t.Errorf("%+v", job)
+			}
+			r.ends(r.say(job, events.JobCancel), events.JobCancelled)
+			r.shows(before)
+		})
+	}
+}
+
+// drive takes the only job of a directory from where it stands to its end, and starts it if there is none.
+func (r *jobRig) drive(p plannedJob) (job api.Job, err error) {
+	jobs, err := call[[]api.Job](r.t, r.at, r.d, api.JobList, api.ImageRequest{})
+	if len(jobs) > 0 {
+		job = jobs[0]
+	} else if err == nil {
+		job, err = call[api.Job](r.t, r.at, r.d, p.request, p.body(api.Pacing{}))
+	}
+	for err == nil && job.State != events.JobIsConcluded {
+		if job, err = r.wait(job); err == nil && job.Ready {
+			job, err = call[api.Job](r.t, r.at, r.d, api.JobSay, verb(job, events.JobPivot))
+		}
+	}
+	return job, err
+}
+
+// Scenarios 30, 65, 66, 68, 69: whichever message of a job is the last of a life, the next one ends the job, and
+// listeners are told of each turn once.
+func TestJobOutlastsALifeThatEndsAfterAnyMessage(t *testing.T) {
+	t.Parallel()
+	jobs := copyingJobs(4 * piece)
+	jobs[events.JobActiveCommit] = func(r *jobRig) plannedJob {
+		r.family()
+		body := func(api.Pacing) any { return api.CommitRequest{Image: "clone", Active: true, Delete: true} }
+		return plannedJob{api.ImageCommit, body, contents{"parent": r.content("clone")}}
+	}
+	for what, prepare := range jobs {
+		ending, turns := events.JobCompleted, []events.Lifecycle{events.JobBegan, events.JobEnded}
+		if what == events.JobActiveCommit {
+			ending, turns = events.JobPivoted, []events.Lifecycle{events.JobBegan, events.JobReady, events.JobEnded}
+		}
+		t.Run(string(what), func(t *testing.T) {
+			t.Parallel()
+			for n, cut := int64(1), true; cut && !t.Failed(); n++ {
+				t.Run(fmt.Sprint("message ", n), func(t *testing.T) {
+					r := startJobRig(t)
+					p := prepare(r)
+					r.cut.refused = r.d.dir.Cancel
+					r.cut.arm(n + 1)
+					_, _ = r.drive(p) // as far as it gets
+					cut = r.cut.seen.Load() > n
+					r.restart()
+					if job, err := r.drive(p); err != nil || job.Ending != ending || len(r.jobs()) != 1 {
+						t.Fatalf("%+v, %v", r.jobs(), err)
+					}
+					r.shows(p.after)
+					r.told(turns...)
+				})
+			}
+		})
+	}
+}
+
+// Scenario 30. What was copied is not copied again, but by a restore, which begins anew.
+func TestJobGoesOnWhereALifeEndedInItsWork(t *testing.T) {
+	eachCopyingJob(t, 2*replica.StepBytes+2*piece, func(r *jobRig, p plannedJob) {
+		dir, life := r.d.dir, r.d.life.operations.ctx
+		r.failBy(func(op vfs.Op) error {
+			if p.copies(op, vfs.OpRead) {
+				dir.Cancel()
+				<-life.Done()
+			}
+			return nil
+		})
+		ended := r.d.life.Ended()
+		job := r.begin(p.request, p.body(api.Pacing{Bandwidth: crawl}))
+		if p.request != api.PastRestore { // which reads before it waits
+			_ = r.try(api.JobSay, verb(job, events.JobLimit)) // the life may end before it answers
+		}
+		<-ended
+		r.stop()
+		if p.request != api.PastRestore {
+			r.leftToCopy(replica.StepBytes)
+		}
+		r.restart()
+		_ = r.try(api.JobSay, verb(job, events.JobLimit)) // it may be over
+		r.ends(job, events.JobCompleted)
+		r.shows(p.after)
+		r.told(events.JobBegan, events.JobEnded)
+	})
+}
+
+// leftToCopy demands that the closed copy has less than so many bytes, and some, left to copy for its job.
+func (r *jobRig) leftToCopy(less uint64) {
+	r.t.Helper()
+	closed, err := replica.Open(vfs.OS(), r.d.dir.Folder())
+	wantNil(r.t, err)
+	job, _ := closed.Jobs().Find(replica.Job.Open)
+	left := closed.Compactor().ToPull(job.Intent.Image)
+	if job.Intent.Type == events.JobCommit {
+		plan, err := closed.Compactor().PlanCommit(job.Intent.Image, job.Intent.Top, job.Intent.Base, false)
+		wantNil(r.t, err)
+		left = plan.Bytes
+	}
+	if left == 0 || left >= less {
+		r.t.Errorf("%d of %d bytes are left", left, job.Intent.Bytes)
+	}
+	wantNil(r.t, closed.Close())
+}
+
+// promote takes the directory back after a demotion.
+func (r *jobRig) promote() {
+	r.t.Helper()
+	request := asMaster()
+	request.Promote = events.TagPromoted
+	wantNil(r.t, second(r.s.Acquire(r.t.Context(), request)))
+	r.d = r.s.directories.Get(request.Directory)
+}
+
+func TestDemotionLeavesAJobToTheNextPrimary(t *testing.T) {
+	eachCopyingJob(t, 4*piece, func(r *jobRig, p plannedJob) {
+		job := r.runs(r.begin(p.request, p.body(api.Pacing{Bandwidth: crawl})))
+		release(r.t, r.s, r.d, true)
+		r.promote()
+		if job = r.runs(job); job.Bandwidth != crawl {
+			r.t.Errorf("%+v", job)
+		}
+		r.ends(r.say(job, events.JobLimit), events.JobCompleted)
+		r.shows(p.after)
+		r.told(events.JobBegan, events.JobEnded)
+	})
+}
+
+func TestReadyCommitOutlastsADemotion(t *testing.T) {
+	r := newJobRig(t)
+	r.family()
+	job := r.ready(api.CommitRequest{Delete: true})
+	r.put("clone", 0, 12)
+	want := contents{"parent": r.content("clone")}
+	release(t, r.s, r.d, true)
+	r.promote()
+	r.ends(r.say(job, events.JobPivot), events.JobPivoted)
+	r.shows(want)
+	r.told(events.JobBegan, events.JobReady, events.JobEnded)
+}
+
+// No other site tells of an entry that this one has logged.
+func TestDemotionTellsOfWhatItFinishes(t *testing.T) {
+	r := newJobRig(t)
+	r.family()
+	created := events.JobCreated{Type: events.JobFlatten, Image: infoOf(t, r.at, r.d, "clone").ID}
+	wantNil(t, second(r.d.life.writer.logSafe(events.Entry{Event: events.OperationStarted{Intent: created}})))
+	release(t, r.s, r.d, true)
+	r.told(events.JobBegan)
+}

@@ -1,0 +1,102 @@
+package journal
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+	"tidemark/internal/holder"
+	"tidemark/internal/sitetest"
+)
+
+func TestMarkNamesAMomentWithoutAHistory(t *testing.T) {
+	r := newJobRig(t)
+	r.chain()
+	mark, then := must[api.NamedMoment](t, r.at, r.d, api.MarkSet, api.MarkRequest{Name: "safe"}), r.all()
+	r.refused(fault.Exists, "safe", api.MarkSet, api.MarkRequest{Name: "safe"})
+	r.refused(fault.Usage, "", api.MarkSet, api.MarkRequest{Name: "a/b"})
+	r.refused(fault.Usage, "", api.MarkSet, api.MarkRequest{})
+	r.put("disk0", 0, 7)
+	unnamed := r.now()
+	r.put("disk0", 1, 8)
+	r.restart()
+	if past := must[api.Past](t, r.at, r.d, api.PastInfo, api.Nothing{}); len(past.Marks) != 1 || past.Marks[0] != mark || past.Reaches != nil {
+		t.Errorf("%+v, want %+v", past, mark)
+	}
+	r.refused(fault.NotFound, "has not come so far", api.PastRestore, api.RestoreRequest{At: api.Moment{Position: r.now().Position + 1000}})
+	r.refused(fault.NotFound, "", api.PastRestore, api.RestoreRequest{At: api.Moment{Position: unnamed.Position - 1000}})
+	for range 2 {
+		r.restore(api.Moment{Mark: "safe"})
+		r.shows(then)
+		r.put("disk0", 2, 9)
+	}
+	now := r.all()
+	r.do(api.MarkRemove, api.MarkRequest{Name: "safe"})
+	r.refused(fault.NotFound, "no mark", api.MarkRemove, api.MarkRequest{Name: "safe"})
+	r.refused(fault.NotFound, "no mark", api.PastRestore, api.RestoreRequest{At: api.Moment{Mark: "safe"}})
+	r.shows(now)
+}
+
+func TestOlderCopyRefusesWhatItCannotRead(t *testing.T) {
+	r := newJobRig(t)
+	r.family()
+	r.clone("parent", "origin", "other")
+	want := r.all()
+	register(t, r.s, r.d, "west.old", r.d.life.Tail.Marks().Logged)
+	for request, body := range map[string]any{
+		api.ImageCommit: api.CommitRequest{Image: "clone", Active: true},
+		api.ImagePull:   api.PullRequest{Image: "clone"},
+		api.PastRestore: api.RestoreRequest{},
+		api.PastSet:     api.PastSetRequest{Keep: ptr(time.Hour)},
+		api.MarkSet:     api.MarkRequest{Name: "m"},
+	} {
+		r.refused(fault.Busy, "the copy west.old", request, body)
+	}
+	wantNil(t, r.d.life.images.flatten(t.Context(), api.ImageRequest{Image: "other"}, func(api.Progress) {}))
+	if r.shows(want); infoOf(t, r.at, r.d, "other").Parent != "" {
+		t.Error("it was not flattened")
+	}
+	for _, e := range journalOf(t, r.at, r.d) {
+		if started, ok := e.Event.(events.OperationStarted); ok && events.RevisionOf(started.Intent) == events.RevisionJobs {
+			t.Errorf("logged: %+v", e)
+		}
+	}
+}
+
+// anyPeer admits every site.
+type anyPeer struct{ holder.Followers }
+
+func (anyPeer) Admit(string, string) error { return nil }
+
+func TestOlderFollowerIsRefusedWhileNewEntriesAreToCome(t *testing.T) {
+	r := newJobRig(t)
+	r.family()
+	source := r.d.life.Source(func() bool { return true })
+	source.ID, source.Followers = "ffffffffffffffff", anyPeer{source.Followers}
+	stop, err := r.d.dir.Serve(t.Context(), source.Handlers()...)
+	wantNil(t, err)
+	defer stop()
+	demand := func(when string, reads events.Revision, refused bool) {
+		t.Helper()
+		ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+		defer cancel()
+		asking := api.SyncBeginRequest{Client: "west.node", Site: "west", Tip: &api.Tip{History: "another"}} // so it is not made known
+		_, err := api.CallReading[holder.SyncBeginReply](ctx, r.at.Bus.Conn(), api.HolderSubject(source.ID, api.SyncBegin), reads, asking)
+		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "update it") {
+			t.Errorf("%s, revision %d: %v", when, reads, err)
+		}
+	}
+	demand("at first", events.RevisionLocal, false)
+	job := r.ready(api.CommitRequest{})
+	demand("with a job", events.RevisionLocal, true)
+	demand("with a job", events.RevisionJobs, false)
+	r.ends(r.say(job, events.JobPivot), events.JobPivoted)
+	demand("after it", events.RevisionLocal, false)
+	r.keepHistory()
+	demand("with a history", events.RevisionLocal, true)
+	demand("with a history", events.RevisionJobs, false)
+}
