@@ -292,7 +292,9 @@ func (c *commandLine) check(t *testing.T, words []string) string {
 		case slices.Contains(node.subs, word):
 			path = append(path, word)
 			node = c.at(t, path)
-		case len(node.subs) > 0 && (len(path) == 0 || !strings.Contains(word, "/")): // history takes a directory, too
+		case len(path) > 0 && strings.Contains(word, "/"): // history has a command, and takes a directory
+			node.subs = nil
+		case len(node.subs) > 0:
 			return "tidemark " + strings.Join(path, " ") + " has no command " + word
 		}
 	}
