@@ -1,6 +1,7 @@
 package replayer
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"math"
@@ -175,5 +176,24 @@ func TestRateLetsGoWhenItIsChanged(t *testing.T) {
 	}
 	if err := (*rate)(nil).take(t.Context(), 1); err != nil {
 		t.Error(err)
+	}
+}
+
+// The limit of a verification is that of all objects that are compared at a time.
+func TestVerificationKeepsToItsLimit(t *testing.T) {
+	t.Parallel()
+	const objectSize, least = 64 << 10, 500 * time.Millisecond
+	const size = verifyAtOnce * objectSize
+	east, west := newPair(t)
+	east.own("")
+	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size, ObjectSize: objectSize})
+	east.write("disk0", bytes.Repeat([]byte{1}, size), 0)
+	west.follow()
+	west.sameAs(east)
+	rate := float64(size) / least.Seconds()
+	west.limit(uint64(rate))
+	west.keepsTo(rate)
+	if v := west.sound(nil); v.Seconds < least.Seconds() { // a busy machine only takes longer
+		t.Errorf("%d bytes in %.3f s, at %.0f a second", v.Bytes, v.Seconds, rate)
 	}
 }

@@ -100,7 +100,8 @@ type verification struct {
 	repair   bool
 	tell     func(api.Progress)
 	images   map[events.ImageID]replica.ImageRecord
-	meter    *meter // of the job
+	meter    *meter     // of the job
+	pacing   sync.Mutex // is held by who waits for the limit
 
 	mu      sync.Mutex // protects what follows
 	found   api.Verified

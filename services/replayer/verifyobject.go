@@ -177,8 +177,10 @@ func (c *comparison) request(index uint64) api.VerifyObjectRequest {
 }
 
 // pace waits as long as the directory's bound on bytes per second demands, which may change
-// meanwhile, and as long as it is paused.
+// meanwhile, and as long as it is paused. Those who compare wait one after the other: the bound is for all.
 func (c *comparison) pace(ctx context.Context, bytes uint64) error {
+	c.pacing.Lock()
+	defer c.pacing.Unlock()
 	for left := float64(bytes); left > 0; {
 		changed := c.dir.configured.changes()
 		settings := c.dir.settings()
