@@ -75,7 +75,10 @@ func (r *Replica) Check(intent events.Event) (before []events.Position, err erro
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	if events.RevisionOf(intent) == events.RevisionJobs {
-		return nil, r.jobs.check(intent)
+		if e, ok := intent.(events.ImageRestored); ok { // another owner may have started it
+			_, err = r.past.layerOf(e)
+		}
+		return nil, cmp.Or(r.jobs.check(intent), err)
 	}
 	if err := r.catalogue.check(intent); err != nil {
 		return nil, err

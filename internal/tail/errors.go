@@ -23,7 +23,7 @@ var (
 // unfit matches [ErrUnfit] with an error that is about an entry, not about the files that it changes.
 func unfit(err error) error {
 	var mismatch *replica.MismatchError
-	if errors.As(err, &mismatch) || fault.CodeOf(err) == fault.Corrupt {
+	if errors.As(err, &mismatch) || errors.Is(err, replica.ErrNoRestorePoint) || fault.CodeOf(err) == fault.Corrupt {
 		return fmt.Errorf("%w: %w", ErrUnfit, err)
 	}
 	return err

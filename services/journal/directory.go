@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
+	"tidemark/internal/replica"
 	"tidemark/internal/tail"
 )
 
@@ -82,6 +83,9 @@ func (d *directory) lives(ctx context.Context, reason events.TagReason) {
 		d.enter(Opening, nil)
 		started := time.Now()
 		err := d.live(ctx, reason)
+		if errors.Is(err, replica.ErrNoRestorePoint) {
+			err = d.liveBeforeRestore(ctx, reason, err)
+		}
 		switch {
 		case ctx.Err() != nil:
 			d.end(err)

@@ -192,7 +192,7 @@ func (l *life) run(ctx context.Context, reason events.TagReason) error {
 // or a part fails. Followers are served before the tag is claimed: when the log is so
 // full that it does not take even that, it is they who make room.
 func (l *life) serve(ctx context.Context, reason events.TagReason) error {
-	l.directory.enter(Replaying, nil)
+	l.directory.swap(Opening, Replaying) // it is already where a promotion has given up a restore
 	if err := l.CatchUp(ctx); err != nil {
 		return err
 	}

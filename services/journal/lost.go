@@ -276,3 +276,24 @@ func (d *directory) disconnectAll(ctx context.Context) error {
 	}
 	return err
 }
+
+// liveBeforeRestore follows a life that ended with why, because the journal holds a restore to a point that the copy
+// lacks. For a forced promotion nothing from there on has arrived: the journal is given up, and kept where there is
+// room. The next life finds the restore open, and undoes it when it fails.
+func (d *directory) liveBeforeRestore(ctx context.Context, reason events.TagReason, why error) error {
+	if reason == events.TagPromoted {
+		return fault.New(fault.Busy, "the copy of %s here could not follow a restore (%s): wait until its resync has ended, "+
+			"or promote with --force and lose the restore and all that was written since", d.dir.Name, why.Error())
+	}
+	if reason != events.TagForced {
+		return why
+	}
+	_, err := d.giveUpJournal(ctx, false)
+	if fault.CodeOf(err) == fault.NoSpace {
+		_, err = d.giveUpJournal(ctx, true)
+	}
+	if err != nil {
+		return fmt.Errorf("give up a restore that the copy here cannot follow: %w", err)
+	}
+	return d.live(ctx, reason)
+}

@@ -199,7 +199,8 @@
 //   - That the new copy takes the old one's place is recorded first, and shuts a cancel out. If the process
 //     dies then, the resync has completed exactly if nothing is left beside the copy once that is open.
 //   - A copy that lacks the restore point of a restore is resynced by itself when that entry is applied, from any
-//     source that has all of its history. Its files stay until then, but it is not served.
+//     source that has all of its history. Its files stay until then, but it is not served; a forced promotion
+//     makes it the directory as it was before the restore.
 //
 // # Files
 //

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"fmt"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -13,29 +15,80 @@ import (
 	"tidemark/internal/sitetest"
 )
 
-// A copy has dropped the restore point that its primary goes back to. It is delayed, and not set to resync by itself.
-func TestCopyWithoutTheRestorePointFetchesWhatDiffers(t *testing.T) {
-	t.Parallel()
-	const differs = jobImageSize / 2
-	east, west := written(t)
+// restoredWithoutThePoint returns a pair whose primary has gone back to a restore point that the other site has dropped,
+// over a mistake of half the image. That site has received the restore, and is not set to resync by itself.
+func restoredWithoutThePoint(t *testing.T, settings events.DirectoryConfigured) (east, west *party, before, mistaken []byte) {
+	t.Helper()
+	east, west = written(t)
 	west.follow()
 	west.sameAs(east)
-	want := east.read("vms/prod/disk0")
+	before = east.read("vms/prod/disk0")
 	must[api.NamedMoment](east, api.MarkSet, api.MarkRequest{Name: "before"})
-	mistake := make([]byte, differs)
+	mistake := make([]byte, jobImageSize/2)
 	_, _ = rand.NewChaCha8([32]byte{9}).Read(mistake)
 	east.write("disk0", mistake, 0)
+	mistaken = east.read("vms/prod/disk0")
 	west.sameAs(east)
 	old := west.follower.followers.Get(west.id).standing.copy().Replica
 	if err := old.Past().Drop([]events.Position{old.Past().Mark("before").Position}); err != nil {
 		t.Fatal(err)
 	}
-	west.set(events.DirectoryConfigured{Delay: time.Hour})
+	west.set(settings)
 	west.restart(0)
 
 	must[api.Job](east, api.PastRestore, api.RestoreRequest{At: api.Moment{Mark: "before"}})
 	east.job(events.JobRestore, events.JobIsConcluded)
-	sitetest.Eventually(t, "west has received the restore", func() bool { return west.status().Safe.Same(east.status().Position) })
+	if settings.Delay == 0 {
+		west.job(events.JobResync, events.JobIsRunning)
+	} else {
+		sitetest.Eventually(t, "west has received the restore", func() bool { return west.status().Safe.Same(east.status().Position) })
+	}
+	return east, west, before, mistaken
+}
+
+// The primary is lost before the resync has ended, or begun. Force gives the directory as it was before the restore.
+func TestCopyWithoutTheRestorePointIsPromotedByForce(t *testing.T) {
+	t.Parallel()
+	for name, settings := range map[string]events.DirectoryConfigured{"resyncing": {SyncRate: crawl}, "delayed": {Delay: time.Hour}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			east, west, _, mistaken := restoredWithoutThePoint(t, settings)
+			east.stopOwner()
+			west.release()
+			_, err := west.owner.Acquire(t.Context(), &events.AcquireRequested{
+				Assignment: events.Assignment{Directory: west.id, Role: events.Master}, Pool: "vms", Path: "/prod", Promote: events.TagPromoted,
+			})
+			if fault.CodeOf(err) != fault.Busy || !strings.Contains(err.Error(), "--force") {
+				t.Errorf("an orderly promotion: %v", err)
+			}
+			west.own(events.TagForced)
+			sitetest.Eventually(t, "the restore has failed", func() bool {
+				return slices.ContainsFunc(must[[]api.Job](west, api.JobList, api.ImageRequest{}), func(j api.Job) bool {
+					return j.Type == events.JobRestore && j.State == events.JobIsConcluded && j.Ending == events.JobFailed
+				})
+			})
+			if !bytes.Equal(west.read("vms/prod/disk0"), mistaken) {
+				t.Error("the image is not what it was before the restore")
+			}
+			if told := west.notes(events.JournalReset); len(told) != 1 {
+				t.Errorf("what was given up: %q", told)
+			}
+			west.overwrite(3)
+			west.restartOwner()
+			west.own("")
+
+			east.restartOwner()
+			east.release()
+			east.acquire(1, false)
+			east.sameAs(west)
+		})
+	}
+}
+
+func TestCopyWithoutTheRestorePointFetchesWhatDiffers(t *testing.T) {
+	t.Parallel()
+	const differs = jobImageSize / 2
+	east, west, want, _ := restoredWithoutThePoint(t, events.DirectoryConfigured{Delay: time.Hour})
 	if job := must[api.Job](west, api.JobInfo, api.JobRequest{}); job.Type != events.JobFirstSync {
 		t.Fatalf("before the restore is due: %+v", job)
 	}
