@@ -59,6 +59,8 @@ type ReleaseRequested struct {
 	// when the directory left it, if the holder has all that is in it; the journal stays.
 	Discard bool    `json:"discard,omitempty"`
 	At      Instant `json:"at"`
+	// ClonedFrom is that of [DirectoryCreated]: a node without the files of a clone must not take it for empty.
+	ClonedFrom *Source `json:"cloned_from,omitempty"`
 }
 
 // AcquireAcknowledged is a node's answer to an acquire.

@@ -160,12 +160,12 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	var mark events.Mark
 	var err error
 	if r.Demote {
-		if mark, err = s.demote(ctx, r.Assignment, name); err != nil {
+		if mark, err = s.demote(ctx, r.Assignment, name, r.ClonedFrom); err != nil {
 			return mark, false, err
 		}
 	}
 	if r.Remove && r.IfEmpty {
-		if err := s.demandEmpty(ctx, r.Directory, name); err != nil {
+		if err := s.demandEmpty(ctx, r.Directory, name, r.ClonedFrom); err != nil {
 			return mark, false, err
 		}
 	}
@@ -176,8 +176,8 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 }
 
 // demote ends this site's ownership in the journal: a tag that nobody owns.
-func (s *Service) demote(ctx context.Context, a events.Assignment, name events.DirectoryName) (events.Mark, error) {
-	d := newDirectory(s, &events.AcquireRequested{Assignment: a, Pool: name.Pool, Path: name.Path})
+func (s *Service) demote(ctx context.Context, a events.Assignment, name events.DirectoryName, from *events.Source) (events.Mark, error) {
+	d := newDirectory(s, &events.AcquireRequested{Assignment: a, Pool: name.Pool, Path: name.Path, ClonedFrom: from})
 	mark, err := d.demote(ctx)
 	if err != nil {
 		return mark, fmt.Errorf("demote %s: %w", name, err)
@@ -186,9 +186,9 @@ func (s *Service) demote(ctx context.Context, a events.Assignment, name events.D
 }
 
 // demandEmpty returns an error if a directory that this node has let go of holds images.
-func (s *Service) demandEmpty(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
+func (s *Service) demandEmpty(ctx context.Context, id events.DirectoryID, name events.DirectoryName, from *events.Source) error {
 	images, err := newDirectory(s, &events.AcquireRequested{
-		Assignment: events.Assignment{Directory: id}, Pool: name.Pool, Path: name.Path,
+		Assignment: events.Assignment{Directory: id}, Pool: name.Pool, Path: name.Path, ClonedFrom: from,
 	}).countImages(ctx)
 	switch {
 	case err != nil:

@@ -2,11 +2,13 @@ package journal
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
 	"tidemark/internal/lookalike"
@@ -121,8 +123,17 @@ func (o *pastOperations) unmark(ctx context.Context, r api.MarkRequest) error {
 // cloneSilence is how long the holder of a clone's source may say nothing while it builds the clone.
 const cloneSilence = 30 * time.Second
 
-// build has the holder of a clone's source put the clone's copy into its folder.
+// build has the holder of a clone's source put the clone's copy into its folder, unless the clone was opened before:
+// built again, from whichever restore point the source has by now, its layers would have other numbers than its
+// journal and its replicas know.
 func (d *directory) build(ctx context.Context, from *events.Source) error {
+	switch journal, err := d.service.deps.Bus.State(ctx, events.JournalStream(d.dir.Name, d.dir.ID)); {
+	case err != nil && !errors.Is(err, bus.ErrNotFound):
+		return err
+	case journal.Last > 0:
+		return fault.New(fault.Corrupt, "the files of this clone are not in %s at node %s, and it is not made from %s a second time; it goes on when they are put back",
+			d.dir.Folder(), d.service.deps.Node.Name, from.Name)
+	}
 	subject := api.HolderSubject(events.DirectoryID(events.Token(string(from.Directory))), api.PastClone)
 	request := api.PastCloneRequest{Position: from.Position, Into: d.dir.ID, Name: d.dir.Name, Node: d.service.deps.Node.Name}
 	if _, err := api.CallLong[api.Nothing](ctx, d.service.deps.Bus.Conn(), subject, request, cloneSilence, func(api.Progress) {}); err != nil {

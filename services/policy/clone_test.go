@@ -40,7 +40,10 @@ func TestACloneIsBuiltOnlyAtTheNodeOfItsSource(t *testing.T) {
 	s.fold(down("b", "2")...) // now it is a directory like any other
 	s.step("fence")
 	s.step("map")
-	acquireAt("a")
+	s.acknowledge(acquireAt("a"), fault.Corrupt)
+	if f := newView(s.state, "d", s.now, "").owner.release(Occupant{}, events.Master); f.ClonedFrom != source {
+		t.Errorf("release %+v", f)
+	}
 }
 
 func TestADrillNeedsAJournalServiceBesideTheReplica(t *testing.T) {

@@ -159,7 +159,7 @@ func (v *seatView) acquire() *events.AcquireRequested {
 }
 
 func (v *seatView) release(o Occupant, role events.Role) *events.ReleaseRequested {
-	return &events.ReleaseRequested{Assignment: v.assign(o, role), Pool: v.d.Name.Pool, Path: v.d.Name.Path, At: v.now}
+	return &events.ReleaseRequested{Assignment: v.assign(o, role), Pool: v.d.Name.Pool, Path: v.d.Name.Path, At: v.now, ClonedFrom: v.d.ClonedFrom}
 }
 
 func (v *seatView) releaseOf(h *Holder) *events.ReleaseRequested {
