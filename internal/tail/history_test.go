@@ -31,6 +31,9 @@ type historyRig struct {
 
 func newHistoryRig(t *testing.T) *historyRig {
 	t.Helper()
+	if sitetest.RaceDetector {
+		t.Skip("one goroutine reads hundreds of MiB: the race detector has nothing to see, and takes half a minute")
+	}
 	r := &historyRig{rig: newRig(t), from: 1, needed: Everything, marks: map[uint64]events.Mark{}}
 	r.reopen()
 	r.append(r.claim(1), 0)
