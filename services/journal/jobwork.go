@@ -172,8 +172,9 @@ func (w *worker) finalize(ctx context.Context, job replica.Job) error {
 	case job.Intent.Type == events.JobRestore && job.Ending != events.JobCompleted:
 		err := w.restoreTo(ctx, job.ID())
 		if errors.Is(err, replica.ErrNoRestorePoint) || fault.CodeOf(err) == fault.NotFound {
-			w.dir.Log.Error("a restore cannot be undone: the images stay as it has left them", "error", err)
-		} else if err != nil {
+			err = w.next(ctx, job, sharing, func(job replica.Job) (events.Event, error) { return notUndone(job, err), nil })
+		}
+		if err != nil {
 			return err
 		}
 	case job.Ending == events.JobCompleted && job.Intent.Type == events.JobCommit, job.Ending == events.JobPivoted && job.Intent.Delete:
@@ -190,6 +191,17 @@ func (w *worker) finalize(ctx context.Context, job replica.Job) error {
 		return events.JobConcluded{Job: w.id, Bytes: done}, nil
 	})
 }
+
+// notUndone says of a restore that the copy lacks what it would be undone with. To try for ever would keep all
+// clients out.
+func notUndone(job replica.Job, cause error) events.Event {
+	return events.JobChanged{
+		Job: job.ID(), Code: string(fault.CodeOf(cause)),
+		Error: loggable("it could not be undone, so the images are as it has left them: " + cause.Error()),
+	}
+}
+
+func loggable(text string) string { return strings.ToValidUTF8(text[:min(len(text), errorBytesMax)], "") }
 
 // failed does what a job's policy says of an error. One that is decided can only try again.
 func (w *worker) failed(ctx context.Context, job replica.Job, cause error, failures int) {
@@ -217,9 +229,9 @@ func verdictOn(job replica.Job, cause error, failures int) events.Event {
 	if errors.Is(cause, syscall.ENOSPC) || errors.Is(cause, syscall.EDQUOT) {
 		code = fault.NoSpace
 	}
-	text := strings.ToValidUTF8(cause.Error()[:min(len(cause.Error()), errorBytesMax)], "")
+	text := loggable(cause.Error())
 	switch policy := job.Intent.OnError; {
-	case job.Ending != "", policy == events.OnErrorRetry && failures < jobTries:
+	case job.Ending != "", errors.Is(cause, errCrowded), policy == events.OnErrorRetry && failures < jobTries:
 		return nil
 	case policy == events.OnErrorStop:
 		return events.JobChanged{Job: job.ID(), Paused: true, Bandwidth: job.Intent.Bandwidth, Code: string(code), Error: text}

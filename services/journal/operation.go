@@ -17,6 +17,8 @@ import (
 // at their own work.
 const operationsWaiting = 64
 
+var errCrowded = fault.New(fault.Busy, "%d operations on the directory wait already", operationsWaiting)
+
 // commitAge is how long after an operation its checkpoint comes: those that follow it
 // closely share it, and do not find the disk busy with it.
 const commitAge = 500 * time.Millisecond
@@ -153,7 +155,7 @@ func (o *operations) enter(ctx context.Context) (leave func(), err error) {
 	select {
 	case o.line <- struct{}{}:
 	default:
-		return nil, fault.New(fault.Busy, "%d operations on the directory wait already", operationsWaiting)
+		return nil, errCrowded
 	}
 	select {
 	case o.turn <- struct{}{}:
