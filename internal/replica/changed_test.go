@@ -160,7 +160,7 @@ func (m *model) checkChanges(t *testing.T, r *Replica, staged bool) {
 		img, _ := r.Image(id)
 		for _, then := range now.snapshots {
 			since := snapshotNamed(t, img, then.name)
-			checkChanges(t, img, now.data, now.allocated, since, then, staged)
+			checkChanges(t, img, m.shownFor(id).data, m.shownFor(id).allocated, since, then, staged)
 			for _, other := range now.snapshots {
 				checkChanges(t, snapshotNamed(t, img, other.name), other.data, other.allocated, since, then, false)
 			}

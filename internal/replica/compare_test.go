@@ -54,11 +54,15 @@ func (m *model) differs(r *Replica) error {
 		if err := want.snapshotsDiffer(m, img); err != nil {
 			return fmt.Errorf("image %d (objects of %d): %w", info.ID, want.objectSize, err)
 		}
-		if err := want.differs(img, info); err != nil {
+		if clone := m.shownFor(info.ID); clone != want {
+			if err := clone.contentDiffers(img); err != nil {
+				return fmt.Errorf("image %d, which shows its clone: %w", info.ID, err)
+			}
+		} else if err := want.differs(img, info); err != nil {
 			return fmt.Errorf("image %d (objects of %d): %w", info.ID, want.objectSize, err)
 		}
 	}
-	return nil
+	return m.ledgerDiffers(r)
 }
 
 func (m *modelImage) differs(img *Image, info ImageInfo) error {

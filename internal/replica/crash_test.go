@@ -113,6 +113,12 @@ func (c *crasher) run(messages []events.JournalMessage) error {
 // compact takes a few steps of compaction, now and then.
 func (c *crasher) compact() error {
 	for c.rng.IntN(3) == 0 {
+		if c.r.past.used && c.rng.IntN(2) == 0 {
+			if err := workLikeJobs(c.t, c.r, c.rng); err != nil {
+				return err
+			}
+			continue
+		}
 		if c.rng.IntN(4) == 0 {
 			for _, info := range c.r.Images() {
 				_, err := c.r.Compactor().Pull(c.t.Context(), info.ID)

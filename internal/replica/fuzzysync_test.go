@@ -47,6 +47,7 @@ type fuzzySync struct {
 	follower *Replica
 	dir      string // the follower's
 	fs       *vfs.Crash
+	step     func() // of the source, if it is not the journal's next random message
 	copies   int
 	crashes  int
 	before   events.Position // what a follower that was killed had applied: its files are ahead until then
@@ -69,6 +70,10 @@ func TestFuzzySync(t *testing.T) {
 
 // advance makes the source apply one more message, of the journal's end.
 func (s *fuzzySync) advance() {
+	if s.step != nil {
+		s.step()
+		return
+	}
 	s.j.random(6)
 	mustApply(s.t, s.source, s.j.messages[len(s.j.messages)-1])
 }
@@ -133,11 +138,8 @@ func (s *fuzzySync) run() {
 func (s *fuzzySync) begin() SyncStart {
 	s.fs, s.dir = vfs.NewCrash(vfs.OS(), nil), filepath.Join(memDir(s.t), "follower")
 	s.follower = create1(s.t, s.fs, s.dir)
-	start, err := s.source.SyncStart()
-	if err == nil {
-		err = s.follower.BeginSync(start)
-	}
-	if err != nil {
+	start := startOf(s.t, s.source)
+	if err := s.follower.BeginSync(start); err != nil {
 		s.t.Fatal(err)
 	}
 	return start

@@ -151,6 +151,16 @@ func (j *journal) image() events.ImageID {
 	return ids[j.intN(len(ids))]
 }
 
+// writable returns a random image that may have a writer.
+func (j *journal) writable() events.ImageID {
+	for {
+		id := j.image()
+		if !slices.ContainsFunc(j.now.jobs, func(job modelJob) bool { return job.parent == id && job.ending == "" }) {
+			return id
+		}
+	}
+}
+
 // anyFact returns a random fact, which may be impossible.
 func (j *journal) anyFact() events.Event {
 	if len(j.now.images) == 0 {
@@ -216,7 +226,7 @@ func (j *journal) snapshotFact(id events.ImageID, name string) events.Event {
 
 // io returns a random event that changes data.
 func (j *journal) io() events.Event {
-	id := j.image()
+	id := j.writable()
 	img := j.now.images[id]
 	offset, length := j.span(img.size)
 	roll := j.intN(36)
@@ -270,6 +280,9 @@ func (m *model) allows(e events.Event) bool {
 			}
 		}
 		return true
+	}
+	if slices.ContainsFunc(ImagesOf(e), m.engaged) {
+		return false
 	}
 	switch e := e.(type) {
 	case events.ImageCreated:

@@ -16,6 +16,11 @@ type model struct {
 	unfinished   []Operation
 	next         events.ImageID
 	nextSnapshot events.SnapshotID
+
+	// See modeljobs_test.go. The slice and the map are replaced, never changed.
+	jobs   []modelJob                 // that are open
+	points map[events.Position]*model // as of each
+	below  map[string]*modelSnapshot  // what an ImageRestored puts an image on; all clones share it
 }
 
 type modelImage struct {
@@ -46,7 +51,7 @@ type modelSnapshot struct {
 }
 
 func newModel() *model {
-	return &model{images: make(map[events.ImageID]*modelImage), trash: make(map[events.ImageID]*modelImage), next: 1, nextSnapshot: 1}
+	return &model{images: make(map[events.ImageID]*modelImage), trash: make(map[events.ImageID]*modelImage), next: 1, nextSnapshot: 1, below: map[string]*modelSnapshot{}}
 }
 
 func (m *model) snapshots() (n int) {
@@ -86,6 +91,9 @@ func (m *model) before(e events.Event) []events.Position {
 			out = append(out, img.versions[i])
 		}
 		return out
+	}
+	if events.RevisionOf(e) == events.RevisionJobs {
+		return nil
 	}
 	switch e := e.(type) {
 	case events.Flushed, events.OperationStarted:
@@ -128,10 +136,10 @@ func (m *model) do(e events.Event, at events.Position) {
 		m.unfinished = append(m.unfinished, Operation{at, e.Intent})
 	case events.OperationFinished:
 		if o, ok := m.operation(e.Started); ok {
+			m.unfinished = slices.DeleteFunc(slices.Clone(m.unfinished), func(o Operation) bool { return o.Started == e.Started })
 			if e.Failure == "" {
 				m.do(o.Intent, at)
 			}
-			m.unfinished = slices.DeleteFunc(slices.Clone(m.unfinished), func(o Operation) bool { return o.Started == e.Started })
 		}
 	case events.ImageCreated:
 		img := &modelImage{names: []string{e.Name}, objectSize: e.ObjectSize, version: at, limit: events.SnapshotsMax}
@@ -162,6 +170,8 @@ func (m *model) do(e events.Event, at events.Position) {
 	default:
 		if id, ok := imageOfFact(e); ok {
 			m.images[id].do(e, at)
+		} else {
+			m.doJob(e, at)
 		}
 	}
 }

@@ -37,7 +37,7 @@ func (j *journal) across() {
 	if len(j.now.images) == 0 {
 		return
 	}
-	id := j.image()
+	id := j.writable()
 	offset, length := j.span(j.now.images[id].size)
 	if length = min(length, 12<<10); length < 3 {
 		return

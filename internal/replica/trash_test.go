@@ -18,7 +18,10 @@ import (
 func (m *model) checkTrash(t testing.TB, r *Replica) {
 	t.Helper()
 	kept := map[events.ImageID]bool{}
-	for _, one := range r.Trash().Images() {
+	for _, one := range slices.Backward(r.Trash().Images()) {
+		if kept[one.Image.ID] {
+			continue // it was restored, and removed again
+		}
 		kept[one.Image.ID] = true
 		want := m.trash[one.Image.ID]
 		if want == nil {

@@ -1,0 +1,142 @@
+package replica
+
+import (
+	"bytes"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+	"go.etcd.io/bbolt"
+
+	"tidemark/events"
+)
+
+// ownerOfClone returns the owner of what withSnapshots makes: image 2 ("c") is a clone of a@s2.
+func ownerOfClone(t *testing.T) *owner {
+	j, r := withSnapshots(t)
+	rng := rand.New(rand.NewPCG(1, 1))
+	j.intN = rng.IntN
+	return &owner{t: t, rng: rng, j: j, first: newModel(), r: r}
+}
+
+// commitClone makes an active commit of image 2 ready.
+func (o *owner) commitClone() events.Position {
+	o.t.Helper()
+	job := o.log(events.JobCreated{Type: events.JobActiveCommit, Image: 2})
+	o.log(o.ready(o.j.now.jobs[len(o.j.now.jobs)-1]))
+	return job
+}
+
+func (o *owner) write(evs ...events.Event) {
+	o.t.Helper()
+	o.j.batch(evs...)
+	o.apply()
+}
+
+// checkDurably compares the copy with the model, also once it is compacted and opened again.
+func (o *owner) checkDurably() {
+	o.t.Helper()
+	o.j.now.check(o.t, o.r)
+	compactAll(o.t, o.r)
+	o.r = o.reopened(o.r)
+	o.j.now.check(o.t, o.r)
+}
+
+func firstByte(t *testing.T, of readable) byte {
+	t.Helper()
+	var p [1]byte
+	if _, err := of.ReadAt(p[:], 0); err != nil {
+		t.Fatal(err)
+	}
+	return p[0]
+}
+
+func TestEachEndingOfAnActiveCommitLeavesTheParentsNameOnItsMoment(t *testing.T) {
+	for ending, want := range map[events.JobEnding]byte{events.JobAbandoned: 1, events.JobStopped: 2, events.JobPivoted: 3} {
+		t.Run(string(ending), func(t *testing.T) {
+			o := ownerOfClone(t)
+			o.write(fillBlocks(2, 0, 1, 1))
+			job := o.commitClone()
+			o.write(fillBlocks(2, 0, 1, 2))
+			o.checkDurably()
+			o.log(events.JobDecided{Job: job, Ending: ending}, events.JobConcluded{Job: job})
+			o.write(fillBlocks(2, 0, 1, 3))
+			o.checkDurably()
+			if a := imageNamed(t, o.r, "a"); firstByte(t, a) != want || len(a.Snapshots()) != 3 {
+				t.Errorf("a shows %d, not %d, or has not both snapshots and what it held: %+v", firstByte(t, a), want, a.Snapshots())
+			}
+		})
+	}
+}
+
+// firstReleaseReads reports whether a program would open the metadata that knows neither jobs nor restore points:
+// it refuses a state or an image with more than it knows.
+func firstReleaseReads(t *testing.T, r *Replica) (reads bool) {
+	t.Helper()
+	mustCheckpoint(t, r)
+	err := r.meta.view(func(tx *bbolt.Tx) error {
+		d, err := record(tx, bucketReplica, keyState)
+		if err != nil {
+			return err
+		}
+		d.mark()
+		for range 13 {
+			d.uint()
+		}
+		reads = d.finish() && nil == each(tx, bucketImages, 4, uint64(len(r.catalogue.images)), func(_ []byte, d *decoder) error {
+			d.image()
+			return nil
+		})
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return reads
+}
+
+func TestFirstReleaseRefusesMetadataWithAnOpenJobOrAPast(t *testing.T) {
+	o := ownerOfClone(t)
+	job := o.log(events.JobCreated{Type: events.JobFlatten, Image: 2})
+	if firstReleaseReads(t, o.r) {
+		t.Error("it reads an open job")
+	}
+	o.log(events.JobDecided{Job: job, Ending: events.JobCompleted}, events.JobConcluded{Job: job})
+	if !firstReleaseReads(t, o.r) {
+		t.Error("it does not read what a flatten job has left")
+	}
+	point := o.log(events.RestorePointSet{})
+	if clone := o.cloned(o.r); firstReleaseReads(t, o.r) || firstReleaseReads(t, clone.r) {
+		t.Error("it reads a restore point, or a directory with shared files")
+	}
+	o.log(events.RestorePointsDropped{Points: []events.Position{point}})
+	o.r = o.reopened(o.r)
+	if o.write(fillBlocks(1, 0, 1, 1)); firstReleaseReads(t, o.r) {
+		t.Error("it reads a directory whose files may still be shared")
+	}
+	o = ownerOfClone(t)
+	if o.log(events.HistoryConfigured{Keep: time.Hour}); firstReleaseReads(t, o.r) {
+		t.Error("it reads a directory that is to keep its history")
+	}
+}
+
+func TestMetadataWithoutJobsAndPastAreThoseOfTheFirstRelease(t *testing.T) {
+	_, r := withSnapshots(t)
+	mustCheckpoint(t, r)
+	var all bytes.Buffer
+	err := r.meta.view(func(tx *bbolt.Tx) error {
+		return tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
+			all.Write(name)
+			return b.ForEach(func(k, v []byte) error {
+				all.Write(slices.Concat(k, v))
+				return nil
+			})
+		})
+	})
+	const released = 0xadb5f8eeeec89bc9 // of what the first release makes of the same entries
+	if got := xxhash.Sum64(all.Bytes()); err != nil || got != released {
+		t.Errorf("the records have the sum %#x: %v", got, err)
+	}
+}
