@@ -257,6 +257,9 @@ func (f *Fork) Images() []ForkedImage {
 		}
 		if l != nil {
 			e.Layer = uint32(l.id)
+			if img.Size < l.size { // the block in which it was cut off is among the changes, and must not be filled from below
+				e.Overlap = min(e.Overlap, img.Size/BlockSize*BlockSize)
+			}
 		}
 		all[i] = ForkedImage{img, e, min(blocks*BlockSize, img.Size)}
 	}

@@ -256,7 +256,8 @@ func (p *Past) layerOf(e events.ImageRestored) (*layer, error) {
 		return nil, err
 	}
 	l := p.layers.byID[LayerID(e.Layer)]
-	if !slices.Contains(point.layers(), LayerID(e.Layer)) || l.objectSize != e.ObjectSize || e.Overlap > blockEnd(l.size) {
+	if !slices.Contains(point.layers(), LayerID(e.Layer)) || l.objectSize != e.ObjectSize ||
+		e.Overlap > blockEnd(l.size) || min(e.Overlap, l.size) > e.Size {
 		return nil, corrupt("image %d cannot stand on layer %d of restore point %v", e.Image, e.Layer, e.Point)
 	}
 	return l, nil

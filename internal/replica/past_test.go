@@ -10,6 +10,16 @@ import (
 	"tidemark/internal/vfs"
 )
 
+func TestWhatWasCutOffBeforeTheMomentDoesNotComeBackAfterARestore(t *testing.T) {
+	o := ownerOfClone(t)
+	o.write(fillBlocks(1, 0, 8, 7))
+	point := o.log(events.RestorePointSet{})
+	o.write(events.ImageResized{Image: 1, Size: BlockSize + 512})
+	o.restoreTo(point, o.j.mark.Position)
+	o.write(events.ImageResized{Image: 1, Size: 8 * BlockSize})
+	o.checkDurably()
+}
+
 func TestCopyThatDroppedTheRestorePointCannotFollowARestore(t *testing.T) {
 	o := ownerOfClone(t)
 	point := o.log(events.RestorePointSet{})
