@@ -6,6 +6,7 @@ import "fmt"
 // into the larger. The lower one is seen by nothing but the upper. again says that the next
 // step can go on at once; otherwise all that is left was changed since the last checkpoint.
 func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
+	upper.pulled = 0 // what was pulled may go down again
 	if !aligned(lower, upper) {
 		c.align(lower, upper)
 	}

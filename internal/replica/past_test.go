@@ -79,6 +79,12 @@ func (o *owner) pullAll(image events.ImageID) {
 	}
 }
 
+func TestPullTakesBackWhatAMergeHasSunkMeanwhile(t *testing.T) {
+	o := halfMerged(t)
+	o.pullAll(2)
+	o.must(o.j.now.images[2].contentDiffers(imageNamed(t, o.r, "c")))
+}
+
 func TestSharedFilesGoWhenNeitherDirectoryNamesThem(t *testing.T) {
 	o := ownerOfClone(t)
 	o.log(events.RestorePointSet{})
