@@ -286,6 +286,7 @@ func (c *Compactor) pullStep(l *layer) (left uint64, err error) {
 		if err != nil {
 			return 0, err
 		}
+		c.pullVersion(l, l.pulled)
 		bytes += n
 	}
 	if l.pulled < end {
@@ -296,6 +297,18 @@ func (c *Compactor) pullStep(l *layer) (left uint64, err error) {
 	l.parent, l.overlap, l.stale, c.core.altered = nil, 0, true, true
 	c.catalogue.sweep(parent)
 	return 0, nil
+}
+
+// pullVersion gives an object the version that it shows from below. A layer's floor does that, unless a merge that
+// did not end has handed it down.
+func (c *Compactor) pullVersion(l *layer, index uint64) {
+	floored := l.floor != 0 && index*l.objectSize < l.floorEnd
+	if version := l.version(index); version != 0 && !floored && l.objects.version(index) == 0 {
+		defer c.catalogue.lockObject(l, index)()
+		o := l.objects.make(index)
+		o.version = version
+		l.touch(o, index)
+	}
 }
 
 // pullObject copies into a layer what it shows of an object from those below it and above end.

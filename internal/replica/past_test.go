@@ -85,6 +85,14 @@ func TestPullTakesBackWhatAMergeHasSunkMeanwhile(t *testing.T) {
 	o.must(o.j.now.images[2].contentDiffers(imageNamed(t, o.r, "c")))
 }
 
+func TestPullKeepsTheVersionsThatAMergeHasHandedDown(t *testing.T) {
+	o := halfMerged(t)
+	mustCheckpoint(t, o.r)
+	o.r = o.reopened(o.r)
+	o.pullAll(2)
+	o.checkDurably()
+}
+
 func TestSharedFilesGoWhenNeitherDirectoryNamesThem(t *testing.T) {
 	o := ownerOfClone(t)
 	o.log(events.RestorePointSet{})
