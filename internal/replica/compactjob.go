@@ -189,8 +189,8 @@ func (c *Compactor) chainWork(image events.ImageID) (all []work) {
 	return all
 }
 
-// WrittenApart reports whether an image holds something that its clone does not stand on, and about how many
-// bytes of data.
+// WrittenApart reports whether an image holds something that its clone does not stand on, or has gone back
+// behind the clone's snapshot, and about how many bytes of data.
 func (img *Image) WrittenApart(clone *Image) (bytes uint64, differs bool) {
 	img.core.applying.Lock()
 	defer img.core.applying.Unlock()
@@ -198,9 +198,11 @@ func (img *Image) WrittenApart(clone *Image) (bytes uint64, differs bool) {
 	for l := clone.active; l != nil; l = l.parent {
 		common[l] = true
 	}
-	for l := img.active; l != nil && !common[l]; l = l.parent {
+	l := img.active
+	for ; l != nil && !common[l]; l = l.parent {
 		bytes += l.used * BlockSize
 		differs = differs || l.objects.any() || l.parent == nil || l.parent.size != l.size || l.overlap != blockEnd(l.size)
 	}
-	return min(bytes, img.Size()), differs
+	wentBack := clone.parent != nil && !l.above(clone.parent.layer)
+	return min(bytes, img.Size()), differs || wentBack
 }

@@ -71,6 +71,19 @@ func TestEachEndingOfAnActiveCommitLeavesTheParentsNameOnItsMoment(t *testing.T)
 	}
 }
 
+func TestParentThatWentBackBehindTheClonesSnapshotIsWrittenApart(t *testing.T) {
+	o := ownerOfClone(t)
+	a, c := imageNamed(t, o.r, "a"), imageNamed(t, o.r, "c")
+	o.write(events.SnapshotRolledBack{Image: 1, Snapshot: 2})
+	if _, differs := a.WrittenApart(c); differs {
+		t.Error("a parent that is its clone's snapshot differs")
+	}
+	o.write(events.SnapshotRolledBack{Image: 1, Snapshot: 1}, events.SnapshotRemoved{Image: 1, Snapshot: 1})
+	if _, differs := a.WrittenApart(c); !differs {
+		t.Error("nothing but the parent shows s1, and a commit would not keep it")
+	}
+}
+
 // firstReleaseReads reports whether a program would open the metadata that knows neither jobs nor restore points:
 // it refuses a state or an image with more than it knows.
 func firstReleaseReads(t *testing.T, r *Replica) (reads bool) {
