@@ -68,7 +68,7 @@ func (s *Snapshot) Shown() error {
 
 // Shown returns an error if nothing of an image is here that could be shown.
 func (img *Image) Shown() error {
-	if a := img.Aside(); a != nil && a.Absent {
+	if a := img.shown().Aside(); a != nil && a.Absent {
 		return fault.New(fault.NotReady, "image %q has no content here: %w: %s", img.Name(), ErrAside, a.Cause)
 	}
 	return nil

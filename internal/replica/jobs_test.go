@@ -2,6 +2,7 @@ package replica
 
 import (
 	"bytes"
+	"errors"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -81,6 +82,15 @@ func TestParentThatWentBackBehindTheClonesSnapshotIsWrittenApart(t *testing.T) {
 	o.write(events.SnapshotRolledBack{Image: 1, Snapshot: 1}, events.SnapshotRemoved{Image: 1, Snapshot: 1})
 	if _, differs := a.WrittenApart(c); !differs {
 		t.Error("nothing but the parent shows s1, and a commit would not keep it")
+	}
+}
+
+func TestParentOfAnAbsentCloneShowsNothingWhileReady(t *testing.T) {
+	o := ownerOfClone(t)
+	o.commitClone()
+	imageNamed(t, o.r, "c").setAside(Aside{Absent: true, Cause: "lost"})
+	if err := imageNamed(t, o.r, "a").Shown(); !errors.Is(err, ErrAside) {
+		t.Errorf("the parent is shown: %v", err)
 	}
 }
 

@@ -283,3 +283,37 @@ func TestPowerCutAsAForkSettlesLeavesBothWhole(t *testing.T) {
 		o.j.now.check(t, o.r)
 	})
 }
+
+// On a disk that cannot hold all images, whatever is shown and not said to be behind is right.
+func TestImagesSetAsideDuringJobsAndRestoresShowNothingWrong(t *testing.T) {
+	eachSeed(t, 48, func(t *testing.T, _ uint64, rng *rand.Rand) {
+		o := ownedHistory(t, rng, 80)
+		r := create1(t, smallFiles{vfs.OS(), 64 << 10}, newDir(t))
+		for end := 0; end < len(o.j.messages); {
+			end = stepEnd(o.j.messages, end, 1+rng.IntN(6))
+			err := replay(r, o.j.messages[:end])
+			if errors.Is(err, ErrNoRestorePoint) && r.Past().Find(func(p *RestorePoint) bool { return p.Partial }) != nil {
+				return
+			}
+			o.must(err)
+			_, err = r.Compactor().Compact(t.Context())
+			if o.must(err); rng.IntN(10) == 0 {
+				r = o.reopened(r)
+			}
+			now := o.j.states[end-1]
+			o.must(now.ledgerDiffers(r))
+			for id, want := range now.images {
+				if img, shown := r.catalogue.images[id], now.shownFor(id); img.Aside() == nil && img.shown().Aside() == nil {
+					checkShown(t, "image "+want.names[0], img, img.Size(), shown.size, shown.data)
+				} else if img.shown().Shown() != nil && img.Shown() == nil {
+					t.Fatalf("image %d shows a clone that has no content", id)
+				}
+				for _, s := range want.snapshots {
+					if got := r.catalogue.snapshots[s.id]; got.Shown() == nil {
+						checkShown(t, "snapshot "+s.name, got, got.Size(), s.size, s.data)
+					}
+				}
+			}
+		}
+	})
+}
