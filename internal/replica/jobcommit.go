@@ -115,6 +115,9 @@ func (js *Jobs) decide(j Job, e events.JobDecided, at stamp) (err error) {
 	case events.JobPivoted:
 		cat.inherit(clone, parent, at)
 	case events.JobStopped:
+		if clone.aside != nil { // the parent stays as of ready
+			parent.setAside(lacking(clone, j.Ready.Position+1, j.Ready.Time))
+		}
 		err = cat.copyImage(parent, clone, at)
 		parent.mirror.Store(nil)
 	case events.JobAbandoned:
@@ -136,11 +139,16 @@ func (cat *catalogue) copyImage(to, from *Image, at stamp) error {
 		return err
 	}
 	if from.aside != nil {
-		to.setAside(Aside{From: at.position, Since: at.time, Cause: "what was committed into it is not here: " + from.aside.Cause})
+		to.setAside(lacking(from, at.position, at.time))
 	}
 	to.version.Store(uint64(at.version))
 	to.change(func(a *attributes) { a.grafted = true })
 	return cat.standOn(to, closed, closed.size, blockEnd(closed.size), at)
+}
+
+// lacking returns why the parent of a clone that was set aside stands still.
+func lacking(clone *Image, from events.Position, since events.Instant) Aside {
+	return Aside{From: from, Since: since, Cause: "what was committed into it is not here: " + clone.aside.Cause}
 }
 
 // inherit has a clone take the place of its parent. Who still reads the parent goes on being shown the clone.

@@ -94,6 +94,18 @@ func TestParentOfAnAbsentCloneShowsNothingWhileReady(t *testing.T) {
 	}
 }
 
+func TestParentThatCannotBeGivenItsCloneStandsStillAtReady(t *testing.T) {
+	o := ownerOfClone(t)
+	job := o.commitClone()
+	ready := o.j.mark.Position
+	o.write(fillBlocks(2, 0, 1, 1))
+	imageNamed(t, o.r, "c").setAside(Aside{From: o.j.mark.Position + 1, Cause: "full"})
+	o.log(events.JobDecided{Job: job, Ending: events.JobStopped})
+	if a := imageNamed(t, o.r, "a").Aside(); a == nil || a.From != ready+1 {
+		t.Errorf("the parent is as of %v, and says %+v", ready, a)
+	}
+}
+
 // firstReleaseReads reports whether a program would open the metadata that knows neither jobs nor restore points:
 // it refuses a state or an image with more than it knows.
 func firstReleaseReads(t *testing.T, r *Replica) (reads bool) {
