@@ -51,6 +51,9 @@ func keptSnapshot(j Job, e events.JobBecameReady) events.SnapshotsCreated {
 
 func (js *Jobs) checkReady(j Job, e events.JobBecameReady) error {
 	clone, parent, err := js.pair(j)
+	if err == nil && parent.mirror.Load() != nil {
+		err = fault.New(fault.Busy, "image %q shows another of its clones", parent.names[0])
+	}
 	if err != nil || e.Keep == "" {
 		return err
 	}

@@ -12,6 +12,8 @@ import (
 	"go.etcd.io/bbolt"
 
 	"tidemark/events"
+	"tidemark/internal/fault"
+	"tidemark/internal/vfs"
 )
 
 // ownerOfClone returns the owner of what withSnapshots makes: image 2 ("c") is a clone of a@s2.
@@ -103,6 +105,54 @@ func TestParentThatCannotBeGivenItsCloneStandsStillAtReady(t *testing.T) {
 	o.log(events.JobDecided{Job: job, Ending: events.JobStopped})
 	if a := imageNamed(t, o.r, "a").Aside(); a == nil || a.From != ready+1 {
 		t.Errorf("the parent is as of %v, and says %+v", ready, a)
+	}
+}
+
+// Each is logged while job, an active commit of image 2, is ready; point is a restore point before it.
+func TestEntriesThatContradictJobsAndPointsAreCorrupt(t *testing.T) {
+	restored := func(point events.Position, change func(*events.ImageRestored)) events.Event {
+		e := events.ImageRestored{Point: point, Layer: 3, Overlap: 32 << 10, Image: 1, Size: 32 << 10, ObjectSize: 8 << 10, Names: []string{"a"}}
+		change(&e)
+		return e
+	}
+	o := ownerOfClone(t)
+	o.write(events.ImageCloned{Image: 3, Name: "d", Parent: 1, Snapshot: 2})
+	point := o.log(events.RestorePointSet{Name: "m"})
+	other := o.log(events.JobCreated{Type: events.JobActiveCommit, Image: 3})
+	job := o.commitClone()
+	for what, intent := range map[string]events.Event{
+		"the removal of a clone that is shown": events.ImageRemoved{Image: 2},
+		"a parent that shows two clones":       events.JobBecameReady{Job: other},
+		"ready twice":                          events.JobBecameReady{Job: job},
+		"a job of no kind":                     events.JobCreated{Type: "x", Image: 1},
+		"a job of no image":                    events.JobCreated{Type: events.JobFlatten, Image: 9},
+		"a commit of no clone":                 events.JobCreated{Type: events.JobActiveCommit, Image: 1},
+		"a commit of another's snapshots":      events.JobCreated{Type: events.JobCommit, Image: 2, Base: 1, Top: 2},
+		"a change of no job":                   events.JobChanged{Job: 1},
+		"an end before the decision":           events.JobConcluded{Job: job},
+		"a pivot before ready":                 events.JobDecided{Job: other, Ending: events.JobPivoted},
+		"an ending of no kind":                 events.JobDecided{Job: job, Ending: "x"},
+		"a snapshot that goes twice":           events.JobDecided{Job: job, Ending: events.JobPivoted, Remove: []events.SnapshotID{1, 1}},
+		"a snapshot that goes under a clone":   events.JobDecided{Job: job, Ending: events.JobPivoted, Remove: []events.SnapshotID{2}},
+		"a mark twice":                         events.RestorePointSet{Name: "m"},
+		"a mark that is no name":               events.RestorePointSet{Name: "a/b"},
+		"an image that never was":              restored(point, func(e *events.ImageRestored) { e.Image = 9 }),
+		"an image without a name":              restored(point, func(e *events.ImageRestored) { e.Names = nil }),
+		"an image with another's name":         restored(point, func(e *events.ImageRestored) { e.Names = []string{"c"} }),
+		"an image of other objects":            restored(point, func(e *events.ImageRestored) { e.ObjectSize = 4096 }),
+		"a layer that the point lacks":         restored(point, func(e *events.ImageRestored) { e.Layer = 99 }),
+		"more than the layer has":              restored(point, func(e *events.ImageRestored) { e.Size, e.Overlap = 64<<10, 64<<10 }),
+		"data behind the image's end":          restored(point, func(e *events.ImageRestored) { e.Size -= 512 }),
+		"a clone of itself":                    restored(point, func(e *events.ImageRestored) { e.Parent = 2 }),
+	} {
+		r := create1(t, vfs.OS(), newDir(t))
+		o.must(replay(r, o.j.messages))
+		j := &journal{mark: o.j.mark, now: newModel()}
+		before := r.catalogue.versions(intent)
+		m := j.entries(events.Entry{Event: events.OperationStarted{Intent: intent}}, events.Entry{Event: events.OperationFinished{Started: j.mark.Position + 1}, Before: before})
+		if err := r.Apply(m, 1); fault.CodeOf(err) != fault.Corrupt {
+			t.Errorf("%s: %v", what, err)
+		}
 	}
 }
 
