@@ -156,6 +156,42 @@ func TestEntriesThatContradictJobsAndPointsAreCorrupt(t *testing.T) {
 	}
 }
 
+func TestSourcesThatContradictTheirJobsAndPointsAreRefused(t *testing.T) {
+	o := ownerOfClone(t)
+	o.log(events.RestorePointSet{})
+	o.commitClone()
+	o.log(events.RestorePointSet{Name: "m"})
+	for what, spoil := range map[string]func(s *SyncStart){
+		"a point that is none":            func(s *SyncStart) { s.Points[0] = nil },
+		"points out of order":             func(s *SyncStart) { slices.Reverse(s.Points) },
+		"a point to come":                 func(s *SyncStart) { s.Points[1].Position = s.Mark.Position + 1 },
+		"a point on a missing layer":      func(s *SyncStart) { s.Points[0].Images[0].Layer = 99 },
+		"a point on an active layer":      func(s *SyncStart) { s.Points[0].Images[0].Layer = s.Images[0].Layer },
+		"a point with an empty operation": func(s *SyncStart) { s.Points[0].Unfinished = []Operation{{Started: 1}} },
+		"a point that counts from zero":   func(s *SyncStart) { s.Points[0].NextImage = 0 },
+		"a job twice":                     func(s *SyncStart) { s.Jobs = append(s.Jobs, s.Jobs[0]) },
+		"a job to come":                   func(s *SyncStart) { s.Jobs[0].Created.Position = s.Mark.Position + 1 },
+		"a ready job without a clone":     func(s *SyncStart) { s.Jobs[0].Intent.Image = 9 },
+		"an image that shows itself":      func(s *SyncStart) { s.Jobs[0].Parent = 2 },
+		"a ready job that is concluded":   func(s *SyncStart) { s.Jobs[0].Concluded = s.Jobs[0].Ready },
+		"images that show each other": func(s *SyncStart) {
+			back := s.Jobs[0]
+			back.Intent.Image, back.Parent, back.Created = 1, 2, back.Ready
+			s.Jobs = append(s.Jobs, back)
+		},
+	} {
+		follower, start := create1(t, vfs.OS(), newDir(t)), startOf(t, o.r)
+		spoil(&start)
+		if err := follower.BeginSync(start); fault.CodeOf(err) != fault.Corrupt {
+			t.Errorf("%s: %v", what, err)
+		}
+		o.must(follower.Close())
+		if err := reopen(t, vfs.OS(), follower.dir).BeginSync(startOf(t, o.r)); err != nil {
+			t.Errorf("a good start after %s: %v", what, err)
+		}
+	}
+}
+
 // firstReleaseReads reports whether a program would open the metadata that knows neither jobs nor restore points:
 // it refuses a state or an image with more than it knows.
 func firstReleaseReads(t *testing.T, r *Replica) (reads bool) {

@@ -127,12 +127,30 @@ func (s *SyncStart) check() (*records, error) {
 			return nil, corrupt("tag %d of the source is damaged", t.Tag)
 		}
 	}
-	for i, o := range s.Unfinished {
-		if o.Intent == nil || o.Started > s.Mark.Position || i > 0 && o.Started <= s.Unfinished[i-1].Started {
-			return nil, corrupt("operation %v of the source contradicts others", o.Started)
+	for _, p := range s.Points {
+		if p == nil || p.Position > s.Mark.Position || p.NextImage == 0 || p.NextSnapshot == 0 {
+			return nil, corrupt("the source has a restore point that cannot be")
+		}
+		if err := checkUnderWay(p.Unfinished, p.Jobs, p.Position); err != nil {
+			return nil, err
 		}
 	}
-	return rs, nil
+	return rs, checkUnderWay(s.Unfinished, s.Jobs, s.Mark.Position)
+}
+
+// checkUnderWay refuses operations and jobs that a source cannot have had at a position.
+func checkUnderWay(unfinished []Operation, jobs []Job, at events.Position) error {
+	for i, o := range unfinished {
+		if o.Intent == nil || o.Started > at || i > 0 && o.Started <= unfinished[i-1].Started {
+			return corrupt("operation %v of the source contradicts others", o.Started)
+		}
+	}
+	for i, j := range jobs {
+		if j.ID() > at || i > 0 && j.ID() <= jobs[i-1].ID() || !j.Open() && j.Ending == "" {
+			return corrupt("job %v of the source contradicts others", j.ID())
+		}
+	}
+	return nil
 }
 
 // Wants reports whether a first sync is to copy the objects of a layer: not if nothing that stands
