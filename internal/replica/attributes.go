@@ -85,7 +85,7 @@ func (img *Image) Parent() (image events.ImageID, snapshot events.SnapshotID, ok
 	if parent == nil {
 		return 0, 0, false
 	}
-	return parent.image.id, parent.id, true
+	return parent.imageNow().id, parent.id, true
 }
 
 // Snapshots describes the image's snapshots, by position, as they are between two messages.

@@ -22,12 +22,7 @@ func (img *Image) Bases() []*Snapshot {
 }
 
 // Bases returns those of the snapshot's image, itself and later ones among them.
-func (s *Snapshot) Bases() []*Snapshot {
-	s.catalogue.core.mu.RLock()
-	img := s.image
-	s.catalogue.core.mu.RUnlock()
-	return img.Bases()
-}
+func (s *Snapshot) Bases() []*Snapshot { return s.imageNow().Bases() }
 
 // Changed says which blocks of a range may read otherwise than in a snapshot, which counts as zeroes behind
 // its end. Those are the blocks that either of them has written since they parted, and those that only one
@@ -73,10 +68,10 @@ func gatherChanges(since *Snapshot, offset, length uint64, most int, mark func(i
 	if err := since.Shown(); err != nil {
 		return nil, err
 	}
-	if since.image.Local() {
-		return nil, fault.New(fault.NotReady, "image %q has become local: its changes are not tracked", since.image.Name())
+	if img := since.imageNow(); img.Local() {
+		return nil, fault.New(fault.NotReady, "image %q has become local: its changes are not tracked", img.Name())
 	}
-	objectSize := since.image.objectSize
+	objectSize := since.objectSize
 	changed := &bitmap{words: make([]uint64, wordsFor(objectSize/BlockSize))}
 	var out []Stretch
 	for length > 0 && len(out) <= most {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -105,6 +106,53 @@ func TestParentThatCannotBeGivenItsCloneStandsStillAtReady(t *testing.T) {
 	o.log(events.JobDecided{Job: job, Ending: events.JobStopped})
 	if a := imageNamed(t, o.r, "a").Aside(); a == nil || a.From != ready+1 {
 		t.Errorf("the parent is as of %v, and says %+v", ready, a)
+	}
+}
+
+// The clone's blocks count up, so no reader of it or of its parent may see them go back.
+func TestReadersGoOnThroughReadyAndPivot(t *testing.T) {
+	for range 10 {
+		o := ownerOfClone(t)
+		a, c := imageNamed(t, o.r, "a"), imageNamed(t, o.r, "c")
+		s1, done := snapshotNamed(t, a, "s1"), make(chan struct{})
+		var readers, begun sync.WaitGroup
+		for _, of := range []readable{a, c, s1} {
+			begun.Add(1)
+			readers.Go(func() { readUntil(t, of, c, s1, sync.OnceFunc(begun.Done), done) })
+		}
+		begun.Wait()
+		o.write(fillBlocks(2, 0, 1, 1))
+		job := o.commitClone()
+		o.write(fillBlocks(2, 0, 1, 2))
+		o.log(events.JobDecided{Job: job, Ending: events.JobPivoted, Remove: []events.SnapshotID{2}})
+		o.write(fillBlocks(2, 0, 1, 3))
+		o.log(events.JobConcluded{Job: job})
+		compactAll(t, o.r)
+		close(done)
+		readers.Wait()
+		if firstByte(t, a) != 3 {
+			t.Error("who had the parent open is not shown its heir")
+		}
+	}
+}
+
+func readUntil(t *testing.T, of readable, clone *Image, since *Snapshot, begun func(), done <-chan struct{}) {
+	defer begun()
+	for last, p := byte(0), make([]byte, 1); ; begun() {
+		_, readErr := of.ReadAt(p, 0)
+		_, changedErr := clone.Changed(since, 0, BlockSize, 1)
+		_, extentsErr := since.Extents(0, BlockSize)
+		_, _, _ = clone.Parent()
+		if err := errors.Join(readErr, changedErr, extentsErr, since.Shown()); err != nil || p[0] < last {
+			t.Errorf("read %d after %d: %v", p[0], last, err)
+			return
+		}
+		last = p[0]
+		select {
+		case <-done:
+			return
+		default:
+		}
 	}
 }
 

@@ -52,6 +52,12 @@ func (s *Snapshot) Name() string {
 	return s.name
 }
 
+func (s *Snapshot) imageNow() *Image {
+	s.catalogue.core.mu.RLock()
+	defer s.catalogue.core.mu.RUnlock()
+	return s.image
+}
+
 // Size returns the snapshot's size in bytes.
 func (s *Snapshot) Size() uint64 { return s.size }
 
