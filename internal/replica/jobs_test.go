@@ -309,3 +309,39 @@ func TestMetadataWithoutJobsAndPastAreThoseOfTheFirstRelease(t *testing.T) {
 		t.Errorf("the records have the sum %#x: %v", got, err)
 	}
 }
+
+// Nothing is written meanwhile, so each cut has to leave exactly what its checkpoint names.
+func TestPowerCutAtEveryStepOfACommitLeavesItsCheckpoint(t *testing.T) {
+	for _, lifts := range []bool{false, true} {
+		c := &crasher{t: t, rng: rand.New(rand.NewPCG(1, 2)), dir: newDir(t), every: 1}
+		c.crash = vfs.NewCrash(vfs.OS(), c.before)
+		o := newOwner(t, c.rng, create1(t, c.crash, c.dir), newModel())
+		o.write(
+			events.ImageCreated{Image: 1, Name: "a", Size: 16 * BlockSize, ObjectSize: 2 * BlockSize},
+			fillBlocks(1, 0, 12, 1), snapshotOfFirst(1), fillBlocks(1, 3, 4, 2), snapshotOfFirst(2),
+			fillBlocks(1, 6, 2, 3), events.Discarded{Image: 1, Length: BlockSize}, snapshotOfFirst(3),
+		)
+		job := o.log(events.JobCreated{Type: events.JobCommit, Image: 1, Base: 1, Top: 3})
+		mustCheckpoint(t, o.r)
+		c.r, o.r.compactor.step = o.r, stepSize{bytes: BlockSize, objects: 1}
+		var err error
+		for index, more := uint64(0), lifts; more; more = index > 0 {
+			_, index, err = o.r.Compactor().Lift(t.Context(), Commit{Base: 1, Top: 3}, index)
+			o.must(err)
+		}
+		o.log(events.JobDecided{Job: job, Ending: events.JobCompleted, Remove: []events.SnapshotID{1, 2}})
+		for more := true; more; {
+			_, more, err = o.r.Compactor().Merge(t.Context(), 1)
+			o.must(err)
+		}
+		if mustCheckpoint(t, o.r); len(o.r.Layers()) != 2 {
+			t.Errorf("%d layers are left", len(o.r.Layers()))
+		}
+		for _, cut := range c.images {
+			r := reopen(t, vfs.OS(), cut.dir)
+			if err := errors.Join(o.j.at(o.first, r.Applied().Position).differs(r), r.Close()); err != nil {
+				t.Fatalf("a cut at %s, lifted %v: %v", cut.at, lifts, err)
+			}
+		}
+	}
+}

@@ -107,3 +107,41 @@ func TestSharedFilesGoWhenNeitherDirectoryNamesThem(t *testing.T) {
 	clone.dropAll()
 	clone.checkNothingLeaks()
 }
+
+func TestFirstSyncThatLacksALayerHasNoUsableRestorePoint(t *testing.T) {
+	o := ownerOfClone(t)
+	o.write(fillBlocks(2, 7, 1, 1))
+	point := o.log(events.RestorePointSet{})
+	o.write(events.ImageRemoved{Image: 2})
+	follower := create1(t, smallFiles{vfs.OS(), 16 << 10}, newDir(t))
+	copyAll(t, o.r, follower)
+	follower = o.reopened(follower)
+	if _, err := follower.Fork(newDir(t), testIdentity(), point, point); !errors.Is(err, ErrNoRestorePoint) {
+		t.Error(err)
+	}
+	o.j.now.check(t, follower)
+}
+
+func TestForksAreMadeWhileTheSourceGoesOn(t *testing.T) {
+	eachSeed(t, 8, func(t *testing.T, _ uint64, rng *rand.Rand) {
+		o := newOwner(t, rng, create1(t, guardingLinks(t), newDir(t)), newModel())
+		dir := newDir(t)
+		for range 8 {
+			at := o.log(events.RestorePointSet{})
+			want, forked := o.j.now.forked(at), make(chan error, 1)
+			go func() {
+				f, err := o.r.Fork(dir, testIdentity(), at, at)
+				if err == nil {
+					err = errors.Join(f.Arrive(), want.differs(f.replica), f.Discard())
+				}
+				forked <- err
+			}()
+			for range 8 {
+				o.live()
+			}
+			if err := <-forked; !errors.Is(err, ErrNoRestorePoint) { // it may be dropped meanwhile
+				o.must(err)
+			}
+		}
+	})
+}
