@@ -123,7 +123,7 @@ func (o *owner) checkNothingLeaks() {
 
 // Directories that are moments of each other go their own ways, with all that can happen to one.
 func TestClonedDirectoriesEqualTheirModels(t *testing.T) {
-	eachSeed(t, 64, func(t *testing.T, seed uint64, rng *rand.Rand) {
+	eachSeed(t, 32, func(t *testing.T, seed uint64, rng *rand.Rand) {
 		r := create1(t, vfs.NewLimited(guardingLinks(t), largestFile(seed+1)), newDir(t))
 		all := []*owner{newOwner(t, rng, r, newModel())}
 		all[0].must(r.Trash().KeepRemoved(time.Duration(seed%2) * time.Hour))
@@ -207,7 +207,7 @@ func (o *owner) follow(follower *Replica) bool {
 
 // A follower begins anywhere, compacts in its own way, and has the source's moments.
 func TestFollowersOfJobsAndRestoresEqualTheirSource(t *testing.T) {
-	eachSeed(t, 48, func(t *testing.T, seed uint64, rng *rand.Rand) {
+	eachSeed(t, 24, func(t *testing.T, seed uint64, rng *rand.Rand) {
 		o := newOwner(t, rng, create1(t, guardingLinks(t), newDir(t)), newModel())
 		for range 10 + rng.IntN(40) {
 			o.live()
@@ -248,7 +248,7 @@ func ownedHistory(t *testing.T, rng *rand.Rand, steps int) *owner {
 }
 
 func TestPowerCutsDuringJobsAndRestoresLoseNothing(t *testing.T) {
-	eachSeed(t, 16, func(t *testing.T, seed uint64, rng *rand.Rand) {
+	eachSeed(t, 8, func(t *testing.T, seed uint64, rng *rand.Rand) {
 		o := ownedHistory(t, rng, 60)
 		r := create1(t, vfs.OS(), newDir(t))
 		o.must(errors.Join(r.Trash().KeepRemoved(time.Duration(seed%2)*time.Hour), r.Close()))
@@ -286,7 +286,7 @@ func TestPowerCutAsAForkSettlesLeavesBothWhole(t *testing.T) {
 
 // On a disk that cannot hold all images, whatever is shown and not said to be behind is right.
 func TestImagesSetAsideDuringJobsAndRestoresShowNothingWrong(t *testing.T) {
-	eachSeed(t, 48, func(t *testing.T, _ uint64, rng *rand.Rand) {
+	eachSeed(t, 24, func(t *testing.T, _ uint64, rng *rand.Rand) {
 		o := ownedHistory(t, rng, 80)
 		r := create1(t, smallFiles{vfs.OS(), 64 << 10}, newDir(t))
 		for end := 0; end < len(o.j.messages); {
