@@ -1,0 +1,182 @@
+package e2e_test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+)
+
+// The tests of this file measure, like TestNumbers, and run only when TIDEMARK_NUMBERS says how many rounds:
+//
+//	TIDEMARK_NUMBERS=3 go test -run 'Test(Commit|History|Moment)Numbers' -timeout 1h -v ./e2e
+
+// noise writes a file of so many GiB that does not compress.
+func noise(t *testing.T, gibibytes int) string {
+	t.Helper()
+	dir := t.TempDir()
+	runTool(t, dir, "fio", strings.Fields(fmt.Sprintf("--name=noise --filename=noise --rw=write --bs=1M --refill_buffers --randrepeat=0 --size=%dG", gibibytes))...)
+	return filepath.Join(dir, "noise")
+}
+
+// randomWrites returns how many writes of 4 KiB an image takes in a second.
+func randomWrites(t *testing.T, s *site, image, args string) float64 {
+	t.Helper()
+	all := strings.Fields("--name=guest --ioengine=nbd --rw=randwrite --bs=4k --iodepth=32 --norandommap --randrepeat=0 --output-format=json " + args)
+	return fioReport(t, runTool(t, t.TempDir(), "fio", append(all, "--uri="+s.uri(image))...)).Write.IOPS
+}
+
+// settle returns when a directory has nothing left to write.
+func settle(t *testing.T, s *site, directory string) {
+	t.Helper()
+	await(t, time.Minute, "the checkpoint", func() error {
+		holder := query[struct{ Holder api.Status }](s, "dir", "info", directory).Holder
+		return unless(holder.Committed.Position == holder.Position.Position, "it is at %v", holder.Committed.Position)
+	})
+	syscall.Sync()
+}
+
+func ratios(all []float64) string {
+	return fmt.Sprintf("%.2f (%.2f-%.2f)", middle(all), slices.Min(all), slices.Max(all))
+}
+
+// TestCommitNumbers commits 1 GiB over half of a base of 2 GiB, so that neither direction copies less.
+func TestCommitNumbers(t *testing.T) {
+	rounds := numbersRounds(t)
+	need(t, "fio", "qemu-img", "nbdcopy")
+	base, top := noise(t, 2), noise(t, 1)
+	// prepare returns a site whose image vms/db/clone has the overlay, on vms/db/disk@base.
+	prepare := func(t *testing.T) *site {
+		s := startSite(t, "east")
+		s.createImage("vms/db/disk", "2GiB")
+		runTool(t, t.TempDir(), "nbdcopy", "--flush", base, s.uri("vms/db/disk"))
+		s.must("snap", "create", "vms/db/disk@base")
+		s.must("snap", "protect", "vms/db/disk@base")
+		s.must("clone", "vms/db/disk@base", "clone")
+		runTool(t, t.TempDir(), "nbdcopy", "--flush", top, s.uri("vms/db/clone"))
+		settle(t, s, "vms/db")
+		return s
+	}
+	var alone []float64
+	beside := map[string][]float64{}
+	for range rounds {
+		t.Run("alone", func(t *testing.T) {
+			theirs, s := qemuCommits(t, base, top), prepare(t)
+			began := time.Now()
+			s.must("commit", "vms/db/clone", "--pivot", "--delete")
+			await(t, time.Minute, "one layer", func() error {
+				files, err := filepath.Glob(filepath.Join(s.data(), "replicas", "*", "layers", "*.img"))
+				return unless(err == nil && len(files) == 1, "there are %v", files)
+			})
+			ours := time.Since(began)
+			t.Logf("tidemark %v, qemu-img %v", ours.Round(time.Millisecond), theirs.Round(time.Millisecond))
+			alone = append(alone, ours.Seconds()/theirs.Seconds())
+		})
+		for _, bandwidth := range []string{"0", "32MiB"} {
+			t.Run("beside a guest at "+bandwidth, func(t *testing.T) {
+				beside[bandwidth] = append(beside[bandwidth], besideACommit(t, prepare(t), bandwidth))
+			})
+		}
+	}
+	t.Logf("time of a commit against qemu-img: %s, wanted at most 1.2", ratios(alone))
+	t.Logf("a guest's writes meanwhile: %s, wanted at least 0.67; at 32 MiB/s %s", ratios(beside["0"]), ratios(beside["32MiB"]))
+}
+
+// qemuCommits returns how long qemu-img takes for the same, from qcow2 into raw.
+func qemuCommits(t *testing.T, base, top string) time.Duration {
+	t.Helper()
+	dir := t.TempDir()
+	runTool(t, dir, "qemu-img", "convert", "-f", "raw", "-O", "raw", base, "base.raw")
+	runTool(t, dir, "qemu-img", "convert", "-f", "raw", "-O", "qcow2", "-B", "base.raw", "-F", "raw", top, "top.qcow2")
+	syscall.Sync()
+	began := time.Now()
+	runTool(t, dir, "qemu-img", "commit", "top.qcow2")
+	took := time.Since(began)
+	if err := os.RemoveAll(dir); err != nil {
+		t.Fatal(err)
+	}
+	return took
+}
+
+// besideACommit returns how many writes a guest gets done while its image is merged, against before and after.
+func besideACommit(t *testing.T, s *site, bandwidth string) float64 {
+	t.Helper()
+	s.must("commit", "vms/db/clone", "--active", "--delete", "--wait", "--bandwidth", bandwidth)
+	guest := func(image string) float64 {
+		defer settle(t, s, "vms/db")
+		return randomWrites(t, s, image, "--size=256M --time_based --runtime=3")
+	}
+	guest("vms/db/clone") // its blocks are allocated from here on
+	before := guest("vms/db/clone")
+	s.must("job", "pivot", "vms/db/clone", "--async")
+	during := randomWrites(t, s, "vms/db/disk", "--size=256M --time_based --runtime=3")
+	job := query[api.Job](s, "job", "info", "vms/db/disk")
+	if job.State == events.JobIsFinalizing {
+		s.must("job", "limit", "vms/db/disk", "0")
+		s.must("job", "wait", "vms/db/disk")
+	}
+	settle(t, s, "vms/db")
+	after := guest("vms/db/disk")
+	t.Logf("%.0f writes/s before, %.0f while %d MiB were merged, %.0f after", before, during, job.Cur>>20, after)
+	return 2 * during / (before + after)
+}
+
+// TestHistoryNumbers writes in turn to a directory with a history and to one without.
+func TestHistoryNumbers(t *testing.T) {
+	rounds := numbersRounds(t)
+	need(t, "fio")
+	s := startSite(t, "east")
+	directories := []string{"vms/plain", "vms/kept"}
+	for _, directory := range directories {
+		s.createImage(directory+"/disk", "4GiB")
+	}
+	s.must("history", "set", "vms/kept", "--keep", "1h")
+	for _, load := range []string{"--iodepth=32", "--iodepth=1", "--iodepth=1 --fsync=1"} {
+		var all []float64
+		for range rounds {
+			took := map[string]float64{}
+			for _, directory := range directories {
+				took[directory] = randomWrites(t, s, directory+"/disk", "--size=4G --time_based --runtime=12 "+load)
+				settle(t, s, directory)
+			}
+			slices.Reverse(directories)
+			all = append(all, took["vms/kept"]/took["vms/plain"])
+		}
+		t.Logf("writes with a history against without, %s: %s", load, ratios(all))
+	}
+}
+
+// TestMomentNumbers clones moments ten minutes back of a sparse image of 100 GiB that takes 1,000 writes a second.
+// The twenty minutes of writes before that are played faster, but not so fast that restore points are rarer.
+func TestMomentNumbers(t *testing.T) {
+	rounds := numbersRounds(t)
+	need(t, "fio")
+	const tenMinutes = 600_000 // writes
+	s := startSite(t, "east")
+	s.createImage("vms/db/disk", "100GiB")
+	s.must("history", "set", "vms/db", "--keep", "48h")
+	randomWrites(t, s, "vms/db/disk", fmt.Sprintf("--size=100G --rate_iops=6000 --number_ios=%d", 2*tenMinutes))
+	settle(t, s, "vms/db")
+	head := query[struct{ Holder api.Status }](s, "dir", "info", "vms/db").Holder.Position.Position
+	fio, _ := toolPath("fio") // it is needed above
+	guest := startProcess(t, "guest", filepath.Join(t.TempDir(), "log"), append(strings.Fields(fio+
+		" --name=guest --ioengine=nbd --rw=randwrite --bs=4k --size=100G --norandommap --rate_iops=1000"), "--uri="+s.uri("vms/db/disk"))...)
+	defer guest.kill()
+	var seconds []float64
+	for round := range 3 * rounds { // across the stretch between two restore points
+		at, name := head-tenMinutes+events.Position(round*40_000/(3*rounds)), fmt.Sprint("vms/try", round)
+		began := time.Now()
+		s.must("clone", "vms/db", "--at", at.String(), name)
+		randomWrites(t, s, name+"/disk", "--size=4k --end_fsync=1")
+		seconds = append(seconds, time.Since(began).Seconds())
+		s.must("dir", "remove", name, "--force")
+	}
+	t.Logf("seconds until a clone has taken a write: %s, wanted under 5 for reading and 10 for writing\n%s", ratios(seconds), s.must("history", "vms/db"))
+}
