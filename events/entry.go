@@ -106,11 +106,11 @@ func fieldsOf(k eventKind) (fields int, known bool) {
 	switch k {
 	case kindFlushed:
 		return 0, true
-	case kindImageRemoved, kindImageFlattened, kindOperationStarted, kindRestorePointsDropped:
+	case kindImageRemoved, kindImageFlattened, kindOperationStarted, kindRestorePointsDropped, kindRestorePointSet:
 		return 1, true
 	case kindImageResized, kindImageLinked, kindImageUnlinked, kindMetadataRemoved, kindSnapshotRemoved,
 		kindSnapshotProtected, kindSnapshotUnprotected, kindSnapshotRolledBack, kindSnapshotLimitChanged,
-		kindOperationFinished, kindJobConcluded, kindHistoryConfigured, kindRestorePointSet:
+		kindOperationFinished, kindJobConcluded, kindHistoryConfigured:
 		return 2, true
 	case kindWritten, kindDiscarded, kindZeroed, kindImageRenamed, kindFeatureChanged, kindMetadataSet,
 		kindSnapshotRenamed, kindJobBecameReady:

@@ -159,7 +159,7 @@ func sampleEvents() map[string]Event {
 		"job_decided":            JobDecided{At(0x2007, 40), JobFailed, []SnapshotID{4, 5}, "internal", "input/output error"},
 		"job_concluded":          JobConcluded{At(0x2007, 40), 1 << 30},
 		"history_configured":     HistoryConfigured{48 * time.Hour, 1 << 40},
-		"restore_point_set":      RestorePointSet{"noon", true},
+		"restore_point_set":      RestorePointSet{"noon"},
 		"restore_points_dropped": RestorePointsDropped{[]Position{At(0x2007, 2), At(0x2007, 9)}},
 		"image_restored":         ImageRestored{At(0x2007, 9), 7, 1 << 20, 3, 1 << 30, 4 << 20, []string{"disk0", "root"}, 5},
 		"operation_started":      OperationStarted{Intent: SnapshotsCreated{Name: "noon", First: 5, Images: []ImageID{3}}},

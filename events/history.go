@@ -15,8 +15,6 @@ type HistoryConfigured struct {
 // with all names and snapshots, as of this position.
 type RestorePointSet struct {
 	Name string // of a mark, which stays until it is dropped by name; else empty
-	// Restored says that a restore has just ended: no earlier restore point leads here by replay.
-	Restored bool
 }
 
 // RestorePointsDropped says that restore points are gone. A copy may have dropped them before.
@@ -47,7 +45,7 @@ func (e HistoryConfigured) append(b []byte) []byte {
 }
 
 func (e RestorePointSet) append(b []byte) []byte {
-	return appendBool(appendString(b, e.Name), e.Restored)
+	return appendString(b, e.Name)
 }
 
 func (e RestorePointsDropped) append(b []byte) []byte { return appendList(b, e.Points) }
@@ -67,7 +65,7 @@ func (r *reader) historyFact(k eventKind) Event {
 	case kindHistoryConfigured:
 		return HistoryConfigured{time.Duration(r.limited(math.MaxInt64, "an age")), r.uint()}
 	case kindRestorePointSet:
-		return RestorePointSet{r.string(), r.bool()}
+		return RestorePointSet{r.string()}
 	case kindRestorePointsDropped:
 		return RestorePointsDropped{list(r, r.position)}
 	case kindImageRestored:

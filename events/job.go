@@ -9,7 +9,8 @@ const JobsKept = 7 * 24 * time.Hour
 // [RevisionJobs]. Their entries name no versions: each names the job or the restore point that it continues.
 // The number of a job, and that of a restore point, is the position of the entry that made it.
 
-// JobCreated says that a job has begun. Nothing has changed by it yet.
+// JobCreated says that a job has begun. Nothing has changed by it yet. A restore sets a restore point here, and
+// another one where it is concluded.
 type JobCreated struct {
 	Type  JobType
 	Image ImageID // 0 for a restore
