@@ -28,10 +28,17 @@ type Record func(ctx context.Context, fact events.Event) error
 type Past struct {
 	copy  *Copy
 	known atomic.Pointer[api.Past] // as of the last look; nil: nothing is kept
+	ends  atomic.Pointer[ends]
 
 	looking  sync.Mutex // over what follows
 	alarmed  bool
 	recalled bool // what listeners were told before this opening
+}
+
+// ends says where a journal began when it reached to head, and its first message was stored at since.
+type ends struct {
+	begins, head events.Position
+	since        events.Instant
 }
 
 // Handlers answer what can be asked about the past without changing it. c describes the same copy.
@@ -64,7 +71,16 @@ func (p *Past) retention(ctx context.Context) (r retention, err error) {
 		keep: keep, points: unnamed(points), head: c.Tail.Marks().Logged, now: events.InstantOf(time.Now()),
 		layers: c.Replica.Past().Bytes(), spare: c.Dir.Service.Bus.Spare(),
 	}
-	r.begins, err = c.Tail.Begins(ctx)
+	// The log is asked only when it has changed at either end: there may be thousands of idle ones.
+	now := ends{head: r.head.Position, since: c.Journal.Since()}
+	if known := p.ends.Load(); known != nil && known.head == now.head && known.since == now.since {
+		r.begins = known.begins
+		return r, nil
+	}
+	if r.begins, err = c.Tail.Begins(ctx); err == nil {
+		now.begins = r.begins
+		p.ends.Store(&now)
+	}
 	return r, err
 }
 
