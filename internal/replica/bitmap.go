@@ -157,3 +157,18 @@ func (b *bitmap) union(o *bitmap) *bitmap {
 	b.recount()
 	return b
 }
+
+// keepFirst clears all blocks but the first n that are set, and reports whether there were no more.
+func (b *bitmap) keepFirst(n uint64) bool {
+	if uint64(b.count) <= n {
+		return true
+	}
+	for i := range b.words {
+		for uint64(bits.OnesCount64(b.words[i])) > n {
+			b.words[i] &^= 1 << (bits.Len64(b.words[i]) - 1)
+		}
+		n -= uint64(bits.OnesCount64(b.words[i]))
+	}
+	b.recount()
+	return false
+}

@@ -41,6 +41,7 @@ type Compactor struct {
 	savedAt uint64 // copied then
 	weighed work   // the pair that covered is about
 	covered bool
+	buffers sync.Pool // of copyBlocks: an idle directory keeps none
 }
 
 // Compact takes one bounded step of giving back the space that removed snapshots and
@@ -87,7 +88,7 @@ func (c *Compactor) advance(ctx context.Context, hurry bool, next func() (work, 
 		return err == nil, err
 	}
 	if w.lower == nil {
-		_, err = c.pullStep(w.upper)
+		_, err = c.pullStep(w.upper, StepBytes)
 		more = err == nil
 	} else {
 		more, err = c.mergeStep(w.lower, w.upper)
@@ -103,20 +104,20 @@ func (c *Compactor) advance(ctx context.Context, hurry bool, next func() (work, 
 // objects are left to be looked at. It changes no content and no version. It fails with
 // the code not_ready while compaction may not run: see [Compactor.Compact].
 func (c *Compactor) Pull(ctx context.Context, image events.ImageID) (left uint64, err error) {
-	_, left, err = c.PullBytes(ctx, image)
+	_, left, err = c.PullBytes(ctx, image, StepBytes)
 	return left, err
 }
 
-// PullBytes is Pull that also says how much it has copied. A layer that is shared with another directory stays as it
-// is: compaction pulls it when it is shared no more.
-func (c *Compactor) PullBytes(ctx context.Context, image events.ImageID) (bytes, left uint64, err error) {
+// PullBytes is Pull of about most bytes, and says how many it has copied. A layer that is shared with another
+// directory stays as it is: compaction pulls it when it is shared no more.
+func (c *Compactor) PullBytes(ctx context.Context, image events.ImageID, most uint64) (bytes, left uint64, err error) {
 	err = c.copying(ctx, func() (err error) {
 		img := c.catalogue.images[image]
 		if img == nil {
 			return fault.New(fault.NotFound, "pull image %d: %w", image, ErrNotFound)
 		}
 		if l, before := img.root(), c.copied; l.parent != nil && !l.shared() {
-			left, err = c.pullStep(l)
+			left, err = c.pullStep(l, most)
 			bytes = c.copied - before
 		}
 		return err

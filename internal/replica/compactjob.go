@@ -102,10 +102,11 @@ func (c *Compactor) cost(top, lowest *layer) (lifts bool, bytes uint64) {
 	return false, sunk
 }
 
-// Lift takes one bounded step of copying into the top layer of a commit what it shows of those down to the base,
-// from the object at an index on. It returns how much it has copied and where to go on; 0: nothing is left. It
+// Lift copies into the top layer of a commit about most bytes of what it shows of those down to the base, from
+// the object at an index on. It returns how much it has copied, where to go on, and whether anything is left. It
 // changes no content and no version. Errors are those of [Compactor.Pull].
-func (c *Compactor) Lift(ctx context.Context, commit Commit, index uint64) (bytes, next uint64, err error) {
+func (c *Compactor) Lift(ctx context.Context, commit Commit, index, most uint64) (bytes, next uint64, more bool, err error) {
+	next = index
 	err = c.copying(ctx, func() error {
 		top, base := c.catalogue.snapshots[commit.Top], c.catalogue.snapshots[commit.Base]
 		if top == nil || base == nil {
@@ -115,18 +116,20 @@ func (c *Compactor) Lift(ctx context.Context, commit Commit, index uint64) (byte
 		if l.shared() {
 			return nil
 		}
-		for next = index; next < l.objects.count && bytes < c.step.bytes; next = l.after(next) {
-			n, err := c.pullObject(l, next, base.layer.parent)
-			if bytes += n; err != nil {
+		before := c.copied
+		for until := before + min(most, c.step.bytes); next < l.objects.count && c.copied < until; {
+			whole, err := c.pullObject(l, next, base.layer.parent, until-c.copied)
+			if err != nil {
 				return err
 			}
+			if whole {
+				next = l.after(next)
+			}
 		}
-		if next >= l.objects.count {
-			next = 0
-		}
+		bytes, more = c.copied-before, next < l.objects.count
 		return nil
 	})
-	return bytes, next, err
+	return bytes, next, more, err
 }
 
 // ToPull returns how many bytes [Compactor.Pull] has left to copy of an image.

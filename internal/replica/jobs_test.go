@@ -325,8 +325,8 @@ func TestPowerCutAtEveryStepOfACommitLeavesItsCheckpoint(t *testing.T) {
 		mustCheckpoint(t, o.r)
 		c.r, o.r.compactor.step = o.r, stepSize{bytes: BlockSize, objects: 1}
 		var err error
-		for index, more := uint64(0), lifts; more; more = index > 0 {
-			_, index, err = o.r.Compactor().Lift(t.Context(), Commit{Base: 1, Top: 3}, index)
+		for index, more := uint64(0), lifts; more; {
+			_, index, more, err = o.r.Compactor().Lift(t.Context(), Commit{Base: 1, Top: 3}, index, StepBytes)
 			o.must(err)
 		}
 		o.log(events.JobDecided{Job: job, Ending: events.JobCompleted, Remove: []events.SnapshotID{1, 2}})

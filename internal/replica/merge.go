@@ -11,13 +11,13 @@ func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 		c.align(lower, upper)
 	}
 	if c.raises(work{lower, upper}) {
-		done, err := c.moveObjects(lower, 0, func(index uint64, o *object) (uint64, error) { return c.raise(lower, upper, index, o) })
+		done, err := c.moveObjects(lower, 0, func(index uint64, o *object) error { return c.raise(lower, upper, index, o) })
 		if err == nil && done {
 			c.dissolve(lower, upper)
 		}
 		return err == nil, err
 	}
-	sink := func(index uint64, o *object) (uint64, error) { return c.sink(lower, upper, index, o) }
+	sink := func(index uint64, o *object) error { return c.sink(lower, upper, index, o) }
 	done, err := c.moveObjects(upper, dirty, sink)
 	if err != nil || !done {
 		return err == nil, err
@@ -74,21 +74,19 @@ func (w work) uncovered() (blocks uint64) {
 	return blocks
 }
 
-// moveObjects calls move, which returns how many bytes it copied, with the objects of a
+// moveObjects calls move with the objects of a
 // layer until a step is full, but for those with one of the flags in but. done says that it
 // came to the end.
-func (c *Compactor) moveObjects(l *layer, but objectFlags, move func(index uint64, o *object) (uint64, error)) (done bool, err error) {
-	bytes, moved := uint64(0), 0
+func (c *Compactor) moveObjects(l *layer, but objectFlags, move func(index uint64, o *object) error) (done bool, err error) {
+	until, moved := c.copied+c.step.bytes, 0
 	done = true
 	l.objects.touched(0, func(index uint64, o *object) bool {
 		if o.version == 0 || o.flags&but != 0 {
 			return true
 		}
-		var n uint64
-		n, err = move(index, o)
-		bytes, c.copied = bytes+n, c.copied+n
+		err = move(index, o)
 		moved++
-		done = err == nil && bytes < c.step.bytes && moved < c.step.objects
+		done = err == nil && c.copied < until && moved < c.step.objects
 		return done
 	})
 	return done, err
@@ -144,10 +142,9 @@ func (c *Compactor) align(lower, upper *layer) {
 // sink moves an object from the upper layer down. Its data overwrite only what the upper
 // layer covers, and the object is as the last checkpoint has it: so whatever a crash
 // leaves of it in the lower file is not seen.
-func (c *Compactor) sink(lower, upper *layer, index uint64, o *object) (uint64, error) {
-	n, err := copyBlocks(lower, upper, index, o.blocks)
-	if err != nil {
-		return 0, err
+func (c *Compactor) sink(lower, upper *layer, index uint64, o *object) error {
+	if err := c.moveBlocks(lower, upper, index, o.blocks); err != nil {
+		return err
 	}
 	defer c.catalogue.lockObject(upper, index)()
 	below := lower.objects.make(index)
@@ -168,18 +165,17 @@ func (c *Compactor) sink(lower, upper *layer, index uint64, o *object) (uint64, 
 	below.version = o.version
 	lower.touch(below, index)
 	upper.forget(o, index)
-	return n, nil
+	return nil
 }
 
 // raise moves an object from the lower layer up: those blocks that show. They go to where
 // nothing is allocated, so a crash leaves nothing that is seen. Until the next checkpoint
 // their old places must stay as they are: see saveRaised.
-func (c *Compactor) raise(lower, upper *layer, index uint64, o *object) (uint64, error) {
+func (c *Compactor) raise(lower, upper *layer, index uint64, o *object) error {
 	above := upper.objects.make(index)
 	shown := o.blocks.except(above.blocks, above.hidden)
-	n, err := copyBlocks(upper, lower, index, shown)
-	if err != nil {
-		return 0, err
+	if err := c.moveBlocks(upper, lower, index, shown); err != nil {
+		return err
 	}
 	defer c.catalogue.lockObject(upper, index)()
 	all := uint64(upper.objects.full.count)
@@ -198,31 +194,48 @@ func (c *Compactor) raise(lower, upper *layer, index uint64, o *object) (uint64,
 	upper.touch(above, index)
 	lower.forget(o, index)
 	c.layers.raised = true
-	return n, nil
+	return nil
 }
 
-// copyBlocks copies blocks of an object from one layer's file to another's.
-func copyBlocks(to, from *layer, index uint64, blocks *bitmap) (n uint64, err error) {
-	const chunk = 64 // blocks
-	base := index * from.objectSize
-	err = blocks.runs(from.objectSize/BlockSize, func(first, end uint64) error {
-		for ; first < end; first = min(end, first+chunk) {
-			p := make([]byte, (min(end, first+chunk)-first)*BlockSize)
-			if err := from.readFile(base+first*BlockSize, p); err != nil {
+// copiedBlocks is how many blocks are copied at a time: they stay in the processor's cache in between.
+const copiedBlocks = 64
+
+// copyBlocks copies blocks of an object into a layer's file. read fills p with what belongs at a byte of the
+// object. The disk is set to work at once, so that the next checkpoint has little to wait for.
+func (c *Compactor) copyBlocks(to *layer, index uint64, blocks *bitmap, read func(from uint64, p []byte) error) error {
+	base, before := index*to.objectSize, c.copied
+	buffer, _ := c.buffers.Get().(*[copiedBlocks * BlockSize]byte)
+	if buffer == nil {
+		buffer = new([copiedBlocks * BlockSize]byte)
+	}
+	defer c.buffers.Put(buffer)
+	err := blocks.runs(to.objectSize/BlockSize, func(first, end uint64) error {
+		for ; first < end; first += copiedBlocks {
+			p := buffer[:min(end-first, copiedBlocks)*BlockSize]
+			if err := read(first*BlockSize, p); err != nil {
 				return err
 			}
 			to.unsynced = true
 			if err := to.writeFile(base+first*BlockSize, p); err != nil {
 				return err
 			}
-			n += uint64(len(p))
+			c.copied += uint64(len(p))
 		}
 		return nil
 	})
-	if err != nil {
-		return 0, fmt.Errorf("copy %s to layer %d: %w", layerObjectName(from.id, index), to.id, err)
+	if c.copied-before >= uint64(len(buffer)) {
+		to.file.StartWriteback(int64(base), int64(to.objectSize))
 	}
-	return n, nil
+	return err
+}
+
+// moveBlocks is copyBlocks from another layer's file.
+func (c *Compactor) moveBlocks(to, from *layer, index uint64, blocks *bitmap) error {
+	err := c.copyBlocks(to, index, blocks, func(at uint64, p []byte) error { return from.readFile(index*from.objectSize+at, p) })
+	if err != nil {
+		return fmt.Errorf("copy %s to layer %d: %w", layerObjectName(from.id, index), to.id, err)
+	}
+	return nil
 }
 
 // dissolve takes an emptied layer out from under the one that it was raised into.
@@ -279,15 +292,17 @@ func (c *Compactor) replaceBy(lower, upper *layer) {
 // pullStep copies into a layer some of what it shows of those below it, which others may
 // show too, and returns how many objects are still to be looked at. With the last one the
 // layer stands on nothing any more.
-func (c *Compactor) pullStep(l *layer) (left uint64, err error) {
+func (c *Compactor) pullStep(l *layer, most uint64) (left uint64, err error) {
 	end := min(objectCount(l.overlap, l.objectSize), l.objects.count)
-	for bytes := uint64(0); l.pulled < end && bytes < c.step.bytes; l.pulled++ {
-		n, err := c.pullObject(l, l.pulled, nil)
+	for until := c.copied + min(most, c.step.bytes); l.pulled < end && c.copied < until; {
+		whole, err := c.pullObject(l, l.pulled, nil, until-c.copied)
 		if err != nil {
 			return 0, err
 		}
-		c.pullVersion(l, l.pulled)
-		bytes += n
+		if whole {
+			c.pullVersion(l, l.pulled)
+			l.pulled++
+		}
 	}
 	if l.pulled < end {
 		return end - l.pulled, nil
@@ -311,24 +326,16 @@ func (c *Compactor) pullVersion(l *layer, index uint64) {
 	}
 }
 
-// pullObject copies into a layer what it shows of an object from those below it and above end.
-func (c *Compactor) pullObject(l *layer, index uint64, end *layer) (n uint64, err error) {
+// pullObject copies into a layer about most bytes of what it shows of an object from those below it and above end.
+// whole says that this was all.
+func (c *Compactor) pullObject(l *layer, index uint64, end *layer, most uint64) (whole bool, err error) {
 	shown := l.borrowedBlocks(end, index)
-	if shown.count == 0 {
-		return 0, nil
+	if whole = shown.keepFirst(blockEnd(most) / BlockSize); shown.count == 0 {
+		return true, nil
 	}
-	base := index * l.objectSize
-	err = shown.runs(uint64(l.objects.full.count), func(from, to uint64) error {
-		p := make([]byte, (to-from)*BlockSize)
-		if err := l.parent.read(index, from*BlockSize, p); err != nil {
-			return err
-		}
-		l.unsynced = true
-		n += uint64(len(p))
-		return l.writeFile(base+from*BlockSize, p)
-	})
+	err = c.copyBlocks(l, index, shown, func(from uint64, p []byte) error { return l.parent.read(index, from, p) })
 	if err != nil {
-		return 0, fmt.Errorf("pull %s: %w", layerObjectName(l.id, index), err)
+		return false, fmt.Errorf("pull %s: %w", layerObjectName(l.id, index), err)
 	}
 	version := l.version(index)
 	defer c.catalogue.lockObject(l, index)()
@@ -339,6 +346,5 @@ func (c *Compactor) pullObject(l *layer, index uint64, end *layer) (n uint64, er
 	})
 	o.version = version
 	l.touch(o, index)
-	c.copied += n
-	return n, nil
+	return whole, nil
 }

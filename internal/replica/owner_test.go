@@ -332,10 +332,10 @@ func workLikeJobs(t *testing.T, r *Replica, rng *rand.Rand) (err error) {
 	for steps := 1 + rng.IntN(3); steps > 0 && err == nil; steps-- {
 		switch {
 		case roll == 0:
-			_, err = c.Pull(t.Context(), img.id)
+			_, _, err = c.PullBytes(t.Context(), img.id, uint64(steps)*BlockSize)
 		case roll == 1 && len(snapshots) > 1:
 			if plan, refused := c.PlanCommit(img.id, snapshots[len(snapshots)-1].ID, 0, false); refused == nil {
-				_, index, err = c.Lift(t.Context(), plan, index)
+				_, index, _, err = c.Lift(t.Context(), plan, index, uint64(1+steps)*BlockSize)
 			}
 		default:
 			_, _, err = c.Merge(t.Context(), img.id)

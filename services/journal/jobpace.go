@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/replica"
 	"tidemark/internal/space"
 )
 
@@ -15,6 +16,14 @@ const (
 	// jobRestMax bounds that: a step that seemed to last for hours was this process standing still.
 	jobRestMax = time.Second
 )
+
+// stepBytes returns how much a job copies at a time: under a limit, a quarter of a second's worth.
+func stepBytes(bandwidth uint64) uint64 {
+	if bandwidth == 0 {
+		return replica.StepBytes
+	}
+	return min(max(bandwidth/4, replica.BlockSize), replica.StepBytes)
+}
 
 // meter says how far the work of a job has come, in bytes.
 type meter struct {

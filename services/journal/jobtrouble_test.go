@@ -187,7 +187,7 @@ func TestJobGoesOnWhereALifeEndedInItsWork(t *testing.T) {
 		<-ended
 		r.stop()
 		if p.request != api.PastRestore {
-			r.leftToCopy(replica.StepBytes)
+			r.leftToCopy()
 		}
 		r.restart()
 		_ = r.try(api.JobSay, verb(job, events.JobLimit)) // it may be over
@@ -197,8 +197,8 @@ func TestJobGoesOnWhereALifeEndedInItsWork(t *testing.T) {
 	})
 }
 
-// leftToCopy demands that the closed copy has less than so many bytes, and some, left to copy for its job.
-func (r *jobRig) leftToCopy(less uint64) {
+// leftToCopy demands that the closed copy has copied some of what its job has to, and not all.
+func (r *jobRig) leftToCopy() {
 	r.t.Helper()
 	closed, err := replica.Open(vfs.OS(), r.d.dir.Folder())
 	wantNil(r.t, err)
@@ -209,7 +209,7 @@ func (r *jobRig) leftToCopy(less uint64) {
 		wantNil(r.t, err)
 		left = plan.Bytes
 	}
-	if left == 0 || left >= less {
+	if left == 0 || left >= job.Intent.Bytes {
 		r.t.Errorf("%d of %d bytes are left", left, job.Intent.Bytes)
 	}
 	wantNil(r.t, closed.Close())

@@ -18,6 +18,8 @@ const (
 	// retryFirst to reopenLast in between, about a minute in all.
 	jobTries   = 8
 	retryFirst = 500 * time.Millisecond
+	// savedAge is how much of a job's work a kill costs, about.
+	savedAge = 2 * time.Second
 	// errorBytesMax bounds what the journal holds of an error.
 	errorBytesMax = 1024
 )
@@ -78,8 +80,8 @@ func (w *worker) work(ctx context.Context, job replica.Job) error {
 			return err
 		}
 	default:
-		if err := w.copyAll(ctx, func() (uint64, bool, error) {
-			bytes, left, err := w.replica.Compactor().PullBytes(ctx, job.Intent.Image)
+		if err := w.copyAll(ctx, 0, func(most uint64) (uint64, bool, error) {
+			bytes, left, err := w.replica.Compactor().PullBytes(ctx, job.Intent.Image, most)
 			return bytes, left > 0, err
 		}); err != nil {
 			return err
@@ -130,9 +132,9 @@ func (w *worker) commitLayers(ctx context.Context, job replica.Job) error {
 	plan, err := w.plan(job)
 	if err == nil && plan.Lifts {
 		index := uint64(0)
-		err = w.copyAll(ctx, func() (bytes uint64, more bool, err error) {
-			bytes, index, err = w.replica.Compactor().Lift(ctx, plan, index)
-			return bytes, index > 0, err
+		err = w.copyAll(ctx, 0, func(most uint64) (bytes uint64, more bool, err error) {
+			bytes, index, more, err = w.replica.Compactor().Lift(ctx, plan, index, most)
+			return bytes, more, err
 		})
 	}
 	if err != nil {
@@ -147,15 +149,21 @@ func (w *worker) commitLayers(ctx context.Context, job replica.Job) error {
 	})
 }
 
-// copyAll takes steps at the job's pace until none is left. While a follower copies the layers they stay as they
-// are: compaction does the rest when it has.
-func (w *worker) copyAll(ctx context.Context, step func() (bytes uint64, more bool, err error)) error {
-	for more := true; more; {
+// copyAll takes steps, of least bytes or more, at the job's pace until none is left. While a follower copies the
+// layers they stay as they are: compaction does the rest when it has.
+func (w *worker) copyAll(ctx context.Context, least uint64, step func(most uint64) (bytes uint64, more bool, err error)) error {
+	for more, saved := true, time.Now(); more; {
+		job, _ := w.replica.Jobs().Get(w.id)
 		_, left, _ := w.meter.read()
-		err := w.pacer.step(ctx, min(left, replica.StepBytes), func() (bytes uint64, err error) {
-			bytes, more, err = step()
+		most := max(stepBytes(job.Intent.Bandwidth), least)
+		err := w.pacer.step(ctx, min(left, most), func() (bytes uint64, err error) {
+			bytes, more, err = step(most)
 			return bytes, err
 		})
+		if err == nil && more && time.Since(saved) >= savedAge {
+			_, err = w.replica.Checkpoint(ctx) // nothing that is logged asks for one
+			saved = time.Now()
+		}
 		if fault.CodeOf(err) == fault.NotReady && w.writer.open() {
 			return nil
 		}
@@ -178,7 +186,7 @@ func (w *worker) finalize(ctx context.Context, job replica.Job) error {
 			return err
 		}
 	case job.Ending == events.JobCompleted && job.Intent.Type == events.JobCommit, job.Ending == events.JobPivoted && job.Intent.Delete:
-		err := w.copyAll(ctx, func() (uint64, bool, error) { return w.replica.Compactor().Merge(ctx, job.Intent.Image) })
+		err := w.copyAll(ctx, replica.StepBytes, func(uint64) (uint64, bool, error) { return w.replica.Compactor().Merge(ctx, job.Intent.Image) })
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -201,7 +209,9 @@ func notUndone(job replica.Job, cause error) events.Event {
 	}
 }
 
-func loggable(text string) string { return strings.ToValidUTF8(text[:min(len(text), errorBytesMax)], "") }
+func loggable(text string) string {
+	return strings.ToValidUTF8(text[:min(len(text), errorBytesMax)], "")
+}
 
 // failed does what a job's policy says of an error. One that is decided can only try again.
 func (w *worker) failed(ctx context.Context, job replica.Job, cause error, failures int) {
