@@ -49,7 +49,7 @@ type Compactor struct {
 // to wait for a moment with fewer writes. It changes no content and
 // no version, is local and not logged, and writes go on between two steps. It does
 // nothing while a first sync runs or has not caught up, nor while [Compactor.PinLayers]
-// is in force. It makes checkpoints; the space returns with the one that follows.
+// is in force. It makes checkpoints, the last of which removes the files that were merged away.
 //
 // A step that fails for want of space or by an error of the file has changed nothing.
 func (c *Compactor) Compact(ctx context.Context) (more bool, err error) {
@@ -69,7 +69,11 @@ func (c *Compactor) advance(ctx context.Context, hurry bool, next func() (work, 
 	}
 	c.core.applying.Lock()
 	w, err := next()
+	doomed := len(c.layers.doomed) > 0
 	c.core.applying.Unlock()
+	if err == nil && w == (work{}) && doomed { // a copy to which nothing is applied takes no other checkpoint
+		_, err = c.checkpointer.checkpoint()
+	}
 	if err != nil || w == (work{}) {
 		return false, err
 	}

@@ -411,3 +411,20 @@ func TestReadsOfACloneWhileItsLayersMerge(t *testing.T) {
 	}
 	j.now.check(t, r)
 }
+
+// TestIdleCopyLosesItsMergedFiles: where nothing is applied any more, nobody but compaction takes a checkpoint.
+func TestIdleCopyLosesItsMergedFiles(t *testing.T) {
+	j := newJournal(nil)
+	j.claim(1)
+	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: 4 << 20, ObjectSize: 64 << 10}, fillBlocks(1, 0, 8, 1))
+	j.batch(events.SnapshotsCreated{Name: "s", First: 1, Images: []events.ImageID{1}}, fillBlocks(1, 8, 16, 2))
+	j.batch(events.SnapshotRemoved{Image: 1, Snapshot: 1})
+	r := create1(t, vfs.OS(), memDir(t))
+	err := replay(r, j.messages)
+	for more := true; more && err == nil; {
+		more, err = r.Compactor().Compact(t.Context())
+	}
+	if used, files := diskUsed(t, r); err != nil || used != 24*BlockSize || files != 1 {
+		t.Errorf("%d blocks in %d files, %v", used/BlockSize, files, err)
+	}
+}
