@@ -82,8 +82,8 @@ func (s *site) awaitJobIn(name string, states ...events.JobState) (job api.Job) 
 	return job
 }
 
-// jobEvents returns what listeners were told of the jobs in a directory: job_created, job_ready, and for job_ended
-// the ending.
+// jobEvents returns what listeners were told of the jobs in a directory's journal: job_created, job_ready, and for
+// job_ended the ending.
 func (s *site) jobEvents(dir string) (told []string) {
 	s.t.Helper()
 	for line := range strings.Lines(s.must("events", "--stream", "LIFECYCLE")) {
@@ -94,7 +94,7 @@ func (s *site) jobEvents(dir string) (told []string) {
 			s.t.Fatalf("%v in %s", err, line)
 		}
 		switch e := m.Event; {
-		case e.Pool+e.Path != dir:
+		case e.Pool+e.Path != dir, contains(e.Detail, "sync"), contains(e.Detail, "verify"): // those are a copy's
 		case e.What == "job_ended":
 			ending, _, _ := strings.Cut(e.Detail, ":")
 			told = append(told, ending)

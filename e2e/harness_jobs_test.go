@@ -1,0 +1,182 @@
+package e2e_test
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/replica"
+)
+
+const (
+	// sceneBytes is the size of the images of a scene: a job takes more than one step for it.
+	sceneBytes = 2*replica.StepBytes + 512<<10
+	// crawl is a bandwidth at which a job never takes a step.
+	crawl = "1"
+)
+
+// scene is a job, and a directory that is made for it.
+type scene struct {
+	name string
+	// prepare fills a directory in which the image a is, all of it written.
+	prepare func(s *site, dir string)
+	command []string // what starts the job and waits for it; the directory is put before its first argument
+	ending  events.JobEnding
+	effect  func(before catalogue, job api.Job) catalogue
+	layers  int // that are left in the end; 0 where restore points, which come by time, decide that
+}
+
+func scenes() []scene {
+	return []scene{
+		{"intermediate commit", threeSnapshots, []string{"commit", "/a", "--top", "s3", "--delete", "--wait"}, events.JobCompleted, onlyTop, 2},
+		// A mark keeps a layer from being lifted into, so the snapshots go first and the job is finalizing.
+		{"commit over a mark", func(s *site, dir string) {
+			s.must("mark", dir, "m")
+			threeSnapshots(s, dir)
+		}, []string{"commit", "/a", "--top", "s3", "--delete", "--wait"}, events.JobCompleted, onlyTop, 3},
+		{"active commit", writtenApart, []string{"commit", "/c", "--active", "--delete", "--wait"}, events.JobPivoted, pivoted, 3},
+		{"flatten", writtenClone, []string{"flatten", "/c"}, events.JobCompleted, func(c catalogue, _ api.Job) catalogue {
+			return flattenImage("", "c").effect(c)
+		}, 3},
+		{"restore", spoiledSinceMoment, []string{"restore", "", "--at"}, events.JobCompleted, func(catalogue, api.Job) catalogue { return sceneMoment() }, 0},
+	}
+}
+
+func filled(pattern byte, n int) []byte { return bytes.Repeat([]byte{pattern}, n) }
+
+func threeSnapshots(s *site, dir string) {
+	for i := range 3 {
+		s.must("snap", "create", fmt.Sprintf("%s/a@s%d", dir, i+1))
+		s.put(dir+"/a", uint64(i+1)*70_000, filled(byte(2+i), 100_000))
+	}
+}
+
+func onlyTop(c catalogue, _ api.Job) catalogue {
+	c = c.clone()
+	delete(c["a"].Snaps, "s1")
+	delete(c["a"].Snaps, "s2")
+	return c
+}
+
+func writtenClone(s *site, dir string) {
+	s.must("snap", "create", dir+"/a@base")
+	s.must("snap", "protect", dir+"/a@base")
+	s.must("clone", dir+"/a@base", dir+"/c")
+	s.put(dir+"/c", 70_000, filled(2, 100_000))
+}
+
+// writtenApart has the parent written too, which an active commit keeps as a snapshot.
+func writtenApart(s *site, dir string) {
+	writtenClone(s, dir)
+	s.put(dir+"/a", 120_000, filled(3, 100_000))
+}
+
+func pivoted(c catalogue, job api.Job) catalogue {
+	after := catalogue{}.plus("a", c["c"].Content, "")
+	after["a"].Snaps[job.Kept] = snapState{Content: c["a"].Content}
+	return after
+}
+
+// sceneMoment is what the directory held at the position that spoiledSinceMoment leaves in the metadata of a.
+func sceneMoment() catalogue {
+	a := filled(1, sceneBytes)
+	copy(a[1000:], filled(2, sceneBytes-100_000))
+	return catalogue{}.plus("a", a, "").plus("b", slices.Concat(filled(3, 5000), make([]byte, operationUnit-5000)), "")
+}
+
+// spoiledSinceMoment makes a moment far behind its restore point, and then overwrites, removes and adds an image.
+func spoiledSinceMoment(s *site, dir string) {
+	s.must("history", "set", dir, "--keep", "1d")
+	s.must("image", "create", dir+"/b", "--size", fmt.Sprint(operationUnit))
+	s.put(dir+"/a", 1000, filled(2, sceneBytes-100_000))
+	s.put(dir+"/b", 0, filled(3, 5000))
+	at := query[position](s, "journal", "status", dir)
+	s.must("image", "meta", "set", dir+"/a", "moment", fmt.Sprintf("%d.%d", at.Tag, at.Entry))
+	s.put(dir+"/a", sceneBytes-200_000, filled(4, 200_000))
+	s.mustUnused("image", "remove", dir+"/b")
+	s.must("image", "create", dir+"/later", "--size", fmt.Sprint(operationUnit))
+}
+
+// staged is a scene in a directory.
+type staged struct {
+	scene
+	dir    string
+	about  string // what the job is asked for by
+	before catalogue
+}
+
+// stage prepares a scene in a new directory, which replicas follow from its beginning.
+func (c scene) stage(s *site, dir string, replicas ...*site) staged {
+	s.t.Helper()
+	s.createImage(dir+"/a", fmt.Sprint(sceneBytes), "--object-size", "1MiB")
+	for _, r := range replicas {
+		r.must("mirror", "add", dir)
+		awaitLevel(s.t, s, r, dir)
+	}
+	s.put(dir+"/a", 0, filled(1, sceneBytes))
+	c.prepare(s, dir)
+	g := staged{c, dir, dir + c.command[1], catalogueOf(s, dir)}
+	g.command = slices.Concat([]string{c.command[0], g.about}, c.command[2:])
+	if moment, ok := g.before["a"].Metadata["moment"]; ok {
+		g.command = append(g.command, moment)
+	}
+	return g
+}
+
+// hold starts the job and leaves it in its middle: ready, or with a part of its bytes copied if it has many.
+func (g staged) hold(s *site) {
+	s.t.Helper()
+	command := s.begin(append(slices.Clone(g.command), "--bandwidth", crawl)...)
+	defer command.kill() // the job outlives it
+	if g.ending == events.JobPivoted {
+		s.awaitJobIn(g.about, events.JobIsReady)
+		return
+	}
+	s.awaitJobIn(g.about, events.JobIsRunning, events.JobIsFinalizing)
+	var job api.Job
+	until := func(what string, ok func() bool) {
+		await(s.t, patience, what, func() error {
+			job = s.job(g.about)
+			return unless(ok(), "%+v", job)
+		})
+	}
+	if until("the job knows its size", func() bool { return job.End > 1 }); job.End > replica.StepBytes {
+		s.must("job", "limit", g.about, fmt.Sprint(2*replica.StepBytes))
+		until("the job has taken a step", func() bool { return job.Cur > 0 })
+		_ = s.run("job", "limit", g.about, crawl) // on a busy machine it may have ended
+	}
+}
+
+// finish takes the job to its end from wherever it stands, also from before its beginning, and returns what the
+// directory must hold.
+func (g staged) finish(s *site) catalogue {
+	s.t.Helper()
+	var jobs []api.Job
+	await(s.t, patience, g.dir+" answers at "+s.name, func() (err error) {
+		jobs, err = try[[]api.Job](s, "job", "list", g.dir)
+		return err
+	})
+	if !slices.ContainsFunc(jobs, func(j api.Job) bool { return j.Name == g.about && j.OnError != "" }) {
+		s.demandCatalogue(g.dir, g.before)
+		s.mustUnused(g.command...)
+	}
+	_ = s.run("job", "limit", g.about, "0") // refused if it has ended
+	job := query[api.Job](s, "job", "wait", g.about)
+	if job.Ready {
+		job = query[api.Job](s, "job", "pivot", g.about)
+	}
+	if job.Ending != g.ending {
+		s.t.Fatalf("want a job that is %s: %+v", g.ending, job)
+	}
+	return g.effect(g.before, job)
+}
+
+// told returns the events of the whole job.
+func (g staged) told() []string {
+	if g.ending == events.JobPivoted {
+		return []string{"job_created", "job_ready", "pivoted"}
+	}
+	return []string{"job_created", string(g.ending)}
+}
