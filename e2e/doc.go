@@ -13,6 +13,9 @@
 //	harness_exact    the same on no block's boundary, one request at a time
 //	harness_history  what several clients did, for the check of linearizability
 //	harness_catalogue, harness_operations   all that a directory holds, and what operations make of it
+//	harness_past     a directory's jobs, their events and its layer files; two copies compared
+//	harness_jobs     a directory made for each kind of job, and what the job makes of it
+//	harness_qmp      a qemu-storage-daemon with a chain of files, and the events of its jobs
 //	harness_inside   a site in the test's own process, whose power can be cut
 //	harness_disk     what a power cut leaves of a NATS store
 //	harness_proxy    a TCP link that can be cut, silenced and slowed down

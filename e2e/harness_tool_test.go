@@ -19,6 +19,7 @@ func toolPackages() map[string]string {
 		"nbdkit": "nbdkit", "nbd-client": "nbd-client", "fio": "fio",
 		"mkfs.ext4": "e2fsprogs", "e2fsck": "e2fsprogs", "debugfs": "e2fsprogs",
 		"ip": "iproute2", "ss": "iproute2", "chromium": "chromium",
+		"qemu-storage-daemon": "qemu-system-common",
 	}
 }
 

@@ -1,0 +1,194 @@
+package e2e_test
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/sitetest"
+)
+
+// These tests do the same to a qemu-storage-daemon and to a site. They pin what qemu says, and demand of the site the
+// same events and the same content, but for the differences that are named.
+
+const (
+	twinBytes = 8 << 20
+	twinWrite = 64 << 10
+	// The guest writes once while the job is ready, and once after its end.
+	whileReady, afterEnd = 6 << 20, 7 << 20
+)
+
+// heardAs translates what qemu has told into the events of a site, which tells no states in between, and names the
+// ending that qemu leaves to be guessed from who asked for what.
+func heardAs(told []string, ending events.JobEnding) (ours []string) {
+	for _, event := range told {
+		switch event {
+		case "running":
+			ours = append(ours, "job_created")
+		case "BLOCK_JOB_READY":
+			ours = append(ours, "job_ready")
+		case "BLOCK_JOB_COMPLETED", "BLOCK_JOB_CANCELLED":
+			ours = append(ours, string(ending))
+		}
+	}
+	return ours
+}
+
+// demandTold waits for the end of qemu's job, and fails the test unless it has told this, and the site the like.
+func (q *storageDaemon) demandTold(s *site, dir, sequence string, ending events.JobEnding) {
+	q.t.Helper()
+	q.awaitEvent("null")
+	if got := strings.ReplaceAll(strings.Join(q.told, " "), "BLOCK_JOB_", ""); got != sequence {
+		q.t.Fatalf("qemu has told %q, want %q", got, sequence)
+	}
+	awaitJobEvents(dir, heardAs(q.told, ending), s)
+}
+
+func demandAlike(t *testing.T, what string, qemu, ours []byte) {
+	t.Helper()
+	if !bytes.Equal(qemu, ours) {
+		t.Errorf("%s differs from qemu's", what)
+	}
+}
+
+// overlayTwins returns a daemon with base <- top, and makes the same of the image base and its clone top.
+func overlayTwins(t *testing.T, s *site, dir string) *storageDaemon {
+	t.Helper()
+	s.createImage(dir+"/base", fmt.Sprint(twinBytes))
+	s.put(dir+"/base", 0, filled(1, 2<<20))
+	s.must("snap", "create", dir+"/base@s")
+	s.must("snap", "protect", dir+"/base@s")
+	s.must("clone", dir+"/base@s", dir+"/top")
+	s.put(dir+"/top", 1<<20, filled(2, 2<<20))
+	return startStorageDaemon(t, twinBytes, [2]string{"base", "write -P 1 0 2M"}, [2]string{"top", "write -P 2 1M 2M"})
+}
+
+// chainTwins returns a daemon with base <- mid <- top, and makes the same of the image top and its snapshots.
+func chainTwins(t *testing.T, s *site, dir string) *storageDaemon {
+	t.Helper()
+	s.createImage(dir+"/top", fmt.Sprint(twinBytes))
+	s.put(dir+"/top", 0, filled(1, 2<<20))
+	s.must("snap", "create", dir+"/top@base")
+	s.put(dir+"/top", 1<<20, filled(2, 2<<20))
+	s.must("snap", "create", dir+"/top@mid")
+	s.put(dir+"/top", 2<<20, filled(3, 2<<20))
+	return startStorageDaemon(t, twinBytes,
+		[2]string{"base", "write -P 1 0 2M"}, [2]string{"mid", "write -P 2 1M 2M"}, [2]string{"top", "write -P 3 2M 2M"})
+}
+
+func TestCommitBesideQemu(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	need(t, "qemu-storage-daemon", "qemu-img", "qemu-io")
+	east := startSite(t, "east")
+	for name, run := range map[string]func(t *testing.T, s *site, dir string){
+		"complete": activeEnd{
+			events.JobPivoted, []string{"pivot"}, "block-job-complete", "",
+			"created running ready READY waiting pending COMPLETED concluded null", true, true,
+		}.run,
+		"soft-cancel": activeEnd{
+			events.JobStopped, []string{"cancel"}, "block-job-cancel", "",
+			"created running ready READY waiting pending COMPLETED concluded null", true, false,
+		}.run,
+		"force-cancel": activeEnd{
+			events.JobAbandoned, []string{"cancel", "--force"}, "block-job-cancel", `, "force": true`,
+			"created running ready READY aborting CANCELLED concluded null", false, false,
+		}.run,
+		"intermediate":          intermediateBesideQemu,
+		"cancel-before-the-end": cancelBesideQemu,
+		"bad-speed":             badSpeedBesideQemu,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			run(t, east.in(t), "vms/"+name)
+		})
+	}
+}
+
+// activeEnd is a way to end an active commit that is ready.
+type activeEnd struct {
+	ending         events.JobEnding
+	verb           []string
+	command, force string
+	sequence       string
+	first, second  bool // which of the guest's writes the base has in the end
+}
+
+func (e activeEnd) run(t *testing.T, s *site, dir string) {
+	q := overlayTwins(t, s, dir)
+	theirs, ours := q.exports().dial("top"), s.dial(dir+"/top")
+	defer hangUp(theirs)
+	defer hangUp(ours)
+	write := func(at uint64) {
+		if a, b := theirs.WriteAt(t.Context(), filled(9, twinWrite), at, true), ours.WriteAt(t.Context(), filled(9, twinWrite), at, true); a != nil || b != nil {
+			t.Fatalf("the guest's write: qemu says %v, the site %v", a, b)
+		}
+	}
+	q.must("block-commit", `{"job-id": "j", "device": "top"}`)
+	q.awaitEvent("BLOCK_JOB_READY")
+	s.mustUnused("commit", dir+"/top", "--active", "--wait")
+	write(whileReady)
+	q.must(e.command, `{"device": "j"`+e.force+`}`)
+	s.must(slices.Concat([]string{"job"}, e.verb, []string{dir + "/top"})...)
+	q.demandTold(s, dir, e.sequence, e.ending)
+	write(afterEnd)
+
+	base, qemus := contentOf(s, dir+"/base"), q.content("base")
+	if first, second := base[whileReady] != 0, base[afterEnd] != 0; first != e.first || second != e.second {
+		t.Errorf("of the guest's writes the base has the first: %v, the second: %v", first, second)
+	}
+	if e.ending == events.JobAbandoned { // whether qemu has copied it yet is chance; ours is exactly as of ready
+		clear(qemus[whileReady:][:twinWrite])
+	}
+	demandAlike(t, "the base", qemus, base)
+	guests := [2][]byte{make([]byte, twinBytes), make([]byte, twinBytes)}
+	if a, b := theirs.ReadAt(t.Context(), guests[0], 0), ours.ReadAt(t.Context(), guests[1], 0); a != nil || b != nil {
+		t.Fatalf("the guest's read: qemu says %v, the site %v", a, b)
+	}
+	demandAlike(t, "what the guest reads", guests[0], guests[1])
+}
+
+// The merged layer has the name of the base in qemu, and that of the top here: a snapshot never changes its content.
+func intermediateBesideQemu(t *testing.T, s *site, dir string) {
+	q := chainTwins(t, s, dir)
+	q.must("block-commit", `{"job-id": "j", "device": "top", "top-node": "mid", "base-node": "base"}`)
+	s.must("commit", dir+"/top", "--top", "mid", "--base", "base", "--delete")
+	q.demandTold(s, dir, "created running waiting pending COMPLETED concluded null", events.JobCompleted)
+	demandAlike(t, "the merged layer", q.content("base"), contentOf(s, dir+"/top@mid"))
+	demandAlike(t, "the image", contentOf(q.exports(), "top"), contentOf(s, dir+"/top"))
+	s.awaitLayers(dir, 2)
+}
+
+// An active commit is ready at once here, so the job that is cancelled on its way is an intermediate one. qemu leaves
+// its base polluted; ours is as it was.
+func cancelBesideQemu(t *testing.T, s *site, dir string) {
+	q := chainTwins(t, s, dir)
+	before := catalogueOf(s, dir)
+	q.must("block-commit", `{"job-id": "j", "device": "top", "top-node": "mid", "base-node": "base", "speed": 1}`)
+	s.mustUnused("commit", dir+"/top", "--top", "mid", "--base", "base", "--delete", "--bandwidth", crawl)
+	q.must("block-job-cancel", `{"device": "j"}`)
+	if job := query[api.Job](s, "job", "cancel", dir+"/top"); job.Cur >= job.End {
+		t.Errorf("it seems to have come to its end: %+v", job)
+	}
+	q.demandTold(s, dir, "created running aborting CANCELLED concluded null", events.JobCancelled)
+	demandAlike(t, "the image", contentOf(q.exports(), "top"), contentOf(s, dir+"/top"))
+	s.demandCatalogue(dir, before)
+}
+
+func badSpeedBesideQemu(t *testing.T, s *site, dir string) {
+	q := overlayTwins(t, s, dir)
+	if q.execute("block-commit", `{"job-id": "j", "device": "top", "speed": -1}`) == "" {
+		t.Error("qemu takes a negative speed")
+	}
+	if r := s.run("commit", dir+"/top", "--active", "--bandwidth=-1"); r.code != 2 {
+		t.Errorf("want a usage error: %s", r)
+	}
+	q.demandTold(s, dir, "created null", "")
+	if jobs := query[[]api.Job](s, "job", "list", dir); len(jobs) > 0 {
+		t.Errorf("a job is left: %+v", jobs)
+	}
+}
