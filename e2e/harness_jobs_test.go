@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// sceneBytes is the size of the images of a scene: a job takes more than one step for it.
-	sceneBytes = 2*replica.StepBytes + 512<<10
+	// A job takes one step for an image of smallScene bytes, and several for one of largeScene.
+	smallScene, largeScene = 1 << 20, 2*replica.StepBytes + 512<<10
 	// crawl is a bandwidth at which a job never takes a step.
 	crawl = "1"
 )
@@ -40,7 +40,7 @@ func scenes() []scene {
 		{"flatten", writtenClone, []string{"flatten", "/c"}, events.JobCompleted, func(c catalogue, _ api.Job) catalogue {
 			return flattenImage("", "c").effect(c)
 		}, 3},
-		{"restore", spoiledSinceMoment, []string{"restore", "", "--at"}, events.JobCompleted, func(catalogue, api.Job) catalogue { return sceneMoment() }, 0},
+		{"restore", spoiledSinceMoment, []string{"restore", "", "--at"}, events.JobCompleted, func(c catalogue, _ api.Job) catalogue { return sceneMoment(c) }, 0},
 	}
 }
 
@@ -80,21 +80,22 @@ func pivoted(c catalogue, job api.Job) catalogue {
 }
 
 // sceneMoment is what the directory held at the position that spoiledSinceMoment leaves in the metadata of a.
-func sceneMoment() catalogue {
-	a := filled(1, sceneBytes)
-	copy(a[1000:], filled(2, sceneBytes-100_000))
+func sceneMoment(spoiled catalogue) catalogue {
+	a := filled(1, len(spoiled["a"].Content))
+	copy(a[1000:], filled(2, len(a)-100_000))
 	return catalogue{}.plus("a", a, "").plus("b", slices.Concat(filled(3, 5000), make([]byte, operationUnit-5000)), "")
 }
 
 // spoiledSinceMoment makes a moment far behind its restore point, and then overwrites, removes and adds an image.
 func spoiledSinceMoment(s *site, dir string) {
+	size := len(contentOf(s, dir+"/a"))
 	s.must("history", "set", dir, "--keep", "1d")
 	s.must("image", "create", dir+"/b", "--size", fmt.Sprint(operationUnit))
-	s.put(dir+"/a", 1000, filled(2, sceneBytes-100_000))
+	s.put(dir+"/a", 1000, filled(2, size-100_000))
 	s.put(dir+"/b", 0, filled(3, 5000))
 	at := query[position](s, "journal", "status", dir)
 	s.must("image", "meta", "set", dir+"/a", "moment", fmt.Sprintf("%d.%d", at.Tag, at.Entry))
-	s.put(dir+"/a", sceneBytes-200_000, filled(4, 200_000))
+	s.put(dir+"/a", uint64(size-200_000), filled(4, 200_000))
 	s.mustUnused("image", "remove", dir+"/b")
 	s.must("image", "create", dir+"/later", "--size", fmt.Sprint(operationUnit))
 }
@@ -108,16 +109,16 @@ type staged struct {
 }
 
 // stage prepares a scene in a new directory, which replicas follow from its beginning.
-func (c scene) stage(s *site, dir string, replicas ...*site) staged {
+func (c scene) stage(s *site, dir string, size int, replicas ...*site) staged {
 	s.t.Helper()
-	s.createImage(dir+"/a", fmt.Sprint(sceneBytes), "--object-size", "1MiB")
+	s.createImage(dir+"/a", fmt.Sprint(size), "--object-size", "256KiB")
 	for _, r := range replicas {
 		r.must("mirror", "add", dir)
 		awaitLevel(s.t, s, r, dir)
 	}
-	s.put(dir+"/a", 0, filled(1, sceneBytes))
+	s.put(dir+"/a", 0, filled(1, size))
 	c.prepare(s, dir)
-	g := staged{c, dir, dir + c.command[1], catalogueOf(s, dir)}
+	g := staged{c, dir, dir + c.command[1], s.catalogue(dir)}
 	g.command = slices.Concat([]string{c.command[0], g.about}, c.command[2:])
 	if moment, ok := g.before["a"].Metadata["moment"]; ok {
 		g.command = append(g.command, moment)
@@ -131,20 +132,10 @@ func (g staged) hold(s *site) {
 	command := s.begin(append(slices.Clone(g.command), "--bandwidth", crawl)...)
 	defer command.kill() // the job outlives it
 	if g.ending == events.JobPivoted {
-		s.awaitJobIn(g.about, events.JobIsReady)
-		return
-	}
-	s.awaitJobIn(g.about, events.JobIsRunning, events.JobIsFinalizing)
-	var job api.Job
-	until := func(what string, ok func() bool) {
-		await(s.t, patience, what, func() error {
-			job = s.job(g.about)
-			return unless(ok(), "%+v", job)
-		})
-	}
-	if until("the job knows its size", func() bool { return job.End > 1 }); job.End > replica.StepBytes {
-		s.must("job", "limit", g.about, fmt.Sprint(2*replica.StepBytes))
-		until("the job has taken a step", func() bool { return job.Cur > 0 })
+		s.awaitJob(g.dir, "is ready", func(j api.Job) bool { return j.Ready })
+	} else if s.awaitJob(g.dir, "knows its size", func(j api.Job) bool { return j.End > 1 }).End > replica.StepBytes {
+		s.must("job", "limit", g.about, fmt.Sprint(replica.StepBytes))
+		s.awaitJob(g.dir, "has taken a step", func(j api.Job) bool { return j.Cur > 0 })
 		_ = s.run("job", "limit", g.about, crawl) // on a busy machine it may have ended
 	}
 }
@@ -153,17 +144,14 @@ func (g staged) hold(s *site) {
 // directory must hold.
 func (g staged) finish(s *site) catalogue {
 	s.t.Helper()
-	var jobs []api.Job
-	await(s.t, patience, g.dir+" answers at "+s.name, func() (err error) {
-		jobs, err = try[[]api.Job](s, "job", "list", g.dir)
-		return err
-	})
-	if !slices.ContainsFunc(jobs, func(j api.Job) bool { return j.Name == g.about && j.OnError != "" }) {
+	if len(s.jobs(g.dir)) == 0 {
 		s.demandCatalogue(g.dir, g.before)
 		s.mustUnused(g.command...)
 	}
-	_ = s.run("job", "limit", g.about, "0") // refused if it has ended
-	job := query[api.Job](s, "job", "wait", g.about)
+	if s.jobs(g.dir)[0].Bandwidth > 0 {
+		_ = s.run("job", "limit", g.about, "0") // refused if it has ended
+	}
+	job := s.awaitJob(g.dir, "is ready or has ended", func(j api.Job) bool { return j.Ready || j.Ending != "" })
 	if job.Ready {
 		job = query[api.Job](s, "job", "pivot", g.about)
 	}

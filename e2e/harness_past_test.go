@@ -28,58 +28,72 @@ func (s *site) begin(args ...string) *process {
 	return startProcess(s.t, args[0], filepath.Join(s.dir, "commands.log"), append([]string{s.program(), "--nats-url", s.url()}, args...)...)
 }
 
-// inquire asks a directory's holder over NATS.
-func inquire[T any](t testing.TB, nc *nats.Conn, id events.DirectoryID, request string, body any) T {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	reply, err := api.Call[T](ctx, nc, api.HolderSubject(id, request), body)
-	if err != nil {
-		t.Fatalf("%s: %v", request, err)
-	}
+// inquire asks a site over NATS, which is far cheaper than a command, until it answers.
+func inquire[T any](s *site, subject string, body any) (reply T) {
+	s.t.Helper()
+	await(s.t, patience, subject+" at "+s.name, func() error {
+		nc, err := nats.Connect(s.url(), nats.Timeout(patience))
+		if err != nil {
+			return err
+		}
+		defer nc.Close()
+		ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+		defer cancel()
+		reply, err = api.Call[T](ctx, nc, subject, body)
+		return err
+	})
 	return reply
 }
 
-// catalogueOver is catalogueOf without a process for each question, for images that have one name.
-func catalogueOver(nc *nats.Conn, s *site, id events.DirectoryID) catalogue {
+func (s *site) directoryID(dir string) events.DirectoryID {
 	s.t.Helper()
-	out := catalogue{}
-	for _, image := range inquire[[]api.Image](s.t, nc, id, api.ImageList, api.Nothing{}) {
+	pool, path, _ := strings.Cut(dir, "/")
+	return inquire[api.Directory](s, api.DirectoryResolve, events.DirectoryName{Pool: pool, Path: "/" + path}).ID
+}
+
+// catalogue is catalogueOf without a process for each question, for images that have one name.
+func (s *site) catalogue(dir string) catalogue {
+	s.t.Helper()
+	id, out := s.directoryID(dir), catalogue{}
+	for _, image := range inquire[[]api.Image](s, api.HolderSubject(id, api.ImageList), api.Nothing{}) {
 		out[image.Image] = imageState{
 			Names: image.Names, Parent: image.Parent, Content: contentOf(s, image.Name), Snaps: map[string]snapState{},
-			Metadata: inquire[map[string]string](s.t, nc, id, api.MetadataList, api.ImageRequest{Image: image.Image}),
+			Metadata: inquire[map[string]string](s, api.HolderSubject(id, api.MetadataList), api.ImageRequest{Image: image.Image}),
 		}
 	}
-	for _, snap := range inquire[[]api.Snapshot](s.t, nc, id, api.SnapList, api.ImageRequest{}) {
+	for _, snap := range inquire[[]api.Snapshot](s, api.HolderSubject(id, api.SnapList), api.ImageRequest{}) {
 		out[snap.Image].Snaps[snap.Snapshot] = snapState{contentOf(s, snap.Name), snap.Protected}
 	}
 	return out
 }
 
+// jobs lists the jobs of a directory's journal.
+func (s *site) jobs(dir string) []api.Job {
+	s.t.Helper()
+	all := inquire[[]api.Job](s, api.HolderSubject(s.directoryID(dir), api.JobList), api.ImageRequest{})
+	return slices.DeleteFunc(all, func(job api.Job) bool { return ofACopy(string(job.Type)) })
+}
+
+// ofACopy reports whether a text names a first sync, a resync or a verification.
+func ofACopy(text string) bool { return contains(text, "sync") || contains(text, "verify") }
+
 // demandCatalogue fails the test unless a directory holds exactly this.
 func (s *site) demandCatalogue(dir string, want catalogue) {
 	s.t.Helper()
-	if difference := want.difference(catalogueOf(s, dir)); difference != "" {
+	if difference := want.difference(s.catalogue(dir)); difference != "" {
 		s.t.Fatalf("%s at %s (-must +is): %.3000s", dir, s.name, difference)
 	}
 }
 
-// job returns the newest job of an image or a directory.
-func (s *site) job(name string) api.Job {
+// awaitJob waits until the one job of a directory is as wanted.
+func (s *site) awaitJob(dir, what string, ok func(api.Job) bool) api.Job {
 	s.t.Helper()
-	return query[api.Job](s, "job", "info", name)
-}
-
-// awaitJobIn waits until the newest job of an image or a directory is in one of some states.
-func (s *site) awaitJobIn(name string, states ...events.JobState) (job api.Job) {
-	s.t.Helper()
-	await(s.t, patience, fmt.Sprintf("the job of %s at %s is %v", name, s.name, states), func() (err error) {
-		if job, err = try[api.Job](s, "job", "info", name); err != nil {
-			return err
-		}
-		return unless(slices.Contains(states, job.State), "%+v", job)
+	var jobs []api.Job
+	await(s.t, patience, "the job of "+dir+" at "+s.name+" "+what, func() error {
+		jobs = s.jobs(dir)
+		return unless(len(jobs) == 1 && ok(jobs[0]), "%+v", jobs)
 	})
-	return job
+	return jobs[0]
 }
 
 // jobEvents returns what listeners were told of the jobs in a directory's journal: job_created, job_ready, and for
@@ -94,7 +108,7 @@ func (s *site) jobEvents(dir string) (told []string) {
 			s.t.Fatalf("%v in %s", err, line)
 		}
 		switch e := m.Event; {
-		case e.Pool+e.Path != dir, contains(e.Detail, "sync"), contains(e.Detail, "verify"): // those are a copy's
+		case e.Pool+e.Path != dir, ofACopy(e.Detail):
 		case e.What == "job_ended":
 			ending, _, _ := strings.Cut(e.Detail, ":")
 			told = append(told, ending)
@@ -121,7 +135,7 @@ func awaitJobEvents(dir string, want []string, sites ...*site) {
 // awaitLayers waits until a site's copy of a directory has so many layer files, and nothing half made is beside it.
 func (s *site) awaitLayers(dir string, n int) {
 	s.t.Helper()
-	folder := filepath.Join(s.data(), "replicas", s.idOf(dir))
+	folder := filepath.Join(s.data(), "replicas", string(s.directoryID(dir)))
 	await(s.t, patience, fmt.Sprintf("%s at %s has %d layers", dir, s.name, n), func() error {
 		files, err := filepath.Glob(folder + "*/layers/*")
 		if err != nil {

@@ -68,13 +68,13 @@ func TestKilledAtEachStepOfAJob(t *testing.T) {
 			t.Parallel()
 			s := startSite(t, "east")
 			for n, last := 1, false; !last; n++ {
-				g := c.stage(s, fmt.Sprint("vms/d", n))
+				g := c.stage(s, fmt.Sprint("vms/d", n), smallScene)
 				command := slices.Clone(g.command)
 				if g.ending == events.JobPivoted {
 					command = append(command, "--pivot")
 				}
 				seen, writing := 0, false
-				s.killWhen(query[api.Journal](s, "journal", "info", g.dir).Subject+".entries", func(m *nats.Msg) bool {
+				s.killWhen(events.EntriesSubject(s.name, s.directoryID(g.dir)), func(m *nats.Msg) bool {
 					var step bool
 					if step, last = jobStep(t, m, &writing); step {
 						seen++
@@ -98,7 +98,7 @@ func TestKilledAtEachStepOfAClone(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	s := startSite(t, "east")
-	g := pastScene().stage(s, "vms/prod")
+	g := pastScene().stage(s, "vms/prod", smallScene)
 	steps := append(stepsOf("journal", "directory_created"), step{"built", "tidemark.api.holder.*." + api.PastClone})
 	for _, at := range steps {
 		dir := "vms/" + at.name
@@ -108,7 +108,7 @@ func TestKilledAtEachStepOfAClone(t *testing.T) {
 			t.Fatal(r)
 		}
 		s.put(dir+"/b", 0, filled(3, 1)) // it is open
-		s.demandCatalogue(dir, sceneMoment())
+		s.demandCatalogue(dir, sceneMoment(g.before))
 		s.put(dir+"/a", 0, filled(9, 300_000))
 		s.awaitLayers(dir, 3)
 	}

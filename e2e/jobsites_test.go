@@ -10,11 +10,11 @@ import (
 )
 
 // heldJobs returns two sites with a directory for each scene, whose job is in its middle at both.
-func heldJobs(t *testing.T) (east, west *site, all []staged) {
+func heldJobs(t *testing.T, size int) (east, west *site, all []staged) {
 	t.Helper()
 	east, west = pair(t)
 	for i, c := range scenes() {
-		g := c.stage(east, fmt.Sprint("vms/d", i), west)
+		g := c.stage(east, fmt.Sprint("vms/d", i), size, west)
 		g.hold(east)
 		all = append(all, g)
 	}
@@ -39,20 +39,13 @@ func (g staged) demandEndedAlike(primary, replica *site, want catalogue) {
 func TestReplicaFollowsJobs(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	east, west, all := heldJobs(t)
+	east, west, all := heldJobs(t, largeScene)
 	east.kill()
 	east.start()
 	for _, g := range all {
 		g.demandEndedAlike(east, west, g.finish(east))
 		awaitJobEvents(g.dir, g.told(), east)
-		ours := east.job(g.about)
-		listed := false
-		for _, theirs := range query[[]api.Job](west, "job", "list", g.dir) {
-			listed = listed || theirs.ID == ours.ID && theirs.Ending == ours.Ending
-		}
-		if !listed {
-			t.Errorf("%s: the replica does not list %+v", g.name, ours)
-		}
+		west.awaitJob(g.dir, "has ended", func(j api.Job) bool { return j.Ending == g.ending })
 	}
 	if resyncs := west.lifecycle("resync_started"); len(resyncs) > 0 {
 		t.Errorf("the replica needed resyncs: %q", resyncs)
@@ -64,7 +57,7 @@ func TestReplicaFollowsJobs(t *testing.T) {
 func TestPromotedInTheMiddleOfJobs(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	east, west, all := heldJobs(t)
+	east, west, all := heldJobs(t, smallScene)
 	for _, g := range all {
 		east.must("mirror", "demote", g.dir)
 	}
@@ -81,7 +74,7 @@ func TestPromotedInTheMiddleOfJobs(t *testing.T) {
 func TestPromotedByForceInTheMiddleOfJobs(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	east, west, all := heldJobs(t)
+	east, west, all := heldJobs(t, largeScene)
 	east.kill()
 	after := make([]catalogue, len(all))
 	for i, g := range all {
@@ -107,9 +100,9 @@ func TestPromotedByForceInTheMiddleOfJobs(t *testing.T) {
 func TestPromotedSiteCancelsJobs(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	east, west, all := heldJobs(t)
+	east, west, all := heldJobs(t, smallScene)
 	for _, g := range all {
-		if !east.job(g.about).State.Takes(events.JobCancel) { // it is finalizing
+		if !east.jobs(g.dir)[0].State.Takes(events.JobCancel) { // it is finalizing
 			continue
 		}
 		t.Log(g.name)

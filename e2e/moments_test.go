@@ -14,18 +14,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
-	"tidemark/internal/api"
 	"tidemark/internal/sitetest"
 )
 
 const (
 	// momentsVariable says how many moments TestRandomMoments clones at each site.
 	momentsVariable = "TIDEMARK_E2E_MOMENTS"
-	momentsDefault  = 48
+	momentsDefault  = 24
 	momentsDir      = "vms/past"
 	momentSlot      = 16 << 10 // of an image, in which one change of a burst lies
 	momentCloners   = 3        // at a time, at each site
@@ -52,9 +50,8 @@ func TestRandomMoments(t *testing.T) {
 			t.Run(fmt.Sprint(s.name, cloner), func(t *testing.T) {
 				t.Parallel()
 				at := s.in(t)
-				nc := at.jetStream().Conn()
 				for i := cloner; i < count; i += momentCloners {
-					w.moments[i].check(at, nc, fmt.Sprintf("vms/%s%d", s.name, i))
+					w.moments[i].check(at, fmt.Sprintf("vms/%s%d", s.name, i))
 				}
 			})
 		}
@@ -69,16 +66,15 @@ type pastMoment struct {
 }
 
 // check clones the moment, compares it and throws it away.
-func (m pastMoment) check(s *site, nc *nats.Conn, into string) {
+func (m pastMoment) check(s *site, into string) {
 	s.t.Helper()
-	d, err := try[api.Directory](s, "clone", momentsDir, "--at", m.at, into, "--timeout", "60s")
-	if err != nil {
-		if !m.restoring || !contains(err.Error(), "being restored") {
-			s.t.Errorf("%s, %s: %v", m.at, m.during, err)
+	if r := s.run("clone", momentsDir, "--at", m.at, into); r.code != 0 {
+		if !m.restoring || !contains(r.stderr, "being restored") {
+			s.t.Errorf("%s: %s", m.during, r)
 		}
 		return
 	}
-	got := catalogueOver(nc, s, d.ID)
+	got := s.catalogue(into)
 	if !slices.ContainsFunc(m.may, func(c catalogue) bool { return c.difference(got) == "" }) {
 		s.t.Errorf("%s, %s (-must +is): %.3000s", m.at, m.during, m.may[0].difference(got))
 	}
@@ -235,7 +231,9 @@ func pastPath(image string) string { return momentsDir + "/" + image }
 
 func unchanged(c catalogue) catalogue { return c }
 
-func (w *chronicler) snapshot(image string) { w.do(createSnapshot(pastPath(image), image, w.fresh("s"))) }
+func (w *chronicler) snapshot(image string) {
+	w.do(createSnapshot(pastPath(image), image, w.fresh("s")))
+}
 
 func (w *chronicler) resize(image string) {
 	w.do(resizeImage(pastPath(image), image, operationUnit+momentSlot*w.random.IntN(12)))

@@ -18,22 +18,22 @@ func TestFirstSyncBringsRestorePoints(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	east, west := pair(t)
-	g := pastScene().stage(east, "vms/prod")
+	g := pastScene().stage(east, "vms/prod", smallScene)
 	east.must("mark", g.dir, "spoiled")
 	east.put(g.dir+"/a", 0, filled(5, 100_000))
-	now := catalogueOf(east, g.dir)
+	now := east.catalogue(g.dir)
 	west.must("mirror", "add", g.dir)
 	demandSame(east, west, g.dir, now)
 	west.must("clone", g.dir, "--at", "spoiled", "vms/drill")
 	west.demandCatalogue("vms/drill", g.before)
 
 	east.mustUnused("restore", g.dir, "--at", g.before["a"].Metadata["moment"])
-	demandSame(east, west, g.dir, sceneMoment())
+	demandSame(east, west, g.dir, sceneMoment(g.before))
 	if resyncs := west.lifecycle("resync_started"); len(resyncs) > 0 {
 		t.Errorf("the replica needed resyncs: %q", resyncs)
 	}
 	west.must("clone", g.dir, "--at", "now", "vms/restored")
-	west.demandCatalogue("vms/restored", sceneMoment())
+	west.demandCatalogue("vms/restored", sceneMoment(g.before))
 }
 
 // TestClonedDirectoryIsLikeAnyOther mirrors a clone, moves it to the other site and back, in order and by force. Its
@@ -43,9 +43,9 @@ func TestClonedDirectoryIsLikeAnyOther(t *testing.T) {
 	t.Parallel()
 	const dir = "vms/copy"
 	east, west := pair(t)
-	g := pastScene().stage(east, "vms/prod")
+	g := pastScene().stage(east, "vms/prod", smallScene)
 	east.must(append(g.command, dir)...)
-	now := sceneMoment()
+	now := sceneMoment(g.before)
 	write := func(at *site, pattern byte) {
 		var err error
 		if now, err = overwrite(t.Context(), at, dir, now, "a", int(pattern)*50_000, filled(pattern, 70_000)); err != nil {
@@ -69,7 +69,7 @@ func TestClonedDirectoryIsLikeAnyOther(t *testing.T) {
 	demandSame(east, west, dir, now)
 
 	west.must("mirror", "promote", "--force", dir)
-	east.put(dir+"/a", 2<<20, filled(14, 70_000))
+	east.put(dir+"/a", 0, filled(14, 70_000))
 	write(west, 15)
 	east.must("mirror", "demote", dir)
 	east.awaitState(dir, "split_brain")
@@ -81,7 +81,7 @@ func TestClonedDirectoryIsLikeAnyOther(t *testing.T) {
 
 	east.demandCatalogue(g.dir, g.before)
 	east.must(append(g.command, "vms/again")...)
-	east.demandCatalogue("vms/again", sceneMoment())
+	east.demandCatalogue("vms/again", sceneMoment(g.before))
 }
 
 // TestDrillAtAReplica starts a replica's copy, writes all over it while replication goes on, and throws it away with
@@ -93,7 +93,7 @@ func TestDrillAtAReplica(t *testing.T) {
 	g := scene{command: []string{"clone", ""}, prepare: func(s *site, dir string) {
 		threeSnapshots(s, dir)
 		s.must("mark", dir, "m")
-	}}.stage(east, "vms/prod", west)
+	}}.stage(east, "vms/prod", smallScene, west)
 	awaitLevel(t, east, west, g.dir)
 	west.must("clone", g.dir, "--at", "m", drill)
 	if d := query[[]api.Directory](west, "dir", "list", drill); d[0].DrillSince == 0 {
@@ -103,7 +103,7 @@ func TestDrillAtAReplica(t *testing.T) {
 
 	// Each side copies the shared layer of the mark into its own. Two that are both shared stay apart.
 	changed := func(s *site, dir string, pattern byte, gone string) catalogue {
-		c, err := overwrite(t.Context(), s, dir, g.before, "a", 100_000, filled(pattern, 3<<20))
+		c, err := overwrite(t.Context(), s, dir, g.before, "a", 100_000, filled(pattern, smallScene/2))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -145,7 +145,7 @@ func TestJobsBesideReleasedVersion(t *testing.T) {
 	g := scene{command: []string{"flatten", "/c"}, prepare: func(s *site, dir string) {
 		threeSnapshots(s, dir)
 		writtenClone(s, dir)
-	}}.stage(east, "vms/prod", west)
+	}}.stage(east, "vms/prod", smallScene, west)
 	for _, command := range [][]string{
 		{"commit", g.dir + "/a", "--top", "s2", "--delete"},
 		{"commit", g.dir + "/c", "--active"},
@@ -160,7 +160,7 @@ func TestJobsBesideReleasedVersion(t *testing.T) {
 	east.must(g.command...)
 	demandSame(east, west, g.dir, flattenImage("", "c").effect(g.before))
 
-	late := pastScene().stage(east, "vms/late")
+	late := pastScene().stage(east, "vms/late", smallScene)
 	west.must("mirror", "add", late.dir)
 	await(t, patience, "the older site is told why it gets no copy", func() error {
 		m, err := west.mirrorNow(late.dir)
