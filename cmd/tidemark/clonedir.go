@@ -60,7 +60,13 @@ func createClone(ctx context.Context, c *cli, s *client, source, name events.Dir
 			return d, err
 		}
 	}
-	return call[api.Directory](ctx, s, api.DirectoryClone, api.Clone{DirectoryName: name, Source: d.ID, At: found})
+	for { // the files of the last try under that name may still be being deleted
+		_, free := call[api.Directory](ctx, s, api.DirectoryResolve, name)
+		clone, err := call[api.Directory](ctx, s, api.DirectoryClone, api.Clone{DirectoryName: name, Source: d.ID, At: found})
+		if fault.CodeOf(err) != fault.Busy || fault.CodeOf(free) == fault.NotFound || !beat.Sleep(ctx, retryWait) {
+			return clone, err
+		}
+	}
 }
 
 // awaitClone waits until a clone is built, or an attempt at that has failed. The command's time-out is for how long
