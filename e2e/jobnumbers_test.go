@@ -162,12 +162,14 @@ func TestMomentNumbers(t *testing.T) {
 	s := startSite(t, "east")
 	s.createImage("vms/db/disk", "100GiB")
 	s.must("history", "set", "vms/db", "--keep", "48h")
-	randomWrites(t, s, "vms/db/disk", fmt.Sprintf("--size=100G --rate_iops=6000 --number_ios=%d", 2*tenMinutes))
+	for range 2 { // a tool may not take as long as both
+		randomWrites(t, s, "vms/db/disk", fmt.Sprintf("--size=100G --rate_iops=6000 --number_ios=%d", tenMinutes))
+	}
 	settle(t, s, "vms/db")
 	head := query[struct{ Holder api.Status }](s, "dir", "info", "vms/db").Holder.Position.Position
 	fio, _ := toolPath("fio") // it is needed above
 	guest := startProcess(t, "guest", filepath.Join(t.TempDir(), "log"), append(strings.Fields(fio+
-		" --name=guest --ioengine=nbd --rw=randwrite --bs=4k --size=100G --norandommap --rate_iops=1000"), "--uri="+s.uri("vms/db/disk"))...)
+		" --name=guest --thread --ioengine=nbd --rw=randwrite --bs=4k --size=100G --norandommap --rate_iops=1000"), "--uri="+s.uri("vms/db/disk"))...)
 	defer guest.kill()
 	var seconds []float64
 	for round := range 3 * rounds { // across the stretch between two restore points

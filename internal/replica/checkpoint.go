@@ -31,6 +31,11 @@ func (cp *checkpointer) checkpoint() (events.Mark, error) {
 	if err := cp.writeBack(); err != nil {
 		return events.Mark{}, err
 	}
+	return cp.save()
+}
+
+// save is a checkpoint whose sync has the disk to itself. checkpointing is held.
+func (cp *checkpointer) save() (events.Mark, error) {
 	cp.core.applying.Lock()
 	snap, err := cp.gather()
 	cp.core.applying.Unlock()
@@ -87,7 +92,7 @@ func (cp *checkpointer) gather() (*changes, error) {
 	if !cp.differs() {
 		return nil, nil
 	}
-	snap := cp.layers.gather() // first: it may find that records differ
+	snap := cp.layers.gather(cp.past.used) // first: it may find that records differ
 	c := &snap.commit
 	if cp.core.altered {
 		cp.catalogue.gatherRecords(c)

@@ -3,6 +3,7 @@ package replica
 import (
 	"encoding/binary"
 	"hash/crc32"
+	"math/bits"
 
 	"tidemark/events"
 )
@@ -204,20 +205,35 @@ const (
 	blocksNone = 0
 	blocksFull = 1
 	blocksSome = 2 // a word of eight bytes for every 64 blocks follows
+	// blocksFew: their count follows, and how far each lies behind the one before. The layers of restore points
+	// have little of many objects. The first release does not know it: see state.ledger.
+	blocksFew = 3
 )
 
-func appendObject(b []byte, o *object, full *bitmap) []byte {
+// appendObject writes an object; few allows [blocksFew].
+func appendObject(b []byte, o *object, full *bitmap, few bool) []byte {
 	b = binary.AppendUvarint(b, uint64(o.version))
 	b = binary.AppendUvarint(b, uint64(o.flags&missing))
-	return appendBlocks(appendBlocks(b, o.blocks, full), o.hidden, full)
+	return appendBlocks(appendBlocks(b, o.blocks, full, few), o.hidden, full, few)
 }
 
-func appendBlocks(b []byte, blocks, full *bitmap) []byte {
+func appendBlocks(b []byte, blocks, full *bitmap, few bool) []byte {
 	switch blocks {
 	case nil:
 		return binary.AppendUvarint(b, blocksNone)
 	case full:
 		return binary.AppendUvarint(b, blocksFull)
+	}
+	if few && blocks.count < 4*len(blocks.words) { // two bytes each at most
+		b = binary.AppendUvarint(binary.AppendUvarint(b, blocksFew), uint64(blocks.count))
+		next := 0
+		for i, w := range blocks.words {
+			for ; w != 0; w &= w - 1 {
+				block := 64*i + bits.TrailingZeros64(w)
+				b, next = binary.AppendUvarint(b, uint64(block-next)), block+1
+			}
+		}
+		return b
 	}
 	b = binary.AppendUvarint(b, blocksSome)
 	for _, w := range blocks.words {
@@ -244,9 +260,27 @@ func (d *decoder) blocks(t *table) *bitmap {
 		if b := bitmapOf(d.bytes(uint64(len(t.full.words))*8), t.full); b != nil {
 			return t.compact(b)
 		}
+	case blocksFew:
+		if b := d.fewBlocks(t.full); b != nil {
+			return t.compact(b)
+		}
 	}
 	d.failed = true
 	return nil
+}
+
+// fewBlocks reads the form [blocksFew]; nil when it names blocks that full does not have.
+func (d *decoder) fewBlocks(full *bitmap) *bitmap {
+	b, next := &bitmap{words: make([]uint64, len(full.words))}, uint64(0)
+	for range d.count() {
+		skipped := d.uint()
+		if skipped >= uint64(full.count)-next {
+			return nil
+		}
+		next += skipped + 1
+		b.set(next-1, next)
+	}
+	return b
 }
 
 // bitmapOf reads words of eight bytes; nil when blocks are set that full does not have.

@@ -133,7 +133,13 @@ func (c *commit) storeRecords(tx *bbolt.Tx) error {
 	return nil
 }
 
+// bulkObjects at once are a layer's first, or a fork's: they come in order, so pages need no room between them.
+const bulkObjects = 16 << 10
+
 func (c *commit) storeObjects(b *bbolt.Bucket) error {
+	if len(c.objects) >= bulkObjects {
+		b.FillPercent = 0.9
+	}
 	for _, file := range c.goneFiles {
 		prefix := keyOfNumber(file)
 		cursor := b.Cursor()

@@ -219,8 +219,12 @@ func (c *Compactor) nextWork() (work, error) {
 	return found, nil
 }
 
+// copiedOutPart is the part of a layer's size up to which a shared one below it is merged into it.
+const copiedOutPart = 4
+
 // mergeable returns what reports whether a layer and the one below it are to become one. A file that is shared
-// with another directory is copied out of only if it is the smaller one: else a clone would cost its source's size.
+// with another directory is copied out of only if it is by far the smaller one: each merge makes the next layer
+// below the smaller one, and a clone that is only looked at would come to cost its source's size.
 func (c *Compactor) mergeable() func(upper *layer) bool {
 	kept, children := c.catalogue.snapshotted(), make(map[*layer]int, len(c.layers.byID))
 	for _, l := range c.layers.byID {
@@ -232,7 +236,7 @@ func (c *Compactor) mergeable() func(upper *layer) bool {
 		case lower == nil || upper.stuck || kept[lower] || c.past.held[lower.id] > 0 || children[lower] != 1:
 			return false
 		case lower.used <= upper.used:
-			return !upper.shared()
+			return !upper.shared() && (lower.used <= upper.used/copiedOutPart || !lower.shared())
 		}
 		return !lower.shared()
 	}

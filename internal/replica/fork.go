@@ -220,7 +220,10 @@ func (f *Fork) Settle(ctx context.Context, at events.Instant) error {
 	r := f.replica
 	r.progress.applied = events.Mark{Position: f.until, Chain: events.Chain(xxhash.Sum64String(r.Identity().History)), Time: at}
 	r.core.altered = true
-	if _, err := r.Checkpoint(ctx); err != nil {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if _, err := r.checkpointer.save(); err != nil { // somebody waits, and it is no more than one replay has written
 		return err
 	}
 	if err := r.Close(); err != nil {

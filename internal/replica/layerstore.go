@@ -108,8 +108,9 @@ type changes struct {
 	freed  []hole   // to punch once committed
 }
 
-// gather begins a checkpoint with the files and objects that have changed. applying is held.
-func (ls *layerStore) gather() *changes {
+// gather begins a checkpoint with the files and objects that have changed; few is that of appendObject.
+// applying is held.
+func (ls *layerStore) gather(few bool) *changes {
 	ls.noteLayouts()
 	snap := &changes{fresh: ls.files.take(), doomed: ls.doomed, freed: ls.freed}
 	c := &snap.commit
@@ -118,7 +119,7 @@ func (ls *layerStore) gather() *changes {
 			snap.files = append(snap.files, l)
 			l.unsynced, l.written = false, 0
 		}
-		c.addObjects(l)
+		c.addObjects(l, few)
 		c.state.objects += l.records
 	}
 	for _, l := range ls.doomed {
@@ -141,7 +142,7 @@ func (ls *layerStore) noteLayouts() {
 }
 
 // addObjects records what changed in a layer's table.
-func (c *commit) addObjects(l *layer) {
+func (c *commit) addObjects(l *layer, few bool) {
 	for _, index := range l.gone {
 		c.goneObjects = append(c.goneObjects, keyOfObject(l.number, index))
 		l.records--
@@ -160,7 +161,7 @@ func (c *commit) addObjects(l *layer) {
 			arena = make([]byte, 0, arenaSize)
 		}
 		key, start := keyOfObject(l.number, index), len(arena)
-		arena = appendObject(append(arena, recordVersion), o, l.objects.full)
+		arena = appendObject(append(arena, recordVersion), o, l.objects.full, few)
 		arena = sealRecord(arena, start, []byte(bucketObjects), key[:])
 		c.objects = append(c.objects, objectRecord{key, arena[start:len(arena):len(arena)]})
 	}
