@@ -71,6 +71,7 @@ func (p *Past) retention(ctx context.Context) (r retention, err error) {
 		keep: keep, points: unnamed(points), head: c.Tail.Marks().Logged, now: events.InstantOf(time.Now()),
 		layers: c.Replica.Past().Bytes(), spare: c.Dir.Service.Bus.Spare(),
 	}
+	r.outlived = len(r.points) > 0 && c.Replica.Past().Outlived(r.points[len(r.points)-1])
 	// The log is asked only when it has changed at either end: there may be thousands of idle ones.
 	now := ends{head: r.head.Position, since: c.Journal.Since()}
 	if known := p.ends.Load(); known != nil && known.head == now.head && known.since == now.since {

@@ -32,6 +32,8 @@ type retention struct {
 	now    events.Instant
 	layers uint64 // bytes that the points hold
 	spare  uint64 // bytes that the disk can still give
+	// outlived says that the newest point keeps what was removed or rolled back since.
+	outlived bool
 }
 
 func unnamed(points []*replica.RestorePoint) []*replica.RestorePoint {
@@ -90,6 +92,8 @@ func (r retention) due() bool {
 	switch {
 	case last.Position <= r.begins:
 		return true
+	case r.outlived && (age >= r.keep.Keep/pointParts || age >= pointAgeMin && r.bytes() >= r.room()):
+		return true // the newest never goes, and no write may come
 	case bytes <= bookkeepingBytes:
 		return false
 	}

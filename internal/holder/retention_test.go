@@ -65,6 +65,27 @@ func TestRestorePointIsDue(t *testing.T) {
 	}
 }
 
+// A removal takes next to nothing of the journal, and on a full disk no write follows it.
+func TestWhatWasRemovedDoesNotStayForWantOfWrites(t *testing.T) {
+	t.Parallel()
+	removed := func(room uint64, age time.Duration) retention {
+		return retained(day, room, ago{age, entryBytes}).but(func(r *retention) { r.outlived, r.layers = true, gibibyte })
+	}
+	for name, c := range map[string]struct {
+		retention
+		want bool
+	}{
+		"lately":            {removed(0, time.Minute), false},
+		"a part of the age": {removed(0, day/pointParts), true},
+		"beyond the room":   {removed(16*mebibyte, pointAgeMin), true},
+		"on a full disk":    {removed(0, pointAgeMin).but(func(r *retention) { r.spare = 0 }), true},
+	} {
+		if got := c.due(); got != c.want {
+			t.Errorf("%s: due is %v", name, got)
+		}
+	}
+}
+
 func TestSpentRestorePoints(t *testing.T) {
 	t.Parallel()
 	dense := []ago{{4 * time.Hour, 1020}, {4 * time.Hour, 1010}, {4 * time.Hour, 1000}, {time.Hour, 10}}

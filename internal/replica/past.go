@@ -285,3 +285,12 @@ func (p *Past) Bytes() uint64 {
 	}
 	return blocks * BlockSize
 }
+
+// Outlived reports whether a restore point keeps a snapshot that is gone, or a layer that nothing shows any more.
+func (p *Past) Outlived(point *RestorePoint) bool {
+	p.core.applying.Lock()
+	defer p.core.applying.Unlock()
+	live := p.catalogue.live()
+	return slices.ContainsFunc(point.Images, func(img ImageRecord) bool { return !live[p.layers.byID[img.Layer]] }) ||
+		slices.ContainsFunc(point.Snapshots, func(s SnapshotRecord) bool { return p.catalogue.snapshots[s.ID] == nil })
+}

@@ -41,6 +41,18 @@ func TestMarkNamesAMomentWithoutAHistory(t *testing.T) {
 	r.shows(now)
 }
 
+func TestRemovedImageLeavesTheHistoryOfAnIdleDirectory(t *testing.T) {
+	r := newJobRig(t)
+	create(t, r.d, "a", piece)
+	r.put("a", 0, 1)
+	r.do(api.PastSet, api.PastSetRequest{Keep: ptr(keepMin)})
+	r.do(api.ImageRemove, api.ImageRequest{Image: "a"})
+	sitetest.Eventually(t, "its layers are gone", func() bool {
+		wantNil(t, r.d.life.Past.Look(t.Context(), r.d.life.past.record))
+		return len(r.d.life.Replica.Layers()) == 0
+	})
+}
+
 func TestOlderCopyRefusesWhatItCannotRead(t *testing.T) {
 	r := newJobRig(t)
 	r.family()
