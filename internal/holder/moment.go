@@ -88,8 +88,11 @@ func (p *Past) wayTo(ctx context.Context, position events.Position) (w way, err 
 		return w, nil
 	}
 	if job, ok := c.Replica.Jobs().Find(func(j replica.Job) bool {
-		return j.Intent.Type == events.JobRestore && j.ID() < position && (j.Open() || position < j.Concluded.Position)
+		return j.Intent.Type == events.JobRestore && j.ID() < position && (j.Open() || w.point.Position < j.Concluded.Position)
 	}); ok {
+		if !job.Open() && job.Concluded.Position <= position { // the restore point at its end is gone
+			return w, p.unreached(ctx, tail.ErrTrimmed)
+		}
 		return w, fault.New(fault.NotFound, "at %v %s was being restored; %v is the last moment before that", position, c.Dir.Name, job.ID())
 	}
 	if err := c.Tail.Sync(ctx); err != nil { // what may still be lost is no moment
@@ -100,6 +103,9 @@ func (p *Past) wayTo(ctx context.Context, position events.Position) (w way, err 
 	}
 	if w.first, err = tail.Locate(ctx, c.Journal, w.point.Position); err == nil {
 		w.last, err = tail.Locate(ctx, c.Journal, position)
+	}
+	if errors.Is(err, tail.ErrAhead) { // the copy has come so far, and its journal is empty
+		err = tail.ErrTrimmed
 	}
 	if err != nil {
 		return w, p.unreached(ctx, err)

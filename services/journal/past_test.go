@@ -41,6 +41,16 @@ func TestMarkNamesAMomentWithoutAHistory(t *testing.T) {
 	r.shows(now)
 }
 
+func TestMarkDoesNotLeadPastARestore(t *testing.T) {
+	r := newJobRig(t)
+	create(t, r.d, "a", piece)
+	r.do(api.MarkSet, api.MarkRequest{Name: "safe"})
+	r.restore(api.Moment{Mark: "safe"})
+	wantNil(t, r.d.life.Past.Look(t.Context(), r.d.life.past.record))
+	r.put("a", 0, 1)
+	r.refused(fault.NotFound, "keeps no history", api.PastFind, r.now())
+}
+
 func TestRemovedImageLeavesTheHistoryOfAnIdleDirectory(t *testing.T) {
 	r := newJobRig(t)
 	create(t, r.d, "a", piece)
