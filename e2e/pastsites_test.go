@@ -26,6 +26,9 @@ func TestFirstSyncBringsRestorePoints(t *testing.T) {
 	demandSame(east, west, g.dir, now)
 	west.must("clone", g.dir, "--at", "spoiled", "vms/drill")
 	west.demandCatalogue("vms/drill", g.before)
+	await(t, patience, "a restore point behind the first sync", func() error {
+		return unless(query[api.Past](west, "history", g.dir).Reaches != nil, "the history reaches nowhere")
+	})
 
 	east.mustUnused("restore", g.dir, "--at", g.before["a"].Metadata["moment"])
 	demandSame(east, west, g.dir, sceneMoment(g.before))

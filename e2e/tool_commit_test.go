@@ -87,15 +87,21 @@ func TestCommitBesideQemu(t *testing.T) {
 	east := startSite(t, "east")
 	for name, run := range map[string]func(t *testing.T, s *site, dir string){
 		"complete": activeEnd{
-			events.JobPivoted, []string{"pivot"}, "block-job-complete", "",
+			events.JobPivoted,
+			[]string{"pivot"},
+			"block-job-complete", "",
 			"created running ready READY waiting pending COMPLETED concluded null", true, true,
 		}.run,
 		"soft-cancel": activeEnd{
-			events.JobStopped, []string{"cancel"}, "block-job-cancel", "",
+			events.JobStopped,
+			[]string{"cancel"},
+			"block-job-cancel", "",
 			"created running ready READY waiting pending COMPLETED concluded null", true, false,
 		}.run,
 		"force-cancel": activeEnd{
-			events.JobAbandoned, []string{"cancel", "--force"}, "block-job-cancel", `, "force": true`,
+			events.JobAbandoned,
+			[]string{"cancel", "--force"},
+			"block-job-cancel", `, "force": true`,
 			"created running ready READY aborting CANCELLED concluded null", false, false,
 		}.run,
 		"intermediate":          intermediateBesideQemu,

@@ -234,10 +234,22 @@ func showJob(c *cli, job api.Job) error {
 			ended = job.Ended.Time().Format(time.RFC3339)
 		}
 		for _, row := range [][2]string{
-			{"job of", job.Name}, {"id", job.ID}, {"type", string(job.Type)}, {"state", string(job.State)}, {"ending", string(job.Ending)},
-			{"progress", jobProgress(job)}, {"ready at", ready}, {"bandwidth", jobBandwidth(job)}, {"on error", string(job.OnError)},
-			{"error", job.Error}, {"base", job.Base}, {"top", job.Top}, {"parent kept as", job.Kept}, {"back to", moment},
-			{"created", job.Created.Time().Format(time.RFC3339)}, {"ended", ended},
+			{"job of", job.Name},
+			{"id", job.ID},
+			{"type", string(job.Type)},
+			{"state", string(job.State)},
+			{"ending", string(job.Ending)},
+			{"progress", jobProgress(job)},
+			{"ready at", ready},
+			{"bandwidth", jobBandwidth(job)},
+			{"on error", string(job.OnError)},
+			{"error", job.Error},
+			{"base", job.Base},
+			{"top", job.Top},
+			{"parent kept as", job.Kept},
+			{"back to", moment},
+			{"created", job.Created.Time().Format(time.RFC3339)},
+			{"ended", ended},
 		} {
 			if row[1] != "" {
 				t.row(row[0]+":", row[1])

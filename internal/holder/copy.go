@@ -72,7 +72,7 @@ func Open(ctx context.Context, d *Directory, o Opening) (*Copy, error) {
 	}
 	o.Tail.Keep = func() (events.Position, uint64) { return keptFrom(r) }
 	c := NewCopy(d, r, journal, o.Tail)
-	c.Past = &Past{copy: c}
+	c.Past = &Past{copy: c, copied: make(chan struct{}, 1)}
 	c.Heads = openHeads(d, journal)
 	c.Compaction = NewCompaction(r.Compactor(), func() bool { return (compactable == nil || compactable()) && s.Bus.Room(space.Release) == nil })
 	return c, nil
@@ -156,6 +156,7 @@ func (c *Copy) Source(complete func() bool) SyncSource {
 	return SyncSource{
 		Catalog: c.Catalog(), Site: s.Node.Site.Name, Stream: c.Journal.Name(), Complete: complete,
 		Followers: Gate{Service: s, Tail: c.Tail}, Compaction: c.Compaction, Feed: c.Heads.Journal(),
+		Copied: c.Past.followerCopied,
 	}
 }
 

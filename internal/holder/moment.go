@@ -136,7 +136,8 @@ func (p *Past) unreached(ctx context.Context, why error) error {
 		return fault.New(fault.NotFound, "the history of %s reaches back to %s (%v) here; before that there are only marks",
 			name, past.Reaches.Time.Time().UTC().Format(time.RFC3339Nano), past.Reaches.Position)
 	case past.KeepSeconds > 0:
-		return fault.New(fault.NotFound, "the history of %s begins with the next restore point here; until then there are only marks", name)
+		return fault.New(fault.NotFound, "the history of %s begins with the next restore point here; until then there are only marks, which `%s` sets at its primary",
+			name, advice.Command("mark", name.String(), "NAME"))
 	}
 	return fault.New(fault.NotFound, "%s keeps no history, so there are only marks; `%s` at its primary begins one",
 		name, advice.Command("history", "set", name.String(), "--keep", "48h"))

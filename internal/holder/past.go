@@ -29,6 +29,9 @@ type Past struct {
 	copy  *Copy
 	known atomic.Pointer[api.Past] // as of the last look; nil: nothing is kept
 	ends  atomic.Pointer[ends]
+	// copied is signalled when a follower has copied the layers. Its journal begins behind all restore points, so
+	// it reaches no moment before the next one.
+	copied chan struct{}
 
 	looking  sync.Mutex // over what follows
 	alarmed  bool
@@ -132,12 +135,24 @@ func (p *Past) Run(ctx context.Context, record Record) error {
 		select {
 		case <-written:
 			beat.Sleep(ctx, pastAge)
+		case <-p.copied:
+			if keep.Keep > 0 && record != nil {
+				_ = record(ctx, events.RestorePointSet{}) // else the next one that is due does it
+			}
 		case <-changed:
 		case <-calm:
 		case <-ctx.Done():
 		}
 	}
 	return nil
+}
+
+// followerCopied notes that a follower has ended its first sync.
+func (p *Past) followerCopied() {
+	select {
+	case p.copied <- struct{}{}:
+	default:
+	}
 }
 
 // Look gives an alarm, and sets and drops restore points, as is due.

@@ -57,6 +57,8 @@ type SyncSource struct {
 	Compaction *Compaction
 	// Heard is told of each client that asks whether it may follow; it may be nil.
 	Heard func(client string)
+	// Copied is told when a follower has copied all layers; it may be nil.
+	Copied func()
 	// FullDisk names a disk here that has no room for what the copy follows; it may be nil.
 	FullDisk func() string
 	Feed     *feed.Journal // nil: followers read the journal by themselves, as those of the first release do
@@ -83,7 +85,9 @@ func (s SyncSource) Handlers() []api.Handler {
 		api.On(api.HolderSubject(s.ID, api.SyncCheck), s.check),
 		api.On(api.HolderSubject(s.ID, api.HistoryRead), s.history),
 		api.On(api.HolderSubject(s.ID, api.SyncEnd), func(_ context.Context, r api.SyncEndRequest) (api.Nothing, error) {
-			s.Compaction.LetGo(r.Hold)
+			if s.Compaction.LetGo(r.Hold); s.Copied != nil {
+				s.Copied()
+			}
 			return api.Nothing{}, nil
 		}),
 		api.On(api.HolderSubject(s.ID, api.SyncObjects), s.objects),

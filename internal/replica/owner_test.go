@@ -100,7 +100,9 @@ func (o *owner) step() {
 		o.dismantle()
 	case roll < 21:
 		o.try(anyOf(o.rng, []events.Event{
-			events.RestorePointSet{}, events.RestorePointSet{}, events.RestorePointSet{Name: fmt.Sprint("m", o.rng.IntN(3))},
+			events.RestorePointSet{},
+			events.RestorePointSet{},
+			events.RestorePointSet{Name: fmt.Sprint("m", o.rng.IntN(3))},
 			events.HistoryConfigured{Keep: time.Duration(o.rng.IntN(3)) * time.Hour},
 		}))
 	case roll < 25:

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/api"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
@@ -239,6 +240,10 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 	l.snapshots = &snapshotOperations{replica: l.Replica, catalog: l.copy(), operations: l.operations, local: l.local}
 	l.ranges = &rangeWriter{replica: l.Replica, operations: l.operations, use: l.use, payloadBytes: l.writer.settings.PayloadBytes}
 	l.past = &pastOperations{replica: l.Replica, dir: l.Dir, past: l.Past, operations: l.operations}
+	l.past.replicas = func() (events.Position, []api.Replica) {
+		head := l.Tail.Marks().Logged
+		return head.Position, l.replication(l.consumers(), head).Replicas
+	}
 	l.jobs = &jobs{
 		replica: l.Replica, dir: l.Dir, past: l.Past, catalog: l.copy(), operations: l.operations, objections: l.objections,
 		writer: l.writer, workers: map[events.Position]*worker{},
@@ -262,7 +267,7 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 		defer stop()
 		l.directory.becameReady(l)
 		group.Go(func() error { return l.jobs.run(inner) })
-		group.Go(func() error { return l.Past.Run(inner, l.past.record) })
+		group.Go(func() error { return l.Past.Run(inner, l.past.tend) })
 		return l.local.tend(inner)
 	})
 	return group.Wait()

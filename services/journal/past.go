@@ -27,12 +27,39 @@ type pastOperations struct {
 	dir        *holder.Directory
 	past       *holder.Past
 	operations *operations
+	// replicas returns how far the journal reaches, and how its replicas stand.
+	replicas func() (events.Position, []api.Replica)
 }
 
 // record implements [holder.Record].
 func (o *pastOperations) record(ctx context.Context, fact events.Event) error {
 	_, err := o.run(ctx, func() (events.Event, error) { return fact, nil })
 	return err
+}
+
+// tend is record for what nobody has asked for. It leaves the journal as it is while that may be all that keeps
+// the directory from a split brain.
+func (o *pastOperations) tend(ctx context.Context, fact events.Event) error {
+	if mayBeReplaced(o.replicas()) {
+		return nil
+	}
+	return o.record(ctx, fact)
+}
+
+// mayBeReplaced reports whether a replica may have been promoted with all that a primary has: none is heard, and
+// one lacks nothing, or nothing was logged since the opening. Such a primary can follow it without a resync, unless
+// it logs something now.
+func mayBeReplaced(head events.Position, replicas []api.Replica) (may bool) {
+	for _, r := range replicas {
+		switch r.State {
+		case api.ReplicaFollowing, api.ReplicaBehind, api.ReplicaSyncing:
+			return false
+		case api.ReplicaAwaited, api.ReplicaUnheard:
+			may = may || r.Entries == 0 || head.Entry() == 0
+		case api.ReplicaDisconnected:
+		}
+	}
+	return may
 }
 
 // run logs a fact without stopping writers, and returns when it is applied. Only a further restore point can
