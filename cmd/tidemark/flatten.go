@@ -49,7 +49,7 @@ func pull(ctx context.Context, c *cli, name events.ImageName, pacing api.Pacing,
 	if async {
 		return showJob(c, job)
 	}
-	if job, err = awaitSuccess(ctx, c, s, d, job); err != nil {
+	if _, err := awaitSuccess(ctx, c, s, d, job); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)

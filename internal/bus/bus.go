@@ -69,6 +69,11 @@ type Space interface {
 	Account() *space.Account
 	// Wrote counts bytes that were written without being in an account.
 	Wrote(bytes int)
+	Sparing
+}
+
+// Sparing is what the history of a journal asks of the disks.
+type Sparing interface {
 	// Spare returns how many bytes history could still take.
 	Spare() uint64
 	// Freed says that room was made.
