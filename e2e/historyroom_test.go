@@ -95,8 +95,8 @@ func TestHistoryStaysWithinItsRoom(t *testing.T) {
 	s.must("history", "set", dir, "--keep", "0")
 	await(t, patience, "the disk is free again", func() error {
 		now := s.diskBytes()
-		_, shown := s.gauge(t, "tidemark_history_reach_seconds")
-		return unless(now < with-room/2 && !shown, "%d MiB are taken, of %d before; the reach is shown: %v", now>>20, with>>20, shown)
+		reach, _ := s.gauge(t, "tidemark_history_reach_seconds")
+		return unless(now < with-room/2 && reach == 0, "%d MiB are taken, of %d before; it reaches back %vs", now>>20, with>>20, reach)
 	})
 	s.awaitLayers(dir, 2)
 	s.must("clone", dir, "--at", "first", "vms/marked")

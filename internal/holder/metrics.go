@@ -1,6 +1,7 @@
 package holder
 
 import (
+	"cmp"
 	"sync"
 	"time"
 
@@ -113,11 +114,13 @@ func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.Standing, now event
 		history = max(0, now.Sub(s.Since).Seconds())
 	}
 	gauge(m.history, history)
-	if s.Past != nil && s.Past.Reaches != nil {
-		gauge(m.pastBytes, float64(s.Past.Bytes))
-		gauge(m.pastReach, max(0, now.Sub(s.Past.Reaches.Time).Seconds()))
-		gauge(m.pastRoom, s.Past.RoomSeconds)
+	past, reach := cmp.Or(s.Past, &api.Past{}), 0.0
+	if past.Reaches != nil {
+		reach = max(0, now.Sub(past.Reaches.Time).Seconds())
 	}
+	gauge(m.pastBytes, float64(past.Bytes))
+	gauge(m.pastReach, reach)
+	gauge(m.pastRoom, past.RoomSeconds)
 	gauge(m.aside, float64(len(s.Aside)))
 	ch <- prometheus.MustNewConstMetric(m.readErrors, prometheus.CounterValue, float64(readErrors), Labels(name)...)
 }
