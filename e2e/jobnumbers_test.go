@@ -44,6 +44,9 @@ func settle(t *testing.T, s *site, directory string) {
 }
 
 func ratios(all []float64) string {
+	if len(all) == 0 {
+		return "not measured"
+	}
 	return fmt.Sprintf("%.2f (%.2f-%.2f)", middle(all), slices.Min(all), slices.Max(all))
 }
 

@@ -58,8 +58,8 @@ func (c *Compactor) Compact(ctx context.Context) (more bool, err error) {
 	return c.advance(ctx, false, c.nextWork)
 }
 
-// unsavedBytes is how much a job copies between two checkpoints of its own: a kill costs that much.
-const unsavedBytes = 256 << 20
+// unsavedBytes is how much a job copies between two checkpoints at most: copying stands still during each.
+const unsavedBytes = 1 << 30
 
 // advance takes a step of the work that next finds. One in a hurry takes no checkpoint while it goes on with the
 // same layers. compacting is held.
