@@ -117,3 +117,26 @@ func TestCopyWithoutTheRestorePointFetchesWhatDiffers(t *testing.T) {
 		t.Errorf("%d bytes travelled where %d differ: %v", travelled, differs, err)
 	}
 }
+
+// A new replica's journal begins behind all restore points. The primary sets the next one as soon as the first sync
+// has ended; the delay holds that back.
+func TestHistoryOfANewReplicaBeginsWithTheNextRestorePoint(t *testing.T) {
+	t.Parallel()
+	east, west := written(t)
+	keep := 48 * time.Hour
+	must[api.Past](east, api.PastSet, api.PastSetRequest{Keep: &keep})
+	east.overwrite(2)
+	west.configure(time.Hour)
+	west.follow()
+	west.replaying()
+	_, err := ask[api.Reached](west, api.PastFind, api.Moment{})
+	if fault.CodeOf(err) != fault.NotFound || !strings.Contains(err.Error(), "begins with the next restore point here") {
+		t.Errorf("the present, before that point: %v", err)
+	}
+
+	west.configure(0)
+	sitetest.Eventually(t, "the present can be reached", func() bool {
+		_, err := ask[api.Reached](west, api.PastFind, api.Moment{})
+		return err == nil
+	})
+}
