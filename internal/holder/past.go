@@ -69,9 +69,10 @@ func (p *Past) Info(ctx context.Context) (api.Past, error) {
 
 func (p *Past) retention(ctx context.Context) (r retention, err error) {
 	c := p.copy
+	copying := !c.Replica.Complete() // first: a sync may end meanwhile
 	keep, points, _ := c.Replica.Past().Points()
 	r = retention{
-		keep: keep, points: unnamed(points), head: c.Tail.Marks().Logged, now: events.InstantOf(time.Now()),
+		copying: copying, keep: keep, points: unnamed(points), head: c.Tail.Marks().Logged, now: events.InstantOf(time.Now()),
 		layers: c.Replica.Past().Bytes(), spare: c.Dir.Service.Bus.Spare(),
 	}
 	r.outlived = len(r.points) > 0 && c.Replica.Past().Outlived(r.points[len(r.points)-1])

@@ -34,6 +34,8 @@ type retention struct {
 	spare  uint64 // bytes that the disk can still give
 	// outlived says that the newest point keeps what was removed or rolled back since.
 	outlived bool
+	// copying says that a sync is under way: the copy has its source's points, and no journal that leads from them.
+	copying bool
 }
 
 func unnamed(points []*replica.RestorePoint) []*replica.RestorePoint {
@@ -42,7 +44,7 @@ func unnamed(points []*replica.RestorePoint) []*replica.RestorePoint {
 
 // reach returns the oldest restore point from which the journal leads to the present, nil if there is none.
 func (r retention) reach() *replica.RestorePoint {
-	if i := slices.IndexFunc(r.points, func(p *replica.RestorePoint) bool { return !p.Partial && p.Position > r.begins }); i >= 0 {
+	if i := slices.IndexFunc(r.points, func(p *replica.RestorePoint) bool { return !p.Partial && p.Position > r.begins }); i >= 0 && !r.copying {
 		return r.points[i]
 	}
 	return nil
