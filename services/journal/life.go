@@ -240,9 +240,9 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 	l.snapshots = &snapshotOperations{replica: l.Replica, catalog: l.copy(), operations: l.operations, local: l.local}
 	l.ranges = &rangeWriter{replica: l.Replica, operations: l.operations, use: l.use, payloadBytes: l.writer.settings.PayloadBytes}
 	l.past = &pastOperations{replica: l.Replica, dir: l.Dir, past: l.Past, operations: l.operations}
-	l.past.replicas = func() (events.Position, []api.Replica) {
+	l.past.replicas = func() (events.Mark, []api.Replica) {
 		head := l.Tail.Marks().Logged
-		return head.Position, l.replication(l.consumers(), head).Replicas
+		return head, l.replication(l.consumers(), head).Replicas
 	}
 	l.jobs = &jobs{
 		replica: l.Replica, dir: l.Dir, past: l.Past, catalog: l.copy(), operations: l.operations, objections: l.objections,

@@ -28,7 +28,7 @@ type pastOperations struct {
 	past       *holder.Past
 	operations *operations
 	// replicas returns how far the journal reaches, and how its replicas stand.
-	replicas func() (events.Position, []api.Replica)
+	replicas func() (events.Mark, []api.Replica)
 }
 
 // record implements [holder.Record].
@@ -38,24 +38,29 @@ func (o *pastOperations) record(ctx context.Context, fact events.Event) error {
 }
 
 // tend is record for what nobody has asked for. It leaves the journal as it is while that may be all that keeps
-// the directory from a split brain.
+// the directory from a split brain, unless writers need the room.
 func (o *pastOperations) tend(ctx context.Context, fact events.Event) error {
-	if mayBeReplaced(o.replicas()) {
+	_, drops := fact.(events.RestorePointsDropped)
+	forRoom := drops && o.dir.Service.Bus.Spare() == 0
+	if head, replicas := o.replicas(); !forRoom && mayBeReplaced(head, replicas, time.Now()) {
 		return nil
 	}
 	return o.record(ctx, fact)
 }
 
 // mayBeReplaced reports whether a replica may have been promoted with all that a primary has: none is heard, and
-// one lacks nothing, or nothing was logged since the opening. Such a primary can follow it without a resync, unless
-// it logs something now.
-func mayBeReplaced(head events.Position, replicas []api.Replica) (may bool) {
+// one lacks nothing, or nothing was logged since the opening or since it fell silent: it may have received more than
+// it has reported. Such a primary can follow it without a resync, unless it logs something now.
+func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time) (may bool) {
+	idle := now.Sub(head.Time.Time())
 	for _, r := range replicas {
 		switch r.State {
 		case api.ReplicaFollowing, api.ReplicaBehind, api.ReplicaSyncing:
 			return false
 		case api.ReplicaAwaited, api.ReplicaUnheard:
-			may = may || r.Entries == 0 || head.Entry() == 0
+			// When it fell silent is known no better than how long it may be so.
+			quiet := r.Unheard > 0 && (idle+unheardAfter).Seconds() >= r.Unheard
+			may = may || r.Entries == 0 || head.Position.Entry() == 0 || quiet
 		case api.ReplicaDisconnected:
 		}
 	}
