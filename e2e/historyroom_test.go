@@ -80,7 +80,9 @@ func TestHistoryStaysWithinItsRoom(t *testing.T) {
 		bytes, _ := s.gauge(t, "tidemark_history_bytes")
 		reach, _ := s.gauge(t, "tidemark_history_reach_seconds")
 		ahead, _ := s.gauge(t, "tidemark_history_room_seconds")
-		return unless(bytes > room/2 && bytes <= room && reach > 0 && ahead > 0, "%v bytes reach %vs, the room %vs", bytes, reach, ahead)
+		past = query[api.Past](s, "history", dir) // the metrics may be from before the last writes
+		return unless(past.Bytes < room && bytes > room/2 && bytes <= room && reach > 0 && ahead > 0,
+			"%v bytes reach %vs, the room %vs: %+v", bytes, reach, ahead, past)
 	})
 	if e := s.refused(3, "not_found", "clone", dir, "--at", (began + 2).String(), "vms/gone"); !contains(e.Message, "reaches back to") {
 		t.Errorf("it does not say what is left: %s", e.Message)

@@ -104,6 +104,7 @@ func TestKilledAtEachStepOfAClone(t *testing.T) {
 		dir := "vms/" + at.name
 		command := append(slices.Clone(g.command), dir)
 		s.killWhen(at.subject, func(*nats.Msg) bool { return true }, command...)
+		s.jobs(g.dir) // the source is open again
 		if r := s.run(command...); r.code != 0 && !contains(r.stderr, "exists") {
 			t.Fatal(r)
 		}

@@ -46,6 +46,7 @@ func TestMarkDoesNotLeadPastARestore(t *testing.T) {
 	create(t, r.d, "a", piece)
 	r.do(api.MarkSet, api.MarkRequest{Name: "safe"})
 	r.restore(api.Moment{Mark: "safe"})
+	wantNil(t, r.d.life.Tail.Drain(t.Context())) // the job is concluded before the restore point at its end is set
 	wantNil(t, r.d.life.Past.Look(t.Context(), r.d.life.past.record))
 	r.put("a", 0, 1)
 	r.refused(fault.NotFound, "keeps no history", api.PastFind, r.now())

@@ -33,6 +33,11 @@ func restoredWithoutThePoint(t *testing.T, settings events.DirectoryConfigured) 
 	if err := old.Past().Drop([]events.Position{old.Past().Mark("before").Position}); err != nil {
 		t.Fatal(err)
 	}
+	// Else the layers that the source has gone back to are still there, and a resync has nothing to fetch.
+	sitetest.Eventually(t, "what the point kept apart is merged", func() bool {
+		_, err := old.Compactor().Compact(t.Context())
+		return err == nil && len(old.Layers()) == 1
+	})
 	west.set(settings)
 	west.restart(0)
 
@@ -113,7 +118,7 @@ func TestCopyWithoutTheRestorePointFetchesWhatDiffers(t *testing.T) {
 		t.Errorf("it has failed: %q", failed)
 	}
 	var travelled int
-	if _, err := fmt.Sscanf(west.notes(events.ResyncEnded)[0], "by itself: %d bytes", &travelled); err != nil || travelled > differs*3/2 {
+	if _, err := fmt.Sscanf(west.notes(events.ResyncEnded)[0], "by itself: %d bytes", &travelled); err != nil || travelled < differs || travelled > differs*3/2 {
 		t.Errorf("%d bytes travelled where %d differ: %v", travelled, differs, err)
 	}
 }
@@ -127,8 +132,14 @@ func TestHistoryOfANewReplicaBeginsWithTheNextRestorePoint(t *testing.T) {
 	must[api.Past](east, api.PastSet, api.PastSetRequest{Keep: &keep})
 	east.overwrite(2)
 	west.configure(time.Hour)
+	stop := meanwhile(t, func(int) {
+		if past, err := ask[api.Past](west, api.PastInfo, api.Nothing{}); err == nil && past.Reaches != nil {
+			t.Errorf("the history is said to reach back to %v", past.Reaches.Position)
+		}
+	})
 	west.follow()
 	west.replaying()
+	stop()
 	_, err := ask[api.Reached](west, api.PastFind, api.Moment{})
 	if fault.CodeOf(err) != fault.NotFound || !strings.Contains(err.Error(), "begins with the next restore point here") {
 		t.Errorf("the present, before that point: %v", err)
