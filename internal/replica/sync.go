@@ -275,8 +275,8 @@ func (r *Replica) Consistent() bool {
 }
 
 // Complete reports whether the replica is a disk that once was. One that waits for its first
-// sync is [Replica.Consistent], and holds nothing.
-func (r *Replica) Complete() bool { return r.Consistent() && r.Applied() != (events.Mark{}) }
+// sync is [Replica.Consistent], and holds nothing. That is asked first: a sync may begin in between.
+func (r *Replica) Complete() bool { return r.Applied() != (events.Mark{}) && r.Consistent() }
 
 // EndSync ends a first sync, durably: all objects are installed, and replay may begin.
 // reached is where the source had come ([Replica.Applied] there) once its objects had
