@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/holder"
 	"tidemark/internal/lookalike"
 	"tidemark/internal/replica"
+	"tidemark/internal/space"
 )
 
 // Bounds of a history.
@@ -40,9 +41,8 @@ func (o *pastOperations) record(ctx context.Context, fact events.Event) error {
 // tend is record for what nobody has asked for. It leaves the journal as it is while that may be all that keeps
 // the directory from a split brain, unless writers need the room.
 func (o *pastOperations) tend(ctx context.Context, fact events.Event) error {
-	_, drops := fact.(events.RestorePointsDropped)
-	forRoom := drops && o.dir.Service.Bus.Spare() == 0
-	if head, replicas := o.replicas(); !forRoom && mayBeReplaced(head, replicas, time.Now()) {
+	full := o.dir.Service.Bus.Room(space.Again) != nil
+	if head, replicas := o.replicas(); !full && mayBeReplaced(head, replicas, time.Now()) {
 		return nil
 	}
 	return o.record(ctx, fact)
@@ -59,7 +59,7 @@ func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time) (may
 			return false
 		case api.ReplicaAwaited, api.ReplicaUnheard:
 			// When it fell silent is known no better than how long it may be so.
-			quiet := r.Unheard > 0 && (idle+unheardAfter).Seconds() >= r.Unheard
+			quiet := !r.NeverHeard && r.Unheard > 0 && (idle+unheardAfter).Seconds() >= r.Unheard
 			may = may || r.Entries == 0 || head.Position.Entry() == 0 || quiet
 		case api.ReplicaDisconnected:
 		}

@@ -1,7 +1,6 @@
 package journal
 
 import (
-	"slices"
 	"testing"
 	"time"
 
@@ -19,6 +18,7 @@ func TestHistoryMakesNoSplitBrain(t *testing.T) {
 	}
 	opened, written := logged(0, 0), logged(9, 0)
 	behind := []api.Replica{{State: api.ReplicaUnheard, Lag: api.Lag{Entries: 3, Unheard: 60}}}
+	unseen := []api.Replica{{State: api.ReplicaUnheard, NeverHeard: true, Lag: behind[0].Lag}}
 	for name, c := range map[string]struct {
 		head     events.Mark
 		replicas []api.Replica
@@ -29,6 +29,7 @@ func TestHistoryMakesNoSplitBrain(t *testing.T) {
 		"cut off with nothing new":   {written, []api.Replica{{State: api.ReplicaUnheard}}, true},
 		"cut off, and clients write": {written, behind, false},
 		"cut off before it reported": {logged(9, 58*time.Second), behind, true},
+		"written since a restart":    {logged(9, 58*time.Second), unseen, false},
 		"another one follows":        {opened, []api.Replica{{State: api.ReplicaUnheard}, {State: api.ReplicaFollowing}}, false},
 		"given up":                   {opened, []api.Replica{{State: api.ReplicaDisconnected}}, false},
 	} {
@@ -49,16 +50,17 @@ func TestHistoryGivesRoomWhileNoReplicaIsHeard(t *testing.T) {
 	d := acquire(t, s)
 	past := *d.life.past
 	past.replicas = func() (events.Mark, []api.Replica) { return events.Mark{}, []api.Replica{{State: api.ReplicaUnheard}} }
-	history, err := past.set(t.Context(), api.PastSetRequest{Keep: ptr(time.Hour)})
-	wantNil(t, err)
-	dropped := func() bool {
-		wantNil(t, past.tend(t.Context(), events.RestorePointsDropped{Points: []events.Position{history.Reaches.Position}}))
-		_, points, _ := d.life.Replica.Past().Points()
-		return !slices.ContainsFunc(points, func(p *replica.RestorePoint) bool { return p.Position == history.Reaches.Position })
+	logs := func() bool {
+		// With a name, so that it is told from those that the directory sets by itself.
+		wantNil(t, past.tend(t.Context(), events.RestorePointSet{Name: "probe"}))
+		return d.life.Replica.Past().Find(func(p *replica.RestorePoint) bool { return p.Name == "probe" }) != nil
 	}
-	if dropped() {
-		t.Error("a restore point went though the disk has room")
+	disk.free.Store(100)
+	sitetest.Eventually(t, "the disk has nothing to spare for a history", func() bool { return at.Bus.Spare() == 0 })
+	if logs() {
+		t.Fatal("a restore point was logged though writers have room")
 	}
+	// Room may take a new restore point: the newest one never goes.
 	disk.free.Store(30)
-	sitetest.Eventually(t, "the restore point is dropped", dropped)
+	sitetest.Eventually(t, "a restore point is logged", logs)
 }
