@@ -20,9 +20,11 @@ import (
 // TestUsersChangeUnderWork: while the server reads its users again and again, whoever stays
 // notices nothing. Every fourth request failed with "no responders" before package bus sent
 // again what nobody took: a server that reads its accounts takes JetStream away for a moment.
-// No stream is made meanwhile, and under the race detector no single message asked for: there the
-// server (2.15.2) looks at its own options without their lock, which is reported here, in one process.
+// No stream is made meanwhile.
 func TestUsersChangeUnderWork(t *testing.T) {
+	if sitetest.RaceDetector {
+		t.Skip("nats-server 2.15.2 races with itself when it reloads under any JetStream request: processServiceImport reads without a lock")
+	}
 	d := runConfiguration(t, roomy)
 	b, err := bus.Connect(bus.Config{Name: "test", URL: d.server.ClientURL(), Key: d.keys[access.Node], Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
@@ -54,7 +56,7 @@ func TestUsersChangeUnderWork(t *testing.T) {
 		if err := l.ReadTo(ctx, seq, seq, func(bus.Message) error { return nil }); err != nil {
 			return err
 		}
-		if err := l.Trim(ctx, 1); err != nil || sitetest.RaceDetector {
+		if err := l.Trim(ctx, 1); err != nil {
 			return err
 		}
 		_, get := l.Get(ctx, seq)
