@@ -1,7 +1,9 @@
 package e2e_test
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -81,9 +83,11 @@ func (m *misfortunes) awaitSplit(s *site, r *refused) mirrorState {
 		case now.State != "split_brain" || now.Split == nil:
 			return fmt.Errorf("it is %s at %v: %s", now.State, now.Position, now.Error)
 		}
-		refused := now.Split.Ours
+		r, refused := r, now.Split.Ours
 		if s == m.sites[m.primary] {
-			refused = now.Split.Theirs
+			// Of several sites that have parted it shows one, and each has its own share of what is refused.
+			shown := slices.IndexFunc(m.sites, func(other *site) bool { return other.name == now.Split.Peer })
+			r, refused = cmp.Or(m.apart[shown], r), now.Split.Theirs
 		}
 		return unless(now.Split.Common == r.common && refused.Entries >= max(uint64(r.entries), r.said) && len(now.Split.Resolve) > 0,
 			"histories have parted at %v, at least %d entries are refused, %d were reported as lost; it says: %+v",
