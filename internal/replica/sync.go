@@ -275,7 +275,7 @@ func (r *Replica) Consistent() bool {
 }
 
 // Complete reports whether the replica is a disk that once was. One that waits for its first
-// sync is [Replica.Consistent], and holds nothing. That is asked first: a sync may begin in between.
+// sync is [Replica.Consistent], and holds nothing. Its mark is read first, because a sync may begin in between.
 func (r *Replica) Complete() bool { return r.Applied() != (events.Mark{}) && r.Consistent() }
 
 // EndSync ends a first sync, durably: all objects are installed, and replay may begin.
