@@ -5,6 +5,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 
 	"tidemark/internal/fault"
@@ -86,6 +87,14 @@ func TestLocksKeepTheSamePartsApart(t *testing.T) {
 		t.Fatalf("a failed attempt left its locks: %v", err)
 	}
 	again.release()
+	// A program that is just being started has each open file too, until its exec.
+	for _, f := range first.files {
+		inherited, err := syscall.Dup(int(f.(interface{ Fd() uintptr }).Fd()))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer func() { _ = syscall.Close(inherited) }()
+	}
 	first.release()
 	if again, err = lockParts(data, []string{"policy"}); err != nil {
 		t.Fatalf("after the first has ended: %v", err)

@@ -7,15 +7,15 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 
 	"tidemark/internal/fault"
+	"tidemark/internal/vfs"
 )
 
 // locks keeps other processes from running the same parts on the same data folder.
 // Processes that run different services may share one. The kernel drops the locks
 // when the process dies, however it dies.
-type locks struct{ files []*os.File }
+type locks struct{ files []io.Closer }
 
 // lockParts takes the lock of each part (a service, or "nats"): DIR/locks/PART.
 func lockParts(data string, parts []string) (*locks, error) {
@@ -28,7 +28,7 @@ func lockParts(data string, parts []string) (*locks, error) {
 		f, err := lockFile(filepath.Join(dir, part))
 		if err != nil {
 			l.release()
-			if errors.Is(err, syscall.EWOULDBLOCK) {
+			if errors.Is(err, vfs.ErrLocked) {
 				return nil, fault.New(fault.Busy, "another process%s runs %s on %s: stop it, or use another --data", lockOwner(filepath.Join(dir, part)), part, data)
 			}
 			return nil, fmt.Errorf("lock the data folder: %w", err)
@@ -39,19 +39,12 @@ func lockParts(data string, parts []string) (*locks, error) {
 }
 
 // lockFile locks a file and writes this process's id into it, for people.
-func lockFile(name string) (*os.File, error) {
-	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600)
-	if err != nil {
-		return nil, err
+func lockFile(name string) (io.Closer, error) {
+	lock, err := vfs.OS().Lock(name)
+	if err == nil {
+		_ = os.WriteFile(name, fmt.Appendf(nil, "%d\n", os.Getpid()), 0o600) // the lock counts, not its content
 	}
-	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		_ = f.Close()
-		return nil, err
-	}
-	if err := f.Truncate(0); err == nil {
-		_, _ = fmt.Fprintf(f, "%d\n", os.Getpid()) // the lock counts, not its content
-	}
-	return f, nil
+	return lock, err
 }
 
 // lockOwner names the process that wrote its id into a lock, if it can be read.
