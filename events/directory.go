@@ -7,10 +7,12 @@ type Role string
 
 // The roles, after HAMMER2's PFS types.
 const (
-	// Master is the copy of the owner: the only one that takes writes.
+	// Master is the copy of the owner, which takes writes, or one that votes and could take its place.
 	Master Role = "master"
 	// Slave is a copy that follows a journal.
 	Slave Role = "slave"
+	// SoftSlave is a slave that is read as it is, however far behind.
+	SoftSlave Role = "soft_slave"
 )
 
 // DirectoryCreated says that a directory came to be at this site, as its primary.

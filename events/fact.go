@@ -28,6 +28,7 @@ func everyFact() []Fact {
 		&PromotionRequested{}, &DemotionRequested{}, &RoleChangeRefused{}, &DirectoryForgotten{},
 		&DirectoryConfigured{}, &ResyncRequested{}, &PromotionProposed{}, &PromotionWithdrawn{}, &RemovalRefused{},
 		&DirectoryFenced{}, &PositionsFenced{}, &CopyMapped{}, &CopyUnmapped{}, &CopyFenced{},
+		&ClusterConfigured{}, &CopyReported{}, &QuorumChanged{}, &NodeRetired{},
 		&InstanceAdded{}, &InstanceRemoved{}, &Heartbeat{},
 		&AcquireRequested{}, &ReleaseRequested{}, &AcquireAcknowledged{}, &ReleaseAcknowledged{},
 		&PlacementConfigured{}, &DirectoryMeasured{}, &JournalConfigured{},

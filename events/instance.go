@@ -21,7 +21,8 @@ type Heartbeat struct {
 	Service     string `json:"service"`
 	Incarnation string `json:"incarnation"` // new at each start of the process
 	// Data is the id of the process's data folder.
-	Data    string  `json:"data,omitempty"`
+	Data string `json:"data,omitempty"`
+	Traits
 	Leaving bool    `json:"leaving"` // the last one, of a clean stop
 	At      Instant `json:"at"`
 }
@@ -29,10 +30,19 @@ type Heartbeat struct {
 // InstanceAdded says that a service of a node was heard for the first time, or under
 // a new incarnation.
 type InstanceAdded struct {
-	Node        string  `json:"node"`
-	Service     string  `json:"service"`
-	Incarnation string  `json:"incarnation"`
-	At          Instant `json:"at"`
+	Node        string `json:"node"`
+	Service     string `json:"service"`
+	Incarnation string `json:"incarnation"`
+	Traits
+	At Instant `json:"at"`
+}
+
+// Traits are what a node says of itself for the placement of copies.
+type Traits struct {
+	// Zone names what fails together with the node: a rack, a room. Empty: nothing else does.
+	Zone string `json:"zone,omitempty"`
+	// Seats is set by a version that tells a copy's seat from the owner's.
+	Seats bool `json:"seats,omitempty"`
 }
 
 // ReasonSilent is why an instance was removed that was not heard any more.

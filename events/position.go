@@ -1,10 +1,12 @@
 package events
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 )
 
 // Position is where an entry stands in a directory's history: the tag (one period
@@ -22,6 +24,14 @@ const MaxEntry = 1<<32 - 1
 
 // At returns the position of an entry in a tag.
 func At(tag Tag, entry uint32) Position { return Position(uint64(tag)<<32 | uint64(entry)) }
+
+// ParsePosition reads TAG.ENTRY.
+func ParsePosition(text string) (Position, error) {
+	tag, entry, _ := strings.Cut(text, ".")
+	t, tagErr := strconv.ParseUint(tag, 10, 32)
+	e, entryErr := strconv.ParseUint(entry, 10, 32)
+	return At(Tag(t), uint32(e)), cmp.Or(tagErr, entryErr)
+}
 
 // Tag returns the tag of the position.
 func (p Position) Tag() Tag { return Tag(p >> 32) }

@@ -1,12 +1,10 @@
 package main
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"regexp"
-	"strconv"
 	"strings"
 	"time"
 
@@ -76,10 +74,8 @@ func parsePast(text string, now time.Time) (api.Moment, error) {
 func parsePosition(text string) (events.Position, error) {
 	var p events.Position
 	var err error
-	if tag, entry, dotted := strings.Cut(text, "."); dotted {
-		t, tagErr := strconv.ParseUint(tag, 10, 32)
-		e, entryErr := strconv.ParseUint(entry, 10, 32)
-		p, err = events.At(events.Tag(t), uint32(e)), cmp.Or(tagErr, entryErr)
+	if strings.Contains(text, ".") {
+		p, err = events.ParsePosition(text)
 	} else {
 		err = json.Unmarshal([]byte(text), &p)
 	}

@@ -32,6 +32,7 @@ const (
 	Timeout         Code = "timeout"
 	Corrupt         Code = "corrupt"
 	Internal        Code = "internal"
+	NoQuorum        Code = "no_quorum"
 )
 
 // Error is a failure with a code. Its message is one line for a person: what was wrong
@@ -89,7 +90,7 @@ func ExitCode(err error) int {
 		return 3
 	case Exists:
 		return 4
-	case Busy, ReadOnly, NotPrimary, NotReady, SplitBrain, VersionMismatch, Fenced, Denied:
+	case Busy, ReadOnly, NotPrimary, NotReady, SplitBrain, VersionMismatch, Fenced, Denied, NoQuorum:
 		return 5
 	case Timeout:
 		return 6

@@ -15,10 +15,12 @@ func TestCodes(t *testing.T) {
 	codes := map[string]int{
 		"usage": 2, "not_found": 3, "exists": 4, "busy": 5, "read_only": 5, "not_primary": 5, "not_ready": 5,
 		"split_brain": 5, "version_mismatch": 5, "fenced": 5, "no_space": 1, "denied": 5, "timeout": 6, "corrupt": 1, "internal": 1,
+		"no_quorum": 5,
 	}
 	all := []fault.Code{
 		fault.Usage, fault.NotFound, fault.Exists, fault.Busy, fault.ReadOnly, fault.NotPrimary, fault.NotReady, fault.SplitBrain,
 		fault.VersionMismatch, fault.Fenced, fault.NoSpace, fault.Denied, fault.Timeout, fault.Corrupt, fault.Internal,
+		fault.NoQuorum,
 	}
 	if len(all) != len(codes) {
 		t.Errorf("%d codes, the interface has %d", len(all), len(codes))

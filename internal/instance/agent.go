@@ -123,7 +123,7 @@ func (a *agent) live(ctx context.Context, log *slog.Logger) ([]*events.AcquireRe
 func (a *agent) beat(leaving bool, log *slog.Logger) {
 	err := a.bus.Send(&events.Heartbeat{
 		Node: a.node.Name, Service: a.service, Incarnation: a.node.Incarnation, Data: a.node.DataID,
-		Leaving: leaving, At: events.InstantOf(time.Now()),
+		Traits: events.Traits{Zone: a.node.Zone, Seats: true}, Leaving: leaving, At: events.InstantOf(time.Now()),
 	})
 	if err != nil && !errors.Is(err, nats.ErrConnectionClosed) {
 		log.Warn("heartbeat not sent", "error", err)

@@ -31,6 +31,8 @@ type Site struct {
 type Node struct {
 	Site Site
 	Name string
+	// Zone is that of [events.Traits].
+	Zone string
 	// Incarnation is new at each start.
 	Incarnation string
 	// Data is the folder that holds the node's replicas.

@@ -20,6 +20,7 @@ type sighting struct {
 	incarnation string
 	at          time.Time
 	leaving     bool
+	traits      events.Traits
 }
 
 // Roster is what was heard since this notifier started. It is not part of the fold: a
@@ -43,7 +44,7 @@ func (r *Roster) Heard(s *State, h *events.Heartbeat, now time.Time) {
 	if s.Instances[k].gone(h.Incarnation) || !heard && len(r.heard) >= instancesMax {
 		return
 	}
-	r.heard[k] = sighting{h.Incarnation, now, h.Leaving}
+	r.heard[k] = sighting{h.Incarnation, now, h.Leaving, h.Traits}
 }
 
 // Refresh gives everybody a fresh grace: this process could not have heard them.
@@ -68,7 +69,7 @@ func (r *Roster) Decide(s *State, now time.Time) []events.Fact {
 		heard, ok := r.heard[k]
 		switch {
 		case i.Alive && (!ok || i.gone(heard.incarnation)):
-			r.heard[k] = sighting{i.Incarnation, now, false}
+			r.heard[k] = sighting{incarnation: i.Incarnation, at: now}
 		case i.gone(heard.incarnation):
 			delete(r.heard, k)
 		}
@@ -114,7 +115,7 @@ func (r *Roster) about(s *State, k Key, now time.Time) events.Fact {
 		return nil
 	case !known.Alive || known.Incarnation != heard.incarnation:
 		return &events.InstanceAdded{
-			Node: k.Node, Service: k.Service, Incarnation: heard.incarnation, At: events.InstantOf(now),
+			Node: k.Node, Service: k.Service, Incarnation: heard.incarnation, Traits: heard.traits, At: events.InstantOf(now),
 		}
 	}
 	return nil

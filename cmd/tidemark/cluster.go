@@ -1,0 +1,9 @@
+package main
+
+import "github.com/spf13/cobra"
+
+func newCluster(c *cli) *cobra.Command {
+	return group("cluster", "Keep directories at several nodes of a site",
+		newClusterResolve(c),
+	)
+}

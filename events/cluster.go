@@ -1,0 +1,83 @@
+package events
+
+// ClusterConfigured says which copies a directory is to have at the nodes of this site; the newest is in force.
+// A directory without one has one master.
+type ClusterConfigured struct {
+	Directory DirectoryID `json:"directory"`
+	Pool      string      `json:"pool"`
+	Masters   int         `json:"masters"` // the owner is one of them
+	Slaves    int         `json:"slaves"`
+	// SoftSlave is the node that has a [SoftSlave] besides; empty: none has.
+	SoftSlave string  `json:"soft_slave,omitempty"`
+	At        Instant `json:"at"`
+}
+
+// Condition is what a node's copy of a directory is good for.
+type Condition string
+
+// The conditions.
+const (
+	// CopyAbsent holds nothing that could be opened: its first sync has not ended.
+	CopyAbsent Condition = "absent"
+	// CopySound is complete, and the site's journal continues it.
+	CopySound Condition = "sound"
+	// CopyFaulty cannot keep up, cannot be read or written, or is not continued by the site's journal.
+	CopyFaulty Condition = "faulty"
+)
+
+// CopyReported says in which condition the copy at a node is, the owner's too. Its holder publishes it under its
+// tenure, before it acknowledges an acquire and whenever the condition changes.
+type CopyReported struct {
+	Directory DirectoryID `json:"directory"`
+	Client    string      `json:"client"` // SITE.NODE
+	Node      string      `json:"node"`
+	Condition Condition   `json:"condition"`
+	Error     string      `json:"error,omitempty"` // why it is faulty
+	At        Instant     `json:"at"`
+}
+
+// Outcome is what the masters of a directory agree on.
+type Outcome string
+
+// The outcomes.
+const (
+	OutcomeAgreed   Outcome = "agreed"    // a majority holds a position
+	OutcomeAbsent   Outcome = "absent"    // a majority holds nothing
+	OutcomeWait     Outcome = "wait"      // those who have not answered yet decide
+	OutcomeNoQuorum Outcome = "no_quorum" // too few can vote
+	OutcomeError    Outcome = "error"     // the only copy that counts is faulty
+)
+
+// QuorumChanged says that the outcome of a directory's masters is another than before. The owner takes writes while
+// the newest is [OutcomeAgreed], or there is none.
+type QuorumChanged struct {
+	Directory DirectoryID `json:"directory"`
+	Pool      string      `json:"pool"`
+	Outcome   Outcome     `json:"outcome"`
+	Reason    string      `json:"reason,omitempty"` // for people: which masters do not vote, and why
+	At        Instant     `json:"at"`
+}
+
+// NodeRetired says that a node leaves the site for good: it is given nothing any more, and what it holds goes
+// to others.
+type NodeRetired struct {
+	Node string  `json:"node"`
+	At   Instant `json:"at"`
+}
+
+// Subjects that match one kind of fact of all directories.
+const (
+	ClustersConfiguredSubject = "tidemark.directory.*.*.cluster_configured"
+	QuorumsSubject            = "tidemark.directory.*.*.quorum_changed"
+	ConditionsSubject         = "tidemark.position.*.*.condition"
+)
+
+func (*ClusterConfigured) Kind() string { return "cluster_configured" }
+func (*CopyReported) Kind() string      { return "copy_reported" }
+func (*QuorumChanged) Kind() string     { return "quorum_changed" }
+func (*NodeRetired) Kind() string       { return "node_retired" }
+
+func (f *ClusterConfigured) Subject() string { return directorySubject(f.Pool, f.Directory, f.Kind()) }
+func (f *CopyReported) Subject() string      { return PositionSubject(f.Directory, f.Client) + ".condition" }
+func (f *QuorumChanged) Subject() string     { return directorySubject(f.Pool, f.Directory, f.Kind()) }
+func (f *NodeRetired) Subject() string       { return "tidemark.pool.node_retired" }
