@@ -36,6 +36,9 @@ func (cfg *serveConfig) syncMode() natsd.SyncMode {
 	if cfg.durability == durabilityRelaxed {
 		return natsd.SyncNever
 	}
+	if cfg.durability == durabilityQuorum {
+		return natsd.SyncAlways
+	}
 	return natsd.SyncFiles
 }
 

@@ -61,6 +61,9 @@ func startMended(ctx context.Context, cfg natsd.Config, data string) (*natsd.Ser
 	if err != nil {
 		return nil, err
 	}
+	if cfg.Cluster != nil { // it answers nothing until the others are there, and they mend what it lacks
+		return server, nil
+	}
 	damaged, err := mend.Damaged(ctx, server, data, cfg.Log)
 	if err != nil || len(damaged) == 0 {
 		return orStop(server, err)

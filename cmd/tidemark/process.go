@@ -79,7 +79,7 @@ func serve(ctx context.Context, cfg serveConfig, log *slog.Logger, out io.Writer
 	p := &process{cfg: cfg, log: log, metrics: telemetry.NewRegistry(thisVersion().Version)}
 	p.serving, p.following = make(chan struct{}), make(chan struct{})
 	defer func() { p.locks.release() }()
-	for _, step := range []func(context.Context) error{p.open, p.examine, p.startNATS, p.connect, p.join, p.assemble} {
+	for _, step := range []func(context.Context) error{p.open, p.examine, p.startNATS, p.connect, p.awaitCluster, p.join, p.assemble} {
 		if err := step(ctx); err != nil {
 			for i := len(p.undo) - 1; i >= 0; i-- {
 				p.undo[i]()
@@ -144,6 +144,8 @@ func (p *process) startNATS(ctx context.Context) error {
 		Auth:   p.cfg.authenticated(),
 		TLS:    p.guards.natsTLS.Config(),
 		Log:    p.log.With("part", "nats"),
+
+		Cluster: p.cfg.natsCluster(),
 	}, p.cfg.data)
 	if err != nil {
 		return err
@@ -157,6 +159,7 @@ func (p *process) startNATS(ctx context.Context) error {
 func (p *process) connect(ctx context.Context) error {
 	disks := p.disks()
 	cfg := bus.Config{Name: "tidemark " + p.cfg.node, URL: p.cfg.natsURL, Creds: p.cfg.creds, CA: p.cfg.natsCA, Log: p.log.With("part", "bus"), Space: disks}
+	cfg.Replicas = p.cfg.replicas()
 	if p.nats != nil {
 		cfg.Key, cfg.CA = p.nats.Key(), ""
 		cfg.Creds, cfg.Syncer, cfg.Dial = "", p.nats, p.nats.Dial
@@ -251,7 +254,7 @@ func (p *process) join(ctx context.Context) error {
 		return err
 	}
 	p.node = site.Node{
-		Site: who, Name: p.cfg.node, Incarnation: incarnation, Data: p.cfg.data, DataID: p.dataID,
+		Site: who, Name: p.cfg.node, Zone: p.cfg.cluster.zone, Incarnation: incarnation, Data: p.cfg.data, DataID: p.dataID,
 		URL: p.cfg.advertised(p.natsURL()), Auth: p.cfg.authenticated() || p.nats == nil && p.cfg.creds != "",
 	}
 	p.log.Info("joined the site", "site", who.Name, "uuid", who.UUID, "node", p.node.Name, "incarnation", incarnation)

@@ -61,6 +61,7 @@ type serveConfig struct {
 	nbdTLS           tlsFlags
 	nbdConnections   int
 	guard            guardFlags
+	cluster          clusterFlags
 	natsCA           string
 	webhooks         webhookFlags
 	insecure         bool
@@ -115,6 +116,7 @@ func (cfg *serveConfig) register(f *pflag.FlagSet) {
 	cfg.journal.register(f)
 	cfg.nbdTLS.register(f, listenerNBD)
 	cfg.guard.register(f)
+	cfg.cluster.register(f)
 	cfg.webhooks.register(f)
 	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without credentials or TLS")
 }
@@ -206,8 +208,8 @@ func (cfg *serveConfig) checkDurability() error {
 	switch cfg.durability {
 	case durabilitySync, durabilityRelaxed:
 	case durabilityQuorum:
-		if cfg.natsURL == "" {
-			return fault.New(fault.Usage, "--durability quorum needs a cluster of NATS servers: name it with --nats-url; the embedded server is a single one")
+		if cfg.natsURL == "" && cfg.cluster.listen == "" {
+			return fault.New(fault.Usage, "--durability quorum needs a cluster of NATS servers: form one with --cluster-listen and --cluster-join, or name one with --nats-url")
 		}
 	default:
 		return fault.New(fault.Usage, "--durability %q: it is sync, quorum or relaxed", cfg.durability)

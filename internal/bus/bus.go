@@ -106,6 +106,8 @@ type Config struct {
 	// Dial makes one more connection to an in-process server: a log that is appended to
 	// often gets one of its own. Nil where there is no such server.
 	Dial func() (net.Conn, error)
+	// Replicas is how many servers keep each stream that is made; zero is one.
+	Replicas int
 	// Options are added to the connection's.
 	Options []nats.Option
 }
@@ -227,6 +229,9 @@ func Report(log *slog.Logger, sub *nats.Subscription, err error) {
 // Conn returns the connection, for requests and for what is not stored.
 func (b *Bus) Conn() *nats.Conn { return b.nc }
 
+// Replicas returns how many servers keep each stream that is made.
+func (b *Bus) Replicas() int { return max(b.cfg.Replicas, 1) }
+
 // Room returns [ErrFull] while no disk that this process knows has room for a use.
 func (b *Bus) Room(u space.Use) error { return full(b.space.Check(u)) }
 
@@ -266,7 +271,9 @@ func (b *Bus) EnsureStreams(ctx context.Context, streams []events.Stream) error 
 			return fmt.Errorf("look for stream %s: %w", s.Name, err)
 		}
 		// One that another process has just made is left as that made it.
-		if _, err := b.js.CreateStream(ctx, streamConfig(s)); err != nil && !errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
+		cfg := streamConfig(s)
+		cfg.Replicas = b.Replicas()
+		if _, err := b.js.CreateStream(ctx, cfg); err != nil && !errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
 			return b.boundError("create", s, err)
 		}
 		if err := b.syncer.Sync(ctx, s.Name); err != nil {

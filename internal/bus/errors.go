@@ -27,6 +27,8 @@ var (
 	// ErrUndecided is returned when no answer came and the message could not be looked
 	// up: it may or may not have been stored.
 	ErrUndecided = errors.New("it is undecided whether the log holds the message")
+	// ErrNoQuorum is returned when too few of the servers that keep a stream answer.
+	ErrNoQuorum error = fault.New(fault.NoQuorum, "no quorum: a majority of the site's NATS servers does not answer")
 	// ErrGap is matched by [*GapError].
 	ErrGap = errors.New("messages are missing in the log")
 )

@@ -84,6 +84,8 @@ type Config struct {
 	Fsync func(*os.File) error
 	// Connections is how many there may be; zero: as many as suit the process.
 	Connections int
+	// Cluster is nil for a server that is alone.
+	Cluster *Cluster
 }
 
 func (cfg Config) connections() int { return cmp.Or(cfg.Connections, connectionsFor(filesMax())) }
@@ -211,7 +213,13 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	opts.AlwaysEnableNonce = cfg.Auth
 	opts.NoSigs = true
 	opts.NoLog = false
-	return opts, nil
+	if cfg.Cluster == nil {
+		return opts, nil
+	}
+	if !shortenElections() {
+		cfg.Log.Warn("the elections of this NATS server cannot be shortened: a take-over may need 12 s")
+	}
+	return opts, cfg.Cluster.configure(opts)
 }
 
 // SyncMode returns how the server makes messages safe.

@@ -1,0 +1,27 @@
+package natsd
+
+import (
+	"sync"
+	"time"
+	_ "unsafe" // for go:linkname
+)
+
+// The server has no option for how long a group of replicas waits for its leader. These are its own variables.
+var (
+	//go:linkname minElectionTimeout github.com/nats-io/nats-server/v2/server.minElectionTimeout
+	minElectionTimeout time.Duration
+	//go:linkname maxElectionTimeout github.com/nats-io/nats-server/v2/server.maxElectionTimeout
+	maxElectionTimeout time.Duration
+	//go:linkname leaderHeartbeat github.com/nats-io/nats-server/v2/server.hbInterval
+	leaderHeartbeat time.Duration
+)
+
+// shortenElections has a dead leader replaced after about 2 s instead of 5. It reports false, and changes nothing,
+// if the variables do not hold what this version of the server is known to deliver: then they are not the server's.
+var shortenElections = sync.OnceValue(func() bool {
+	if minElectionTimeout != 4*time.Second || maxElectionTimeout != 9*time.Second || leaderHeartbeat != time.Second {
+		return false
+	}
+	minElectionTimeout, maxElectionTimeout, leaderHeartbeat = 1500*time.Millisecond, 3*time.Second, 500*time.Millisecond
+	return true
+})

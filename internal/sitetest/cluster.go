@@ -1,0 +1,78 @@
+package sitetest
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/bus"
+	"tidemark/internal/natsd"
+	"tidemark/internal/site"
+)
+
+// StartCluster founds a site of the nodes n1, n2, …, each with a NATS server of its own, whose streams have three
+// replicas. It is stopped when the test ends.
+func StartCluster(t testing.TB, name string, nodes int) []*Site {
+	t.Helper()
+	routes := make([]string, nodes)
+	for i := range routes {
+		routes[i] = freeAddress(t)
+	}
+	sites := make([]*Site, nodes)
+	for i := range sites {
+		sites[i] = startMember(t, fmt.Sprintf("n%d", i+1), &natsd.Cluster{Name: name, Listen: routes[i], Routes: routes})
+	}
+	var self site.Site
+	Eventually(t, "the cluster has its streams", func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second) // a question before the first election is lost
+		defer cancel()
+		err := sites[0].Bus.EnsureStreams(ctx, events.SiteStreams())
+		if err == nil {
+			self, err = site.Identify(ctx, sites[0].Bus, name)
+		}
+		return err == nil
+	})
+	for _, s := range sites {
+		s.Node.Site = self
+	}
+	return sites
+}
+
+func startMember(t testing.TB, node string, cluster *natsd.Cluster) *Site {
+	t.Helper()
+	dir := t.TempDir()
+	log := slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelInfo})).With("node", node)
+	server, err := natsd.Start(t.Context(), natsd.Config{
+		Name: node, Dir: dir + "/nats", Listen: "127.0.0.1:0", Sync: natsd.SyncAlways, Log: log, Cluster: cluster,
+	})
+	if err != nil {
+		t.Fatalf("start NATS: %v", err)
+	}
+	t.Cleanup(server.Stop)
+	b, err := bus.Connect(bus.Config{Name: node, Syncer: server, Log: log, Dial: server.Dial, Replicas: 3, Options: []nats.Option{server.InProcess()}})
+	if err != nil {
+		t.Fatalf("connect: %v", err)
+	}
+	t.Cleanup(b.Close)
+	incarnation, err := site.NewID()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &Site{Bus: b, Node: site.Node{Name: node, Incarnation: incarnation, Data: dir, URL: server.URL()}, Server: server, Log: log}
+}
+
+func freeAddress(t testing.TB) string {
+	t.Helper()
+	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = l.Close() }() // nobody used it
+	return l.Addr().String()
+}
