@@ -25,7 +25,7 @@ func Peer(_, pool string, directories ...Directory) Grant {
 		for _, request := range copyRequests() {
 			g.Publish = append(g.Publish, api.HolderSubject(d.ID, request))
 		}
-		g.Subscribe = append(g.Subscribe, events.HeadSubject(d.ID))
+		g.Subscribe = append(g.Subscribe, events.HeadSubject(d.ID), events.ElectedSubject(events.JournalStream(d.Name, d.ID)))
 	}
 	g.Publish, g.Subscribe = tidy(append(g.Publish, api.PaceSubjects)), tidy(g.Subscribe)
 	return g

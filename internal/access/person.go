@@ -17,7 +17,7 @@ func Operator(string) Grant {
 			api.Requests, api.PaceSubjects,
 		}),
 		DenyPublish: []string{api.LogSync, api.PeerJoin},
-		Subscribe:   []string{events.HeadsSubject, events.HeartbeatSubjects("*"), events.LifecyclesSubject},
+		Subscribe:   append(elections(), events.HeadsSubject, events.HeartbeatSubjects("*"), events.LifecyclesSubject),
 	}
 }
 
@@ -34,5 +34,8 @@ func Monitor(string) Grant {
 // Gate is who keeps the users of an outside NATS server up to date with the site's log (package
 // gate): it reads which pools are shared with whom, and says nothing.
 func Gate(string) Grant {
-	return Grant{Name: "gate", Publish: each(heed, events.StreamPools, events.StreamDirectories)}
+	return Grant{
+		Name: "gate", Publish: each(heed, events.StreamPools, events.StreamDirectories),
+		Subscribe: []string{events.ElectedSubject(events.StreamPools), events.ElectedSubject(events.StreamDirectories)},
+	}
 }

@@ -55,7 +55,7 @@ func process() Grant {
 				inboxes + ".>",
 			},
 		),
-		Subscribe: []string{api.Certificates},
+		Subscribe: append(elections(), api.Certificates),
 	}
 }
 

@@ -22,6 +22,9 @@ func follow(stream string) []string {
 		"$JS.ACK." + stream + ".>",
 		// The form that a later server uses: with its domain and the account.
 		"$JS.ACK.*.*." + stream + ".>",
+		// In a cluster everybody is delivered what it reads, and says that it keeps up.
+		"$JS.FC." + stream + ".>",
+		"$JS.FC.*.*." + stream + ".>",
 	}
 }
 
@@ -47,6 +50,11 @@ func heed(stream string) []string {
 		"$JS.FC."+stream+".>",
 		"$JS.FC.*.*."+stream+".>", // with its domain and the account, as of a later server
 	)
+}
+
+// elections are where a user that may read every stream hears that one has a new leader, or is gone.
+func elections() []string {
+	return []string{events.ElectedSubject(anyStream), events.DeletedSubject(anyStream)}
 }
 
 // change lets a user make, alter, trim and delete a stream.

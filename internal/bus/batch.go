@@ -16,13 +16,10 @@ import (
 // Where that are not all, the error is that of the first one that is not, as PublishAfter
 // would return it. They are under way at the same time and synced once.
 func (b *Bus) PublishAll(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
-	answers, err := b.send(stream, last, facts)
-	for i, answer := range answers {
-		if refused := settled(ctx, answer); refused != nil {
-			err = fmt.Errorf("publish %s: %w", facts[i].Kind(), b.publishError(refused))
-			break
-		}
-		stored++
+	if b.clustered() {
+		stored, err = b.publishAllAgreed(ctx, stream, last, facts)
+	} else {
+		stored, err = b.publishChained(ctx, stream, last, facts)
 	}
 	if stored == 0 {
 		return 0, err
@@ -31,6 +28,17 @@ func (b *Bus) PublishAll(ctx context.Context, stream string, last uint64, facts 
 		return 0, fmt.Errorf("publish %s: %w", facts[0].Kind(), syncErr)
 	}
 	return stored, err
+}
+
+// publishChained is for a single server only, see [Bus.publishAllAgreed].
+func (b *Bus) publishChained(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
+	answers, err := b.send(stream, last, facts)
+	for i, answer := range answers {
+		if refused := settled(ctx, answer); refused != nil {
+			return i, fmt.Errorf("publish %s: %w", facts[i].Kind(), b.publishError(refused))
+		}
+	}
+	return len(answers), err
 }
 
 // send sends facts without waiting for the answers. The error is of the first that was not sent.

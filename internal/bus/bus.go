@@ -15,6 +15,19 @@
 // which the appending goroutine reads and writes by itself, see direct.go. It changes what
 // an append costs and nothing of the above: whatever goes wrong there is looked up and tried
 // again over the client library's connection.
+//
+// # In a cluster
+//
+// The promises are the same, and callers see nothing of elections but the time that they take. Whether the
+// server is one of several, it says itself.
+//
+//   - What gets no answer is sent again, at once when its stream has a new leader (patient.go, elections.go). When the
+//     time is up the error is [ErrNoQuorum]. Readers wait for as long as it takes.
+//   - Whatever is written is stored once, however often it is sent, and a refusal counts only when the stream holds
+//     the reason for it (agreed.go).
+//   - The end of a stream, the last message of a subject, and that a message is missing are taken only from a leader
+//     that has just heard of a majority. That rests on time, so it is no proof: only an accepted write is.
+//   - Readers are served by the leader, and move with it (roaming.go).
 package bus
 
 import (
@@ -24,6 +37,7 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -126,6 +140,8 @@ type Bus struct {
 	pullBytes int
 	guest     bool
 	cfg       Config // see Entrance
+	inCluster atomic.Bool
+	elections elections
 }
 
 // ConnectError is a failure to reach a server.
@@ -156,7 +172,9 @@ func Connect(cfg Config) (*Bus, error) {
 		nc.Close()
 		return nil, fmt.Errorf("set up JetStream: %w", err)
 	}
-	b := &Bus{nc: nc, js: takenBy{js}, syncer: cfg.Syncer, space: cfg.Space, dial: cfg.Dial, key: cfg.Key, log: cfg.Log, pullBytes: pullBytes, guest: cfg.Guest, cfg: cfg}
+	b := &Bus{nc: nc, syncer: cfg.Syncer, space: cfg.Space, dial: cfg.Dial, key: cfg.Key, log: cfg.Log, pullBytes: pullBytes, guest: cfg.Guest, cfg: cfg}
+	b.js = takenBy{js, b}
+	b.clustered() // while the connection is there to ask
 	if b.syncer == nil {
 		b.syncer = Unsynced{}
 	}
@@ -246,6 +264,14 @@ func (b *Bus) Account() *space.Account { return b.space.Account() }
 // a full disk.
 func (b *Bus) logRoom() error { return full(b.space.CheckLog(space.Recovery)) }
 
+// factRoom is logRoom for a fact. Where other servers store it too, a node whose disk is full must be able to say so.
+func (b *Bus) factRoom() error {
+	if b.Replicas() > 1 {
+		return nil
+	}
+	return b.logRoom()
+}
+
 // Fits returns [ErrFull] if so many bytes more in a log would leave too little room for data.
 func (b *Bus) Fits(bytes uint64) error { return full(b.space.Fits(bytes)) }
 
@@ -271,8 +297,7 @@ func (b *Bus) EnsureStreams(ctx context.Context, streams []events.Stream) error 
 			return fmt.Errorf("look for stream %s: %w", s.Name, err)
 		}
 		// One that another process has just made is left as that made it.
-		cfg := streamConfig(s)
-		cfg.Replicas = b.Replicas()
+		cfg := replicated(streamConfig(s), b.Replicas())
 		if _, err := b.js.CreateStream(ctx, cfg); err != nil && !errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
 			return b.boundError("create", s, err)
 		}
@@ -309,46 +334,56 @@ func streamConfig(s events.Stream) jetstream.StreamConfig {
 }
 
 // Publish stores a fact and returns its sequence once it is durable. It waits at most
-// [requestTime] for the answer of the stream. [ErrFull]: nothing was stored. After any other
+// [requestTime] for the answer of the stream, in a cluster [patience]. [ErrFull]: nothing was stored. After any other
 // error, that of ctx too, the fact may be stored or not.
 func (b *Bus) Publish(ctx context.Context, stream string, f events.Fact) (uint64, error) {
-	return b.publish(ctx, stream, f)
+	return b.publish(ctx, stream, f, nil)
 }
 
 // PublishAfter is Publish on the condition that the stream's last sequence is last, 0 for an
 // empty one; [ErrOvertaken] says that it is not: someone else published meanwhile, and nothing
 // was stored.
 func (b *Bus) PublishAfter(ctx context.Context, stream string, last uint64, f events.Fact) (uint64, error) {
-	return b.publish(ctx, stream, f, jetstream.WithExpectLastSequence(last))
+	return b.publish(ctx, stream, f, &condition{last: last})
 }
 
 // PublishOver is Publish on the condition that the last message of the fact's subject has
 // the sequence last, 0 for none; [ErrOvertaken] says that it has another.
 func (b *Bus) PublishOver(ctx context.Context, stream string, last uint64, f events.Fact) (uint64, error) {
-	return b.publish(ctx, stream, f, jetstream.WithExpectLastSequencePerSubject(last))
+	return b.publish(ctx, stream, f, &condition{f.Subject(), last})
 }
 
 // PublishWhile is Publish on the condition that the last message of a subject of the
 // stream has the sequence last, 0 for none; [ErrOvertaken] says that it has another.
 func (b *Bus) PublishWhile(ctx context.Context, stream, subject string, last uint64, f events.Fact) (uint64, error) {
-	return b.publish(ctx, stream, f, jetstream.WithExpectLastSequenceForSubject(last, subject))
+	return b.publish(ctx, stream, f, &condition{subject, last})
 }
 
-func (b *Bus) publish(ctx context.Context, stream string, f events.Fact, opts ...jetstream.PublishOpt) (uint64, error) {
+func (b *Bus) publish(ctx context.Context, stream string, f events.Fact, c *condition) (uint64, error) {
 	data, err := events.Marshal(f)
 	if err != nil {
 		return 0, err
 	}
-	if err := b.logRoom(); err != nil {
+	if err := b.factRoom(); err != nil {
 		return 0, fmt.Errorf("publish %s: %w", f.Kind(), err)
 	}
-	opts = append(opts, jetstream.WithExpectStream(stream), jetstream.WithRetryAttempts(0))
-	ack, err := b.js.Publish(ctx, f.Subject(), data, opts...)
+	seq, err := b.storeOne(ctx, stream, c, c.message(stream, f.Subject(), data))
 	if err != nil {
-		return 0, fmt.Errorf("publish %s: %w", f.Kind(), b.publishError(err))
+		return 0, fmt.Errorf("publish %s: %w", f.Kind(), err)
 	}
 	if err := b.syncer.Sync(ctx, stream); err != nil {
 		return 0, fmt.Errorf("publish %s: %w", f.Kind(), err)
+	}
+	return seq, nil
+}
+
+func (b *Bus) storeOne(ctx context.Context, stream string, c *condition, m *nats.Msg) (uint64, error) {
+	if b.clustered() {
+		return b.storeAgreed(ctx, stream, c, m)
+	}
+	ack, err := b.js.PublishMsg(ctx, m, jetstream.WithRetryAttempts(0))
+	if err != nil {
+		return 0, b.publishError(err)
 	}
 	return ack.Sequence, nil
 }

@@ -14,6 +14,7 @@ type Durable struct {
 	consumer jetstream.Consumer
 	it       jetstream.MessagesContext
 	stream   string
+	bus      *Bus
 }
 
 // DurableConfig says what a place in a stream is.
@@ -36,6 +37,7 @@ type Delivery struct {
 	Tries  uint64    // how often it was given out, this one included
 	Stored time.Time // when the stream took it, by the server's clock
 	msg    jetstream.Msg
+	place  *Durable
 }
 
 // OpenDurable opens a place, and makes it if there is none. One message is out at a time:
@@ -61,11 +63,15 @@ func (b *Bus) OpenDurable(ctx context.Context, stream string, cfg DurableConfig)
 	if err := b.renewOut(stream, consumer.CachedInfo()); err != nil {
 		return nil, fmt.Errorf("open place %s in stream %s: %w", cfg.Name, stream, err)
 	}
-	it, err := consumer.Messages(jetstream.PullMaxMessages(1))
+	pulling := []jetstream.PullMessagesOpt{jetstream.PullMaxMessages(1)}
+	if b.clustered() { // a request dies with the leader of the place, and is made again when its heartbeats end
+		pulling = append(pulling, jetstream.PullHeartbeat(tryTime/2), jetstream.WithMessagesErrOnMissingHeartbeat(false))
+	}
+	it, err := consumer.Messages(pulling...)
 	if err != nil {
 		return nil, fmt.Errorf("read at place %s of stream %s: %w", cfg.Name, stream, err)
 	}
-	return &Durable{consumer, it, stream}, nil
+	return &Durable{consumer, it, stream, b}, nil
 }
 
 // renewOut has the server count anew how long nobody has said anything of the message that is
@@ -92,13 +98,13 @@ func (d *Durable) Next(ctx context.Context) (Delivery, error) {
 	}
 	return Delivery{
 		Message: Message{meta.Sequence.Stream, msg.Subject(), msg.Data()},
-		Tries:   meta.NumDelivered, Stored: meta.Timestamp, msg: msg,
+		Tries:   meta.NumDelivered, Stored: meta.Timestamp, msg: msg, place: d,
 	}, nil
 }
 
 // Behind returns how many messages are not done.
 func (d *Durable) Behind(ctx context.Context) (uint64, error) {
-	info, err := d.consumer.Info(ctx)
+	info, err := taken(ctx, d.bus, d.stream, d.consumer.Info)
 	if err != nil {
 		return 0, fmt.Errorf("look at a place in stream %s: %w", d.stream, streamError(err))
 	}
@@ -110,7 +116,7 @@ func (d *Durable) Stop() { d.it.Stop() }
 
 // Done says that the message is dealt with for good, and returns once the server knows.
 func (m *Delivery) Done(ctx context.Context) error {
-	if err := m.msg.DoubleAck(ctx); err != nil {
+	if err := m.place.bus.done(ctx, m.place.stream, m.msg.DoubleAck); err != nil {
 		return fmt.Errorf("message %d is done: %w", m.Sequence, err)
 	}
 	return nil

@@ -59,6 +59,26 @@ const (
 	codeStreamTooLarge        = 10122 // the account's limit for one stream
 )
 
+// Codes that only a cluster has.
+const (
+	codeNoLeader        = 10008
+	codeNotLeader       = 10009
+	codeStreamOffline   = 10118
+	codeSameIDBusy      = 10158 // a message with this id is not agreed on yet
+	codeBatchIncomplete = 10176 // a part of it went to another leader
+	codeSameIDInBatch   = 10201
+	codeBatchesBusy     = 10210
+)
+
+// codeOf returns the code of a server's refusal; zero for any other error.
+func codeOf(err error) jetstream.ErrorCode {
+	var api *jetstream.APIError
+	if !errors.As(err, &api) {
+		return 0
+	}
+	return api.ErrorCode
+}
+
 // publishError says what the server's refusal means.
 func (b *Bus) publishError(err error) error {
 	var api *jetstream.APIError

@@ -52,7 +52,7 @@ func (b *Bus) follow(ctx context.Context, r reading, from uint64, f func(Message
 		case errors.Is(err, errTaken):
 			err = nil
 		case errors.Is(err, errSilent):
-			err = b.checkHeld(ctx, r.stream, next)
+			err = outlast(ctx, func() error { return b.checkHeld(ctx, r.stream, next) })
 		case errors.As(err, &broken):
 			err = b.awaitStream(ctx, r, broken.cause)
 		default:
@@ -82,7 +82,7 @@ func (b *Bus) awaitStream(ctx context.Context, r reading, cause error) error {
 		if !beat.Sleep(ctx, brokenWait) {
 			return ctx.Err()
 		}
-		err := b.sameStream(ctx, r)
+		_, err := b.sameStream(ctx, r)
 		switch {
 		case err == nil, errors.Is(err, ErrNotFound):
 			return err
@@ -97,15 +97,15 @@ func (b *Bus) awaitStream(ctx context.Context, r reading, cause error) error {
 
 // sameStream looks whether the stream is there that is read: [ErrNotFound] if it was deleted,
 // or deleted and created again.
-func (b *Bus) sameStream(ctx context.Context, r reading) error {
+func (b *Bus) sameStream(ctx context.Context, r reading) (*jetstream.StreamInfo, error) {
 	found, err := b.js.Stream(ctx, r.stream)
 	switch {
 	case err != nil:
-		return fmt.Errorf("read stream %s: %w", r.stream, streamError(err))
+		return nil, fmt.Errorf("read stream %s: %w", r.stream, streamError(err))
 	case !r.made.IsZero() && !found.CachedInfo().Created.Equal(r.made):
-		return fmt.Errorf("read stream %s: it was deleted and created again: %w", r.stream, ErrNotFound)
+		return nil, fmt.Errorf("read stream %s: it was deleted and created again: %w", r.stream, ErrNotFound)
 	}
-	return nil
+	return found.CachedInfo(), nil
 }
 
 // silence is how long a reader waits for a message that the stream is known to hold,
@@ -211,7 +211,8 @@ func (b *Bus) forget(ctx context.Context, stream string, info *jetstream.Consume
 // any more.
 func (b *Bus) nextMessage(ctx context.Context, in incoming, r reading, sequence uint64) (delivered, error) {
 	held := sequence <= r.held
-	for held || !r.made.IsZero() {
+	_, told := in.(*roaming) // of what becomes of its stream
+	for held || !r.made.IsZero() && !told {
 		bounded, cancel := context.WithTimeout(ctx, silence)
 		msg, err := in.next(bounded)
 		silent := err != nil && ctx.Err() == nil && bounded.Err() != nil
@@ -228,7 +229,7 @@ func (b *Bus) nextMessage(ctx context.Context, in incoming, r reading, sequence 
 			return delivered{}, errSilent
 		}
 		// Whatever else keeps the question from being answered is the reader's to find out.
-		if err := b.sameStream(ctx, r); errors.Is(err, ErrNotFound) {
+		if _, err := b.sameStream(ctx, r); errors.Is(err, ErrNotFound) {
 			return delivered{}, err
 		}
 	}
@@ -268,7 +269,7 @@ func (b *Bus) readTo(ctx context.Context, r reading, from uint64, f func(Message
 // may publish one must not be able to stop a service for good. A state that is waited for, or
 // published on, takes a [Fold].
 func (b *Bus) FollowFacts(ctx context.Context, stream string, caughtUp func(), f func(seq uint64, fact events.Fact) error) error {
-	state, err := b.State(ctx, stream)
+	state, err := b.awaitState(ctx, stream)
 	if err != nil {
 		return err
 	}
@@ -306,6 +307,15 @@ func (b *Bus) State(ctx context.Context, stream string) (State, error) {
 	return stateOf(s.CachedInfo()), nil
 }
 
+// awaitState is State for a reader.
+func (b *Bus) awaitState(ctx context.Context, stream string) (state State, err error) {
+	err = outlast(ctx, func() error {
+		state, err = b.State(ctx, stream)
+		return err
+	})
+	return state, err
+}
+
 func stateOf(info *jetstream.StreamInfo) State {
 	state := State{
 		First: max(info.State.FirstSeq, 1), // a stream that never held anything says 0
@@ -333,7 +343,7 @@ func (b *Bus) Last(ctx context.Context, stream, subject string) (Message, error)
 
 // Streams returns the names of all streams, in no order.
 func (b *Bus) Streams(ctx context.Context) ([]string, error) {
-	return taken(ctx, func() ([]string, error) {
+	return taken(ctx, b, "", func(ctx context.Context) ([]string, error) {
 		names := b.js.StreamNames(ctx)
 		var all []string
 		for name := range names.Name() {
@@ -352,6 +362,11 @@ func streamError(err error) error {
 
 // Newest gives f the newest fact of each subject that matches filter, and returns.
 func (b *Bus) Newest(ctx context.Context, stream, filter string, f func(events.Fact)) error {
+	if b.clustered() { // a watch would wait for a quorum, and this is a question
+		if _, err := b.State(ctx, stream); err != nil {
+			return err
+		}
+	}
 	watching, enough := context.WithCancel(ctx)
 	defer enough()
 	err := b.Watch(watching, stream, filter, enough, func(_ uint64, fact events.Fact) error {
@@ -369,6 +384,17 @@ func (b *Bus) Newest(ctx context.Context, stream, filter string, f func(events.F
 // start. It is for streams that keep the last message of a subject, whose sequences are
 // not consecutive.
 func (b *Bus) Watch(ctx context.Context, stream, filter string, caughtUp func(), f func(seq uint64, fact events.Fact) error) error {
+	take := func(m delivered) error {
+		fact, err := events.Unmarshal(m.data)
+		if err != nil {
+			b.log.Error("message passed over: it cannot be read", "stream", stream, "subject", m.subject, "error", err)
+			return nil
+		}
+		return f(m.sequence, fact)
+	}
+	if b.clustered() {
+		return b.watchRoaming(ctx, stream, filter, caughtUp, take)
+	}
 	it, pending, stop, err := b.consume(ctx, stream, 0, jetstream.OrderedConsumerConfig{
 		DeliverPolicy:  jetstream.DeliverLastPerSubjectPolicy,
 		FilterSubjects: []string{filter},
@@ -381,21 +407,14 @@ func (b *Bus) Watch(ctx context.Context, stream, filter string, caughtUp func(),
 		caughtUp()
 	}
 	for seen := uint64(1); ; seen++ {
-		msg, err := it.Next(jetstream.NextContext(ctx))
+		m, err := pulled{it}.next(ctx)
 		if err != nil {
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
 			return fmt.Errorf("watch %s: %w", filter, streamError(err))
 		}
-		meta, err := msg.Metadata()
-		if err != nil {
-			return fmt.Errorf("watch %s: %w", filter, err)
-		}
-		fact, err := events.Unmarshal(msg.Data())
-		if err != nil {
-			b.log.Error("message passed over: it cannot be read", "stream", stream, "subject", msg.Subject(), "error", err)
-		} else if err := f(meta.Sequence.Stream, fact); err != nil {
+		if err := take(m); err != nil {
 			return err
 		}
 		if seen == pending {

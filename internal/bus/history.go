@@ -142,6 +142,13 @@ func (l *Log) giveBeforeHistory(ctx context.Context, b bounds) error {
 // give tells the server, and returns its error as it is. It is called under resizing.
 func (l *Log) give(ctx context.Context, b bounds) error {
 	cfg := l.stream.CachedInfo().Config
+	if l.bus.clustered() { // it may have been given replicas since, which an update would take away
+		now, err := l.bus.js.Stream(ctx, l.name)
+		if err != nil {
+			return err
+		}
+		cfg = now.CachedInfo().Config
+	}
 	cfg.MaxBytes, cfg.AllowDirect = int64(b.total()), true
 	if cfg.MaxBytes == 0 {
 		cfg.MaxBytes = -1
@@ -173,6 +180,5 @@ func (l *Log) give(ctx context.Context, b bounds) error {
 
 // noRoom reports whether the server has refused a limit because it is too high.
 func (l *Log) noRoom(err error) bool {
-	var api *jetstream.APIError
-	return errors.Is(l.bus.publishError(err), ErrFull) || errors.As(err, &api) && api.ErrorCode == codeStreamTooLarge
+	return errors.Is(l.bus.publishError(err), ErrFull) || codeOf(err) == codeStreamTooLarge
 }

@@ -39,6 +39,8 @@ type Log struct {
 	rigid     atomic.Bool  // the server does not let it
 	since     atomic.Int64 // when its first message was stored, in Unix nanoseconds; zero: it is empty
 	frozen    atomic.Bool  // see Frozen
+	// waiting is since when an append to a cluster is undecided; nil: none is.
+	waiting atomic.Pointer[time.Time]
 
 	// kept is how much of held only history needs, keptBelow the sequence where that ends, and granted
 	// how much the stream may hold for it beside its limit; see history.go.
@@ -217,8 +219,12 @@ func (l *Log) resize(ctx context.Context, limit uint64, stretched bool) error {
 
 // Frozen returns an [ErrFull] while the server leaves an append without an answer, and says when
 // it is asked that it has not stored it: so does JetStream after its disk was full, until it is
-// started anew.
+// started anew. In a cluster it returns [ErrNoQuorum] while an append is undecided for longer than an
+// election takes.
 func (l *Log) Frozen() error {
+	if since := l.waiting.Load(); since != nil && time.Since(*since) > electionTime {
+		return fmt.Errorf("append to %s: %w", l.name, ErrNoQuorum)
+	}
 	if !l.frozen.Load() {
 		return nil
 	}
@@ -237,21 +243,25 @@ func (l *Log) Account() *space.Account { return l.bus.space.Account() }
 // [ErrOvertaken]: the log goes on otherwise; this writer is fenced. [ErrRolledBack]: the
 // log ends before last: it lost what it had acknowledged. [ErrFull]: nothing
 // was stored, the same append may be tried again. [ErrUndecided]: ctx ended before the
-// log could be asked. When an answer is lost the log itself is looked at, so a message
+// log could be asked, with [ErrNoQuorum] in a cluster. When an answer is lost the log itself is looked at, so a message
 // is never stored twice and never given up while it is there.
 func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint64) (uint64, error) {
 	if err := l.bus.logRoom(); err != nil {
 		return 0, fmt.Errorf("append to %s: %w", l.name, err)
+	}
+	if l.bus.clustered() {
+		if err := l.appendAgreed(ctx, subject, data, last); err != nil {
+			return 0, fmt.Errorf("append to %s behind message %d: %w", l.name, last, err)
+		}
+		l.count(subject, data)
+		return last + 1, nil
 	}
 	defer l.frozen.Store(false)
 	for try := 0; ; try++ {
 		err := l.appendOnce(ctx, subject, data, last)
 		switch {
 		case err == nil:
-			l.held.Add(uint64(storedBytes + len(l.name) + len(subject) + len(data)))
-			if l.since.Load() == 0 {
-				l.since.CompareAndSwap(0, time.Now().UnixNano())
-			}
+			l.count(subject, data)
 			return last + 1, nil
 		case errors.Is(err, nats.ErrMaxPayload), try == 0 && errors.Is(err, ErrFull):
 			return 0, fmt.Errorf("append to %s: %w", l.name, err)
@@ -277,6 +287,14 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 		if !beat.Sleep(ctx, reconnectWait) {
 			return 0, l.undecided(ctx.Err())
 		}
+	}
+}
+
+// count adds a message that was appended to what the log is known to hold.
+func (l *Log) count(subject string, data []byte) {
+	l.held.Add(uint64(storedBytes + len(l.name) + len(subject) + len(data)))
+	if l.since.Load() == 0 {
+		l.since.CompareAndSwap(0, time.Now().UnixNano())
 	}
 }
 
@@ -330,8 +348,7 @@ func (l *Log) exists(ctx context.Context) error {
 }
 
 // stores reports whether the message at a sequence is data: [ErrOvertaken] if it is
-// another. On a replicated stream a follower may answer, and late; a message that it does
-// not have yet is taken for one that is not stored, and the next try is refused.
+// another.
 func (l *Log) stores(ctx context.Context, seq uint64, data []byte) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookTime)
 	defer cancel()

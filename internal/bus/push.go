@@ -75,16 +75,27 @@ func (p pulled) next(ctx context.Context) (delivered, error) {
 
 func (pulled) more(context.Context) (bool, error) { return false, nil }
 
+// subscription is where a delivery arrives.
+type subscription interface {
+	NextMsgWithContext(ctx context.Context) (*nats.Msg, error)
+	Pending() (messages, bytes int, err error)
+}
+
 // pushed are messages that come by themselves. The server sends on as it is told that they
 // were taken (flow control).
 type pushed struct {
 	nc   *nats.Conn
-	sub  *nats.Subscription
+	sub  subscription
+	to   string // its subject
 	seen uint64 // the number of the last one among those of this delivery
 	// window is how much the server may send beyond what it was last told of, taken what of
-	// it has come.
-	window, taken int
-	heard         time.Time // when anything came last
+	// it has come, and ahead how far it may grow.
+	window, taken, ahead int
+	heard                time.Time // when anything came last
+}
+
+func newPushed(nc *nats.Conn, sub subscription, to string, ahead int) *pushed {
+	return &pushed{nc: nc, sub: sub, to: to, window: windowBegin, ahead: ahead, heard: time.Now()}
 }
 
 func (p *pushed) next(ctx context.Context) (delivered, error) {
@@ -112,7 +123,7 @@ func (p *pushed) next(ctx context.Context) (delivered, error) {
 			return delivered{}, errMissed
 		}
 		p.seen++
-		p.taken += len(p.sub.Subject) + msg.Size() - len(msg.Subject) // as the server counts
+		p.taken += len(p.to) + msg.Size() - len(msg.Subject) // as the server counts
 		return delivered{meta.Sequence.Stream, msg.Subject, msg.Data}, nil
 	}
 }
@@ -153,7 +164,7 @@ func (p *pushed) more(ctx context.Context) (bool, error) {
 // that was sent.
 func (p *pushed) control(msg *nats.Msg) error {
 	if msg.Reply != "" {
-		if p.window*2 > windowMax {
+		if p.window*2 > p.ahead {
 			return nil
 		}
 		p.window, p.taken = p.window*2, 0
@@ -168,6 +179,14 @@ func (p *pushed) control(msg *nats.Msg) error {
 	return nil
 }
 
+func deliveryConfig(to string, from uint64) jetstream.ConsumerConfig {
+	return jetstream.ConsumerConfig{
+		DeliverPolicy: jetstream.DeliverByStartSequencePolicy, OptStartSeq: from,
+		AckPolicy: jetstream.AckNonePolicy, MaxDeliver: 1, MemoryStorage: true, Replicas: 1,
+		DeliverSubject: to, FlowControl: true, IdleHeartbeat: heartbeat, InactiveThreshold: consumerAge,
+	}
+}
+
 // deliver has the server deliver a stream from a sequence on; stop ends that.
 func (b *Bus) deliver(ctx context.Context, stream string, from uint64) (in incoming, stop func(), err error) {
 	sub, err := b.nc.SubscribeSync(b.nc.NewInbox())
@@ -178,17 +197,13 @@ func (b *Bus) deliver(ctx context.Context, stream string, from uint64) (in incom
 	if err := sub.SetPendingLimits(-1, -1); err != nil {
 		return nil, nil, errors.Join(err, sub.Unsubscribe())
 	}
-	cons, err := taken(ctx, func() (jetstream.PushConsumer, error) {
-		return b.js.CreatePushConsumer(ctx, stream, jetstream.ConsumerConfig{
-			DeliverPolicy: jetstream.DeliverByStartSequencePolicy, OptStartSeq: from,
-			AckPolicy: jetstream.AckNonePolicy, MaxDeliver: 1, MemoryStorage: true, Replicas: 1,
-			DeliverSubject: sub.Subject, FlowControl: true, IdleHeartbeat: heartbeat, InactiveThreshold: consumerAge,
-		})
+	cons, err := taken(ctx, b, stream, func(ctx context.Context) (jetstream.PushConsumer, error) {
+		return b.js.CreatePushConsumer(ctx, stream, deliveryConfig(sub.Subject, from))
 	})
 	if err != nil {
 		return nil, nil, errors.Join(err, sub.Unsubscribe())
 	}
-	return &pushed{nc: b.nc, sub: sub, window: windowBegin, heard: time.Now()}, func() {
+	return newPushed(b.nc, sub, sub.Subject, windowMax), func() {
 		_ = sub.Unsubscribe() // the connection may have ended
 		b.forget(ctx, stream, cons.CachedInfo())
 	}, nil
@@ -196,6 +211,13 @@ func (b *Bus) deliver(ctx context.Context, stream string, from uint64) (in incom
 
 // incoming starts a reader of a stream from a sequence on; stop ends it.
 func (b *Bus) incoming(ctx context.Context, r reading, from uint64) (in incoming, stop func(), err error) {
+	if b.clustered() {
+		in, err := b.roam(ctx, r, "", from)
+		if err != nil {
+			return nil, nil, err
+		}
+		return in, in.stop, nil
+	}
 	if b.guest {
 		return b.deliver(ctx, r.stream, from)
 	}

@@ -78,7 +78,9 @@ func (b *Bus) Subjects(ctx context.Context, stream string) ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("subjects of stream %s: %w", stream, streamError(err))
 	}
-	info, err := s.Info(ctx, jetstream.WithSubjectFilter(">"))
+	info, err := taken(ctx, b, stream, func(ctx context.Context) (*jetstream.StreamInfo, error) {
+		return s.Info(ctx, jetstream.WithSubjectFilter(">"))
+	})
 	if err != nil {
 		return nil, fmt.Errorf("subjects of stream %s: %w", stream, streamError(err))
 	}
@@ -88,15 +90,14 @@ func (b *Bus) Subjects(ctx context.Context, stream string) ([]string, error) {
 // Refill makes a stream that is not there and stores messages in it, the first one with the
 // sequence first and the others behind it. It is safe when this returns.
 func (b *Bus) Refill(ctx context.Context, s events.Stream, first uint64, messages []Message) error {
-	cfg := streamConfig(s)
+	cfg := replicated(streamConfig(s), b.Replicas())
 	cfg.FirstSeq = first
 	if _, err := b.js.CreateStream(ctx, cfg); err != nil {
 		return b.boundError("create", s, err)
 	}
 	for _, m := range messages {
-		_, err := b.js.Publish(ctx, m.Subject, m.Data, jetstream.WithExpectStream(s.Name), jetstream.WithRetryAttempts(0))
-		if err != nil {
-			return fmt.Errorf("fill stream %s: %w", s.Name, b.publishError(err))
+		if _, err := b.storeOne(ctx, s.Name, nil, plain(s.Name, m.Subject, m.Data)); err != nil {
+			return fmt.Errorf("fill stream %s: %w", s.Name, err)
 		}
 	}
 	return b.syncer.Sync(ctx, s.Name)

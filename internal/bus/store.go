@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"math"
+	"strconv"
 	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/internal/api"
 	"tidemark/internal/space"
@@ -17,9 +20,6 @@ const (
 	storePause = 5 * time.Second
 	// storeSilence is the same for one that never has: its users may not ask, perhaps.
 	storeSilence = 10 * time.Minute
-	// storeTier is how JetStream names the limits for streams of one copy, where an account has
-	// limits for each number of copies.
-	storeTier = "R1"
 )
 
 // WatchStore adds the storage of a server to disks that another process runs. A Tidemark
@@ -76,12 +76,19 @@ func (s *store) ask(ctx context.Context) (free, total uint64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	used, limit := account.Store, account.Limits.MaxStore
-	if tier, ok := account.Tiers[storeTier]; ok {
+	free, total = roomOf(account, s.bus.Replicas())
+	return free, total, nil
+}
+
+// roomOf returns how much an account may store in streams of so many replicas. What it has used counts every replica,
+// and so does its limit, unless it has one for each number of replicas (a tier).
+func roomOf(account *jetstream.AccountInfo, replicas int) (free, total uint64) {
+	used, limit := account.Store, account.Limits.MaxStore/int64(replicas)
+	if tier, ok := account.Tiers["R"+strconv.Itoa(replicas)]; ok {
 		used, limit = tier.Store, tier.Limits.MaxStore
 	}
 	if limit <= 0 {
-		return math.MaxInt64, 0, nil
+		return math.MaxInt64, 0
 	}
-	return uint64(limit) - min(used, uint64(limit)), uint64(limit), nil
+	return uint64(limit) - min(used/uint64(replicas), uint64(limit)), uint64(limit)
 }

@@ -1,0 +1,227 @@
+package bus
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nuid"
+
+	"tidemark/events"
+)
+
+// Writing to a cluster. An acknowledgement is always true. Silence says nothing: the message may be stored, or come
+// later. A refusal says little: it may be of a leader that was replaced, or because of a message that is never
+// agreed on. So the same message is sent until it is acknowledged, or the stream holds what rules it out.
+
+// electionTime is how long an append may go unanswered because a leader is elected.
+const electionTime = 4 * time.Second
+
+// appendAgreed is [Log.Append] in a cluster.
+func (l *Log) appendAgreed(ctx context.Context, subject string, data []byte, last uint64) error {
+	defer l.waiting.Store(nil)
+	began, doubt := time.Now(), false
+	l.waiting.Store(&began)
+	err := l.bus.insist(ctx, l.name, func(ctx context.Context) error {
+		err := l.appendOnce(ctx, subject, data, last)
+		switch {
+		case unheard(err):
+			err = l.bus.whyUnheard(ctx, l.name)
+		case unsettled(err):
+		case errors.Is(err, ErrOvertaken):
+			err = l.whyRefused(ctx, data, last)
+		case errors.Is(err, ErrFull) && doubt:
+			if stored, lookErr := l.stores(ctx, last+1, data); stored || lookErr != nil {
+				err = lookErr
+			}
+		}
+		doubt = true
+		return err
+	})
+	if unsettled(err) || errors.Is(err, nats.ErrConnectionClosed) {
+		return fmt.Errorf("%w: %w", ErrUndecided, err)
+	}
+	return err
+}
+
+// whyUnheard tells a stream that was deleted from one that is between two leaders.
+func (b *Bus) whyUnheard(ctx context.Context, stream string) error {
+	if _, err := b.State(ctx, stream); err != nil {
+		return err
+	}
+	return errUnsettled
+}
+
+// whyRefused returns nil if an append behind last was refused because an earlier try of it is stored.
+func (l *Log) whyRefused(ctx context.Context, data []byte, last uint64) error {
+	m, err := l.bus.behind(ctx, l.name, last)
+	if err == nil && !bytes.Equal(m.Data, data) {
+		return ErrOvertaken
+	}
+	return err
+}
+
+// behind returns the message because of which a stream has refused one that was to follow last: errUnsettled if
+// there is none yet, [ErrOvertaken] if there is none any more, [ErrRolledBack] if not even last is there.
+func (b *Bus) behind(ctx context.Context, stream string, last uint64) (*jetstream.RawStreamMsg, error) {
+	s, err := b.js.Stream(ctx, stream)
+	if err != nil {
+		return nil, streamError(err)
+	}
+	switch end := s.CachedInfo().State.LastSeq; {
+	case end < last:
+		return nil, ErrRolledBack
+	case end == last:
+		return nil, errUnsettled
+	}
+	m, err := s.GetMsg(ctx, last+1)
+	if errors.Is(err, jetstream.ErrMsgNotFound) {
+		return nil, ErrOvertaken
+	}
+	return m, streamError(err)
+}
+
+// condition is what a stream must end with for a message to be stored.
+type condition struct {
+	subject string // whose last message counts; empty: the stream's
+	last    uint64
+}
+
+// plain returns what stores data in a stream.
+func plain(stream, subject string, data []byte) *nats.Msg {
+	return &nats.Msg{Subject: subject, Data: data, Header: nats.Header{jetstream.ExpectedStreamHeader: {stream}}}
+}
+
+// message is plain on the condition, unless that is nil.
+func (c *condition) message(stream, subject string, data []byte) *nats.Msg {
+	m := plain(stream, subject, data)
+	switch {
+	case c == nil:
+	case c.subject == "":
+		m.Header.Set(jetstream.ExpectedLastSeqHeader, strconv.FormatUint(c.last, 10))
+	default:
+		m.Header.Set(jetstream.ExpectedLastSubjSeqHeader, strconv.FormatUint(c.last, 10))
+		if c.subject != subject {
+			m.Header.Set(jetstream.ExpectedLastSubjSeqSubjHeader, c.subject)
+		}
+	}
+	return m
+}
+
+// breaker returns the message that breaks a condition, with the errors of [Bus.behind].
+func (b *Bus) breaker(ctx context.Context, stream string, c *condition) (*jetstream.RawStreamMsg, error) {
+	if c.subject == "" {
+		return b.behind(ctx, stream, c.last)
+	}
+	s, err := b.js.Stream(ctx, stream)
+	if err != nil {
+		return nil, streamError(err)
+	}
+	m, err := s.GetLastMsgForSubject(ctx, c.subject)
+	switch none := errors.Is(err, jetstream.ErrMsgNotFound); {
+	case none && c.last == 0, err == nil && m.Sequence == c.last:
+		return nil, errUnsettled
+	case none:
+		return nil, ErrOvertaken
+	}
+	return m, streamError(err)
+}
+
+// storeAgreed stores messages in a cluster, all or none and once, and returns the sequence of the first, which carries
+// the condition. That one gets an id, by which the stream knows it when it comes again, however many have followed.
+func (b *Bus) storeAgreed(ctx context.Context, stream string, c *condition, messages ...*nats.Msg) (seq uint64, err error) {
+	id := nuid.Next()
+	messages[0].Header.Set(jetstream.MsgIDHeader, id)
+	err = b.patiently(ctx, stream, func(ctx context.Context) error {
+		ack, err := b.sendAtOnce(ctx, messages)
+		switch code := codeOf(err); {
+		case err == nil:
+			seq = ack.Sequence + 1 - uint64(len(messages))
+			return nil
+		case unheard(err):
+			return b.whyUnheard(ctx, stream)
+		case c == nil || code != codeWrongLastSequence && code != codeSameIDInBatch:
+			return err
+		}
+		m, err := b.breaker(ctx, stream, c)
+		switch {
+		case errors.Is(err, ErrRolledBack), err == nil && m.Header.Get(jetstream.MsgIDHeader) != id:
+			return ErrOvertaken
+		case err == nil:
+			seq = m.Sequence
+		}
+		return err
+	})
+	return seq, b.publishError(err)
+}
+
+// The headers of an atomic batch.
+const (
+	batchHeader       = "Nats-Batch-Id"
+	batchNumberHeader = "Nats-Batch-Sequence"
+	batchCommitHeader = "Nats-Batch-Commit"
+)
+
+// sendAtOnce sends one message, or several as an atomic batch, and returns the answer to the last.
+func (b *Bus) sendAtOnce(ctx context.Context, messages []*nats.Msg) (*jetstream.PubAck, error) {
+	final := messages[len(messages)-1]
+	if len(messages) > 1 {
+		batch := nuid.Next()
+		final.Header.Set(batchCommitHeader, "1")
+		for i, m := range messages {
+			m.Header.Set(batchHeader, batch)
+			m.Header.Set(batchNumberHeader, strconv.Itoa(i+1))
+			if m == final {
+				break
+			}
+			if err := b.nc.PublishMsg(m); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return b.js.PublishMsg(ctx, final, jetstream.WithRetryAttempts(0))
+}
+
+// batchMax is how many messages go into one atomic batch. The server takes a thousand.
+const batchMax = 500
+
+// publishAllAgreed is [Bus.PublishAll] in a cluster. There no message may name the id of the one before it: a
+// replicated stream that has once refused such a message never answers again. So the facts go in atomic batches,
+// or one by one where the stream takes none.
+func (b *Bus) publishAllAgreed(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
+	atOnce := 1
+	if len(facts) > 1 {
+		s, err := b.js.Stream(ctx, stream)
+		if err != nil {
+			return 0, fmt.Errorf("publish %s: %w", facts[0].Kind(), streamError(err))
+		}
+		if s.CachedInfo().Config.AllowAtomicPublish {
+			atOnce = batchMax
+		}
+	}
+	for stored < len(facts) && err == nil {
+		var messages []*nats.Msg
+		after := &condition{last: last + uint64(stored)}
+		c := after
+		for _, f := range facts[stored:min(stored+atOnce, len(facts))] {
+			var data []byte
+			if data, err = events.Marshal(f); err != nil {
+				break // those before it are stored all the same
+			}
+			messages, c = append(messages, c.message(stream, f.Subject(), data)), nil
+		}
+		if len(messages) == 0 {
+			break
+		}
+		if _, err := b.storeAgreed(ctx, stream, after, messages...); err != nil {
+			return stored, fmt.Errorf("publish %s: %w", facts[stored].Kind(), err)
+		}
+		stored += len(messages)
+	}
+	return stored, err
+}

@@ -1,0 +1,245 @@
+package bus
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nuid"
+
+	"tidemark/events"
+)
+
+// roamingAge is how long a leader keeps a consumer that nobody listens to. No request deletes one of this kind.
+const roamingAge = 5 * time.Second
+
+// errElected ends a delivery when its stream has another leader.
+var errElected = errors.New("the stream has a new leader")
+
+// roaming is a reader in a cluster: it has the stream's leader deliver, and goes with each election to the next one.
+//
+// An ordinary consumer would be placed at any server, a dead one too, by the leader of the whole cluster, who may be
+// dead as well, at the price of a synced entry at all servers. So this is a direct one, as NATS makes them for its own
+// mirrors: the stream's leader alone knows of it.
+type roaming struct {
+	bus    *Bus
+	stream reading
+	filter string // empty: every message
+	from   uint64 // the next sequence; zero: the newest message of each subject
+	// owed is how many messages have yet to come of those that the stream held when the delivery began.
+	owed     uint64
+	delivery *pushed // nil: none is open
+	inbox    *inbox
+	elected  *nats.Subscription // a guest's
+}
+
+// roam begins to read, and waits for a quorum to do so. The reader must be stopped.
+func (b *Bus) roam(ctx context.Context, stream reading, filter string, from uint64) (r *roaming, err error) {
+	r = &roaming{bus: b, stream: stream, filter: filter, from: from}
+	if b.guest {
+		if r.elected, err = b.nc.Subscribe(events.ElectedSubject(stream.stream), b.elections.heard); err != nil {
+			return nil, err
+		}
+	}
+	if err := r.open(ctx); err != nil {
+		r.stop()
+		return nil, err
+	}
+	return r, nil
+}
+
+func (r *roaming) stop() {
+	r.close()
+	if r.elected != nil {
+		_ = r.elected.Unsubscribe() // the connection may have ended
+	}
+}
+
+func (r *roaming) close() {
+	if r.inbox != nil {
+		r.inbox.close()
+	}
+	r.delivery, r.inbox = nil, nil
+}
+
+// open begins a delivery; [ErrNotFound] if the stream is not the one that was read.
+func (r *roaming) open(ctx context.Context) error {
+	b, name := r.bus, r.stream.stream
+	return b.insist(ctx, name, func(ctx context.Context) error {
+		r.close()
+		term := b.term(name)
+		info, err := b.sameStream(ctx, r.stream)
+		if err != nil {
+			return err
+		}
+		r.stream.made = info.Created
+		// Nothing is delivered before somebody listens, so the answer is not held up by it.
+		to := b.nc.NewInbox()
+		if r.owed, err = r.order(ctx, to); err != nil {
+			return err
+		}
+		if r.inbox, err = listen(b.nc, to, term.Done()); err != nil {
+			return err
+		}
+		if r.from == 0 && r.owed == 0 {
+			r.from = info.State.LastSeq + 1
+		}
+		ahead := cmp.Or(r.stream.ahead, b.pullBytes)
+		if b.guest {
+			ahead = windowMax
+		}
+		r.delivery = newPushed(b.nc, r.inbox, to, ahead)
+		return nil
+	})
+}
+
+// order has the leader deliver to a subject, and returns how many messages it has for that now. The client
+// library knows no direct consumers.
+func (r *roaming) order(ctx context.Context, to string) (pending uint64, err error) {
+	type direct struct {
+		jetstream.ConsumerConfig
+		Direct bool `json:"direct"`
+	}
+	cfg := direct{deliveryConfig(to, r.from), true}
+	cfg.Name, cfg.FilterSubject, cfg.InactiveThreshold = nuid.Next(), r.filter, roamingAge
+	if r.from == 0 {
+		cfg.DeliverPolicy = jetstream.DeliverLastPerSubjectPolicy
+	}
+	request, err := json.Marshal(map[string]any{"stream_name": r.stream.stream, "config": cfg})
+	if err != nil {
+		return 0, err
+	}
+	reply, err := r.bus.nc.RequestWithContext(ctx, jetstream.DefaultAPIPrefix+"CONSUMER.CREATE."+r.stream.stream+"."+cfg.Name, request)
+	if err != nil {
+		return 0, err
+	}
+	var answer struct {
+		Error   *jetstream.APIError `json:"error"`
+		Pending uint64              `json:"num_pending"`
+	}
+	if err := json.Unmarshal(reply.Data, &answer); err != nil {
+		return 0, fmt.Errorf("answer %q: %w", reply.Data, err)
+	}
+	if answer.Error != nil {
+		return 0, answer.Error
+	}
+	return answer.Pending, nil
+}
+
+// step returns the next message, or none when it has begun another delivery instead.
+func (r *roaming) step(ctx context.Context) (m delivered, ok bool, err error) {
+	if r.delivery == nil {
+		return m, false, r.open(ctx)
+	}
+	m, err = r.delivery.next(ctx)
+	switch {
+	case err == nil:
+		r.owed -= min(r.owed, 1)
+		if m.sequence < r.from { // a delivery that is to begin beyond the end begins at the end
+			return m, false, nil
+		}
+		r.from = m.sequence + 1
+		return m, true, nil
+	case ctx.Err() != nil:
+		return m, false, ctx.Err()
+	}
+	r.bus.log.Debug("a delivery is begun anew", "stream", r.stream.stream, "from", r.from, "cause", err)
+	return m, false, r.open(ctx)
+}
+
+// next implements [incoming].
+func (r *roaming) next(ctx context.Context) (delivered, error) {
+	for {
+		if m, ok, err := r.step(ctx); ok || err != nil {
+			return m, err
+		}
+	}
+}
+
+// more implements [incoming].
+func (r *roaming) more(ctx context.Context) (bool, error) {
+	if r.delivery == nil {
+		return false, nil
+	}
+	return r.delivery.more(ctx)
+}
+
+// watchRoaming is [Bus.Watch] in a cluster.
+func (b *Bus) watchRoaming(ctx context.Context, stream, filter string, caughtUp func(), f func(delivered) error) error {
+	r, err := b.roam(ctx, reading{stream: stream}, filter, 0)
+	if err != nil {
+		return fmt.Errorf("watch %s: %w", filter, streamError(err))
+	}
+	defer r.stop()
+	for behind := true; ; {
+		if behind && r.owed == 0 {
+			behind = false
+			caughtUp()
+		}
+		switch m, ok, err := r.step(ctx); {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case err != nil:
+			return fmt.Errorf("watch %s: %w", filter, streamError(err))
+		case ok:
+			if err := f(m); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// inbox takes a delivery until the term of its leader is over. A synchronous subscription would not notice that,
+// and sets half a megabyte aside, for each of thousands of readers.
+type inbox struct {
+	*nats.Subscription
+	messages chan *nats.Msg
+	over     <-chan struct{}
+	closed   chan struct{}
+}
+
+func listen(nc *nats.Conn, subject string, over <-chan struct{}) (*inbox, error) {
+	in := &inbox{messages: make(chan *nats.Msg), over: over, closed: make(chan struct{})}
+	sub, err := nc.Subscribe(subject, func(m *nats.Msg) {
+		select {
+		case in.messages <- m:
+		case <-in.closed:
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	in.Subscription = sub
+	sub.SetClosedHandler(func(string) { close(in.messages) })
+	// Flow control bounds what is under way.
+	if err := sub.SetPendingLimits(-1, -1); err != nil {
+		in.close()
+		return nil, err
+	}
+	return in, nil
+}
+
+// NextMsgWithContext implements [subscription].
+func (in *inbox) NextMsgWithContext(ctx context.Context) (*nats.Msg, error) {
+	select {
+	case m, open := <-in.messages:
+		if !open {
+			return nil, nats.ErrBadSubscription
+		}
+		return m, nil
+	case <-in.over:
+		return nil, errElected
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func (in *inbox) close() {
+	close(in.closed)
+	_ = in.Unsubscribe() // the connection may have ended
+}
