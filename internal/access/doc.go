@@ -35,6 +35,8 @@
 //     of the site itself, or only looks on, asks for nothing that is answered with an empty
 //     message: that is a command to delete. See heed, and SECURITY.md for what is left.
 //
+// Who reads a stream also hears when that has a new leader, and goes on there.
+//
 // # Inboxes
 //
 // Answers go to subjects below _INBOX.<public key>, to which that user alone may subscribe;

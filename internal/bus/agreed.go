@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -27,11 +29,11 @@ func (l *Log) appendAgreed(ctx context.Context, subject string, data []byte, las
 	defer l.waiting.Store(nil)
 	began, doubt := time.Now(), false
 	l.waiting.Store(&began)
-	err := l.bus.insist(ctx, l.name, func(ctx context.Context) error {
+	err := l.bus.cluster.insist(ctx, l.name, func(ctx context.Context) error {
 		err := l.appendOnce(ctx, subject, data, last)
 		switch {
 		case unheard(err):
-			err = l.bus.whyUnheard(ctx, l.name)
+			err = l.bus.cluster.whyUnheard(ctx, l.name)
 		case unsettled(err):
 		case errors.Is(err, ErrOvertaken):
 			err = l.whyRefused(ctx, data, last)
@@ -50,8 +52,8 @@ func (l *Log) appendAgreed(ctx context.Context, subject string, data []byte, las
 }
 
 // whyUnheard tells a stream that was deleted from one that is between two leaders.
-func (b *Bus) whyUnheard(ctx context.Context, stream string) error {
-	if _, err := b.State(ctx, stream); err != nil {
+func (c *cluster) whyUnheard(ctx context.Context, stream string) error {
+	if _, err := c.bus.State(ctx, stream); err != nil {
 		return err
 	}
 	return errUnsettled
@@ -59,7 +61,7 @@ func (b *Bus) whyUnheard(ctx context.Context, stream string) error {
 
 // whyRefused returns nil if an append behind last was refused because an earlier try of it is stored.
 func (l *Log) whyRefused(ctx context.Context, data []byte, last uint64) error {
-	m, err := l.bus.behind(ctx, l.name, last)
+	m, err := l.bus.cluster.behind(ctx, l.name, last)
 	if err == nil && !bytes.Equal(m.Data, data) {
 		return ErrOvertaken
 	}
@@ -68,8 +70,8 @@ func (l *Log) whyRefused(ctx context.Context, data []byte, last uint64) error {
 
 // behind returns the message because of which a stream has refused one that was to follow last: errUnsettled if
 // there is none yet, [ErrOvertaken] if there is none any more, [ErrRolledBack] if not even last is there.
-func (b *Bus) behind(ctx context.Context, stream string, last uint64) (*jetstream.RawStreamMsg, error) {
-	s, err := b.js.Stream(ctx, stream)
+func (c *cluster) behind(ctx context.Context, stream string, last uint64) (*jetstream.RawStreamMsg, error) {
+	s, err := c.bus.js.Stream(ctx, stream)
 	if err != nil {
 		return nil, streamError(err)
 	}
@@ -113,18 +115,18 @@ func (c *condition) message(stream, subject string, data []byte) *nats.Msg {
 	return m
 }
 
-// breaker returns the message that breaks a condition, with the errors of [Bus.behind].
-func (b *Bus) breaker(ctx context.Context, stream string, c *condition) (*jetstream.RawStreamMsg, error) {
-	if c.subject == "" {
-		return b.behind(ctx, stream, c.last)
+// breaker returns the message that breaks a condition, with the errors of [cluster.behind].
+func (c *cluster) breaker(ctx context.Context, stream string, cond *condition) (*jetstream.RawStreamMsg, error) {
+	if cond.subject == "" {
+		return c.behind(ctx, stream, cond.last)
 	}
-	s, err := b.js.Stream(ctx, stream)
+	s, err := c.bus.js.Stream(ctx, stream)
 	if err != nil {
 		return nil, streamError(err)
 	}
-	m, err := s.GetLastMsgForSubject(ctx, c.subject)
+	m, err := s.GetLastMsgForSubject(ctx, cond.subject)
 	switch none := errors.Is(err, jetstream.ErrMsgNotFound); {
-	case none && c.last == 0, err == nil && m.Sequence == c.last:
+	case none && cond.last == 0, err == nil && m.Sequence == cond.last:
 		return nil, errUnsettled
 	case none:
 		return nil, ErrOvertaken
@@ -132,23 +134,23 @@ func (b *Bus) breaker(ctx context.Context, stream string, c *condition) (*jetstr
 	return m, streamError(err)
 }
 
-// storeAgreed stores messages in a cluster, all or none and once, and returns the sequence of the first, which carries
+// store stores messages in a cluster, all or none and once, and returns the sequence of the first, which carries
 // the condition. That one gets an id, by which the stream knows it when it comes again, however many have followed.
-func (b *Bus) storeAgreed(ctx context.Context, stream string, c *condition, messages ...*nats.Msg) (seq uint64, err error) {
+func (c *cluster) store(ctx context.Context, stream string, cond *condition, messages ...*nats.Msg) (seq uint64, err error) {
 	id := nuid.Next()
 	messages[0].Header.Set(jetstream.MsgIDHeader, id)
-	err = b.patiently(ctx, stream, func(ctx context.Context) error {
-		ack, err := b.sendAtOnce(ctx, messages)
+	err = c.patiently(ctx, stream, func(ctx context.Context) error {
+		ack, err := c.sendAtOnce(ctx, messages)
 		switch code := codeOf(err); {
 		case err == nil:
 			seq = ack.Sequence + 1 - uint64(len(messages))
 			return nil
 		case unheard(err):
-			return b.whyUnheard(ctx, stream)
-		case c == nil || code != codeWrongLastSequence && code != codeSameIDInBatch:
+			return c.whyUnheard(ctx, stream)
+		case cond == nil || code != codeWrongLastSequence && code != codeSameIDInBatch:
 			return err
 		}
-		m, err := b.breaker(ctx, stream, c)
+		m, err := c.breaker(ctx, stream, cond)
 		switch {
 		case errors.Is(err, ErrRolledBack), err == nil && m.Header.Get(jetstream.MsgIDHeader) != id:
 			return ErrOvertaken
@@ -157,7 +159,7 @@ func (b *Bus) storeAgreed(ctx context.Context, stream string, c *condition, mess
 		}
 		return err
 	})
-	return seq, b.publishError(err)
+	return seq, c.bus.publishError(err)
 }
 
 // The headers of an atomic batch.
@@ -168,7 +170,7 @@ const (
 )
 
 // sendAtOnce sends one message, or several as an atomic batch, and returns the answer to the last.
-func (b *Bus) sendAtOnce(ctx context.Context, messages []*nats.Msg) (*jetstream.PubAck, error) {
+func (c *cluster) sendAtOnce(ctx context.Context, messages []*nats.Msg) (*jetstream.PubAck, error) {
 	final := messages[len(messages)-1]
 	if len(messages) > 1 {
 		batch := nuid.Next()
@@ -179,49 +181,66 @@ func (b *Bus) sendAtOnce(ctx context.Context, messages []*nats.Msg) (*jetstream.
 			if m == final {
 				break
 			}
-			if err := b.nc.PublishMsg(m); err != nil {
+			if err := c.bus.nc.PublishMsg(m); err != nil {
 				return nil, err
 			}
 		}
 	}
-	return b.js.PublishMsg(ctx, final, jetstream.WithRetryAttempts(0))
+	return c.bus.js.PublishMsg(ctx, final, jetstream.WithRetryAttempts(0))
 }
 
 // batchMax is how many messages go into one atomic batch. The server takes a thousand.
 const batchMax = 500
 
-// publishAllAgreed is [Bus.PublishAll] in a cluster. There no message may name the id of the one before it: a
+// publishAll is [Bus.PublishAll] in a cluster. There no message may name the id of the one before it: a
 // replicated stream that has once refused such a message never answers again. So the facts go in atomic batches,
 // or one by one where the stream takes none.
-func (b *Bus) publishAllAgreed(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
-	atOnce := 1
+func (c *cluster) publishAll(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
+	var cfg jetstream.StreamConfig
 	if len(facts) > 1 {
-		s, err := b.js.Stream(ctx, stream)
+		s, err := c.bus.js.Stream(ctx, stream)
 		if err != nil {
 			return 0, fmt.Errorf("publish %s: %w", facts[0].Kind(), streamError(err))
 		}
-		if s.CachedInfo().Config.AllowAtomicPublish {
-			atOnce = batchMax
-		}
+		cfg = s.CachedInfo().Config
 	}
-	for stored < len(facts) && err == nil {
-		var messages []*nats.Msg
+	for stored < len(facts) {
 		after := &condition{last: last + uint64(stored)}
-		c := after
-		for _, f := range facts[stored:min(stored+atOnce, len(facts))] {
-			var data []byte
-			if data, err = events.Marshal(f); err != nil {
-				break // those before it are stored all the same
-			}
-			messages, c = append(messages, c.message(stream, f.Subject(), data)), nil
+		messages, err := batchOf(stream, cfg, after, facts[stored:])
+		if err != nil {
+			return stored, err
 		}
-		if len(messages) == 0 {
-			break
-		}
-		if _, err := b.storeAgreed(ctx, stream, after, messages...); err != nil {
+		if _, err := c.store(ctx, stream, after, messages...); err != nil {
 			return stored, fmt.Errorf("publish %s: %w", facts[stored].Kind(), err)
 		}
 		stored += len(messages)
 	}
-	return stored, err
+	return stored, nil
+}
+
+// batchOf returns the messages of the first facts, as many as a stream can be sent at once. A fact that it is not sure
+// to take goes alone: a batch of which a part is missing looks like one that met an election.
+func batchOf(stream string, cfg jetstream.StreamConfig, after *condition, facts []events.Fact) ([]*nats.Msg, error) {
+	data, err := events.Marshal(facts[0])
+	if err != nil {
+		return nil, err
+	}
+	messages := []*nats.Msg{after.message(stream, facts[0].Subject(), data)}
+	fits := func(f events.Fact) bool {
+		return cfg.AllowAtomicPublish && slices.ContainsFunc(cfg.Subjects, func(subjects string) bool {
+			prefix, wild := strings.CutSuffix(subjects, ">")
+			return wild && strings.HasPrefix(f.Subject(), prefix)
+		})
+	}
+	if !fits(facts[0]) {
+		return messages, nil
+	}
+	for _, f := range facts[1:min(len(facts), batchMax)] {
+		data, err := events.Marshal(f)
+		if err != nil || !fits(f) {
+			break // it is the first of the next batch
+		}
+		messages = append(messages, plain(stream, f.Subject(), data))
+	}
+	return messages, nil //nolint:nilerr // see above
 }

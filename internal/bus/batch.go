@@ -16,11 +16,11 @@ import (
 // Where that are not all, the error is that of the first one that is not, as PublishAfter
 // would return it. They are under way at the same time and synced once.
 func (b *Bus) PublishAll(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
-	if b.clustered() {
-		stored, err = b.publishAllAgreed(ctx, stream, last, facts)
-	} else {
-		stored, err = b.publishChained(ctx, stream, last, facts)
+	publish := b.publishChained
+	if b.cluster.known() {
+		publish = b.cluster.publishAll
 	}
+	stored, err = publish(ctx, stream, last, facts)
 	if stored == 0 {
 		return 0, err
 	}
@@ -30,7 +30,7 @@ func (b *Bus) PublishAll(ctx context.Context, stream string, last uint64, facts 
 	return stored, err
 }
 
-// publishChained is for a single server only, see [Bus.publishAllAgreed].
+// publishChained is for a single server only, see [cluster.publishAll].
 func (b *Bus) publishChained(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
 	answers, err := b.send(stream, last, facts)
 	for i, answer := range answers {

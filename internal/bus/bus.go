@@ -37,7 +37,6 @@ import (
 	"log/slog"
 	"net"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -140,8 +139,7 @@ type Bus struct {
 	pullBytes int
 	guest     bool
 	cfg       Config // see Entrance
-	inCluster atomic.Bool
-	elections elections
+	cluster   cluster
 }
 
 // ConnectError is a failure to reach a server.
@@ -173,8 +171,8 @@ func Connect(cfg Config) (*Bus, error) {
 		return nil, fmt.Errorf("set up JetStream: %w", err)
 	}
 	b := &Bus{nc: nc, syncer: cfg.Syncer, space: cfg.Space, dial: cfg.Dial, key: cfg.Key, log: cfg.Log, pullBytes: pullBytes, guest: cfg.Guest, cfg: cfg}
-	b.js = takenBy{js, b}
-	b.clustered() // while the connection is there to ask
+	b.js, b.cluster.bus = takenBy{js, b}, b
+	b.cluster.known() // while the connection is there to ask
 	if b.syncer == nil {
 		b.syncer = Unsynced{}
 	}
@@ -263,14 +261,6 @@ func (b *Bus) Account() *space.Account { return b.space.Account() }
 // logRoom is Room for what is only written to a log, and is to keep streams from being frozen by
 // a full disk.
 func (b *Bus) logRoom() error { return full(b.space.CheckLog(space.Recovery)) }
-
-// factRoom is logRoom for a fact. Where other servers store it too, a node whose disk is full must be able to say so.
-func (b *Bus) factRoom() error {
-	if b.Replicas() > 1 {
-		return nil
-	}
-	return b.logRoom()
-}
 
 // Fits returns [ErrFull] if so many bytes more in a log would leave too little room for data.
 func (b *Bus) Fits(bytes uint64) error { return full(b.space.Fits(bytes)) }
@@ -364,7 +354,8 @@ func (b *Bus) publish(ctx context.Context, stream string, f events.Fact, c *cond
 	if err != nil {
 		return 0, err
 	}
-	if err := b.factRoom(); err != nil {
+	// Where other servers store it too, a node whose disk is full must be able to say so.
+	if err := b.logRoom(); err != nil && b.Replicas() == 1 {
 		return 0, fmt.Errorf("publish %s: %w", f.Kind(), err)
 	}
 	seq, err := b.storeOne(ctx, stream, c, c.message(stream, f.Subject(), data))
@@ -378,8 +369,8 @@ func (b *Bus) publish(ctx context.Context, stream string, f events.Fact, c *cond
 }
 
 func (b *Bus) storeOne(ctx context.Context, stream string, c *condition, m *nats.Msg) (uint64, error) {
-	if b.clustered() {
-		return b.storeAgreed(ctx, stream, c, m)
+	if b.cluster.known() {
+		return b.cluster.store(ctx, stream, c, m)
 	}
 	ack, err := b.js.PublishMsg(ctx, m, jetstream.WithRetryAttempts(0))
 	if err != nil {

@@ -25,8 +25,8 @@ func (b *Bus) Copy(ctx context.Context, stream string, next uint64, to events.St
 		if err := b.logRoom(); err != nil {
 			return err
 		}
-		if b.clustered() { // one at a time: an election would take some out of the middle
-			_, err := b.storeAgreed(ctx, to.Name, nil, plain(to.Name, subject, m.Data))
+		if b.cluster.known() { // one at a time: an election would take some out of the middle
+			_, err := b.cluster.store(ctx, to.Name, nil, plain(to.Name, subject, m.Data))
 			if err == nil {
 				b.Wrote(len(m.Data))
 				next = m.Sequence + 1

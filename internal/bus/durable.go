@@ -64,7 +64,7 @@ func (b *Bus) OpenDurable(ctx context.Context, stream string, cfg DurableConfig)
 		return nil, fmt.Errorf("open place %s in stream %s: %w", cfg.Name, stream, err)
 	}
 	pulling := []jetstream.PullMessagesOpt{jetstream.PullMaxMessages(1)}
-	if b.clustered() { // a request dies with the leader of the place, and is made again when its heartbeats end
+	if b.cluster.known() { // a request dies with the leader of the place, and is made again when its heartbeats end
 		pulling = append(pulling, jetstream.PullHeartbeat(tryTime/2), jetstream.WithMessagesErrOnMissingHeartbeat(false))
 	}
 	it, err := consumer.Messages(pulling...)
@@ -116,7 +116,7 @@ func (d *Durable) Stop() { d.it.Stop() }
 
 // Done says that the message is dealt with for good, and returns once the server knows.
 func (m *Delivery) Done(ctx context.Context) error {
-	if err := m.place.bus.done(ctx, m.place.stream, m.msg.DoubleAck); err != nil {
+	if err := done(ctx, m.place.bus, m.place.stream, m.msg.DoubleAck); err != nil {
 		return fmt.Errorf("message %d is done: %w", m.Sequence, err)
 	}
 	return nil

@@ -4,18 +4,26 @@ import (
 	"context"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
 )
 
-// clustered reports whether the server is, or was, one of several. Then its streams have leaders, which change.
-func (b *Bus) clustered() bool {
-	if !b.inCluster.Load() && b.nc.ConnectedClusterName() != "" { // which has no name while the connection is lost
-		b.inCluster.Store(true)
+// cluster is what a bus does otherwise when its server is one of several, whose streams have leaders that change.
+type cluster struct {
+	bus       *Bus
+	named     atomic.Bool
+	elections elections
+}
+
+// known reports whether the server is, or was, one of several.
+func (c *cluster) known() bool {
+	if !c.named.Load() && c.bus.nc.ConnectedClusterName() != "" { // which has no name while the connection is lost
+		c.named.Store(true)
 	}
-	return b.inCluster.Load()
+	return c.named.Load()
 }
 
 // elections hears of the new leaders of streams, so that nobody has to ask, or to wait for one that is gone. It
@@ -32,16 +40,17 @@ type term struct {
 	end   context.CancelFunc
 }
 
-// term returns what ends when a stream has a new leader, or is deleted.
-func (b *Bus) term(stream string) context.Context {
-	e := &b.elections
+// term returns what ends when a stream has a new leader or is deleted, or that may have gone unheard.
+func (c *cluster) term(stream string) context.Context {
+	e := &c.elections
 	e.listen.Do(func() {
-		if b.guest { // it may hear only of the streams that it reads
+		go e.missed(c.bus.nc, c.bus.nc.StatusChanged(nats.CONNECTED, nats.CLOSED))
+		if c.bus.guest { // it may hear only of the streams that it reads
 			return
 		}
 		for _, subject := range []string{events.ElectedSubject("*"), events.DeletedSubject("*")} {
-			if _, err := b.nc.Subscribe(subject, e.heard); err != nil {
-				b.log.Debug("elections are not heard of", "error", err)
+			if _, err := c.bus.nc.Subscribe(subject, e.heard); err != nil {
+				c.bus.log.Debug("elections are not heard of", "error", err)
 			}
 		}
 	})
@@ -56,6 +65,20 @@ func (b *Bus) term(stream string) context.Context {
 		e.terms[stream] = t
 	}
 	return t.lasts
+}
+
+// missed ends all terms whenever the connection is made anew, until it is closed: a server that ends takes both its
+// clients and the news of its successors with it.
+func (e *elections) missed(nc *nats.Conn, changes <-chan nats.Status) {
+	for !nc.IsClosed() {
+		<-changes
+		e.mu.Lock()
+		for _, t := range e.terms {
+			t.end()
+		}
+		clear(e.terms)
+		e.mu.Unlock()
+	}
 }
 
 func (e *elections) heard(m *nats.Msg) {

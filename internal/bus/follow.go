@@ -269,7 +269,7 @@ func (b *Bus) readTo(ctx context.Context, r reading, from uint64, f func(Message
 // may publish one must not be able to stop a service for good. A state that is waited for, or
 // published on, takes a [Fold].
 func (b *Bus) FollowFacts(ctx context.Context, stream string, caughtUp func(), f func(seq uint64, fact events.Fact) error) error {
-	state, err := b.awaitState(ctx, stream)
+	state, err := b.cluster.awaitState(ctx, stream)
 	if err != nil {
 		return err
 	}
@@ -305,15 +305,6 @@ func (b *Bus) State(ctx context.Context, stream string) (State, error) {
 		return State{}, fmt.Errorf("look at stream %s: %w", stream, streamError(err))
 	}
 	return stateOf(s.CachedInfo()), nil
-}
-
-// awaitState is State for a reader.
-func (b *Bus) awaitState(ctx context.Context, stream string) (state State, err error) {
-	err = outlast(ctx, func() error {
-		state, err = b.State(ctx, stream)
-		return err
-	})
-	return state, err
 }
 
 func stateOf(info *jetstream.StreamInfo) State {
@@ -362,7 +353,7 @@ func streamError(err error) error {
 
 // Newest gives f the newest fact of each subject that matches filter, and returns.
 func (b *Bus) Newest(ctx context.Context, stream, filter string, f func(events.Fact)) error {
-	if b.clustered() { // a watch would wait for a quorum, and this is a question
+	if b.cluster.known() { // a watch would wait for a quorum, and this is a question
 		if _, err := b.State(ctx, stream); err != nil {
 			return err
 		}
@@ -392,8 +383,8 @@ func (b *Bus) Watch(ctx context.Context, stream, filter string, caughtUp func(),
 		}
 		return f(m.sequence, fact)
 	}
-	if b.clustered() {
-		return b.watchRoaming(ctx, stream, filter, caughtUp, take)
+	if b.cluster.known() {
+		return b.cluster.watch(ctx, stream, filter, caughtUp, take)
 	}
 	it, pending, stop, err := b.consume(ctx, stream, 0, jetstream.OrderedConsumerConfig{
 		DeliverPolicy:  jetstream.DeliverLastPerSubjectPolicy,

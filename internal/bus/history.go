@@ -142,7 +142,7 @@ func (l *Log) giveBeforeHistory(ctx context.Context, b bounds) error {
 // give tells the server, and returns its error as it is. It is called under resizing.
 func (l *Log) give(ctx context.Context, b bounds) error {
 	cfg := l.stream.CachedInfo().Config
-	if l.bus.clustered() { // it may have been given replicas since, which an update would take away
+	if l.bus.cluster.known() { // it may have been given replicas since, which an update would take away
 		now, err := l.bus.js.Stream(ctx, l.name)
 		if err != nil {
 			return err

@@ -146,7 +146,19 @@ func (l *Log) Opened() (made time.Time, last uint64) {
 
 // RemoveLog deletes a journal stream; a missing one is no error.
 func (b *Bus) RemoveLog(ctx context.Context, name string) error {
-	err := b.js.DeleteStream(ctx, name)
+	return b.RemoveLogWhile(ctx, name, func(context.Context) error { return nil })
+}
+
+// RemoveLogWhile is RemoveLog unless allowed returns an error. JetStream deletes on no condition, so allowed is asked
+// just before each request: in a cluster one may be sent again when much has changed.
+func (b *Bus) RemoveLogWhile(ctx context.Context, name string, allowed func(context.Context) error) error {
+	// Not woken by the stream: the news of its deletion comes just before the answer.
+	err := done(ctx, b, "", func(ctx context.Context) error {
+		if err := allowed(ctx); err != nil {
+			return err
+		}
+		return b.js.DeleteStream(ctx, name)
+	})
 	if err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
 		return fmt.Errorf("delete stream %s: %w", name, err)
 	}
@@ -249,7 +261,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 	if err := l.bus.logRoom(); err != nil {
 		return 0, fmt.Errorf("append to %s: %w", l.name, err)
 	}
-	if l.bus.clustered() {
+	if l.bus.cluster.known() {
 		if err := l.appendAgreed(ctx, subject, data, last); err != nil {
 			return 0, fmt.Errorf("append to %s behind message %d: %w", l.name, last, err)
 		}

@@ -55,13 +55,13 @@ func unheard(err error) bool {
 // insist tries until the outcome is settled or ctx ends, and at once when the stream has a new leader. try must
 // bear being repeated. Tries get more time and longer pauses as it goes on, so that servers which are only slow
 // are not kept so.
-func (b *Bus) insist(ctx context.Context, stream string, try func(context.Context) error) error {
+func (c *cluster) insist(ctx context.Context, stream string, try func(context.Context) error) error {
 	began, limit := time.Now(), tryTime
 	for failed := false; ; failed = true {
-		term := b.term(stream)
+		term := c.term(stream)
 		during, cancel := context.WithCancel(ctx)
 		stop := context.AfterFunc(term, cancel)
-		if b.guest { // its link may be slow
+		if c.bus.guest { // its link may be slow
 			limit = max(time.Since(began), requestTime)
 		}
 		bounded, done := context.WithTimeout(during, limit)
@@ -92,13 +92,13 @@ func (b *Bus) insist(ctx context.Context, stream string, try func(context.Contex
 }
 
 // patiently is insist for at most [patience], unless ctx has a deadline.
-func (b *Bus) patiently(ctx context.Context, stream string, try func(context.Context) error) error {
+func (c *cluster) patiently(ctx context.Context, stream string, try func(context.Context) error) error {
 	if _, bounded := ctx.Deadline(); !bounded {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, patience)
 		defer cancel()
 	}
-	return b.insist(ctx, stream, try)
+	return c.insist(ctx, stream, try)
 }
 
 // outlast calls f until it fails for another reason than that there is no quorum: for readers, which wait for as
@@ -109,6 +109,15 @@ func outlast(ctx context.Context, f func() error) error {
 			return err
 		}
 	}
+}
+
+// awaitState is [Bus.State] for a reader.
+func (c *cluster) awaitState(ctx context.Context, stream string) (state State, err error) {
+	err = outlast(ctx, func() error {
+		state, err = c.bus.State(ctx, stream)
+		return err
+	})
+	return state, err
 }
 
 // vouched reports whether a stream's state comes from a leader that a majority follows. A member without a leader

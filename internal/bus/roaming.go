@@ -39,10 +39,10 @@ type roaming struct {
 }
 
 // roam begins to read, and waits for a quorum to do so. The reader must be stopped.
-func (b *Bus) roam(ctx context.Context, stream reading, filter string, from uint64) (r *roaming, err error) {
-	r = &roaming{bus: b, stream: stream, filter: filter, from: from}
-	if b.guest {
-		if r.elected, err = b.nc.Subscribe(events.ElectedSubject(stream.stream), b.elections.heard); err != nil {
+func (c *cluster) roam(ctx context.Context, stream reading, filter string, from uint64) (r *roaming, err error) {
+	r = &roaming{bus: c.bus, stream: stream, filter: filter, from: from}
+	if c.bus.guest {
+		if r.elected, err = c.bus.nc.Subscribe(events.ElectedSubject(stream.stream), c.elections.heard); err != nil {
 			return nil, err
 		}
 	}
@@ -70,9 +70,9 @@ func (r *roaming) close() {
 // open begins a delivery; [ErrNotFound] if the stream is not the one that was read.
 func (r *roaming) open(ctx context.Context) error {
 	b, name := r.bus, r.stream.stream
-	return b.insist(ctx, name, func(ctx context.Context) error {
+	return b.cluster.insist(ctx, name, func(ctx context.Context) error {
 		r.close()
-		term := b.term(name)
+		term := b.cluster.term(name)
 		info, err := b.sameStream(ctx, r.stream)
 		if err != nil {
 			return err
@@ -169,9 +169,9 @@ func (r *roaming) more(ctx context.Context) (bool, error) {
 	return r.delivery.more(ctx)
 }
 
-// watchRoaming is [Bus.Watch] in a cluster.
-func (b *Bus) watchRoaming(ctx context.Context, stream, filter string, caughtUp func(), f func(delivered) error) error {
-	r, err := b.roam(ctx, reading{stream: stream}, filter, 0)
+// watch is [Bus.Watch] in a cluster.
+func (c *cluster) watch(ctx context.Context, stream, filter string, caughtUp func(), f func(delivered) error) error {
+	r, err := c.roam(ctx, reading{stream: stream}, filter, 0)
 	if err != nil {
 		return fmt.Errorf("watch %s: %w", filter, streamError(err))
 	}

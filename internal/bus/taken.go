@@ -22,8 +22,8 @@ const (
 // taken asks about a stream until somebody takes the request: one that nobody took changed nothing, and may be
 // sent again. A cluster is asked until it answers, so the request must bear being repeated.
 func taken[T any](ctx context.Context, b *Bus, stream string, ask func(context.Context) (T, error)) (answer T, err error) {
-	if b.clustered() {
-		err = b.patiently(ctx, stream, func(ctx context.Context) error {
+	if b.cluster.known() {
+		err = b.cluster.patiently(ctx, stream, func(ctx context.Context) error {
 			answer, err = ask(ctx)
 			return err
 		})
@@ -39,7 +39,7 @@ func taken[T any](ctx context.Context, b *Bus, stream string, ask func(context.C
 }
 
 // done is taken for a request whose answer says nothing.
-func (b *Bus) done(ctx context.Context, stream string, ask func(context.Context) error) error {
+func done(ctx context.Context, b *Bus, stream string, ask func(context.Context) error) error {
 	_, err := taken(ctx, b, stream, func(ctx context.Context) (struct{}, error) { return struct{}{}, ask(ctx) })
 	return err
 }
@@ -84,12 +84,6 @@ func (t takenBy) UpdateStream(ctx context.Context, cfg jetstream.StreamConfig) (
 	return takenStream{s, t.bus, cfg.Name}, nil
 }
 
-// DeleteStream implements [jetstream.JetStream].
-func (t takenBy) DeleteStream(ctx context.Context, name string) error {
-	// The news of the deletion comes just before the answer.
-	return t.bus.done(ctx, "", func(ctx context.Context) error { return t.JetStream.DeleteStream(ctx, name) })
-}
-
 // OrderedConsumer implements [jetstream.JetStream].
 func (t takenBy) OrderedConsumer(ctx context.Context, stream string, cfg jetstream.OrderedConsumerConfig) (jetstream.Consumer, error) {
 	return taken(ctx, t.bus, stream, func(ctx context.Context) (jetstream.Consumer, error) {
@@ -116,7 +110,7 @@ type takenStream struct {
 func (t takenStream) GetMsg(ctx context.Context, seq uint64, opts ...jetstream.GetMsgOpt) (*jetstream.RawStreamMsg, error) {
 	get := func(ctx context.Context) (*jetstream.RawStreamMsg, error) { return t.Stream.GetMsg(ctx, seq, opts...) }
 	m, err := taken(ctx, t.bus, t.name, get)
-	if !errors.Is(err, jetstream.ErrMsgNotFound) || !t.bus.clustered() {
+	if !errors.Is(err, jetstream.ErrMsgNotFound) || !t.bus.cluster.known() {
 		return m, err
 	}
 	if _, err := t.bus.js.Stream(ctx, t.name); err != nil {
@@ -132,7 +126,15 @@ func (t takenStream) GetLastMsgForSubject(ctx context.Context, subject string) (
 	})
 }
 
-// Purge implements [jetstream.Stream].
+// Purge implements [jetstream.Stream]. In a cluster it may be sent long after it was decided, so not to a stream that
+// was created again meanwhile, whose sequences are others.
 func (t takenStream) Purge(ctx context.Context, opts ...jetstream.StreamPurgeOpt) error {
-	return t.bus.done(ctx, t.name, func(ctx context.Context) error { return t.Stream.Purge(ctx, opts...) })
+	return done(ctx, t.bus, t.name, func(ctx context.Context) error {
+		if t.bus.cluster.known() {
+			if _, err := t.bus.sameStream(ctx, reading{stream: t.name, made: t.CachedInfo().Created}); err != nil {
+				return err
+			}
+		}
+		return t.Stream.Purge(ctx, opts...)
+	})
 }

@@ -30,10 +30,7 @@ func (t *Tenure) OpenJournal(ctx context.Context, r *replica.Replica, s events.S
 // stopped for longer than its node's silence exactly between the answer to that and its next
 // request still drops what its successor has.
 func (t *Tenure) ReplaceJournal(ctx context.Context, s events.Stream) (*bus.Log, error) {
-	if err := t.Check(ctx); err != nil {
-		return nil, err
-	}
-	if err := t.bus.RemoveLog(ctx, s.Name); err != nil {
+	if err := t.bus.RemoveLogWhile(ctx, s.Name, t.Check); err != nil {
 		return nil, err
 	}
 	return t.bus.OpenLog(ctx, s)

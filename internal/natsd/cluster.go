@@ -13,6 +13,8 @@ import (
 type Cluster struct {
 	Name   string // the same at all servers
 	Listen string // HOST:PORT for the other servers
+	// Advertise is the HOST:PORT that the others tell each other of, where that is not Listen.
+	Advertise string
 	// Routes are where all servers listen, this one too. The first election waits for as many as are listed.
 	Routes []string
 }
@@ -21,6 +23,7 @@ type Cluster struct {
 func nodeTag(name string) string { return "node:" + name }
 
 func (c *Cluster) configure(opts *server.Options) error {
+	opts.Cluster.Advertise = c.Advertise
 	host, port, err := net.SplitHostPort(c.Listen)
 	if err != nil {
 		return fmt.Errorf("cluster address %q: %w", c.Listen, err)

@@ -28,6 +28,11 @@ func StartCluster(t testing.TB, name string, nodes int) []*Site {
 	for i := range sites {
 		sites[i] = startMember(t, fmt.Sprintf("n%d", i+1), &natsd.Cluster{Name: name, Listen: routes[i], Routes: routes})
 	}
+	return foundCluster(t, name, sites)
+}
+
+func foundCluster(t testing.TB, name string, sites []*Site) []*Site {
+	t.Helper()
 	var self site.Site
 	Eventually(t, "the cluster has its streams", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second) // a question before the first election is lost
