@@ -69,6 +69,7 @@ type NodeRetired struct {
 const (
 	ClustersConfiguredSubject = "tidemark.directory.*.*.cluster_configured"
 	QuorumsSubject            = "tidemark.directory.*.*.quorum_changed"
+	DirectoriesMappedSubject  = "tidemark.directory.*.*.directory_mapped"
 	ConditionsSubject         = "tidemark.position.*.*.condition"
 )
 

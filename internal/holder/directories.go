@@ -75,6 +75,12 @@ func (s *Directories[R]) Stop(r R) {
 	d := r.Directory()
 	d.Cancel()
 	<-d.ended
+	s.Forget(r)
+}
+
+// Forget has a runner held no more, whether it has ended or not.
+func (s *Directories[R]) Forget(r R) {
+	d := r.Directory()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.held[d.ID] == r {

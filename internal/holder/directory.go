@@ -33,6 +33,7 @@ type Directory struct {
 	ended chan struct{}
 
 	copyJobs sync.Mutex // so that only one of two who ask ends a job that was cut off
+	reported reported
 }
 
 // NewDirectory returns the directory that a service is asked to acquire.

@@ -11,7 +11,8 @@ import (
 
 // Errno returns the protocol's number for a device's error: that of a [wire.Errno] in
 // its chain, else by fault code. A context that was cancelled means that the server
-// ends, so ESHUTDOWN; what is not known is EIO.
+// ends, so ESHUTDOWN; what is not known is EIO. So is a lost quorum: ESHUTDOWN would have
+// the client leave a session that can still read, and will write again.
 func Errno(err error) wire.Errno {
 	var errno wire.Errno
 	switch {

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
 	"tidemark/internal/replica"
@@ -166,12 +167,20 @@ func (d *directory) refuse(err error) error {
 
 // status describes the directory, and asks for the size of its journal.
 func (d *directory) status(ctx context.Context) (api.Status, error) {
-	if l, err := d.current(); err == nil {
-		if _, err := l.Journal.State(ctx); err != nil {
-			return api.Status{}, err
-		}
+	l, err := d.current()
+	if err != nil || l.writer.gate.log.Load() != nil {
+		return d.standing(), nil //nolint:nilerr // it says why
 	}
-	return d.standing(), nil
+	ctx, cancel := d.service.briefly(ctx)
+	defer cancel()
+	if _, err = l.Journal.State(ctx); err != nil && !d.service.replicated() {
+		return api.Status{}, err
+	}
+	s := d.standing()
+	if errors.Is(err, bus.ErrNoQuorum) { // nobody has written since
+		s.State, s.Error = string(fault.NoQuorum), bus.ErrNoQuorum.Error()
+	}
+	return s, nil
 }
 
 // standing describes the directory from what is known here.
@@ -191,12 +200,15 @@ func (d *directory) standing() api.Status {
 	}
 	s.Split = d.elsewhere.split()
 	l.describe(&s)
-	if full == nil {
-		full = cmp.Or(l.Journal.Frozen(), d.service.deps.Bus.Room(space.Data)) // nobody has written yet
+	if frozen := l.Journal.Frozen(); full == nil && !errors.Is(frozen, bus.ErrNoQuorum) {
+		full = cmp.Or(frozen, d.service.deps.Bus.Room(space.Data)) // nobody has written yet
 	}
 	if full != nil {
 		s.State, s.Error = "full", whyFull(full, s.Clients)
 		s.FullDisk = space.FullDisk(full)
+	}
+	if why := l.writer.gate.wanting(); why != nil {
+		s.State, s.Error = string(fault.NoQuorum), why.Error()
 	}
 	return s
 }
@@ -208,7 +220,7 @@ func (l *life) describe(s *api.Status) {
 	clients := l.consumers()
 	s.Clients = l.directory.describeClients(clients, s.Position)
 	s.Replication = l.replication(clients, s.Position)
-	if err := cmp.Or(l.local.wrong(), duplicated(clients)); err != nil && s.Error == "" {
+	if err := cmp.Or(l.directory.health.ailment(), l.local.wrong(), duplicated(clients)); err != nil && s.Error == "" {
 		s.Error = err.Error()
 	}
 }

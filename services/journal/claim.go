@@ -19,8 +19,9 @@ import (
 const claimTries = 10
 
 // claimPatiently claims a tag behind the log's end, which fences every earlier writer.
-// It goes on behind a writer that is still writing, and waits while the log is full.
-func (l *life) claimPatiently(ctx context.Context, reason events.TagReason) error {
+// It goes on behind a writer that is still writing, and waits while the log is full: then attend
+// has followers served.
+func (l *life) claimPatiently(ctx context.Context, reason events.TagReason, attend func() error) error {
 	for tries := 0; tries < claimTries; {
 		err := l.claimTag(ctx, reason)
 		switch {
@@ -28,8 +29,16 @@ func (l *life) claimPatiently(ctx context.Context, reason events.TagReason) erro
 			return l.Tail.Drain(ctx)
 		case errors.Is(err, bus.ErrFull):
 			l.directory.becameFull(err)
+			if err := attend(); err != nil {
+				return err
+			}
 			l.Tail.Press()
 			beat.Sleep(ctx, fullRetryTime)
+		case l.directory.service.replicated() && (errors.Is(err, bus.ErrOvertaken) || errors.Is(err, bus.ErrRolledBack)):
+			tries++
+			if err := l.readOn(ctx, reason, err); err != nil {
+				return err
+			}
 		case errors.Is(err, bus.ErrOvertaken):
 			tries++
 			if err := l.CatchUp(ctx); err != nil {
@@ -174,6 +183,8 @@ func (l *life) newWriter(claim events.Mark) *writer {
 	entries := events.EntriesSubject(deps.Node.Site.Name, l.Dir.ID)
 	w := newWriter(l.Replica, l.Journal, l.Tail, entries, deps.Settings, claim)
 	w.claim = l.nextTag
+	w.inCluster(l.directory.service, l.Dir.Log)
+	w.gate.heedMasters(l.directory)
 	w.full = func(why error) {
 		l.directory.becameFull(why)
 		if why != nil {
@@ -184,5 +195,5 @@ func (l *life) newWriter(claim events.Mark) *writer {
 }
 
 func errIncomplete() error {
-	return fault.New(fault.NotReady, "there is nothing complete to promote: its first sync has not ended")
+	return absent{fault.New(fault.NotReady, "there is nothing complete to promote: its first sync has not ended")}
 }

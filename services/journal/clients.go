@@ -36,6 +36,8 @@ type clientCare struct {
 	over map[string]time.Time
 	// away is for how long clients have committed nothing, by name.
 	away map[string]*absence
+	// stood is where copies at this site were at the last look, by name.
+	stood map[string]events.Position
 	// twice are those of which two copies were heard.
 	twice map[string]bool
 	// opened is when the directory was, and began how far its journal reached then.
@@ -48,7 +50,7 @@ func newClientCare(l *life) *clientCare {
 	return &clientCare{
 		life: l, limits: k.lag, waitsFor: k.waitsFor, now: time.Now,
 		alarmed: map[string]bool{}, gone: map[string]bool{}, over: map[string]time.Time{}, away: map[string]*absence{}, twice: map[string]bool{},
-		opened: time.Now(), began: l.Tail.Marks().Logged,
+		stood: map[string]events.Position{}, opened: time.Now(), began: l.Tail.Marks().Logged,
 	}
 }
 
@@ -92,6 +94,11 @@ func (c *clientCare) look(ctx context.Context) error {
 			all = errors.Join(all, clients.Unregister(ctx, bus, d.dir.ID, f.Client))
 			delete(c.alarmed, f.Client)
 			delete(c.gone, f.Client)
+			continue
+		}
+		if d.isCopy(f) {
+			burdens, err := c.lookAtCopy(ctx, f)
+			stretch, slow, all = stretch || burdens, slow || burdens, errors.Join(all, err)
 			continue
 		}
 		c.recall(ctx, f.Client)

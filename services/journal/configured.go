@@ -16,13 +16,16 @@ import (
 	"tidemark/internal/space"
 )
 
-// configured is what was set for the journals of single directories. Only the newest words on that are
+// configured is what was set for the journals and clusters of single directories. Only the newest words on that are
 // read of the stream DIRECTORIES.
 type configured struct {
 	known chan struct{} // closed when all that was said before is here
+	// clustered is closed once any directory has a cluster.
+	clustered chan struct{}
 
-	mu sync.Mutex
-	of map[events.DirectoryID]events.JournalConfigured
+	mu       sync.Mutex
+	of       map[events.DirectoryID]events.JournalConfigured
+	clusters map[events.DirectoryID]cluster
 	// changed are closed at the next change of a directory that somebody waits for: a node may hold
 	// thousands of others.
 	changed map[events.DirectoryID]chan struct{}
@@ -31,25 +34,53 @@ type configured struct {
 func newConfigured() *configured {
 	return &configured{
 		known: make(chan struct{}), of: map[events.DirectoryID]events.JournalConfigured{}, changed: map[events.DirectoryID]chan struct{}{},
+		clustered: make(chan struct{}), clusters: map[events.DirectoryID]cluster{},
 	}
 }
 
-// follow learns what is set until ctx ends. A reader that breaks off is begun again: until then what is
-// known holds.
+// follow learns what is set until ctx ends.
 func (c *configured) follow(ctx context.Context, s *Service) error {
-	known := sync.OnceFunc(func() { close(c.known) })
+	var reading, unread sync.WaitGroup
+	for _, subject := range []string{events.JournalsConfiguredSubject, events.ClustersConfiguredSubject, events.QuorumsSubject} {
+		unread.Add(1)
+		reading.Go(func() {
+			read := sync.OnceFunc(unread.Done)
+			defer read()
+			s.watchDirectories(ctx, subject, read, c.take)
+		})
+	}
+	if unread.Wait(); ctx.Err() == nil {
+		close(c.known)
+	}
+	reading.Wait()
+	return nil
+}
+
+// watchDirectories gives take the newest fact of each subject that matches, calls known, and goes on with new ones
+// until ctx ends. A reader that breaks off is begun again: until then what is known holds.
+func (s *Service) watchDirectories(ctx context.Context, subject string, known func(), take func(events.Fact)) {
+	known = sync.OnceFunc(known)
 	for {
-		err := s.deps.Bus.Watch(ctx, events.StreamDirectories, events.JournalsConfiguredSubject, known, func(_ uint64, fact events.Fact) error {
-			if f, ok := fact.(*events.JournalConfigured); ok {
-				c.evolve(*f)
-			}
+		err := s.deps.Bus.Watch(ctx, events.StreamDirectories, subject, known, func(_ uint64, fact events.Fact) error {
+			take(fact)
 			return nil
 		})
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // the end of ctx is how it ends
+			return
 		}
 		s.deps.Log.Warn("settings of journals are read again", "error", err)
 		beat.Sleep(ctx, reopenFirst)
+	}
+}
+
+func (c *configured) take(fact events.Fact) {
+	switch f := fact.(type) {
+	case *events.JournalConfigured:
+		c.evolve(*f)
+	case *events.ClusterConfigured:
+		c.evolveCluster(f.Directory, f)
+	case *events.QuorumChanged:
+		c.evolveCluster(f.Directory, f)
 	}
 }
 
@@ -57,10 +88,23 @@ func (c *configured) evolve(f events.JournalConfigured) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.of[f.Directory] = f
-	if changed, awaited := c.changed[f.Directory]; awaited {
+	c.tell(f.Directory)
+}
+
+// tell wakes those who wait for a change of a directory. It is called under the lock.
+func (c *configured) tell(id events.DirectoryID) {
+	if changed, awaited := c.changed[id]; awaited {
 		close(changed)
-		delete(c.changed, f.Directory)
+		delete(c.changed, id)
 	}
+}
+
+// change returns what tell closes next. It is called under the lock.
+func (c *configured) change(id events.DirectoryID) <-chan struct{} {
+	if _, awaited := c.changed[id]; !awaited {
+		c.changed[id] = make(chan struct{})
+	}
+	return c.changed[id]
 }
 
 // await returns when what was set before is known, or with the error of ctx.
@@ -88,12 +132,7 @@ func (s *Service) keeping(id events.DirectoryID) (keeping, <-chan struct{}) {
 	c := s.configured
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	changed, awaited := c.changed[id]
-	if !awaited {
-		changed = make(chan struct{})
-		c.changed[id] = changed
-	}
-	return s.deps.keep(c.of[id]), changed
+	return s.deps.keep(c.of[id]), c.change(id)
 }
 
 // keep returns how a journal is kept for which something was set at a node with these settings. What
@@ -123,11 +162,12 @@ func (k keeping) waitsFor(site string) bool {
 	return named
 }
 
-// configureWriter has the writer gather changes as is set, until ctx ends.
+// configureWriter has the writer gather changes as is set, and heed the masters' quorum, until ctx ends.
 func (l *life) configureWriter(ctx context.Context) error {
 	for {
 		k, changed := l.directory.service.keeping(l.Dir.ID)
 		l.writer.configure(k.group)
+		l.writer.gate.heedMasters(l.directory)
 		select {
 		case <-changed:
 		case <-ctx.Done():

@@ -37,7 +37,7 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 	var mark events.Mark
 	err = l.quietly(ctx, func() error {
 		defer func() { mark = l.Tail.Marks().Applied }()
-		if err := l.CatchUp(ctx); err != nil {
+		if err := l.catchUp(ctx); err != nil {
 			return err
 		}
 		if tag := l.Replica.Tag(); tag != nil && tag.Reason == events.TagDemoted {

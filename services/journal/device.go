@@ -1,6 +1,7 @@
 package journal
 
 import (
+	"bytes"
 	"context"
 	"errors"
 
@@ -17,6 +18,7 @@ type session struct {
 	image  *replica.Image
 	writer *writer // of the journal that holds the image
 	close  func()
+	parked parked
 }
 
 // newSession returns a handle that is counted nowhere. gone is closed when the writer has ended.
@@ -44,6 +46,15 @@ func (s *session) whole() error {
 // Write implements [nbd.Device]. Data longer than an entry takes becomes a run of
 // entries, which come to be together.
 func (s *session) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
+	if s.parks() {
+		kept := bytes.Clone(p)
+		s.parked.add(func() { s.write(ctx, kept, off, fua, done) })
+		return
+	}
+	s.write(ctx, p, off, fua, done)
+}
+
+func (s *session) write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
 	done = s.toClient(done)
 	if len(p) == 0 {
 		done(nil)
@@ -60,6 +71,14 @@ func (s *session) Write(ctx context.Context, p []byte, off uint64, fua bool, don
 // Zero implements [nbd.Device]. A range of more objects than an entry names becomes a
 // run of entries, which come to be together.
 func (s *session) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
+	if s.parks() {
+		s.parked.add(func() { s.zero(ctx, z, done) })
+		return
+	}
+	s.zero(ctx, z, done)
+}
+
+func (s *session) zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
 	parts := zeroing(s.image, z.Offset, z.Length, z.FUA, func(offset, length uint64) events.Event {
 		if z.NoHole {
 			return events.Zeroed{Image: s.image.ID(), Offset: offset, Length: length}

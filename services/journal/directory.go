@@ -35,6 +35,10 @@ type directory struct {
 
 	sessions  *sessions
 	elsewhere *elsewhere
+	health    health
+	// left ends, by leave, when the directory is held no more although it has not ended; see [Service.handOver].
+	left  context.Context //nolint:containedctx // a signal that functions can be hung on
+	leave context.CancelFunc
 
 	mu       sync.Mutex
 	state    State
@@ -49,7 +53,10 @@ type directory struct {
 
 func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 	dir := holder.NewDirectory(s.shared, r)
-	return &directory{
+	left, leave := context.WithCancel(context.Background())
+	d := &directory{
+		left:      left,
+		leave:     leave,
 		service:   s,
 		dir:       dir,
 		reason:    cmp.Or(r.Promote, events.TagOpened),
@@ -60,6 +67,8 @@ func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 		elsewhere: newElsewhere(dir),
 		changed:   make(chan struct{}),
 	}
+	d.health.directory = d
+	return d
 }
 
 // Run opens the directory and serves it until ctx ends; what was acknowledged is safe
@@ -71,7 +80,10 @@ func (d *directory) Run(ctx context.Context) {
 		d.enter(Failed, err)
 		return
 	}
-	defer stop()
+	defer d.alsoWhenLeft(stop)()
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	watching.Go(func() { d.health.watch(ctx) })
 	d.lives(ctx, d.reason)
 	d.end(nil)
 }
@@ -99,6 +111,7 @@ func (d *directory) lives(ctx context.Context, reason events.TagReason) {
 			failures, wait = 0, reopenFirst
 		}
 		failures++
+		d.health.reportEnded(ctx, err)
 		err = d.remedied(err)
 		d.failed(err, afterFailure(failures), wait)
 		reason = d.nextReason(reason)

@@ -7,11 +7,11 @@
 //	in    acquire and release of directories (role master), from the notifier
 //	      NBD requests; requests of the command line about images, snapshots and journals
 //	      commit positions of all clients of the journals (stream POSITIONS)
-//	      settings of single journals (stream DIRECTORIES, configured.go)
+//	      settings of single journals and their masters' quorum (stream DIRECTORIES, configured.go)
 //	      peers' directories, and the tags and ends of their copies, every 3 s (watch.go)
 //	out   tags and entries (the directory's journal stream)
 //	      heads (how far the journal is logged and safe), not stored
-//	      its own commit position; turns in a directory's life (stream LIFECYCLE)
+//	      its own commit position and condition; turns in a directory's life (stream LIFECYCLE)
 //
 // # The path of a write
 //
@@ -86,6 +86,21 @@
 // journal that fails is opened again by itself and holds up no other image; one that finds another writer
 // fences the directory.
 //
+// # In a cluster
+//
+//	cluster.go                what policy has said: how many masters, and whether they have a quorum
+//	gate.go, parked.go        changes wait for a quorum, outside the log and beside their session's reads
+//	silence.go                a replicated log that does not answer
+//	condition.go              the owner's copy is sound, faulty or absent
+//	handover.go, expected.go  letting go whatever the disk does; opening behind an end that no read proves
+//	copies.go                 the other nodes' copies as clients of the journal
+//
+// Two quorums can be wanting: that of the masters, and that of the servers which keep the log. Either way the
+// life goes on and serves reads; status shows no_quorum. Changes wait, and are refused once it has been wanting for
+// 15 s; jobs wait. A change that had its place in the log keeps it, although it is answered with an error. A flush
+// is about what was acknowledged, so it waits for neither. Local images are in no copy: only the log's quorum
+// counts for them, and a master that lacks their content serves the other images without them.
+//
 // # States of a directory
 //
 //	closed ──> opening ──> replaying ──> flushing ──> ready <──> importing
@@ -112,7 +127,8 @@
 //
 // The second column is librbd's name. The table is in state.go. From opening, replaying,
 // flushing, restarting, failed and fenced a release leads to closing. Followers are served
-// from the end of replaying on, before a tag is claimed. A fenced directory stays down
+// from the end of replaying on, before a tag is claimed; from a replicated log only once it is
+// claimed, or the log is full. A fenced directory stays down
 // until policy says otherwise.
 //
 // # When a step fails
@@ -130,8 +146,10 @@
 //     was started is finished with that error as soon as there is room.
 //   - Append finds that the log ends too early: it has lost what it acknowledged. The
 //     directory fails, and does not open again over such a log; listeners are told.
-//   - Append is not answered: the log is asked whether it holds the batch (package bus).
+//   - Append is not answered: the log is asked whether it holds the batch (package bus). A single
+//     server that stays silent fails the directory; a replicated log is waited for.
 //   - Sync, apply or checkpoint fails: the directory fails; see package tail.
 //   - A close that cannot make safe what was taken returns that error. So does one that comes
-//     before a directory which failed by itself was opened again.
+//     before a directory which failed by itself was opened again. With several masters a release
+//     succeeds all the same, and in bounded time.
 package journal

@@ -11,7 +11,9 @@ import (
 )
 
 // Exports returns the images of the directories that this node owns.
-func (s *Service) Exports() nbd.Exports { return holder.Exports[*directory]{Held: s.directories.All} }
+func (s *Service) Exports() nbd.Exports {
+	return exports{holder.Exports[*directory]{Held: s.directories.All}, s}
+}
 
 // Directory implements [holder.Held].
 func (d *directory) Directory() *holder.Directory { return d.dir }

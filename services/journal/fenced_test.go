@@ -73,7 +73,7 @@ func TestFencedBeforeItClaims(t *testing.T) {
 	overtake(t, at, d)                                                       // the successor's claim
 	end := logEnd(t, at, d)
 	at.Fence(t, d.dir.ID, 1)
-	if err := d.life.claimPatiently(t.Context(), events.TagOpened); !errors.Is(err, tail.ErrFenced) {
+	if err := d.life.claimPatiently(t.Context(), events.TagOpened, nil); !errors.Is(err, tail.ErrFenced) {
 		t.Errorf("the claim ended with %v", err)
 	}
 	if err := d.life.claimTag(t.Context(), events.TagOpened); !errors.Is(err, tail.ErrFenced) && !errors.Is(err, bus.ErrOvertaken) {

@@ -46,11 +46,14 @@ func (w *writer) giveBack(n, grows int) {
 	w.tail.Grow(-grows)
 }
 
-// letIn returns when there is room for n more bytes, and for files that grow by others beside
+// letIn returns when there is a quorum, and room for n more bytes, and for files that grow by others beside
 // them, and promises it. memory promises that of the tail.
 func (w *writer) letIn(ctx context.Context, u space.Use, n, grows int, memory func(context.Context, int) error) error {
 	came := w.now()
 	for {
+		if err := w.pass(ctx, u); err != nil {
+			return err
+		}
 		if err := memory(ctx, n); err != nil {
 			return err
 		}

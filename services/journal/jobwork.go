@@ -56,6 +56,10 @@ func (w *worker) run(ctx context.Context) {
 		if done, _, _ := w.meter.read(); err == nil || done > before {
 			failures = 0
 		}
+		if fault.CodeOf(err) == fault.NoQuorum { // no fault of the job's
+			w.operations.awaitQuorum(ctx)
+			continue
+		}
 		if err != nil && !errors.Is(err, errOvertaken) && ctx.Err() == nil && w.writer.open() {
 			failures++
 			w.failed(ctx, job, err, failures)

@@ -1,6 +1,7 @@
 package journal
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -36,6 +37,8 @@ type Deps struct {
 	FS vfs.FS
 	// Settings of the group commit; none: [DefaultSettings].
 	Settings Settings
+
+	patience patience // none: [defaultPatience]
 }
 
 // Service is the journal service of one node.
@@ -48,6 +51,10 @@ type Service struct {
 	// configured is what differs from the settings in deps.
 	configured *configured
 	stranded   stranded
+	patience   patience
+	expected   expected
+	// mappingsKnown is closed once what is mapped is news.
+	mappingsKnown chan struct{}
 
 	directories holder.Directories[*directory]
 }
@@ -68,6 +75,9 @@ func New(deps Deps) *Service {
 		clients:    shared.Clients,
 		started:    make(chan struct{}),
 		configured: newConfigured(),
+		patience:   cmp.Or(deps.patience, defaultPatience()),
+
+		mappingsKnown: make(chan struct{}),
 	}
 	s.shared.Standings = s.standings
 	s.metrics = newMetrics(deps.Metrics, s)
@@ -90,7 +100,7 @@ func (s *Service) Ready() <-chan struct{} { return s.started }
 //	NBD ──> Exports ──> session ──> writer ──> log     directory.Run
 //	                        └────── replica <── tail <─┘
 //	POSITIONS, POOLS ──> clients ──> who may follow, what may be trimmed
-//	DIRECTORIES ──> configured ──> how single journals are kept
+//	DIRECTORIES ──> configured ──> how single journals are kept, and whether their masters have a quorum
 //	peers' directories and histories ──> watch ──> split brains, shown
 func (s *Service) Run(ctx context.Context) error {
 	defer s.shared.Notes.Start(ctx)()
@@ -101,6 +111,7 @@ func (s *Service) Run(ctx context.Context) error {
 		return s.shared.Run(inner, s, func() { close(s.started) }, api.OnEach(api.LocalAbandon, s.stranded.abandon))
 	})
 	group.Go(func() error { return s.configured.follow(inner, s) })
+	group.Go(func() error { return s.followMappings(inner) })
 	group.Go(func() error { return (&watch{s, map[string]*nats.Conn{}}).run(inner) })
 	return group.Wait()
 }
@@ -119,7 +130,7 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 		return life.claim.Load().Mark, nil
 	}
 	if !resettable(err) || r.Promote != "" { // else an operator may give the journal up
-		_ = s.stop(d) // why it could not be opened says more
+		_ = s.letGo(d) // why it could not be opened says more
 	}
 	return events.Mark{}, d.wrap(err)
 }
@@ -133,7 +144,7 @@ func (s *Service) start(r *events.AcquireRequested) *directory {
 func (s *Service) endFenced(id events.DirectoryID) {
 	d := s.directories.Get(id)
 	if d != nil && d.dir.Tenure.Over() {
-		_ = s.stop(d) // what it could not make safe, its successor has not seen either
+		_ = s.letGo(d) // what it could not make safe, its successor has not seen either
 	}
 }
 
@@ -145,6 +156,15 @@ func (s *Service) stop(d *directory) error {
 	return d.closeErr
 }
 
+// letGo is stop, unless another master can go on without what the copy here makes of it.
+func (s *Service) letGo(d *directory) error {
+	if !d.several() {
+		return s.stop(d)
+	}
+	s.handOver(d)
+	return nil
+}
+
 // Release implements [instance.Holder]: the node lets go of a directory. Sessions are
 // closed, what was acknowledged is safe and applied; with Demote the journal says so,
 // with Remove the copy and the journal are deleted.
@@ -152,8 +172,12 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
 	defer s.shared.LetGo(r.Directory, name)
 	d := s.directories.Get(r.Directory)
-	if d != nil {
-		if err := s.stop(d); err != nil && !r.Demote && !r.Remove { // those begin anew from the log
+	switch {
+	case d == nil:
+	case r.Demote || r.Remove:
+		_ = s.stop(d) // those need the files, and begin anew from the log
+	default:
+		if err := s.letGo(d); err != nil {
 			return events.Mark{}, false, d.wrap(err)
 		}
 	}

@@ -139,7 +139,7 @@ func (w *writer) claimNext(reason events.TagReason) error {
 	w.awaitRewound()
 	err := w.failure
 	if err == nil {
-		err = w.roll(reason, completion{func(err error) { done <- err }, true})
+		err = w.roll(reason, completion{done: func(err error) { done <- err }, safe: true})
 	}
 	w.mu.Unlock()
 	if err != nil {

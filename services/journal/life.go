@@ -1,6 +1,7 @@
 package journal
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -31,6 +32,7 @@ type life struct {
 	press      time.Time                         // when clients were last asked to commit; only amendHead uses it
 	limited    atomic.Pointer[limited]           // the log's
 	resetting  sync.Mutex                        // held by who resets the journal
+	end        func()                            // [holder.Copy.End], once
 
 	// Those who carry requests out; nil, like operations, before takeRequests.
 	images    *imageOperations
@@ -66,6 +68,8 @@ func (d *directory) live(ctx context.Context, reason events.TagReason) (err erro
 	if err != nil {
 		return err
 	}
+	d.health.open.Store(l)
+	defer d.health.open.Store(nil)
 	defer func() { err = errors.Join(err, l.close()) }()
 	return l.run(ctx, reason)
 }
@@ -83,7 +87,7 @@ func (l *life) close() error {
 func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *life, err error) {
 	l := &life{directory: d}
 	cfg := d.service.deps.Settings.tail(func(m events.JournalMessage) { l.writer.applied(m) })
-	cfg.OnCommit = l.committed
+	cfg.OnCommit = l.checkpointed
 	l.Copy, err = holder.Open(ctx, d.dir, holder.Opening{
 		Replica: func(ctx context.Context) (*replica.Replica, error) { return d.openReplica(ctx, reason) },
 		Journal: d.openLog,
@@ -92,6 +96,7 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *li
 	if err != nil {
 		return nil, err
 	}
+	l.end = sync.OnceFunc(l.End)
 	l.local = newLocalImages(l)
 	l.objections = &objections{replica: l.Replica, local: l.local, sessions: d.sessions, jobs: holder.Jobs{Catalog: l.Catalog()}}
 	_, limit := l.Journal.Size()
@@ -133,6 +138,9 @@ func (d *directory) openReplica(ctx context.Context, reason events.TagReason) (*
 	dir, fsys := d.dir.Folder(), d.service.deps.FS
 	r, err := replica.Open(fsys, dir)
 	promoting := reason == events.TagPromoted || reason == events.TagForced
+	if errors.Is(err, replica.ErrNotFound) && !promoting {
+		err = cmp.Or(d.mayBeginEmpty(ctx), err)
+	}
 	switch {
 	case errors.Is(err, replica.ErrNotFound) && promoting:
 		return nil, fault.New(fault.NotReady, "there is no copy of %s here to promote", d.dir.Name)
@@ -159,6 +167,10 @@ func (d *directory) openReplica(ctx context.Context, reason events.TagReason) (*
 		err = fault.New(fault.NotReady, "the copy of %s here has no part in its journal: another node owns the newest copy", d.dir.Name)
 	case r.Syncing() || empty:
 		err = errIncomplete()
+	case r.Applied() == (events.Mark{}):
+		if err = d.mayBeginEmpty(ctx); err == nil {
+			err = replica.Drop(fsys, dir)
+		}
 	default:
 		err = replica.Drop(fsys, dir)
 	}
@@ -174,7 +186,7 @@ func (d *directory) openReplica(ctx context.Context, reason events.TagReason) (*
 func (l *life) run(ctx context.Context, reason events.TagReason) error {
 	return l.Tail.While(ctx, func(running context.Context) error {
 		err := l.serve(running, reason)
-		l.End()
+		l.end()
 		closing := ctx.Err() != nil // read once: Closing must not come without Stopping
 		if closing {
 			l.directory.stopping()
@@ -191,10 +203,12 @@ func (l *life) run(ctx context.Context, reason events.TagReason) error {
 
 // serve carries the log into the replica, claims a tag and takes requests until ctx ends
 // or a part fails. Followers are served before the tag is claimed: when the log is so
-// full that it does not take even that, it is they who make room.
+// full that it does not take even that, it is they who make room. A replicated log has them
+// wait until then or until the claim is accepted: the end that was read may be an old one, and a
+// follower that has more would take itself for diverged.
 func (l *life) serve(ctx context.Context, reason events.TagReason) error {
 	l.directory.swap(Opening, Replaying) // it is already where a promotion has given up a restore
-	if err := l.CatchUp(ctx); err != nil {
+	if err := l.catchUp(ctx); err != nil {
 		return err
 	}
 	if err := l.mayClaim(reason); err != nil {
@@ -205,20 +219,33 @@ func (l *life) serve(ctx context.Context, reason events.TagReason) error {
 	}
 	l.awaitReturn(ctx) // before that one can come
 	group, inner := errgroup.WithContext(ctx)
-	stopSource, err := l.Dir.Serve(inner, l.sourceHandlers(reason)...)
-	if err != nil {
-		return err
+	stopSource := func() {}
+	defer func() { stopSource() }()
+	attend := sync.OnceValue(func() error {
+		stop, err := l.directory.serve(inner, l.sourceHandlers(reason)...)
+		if err != nil {
+			return err
+		}
+		stopSource = stop
+		l.Tend(inner, group, l.amendHead)
+		group.Go(func() error { return newClientCare(l).run(inner) })
+		group.Go(func() error { return (&roomWatch{life: l, kept: roomKept}).run(inner) })
+		return nil
+	})
+	if !l.directory.service.replicated() {
+		if err := attend(); err != nil {
+			return err
+		}
 	}
-	defer stopSource()
-	l.Tend(inner, group, l.amendHead)
-	group.Go(func() error { return newClientCare(l).run(inner) })
-	group.Go(func() error { return (&roomWatch{life: l, kept: roomKept}).run(inner) })
 	group.Go(func() error {
 		l.directory.enter(Flushing, nil)
 		if err := l.local.takeOver(inner, reason); err != nil {
 			return err
 		}
-		if err := l.claimPatiently(inner, reason); err != nil {
+		if err := l.claimPatiently(inner, reason, attend); err != nil {
+			return err
+		}
+		if err := attend(); err != nil {
 			return err
 		}
 		return l.takeRequests(inner)
@@ -260,11 +287,12 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 			return err
 		}
 		l.local.begin(inner)
-		stop, err := l.Dir.Serve(inner, l.describingSettings(l.handlers())...)
+		stop, err := l.directory.serve(inner, l.describingSettings(l.handlers())...)
 		if err != nil {
 			return err
 		}
 		defer stop()
+		l.directory.health.reportServing(inner, l)
 		l.directory.becameReady(l)
 		group.Go(func() error { return l.jobs.run(inner) })
 		group.Go(func() error { return l.Past.Run(inner, l.past.tend) })

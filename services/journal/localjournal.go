@@ -134,6 +134,7 @@ func (j *localJournal) claim(ctx context.Context, tag events.Tag, reason events.
 		if j.writer == nil {
 			j.writer = newWriter(j.Replica, j.Journal, j.Tail, j.directory.localSubject(), j.directory.service.deps.Settings, claim.Mark)
 			j.writer.claim, j.writer.full = j.claim, j.becameFull
+			j.writer.inCluster(j.directory.service, j.Dir.Log)
 		}
 	})
 	return claim.Mark, err

@@ -37,7 +37,7 @@ func keeper(tags []events.TagClaimed) (last events.TagClaimed) {
 
 // takeOver gets the content from the local journal, if another node of the site has served it until now. If that
 // fails so does the opening, and policy gives the directory back when that node returns. A promotion by force
-// waits for nobody.
+// waits for nobody, and a directory with several masters goes on without its local images.
 func (s *localImages) takeOver(ctx context.Context, reason events.TagReason) error {
 	d, last := s.life.directory, keeper(s.life.Replica.Tags())
 	if node := d.service.deps.Node; last.Site != node.Site.UUID || last.Node == node.Name || !s.life.Replica.HasLocal() {
@@ -55,6 +55,11 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason) err
 		return err
 	case reason == events.TagForced && beyondRepair(err), d.service.stranded.abandoned(d.dir.ID, last.Tag):
 		return d.dir.Local().GiveUp(ctx, "it was at node "+last.Node)
+	case d.several() && log.Last > 0 && beyondRepair(err):
+		// The other images do not wait for a node that may be dead. The local log, which is left as it is, keeps
+		// any files but the right ones from being served.
+		d.dir.Log.Error("local images are not served: their content is at another node", "node", last.Node, "error", err)
+		return nil
 	}
 	d.dir.Log.Warn("the content of local images cannot be had here", "error", err)
 	return fault.New(fault.NotReady, "the content of its local images is at node %s, which has to open it; only if that is gone for good, %s gives the content up",

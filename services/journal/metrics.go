@@ -6,6 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
+	"tidemark/internal/fault"
 	"tidemark/internal/holder"
 )
 
@@ -36,7 +37,7 @@ func (w written) next(mark events.Mark) written {
 
 // shownStates are the states that status shows, for metrics.
 func shownStates() []string {
-	all := []string{"full"}
+	all := []string{"full", string(fault.NoQuorum)}
 	for _, s := range []State{Closed, Opening, Replaying, Flushing, Ready, Importing, Stopping, Closing, Restarting, Failed, Fenced} {
 		all = append(all, string(s))
 	}

@@ -99,6 +99,8 @@ func (o *operations) run(ctx context.Context, op operation) (outcome, error) {
 	if err := o.writer.awaitRoom(ctx, use); err != nil { // before its turn: others may make room
 		return outcome{}, err
 	}
+	ctx, stop := o.writer.gate.whileHeard(ctx)
+	defer stop()
 	var out outcome
 	err := o.alone(ctx, func(context.Context) (err error) {
 		if out, err = o.execute(op); op.ended != nil {
@@ -106,6 +108,9 @@ func (o *operations) run(ctx context.Context, op operation) (outcome, error) {
 		}
 		return err
 	})
+	if cause := context.Cause(ctx); err != nil && fault.CodeOf(cause) == fault.NoQuorum {
+		err = cause
+	}
 	if err != nil {
 		return outcome{}, err
 	}

@@ -16,7 +16,7 @@ func (w *writer) logSafe(e events.Entry) (loggedEntry, error) {
 	w.mu.Lock()
 	err := w.prepare(1)
 	if err == nil {
-		w.placeAt(e, &logged, completion{func(err error) { done <- err }, true})
+		w.placeAt(e, &logged, completion{done: func(err error) { done <- err }, safe: true})
 	}
 	w.mu.Unlock()
 	if err != nil {
@@ -33,8 +33,8 @@ func (w *writer) logPair(start events.Entry, finishOf func(started events.Positi
 	w.mu.Lock()
 	err = w.prepare(2)
 	if err == nil {
-		w.placeAt(start, &started, completion{func(err error) { begun <- err }, false})
-		w.placeAt(finishOf(started.position), &finished, completion{func(err error) { done <- err }, true})
+		w.placeAt(start, &started, completion{done: func(err error) { begun <- err }})
+		w.placeAt(finishOf(started.position), &finished, completion{done: func(err error) { done <- err }, safe: true})
 	}
 	w.mu.Unlock()
 	if err != nil {

@@ -18,7 +18,7 @@ const (
 	// fullTime is how long a batch waits for a full log to be trimmed: an NBD request
 	// is never blocked for ever.
 	fullTime = 30 * time.Second
-	// answerTime is how long a batch waits for a log that does not answer. Whether it
+	// answerTime is how long a batch waits for a single server that does not answer. Whether it
 	// was stored is then found out when the directory is opened again.
 	answerTime    = 30 * time.Second
 	fullRetryTime = 200 * time.Millisecond
@@ -113,10 +113,10 @@ func (w *writer) publish(ctx context.Context, b *openBatch) error {
 		return w.publishClaim(ctx, b)
 	}
 	now := events.InstantOf(w.now())
-	msg, end := b.builder.Seal(b.tag, w.mark, w.tail.Marks().Safe.Position, now)
+	msg, end := b.builder.Seal(b.tag, w.end.mark, w.tail.Marks().Safe.Position, now)
 	err := w.whileFull(ctx, func() (err error) {
 		var seq uint64
-		if seq, err = w.append(ctx, msg, w.tail.LastSequence()); err == nil {
+		if seq, err = w.append(ctx, b, msg, w.tail.LastSequence()); err == nil {
 			err = w.stored(msg, end, seq)
 		}
 		return err
@@ -145,7 +145,7 @@ func (w *writer) stored(msg []byte, end events.Mark, seq uint64) error {
 	if err != nil {
 		return fmt.Errorf("batch that was just written: %w", err)
 	}
-	w.mark, w.within = end, batch.Open()
+	w.end.mark, w.end.within = end, batch.Open()
 	w.mu.Lock()
 	w.logged = append(w.logged, loggedBatch{batch, msg})
 	w.mu.Unlock()
@@ -156,11 +156,11 @@ func (w *writer) stored(msg []byte, end events.Mark, seq uint64) error {
 // publishClaim logs the claim of the tag that the next batches belong to.
 func (w *writer) publishClaim(ctx context.Context, b *openBatch) error {
 	err := w.whileFull(ctx, func() error {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), answerTime)
-		defer cancel()
+		ctx, stored := w.storing(ctx, b)
+		defer stored()
 		mark, err := w.claim(ctx, b.tag, b.claim)
 		if err == nil {
-			w.mark, w.within = mark, false
+			w.end.mark, w.end.within = mark, false
 		}
 		return err
 	})
@@ -197,17 +197,17 @@ func (w *writer) whileFull(ctx context.Context, store func() error) error {
 	for {
 		err := store()
 		if !errors.Is(err, bus.ErrFull) {
-			if err == nil && !w.refusing.IsZero() {
-				w.refusing = time.Time{}
+			if err == nil && !w.end.refusing.IsZero() {
+				w.end.refusing = time.Time{}
 				w.full(nil)
 			}
 			return err
 		}
-		if w.refusing.IsZero() {
-			w.refusing = w.now()
+		if w.end.refusing.IsZero() {
+			w.end.refusing = w.now()
 		}
 		w.full(err)
-		if w.now().Sub(w.refusing) >= w.fullTime {
+		if w.now().Sub(w.end.refusing) >= w.fullTime {
 			return fault.New(fault.NoSpace, "the journal is full: %w", err)
 		}
 		if !beat.Sleep(ctx, fullRetryTime) {
@@ -216,14 +216,13 @@ func (w *writer) whileFull(ctx context.Context, store func() error) error {
 	}
 }
 
-// append stores a message behind the last one, even while the directory closes: it was
-// taken.
-func (w *writer) append(ctx context.Context, msg []byte, last uint64) (uint64, error) {
+// append stores the message of a batch behind the last one.
+func (w *writer) append(ctx context.Context, b *openBatch, msg []byte, last uint64) (uint64, error) {
 	if err := w.log.Room(space.Placed, 0); err != nil {
 		return 0, err
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), answerTime)
-	defer cancel()
+	ctx, stored := w.storing(ctx, b)
+	defer stored()
 	return w.log.Append(ctx, w.subject, msg, last)
 }
 

@@ -20,8 +20,8 @@ func (w *writer) refuse(ctx context.Context, err error, under *openBatch) error 
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	clear(w.pending)
-	w.tag, w.next, w.cut = w.mark.Position.Tag(), w.mark.Position.Entry()+1, true
-	if w.within { // its parts hold room until something follows them, which may wait for just that
+	w.tag, w.next, w.cut = w.end.mark.Position.Tag(), w.end.mark.Position.Entry()+1, true
+	if w.end.within { // its parts hold room until something follows them, which may wait for just that
 		w.marker.wanted = true
 	}
 	w.marker.since = w.now()

@@ -114,6 +114,9 @@ func (c *clientCare) observe(ctx context.Context) {
 	head := l.Tail.Marks().Logged
 	all := map[string]vitals{}
 	for _, f := range l.directory.service.clients.Others(l.Dir.ID) {
+		if l.directory.isCopy(f) {
+			continue
+		}
 		v, known := l.roster.vitals(f.Client, now)
 		switch {
 		case f.Mark.Position >= head.Position:

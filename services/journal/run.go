@@ -83,7 +83,7 @@ func (w *writer) enqueueRun(parts []change, size int, held *atomic.Bool, done fu
 		part := events.Part{Index: uint32(i), Count: uint32(len(parts))}
 		c := completion{}
 		if part.Last() {
-			c = completion{done, parts[i].safe}
+			c = completion{done: done, safe: parts[i].safe}
 		}
 		if len(parts) == 1 {
 			part = events.Part{}

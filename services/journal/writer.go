@@ -30,6 +30,7 @@ type writer struct {
 	// claim logs a tag behind the last entry, in the writer's own turn.
 	claim  func(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error)
 	intake intake
+	gate   gate
 	// full is told why there is no room, each time that it is refused, and nil when there is
 	// some again.
 	full     func(why error)
@@ -64,9 +65,13 @@ type writer struct {
 	logged  []loggedBatch
 	buffers buffers
 
+	end ending
+}
+
+// ending is what only [writer.run] uses.
+type ending struct {
 	// mark is the end of the log, within says that this lies inside a change of several
-	// entries, and refusing since when the log has been full, zero while it is not; only
-	// run uses them.
+	// entries, and refusing since when the log has been full, zero while it is not.
 	mark     events.Mark
 	within   bool
 	refusing time.Time
@@ -93,13 +98,15 @@ type openBatch struct {
 type completion struct {
 	done func(error)
 	safe bool // done waits until the change is safe
+	// ofChange says that done may be told of an outcome that is not known; see [writer.answerUndecided].
+	ofChange bool
 }
 
 // newWriter returns a writer for a tag that was just claimed with the mark claim.
 func newWriter(r *replica.Replica, log *bus.Log, t *tail.Tail, subject string, settings Settings, claim events.Mark) *writer {
 	w := &writer{
 		replica: r, log: log, tail: t, subject: subject, settings: settings,
-		tag: claim.Position.Tag(), mark: claim, next: 1,
+		tag: claim.Position.Tag(), end: ending{mark: claim}, next: 1,
 		now:      time.Now,
 		full:     func(error) {},
 		intake:   intake{kept: make(chan struct{}, 1)},
@@ -160,13 +167,13 @@ func (w *writer) enqueue(c *change, size int, done func(error)) error {
 	if err := w.admit(c, 1); err != nil {
 		return err
 	}
-	w.record(c, events.Part{}, size, completion{done, c.safe})
+	w.record(c, events.Part{}, size, completion{done: done, safe: c.safe})
 	return nil
 }
 
 // awaitIntake returns when changes are taken, or none any more. It is called under the lock.
 func (w *writer) awaitIntake() {
-	for w.paused > 0 && w.failure == nil {
+	for w.paused > 0 && w.failure == nil && w.gate.logRefusal() == nil {
 		w.changed.Wait()
 	}
 }
@@ -182,9 +189,11 @@ func (w *writer) awaitRewound() {
 // admit refuses a change that its image cannot take, and makes sure that entries have a
 // place in one tag. It is called under the lock.
 func (w *writer) admit(c *change, entries uint32) error {
-	switch {
+	switch silent := w.gate.logRefusal(); {
 	case w.failure != nil:
 		return w.failure
+	case silent != nil:
+		return silent
 	case w.gone(c.image):
 		return fault.New(fault.NotFound, "the image was removed")
 	case c.image.Aside() != nil:
@@ -217,7 +226,7 @@ func (w *writer) record(c *change, part events.Part, size int, done completion) 
 		w.scratch = append(w.scratch, version)
 		w.pending[key] = position
 	}
-	w.marker.changed = true
+	w.marker.changed, done.ofChange = true, true
 	w.place(events.Entry{Before: w.scratch, Part: part, Event: c.event}, size, done).grows += c.grows
 }
 

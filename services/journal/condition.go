@@ -1,0 +1,256 @@
+package journal
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/beat"
+	"tidemark/internal/fault"
+	"tidemark/internal/replica"
+	"tidemark/internal/space"
+	"tidemark/internal/tail"
+)
+
+// absent is the error of an opening that finds no complete copy.
+type absent struct{ error }
+
+func (a absent) Unwrap() error { return a.error }
+
+// verdict is the condition of the owner's copy; zero while that is not known.
+type verdict struct {
+	condition events.Condition
+	cause     error
+}
+
+func faulty(cause error) verdict { return verdict{events.CopyFaulty, cause} }
+
+// blame says what the end of a life tells of its copy: nothing, if it is the log or the request that is wrong.
+func blame(err error) verdict {
+	var file *fs.PathError
+	var errno syscall.Errno
+	switch {
+	case errors.As(err, new(absent)):
+		return verdict{events.CopyAbsent, err}
+	case tail.InJournal(err), fault.CodeOf(err) == fault.Corrupt, errors.As(err, &file), errors.As(err, &errno):
+		return faulty(err)
+	}
+	return verdict{}
+}
+
+// In looks, a second apart. They are counted instead of timed: a process that was stopped has no slow disk.
+const (
+	fullLooks       = 3  // a small disk is full and trimmed all the time
+	applyLooks      = 10 // for what is logged to be applied
+	checkpointLooks = 60 // for what is applied to be in a checkpoint, beside the time between two
+)
+
+// signs are what one look at an open copy finds.
+type signs struct {
+	tail.Marks
+	busy bool  // something could be synced or applied
+	full error // of a disk
+}
+
+// pulse finds out from one look after another that a copy does not keep up.
+type pulse struct {
+	checkpointAge        int // in looks
+	applying, committing chase
+	full                 int // looks in a row
+}
+
+// chase counts the looks for which one mark has not reached where another one was.
+type chase struct {
+	target events.Position
+	looks  int
+}
+
+func (c *chase) look(follower, leader events.Position, runs bool) int {
+	if c.looks++; follower >= c.target || !runs {
+		c.target, c.looks = leader, 0
+	}
+	return c.looks
+}
+
+// take returns why the copy is faulty after one more look; nil: it is not.
+func (p *pulse) take(s signs) error {
+	if p.full++; s.full == nil {
+		p.full = 0
+	}
+	applying := p.applying.look(s.Applied.Position, s.Logged.Position, s.busy)
+	committing := p.committing.look(s.Committed.Position, s.Applied.Position, true)
+	switch {
+	case p.full >= fullLooks:
+		return s.full
+	case applying >= applyLooks:
+		return fmt.Errorf("its disk is too slow or hangs: entry %v is still not applied", p.applying.target)
+	case committing >= checkpointLooks+p.checkpointAge:
+		return fmt.Errorf("its disk is too slow or hangs: entry %v is still in no checkpoint", p.committing.target)
+	}
+	return nil
+}
+
+// health is what is known of the owner's copy. It outlasts the directory's lives.
+type health struct {
+	directory *directory
+	open      atomic.Pointer[life] // from its opening on, before it is ready too
+
+	// telling is held from judging to the end of the report, so that no older verdict follows a newer one.
+	telling sync.Mutex
+
+	mu sync.Mutex
+	// ended is what the last life has ended with, until a later one has taken a checkpoint: else a copy whose
+	// checkpoints fail would be sound between two of them.
+	ended verdict
+	ails  error // as the last look has found
+	// served is set once a life was about to take requests.
+	served bool
+}
+
+func (h *health) verdict() verdict {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	switch {
+	case h.ended.condition != "":
+		return h.ended
+	case h.ails != nil:
+		return faulty(h.ails)
+	case h.served:
+		return verdict{condition: events.CopySound}
+	}
+	return verdict{}
+}
+
+func (h *health) update(change func()) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	change()
+}
+
+// report tells policy of the copy, if the directory has a cluster and that is news. What cannot be told
+// now is told after the next look.
+func (h *health) report(ctx context.Context) {
+	d := h.directory
+	if c, _ := d.cluster(); !c.configured {
+		return
+	}
+	h.telling.Lock()
+	defer h.telling.Unlock()
+	v := h.verdict()
+	if v.condition == "" {
+		return
+	}
+	ctx, cancel := d.service.briefly(ctx)
+	defer cancel()
+	if err := d.dir.Report(ctx, v.condition, v.cause); err != nil {
+		d.dir.Log.Debug("the condition of the copy here is not reported yet", "error", err)
+	}
+}
+
+// reportServing reports the copy of a life that is about to take requests.
+func (h *health) reportServing(ctx context.Context, l *life) {
+	if c, _ := h.directory.cluster(); c.configured {
+		damage := damaged(l.Replica)
+		h.update(func() { h.ails = damage })
+	}
+	h.update(func() { h.served = true })
+	h.report(ctx)
+}
+
+// reportEnded reports the copy of a life that has failed.
+func (h *health) reportEnded(ctx context.Context, err error) {
+	if v := blame(err); v.condition != "" {
+		h.update(func() { h.ended = v })
+		h.report(ctx)
+	}
+}
+
+// watch looks at the copy while the directory has a cluster, until ctx ends. It runs beside the lives,
+// which a disk can hold up anywhere, and asks the log nothing.
+func (h *health) watch(ctx context.Context) {
+	d := h.directory
+	look := d.service.patience.look
+	var watched *life
+	var p pulse
+	for ctx.Err() == nil {
+		c, changed := d.cluster()
+		var again <-chan time.Time
+		if c.configured {
+			if l := h.open.Load(); l != nil {
+				if l != watched {
+					watched, p = l, pulse{checkpointAge: int(d.service.deps.Settings.CheckpointAge / look)}
+				}
+				h.examine(l, &p)
+			}
+			h.report(ctx)
+			again = beat.After(look)
+		}
+		select {
+		case <-again:
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// examine looks at an open copy once.
+func (h *health) examine(l *life, p *pulse) {
+	use := space.Data
+	if p.full >= fullLooks {
+		use = space.Again
+	}
+	s := signs{Marks: l.Tail.Marks(), busy: tail.Monitor{Tail: l.Tail}.Busy(), full: l.Dir.Service.Bus.Room(use)}
+	ails := p.take(s)
+	if ails == nil { // the replica is not asked while it may hang
+		ails = damaged(l.Replica)
+	}
+	claim := l.claim.Load()
+	h.update(func() {
+		if ails != nil && h.ails == nil {
+			l.Dir.Log.Error("the copy here is faulty", "error", ails)
+		}
+		h.ails = ails
+		if claim != nil && s.Committed.Position >= claim.Mark.Position && !l.over() {
+			h.ended = verdict{}
+		}
+	})
+}
+
+// damaged returns an error if a copy lacks an image, or a part of one cannot be read.
+func damaged(r *replica.Replica) error {
+	if places := r.Reader().Unreadable(); len(places) > 0 {
+		return fmt.Errorf("image %s cannot be read: %s", places[0].Image, places[0].Cause)
+	}
+	return r.Whole()
+}
+
+// mayBeginEmpty refuses to begin with nothing where other masters may have what the directory holds.
+func (d *directory) mayBeginEmpty(ctx context.Context) error {
+	if err := d.service.configured.await(ctx); err != nil {
+		return err
+	}
+	holds := func(f events.PositionCommitted) bool { return f.Mark.Position > 0 }
+	if !d.several() || !slices.ContainsFunc(d.service.clients.Of(d.dir.ID), holds) {
+		return nil
+	}
+	return absent{fault.New(fault.NotReady, "this node has no copy of it, and creates none: another master has to open it; bring back a node that has its files")}
+}
+
+// ailment returns why the copy of a directory that serves is faulty, for status.
+func (h *health) ailment() error {
+	if c, _ := h.directory.cluster(); !c.configured {
+		return nil
+	}
+	v := h.verdict()
+	if v.cause == nil {
+		return nil
+	}
+	return fmt.Errorf("the copy here is %s: %w", v.condition, v.cause)
+}

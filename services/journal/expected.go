@@ -1,0 +1,96 @@
+package journal
+
+import (
+	"context"
+	"maps"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/beat"
+	"tidemark/internal/holder"
+	"tidemark/internal/nbd"
+)
+
+// expectedTime is how long after policy has mapped a directory to this node its acquire is expected.
+const expectedTime = 10 * time.Second
+
+// expected are the directories that this node is about to take over. Until it is asked to, it knows their pools and
+// not their names.
+type expected struct {
+	mu sync.Mutex
+	of map[events.DirectoryID]arrival
+}
+
+type arrival struct {
+	pool  string
+	until time.Time
+}
+
+// followMappings learns what is mapped from now on, once a directory of the site has copies.
+func (s *Service) followMappings(ctx context.Context) error {
+	select {
+	case <-s.configured.clustered:
+	case <-ctx.Done():
+		return nil
+	}
+	s.watchDirectories(ctx, events.DirectoriesMappedSubject, func() { close(s.mappingsKnown) }, func(fact events.Fact) {
+		if f, ok := fact.(*events.DirectoryMapped); ok && isClosed(s.mappingsKnown) {
+			s.expected.set(f, f.Node == s.deps.Node.Name && f.Role == events.Master && s.directories.Get(f.Directory) == nil)
+		}
+	})
+	return nil
+}
+
+func (e *expected) set(f *events.DirectoryMapped, comes bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.of == nil {
+		e.of = map[events.DirectoryID]arrival{}
+	}
+	delete(e.of, f.Directory)
+	if comes {
+		e.of[f.Directory] = arrival{f.Pool, time.Now().Add(expectedTime)}
+	}
+}
+
+// expects reports whether a directory of a pool is still to come.
+func (s *Service) expects(pool string) bool {
+	e, now := &s.expected, time.Now()
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	maps.DeleteFunc(e.of, func(id events.DirectoryID, a arrival) bool { return now.After(a.until) || s.directories.Get(id) != nil })
+	for _, a := range e.of {
+		if a.pool == pool {
+			return true
+		}
+	}
+	return false
+}
+
+// exports keeps a client waiting that may have come a moment before its directory: it would be given the read-only
+// export of the copy that is about to be the owner's, or be told that there is none.
+type exports struct {
+	holder.Exports[*directory]
+	service *Service
+}
+
+// Open implements [nbd.Exports].
+func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
+	image, err := events.ParseImage(name)
+	for until := time.Now().Add(expectedTime); err == nil && time.Now().Before(until); {
+		if !e.service.expects(image.Pool) || e.holds(image.DirectoryName) || !beat.Sleep(ctx, gateLook) {
+			break
+		}
+	}
+	return e.Exports.Open(ctx, name)
+}
+
+func (e exports) holds(name events.DirectoryName) bool {
+	for _, d := range e.Held() {
+		if d.dir.Name == name {
+			return true
+		}
+	}
+	return false
+}

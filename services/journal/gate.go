@@ -1,0 +1,130 @@
+package journal
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"tidemark/internal/beat"
+	"tidemark/internal/fault"
+	"tidemark/internal/space"
+)
+
+// patience is how long a directory of a cluster bears with what does not go on.
+type patience struct {
+	// quorum is how long changes wait for a quorum: longer than a take-over, shorter than a guest's disk or the
+	// command line waits.
+	quorum time.Duration
+	// election is how long a replicated log may be silent without having lost its quorum.
+	election time.Duration
+	// stale is how long a leader that was cut off may be believed, which answers with an old end of the log.
+	stale time.Duration
+	// look is how often the owner's copy is looked at; see [pulse].
+	look time.Duration
+	// release is how long a copy may take to close when another one can take its place, and releaseFaulty how
+	// long one that is known to be faulty.
+	release, releaseFaulty time.Duration
+}
+
+func defaultPatience() patience {
+	return patience{
+		quorum: 15 * time.Second, election: 5 * time.Second, stale: 5 * time.Second,
+		look: time.Second, release: 10 * time.Second, releaseFaulty: time.Second,
+	}
+}
+
+// gateLook is how often those who wait at a gate look whether it has opened.
+const gateLook = 50 * time.Millisecond
+
+// want is a quorum that is wanting, and since when by this process's clock.
+type want struct {
+	why   error
+	since time.Time
+}
+
+// after returns why the quorum is wanting if it has been for so long; nil for a nil want.
+func (w *want) after(d time.Duration) error {
+	if w == nil || time.Since(w.since) < d {
+		return nil
+	}
+	return w.why
+}
+
+// gate keeps changes out of the log while a quorum is wanting. They wait together: once the quorum has been
+// wanting for long enough, they are refused at once until it is back.
+type gate struct {
+	patience patience
+	logger   *slog.Logger
+	// replicated reports whether the log needs a quorum; nil: never.
+	replicated func() bool
+	// masters is that of the directory's copies, and log that of the servers which keep its log; nil: it is there.
+	masters, log atomic.Pointer[want]
+}
+
+// shut reports whether a change that came now would have to wait, or be refused.
+func (g *gate) shut() bool { return g.masters.Load() != nil || g.log.Load() != nil }
+
+// logRefusal returns an error once the log has been silent for too long.
+func (g *gate) logRefusal() error { return g.log.Load().after(g.patience.quorum) }
+
+// wanting returns the quorum that status is to show as lost; an election is only a pause.
+func (g *gate) wanting() error {
+	return cmp.Or(g.log.Load().after(g.patience.election), g.masters.Load().after(0))
+}
+
+func (g *gate) logNeedsQuorum() bool { return g.replicated != nil && g.replicated() }
+
+// whileHeard returns a context that ends with the cause [gate.logRefusal], for one who waits for the log.
+func (g *gate) whileHeard(ctx context.Context) (_ context.Context, stop func()) {
+	if !g.logNeedsQuorum() {
+		return ctx, func() {}
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	go func() {
+		for beat.Sleep(ctx, gateLook) {
+			if err := g.logRefusal(); err != nil {
+				cancel(fault.New(fault.NoQuorum, "%w; what was begun goes on when it is back", err))
+			}
+		}
+	}()
+	return ctx, func() { cancel(nil) }
+}
+
+// pass returns when a change of a use may be given a place in the log, or why it is refused.
+func (w *writer) pass(ctx context.Context, u space.Use) error {
+	g := &w.gate
+	for g.shut() {
+		masters, log := g.masters.Load(), g.log.Load()
+		// Copies fill alike. Where that has cost the quorum, only what makes room brings it back.
+		if log == nil && u == space.Release && space.FullDisk(w.log.Room(space.Again, 0)) != "" {
+			return nil
+		}
+		if err := cmp.Or(w.failed(), log.after(g.patience.quorum), masters.after(g.patience.quorum)); err != nil {
+			return err
+		}
+		if !beat.Sleep(ctx, gateLook) {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// awaitQuorum waits for as long as it takes, or until ctx or the writer ends: for work that nobody waits for. Then
+// the replica shows all that was left undecided, so that the work does not go on from an older state.
+func (o *operations) awaitQuorum(ctx context.Context) {
+	w := o.writer
+	decided := func(ctx context.Context) error {
+		if err := w.pause(); err != nil {
+			return err
+		}
+		w.resume()
+		return w.tail.Drain(ctx)
+	}
+	for beat.Sleep(ctx, fullRetryTime) && w.open() {
+		if !w.gate.shut() && o.alone(ctx, decided) == nil {
+			return
+		}
+	}
+}

@@ -1,0 +1,108 @@
+package journal
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/beat"
+	"tidemark/internal/bus"
+	"tidemark/internal/tail"
+)
+
+// handOver ends a directory that another master can open, in bounded time and without an error: what was
+// acknowledged is in the log, whatever becomes of the copy here. One that hangs in its disk is left behind. It takes
+// and answers nothing any more, and its files stay locked until it has ended.
+func (s *Service) handOver(d *directory) {
+	wait := s.patience.release
+	if d.health.verdict().cause != nil {
+		wait = s.patience.releaseFaulty
+	}
+	d.announceClosing()
+	d.dir.Cancel()
+	select {
+	case <-d.dir.Ended():
+		if d.closeErr != nil {
+			d.dir.Log.Warn("the copy here was not closed in order; the journal has all that was acknowledged", "error", d.closeErr)
+		}
+	case <-time.After(wait):
+		d.dir.Log.Error("the copy here does not close, and is left behind; the journal has all that was acknowledged")
+		d.leave()
+		if l := d.health.open.Load(); l != nil {
+			l.end()
+			tail.Monitor{Tail: l.Tail}.Abandon(errClosed)
+		}
+	}
+	s.directories.Forget(d)
+}
+
+// serve is [holder.Directory.Serve] for handlers that a life which hangs would not stop: they must not answer
+// in its successor's place.
+func (d *directory) serve(ctx context.Context, handlers ...api.Handler) (stop func(), err error) {
+	stop, err = d.dir.Serve(ctx, handlers...)
+	if err != nil {
+		return nil, err
+	}
+	return d.alsoWhenLeft(stop), nil
+}
+
+// alsoWhenLeft returns stop, which is also called if the directory is left behind first.
+func (d *directory) alsoWhenLeft(stop func()) func() {
+	stop = sync.OnceFunc(stop)
+	forget := context.AfterFunc(d.left, stop)
+	return func() {
+		forget()
+		stop()
+	}
+}
+
+// checkpointed announces a checkpoint. The next one does not wait long for a log without a quorum.
+func (l *life) checkpointed(ctx context.Context, mark events.Mark) error {
+	if l.directory.left.Err() != nil { // the node's next seat speaks for its files
+		return nil
+	}
+	ctx, cancel := l.directory.service.briefly(ctx)
+	defer cancel()
+	return l.committed(ctx, mark)
+}
+
+// staleRetryTime is the pause before a replicated log is asked again whose answer may have been an old one.
+const staleRetryTime = 100 * time.Millisecond
+
+// catchUp is [holder.Copy.CatchUp] that does not believe at once that a replicated log has lost its tail: a server
+// that lags, or was cut off, answers with the past.
+func (l *life) catchUp(ctx context.Context) error {
+	s := l.directory.service
+	for began := time.Now(); ; {
+		err := l.CatchUp(ctx)
+		stale := errors.Is(err, tail.ErrLostTail) || errors.Is(err, bus.ErrNotFound)
+		if !stale || !s.replicated() || time.Since(began) >= s.patience.stale {
+			return err
+		}
+		if !beat.Sleep(ctx, staleRetryTime) {
+			return ctx.Err()
+		}
+	}
+}
+
+// readOn follows a claim that a replicated log has refused, until the log shows what lies behind the end that was
+// known: only then can another claim succeed. What it shows may forbid that.
+func (l *life) readOn(ctx context.Context, reason events.TagReason, refused error) error {
+	known := l.Tail.LastSequence()
+	for began := time.Now(); ; {
+		if err := l.catchUp(ctx); err != nil {
+			return err
+		}
+		switch {
+		case l.Tail.LastSequence() > known:
+			return l.mayClaim(reason)
+		case time.Since(began) >= l.directory.service.patience.stale:
+			return refused
+		case !beat.Sleep(ctx, staleRetryTime):
+			return ctx.Err()
+		}
+	}
+}

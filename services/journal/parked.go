@@ -1,0 +1,46 @@
+package journal
+
+import (
+	"sync"
+	"sync/atomic"
+)
+
+// parked holds the changes of a session that wait for a quorum, in the order of their arrival. If they waited in
+// the caller's goroutine, the session's reads would stand behind them. The NBD server bounds how many there are.
+type parked struct {
+	any atomic.Bool // some are not submitted yet, and no later one may pass them
+
+	mu      sync.Mutex
+	submits []func()
+}
+
+// add has submit called behind those that were added before.
+func (p *parked) add(submit func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.submits = append(p.submits, submit)
+	if !p.any.Swap(true) {
+		go p.run()
+	}
+}
+
+func (p *parked) run() {
+	for submit := p.next(); submit != nil; submit = p.next() {
+		submit()
+	}
+}
+
+func (p *parked) next() (submit func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.submits) == 0 {
+		p.any.Store(false)
+		return nil
+	}
+	submit, p.submits[0] = p.submits[0], nil
+	p.submits = p.submits[1:]
+	return submit
+}
+
+// parks reports whether a change that comes now is to be parked.
+func (s *session) parks() bool { return s.parked.any.Load() || s.writer.gate.shut() }
