@@ -29,7 +29,7 @@ func everyFact() []Fact {
 		&DirectoryConfigured{}, &ResyncRequested{}, &PromotionProposed{}, &PromotionWithdrawn{}, &RemovalRefused{},
 		&DirectoryFenced{}, &PositionsFenced{}, &CopyMapped{}, &CopyUnmapped{}, &CopyFenced{},
 		&ClusterConfigured{}, &CopyReported{}, &QuorumChanged{}, &NodeRetired{},
-		&InstanceAdded{}, &InstanceRemoved{}, &Heartbeat{},
+		&InstanceAdded{}, &InstanceRemoved{}, &Heartbeat{}, &LeaseRenewed{}, &LeaseEnded{},
 		&AcquireRequested{}, &ReleaseRequested{}, &AcquireAcknowledged{}, &ReleaseAcknowledged{},
 		&PlacementConfigured{}, &DirectoryMeasured{}, &JournalConfigured{},
 		&TreeTracked{}, &TreeDropped{}, &PeerRemovalTold{},

@@ -14,7 +14,7 @@ func ServiceOf(r Role) string {
 	return ServiceReplayer
 }
 
-// Heartbeat says that one service of a node lives. It is published every second and
+// Heartbeat says that one service of a node lives. It is published at least every second and
 // not stored.
 type Heartbeat struct {
 	Node        string `json:"node"`
@@ -23,8 +23,10 @@ type Heartbeat struct {
 	// Data is the id of the process's data folder.
 	Data string `json:"data,omitempty"`
 	Traits
-	Leaving bool    `json:"leaving"` // the last one, of a clean stop
-	At      Instant `json:"at"`
+	// Lease is nil where the log is not replicated.
+	Lease   *LeaseState `json:"lease,omitempty"`
+	Leaving bool        `json:"leaving"` // the last one, of a clean stop
+	At      Instant     `json:"at"`
 }
 
 // InstanceAdded says that a service of a node was heard for the first time, or under
@@ -34,7 +36,9 @@ type InstanceAdded struct {
 	Service     string `json:"service"`
 	Incarnation string `json:"incarnation"`
 	Traits
-	At Instant `json:"at"`
+	// Lease is [LeaseState.Taken]; zero for an incarnation that has no lease.
+	Lease uint64  `json:"lease,omitempty"`
+	At    Instant `json:"at"`
 }
 
 // Traits are what a node says of itself for the placement of copies.

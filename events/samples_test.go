@@ -65,6 +65,8 @@ func sampleFacts() []Fact {
 		&InstanceAdded{Node: "n1", Service: "journal", Incarnation: "cafe", At: sampleTime},
 		&InstanceRemoved{Node: "n1", Service: "journal", Incarnation: "cafe", Reason: "silent", At: sampleTime},
 		&Heartbeat{Node: "n1", Service: "replayer", Incarnation: "cafe", Leaving: true, At: sampleTime},
+		&LeaseRenewed{Node: "n1", Service: "journal", Incarnation: "cafe", Attempt: 7, At: sampleTime},
+		&LeaseEnded{Node: "n1", Service: "journal", Incarnation: "cafe", RevokedBy: "n2", At: sampleTime},
 		&AcquireRequested{Assignment: sampleAssignment(), Pool: "vms", Path: "/prod/db", Promote: TagForced, At: sampleTime},
 		&ReleaseRequested{
 			Assignment: sampleAssignment(), Pool: "vms", Path: "/prod/db", Demote: true, Remove: true, At: sampleTime,
