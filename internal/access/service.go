@@ -135,7 +135,7 @@ func notifier() Grant {
 			reports(),
 			[]string{
 				events.InstancesSubject, events.AckSubject, events.LifecyclesSubject, events.DeliveriesSubject,
-				events.ControlSubjects("*"),
+				events.ControlSubjects("*"), events.LeasesSubject,
 				events.RollCallSubject,
 				api.PaceSubjects,
 			},

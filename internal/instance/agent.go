@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/beat"
 	"tidemark/internal/bus"
+	"tidemark/internal/lease"
 	"tidemark/internal/site"
 )
 
@@ -28,6 +29,7 @@ const (
 //
 //	          ┌ standing: INSTANCES, what the log says of this incarnation
 //	Run ──────┤ beat: each second, at a roll call, once when leaving
+//	          ├ lease: renewed twice a second, where the log is replicated
 //	          └ desk: control requests, a goroutine each, in order per directory
 func Run(ctx context.Context, b *bus.Bus, node site.Node, service string, h Holder, log *slog.Logger) error {
 	standing := newStanding(b, node.Name, service, log)
@@ -52,12 +54,17 @@ type agent struct {
 	holder   Holder
 	standing *standing
 	log      *slog.Logger
+	former   string // the incarnation before this one, in this process
 }
 
 func (a *agent) incarnations(ctx context.Context) error {
 	for started := false; ; {
 		log := a.log.With("node", a.node.Name, "incarnation", a.node.Incarnation)
-		held, err := a.live(ctx, log)
+		keeper, err := a.takeLease(ctx, log)
+		if err != nil {
+			return nil //nolint:nilerr // ctx has ended
+		}
+		held, err := a.live(ctx, keeper, log)
 		if err != nil && started && ctx.Err() == nil {
 			log.Warn("not announced", "error", err) // the link that was cut is cut again
 			beat.Sleep(ctx, pauseTime)
@@ -72,6 +79,7 @@ func (a *agent) incarnations(ctx context.Context) error {
 		if err := a.awaitAlone(ctx, log); err != nil {
 			return nil //nolint:nilerr // ctx has ended
 		}
+		a.former = a.node.Incarnation
 		if a.node.Incarnation, err = site.NewID(); err != nil {
 			return fmt.Errorf("take a new incarnation: %w", err)
 		}
@@ -80,13 +88,13 @@ func (a *agent) incarnations(ctx context.Context) error {
 
 // live speaks for one incarnation until ctx ends, or the incarnation is gone: then it
 // returns what may still be held.
-func (a *agent) live(ctx context.Context, log *slog.Logger) ([]*events.AcquireRequested, error) {
+func (a *agent) live(ctx context.Context, keeper *lease.Keeper, log *slog.Logger) ([]*events.AcquireRequested, error) {
 	outer := ctx
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	desk := newDesk(a.node, a.service, a.holder, log)
 	defer func() { cancel(); desk.wait() }()
-	beat := func(leaving bool) { a.beat(leaving, log) }
+	beat := func(leaving bool) { a.beat(leaving, keeper, log) }
 
 	control, err := a.bus.Conn().Subscribe(events.ControlSubject(a.node.Name, a.service), func(m *nats.Msg) { desk.take(ctx, m) })
 	if err != nil {
@@ -104,7 +112,11 @@ func (a *agent) live(ctx context.Context, log *slog.Logger) ([]*events.AcquireRe
 		return nil, fmt.Errorf("announce %s at %s: %w", a.service, a.node.Name, err)
 	}
 	beat(false)
-	a.keepBeating(ctx, beat)
+	endLease := keeper.Keep(ctx, func() bool { return a.beat(false, keeper, log) })
+	a.keepBeating(ctx, keeper.Lease().Ended(), beat)
+	if outer.Err() == nil { // the incarnation is gone
+		endLease()
+	}
 
 	// A roll call must not be answered after the leave.
 	_ = rollCall.Unsubscribe()
@@ -115,19 +127,22 @@ func (a *agent) live(ctx context.Context, log *slog.Logger) ([]*events.AcquireRe
 		return desk.heldDirectories(), nil
 	}
 	a.awaitClosed(beat)
+	endLease() // before the last heartbeat, which notifiers take its word for
+	keeper.GiveBack(ctx)
 	beat(true)
 	_ = a.bus.Conn().FlushTimeout(leaveTime) // silence says the same, later
 	return nil, nil
 }
 
-func (a *agent) beat(leaving bool, log *slog.Logger) {
+func (a *agent) beat(leaving bool, keeper *lease.Keeper, log *slog.Logger) (sent bool) {
 	err := a.bus.Send(&events.Heartbeat{
 		Node: a.node.Name, Service: a.service, Incarnation: a.node.Incarnation, Data: a.node.DataID,
-		Traits: events.Traits{Zone: a.node.Zone, Seats: true}, Leaving: leaving, At: events.InstantOf(time.Now()),
+		Traits: events.Traits{Zone: a.node.Zone, Seats: true}, Lease: keeper.State(), Leaving: leaving, At: events.InstantOf(time.Now()),
 	})
 	if err != nil && !errors.Is(err, nats.ErrConnectionClosed) {
 		log.Warn("heartbeat not sent", "error", err)
 	}
+	return err == nil
 }
 
 // awaitClosed says that the incarnation lives until its directories are closed.
@@ -151,7 +166,7 @@ func (a *agent) awaitClosed(beat func(leaving bool)) {
 }
 
 // keepBeating says that the incarnation lives until ctx ends, or it does not.
-func (a *agent) keepBeating(ctx context.Context, beat func(leaving bool)) {
+func (a *agent) keepBeating(ctx context.Context, revoked <-chan struct{}, beat func(leaving bool)) {
 	var fenced <-chan string
 	if f, ok := a.holder.(Fenceable); ok {
 		fenced = f.Fenced()
@@ -165,6 +180,8 @@ func (a *agent) keepBeating(ctx context.Context, beat func(leaving bool)) {
 		}
 		select {
 		case <-changed:
+		case <-revoked:
+			return
 		case incarnation := <-fenced:
 			if incarnation == a.node.Incarnation {
 				return

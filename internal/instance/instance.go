@@ -33,6 +33,9 @@
 // or two disagree, the price is that it lets go and begins anew; nothing is held twice. Of
 // two processes by one name the newer has it, and the older one waits until that is gone:
 // else each would end the other for ever.
+//
+// Where the log is replicated, an incarnation takes a lease (package lease) before it is announced, and is gone as
+// well when it finds that revoked. There the older of two processes keeps the name, for as long as it renews.
 package instance
 
 import (
@@ -104,7 +107,7 @@ type call struct {
 const (
 	parallelMax = 32
 	waitingMax  = 4096 // requests that wait or run
-	answersMax  = 1024 // answers kept for duplicates
+	answersMax  = 8192 // kept for duplicates, which a notifier may send that is a whole take-over behind
 )
 
 func newDesk(node site.Node, service string, h Holder, log *slog.Logger) *desk {

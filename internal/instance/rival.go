@@ -13,10 +13,7 @@ import (
 // one does, people are told: most likely the node's data folder was copied, and both copies run.
 func (a *agent) awaitAlone(ctx context.Context, log *slog.Logger) error {
 	if rival := a.standing.rival(a.node.Incarnation); rival != "" {
-		detail := fmt.Sprintf("two processes run as node %s: the newer one has its directories, and this one waits until that is gone. "+
-			"Stop one of them, or start it with another --node and an empty data folder", a.node.Name)
-		log.Error("another process has this node's name", "its_incarnation", rival, "detail", detail)
-		a.noteRival(ctx, log, detail)
+		a.tellRival(ctx, log, rival, "the newer one")
 	}
 	return a.standing.awaitVacant(ctx, a.node.Incarnation)
 }
@@ -24,7 +21,11 @@ func (a *agent) awaitAlone(ctx context.Context, log *slog.Logger) error {
 // noteTime bounds how long a turn is tried to be noted: nothing depends on it.
 const noteTime = 5 * time.Second
 
-func (a *agent) noteRival(ctx context.Context, log *slog.Logger, detail string) {
+// tellRival tells people of another process by this node's name. winner says which one that is.
+func (a *agent) tellRival(ctx context.Context, log *slog.Logger, rival, winner string) {
+	detail := fmt.Sprintf("two processes run as node %s: %s has its directories, and this one waits until that is gone. "+
+		"Stop one of them, or start it with another --node and an empty data folder", a.node.Name, winner)
+	log.Error("another process has this node's name", "its_incarnation", rival, "detail", detail)
 	ctx, cancel := context.WithTimeout(ctx, noteTime)
 	defer cancel()
 	turn := &events.LifecycleNoted{Node: a.node.Name, What: events.InstanceDuplicated, With: a.service, Detail: detail, At: events.InstantOf(time.Now())}

@@ -21,11 +21,15 @@ type sighting struct {
 	at          time.Time
 	leaving     bool
 	traits      events.Traits
+	lease       uint64 // see [events.InstanceAdded]
 }
 
 // Roster is what was heard since this notifier started. It is not part of the fold: a
 // notifier that starts gives everybody that the log knows a fresh grace.
 type Roster struct {
+	// Leases judges those who have one. Their silence alone decides nothing.
+	Leases *Leases
+
 	silence time.Duration
 	heard   map[Key]sighting
 	last    time.Time // of the last tick
@@ -33,7 +37,7 @@ type Roster struct {
 
 // NewRoster starts listening: now is when silence is counted from.
 func NewRoster(silence time.Duration, now time.Time) *Roster {
-	return &Roster{silence: silence, heard: map[Key]sighting{}, last: now}
+	return &Roster{Leases: NewLeases(silence, now), silence: silence, heard: map[Key]sighting{}, last: now}
 }
 
 // Heard notes a heartbeat, unless it comes from an incarnation that is gone by the log: its
@@ -44,7 +48,12 @@ func (r *Roster) Heard(s *State, h *events.Heartbeat, now time.Time) {
 	if s.Instances[k].gone(h.Incarnation) || !heard && len(r.heard) >= instancesMax {
 		return
 	}
-	r.heard[k] = sighting{h.Incarnation, now, h.Leaving, h.Traits}
+	seen := sighting{incarnation: h.Incarnation, at: now, leaving: h.Leaving, traits: h.Traits}
+	if h.Lease != nil {
+		seen.lease = h.Lease.Taken
+	}
+	r.heard[k] = seen
+	r.Leases.Heard(s, h, now)
 }
 
 // Refresh gives everybody a fresh grace: this process could not have heard them.
@@ -105,6 +114,11 @@ func (r *Roster) about(s *State, k Key, now time.Time) events.Fact {
 	switch {
 	case known.Alive && known.Incarnation == heard.incarnation && heard.leaving:
 		return removed(known.Incarnation, reasonLeft)
+	case known.Alive && known.Lease != 0 && (silent || heard.leaving || heard.lease <= known.Lease):
+		// Only who took the lease later proves by that alone that this one is over.
+		if r.Leases.Over(k, known.Incarnation) {
+			return removed(known.Incarnation, reasonSilent)
+		}
 	case known.Alive && silent:
 		return removed(known.Incarnation, reasonSilent)
 	case heard.leaving || silent:
@@ -115,7 +129,7 @@ func (r *Roster) about(s *State, k Key, now time.Time) events.Fact {
 		return nil
 	case !known.Alive || known.Incarnation != heard.incarnation:
 		return &events.InstanceAdded{
-			Node: k.Node, Service: k.Service, Incarnation: heard.incarnation, Traits: heard.traits, At: events.InstantOf(now),
+			Node: k.Node, Service: k.Service, Incarnation: heard.incarnation, Traits: heard.traits, Lease: heard.lease, At: events.InstantOf(now),
 		}
 	}
 	return nil

@@ -7,6 +7,7 @@
 //	out  tidemark.instance.NODE.SERVICE    InstanceAdded, InstanceRemoved
 //	     tidemark.control.NODE.SERVICE     the requests, as NATS requests
 //	     tidemark.ack.NODE                 AcquireAcknowledged, ReleaseAcknowledged
+//	     tidemark.position.lease.NODE.SERVICE  LeaseEnded
 //	     tidemark.rollcall                 asks for heartbeats, once at a start
 //	     tidemark.lifecycle.DIRECTORY.WHAT LifecycleNoted, derived from the streams
 //
@@ -24,7 +25,7 @@
 // of: what it held may be another's. Its heartbeats are passed over. Its agent reads
 // INSTANCES (package instance), lets everything go, and announces itself anew.
 //
-// Who may be wrong, and what comes of it:
+// Where the log is not replicated, silence decides. Who may be wrong, and what comes of it:
 //
 //   - This notifier was stopped, lost its connection, or starts: it gives everybody a fresh
 //     grace, because it could not have heard them. When the whole site was stopped, nobody
@@ -35,6 +36,20 @@
 //   - Each instance is judged by its own heartbeats alone, at least 20 times in the silence
 //     that is allowed: one that hangs, and requests that it does not answer, delay nobody
 //     else's detection.
+//
+// # Leases
+//
+// An incarnation with a lease (package lease) is removed, or has another put in its place, only when that lease is
+// over: it said so itself, a later one has taken it, or it was revoked. [Leases] revokes one whose term has run out:
+//
+//	its holder                 the log                                    revoked
+//	silent for a term          takes the renewals of others just now      at once
+//	heard, or heard too late   took those of others for a term, not its   at once
+//	silent, like all others    answers                                    after the long silence
+//	renews                     -                                          never
+//
+// Nothing is revoked for a term after this notifier started, was stopped or lost its connection, after the log was
+// without quorum, or after a holder said that it extends its lease alone. Who was never heard here gets the long silence.
 //
 // # Listeners
 //
@@ -51,7 +66,7 @@
 //
 //	  request in the log
 //	         │
-//	         ▼          no answer, a doubtful one: after 250 ms, doubling to 5 s
+//	         ▼          no answer, a doubtful one: after 250 ms, doubling to 5 s (a replicated log: 500 ms)
 //	     waiting ──► asked ──────────────────────────────┐
 //	         ▲        │  │                               │
 //	         └────────│──│───────────────────────────────┘
@@ -79,7 +94,8 @@
 //   - The notifier dies otherwise: the next one folds the streams and goes on.
 //   - The log refuses (full, unreachable): tried again with the same pauses; policy
 //     waits, nothing is lost.
-//   - Two notifiers run: both may deliver, only one acknowledgement is stored.
+//   - Two notifiers run: both may deliver, only one acknowledgement is stored. They are stored in batches, and on a
+//     replicated log first by the notifier at the node that answered.
 //   - A message of a stream cannot be read: it is skipped, counted and logged as an
 //     error. No message of a stranger stops the service.
 package notifier

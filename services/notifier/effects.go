@@ -11,7 +11,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 )
 
@@ -23,21 +22,20 @@ const (
 )
 
 // listen subscribes to heartbeats and calls the roll.
-func (s *Service) listen() (unsubscribe func(), err error) {
+func (s *Service) listen() (*nats.Subscription, error) {
 	nc := s.bus.Conn()
 	sub, err := nc.Subscribe("tidemark.heartbeat.*.*", s.heard)
 	if err != nil {
 		return nil, fmt.Errorf("listen for heartbeats: %w", err)
 	}
-	unsubscribe = func() { _ = sub.Unsubscribe() } // fails only with the connection
 	if err = nc.Flush(); err == nil {
 		err = nc.Publish(events.RollCallSubject, nil)
 	}
 	if err != nil {
-		unsubscribe()
+		_ = sub.Unsubscribe() // fails only with the connection
 		return nil, fmt.Errorf("call the roll: %w", err)
 	}
-	return unsubscribe, nil
+	return sub, nil
 }
 
 func (s *Service) heard(m *nats.Msg) {
@@ -55,8 +53,13 @@ func (s *Service) heard(m *nats.Msg) {
 	if known.Alive && known.Incarnation == h.Incarnation && !h.Leaving {
 		return
 	}
+	wake(s.beat)
+}
+
+// wake has the goroutine look again that waits at a channel with room for one.
+func wake(sleeper chan<- struct{}) {
 	select {
-	case s.beat <- struct{}{}:
+	case sleeper <- struct{}{}:
 	default: // it is awake
 	}
 }
@@ -77,6 +80,8 @@ func (s *Service) publishLiveness(ctx context.Context) error {
 		s.roster.Refresh(time.Now())
 	}
 	s.mu.Unlock()
+	ctx, cancel := s.asking(ctx)
+	defer cancel()
 	return s.fold.Reconcile(ctx, events.StreamInstances, func() events.Fact {
 		facts := s.roster.Decide(s.state, time.Now())
 		s.metrics.instances.Set(float64(s.alive()))
@@ -169,26 +174,29 @@ func (s *Service) deliver(ctx context.Context, r Request) events.Fact {
 		}
 		s.metrics.retries.Inc()
 		log.Debug("request not answered", "attempt", attempt, "error", err)
-		s.pauseWhileAlive(ctx, a, retryAfter(attempt))
+		s.pauseWhileAlive(ctx, a, s.retryAfter(attempt))
 	}
 	return nil
 }
 
 // gone asks the log whether an incarnation lives no more. The state may lag behind the
-// log, so a "no" is believed only after catching up.
+// log, so one that it has not seen yet is looked for by catching up.
 func (s *Service) gone(ctx context.Context, a events.Assignment) (bool, error) {
-	alive := func() bool {
+	standing := func() (alive, former bool) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return s.state.Alive(a)
+		return s.state.Alive(a), s.state.Instances[Key{a.Node, a.Service()}].gone(a.Incarnation)
 	}
-	if alive() {
-		return false, nil
+	if alive, former := standing(); alive || former {
+		return !alive, nil
 	}
+	ctx, cancel := s.asking(ctx)
+	defer cancel()
 	if err := s.fold.CatchUp(ctx, events.StreamInstances); err != nil {
 		return false, err
 	}
-	return !alive(), nil
+	alive, _ := standing()
+	return !alive, nil
 }
 
 // awaitGone returns when an incarnation lives no more, or ctx has ended. Thousands may wait for that, so
@@ -265,24 +273,4 @@ func (s *Service) pauseWhileAlive(ctx context.Context, a events.Assignment, d ti
 	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
 	s.awaitGone(ctx, a)
-}
-
-// acknowledge publishes an acknowledgement unless the log has one; it returns when the
-// state knows it, or ctx ended.
-func (s *Service) acknowledge(ctx context.Context, r Request, ack events.Fact) {
-	for attempt := 1; ctx.Err() == nil; attempt++ {
-		err := s.fold.Reconcile(ctx, events.StreamNotifications, func() events.Fact {
-			if !s.state.Waits(r.Assignment) {
-				return nil
-			}
-			return ack
-		})
-		if err == nil {
-			return
-		}
-		if ctx.Err() == nil {
-			s.log.Warn("acknowledgement not published", "operation", r.Assignment.Operation, "error", err)
-			beat.Sleep(ctx, retryAfter(attempt))
-		}
-	}
 }

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/site"
 	"tidemark/services/notifier/webhook"
@@ -50,6 +51,10 @@ type Service struct {
 	beat chan struct{}
 	// work wakes the dispatch: a seat has something to deliver.
 	work chan struct{}
+	// due wakes who stores acknowledgements.
+	due chan struct{}
+	// leased starts the watch of leases: a site without any pays nothing.
+	leased chan struct{}
 	// fold keeps state up to date with INSTANCES and NOTIFICATIONS, and adds to them.
 	fold *bus.Fold
 
@@ -58,6 +63,9 @@ type Service struct {
 	roster   *Roster
 	fresh    map[events.SeatID]bool    // got a request since the last dispatch
 	couriers map[events.SeatID]courier // under way
+	answers  map[events.Assignment]*answered
+	// reconnects is how often the connection was made anew, when that was last looked at.
+	reconnects uint64
 }
 
 // courier marks that one goroutine delivers for a seat.
@@ -71,6 +79,9 @@ func New(d Deps) *Service {
 		ready:    make(chan struct{}),
 		beat:     make(chan struct{}, 1),
 		work:     make(chan struct{}, 1),
+		due:      make(chan struct{}, 1),
+		leased:   make(chan struct{}, 1),
+		answers:  map[events.Assignment]*answered{},
 		state:    NewState(),
 		fresh:    map[events.SeatID]bool{},
 		couriers: map[events.SeatID]courier{},
@@ -117,14 +128,21 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
-// evolve adds a fact to the state, and wakes the dispatch for a request. It runs under the lock.
+// evolve adds a fact to the state, and wakes whoever waits for it. It runs under the lock.
 func (s *Service) evolve(seq uint64, fact events.Fact) {
 	s.state.Evolve(seq, fact)
 	if asked, _ := askedOf(fact); asked != (events.Assignment{}) {
 		s.fresh[asked.Seat()] = true
-		select {
-		case s.work <- struct{}{}:
-		default: // it is awake
+		wake(s.work)
+	}
+	switch f := fact.(type) {
+	case *events.AcquireAcknowledged:
+		s.acknowledged(f.Assignment)
+	case *events.ReleaseAcknowledged:
+		s.acknowledged(f.Assignment)
+	case *events.InstanceAdded:
+		if f.Lease != 0 {
+			wake(s.leased)
 		}
 	}
 }
@@ -137,17 +155,19 @@ func (s *Service) serve(ctx context.Context) error {
 	s.mu.Lock()
 	s.roster = NewRoster(s.silence, time.Now())
 	s.mu.Unlock()
-	unsubscribe, err := s.listen()
+	heartbeats, err := s.listen()
 	if err != nil {
 		return err
 	}
-	defer unsubscribe()
+	defer func() { _ = heartbeats.Unsubscribe() }() // fails only with the connection
 	close(s.ready)
 	s.log.Info("notifier serves")
 
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return s.watch(ctx) })
 	g.Go(func() error { return s.dispatch(ctx) })
+	g.Go(func() error { s.storeAnswers(ctx); return nil })
+	g.Go(func() error { s.watchLeases(ctx, heartbeats); return nil })
 	return g.Wait()
 }
 
@@ -161,6 +181,9 @@ func (s *Service) watch(ctx context.Context) error {
 				return nil
 			}
 			s.log.Warn("liveness not published", "error", err)
+			if s.replicated() && beat.Sleep(ctx, leaseTick) {
+				continue // a take-over may wait for it
+			}
 		}
 		select {
 		case <-tick.C:

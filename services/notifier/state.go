@@ -14,6 +14,7 @@ type Instance struct {
 	Incarnation string // the newest that was added
 	Alive       bool
 	Since       events.Instant
+	Lease       uint64 // see [events.InstanceAdded]
 	// Silent is when it was taken for dead because it was not heard; zero while it is
 	// alive, and for one that left.
 	Silent events.Instant
@@ -73,6 +74,7 @@ func (s *State) added(f *events.InstanceAdded) {
 		i.retire(i.Incarnation)
 	}
 	i.Incarnation, i.Alive, i.Since, i.Silent = f.Incarnation, true, f.At, 0
+	i.Lease = f.Lease
 	s.Instances[k] = i
 }
 
