@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 
+	"tidemark/internal/lease"
 	"tidemark/internal/vfs"
 	"tidemark/services/journal"
 	"tidemark/services/notifier"
@@ -22,6 +23,14 @@ type namedService struct {
 	service
 }
 
+// servers returns nil where the process embeds no NATS server.
+func (p *process) servers() lease.Servers {
+	if p.nats == nil {
+		return nil
+	}
+	return p.nats
+}
+
 // assemble makes the services that the process was asked to run, and collects the
 // images that they serve.
 func (p *process) assemble(context.Context) error {
@@ -34,7 +43,7 @@ func (p *process) assemble(context.Context) error {
 			owner := journal.New(journal.Deps{
 				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.guards.dialer,
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability,
-				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files,
+				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files, Servers: p.servers(),
 			})
 			p.exports = append(p.exports, owner.Exports())
 			s = owner

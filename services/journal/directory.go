@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
+	"tidemark/internal/lease"
 	"tidemark/internal/replica"
 	"tidemark/internal/tail"
 )
@@ -32,6 +33,8 @@ type directory struct {
 	source  *events.Source   // of a clone
 	// closeErr is why the close could not make safe what was taken; known once ended.
 	closeErr error
+	// lease is that of the incarnation which acquired the directory.
+	lease *lease.Lease
 
 	sessions  *sessions
 	elsewhere *elsewhere
@@ -63,6 +66,7 @@ func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 		above:     r.Above,
 		source:    r.ClonedFrom,
 		state:     Closed,
+		lease:     s.lease.Load(),
 		sessions:  newSessions(),
 		elsewhere: newElsewhere(dir),
 		changed:   make(chan struct{}),

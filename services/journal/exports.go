@@ -66,9 +66,9 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 	}
 	s.Settled = l.operations.settled
 	if readOnly || s.image.Aside() != nil {
-		return s.Export(s.close), nil
+		return d.underLease(s.Export(s.close)), nil
 	}
-	return s, nil
+	return d.underLease(s), nil
 }
 
 // opening returns the life that takes requests, and waits for one that is about to, also after a failure

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 
 	"github.com/nats-io/nats.go"
 	"github.com/prometheus/client_golang/prometheus"
@@ -15,6 +16,7 @@ import (
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
+	"tidemark/internal/lease"
 	"tidemark/internal/peers"
 	"tidemark/internal/site"
 	"tidemark/internal/vfs"
@@ -37,6 +39,8 @@ type Deps struct {
 	FS vfs.FS
 	// Settings of the group commit; none: [DefaultSettings].
 	Settings Settings
+	// Servers lets reads go on while all other NATS servers are down; nil where this process embeds none.
+	Servers lease.Servers
 
 	patience patience // none: [defaultPatience]
 }
@@ -55,6 +59,8 @@ type Service struct {
 	expected   expected
 	// mappingsKnown is closed once what is mapped is news.
 	mappingsKnown chan struct{}
+	// lease is that of the present incarnation; nil where the log is not replicated.
+	lease atomic.Pointer[lease.Lease]
 
 	directories holder.Directories[*directory]
 }

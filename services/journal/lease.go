@@ -1,0 +1,72 @@
+package journal
+
+import (
+	"context"
+
+	"tidemark/internal/lease"
+	"tidemark/internal/nbd"
+)
+
+// Servers implements [instance.Leasing].
+func (s *Service) Servers() lease.Servers { return s.deps.Servers }
+
+// Leased implements [instance.Leasing].
+func (s *Service) Leased(l *lease.Lease) { s.lease.Store(l) }
+
+// leased is an export that answers nothing from this node's copy alone unless the lease is good afterwards: else
+// another node may own the directory, and have acknowledged writes that this one lacks. Writes need no lease, the
+// log refuses them.
+type leased struct {
+	nbd.Device
+	lease *lease.Lease
+}
+
+// underLease returns the export of an image as clients may have it.
+func (d *directory) underLease(export nbd.Device) nbd.Device {
+	if d.lease == nil {
+		return export
+	}
+	return leased{export, d.lease}
+}
+
+// confirm returns the outcome of what was read, once it is known not to be stale.
+func (e leased) confirm(ctx context.Context, err error) error {
+	if err != nil {
+		return err
+	}
+	return e.lease.Await(ctx)
+}
+
+// ReadAt implements [nbd.Device].
+func (e leased) ReadAt(ctx context.Context, p []byte, off uint64) error {
+	return e.confirm(ctx, e.Device.ReadAt(ctx, p, off))
+}
+
+// Extents implements [nbd.Device].
+func (e leased) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, error) {
+	extents, err := e.Device.Extents(ctx, off, length)
+	return extents, e.confirm(ctx, err)
+}
+
+// Bitmaps implements [nbd.Device].
+func (e leased) Bitmaps(ctx context.Context) []nbd.Bitmap {
+	bitmaps := e.Device.Bitmaps(ctx)
+	for i, bitmap := range bitmaps {
+		bitmaps[i].Extents = func(ctx context.Context, off, length uint64, most int) ([]nbd.Extent, error) {
+			extents, err := bitmap.Extents(ctx, off, length, most)
+			return extents, e.confirm(ctx, err)
+		}
+	}
+	return bitmaps
+}
+
+// Flush implements [nbd.Device]. With nothing outstanding it does not reach the log.
+func (e leased) Flush(ctx context.Context, done func(error)) {
+	e.Device.Flush(ctx, func(err error) {
+		if err != nil || e.lease.Good() {
+			done(err)
+			return
+		}
+		go func() { done(e.lease.Await(ctx)) }() // who calls back must not be kept waiting
+	})
+}
