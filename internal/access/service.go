@@ -95,9 +95,9 @@ func holder(site, service string) Grant {
 // cloning is what the journal service asks that opens the clone of a directory for the first time.
 func cloning() Grant { return Grant{Publish: []string{api.HolderSubject("*", api.PastClone)}} }
 
-// copying is what a replayer asks that follows a pool of its own site.
+// copying is what a replayer asks and hears that follows a pool of its own site, or keeps a copy beside the owner.
 func copying() Grant {
-	g := Grant{Publish: []string{api.SharedResolves}}
+	g := Grant{Publish: []string{api.SharedResolves}, Subscribe: []string{events.HeadsSubject}}
 	for _, request := range copyRequests() {
 		g.Publish = append(g.Publish, api.HolderSubject("*", request))
 	}

@@ -278,6 +278,8 @@ type SyncCheckRequest struct {
 type SyncCheckReply struct {
 	// Disconnected: what the follower needs may be gone; it must sync again.
 	Disconnected bool `json:"disconnected"`
+	// Resynced tells a copy at the same site which resyncs it need not carry out when it takes over.
+	Resynced uint64 `json:"resynced,omitempty"`
 }
 
 // SyncStartRequest asks for what a first sync begins with, which is sent like an object: its

@@ -95,6 +95,17 @@ func (c *Clients) Others(id events.DirectoryID) []events.PositionCommitted {
 	return slices.DeleteFunc(c.Of(id), func(f events.PositionCommitted) bool { return f.Client == c.Self() })
 }
 
+// Copies returns the clients of a directory at the other nodes of this site, by name.
+func (c *Clients) Copies(id events.DirectoryID) []events.PositionCommitted {
+	return slices.DeleteFunc(c.Others(id), func(f events.PositionCommitted) bool { return f.Site != c.node.Site.UUID })
+}
+
+// Own returns the last word on this node's own copy; false if it is no client.
+func (c *Clients) Own(id events.DirectoryID) (events.PositionCommitted, bool) {
+	f, sequence := c.positions.Last(id, c.Self())
+	return f, sequence > 0 && f.State != events.ClientRemoved
+}
+
 // Stranger reports whether a client is of a site that is no peer of the pool any more.
 func (c *Clients) Stranger(pool string, f events.PositionCommitted) bool {
 	return f.Site != c.node.Site.UUID && !c.Peers.Has(pool, f.Site)
@@ -116,7 +127,9 @@ func (c *Clients) Register(ctx context.Context, b *bus.Bus, f events.PositionCom
 	if known, err := c.find(f.Directory, f.Client); err == nil {
 		f.LagAllowed = known[0].LagAllowed // until its next report
 	}
-	c.positions.Said(f.Directory, f.Client, api.Asker(ctx), f.Mark)
+	if f.Site != c.node.Site.UUID { // a copy here announces by itself, and its tenure rules out a twin
+		c.positions.Said(f.Directory, f.Client, api.Asker(ctx), f.Mark)
+	}
 	if err := c.publish(ctx, b, f, events.ClientConnected); err != nil {
 		return err
 	}

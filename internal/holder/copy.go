@@ -22,7 +22,8 @@ type Copy struct {
 	Replica *replica.Replica
 	Journal *bus.Log
 	Tail    *tail.Tail
-	// Heads, Compaction and Past are nil unless [Open] has made the copy: nobody follows the others.
+	// Heads and Past are nil unless [Open] has made the copy: nobody follows the others. Nor is one compacted that
+	// is only prepared.
 	Heads      *Heads
 	Compaction *Compaction
 	Past       *Past
@@ -94,6 +95,16 @@ func Borrow(d *Directory, r *replica.Replica, journal *bus.Log, committed func(c
 	return c
 }
 
+// BorrowAsSeated is [Borrow] for the node's own copy in the seat of a copy, which stays: it is compacted, and
+// notes what an owner would who opens the files next. cfg is completed as [NewCopy] says.
+func BorrowAsSeated(d *Directory, r *replica.Replica, journal *bus.Log, cfg tail.Config) *Copy {
+	cfg.Gathered = true
+	c := NewCopy(d, r, journal, cfg)
+	c.borrowed = true
+	c.Compaction = NewCompaction(r.Compactor(), func() bool { return d.Service.Bus.Room(space.Release) == nil })
+	return c
+}
+
 func assemble(d *Directory, r *replica.Replica, journal *bus.Log, cfg tail.Config) *Copy {
 	cfg.Replica, cfg.Log, cfg.Logger = r, journal, d.Log
 	return &Copy{Dir: d, Replica: r, Journal: journal, Tail: tail.New(cfg), ended: make(chan struct{})}
@@ -154,7 +165,7 @@ func (c *Copy) Catalog() Catalog {
 func (c *Copy) Source(complete func() bool) SyncSource {
 	s := c.Dir.Service
 	return SyncSource{
-		Catalog: c.Catalog(), Site: s.Node.Site.Name, Stream: c.Journal.Name(), Complete: complete,
+		Catalog: c.Catalog(), Site: s.Node.Site.Name, Home: s.Node.Site.UUID, Stream: c.Journal.Name(), Complete: complete,
 		Followers: Gate{Service: s, Tail: c.Tail}, Compaction: c.Compaction, Feed: c.Heads.Journal(),
 		Copied: c.Past.followerCopied,
 	}

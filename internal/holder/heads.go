@@ -43,7 +43,7 @@ const (
 // it is to be called again.
 func (h *Heads) tell(last uint64, moved bool, make func() *events.HeadAdvanced) (again time.Duration, err error) {
 	others := h.othersFollow()
-	if !moved && !others && !h.journal.Followed() {
+	if !moved && !others && !h.journal.Followed() && len(h.service.Clients.Copies(h.id)) == 0 {
 		return headCalm, nil
 	}
 	head := make()
@@ -85,6 +85,9 @@ func isNews(last, head *events.HeadAdvanced) bool {
 // othersFollow reports whether there is a follower that no feed tells of heads.
 func (h *Heads) othersFollow() bool {
 	return slices.ContainsFunc(h.service.Clients.Others(h.id), func(c events.PositionCommitted) bool {
+		if c.Site == h.service.Node.Site.UUID { // a copy here needs only what is news
+			return false
+		}
 		return c.State != events.ClientRemoved && !h.service.Clients.Awaited(c) && !h.journal.Feeds(c.Client)
 	})
 }

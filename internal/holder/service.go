@@ -112,11 +112,8 @@ func (s Service) Replace(id events.DirectoryID, name events.DirectoryName) error
 // Remove deletes this node's copy of a directory and its journal; what is not there is
 // no error.
 func (s Service) Remove(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
-	if err := replica.Destroy(s.FS, s.Node.ReplicaDir(id)); err != nil && !errors.Is(err, replica.ErrNotFound) {
-		return fmt.Errorf("remove %s: %w", name, err)
-	}
-	if err := replica.DropAll(s.FS, s.Node.ReplicaDir(id)); err != nil {
-		return fmt.Errorf("remove %s: %w", name, err)
+	if err := s.RemoveFiles(id, name); err != nil {
+		return err
 	}
 	for _, stream := range []string{events.LocalStream(name, id), events.JournalStream(name, id)} {
 		if err := s.Bus.RemoveLog(ctx, stream); err != nil {
@@ -124,6 +121,17 @@ func (s Service) Remove(ctx context.Context, id events.DirectoryID, name events.
 		}
 	}
 	return s.removeKept(ctx, name, id)
+}
+
+// RemoveFiles deletes this node's copy of a directory, and leaves the journal alone.
+func (s Service) RemoveFiles(id events.DirectoryID, name events.DirectoryName) error {
+	if err := replica.Destroy(s.FS, s.Node.ReplicaDir(id)); err != nil && !errors.Is(err, replica.ErrNotFound) {
+		return fmt.Errorf("remove %s: %w", name, err)
+	}
+	if err := replica.DropAll(s.FS, s.Node.ReplicaDir(id)); err != nil {
+		return fmt.Errorf("remove %s: %w", name, err)
+	}
+	return nil
 }
 
 // Admit returns an error if a site may not follow the directories of a pool now.

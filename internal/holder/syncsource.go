@@ -49,6 +49,7 @@ type SyncBeginReply struct {
 type SyncSource struct {
 	Catalog
 	Site   string
+	Home   string // its UUID
 	Stream string
 	// Complete reports whether the copy holds what its versions say. After a crash its
 	// files may be ahead of them until it has replayed what it had applied before.
@@ -169,7 +170,11 @@ func (s SyncSource) check(_ context.Context, r api.SyncCheckRequest) (api.SyncCh
 	if s.Heard != nil {
 		s.Heard(r.Client)
 	}
-	return api.SyncCheckReply{Disconnected: s.Followers.Disconnected(s.ID, r.Client)}, nil
+	reply := api.SyncCheckReply{Disconnected: s.Followers.Disconnected(s.ID, r.Client)}
+	if r.Site == s.Home {
+		reply.Resynced = s.Replica.Resynced()
+	}
+	return reply, nil
 }
 
 func (s SyncSource) objects(_ context.Context, r api.SyncObjectsRequest) (api.SyncObjectsReply, error) {

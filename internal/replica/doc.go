@@ -234,7 +234,8 @@
 // there, so it is repeated after a crash; the flag that the journal begins anew
 // ([Replica.NewJournal]) outlasts the renaming, so the old copy's journal is never taken for
 // the new one's. [Imprint] says whether two copies have the same of an object,
-// [ObjectCopy.LeaveOut] and [ObjectCopy.PutBack] leave blocks out of what travels.
+// [ObjectCopy.LeaveOut] and [ObjectCopy.PutBack] leave blocks out of what travels. A copy that follows a journal
+// which another one writes keeps that journal ([Replica.TakePlaceInJournal], [Replica.ContinueIn]).
 //
 // # Cost
 //
@@ -250,7 +251,7 @@
 // packages work with are handed out (parts.go).
 //
 //	the replica     replica.go open.go presence.go peek.go run.go images.go growth.go history.go
-//	                sync*.go resync.go bequeath.go parts.go fork.go
+//	                sync*.go resync.go rejoin.go bequeath.go parts.go fork.go
 //	applying        applier.go apply.go plan.go carryout.go salvage.go
 //	compaction      compact*.go merge.go
 //	checkpoints     checkpoint.go writeback.go

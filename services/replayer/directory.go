@@ -3,10 +3,13 @@ package replayer
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/advice"
+	"tidemark/internal/fault"
 	"tidemark/internal/holder"
 	"tidemark/internal/overview"
 	"tidemark/internal/replica"
@@ -68,11 +71,20 @@ const forever = 100 * 365 * 24 * time.Hour
 // what is closed when that may have changed.
 func (d *directory) delay() (time.Duration, <-chan struct{}) {
 	changed := d.configured.changes()
-	s := d.settings()
+	return d.settings().holdsBack(), changed
+}
+
+// ownersDelay is delay for a seated copy, which holds back what the owner does.
+func (d *directory) ownersDelay() (time.Duration, <-chan struct{}) {
+	changed := d.configured.changes()
+	return d.configured.ownersSettings(d.ID).holdsBack(), changed
+}
+
+func (s Settings) holdsBack() time.Duration {
 	if s.Paused { // what was received and is held back stays so
-		return forever, changed
+		return forever
 	}
-	return s.Delay, changed
+	return s.Delay
 }
 
 // lagAllowed is how far this copy may be behind by its settings.
@@ -108,6 +120,19 @@ func (d *directory) dropLocal(ctx context.Context, r *replica.Replica) error {
 		return err
 	}
 	return local.GiveUp(ctx, holder.AnotherPrimary)
+}
+
+// openBeside opens the copy that is prepared, an empty one if there is none.
+func (d *directory) openBeside() (*replica.Replica, error) {
+	fsys, dir := d.Service.FS, replica.Beside(d.Folder())
+	fresh, err := replica.Open(fsys, dir)
+	switch {
+	case errors.Is(err, replica.ErrNotFound):
+		return replica.Create(fsys, dir, replica.Identity{Directory: d.ID, Name: d.Name})
+	case fault.CodeOf(err) == fault.Corrupt:
+		return nil, fmt.Errorf("%w: %w", err, errStartOver)
+	}
+	return fresh, err
 }
 
 // background runs work that may outlive its directory. Context ends with the service, which waits for that work.

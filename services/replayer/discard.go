@@ -73,7 +73,7 @@ func (s *Service) needed(ctx context.Context, r api.OldCopyRequest) error {
 }
 
 func (s *Service) follows(id events.DirectoryID) bool {
-	return s.followers.Get(id) != nil
+	return s.followers.Get(id) != nil || s.keepers.Get(id) != nil
 }
 
 // erased deletes what an interrupted deletion has left of a copy.

@@ -1,9 +1,10 @@
 // Package replayer follows directories that another site owns: it copies their journal
-// into this site's, message by message, and carries it into its own replica.
+// into this site's, message by message, and carries it into its own replica. It also holds the seats of copies,
+// which follow this site's own journal.
 //
 // # In and out
 //
-//	in    acquire and release of directories (role slave), from the notifier
+//	in    acquire and release of directories (role slave) and of copies (any role), from the notifier
 //	      peers of each pool (stream POOLS)
 //	      delay, target RPO and sync rate of each directory (stream DIRECTORIES), live
 //	      the journal of the source, its heads, and objects for a first sync
@@ -202,12 +203,40 @@
 //     source that has all of its history. Its files stay until then, but it is not served; a forced promotion
 //     makes it the directory as it was before the restore.
 //
+// # Seats of copies
+//
+// A keeper holds the seat of a copy. Its files are the node's ordinary folder of the directory, with the marks and
+// sequences of the site's journal, so an owner opens them as they are, and the reverse. It only reads that journal.
+//
+//		owner ──heads──> ownerHeads ──safe so far──> reader ──> tail ──> files ──> health ──> POSITIONS
+//		  │ writes                                     ^                   ^
+//		  ├──────────────> the site's journal ─────────┘                   │ takes their place
+//		  └──objects that differ──> mender ──> a copy beside ──────────────┘
+//
+//	  - Heads come by the directory's subject, and only when they are news. So an idle copy sends and asks nothing,
+//	    and follows a new owner without looking for it. A lost head shows in the commit positions of the others.
+//	  - When it is opened, a copy finds its mark in the journal, which may have begun anew, and replays to the end. That
+//	    needs no owner.
+//	  - Whatever the journal does not continue is made anew, by the one way in which a first copy is made: beside the
+//	    folder, of the owner's objects and of those blocks of the old files that have the same digests. It takes the
+//	    folder's place when it is complete. The old files go earlier only if the disk has no room for both, and never
+//	    for an owner that has begun the history a second time. A node fills a few copies at a time, small ones apart.
+//	  - A copy is absent until it has been complete, and faulty while its files fail, are damaged or made anew, its
+//	    disk is full or it stays far behind (condition.go). An owner that is away changes nothing. What cannot be read is
+//	    repaired from the owner. The follower in the owner's seat reports by the same rule.
+//	  - One that is not sound tells the journal not to wait for it before that is half full, and lets itself in again.
+//	  - Where the owner is a follower, copies hold back what it does.
+//	  - An export waits until the copy shows what the owner did when it was opened, but not at a soft slave, nor
+//	    without an owner. Files that are being made anew are not read.
+//	  - Copies answer for their status at their seats, and are in no report, metric, job or turn.
+//
 // # Files
 //
 // Each row uses only itself and the rows below.
 //
-//	the service        replayer.go metrics.go discard.go
-//	the follower       follower.go open.go serve.go servejobs.go replace.go disconnected.go
+//	the service        replayer.go seats.go metrics.go discard.go
+//	a seated copy      keeper*.go
+//	the follower       follower.go open.go serve.go servejobs.go replace.go disconnected.go condition.go
 //	resync             resync*.go
 //	finding a source   finder.go better.go register.go lineage.go namesake.go depart.go remote.go
 //	verification       verify*.go

@@ -237,15 +237,10 @@ func (f *finder) ask(ctx context.Context, own *ownCopy, of binding, peer events.
 
 // reach joins the link to a peer. What it returns is to be closed.
 func (f *finder) reach(ctx context.Context, peer events.PeerAdded) (*remote, error) {
-	joined, err := f.links.Join(ctx, peer)
+	s, err := joinSource(ctx, f.links, peer, f.rate)
 	if err != nil {
 		return nil, err
 	}
-	s := &source{site: peer.Site, siteID: peer.Peer, link: joined, rate: f.rate}
 	s.client, s.clientSite = f.dir.Service.Clients.As(peer)
-	var end context.CancelFunc
-	s.ended, end = context.WithCancel(joined.Ended)
-	s.leave = sync.OnceFunc(func() { end(); f.links.Leave(joined) })
-	s.before = s.onLink()
 	return &remote{source: s, peer: peer}, nil
 }

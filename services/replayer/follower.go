@@ -29,6 +29,7 @@ type follower struct {
 
 	journalBytesMax int64
 	keepAll         atomic.Bool   // keep what was received before letting go
+	noCopyYet       atomic.Bool   // the last opening found no files for the site's journal
 	opened          chan struct{} // closed when the node's own copy was opened
 	closeErr        error         // why the copy was not closed in order; known once ended
 }
@@ -57,6 +58,7 @@ func (f *follower) Run(ctx context.Context) {
 	keeping.Go(func() { f.standing.watch(keepCtx) })
 	keeping.Go(func() { f.standing.measure(keepCtx) })
 	keeping.Go(func() { f.standing.jobs.keepStored(keepCtx) })
+	keeping.Go(func() { f.tendCopies(keepCtx) })
 	f.keepOpen(ctx)
 	f.standing.enter(Stopped, nil)
 }
@@ -66,6 +68,7 @@ func (f *follower) keepOpen(ctx context.Context) {
 	wait := retryFirst
 	for ctx.Err() == nil {
 		err := f.live(ctx)
+		f.noCopyYet.Store(errors.Is(err, errNoCopyYet))
 		f.standing.putDown(ctx.Err() != nil)
 		if ctx.Err() != nil {
 			f.closed(err)

@@ -46,7 +46,9 @@ type Service struct {
 	started chan struct{}
 
 	followers holder.Directories[*follower]
+	keepers   holder.Directories[*keeper]
 
+	lanes      lanes
 	departures departures
 	configured *configured
 	line       *line
@@ -66,6 +68,7 @@ func New(deps Deps) *Service {
 		links:   link.New("tidemark replayer of "+deps.Node.Site.Name, deps.Dialer, deps.Log),
 		started: make(chan struct{}),
 
+		lanes:      newLanes(),
 		configured: newConfigured(),
 		line:       newLine(),
 	}
@@ -79,7 +82,10 @@ func New(deps Deps) *Service {
 func (s *Service) Fenced() <-chan string { return s.shared.Ended }
 
 // AwaitClosed implements [instance.Closing].
-func (s *Service) AwaitClosed() { s.followers.AwaitClosed() }
+func (s *Service) AwaitClosed() {
+	s.followers.AwaitClosed()
+	s.keepers.AwaitClosed()
+}
 
 // Ready is closed when the service can be told to acquire directories.
 func (s *Service) Ready() <-chan struct{} { return s.started }
@@ -96,6 +102,7 @@ func (s *Service) Run(ctx context.Context) error {
 	defer s.links.Close()
 	defer s.shared.Feeds.Close()
 	defer s.followers.Begin(inner)()
+	defer s.keepers.Begin(inner)()
 	group.Go(func() error { return s.configured.follow(inner, s.deps.Bus) })
 	group.Go(func() error { return s.line.follow(inner, s.deps.Bus, s.deps.Log) })
 	group.Go(func() error {
@@ -115,18 +122,19 @@ func (s *Service) Run(ctx context.Context) error {
 // Acquire implements [instance.Holder]: the node follows a directory from now on. It
 // returns when the node's own copy is open; the source may be out of reach.
 func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (events.Mark, error) {
+	if r.Copy {
+		return s.acquireCopy(ctx, r)
+	}
 	if r.Role != events.Slave {
 		return events.Mark{}, fault.New(fault.Usage, "the replayer service serves replicas, not the role %s", r.Role)
 	}
-	if r.Copy {
-		return events.Mark{}, fault.New(fault.Usage, "this replayer follows other sites and pools, and holds no copy beside the owner")
-	}
+	s.stopKeeper(r.Directory)
 	s.endOutdated(r)
 	f := s.followers.Start(r.Assignment, func() *follower { return s.newFollower(r) })
 	f.slot.epoch.Store(r.Epoch)
 	select {
 	case <-f.opened:
-		return f.standing.marks().Applied, nil
+		return f.standing.marks().Applied, f.reportCondition(ctx)
 	case <-f.dir.Ended():
 		s.followers.Stop(f)
 		return events.Mark{}, fmt.Errorf("directory %s: %w", f.dir.Name, f.standing.failure())
@@ -180,6 +188,10 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	if r.Discard {
 		return events.Mark{}, true, s.discard(ctx, r.Directory, name)
 	}
+	if r.Copy {
+		mark, err := s.releaseCopy(ctx, r)
+		return mark, true, err
+	}
 	defer s.shared.LetGo(r.Directory, name)
 	f := s.followers.Get(r.Directory)
 	var mark events.Mark
@@ -198,6 +210,7 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	if !r.Remove {
 		return mark, true, nil
 	}
+	s.stopKeeper(r.Directory)
 	return mark, true, s.shared.Remove(ctx, r.Directory, name)
 }
 
@@ -215,5 +228,5 @@ func (s *Service) standings() []api.Standing {
 	return all
 }
 
-// Exports returns the images of the directories that this node follows, read-only.
-func (s *Service) Exports() nbd.Exports { return holder.Exports[*follower]{Held: s.followers.All} }
+// Exports returns the images of the directories that this node follows or has a copy of, read-only.
+func (s *Service) Exports() nbd.Exports { return holder.Exports[holder.Held]{Held: s.held} }

@@ -10,7 +10,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/beat"
-	"tidemark/internal/fault"
 	"tidemark/internal/holder"
 	"tidemark/internal/lineage"
 	"tidemark/internal/replica"
@@ -77,7 +76,7 @@ func (r *resync) run(ctx context.Context) error {
 
 // try goes on with the new copy from one source, as far as that leads.
 func (r *resync) try(ctx context.Context) (err error) {
-	fresh, err := r.openBeside()
+	fresh, err := r.dir.openBeside()
 	if err != nil {
 		return err
 	}
@@ -111,19 +110,6 @@ func (r *resync) try(ctx context.Context) (err error) {
 		return err
 	}
 	return r.takePlace(ctx, fresh, src)
-}
-
-// openBeside opens the copy that is prepared, an empty one if there is none.
-func (r *resync) openBeside() (*replica.Replica, error) {
-	fsys, dir := r.dir.Service.FS, replica.Beside(r.dir.Folder())
-	fresh, err := replica.Open(fsys, dir)
-	switch {
-	case errors.Is(err, replica.ErrNotFound):
-		return replica.Create(fsys, dir, replica.Identity{Directory: r.dir.ID, Name: r.dir.Name})
-	case fault.CodeOf(err) == fault.Corrupt:
-		return nil, fmt.Errorf("%w: %w", err, errStartOver)
-	}
-	return fresh, err
 }
 
 // prepare fills the new copy and has it follow the source's journal, without one of its own:

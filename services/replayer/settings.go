@@ -27,13 +27,20 @@ type configured struct {
 
 	mu      sync.Mutex
 	of      map[events.DirectoryID]Settings // those that differ from the zero Settings
-	changed chan struct{}                   // closed at the next change of any of them
+	seated  map[events.DirectoryID]seating
+	changed chan struct{} // closed at the next change of any of them
+}
+
+// seating is what matters here of a directory's seats.
+type seating struct {
+	clustered bool // it was given copies
+	mirrored  bool // the owner's seat is a follower's
 }
 
 func newConfigured() *configured {
 	return &configured{
 		known: make(chan struct{}), of: map[events.DirectoryID]Settings{}, changed: make(chan struct{}),
-		forgotten: func(events.DirectoryID) {},
+		seated: map[events.DirectoryID]seating{}, forgotten: func(events.DirectoryID) {},
 	}
 }
 
@@ -60,8 +67,15 @@ func (c *configured) evolve(fact events.Fact) {
 		now = c.of[id]
 		c.mu.Unlock()
 		now.Paused = false
+	case *events.ClusterConfigured:
+		c.reseat(f.Directory, func(s *seating) { s.clustered = true })
+		return
+	case *events.DirectoryMapped:
+		c.reseat(f.Directory, func(s *seating) { s.mirrored = f.Role == events.Slave })
+		return
 	case *events.DirectoryForgotten:
 		id = f.Directory
+		c.reseat(id, func(s *seating) { *s = seating{} })
 		c.forgotten(id)
 	default:
 		return
@@ -77,6 +91,40 @@ func (c *configured) evolve(fact events.Fact) {
 	}
 	close(c.changed)
 	c.changed = make(chan struct{})
+}
+
+// reseat changes the seating of a directory. Everybody wakes for a change, so one is told only if a follower or a
+// copy acts on it.
+func (c *configured) reseat(id events.DirectoryID, change func(*seating)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	was := c.seated[id]
+	now := was
+	change(&now)
+	if c.seated[id] = now; now == (seating{}) {
+		delete(c.seated, id)
+	}
+	if now != was && (c.of[id] != (Settings{}) || now.clustered && now.mirrored) {
+		close(c.changed)
+		c.changed = make(chan struct{})
+	}
+}
+
+// clustered reports whether a directory was given copies.
+func (c *configured) clustered(id events.DirectoryID) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.seated[id].clustered
+}
+
+// ownersSettings returns the settings by which the owner of a directory goes: a primary has none.
+func (c *configured) ownersSettings(id events.DirectoryID) Settings {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.seated[id].mirrored {
+		return Settings{}
+	}
+	return c.of[id]
 }
 
 // settings returns how a directory is to be followed now.

@@ -51,6 +51,20 @@ type source struct {
 	made    time.Time // when the journal was that is fed; zero: none is yet
 }
 
+// joinSource joins the link to a site. What it returns is to be left.
+func joinSource(ctx context.Context, links *link.Links, peer events.PeerAdded, rate *rate) (*source, error) {
+	joined, err := links.Join(ctx, peer)
+	if err != nil {
+		return nil, err
+	}
+	s := &source{site: peer.Site, siteID: peer.Peer, link: joined, rate: rate}
+	var end context.CancelFunc
+	s.ended, end = context.WithCancel(joined.Ended)
+	s.leave = sync.OnceFunc(func() { end(); links.Leave(joined) })
+	s.before = s.onLink()
+	return s, nil
+}
+
 // place is where a message stands in a source's journal.
 type place struct {
 	siteID, stream string

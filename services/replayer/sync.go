@@ -81,8 +81,10 @@ func (f *following) fill(ctx context.Context, old *donor) (*meter, error) {
 
 // beginSync makes an empty copy one that waits for the objects of the source's layers.
 func (f *following) beginSync(ctx context.Context, start replica.SyncStart) error {
-	if err := f.reporter.reconnected(ctx); err != nil {
-		return err
+	if f.reporter != nil { // a seated copy is registered at this very site
+		if err := f.reporter.reconnected(ctx); err != nil {
+			return err
+		}
 	}
 	if err := f.own.Replica.BeginSync(start); err != nil {
 		return err

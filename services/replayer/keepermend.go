@@ -1,0 +1,295 @@
+package replayer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/beat"
+	"tidemark/internal/fault"
+	"tidemark/internal/holder"
+	"tidemark/internal/lineage"
+	"tidemark/internal/link"
+	"tidemark/internal/replica"
+	"tidemark/internal/space"
+	"tidemark/internal/tail"
+)
+
+const (
+	// A node fills so many copies at a time. Those of directories to which no more than smallBytes were ever
+	// written have a lane of their own, so that they never wait for a large one.
+	largeAtOnce = 2
+	smallAtOnce = 8
+	smallBytes  = 16 << 20
+	// damageAge is how often files are looked at for damage, and mendRest how long after they were made anew that
+	// is not done again: what is wrong with the disk may last.
+	damageAge = 2 * time.Second
+	mendRest  = time.Minute
+)
+
+// errDamaged says that files lack something which only a resync brings.
+var errDamaged = errors.New("the copy is damaged")
+
+// lanes bound the copies that a node fills at a time. They cross no link between sites, so they do not wait in the
+// site's line.
+type lanes struct{ large, small chan struct{} }
+
+func newLanes() lanes {
+	return lanes{large: make(chan struct{}, largeAtOnce), small: make(chan struct{}, smallAtOnce)}
+}
+
+// enter waits until a copy may be filled of a directory that stands at a mark.
+func (l lanes) enter(ctx context.Context, at events.Mark) (leave func(), err error) {
+	lane := l.large
+	if at.Bytes <= smallBytes {
+		lane = l.small
+	}
+	select {
+	case lane <- struct{}{}:
+		return func() { <-lane }, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// mender brings from the owner what the journal cannot give a copy. A first sync and a resync are the same: a copy
+// is filled beside the node's folder and takes its place when it is complete, so whoever opens that folder never
+// finds half of one.
+type mender struct {
+	dir      *directory
+	standing *standing
+	heads    *ownerHeads
+	links    *link.Links
+	lanes    lanes
+
+	filling  atomic.Bool
+	bookmark bookmark
+	ours     bool      // what lies beside the folder was begun by this mender
+	mended   time.Time // when a copy was filled last
+}
+
+// mend is one try to make the copy anew. It takes of the old one whatever has the digest of the owner's.
+func (m *mender) mend(ctx context.Context) error {
+	owner, err := m.heads.ask(ctx)
+	if err != nil {
+		return err
+	}
+	if err := m.dir.Service.Bus.Room(space.Data); err != nil {
+		return err
+	}
+	leave, err := m.lanes.enter(ctx, owner.Position)
+	if err != nil {
+		return err
+	}
+	defer leave()
+	m.filling.Store(true)
+	defer m.filling.Store(false)
+	fsys, folder := m.dir.Service.FS, m.dir.Folder()
+	err = m.prepare(ctx, owner)
+	switch {
+	case err == nil, errors.Is(err, errPoorer):
+		m.mended = time.Now()
+	case ctx.Err() != nil:
+		return err
+	case isFull(err): // there is no room for two, and the new one is coming from an owner that has all
+		if failed := replica.Destroy(fsys, folder); !errors.Is(failed, replica.ErrNotFound) {
+			err = errors.Join(err, failed)
+		}
+	}
+	if errors.Is(err, tail.ErrAhead) { // a server may answer with the past
+		return err
+	}
+	if useless(err) || tail.InJournal(err) || errors.Is(err, errPoorer) || errors.Is(err, errGivenUp) || fault.CodeOf(err) == fault.Corrupt {
+		err = errors.Join(err, replica.Drop(fsys, folder))
+	}
+	return err
+}
+
+// prepare fills the copy beside the folder, and decides that it takes its place.
+func (m *mender) prepare(ctx context.Context, owner api.Status) (err error) {
+	old := &donor{}
+	if r, err := replica.Open(m.dir.Service.FS, m.dir.Folder()); err == nil { // else all of it travels
+		old.replica = r
+		defer func() { _ = r.Close() }() // it was only read
+	}
+	if err := m.mayReplace(ctx, old.replica, owner); err != nil {
+		return err
+	}
+	fresh, err := m.openBeside()
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, fresh.Close()) }()
+	src, err := m.register(ctx, fresh)
+	if err != nil {
+		return err
+	}
+	defer src.leave()
+	if err := m.fill(ctx, fresh, src, old); err != nil {
+		return err
+	}
+	if old.replica != nil {
+		if err := fresh.MayReplace(old.replica); err != nil {
+			return fmt.Errorf("%w: %w", err, errPoorer)
+		}
+	}
+	if err := m.dir.Tenure.Check(ctx); err != nil {
+		return err
+	}
+	if err := m.learnResyncs(ctx, fresh); err != nil {
+		return err
+	}
+	return fresh.TakePlaceInJournal()
+}
+
+// learnResyncs has a copy count the resyncs as carried out that its owner has. Else it would carry the last one
+// out again when it takes over, and give up what nobody has asked it to.
+func (m *mender) learnResyncs(ctx context.Context, r *replica.Replica) error {
+	ctx, cancel := context.WithTimeout(ctx, ownerTime)
+	defer cancel()
+	s := m.dir.Service
+	owner, err := api.Call[api.SyncCheckReply](ctx, s.Bus.Conn(), api.HolderSubject(m.dir.ID, api.SyncCheck),
+		api.SyncCheckRequest{Client: s.Clients.Self(), Site: s.Node.Site.UUID})
+	if err != nil {
+		return noOwner(err)
+	}
+	return r.SetResynced(owner.Resynced)
+}
+
+// mayReplace refuses an owner that has begun the directory's history a second time, as one does that has neither
+// files nor a journal: the copy may be all that is left.
+func (m *mender) mayReplace(ctx context.Context, old *replica.Replica, owner api.Status) error {
+	if old == nil || !old.Complete() || owner.Role != events.Master {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	ours := holder.HistoryOf(old)
+	theirs, err := m.owner().History(ctx, ours)
+	if err != nil {
+		return noOwner(err)
+	}
+	relation := lineage.Compare(ours, theirs)
+	if relation.Kind == lineage.Diverged && relation.Common.Position == 0 && ours.End.Entries > 0 {
+		return fault.New(fault.Busy, "the owner at node %s has none of this copy's history, so the copy is left as it is; move %s away to give it up",
+			owner.Node, m.dir.Folder())
+	}
+	return nil
+}
+
+// owner is the directory at the owner's seat.
+func (m *mender) owner() holder.Holding {
+	s := m.dir.Service
+	return holder.Holding{Conn: s.Bus.Conn(), Directory: m.dir.ID, Peer: events.PeerAdded{Site: s.Node.Site.Name}, Self: s.Node.Site.UUID}
+}
+
+// openBeside opens the copy that is prepared. One that another has begun to replay is dropped: its files may hold
+// parts of what this site's journal never had.
+func (m *mender) openBeside() (*replica.Replica, error) {
+	fresh, err := m.dir.openBeside()
+	if err == nil && !m.ours && !unsynced(fresh) {
+		if err = errors.Join(fresh.Close(), replica.Drop(m.dir.Service.FS, m.dir.Folder())); err != nil {
+			return nil, err
+		}
+		fresh, err = m.dir.openBeside()
+	}
+	m.ours = m.ours || err == nil
+	return fresh, err
+}
+
+// register has the owner keep its journal, and hold its layers together, for a copy that is filled. Objects come
+// over connections of their own, so that they hold up nothing else of this node.
+func (m *mender) register(ctx context.Context, fresh *replica.Replica) (*source, error) {
+	s := m.dir.Service
+	src, err := joinSource(ctx, m.links, events.PeerAdded{Peer: s.Node.Site.UUID, Site: s.Node.Site.Name, SameSite: true}, nil)
+	if err != nil {
+		return nil, err
+	}
+	src.directory, src.client, src.clientSite = m.dir.ID, s.Clients.Self(), s.Node.Site.UUID
+	committed, _ := fresh.Committed()
+	if err = src.register(ctx, committed, unsynced(fresh)); err == nil {
+		if src.journal, err = m.heads.openJournal(ctx); err == nil {
+			return src, nil
+		}
+	}
+	src.leave()
+	if errors.Is(err, errDisconnected) {
+		return nil, err
+	}
+	return nil, noOwner(err)
+}
+
+// fill copies the owner's objects, and replays just as far as makes them one disk: the rest may not be due.
+func (m *mender) fill(ctx context.Context, fresh *replica.Replica, src *source, old *donor) error {
+	next := &ownCopy{Copy: holder.Borrow(m.dir.Directory, fresh, src.journal, nil)}
+	defer m.standing.setProgress(nil)
+	if next.unsynced() {
+		m.dir.Log.Info("this node's copy is filled from the owner", "anew", old.replica != nil)
+		copier := &following{dir: m.dir, standing: m.standing, slot: &slot{}, bookmark: &m.bookmark, own: next, src: src}
+		if _, err := copier.fill(ctx, old); err != nil {
+			return err
+		}
+	}
+	if _, err := m.heads.locate(ctx, fresh, m.bookmark.kept.sequence); err != nil {
+		return err
+	}
+	next.Tail.Rebase()
+	if reach := fresh.Reach(); reach != 0 {
+		err := next.Tail.While(ctx, func(ctx context.Context) error {
+			if err := replayTo(ctx, next, reach); err != nil {
+				return err
+			}
+			return next.Tail.Drain(ctx)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if delay, _ := m.dir.ownersDelay(); delay > 0 {
+		return fresh.Notes().NoteDue(next.Tail.LastSequence())
+	}
+	return nil
+}
+
+// tend repairs what an open copy cannot read, until ctx ends. errDamaged: that does not do, and there is an owner
+// to resync from. rejoined: the journal has begun anew under the copy, as it does after a resync of the owner.
+func (m *mender) tend(ctx context.Context, own *ownCopy, rejoined bool) error {
+	learnt := !rejoined || m.learnResyncs(ctx, own.Replica) == nil
+	for beat.Sleep(ctx, beat.Until(damageAge)) {
+		learnt = learnt || m.learnResyncs(ctx, own.Replica) == nil
+		m.heads.makeUp(ctx, own.Tail.Marks().Logged.Position)
+		if damageOf(own.Replica) == nil {
+			continue
+		}
+		if _, err := m.heads.ask(ctx); err != nil {
+			own.Replica.Reader().ReadAgain()
+			continue
+		}
+		m.repair(ctx, own.Replica)
+		if why := damageOf(own.Replica); why != nil {
+			if time.Since(m.mended) > mendRest {
+				return fmt.Errorf("%w: %w", errDamaged, why)
+			}
+			beat.Sleep(ctx, retryStuck)
+		}
+	}
+	return nil
+}
+
+// repair overwrites with the owner's what cannot be read.
+func (m *mender) repair(ctx context.Context, r *replica.Replica) {
+	tried := map[string]bool{}
+	for _, place := range r.Reader().Unreadable() {
+		image, ok := r.Lookup(place.Image)
+		if !ok || tried[place.Image] {
+			continue
+		}
+		tried[place.Image] = true
+		done, err := holder.Repair{Replica: r, Others: []holder.Holding{m.owner()}}.Image(ctx, image, func(api.Progress) {})
+		m.dir.Log.Warn("what this node's copy cannot read was asked of the owner", "image", place.Image, "repaired", done.Repaired, "left", len(done.Left), "error", err)
+	}
+}

@@ -1,0 +1,141 @@
+package replayer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/beat"
+	"tidemark/internal/fault"
+	"tidemark/internal/holder"
+	"tidemark/internal/nbd"
+	"tidemark/internal/replica"
+	"tidemark/internal/space"
+)
+
+const (
+	// levelTime is how long an export waits for its copy to be level.
+	levelTime = 10 * time.Second
+	// openedWait is how often it looks meanwhile whether files that are being opened are.
+	openedWait = 20 * time.Millisecond
+)
+
+// status describes the copy. It asks nobody.
+func (k *keeper) status(context.Context) (api.Status, error) {
+	s, now := k.dir.Status(*k.role.Load()), time.Now()
+	v := k.health.judge(now)
+	k.health.mu.Lock()
+	waits, level := k.health.waits, k.health.level
+	k.health.mu.Unlock()
+	if why := cmp.Or(waits, v.cause); why != nil {
+		s.Error = why.Error()
+	}
+	own := k.standing.copy()
+	switch filling := k.mender.filling.Load(); {
+	case v.condition == events.CopyAbsent:
+		s.State = string(Syncing)
+	case filling:
+		s.State = string(Resyncing)
+	case v.condition == events.CopyFaulty:
+		s.State = string(Errored)
+	case own == nil || !own.complete():
+		s.State = string(Stopped)
+	default:
+		s.State = string(Replaying)
+	}
+	k.standing.mu.Lock()
+	s.Progress = k.standing.progress.progress(now)
+	k.standing.mu.Unlock()
+	marks := k.standing.marks()
+	s.Position, s.Safe, s.Applied, s.Committed = marks.Logged, marks.Safe, marks.Applied, marks.Committed
+	if own != nil {
+		own.Describe(&s)
+	}
+	s.Tag, s.FullDisk = s.Applied.Position.Tag(), space.FullDisk(k.standing.shortage())
+	head, at := k.heads.newest()
+	if s.Position.Position > head.Logged.Position {
+		head.Logged = s.Position
+	}
+	// An owner that is silent writes nothing, so only what it has said counts.
+	said := events.InstantOf(now)
+	if head.At != 0 {
+		said = head.At + events.Instant(now.Sub(at))
+	}
+	s.Lag = view{known: true, head: head.Logged, said: said, heard: now, level: level, applied: s.Applied}.lag(now)
+	return s, nil
+}
+
+// Served implements [holder.Held].
+func (k *keeper) Served() (*replica.Replica, error) {
+	own, err := k.served()
+	if err != nil {
+		return nil, err
+	}
+	return own.Replica, nil
+}
+
+func (k *keeper) served() (*ownCopy, error) {
+	if own := k.standing.copy(); own != nil && own.complete() {
+		return own, nil
+	}
+	switch v := k.health.last(); v.condition {
+	case events.CopyAbsent:
+		return nil, errors.Join(fault.New(fault.NotReady, "the copy of %s here is not complete yet: %w", k.dir.Name, errAbsent), nbd.ErrWithheld)
+	case events.CopyFaulty:
+		return nil, fault.New(fault.NotReady, "the copy of %s here is being mended; read at another node: %s", k.dir.Name, v.cause.Error())
+	default:
+		return nil, fault.New(fault.NotReady, "the copy of %s here is not open yet", k.dir.Name)
+	}
+}
+
+// Kept implements [holder.Held]. What a resync gave up is the business of the owner's seat.
+func (*keeper) Kept() *holder.Conflicts { return nil }
+
+// Export implements [holder.Held].
+func (k *keeper) Export(ctx context.Context, name events.ImageName) (nbd.Device, error) {
+	ctx, cancel := context.WithTimeout(ctx, levelTime)
+	defer cancel()
+	own, err := k.served()
+	for err != nil && k.opening() && beat.Sleep(ctx, openedWait) {
+		own, err = k.served()
+	}
+	if err != nil {
+		return nil, err
+	}
+	if *k.role.Load() != events.SoftSlave {
+		if err := k.awaitLevel(ctx, own); err != nil {
+			return nil, err
+		}
+	}
+	if image, ok := own.Replica.Lookup(name.Image); ok && image.Local() {
+		return nil, fault.New(fault.NotPrimary, "image %s has the feature %s, and no content at a copy: read it at the owner's node", name, events.FeatureLocal)
+	}
+	return holder.OpenReadOnly(own.Replica, name, own.Ended(), func() {})
+}
+
+// opening reports whether files that are not served are about to be.
+func (k *keeper) opening() bool {
+	condition := k.health.last().condition
+	return !k.dir.Tenure.Over() && (condition == "" || condition == events.CopySound)
+}
+
+// awaitLevel waits until the copy shows what the owner does now. Without an owner nothing is acknowledged, and the
+// copy is read as it is.
+func (k *keeper) awaitLevel(ctx context.Context, own *ownCopy) error {
+	owner, err := k.heads.ask(ctx)
+	if err != nil {
+		return nil //nolint:nilerr // see above
+	}
+	shown := owner.Position.Position
+	if owner.Role != events.Master { // a follower shows what it has applied, perhaps with a delay
+		shown = owner.Applied.Position
+	}
+	if err := own.Tail.AwaitApplied(ctx, shown); err != nil {
+		return fault.New(fault.NotReady, "the copy of %s here is at %v, and its owner at %v: try again, or read at node %s",
+			k.dir.Name, own.Tail.Marks().Applied.Position, shown, owner.Node)
+	}
+	return nil
+}

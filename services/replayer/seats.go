@@ -1,0 +1,100 @@
+package replayer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"tidemark/events"
+	"tidemark/internal/fault"
+	"tidemark/internal/holder"
+	"tidemark/internal/tail"
+)
+
+// acquireCopy has the node keep a copy beside the owner's. It returns when the copy's condition is published.
+func (s *Service) acquireCopy(ctx context.Context, r *events.AcquireRequested) (events.Mark, error) {
+	if r.Role != events.Master && r.Role != events.Slave && r.Role != events.SoftSlave {
+		return events.Mark{}, fault.New(fault.Usage, "a copy cannot have the role %s", r.Role)
+	}
+	if f := s.followers.Get(r.Directory); f != nil { // a node has one folder, so one seat
+		s.followers.Stop(f)
+		s.shared.LetGo(r.Directory, f.dir.Name)
+	}
+	if k := s.keepers.Get(r.Directory); k != nil && k.dir.Tenure.Over() {
+		s.keepers.Stop(k)
+	}
+	k := s.keepers.Start(r.Assignment, func() *keeper { return s.newKeeper(r) })
+	role := r.Role
+	k.role.Store(&role)
+	select {
+	case <-k.health.reported:
+		return k.standing.marks().Applied, nil
+	case <-k.dir.Ended():
+		s.keepers.Stop(k)
+		why := errors.Join(k.dir.Tenure.Check(ctx), k.health.last().cause)
+		return events.Mark{}, fault.New(fault.CodeOf(why), "the copy of %s has ended: %v", k.dir.Name, why)
+	case <-ctx.Done():
+		return events.Mark{}, ctx.Err()
+	}
+}
+
+// newKeeper puts together the parts that live as long as the seat of a copy is held.
+func (s *Service) newKeeper(r *events.AcquireRequested) *keeper {
+	dir := &directory{Directory: holder.NewDirectory(s.shared, r), configured: s.configured}
+	standing, heads, role := newStanding(dir, s.line), newOwnerHeads(dir), r.Role
+	k := &keeper{dir: dir, standing: standing, heads: heads}
+	k.mender = &mender{dir: dir, standing: standing, heads: heads, links: s.links, lanes: s.lanes}
+	k.health = &health{
+		dir: dir, standing: standing, heads: heads, filling: &k.mender.filling,
+		changed: make(chan struct{}, 1), reported: make(chan struct{}),
+	}
+	k.role.Store(&role)
+	return k
+}
+
+// stopKeeper lets go of the seat of a copy, if the node has one, and returns how far that has come. It waits for
+// one checkpoint, and for nobody else.
+func (s *Service) stopKeeper(id events.DirectoryID) events.Mark {
+	k := s.keepers.Get(id)
+	if k == nil {
+		return events.Mark{}
+	}
+	s.keepers.Stop(k)
+	return k.standing.marks().Committed
+}
+
+// releaseCopy lets go of the seat of a copy. The journal goes on waiting for it, unless its files are removed.
+func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (events.Mark, error) {
+	mark := s.stopKeeper(r.Directory)
+	if !r.Remove {
+		return mark, nil
+	}
+	dir := holder.NewDirectory(s.shared, &events.AcquireRequested{Assignment: r.Assignment, Pool: r.Pool, Path: r.Path})
+	if s.followers.Get(r.Directory) != nil {
+		return mark, fault.New(fault.Busy, "the files of %s here are the owner's now", dir.Name)
+	}
+	if err := s.shared.RemoveFiles(dir.ID, dir.Name); err != nil {
+		return mark, err
+	}
+	position := dir.Position(events.Slave, events.Mark{})
+	position.State = events.ClientRemoved
+	err := errors.Join(dir.Report(ctx, events.CopyAbsent, nil), dir.Tenure.Announce(ctx, position))
+	if errors.Is(err, tail.ErrFenced) { // the journal must not wait for files that are gone, whoever says so
+		_, err = s.deps.Bus.Publish(ctx, events.StreamPositions, &position)
+	}
+	if err != nil {
+		return mark, fmt.Errorf("say that the copy of %s is removed: %w", dir.Name, err)
+	}
+	return mark, nil
+}
+
+// held returns all that the node exports.
+func (s *Service) held() (all []holder.Held) {
+	for _, f := range s.followers.All() {
+		all = append(all, f)
+	}
+	for _, k := range s.keepers.All() {
+		all = append(all, k)
+	}
+	return all
+}
