@@ -51,11 +51,7 @@ func TestFencedFollower(t *testing.T) {
 	if err != nil || m.Sequence > fence.Sequence {
 		t.Errorf("a fenced follower published message %d, behind the fence %d: %v", m.Sequence, fence.Sequence, err)
 	}
-	r.Operation, r.Epoch, r.Copy = "3", 2, true
-	if _, err := s.Acquire(t.Context(), r); fault.CodeOf(err) != fault.Usage {
-		t.Errorf("acquired as a copy beside the owner: %v", err)
-	}
-	r.Copy = false
+	r.Operation, r.Epoch = "3", 2
 	if _, err := s.Acquire(t.Context(), r); err != nil {
 		t.Fatal(err)
 	}

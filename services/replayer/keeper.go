@@ -149,7 +149,6 @@ func (k *keeper) live(ctx context.Context) (err error) {
 	if err != nil {
 		return errors.Join(err, r.Close())
 	}
-	k.health.bound(journal)
 	noted, _ := notedAhead(r)
 	_, found := r.Committed()
 	own := &ownCopy{Copy: holder.BorrowAsSeated(k.dir.Directory, r, journal, tail.Config{

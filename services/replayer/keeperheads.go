@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -22,8 +23,9 @@ const ownerTime = 2 * time.Second
 // ownerHeads is what a copy knows of how far the site's journal reaches. Whoever has the owner's seat says so at
 // the directory's subject when it is news, so a copy follows a new owner without looking for it.
 type ownerHeads struct {
-	dir  *directory
-	news chan struct{} // signalled by each head; one waits for it at a time
+	dir   *directory
+	news  chan struct{} // signalled by each head; one waits for it at a time
+	limit atomic.Uint64 // of the journal when it was opened last, in bytes; zero: none, or not known
 
 	mu     sync.Mutex
 	head   events.HeadAdvanced // the newest; zero: none
@@ -131,7 +133,12 @@ func (h *ownerHeads) openJournal(ctx context.Context) (*bus.Log, error) {
 	ctx, cancel := context.WithTimeout(ctx, ownerTime)
 	defer cancel()
 	journal, err := h.dir.Service.Bus.ExistingLog(ctx, h.dir.Stream(0).Name)
-	return journal, blame(err)
+	if err != nil {
+		return nil, blame(err)
+	}
+	_, limit := journal.Size()
+	h.limit.Store(limit)
+	return journal, nil
 }
 
 // blame makes an error of reading the journal [errAway], unless it is about what the journal holds.

@@ -10,7 +10,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/beat"
-	"tidemark/internal/bus"
 	"tidemark/internal/tail"
 )
 
@@ -24,7 +23,6 @@ type health struct {
 
 	changed  chan struct{} // signalled when there may be something to tell
 	reported chan struct{} // closed when a condition was published
-	limit    atomic.Uint64 // of the journal, in bytes; zero: none, or not known
 
 	mu     sync.Mutex
 	opened verdict // as the last opening has ended, or gone; zero before the first
@@ -75,11 +73,6 @@ func (h *health) last() verdict {
 	return h.opened
 }
 
-func (h *health) bound(journal *bus.Log) {
-	_, limit := journal.Size()
-	h.limit.Store(limit)
-}
-
 // judge returns the condition now.
 func (h *health) judge(now time.Time) verdict {
 	own := h.standing.copy()
@@ -95,7 +88,7 @@ func (h *health) judge(now time.Time) verdict {
 		h.level = now
 	}
 	// What was taken counts, not what was applied: that may be held back on purpose.
-	h.pace = h.pace.next(head.Safe.Bytes-min(head.Safe.Bytes, marks.Logged.Bytes), cmp.Or(h.limit.Load(), unboundBytes), now)
+	h.pace = h.pace.next(head.Safe.Bytes-min(head.Safe.Bytes, marks.Logged.Bytes), cmp.Or(h.heads.limit.Load(), unboundBytes), now)
 	if h.pace.slow && v.cause == nil {
 		return verdict{events.CopyFaulty, errSlow}
 	}
@@ -142,7 +135,7 @@ func (h *health) spareJournal(ctx context.Context, condition events.Condition) e
 			reached -= min(reached, marks.Logged.Bytes-marks.Applied.Bytes)
 		}
 	}
-	wanted := awaited(was, condition, reached-min(reached, mark.Bytes), cmp.Or(h.limit.Load(), unboundBytes))
+	wanted := awaited(was, condition, reached-min(reached, mark.Bytes), cmp.Or(h.heads.limit.Load(), unboundBytes))
 	if wanted == was {
 		return nil
 	}

@@ -2,6 +2,7 @@ package replayer
 
 import (
 	"bytes"
+	"os"
 	"path/filepath"
 	"sync/atomic"
 	"syscall"
@@ -72,6 +73,7 @@ func TestJobsAndHistoryGoOnAfterATakeOver(t *testing.T) {
 }
 
 func TestFaultyCopyLetsTheJournalMoveOn(t *testing.T) {
+	sitetest.Long(t)
 	t.Parallel()
 	const limit = 128 << 20
 	var full atomic.Bool
@@ -91,11 +93,15 @@ func TestFaultyCopyLetsTheJournalMoveOn(t *testing.T) {
 	n2.seat(events.Master)
 	n2.copyOf(n1)
 	full.Store(true)
-	for i := range limit/seatedImageSize + 2 { // the owner would wait for the copy for ever
+	for i := range limit/seatedImageSize + 4 { // the owner would wait for the copy for ever
 		n1.write("disk0", bytes.Repeat([]byte{byte(i + 1)}, seatedImageSize), 0)
 	}
 	n2.awaitCondition(events.CopyFaulty)
-	n2.awaitClient(events.ClientDisconnected)
+	tries := func() bool { return n2.follower.keepers.Get(n2.id).standing.jobs.progress.Load() != nil }
+	sitetest.Eventually(t, "a resync has failed", func() bool { return tries() && n2.seatStatus().State == string(Errored) })
+	if _, err := os.Stat(n2.at.Node.ReplicaDir(n2.id)); err != nil {
+		t.Errorf("the old files are given up for a resync that stores nothing: %v", err)
+	}
 	full.Store(false)
 	n2.copyOf(n1)
 	n2.awaitClient(events.ClientConnected)

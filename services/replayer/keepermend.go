@@ -89,13 +89,14 @@ func (m *mender) mend(ctx context.Context) error {
 	m.filling.Store(true)
 	defer m.filling.Store(false)
 	fsys, folder := m.dir.Service.FS, m.dir.Folder()
+	m.standing.jobs.progress.Store(nil)
 	err = m.prepare(ctx, owner)
 	switch {
 	case err == nil, errors.Is(err, errPoorer):
 		m.mended = time.Now()
 	case ctx.Err() != nil:
 		return err
-	case isFull(err): // there is no room for two, and the new one is coming from an owner that has all
+	case isFull(err) && m.stored(): // there is no room for two, and the new one is coming from an owner that has all
 		if failed := replica.Destroy(fsys, folder); !errors.Is(failed, replica.ErrNotFound) {
 			err = errors.Join(err, failed)
 		}
@@ -107,6 +108,12 @@ func (m *mender) mend(ctx context.Context) error {
 		err = errors.Join(err, replica.Drop(fsys, folder))
 	}
 	return err
+}
+
+// stored reports whether the last filling has stored anything.
+func (m *mender) stored() bool {
+	done, _ := m.standing.jobs.progress.Load().extent()
+	return done > 0
 }
 
 // prepare fills the copy beside the folder, and decides that it takes its place.
