@@ -29,6 +29,8 @@ type JournalSettings struct {
 	// NeverDisconnect names the sites, by their UUIDs, whose replicas the journal waits for however far
 	// they are behind.
 	NeverDisconnect map[string]string `json:"never_disconnect,omitempty"`
+	// Synchronous is set if a flush is answered only when a replica at another site has it safe.
+	Synchronous WhenAway `json:"synchronous,omitempty"`
 }
 
 // JournalsConfiguredSubject matches the settings of all directories' journals.

@@ -110,6 +110,9 @@ func standing() map[Lifecycle]Lifecycle {
 		Stalled:        Resumed,
 		Unassigned:     Assigned,
 		ImageAside:     ImageWhole,
+
+		SynchronousWaiting:  SynchronousResumed,
+		SynchronousDegraded: SynchronousRestored,
 	}
 }
 

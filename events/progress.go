@@ -70,6 +70,8 @@ type HeadAdvanced struct {
 	// Pressed says that the journal has little room left: its clients should commit what they
 	// have, so that it can be cut, and is known not to wait for somebody who is away.
 	Pressed bool `json:"pressed,omitempty"`
+	// Confirm says that flushes wait until a follower at another site has said how far its own journal is safe.
+	Confirm bool `json:"confirm,omitempty"`
 	// Origin is what a follower passes on of the primary that it follows, directly or not;
 	// nil at a primary, and where a history has none.
 	Origin *Origin `json:"origin,omitempty"`

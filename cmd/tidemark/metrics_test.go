@@ -116,6 +116,7 @@ func TestMetricsOfAPair(t *testing.T) {
 	p.mirror("vms/prod")
 	p.must(p.west, "", "mirror", "set", "vms/prod", "--target-rpo", "5s")
 	p.must(p.west, "", "mirror", "verify", "vms/prod")
+	p.must(p.east, "", "mirror", "set", "vms/prod", "--synchronous")
 	all := scrape{}
 	before, follower := all.take(t, p.east.values["http"]), all.take(t, p.west.values["http"])
 	for series, want := range map[string]float64{

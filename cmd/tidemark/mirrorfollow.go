@@ -41,13 +41,14 @@ func newMirrorSet(c *cli) *cobra.Command {
 	var resync bool
 	var limit rate
 	cmd := &cobra.Command{
-		Use: "set POOL/DIR", Short: "Change the settings of this site's replica", Args: takes(1, 1),
+		Use: "set POOL/DIR", Short: "Change how a directory is mirrored", Args: takes(1, 1),
 	}
 	durationVar(cmd.Flags(), &delay, "delay", 0, "keep the replica this far behind its primary; 0s: no delay")
 	durationVar(cmd.Flags(), &target, "target-rpo", 0, "raise an alarm when the replica is further behind than this; 0s: never")
 	cmd.Flags().Var(&limit, "limit", "bytes per second that a first sync or resync may fetch, like 10MiB; 0: no bound")
 	cmd.Flags().BoolVar(&resync, "auto-resync", false, "resync automatically if the source has trimmed entries that the replica needs, and the replica has no changes of its own")
 	durationVar(cmd.Flags(), &removed, "keep-removed", 0, "how long an image that was removed at the primary can be restored here, like 7d; 0s: not at all")
+	synchronous := newSynchronousFlags(cmd)
 	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
 		request := api.MirrorSettings{DirectoryName: name}
 		if cmd.Flags().Changed("delay") {
@@ -65,10 +66,7 @@ func newMirrorSet(c *cli) *cobra.Command {
 		if cmd.Flags().Changed("keep-removed") {
 			request.KeepRemoved = &removed
 		}
-		if err := checkSettings(request); err != nil {
-			return err
-		}
-		d, err := call[api.Directory](ctx, s, api.MirrorSet, request)
+		d, err := c.mirrorSet(ctx, s, request, synchronous)
 		if err != nil {
 			return err
 		}
@@ -77,9 +75,24 @@ func newMirrorSet(c *cli) *cobra.Command {
 	return cmd
 }
 
+// mirrorSet changes what is asked for. What may be refused comes first, so that a refusal changes nothing.
+func (c *cli) mirrorSet(ctx context.Context, s *client, r api.MirrorSettings, synchronous *synchronousFlags) (api.Directory, error) {
+	if synchronous.given() && r == (api.MirrorSettings{DirectoryName: r.DirectoryName}) {
+		return synchronous.set(ctx, c, s, r.DirectoryName)
+	}
+	err := checkSettings(r)
+	if err == nil && synchronous.given() {
+		_, err = synchronous.set(ctx, c, s, r.DirectoryName)
+	}
+	if err != nil {
+		return api.Directory{}, err
+	}
+	return call[api.Directory](ctx, s, api.MirrorSet, r)
+}
+
 func checkSettings(r api.MirrorSettings) error {
 	if r == (api.MirrorSettings{DirectoryName: r.DirectoryName}) {
-		return fault.New(fault.Usage, "nothing is to be set: give --delay, --target-rpo, --limit, --auto-resync or --keep-removed")
+		return fault.New(fault.Usage, "nothing is to be set: give --synchronous, --delay, --target-rpo, --limit, --auto-resync or --keep-removed")
 	}
 	for flag, d := range map[string]*time.Duration{"delay": r.Delay, "target-rpo": r.TargetRPO, "keep-removed": r.KeepRemoved} {
 		if d != nil && (*d < 0 || *d > api.SettingMax) {

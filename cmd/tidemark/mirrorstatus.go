@@ -32,6 +32,8 @@ func newMirrorStatus(c *cli) *cobra.Command {
   split_brain   both sites went on by themselves: resync the one that gives up
   error         its error says what is wrong; it is tried again by itself
 
+A primary that is set to be synchronous is also synchronous, waiting (its flushes do) or degraded.
+
 Behind are the entries and bytes that were logged at the primary when it was last heard,
 and the seconds since this copy was level with it, which go on while it is not heard.
 A first sync or a resync shows what is copied, how fast, and how long the rest takes.`,
@@ -65,7 +67,7 @@ A first sync or a resync shows what is copied, how fast, and how long the rest t
 // remark is what there is to say of a directory besides its state.
 func remark(m mirrorState) string {
 	if m.Role == events.Master { // its description is its state
-		return cmp.Or(m.Error, m.ReplicaRemark())
+		return cmp.Or(m.Error, m.SynchronyRemark(), m.ReplicaRemark())
 	}
 	return cmp.Or(m.Error, m.Description)
 }

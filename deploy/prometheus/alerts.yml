@@ -51,6 +51,20 @@ groups:
         annotations:
           summary: "{{ $labels.directory }}: two sites hold different histories"
           runbook: docs/MONITORING.md#alerts
+      - alert: SynchronousWaiting
+        expr: tidemark_synchronous_state{state="waiting"} == 1
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "flushes of {{ $labels.directory }} wait for another site"
+          runbook: docs/MONITORING.md#alerts
+      - alert: SynchronousDegraded
+        expr: tidemark_synchronous_state{state="degraded"} == 1
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "flushes of {{ $labels.directory }} are safe at one site only"
+          runbook: docs/MONITORING.md#alerts
       - alert: DirectoryNotServed
         expr: tidemark_directory_ready == 0
         for: 1m

@@ -34,6 +34,9 @@ type JournalSetRequest struct {
 	WritethroughUntilFlush *int           `json:"writethrough_until_flush,omitempty"`
 	// NeverDisconnect are names of sites, instead of those that were named before.
 	NeverDisconnect *[]string `json:"never_disconnect,omitempty"`
+	// Synchronous turns that on or off. WhenAway is empty to stay as it is, which at first is to wait.
+	Synchronous *bool           `json:"synchronous,omitempty"`
+	WhenAway    events.WhenAway `json:"when_away,omitempty"`
 }
 
 // Check returns an error with the code [fault.Usage] for a setting out of its range.
@@ -58,7 +61,7 @@ func (r JournalSetRequest) Check() error {
 			return fault.New(fault.Usage, "%s", c.what)
 		}
 	}
-	return nil
+	return r.checkSynchronous()
 }
 
 // JournalSettings are the settings that were made for one directory's journal at this site. What is

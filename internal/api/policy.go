@@ -150,6 +150,8 @@ type Directory struct {
 	// has not succeeded yet.
 	Error string `json:"error,omitempty"`
 	Following
+	// WhenAway is set for a directory that is synchronous while it is primary here.
+	WhenAway events.WhenAway `json:"when_away,omitempty"`
 	// OldCopies are those that nodes kept when the directory left them.
 	OldCopies []OldCopy `json:"old_copies,omitempty"`
 	// ClonedFrom is the moment that a clone began with, and DrillSince when it was made, if that was of a replica.

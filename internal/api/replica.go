@@ -37,6 +37,8 @@ type Replication struct {
 	// Mirrored says that the pool is mirrored, so the directory should have a replica; never of a drill.
 	Mirrored bool      `json:"mirrored,omitempty"`
 	Replicas []Replica `json:"replicas,omitempty"` // by site
+	// Synchronous is nil unless flushes are to wait for another site.
+	Synchronous *Synchrony `json:"synchronous,omitempty"`
 }
 
 // Missing reports whether the directory should have a replica and has none.

@@ -103,6 +103,9 @@ func Wishes(d api.Directory) string {
 	if d.AutoResync {
 		all = append(all, "resyncs by itself")
 	}
+	if d.WhenAway != "" {
+		all = append(all, synchronyWish(d))
+	}
 	return strings.Join(all, "; ")
 }
 
@@ -118,7 +121,7 @@ func (m Mirror) ShownState() string {
 	state, primary := strings.CutPrefix(m.Description, primaryIs)
 	switch {
 	case primary && m.State != SplitBrain:
-		return state
+		return m.withSynchrony(state)
 	case m.isPaused():
 		return "paused"
 	case m.Place > 0:

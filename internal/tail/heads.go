@@ -2,6 +2,7 @@ package tail
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"tidemark/internal/beat"
@@ -22,14 +23,44 @@ func (t *Tail) Heads(ctx context.Context, send func(marks Marks, moved bool) (ag
 		if marks.Safe.Position != sent.Safe.Position || marks.Applied.Position != sent.Applied.Position {
 			age.Reset(beat.Until(send(marks, true)))
 			sent = marks
-			beat.Sleep(ctx, headGap)
+			if !t.cfg.Prompt.On() {
+				beat.Sleep(ctx, headGap)
+			}
 		}
 		select {
 		case <-changed:
+		case <-t.cfg.Prompt.changes():
+			age.Reset(beat.Until(send(t.Marks(), true)))
 		case <-age.C:
 			age.Reset(beat.Until(send(t.Marks(), false)))
 		case <-ctx.Done():
 			return nil
 		}
 	}
+}
+
+// Prompt is on while somebody waits for what followers do about a head. A change is a reason for a head.
+type Prompt struct {
+	on      atomic.Bool
+	changed chan struct{}
+}
+
+// NewPrompt returns one that is off.
+func NewPrompt() *Prompt { return &Prompt{changed: make(chan struct{}, 1)} }
+
+// Set turns it on or off.
+func (p *Prompt) Set(on bool) {
+	if p.on.Swap(on) != on {
+		signal(p.changed)
+	}
+}
+
+// On is false for nil.
+func (p *Prompt) On() bool { return p != nil && p.on.Load() }
+
+func (p *Prompt) changes() <-chan struct{} {
+	if p == nil {
+		return nil
+	}
+	return p.changed
 }

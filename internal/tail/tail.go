@@ -87,6 +87,8 @@ type Config struct {
 	// and a channel that is closed when that may have changed. It may be nil: never a
 	// delay. See held.go.
 	Delay func() (delay time.Duration, changed <-chan struct{})
+	// Prompt says when no head may be put off; nil: any may.
+	Prompt *Prompt
 	// Account is told what is under way to disks; nil: that of Log.
 	Account *space.Account
 	// Clock says what time it is by the clock that wrote the messages; nil: by this machine's.

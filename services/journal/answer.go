@@ -37,7 +37,7 @@ func (l *life) handlers() []api.Handler {
 func on[Request, Reply any](l *life, request string, change func(context.Context, Request) error, show func(Request) (Reply, error)) api.Handler {
 	return api.On(api.HolderSubject(l.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		var none Reply
-		if err := change(ctx, r); err != nil {
+		if err := l.directory.confirmed(ctx, change(ctx, r)); err != nil {
 			return none, l.directory.refuse(err)
 		}
 		return show(r)
@@ -47,7 +47,7 @@ func on[Request, Reply any](l *life, request string, change func(context.Context
 // onLong is on for a change of an image that may take long.
 func onLong[Request any](l *life, request string, change func(context.Context, Request, func(api.Progress)) error, show func(Request) (api.Image, error)) api.Handler {
 	return api.OnLong(api.HolderSubject(l.Dir.ID, request), func(ctx context.Context, r Request, tell func(api.Progress)) (api.Image, error) {
-		if err := change(ctx, r, tell); err != nil {
+		if err := l.directory.confirmed(ctx, change(ctx, r, tell)); err != nil {
 			return api.Image{}, l.directory.refuse(err)
 		}
 		return show(r)
@@ -83,7 +83,7 @@ func (l *life) imageHandlers(c holder.Catalog) []api.Handler {
 func (l *life) snapshotHandlers(c holder.Catalog) []api.Handler {
 	shown := func(ctx context.Context, r api.SnapRequest, change func(context.Context, api.SnapRequest) ([]string, error), name string) (api.Snapshot, error) {
 		images, err := change(ctx, r)
-		if err != nil {
+		if err = l.directory.confirmed(ctx, err); err != nil {
 			return api.Snapshot{}, l.directory.refuse(err)
 		}
 		return shownSnapshot(c, images[0], name)
@@ -113,7 +113,7 @@ func (l *life) snapshotHandlers(c holder.Catalog) []api.Handler {
 func asked[Request, Reply any](d *directory, request string, f func(context.Context, Request) (Reply, error)) api.Handler {
 	return api.On(api.HolderSubject(d.dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		reply, err := f(ctx, r)
-		return reply, d.refuse(err)
+		return reply, d.refuse(d.confirmed(ctx, err))
 	})
 }
 
@@ -148,7 +148,8 @@ func shownSnapshot(c holder.Catalog, image, name string) (api.Snapshot, error) {
 func (l *life) sourceHandlers(reason events.TagReason) []api.Handler {
 	source := l.Source(func() bool { return reason != events.TagLost || l.claimed() }) // everything was replayed before
 	source.Heard = l.roster.hear
-	return append(source.Handlers(), l.Reports().Handlers()...)
+	confirm := api.On(api.HolderSubject(l.Dir.ID, api.SyncConfirm), l.synchrony.confirm)
+	return append(append(source.Handlers(), confirm), l.Reports().Handlers()...)
 }
 
 // refuse says which directory an error is about and keeps its code.
@@ -220,6 +221,7 @@ func (l *life) describe(s *api.Status) {
 	clients := l.consumers()
 	s.Clients = l.directory.describeClients(clients, s.Position)
 	s.Replication = l.replication(clients, s.Position)
+	s.Synchronous = l.synchrony.describe()
 	if err := cmp.Or(l.directory.health.ailment(), l.local.wrong(), duplicated(clients)); err != nil && s.Error == "" {
 		s.Error = err.Error()
 	}

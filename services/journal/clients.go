@@ -178,7 +178,7 @@ func (c *clientCare) letGo(ctx context.Context, f events.PositionCommitted) erro
 // lag measures how far a client is behind.
 func (c *clientCare) lag(ctx context.Context, f events.PositionCommitted) (lagged, error) {
 	head, now := c.life.Tail.Marks().Logged, c.now()
-	lag := lagged{PositionCommitted: f, kept: c.waitsFor(f.Site)}
+	lag := lagged{PositionCommitted: f, kept: c.waitsFor(f.Site) || c.life.synchrony.needs(f)}
 	if f.State != events.ClientDisconnected && f.Mark.Position < head.Position {
 		lag.bytes = head.Bytes - min(head.Bytes, f.Mark.Bytes)
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"sync/atomic"
 
 	"tidemark/events"
 	"tidemark/internal/fault"
@@ -19,6 +20,9 @@ type session struct {
 	writer *writer // of the journal that holds the image
 	close  func()
 	parked parked
+	wrote  atomic.Bool // else its end waits for no other site
+	// synchrony holds its flushes for another site; nil: its journal stays here.
+	synchrony *synchrony
 }
 
 // newSession returns a handle that is counted nowhere. gone is closed when the writer has ended.
@@ -55,7 +59,7 @@ func (s *session) Write(ctx context.Context, p []byte, off uint64, fua bool, don
 }
 
 func (s *session) write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
-	done = s.toClient(done)
+	done = s.changing(ctx, fua, s.toClient(done))
 	if len(p) == 0 {
 		done(nil)
 		return
@@ -85,7 +89,7 @@ func (s *session) zero(ctx context.Context, z nbd.ZeroRequest, done func(error))
 		}
 		return events.Discarded{Image: s.image.ID(), Offset: offset, Length: length}
 	})
-	done = s.toClient(done)
+	done = s.changing(ctx, z.FUA, s.toClient(done))
 	s.writer.submitRun(ctx, parts, func(err error) {
 		if z.Trim && errors.Is(err, errBeyond) { // only a write there lacks space
 			err = fault.New(fault.Usage, "%w", err)
@@ -96,7 +100,7 @@ func (s *session) zero(ctx context.Context, z nbd.ZeroRequest, done func(error))
 
 // Flush implements [nbd.Device]: everything acknowledged before, on any session of the
 // directory, is safe when it is done. Once a write is refused because the directory is given up, so is a flush.
-func (s *session) Flush(_ context.Context, done func(error)) {
+func (s *session) Flush(ctx context.Context, done func(error)) {
 	if err := s.whole(); err != nil {
 		done(err)
 		return
@@ -106,13 +110,16 @@ func (s *session) Flush(_ context.Context, done func(error)) {
 		done(err)
 		return
 	}
-	s.writer.tail.WhenSafe(done)
+	s.writer.tail.WhenSafe(s.synchrony.hold(ctx, done))
 }
 
 // Close implements [nbd.Device]: what the session was acknowledged is safe afterwards.
 func (s *session) Close(ctx context.Context) error {
 	s.close() // first: the client has gone, and its script may ask for what needs that
-	return s.writer.tail.Sync(ctx)
+	if err := s.writer.tail.Sync(ctx); err != nil || !s.wrote.Load() {
+		return err
+	}
+	return s.synchrony.await(ctx)
 }
 
 // toClient turns the errors of a directory that goes down into those that a client

@@ -77,6 +77,14 @@
 // new life needs no recovery for it. States and verbs are in events/jobstate.go. Which restore points
 // come and go is decided in package holder.
 //
+// # Synchronous directories
+//
+// Heads ask followers to confirm how far their own journals are safe (synchronous.go). A flush, a FUA write and the
+// end of a session that has written are first made safe here, and then held until a client at another site has
+// confirmed a mark of this history at or behind them. An operation waits likewise, but after its turn. What is
+// held when the life ends fails. The phases are in synchronousstate.go; nothing of them is stored but the alarm,
+// which the next life takes up (synchronousalarm.go). Local images are not concerned.
+//
 // # Local images
 //
 // The content of an image with the feature local lies in a second history, which stays at the site

@@ -212,6 +212,7 @@ func (s *Service) demote(ctx context.Context, a events.Assignment, name events.D
 	if err != nil {
 		return mark, fmt.Errorf("demote %s: %w", name, err)
 	}
+	d.endSynchronyAlarms(ctx)
 	return mark, nil
 }
 

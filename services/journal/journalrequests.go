@@ -49,7 +49,7 @@ func (l *life) journalHandlers() []api.Handler {
 		on(l, api.JournalDisconnect, l.disconnectClient, nothing),
 		api.On(api.HolderSubject(l.Dir.ID, api.JournalImport), func(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
 			reply, err := l.importEvents(ctx, r)
-			return reply, l.directory.refuse(err)
+			return reply, l.directory.refuse(l.directory.confirmed(ctx, err))
 		}),
 	}
 }

@@ -27,6 +27,7 @@ type life struct {
 	operations *operations
 	local      *localImages
 	objections *objections
+	synchrony  *synchrony
 	roster     roster
 	claim      atomic.Pointer[events.TagClaimed] // the latest of this life
 	press      time.Time                         // when clients were last asked to commit; only amendHead uses it
@@ -88,6 +89,7 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *li
 	l := &life{directory: d}
 	cfg := d.service.deps.Settings.tail(func(m events.JournalMessage) { l.writer.applied(m) })
 	cfg.OnCommit = l.checkpointed
+	l.synchrony = newSynchrony(l, &cfg)
 	l.Copy, err = holder.Open(ctx, d.dir, holder.Opening{
 		Replica: func(ctx context.Context) (*replica.Replica, error) { return d.openReplica(ctx, reason) },
 		Journal: d.openLog,
@@ -278,6 +280,8 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 	l.images.jobs = l.jobs
 	defer l.operations.wait()
 	group.Go(func() error { return l.configureWriter(inner) })
+	l.synchrony.follow() // before the first flush
+	group.Go(func() error { return l.synchrony.run(inner) })
 	group.Go(func() error { return l.writer.run(inner) })
 	group.Go(func() error { return l.writer.watchRoom(inner) })
 	group.Go(func() error { return l.operations.commits(inner) })
@@ -328,4 +332,5 @@ func (l *life) consumers() []events.PositionCommitted {
 // amendHead tells followers whom the journal does not wait for, and whether they are to commit.
 func (l *life) amendHead(head *events.HeadAdvanced, _ time.Time) {
 	head.Disconnected, head.Pressed = l.Dir.Service.Clients.Disconnected(l.Dir.ID), l.pressed()
+	head.Confirm = l.synchrony.on()
 }

@@ -106,5 +106,7 @@ func (l *life) use(ctx context.Context, image *replica.Image, name string, readO
 
 // mirrored returns a handle on what an image holds in the directory's history.
 func (l *life) mirrored(image *replica.Image, name string) *session {
-	return newSession(name, image, l.writer, l.Ended())
+	s := newSession(name, image, l.writer, l.Ended())
+	s.synchrony = l.synchrony
+	return s
 }

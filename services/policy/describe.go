@@ -101,6 +101,7 @@ func (s *State) describe(id events.DirectoryID, now events.Instant) api.Director
 			Paused: v.d.Settings.Paused, AutoResync: v.d.Settings.AutoResync, KeepRemoved: v.d.Settings.KeepRemoved.Seconds(),
 		},
 	}
+	out.WhenAway = v.d.Journal.Synchronous
 	if out.ClonedFrom = v.d.ClonedFrom; v.d.isDrill() {
 		out.DrillSince = v.d.Created
 	}

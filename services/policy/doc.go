@@ -319,5 +319,5 @@
 //	state and decisions  state.go mapping.go assignments.go names.go settings.go decide.go view.go
 //	                     seat.go facts.go fencing.go roles.go copies.go discard.go placement.go
 //	                     spread.go unheard.go peerstate.go poolname.go samesite.go namesake.go
-//	                     tree.go treeoffer.go clone.go
+//	                     tree.go treeoffer.go clone.go synchronous.go
 package policy

@@ -32,6 +32,9 @@ func (c *directoryCommands) journalSet(ctx context.Context, r api.JournalSetRequ
 		if f.JournalSettings, err = state.Pools[name.Pool].journalWith(f.JournalSettings, r); err != nil {
 			return nil, err
 		}
+		if f.Synchronous, err = state.Pools[name.Pool].synchronousWith(d, r); err != nil {
+			return nil, err
+		}
 		changes := !reflect.DeepEqual(f.JournalSettings, d.Journal.JournalSettings)
 		if changes {
 			f.At = now()

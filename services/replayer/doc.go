@@ -145,6 +145,8 @@
 // of a change that spans messages are stored as they come; the tail applies them together,
 // or, when a claim cuts them off, not at all.
 //
+// While heads ask for it, the journal is synced at once, and the source is told how far it is safe (confirm.go).
+//
 // The source ends a feed when this site may not follow any more.
 //
 // A commit position is published here first, under the tenure of the assignment (package
@@ -240,7 +242,7 @@
 //	resync             resync*.go
 //	finding a source   finder.go better.go register.go lineage.go namesake.go depart.go remote.go
 //	verification       verify*.go
-//	following          following.go feed.go heads.go keep.go sync.go
+//	following          following.go feed.go heads.go keep.go sync.go confirm.go
 //	its parts          bookmark.go copying.go donor.go reporter.go slot.go
 //	what is told       standing.go status.go state.go stuck.go outage.go room.go
 //	                   jobs.go alarm.go tally.go catchup.go measure.go

@@ -39,6 +39,7 @@ type following struct {
 	// what is in the inbox. carry sets it and then loads head; hearing does the reverse. So no head is missed.
 	reading atomic.Bool
 	head    atomic.Pointer[events.HeadAdvanced] // the source's newest; nil: none has come
+	asked   nudge                               // a head asks for confirmations, and the one before did not
 }
 
 // terms let whoever chose a source end its following, by returning an error. Both return when ctx ends.
@@ -120,6 +121,7 @@ func (f *following) carry(ctx context.Context, read func(context.Context) error)
 	group.Go(func() error { return f.terms.whileBest(inner) })
 	if !f.own.Borrowed() {
 		group.Go(func() error { return f.reporter.keepTold(inner, f.own, f.src) })
+		group.Go(func() error { return f.confirm(inner) })
 	}
 	group.Go(func() error { return read(inner) })
 	err := group.Wait()

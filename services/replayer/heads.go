@@ -82,7 +82,9 @@ func (f *following) takeHead(data []byte) error {
 // heardHead takes what a head says of lag, and of this copy.
 func (f *following) heardHead(head *events.HeadAdvanced, at time.Time) error {
 	f.standing.hearing.noteHead(f.own, head, at)
-	f.head.Store(head)
+	if before := f.head.Swap(head); head.Confirm && (before == nil || !before.Confirm) {
+		f.asked.send()
+	}
 	if head.Pressed {
 		f.own.Tail.Hurry()
 	}

@@ -56,6 +56,7 @@ func (f *following) keepSafe(ctx context.Context) error {
 		}
 		f.bookmark.kept = place{f.src.siteID, f.src.begin.Stream, r.Sequence, r.Decoded.Ends(), made}
 		f.own.inbox.drop()
+		f.syncForSource()
 		claim, isClaim := r.Decoded.(*events.TagClaimed)
 		if isClaim && claim.Reason == events.TagDemoted && f.src.owns() {
 			return errLookAgain

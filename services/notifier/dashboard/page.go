@@ -434,7 +434,8 @@ func detailOf(f events.LifecycleNoted) string {
 // turnLevel says how much a turn asks of a person.
 func turnLevel(what events.Lifecycle) Level {
 	switch what {
-	case events.Diverged, events.Failed, events.LostTail, events.VerifyMismatched, events.JournalFull, events.ImageAside, events.ReadFailed:
+	case events.Diverged, events.Failed, events.LostTail, events.VerifyMismatched, events.JournalFull, events.ImageAside, events.ReadFailed,
+		events.SynchronousWaiting, events.SynchronousDegraded:
 		return Alarm
 	case events.Disconnected, events.Duplicated, events.RPOExceeded, events.Stalled, events.Lagging, events.Fenced, events.InstanceLost, events.InstanceDuplicated, events.JournalFilling, events.Unassigned,
 		events.JobHitError, events.HistoryFilling:

@@ -1,0 +1,78 @@
+package main
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+	"tidemark/internal/overview"
+)
+
+// synchronousFlags are those of `mirror set` that are about the directory as a primary.
+type synchronousFlags struct {
+	cmd      *cobra.Command
+	on       bool
+	whenAway string
+}
+
+func newSynchronousFlags(cmd *cobra.Command) *synchronousFlags {
+	f := &synchronousFlags{cmd: cmd}
+	cmd.Flags().BoolVar(&f.on, "synchronous", false, "at the primary: answer a flush only when a replica at another site has it safe; =false ends that")
+	cmd.Flags().StringVar(&f.whenAway, "when-away", "", "what synchronous flushes do while no other site confirms: wait (default), or degrade and be answered locally")
+	return f
+}
+
+func (f *synchronousFlags) given() bool {
+	return f.cmd.Flags().Changed("synchronous") || f.cmd.Flags().Changed("when-away")
+}
+
+// set stores what the flags say, waits until the primary acts on it, and returns the directory.
+func (f *synchronousFlags) set(ctx context.Context, c *cli, s *client, name events.DirectoryName) (api.Directory, error) {
+	r := api.JournalSetRequest{DirectoryName: name, WhenAway: events.WhenAway(f.whenAway)}
+	if f.cmd.Flags().Changed("synchronous") {
+		r.Synchronous = &f.on
+	}
+	if f.cmd.Flags().Changed("when-away") && f.whenAway == "" {
+		return api.Directory{}, fault.New(fault.Usage, "--when-away is empty: say wait or degrade")
+	}
+	if err := r.Check(); err != nil {
+		return api.Directory{}, err
+	}
+	if _, err := call[api.JournalSettings](ctx, s, api.JournalSet, r); err != nil {
+		return api.Directory{}, err
+	}
+	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name)
+	switch {
+	case err != nil:
+	case d.Role == events.Master:
+		c.awaitSynchrony(ctx, s, d)
+	case d.WhenAway != "":
+		c.say("%s is a replica here: this counts once it is promoted; to protect it now, set it at its primary", d.Name)
+	}
+	return d, err
+}
+
+// awaitSynchrony waits until a primary acts on the setting, and warns if it is not synchronous then.
+func (c *cli) awaitSynchrony(ctx context.Context, s *client, d api.Directory) {
+	var m overview.Mirror
+	_, err := settled(ctx, settleTime, func() (api.Status, error) {
+		status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+		m = overview.Mirrored(d, status)
+		var now api.Synchrony
+		if status.Synchronous != nil {
+			now = *status.Synchronous
+		}
+		if err == nil && (now.WhenAway != d.WhenAway || now.Starting) {
+			err = fault.New(fault.NotReady, "its primary has not taken it up yet")
+		}
+		return status, err
+	})
+	if remark := m.SynchronyRemark(); remark != "" {
+		c.say("%s is not synchronous yet: %s", d.Name, remark)
+	} else if err != nil {
+		c.say("the setting is kept, and not known to be in force yet: %v", err)
+	}
+}

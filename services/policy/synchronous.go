@@ -1,0 +1,45 @@
+package policy
+
+import (
+	"cmp"
+
+	"tidemark/events"
+	"tidemark/internal/advice"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+)
+
+// synchronousWith returns whether a directory of the pool is synchronous after a change, and how.
+func (p *Pool) synchronousWith(d *Directory, r api.JournalSetRequest) (events.WhenAway, error) {
+	was := d.Journal.Synchronous
+	switch {
+	case r.Synchronous != nil && !*r.Synchronous:
+		return "", nil
+	case was != "":
+		return cmp.Or(r.WhenAway, was), nil
+	case r.Synchronous != nil:
+		return cmp.Or(r.WhenAway, events.AwayWait), p.mayConfirm(d)
+	case r.WhenAway != "":
+		return "", fault.New(fault.Usage, "the directory %s is not synchronous: give --synchronous with --when-away", d.Name)
+	}
+	return "", nil
+}
+
+// mayConfirm returns an error if no other site could confirm the flushes of a directory of the pool.
+func (p *Pool) mayConfirm(d *Directory) error {
+	pool := d.Name.Pool
+	if d.isDrill() {
+		return fault.New(fault.Usage, "the directory %s is a drill, which is never mirrored: it cannot be synchronous", d.Name)
+	}
+	for _, peer := range p.Peers {
+		switch {
+		case peer.SameSite, peer.Direction == events.ReceiveOnly:
+		case !p.Mirroring:
+			return fault.New(fault.NotReady, "%s cannot be synchronous while mirroring of its pool is off: turn it on (%s)", d.Name, advice.Command("mirror", "enable", pool))
+		default:
+			return nil
+		}
+	}
+	return fault.New(fault.NotReady, "%s cannot be synchronous, because no other site may follow the pool %q from here: add a peer first (%s)",
+		d.Name, pool, advice.Command("mirror", "peer", "create-token", pool))
+}
