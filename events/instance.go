@@ -41,12 +41,14 @@ type InstanceAdded struct {
 	At    Instant `json:"at"`
 }
 
-// Traits are what a node says of itself for the placement of copies.
+// Traits are what a node says of itself for the placement of copies, and for peers.
 type Traits struct {
 	// Zone names what fails together with the node: a rack, a room. Empty: nothing else does.
 	Zone string `json:"zone,omitempty"`
 	// Seats is set by a version that tells a copy's seat from the owner's.
 	Seats bool `json:"seats,omitempty"`
+	// URL is where other sites reach the node; empty unless the site's NATS is a cluster.
+	URL string `json:"url,omitempty"`
 }
 
 // ReasonSilent is why an instance was removed that was not heard any more.

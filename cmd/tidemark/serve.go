@@ -110,7 +110,7 @@ func (cfg *serveConfig) register(f *pflag.FlagSet) {
 	f.StringArrayVar(&cfg.nbd, "nbd", []string{defaultNBD}, "`address` for NBD clients: HOST:PORT or unix:PATH, may be repeated")
 	f.IntVar(&cfg.nbdConnections, "nbd-max-connections", nbd.ConnectionsDefault, "how many NBD connections may be open at a time: a disk may have several")
 	f.StringVar(&cfg.http, "http", defaultHTTP, "address for metrics, health checks and the dashboard; empty for none")
-	f.StringVar(&cfg.advertise, "advertise", "", "NATS `URL` under which other sites reach this one (default: where it listens)")
+	f.StringVar(&cfg.advertise, "advertise", "", "NATS `URL` under which other sites reach this one, or several with commas (default: where it listens)")
 	f.StringVar(&cfg.durability, "durability", durabilitySync, "when a flush is answered: sync, quorum or relaxed")
 	f.Var(&cfg.journalBytesMax, "journal-max-bytes", "size limit of each directory's journal, at least 64MiB")
 	cfg.journal.register(f)
@@ -262,6 +262,9 @@ func (cfg *serveConfig) serves(service string) bool { return slices.Contains(cfg
 func (cfg *serveConfig) advertised(listening string) string {
 	if cfg.advertise != "" {
 		return cfg.advertise
+	}
+	if first, rest, several := strings.Cut(listening, ","); several {
+		return cfg.advertised(first) + "," + cfg.advertised(strings.TrimSpace(rest))
 	}
 	u, err := url.Parse(listening)
 	if err != nil {

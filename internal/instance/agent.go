@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/lease"
+	"tidemark/internal/redact"
 	"tidemark/internal/site"
 )
 
@@ -137,7 +138,8 @@ func (a *agent) live(ctx context.Context, keeper *lease.Keeper, log *slog.Logger
 func (a *agent) beat(leaving bool, keeper *lease.Keeper, log *slog.Logger) (sent bool) {
 	err := a.bus.Send(&events.Heartbeat{
 		Node: a.node.Name, Service: a.service, Incarnation: a.node.Incarnation, Data: a.node.DataID,
-		Traits: events.Traits{Zone: a.node.Zone, Seats: true}, Lease: keeper.State(), Leaving: leaving, At: events.InstantOf(time.Now()),
+		Traits: events.Traits{Zone: a.node.Zone, Seats: true, URL: a.address()},
+		Lease:  keeper.State(), Leaving: leaving, At: events.InstantOf(time.Now()),
 	})
 	if err != nil && !errors.Is(err, nats.ErrConnectionClosed) {
 		log.Warn("heartbeat not sent", "error", err)
@@ -209,4 +211,13 @@ func (a *agent) letGo(ctx context.Context, held []*events.AcquireRequested, log 
 		})
 	}
 	_ = group.Wait() // each has logged its own
+}
+
+// address returns where other sites reach this node. Nodes around one server tell none: how a further machine
+// reaches that may be of no use elsewhere.
+func (a *agent) address() string {
+	if a.bus.Replicas() == 1 {
+		return ""
+	}
+	return redact.URL(a.node.URL)
 }

@@ -59,13 +59,15 @@ func (t *traffic) silent(now time.Time) time.Duration {
 
 // address is where and how a connection is made.
 type address struct {
-	name, url string
-	guest     bool // the server lets only users in
-	log       *slog.Logger
-	options   []nats.Option
+	name    string
+	urls    []string // of the site's nodes, in the order in which they are tried
+	guest   bool     // the server lets only users in
+	log     *slog.Logger
+	options []nats.Option
 }
 
-// dial connects to an address. The first try that succeeds is the one. Errors leave it to the caller to name the address.
+// dial connects to an address. Tries go to its nodes in turn, and the first that succeeds is the one. Errors leave it to
+// the caller to name the address.
 func dial(ctx context.Context, to address) (*Wire, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTime)
 	tries := &tries{ctx: ctx, to: to, won: make(chan *Wire), failed: make(chan error)}
@@ -73,6 +75,7 @@ func dial(ctx context.Context, to address) (*Wire, error) {
 	defer cancel()
 	tries.begin()
 	underway := 1
+	var failure error
 	next := time.NewTimer(jittered(dialGap))
 	defer next.Stop()
 	for {
@@ -80,8 +83,10 @@ func dial(ctx context.Context, to address) (*Wire, error) {
 		case won := <-tries.won:
 			return won, nil
 		case err := <-tries.failed:
-			if underway--; underway == 0 { // it was refused: the caller waits
-				return nil, peers.Refused(err, "the key of this site")
+			if failure = peers.Telling(failure, err); tries.begun < len(to.urls) {
+				tries.begin()
+			} else if underway--; underway == 0 { // it was refused: the caller waits
+				return nil, peers.Refused(failure, "the key of this site")
 			}
 		case <-ctx.Done():
 			return nil, ctx.Err()
@@ -104,11 +109,14 @@ type tries struct {
 	won     chan *Wire
 	failed  chan error
 	running sync.WaitGroup
+	begun   int
 }
 
 func (t *tries) begin() {
+	url := t.to.urls[t.begun%len(t.to.urls)]
+	t.begun++
 	t.running.Go(func() {
-		w, err := connect(t.ctx, t.to)
+		w, err := connect(t.ctx, t.to, url)
 		if err != nil {
 			select {
 			case t.failed <- err:
@@ -125,11 +133,11 @@ func (t *tries) begin() {
 }
 
 // connect tries once.
-func connect(ctx context.Context, to address) (*Wire, error) {
+func connect(ctx context.Context, to address, url string) (*Wire, error) {
 	ended, end := context.WithCancel(context.Background())
 	d := &dialer{ctx: ctx, traffic: newTraffic()}
 	b, err := bus.Connect(bus.Config{
-		Name: to.name, URL: to.url, Log: to.log, PullBytes: pullBytes, Guest: to.guest,
+		Name: to.name, URL: url, Log: to.log, PullBytes: pullBytes, Guest: to.guest,
 		Options: slices.Concat(to.options, []nats.Option{
 			nats.NoReconnect(), nats.Timeout(dialTime), d.install,
 			nats.PingInterval(time.Hour), // the link asks by itself

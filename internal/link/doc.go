@@ -7,6 +7,9 @@
 // dialling: a try every half a second, because a packet that is lost while a link is down is
 // sent again later and later, and a try that begins when the link is back loses none.
 //
+// A site of several nodes has an address for each. Tries go to them in turn, and to the next at once when one
+// is refused, so a node that is dead costs nothing, and one that is frozen or cut off half a second.
+//
 // A link is asked every second, and while much comes all the time, how long an answer takes. What may
 // be under way over it adapts to that ([feed.Window]).
 package link

@@ -169,11 +169,11 @@ func (l *Links) connect(peer events.PeerAdded) (*Link, error) {
 	if err != nil {
 		return nil, err
 	}
-	link := Over(nil, nil)
+	link, urls := Over(nil, nil), peers.Shuffled(url) // in one order, so that both are likely to come to one node
 	var group errgroup.Group
 	for what, wire := range map[string]**Wire{"": &link.Talk, ", data": &link.Bulk} {
 		group.Go(func() (err error) {
-			*wire, err = dial(l.ctx, address{l.name + what, url, peer.Auth, l.log.With("site", peer.Site), options})
+			*wire, err = dial(l.ctx, address{l.name + what, urls, peer.Auth, l.log.With("site", peer.Site), options})
 			return err
 		})
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"os"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -13,7 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/access"
 	"tidemark/internal/api"
-	"tidemark/internal/bus"
+	"tidemark/internal/fault"
 )
 
 // errDenied ends a question that the other site's NATS does not let through.
@@ -46,10 +47,10 @@ func (d Dialer) Visit(ctx context.Context, peer events.PeerAdded, from string) (
 	if peer.Auth {
 		options = append(options, nats.CustomInboxPrefix(access.GreetingInbox(d.Public())))
 	}
-	if nc, err = bus.Reach(peer.URL, options...); err != nil {
+	if nc, err = Reach(peer.URL, options...); err != nil {
 		end(nil)
-		if dialler.err != nil {
-			err = dialler.err // nats.go says only that there is no server
+		if failed := dialler.err.Load(); failed != nil && *failed != nil && Refused(err, "").Code == fault.Timeout {
+			err = *failed // nats.go says only that there is no server
 		}
 		return nil, ctx, nil, Refused(err, "the key of this site")
 	}
@@ -58,14 +59,14 @@ func (d Dialer) Visit(ctx context.Context, peer events.PeerAdded, from string) (
 
 // visitDialer makes connections that end with ctx.
 type visitDialer struct {
-	ctx context.Context //nolint:containedctx // nats.go has none to give
-	err error           // why there was none
+	ctx context.Context       //nolint:containedctx // nats.go has none to give
+	err atomic.Pointer[error] // of the last dial
 }
 
 // Dial implements [nats.CustomDialer].
 func (d *visitDialer) Dial(network, address string) (net.Conn, error) {
 	conn, err := (&net.Dialer{}).DialContext(d.ctx, network, address)
-	if d.err = err; err != nil {
+	if d.err.Store(&err); err != nil {
 		return nil, err
 	}
 	context.AfterFunc(d.ctx, func() { _ = conn.Close() })

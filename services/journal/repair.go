@@ -10,7 +10,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
-	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
 	"tidemark/internal/peers"
@@ -64,7 +63,7 @@ func (d *directory) reach(ctx context.Context, peer events.PeerAdded) (holder.Ho
 	if err != nil {
 		return at, err
 	}
-	at.Conn, err = bus.Reach(peer.URL, append(options, nats.Name("tidemark repair of "+d.dir.Name.String()), nats.Timeout(repairDialTime))...)
+	at.Conn, err = peers.Reach(peer.URL, append(options, nats.Name("tidemark repair of "+d.dir.Name.String()), nats.Timeout(repairDialTime))...)
 	if err != nil {
 		return at, peers.Refused(err, "the key of this site")
 	}

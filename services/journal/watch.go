@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/bus"
 	"tidemark/internal/holder"
 	"tidemark/internal/lineage"
+	"tidemark/internal/peers"
 )
 
 const (
@@ -142,6 +143,7 @@ func (w *watch) connect(peer events.PeerAdded) *nats.Conn {
 		log.Debug("peer not watched", "error", err)
 		return nil
 	}
+	options = append(options, peers.Roaming(peer.URL, watchAge)...)
 	conn, err := nats.Connect(peer.URL, append(options, nats.Name("tidemark watch of "+w.service.deps.Node.Site.Name), nats.Timeout(watchTime),
 		nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1), nats.ReconnectWait(watchAge), nats.IgnoreAuthErrorAbort(),
 		nats.ErrorHandler(func(_ *nats.Conn, sub *nats.Subscription, err error) {

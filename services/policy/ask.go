@@ -47,7 +47,7 @@ func (a *asker) connect(peer events.PeerAdded, name string) (*nats.Conn, error) 
 	if err != nil {
 		return nil, err
 	}
-	nc, err := bus.Reach(url, append(options, nats.Name(name), nats.Timeout(askTime), nats.NoReconnect())...)
+	nc, err := peers.Reach(url, append(options, nats.Name(name), nats.Timeout(askTime), nats.NoReconnect())...)
 	if err != nil {
 		refused := peers.Refused(err, "the key of this site")
 		return nil, fault.New(refused.Code, "%s: %s", redact.URL(peer.URL), peers.Cause(refused))

@@ -260,6 +260,9 @@
 // in Departed until it knows, and so do the peers of a removed pool. A farewell names the token that brought the two together, so an old one does not
 // end what a new token began.
 //
+// A site whose NATS is a cluster gives the addresses of all its nodes as one list, in tokens and greetings alike
+// (peeraddress.go). A peer takes a list that has an address in common with the one that it knows.
+//
 // An import asks the other site first and adds the peer last. Cut short anywhere, it is made
 // again with the same token, and adds nothing twice.
 //
@@ -308,7 +311,7 @@
 //	steering             effects.go stale.go
 //	following trees      treefollow.go treerequest.go
 //	greeting peers       peertend.go peergreet.go peerleave.go peermove.go peercontact.go
-//	peer commands        peers.go join.go token.go
+//	peer commands        peers.go join.go token.go peeraddress.go
 //	role commands        promote.go consent.go
 //	directory commands   directories.go following.go journalsettings.go placing.go cloning.go
 //	pool commands        pools.go

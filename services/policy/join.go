@@ -14,7 +14,6 @@ import (
 	"tidemark/internal/advice"
 	"tidemark/internal/api"
 	"tidemark/internal/beat"
-	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/peers"
 	"tidemark/internal/redact"
@@ -61,7 +60,7 @@ func (c *peerCommands) peerImport(ctx context.Context, r api.PeerImportRequest) 
 		if err := checkURL(c.node.URL); err != nil {
 			return api.Peer{}, fault.New(fault.NotReady, "this site cannot be reached by a peer (--direction %s needs no address): %w", events.ReceiveOnly, err)
 		}
-		join.URL, join.Auth = c.node.URL, c.node.Auth
+		join.URL, join.Auth = c.ledger.address(c.node.URL), c.node.Auth
 	}
 	reply, err := c.join(ctx, token, join)
 	if err != nil {
@@ -189,12 +188,12 @@ func (c *peerCommands) reach(ctx context.Context, token bootstrap) (*nats.Conn, 
 		return nil, fault.New(fault.Usage, "the token's key: %w", err)
 	}
 	options := append(c.dialer.With(key), nats.Name("tidemark join"), nats.Timeout(dialTime), nats.NoReconnect(), nats.RetryOnFailedConnect(false))
-	nc, err := bus.Reach(token.URL, options...)
+	nc, err := peers.Reach(token.URL, options...)
 	for began := time.Now(); errors.Is(err, nats.ErrAuthorization) && time.Since(began) < newTokenTime; {
 		if !beat.Sleep(ctx, newTokenWait) {
 			return nil, ctx.Err()
 		}
-		nc, err = bus.Reach(token.URL, options...)
+		nc, err = peers.Reach(token.URL, options...)
 	}
 	if err != nil {
 		return nil, peers.Refused(err, "the token: it was used, has expired or is void, or that site has another NATS now")

@@ -58,7 +58,7 @@ func (g *greeter) address() api.Address {
 	if checkURL(g.node.URL) != nil {
 		return api.Address{Node: g.node.Name}
 	}
-	return api.Address{Node: g.node.Name, URL: g.node.URL, Auth: g.node.Auth}
+	return api.Address{Node: g.node.Name, URL: g.ledger.address(g.node.URL), Auth: g.node.Auth}
 }
 
 // greeted answers another site that says that it is there.

@@ -7,6 +7,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
+	"tidemark/internal/peers"
 	"tidemark/internal/redact"
 )
 
@@ -22,6 +23,10 @@ func (g *greeter) heard(ctx context.Context, r relation, a api.Address) (moved b
 	switch {
 	case a.URL == r.peer.URL && a.Auth == r.peer.Auth:
 	case told && before == a && c.State == api.Reachable:
+	case a.URL != r.peer.URL && peers.Overlap(a.URL, r.peer.URL): // a node has come or gone
+		if _, err = g.answersAt(ctx, r, a); err == nil {
+			moved, err = true, g.move(ctx, r, a)
+		}
 	default:
 		if moved, err = g.hasMoved(ctx, r, a, told && before != a); moved {
 			err = g.move(ctx, r, a)

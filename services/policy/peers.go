@@ -82,7 +82,7 @@ func (c *peerCommands) peerToken(ctx context.Context, r api.PeerTokenRequest) (a
 		return api.PeerTokenReply{}, err
 	}
 	token, err := bootstrap{
-		Version: tokenVersion, Pool: r.Pool, Site: who.Name, UUID: who.UUID, URL: c.node.URL,
+		Version: tokenVersion, Pool: r.Pool, Site: who.Name, UUID: who.UUID, URL: c.ledger.address(c.node.URL),
 		Token: id, Secret: text, Expires: expires, Seed: seed,
 	}.encode()
 	return api.PeerTokenReply{Token: token, Expires: expires, Enabled: enabled}, err

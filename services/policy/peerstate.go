@@ -210,3 +210,12 @@ func (p *Pool) followable() bool {
 	}
 	return false
 }
+
+// noteAddress keeps where other sites reach a node of a cluster.
+func (s *State) noteAddress(f *events.InstanceAdded) {
+	if f.URL == "" {
+		delete(s.Addresses, f.Node)
+		return
+	}
+	s.Addresses[f.Node] = f.URL
+}

@@ -44,6 +44,7 @@ type State struct {
 	Instances map[Key]Instance       // those alive
 	Silent    map[Key]Instance       // those that fell silent and did not come back; Since is when
 	Gone      map[Key]events.Instant // since when those are gone that did not come back, for whatever reason
+	Addresses map[string]string      // by node; see peeraddress.go
 	// NOTIFICATIONS
 	Assignments map[events.DirectoryID]*Assignments
 }
@@ -180,6 +181,7 @@ func NewState() *State {
 		Instances:   map[Key]Instance{},
 		Silent:      map[Key]Instance{},
 		Gone:        map[Key]events.Instant{},
+		Addresses:   map[string]string{},
 		Assignments: map[events.DirectoryID]*Assignments{},
 	}
 }
@@ -193,6 +195,7 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 		s.Instances[k] = Instance{f.Incarnation, f.At}
 		delete(s.Silent, k)
 		delete(s.Gone, k)
+		s.noteAddress(f)
 		s.changeShare(k, func(h *Share) { h.Alive = true })
 	case *events.InstanceRemoved:
 		if k := (Key{f.Node, f.Service}); s.Instances[k].Incarnation == f.Incarnation {

@@ -16,6 +16,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/fault"
 	"tidemark/internal/keys"
+	"tidemark/internal/peers"
 )
 
 // A bootstrap token is one line of text:
@@ -151,12 +152,21 @@ func (c *peerCommands) newEntry() (public string, seed secret, err error) {
 // isKey reports whether s is the public half of a key, or empty: none.
 func isKey(s string) bool { return s == "" || keys.IsPublic(s) }
 
-// checkURL checks where a site says that its NATS answers. Credentials in it are refused:
-// it is stored in the log and shown.
+// checkURL checks where a site says that its NATS answers: one address, or a list. Credentials in it
+// are refused: it is stored in the log and shown.
 func checkURL(text string) error {
 	if text == "" || len(text) > urlBytesMax {
 		return errors.New("its address is missing or too long")
 	}
+	for _, one := range peers.Addresses(text) {
+		if err := checkOneURL(one); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func checkOneURL(text string) error {
 	u, err := url.Parse(text)
 	switch {
 	case err != nil || u.Host == "":
