@@ -5,5 +5,6 @@ import "github.com/spf13/cobra"
 func newCluster(c *cli) *cobra.Command {
 	return group("cluster", "Keep directories at several nodes of a site",
 		newClusterResolve(c),
+		newClusterNodes(c), newClusterRemove(c),
 	)
 }

@@ -34,6 +34,9 @@ func (cfg *serveConfig) checkListeners() error {
 	if cfg.natsURL == "" {
 		listeners = append(listeners, [2]string{"nats-listen", cfg.natsListen})
 	}
+	if cfg.cluster.listen != "" {
+		listeners = append(listeners, [2]string{"cluster-listen", cfg.cluster.listen})
+	}
 	for _, address := range cfg.nbd {
 		listeners = append(listeners, [2]string{"nbd", address})
 		if path, ok := strings.CutPrefix(address, unixPrefix); ok && cfg.lacksFolder(filepath.Dir(path)) {
@@ -62,8 +65,10 @@ func (cfg *serveConfig) lacksFolder(folder string) bool {
 }
 
 func (cfg *serveConfig) checkMonitor() error {
-	if u, err := url.Parse(cfg.natsMonitor); cfg.natsMonitor != "" && (err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https") {
-		return fault.New(fault.Usage, "--nats-monitor %q: write it like http://127.0.0.1:8222", redact.URL(cfg.natsMonitor))
+	for _, monitor := range cfg.monitors() {
+		if u, err := url.Parse(monitor); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+			return fault.New(fault.Usage, "--nats-monitor %q: write it like http://127.0.0.1:8222", redact.URL(cfg.natsMonitor))
+		}
 	}
 	return nil
 }

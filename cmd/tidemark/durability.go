@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -45,15 +46,11 @@ func (cfg *serveConfig) syncMode() natsd.SyncMode {
 // outsideSyncer finds out how an outside server's log is made safe, and refuses a
 // server that cannot be shown to keep what the durability promises.
 func outsideSyncer(ctx context.Context, cfg serveConfig, b *bus.Bus) (bus.Syncer, error) {
-	switch cfg.durability {
-	case durabilityRelaxed:
+	if cfg.durability != durabilitySync { // of quorum, [process.followSite] has seen the proof
 		return bus.Unsynced{}, nil
-	case durabilityQuorum:
-		// Streams are made with one copy so far, whatever the server could do.
-		return nil, fault.New(fault.NotReady, "durability quorum: streams are not replicated yet; use sync or relaxed")
 	}
-	if cfg.natsMonitor != "" {
-		return bus.Unsynced{}, provenByMonitor(ctx, cfg.natsMonitor, b.Conn().ConnectedServerId())
+	if len(cfg.monitors()) > 0 {
+		return bus.Unsynced{}, provenByMonitor(ctx, cfg.monitors(), b.Conn().ConnectedServerId())
 	}
 	info, err := askEmbedder(ctx, b, min(embedderTime, cfg.patience))
 	switch {
@@ -88,25 +85,34 @@ func askEmbedder(ctx context.Context, b *bus.Bus, patience time.Duration) (api.L
 
 // varz is what we read of a NATS server's own account of itself.
 type varz struct {
-	ServerID  string `json:"server_id"`
+	ServerID string `json:"server_id"`
+	Cluster  struct {
+		Name string `json:"name"`
+	} `json:"cluster"`
 	JetStream struct {
+		Meta struct {
+			Size int `json:"cluster_size"`
+		} `json:"meta"`
 		Config struct {
 			SyncAlways bool `json:"sync_always"`
 		} `json:"config"`
 	} `json:"jetstream"`
 }
 
-// provenByMonitor returns nil if the server that we are connected to says over its
+// provenByMonitor returns nil if the server that we are connected to, and each other that is named, says over its
 // monitoring that it syncs every message.
-func provenByMonitor(ctx context.Context, monitor, server string) error {
-	v, err := askMonitor(ctx, monitor)
-	switch {
-	case err != nil:
-		return fault.New(fault.NotReady, "NATS monitoring at %s: %w", redact.URL(monitor), redact.Error(err))
-	case v.ServerID != server:
-		return fault.New(fault.NotReady, "NATS monitoring at %s belongs to another server than --nats-url", redact.URL(monitor))
-	case !v.JetStream.Config.SyncAlways:
-		return fault.New(fault.NotReady, "the NATS server does not sync every message: set `sync_interval: always` in its jetstream block, or say --durability relaxed")
+func provenByMonitor(ctx context.Context, monitors []string, server string) error {
+	all := askMonitors(ctx, monitors)
+	ours := slices.ContainsFunc(all, func(m monitored) bool { return m.ServerID == server })
+	for _, m := range all {
+		switch {
+		case m.err != nil:
+			return m.err
+		case !ours:
+			return fault.New(fault.NotReady, "NATS monitoring at %s belongs to another server than --nats-url", m.url)
+		case !m.JetStream.Config.SyncAlways:
+			return fault.New(fault.NotReady, "the NATS server does not sync every message: set `sync_interval: always` in its jetstream block, or say --durability relaxed")
+		}
 	}
 	return nil
 }

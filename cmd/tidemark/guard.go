@@ -154,21 +154,26 @@ func ownKeys(data string) (map[string]*keys.Key, error) {
 }
 
 func readHTTPToken(file string) (string, error) {
+	return readWord("http-token-file", file, "token", httpTokenBytesMin, httpTokenBytesMax)
+}
+
+// readWord returns the one secret word in the file that a flag names, if it names one.
+func readWord(flag, file, what string, bytesMin, bytesMax int) (string, error) {
 	if file == "" {
 		return "", nil
 	}
-	text, err := textfile.File(file, httpTokenBytesMax)
+	text, err := textfile.File(file, int64(bytesMax))
 	if err != nil {
-		return "", fault.New(fault.Usage, "--http-token-file: %w", err)
+		return "", fault.New(fault.Usage, "--%s: %w", flag, err)
 	}
-	token, err := textfile.Word(text)
-	if err == nil && len(token) < httpTokenBytesMin {
-		err = fmt.Errorf("it has %d bytes", len(token))
+	word, err := textfile.Word(text)
+	if err == nil && len(word) < bytesMin {
+		err = fmt.Errorf("it has %d bytes", len(word))
 	}
 	if err != nil {
-		return "", fault.New(fault.Usage, "--http-token-file %s: %w: a token is one word of at least %d bytes", file, err, httpTokenBytesMin)
+		return "", fault.New(fault.Usage, "--%s %s: %w: a %s is one word of at least %d bytes", flag, file, err, what, bytesMin)
 	}
-	return token, nil
+	return word, nil
 }
 
 // keepGate lets the site's own users and its guests in, until ctx ends.

@@ -15,7 +15,8 @@ import (
 
 // examine looks what the data folder says of the site that it belongs to. The streams that the
 // embedded NATS is to have are looked for before it runs: it would make their folder anew,
-// where a volume should be mounted or a backup restored.
+// where a volume should be mounted or a backup restored. A node of a cluster need keep none of
+// them: the cluster is asked instead.
 func (p *process) examine(context.Context) error {
 	if p.cfg.natsURL == "" {
 		if err := natsd.Settle(natsd.Config{Dir: p.natsDir(), Log: p.log}); err != nil {
@@ -24,6 +25,9 @@ func (p *process) examine(context.Context) error {
 	}
 	var err error
 	if p.evidence, err = site.Examine(p.cfg.data); err != nil || p.cfg.natsURL != "" {
+		return err
+	}
+	if clustered, err := natsd.Clustered(p.natsDir()); clustered || err != nil {
 		return err
 	}
 	return p.evidence.Demand(p.store(), func(stream string) (bool, error) { return natsd.HasStream(p.natsDir(), stream) })
@@ -42,7 +46,7 @@ func (p *process) store() string {
 
 // joinSite finds the site's identity, or founds it, and has the data folder keep it in mind.
 func (p *process) joinSite(ctx context.Context) (site.Site, error) {
-	if p.nats == nil {
+	if p.nats == nil || p.member() != nil {
 		if err := p.evidence.Demand(p.store(), site.HeldBy(ctx, p.bus)); err != nil {
 			return site.Site{}, err
 		}
@@ -50,6 +54,11 @@ func (p *process) joinSite(ctx context.Context) (site.Site, error) {
 	who, err := p.evidence.Join(ctx, p.bus, p.store(), p.cfg.site)
 	if err != nil {
 		return who, err
+	}
+	if p.member() != nil {
+		if err := p.takeSiteKeys(ctx); err != nil {
+			return who, err
+		}
 	}
 	return who, site.Remember(p.cfg.data, who, p.cfg.serves(serviceJournal) || p.cfg.serves(serviceReplayer))
 }

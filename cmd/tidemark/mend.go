@@ -61,6 +61,11 @@ DIR/nats/aside, and an old copy stays beside the new one.`,
 
 func (c *cli) mend(ctx context.Context, data string, yes bool) error {
 	cfg := natsd.Config{Name: "mend", Dir: filepath.Join(data, "nats"), Log: c.logger(slog.LevelError)}
+	if clustered, err := natsd.Clustered(cfg.Dir); err != nil {
+		return err
+	} else if clustered {
+		return fault.New(fault.NotReady, "%s is the folder of a node of a cluster, whose streams the other nodes have too: start a new node with an empty --data, then `tidemark cluster remove` this one", data)
+	}
 	plan, err := mend.Site(ctx, cfg, data)
 	if err != nil {
 		return err

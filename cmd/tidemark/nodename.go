@@ -19,13 +19,13 @@ const rollCallTime = 500 * time.Millisecond
 // claimName refuses a node name under which another data folder holds directories: the
 // site takes the newest process of a name for the node, and would hand all that the
 // other one holds to this one, whose folder has nothing of it. The process that embeds
-// NATS has nobody to ask, and one that holds no directories takes none away.
+// the only NATS server has nobody to ask, and one that holds no directories takes none away.
 func (p *process) claimName(ctx context.Context) error {
 	var err error
 	if p.dataID, err = site.DataID(p.cfg.data); err != nil {
 		return err
 	}
-	if p.nats != nil || !p.cfg.serves(serviceJournal) && !p.cfg.serves(serviceReplayer) {
+	if p.nats != nil && p.member() == nil || !p.cfg.serves(serviceJournal) && !p.cfg.serves(serviceReplayer) {
 		return nil
 	}
 	nc := p.bus.Conn()

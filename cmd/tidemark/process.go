@@ -69,6 +69,10 @@ type process struct {
 	following   chan struct{} // the same for its replicas
 	stopAnswers func()        // ends the answering of requests about the log
 
+	waiting waiting
+	// end stops the process from within: with an error during its start, or in order.
+	end context.CancelCauseFunc
+
 	locks *locks
 	// undo stops, last first, what was started before the actors take over.
 	undo []func()
@@ -77,6 +81,8 @@ type process struct {
 // serve runs one process of a site until ctx ends, and says on out when it is ready.
 func serve(ctx context.Context, cfg serveConfig, log *slog.Logger, out io.Writer) error {
 	p := &process{cfg: cfg, log: log, metrics: telemetry.NewRegistry(thisVersion().Version)}
+	ctx, p.end = context.WithCancelCause(ctx)
+	defer p.end(nil)
 	p.serving, p.following = make(chan struct{}), make(chan struct{})
 	defer func() { p.locks.release() }()
 	for _, step := range []func(context.Context) error{p.open, p.examine, p.startNATS, p.connect, p.awaitCluster, p.join, p.assemble} {
@@ -84,12 +90,16 @@ func serve(ctx context.Context, cfg serveConfig, log *slog.Logger, out io.Writer
 			for i := len(p.undo) - 1; i >= 0; i-- {
 				p.undo[i]()
 			}
+			if refused := (*fault.Error)(nil); errors.As(context.Cause(ctx), &refused) {
+				return refused
+			}
 			if ctx.Err() != nil && errors.Is(err, context.Canceled) {
 				return nil // asked to stop before anything ran
 			}
 			return err
 		}
 	}
+	p.waiting.stopHTTP()
 	return runActors(ctx, log, p.actors(out))
 }
 
@@ -126,7 +136,7 @@ func (p *process) open(ctx context.Context) error {
 		}
 		p.undo = append(p.undo, func() { _ = p.http.Close() }) // nobody used it
 	}
-	return nil
+	return p.serveWaiting(ctx)
 }
 
 func (p *process) startNATS(ctx context.Context) error {
@@ -152,7 +162,11 @@ func (p *process) startNATS(ctx context.Context) error {
 	}
 	p.nats = server
 	p.undo = append(p.undo, server.Stop)
-	return nil
+	if p.member() == nil {
+		return nil
+	}
+	p.watchCluster(ctx)
+	return p.offerKeys(p.keysInUse())
 }
 
 // connect reaches NATS and settles how its log is made safe.
@@ -175,6 +189,13 @@ func (p *process) connect(ctx context.Context) error {
 		if err := p.checkRole(ctx, cfg); err != nil {
 			return err
 		}
+		if err := p.followSite(ctx, b); err != nil {
+			return err
+		}
+		if cfg.Replicas != p.cfg.replicas() { // the site has more than was said
+			b.Close()
+			return p.connect(ctx)
+		}
 		syncer, err := outsideSyncer(ctx, p.cfg, b)
 		if err != nil {
 			return err
@@ -183,9 +204,17 @@ func (p *process) connect(ctx context.Context) error {
 		b.WatchStore(disks)
 		return nil
 	}
+	if p.member() != nil {
+		return nil // it answers when it has the site's key
+	}
+	return p.answerAboutLog(ctx)
+}
+
+// answerAboutLog answers requests about the embedded server.
+func (p *process) answerAboutLog(ctx context.Context) (err error) {
 	// The other processes of the site need the answers until they have stopped, so the
 	// signal that stops this one must not end them.
-	p.stopAnswers, err = api.Serve(context.WithoutCancel(ctx), b.Conn(), p.log, p.nats.Handlers(p.guards.dialer.Public())...)
+	p.stopAnswers, err = api.Serve(context.WithoutCancel(ctx), p.bus.Conn(), p.log, p.nats.Handlers(p.guards.dialer.Public())...)
 	if err != nil {
 		return fmt.Errorf("answer requests about the log: %w", err)
 	}
@@ -242,11 +271,20 @@ func (p *process) join(ctx context.Context) error {
 	if err := p.claimName(ctx); err != nil {
 		return err
 	}
-	who, err := p.joinSite(ctx)
-	if err != nil {
-		return err
+	var who site.Site
+	enter := func(ctx context.Context) (err error) {
+		if who, err = p.joinSite(ctx); err != nil {
+			return err
+		}
+		return p.checkSiteKey(ctx)
 	}
-	if err := p.checkSiteKey(ctx); err != nil {
+	var err error
+	if p.cfg.replicas() == 1 {
+		err = enter(ctx)
+	} else if err = p.acrossElections(ctx, enter); err == nil && p.member() != nil {
+		err = p.answerAboutLog(ctx)
+	}
+	if err != nil {
 		return err
 	}
 	incarnation, err := site.NewID()
@@ -318,31 +356,41 @@ func atEnd(stop func()) func(context.Context) error {
 	}
 }
 
-func (p *process) serveHTTP(ctx context.Context) error {
-	cfg := telemetry.Config{
-		Title:   p.node.Site.Name + " / " + p.node.Name,
+func (p *process) httpConfig(site string) telemetry.Config {
+	return telemetry.Config{
+		Title:   site + " / " + p.cfg.node,
 		Metrics: p.metrics,
-		Live:    []telemetry.Check{{Name: "nats", Test: p.natsHealth}},
 		Log:     p.log.With("part", "http"),
 		Token:   p.guards.httpToken,
 		Names:   p.cfg.httpNames(),
 		AnyName: p.guards.httpTLS != nil,
 	}
+}
+
+func (p *process) guardedHTTP(l net.Listener) net.Listener {
+	if p.guards.httpTLS != nil {
+		return tls.NewListener(l, p.guards.httpTLS.Config())
+	}
+	return l
+}
+
+func (p *process) serveHTTP(ctx context.Context) error {
+	cfg := p.httpConfig(p.node.Site.Name)
+	cfg.Live = []telemetry.Check{{Name: "nats", Test: p.natsHealth}}
 	if p.dashboard != nil {
 		cfg.Home = p.dashboard.Handler()
 	} else {
 		cfg.Elsewhere = p.whereDashboard
 	}
 	cfg.Ready = append(cfg.Ready, telemetry.Check{Name: "connection", Test: p.connected})
+	if m := p.member(); m != nil {
+		cfg.Ready = append(cfg.Ready, telemetry.Check{Name: "cluster", Test: m.Majority})
+	}
 	for _, s := range p.services {
 		cfg.Ready = append(cfg.Ready, telemetry.Signalled(s.name, s.Ready()))
 	}
 	cfg.Ready = append(cfg.Ready, telemetry.Signalled("directories", p.serving))
-	l := p.http
-	if p.guards.httpTLS != nil {
-		l = tls.NewListener(l, p.guards.httpTLS.Config())
-	}
-	return telemetry.Serve(ctx, l, cfg)
+	return telemetry.Serve(ctx, p.guardedHTTP(p.http), cfg)
 }
 
 // announce prints one line when every service is ready: the listeners are by then.

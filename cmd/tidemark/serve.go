@@ -106,12 +106,12 @@ func (cfg *serveConfig) register(f *pflag.FlagSet) {
 	f.StringVar(&cfg.node, "node", "", "name of this node (default: the host's)")
 	f.StringSliceVar(&cfg.services, "services", allServices(), "services to run")
 	f.StringVar(&cfg.natsListen, "nats-listen", defaultNATSListen, "where the embedded NATS server listens")
-	f.StringVar(&cfg.natsMonitor, "nats-monitor", "", "HTTP monitoring `URL` of an outside NATS server, which proves that it syncs")
+	f.StringVar(&cfg.natsMonitor, "nats-monitor", "", "HTTP monitoring `URL` of an outside NATS server, which proves that it syncs; of each server of a cluster, with commas")
 	f.StringArrayVar(&cfg.nbd, "nbd", []string{defaultNBD}, "`address` for NBD clients: HOST:PORT or unix:PATH, may be repeated")
 	f.IntVar(&cfg.nbdConnections, "nbd-max-connections", nbd.ConnectionsDefault, "how many NBD connections may be open at a time: a disk may have several")
 	f.StringVar(&cfg.http, "http", defaultHTTP, "address for metrics, health checks and the dashboard; empty for none")
 	f.StringVar(&cfg.advertise, "advertise", "", "NATS `URL` under which other sites reach this one, or several with commas (default: where it listens)")
-	f.StringVar(&cfg.durability, "durability", durabilitySync, "when a flush is answered: sync, quorum or relaxed")
+	f.StringVar(&cfg.durability, "durability", durabilitySync, "when a flush is answered: sync, quorum or relaxed; in a cluster sync means quorum")
 	f.Var(&cfg.journalBytesMax, "journal-max-bytes", "size limit of each directory's journal, at least 64MiB")
 	cfg.journal.register(f)
 	cfg.nbdTLS.register(f, listenerNBD)
@@ -169,6 +169,9 @@ func (cfg *serveConfig) check() error {
 	if err := cfg.checkDurability(); err != nil {
 		return err
 	}
+	if err := cfg.checkCluster(); err != nil {
+		return err
+	}
 	if cfg.natsURL != "" {
 		if err := checkURL(cfg.natsURL); err != nil {
 			return fmt.Errorf("--nats-url: %w", err)
@@ -208,7 +211,7 @@ func (cfg *serveConfig) checkDurability() error {
 	switch cfg.durability {
 	case durabilitySync, durabilityRelaxed:
 	case durabilityQuorum:
-		if cfg.natsURL == "" && cfg.cluster.listen == "" {
+		if cfg.natsURL == "" && cfg.cluster.listen == "" && len(cfg.cluster.join) == 0 {
 			return fault.New(fault.Usage, "--durability quorum needs a cluster of NATS servers: form one with --cluster-listen and --cluster-join, or name one with --nats-url")
 		}
 	default:

@@ -196,7 +196,7 @@ func TestOutsideServerMustProveThatItSyncs(t *testing.T) {
 		"another's":        {[]string{"--nats-url", lazy, "--nats-monitor", goodMonitor}, "belongs to another server"},
 		"unreachable":      {[]string{"--nats-url", good, "--nats-monitor", "http://127.0.0.1:1"}, "NATS monitoring at"},
 		"not a monitoring": {[]string{"--nats-url", good, "--nats-monitor", goodMonitor + "/nothing"}, "404"},
-		"quorum":           {[]string{"--nats-url", good, "--durability", "quorum"}, "not replicated yet"},
+		"quorum":           {[]string{"--nats-url", good, "--durability", "quorum"}, "not one of a cluster"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := launchServe(t, append(c.args, "--data", t.TempDir(), "--timeout", "200ms")...)

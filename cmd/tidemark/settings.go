@@ -149,6 +149,9 @@ func (cfg *serveConfig) checkFiles() error {
 			return err
 		}
 	}
+	if err := cfg.cluster.readSecret(); err != nil {
+		return err
+	}
 	_, err := readGuards(cfg)
 	return err
 }

@@ -39,6 +39,7 @@ func flagNeeds() []flagNeed {
 		}, "with a token or TLS, HTTP answers under every name"},
 		{[]string{"http-"}, func(cfg *serveConfig) bool { return cfg.http != "" }, "--http is empty: nothing is served by HTTP"},
 		{[]string{"nats-monitor"}, func(cfg *serveConfig) bool { return cfg.natsURL != "" }, "NATS is embedded: name the outside server with --nats-url"},
+		{[]string{"cluster-secret-file"}, func(cfg *serveConfig) bool { return cfg.cluster.listen != "" }, "there is no --cluster-listen"},
 		{[]string{"auth", "nats-tls-"}, func(cfg *serveConfig) bool { return cfg.natsURL == "" }, "NATS is not embedded: the server at --nats-url decides who comes in"},
 	}
 }

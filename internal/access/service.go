@@ -148,7 +148,7 @@ func notifier() Grant {
 func reports() []string {
 	all := []string{
 		api.SiteInfo, api.PoolList, api.PeerList, api.PeerContacts, api.DirectoryList, api.DirectoryResolve, api.DirectorySummary,
-		api.MirrorPeers, api.MirrorAvailable, api.ReportSubjectsAll, api.Certificates, api.GuestsCompare, api.WebhookList, api.WebhookDead,
+		api.ServerList, api.MirrorPeers, api.MirrorAvailable, api.ReportSubjectsAll, api.Certificates, api.GuestsCompare, api.WebhookList, api.WebhookDead,
 	}
 	for _, request := range []string{
 		api.DirectoryStatus, api.ImageList, api.ImageInfo, api.MetadataList, api.SnapList, api.TrashList,

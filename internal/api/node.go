@@ -18,3 +18,52 @@ type Retiring struct {
 	// Waiting is what the first of them waits for, if that is not its turn.
 	Waiting string `json:"waiting,omitempty"`
 }
+
+// Requests that each process answers which embeds a server of the site's cluster.
+const (
+	ServerList = "tidemark.api.server.list" // Nothing -> Servers
+	// ServerRemove takes one step, and is asked again until the removal is done.
+	ServerRemove = "tidemark.api.server.remove" // ServerRemoval -> Removing
+)
+
+// Servers describes the NATS servers of a site's nodes.
+type Servers struct {
+	Servers []Server `json:"nodes"`
+	// Short counts the streams with fewer than three current replicas, besides those that are Leaderless.
+	Short      int `json:"under_replicated"`
+	Leaderless int `json:"leaderless"`
+	// Removed are the nodes that have left for good.
+	Removed []string `json:"removed,omitempty"`
+}
+
+// Server is one of them.
+type Server struct {
+	// Node is empty for one that none of the others has met since it started. ID is a hash of it.
+	Node   string `json:"node"`
+	ID     string `json:"id"`
+	Zone   string `json:"zone"`
+	Online bool   `json:"online"`
+	// Current: it has caught up with all streams that it keeps.
+	Current bool `json:"current"`
+	// Leader: it decides where streams are kept.
+	Leader bool `json:"leader"`
+	// Streams counts those that it keeps. Of these, Short have fewer than three current replicas, and Moving are on
+	// their way from one server to another.
+	Streams int `json:"streams"`
+	Short   int `json:"under_replicated"`
+	Moving  int `json:"moving"`
+}
+
+// ServerRemoval names a server that leaves for good.
+type ServerRemoval struct {
+	Node string `json:"node"`
+	// Check only asks whether it may.
+	Check bool `json:"check,omitempty"`
+}
+
+// Removing says what a removal waits for.
+type Removing struct {
+	Streams int  `json:"streams"`          // that the server still keeps
+	Short   int  `json:"under_replicated"` // streams that are not yet current at three of the others
+	Done    bool `json:"done"`
+}

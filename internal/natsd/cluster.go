@@ -5,19 +5,46 @@ import (
 	"net"
 	"net/url"
 	"strconv"
+	"strings"
+	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 )
 
+// Replicas is how many servers of a cluster keep each stream.
+const Replicas = 3
+
+const (
+	// clusterPrefix is in the name of each cluster of embedded servers, which a client is told when it connects.
+	clusterPrefix = "tidemark:"
+	routeUser     = "node"
+	// A route is closed when routePingsLost pings in a row went unanswered: after 2.5 to 3 s. That ends the
+	// heartbeats of a leader that speaks and does not hear, which would hold off an election.
+	routePing      = 500 * time.Millisecond
+	routePingsLost = 5
+	// routeRetries is how often, once a second, a server is dialled that is in no list and was only heard of.
+	routeRetries = 24 * 60 * 60
+)
+
 // Cluster makes a server one of several that replicate a site's streams.
 type Cluster struct {
-	Name   string // the same at all servers
+	Name   string // of the site: the same at all servers
 	Listen string // HOST:PORT for the other servers
 	// Advertise is the HOST:PORT that the others tell each other of, where that is not Listen.
 	Advertise string
 	// Routes are where all servers listen, this one too. The first election waits for as many as are listed.
 	Routes []string
+	Zone   string
+	// Secret is the same at all servers. Without one the routes are plain text, and whoever reaches Listen is a member.
+	Secret string
 }
+
+// IsEmbeddedCluster reports whether the name of a cluster is that of servers which this package runs. All of them
+// sync each message.
+func IsEmbeddedCluster(name string) bool { return strings.HasPrefix(name, clusterPrefix) }
+
+// clusterName escapes what a site's name may hold and a cluster's may not.
+func clusterName(site string) string { return clusterPrefix + url.PathEscape(site) }
 
 // nodeTag is the tag by which a stream is placed at one server.
 func nodeTag(name string) string { return "node:" + name }
@@ -28,13 +55,27 @@ func (c *Cluster) configure(opts *server.Options) error {
 	if err != nil {
 		return fmt.Errorf("cluster address %q: %w", c.Listen, err)
 	}
-	opts.Cluster.Name, opts.Cluster.Host = c.Name, host
+	opts.Cluster.Name, opts.Cluster.Host = clusterName(c.Name), host
 	if opts.Cluster.Port, err = strconv.Atoi(port); err != nil {
 		return fmt.Errorf("cluster address %q: %w", c.Listen, err)
 	}
+	opts.Cluster.PingInterval, opts.Cluster.MaxPingsOut, opts.Cluster.ConnectRetries = routePing, routePingsLost, routeRetries
+	var user *url.Userinfo
+	if c.Secret != "" {
+		if opts.Cluster.TLSConfig, err = routeTLS(c.Secret, opts.ServerName); err != nil {
+			return err
+		}
+		opts.Cluster.TLSTimeout, opts.Cluster.AuthTimeout = tlsTime.Seconds(), tlsTime.Seconds()
+		opts.Cluster.Username, opts.Cluster.Password = routeUser, routePassword(c.Secret)
+		user = url.UserPassword(opts.Cluster.Username, opts.Cluster.Password)
+	}
 	for _, address := range c.Routes {
-		opts.Routes = append(opts.Routes, &url.URL{Scheme: "nats-route", Host: address})
+		opts.Routes = append(opts.Routes, &url.URL{Scheme: "nats-route", Host: address, User: user})
 	}
 	opts.Tags.Add(nodeTag(opts.ServerName))
+	// Zones are not demanded to differ (JetStreamUniqueTag): no stream could be made while one of three is away.
+	if c.Zone != "" {
+		opts.Tags.Add("zone:" + c.Zone)
+	}
 	return nil
 }

@@ -98,11 +98,44 @@ func (l *limits) tell(detail string) bool {
 	default:
 		return false
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if now := time.Now(); now.Sub(l.told[why]) >= limitToldEvery {
-		l.told[why] = now
+	if l.due(why) {
 		l.log.Error("NATS connections are refused", "why", why)
 	}
 	return true
+}
+
+// tellOfRoute is tell for routes that do not come about, each of which is tried again every second.
+func (l *limits) tellOfRoute(detail string) bool {
+	var why string
+	switch has := func(s string) bool { return strings.Contains(detail, s) }; {
+	case has("trying to connect to route"):
+		why = "a node does not answer"
+	case has("TLS route handshake error") && (has("certificate") || has("does not look like")):
+		why = "a node has another secret, or none: give all nodes the same --cluster-secret-file"
+	case has("TLS route handshake error"):
+		why = "a node broke off the handshake"
+	case has("Waiting for routing"):
+		return true // [Member.Awaited] says for whom
+	case has("cluster name") && (has("does not match") || has("conflicts")):
+		why = "a node is of another site: give all nodes the same --site"
+	case has("has a duplicate name"):
+		why = "two nodes have one name: give each its own with --node"
+	default:
+		return false
+	}
+	if l.due(why) {
+		l.log.Warn("no route to another node", "why", why, "detail", detail)
+	}
+	return true
+}
+
+// due reports whether something is to be told now.
+func (l *limits) due(why string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	due := time.Since(l.told[why]) >= limitToldEvery
+	if due {
+		l.told[why] = time.Now()
+	}
+	return due
 }

@@ -14,14 +14,21 @@ var (
 	maxElectionTimeout time.Duration
 	//go:linkname leaderHeartbeat github.com/nats-io/nats-server/v2/server.hbInterval
 	leaderHeartbeat time.Duration
+	//go:linkname lostQuorumInterval github.com/nats-io/nats-server/v2/server.lostQuorumInterval
+	lostQuorumInterval time.Duration
+	//go:linkname lostQuorumCheck github.com/nats-io/nats-server/v2/server.lostQuorumCheck
+	lostQuorumCheck time.Duration
 )
 
-// shortenElections has a dead leader replaced after about 2 s instead of 5. It reports false, and changes nothing,
+// shortenElections has a dead leader replaced after about 2 s instead of 5, and one that is cut off, which answers
+// with the past, give up after 5 s instead of 20. It reports false, and changes nothing,
 // if the variables do not hold what this version of the server is known to deliver: then they are not the server's.
 var shortenElections = sync.OnceValue(func() bool {
-	if minElectionTimeout != 4*time.Second || maxElectionTimeout != 9*time.Second || leaderHeartbeat != time.Second {
+	if minElectionTimeout != 4*time.Second || maxElectionTimeout != 9*time.Second || leaderHeartbeat != time.Second ||
+		lostQuorumInterval != 10*time.Second || lostQuorumCheck != 10*time.Second {
 		return false
 	}
 	minElectionTimeout, maxElectionTimeout, leaderHeartbeat = 1500*time.Millisecond, 3*time.Second, 500*time.Millisecond
+	lostQuorumInterval, lostQuorumCheck = 4*time.Second, time.Second
 	return true
 })

@@ -10,6 +10,9 @@ import (
 // has given up, or a stream met an I/O error, after which it stays frozen. A stream that could
 // not be recovered when the server started is none of these: it would not be the next time.
 func (s *Server) Healthy() error {
+	if m := s.Member(); m != nil {
+		return m.storeFault()
+	}
 	for _, e := range s.faults() {
 		if e.Stream == "" || !s.lost[e.Stream] {
 			return errors.New(e.Error)

@@ -19,6 +19,15 @@
 // contract: the server may rewrite the oldest block without syncing it, see [Server.Trimmed].
 // After a power cut a journal may have a hole where one unsynced block ends and the next
 // begins; [Start] mends it, see torn.go.
+//
+// # A cluster
+//
+// With [Config].Cluster the server is a [Member], and always syncs each message: a replicated
+// stream acknowledges what is in no block file yet. Its routes are secured by what all members
+// derive from one secret (secret.go). Before it runs, its folder (membership.go) and the
+// addresses of its neighbours (neighbours.go) must agree with its name and its site. The members
+// tell each other, in the system account, how they stand (roll.go), who has left (removal.go)
+// and which keys the site has (keyring.go). One whose disk has failed returns by itself (revive.go).
 package natsd
 
 import (
@@ -66,6 +75,7 @@ const (
 	// are bounds for each journal, not reservations. The space guard of the journal
 	// service watches the disk itself.
 	storeUnlimited = 1 << 60
+	memoryMax      = 64 << 20 // bytes of streams and consumers that are kept in memory
 )
 
 // Config says what to run.
@@ -86,6 +96,8 @@ type Config struct {
 	Connections int
 	// Cluster is nil for a server that is alone.
 	Cluster *Cluster
+
+	member *Member // of Cluster, once it is enrolled
 }
 
 func (cfg Config) connections() int { return cmp.Or(cfg.Connections, connectionsFor(filesMax())) }
@@ -112,6 +124,12 @@ type Server struct {
 // Start runs a server and returns once it takes connections and its way of syncing
 // was proven. An address that stays taken is a [syscall.EADDRINUSE].
 func Start(ctx context.Context, cfg Config) (*Server, error) {
+	if cfg.Cluster != nil {
+		return startMember(ctx, cfg)
+	}
+	if err := refuseClustered(cfg.Dir); err != nil {
+		return nil, err
+	}
 	return startWith(ctx, cfg, func(*Server) {})
 }
 
@@ -206,7 +224,7 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 		opts.Port = server.RANDOM_PORT
 	}
 	opts.JetStream, opts.StoreDir = true, cfg.Dir
-	opts.JetStreamMaxStore, opts.JetStreamMaxMemory = storeUnlimited, 64<<20
+	opts.JetStreamMaxStore, opts.JetStreamMaxMemory = storeUnlimited, memoryMax
 	opts.MaxPayload, opts.MaxPending, opts.MaxConn = maxPayload, maxPending, cfg.connections()
 	opts.SyncInterval, opts.SyncAlways = lazySync, cfg.Sync == SyncAlways
 	opts.TLSConfig, opts.TLS, opts.TLSTimeout = cfg.TLS.Clone(), cfg.TLS != nil, tlsTime.Seconds()
@@ -252,8 +270,12 @@ func (s *Server) Key() *keys.Key {
 // Dial connects somebody who speaks NATS' protocol without a socket, and comes in with Key.
 func (s *Server) Dial() (net.Conn, error) { return s.server.InProcessConn() }
 
-// Stop shuts the server down and waits until its files are closed.
+// Stop shuts the server down and waits until its files are closed. A member first hands the groups that it leads to
+// others, so that they need no election.
 func (s *Server) Stop() {
+	if m := s.Member(); m != nil {
+		m.stop()
+	}
 	s.server.Shutdown()
 	s.server.WaitForShutdown()
 }
@@ -273,12 +295,14 @@ func (l serverLog) Noticef(format string, v ...any) {
 }
 
 func (l serverLog) Warnf(format string, v ...any) {
-	l.log.Warn("nats server", "detail", fmt.Sprintf(format, v...))
+	if detail := fmt.Sprintf(format, v...); !l.limits.tellOfRoute(detail) {
+		l.log.Warn("nats server", "detail", detail)
+	}
 }
 func (l serverLog) Fatalf(format string, v ...any) { l.Errorf(format, v...) }
 func (l serverLog) Errorf(format string, v ...any) {
 	detail := fmt.Sprintf(format, v...)
-	if l.limits.tell(detail) {
+	if l.limits.tell(detail) || l.limits.tellOfRoute(detail) {
 		return
 	}
 	if strings.Contains(detail, "authentication error") || strings.Contains(detail, "TLS handshake error") {

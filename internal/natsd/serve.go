@@ -12,7 +12,7 @@ import (
 // Handlers answer processes that use this server over the network, need its log synced, and are to
 // have the site's key, whose public half they are told.
 func (s *Server) Handlers(siteKey string) []api.Handler {
-	return []api.Handler{
+	handlers := []api.Handler{
 		api.On(api.LogSync, func(ctx context.Context, r api.LogSyncRequest) (api.Nothing, error) {
 			if err := events.CheckName(r.Stream); err != nil {
 				return api.Nothing{}, fault.New(fault.Usage, "stream: %w", err)
@@ -31,4 +31,9 @@ func (s *Server) Handlers(siteKey string) []api.Handler {
 			}, nil
 		}),
 	}
+	if m := s.Member(); m != nil {
+		handlers = append(handlers, api.On(api.ServerRemove, m.Remove),
+			api.On(api.ServerList, func(ctx context.Context, _ api.Nothing) (api.Servers, error) { return m.Servers(ctx) }))
+	}
+	return handlers
 }

@@ -18,27 +18,33 @@ import (
 )
 
 // accounts is the part of the server's configuration that says who may come in. Nobody may
-// into the system account. Where users are demanded, [door] is asked.
+// into the system account but the [Member] itself. Where users are demanded, [door] is asked.
 func accounts(cfg Config, own *keys.Key) string {
 	const form = `
 accounts {
   %s { jetstream: enabled, users: %s }
-  SYS {}
+  SYS { users: %s }
 }
 system_account: SYS
 `
 	if cfg.Auth {
-		return fmt.Sprintf(form, account, "[]")
+		return fmt.Sprintf(form, account, "[]", "[]")
+	}
+	only := func(key *keys.Key) string { return fmt.Sprintf("[ { nkey: %s } ]", key.Public()) }
+	system := "[]"
+	if cfg.member != nil {
+		system = only(cfg.member.key)
 	}
 	// Nobody has the key: who reaches the address comes in without credentials.
-	return fmt.Sprintf(form+"no_auth_user: %s\n", account, fmt.Sprintf("[ { nkey: %s } ]", own.Public()), own.Public())
+	return fmt.Sprintf(form+"no_auth_user: %s\n", account, only(own), system, own.Public())
 }
 
 // door decides who comes in, and knows who is in. The server's own list of users can be changed
 // while it runs too ([server.Server.ReloadOptions]), but whatever is changed so, JetStream's
 // requests find nobody for a moment: a service that just starts would fail.
 type door struct {
-	own string // the public key of the process itself, which may do everything
+	own    string // the public key of the process itself, which may do everything
+	member string // that of the [Member], in the system account; empty for a server that is alone
 
 	mu     sync.Mutex
 	server *server.Server // nil until it runs
@@ -51,6 +57,9 @@ type door struct {
 func newDoor(cfg Config, own *keys.Key) *door {
 	d := &door{own: own.Public(), in: map[uint64]server.ClientAuthentication{}}
 	d.users = byKey(cfg.Users)
+	if cfg.member != nil {
+		d.member = cfg.member.key.Public()
+	}
 	return d
 }
 
@@ -78,6 +87,10 @@ func (d *door) Check(c server.ClientAuthentication) bool {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if d.server != nil && opts.Nkey == d.member {
+		c.RegisterUser(&server.User{Account: d.server.SystemAccount()})
+		return true
+	}
 	u, known := d.users[opts.Nkey]
 	if d.server == nil || !known && opts.Nkey != d.own {
 		return false

@@ -47,8 +47,8 @@ func Examine(dir string) (Evidence, error) {
 	return e, err
 }
 
-// founded reports whether the folder was part of a site.
-func (e Evidence) founded() bool { return e.Home.Site != "" || e.Copies > 0 }
+// Founded reports whether the folder was part of a site.
+func (e Evidence) Founded() bool { return e.Home.Site != "" || e.Copies > 0 }
 
 // site names the site for people.
 func (e Evidence) site() string {
@@ -78,7 +78,7 @@ func (e Evidence) Demand(store string, has func(stream string) (bool, error)) er
 			missing = append(missing, s)
 		}
 	}
-	if len(missing) == 0 || !later && !e.founded() {
+	if len(missing) == 0 || !later && !e.Founded() {
 		return nil
 	}
 	return e.lost("%s lacks the streams of %s (%s)", store, e.site(), strings.Join(missing, ", "))
@@ -109,7 +109,7 @@ func (e Evidence) Join(ctx context.Context, b *bus.Bus, store, name string) (Sit
 	if err := b.EnsureStreams(ctx, events.SiteStreams()); err != nil {
 		return Site{}, err
 	}
-	if e.founded() {
+	if e.Founded() {
 		if err := e.recognise(ctx, b, store); err != nil {
 			return Site{}, err
 		}

@@ -107,13 +107,16 @@ func found(name string) (Site, error) {
 // not be able to keep the site from starting.
 func Current(ctx context.Context, b *bus.Bus) (Site, error) {
 	m, err := b.Last(ctx, events.StreamPools, (&events.SiteNumbered{}).Subject())
-	if err != nil {
+	var who Site
+	cause := err
+	switch {
+	case err == nil:
+		if who, cause = identity(m.Data); cause == nil {
+			return who, nil
+		}
+	case !errors.Is(err, bus.ErrNotFound) || b.Replicas() == 1:
 		return Site{}, err
-	}
-	who, cause := identity(m.Data)
-	if cause == nil {
-		return who, nil
-	}
+	} // else a replica that is behind may have answered, and a second site would be founded
 	state, err := b.State(ctx, events.StreamPools)
 	if err != nil {
 		return Site{}, err

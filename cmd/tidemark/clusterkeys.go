@@ -1,0 +1,69 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"path/filepath"
+
+	"tidemark/internal/keys"
+	"tidemark/internal/natsd"
+)
+
+// keyring returns the keys that are to be the same at all nodes, by name: that with which the site comes in at its
+// peers, and those of its own users, who may come in at any node.
+func (g *guards) keyring() map[string]*keys.Key {
+	all := map[string]*keys.Key{siteKey: g.dialer.Key}
+	maps.Copy(all, g.own)
+	return all
+}
+
+// keysInUse reports whether somebody may know this node's keys.
+func (p *process) keysInUse() bool { return p.evidence.Founded() || p.cfg.guard.siteKey != "" }
+
+// offerKeys lets the other nodes of a cluster have this one's keys.
+func (p *process) offerKeys(inUse bool) error {
+	ring := natsd.Keyring{Node: p.cfg.node, Seeds: map[string]string{}, InUse: inUse}
+	for name, key := range p.guards.keyring() {
+		seed, err := key.Seed()
+		if err != nil {
+			return fmt.Errorf("key of %s: %w", name, err)
+		}
+		ring.Seeds[name] = seed
+	}
+	p.member().Offer(ring)
+	return nil
+}
+
+// takeSiteKeys gives a node that joins for the first time the site's keys in place of those that it has drawn.
+func (p *process) takeSiteKeys(ctx context.Context) error {
+	ring, err := p.member().SiteKeyring(ctx)
+	if err != nil {
+		return err
+	}
+	for name, own := range p.guards.keyring() {
+		seed, known := ring.Seeds[name]
+		if !known {
+			continue
+		}
+		key, err := keys.Parse([]byte(seed))
+		switch {
+		case err != nil:
+			return fmt.Errorf("key of %s at node %s: %w", name, ring.Node, err)
+		case key.Public() == own.Public():
+			continue
+		case p.evidence.Founded() || name == siteKey && p.cfg.guard.siteKey != "":
+			p.log.Warn("this node has another key than the others, and who knows only theirs refuses it: give all the same file", "key", name+keyEnding, "other_node", ring.Node)
+			continue
+		}
+		if err := replaceFile(filepath.Join(p.cfg.data, name+keyEnding), seed+"\n"); err != nil {
+			return fmt.Errorf("keep the site's key of %s: %w", name, err)
+		}
+		if name == siteKey {
+			p.guards.dialer.Key = key
+		} else {
+			p.guards.own[name] = key
+		}
+	}
+	return p.offerKeys(true)
+}

@@ -1,0 +1,162 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/beat"
+	"tidemark/internal/fault"
+	"tidemark/internal/natsd"
+	"tidemark/internal/redact"
+)
+
+const (
+	removalLookEvery = 500 * time.Millisecond
+	// removalAskTime bounds one question: the node that was asked may be the one that has just left.
+	removalAskTime = 8 * time.Second
+)
+
+func newClusterNodes(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "nodes", Short: "List the nodes whose NATS servers keep the site's streams", Args: takes(0, 0),
+		Long: `CURRENT says that a node has caught up with all streams that it keeps. The LEADER decides
+where streams are kept. UNDER-REPLICATED counts those of a node's streams that have fewer
+than three current replicas: stop another node only while that is 0 everywhere.`,
+		RunE: c.request(func(ctx context.Context, s *client, _ []string) error {
+			all, err := call[api.Servers](ctx, s, api.ServerList, api.Nothing{})
+			if isNobody(err) && !s.inEmbeddedCluster() {
+				return fault.New(fault.NotFound, "NATS at %s is no cluster of nodes that were started with --cluster-listen: `tidemark status` shows the site", redact.URL(s.url))
+			} else if err != nil {
+				return err
+			}
+			return c.show(all, func(t *table) { serverRows(t, all) })
+		}),
+	}
+}
+
+// inEmbeddedCluster reports whether the client has reached a server that a node of a cluster embeds.
+func (s *client) inEmbeddedCluster() bool {
+	return s.bus != nil && natsd.IsEmbeddedCluster(s.bus.Conn().ConnectedClusterName())
+}
+
+func serverRows(t *table, all api.Servers) {
+	t.row("NODE", "ZONE", "ONLINE", "CURRENT", "LEADER", "STREAMS", "UNDER-REPLICATED")
+	for _, s := range all.Servers {
+		t.row(cmp.Or(s.Node, "("+s.ID+")"), s.Zone, s.Online, s.Current, s.Leader, s.Streams, s.Short)
+	}
+	if all.Leaderless > 0 {
+		t.line(fmt.Sprintf("%d streams have no leader, and are not counted", all.Leaderless))
+	}
+	if len(all.Removed) > 0 {
+		t.line("removed: " + strings.Join(all.Removed, ", "))
+	}
+}
+
+func newClusterRemove(c *cli) *cobra.Command {
+	var force bool
+	cmd := &cobra.Command{
+		Use: "remove NODE", Short: "Take a node out of the site for good", Args: takes(1, 1),
+		Long: `Moves the directories and the streams of a node, running or dead, to the others, and
+returns when each stream has three current replicas again. A node that runs then stops.
+Neither its name nor its data folder can be used in the site again.
+
+Three other nodes must run: to replace one of three, start the new one first. The
+command can be interrupted and repeated. --timeout is for how long the site may not answer.`,
+	}
+	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
+		if err := events.CheckName(args[0]); err != nil {
+			return fault.New(fault.Usage, "node: %w", err)
+		}
+		r := &nodeRemoval{cli: c, site: c.client(), node: args[0]}
+		defer r.site.close()
+		if err := r.run(ctx, force); err != nil {
+			return err
+		}
+		return c.showRemoved(r.node)
+	})
+	cmd.Flags().BoolVar(&force, "force", false, "go on though directories are left with fewer copies than they are to have, or none")
+	return cmd
+}
+
+// nodeRemoval is one run of `cluster remove`.
+type nodeRemoval struct {
+	cli  *cli
+	site *client
+	node string
+	said string // the last line of progress
+}
+
+func (r *nodeRemoval) run(ctx context.Context, force bool) error {
+	if _, err := r.site.connect(); err != nil {
+		return err
+	}
+	// Nothing moves for a removal that would be refused in the end. A node may have no server: it uses --nats-url.
+	hasServer := r.site.inEmbeddedCluster()
+	var noServer error
+	if hasServer {
+		err := askUntil(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node, Check: true}, func(api.Removing) string { return "" })
+		if fault.CodeOf(err) == fault.NotFound {
+			hasServer, noServer = false, err
+		} else if err != nil {
+			return err
+		}
+	}
+	held := false
+	err := askUntil(ctx, r, api.NodeRetire, api.Retirement{Node: r.node, Force: force}, func(left api.Retiring) string {
+		if left.Directories == 0 {
+			return ""
+		}
+		held = true
+		return strings.TrimSuffix(fmt.Sprintf("%s still holds %d directories: %s", r.node, left.Directories, left.Waiting), ": ")
+	})
+	switch {
+	case err != nil && (!hasServer || fault.CodeOf(err) != fault.NotFound): // policy need not know a server's node
+		return err
+	case noServer != nil && !held:
+		return noServer
+	case !hasServer:
+		r.cli.say("%s holds nothing any more: stop its processes. If a server of an outside NATS cluster leaves with it, add another first, then `nats server cluster peer-remove` it", r.node)
+		return nil
+	}
+	return askUntil(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node}, func(left api.Removing) string {
+		if left.Done {
+			return ""
+		}
+		return fmt.Sprintf("%s still keeps %d streams; %d are being copied", r.node, left.Streams, left.Short)
+	})
+}
+
+// askUntil repeats a request, and shows what is left, until that is empty. It bears with elections, and with a
+// server that leaves, for as long as --timeout says.
+func askUntil[Reply any](ctx context.Context, r *nodeRemoval, subject string, request any, left func(Reply) string) error {
+	for answered := time.Now(); ; {
+		asking, cancel := context.WithTimeout(ctx, min(r.cli.timeout, removalAskTime))
+		reply, err := call[Reply](asking, r.site, subject, request)
+		cancel()
+		code := fault.CodeOf(err)
+		passes := code == fault.Timeout || code == fault.NoQuorum || code == fault.NotReady
+		if err != nil && (!passes || time.Since(answered) > r.cli.timeout) {
+			return err
+		}
+		if err == nil {
+			line := left(reply)
+			if line == "" {
+				return nil
+			}
+			if answered = time.Now(); line != r.said && !r.cli.noProgress {
+				r.said = line
+				r.cli.say("%s", line)
+			}
+		}
+		if !beat.Sleep(ctx, removalLookEvery) {
+			return fmt.Errorf("%s is not removed yet; the same command goes on with it: %w", r.node, ctx.Err())
+		}
+	}
+}

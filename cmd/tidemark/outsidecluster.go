@@ -1,0 +1,142 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"regexp"
+	"strings"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/bus"
+	"tidemark/internal/fault"
+	"tidemark/internal/natsd"
+	"tidemark/internal/redact"
+)
+
+// raiseDurability is for a site whose streams are replicated. What such a stream acknowledges is safe only if each
+// server syncs each message: quorum is the one way to keep what sync promises.
+func (cfg *serveConfig) raiseDurability() error {
+	if cfg.durability == durabilityRelaxed {
+		return fault.New(fault.Usage, "--durability relaxed: the nodes of this site replicate its streams, and sync all that they acknowledge: leave it out, or say quorum")
+	}
+	cfg.durability = durabilityQuorum
+	return nil
+}
+
+// followSite gives a process at an outside server the durability of its site, and demands of the servers what quorum
+// needs. A site of one replica may live in a cluster too: nothing changes for that.
+func (p *process) followSite(ctx context.Context, b *bus.Bus) error {
+	cluster := b.Conn().ConnectedClusterName()
+	switch {
+	case cluster == "" && p.cfg.durability == durabilityQuorum:
+		return fault.New(fault.NotReady, "--durability quorum: the NATS server at %s is not one of a cluster: name one of at least %d servers, or say --durability sync", redact.URL(p.cfg.natsURL), natsd.Replicas)
+	case cluster == "":
+		return nil
+	case natsd.IsEmbeddedCluster(cluster):
+		if err := p.cfg.raiseDurability(); err != nil {
+			return err
+		}
+		// Its nodes answer once they have founded the site, or brought it.
+		return p.acrossElections(ctx, func(ctx context.Context) error {
+			_, err := askEmbedder(ctx, b, embedderTime)
+			return err
+		})
+	}
+	var replicated, single []string
+	err := p.acrossElections(ctx, func(ctx context.Context) (err error) {
+		replicated, single, err = siteStreamsOf(ctx, b)
+		return err
+	})
+	if err == nil && len(replicated) > 0 && len(single) == 0 {
+		err = p.cfg.raiseDurability()
+	}
+	switch {
+	case err != nil || p.cfg.durability != durabilityQuorum:
+		return err
+	case len(single) > 0:
+		return fault.New(fault.NotReady, "--durability quorum: the stream %s has fewer than %d replicas: raise all streams of the site (`nats stream edit --replicas %d`), or say --durability sync", single[0], natsd.Replicas, natsd.Replicas)
+	case p.cfg.natsMonitor == "":
+		return fault.New(fault.NotReady, "nothing shows that the NATS servers at %s sync their logs: run each with `sync_interval: always`, and name the monitoring of all with --nats-monitor http://HOST:8222,…", redact.URL(p.cfg.natsURL))
+	}
+	unproven, err := provenByAll(askMonitors(ctx, p.cfg.monitors()), cluster, len(replicated) > 0)
+	for _, why := range unproven {
+		p.log.Warn("a NATS server does not show that it syncs", "error", why)
+	}
+	return err
+}
+
+// siteStreamsOf sorts the site's streams that exist by whether they have enough replicas for a quorum.
+func siteStreamsOf(ctx context.Context, b *bus.Bus) (replicated, single []string, err error) {
+	for _, s := range events.SiteStreams() {
+		switch replicas, err := b.StreamReplicas(ctx, s.Name); {
+		case errors.Is(err, bus.ErrNotFound):
+		case err != nil:
+			return nil, nil, err
+		case replicas >= natsd.Replicas:
+			replicated = append(replicated, s.Name)
+		default:
+			single = append(single, s.Name)
+		}
+	}
+	return replicated, single, nil
+}
+
+// monitors returns the URLs of --nats-monitor.
+func (cfg *serveConfig) monitors() []string {
+	if cfg.natsMonitor == "" {
+		return nil
+	}
+	// Only a comma before a scheme parts them: another may be in a password.
+	return strings.Split(regexp.MustCompile(`\s*,\s*(https?://)`).ReplaceAllString(cfg.natsMonitor, "\n$1"), "\n")
+}
+
+// monitored is what a server's monitoring said.
+type monitored struct {
+	varz
+	url string // redacted
+	err error
+}
+
+func askMonitors(ctx context.Context, urls []string) []monitored {
+	all := make([]monitored, len(urls))
+	var asking sync.WaitGroup
+	for i, url := range urls {
+		asking.Go(func() {
+			m := monitored{url: redact.URL(url)}
+			if m.varz, m.err = askMonitor(ctx, url); m.err != nil {
+				m.err = fault.New(fault.NotReady, "NATS monitoring at %s: %w", m.url, redact.Error(m.err))
+			}
+			all[i] = m
+		})
+	}
+	asking.Wait()
+	return all
+}
+
+// provenByAll returns nil if each server of a cluster syncs every message. A site that is founded has shown that
+// once, and must be able to start while a minority is away: those are returned.
+func provenByAll(all []monitored, cluster string, founded bool) (away []error, err error) {
+	proven, size := map[string]bool{}, 0
+	for _, m := range all {
+		switch {
+		case m.err != nil:
+			away = append(away, m.err)
+			continue
+		case m.Cluster.Name != cluster:
+			return nil, fault.New(fault.NotReady, "NATS monitoring at %s belongs to another cluster than --nats-url", m.url)
+		case !m.JetStream.Config.SyncAlways:
+			return nil, fault.New(fault.NotReady, "the NATS server of %s does not sync every message: set `sync_interval: always` in the jetstream block of each server", m.url)
+		}
+		proven[m.ServerID], size = true, max(size, m.JetStream.Meta.Size)
+	}
+	switch {
+	case len(away) > 0 && (!founded || 2*len(proven) <= max(size, len(all))):
+		return nil, away[0]
+	case size < natsd.Replicas:
+		return nil, fault.New(fault.NotReady, "--durability quorum: the NATS cluster has %d servers with JetStream, and needs %d", size, natsd.Replicas)
+	case len(proven)+len(away) < size:
+		return nil, fault.New(fault.NotReady, "--nats-monitor names %d of the %d NATS servers: name the monitoring of each, with commas between", len(proven)+len(away), size)
+	}
+	return away, nil
+}

@@ -1,0 +1,196 @@
+package natsd
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"log/slog"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/api"
+	"tidemark/internal/beat"
+	"tidemark/internal/fault"
+)
+
+// A new version of the server may rename its variables or change their defaults.
+func TestElectionsAreShortened(t *testing.T) {
+	if !shortenElections() {
+		t.Fatalf("the server's variables hold %v, %v, %v, %v, %v", minElectionTimeout, maxElectionTimeout, leaderHeartbeat, lostQuorumInterval, lostQuorumCheck)
+	}
+}
+
+func TestRoutesDemandTheSecret(t *testing.T) {
+	for secret, admitted := range map[string]bool{"ours": true, "theirs": false} {
+		listener, err := routeTLS("ours", "n1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		caller, err := routeTLS(secret, "n2")
+		if err != nil {
+			t.Fatal(err)
+		}
+		caller.RootCAs = listener.RootCAs // so that it is the listener that decides
+		here, there := net.Pipe()
+		go func() {
+			_, _ = tls.Client(there, caller).Read(make([]byte, 1))
+			_ = there.Close()
+		}()
+		if err := tls.Server(here, listener).HandshakeContext(t.Context()); (err == nil) != admitted {
+			t.Errorf("secret %q: %v", secret, err)
+		}
+		_ = here.Close()
+	}
+}
+
+func TestChooseKeyring(t *testing.T) {
+	n1, n2, used := &Keyring{Node: "n1"}, &Keyring{Node: "n2"}, &Keyring{Node: "n3", InUse: true}
+	for _, c := range []struct {
+		offers   []*Keyring
+		complete bool
+		want     string
+	}{
+		{[]*Keyring{n2, n1}, true, "n1"},
+		{[]*Keyring{n2, n1}, false, ""},
+		{[]*Keyring{n2, nil}, true, ""},
+		{[]*Keyring{n1, nil, used}, false, "n3"},
+	} {
+		if got, ok := chooseKeyring(c.offers, c.complete); got.Node != c.want || ok != (c.want != "") {
+			t.Errorf("%+v: %+v", c, got)
+		}
+	}
+}
+
+func TestNextRemovalStep(t *testing.T) {
+	of := func(leaver *api.Server, others int, change func(*api.Servers)) api.Servers {
+		var all api.Servers
+		for i := range others {
+			all.Servers = append(all.Servers, api.Server{ID: fmt.Sprint(i), Online: true, Current: true, Leader: i == 0})
+		}
+		if leaver != nil {
+			leaver.ID = peerID("old")
+			all.Servers = append(all.Servers, *leaver)
+		}
+		if change != nil {
+			change(&all)
+		}
+		return all
+	}
+	dismissed := func(all *api.Servers) { all.Removed = []string{"old"} }
+	for name, c := range map[string]struct {
+		all  api.Servers
+		step removalStep
+		code fault.Code
+	}{
+		"unknown":          {of(nil, 3, nil), awaitRemoval, fault.NotFound},
+		"one of three":     {of(&api.Server{}, 2, nil), awaitRemoval, fault.Busy},
+		"another is dead":  {of(&api.Server{}, 3, func(all *api.Servers) { all.Servers[1].Online = false }), awaitRemoval, fault.Busy},
+		"no leader":        {of(&api.Server{}, 3, func(all *api.Servers) { all.Servers[0].Leader = false }), awaitRemoval, fault.NoQuorum},
+		"alive":            {of(&api.Server{Online: true, Streams: 2, Moving: 1}, 3, nil), evacuate, ""},
+		"all are moving":   {of(&api.Server{Online: true, Streams: 2, Moving: 2}, 3, nil), awaitRemoval, ""},
+		"another lags":     {of(&api.Server{Online: true}, 3, func(all *api.Servers) { all.Servers[1].Current = false }), awaitRemoval, ""},
+		"empty":            {of(&api.Server{Online: true}, 3, nil), dismiss, ""},
+		"dead":             {of(&api.Server{Streams: 2}, 3, nil), dismiss, ""},
+		"not yet expelled": {of(&api.Server{}, 3, dismissed), awaitRemoval, ""},
+		"being copied":     {of(nil, 3, func(all *api.Servers) { dismissed(all); all.Short = 1 }), awaitRemoval, ""},
+		"done":             {of(nil, 3, dismissed), removalDone, ""},
+	} {
+		step, left, err := nextRemovalStep(c.all, "old")
+		if step != c.step || fault.CodeOf(err) != c.code || left.Done != (step == removalDone) {
+			t.Errorf("%s: step %d, %+v, %v", name, step, left, err)
+		}
+	}
+}
+
+// until repeats a try, each with a time of its own: a question during an election is lost.
+func until(t *testing.T, what string, try func(context.Context) error) {
+	t.Helper()
+	for deadline := time.Now().Add(time.Minute); ; {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*answerTime)
+		err := try(ctx)
+		cancel()
+		if err == nil {
+			return
+		}
+		if time.Now().After(deadline) || !beat.Sleep(t.Context(), 50*time.Millisecond) {
+			t.Fatalf("%s: %v", what, err)
+		}
+	}
+}
+
+func threeMembers(t *testing.T) (servers []*Server) {
+	t.Helper()
+	var routes []string
+	for range Replicas {
+		l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		routes = append(routes, l.Addr().String())
+		_ = l.Close()
+	}
+	for i, address := range routes {
+		s, err := Start(t.Context(), Config{
+			Name: fmt.Sprint("n", i+1), Dir: t.TempDir(), Listen: "127.0.0.1:0", Sync: SyncAlways, Log: slog.New(slog.DiscardHandler),
+			Cluster: &Cluster{Name: "a site", Listen: address, Routes: routes},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(s.Stop)
+		servers = append(servers, s)
+	}
+	return servers
+}
+
+// A server whose disk is full shuts JetStream down, and NATS never starts it again.
+func TestMemberReturnsAfterItsStoreFailed(t *testing.T) {
+	servers := threeMembers(t)
+	failing := servers[2]
+	if id := failing.server.Node(); id != peerID("n3") {
+		t.Fatalf("NATS calls n3 %s, not %s", id, peerID("n3"))
+	}
+	nc, err := nats.Connect("", failing.InProcess())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer nc.Close()
+	js, err := jetstream.New(nc)
+	if err != nil {
+		t.Fatal(err)
+	}
+	publish := func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		_, err := js.Publish(ctx, "s", nil)
+		return err
+	}
+	until(t, "the stream is made", func(ctx context.Context) error {
+		if awaited, err := failing.Member().Awaited(ctx); len(awaited) > 0 || err != nil {
+			return fmt.Errorf("%v: %w", awaited, err)
+		}
+		_, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: "S", Subjects: []string{"s"}, Replicas: Replicas})
+		return err
+	})
+	if err := failing.server.ShutdownJetStream(); err != nil {
+		t.Fatal(err)
+	}
+	if err := failing.Healthy(); err == nil || !strings.Contains(err.Error(), "shut down") {
+		t.Errorf("its health: %v", err)
+	}
+	until(t, "its clients are served by the others", publish)
+	until(t, "it is back", func(ctx context.Context) error {
+		all, err := servers[0].Member().Servers(ctx)
+		if err != nil || len(all.Servers) != Replicas || !all.Servers[2].Current || all.Servers[2].Streams != 1 || all.Short > 0 {
+			return fmt.Errorf("%+v: %w", all, err)
+		}
+		return failing.Healthy()
+	})
+	servers[0].Stop()
+	until(t, "it makes a majority", publish)
+}
