@@ -75,7 +75,7 @@ func (c *clusterFlags) checkAddresses() error {
 		}
 		seen = append(seen, address)
 	}
-	if len(seen) < natsd.Replicas {
+	if len(seen) < natsd.Replicas-1 { // the two onto which a site is to grow may list only each other: they found none
 		return fault.New(fault.Usage, "--cluster-join names %d of at least %d nodes: list all, this one too; fewer would not survive the loss of one", len(seen), natsd.Replicas)
 	}
 	return nil

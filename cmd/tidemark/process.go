@@ -85,7 +85,7 @@ func serve(ctx context.Context, cfg serveConfig, log *slog.Logger, out io.Writer
 	defer p.end(nil)
 	p.serving, p.following = make(chan struct{}), make(chan struct{})
 	defer func() { p.locks.release() }()
-	for _, step := range []func(context.Context) error{p.open, p.examine, p.startNATS, p.connect, p.awaitCluster, p.join, p.assemble} {
+	for _, step := range []func(context.Context) error{p.open, p.examine, p.startNATS, p.connect, p.awaitSite, p.awaitCluster, p.join, p.assemble} {
 		if err := step(ctx); err != nil {
 			for i := len(p.undo) - 1; i >= 0; i-- {
 				p.undo[i]()
@@ -146,7 +146,7 @@ func (p *process) startNATS(ctx context.Context) error {
 	if err := free(ctx, p.cfg.natsListen); err != nil {
 		return err
 	}
-	server, err := startMended(ctx, natsd.Config{
+	server, err := startGrown(ctx, natsd.Config{
 		Name:   p.cfg.node,
 		Dir:    p.natsDir(),
 		Listen: p.cfg.natsListen,

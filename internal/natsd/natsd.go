@@ -28,6 +28,12 @@
 // addresses of its neighbours (neighbours.go) must agree with its name and its site. The members
 // tell each other, in the system account, how they stand (roll.go), who has left (removal.go)
 // and which keys the site has (keyring.go). One whose disk has failed returns by itself (revive.go).
+//
+// # From one server to a cluster
+//
+// [Start] refuses to open a single server's store clustered. [Grow] brings it into a cluster of
+// empty servers, whose nodes wait for that in [Server.AwaitSite]: grow.go has the stages,
+// growstore.go the files, growstreams.go the streams and their checks, growmeet.go the handshake.
 package natsd
 
 import (
@@ -97,7 +103,8 @@ type Config struct {
 	// Cluster is nil for a server that is alone.
 	Cluster *Cluster
 
-	member *Member // of Cluster, once it is enrolled
+	member   *Member // of Cluster, once it is enrolled
+	scouting bool    // it runs without JetStream: see scout
 }
 
 func (cfg Config) connections() int { return cmp.Or(cfg.Connections, connectionsFor(filesMax())) }
@@ -124,11 +131,11 @@ type Server struct {
 // Start runs a server and returns once it takes connections and its way of syncing
 // was proven. An address that stays taken is a [syscall.EADDRINUSE].
 func Start(ctx context.Context, cfg Config) (*Server, error) {
+	if err := admit(cfg); err != nil {
+		return nil, err
+	}
 	if cfg.Cluster != nil {
 		return startMember(ctx, cfg)
-	}
-	if err := refuseClustered(cfg.Dir); err != nil {
-		return nil, err
 	}
 	return startWith(ctx, cfg, func(*Server) {})
 }
@@ -198,7 +205,7 @@ func streamsFolder(dir string) string {
 func HasStream(dir, stream string) (bool, error) {
 	_, err := os.Stat(filepath.Join(streamsFolder(dir), stream))
 	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
+		return exists(filepath.Join(streamsFolder(asideStore(dir)), stream)) // while it grows into a cluster
 	}
 	return err == nil, err
 }
@@ -223,7 +230,7 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	if number == 0 {
 		opts.Port = server.RANDOM_PORT
 	}
-	opts.JetStream, opts.StoreDir = true, cfg.Dir
+	opts.JetStream, opts.StoreDir = !cfg.scouting, cfg.Dir
 	opts.JetStreamMaxStore, opts.JetStreamMaxMemory = storeUnlimited, memoryMax
 	opts.MaxPayload, opts.MaxPending, opts.MaxConn = maxPayload, maxPending, cfg.connections()
 	opts.SyncInterval, opts.SyncAlways = lazySync, cfg.Sync == SyncAlways

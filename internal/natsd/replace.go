@@ -27,6 +27,9 @@ const (
 // Alone runs a server on a folder that only this process reaches, through [Server.InProcess].
 func Alone(cfg Config) (*Server, error) {
 	cfg.Listen, cfg.Auth, cfg.TLS, cfg.Sync = "127.0.0.1:0", false, nil, SyncFiles
+	if err := admit(cfg); err != nil {
+		return nil, err
+	}
 	own, err := keys.New()
 	if err != nil {
 		return nil, err
