@@ -24,6 +24,7 @@ const (
 	// answerTime is how long a server to which there is a route may take to answer.
 	answerTime = 3 * time.Second
 	tendEvery  = time.Second
+	rollEvery  = 2 * time.Second
 )
 
 // Member is a server's part in its cluster. The members speak with each other in the system account, which only
@@ -103,6 +104,11 @@ func (m *Member) attend(ctx context.Context, s *Server) (err error) {
 			m.expel(life)
 		}
 	})
+	tending.Go(func() {
+		for beat.Sleep(life, rollEvery) {
+			_, _ = m.callRoll(life, rollCall{}) // who was cut off learns of removals; what fails is done again
+		}
+	})
 	tending.Go(func() { m.keepStoring(life) })
 	return errors.Join(answer(m, rollSubject, m.report), answer(m, keyringSubject, m.keyring))
 }
@@ -174,16 +180,19 @@ func (m *Member) Majority() error {
 // Awaited says what this server waits for before it can use the site's streams; nothing if it can. An error is
 // what waiting does not cure.
 func (m *Member) Awaited(ctx context.Context) ([]string, error) {
-	if m.server.NumRemotes() > 0 {
-		if _, err := m.callRoll(ctx, rollCall{}); err != nil {
+	// A server that was removed follows the leader too, and calls itself healthy: a majority must have had its say.
+	admitted := false
+	if meta := m.meta(); meta.Leader != "" && m.server.Healthz(&server.HealthzOptions{JSMetaOnly: true}).Error == "" {
+		reports, err := m.callRoll(ctx, rollCall{})
+		if err != nil {
 			return nil, err
 		}
+		admitted = len(reports) >= meta.QuorumNeeded
 	}
 	if slices.Contains(m.removed(), m.cfg.Name) {
 		return nil, removedError(m.cfg.Name)
 	}
-	meta := m.meta()
-	if meta.Leader != "" && m.server.Healthz(&server.HealthzOptions{JSMetaOnly: true}).Error == "" {
+	if admitted {
 		return nil, nil
 	}
 	neighbours, err := m.cfg.Cluster.neighbours(ctx, m.cfg.Name)
