@@ -34,7 +34,36 @@ type CopyReported struct {
 	Condition Condition   `json:"condition"`
 	Error     string      `json:"error,omitempty"` // why it is faulty
 	At        Instant     `json:"at"`
+	// Epoch is that of the holder's assignment, and filled in by its tenure: what a node said before it was given
+	// its seat is about files that may be gone.
+	Epoch uint64 `json:"epoch,omitempty"`
 }
+
+// TakeOver says whom a new owner follows. That node keeps its place, as a master copy in the epoch before the
+// new owner's: one fact says both, so no crash can come between them.
+type TakeOver struct {
+	From string         `json:"from"`
+	Why  TakeOverReason `json:"why"`
+}
+
+// TakeOverReason is why an owner gave way.
+type TakeOverReason string
+
+// The reasons.
+const (
+	OwnerGone    TakeOverReason = "gone"
+	OwnerFaulty  TakeOverReason = "faulty"
+	OwnerLeaving TakeOverReason = "leaving" // its node is retired, or is to have the soft slave
+)
+
+// Turns of a directory with copies. The notifier notes the first three, policy the others, with the node as With.
+const (
+	TakenOver      Lifecycle = "taken_over" // Node is to be the owner; Detail says in whose place, and why
+	QuorumLost     Lifecycle = "quorum_lost"
+	QuorumRestored Lifecycle = "quorum_restored"
+	CopyFailed     Lifecycle = "copy_faulty"
+	CopyMended     Lifecycle = "copy_mended"
+)
 
 // Outcome is what the masters of a directory agree on.
 type Outcome string

@@ -78,6 +78,10 @@ type DirectoryMapped struct {
 	Role      Role        `json:"role"`
 	Epoch     uint64      `json:"epoch"`
 	At        Instant     `json:"at"`
+	// TakeOver is set where the owner of a directory with copies goes to another node.
+	TakeOver *TakeOver `json:"take_over,omitempty"`
+	// Replaces is, in a [CopyMapped], the node whose copy is given up once this one is sound.
+	Replaces string `json:"replaces,omitempty"`
 }
 
 // DirectoryFenced says that an instance that is gone, and that may have held a directory

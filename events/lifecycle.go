@@ -110,6 +110,8 @@ func standing() map[Lifecycle]Lifecycle {
 		Stalled:        Resumed,
 		Unassigned:     Assigned,
 		ImageAside:     ImageWhole,
+		QuorumLost:     QuorumRestored,
+		CopyFailed:     CopyMended,
 
 		SynchronousWaiting:  SynchronousResumed,
 		SynchronousDegraded: SynchronousRestored,

@@ -41,6 +41,8 @@ type DirectoryMeasured struct {
 	// History is that of the directory, see [DirectoryTracked]; empty: not known yet.
 	History string  `json:"history,omitempty"`
 	At      Instant `json:"at"`
+	// Copy is set if the node told it from the seat of a copy, not as the owner.
+	Copy bool `json:"copy,omitempty"`
 }
 
 // MeasureEvery is how long a measure stands at least before another replaces it, unless the

@@ -49,13 +49,15 @@ history) or (wait) (has not answered yet). Nodes are numbered from 0.`,
 
 // resolved is what `cluster resolve` prints. What there is none of is null.
 type resolved struct {
-	Outcome   events.Outcome `json:"outcome"`
-	Position  any            `json:"position"` // a number, as it was given, or TAG.ENTRY
-	Quorum    int            `json:"quorum"`
-	Focus     any            `json:"focus"`
-	SoftFocus any            `json:"soft_focus"` // or "conflict"
-	Readers   []int          `json:"readers"`
-	Flags     []quorum.Flag  `json:"flags"`
+	Outcome  events.Outcome `json:"outcome"`
+	Position any            `json:"position"` // a number, as it was given, or TAG.ENTRY
+	// QuorumPosition is Position, under the name that `cluster status` has for it.
+	QuorumPosition any           `json:"quorum_position"`
+	Quorum         int           `json:"quorum"`
+	Focus          any           `json:"focus"`
+	SoftFocus      any           `json:"soft_focus"` // or "conflict"
+	Readers        []int         `json:"readers"`
+	Flags          []quorum.Flag `json:"flags"`
 }
 
 func resolvedOf(r quorum.Resolution) resolved {
@@ -70,6 +72,7 @@ func resolvedOf(r quorum.Resolution) resolved {
 	default:
 		out.Position = r.Position.String()
 	}
+	out.QuorumPosition = out.Position
 	return out
 }
 

@@ -224,9 +224,16 @@ func (a siteStatus) directoryRows(t *table) {
 		return
 	}
 	t.gap()
-	t.row("DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "NODE", "DURABILITY", "JOURNAL")
+	head := []any{"DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "NODE", "DURABILITY", "JOURNAL", "QUORUM"}
+	if !slices.ContainsFunc(shown, func(d overview.Line) bool { return d.Cluster != nil }) {
+		head = head[:len(head)-1]
+	}
+	t.row(head...)
 	for _, d := range shown {
-		t.row(d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.Behind(d.Lag), d.Node, d.Durability, formatSize(d.Bytes))
+		cells := []any{
+			d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.Behind(d.Lag), d.Node, d.Durability, formatSize(d.Bytes), d.ShownQuorum(),
+		}
+		t.row(cells[:len(head)]...)
 	}
 }
 

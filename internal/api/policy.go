@@ -157,6 +157,8 @@ type Directory struct {
 	// ClonedFrom is the moment that a clone began with, and DrillSince when it was made, if that was of a replica.
 	ClonedFrom *events.Source `json:"cloned_from,omitempty"`
 	DrillSince events.Instant `json:"drill_since,omitzero"`
+	// Cluster is set where it was said which copies the directory is to have. Peers are not told.
+	Cluster *Cluster `json:"cluster,omitempty"`
 }
 
 // Clone asks for a new directory that begins as a moment of another one. The reply does not wait until it is

@@ -108,6 +108,7 @@ func (t *Tenure) Announce(ctx context.Context, f events.PositionCommitted) error
 
 // Publish stores a fact in POSITIONS under the tenure; [tail.ErrFenced] if that has ended.
 func (t *Tenure) Publish(ctx context.Context, f events.Fact) error {
+	f = t.signed(f)
 	for {
 		t.mu.Lock()
 		known, fence, over, seat := t.known, t.fence, t.over, t.assignment.Seat()
@@ -125,4 +126,21 @@ func (t *Tenure) Publish(ctx context.Context, f events.Fact) error {
 			return err
 		}
 	}
+}
+
+// signed returns a fact with what policy must know of the assignment under which it is said.
+func (t *Tenure) signed(fact events.Fact) events.Fact {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch f := fact.(type) {
+	case *events.CopyReported:
+		report := *f
+		report.Epoch = t.assignment.Epoch
+		return &report
+	case *events.DirectoryMeasured:
+		measure := *f
+		measure.Copy = t.assignment.Copy
+		return &measure
+	}
+	return fact
 }

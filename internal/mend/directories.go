@@ -33,6 +33,24 @@ func (s *seat) mapped(f *events.DirectoryMapped) {
 	}
 }
 
+// ownerMapped moves the owner. A copy at its new node gives way, and after a take-over its old node has one.
+func (d *directory) ownerMapped(f *events.DirectoryMapped) {
+	if f.Epoch <= d.owner.epoch {
+		return
+	}
+	d.owner.mapped(f)
+	d.vacate(f.Node)
+	if f.TakeOver != nil {
+		d.copyAt(f.TakeOver.From).mapped(&events.DirectoryMapped{Node: f.TakeOver.From, Role: events.Master, Epoch: f.Epoch - 1})
+	}
+}
+
+func (d *directory) vacate(node string) {
+	if s := d.copies[node]; s != nil {
+		s.node = ""
+	}
+}
+
 func (d *directory) copyAt(node string) *seat {
 	if d.copies[node] == nil {
 		d.copies[node] = &seat{id: events.SeatID{Directory: d.id, Node: node}}
@@ -74,11 +92,13 @@ func (l left) directories() map[events.DirectoryID]*directory {
 		case *events.DirectoryForgotten:
 			of(f.Directory, func(d *directory) { d.forgotten = true })
 		case *events.DirectoryMapped:
-			of(f.Directory, func(d *directory) { d.owner.mapped(f) })
+			of(f.Directory, func(d *directory) { d.ownerMapped(f) })
 		case *events.DirectoryFenced:
 			of(f.Directory, func(d *directory) { d.owner.fenced = max(d.owner.fenced, f.Epoch) })
 		case *events.CopyMapped:
 			of(f.Directory, func(d *directory) { d.copyAt(f.Node).mapped((*events.DirectoryMapped)(f)) })
+		case *events.CopyUnmapped:
+			of(f.Directory, func(d *directory) { d.vacate(f.Node) })
 		case *events.CopyFenced:
 			of(f.Directory, func(d *directory) { d.copyAt(f.Node).fenced = max(d.copyAt(f.Node).fenced, f.Epoch) })
 		case *events.PromotionRequested:

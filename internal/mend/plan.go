@@ -257,7 +257,7 @@ func (s *survey) peers() map[string]string {
 // that there is a copy or a journal of, in the role of its last tag, above every epoch.
 func (s *survey) directoryFacts(p *Plan, site string, now events.Instant) []events.Fact {
 	l := s.streams[events.StreamDirectories]
-	p.lose("%s of stream %s: settings of replicas (delay, target RPO, limit), resyncs and removals that were asked for", l.howMuch(), l.Name)
+	p.lose("%s of stream %s: settings of replicas (delay, target RPO, limit) and of copies (cluster set), resyncs and removals that were asked for", l.howMuch(), l.Name)
 	directories := s.directories()
 	taken := map[events.DirectoryName]bool{}
 	for _, d := range staying(directories) {

@@ -198,9 +198,14 @@ func AskBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b B
 }
 
 // cover reports whether the holders that reported have at least what the map says that they
-// have, and those that did not are still there.
+// have, and those that did not are still there. Where only a copy is amiss, the owner is well
+// and has left the directory out: then the reports do not say enough either.
 func (r Reports) cover(s api.Summary) bool {
-	return !slices.ContainsFunc(s.Held, func(h api.Held) bool {
+	leftOut := slices.ContainsFunc(s.Unusual, func(d api.Directory) bool {
+		_, named := r.Standings[d.ID]
+		return !named && d.Cluster != nil && d.State == Mapped
+	})
+	return !leftOut && !slices.ContainsFunc(s.Held, func(h api.Held) bool {
 		return r.Held[[2]string{h.Node, h.Service}] < h.Directories && !r.Hangs(h.Node, h.Service)
 	})
 }

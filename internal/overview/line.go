@@ -88,7 +88,7 @@ func (d Line) Worries() []Worry {
 	if w, wrong := d.wrong(); wrong {
 		found = append(found, w)
 	}
-	found = slices.Concat(found, d.damage(), d.troubledJobs(), d.synchronyWorries())
+	found = slices.Concat(found, d.damage(), d.troubledJobs(), d.synchronyWorries(), d.clusterWorries())
 	for _, c := range d.Nodes {
 		if c.FullDisk != "" {
 			found = append(found, d.worry(Broken, makeRoomReplica, "at %s %s", c.Node, c.FullDisk))

@@ -35,6 +35,8 @@ type Mirror struct {
 	Progress *api.Progress `json:"progress,omitempty"`
 	Node     string        `json:"node"`
 	Nodes    []Copy        `json:"nodes"`
+	// Cluster is set for a directory that is to have copies at several nodes of this site.
+	Cluster *api.Cluster `json:"cluster,omitempty"`
 	// Failures and Recoveries are those of [api.Status].
 	Failures   uint64 `json:"failure_count"`
 	Recoveries uint64 `json:"recovery_count"`
@@ -85,8 +87,8 @@ func Unheld(d api.Directory, why error, nobody bool) Mirror {
 		state = Errored
 	}
 	return Mirror{
-		Directory: d.Name, Role: d.Role, State: state, Error: oneLine(why.Error()), Node: d.Node, Nodes: []Copy{},
-		Following: d.Following,
+		Directory: d.Name, Role: d.Role, State: state, Error: oneLine(why.Error()), Node: d.Node, Nodes: withMembers([]Copy{}, d.Cluster),
+		Following: d.Following, Cluster: d.Cluster,
 	}
 }
 
@@ -166,5 +168,6 @@ func Mirrored(d api.Directory, s api.Status) Mirror {
 			Entries: s.Lag.Entries, Bytes: s.Lag.Bytes,
 		})
 	}
+	m.Nodes, m.Cluster = withMembers(m.Nodes, d.Cluster), d.Cluster
 	return m
 }

@@ -134,7 +134,7 @@ func (s *Service) needCourier() []events.SeatID {
 func (s *Service) nextFor(seat events.SeatID) (Request, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.metrics.waiting.Set(float64(len(s.state.Waiting)))
+	s.metrics.waiting.Set(float64(s.state.waitingDirectories()))
 	r, ok := s.state.Next(seat)
 	if !ok {
 		delete(s.couriers, seat)

@@ -40,3 +40,16 @@ func (s *Service) Report() Report {
 func compareSeats(a, b events.SeatID) int {
 	return cmp.Or(cmp.Compare(a.Directory, b.Directory), cmp.Compare(a.Node, b.Node))
 }
+
+// waitingDirectories counts those of which any seat has a request that is not acknowledged.
+func (s *State) waitingDirectories() int {
+	n, copies := 0, map[events.DirectoryID]bool{}
+	for seat := range s.Waiting {
+		if seat.Node == "" {
+			n++
+		} else if s.Waiting[events.SeatID{Directory: seat.Directory}] == nil {
+			copies[seat.Directory] = true
+		}
+	}
+	return n + len(copies)
+}

@@ -19,11 +19,13 @@ type Turns struct {
 	names    map[events.DirectoryID]events.DirectoryName
 	requests map[string]events.Fact // not acknowledged, by operation
 	rejected rejections
+	// quorumless are the directories whose masters agree on nothing.
+	quorumless map[events.DirectoryID]bool
 }
 
 // NewTurns returns the state before the first fact of a stream.
 func NewTurns() *Turns {
-	return &Turns{names: map[events.DirectoryID]events.DirectoryName{}, requests: map[string]events.Fact{}}
+	return &Turns{names: map[events.DirectoryID]events.DirectoryName{}, requests: map[string]events.Fact{}, quorumless: map[events.DirectoryID]bool{}}
 }
 
 // Next adds one fact and returns the turns that it is, without their causes: none, one,
@@ -71,12 +73,33 @@ func (t *Turns) ofDirectory(fact events.Fact) []events.LifecycleNoted {
 			detail = "what only the copy here has is kept as images of their own"
 		}
 		return one(t.about(f.Directory, f.Pool, events.ResyncAsked, detail, f.At))
+	case *events.DirectoryMapped:
+		if f.TakeOver != nil {
+			turn := t.about(f.Directory, f.Pool, events.TakenOver, "from node "+f.TakeOver.From+", which is "+string(f.TakeOver.Why), f.At)
+			turn.Node = f.Node
+			return one(turn)
+		}
+	case *events.QuorumChanged:
+		return t.ofQuorum(f)
 	case *events.DirectoryForgotten:
+		delete(t.quorumless, f.Directory)
 		turn := t.about(f.Directory, f.Pool, events.Removed, "", f.At)
 		delete(t.names, f.Directory)
 		return one(turn)
 	}
 	return nil
+}
+
+// ofQuorum tells once that a quorum is lost, however the reason changes, and once that it is back.
+func (t *Turns) ofQuorum(f *events.QuorumChanged) []events.LifecycleNoted {
+	lost := f.Outcome != events.OutcomeAgreed
+	if lost == t.quorumless[f.Directory] {
+		return nil
+	}
+	if t.quorumless[f.Directory] = lost; lost {
+		return one(t.about(f.Directory, f.Pool, events.QuorumLost, string(f.Outcome)+": "+f.Reason, f.At))
+	}
+	return one(t.about(f.Directory, f.Pool, events.QuorumRestored, "", f.At))
 }
 
 func (t *Turns) about(id events.DirectoryID, pool string, what events.Lifecycle, detail string, at events.Instant) events.LifecycleNoted {

@@ -21,7 +21,7 @@ type Assignments struct {
 	// did so last as the owner; see [copyRank].
 	Held   bool
 	Copies map[string]uint64
-	// Removed is set once a release that removes the copy succeeded.
+	// Removed is set once a release that removes the copy, and the journal with it, succeeded.
 	Removed bool
 	// Kept is the newest refusal to delete an old copy. It says nothing about who holds the
 	// directory, and is no Failure.
@@ -214,7 +214,7 @@ func (a *Assignments) released(f *events.ReleaseAcknowledged) {
 // removed notes that a release deleted the copy, if it was to.
 func (a *Assignments) removed(r Request) {
 	if r.Remove {
-		a.Removed = true
+		a.Removed = a.Removed || !r.Assignment.Copy
 		delete(a.Copies, r.Assignment.Node)
 	}
 }

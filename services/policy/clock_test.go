@@ -39,7 +39,7 @@ func TestProposalsAndClocks(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			l := &ledger{state: NewState()}
-			s := &Service{ledger: l, steering: newSteering(l, nil, nil, nil), ready: make(chan struct{})}
+			s := &Service{ledger: l, steering: newSteering(l, nil, nil, nil, ""), ready: make(chan struct{})}
 			if c.serving {
 				close(s.ready)
 			}

@@ -144,6 +144,6 @@ func (v *copyView) completeAtDead() (node string) {
 // was not known yet that the copy there is not complete.
 func (v *view) belongsToACopy() bool {
 	f := v.owner.failure()
-	return v.owner.Role == events.Master && f != nil && !f.Release &&
+	return v.owner.Role == events.Master && f != nil && !f.Release && !v.cluster.governs() &&
 		(v.a.Copies[v.copies.copyFor(events.Master)] > v.a.Copies[v.owner.Node] || v.savedElsewhere())
 }

@@ -42,8 +42,8 @@ type Decision struct {
 	Wake    events.Instant
 }
 
-// Decide returns what to do about a directory now: the next step of the first seat that has one,
-// the owner's before those of copies. now and operation, an id for the
+// Decide returns what to do about a directory now: a change of its quorum, else the next step of the first
+// seat that has one, the owner's before those of copies, else a change of its seats. now and operation, an id for the
 // request that may result, are data: the same arguments give the same decision. A
 // decision with neither fact nor Wake stands until a fact changes the state.
 func Decide(s *State, id events.DirectoryID, now events.Instant, operation string) Decision {
@@ -52,16 +52,25 @@ func Decide(s *State, id events.DirectoryID, now events.Instant, operation strin
 		return Decision{Rule: "unknown", Status: Unassociated}
 	}
 	d := v.decide()
+	if f := v.cluster.quorumChange(); f != nil { // first: a new owner must find it
+		d.Rule, d.Fact, d.Stream = "quorum", f, events.StreamDirectories
+	}
 	for _, seat := range v.copySeats() {
-		if d.Fact != nil {
-			break
-		}
-		next := walk(copyTransitions, copySeat{seat, &v.owner}, seat)
-		if d.Wake = earlier(d.Wake, next.Wake); next.Fact != nil {
-			d.Rule, d.Fact, d.Stream = next.Rule, next.Fact, next.Stream
+		if d.Fact == nil {
+			d.orElse(walk(copyTransitions, copySeat{seat, &v.owner, v.cluster}, seat))
 		}
 	}
+	if d.Fact == nil && v.cluster != nil {
+		d.orElse(v.cluster.arrange())
+	}
 	return d
+}
+
+// orElse takes the step of another decision, or its time.
+func (d *Decision) orElse(next Decision) {
+	if d.Wake = earlier(d.Wake, next.Wake); next.Fact != nil {
+		d.Rule, d.Fact, d.Stream = next.Rule, next.Fact, next.Stream
+	}
 }
 
 // decide decides about the owner's seat.
@@ -149,11 +158,13 @@ func table() []rule[*view] {
 		{Shuffling, "map in the new role", (*view).changesRole, (*view).place, false},
 		{Shuffling, "let go to resync", (*view).mustResync, (*view).releaseHolder, false},
 
+		{Shuffling, "hand over", func(v *view) bool { return v.cluster.successor() != "" }, func(v *view) events.Fact { return v.cluster.handOver() }, false},
 		{Unassociated, "await its node", func(v *view) bool { return v.awaitedUntil() > 0 }, nil, true},
 		{Unassociated, "no node", func(v *view) bool { return !v.owner.targetLives() && !v.canPlace(v.d.Intent.Role) }, nil, true},
 		{Unassociated, "map", func(v *view) bool { return !v.owner.targetLives() }, (*view).place, false},
 		{Shuffling, "rebalance", (*view).mustMove, (*view).rebalance, false},
 		{Shuffling, "return to a complete copy", (*view).isStranded, (*view).placeAtComplete, false},
+		{Shuffling, "prepare to leave", (*view).mustLeave, func(v *view) events.Fact { return v.d.Cluster.orSingle().configured(v.d, v.now) }, false},
 		{Associated, "held", func(v *view) bool { return v.owner.settled() }, nil, false},
 		{Associating, "return to the copy", (*view).belongsToACopy, (*view).placeAtCopy, false},
 		{Associating, "move elsewhere", (*view).failsHere, (*view).placeElsewhere, false},
@@ -164,7 +175,8 @@ func table() []rule[*view] {
 // copySeat is the seat of a copy, beside that of the owner.
 type copySeat struct {
 	*seatView
-	owner *seatView
+	owner   *seatView
+	cluster *clusterView
 }
 
 // copyTable is the transition table of a copy's seat. It is the second one in the package comment.
@@ -174,6 +186,7 @@ func copyTable() []rule[copySeat] {
 		{Associating, "acquire asked", func(v copySeat) bool { return v.askedTo(false) }, nil, false},
 		{Shuffling, "release asked", func(v copySeat) bool { return v.askedTo(true) }, nil, false},
 		{Disassociating, "let go", func(v copySeat) bool { return v.ends() && v.anyHolder() != nil }, copySeat.letGo, false},
+		{Disassociating, "delete", copySeat.isLeftOver, copySeat.deleteFiles, false},
 		{Unassociated, "vacant", copySeat.ends, nil, false},
 		{Shuffling, "superseded holder", func(v copySeat) bool { return v.stray() != nil }, copySeat.releaseStray, false},
 		{Unassociated, "await its node", func(v copySeat) bool { return !v.targetLives() }, nil, true},

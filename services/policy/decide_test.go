@@ -28,6 +28,11 @@ func TestTableIsDocumented(t *testing.T) {
 	for _, r := range copyTable() {
 		want = append(want, string(r.status)+": "+r.name)
 	}
+	for _, r := range arrangements() {
+		if !strings.Contains(string(doc), "//\t"+r.name+"  ") {
+			t.Errorf("doc.go lacks the row %q", r.name)
+		}
+	}
 	if !reflect.DeepEqual(rows, want) {
 		t.Errorf("doc.go has\n%s\nthe code\n%s", strings.Join(rows, "\n"), strings.Join(want, "\n"))
 	}

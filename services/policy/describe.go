@@ -15,7 +15,8 @@ import (
 func (s *State) SiteInfo() api.Site {
 	return api.Site{
 		Name: s.Site.Name, UUID: s.Site.UUID, Number: s.Site.Number,
-		Instances: instanceList(s.Instances), Silent: instanceList(s.Silent),
+		Instances: instanceList(s.Instances),
+		Silent:    slices.DeleteFunc(instanceList(s.Silent), func(i api.Instance) bool { return s.Retired[i.Node] }),
 	}
 }
 
@@ -108,6 +109,9 @@ func (s *State) describe(id events.DirectoryID, now events.Instant) api.Director
 	if v.d.Mapping.Owner.Epoch > 0 {
 		out.Role, out.OldCopies = v.d.Mapping.Owner.Role, v.oldCopies()
 	}
+	if v.cluster != nil {
+		out.Cluster = v.cluster.describe()
+	}
 	switch out.State {
 	case "stalled":
 		out.Reason = v.whyStalled()
@@ -190,6 +194,9 @@ func (v *seatView) instance() string {
 func (v *view) whyStalled() string {
 	if v.s.unbuilt(v.d) {
 		return noBuilder(v.d.ClonedFrom)
+	}
+	if v.cluster.governs() {
+		return "its owner at node " + v.owner.Node + " is gone, and no other master has a sound copy yet: start one of their nodes"
 	}
 	if v.awaitedUntil() > 0 {
 		return "its primary is not heard, and its copy is at node " + v.owner.Node + ", which is gone: start it"

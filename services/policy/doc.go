@@ -3,6 +3,8 @@
 //
 //	in   tidemark.pool.>       its own facts, and the site's identity
 //	     tidemark.position.*.*.measured  DirectoryMeasured (of the replayers)
+//	     tidemark.position.*.*.condition CopyReported (of who holds a seat)
+//	     tidemark.position.*.*           PositionCommitted, once a directory is to have copies
 //	     tidemark.directory.>  its own facts
 //	     tidemark.instance.>   InstanceAdded, InstanceRemoved (of the notifier)
 //	     tidemark.ack.>        AcquireAcknowledged, ReleaseAcknowledged (of the notifier)
@@ -22,8 +24,8 @@
 // delays no other. Two things tie them together: a node has one folder for a directory, so it holds one
 // seat at a time; and copies read the site's journal, so they let go before that is removed.
 //
-// No command gives a seat to a copy, and the replayer refuses to hold one. Whoever gives one must know
-// that all nodes of the site understand it: an older version takes a copy's request for the owner's.
+// Copies are given only to a directory with a ClusterConfigured, and that is refused while a node of an older
+// version lives: it takes a copy's request for the owner's. See "Copies at several nodes".
 //
 // # The state of a directory
 //
@@ -73,11 +75,13 @@
 //	shuffling       let go of the old role     mapped in another role, held                    ReleaseRequested
 //	shuffling       map in the new role        mapped in another role                          DirectoryMapped
 //	shuffling       let go to resync           a replica, held, acquired before the request    ReleaseRequested
+//	shuffling       hand over                  the owner is faulty or leaves, a voter is sound DirectoryMapped (take-over)
 //	unassociated    await its node             a replica, its primary unheard, its copy gone   wait
 //	unassociated    no node                    no target, no other node: stalled               wait
 //	unassociated    map                        no target                                       DirectoryMapped
 //	shuffling       rebalance                  a replica, held long enough, one node has less  DirectoryMapped
 //	shuffling       return to a complete copy  a replica, nothing here, its primary unheard    DirectoryMapped
+//	shuffling       prepare to leave           the only copy is at a retired node              ClusterConfigured
 //	associated      held                       the target acknowledged this epoch              nothing
 //	associating     return to the copy         a master failed, a newer copy is elsewhere      DirectoryMapped
 //	associating     move elsewhere             a replica, 8 failures, another node lives       DirectoryMapped
@@ -91,6 +95,7 @@
 //	associating     acquire asked                                                              wait
 //	shuffling       release asked                                                              wait
 //	disassociating  let go                     vacated or removing, a holder                   ReleaseRequested
+//	disassociating  delete                     vacated, has files, enough others are sound     ReleaseRequested (remove)
 //	unassociated    vacant                     vacated or removing                             nothing
 //	shuffling       superseded holder          a holder not the target, or replaced once       ReleaseRequested
 //	unassociated    await its node             no target                                       wait
@@ -98,6 +103,17 @@
 //	associated      held                       the target acknowledged this epoch              nothing
 //	shuffling       await the owner's seat     its node may hold it as the owner               wait
 //	associating     acquire                    otherwise                                       AcquireRequested
+//
+// Where no seat has anything to publish, the seats themselves are changed (func arrangements), unless the
+// outcome is absent. But for the first row, that takes a sound owner.
+//
+//	row                 when                                                     then
+//	make a master       too few masters stay, a slave is sound                   CopyMapped (master)
+//	give up a copy      one too many, and the rest is sound or it is not         CopyUnmapped
+//	make a slave        a master too many; a former soft slave is needed         CopyMapped (slave)
+//	add a copy          too few copies stay, a node has none                     CopyMapped (slave)
+//	add the soft slave  its node has no seat                                     CopyMapped (soft slave)
+//	move a copy         all is well, throttle over, a better zone or less load   CopyMapped (slave, replaces)
 //
 // A resync is asked for by a number that grows (ResyncRequested). Whoever holds the replica
 // lets go of it, and is asked to acquire it again with that number; every later acquire
@@ -152,12 +168,36 @@
 // once, and is waited for by nobody but the command. The node decides, after it has asked the
 // holder (package replayer).
 //
+// # Copies at several nodes
+//
+// The nodes with a seat are the directory's members (members.go). One is gone, pending until it holds its seat, or
+// what it has reported since it got it: absent, sound or faulty. Acquires that keep failing make it faulty too. A
+// member leaves if its node is retired or is to have the soft slave, if another copy was seated to replace it, or if
+// it has been gone or faulty for 10 minutes. It keeps its seat until enough others are sound; where no node is to
+// spare, for ever. Only a node that is retired and gone loses it at once. A former member deletes its files when it
+// is asked to, and is no client of the journal from then on; for one that is gone the owner stops waiting by itself.
+//
+// The outcome is that of package quorum over the members (verdict.go), with as many masters as are asked for and
+// have a seat. QuorumChanged says it before any other step, when it or its reason is another; never wait, and
+// never for a single master. Positions have no part in an outcome, so a commit position causes no decision.
+//
+// When the owner is gone (takeover.go), its seat goes to the sound master with the highest commit position, also
+// below the quorum. Until there is one the directory is stalled; the rules for a single copy apply only when the
+// owner's node is lost and no master or slave is sound. A slave does not take over: it is made a master when one is
+// lost. Nodes that started after the owner went wait 5 s for it. A live owner gives way only if it is faulty or
+// leaves, and from the third fault in a row on after a pause that doubles. The same DirectoryMapped gives the old
+// owner's node the seat of a master copy.
+//
+// A retired node is given nothing. A directory with one master leaves it as any other: by way of a second copy.
+//
 // # Many at a time
 //
 // Directories are decided about in batches. What a batch maps, its later decisions see; its
 // facts go to their stream together, each on the condition that the one before it is the last
 // message. Where another writer was faster, the rest is decided again. A command waits for
-// one batch at most.
+// one batch at most. Directories whose owner is not in its place come before those that only
+// have copies to see to. Of the policies of several nodes, one that sees another at work leaves it
+// to that one, for longer the later its node's name comes (rivals.go).
 //
 // # Invariants
 //
@@ -184,6 +224,8 @@
 //   - What the log shows as requested or acknowledged is never requested again.
 //   - A replica that is held leaves a node that lives only for balance, never within the
 //     throttle, and never more of them than an even spread needs.
+//   - A copy that is or may be sound loses its seat only while as many others are sound as are asked
+//     for, and its vote only while as many other masters are.
 //   - Of a token's secret only the hash is kept. It is in no log line, error or fact.
 //
 // # Fencing
@@ -308,12 +350,13 @@
 // uses only its own row and those below. The last two rows are pure: no I/O, no lock and no clock.
 //
 //	the service          policy.go
-//	steering             effects.go stale.go
+//	steering             effects.go fences.go stale.go rivals.go
 //	following trees      treefollow.go treerequest.go
 //	greeting peers       peertend.go peergreet.go peerleave.go peermove.go peercontact.go
 //	peer commands        peers.go join.go token.go peeraddress.go
 //	role commands        promote.go consent.go
 //	directory commands   directories.go following.go journalsettings.go placing.go cloning.go
+//	cluster commands     clustering.go
 //	pool commands        pools.go
 //	queries              queries.go
 //	asking peers         ask.go treeask.go
@@ -322,5 +365,6 @@
 //	state and decisions  state.go mapping.go assignments.go names.go settings.go decide.go view.go
 //	                     seat.go facts.go fencing.go roles.go copies.go discard.go placement.go
 //	                     spread.go unheard.go peerstate.go poolname.go samesite.go namesake.go
-//	                     tree.go treeoffer.go clone.go synchronous.go
+//	                     tree.go treeoffer.go clone.go synchronous.go clusterstate.go clusterrules.go members.go
+//	                     verdict.go takeover.go arrange.go
 package policy

@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/site"
 	"tidemark/internal/turns"
@@ -49,15 +47,20 @@ type steering struct {
 	// unassigned holds the directories of which listeners were told that no live node can
 	// hold them.
 	unassigned map[events.DirectoryID]bool
+	// faulty holds the copies, by their nodes, that were reported faulty and not sound since.
+	faulty map[events.SeatID]bool
+	rivals rivals
 }
 
-func newSteering(l *ledger, b *bus.Bus, log *slog.Logger, notes *turns.Outbox) *steering {
+func newSteering(l *ledger, b *bus.Bus, log *slog.Logger, notes *turns.Outbox, node string) *steering {
 	return &steering{
 		ledger: l, bus: b, log: log, notes: notes,
 		work:       make(chan struct{}, 1),
 		stale:      map[events.DirectoryID]bool{},
 		wakes:      map[events.DirectoryID]events.Instant{},
 		unassigned: map[events.DirectoryID]bool{},
+		faulty:     map[events.SeatID]bool{},
+		rivals:     rivals{node: node},
 	}
 }
 
@@ -66,6 +69,12 @@ func (s *steering) steer(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
+		if wait := s.givesWay(); wait > 0 {
+			if !beat.Sleep(ctx, min(wait, givingWayLook)) {
+				return
+			}
+			continue
+		}
 		due, next := s.due(now())
 		if len(due) > 0 {
 			s.round(ctx, due)
@@ -98,9 +107,21 @@ func (s *steering) round(ctx context.Context, due []events.DirectoryID) {
 		}
 		return
 	}
+	var later []events.DirectoryID
+	s.ledger.read(func(state *State) { due, later = ownersFirst(state, due) })
 	for batch := range slices.Chunk(due, batchMax) {
+		if s.givesWay() > 0 {
+			later = append(later, batch...)
+			continue
+		}
 		s.step(ctx, batch)
 	}
+	s.again(later)
+}
+
+// givesWay is for how long this policy still leaves the work to another.
+func (s *steering) givesWay() time.Duration {
+	return look(s.ledger, func(state *State) time.Duration { return s.rivals.pause(state, time.Now()) })
 }
 
 // step looks at directories, and publishes what the table says of them. What it publishes
@@ -113,47 +134,13 @@ func (s *steering) step(ctx context.Context, ids []events.DirectoryID) {
 	}
 }
 
-// fencesMax is how many directories are fenced at a time.
-const fencesMax = 16
-
-// fenceAll fences what must be before the next step of each directory, and returns those whose
-// step can be taken, and the epochs up to which their seats are fenced.
-func (s *steering) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]events.DirectoryID, map[events.SeatID]uint64) {
-	due := look(s.ledger, func(state *State) []events.DirectoryID {
-		at := now()
-		return slices.DeleteFunc(slices.Clone(ids), func(id events.DirectoryID) bool {
-			v := newView(state, id, at, "")
-			return v == nil || !v.owner.mustFence() && !slices.ContainsFunc(v.copySeats(), (*seatView).mustFence)
-		})
-	})
-	var mu sync.Mutex // protects fenced and failed
-	fenced, failed := map[events.SeatID]uint64{}, map[events.DirectoryID]bool{}
-	var g errgroup.Group
-	g.SetLimit(fencesMax)
-	for _, id := range due {
-		g.Go(func() error {
-			fence, err := s.fenceFirst(ctx, id)
-			if err != nil && ctx.Err() == nil {
-				s.retry([]events.DirectoryID{id}, err)
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			if failed[id] = err != nil; fence != nil {
-				fenced[fence.Seat()] = fence.Epoch
-			}
-			return nil
-		})
-	}
-	_ = g.Wait() // what failed is tried again
-	return slices.DeleteFunc(slices.Clone(ids), func(id events.DirectoryID) bool { return failed[id] }), fenced
-}
-
 // plan decides about directories, one after the other, on the newest state. fenced says which
 // fences stand.
 func (s *steering) plan(state *State, ids []events.DirectoryID, fenced map[events.SeatID]uint64) ([]bus.Batch, error) {
 	var batches []bus.Batch
 	about := map[string][]events.DirectoryID{} // the directory of each fact, by stream
 	planned, at := state.plan(), now()
+	s.rivals.own = at
 	for _, id := range ids {
 		if s.stale[id] {
 			continue // see round
@@ -219,71 +206,6 @@ func (s *steering) retry(ids []events.DirectoryID, err error) {
 	})
 }
 
-// fenceFirst fences what must be before the directory's next step, and returns the fence; nil:
-// nothing had to be.
-func (s *steering) fenceFirst(ctx context.Context, id events.DirectoryID) (*events.PositionsFenced, error) {
-	f := fenceOf(look(s.ledger, func(state *State) Decision { return Decide(state, id, now(), "") }).Fact)
-	if f == nil {
-		return nil, nil
-	}
-	if needed, err := s.fence(ctx, f); !needed {
-		return nil, err
-	}
-	return f, nil
-}
-
-// fence makes the log refuse what a gone instance still says of a directory, before the fact
-// that says so is published. It is needed no more if the instance has let go in order.
-//
-// The streams are caught up with first: who let go in order since is not fenced, because the
-// fence would also hit its successor in the same epoch.
-func (s *steering) fence(ctx context.Context, f *events.PositionsFenced) (needed bool, err error) {
-	if err := s.ledger.fold.CatchUp(ctx, events.StreamInstances, events.StreamNotifications); err != nil {
-		return false, fmt.Errorf("fence epoch %d of %s: %w", f.Epoch, f.Directory, err)
-	}
-	if !s.stillUnfenced(f) {
-		return false, nil
-	}
-	for {
-		err := fenceOnce(ctx, s.bus, f)
-		if err == nil {
-			return true, nil
-		}
-		if !errors.Is(err, bus.ErrOvertaken) {
-			return false, fmt.Errorf("fence epoch %d of %s: %w", f.Epoch, f.Directory, err)
-		}
-	}
-}
-
-func (s *steering) stillUnfenced(f *events.PositionsFenced) bool {
-	return look(s.ledger, func(state *State) bool {
-		v := newView(state, f.Directory, f.At, "")
-		if v == nil {
-			return false
-		}
-		h := v.seat(f.Seat()).unfenced()
-		return h != nil && h.Assignment.Epoch == f.Epoch
-	})
-}
-
-// fenceOnce stores the fence over the newest one, unless that covers it.
-// [bus.ErrOvertaken]: another policy stored one meanwhile.
-func fenceOnce(ctx context.Context, b *bus.Bus, f *events.PositionsFenced) error {
-	newest, err := b.Last(ctx, events.StreamPositions, f.Subject())
-	if err != nil && !errors.Is(err, bus.ErrNotFound) {
-		return err
-	}
-	if err == nil {
-		if fact, err := events.Unmarshal(newest.Data); err == nil {
-			if before, ok := fact.(*events.PositionsFenced); ok && before.Epoch >= f.Epoch {
-				return nil
-			}
-		}
-	}
-	_, err = b.PublishOver(ctx, events.StreamPositions, newest.Sequence, f)
-	return err
-}
-
 // noteStalled tells listeners, once, that no live node can hold a directory, and why; that a node
 // has it again, the notifier tells them.
 func (s *steering) noteStalled(state *State, id events.DirectoryID, stalled bool) {
@@ -305,4 +227,22 @@ func (s *steering) noteStalled(state *State, id events.DirectoryID, stalled bool
 	}, func() bool {
 		return look(s.ledger, func(*State) bool { return s.unassigned[id] })
 	})
+}
+
+// noteCondition tells listeners that a copy has become faulty, or sound again. It is called under the lock.
+func (s *steering) noteCondition(state *State, f *events.CopyReported) {
+	seat, faulty := events.SeatID{Directory: f.Directory, Node: f.Node}, f.Condition == events.CopyFaulty
+	if f.Condition == events.CopyAbsent || s.faulty[seat] == faulty {
+		return
+	}
+	what := events.CopyFailed
+	if s.faulty[seat] = true; !faulty {
+		what = events.CopyMended
+		delete(s.faulty, seat)
+	}
+	if d := state.Directories[f.Directory]; d != nil {
+		s.notes.NoteOnce(events.LifecycleNoted{
+			Directory: d.ID, Pool: d.Name.Pool, Path: d.Name.Path, Node: f.Node, What: what, With: f.Node, Detail: f.Error, At: f.At,
+		})
+	}
 }

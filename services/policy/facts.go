@@ -4,10 +4,16 @@ import "tidemark/events"
 
 // What the rows of the owner's table publish.
 
-func (v *view) place() events.Fact { return v.owner.mapTo(v.choose(v.d.Intent.Role), v.d.Intent.Role) }
+func (v *view) place() events.Fact { return v.placeAs(v.d.Intent.Role) }
 
-func (v *view) placeMaster() events.Fact {
-	return v.owner.mapTo(v.choose(events.Master), events.Master)
+func (v *view) placeMaster() events.Fact { return v.placeAs(events.Master) }
+
+func (v *view) placeAs(role events.Role) events.Fact {
+	node := v.choose(role)
+	if v.cluster.governs() && node != v.owner.Node {
+		return v.cluster.passTo(node, role)
+	}
+	return v.owner.mapTo(node, role)
 }
 
 func (v *view) placeAtCopy() events.Fact {
@@ -119,4 +125,52 @@ func requestOf(fact events.Fact) (Request, bool) {
 		return Request{Assignment: f.Assignment, Release: true, Demote: f.Demote, Remove: f.Remove, Discard: f.Discard, At: f.At}, true
 	}
 	return Request{}, false
+}
+
+func directoryOf(fact events.Fact) (id events.DirectoryID, about bool) {
+	switch f := fact.(type) {
+	case *events.DirectoryCreated:
+		return f.Directory, true
+	case *events.DirectoryTracked:
+		return f.Directory, true
+	case *events.DirectoryRemoved:
+		return f.Directory, true
+	case *events.DirectoryMapped:
+		return f.Directory, true
+	case *events.DirectoryFenced:
+		return f.Directory, true
+	case *events.CopyMapped:
+		return f.Directory, true
+	case *events.CopyUnmapped:
+		return f.Directory, true
+	case *events.CopyFenced:
+		return f.Directory, true
+	case *events.PromotionRequested:
+		return f.Directory, true
+	case *events.DemotionRequested:
+		return f.Directory, true
+	case *events.RoleChangeRefused:
+		return f.Directory, true
+	case *events.RemovalRefused:
+		return f.Directory, true
+	case *events.ResyncRequested:
+		return f.Directory, true
+	case *events.AcquireRequested:
+		return f.Directory, true
+	case *events.ReleaseRequested:
+		return f.Directory, true
+	case *events.AcquireAcknowledged:
+		return f.Directory, true
+	case *events.ReleaseAcknowledged:
+		return f.Directory, true
+	case *events.DirectoryMeasured:
+		return f.Directory, true
+	case *events.ClusterConfigured:
+		return f.Directory, true
+	case *events.QuorumChanged:
+		return f.Directory, true
+	case *events.CopyReported:
+		return f.Directory, true
+	}
+	return "", false
 }

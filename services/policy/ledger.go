@@ -45,7 +45,7 @@ func streams() []string {
 	return []string{events.StreamPools, events.StreamDirectories, events.StreamInstances, events.StreamNotifications}
 }
 
-// follow folds the streams, and the newest measure of each copy, until ctx ends. observe runs under
+// follow folds the streams, and the newest measure and condition of each copy, until ctx ends. observe runs under
 // the lock, after the state has taken a fact.
 func (l *ledger) follow(ctx context.Context, observe func(state *State, seq uint64, fact events.Fact)) error {
 	evolve := func(seq uint64, fact events.Fact) {
@@ -53,15 +53,35 @@ func (l *ledger) follow(ctx context.Context, observe func(state *State, seq uint
 		observe(l.state, seq, fact)
 	}
 	measure := func(seq uint64, fact events.Fact) {
-		if _, ok := fact.(*events.DirectoryMeasured); ok {
+		switch fact.(type) {
+		case *events.DirectoryMeasured, *events.CopyReported:
 			evolve(seq, fact)
 		}
 	}
-	sources := []bus.Source{{Stream: events.StreamPositions, Newest: events.MeasuresSubject, Evolve: measure}}
+	sources := []bus.Source{
+		{Stream: events.StreamPositions, Newest: events.MeasuresSubject, Evolve: measure},
+		{Stream: events.StreamPositions, Newest: events.ConditionsSubject, Evolve: measure},
+	}
 	for _, stream := range streams() {
 		sources = append(sources, bus.Source{Stream: stream, Evolve: evolve})
 	}
 	return l.fold.Follow(ctx, sources...)
+}
+
+// followCommits folds commit positions until ctx ends, from when on a directory is to have copies: no other site
+// pays for them. They have a fold of their own, so that none wakes the steering, or those who wait for the state.
+func (l *ledger) followCommits(ctx context.Context, b *bus.Bus) error {
+	if err := l.awaitIn(ctx, events.StreamDirectories, func(state *State) bool { return state.Clustered }); err != nil {
+		return err
+	}
+	return bus.NewFold(b, &l.mu, bus.FoldConfig{}).Follow(ctx, bus.Source{
+		Stream: events.StreamPositions, Newest: events.ClientsSubject("*"),
+		Evolve: func(seq uint64, fact events.Fact) {
+			if _, ok := fact.(*events.PositionCommitted); ok {
+				l.state.Evolve(seq, fact)
+			}
+		},
+	})
 }
 
 // read runs f under the lock.

@@ -12,6 +12,8 @@ type Mapping struct {
 	Owner Seat
 	// Copies are the other seats, by node. A vacated one stays, for its epoch and its fence.
 	Copies map[string]Seat
+	// Faults is how many owners in a row gave way because they were faulty, each soon after it came.
+	Faults int
 }
 
 // Seat is the place of one holder in a mapping.
@@ -20,6 +22,12 @@ type Seat struct {
 	Role  events.Role
 	Epoch uint64
 	At    events.Instant // when the node got the seat: mapped to it again, it keeps this
+	// Since is the epoch from which on the node has had a seat, this one or another.
+	Since uint64
+	// Replaces is the node whose copy is given up once this one is sound.
+	Replaces string
+	// Failed is set if the node was the owner before, and gave way because it was faulty.
+	Failed bool
 	// Fenced is the greatest epoch whose holders of this seat can say nothing any more; see fencing.go.
 	Fenced uint64
 	// Copy is set unless it is the owner's, and Vacated when a copy is wanted no longer.
@@ -84,6 +92,16 @@ func (m Mapping) hasCopies() bool {
 	return false
 }
 
+// replaces reports whether a copy is to take the place of that at a node.
+func (m Mapping) replaces(node string) bool {
+	for _, seat := range m.Copies {
+		if seat.wanted() && seat.Replaces == node {
+			return true
+		}
+	}
+	return false
+}
+
 // fences returns what outlives a directory, for one that takes its id: no seat, and all fences.
 func (m Mapping) fences() Mapping {
 	left := Mapping{Owner: Seat{Fenced: m.Owner.Fenced}}
@@ -116,7 +134,10 @@ func (s *State) evolveMapping(fact events.Fact) {
 
 // remapped returns the seat as a mapping leaves it.
 func (s Seat) remapped(f *events.DirectoryMapped) Seat {
-	next := Seat{Node: f.Node, Role: f.Role, Epoch: f.Epoch, At: f.At, Fenced: s.Fenced, Copy: s.Copy}
+	next := Seat{Node: f.Node, Role: f.Role, Epoch: f.Epoch, At: f.At, Since: f.Epoch, Replaces: f.Replaces, Fenced: s.Fenced, Copy: s.Copy}
+	if s.wanted() && s.Node == f.Node {
+		next.Since, next.Replaces, next.Failed = s.Since, s.Replaces, s.Failed
+	}
 	if !s.Vacated && s.key() == next.key() {
 		next.At = s.At
 	}
@@ -129,7 +150,15 @@ func (s *State) mapOwner(d *Directory, f *events.DirectoryMapped) {
 		return
 	}
 	next := d.Mapping.Owner.remapped(f)
+	if before := d.Mapping.copyAt(f.Node); before.wanted() {
+		next.Since = before.Since
+	}
 	s.vacate(d, f.Node)
+	if left, ok := d.Mapping.leftBy(f); ok {
+		s.load(d, left, 1)
+		d.Mapping.setCopy(left)
+		d.Mapping.countFault(f)
+	}
 	s.moveLoad(d, d.Mapping.Owner, next)
 	s.unmap(d)
 	d.Mapping.Owner, d.Owned = next, d.Owned || next.Role == events.Master
@@ -137,6 +166,29 @@ func (s *State) mapOwner(d *Directory, f *events.DirectoryMapped) {
 		s.Mapped[next.key()] = map[events.DirectoryID]bool{}
 	}
 	s.Mapped[next.key()][d.ID] = true
+}
+
+// leftBy returns the seat that the owner's node keeps after a take-over.
+func (m Mapping) leftBy(f *events.DirectoryMapped) (Seat, bool) {
+	from := m.Owner
+	if f.TakeOver == nil || !from.wanted() || from.Node == "" || from.Node == f.Node {
+		return Seat{}, false
+	}
+	return Seat{
+		Node: from.Node, Role: events.Master, Epoch: f.Epoch - 1, At: f.At, Since: from.Since,
+		Failed: f.TakeOver.Why == events.OwnerFaulty, Fenced: m.copyAt(from.Node).Fenced, Copy: true,
+	}, true
+}
+
+func (m *Mapping) countFault(f *events.DirectoryMapped) {
+	switch {
+	case f.TakeOver.Why != events.OwnerFaulty:
+		m.Faults = 0
+	case f.At.Sub(m.Owner.At) > 2*replaceTime:
+		m.Faults = 1
+	default:
+		m.Faults++
+	}
 }
 
 func (s *State) unmap(d *Directory) {
@@ -155,6 +207,10 @@ func (s *State) mapCopy(d *Directory, f *events.CopyMapped) {
 	next := before.remapped((*events.DirectoryMapped)(f))
 	s.moveLoad(d, before, next)
 	d.Mapping.setCopy(next)
+	if next.Role == events.SoftSlave { // it is one more: it neither gives way nor takes a place
+		s.replaced(d, next.Node)
+		s.replaced(d, next.Replaces)
+	}
 }
 
 func (s *State) vacate(d *Directory, node string) {
@@ -162,5 +218,18 @@ func (s *State) vacate(d *Directory, node string) {
 		s.load(d, seat, -1)
 		seat.Vacated = true
 		d.Mapping.setCopy(seat)
+	}
+	s.replaced(d, node)
+}
+
+// replaced notes that nothing is left to replace at a node.
+func (s *State) replaced(d *Directory, node string) {
+	for _, seat := range d.Mapping.Copies {
+		if seat.Replaces == node && node != "" {
+			s.load(d, seat, -1)
+			seat.Replaces = ""
+			s.load(d, seat, 1)
+			d.Mapping.setCopy(seat)
+		}
 	}
 }

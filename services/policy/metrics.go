@@ -27,6 +27,7 @@ type counted struct {
 	states                       *prometheus.Desc
 	mirrored, directories, peers *prometheus.Desc
 	copies, bytes                *prometheus.Desc
+	quorums, seats               *prometheus.Desc
 	count                        func() counts
 }
 
@@ -41,13 +42,15 @@ func newCounted(count func() counts) counted {
 		peers:       desc("pool_peers", "Sites that share the pool.", "pool"),
 		copies:      desc("old_copies", "Copies that the node keeps of directories that have left it.", "node"),
 		bytes:       desc("old_copies_bytes", "About how many bytes those copies take, as the node told last.", "node"),
+		quorums:     desc("quorums", "Directories with copies at several nodes, by the outcome of their masters.", "outcome"),
+		seats:       desc("copies", "Copies of those directories, the owners' too, by state.", "state"),
 		count:       count,
 	}
 }
 
 // Describe implements [prometheus.Collector].
 func (c counted) Describe(out chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{c.states, c.mirrored, c.directories, c.peers, c.copies, c.bytes} {
+	for _, d := range []*prometheus.Desc{c.states, c.mirrored, c.directories, c.peers, c.copies, c.bytes, c.quorums, c.seats} {
 		out <- d
 	}
 }
@@ -60,6 +63,12 @@ func (c counted) Collect(out chan<- prometheus.Metric) {
 	}
 	for state, n := range now.states {
 		gauge(c.states, n, state)
+	}
+	for outcome, n := range now.outcomes {
+		gauge(c.quorums, n, outcome)
+	}
+	for state, n := range now.seats {
+		gauge(c.seats, n, state)
 	}
 	for node, old := range now.old {
 		gauge(c.copies, old.copies, node)

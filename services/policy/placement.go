@@ -95,7 +95,7 @@ func (v *placer) pick(role events.Role, except string) string {
 // shared with s and not to be changed.
 func (s *State) plan() *State {
 	plan := *s
-	plan.Pooled = maps.Clone(s.Pooled)
+	plan.Pooled, plan.Replaced = maps.Clone(s.Pooled), maps.Clone(s.Replaced)
 	plan.Spreads = make(map[string]Spread, len(s.Spreads))
 	for service, p := range s.Spreads {
 		plan.Spreads[service] = slices.Clone(p)
@@ -105,13 +105,25 @@ func (s *State) plan() *State {
 
 // anticipate notes a decision in a plan. Of a directory nothing but one decision is planned.
 func (s *State) anticipate(fact events.Fact) {
-	f, ok := fact.(*events.DirectoryMapped)
-	if !ok {
+	id, _ := directoryOf(fact)
+	d := s.Directories[id]
+	if d == nil {
 		return
 	}
-	if d := s.Directories[f.Directory]; d != nil {
+	switch f := fact.(type) {
+	case *events.DirectoryMapped:
 		s.load(d, d.Mapping.copyAt(f.Node), -1) // it gives way, if there is one
 		s.moveLoad(d, d.Mapping.Owner, d.Mapping.Owner.remapped(f))
+		if left, ok := d.Mapping.leftBy(f); ok {
+			s.load(d, left, 1)
+		}
+	case *events.CopyMapped:
+		before := d.Mapping.copyAt(f.Node)
+		s.moveLoad(d, before, before.remapped((*events.DirectoryMapped)(f)))
+	case *events.CopyUnmapped:
+		if !d.Mapping.replaces(f.Node) { // else it is not counted any more
+			s.load(d, d.Mapping.copyAt(f.Node), -1)
+		}
 	}
 }
 

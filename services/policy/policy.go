@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
@@ -49,7 +50,7 @@ func New(d Deps) *Service {
 	ask := &asker{ledger: l, bus: d.Bus, dialer: d.Dialer, self: d.Node.Site.UUID}
 	s := &Service{
 		bus: d.Bus, log: log, ready: make(chan struct{}), ledger: l, notes: notes,
-		steering: newSteering(l, d.Bus, log, notes),
+		steering: newSteering(l, d.Bus, log, notes, d.Node.Name),
 		greeter:  &greeter{ledger: l, node: d.Node, dialer: d.Dialer, log: log, contacts: newContacts()},
 		trees:    &treeFollower{ledger: l, asker: ask, log: log},
 		queries:  &queries{ledger: l, bus: d.Bus, node: d.Node},
@@ -58,9 +59,10 @@ func New(d Deps) *Service {
 	peering := &peerCommands{ledger: l, pools: pools, node: d.Node, dialer: d.Dialer, log: log, refused: m.refused}
 	directories := &directoryCommands{ledger: l, bus: d.Bus, asker: ask}
 	roles := &roleCommands{ledger: l, bus: d.Bus, asker: ask, log: log}
+	clusters := &clusterCommands{ledger: l, bus: d.Bus}
 	s.handlers = slices.Concat(
 		s.trees.handlers(), s.greeter.handlers(), s.queries.handlers(),
-		pools.handlers(), directories.handlers(), roles.handlers(), peering.handlers(),
+		pools.handlers(), directories.handlers(), roles.handlers(), peering.handlers(), clusters.handlers(),
 	)
 	if d.Metrics != nil {
 		d.Metrics.MustRegister(m.published, m.overtaken, m.unreadable, m.refused, s.greeter.contacts, newCounted(s.queries.count))
@@ -86,6 +88,7 @@ func (s *Service) Run(ctx context.Context) error {
 	}
 	g, gctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return s.ledger.follow(gctx, s.observe) })
+	g.Go(func() error { return s.ledger.followCommits(gctx, s.bus) })
 	g.Go(func() error { return s.serve(gctx) })
 	g.Go(func() error { return s.whenReady(gctx, s.trees.followTrees) })
 	g.Go(func() error { return s.whenReady(gctx, s.greeter.tendPeers) })
@@ -132,6 +135,10 @@ func (s *Service) observe(state *State, seq uint64, fact events.Fact) {
 		}
 	}
 	s.steering.touch(state, fact)
+	s.steering.rivals.observe(fact, time.Now())
+	if f, ok := fact.(*events.CopyReported); ok {
+		s.steering.noteCondition(state, f)
+	}
 }
 
 // Read folds the state of a site from its streams as they are now: what the service would

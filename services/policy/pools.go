@@ -2,7 +2,6 @@ package policy
 
 import (
 	"context"
-	"fmt"
 	"maps"
 
 	"tidemark/events"
@@ -113,11 +112,4 @@ func (c *poolCommands) partWithin(ctx context.Context, pool string, which func(*
 		}
 	}
 	return nil
-}
-
-func plural(n int, one, many string) string {
-	if n == 1 {
-		return "1 " + one
-	}
-	return fmt.Sprintf("%d %s", n, many)
 }

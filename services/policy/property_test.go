@@ -72,8 +72,13 @@ func (m *model) decide(t *rapid.T, id events.DirectoryID) bool {
 	case *events.DirectoryMapped:
 		m.checkMove(t, d.Rule, f)
 		m.checkMapping(t, events.SeatID{Directory: id}, f)
+		if f.TakeOver != nil {
+			m.intended[events.SeatID{Directory: id, Node: f.TakeOver.From}] = Seat{Node: f.TakeOver.From, Epoch: f.Epoch - 1}
+		}
+	case *events.CopyUnmapped:
+		delete(m.intended, events.SeatID{Directory: id, Node: f.Node})
 	case *events.CopyMapped:
-		if m.intended[events.SeatID{Directory: id, Node: f.Node}].Epoch == 0 {
+		if m.intended[events.SeatID{Directory: id, Node: f.Node}].Epoch == 0 && !m.state.Directories[id].Cluster.isSet() {
 			t.Fatalf("%+v, and nobody has asked for that copy", f)
 		}
 		m.checkMapping(t, events.SeatID{Directory: id, Node: f.Node}, (*events.DirectoryMapped)(f))
@@ -86,7 +91,7 @@ func (m *model) decide(t *rapid.T, id events.DirectoryID) bool {
 		m.open = append(m.open, f)
 	case *events.ReleaseRequested:
 		if f.Remove || f.Demote { // these open or delete files that the release does not hold
-			m.checkAlone(t, f.Assignment, f.Remove)
+			m.checkAlone(t, f.Assignment, f.Remove && !f.Copy)
 		}
 		m.open = append(m.open, f)
 	case *events.DirectoryForgotten:
@@ -153,7 +158,7 @@ func (m *model) checkMove(t *rapid.T, rule string, to *events.DirectoryMapped) {
 	if m.alive[Key{to.Node, events.ServiceOf(to.Role)}] == "" {
 		t.Fatalf("mapped to a dead node: %+v", to)
 	}
-	if from.Epoch == 0 || from.Node == to.Node || from.Role != to.Role || m.alive[from.key()] == "" || rule == "move elsewhere" || rule == "return to the copy" || rule == "return to a complete copy" {
+	if to.TakeOver != nil || from.Epoch == 0 || from.Node == to.Node || from.Role != to.Role || m.alive[from.key()] == "" || rule == "move elsewhere" || rule == "return to the copy" || rule == "return to a complete copy" {
 		return
 	}
 	placement := m.state.Placement
@@ -280,7 +285,7 @@ func (m *model) start(k Key) {
 	m.started++
 	m.alive[k] = fmt.Sprintf("inc-%d", m.started)
 	delete(m.silent, k)
-	m.publish(events.StreamInstances, &events.InstanceAdded{Node: k.Node, Service: k.Service, Incarnation: m.alive[k]})
+	m.publish(events.StreamInstances, &events.InstanceAdded{Node: k.Node, Service: k.Service, Incarnation: m.alive[k], Traits: traitsOf(k.Node)})
 }
 
 func (m *model) fallSilent(k Key) {
@@ -295,7 +300,7 @@ func (m *model) comeBack(k Key) {
 	if inc, ok := m.silent[k]; ok {
 		delete(m.silent, k)
 		m.alive[k] = inc
-		m.publish(events.StreamInstances, &events.InstanceAdded{Node: k.Node, Service: k.Service, Incarnation: inc})
+		m.publish(events.StreamInstances, &events.InstanceAdded{Node: k.Node, Service: k.Service, Incarnation: inc, Traits: traitsOf(k.Node)})
 	}
 }
 

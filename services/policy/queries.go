@@ -82,7 +82,7 @@ func (q *queries) directorySummary(ctx context.Context, _ api.Nothing) (api.Summ
 // sharedResolve tells a peer of a directory, but not what it was cloned from: that may lie in another pool.
 func (q *queries) sharedResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
 	d, err := q.directoryResolve(ctx, r)
-	d.ClonedFrom = nil
+	d.ClonedFrom, d.Cluster = nil, nil
 	return d, err
 }
 
@@ -103,7 +103,7 @@ func (q *queries) sharedList(ctx context.Context, r api.SharedFilter) ([]api.Sha
 	out := make([]api.SharedDirectory, len(all))
 	q.ledger.read(func(state *State) {
 		for i, d := range all {
-			d.ClonedFrom = nil // see sharedResolve
+			d.ClonedFrom, d.Cluster = nil, nil // see sharedResolve
 			out[i] = api.SharedDirectory{Directory: d, History: state.historyOf(d.ID), Followers: followers[d.ID]}
 		}
 	})

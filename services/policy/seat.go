@@ -134,10 +134,15 @@ func (v *seatView) notBefore(r Request) events.Instant {
 	return since + events.Instant(min(retryFirst<<min(f.Count-1, 10), retryMax))
 }
 
-// mapTo gives the seat to a node, in the directory's next epoch.
-func (v *seatView) mapTo(node string, role events.Role) events.Fact {
+// mapping names a node in the directory's next epoch.
+func (v *seatView) mapping(node string, role events.Role) *events.DirectoryMapped {
 	epoch := max(v.d.Mapping.epoch(), v.s.Epochs[v.d.Name]) + 1
-	f := &events.DirectoryMapped{Directory: v.d.ID, Pool: v.d.Name.Pool, Node: node, Role: role, Epoch: epoch, At: v.now}
+	return &events.DirectoryMapped{Directory: v.d.ID, Pool: v.d.Name.Pool, Node: node, Role: role, Epoch: epoch, At: v.now}
+}
+
+// mapTo gives the seat to a node.
+func (v *seatView) mapTo(node string, role events.Role) events.Fact {
+	f := v.mapping(node, role)
 	if v.Copy {
 		return (*events.CopyMapped)(f)
 	}

@@ -11,7 +11,7 @@ import (
 // Share is what a service of one node has of the directories.
 type Share struct {
 	Node        string
-	Alive       bool
+	Alive       bool // and not retired: it may be given more
 	Directories int
 	Weight      uint64 // of its directories; their number if they are not weighed
 }
@@ -181,6 +181,11 @@ func (s *State) load(d *Directory, seat Seat, sign int) {
 	if s.Pooled[pooled] += sign; s.Pooled[pooled] == 0 {
 		delete(s.Pooled, pooled)
 	}
+	if seat.Replaces != "" {
+		if s.Replaced[seat.Replaces] += sign; s.Replaced[seat.Replaces] == 0 {
+			delete(s.Replaced, seat.Replaces)
+		}
+	}
 	weight := s.weight(d.ID)
 	s.changeShare(seat.key(), func(h *Share) {
 		h.Directories += sign
@@ -236,7 +241,9 @@ func (s *State) measured(f *events.DirectoryMeasured) {
 		s.Told[f.Directory] = map[string]Measure{}
 	}
 	m := Measure{f.Node, f.Bytes, f.Rate, f.Complete, f.Unheard, f.Applied, f.Aside, f.History}
-	s.Told[f.Directory][f.Node], s.Measures[f.Directory] = m, m
+	if s.Told[f.Directory][f.Node] = m; !f.Copy {
+		s.Measures[f.Directory] = m
+	}
 	if d != nil {
 		s.loadAll(d, 1)
 	}

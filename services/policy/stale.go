@@ -16,7 +16,7 @@ func (s *steering) touch(state *State, fact events.Fact) {
 		s.uneven = true
 	}
 	switch fact.(type) {
-	case *events.InstanceAdded, *events.InstanceRemoved:
+	case *events.InstanceAdded, *events.InstanceRemoved, *events.NodeRetired, *events.PlacementConfigured:
 		for d := range state.Directories {
 			s.stale[d] = true
 		}
@@ -36,48 +36,6 @@ func (s *steering) wake() {
 	case s.work <- struct{}{}:
 	default: // it is awake
 	}
-}
-
-func directoryOf(fact events.Fact) (id events.DirectoryID, about bool) {
-	switch f := fact.(type) {
-	case *events.DirectoryCreated:
-		return f.Directory, true
-	case *events.DirectoryTracked:
-		return f.Directory, true
-	case *events.DirectoryRemoved:
-		return f.Directory, true
-	case *events.DirectoryMapped:
-		return f.Directory, true
-	case *events.DirectoryFenced:
-		return f.Directory, true
-	case *events.CopyMapped:
-		return f.Directory, true
-	case *events.CopyUnmapped:
-		return f.Directory, true
-	case *events.CopyFenced:
-		return f.Directory, true
-	case *events.PromotionRequested:
-		return f.Directory, true
-	case *events.DemotionRequested:
-		return f.Directory, true
-	case *events.RoleChangeRefused:
-		return f.Directory, true
-	case *events.RemovalRefused:
-		return f.Directory, true
-	case *events.ResyncRequested:
-		return f.Directory, true
-	case *events.AcquireRequested:
-		return f.Directory, true
-	case *events.ReleaseRequested:
-		return f.Directory, true
-	case *events.AcquireAcknowledged:
-		return f.Directory, true
-	case *events.ReleaseAcknowledged:
-		return f.Directory, true
-	case *events.DirectoryMeasured:
-		return f.Directory, true
-	}
-	return "", false
 }
 
 // due takes the directories that must be looked at, in a fixed order, and says when the

@@ -26,21 +26,31 @@ type State struct {
 	// of each pool.
 	Spreads map[string]Spread
 	Pooled  map[poolShare]int
+	// Replaced is how many seats of each node are about to be given up for another.
+	Replaced map[string]int
 	// Forgotten are the directories whose removal is complete. Whoever held one while it
 	// was taken for dead lets go of it, and deletes its copy, when it is back.
 	Forgotten map[events.DirectoryID]*Directory
 	// Epochs are the last ones of forgotten directories, by name: another directory of that
 	// name goes on from there.
 	Epochs map[events.DirectoryName]uint64
+	// Clustered is set once any directory was to have copies.
+	Clustered bool
 	// Trees are followed whole.
 	Trees Trees
 	// POOLS
 	Placement Placement
-	// POSITIONS: what directories amount to
+	// POSITIONS: what directories amount to, as their owners told last
 	Measures map[events.DirectoryID]Measure
 	// Told is what each node told last of its copy.
 	Told map[events.DirectoryID]map[string]Measure
+	// Reports are the conditions of copies, by node, and Commits the commit positions of the journals' clients.
+	Reports map[events.DirectoryID]map[string]Report
+	Commits map[events.DirectoryID]map[string]events.Position
+	// POOLS: the nodes that leave the site for good
+	Retired map[string]bool
 	// INSTANCES
+	Traits    map[Key]events.Traits  // as told last, also of those that are gone
 	Instances map[Key]Instance       // those alive
 	Silent    map[Key]Instance       // those that fell silent and did not come back; Since is when
 	Gone      map[Key]events.Instant // since when those are gone that did not come back, for whatever reason
@@ -103,6 +113,9 @@ type Directory struct {
 	Settings Settings
 	// Journal is how its journal is kept.
 	Journal JournalSettings
+	// Cluster is which copies it is to have, and Quorum what was said last of its masters.
+	Cluster Cluster
+	Quorum  Verdict
 	// History is that of the directory which is meant by the name; empty: that of the copies here.
 	History string
 	// Owned is set once it was mapped as a master: it may have given out tags.
@@ -176,6 +189,11 @@ func NewState() *State {
 		Placement:   Placement{DefaultThrottle, events.BalanceCount},
 		Measures:    map[events.DirectoryID]Measure{},
 		Told:        map[events.DirectoryID]map[string]Measure{},
+		Reports:     map[events.DirectoryID]map[string]Report{},
+		Commits:     map[events.DirectoryID]map[string]events.Position{},
+		Retired:     map[string]bool{},
+		Replaced:    map[string]int{},
+		Traits:      map[Key]events.Traits{},
 		Forgotten:   map[events.DirectoryID]*Directory{},
 		Epochs:      map[events.DirectoryName]uint64{},
 		Instances:   map[Key]Instance{},
@@ -196,7 +214,8 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 		delete(s.Silent, k)
 		delete(s.Gone, k)
 		s.noteAddress(f)
-		s.changeShare(k, func(h *Share) { h.Alive = true })
+		s.Traits[k] = f.Traits
+		s.changeShare(k, func(h *Share) { h.Alive = !s.Retired[f.Node] })
 	case *events.InstanceRemoved:
 		if k := (Key{f.Node, f.Service}); s.Instances[k].Incarnation == f.Incarnation {
 			delete(s.Instances, k)
@@ -220,6 +239,7 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 		s.evolveDirectory(seq, fact)
 		s.evolveMapping(fact)
 		s.Trees.evolve(fact)
+		evolveCluster(s, fact)
 	}
 }
 

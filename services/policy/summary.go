@@ -15,7 +15,7 @@ func (s *State) Summary(now events.Instant) api.Summary {
 	held := map[Key]int{}
 	for id := range s.Directories {
 		d := s.describe(id, now)
-		if d.State != "mapped" || d.Error != "" {
+		if d.State != "mapped" || d.Error != "" || d.Cluster != nil && !d.Cluster.Whole() {
 			out.Unusual = append(out.Unusual, d)
 			continue
 		}
@@ -36,6 +36,8 @@ type counts struct {
 	states map[string]int // directories in each state of the interface
 	pools  []api.Pool
 	old    map[string]oldCopies // by node
+	// Of the directories that are to have copies: how many have each outcome, and their seats in each state.
+	outcomes, seats map[string]int
 }
 
 // oldCopies are the copies of directories that have left a node, and about how many bytes they
@@ -49,8 +51,9 @@ type oldCopies struct {
 // and adds up what nodes keep of directories that have left them.
 func (s *State) count(at events.Instant) counts {
 	out := counts{
-		states: map[string]int{"mapped": 0, "mapping": 0, "shuffling": 0, "unmapping": 0, "fencing": 0, "stalled": 0},
-		old:    map[string]oldCopies{},
+		states:   map[string]int{"mapped": 0, "mapping": 0, "shuffling": 0, "unmapping": 0, "fencing": 0, "stalled": 0},
+		old:      map[string]oldCopies{},
+		outcomes: map[string]int{}, seats: map[string]int{},
 	}
 	for k := range s.Instances {
 		if k.Service == events.ServiceReplayer {
@@ -60,6 +63,12 @@ func (s *State) count(at events.Instant) counts {
 	for id := range s.Directories {
 		v := newView(s, id, at, "")
 		out.states[apiState(v.decide())]++
+		if v.cluster != nil {
+			out.outcomes[string(v.cluster.verdict().Outcome)]++
+			for _, m := range v.cluster.members {
+				out.seats[string(m.state)]++
+			}
+		}
 		for _, c := range v.oldCopies() {
 			of := out.old[c.Node]
 			out.old[c.Node] = oldCopies{of.copies + 1, of.bytes + c.Bytes}

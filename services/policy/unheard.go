@@ -35,7 +35,7 @@ func (v *view) awaitedUntil() events.Instant {
 	node := v.owner.key()
 	gone, known := v.s.Gone[node]
 	until := gone + events.Instant(awayTime)
-	if !known || v.d.Intent.Role != events.Slave || !v.unheard() || !v.s.Told[v.d.ID][node.Node].Complete ||
+	if !known || v.cluster.governs() || v.d.Intent.Role != events.Slave || !v.unheard() || !v.s.Told[v.d.ID][node.Node].Complete ||
 		v.copies.completeFor(events.Slave) != "" || until <= v.now || gone > v.now+events.Instant(awayTime) {
 		return 0
 	}
@@ -46,5 +46,6 @@ func (v *view) awaitedUntil() events.Instant {
 // the primary, while one lives that has a complete copy.
 func (v *view) isStranded() bool {
 	m := v.s.Measures[v.d.ID]
-	return v.unheard() && m.Node == v.owner.Node && !m.Complete && m.Bytes == 0 && v.owner.settled() && v.copies.completeFor(events.Slave) != ""
+	return v.unheard() && m.Node == v.owner.Node && !m.Complete && m.Bytes == 0 && v.owner.settled() &&
+		!v.cluster.governs() && v.copies.completeFor(events.Slave) != ""
 }

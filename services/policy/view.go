@@ -20,6 +20,8 @@ type view struct {
 	owner  seatView
 	copies copyView
 	placer placer
+	// cluster is nil unless it was said which copies the directory is to have.
+	cluster *clusterView
 }
 
 func newView(s *State, id events.DirectoryID, now events.Instant, operation string) *view {
@@ -34,7 +36,11 @@ func newView(s *State, id events.DirectoryID, now events.Instant, operation stri
 	if a == nil {
 		a = &Assignments{}
 	}
-	return &view{s, d, a, now, seatView{d.Mapping.Owner, s, d, &a.Owner, now, operation, !known}, copyView{s, d, a}, placer{s, d}}
+	v := &view{s, d, a, now, seatView{d.Mapping.Owner, s, d, &a.Owner, now, operation, !known}, copyView{s, d, a}, placer{s, d}, nil}
+	if d.Cluster.isSet() && !d.Removing {
+		v.cluster = newClusterView(v)
+	}
+	return v
 }
 
 // copySeat returns the seat of the copy at a node.
@@ -44,7 +50,8 @@ func (v *view) copySeat(node string) *seatView {
 	return &seat
 }
 
-// copySeats returns the seats of copies that were ever mapped or asked about, by node.
+// copySeats returns the seats of copies that were ever mapped or asked about, by node. The one that the owner
+// waits for comes first.
 func (v *view) copySeats() (seats []*seatView) {
 	if len(v.d.Mapping.Copies)+len(v.a.Others) == 0 {
 		return nil // as most have it
@@ -52,7 +59,11 @@ func (v *view) copySeats() (seats []*seatView) {
 	nodes := slices.AppendSeq(slices.Collect(maps.Keys(v.d.Mapping.Copies)), maps.Keys(v.a.Others))
 	slices.Sort(nodes)
 	for _, node := range slices.Compact(nodes) {
-		seats = append(seats, v.copySeat(node))
+		at := len(seats)
+		if node == v.owner.Node {
+			at = 0
+		}
+		seats = slices.Insert(seats, at, v.copySeat(node))
 	}
 	return seats
 }
@@ -121,7 +132,7 @@ func (v *view) refused() bool {
 // passing reports whether a failure may pass by itself.
 func passing(c fault.Code) bool {
 	switch c {
-	case fault.Timeout, fault.Internal, fault.NoSpace, fault.Fenced, fault.NotReady:
+	case fault.Timeout, fault.Internal, fault.NoSpace, fault.Fenced, fault.NotReady, fault.NoQuorum:
 		return true
 	}
 	return false
@@ -130,13 +141,17 @@ func passing(c fault.Code) bool {
 // failsHere reports whether a replica is better off at another node.
 func (v *view) failsHere() bool {
 	f := v.owner.failure()
-	return v.d.Intent.Role == events.Slave && f != nil && !f.Release && f.Count >= moveAfter && v.placer.pick(events.Slave, v.owner.Node) != ""
+	return v.d.Intent.Role == events.Slave && f != nil && !f.Release && f.Count >= moveAfter && !v.cluster.governs() &&
+		v.placer.pick(events.Slave, v.owner.Node) != ""
 }
 
 // choose keeps the present node if it lives: it has the copy, unless that is not complete.
 func (v *view) choose(role events.Role) string {
 	if role == events.Master && v.s.unbuilt(v.d) {
 		return v.s.builder(v.d.ClonedFrom)
+	}
+	if node, decided := v.cluster.choose(role); decided {
+		return node
 	}
 	if twin := v.wholeTwin(); role == events.Master && twin != "" {
 		return twin

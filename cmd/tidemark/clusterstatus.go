@@ -1,0 +1,65 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/overview"
+)
+
+func newClusterStatus(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "status POOL/DIR", Short: "Show a directory's copies at the site's nodes, and what they agree on", Args: takes(1, 1),
+		Long: `Asks each copy where it stands, and applies the quorum rule to the answers.
+
+The quorum position is the highest that a majority of the masters holds, and the focus the first
+master that stands just there. A copy is sound, absent (its first sync has not ended), faulty,
+pending (it has not answered) or gone (its node does not run; its last commit position is shown).`,
+		RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
+			status, err := call[api.Cluster](ctx, s, api.ClusterStatus, name)
+			if err != nil {
+				return err
+			}
+			return c.show(status, func(t *table) { clusterRows(t, status) })
+		}),
+	}
+}
+
+func clusterRows(t *table, c api.Cluster) {
+	t.row("directory:", c.Directory)
+	t.row("masters:", fmt.Sprintf("%d, with a quorum of %d", c.Masters, c.Quorum))
+	t.row("slaves:", c.Slaves)
+	if c.Focus != nil && c.Position != nil {
+		t.row("outcome:", fmt.Sprintf("%s at %s, focus %s", c.Outcome, c.Position, *c.Focus))
+	} else {
+		t.row("outcome:", strings.TrimSuffix(fmt.Sprintf("%s: %s", c.Outcome, c.Reason), ": "))
+	}
+	t.row("flags:", cmp.Or(strings.Trim(fmt.Sprint(c.Flags), "[]"), "-"))
+	if c.Pending != "" {
+		t.row("pending:", c.Pending)
+	}
+	t.gap()
+	t.row("NODE", "ZONE", "ROLE", "STATE", "POSITION", "NOTE")
+	for _, m := range c.Nodes {
+		var notes []string
+		if m.Node == c.Owner {
+			notes = append(notes, "owner")
+		}
+		if m.Age != nil {
+			notes = append(notes, overview.Seconds(*m.Age)+" old")
+		}
+		if m.Leaving {
+			notes = append(notes, "to be replaced")
+		}
+		if m.Error != "" {
+			notes = append(notes, oneLine(m.Error))
+		}
+		t.row(m.Node, cmp.Or(m.Zone, "-"), string(m.Role), m.State, m.Position, cmp.Or(strings.Join(notes, "; "), "-"))
+	}
+}

@@ -1,0 +1,42 @@
+package overview
+
+import (
+	"reflect"
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+)
+
+func TestCopiesAreShown(t *testing.T) {
+	line := func(name string) Line {
+		return LineOf(api.Directory{Name: name, State: Mapped, Cluster: &api.Cluster{
+			Masters: 3, Owner: "n1", Outcome: events.OutcomeNoQuorum, Reason: "too few",
+			Nodes: []api.Member{
+				{Node: "n1", Client: "east.n1", Role: events.Master, State: api.MemberSound},
+				{Node: "n2", Client: "east.n2", Role: events.Master, State: api.MemberFaulty, Error: "full"},
+				{Node: "n3", Client: "east.n3", Role: events.Master, State: api.MemberGone},
+			},
+		}}, &api.Status{Role: events.Master, Clients: []api.Client{{ID: "east.n1", Role: events.Master}, {ID: "east.n2", Role: events.Slave}}})
+	}
+	a := line("p/a")
+	if len(a.Nodes) != 3 || a.Nodes[1].Role != events.Master || a.Nodes[2].State != events.ClientDisconnected || a.ShownQuorum() != "no_quorum 1/3" {
+		t.Errorf("%+v, %s", a.Nodes, a.ShownQuorum())
+	}
+	var got []string
+	for _, w := range Sum(append(a.Worries(), line("p/b").Worries()...)) {
+		got = append(got, w.What+": "+w.Message)
+	}
+	if want := []string{
+		"p/a: no_quorum, so nothing is written: too few", "p/b: no_quorum, so nothing is written: too few",
+		"p/a: its copy at node n2 is faulty: full", "n3: it is gone, and its copies fall behind", "p/b: its copy at node n2 is faulty: full",
+	}; !reflect.DeepEqual(got, want) {
+		t.Errorf("%q", got)
+	}
+}
+
+func TestAWellOwnerIsNotTakenForNobody(t *testing.T) {
+	if (Reports{}).cover(api.Summary{Unusual: []api.Directory{{ID: "d", State: Mapped, Cluster: &api.Cluster{}}}}) {
+		t.Error("a short status is believed, in which the directory would be held by nobody")
+	}
+}

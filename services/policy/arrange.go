@@ -1,0 +1,227 @@
+package policy
+
+import (
+	"cmp"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+)
+
+// arrangement is one row of the table by which a directory gets the seats that it is to have.
+type arrangement struct {
+	name string
+	step func(*clusterView) events.Fact // nil: the row does not hold
+}
+
+// arrangements is the third table in the package comment.
+func arrangements() []arrangement {
+	return []arrangement{
+		{"make a master", (*clusterView).makeMaster},
+		{"give up a copy", (*clusterView).giveUp},
+		{"make a slave", (*clusterView).makeSlave},
+		{"add a copy", (*clusterView).add},
+		{"add the soft slave", (*clusterView).addSoftSlave},
+		{"move a copy", (*clusterView).move},
+	}
+}
+
+// arrange returns the next change of the directory's seats.
+func (c *clusterView) arrange() Decision {
+	if c.owner != nil && c.v.a.Held && c.v.d.Quorum.Outcome != events.OutcomeAbsent {
+		for _, row := range arrangements() {
+			if f := row.step(c); f != nil {
+				return Decision{Rule: row.name, Fact: f, Stream: events.StreamDirectories}
+			}
+		}
+	}
+	return Decision{Wake: c.wake}
+}
+
+func (c *clusterView) isSoftSlave(m *member) bool {
+	return m.role == events.SoftSlave && m.node == c.want.SoftSlave
+}
+
+// hard returns the members that count as masters and slaves, of which all conditions hold.
+func (c *clusterView) hard(conditions ...func(*member) bool) []*member {
+	return those(slices.DeleteFunc(slices.Clone(c.members), c.isSoftSlave), conditions...)
+}
+
+// copies is how many masters and slaves there are to be.
+func (c *clusterView) copies() int { return c.want.Masters + c.want.Slaves }
+
+// crowd is how many of some members, but for its own, share the zone of a node.
+func (c *clusterView) crowd(node string, among []*member) int {
+	zone := c.nodes.zone(node)
+	if zone == "" {
+		return 0
+	}
+	return len(those(among, func(m *member) bool { return m.node != node && c.nodes.zone(m.node) == zone }))
+}
+
+func (c *clusterView) reseat(node string, role events.Role) events.Fact {
+	return c.v.copySeat(node).mapTo(node, role)
+}
+
+// makeMaster lets a sound copy vote where a master is lacking. It waits for one that is in a better zone.
+func (c *clusterView) makeMaster() events.Fact {
+	masters := c.hard((*member).isMaster, (*member).stays)
+	if len(masters) >= c.want.Masters {
+		return nil
+	}
+	best := least(c.hard((*member).stays, func(m *member) bool {
+		return !m.isMaster() && (m.isSound() || !m.isBroken() && c.owner.isSound())
+	}), func(a, b *member) int {
+		return cmp.Or(cmp.Compare(c.crowd(a.node, masters), c.crowd(b.node, masters)), first(a.isSound(), b.isSound()))
+	})
+	if best == nil || !best.isSound() {
+		return nil
+	}
+	return c.reseat(best.node, events.Master)
+}
+
+// worst returns the copy among some that is missed least; nil if there is none, or the owner is to leave first.
+func (c *clusterView) worst(among []*member) *member {
+	if c.owner.leaving || !c.owner.isSound() {
+		return nil
+	}
+	spareMaster := len(c.hard((*member).isMaster)) > c.want.Masters
+	return least(those(among, func(m *member) bool { return !m.isOwner() }), func(a, b *member) int {
+		return cmp.Or(
+			first(a.leaving, b.leaving), first(a.isBroken(), b.isBroken()), first(!a.isSound(), !b.isSound()),
+			first(a.role == events.SoftSlave, b.role == events.SoftSlave), first(a.isMaster() == spareMaster, b.isMaster() == spareMaster),
+			cmp.Compare(c.crowd(b.node, among), c.crowd(a.node, among)), cmp.Compare(c.nodes.load(b.node), c.nodes.load(a.node)),
+		)
+	})
+}
+
+// canSpare reports whether there are enough of some members without one of them. For one that is or may be sound,
+// enough others must be sound. One that is not keeps its place while another is still on its way to take it.
+func canSpare(m *member, among []*member, want int) bool {
+	others := those(among, func(other *member) bool { return other != m })
+	if len(those(others, (*member).isSound)) >= want {
+		return true
+	}
+	coming := those(others, func(other *member) bool { return !other.isSound() && !other.isBroken() })
+	return len(others) >= want && (m.isBroken() || m.state == api.MemberAbsent) && (m.stays() || len(coming) == 0)
+}
+
+// giveUp takes the seat from a copy that is one too many, or whose node is retired and gone.
+func (c *clusterView) giveUp() events.Fact {
+	all := c.hard()
+	m := c.worst(all)
+	if m == nil {
+		return nil
+	}
+	never := c.v.s.Retired[m.node] && m.state == api.MemberGone
+	// A master that cannot vote is not missed as one. One that can is, until enough others do.
+	votes := m.isMaster() && !m.isBroken()
+	if !never && (!canSpare(m, all, c.copies()) || votes && !canSpare(m, c.hard((*member).isMaster), c.want.Masters)) {
+		return nil
+	}
+	if m.node == c.want.SoftSlave {
+		return c.reseat(m.node, events.SoftSlave)
+	}
+	return &events.CopyUnmapped{Directory: c.v.d.ID, Pool: c.v.d.Name.Pool, Node: m.node, At: c.v.now}
+}
+
+// makeSlave takes the vote from a master that is one too many, and keeps a former soft slave that is needed.
+func (c *clusterView) makeSlave() events.Fact {
+	masters := c.hard((*member).isMaster)
+	if m := c.worst(masters); m != nil && canSpare(m, masters, c.want.Masters) {
+		return c.reseat(m.node, events.Slave)
+	}
+	for _, m := range c.hard((*member).stays) {
+		if m.role == events.SoftSlave && len(c.hard((*member).stays)) <= c.copies() {
+			return c.reseat(m.node, events.Slave)
+		}
+	}
+	return nil
+}
+
+// spare returns the best node for a copy beside some members; "" if none can have one.
+func (c *clusterView) spare(beside []*member) (best string) {
+	original := c.v.placer.originalNode()
+	order := func(a, b string) int {
+		return cmp.Or(first(a != original, b != original), cmp.Compare(c.crowd(a, beside), c.crowd(b, beside)), cmp.Compare(c.nodes.load(a), c.nodes.load(b)))
+	}
+	for _, h := range c.v.s.Spreads[events.ServiceReplayer] {
+		if c.nodes.takesCopies(h.Node) && !c.v.d.Mapping.seats(h.Node) && h.Node != c.want.SoftSlave && (best == "" || order(h.Node, best) < 0) {
+			best = h.Node
+		}
+	}
+	return best
+}
+
+// seatSlave gives a node a copy, as a slave: it has no vote before it is sound.
+func (c *clusterView) seatSlave(node, replaces string) events.Fact {
+	f := c.v.copySeat(node).mapping(node, events.Slave)
+	f.Replaces = replaces
+	return (*events.CopyMapped)(f)
+}
+
+// add seats a copy where too few stay, if there is a sound one to fill it from.
+func (c *clusterView) add() events.Fact {
+	staying := c.hard((*member).stays)
+	if len(staying) >= c.copies() || !c.owner.isSound() {
+		return nil
+	}
+	node := c.spare(staying)
+	if node == "" {
+		return nil
+	}
+	for _, m := range c.hard() {
+		if m.leaving && !m.isOwner() && !c.v.d.Mapping.replaces(m.node) {
+			return c.seatSlave(node, m.node)
+		}
+	}
+	return c.seatSlave(node, "")
+}
+
+func (c *clusterView) addSoftSlave() events.Fact {
+	if node := c.want.SoftSlave; c.owner.isSound() && c.nodes.takesCopies(node) && !c.v.d.Mapping.seats(node) {
+		return c.reseat(node, events.SoftSlave)
+	}
+	return nil
+}
+
+// move begins to replace a copy that is better off at another node, while all is well. An owner is not moved.
+func (c *clusterView) move() events.Fact {
+	all := c.hard()
+	if len(all) != c.copies() || len(c.hard((*member).isSound, (*member).stays)) != len(all) {
+		return nil
+	}
+	slices.SortStableFunc(all, func(a, b *member) int {
+		return cmp.Or(cmp.Compare(c.crowd(b.node, c.members), c.crowd(a.node, c.members)), cmp.Compare(c.nodes.load(b.node), c.nodes.load(a.node)))
+	})
+	throttle := events.Instant(max(c.v.s.Placement.Throttle, 0))
+	for _, m := range all {
+		others := those(all, func(other *member) bool { return other != m })
+		to := c.spare(others)
+		if m.isOwner() || to == "" || to == c.v.placer.originalNode() {
+			continue
+		}
+		// A surplus of one is none: the move would only turn it round.
+		better := cmp.Or(cmp.Compare(c.crowd(to, others), c.crowd(m.node, others)), cmp.Compare(c.nodes.load(to)+1, c.nodes.load(m.node))) < 0
+		if better && (m.seat.At > c.v.now+throttle || c.isPast(m.seat.At+throttle)) {
+			return c.seatSlave(to, m.node)
+		}
+	}
+	return nil
+}
+
+// isLeftOver reports whether a node that has no seat any more has files that nobody needs: the directory has all
+// its copies elsewhere.
+func (v copySeat) isLeftOver() bool {
+	c := v.cluster
+	return c != nil && v.Vacated && v.Epoch > 0 && v.Node != v.owner.Node && !v.owner.occupies(v.Node) &&
+		c.v.a.Copies[v.Node] > 0 && c.nodes.runs(v.Node, events.ServiceReplayer) &&
+		c.owner != nil && c.owner.isSound() && len(c.hard((*member).isSound)) >= c.copies()
+}
+
+func (v copySeat) deleteFiles() events.Fact {
+	target, _ := v.target()
+	f := v.release(target, v.Role)
+	f.Remove = true
+	return f
+}

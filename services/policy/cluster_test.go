@@ -1,0 +1,249 @@
+package policy
+
+import (
+	"math"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+)
+
+func threeMasters(t *testing.T) *calm {
+	s := newCalm(t, 1, Cluster{Masters: 3}, "x", "y", "z")
+	s.demand("*x:master:sound y:master:sound z:master:sound ")
+	return s
+}
+
+func (s *calm) set(c Cluster) map[string]int {
+	s.fold(c.configured(s.state.Directories["d"], s.now))
+	return s.settle()
+}
+
+func TestTheHighestVoterTakesOver(t *testing.T) {
+	s := threeMasters(t)
+	s.fold(&events.PositionCommitted{Directory: "d", Client: "east.z", Mark: events.Mark{Position: 7}},
+		&events.PositionCommitted{Directory: "d", Client: "west.y", Mark: events.Mark{Position: 9}})
+	if rules := s.settle(); len(rules) > 0 {
+		t.Errorf("another focus has caused %v", rules)
+	}
+	s.kill("x")
+	if rules, want := s.settle(), (map[string]int{"fence": 1, "map": 1, "let go": 1, "acquire": 1}); !reflect.DeepEqual(rules, want) {
+		t.Errorf("the steps are %v, want %v", rules, want)
+	}
+	s.demand("x:master:gone y:master:sound *z:master:sound ")
+	s.start("x")
+	s.settle()
+	s.demand("x:master:sound y:master:sound *z:master:sound ")
+}
+
+func TestBelowQuorum(t *testing.T) {
+	s := threeMasters(t)
+	s.kill("x")
+	s.kill("y")
+	if f := s.step("quorum").(*events.QuorumChanged); f.Reason != "2 of 3 masters must vote: x is gone, y is gone" {
+		t.Errorf("%+v", f)
+	}
+	s.settle()
+	s.demand("x:master:gone y:master:gone *z:master:sound no_quorum")
+	s.start("y")
+	s.settle()
+	s.demand("x:master:gone y:master:sound *z:master:sound agreed")
+	s.kill("y")
+	s.settle()
+	s.set(Cluster{Masters: 1})
+	s.demand("*z:master:sound agreed")
+}
+
+func TestAbsentChangesNoSeat(t *testing.T) {
+	s := threeMasters(t)
+	s.say("y", events.CopyAbsent)
+	s.say("z", events.CopyAbsent)
+	s.settle()
+	s.start("w")
+	s.set(Cluster{Masters: 3, Slaves: 1})
+	s.demand("*x:master:sound y:master:absent z:master:absent absent")
+}
+
+func TestNoEmptyCopyTakesOver(t *testing.T) {
+	s := threeMasters(t)
+	s.say("y", events.CopyAbsent)
+	s.say("z", events.CopyFaulty)
+	s.kill("x")
+	s.settle()
+	if d := s.state.describe("d", s.now); d.State != "stalled" || d.MappedTo != "x" || !strings.Contains(d.Reason, "no other master") {
+		t.Errorf("%+v", d)
+	}
+}
+
+func TestASiteStartsWithItsOwners(t *testing.T) {
+	s := threeMasters(t)
+	for _, node := range []string{"x", "y", "z"} {
+		s.kill(node)
+	}
+	s.now += events.Instant(time.Minute)
+	s.start("y")
+	s.start("z")
+	s.settle()
+	s.demand("*x:master:gone y:master:sound z:master:sound ")
+	s.now = Decide(s.state, "d", s.now, "").Wake
+	s.settle()
+	s.demand("x:master:gone *y:master:sound z:master:sound ")
+}
+
+func TestAFaultThatFollowsTheOwner(t *testing.T) {
+	s := threeMasters(t)
+	var owners []string
+	for end := s.now + events.Instant(time.Hour); s.now < end; s.now += events.Instant(time.Second) {
+		owner := s.state.Directories["d"].Mapping.Owner.Node
+		if s.say(owner, events.CopyFaulty); s.settle()["hand over"] > 0 {
+			owners = append(owners, owner)
+		}
+	}
+	if len(owners) > 13 || strings.Join(owners[:4], "") != "xyzx" {
+		t.Errorf("in an hour it left %v", owners)
+	}
+}
+
+func TestALostCopyIsReplaced(t *testing.T) {
+	s := threeMasters(t)
+	s.start("w")
+	s.kill("y")
+	s.settle()
+	s.demand("*x:master:sound y:master:gone z:master:sound ")
+	s.now = Decide(s.state, "d", s.now, "").Wake
+	s.settle()
+	s.demand("w:master:sound *x:master:sound z:master:sound ")
+	s.start("y")
+	if rules := s.settle(); rules["delete"] != 1 || s.state.Assignments["d"].Removed || len(s.state.describe("d", s.now).OldCopies) > 0 {
+		t.Errorf("when it is back: %v", rules)
+	}
+}
+
+func TestTheSoftSlaveDisplacesTheOwner(t *testing.T) {
+	s := newCalm(t, 1, Cluster{}, "x", "y")
+	s.set(Cluster{Masters: 1, SoftSlave: "x"})
+	s.demand("x:soft_slave:sound *y:master:sound ")
+	s.set(Cluster{Masters: 1})
+	s.demand("*y:master:sound ")
+}
+
+func TestWhatWasSaidOfDeletedFilesDoesNotCount(t *testing.T) {
+	s := newCalm(t, 1, Cluster{Masters: 2}, "x", "y")
+	s.set(Cluster{Masters: 1})
+	s.fold(Cluster{Masters: 2}.configured(s.state.Directories["d"], s.now))
+	s.step("add a copy")
+	s.acknowledge(s.step("acquire"), "")
+	s.step("held")
+	s.demand("*x:master:sound y:slave:pending ")
+}
+
+func TestACopysMeasureIsNotTheDirectorys(t *testing.T) {
+	s := threeMasters(t)
+	s.fold(&events.DirectoryMeasured{Directory: "d", Node: "x", Bytes: 5}, &events.DirectoryMeasured{Directory: "d", Node: "y", Copy: true})
+	if m := s.state.Measures["d"]; m.Node != "x" {
+		t.Errorf("%+v", m)
+	}
+}
+
+func TestCopiesSpreadOverZonesAndNodes(t *testing.T) {
+	const directories = 120
+	s := newCalm(t, directories, Cluster{Masters: 3}, "a", "b", "c", "d")
+	s.start("e")
+	if rules := s.settle(); len(rules) > 0 {
+		t.Errorf("within the throttle: %v", rules)
+	}
+	s.now += events.Instant(DefaultThrottle)
+	if moves := s.settle()["move a copy"]; moves < directories || moves > directories+directories/4 {
+		t.Errorf("%d moves, where one each puts all into three zones", moves)
+	}
+	for id := range s.state.Directories {
+		c := clusterOf(s.state, id, s.now)
+		for _, m := range c.members {
+			if !c.describe().Whole() || c.crowd(m.node, c.members) > 0 {
+				t.Fatalf("%+v", c.describe())
+			}
+		}
+	}
+
+	s = newCalm(t, directories, Cluster{Masters: 3}, "w", "x", "y")
+	s.start("z")
+	s.now += events.Instant(DefaultThrottle)
+	if moves := s.settle()["move a copy"]; moves != directories*3/4 {
+		t.Errorf("%d moves for a fourth node", moves)
+	}
+	s.kill("w")
+	s.settle()
+	for _, h := range s.state.Spreads[events.ServiceJournal] {
+		if h.Directories > directories/3+directories/20 {
+			t.Errorf("the owners lie as %+v", s.state.Spreads[events.ServiceJournal])
+		}
+	}
+}
+
+func TestRetirement(t *testing.T) {
+	s := newCalm(t, 2, Cluster{}, "x", "y")
+	nodes := roster{s.state}
+	s.kill("x")
+	if err := nodes.canLose("x", s.now); fault.CodeOf(err) != fault.Busy {
+		t.Errorf("the only copy: %v", err)
+	}
+	s.start("x")
+	s.settle()
+	if err := nodes.canLose("x", s.now); err != nil {
+		t.Fatal(err)
+	}
+	s.fold(&events.NodeRetired{Node: "x"})
+	if left := nodes.retiring(api.Retirement{Node: "x"}, s.now); left.Directories != 1 {
+		t.Errorf("%+v", left)
+	}
+	s.settle()
+	s.demand("*y:master:sound ")
+	s.kill("x")
+	if left := nodes.retiring(api.Retirement{Node: "x"}, s.now); left.Directories != 0 || len(s.state.SiteInfo().Silent) > 0 {
+		t.Errorf("%+v; silent: %+v", left, s.state.SiteInfo().Silent)
+	}
+
+	s = threeMasters(t)
+	if err := (roster{s.state}).canLose("x", s.now); err == nil || !strings.Contains(err.Error(), "2 nodes would be left") {
+		t.Errorf("a third of three: %v", err)
+	}
+	s.fold(&events.NodeRetired{Node: "x"}) // by force
+	s.settle()
+	s.demand("*y:master:sound z:master:sound ")
+}
+
+func TestWhatCannotBeSet(t *testing.T) {
+	s := threeMasters(t)
+	for c, want := range map[Cluster]string{
+		{}:                                "at least 1",
+		{Masters: 1, Slaves: -1}:          "0 or more",
+		{Masters: 3, Slaves: 1}:           "the site has 3 (x, y, z)",
+		{Masters: 2, Slaves: math.MaxInt}: "the site has 3",
+		{Masters: 3, SoftSlave: "z"}:      "and a soft slave need a node each",
+		{Masters: 1, SoftSlave: "w"}:      `no node "w"`,
+	} {
+		if err := (roster{s.state}).allows(c); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%+v: %v", c, err)
+		}
+	}
+	s.fold(up("old", "1")...)
+	if err := (roster{s.state}).allows(Cluster{Masters: 3}); err == nil || !strings.Contains(err.Error(), "node old runs a version") {
+		t.Errorf("with an old node: %v", err)
+	}
+}
+
+func TestAPolicyGivesWayToOneAtWork(t *testing.T) {
+	s, at := threeMasters(t), time.Unix(1, 0)
+	for node, want := range map[string]time.Duration{"x": 0, "y": givingWay, "z": 2 * givingWay} {
+		r := rivals{node: node, own: 5}
+		r.observe(&events.CopyMapped{At: 5}, at)
+		idle := r.pause(s.state, at)
+		if r.observe(&events.CopyMapped{At: 6}, at); idle != 0 || r.pause(s.state, at) != want {
+			t.Errorf("%s waits %s for itself and %s for another", node, idle, r.pause(s.state, at))
+		}
+	}
+}

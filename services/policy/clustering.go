@@ -1,0 +1,174 @@
+package policy
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/bus"
+	"tidemark/internal/fault"
+	"tidemark/internal/quorum"
+)
+
+// lookTime is how long `cluster status` waits for the log, and then for the holders.
+const lookTime = 1500 * time.Millisecond
+
+// clusterCommands says which copies directories are to have, tells how those are, and retires nodes.
+type clusterCommands struct {
+	ledger *ledger
+	bus    *bus.Bus
+}
+
+func (c *clusterCommands) handlers() []api.Handler {
+	return []api.Handler{
+		api.On(api.ClusterSet, c.set),
+		api.On(api.ClusterStatus, c.status),
+		api.On(api.NodeRetire, c.retire),
+	}
+}
+
+func (c *clusterCommands) set(ctx context.Context, r api.ClusterSettings) (api.ClusterSetReply, error) {
+	name, err := checkName(r.DirectoryName)
+	if err != nil {
+		return api.ClusterSetReply{}, err
+	}
+	if err := c.knowNodes(ctx); err != nil {
+		return api.ClusterSetReply{}, err
+	}
+	_, err = c.ledger.change(ctx, "configure the copies of "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
+		d, err := state.findStaying(name)
+		if err != nil {
+			return nil, err
+		}
+		next := d.Cluster.with(r)
+		if err := (roster{state}).allows(next); err != nil || next == d.Cluster.orSingle() {
+			return nil, err
+		}
+		return next.configured(d, now()), nil
+	})
+	if err != nil {
+		return api.ClusterSetReply{}, err
+	}
+	var reply api.ClusterSetReply
+	c.ledger.read(func(state *State) {
+		var d *Directory
+		if d, err = state.find(name); err == nil {
+			reply = api.ClusterSetReply{Cluster: *clusterOf(state, d.ID, now()).describe(), Warnings: d.Cluster.warnings(c.bus.Replicas())}
+		}
+	})
+	return reply, err
+}
+
+func (c *clusterCommands) knowNodes(ctx context.Context) error {
+	if err := c.ledger.fold.CatchUp(ctx, events.StreamInstances); err != nil {
+		return fault.New(codeOf(err), "read which nodes the site has: %w", err)
+	}
+	return nil
+}
+
+// status asks each holder where it stands. A log that does not answer leaves the state as it was folded last.
+func (c *clusterCommands) status(ctx context.Context, r events.DirectoryName) (api.Cluster, error) {
+	name, err := checkName(r)
+	if err != nil {
+		return api.Cluster{}, err
+	}
+	reading, cancel := context.WithTimeout(ctx, lookTime)
+	defer cancel()
+	unread := c.ledger.current(reading)
+	var out *api.Cluster
+	var d Directory
+	c.ledger.read(func(state *State) {
+		var found *Directory
+		if found, err = state.find(name); err == nil {
+			d, out = *found, clusterOf(state, found.ID, now()).describe()
+		}
+	})
+	if err != nil {
+		return api.Cluster{}, cmp.Or(unread, err)
+	}
+	asking, cancel := context.WithTimeout(ctx, lookTime)
+	defer cancel()
+	var asked sync.WaitGroup
+	for i, m := range out.Nodes {
+		seat := events.SeatID{Directory: d.ID}
+		if m.Node != out.Owner {
+			seat.Node = m.Node
+		}
+		if m.State != api.MemberGone {
+			asked.Go(func() {
+				status, err := api.Call[api.Status](asking, c.bus.Conn(), api.SeatSubject(seat, api.DirectoryStatus), api.Nothing{})
+				out.Nodes[i] = heard(m, seat.Node == "", status, err, unread != nil)
+			})
+		}
+	}
+	asked.Wait()
+	if resolve(out); unread != nil && c.bus.Replicas() > 1 {
+		withoutLog(out)
+	}
+	return *out, nil
+}
+
+// heard returns a member as its holder's answer shows it. Without the log nobody says that a node is gone.
+func heard(m api.Member, owner bool, status api.Status, err error, logSilent bool) api.Member {
+	switch {
+	case err != nil && logSilent:
+		m.State, m.Error = api.MemberGone, "it does not answer"
+	case err != nil && m.State == api.MemberSound:
+		m.State, m.Error = api.MemberPending, "it does not answer"
+	case err == nil:
+		m.Position, m.Error = max(m.Position, status.Applied.Position), cmp.Or(m.Error, status.Error)
+		if owner && status.Role == events.Master {
+			m.Position = max(m.Position, status.Position.Position)
+		}
+		if m.Role == events.SoftSlave {
+			m.Age = &status.Lag.Seconds
+		}
+	}
+	return m
+}
+
+// withoutLog says that nothing can be written, whatever the copies agree on.
+func withoutLog(c *api.Cluster) {
+	why := "a majority of the site's NATS servers does not answer"
+	if c.Reason != "" {
+		why += "; " + c.Reason
+	}
+	c.Outcome, c.Reason, c.Position, c.Focus = events.OutcomeNoQuorum, why, nil, nil
+	c.Flags = slices.DeleteFunc(c.Flags, func(f quorum.Flag) bool { return f != quorum.ReadSoft })
+}
+
+// retire records that a node leaves, and says what it still holds.
+func (c *clusterCommands) retire(ctx context.Context, r api.Retirement) (api.Retiring, error) {
+	if err := events.CheckName(r.Node); err != nil {
+		return api.Retiring{}, fault.New(fault.Usage, "node: %w", err)
+	}
+	if err := c.knowNodes(ctx); err != nil {
+		return api.Retiring{}, err
+	}
+	_, err := c.ledger.change(ctx, "retire node "+r.Node, events.StreamPools, func(state *State) (events.Fact, error) {
+		nodes := roster{state}
+		var refused error
+		switch {
+		case state.Retired[r.Node]:
+			return nil, nil
+		case !slices.Contains(nodes.staying(), r.Node):
+			refused = nodes.unknown(r.Node)
+		case r.Force:
+			refused = nodes.understandSeats()
+		default:
+			refused = cmp.Or(nodes.understandSeats(), nodes.canLose(r.Node, now()))
+		}
+		if refused != nil {
+			return nil, refused
+		}
+		return &events.NodeRetired{Node: r.Node, At: now()}, nil
+	})
+	if err != nil {
+		return api.Retiring{}, err
+	}
+	return look(c.ledger, func(state *State) api.Retiring { return roster{state}.retiring(r, now()) }), nil
+}

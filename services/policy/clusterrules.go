@@ -1,0 +1,158 @@
+package policy
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/advice"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+)
+
+// What an operator may ask of copies and nodes.
+
+// with returns the cluster after a change.
+func (c Cluster) with(r api.ClusterSettings) Cluster {
+	c = c.orSingle()
+	take(&c.Masters, r.Masters)
+	take(&c.Slaves, r.Slaves)
+	take(&c.SoftSlave, r.SoftSlave)
+	return c
+}
+
+func (c Cluster) configured(d *Directory, at events.Instant) events.Fact {
+	return &events.ClusterConfigured{Directory: d.ID, Pool: d.Name.Pool, Masters: c.Masters, Slaves: c.Slaves, SoftSlave: c.SoftSlave, At: at}
+}
+
+// warnings says what an operator may not expect of it, where the log is kept by so many servers.
+func (c Cluster) warnings(replicas int) (all []string) {
+	if c.Masters == 2 {
+		all = append(all, "with 2 masters both must vote: the death of either stops writes; 3 masters survive one")
+	}
+	if c.Masters > 1 && replicas < 2 {
+		all = append(all, "the site's log is not replicated: its NATS server is still a single point of failure; see serve --durability quorum")
+	}
+	return all
+}
+
+// allows says why the site cannot give a directory the copies.
+func (r roster) allows(c Cluster) error {
+	nodes := r.staying()
+	switch {
+	case c.Masters < 1:
+		return fault.New(fault.Usage, "%d masters: a directory has at least 1", c.Masters)
+	case c.Slaves < 0:
+		return fault.New(fault.Usage, "%d slaves: it is 0 or more", c.Slaves)
+	case c.SoftSlave != "" && !slices.Contains(nodes, c.SoftSlave):
+		return r.unknown(c.SoftSlave)
+	case c.nodes() == 1:
+		return nil
+	case max(c.Masters, c.Slaves, c.nodes()) > len(nodes): // each by itself too: the sum can overflow
+		return fault.New(fault.Usage, "%s need a node each, and the site has %d (%s): ask for fewer, or add nodes", c, len(nodes), strings.Join(nodes, ", "))
+	}
+	return r.understandSeats()
+}
+
+// String is for people.
+func (c Cluster) String() string {
+	masters, slaves := plural(c.Masters, "master", "masters"), plural(c.Slaves, "slave", "slaves")
+	switch {
+	case c.SoftSlave != "":
+		return masters + ", " + slaves + " and a soft slave"
+	case c.Slaves > 0:
+		return masters + " and " + slaves
+	}
+	return masters
+}
+
+func (r roster) unknown(node string) error {
+	return fault.New(fault.NotFound, "the site has no node %q: it has %s", node, cmp.Or(strings.Join(r.staying(), ", "), "none"))
+}
+
+func (r roster) understandSeats() error {
+	if node := r.outdated(); node != "" {
+		return fault.New(fault.NotReady, "node %s runs a version that cannot keep copies: upgrade all nodes first", node)
+	}
+	return nil
+}
+
+// clusterOf is the view of any directory as a set of copies.
+func clusterOf(s *State, id events.DirectoryID, at events.Instant) *clusterView {
+	return newClusterView(newView(s, id, at, ""))
+}
+
+// byName returns the directories that stay.
+func (r roster) byName() []*Directory {
+	all := slices.DeleteFunc(slices.Collect(maps.Values(r.s.Directories)), func(d *Directory) bool { return d.Removing })
+	slices.SortFunc(all, func(a, b *Directory) int { return strings.Compare(a.Name.String(), b.Name.String()) })
+	return all
+}
+
+// canLose says why a node is not to be retired without force.
+func (r roster) canLose(node string, at events.Instant) error {
+	left := len(slices.DeleteFunc(r.staying(), func(other string) bool { return other == node }))
+	for _, d := range r.byName() {
+		want, c := d.Cluster.orSingle(), clusterOf(r.s, d.ID, at)
+		set := advice.Command("cluster", "set", d.Name.String())
+		elsewhere := those(c.members, func(m *member) bool {
+			return m.node != node && (m.isSound() || m.seat.Copy && m.state == api.MemberPending)
+		})
+		switch {
+		case want.SoftSlave == node:
+			return fault.New(fault.Busy, "node %s has the soft slave of %s: name another with `%s`, or use --force", node, d.Name, set)
+		case want.nodes() > left:
+			return fault.New(fault.Busy, "%s is to have %s, and %s would be left: add a node first, ask for fewer with `%s`, or use --force",
+				d.Name, want, plural(left, "node", "nodes"), set)
+		case !r.lives(node) && c.v.a.Copies[node] > 0 && len(elsewhere) == 0:
+			return fault.New(fault.Busy, "node %s is gone, and no other has a sound copy of %s: start it, or give that copy up with --force", node, d.Name)
+		}
+	}
+	return nil
+}
+
+// retiring says what a retired node still holds. With force, what is at a node that is gone is not waited for.
+func (r roster) retiring(asked api.Retirement, at events.Instant) api.Retiring {
+	out := api.Retiring{Node: asked.Node}
+	if asked.Force && !r.lives(asked.Node) {
+		return out
+	}
+	for _, d := range r.byName() {
+		c := clusterOf(r.s, d.ID, at)
+		left := !d.Mapping.seats(asked.Node)
+		if left && !c.v.copySeat(asked.Node).occupies(asked.Node) && !c.v.owner.occupies(asked.Node) {
+			continue
+		}
+		why := c.whyNeeded(asked.Node)
+		if why != "" && asked.Force && len(r.staying()) == 0 {
+			continue // there is nowhere to go
+		}
+		if out.Directories++; out.Waiting == "" && why != "" && !left {
+			out.Waiting = fmt.Sprintf("%s: %s", d.Name, why)
+		}
+	}
+	return out
+}
+
+// whyNeeded says what the copy at a retired node waits for; "" if only for its turn.
+func (c *clusterView) whyNeeded(node string) string {
+	others := those(c.members, func(m *member) bool { return m.node != node })
+	if c.owner != nil && !c.owner.isSound() && c.owner.state != api.MemberPending {
+		others = []*member{c.owner}
+	}
+	for _, m := range others {
+		switch {
+		case m.isBroken():
+			return fmt.Sprintf("the copy at node %s is %s: %s", m.node, m.state, m.err)
+		case m.state == api.MemberAbsent:
+			return "the first sync at node " + m.node
+		}
+	}
+	if staying := c.hard((*member).stays); len(staying) < c.copies() && c.spare(staying) == "" {
+		return "a live node that has no copy of it"
+	}
+	return ""
+}

@@ -1,0 +1,126 @@
+package policy
+
+import (
+	"maps"
+	"slices"
+
+	"tidemark/events"
+)
+
+// Cluster is which copies a directory is to have; zero: nobody has said, and it has only its owner.
+type Cluster struct {
+	Masters, Slaves int
+	SoftSlave       string
+}
+
+func (c Cluster) isSet() bool { return c.Masters > 0 }
+
+// orSingle returns what is in force.
+func (c Cluster) orSingle() Cluster {
+	c.Masters = max(c.Masters, 1)
+	return c
+}
+
+// nodes is how many it takes.
+func (c Cluster) nodes() int {
+	if c.SoftSlave != "" {
+		return c.Masters + c.Slaves + 1
+	}
+	return c.Masters + c.Slaves
+}
+
+// Verdict is what the masters of a directory amount to; see [events.QuorumChanged].
+type Verdict struct {
+	Outcome events.Outcome
+	Reason  string
+}
+
+// Report is what a node said last of its copy; see [events.CopyReported].
+type Report struct {
+	Condition events.Condition
+	Error     string
+	At        events.Instant
+	Epoch     uint64
+}
+
+// evolveCluster adds a fact about copies, or about the nodes that may have them.
+func evolveCluster(s *State, fact events.Fact) {
+	switch f := fact.(type) {
+	case *events.ClusterConfigured:
+		s.Clustered = true
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Cluster = Cluster{max(f.Masters, 1), max(f.Slaves, 0), f.SoftSlave} })
+	case *events.QuorumChanged:
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Quorum = Verdict{f.Outcome, f.Reason} })
+	case *events.CopyReported:
+		keep(s.Reports, f.Directory, f.Node, Report{f.Condition, f.Error, f.At, f.Epoch})
+	case *events.PositionCommitted:
+		keep(s.Commits, f.Directory, f.Client, f.Mark.Position)
+	case *events.NodeRetired:
+		s.Retired[f.Node] = true
+		for _, service := range holdingServices() {
+			s.changeShare(Key{f.Node, service}, func(h *Share) { h.Alive = false })
+		}
+	}
+}
+
+func keep[T any](all map[events.DirectoryID]map[string]T, id events.DirectoryID, name string, said T) {
+	if all[id] == nil {
+		all[id] = map[string]T{}
+	}
+	all[id][name] = said
+}
+
+func holdingServices() []string { return []string{events.ServiceJournal, events.ServiceReplayer} }
+
+// roster is what is known of the site's nodes.
+type roster struct{ s *State }
+
+// staying returns the nodes that were ever heard and are not retired, whether they live or not, by name.
+func (r roster) staying() []string {
+	nodes := map[string]bool{}
+	for k := range r.s.Traits {
+		if !r.s.Retired[k.Node] {
+			nodes[k.Node] = true
+		}
+	}
+	return slices.Sorted(maps.Keys(nodes))
+}
+
+func (r roster) runs(node, service string) bool {
+	_, lives := r.s.Instances[Key{node, service}]
+	return lives
+}
+
+func (r roster) lives(node string) bool {
+	return r.runs(node, events.ServiceJournal) || r.runs(node, events.ServiceReplayer)
+}
+
+// takesCopies reports whether a node can be given a copy now.
+func (r roster) takesCopies(node string) bool {
+	return r.runs(node, events.ServiceReplayer) && r.s.Traits[Key{node, events.ServiceReplayer}].Seats && !r.s.Retired[node]
+}
+
+// outdated returns the first live node whose version takes a copy's seat for the owner's; "" if there is none.
+func (r roster) outdated() (node string) {
+	for k := range r.s.Instances {
+		if !r.s.Traits[k].Seats && (node == "" || k.Node < node) {
+			node = k.Node
+		}
+	}
+	return node
+}
+
+func (r roster) zone(node string) string {
+	if t, known := r.s.Traits[Key{node, events.ServiceReplayer}]; known {
+		return t.Zone
+	}
+	return r.s.Traits[Key{node, events.ServiceJournal}].Zone
+}
+
+// load is how many seats a node has, and keeps.
+func (r roster) load(node string) int {
+	return r.s.Spreads[events.ServiceJournal].share(node).Directories + r.s.Spreads[events.ServiceReplayer].share(node).Directories - r.s.Replaced[node]
+}
+
+// client is a node's name among the clients of a journal.
+func (r roster) client(node string) string { return r.s.Site.Name + "." + node }

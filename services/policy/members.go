@@ -1,0 +1,173 @@
+package policy
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+)
+
+const (
+	// replaceTime is how long a copy is gone or faulty before another node is given one in its place.
+	replaceTime = 10 * time.Minute
+	// faultyAfter is how many failed acquires in a row make a copy faulty, where the failure may pass.
+	faultyAfter = 3
+)
+
+// member is a node that has a seat, the owner's too, and what its copy is good for.
+type member struct {
+	seat     *seatView
+	node     string
+	role     events.Role // the owner is a master, whatever the site is
+	state    api.MemberState
+	err      string
+	position events.Position // that it has committed
+	// leaving is set if its copy is to be given up, once there are enough others.
+	leaving bool
+}
+
+func (m *member) isOwner() bool  { return !m.seat.Copy }
+func (m *member) isMaster() bool { return m.role == events.Master }
+func (m *member) isSound() bool  { return m.state == api.MemberSound }
+func (m *member) stays() bool    { return !m.leaving }
+func (m *member) isVoter() bool  { return m.isMaster() && m.isSound() }
+
+// isBroken reports whether nothing is to be expected of the copy for now.
+func (m *member) isBroken() bool { return m.state == api.MemberGone || m.state == api.MemberFaulty }
+
+// clusterView is a directory as a set of copies. Methods that the owner's table uses may be called on nil.
+type clusterView struct {
+	v       *view
+	nodes   roster
+	members []*member // by node
+	owner   *member   // nil before the first mapping
+	// want is what the directory is to have, as far as the site has nodes for it.
+	want Cluster
+	// wake is the next time at which something here changes by itself; zero is never.
+	wake events.Instant
+}
+
+func newClusterView(v *view) *clusterView {
+	c := &clusterView{v: v, nodes: roster{v.s}, want: v.d.Cluster.orSingle()}
+	if len(v.s.Retired) > 0 {
+		c.fitToNodes()
+	}
+	if v.owner.wanted() && v.owner.Node != "" {
+		c.owner = c.memberAt(&v.owner)
+		c.members = append(c.members, c.owner)
+	}
+	for node, seat := range v.d.Mapping.Copies {
+		if seat.wanted() {
+			c.members = append(c.members, c.memberAt(v.copySeat(node)))
+		}
+	}
+	slices.SortFunc(c.members, func(a, b *member) int { return strings.Compare(a.node, b.node) })
+	if len(c.hard()) > c.copies() { // else one that was to be replaced is needed after all
+		for _, m := range c.members {
+			m.leaving = m.leaving || v.d.Mapping.replaces(m.node)
+		}
+	}
+	return c
+}
+
+// fitToNodes wants no more copies than there are nodes left: one was retired by force.
+func (c *clusterView) fitToNodes() {
+	nodes := c.nodes.staying()
+	for seat := range c.v.d.Mapping.all() { // INSTANCES may have been made anew
+		if seat.wanted() && !c.v.s.Retired[seat.Node] && !slices.Contains(nodes, seat.Node) {
+			nodes = append(nodes, seat.Node)
+		}
+	}
+	if len(nodes) <= c.want.Masters || c.v.s.Retired[c.want.SoftSlave] {
+		c.want.SoftSlave = ""
+	}
+	c.want.Masters = max(min(c.want.Masters, len(nodes)), 1)
+	c.want.Slaves = max(c.want.Slaves-max(c.want.nodes()-len(nodes), 0), 0)
+}
+
+func (c *clusterView) memberAt(seat *seatView) *member {
+	s, id := c.v.s, c.v.d.ID
+	m := &member{seat: seat, node: seat.Node, role: seat.Role, position: s.Commits[id][c.nodes.client(seat.Node)]}
+	if !seat.Copy {
+		m.role = events.Master
+	}
+	var since events.Instant
+	m.state, m.err, since = c.stateOf(seat)
+	// What seems to have begun only later is not lost: a clock was put back.
+	lost := m.isBroken() && since != 0 && c.isPast(since+events.Instant(replaceTime))
+	displaced := m.node == c.want.SoftSlave && m.role != events.SoftSlave
+	m.leaving = lost || displaced || s.Retired[m.node]
+	return m
+}
+
+// isPast reports whether a time has come. If not, the directory is looked at again then.
+func (c *clusterView) isPast(t events.Instant) bool {
+	if t > c.v.now {
+		c.wake = earlier(c.wake, t)
+	}
+	return t <= c.v.now
+}
+
+// stateOf says what a seat's copy is good for, and since when that is nothing; zero: it is not known.
+func (c *clusterView) stateOf(seat *seatView) (state api.MemberState, err string, since events.Instant) {
+	s, id := c.v.s, c.v.d.ID
+	if !seat.targetLives() {
+		return api.MemberGone, "its " + seat.key().Service + " service does not run", s.Gone[seat.key()]
+	}
+	if f := seat.failure(); f != nil && !f.Release && keepsFailing(f) {
+		return api.MemberFaulty, f.Message, f.At - events.Instant(retryMax)*events.Instant(f.Count-1)
+	}
+	r, reported := s.Reports[id][seat.Node]
+	told, measured := s.Told[id][seat.Node]
+	switch {
+	case !seat.settled():
+		return api.MemberPending, "", 0
+	case reported && (r.Epoch == 0 || r.Epoch >= seat.Since):
+		return api.MemberState(r.Condition), r.Error, r.At
+	case seat.Copy:
+		return api.MemberPending, "", 0
+	// An owner reports only once it knows that the directory is to have copies.
+	case seat.Role == events.Master || told.Complete:
+		return api.MemberSound, "", 0
+	case measured:
+		return api.MemberAbsent, "", 0
+	}
+	return api.MemberPending, "", 0
+}
+
+// keepsFailing reports whether failed acquires say something about the node. That the log has no quorum does not.
+func keepsFailing(f *Failure) bool {
+	return f.Code == fault.NoSpace || f.Code == fault.Corrupt || f.Count >= faultyAfter && f.Code != fault.NoQuorum
+}
+
+// those returns the members of which all conditions hold.
+func those(members []*member, conditions ...func(*member) bool) (found []*member) {
+	for _, m := range members {
+		if !slices.ContainsFunc(conditions, func(holds func(*member) bool) bool { return !holds(m) }) {
+			found = append(found, m)
+		}
+	}
+	return found
+}
+
+// least returns the first of the members that an order puts lowest; nil if there are none.
+func least(members []*member, order func(a, b *member) int) *member {
+	if len(members) == 0 {
+		return nil
+	}
+	return slices.MinFunc(members, order)
+}
+
+// first orders true before false.
+func first(a, b bool) int { return cmp.Compare(number(b), number(a)) }
+
+func number(b bool) int {
+	if b {
+		return 1
+	}
+	return 0
+}

@@ -1,0 +1,115 @@
+package policy
+
+import (
+	"fmt"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/quorum"
+)
+
+// listed returns the members as the interface has them.
+func (c *clusterView) listed() []api.Member {
+	all := make([]api.Member, len(c.members))
+	for i, m := range c.members {
+		all[i] = api.Member{
+			Node: m.node, Client: c.nodes.client(m.node), Zone: c.nodes.zone(m.node), Role: m.role,
+			Position: m.position, State: m.state, Error: m.err, Leaving: m.leaving,
+		}
+	}
+	return all
+}
+
+// describe reports the copies by what the log says of them.
+func (c *clusterView) describe() *api.Cluster {
+	asked := c.v.d.Cluster.orSingle()
+	out := &api.Cluster{
+		Directory: c.v.d.Name.String(), Masters: asked.Masters, Slaves: asked.Slaves, SoftSlave: asked.SoftSlave,
+		Owner: c.v.owner.Node, Nodes: c.listed(), Pending: c.pending(),
+	}
+	resolve(out)
+	return out
+}
+
+// resolve applies the rule to the nodes of a cluster, and fills in what comes of it.
+//
+// Only seats that there are count as masters, so adding masters never costs the quorum. A master that cannot
+// vote is not visible to the rule, so one that is being replaced, or is too many, does not raise the quorum.
+func resolve(c *api.Cluster) {
+	nodes, seats := make([]quorum.Node, len(c.Nodes)), 0
+	var silent, empty []string
+	for i, m := range c.Nodes {
+		n := quorum.Node{
+			Role: m.Role, Position: m.Position, Absent: m.State == api.MemberAbsent, Pending: m.State == api.MemberPending,
+			Faulty: m.State == api.MemberFaulty || m.State == api.MemberGone,
+		}
+		seats += number(m.Role == events.Master)
+		switch {
+		case m.Role == events.Master && n.Faulty:
+			n.Role, silent = quorum.None, append(silent, m.Node+" is "+string(m.State))
+		case m.Role == events.Master && n.Absent:
+			empty = append(empty, m.Node)
+		case m.Role == events.SoftSlave && m.Node != c.SoftSlave: // it was, and is about to be something else
+			n.Role = quorum.None
+		}
+		nodes[i] = n
+	}
+	masters := min(c.Masters, seats)
+	r, _ := quorum.Resolve(masters, nodes) // only a super-root makes a set impossible
+	c.Outcome, c.Quorum, c.Flags = r.Outcome, r.Quorum, append([]quorum.Flag{}, r.Flags...)
+	c.Reason, c.Position, c.Focus = "", nil, nil
+	switch {
+	case r.Outcome == events.OutcomeAgreed:
+		c.Position, c.Focus = &r.Position, &c.Nodes[r.Focus].Node
+	case seats == 0, seats == 1 && len(empty) == 1: // the first copy of all is being made
+		c.Outcome, c.Flags = events.OutcomeWait, []quorum.Flag{}
+	case r.Outcome == events.OutcomeAbsent:
+		c.Reason = "a majority of the masters has no complete copy: there is none at " + strings.Join(empty, ", ")
+	case r.Outcome == events.OutcomeNoQuorum:
+		c.Reason = fmt.Sprintf("%d of %d masters must vote: %s", r.Quorum, masters, strings.Join(silent, ", "))
+	}
+}
+
+func (c *clusterView) verdict() Verdict {
+	now := api.Cluster{Masters: c.v.d.Cluster.orSingle().Masters, SoftSlave: c.want.SoftSlave, Nodes: c.listed()}
+	resolve(&now)
+	return Verdict{now.Outcome, now.Reason}
+}
+
+// quorumChange returns what the owner must be told; nil: nothing. A single master knows best itself whether it
+// can take writes.
+func (c *clusterView) quorumChange() events.Fact {
+	if c == nil {
+		return nil
+	}
+	now, d := Verdict{Outcome: events.OutcomeAgreed}, c.v.d
+	if d.Cluster.Masters > 1 && len(those(c.members, (*member).isMaster)) > 1 {
+		now = c.verdict()
+	}
+	if now == d.Quorum || now.Outcome == events.OutcomeWait || now.Outcome == events.OutcomeAgreed && d.Quorum.Outcome == "" {
+		return nil
+	}
+	return &events.QuorumChanged{Directory: d.ID, Pool: d.Name.Pool, Outcome: now.Outcome, Reason: now.Reason, At: c.v.now}
+}
+
+// pending says how the seats differ from what they are to be.
+func (c *clusterView) pending() string {
+	asked := c.v.d.Cluster.orSingle()
+	has := func(role events.Role) int {
+		return len(those(c.members, func(m *member) bool { return m.role == role }))
+	}
+	soft := those(c.members, c.isSoftSlave)
+	switch leaving := those(c.members, func(m *member) bool { return m.leaving && !m.isBroken() }); {
+	case has(events.Master) != asked.Masters || has(events.Slave) != asked.Slaves:
+		return fmt.Sprintf("it has %s and %s, and is to have %d and %d",
+			plural(has(events.Master), "master", "masters"), plural(has(events.Slave), "slave", "slaves"), asked.Masters, asked.Slaves)
+	case asked.SoftSlave != "" && len(soft) == 0:
+		return "node " + asked.SoftSlave + " is to have a soft slave"
+	case has(events.SoftSlave) > len(soft):
+		return "it has a soft slave too many"
+	case len(leaving) > 0:
+		return "the copy at node " + leaving[0].node + " is to be given up"
+	}
+	return ""
+}
