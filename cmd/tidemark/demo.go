@@ -1,16 +1,17 @@
 package main
 
 import (
+	"cmp"
 	"context"
-	"crypto/rand"
-	"encoding/binary"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
 	"tidemark/internal/api"
@@ -32,6 +33,7 @@ const (
 
 func newDemo(c *cli) *cobra.Command {
 	var data string
+	var nodes int
 	bytes := size(demoSize)
 	cmd := &cobra.Command{
 		Use:   "demo",
@@ -40,25 +42,34 @@ func newDemo(c *cli) *cobra.Command {
 client writes to two images of one directory at east while west follows. East is killed
 in the middle of it and west is promoted: it must hold a prefix of what was written,
 both images at one position. East is started again: it must hold all that it had
-acknowledged. Exits with 0 only if both hold.`,
+acknowledged. Exits with 0 only if both hold.
+
+With --nodes 3 it runs one site of three processes instead. A client writes all the time
+while one after the other is killed and started again. Exits with 0 only if every node
+then holds every write that was acknowledged.`,
 		Args: takes(0, 0),
 		RunE: c.action(func(ctx context.Context, _ []string) error {
 			if bytes < demoSizeMin || bytes > demoSizeMax {
 				return fault.New(fault.Usage, "size: at least %s, and at most %s", formatSize(demoSizeMin), formatSize(demoSizeMax))
 			}
-			return c.demo(ctx, data, uint64(bytes))
+			switch nodes {
+			case 1:
+				return c.demo(ctx, data, uint64(bytes), []string{"east", "west"}, playMirror)
+			case 3:
+				return c.demo(ctx, data, uint64(bytes), []string{"n1", "n2", "n3"}, playCluster)
+			}
+			return fault.New(fault.Usage, "--nodes %d: it is 1 for two sites of one node, or 3 for one site of three", nodes)
 		}),
 	}
-	cmd.Flags().StringVar(&data, "data", "", "`folder` for the two sites, kept (default: a temporary one)")
-	cmd.Flags().Var(&bytes, "size", "how much is written")
+	cmd.Flags().StringVar(&data, "data", "", "`folder` for the sites, kept (default: a temporary one)")
+	cmd.Flags().Var(&bytes, "size", "how much is written; with three nodes, the size of the image")
+	cmd.Flags().IntVar(&nodes, "nodes", 1, "3 shows a take-over inside one site")
 	return cmd
 }
 
 // demo is one run: two sites, and what was written to the first.
 type demo struct {
-	cli        *cli
-	progress   *progress
-	size       uint64
+	*demoStage
 	east, west *demoSite
 	directory  events.DirectoryName
 	load       *workload.Workload
@@ -92,65 +103,77 @@ type demoCheck struct {
 	MissingFlushed      int     `json:"missing_flushed_entries"`
 }
 
-func (c *cli) demo(ctx context.Context, data string, bytes uint64) error {
-	folder, cleanUp, err := demoFolder(data)
+// demoStage is what every demo has: a folder, this program, and somebody who watches.
+type demoStage struct {
+	cli        *cli
+	progress   *progress
+	folder     string
+	executable string
+	size       uint64
+	sites      []*demoSite
+}
+
+// demoOutcome is what a demo has found.
+type demoOutcome interface {
+	table(*table)
+	failure() error
+}
+
+// demo runs a play in processes that have folders of these names, and ends them.
+func (c *cli) demo(ctx context.Context, data string, bytes uint64, names []string, play func(context.Context, *demoStage) (demoOutcome, error)) error {
+	folder, cleanUp, err := demoFolder(data, names)
 	if err != nil {
 		return err
 	}
-	steps := c.progress()
+	stage := &demoStage{cli: c, progress: c.progress(), folder: folder, size: bytes}
 	defer func() {
 		if data == "" {
-			steps.begin("removing " + folder)
+			stage.progress.begin("removing " + folder)
 		} else {
-			steps.begin("the sites' data and logs stay in " + folder)
+			stage.progress.begin("the sites' data and logs stay in " + folder)
 		}
 		cleanUp()
-		steps.end()
+		stage.progress.end()
 	}()
-	steps.begin(fmt.Sprintf("mirroring %s between two sites in %s", formatSize(bytes), folder))
-	executable, err := os.Executable()
-	if err != nil {
+	if stage.executable, err = os.Executable(); err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
-	var seed [8]byte
-	if _, err := rand.Read(seed[:]); err != nil {
+	for _, name := range names {
+		stage.sites = append(stage.sites, &demoSite{name: name, dir: filepath.Join(folder, name), executable: stage.executable})
+	}
+	outcome, err := play(ctx, stage)
+	stopped := stage.end()
+	if err := cmp.Or(ctx.Err(), err, stopped); err != nil {
 		return err
 	}
-	perImage := bytes / demoImages / workload.BlockSize * workload.BlockSize
-	d := &demo{
-		cli: c, progress: steps, size: bytes,
-		east:      &demoSite{name: "east", dir: filepath.Join(folder, "east"), executable: executable},
-		west:      &demoSite{name: "west", dir: filepath.Join(folder, "west"), executable: executable},
-		directory: events.DirectoryName{Pool: demoPool, Path: "/prod/db"},
-		load: workload.New(workload.Config{
-			Seed: binary.BigEndian.Uint64(seed[:]), Images: demoImages, ImageBytes: perImage, BlocksMax: demoBlocksMax,
-		}),
-		result: demoResult{Size: bytes, Images: demoImages},
-	}
-	err = d.run(ctx, perImage)
-	steps.begin("stopping both sites")
-	stopped := errors.Join(d.east.end(), d.west.end())
-	steps.end()
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	if err != nil {
+	if err := c.show(outcome, outcome.table); err != nil {
 		return err
 	}
-	if stopped != nil {
-		return stopped
-	}
-	if err := c.show(d.result, d.result.table); err != nil {
-		return err
-	}
-	if !d.result.OK {
-		return fmt.Errorf("the demo failed: %w", d.result.failure())
+	if err := outcome.failure(); err != nil {
+		return fmt.Errorf("the demo failed: %w", err)
 	}
 	return nil
 }
 
-// demoFolder returns the absolute path of the folder for both sites.
-func demoFolder(data string) (folder string, cleanUp func(), err error) {
+// end stops all processes at once: the last node of a cluster would wait for the others.
+func (s *demoStage) end() error {
+	s.progress.begin("stopping")
+	defer s.progress.end()
+	var group errgroup.Group
+	for _, site := range s.sites {
+		group.Go(site.end)
+	}
+	return group.Wait()
+}
+
+// newLoad returns writes for so many images, which share the size.
+func (s *demoStage) newLoad(images int) (load *workload.Workload, perImage uint64) {
+	perImage = s.size / uint64(images) / workload.BlockSize * workload.BlockSize
+	return workload.New(workload.Config{Seed: rand.Uint64(), Images: images, ImageBytes: perImage, BlocksMax: demoBlocksMax}), perImage
+}
+
+// demoFolder returns the absolute path of the folder for all processes.
+func demoFolder(data string, names []string) (folder string, cleanUp func(), err error) {
 	if data == "" {
 		folder, err = os.MkdirTemp("", "tidemark-demo-")
 		return folder, func() { _ = os.RemoveAll(folder) }, err // a temporary folder: best effort
@@ -158,12 +181,24 @@ func demoFolder(data string) (folder string, cleanUp func(), err error) {
 	if folder, err = filepath.Abs(data); err != nil {
 		return "", nil, err
 	}
-	for _, site := range []string{"east", "west"} {
+	for _, site := range names {
 		if _, err := os.Lstat(filepath.Join(folder, site)); err == nil {
 			return "", nil, fault.New(fault.Exists, "%s holds a site already: give the demo an empty folder", filepath.Join(folder, site))
 		}
 	}
 	return folder, func() {}, os.MkdirAll(folder, 0o700)
+}
+
+// playMirror is the demo of two sites.
+func playMirror(ctx context.Context, stage *demoStage) (demoOutcome, error) {
+	stage.progress.begin(fmt.Sprintf("mirroring %s between two sites in %s", formatSize(stage.size), stage.folder))
+	load, perImage := stage.newLoad(demoImages)
+	d := &demo{
+		demoStage: stage, east: stage.sites[0], west: stage.sites[1], load: load,
+		directory: events.DirectoryName{Pool: demoPool, Path: "/prod/db"}, result: demoResult{Size: stage.size, Images: demoImages},
+	}
+	err := d.run(ctx, perImage)
+	return d.result, err
 }
 
 // run is the demo from the first start to the last check.

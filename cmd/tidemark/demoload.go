@@ -206,7 +206,7 @@ func (d *demo) verify(ctx context.Context, s *demoSite, writable bool) (verdict 
 			opened = time.Now()
 			d.progress.begin("checking " + s.name)
 		}
-		err = d.observe(ctx, judge, i, conn)
+		err = d.observe(ctx, judge, i, demoImages, conn)
 		if err == nil && writable && conn.ReadOnly() {
 			err = errors.New("it takes no writes")
 		}
@@ -217,9 +217,10 @@ func (d *demo) verify(ctx context.Context, s *demoSite, writable bool) (verdict 
 	return judge.Verdict(), opened, nil
 }
 
-func (d *demo) observe(ctx context.Context, judge *workload.Verifier, image int, conn *nbdclient.Conn) error {
+// observe shows a judge one of so many images.
+func (s *demoStage) observe(ctx context.Context, judge *workload.Verifier, image int, images uint64, conn *nbdclient.Conn) error {
 	buffer := make([]byte, readSize)
-	total := conn.Size() * demoImages
+	total := conn.Size() * images
 	for offset := uint64(0); offset < conn.Size(); {
 		part := buffer[:min(readSize, conn.Size()-offset)]
 		if err := conn.ReadAt(ctx, part, offset); err != nil {
@@ -227,7 +228,7 @@ func (d *demo) observe(ctx context.Context, judge *workload.Verifier, image int,
 		}
 		judge.Observe(image, offset, part)
 		offset += uint64(len(part))
-		d.progress.at(uint64(image)*conn.Size()+offset, total)
+		s.progress.at(uint64(image)*conn.Size()+offset, total)
 	}
 	return nil
 }

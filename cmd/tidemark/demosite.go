@@ -12,6 +12,7 @@ import (
 // client of it.
 type demoSite struct {
 	name, dir  string
+	flags      []string // of serve, beside those that every site of the demo has
 	executable string
 	child      *child
 	client     *client
@@ -21,6 +22,13 @@ type demoSite struct {
 // start runs the site and waits until it is ready. Started again, it listens where it
 // did before, because its peer knows that address.
 func (s *demoSite) start(ctx context.Context) error {
+	if err := s.launch(); err != nil {
+		return err
+	}
+	return s.awaitReady(ctx)
+}
+
+func (s *demoSite) launch() error {
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
 		return fmt.Errorf("site %s: %w", s.name, err)
 	}
@@ -28,15 +36,19 @@ func (s *demoSite) start(ctx context.Context) error {
 	if listen == "" {
 		listen = "127.0.0.1:0"
 	}
-	child, err := startChild(s.executable, []string{
+	child, err := startChild(s.executable, append([]string{
 		"serve", "--data", s.dir, "--site", s.name, "--node", s.name + "-1",
 		"--nats-listen", listen, "--nbd", unixPrefix + s.socket(), "--http", "127.0.0.1:0",
-	}, filepath.Join(s.dir, "serve.log"))
+	}, s.flags...), filepath.Join(s.dir, "serve.log"))
 	if err != nil {
 		return fmt.Errorf("site %s: %w", s.name, err)
 	}
 	s.child = child
-	values, err := child.awaitReady(ctx)
+	return nil
+}
+
+func (s *demoSite) awaitReady(ctx context.Context) error {
+	values, err := s.child.awaitReady(ctx)
 	if err != nil {
 		return fmt.Errorf("site %s: %w", s.name, err)
 	}

@@ -1,0 +1,297 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/beat"
+	"tidemark/internal/fault"
+	"tidemark/internal/nbdclient"
+	"tidemark/internal/workload"
+)
+
+const (
+	// roamingPace keeps the journal small: the demo is about pauses, not speed.
+	roamingPace = 2 * time.Millisecond
+	// roamingWrites are acknowledged between two steps of the demo.
+	roamingWrites = 200
+)
+
+// clusterDemo is one run of a site of three nodes, and its client.
+type clusterDemo struct {
+	*demoStage
+	image events.ImageName
+	load  *workload.Workload
+
+	mu    sync.Mutex
+	owner *demoSite     // that acknowledged the last write
+	pause time.Duration // the longest between two acknowledgements since it was taken
+}
+
+// clusterResult is what the demo of three nodes measured. Its keys are part of the interface.
+type clusterResult struct {
+	OK           bool        `json:"ok"`
+	Writes       int         `json:"acknowledged_writes"`
+	Bytes        int64       `json:"acknowledged_bytes"`
+	LongestPause float64     `json:"longest_pause_seconds"`
+	Nodes        []*demoKill `json:"nodes"` // in the order in which they were killed
+}
+
+// demoKill is the death of one node, and what the node holds in the end.
+type demoKill struct {
+	Node  string  `json:"node"`
+	Owner string  `json:"taken_over_by,omitempty"` // empty: it was not the owner
+	Pause float64 `json:"pause_seconds"`
+	demoCheck
+
+	site *demoSite
+}
+
+// playCluster is the demo of three nodes.
+func playCluster(ctx context.Context, stage *demoStage) (demoOutcome, error) {
+	load, size := stage.newLoad(1)
+	d := &clusterDemo{demoStage: stage, load: load}
+	d.image = events.ImageName{DirectoryName: events.DirectoryName{Pool: demoPool, Path: "/prod/db"}, Image: demoImage(0)}
+	if err := d.setUp(ctx, size); err != nil {
+		return nil, err
+	}
+	var result clusterResult
+	killed := make(chan struct{})
+	group, inner := errgroup.WithContext(ctx)
+	group.Go(func() error { return d.write(inner, killed) })
+	group.Go(func() (err error) {
+		defer close(killed)
+		result.Nodes, err = d.killEach(inner)
+		return err
+	})
+	if err := group.Wait(); err != nil {
+		return nil, err
+	}
+	for _, node := range result.Nodes {
+		verdict, err := d.verify(ctx, node.site)
+		if err != nil {
+			return nil, fmt.Errorf("read %s at %s: %w", d.image, node.Node, err)
+		}
+		node.demoCheck, result.LongestPause = checked(verdict, verdict.Complete()), max(result.LongestPause, node.Pause)
+	}
+	result.Writes, result.Bytes = load.Written()
+	result.OK = result.failure() == nil
+	return result, nil
+}
+
+// setUp starts the nodes, and gives an image a master at each.
+func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*d.cli.timeout)
+	defer cancel()
+	d.progress.begin("starting three nodes in " + d.folder)
+	routes, err := freeAddresses(ctx, len(d.sites))
+	if err != nil {
+		return err
+	}
+	for i, s := range d.sites {
+		s.flags = []string{"--site", "east", "--node", s.name, "--cluster-listen", routes[i], "--cluster-join", strings.Join(routes, ",")}
+		if err := s.launch(); err != nil {
+			return err
+		}
+	}
+	for _, s := range d.sites {
+		if err := s.awaitReady(ctx); err != nil {
+			return err
+		}
+	}
+	d.progress.begin("creating an image with three masters")
+	site := d.sites[0].client
+	if _, err := call[api.Pool](ctx, site, api.PoolCreate, api.Pool{Pool: demoPool}); err != nil {
+		return fmt.Errorf("create the pool: %w", err)
+	}
+	if _, err := site.createImage(ctx, d.image, size, 0); err != nil {
+		return fmt.Errorf("create image %s: %w", d.image, err)
+	}
+	settings := api.ClusterSettings{DirectoryName: d.image.DirectoryName, Masters: new(len(d.sites))}
+	for { // it is refused until the site has heard of all nodes
+		_, err := call[api.ClusterSetReply](ctx, site, api.ClusterSet, settings)
+		if err == nil {
+			return d.awaitMasters(ctx, d.sites[0])
+		}
+		if !beat.Sleep(ctx, pollInterval) {
+			return fmt.Errorf("ask for three masters: %w", err)
+		}
+	}
+}
+
+// awaitMasters waits until a node says that all copies are sound.
+func (d *clusterDemo) awaitMasters(ctx context.Context, s *demoSite) error {
+	for {
+		status, err := call[api.Cluster](ctx, s.client, api.ClusterStatus, d.image.DirectoryName)
+		if err == nil && status.Whole() {
+			return nil
+		}
+		if !beat.Sleep(ctx, pollInterval) {
+			return fault.New(fault.Timeout, "%s does not get three sound masters: see the logs of the nodes", d.image.DirectoryName)
+		}
+	}
+}
+
+// freeAddresses returns addresses on loopback at which nobody listens now.
+func freeAddresses(ctx context.Context, n int) (addresses []string, err error) {
+	for range n {
+		l, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
+		if err != nil {
+			return nil, err
+		}
+		defer func() { _ = l.Close() }() // only now, so that all differ
+		addresses = append(addresses, l.Addr().String())
+	}
+	return addresses, nil
+}
+
+// killEach kills every node once, the owner whenever that is still to be killed, and starts it again.
+func (d *clusterDemo) killEach(ctx context.Context) (kills []*demoKill, err error) {
+	for left := slices.Clone(d.sites); len(left) > 0; {
+		owner, _, err := d.awaitWrites(ctx)
+		if err != nil {
+			return nil, err
+		}
+		at := max(slices.Index(left, owner), 0)
+		victim := left[at]
+		left = slices.Delete(left, at, at+1)
+		d.progress.begin(fmt.Sprintf("killing %s while a client writes at %s", victim.name, owner.name))
+		victim.kill()
+		successor, pause, err := d.awaitWrites(ctx)
+		if err != nil {
+			return nil, err
+		}
+		kill := &demoKill{Node: victim.name, Pause: pause.Seconds(), site: victim}
+		if successor != owner {
+			kill.Owner = successor.name
+		}
+		kills = append(kills, kill)
+		if err := d.restart(ctx, victim); err != nil {
+			return nil, err
+		}
+		_, pause, err = d.awaitWrites(ctx) // a node's return may stop writes too
+		if err != nil {
+			return nil, err
+		}
+		kill.Pause = max(kill.Pause, pause.Seconds())
+	}
+	return kills, nil
+}
+
+func (d *clusterDemo) restart(ctx context.Context, s *demoSite) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*d.cli.timeout)
+	defer cancel()
+	d.progress.begin("starting " + s.name + " again")
+	if err := s.start(ctx); err != nil {
+		return err
+	}
+	return d.awaitMasters(ctx, s)
+}
+
+// awaitWrites waits for more acknowledgements, and returns who gave the last, and the longest pause since the
+// last call.
+func (d *clusterDemo) awaitWrites(ctx context.Context) (owner *demoSite, pause time.Duration, err error) {
+	before, _ := d.load.Written()
+	for now := before; now < before+roamingWrites; now, _ = d.load.Written() {
+		if !beat.Sleep(ctx, pollInterval) { // the client ends it when it gives up
+			return nil, 0, ctx.Err()
+		}
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	pause, d.pause = d.pause, 0
+	return d.owner, pause, nil
+}
+
+// write is the client: it repeats a write that failed at whichever node takes writes then.
+func (d *clusterDemo) write(ctx context.Context, until <-chan struct{}) error {
+	began := time.Now()
+	last, at := began, 0
+	var conn *nbdclient.Conn
+	buffer := make([]byte, demoBlocksMax*workload.BlockSize)
+	for beat.Sleep(ctx, roamingPace) {
+		select {
+		case <-until:
+			return conn.Close(ctx)
+		default:
+		}
+		next, _ := d.load.Begin(0) // with none in flight there is always a place
+		data := buffer[:next.Bytes()]
+		d.load.Data(next, data)
+		for conn == nil || conn.WriteAt(ctx, data, next.Offset(), false) != nil {
+			if conn != nil {
+				_ = conn.Close(ctx) // it has failed
+			}
+			if time.Since(last) > d.cli.timeout || !beat.Sleep(ctx, roamingPace) {
+				return cmp.Or(ctx.Err(), error(fault.New(fault.Timeout, "no node has taken a write for %s", d.cli.timeout)))
+			}
+			at = (at + 1) % len(d.sites)
+			conn = d.openWritable(ctx, d.sites[at])
+		}
+		d.load.Acknowledge(next, time.Since(began))
+		d.mu.Lock()
+		d.owner, d.pause, last = d.sites[at], max(d.pause, time.Since(last)), time.Now()
+		d.mu.Unlock()
+	}
+	return ctx.Err()
+}
+
+// openWritable returns nil unless a node owns the image.
+func (d *clusterDemo) openWritable(ctx context.Context, s *demoSite) *nbdclient.Conn {
+	ctx, cancel := context.WithTimeout(ctx, 2*pollInterval) // another node may be quicker
+	defer cancel()
+	conn, err := nbdclient.Dial(ctx, "unix", s.socket(), d.image.String())
+	if err == nil && conn.ReadOnly() {
+		_ = conn.Close(ctx) // nothing was written
+		return nil
+	}
+	return conn
+}
+
+// verify reads the image at a node and judges it.
+func (d *clusterDemo) verify(ctx context.Context, s *demoSite) (workload.Verdict, error) {
+	d.progress.begin("checking " + s.name)
+	conn, err := nbdclient.Dial(ctx, "unix", s.socket(), d.image.String())
+	if err != nil {
+		return workload.Verdict{}, err
+	}
+	judge := d.load.Verify()
+	err = errors.Join(d.observe(ctx, judge, 0, 1, conn), conn.Close(ctx))
+	return judge.Verdict(), err
+}
+
+func (r clusterResult) failure() error {
+	var all []error
+	for _, node := range r.Nodes {
+		if !node.OK {
+			all = append(all, fmt.Errorf("%s: %s", node.Node, node.Error))
+		}
+	}
+	return errors.Join(all...)
+}
+
+func (r clusterResult) table(t *table) {
+	t.row("written:", fmt.Sprintf("%d writes, %s", r.Writes, formatSize(uint64(r.Bytes))))
+	for _, node := range r.Nodes {
+		what := "the owner went on"
+		if node.Owner != "" {
+			what = node.Owner + " took over"
+		}
+		t.row(node.Node+" killed:", fmt.Sprintf("%s after %.2fs", what, node.Pause))
+	}
+	for _, node := range r.Nodes {
+		t.row(node.Node+" holds:", verdictOf(node.demoCheck, "every acknowledged write"))
+	}
+	t.row("longest pause:", fmt.Sprintf("%.2fs", r.LongestPause))
+}
