@@ -39,7 +39,9 @@ func units(t *testing.T) map[string]deploy.Unit {
 // command is what a unit runs, with the variables of the environment files in this folder.
 func command(t *testing.T, u deploy.Unit) []string {
 	t.Helper()
-	variables := map[string]string{"TIDEMARK_FLAGS": "--log-level warn"}
+	variables := map[string]string{
+		"TIDEMARK_FLAGS": "--log-level warn", "TIDEMARK_CLUSTER_LISTEN": "n1:6222", "TIDEMARK_CLUSTER_JOIN": "n1:6222,n2:6222,n3:6222",
+	}
 	for _, file := range []string{"systemd/tidemark.env", "nats/nats-server.env"} {
 		more, err := deploy.ReadEnvironment(file)
 		if err != nil {
@@ -119,7 +121,7 @@ func TestUnitsLeaveTimeToStop(t *testing.T) {
 			t.Fatalf("%s: TimeoutStopSec: %v", name, err)
 		}
 		need := patience(t, 1, false)
-		if strings.HasPrefix(name, "tidemark-site@") {
+		if strings.Contains(name, "@") {
 			need = patience(t, 4, true)
 		}
 		if got := time.Duration(seconds) * time.Second; got < need {
