@@ -40,7 +40,7 @@ func TestLinearizable(t *testing.T) {
 			s.start()
 			h.crashed()
 		}
-		readAll(t, s, h)
+		readAll(t, s, "vms/linear/a", h)
 		result, info := porcupine.CheckOperationsVerbose(registers(), h.done, checkTime)
 		if result != porcupine.Ok {
 			at := t.ArtifactDir() + "/history.html"
@@ -64,11 +64,11 @@ func settleRegisters(t *testing.T, s *site, h *history) {
 	}
 }
 
-func readAll(t *testing.T, s *site, h *history) {
+func readAll(t *testing.T, s *site, image string, h *history) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	conn := s.dial("vms/linear/a")
+	conn := s.dial(image)
 	defer hangUp(conn)
 	for r := range registerCount {
 		if err := h.read(ctx, 0, conn, r); err != nil {
