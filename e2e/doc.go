@@ -9,6 +9,8 @@
 //	harness_deploy   the same as deploy/ installs it, with a NATS server of its own
 //	harness_mirror   two sites that are peers, and what `mirror status` says of them
 //	harness_fleet    several sites, with a link of its own between any two
+//	harness_cluster  a site of three nodes, and which of them owns an image
+//	harness_machines its nodes with a network, a disk and a clock each, which fail (Linux, root)
 //	harness_load     writers over several NBD connections, and the judge of what is left
 //	harness_exact    the same on no block's boundary, one request at a time
 //	harness_history  what several clients did, for the check of linearizability

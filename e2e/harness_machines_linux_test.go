@@ -40,15 +40,18 @@ func newMachines(t *testing.T) (*cluster, []*machine) {
 	if err := os.WriteFile(secret, []byte(rand.Text()+rand.Text()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	bridge := spaceName(net, 0) + "b"
-	runTool(t, "", "ip", "link", "add", bridge, "up", "type", "bridge")
-	t.Cleanup(func() { _ = exec.Command("ip", "link", "del", bridge).Run() }) // best effort
+	// The bridge has a namespace too, so that this host's firewall has no say in what passes it.
+	bridge := spaceName(net, 0)
+	addSpace(t, bridge)
+	runTool(t, "", "ip", "-n", bridge, "link", "add", "bridge0", "up", "type", "bridge")
+	runTool(t, "", "ip", "link", "add", bridge, "up", "type", "veth", "peer", "name", "tests", "netns", bridge)
+	runTool(t, "", "ip", "-n", bridge, "link", "set", "tests", "up", "master", "bridge0")
 	runTool(t, "", "ip", "addr", "add", fmt.Sprintf("10.77.%d.254/24", net), "dev", bridge)
 
 	c, machines := &cluster{t: t}, make([]*machine, 3)
 	var routes []string
 	for i := range machines {
-		m := &machine{t: t, space: spaceName(net, 0) + "nn"[:i], address: fmt.Sprintf("10.77.%d.%d", net, i+1)}
+		m := &machine{t: t, space: fmt.Sprint(bridge, i+1), address: fmt.Sprintf("10.77.%d.%d", net, i+1)}
 		machines[i], routes = m, append(routes, m.address+":6222")
 	}
 	for i, m := range machines {
@@ -61,11 +64,15 @@ func newMachines(t *testing.T) (*cluster, []*machine) {
 	return c, machines
 }
 
+// addSpace makes a network namespace, which takes its devices with it when the test ends.
+func addSpace(t *testing.T, name string) {
+	runTool(t, "", "ip", "netns", "add", name)
+	t.Cleanup(func() { _ = exec.Command("ip", "netns", "del", name).Run() }) // best effort
+}
+
 func (m *machine) connect(bridge string) {
-	runTool(m.t, "", "ip", "netns", "add", m.space)
-	m.t.Cleanup(func() { _ = exec.Command("ip", "netns", "del", m.space).Run() }) // best effort
-	runTool(m.t, "", "ip", "link", "add", m.space+"h", "up", "master", bridge, "type", "veth", "peer", "name", "eth0", "netns", m.space)
-	m.t.Cleanup(func() { _ = exec.Command("ip", "link", "del", m.space+"h").Run() }) // best effort
+	addSpace(m.t, m.space)
+	runTool(m.t, "", "ip", "-n", bridge, "link", "add", m.space, "up", "master", "bridge0", "type", "veth", "peer", "name", "eth0", "netns", m.space)
 	m.ip("link", "set", "lo", "up")
 	m.ip("addr", "add", m.address+"/24", "dev", "eth0")
 	m.ip("link", "set", "eth0", "up")

@@ -193,6 +193,8 @@ func judgeLog(t testing.TB, file string) {
 	}
 	if t.Failed() {
 		t.Log(tailOf(file))
+		whole := filepath.Base(filepath.Dir(file)) + "-" + filepath.Base(file)
+		_ = os.WriteFile(filepath.Join(t.ArtifactDir(), whole), text, 0o600) // kept with -artifacts
 	}
 }
 

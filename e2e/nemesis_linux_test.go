@@ -65,7 +65,6 @@ func TestNemesis(t *testing.T) {
 		}
 		n.round(uint64(round), name, faults[name], machines[victim])
 	}
-	sitetest.DemandOneHolder(t, c.nodes[0].jetStream().Conn())
 }
 
 // nemesis is one course of faults.

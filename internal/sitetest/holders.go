@@ -27,13 +27,16 @@ type Stored struct {
 // that moves a directory.
 func DemandOneHolder(t testing.TB, nc *nats.Conn) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
-	defer cancel()
-	facts, err := readStored(ctx, nc,
-		events.StreamInstances, events.StreamPositions, events.StreamDirectories, events.StreamNotifications)
-	if err != nil {
-		t.Fatalf("read who held what: %v", err)
-	}
+	var facts []Stored
+	Eventually(t, "who held what can be read", func() bool {
+		ctx, cancel := context.WithTimeout(context.Background(), Patience/8) // in a cluster a question can be lost
+		defer cancel()
+		var err error
+		if facts, err = readStored(ctx, nc, events.StreamInstances, events.StreamPositions, events.StreamDirectories, events.StreamNotifications); err != nil {
+			t.Log(err)
+		}
+		return err == nil
+	})
 	for _, fault := range HolderFaults(facts) {
 		t.Error(fault)
 	}
