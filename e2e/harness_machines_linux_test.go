@@ -137,6 +137,9 @@ func cutPower(machines ...*machine) {
 	for _, m := range machines {
 		m.kill()
 		await(m.t, patience, "unmount the disk of "+m.node(), func() error { return syscall.Unmount(m.data(), 0) })
+		// Another mount namespace may keep the dead file system, and would lend it to a mount of the same file.
+		runTool(m.t, "", "cp", "--sparse=always", m.disk(), m.disk()+".left")
+		m.must(os.Rename(m.disk()+".left", m.disk()))
 		m.mount()
 	}
 }
