@@ -65,7 +65,7 @@ func TestCrowdTakeOverNumbers(t *testing.T) {
 	directories := numbersRounds(t)
 	c := newCluster(t, "east")
 	c.start(c.nodes...)
-	asked, victim := c.nodes[0], c.nodes[2]
+	asked := c.nodes[0]
 	asked.createImage(clusterImage, "1MiB")
 	c.keepThrice(clusterDirectory)
 	name := func(i int) events.DirectoryName {
@@ -80,13 +80,6 @@ func TestCrowdTakeOverNumbers(t *testing.T) {
 		return err
 	})
 	nc := asked.jetStream().Conn()
-	for i := range directories {
-		await(t, 20*time.Minute, "three masters", func() error {
-			status, err := api.Call[api.Cluster](t.Context(), nc, api.ClusterStatus, name(i))
-			return unless(err == nil && status.Whole(), "%+v, %v", status, err)
-		})
-	}
-	t.Logf("%d directories had three masters after %s", directories, seconds(began))
 	ready := func(nodes ...*site) (n int) {
 		for _, node := range nodes {
 			report, _ := api.Call[api.Report](t.Context(), nc, api.ReportSubject(node.node(), events.ServiceJournal), api.ReportRequest{Unusual: true})
@@ -94,16 +87,27 @@ func TestCrowdTakeOverNumbers(t *testing.T) {
 		}
 		return n
 	}
-	used := processorTime(t, victim.pid())
-	<-time.After(20 * time.Second)
-	t.Logf("%s owns %d, and idles at %.0f %% of a processor", victim.node(), ready(victim), 5*(processorTime(t, victim.pid())-used).Seconds())
-	began = time.Now()
-	victim.kill()
-	awaitEvery(t, time.Second, 10*time.Minute, "all are ready", func() error {
-		n := ready(c.but(victim)...)
-		return unless(n == directories+1, "%d are", n)
-	})
-	t.Logf("all were ready %s after its death", seconds(began))
+	for _, victim := range c.but(asked) {
+		for i := range directories {
+			await(t, 20*time.Minute, "three masters", func() error {
+				status, err := api.Call[api.Cluster](t.Context(), nc, api.ClusterStatus, name(i))
+				return unless(err == nil && status.Whole(), "%+v, %v", status, err)
+			})
+		}
+		t.Logf("%d directories had three masters after %s", directories, seconds(began))
+		used := processorTime(t, victim.pid())
+		<-time.After(20 * time.Second)
+		t.Logf("%s owns %d, and idles at %.0f %% of a processor", victim.node(), ready(victim), 5*(processorTime(t, victim.pid())-used).Seconds())
+		began = time.Now()
+		victim.kill()
+		awaitEvery(t, time.Second, 10*time.Minute, "all are ready", func() error {
+			n := ready(c.but(victim)...)
+			return unless(n == directories+1, "%d are", n)
+		})
+		t.Logf("all were ready %s after its death", seconds(began))
+		began = time.Now()
+		victim.launch()
+	}
 }
 
 // TestQuorumNumbers compares three masters with one node, in turn, for so many rounds.

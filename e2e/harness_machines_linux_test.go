@@ -4,12 +4,14 @@ import (
 	"crypto/rand"
 	"debug/elf"
 	"encoding/binary"
+	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -32,8 +34,8 @@ const machineDiskBytes = 4 << 30
 func newMachines(t *testing.T) (*cluster, []*machine) {
 	t.Helper()
 	need(t, "ip", "mkfs.ext4")
-	if os.Geteuid() != 0 {
-		lacks(t, "only root makes network namespaces and mounts disks")
+	if os.Geteuid() != 0 || runtime.GOARCH != "amd64" {
+		lacks(t, "only root makes network namespaces and mounts disks, and clocks are stepped on amd64 only")
 	}
 	net := freeNetwork(t)
 	secret := filepath.Join(t.TempDir(), "cluster.secret")
@@ -171,10 +173,6 @@ func (m *machine) fillDisk() (heal func()) {
 // namespaces, so the pointer by which the Go runtime reads clocks is turned to a few instructions that ask the kernel
 // and add the offset. They take the place of the runtime's start-up code, which never runs again.
 func (m *machine) stepClock(offset time.Duration) {
-	if runtime.GOARCH != "amd64" {
-		m.t.Log("SKIPPED: clocks are stepped on amd64 only")
-		return
-	}
 	program, err := elf.Open(m.program())
 	m.must(err)
 	defer func() { _ = program.Close() }() // only read
@@ -199,4 +197,14 @@ func (m *machine) stepClock(offset time.Duration) {
 	_, err = memory.WriteAt(binary.LittleEndian.AppendUint64(nil, at), int64(find("runtime.vdsoClockgettimeSym")))
 	m.must(err)
 	m.must(memory.Close())
+}
+
+// awaitClockBehind waits until the machine's log shows that its clock is wrong.
+func (m *machine) awaitClockBehind(by time.Duration) {
+	await(m.t, patience, "the clock of "+m.node()+" is behind", func() error {
+		lines := strings.Split(strings.TrimSpace(m.lastWords()), "\n")
+		var last struct{ Time time.Time }
+		err := json.Unmarshal([]byte(lines[len(lines)-1]), &last)
+		return unless(err == nil && time.Since(last.Time) > by, "it says %v (%v)", last.Time, err)
+	})
 }

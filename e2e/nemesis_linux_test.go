@@ -145,6 +145,7 @@ func (n *nemesis) faults() map[string]strike {
 			victim.pause() // a take-over by and from a node with a wrong clock
 			n.awaitWrites(n.cluster.but(victim.site)...)
 			victim.resume()
+			victim.awaitClockBehind(time.Hour / 2)
 		},
 		"kill-two": func(victim *machine) {
 			for _, m := range others(victim) {

@@ -25,8 +25,7 @@ A NODE is ROLE:POSITION. The roles are M (master), S (slave), SS (soft slave), S
 master), SUP (super-root), CA (cache), DU (dummy) and NONE. A position is a number, TAG.ENTRY,
 or - for a copy that holds nothing. It may be followed by ! (faulty), (inv) (of another
 history) or (wait) (has not answered yet). Nodes are numbered from 0.`,
-		Example: "  tidemark cluster resolve --masters 3 M:6 M:5 'M:5!' S:4",
-		Args:    takes(1, resolveNodesMax),
+		Args: takes(1, resolveNodesMax),
 		RunE: func(_ *cobra.Command, args []string) error {
 			if masters < 0 || masters > resolveNodesMax {
 				return fault.New(fault.Usage, "--masters %d: it is 0 to %d", masters, resolveNodesMax)

@@ -32,7 +32,6 @@ over. The soft slave is one more copy, at the node that you name; --soft-slave '
 
 What you leave out stays as it is. The command returns when the wish is stored; the copies are then
 made in the background, and a new master votes once its copy is complete.`,
-		Example: "  tidemark cluster set vms/db --masters 3 --slaves 0 --wait",
 	}
 	cmd.Flags().IntVar(&masters, "masters", 0, "copies that vote and can take over, the owner among them")
 	cmd.Flags().IntVar(&slaves, "slaves", 0, "copies that only follow")
