@@ -170,6 +170,8 @@ func askHolder[Reply any](ctx context.Context, s *client, d api.Directory, reque
 // heldError says what an unanswered request about a directory means.
 func heldError(ctx context.Context, d api.Directory, request string, err error) error {
 	switch {
+	case api.Nobody(err) && d.NoQuorum:
+		return nobodyError{fault.New(fault.NoQuorum, "nobody holds directory %s, and no node can take it over: %w", d.Name, bus.ErrNoQuorum)}
 	case api.Nobody(err) && d.Error != "" && d.State != stalled:
 		return nobodyError{fault.New(fault.NotReady, "directory %s has failed, and is tried again: %s", d.Name, strings.TrimPrefix(d.Error, "directory "+d.Name+": "))}
 	case api.Nobody(err) && d.Error != "":

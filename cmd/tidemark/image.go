@@ -68,7 +68,7 @@ func (s *client) createImage(ctx context.Context, name events.ImageName, bytes, 
 		return api.Image{}, err
 	}
 	wait := settleTime
-	if d.Error == "" && d.State != overview.Mapped {
+	if d.Error == "" && d.State != overview.Mapped && !d.NoQuorum {
 		wait = untilDeadline
 	}
 	return askSettled[api.Image](ctx, s, d, wait, api.ImageCreate, request)

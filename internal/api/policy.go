@@ -99,6 +99,8 @@ type Site struct {
 	Instances []Instance `json:"instances"`
 	// Silent are those that fell silent and were not heard since; Since is when that was.
 	Silent []Instance `json:"silent,omitempty"`
+	// NoQuorum is set while the site's log has none: this is what one node knew last.
+	NoQuorum bool `json:"no_quorum,omitempty"`
 }
 
 // Instance is a service of a node that is alive.
@@ -159,6 +161,8 @@ type Directory struct {
 	DrillSince events.Instant `json:"drill_since,omitzero"`
 	// Cluster is set where it was said which copies the directory is to have. Peers are not told.
 	Cluster *Cluster `json:"cluster,omitempty"`
+	// NoQuorum is that of [Site].
+	NoQuorum bool `json:"no_quorum,omitempty"`
 }
 
 // Clone asks for a new directory that begins as a moment of another one. The reply does not wait until it is

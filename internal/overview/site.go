@@ -15,9 +15,15 @@ import (
 // good is no news for ever.
 const SilenceTold = 7 * 24 * time.Hour
 
-// Worries tells of services that fell silent, and of notes that no webhook took.
+// Worries tells of a log without a quorum, of services that fell silent, and of notes that no webhook took.
 func (m Map) Worries(now time.Time) []Worry {
 	var found []Worry
+	if m.Site.NoQuorum {
+		found = append(found, Worry{Grave, Attention{
+			"site", "it has no quorum: a majority of its NATS servers does not answer, so nothing is written, and this is what one node knew last",
+			"start the other nodes, or mend the network between them",
+		}})
+	}
 	for _, i := range m.Site.Silent {
 		if events.InstantOf(now).Sub(i.Since) < SilenceTold {
 			found = append(found, FellSilent(i.Node, i.Service))

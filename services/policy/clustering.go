@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/quorum"
 )
 
-// lookTime is how long `cluster status` waits for the log, and then for the holders.
+// lookTime is how long `cluster status` waits for the holders.
 const lookTime = 1500 * time.Millisecond
 
 // clusterCommands says which copies directories are to have, tells how those are, and retires nodes.
@@ -64,49 +64,45 @@ func (c *clusterCommands) set(ctx context.Context, r api.ClusterSettings) (api.C
 }
 
 func (c *clusterCommands) knowNodes(ctx context.Context) error {
-	if err := c.ledger.fold.CatchUp(ctx, events.StreamInstances); err != nil {
-		return fault.New(codeOf(err), "read which nodes the site has: %w", err)
-	}
-	return nil
+	return c.ledger.catchUp(ctx, quorumTime, events.StreamInstances)
 }
 
-// status asks each holder where it stands. A log that does not answer leaves the state as it was folded last.
+// status asks each holder where it stands.
 func (c *clusterCommands) status(ctx context.Context, r events.DirectoryName) (api.Cluster, error) {
 	name, err := checkName(r)
 	if err != nil {
 		return api.Cluster{}, err
 	}
-	reading, cancel := context.WithTimeout(ctx, lookTime)
-	defer cancel()
-	unread := c.ledger.current(reading)
-	var out *api.Cluster
-	var d Directory
-	c.ledger.read(func(state *State) {
-		var found *Directory
-		if found, err = state.find(name); err == nil {
-			d, out = *found, clusterOf(state, found.ID, now()).describe()
+	var id events.DirectoryID
+	var logSilent bool
+	out, err := glance(ctx, c.ledger, func(state *State, noQuorum bool) (*api.Cluster, error) {
+		d, err := state.find(name)
+		if err != nil {
+			return nil, err
 		}
+		id, logSilent = d.ID, noQuorum
+		return clusterOf(state, id, now()).describe(), nil
 	})
 	if err != nil {
-		return api.Cluster{}, cmp.Or(unread, err)
+		return api.Cluster{}, err
 	}
 	asking, cancel := context.WithTimeout(ctx, lookTime)
 	defer cancel()
 	var asked sync.WaitGroup
 	for i, m := range out.Nodes {
-		seat := events.SeatID{Directory: d.ID}
+		seat := events.SeatID{Directory: id}
 		if m.Node != out.Owner {
 			seat.Node = m.Node
 		}
 		if m.State != api.MemberGone {
 			asked.Go(func() {
 				status, err := api.Call[api.Status](asking, c.bus.Conn(), api.SeatSubject(seat, api.DirectoryStatus), api.Nothing{})
-				out.Nodes[i] = heard(m, seat.Node == "", status, err, unread != nil)
+				out.Nodes[i] = heard(m, seat.Node == "", status, err, logSilent)
 			})
 		}
 	}
 	asked.Wait()
-	if resolve(out); unread != nil && c.bus.Replicas() > 1 {
+	if resolve(out); logSilent {
 		withoutLog(out)
 	}
 	return *out, nil

@@ -319,6 +319,9 @@
 //   - The log refuses a fact (full, unreachable): a command is answered with the error, a
 //     step is tried again after 1 s on the state as it is then. If only the answer was
 //     lost, the state shows the fact.
+//   - A replicated log is silent (silence.go): for 5 s that is an election, and requests wait. From then on
+//     an operator's questions are answered from the state as it was folded last, marked as that; commands
+//     and the questions of peers end with no_quorum when they have waited for 10 s. The steering waits.
 //   - Another writer was faster: the state is caught up and the decision made again.
 //   - A node dies: the notifier says so; its directories go to a live node, or are stalled
 //     until it comes back. It never acknowledges for its successor: incarnations differ.
@@ -360,7 +363,7 @@
 //	pool commands        pools.go
 //	queries              queries.go
 //	asking peers         ask.go treeask.go
-//	the ledger           ledger.go clock.go metrics.go
+//	the ledger           ledger.go silence.go clock.go metrics.go
 //	descriptions         describe.go summary.go
 //	state and decisions  state.go mapping.go assignments.go names.go settings.go decide.go view.go
 //	                     seat.go facts.go fencing.go roles.go copies.go discard.go placement.go

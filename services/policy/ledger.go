@@ -25,14 +25,15 @@ const settleTime = 5 * time.Second
 // ledger is the state of the site as its streams have it, and the only way to add to them. It lends
 // the state to callbacks that run under its lock: a function that is handed the state holds the lock.
 type ledger struct {
-	fold *bus.Fold
+	fold    *bus.Fold
+	silence silence
 
 	mu    sync.Mutex // never held during I/O
 	state *State
 }
 
 func newLedger(b *bus.Bus, log *slog.Logger, m *metrics) *ledger {
-	l := &ledger{state: NewState()}
+	l := &ledger{state: NewState(), silence: silence{bus: b}}
 	l.fold = bus.NewFold(b, &l.mu, bus.FoldConfig{
 		Log: log, OnUnreadable: m.unreadable.Inc, OnOvertaken: m.overtaken.Inc,
 		OnPublished: func(_ uint64, fact events.Fact) { m.published.WithLabelValues(fact.Kind()).Inc() },
@@ -105,6 +106,21 @@ func query[T any](ctx context.Context, l *ledger, f func(*State) (T, error)) (ou
 	return out, err
 }
 
+// glance is query for what is only shown. While the log has no quorum f is given the state as it was folded last,
+// and is told so.
+func glance[T any](ctx context.Context, l *ledger, f func(state *State, noQuorum bool) (T, error)) (out T, err error) {
+	err = l.catchUp(ctx, glanceTime, commandStreams()...)
+	noQuorum := errors.Is(err, bus.ErrNoQuorum)
+	if err != nil && !noQuorum {
+		return out, err
+	}
+	l.read(func(state *State) { out, err = f(state, noQuorum) })
+	if err != nil && noQuorum {
+		err = fault.New(fault.CodeOf(err), "%w (as far as this node knows: the site has no quorum)", err)
+	}
+	return out, err
+}
+
 // await returns when condition holds, or with ctx's error.
 func (l *ledger) await(ctx context.Context, condition func(*State) bool) error {
 	return l.awaitIn(ctx, bus.AnyStream, condition)
@@ -118,15 +134,33 @@ func (l *ledger) awaitIn(ctx context.Context, stream string, condition func(*Sta
 // current returns when the state holds every command that was answered before the call,
 // by this service or by another, and the acknowledgements that it waited for.
 func (l *ledger) current(ctx context.Context) error {
-	if err := l.fold.CatchUp(ctx, events.StreamPools, events.StreamDirectories, events.StreamNotifications); err != nil {
+	return l.catchUp(ctx, quorumTime, commandStreams()...)
+}
+
+// commandStreams returns where commands and their acknowledgements stand.
+func commandStreams() []string {
+	return []string{events.StreamPools, events.StreamDirectories, events.StreamNotifications}
+}
+
+// catchUp is [bus.Fold.CatchUp] for a request; see [silence.bear].
+func (l *ledger) catchUp(ctx context.Context, patience time.Duration, streams ...string) error {
+	err := l.silence.bear(ctx, patience, func(ctx context.Context) error { return l.fold.CatchUp(ctx, streams...) })
+	if err != nil {
 		return fault.New(codeOf(err), "read the state of the site: %w", err)
 	}
 	return nil
 }
 
 // commit publishes the fact that decide makes of the newest state; see [bus.Fold.Commit].
-func (l *ledger) commit(ctx context.Context, stream string, decide func(*State) (events.Fact, error)) (uint64, error) {
-	return l.fold.Commit(ctx, stream, func() (events.Fact, error) { return decide(l.state) })
+func (l *ledger) commit(ctx context.Context, stream string, decide func(*State) (events.Fact, error)) (seq uint64, err error) {
+	err = l.silence.bear(ctx, quorumTime, func(ctx context.Context) error {
+		seq, err = l.fold.Commit(ctx, stream, func() (events.Fact, error) { return decide(l.state) })
+		return err
+	})
+	if errors.Is(err, bus.ErrNoQuorum) {
+		err = fault.New(fault.NoQuorum, "%w; the change may still take effect when it is back", err)
+	}
+	return seq, err
 }
 
 // commitAll publishes the batches that decide makes of the newest state; see [bus.Fold.CommitAll].

@@ -180,12 +180,8 @@ func (c *contacts) Collect(out chan<- prometheus.Metric) {
 
 // peerContacts says how this site and its peers reach each other.
 func (g *greeter) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts, error) {
-	if err := g.ledger.current(ctx); err != nil {
-		return api.Contacts{}, err
-	}
 	out := api.Contacts{Peers: []api.Contact{}}
-	var relations []relation
-	g.ledger.read(func(state *State) {
+	relations, err := glance(ctx, g.ledger, func(state *State, _ bool) (relations []relation, _ error) {
 		at := now()
 		out.Ended = state.endedPeers()
 		for _, site := range state.sites() {
@@ -193,7 +189,11 @@ func (g *greeter) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts
 				relations = append(relations, r)
 			}
 		}
+		return relations, nil
 	})
+	if err != nil {
+		return api.Contacts{}, err
+	}
 	for _, r := range relations {
 		p := r.peer
 		c := api.Contact{Peer: p.Peer, Site: p.Site, URL: redact.URL(p.URL), Pools: r.shared, Reach: api.Reach{State: api.ReceivesOnly}}

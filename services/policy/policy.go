@@ -90,6 +90,7 @@ func (s *Service) Run(ctx context.Context) error {
 	g.Go(func() error { return s.ledger.follow(gctx, s.observe) })
 	g.Go(func() error { return s.ledger.followCommits(gctx, s.bus) })
 	g.Go(func() error { return s.serve(gctx) })
+	g.Go(func() error { return s.whenReady(gctx, s.ledger.silence.watch) })
 	g.Go(func() error { return s.whenReady(gctx, s.trees.followTrees) })
 	g.Go(func() error { return s.whenReady(gctx, s.greeter.tendPeers) })
 	if err := g.Wait(); err != nil && ctx.Err() == nil {

@@ -11,7 +11,8 @@ import (
 	"tidemark/internal/site"
 )
 
-// queries answers what operators and peers ask about the site. It changes nothing.
+// queries answers what operators and peers ask about the site. It changes nothing. Peers act on
+// what they are told, so only operators are answered while the log has no quorum.
 type queries struct {
 	ledger *ledger
 	bus    *bus.Bus
@@ -33,23 +34,27 @@ func (q *queries) handlers() []api.Handler {
 
 // siteInfo describes the site and who lives in it.
 func (q *queries) siteInfo(ctx context.Context, _ api.Nothing) (api.Site, error) {
-	return query(ctx, q.ledger, func(state *State) (api.Site, error) {
+	return glance(ctx, q.ledger, func(state *State, noQuorum bool) (api.Site, error) {
 		out := state.SiteInfo()
 		id := state.identity(q.node.Site)
-		out.Name, out.UUID, out.Number = id.Name, id.UUID, id.Number
+		out.Name, out.UUID, out.Number, out.NoQuorum = id.Name, id.UUID, id.Number, noQuorum
 		return out, nil
 	})
 }
 
 func (q *queries) poolList(ctx context.Context, _ api.Nothing) ([]api.Pool, error) {
-	return query(ctx, q.ledger, func(state *State) ([]api.Pool, error) {
+	return glance(ctx, q.ledger, func(state *State, _ bool) ([]api.Pool, error) {
 		return state.PoolList(), nil
 	})
 }
 
 func (q *queries) directoryList(ctx context.Context, r api.PoolFilter) ([]api.Directory, error) {
-	return query(ctx, q.ledger, func(state *State) ([]api.Directory, error) {
-		return state.DirectoryList(r.Pool, now())
+	return glance(ctx, q.ledger, func(state *State, noQuorum bool) ([]api.Directory, error) {
+		all, err := state.DirectoryList(r.Pool, now())
+		for i := range all {
+			all[i].NoQuorum = noQuorum
+		}
+		return all, err
 	})
 }
 
@@ -58,30 +63,40 @@ func (q *queries) directoryResolve(ctx context.Context, r events.DirectoryName) 
 	if err != nil {
 		return api.Directory{}, err
 	}
-	return query(ctx, q.ledger, func(state *State) (api.Directory, error) {
-		d, err := state.find(name)
-		if err != nil {
-			return api.Directory{}, err
-		}
-		return state.describe(d.ID, now()), nil
+	return glance(ctx, q.ledger, func(state *State, noQuorum bool) (api.Directory, error) {
+		d, err := describeByName(state, name)
+		d.NoQuorum = noQuorum
+		return d, err
 	})
 }
 
+func describeByName(state *State, name events.DirectoryName) (api.Directory, error) {
+	d, err := state.find(name)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	return state.describe(d.ID, now()), nil
+}
+
 func (q *queries) peerList(ctx context.Context, r api.Pool) ([]api.Peer, error) {
-	return query(ctx, q.ledger, func(state *State) ([]api.Peer, error) {
+	return glance(ctx, q.ledger, func(state *State, _ bool) ([]api.Peer, error) {
 		return state.PeerList(r.Pool)
 	})
 }
 
 func (q *queries) directorySummary(ctx context.Context, _ api.Nothing) (api.Summary, error) {
-	return query(ctx, q.ledger, func(state *State) (api.Summary, error) {
+	return glance(ctx, q.ledger, func(state *State, _ bool) (api.Summary, error) {
 		return state.Summary(now()), nil
 	})
 }
 
 // sharedResolve tells a peer of a directory, but not what it was cloned from: that may lie in another pool.
 func (q *queries) sharedResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
-	d, err := q.directoryResolve(ctx, r)
+	name, err := checkName(r)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	d, err := query(ctx, q.ledger, func(state *State) (api.Directory, error) { return describeByName(state, name) })
 	d.ClonedFrom, d.Cluster = nil, nil
 	return d, err
 }
@@ -89,7 +104,7 @@ func (q *queries) sharedResolve(ctx context.Context, r events.DirectoryName) (ap
 // sharedList tells a peer which directories of a pool there are: more than [queries.directoryList] does, so that it
 // need not ask for each. Drills are left out, or a peer of any version that follows a whole tree would copy them.
 func (q *queries) sharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
-	all, err := q.directoryList(ctx, api.PoolFilter{Pool: r.Pool})
+	all, err := query(ctx, q.ledger, func(state *State) ([]api.Directory, error) { return state.DirectoryList(r.Pool, now()) })
 	if err != nil {
 		return nil, err
 	}
