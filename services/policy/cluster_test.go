@@ -247,3 +247,28 @@ func TestAPolicyGivesWayToOneAtWork(t *testing.T) {
 		}
 	}
 }
+
+// Reports have a reader of their own, so an acknowledgement may be folded before the report that preceded it.
+func TestAReportEndsWithItsIncarnation(t *testing.T) {
+	for node, want := range map[string]string{
+		"x": "x:master:pending *y:master:sound z:master:sound ",
+		"z": "*x:master:sound y:master:sound z:master:pending ",
+	} {
+		s := threeMasters(t)
+		s.kill(node)
+		s.settle()
+		before := s.state.Reports["d"][node]
+		s.start(node) // with an empty disk, for all that is known
+		s.settle()
+		s.state.Reports["d"][node] = before
+		s.demand(want)
+	}
+}
+
+// Two policies that have heard different reports would else contradict each other as fast as the log takes it.
+func TestAPolicyGivesWayToAnothersVerdict(t *testing.T) {
+	s, at, r := threeMasters(t), time.Unix(1, 0), rivals{node: "y", own: 5}
+	if r.observe(&events.QuorumChanged{At: 6}, at); r.pause(s.state, at) != givingWay {
+		t.Errorf("it waits %s", r.pause(s.state, at))
+	}
+}

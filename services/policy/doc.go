@@ -171,7 +171,7 @@
 // # Copies at several nodes
 //
 // The nodes with a seat are the directory's members (members.go). One is gone, pending until it holds its seat, or
-// what it has reported since it got it: absent, sound or faulty. Acquires that keep failing make it faulty too. A
+// what this incarnation has reported: absent, sound or faulty. Acquires that keep failing make it faulty too. A
 // member leaves if its node is retired or is to have the soft slave, if another copy was seated to replace it, or if
 // it has been gone or faulty for 10 minutes. It keeps its seat until enough others are sound; where no node is to
 // spare, for ever. Only a node that is retired and gone loses it at once. A former member deletes its files when it

@@ -22,7 +22,7 @@ type Seat struct {
 	Role  events.Role
 	Epoch uint64
 	At    events.Instant // when the node got the seat: mapped to it again, it keeps this
-	// Since is the epoch from which on the node has had a seat, this one or another.
+	// Since is the epoch from which on what the node reports of its copy counts: not that of an incarnation before.
 	Since uint64
 	// Replaces is the node whose copy is given up once this one is sound.
 	Replaces string
@@ -136,7 +136,10 @@ func (s *State) evolveMapping(fact events.Fact) {
 func (s Seat) remapped(f *events.DirectoryMapped) Seat {
 	next := Seat{Node: f.Node, Role: f.Role, Epoch: f.Epoch, At: f.At, Since: f.Epoch, Replaces: f.Replaces, Fenced: s.Fenced, Copy: s.Copy}
 	if s.wanted() && s.Node == f.Node {
-		next.Since, next.Replaces, next.Failed = s.Since, s.Replaces, s.Failed
+		next.Replaces, next.Failed = s.Replaces, s.Failed
+		if s.Epoch > s.Fenced {
+			next.Since = s.Since
+		}
 	}
 	if !s.Vacated && s.key() == next.key() {
 		next.At = s.At
@@ -175,7 +178,7 @@ func (m Mapping) leftBy(f *events.DirectoryMapped) (Seat, bool) {
 		return Seat{}, false
 	}
 	return Seat{
-		Node: from.Node, Role: events.Master, Epoch: f.Epoch - 1, At: f.At, Since: from.Since,
+		Node: from.Node, Role: events.Master, Epoch: f.Epoch - 1, At: f.At, Since: f.Epoch - 1,
 		Failed: f.TakeOver.Why == events.OwnerFaulty, Fenced: m.copyAt(from.Node).Fenced, Copy: true,
 	}, true
 }

@@ -128,15 +128,15 @@ func (s *Service) whenReady(ctx context.Context, run func(context.Context)) erro
 
 // observe is told of each fact that the state has taken.
 func (s *Service) observe(state *State, seq uint64, fact events.Fact) {
-	if f, ok := fact.(*events.PromotionProposed); ok {
-		select {
-		case <-s.ready:
+	select {
+	case <-s.ready:
+		if f, ok := fact.(*events.PromotionProposed); ok {
 			s.ledger.endProposal(seq, f)
-		default: // it was found in the log at the start
 		}
+		s.steering.rivals.observe(fact, time.Now())
+	default: // it was found in the log at the start
 	}
 	s.steering.touch(state, fact)
-	s.steering.rivals.observe(fact, time.Now())
 	if f, ok := fact.(*events.CopyReported); ok {
 		s.steering.noteCondition(state, f)
 	}

@@ -35,6 +35,8 @@ func (r *rivals) observe(fact events.Fact, at time.Time) {
 		decided = f.At
 	case *events.CopyFenced:
 		decided = f.At
+	case *events.QuorumChanged:
+		decided = f.At
 	case *events.AcquireRequested:
 		decided = f.At
 	case *events.ReleaseRequested:
