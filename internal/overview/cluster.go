@@ -39,6 +39,9 @@ func (m Mirror) ShownQuorum() string {
 	if m.Cluster == nil {
 		return "-"
 	}
+	if m.Cluster.Outcome == events.OutcomeNoQuorum && m.Cluster.Reason == "" { // it is the log's: who votes is not known
+		return string(m.Cluster.Outcome)
+	}
 	voters := 0
 	for _, n := range m.Cluster.Nodes {
 		if n.Role == events.Master && n.State == api.MemberSound {

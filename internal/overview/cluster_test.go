@@ -2,7 +2,9 @@ package overview
 
 import (
 	"reflect"
+	"strings"
 	"testing"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/api"
@@ -38,5 +40,16 @@ func TestCopiesAreShown(t *testing.T) {
 func TestAWellOwnerIsNotTakenForNobody(t *testing.T) {
 	if (Reports{}).cover(api.Summary{Unusual: []api.Directory{{ID: "d", State: Mapped, Cluster: &api.Cluster{}}}}) {
 		t.Error("a short status is believed, in which the directory would be held by nobody")
+	}
+}
+
+func TestALogWithoutQuorumIsToldFirst(t *testing.T) {
+	now := time.Now()
+	m := Map{Site: api.Site{NoQuorum: true, Silent: []api.Instance{{Node: "n2", Since: events.InstantOf(now)}}}}
+	if all := Sum(m.Worries(now)); len(all) != 2 || !strings.HasPrefix(all[0].Message, "it has no quorum") {
+		t.Errorf("%+v", all)
+	}
+	if shown := (Mirror{Cluster: &api.Cluster{Masters: 3, Outcome: events.OutcomeNoQuorum}}).ShownQuorum(); shown != "no_quorum" {
+		t.Errorf("its directories show %q", shown)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -14,8 +15,8 @@ import (
 	"tidemark/internal/quorum"
 )
 
-// lookTime is how long `cluster status` waits for the holders.
-const lookTime = 1500 * time.Millisecond
+// lookTime is how long `cluster status` waits for the holders: longer than an owner waits for a silent log.
+const lookTime = 3 * time.Second
 
 // clusterCommands says which copies directories are to have, tells how those are, and retires nodes.
 type clusterCommands struct {
@@ -104,6 +105,7 @@ func (c *clusterCommands) status(ctx context.Context, r events.DirectoryName) (a
 	asked.Wait()
 	if resolve(out); logSilent {
 		withoutLog(out)
+		out.Reason = strings.TrimSuffix("a majority of the site's NATS servers does not answer; "+out.Reason, "; ")
 	}
 	return *out, nil
 }
@@ -129,11 +131,7 @@ func heard(m api.Member, owner bool, status api.Status, err error, logSilent boo
 
 // withoutLog says that nothing can be written, whatever the copies agree on.
 func withoutLog(c *api.Cluster) {
-	why := "a majority of the site's NATS servers does not answer"
-	if c.Reason != "" {
-		why += "; " + c.Reason
-	}
-	c.Outcome, c.Reason, c.Position, c.Focus = events.OutcomeNoQuorum, why, nil, nil
+	c.Outcome, c.Position, c.Focus = events.OutcomeNoQuorum, nil, nil
 	c.Flags = slices.DeleteFunc(c.Flags, func(f quorum.Flag) bool { return f != quorum.ReadSoft })
 }
 

@@ -52,7 +52,7 @@ func (q *queries) directoryList(ctx context.Context, r api.PoolFilter) ([]api.Di
 	return glance(ctx, q.ledger, func(state *State, noQuorum bool) ([]api.Directory, error) {
 		all, err := state.DirectoryList(r.Pool, now())
 		for i := range all {
-			all[i].NoQuorum = noQuorum
+			all[i] = marked(all[i], noQuorum)
 		}
 		return all, err
 	})
@@ -65,9 +65,16 @@ func (q *queries) directoryResolve(ctx context.Context, r events.DirectoryName) 
 	}
 	return glance(ctx, q.ledger, func(state *State, noQuorum bool) (api.Directory, error) {
 		d, err := describeByName(state, name)
-		d.NoQuorum = noQuorum
-		return d, err
+		return marked(d, noQuorum), err
 	})
+}
+
+// marked says of a directory that the log has no quorum, if so.
+func marked(d api.Directory, noQuorum bool) api.Directory {
+	if d.NoQuorum = noQuorum; noQuorum && d.Cluster != nil {
+		withoutLog(d.Cluster)
+	}
+	return d
 }
 
 func describeByName(state *State, name events.DirectoryName) (api.Directory, error) {
