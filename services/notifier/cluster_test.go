@@ -50,10 +50,11 @@ func TestLeasesInACluster(t *testing.T) {
 	first, survivor := runMember(t, sites[0])
 	runMember(t, sites[1])
 	_, cut := runMember(t, sites[2])
-	sitetest.Eventually(t, "all are added", func() bool { return len(first.Report().Instances) == 3 })
+	var added []api.Instance // on a busy machine one may lose its lease at any time
+	sitetest.Eventually(t, "all are added", func() bool { added = first.Report().Instances; return len(added) == 3 })
 
 	for i := range 150 {
-		to := first.Report().Instances[i%3]
+		to := added[i%3]
 		r := acquire(fmt.Sprint("o", i), fmt.Sprint("d", i), to.Incarnation)
 		r.Node = to.Node
 		if _, err := sites[0].Bus.Publish(t.Context(), events.StreamNotifications, r); err != nil {
