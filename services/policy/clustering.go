@@ -12,7 +12,6 @@ import (
 	"tidemark/internal/api"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
-	"tidemark/internal/quorum"
 )
 
 // lookTime is how long `cluster status` waits for the holders: longer than an owner waits for a silent log.
@@ -127,12 +126,6 @@ func heard(m api.Member, owner bool, status api.Status, err error, logSilent boo
 		}
 	}
 	return m
-}
-
-// withoutLog says that nothing can be written, whatever the copies agree on.
-func withoutLog(c *api.Cluster) {
-	c.Outcome, c.Position, c.Focus = events.OutcomeNoQuorum, nil, nil
-	c.Flags = slices.DeleteFunc(c.Flags, func(f quorum.Flag) bool { return f != quorum.ReadSoft })
 }
 
 // retire records that a node leaves, and says what it still holds.

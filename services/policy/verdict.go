@@ -2,6 +2,7 @@ package policy
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"tidemark/events"
@@ -69,6 +70,12 @@ func resolve(c *api.Cluster) {
 	case r.Outcome == events.OutcomeNoQuorum:
 		c.Reason = fmt.Sprintf("%d of %d masters must vote: %s", r.Quorum, masters, strings.Join(silent, ", "))
 	}
+}
+
+// withoutLog says that nothing can be written, whatever the copies agree on.
+func withoutLog(c *api.Cluster) {
+	c.Outcome, c.Position, c.Focus = events.OutcomeNoQuorum, nil, nil
+	c.Flags = slices.DeleteFunc(c.Flags, func(f quorum.Flag) bool { return f != quorum.ReadSoft })
 }
 
 func (c *clusterView) verdict() Verdict {
