@@ -73,9 +73,8 @@ func (c *Cluster) configure(opts *server.Options) error {
 		opts.Routes = append(opts.Routes, &url.URL{Scheme: "nats-route", Host: address, User: user})
 	}
 	opts.Tags.Add(nodeTag(opts.ServerName))
-	// Zones are not demanded to differ (JetStreamUniqueTag): no stream could be made while one of three is away.
 	if c.Zone != "" {
-		opts.Tags.Add("zone:" + c.Zone)
+		opts.Tags.Add(zoneTag(c.Zone))
 	}
 	return nil
 }

@@ -36,6 +36,8 @@ type Member struct {
 	system  *nats.Conn
 	offered atomic.Pointer[Keyring]
 	stop    func()
+	// removalAsked is when a member last took a step of a removal.
+	removalAsked atomic.Pointer[time.Time]
 }
 
 // Member returns nil for a server that is alone.
@@ -107,6 +109,11 @@ func (m *Member) attend(ctx context.Context, s *Server) (err error) {
 	tending.Go(func() {
 		for beat.Sleep(life, rollEvery) {
 			_, _ = m.callRoll(life, rollCall{}) // who was cut off learns of removals; what fails is done again
+		}
+	})
+	tending.Go(func() {
+		for beat.Sleep(life, spreadEvery) {
+			m.spread(life)
 		}
 	})
 	tending.Go(func() { m.keepStoring(life) })

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"log/slog"
 	"net"
 	"strings"
 	"testing"
@@ -123,34 +122,22 @@ func until(t *testing.T, what string, try func(context.Context) error) {
 	}
 }
 
-func threeMembers(t *testing.T) (servers []*Server) {
+// members starts a cluster with one server for each zone that is given.
+func members(t *testing.T, zones ...string) (servers []*Server) {
 	t.Helper()
-	var routes []string
-	for range Replicas {
-		l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		routes = append(routes, l.Addr().String())
-		_ = l.Close()
-	}
+	routes := clusterAddresses(t, len(zones))
 	for i, address := range routes {
-		s, err := Start(t.Context(), Config{
-			Name: fmt.Sprint("n", i+1), Dir: t.TempDir(), Listen: "127.0.0.1:0", Sync: SyncAlways, Log: slog.New(slog.DiscardHandler),
-			Cluster: &Cluster{Name: "a site", Listen: address, Routes: routes},
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(s.Stop)
-		servers = append(servers, s)
+		cfg := clustered(t.TempDir(), fmt.Sprint("n", i+1), address, routes)
+		cfg.Cluster.Name, cfg.Cluster.Zone = "a site", zones[i]
+		servers = append(servers, start(t, cfg))
 	}
 	return servers
 }
 
 // A server whose disk is full shuts JetStream down, and NATS never starts it again.
 func TestMemberReturnsAfterItsStoreFailed(t *testing.T) {
-	servers := threeMembers(t)
+	t.Parallel()
+	servers := members(t, "", "", "")
 	failing := servers[2]
 	if id := failing.server.Node(); id != peerID("n3") {
 		t.Fatalf("NATS calls n3 %s, not %s", id, peerID("n3"))

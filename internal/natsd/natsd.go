@@ -28,6 +28,7 @@
 // addresses of its neighbours (neighbours.go) must agree with its name and its site. The members
 // tell each other, in the system account, how they stand (roll.go), who has left (removal.go)
 // and which keys the site has (keyring.go). One whose disk has failed returns by itself (revive.go).
+// Where there are more servers than replicas, those of a stream are moved to different zones (zones.go).
 //
 // # From one server to a cluster
 //

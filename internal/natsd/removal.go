@@ -3,7 +3,6 @@ package natsd
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"slices"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -62,15 +61,15 @@ func nextRemovalStep(all api.Servers, node string) (removalStep, api.Removing, e
 
 // Remove takes the next step of a server's removal, and says what is left.
 func (m *Member) Remove(ctx context.Context, r api.ServerRemoval) (api.Removing, error) {
-	all, err := m.Servers(ctx)
+	reports, err := m.callRoll(ctx, rollCall{Streams: true, Removing: true})
 	if err != nil {
 		return api.Removing{}, err
 	}
-	step, left, err := nextRemovalStep(all, r.Node)
+	step, left, err := nextRemovalStep(serversOf(reports), r.Node)
 	switch {
 	case err != nil || r.Check:
 	case step == evacuate:
-		err = m.askLeader(ctx, server.JSApiEvacuateServer, r.Node)
+		err = m.letGo(ctx, server.JSApiEvacuateServer, r.Node)
 	case step == dismiss:
 		_, err = m.callRoll(ctx, rollCall{Removed: []string{r.Node}})
 	}
@@ -84,26 +83,35 @@ func (m *Member) expel(ctx context.Context) {
 		if _, member := m.meta().Peers[peerID(node)]; !member || !m.server.JetStreamIsLeader() {
 			continue
 		}
-		if err := m.askLeader(ctx, server.JSApiRemoveServer, node); err != nil {
+		if err := m.letGo(ctx, server.JSApiRemoveServer, node); err != nil {
 			m.cfg.Log.Debug("a removed node is still a member", "node", node, "error", err)
 		}
 	}
 }
 
-// askLeader sends a request about a server to the leader of the meta group.
-func (m *Member) askLeader(ctx context.Context, subject, node string) error {
-	ctx, cancel := context.WithTimeout(ctx, answerTime)
-	defer cancel()
-	var reply server.ApiResponse
-	msg, err := m.system.RequestWithContext(ctx, subject, fmt.Appendf(nil, `{"peer_id":%q}`, peerID(node)))
-	if err == nil {
-		err = json.Unmarshal(msg.Data, &reply)
-	}
-	if err == nil {
-		err = reply.ToError()
-	}
-	if err != nil {
+// letGo asks the leader of the meta group to evacuate or to remove a server.
+func (m *Member) letGo(ctx context.Context, subject, node string) error {
+	if err := m.askLeader(ctx, subject, map[string]string{"peer_id": peerID(node)}); err != nil {
 		return fault.New(fault.Timeout, "the leader of the site's nodes has not let %s go: %w", node, err)
 	}
 	return nil
+}
+
+// askLeader sends a request to the leader of the meta group.
+func (m *Member) askLeader(ctx context.Context, subject string, request any) error {
+	data, err := json.Marshal(request)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, answerTime)
+	defer cancel()
+	msg, err := m.system.RequestWithContext(ctx, subject, data)
+	if err != nil {
+		return err
+	}
+	var reply server.ApiResponse
+	if err := json.Unmarshal(msg.Data, &reply); err != nil {
+		return err
+	}
+	return reply.ToError()
 }

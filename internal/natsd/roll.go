@@ -26,6 +26,8 @@ type rollCall struct {
 	Removed []string `json:"removed,omitempty"`
 	// Streams asks for an account of them, which takes a while where there are thousands.
 	Streams bool `json:"streams,omitempty"`
+	// Removing says that the caller takes a step of a removal.
+	Removing bool `json:"removing,omitempty"`
 }
 
 // report is a member's answer. Only the leader of a group knows how its followers stand.
@@ -74,6 +76,9 @@ func (m *Member) callRoll(ctx context.Context, r rollCall) ([]report, error) {
 
 func (m *Member) report(asked rollCall) report {
 	m.learn(asked.Removed)
+	if now := time.Now(); asked.Removing {
+		m.removalAsked.Store(&now)
+	}
 	r := report{Node: m.cfg.Name, Zone: m.cfg.Cluster.Zone, Removed: m.removed()}
 	if !asked.Streams {
 		return r
@@ -83,14 +88,20 @@ func (m *Member) report(asked rollCall) report {
 	for id, peer := range m.meta().Peers {
 		r.Peers[id] = peer.Name
 	}
-	if info, err := m.server.Jsz(&server.JSzOptions{Account: account, Streams: true}); err == nil {
-		for _, a := range info.AccountDetails {
-			for _, stream := range a.Streams {
-				r.count(stream.Cluster)
-			}
-		}
+	for _, stream := range m.streams() {
+		r.count(stream.Cluster)
 	}
 	return r
+}
+
+// streams returns those that this server keeps; none while it stores nothing.
+func (m *Member) streams() (all []server.StreamDetail) {
+	if info, err := m.server.Jsz(&server.JSzOptions{Account: account, Streams: true}); err == nil {
+		for _, a := range info.AccountDetails {
+			all = append(all, a.Streams...)
+		}
+	}
+	return all
 }
 
 // count adds a stream that the reporting server keeps.
