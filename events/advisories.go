@@ -1,5 +1,8 @@
 package events
 
+// EmbeddedCluster begins the name of each cluster of embedded NATS servers, which a client is told when it connects.
+const EmbeddedCluster = "tidemark:"
+
 // advisories begins the subjects on which NATS itself says what happens to streams.
 const advisories = "$JS.EVENT.ADVISORY.STREAM."
 

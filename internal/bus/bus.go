@@ -18,8 +18,8 @@
 //
 // # In a cluster
 //
-// The promises are the same, and callers see nothing of elections but the time that they take. Whether the
-// server is one of several, it says itself.
+// The promises are the same, and callers see nothing of elections but the time that they take. A bus finds
+// out by itself whether streams are replicated.
 //
 //   - What gets no answer is sent again, at once when its stream has a new leader (patient.go, elections.go). When the
 //     time is up the error is [ErrNoQuorum]. Readers wait for as long as it takes.

@@ -13,17 +13,22 @@ import (
 
 // cluster is what a bus does otherwise when its server is one of several, whose streams have leaders that change.
 type cluster struct {
-	bus       *Bus
-	named     atomic.Bool
-	elections elections
+	bus        *Bus
+	replicates atomic.Bool
+	elections  elections
 }
 
-// known reports whether the server is, or was, one of several.
+// known reports whether the site is known to replicate its streams: its servers are embedded ones, this bus makes such
+// streams, or it has met one. An outside cluster with streams of one replica is used as a single server is, for which
+// its users need fewer permissions.
 func (c *cluster) known() bool {
-	if !c.named.Load() && c.bus.nc.ConnectedClusterName() != "" { // which has no name while the connection is lost
-		c.named.Store(true)
+	if !c.replicates.Load() {
+		name := c.bus.nc.ConnectedClusterName() // empty while the connection is lost
+		if strings.HasPrefix(name, events.EmbeddedCluster) || name != "" && c.bus.Replicas() > 1 {
+			c.replicates.Store(true)
+		}
 	}
-	return c.named.Load()
+	return c.replicates.Load()
 }
 
 // elections hears of the new leaders of streams, so that nobody has to ask, or to wait for one that is gone. It

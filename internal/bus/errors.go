@@ -61,6 +61,7 @@ const (
 
 // Codes that only a cluster has.
 const (
+	codeNoPlacement     = 10005
 	codeNoLeader        = 10008
 	codeNotLeader       = 10009
 	codeStreamOffline   = 10118
@@ -102,6 +103,9 @@ func (b *Bus) boundError(what string, s events.Stream, err error) error {
 	if full := b.publishError(err); errors.Is(full, ErrFull) {
 		return fault.New(fault.NoSpace, "%s stream %s: the NATS server has no room left for its %d MiB: raise max_file_store in its configuration, or lower --journal-max-bytes: %w",
 			what, s.Name, s.MaxBytes>>20, full)
+	}
+	if codeOf(err) == codeNoPlacement && b.Replicas() > 1 { // one that is away will do, if the cluster's leader has met it
+		return fmt.Errorf("%s stream %s: it needs %d nodes with room that have run since the others were started: start the one that is away, or a new one: %w", what, s.Name, b.Replicas(), err)
 	}
 	return fmt.Errorf("%s stream %s: %w", what, s.Name, err)
 }

@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/beat"
+	"tidemark/internal/fault"
 	"tidemark/internal/space"
 )
 
@@ -93,7 +94,7 @@ func (l *Log) note(s State, sized uint64) {
 }
 
 // OpenLog opens a journal stream, and creates it if it is missing. An existing one gets
-// the byte limit of s, beside the room that it had for history.
+// the byte limit of s, beside the room that it had for history; it is refused if it has too few replicas.
 func (b *Bus) OpenLog(ctx context.Context, s events.Stream) (*Log, error) {
 	if err := b.EnsureStreams(ctx, []events.Stream{s}); err != nil {
 		return nil, err
@@ -101,6 +102,9 @@ func (b *Bus) OpenLog(ctx context.Context, s events.Stream) (*Log, error) {
 	l, err := b.ExistingLog(ctx, s.Name)
 	if err != nil {
 		return nil, err
+	}
+	if have := max(l.stream.CachedInfo().Config.Replicas, 1); have < b.Replicas() {
+		return nil, fault.New(fault.NotReady, "stream %s has %d of the %d replicas that --durability quorum promises: raise it with `nats stream edit %[1]s --replicas %[3]d`", s.Name, have, b.Replicas())
 	}
 	return l, l.bound(ctx, s)
 }

@@ -53,15 +53,20 @@ type takenBy struct {
 
 // Stream implements [jetstream.JetStream]. The state that comes with it is [vouched] for.
 func (t takenBy) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
+	known := t.bus.cluster.known()
 	s, err := taken(ctx, t.bus, name, func(ctx context.Context) (jetstream.Stream, error) {
 		s, err := t.JetStream.Stream(ctx, name)
-		if err == nil && !vouched(s.CachedInfo()) {
+		if err == nil && known && !vouched(s.CachedInfo()) {
 			return nil, errUnsettled
 		}
 		return s, err
 	})
 	if err != nil {
 		return nil, err
+	}
+	if !known && s.CachedInfo().Config.Replicas > 1 {
+		t.bus.cluster.replicates.Store(true)
+		return t.Stream(ctx, name)
 	}
 	// Messages are asked for by the API: a direct get is answered by any replica, with an empty message
 	// where there is none, and may be granted to nobody (package access).

@@ -9,15 +9,15 @@ import (
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
+
+	"tidemark/events"
 )
 
 // Replicas is how many servers of a cluster keep each stream.
 const Replicas = 3
 
 const (
-	// clusterPrefix is in the name of each cluster of embedded servers, which a client is told when it connects.
-	clusterPrefix = "tidemark:"
-	routeUser     = "node"
+	routeUser = "node"
 	// A route is closed when routePingsLost pings in a row went unanswered: after 2.5 to 3 s. That ends the
 	// heartbeats of a leader that speaks and does not hear, which would hold off an election.
 	routePing      = 500 * time.Millisecond
@@ -41,10 +41,10 @@ type Cluster struct {
 
 // IsEmbeddedCluster reports whether the name of a cluster is that of servers which this package runs. All of them
 // sync each message.
-func IsEmbeddedCluster(name string) bool { return strings.HasPrefix(name, clusterPrefix) }
+func IsEmbeddedCluster(name string) bool { return strings.HasPrefix(name, events.EmbeddedCluster) }
 
 // clusterName escapes what a site's name may hold and a cluster's may not.
-func clusterName(site string) string { return clusterPrefix + url.PathEscape(site) }
+func clusterName(site string) string { return events.EmbeddedCluster + url.PathEscape(site) }
 
 // nodeTag is the tag by which a stream is placed at one server.
 func nodeTag(name string) string { return "node:" + name }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"tidemark/events"
 	"tidemark/internal/fault"
 )
 
@@ -96,7 +97,7 @@ func (c *Cluster) neighbourOf(address string, info server.Info, err error) neigh
 	case err != nil:
 		n.trouble, n.foreign = "does not answer", false
 	case info.Cluster != clusterName(c.Name):
-		site, _ := url.PathUnescape(strings.TrimPrefix(info.Cluster, clusterPrefix)) // only shown
+		site, _ := url.PathUnescape(strings.TrimPrefix(info.Cluster, events.EmbeddedCluster)) // only shown
 		n.trouble = fmt.Sprintf("is of site %q, not of %q: give all nodes the same --site", site, c.Name)
 	default:
 		n.id, n.name, n.foreign = info.ID, info.Name, false
