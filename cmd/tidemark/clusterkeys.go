@@ -18,12 +18,9 @@ func (g *guards) keyring() map[string]*keys.Key {
 	return all
 }
 
-// keysInUse reports whether somebody may know this node's keys.
-func (p *process) keysInUse() bool { return p.evidence.Founded() || p.cfg.guard.siteKey != "" }
-
 // offerKeys lets the other nodes of a cluster have this one's keys.
 func (p *process) offerKeys(inUse bool) error {
-	ring := natsd.Keyring{Node: p.cfg.node, Seeds: map[string]string{}, InUse: inUse}
+	ring := natsd.Keyring{Node: p.cfg.node, Seeds: map[string]string{}, InUse: inUse, Given: p.cfg.guard.siteKey != ""}
 	for name, key := range p.guards.keyring() {
 		seed, err := key.Seed()
 		if err != nil {

@@ -166,7 +166,7 @@ func (p *process) startNATS(ctx context.Context) error {
 		return nil
 	}
 	p.watchCluster(ctx)
-	return p.offerKeys(p.keysInUse())
+	return p.offerKeys(p.evidence.Founded())
 }
 
 // connect reaches NATS and settles how its log is made safe.

@@ -16,6 +16,8 @@ type Keyring struct {
 	Seeds map[string]string `json:"seeds"` // by the key's name
 	// InUse: others may know these keys, so they stay. Those of a node that has never joined are only drawn.
 	InUse bool `json:"in_use"`
+	// Given: one of them was named by whoever started the node.
+	Given bool `json:"given,omitempty"`
 }
 
 // Offer has the other members told of this node's keys when they ask.
@@ -37,8 +39,8 @@ func (m *Member) SiteKeyring(ctx context.Context) (Keyring, error) {
 	return chosen, nil
 }
 
-// chooseKeyring takes keys that are in use; if none are, those of the first node by name, provided that the
-// offers are complete. A nil offer is a node's that has made none yet.
+// chooseKeyring takes keys that are in use; if none are, those of the first node by name that was given one, or else of
+// the first of all, provided that the offers are complete. A nil offer is a node's that has made none yet.
 func chooseKeyring(offers []*Keyring, complete bool) (Keyring, bool) {
 	complete = complete && !slices.Contains(offers, nil)
 	offers = slices.DeleteFunc(offers, func(k *Keyring) bool { return k == nil })
@@ -49,5 +51,5 @@ func chooseKeyring(offers []*Keyring, complete bool) (Keyring, bool) {
 	if !complete || len(offers) == 0 {
 		return Keyring{}, false
 	}
-	return *offers[0], true
+	return *offers[max(slices.IndexFunc(offers, func(k *Keyring) bool { return k.Given }), 0)], true
 }

@@ -5,6 +5,8 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -49,6 +51,7 @@ func TestRoutesDemandTheSecret(t *testing.T) {
 
 func TestChooseKeyring(t *testing.T) {
 	n1, n2, used := &Keyring{Node: "n1"}, &Keyring{Node: "n2"}, &Keyring{Node: "n3", InUse: true}
+	given := &Keyring{Node: "n2", Given: true}
 	for _, c := range []struct {
 		offers   []*Keyring
 		complete bool
@@ -58,6 +61,9 @@ func TestChooseKeyring(t *testing.T) {
 		{[]*Keyring{n2, n1}, false, ""},
 		{[]*Keyring{n2, nil}, true, ""},
 		{[]*Keyring{n1, nil, used}, false, "n3"},
+		{[]*Keyring{given, used}, false, "n3"},
+		{[]*Keyring{given, nil}, true, ""},
+		{[]*Keyring{n1, given}, true, "n2"},
 	} {
 		if got, ok := chooseKeyring(c.offers, c.complete); got.Node != c.want || ok != (c.want != "") {
 			t.Errorf("%+v: %+v", c, got)
@@ -132,6 +138,33 @@ func members(t *testing.T, zones ...string) (servers []*Server) {
 		servers = append(servers, start(t, cfg))
 	}
 	return servers
+}
+
+// A server that is asked to remove itself stops before it has answered.
+func TestStoppingMemberHasTheAskerTryAgain(t *testing.T) {
+	t.Parallel()
+	at := clusterAddresses(t, Replicas)
+	m := start(t, clustered(t.TempDir(), "n1", at[0], at)).Member()
+	stopping, stop := context.WithCancel(t.Context())
+	stop()
+	_, listing := m.Servers(stopping)
+	_, removing := m.Remove(stopping, api.ServerRemoval{Node: "n1"})
+	if fault.CodeOf(listing) != fault.NotReady || fault.CodeOf(removing) != fault.NotReady {
+		t.Errorf("%v; %v", listing, removing)
+	}
+}
+
+// A single server that was killed at its first start leaves its probe, and no site.
+func TestFolderWithAProbeIsMarkedAsAMembers(t *testing.T) {
+	t.Parallel()
+	at, dir := clusterAddresses(t, Replicas), t.TempDir()
+	if err := os.MkdirAll(filepath.Join(streamsFolder(dir), probeStream), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	start(t, clustered(dir, "n1", at[0], at))
+	if !must(Clustered(dir))(t) {
+		t.Error("its next start would take the cluster's streams for a single server's")
+	}
 }
 
 // A server whose disk is full shuts JetStream down, and NATS never starts it again.

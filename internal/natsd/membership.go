@@ -84,11 +84,7 @@ func (m *membership) begin() error {
 			return err
 		}
 	}
-	streams, err := os.ReadDir(streamsFolder(m.cfg.Dir))
-	if len(streams) > 0 || err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err // marked before, or those of a server that was alone, which are not the cluster's yet
-	}
-	return markClustered(m.cfg)
+	return markClustered(m.cfg) // [admit] has refused the store of a single server
 }
 
 func (m *membership) write() error {

@@ -61,11 +61,11 @@ func nextRemovalStep(all api.Servers, node string) (removalStep, api.Removing, e
 
 // Remove takes the next step of a server's removal, and says what is left.
 func (m *Member) Remove(ctx context.Context, r api.ServerRemoval) (api.Removing, error) {
-	reports, err := m.callRoll(ctx, rollCall{Streams: true, Removing: true})
+	all, err := m.servers(ctx, rollCall{Streams: true, Removing: true})
 	if err != nil {
 		return api.Removing{}, err
 	}
-	step, left, err := nextRemovalStep(serversOf(reports), r.Node)
+	step, left, err := nextRemovalStep(all, r.Node)
 	switch {
 	case err != nil || r.Check:
 	case step == evacuate:
@@ -73,7 +73,7 @@ func (m *Member) Remove(ctx context.Context, r api.ServerRemoval) (api.Removing,
 	case step == dismiss:
 		_, err = m.callRoll(ctx, rollCall{Removed: []string{r.Node}})
 	}
-	return left, err
+	return left, m.unlessStopping(err) // as it does when it is the one that was dismissed
 }
 
 // expel has the leader take removed servers out of the meta group, also one that has come back into it. NATS gives

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"tidemark/internal/api"
+	"tidemark/internal/fault"
 )
 
 const (
@@ -137,8 +139,20 @@ func one(counts bool) int {
 
 // Servers describes the cluster.
 func (m *Member) Servers(ctx context.Context) (api.Servers, error) {
-	reports, err := m.callRoll(ctx, rollCall{Streams: true})
-	return serversOf(reports), err
+	return m.servers(ctx, rollCall{Streams: true})
+}
+
+func (m *Member) servers(ctx context.Context, r rollCall) (api.Servers, error) {
+	reports, err := m.callRoll(ctx, r)
+	return serversOf(reports), m.unlessStopping(err)
+}
+
+// unlessStopping has whoever asked try again, at another server, if this one has stopped meanwhile.
+func (m *Member) unlessStopping(err error) error {
+	if errors.Is(err, context.Canceled) {
+		return fault.New(fault.NotReady, "node %s is stopping: ask again", m.cfg.Name)
+	}
+	return err
 }
 
 // serversOf puts reports together. The leader says who is a member; without one, whoever anybody knows is.
