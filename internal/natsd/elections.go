@@ -1,7 +1,6 @@
 package natsd
 
 import (
-	"sync"
 	"time"
 	_ "unsafe" // for go:linkname
 )
@@ -20,10 +19,14 @@ var (
 	lostQuorumCheck time.Duration
 )
 
+// electionsShortened is settled before any server can run, which reads the variables without a lock. One that is
+// alone elects nobody.
+var electionsShortened = shortenElections()
+
 // shortenElections has a dead leader replaced after about 2 s instead of 5, and one that is cut off, which answers
 // with the past, give up after 5 s instead of 20. It reports false, and changes nothing,
 // if the variables do not hold what this version of the server is known to deliver: then they are not the server's.
-var shortenElections = sync.OnceValue(func() bool {
+func shortenElections() bool {
 	if minElectionTimeout != 4*time.Second || maxElectionTimeout != 9*time.Second || leaderHeartbeat != time.Second ||
 		lostQuorumInterval != 10*time.Second || lostQuorumCheck != 10*time.Second {
 		return false
@@ -31,4 +34,4 @@ var shortenElections = sync.OnceValue(func() bool {
 	minElectionTimeout, maxElectionTimeout, leaderHeartbeat = 1500*time.Millisecond, 3*time.Second, 500*time.Millisecond
 	lostQuorumInterval, lostQuorumCheck = 4*time.Second, time.Second
 	return true
-})
+}

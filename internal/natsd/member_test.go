@@ -21,7 +21,7 @@ import (
 
 // A new version of the server may rename its variables or change their defaults.
 func TestElectionsAreShortened(t *testing.T) {
-	if !shortenElections() {
+	if !electionsShortened {
 		t.Fatalf("the server's variables hold %v, %v, %v, %v, %v", minElectionTimeout, maxElectionTimeout, leaderHeartbeat, lostQuorumInterval, lostQuorumCheck)
 	}
 }

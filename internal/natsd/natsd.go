@@ -242,7 +242,7 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	if cfg.Cluster == nil {
 		return opts, nil
 	}
-	if !shortenElections() {
+	if !electionsShortened {
 		cfg.Log.Warn("the elections of this NATS server cannot be shortened: a take-over may need 12 s")
 	}
 	return opts, cfg.Cluster.configure(opts)
