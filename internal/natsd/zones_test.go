@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/api"
 )
 
 func TestCrowded(t *testing.T) {
@@ -62,6 +64,16 @@ func TestReplicasGoToDifferentZones(t *testing.T) {
 		}
 		if !slices.Equal(keepers, []string{"Left", "Middle", "Right"}) {
 			return fmt.Errorf("it is kept in %v", keepers)
+		}
+		return nil
+	})
+	until(t, "the only server of a zone can leave", func(ctx context.Context) error {
+		left, err := servers[0].Member().Remove(ctx, api.ServerRemoval{Node: "n4"})
+		for _, s := range servers[:Replicas] {
+			s.Member().spread(ctx)
+		}
+		if !left.Done {
+			return fmt.Errorf("%+v: %w", left, err)
 		}
 		return nil
 	})
