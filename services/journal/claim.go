@@ -184,7 +184,7 @@ func (l *life) newWriter(claim events.Mark) *writer {
 	w := newWriter(l.Replica, l.Journal, l.Tail, entries, deps.Settings, claim)
 	w.claim = l.nextTag
 	w.inCluster(l.directory.service, l.Dir.Log)
-	w.gate.heedMasters(l.directory)
+	w.gate.heedMasters(l.directory.copies)
 	w.full = func(why error) {
 		l.directory.becameFull(why)
 		if why != nil {

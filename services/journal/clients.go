@@ -96,7 +96,7 @@ func (c *clientCare) look(ctx context.Context) error {
 			delete(c.gone, f.Client)
 			continue
 		}
-		if d.isCopy(f) {
+		if d.copies.include(f) {
 			burdens, err := c.lookAtCopy(ctx, f)
 			stretch, slow, all = stretch || burdens, slow || burdens, errors.Join(all, err)
 			continue

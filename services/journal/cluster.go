@@ -16,9 +16,6 @@ type cluster struct {
 	wanting    *want // the masters' quorum; nil while it is there
 }
 
-// several reports whether another copy can take the owner's place.
-func (c cluster) several() bool { return c.masters > 1 }
-
 // evolve returns the cluster after a fact that was heard now.
 func (c cluster) evolve(fact events.Fact, now time.Time) cluster {
 	switch f := fact.(type) {
@@ -48,23 +45,9 @@ func (c *configured) evolveCluster(id events.DirectoryID, fact events.Fact) {
 	}
 }
 
-// cluster returns what is known of the directory's cluster, and what is closed when that may have changed.
-func (d *directory) cluster() (cluster, <-chan struct{}) {
-	c := d.service.configured
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.clusters[d.dir.ID], c.change(d.dir.ID)
-}
-
-// several is [cluster.several].
-func (d *directory) several() bool {
-	c, _ := d.cluster()
-	return c.several()
-}
-
 // heedMasters shuts or opens the gate as the quorum of a directory's masters is now.
-func (g *gate) heedMasters(d *directory) {
-	c, _ := d.cluster()
+func (g *gate) heedMasters(of copies) {
+	c, _ := of.cluster()
 	switch was := g.masters.Swap(c.wanting); {
 	case was == c.wanting:
 	case c.wanting == nil:

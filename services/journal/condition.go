@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -138,7 +137,7 @@ func (h *health) update(change func()) {
 // now is told after the next look.
 func (h *health) report(ctx context.Context) {
 	d := h.directory
-	if c, _ := d.cluster(); !c.configured {
+	if !d.copies.configured() {
 		return
 	}
 	h.telling.Lock()
@@ -156,7 +155,7 @@ func (h *health) report(ctx context.Context) {
 
 // reportServing reports the copy of a life that is about to take requests.
 func (h *health) reportServing(ctx context.Context, l *life) {
-	if c, _ := h.directory.cluster(); c.configured {
+	if h.directory.copies.configured() {
 		damage := damaged(l.Replica)
 		h.update(func() { h.ails = damage })
 	}
@@ -180,7 +179,7 @@ func (h *health) watch(ctx context.Context) {
 	var watched *life
 	var p pulse
 	for ctx.Err() == nil {
-		c, changed := d.cluster()
+		c, changed := d.copies.cluster()
 		var again <-chan time.Time
 		if c.configured {
 			if l := h.open.Load(); l != nil {
@@ -231,21 +230,9 @@ func damaged(r *replica.Replica) error {
 	return r.Whole()
 }
 
-// mayBeginEmpty refuses to begin with nothing where other masters may have what the directory holds.
-func (d *directory) mayBeginEmpty(ctx context.Context) error {
-	if err := d.service.configured.await(ctx); err != nil {
-		return err
-	}
-	holds := func(f events.PositionCommitted) bool { return f.Mark.Position > 0 }
-	if !d.several() || !slices.ContainsFunc(d.service.clients.Of(d.dir.ID), holds) {
-		return nil
-	}
-	return absent{fault.New(fault.NotReady, "this node has no copy of it, and creates none: another master has to open it; bring back a node that has its files")}
-}
-
 // ailment returns why the copy of a directory that serves is faulty, for status.
 func (h *health) ailment() error {
-	if c, _ := h.directory.cluster(); !c.configured {
+	if !h.directory.copies.configured() {
 		return nil
 	}
 	v := h.verdict()

@@ -167,7 +167,7 @@ func (l *life) configureWriter(ctx context.Context) error {
 	for {
 		k, changed := l.directory.service.keeping(l.Dir.ID)
 		l.writer.configure(k.group)
-		l.writer.gate.heedMasters(l.directory)
+		l.writer.gate.heedMasters(l.directory.copies)
 		select {
 		case <-changed:
 		case <-ctx.Done():

@@ -4,21 +4,60 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/fault"
 	"tidemark/internal/space"
 )
 
+// copies are those of one directory at the nodes of this site, as far as this node has heard of them.
+type copies struct {
+	service *Service
+	id      events.DirectoryID
+}
+
+// cluster returns what policy has said of them, and what is closed when that may have changed.
+func (c copies) cluster() (cluster, <-chan struct{}) {
+	known := c.service.configured
+	known.mu.Lock()
+	defer known.mu.Unlock()
+	return known.clusters[c.id], known.change(c.id)
+}
+
+// configured reports whether they were set at all.
+func (c copies) configured() bool {
+	now, _ := c.cluster()
+	return now.configured
+}
+
+// severalMasters reports whether another copy can take the owner's place.
+func (c copies) severalMasters() bool {
+	now, _ := c.cluster()
+	return now.masters > 1
+}
+
+// include reports whether a client of the journal is one of them, a former owner too. It is no replica: policy
+// tells of it, and it mends itself.
+func (c copies) include(f events.PositionCommitted) bool {
+	return f.Site == c.service.deps.Node.Site.UUID && c.configured()
+}
+
+// mayBeginEmpty refuses to begin with nothing where other masters may have what the directory holds.
+func (c copies) mayBeginEmpty(ctx context.Context) error {
+	if err := c.service.configured.await(ctx); err != nil {
+		return err
+	}
+	holds := func(f events.PositionCommitted) bool { return f.Mark.Position > 0 }
+	if !c.severalMasters() || !slices.ContainsFunc(c.service.clients.Of(c.id), holds) {
+		return nil
+	}
+	return absent{fault.New(fault.NotReady, "this node has no copy of it, and creates none: another master has to open it; bring back a node that has its files")}
+}
+
 // copyLagBytes is how far a copy at this site may be behind a journal that has no bound.
 const copyLagBytes = 4 << 30
-
-// isCopy reports whether a client of the journal is another node of the directory's cluster, a former owner too.
-// It is no replica: policy tells of it, and it mends itself.
-func (d *directory) isCopy(f events.PositionCommitted) bool {
-	c, _ := d.cluster()
-	return c.configured && f.Site == d.service.deps.Node.Site.UUID
-}
 
 // copyLag is how a copy at this site stands to the journal.
 type copyLag struct {

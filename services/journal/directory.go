@@ -38,6 +38,7 @@ type directory struct {
 
 	sessions  *sessions
 	elsewhere *elsewhere
+	copies    copies
 	health    health
 	// left ends, by leave, when the directory is held no more although it has not ended; see [Service.handOver].
 	left  context.Context //nolint:containedctx // a signal that functions can be hung on
@@ -69,6 +70,7 @@ func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 		lease:     s.lease.Load(),
 		sessions:  newSessions(),
 		elsewhere: newElsewhere(dir),
+		copies:    copies{s, r.Directory},
 		changed:   make(chan struct{}),
 	}
 	d.health.directory = d

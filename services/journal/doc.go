@@ -101,7 +101,7 @@
 //	silence.go                a replicated log that does not answer
 //	condition.go              the owner's copy is sound, faulty or absent
 //	handover.go, expected.go  letting go whatever the disk does; opening behind an end that no read proves
-//	copies.go                 the other nodes' copies as clients of the journal
+//	copies.go                 the other nodes' copies, also as clients of the journal
 //
 // Two quorums can be wanting: that of the masters, and that of the servers which keep the log. Either way the
 // life goes on and serves reads; status shows no_quorum. Changes wait, and are refused once it has been wanting for

@@ -164,7 +164,7 @@ func (s *Service) stop(d *directory) error {
 
 // letGo is stop, unless another master can go on without what the copy here makes of it.
 func (s *Service) letGo(d *directory) error {
-	if !d.several() {
+	if !d.copies.severalMasters() {
 		return s.stop(d)
 	}
 	s.handOver(d)

@@ -141,7 +141,7 @@ func (d *directory) openReplica(ctx context.Context, reason events.TagReason) (*
 	r, err := replica.Open(fsys, dir)
 	promoting := reason == events.TagPromoted || reason == events.TagForced
 	if errors.Is(err, replica.ErrNotFound) && !promoting {
-		err = cmp.Or(d.mayBeginEmpty(ctx), err)
+		err = cmp.Or(d.copies.mayBeginEmpty(ctx), err)
 	}
 	switch {
 	case errors.Is(err, replica.ErrNotFound) && promoting:
@@ -170,7 +170,7 @@ func (d *directory) openReplica(ctx context.Context, reason events.TagReason) (*
 	case r.Syncing() || empty:
 		err = errIncomplete()
 	case r.Applied() == (events.Mark{}):
-		if err = d.mayBeginEmpty(ctx); err == nil {
+		if err = d.copies.mayBeginEmpty(ctx); err == nil {
 			err = replica.Drop(fsys, dir)
 		}
 	default:

@@ -55,7 +55,7 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason) err
 		return err
 	case reason == events.TagForced && beyondRepair(err), d.service.stranded.abandoned(d.dir.ID, last.Tag):
 		return d.dir.Local().GiveUp(ctx, "it was at node "+last.Node)
-	case d.several() && log.Last > 0 && beyondRepair(err):
+	case d.copies.severalMasters() && log.Last > 0 && beyondRepair(err):
 		// The other images do not wait for a node that may be dead. The local log, which is left as it is, keeps
 		// any files but the right ones from being served.
 		d.dir.Log.Error("local images are not served: their content is at another node", "node", last.Node, "error", err)

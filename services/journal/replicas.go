@@ -114,7 +114,7 @@ func (c *clientCare) observe(ctx context.Context) {
 	head := l.Tail.Marks().Logged
 	all := map[string]vitals{}
 	for _, f := range l.directory.service.clients.Others(l.Dir.ID) {
-		if l.directory.isCopy(f) {
+		if l.directory.copies.include(f) {
 			continue
 		}
 		v, known := l.roster.vitals(f.Client, now)

@@ -58,7 +58,7 @@ type roomWatch struct {
 // run looks now and then until ctx ends.
 func (r *roomWatch) run(ctx context.Context) error {
 	d := r.life.directory
-	if d.several() && !beat.Sleep(ctx, roomAge) { // a take-over of many has enough to ask the log
+	if d.copies.severalMasters() && !beat.Sleep(ctx, roomAge) { // a take-over of many has enough to ask the log
 		return nil
 	}
 	r.filling = d.dir.Lasts(ctx, "", events.JournalFilling)
