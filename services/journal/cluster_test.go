@@ -120,6 +120,29 @@ func TestWritesWaitForTheMastersAndReadsDoNot(t *testing.T) {
 	}
 }
 
+// A client that gives its session up and sends again by a new one must not find the old writes over the new.
+func TestWritesThatWaitKeepTheirOrderAcrossSessions(t *testing.T) {
+	t.Parallel()
+	p := hasty()
+	p.quorum = time.Hour
+	r := clusterRig(t, sitetest.Start(t, "east"), p)
+	create(t, r.d, "disk0", 1<<20)
+	old, next, newest := open(t, r.s, "vms/prod/disk0"), open(t, r.s, "vms/prod/disk0"), pattern(2, 512)
+	r.quorum(events.OutcomeNoQuorum)
+	var waiting []<-chan error
+	for range 2000 {
+		waiting = append(waiting, later(t, old, pattern(1, 512), 0, false))
+	}
+	waiting = append(waiting, later(t, next, newest, 0, false))
+	r.quorum(events.OutcomeAgreed)
+	for _, answer := range waiting {
+		wantNil(t, <-answer)
+	}
+	if !bytes.Equal(read(t, next, 0, 512), newest) {
+		t.Error("an older write lies over the newest")
+	}
+}
+
 func TestWithoutTheMastersChangesAreRefusedAndJobsWait(t *testing.T) {
 	t.Parallel()
 	r := clusterRig(t, sitetest.Start(t, "east"), hasty())

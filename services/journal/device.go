@@ -19,7 +19,6 @@ type session struct {
 	image  *replica.Image
 	writer *writer // of the journal that holds the image
 	close  func()
-	parked parked
 	wrote  atomic.Bool // else its end waits for no other site
 	// synchrony holds its flushes for another site; nil: its journal stays here.
 	synchrony *synchrony
@@ -50,9 +49,9 @@ func (s *session) whole() error {
 // Write implements [nbd.Device]. Data longer than an entry takes becomes a run of
 // entries, which come to be together.
 func (s *session) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
-	if s.parks() {
+	if g := &s.writer.gate; g.parks() {
 		kept := bytes.Clone(p)
-		s.parked.add(func() { s.write(ctx, kept, off, fua, done) })
+		g.parked.add(func() { s.write(ctx, kept, off, fua, done) })
 		return
 	}
 	s.write(ctx, p, off, fua, done)
@@ -75,8 +74,8 @@ func (s *session) write(ctx context.Context, p []byte, off uint64, fua bool, don
 // Zero implements [nbd.Device]. A range of more objects than an entry names becomes a
 // run of entries, which come to be together.
 func (s *session) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
-	if s.parks() {
-		s.parked.add(func() { s.zero(ctx, z, done) })
+	if g := &s.writer.gate; g.parks() {
+		g.parked.add(func() { s.zero(ctx, z, done) })
 		return
 	}
 	s.zero(ctx, z, done)

@@ -61,6 +61,7 @@ type gate struct {
 	replicated func() bool
 	// masters is that of the directory's copies, and log that of the servers which keep its log; nil: it is there.
 	masters, log atomic.Pointer[want]
+	parked       parked
 }
 
 // shut reports whether a change that came now would have to wait, or be refused.

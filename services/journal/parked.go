@@ -5,8 +5,9 @@ import (
 	"sync/atomic"
 )
 
-// parked holds the changes of a session that wait for a quorum, in the order of their arrival. If they waited in
-// the caller's goroutine, the session's reads would stand behind them. The NBD server bounds how many there are.
+// parked holds the changes that wait for a quorum. If they waited in the caller's goroutine, the session's reads
+// would stand behind them. Those of all sessions stand in one line, in the order of their arrival: a client that has
+// given its session up sends them again by another, and goes on. The NBD server bounds how many there are.
 type parked struct {
 	any atomic.Bool // some are not submitted yet, and no later one may pass them
 
@@ -43,4 +44,4 @@ func (p *parked) next() (submit func()) {
 }
 
 // parks reports whether a change that comes now is to be parked.
-func (s *session) parks() bool { return s.parked.any.Load() || s.writer.gate.shut() }
+func (g *gate) parks() bool { return g.parked.any.Load() || g.shut() }
