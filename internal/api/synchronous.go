@@ -27,6 +27,7 @@ const (
 	UnfitRelaxed    Unfitness = "relaxed"    // its site does not sync its journals
 	UnfitIncomplete Unfitness = "incomplete" // its first sync has not ended
 	UnfitAside      Unfitness = "aside"      // it has set an image aside
+	UnfitRestoring  Unfitness = "restoring"  // it has not applied a restore yet, and may lack the restore point
 )
 
 // SynchronyState says whether another site has what was flushed.

@@ -126,6 +126,7 @@ type Tail struct {
 	replayed chan struct{}
 	replayTo uint64
 	holding  holding
+	restores restores    // of what comes gathered
 	told     events.Mark // the last committed mark that OnCommit took
 	// wanted is the sequence that somebody waits to be safe.
 	wanted  uint64
@@ -260,6 +261,9 @@ func (t *Tail) Logged(m events.JournalMessage, seq uint64, bytes int) {
 	files := t.inFiles(m)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if t.cfg.Gathered {
+		t.restores.note(m)
+	}
 	if t.holding.on {
 		signal(t.heldMore)
 	} else {

@@ -122,6 +122,8 @@ func excuse(f events.PositionCommitted, heard, confirms bool, unfit api.Unfitnes
 		return "has durability relaxed, so nothing is safe there"
 	case unfit == api.UnfitAside:
 		return "has set an image aside"
+	case unfit == api.UnfitRestoring:
+		return "has not applied a restore yet, which it may be unable to follow: end its delay, if it has one"
 	case unfit != "", f.Copying && !confirms:
 		return "has not ended its first sync or resync"
 	case confirms:

@@ -89,18 +89,21 @@ func (f *following) confirm(ctx context.Context) error {
 	}
 }
 
-// confirmation returns what this copy can promise. A delay changes nothing: a promotion applies all that is held back.
+// confirmation returns what this copy can promise. A promotion applies all that a delay holds back, unless that is a
+// restore which the copy cannot follow.
 func (f *following) confirmation(complete bool) api.Confirmation {
 	word := api.Confirmation{Client: f.src.client, Site: f.src.clientSite}
-	switch {
+	switch safe, sure := f.own.Tail.Sure(); {
 	case f.dir.Service.Durability == bus.Relaxed:
 		word.Unfit = api.UnfitRelaxed
 	case !complete:
 		word.Unfit = api.UnfitIncomplete
 	case f.own.Replica.Whole() != nil:
 		word.Unfit = api.UnfitAside
+	case !sure:
+		word.Unfit = api.UnfitRestoring
 	default:
-		word.Safe = f.own.Tail.Marks().Safe
+		word.Safe = safe
 	}
 	return word
 }

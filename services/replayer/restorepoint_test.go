@@ -151,3 +151,32 @@ func TestHistoryOfANewReplicaBeginsWithTheNextRestorePoint(t *testing.T) {
 		return err == nil
 	})
 }
+
+// A forced promotion gives such a restore up, and all behind it: no flush may be answered on that copy's word.
+func TestCopyConfirmsNothingBehindARestoreThatItHasNotApplied(t *testing.T) {
+	t.Parallel()
+	_, west, _, _ := restoredWithoutThePoint(t, events.DirectoryConfigured{Delay: time.Hour})
+	for _, when := range []string{"received", "opened again"} {
+		if word := west.confirmation(); word.Unfit != api.UnfitRestoring || word.Safe != (events.Mark{}) {
+			t.Errorf("%s: %+v", when, word)
+		}
+		west.restart(0)
+	}
+}
+
+func TestCopyConfirmsAgainBehindARestoreThatItHasApplied(t *testing.T) {
+	t.Parallel()
+	east, west := written(t)
+	west.follow()
+	west.sameAs(east)
+	must[api.NamedMoment](east, api.MarkSet, api.MarkRequest{Name: "before"})
+	must[api.Job](east, api.PastRestore, api.RestoreRequest{At: api.Moment{Mark: "before"}})
+	east.job(events.JobRestore, events.JobIsConcluded)
+	sitetest.Eventually(t, "all is confirmed", func() bool { return west.confirmation().Safe.Same(east.status().Position) })
+}
+
+// confirmation returns what the site's copy would tell a synchronous primary now.
+func (p *party) confirmation() api.Confirmation {
+	f := p.follower.followers.Get(p.id)
+	return (&following{dir: f.dir, own: f.standing.copy(), src: &source{}}).confirmation(true)
+}
