@@ -178,6 +178,12 @@ func (c *Clients) Unregister(ctx context.Context, b *bus.Bus, id events.Director
 	return nil
 }
 
+// Dismiss is [Clients.Unregister] for the copy at another node of this site, if that is a client.
+func (c *Clients) Dismiss(ctx context.Context, b *bus.Bus, id events.DirectoryID, node string) error {
+	name := clientName(c.node.Site.Name, node)
+	return c.forget(ctx, b, id, func(f events.PositionCommitted) bool { return f.Client == name })
+}
+
 // Overrule says again that clients are not connected which call themselves so: the
 // stream keeps only the last word on each, and whoever reads it from the start must
 // not find theirs. One that was let in meanwhile stays.

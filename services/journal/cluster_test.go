@@ -292,33 +292,11 @@ func TestFullOwnerIsFaultyAndMayStillMakeRoom(t *testing.T) {
 	r.reported(events.CopySound)
 }
 
-func TestPulse(t *testing.T) {
-	at := func(logged, applied, committed int) signs {
-		mark := func(n int) events.Mark { return events.Mark{Position: events.At(1, uint32(n))} }
-		return signs{Marks: tail.Marks{Logged: mark(logged), Applied: mark(applied), Committed: mark(committed)}, busy: applied < logged}
-	}
-	for name, c := range map[string]struct {
-		signs  func(look int) signs
-		faulty int // from which look on; 0: never
-	}{
-		"idle":               {func(int) signs { return at(5, 5, 5) }, 0},
-		"always behind":      {func(n int) signs { return at(n+9, n+6, n) }, 0},
-		"within a run":       {func(int) signs { s := at(9, 5, 5); s.busy = false; return s }, 0},
-		"applying stands":    {func(n int) signs { return at(5+n, 5, 5) }, 1 + applyLooks},
-		"applying crawls":    {func(n int) signs { return at(1000, n, n) }, 1 + applyLooks},
-		"checkpoints stand":  {func(n int) signs { return at(5+n, 5+n, 5) }, 1 + checkpointLooks},
-		"full":               {func(int) signs { return signs{full: bus.ErrFull} }, fullLooks},
-		"full now and again": {func(n int) signs { return signs{full: []error{nil, bus.ErrFull}[n%2]} }, 0},
-	} {
-		var p pulse
-		got := 0
-		for look := 1; look < 100 && got == 0; look++ {
-			if p.take(c.signs(look)) != nil {
-				got = look
-			}
-		}
-		if got != c.faulty {
-			t.Errorf("%s: faulty from look %d on, want %d", name, got, c.faulty)
+func TestDiskMustStayFullToBeFaulty(t *testing.T) {
+	var p pulse
+	for look, full := range []error{bus.ErrFull, bus.ErrFull, nil, bus.ErrFull, bus.ErrFull, bus.ErrFull} {
+		if err := p.take(tail.Signs{}, full); (err != nil) != (look == 5) {
+			t.Errorf("look %d: %v", look, err)
 		}
 	}
 }

@@ -44,56 +44,25 @@ func blame(err error) verdict {
 	return verdict{}
 }
 
-// In looks, a second apart. They are counted instead of timed: a process that was stopped has no slow disk.
-const (
-	fullLooks       = 3  // a small disk is full and trimmed all the time
-	applyLooks      = 10 // for what is logged to be applied
-	checkpointLooks = 60 // for what is applied to be in a checkpoint, beside the time between two
-)
+// fullLooks is in how many looks in a row a disk has to be full: a small one is full and trimmed all the time.
+const fullLooks = 3
 
-// signs are what one look at an open copy finds.
-type signs struct {
-	tail.Marks
-	busy bool  // something could be synced or applied
-	full error // of a disk
-}
-
-// pulse finds out from one look after another that a copy does not keep up.
+// pulse finds out from one look after another that a copy does not keep up, or has no room.
 type pulse struct {
-	checkpointAge        int // in looks
-	applying, committing chase
-	full                 int // looks in a row
+	tail.Pulse
+	full int // looks in a row
 }
 
-// chase counts the looks for which one mark has not reached where another one was.
-type chase struct {
-	target events.Position
-	looks  int
-}
-
-func (c *chase) look(follower, leader events.Position, runs bool) int {
-	if c.looks++; follower >= c.target || !runs {
-		c.target, c.looks = leader, 0
-	}
-	return c.looks
-}
-
-// take returns why the copy is faulty after one more look; nil: it is not.
-func (p *pulse) take(s signs) error {
-	if p.full++; s.full == nil {
+// take returns why the copy is faulty after one more look; nil: it is not. full is why its disk is, if so.
+func (p *pulse) take(s tail.Signs, full error) error {
+	slow := p.Take(s)
+	if p.full++; full == nil {
 		p.full = 0
 	}
-	applying := p.applying.look(s.Applied.Position, s.Logged.Position, s.busy)
-	committing := p.committing.look(s.Committed.Position, s.Applied.Position, true)
-	switch {
-	case p.full >= fullLooks:
-		return s.full
-	case applying >= applyLooks:
-		return fmt.Errorf("its disk is too slow or hangs: entry %v is still not applied", p.applying.target)
-	case committing >= checkpointLooks+p.checkpointAge:
-		return fmt.Errorf("its disk is too slow or hangs: entry %v is still in no checkpoint", p.committing.target)
+	if p.full >= fullLooks {
+		return full
 	}
-	return nil
+	return slow
 }
 
 // health is what is known of the owner's copy. It outlasts the directory's lives.
@@ -184,7 +153,7 @@ func (h *health) watch(ctx context.Context) {
 		if c.configured {
 			if l := h.open.Load(); l != nil {
 				if l != watched {
-					watched, p = l, pulse{checkpointAge: int(d.service.deps.Settings.CheckpointAge / look)}
+					watched, p = l, pulse{Pulse: tail.Pulse{CheckpointAge: int(d.service.deps.Settings.CheckpointAge / look)}}
 				}
 				h.examine(l, &p)
 			}
@@ -205,8 +174,8 @@ func (h *health) examine(l *life, p *pulse) {
 	if p.full >= fullLooks {
 		use = space.Again
 	}
-	s := signs{Marks: l.Tail.Marks(), busy: tail.Monitor{Tail: l.Tail}.Busy(), full: l.Dir.Service.Bus.Room(use)}
-	ails := p.take(s)
+	s := tail.Monitor{Tail: l.Tail}.Signs()
+	ails := p.take(s, l.Dir.Service.Bus.Room(use))
 	if ails == nil { // the replica is not asked while it may hang
 		ails = damaged(l.Replica)
 	}
@@ -216,7 +185,7 @@ func (h *health) examine(l *life, p *pulse) {
 			l.Dir.Log.Error("the copy here is faulty", "error", ails)
 		}
 		h.ails = ails
-		if claim != nil && s.Committed.Position >= claim.Mark.Position && !l.over() {
+		if claim != nil && s.Committed >= claim.Mark.Position && !l.over() {
 			h.ended = verdict{}
 		}
 	})

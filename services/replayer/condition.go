@@ -26,6 +26,7 @@ const (
 
 var (
 	errSlow     = errors.New("it does not keep up with what is written")
+	errDropped  = errors.New("it has fallen so far behind that the journal does not wait for it")
 	errResynced = errors.New("it is being resynced")
 )
 

@@ -29,6 +29,10 @@ type health struct {
 	waits  error   // what keeps the copy from going on besides
 	pace   pace
 	level  time.Time // when the copy was last seen to have applied all
+	pulse  tail.Pulse
+	stuck  error // as the pulse was felt last
+	// dropped is set from when the journal does not wait for the copy until it does again, and continues the files.
+	dropped bool
 }
 
 // set notes what an opening of the files has shown.
@@ -36,6 +40,7 @@ func (h *health) set(condition events.Condition, cause error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.opened, h.waits = verdict{condition, cause}, nil
+	h.pulse, h.stuck = tail.Pulse{}, nil
 	signal(h.changed)
 }
 
@@ -73,7 +78,29 @@ func (h *health) last() verdict {
 	return h.opened
 }
 
-// judge returns the condition now.
+// feelPulse looks once whether the disk keeps up with what was taken, however little that is.
+func (h *health) feelPulse() {
+	own := h.standing.copy()
+	if own == nil {
+		return
+	}
+	signs := tail.Monitor{Tail: own.Tail}.Signs()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.stuck = h.pulse.Take(signs)
+}
+
+// vote returns what files in a condition are good for. Those that the journal may leave behind could not take over.
+func (h *health) vote(files verdict) verdict {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if files.condition == events.CopySound && h.dropped {
+		return verdict{events.CopyFaulty, errDropped}
+	}
+	return files
+}
+
+// judge returns the condition of the files now.
 func (h *health) judge(now time.Time) verdict {
 	own := h.standing.copy()
 	head, _ := h.heads.newest()
@@ -89,7 +116,11 @@ func (h *health) judge(now time.Time) verdict {
 	}
 	// What was taken counts, not what was applied: that may be held back on purpose.
 	h.pace = h.pace.next(head.Safe.Bytes-min(head.Safe.Bytes, marks.Logged.Bytes), cmp.Or(h.heads.limit.Load(), unboundBytes), now)
-	if h.pace.slow && v.cause == nil {
+	switch {
+	case v.cause != nil:
+	case h.stuck != nil:
+		return verdict{events.CopyFaulty, h.stuck}
+	case h.pace.slow:
 		return verdict{events.CopyFaulty, errSlow}
 	}
 	return v
@@ -101,10 +132,12 @@ func (h *health) tell(ctx context.Context) {
 	for ctx.Err() == nil {
 		again := beat.After(conditionAge)
 		if v := h.judge(time.Now()); v.condition != "" {
-			err := h.dir.Report(ctx, v.condition, v.cause)
+			err := h.spareJournal(ctx, v.condition)
+			if v = h.vote(v); err == nil {
+				err = h.dir.Report(ctx, v.condition, v.cause)
+			}
 			if err == nil {
 				reported()
-				err = h.spareJournal(ctx, v.condition)
 			}
 			if errors.Is(err, tail.ErrFenced) {
 				h.dir.Cancel()
@@ -115,6 +148,7 @@ func (h *health) tell(ctx context.Context) {
 		select {
 		case <-h.changed:
 		case <-again:
+			h.feelPulse()
 		case <-ctx.Done():
 		}
 	}
@@ -122,24 +156,44 @@ func (h *health) tell(ctx context.Context) {
 
 // spareJournal says that the journal is to wait for the copy no more, or again.
 func (h *health) spareJournal(ctx context.Context, condition events.Condition) error {
-	said, known := h.dir.Service.Clients.Own(h.dir.ID)
-	if !known || h.filling.Load() {
+	if h.filling.Load() {
 		return nil
 	}
+	said, known := h.dir.Service.Clients.Own(h.dir.ID)
+	own, was := h.standing.copy(), known && said.State == events.ClientConnected
 	head, _ := h.heads.newest()
-	mark, reached, was := said.Mark, head.Logged.Bytes, said.State == events.ClientConnected
-	if own := h.standing.copy(); own != nil {
+	mark, reached := said.Mark, head.Logged.Bytes
+	if own != nil {
 		marks := own.Tail.Marks()
 		mark = marks.Committed
 		if delay, _ := h.dir.ownersDelay(); delay > 0 { // the owner keeps as much for itself
 			reached -= min(reached, marks.Logged.Bytes-marks.Applied.Bytes)
 		}
 	}
-	wanted := awaited(was, condition, reached-min(reached, mark.Bytes), cmp.Or(h.heads.limit.Load(), unboundBytes))
-	if wanted == was {
-		return nil
+	wanted := (was || own != nil) && awaited(was, condition, reached-min(reached, mark.Bytes), cmp.Or(h.heads.limit.Load(), unboundBytes))
+	if wanted != was {
+		if err := h.announce(ctx, mark, wanted, wanted); err != nil {
+			return err
+		}
 	}
-	return h.announce(ctx, mark, wanted, wanted)
+	h.mu.Lock()
+	dropped := h.dropped || known && !was || !wanted && condition != events.CopyAbsent
+	h.mu.Unlock()
+	if dropped && wanted && own != nil {
+		dropped = !journalContinues(ctx, own, mark)
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.dropped = dropped
+	return nil
+}
+
+// journalContinues reports whether the journal is known to go on from a mark of a copy.
+func journalContinues(ctx context.Context, own *ownCopy, mark events.Mark) bool {
+	ctx, cancel := context.WithTimeout(ctx, ownerTime)
+	defer cancel()
+	_, err := tail.Find(ctx, own.Journal, mark)
+	return err == nil
 }
 
 // join makes the copy a client of the journal, unless it is one.

@@ -26,7 +26,7 @@ const (
 // status describes the copy. It asks nobody.
 func (k *keeper) status(context.Context) (api.Status, error) {
 	s, now := k.dir.Status(*k.role.Load()), time.Now()
-	v := k.health.judge(now)
+	v := k.health.vote(k.health.judge(now))
 	k.health.mu.Lock()
 	waits, level := k.health.waits, k.health.level
 	k.health.mu.Unlock()

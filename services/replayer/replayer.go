@@ -104,6 +104,7 @@ func (s *Service) Run(ctx context.Context) error {
 	defer s.followers.Begin(inner)()
 	defer s.keepers.Begin(inner)()
 	group.Go(func() error { return s.configured.follow(inner, s.deps.Bus) })
+	group.Go(func() error { return s.tendVacated(inner) })
 	group.Go(func() error { return s.line.follow(inner, s.deps.Bus, s.deps.Log) })
 	group.Go(func() error {
 		select {

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
 	"tidemark/internal/tail"
@@ -86,6 +88,29 @@ func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (
 		return mark, fmt.Errorf("say that the copy of %s is removed: %w", dir.Name, err)
 	}
 	return mark, nil
+}
+
+// vacantTime is how long the journal goes on waiting for a copy that has lost its seat. A node that lives has
+// removed its files by then, and said so itself.
+const vacantTime = time.Minute
+
+// tendVacated dismisses copies until ctx ends. Any node may, because a directory can be left without any.
+func (s *Service) tendVacated(ctx context.Context) error {
+	for beat.Sleep(ctx, jittered(vacantTime)) {
+		s.dismissVacated(ctx, time.Now())
+	}
+	return nil
+}
+
+// dismissVacated has journals forget the copies that have had no seat for long enough.
+func (s *Service) dismissVacated(ctx context.Context, now time.Time) {
+	for _, seat := range s.configured.vacatedBy(now.Add(-vacantTime)) {
+		if err := s.shared.Clients.Dismiss(ctx, s.deps.Bus, seat.Directory, seat.Node); err != nil {
+			s.deps.Log.Debug("a journal still waits for a copy without a seat", "error", err)
+			return
+		}
+		s.configured.vacate(seat, false)
+	}
 }
 
 // held returns all that the node exports.

@@ -28,7 +28,8 @@ type configured struct {
 	mu      sync.Mutex
 	of      map[events.DirectoryID]Settings // those that differ from the zero Settings
 	seated  map[events.DirectoryID]seating
-	changed chan struct{} // closed at the next change of any of them
+	vacated map[events.SeatID]time.Time // the seats of copies that were taken away, and when that was heard
+	changed chan struct{}               // closed at the next change of any of them
 }
 
 // seating is what matters here of a directory's seats.
@@ -40,7 +41,7 @@ type seating struct {
 func newConfigured() *configured {
 	return &configured{
 		known: make(chan struct{}), of: map[events.DirectoryID]Settings{}, changed: make(chan struct{}),
-		seated: map[events.DirectoryID]seating{}, forgotten: func(events.DirectoryID) {},
+		seated: map[events.DirectoryID]seating{}, vacated: map[events.SeatID]time.Time{}, forgotten: func(events.DirectoryID) {},
 	}
 }
 
@@ -70,7 +71,14 @@ func (c *configured) evolve(fact events.Fact) {
 	case *events.ClusterConfigured:
 		c.reseat(f.Directory, func(s *seating) { s.clustered = true })
 		return
+	case *events.CopyUnmapped:
+		c.vacate(events.SeatID{Directory: f.Directory, Node: f.Node}, true)
+		return
+	case *events.CopyMapped:
+		c.vacate(events.SeatID{Directory: f.Directory, Node: f.Node}, false)
+		return
 	case *events.DirectoryMapped:
+		c.vacate(events.SeatID{Directory: f.Directory, Node: f.Node}, false)
 		c.reseat(f.Directory, func(s *seating) { s.mirrored = f.Role == events.Slave })
 		return
 	case *events.DirectoryForgotten:
@@ -108,6 +116,27 @@ func (c *configured) reseat(id events.DirectoryID, change func(*seating)) {
 		close(c.changed)
 		c.changed = make(chan struct{})
 	}
+}
+
+// vacate notes whether a node has lost its seat, or has one.
+func (c *configured) vacate(seat events.SeatID, lost bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if delete(c.vacated, seat); lost {
+		c.vacated[seat] = time.Now()
+	}
+}
+
+// vacatedBy returns the seats that have been vacated since a time or longer.
+func (c *configured) vacatedBy(t time.Time) (seats []events.SeatID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for seat, since := range c.vacated {
+		if !since.After(t) {
+			seats = append(seats, seat)
+		}
+	}
+	return seats
 }
 
 // clustered reports whether a directory was given copies.

@@ -1,0 +1,102 @@
+package replayer
+
+import (
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/sitetest"
+	"tidemark/internal/vfs"
+)
+
+// hangingCopy returns an owner, and a copy that has been level with it, at whose disk one kind of operation on
+// images hangs until mend is called. Something was written since.
+func hangingCopy(t *testing.T, kind vfs.OpKind) (n1, n2 *party, mend func()) {
+	t.Helper()
+	var hangs atomic.Bool
+	mended := make(chan struct{})
+	n1, rng := ownerWithImage(t, newParty(t, "east", eastID))
+	n2 = n1.neighbour("n2")
+	n2.followOn(vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+		if hangs.Load() && op.Kind == kind && filepath.Ext(op.Name) == ".img" {
+			<-mended
+		}
+		return nil
+	}))
+	mend = sync.OnceFunc(func() { close(mended) })
+	t.Cleanup(mend)
+	n2.seat(events.Master)
+	n2.copyOf(n1)
+	hangs.Store(true)
+	n1.scribble(rng, "disk0", seatedImageSize, 3)
+	n1.write("disk0", make([]byte, 1<<20), 0)
+	return n1, n2, mend
+}
+
+// However little is written.
+func TestCopyWhoseDiskHangsIsFaulty(t *testing.T) {
+	t.Parallel()
+	n1, n2, mend := hangingCopy(t, vfs.OpWrite)
+	health := n2.follower.keepers.Get(n2.id).health
+	sitetest.Eventually(t, "the copy is faulty", func() bool {
+		health.feelPulse()
+		signal(health.changed)
+		return strings.Contains(n2.condition().Error, "too slow or hangs")
+	})
+	mend()
+	n2.copyOf(n1)
+}
+
+// The journal may be trimmed past such a copy, so it could not take over.
+func TestCopyThatIsNotAwaitedHasNoVote(t *testing.T) {
+	t.Parallel()
+	n1, n2, mend := hangingCopy(t, vfs.OpSync)
+	sitetest.Eventually(t, "the copy has it all", func() bool { return n2.seatStatus().Safe.Same(n1.status().Position) })
+	k, shared := n2.follower.keepers.Get(n2.id), n1.follower.shared
+	k.heads.limit.Store(1 << 20)
+	if _, err := shared.Clients.Disconnect(t.Context(), shared.Bus, n2.id, "east.n2"); err != nil {
+		t.Fatal(err)
+	}
+	n2.awaitCondition(events.CopyFaulty)
+	mend()
+	k.standing.copy().Tail.Hurry()
+	n2.awaitCondition(events.CopySound)
+	n2.awaitClient(events.ClientConnected)
+}
+
+func TestCopyWithoutASeatIsNoClientAnyMore(t *testing.T) {
+	t.Parallel()
+	n1, _ := ownerWithImage(t, newParty(t, "east", eastID))
+	gone, back := n1.neighbour("gone"), n1.neighbour("back")
+	for _, p := range []*party{gone, back} {
+		p.seat(events.Master)
+	}
+	gone.copyOf(n1)
+	back.copyOf(n1)
+	gone.unseat(false)
+	s := n1.follower
+	sitetest.Eventually(t, "both are known", func() bool { return len(s.shared.Clients.Copies(n1.id)) == 2 })
+	s.configured.evolve(&events.CopyUnmapped{Directory: n1.id, Node: "gone"})
+	s.configured.evolve(&events.CopyUnmapped{Directory: n1.id, Node: "back"})
+	s.configured.evolve(&events.CopyMapped{Directory: n1.id, Node: "back"})
+	for _, step := range []struct {
+		after time.Duration
+		left  int
+	}{{0, 2}, {vacantTime, 1}} {
+		s.dismissVacated(t.Context(), time.Now().Add(step.after))
+		if left := s.shared.Clients.Copies(n1.id); len(left) != step.left || left[0].Client != "east.back" {
+			t.Fatalf("after %v: %+v", step.after, left)
+		}
+	}
+	gone.awaitClient(events.ClientRemoved)
+
+	// A node may act on old news.
+	if err := s.shared.Clients.Dismiss(t.Context(), s.shared.Bus, n1.id, "back"); err != nil {
+		t.Fatal(err)
+	}
+	back.awaitClient(events.ClientConnected)
+}
