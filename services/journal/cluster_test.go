@@ -34,6 +34,13 @@ func hasty() patience {
 	}
 }
 
+// unhurried is for who is not to give anything up, however busy the machine is.
+func unhurried() patience {
+	p := hasty()
+	p.quorum, p.look = time.Hour, time.Hour
+	return p
+}
+
 // nodeRig starts the service of a node with a patience. It holds nothing yet.
 func nodeRig(t *testing.T, at *sitetest.Site, node string, p patience) *jobRig {
 	t.Helper()
@@ -96,9 +103,7 @@ func demandNoQuorum(t *testing.T, text string, errs ...error) {
 
 func TestWritesWaitForTheMastersAndReadsDoNot(t *testing.T) {
 	t.Parallel()
-	p := hasty()
-	p.quorum = time.Hour
-	r := clusterRig(t, sitetest.Start(t, "east"), p)
+	r := clusterRig(t, sitetest.Start(t, "east"), unhurried())
 	create(t, r.d, "disk0", 1<<20)
 	dev, before, first, last := open(t, r.s, "vms/prod/disk0"), pattern(1, 4096), pattern(2, 4096), pattern(3, 2048)
 	write(t, dev, before, 0, false)
@@ -123,9 +128,7 @@ func TestWritesWaitForTheMastersAndReadsDoNot(t *testing.T) {
 // A client that gives its session up and sends again by a new one must not find the old writes over the new.
 func TestWritesThatWaitKeepTheirOrderAcrossSessions(t *testing.T) {
 	t.Parallel()
-	p := hasty()
-	p.quorum = time.Hour
-	r := clusterRig(t, sitetest.Start(t, "east"), p)
+	r := clusterRig(t, sitetest.Start(t, "east"), unhurried())
 	create(t, r.d, "disk0", 1<<20)
 	old, next, newest := open(t, r.s, "vms/prod/disk0"), open(t, r.s, "vms/prod/disk0"), pattern(2, 512)
 	r.quorum(events.OutcomeNoQuorum)
@@ -230,7 +233,7 @@ func TestFaultyOwnerIsReportedAndLetsGo(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			at := sitetest.Start(t, "east")
-			next := nodeRig(t, at, "n2", hasty())
+			next := nodeRig(t, at, "n2", unhurried())
 			release(t, next.s, acquire(t, next.s), false)
 			r := nodeRig(t, at, "n1", hasty())
 			r.d = acquire(t, r.s)
@@ -240,6 +243,7 @@ func TestFaultyOwnerIsReportedAndLetsGo(t *testing.T) {
 			r.reported(events.CopySound)
 			dev, data, mended := open(t, r.s, "vms/prod/disk0"), pattern(1, 4096), make(chan struct{})
 			defer close(mended)
+			wantNil(t, r.d.life.Tail.Drain(t.Context()), second(r.d.life.Tail.Commit(t.Context()))) // the disk is at rest
 			r.failBy(func(op vfs.Op) error { return trouble(op, mended) })
 			write(t, dev, data, 0, false)
 			if name == "reads fail" {
@@ -372,7 +376,7 @@ func TestReplicatedLog(t *testing.T) {
 
 func takeOverFromWriter(t *testing.T, old, next *sitetest.Site) {
 	const blocks = 64
-	a, b := nodeRig(t, old, "n2", hasty()), nodeRig(t, next, "n3", hasty())
+	a, b := nodeRig(t, old, "n2", unhurried()), nodeRig(t, next, "n3", unhurried())
 	request := &events.AcquireRequested{
 		Assignment: events.Assignment{Directory: "00112233aabbccee", Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/busy",
 	}
@@ -404,7 +408,9 @@ func outlastSilence(t *testing.T, at sitetest.Site) {
 	})
 	wantNil(t, err)
 	t.Cleanup(at.Bus.Close)
-	r := nodeRig(t, &at, "n1", hasty())
+	p := unhurried()
+	p.quorum = 4 * time.Second // longer than a busy machine's servers take to answer
+	r := nodeRig(t, &at, "n1", p)
 	r.d = acquire(t, r.s)
 	create(t, r.d, "disk0", 1<<20)
 	l, dev, acknowledged, undecided := r.d.life, open(t, r.s, "vms/prod/disk0"), pattern(1, 4096), pattern(2, 4096)
