@@ -213,7 +213,7 @@ func checkRules(t *testing.T, all scrape) {
 	}
 	for _, name := range []string{
 		"RPOExceeded", "ReplicaStalled", "SplitBrain", "JournalNearlyFull", "VerifyMismatch", "HistoryShrinking", "NodeSilent", "DirectoryStalled", "DeadLetters",
-		"CertificateExpires", "ReplicaUnheard", "ReplicaDisconnected", "ReplicaBehind", "ReplicaMissing",
+		"CertificateExpires", "ReplicaUnheard", "ReplicaDisconnected", "ReplicaBehind", "ReplicaMissing", "QuorumLost", "CopyFaulty",
 	} {
 		if !found[name] {
 			t.Errorf("there is no rule %s", name)

@@ -65,6 +65,20 @@ groups:
         annotations:
           summary: "flushes of {{ $labels.directory }} are safe at one site only"
           runbook: docs/MONITORING.md#alerts
+      - alert: QuorumLost
+        expr: max by (job, outcome) (tidemark_policy_quorums{outcome=~"no_quorum|absent"}) > 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} directories take no writes: too few of their masters vote"
+          runbook: docs/MONITORING.md#alerts
+      - alert: CopyFaulty
+        expr: max by (job, state) (tidemark_policy_copies{state=~"faulty|gone"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} copies are {{ $labels.state }}"
+          runbook: docs/MONITORING.md#alerts
       - alert: DirectoryNotServed
         expr: tidemark_directory_ready == 0
         for: 1m

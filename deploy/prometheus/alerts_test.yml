@@ -202,3 +202,73 @@ tests:
             exp_annotations:
               summary: vms/b is in a mirrored pool and has no replica
               runbook: docs/MONITORING.md#alerts
+  - name: a synchronous directory may wait for a moment, as it does when it is opened
+    interval: 15s
+    input_series:
+      - series: tidemark_synchronous_state{directory="vms/a",state="waiting"}
+        values: 1 0x4 1x10
+      - series: tidemark_synchronous_state{directory="vms/a",state="degraded"}
+        values: 0x20
+      - series: tidemark_synchronous_state{directory="vms/b",state="degraded"}
+        values: 0x5 1x4 0x10
+      - series: tidemark_synchronous_state{directory="vms/c",state="synchronous"}
+        values: 1x20
+    alert_rule_test:
+      - { eval_time: 45s, alertname: SynchronousWaiting, exp_alerts: [] }
+      - eval_time: 150s
+        alertname: SynchronousWaiting
+        exp_alerts:
+          - exp_labels: { severity: critical, directory: vms/a, state: waiting }
+            exp_annotations:
+              summary: "flushes of vms/a wait for another site"
+              runbook: docs/MONITORING.md#alerts
+      - eval_time: 150s
+        alertname: SynchronousDegraded
+        exp_alerts:
+          - exp_labels: { severity: critical, directory: vms/b, state: degraded }
+            exp_annotations:
+              summary: "flushes of vms/b are safe at one site only"
+              runbook: docs/MONITORING.md#alerts
+      - { eval_time: 3m, alertname: SynchronousDegraded, exp_alerts: [] }
+  - name: a take-over is no lost quorum, and what all nodes tell is counted once
+    interval: 15s
+    input_series:
+      - series: tidemark_policy_quorums{job="east",instance="n1",outcome="no_quorum"}
+        values: 2 0x4 2x10
+      - series: tidemark_policy_quorums{job="east",instance="n2",outcome="no_quorum"}
+        values: 2 0x4 2x10
+      - series: tidemark_policy_quorums{job="east",instance="n1",outcome="agreed"}
+        values: 5x20
+      - series: tidemark_policy_quorums{job="east",instance="n1",outcome="wait"}
+        values: 1x20
+      - series: tidemark_policy_quorums{job="east",instance="n1",outcome="absent"}
+        values: 0x20
+    alert_rule_test:
+      - { eval_time: 45s, alertname: QuorumLost, exp_alerts: [] }
+      - eval_time: 150s
+        alertname: QuorumLost
+        exp_alerts:
+          - exp_labels: { severity: critical, job: east, outcome: no_quorum }
+            exp_annotations:
+              summary: "2 directories take no writes: too few of their masters vote"
+              runbook: docs/MONITORING.md#alerts
+  - name: a copy may be gone for a restart, and absent for its first sync
+    interval: 15s
+    input_series:
+      - series: tidemark_policy_copies{job="east",instance="n1",state="faulty"}
+        values: 3x30
+      - series: tidemark_policy_copies{job="east",instance="n2",state="faulty"}
+        values: 3x30
+      - series: tidemark_policy_copies{job="east",instance="n1",state="gone"}
+        values: 7x10 0x20
+      - series: tidemark_policy_copies{job="east",instance="n1",state="absent"}
+        values: 1x30
+    alert_rule_test:
+      - { eval_time: 4m, alertname: CopyFaulty, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: CopyFaulty
+        exp_alerts:
+          - exp_labels: { severity: warning, job: east, state: faulty }
+            exp_annotations:
+              summary: "3 copies are faulty"
+              runbook: docs/MONITORING.md#alerts

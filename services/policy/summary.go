@@ -53,7 +53,8 @@ func (s *State) count(at events.Instant) counts {
 	out := counts{
 		states:   map[string]int{"mapped": 0, "mapping": 0, "shuffling": 0, "unmapping": 0, "fencing": 0, "stalled": 0},
 		old:      map[string]oldCopies{},
-		outcomes: map[string]int{}, seats: map[string]int{},
+		outcomes: map[string]int{"agreed": 0, "absent": 0, "wait": 0, "no_quorum": 0, "error": 0},
+		seats:    map[string]int{"sound": 0, "absent": 0, "faulty": 0, "pending": 0, "gone": 0},
 	}
 	for k := range s.Instances {
 		if k.Service == events.ServiceReplayer {
