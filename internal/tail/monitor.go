@@ -6,7 +6,7 @@ import (
 	"tidemark/events"
 )
 
-// Monitor is a tail as seen by one who watches for a disk that hangs. It never waits for that disk.
+// Monitor is a tail as seen by one who judges what its copy is good for. It never waits for the disk, which may hang.
 type Monitor struct{ Tail *Tail }
 
 // Signs are what one look at a tail finds.

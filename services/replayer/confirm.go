@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/api"
 	"tidemark/internal/beat"
 	"tidemark/internal/bus"
+	"tidemark/internal/tail"
 )
 
 const (
@@ -93,7 +94,7 @@ func (f *following) confirm(ctx context.Context) error {
 // restore which the copy cannot follow.
 func (f *following) confirmation(complete bool) api.Confirmation {
 	word := api.Confirmation{Client: f.src.client, Site: f.src.clientSite}
-	switch safe, sure := f.own.Tail.Sure(); {
+	switch safe, sure := (tail.Monitor{Tail: f.own.Tail}).Sure(); {
 	case f.dir.Service.Durability == bus.Relaxed:
 		word.Unfit = api.UnfitRelaxed
 	case !complete:
