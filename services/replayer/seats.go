@@ -71,7 +71,11 @@ func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (
 	if !r.Remove {
 		return mark, nil
 	}
-	dir := holder.NewDirectory(s.shared, &events.AcquireRequested{Assignment: r.Assignment, Pool: r.Pool, Path: r.Path})
+	// A copy that was given up while its node was dead is removed in an epoch that is fenced. That fence is for an
+	// earlier incarnation: if it ended this one, the request would be made again to the next, without end.
+	unheld := *s.shared
+	unheld.Ended = nil
+	dir := holder.NewDirectory(&unheld, &events.AcquireRequested{Assignment: r.Assignment, Pool: r.Pool, Path: r.Path})
 	if s.followers.Get(r.Directory) != nil {
 		return mark, fault.New(fault.Busy, "the files of %s here are the owner's now", dir.Name)
 	}
