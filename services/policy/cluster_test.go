@@ -3,6 +3,7 @@ package policy
 import (
 	"math"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
+	"tidemark/internal/quorum"
 )
 
 func threeMasters(t *testing.T) *calm {
@@ -270,5 +272,12 @@ func TestAPolicyGivesWayToAnothersVerdict(t *testing.T) {
 	s, at, r := threeMasters(t), time.Unix(1, 0), rivals{node: "y", own: 5}
 	if r.observe(&events.QuorumChanged{At: 6}, at); r.pause(s.state, at) != givingWay {
 		t.Errorf("it waits %s", r.pause(s.state, at))
+	}
+}
+
+func TestMastersAreNotSyncedBeforeAllAreThere(t *testing.T) {
+	c := api.Cluster{Masters: 3, Nodes: []api.Member{{Node: "x", Role: events.Master, State: api.MemberSound}}}
+	if resolve(&c); c.Outcome != events.OutcomeAgreed || slices.Contains(c.Flags, quorum.MastersSynced) {
+		t.Errorf("one of three masters: %s, %v", c.Outcome, c.Flags)
 	}
 }

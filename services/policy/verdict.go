@@ -59,6 +59,9 @@ func resolve(c *api.Cluster) {
 	masters := min(c.Masters, seats)
 	r, _ := quorum.Resolve(masters, nodes) // only a super-root makes a set impossible
 	c.Outcome, c.Quorum, c.Flags = r.Outcome, r.Quorum, append([]quorum.Flag{}, r.Flags...)
+	if seats < c.Masters { // whoever waits for this flag is about to rely on all the masters that were asked for
+		c.Flags = slices.DeleteFunc(c.Flags, func(f quorum.Flag) bool { return f == quorum.MastersSynced })
+	}
 	c.Reason, c.Position, c.Focus = "", nil, nil
 	switch {
 	case r.Outcome == events.OutcomeAgreed:
