@@ -51,6 +51,11 @@ func (m Mirror) ShownQuorum() string {
 	return fmt.Sprintf("%s %d/%d", m.Cluster.Outcome, voters, m.Cluster.Masters)
 }
 
+// lacksMasters reports whether a directory with copies has too few that vote.
+func (d Line) lacksMasters() bool {
+	return d.Cluster != nil && d.Cluster.Reason != "" && len(d.Cluster.Nodes) > 1
+}
+
 // clusterWorries tells of the directory's quorum and copies. What is said of a node that is gone is the same for
 // all its directories, so it is said once.
 func (d Line) clusterWorries() (found []Worry) {
@@ -59,9 +64,12 @@ func (d Line) clusterWorries() (found []Worry) {
 		return nil
 	}
 	look := advice.Command("cluster", "status", d.Directory)
-	if c.Reason != "" && len(c.Nodes) > 1 {
-		found = append(found, d.worry(Grave, "bring the masters back"+Or+"ask for fewer: "+advice.Command("cluster", "set", d.Directory, "--masters", "1"),
-			"%s, so nothing is written: %s", c.Outcome, c.Reason))
+	if d.lacksMasters() {
+		do := "bring the masters back" + Or + "ask for fewer: " + advice.Command("cluster", "set", d.Directory, "--masters", "1")
+		if c.Masters == 1 {
+			do = "bring node " + c.Owner + " back" + Or + "if it is lost for good, have a slave take its place: " + advice.Command("cluster", "remove", c.Owner)
+		}
+		found = append(found, d.worry(Grave, do, "%s, so nothing is written: %s", c.Outcome, c.Reason))
 	}
 	for _, m := range c.Nodes {
 		switch {

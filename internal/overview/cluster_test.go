@@ -37,6 +37,18 @@ func TestCopiesAreShown(t *testing.T) {
 	}
 }
 
+func TestLostMastersAreToldOnceWithAWayOut(t *testing.T) {
+	for masters, want := range map[int]string{1: "tidemark cluster remove n1", 2: "tidemark cluster set p/a --masters 1"} {
+		line := LineOf(api.Directory{Name: "p/a", State: Mapped, Cluster: &api.Cluster{
+			Masters: masters, Owner: "n1", Outcome: events.OutcomeNoQuorum, Reason: "too few", Nodes: make([]api.Member, 2),
+		}}, &api.Status{Role: events.Master})
+		line.State, line.Error = "no_quorum", "too few"
+		if all := line.Worries(); len(all) != 1 || !strings.HasSuffix(all[0].Do, want) {
+			t.Errorf("%d masters: %+v", masters, all)
+		}
+	}
+}
+
 func TestAWellOwnerIsNotTakenForNobody(t *testing.T) {
 	if (Reports{}).cover(api.Summary{Unusual: []api.Directory{{ID: "d", State: Mapped, Cluster: &api.Cluster{}}}}) {
 		t.Error("a short status is believed, in which the directory would be held by nobody")

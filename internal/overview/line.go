@@ -137,6 +137,7 @@ const (
 func (d Line) wrong() (Worry, bool) {
 	switch {
 	case d.Outage != nil: // one line tells of it for all directories
+	case string(d.State) == string(events.OutcomeNoQuorum) && d.lacksMasters(): // clusterWorries says so, and what to do
 	case d.State == SplitBrain:
 		return d.worry(Grave, d.resolution(), "split_brain: %s", d.Error), true
 	case d.FullDisk != "" && (d.Role == events.Slave || d.State == Errored):
