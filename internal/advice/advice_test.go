@@ -34,6 +34,7 @@ func TestSaidTo(t *testing.T) {
 		{"nats://w:4222", "mend it, then: tidemark mirror resync vms/a", "mend it, then: tidemark --nats-url nats://w:4222 mirror resync vms/a"},
 		{"nats://w:4222", "`" + Command("dir", "remove", "vms/a b") + "`, or tidemark status", "`tidemark --nats-url nats://w:4222 dir remove 'vms/a b'`, or tidemark --nats-url nats://w:4222 status"},
 		{"nats://w:4222", "tidemark --nats-url nats://e:4222 mirror resync vms/a", "tidemark --nats-url nats://e:4222 mirror resync vms/a"},
+		{"nats://w:4222", Command("cluster", "status", "vms/a"), "tidemark --nats-url nats://w:4222 cluster status vms/a"},
 		{"nats://w:4222", "start a node: tidemark serve", "start a node: tidemark serve"},
 		{"nats://u:secret@w:4222", "tidemark status", "tidemark status"},
 	} {
