@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"tidemark/events"
 	"tidemark/internal/advice"
 	"tidemark/internal/fault"
+	"tidemark/internal/holder"
 	"tidemark/internal/space"
 )
 
@@ -28,6 +30,10 @@ func (d *directory) remedied(err error) error {
 	if errors.Is(err, events.ErrFormat) {
 		err = fmt.Errorf("%w; a newer version of Tidemark has written it: start that one", err)
 	}
+	if node := nodeWithCopy(d.dir); here.Lost && node != "" {
+		// Whoever follows the advice below while that node only reboots loses all that the journal has let go of.
+		err = fmt.Errorf("its copy is at node %s: start that, and the directory goes on there; only if that is lost for good: %w", node, err)
+	}
 	replicas := d.replicas()
 	if len(replicas) > 0 {
 		others := append([]advice.Place{here}, replicas[1:]...)
@@ -37,6 +43,16 @@ func (d *directory) remedied(err error) error {
 		err = fmt.Errorf("%w; or `%s` gives up what the journal lacks", err, advice.Keep(d.dir.Name, here, replicas...))
 	}
 	return err
+}
+
+// nodeWithCopy returns the node of this site that has most of a directory which this one never had; else "".
+func nodeWithCopy(dir *holder.Directory) string {
+	copies := dir.Service.Clients.Copies(dir.ID)
+	if _, had := dir.Service.Clients.Own(dir.ID); had || len(copies) == 0 {
+		return ""
+	}
+	most := slices.MaxFunc(copies, func(a, b events.PositionCommitted) int { return cmp.Compare(a.Mark.Position, b.Mark.Position) })
+	return strings.TrimPrefix(most.Client, dir.Service.Node.Site.Name+".")
 }
 
 // replicas are the other sites that follow the directory, that which has most first.
