@@ -185,7 +185,7 @@
 // below the quorum. Until there is one the directory is stalled; the rules for a single copy apply only when the
 // owner's node is lost and no master or slave is sound. A slave does not take over: it is made a master when one is
 // lost. Nodes that started after the owner went wait 5 s for it. A live owner gives way only if it is faulty or
-// leaves, and from the third fault in a row on after a pause that doubles. The same DirectoryMapped gives the old
+// leaves, and from the third fault in a row on after a pause of 15 to 30 s. The same DirectoryMapped gives the old
 // owner's node the seat of a master copy.
 //
 // A retired node is given nothing. A directory with one master leaves it as any other: by way of a second copy.

@@ -14,8 +14,10 @@ const (
 	// starts, that one is about to come too.
 	startTime = 5 * time.Second
 	// faultPause is how long an owner stays, faulty or not, after two in a row gave way for a fault. It doubles with
-	// each further one, up to replaceTime: a fault that follows the owner is not one of its node.
-	faultPause = 15 * time.Second
+	// each further one: a fault that follows the owner is not one of its node. Writes may stand still meanwhile, so
+	// it does not grow far.
+	faultPause    = 15 * time.Second
+	faultPauseMax = 30 * time.Second
 )
 
 // governs reports whether the masters decide where the owner goes, and not the rules for a single copy.
@@ -110,7 +112,7 @@ func (c *clusterView) pauseIsOver() bool {
 	if faults < 2 {
 		return true
 	}
-	pause := events.Instant(min(faultPause<<min(faults-2, 10), replaceTime))
+	pause := events.Instant(min(faultPause<<min(faults-2, 10), faultPauseMax))
 	return came > c.v.now+pause || c.isPast(came+pause)
 }
 
