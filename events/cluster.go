@@ -108,6 +108,8 @@ func (*QuorumChanged) Kind() string     { return "quorum_changed" }
 func (*NodeRetired) Kind() string       { return "node_retired" }
 
 func (f *ClusterConfigured) Subject() string { return directorySubject(f.Pool, f.Directory, f.Kind()) }
-func (f *CopyReported) Subject() string      { return PositionSubject(f.Directory, f.Client) + ".condition" }
-func (f *QuorumChanged) Subject() string     { return directorySubject(f.Pool, f.Directory, f.Kind()) }
-func (f *NodeRetired) Subject() string       { return "tidemark.pool.node_retired" }
+
+func (f *CopyReported) Subject() string { return PositionSubject(f.Directory, f.Client) + ".condition" }
+
+func (f *QuorumChanged) Subject() string { return directorySubject(f.Pool, f.Directory, f.Kind()) }
+func (f *NodeRetired) Subject() string   { return "tidemark.pool.node_retired" }

@@ -480,8 +480,13 @@ func TestPaceHasHysteresis(t *testing.T) {
 		behind uint64
 		slow   bool
 	}{
-		{0, far + 1, false}, {slowTime - 1, far + 1, false}, {1, far, false}, // a burst
-		{0, far + 1, false}, {slowTime, far + 1, true}, {time.Hour, far / 2, true}, {0, far / 4, false},
+		{0, far + 1, false},
+		{slowTime - 1, far + 1, false},
+		{1, far, false}, // a burst
+		{0, far + 1, false},
+		{slowTime, far + 1, true},
+		{time.Hour, far / 2, true},
+		{0, far / 4, false},
 		{0, limit/2 + 1, true},
 	} {
 		now = now.Add(step.after)
@@ -499,8 +504,12 @@ func TestWhomTheJournalAwaits(t *testing.T) {
 		keeps     uint64
 		want      bool
 	}{
-		{true, events.CopySound, 99, true}, {false, events.CopySound, 26, false}, {false, events.CopySound, 25, true},
-		{true, events.CopyFaulty, 50, true}, {true, events.CopyFaulty, 51, false}, {false, events.CopyFaulty, 0, false},
+		{true, events.CopySound, 99, true},
+		{false, events.CopySound, 26, false},
+		{false, events.CopySound, 25, true},
+		{true, events.CopyFaulty, 50, true},
+		{true, events.CopyFaulty, 51, false},
+		{false, events.CopyFaulty, 0, false},
 		{true, events.CopyAbsent, 51, false},
 	} {
 		if got := awaited(c.was, c.condition, c.keeps, 100); got != c.want {
