@@ -74,7 +74,7 @@ func (p *process) waitTeller(message string) func(reason string) {
 	return func(reason string) {
 		if reason != last || time.Since(at) >= waitToldEvery {
 			last, at = reason, time.Now()
-			p.log.Info(message, "for", reason)
+			p.log.Info(message, "for", reason) //nolint:sloglint // each caller gives a literal
 		}
 	}
 }

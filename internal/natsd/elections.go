@@ -6,6 +6,8 @@ import (
 )
 
 // The server has no option for how long a group of replicas waits for its leader. These are its own variables.
+//
+//nolint:gochecknoglobals // they are not ours
 var (
 	//go:linkname minElectionTimeout github.com/nats-io/nats-server/v2/server.minElectionTimeout
 	minElectionTimeout time.Duration
@@ -21,7 +23,7 @@ var (
 
 // electionsShortened is settled before any server can run, which reads the variables without a lock. One that is
 // alone elects nobody.
-var electionsShortened = shortenElections()
+var electionsShortened = shortenElections() //nolint:gochecknoglobals // set once, before main
 
 // shortenElections has a dead leader replaced after about 2 s instead of 5, and one that is cut off, which answers
 // with the past, give up after 5 s instead of 20. It reports false, and changes nothing,

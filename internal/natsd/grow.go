@@ -273,7 +273,7 @@ func persist(ctx context.Context, cfg Config, what string, try func() error) err
 			return err
 		}
 		if ctx.Err() == nil && time.Now().After(tell) {
-			cfg.Log.Info(what, "detail", err)
+			cfg.Log.Info(what, "detail", err) //nolint:sloglint // each caller gives a literal
 			tell = time.Now().Add(growthReminder)
 		}
 		if !beat.Sleep(ctx, growthRest) {

@@ -184,7 +184,7 @@ func remedy(message string) string {
 // retried says what becomes of an error by itself, and where to look if it stays.
 func (d Line) retried() string {
 	switch d.Role {
-	case events.Slave:
+	case events.Slave, events.SoftSlave:
 		return "it is tried again by itself; if it stays, look at what it names and the link"
 	case events.Master:
 		return "it is opened again by itself; if it stays, look at the disk and the log of node " + d.Node

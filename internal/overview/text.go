@@ -95,8 +95,9 @@ func RoleName(r events.Role) string {
 		return "primary"
 	case events.Slave:
 		return "replica"
+	default:
+		return string(r)
 	}
-	return string(r)
 }
 
 // Some lists the first names, and counts the others.

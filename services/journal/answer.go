@@ -170,7 +170,7 @@ func (d *directory) refuse(err error) error {
 func (d *directory) status(ctx context.Context) (api.Status, error) {
 	l, err := d.current()
 	if err != nil || l.writer.gate.log.Load() != nil {
-		return d.standing(), nil //nolint:nilerr // it says why
+		return d.standing(), nil // it says why
 	}
 	ctx, cancel := d.service.briefly(ctx)
 	defer cancel()

@@ -155,7 +155,7 @@ func (k *keeper) live(ctx context.Context) (err error) {
 		Delay: k.dir.ownersDelay, Clock: k.heads.primaryTime,
 		OnCommit: func(inner context.Context, mark events.Mark) error {
 			if ctx.Err() != nil { // a take-over may be waiting, and an older position only keeps more
-				return nil
+				return nil //nolint:nilerr // the end of ctx is no failure
 			}
 			return k.health.committed(inner, mark)
 		},
