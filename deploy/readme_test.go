@@ -118,6 +118,7 @@ func TestReadmeInstalls(t *testing.T) {
 	m := newMachine(t)
 	m.follow("Install")
 	m.follow("A site in one process")
+	m.follow("A site of three hosts")
 	m.follow("A process for each service", "tidemark status")
 	enabled := slices.DeleteFunc(m.called("systemctl"), func(w string) bool { return filepath.Ext(w) != ".service" && filepath.Ext(w) != ".target" })
 	if len(enabled) < 6 {
@@ -131,12 +132,12 @@ func TestReadmeInstalls(t *testing.T) {
 	}
 	for name, u := range units(t) {
 		for _, file := range u.All("Service", "EnvironmentFile") {
-			if _, err := os.Stat(filepath.Join(m.root, file)); err != nil && file[0] != '-' {
+			if _, err := os.Stat(filepath.Join(m.root, strings.ReplaceAll(file, "%i", "east"))); err != nil && file[0] != '-' {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
 		for _, c := range u.All("Service", "LoadCredential") {
-			_, file, _ := strings.Cut(c, ":")
+			_, file, _ := strings.Cut(strings.ReplaceAll(c, "%i", "east"), ":")
 			if info, err := os.Stat(filepath.Join(m.root, file)); err != nil || info.Mode().Perm() != 0o600 {
 				t.Errorf("%s: %v, mode %v", name, err, info.Mode())
 			}

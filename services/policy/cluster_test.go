@@ -105,7 +105,7 @@ func TestAFaultThatFollowsTheOwner(t *testing.T) {
 			owners = append(owners, owner)
 		}
 	}
-	if len(owners) > 13 || strings.Join(owners[:4], "") != "xyzx" {
+	if len(owners) > 3+int(time.Hour/faultPauseMax) || strings.Join(owners[:4], "") != "xyzx" {
 		t.Errorf("in an hour it left %v", owners)
 	}
 }

@@ -202,6 +202,7 @@ func takeTurns(t *testing.T, n1, n2, n3 *party) {
 		}
 	}
 
+	sitetest.Eventually(t, "the owner has a checkpoint to go on from", func() bool { return n1.status().Committed.Entries > 0 })
 	killedOwner := n1.frozen()
 	n2.unseat(false)
 	n1.scribble(rng, "disk0", seatedImageSize, 10) // which only the journal gives n2
