@@ -77,7 +77,8 @@ func (m *Member) Remove(ctx context.Context, r api.ServerRemoval) (api.Removing,
 }
 
 // expel has the leader take removed servers out of the meta group, also one that has come back into it. NATS gives
-// the streams that they kept to others.
+// the streams that they kept to others. A leader is not among its own peers: one that was removed has to stop (see
+// [Member.Removed]), and its successor expels it.
 func (m *Member) expel(ctx context.Context) {
 	for _, node := range m.removed() {
 		if _, member := m.meta().Peers[peerID(node)]; !member || !m.server.JetStreamIsLeader() {

@@ -2,12 +2,14 @@ package natsd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/internal/api"
@@ -67,13 +69,27 @@ func TestReplicasGoToDifferentZones(t *testing.T) {
 		}
 		return nil
 	})
+	leaver := servers[Replicas]
+	until(t, "the server that is to leave leads, and so is not expelled while it runs", func(ctx context.Context) error {
+		if leaver.server.JetStreamIsLeader() {
+			return nil
+		}
+		to := server.JSApiLeaderStepdownRequest{Placement: &server.Placement{Preferred: "n4"}}
+		return errors.Join(errors.New("another leads"), leaver.Member().askLeader(ctx, server.JSApiLeaderStepDown, to))
+	})
 	until(t, "the only server of a zone can leave", func(ctx context.Context) error {
 		left, err := servers[0].Member().Remove(ctx, api.ServerRemoval{Node: "n4"})
 		for _, s := range servers[:Replicas] {
 			s.Member().spread(ctx)
 		}
+		select {
+		case <-leaver.Member().Removed():
+			leaver.Stop() // as its process does
+		default:
+		}
 		if !left.Done {
-			return fmt.Errorf("%+v: %w", left, err)
+			all, unlisted := servers[0].Member().Servers(ctx)
+			return errors.Join(fmt.Errorf("%+v is left, and the servers stand so: %+v", left, all), err, unlisted)
 		}
 		return nil
 	})
