@@ -18,8 +18,6 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   # More than serve allows its parts to stop.
   stop_grace_period: 210s
-  ulimits:
-    nofile: 262144
   networks: [site]
   environment:
     TIDEMARK_SITE: ${TIDEMARK_SITE:?the name of the site}

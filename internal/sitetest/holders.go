@@ -61,8 +61,13 @@ func readStored(ctx context.Context, nc *nats.Conn, streams ...string) ([]Stored
 		if err != nil {
 			return nil, fmt.Errorf("read stream %s: %w", name, err)
 		}
+		messages, err := consumer.Messages() // Next would make a consumer for each
+		if err != nil {
+			return nil, fmt.Errorf("read stream %s: %w", name, err)
+		}
+		defer messages.Stop()
 		for last := false; !last; {
-			msg, err := consumer.Next(jetstream.FetchContext(ctx))
+			msg, err := messages.Next(jetstream.NextContext(ctx))
 			if err != nil {
 				return nil, fmt.Errorf("read stream %s: %w", name, err)
 			}
