@@ -20,7 +20,6 @@ x-node: &node
   stop_grace_period: 210s
   networks: [site]
   environment:
-    TIDEMARK_SITE: ${TIDEMARK_SITE:?the name of the site}
     TIDEMARK_CLUSTER_JOIN: n1:6222,n2:6222,n3:6222
     TIDEMARK_CLUSTER_SECRET_FILE: /run/secrets/cluster.secret
   secrets: [{source: cluster, target: cluster.secret}]
@@ -28,17 +27,20 @@ x-node: &node
 services:
   n1:
     <<: *node
-    command: ["serve", "--data", "/data", "--node", "n1", "--cluster-listen", "n1:6222", "--nbd", "unix:/run/tidemark/n1"]
+    command: ["serve", "--data", "/data", "--site", "${TIDEMARK_SITE:?the name of the site}", "--node", "n1",
+      "--cluster-listen", "n1:6222", "--nbd", "unix:/run/tidemark/n1"]
     volumes: [{type: bind, source: ./data/n1, target: /data}, {type: bind, source: ./data/run, target: /run/tidemark}]
 
   n2:
     <<: *node
-    command: ["serve", "--data", "/data", "--node", "n2", "--cluster-listen", "n2:6222", "--nbd", "unix:/run/tidemark/n2"]
+    command: ["serve", "--data", "/data", "--site", "${TIDEMARK_SITE:?the name of the site}", "--node", "n2",
+      "--cluster-listen", "n2:6222", "--nbd", "unix:/run/tidemark/n2"]
     volumes: [{type: bind, source: ./data/n2, target: /data}, {type: bind, source: ./data/run, target: /run/tidemark}]
 
   n3:
     <<: *node
-    command: ["serve", "--data", "/data", "--node", "n3", "--cluster-listen", "n3:6222", "--nbd", "unix:/run/tidemark/n3"]
+    command: ["serve", "--data", "/data", "--site", "${TIDEMARK_SITE:?the name of the site}", "--node", "n3",
+      "--cluster-listen", "n3:6222", "--nbd", "unix:/run/tidemark/n3"]
     volumes: [{type: bind, source: ./data/n3, target: /data}, {type: bind, source: ./data/run, target: /run/tidemark}]
 
 networks:
