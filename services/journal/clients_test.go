@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -84,6 +85,7 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 	create(t, d, "disk0", 64<<20)
 	begin := d.life.Tail.Marks().Logged
 	register(t, s, d, "east.slow", begin)
+	awaitHead := headsNaming(t, at, d, "east.slow")
 	dev := open(t, s, "vms/prod/disk0")
 	data := pattern(1, 1<<20)
 	for i := range uint64(160) { // more than the journal holds: the writer is never refused
@@ -108,7 +110,7 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 		begins, err := d.life.Tail.Begins(t.Context())
 		return err == nil && begins > begin.Position
 	})
-	headNames(t, at, d, "east.slow")
+	awaitHead()
 	// It does not know yet, and goes on.
 	if _, err := at.Bus.Publish(t.Context(), events.StreamPositions, ptr(client(d, "east.slow", at.Node.Site.UUID, begin))); err != nil {
 		t.Fatal(err)
@@ -132,25 +134,21 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 
 func ptr[T any](v T) *T { return &v }
 
-// headNames demands a head that names a client as disconnected.
-func headNames(t *testing.T, at *sitetest.Site, d *directory, name string) {
+// headsNaming listens to a directory's heads, and returns what waits for one that names a client as disconnected.
+// Copies at the same site are sent a head only when it is news.
+func headsNaming(t *testing.T, at *sitetest.Site, d *directory, name string) (await func()) {
 	t.Helper()
-	sub, err := at.Bus.Conn().SubscribeSync(events.HeadSubject(d.dir.ID))
+	var named atomic.Bool
+	_, err := at.Bus.Conn().Subscribe(events.HeadSubject(d.dir.ID), func(m *nats.Msg) {
+		f, _ := events.Unmarshal(m.Data)
+		if head, ok := f.(*events.HeadAdvanced); ok && slices.Equal(head.Disconnected, []string{name}) {
+			named.Store(true)
+		}
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = sub.Unsubscribe() }()
-	m, err := sub.NextMsg(30 * time.Second)
-	if err != nil {
-		t.Fatal(err)
-	}
-	f, err := events.Unmarshal(m.Data)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got := f.(*events.HeadAdvanced).Disconnected; !slices.Equal(got, []string{name}) {
-		t.Errorf("a head names %v", got)
-	}
+	return func() { sitetest.Eventually(t, "a head names "+name, named.Load) }
 }
 
 // A client that stood at the head for long is not late the moment that something comes. What
