@@ -25,6 +25,9 @@ const (
 	replayPatience = time.Second
 	// reopenTries is how often in a row files may fail before they are made anew.
 	reopenTries = 6
+	// lockedTries is how often files may be found locked before that is a fault. An owner that was taken for dead
+	// gets the seat of a copy while it still closes them.
+	lockedTries = 3
 )
 
 var (
@@ -74,7 +77,7 @@ func (k *keeper) Run(ctx context.Context) {
 
 // keepOpen has the copy live one life after the other, and mended in between if it has to be.
 func (k *keeper) keepOpen(ctx context.Context) {
-	wait, failures := retryFirst, 0
+	wait, failures, locked := retryFirst, 0, 0
 	var err error
 	for ctx.Err() == nil && !k.dir.Tenure.Over() {
 		began, before := time.Now(), err
@@ -86,6 +89,10 @@ func (k *keeper) keepOpen(ctx context.Context) {
 		}
 		if time.Since(began) > reopenLast {
 			wait, failures = retryFirst, 0
+		}
+		if errors.Is(err, vfs.ErrLocked) && locked < lockedTries {
+			locked++
+			err = fmt.Errorf("%w: %w", errAway, err)
 		}
 		waits := errors.Is(err, errAway)
 		switch {

@@ -1,6 +1,7 @@
 package replayer
 
 import (
+	"math"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -49,6 +50,32 @@ func TestCopyWhoseDiskHangsIsFaulty(t *testing.T) {
 	})
 	mend()
 	n2.copyOf(n1)
+}
+
+// An owner that was taken for dead gets the seat of a copy while it still closes the same files.
+func TestFilesThatTheirNodeStillClosesAreNoFault(t *testing.T) {
+	t.Parallel()
+	var refusals atomic.Int64
+	n1, _ := ownerWithImage(t, newParty(t, "east", eastID))
+	n2 := n1.neighbour("n2")
+	n2.followOn(vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+		if op.Kind == vfs.OpLock && refusals.Add(-1) >= 0 {
+			return vfs.ErrLocked
+		}
+		return nil
+	}))
+	n2.seat(events.Master)
+	n2.copyOf(n1)
+	for tries, want := range map[int64]events.Condition{1: events.CopySound, math.MaxInt64: events.CopyFaulty} {
+		n2.unseat(false)
+		refusals.Store(tries)
+		n2.seat(events.Master)
+		if got := n2.follower.keepers.Get(n2.id).health.last(); got.condition != want {
+			t.Errorf("locked for %d tries: %s (%v), want %s", tries, got.condition, got.cause, want)
+		}
+		refusals.Store(0)
+		n2.copyOf(n1)
+	}
 }
 
 // The journal may be trimmed past such a copy, so it could not take over.
