@@ -103,7 +103,7 @@ func TestRollingUpgrade(t *testing.T) {
 		c.start(node)
 		w.awaitWrites(100)
 		w.end() // no write has failed at an owner that stayed
-		c.awaitSynced(clusterDirectory)
+		c.awaitWhole(clusterDirectory)
 	}
 	for _, node := range c.nodes {
 		l.demandComplete(node)

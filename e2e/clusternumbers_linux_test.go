@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
@@ -32,7 +33,10 @@ func TestTakeOverNumbers(t *testing.T) {
 			m.ip("link", "set", "eth0", "down")
 			return func() { m.ip("link", "set", "eth0", "up") }
 		}},
-		{"stop", func(m *machine) func() { m.terminate(); return func() { m.start() } }},
+		{"stop", func(m *machine) func() {
+			m.signal(t, syscall.SIGTERM) // it hands over long before it has ended
+			return func() { m.exitCode(t); m.start() }
+		}},
 	} {
 		var pauses []float64
 		for range rounds {
@@ -43,7 +47,7 @@ func TestTakeOverNumbers(t *testing.T) {
 			c.writeAt(c.owner(clusterImage, c.but(owner)...), clusterImage)
 			pauses = append(pauses, time.Since(began).Seconds())
 			heal()
-			c.awaitSynced(clusterDirectory)
+			c.awaitWhole(clusterDirectory)
 		}
 		t.Logf("%s: writable again after %s s", fault.name, ratios(pauses))
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"tidemark/internal/api"
 	"tidemark/internal/nbdclient"
 )
 
@@ -87,6 +88,17 @@ func (c *cluster) awaitSynced(directory string) {
 			}
 		}
 		return unless(err == nil && masters == 3 && slices.Contains(status.Flags, "masters_synced"), "%+v, %v", status, err)
+	})
+}
+
+// awaitWhole waits until the site survives the loss of any node again, as the manual has an operator do.
+func (c *cluster) awaitWhole(directory string) {
+	c.t.Helper()
+	c.awaitSynced(directory)
+	await(c.t, patience, "all streams have three current replicas", func() error {
+		all, err := try[api.Servers](c.nodes[0], "cluster", "nodes")
+		behind := slices.ContainsFunc(all.Servers, func(s api.Server) bool { return !s.Current })
+		return unless(err == nil && !behind && all.Short+all.Leaderless == 0, "%+v, %v", all, err)
 	})
 }
 

@@ -13,9 +13,12 @@ const (
 	patience = 90 * time.Second
 	pollTime = 100 * time.Millisecond
 	fastPoll = 5 * time.Millisecond
+	// longestPause is how many times the usual pause a wait may make after a slow look.
+	longestPause = 5
 )
 
-// await polls until ok returns nil; its last error fails the test at the deadline.
+// await polls until ok returns nil; its last error fails the test at the deadline. It pauses for as long as a
+// look took: most start a process, and on a busy machine they would take the processor from what they wait for.
 func await(t testing.TB, limit time.Duration, what string, ok func() error) {
 	t.Helper()
 	awaitEvery(t, pollTime, limit, what, ok)
@@ -23,10 +26,9 @@ func await(t testing.TB, limit time.Duration, what string, ok func() error) {
 
 func awaitEvery(t testing.TB, every, limit time.Duration, what string, ok func() error) {
 	t.Helper()
-	tick := time.NewTicker(every)
-	defer tick.Stop()
 	deadline := time.Now().Add(limit)
 	for {
+		began := time.Now()
 		err := ok()
 		if err == nil {
 			return
@@ -34,7 +36,7 @@ func awaitEvery(t testing.TB, every, limit time.Duration, what string, ok func()
 		if time.Now().After(deadline) {
 			t.Fatalf("%s: not within %s: %v", what, limit, err)
 		}
-		<-tick.C
+		<-time.After(min(max(every, time.Since(began)), longestPause*every))
 	}
 }
 
