@@ -28,7 +28,7 @@ func newClusterNodes(c *cli) *cobra.Command {
 		Use: "nodes", Short: "List the nodes whose NATS servers keep the site's streams", Args: takes(0, 0),
 		Long: `CURRENT says that a node has caught up with all streams that it keeps. The LEADER decides
 where streams are kept. UNDER-REPLICATED counts those of a node's streams that have fewer
-than three current replicas: stop another node only while that is 0 everywhere.`,
+than three current replicas: stop another node only while that is 0 and all are current.`,
 		RunE: c.request(func(ctx context.Context, s *client, _ []string) error {
 			all, err := call[api.Servers](ctx, s, api.ServerList, api.Nothing{})
 			if isNobody(err) && !s.inEmbeddedCluster() {

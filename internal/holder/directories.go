@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"tidemark/events"
 )
@@ -75,11 +76,26 @@ func (s *Directories[R]) Stop(r R) {
 	d := r.Directory()
 	d.Cancel()
 	<-d.ended
-	s.Forget(r)
+	s.forget(r)
 }
 
-// Forget has a runner held no more, whether it has ended or not.
-func (s *Directories[R]) Forget(r R) {
+// StopWithin is Stop for a runner that may hang in its disk. One that has not ended in time is left behind: it answers
+// nothing any more, and its files stay locked until it ends. The caller sees to it that it takes nothing either.
+func (s *Directories[R]) StopWithin(r R, wait time.Duration) (ended bool) {
+	d := r.Directory()
+	d.Cancel()
+	defer s.forget(r)
+	select {
+	case <-d.ended:
+		return true
+	case <-time.After(wait):
+		d.Log.Error("the copy here does not close, and is left behind; the journal has all that was acknowledged")
+		d.leave()
+		return false
+	}
+}
+
+func (s *Directories[R]) forget(r R) {
 	d := r.Directory()
 	s.mu.Lock()
 	defer s.mu.Unlock()

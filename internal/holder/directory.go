@@ -31,6 +31,9 @@ type Directory struct {
 
 	seat  events.SeatID
 	ended chan struct{}
+	// left ends, by leave, when the directory is held no more although it has not ended; see [Directories.StopWithin].
+	left  context.Context //nolint:containedctx // a signal that functions can be hung on
+	leave context.CancelFunc
 
 	copyJobs sync.Mutex // so that only one of two who ask ends a job that was cut off
 	reported reported
@@ -39,15 +42,29 @@ type Directory struct {
 // NewDirectory returns the directory that a service is asked to acquire.
 func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
+	left, leave := context.WithCancel(context.Background())
 	return &Directory{
 		Service: s, ID: r.Directory, Name: name, Log: s.Log.With("directory", name.String()),
-		Tenure: s.Tenure(r.Assignment), seat: r.Seat(), ended: make(chan struct{}),
+		Tenure: s.Tenure(r.Assignment), seat: r.Seat(), ended: make(chan struct{}), left: left, leave: leave,
 		Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill,
 	}
 }
 
 // Ended is closed when the directory's [Runner] has returned.
 func (d *Directory) Ended() <-chan struct{} { return d.ended }
+
+// Left reports whether the [Runner] was left behind. The node's next seat speaks for its files then.
+func (d *Directory) Left() bool { return d.left.Err() != nil }
+
+// AlsoWhenLeft returns stop, which is also called if the [Runner] is left behind first.
+func (d *Directory) AlsoWhenLeft(stop func()) func() {
+	stop = sync.OnceFunc(stop)
+	forget := context.AfterFunc(d.left, stop)
+	return func() {
+		forget()
+		stop()
+	}
+}
 
 // Folder is where this node's copy is.
 func (d *Directory) Folder() string { return d.Service.Node.ReplicaDir(d.ID) }
@@ -77,9 +94,13 @@ func (d *Directory) Status(role events.Role) api.Status {
 }
 
 // Serve answers requests about the directory until stop is called, at the subjects of its seat. All of its
-// handlers are served here.
+// handlers are served here, so those of a [Runner] that was left behind do not answer in its successor's place.
 func (d *Directory) Serve(ctx context.Context, handlers ...api.Handler) (stop func(), err error) {
-	return api.Serve(ctx, d.Service.Bus.Conn(), d.Log, api.AtSeat(d.seat, handlers)...)
+	stop, err = api.Serve(ctx, d.Service.Bus.Conn(), d.Log, api.AtSeat(d.seat, handlers)...)
+	if err != nil {
+		return nil, err
+	}
+	return d.AlsoWhenLeft(stop), nil
 }
 
 // ServeStatus answers for the directory's state, whatever it is, until stop is called.

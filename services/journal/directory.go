@@ -40,9 +40,6 @@ type directory struct {
 	elsewhere *elsewhere
 	copies    copies
 	health    health
-	// left ends, by leave, when the directory is held no more although it has not ended; see [Service.handOver].
-	left  context.Context //nolint:containedctx // a signal that functions can be hung on
-	leave context.CancelFunc
 
 	mu       sync.Mutex
 	state    State
@@ -57,10 +54,7 @@ type directory struct {
 
 func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 	dir := holder.NewDirectory(s.shared, r)
-	left, leave := context.WithCancel(context.Background())
 	d := &directory{
-		left:      left,
-		leave:     leave,
 		service:   s,
 		dir:       dir,
 		reason:    cmp.Or(r.Promote, events.TagOpened),
@@ -86,7 +80,7 @@ func (d *directory) Run(ctx context.Context) {
 		d.enter(Failed, err)
 		return
 	}
-	defer d.alsoWhenLeft(stop)()
+	defer stop()
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watching.Go(func() { d.health.watch(ctx) })

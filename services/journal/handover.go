@@ -3,65 +3,35 @@ package journal
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
 	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/tail"
 )
 
 // handOver ends a directory that another master can open, in bounded time and without an error: what was
-// acknowledged is in the log, whatever becomes of the copy here. One that hangs in its disk is left behind. It takes
-// and answers nothing any more, and its files stay locked until it has ended.
+// acknowledged is in the log, whatever becomes of the copy here. One that hangs in its disk is left behind.
 func (s *Service) handOver(d *directory) {
 	wait := s.patience.release
 	if d.health.verdict().cause != nil {
 		wait = s.patience.releaseFaulty
 	}
 	d.announceClosing()
-	d.dir.Cancel()
-	select {
-	case <-d.dir.Ended():
+	if s.directories.StopWithin(d, wait) {
 		if d.closeErr != nil {
 			d.dir.Log.Warn("the copy here was not closed in order; the journal has all that was acknowledged", "error", d.closeErr)
 		}
-	case <-time.After(wait):
-		d.dir.Log.Error("the copy here does not close, and is left behind; the journal has all that was acknowledged")
-		d.leave()
-		if l := d.health.open.Load(); l != nil {
-			l.end()
-			tail.Monitor{Tail: l.Tail}.Abandon(errClosed)
-		}
-	}
-	s.directories.Forget(d)
-}
-
-// serve is [holder.Directory.Serve] for handlers that a life which hangs would not stop: they must not answer
-// in its successor's place.
-func (d *directory) serve(ctx context.Context, handlers ...api.Handler) (stop func(), err error) {
-	stop, err = d.dir.Serve(ctx, handlers...)
-	if err != nil {
-		return nil, err
-	}
-	return d.alsoWhenLeft(stop), nil
-}
-
-// alsoWhenLeft returns stop, which is also called if the directory is left behind first.
-func (d *directory) alsoWhenLeft(stop func()) func() {
-	stop = sync.OnceFunc(stop)
-	forget := context.AfterFunc(d.left, stop)
-	return func() {
-		forget()
-		stop()
+	} else if l := d.health.open.Load(); l != nil {
+		l.end()
+		tail.Monitor{Tail: l.Tail}.Abandon(errClosed)
 	}
 }
 
 // checkpointed announces a checkpoint. The next one does not wait long for a log without a quorum.
 func (l *life) checkpointed(ctx context.Context, mark events.Mark) error {
-	if l.directory.left.Err() != nil { // the node's next seat speaks for its files
+	if l.directory.dir.Left() {
 		return nil
 	}
 	ctx, cancel := l.directory.service.briefly(ctx)

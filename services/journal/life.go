@@ -224,7 +224,7 @@ func (l *life) serve(ctx context.Context, reason events.TagReason) error {
 	stopSource := func() {}
 	defer func() { stopSource() }()
 	attend := sync.OnceValue(func() error {
-		stop, err := l.directory.serve(inner, l.sourceHandlers(reason)...)
+		stop, err := l.directory.dir.Serve(inner, l.sourceHandlers(reason)...)
 		if err != nil {
 			return err
 		}
@@ -291,7 +291,7 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 			return err
 		}
 		l.local.begin(inner)
-		stop, err := l.directory.serve(inner, l.describingSettings(l.handlers())...)
+		stop, err := l.directory.dir.Serve(inner, l.describingSettings(l.handlers())...)
 		if err != nil {
 			return err
 		}

@@ -39,7 +39,7 @@ func (l *life) tendTrash(ctx context.Context) error {
 			}
 			return l.copy().Image(r.NewName)
 		})
-	stop, err := d.serve(ctx, append(trash.Handlers(), restore)...)
+	stop, err := d.dir.Serve(ctx, append(trash.Handlers(), restore)...)
 	if err != nil {
 		return err
 	}

@@ -5,12 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/beat"
 	"tidemark/internal/replica"
 	"tidemark/internal/space"
+	"tidemark/internal/tail"
 )
 
 const (
@@ -77,6 +79,36 @@ func (p pace) next(behind, limit uint64, now time.Time) pace {
 	return pace{since, p.slow || now.Sub(since) >= slowTime || behind > limit/2}
 }
 
+// pulse says whether a disk keeps up with what was taken, however little that is.
+type pulse struct {
+	mu    sync.Mutex
+	of    *ownCopy
+	looks tail.Pulse
+	why   error
+}
+
+// feel looks once at a copy, which is nil while none is open.
+func (p *pulse) feel(own *ownCopy) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if own != p.of {
+		p.of, p.looks, p.why = own, tail.Pulse{}, nil
+	}
+	if own != nil && !own.filling.Load() { // a first sync applies nothing until it has all objects
+		p.why = p.looks.Take(tail.Monitor{Tail: own.Tail}.Signs())
+	}
+}
+
+// stuck returns why the disk did not keep up with a copy when it was felt last; nil if it did.
+func (p *pulse) stuck(own *ownCopy) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if own != p.of {
+		return nil
+	}
+	return p.why
+}
+
 // awaited returns whether the journal is to wait for a copy that would have it keep so many bytes. One that is not
 // sound lets go at half of the limit, before any writer waits; it is mended by a resync if the journal moves on.
 func awaited(was bool, condition events.Condition, keeps, limit uint64) bool {
@@ -86,11 +118,14 @@ func awaited(was bool, condition events.Condition, keeps, limit uint64) bool {
 	return was && keeps <= limit/2
 }
 
-// verdict returns the condition of the follower's own copy; none while it is just being opened.
+// verdict returns the condition of the follower's own copy; none while it is just being opened. Only one that is being
+// filled is asked whether it is complete: that waits for a write which hangs.
 func (f *follower) verdict() verdict {
 	own, failure := f.standing.copy(), f.standing.failure()
-	switch {
-	case own != nil && !own.Replica.Complete(), own == nil && f.noCopyYet.Load():
+	switch stuck := f.pulse.stuck(own); {
+	case stuck != nil:
+		return verdict{events.CopyFaulty, stuck}
+	case own != nil && own.filling.Load() && !own.Replica.Complete(), own == nil && f.noCopyYet.Load():
 		return verdict{condition: events.CopyAbsent}
 	case own != nil:
 		return judgeOpen(own.Replica, f.standing.shortage())
@@ -118,6 +153,7 @@ func (f *follower) tendCopies(ctx context.Context) {
 	<-clustered.Done()
 	stop()
 	for ok := ctx.Err() == nil; ok; ok = beat.Sleep(ctx, beat.Until(conditionAge)) {
+		f.pulse.feel(f.standing.copy())
 		if err := errors.Join(f.reportCondition(ctx), f.disconnectCopies(ctx)); err != nil && ctx.Err() == nil && !f.dir.Tenure.Over() {
 			f.dir.Log.Warn("the copies of the directory were not looked after", "error", err)
 		}

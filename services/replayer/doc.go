@@ -225,7 +225,8 @@
 //	    for an owner that has begun the history a second time. A node fills a few copies at a time, small ones apart.
 //	  - A copy is absent until it has been complete, and faulty while its files fail, are damaged or made anew, its
 //	    disk is full or hangs, or it stays far behind (condition.go). An owner that is away changes nothing. What cannot be
-//	    read is repaired from the owner. The follower in the owner's seat reports its files and its room likewise.
+//	    read is repaired from the owner. The follower in the owner's seat reports its files, its room and its pulse
+//	    likewise, and is left behind at a release if it hangs.
 //	  - One that is not sound tells the journal not to wait for it before that is half full, and lets itself in again.
 //	    One that the journal does not wait for is faulty until it does again, and still continues its last checkpoint.
 //	  - The journal forgets a copy a minute or two after it has lost its seat, also one whose node is dead (seats.go).

@@ -26,6 +26,7 @@ type follower struct {
 	finder   *finder
 	verifier *verifier
 	rate     *rate // of what is taken from sources
+	pulse    pulse // felt while the directory has copies
 
 	journalBytesMax int64
 	keepAll         atomic.Bool   // keep what was received before letting go
@@ -53,7 +54,7 @@ func (f *follower) Run(ctx context.Context) {
 	var keeping sync.WaitGroup
 	defer keeping.Wait()
 	keepCtx, end := context.WithCancel(context.WithoutCancel(ctx)) // until the copy is closed
-	defer end()
+	defer f.dir.AlsoWhenLeft(end)()
 	keeping.Go(func() { f.keepRate(keepCtx) })
 	keeping.Go(func() { f.standing.watch(keepCtx) })
 	keeping.Go(func() { f.standing.measure(keepCtx) })

@@ -413,19 +413,26 @@ func TestCopyOutlastsAnOwnerThatBeginsEmpty(t *testing.T) {
 	}
 }
 
+// secondMaster gives the directory of a site that mirrors two masters, and returns the other node.
+func (p *party) secondMaster() *party {
+	p.t.Helper()
+	other := p.neighbour("w2")
+	for _, fact := range []events.Fact{
+		&events.ClusterConfigured{Directory: p.id, Pool: "vms", Masters: 2},
+		&events.DirectoryMapped{Directory: p.id, Pool: "vms", Node: "node", Role: events.Slave, Epoch: 2},
+	} {
+		if _, err := p.at.Bus.Publish(p.t.Context(), events.StreamDirectories, fact); err != nil {
+			p.t.Fatal(err)
+		}
+	}
+	return other
+}
+
 func TestCopiesAtASiteThatMirrors(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	_, rng := ownerWithImage(t, east)
-	w2 := west.neighbour("w2")
-	for _, fact := range []events.Fact{
-		&events.ClusterConfigured{Directory: west.id, Pool: "vms", Masters: 2},
-		&events.DirectoryMapped{Directory: west.id, Pool: "vms", Node: "node", Role: events.Slave, Epoch: 2},
-	} {
-		if _, err := west.at.Bus.Publish(t.Context(), events.StreamDirectories, fact); err != nil {
-			t.Fatal(err)
-		}
-	}
+	w2 := west.secondMaster()
 	west.follow()
 	w2.seat(events.Master)
 	west.sameAs(east)

@@ -20,6 +20,7 @@ type health struct {
 	standing *standing
 	heads    *ownerHeads
 	filling  *atomic.Bool // the owner has registered the copy, and speaks for it
+	pulse    pulse
 
 	changed  chan struct{} // signalled when there may be something to tell
 	reported chan struct{} // closed when a condition was published
@@ -29,8 +30,6 @@ type health struct {
 	waits  error   // what keeps the copy from going on besides
 	pace   pace
 	level  time.Time // when the copy was last seen to have applied all
-	pulse  tail.Pulse
-	stuck  error // as the pulse was felt last
 	// dropped is set from when the journal does not wait for the copy until it does again, and continues the files.
 	dropped bool
 }
@@ -40,7 +39,6 @@ func (h *health) set(condition events.Condition, cause error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.opened, h.waits = verdict{condition, cause}, nil
-	h.pulse, h.stuck = tail.Pulse{}, nil
 	signal(h.changed)
 }
 
@@ -78,18 +76,6 @@ func (h *health) last() verdict {
 	return h.opened
 }
 
-// feelPulse looks once whether the disk keeps up with what was taken, however little that is.
-func (h *health) feelPulse() {
-	own := h.standing.copy()
-	if own == nil {
-		return
-	}
-	signs := tail.Monitor{Tail: own.Tail}.Signs()
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.stuck = h.pulse.Take(signs)
-}
-
 // vote returns what files in a condition are good for. Those that the journal may leave behind could not take over.
 func (h *health) vote(files verdict) verdict {
 	h.mu.Lock()
@@ -116,10 +102,10 @@ func (h *health) judge(now time.Time) verdict {
 	}
 	// What was taken counts, not what was applied: that may be held back on purpose.
 	h.pace = h.pace.next(head.Safe.Bytes-min(head.Safe.Bytes, marks.Logged.Bytes), cmp.Or(h.heads.limit.Load(), unboundBytes), now)
-	switch {
+	switch stuck := h.pulse.stuck(own); {
 	case v.cause != nil:
-	case h.stuck != nil:
-		return verdict{events.CopyFaulty, h.stuck}
+	case stuck != nil:
+		return verdict{events.CopyFaulty, stuck}
 	case h.pace.slow:
 		return verdict{events.CopyFaulty, errSlow}
 	}
@@ -148,7 +134,7 @@ func (h *health) tell(ctx context.Context) {
 		select {
 		case <-h.changed:
 		case <-again:
-			h.feelPulse()
+			h.pulse.feel(h.standing.copy())
 		case <-ctx.Done():
 		}
 	}

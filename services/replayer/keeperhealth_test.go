@@ -1,6 +1,8 @@
 package replayer
 
 import (
+	"bytes"
+	"context"
 	"math"
 	"path/filepath"
 	"strings"
@@ -14,25 +16,31 @@ import (
 	"tidemark/internal/vfs"
 )
 
-// hangingCopy returns an owner, and a copy that has been level with it, at whose disk one kind of operation on
-// images hangs until mend is called. Something was written since.
-func hangingCopy(t *testing.T, kind vfs.OpKind) (n1, n2 *party, mend func()) {
-	t.Helper()
+// hangingDisk returns a disk at which one kind of operation on images hangs from when hang is called until mend is.
+func hangingDisk(t *testing.T, kind vfs.OpKind) (disk vfs.FS, hang, mend func()) {
 	var hangs atomic.Bool
 	mended := make(chan struct{})
-	n1, rng := ownerWithImage(t, newParty(t, "east", eastID))
-	n2 = n1.neighbour("n2")
-	n2.followOn(vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+	mend = sync.OnceFunc(func() { close(mended) })
+	context.AfterFunc(t.Context(), mend) // before any cleanup waits for it
+	return vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
 		if hangs.Load() && op.Kind == kind && filepath.Ext(op.Name) == ".img" {
 			<-mended
 		}
 		return nil
-	}))
-	mend = sync.OnceFunc(func() { close(mended) })
-	t.Cleanup(mend)
+	}), func() { hangs.Store(true) }, mend
+}
+
+// hangingCopy returns an owner, and a copy that has been level with it, at whose disk one kind of operation on
+// images hangs until mend is called. Something was written since.
+func hangingCopy(t *testing.T, kind vfs.OpKind) (n1, n2 *party, mend func()) {
+	t.Helper()
+	n1, rng := ownerWithImage(t, newParty(t, "east", eastID))
+	n2 = n1.neighbour("n2")
+	disk, hang, mend := hangingDisk(t, kind)
+	n2.followOn(disk)
 	n2.seat(events.Master)
 	n2.copyOf(n1)
-	hangs.Store(true)
+	hang()
 	n1.scribble(rng, "disk0", seatedImageSize, 3)
 	n1.write("disk0", make([]byte, 1<<20), 0)
 	return n1, n2, mend
@@ -44,12 +52,43 @@ func TestCopyWhoseDiskHangsIsFaulty(t *testing.T) {
 	n1, n2, mend := hangingCopy(t, vfs.OpWrite)
 	health := n2.follower.keepers.Get(n2.id).health
 	sitetest.Eventually(t, "the copy is faulty", func() bool {
-		health.feelPulse()
+		health.pulse.feel(health.standing.copy())
 		signal(health.changed)
 		return strings.Contains(n2.condition().Error, "too slow or hangs")
 	})
 	mend()
 	n2.copyOf(n1)
+}
+
+// At a site that holds the replica, the owner is a follower.
+func TestFollowerWhoseDiskHangsHandsOver(t *testing.T) {
+	t.Parallel()
+	east, west := newPair(t)
+	_, rng := ownerWithImage(t, east)
+	w2 := west.secondMaster()
+	disk, hang, mend := hangingDisk(t, vfs.OpWrite)
+	west.followOn(disk)
+	west.follow()
+	w2.seat(events.Master)
+	west.sameAs(east)
+	w2.copyOf(west)
+
+	hang()
+	east.write("disk0", bytes.Repeat([]byte{1}, 1<<20), 0)
+	hanging := west.follower.followers.Get(west.id)
+	sitetest.Eventually(t, "the follower is faulty", func() bool {
+		hanging.pulse.feel(hanging.standing.copy())
+		return hanging.reportCondition(t.Context()) == nil && strings.Contains(west.condition().Error, "too slow or hangs")
+	})
+	if _, quiesced, err := west.follower.Release(west.patiently(), &events.ReleaseRequested{Assignment: west.assignment(events.Slave, false), Pool: "vms", Path: "/prod"}); err != nil || !quiesced {
+		t.Fatalf("release: quiesced %v, %v", quiesced, err)
+	}
+	w2.follow()
+	east.scribble(rng, "disk0", seatedImageSize, 5)
+	w2.sameAs(east)
+	mend()
+	west.seat(events.Master)
+	west.copyOf(w2)
 }
 
 // An owner that was taken for dead gets the seat of a copy while it still closes the same files.

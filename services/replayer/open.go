@@ -26,6 +26,9 @@ func (f *follower) open(ctx context.Context) (_ *ownCopy, err error) {
 		Tail: tail.Config{
 			Gathered: true, Delay: f.dir.delay, Clock: f.standing.hearing.primaryTime,
 			OnCommit: func(ctx context.Context, mark events.Mark) error {
+				if f.dir.Left() {
+					return nil
+				}
 				return errors.Join(f.reporter.committed(ctx, mark), f.dir.dropLocal(ctx, own.Replica))
 			},
 		},

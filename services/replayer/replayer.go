@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
@@ -18,6 +19,7 @@ import (
 	"tidemark/internal/nbd"
 	"tidemark/internal/peers"
 	"tidemark/internal/site"
+	"tidemark/internal/tail"
 	"tidemark/internal/vfs"
 )
 
@@ -198,7 +200,7 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	var mark events.Mark
 	if f != nil {
 		f.keepAll.Store(r.KeepAll)
-		s.followers.Stop(f)
+		s.stopFollower(f, r)
 		mark = f.standing.marks().Logged
 		if r.Remove {
 			f.standing.jobs.endCopying(ctx, events.JobCancelled, errors.New("the replica was removed"))
@@ -213,6 +215,20 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	}
 	s.stopKeeper(r.Directory)
 	return mark, true, s.shared.Remove(ctx, r.Directory, name)
+}
+
+// hangPatience is how long a follower whose disk hangs may take to close, before another master goes on without it.
+const hangPatience = time.Second
+
+// stopFollower ends a follower for a release. One that hangs is left behind, unless the release needs its files or all
+// that it has received: its successor asks the source for whatever the site's journal lacks.
+func (s *Service) stopFollower(f *follower, r *events.ReleaseRequested) {
+	own := f.standing.copy()
+	if stuck := f.pulse.stuck(own); stuck == nil || r.KeepAll || r.Remove {
+		s.followers.Stop(f)
+	} else if !s.followers.StopWithin(f, hangPatience) {
+		tail.Monitor{Tail: own.Tail}.Abandon(stuck)
+	}
 }
 
 // standings describes the directories that this node follows, and how they are to be followed.
