@@ -80,7 +80,8 @@ func (s *Directories[R]) Stop(r R) {
 }
 
 // StopWithin is Stop for a runner that may hang in its disk. One that has not ended in time is left behind: it answers
-// nothing any more, and its files stay locked until it ends. The caller sees to it that it takes nothing either.
+// nothing any more, its tenure is over, and its files stay locked until it ends. The caller sees to it that it takes
+// nothing either.
 func (s *Directories[R]) StopWithin(r R, wait time.Duration) (ended bool) {
 	d := r.Directory()
 	d.Cancel()
@@ -91,6 +92,7 @@ func (s *Directories[R]) StopWithin(r R, wait time.Duration) (ended bool) {
 	case <-time.After(wait):
 		d.Log.Error("the copy here does not close, and is left behind; the journal has all that was acknowledged")
 		d.leave()
+		d.Tenure.resign()
 		return false
 	}
 }

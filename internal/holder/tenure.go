@@ -51,6 +51,15 @@ func (t *Tenure) Over() bool {
 	return t.over != nil
 }
 
+// resign ends the tenure in this process. The log would go on taking its word: a node that lives is not fenced.
+func (t *Tenure) resign() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.over == nil {
+		t.over = fault.New(fault.Fenced, "this node has let go of directory %s: %w", t.assignment.Directory, tail.ErrFenced)
+	}
+}
+
 // Check looks whether the tenure lasts: [tail.ErrFenced] if it has ended. It may end in the
 // next moment: only what is published under it is sure.
 func (t *Tenure) Check(ctx context.Context) error {

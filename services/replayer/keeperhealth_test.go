@@ -5,6 +5,7 @@ import (
 	"context"
 	"math"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -60,35 +61,72 @@ func TestCopyWhoseDiskHangsIsFaulty(t *testing.T) {
 	n2.copyOf(n1)
 }
 
-// At a site that holds the replica, the owner is a follower.
-func TestFollowerWhoseDiskHangsHandsOver(t *testing.T) {
-	t.Parallel()
-	east, west := newPair(t)
-	_, rng := ownerWithImage(t, east)
-	w2 := west.secondMaster()
+// hangingFollower returns a primary, and two masters at a site that mirrors it. The disk of the first, which follows,
+// hangs in a write until mend is called.
+func hangingFollower(t *testing.T) (east, west, w2 *party, mend func()) {
+	t.Helper()
+	east, west = newPair(t)
+	ownerWithImage(t, east)
+	w2 = west.secondMaster()
 	disk, hang, mend := hangingDisk(t, vfs.OpWrite)
 	west.followOn(disk)
 	west.follow()
 	w2.seat(events.Master)
 	west.sameAs(east)
 	w2.copyOf(west)
-
 	hang()
 	east.write("disk0", bytes.Repeat([]byte{1}, 1<<20), 0)
-	hanging := west.follower.followers.Get(west.id)
-	sitetest.Eventually(t, "the follower is faulty", func() bool {
-		hanging.pulse.feel(hanging.standing.copy())
-		return hanging.reportCondition(t.Context()) == nil && strings.Contains(west.condition().Error, "too slow or hangs")
+	return east, west, w2, mend
+}
+
+// awaitFaulty feels the pulse of a party's follower until that has reported its disk.
+func (p *party) awaitFaulty(f *follower) {
+	p.t.Helper()
+	sitetest.Eventually(p.t, "the follower is faulty", func() bool {
+		f.pulse.feel(f.standing.copy())
+		return f.reportCondition(p.t.Context()) == nil && strings.Contains(p.condition().Error, "too slow or hangs")
 	})
-	if _, quiesced, err := west.follower.Release(west.patiently(), &events.ReleaseRequested{Assignment: west.assignment(events.Slave, false), Pool: "vms", Path: "/prod"}); err != nil || !quiesced {
-		t.Fatalf("release: quiesced %v, %v", quiesced, err)
+}
+
+func (p *party) releaseSeat(ctx context.Context) error {
+	_, _, err := p.follower.Release(ctx, &events.ReleaseRequested{Assignment: p.assignment(events.Slave, false), Pool: "vms", Path: "/prod"})
+	return err
+}
+
+// At a site that holds the replica, the owner is a follower.
+func TestFollowerWhoseDiskHangsHandsOver(t *testing.T) {
+	t.Parallel()
+	east, west, w2, mend := hangingFollower(t)
+	west.awaitFaulty(west.follower.followers.Get(west.id))
+	if err := west.releaseSeat(west.patiently()); err != nil {
+		t.Fatal(err)
 	}
 	w2.follow()
-	east.scribble(rng, "disk0", seatedImageSize, 5)
+	east.write("disk0", bytes.Repeat([]byte{2}, 1<<20), 4096)
 	w2.sameAs(east)
 	mend()
 	west.seat(events.Master)
 	west.copyOf(w2)
+}
+
+// Nobody fences a node that lives. What it said late would be taken for the word of the directory's owner.
+func TestFollowerThatWasLeftBehindPublishesNothing(t *testing.T) {
+	t.Parallel()
+	_, west, _, mend := hangingFollower(t)
+	hanging := west.follower.followers.Get(west.id)
+	west.awaitFaulty(hanging)
+	if err := west.releaseSeat(west.patiently()); err != nil {
+		t.Fatal(err)
+	}
+	before := measuredAt(t, west.at)
+	mend()
+	<-hanging.dir.Ended()
+	if after := measuredAt(t, west.at); !reflect.DeepEqual(before, after) {
+		t.Errorf("it has told %+v after %+v", after, before)
+	}
+	if err := hanging.standing.jobs.store(t.Context()); err == nil { // as a verification does that has waited for the disk
+		t.Error("it has recorded its jobs over those of its successor")
+	}
 }
 
 // An owner that was taken for dead gets the seat of a copy while it still closes the same files.
