@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/sitetest"
+	"tidemark/internal/tail"
 	"tidemark/internal/vfs"
 )
 
@@ -126,6 +127,30 @@ func TestFollowerThatWasLeftBehindPublishesNothing(t *testing.T) {
 	}
 	if err := hanging.standing.jobs.store(t.Context()); err == nil { // as a verification does that has waited for the disk
 		t.Error("it has recorded its jobs over those of its successor")
+	}
+}
+
+// The pulse takes a while, and a directory is also moved for other reasons.
+func TestFollowerIsFoundToHangDuringItsRelease(t *testing.T) {
+	t.Parallel()
+	_, west, _, _ := hangingFollower(t)
+	hanging := west.follower.followers.Get(west.id)
+	own := hanging.standing.copy()
+	sitetest.Eventually(t, "the write is safe and not applied", func() bool {
+		signs := tail.Monitor{Tail: own.Tail}.Signs()
+		return signs.Busy && own.Tail.Marks().Safe.Position == signs.Due && signs.Applied < signs.Due
+	})
+	ctx, released := west.patiently(), make(chan error, 1)
+	go func() { released <- west.releaseSeat(ctx) }()
+	<-own.Ended()
+	west.awaitFaulty(hanging)
+	select {
+	case err := <-released:
+		if err != nil {
+			t.Fatal(err)
+		}
+	case <-time.After(10 * hangPatience):
+		t.Fatal("the release waits for the disk")
 	}
 }
 

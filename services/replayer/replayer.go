@@ -223,11 +223,30 @@ const hangPatience = time.Second
 // stopFollower ends a follower for a release. One that hangs is left behind, unless the release needs its files or all
 // that it has received: its successor asks the source for whatever the site's journal lacks.
 func (s *Service) stopFollower(f *follower, r *events.ReleaseRequested) {
-	own := f.standing.copy()
-	if stuck := f.pulse.stuck(own); stuck == nil || r.KeepAll || r.Remove {
+	if r.KeepAll || r.Remove {
+		s.followers.Stop(f)
+		return
+	}
+	f.dir.Cancel()
+	if own, stuck := f.awaitStuck(); stuck == nil {
 		s.followers.Stop(f)
 	} else if !s.followers.StopWithin(f, hangPatience) {
 		tail.Monitor{Tail: own.Tail}.Abandon(stuck)
+	}
+}
+
+// awaitStuck returns the follower's copy once that is found to hang, and why; nil if the follower ends first.
+func (f *follower) awaitStuck() (*ownCopy, error) {
+	for {
+		own := f.standing.copy()
+		if stuck := f.pulse.stuck(own); stuck != nil {
+			return own, stuck
+		}
+		select {
+		case <-f.dir.Ended():
+			return nil, nil
+		case <-time.After(hangPatience):
+		}
 	}
 }
 
