@@ -82,6 +82,9 @@ func (st *standing) watch(ctx context.Context) {
 		if is := st.progressed(); is != done || s.lag.Entries == 0 || st.isHalted() {
 			done, moved = is, now
 		}
+		if ctx.Err() != nil { // a disk that hung has held the look up, and another node tells by now
+			return
+		}
 		s.still = now.Sub(moved)
 		var turns []turn
 		raised, turns = raised.next(s)
