@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -37,23 +38,23 @@ func newMachines(t *testing.T) (*cluster, []*machine) {
 	if os.Geteuid() != 0 || runtime.GOARCH != "amd64" {
 		lacks(t, "only root makes network namespaces and mounts disks, and clocks are stepped on amd64 only")
 	}
-	net := freeNetwork(t)
+	number := freeNetwork(t)
 	secret := filepath.Join(t.TempDir(), "cluster.secret")
 	if err := os.WriteFile(secret, []byte(rand.Text()+rand.Text()), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	// The bridge has a namespace too, so that this host's firewall has no say in what passes it.
-	bridge := spaceName(net, 0)
+	bridge := spaceName(number, 0)
 	addSpace(t, bridge)
 	runTool(t, "", "ip", "-n", bridge, "link", "add", "bridge0", "up", "type", "bridge")
 	runTool(t, "", "ip", "link", "add", bridge, "up", "type", "veth", "peer", "name", "tests", "netns", bridge)
 	runTool(t, "", "ip", "-n", bridge, "link", "set", "tests", "up", "master", "bridge0")
-	runTool(t, "", "ip", "addr", "add", fmt.Sprintf("10.77.%d.254/24", net), "dev", bridge)
+	runTool(t, "", "ip", "addr", "add", fmt.Sprintf("10.77.%d.254/24", number), "dev", bridge)
 
 	c, machines := &cluster{t: t}, make([]*machine, 3)
 	var routes []string
 	for i := range machines {
-		m := &machine{t: t, space: fmt.Sprint(bridge, i+1), address: fmt.Sprintf("10.77.%d.%d", net, i+1)}
+		m := &machine{t: t, space: fmt.Sprint(bridge, i+1), address: fmt.Sprintf("10.77.%d.%d", number, i+1)}
 		machines[i], routes = m, append(routes, m.address+":6222")
 	}
 	for i, m := range machines {
@@ -199,8 +200,14 @@ func (m *machine) stepClock(offset time.Duration) {
 	m.must(memory.Close())
 }
 
-// awaitClockBehind waits until the machine's log shows that its clock is wrong.
+// awaitClockBehind waits until the machine's log shows that its clock is wrong. A node may have nothing to
+// say, so an NBD client with flags that do not exist gives it something.
 func (m *machine) awaitClockBehind(by time.Duration) {
+	conn, err := new(net.Dialer).DialContext(m.t.Context(), "unix", m.socket)
+	m.must(err)
+	defer func() { _ = conn.Close() }() // the server has hung up
+	_, err = conn.Write([]byte{0xff, 0xff, 0xff, 0xff})
+	m.must(err)
 	await(m.t, patience, "the clock of "+m.node()+" is behind", func() error {
 		lines := strings.Split(strings.TrimSpace(m.lastWords()), "\n")
 		var last struct{ Time time.Time }
