@@ -123,14 +123,15 @@ func TestLimitIsSetWhileWritersWait(t *testing.T) {
 	for i := range uint64(30) {
 		write(t, dev, data, i<<20, false)
 	}
-	held, _ := d.life.Journal.Size()
+	before, err := d.life.Journal.State(t.Context()) // Size is an estimate, and may count an append twice
+	wantNil(t, err)
 
 	configure(t, at, d, events.JournalSettings{LimitBytes: 64 << 20})
 	demand := func(what string) {
 		t.Helper()
 		state, err := d.life.Journal.State(t.Context())
-		if _, limit := d.life.Journal.Size(); err != nil || state.First != 1 || state.Bytes < held || limit != 64<<20 {
-			t.Errorf("%s: a limit of %d, from message %d on %d bytes of %d, %v", what, limit, state.First, state.Bytes, held, err)
+		if _, limit := d.life.Journal.Size(); err != nil || state.First != 1 || state.Bytes < before.Bytes || limit != 64<<20 {
+			t.Errorf("%s: a limit of %d, from message %d on %d bytes of %d, %v", what, limit, state.First, state.Bytes, before.Bytes, err)
 		}
 		d.life.writer.fullTime = 0
 		if err := <-later(t, open(t, s, "vms/prod/disk0"), pattern(1, 4096), 0, false); fault.CodeOf(err) != fault.NoSpace {
