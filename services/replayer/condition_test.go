@@ -1,0 +1,56 @@
+package replayer
+
+import (
+	"testing"
+	"time"
+
+	"tidemark/events"
+)
+
+func TestPaceHasHysteresis(t *testing.T) {
+	t.Parallel()
+	const limit, far = 64 << 20, 16 << 20
+	var p pace
+	now := time.Unix(1, 0)
+	for i, step := range []struct {
+		after  time.Duration
+		behind uint64
+		slow   bool
+	}{
+		{0, far + 1, false},
+		{slowTime - 1, far + 1, false},
+		{1, far, false}, // a burst
+		{0, far + 1, false},
+		{slowTime, far + 1, true},
+		{time.Hour, far / 2, true},
+		{0, far / 4, false},
+		{0, limit/2 + 1, true},
+	} {
+		now = now.Add(step.after)
+		if p = p.next(step.behind, limit, now); p.slow != step.slow {
+			t.Errorf("step %d: slow is %v", i, p.slow)
+		}
+	}
+}
+
+func TestWhomTheJournalAwaits(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		was       bool
+		condition events.Condition
+		keeps     uint64
+		want      bool
+	}{
+		{true, events.CopySound, 99, true},
+		{false, events.CopySound, 26, false},
+		{false, events.CopySound, 25, true},
+		{true, events.CopyFaulty, 50, true},
+		{true, events.CopyFaulty, 51, false},
+		{false, events.CopyFaulty, 0, false},
+		{true, events.CopyAbsent, 51, false},
+	} {
+		if got := awaited(c.was, c.condition, c.keeps, 100); got != c.want {
+			t.Errorf("%+v: %v", c, got)
+		}
+	}
+}
