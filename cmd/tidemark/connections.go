@@ -52,7 +52,8 @@ func (s *client) logInfo(ctx context.Context) api.LogInfoReply {
 	return s.logSaid
 }
 
-// worriesAbout says when the site's embedded NATS server runs out of connections, or of disk.
+// worriesAbout says when the site's embedded NATS server runs out of connections or of disk, or has refused
+// a front log.
 func worriesAbout(info api.LogInfoReply) []overview.Worry {
 	var found []overview.Worry
 	worry := func(message, do string) {
@@ -60,6 +61,10 @@ func worriesAbout(info api.LogInfoReply) []overview.Worry {
 	}
 	if info.FullDisk != "" {
 		worry(info.FullDisk+"; nothing starts, and nothing changes", "make room on that disk, or enlarge it")
+	}
+	for _, file := range info.RefusedFrontLogs {
+		worry("a front log was refused, and its last writes are in no image: "+file,
+			"look at them with `tidemark decode < FILE` on the host of NATS, then remove the file")
 	}
 	if info.ConnectionsMax > 0 && 100*info.Connections >= connectionsMany*info.ConnectionsMax {
 		worry(fmt.Sprintf("%d of the %d connections that NATS may have are in use; beyond them nobody gets in", info.Connections, info.ConnectionsMax),

@@ -1,7 +1,9 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/hex"
 	"encoding/json"
@@ -14,6 +16,7 @@ import (
 	"tidemark/cmd/tidemark/internal/journaltext"
 	"tidemark/events"
 	"tidemark/internal/fault"
+	"tidemark/internal/front/ring"
 	"tidemark/internal/textfile"
 )
 
@@ -25,10 +28,17 @@ func newDecode(c *cli) *cobra.Command {
 		Use:   "decode",
 		Short: "Convert a stream message on standard input to JSON",
 		Long: `Reads one message of any stream, as raw bytes or hexadecimal digits, and prints it
-as JSON. With the nats command: nats stream view POOLS --translate 'tidemark decode'`,
+as JSON. With the nats command: nats stream view POOLS --translate 'tidemark decode'
+
+A front log, such as a file in DATA/nats/refused, gives one line for each of its
+messages, oldest first.`,
 		Args: takes(0, 0),
 		RunE: c.action(func(context.Context, []string) error {
-			data, err := readLimited(c.in, payloadBytesMax)
+			in := bufio.NewReader(c.in)
+			if beginning, _ := in.Peek(64); ring.Is(beginning) { // what fails is seen below
+				return decodeRing(in, c.out)
+			}
+			data, err := readLimited(in, payloadBytesMax)
 			if err != nil {
 				return err
 			}
@@ -39,6 +49,31 @@ as JSON. With the nats command: nats stream view POOLS --translate 'tidemark dec
 			return writeLine(c.out, m)
 		}),
 	}
+}
+
+// decodeRing prints the header of a front log and its frames, of a damaged one as many as there are.
+func decodeRing(in io.Reader, out io.Writer) error {
+	file, err := readLimited(in, ring.Bytes)
+	if err != nil {
+		return err
+	}
+	header, frames, damage := ring.Decode(file)
+	if header.Stream != "" {
+		err = writeLine(out, decoded{"front_log", map[string]any{"stream": header.Stream, "closed": header.Closed, "messages": len(frames)}})
+	}
+	for _, f := range frames {
+		m, undecoded := decodeMessage(f.Message)
+		if damage = cmp.Or(damage, undecoded); undecoded == nil && err == nil {
+			err = writeLine(out, struct {
+				Sequence uint64 `json:"sequence"`
+				decoded
+			}{f.Sequence, m})
+		}
+	}
+	if err == nil && damage != nil {
+		return fault.New(fault.Corrupt, "%w", damage)
+	}
+	return err
 }
 
 // unhex returns the bytes that hexadecimal digits stand for, and anything else as it

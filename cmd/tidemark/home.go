@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"path/filepath"
 	"strings"
 
 	"tidemark/internal/advice"
@@ -34,7 +33,7 @@ func (p *process) examine(context.Context) error {
 }
 
 // natsDir is the folder of the embedded NATS.
-func (p *process) natsDir() string { return filepath.Join(p.cfg.data, "nats") }
+func (p *process) natsDir() string { return site.Node{Data: p.cfg.data}.NATSDir() }
 
 // store names where the site's streams are.
 func (p *process) store() string {

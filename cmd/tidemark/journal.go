@@ -47,6 +47,9 @@ func (c *cli) journalInfo(ctx context.Context, s *client, name events.DirectoryN
 		if j.InFlight == 0 {
 			return // a replica's journal: its owner decides the rest
 		}
+		if f := j.FrontLog; f != nil {
+			t.row("front log:", describeFrontLog(f))
+		}
 		t.row("limit:", formatSize(j.BytesLimit))
 		t.row("flushed at:", formatSize(j.FlushBytes), "or", limit(j.FlushEntries > 0, fmt.Sprint(j.FlushEntries, " entries")),
 			"or after", time.Duration(j.FlushSeconds*float64(time.Second)))
@@ -120,4 +123,11 @@ clients' IDs.`,
 	}
 	cmd.Flags().StringVar(&id, "client", "", "`ID` of the client: SITE.NODE")
 	return cmd
+}
+
+func describeFrontLog(f *api.FrontLog) string {
+	if f.Frames == 0 {
+		return f.Mode
+	}
+	return fmt.Sprintf("%s (has answered %d flushes, and %d messages early)", f.Mode, f.Flushes, f.Early)
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"tidemark/internal/front"
 	"tidemark/services/journal"
 )
 
@@ -17,6 +18,7 @@ type journalFlags struct {
 	checkpointBytes     size
 	lagBytes            lagBytes
 	lagAge              lagAge
+	frontLog            frontMode
 }
 
 func (j *journalFlags) register(f *pflag.FlagSet) {
@@ -32,6 +34,8 @@ func (j *journalFlags) register(f *pflag.FlagSet) {
 	j.checkpointBytes = size(j.settings.CheckpointBytes)
 	durationVar(f, &j.settings.CheckpointAge, "journal-checkpoint-age", j.settings.CheckpointAge, "maximum time between checkpoints")
 	f.Var(&j.checkpointBytes, "journal-checkpoint-bytes", "maximum journal data between checkpoints; a restart replays it")
+	j.frontLog = frontMode(front.Flushes)
+	f.Var(&j.frontLog, "front-log", "what a small file beside each busy journal answers without waiting for NATS: off, flushes, or answers (writes too)")
 	f.Var(&j.lagBytes, "journal-lag-bytes", "lag at which a replica is disconnected, or never (default: three quarters of the journal's limit)")
 	f.Var(&j.lagAge, "journal-lag-age", "time without a commit after which a replica is disconnected, or never (default: 168h)")
 }
@@ -66,6 +70,24 @@ func (j *journalFlags) check() error {
 func (j *journalFlags) lag() journal.LagLimits {
 	return journal.LagLimits{Bytes: int64(j.lagBytes), Age: time.Duration(j.lagAge)}
 }
+
+// frontMode is a flag.
+type frontMode front.Mode
+
+// Set implements pflag.Value.
+func (m *frontMode) Set(text string) error {
+	mode, err := front.ParseMode(text)
+	if err == nil {
+		*m = frontMode(mode)
+	}
+	return err
+}
+
+// String implements pflag.Value.
+func (m *frontMode) String() string { return string(*m) }
+
+// Type implements pflag.Value.
+func (m *frontMode) Type() string { return "mode" }
 
 const never = "never"
 

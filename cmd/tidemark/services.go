@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 
+	"tidemark/internal/front"
+	"tidemark/internal/front/ring"
 	"tidemark/internal/lease"
 	"tidemark/internal/vfs"
 	"tidemark/services/journal"
@@ -31,6 +33,14 @@ func (p *process) servers() lease.Servers {
 	return p.nats
 }
 
+// rings returns nil where journals can have no front log.
+func (p *process) rings() *ring.Folder {
+	if p.nats == nil {
+		return nil
+	}
+	return p.nats.Rings()
+}
+
 // assemble makes the services that the process was asked to run, and collects the
 // images that they serve.
 func (p *process) assemble(context.Context) error {
@@ -44,6 +54,7 @@ func (p *process) assemble(context.Context) error {
 				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.guards.dialer,
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability,
 				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files, Servers: p.servers(),
+				FrontLog: front.Mode(p.cfg.journal.frontLog), Rings: p.rings(),
 			})
 			p.exports = append(p.exports, owner.Exports())
 			s = owner

@@ -22,6 +22,8 @@ type Journal struct {
 	// A client further behind is disconnected.
 	LagBytes   uint64  `json:"lag_bytes"`
 	LagSeconds float64 `json:"lag_age_seconds"`
+	// FrontLog is missing at a replica.
+	FrontLog *FrontLog `json:"front_log,omitempty"`
 	// Set are those of the settings above that were made for this directory alone.
 	Set *JournalSettings `json:"set,omitempty"`
 	// Settling: what was set is not in force yet.
@@ -127,4 +129,13 @@ type JournalImportReply struct {
 	// Refused says why the entry behind those was not executed, nor any behind it; absent
 	// when all were. Its index in the request is Executed + Ignored.
 	Refused *Refusal `json:"refused,omitempty"`
+}
+
+// FrontLog says what a directory's front log is used for, and what it has done since the directory was opened.
+type FrontLog struct {
+	Mode    string `json:"mode"`   // "off" also where it does not apply
+	InUse   bool   `json:"in_use"` // it has a ring now
+	Frames  uint64 `json:"messages"`
+	Early   uint64 `json:"messages_answered_early"`
+	Flushes uint64 `json:"flushes"`
 }

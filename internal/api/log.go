@@ -6,10 +6,12 @@ const (
 	LogInfo = "tidemark.api.log.info" // Nothing -> LogInfoReply
 )
 
-// LogSyncRequest asks for a stream to be synced, or (Trimmed) for what a purge rewrote.
+// LogSyncRequest asks for a stream to be synced, or (Trimmed) for what a purge rewrote, or (CloseFront) for its
+// front log to be closed.
 type LogSyncRequest struct {
-	Stream  string `json:"stream"`
-	Trimmed bool   `json:"trimmed"`
+	Stream     string `json:"stream"`
+	Trimmed    bool   `json:"trimmed"`
+	CloseFront bool   `json:"close_front,omitempty"`
 }
 
 // LogInfoReply tells how the log is made safe ("files", "always" or "never"), and how many
@@ -26,4 +28,6 @@ type LogInfoReply struct {
 	DiskFree  uint64 `json:"disk_free,omitempty"`
 	// FullDisk says that this disk has no room for anything any more: nothing starts at the site.
 	FullDisk string `json:"full_disk,omitempty"`
+	// RefusedFrontLogs are files with writes that were answered and could not be applied.
+	RefusedFrontLogs []string `json:"refused_front_logs,omitempty"`
 }

@@ -45,7 +45,7 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, door *door) (*server
 		door.open(srv)
 		srv.SetLoggerV2(newServerLog(cfg), false, false, false)
 		srv.Start() // has tried to listen when it returns
-		if srv.Addr() != nil {
+		if srv.Addr() != nil || cfg.unheard && srv.ReadyForConnections(addressTime) {
 			return srv, nil
 		}
 		srv.Shutdown()

@@ -18,7 +18,7 @@
 // SyncAlways when the probe is not found in a block file. Trimming is part of the
 // contract: the server may rewrite the oldest block without syncing it, see [Server.Trimmed].
 // After a power cut a journal may have a hole where one unsynced block ends and the next
-// begins; [Start] mends it, see torn.go.
+// begins; [Start] mends it, see torn.go. Then it carries front logs into their journals, see front.go.
 //
 // # A cluster
 //
@@ -56,7 +56,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/internal/access"
+	"tidemark/internal/front/ring"
 	"tidemark/internal/keys"
+	"tidemark/internal/vfs"
 )
 
 // SyncMode says how acknowledged messages become safe.
@@ -99,13 +101,17 @@ type Config struct {
 	TLS *tls.Config
 	// Fsync syncs an open file or folder; nil asks the operating system.
 	Fsync func(*os.File) error
+	// FS holds the front logs; nil is the operating system's.
+	FS vfs.FS
 	// Connections is how many there may be; zero: as many as suit the process.
 	Connections int
 	// Cluster is nil for a server that is alone.
 	Cluster *Cluster
 
-	member   *Member // of Cluster, once it is enrolled
-	scouting bool    // it runs without JetStream: see scout
+	member   *Member      // of Cluster, once it is enrolled
+	scouting bool         // it runs without JetStream: see scout
+	unheard  bool         // it runs without a listener: see recoverRings
+	rings    *ring.Folder // set when it starts
 }
 
 func (cfg Config) connections() int { return cmp.Or(cfg.Connections, connectionsFor(filesMax())) }
@@ -115,6 +121,13 @@ func (cfg Config) fsync() func(*os.File) error {
 		return cfg.Fsync
 	}
 	return (*os.File).Sync
+}
+
+func (cfg Config) withRings() Config {
+	if cfg.rings == nil {
+		cfg.rings = ring.In(cmp.Or(cfg.FS, vfs.OS()), cfg.Dir, cfg.Log)
+	}
+	return cfg
 }
 
 // Server is an embedded NATS server.
@@ -137,6 +150,10 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	}
 	if cfg.Cluster != nil {
 		return startMember(ctx, cfg)
+	}
+	cfg = cfg.withRings()
+	if err := recoverRings(ctx, cfg); err != nil {
+		return nil, err
 	}
 	return startWith(ctx, cfg, func(*Server) {})
 }
@@ -193,7 +210,7 @@ func run(ctx context.Context, cfg Config) (*Server, error) {
 func running(srv *server.Server, cfg Config, own *keys.Key, door *door) *Server {
 	files := newStreamFiles(streamsFolder(cfg.Dir), filepath.Join(cfg.Dir, promisedFolder))
 	files.fsync = cfg.fsync()
-	s := &Server{server: srv, cfg: cfg, own: own, door: door, sync: cfg.Sync, files: files, limit: cfg.connections()}
+	s := &Server{server: srv, cfg: cfg.withRings(), own: own, door: door, sync: cfg.Sync, files: files, limit: cfg.connections()}
 	s.lost = s.lostStreams()
 	return s
 }
@@ -237,7 +254,7 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	opts.SyncInterval, opts.SyncAlways = lazySync, cfg.Sync == SyncAlways
 	opts.TLSConfig, opts.TLS, opts.TLSTimeout = cfg.TLS.Clone(), cfg.TLS != nil, tlsTime.Seconds()
 	opts.AlwaysEnableNonce = cfg.Auth
-	opts.NoSigs = true
+	opts.NoSigs, opts.DontListen = true, cfg.unheard
 	opts.NoLog = false
 	if cfg.Cluster == nil {
 		return opts, nil

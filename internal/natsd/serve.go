@@ -17,6 +17,9 @@ func (s *Server) Handlers(siteKey string) []api.Handler {
 			if err := events.CheckName(r.Stream); err != nil {
 				return api.Nothing{}, fault.New(fault.Usage, "stream: %w", err)
 			}
+			if r.CloseFront {
+				return api.Nothing{}, s.CloseFront(ctx, r.Stream)
+			}
 			if r.Trimmed {
 				return api.Nothing{}, s.Trimmed(ctx, r.Stream)
 			}
@@ -27,7 +30,7 @@ func (s *Server) Handlers(siteKey string) []api.Handler {
 			free, total, _ := space.Free(s.cfg.Dir) // zero says that it is not known
 			return api.LogInfoReply{
 				Sync: string(s.sync), Connections: open, ConnectionsMax: limit, SiteKey: siteKey, DiskBytes: total, DiskFree: free,
-				FullDisk: space.FullDisk(space.Watch(s.cfg.Dir).CheckLog(space.Recovery)),
+				FullDisk: space.FullDisk(space.Watch(s.cfg.Dir).CheckLog(space.Recovery)), RefusedFrontLogs: s.cfg.rings.Refused(),
 			}, nil
 		}),
 	}

@@ -18,8 +18,11 @@ import (
 // so that a record that is damaged, or lies under another's key, is noticed.
 const (
 	recordVersion = 2 // 1 knew one layer for each image
-	recordCRCSize = 4
-	stringMax     = 4096 // bytes; no string in a record is longer
+	// frontLogVersion is that of the identity while the metadata name a front log. A program that knows none refuses
+	// it, instead of going on without the writes that may be there.
+	frontLogVersion = 3
+	recordCRCSize   = 4
+	stringMax       = 4096 // bytes; no string in a record is longer
 )
 
 func recordCRC(bucket, key, body []byte) uint32 {
@@ -44,7 +47,7 @@ func openRecord(bucket, key, value []byte) (*decoder, error) {
 	if recordCRC(bucket, key, body) != sum {
 		return nil, corrupt("record %x of %s in the metadata has a wrong checksum", key, bucket)
 	}
-	if body[0] != recordVersion {
+	if body[0] != recordVersion && (body[0] != frontLogVersion || string(key) != keyIdentity) {
 		return nil, corrupt("record %x of %s in the metadata has version %d, this program knows %d",
 			key, bucket, body[0], recordVersion)
 	}

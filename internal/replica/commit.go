@@ -63,7 +63,7 @@ func (m *metadata) store(c *commit) error {
 			if err := errors.Join(c.storeAside(tx), c.storeTrash(tx), putUnsaved(tx, c.unsaved)); err != nil {
 				return err
 			}
-			if err := put(tx, bucketReplica, []byte(keyIdentity), appendIdentity([]byte{recordVersion}, c.identity)); err != nil {
+			if err := putIdentity(tx, c.identity); err != nil {
 				return err
 			}
 			if err := put(tx, bucketReplica, []byte(keyResync), appendResync([]byte{recordVersion}, c.resync)); err != nil {

@@ -7,7 +7,8 @@
 //
 //	DIR/lock            held while the replica is open
 //	DIR/meta.db         bbolt, format 2: identity, state, tags, images, snapshots, layers,
-//	                    unfinished operations, objects; jobs and restore points (ledger.go)
+//	                    unfinished operations, objects; jobs and restore points (ledger.go);
+//	                    format 3 while it names a front log (frontlog.go)
 //	DIR/safe            how far the journal was known to be safe; see notes.go
 //	DIR/due             how far a journal was due that is applied with a delay
 //	DIR/damaged         which resyncs had been asked for when meta.db was found damaged
@@ -251,7 +252,7 @@
 // packages work with are handed out (parts.go).
 //
 //	the replica     replica.go open.go presence.go peek.go run.go images.go growth.go history.go
-//	                sync*.go resync.go rejoin.go bequeath.go parts.go fork.go
+//	                sync*.go resync.go rejoin.go bequeath.go parts.go fork.go frontlog.go
 //	applying        applier.go apply.go plan.go carryout.go salvage.go
 //	compaction      compact*.go merge.go
 //	checkpoints     checkpoint.go writeback.go

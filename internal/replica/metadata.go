@@ -19,7 +19,7 @@ import (
 
 // Buckets and keys of the metadata.
 const (
-	bucketReplica    = "replica"    // keyIdentity, keyState, keyResync
+	bucketReplica    = "replica"    // keyIdentity, keyState, keyResync, keyFrontLog
 	bucketTags       = "tags"       // tag, 4 bytes: the claim as the journal holds it
 	bucketImages     = "images"     // image, 4 bytes
 	bucketSnapshots  = "snapshots"  // snapshot, 4 bytes
@@ -28,7 +28,8 @@ const (
 	bucketObjects    = "objects"    // file of the layer, 4 bytes; index, 8 bytes
 	keyIdentity      = "identity"
 	keyState         = "state"
-	keyResync        = "resync" // missing until the first checkpoint
+	keyResync        = "resync"    // missing until the first checkpoint
+	keyFrontLog      = "front-log" // the number of a ring that may hold writes which the journal lacks
 )
 
 func buckets() []string {
@@ -117,7 +118,7 @@ func createMetadata(path string, id Identity, newJournal bool, nextFile uint32) 
 				return err
 			}
 		}
-		if err := put(tx, bucketReplica, []byte(keyIdentity), appendIdentity([]byte{recordVersion}, id)); err != nil {
+		if err := putIdentity(tx, id); err != nil {
 			return err
 		}
 		if newJournal {
@@ -207,4 +208,16 @@ func each(tx *bbolt.Tx, bucket string, keySize int, count uint64, f func(key []b
 		return corrupt("the metadata hold %d records of %s, not %d", found, bucket, count)
 	}
 	return err
+}
+
+func namesFrontLog(tx *bbolt.Tx) bool {
+	return tx.Bucket([]byte(bucketReplica)).Get([]byte(keyFrontLog)) != nil
+}
+
+func putIdentity(tx *bbolt.Tx, id Identity) error {
+	version := byte(recordVersion)
+	if namesFrontLog(tx) {
+		version = frontLogVersion
+	}
+	return put(tx, bucketReplica, []byte(keyIdentity), appendIdentity([]byte{version}, id))
 }

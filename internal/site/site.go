@@ -50,6 +50,9 @@ func (n Node) ReplicaDir(id events.DirectoryID) string {
 	return filepath.Join(n.Data, "replicas", string(id))
 }
 
+// NATSDir returns the folder of the NATS server that the node embeds, or has embedded.
+func (n Node) NATSDir() string { return filepath.Join(n.Data, "nats") }
+
 const claimTries = 16
 
 // Identify returns the site's identity, and founds the site if its NATS knows none yet,

@@ -22,7 +22,7 @@ func (t *Tail) syncLoop(ctx context.Context) error {
 		target, seq := t.marks.Logged, t.lastSeq
 		t.mu.Unlock()
 		began := time.Now()
-		err := t.cfg.Log.Sync(ctx)
+		err := t.cfg.Sync(ctx, seq)
 		took = time.Since(began)
 		if err != nil {
 			if ctx.Err() != nil {

@@ -54,6 +54,8 @@ type Config struct {
 	Replica *replica.Replica
 	Log     *bus.Log
 	Logger  *slog.Logger
+	// Sync makes the log safe up to a sequence; nil: that of Log, which has all that was handed over.
+	Sync func(ctx context.Context, sequence uint64) error
 	// Stage makes logged writes visible to readers at once: for an owner, whose clients
 	// must see what was acknowledged. A follower shows only what is applied, and what a
 	// restart replays shows only then, too: await [Tail.Drain] before anybody reads.
@@ -161,6 +163,9 @@ type waiter struct {
 func New(cfg Config) *Tail {
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
+	}
+	if cfg.Sync == nil {
+		cfg.Sync = func(ctx context.Context, _ uint64) error { return cfg.Log.Sync(ctx) }
 	}
 	cfg.CheckpointAge = cmp.Or(cfg.CheckpointAge, CheckpointAge)
 	cfg.CheckpointBytes = cmp.Or(cfg.CheckpointBytes, CheckpointBytes)

@@ -116,6 +116,10 @@ func (l *life) claimTag(ctx context.Context, reason events.TagReason) error {
 	if reason == events.TagOpened && l.gaveUp() {
 		reason = events.TagLost // and died before this was said
 	}
+	if err := l.Journal.CloseFront(ctx); err != nil { // what a former owner has answered makes the claim fail
+		return err
+	}
+	l.front.Begin()
 	_, err = l.logClaim(ctx, tag, reason, func(mark events.Mark) { l.writer = l.newWriter(mark) })
 	return err
 }
@@ -182,7 +186,7 @@ func (l *life) newWriter(claim events.Mark) *writer {
 	deps := l.directory.service.deps
 	entries := events.EntriesSubject(deps.Node.Site.Name, l.Dir.ID)
 	w := newWriter(l.Replica, l.Journal, l.Tail, entries, deps.Settings, claim)
-	w.claim = l.nextTag
+	w.claim, w.front = l.nextTag, fronted{l.front, l.frontApplies}
 	w.inCluster(l.directory.service, l.Dir.Log)
 	w.gate.heedMasters(l.directory.copies)
 	w.full = func(why error) {

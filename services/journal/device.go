@@ -98,7 +98,7 @@ func (s *session) zero(ctx context.Context, z nbd.ZeroRequest, done func(error))
 }
 
 // Flush implements [nbd.Device]: everything acknowledged before, on any session of the
-// directory, is safe when it is done. Once a write is refused because the directory is given up, so is a flush.
+// directory, survives power loss when it is done. Once a write is refused because the directory is given up, so is a flush.
 func (s *session) Flush(ctx context.Context, done func(error)) {
 	if err := s.whole(); err != nil {
 		done(err)
@@ -109,7 +109,7 @@ func (s *session) Flush(ctx context.Context, done func(error)) {
 		done(err)
 		return
 	}
-	s.writer.tail.WhenSafe(s.synchrony.hold(ctx, done))
+	s.writer.whenFlushed(s.synchrony.hold(ctx, done))
 }
 
 // Close implements [nbd.Device]: what the session was acknowledged is safe afterwards.

@@ -15,6 +15,8 @@ import (
 	"tidemark/internal/api"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
+	"tidemark/internal/front"
+	"tidemark/internal/front/ring"
 	"tidemark/internal/holder"
 	"tidemark/internal/lease"
 	"tidemark/internal/peers"
@@ -41,6 +43,9 @@ type Deps struct {
 	Settings Settings
 	// Servers lets reads go on while all other NATS servers are down; nil where this process embeds none.
 	Servers lease.Servers
+	// FrontLog says what front logs are used for, and Rings where they lie: nil where there can be none.
+	FrontLog front.Mode
+	Rings    *ring.Folder
 
 	patience patience // none: [defaultPatience]
 }
@@ -51,6 +56,7 @@ type Service struct {
 	shared  *holder.Service
 	clients *holder.Clients
 	metrics *metrics
+	fronts  *front.Site
 	started chan struct{}
 	// configured is what differs from the settings in deps.
 	configured *configured
@@ -79,6 +85,7 @@ func New(deps Deps) *Service {
 		deps:       deps,
 		shared:     shared,
 		clients:    shared.Clients,
+		fronts:     front.NewSite(deps.FrontLog, deps.Rings, deps.Bus),
 		started:    make(chan struct{}),
 		configured: newConfigured(),
 		patience:   cmp.Or(deps.patience, defaultPatience()),
@@ -111,6 +118,7 @@ func (s *Service) Ready() <-chan struct{} { return s.started }
 func (s *Service) Run(ctx context.Context) error {
 	defer s.shared.Notes.Start(ctx)()
 	defer s.shared.Feeds.Close()
+	defer s.fronts.Stop()
 	defer s.directories.Begin(ctx)()
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error {

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/api"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
+	"tidemark/internal/front"
 	"tidemark/internal/holder"
 	"tidemark/internal/replica"
 	"tidemark/internal/tail"
@@ -24,6 +25,7 @@ type life struct {
 	*holder.Copy
 	directory  *directory
 	writer     *writer
+	front      *front.Log
 	operations *operations
 	local      *localImages
 	objections *objections
@@ -75,13 +77,13 @@ func (d *directory) live(ctx context.Context, reason events.TagReason) (err erro
 	return l.run(ctx, reason)
 }
 
-// close closes the local journal and the copy.
+// close closes the local journal, the front log and the copy.
 func (l *life) close() error {
 	err := l.local.close()
 	if err != nil { // by its words alone: what mends the directory's journal does not help
 		err = fault.New(fault.Internal, "local images: %s", err.Error())
 	}
-	return errors.Join(err, l.Close())
+	return errors.Join(err, l.closeFront(), l.Close())
 }
 
 // newLife opens the node's copy.
@@ -89,6 +91,7 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *li
 	l := &life{directory: d}
 	cfg := d.service.deps.Settings.tail(func(m events.JournalMessage) { l.writer.applied(m) })
 	cfg.OnCommit = l.checkpointed
+	cfg.Sync = func(ctx context.Context, sequence uint64) error { return l.front.Sync(ctx, sequence) }
 	l.synchrony = newSynchrony(l, &cfg)
 	l.Copy, err = holder.Open(ctx, d.dir, holder.Opening{
 		Replica: func(ctx context.Context) (*replica.Replica, error) { return d.openReplica(ctx, reason) },
@@ -98,7 +101,7 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *li
 	if err != nil {
 		return nil, err
 	}
-	l.end = sync.OnceFunc(l.End)
+	l.end, l.front = sync.OnceFunc(l.End), newFront(l)
 	l.local = newLocalImages(l)
 	l.objections = &objections{replica: l.Replica, local: l.local, sessions: d.sessions, jobs: holder.Jobs{Catalog: l.Catalog()}}
 	_, limit := l.Journal.Size()

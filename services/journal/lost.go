@@ -18,7 +18,7 @@ import (
 
 // resettable reports whether a directory that cannot be opened can be once its journal is given up: what
 // is wrong is in the journal, and the copy goes on without.
-func resettable(err error) bool { return tail.InJournal(err) }
+func resettable(err error) bool { return tail.InJournal(err) || frontLost(err) }
 
 // rest waits until a directory whose life ended with why is to be opened again, and reports whether its
 // journal was given up meanwhile. What was begun is finished, however long it takes.
@@ -197,7 +197,7 @@ func (d *directory) lost(ctx context.Context, c closed) (api.JournalLost, error)
 		}
 	}
 	lost := d.held(state)
-	lost.Lost = state.Last > sequence || until > mark.Position
+	lost.Lost = state.Last > sequence || until > mark.Position || frontLost(d.service.frontSettled(c))
 	if lost.Lost {
 		lost.After, lost.Until = mark.Position, max(until, mark.Position+1)
 	}
@@ -256,6 +256,9 @@ func (d *directory) giveUpJournal(ctx context.Context, discard bool) (reply api.
 		return reply, err
 	}
 	if err := c.giveUpTo(ctx, state.Last); err != nil {
+		return reply, err
+	}
+	if err := d.service.forgetFront(c); err != nil {
 		return reply, err
 	}
 	mark, _ := c.replica.Committed()

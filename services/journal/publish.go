@@ -114,6 +114,7 @@ func (w *writer) publish(ctx context.Context, b *openBatch) error {
 	}
 	now := events.InstantOf(w.now())
 	msg, end := b.builder.Seal(b.tag, w.end.mark, w.tail.Marks().Safe.Position, now)
+	msg = w.buffers.fit(msg) // before the front log keeps it
 	err := w.whileFull(ctx, func() (err error) {
 		var seq uint64
 		if seq, err = w.append(ctx, b, msg, w.tail.LastSequence()); err == nil {
@@ -128,7 +129,7 @@ func (w *writer) publish(ctx context.Context, b *openBatch) error {
 		*b.published = now
 	}
 	w.giveBack(b.reserved, b.grows)
-	w.complete(b.completions)
+	w.complete(b)
 	return nil
 }
 
@@ -140,7 +141,6 @@ type loggedBatch struct {
 
 // stored hands a logged message over to the tail.
 func (w *writer) stored(msg []byte, end events.Mark, seq uint64) error {
-	msg = w.buffers.fit(msg)
 	batch, err := events.DecodeSealed(msg)
 	if err != nil {
 		return fmt.Errorf("batch that was just written: %w", err)
@@ -158,6 +158,9 @@ func (w *writer) publishClaim(ctx context.Context, b *openBatch) error {
 	err := w.whileFull(ctx, func() error {
 		ctx, stored := w.storing(ctx, b)
 		defer stored()
+		if err := w.front.drain(ctx); err != nil {
+			return err
+		}
 		mark, err := w.claim(ctx, b.tag, b.claim)
 		if err == nil {
 			w.end.mark, w.end.within = mark, false
@@ -167,13 +170,14 @@ func (w *writer) publishClaim(ctx context.Context, b *openBatch) error {
 	if err != nil {
 		return err
 	}
-	w.complete(b.completions)
+	w.complete(b)
 	return nil
 }
 
-func (w *writer) complete(all []completion) {
+// complete answers a batch that is logged. For FUA it is enough to be flushed; an operation waits until it is safe.
+func (w *writer) complete(b *openBatch) {
 	var safe []func(error)
-	for _, c := range all {
+	for _, c := range b.completions {
 		if c.safe {
 			safe = append(safe, c.done)
 		} else {
@@ -183,7 +187,11 @@ func (w *writer) complete(all []completion) {
 	if safe == nil {
 		return
 	}
-	w.tail.WhenSafe(func(err error) {
+	when := w.tail.WhenSafe
+	if b.onlyChanges() {
+		when = w.whenFlushed
+	}
+	when(func(err error) {
 		for _, done := range safe {
 			done(err)
 		}
@@ -223,6 +231,12 @@ func (w *writer) append(ctx context.Context, b *openBatch, msg []byte, last uint
 	}
 	ctx, stored := w.storing(ctx, b)
 	defer stored()
+	if w.front.used() && b.onlyChanges() {
+		return w.front.Append(ctx, w.subject, msg, last, b.builder.Count())
+	}
+	if err := w.front.drain(ctx); err != nil {
+		return 0, err
+	}
 	return w.log.Append(ctx, w.subject, msg, last)
 }
 

@@ -23,6 +23,7 @@ const (
 type writer struct {
 	replica  *replica.Replica
 	log      *bus.Log
+	front    fronted
 	tail     *tail.Tail
 	subject  string
 	settings Settings

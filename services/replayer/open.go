@@ -56,6 +56,9 @@ func (f *follower) openReplica(ctx context.Context) (*replica.Replica, error) {
 			err = r.SetResynced(f.dir.asked.number)
 		}
 	}
+	if err == nil {
+		err = replica.NameFrontLog(r, 0) // another has owned the directory since
+	}
 	if err != nil && r != nil {
 		err = errors.Join(err, r.Close())
 	}

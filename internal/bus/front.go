@@ -1,0 +1,46 @@
+package bus
+
+import (
+	"context"
+
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+)
+
+// Fronted is a [Syncer] whose journals may have a front log (package front): messages that were answered, and are
+// still on their way to the stream.
+type Fronted interface {
+	// CloseFront has the front log of a stream take nothing more, and returns when the stream has all that it held.
+	CloseFront(ctx context.Context, stream string) error
+}
+
+func (b *Bus) closeFront(ctx context.Context, stream string) error {
+	f, ok := b.syncer.(Fronted)
+	if !ok {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, remoteSyncTime)
+	defer cancel()
+	return f.CloseFront(ctx, stream)
+}
+
+// CloseFront is called between reading the log's end and claiming a tag behind it. To open a log, and to remove one,
+// begins so too.
+func (l *Log) CloseFront(ctx context.Context) error { return l.bus.closeFront(ctx, l.name) }
+
+// CloseFront implements [Fronted].
+func (r *RemoteSyncer) CloseFront(ctx context.Context, stream string) error {
+	err := r.ask(ctx, api.LogSyncRequest{Stream: stream, CloseFront: true})
+	if fault.CodeOf(err) == fault.Usage { // a version that knows no front logs
+		return nil
+	}
+	return err
+}
+
+// Widen lets the stream take a little more than it holds, whatever its limit is: for messages that were answered.
+func (l *Log) Widen(ctx context.Context) error {
+	if _, err := l.State(ctx); err != nil {
+		return err
+	}
+	return l.resize(ctx, l.limit.Load(), l.stretched.Load())
+}

@@ -1,0 +1,56 @@
+package front
+
+// WhenFlushed calls done once everything up to a sequence survives power loss: by a sync of the ring where that has
+// all that is not safe, else by one of the journal.
+func (l *Log) WhenFlushed(sequence uint64, done func(error)) {
+	l.mu.Lock()
+	l.demand.flush()
+	switch {
+	case sequence <= l.cover.durable():
+		l.mu.Unlock()
+		done(nil)
+	case sequence <= l.cover.covered && l.state == open:
+		l.waiters = append(l.waiters, done)
+		if !l.syncing {
+			l.syncing = true
+			l.flushing.Go(l.flush)
+		}
+		l.mu.Unlock()
+	default:
+		l.mu.Unlock()
+		l.cfg.WhenSafe(done)
+	}
+}
+
+// flush syncs the ring while anybody waits for that. One sync serves all who came before it. None follows one that
+// has failed: it would not tell of the pages that the kernel has dropped.
+func (l *Log) flush() {
+	var err error
+	for {
+		l.mu.Lock()
+		waiters, r, cover := l.waiters, l.ring, l.cover
+		l.waiters, l.syncing = nil, len(waiters) > 0
+		l.mu.Unlock()
+		if len(waiters) == 0 {
+			return
+		}
+		if err == nil && cover.flushed < cover.covered {
+			if err = r.Sync(); err != nil {
+				l.broke(err)
+			}
+		}
+		if err != nil {
+			for _, done := range waiters {
+				l.cfg.WhenSafe(done)
+			}
+			continue
+		}
+		l.mu.Lock()
+		l.cover.flushed = cover.covered
+		l.counts.Flushes += uint64(len(waiters))
+		l.mu.Unlock()
+		for _, done := range waiters {
+			done(nil)
+		}
+	}
+}

@@ -1,0 +1,156 @@
+package ring
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"slices"
+
+	"tidemark/events"
+)
+
+// Sizes, in bytes.
+const (
+	// Bytes is the size of a ring. Frames leave it within a sync of the journal, so it holds far more than it has to.
+	Bytes = 16 << 20
+	// pageBytes is what frames are aligned to: a write that a power cut tears harms no frame before it.
+	pageBytes = 4 << 10
+	// lapBytes is the room for frames: all behind the header's page.
+	lapBytes = Bytes - pageBytes
+
+	headerBytes = len(magic) + 1 + 1 + 8 + 8 + 2
+	frameBytes  = 8 + 8 + 8 + 2 + 4
+	crcBytes    = 4
+)
+
+const (
+	magic  = "tidemark front log\n"
+	format = 1
+)
+
+// ErrDamaged is returned for a file that cannot be read as a ring.
+var ErrDamaged = errors.New("the front log is damaged")
+
+// Header says whose a ring is. It lies in one sector of the disk, so it is the old or the new one whenever the
+// power fails.
+type Header struct {
+	// Number is random, and never zero. Each frame repeats it, so data of a guest cannot pass for a frame.
+	Number uint64
+	Stream string
+	// Created tells the stream from an earlier or later one of its name.
+	Created events.Instant
+	// Closed says that the journal has all that the ring held, synced. What is left is a receipt.
+	Closed bool
+}
+
+// Frame is one message of a journal.
+type Frame struct {
+	Sequence uint64
+	// Promised is the sequence up to which all messages were durable, here or in the journal, when the frame was
+	// written. It tells damage from what a power cut may take.
+	Promised uint64
+	Subject  string
+	Message  []byte
+}
+
+var (
+	order      = binary.BigEndian
+	castagnoli = crc32.MakeTable(crc32.Castagnoli)
+)
+
+// sealPages appends the checksum of b, and zeroes up to the end of a page: the kernel need not read a page that is
+// written whole.
+func sealPages(b []byte) []byte {
+	b = order.AppendUint32(b, crc32.Checksum(b, castagnoli))
+	return append(b, make([]byte, wholePages(len(b))-len(b))...)
+}
+
+func wholePages(n int) int { return (n + pageBytes - 1) / pageBytes * pageBytes }
+
+// sealed reports whether b has a checksum behind its first n bytes, and that fits.
+func sealed(b []byte, n uint64) bool {
+	return n+crcBytes <= uint64(len(b)) && order.Uint32(b[n:]) == crc32.Checksum(b[:n], castagnoli)
+}
+
+func (h Header) encode() []byte {
+	b := append([]byte(magic), format, 0)
+	if h.Closed {
+		b[len(b)-1] = 1
+	}
+	b = order.AppendUint64(b, h.Number)
+	b = order.AppendUint64(b, uint64(h.Created))
+	b = order.AppendUint16(b, uint16(len(h.Stream)))
+	return sealPages(append(b, h.Stream...))
+}
+
+// Is reports whether a file begins like a ring.
+func Is(beginning []byte) bool { return bytes.HasPrefix(beginning, []byte(magic)) }
+
+func decodeHeader(file []byte) (Header, error) {
+	if len(file) < pageBytes || !Is(file) {
+		return Header{}, fmt.Errorf("%w: it has no header", ErrDamaged)
+	}
+	fields := file[len(magic):]
+	end := uint64(headerBytes) + uint64(order.Uint16(fields[18:]))
+	switch {
+	case !sealed(file[:pageBytes], end):
+		return Header{}, fmt.Errorf("%w: the checksum of its header is wrong", ErrDamaged)
+	case fields[0] != format:
+		return Header{}, fmt.Errorf("front log of format %d: %w", fields[0], events.ErrFormat)
+	}
+	return Header{
+		Closed: fields[1] != 0, Number: order.Uint64(fields[2:]), Created: events.Instant(order.Uint64(fields[10:])),
+		Stream: string(file[headerBytes:end]),
+	}, nil
+}
+
+// encode returns the pages of a frame in b's memory.
+func (f Frame) encode(b []byte, ring uint64) []byte {
+	b = order.AppendUint64(b[:0], ring)
+	b = order.AppendUint64(b, f.Sequence)
+	b = order.AppendUint64(b, f.Promised)
+	b = order.AppendUint16(b, uint16(len(f.Subject)))
+	b = order.AppendUint32(b, uint32(len(f.Message)))
+	return sealPages(append(append(b, f.Subject...), f.Message...))
+}
+
+// decodeFrame returns the frame that pages begin with, and how many bytes it takes; zero if there is no whole one.
+func decodeFrame(pages []byte, ring uint64) (Frame, int) {
+	if len(pages) < frameBytes || order.Uint64(pages) != ring {
+		return Frame{}, 0
+	}
+	message := frameBytes + uint64(order.Uint16(pages[24:]))
+	end := message + uint64(order.Uint32(pages[26:]))
+	if end-message > events.MessageBytesMax || !sealed(pages, end) {
+		return Frame{}, 0
+	}
+	return Frame{
+		Sequence: order.Uint64(pages[8:]), Promised: order.Uint64(pages[16:]),
+		Subject: string(pages[frameBytes:message]), Message: pages[message:end:end],
+	}, wholePages(int(end) + crcBytes)
+}
+
+// Decode reads a whole file: no pointer says where frames are, so none can lie. The frames, of all laps, come by
+// sequence and alias file.
+func Decode(file []byte) (Header, []Frame, error) {
+	h, err := decodeHeader(file)
+	if err != nil || h.Closed {
+		return h, nil, err
+	}
+	var frames []Frame
+	for at := pageBytes; at < len(file); {
+		f, n := decodeFrame(file[at:], h.Number)
+		if n > 0 {
+			frames = append(frames, f)
+		}
+		at += max(n, pageBytes)
+	}
+	slices.SortFunc(frames, func(a, b Frame) int { return cmp.Compare(a.Sequence, b.Sequence) })
+	if len(file) != Bytes {
+		err = fmt.Errorf("%w: it has %d bytes, not %d", ErrDamaged, len(file), Bytes)
+	}
+	return h, frames, err
+}

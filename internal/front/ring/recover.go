@@ -1,0 +1,114 @@
+package ring
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+
+	"tidemark/events"
+)
+
+// Refusal says why the frames of a ring are not applied.
+type Refusal string
+
+// After Overtaken the journal is whole, and its directory goes on. After the others it may lack what was flushed.
+const (
+	Overtaken Refusal = "the journal holds other messages in the place of its frames"
+	Gap       Refusal = "messages that were durable are neither in the journal nor in the front log"
+	Foreign   Refusal = "the journal that it was written for is not there"
+	Damaged   Refusal = "the file is damaged"
+)
+
+// Journal is the stream of a ring while nobody else can reach it.
+type Journal interface {
+	// State returns the zero state if there is no such stream.
+	State(ctx context.Context) (State, error)
+	// Message returns nil if there is none at a sequence.
+	Message(ctx context.Context, sequence uint64) ([]byte, error)
+	// Append stores frames at their own sequences, beyond the stream's limit if need be.
+	Append(ctx context.Context, frames []Frame) error
+	Sync(ctx context.Context) error
+}
+
+// State is when a stream was created, and the sequence that it ends with.
+type State struct {
+	Created events.Instant
+	Last    uint64
+}
+
+// Recover carries the ring of a stream into its journal and leaves a receipt, or refuses it. It may be repeated after
+// a crash at any point.
+func (f *Folder) Recover(ctx context.Context, stream string, j Journal) error {
+	file, err := f.read(stream, Bytes+1)
+	if err != nil {
+		return err
+	}
+	h, frames, err := Decode(file)
+	if errors.Is(err, ErrDamaged) {
+		return f.refuse(stream, h, Damaged)
+	} else if err != nil {
+		return err
+	}
+	state, err := j.State(ctx)
+	if err != nil {
+		return err
+	}
+	if h.Stream != stream || h.Created != state.Created {
+		return f.refuse(stream, h, Foreign)
+	}
+	held, missing, gap := divide(frames, state.Last)
+	if gap {
+		return f.refuse(stream, h, Gap)
+	}
+	fits, err := fit(ctx, j, held, missing)
+	if err == nil && fits {
+		err = j.Append(ctx, missing)
+	}
+	if err := errors.Join(err, j.Sync(ctx)); err != nil { // after a kill, what the journal held is not synced either
+		return err
+	}
+	if !fits {
+		return f.refuse(stream, h, Overtaken)
+	}
+	f.log.Info("a front log was carried into its journal", "stream", stream, "appended", len(missing))
+	return f.leaveReceipt(h)
+}
+
+// divide returns the frames up to the end of a journal, and those that continue it. Frames behind a hole were never
+// flushed, like the message that is missing, unless one of them says that this was durable: that is a gap.
+func divide(frames []Frame, last uint64) (held, missing []Frame, gap bool) {
+	begin := 0
+	for begin < len(frames) && frames[begin].Sequence <= last {
+		begin++
+	}
+	end := begin
+	for end < len(frames) && frames[end].Sequence == last+1 {
+		end, last = end+1, last+1
+	}
+	return frames[:begin], frames[begin:end], slices.ContainsFunc(frames[end:], func(f Frame) bool { return f.Promised > last })
+}
+
+// fit reports whether journal and frames are of one history. The chain covers all that came before, so one message
+// tells. What was trimmed cannot be compared, and was committed.
+func fit(ctx context.Context, j Journal, held, missing []Frame) (bool, error) {
+	if len(missing) > 0 {
+		end, err := j.Message(ctx, missing[0].Sequence-1)
+		return end == nil || follows(missing[0].Message, end), err
+	}
+	if len(held) == 0 {
+		return true, nil
+	}
+	newest := held[len(held)-1]
+	stored, err := j.Message(ctx, newest.Sequence)
+	return stored == nil || bytes.Equal(stored, newest.Message), err
+}
+
+func follows(message, previous []byte) bool {
+	next, err := events.DecodeJournal(message)
+	if err != nil {
+		return false
+	}
+	before, err := events.DecodeJournal(previous)
+	return err == nil && next.Follows(before.Ends())
+}

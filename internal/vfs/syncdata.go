@@ -1,0 +1,26 @@
+package vfs
+
+import (
+	"io/fs"
+
+	"golang.org/x/sys/unix"
+)
+
+// SyncData is [File.Sync] without what is not needed to read the data back, such as the time of the last change.
+// Where no block was allocated since, the file system's own journal is not waited for.
+func SyncData(f File) error {
+	plain, ok := f.(osFile)
+	if !ok {
+		return f.Sync()
+	}
+	if err := control(plain.File, unix.Fdatasync); err != nil {
+		return &fs.PathError{Op: "fdatasync", Path: plain.Name(), Err: err}
+	}
+	return nil
+}
+
+// CopiesOnWrite reports whether a folder is known to lie on a file system that never overwrites a block in place.
+func CopiesOnWrite(dir string) bool {
+	var stat unix.Statfs_t
+	return unix.Statfs(dir, &stat) == nil && uint32(stat.Type) == unix.BTRFS_SUPER_MAGIC //nolint:gosec // the magic has 32 bits
+}
