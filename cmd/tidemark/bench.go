@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/bench"
 	"tidemark/internal/fault"
@@ -37,6 +38,7 @@ func newBench(c *cli) *cobra.Command {
 		c.newMeasurement("append", "Measure journal appends against plain JetStream publishing", 256, bench.Append),
 		c.newMeasurement("write", "Measure NBD write throughput and flush latency", 32, bench.Write),
 		c.newMeasurement("replay", "Measure a replica's replay of a backlog against only reading it", 256, bench.Replay),
+		c.newCompare(),
 	)
 	cmd.Long = `Each measurement sets up what it needs in a folder of its own and removes it.
 Where there is a baseline, product and baseline run in turn, and the ratio is the
@@ -61,23 +63,35 @@ func (c *cli) newMeasurement(name, short string, depth int, measure measurement)
 		return c.show(results, func(t *table) { benchTable(t, results) })
 	})
 	f := cmd.Flags()
-	f.StringVar(&cfg.dir, "dir", os.TempDir(), "`folder` on the disk to measure")
-	durationVar(f, &cfg.duration, "duration", 3*time.Second, "duration of each round")
-	f.IntVar(&cfg.rounds, "rounds", 5, "rounds of product and baseline")
+	cfg.register(f)
 	f.IntVar(&cfg.depth, "depth", depth, "writes in flight")
 	f.Var(&cfg.block, "block", "size of one write")
-	f.Var(&cfg.size, "size", "size of the image")
 	return cmd
+}
+
+// register defines the flags that every measurement has.
+func (b *benchConfig) register(f *pflag.FlagSet) {
+	f.StringVar(&b.dir, "dir", os.TempDir(), "`folder` on the disk to measure")
+	durationVar(f, &b.duration, "duration", 3*time.Second, "duration of each run in a round")
+	f.IntVar(&b.rounds, "rounds", 5, "rounds of product and baseline")
+	f.Var(&b.size, "size", "size of the image")
 }
 
 func (b benchConfig) check() error {
 	switch {
 	case b.block == 0 || b.block > benchBlockMax:
 		return fault.New(fault.Usage, "--block is 1 to %d bytes", benchBlockMax)
-	case b.size < benchSizeMin:
-		return fault.New(fault.Usage, "--size is at least %d bytes", benchSizeMin)
 	case b.depth < 1 || b.depth > benchDepthMax:
 		return fault.New(fault.Usage, "--depth is 1 to %d", benchDepthMax)
+	}
+	return b.checkRounds()
+}
+
+// checkRounds checks the flags that every measurement has.
+func (b benchConfig) checkRounds() error {
+	switch {
+	case b.size < benchSizeMin:
+		return fault.New(fault.Usage, "--size is at least %d bytes", benchSizeMin)
 	case b.rounds < 1 || b.rounds > benchRoundsMax:
 		return fault.New(fault.Usage, "--rounds is 1 to %d", benchRoundsMax)
 	case b.duration <= 0 || b.duration > benchDurationMax:

@@ -1,0 +1,265 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"time"
+
+	"tidemark/cmd/tidemark/internal/compare"
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/beat"
+	"tidemark/internal/fault"
+	"tidemark/internal/nbdclient"
+	"tidemark/internal/space"
+	"tidemark/internal/tail"
+)
+
+const (
+	comparePrefix = "tidemark-bench-"
+	compareImage  = "bench/disk0"
+	// compareJournal is the room for a journal: what a checkpoint covers, and what is written meanwhile.
+	compareJournal = 2 * tail.CheckpointBytes
+)
+
+// compareStage is the servers of a comparison and their folders.
+type compareStage struct {
+	folder   string // absolute
+	sockets  string // the same, unless its path is too long for them
+	size     uint64
+	servers  []compare.Server
+	children []*child
+	clients  []*client
+}
+
+// newCompareStage makes the folders for so many servers, if the disk has room for them.
+func newCompareStage(dir string, size uint64, products, peers int) (*compareStage, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, fmt.Errorf("--dir: %w", err)
+	}
+	s := &compareStage{size: size}
+	if s.folder, err = os.MkdirTemp(dir, comparePrefix); err != nil {
+		return nil, fmt.Errorf("make a folder to measure in: %w", err)
+	}
+	s.sockets = s.folder
+	free, total, err := space.Free(dir)
+	if err == nil {
+		err = checkCompareRoom(dir, free-min(free, space.DiskReserve(total)), size, products, peers)
+	}
+	if err == nil {
+		err = s.placeSockets(products + peers)
+	}
+	if err != nil {
+		return nil, cmp.Or(err, s.end())
+	}
+	return s, nil
+}
+
+// checkCompareRoom refuses images and journals that need more than the bytes which are usable.
+func checkCompareRoom(dir string, usable, size uint64, products, peers int) error {
+	journals := uint64(products) * compareJournal
+	if images := uint64(products + peers); usable < journals || size > (usable-journals)/images {
+		return fault.New(fault.NoSpace, "the disk of %s has %s to spare, too little for %d × %s of images and %s of journals: choose a smaller --size or another --dir",
+			dir, formatSize(usable), images, formatSize(size), formatSize(journals))
+	}
+	return nil
+}
+
+// placeSockets moves the sockets to a temporary folder if their paths would be too long.
+func (s *compareStage) placeSockets(servers int) error {
+	if len(s.socket(servers)) <= unixPathMax {
+		return nil
+	}
+	temporary, err := filepath.Abs(os.TempDir())
+	if err == nil {
+		temporary, err = os.MkdirTemp(temporary, comparePrefix)
+	}
+	if err != nil {
+		return fmt.Errorf("the path of --dir is too long for a unix socket, and TMPDIR takes none: %w", err)
+	}
+	if s.sockets = temporary; len(s.socket(servers)) > unixPathMax {
+		return fault.New(fault.Usage, "the path of a unix socket has at most %d bytes, and both --dir and TMPDIR are too long for that: set TMPDIR to a shorter one", unixPathMax)
+	}
+	return nil
+}
+
+func (s *compareStage) socket(server int) string {
+	return filepath.Join(s.sockets, strconv.Itoa(server)+".sock")
+}
+
+// start runs all servers, each with an empty image. A product is held against every peer,
+// and those with other flags also against the first.
+func (s *compareStage) start(ctx context.Context, timeout time.Duration, products []compareServer, peers []compare.Peer) error {
+	within := func(name string, start func(context.Context) error) error {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		if err := start(ctx); err != nil {
+			return fmt.Errorf("start %s: %w", name, err)
+		}
+		return nil
+	}
+	var against []string
+	for _, p := range peers {
+		against = append(against, p.Name)
+	}
+	for i, p := range products {
+		if i == 1 {
+			against = append(slices.Clone(against), products[0].Name)
+		}
+		if err := within(p.Name, func(ctx context.Context) error { return s.startProduct(ctx, p, against) }); err != nil {
+			return err
+		}
+	}
+	for _, p := range peers {
+		if err := within(p.Name, func(ctx context.Context) error { return s.startPeer(ctx, p) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// launch starts the next server's process. Settling it is a flush.
+func (s *compareStage) launch(name, export, executable string, args func(socket string) []string) (*compare.Server, *child, error) {
+	socket := s.socket(len(s.servers))
+	process, err := startChild(executable, args(socket), filepath.Join(s.folder, name+".log"))
+	if err != nil {
+		return nil, nil, err
+	}
+	s.children = append(s.children, process)
+	s.servers = append(s.servers, compare.Server{
+		Name: name, Socket: socket, Export: export, PID: process.process.Pid,
+		Settle:  func(ctx context.Context) error { return flushExport(ctx, socket, export) },
+		Explain: func(err error) error { return explainByChild(process, err) },
+	})
+	return &s.servers[len(s.servers)-1], process, nil
+}
+
+func (s *compareStage) startProduct(ctx context.Context, p compareServer, against []string) error {
+	executable, err := os.Executable()
+	if err != nil {
+		return fmt.Errorf("find this program: %w", err)
+	}
+	server, process, err := s.launch(p.Name, compareImage, executable, func(socket string) []string {
+		return append([]string{
+			"serve", "--data", filepath.Join(s.folder, p.Name), "--site", "bench", "--node", "bench",
+			"--nats-listen", "127.0.0.1:0", "--nbd", unixPrefix + socket, "--http", "", "--log-level", "warn",
+		}, p.Flags...)
+	})
+	if err != nil {
+		return err
+	}
+	values, err := process.awaitReady(ctx)
+	if exit := (*exec.ExitError)(nil); err != nil && fault.CodeOf(err) != fault.Timeout && errors.As(process.err, &exit) && exit.ExitCode() == 2 {
+		return fault.New(fault.Usage, "serve refuses its flags: %s", process.lastWords())
+	} else if err != nil {
+		return err
+	}
+	site := &client{url: values["nats"]}
+	s.clients = append(s.clients, site)
+	image, err := parseImage(compareImage)
+	if err != nil {
+		return err
+	}
+	if _, err := call[api.Pool](ctx, site, api.PoolCreate, api.Pool{Pool: image.Pool}); err != nil {
+		return fmt.Errorf("create the pool: %w", err)
+	}
+	if _, err := site.createImage(ctx, image, s.size, 0); err != nil {
+		return fmt.Errorf("create the image: %w", err)
+	}
+	flush := server.Settle
+	server.Against, server.Settle = against, func(ctx context.Context) error {
+		if err := flush(ctx); err != nil {
+			return err
+		}
+		return site.awaitCheckpoint(ctx, image)
+	}
+	return nil
+}
+
+func (s *compareStage) startPeer(ctx context.Context, p compare.Peer) error {
+	file := filepath.Join(s.folder, p.Name+".raw")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		return err
+	}
+	if err := os.Truncate(file, int64(s.size)); err != nil {
+		return err
+	}
+	server, process, err := s.launch(p.Name, "", p.Path, func(socket string) []string { return p.Args(socket, file) })
+	if err != nil {
+		return err
+	}
+	for server.Settle(ctx) != nil {
+		select {
+		case <-process.ended:
+			return server.Explain(errors.New("it does not serve"))
+		case <-ctx.Done():
+			return server.Explain(fault.New(fault.Timeout, "it does not serve"))
+		case <-time.After(pollInterval):
+		}
+	}
+	return nil
+}
+
+// end kills the servers, whose data nobody needs, and removes their folders.
+func (s *compareStage) end() error {
+	for _, site := range s.clients {
+		site.close()
+	}
+	for _, process := range s.children {
+		process.kill()
+	}
+	if err := cmp.Or(os.RemoveAll(s.folder), os.RemoveAll(s.sockets)); err != nil {
+		return fmt.Errorf("remove the folder of the measurement: %w", err)
+	}
+	return nil
+}
+
+// explainByChild adds to an error how a child has ended and what it has logged: its log is about to be removed.
+func explainByChild(process *child, err error) error {
+	select {
+	case <-process.ended:
+		err = fmt.Errorf("%w; the server has ended with %v", err, process.err) //nolint:errorlint // it may be nil
+	case <-time.After(pollInterval): // its sockets close before it is reaped
+	}
+	if log, missing := os.Stat(process.log); missing == nil && log.Size() > 0 {
+		err = fmt.Errorf("%w; %s", err, process.lastWords())
+	}
+	return err
+}
+
+func flushExport(ctx context.Context, socket, export string) error {
+	conn, err := nbdclient.Dial(ctx, "unix", socket, export)
+	if err == nil {
+		err = cmp.Or(conn.Flush(ctx), conn.Close(ctx))
+	}
+	if err != nil {
+		return fmt.Errorf("flush: %w", err)
+	}
+	return nil
+}
+
+// awaitCheckpoint returns when all that an image's directory has logged is in a checkpoint. It
+// logs an operation for that, because a checkpoint follows each, whatever the site's limits are.
+func (s *client) awaitCheckpoint(ctx context.Context, image events.ImageName) error {
+	for asked := false; ; asked = true {
+		status, err := askByName[api.Status](ctx, s, image.DirectoryName, api.DirectoryStatus, api.Nothing{})
+		if err == nil && status.Committed.Position == status.Position.Position {
+			return nil
+		}
+		if err == nil && !asked {
+			request := api.MetadataRequest{Image: image.Image, Key: "settled", Value: status.Position.Position.String()}
+			_, err = askByName[api.Nothing](ctx, s, image.DirectoryName, api.MetadataSet, request)
+		}
+		if err != nil || !beat.Sleep(ctx, pollInterval) {
+			return fmt.Errorf("wait for the checkpoint: %w", cmp.Or(err, ctx.Err()))
+		}
+	}
+}

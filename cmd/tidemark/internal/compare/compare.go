@@ -1,0 +1,137 @@
+// Package compare drives NBD servers in turn with fio, and sums up what each of them did:
+// the measurement of `tidemark bench compare`. The caller starts and ends the servers.
+//
+// Every image is filled before the first round, so that no server reads holes or pays for
+// allocation because it happened to be slower before. A turn is one run of fio followed by
+// settling: the server makes its writes durable and finishes what it put off, and the
+// system writes back what is left. So no server works during the turn of another.
+package compare
+
+import (
+	"context"
+	"fmt"
+	"syscall"
+	"time"
+
+	"tidemark/internal/beat"
+	"tidemark/internal/fault"
+)
+
+const (
+	// slowestRate, in bytes per second, tells a slow disk from a server that hangs.
+	slowestRate = 1 << 20
+	// A server is at rest when it has used no more than a tick in restTime. One that never
+	// is does not get more than restLooks.
+	restTime  = 100 * time.Millisecond
+	restLooks = 30
+)
+
+// Server is a running NBD server with an image of its own.
+type Server struct {
+	Name           string
+	Socket, Export string
+	PID            int
+	// Against names the servers to which this one's ratios are given.
+	Against []string
+	// Settle returns when what was written is durable, and no work on it is left.
+	Settle func(context.Context) error
+	// Explain adds to the error of a turn what is known of the server.
+	Explain func(error) error
+}
+
+// Plan says what is measured.
+type Plan struct {
+	Fio      Fio
+	Loads    []Load
+	Rounds   int
+	Duration time.Duration // of one run
+	Size     uint64        // of each image, in bytes
+	Timeout  time.Duration // what a turn may take beyond its run and writing the whole image
+	Progress Progress
+}
+
+// Progress is told how far the measurement is.
+type Progress struct {
+	Begin func(stage string)
+	At    func(runs, of uint64)
+}
+
+// Run fills the images and measures every load on every server, round after round.
+func (p Plan) Run(ctx context.Context, servers []Server) ([]Row, error) {
+	p.Progress.Begin("filling the images")
+	for i, s := range servers {
+		if _, err := p.turn(ctx, s, fillSwitches(p.Size)); err != nil {
+			return nil, fmt.Errorf("fill the image of %s: %w", s.Name, err)
+		}
+		p.Progress.At(uint64(i+1), uint64(len(servers)))
+	}
+	samples := make([]map[string][]sample, len(p.Loads))
+	for i := range samples {
+		samples[i] = map[string][]sample{}
+	}
+	for round := range p.Rounds {
+		p.Progress.Begin(fmt.Sprintf("round %d of %d", round+1, p.Rounds))
+		for i, load := range p.Loads {
+			for place, s := range rotated(servers, round) {
+				got, err := p.turn(ctx, s, load.switches(p.Size, p.Duration))
+				if err != nil {
+					return nil, fmt.Errorf("%s on %s: %w", load.Name, s.Name, err)
+				}
+				samples[i][s.Name] = append(samples[i][s.Name], got)
+				p.Progress.At(uint64(i*len(servers)+place+1), uint64(len(p.Loads)*len(servers)))
+			}
+		}
+	}
+	rows := make([]Row, len(p.Loads))
+	for i, load := range p.Loads {
+		rows[i] = Row{
+			Name: load.Name, What: load.What, Unit: load.unit(), Fio: load.switches(p.Size, p.Duration),
+			Servers: summarize(load, servers, samples[i]),
+		}
+	}
+	return rows, nil
+}
+
+// rotated returns the order of a round: each begins with the next server.
+func rotated(servers []Server, round int) []Server {
+	first := round % len(servers)
+	return append(append([]Server{}, servers[first:]...), servers[:first]...)
+}
+
+// turn runs fio on a server, and settles what that leaves behind.
+func (p Plan) turn(parent context.Context, s Server, switches []string) (sample, error) {
+	limit := p.Timeout + p.Duration + time.Duration(p.Size/slowestRate)*time.Second
+	ctx, cancel := context.WithTimeout(parent, limit)
+	defer cancel()
+	before := processorTime(s.PID)
+	got, err := p.Fio.run(ctx, s, switches)
+	got.processor = processorTime(s.PID) - before
+	if err == nil {
+		err = s.Settle(ctx)
+	}
+	switch {
+	case parent.Err() != nil:
+		return got, parent.Err()
+	case ctx.Err() != nil:
+		return got, s.Explain(fault.New(fault.Timeout, "not done after %s", limit))
+	case err != nil:
+		return got, s.Explain(err)
+	}
+	got.settledProcessor = awaitRest(ctx, s.PID) - before
+	syscall.Sync() //nolint:errcheck // on Linux it returns nothing
+	return got, nil
+}
+
+// awaitRest waits for what follows a checkpoint, like trimming the journal and collecting
+// garbage. It returns the server's processor time by then.
+func awaitRest(ctx context.Context, pid int) time.Duration {
+	used := processorTime(pid)
+	for range restLooks {
+		before := used
+		slept := beat.Sleep(ctx, restTime)
+		if used = processorTime(pid); !slept || used-before <= tick {
+			break
+		}
+	}
+	return used
+}

@@ -1,0 +1,127 @@
+package compare
+
+import (
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"tidemark/internal/fault"
+)
+
+func TestEveryServerTakesEveryPlace(t *testing.T) {
+	servers := []Server{{Name: "a"}, {Name: "b"}, {Name: "c"}}
+	for round, want := range []string{"abc", "bca", "cab", "abc"} {
+		got := ""
+		for _, s := range rotated(servers, round) {
+			got += s.Name
+		}
+		if got != want {
+			t.Errorf("round %d: %s, want %s", round, got, want)
+		}
+	}
+}
+
+func TestChoose(t *testing.T) {
+	for patterns, want := range map[string]string{
+		"randread-32,randwrite-1,randwrite-1": "randwrite-1 randread-32",
+		"seq*, *-1-flush":                     "randwrite-1-flush seqwrite-32 seqread-32",
+		"randwrite-1,randwrite":               "",
+		"[":                                   "",
+		"":                                    "",
+	} {
+		loads, err := Choose(strings.Split(patterns, ","))
+		var names []string
+		for _, l := range loads {
+			names = append(names, l.Name)
+		}
+		if got := strings.Join(names, " "); got != want || (want == "") != (fault.CodeOf(err) == fault.Usage) {
+			t.Errorf("%q: %q, %v; want %q", patterns, got, err, want)
+		}
+	}
+	if _, err := Choose(nil); err == nil {
+		t.Error("no row at all is taken")
+	}
+}
+
+func TestSwitches(t *testing.T) {
+	want := "--name=randwrite-32-flush --rw=randwrite --bs=4k --iodepth=32 --fsync=32 --ioengine=nbd --thread --size=1048576 " +
+		"--time_based --runtime=1500ms --norandommap --randrepeat=0"
+	if got := strings.Join(Loads()[3].switches(1<<20, 1500*time.Millisecond), " "); got != want {
+		t.Errorf("got  %s\nwant %s", got, want)
+	}
+}
+
+// The ratio of the medians would be 2.
+func TestRatiosAreOfTheSameRound(t *testing.T) {
+	turns := func(rates ...float64) (all []sample) {
+		for _, rate := range rates {
+			all = append(all, sample{requests: 1000, perSecond: rate, processor: 20 * time.Millisecond, settledProcessor: 30 * time.Millisecond})
+		}
+		return all
+	}
+	got := summarize(Load{block: smallBlock}, []Server{{Name: "a", Against: []string{"b"}}, {Name: "b"}},
+		map[string][]sample{"a": turns(100, 200, 900), "b": turns(100, 400, 100)})
+	want := []Figures{
+		{"a", 200, []float64{100, 200, 900}, []Ratio{{"b", 1, 0.5, 9}}, 20, 30},
+		{"b", 100, []float64{100, 400, 100}, []Ratio{}, 20, 30},
+	}
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("got  %v\nwant %v", got, want)
+	}
+	if got := median([]float64{4, 1, 2, 9}); got != 3 {
+		t.Errorf("median of an even number: %v", got)
+	}
+	if got := (Load{block: LargeBlock}).rate(1000); got != 131.072 {
+		t.Errorf("1000 large requests are %v MB", got)
+	}
+}
+
+func TestParseReport(t *testing.T) {
+	got, err := parseReport([]byte(`fio: connected to NBD server
+{"jobs": [{"error": 0, "read": {"iops": 0}, "write": {"iops": 1356.25, "total_ios": 434}, "sync": {"total_ios": 13}}]}`))
+	if want := (sample{requests: 434, perSecond: 1356.25}); err != nil || got != want {
+		t.Errorf("got %v, %v", got, err)
+	}
+	for _, bad := range []string{"", "fio: no", `{"jobs": [`, `{"jobs": []}`, `{"jobs": [{}]}`, `{"jobs": [{"error": 5, "read": {"iops": 1, "total_ios": 1}}]}`} {
+		if got, err := parseReport([]byte(bad)); err == nil {
+			t.Errorf("%q gives %v", bad, got)
+		}
+	}
+}
+
+func TestParseStat(t *testing.T) {
+	for stat, want := range map[string]time.Duration{
+		"7 (a) b (c) S 1 7 7 0 -1 4194560 100 0 0 0 120 30 5 5 20 0": 1500 * time.Millisecond,
+		"7 (a) S 1": 0,
+		"":          0,
+	} {
+		if got := parseStat(stat); got != want {
+			t.Errorf("%q: %v, want %v", stat, got, want)
+		}
+	}
+}
+
+func TestToolsThatLackAPart(t *testing.T) {
+	dir := t.TempDir()
+	for _, name := range []string{"fio", "qemu-nbd", "nbdkit"} {
+		script := "#!/bin/sh\n[ $1 = --version ] || { echo no such part; exit 1; }\necho version 1\n"
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(script), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Setenv("PATH", dir)
+	if _, err := FindFio(t.Context()); fault.CodeOf(err) != fault.NotFound || !strings.Contains(err.Error(), "no nbd engine") {
+		t.Errorf("fio without the engine: %v", err)
+	}
+	found, missing := FindPeers(t.Context())
+	if len(found) != 1 || found[0].Version != "version 1" || len(missing) != 1 || !strings.Contains(missing[0].Reason, "no such part") {
+		t.Errorf("nbdkit without the plugin: found %v, missing %v", found, missing)
+	}
+	t.Setenv("PATH", t.TempDir())
+	if _, err := FindFio(t.Context()); fault.CodeOf(err) != fault.NotFound || !strings.Contains(err.Error(), "not installed") {
+		t.Errorf("no fio: %v", err)
+	}
+}

@@ -1,0 +1,142 @@
+package compare
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"tidemark/internal/fault"
+)
+
+// Fio is the installed fio.
+type Fio struct {
+	Path, Version string
+	Attributes    *syscall.SysProcAttr // of its processes
+}
+
+// FindFio returns fio, if it is installed and speaks NBD.
+func FindFio(ctx context.Context) (Fio, error) {
+	path, version, err := findTool(ctx, "fio", "--version")
+	if err != nil {
+		return Fio{}, fault.New(fault.NotFound, "fio, which drives the servers, %w: install the package fio", err)
+	}
+	if _, _, err := findTool(ctx, "fio", "--enghelp=nbd"); err != nil {
+		return Fio{}, fault.New(fault.NotFound,
+			"%s (%s) has no nbd engine: install the package fio-engine-nbd where there is one, or build fio with --enable-libnbd", path, version)
+	}
+	return Fio{Path: path, Version: version}, nil
+}
+
+// run runs one job. fio works in the socket's folder, whose path then needs no escaping in a URI.
+func (f Fio) run(ctx context.Context, s Server, switches []string) (sample, error) {
+	uri := fmt.Sprintf("--uri=nbd+unix:///%s?socket=%s", s.Export, filepath.Base(s.Socket))
+	cmd := exec.CommandContext(ctx, f.Path, append(slices.Clone(switches), uri, "--output-format=json")...)
+	var messages bytes.Buffer
+	cmd.Dir, cmd.SysProcAttr, cmd.Stderr, cmd.WaitDelay = filepath.Dir(s.Socket), f.Attributes, &messages, time.Second
+	out, err := cmd.Output()
+	if err != nil {
+		return sample{}, fmt.Errorf("fio ended with %w: %s", err, firstLine(messages.String()+string(out)))
+	}
+	return parseReport(out)
+}
+
+// parseReport reads what fio printed of its one job. The nbd engine writes a line of its own before it.
+func parseReport(out []byte) (sample, error) {
+	type direction struct {
+		PerSecond float64 `json:"iops"`
+		Requests  float64 `json:"total_ios"`
+	}
+	var report struct {
+		Jobs []struct {
+			Error int       `json:"error"`
+			Read  direction `json:"read"`
+			Write direction `json:"write"`
+		} `json:"jobs"`
+	}
+	text := out[max(0, bytes.IndexByte(out, '{')):]
+	if err := json.NewDecoder(bytes.NewReader(text)).Decode(&report); err != nil || len(report.Jobs) != 1 {
+		return sample{}, fmt.Errorf("fio printed no report of one job, but %q", firstLine(string(out)))
+	}
+	job := report.Jobs[0]
+	s := sample{requests: job.Read.Requests + job.Write.Requests, perSecond: job.Read.PerSecond + job.Write.PerSecond}
+	switch {
+	case job.Error != 0:
+		return sample{}, fmt.Errorf("fio's job failed: %v", syscall.Errno(job.Error)) //nolint:errorlint // the error is fio's
+	case s.requests == 0 || s.perSecond == 0:
+		return sample{}, errors.New("fio completed no request")
+	}
+	return s, nil
+}
+
+// Peer is another NBD server, which serves a raw file without a journal.
+type Peer struct {
+	Name, Path, Version string
+	// Args returns its command line. Both paths are absolute.
+	Args func(socket, file string) []string
+}
+
+// Missing is a peer that is left out.
+type Missing struct {
+	Name    string `json:"name"`
+	Reason  string `json:"reason"`
+	Install string `json:"install"`
+}
+
+// FindPeers returns the peers that are installed, and those that are not.
+func FindPeers(ctx context.Context) (found []Peer, missing []Missing) {
+	for _, p := range []struct {
+		name, probe, install string
+		args                 func(socket, file string) []string
+	}{
+		{
+			"qemu-nbd", "--version", "the package qemu-utils (Debian, Ubuntu) or qemu-img (Fedora)",
+			// The next client may connect before the server has seen the last one go.
+			func(socket, file string) []string {
+				return []string{"--persistent", "--shared=32", "--format=raw", "--socket=" + socket, file}
+			},
+		},
+		{
+			"nbdkit", "file --version", "the package nbdkit, with its file plugin",
+			func(socket, file string) []string {
+				return []string{"--foreground", "--unix", socket, "file", "file=" + file}
+			},
+		},
+	} {
+		if path, version, err := findTool(ctx, p.name, strings.Fields(p.probe)...); err != nil {
+			missing = append(missing, Missing{p.name, "it " + err.Error(), p.install})
+		} else {
+			found = append(found, Peer{p.name, path, version, p.args})
+		}
+	}
+	return found, missing
+}
+
+// findTool runs a program once, and returns its absolute path and the first line that it printed.
+// Its errors continue a sentence about the program.
+func findTool(ctx context.Context, name string, args ...string) (path, said string, err error) {
+	if path, err = exec.LookPath(name); err != nil {
+		if path, err = exec.LookPath("/usr/sbin/" + name); err != nil { // not in every user's PATH
+			return "", "", errors.New("is not installed")
+		}
+	}
+	cmd := exec.CommandContext(ctx, path, args...)
+	cmd.WaitDelay = time.Second
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		return "", "", fmt.Errorf("does not run (%w: %s)", err, firstLine(string(out)))
+	}
+	return path, strings.TrimPrefix(firstLine(string(out)), filepath.Dir(path)+"/"), nil // qemu-nbd names itself as it was called
+}
+
+func firstLine(text string) string {
+	line, _, _ := strings.Cut(strings.TrimSpace(text), "\n")
+	return line
+}
