@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/api"
 )
 
-// The tests of this file measure, like TestNumbers, and run only when TIDEMARK_NUMBERS is set.
+// The tests of this file measure, and run only when TIDEMARK_NUMBERS is set.
 
 // TestTakeOverNumbers measures from a fault at the owner to the next acknowledged write, in so many rounds.
 func TestTakeOverNumbers(t *testing.T) {

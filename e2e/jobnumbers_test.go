@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/api"
 )
 
-// The tests of this file measure, like TestNumbers, and run only when TIDEMARK_NUMBERS says how many rounds:
+// The tests of this file measure, and run only when TIDEMARK_NUMBERS says how many rounds:
 //
 //	TIDEMARK_NUMBERS=3 go test -run 'Test(Commit|History|Moment)Numbers' -timeout 1h -v ./e2e
 

@@ -42,7 +42,7 @@ func fioWrites(t *testing.T, s *site, flags string) fioJob {
 // TestLagNumbers measures how long after its acknowledgement at the primary a write can be
 // read at the follower, while fio writes 4 KiB at random at half of what it reached
 // before. Each sample is one write of its own, looked for at the follower again and again.
-// Runs as TestNumbers does:
+// Runs only with TIDEMARK_NUMBERS:
 //
 //	TIDEMARK_NUMBERS=200 go test -run TestLagNumbers -timeout 1h -v ./e2e
 func TestLagNumbers(t *testing.T) {
@@ -105,7 +105,7 @@ func lagsOf(t *testing.T, source, copied *nbdclient.Conn, samples int, ended <-c
 
 // TestFailOverNumbers measures how long a directory takes no writes while it is moved in
 // order, and how long after a promotion by force is asked for, with the primary's site
-// killed, the other one takes a write. Runs as TestNumbers does.
+// killed, the other one takes a write. Runs only with TIDEMARK_NUMBERS.
 func TestFailOverNumbers(t *testing.T) {
 	rounds := numbersRounds(t)
 	var orderly, forced []float64
@@ -159,7 +159,7 @@ func awaitWritable(t *testing.T, s *site) {
 
 // TestResyncNumbers measures what of an image of 4 GiB travels after a split brain in which
 // one percent of it was changed on the side that gives up, and how long that takes, and at
-// which rate the image was copied first. Runs as TestNumbers does.
+// which rate the image was copied first. Runs only with TIDEMARK_NUMBERS.
 func TestResyncNumbers(t *testing.T) {
 	numbersRounds(t)
 	need(t, "fio")
@@ -210,7 +210,7 @@ func awaitLevelWithin(t *testing.T, source, follower *site, limit time.Duration)
 }
 
 // TestStateNumbers measures how much a replica keeps besides the data: the size of its
-// metadata for each GiB that was written, in order and at random. Runs as TestNumbers does.
+// metadata for each GiB that was written, in order and at random. Runs only with TIDEMARK_NUMBERS.
 func TestStateNumbers(t *testing.T) {
 	numbersRounds(t)
 	need(t, "fio")

@@ -4,8 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,100 +11,15 @@ import (
 	"time"
 )
 
-// measure is one row of the comparison, and what is read off fio's report.
-type measure struct {
-	name string
-	args string
-	unit string
-	// wanted is the ratio to qemu-nbd that is aimed at; where a smaller figure is better
-	// it is an upper bound. Zero: none is set.
-	wanted float64
-	figure func(fioJob) float64
-}
-
+// fioJob is what the measurements read off fio's report.
 type fioJob struct {
-	Read  fioDirection `json:"read"`
-	Write fioDirection `json:"write"`
-	Sync  struct {
-		Latency struct {
-			Mean float64 `json:"mean"`
-		} `json:"lat_ns"`
-	} `json:"sync"`
+	Write struct {
+		IOPS float64 `json:"iops"`
+	} `json:"write"`
 }
 
-type fioDirection struct {
-	IOPS    float64 `json:"iops"`
-	Total   float64 `json:"total_ios"`
-	Latency struct {
-		Mean float64 `json:"mean"`
-	} `json:"lat_ns"`
-}
-
-const micros = 1e3 // nanoseconds
-
-func measures() []measure {
-	writes := func(j fioJob) float64 { return j.Write.IOPS }
-	reads := func(j fioJob) float64 { return j.Read.IOPS }
-	megabytes := func(j fioJob) float64 { return j.Write.IOPS * (128 << 10) / 1e6 }
-	latency := func(j fioJob) float64 { return j.Write.Latency.Mean / micros }
-	pair := func(j fioJob) float64 { return (j.Write.Latency.Mean + j.Sync.Latency.Mean) / micros }
-	return []measure{
-		{"4 KiB random write, depth 32", "--rw=randwrite --bs=4k --iodepth=32", "writes/s", 1, writes},
-		{"4 KiB random write, depth 32, flush every 32", "--rw=randwrite --bs=4k --iodepth=32 --fsync=32", "writes/s", 0.7, writes},
-		{"128 KiB sequential write, depth 32", "--rw=write --bs=128k --iodepth=32", "MB/s", 0.4, megabytes},
-		{"128 KiB sequential write, depth 16", "--rw=write --bs=128k --iodepth=16", "MB/s", 0.4, megabytes},
-		{"4 KiB random read, depth 32", "--rw=randread --bs=4k --iodepth=32", "reads/s", 1, reads},
-		{"4 KiB random write, depth 1", "--rw=randwrite --bs=4k --iodepth=1", "us", 1, latency},
-		{"4 KiB random write and flush, depth 1", "--rw=randwrite --bs=4k --iodepth=1 --fsync=1", "us", 0, pair},
-	}
-}
-
-// competitor is a server under load.
-type competitor struct {
-	name string
-	uri  string
-	pid  int
-}
-
-// sample is one run of a load on a server.
-type sample struct {
-	figure float64
-	cpu    float64 // microseconds of the server's processor time for each request
-}
-
-// TestNumbers measures the product against qemu-nbd (its default cache) and nbdkit's file
-// plugin on raw files, in turn and over the same kind of socket, and prints medians and
-// the least and greatest ratio of a round. Each round turns the order round: what a
-// server leaves to be written back costs the next one. It needs a quiet machine, so it
-// runs only when TIDEMARK_NUMBERS says how many rounds:
-//
-//	TIDEMARK_NUMBERS=5 go test -run TestNumbers -timeout 1h -v ./e2e
-//	TIDEMARK_NUMBERS=5 go test -run 'TestNumbers/.*depth_1$' -v ./e2e
-func TestNumbers(t *testing.T) {
-	rounds := numbersRounds(t)
-	need(t, "fio", "qemu-nbd")
-	s := startSite(t, "east")
-	s.createImage("vms/disk", "4GiB")
-	servers := []competitor{rawServer(t, "qemu-nbd"), {"tidemark", s.uri("vms/disk"), s.pid()}}
-	if _, err := toolPath("nbdkit"); err == nil {
-		servers = append(servers, rawServer(t, "nbdkit"))
-	}
-	for _, l := range measures() {
-		t.Run(l.name, func(t *testing.T) {
-			samples := make([][]sample, len(servers))
-			for round := range rounds {
-				for i := range servers {
-					if round%2 == 1 {
-						i = len(servers) - 1 - i
-					}
-					samples[i] = append(samples[i], l.run(t, servers[i]))
-				}
-			}
-			l.report(t, servers, samples)
-		})
-	}
-}
-
+// numbersRounds skips a measurement, which needs a quiet machine, unless TIDEMARK_NUMBERS
+// says how many rounds it is to have.
 func numbersRounds(t *testing.T) int {
 	t.Helper()
 	rounds, err := strconv.Atoi(os.Getenv("TIDEMARK_NUMBERS"))
@@ -116,40 +29,9 @@ func numbersRounds(t *testing.T) int {
 	return rounds
 }
 
-// report prints a line for each server; the first one is what the others are compared to.
-func (l measure) report(t *testing.T, servers []competitor, samples [][]sample) {
-	t.Helper()
-	for i, server := range servers {
-		var figures, cpu, ratios []float64
-		for round, s := range samples[i] {
-			figures, cpu = append(figures, s.figure), append(cpu, s.cpu)
-			ratios = append(ratios, s.figure/samples[0][round].figure)
-		}
-		line := fmt.Sprintf("%-9s %9.0f %-8s %6.1f us CPU/request", server.name, middle(figures), l.unit, middle(cpu))
-		if i > 0 {
-			line += fmt.Sprintf("  ratio %.2f (%.2f-%.2f)", middle(ratios), slices.Min(ratios), slices.Max(ratios))
-		}
-		if server.name == "tidemark" && l.wanted > 0 {
-			line += fmt.Sprintf(", wanted %.1f", l.wanted)
-		}
-		t.Log(line)
-	}
-}
-
 func middle(v []float64) float64 {
 	s := slices.Sorted(slices.Values(v))
 	return s[len(s)/2]
-}
-
-func (l measure) run(t *testing.T, server competitor) sample {
-	t.Helper()
-	args := strings.Fields("--name=numbers --ioengine=nbd --size=4G --time_based --runtime=5 " +
-		"--norandommap --randrepeat=0 --output-format=json " + l.args)
-	before := processorTime(t, server.pid)
-	out := runTool(t, t.TempDir(), "fio", append(args, "--uri="+server.uri)...)
-	used := processorTime(t, server.pid) - before
-	j := fioReport(t, out)
-	return sample{l.figure(j), float64(used.Microseconds()) / (j.Read.Total + j.Write.Total)}
 }
 
 // fioReport reads what fio printed of its one job.
@@ -185,37 +67,6 @@ func processorTime(t *testing.T, pid int) time.Duration {
 	return time.Duration(ticks[0]+ticks[1]) * tick
 }
 
-// rawServer runs qemu-nbd or nbdkit on a raw file of its own.
-func rawServer(t *testing.T, tool string) competitor {
-	t.Helper()
-	dir := shortDir(t)
-	disk, socket := filepath.Join(dir, "raw"), filepath.Join(dir, "nbd")
-	if err := os.WriteFile(disk, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Truncate(disk, 4<<30); err != nil {
-		t.Fatal(err)
-	}
-	args := []string{"-t", "-e", "32", "-f", "raw", "-k", socket, disk}
-	if tool == "nbdkit" {
-		args = []string{"-f", "-U", socket, "file", disk}
-	}
-	path, _ := toolPath(tool)
-	cmd := exec.Command(path, args...)
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill() // ours, by its pid
-		_ = cmd.Wait()
-	})
-	await(t, patience, tool+" listens", func() error {
-		_, err := os.Stat(socket)
-		return err
-	})
-	return competitor{tool, "nbd+unix:///?socket=" + socket, cmd.Process.Pid}
-}
-
 // recoveryTail is how much of the journal lies behind the last checkpoint, at least, when
 // TestRecoveryNumbers kills a site; recoveryWithin is how long replaying that may take.
 const (
@@ -225,7 +76,7 @@ const (
 
 // TestRecoveryNumbers measures how long a site that was killed under full load takes until
 // it is ready again with a journal tail of 1 GiB: its bounds of checkpoints are raised, so
-// that there is as much. Runs as TestNumbers does.
+// that there is as much. Runs only with TIDEMARK_NUMBERS.
 func TestRecoveryNumbers(t *testing.T) {
 	rounds := numbersRounds(t)
 	need(t, "fio")
