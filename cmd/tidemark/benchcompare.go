@@ -27,12 +27,14 @@ and nbdkit (its file plugin) in a folder of their own under --dir, and drives ea
 turn with fio's nbd engine over a unix socket. A server that is not installed is left
 out. Rates are medians of the rounds, ratios are medians of the rounds' ratios.
 
-All images have the same size and are filled first, so nobody reads holes. Each round
-begins with the next server. After each run the server settles, before the next one is
-measured: it answers a flush, Tidemark takes a checkpoint, the process comes to rest,
-and the system writes back what is left. Settling counts towards no rate. The server's
-processor time is given without and with it; fio's and that of the kernel's own threads
-are not counted.
+All images have the same size and are filled first, so nobody reads holes. Rows of 4 KiB
+and of 128 KiB get fresh servers, filled with writes of that size, which shapes the page
+cache. Each round begins with the next server. After each run the server settles, before
+the next one is measured: it answers a flush, Tidemark takes a checkpoint, the process
+comes to rest, and the system writes back what is left. Settling counts towards no rate.
+The server's processor time is given without and with it; fio's and that of the kernel's
+own threads are not counted. At depth 32 fio may send each flush several times: -o json
+has the count, and each round's rate.
 
 Each --with adds a column: another Tidemark, with these flags of serve, in the same
 turns. --with '' adds one without any, which shows the machine's noise.
@@ -127,10 +129,11 @@ func (c *cli) compare(ctx context.Context, cfg compareConfig) (result compareRes
 	for _, m := range missing {
 		progress.begin(leftOut(m))
 	}
-	progress.unit = func(runs uint64) string { return fmt.Sprintf("%d runs", runs) }
-	progress.begin("starting the servers in " + stage.folder)
-	if err := stage.start(ctx, c.timeout, products, peers); err != nil {
-		return result, err
+	progress.unit = func(runs uint64) string {
+		if runs == 1 {
+			return "1 run"
+		}
+		return fmt.Sprintf("%d runs", runs)
 	}
 	result = compareResult{
 		Platform: thisVersion().Platform, CPUs: runtime.NumCPU(), Dir: cfg.dir, Size: plan.Size, Rounds: plan.Rounds,
@@ -140,7 +143,11 @@ func (c *cli) compare(ctx context.Context, cfg compareConfig) (result compareRes
 		result.Servers = append(result.Servers, compareServer{p.Name, p.Version, []string{}})
 	}
 	plan.Fio.Attributes, plan.Timeout, plan.Progress = childAttributes(), c.timeout, compare.Progress{Begin: progress.begin, At: progress.at}
-	result.Rows, err = plan.Run(ctx, stage.servers)
+	result.Rows, err = plan.Run(ctx, func(ctx context.Context) ([]compare.Server, error) {
+		progress.begin("starting the servers in " + stage.folder)
+		err := stage.start(ctx, c.timeout, products, peers)
+		return stage.servers, err
+	})
 	return result, err
 }
 

@@ -91,13 +91,20 @@ func (s *compareStage) placeSockets(servers int) error {
 	return nil
 }
 
+// data is the folder of the images and logs.
+func (s *compareStage) data() string { return filepath.Join(s.folder, "data") }
+
 func (s *compareStage) socket(server int) string {
 	return filepath.Join(s.sockets, strconv.Itoa(server)+".sock")
 }
 
-// start runs all servers, each with an empty image. A product is held against every peer,
-// and those with other flags also against the first.
+// start runs all servers, each with an empty image, instead of those that ran before. A product
+// is held against every peer, and those with other flags also against the first.
 func (s *compareStage) start(ctx context.Context, timeout time.Duration, products []compareServer, peers []compare.Peer) error {
+	s.kill()
+	if err := cmp.Or(os.RemoveAll(s.data()), os.Mkdir(s.data(), 0o700)); err != nil {
+		return err
+	}
 	within := func(name string, start func(context.Context) error) error {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
@@ -129,7 +136,7 @@ func (s *compareStage) start(ctx context.Context, timeout time.Duration, product
 // launch starts the next server's process. Settling it is a flush.
 func (s *compareStage) launch(name, export, executable string, args func(socket string) []string) (*compare.Server, *child, error) {
 	socket := s.socket(len(s.servers))
-	process, err := startChild(executable, args(socket), filepath.Join(s.folder, name+".log"))
+	process, err := startChild(executable, args(socket), filepath.Join(s.data(), name+".log"))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -149,7 +156,7 @@ func (s *compareStage) startProduct(ctx context.Context, p compareServer, agains
 	}
 	server, process, err := s.launch(p.Name, compareImage, executable, func(socket string) []string {
 		return append([]string{
-			"serve", "--data", filepath.Join(s.folder, p.Name), "--site", "bench", "--node", "bench",
+			"serve", "--data", filepath.Join(s.data(), p.Name), "--site", "bench", "--node", "bench",
 			"--nats-listen", "127.0.0.1:0", "--nbd", unixPrefix + socket, "--http", "", "--log-level", "warn",
 		}, p.Flags...)
 	})
@@ -185,7 +192,7 @@ func (s *compareStage) startProduct(ctx context.Context, p compareServer, agains
 }
 
 func (s *compareStage) startPeer(ctx context.Context, p compare.Peer) error {
-	file := filepath.Join(s.folder, p.Name+".raw")
+	file := filepath.Join(s.data(), p.Name+".raw")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		return err
 	}
@@ -208,14 +215,21 @@ func (s *compareStage) startPeer(ctx context.Context, p compare.Peer) error {
 	return nil
 }
 
-// end kills the servers, whose data nobody needs, and removes their folders.
-func (s *compareStage) end() error {
+// kill ends the servers, whose data nobody needs.
+func (s *compareStage) kill() {
 	for _, site := range s.clients {
 		site.close()
 	}
-	for _, process := range s.children {
+	for i, process := range s.children {
 		process.kill()
+		_ = os.Remove(s.socket(i)) // it may not have come as far as listening
 	}
+	s.servers, s.children, s.clients = nil, nil, nil
+}
+
+// end kills the servers and removes their folders.
+func (s *compareStage) end() error {
+	s.kill()
 	if err := cmp.Or(os.RemoveAll(s.folder), os.RemoveAll(s.sockets)); err != nil {
 		return fmt.Errorf("remove the folder of the measurement: %w", err)
 	}

@@ -2,14 +2,19 @@
 // the measurement of `tidemark bench compare`. The caller starts and ends the servers.
 //
 // Every image is filled before the first round, so that no server reads holes or pays for
-// allocation because it happened to be slower before. A turn is one run of fio followed by
-// settling: the server makes its writes durable and finishes what it put off, and the
-// system writes back what is left. So no server works during the turn of another.
+// allocation because it happened to be slower before. Each size of requests has images of its
+// own, filled in that size: Linux caches a file in pieces as large as its first writes, and
+// small writes into large pieces cost nbdkit up to a third of its rate.
+//
+// A turn is one run of fio followed by settling: the server makes its writes durable and
+// finishes what it put off, and the system writes back what is left. So no server works
+// during the turn of another.
 package compare
 
 import (
 	"context"
 	"fmt"
+	"slices"
 	"syscall"
 	"time"
 
@@ -56,11 +61,32 @@ type Progress struct {
 	At    func(runs, of uint64)
 }
 
-// Run fills the images and measures every load on every server, round after round.
-func (p Plan) Run(ctx context.Context, servers []Server) ([]Row, error) {
-	p.Progress.Begin("filling the images")
+// Run measures every load. fresh returns the same servers each time, with empty images.
+func (p Plan) Run(ctx context.Context, fresh func(context.Context) ([]Server, error)) ([]Row, error) {
+	var rows []Row
+	for _, block := range []int{smallBlock, LargeBlock} {
+		part := p
+		if part.Loads = slices.DeleteFunc(slices.Clone(p.Loads), func(l Load) bool { return l.block != block }); len(part.Loads) == 0 {
+			continue
+		}
+		servers, err := fresh(ctx)
+		if err != nil {
+			return nil, err
+		}
+		measured, err := part.rounds(ctx, servers, block)
+		if err != nil {
+			return nil, err
+		}
+		rows = append(rows, measured...)
+	}
+	return rows, nil
+}
+
+// rounds fills the images, and measures loads of one size of requests on every server in turn.
+func (p Plan) rounds(ctx context.Context, servers []Server, block int) ([]Row, error) {
+	p.Progress.Begin(fmt.Sprintf("%d KiB, filling the images", block>>10))
 	for i, s := range servers {
-		if _, err := p.turn(ctx, s, fillSwitches(p.Size)); err != nil {
+		if _, err := p.turn(ctx, s, fillSwitches(p.Size, block)); err != nil {
 			return nil, fmt.Errorf("fill the image of %s: %w", s.Name, err)
 		}
 		p.Progress.At(uint64(i+1), uint64(len(servers)))
@@ -70,7 +96,7 @@ func (p Plan) Run(ctx context.Context, servers []Server) ([]Row, error) {
 		samples[i] = map[string][]sample{}
 	}
 	for round := range p.Rounds {
-		p.Progress.Begin(fmt.Sprintf("round %d of %d", round+1, p.Rounds))
+		p.Progress.Begin(fmt.Sprintf("%d KiB, round %d of %d", block>>10, round+1, p.Rounds))
 		for i, load := range p.Loads {
 			for place, s := range rotated(servers, round) {
 				got, err := p.turn(ctx, s, load.switches(p.Size, p.Duration))
@@ -95,7 +121,7 @@ func (p Plan) Run(ctx context.Context, servers []Server) ([]Row, error) {
 // rotated returns the order of a round: each begins with the next server.
 func rotated(servers []Server, round int) []Server {
 	first := round % len(servers)
-	return append(append([]Server{}, servers[first:]...), servers[:first]...)
+	return slices.Concat(servers[first:], servers[:first])
 }
 
 // turn runs fio on a server, and settles what that leaves behind.
@@ -118,7 +144,7 @@ func (p Plan) turn(parent context.Context, s Server, switches []string) (sample,
 		return got, s.Explain(err)
 	}
 	got.settledProcessor = awaitRest(ctx, s.PID) - before
-	syscall.Sync() //nolint:errcheck // on Linux it returns nothing
+	syscall.Sync()
 	return got, nil
 }
 

@@ -58,15 +58,15 @@ func TestSwitches(t *testing.T) {
 func TestRatiosAreOfTheSameRound(t *testing.T) {
 	turns := func(rates ...float64) (all []sample) {
 		for _, rate := range rates {
-			all = append(all, sample{requests: 1000, perSecond: rate, processor: 20 * time.Millisecond, settledProcessor: 30 * time.Millisecond})
+			all = append(all, sample{requests: 1000, flushes: 500, perSecond: rate, processor: 20 * time.Millisecond, settledProcessor: 30 * time.Millisecond})
 		}
 		return all
 	}
 	got := summarize(Load{block: smallBlock}, []Server{{Name: "a", Against: []string{"b"}}, {Name: "b"}},
 		map[string][]sample{"a": turns(100, 200, 900), "b": turns(100, 400, 100)})
 	want := []Figures{
-		{"a", 200, []float64{100, 200, 900}, []Ratio{{"b", 1, 0.5, 9}}, 20, 30},
-		{"b", 100, []float64{100, 400, 100}, []Ratio{}, 20, 30},
+		{"a", 200, []float64{100, 200, 900}, []Ratio{{"b", 1, 0.5, 9}}, 20, 30, 0.5},
+		{"b", 100, []float64{100, 400, 100}, []Ratio{}, 20, 30, 0.5},
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got  %v\nwant %v", got, want)
@@ -82,7 +82,7 @@ func TestRatiosAreOfTheSameRound(t *testing.T) {
 func TestParseReport(t *testing.T) {
 	got, err := parseReport([]byte(`fio: connected to NBD server
 {"jobs": [{"error": 0, "read": {"iops": 0}, "write": {"iops": 1356.25, "total_ios": 434}, "sync": {"total_ios": 13}}]}`))
-	if want := (sample{requests: 434, perSecond: 1356.25}); err != nil || got != want {
+	if want := (sample{requests: 434, flushes: 13, perSecond: 1356.25}); err != nil || got != want {
 		t.Errorf("got %v, %v", got, err)
 	}
 	for _, bad := range []string{"", "fio: no", `{"jobs": [`, `{"jobs": []}`, `{"jobs": [{}]}`, `{"jobs": [{"error": 5, "read": {"iops": 1, "total_ios": 1}}]}`} {

@@ -31,9 +31,9 @@ func Loads() []Load {
 		{"randwrite-1-flush", "4 KiB random write, depth 1, a flush after each", "randwrite", smallBlock, 1, 1},
 		{"randwrite-32", "4 KiB random write, depth 32", "randwrite", smallBlock, 32, 0},
 		{"randwrite-32-flush", "4 KiB random write, depth 32, a flush every 32", "randwrite", smallBlock, 32, 32},
+		{"randread-32", "4 KiB random read, depth 32", "randread", smallBlock, 32, 0},
 		{"seqwrite-32", "128 KiB sequential write, depth 32", "write", LargeBlock, 32, 0},
 		{"seqread-32", "128 KiB sequential read, depth 32", "read", LargeBlock, 32, 0},
-		{"randread-32", "4 KiB random read, depth 32", "randread", smallBlock, 32, 0},
 	}
 }
 
@@ -67,8 +67,8 @@ func (l Load) switches(size uint64, duration time.Duration) []string {
 }
 
 // fillSwitches returns the job that writes a whole image once.
-func fillSwitches(size uint64) []string {
-	return Load{Name: "fill", pattern: "write", block: LargeBlock, depth: 32}.job(size)
+func fillSwitches(size uint64, block int) []string {
+	return Load{Name: "fill", pattern: "write", block: block, depth: 32}.job(size)
 }
 
 func (l Load) job(size uint64) []string {

@@ -24,6 +24,8 @@ type Figures struct {
 	// Processor is what the server used while fio ran; SettledProcessor includes settling.
 	Processor        float64 `json:"cpu_microseconds_per_request"`
 	SettledProcessor float64 `json:"settled_cpu_microseconds_per_request"`
+	// Flushes is what fio really sent: with several requests in flight it repeats a flush until one is answered.
+	Flushes float64 `json:"flushes_per_request"`
 }
 
 // Ratio sums up one server's rate divided by another's in the same round.
@@ -36,8 +38,8 @@ type Ratio struct {
 
 // sample is one turn.
 type sample struct {
-	requests, perSecond         float64
-	processor, settledProcessor time.Duration
+	requests, flushes, perSecond float64
+	processor, settledProcessor  time.Duration
 }
 
 // summarize takes the medians of a load's samples, which are by server and round.
@@ -55,6 +57,7 @@ func summarize(load Load, servers []Server, samples map[string][]sample) []Figur
 			Server: server.Name, Rate: median(rates), Rates: rates, Ratios: []Ratio{},
 			Processor:        median(each(func(_ int, s sample) float64 { return float64(s.processor.Microseconds()) / s.requests })),
 			SettledProcessor: median(each(func(_ int, s sample) float64 { return float64(s.settledProcessor.Microseconds()) / s.requests })),
+			Flushes:          median(each(func(_ int, s sample) float64 { return s.flushes / s.requests })),
 		}
 		for _, other := range server.Against {
 			ratios := each(func(round int, s sample) float64 { return s.perSecond / samples[other][round].perSecond })

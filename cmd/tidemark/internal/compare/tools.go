@@ -59,6 +59,7 @@ func parseReport(out []byte) (sample, error) {
 			Error int       `json:"error"`
 			Read  direction `json:"read"`
 			Write direction `json:"write"`
+			Sync  direction `json:"sync"`
 		} `json:"jobs"`
 	}
 	text := out[max(0, bytes.IndexByte(out, '{')):]
@@ -66,7 +67,7 @@ func parseReport(out []byte) (sample, error) {
 		return sample{}, fmt.Errorf("fio printed no report of one job, but %q", firstLine(string(out)))
 	}
 	job := report.Jobs[0]
-	s := sample{requests: job.Read.Requests + job.Write.Requests, perSecond: job.Read.PerSecond + job.Write.PerSecond}
+	s := sample{requests: job.Read.Requests + job.Write.Requests, flushes: job.Sync.Requests, perSecond: job.Read.PerSecond + job.Write.PerSecond}
 	switch {
 	case job.Error != 0:
 		return sample{}, fmt.Errorf("fio's job failed: %v", syscall.Errno(job.Error)) //nolint:errorlint // the error is fio's
