@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"tidemark/internal/vfs"
 )
 
 const diskSector = 512
@@ -76,6 +78,38 @@ func (d *logDisk) fsync(name string) error {
 	return err
 }
 
+// gatedFS holds the front logs. They are overwritten in place, so what a cut leaves of them is for a [vfs.Crash] to
+// say, but they too become durable only outside of a cut.
+type gatedFS struct {
+	vfs.FS
+	disk *logDisk
+}
+
+type gatedFile struct {
+	vfs.File
+	disk *logDisk
+}
+
+func (g gatedFS) Create(name string) (vfs.File, error) {
+	f, err := g.FS.Create(name)
+	return gatedFile{f, g.disk}, err
+}
+
+func (g gatedFS) SyncDir(dir string) error {
+	return g.disk.powered(func() error { return g.FS.SyncDir(dir) })
+}
+
+func (f gatedFile) Sync() error { return f.disk.powered(f.File.Sync) }
+
+func (d *logDisk) powered(sync func() error) error {
+	d.gate.Lock()
+	defer d.gate.Unlock()
+	if d.gone {
+		return errPowerGone
+	}
+	return sync()
+}
+
 func isJournalBlock(name string) bool {
 	return strings.HasSuffix(name, ".blk") && strings.Contains(name, "JOURNAL_")
 }
@@ -91,6 +125,9 @@ func (d *logDisk) survivors(t testing.TB, dst string, random *rand.Rand) {
 		rel, err := filepath.Rel(d.dir, name)
 		if err != nil {
 			return err
+		}
+		if rel == "front" { // see gatedFS
+			return fs.SkipDir
 		}
 		if !d.names[name] && random.IntN(2) == 0 {
 			if e.IsDir() {

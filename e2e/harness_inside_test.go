@@ -15,6 +15,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/bus"
+	"tidemark/internal/front"
 	"tidemark/internal/natsd"
 	"tidemark/internal/nbd"
 	siteid "tidemark/internal/site"
@@ -33,6 +34,7 @@ type inside struct {
 	nats   *natsd.Server
 	disk   *logDisk
 	crash  *vfs.Crash
+	front  front.Mode
 	folder string // the present data folder
 	stop   func()
 }
@@ -68,7 +70,7 @@ func (in *inside) start() {
 	node.Site, err = siteid.Identify(ctx, b, in.name)
 	in.must(err)
 
-	owner := journal.New(journal.Deps{Bus: b, Node: node, Log: log, JournalBytesMax: 1 << 30, FS: in.crash})
+	owner := journal.New(journal.Deps{Bus: b, Node: node, Log: log, JournalBytesMax: 1 << 30, FS: in.crash, FrontLog: in.front, Rings: in.nats.Rings()})
 	follower := replayer.New(replayer.Deps{Bus: b, Node: node, Log: log, JournalBytesMax: 1 << 30})
 	directories := policy.New(policy.Deps{Bus: b, Node: node, Log: log})
 	roster := notifier.New(notifier.Deps{Bus: b, Node: node, Log: log})
@@ -110,6 +112,7 @@ func (in *inside) open(ctx context.Context, log *slog.Logger) siteid.Node {
 	var err error
 	in.nats, err = natsd.Start(ctx, natsd.Config{
 		Name: in.name + "-1", Dir: store, Listen: in.site.nats, Sync: natsd.SyncFiles, Log: log, Fsync: func(f *os.File) error { return in.disk.fsync(f.Name()) },
+		FS: gatedFS{in.crash, in.disk},
 	})
 	in.must(err)
 	incarnation, err := siteid.NewID()
@@ -124,6 +127,15 @@ func (in *inside) must(err error) {
 	if err != nil {
 		in.t.Fatal(err)
 	}
+}
+
+// ringsLeft writes what a power cut leaves of the front logs into the next data folder.
+func (in *inside) ringsLeft(next string, random *rand.Rand) error {
+	rings := filepath.Join("nats", "front")
+	if _, err := os.Stat(filepath.Join(in.folder, rings)); err != nil {
+		return ignoreVanished(err)
+	}
+	return in.crash.Image(filepath.Join(in.folder, rings), filepath.Join(next, rings), random)
 }
 
 // cutPower makes a folder of what the disks hold at this moment, calls then, and makes
@@ -142,6 +154,7 @@ func (in *inside) cutPower(random *rand.Rand, then func()) {
 	}
 	if err == nil {
 		in.disk.survivors(in.t, filepath.Join(next, "nats"), random)
+		err = in.ringsLeft(next, random)
 		then()
 	}
 	in.disk.gone = true

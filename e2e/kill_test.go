@@ -36,6 +36,7 @@ type killer struct {
 	load  *load
 	exact *exact
 	count map[string]int // kills by kind
+	warm  func()         // is waited for while clients write
 }
 
 // kill is one way to end the process; it leaves a process that is starting or serving.
@@ -72,29 +73,38 @@ func kills() []kill {
 // TIDEMARK_E2E_LONG=30m lets it run for so long.
 func TestKill(t *testing.T) {
 	t.Parallel()
-	s := startSite(t, "east")
+	newKiller(t, sectors()).run(killCycles)
+}
+
+// newKiller starts a site with flags, and makes its images.
+func newKiller(t *testing.T, writes workload.Config, flags ...string) *killer {
+	s := startSite(t, "east", flags...)
 	images := []string{"vms/kill/a", "vms/kill/b"}
 	for _, image := range images {
 		s.createImage(image, fmt.Sprint(killImageBytes), "--object-size", "1MiB")
 	}
 	const exactImage, exactBytes = "vms/kill/exact", 4 << 20
 	s.createImage(exactImage, fmt.Sprint(exactBytes), "--object-size", "1MiB")
-	k := &killer{
-		t: t, site: s, load: newLoadOf(t, sectors(), images...), exact: newExact(t, exactImage, exactBytes),
-		count: map[string]int{},
+	return &killer{
+		t: t, site: s, load: newLoadOf(t, writes, images...), exact: newExact(t, exactImage, exactBytes),
+		count: map[string]int{}, warm: func() {},
 	}
+}
+
+// run kills so many times in a full run, and stops the site.
+func (k *killer) run(most int) {
 	began, limit, cycles := time.Now(), killTime, 0
-	if long := courseTime(t); long > 0 {
+	if long := courseTime(k.t); long > 0 {
 		limit = long
 	}
-	for time.Since(began) < limit && (cycles < sitetest.Rounds(killCycles) || limit > killTime) {
+	for time.Since(began) < limit && (cycles < sitetest.Rounds(most) || limit > killTime) {
 		k.cycle()
 		if cycles++; cycles%500 == 0 {
 			k.report(cycles, time.Since(began))
 		}
 	}
 	k.report(cycles, time.Since(began))
-	s.terminate()
+	k.site.terminate()
 }
 
 func (k *killer) report(cycles int, took time.Duration) {
@@ -128,6 +138,7 @@ func (k *killer) writing(most int64) (end func()) {
 	k.t.Helper()
 	w := k.load.start(k.site)
 	changing := k.exact.start(k.site)
+	k.warm()
 	w.awaitWrites(rand.Int64N(most))
 	return func() {
 		w.abandon()

@@ -9,7 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"tidemark/internal/front"
 	"tidemark/internal/sitetest"
+	"tidemark/internal/workload"
 )
 
 const (
@@ -31,31 +33,43 @@ const (
 // (harness_disk_test.go). TIDEMARK_E2E_LONG=30m lets it run for so long.
 func TestPowerCut(t *testing.T) {
 	t.Parallel()
+	cutPowerOften(t, cutCourse{cuts: sitetest.Rounds(cutCycles), load: sectors()})
+}
+
+// cutCourse says how often the power is cut, and under what.
+type cutCourse struct {
+	cuts  int
+	load  workload.Config
+	front front.Mode // empty: no front log
+}
+
+func cutPowerOften(t *testing.T, course cutCourse) {
 	random := rand.New(rand.NewPCG(courseSeed(t), 0))
 	began, limit := time.Now(), cutTime
 	if long := courseTime(t); long > 0 {
 		limit = long
 	}
 	total := &cutReport{}
-	for n := 0; total.cuts < sitetest.Rounds(cutCycles) && time.Since(began) < limit || limit > cutTime && time.Since(began) < limit; n++ {
+	for n := 0; total.cuts < course.cuts && time.Since(began) < limit || limit > cutTime && time.Since(began) < limit; n++ {
 		// A test of its own gives the site's folders and memory back when it is over.
-		if !t.Run(fmt.Sprintf("site %d", n), func(t *testing.T) { cutOneSite(t, n, random, total, began.Add(limit)) }) {
+		if !t.Run(fmt.Sprintf("site %d", n), func(t *testing.T) { cutOneSite(t, n, course, random, total, began.Add(limit)) }) {
 			return
 		}
-		t.Logf("%d cuts in %s (%.1f a second): %d of %d acknowledged writes were lost, none of them flushed",
-			total.cuts, seconds(began), float64(total.cuts)/time.Since(began).Seconds(), total.lost, total.acknowledged)
+		t.Logf("%d cuts in %s (%.1f a second): %d of %d acknowledged writes were lost, none of them flushed; the front log had more than the journal %d times",
+			total.cuts, seconds(began), float64(total.cuts)/time.Since(began).Seconds(), total.lost, total.acknowledged, total.rescues)
 	}
 	if total.lost == 0 && total.cuts > cutsPerSite {
 		t.Error("no cut lost anything: they were none")
 	}
 }
 
-type cutReport struct{ cuts, acknowledged, lost int }
+type cutReport struct{ cuts, acknowledged, lost, rescues int }
 
 // cutOneSite founds a site, and cuts its power again and again.
-func cutOneSite(t *testing.T, n int, random *rand.Rand, total *cutReport, deadline time.Time) {
+func cutOneSite(t *testing.T, n int, course cutCourse, random *rand.Rand, total *cutReport, deadline time.Time) {
 	t.Helper()
 	east, west := newInside(t, fmt.Sprintf("east%d", n)), newSite(t, fmt.Sprintf("west%d", n))
+	east.front = course.front
 	east.start()
 	west.start()
 	peers(t, "vms", east.site, west)
@@ -64,15 +78,26 @@ func cutOneSite(t *testing.T, n int, random *rand.Rand, total *cutReport, deadli
 		east.createImage(image, cutImageBytes, "--object-size", "1MiB")
 	}
 	west.must("mirror", "add", "vms/cut")
-	l := newLoadOf(t, sectors(), images...)
+	l := newLoadOf(t, course.load, images...)
 	snaps := &keptSnapshots{site: east.site, dir: "vms/cut", images: images, digests: map[string][][sha256.Size]byte{}}
-	for cut := range min(cutsPerSite, sitetest.Rounds(cutCycles)) {
+	for cut, last := 0, false; !last; cut++ {
+		last = cut+1 == min(cutsPerSite, course.cuts) || time.Now().After(deadline)
 		snaps.change(random)
 		w := l.start(east.site)
+		if course.front != "" {
+			east.awaitFront("vms/cut")
+		}
 		w.awaitWrites(random.Int64N(100))
 		v := l.work.Verify()
 		east.cutPower(random, func() { v = l.work.Verify() })
 		w.abandon()
+		promoted := last && course.front != "" && cut > 0
+		if promoted {
+			west.must("mirror", "promote", "vms/cut", "--force")
+			if err := l.judge(west).Prefix(); err != nil {
+				t.Fatalf("promoted by force: %v", err)
+			}
+		}
 		east.start()
 		l.show(east.site, v)
 		verdict := v.Verdict()
@@ -86,14 +111,12 @@ func cutOneSite(t *testing.T, n int, random *rand.Rand, total *cutReport, deadli
 		total.cuts++
 		total.lost += verdict.Missing
 		total.acknowledged += verdict.Acknowledged
-		if cut%cutsPerLook == 0 {
+		if cut%cutsPerLook == 0 && !promoted {
 			awaitLevel(t, east.site, west, "vms/cut")
 			sameContent(t, east.site, west, images...)
 		}
-		if time.Now().After(deadline) {
-			break
-		}
 	}
+	total.rescues += east.rescues()
 	east.stop()
 	west.kill()
 }

@@ -3,6 +3,7 @@ package bus
 import (
 	"context"
 
+	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
 )
@@ -42,5 +43,9 @@ func (l *Log) Widen(ctx context.Context) error {
 	if _, err := l.State(ctx); err != nil {
 		return err
 	}
-	return l.resize(ctx, l.limit.Load(), l.stretched.Load())
+	l.resizing.Lock()
+	defer l.resizing.Unlock()
+	b := l.bounds(l.limit.Load(), l.granted.Load(), l.stretched.Load())
+	b.least += events.MessageBytesMax
+	return l.give(ctx, b)
 }

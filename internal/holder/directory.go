@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/bus"
+	"tidemark/internal/front/ring"
 	"tidemark/internal/tail"
 	"tidemark/internal/turns"
 )
@@ -148,7 +149,7 @@ func (d *Directory) NoteFenced(err error) {
 // NoteFailed tells listeners that the copy has failed, and whether its journal has lost something.
 func (d *Directory) NoteFailed(err error) {
 	d.Note(events.Failed, err.Error())
-	if errors.Is(err, tail.ErrLostTail) || errors.Is(err, bus.ErrRolledBack) {
+	if errors.Is(err, tail.ErrLostTail) || errors.Is(err, bus.ErrRolledBack) || errors.Is(err, ring.ErrLost) {
 		d.Note(events.LostTail, err.Error())
 	}
 }

@@ -16,10 +16,7 @@ import (
 
 func start(t testing.TB, at *sitetest.Site) (*Service, func()) {
 	t.Helper()
-	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, JournalBytesMax: 1 << 30})
-	stop := sitetest.Run(t, s.Run)
-	<-s.Ready()
-	return s, stop
+	return with(t, at, func(*Deps) {})
 }
 
 // owning starts the service at a site of its own, which owns vms/prod with one empty image,

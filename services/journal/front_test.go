@@ -1,0 +1,133 @@
+package journal
+
+import (
+	"bytes"
+	"sync/atomic"
+	"testing"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/api"
+	"tidemark/internal/bus"
+	"tidemark/internal/front"
+	"tidemark/internal/nbd"
+	"tidemark/internal/replica"
+	"tidemark/internal/sitetest"
+	"tidemark/internal/space"
+)
+
+// shutLog is disks on which no append to a log finds room while shut is set, although that seemed certain.
+type shutLog struct {
+	guardedSpace
+	shut *atomic.Bool
+}
+
+func (s shutLog) CheckLog(u space.Use) error {
+	if u == space.Recovery && s.shut.Load() {
+		return &space.FullError{Where: "the test", Says: "is shut"}
+	}
+	return nil
+}
+
+// answering is a directory whose front log has answered a write, last, that its journal does not take until shut is
+// cleared.
+type answering struct {
+	at   *sitetest.Site
+	free *bus.Bus // is never shut
+	d    *directory
+	dev  nbd.Device
+	shut *atomic.Bool
+	last []byte
+}
+
+func answerEarly(t *testing.T) answering {
+	t.Helper()
+	at := sitetest.Start(t, "east")
+	a := answering{at: at, free: at.Bus, shut: new(atomic.Bool), last: pattern(7, 4096)}
+	withSpace(t, at, shutLog{func() error { return nil }, a.shut}, nil)
+	s, _ := with(t, at, func(deps *Deps) { deps.FrontLog, deps.Rings = front.Answers, at.Server.Rings() })
+	t.Cleanup(func() { a.shut.Store(false) })
+	a.d = acquire(t, s)
+	create(t, a.d, "disk0", 1<<20)
+	a.dev = open(t, s, "vms/prod/disk0")
+	sitetest.Eventually(t, "writes are answered early", func() bool {
+		write(t, a.dev, pattern(1, 4096), 0, false)
+		return must[api.Journal](t, at, a.d, api.JournalInfo, api.Nothing{}).FrontLog.Early > 0
+	})
+	wantNil(t, a.d.life.Tail.Drain(t.Context()))
+	a.shut.Store(true)
+	write(t, a.dev, a.last, 0, true)
+	if !bytes.Equal(read(t, a.dev, 0, len(a.last)), a.last) {
+		t.Fatal("an answered write is not read back")
+	}
+	if marks := a.d.life.Tail.Marks(); marks.Safe == marks.Logged {
+		t.Fatal("what only the front log has is called safe")
+	}
+	return a
+}
+
+func TestOperationFollowsAnsweredWrites(t *testing.T) {
+	t.Parallel()
+	a := answerEarly(t)
+	made := make(chan error, 1)
+	go func() {
+		_, err := call[any](t, a.at, a.d, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: "s"})
+		made <- err
+	}()
+	sitetest.Eventually(t, "the snapshot waits for room", func() bool {
+		a.d.mu.Lock()
+		defer a.d.mu.Unlock()
+		return a.d.full != nil
+	})
+	a.shut.Store(false)
+	wantNil(t, <-made)
+	if !bytes.Equal(read(t, open(t, a.d.service, "vms/prod/disk0@s"), 0, len(a.last)), a.last) {
+		t.Error("the snapshot lacks a write that was answered before it")
+	}
+}
+
+// TestTakeOverClosesTheFrontLog has a node in another process open a directory whose owner knows nothing of that.
+func TestTakeOverClosesTheFrontLog(t *testing.T) {
+	t.Parallel()
+	a := answerEarly(t)
+	stop, err := api.Serve(t.Context(), a.free.Conn(), a.at.Log, a.at.Server.Handlers("")...)
+	wantNil(t, err)
+	defer stop()
+	other := *a.at
+	other.Node.Name, other.Node.Data = "other", t.TempDir()
+	guarded(t, &other, nil, bus.NewRemoteSyncer(a.free.Conn()))
+	s, _ := start(t, &other)
+	go func() {
+		sitetest.Eventually(t, "the front log is told to close", func() bool {
+			_, inUse := a.d.life.front.Counts()
+			return !inUse
+		})
+		a.shut.Store(false)
+	}()
+	acquire(t, s)
+	if !bytes.Equal(read(t, open(t, s, "vms/prod/disk0"), 0, len(a.last)), a.last) {
+		t.Error("the new owner lacks a write that the old one has answered")
+	}
+	if err := <-later(t, a.dev, pattern(8, 4096), 0, false); err == nil {
+		t.Error("the old owner still answers")
+	}
+}
+
+// TestAnsweredWritePassesTheLimit lowers a journal's limit, as an operator may, to what it holds.
+func TestAnsweredWritePassesTheLimit(t *testing.T) {
+	t.Parallel()
+	a := answerEarly(t)
+	js, err := jetstream.New(a.free.Conn())
+	wantNil(t, err)
+	stream, err := js.Stream(t.Context(), a.d.life.Journal.Name())
+	wantNil(t, err)
+	cfg := stream.CachedInfo().Config
+	cfg.MaxBytes = int64(stream.CachedInfo().State.Bytes)
+	_, err = js.UpdateStream(t.Context(), cfg)
+	wantNil(t, err)
+	a.shut.Store(false)
+	wantNil(t, a.d.life.Tail.Drain(t.Context()), a.d.life.closeFront())
+	if number, err := replica.FrontLog(a.d.life.Replica); number != 0 || err != nil {
+		t.Errorf("the copy names ring %d after it was closed: %v", number, err)
+	}
+}
