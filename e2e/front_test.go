@@ -198,10 +198,10 @@ func TestOldFramesStayOutOfNewJournals(t *testing.T) {
 	l.demandComplete(east)
 
 	west.must("mirror", "add", dir)
+	awaitLevel(t, east, west, dir)
 	busy(east)
 	east.mustUnused("mirror", "demote", dir)
 	restart(east)
-	awaitLevel(t, east, west, dir)
 	west.promote(dir)
 	l.demandComplete(west)
 

@@ -15,8 +15,8 @@ type Fronted interface {
 	CloseFront(ctx context.Context, stream string) error
 }
 
-func (b *Bus) closeFront(ctx context.Context, stream string) error {
-	f, ok := b.syncer.(Fronted)
+func closeFront(ctx context.Context, s Syncer, stream string) error {
+	f, ok := s.(Fronted)
 	if !ok {
 		return nil
 	}
@@ -27,7 +27,7 @@ func (b *Bus) closeFront(ctx context.Context, stream string) error {
 
 // CloseFront is called between reading the log's end and claiming a tag behind it. To open a log, and to remove one,
 // begins so too.
-func (l *Log) CloseFront(ctx context.Context) error { return l.bus.closeFront(ctx, l.name) }
+func (l *Log) CloseFront(ctx context.Context) error { return closeFront(ctx, l.bus.syncer, l.name) }
 
 // CloseFront implements [Fronted].
 func (r *RemoteSyncer) CloseFront(ctx context.Context, stream string) error {

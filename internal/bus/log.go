@@ -96,7 +96,7 @@ func (l *Log) note(s State, sized uint64) {
 // OpenLog opens a journal stream, and creates it if it is missing. An existing one gets
 // the byte limit of s, beside the room that it had for history; it is refused if it has too few replicas.
 func (b *Bus) OpenLog(ctx context.Context, s events.Stream) (*Log, error) {
-	if err := b.closeFront(ctx, s.Name); err != nil {
+	if err := closeFront(ctx, b.syncer, s.Name); err != nil {
 		return nil, err
 	}
 	if err := b.EnsureStreams(ctx, []events.Stream{s}); err != nil {
@@ -159,7 +159,7 @@ func (b *Bus) RemoveLog(ctx context.Context, name string) error {
 // RemoveLogWhile is RemoveLog unless allowed returns an error. JetStream deletes on no condition, so allowed is asked
 // just before each request: in a cluster one may be sent again when much has changed.
 func (b *Bus) RemoveLogWhile(ctx context.Context, name string, allowed func(context.Context) error) error {
-	if err := b.closeFront(ctx, name); err != nil {
+	if err := closeFront(ctx, b.syncer, name); err != nil {
 		return err
 	}
 	// Not woken by the stream: the news of its deletion comes just before the answer.

@@ -186,7 +186,7 @@ func (l *life) newWriter(claim events.Mark) *writer {
 	deps := l.directory.service.deps
 	entries := events.EntriesSubject(deps.Node.Site.Name, l.Dir.ID)
 	w := newWriter(l.Replica, l.Journal, l.Tail, entries, deps.Settings, claim)
-	w.claim, w.front = l.nextTag, fronted{l.front, l.frontApplies}
+	w.claim, w.front = l.nextTag, l.front
 	w.inCluster(l.directory.service, l.Dir.Log)
 	w.gate.heedMasters(l.directory.copies)
 	w.full = func(why error) {

@@ -183,7 +183,7 @@ func (l *life) describingSettings(handlers []api.Handler) []api.Handler {
 	handlers = api.Amended(handlers, api.HolderSubject(id, api.JournalInfo), func(j *api.Journal) {
 		k, _ := s.keeping(id)
 		_, limit := l.Journal.Size()
-		j.BytesLimit, j.FrontLog = limit, l.describeFront()
+		j.BytesLimit, j.FrontLog = limit, l.front.describe()
 		j.FlushBytes, j.FlushEntries, j.FlushSeconds = uint64(k.group.FlushBytes), uint64(k.group.FlushEntries), k.group.FlushAge.Seconds()
 		j.Writethrough = k.group.WritethroughUntilFlush
 		j.LagBytes, j.LagSeconds = uint64(k.lag.Bytes), k.lag.Age.Seconds()

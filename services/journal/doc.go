@@ -20,7 +20,9 @@
 //	                                 before, position, entry into the open batch
 //	writer.publish     publish.go    the batch is sealed (chain) and appended with the
 //	                                 expected last sequence: LOGGED; staged for readers;
-//	                                 the write is acknowledged, FUA waits for safe
+//	                                 the write is acknowledged
+//	front.Log          front.go      a copy in the ring answers FLUSH and FUA: FLUSHED; without
+//	                                 one they wait for safe. It may also come before the append.
 //	tail.syncLoop      internal/tail the log is synced past it: SAFE
 //	tail.applyLoop     internal/tail versions checked, data changed: APPLIED
 //	tail.checkpoint    internal/tail data fsynced, then versions and commit mark: COMMITTED

@@ -126,7 +126,7 @@ func TestAnsweredWritePassesTheLimit(t *testing.T) {
 	_, err = js.UpdateStream(t.Context(), cfg)
 	wantNil(t, err)
 	a.shut.Store(false)
-	wantNil(t, a.d.life.Tail.Drain(t.Context()), a.d.life.closeFront())
+	wantNil(t, a.d.life.Tail.Drain(t.Context()), a.d.life.front.close())
 	if number, err := replica.FrontLog(a.d.life.Replica); number != 0 || err != nil {
 		t.Errorf("the copy names ring %d after it was closed: %v", number, err)
 	}

@@ -45,7 +45,7 @@ const staleRetryTime = 100 * time.Millisecond
 // catchUp is [holder.Copy.CatchUp] that does not believe at once that a replicated log has lost its tail: a server
 // that lags, or was cut off, answers with the past.
 func (l *life) catchUp(ctx context.Context) error {
-	if err := l.settleFront(); err != nil {
+	if err := l.front.settle(); err != nil {
 		return err
 	}
 	s := l.directory.service

@@ -14,7 +14,6 @@ import (
 	"tidemark/internal/api"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
-	"tidemark/internal/front"
 	"tidemark/internal/holder"
 	"tidemark/internal/replica"
 	"tidemark/internal/tail"
@@ -25,7 +24,7 @@ type life struct {
 	*holder.Copy
 	directory  *directory
 	writer     *writer
-	front      *front.Log
+	front      *frontLog
 	operations *operations
 	local      *localImages
 	objections *objections
@@ -83,7 +82,7 @@ func (l *life) close() error {
 	if err != nil { // by its words alone: what mends the directory's journal does not help
 		err = fault.New(fault.Internal, "local images: %s", err.Error())
 	}
-	return errors.Join(err, l.closeFront(), l.Close())
+	return errors.Join(err, l.front.close(), l.Close())
 }
 
 // newLife opens the node's copy.
@@ -101,7 +100,7 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *li
 	if err != nil {
 		return nil, err
 	}
-	l.end, l.front = sync.OnceFunc(l.End), newFront(l)
+	l.end, l.front = sync.OnceFunc(l.End), newFrontLog(l)
 	l.local = newLocalImages(l)
 	l.objections = &objections{replica: l.Replica, local: l.local, sessions: d.sessions, jobs: holder.Jobs{Catalog: l.Catalog()}}
 	_, limit := l.Journal.Size()

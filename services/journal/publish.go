@@ -231,7 +231,7 @@ func (w *writer) append(ctx context.Context, b *openBatch, msg []byte, last uint
 	}
 	ctx, stored := w.storing(ctx, b)
 	defer stored()
-	if w.front.used() && b.onlyChanges() {
+	if w.front.applies() && b.onlyChanges() {
 		return w.front.Append(ctx, w.subject, msg, last, b.builder.Count())
 	}
 	if err := w.front.drain(ctx); err != nil {

@@ -23,7 +23,7 @@ const (
 type writer struct {
 	replica  *replica.Replica
 	log      *bus.Log
-	front    fronted
+	front    *frontLog
 	tail     *tail.Tail
 	subject  string
 	settings Settings
