@@ -28,14 +28,15 @@ func TestRefusedConnection(t *testing.T) {
 }
 
 func TestWorriesAboutConnections(t *testing.T) {
-	for info, worry := range map[api.LogInfoReply]bool{
+	for info, worry := range map[*api.LogInfoReply]bool{
 		{Sync: "files"}:                           false, // of a version that does not say
 		{Connections: 79, ConnectionsMax: 100}:    false,
 		{Connections: 80, ConnectionsMax: 100}:    true,
 		{Connections: 1100, ConnectionsMax: 1000}: true,
+		{RefusedFrontLogs: []string{"a file"}}:    true,
 		{FullDisk: "the disk of /data is full"}:   true,
 	} {
-		if got := len(worriesAbout(info)) > 0; got != worry {
+		if got := len(worriesAbout(*info)) > 0; got != worry {
 			t.Errorf("%+v: %v, want %v", info, got, worry)
 		}
 	}

@@ -46,7 +46,10 @@ func (cfg *serveConfig) syncMode() natsd.SyncMode {
 // outsideSyncer finds out how an outside server's log is made safe, and refuses a
 // server that cannot be shown to keep what the durability promises.
 func outsideSyncer(ctx context.Context, cfg serveConfig, b *bus.Bus) (bus.Syncer, error) {
-	if cfg.durability != durabilitySync { // of quorum, [process.followSite] has seen the proof
+	switch cfg.durability {
+	case durabilityRelaxed:
+		return bus.RelaxedSyncer{Conn: b.Conn()}, nil
+	case durabilityQuorum: // [process.followSite] has seen the proof
 		return bus.Unsynced{}, nil
 	}
 	if len(cfg.monitors()) > 0 {

@@ -3,6 +3,8 @@ package bus
 import (
 	"context"
 
+	"github.com/nats-io/nats.go"
+
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
@@ -31,8 +33,28 @@ func (l *Log) CloseFront(ctx context.Context) error { return closeFront(ctx, l.b
 
 // CloseFront implements [Fronted].
 func (r *RemoteSyncer) CloseFront(ctx context.Context, stream string) error {
-	err := r.ask(ctx, api.LogSyncRequest{Stream: stream, CloseFront: true})
-	if fault.CodeOf(err) == fault.Usage { // a version that knows no front logs
+	return unlessUnknown(r.ask(ctx, api.LogSyncRequest{Stream: stream, CloseFront: true}))
+}
+
+// RelaxedSyncer is the [Syncer] of a node that wants nothing synced, at a server that another Tidemark process may embed.
+// That one may have answered writes all the same.
+type RelaxedSyncer struct {
+	Unsynced
+	Conn *nats.Conn
+}
+
+// CloseFront implements [Fronted].
+func (c RelaxedSyncer) CloseFront(ctx context.Context, stream string) error {
+	_, err := api.Call[api.Nothing](ctx, c.Conn, api.LogSync, api.LogSyncRequest{Stream: stream, CloseFront: true})
+	if api.Nobody(err) {
+		return nil
+	}
+	return unlessUnknown(err)
+}
+
+// unlessUnknown passes over the answer of a version that knows no front logs.
+func unlessUnknown(err error) error {
+	if fault.CodeOf(err) == fault.Usage {
 		return nil
 	}
 	return err
@@ -47,5 +69,8 @@ func (l *Log) Widen(ctx context.Context) error {
 	defer l.resizing.Unlock()
 	b := l.bounds(l.limit.Load(), l.granted.Load(), l.stretched.Load())
 	b.least += events.MessageBytesMax
-	return l.give(ctx, b)
+	if err := l.give(ctx, b); err != nil {
+		return err
+	}
+	return l.Sync(ctx) // the server has written the stream's description anew
 }

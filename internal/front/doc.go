@@ -27,6 +27,7 @@
 // # When a step fails
 //
 //   - The ring cannot be made, written or synced: it is closed, and the journal's sync serves all flushes.
-//   - The journal cannot be synced, or NATS stops: the ring stays for the next start, and nobody opens the journal.
+//   - The ring cannot be closed, as when the journal cannot be synced: nobody opens the journal until it can. When the
+//     process ends first, the ring stays for the next start.
 //   - The journal refuses an answered message for good: the ring is refused and kept, and the writer fails.
 package front

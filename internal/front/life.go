@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/front/ring"
 )
@@ -32,8 +33,12 @@ var transitions = map[state][]state{
 	closing:    {closed},
 }
 
-// idleTime is how long a ring stays that gets fewer frames than it was made for.
-const idleTime = time.Minute
+const (
+	// idleTime is how long a ring stays that gets fewer frames than it was made for.
+	idleTime = time.Minute
+	// settleRetryTime is the pause before a ring is closed again that a disk has kept from it.
+	settleRetryTime = time.Second
+)
 
 // enter changes the state if the table allows it. It is called under the lock.
 func (l *Log) enter(to state) bool {
@@ -91,7 +96,7 @@ func (l *Log) live() {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.ring, l.unsettled, l.demand.framed = nil, unsettled, 0
+	l.ring, l.demand.framed = nil, 0
 	if unsettled != nil || !l.enter(resting) {
 		l.enter(closed)
 	}
@@ -122,7 +127,7 @@ func (l *Log) serve(ctx context.Context, r *ring.Ring) (err error) {
 	l.cover = cover{safe: l.cover.safe, flushed: l.cover.flushed}
 	serving := l.enter(open)
 	l.mu.Unlock()
-	idle := time.NewTicker(l.cfg.Site.idleTime)
+	idle := time.NewTicker(idleTime)
 	defer idle.Stop()
 	for serving {
 		due := false
@@ -153,41 +158,58 @@ func (l *Log) serve(ctx context.Context, r *ring.Ring) (err error) {
 	return l.carry(ctx)
 }
 
-// settle closes a ring whose line has ended with an error or nil, and returns why it is left to the next start.
-func (l *Log) settle(ctx context.Context, r *ring.Ring, err error) error {
+// settle closes a ring whose line has ended with an error or nil. It tries until ctx ends, and then returns why the
+// ring is left to the next start.
+func (l *Log) settle(ctx context.Context, r *ring.Ring, failure error) error {
 	l.flushing.Wait()
-	if err != nil {
+	if failure != nil {
+		_ = r.Sync() // it may be all that is left of them, and nothing else could be done
+	}
+	_ = r.Close() // all that counts was synced
+	for {
+		err := l.dispose(ctx, r, failure)
 		l.mu.Lock()
-		l.failure = err
+		l.failure, l.unsettled = failure, err
 		l.announce()
 		l.mu.Unlock()
-	} else {
-		err = l.cfg.Journal.Sync(ctx)
+		if err == nil || !beat.Sleep(ctx, settleRetryTime) {
+			return err
+		}
 	}
-	if why, final := refusalOf(err); final {
-		return r.Refuse(why)
-	}
-	if err != nil {
-		return errors.Join(err, r.Leave())
-	}
-	if l.cfg.Name(0) != nil { // the copy is closed by now, or has failed: it asks for the receipt when it is opened
-		return r.Close()
-	}
-	if err := r.Remove(); err != nil {
-		l.cfg.Logger.Warn("a front log that is not needed any more stays until the next start", "error", err)
-	}
-	return nil
 }
 
-// refusalOf reports whether a journal has failed a ring for good, and what that means for the ring.
-func refusalOf(err error) (_ ring.Refusal, final bool) {
+// dispose is one attempt of settle.
+func (l *Log) dispose(ctx context.Context, r *ring.Ring, err error) error {
+	if err == nil {
+		err = l.cfg.Journal.Sync(ctx)
+	}
+	switch why := refusalOf(err); {
+	case why != "":
+		err = r.Refuse(why)
+	case err != nil:
+		return err
+	case l.cfg.Name(0) != nil: // the copy is closed by now, or has failed: it asks for the receipt when it is opened
+		err = r.LeaveReceipt()
+	default:
+		if err := r.Remove(); err != nil {
+			l.cfg.Logger.Warn("a front log that is not needed any more stays until the next start", "error", err)
+		}
+	}
+	if errors.Is(err, fs.ErrNotExist) { // somebody has removed it: who opens the copy is told
+		return nil
+	}
+	return err
+}
+
+// refusalOf returns what it means for a ring that its journal has failed so; nothing if that may pass.
+func refusalOf(err error) ring.Refusal {
 	switch {
 	case errors.Is(err, bus.ErrOvertaken):
-		return ring.Overtaken, true
+		return ring.Overtaken
 	case errors.Is(err, bus.ErrRolledBack):
-		return ring.Gap, true
+		return ring.Gap
 	case errors.Is(err, bus.ErrNotFound), errors.Is(err, fs.ErrNotExist):
-		return ring.Foreign, true
+		return ring.Foreign
 	}
-	return "", false
+	return ""
 }

@@ -16,6 +16,8 @@ const (
 	lineMax = 4
 	// retryTime is the pause before a journal is asked again that did not take an answered message.
 	retryTime = 200 * time.Millisecond
+	// stuckTime is how long a sync waits for that: as long as a write does for a full journal.
+	stuckTime = 30 * time.Second
 )
 
 // message is one of the journal. Its data stay as they are until it is safe.
@@ -23,6 +25,29 @@ type message struct {
 	subject  string
 	data     []byte
 	sequence uint64
+}
+
+// stuck is why the first message in line was not appended, and since when; zero while nothing is wrong.
+type stuck struct {
+	why   error
+	since time.Time
+}
+
+func (s stuck) after(err error) stuck {
+	switch {
+	case err == nil:
+		return stuck{}
+	case s.why == nil:
+		return stuck{err, time.Now()}
+	}
+	return stuck{err, s.since}
+}
+
+func (s stuck) tooLong() error {
+	if s.why == nil || time.Since(s.since) < stuckTime {
+		return nil
+	}
+	return s.why
 }
 
 // logged reports whether no message up to a sequence is in line. It is called under the lock.
@@ -41,8 +66,8 @@ func (l *Log) awaitLine(ctx context.Context, short func() bool) error {
 		if l.failure != nil || short() {
 			return true, l.failure
 		}
-		if errors.Is(l.stuck, bus.ErrFull) {
-			return false, l.stuck
+		if errors.Is(l.stuck.why, bus.ErrFull) {
+			return false, l.stuck.why
 		}
 		return false, nil
 	})
@@ -65,7 +90,8 @@ func (l *Log) carry(ctx context.Context) error {
 		l.mu.Unlock()
 		_, err := l.cfg.Journal.Append(ctx, m.subject, m.data, m.sequence-1)
 		l.mu.Lock()
-		if l.stuck = err; err == nil {
+		before := l.stuck.why
+		if l.stuck = l.stuck.after(err); err == nil {
 			l.line = slices.Delete(l.line, 0, 1)
 		}
 		l.announce()
@@ -73,10 +99,11 @@ func (l *Log) carry(ctx context.Context) error {
 		if err == nil {
 			continue
 		}
-		if _, final := refusalOf(err); final || !beat.Sleep(ctx, retryTime) {
+		// One refusal may be that of a message which is there, and could not be looked up.
+		if refusalOf(err) != "" && refusalOf(before) != "" || !beat.Sleep(ctx, retryTime) {
 			return err
 		}
-		if errors.Is(err, bus.ErrFull) {
+		if errors.Is(err, bus.ErrBound) {
 			_ = l.cfg.Journal.Widen(ctx) // the next append tells
 		}
 	}

@@ -1,6 +1,7 @@
 package front
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -44,16 +45,18 @@ type Log struct {
 	state  state
 	ring   *ring.Ring // in the state open
 	demand demand
-	cover  cover
-	counts Counts
+	// counting is since when demand has counted frames for a ring that is not there.
+	counting time.Time
+	cover    cover
+	counts   Counts
 	// waiters are the flushes that the next sync of the ring answers; syncing says that somebody sees to it.
 	waiters []func(error)
 	syncing bool
 	// line holds the messages that were answered and are not in the journal, oldest first, and stuck why the first
 	// does not get there for now.
 	line  []message
-	stuck error
-	// failure is why they never will; unsettled why the ring could not be closed.
+	stuck stuck
+	// failure is why they never will; unsettled why the ring could not be closed so far.
 	failure, unsettled error
 	// changed is closed when state or line change; nil while nobody waits for that.
 	changed chan struct{}
@@ -102,6 +105,9 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 func (l *Log) choose(bytes, entries int) way {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.state == resting && time.Since(l.counting) > worthTime {
+		l.demand.framed, l.counting = 0, time.Now()
+	}
 	way := l.demand.next(l.cfg.Site.Mode(), bytes, entries)
 	if l.state == resting && l.demand.wantsRing() {
 		l.demand.framed = 0
@@ -126,7 +132,7 @@ func (l *Log) frame(m message, early bool) bool {
 	if !usable {
 		return false
 	}
-	err := r.Put(ring.Frame{Sequence: m.sequence, Promised: cover.durable(), Subject: m.subject, Message: m.data}, cover.safe)
+	err := r.Put(ring.Frame{Sequence: m.sequence, Safe: cover.safe, Flushed: cover.durable(), Subject: m.subject, Message: m.data})
 	if err != nil {
 		if !errors.Is(err, ring.ErrFull) {
 			l.broke(err)
@@ -145,9 +151,10 @@ func (l *Log) frame(m message, early bool) bool {
 	return true
 }
 
-// Sync returns when every message up to a sequence is in the journal, and safe there.
+// Sync returns when every message up to a sequence is in the journal, and safe there. It does not wait for ever
+// for a journal that refuses them: requests of clients wait for this.
 func (l *Log) Sync(ctx context.Context, sequence uint64) error {
-	if err := l.await(ctx, func() (bool, error) { return l.logged(sequence), l.failure }); err != nil {
+	if err := l.await(ctx, func() (bool, error) { return l.logged(sequence), cmp.Or(l.failure, l.stuck.tooLong()) }); err != nil {
 		return err
 	}
 	if err := l.cfg.Journal.Sync(ctx); err != nil {

@@ -32,6 +32,7 @@ type rig struct {
 	next  uint64 // the sequence of the last message that was answered
 
 	named       atomic.Uint64
+	copyClosed  atomic.Bool
 	journalWait atomic.Int64 // flushes that were handed to the journal's sync
 
 	mu                       sync.Mutex
@@ -61,6 +62,9 @@ func inRig(t *testing.T, mode Mode, test func(*rig)) {
 		r.Log = New(Config{
 			Site: site, Journal: journal{r}, Logger: log,
 			Name: func(number uint64) error {
+				if number == 0 && r.copyClosed.Load() {
+					return os.ErrClosed
+				}
 				r.named.Store(number)
 				return nil
 			},
@@ -224,6 +228,12 @@ func TestNoRingUnlessItPays(t *testing.T) {
 			r.write()
 		}
 		r.demandClosed()
+		for range 4 * worthRing {
+			r.write()
+			r.flushByRing()
+			time.Sleep(time.Hour)
+		}
+		r.demand(r.disk.Count(vfs.OpCreate) == 0, "a ring for one write an hour")
 		r.with(func() { r.noSpace = bus.ErrFull })
 		r.demand(!r.warm(), "a ring on a disk that is nearly full")
 		r.with(func() { r.noSpace = nil })
@@ -282,8 +292,9 @@ func TestNoEarlyAnswerWithoutRoom(t *testing.T) {
 func TestAnsweredIsNotGivenUp(t *testing.T) {
 	inRig(t, Answers, func(r *rig) {
 		r.warm()
-		r.with(func() { r.refuses = bus.ErrFull })
+		r.with(func() { r.refuses = errors.Join(bus.ErrFull, bus.ErrBound) })
 		r.write()
+		r.demand(errors.Is(r.Sync(r.t.Context(), r.next), bus.ErrFull), "it is called safe")
 		time.Sleep(time.Hour)
 		r.demand(errors.Is(r.Drain(r.t.Context()), bus.ErrFull), "the writer is not told that the journal is full")
 		r.with(func() {
@@ -308,12 +319,34 @@ func TestLineIsLeftToTheNextStart(t *testing.T) {
 	})
 }
 
-func TestOvertakenLineIsKept(t *testing.T) {
+func TestReceiptIsTriedAgain(t *testing.T) {
+	inRig(t, Flushes, func(r *rig) {
+		r.warm()
+		r.copyClosed.Store(true)
+		r.with(func() { r.failing = vfs.OpWrite })
+		r.demand(r.Close(r.t.Context()) != nil, "closed without a receipt")
+		time.Sleep(time.Minute)
+		r.must(errors.Join(r.rings.Close(r.t.Context(), stream), r.rings.Settled(stream, r.named.Load())))
+	})
+}
+
+func TestOneRefusalIsNotFinal(t *testing.T) {
 	inRig(t, Answers, func(r *rig) {
 		r.warm()
 		r.with(func() { r.refuses = bus.ErrOvertaken })
 		r.write()
 		synctest.Wait()
+		r.with(func() { r.refuses = nil })
+		r.must(r.Sync(r.t.Context(), r.next))
+	})
+}
+
+func TestOvertakenLineIsKept(t *testing.T) {
+	inRig(t, Answers, func(r *rig) {
+		r.warm()
+		r.with(func() { r.refuses = bus.ErrOvertaken })
+		r.write()
+		time.Sleep(time.Minute)
 		r.demand(len(r.rings.Refused()) == 1, "the answered write is not kept")
 		r.demand(errors.Is(r.try(4096), bus.ErrOvertaken), "the writer goes on")
 		r.demand(errors.Is(r.Sync(r.t.Context(), r.next), bus.ErrOvertaken), "it is called safe")

@@ -4,7 +4,6 @@ import (
 	"context"
 	"strings"
 	"sync"
-	"time"
 
 	"golang.org/x/sync/semaphore"
 
@@ -42,11 +41,10 @@ type Disks interface {
 
 // Site is what the front logs of a process share. Nil is a process without any.
 type Site struct {
-	mode     Mode
-	rings    *ring.Folder
-	disks    Disks
-	idleTime time.Duration
-	slots    *semaphore.Weighted
+	mode  Mode
+	rings *ring.Folder
+	disks Disks
+	slots *semaphore.Weighted
 
 	// ctx ends when answered messages are left to the next start. A ring may outlive its directory until then.
 	ctx    context.Context
@@ -59,7 +57,7 @@ func NewSite(mode Mode, rings *ring.Folder, disks Disks) *Site {
 	if mode == Off || mode == "" || rings == nil {
 		return nil
 	}
-	s := &Site{mode: mode, rings: rings, disks: disks, idleTime: idleTime, slots: semaphore.NewWeighted(ringsMax)}
+	s := &Site{mode: mode, rings: rings, disks: disks, slots: semaphore.NewWeighted(ringsMax)}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	return s
 }

@@ -1,5 +1,7 @@
 package front
 
+import "time"
+
 // way is how a message is stored.
 type way int
 
@@ -20,9 +22,10 @@ const (
 	// same way.
 	shallow   = 4
 	deepReach = 16
-	// worthRing is how many messages have to want a frame before a ring is made: a directory that is written now and
-	// then does without the 16 MiB.
+	// worthRing is how many messages have to want a frame within worthTime before a ring is made: a directory that is
+	// written now and then does without the 16 MiB.
 	worthRing = 16
+	worthTime = 10 * time.Second
 )
 
 // demand is what the last messages and flushes say about the next ones.

@@ -51,6 +51,9 @@ func (p *Past) positionOf(ctx context.Context, c Catalog, m api.Moment) (events.
 	case m.Time == 0:
 		return p.copy.Tail.Marks().Logged.Position, nil
 	}
+	if err := p.copy.Tail.Sync(ctx); err != nil { // what a front log has answered may not be in the stream yet
+		return 0, err
+	}
 	sequence, err := tail.LocateTime(ctx, p.copy.Journal, m.Time)
 	if err != nil {
 		return 0, p.unreached(ctx, err)

@@ -40,7 +40,11 @@ func recoverRings(ctx context.Context, cfg Config) error {
 		return nil
 	}
 	cfg.unheard, cfg.Sync = true, SyncFiles // as it was when they were written, whatever it is to be now
-	s, err := startWith(ctx, cfg, func(*Server) {})
+	// Without the probe: a disk that fails it must not lead to a mode in which no block is synced or mended.
+	s, err := run(ctx, cfg)
+	if err == nil {
+		s, err = mendTorn(ctx, s, cfg)
+	}
 	if err != nil {
 		return err
 	}
@@ -79,7 +83,7 @@ func (r *recovering) State(ctx context.Context) (_ ring.State, err error) {
 		return ring.State{}, err
 	}
 	info := r.stream.CachedInfo()
-	return ring.State{Created: events.InstantOf(info.Created), Last: info.State.LastSeq}, nil
+	return ring.State{Created: events.InstantOf(info.Created), First: info.State.FirstSeq, Last: info.State.LastSeq}, nil
 }
 
 func (r *recovering) Message(ctx context.Context, sequence uint64) ([]byte, error) {

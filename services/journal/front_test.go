@@ -2,9 +2,11 @@ package journal
 
 import (
 	"bytes"
+	"context"
 	"sync/atomic"
 	"testing"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/internal/api"
@@ -89,13 +91,24 @@ func TestOperationFollowsAnsweredWrites(t *testing.T) {
 // TestTakeOverClosesTheFrontLog has a node in another process open a directory whose owner knows nothing of that.
 func TestTakeOverClosesTheFrontLog(t *testing.T) {
 	t.Parallel()
+	t.Run("sync", func(t *testing.T) {
+		t.Parallel()
+		takeOver(t, func(nc *nats.Conn) bus.Syncer { return bus.NewRemoteSyncer(nc) })
+	})
+	t.Run("relaxed", func(t *testing.T) {
+		t.Parallel()
+		takeOver(t, func(nc *nats.Conn) bus.Syncer { return bus.RelaxedSyncer{Conn: nc} })
+	})
+}
+
+func takeOver(t *testing.T, syncer func(*nats.Conn) bus.Syncer) {
 	a := answerEarly(t)
-	stop, err := api.Serve(t.Context(), a.free.Conn(), a.at.Log, a.at.Server.Handlers("")...)
+	stop, err := api.Serve(context.WithoutCancel(t.Context()), a.free.Conn(), a.at.Log, a.at.Server.Handlers("")...)
 	wantNil(t, err)
-	defer stop()
+	t.Cleanup(stop) // after the node that needs it
 	other := *a.at
 	other.Node.Name, other.Node.Data = "other", t.TempDir()
-	guarded(t, &other, nil, bus.NewRemoteSyncer(a.free.Conn()))
+	guarded(t, &other, nil, syncer(a.free.Conn()))
 	s, _ := start(t, &other)
 	go func() {
 		sitetest.Eventually(t, "the front log is told to close", func() bool {

@@ -2,13 +2,13 @@
 //
 // # On disk
 //
-//	DATA/nats/front/STREAM          a ring of 16 MiB, or the receipt that it leaves: its header alone, closed
+//	DATA/nats/front/STREAM          a ring of 16 MiB, or the receipt that it leaves: its header, closed
 //	DATA/nats/refused/STREAM-TIME   a ring whose frames were not applied
 //
 //	page 0    magic, format (1 byte), closed (1), ring number (8), the stream's creation (8),
 //	          length (2) and name of the stream, CRC-32C
-//	frames    ring number (8), sequence (8), promised (8), lengths of subject (2) and message (4),
-//	          subject, message, CRC-32C
+//	frames    ring number (8), sequence (8), safe (8), flushed (8), lengths of subject (2) and
+//	          message (4), subject, message, CRC-32C
 //
 // Numbers are big endian. A frame begins on a page of 4 KiB, and one that would pass the end of the file begins on
 // page 1 instead. It is overwritten only once the journal is synced past it.

@@ -70,14 +70,20 @@ func (f *Folder) Make(stream string, created time.Time) (*Ring, error) {
 	return &Ring{folder: f, header: h, file: file}, nil
 }
 
-// leaveReceipt puts a closed header in the place of a ring.
+// leaveReceipt closes the header of a ring in place, which a full disk allows too, and then gives the rest back.
 func (f *Folder) leaveReceipt(h Header) error {
-	h.Closed = true
-	file, err := f.replace(h, pageBytes)
+	file, err := f.fs.Open(f.path(h.Stream))
 	if err != nil {
-		return fmt.Errorf("close the front log of %s: %w", h.Stream, err)
+		return err
 	}
-	return file.Close()
+	h.Closed = true
+	if _, err = file.WriteAt(h.encode(), 0); err == nil {
+		err = file.Sync()
+	}
+	if err == nil {
+		err = file.Truncate(pageBytes)
+	}
+	return errors.Join(err, file.Close())
 }
 
 // replace gives a stream a file of a header and zeroes, whole or not at all, and returns it open.
@@ -181,10 +187,15 @@ func (f *Folder) refuse(stream string, h Header, why Refusal) error {
 	if err := f.fs.SyncDir(filepath.Dir(kept)); err != nil {
 		return err
 	}
-	if why == Overtaken {
-		return f.leaveReceipt(h)
+	if why != Overtaken {
+		return errors.Join(f.remove(stream), f.fs.SyncDir(f.path("")))
 	}
-	return errors.Join(f.remove(stream), f.fs.SyncDir(f.path("")))
+	h.Closed = true
+	receipt, err := f.replace(h, pageBytes)
+	if err != nil {
+		return err
+	}
+	return receipt.Close()
 }
 
 // Refused returns the files of the rings that were refused, until a person removes them.

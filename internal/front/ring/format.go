@@ -22,7 +22,7 @@ const (
 	lapBytes = Bytes - pageBytes
 
 	headerBytes = len(magic) + 1 + 1 + 8 + 8 + 2
-	frameBytes  = 8 + 8 + 8 + 2 + 4
+	frameBytes  = 8 + 8 + 8 + 8 + 2 + 4
 	crcBytes    = 4
 )
 
@@ -49,11 +49,11 @@ type Header struct {
 // Frame is one message of a journal.
 type Frame struct {
 	Sequence uint64
-	// Promised is the sequence up to which all messages were durable, here or in the journal, when the frame was
-	// written. It tells damage from what a power cut may take.
-	Promised uint64
-	Subject  string
-	Message  []byte
+	// Safe is the sequence up to which the journal was synced when the frame was written, and Flushed that up to which
+	// all messages were durable, there or here. They tell damage from what a power cut may take.
+	Safe, Flushed uint64
+	Subject       string
+	Message       []byte
 }
 
 var (
@@ -111,7 +111,8 @@ func decodeHeader(file []byte) (Header, error) {
 func (f Frame) encode(b []byte, ring uint64) []byte {
 	b = order.AppendUint64(b[:0], ring)
 	b = order.AppendUint64(b, f.Sequence)
-	b = order.AppendUint64(b, f.Promised)
+	b = order.AppendUint64(b, f.Safe)
+	b = order.AppendUint64(b, f.Flushed)
 	b = order.AppendUint16(b, uint16(len(f.Subject)))
 	b = order.AppendUint32(b, uint32(len(f.Message)))
 	return sealPages(append(append(b, f.Subject...), f.Message...))
@@ -122,13 +123,13 @@ func decodeFrame(pages []byte, ring uint64) (Frame, int) {
 	if len(pages) < frameBytes || order.Uint64(pages) != ring {
 		return Frame{}, 0
 	}
-	message := frameBytes + uint64(order.Uint16(pages[24:]))
-	end := message + uint64(order.Uint32(pages[26:]))
+	message := frameBytes + uint64(order.Uint16(pages[32:]))
+	end := message + uint64(order.Uint32(pages[34:]))
 	if end-message > events.MessageBytesMax || !sealed(pages, end) {
 		return Frame{}, 0
 	}
 	return Frame{
-		Sequence: order.Uint64(pages[8:]), Promised: order.Uint64(pages[16:]),
+		Sequence: order.Uint64(pages[8:]), Safe: order.Uint64(pages[16:]), Flushed: order.Uint64(pages[24:]),
 		Subject: string(pages[frameBytes:message]), Message: pages[message:end:end],
 	}, wholePages(int(end) + crcBytes)
 }

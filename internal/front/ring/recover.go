@@ -15,7 +15,7 @@ type Refusal string
 // After Overtaken the journal is whole, and its directory goes on. After the others it may lack what was flushed.
 const (
 	Overtaken Refusal = "the journal holds other messages in the place of its frames"
-	Gap       Refusal = "messages that were durable are neither in the journal nor in the front log"
+	Gap       Refusal = "the journal lacks messages that cannot be put back in their place"
 	Foreign   Refusal = "the journal that it was written for is not there"
 	Damaged   Refusal = "the file is damaged"
 )
@@ -31,10 +31,10 @@ type Journal interface {
 	Sync(ctx context.Context) error
 }
 
-// State is when a stream was created, and the sequence that it ends with.
+// State is when a stream was created, and the sequences that it begins and ends with.
 type State struct {
-	Created events.Instant
-	Last    uint64
+	Created     events.Instant
+	First, Last uint64
 }
 
 // Recover carries the ring of a stream into its journal and leaves a receipt, or refuses it. It may be repeated after
@@ -58,18 +58,18 @@ func (f *Folder) Recover(ctx context.Context, stream string, j Journal) error {
 		return f.refuse(stream, h, Foreign)
 	}
 	held, missing, gap := divide(frames, state.Last)
-	if gap {
-		return f.refuse(stream, h, Gap)
+	why := Gap
+	if !gap {
+		why, err = compare(ctx, j, inDoubt(held, state.First), missing)
 	}
-	fits, err := fit(ctx, j, held, missing)
-	if err == nil && fits {
+	if err == nil && why == "" {
 		err = j.Append(ctx, missing)
 	}
 	if err := errors.Join(err, j.Sync(ctx)); err != nil { // after a kill, what the journal held is not synced either
 		return err
 	}
-	if !fits {
-		return f.refuse(stream, h, Overtaken)
+	if why != "" {
+		return f.refuse(stream, h, why)
 	}
 	f.log.Info("a front log was carried into its journal", "stream", stream, "appended", len(missing))
 	return f.leaveReceipt(h)
@@ -86,22 +86,40 @@ func divide(frames []Frame, last uint64) (held, missing []Frame, gap bool) {
 	for end < len(frames) && frames[end].Sequence == last+1 {
 		end, last = end+1, last+1
 	}
-	return frames[:begin], frames[begin:end], slices.ContainsFunc(frames[end:], func(f Frame) bool { return f.Promised > last })
+	return frames[:begin], frames[begin:end], slices.ContainsFunc(frames[end:], func(f Frame) bool { return f.Flushed > last })
 }
 
-// fit reports whether journal and frames are of one history. The chain covers all that came before, so one message
-// tells. What was trimmed cannot be compared, and was committed.
-func fit(ctx context.Context, j Journal, held, missing []Frame) (bool, error) {
-	if len(missing) > 0 {
-		end, err := j.Message(ctx, missing[0].Sequence-1)
-		return end == nil || follows(missing[0].Message, end), err
-	}
+// inDoubt returns the frames that a journal which begins at a sequence has to show: all that are not known to be safe.
+// What was trimmed was committed.
+func inDoubt(held []Frame, first uint64) []Frame {
 	if len(held) == 0 {
-		return true, nil
+		return nil
 	}
-	newest := held[len(held)-1]
-	stored, err := j.Message(ctx, newest.Sequence)
-	return stored == nil || bytes.Equal(stored, newest.Message), err
+	safe := held[len(held)-1].Safe
+	return slices.DeleteFunc(slices.Clone(held), func(f Frame) bool { return f.Sequence <= safe || f.Sequence < first })
+}
+
+// compare returns why a journal does not fit frames that it should hold, and others that should continue it; nothing if
+// it does.
+func compare(ctx context.Context, j Journal, held, missing []Frame) (Refusal, error) {
+	for _, f := range held {
+		switch stored, err := j.Message(ctx, f.Sequence); {
+		case err != nil:
+			return "", err
+		case stored == nil:
+			return Gap, nil
+		case !bytes.Equal(stored, f.Message):
+			return Overtaken, nil
+		}
+	}
+	if len(missing) == 0 {
+		return "", nil
+	}
+	end, err := j.Message(ctx, missing[0].Sequence-1)
+	if end != nil && !follows(missing[0].Message, end) {
+		return Overtaken, nil
+	}
+	return "", err
 }
 
 func follows(message, previous []byte) bool {

@@ -28,10 +28,9 @@ type place struct{ sequence, at uint64 }
 // Number returns what tells the ring from all others.
 func (r *Ring) Number() uint64 { return r.header.Number }
 
-// Put writes a frame: it survives the death of the process. The journal is synced up to the sequence safe. After any
-// error but [ErrFull] the frame may be there or not.
-func (r *Ring) Put(f Frame, safe uint64) error {
-	free := slices.IndexFunc(r.needed, func(p place) bool { return p.sequence > safe })
+// Put writes a frame: it survives the death of the process. After any error but [ErrFull] it may be there or not.
+func (r *Ring) Put(f Frame) error {
+	free := slices.IndexFunc(r.needed, func(p place) bool { return p.sequence > f.Safe })
 	if free < 0 {
 		free = len(r.needed)
 	}
@@ -59,18 +58,17 @@ func (r *Ring) Sync() error {
 	return nil
 }
 
-// Close leaves a receipt. The journal has every frame, and is synced.
-func (r *Ring) Close() error { return errors.Join(r.Leave(), r.folder.leaveReceipt(r.header)) }
+// Close lets go of the file. Unless one of the methods below follows, the next start carries its frames into the
+// journal.
+func (r *Ring) Close() error { return r.file.Close() }
 
-// Remove is Close where nobody will ask for a receipt.
+// LeaveReceipt says that the journal has every frame, and is synced.
+func (r *Ring) LeaveReceipt() error { return r.folder.leaveReceipt(r.header) }
+
+// Remove is LeaveReceipt where nobody will ask for one.
 func (r *Ring) Remove() error {
-	return errors.Join(r.Leave(), r.folder.remove(r.header.Stream), r.folder.fs.SyncDir(r.folder.path("")))
+	return errors.Join(r.folder.remove(r.header.Stream), r.folder.fs.SyncDir(r.folder.path("")))
 }
-
-// Leave lets go of the file, whose frames the next start carries into the journal.
-func (r *Ring) Leave() error { return r.file.Close() }
 
 // Refuse keeps the file for a person, because the journal does not take its frames.
-func (r *Ring) Refuse(why Refusal) error {
-	return errors.Join(r.Sync(), r.Leave(), r.folder.refuse(r.header.Stream, r.header, why))
-}
+func (r *Ring) Refuse(why Refusal) error { return r.folder.refuse(r.header.Stream, r.header, why) }

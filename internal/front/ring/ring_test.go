@@ -57,7 +57,7 @@ func journalOf(frames []Frame) *journal {
 }
 
 func (j *journal) State(context.Context) (State, error) {
-	return State{events.InstantOf(j.created), uint64(len(j.messages))}, nil
+	return State{events.InstantOf(j.created), 1, uint64(len(j.messages))}, nil
 }
 
 func (j *journal) Message(_ context.Context, sequence uint64) ([]byte, error) {
@@ -93,7 +93,7 @@ func TestRecovery(t *testing.T) {
 	t.Parallel()
 	ours, others := history(1, 8, 100), history(2, 8, 100)
 	promising := func(f Frame, promised uint64) []Frame {
-		f.Promised = promised
+		f.Flushed = promised
 		return []Frame{f}
 	}
 	for name, c := range map[string]struct {
@@ -114,6 +114,10 @@ func TestRecovery(t *testing.T) {
 			j.created = created.Add(1)
 			return nil
 		}},
+		"hole in the journal": {ring: ours[1:6], journal: ours[:6], ends: 6, refused: true, lost: true, spoil: func(_ string, j *journal) error {
+			j.messages[3] = nil
+			return nil
+		}},
 		"cut short": {ring: ours[:3], refused: true, lost: true, spoil: func(file string, _ *journal) error { return os.Truncate(file, pageBytes) }},
 		"no ring":   {refused: true, lost: true, spoil: func(file string, _ *journal) error { return os.WriteFile(file, []byte("hello"), 0o600) }},
 	} {
@@ -123,9 +127,9 @@ func TestRecovery(t *testing.T) {
 			r, err := f.Make(stream, created)
 			must(t, err)
 			for _, frame := range c.ring {
-				must(t, r.Put(frame, 0))
+				must(t, r.Put(frame))
 			}
-			must(t, r.Leave())
+			must(t, r.Close())
 			if c.spoil != nil {
 				must(t, c.spoil(f.path(stream), j))
 			}
@@ -161,8 +165,8 @@ func TestPowerCutOverLaps(t *testing.T) {
 	for i, frame := range frames {
 		frame.Subject = string(make([]byte, random.IntN(3*pageBytes)))
 		safe := max(0, flushed-150)
-		frame.Promised = uint64(flushed)
-		must(t, r.Put(frame, uint64(safe)))
+		frame.Safe, frame.Flushed = uint64(safe), uint64(flushed)
+		must(t, r.Put(frame))
 		if i%130 == 129 {
 			after, j := t.TempDir(), journalOf(frames[:safe])
 			must(t, disk.Image(dir, after, random))
@@ -177,7 +181,7 @@ func TestPowerCutOverLaps(t *testing.T) {
 			flushed = i + 1
 		}
 	}
-	must(t, r.Leave())
+	must(t, r.Close())
 }
 
 func TestWhatIsNotSafeIsNotOverwritten(t *testing.T) {
@@ -186,12 +190,13 @@ func TestWhatIsNotSafeIsNotOverwritten(t *testing.T) {
 	r, err := f.Make(stream, created)
 	must(t, err)
 	next := Frame{Sequence: 1, Message: make([]byte, 100<<10)}
-	for ; r.Put(next, 0) == nil; next.Sequence++ {
+	for ; r.Put(next) == nil; next.Sequence++ {
 	}
-	if err := r.Put(next, 0); !errors.Is(err, ErrFull) {
+	if err := r.Put(next); !errors.Is(err, ErrFull) {
 		t.Fatal(err)
 	}
-	must(t, r.Put(next, 1), r.Leave())
+	next.Safe = 1
+	must(t, r.Put(next), r.Close())
 	file, err := os.ReadFile(f.path(stream))
 	must(t, err)
 	_, frames, err := Decode(file)
@@ -236,7 +241,7 @@ func TestPowerCutInRecovery(t *testing.T) {
 	f := folderIn(disk, dir)
 	r, err := f.Make(stream, created)
 	must(t, err)
-	must(t, r.Put(frames[0], 0), r.Put(frames[1], 0), r.Put(frames[2], 0), r.Sync(), r.Leave())
+	must(t, r.Put(frames[0]), r.Put(frames[1]), r.Put(frames[2]), r.Sync(), r.Close())
 	flushed = true
 	must(t, f.Recover(t.Context(), stream, j))
 }
@@ -244,11 +249,13 @@ func TestPowerCutInRecovery(t *testing.T) {
 func TestReceiptGoesWithItsStream(t *testing.T) {
 	t.Parallel()
 	f := folderIn(vfs.OS(), t.TempDir())
-	must(t, f.leaveReceipt(Header{Number: 1, Stream: stream}))
+	r, err := f.Make(stream, created)
+	must(t, err)
+	must(t, r.Close(), r.LeaveReceipt())
 	for _, exists := range []bool{true, false} {
 		_, err := f.Unsettled(func(string) bool { return exists })
-		if must(t, err); (f.Settled(stream, 1) == nil) != exists {
-			t.Errorf("the stream exists: %v; its receipt: %v", exists, f.Settled(stream, 1))
+		if must(t, err); (f.Settled(stream, r.Number()) == nil) != exists {
+			t.Errorf("the stream exists: %v; its receipt: %v", exists, f.Settled(stream, r.Number()))
 		}
 	}
 }
