@@ -14,9 +14,11 @@ import (
 	"syscall"
 
 	"tidemark/internal/fault"
+	"tidemark/internal/heap"
 )
 
 func main() {
+	heap.Steady()
 	ctx, stop := untilSignal(context.Background())
 	code := runCommand(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
 	stop()
