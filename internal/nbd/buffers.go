@@ -6,9 +6,10 @@ import (
 )
 
 // Buffers come in powers of two from 4 KiB, each with room for a reply's header in
-// front, so that header and data go out as one piece.
+// front, so that header and data go out as one piece, and for the next request's behind.
 const (
 	headroom       = 64
+	tailroom       = 64
 	smallestShift  = 12
 	bufferClasses  = 19 // up to 1 GiB, the ceiling of Limits.PayloadMax
 	largestClass   = bufferClasses - 1
@@ -51,7 +52,8 @@ func (p *buffers) get(n int) *buffer {
 	if b, ok := p.classes[class].Get().(*buffer); ok {
 		return b
 	}
-	return &buffer{b: make([]byte, headroom+1<<(class+smallestShift)), class: class}
+	n = headroom + 1<<(class+smallestShift)
+	return &buffer{b: make([]byte, n, n+tailroom), class: class}
 }
 
 // put takes a buffer back; nil is ignored.

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"tidemark/internal/nbd/wire"
 )
 
 const (
@@ -28,6 +30,7 @@ type inbox struct {
 	buf   []byte
 	r, w  int    // buf[r:w] has arrived and was not taken yet
 	armed bool   // a deadline is set
+	large bool   // a large payload was read since the inbox was filled last
 	waits func() // called before every wait for the client
 
 	mu          sync.Mutex // guards interrupted, and the deadline against it
@@ -72,8 +75,11 @@ func (in *inbox) take(n int) ([]byte, error) {
 	return b, nil
 }
 
-// read fills p, past the inbox where it holds too little.
+// read fills p, past the inbox where it holds too little. It may overwrite up to
+// [wire.RequestSize] bytes of p's capacity: the header of the next request comes along if it
+// has arrived, so that one system call serves a large WRITE.
 func (in *inbox) read(p []byte) error {
+	in.large = true
 	for len(p) > 0 {
 		part := p[:min(len(p), stride)]
 		n := copy(part, in.buf[in.r:in.w])
@@ -81,9 +87,12 @@ func (in *inbox) read(p []byte) error {
 		if n < len(part) {
 			in.arm()
 			in.waits()
-			if _, err := io.ReadFull(in.conn, part[n:]); err != nil {
+			rest := part[n:min(cap(part), len(part)+wire.RequestSize)]
+			got, err := io.ReadAtLeast(in.conn, rest, len(part)-n)
+			if err != nil {
 				return err
 			}
+			in.r, in.w = 0, copy(in.buf, rest[len(part)-n:got])
 		}
 		p = p[len(part):]
 	}
@@ -107,8 +116,12 @@ func (in *inbox) fill() error {
 	if in.r == in.w {
 		in.r, in.w = 0, 0
 	}
+	room := in.buf[in.w:]
+	if in.large { // another is likely to follow, whose data would have to be copied out of here
+		room, in.large = room[:min(len(room), wire.RequestSize)], false
+	}
 	in.waits()
-	n, err := in.conn.Read(in.buf[in.w:])
+	n, err := in.conn.Read(room)
 	in.w += n
 	if n > 0 {
 		return nil
