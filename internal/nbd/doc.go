@@ -14,6 +14,10 @@
 // client sent them is the order in which the device sees them; completions come back
 // in any order. The writer sends all replies that are ready in one system call.
 //
+// Small requests are read many at a time (inbox.go). The data of a large WRITE is read past
+// that into a buffer of its own, in one system call with the next header. A unix socket that
+// carries large replies gets a larger buffer in the kernel (widen.go).
+//
 // # What a client can cost
 //
 // Everything that a client claims is checked before memory is taken for it, and data

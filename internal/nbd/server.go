@@ -48,6 +48,7 @@ type Server struct {
 
 	door   door
 	budget *semaphore.Weighted // of bytes in flight
+	wide   *semaphore.Weighted // of sockets with a large buffer
 }
 
 // New returns a server that listens nowhere yet.
@@ -61,6 +62,7 @@ func New(c Config) *Server {
 		metrics: newMetrics(c.Registerer),
 		door:    door{places: l.Connections, handshakes: l.Handshakes},
 		budget:  semaphore.NewWeighted(int64(l.BytesTotal)),
+		wide:    semaphore.NewWeighted(wideMax),
 	}
 }
 

@@ -33,6 +33,7 @@ type session struct {
 	ending atomic.Bool
 
 	reads *readQueue // READ and BLOCK_STATUS
+	wide  bool       // its socket has a large buffer
 }
 
 func newSession(s *Server, g *agreed) *session {
@@ -57,6 +58,7 @@ func (t *session) run(ctx context.Context, log *slog.Logger) {
 	// what cancels it.
 	work, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
+	defer t.narrow()
 
 	var helpers sync.WaitGroup
 	helpers.Go(t.out.run)
@@ -190,7 +192,10 @@ func (t *session) dispatch(ctx context.Context, r *request) error {
 		t.answered(r, 0)
 	case r.Length == 0, r.Command == wire.CmdCache: // CACHE is a hint: there is nothing to do
 		r.complete(nil)
-	case r.Command == wire.CmdRead, r.Command == wire.CmdBlockStatus:
+	case r.Command == wire.CmdRead:
+		t.widen(r.Length)
+		t.reads.push(r)
+	case r.Command == wire.CmdBlockStatus:
 		t.reads.push(r)
 	case r.Command == wire.CmdWrite:
 		return t.write(ctx, r)
