@@ -95,6 +95,16 @@ func (b *BatchBuilder) Append(e Entry) {
 	b.bytes += uint64(len(b.buf) - before)
 }
 
+// Cap returns how large the message can become in its present storage, in bytes.
+func (b *BatchBuilder) Cap() int { return cap(b.buf) }
+
+// Move continues the batch in buf's storage, and returns the storage that it had.
+func (b *BatchBuilder) Move(buf []byte) []byte {
+	before := b.buf
+	b.buf = append(buf[:0], before...)
+	return before
+}
+
 // Count returns the number of entries.
 func (b *BatchBuilder) Count() int { return int(b.count) }
 

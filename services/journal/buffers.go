@@ -4,6 +4,8 @@ import (
 	"math/bits"
 	"sync"
 	"sync/atomic"
+
+	"tidemark/events"
 )
 
 // Buffers of messages have from 4 KiB to 1 MiB, four sizes to each doubling: an entry of
@@ -32,8 +34,9 @@ type buffers struct {
 	expected atomic.Int64
 }
 
-// get returns an empty buffer for at least n bytes, and for as many as are expected.
-func (p *buffers) get(n int) []byte { return p.exactly(max(n, int(p.expected.Load()))) }
+// get returns an empty buffer for as many times n bytes as are expected, at least once: room
+// for a part of an entry is of no use.
+func (p *buffers) get(n int) []byte { return p.exactly(n * max(1, (int(p.expected.Load())+n-1)/n)) }
 
 // exactly returns an empty buffer of the smallest class for n bytes.
 func (p *buffers) exactly(n int) []byte {
@@ -45,6 +48,14 @@ func (p *buffers) exactly(n int) []byte {
 		return *b
 	}
 	return make([]byte, 0, bufferSize(class))
+}
+
+// extend makes room in a message for n bytes more. If it grew by itself it would take fresh
+// memory, of a size that cannot be lent again.
+func (p *buffers) extend(b *events.BatchBuilder, n int) {
+	if need := b.Size() + n; need > b.Cap() {
+		p.put(b.Move(p.exactly(max(need, min(2*b.Size(), events.BatchBytesMax)))))
+	}
 }
 
 // fit returns a finished message in memory of which it fills at least three quarters, or

@@ -59,3 +59,29 @@ func TestBufferClasses(t *testing.T) {
 		t.Errorf("the last one has %d bytes", before)
 	}
 }
+
+// A message that outgrows its buffer has the bytes that it would have had, in memory that can be
+// lent again.
+func TestMessagesGrowWithinTheClasses(t *testing.T) {
+	data := bytes.Repeat([]byte("tidemark"), events.PayloadMax/8)
+	rapid.Check(t, func(t *rapid.T) {
+		var p buffers
+		moved, plain := events.NewBatchBuilder(p.get(batchOverhead)), events.NewBatchBuilder(nil)
+		for _, n := range rapid.SliceOfN(rapid.IntRange(1, len(data)), 1, 20).Draw(t, "sizes") {
+			if moved.Size() > events.BatchBytesMax {
+				break
+			}
+			e := events.Entry{Before: []events.Position{0}, Event: events.Written{Image: 1, Data: data[:n]}}
+			p.extend(moved, entryOverhead+versionBytes+n)
+			moved.Append(e)
+			plain.Append(e)
+		}
+		got, _ := moved.Seal(1, events.Mark{}, 0, 0)
+		if want, _ := plain.Seal(1, events.Mark{}, 0, 0); !bytes.Equal(got, want) {
+			t.Fatal("the message has other bytes")
+		}
+		if cap(got) != bufferSize(bufferClass(cap(got))) {
+			t.Fatalf("it lies in %d bytes", cap(got))
+		}
+	})
+}

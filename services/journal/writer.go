@@ -251,6 +251,7 @@ func (w *writer) place(e events.Entry, size int, c completion) *openBatch {
 		w.queue = append(w.queue, open)
 		w.cut = false
 	}
+	w.buffers.extend(open.builder, size)
 	open.builder.Append(e)
 	if c.done != nil {
 		open.completions = append(open.completions, c)
