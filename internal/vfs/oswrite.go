@@ -30,7 +30,15 @@ func callBytes(off int64) int { return writeBytes - int(off%writeBytes) }
 
 // WriteVector implements [File].
 func (f osFile) WriteVector(pieces [][]byte, off int64) error {
-	var call [][]byte // what one call writes
+	return eachCall(pieces, off, f.writeCall)
+}
+
+// eachCall divides a write into what one system call may write. No call is empty, nor is a piece of one.
+func eachCall(pieces [][]byte, off int64, write func(call [][]byte, off int64) error) error {
+	if len(pieces) == 1 && len(pieces[0]) > 0 && len(pieces[0]) <= callBytes(off) {
+		return write(pieces, off)
+	}
+	var call [][]byte
 	var length int
 	for _, p := range pieces {
 		for len(p) > 0 {
@@ -39,13 +47,16 @@ func (f osFile) WriteVector(pieces [][]byte, off int64) error {
 			if len(call) < vectorMax && callBytes(off+int64(length)) < writeBytes {
 				continue
 			}
-			if err := f.writeCall(call, off); err != nil {
+			if err := write(call, off); err != nil {
 				return err
 			}
 			call, length, off = call[:0], 0, off+int64(length)
 		}
 	}
-	return f.writeCall(call, off)
+	if len(call) == 0 {
+		return nil
+	}
+	return write(call, off)
 }
 
 // vectorMax is the most pieces that the system takes in one write (IOV_MAX).
@@ -53,9 +64,6 @@ const vectorMax = 1024
 
 // writeCall writes at most vectorMax pieces by one call, and what that leaves by itself.
 func (f osFile) writeCall(pieces [][]byte, off int64) error {
-	if len(pieces) == 0 {
-		return nil
-	}
 	n := 0
 	err := control(f.File, func(fd int) (err error) {
 		n, err = unix.Pwritev(fd, pieces, off)
@@ -64,7 +72,12 @@ func (f osFile) writeCall(pieces [][]byte, off int64) error {
 	if err != nil {
 		return fmt.Errorf("write %d pieces at %d of %s: %w", len(pieces), off, f.Name(), tooLarge(err))
 	}
-	for _, p := range pieces { // one that was written in part says why
+	return f.writeRest(pieces, off, n)
+}
+
+// writeRest writes what lies behind the first n bytes of pieces: so one that was written in part says why.
+func (f osFile) writeRest(pieces [][]byte, off int64, n int) error {
+	for _, p := range pieces {
 		if n < len(p) {
 			if _, err := f.WriteAt(p[n:], off+int64(n)); err != nil {
 				return err

@@ -1,0 +1,124 @@
+package vfs
+
+import (
+	"bytes"
+	"errors"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"unsafe"
+)
+
+// scattered returns writes of all lengths with gaps between them, in any order, and what they leave in a file.
+func scattered(rng *rand.Rand, count int) (writes []Write, want []byte) {
+	for i := range count {
+		want = append(want, make([]byte, rng.IntN(3)*rng.IntN(5000))...)
+		data := make([]byte, 1+rng.IntN([]int{100, 5000, 3 * writeBytes}[rng.IntN(3)]))
+		for k := range data {
+			data[k] = byte(i + k/7)
+		}
+		writes = append(writes, Write{int64(len(want)), slices.Collect(slices.Chunk(data, 1+rng.IntN(2*len(data))))})
+		want = append(want, data...)
+	}
+	rng.Shuffle(len(writes), func(a, b int) { writes[a], writes[b] = writes[b], writes[a] })
+	return writes, want
+}
+
+func TestScatteredWrites(t *testing.T) {
+	for name, fsys := range map[string]FS{
+		"the system's":      OS(),
+		"few open":          NewBounded(OS(), 1),
+		"divided meanwhile": NewLimited(OS(), 256<<10),
+	} {
+		for _, count := range []int{1, submitMin, queueWrites, 3 * queueWrites} {
+			f, err := CreateLarge(fsys, filepath.Join(t.TempDir(), "f"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			writes, want := scattered(rand.New(rand.NewPCG(uint64(count), 1)), count)
+			if err := f.WriteScattered(writes); err != nil {
+				t.Fatalf("%s, %d writes: %v", name, count, err)
+			}
+			for _, w := range writes {
+				got := bytes.Join(w.Pieces, nil)
+				clear(got)
+				if _, err := f.ReadAt(got, w.Off); err != nil || !bytes.Equal(got, want[w.Off:][:len(got)]) {
+					t.Fatalf("%s, %d writes: %d bytes at %d differ: %v", name, count, len(got), w.Off, err)
+				}
+			}
+			if err := f.Close(); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+}
+
+func openForTest(t *testing.T, flags int) osFile {
+	t.Helper()
+	f, err := os.OpenFile(filepath.Join(t.TempDir(), "f"), flags|os.O_CREATE, fileMode)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = f.Close() })
+	return osFile{f}
+}
+
+// Without a queue, and with one that the system does not know, the same is written.
+func TestScatteredWritesWithoutSubmitting(t *testing.T) {
+	for name, pool := range map[string]*queuePool{"no queue": {}, "refused": {idle: []*queue{{}}}} {
+		f := openForTest(t, os.O_RDWR)
+		writes, want := scattered(rand.New(rand.NewPCG(2, 3)), 2*queueWrites)
+		if err := f.writeBy(pool, writes); err != nil {
+			t.Fatalf("%s: %v", name, err)
+		}
+		if got, err := os.ReadFile(f.Name()); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("%s: the file differs: %v", name, err)
+		}
+	}
+}
+
+// The way around a refusal would hide requests that the system never understands.
+func TestTheSystemTakesWhatIsSubmitted(t *testing.T) {
+	if unsafe.Sizeof(request{}) != 64 || unsafe.Sizeof(outcome{}) != 32 {
+		t.Fatal("these are not the kernel's structures")
+	}
+	q := (&queuePool{left: 1}).take()
+	if q == nil {
+		t.Skip("the system has no queue")
+	}
+	q.pieces = [][]byte{[]byte("a"), []byte("bc"), []byte("d")}
+	q.calls = []Write{{1, q.pieces[:2]}, {0, q.pieces[2:]}}
+	f := openForTest(t, os.O_RDWR)
+	if taken := q.submit(int(f.Fd())); taken != 2 || q.await(taken) != nil {
+		t.Fatalf("%d were taken", taken)
+	}
+	if got, err := os.ReadFile(f.Name()); err != nil || string(got) != "dabc" {
+		t.Errorf("%q, %v", got, err)
+	}
+}
+
+func TestAScatteredWriteThatFails(t *testing.T) {
+	writes, _ := scattered(rand.New(rand.NewPCG(4, 5)), 8)
+	if err := writeScattered(openForTest(t, os.O_RDONLY), writes); err == nil {
+		t.Error("a file that is open for reading was written")
+	}
+	f := openForTest(t, os.O_RDWR)
+	limit, err := largest(f)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := f.WriteAt([]byte{1}, limit+pageSize); err == nil {
+		t.Skip("files can have any size here")
+	}
+	for name, off := range map[string]int64{"behind the largest file": limit + pageSize, "over its end": limit - 1} {
+		far := slices.Insert(slices.Clone(writes), 4, Write{off, [][]byte{make([]byte, 2*pageSize)}})
+		if err := writeScattered(f, far); !errors.Is(err, ErrTooLarge) {
+			t.Errorf("%s: %v", name, err)
+		}
+		if err := writeScattered(f, writes); err != nil {
+			t.Errorf("after one %s: %v", name, err)
+		}
+	}
+}
