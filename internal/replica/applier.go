@@ -19,7 +19,8 @@ type applier struct {
 
 	verdicts []decision
 	plan     plan
-	spans    spanWriter
+	shares   []share
+	writers  []*spanWriter // one for each goroutine that has written
 }
 
 func (a *applier) applyMessages(ms []events.JournalMessage) error {

@@ -1,6 +1,11 @@
 package replica
 
-import "fmt"
+import (
+	"fmt"
+	"runtime"
+	"sync"
+	"sync/atomic"
+)
 
 // carryOut does what is planned. Readers see each block change once, from what was staged
 // or applied before to what the last change in the plan leaves there. Where nothing was
@@ -21,20 +26,73 @@ func (a *applier) carryOut() error {
 		}
 	}
 	defer p.reset()
-	for img, objects := range p.images {
-		w := &a.spans
-		w.layer = img.active
-		err := w.carryOut(p, objects, together)
-		a.layers.lost += w.lost
-		w.lost = 0
-		if err != nil {
-			err = a.salvage(img, objects, together, err)
+	shares := a.share()
+	defer clear(shares)
+	a.write(shares, together)
+	for _, s := range shares {
+		a.layers.lost += s.lost
+		if s.err == nil {
+			continue
 		}
-		if err != nil {
+		if err := a.salvage(s.image, s.objects, together, s.err); err != nil {
 			return a.core.fail(err)
 		}
 	}
 	return nil
+}
+
+// share is what is planned for one image, and what became of it.
+type share struct {
+	image   *Image
+	objects []plannedObject
+	lost    int // objects that have become missing
+	err     error
+}
+
+// share divides the plan by images.
+func (a *applier) share() []share {
+	a.shares = a.shares[:0]
+	for img, objects := range a.plan.images {
+		a.shares = append(a.shares, share{image: img, objects: objects})
+	}
+	return a.shares
+}
+
+const (
+	// writerBytes is how much data make another goroutine worth waking.
+	writerBytes = 256 << 10
+	// writersMax is how many files of a directory are written to at a time.
+	writersMax = 8
+)
+
+// writerCount returns how many goroutines write a number of bytes to some images. One file has one: the kernel
+// lets one write at a time into it, and a second writer would only spin on its lock.
+func writerCount(images int, bytes uint64, processors int) int {
+	return max(1, min(images, processors, writersMax, int(bytes/writerBytes)))
+}
+
+// write carries the shares out, several at a time if that pays. A share has its image's active layer to
+// itself; what they have in common, closed layers, is only read.
+func (a *applier) write(shares []share, locked bool) {
+	count := 1
+	if len(shares) > 1 {
+		count = writerCount(len(shares), a.plan.bytes, runtime.GOMAXPROCS(0))
+	}
+	for len(a.writers) < count {
+		a.writers = append(a.writers, &spanWriter{witnesses: a.witnesses})
+	}
+	var next atomic.Int64
+	work := func(w *spanWriter) {
+		for i := int(next.Add(1)) - 1; i < len(shares); i = int(next.Add(1)) - 1 {
+			w.share(&a.plan, &shares[i], locked)
+		}
+	}
+	var others sync.WaitGroup
+	for _, w := range a.writers[1:count] {
+		others.Go(func() { work(w) })
+	}
+	work(a.writers[0])
+	others.Wait()
 }
 
 // spanWriter carries out what is planned for the objects of one layer.
@@ -44,9 +102,20 @@ type spanWriter struct {
 	layer    *layer
 	writes   segments // of the object at hand, not in the file yet
 	pieces   [][]byte
+	scatter  scatter
 	holes    holes
 	expanded []byte // room for copies of a pattern
 	lost     int    // objects that have become missing
+}
+
+// share carries out one image's share.
+func (w *spanWriter) share(p *plan, s *share, locked bool) {
+	w.layer = s.image.active
+	if s.err = w.carryOut(p, s.objects, locked); s.err != nil {
+		w.forget()
+		w.holes = holes{} // what was freed keeps its space
+	}
+	s.lost, w.lost = w.lost, 0
 }
 
 // carryOut changes objects in the order of their indices, but for the one that is written
@@ -54,15 +123,13 @@ type spanWriter struct {
 // known. locked says that their stripes are held.
 func (w *spanWriter) carryOut(p *plan, objects []plannedObject, locked bool) error {
 	farthest := p.farthest(objects)
-	if err := w.object(p, &objects[farthest], locked); err != nil {
-		return err
-	}
-	for i := range objects {
-		if i == farthest {
-			continue
-		}
-		if err := w.object(p, &objects[i], locked); err != nil {
-			return err
+	for _, rest := range [...][]plannedObject{objects[farthest : farthest+1], objects[:farthest], objects[farthest+1:]} {
+		for len(rest) > 0 {
+			n := groupSize(rest)
+			if err := w.group(p, rest[:n], locked); err != nil {
+				return err
+			}
+			rest = rest[n:]
 		}
 	}
 	if err := w.holes.punch(w.layer); err != nil {
@@ -84,30 +151,32 @@ func (p *plan) farthest(objects []plannedObject) int {
 	return 0
 }
 
-// object changes one object, and lets what was staged of it go: both under its lock, so
-// that no reader sees neither.
-func (w *spanWriter) object(p *plan, planned *plannedObject, locked bool) error {
-	s := planned.image.stripe(planned.index)
-	if !locked {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-	}
+// object changes one object by itself. Its stripe is held.
+func (w *spanWriter) object(p *plan, planned *plannedObject) error {
 	if planned.changes {
-		o := w.layer.objects.make(planned.index)
-		if err := w.change(o, p, planned); err != nil {
+		if err := w.change(w.layer.objects.make(planned.index), p, planned); err != nil {
 			return fmt.Errorf("apply changes up to entry %v to %s: %w",
 				p.spans[planned.last].stamp.position, objectName(planned.image.id, planned.index), err)
 		}
+	}
+	w.finish(p, planned)
+	return nil
+}
+
+// finish gives an object whose data were changed its version, and lets what was staged of it go: all
+// three under its lock, so that no reader sees neither.
+func (w *spanWriter) finish(p *plan, planned *plannedObject) {
+	if planned.changes {
+		o := w.layer.objects.make(planned.index)
 		if planned.absent && o.flags&missing == 0 {
 			o.flags |= missing
 			w.lost++
 		}
 		o.version = planned.version
-		w.layer.touch(o, planned.index)
+		w.layer.touchWritten(o, planned.index, planned.load)
 	}
-	s.unstageTo(planned.index, p.last)
+	planned.image.stripe(planned.index).unstageTo(planned.index, p.last)
 	w.witnesses.changed(planned.image, planned.index)
-	return nil
 }
 
 // change changes an object's data and allocation.
@@ -140,17 +209,11 @@ func (w *spanWriter) flush(o *object, index uint64) error {
 	if err := w.holes.punch(w.layer); err != nil {
 		return err
 	}
-	for first := 0; first < len(w.writes); {
-		end := first
-		w.pieces = w.pieces[:0]
-		for end < len(w.writes) && (end == first || w.writes[end].from == w.writes[end-1].to) {
-			w.pieces = append(w.pieces, w.writes[end].data)
-			end++
-		}
-		if err := w.layer.write(o, index, uint64(w.writes[first].from), uint64(w.writes[end-1].to), w.pieces); err != nil {
+	for run := range w.writes.runs {
+		w.pieces = run.appendData(w.pieces[:0])
+		if err := w.layer.write(o, index, uint64(run[0].from), uint64(run[len(run)-1].to), w.pieces); err != nil {
 			return err
 		}
-		first = end
 	}
 	return nil
 }

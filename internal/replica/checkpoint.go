@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"golang.org/x/sync/errgroup"
+
 	"tidemark/events"
 )
 
@@ -28,7 +30,7 @@ type checkpointer struct {
 func (cp *checkpointer) checkpoint() (events.Mark, error) {
 	cp.core.checkpointing.Lock()
 	defer cp.core.checkpointing.Unlock()
-	if err := cp.writeBack(); err != nil {
+	if err := cp.writeBackMost(); err != nil {
 		return events.Mark{}, err
 	}
 	return cp.save()
@@ -73,11 +75,25 @@ func (cp *checkpointer) commit(snap *changes) (events.Mark, error) {
 	return snap.commit.state.commit.mark, nil
 }
 
+// syncsMax is how many files of a directory are synced at a time: syncs that come together share the
+// filesystem's commit and the flush of the disk's cache.
+const syncsMax = 8
+
 func (cp *checkpointer) syncData(snap *changes) error {
-	for _, l := range snap.files {
-		if err := l.file.Sync(); err != nil {
-			return fmt.Errorf("sync layer %d: %w", l.id, cp.failed.noteUnsaved(l.number, cp.progress.appliedNow().Position, err))
-		}
+	errs := make([]error, len(snap.files))
+	var syncs errgroup.Group
+	syncs.SetLimit(syncsMax)
+	for i, l := range snap.files {
+		syncs.Go(func() error {
+			errs[i] = l.file.Sync()
+			return errs[i]
+		})
+	}
+	if syncs.Wait() != nil {
+		// One file is blamed at a time, so that a disk which is away for a while does not cost all images at once.
+		i := slices.IndexFunc(errs, func(err error) bool { return err != nil })
+		l := snap.files[i]
+		return fmt.Errorf("sync layer %d: %w", l.id, cp.failed.noteUnsaved(l.number, cp.progress.appliedNow().Position, errs[i]))
 	}
 	cp.failed.saved(snap.commit.state.commit.mark.Position)
 	return cp.files.settle(snap.fresh)

@@ -66,13 +66,17 @@
 //
 // What is applied at once is planned first: every entry is checked against the versions that
 // the ones before it will leave, and its parts are put to the objects that they touch. Only
-// then the objects are changed, one by one in the order in which they lie in the file: writes
-// that adjoin become one, blocks that a later write covers are not written. Versions order
+// then the objects are changed, a group at a time in the order in which they lie in the file: writes
+// that adjoin become one, blocks that a later write covers are not written, and the whole blocks of
+// a group go into the file by one system call (scatter.go). Versions order
 // what happens to one object; nothing orders different objects, until something that is no
 // change of data (an operation, a fact, a tag, a flush) or the step's end has all that was
 // planned carried out. The result is that of one entry after the other, and a reader cannot
-// tell either: see carryOut. All this is one goroutine: the kernel lets one write at a time
-// into a file.
+// tell either: see carryOut. Several images are written side by side, each by one goroutine: the
+// kernel lets one write at a time into a file.
+//
+// What was written goes to the disk in pieces, of several objects and files at a time (writeback.go): when
+// [Replica.WriteBack] asks for it, and what is left before a checkpoint syncs its files, side by side too.
 //
 // # Facts and operations
 //
@@ -160,7 +164,7 @@
 //   - In a step of compaction: the structure of the last checkpoint, with the same content.
 //     A copy that fails (no space, an error of the file) leaves the replica as it is.
 //   - A write of an entry that the file refuses for good: the image is set aside, see below.
-//   - Any other failed write of an entry, sync or commit: the replica has failed for good; objects
+//   - Any other failed write of an entry, writeback, sync or commit: the replica has failed for good; objects
 //     may be as of different entries of the last step. It is not tried again, because the
 //     kernel may report an error once and then forget the pages.
 //
@@ -253,7 +257,7 @@
 //
 //	the replica     replica.go open.go presence.go peek.go run.go images.go growth.go history.go
 //	                sync*.go resync.go rejoin.go bequeath.go parts.go fork.go frontlog.go
-//	applying        applier.go apply.go plan.go carryout.go salvage.go
+//	applying        applier.go apply.go plan.go carryout.go scatter.go salvage.go
 //	compaction      compact*.go merge.go
 //	checkpoints     checkpoint.go writeback.go
 //	witnesses       witness.go

@@ -45,7 +45,6 @@ type layer struct {
 	changed  []uint64   // indices of objects that are dirty, some perhaps no more
 	gone     []uint64   // indices of recorded objects that were dropped
 	unsynced bool       // the file changed since it was last synced
-	written  uint64     // bytes that entries wrote since then
 	layout   vfs.Layout // of the file, as the metadata have it
 	stale    bool       // its own record differs from the metadata
 	recorded bool       // the metadata hold a record of it
@@ -100,7 +99,6 @@ func (l *layer) write(o *object, index, from, to uint64, pieces [][]byte) error 
 			return err
 		}
 	}
-	l.written += to - from
 	if err := l.writePieces(index*l.objectSize+from, to-from, pieces); err != nil {
 		return err
 	}
@@ -253,8 +251,13 @@ func (l *layer) forget(o *object, index uint64) {
 	*o = object{}
 }
 
-// touch notes that an object must be recorded by the next checkpoint.
-func (l *layer) touch(o *object, index uint64) {
+// touch notes that an object must be recorded by the next checkpoint, and that any of it may have to be
+// written back.
+func (l *layer) touch(o *object, index uint64) { l.touchWritten(o, index, l.objectSize) }
+
+// touchWritten is touch for one who knows the load of what was written.
+func (l *layer) touchWritten(o *object, index, load uint64) {
+	o.unwritten = uint32(min(uint64(o.unwritten)+load, l.objectSize))
 	if o.flags&dirty == 0 {
 		o.flags |= dirty
 		l.changed = append(l.changed, index)

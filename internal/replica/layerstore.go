@@ -117,7 +117,7 @@ func (ls *layerStore) gather(few bool) *changes {
 	for _, l := range ls.byID {
 		if l.unsynced {
 			snap.files = append(snap.files, l)
-			l.unsynced, l.written = false, 0
+			l.unsynced = false
 		}
 		c.addObjects(l, few)
 		c.state.objects += l.records
@@ -156,7 +156,7 @@ func (c *commit) addObjects(l *layer, few bool) {
 		if o.flags&recorded == 0 {
 			l.records++
 		}
-		o.flags = o.flags&^dirty | recorded
+		o.flags, o.unwritten = o.flags&^dirty|recorded, 0
 		if cap(arena)-len(arena) < objectRecordMax {
 			arena = make([]byte, 0, arenaSize)
 		}

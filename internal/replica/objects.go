@@ -57,6 +57,8 @@ type object struct {
 	blocks  *bitmap         // allocated; nil: none
 	hidden  *bitmap         // zeroes that hide what lies below, none of them allocated; nil: none
 	flags   objectFlags
+	// unwritten is the load of what was changed since it was last written back; see writeLoad.
+	unwritten uint32
 }
 
 type objectFlags uint8

@@ -21,6 +21,7 @@ type plan struct {
 	spans   []plannedSpan
 	places  map[plannedPlace]int // in objects
 	last    events.Position      // of the last change
+	bytes   uint64               // of data to be written
 }
 
 type plannedPlace struct {
@@ -32,9 +33,11 @@ type plannedPlace struct {
 type plannedObject struct {
 	plannedPlace
 	version     events.Position
-	absent      bool // it will be marked as missing
-	changes     bool // it will not be what it is
-	first, last int  // in spans; -1: none
+	absent      bool   // it will be marked as missing
+	changes     bool   // it will not be what it is
+	mixed       bool   // something other than whole blocks of data is to be put there
+	load        uint64 // what its changes give the disk to do: see writeLoad
+	first, last int    // in spans; -1: none
 }
 
 // plannedSpan is the part of a change that lies in one object.
@@ -79,6 +82,12 @@ func (p *plan) add(object int, s plannedSpan) {
 		o.version, o.changes = s.stamp.version, true
 		o.absent = o.absent || s.verdict == lack
 	}
+	if s.verdict == apply {
+		length := s.span.to - s.span.from
+		o.load += writeLoad(length)
+		o.mixed = o.mixed || s.change.kind != writing || (s.span.from|s.span.to)%BlockSize != 0
+		p.bytes += min(length, uint64(len(s.change.data)))
+	}
 }
 
 // arrange brings the objects into the order in which they lie in the files. Nothing can
@@ -109,5 +118,5 @@ func (p *plan) reset() {
 	clear(p.places)
 	clear(p.objects)
 	clear(p.spans)
-	p.objects, p.spans, p.last = p.objects[:0], p.spans[:0], 0
+	p.objects, p.spans, p.last, p.bytes = p.objects[:0], p.spans[:0], 0, 0
 }

@@ -64,7 +64,7 @@ func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Replica 
 	}
 	r.applier = &applier{
 		core: r.core, failed: r.failed, progress: r.progress, layers: r.layers, catalogue: r.catalogue,
-		operations: r.operations, witnesses: r.witnesses, spans: spanWriter{witnesses: r.witnesses},
+		operations: r.operations, witnesses: r.witnesses,
 	}
 	// These lead to a part that is made later.
 	r.layers.bad, r.catalogue.trash, r.trash.checkpoint = &r.reader.bad, r.trash, r.checkpointer.checkpoint

@@ -16,9 +16,8 @@ func (a *applier) salvage(img *Image, objects []plannedObject, locked bool, caus
 	if !lasting(cause) {
 		return cause
 	}
-	p, w := &a.plan, &a.spans
-	w.forget()
-	w.holes = holes{} // what was freed keeps its space
+	p, w := &a.plan, a.writers[0]
+	w.layer = img.active
 	if a.progress.catchingUp() {
 		if a.failed.forgives(img.active.number, p.firstOf(img).position, p.last, cause) {
 			return cause

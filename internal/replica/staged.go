@@ -91,6 +91,28 @@ func (s segments) insert(g segment) segments {
 	return slices.Replace(s, first, last, around[:n]...)
 }
 
+// runs yields the segments that adjoin, together.
+func (s segments) runs(yield func(segments) bool) {
+	for len(s) > 0 {
+		n := 1
+		for n < len(s) && s[n].from == s[n-1].to {
+			n++
+		}
+		if !yield(s[:n]) {
+			return
+		}
+		s = s[n:]
+	}
+}
+
+// appendData appends the data of each segment.
+func (s segments) appendData(pieces [][]byte) [][]byte {
+	for i := range s {
+		pieces = append(pieces, s[i].data)
+	}
+	return pieces
+}
+
 // remove takes away what the entry at position staged within [from, to) and is still
 // visible.
 func (s segments) remove(from, to uint32, position events.Position) segments {

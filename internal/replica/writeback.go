@@ -1,9 +1,9 @@
 package replica
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
-	"time"
 )
 
 // A checkpoint's sync would put all that is dirty into the disk's queue at once, and hold up
@@ -11,75 +11,101 @@ import (
 // checkpoint first has the layers written back, a bounded amount at a time, until little is
 // left for the sync.
 const (
-	// writebackBytes is how much is under way at once, in bytes, about twice.
-	writebackBytes = 2 << 20
-	// writebackPasses bounds how often all is gone through, writebackEnough is how short a
-	// pass is that makes another one needless: what was written meanwhile is about as much.
+	// pieceLoad is how much is written back by one call, and writebackLoad how much is under way when
+	// the next piece is begun: enough to keep a disk busy, whichever objects and files it lies in.
+	pieceLoad     = 2 << 20
+	writebackLoad = 2 << 20
+	// writebackPasses bounds how often a checkpoint goes through what was written meanwhile.
 	writebackPasses = 3
-	writebackEnough = 30 * time.Millisecond
 )
 
-// writeBack writes back what was changed since the last checkpoint, but for what is changed
-// meanwhile. checkpointing is held.
-func (cp *checkpointer) writeBack() error {
+// writeLoad returns what a write of some bytes gives the disk to do, as bytes of a long write.
+func writeLoad(bytes uint64) uint64 { return bytes + BlockSize }
+
+// writeBackMost writes back what was changed, and what is changed meanwhile until that is no more than
+// would be under way anyhow. checkpointing is held.
+func (cp *checkpointer) writeBackMost() error {
 	for range writebackPasses {
-		begun := time.Now()
-		for _, c := range cp.unwritten() {
-			if err := c.writeBack(); err != nil {
-				err = cp.failed.noteUnsaved(c.layer.number, cp.progress.appliedNow().Position, err)
-				return cp.core.fail(fmt.Errorf("checkpoint: layer %d: %w", c.layer.id, err))
-			}
-		}
-		if time.Since(begun) < writebackEnough {
-			break
+		pieces := cp.unwritten()
+		if err := cp.writeBack(pieces); err != nil || loadOf(pieces) <= pieceLoad+writebackLoad {
+			return err
 		}
 	}
 	return nil
 }
 
-// dirtyLayer is a layer with the objects that may have to be written back.
-type dirtyLayer struct {
-	layer   *layer
-	objects []uint64 // indices, ascending
-	piece   uint64   // bytes to be written back at a time
+// dirtyRange is bytes [from, to) of a layer's file, some of which may have to be written back.
+type dirtyRange struct {
+	layer    *layer
+	from, to uint64
+	load     uint64
 }
 
-// unwritten returns what differs from the metadata, and so perhaps from the disk.
-func (cp *checkpointer) unwritten() []dirtyLayer {
+func loadOf(ranges []dirtyRange) (load uint64) {
+	for _, r := range ranges {
+		load += r.load
+	}
+	return load
+}
+
+// unwritten takes what was changed since it was last written back, in pieces.
+func (cp *checkpointer) unwritten() []dirtyRange {
+	var objects []dirtyRange
 	cp.core.applying.Lock()
-	defer cp.core.applying.Unlock()
-	var out []dirtyLayer
 	for _, l := range cp.layers.byID {
-		if !l.unsynced || len(l.changed) == 0 || cp.core.usable() != nil {
+		if !l.unsynced {
 			continue
 		}
-		d := dirtyLayer{layer: l, objects: slices.Clone(l.changed), piece: l.objectSize}
-		for d.piece > writebackBytes && l.written/uint64(len(d.objects))*d.piece/l.objectSize > writebackBytes {
-			d.piece /= 2
+		for _, index := range l.changed {
+			if o := l.objects.get(index); o != nil && o.unwritten > 0 {
+				objects = append(objects, dirtyRange{l, index * l.objectSize, (index + 1) * l.objectSize, uint64(o.unwritten)})
+				o.unwritten = 0
+			}
 		}
-		out = append(out, d)
 	}
-	return out
+	cp.core.applying.Unlock()
+	return inPieces(objects)
 }
 
-// writeBack writes the objects back, one piece while the one before is waited for.
-func (d *dirtyLayer) writeBack() error {
-	slices.Sort(d.objects)
-	before, file := int64(-1), d.layer.file
-	for _, index := range d.objects {
-		for at := uint64(0); at < d.layer.objectSize; at += d.piece {
-			off := int64(index*d.layer.objectSize + at)
-			file.StartWriteback(off, int64(d.piece))
-			if before >= 0 {
-				if err := file.AwaitWriteback(before, int64(d.piece)); err != nil {
-					return err
-				}
-			}
-			before = off
+// inPieces arranges objects as they lie in their files, joins those that have little to write, with what
+// lies between them, and divides those that have much.
+func inPieces(objects []dirtyRange) (pieces []dirtyRange) {
+	slices.SortFunc(objects, func(a, b dirtyRange) int {
+		return cmp.Or(cmp.Compare(a.layer.number, b.layer.number), cmp.Compare(a.from, b.from))
+	})
+	for _, o := range objects {
+		if last := len(pieces) - 1; last >= 0 && pieces[last].layer == o.layer && pieces[last].load+o.load <= pieceLoad {
+			pieces[last].to, pieces[last].load = o.to, pieces[last].load+o.load
+			continue
+		}
+		parts := uint64(1)
+		for o.load > parts*pieceLoad {
+			parts *= 2
+		}
+		for at, size := o.from, (o.to-o.from)/parts; at < o.to; at += size {
+			pieces = append(pieces, dirtyRange{o.layer, at, at + size, o.load / parts})
 		}
 	}
-	if before < 0 {
-		return nil
+	return pieces
+}
+
+// writeBack writes pieces back, the next ones while the oldest is waited for. checkpointing is held.
+func (cp *checkpointer) writeBack(pieces []dirtyRange) error {
+	if err := cp.core.usable(); err != nil {
+		return err
 	}
-	return file.AwaitWriteback(before, int64(d.piece))
+	begun, underWay := 0, uint64(0)
+	for _, oldest := range pieces {
+		for ; begun < len(pieces) && underWay <= writebackLoad; begun++ {
+			p := pieces[begun]
+			p.layer.file.StartWriteback(int64(p.from), int64(p.to-p.from))
+			underWay += p.load
+		}
+		if err := oldest.layer.file.AwaitWriteback(int64(oldest.from), int64(oldest.to-oldest.from)); err != nil {
+			err = cp.failed.noteUnsaved(oldest.layer.number, cp.progress.appliedNow().Position, err)
+			return cp.core.fail(fmt.Errorf("write back layer %d: %w", oldest.layer.id, err))
+		}
+		underWay -= oldest.load
+	}
+	return nil
 }

@@ -1,0 +1,82 @@
+package replica
+
+import (
+	"errors"
+	"math/rand/v2"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"tidemark/internal/vfs"
+)
+
+func TestInPieces(t *testing.T) {
+	const size = ObjectSizeDefault
+	a, b := &layer{number: 1}, &layer{number: 2}
+	object := func(l *layer, index, load uint64) dirtyRange {
+		return dirtyRange{l, index * size, (index + 1) * size, load}
+	}
+	for name, c := range map[string]struct{ objects, want []dirtyRange }{
+		"little, far apart": {
+			[]dirtyRange{object(a, 900, 1), object(a, 2, 1)},
+			[]dirtyRange{{a, 2 * size, 901 * size, 2}},
+		},
+		"two files": {
+			[]dirtyRange{object(b, 0, 1), object(a, 1, 1)},
+			[]dirtyRange{object(a, 1, 1), object(b, 0, 1)},
+		},
+		"a full one among others": {
+			[]dirtyRange{object(a, 0, 1), object(a, 1, 2*pieceLoad), object(a, 2, 1)},
+			[]dirtyRange{object(a, 0, 1), {a, size, size * 3 / 2, pieceLoad}, {a, size * 3 / 2, 2 * size, pieceLoad}, object(a, 2, 1)},
+		},
+	} {
+		if got := inPieces(c.objects); !slices.Equal(got, c.want) {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}
+
+// Several files are under way at a time. What was written back is left alone until it changes again, also by
+// the checkpoint, and is not committed before that.
+func TestWriteBack(t *testing.T) {
+	t.Parallel()
+	var calls []string
+	r := create1(t, watchedFS{vfs.OS(), func(what, _ string) {
+		if what == "start" || what == "await" {
+			calls = append(calls, what)
+		}
+	}}, filepath.Join(memDir(t), "r"))
+	j := backlog(rand.New(rand.NewPCG(1, 6)), 2)
+	for _, end := range []int{backlogBegins + 1, backlogBegins + 2} {
+		calls = nil
+		if err := errors.Join(replay(r, j.messages[:end]), r.WriteBack(), r.WriteBack()); err != nil {
+			t.Fatal(err)
+		}
+		if want := []string{"start", "start", "start", "await", "await", "await"}; !slices.Equal(calls, want) {
+			t.Errorf("up to message %d: %v", end, calls)
+		}
+	}
+	if mark, _ := r.Committed(); mark.Position != 0 {
+		t.Errorf("%v is committed", mark.Position)
+	}
+	calls = nil
+	if mark := mustCheckpoint(t, r); mark != j.mark || len(calls) > 0 {
+		t.Errorf("a checkpoint at %v after %v", mark.Position, calls)
+	}
+}
+
+// The system may report a page that it could not write once, and to whoever waits first.
+func TestAFailedWriteBackIsNotForgotten(t *testing.T) {
+	t.Parallel()
+	r := create1(t, vfs.NewFaulty(vfs.OS(), vfs.FailNth(vfs.OpWriteback, 2, errInjected)), filepath.Join(memDir(t), "r"))
+	j := backlog(rand.New(rand.NewPCG(1, 7)), 1)
+	if err := replay(r, j.messages); err != nil {
+		t.Fatal(err)
+	}
+	for range 2 {
+		if err := r.WriteBack(); !errors.Is(err, errInjected) {
+			t.Fatal(err)
+		}
+	}
+	checkFailed(t, r, j)
+}
