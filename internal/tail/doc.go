@@ -24,6 +24,8 @@
 //   - With a delay a message is applied when it is due, and kept in the log alone until
 //     then. Nothing is applied that was not noted durably before, so that a replica which is
 //     opened again knows what its files may hold parts of (held.go).
+//   - A backlog (what a restart replays, or what [Tail.Expect] announces) is written back while it is
+//     applied, and checkpointed on the way like anything else. Writeback commits nothing (pace.go).
 //   - A commit position is announced only after the checkpoint that it names.
 //   - The log is cut only below what every client needs ([Positions]), and not while one
 //     is being let in ([Tail.BetweenTrims]).
@@ -32,7 +34,7 @@
 //
 // # When a step fails
 //
-// A failed sync, apply or checkpoint ends [Tail.Run] with the error and fails every
+// A failed sync, apply, writeback or checkpoint ends [Tail.Run] with the error and fails every
 // waiter; nothing is retried on the same open files, because a page that failed to reach
 // the disk may be lost without a second error. The holder closes the replica, opens it
 // again at its last checkpoint and replays the log.

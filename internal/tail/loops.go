@@ -149,7 +149,7 @@ func (t *Tail) applicable() ([]item, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	enough := stepsBytes
-	if t.cfg.Stage && !t.replaying {
+	if t.cfg.Stage && !t.pace.replaying {
 		enough = stepsBytesServing
 	}
 	n, err := nextSteps(t.queue, t.safeSeq, enough)
@@ -171,18 +171,11 @@ func (t *Tail) applied(items []item) {
 	t.queue = t.queue[n:]
 	t.tellUnderway()
 	signal(t.checkpointDue)
-	bound := t.cfg.CheckpointBytes
-	if t.replaying {
-		bound *= replayTimes
-	}
-	if t.marks.Applied.Bytes-t.marks.Committed.Bytes >= bound {
+	if t.pace.next(t.marks, t.cfg.CheckpointBytes) != noChore {
 		signal(t.hurry)
 	}
 	t.announce()
 }
-
-// Hurry asks for a checkpoint now.
-func (t *Tail) Hurry() { signal(t.hurry) }
 
 // checkpointLoop takes a checkpoint CheckpointAge after the first message applied since
 // the last one (later while it is replayed), or sooner when there is much to save, or when
@@ -215,10 +208,11 @@ func (t *Tail) checkpointLoop(ctx context.Context) error {
 		}
 		calm = clientsAge
 		clients.Reset(calm)
-		if t.awaitCheckpointDue(ctx) != nil {
-			return nil // the end of ctx is how the loop ends
+		err := t.awaitCheckpointDue(ctx)
+		if err == nil {
+			err = t.checkpoint(ctx)
 		}
-		if err := t.checkpoint(ctx); err != nil {
+		if err != nil {
 			if ctx.Err() != nil {
 				return nil
 			}
@@ -227,7 +221,8 @@ func (t *Tail) checkpointLoop(ctx context.Context) error {
 	}
 }
 
-// awaitCheckpointDue returns when what was applied just now is to be checkpointed.
+// awaitCheckpointDue returns when what was applied just now is to be checkpointed. Until then it writes a
+// backlog back.
 func (t *Tail) awaitCheckpointDue(ctx context.Context) error {
 	age, idle := time.NewTicker(t.cfg.CheckpointAge), time.NewTicker(idleAge)
 	defer age.Stop()
@@ -250,8 +245,16 @@ func (t *Tail) awaitCheckpointDue(ctx context.Context) error {
 				continue
 			}
 			return nil
-		case <-t.hurry:
-			return nil
+		case <-t.hurry: // perhaps of what the last checkpoint has dealt with
+			switch t.takeChore() {
+			case checkpointChore:
+				return nil
+			case writebackChore:
+				if err := t.cfg.Replica.WriteBack(); err != nil {
+					return fmt.Errorf("checkpoint: %w", err)
+				}
+			case noChore:
+			}
 		case <-ctx.Done():
 			return ctx.Err()
 		}

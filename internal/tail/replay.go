@@ -62,13 +62,13 @@ func (t *Tail) handOver(ctx context.Context, last uint64, next func(end events.P
 func (t *Tail) setReplaying(now bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.replaying = now
+	t.pace.replaying = now
 }
 
 func (t *Tail) isReplaying() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.replaying
+	return t.pace.replaying
 }
 
 // replayer returns what takes the messages that continue previous, in order, unless next has an error.

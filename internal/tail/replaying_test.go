@@ -68,15 +68,14 @@ func TestCheckpointBounds(t *testing.T) {
 	}{
 		{false, CheckpointBytes - 1, false},
 		{false, CheckpointBytes, true},
-		{true, CheckpointBytes, false},
-		{true, replayTimes*CheckpointBytes - 1, false},
-		{true, replayTimes * CheckpointBytes, true},
+		{true, CheckpointBytes - 1, false},
+		{true, CheckpointBytes, true},
 	} {
-		tail := &Tail{cfg: bounded, replaying: c.replaying, hurry: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1)}
+		tail := &Tail{cfg: bounded, pace: pace{replaying: c.replaying}, hurry: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1)}
 		it := item{message: &events.Batch{End: events.Mark{Bytes: c.bytes}}}
 		tail.queue = []item{it}
 		tail.applied([]item{it})
-		if got := len(tail.hurry) == 1; got != c.hurry {
+		if got := len(tail.hurry) == 1 && tail.takeChore() == checkpointChore; got != c.hurry {
 			t.Errorf("replaying %v, %d bytes: hurry is %v", c.replaying, c.bytes, got)
 		}
 	}

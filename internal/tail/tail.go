@@ -40,9 +40,6 @@ const (
 	// idleAge: a backlog is worked off, or a client has paused, and the disk is idle.
 	idlePart = 16
 	idleAge  = 200 * time.Millisecond
-	// replayTimes CheckpointBytes may while a restart replays: nobody is served before it is
-	// done, and to write the image back takes longer than to apply.
-	replayTimes = 4
 	// clientsAge is how soon the clients of a quiet log are looked at for trimming, and clientsAgeMax
 	// how often in the end, when they do not move.
 	clientsAge    = time.Second
@@ -121,8 +118,8 @@ type Tail struct {
 	files   int // bytes that images' files may take beside those of messages
 	// line is those who wait for room, the first of whom is served next: else a large
 	// request would never find any while small ones come.
-	line      []*roomWaiter
-	replaying bool
+	line []*roomWaiter
+	pace pace
 	// replayed is closed when Replay has ended; what may have been applied before the
 	// replica was opened lies at or before the sequence replayTo.
 	replayed chan struct{}

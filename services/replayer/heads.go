@@ -85,6 +85,7 @@ func (f *following) heardHead(head *events.HeadAdvanced, at time.Time) error {
 	if before := f.head.Swap(head); head.Confirm && (before == nil || !before.Confirm) {
 		f.asked.send()
 	}
+	f.own.Tail.Expect(head.Safe)
 	if head.Pressed {
 		f.own.Tail.Hurry()
 	}

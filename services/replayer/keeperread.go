@@ -41,6 +41,7 @@ func (r *reader) run(ctx context.Context) error {
 	for wait := retryFirst; ctx.Err() == nil; {
 		head, _ := r.heads.newest()
 		logged := r.own.Tail.Marks().Logged
+		r.own.Tail.Expect(head.Safe)
 		if head.Pressed {
 			r.own.Tail.Hurry()
 		}
