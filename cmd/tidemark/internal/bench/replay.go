@@ -22,7 +22,8 @@ import (
 // Replay measures how fast a follower works off a backlog: from its start to the
 // checkpoint that covers all of it, against a loop that only reads the same journal, and,
 // where fio is installed, against that much written to a file past the page cache.
-// The backlog is as many random writes of one block as make up half the image.
+// The backlog is as many random writes of one block as make up half the image. Each of the three
+// begins when the disk has done what the one before left.
 func Replay(ctx context.Context, o Options) ([]Result, error) {
 	o, remove, err := workFolder(o)
 	if err != nil {
@@ -81,7 +82,8 @@ func (f *follower) rounds(ctx context.Context) ([]Result, error) {
 }
 
 // raw is a round of fio: as many random writes as the backlog has, to a file as large as
-// the image that has all its blocks.
+// the image that has all its blocks. Its engine is libaio, since the default one ignores the depth. The
+// file is synced behind the measurement: fio leaves its data in the disk's cache, and replay would pay for them.
 func (f *follower) raw(ctx context.Context) (float64, error) {
 	file := filepath.Join(f.o.Dir, "raw")
 	args := []string{
@@ -89,7 +91,7 @@ func (f *follower) raw(ctx context.Context) (float64, error) {
 		"--rw=randwrite", fmt.Sprintf("--bs=%d", f.o.Block), fmt.Sprintf("--size=%d", f.o.Size),
 	}
 	if _, err := os.Stat(file); err != nil {
-		fill := append(slices.Clone(args), "--rw=write", "--bs=1M")
+		fill := append(slices.Clone(args), "--rw=write", "--bs=1M", "--end_fsync=1")
 		if out, err := exec.CommandContext(ctx, "fio", fill...).CombinedOutput(); err != nil {
 			return 0, fmt.Errorf("fio: %w: %s", err, out)
 		}
@@ -109,7 +111,15 @@ func (f *follower) raw(ctx context.Context) (float64, error) {
 	if err := json.Unmarshal(out, &report); err != nil || len(report.Jobs) != 1 {
 		return 0, fmt.Errorf("report of fio: %w: %s", err, out)
 	}
-	return report.Jobs[0].Write.Rate / 1e6, nil
+	return report.Jobs[0].Write.Rate / 1e6, syncFile(file)
+}
+
+func syncFile(name string) error {
+	file, err := os.Open(name)
+	if err != nil {
+		return err
+	}
+	return errors.Join(file.Sync(), file.Close())
 }
 
 // follower is a site in this process that follows east.
@@ -135,7 +145,8 @@ func newFollower(ctx context.Context, o Options, east *place) (*follower, error)
 		return nil, err
 	}
 	f.node.URL = server.URL()
-	return f, f.follow(ctx)
+	_, err = f.follow(ctx)
+	return f, err
 }
 
 func (f *follower) found(ctx context.Context) error {
@@ -165,12 +176,13 @@ func join(ctx context.Context, b *bus.Bus, other site.Node) error {
 	return err
 }
 
-// follow runs a replayer until this copy has committed all that the owner has.
-func (f *follower) follow(ctx context.Context) error {
+// follow runs a replayer until this copy has committed all that the owner has, and returns how long that took.
+func (f *follower) follow(ctx context.Context) (time.Duration, error) {
 	head, err := f.east.status(ctx)
 	if err != nil {
-		return err
+		return 0, err
 	}
+	start := time.Now()
 	s := replayer.New(replayer.Deps{Bus: f.bus, Node: f.node, Log: f.o.Log, JournalBytesMax: benchJournal})
 	ctx, cancel := context.WithCancel(ctx)
 	ended := make(chan error, 1)
@@ -180,15 +192,16 @@ func (f *follower) follow(ctx context.Context) error {
 		Assignment: events.Assignment{Directory: benchDirectory, Role: events.Slave}, Pool: "bench", Path: "/",
 	})
 	if err == nil {
-		err = f.level(ctx, head.Position)
+		err = level(ctx, f.bus, head.Position)
 	}
+	took := time.Since(start)
 	cancel()
-	return errors.Join(err, <-ended)
+	return took, errors.Join(err, <-ended)
 }
 
-// level waits until the copy's commit position, as the follower publishes it, is head.
-func (f *follower) level(ctx context.Context, head events.Mark) error {
-	err := f.bus.Watch(ctx, events.StreamPositions, "tidemark.position.>", func() {}, func(_ uint64, fact events.Fact) error {
+// level waits until a commit position that is published at a site is head.
+func level(ctx context.Context, b *bus.Bus, head events.Mark) error {
+	err := b.Watch(ctx, events.StreamPositions, "tidemark.position.>", func() {}, func(_ uint64, fact events.Fact) error {
 		if p, ok := fact.(*events.PositionCommitted); ok && p.Mark.Same(head) {
 			return errLevel
 		}
@@ -197,7 +210,7 @@ func (f *follower) level(ctx context.Context, head events.Mark) error {
 	if errors.Is(err, errLevel) {
 		return nil
 	}
-	return fmt.Errorf("wait for the replica: %w", err)
+	return fmt.Errorf("wait for a checkpoint: %w", err)
 }
 
 var errLevel = errors.New("level")
@@ -228,21 +241,27 @@ func (f *follower) drop(ctx context.Context) (float64, error) {
 	return f.megabytes() / time.Since(start).Seconds(), err
 }
 
-// fill writes the backlog at the owner.
+// noiseBytes is after how much the data of a backlog repeat: more than a link compresses at once.
+const noiseBytes = 4 * events.FeedBytesMax
+
+// fill writes the backlog at the owner, and waits until that has checkpointed it.
 func (f *follower) fill(ctx context.Context) error {
 	dev, err := f.east.open(ctx)
 	if err != nil {
 		return err
 	}
-	block := make([]byte, f.o.Block)
+	// Like fio's, the data do not compress: else the link would have next to nothing to carry.
+	noise := make([]byte, noiseBytes+f.o.Block)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // it cannot fail
 	slots := make(chan error, f.o.Depth)
 	for range f.o.Depth {
 		slots <- nil
 	}
-	for range f.writes() {
+	for i := range f.writes() {
 		if err := <-slots; err != nil {
 			return err
 		}
+		block := noise[i*f.o.Block%noiseBytes:][:f.o.Block]
 		dev.Write(ctx, block, rand.Uint64N(f.o.Size/uint64(f.o.Block))*uint64(f.o.Block), false, func(err error) { slots <- err })
 	}
 	for range f.o.Depth {
@@ -250,7 +269,14 @@ func (f *follower) fill(ctx context.Context) error {
 			return err
 		}
 	}
-	return dev.Close(ctx)
+	if err := dev.Close(ctx); err != nil {
+		return err
+	}
+	status, err := f.east.status(ctx)
+	if err != nil {
+		return err
+	}
+	return level(ctx, f.east.bus, status.Position)
 }
 
 func (f *follower) writes() int        { return int(f.o.Size/2) / f.o.Block }
@@ -258,7 +284,6 @@ func (f *follower) megabytes() float64 { return float64(f.writes()*f.o.Block) / 
 
 // replay is a round of the product: it works off the backlog that the baseline left.
 func (f *follower) replay(ctx context.Context) (float64, error) {
-	start := time.Now()
-	err := f.follow(ctx)
-	return f.megabytes() / time.Since(start).Seconds(), err
+	took, err := f.follow(ctx)
+	return f.megabytes() / took.Seconds(), err
 }
