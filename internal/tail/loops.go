@@ -165,6 +165,7 @@ func (t *Tail) applied(items []item) {
 		t.unapplied -= it.bytes
 		t.files -= it.files
 		t.account.Wrote(it.bytes + it.files)
+		t.trimmer.landmarks.note(it.seq, it.message.Ends())
 	}
 	t.marks.Applied = items[n-1].message.Ends()
 	clear(t.queue[:n])

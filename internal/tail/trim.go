@@ -18,7 +18,7 @@ const trimStep = 16 << 20
 const trimStepPressed = 1 << 20
 
 // trimmer drops the head of the log. The log's own messages are the only index: the
-// cut is found by bisection.
+// cut is found by bisection, between the nearest landmarks.
 type trimmer struct {
 	log   *bus.Log
 	below func() events.Position
@@ -28,6 +28,8 @@ type trimmer struct {
 	// needed is what the clients needed at the last look, and wish what was to be kept.
 	needed events.Position
 	wish   wish
+
+	landmarks landmarks
 }
 
 // moved reports whether the clients need less than at the last look, or history is to be another.
@@ -60,7 +62,8 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 	if keeps {
 		return t.trimHistory(ctx, state, unneeded)
 	}
-	cut, err := t.search(ctx, state.First, state.Last+1, nearEnd, unneeded)
+	first, end := t.landmarks.narrow(state.First, state.Last+1, unneeded)
+	cut, err := t.search(ctx, first, end, nearEnd, unneeded)
 	if err != nil || cut.behind.Bytes < t.bytes+step {
 		return err
 	}
