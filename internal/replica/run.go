@@ -114,11 +114,11 @@ func (r *Replica) Checkpoint(ctx context.Context) (events.Mark, error) {
 	return r.checkpointer.checkpoint()
 }
 
-// WriteBack has the disk write what was applied and not written back before, a bounded amount at a time,
+// WriteBack has the disk write what was applied and gains nothing by waiting, a bounded amount at a time,
 // so that the next checkpoint finds less to do. It makes nothing durable. Apply and reads go on meanwhile.
 // A failure is one of [Replica.Checkpoint]: the system may not report it again.
 func (r *Replica) WriteBack() error {
 	r.core.checkpointing.Lock()
 	defer r.core.checkpointing.Unlock()
-	return r.checkpointer.writeBack(r.checkpointer.unwritten())
+	return r.checkpointer.writeBack(r.checkpointer.unwritten(ripe))
 }

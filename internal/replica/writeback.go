@@ -22,11 +22,19 @@ const (
 // writeLoad returns what a write of some bytes gives the disk to do, as bytes of a long write.
 func writeLoad(bytes uint64) uint64 { return bytes + BlockSize }
 
+// sparsePart of an object, as a load, is so little that its blocks will hardly find neighbours.
+const sparsePart = 64
+
+// ripe reports whether an object with a load loses nothing by being written back before the checkpoint: it
+// was written all over, or hardly at all. In between, blocks that wait are joined by neighbours, and written
+// early they would give the disk twice as many writes, which costs more than the overlap gains.
+func ripe(load, objectSize uint64) bool { return load >= objectSize || load <= objectSize/sparsePart }
+
 // writeBackMost writes back what was changed, and what is changed meanwhile until that is no more than
 // would be under way anyhow. checkpointing is held.
 func (cp *checkpointer) writeBackMost() error {
 	for range writebackPasses {
-		pieces := cp.unwritten()
+		pieces := cp.unwritten(func(_, _ uint64) bool { return true })
 		if err := cp.writeBack(pieces); err != nil || loadOf(pieces) <= pieceLoad+writebackLoad {
 			return err
 		}
@@ -48,8 +56,8 @@ func loadOf(ranges []dirtyRange) (load uint64) {
 	return load
 }
 
-// unwritten takes what was changed since it was last written back, in pieces.
-func (cp *checkpointer) unwritten() []dirtyRange {
+// unwritten takes what was changed since it was last written back, of the objects that are wanted, in pieces.
+func (cp *checkpointer) unwritten(wanted func(load, objectSize uint64) bool) []dirtyRange {
 	var objects []dirtyRange
 	cp.core.applying.Lock()
 	for _, l := range cp.layers.byID {
@@ -57,7 +65,7 @@ func (cp *checkpointer) unwritten() []dirtyRange {
 			continue
 		}
 		for _, index := range l.changed {
-			if o := l.objects.get(index); o != nil && o.unwritten > 0 {
+			if o := l.objects.get(index); o != nil && o.unwritten > 0 && wanted(uint64(o.unwritten), l.objectSize) {
 				objects = append(objects, dirtyRange{l, index * l.objectSize, (index + 1) * l.objectSize, uint64(o.unwritten)})
 				o.unwritten = 0
 			}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"tidemark/events"
 	"tidemark/internal/vfs"
 )
 
@@ -36,6 +37,15 @@ func TestInPieces(t *testing.T) {
 	}
 }
 
+func TestRipe(t *testing.T) {
+	const size = ObjectSizeDefault
+	for load, want := range map[uint64]bool{writeLoad(BlockSize): true, size / sparsePart: true, size/sparsePart + 1: false, size - 1: false, size: true} {
+		if got := ripe(load, size); got != want {
+			t.Errorf("a load of %d: %v", load, got)
+		}
+	}
+}
+
 // Several files are under way at a time. What was written back is left alone until it changes again, also by
 // the checkpoint, and is not committed before that.
 func TestWriteBack(t *testing.T) {
@@ -46,7 +56,12 @@ func TestWriteBack(t *testing.T) {
 			calls = append(calls, what)
 		}
 	}}, filepath.Join(memDir(t), "r"))
-	j := backlog(rand.New(rand.NewPCG(1, 6)), 2)
+	j := backlog(rand.New(rand.NewPCG(1, 6)), 0)
+	for range 2 {
+		whole := make([]byte, backlogObjectSize)
+		j.batch(events.Written{Image: 1, Data: whole}, events.Written{Image: 2, Data: whole}, events.Written{Image: 3, Data: whole})
+	}
+	j.batch(events.Written{Image: 1, Data: make([]byte, BlockSize)})
 	for _, end := range []int{backlogBegins + 1, backlogBegins + 2} {
 		calls = nil
 		if err := errors.Join(replay(r, j.messages[:end]), r.WriteBack(), r.WriteBack()); err != nil {
@@ -60,7 +75,10 @@ func TestWriteBack(t *testing.T) {
 		t.Errorf("%v is committed", mark.Position)
 	}
 	calls = nil
-	if mark := mustCheckpoint(t, r); mark != j.mark || len(calls) > 0 {
+	if err := errors.Join(replay(r, j.messages), r.WriteBack()); err != nil || len(calls) > 0 {
+		t.Errorf("an object that is filling up: %v, %v", calls, err)
+	}
+	if mark := mustCheckpoint(t, r); mark != j.mark || !slices.Equal(calls, []string{"start", "await"}) {
 		t.Errorf("a checkpoint at %v after %v", mark.Position, calls)
 	}
 }

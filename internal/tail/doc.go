@@ -25,7 +25,7 @@
 //     then. Nothing is applied that was not noted durably before, so that a replica which is
 //     opened again knows what its files may hold parts of (held.go).
 //   - A backlog (what a restart replays, or what [Tail.Expect] announces) is written back while it is
-//     applied, and checkpointed on the way like anything else. Writeback commits nothing (pace.go).
+//     applied, as far as that pays, and checkpointed on the way. Writeback commits nothing (pace.go).
 //   - A commit position is announced only after the checkpoint that it names.
 //   - The log is cut only below what every client needs ([Positions]), and not while one
 //     is being let in ([Tail.BetweenTrims]).

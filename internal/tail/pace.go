@@ -13,8 +13,7 @@ const (
 //
 // While a tail keeps up, that is put off until the checkpoint: blocks that are written again cost nothing, and
 // neighbours go together. A backlog is only worked off when it is committed, and the disk would be idle until
-// then, and the processors after it. So it is written back while it is applied, again and again from the files'
-// beginning to their end: the slower the disk, the more each round finds to put together.
+// then, and the processors after it. So as much of it as gains nothing by waiting is written back while it is applied.
 type pace struct {
 	asked       bool            // for a checkpoint
 	replaying   bool            // a restart replays the log
