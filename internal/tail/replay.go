@@ -23,11 +23,11 @@ func (t *Tail) Replay(ctx context.Context) error {
 	noted, notedSeq := t.cfg.Replica.Notes().NotedSafe()
 	switch {
 	case state.Last+1 < start:
-		return t.lostTail(ctx, state, "the copy here was checkpointed", marks.Logged, start-1)
+		return t.trimmer.lostTail(ctx, state, "the copy here was checkpointed", marks.Logged, start-1)
 	case state.Last < notedSeq:
-		return t.lostTail(ctx, state, "it was known to be safe", noted, notedSeq)
+		return t.trimmer.lostTail(ctx, state, "it was known to be safe", noted, notedSeq)
 	}
-	if err := t.checkReplayed(ctx, state, start-1, marks.Logged); err != nil {
+	if err := t.trimmer.checkReplayed(ctx, state, start-1, marks.Logged); err != nil {
 		return err
 	}
 	if err := t.handOver(ctx, state.Last, func(events.Position) error { return nil }); err != nil {
@@ -100,31 +100,31 @@ func (t *Tail) replayer(ctx context.Context, previous events.Mark, next func(end
 const repair = "bring back the newer files of the journal"
 
 // lostTail says what a log lacks that ends before something else says that it reached.
-func (t *Tail) lostTail(ctx context.Context, state bus.State, said string, until events.Mark, sequence uint64) error {
+func (t *trimmer) lostTail(ctx context.Context, state bus.State, said string, until events.Mark, sequence uint64) error {
 	ends := "is empty"
 	if state.Last >= state.First {
-		if end, err := t.trimmer.markAt(ctx, state.Last); err == nil {
+		if end, err := t.markAt(ctx, state.Last); err == nil {
 			ends = fmt.Sprintf("ends at %v", end.Position)
 		}
 	}
 	return fmt.Errorf("journal %s %s (message %d), but %s at %v (message %d): %w; %s",
-		t.cfg.Log.Name(), ends, state.Last, said, until.Position, sequence, ErrLostTail, repair)
+		t.log.Name(), ends, state.Last, said, until.Position, sequence, ErrLostTail, repair)
 }
 
 // checkReplayed refuses a log whose message at seq, where it still holds one, is not
 // the one that ends at mark: it was rolled back and went on otherwise. A replica that
 // was filled by a first sync has no message yet.
-func (t *Tail) checkReplayed(ctx context.Context, state bus.State, seq uint64, mark events.Mark) error {
+func (t *trimmer) checkReplayed(ctx context.Context, state bus.State, seq uint64, mark events.Mark) error {
 	if seq == 0 || seq < state.First {
 		return nil
 	}
-	found, err := t.trimmer.markAt(ctx, seq)
+	found, err := t.markAt(ctx, seq)
 	switch {
 	case err != nil:
 		return err
 	case !found.Same(mark):
 		return fmt.Errorf("message %d of journal %s ends at %v (chain %v), where the copy here was checkpointed at %v (chain %v): %w; %s",
-			seq, t.cfg.Log.Name(), found.Position, found.Chain, mark.Position, mark.Chain, ErrDiverged, repair)
+			seq, t.log.Name(), found.Position, found.Chain, mark.Position, mark.Chain, ErrDiverged, repair)
 	}
 	return nil
 }
