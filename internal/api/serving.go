@@ -26,23 +26,30 @@ const requestTime = 60 * time.Second
 // same subject share the requests.
 func Serve(ctx context.Context, nc *nats.Conn, log *slog.Logger, handlers ...Handler) (stop func(), err error) {
 	s := newServing(ctx, nc, log)
+	err = s.subscribe(handlers, func(h Handler, queue string) (*nats.Subscription, error) {
+		return nc.QueueSubscribe(h.subject, queue, func(msg *nats.Msg) { s.answer(h, msg) })
+	})
+	if err != nil {
+		s.stop()
+		return nil, err
+	}
+	return s.stop, nil
+}
+
+// subscribe returns when the server knows of a subscription for each handler.
+func (s *serving) subscribe(handlers []Handler, one func(h Handler, queue string) (*nats.Subscription, error)) error {
 	for _, h := range handlers {
 		queue := "tidemark"
 		if h.each {
 			queue = nuid.Next() // shared with nobody
 		}
-		sub, err := nc.QueueSubscribe(h.subject, queue, func(msg *nats.Msg) { s.answer(h, msg) })
+		sub, err := one(h, queue)
 		if err != nil {
-			s.stop()
-			return nil, err
+			return err
 		}
 		s.subscriptions = append(s.subscriptions, sub)
 	}
-	if err := nc.Flush(); err != nil {
-		s.stop()
-		return nil, err
-	}
-	return s.stop, nil
+	return s.nc.Flush()
 }
 
 // serving is one call of Serve: its subscriptions and the requests under way.
@@ -54,6 +61,7 @@ type serving struct {
 	subscriptions []*nats.Subscription
 	slots         chan struct{}
 	longSlots     chan struct{} // of requests that may go on for hours
+	answered      func()        // is called after each request; it may be nil
 
 	// mu makes sure that no handler starts once stop waits for those that run.
 	mu      sync.Mutex
@@ -95,6 +103,9 @@ func (s *serving) answer(h Handler, msg *nats.Msg) {
 		defer cancel()
 		if err := h.respond(ctx, r); err != nil {
 			s.log.Warn("answer not sent", "subject", h.subject, "error", err)
+		}
+		if s.answered != nil {
+			s.answered()
 		}
 	})
 }
