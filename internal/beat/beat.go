@@ -4,6 +4,8 @@
 // open copies look after themselves every few seconds. If each did so at a moment of its own, an idle
 // process would be woken thousands of times a second, which takes several times as long as what is
 // done then.
+//
+// With a [Bell] they do not look at all while nothing has happened.
 package beat
 
 import (

@@ -296,6 +296,9 @@ func (c *Client) keep() {
 		came := c.window.Came()
 		c.mu.Lock()
 		for _, in := range c.from {
+			if time.Since(in.heard) > 2*pulseAge {
+				c.stir(in)
+			}
 			if came.Sub(later(in.heard, in.since)) > silence {
 				silent = append(silent, in.pace)
 			} else {
@@ -308,6 +311,15 @@ func (c *Client) keep() {
 		}
 		for _, in := range all {
 			c.pace(in, nil)
+		}
+	}
+}
+
+// stir rings for the feeds that come from one process. It is called under the lock.
+func (c *Client) stir(in *incoming) {
+	for _, f := range c.feeds {
+		if f.from == in {
+			f.stir.Ring()
 		}
 	}
 }

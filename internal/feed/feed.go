@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 )
 
@@ -23,7 +24,8 @@ const (
 type Feed struct {
 	client *Client
 	id     uint32
-	from   *incoming // who feeds it, also when that was lost; set once, under the client's lock
+	from   *incoming  // who feeds it, also when that was lost; set once, under the client's lock
+	stir   *beat.Bell // see StirWhenQuiet; under the client's lock
 
 	mu       sync.Mutex
 	messages []bus.Message
@@ -216,6 +218,13 @@ func (f *Feed) wait(ctx context.Context) error {
 // Heard returns when the source was heard last. Until then nothing of the directory has changed
 // but what was told.
 func (f *Feed) Heard() time.Time { return f.client.heard(f) }
+
+// StirWhenQuiet has a bell rung every second while the source misses its pulse, so that nobody has to watch [Feed.Heard].
+func (f *Feed) StirWhenQuiet(stir *beat.Bell) {
+	f.client.mu.Lock()
+	defer f.client.mu.Unlock()
+	f.stir = stir
+}
 
 // Last returns the sequence of the last message that has come.
 func (f *Feed) Last() uint64 {

@@ -50,7 +50,7 @@ func (s *source) journal(name string) *journal {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	j := &journal{Journal: s.server.Open(log, func(string) error { return nil }), source: s, log: log}
+	j := &journal{Journal: s.server.Open(log, nil, func(string) error { return nil }), source: s, log: log}
 	s.t.Cleanup(j.Close)
 	msg, mark := events.TagClaimed{Tag: 1 << 8, Reason: events.TagOpened, Site: "east"}.Encode(events.InstantOf(time.Now()))
 	j.put(msg, mark)

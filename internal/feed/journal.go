@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/tail"
@@ -41,20 +42,22 @@ type Journal struct {
 	log    *bus.Log
 	// admit returns an error if a site may not follow the directory now.
 	admit func(site string) error
+	stir  *beat.Bell // is rung when a feed has ended
 
 	mu     sync.Mutex
 	feeds  map[*feed]bool
-	said   events.HeadAdvanced // the newest head
-	saidAt time.Time           // when it was so; zero: there is none yet
-	head   []byte              // the same, encoded
-	last   uint64              // the sequence that the journal reached then
-	users  int                 // who have it open
-	left   bool                // see LetGo
+	parted map[string]time.Time // when clients were heard last whose feeds have ended
+	said   events.HeadAdvanced  // the newest head
+	saidAt time.Time            // when it was so; zero: there is none yet
+	head   []byte               // the same, encoded
+	last   uint64               // the sequence that the journal reached then
+	users  int                  // who have it open
+	left   bool                 // see LetGo
 	closed bool
 }
 
 // Open returns a journal that can be followed. It is to be closed.
-func (s *Server) Open(log *bus.Log, admit func(site string) error) *Journal {
+func (s *Server) Open(log *bus.Log, stir *beat.Bell, admit func(site string) error) *Journal {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	made, _ := log.Opened()
@@ -64,7 +67,7 @@ func (s *Server) Open(log *bus.Log, admit func(site string) error) *Journal {
 		}
 		go j.end() // it has expired, or its stream is gone
 	}
-	j := &Journal{server: s, log: log, admit: admit, feeds: map[*feed]bool{}, users: 1}
+	j := &Journal{server: s, log: log, admit: admit, stir: stir, feeds: map[*feed]bool{}, parted: map[string]time.Time{}, users: 1}
 	s.journals[log.Name()] = j
 	return j
 }
@@ -210,16 +213,14 @@ func (j *Journal) Feeds(client string) bool {
 	return j.any(func(f *feed) bool { return !f.pieces && f.client == client })
 }
 
-// Heard returns when a client that is fed has last said that it is there; zero if it is not fed.
+// Heard returns when a client has last said that it is there; zero if it was not fed lately.
 func (j *Journal) Heard(client string) (heard time.Time) {
 	j.mu.Lock()
-	feeds := slices.Collect(maps.Keys(j.feeds))
+	feeds, heard := slices.Collect(maps.Keys(j.feeds)), j.parted[client]
 	j.mu.Unlock()
 	for _, f := range feeds {
 		if f.client == client {
-			f.line.mu.Lock()
-			heard = later(heard, f.line.heard)
-			f.line.mu.Unlock()
+			heard = later(heard, f.line.lastHeard())
 		}
 	}
 	return heard
@@ -251,10 +252,18 @@ func (j *Journal) reached() uint64 {
 	return j.last
 }
 
+// partedTime is how long it is kept at least when a client was heard whose feed has ended: whoever the
+// stir wakes has read it by then.
+const partedTime = 10 * paceSilence
+
 func (j *Journal) forget(f *feed) {
+	heard := f.line.lastHeard()
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	delete(j.feeds, f)
+	maps.DeleteFunc(j.parted, func(_ string, at time.Time) bool { return time.Since(at) > partedTime })
+	j.parted[f.client] = later(j.parted[f.client], heard)
+	j.stir.Ring()
 }
 
 // closeTime is how long a journal that was closed goes on to be fed.

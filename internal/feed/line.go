@@ -86,6 +86,12 @@ func (l *line) add(f *feed) bool {
 	return true
 }
 
+func (l *line) lastHeard() time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.heard
+}
+
 // ending is a feed whose end is to be told, and why it ends.
 type ending struct {
 	feed *feed

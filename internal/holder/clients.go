@@ -50,7 +50,10 @@ func clientName(site, node string) string { return site + "." + node }
 func (c *Clients) Follow(ctx context.Context, b *bus.Bus) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error {
-		return b.FollowFacts(inner, events.StreamPools, func() { close(c.poolsRead) }, c.Peers.Evolve)
+		return b.FollowFacts(inner, events.StreamPools, func() { close(c.poolsRead) }, func(seq uint64, f events.Fact) error {
+			defer c.positions.StirAll()
+			return c.Peers.Evolve(seq, f)
+		})
 	})
 	group.Go(func() error { return c.positions.Follow(inner, b) })
 	return group.Wait()

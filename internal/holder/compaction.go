@@ -31,6 +31,7 @@ const (
 // Compactable is a [*replica.Compactor], as far as [Compaction] needs it.
 type Compactable interface {
 	Compact(ctx context.Context) (more bool, err error)
+	Idle() bool
 	PinLayers() (release func())
 }
 
@@ -39,6 +40,7 @@ type Compactable interface {
 type Compaction struct {
 	copy  Compactable
 	ready func() bool
+	stir  *beat.Bell
 
 	mu      sync.Mutex
 	holds   map[uint64]time.Time // those in force, by name, and until when
@@ -54,27 +56,33 @@ func NewCompaction(c Compactable, ready func() bool) *Compaction {
 // Run takes steps until ctx ends or one fails.
 func (c *Compaction) Run(ctx context.Context) error {
 	defer c.end(func(uint64, time.Time) bool { return true })
-	for rest, idle := time.Duration(0), compactionAge; ; {
-		if !beat.Sleep(ctx, rest) {
-			return nil
-		}
-		rest, idle = beat.Until(idle), min(2*idle, compactionAgeMax)
+	for looks, idle := c.stir.Looks(), compactionAge; ctx.Err() == nil; {
 		started := time.Now()
 		c.end(func(_ uint64, until time.Time) bool { return started.After(until) })
-		if !c.ready() {
-			continue
-		}
-		more, err := c.copy.Compact(ctx)
+		more, settled, err := c.step(ctx)
 		switch {
 		case ctx.Err() != nil:
-			return nil
 		case err != nil:
 			return fmt.Errorf("compact: %w", err)
 		case more:
 			idle = compactionAge
-			rest = min(compactionRest*time.Since(started), compactionRestMax)
+			c.stir.Ring() // the copy amounts to less
+			beat.Sleep(ctx, min(compactionRest*time.Since(started), compactionRestMax))
+		default:
+			looks.Next(ctx, idle, settled)
+			idle = min(2*idle, compactionAgeMax)
 		}
 	}
+	return nil
+}
+
+// step takes a step if the copy is ready.
+func (c *Compaction) step(ctx context.Context) (more, settled bool, err error) {
+	if !c.ready() {
+		return false, false, nil
+	}
+	more, err = c.copy.Compact(ctx)
+	return more, err == nil && !more && c.copy.Idle(), err
 }
 
 // Pin keeps layers from being merged, and names what keeps them so, until that is let go or
@@ -85,6 +93,7 @@ func (c *Compaction) Pin() uint64 {
 	if len(c.holds) == 0 {
 		c.release = c.copy.PinLayers()
 	}
+	c.stir.Ring() // the hold has to run out
 	hold := rand.Uint64() | 1
 	c.holds[hold] = time.Now().Add(holdAge)
 	return hold

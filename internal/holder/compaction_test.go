@@ -35,6 +35,8 @@ func (c *copyOf) isReady() bool {
 	return c.ready
 }
 
+func (c *copyOf) Idle() bool { return false }
+
 func (c *copyOf) Compact(context.Context) (bool, error) {
 	var stands time.Duration
 	c.now(func() { stands, c.stands = c.stands, 0 })

@@ -76,10 +76,11 @@ func Open(ctx context.Context, d *Directory, o Opening) (*Copy, error) {
 	c.Past = &Past{copy: c, copied: make(chan struct{}, 1)}
 	c.Heads = openHeads(d, journal)
 	c.Compaction = NewCompaction(r.Compactor(), func() bool { return (compactable == nil || compactable()) && s.Bus.Room(space.Release) == nil })
+	c.Compaction.stir = d.Stir
 	return c, nil
 }
 
-// NewCopy returns the copy of a replica with a journal of its own. It sets Replica, Log, Logger and NoteSafe
+// NewCopy returns the copy of a replica with a journal of its own. It sets Replica, Log, Logger, Stir and NoteSafe
 // of cfg.
 func NewCopy(d *Directory, r *replica.Replica, journal *bus.Log, cfg tail.Config) *Copy {
 	cfg.NoteSafe = d.Service.Durability != bus.Relaxed
@@ -102,11 +103,13 @@ func BorrowAsSeated(d *Directory, r *replica.Replica, journal *bus.Log, cfg tail
 	c := NewCopy(d, r, journal, cfg)
 	c.borrowed = true
 	c.Compaction = NewCompaction(r.Compactor(), func() bool { return d.Service.Bus.Room(space.Release) == nil })
+	c.Compaction.stir = d.Stir
 	return c
 }
 
 func assemble(d *Directory, r *replica.Replica, journal *bus.Log, cfg tail.Config) *Copy {
-	cfg.Replica, cfg.Log, cfg.Logger = r, journal, d.Log
+	cfg.Replica, cfg.Log, cfg.Logger, cfg.Stir = r, journal, d.Log, d.Stir
+	r.Reader().WhenUnreadable(d.Stir.Ring)
 	return &Copy{Dir: d, Replica: r, Journal: journal, Tail: tail.New(cfg), ended: make(chan struct{})}
 }
 

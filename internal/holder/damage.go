@@ -41,6 +41,8 @@ type DamageWatch struct {
 	Log *slog.Logger
 	// Note has a turn noted that is about an image.
 	Note func(image string, what events.Lifecycle, detail string)
+	// Stir is the directory's. It may be nil.
+	Stir *beat.Bell
 }
 
 // Run looks after an open copy until ctx ends.
@@ -50,19 +52,18 @@ func (w DamageWatch) Run(ctx context.Context, r *replica.Replica) error {
 	}
 	var aside []replica.AsideImage
 	unreadable := map[string]bool{}
-	for looked := 1; ; looked++ {
+	for looks, looked := w.Stir.Looks(), 1; ; looked++ {
+		whole := r.Consistent() // a first sync sets images aside without an entry
 		now := r.AsideImages()
 		w.setAside(aside, now)
 		w.Restored(aside, now)
 		aside = now
 		unreadable = w.unreadable(unreadable, r.Reader().Unreadable())
-		select {
-		case <-beat.After(damageAge):
-			if looked%readAgainEvery == 0 {
-				r.Reader().ReadAgain()
-			}
-		case <-ctx.Done():
+		if !looks.Next(ctx, damageAge, whole && len(aside)+len(unreadable) == 0) {
 			return nil
+		}
+		if looked%readAgainEvery == 0 {
+			r.Reader().ReadAgain()
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/front/ring"
 	"tidemark/internal/tail"
@@ -29,6 +30,8 @@ type Directory struct {
 	Cancel context.CancelFunc
 	// Drill is set for the clone of a replica.
 	Drill bool
+	// Stir is rung by whatever may give those who look after the directory something to do; see the package's comment.
+	Stir *beat.Bell
 
 	seat  events.SeatID
 	ended chan struct{}
@@ -47,7 +50,7 @@ func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 	return &Directory{
 		Service: s, ID: r.Directory, Name: name, Log: s.Log.With("directory", name.String()),
 		Tenure: s.Tenure(r.Assignment), seat: r.Seat(), ended: make(chan struct{}), left: left, leave: leave,
-		Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill,
+		Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill, Stir: s.Clients.positions.Stir(r.Directory),
 	}
 }
 
@@ -97,7 +100,7 @@ func (d *Directory) Status(role events.Role) api.Status {
 // Serve answers requests about the directory until stop is called, at the subjects of its seat. All of its
 // handlers are served here, so those of a [Runner] that was left behind do not answer in its successor's place.
 func (d *Directory) Serve(ctx context.Context, handlers ...api.Handler) (stop func(), err error) {
-	stop, err = api.Serve(ctx, d.Service.Bus.Conn(), d.Log, api.AtSeat(d.seat, handlers)...)
+	stop, err = d.Service.Requests.Serve(ctx, d.Log, d.Stir.Ring, api.AtSeat(d.seat, handlers)...)
 	if err != nil {
 		return nil, err
 	}
@@ -165,4 +168,6 @@ func (d *Directory) Lasts(ctx context.Context, with string, what events.Lifecycl
 }
 
 // Damage tells of what the files of the directory's copy cannot take or give.
-func (d *Directory) Damage() DamageWatch { return DamageWatch{Log: d.Log, Note: d.NoteWith} }
+func (d *Directory) Damage() DamageWatch {
+	return DamageWatch{Log: d.Log, Note: d.NoteWith, Stir: d.Stir}
+}

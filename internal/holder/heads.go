@@ -11,8 +11,8 @@ import (
 )
 
 // Heads tells who follows a directory how far its journal reaches. Feeds are told what is new.
-// Who listens to the directory's own subject is told as well, and, as long as there is a follower that
-// no feed tells, once a second even if nothing is new.
+// Who listens to the directory's own subject is told as well, and, as long as there is a follower of the
+// first release, which no feed tells, once a second even if nothing is new.
 type Heads struct {
 	service *Service
 	id      events.DirectoryID
@@ -25,7 +25,7 @@ type Heads struct {
 // openHeads opens a journal to the followers of a directory.
 func openHeads(d *Directory, log *bus.Log) *Heads {
 	s, pool := d.Service, d.Name.Pool
-	return &Heads{service: s, id: d.ID, journal: s.Feeds.Open(log, func(site string) error { return s.Admit(pool, site) })}
+	return &Heads{service: s, id: d.ID, journal: s.Feeds.Open(log, d.Stir, func(site string) error { return s.Admit(pool, site) })}
 }
 
 // Journal is where followers get the directory's journal.
@@ -40,11 +40,11 @@ const (
 
 // tell says how far the journal reaches; last is the sequence of its last message, and moved says
 // whether it has moved since the last time. make makes the head, if anybody follows. tell returns when
-// it is to be called again.
+// it is to be called again; zero: when the directory stirs.
 func (h *Heads) tell(last uint64, moved bool, make func() *events.HeadAdvanced) (again time.Duration, err error) {
 	others := h.othersFollow()
 	if !moved && !others && !h.journal.Followed() && len(h.service.Clients.Copies(h.id)) == 0 {
-		return headCalm, nil
+		return 0, nil
 	}
 	head := make()
 	h.mu.Lock()
@@ -56,6 +56,8 @@ func (h *Heads) tell(last uint64, moved bool, make func() *events.HeadAdvanced) 
 	switch {
 	case news:
 		h.journal.Head(head, last)
+	case !others && head.Origin == nil && !head.Pressed: // those two change with time
+		return 0, nil
 	case !others:
 		return headCalm, nil
 	}
@@ -86,6 +88,9 @@ func isNews(last, head *events.HeadAdvanced) bool {
 func (h *Heads) othersFollow() bool {
 	return slices.ContainsFunc(h.service.Clients.Others(h.id), func(c events.PositionCommitted) bool {
 		if c.Site == h.service.Node.Site.UUID { // a copy here needs only what is news
+			return false
+		}
+		if c.Reads > 0 { // who says what it reads asks for a feed, and listens to nothing while it has none
 			return false
 		}
 		return c.State != events.ClientRemoved && !h.service.Clients.Awaited(c) && !h.journal.Feeds(c.Client)

@@ -17,7 +17,7 @@ func seated(at *sitetest.Site) map[events.SeatID]*holder.Directory {
 	all := map[events.SeatID]*holder.Directory{}
 	for i, node := range []string{"a", "holder", "ü.b"} {
 		a := events.Assignment{Directory: fencedID, Node: node, Role: events.Slave, Epoch: uint64(3 - i), Copy: i > 0}
-		all[a.Seat()] = holder.NewDirectory(&holder.Service{Bus: at.Bus, Node: at.Node, Log: at.Log}, &events.AcquireRequested{Assignment: a})
+		all[a.Seat()] = holder.NewDirectory(holder.NewService("test", at.Bus, at.Node, nil, at.Log), &events.AcquireRequested{Assignment: a})
 	}
 	return all
 }

@@ -31,6 +31,8 @@ type Service struct {
 	Clients *Clients
 	Notes   *turns.Outbox
 	Feeds   *feed.Server
+	// Requests answers for the directories.
+	Requests *api.Switchboard
 	// Durability is that of the journals: "sync", "quorum" or "relaxed".
 	Durability string
 	// Standings describes what is held now, without asking anybody.
@@ -47,6 +49,7 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 	return &Service{
 		Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
 		Notes: turns.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
+		Requests: api.NewSwitchboard(b.Conn(), log),
 	}
 }
 

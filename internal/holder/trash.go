@@ -42,6 +42,7 @@ type Trash struct {
 	Keep func() (time.Duration, <-chan struct{})
 	// Free returns the free and the total bytes of the disk with the images.
 	Free func() (free, total uint64, err error)
+	stir *beat.Bell
 
 	mu      sync.Mutex
 	read    map[string]time.Time // when something of an image was read last, by its name
@@ -157,7 +158,7 @@ func (t *Trash) isRead(name string, now time.Time) bool {
 // directory's.
 func (t *Trash) Run(ctx context.Context) {
 	said := ""
-	for {
+	for looks := t.stir.Looks(); ; {
 		changed, err := t.heed()
 		if err == nil {
 			err = t.tidy(time.Now())
@@ -166,10 +167,7 @@ func (t *Trash) Run(ctx context.Context) {
 			said = err.Error()
 			t.Log.Warn("images that were removed and are kept cannot be looked after", "error", err)
 		}
-		select {
-		case <-changed:
-		case <-beat.After(trashAge):
-		case <-ctx.Done():
+		if !looks.NextOr(ctx, trashAge, err == nil && len(t.all()) == 0, changed) {
 			return
 		}
 	}
@@ -241,5 +239,5 @@ func (t *Trash) nearlyFull() (bool, error) {
 // NewTrash returns the trash of an open copy in a folder, which is found among its conflicts from now on.
 func NewTrash(c Catalog, folder string, w DamageWatch) *Trash {
 	c.Conflicts.showTrash(c.Replica)
-	return &Trash{Catalog: c, Log: w.Log, Note: w.Note, Free: func() (uint64, uint64, error) { return space.Free(folder) }}
+	return &Trash{Catalog: c, Log: w.Log, Note: w.Note, stir: w.Stir, Free: func() (uint64, uint64, error) { return space.Free(folder) }}
 }

@@ -14,6 +14,7 @@ type badReads struct {
 	mu     sync.Mutex
 	count  uint64
 	places map[badPlace]badRange
+	noted  func() // see [Reader.WhenUnreadable]
 }
 
 // badPlace is an object of a layer.
@@ -35,7 +36,9 @@ func (b *badReads) note(l *layer, off, length uint64, cause error) error {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.count++
+	if b.count++; b.noted != nil {
+		b.noted() // who looks because of it waits for the lock
+	}
 	place := badPlace{l, off / l.objectSize}
 	known, again := b.places[place]
 	switch {

@@ -12,9 +12,11 @@ import (
 const headGap = 5 * time.Millisecond
 
 // Heads calls send whenever a mark that followers care about has moved, and as long after the last
-// call as that has said, until ctx ends. A head that is lost is made up for by the next.
+// call as that has said, until ctx ends. A head that is lost is made up for by the next. If it says zero
+// although nothing has moved, it is not called again before [Config.Stir] rings.
 func (t *Tail) Heads(ctx context.Context, send func(marks Marks, moved bool) (again time.Duration)) error {
 	var sent Marks
+	var stirred <-chan struct{}
 	age := time.NewTimer(0)
 	defer age.Stop()
 	for {
@@ -22,7 +24,7 @@ func (t *Tail) Heads(ctx context.Context, send func(marks Marks, moved bool) (ag
 		marks := t.Marks()
 		if marks.Safe.Position != sent.Safe.Position || marks.Applied.Position != sent.Applied.Position {
 			age.Reset(beat.Until(send(marks, true)))
-			sent = marks
+			sent, stirred = marks, nil
 			if !t.cfg.Prompt.On() {
 				beat.Sleep(ctx, headGap)
 			}
@@ -31,8 +33,15 @@ func (t *Tail) Heads(ctx context.Context, send func(marks Marks, moved bool) (ag
 		case <-changed:
 		case <-t.cfg.Prompt.changes():
 			age.Reset(beat.Until(send(t.Marks(), true)))
+		case <-stirred:
+			stirred = nil
+			age.Reset(beat.Until(0))
 		case <-age.C:
-			age.Reset(beat.Until(send(t.Marks(), false)))
+			stirred = t.cfg.Stir.Rung()
+			if again := send(t.Marks(), false); again > 0 {
+				stirred = nil
+				age.Reset(beat.Until(again))
+			}
 		case <-ctx.Done():
 			return nil
 		}

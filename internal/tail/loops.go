@@ -193,7 +193,9 @@ func (t *Tail) checkpointLoop(ctx context.Context) error {
 			t.trim(ctx, t.Marks().Committed)
 			calm = clientsAge
 		}
-		clients.Reset(beat.Until(calm))
+		if !t.trimmer.settled(t.Marks().Committed) {
+			clients.Reset(beat.Until(calm))
+		}
 	}
 	for {
 		select {

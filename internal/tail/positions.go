@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 )
 
@@ -17,6 +18,7 @@ type Positions struct {
 	mu    sync.Mutex
 	known chan struct{} // closed when the stream was read to its end once
 	of    map[events.DirectoryID]map[string]*client
+	stirs map[events.DirectoryID]*beat.Bell
 }
 
 // client is the newest word about one client of a directory's journal.
@@ -40,7 +42,26 @@ const Everything = ^events.Position(0)
 
 // NewPositions returns an empty fold.
 func NewPositions() *Positions {
-	return &Positions{known: make(chan struct{}), of: map[events.DirectoryID]map[string]*client{}}
+	return &Positions{known: make(chan struct{}), of: map[events.DirectoryID]map[string]*client{}, stirs: map[events.DirectoryID]*beat.Bell{}}
+}
+
+// Stir returns a directory's bell, which is rung here when something was said of a client.
+func (p *Positions) Stir(id events.DirectoryID) *beat.Bell {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.stirs[id] == nil {
+		p.stirs[id] = new(beat.Bell)
+	}
+	return p.stirs[id]
+}
+
+// StirAll rings the bells of all directories.
+func (p *Positions) StirAll() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, stir := range p.stirs {
+		stir.Ring()
+	}
 }
 
 // Known is closed when everything that clients said before is in the fold.
@@ -67,6 +88,7 @@ func (p *Positions) Follow(ctx context.Context, b *bus.Bus) error {
 func (p *Positions) Note(seq uint64, f events.PositionCommitted) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	defer p.stirs[f.Directory].Ring()
 	c := p.client(f.Directory, f.Client)
 	rules := isRuling(f) && seq > c.ruled
 	if rules {

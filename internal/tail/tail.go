@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/replica"
 	"tidemark/internal/space"
@@ -41,7 +42,7 @@ const (
 	idlePart = 16
 	idleAge  = 200 * time.Millisecond
 	// clientsAge is how soon the clients of a quiet log are looked at for trimming, and clientsAgeMax
-	// how often in the end, when they do not move.
+	// how often in the end, when they lack something and do not move.
 	clientsAge    = time.Second
 	clientsAgeMax = 8 * time.Second
 )
@@ -88,6 +89,8 @@ type Config struct {
 	Delay func() (delay time.Duration, changed <-chan struct{})
 	// Prompt says when no head may be put off; nil: any may.
 	Prompt *Prompt
+	// Stir is rung when a mark moves. It may be nil.
+	Stir *beat.Bell
 	// Account is told what is under way to disks; nil: that of Log.
 	Account *space.Account
 	// Clock says what time it is by the clock that wrote the messages; nil: by this machine's.
@@ -273,6 +276,7 @@ func (t *Tail) Logged(m events.JournalMessage, seq uint64, bytes int) {
 	}
 	if t.safeSeq == t.lastSeq { // else its time is running already
 		signal(t.syncWanted)
+		t.cfg.Stir.Ring() // the sync may hang
 	}
 	// Nobody waits for this mark: waking them for each message would be in vain.
 	t.marks.Logged, t.lastSeq = m.Ends(), seq

@@ -37,6 +37,12 @@ func (t *trimmer) moved() bool {
 	return t.below != nil && (t.below() > t.needed || t.wished() != t.wish || t.log.Crowded())
 }
 
+// settled reports whether nothing more can go before the next checkpoint: no client has held the last trim back,
+// and there is no history, which time and the disk have a say in.
+func (t *trimmer) settled(committed events.Mark) bool {
+	return t.below == nil || t.needed >= committed.Position && t.wish == wish{} && t.log.Kept() == 0
+}
+
 // trim drops what lies below every consumer's commit position, and at least
 // [natsd.TrimSlack] behind this replica's own checkpoint, if that is a step at least, and is
 // not kept as history.

@@ -116,6 +116,7 @@ func (t *Tail) wait(ctx context.Context, ok func() bool) error {
 
 // announce wakes all who wait for a change. It is called under the lock.
 func (t *Tail) announce() {
+	t.cfg.Stir.Ring()
 	if t.changed != nil {
 		close(t.changed)
 		t.changed = nil

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"tidemark/events"
@@ -12,7 +13,7 @@ import (
 )
 
 // clientsAge is how often the journal looks after its clients while it is written: a fast writer
-// fills a small journal within a second. Otherwise it does so once in clientsCalm.
+// fills a small journal within a second. Otherwise it does so once in clientsCalm until all is settled.
 const (
 	clientsAge  = 100 * time.Millisecond
 	clientsCalm = 2 * time.Second
@@ -58,20 +59,42 @@ func newClientCare(l *life) *clientCare {
 func (c *clientCare) run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		_, configured := c.life.directory.service.keeping(c.life.Dir.ID)
-		written := c.life.Tail.Changed()
-		if err := c.look(ctx); err != nil && ctx.Err() == nil {
+		moved, stirred := c.life.Tail.Changed(), c.life.Dir.Stir.Rung()
+		settled := c.settled() // before and after: a trim or a new connection does not stir
+		err := c.look(ctx)
+		if err != nil && ctx.Err() == nil {
 			c.life.Dir.Log.Warn("clients of the journal not looked after", "error", err)
 		}
 		c.observe(ctx)
+		var calm <-chan time.Time
+		if settled && err == nil && c.settled() {
+			moved = stirred
+			clear(c.away) // the time until somebody lacks something is nobody's absence
+		} else {
+			calm = beat.After(clientsCalm)
+		}
 		select {
-		case <-written:
+		case <-moved:
 			beat.Sleep(ctx, clientsAge)
 		case <-configured:
-		case <-beat.After(clientsCalm):
+		case <-calm:
 		case <-ctx.Done():
 		}
 	}
 	return nil
+}
+
+// settled reports whether time alone changes nothing of what a look finds: no client that is waited for lacks
+// anything or stands for a second copy, and the journal is within the limit that it is to have.
+func (c *clientCare) settled() bool {
+	l := c.life
+	head := l.Tail.Marks().Logged.Position
+	held, bound := l.Journal.Size()
+	return (bound == 0 || held <= bound) && l.limited.Load().refused == "" && l.Dir.Service.Bus.Conn().IsConnected() &&
+		!slices.ContainsFunc(l.Dir.Service.Clients.Others(l.Dir.ID), func(f events.PositionCommitted) bool {
+			_, second := tail.FirstOf(f.Client)
+			return second || f.State != events.ClientDisconnected && f.Mark.Position < head
+		})
 }
 
 // look looks at every client once.

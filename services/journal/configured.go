@@ -237,5 +237,6 @@ func (l *life) limit(ctx context.Context, bytes int64) error {
 		l.Dir.Log.Warn("the journal does not get the limit that is set", "bytes", bytes, "error", err)
 	}
 	l.limited.Store(&now)
+	l.Dir.Stir.Ring()
 	return nil
 }

@@ -26,6 +26,7 @@ type vitals struct {
 	heard   time.Time // zero: not since then
 	// lacking is the earliest time at which the oldest entry that the client lacks can have been written.
 	lacking time.Time
+	level   bool            // it lacked nothing at the last look
 	dated   events.Position // the commit position for which lacking was read from the journal
 	alarmed bool            // it has used half of the journal's lag limit
 }
@@ -78,6 +79,9 @@ func (r *roster) vitals(client string, now time.Time) (v vitals, known bool) {
 	if known = !v.watched.IsZero(); !known {
 		v.watched, v.lacking = now, now
 	}
+	if since := now.Add(-clientsCalm); v.level && since.After(v.lacking) { // an older write would have brought another look
+		v.lacking = since
+	}
 	return v, known
 }
 
@@ -118,8 +122,8 @@ func (c *clientCare) observe(ctx context.Context) {
 			continue
 		}
 		v, known := l.roster.vitals(f.Client, now)
-		switch {
-		case f.Mark.Position >= head.Position:
+		switch v.level = f.Mark.Position >= head.Position; {
+		case v.level:
 			v.lacking = now
 		case !known, v.dated != f.Mark.Position && v.behind(f, now) > commitSlack:
 			// The estimate counts a pause between two writes as lag; the journal knows better.

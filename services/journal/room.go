@@ -67,11 +67,15 @@ func (r *roomWatch) run(ctx context.Context) error {
 		d.shortage.told = true
 		d.mu.Unlock()
 	}
-	for {
-		if err := r.look(ctx); err != nil && ctx.Err() == nil {
+	for looks := d.dir.Stir.Looks(); ; {
+		err := r.look(ctx)
+		if err != nil && ctx.Err() == nil {
 			d.dir.Log.Debug("how full the journal is could not be asked", "error", err)
 		}
-		if !beat.Sleep(ctx, beat.Until(roomAge)) {
+		d.mu.Lock()
+		short := d.shortage.told
+		d.mu.Unlock()
+		if !looks.Next(ctx, roomAge, err == nil && !r.filling && !short) {
 			return nil
 		}
 	}

@@ -7,14 +7,13 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
-	"tidemark/internal/beat"
 )
 
 const (
 	// stallPeriod is how long a copy may stand still that is behind, or may not hear of
 	// its primary, before that is an alarm.
 	stallPeriod = 10 * time.Second
-	// watchAge is how often alarms are looked at, and watchCalm how often while the copy is level.
+	// watchAge is how often alarms are looked at, and watchCalm how often at most while the copy is level.
 	watchAge  = time.Second
 	watchCalm = 3 * time.Second
 )
@@ -65,21 +64,14 @@ func (a alarms) next(s signs) (alarms, []turn) {
 // watch raises alarms and takes them back until ctx ends. It needs nothing from the source:
 // one that says nothing is what it is for.
 func (st *standing) watch(ctx context.Context) {
-	tick := time.NewTimer(watchAge)
-	defer tick.Stop()
 	// An earlier process may have raised some.
 	raised := alarms{rpo: st.dir.Lasts(ctx, "", events.RPOExceeded), stalled: st.dir.Lasts(ctx, "", events.Stalled)}
 	var done progressed
 	moved := time.Now()
-	for {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
-		}
+	for looks, age, settled := st.dir.Stir.Looks(), watchAge, false; looks.Next(ctx, age, settled); {
 		now := time.Now()
 		s := signs{lag: st.behind(now), settings: st.dir.settings()}
-		if is := st.progressed(); is != done || s.lag.Entries == 0 || st.isHalted() {
+		if is := st.progressed(); is != done || settled || s.lag.Entries == 0 || st.isHalted() {
 			done, moved = is, now
 		}
 		if ctx.Err() != nil { // a disk that hung has held the look up, and another node tells by now
@@ -88,9 +80,9 @@ func (st *standing) watch(ctx context.Context) {
 		s.still = now.Sub(moved)
 		var turns []turn
 		raised, turns = raised.next(s)
-		tick.Reset(watchAge)
+		age, settled = watchAge, false
 		if raised == (alarms{}) && s.lag == (api.Lag{}) {
-			tick.Reset(beat.Until(watchCalm))
+			age, settled = watchCalm, st.settled()
 		}
 		for _, t := range turns {
 			st.dir.Log.Warn("replication alarm", "what", string(t.what), "detail", t.detail)

@@ -14,13 +14,7 @@ const betterAge = 5 * time.Second
 // seekBetter ends a following when there is a site that is better followed. It notices a
 // source that has become primary, which is followed as before.
 func (f *finder) seekBetter(ctx context.Context, src *remote) error {
-	for {
-		if !beat.Sleep(ctx, beat.Until(betterAge)) {
-			return nil
-		}
-		if src.owns() {
-			continue
-		}
+	for !src.owns() && beat.Sleep(ctx, beat.Until(betterAge)) {
 		now, err := src.appraiseAgain(ctx, f.dir.Name)
 		if err != nil {
 			continue // whether it is there at all is for hear to say
@@ -34,6 +28,7 @@ func (f *finder) seekBetter(ctx context.Context, src *remote) error {
 			return errLookAgain
 		}
 	}
+	return nil
 }
 
 // anyBeats reports whether one of the other peers is better followed than what is. To hold

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 	"tidemark/internal/link"
 )
@@ -87,14 +86,14 @@ func (f *finder) adopt(own *ownCopy, src *remote) *following {
 
 // keepPeer ends a following that is not wanted here any more.
 func (f *finder) keepPeer(ctx context.Context, src *remote) error {
-	for {
+	for looks := f.dir.Stir.Looks(); ; {
 		if !f.dir.Service.Clients.Peers.Has(f.dir.Name.Pool, src.siteID) {
 			return fault.New(fault.NotReady, "site %s is no peer of pool %s any more", src.site, f.dir.Name.Pool)
 		}
 		if err := f.mirrored(); err != nil {
 			return err
 		}
-		if !beat.Sleep(ctx, beat.Until(admitAge)) {
+		if !looks.Next(ctx, admitAge, true) {
 			return nil
 		}
 	}

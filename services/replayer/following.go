@@ -42,7 +42,7 @@ type following struct {
 	asked   nudge                               // a head asks for confirmations, and the one before did not
 }
 
-// terms let whoever chose a source end its following, by returning an error. Both return when ctx ends.
+// terms let whoever chose a source end its following, by returning an error. Both return when ctx ends, if not before.
 type terms struct {
 	whileWanted func(ctx context.Context) error // runs all the time
 	whileBest   func(ctx context.Context) error // runs while the journal is read, so it interrupts no first sync

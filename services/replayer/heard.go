@@ -64,11 +64,15 @@ func (h *heard) lastSaid() time.Time { return h.headAt.Add(h.still()) }
 
 // still returns for how long that has been so.
 func (h *heard) still() time.Duration {
-	if h.feed == nil || h.toldAt.IsZero() || h.echo {
+	if !h.fed() {
 		return 0
 	}
 	return max(0, h.feed.Heard().Sub(h.toldAt))
 }
+
+// fed reports whether a feed vouches for what is known of the primary. Then the directory stirs when that
+// changes, and when the source falls silent.
+func (h *heard) fed() bool { return h.feed != nil && !h.toldAt.IsZero() && !h.echo }
 
 // keepStill keeps when the primary was heard last, before what was told of it counts no more.
 func (h *heard) keepStill() {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/feed"
 )
@@ -50,6 +49,9 @@ func (h *hearing) setFeed(heads *feed.Feed) {
 	defer h.mu.Unlock()
 	h.heard.keepStill()
 	h.heard.feed, h.heard.toldAt = heads, time.Time{}
+	if h.dir.Stir.Ring(); heads != nil {
+		heads.StirWhenQuiet(h.dir.Stir)
+	}
 }
 
 // noteHead takes a head of the source, which came at a time.
@@ -58,6 +60,7 @@ func (h *hearing) noteHead(own *ownCopy, head *events.HeadAdvanced, at time.Time
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.heard.note(head, at, applied, h.isEcho(head))
+	h.dir.Stir.Ring()
 }
 
 // isEcho reports whether a head says of the primary only what this site has said itself: sites that follow
@@ -124,8 +127,8 @@ const headKept = 5 * time.Second
 // keepHead keeps what is heard of the source for whoever asks after a restart what it had.
 func (h *hearing) keepHead(ctx context.Context) error {
 	var kept events.Position
-	for {
-		ended := !beat.Sleep(ctx, beat.Until(headKept))
+	for looks, first := h.dir.Stir.Looks(), true; ; first = false {
+		ended := !looks.Next(ctx, headKept, !first)
 		fact := h.lastHeard()
 		if fact.Head.Position != kept || ended && fact.Head.Position != 0 { // an idle primary is heard too
 			kept = fact.Head.Position

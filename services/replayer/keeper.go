@@ -241,7 +241,7 @@ func (k *keeper) serve(ctx context.Context, own *ownCopy, rejoined bool) error {
 	group.Go(func() error { return own.Compaction.Run(inner) })
 	group.Go(func() error { return k.mender.tend(inner, own, rejoined) })
 	group.Go(func() error {
-		silent := holder.DamageWatch{Log: k.dir.Log, Note: func(string, events.Lifecycle, string) {}} // the owner tells
+		silent := holder.DamageWatch{Log: k.dir.Log, Note: func(string, events.Lifecycle, string) {}, Stir: k.dir.Stir} // the owner tells
 		trash := holder.NewTrash(own.Catalog(), k.dir.Folder(), silent)
 		trash.Keep = func() (time.Duration, <-chan struct{}) {
 			changed := k.dir.configured.changes()

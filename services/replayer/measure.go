@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
 	"tidemark/internal/tail"
 )
 
@@ -24,26 +23,23 @@ const (
 // nodes: seldom, and only what has changed by much. What it was at the end is told too, because
 // the copy may stay here when the directory leaves.
 func (st *standing) measure(ctx context.Context) {
-	next := time.NewTimer(unfinishedAge)
-	defer next.Stop()
+	looks, age, settled := st.dir.Stir.Looks(), unfinishedAge, false
 	var told, last *events.DirectoryMeasured
 	var counted, written uint64 // bytes of the history, now and when that was told
 	var since time.Time         // when it was
 	for ended := false; !ended; {
-		select {
-		case <-next.C:
-		case <-ctx.Done():
-			ended = true
-		}
+		ended = !looks.Next(ctx, age, settled)
+		age, settled = unfinishedAge, st.settled()
 		if now, at := st.measured(); now != nil {
 			last, counted = now, at
+		} else {
+			settled = false
 		}
-		next.Reset(unfinishedAge)
 		if last == nil {
 			continue
 		}
 		if last.Complete {
-			next.Reset(beat.Until(measureAge))
+			age = measureAge
 		}
 		before := told
 		if ended && told != nil { // however short ago that was
@@ -56,7 +52,16 @@ func (st *standing) measure(ctx context.Context) {
 		if (last.Worth(before) || ended && last.Applied != told.Applied) && st.dir.tell(ctx, last) {
 			told, written, since = last, counted, time.Now()
 		}
+		settled = settled && staysUntold(*last, told)
 	}
+}
+
+// staysUntold reports whether a whole copy's measure will not be worth telling however long nothing is written.
+func staysUntold(m events.DirectoryMeasured, told *events.DirectoryMeasured) bool {
+	m.At += events.Instant(events.MeasureEvery)
+	faded := m
+	faded.Rate = 0
+	return m.Complete && m.Aside == 0 && !m.Worth(told) && !faded.Worth(told)
 }
 
 // measured returns what the copy amounts to, and how many bytes its history has. A copy that is

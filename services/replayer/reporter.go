@@ -7,7 +7,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
-	"tidemark/internal/beat"
 	"tidemark/internal/tail"
 )
 
@@ -62,15 +61,17 @@ func (r *reporter) reads(src *source) events.Revision {
 // keepTold announces the commit position to a new source, and again whenever a follower comes or goes that reads
 // less, or the allowed lag changes: the primary must hear of that also while nothing is written.
 func (r *reporter) keepTold(ctx context.Context, own *ownCopy, src *source) error {
-	for {
+	for looks := r.dir.Stir.Looks(); ; {
+		configured := r.dir.configured.changes()
 		reads, lag := r.reads(src), r.dir.lagAllowed()
 		if err := r.committed(ctx, own.Tail.Marks().Committed); err != nil {
 			return err
 		}
 		for reads == r.reads(src) && lag == r.dir.lagAllowed() {
-			if !beat.Sleep(ctx, beat.Until(admitAge)) {
+			if !looks.NextOr(ctx, admitAge, true, configured) {
 				return nil
 			}
+			configured = r.dir.configured.changes()
 		}
 	}
 }

@@ -172,6 +172,12 @@ func (st *standing) behind(now time.Time) api.Lag {
 	return st.lag(&h, applied, now)
 }
 
+// settled reports whether the copy is level, and stays so until the directory stirs.
+func (st *standing) settled() bool {
+	h := st.hearing.snapshot()
+	return h.fed() && st.behind(time.Now()) == api.Lag{}
+}
+
 // lag is how far the copy is behind. One that stands still on purpose listens to nobody: that it hears
 // nothing is no news. It is called under the lock.
 func (st *standing) lag(h *heard, applied events.Mark, now time.Time) api.Lag {
