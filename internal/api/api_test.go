@@ -288,11 +288,13 @@ func TestServingBeginsAnew(t *testing.T) {
 	for name, call := range map[string]func(context.Context, *nats.Conn, string, any) (answer, error){
 		"asked": api.Call[answer], "taken": api.CallTaken[answer],
 	} {
-		t.Run(name, func(t *testing.T) { beginAnew(t, call) })
+		t.Run(name, func(t *testing.T) { beginAnew(t, call, serve) })
 	}
 }
 
-func beginAnew(t *testing.T, call func(context.Context, *nats.Conn, string, any) (answer, error)) {
+func beginAnew(t *testing.T, call func(context.Context, *nats.Conn, string, any) (answer, error),
+	serve func(testing.TB, *nats.Conn, ...api.Handler) func(),
+) {
 	t.Helper()
 	nc := conn(t)
 	done, asking := make(chan struct{}), sync.WaitGroup{}
