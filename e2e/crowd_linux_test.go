@@ -16,24 +16,27 @@ import (
 	"tidemark/internal/api"
 )
 
-// TestCrowdNumbers measures what so many followed directories cost of which none is written: the
-// part of a processor at each site, and connections between them. Then how soon one write is there.
+// TestCrowdNumbers measures what so many directories cost of which none is written: the part of a processor at a
+// site that mirrors none, at a primary's and a replica's, and connections between those. Then how soon one write is there.
 // It runs only when TIDEMARK_NUMBERS says how many directories:
 //
 //	TIDEMARK_NUMBERS=1000 go test -run TestCrowdNumbers -timeout 2h -v ./e2e
 func TestCrowdNumbers(t *testing.T) {
 	directories := numbersRounds(t)
-	sites := [2]crowded{startCrowded(t, "east", directories), startCrowded(t, "west", directories)}
+	sites := [3]crowded{startCrowded(t, "east", directories), startCrowded(t, "west", directories), startCrowded(t, "unmirrored", directories)}
 	east, west := sites[0].site, sites[1].site
 	peers(t, "vms", east, west)
-	began := time.Now()
 	name := func(i int) events.DirectoryName {
 		return events.DirectoryName{Pool: "vms", Path: fmt.Sprintf("/d%05d", i)}
 	}
-	atAll(t, east, directories, func(nc *nats.Conn, i int) error {
+	create := func(nc *nats.Conn, i int) error {
 		_, err := api.Call[api.Directory](t.Context(), nc, api.DirectoryCreate, name(i))
 		return err
-	})
+	}
+	sites[2].must("pool", "create", "vms")
+	atAll(t, sites[2].site, directories, create)
+	began := time.Now()
+	atAll(t, east, directories, create)
 	east.createImage("vms/d00000/disk", "1MiB")
 	t.Logf("%d directories were made in %s", directories, seconds(began))
 	began = time.Now()
@@ -43,12 +46,13 @@ func TestCrowdNumbers(t *testing.T) {
 	})
 	awaitAllLevel(t, west)
 	t.Logf("they were followed in %s", seconds(began))
-	for _, idle := range []time.Duration{150 * time.Second, 120 * time.Second} { // in the first NATS still tidies up
-		before := [2]usage{sites[0].usage(t), sites[1].usage(t)}
+	// In the first span NATS still tidies up. The second has a collection, and each of NATS's timers of a stream.
+	for _, idle := range []time.Duration{150 * time.Second, 10 * time.Minute} {
+		before := [3]usage{sites[0].usage(t), sites[1].usage(t), sites[2].usage(t)}
 		<-time.After(idle)
 		for i, s := range sites {
 			now := s.usage(t)
-			t.Logf("%s: %.1f %% of a processor, %d sockets, %d files, %d MiB in %d processes", s.name,
+			t.Logf("%s: %.2f %% of a processor, %d sockets, %d files, %d MiB in %d processes", s.name,
 				100*(now.processor-before[i].processor).Seconds()/idle.Seconds(), now.sockets, now.files, now.kiB>>10, len(s.processes))
 		}
 	}
