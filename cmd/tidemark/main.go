@@ -20,6 +20,7 @@ import (
 func main() {
 	heap.Steady()
 	ctx, stop := untilSignal(context.Background())
+	go collectSeldom(ctx)
 	code := runCommand(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
 	stop()
 	os.Exit(code)

@@ -1,0 +1,69 @@
+package main
+
+import (
+	"context"
+	"math"
+	"runtime"
+	"runtime/debug"
+	"runtime/metrics"
+	"time"
+)
+
+const (
+	// The runtime collects every two minutes however little was allocated, which for 1,000 idle directories takes more
+	// than all else together. After quietTime without a collection the next is put off, for putOffTime at most.
+	quietTime  = 100 * time.Second
+	putOffTime = 8 * time.Minute
+)
+
+// collectSeldom puts off the collections that only time asks for, until ctx ends. Who has set GOGC=off or GOMEMLIMIT
+// has decided otherwise.
+func collectSeldom(ctx context.Context) {
+	if debug.SetMemoryLimit(-1) != math.MaxInt64 || int64(readMetric("/gc/gogc:percent")) < 0 {
+		return
+	}
+	for ctx.Err() == nil {
+		if collected := nextCollection(); outlasts(ctx, collected, quietTime) {
+			putOff(func() {
+				if outlasts(ctx, collected, putOffTime) {
+					runtime.GC()
+				}
+			})
+		}
+	}
+}
+
+// putOff has a limit of memory stand for the heap's goal while wait runs: a collection begins when the heap has grown
+// about as far as it might have, but the runtime forces none without a percentage.
+func putOff(wait func()) {
+	inUse := readMetric("/memory/classes/total:bytes") - readMetric("/memory/classes/heap/released:bytes")
+	goal := readMetric("/gc/heap/goal:bytes")
+	room := goal - min(goal, readMetric("/memory/classes/heap/objects:bytes"))
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(int64(inUse + room)))
+	defer debug.SetGCPercent(debug.SetGCPercent(-1))
+	wait()
+}
+
+// nextCollection returns what is closed after the next collection.
+func nextCollection() <-chan struct{} {
+	collected := make(chan struct{})
+	runtime.AddCleanup(new(*byte), func(c chan struct{}) { close(c) }, collected) // with a pointer it shares its memory with nothing
+	return collected
+}
+
+// outlasts reports whether d passes before either ctx ends or event is closed.
+func outlasts(ctx context.Context, event <-chan struct{}, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-event:
+	case <-ctx.Done():
+	}
+	return false
+}
+
+func readMetric(name string) uint64 {
+	sample := []metrics.Sample{{Name: name}}
+	metrics.Read(sample)
+	return sample[0].Value.Uint64()
+}
