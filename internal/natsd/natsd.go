@@ -76,10 +76,10 @@ const (
 const account = "TIDEMARK"
 
 const (
-	lazySync   = 2 * time.Minute // the server's own timer; durability does not rest on it
-	maxPayload = 2 << 20         // bytes; twice events.MessageBytesMax
-	maxPending = 128 << 20       // bytes queued to one slow connection before it is cut
-	tlsTime    = 5 * time.Second // for a handshake
+	lazySync   = 10 * time.Minute // the server's own timer, which syncs a file even of an idle stream; durability does not rest on it
+	maxPayload = 2 << 20          // bytes; twice events.MessageBytesMax
+	maxPending = 128 << 20        // bytes queued to one slow connection before it is cut
+	tlsTime    = 5 * time.Second  // for a handshake
 	// storeUnlimited lets the streams' byte limits add up to more than the disk: they
 	// are bounds for each journal, not reservations. The space guard of the journal
 	// service watches the disk itself.
