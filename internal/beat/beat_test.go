@@ -2,6 +2,7 @@ package beat
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -36,6 +37,32 @@ func TestSleepEndsWithItsContext(t *testing.T) {
 		}
 		if slept := Sleep(ctx, 2*time.Second); slept || time.Since(begun) != 3*time.Second {
 			t.Errorf("past the deadline: %v after %s", slept, time.Since(begun))
+		}
+	})
+}
+
+// Looks that find everything settled are followed by none until the bell rings, be it during one of them.
+func TestLooksRest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var bell Bell
+		var looked atomic.Int64
+		go func() {
+			for looks := bell.Looks(); ; {
+				n := looked.Add(1)
+				if n == 3 {
+					bell.Ring()
+				}
+				if !looks.Next(t.Context(), time.Second, n >= 3) {
+					return
+				}
+			}
+		}()
+		for _, want := range []int64{4, 5} {
+			time.Sleep(time.Hour)
+			if got := looked.Load(); got != want {
+				t.Errorf("%d looks, want %d", got, want)
+			}
+			bell.Ring()
 		}
 	})
 }

@@ -106,6 +106,9 @@ func TestLostFrame(t *testing.T) {
 	}
 	f.Close()
 	sitetest.Eventually(t, "nobody is fed any more", func() bool { return !j.Followed() })
+	if j.Heard("west.node").IsZero() {
+		t.Error("it is forgotten when the follower was heard")
+	}
 }
 
 // TestFeedThatNobodyHas: who asked was gone when the answer came. The journal is not sent to nobody.

@@ -56,3 +56,14 @@ func TestAnswerOfNoCopyIsOutdatedByALaterWord(t *testing.T) {
 		t.Error("only an answer after the replica's last word counts")
 	}
 }
+
+// Nobody looks at a replica that is level. The first write after that does not make it hours behind.
+func TestLevelReplicaIsNotLateAfterARest(t *testing.T) {
+	now := time.Now()
+	looked := now.Add(-time.Hour)
+	r := roster{of: map[string]vitals{"west.n": {watched: looked, lacking: looked, level: true}}}
+	v, _ := r.vitals("west.n", now)
+	if behind := v.behind(events.PositionCommitted{Mark: events.Mark{Time: events.InstantOf(looked)}}, now); behind > clientsCalm {
+		t.Errorf("it is %s behind", behind)
+	}
+}

@@ -179,7 +179,7 @@
 // through followers what the primary said last and how long ago. So lag is known to be zero, or grows
 // (lag.go).
 // Two alarms are raised once and taken back once: lag above the target, and a copy that
-// stands still or hears nothing (alarm.go).
+// stands still or hears nothing (alarm.go). Nobody looks at a copy that is level and fed until it stirs (package holder).
 //
 // # Verify
 //
