@@ -26,6 +26,13 @@ func Until(d time.Duration) time.Duration {
 // After is [time.After], as late as [Until] says.
 func After(d time.Duration) <-chan time.Time { return time.After(Until(d)) }
 
+// UntilTick returns how long it takes until the clock shows the next multiple of d. What services do every second
+// or so is done at those moments: to wake an idle process takes far longer than any of it.
+func UntilTick(d time.Duration) time.Duration { return d - time.Duration(time.Now().UnixNano())%d }
+
+// Tick is [time.After], as late as [UntilTick] says.
+func Tick(d time.Duration) <-chan time.Time { return time.After(UntilTick(d)) }
+
 // Sleep waits for d. It reports false if ctx ends first.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)

@@ -15,6 +15,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 )
 
@@ -283,11 +284,9 @@ const silence = 3500 * time.Millisecond
 
 // keep says now and then that this process is there, and notices who is not any more.
 func (c *Client) keep() {
-	tick := time.NewTicker(paceAge / 2)
-	defer tick.Stop()
 	for {
 		select {
-		case <-tick.C:
+		case <-beat.Tick(paceAge / 2):
 		case <-c.done:
 			return
 		}

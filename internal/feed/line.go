@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 )
 
@@ -178,11 +179,9 @@ func (f *feed) setPaused(on bool) {
 
 // watch ends the line when its follower is gone, and feeds that are not allowed any more.
 func (l *line) watch() {
-	tick := time.NewTicker(admitAge)
-	defer tick.Stop()
 	for {
 		select {
-		case <-tick.C:
+		case <-beat.Tick(admitAge):
 		case <-l.ctx.Done():
 			return
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 )
 
 const (
@@ -77,8 +78,8 @@ func (l *line) close() {
 	}
 }
 
-// gather returns the items of the next frame: as many as there are, none when nothing has come for
-// a pulse's age.
+// gather returns the items of the next frame: as many as there are, none when nothing has come until
+// a pulse is due.
 func (l *line) gather(b []byte) []byte {
 	size := l.frameSize()
 	b = l.news(b, size)
@@ -99,7 +100,7 @@ func (l *line) gather(b []byte) []byte {
 		if b = l.news(b, size); len(b) > 0 {
 			return b
 		}
-		pulse := time.NewTimer(pulseAge)
+		pulse := time.NewTimer(beat.UntilTick(pulseAge))
 		select {
 		case l.out.rest = <-l.readers.pieces:
 		case <-l.wake:

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"tidemark/internal/beat"
 )
 
 // Bounds of what may be under way over a link, in bytes. The least keeps a link of 256 kbit/s busy
@@ -57,8 +59,9 @@ func fit(limit int64, s Sample) int64 {
 type Window struct {
 	mu    sync.Mutex
 	limit int64
-	taken int64 // by what is asked for piece by piece
-	full  bool  // since the last sample
+	taken int64     // by what is asked for piece by piece
+	full  bool      // since the last sample
+	fills beat.Bell // is rung when it becomes full
 	rate  float64
 	trip  time.Duration // of the last sample
 	came  time.Time     // what was sent over the link before this has come
@@ -106,11 +109,21 @@ func (w *Window) room() int64 {
 	return w.limit
 }
 
-// Full reports whether more would have been sent since the last sample.
-func (w *Window) Full() bool {
+// Filled returns what is closed once the window is full: more would have been sent since the last sample, had it been allowed.
+func (w *Window) Filled() <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.full
+	filled := w.fills.Rung()
+	if w.full {
+		w.fills.Ring()
+	}
+	return filled
+}
+
+// fill is called under the lock.
+func (w *Window) fill() {
+	w.full = true
+	w.fills.Ring()
 }
 
 // Rate is what the link carries in bytes per second; zero: more than was tried.
@@ -165,7 +178,7 @@ func (w *Window) Take(ctx context.Context, n int64) error {
 			w.taken += n
 			return nil
 		}
-		w.full = true
+		w.fill()
 		w.mu.Unlock()
 		select {
 		case <-me:
@@ -181,7 +194,7 @@ func (w *Window) TryTake(n int64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if len(w.line) > 0 || !w.hasRoom(n) {
-		w.full = true
+		w.fill()
 		return false
 	}
 	w.taken += n
@@ -203,7 +216,7 @@ func (w *Window) Give(n int64) {
 func (w *Window) used() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.full = true
+	w.fill()
 }
 
 // announce has the first who waits look for room. It is called under the lock.

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/feed"
 	"tidemark/internal/peers"
 )
@@ -267,31 +268,47 @@ func (w *Wire) look(ctx context.Context, window *feed.Window, tell bool) error {
 			window.Fit(feed.Sample{Trip: trip, Bytes: bytes - came, Over: now.Sub(since)})
 		}
 		came, since = bytes, now
-		if err := w.rest(ctx, window, tell); err != nil {
+		if err := w.rest(ctx, window, tell, trip); err != nil {
 			return err
 		}
 	}
 }
 
-// rest waits until it is time to ask again.
-func (w *Wire) rest(ctx context.Context, window *feed.Window, hurry bool) error {
-	began := time.Now()
-	tick := time.NewTimer(busyAge)
-	defer tick.Stop()
+// rest waits until it is time to ask again, after an answer that has taken a trip.
+func (w *Wire) rest(ctx context.Context, window *feed.Window, hurry bool, trip time.Duration) error {
+	began, age := time.Now(), lookAge
+	if trip < busyAge { // else the rest could be much shorter than the trip
+		age = max(beat.UntilTick(lookAge), busyAge)
+	}
+	due := time.NewTimer(age)
+	defer due.Stop()
+	var filled <-chan struct{}
+	if hurry {
+		filled = window.Filled()
+	}
 	for {
 		select {
-		case <-tick.C:
+		case <-due.C:
+			return nil
+		case <-filled:
+			filled = nil
+			due.Reset(untilBusyLook(time.Since(began), age))
 		case <-w.Ended.Done():
 			return fmt.Errorf("the connection was closed: %w", feed.ErrLost)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		left := lookAge - time.Since(began)
-		if left <= 0 || hurry && window.Full() {
-			return nil
-		}
-		tick.Reset(min(left, lookAge/8))
 	}
+}
+
+// untilBusyLook returns what is left of a rest of some age, when the window has filled after a part of it. Unless that
+// was at once, more has to come before a sample says what the link carries.
+func untilBusyLook(rested, age time.Duration) time.Duration {
+	const step = lookAge / 8
+	if rested <= busyAge {
+		return busyAge - rested
+	}
+	return min(age-rested, step-(rested-busyAge)%step)
 }
 
 // trip returns how long an answer takes, which comes behind all that was sent before. It returns an

@@ -126,7 +126,7 @@ func (s *Service) Run(ctx context.Context) error {
 	})
 	group.Go(func() error { return s.configured.follow(inner, s) })
 	group.Go(func() error { return s.followMappings(inner) })
-	group.Go(func() error { return (&watch{s, map[string]*nats.Conn{}}).run(inner) })
+	group.Go(func() error { return (&watch{service: s, conns: map[string]*nats.Conn{}}).run(inner) })
 	return group.Wait()
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/holder"
 	"tidemark/internal/lineage"
@@ -32,16 +33,16 @@ const (
 type watch struct {
 	service *Service
 	conns   map[string]*nats.Conn // by URL
+	// settled are the directories that no peer had to be asked about, and what is closed when they stir.
+	settled map[*directory]<-chan struct{}
 }
 
 // run looks around until ctx ends.
 func (w *watch) run(ctx context.Context) error {
 	defer w.close(func(string) bool { return true })
-	tick := time.NewTicker(watchAge)
-	defer tick.Stop()
 	for {
 		select {
-		case <-tick.C:
+		case <-beat.Tick(watchAge):
 			w.look(ctx)
 		case <-ctx.Done():
 			return nil
@@ -84,8 +85,14 @@ func (w *watch) look(ctx context.Context) {
 // peers any more.
 func (w *watch) surveys(ctx context.Context) []survey {
 	pools := map[string][]*directory{}
-	for _, d := range w.service.directories.All() {
-		if state, _ := d.condition(); state.serves() {
+	held := w.service.directories.All()
+	before := w.settled
+	w.settled = make(map[*directory]<-chan struct{}, len(held))
+	for _, d := range held {
+		if stirred, ok := before[d]; ok && !isClosed(stirred) {
+			w.settled[d] = stirred
+		} else if state, _ := d.condition(); state.serves() {
+			w.settled[d] = d.dir.Stir.Rung()
 			pools[d.dir.Name.Pool] = append(pools[d.dir.Name.Pool], d)
 		}
 	}
@@ -114,6 +121,7 @@ func (w *watch) unfed(ctx context.Context, directories []*directory, peer events
 	for _, d := range directories {
 		if l, err := d.current(); err != nil || !l.hasAll(peer.Peer) {
 			unfed = append(unfed, d)
+			delete(w.settled, d)
 			continue
 		}
 		d.elsewhere.hasCopy(peer, true)
