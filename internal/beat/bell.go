@@ -38,6 +38,16 @@ func (b *Bell) Rung() <-chan struct{} {
 	}
 }
 
+// Rang reports whether what [Bell.Rung] has returned is closed.
+func Rang(rung <-chan struct{}) bool {
+	select {
+	case <-rung:
+		return true
+	default:
+		return false
+	}
+}
+
 // Looks paces a goroutine that looks at something now and then, and leaves out the looks that would find nothing new.
 type Looks struct {
 	bell *Bell

@@ -24,6 +24,8 @@ import (
 type Server struct {
 	nc  *nats.Conn
 	log *slog.Logger
+	// Admissions is rung when it may have changed who may follow. Without one that is asked all the time.
+	Admissions *beat.Bell
 
 	mu       sync.Mutex
 	lines    map[string]*line    // by where their frames go

@@ -39,6 +39,7 @@ type line struct {
 
 	mu      sync.Mutex
 	feeds   map[uint32]*feed
+	joined  bool     // a feed was added since they were admitted last
 	heads   []*feed  // whose head is to be told, in turn
 	ends    []ending // to be told
 	sent    int64    // bytes, of all frames
@@ -83,7 +84,7 @@ func (l *line) add(f *feed) bool {
 	if l.ctx.Err() != nil {
 		return false
 	}
-	l.feeds[f.id] = f
+	l.feeds[f.id], l.joined = f, true
 	return true
 }
 
@@ -179,7 +180,7 @@ func (f *feed) setPaused(on bool) {
 
 // watch ends the line when its follower is gone, and feeds that are not allowed any more.
 func (l *line) watch() {
-	for {
+	for changed := l.server.Admissions.Rung(); ; {
 		select {
 		case <-beat.Tick(admitAge):
 		case <-l.ctx.Done():
@@ -187,7 +188,10 @@ func (l *line) watch() {
 		}
 		l.mu.Lock()
 		gone := time.Since(l.heard) > paceSilence
-		feeds := slices.Collect(maps.Values(l.feeds))
+		var feeds []*feed
+		if l.joined || beat.Rang(changed) {
+			feeds, changed, l.joined = slices.Collect(maps.Values(l.feeds)), l.server.Admissions.Rung(), false
+		}
 		l.mu.Unlock()
 		if gone {
 			l.cancel()

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/peers"
@@ -21,10 +22,11 @@ import (
 // Clients knows who follows this site's journals and how far each has come: which
 // follower is let in, and what may be trimmed.
 type Clients struct {
-	Peers     *peers.Peers
-	positions *tail.Positions
-	node      site.Node
-	poolsRead chan struct{}
+	Peers      *peers.Peers
+	positions  *tail.Positions
+	node       site.Node
+	poolsRead  chan struct{}
+	admissions beat.Bell // is rung when Peers has changed
 }
 
 // NewClients returns a fold that knows nobody yet.
@@ -52,6 +54,7 @@ func (c *Clients) Follow(ctx context.Context, b *bus.Bus) error {
 	group.Go(func() error {
 		return b.FollowFacts(inner, events.StreamPools, func() { close(c.poolsRead) }, func(seq uint64, f events.Fact) error {
 			defer c.positions.StirAll()
+			defer c.admissions.Ring()
 			return c.Peers.Evolve(seq, f)
 		})
 	})

@@ -46,11 +46,13 @@ type Service struct {
 
 // NewService returns the common part of a service that holds nothing yet.
 func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.Logger) *Service {
-	return &Service{
+	s := &Service{
 		Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
 		Notes: turns.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
 		Requests: api.NewSwitchboard(b.Conn(), log),
 	}
+	s.Feeds.Admissions = &s.Clients.admissions
+	return s
 }
 
 // Run has h told what to acquire and release until ctx ends. ready is called once it is
