@@ -28,7 +28,7 @@ const (
 // that feeds is.
 const (
 	admitAge  = 3 * time.Second
-	admitCalm = 5 * time.Minute
+	admitCalm = 30 * time.Minute
 )
 
 // source is the holder of another copy of a directory, at any site. It gives its journal, heads and objects, and
