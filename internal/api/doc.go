@@ -49,7 +49,7 @@
 //	subjects and bodies  certificate.go cluster.go damage.go dashboard.go feed.go guests.go history.go holder.go
 //	                     job.go journal*.go log.go node.go past.go peer.go policy.go replica.go report.go
 //	                     snapshot.go synchronous.go trash.go tree.go verify.go webhook.go
-//	calling and serving  call.go series.go serving.go handler.go
+//	calling and serving  call.go series.go serving.go switchboard.go handler.go
 //	the two ends         exchange.go response.go
 //	the older form       legacy.go
 //	the wire             frame.go codec.go

@@ -86,3 +86,10 @@ func (r *Reader) readable(p badPlace) bool {
 		return nil
 	}) == nil
 }
+
+// WhenUnreadable has f called whenever a read of the copy's files has failed. It must not wait.
+func (r *Reader) WhenUnreadable(f func()) {
+	r.bad.mu.Lock()
+	defer r.bad.mu.Unlock()
+	r.bad.noted = f
+}

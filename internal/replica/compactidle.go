@@ -21,10 +21,3 @@ func (c *Compactor) Idle() bool {
 	}
 	return true
 }
-
-// WhenUnreadable has f called whenever a read of the copy's files has failed. It must not wait.
-func (r *Reader) WhenUnreadable(f func()) {
-	r.bad.mu.Lock()
-	defer r.bad.mu.Unlock()
-	r.bad.noted = f
-}
