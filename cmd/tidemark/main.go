@@ -18,9 +18,8 @@ import (
 )
 
 func main() {
-	heap.Steady()
 	ctx, stop := untilSignal(context.Background())
-	go collectSeldom(ctx)
+	go heap.Steady(ctx)
 	code := runCommand(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
 	stop()
 	os.Exit(code)

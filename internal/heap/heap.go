@@ -5,23 +5,21 @@
 // runtime gives memory back to the system after each low and takes a page fault for each
 // 4 KiB of it at the next high, several times a second. Here the collector instead waits until
 // the heap is as large as it was allowed to be a moment ago: never more than twice what was
-// alive at some time.
+// alive at some time. An idle heap is collected every ten minutes instead of every two (idle.go).
 package heap
 
 import (
+	"context"
 	"math"
 	"os"
-	"runtime"
 	"runtime/debug"
-	"runtime/metrics"
 	"time"
 )
 
 const (
 	// keptMax bounds the size that is kept, in bytes: a larger heap is seldom collected anyway.
 	keptMax = 256 << 20
-	// halfLife is after how long half of a size is forgotten. The runtime collects an idle heap
-	// every two minutes, when a sixteenth is left.
+	// halfLife is after how long half of a size is forgotten.
 	halfLife = 30 * time.Second
 	// percentMax bounds GOGC. A collection sets the next goal with the percentage that was meant
 	// for the one before, and that goal stands until it is corrected here.
@@ -31,11 +29,10 @@ const (
 	liveMin = 4 << 20
 )
 
-// Steady keeps the heap of this process steady from now on, unless the environment has GOGC.
-// No timer runs for it: it acts after each collection.
-func Steady() {
+// Steady keeps the heap of this process steady until ctx ends, unless the environment has GOGC.
+func Steady(ctx context.Context) {
 	if os.Getenv("GOGC") == "" {
-		await(goal{percent: 100}, debug.SetGCPercent)
+		follow(ctx, goal{percent: 100}, debug.SetGCPercent)
 	}
 }
 
@@ -46,18 +43,14 @@ type goal struct {
 	decided time.Time
 }
 
-// await sets a new goal after each collection.
-func await(g goal, set func(percent int) int) {
-	// What holds a pointer shares its memory with nothing that could keep it alive.
-	runtime.AddCleanup(new(*byte), func(before goal) {
-		live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-		metrics.Read(live)
-		g := before.next(time.Now(), float64(live[0].Value.Uint64()))
-		if g.percent != before.percent { // it stops the world for a moment
-			set(g.percent)
+// follow sets a new goal after each collection, until ctx ends.
+func follow(ctx context.Context, g goal, set func(percent int) int) {
+	for awaitCollection(ctx); ctx.Err() == nil; awaitCollection(ctx) {
+		before := g.percent
+		if g = g.next(time.Now(), float64(readMetric("/gc/heap/live:bytes"))); g.percent != before {
+			set(g.percent) // it stops the world for a moment
 		}
-		await(g, set)
-	}, g)
+	}
 }
 
 // next returns the goal after a collection that has left live bytes.

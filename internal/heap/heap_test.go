@@ -34,7 +34,7 @@ func TestNextGoal(t *testing.T) {
 func TestThePercentageFollowsWhatIsAlive(t *testing.T) {
 	runtime.GC() // of what earlier tests have left
 	var set atomic.Int64
-	await(goal{bytes: keptMax, percent: 100, decided: time.Now()}, func(percent int) int { return int(set.Swap(int64(percent))) })
+	go follow(t.Context(), goal{bytes: keptMax, percent: 100, decided: time.Now()}, func(percent int) int { return int(set.Swap(int64(percent))) })
 	collectUntil := func(percent int64) {
 		for set.Load() != percent {
 			runtime.GC()

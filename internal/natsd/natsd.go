@@ -76,10 +76,12 @@ const (
 const account = "TIDEMARK"
 
 const (
-	lazySync   = 10 * time.Minute // the server's own timer, which syncs a file even of an idle stream; durability does not rest on it
-	maxPayload = 2 << 20          // bytes; twice events.MessageBytesMax
-	maxPending = 128 << 20        // bytes queued to one slow connection before it is cut
-	tlsTime    = 5 * time.Second  // for a handshake
+	// The server's own timer syncs a file even of an idle stream. Only under [SyncNever] does anything rest on it.
+	lazySync, relaxedSync = 10 * time.Minute, 2 * time.Minute
+
+	maxPayload = 2 << 20         // bytes; twice events.MessageBytesMax
+	maxPending = 128 << 20       // bytes queued to one slow connection before it is cut
+	tlsTime    = 5 * time.Second // for a handshake
 	// storeUnlimited lets the streams' byte limits add up to more than the disk: they
 	// are bounds for each journal, not reservations. The space guard of the journal
 	// service watches the disk itself.
@@ -252,6 +254,9 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	opts.JetStreamMaxStore, opts.JetStreamMaxMemory = storeUnlimited, memoryMax
 	opts.MaxPayload, opts.MaxPending, opts.MaxConn = maxPayload, maxPending, cfg.connections()
 	opts.SyncInterval, opts.SyncAlways = lazySync, cfg.Sync == SyncAlways
+	if cfg.Sync == SyncNever {
+		opts.SyncInterval = relaxedSync
+	}
 	opts.TLSConfig, opts.TLS, opts.TLSTimeout = cfg.TLS.Clone(), cfg.TLS != nil, tlsTime.Seconds()
 	opts.AlwaysEnableNonce = cfg.Auth
 	opts.NoSigs, opts.DontListen = true, cfg.unheard

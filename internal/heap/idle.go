@@ -1,4 +1,4 @@
-package main
+package heap
 
 import (
 	"context"
@@ -16,20 +16,20 @@ const (
 	putOffTime = 8 * time.Minute
 )
 
-// collectSeldom puts off the collections that only time asks for, until ctx ends. Who has set GOGC=off or GOMEMLIMIT
-// has decided otherwise.
-func collectSeldom(ctx context.Context) {
-	if debug.SetMemoryLimit(-1) != math.MaxInt64 || int64(readMetric("/gc/gogc:percent")) < 0 {
-		return
+// awaitCollection returns after the next collection, or when ctx ends. It puts off one that only time asks for, unless
+// the environment has GOMEMLIMIT.
+func awaitCollection(ctx context.Context) {
+	collected := nextCollection()
+	if outlasts(ctx, collected, quietTime) && debug.SetMemoryLimit(-1) == math.MaxInt64 {
+		putOff(func() {
+			if outlasts(ctx, collected, putOffTime) {
+				runtime.GC()
+			}
+		})
 	}
-	for ctx.Err() == nil {
-		if collected := nextCollection(); outlasts(ctx, collected, quietTime) {
-			putOff(func() {
-				if outlasts(ctx, collected, putOffTime) {
-					runtime.GC()
-				}
-			})
-		}
+	select {
+	case <-collected:
+	case <-ctx.Done():
 	}
 }
 
