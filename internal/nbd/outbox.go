@@ -28,7 +28,7 @@ const (
 
 // outbox holds the requests of a connection from admission until their reply is
 // written, counts them, and writes. Requests are admitted by the reader, pushed by
-// whoever completes them, and written by one goroutine.
+// whoever completes them, and written by one goroutine, unless they take the [shortcut].
 type outbox struct {
 	conn        net.Conn
 	stall       time.Duration
@@ -54,6 +54,10 @@ type outbox struct {
 	relieve  func()     // not nil while one does: lets it look again
 	quit     error      // why none is to wait for it any more
 
+	// For the reply to a connection's only request; guarded by mu too.
+	shortcut *shortcut
+	alone    [1]*request
+
 	uncorking *time.Timer // ends a cork that the reader forgot; the reader's own
 
 	// The writer's own.
@@ -70,6 +74,7 @@ func newOutbox(conn net.Conn, l Limits, budget *semaphore.Weighted, release func
 		bytesMax:    l.BytesPerConn,
 		release:     release,
 		budget:      budget,
+		shortcut:    newShortcut(conn),
 		wake:        make(chan struct{}, 1),
 		small:       make([]byte, 0, 64<<10),
 	}
@@ -169,6 +174,15 @@ func (o *outbox) push(r *request) {
 		defer o.mu.Unlock()
 		o.giveBack(o.subtract([]*request{r}))
 		return
+	}
+	if o.requests == 1 && !o.corked && o.failed == nil { // so the writer has nothing under way
+		if r.reply = o.shortcut.send(r.reply); len(r.reply) == 0 {
+			defer o.mu.Unlock()
+			o.alone[0] = r
+			o.giveBack(o.subtract(o.alone[:]))
+			o.release(o.alone[:])
+			return
+		}
 	}
 	o.queue = append(o.queue, r)
 	wake := len(o.queue) == 1 && !o.corked // else who was first has woken the writer
