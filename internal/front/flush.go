@@ -11,6 +11,9 @@ func (l *Log) WhenFlushed(sequence uint64, done func(error)) {
 		done(nil)
 	case sequence <= l.cover.covered && l.state == open:
 		l.waiters = append(l.waiters, done)
+		if len(l.line) > 0 {
+			signal(l.wake)
+		}
 		if !l.syncing {
 			l.syncing = true
 			l.flushing.Go(l.flush)
@@ -19,6 +22,20 @@ func (l *Log) WhenFlushed(sequence uint64, done func(error)) {
 	default:
 		l.mu.Unlock()
 		l.cfg.WhenSafe(done)
+	}
+}
+
+// ExpectFlush follows an answer. If the client flushes after each write, the disk works while that flush is on its way.
+func (l *Log) ExpectFlush() {
+	l.mu.Lock()
+	r, expected := l.ring, l.state == open && !l.syncing && l.demand.flushesEach()
+	if expected {
+		l.flushing.Add(1)
+		defer l.flushing.Done()
+	}
+	l.mu.Unlock()
+	if expected {
+		r.StartSync()
 	}
 }
 

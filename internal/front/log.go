@@ -38,7 +38,7 @@ type Log struct {
 	cfg Config
 	// framing is held while a frame is written and put in line, and taken before mu.
 	framing sync.Mutex
-	// flushing counts the goroutine that syncs the ring.
+	// flushing counts those who sync the ring.
 	flushing sync.WaitGroup
 
 	mu     sync.Mutex
@@ -87,7 +87,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 		if err := l.awaitLine(ctx, func() bool { return len(l.line) < lineMax }); err != nil {
 			return 0, err
 		}
-		if l.cfg.Journal.Room(space.Data, (lineMax+1)*frameMax) == nil && l.frame(m, true) {
+		if l.answer(m) {
 			return m.sequence, nil
 		}
 	}
@@ -99,6 +99,24 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 		l.frame(m, false)
 	}
 	return sequence, err
+}
+
+// AnswersAtOnce reports whether [Log.Answer] is likely to take a message of one entry and so many bytes.
+func (l *Log) AnswersAtOnce(bytes int) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	demand := l.demand
+	return l.state == open && len(l.line) < lineMax && demand.next(l.cfg.Site.mode, bytes, 1) == frameFirst
+}
+
+// Answer is Append that does not wait for the journal, or does nothing. It follows [Log.AnswersAtOnce].
+func (l *Log) Answer(subject string, data []byte, last uint64, entries int) (stored bool) {
+	return l.choose(len(data), entries) == frameFirst && l.answer(message{subject, data, last + 1})
+}
+
+// answer puts a message into the ring and in line, if the journal is certain to have room for it.
+func (l *Log) answer(m message) bool {
+	return l.cfg.Journal.Room(space.Data, (lineMax+1)*frameMax) == nil && l.frame(m, true)
 }
 
 // choose returns the way of a message, and has a ring made when enough of them have wanted one.
@@ -146,7 +164,10 @@ func (l *Log) frame(m message, early bool) bool {
 	if early {
 		l.counts.Early++
 		l.line = append(l.line, m)
-		signal(l.wake)
+		// A flush that is about to come leaves the processors idle. Without one the journal's sync asks for the message.
+		if !l.demand.flushesEach() || len(l.line) > 1 {
+			signal(l.wake)
+		}
 	}
 	return true
 }
@@ -178,6 +199,7 @@ func (l *Log) await(ctx context.Context, done func() (bool, error)) error {
 			l.changed = make(chan struct{})
 		}
 		changed := l.changed
+		signal(l.wake)
 		l.mu.Unlock()
 		select {
 		case <-changed:

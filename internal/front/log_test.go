@@ -281,6 +281,20 @@ func TestAnswersRunAheadByALine(t *testing.T) {
 	})
 }
 
+func TestAnswerNeverWaits(t *testing.T) {
+	inRig(t, Answers, func(r *rig) {
+		r.demand(!r.AnswersAtOnce(4096), "it would answer without a ring")
+		r.warm()
+		r.hold()
+		r.demand(!r.AnswersAtOnce(frameMax+1), "it would answer a large message")
+		for ; r.AnswersAtOnce(4096); r.next++ {
+			r.demand(r.Answer("entries", make([]byte, 4096), r.next, 1), "it does not answer")
+			r.ExpectFlush()
+		}
+		r.with(func() { r.demand(r.next == r.logged+lineMax, "the line has another length") })
+	})
+}
+
 func TestNoEarlyAnswerWithoutRoom(t *testing.T) {
 	inRig(t, Answers, func(r *rig) {
 		r.warm()
@@ -335,6 +349,7 @@ func TestOneRefusalIsNotFinal(t *testing.T) {
 		r.warm()
 		r.with(func() { r.refuses = bus.ErrOvertaken })
 		r.write()
+		r.write()
 		synctest.Wait()
 		r.with(func() { r.refuses = nil })
 		r.must(r.Sync(r.t.Context(), r.next))
@@ -345,6 +360,7 @@ func TestOvertakenLineIsKept(t *testing.T) {
 	inRig(t, Answers, func(r *rig) {
 		r.warm()
 		r.with(func() { r.refuses = bus.ErrOvertaken })
+		r.write()
 		r.write()
 		time.Sleep(time.Minute)
 		r.demand(len(r.rings.Refused()) == 1, "the answered write is not kept")

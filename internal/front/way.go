@@ -21,7 +21,7 @@ const (
 	// shared by many, and early answers would only make messages smaller. deepReach messages after such a one go the
 	// same way.
 	shallow   = 4
-	deepReach = 16
+	deepReach = 64
 	// worthRing is how many messages have to want a frame within worthTime before a ring is made: a directory that is
 	// written now and then does without the 16 MiB.
 	worthRing = 16
@@ -30,12 +30,16 @@ const (
 
 // demand is what the last messages and flushes say about the next ones.
 type demand struct {
-	flushed int // messages that a flush is still expected behind
-	deep    int // messages that are still taken for those of a deep queue
-	framed  int // messages that have wanted a frame since this was reset
+	flushed int  // messages that a flush is still expected behind
+	each    bool // no more than one message lay between the last two flushes
+	deep    int  // messages that are still taken for those of a deep queue
+	framed  int  // messages that have wanted a frame since this was reset
 }
 
-func (d *demand) flush() { d.flushed = flushReach }
+func (d *demand) flush() { d.flushed, d.each = flushReach, d.flushed >= flushReach-1 }
+
+// flushesEach reports whether the last message was the first behind a flush, as was the one before.
+func (d *demand) flushesEach() bool { return d.each && d.flushed == flushReach-1 }
 
 func (d *demand) wantsRing() bool { return d.framed >= worthRing }
 

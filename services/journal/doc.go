@@ -22,7 +22,8 @@
 //	                                 expected last sequence: LOGGED; staged for readers;
 //	                                 the write is acknowledged
 //	front.Log          front.go      a copy in the ring answers FLUSH and FUA: FLUSHED; without
-//	                                 one they wait for safe. It may also come before the append.
+//	                                 one they wait for safe. It may also come before the append, and
+//	                                 then the submitter publishes by itself (direct.go).
 //	tail.syncLoop      internal/tail the log is synced past it: SAFE
 //	tail.applyLoop     internal/tail versions checked, data changed: APPLIED
 //	tail.checkpoint    internal/tail data fsynced, then versions and commit mark: COMMITTED

@@ -94,7 +94,7 @@ func frontLost(err error) bool { return errors.Is(err, ring.ErrLost) }
 
 // onlyChanges reports whether a batch has no entry of an operation, which must not count as logged before it is.
 func (b *openBatch) onlyChanges() bool {
-	return b.published == nil && !slices.ContainsFunc(b.completions, func(c completion) bool { return !c.ofChange })
+	return b.claim == "" && b.published == nil && !slices.ContainsFunc(b.completions, func(c completion) bool { return !c.ofChange })
 }
 
 // whenFlushed calls done once everything that was acknowledged survives power loss.

@@ -3,6 +3,8 @@ package journal
 import (
 	"bytes"
 	"context"
+	"errors"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -66,6 +68,53 @@ func answerEarly(t *testing.T) answering {
 		t.Fatal("what only the front log has is called safe")
 	}
 	return a
+}
+
+// TestWritersShareTheTurn has sessions publish by themselves and through the writer, while room is refused now and
+// then, also at the last moment. Each reads what it was answered, and the journal is one history.
+func TestWritersShareTheTurn(t *testing.T) {
+	t.Parallel()
+	const sessions, writes = 4, 200
+	at := sitetest.Start(t, "east")
+	withSpace(t, at, &fickleSpace{guardedSpace: func() error { return nil }}, nil)
+	fronted := func(deps *Deps) { deps.FrontLog, deps.Rings = front.Answers, at.Server.Rings() }
+	s, stop := with(t, at, fronted)
+	d := acquire(t, s)
+	create(t, d, "disk0", 1<<20)
+	var writing sync.WaitGroup
+	for i := range uint64(sessions) {
+		dev := open(t, s, "vms/prod/disk0")
+		writing.Go(func() {
+			for n := uint64(0); n < writes || d.life.front.describe().Early < writes; n++ {
+				data, got := pattern(n, 4096), make([]byte, 4096)
+				if err := errors.Join(<-later(t, dev, data, i*4096, n%7 == 0), dev.ReadAt(t.Context(), got, i*4096)); err != nil || !bytes.Equal(got, data) {
+					t.Errorf("write %d of session %d is not read back: %v", n, i, err)
+					return
+				}
+			}
+		})
+	}
+	writing.Wait()
+	want := read(t, open(t, s, "vms/prod/disk0"), 0, sessions*4096)
+	stop()
+	s, _ = with(t, at, func(deps *Deps) { deps.Node.Data = t.TempDir() }) // it has nothing but the journal
+	acquire(t, s)
+	if !bytes.Equal(read(t, open(t, s, "vms/prod/disk0"), 0, len(want)), want) {
+		t.Error("the journal holds something else than was read")
+	}
+}
+
+// fickleSpace refuses data now and then.
+type fickleSpace struct {
+	guardedSpace
+	asked atomic.Int64
+}
+
+func (f *fickleSpace) Check(u space.Use) error {
+	if u == space.Data && f.asked.Add(1)%41 == 0 {
+		return &space.FullError{Where: "the test", Says: "is fickle"}
+	}
+	return nil
 }
 
 func TestOperationFollowsAnsweredWrites(t *testing.T) {

@@ -17,6 +17,7 @@ type marker struct {
 	changed bool      // something changed since the last mark
 	wanted  bool      // a mark is to be placed before the next entry
 	since   time.Time // when it was first wanted, or the log last refused what is owed
+	timed   bool      // the writer will look again by itself
 	flushed bool      // a client has flushed in this life
 }
 
@@ -36,7 +37,9 @@ func (w *writer) flushed() error {
 			m.wanted, m.since = true, w.now()
 		}
 	}
-	w.wake()
+	if len(w.queue) > 0 || m.wanted && !m.timed {
+		w.wake()
+	}
 	return w.failure
 }
 

@@ -64,6 +64,9 @@ func (w *writer) run(ctx context.Context) error {
 func (w *writer) take() (*openBatch, time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	for w.direct {
+		w.changed.Wait()
+	}
 	wait := time.Duration(-1)
 	if len(w.queue) == 0 {
 		wait = w.ripeMarker()
@@ -78,7 +81,7 @@ func (w *writer) take() (*openBatch, time.Duration) {
 			return b, 0
 		}
 	}
-	w.sealing = false
+	w.sealing, w.marker.timed = false, wait >= 0
 	w.changed.Broadcast()
 	return nil, wait
 }
@@ -103,7 +106,7 @@ func (w *writer) stop() bool {
 		w.failure = errClosed
 	}
 	w.changed.Broadcast()
-	return len(w.queue) == 0
+	return len(w.queue) == 0 && !w.direct
 }
 
 // publish logs a batch and completes its changes. This is the commit point of a write:
@@ -112,13 +115,11 @@ func (w *writer) publish(ctx context.Context, b *openBatch) error {
 	if b.claim != "" {
 		return w.publishClaim(ctx, b)
 	}
-	now := events.InstantOf(w.now())
-	msg, end := b.builder.Seal(b.tag, w.end.mark, w.tail.Marks().Safe.Position, now)
-	msg = w.buffers.fit(msg) // before the front log keeps it
+	w.seal(b)
 	err := w.whileFull(ctx, func() (err error) {
 		var seq uint64
-		if seq, err = w.append(ctx, b, msg, w.tail.LastSequence()); err == nil {
-			err = w.stored(msg, end, seq)
+		if seq, err = w.append(ctx, b, b.sealed.message, w.tail.LastSequence()); err == nil {
+			err = w.stored(b.sealed, seq)
 		}
 		return err
 	})
@@ -126,11 +127,18 @@ func (w *writer) publish(ctx context.Context, b *openBatch) error {
 		return err
 	}
 	if b.published != nil {
-		*b.published = now
+		*b.published = b.sealed.end.Time
 	}
-	w.giveBack(b.reserved, b.grows)
 	w.complete(b)
 	return nil
+}
+
+// seal makes the message of the batch that is next in the log.
+func (w *writer) seal(b *openBatch) {
+	if b.sealed.message == nil {
+		msg, end := b.builder.Seal(b.tag, w.end.mark, w.tail.Marks().Safe.Position, events.InstantOf(w.now()))
+		b.sealed = sealed{w.buffers.fit(msg), end}
+	}
 }
 
 // loggedBatch is a batch and the memory that it lies in.
@@ -140,12 +148,13 @@ type loggedBatch struct {
 }
 
 // stored hands a logged message over to the tail.
-func (w *writer) stored(msg []byte, end events.Mark, seq uint64) error {
+func (w *writer) stored(s sealed, seq uint64) error {
+	msg := s.message
 	batch, err := events.DecodeSealed(msg)
 	if err != nil {
 		return fmt.Errorf("batch that was just written: %w", err)
 	}
-	w.end.mark, w.end.within = end, batch.Open()
+	w.end.mark, w.end.within = s.end, batch.Open()
 	w.mu.Lock()
 	w.logged = append(w.logged, loggedBatch{batch, msg})
 	w.mu.Unlock()
@@ -176,6 +185,7 @@ func (w *writer) publishClaim(ctx context.Context, b *openBatch) error {
 
 // complete answers a batch that is logged. For FUA it is enough to be flushed; an operation waits until it is safe.
 func (w *writer) complete(b *openBatch) {
+	w.giveBack(b.reserved, b.grows)
 	var safe []func(error)
 	for _, c := range b.completions {
 		if c.safe {

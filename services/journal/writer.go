@@ -58,8 +58,9 @@ type writer struct {
 	rewinds bool // positions are being made free again
 	held    bool // one has the directory to itself
 	sealing bool // a batch is between queue and log
+	direct  bool // and who submitted it has the turn of run; see direct.go
 	failure error
-	changed *sync.Cond // of mu: paused, held, rewinds, sealing, queue or failure
+	changed *sync.Cond // of mu: paused, held, rewinds, sealing, direct, queue or failure
 	kick    chan struct{}
 
 	// logged holds this writer's logged batches until they are applied, oldest first.
@@ -69,7 +70,7 @@ type writer struct {
 	end ending
 }
 
-// ending is what only [writer.run] uses.
+// ending is what only [writer.run] uses, or who has its turn.
 type ending struct {
 	// mark is the end of the log, within says that this lies inside a change of several
 	// entries, and refusing since when the log has been full, zero while it is not.
@@ -88,12 +89,19 @@ type openBatch struct {
 	tag         events.Tag
 	claim       events.TagReason // of a claim, which has no entries
 	builder     *events.BatchBuilder
+	sealed      sealed
 	completions []completion
 	reserved    int             // bytes promised by the tail's Room
 	grows       int             // and those that it was told of by Grow
 	forced      bool            // goes out as soon as nothing is under way
 	opened      time.Time       // when the first entry came, where messages are held back
 	published   *events.Instant // set to the message's time before its changes complete; may be nil
+}
+
+// sealed is the message of a batch, which is made once.
+type sealed struct {
+	message []byte
+	end     events.Mark
 }
 
 type completion struct {
@@ -155,21 +163,32 @@ func (w *writer) submit(ctx context.Context, c change, done func(error)) {
 		done(err)
 		return
 	}
-	if err := w.enqueue(&c, size, done); err != nil {
+	switch direct, err := w.enqueue(&c, size, done); {
+	case err != nil:
 		w.giveBack(size, c.grows)
 		done(err)
+	case direct != nil:
+		w.publishDirect(direct)
 	}
 }
 
-func (w *writer) enqueue(c *change, size int, done func(error)) error {
+// enqueue places a change, and returns its batch if the caller is to publish that.
+func (w *writer) enqueue(c *change, size int, done func(error)) (direct *openBatch, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.awaitIntake()
-	if err := w.admit(c, 1); err != nil {
-		return err
+	goesDirect := mayGoDirect(w, size)
+	w.direct = w.direct || goesDirect
+	if err = w.admit(c, 1); err == nil {
+		w.record(c, events.Part{}, size, completion{done: done, safe: c.safe})
 	}
-	w.record(c, events.Part{}, size, completion{done: done, safe: c.safe})
-	return nil
+	switch {
+	case goesDirect && err == nil && len(w.queue) == 1 && w.queue[0].onlyChanges():
+		direct, w.queue[0], w.queue, w.sealing = w.queue[0], nil, w.queue[:0], true
+	case goesDirect:
+		w.endDirect()
+	}
+	return direct, err
 }
 
 // awaitIntake returns when changes are taken, or none any more. It is called under the lock.
@@ -263,10 +282,9 @@ func (w *writer) place(e events.Entry, size int, c completion) *openBatch {
 	return open
 }
 
-// wake makes run look at the queue.
+// wake makes run look at the queue, once it has the turn. It is called under the lock.
 func (w *writer) wake() {
-	select {
-	case w.kick <- struct{}{}:
-	default:
+	if !w.direct {
+		signal(w.kick)
 	}
 }

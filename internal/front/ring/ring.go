@@ -11,7 +11,7 @@ import (
 // ErrFull is returned for a frame that would overwrite one whose message is not safe in the journal yet.
 var ErrFull = errors.New("the front log is full")
 
-// Ring is an open ring. Put is called by one at a time, Sync beside it, and the others when neither is.
+// Ring is an open ring. Put is called by one at a time, the syncs beside it, and the others when neither is.
 type Ring struct {
 	folder *Folder
 	header Header
@@ -57,6 +57,9 @@ func (r *Ring) Sync() error {
 	}
 	return nil
 }
+
+// StartSync has the disk begin with what the next Sync would find. It promises nothing.
+func (r *Ring) StartSync() { r.file.StartWriteback(0, Bytes) }
 
 // Close lets go of the file. Unless one of the methods below follows, the next start carries its frames into the
 // journal.

@@ -1,0 +1,45 @@
+package journal
+
+// A client that waits for each write would spend most of its time on the waking of goroutines. So while the writer has
+// nothing else to do, a change that the front log answers is published by who submits it.
+
+// mayGoDirect reports whether a change that is about to be placed is worth trying. It is called under the lock.
+func mayGoDirect(w *writer, size int) bool {
+	idle := !w.sealing && len(w.queue) == 0 && w.end.refusing.IsZero()
+	return idle && !w.settings.lingers(w.marker.flushed) && w.front.applies() && w.front.AnswersAtOnce(batchOverhead+size)
+}
+
+// endDirect gives the turn back to run. It is called under the lock.
+func (w *writer) endDirect() {
+	w.direct, w.sealing = false, false
+	w.changed.Broadcast()
+	if len(w.queue) > 0 || w.marker.wanted || len(w.owed) > 0 {
+		w.wake()
+	}
+}
+
+// publishDirect is publish that waits for nothing. What the front log does not take at once is left to run.
+func (w *writer) publishDirect(b *openBatch) {
+	w.seal(b)
+	last := w.tail.LastSequence()
+	answered := w.front.Answer(w.subject, b.sealed.message, last, b.builder.Count())
+	var err error
+	if answered {
+		err = w.stored(b.sealed, last+1)
+	}
+	w.mu.Lock()
+	if !answered {
+		w.cut = w.cut || len(w.queue) == 0
+		w.queue, b.forced = append([]*openBatch{b}, w.queue...), true
+	}
+	w.endDirect()
+	w.mu.Unlock()
+	switch {
+	case err != nil:
+		w.close(err)
+		w.giveUp(err, []*openBatch{b})
+	case answered:
+		w.complete(b)
+		w.front.ExpectFlush()
+	}
+}
