@@ -34,7 +34,7 @@ func (j *journalFlags) register(f *pflag.FlagSet) {
 	j.checkpointBytes = size(j.settings.CheckpointBytes)
 	durationVar(f, &j.settings.CheckpointAge, "journal-checkpoint-age", j.settings.CheckpointAge, "maximum time between checkpoints")
 	f.Var(&j.checkpointBytes, "journal-checkpoint-bytes", "maximum journal data between checkpoints; a restart replays it")
-	j.frontLog = frontMode(front.Flushes)
+	j.frontLog = frontMode(front.Answers)
 	f.Var(&j.frontLog, "front-log", "what a small file beside each busy journal answers without waiting for NATS: off, flushes, or answers (writes too)")
 	f.Var(&j.lagBytes, "journal-lag-bytes", "lag at which a replica is disconnected, or never (default: three quarters of the journal's limit)")
 	f.Var(&j.lagAge, "journal-lag-age", "time without a commit after which a replica is disconnected, or never (default: 168h)")
