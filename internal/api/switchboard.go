@@ -23,10 +23,11 @@ type Switchboard struct {
 
 // line is one subscription, and its requests that wait for their turn, in order. The first is being handed over.
 type line struct {
-	serving *serving
-	handler Handler
-	waiting []*nats.Msg
-	bytes   int
+	serving  *serving
+	handler  Handler
+	waiting  []*nats.Msg
+	bytes    int
+	dropping bool // requests, since it was last empty
 }
 
 // NewSwitchboard returns one that ends with the connection.
@@ -94,9 +95,13 @@ func (b *Switchboard) connect(msg *nats.Msg) bool {
 	case l == nil:
 		return false
 	case len(l.waiting) >= nats.DefaultSubPendingMsgsLimit || l.bytes+len(msg.Data) > nats.DefaultSubPendingBytesLimit:
-		b.log.Debug("request dropped: too many wait", "subject", msg.Subject)
+		if !l.dropping {
+			b.log.Warn("requests are dropped: too many wait", "subject", msg.Subject)
+		}
+		l.dropping = true
 		return true
 	case len(l.waiting) == 0:
+		l.dropping = false
 		go b.handOver(l, msg)
 	}
 	l.waiting, l.bytes = append(l.waiting, msg), l.bytes+len(msg.Data)

@@ -17,7 +17,7 @@
 // # Idle directories
 //
 // Those who look after a directory do so every few seconds only while time alone can change what they find: a
-// client lacks something, an image is kept, a place cannot be read. Otherwise they wait for [Directory.Stir]. So
+// client lacks something, an image or a restore point is kept, a place cannot be read. Otherwise they wait for [Directory.Stir]. So
 // whatever changes their findings has to ring it: a mark of the tail, a word about a client or a peer, any request, a
 // feed that ends or falls silent, a head that comes, a read that fails, a full journal, a new limit.
 //

@@ -43,7 +43,7 @@ const (
 // it is to be called again; zero: when the directory stirs.
 func (h *Heads) tell(last uint64, moved bool, make func() *events.HeadAdvanced) (again time.Duration, err error) {
 	others := h.othersFollow()
-	if !moved && !others && !h.journal.Followed() && len(h.service.Clients.Copies(h.id)) == 0 {
+	if !moved && !h.journal.Followed() && len(h.service.Clients.Others(h.id)) == 0 { // else a feed could begin with an old head
 		return 0, nil
 	}
 	head := make()

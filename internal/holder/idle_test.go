@@ -17,7 +17,7 @@ import (
 const keptTime = 10 * time.Minute
 
 // looksCounted counts how often those who tend a copy look at it.
-type looksCounted struct{ heads, compaction, trash atomic.Int64 }
+type looksCounted struct{ heads, made, compaction, trash atomic.Int64 }
 
 // after lets time pass, and returns the looks that were taken meanwhile.
 func (n *looksCounted) after(d time.Duration) [3]int64 {
@@ -51,11 +51,22 @@ func tendCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCounte
 		tending.Go(func() {
 			_ = c.Tail.Heads(ctx, func(marks tail.Marks, moved bool) time.Duration {
 				n.heads.Add(1)
-				return c.sendHead(marks, moved, func(*events.HeadAdvanced, time.Time) {})
+				return c.sendHead(marks, moved, func(*events.HeadAdvanced, time.Time) { n.made.Add(1) })
 			})
 		})
 		n.after(time.Minute)
 		f(t, d, n)
+	})
+}
+
+// A feed begins with the last head that was made. That must not be one from before its follower was let in again.
+func TestHeadIsMadeAnewForWhoIsNotFedYet(t *testing.T) {
+	tendCounted(t, func(t *testing.T, d *Directory, n *looksCounted) {
+		before := n.made.Load()
+		d.Service.Clients.positions.Note(1, events.PositionCommitted{Client: "west.n", Site: "west", State: events.ClientConnected, Reads: events.RevisionNewest})
+		if n.after(time.Minute); n.made.Load() == before {
+			t.Error("no head was made")
+		}
 	})
 }
 

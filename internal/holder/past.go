@@ -180,6 +180,7 @@ func (p *Past) Look(ctx context.Context, record Record) error {
 		if r.keep.KeepBytes = 0; r.forRoom() == 0 {
 			return nil
 		}
+		defer c.Dir.Stir.Ring() // compaction gives their layers back
 		return c.Replica.Past().Drop(r.spent()[:r.forRoom()])
 	}
 	if going := r.spent(); len(going) > 0 {

@@ -165,6 +165,7 @@ func (t *Trash) Run(ctx context.Context) {
 		}
 		if err != nil && err.Error() != said {
 			said = err.Error()
+			t.stir.Ring() // the copy may have failed, which its compaction notices
 			t.Log.Warn("images that were removed and are kept cannot be looked after", "error", err)
 		}
 		if !looks.NextOr(ctx, trashAge, err == nil && len(t.all()) == 0, changed) {
