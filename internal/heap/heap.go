@@ -4,8 +4,8 @@
 // is alive swings by tens of megabytes with the writes that wait to be applied. Left alone, the
 // runtime gives memory back to the system after each low and takes a page fault for each
 // 4 KiB of it at the next high, several times a second. Here the collector instead waits until
-// the heap is as large as it was allowed to be a moment ago: never more than twice what was
-// alive at some time. An idle heap is collected every ten minutes instead of every two (idle.go).
+// the heap is as large as it was allowed to be a moment ago: twice what was alive at some
+// time, or for one cycle after a deep low up to five times. An idle heap is collected every ten minutes instead of every two (idle.go).
 package heap
 
 import (

@@ -72,7 +72,7 @@ func writerCount(images int, bytes uint64, processors int) int {
 }
 
 // write carries the shares out, several at a time if that pays. A share has its image's active layer to
-// itself; what they have in common, closed layers, is only read.
+// itself; what they have in common, closed layers, changes only under the lock of the chain.
 func (a *applier) write(shares []share, locked bool) {
 	count := 1
 	if len(shares) > 1 {

@@ -65,10 +65,15 @@ func (cp *checkpointer) unwritten(wanted func(load, objectSize uint64) bool) []d
 			continue
 		}
 		for _, index := range l.changed {
-			if o := l.objects.get(index); o != nil && o.unwritten > 0 && wanted(uint64(o.unwritten), l.objectSize) {
-				objects = append(objects, dirtyRange{l, index * l.objectSize, (index + 1) * l.objectSize, uint64(o.unwritten)})
-				o.unwritten = 0
+			o := l.objects.get(index)
+			if o == nil || o.unwritten == 0 {
+				continue
 			}
+			r := dirtyRange{layer: l, from: index * l.objectSize, to: (index + 1) * l.objectSize}
+			if wanted(uint64(o.unwritten), l.objectSize) {
+				r.load, o.unwritten = uint64(o.unwritten), 0
+			}
+			objects = append(objects, r)
 		}
 	}
 	cp.core.applying.Unlock()
@@ -76,13 +81,16 @@ func (cp *checkpointer) unwritten(wanted func(load, objectSize uint64) bool) []d
 }
 
 // inPieces arranges objects as they lie in their files, joins those that have little to write, with what
-// lies between them, and divides those that have much.
+// lies between them, and divides those that have much. One without a load is to wait: no piece reaches over it.
 func inPieces(objects []dirtyRange) (pieces []dirtyRange) {
 	slices.SortFunc(objects, func(a, b dirtyRange) int {
 		return cmp.Or(cmp.Compare(a.layer.number, b.layer.number), cmp.Compare(a.from, b.from))
 	})
-	for _, o := range objects {
-		if last := len(pieces) - 1; last >= 0 && pieces[last].layer == o.layer && pieces[last].load+o.load <= pieceLoad {
+	for i, o := range objects {
+		if o.load == 0 {
+			continue
+		}
+		if last := len(pieces) - 1; last >= 0 && objects[i-1].load > 0 && pieces[last].layer == o.layer && pieces[last].load+o.load <= pieceLoad {
 			pieces[last].to, pieces[last].load = o.to, pieces[last].load+o.load
 			continue
 		}

@@ -98,3 +98,12 @@ func TestAFailedWriteBackIsNotForgotten(t *testing.T) {
 	}
 	checkFailed(t, r, j)
 }
+
+func TestNoPieceReachesOverWhatIsToWait(t *testing.T) {
+	t.Parallel()
+	l := &layer{}
+	got := inPieces([]dirtyRange{{l, 0, 10, 1}, {l, 20, 30, 1}, {l, 30, 40, 0}, {l, 40, 50, 1}})
+	if want := []dirtyRange{{l, 0, 30, 2}, {l, 40, 50, 1}}; !slices.Equal(got, want) {
+		t.Errorf("%v, want %v", got, want)
+	}
+}

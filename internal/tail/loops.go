@@ -165,7 +165,9 @@ func (t *Tail) applied(items []item) {
 		t.unapplied -= it.bytes
 		t.files -= it.files
 		t.account.Wrote(it.bytes + it.files)
-		t.trimmer.landmarks.note(it.seq, it.message.Ends())
+		if t.trimmer.below != nil {
+			t.trimmer.landmarks.note(it.seq, it.message.Ends())
+		}
 	}
 	t.marks.Applied = items[n-1].message.Ends()
 	clear(t.queue[:n])

@@ -65,10 +65,10 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 	if err != nil {
 		return err
 	}
+	first, end := t.landmarks.narrow(state.First, state.Last+1, unneeded)
 	if keeps {
 		return t.trimHistory(ctx, state, unneeded)
 	}
-	first, end := t.landmarks.narrow(state.First, state.Last+1, unneeded)
 	cut, err := t.search(ctx, first, end, nearEnd, unneeded)
 	if err != nil || cut.behind.Bytes < t.bytes+step {
 		return err
