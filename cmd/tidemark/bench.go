@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -72,7 +73,7 @@ func (c *cli) newMeasurement(name, short string, depth int, measure measurement)
 // register defines the flags that every measurement has.
 func (b *benchConfig) register(f *pflag.FlagSet) {
 	f.StringVar(&b.dir, "dir", os.TempDir(), "`folder` on the disk to measure")
-	durationVar(f, &b.duration, "duration", 3*time.Second, "duration of each run in a round")
+	durationVar(f, &b.duration, "duration", cmp.Or(b.duration, 3*time.Second), "duration of each run in a round")
 	f.IntVar(&b.rounds, "rounds", 5, "rounds of product and baseline")
 	f.Var(&b.size, "size", "size of the image")
 }

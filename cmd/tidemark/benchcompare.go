@@ -17,6 +17,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/compare"
 	"tidemark/internal/fault"
+	"tidemark/internal/tail"
 )
 
 // compareDurationMin is far above the millisecond in which fio counts.
@@ -33,8 +34,9 @@ cache. Each round begins with the next server. After each run the server settles
 the next one is measured: it answers a flush, Tidemark takes a checkpoint, the process
 comes to rest, and the system writes back what is left. Settling counts towards no rate.
 The server's processor time is given without and with it; fio's and that of the kernel's
-own threads are not counted. At depth 32 fio may send each flush several times: -o json
-has the count, and each round's rate.
+own threads are not counted. A --duration below 5s leaves Tidemark's checkpoints out of
+the slower rows. At depth 32 fio repeats a flush until one is answered, so their number
+differs by server: -o json has it, and each round's rate.
 
 Each --with adds a column: another Tidemark, with these flags of serve, in the same
 turns. --with '' adds one without any, which shows the machine's noise.
@@ -69,7 +71,7 @@ type compareServer struct {
 }
 
 func (c *cli) newCompare() *cobra.Command {
-	cfg := compareConfig{benchConfig: benchConfig{size: 1 << 30}}
+	cfg := compareConfig{benchConfig: benchConfig{size: 1 << 30, duration: tail.CheckpointAge + time.Second}}
 	cmd := &cobra.Command{Use: "compare", Short: "Measure NBD rates beside qemu-nbd and nbdkit", Long: compareHelp, Args: takes(0, 0)}
 	for _, l := range compare.Loads() {
 		cmd.Long += fmt.Sprintf("\n  %-20s%s", l.Name, l.What)

@@ -30,7 +30,7 @@ func Loads() []Load {
 		{"randwrite-1", "4 KiB random write, depth 1", "randwrite", smallBlock, 1, 0},
 		{"randwrite-1-flush", "4 KiB random write, depth 1, a flush after each", "randwrite", smallBlock, 1, 1},
 		{"randwrite-32", "4 KiB random write, depth 32", "randwrite", smallBlock, 32, 0},
-		{"randwrite-32-flush", "4 KiB random write, depth 32, a flush every 32", "randwrite", smallBlock, 32, 32},
+		{"randwrite-32-flush", "4 KiB random write, depth 32, many flushes", "randwrite", smallBlock, 32, 32},
 		{"randread-32", "4 KiB random read, depth 32", "randread", smallBlock, 32, 0},
 		{"seqwrite-32", "128 KiB sequential write, depth 32", "write", LargeBlock, 32, 0},
 		{"seqread-32", "128 KiB sequential read, depth 32", "read", LargeBlock, 32, 0},
