@@ -36,7 +36,7 @@ func shownConfig(t *testing.T, args ...string) map[string]string {
 
 func TestConfigFileSetsEveryFlag(t *testing.T) {
 	cmd, _, _ := newRoot(&cli{}).Find([]string{"serve"})
-	samples := map[string]string{"bool": "true", "int": "7", "size": "3MiB", "duration": "7s", "string": "/x", "stringArray": "/x", "stringSlice": "x,y"}
+	samples := map[string]string{"bool": "true", "int": "7", "size": "3MiB", "duration": "7s", "string": "/x", "stringArray": "/x", "stringSlice": "x,y", "mode": "off"}
 	settable(cmd).VisitAll(func(f *pflag.Flag) {
 		if f.Name == "output" { // the test itself sets it
 			return

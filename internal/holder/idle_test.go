@@ -70,7 +70,8 @@ func TestHeadIsMadeAnewForWhoIsNotFedYet(t *testing.T) {
 	})
 }
 
-// Once time has nothing left to change nobody looks at a copy, but once after it has stirred.
+// Once time has nothing left to change nobody looks at a copy, but once after it has stirred, and once more
+// after a head that was news.
 // Only a follower of the first release is sent heads.
 func TestIdleCopyIsLeftAlone(t *testing.T) {
 	tendCounted(t, func(t *testing.T, d *Directory, n *looksCounted) {
@@ -83,7 +84,7 @@ func TestIdleCopyIsLeftAlone(t *testing.T) {
 		}
 		follower := events.PositionCommitted{Client: "west.n", Site: "west", Role: events.Slave, State: events.ClientConnected, Reads: events.RevisionNewest}
 		d.Service.Clients.positions.Note(1, follower)
-		if looks := n.after(time.Hour); looks != [3]int64{1, 1, 1} {
+		if looks := n.after(time.Hour); looks != [3]int64{2, 1, 1} {
 			t.Errorf("in the hour after a follower has come: %v looks", looks)
 		}
 		follower.Reads = 0

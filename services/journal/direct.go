@@ -3,15 +3,24 @@ package journal
 // A client that waits for each write would spend most of its time on the waking of goroutines. So while the writer has
 // nothing else to do, a change that the front log answers is published by who submits it.
 
+// turn says who has a batch between queue and log.
+type turn uint8
+
+const (
+	nobody turn = iota
+	runner      // [writer.run]
+	submitter
+)
+
 // mayGoDirect reports whether a change that is about to be placed is worth trying. It is called under the lock.
 func mayGoDirect(w *writer, size int) bool {
-	idle := !w.sealing && len(w.queue) == 0 && w.end.refusing.IsZero()
+	idle := w.turn == nobody && len(w.queue) == 0 && w.end.refusing.IsZero()
 	return idle && !w.settings.lingers(w.marker.flushed) && w.front.applies() && w.front.AnswersAtOnce(batchOverhead+size)
 }
 
 // endDirect gives the turn back to run. It is called under the lock.
 func (w *writer) endDirect() {
-	w.direct, w.sealing = false, false
+	w.turn = nobody
 	w.changed.Broadcast()
 	if len(w.queue) > 0 || w.marker.wanted || len(w.owed) > 0 {
 		w.wake()

@@ -27,7 +27,7 @@ func (w *writer) pause() error {
 	defer w.mu.Unlock()
 	w.paused++
 	w.wake() // what is held back goes out
-	for (w.held || len(w.queue) > 0 || w.sealing) && w.failure == nil {
+	for (w.held || len(w.queue) > 0 || w.turn != nobody) && w.failure == nil {
 		w.changed.Wait()
 	}
 	if w.failure != nil {

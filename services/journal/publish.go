@@ -64,7 +64,7 @@ func (w *writer) run(ctx context.Context) error {
 func (w *writer) take() (*openBatch, time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for w.direct {
+	for w.turn == submitter {
 		w.changed.Wait()
 	}
 	wait := time.Duration(-1)
@@ -77,11 +77,11 @@ func (w *writer) take() (*openBatch, time.Duration) {
 			b := w.queue[0]
 			w.queue[0] = nil
 			w.queue = w.queue[1:]
-			w.sealing = true
+			w.turn = runner
 			return b, 0
 		}
 	}
-	w.sealing, w.marker.timed = false, wait >= 0
+	w.turn, w.marker.timed = nobody, wait >= 0
 	w.changed.Broadcast()
 	return nil, wait
 }
@@ -106,7 +106,7 @@ func (w *writer) stop() bool {
 		w.failure = errClosed
 	}
 	w.changed.Broadcast()
-	return len(w.queue) == 0 && !w.direct
+	return len(w.queue) == 0 && w.turn != submitter
 }
 
 // publish logs a batch and completes its changes. This is the commit point of a write:

@@ -51,7 +51,7 @@ func (w *writer) fail(err error, under *openBatch) {
 		lost = append([]*openBatch{under}, lost...)
 	}
 	w.queue = nil
-	w.sealing = false
+	w.turn = nobody
 	w.changed.Broadcast()
 	w.mu.Unlock()
 	w.giveUp(err, lost)

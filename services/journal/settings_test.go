@@ -190,7 +190,7 @@ func TestOneMessageInFlight(t *testing.T) {
 	sitetest.Eventually(t, "the first message is under way", func() bool {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		return len(w.queue) == 0 && w.sealing
+		return len(w.queue) == 0 && w.turn == runner
 	})
 	for i := range 9 {
 		results = append(results, later(t, dev, pattern(0, 4096), uint64(i)*4096, false))

@@ -57,10 +57,9 @@ type writer struct {
 	paused  int  // how many want changes to wait
 	rewinds bool // positions are being made free again
 	held    bool // one has the directory to itself
-	sealing bool // a batch is between queue and log
-	direct  bool // and who submitted it has the turn of run; see direct.go
+	turn    turn
 	failure error
-	changed *sync.Cond // of mu: paused, held, rewinds, sealing, direct, queue or failure
+	changed *sync.Cond // of mu: paused, held, rewinds, turn, queue or failure
 	kick    chan struct{}
 
 	// logged holds this writer's logged batches until they are applied, oldest first.
@@ -178,13 +177,15 @@ func (w *writer) enqueue(c *change, size int, done func(error)) (direct *openBat
 	defer w.mu.Unlock()
 	w.awaitIntake()
 	goesDirect := mayGoDirect(w, size)
-	w.direct = w.direct || goesDirect
+	if goesDirect {
+		w.turn = submitter // so that placing it wakes nobody
+	}
 	if err = w.admit(c, 1); err == nil {
 		w.record(c, events.Part{}, size, completion{done: done, safe: c.safe})
 	}
 	switch {
 	case goesDirect && err == nil && len(w.queue) == 1 && w.queue[0].onlyChanges():
-		direct, w.queue[0], w.queue, w.sealing = w.queue[0], nil, w.queue[:0], true
+		direct, w.queue[0], w.queue = w.queue[0], nil, w.queue[:0]
 	case goesDirect:
 		w.endDirect()
 	}
@@ -284,7 +285,7 @@ func (w *writer) place(e events.Entry, size int, c completion) *openBatch {
 
 // wake makes run look at the queue, once it has the turn. It is called under the lock.
 func (w *writer) wake() {
-	if !w.direct {
+	if w.turn != submitter {
 		signal(w.kick)
 	}
 }
