@@ -15,6 +15,9 @@ var (
 	// ErrOvertaken is returned when a stream's last message is not the expected one:
 	// another writer was faster, or owns the log.
 	ErrOvertaken = errors.New("another writer was faster")
+	// ErrUnverified comes with [ErrOvertaken] when the log could not be looked at: the message that it ends with may be
+	// this one, or an earlier one.
+	ErrUnverified = errors.New("the log could not be looked at")
 	// ErrRolledBack is returned when a stream ends before the expected message: it lost
 	// messages that it had acknowledged.
 	ErrRolledBack = errors.New("the log has lost messages that it had acknowledged")

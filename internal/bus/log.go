@@ -296,8 +296,10 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 			return 0, l.undecided(err)
 		case errors.Is(err, ErrOvertaken) && lookErr == nil:
 			return 0, fmt.Errorf("append to %s behind message %d: %w", l.name, last, l.whyOvertaken(ctx, last))
-		case errors.Is(lookErr, ErrOvertaken), errors.Is(err, ErrOvertaken):
+		case errors.Is(lookErr, ErrOvertaken):
 			return 0, fmt.Errorf("append to %s: %w", l.name, ErrOvertaken)
+		case errors.Is(err, ErrOvertaken):
+			return 0, fmt.Errorf("append to %s: %w: %w", l.name, ErrOvertaken, ErrUnverified)
 		case lookErr == nil && errors.Is(err, ErrFull):
 			return 0, fmt.Errorf("append to %s: %w", l.name, err)
 		}
@@ -334,7 +336,10 @@ func (l *Log) undecided(err error) error {
 func (l *Log) whyOvertaken(ctx context.Context, last uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, lookTime)
 	defer cancel()
-	if state, err := l.State(ctx); err == nil && state.Last < last {
+	switch state, err := l.State(ctx); {
+	case err != nil:
+		return fmt.Errorf("%w: %w", ErrOvertaken, ErrUnverified)
+	case state.Last < last:
 		return ErrRolledBack
 	}
 	return ErrOvertaken

@@ -9,7 +9,7 @@ func (l *Log) WhenFlushed(sequence uint64, done func(error)) {
 	case sequence <= l.cover.durable():
 		l.mu.Unlock()
 		done(nil)
-	case sequence <= l.cover.covered && l.state == open:
+	case sequence <= l.cover.covered && l.state == open && refusalOf(l.stuck) == "":
 		l.waiters = append(l.waiters, done)
 		if len(l.line) > 0 {
 			signal(l.wake)

@@ -150,12 +150,17 @@ func (l *Log) serve(ctx context.Context, r *ring.Ring) (err error) {
 		serving = l.state == open
 		l.mu.Unlock()
 	}
-	l.framing.Lock() // a frame that was begun is in line after this
-	defer l.framing.Unlock()
+	l.awaitFrame()
 	if err != nil {
 		return err
 	}
 	return l.carry(ctx)
+}
+
+// awaitFrame returns when a frame that was begun is in line.
+func (l *Log) awaitFrame() {
+	l.framing.Lock()
+	defer l.framing.Unlock()
 }
 
 // settle closes a ring whose line has ended with an error or nil. It tries until ctx ends, and then returns why the
@@ -189,6 +194,7 @@ func (l *Log) dispose(ctx context.Context, r *ring.Ring, err error) error {
 	case err != nil:
 		return err
 	case l.cfg.Name(0) != nil: // the copy is closed by now, or has failed: it asks for the receipt when it is opened
+		l.change(closing) // no other ring is to take its place
 		err = r.LeaveReceipt()
 	default:
 		if err := r.Remove(); err != nil {
@@ -204,6 +210,8 @@ func (l *Log) dispose(ctx context.Context, r *ring.Ring, err error) error {
 // refusalOf returns what it means for a ring that its journal has failed so; nothing if that may pass.
 func refusalOf(err error) ring.Refusal {
 	switch {
+	case errors.Is(err, bus.ErrUnverified):
+		return ""
 	case errors.Is(err, bus.ErrOvertaken):
 		return ring.Overtaken
 	case errors.Is(err, bus.ErrRolledBack):

@@ -1,6 +1,7 @@
 package front
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,31 +28,21 @@ type message struct {
 	sequence uint64
 }
 
-// stuck is why the first message in line was not appended, and since when; zero while nothing is wrong.
-type stuck struct {
-	why   error
-	since time.Time
-}
-
-func (s stuck) after(err error) stuck {
-	switch {
-	case err == nil:
-		return stuck{}
-	case s.why == nil:
-		return stuck{err, time.Now()}
+// awaitLogged returns when no message up to a sequence is in line. It does not wait for ever: requests of clients wait
+// for this.
+func (l *Log) awaitLogged(ctx context.Context, sequence uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, stuckTime)
+	defer cancel()
+	why := bus.ErrUndecided
+	err := l.await(ctx, func() (bool, error) {
+		why = cmp.Or(l.stuck, why)
+		return len(l.line) == 0 || l.line[0].sequence > sequence, l.failure
+	})
+	if errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("answered writes wait for the journal: %w", why)
 	}
-	return stuck{err, s.since}
+	return err
 }
-
-func (s stuck) tooLong() error {
-	if s.why == nil || time.Since(s.since) < stuckTime {
-		return nil
-	}
-	return s.why
-}
-
-// logged reports whether no message up to a sequence is in line. It is called under the lock.
-func (l *Log) logged(sequence uint64) bool { return len(l.line) == 0 || l.line[0].sequence > sequence }
 
 // Drain returns when the journal has every message that was answered. Its errors are those of an append that has
 // stored nothing.
@@ -66,8 +57,8 @@ func (l *Log) awaitLine(ctx context.Context, short func() bool) error {
 		if l.failure != nil || short() {
 			return true, l.failure
 		}
-		if errors.Is(l.stuck.why, bus.ErrFull) {
-			return false, l.stuck.why
+		if errors.Is(l.stuck, bus.ErrFull) {
+			return false, l.stuck
 		}
 		return false, nil
 	})
@@ -90,8 +81,7 @@ func (l *Log) carry(ctx context.Context) error {
 		l.mu.Unlock()
 		_, err := l.cfg.Journal.Append(ctx, m.subject, m.data, m.sequence-1)
 		l.mu.Lock()
-		before := l.stuck.why
-		if l.stuck = l.stuck.after(err); err == nil {
+		if l.stuck = err; err == nil {
 			l.line = slices.Delete(l.line, 0, 1)
 		}
 		l.announce()
@@ -99,8 +89,7 @@ func (l *Log) carry(ctx context.Context) error {
 		if err == nil {
 			continue
 		}
-		// One refusal may be that of a message which is there, and could not be looked up.
-		if refusalOf(err) != "" && refusalOf(before) != "" || !beat.Sleep(ctx, retryTime) {
+		if refusalOf(err) != "" || !beat.Sleep(ctx, retryTime) {
 			return err
 		}
 		if errors.Is(err, bus.ErrBound) {

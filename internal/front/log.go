@@ -1,7 +1,6 @@
 package front
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -55,7 +54,7 @@ type Log struct {
 	// line holds the messages that were answered and are not in the journal, oldest first, and stuck why the first
 	// does not get there for now.
 	line  []message
-	stuck stuck
+	stuck error
 	// failure is why they never will; unsettled why the ring could not be closed so far.
 	failure, unsettled error
 	// changed is closed when state or line change; nil while nobody waits for that.
@@ -145,7 +144,7 @@ func (l *Log) frame(m message, early bool) bool {
 	l.framing.Lock()
 	defer l.framing.Unlock()
 	l.mu.Lock()
-	r, cover, usable := l.ring, l.cover, l.state == open
+	r, cover, usable := l.ring, l.cover, l.state == open && l.stuck == nil
 	l.mu.Unlock()
 	if !usable {
 		return false
@@ -172,10 +171,9 @@ func (l *Log) frame(m message, early bool) bool {
 	return true
 }
 
-// Sync returns when every message up to a sequence is in the journal, and safe there. It does not wait for ever
-// for a journal that refuses them: requests of clients wait for this.
+// Sync returns when every message up to a sequence is in the journal, and safe there.
 func (l *Log) Sync(ctx context.Context, sequence uint64) error {
-	if err := l.await(ctx, func() (bool, error) { return l.logged(sequence), cmp.Or(l.failure, l.stuck.tooLong()) }); err != nil {
+	if err := l.awaitLogged(ctx, sequence); err != nil {
 		return err
 	}
 	if err := l.cfg.Journal.Sync(ctx); err != nil {

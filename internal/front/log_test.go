@@ -268,9 +268,9 @@ func TestAnswersRunAheadByALine(t *testing.T) {
 		}
 		r.demand(r.flushByRing(), "a flush waits for the journal")
 		r.demand(r.try(4096) != nil && r.try(frameMax+1) != nil, "a message passes a full line")
-		ctx, cancel := context.WithTimeout(r.t.Context(), time.Second)
+		ctx, cancel := context.WithTimeout(r.t.Context(), time.Hour)
 		defer cancel()
-		r.demand(r.Sync(ctx, r.next) != nil, "safe before it is logged")
+		r.demand(r.Sync(r.t.Context(), r.next) != nil, "safe before it is logged")
 		r.demand(r.rings.Close(ctx, stream) != nil, "closed before the journal has everything")
 		release()
 		r.must(r.rings.Close(r.t.Context(), stream))
@@ -344,13 +344,13 @@ func TestReceiptIsTriedAgain(t *testing.T) {
 	})
 }
 
-func TestOneRefusalIsNotFinal(t *testing.T) {
+func TestUnverifiedRefusalIsNotFinal(t *testing.T) {
 	inRig(t, Answers, func(r *rig) {
 		r.warm()
-		r.with(func() { r.refuses = bus.ErrOvertaken })
+		r.with(func() { r.refuses = errors.Join(bus.ErrOvertaken, bus.ErrUnverified) })
 		r.write()
-		r.write()
-		synctest.Wait()
+		r.demand(r.Sync(r.t.Context(), r.next) != nil, "it is called safe")
+		r.demand(r.try(4096) != nil, "more is answered")
 		r.with(func() { r.refuses = nil })
 		r.must(r.Sync(r.t.Context(), r.next))
 	})
@@ -361,8 +361,8 @@ func TestOvertakenLineIsKept(t *testing.T) {
 		r.warm()
 		r.with(func() { r.refuses = bus.ErrOvertaken })
 		r.write()
-		r.write()
-		time.Sleep(time.Minute)
+		r.demand(r.Drain(r.t.Context()) != nil, "it is called logged")
+		synctest.Wait()
 		r.demand(len(r.rings.Refused()) == 1, "the answered write is not kept")
 		r.demand(errors.Is(r.try(4096), bus.ErrOvertaken), "the writer goes on")
 		r.demand(errors.Is(r.Sync(r.t.Context(), r.next), bus.ErrOvertaken), "it is called safe")

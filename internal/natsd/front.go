@@ -4,9 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+	"golang.org/x/sys/unix"
 
 	"tidemark/events"
 	"tidemark/internal/front/ring"
@@ -39,6 +42,9 @@ func recoverRings(ctx context.Context, cfg Config) error {
 	if len(streams) == 0 {
 		return nil
 	}
+	for _, stream := range streams {
+		forgetCached(cfg, stream)
+	}
 	cfg.unheard, cfg.Sync = true, SyncFiles // as it was when they were written, whatever it is to be now
 	// Without the probe: a disk that fails it must not lead to a mode in which no block is synced or mended.
 	s, err := run(ctx, cfg)
@@ -65,6 +71,24 @@ func recoverRings(ctx context.Context, cfg Config) error {
 		}
 	}
 	return ctx.Err()
+}
+
+// forgetCached has the blocks of a journal that may not be synced read from the disk again. After an fsync has failed,
+// the page cache shows messages that the disk has not, and no later fsync writes them.
+func forgetCached(cfg Config, stream string) {
+	b := newStreamFiles(streamsFolder(cfg.Dir), filepath.Join(cfg.Dir, promisedFolder)).stream(stream)
+	promised, _ := b.promises.read() // without a note any may be
+	blocks, _ := b.list()            // the recovery meets that too
+	for _, n := range blocks {
+		if n < promised {
+			continue
+		}
+		if f, err := os.Open(b.path(n)); err == nil {
+			_ = f.Sync() // only clean pages are dropped
+			_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
+			_ = f.Close()
+		}
+	}
 }
 
 // recovering implements [ring.Journal].

@@ -29,12 +29,10 @@ func (w *writer) endDirect() {
 
 // publishDirect is publish that waits for nothing. What the front log does not take at once is left to run.
 func (w *writer) publishDirect(b *openBatch) {
-	w.seal(b)
 	last := w.tail.LastSequence()
-	answered := w.front.Answer(w.subject, b.sealed.message, last, b.builder.Count())
-	var err error
+	answered := w.seal(b) == nil && w.front.Answer(w.subject, b.sealed.buffer, last, b.builder.Count())
 	if answered {
-		err = w.stored(b.sealed, last+1)
+		w.stored(b.sealed, last+1)
 	}
 	w.mu.Lock()
 	if !answered {
@@ -43,11 +41,7 @@ func (w *writer) publishDirect(b *openBatch) {
 	}
 	w.endDirect()
 	w.mu.Unlock()
-	switch {
-	case err != nil:
-		w.close(err)
-		w.giveUp(err, []*openBatch{b})
-	case answered:
+	if answered {
 		w.complete(b)
 		w.front.ExpectFlush()
 	}

@@ -115,11 +115,13 @@ func (w *writer) publish(ctx context.Context, b *openBatch) error {
 	if b.claim != "" {
 		return w.publishClaim(ctx, b)
 	}
-	w.seal(b)
-	err := w.whileFull(ctx, func() (err error) {
-		var seq uint64
-		if seq, err = w.append(ctx, b, b.sealed.message, w.tail.LastSequence()); err == nil {
-			err = w.stored(b.sealed, seq)
+	if err := w.seal(b); err != nil {
+		return err
+	}
+	err := w.whileFull(ctx, func() error {
+		seq, err := w.append(ctx, b, b.sealed.buffer, w.tail.LastSequence())
+		if err == nil {
+			w.stored(b.sealed, seq)
 		}
 		return err
 	})
@@ -127,39 +129,37 @@ func (w *writer) publish(ctx context.Context, b *openBatch) error {
 		return err
 	}
 	if b.published != nil {
-		*b.published = b.sealed.end.Time
+		*b.published = b.sealed.batch.End.Time
 	}
 	w.complete(b)
 	return nil
 }
 
-// seal makes the message of the batch that is next in the log.
-func (w *writer) seal(b *openBatch) {
-	if b.sealed.message == nil {
-		msg, end := b.builder.Seal(b.tag, w.end.mark, w.tail.Marks().Safe.Position, events.InstantOf(w.now()))
-		b.sealed = sealed{w.buffers.fit(msg), end}
-	}
-}
-
-// loggedBatch is a batch and the memory that it lies in.
-type loggedBatch struct {
+// sealedBatch is a batch and the message that it lies in.
+type sealedBatch struct {
 	batch  *events.Batch
 	buffer []byte
 }
 
-// stored hands a logged message over to the tail.
-func (w *writer) stored(s sealed, seq uint64) error {
-	msg := s.message
-	batch, err := events.DecodeSealed(msg)
-	if err != nil {
-		return fmt.Errorf("batch that was just written: %w", err)
+// seal makes the message of the batch that is next in the log, once.
+func (w *writer) seal(b *openBatch) (err error) {
+	if b.sealed.buffer == nil {
+		msg, _ := b.builder.Seal(b.tag, w.end.mark, w.tail.Marks().Safe.Position, events.InstantOf(w.now()))
+		b.sealed.buffer = w.buffers.fit(msg)
 	}
-	w.end.mark, w.end.within = s.end, batch.Open()
-	w.mu.Lock()
-	w.logged = append(w.logged, loggedBatch{batch, msg})
-	w.mu.Unlock()
-	w.tail.Logged(batch, seq, cap(msg))
+	if b.sealed.batch, err = events.DecodeSealed(b.sealed.buffer); err != nil {
+		return fmt.Errorf("batch that was just sealed: %w", err)
+	}
 	return nil
+}
+
+// stored hands a logged message over to the tail.
+func (w *writer) stored(s sealedBatch, seq uint64) {
+	w.end.mark, w.end.within = s.batch.End, s.batch.Open()
+	w.mu.Lock()
+	w.logged = append(w.logged, s)
+	w.mu.Unlock()
+	w.tail.Logged(s.batch, seq, cap(s.buffer))
 }
 
 // publishClaim logs the claim of the tag that the next batches belong to.
@@ -266,7 +266,7 @@ func (w *writer) applied(m events.JournalMessage) {
 		return // not ours: the log had ended inside a run, which our claim made void
 	}
 	buf := w.logged[0].buffer
-	w.logged[0] = loggedBatch{}
+	w.logged[0] = sealedBatch{}
 	w.logged = w.logged[1:]
 	w.buffers.put(buf)
 }

@@ -243,7 +243,7 @@ func (s *synchrony) check(ctx context.Context, mark events.Mark) error {
 func (w *writer) unapplied(mark events.Mark) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return slices.ContainsFunc(w.logged, func(b loggedBatch) bool { return b.batch.Ends().Same(mark) })
+	return slices.ContainsFunc(w.logged, func(b sealedBatch) bool { return b.batch.Ends().Same(mark) })
 }
 
 // candidates returns the clients of the journal that would outlive this site.

@@ -63,7 +63,7 @@ type writer struct {
 	kick    chan struct{}
 
 	// logged holds this writer's logged batches until they are applied, oldest first.
-	logged  []loggedBatch
+	logged  []sealedBatch
 	buffers buffers
 
 	end ending
@@ -88,19 +88,13 @@ type openBatch struct {
 	tag         events.Tag
 	claim       events.TagReason // of a claim, which has no entries
 	builder     *events.BatchBuilder
-	sealed      sealed
+	sealed      sealedBatch
 	completions []completion
 	reserved    int             // bytes promised by the tail's Room
 	grows       int             // and those that it was told of by Grow
 	forced      bool            // goes out as soon as nothing is under way
 	opened      time.Time       // when the first entry came, where messages are held back
 	published   *events.Instant // set to the message's time before its changes complete; may be nil
-}
-
-// sealed is the message of a batch, which is made once.
-type sealed struct {
-	message []byte
-	end     events.Mark
 }
 
 type completion struct {

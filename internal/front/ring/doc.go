@@ -3,7 +3,7 @@
 // # On disk
 //
 //	DATA/nats/front/STREAM          a ring of 16 MiB, or the receipt that it leaves: its header, closed
-//	DATA/nats/refused/STREAM-TIME   a ring whose frames were not applied
+//	DATA/nats/refused/STREAM-NUMBER a ring whose frames were not applied
 //
 //	page 0    magic, format (1 byte), closed (1), ring number (8), the stream's creation (8),
 //	          length (2) and name of the stream, CRC-32C

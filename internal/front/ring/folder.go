@@ -1,6 +1,7 @@
 package ring
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -60,14 +61,18 @@ func (f *Folder) Pays() bool { return !vfs.CopiesOnWrite(f.dir) }
 // Make makes the ring of a stream, durably. All its blocks are written, so that no sync of a frame has to wait for
 // the file system's own journal.
 func (f *Folder) Make(stream string, created time.Time) (*Ring, error) {
-	var random [8]byte
-	_, _ = rand.Read(random[:]) // it does not fail
-	h := Header{Number: order.Uint64(random[:]) | 1, Stream: stream, Created: events.InstantOf(created)}
+	h := Header{Number: newNumber(), Stream: stream, Created: events.InstantOf(created)}
 	file, err := f.replace(h, Bytes)
 	if err != nil {
 		return nil, fmt.Errorf("make the front log of %s: %w", stream, err)
 	}
 	return &Ring{folder: f, header: h, file: file}, nil
+}
+
+func newNumber() uint64 {
+	var random [8]byte
+	_, _ = rand.Read(random[:]) // it does not fail
+	return order.Uint64(random[:]) | 1
 }
 
 // leaveReceipt closes the header of a ring in place, which a full disk allows too, and then gives the rest back.
@@ -176,12 +181,12 @@ func (f *Folder) DropReceipt(stream string) error {
 
 // refuse keeps a ring whose frames are not applied, and says so.
 func (f *Folder) refuse(stream string, h Header, why Refusal) error {
-	kept := filepath.Join(f.dir, refusedFolder, stream+"-"+time.Now().UTC().Format("20060102-150405.000"))
+	kept := filepath.Join(f.dir, refusedFolder, fmt.Sprintf("%s-%016x", stream, cmp.Or(h.Number, newNumber())))
 	f.log.Error("a front log is refused: its writes are not applied, and it is kept", "stream", stream, "why", why, "file", kept)
 	if err := f.makeFolder(refusedFolder); err != nil {
 		return err
 	}
-	if err := f.fs.Link(f.path(stream), kept); err != nil {
+	if err := f.fs.Link(f.path(stream), kept); err != nil && !errors.Is(err, fs.ErrExist) { // by an earlier attempt
 		return err
 	}
 	if err := f.fs.SyncDir(filepath.Dir(kept)); err != nil {
