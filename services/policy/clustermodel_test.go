@@ -69,8 +69,9 @@ func (m *clusterModel) held(id events.DirectoryID) (all []events.Assignment) {
 
 // sound counts the seats of masters, and of masters and slaves, whose nodes live and have sound files.
 func (m *clusterModel) sound(d *Directory) (masters, copies int) {
+	softSlave := clusterOf(m.state, d.ID, m.now).want.SoftSlave // none where its node is retired, or needed for a master
 	for seat := range d.Mapping.all() {
-		soft := seat.Role == events.SoftSlave && seat.Node == d.Cluster.SoftSlave && !m.state.Retired[seat.Node]
+		soft := seat.Role == events.SoftSlave && seat.Node == softSlave
 		if seat.wanted() && !soft && m.alive[seat.key()] != "" && m.files[events.SeatID{Directory: d.ID, Node: seat.Node}] == events.CopySound {
 			copies++
 			masters += number(!seat.Copy || seat.Role == events.Master)
