@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
+	"tidemark/internal/replica"
 )
 
 // quietly runs the tail of a life that takes no requests while work does, and then closes the life. The
@@ -29,6 +30,10 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 	if fault.CodeOf(err) == fault.Corrupt {
 		d.dir.Log.Warn("demoted without a word of it in the journal, because the copy here cannot be read", "error", err)
 		d.dir.Note(events.Failed, err.Error())
+		// No resync can be asked of a primary, so any that its replayer finds was asked for because of this.
+		if _, err := replica.NoteDamage(d.service.deps.FS, d.dir.Folder(), 0); err != nil {
+			d.dir.Log.Warn("a resync that is asked for at once may have to be asked for again", "error", err)
+		}
 		return events.Mark{}, nil
 	}
 	if err != nil {

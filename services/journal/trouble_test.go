@@ -3,6 +3,8 @@ package journal
 import (
 	"context"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -215,5 +217,17 @@ func TestBrimfulJournalServesItsFollowers(t *testing.T) {
 	})
 	if l, err := d.current(); err == nil {
 		t.Errorf("the journal still had room for tag %d", l.claim.Load().Tag)
+	}
+}
+
+// The replayer's first look at the copy may come after the request, and would take that for an old one.
+func TestResyncCountsThatFollowsTheDemotionOfADamagedCopy(t *testing.T) {
+	t.Parallel()
+	_, s, d, _ := owning(t, 8<<20)
+	release(t, s, d, false)
+	wantNil(t, os.WriteFile(filepath.Join(d.dir.Folder(), "meta.db"), []byte("damaged"), 0o600))
+	release(t, s, d, true)
+	if seen, err := replica.NoteDamage(s.deps.FS, d.dir.Folder(), 1); seen != 0 || err != nil {
+		t.Errorf("requests up to %d do not count: %v", seen, err)
 	}
 }
