@@ -24,7 +24,7 @@ func TestRealPowerCut(t *testing.T) {
 	m.start()
 	m.createImage("vms/cut/a", fmt.Sprint(killImageBytes))
 	m.createImage("vms/cut/b", fmt.Sprint(killImageBytes))
-	l := newLoadOf(t, commits(), "vms/cut/a", "vms/cut/b")
+	l := shallow(newLoadOf(t, commits(), "vms/cut/a", "vms/cut/b"))
 	cuts, lost := 0, 0
 	for began := time.Now(); cuts < 6 || time.Since(began) < courseTime(t); cuts++ {
 		w := l.start(m.site)

@@ -20,6 +20,12 @@ func commits() workload.Config {
 	return workload.Config{ImageBytes: killImageBytes, BlockBytes: sector, BlocksMax: 8 << 10 / sector, LargeMax: 128 << 10 / sector, Zeroes: true}
 }
 
+// shallow keeps so few writes of a load in flight that they are answered early, however busy the machine is.
+func shallow(l *load) *load {
+	l.depth = make(chan struct{}, 3)
+	return l
+}
+
 // awaitFront waits, while clients write, until the front log of a directory has answered all that its mode is for.
 func (s *site) awaitFront(dir string) {
 	s.t.Helper()
@@ -64,10 +70,10 @@ func killInFront(s *site, l *load, dir string) {
 }
 
 // TestKillWithFrontLog is TestKill with eight sessions whose writes the front log answers before the journal has them.
-// It fails when a start does not carry frames into the journal.
 func TestKillWithFrontLog(t *testing.T) {
 	t.Parallel()
 	k := newKiller(t, commits(), "--front-log", "answers")
+	shallow(k.load)
 	k.warm = func() { k.site.awaitFront("vms/kill") }
 	k.run(killCycles / 4)
 	t.Logf("%d starts found answered writes in the front log alone", k.site.rescues())
@@ -93,7 +99,7 @@ func TestFrontLogIsNotPassedOver(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, "east", "--front-log", "answers")
 	s.createImage("vms/prod/a", fmt.Sprint(killImageBytes))
-	l := newLoadOf(t, commits(), "vms/prod/a")
+	l := shallow(newLoadOf(t, commits(), "vms/prod/a"))
 	killInFront(s, l, "vms/prod")
 	file := s.ringsOf("front")[0]
 	read := func() []byte {
@@ -149,7 +155,7 @@ func TestReleasedVersionStopsAtAFrontLog(t *testing.T) {
 	old := released(t)
 	s := startSite(t, "east", "--front-log", "answers")
 	s.createImage("vms/prod/a", fmt.Sprint(killImageBytes))
-	l := newLoadOf(t, commits(), "vms/prod/a")
+	l := shallow(newLoadOf(t, commits(), "vms/prod/a"))
 	killInFront(s, l, "vms/prod")
 	s.binary, s.flags = old, nil
 	s.start()
@@ -179,7 +185,7 @@ func TestOldFramesStayOutOfNewJournals(t *testing.T) {
 	east, west := startSite(t, "east", "--front-log", "answers"), startSite(t, "west", "--front-log", "answers")
 	peers(t, "vms", east, west)
 	east.createImage(image, fmt.Sprint(killImageBytes))
-	l := newLoadOf(t, commits(), image)
+	l := shallow(newLoadOf(t, commits(), image))
 	busy := func(s *site) {
 		w := l.start(s)
 		s.awaitFront(dir)

@@ -30,6 +30,8 @@ type load struct {
 	largest int
 	// pace is how long each writer waits between two writes; zero: not at all.
 	pace time.Duration
+	// depth has a place for each write that may be in flight; nil: one for each writer.
+	depth chan struct{}
 }
 
 // newLoad makes a load for images that are empty and of one size. It logs its seed.
@@ -123,6 +125,10 @@ func (w *writing) write(conn *nbdclient.Conn, image int, number uint64) error {
 
 // perform carries one write out.
 func (l *load) perform(ctx context.Context, conn *nbdclient.Conn, next workload.Write, data []byte, fua bool) error {
+	if l.depth != nil {
+		l.depth <- struct{}{}
+		defer func() { <-l.depth }()
+	}
 	var err error
 	switch {
 	case next.Zeroes && next.Number%2 == 0:

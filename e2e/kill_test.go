@@ -137,8 +137,8 @@ func (k *killer) cycle() {
 func (k *killer) writing(most int64) (end func()) {
 	k.t.Helper()
 	w := k.load.start(k.site)
-	changing := k.exact.start(k.site)
 	k.warm()
+	changing := k.exact.start(k.site)
 	w.awaitWrites(rand.Int64N(most))
 	return func() {
 		w.abandon()

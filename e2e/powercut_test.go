@@ -79,6 +79,9 @@ func cutOneSite(t *testing.T, n int, course cutCourse, random *rand.Rand, total 
 	}
 	west.must("mirror", "add", "vms/cut")
 	l := newLoadOf(t, course.load, images...)
+	if course.front == front.Answers {
+		shallow(l)
+	}
 	snaps := &keptSnapshots{site: east.site, dir: "vms/cut", images: images, digests: map[string][][sha256.Size]byte{}}
 	for cut, last := 0, false; !last; cut++ {
 		last = cut+1 == min(cutsPerSite, course.cuts) || time.Now().After(deadline)
