@@ -11,7 +11,7 @@ import (
 type Bell struct{ next atomic.Pointer[chan struct{}] }
 
 // ringing is closed.
-var ringing = func() chan struct{} { c := make(chan struct{}); close(c); return c }()
+var ringing = func() chan struct{} { c := make(chan struct{}); close(c); return c }() //nolint:gochecknoglobals // it never changes
 
 // Ring closes what [Bell.Rung] has returned.
 func (b *Bell) Ring() {

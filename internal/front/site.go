@@ -47,7 +47,7 @@ type Site struct {
 	slots *semaphore.Weighted
 
 	// ctx ends when answered messages are left to the next start. A ring may outlive its directory until then.
-	ctx    context.Context
+	ctx    context.Context //nolint:containedctx // it is the life of goroutines that no call outlasts
 	stop   context.CancelFunc
 	living sync.WaitGroup
 }

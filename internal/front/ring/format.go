@@ -56,15 +56,16 @@ type Frame struct {
 	Message       []byte
 }
 
-var (
-	order      = binary.BigEndian
-	castagnoli = crc32.MakeTable(crc32.Castagnoli)
-)
+var order = binary.BigEndian //nolint:gochecknoglobals // it has no state
+
+func checksum(b []byte) uint32 {
+	return crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)) // made once by the library
+}
 
 // sealPages appends the checksum of b, and zeroes up to the end of a page: the kernel need not read a page that is
 // written whole.
 func sealPages(b []byte) []byte {
-	b = order.AppendUint32(b, crc32.Checksum(b, castagnoli))
+	b = order.AppendUint32(b, checksum(b))
 	return append(b, make([]byte, wholePages(len(b))-len(b))...)
 }
 
@@ -72,7 +73,7 @@ func wholePages(n int) int { return (n + pageBytes - 1) / pageBytes * pageBytes 
 
 // sealed reports whether b has a checksum behind its first n bytes, and that fits.
 func sealed(b []byte, n uint64) bool {
-	return n+crcBytes <= uint64(len(b)) && order.Uint32(b[n:]) == crc32.Checksum(b[:n], castagnoli)
+	return n+crcBytes <= uint64(len(b)) && order.Uint32(b[n:]) == checksum(b[:n])
 }
 
 func (h Header) encode() []byte {
