@@ -22,7 +22,9 @@ const (
 	// somebody looks at the page, and unseenShare while nobody does.
 	lookAge     = 2 * time.Second
 	lookShare   = 20
-	unseenShare = 100
+	unseenShare = 2000
+	// unseenAgeMax bounds how old the page is that a browser gets first.
+	unseenAgeMax = 5 * time.Minute
 	// lookTime bounds one look.
 	lookTime = 10 * time.Second
 	// retryWait is the pause before a stream is read again.
@@ -111,7 +113,7 @@ func restAfter(took time.Duration, seen bool) time.Duration {
 	if seen {
 		share = lookShare
 	}
-	return max(lookAge, share*min(took, lookTime))
+	return min(max(lookAge, share*min(took, lookTime)), unseenAgeMax)
 }
 
 // pause waits until the site may be asked again after a look that took so long: sooner if somebody

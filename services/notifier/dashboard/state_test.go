@@ -290,9 +290,9 @@ func TestALoadedPageShortensTheRest(t *testing.T) {
 		come func(*Service)
 		want time.Duration
 	}{
-		"nobody":         {time.Second, func(*Service) {}, unseenShare * time.Second},
+		"nobody":         {time.Second, func(*Service) {}, unseenAgeMax},
 		"a page":         {time.Second, func(s *Service) { load(t, s) }, lookShare * time.Second},
-		"a turn":         {time.Second, func(s *Service) { s.hurry <- struct{}{} }, unseenShare * time.Second},
+		"a turn":         {time.Second, func(s *Service) { s.hurry <- struct{}{} }, unseenAgeMax},
 		"a turn, small":  {0, func(s *Service) { s.hurry <- struct{}{} }, hurryAge},
 		"a page, small":  {0, func(s *Service) { load(t, s) }, lookAge},
 		"a page, frozen": {8 * time.Hour, func(s *Service) { load(t, s) }, lookShare * lookTime},
