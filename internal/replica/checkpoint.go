@@ -71,6 +71,9 @@ func (cp *checkpointer) commit(snap *changes) (events.Mark, error) {
 	cp.core.mu.Lock()
 	cp.progress.committed = snap.commit.state.commit
 	cp.core.mu.Unlock()
+	if err := cp.files.settle(snap.fresh); err != nil {
+		return events.Mark{}, cp.core.fail(fmt.Errorf("checkpoint %v: %w", snap.commit.state.commit.mark.Position, err))
+	}
 	cp.files.bury(snap.doomed)
 	return snap.commit.state.commit.mark, nil
 }
@@ -96,7 +99,7 @@ func (cp *checkpointer) syncData(snap *changes) error {
 		return fmt.Errorf("sync layer %d: %w", l.id, cp.failed.noteUnsaved(l.number, cp.progress.appliedNow().Position, errs[i]))
 	}
 	cp.failed.saved(snap.commit.state.commit.mark.Position)
-	return cp.files.settle(snap.fresh)
+	return cp.files.syncNames(snap.fresh)
 }
 
 // gather takes everything that differs from the metadata, as of the end of the last

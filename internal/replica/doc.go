@@ -111,9 +111,9 @@
 //   - Behind the end of an image its last block holds zeroes, so overlaps are whole blocks.
 //   - A layer's file is removed only after the transaction that forgets the layer. What such a
 //     removal or a crash left is removed when the replica is opened, if that is certain: a file
-//     lies beside a mark, N.img.new, until right before metadata name it, and numbers below the
-//     next one were given out. Any other file that the metadata do not name is put aside, as
-//     N.img.stray: the metadata may be an old backup. See layerfiles.go.
+//     lies beside a mark, N.img.new, until a checkpoint that names it is complete, and numbers
+//     below the next one were given out. Any other file that the metadata do not name is put
+//     aside, as N.img.stray: the metadata may be an old backup. See layerfiles.go.
 //   - A layer stands on one that was made before it: there are no circles.
 //
 // # Compaction

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// freshSuffix is that of an empty file that lies beside a layer's file for as long as no
-	// metadata have ever named that.
+	// freshSuffix is that of an empty file that lies beside a layer's file until the first
+	// checkpoint that names it is complete.
 	freshSuffix = ".new"
 	// straySuffix is that of files that were put aside: see [Replica.Strays].
 	straySuffix = ".stray"
@@ -59,16 +59,21 @@ func (f *layerFiles) take() []string {
 	return fresh
 }
 
-// settle makes the names of new files durable, and takes their marks away: it comes before the
-// metadata name them.
+// settle takes marks away for good. It comes after the metadata name their files, or a kill in between
+// would leave strays.
 func (f *layerFiles) settle(fresh []string) error {
-	if len(fresh) == 0 {
-		return nil
-	}
 	for _, mark := range fresh {
 		if err := f.Remove(mark); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("settle a new file of a layer: %w", err)
 		}
+	}
+	return f.syncNames(fresh)
+}
+
+// syncNames makes durable which files there are, if any is new.
+func (f *layerFiles) syncNames(fresh []string) error {
+	if len(fresh) == 0 {
+		return nil
 	}
 	if err := f.SyncDir(filepath.Join(f.dir, layersFolder)); err != nil {
 		return fmt.Errorf("sync the names of layers: %w", err)
@@ -94,8 +99,8 @@ type folder struct {
 }
 
 // leftover reports whether a file that the metadata do not name is of no use, for certain: no
-// metadata ever named it, or they have forgotten the layer. That holds for later metadata too,
-// because a number is given out once.
+// complete checkpoint ever named it, or they have forgotten the layer. That holds for later
+// metadata too, because a number is given out once.
 func (f folder) leftover(name string) bool {
 	if slices.Contains(f.names, name+freshSuffix) {
 		return true
@@ -123,7 +128,7 @@ func (f *layerFiles) tidy(layers map[LayerID]*layer) error {
 		switch {
 		case found.known[name]:
 		case strings.HasSuffix(name, freshSuffix):
-			marks = append(marks, name) // they go last: without one its file would be kept
+			marks = append(marks, filepath.Join(dir, name)) // they go last: without one its file would be kept
 		case strings.HasSuffix(name, straySuffix):
 			f.strays = append(f.strays, name)
 		case found.leftover(name):
@@ -136,15 +141,10 @@ func (f *layerFiles) tidy(layers map[LayerID]*layer) error {
 			return fmt.Errorf("tidy the files of layers: %w", err)
 		}
 	}
-	for _, name := range marks {
-		if err := f.Remove(filepath.Join(dir, name)); err != nil {
-			return fmt.Errorf("tidy the files of layers: %w", err)
-		}
-	}
 	for _, name := range f.strays {
 		f.next = max(f.next, fileNumber(name)+1)
 	}
-	return nil
+	return f.settle(marks)
 }
 
 // putAside gives a file the name of a stray. One that has that name gives way: the newest is

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
@@ -108,5 +109,46 @@ func TestLeftovers(t *testing.T) {
 	r = reopen(t, sevenBlocks(), r.dir)
 	if _, files := diskUsed(t, r); files != 0 || len(r.Strays()) != 0 {
 		t.Errorf("%d files are left, %q aside", files, r.Strays())
+	}
+}
+
+// dyingFS ends a checkpoint right after the nth sync of a folder, as a kill would.
+type dyingFS struct {
+	vfs.FS
+	left int
+}
+
+func (f *dyingFS) SyncDir(dir string) error {
+	err := f.FS.SyncDir(dir)
+	if f.left--; f.left == 0 {
+		return errors.New("killed")
+	}
+	return err
+}
+
+// TestKilledInACheckpointWithNewLayers stops it right before its commit, and right after: either
+// way the copy opens with nothing aside and no mark left.
+func TestKilledInACheckpointWithNewLayers(t *testing.T) {
+	t.Parallel()
+	for syncs, wantFiles := range []int{0, 1} {
+		j := newJournal(nil)
+		j.claim(1)
+		j.batch(events.ImageCreated{Image: 1, Name: "a", Size: 20 * BlockSize, ObjectSize: 4 * BlockSize}, fillBlocks(1, 0, 3, 1))
+		fsys := &dyingFS{FS: vfs.OS()}
+		r := create1(t, fsys, memDir(t))
+		if err := replay(r, j.messages); err != nil {
+			t.Fatal(err)
+		}
+		fsys.left = syncs + 1
+		if _, err := r.Checkpoint(t.Context()); err == nil {
+			t.Fatalf("the checkpoint has no sync number %d", syncs+1)
+		}
+		if err := r.Close(); err != nil {
+			t.Fatal(err)
+		}
+		r = reopen(t, vfs.OS(), r.dir)
+		if _, files := diskUsed(t, r); files != wantFiles || len(r.Strays()) != 0 {
+			t.Fatalf("after sync %d: %d files are left, %q aside", syncs+1, files, r.Strays())
+		}
 	}
 }
