@@ -168,13 +168,12 @@ func (a *agent) awaitClosed(beat func(leaving bool)) {
 }
 
 // keepBeating says that the incarnation lives until ctx ends, or it does not.
-func (a *agent) keepBeating(ctx context.Context, revoked <-chan struct{}, beat func(leaving bool)) {
+func (a *agent) keepBeating(ctx context.Context, revoked <-chan struct{}, send func(leaving bool)) {
 	var fenced <-chan string
 	if f, ok := a.holder.(Fenceable); ok {
 		fenced = f.Fenced()
 	}
-	tick := time.NewTicker(heartbeatEvery)
-	defer tick.Stop()
+	due := beat.Tick(heartbeatEvery)
 	for {
 		gone, changed := a.standing.gone(a.node.Incarnation)
 		if gone {
@@ -188,8 +187,9 @@ func (a *agent) keepBeating(ctx context.Context, revoked <-chan struct{}, beat f
 			if incarnation == a.node.Incarnation {
 				return
 			}
-		case <-tick.C:
-			beat(false)
+		case <-due:
+			due = beat.Tick(heartbeatEvery)
+			send(false)
 		case <-ctx.Done():
 			return
 		}

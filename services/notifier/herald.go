@@ -164,11 +164,9 @@ const markAge = time.Second
 
 // mark keeps what was noted last of each stream, until ctx ends.
 func (h *herald) mark(ctx context.Context) error {
-	tick := time.NewTicker(markAge)
-	defer tick.Stop()
 	for {
 		select {
-		case <-tick.C:
+		case <-beat.Tick(markAge):
 			if err := h.markAll(ctx); err != nil {
 				return err
 			}

@@ -173,8 +173,6 @@ func (s *Service) serve(ctx context.Context) error {
 
 // watch publishes what the log lacks about instances.
 func (s *Service) watch(ctx context.Context) error {
-	tick := time.NewTicker(s.silence / ticksPerSilence)
-	defer tick.Stop()
 	for {
 		if err := s.publishLiveness(ctx); err != nil {
 			if ctx.Err() != nil {
@@ -186,7 +184,7 @@ func (s *Service) watch(ctx context.Context) error {
 			}
 		}
 		select {
-		case <-tick.C:
+		case <-beat.Tick(s.silence / ticksPerSilence):
 		case <-s.beat:
 		case <-ctx.Done():
 			return nil
