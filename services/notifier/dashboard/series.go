@@ -27,6 +27,19 @@ func (s *series) add(v float64) {
 	s.n = min(s.n+1, samplesMax)
 }
 
+// advance takes what is seen so many sampleAges after the last sample, which stands for those in between.
+func (s *series) advance(passed int, v float64) {
+	if passed >= samplesMax {
+		s.n = 0
+	}
+	for ; passed > 1 && s.n > 0; passed-- {
+		s.add(float64(s.samples[(s.next+samplesMax-1)%samplesMax]))
+	}
+	if passed > 0 {
+		s.add(v)
+	}
+}
+
 // values returns the samples, oldest first.
 func (s *series) values() []float32 {
 	out := make([]float32, 0, s.n)

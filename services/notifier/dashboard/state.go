@@ -67,10 +67,9 @@ func NewState(now time.Time) *State {
 // Heard takes what the site says now.
 func (s *State) Heard(snapshot Snapshot) {
 	s.last, s.failed, s.failure = &snapshot, time.Time{}, ""
-	sample := snapshot.At.Sub(s.sampled) >= sampleAge
-	if sample {
-		s.sampled = snapshot.At
-	}
+	slot := snapshot.At.Truncate(sampleAge)
+	passed := int(slot.Sub(s.sampled) / sampleAge)
+	s.sampled = slot
 	since, lags, worst := map[string]time.Time{}, make(map[string]*series, len(snapshot.Lines)), 0.0
 	s.rows = make([]row, 0, len(snapshot.Lines))
 	for _, l := range snapshot.Lines {
@@ -88,14 +87,10 @@ func (s *State) Heard(snapshot Snapshot) {
 		if kept == nil {
 			kept = &series{}
 		}
-		if sample {
-			kept.add(r.lag().Seconds)
-		}
+		kept.advance(passed, r.lag().Seconds)
 		lags[l.Directory] = kept
 	}
-	if sample {
-		s.worst.add(worst)
-	}
+	s.worst.advance(passed, worst)
 	s.since, s.lags = since, lags // nothing is kept of directories that are gone
 	slices.SortStableFunc(s.rows, func(a, b row) int {
 		return cmp.Or(cmp.Compare(a.rank, b.rank), strings.Compare(a.Directory, b.Directory))

@@ -326,3 +326,24 @@ func TestEventsNameRolesForPeople(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+// A site that is asked seldom still shows ten minutes of lag, not as many samples.
+func TestLagOfASiteThatIsAskedSeldom(t *testing.T) {
+	s := NewState(noon())
+	worstAfter := func(seconds int, change ...func(*api.Status)) float32 {
+		s.Heard(snapshot(at(seconds), replica("vms/a", change...)))
+		return max(slices.Max(s.worst.values()), slices.Max(s.lags["vms/a"].values()))
+	}
+	worstAfter(0, lagging)
+	if got := worstAfter(300); got != 42 {
+		t.Errorf("five minutes after a lag of 42 s, the worst is %v", got)
+	}
+	worstAfter(600)
+	if got := worstAfter(900); got != 0 {
+		t.Errorf("ten minutes after it was seen to be over, the worst is %v", got)
+	}
+	worstAfter(905, lagging)
+	if got := worstAfter(4000); got != 0 {
+		t.Errorf("after most of an hour without an answer, the worst is %v", got)
+	}
+}
