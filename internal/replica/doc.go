@@ -113,7 +113,8 @@
 //     removal or a crash left is removed when the replica is opened, if that is certain: a file
 //     lies beside a mark, N.img.new, until a checkpoint that names it is complete, and numbers
 //     below the next one were given out. Any other file that the metadata do not name is put
-//     aside, as N.img.stray: the metadata may be an old backup. See layerfiles.go.
+//     aside, as N.img.stray: the metadata may be an old backup. One that is restored right after
+//     a crash between a commit and the end of its checkpoint loses that checkpoint's new files.
 //   - A layer stands on one that was made before it: there are no circles.
 //
 // # Compaction

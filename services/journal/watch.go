@@ -89,7 +89,7 @@ func (w *watch) surveys(ctx context.Context) []survey {
 	before := w.settled
 	w.settled = make(map[*directory]<-chan struct{}, len(held))
 	for _, d := range held {
-		if stirred, ok := before[d]; ok && !isClosed(stirred) {
+		if stirred, ok := before[d]; ok && !beat.Rang(stirred) {
 			w.settled[d] = stirred
 		} else if state, _ := d.condition(); state.serves() {
 			w.settled[d] = d.dir.Stir.Rung()
