@@ -99,9 +99,8 @@ func TestRecoveryNumbers(t *testing.T) {
 		s.start()
 		s.dial("vms/disk")
 		took = append(took, time.Since(begun))
-		wrote := writtenBytes(t, s.pid())
-		t.Logf("ready for clients after %v, with a tail of %d MB, of which %d MB were written again: %.0f MB/s",
-			took[len(took)-1].Round(10*time.Millisecond), behind/1e6, wrote/1e6, float64(behind)/1e6/took[len(took)-1].Seconds())
+		t.Logf("ready for clients after %v, with a tail of %d MB: %.0f MB/s",
+			took[len(took)-1].Round(10*time.Millisecond), behind/1e6, float64(behind)/1e6/took[len(took)-1].Seconds())
 		s.terminate() // with a checkpoint: the next tail begins here
 		s.start()
 	}
@@ -124,29 +123,4 @@ func (s *site) uncommitted(dir string) (bytes uint64) {
 		bytes = max(bytes, c.Bytes)
 	}
 	return bytes
-}
-
-// writtenBytes returns how much a process has written since its start.
-func writtenBytes(t *testing.T, pid int) int64 {
-	t.Helper()
-	return processCounter(t, fmt.Sprintf("/proc/%d/io", pid), "wchar:")
-}
-
-func processCounter(t *testing.T, file, key string) int64 {
-	t.Helper()
-	text, err := os.ReadFile(file)
-	if err != nil {
-		t.Skipf("no /proc on this system: %v", err)
-	}
-	for line := range strings.Lines(string(text)) {
-		if rest, ok := strings.CutPrefix(line, key); ok {
-			var n int64
-			if _, err := fmt.Sscan(rest, &n); err != nil {
-				t.Fatal(err)
-			}
-			return n
-		}
-	}
-	t.Fatalf("%s does not have %s", file, key)
-	return 0
 }
