@@ -2,8 +2,10 @@ package notifier
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"sync"
 	"time"
 
@@ -73,7 +75,10 @@ func (h *herald) run(ctx context.Context) error {
 	for _, stream := range TurnSources() {
 		g.Go(func() error { return h.derive(ctx, stream) })
 	}
-	return g.Wait()
+	err = g.Wait()
+	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), markAge)
+	defer cancel()
+	return errors.Join(err, h.markAll(last))
 }
 
 // begin learns from DELIVERIES what was noted last, and returns from where LIFECYCLE must
@@ -135,9 +140,16 @@ func (h *herald) derive(ctx context.Context, stream string) error {
 	})
 }
 
-// note publishes a note unless it is there, and returns when it is.
+// note publishes a note unless it is there, and returns when it is. One that is under way when ctx ends is
+// given a moment: stored without its acknowledgement, it would be missing from the last mark.
 func (h *herald) note(ctx context.Context, turn events.LifecycleNoted) error {
-	err := h.fold.Reconcile(ctx, events.StreamLifecycle, func() events.Fact {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	through, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(markAge, cancel) })()
+	err := h.fold.Reconcile(through, events.StreamLifecycle, func() events.Fact {
 		if h.isNoted(*turn.Cause) {
 			return nil
 		}
@@ -171,23 +183,26 @@ func (h *herald) mark(ctx context.Context) error {
 				return err
 			}
 		case <-ctx.Done():
-			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), markAge)
-			defer cancel()
-			return h.markAll(last)
+			return nil
 		}
 	}
 }
 
+// markAll leaves what it could not keep to the next call.
 func (h *herald) markAll(ctx context.Context) error {
 	h.mu.Lock()
-	unmarked := h.unmarked
-	h.unmarked = map[string]events.TurnDerived{}
+	unmarked := maps.Clone(h.unmarked)
 	h.mu.Unlock()
-	for _, mark := range unmarked {
+	for stream, mark := range unmarked {
 		mark.At = events.InstantOf(time.Now())
 		if _, err := h.bus.Publish(ctx, events.StreamDeliveries, &mark); err != nil {
 			return fmt.Errorf("keep what was noted last: %w", err)
 		}
+		h.mu.Lock()
+		if h.unmarked[stream].Note == mark.Note {
+			delete(h.unmarked, stream)
+		}
+		h.mu.Unlock()
 	}
 	return nil
 }
