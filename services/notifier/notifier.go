@@ -174,10 +174,7 @@ func (s *Service) serve(ctx context.Context) error {
 // watch publishes what the log lacks about instances.
 func (s *Service) watch(ctx context.Context) error {
 	for {
-		if err := s.publishLiveness(ctx); err != nil {
-			if ctx.Err() != nil {
-				return nil
-			}
+		if err := s.publishLiveness(ctx); err != nil && ctx.Err() == nil {
 			s.log.Warn("liveness not published", "error", err)
 			if s.replicated() && beat.Sleep(ctx, leaseTick) {
 				continue // a take-over may wait for it
