@@ -24,6 +24,7 @@ type checkpointer struct {
 	operations *operations
 	jobs       *Jobs
 	past       *Past
+	syncs      int // files at a time
 }
 
 // checkpoint is [Replica.Checkpoint] without a context.
@@ -85,7 +86,7 @@ const syncsMax = 8
 func (cp *checkpointer) syncData(snap *changes) error {
 	errs := make([]error, len(snap.files))
 	var syncs errgroup.Group
-	syncs.SetLimit(syncsMax)
+	syncs.SetLimit(cp.syncs)
 	for i, l := range snap.files {
 		syncs.Go(func() error {
 			errs[i] = l.file.Sync()

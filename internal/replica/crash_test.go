@@ -34,6 +34,12 @@ type crashImage struct {
 	at   string
 }
 
+// inTurn has a replica sync one file after the other, so that where it crashes follows from the seed.
+func inTurn(r *Replica) *Replica {
+	r.checkpointer.syncs = 1
+	return r
+}
+
 func (c *crasher) before(op vfs.Op) {
 	if c.r == nil {
 		return
@@ -191,7 +197,7 @@ func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, dir string, on fun
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.r = r
+	c.r = inTurn(r)
 	r.compactor.step = stepSize{bytes: 4 * BlockSize, objects: 1 + rng.IntN(4)}
 	j.checkRecords(t, r)
 	if err := c.run(j.messages); err != nil {

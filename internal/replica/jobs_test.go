@@ -323,7 +323,7 @@ func TestPowerCutAtEveryStepOfACommitLeavesItsCheckpoint(t *testing.T) {
 		)
 		job := o.log(events.JobCreated{Type: events.JobCommit, Image: 1, Base: 1, Top: 3})
 		mustCheckpoint(t, o.r)
-		c.r, o.r.compactor.step = o.r, stepSize{bytes: BlockSize, objects: 1}
+		c.r, o.r.compactor.step = inTurn(o.r), stepSize{bytes: BlockSize, objects: 1}
 		var err error
 		for index, more := uint64(0), lifts; more; {
 			_, index, more, err = o.r.Compactor().Lift(t.Context(), Commit{Base: 1, Top: 3}, index, StepBytes)

@@ -89,7 +89,7 @@ func TestPowerCutInCreationAndRemoval(t *testing.T) {
 			}
 			images = append(images, image{filepath.Join(to, "replicas", "r"), fmt.Sprintf("%s %s", op.Kind, filepath.Base(op.Name))})
 		})
-		r := create1(t, crash, dir)
+		r := inTurn(create1(t, crash, dir))
 		if err := replay(r, twoImages().messages); err != nil {
 			t.Fatal(err)
 		}

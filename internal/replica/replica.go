@@ -56,7 +56,7 @@ func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Replica 
 	r.witnesses = &Witnesses{core: r.core, progress: r.progress, catalogue: r.catalogue, operations: r.operations}
 	r.checkpointer = &checkpointer{
 		core: r.core, meta: meta, files: r.files, failed: r.failed, progress: r.progress, layers: r.layers,
-		catalogue: r.catalogue, trash: r.trash, operations: r.operations, jobs: r.jobs, past: r.past,
+		catalogue: r.catalogue, trash: r.trash, operations: r.operations, jobs: r.jobs, past: r.past, syncs: syncsMax,
 	}
 	r.compactor = &Compactor{
 		core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue, trash: r.trash,
