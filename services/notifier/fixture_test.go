@@ -33,6 +33,9 @@ type fixture struct {
 	server *natsd.Server
 	bus    *bus.Bus
 	log    *slog.Logger
+	// syncer is that of the notifiers which start, and stopping is called when one was told to end. Both may be nil.
+	syncer   bus.Syncer
+	stopping func()
 
 	mu    sync.Mutex // protects what follows
 	read  map[string]uint64
@@ -59,7 +62,7 @@ func newFixture(t *testing.T) *fixture {
 
 func (f *fixture) connect() *bus.Bus {
 	f.t.Helper()
-	b, err := bus.Connect(bus.Config{Name: "test", URL: f.server.URL(), Log: f.log})
+	b, err := bus.Connect(bus.Config{Name: "test", URL: f.server.URL(), Syncer: f.syncer, Log: f.log})
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -79,6 +82,9 @@ func (f *fixture) start() (s *notifier.Service, stop func()) {
 	stop = func() {
 		once.Do(func() {
 			cancel()
+			if f.stopping != nil {
+				f.stopping()
+			}
 			select {
 			case err := <-done:
 				if err != nil {

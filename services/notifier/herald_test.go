@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/bus"
 	"tidemark/internal/sitetest"
 )
 
@@ -80,6 +82,44 @@ func TestHeraldOfDroppedNotes(t *testing.T) {
 	f.publish(events.StreamDirectories, created(1), created(2))
 	f.awaitDerived("created /1", "created /2")
 	stop()
+	f.dropNotes()
+	f.start()
+	f.publish(events.StreamDirectories, created(3))
+	f.awaitDerived("created /1", "created /2", "created /3")
+}
+
+// A note that is stored, and not yet synced when the notifier is told to end, is not news again either.
+func TestHeraldStoppedInANote(t *testing.T) {
+	f := newFixture(t)
+	released := make(chan struct{})
+	f.syncer, f.stopping = heldNotes{released: released}, sync.OnceFunc(func() { close(released) })
+	_, stop := f.start()
+	f.publish(events.StreamDirectories, created(1))
+	f.awaitDerived("created /1")
+	stop()
+	f.dropNotes()
+	f.start()
+	f.publish(events.StreamDirectories, created(2))
+	f.awaitDerived("created /1", "created /2")
+}
+
+// heldNotes syncs LIFECYCLE only once it is released.
+type heldNotes struct {
+	bus.Unsynced
+	released <-chan struct{}
+}
+
+func (h heldNotes) Sync(ctx context.Context, stream string) error {
+	if stream == events.StreamLifecycle {
+		<-h.released
+	}
+	return ctx.Err()
+}
+
+// dropNotes empties LIFECYCLE.
+func (f *fixture) dropNotes() {
+	t := f.t
+	t.Helper()
 	log, err := f.bus.ExistingLog(context.Background(), events.StreamLifecycle)
 	if err != nil {
 		t.Fatal(err)
@@ -91,7 +131,4 @@ func TestHeraldOfDroppedNotes(t *testing.T) {
 	if err := log.Trim(context.Background(), state.Last+1); err != nil {
 		t.Fatal(err)
 	}
-	f.start()
-	f.publish(events.StreamDirectories, created(3))
-	f.awaitDerived("created /1", "created /2", "created /3")
 }
