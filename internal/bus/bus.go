@@ -187,12 +187,16 @@ func Connect(cfg Config) (*Bus, error) {
 
 func options(cfg Config) ([]nats.Option, error) {
 	entrance, err := entrance(cfg)
+	ping := pingInterval
+	if cfg.Dial != nil {
+		ping = nats.DefaultPingInterval // there is no black hole inside a process
+	}
 	return append([]nats.Option{
 		nats.Name(cfg.Name),
 		nats.MaxReconnects(-1),
 		nats.ReconnectWait(reconnectWait),
 		nats.ReconnectBufSize(-1), // nothing is sent again blindly
-		nats.PingInterval(pingInterval),
+		nats.PingInterval(ping),
 		nats.MaxPingsOutstanding(pingsLost),
 		Reporting(cfg.Log),
 	}, entrance...), err

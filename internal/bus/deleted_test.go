@@ -5,6 +5,8 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"tidemark/events"
 	"tidemark/internal/bus"
 )
@@ -55,5 +57,39 @@ func TestStreamIsReplacedUnderItsReader(t *testing.T) {
 	fill(t, again, subject, 1, 2)
 	if err := <-followed; !errors.Is(err, bus.ErrNotFound) {
 		t.Errorf("its reader ended with %v", err)
+	}
+}
+
+// A reader that takes so long over a message that the server drops its consumer goes on with another.
+func TestReaderOutlivesItsConsumer(t *testing.T) {
+	t.Parallel()
+	const last = 100
+	ctx := within(t)
+	b := connect(t, bus.Config{URL: start(t, t.TempDir(), "127.0.0.1:0").URL()})
+	l, subject := newLog(t, b, 0)
+	fill(t, l, subject, 1, last)
+	js, err := jetstream.New(b.Conn())
+	if err != nil {
+		t.Fatal(err)
+	}
+	stream, err := js.Stream(ctx, l.Name())
+	if err != nil {
+		t.Fatal(err)
+	}
+	check := expect(t, 1)
+	// It asks for so little at a time that no request waits at the server, to be told of the end.
+	err = l.FollowBy(ctx, 1, 2<<10, func(m bus.Message) error {
+		switch err := check(m); {
+		case err != nil:
+			return err
+		case m.Sequence == 1:
+			return stream.DeleteConsumer(ctx, <-stream.ConsumerNames(ctx).Name())
+		case m.Sequence == last:
+			return errEnough
+		}
+		return nil
+	})
+	if !errors.Is(err, errEnough) {
+		t.Errorf("it ended with %v", err)
 	}
 }

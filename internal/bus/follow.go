@@ -174,10 +174,24 @@ func (b *Bus) read(ctx context.Context, r reading, next *uint64, again bool, f f
 // because its process or its link died.
 const consumerAge = 30 * time.Second
 
+// A server in this process neither dies nor is cut off without its reader, so their timers, which would
+// wake an idle process several times a second, can be slow. A consumer that is gone all the same is noticed later,
+// so it is kept longer.
+const (
+	insideHeartbeat   = 30 * time.Second
+	insidePullTime    = 10 * time.Minute
+	insideConsumerAge = time.Hour
+)
+
 // consume starts a reader of what is pending now and of what comes; stop ends it and its
 // consumer at the server.
 func (b *Bus) consume(ctx context.Context, stream string, ahead int, cfg jetstream.OrderedConsumerConfig) (it jetstream.MessagesContext, pending uint64, stop func(), err error) {
 	cfg.InactiveThreshold = consumerAge
+	pulling := []jetstream.PullMessagesOpt{jetstream.PullMaxMessagesWithBytesLimit(pullMessages, cmp.Or(ahead, b.pullBytes))}
+	if b.dial != nil {
+		cfg.InactiveThreshold = insideConsumerAge
+		pulling = append(pulling, jetstream.PullHeartbeat(insideHeartbeat), jetstream.PullExpiry(insidePullTime))
+	}
 	cons, err := b.js.OrderedConsumer(ctx, stream, cfg)
 	if err != nil {
 		return nil, 0, nil, err
@@ -185,7 +199,7 @@ func (b *Bus) consume(ctx context.Context, stream string, ahead int, cfg jetstre
 	if info := cons.CachedInfo(); info != nil {
 		pending = info.NumPending
 	}
-	if it, err = cons.Messages(jetstream.PullMaxMessagesWithBytesLimit(pullMessages, cmp.Or(ahead, b.pullBytes))); err != nil {
+	if it, err = cons.Messages(pulling...); err != nil {
 		return nil, 0, nil, err
 	}
 	return it, pending, func() {
@@ -229,8 +243,12 @@ func (b *Bus) nextMessage(ctx context.Context, in incoming, r reading, sequence 
 			return delivered{}, errSilent
 		}
 		// Whatever else keeps the question from being answered is the reader's to find out.
-		if _, err := b.sameStream(ctx, r); errors.Is(err, ErrNotFound) {
+		switch info, err := b.sameStream(ctx, r); {
+		case errors.Is(err, ErrNotFound):
 			return delivered{}, err
+		case err == nil:
+			// The consumer may be gone. The client library would not notice: each wait is shorter than its patience.
+			held = sequence <= info.State.LastSeq
 		}
 	}
 	return in.next(ctx)
