@@ -47,7 +47,7 @@ func TestCrowdNumbers(t *testing.T) {
 	awaitAllLevel(t, west)
 	t.Logf("they were followed in %s", seconds(began))
 	// In the first span NATS still tidies up. The second has a collection, and each of NATS's timers of a stream.
-	for _, idle := range []time.Duration{150 * time.Second, 10 * time.Minute} {
+	for _, idle := range []time.Duration{150 * time.Second, time.Hour} {
 		before := [3]usage{sites[0].usage(t), sites[1].usage(t), sites[2].usage(t)}
 		<-time.After(idle)
 		for i, s := range sites {

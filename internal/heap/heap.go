@@ -5,7 +5,8 @@
 // runtime gives memory back to the system after each low and takes a page fault for each
 // 4 KiB of it at the next high, several times a second. Here the collector instead waits until
 // the heap is as large as it was allowed to be a moment ago: twice what was alive at some
-// time, or for one cycle after a deep low up to five times. An idle heap is collected every ten minutes instead of every two (idle.go).
+// time, or for one cycle after a deep low up to five times. An idle heap is collected less often than
+// the runtime would (idle.go).
 package heap
 
 import (

@@ -11,10 +11,18 @@ import (
 
 const (
 	// The runtime collects every two minutes however little was allocated, which for 1,000 idle directories takes more
-	// than all else together. After quietTime without a collection the next is put off, for putOffTime at most.
-	quietTime  = 100 * time.Second
-	putOffTime = 8 * time.Minute
+	// than all else together. After quietTime without a collection the next is put off, for putOffMax at most.
+	quietTime = 100 * time.Second
+	putOffMax = time.Hour
+	// scanPerMinute is for how many bytes to scan it is put off by a minute. They are what a collection costs, and
+	// buffers are not among them: a small site soon gives back what a burst has left.
+	scanPerMinute = 2 << 20
 )
+
+// putOffTime returns how long a collection is put off that has so many bytes to scan.
+func putOffTime(scan uint64) time.Duration {
+	return min(time.Duration(scan/scanPerMinute)*time.Minute, putOffMax)
+}
 
 // awaitCollection returns after the next collection, or when ctx ends. It puts off one that only time asks for, unless
 // the environment has GOMEMLIMIT.
@@ -22,7 +30,7 @@ func awaitCollection(ctx context.Context) {
 	collected := nextCollection()
 	if outlasts(ctx, collected, quietTime) && debug.SetMemoryLimit(-1) == math.MaxInt64 {
 		putOff(func() {
-			if outlasts(ctx, collected, putOffTime) {
+			if outlasts(ctx, collected, putOffTime(readMetric("/gc/scan/total:bytes"))) {
 				runtime.GC()
 			}
 		})

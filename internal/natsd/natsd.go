@@ -76,8 +76,9 @@ const (
 const account = "TIDEMARK"
 
 const (
-	// The server's own timer syncs a file even of an idle stream. Only under [SyncNever] does anything rest on it.
-	lazySync, relaxedSync = 10 * time.Minute, 2 * time.Minute
+	// The server's own timer syncs a file even of an idle stream. Only under [SyncNever] does safety rest on it;
+	// otherwise it closes idle files and compacts small blocks.
+	lazySync, relaxedSync = time.Hour, 2 * time.Minute
 
 	maxPayload = 2 << 20         // bytes; twice events.MessageBytesMax
 	maxPending = 128 << 20       // bytes queued to one slow connection before it is cut

@@ -33,7 +33,7 @@
 //   - One of two notifiers does not hear an instance that the other hears: it removes it, and
 //     both obey the log. The instance begins anew; nothing is held twice. If that goes on,
 //     the instance begins anew once in each silence, and both logs say so.
-//   - Each instance is judged by its own heartbeats alone, at least 20 times in the silence
+//   - Each instance is judged by its own heartbeats alone, at least 10 times in the silence
 //     that is allowed: one that hangs, and requests that it does not answer, delay nobody
 //     else's detection.
 //

@@ -35,7 +35,7 @@ const DefaultSilence = 10 * time.Second
 
 // ticksPerSilence is how often the roster is looked at within the silence that it
 // allows: often enough that a late tick is not taken for a clock that jumped.
-const ticksPerSilence = 20
+const ticksPerSilence = 10
 
 // Service is the notifier.
 type Service struct {
