@@ -3,7 +3,6 @@ package feed
 import (
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -81,7 +80,7 @@ func (l *line) close() {
 // gather returns the items of the next frame: as many as there are, none when nothing has come until
 // a pulse is due.
 func (l *line) gather(b []byte) []byte {
-	size := l.frameSize()
+	size, pulse := l.frameSize(), beat.Tick(pulseAge)
 	b = l.news(b, size)
 	for l.ctx.Err() == nil && size-len(b) > pieceMin {
 		if l.out.rest.feed != nil {
@@ -100,16 +99,14 @@ func (l *line) gather(b []byte) []byte {
 		if b = l.news(b, size); len(b) > 0 {
 			return b
 		}
-		pulse := time.NewTimer(beat.UntilTick(pulseAge))
 		select {
 		case l.out.rest = <-l.readers.pieces:
 		case <-l.wake:
 			b = l.news(b, size)
-		case <-pulse.C:
+		case <-pulse:
 			return b
 		case <-l.ctx.Done():
 		}
-		pulse.Stop()
 	}
 	return b
 }

@@ -1,0 +1,29 @@
+package feed
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// sluggish makes whoever asks it take a good part of a pulse's age.
+type sluggish struct{ context.Context } //nolint:containedctx // it is one
+
+func (s sluggish) Err() error {
+	<-time.After(pulseAge * 6 / 10)
+	return s.Context.Err()
+}
+
+// A follower says how far it is at the same tick at which a pulse is due. A line that is woken for that does not leave
+// the pulse out, which would make the follower wake all its directories.
+func TestPulseOfALineThatIsWoken(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &line{ctx: sluggish{t.Context()}, wake: make(chan struct{}, 1)}
+		l.signal()
+		began := time.Now()
+		if items := l.gather(nil); len(items) > 0 || time.Since(began) >= 2*pulseAge {
+			t.Errorf("%d bytes after %s", len(items), time.Since(began))
+		}
+	})
+}
