@@ -22,9 +22,9 @@ const (
 	// somebody looks at the page, and unseenShare while nobody does.
 	lookAge     = 2 * time.Second
 	lookShare   = 20
-	unseenShare = 2000
+	unseenShare = 5000
 	// unseenAgeMax bounds how old the page is that a browser gets first.
-	unseenAgeMax = 5 * time.Minute
+	unseenAgeMax = 15 * time.Minute
 	// lookTime bounds one look.
 	lookTime = 10 * time.Second
 	// retryWait is the pause before a stream is read again.

@@ -13,8 +13,8 @@
 // # Bounds
 //
 //   - The site is asked every two seconds, and more rarely when that takes long: it costs at
-//     most a twentieth of the time. A page is made of what was heard last, so it is answered at
-//     once, and says how old that is.
+//     most a twentieth of the time, and far less while nobody looks. A page is made of what was heard
+//     last, so it is answered at once, and says how old that is.
 //   - A page shows a bounded number of rows; the rest is behind a filter and pages. Of each
 //     directory the lags of ten minutes are kept, 480 bytes.
 //   - At most streamsMax browsers follow at a time; another one gets the page as it is.
