@@ -5,8 +5,6 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/nats-io/nats.go/jetstream"
-
 	"tidemark/events"
 	"tidemark/internal/bus"
 )
@@ -68,17 +66,10 @@ func TestReaderOutlivesItsConsumer(t *testing.T) {
 	b := connect(t, bus.Config{URL: start(t, t.TempDir(), "127.0.0.1:0").URL()})
 	l, subject := newLog(t, b, 0)
 	fill(t, l, subject, 1, last)
-	js, err := jetstream.New(b.Conn())
-	if err != nil {
-		t.Fatal(err)
-	}
-	stream, err := js.Stream(ctx, l.Name())
-	if err != nil {
-		t.Fatal(err)
-	}
+	_, stream := bareStream(t, b, l.Name())
 	check := expect(t, 1)
 	// It asks for so little at a time that no request waits at the server, to be told of the end.
-	err = l.FollowBy(ctx, 1, 2<<10, func(m bus.Message) error {
+	err := l.FollowBy(ctx, 1, 2<<10, func(m bus.Message) error {
 		switch err := check(m); {
 		case err != nil:
 			return err

@@ -47,18 +47,25 @@ func TestLimitOfALog(t *testing.T) {
 	if _, err := l.Append(ctx, subject, []byte("a tag"), count); err != nil {
 		t.Errorf("a tag has no room: %v", err)
 	}
-	js, err := jetstream.New(b.Conn())
-	if err != nil {
-		t.Fatal(err)
-	}
-	stream, err := js.Stream(ctx, l.Name())
-	if err != nil {
-		t.Fatal(err)
-	}
+	js, stream := bareStream(t, b, l.Name())
 	cfg := stream.CachedInfo().Config
 	cfg.MaxBytes = 100 << 20
 	if _, err := js.UpdateStream(ctx, cfg); err != nil {
 		t.Fatal(err)
 	}
 	demand("changed by an operator", 100<<20, false)
+}
+
+// bareStream returns a stream as an operator's tools see it.
+func bareStream(t *testing.T, b *bus.Bus, name string) (jetstream.JetStream, jetstream.Stream) {
+	t.Helper()
+	js, err := jetstream.New(b.Conn())
+	if err != nil {
+		t.Fatal(err)
+	}
+	stream, err := js.Stream(within(t), name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return js, stream
 }
