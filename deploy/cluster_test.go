@@ -3,7 +3,6 @@ package deploy_test
 import (
 	"context"
 	"crypto/rand"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -21,15 +20,7 @@ func TestNodeUnitsFormASite(t *testing.T) {
 	m := newMachine(t)
 	m.follow("Install")
 	m.follow("A site of three hosts")
-	var routes []string
-	for range 3 {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		routes = append(routes, l.Addr().String())
-		_ = l.Close() // nobody used it
-	}
+	routes := []string{sitetest.FreeAddress(t), sitetest.FreeAddress(t), sitetest.FreeAddress(t)}
 	u := units(t)["tidemark-node@.service"]
 	_, secret, _ := strings.Cut(strings.ReplaceAll(u.Get("Service", "LoadCredential"), "%i", "east"), ":")
 	credentials := t.TempDir()

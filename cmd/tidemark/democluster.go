@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -17,6 +16,7 @@ import (
 	"tidemark/internal/api"
 	"tidemark/internal/beat"
 	"tidemark/internal/fault"
+	"tidemark/internal/freeport"
 	"tidemark/internal/nbdclient"
 	"tidemark/internal/workload"
 )
@@ -92,16 +92,20 @@ func playCluster(ctx context.Context, stage *demoStage) (demoOutcome, error) {
 
 // setUp starts the nodes, and gives an image a master at each.
 func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
+	d.progress.begin("starting three nodes in " + d.folder)
+	var routes []string
+	for range d.sites {
+		route, err := freeport.Reserve(ctx)
+		if err != nil {
+			return err
+		}
+		routes = append(routes, route)
+	}
 	ctx, cancel := context.WithTimeout(ctx, 2*d.cli.timeout)
 	defer cancel()
-	d.progress.begin("starting three nodes in " + d.folder)
-	routes, err := freeAddresses(ctx, len(d.sites))
-	if err != nil {
-		return err
-	}
 	for i, s := range d.sites {
 		s.flags = []string{"--site", "east", "--node", s.name, "--cluster-listen", routes[i], "--cluster-join", strings.Join(routes, ",")}
-		if err := s.launch(); err != nil {
+		if err := s.launch(ctx); err != nil {
 			return err
 		}
 	}
@@ -141,19 +145,6 @@ func (d *clusterDemo) awaitMasters(ctx context.Context, s *demoSite) error {
 			return fault.New(fault.Timeout, "%s does not get three sound masters: see the logs of the nodes", d.image.DirectoryName)
 		}
 	}
-}
-
-// freeAddresses returns addresses on loopback at which nobody listens now.
-func freeAddresses(ctx context.Context, n int) (addresses []string, err error) {
-	for range n {
-		l, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
-		if err != nil {
-			return nil, err
-		}
-		defer func() { _ = l.Close() }() // only now, so that all differ
-		addresses = append(addresses, l.Addr().String())
-	}
-	return addresses, nil
 }
 
 // killEach kills every node once, the owner whenever that is still to be killed, and starts it again.

@@ -5,7 +5,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
+
+	"tidemark/internal/freeport"
 )
 
 // demoSite is one of the demo's sites: a process of this program, its folder, and a
@@ -22,23 +23,24 @@ type demoSite struct {
 // start runs the site and waits until it is ready. Started again, it listens where it
 // did before, because its peer knows that address.
 func (s *demoSite) start(ctx context.Context) error {
-	if err := s.launch(); err != nil {
+	if err := s.launch(ctx); err != nil {
 		return err
 	}
 	return s.awaitReady(ctx)
 }
 
-func (s *demoSite) launch() error {
+func (s *demoSite) launch(ctx context.Context) (err error) {
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
 		return fmt.Errorf("site %s: %w", s.name, err)
 	}
-	listen := s.nats
-	if listen == "" {
-		listen = "127.0.0.1:0"
+	if s.nats == "" {
+		if s.nats, err = freeport.Reserve(ctx); err != nil {
+			return fmt.Errorf("site %s: %w", s.name, err)
+		}
 	}
 	child, err := startChild(s.executable, append([]string{
 		"serve", "--data", s.dir, "--site", s.name, "--node", s.name + "-1",
-		"--nats-listen", listen, "--nbd", unixPrefix + s.socket(), "--http", "127.0.0.1:0",
+		"--nats-listen", s.nats, "--nbd", unixPrefix + s.socket(), "--http", "127.0.0.1:0",
 	}, s.flags...), filepath.Join(s.dir, "serve.log"))
 	if err != nil {
 		return fmt.Errorf("site %s: %w", s.name, err)
@@ -52,7 +54,6 @@ func (s *demoSite) awaitReady(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("site %s: %w", s.name, err)
 	}
-	s.nats = strings.TrimPrefix(values["nats"], "nats://")
 	s.client = &client{url: values["nats"]}
 	return nil
 }

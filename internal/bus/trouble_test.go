@@ -27,8 +27,8 @@ func TestServerRestart(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	dir := t.TempDir()
-	s := start(t, dir, "127.0.0.1:0")
-	listen := strings.TrimPrefix(s.URL(), "nats://")
+	listen := sitetest.FreeAddress(t)
+	s := start(t, dir, listen)
 	b := connect(t, bus.Config{URL: s.URL()})
 	l, subject := newLog(t, b, 0)
 	fill(t, l, subject, 1, 10)
@@ -72,8 +72,8 @@ func TestServerRestart(t *testing.T) {
 // After a lost connection, a watcher receives the facts that were published meanwhile.
 func TestWatchOverRestart(t *testing.T) {
 	dir := t.TempDir()
-	s := start(t, dir, "127.0.0.1:0")
-	listen := strings.TrimPrefix(s.URL(), "nats://")
+	listen := sitetest.FreeAddress(t)
+	s := start(t, dir, listen)
 	b := connect(t, bus.Config{URL: s.URL()})
 	control(t, b)
 	say := func(through *bus.Bus, entry uint32) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"net"
 	"testing"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/bus"
+	"tidemark/internal/freeport"
 	"tidemark/internal/natsd"
 	"tidemark/internal/site"
 )
@@ -22,7 +22,7 @@ func StartCluster(t testing.TB, name string, nodes int) []*Site {
 	t.Helper()
 	routes := make([]string, nodes)
 	for i := range routes {
-		routes[i] = freeAddress(t)
+		routes[i] = FreeAddress(t)
 	}
 	sites := make([]*Site, nodes)
 	for i := range sites {
@@ -72,12 +72,12 @@ func startMember(t testing.TB, node string, cluster *natsd.Cluster) *Site {
 	return &Site{Bus: b, Node: site.Node{Name: node, Incarnation: incarnation, Data: dir, URL: server.URL()}, Server: server, Log: log}
 }
 
-func freeAddress(t testing.TB) string {
+// FreeAddress returns an address at which nobody listens, and which stays the test's own over restarts.
+func FreeAddress(t testing.TB) string {
 	t.Helper()
-	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	address, err := freeport.Reserve(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = l.Close() }() // nobody used it
-	return l.Addr().String()
+	return address
 }

@@ -18,7 +18,7 @@ func StartClusterWithRoutes(t testing.TB, name string, nodes int) ([]*Site, Rout
 	address := func(l *Link) string { return strings.TrimPrefix(l.URL, "nats://") }
 	listens := make([]string, nodes)
 	for i := range listens {
-		listens[i] = freeAddress(t)
+		listens[i] = FreeAddress(t)
 	}
 	// Servers tell each other where the third is, and would go round the links.
 	nowhere := NewLink(t, "nats://"+listens[0])
