@@ -41,12 +41,11 @@ func (p *streamPrinter) resume(ctx context.Context, s *client, stream, name stri
 	if err != nil {
 		return err
 	}
-	defer place.Stop()
 	for {
 		m, err := place.Next(ctx)
 		if err != nil {
 			if ctx.Err() != nil {
-				return nil // an interrupt is how following ends
+				return nil //nolint:nilerr // an interrupt is how following ends
 			}
 			return err
 		}

@@ -324,7 +324,6 @@ func TestClusterLosesAServer(t *testing.T) {
 	l, subject := newLog(t, b, 0)
 	lead(t, sites[0], l.Name(), events.StreamDirectories, events.StreamPositions)
 	place := must(b.OpenDurable(within(t), l.Name(), bus.DurableConfig{Name: "place", FromStart: true, Wait: time.Second}))(t)
-	defer place.Stop()
 	tr := startTraffic(t, b, l, subject)
 	tr.goesOn(t, "from the start")
 	for seq := uint64(0); seq < 4; {

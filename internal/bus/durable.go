@@ -5,14 +5,16 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/beat"
 )
 
 // Durable is a place in a stream that the server keeps: whoever opens it by the same name
 // goes on where the last one stopped, and several share what comes.
 type Durable struct {
 	consumer jetstream.Consumer
-	it       jetstream.MessagesContext
 	stream   string
 	bus      *Bus
 }
@@ -63,15 +65,7 @@ func (b *Bus) OpenDurable(ctx context.Context, stream string, cfg DurableConfig)
 	if err := b.renewOut(stream, consumer.CachedInfo()); err != nil {
 		return nil, fmt.Errorf("open place %s in stream %s: %w", cfg.Name, stream, err)
 	}
-	pulling := []jetstream.PullMessagesOpt{jetstream.PullMaxMessages(1)}
-	if b.cluster.known() { // a request dies with the leader of the place, and is made again when its heartbeats end
-		pulling = append(pulling, jetstream.PullHeartbeat(tryTime/2), jetstream.WithMessagesErrOnMissingHeartbeat(false))
-	}
-	it, err := consumer.Messages(pulling...)
-	if err != nil {
-		return nil, fmt.Errorf("read at place %s of stream %s: %w", cfg.Name, stream, err)
-	}
-	return &Durable{consumer, it, stream, b}, nil
+	return &Durable{consumer, stream, b}, nil
 }
 
 // renewOut has the server count anew how long nobody has said anything of the message that is
@@ -88,7 +82,7 @@ func (b *Bus) renewOut(stream string, info *jetstream.ConsumerInfo) error {
 
 // Next waits for the next message until ctx ends.
 func (d *Durable) Next(ctx context.Context) (Delivery, error) {
-	msg, err := d.it.Next(jetstream.NextContext(ctx))
+	msg, err := d.pull(ctx)
 	if err != nil {
 		return Delivery{}, fmt.Errorf("read stream %s: %w", d.stream, streamError(err))
 	}
@@ -102,6 +96,30 @@ func (d *Durable) Next(ctx context.Context) (Delivery, error) {
 	}, nil
 }
 
+// pull takes a new iterator for each message. One that is used again sends no request while its
+// goroutine has not returned from sending the last, and then waits in vain until it misses two
+// heartbeats (nats.go 1.55 and 1.56). Unlike a fetch, an iterator asks again after a reconnect.
+func (d *Durable) pull(ctx context.Context) (jetstream.Msg, error) {
+	pulling := []jetstream.PullMessagesOpt{jetstream.PullMaxMessages(1)}
+	if d.bus.cluster.known() { // a request dies with the leader of the place, and is made again when its heartbeats end
+		pulling = append(pulling, jetstream.PullHeartbeat(tryTime/2), jetstream.WithMessagesErrOnMissingHeartbeat(false))
+	}
+	it, err := d.consumer.Messages(pulling...)
+	if err != nil {
+		return nil, err
+	}
+	defer it.Stop()
+	for !d.bus.nc.IsConnected() { // the iterator has not seen this outage begin, so it would ignore its end
+		if d.bus.nc.IsClosed() {
+			return nil, nats.ErrConnectionClosed
+		}
+		if !beat.Sleep(ctx, brokenWait) {
+			return nil, ctx.Err()
+		}
+	}
+	return it.Next(jetstream.NextContext(ctx))
+}
+
 // Behind returns how many messages are not done.
 func (d *Durable) Behind(ctx context.Context) (uint64, error) {
 	info, err := taken(ctx, d.bus, d.stream, d.consumer.Info)
@@ -110,9 +128,6 @@ func (d *Durable) Behind(ctx context.Context) (uint64, error) {
 	}
 	return info.NumPending + uint64(max(info.NumAckPending, 0)), nil
 }
-
-// Stop ends reading. The place stays.
-func (d *Durable) Stop() { d.it.Stop() }
 
 // Done says that the message is dealt with for good, and returns once the server knows.
 func (m *Delivery) Done(ctx context.Context) error {

@@ -3,10 +3,12 @@ package bus_test
 import (
 	"context"
 	"errors"
+	"sync"
 	"testing"
 	"time"
 
 	"tidemark/internal/bus"
+	"tidemark/internal/sitetest"
 )
 
 // TestDurable: a place outlives whoever reads at it; one message is out at a time, and
@@ -22,7 +24,6 @@ func TestDurable(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(d.Stop)
 		return d
 	}
 	next := func(d *bus.Durable, seq, tries uint64) bus.Delivery {
@@ -55,9 +56,8 @@ func TestDurable(t *testing.T) {
 	if err := m.Working(); err != nil {
 		t.Fatal(err)
 	}
-	all.Stop() // its reader died
 
-	again := open("all", true)
+	again := open("all", true) // the first reader says no more
 	done(next(again, 2, 3))
 	done(next(again, 3, 1))
 	done(next(late, 3, 1))
@@ -95,6 +95,25 @@ func TestDurableAfterTheClockWasSetBack(t *testing.T) {
 			t.Fatal(err)
 		}
 		await(t, func() bool { _, err := d.Behind(within(t)); return err == nil })
-		d.Stop()
 	}
+}
+
+// A reader that asks while its server is away gets the message once the server is back.
+func TestDurableAsksDuringAnOutage(t *testing.T) {
+	dir, listen := t.TempDir(), sitetest.FreeAddress(t)
+	s := start(t, dir, listen)
+	b := connect(t, bus.Config{URL: s.URL()})
+	l, subject := newLog(t, b, 0)
+	fill(t, l, subject, 1, 1)
+	d := must(b.OpenDurable(within(t), l.Name(), bus.DurableConfig{Name: "place", Wait: time.Hour, FromStart: true}))(t)
+	s.Stop()
+	await(t, b.Conn().IsReconnecting)
+	var reading sync.WaitGroup
+	reading.Go(func() {
+		if m, err := d.Next(within(t)); err != nil || m.Sequence != 1 {
+			t.Errorf("message %d, %v", m.Sequence, err)
+		}
+	})
+	defer reading.Wait()
+	start(t, dir, listen)
 }

@@ -63,7 +63,6 @@ func (w *worker) read(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer reader.Stop()
 	w.mu.Lock()
 	w.reader = reader
 	w.mu.Unlock()
