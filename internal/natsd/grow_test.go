@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -19,6 +18,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
+	"tidemark/internal/freeport"
 )
 
 const grownJournal = "JOURNAL_grown"
@@ -99,9 +99,7 @@ func clusterAddresses(t *testing.T, n int) []string {
 	t.Helper()
 	var addresses []string
 	for range n {
-		l := must(new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0"))(t)
-		defer func() { _ = l.Close() }()
-		addresses = append(addresses, l.Addr().String())
+		addresses = append(addresses, must(freeport.Reserve(t.Context()))(t))
 	}
 	return addresses
 }
@@ -298,5 +296,18 @@ func TestWhoMayFoundAndWhoMayGrow(t *testing.T) {
 		if grow := outcome(r.mayGrow("self", 3)); found != c.found || grow != c.grow {
 			t.Errorf("beside %v: founding %s, growing %s; want %s, %s", c.others, found, grow, c.found, c.grow)
 		}
+	}
+}
+
+func TestGrowthReadsAStreamThatTakesSeveralRequests(t *testing.T) {
+	l := must(connectLocal(start(t, config(t.TempDir()))))(t)
+	s := must(l.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "LARGE", Subjects: []string{"large"}}))(t)
+	const size, count = 1 << 20, 2 * readBytes >> 20
+	for range count {
+		must(l.js.Publish(t.Context(), "large", make([]byte, size)))(t)
+	}
+	must(s.Info(t.Context()))(t)
+	if c := must(readContent(t.Context(), s))(t); c.Extent != (extent{1, count, count}) || c.Digest == "" {
+		t.Errorf("the stream is taken for %+v", c)
 	}
 }

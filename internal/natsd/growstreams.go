@@ -21,6 +21,9 @@ const (
 	streamsAtOnce = 8
 	readBytes     = 4 * maxPayload   // that are asked for at once
 	readTime      = 10 * time.Second // for one message
+	// askAgainTime cuts that wait into pieces. An iterator skips a request while it is busy with
+	// the last one, and makes up for it only when it is called again.
+	askAgainTime = 250 * time.Millisecond
 	// readerName is the consumer by which a stream is read. One that a crash has left is replaced.
 	readerName = "growth"
 )
@@ -190,15 +193,20 @@ func readContent(ctx context.Context, s jetstream.Stream) (content, error) {
 func nextMessage(ctx context.Context, messages jetstream.MessagesContext, n uint64) (jetstream.Msg, *jetstream.MsgMetadata, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTime)
 	defer cancel()
-	msg, err := messages.Next(jetstream.NextContext(ctx))
-	if err != nil {
-		return nil, nil, err
+	for ctx.Err() == nil {
+		msg, err := messages.Next(jetstream.NextMaxWait(askAgainTime))
+		if errors.Is(err, nats.ErrTimeout) {
+			continue
+		} else if err != nil {
+			return nil, nil, err
+		}
+		at, err := msg.Metadata()
+		if err == nil && at.Sequence.Consumer != n {
+			err = fmt.Errorf("delivery %d was lost on its way", n)
+		}
+		return msg, at, err
 	}
-	at, err := msg.Metadata()
-	if err == nil && at.Sequence.Consumer != n {
-		err = fmt.Errorf("delivery %d was lost on its way", n)
-	}
-	return msg, at, err
+	return nil, nil, ctx.Err()
 }
 
 // onlyHere returns a stream's configuration with one replica, at this server.
