@@ -48,7 +48,7 @@ func runMember(t *testing.T, at *sitetest.Site) (*notifier.Service, *leaseholder
 func TestLeasesInACluster(t *testing.T) {
 	sites := sitetest.StartCluster(t, "east", 3)
 	first, survivor := runMember(t, sites[0])
-	runMember(t, sites[1])
+	_, second := runMember(t, sites[1])
 	_, cut := runMember(t, sites[2])
 	var added []api.Instance // on a busy machine one may lose its lease at any time
 	sitetest.Eventually(t, "all are added", func() bool { added = first.Report().Instances; return len(added) == 3 })
@@ -66,6 +66,11 @@ func TestLeasesInACluster(t *testing.T) {
 		return err == nil && state.Last == 300 && len(first.Report().Waiting) == 0
 	})
 
+	// The survivor learns routes only from heartbeats. It listens before it renews, and each renewal sends one.
+	for _, h := range []*leaseholder{survivor, second, cut} {
+		since := time.Now()
+		sitetest.Eventually(t, "a lease is renewed", func() bool { return h.lease.Load().GoodAt(since.Add(events.LeaseTerm)) })
+	}
 	sites[2].Bus.Close()
 	sitetest.Eventually(t, "who is cut off is removed", func() bool {
 		return !slices.ContainsFunc(first.Report().Instances, func(i api.Instance) bool { return i.Node == "n3" })
