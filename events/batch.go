@@ -90,7 +90,7 @@ func NewBatchBuilder(buf []byte) *BatchBuilder {
 // Append copies an entry into the batch.
 func (b *BatchBuilder) Append(e Entry) {
 	before := len(b.buf)
-	b.buf = appendEntry(b.buf, e)
+	b.buf = AppendEntry(b.buf, e)
 	b.count++
 	b.bytes += uint64(len(b.buf) - before)
 }

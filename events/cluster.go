@@ -10,6 +10,8 @@ type ClusterConfigured struct {
 	// SoftSlave is the node that has a [SoftSlave] besides; empty: none has.
 	SoftSlave string  `json:"soft_slave,omitempty"`
 	At        Instant `json:"at"`
+	// SoftMaster is the node that has a [SoftMaster] besides; empty: none has.
+	SoftMaster string `json:"soft_master,omitempty"`
 }
 
 // Condition is what a node's copy of a directory is good for.
@@ -53,7 +55,7 @@ type TakeOverReason string
 const (
 	OwnerGone    TakeOverReason = "gone"
 	OwnerFaulty  TakeOverReason = "faulty"
-	OwnerLeaving TakeOverReason = "leaving" // its node is retired, or is to have the soft slave
+	OwnerLeaving TakeOverReason = "leaving" // its node is retired, or is to have a soft copy
 )
 
 // Turns of a directory with copies. The notifier notes the first three, policy the others, with the node as With.

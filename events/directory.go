@@ -13,7 +13,12 @@ const (
 	Slave Role = "slave"
 	// SoftSlave is a slave that is read as it is, however far behind.
 	SoftSlave Role = "soft_slave"
+	// SoftMaster is a soft slave that is also written, whatever the masters agree on. The owner judges its writes later.
+	SoftMaster Role = "soft_master"
 )
+
+// Soft reports whether a copy in the role is one besides masters and slaves, at a node that an operator has named.
+func (r Role) Soft() bool { return r == SoftSlave || r == SoftMaster }
 
 // DirectoryCreated says that a directory came to be at this site, as its primary.
 type DirectoryCreated struct {

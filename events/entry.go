@@ -20,6 +20,9 @@ type Entry struct {
 	// entry that is a change of its own.
 	Part  Part
 	Event Event
+	// Request and Notice are what the entry says of clients; see client.go.
+	Request Request
+	Notice  *Notice
 }
 
 // Part is an entry's place among consecutive entries of one tag that make one change:
@@ -90,7 +93,7 @@ const (
 )
 
 // An entry is [kind, version, [before…], fields…], and behind the fields of its kind
-// the part's index and count: left out where the entry is no part, unless more follows.
+// the part's index and count: left out where the entry is no part, unless more follows (client.go).
 const (
 	entryFixedFields = 3
 	partFields       = 2
@@ -127,13 +130,12 @@ func fieldsOf(k eventKind) (fields int, known bool) {
 	return 0, false
 }
 
-func appendEntry(b []byte, e Entry) []byte {
+// AppendEntry is [EncodeEntry] behind what b holds.
+func AppendEntry(b []byte, e Entry) []byte {
 	k := e.Event.kind()
 	fields, _ := fieldsOf(k)
-	if e.Part.Count != 0 {
-		fields += partFields
-	}
-	b = appendArray(b, entryFixedFields+fields)
+	trailing := e.trailingFields()
+	b = appendArray(b, entryFixedFields+fields+trailing)
 	b = appendUint(b, uint64(k))
 	b = appendUint(b, uint64(e.Version))
 	b = appendArray(b, len(e.Before))
@@ -141,9 +143,14 @@ func appendEntry(b []byte, e Entry) []byte {
 		b = appendUint(b, uint64(v))
 	}
 	b = e.Event.append(b)
-	if e.Part.Count != 0 {
-		b = appendUint(b, uint64(e.Part.Index))
-		b = appendUint(b, uint64(e.Part.Count))
+	if trailing > 0 {
+		b = appendUints(b, uint64(e.Part.Index), uint64(e.Part.Count))
+	}
+	if trailing > partFields {
+		b = e.Request.append(b)
+	}
+	if e.Notice != nil {
+		b = e.Notice.append(b)
 	}
 	return b
 }
@@ -181,6 +188,13 @@ func (r *reader) entry(arena *[]Position) Entry {
 		e.Part = r.part()
 		rest -= partFields
 	}
+	if rest >= requestFields {
+		e.Request = r.request()
+		if rest -= requestFields; rest > 0 {
+			e.Notice = r.notice()
+			rest--
+		}
+	}
 	for range rest {
 		r.skip()
 	}
@@ -204,7 +218,7 @@ func (r *reader) event(k eventKind) Event {
 }
 
 // EncodeEntry returns an entry by itself, outside of a batch: as an export holds it.
-func EncodeEntry(e Entry) []byte { return appendEntry(nil, e) }
+func EncodeEntry(e Entry) []byte { return AppendEntry(nil, e) }
 
 // DecodeEntry reads what [EncodeEntry] wrote. The result aliases b. It returns
 // [ErrCorrupt] for bytes that do not check out, [ErrFormat] for a kind that is not known.

@@ -93,7 +93,7 @@ func TestTrailingFieldsOfEntriesAreSkipped(t *testing.T) {
 	extra = append(extra, byte(kindImageRemoved), 0, 0x91, 9, 77, 0, 0)
 	extra = append(extra, 0x81, 0xa1, 'x', 0x92, 1, 2) // a map
 	extra = appendBin(extra, make([]byte, 300))
-	next := appendEntry(nil, Entry{Event: ImageRemoved{Image: 78}})
+	next := AppendEntry(nil, Entry{Event: ImageRemoved{Image: 78}})
 	binary.BigEndian.PutUint32(body[batchHeaderSize-4:], 2)
 	m, err := DecodeJournal(sealed(append(append(body, extra...), next...)))
 	if err != nil {

@@ -47,6 +47,8 @@ type Traits struct {
 	Zone string `json:"zone,omitempty"`
 	// Seats is set by a version that tells a copy's seat from the owner's.
 	Seats bool `json:"seats,omitempty"`
+	// Soft is set by a version that knows the role [SoftMaster].
+	Soft bool `json:"soft,omitempty"`
 	// URL is where other sites reach the node; empty unless the site's NATS is a cluster.
 	URL string `json:"url,omitempty"`
 }

@@ -21,8 +21,11 @@ const FeatureReadOnly = "read-only"
 // written to it goes to a journal that stays at the primary's site, [LocalStream].
 const FeatureLocal = "local"
 
+// FeatureShared is the feature of an image that several clients may write to at a time.
+const FeatureShared = "shared"
+
 // Features returns the features that an image can have, sorted.
-func Features() []string { return []string{FeatureLocal, FeatureReadOnly} }
+func Features() []string { return []string{FeatureLocal, FeatureReadOnly, FeatureShared} }
 
 // An operation on images or snapshots is two entries. OperationStarted says what is about to
 // become true; when the operation is done, OperationFinished makes it true, or says why it

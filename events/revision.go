@@ -7,11 +7,12 @@ type Revision uint16
 
 // The revisions.
 const (
-	RevisionLocal Revision = 1 // [FeatureLocal]
-	RevisionJobs  Revision = 2 // jobs and restore points: job.go, history.go
+	RevisionLocal  Revision = 1 // [FeatureLocal]
+	RevisionJobs   Revision = 2 // jobs and restore points: job.go, history.go
+	RevisionShared Revision = 3 // [FeatureShared]
 
 	// RevisionNewest is what this program reads.
-	RevisionNewest = RevisionJobs
+	RevisionNewest = RevisionShared
 )
 
 // RevisionOf returns the revision that brought a kind of event.
@@ -20,4 +21,9 @@ func RevisionOf(e Event) Revision {
 		return RevisionJobs
 	}
 	return 0
+}
+
+// RevisionOfFeature returns the revision that brought a feature of images.
+func RevisionOfFeature(feature string) Revision {
+	return map[string]Revision{FeatureLocal: RevisionLocal, FeatureShared: RevisionShared}[feature]
 }

@@ -25,7 +25,7 @@ func Parse(text string) ([]Node, error) {
 func parseNode(word string) (n Node, err error) {
 	role, position, _ := strings.Cut(word, ":")
 	n.Role = map[string]events.Role{
-		"m": events.Master, "s": events.Slave, "sm": SoftMaster, "ss": events.SoftSlave, "sup": SuperRoot, "ca": Cache, "du": Dummy, "none": None,
+		"m": events.Master, "s": events.Slave, "sm": events.SoftMaster, "ss": events.SoftSlave, "sup": SuperRoot, "ca": Cache, "du": Dummy, "none": None,
 	}[role]
 	if n.Role == "" {
 		return n, fault.New(fault.Usage, "write it like M:5, with one of the roles M, S, SM, SS, SUP, CA, DU and NONE")

@@ -15,11 +15,10 @@ import (
 
 // Roles that the rule knows besides those of package events. No copy is given one.
 const (
-	SoftMaster events.Role = "soft_master" // is written whatever the masters agree on
-	SuperRoot  events.Role = "super_root"  // a cluster of one
-	Cache      events.Role = "cache"
-	Dummy      events.Role = "dummy"
-	None       events.Role = "none"
+	SuperRoot events.Role = "super_root" // a cluster of one
+	Cache     events.Role = "cache"
+	Dummy     events.Role = "dummy"
+	None      events.Role = "none"
 )
 
 // Node is one copy, as far as it is known.
@@ -123,7 +122,7 @@ func Resolve(masters int, nodes []Node) (Resolution, error) {
 
 // softView is independent of what the masters agree on.
 func softView(nodes []Node) (focus int, flags []Flag) {
-	masters, slaves := indexes(nodes, hasRole(SoftMaster)), indexes(nodes, hasRole(events.SoftSlave))
+	masters, slaves := indexes(nodes, hasRole(events.SoftMaster)), indexes(nodes, hasRole(events.SoftSlave))
 	readable := func(at []int) bool { return len(at) == 1 && nodes[at[0]].sound() && !nodes[at[0]].Absent }
 	switch {
 	case readable(masters):

@@ -60,7 +60,7 @@ func TestWhatCannotBeIsRefused(t *testing.T) {
 func TestAgreedPositionIsTheHighestThatAQuorumHolds(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	sometimes := func() bool { return random.IntN(8) == 0 }
-	roles := []events.Role{events.Master, events.Master, events.Master, events.Slave, events.SoftSlave, SoftMaster, Cache}
+	roles := []events.Role{events.Master, events.Master, events.Master, events.Slave, events.SoftSlave, events.SoftMaster, Cache}
 	for range 20_000 {
 		nodes := make([]Node, random.IntN(8))
 		for i := range nodes {

@@ -16,6 +16,7 @@ type applier struct {
 	catalogue  *catalogue
 	operations *operations
 	witnesses  *Witnesses
+	clients    *Clients
 
 	verdicts []decision
 	plan     plan
@@ -117,6 +118,7 @@ func (a *applier) applyBatch(b *events.Batch, next []events.JournalMessage, whol
 		err := a.applyEntry(e, at)
 		switch {
 		case err == nil:
+			a.clients.fold(e, at.position)
 		case i == 0 && untouched && refusal(err):
 			return 0, err // nothing was changed
 		default:

@@ -205,6 +205,25 @@ func TestEntryReplayedByRecovery(t *testing.T) {
 	}
 }
 
+// A resync looks only at images that have changed, and the old version of a replay does not show that.
+func TestImageCountsAsChangedByALateReplay(t *testing.T) {
+	j := twoImages()
+	r := create1(t, vfs.OS(), memDir(t))
+	if err := replay(r, j.messages); err != nil {
+		t.Fatal(err)
+	}
+	joined := j.entries(events.Notice{What: events.ClientJoined, Client: 7, Line: 1}.Entry())
+	mustApply(t, r, joined)
+	j.mark = joined.End
+	common := j.mark.Position
+	mustApply(t, r, j.entries(events.Entry{
+		Version: common - 1, Before: []events.Position{0}, Event: events.Written{Image: 2, Data: []byte{1}}, Request: events.Request{Client: 7, Number: 1},
+	}))
+	if changed := r.ImagesChangedSince(common); len(changed) != 1 || changed[0] != 2 {
+		t.Errorf("changed are the images %v", changed)
+	}
+}
+
 func TestReadRange(t *testing.T) {
 	j := twoImages()
 	r := create1(t, vfs.OS(), memDir(t))

@@ -60,6 +60,12 @@ func (img *Image) ReadOnly() bool {
 	return a.has(events.FeatureReadOnly)
 }
 
+// Shared reports whether the image has [events.FeatureShared].
+func (img *Image) Shared() bool {
+	a := img.attributesNow()
+	return a.has(events.FeatureShared)
+}
+
 // Local reports whether the image has [events.FeatureLocal]. Apply does not look at that either: the owner
 // keeps the content elsewhere.
 func (img *Image) Local() bool {

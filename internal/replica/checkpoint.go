@@ -24,6 +24,7 @@ type checkpointer struct {
 	operations *operations
 	jobs       *Jobs
 	past       *Past
+	clients    *Clients
 	syncs      int // files at a time
 }
 
@@ -121,6 +122,7 @@ func (cp *checkpointer) gather() (*changes, error) {
 		c.ledger = gatherLedger(cp.jobs, cp.past).store
 	}
 	cp.progress.gather(c)
+	cp.clients.gather(c)
 	c.trash = cp.trash.record()
 	c.state = cp.state(c.state.objects)
 	cp.core.altered = false

@@ -29,6 +29,7 @@ type commit struct {
 	aside          []AsideImage
 	trash          []byte                // its record; nil: as it was
 	ledger         func(*bbolt.Tx) error // stores jobs and restore points; nil: as they were
+	clients        func(*bbolt.Tx) error // the same for the client table
 	unsaved        map[uint32]unsaved
 	goneFiles      []uint32
 	goneObjects    []objectKey
@@ -52,8 +53,11 @@ func (m *metadata) store(c *commit) error {
 			if err := c.storeHistory(tx); err != nil {
 				return err
 			}
-			if c.ledger != nil {
-				if err := c.ledger(tx); err != nil {
+			for _, store := range []func(*bbolt.Tx) error{c.ledger, c.clients} {
+				if store == nil {
+					continue
+				}
+				if err := store(tx); err != nil {
 					return err
 				}
 			}

@@ -7,7 +7,7 @@
 //
 //	DIR/lock            held while the replica is open
 //	DIR/meta.db         bbolt, format 2: identity, state, tags, images, snapshots, layers,
-//	                    unfinished operations, objects; jobs and restore points (ledger.go);
+//	                    unfinished operations, objects; jobs and restore points (ledger.go); clients;
 //	                    format 3 while it names a front log (frontlog.go)
 //	DIR/safe            how far the journal was known to be safe; see notes.go
 //	DIR/due             how far a journal was due that is applied with a delay
@@ -263,7 +263,7 @@
 //	checkpoints     checkpoint.go writeback.go
 //	witnesses       witness.go
 //	reading         reader.go view.go changed.go imprint.go unreadable.go
-//	operations      operation.go
+//	operations      operation.go clients.go
 //	the catalogue   catalogue.go check.go checksnapshot.go checkrecords.go fact*.go trash.go aside.go
 //	                image.go attributes.go snapshot.go change.go extents.go outline.go repair.go
 //	                jobs.go jobcommit.go past.go ledger.go

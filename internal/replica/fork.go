@@ -11,6 +11,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"tidemark/events"
+	"tidemark/internal/clienttable"
 	"tidemark/internal/fault"
 	"tidemark/internal/vfs"
 )
@@ -188,8 +189,8 @@ func (f *Fork) errRestoring() error {
 	return fault.New(fault.NotFound, "at %v the directory was being restored: choose a moment before or after that", f.until)
 }
 
-// Arrive ends the replay. A change of several entries that the position cuts is not there. Jobs are the source's
-// business: a parent that showed its clone is a copy of it.
+// Arrive ends the replay. A change of several entries that the position cuts is not there. Jobs and clients are the
+// source's business: a parent that showed its clone is a copy of it.
 func (f *Fork) Arrive() error {
 	if err := f.step(); err != nil {
 		return err
@@ -210,7 +211,7 @@ func (f *Fork) Arrive() error {
 	}
 	r.jobs.set(nil)
 	r.operations.unfinished, r.operations.started = nil, nil
-	return r.Whole()
+	return errors.Join(r.clients.adopt(clienttable.Table{}), r.Whole())
 }
 
 // Settle makes the fork, durably, the replica that it is for, and closes it. Its history begins at the fork's

@@ -225,6 +225,18 @@ func (img *Image) ObjectVersion(index uint64) events.Position {
 	return img.versionOf(index)
 }
 
+// ShownVersion is [Image.ObjectVersion] of what readers see: a staged entry counts, with its position.
+func (img *Image) ShownVersion(index uint64) events.Position {
+	s := img.stripe(index)
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	version := img.versionOf(index)
+	for _, g := range s.staged[index] {
+		version = max(version, g.position)
+	}
+	return version
+}
+
 // versionOf is ObjectVersion for who holds the object's stripe.
 func (img *Image) versionOf(index uint64) events.Position {
 	l := img.active

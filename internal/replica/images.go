@@ -125,14 +125,22 @@ func (r *Replica) ChangedSince(p events.Position) (objects uint64) {
 	return objects
 }
 
+// HasLater reports whether the image, or an object of it, has a version behind a position.
+func (img *Image) HasLater(p events.Position) bool {
+	img.core.applying.Lock()
+	defer img.core.applying.Unlock()
+	return img.Version() > p || img.active.changedSince(p)
+}
+
 // ImagesChangedSince returns the images, by number, that have something which was not there
 // at a position of this history.
 func (r *Replica) ImagesChangedSince(p events.Position) []events.ImageID {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	var changed []events.ImageID
+	replayed := r.clients.All().Replayed
 	for id, img := range r.catalogue.images {
-		if img.Version() > p || img.active.changedSince(p) {
+		if img.Version() > p || replayed[id] > p || img.active.changedSince(p) {
 			changed = append(changed, id)
 		}
 	}

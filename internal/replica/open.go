@@ -144,7 +144,7 @@ func (r *Replica) load() error {
 		if err := r.layers.loadObjects(tx, s.objects); err != nil {
 			return err
 		}
-		if err := errors.Join(r.trash.load(tx), r.jobs.load(tx), r.past.load(tx, s)); err != nil {
+		if err := errors.Join(r.trash.load(tx), r.jobs.load(tx), r.past.load(tx, s), r.clients.load(tx)); err != nil {
 			return err
 		}
 		if err := r.catalogue.loadAside(tx); err != nil {

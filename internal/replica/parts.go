@@ -20,3 +20,6 @@ func (r *Replica) Jobs() *Jobs { return r.jobs }
 
 // Past returns the restore points.
 func (r *Replica) Past() *Past { return r.past }
+
+// Table returns a replica's client table.
+func Table(r *Replica) *Clients { return r.clients }

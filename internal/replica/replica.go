@@ -27,6 +27,7 @@ type Replica struct {
 	operations   *operations
 	jobs         *Jobs
 	past         *Past
+	clients      *Clients
 	reader       *Reader
 	witnesses    *Witnesses
 	checkpointer *checkpointer
@@ -52,11 +53,12 @@ func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Replica 
 		unfinished: func() []Operation { return slices.Clone(r.operations.unfinished) },
 	}
 	r.jobs = &Jobs{core: r.core, catalogue: r.catalogue, past: r.past, changed: make(chan struct{})}
+	r.clients = &Clients{catalogue: r.catalogue}
 	r.reader = &Reader{core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue}
 	r.witnesses = &Witnesses{core: r.core, progress: r.progress, catalogue: r.catalogue, operations: r.operations}
 	r.checkpointer = &checkpointer{
 		core: r.core, meta: meta, files: r.files, failed: r.failed, progress: r.progress, layers: r.layers,
-		catalogue: r.catalogue, trash: r.trash, operations: r.operations, jobs: r.jobs, past: r.past, syncs: syncsMax,
+		catalogue: r.catalogue, trash: r.trash, operations: r.operations, jobs: r.jobs, past: r.past, clients: r.clients, syncs: syncsMax,
 	}
 	r.compactor = &Compactor{
 		core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue, trash: r.trash,
@@ -64,7 +66,7 @@ func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Replica 
 	}
 	r.applier = &applier{
 		core: r.core, failed: r.failed, progress: r.progress, layers: r.layers, catalogue: r.catalogue,
-		operations: r.operations, witnesses: r.witnesses,
+		operations: r.operations, witnesses: r.witnesses, clients: r.clients,
 	}
 	// These lead to a part that is made later.
 	r.layers.bad, r.catalogue.trash, r.trash.checkpoint = &r.reader.bad, r.trash, r.checkpointer.checkpoint

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/clienttable"
 	"tidemark/internal/fault"
 )
 
@@ -23,10 +24,11 @@ type SyncStart struct {
 	Unfinished   []Operation       `json:"unfinished"`
 	NextSnapshot events.SnapshotID `json:"next_snapshot"`
 	NextLayer    LayerID           `json:"next_layer"`
-	// The first release knows none of these three.
-	Jobs   []Job                    `json:"jobs,omitempty"`
-	Keep   events.HistoryConfigured `json:"keep,omitzero"`
-	Points []*RestorePoint          `json:"points,omitempty"`
+	// The first release knows none of these four.
+	Jobs    []Job                    `json:"jobs,omitempty"`
+	Keep    events.HistoryConfigured `json:"keep,omitzero"`
+	Points  []*RestorePoint          `json:"points,omitempty"`
+	Clients clienttable.Table        `json:"clients,omitzero"`
 
 	// Sequence is that of the message that ends at Mark in the source's journal: a hint.
 	Sequence uint64 `json:"sequence,omitempty"`
@@ -51,7 +53,7 @@ func (r *Replica) SyncStart() (SyncStart, error) {
 		NextImage: r.catalogue.nextImage, NextSnapshot: r.catalogue.nextSnapshot, NextLayer: r.layers.next, Sequence: r.progress.seq,
 	}
 	s.Images, s.Snapshots = r.catalogue.records()
-	s.Jobs, s.Keep, s.Points = r.jobs.all, r.past.keep, r.past.points
+	s.Jobs, s.Keep, s.Points, s.Clients = r.jobs.all, r.past.keep, r.past.points, r.clients.All()
 	return s, nil
 }
 
@@ -96,7 +98,7 @@ func (r *Replica) adopt(start SyncStart) error {
 		}
 	}
 	r.catalogue.arrange(rs)
-	if err := errors.Join(r.jobs.adopt(start.Jobs), r.past.adopt(start.Keep, start.Points)); err != nil {
+	if err := errors.Join(r.jobs.adopt(start.Jobs), r.past.adopt(start.Keep, start.Points), r.clients.adopt(start.Clients)); err != nil {
 		return r.core.fail(fmt.Errorf("the source: %w", err))
 	}
 	for _, img := range r.catalogue.images {

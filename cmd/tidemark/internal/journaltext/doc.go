@@ -8,4 +8,5 @@
 // Every other one is an entry: its length in decimal digits, a space, one JSON document
 // of so many bytes, a newline (line.go). Beside the numbers of images and snapshots it
 // gives the names that they had then (names.go, jobs.go): in another directory the numbers differ.
+// An entry's request and notice (client.go) are shown and read, and an import leaves them out.
 package journaltext

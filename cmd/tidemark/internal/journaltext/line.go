@@ -64,7 +64,7 @@ func (l *Line) UnmarshalJSON(text []byte) error {
 	err := errors.Join(
 		f.take("position", &l.Position), f.takeIf("time", &l.Time), f.takeIf("version", &l.Entry.Version), f.takeIf("part", &p),
 		f.takeIf("image_name", &l.Image), f.takeIf("snapshot_name", &l.Snapshot), f.takeIf("image_names", &l.Images),
-		f.takeIf("snapshot_names", &l.Snapshots))
+		f.takeIf("snapshot_names", &l.Snapshots), f.takeClient(&l.Entry))
 	if err != nil {
 		return err
 	}

@@ -29,14 +29,18 @@ func (s Shown) MarshalJSON() ([]byte, error) {
 	return json.Marshal(o)
 }
 
-// headOf returns what stands before an event: where it is, and of what it is a part.
+// headOf returns what stands before an event: where it is, of what it is a part, and whose it is.
 func headOf(p events.Position, e events.Entry) object {
-	o := object{{"position", p}}
+	var o object
+	if p != 0 { // a request in a front log has none
+		o.add("position", p)
+	}
 	if e.Version != 0 {
 		o.add("version", e.Version)
 	}
 	if e.Part != (events.Part{}) {
 		o.add("part", part(e.Part))
 	}
+	o.addClient(e)
 	return o
 }

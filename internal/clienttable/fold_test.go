@@ -1,0 +1,107 @@
+package clienttable
+
+import (
+	"encoding/json"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"tidemark/events"
+)
+
+const me events.ClientID = 7
+
+// journal folds entries at consecutive positions.
+type journal struct {
+	Table
+	end events.Position
+}
+
+func joined() *journal {
+	j := &journal{end: events.At(1, 0)}
+	j.note(events.Notice{What: events.ClientJoined, Line: 1})
+	return j
+}
+
+func (j *journal) log(e events.Entry) events.Position {
+	j.end++
+	j.Fold(&e, j.end)
+	return j.end
+}
+
+func (j *journal) note(n events.Notice) events.Position {
+	n.Client = me
+	return j.log(n.Entry())
+}
+
+func (j *journal) write(number, answered uint64) events.Position {
+	return j.log(events.Entry{
+		Before: []events.Position{j.end}, Event: events.Written{Image: 1}, Request: events.Request{Client: me, Number: number, Answered: answered},
+	})
+}
+
+func TestOutcomesStayUntilTheClientHasHeardThem(t *testing.T) {
+	j := joined()
+	j.write(1, 0)
+	second, fourth := j.write(2, 0), j.write(4, 1)
+	want := []Outcome{{Number: 2, Version: second, Before: []events.Position{second - 1}}, {Number: 4, Version: fourth, Before: []events.Position{second}}}
+	if diff := cmp.Diff(want, j.Clients[me].Outcomes); diff != "" || j.Clients[me].Last != 4 {
+		t.Errorf("last is %d: %s", j.Clients[me].Last, diff)
+	}
+	for n := range uint64(3 * OutcomesMax) {
+		j.write(5+n, 1)
+	}
+	if n := len(j.Clients[me].Outcomes); n != OutcomesMax {
+		t.Errorf("%d outcomes are kept of a client that hears none", n)
+	}
+}
+
+func TestOperationCountsWhenItIsFinishedByAnybody(t *testing.T) {
+	for failure, last := range map[string]uint64{"": 1, "no_space": 0} {
+		j := joined()
+		started := j.log(events.Entry{Event: events.OperationStarted{Intent: events.ImageCreated{Image: 5}}, Request: events.Request{Client: me, Number: 1}})
+		var reopened journal
+		if data, err := json.Marshal(j.Table); err != nil || json.Unmarshal(data, &reopened.Table) != nil || reopened.Clients[me].Last != 0 {
+			t.Fatalf("an operation that was only started: %s %v", data, err)
+		}
+		reopened.log(events.Entry{Event: events.OperationFinished{Started: started, Failure: failure}})
+		if c := reopened.Clients[me]; c.Last != last || c.Begun != nil || last == 1 && c.Outcomes[0].Made != 5 {
+			t.Errorf("finished with %q: %+v", failure, c)
+		}
+	}
+}
+
+func TestRightOutlastsItsLease(t *testing.T) {
+	j := joined()
+	j.note(events.Notice{What: events.ImageHeld, Image: 1, Mode: events.Reserving})
+	taken := j.note(events.Notice{What: events.ImageHeld, Image: 1, Mode: events.Caching})
+	j.note(events.Notice{What: events.ImageHeld, Image: 1, Mode: events.Writing})
+	if diff := cmp.Diff([]Hold{{Subject: Subject{Image: 1}, Mode: events.Writing, Since: taken}}, j.Clients[me].Holds); diff != "" {
+		t.Error(diff)
+	}
+}
+
+func TestEvictionFromOneImageLeavesTheOthers(t *testing.T) {
+	j := joined()
+	for image := range events.ImageID(2) {
+		j.note(events.Notice{What: events.ImageHeld, Image: 1 + image, Mode: events.Writing})
+	}
+	before := j.Clone()
+	j.note(events.Notice{What: events.ClientEvicted, Image: 1, Text: "why"})
+	if c := j.Clients[me]; !c.Evicted || len(c.Holds) != 1 || c.Holds[0].Image != 2 || before.Clients[me].Holds[0].Image != 1 {
+		t.Errorf("%+v, and its clone %+v", c, before.Clients[me])
+	}
+	if j.note(events.Notice{What: events.ClientEvicted}); len(j.Clients[me].Holds) != 0 {
+		t.Errorf("%+v", j.Clients[me])
+	}
+}
+
+func TestUnknownClientsAndNoticesChangeNothing(t *testing.T) {
+	var j journal
+	j.write(1, 0)
+	j.note(events.Notice{What: events.ImageHeld, Image: 1, Mode: events.Writing})
+	j.note(events.Notice{What: "of a later version"})
+	if !j.Empty() {
+		t.Errorf("%+v", j.Table)
+	}
+}
