@@ -4,7 +4,7 @@
 //
 // Packages import down, never up or sideways.
 //
-//	cmd, e2e ──> services ──> internal ──> events
+//	cmd, client, e2e ──> services ──> internal ──> events
 //
 // Services do not know each other, events knows nothing of ours, and JetStream is
 // reached through internal/bus alone (internal/natsd, which runs the server, aside).

@@ -51,6 +51,10 @@ type Device interface {
 	Close(ctx context.Context) error
 }
 
+// Abandoner is a [Device] whose requests may wait for long. Abandon is called when its client has gone without
+// saying so, before what is in flight is waited for.
+type Abandoner interface{ Abandon() }
+
 // Info describes an export.
 type Info struct {
 	Name        string // canonical name, at most 4096 bytes

@@ -1,6 +1,7 @@
 package nbd_test
 
 import (
+	"context"
 	"net"
 	"testing"
 	"time"
@@ -54,6 +55,43 @@ func TestDisconnectFinishesOutstandingRequests(t *testing.T) {
 	c.gone()
 	if opened, closed := d.Sessions(); opened != 1 || closed != 1 {
 		t.Errorf("opened %d, closed %d", opened, closed)
+	}
+}
+
+// abandonable has the sessions of its exports call abandon.
+type abandonable struct {
+	nbd.Exports
+	abandon func()
+}
+
+type abandoner struct {
+	nbd.Device
+	abandon func()
+}
+
+func (a abandonable) Open(ctx context.Context, name string) (nbd.Device, error) {
+	d, err := a.Exports.Open(ctx, name)
+	return abandoner{d, a.abandon}, err
+}
+
+func (a abandoner) Abandon() { a.abandon() }
+
+func TestDeviceIsToldOfAClientThatVanishesAtItsLimit(t *testing.T) {
+	d := newDisk()
+	told, tell := context.WithCancel(t.Context())
+	defer tell()
+	c := serveExports(t, nbd.Limits{RequestsPerConn: 1}, abandonable{nbdtest.NewExports(d), tell}).simple(t)
+	defer d.Stall()()
+	c.request(write(1, 4), []byte("data"))
+	c.request(write(2, 4), []byte("more"))
+	arrived(t, d, 1)
+	if err := c.conn.Close(); err != nil {
+		t.Fatal(err)
+	}
+	select {
+	case <-told.Done():
+	case <-time.After(patience):
+		t.Error("the device goes on with the requests of a client that has gone")
 	}
 }
 

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/semaphore"
+
+	"tidemark/internal/shortcut"
 )
 
 // freeBytes is how much memory of each connection's requests in flight does not count
@@ -55,7 +57,7 @@ type outbox struct {
 	quit     error      // why none is to wait for it any more
 
 	// For the reply to a connection's only request; guarded by mu too.
-	shortcut *shortcut
+	shortcut *shortcut.Writer
 	alone    [1]*request
 
 	uncorking *time.Timer // ends a cork that the reader forgot; the reader's own
@@ -74,7 +76,7 @@ func newOutbox(conn net.Conn, l Limits, budget *semaphore.Weighted, release func
 		bytesMax:    l.BytesPerConn,
 		release:     release,
 		budget:      budget,
-		shortcut:    newShortcut(conn),
+		shortcut:    shortcut.To(conn),
 		wake:        make(chan struct{}, 1),
 		small:       make([]byte, 0, 64<<10),
 	}
@@ -91,11 +93,11 @@ func newOutbox(conn net.Conn, l Limits, budget *semaphore.Weighted, release func
 func (o *outbox) admit(r *request) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.corked && (o.requests >= o.requestsMax || o.bytes+r.weight > o.bytesMax) {
+	if o.corked && o.exceeds(r) {
 		o.corked = false
 		o.signal()
 	}
-	for o.failed == nil && o.requests > 0 && (o.requests >= o.requestsMax || o.bytes+r.weight > o.bytesMax) {
+	for o.failed == nil && o.exceeds(r) {
 		o.change.Wait()
 	}
 	if o.failed != nil {
@@ -106,6 +108,18 @@ func (o *outbox) admit(r *request) error {
 	}
 	o.count(r)
 	return nil
+}
+
+// exceeds reports whether r has to wait for others of the connection. The caller holds mu.
+func (o *outbox) exceeds(r *request) bool {
+	return o.requests > 0 && (o.requests >= o.requestsMax || o.bytes+r.weight > o.bytesMax)
+}
+
+// full is exceeds for who does not hold mu.
+func (o *outbox) full(r *request) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.exceeds(r)
 }
 
 // claim finds room for r within freeBytes or the budget, if there is any. The caller
@@ -176,7 +190,7 @@ func (o *outbox) push(r *request) {
 		return
 	}
 	if o.requests == 1 && !o.corked && o.failed == nil { // so the writer has nothing under way
-		if r.reply = o.shortcut.send(r.reply); len(r.reply) == 0 {
+		if r.reply = o.shortcut.Send(r.reply); len(r.reply) == 0 {
 			defer o.mu.Unlock()
 			o.alone[0] = r
 			o.giveBack(o.subtract(o.alone[:]))

@@ -34,6 +34,9 @@ type Config struct {
 	// need one; nil: there is no TLS. Clients on other than unix sockets then get
 	// nothing without it; those on unix sockets may ask for it.
 	TLS *tls.Config
+	// HangsUp has a server that ends close its connections without a word. A client that connects again sends its
+	// requests again then, where it would have handed ESHUTDOWN to its user.
+	HangsUp bool
 }
 
 // Server serves exports to NBD clients.
@@ -42,6 +45,7 @@ type Server struct {
 	log      *slog.Logger
 	limits   Limits
 	tls      *tls.Config // nil: none
+	hangsUp  bool
 	metrics  *metrics
 	buffers  buffers
 	requests sync.Pool
@@ -59,6 +63,7 @@ func New(c Config) *Server {
 		log:     c.Log,
 		limits:  l,
 		tls:     c.TLS,
+		hangsUp: c.HangsUp,
 		metrics: newMetrics(c.Registerer),
 		door:    door{places: l.Connections, handshakes: l.Handshakes},
 		budget:  semaphore.NewWeighted(int64(l.BytesTotal)),

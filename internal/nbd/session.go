@@ -22,6 +22,7 @@ type session struct {
 	server     *Server
 	conn       net.Conn
 	dev        Device
+	abandoner  Abandoner // dev, if it is one
 	info       Info
 	structured bool          // structured replies were agreed
 	contexts   []metaContext // that were selected
@@ -47,6 +48,7 @@ func newSession(s *Server, g *agreed) *session {
 		payloadMax: g.info.BlockMax,
 		in:         newInbox(g.conn, s.limits.StallTime),
 	}
+	t.abandoner, _ = g.dev.(Abandoner)
 	t.out = newOutbox(g.conn, s.limits, s.budget, s.recycle)
 	return t
 }
@@ -67,6 +69,9 @@ func (t *session) run(ctx context.Context, log *slog.Logger) {
 
 	t.reads = newReadQueue(t.server.limits.ReadsPerConn, func(r *request) { t.answer(work, r) })
 	reason := t.serve(work)
+	if t.abandoner != nil && !errors.Is(reason, errDisconnect) {
+		t.abandoner.Abandon()
+	}
 	t.out.uncork()
 	close(left)
 	t.reads.close()
@@ -104,6 +109,12 @@ func (t *session) watch(ctx context.Context, left <-chan struct{}, cancel func()
 		return
 	case <-t.dev.Ended():
 	case <-ctx.Done():
+		if t.server.hangsUp {
+			_ = t.conn.Close()
+		}
+		if t.server.hangsUp && t.abandoner != nil {
+			t.abandoner.Abandon()
+		}
 	}
 	t.ending.Store(true)
 	t.out.giveUp(wire.ESHUTDOWN)
@@ -215,11 +226,15 @@ func (t *session) dispatch(ctx context.Context, r *request) error {
 // while it waits for the server's, it counts r as one that is refused and returns
 // ESHUTDOWN. With any other error the connection is of no use any more.
 func (t *session) admit(ctx context.Context, r *request) error {
+	stop := func() {}
+	if t.abandoner != nil && t.out.full(r) {
+		stop = t.in.guard(t.abandoner.Abandon)
+	}
 	err := t.out.admit(r)
-	if !errors.Is(err, errNoBudget) {
+	if stop(); !errors.Is(err, errNoBudget) {
 		return err
 	}
-	stop := t.in.guard(func() { t.out.giveUp(io.EOF) })
+	stop = t.in.guard(func() { t.out.giveUp(io.EOF) })
 	err = t.out.await(ctx, r)
 	stop()
 	if !errors.Is(err, wire.ESHUTDOWN) {

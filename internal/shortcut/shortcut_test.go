@@ -1,4 +1,4 @@
-package nbd
+package shortcut
 
 import (
 	"bytes"
@@ -25,18 +25,18 @@ func TestShortcutNeverWaits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := newShortcut(conn)
-	if long := make([]byte, shortcutMax+1); len(s.send(long)) != len(long) {
+	s := To(conn)
+	if long := make([]byte, bytesMax+1); len(s.Send(long)) != len(long) {
 		t.Error("a long reply is not left to the writer")
 	}
 	var sent []byte
 	for n, left := 0, 0; left == 0; n++ {
-		reply := bytes.Repeat([]byte{byte(n)}, shortcutMax)
-		left = len(s.send(reply))
+		reply := bytes.Repeat([]byte{byte(n)}, bytesMax)
+		left = len(s.Send(reply))
 		sent = append(sent, reply[:len(reply)-left]...)
 	}
 	_ = conn.Close() // the client reads what was taken
-	if len(s.send([]byte("late"))) != len("late") {
+	if len(s.Send([]byte("late"))) != len("late") {
 		t.Error("a closed socket takes a reply")
 	}
 	if got, err := io.ReadAll(client); err != nil || len(sent) == 0 || !bytes.Equal(got, sent) {
