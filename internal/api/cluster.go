@@ -17,9 +17,10 @@ const (
 // ClusterSettings changes which copies a directory is to have. What is nil stays as it is.
 type ClusterSettings struct {
 	events.DirectoryName
-	Masters   *int    `json:"masters,omitempty"`
-	Slaves    *int    `json:"slaves,omitempty"`
-	SoftSlave *string `json:"soft_slave,omitempty"` // a node; empty: none
+	Masters    *int    `json:"masters,omitempty"`
+	Slaves     *int    `json:"slaves,omitempty"`
+	SoftSlave  *string `json:"soft_slave,omitempty"`  // a node; empty: none
+	SoftMaster *string `json:"soft_master,omitempty"` // likewise
 }
 
 // ClusterSetReply says what is in force, and what the operator should know about it.
@@ -31,11 +32,12 @@ type ClusterSetReply struct {
 // Cluster is the copies of a directory at the site's nodes, and what they agree on.
 type Cluster struct {
 	Directory string `json:"directory"` // POOL/DIR
-	// Masters, Slaves and SoftSlave are what it is to have.
-	Masters   int    `json:"masters"`
-	Slaves    int    `json:"slaves"`
-	SoftSlave string `json:"soft_slave,omitempty"`
-	Owner     string `json:"owner"` // the node that has the owner's seat
+	// Masters, Slaves, SoftSlave and SoftMaster are what it is to have.
+	Masters    int    `json:"masters"`
+	Slaves     int    `json:"slaves"`
+	SoftSlave  string `json:"soft_slave,omitempty"`
+	SoftMaster string `json:"soft_master,omitempty"`
+	Owner      string `json:"owner"` // the node that has the owner's seat
 
 	Outcome events.Outcome `json:"outcome"`
 	Reason  string         `json:"reason,omitempty"` // why it is not agreed
@@ -45,6 +47,10 @@ type Cluster struct {
 	Position *events.Position `json:"quorum_position"`
 	Focus    *string          `json:"focus"`
 	Flags    []quorum.Flag    `json:"flags"`
+	// SoftFocus is the node whose soft copy is read, or written, whatever the outcome; empty: there is none.
+	SoftFocus string `json:"soft_focus,omitempty"`
+	// SoftLogs are, in the answer to [ClusterStatus], those of the soft master and of former ones that still deliver.
+	SoftLogs []SoftLog `json:"soft_logs,omitempty"`
 
 	Nodes []Member `json:"nodes"` // by name
 	// Pending says how the copies still differ from what they are to be; empty: in nothing.
@@ -69,8 +75,23 @@ type Member struct {
 	Error    string          `json:"error"`
 	// Leaving is set if its copy is given up once another has taken its place.
 	Leaving bool `json:"leaving,omitempty"`
-	// Age is, of a soft slave that answered, by how many seconds what it shows is behind.
+	// Age is, of a soft copy that answered, by how many seconds what it shows is behind.
 	Age *float64 `json:"age_seconds,omitempty"`
+}
+
+// SoftLog is what was written at a soft master and has not reached the owner.
+type SoftLog struct {
+	Directory events.DirectoryID `json:"id"`                  // empty, behind all others: the node cannot list its logs
+	Name      string             `json:"directory,omitempty"` // POOL/DIR, if the node has a copy of it
+	Folder    string             `json:"folder,omitempty"`    // at the node
+	Node      string             `json:"node"`
+	Writes    int                `json:"undelivered_writes"`
+	Bytes     uint64             `json:"undelivered_bytes"` // of data
+	// Unknown is set while the log is not open, and so not counted.
+	Unknown bool `json:"unknown,omitempty"`
+	// Refused counts the writes that the owner has kept in conflict images since the node was started.
+	Refused uint64 `json:"refused_writes"`
+	Error   string `json:"error,omitempty"` // why they are not delivered
 }
 
 // MemberState is the condition of a copy, or why none is known.

@@ -46,7 +46,7 @@
 //
 // Each row uses only itself and the rows below it.
 //
-//	subjects and bodies  certificate.go cluster.go damage.go dashboard.go feed.go guests.go history.go holder.go
+//	subjects and bodies  certificate.go clients.go cluster.go damage.go dashboard.go feed.go guests.go history.go holder.go
 //	                     job.go journal*.go log.go node.go past.go peer.go policy.go replica.go report.go
 //	                     snapshot.go synchronous.go trash.go tree.go verify.go webhook.go
 //	calling and serving  call.go series.go serving.go switchboard.go handler.go

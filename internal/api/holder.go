@@ -113,7 +113,7 @@ type Image struct {
 	Parent        string `json:"parent,omitempty"`
 	Snapshots     int    `json:"snapshots"`
 	SnapshotLimit uint32 `json:"snapshot_limit"` // zero: none of its own
-	// ConflictOf is set for an image of a copy that a resync gave up: the name that it had.
+	// ConflictOf is set for an image of a copy that a resync gave up, or with refused writes: the name that was meant.
 	ConflictOf string `json:"conflict_of,omitempty"`
 	// Aside is set for an image that was set aside here.
 	Aside *Aside `json:"aside,omitempty"`
@@ -193,6 +193,7 @@ type Status struct {
 	Since events.Instant `json:"journal_since,omitempty"`
 	Replication
 	Damage
+	Attendance
 }
 
 // Lag is the distance to the primary, from one reading.

@@ -25,7 +25,7 @@ const (
 	MirrorEnable     = "tidemark.api.mirror.enable"     // Pool -> Pool
 	MirrorDisable    = "tidemark.api.mirror.disable"    // Pool -> Pool
 	MirrorAdd        = "tidemark.api.mirror.add"        // Track -> Directory
-	MirrorRemove     = "tidemark.api.mirror.remove"     // DirectoryName -> Nothing
+	MirrorRemove     = "tidemark.api.mirror.remove"     // Removal -> Nothing
 	MirrorPromote    = "tidemark.api.mirror.promote"    // Promote -> Directory
 	MirrorDemote     = "tidemark.api.mirror.demote"     // DirectoryName -> Directory
 	MirrorResync     = "tidemark.api.mirror.resync"     // Resync -> Directory
@@ -178,6 +178,8 @@ type Removal struct {
 	events.DirectoryName
 	// Force removes any clone with all that it holds.
 	Force bool `json:"force,omitempty"`
+	// AbandonUndelivered goes on although a soft master may have writes to deliver. It alone counts for [MirrorRemove].
+	AbandonUndelivered bool `json:"abandon_undelivered,omitempty"`
 }
 
 // OldCopy is a copy of a directory at a node that does not hold it any more.

@@ -57,5 +57,7 @@ type Outage struct {
 // Session is a connection of an NBD client to an image.
 type Session struct {
 	Image  string `json:"image"`
-	Client string `json:"client"` // its address
+	Client string `json:"client"` // its address, or the name of a gateway
+	// Gateway is set for a gateway or a program: it waits for the next owner.
+	Gateway bool `json:"gateway,omitempty"`
 }

@@ -57,6 +57,8 @@ type Report struct {
 	Directories []Standing `json:"directories"` // in no order
 	// WorstLag is the greatest lag of a replica, in seconds; those that are well included.
 	WorstLag float64 `json:"worst_lag_seconds,omitempty"`
+	// SoftLogs are those that a replayer keeps, also of directories that it does not hold.
+	SoftLogs []SoftLog `json:"soft_logs,omitempty"`
 	// Needed says why the old copy that was asked about stays; empty: it may go.
 	Needed string `json:"needed,omitempty"`
 }

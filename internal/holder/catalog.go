@@ -21,6 +21,8 @@ type Catalog struct {
 	// Settled returns when the copy shows everything that was answered before. It may be
 	// nil: it does always.
 	Settled func(ctx context.Context) error
+	// CallIn has the journal hold what clients have answered by themselves, until release. It is nil but at an owner.
+	CallIn func(ctx context.Context) (release func(), err error)
 	// Conflicts are shown beside the copy's images. It may be nil: there are none.
 	Conflicts *Conflicts
 	// Journal describes the journal that the copy is filled from. Nil: it is not asked.
@@ -121,6 +123,9 @@ func (c Catalog) describe(i replica.ImageInfo) api.Image {
 		Names:    i.Names, Features: i.Features, Snapshots: i.Snapshots, SnapshotLimit: limit,
 		Parent: c.parentName(i.Parent, i.Snapshot),
 	}
+	if kept, ok := c.Replica.Image(i.ID); ok && strings.Contains(i.Name, conflictInfix) {
+		image.ConflictOf = kept.Metadata()[ConflictOfKey]
+	}
 	if i.Aside != nil {
 		aside := asideOf(i.Name, *i.Aside)
 		image.ReadOnly, image.Aside = true, &aside
@@ -203,6 +208,7 @@ func (c Catalog) Refusals() []api.Handler {
 		api.SnapCreate, api.SnapRemove, api.SnapRename, api.SnapProtect, api.SnapUnprotect, api.SnapRollback,
 		api.SnapLimit, api.JournalLoss, api.JournalReset, api.JournalResetLocal, api.JournalDisconnect, api.JournalImport,
 		api.ImageCommit, api.ImagePull, api.PastSet, api.PastRestore, api.MarkSet, api.MarkRemove,
+		api.ClientList, api.ClientEvict, api.ClientClear, api.ClientSet,
 	} {
 		handlers = append(handlers, api.On(api.HolderSubject(c.ID, request),
 			func(context.Context, any) (api.Nothing, error) { return api.Nothing{}, refuse() }))

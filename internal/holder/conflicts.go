@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"log/slog"
 	"path/filepath"
@@ -27,6 +26,17 @@ const refusedNote = "refused.json"
 // conflictInfix stands between an image's name and where its copy ended.
 const conflictInfix = ".conflict-"
 
+// The metadata of an image that keeps a client's refused writes: the name of the image that was meant, and the client.
+const (
+	ConflictOfKey     = "conflict-of"
+	ConflictClientKey = "conflict-client"
+)
+
+// ConflictName returns the name under which what was refused of an image at a position is kept.
+func ConflictName(image string, at events.Position) string {
+	return events.DeriveName(image, conflictInfix+at.String())
+}
+
 // refusal is what is shown of a copy that was given up.
 type refusal struct {
 	Ended  events.Position  `json:"ended"` // where its history ended
@@ -44,36 +54,11 @@ func writeRefusal(fsys vfs.FS, dir string, r refusal) error {
 	if err != nil {
 		return err
 	}
-	name := filepath.Join(dir, refusedNote)
-	fresh := name + ".new"
-	if err := fsys.RemoveAll(fresh); err != nil {
-		return err
-	}
-	file, err := fsys.Create(fresh)
-	if err != nil {
-		return err
-	}
-	_, err = file.WriteAt(data, 0)
-	if err = errors.Join(err, file.Sync(), file.Close()); err != nil {
-		return err
-	}
-	if err := fsys.Rename(fresh, name); err != nil {
-		return err
-	}
-	return fsys.SyncDir(dir)
+	return vfs.WriteWhole(fsys, filepath.Join(dir, refusedNote), data)
 }
 
 func readRefusal(fsys vfs.FS, dir string) (r refusal, err error) {
-	file, err := fsys.Open(filepath.Join(dir, refusedNote))
-	if err != nil {
-		return r, err
-	}
-	defer func() { err = errors.Join(err, file.Close()) }()
-	size, err := file.Size()
-	if err != nil {
-		return r, err
-	}
-	data, err := io.ReadAll(io.NewSectionReader(file, 0, size))
+	data, err := vfs.ReadWhole(fsys, filepath.Join(dir, refusedNote))
 	if err != nil {
 		return r, err
 	}
@@ -175,9 +160,7 @@ type conflict struct {
 	image *replica.Image
 }
 
-func (k conflict) name() string {
-	return events.DeriveName(k.image.Name(), conflictInfix+k.of.shown.Ended.String())
-}
+func (k conflict) name() string { return ConflictName(k.image.Name(), k.of.shown.Ended) }
 
 // all returns the conflict images, by name. It is called under the lock.
 func (c *Conflicts) all() []conflict {

@@ -35,6 +35,15 @@ type View struct {
 	Gone     <-chan struct{} // closed when the export ends
 	// Settled returns when the copy has the snapshots that commands have been answered about; nil: it always has.
 	Settled func(context.Context) error
+	// Recovered returns when clients have put back what the content had lost; nil: it has lost nothing.
+	Recovered func(context.Context) error
+}
+
+func (v View) recovered(ctx context.Context) error {
+	if v.Recovered == nil {
+		return nil
+	}
+	return v.Recovered(ctx)
 }
 
 // Info implements [nbd.Device].
@@ -46,7 +55,10 @@ func (v View) Info() nbd.Info {
 }
 
 // ReadAt implements [nbd.Device].
-func (v View) ReadAt(_ context.Context, p []byte, off uint64) error {
+func (v View) ReadAt(ctx context.Context, p []byte, off uint64) error {
+	if err := v.recovered(ctx); err != nil {
+		return err
+	}
 	_, err := v.Content.ReadAt(p, int64(off))
 	return outside(err)
 }
@@ -61,7 +73,10 @@ func outside(err error) error {
 }
 
 // Extents implements [nbd.Device].
-func (v View) Extents(_ context.Context, off, length uint64) ([]nbd.Extent, error) {
+func (v View) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, error) {
+	if err := v.recovered(ctx); err != nil {
+		return nil, err
+	}
 	found, err := v.Content.Extents(off, length)
 	if err != nil {
 		return nil, outside(err)
@@ -80,7 +95,10 @@ func (v View) Bitmaps(ctx context.Context) []nbd.Bitmap {
 	}
 	var all []nbd.Bitmap
 	for _, since := range v.Content.Bases() {
-		changed := func(_ context.Context, off, length uint64, most int) ([]nbd.Extent, error) {
+		changed := func(ctx context.Context, off, length uint64, most int) ([]nbd.Extent, error) {
+			if err := v.recovered(ctx); err != nil {
+				return nil, err
+			}
 			found, err := v.Content.Changed(since, off, length, most)
 			extents := make([]nbd.Extent, len(found))
 			for i, s := range found {

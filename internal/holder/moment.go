@@ -21,6 +21,13 @@ const clockSlack = 5 * time.Second
 
 // Find says which position a moment is, if the copy can show it. c describes the same copy.
 func (p *Past) Find(ctx context.Context, c Catalog, m api.Moment) (api.Reached, error) {
+	if m == (api.Moment{}) && c.CallIn != nil {
+		release, err := c.CallIn(ctx)
+		if err != nil {
+			return api.Reached{}, err
+		}
+		defer release()
+	}
 	if err := c.settle(ctx); err != nil {
 		return api.Reached{}, err
 	}

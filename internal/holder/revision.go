@@ -1,6 +1,8 @@
 package holder
 
 import (
+	"slices"
+
 	"tidemark/events"
 	"tidemark/internal/advice"
 	"tidemark/internal/fault"
@@ -41,6 +43,9 @@ func logsJobs(r *replica.Replica) bool {
 
 // Applied returns a revision that whoever was the owner of a copy's history last is known to read.
 func Applied(r *replica.Replica) events.Revision {
+	if slices.ContainsFunc(r.Images(), func(i replica.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureShared) }) {
+		return events.RevisionShared
+	}
 	if jobs, _ := r.Jobs().All(); len(jobs) > 0 || logsJobs(r) {
 		return events.RevisionJobs
 	}
@@ -52,13 +57,15 @@ func (s SyncSource) readable(reads events.Revision) error {
 	if reads < events.RevisionJobs && logsJobs(s.Replica) {
 		return fault.New(fault.NotReady, "%s keeps a history or has a job, which this site's version of Tidemark does not understand: update it", s.Name)
 	}
-	if reads >= events.RevisionLocal {
+	if reads >= events.RevisionNewest {
 		return nil
 	}
 	for _, image := range s.Replica.Images() {
-		if image.Local() {
-			return fault.New(fault.NotReady, "image %s has the feature %s, which this site's version of Tidemark does not understand: update it",
-				s.Name.Join(image.Name), events.FeatureLocal)
+		for _, feature := range image.Features {
+			if reads < events.RevisionOfFeature(feature) {
+				return fault.New(fault.NotReady, "image %s has the feature %s, which this site's version of Tidemark does not understand: update it",
+					s.Name.Join(image.Name), feature)
+			}
 		}
 	}
 	return nil

@@ -39,6 +39,8 @@ type Service struct {
 	Standings func() []api.Standing
 	// Needed returns why an old copy stays, nil if it may be deleted; nil where there are none.
 	Needed func(ctx context.Context, r api.OldCopyRequest) error
+	// SoftLogs describes the logs of soft masters, without asking anybody; nil where there are none.
+	SoftLogs func() []api.SoftLog
 	// Ended is told the incarnation whose tenure of a directory was found to have ended; nil
 	// tells nobody. It has room for one.
 	Ended chan string
@@ -65,7 +67,7 @@ func (s Service) Run(ctx context.Context, h instance.Holder, ready func(), more 
 		if err := s.Clients.Known(inner); err != nil {
 			return err
 		}
-		stop, err := api.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Standings, s.Needed),
+		stop, err := api.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Standings, s.Needed, s.SoftLogs),
 			api.On(api.JournalDiscard, s.discardJournal))...)
 		if err != nil {
 			return fmt.Errorf("answer for a report: %w", err)
@@ -82,7 +84,9 @@ func (s Service) Run(ctx context.Context, h instance.Holder, ready func(), more 
 
 // Reporting answers for a report of what a service of a node holds, or what of it is unusual; and
 // whether an old copy is needed, see [Service].
-func Reporting(node, service string, standings func() []api.Standing, needed func(context.Context, api.OldCopyRequest) error) api.Handler {
+func Reporting(node, service string, standings func() []api.Standing, needed func(context.Context, api.OldCopyRequest) error,
+	softLogs func() []api.SoftLog,
+) api.Handler {
 	return api.On(api.ReportSubject(node, service), func(ctx context.Context, r api.ReportRequest) (api.Report, error) {
 		if r.OldCopy != nil && needed != nil {
 			out := api.Report{Node: node, Service: service}
@@ -95,6 +99,9 @@ func Reporting(node, service string, standings func() []api.Standing, needed fun
 		out := api.Report{Node: node, Service: service, Held: len(all), Directories: all}
 		for _, d := range all {
 			out.WorstLag = max(out.WorstLag, overview.WorstLag(d.Lag, d.Replicas).Seconds)
+		}
+		if softLogs != nil {
+			out.SoftLogs = softLogs()
 		}
 		if r.Unusual {
 			out.Directories = slices.DeleteFunc(all, func(d api.Standing) bool { return len(d.Jobs) == 0 && overview.LineOfStanding(d).Well() })

@@ -18,6 +18,9 @@ import (
 func (l *life) copy() holder.Catalog {
 	c := l.Catalog()
 	c.Settled, c.Journal, c.Local = l.operations.settled, l.journal(), l.local.content
+	c.CallIn = func(ctx context.Context) (func(), error) {
+		return l.reception.before(ctx, operation{callsIn: everyImage})
+	}
 	return c
 }
 
@@ -28,6 +31,7 @@ func (l *life) handlers() []api.Handler {
 	handlers = append(handlers, l.imageHandlers(c)...)
 	handlers = append(handlers, l.snapshotHandlers(c)...)
 	handlers = append(handlers, l.jobs.handlers(l.directory)...)
+	handlers = append(handlers, l.reception.handlers()...)
 	handlers = append(handlers, l.past.handlers(l.directory, c)...)
 	handlers = append(handlers, holder.RefuseVerify(l.Dir.ID, l.Dir.Name), api.On(api.HolderSubject(c.ID, api.SessionList), l.listSessions))
 	return append(handlers, l.journalHandlers()...)
@@ -221,7 +225,7 @@ func (l *life) describe(s *api.Status) {
 	clients := l.consumers()
 	s.Clients = l.directory.describeClients(clients, s.Position)
 	s.Replication = l.replication(clients, s.Position)
-	s.Synchronous = l.synchrony.describe()
+	s.Synchronous, s.Attendance = l.synchrony.describe(), l.reception.attendance()
 	if err := cmp.Or(l.directory.health.ailment(), l.local.wrong(), duplicated(clients)); err != nil && s.Error == "" {
 		s.Error = err.Error()
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"tidemark/events"
@@ -17,6 +18,10 @@ import (
 
 // claimTries bounds how often a tag is claimed when a former owner is still writing.
 const claimTries = 10
+
+// forcedLead is 256 generations. A forced promotion skips them, since the lost primary may have claimed tags that
+// never arrived: a recovery takes the lower of two versions for the earlier.
+const forcedLead = 256 * (events.MaxSiteNumber + 1)
 
 // claimPatiently claims a tag behind the log's end, which fences every earlier writer.
 // It goes on behind a writer that is still writing, and waits while the log is full: then attend
@@ -109,7 +114,11 @@ func (l *life) claimTag(ctx context.Context, reason events.TagReason) error {
 	}
 	// A tag of a tail that was lost was given out all the same.
 	noted, _ := l.Replica.Notes().NotedSafe()
-	tag, err := max(l.Tail.Marks().Logged.Position.Tag(), noted.Position.Tag(), l.directory.above).Next(self.Number)
+	last := max(l.Tail.Marks().Logged.Position.Tag(), noted.Position.Tag(), l.directory.above)
+	if reason == events.TagForced && last < math.MaxUint32/2 { // the other half is left to openings
+		last += forcedLead
+	}
+	tag, err := last.Next(self.Number)
 	if err != nil {
 		return err
 	}

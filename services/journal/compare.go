@@ -23,6 +23,7 @@ const (
 type rangeWriter struct {
 	replica      *replica.Replica
 	operations   *operations
+	reception    *reception
 	use          useImage
 	payloadBytes int // see [Settings]
 }
@@ -41,7 +42,7 @@ func (w *rangeWriter) fill(ctx context.Context, r api.ImageFillRequest) error {
 	if err != nil {
 		return err
 	}
-	defer s.close()
+	defer s.release()
 	done := make(chan error, 1)
 	s.writer.submitRun(ctx, filling(s.image, r.Offset, r.Length, r.Pattern), func(err error) { done <- err })
 	return <-done
@@ -59,7 +60,16 @@ func (w *rangeWriter) useRange(ctx context.Context, name string, offset, length 
 	if size := image.Size(); offset > size || length > size-offset {
 		return nil, fault.New(fault.Usage, "%d bytes at %d do not lie in image %q of %d bytes", length, offset, name, size)
 	}
-	return w.use(ctx, image, name, false)
+	s, err := w.use(ctx, image, name, false)
+	if err != nil {
+		return nil, err
+	}
+	s.reception = w.reception
+	if err := s.entitle(ctx); err != nil {
+		s.release()
+		return nil, err
+	}
+	return s, nil
 }
 
 // compare writes data where it finds what the request expects, and is logged when it
@@ -73,7 +83,7 @@ func (w *rangeWriter) compare(ctx context.Context, r api.ImageCompareRequest) er
 	if err != nil {
 		return err
 	}
-	defer s.close()
+	defer s.release()
 	done := make(chan error, 1)
 	s.writer.compareWrite(ctx, s.image, r, func(err error) { done <- err })
 	return <-done

@@ -113,7 +113,7 @@ func TestLimitIsSetWhileWritersWait(t *testing.T) {
 	s, stop := start()
 	d := acquire(t, s)
 	create(t, d, "disk0", 32<<20)
-	d.life.writer.fullTime = time.Hour // it is the limit that lets them go on
+	d.life.writer.fullTime.Store(int64(time.Hour)) // it is the limit that lets them go on
 	begin := d.life.Tail.Marks().Logged
 	register(t, s, d, "east.away", begin)
 	waits := fillJournal(t, s, d)
@@ -133,7 +133,7 @@ func TestLimitIsSetWhileWritersWait(t *testing.T) {
 		if _, limit := d.life.Journal.Size(); err != nil || state.First != 1 || state.Bytes < before.Bytes || limit != 64<<20 {
 			t.Errorf("%s: a limit of %d, from message %d on %d bytes of %d, %v", what, limit, state.First, state.Bytes, before.Bytes, err)
 		}
-		d.life.writer.fullTime = 0
+		d.life.writer.fullTime.Store(0)
 		if err := <-later(t, open(t, s, "vms/prod/disk0"), pattern(1, 4096), 0, false); fault.CodeOf(err) != fault.NoSpace {
 			t.Errorf("%s: a write beyond the limit: %v", what, err)
 		}

@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/clienttable"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
 	"tidemark/internal/replica"
@@ -101,4 +102,23 @@ func (l *life) settle(ctx context.Context) error {
 		return newOperations(inner, l.writer, l.objections.allowed).recover(inner)
 	})
 	return group.Wait()
+}
+
+// callIn has clients deliver what they have answered, and answer nothing more until release is called. One that is
+// away keeps its lease, and delivers to the next primary.
+func (d *directory) callIn(ctx context.Context) (release func()) {
+	l, err := d.current()
+	if err != nil {
+		return func() {}
+	}
+	r := l.reception
+	release, err = r.rights.callIn(ctx, func(h clienttable.Holder) bool {
+		_, isAway := r.away(h.Client)
+		return !isAway
+	})
+	if err != nil {
+		d.dir.Log.Warn("the directory is let go of without all that clients have answered", "error", err)
+		return func() {}
+	}
+	return release
 }

@@ -22,6 +22,9 @@ type session struct {
 	wrote  atomic.Bool // else its end waits for no other site
 	// synchrony holds its flushes for another site; nil: its journal stays here.
 	synchrony *synchrony
+	// reception has it wait for a recovery, and for the right to write; nil: it is no client of the node's own.
+	reception *reception
+	resign    func() // gives that right up; nil before the first write
 }
 
 // newSession returns a handle that is counted nowhere. gone is closed when the writer has ended.
@@ -38,6 +41,28 @@ func (s *session) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	return s.whole()
 }
 
+// entitle returns when the session may write. It is called by who submits its changes.
+func (s *session) entitle(ctx context.Context) error {
+	if s.reception == nil {
+		return nil
+	}
+	if err := s.reception.window.await(ctx); err != nil || s.resign != nil {
+		return err
+	}
+	resign, err := s.reception.rights.enter(ctx, s.image)
+	if err == nil {
+		s.resign = resign
+	}
+	return err
+}
+
+// release counts the session out.
+func (s *session) release() {
+	if s.close(); s.resign != nil {
+		s.resign()
+	}
+}
+
 // whole returns an error once the image was set aside.
 func (s *session) whole() error {
 	if a := s.image.Aside(); a != nil {
@@ -49,6 +74,10 @@ func (s *session) whole() error {
 // Write implements [nbd.Device]. Data longer than an entry takes becomes a run of
 // entries, which come to be together.
 func (s *session) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
+	if err := s.entitle(ctx); err != nil {
+		s.toClient(done)(err)
+		return
+	}
 	if g := &s.writer.gate; g.parks() {
 		kept := bytes.Clone(p)
 		g.parked.add(func() { s.write(ctx, kept, off, fua, done) })
@@ -74,6 +103,10 @@ func (s *session) write(ctx context.Context, p []byte, off uint64, fua bool, don
 // Zero implements [nbd.Device]. A range of more objects than an entry names becomes a
 // run of entries, which come to be together.
 func (s *session) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
+	if err := s.entitle(ctx); err != nil {
+		s.toClient(done)(err)
+		return
+	}
 	if g := &s.writer.gate; g.parks() {
 		g.parked.add(func() { s.zero(ctx, z, done) })
 		return
@@ -114,7 +147,7 @@ func (s *session) Flush(ctx context.Context, done func(error)) {
 
 // Close implements [nbd.Device]: what the session was acknowledged is safe afterwards.
 func (s *session) Close(ctx context.Context) error {
-	s.close() // first: the client has gone, and its script may ask for what needs that
+	s.release() // first: the client has gone, and its script may ask for what needs that
 	if err := s.writer.tail.Sync(ctx); err != nil || !s.wrote.Load() {
 		return err
 	}

@@ -6,6 +6,7 @@
 //
 //	in    acquire and release of directories (role master), from the notifier
 //	      NBD requests; requests of the command line about images, snapshots and journals
+//	      numbered requests and calls of gateways and programs, through their pipes
 //	      commit positions of all clients of the journals (stream POSITIONS)
 //	      settings of single journals and their masters' quorum (stream DIRECTORIES, configured.go)
 //	      peers' directories, and the tags and ends of their copies, every 3 s (watch.go)
@@ -79,6 +80,21 @@
 // All of these are operations. A worker reads its job from the replica, never from a request, so a
 // new life needs no recovery for it. States and verbs are in events/jobstate.go. Which restore points
 // come and go is decided in package holder.
+//
+// # Gateways and programs
+//
+//	reception.go, survival.go  who is let in, and what it has in common with this history
+//	attachment.go              one pipe: attachchange.go for data, attachhold.go for what is open,
+//	                           attachbarrier.go for operations and orphans, attachcall.go for the rest
+//	attachsoft.go              the writes of a soft master, which holds nothing
+//	rights.go                  one writer for an image; leases and how they are called in
+//	recovery.go, window.go     when others wait, and the order of replays
+//	verdict.go, refused.go     evictions; conflict images
+//	attendance.go              what operators see and say; how long absent clients are known
+//
+// All that outlasts a life is in the replica's client table (package clienttable). A client is let in, and a notice
+// is logged, only in a turn of the operations. Before a client gets a new pipe its last one has ended, and all that it
+// placed is safe and applied: so the table says exactly which of its requests the journal has.
 //
 // # Synchronous directories
 //

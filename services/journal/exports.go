@@ -64,7 +64,8 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 		s.close()
 		return nil, err
 	}
-	s.Settled = l.operations.settled
+	s.Settled, s.Recovered, s.reception = l.operations.settled, l.reception.window.await, l.reception
+	l.reception.rights.opened(ctx, image, nobodyKnown)
 	if readOnly || s.image.Aside() != nil {
 		return d.underLease(s.Export(s.close)), nil
 	}

@@ -3,6 +3,7 @@ package journal
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 
 	"tidemark/events"
@@ -121,7 +122,7 @@ func (o *imageOperations) clone(ctx context.Context, r api.ImageCloneRequest) er
 	if err := checkName(r.NewName); err != nil {
 		return err
 	}
-	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(parent *replica.Image) (events.Event, error) {
+	_, err := o.operations.onImage(ctx, operation{isolation: sharing, callsIn: imageNamed(o.replica, r.Image)}, r.Image, func(parent *replica.Image) (events.Event, error) {
 		snapshot, err := snapshotOf(parent, r.Snapshot)
 		if err != nil {
 			return nil, err
@@ -220,10 +221,10 @@ func (o *imageOperations) changeFeature(ctx context.Context, r api.ImageFeatureR
 	if r.Feature == events.FeatureLocal {
 		return o.local.change(ctx, r, tell)
 	}
-	if r.Feature != events.FeatureReadOnly {
-		return fault.New(fault.Usage, "there is no feature %q; there are %s", r.Feature, strings.Join(events.Features(), " and "))
+	if !slices.Contains(events.Features(), r.Feature) {
+		return fault.New(fault.Usage, "there is no feature %q; there are %s", r.Feature, strings.Join(events.Features(), ", "))
 	}
-	_, err := o.operations.onImage(ctx, operation{isolation: excluding}, r.Image, func(image *replica.Image) (events.Event, error) {
+	_, err := o.operations.onImage(ctx, operation{isolation: excluding, callsIn: imageNamed(o.replica, r.Image)}, r.Image, func(image *replica.Image) (events.Event, error) {
 		return events.FeatureChanged{Image: image.ID(), Feature: r.Feature, Enabled: r.Enabled}, nil
 	})
 	return err

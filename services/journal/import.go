@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/clienttable"
 	"tidemark/internal/fault"
 	"tidemark/internal/replica"
 )
@@ -30,6 +31,9 @@ type importResult struct {
 // event that cannot be executed ends it, and the reply says so.
 func (l *life) importEvents(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
 	i := &importing{life: l, results: make([]importResult, len(r.Entries))}
+	if err := l.reception.window.await(ctx); err != nil {
+		return api.JournalImportReply{}, err
+	}
 	if err := l.operations.alone(ctx, func(ctx context.Context) error { return i.run(ctx, r.Entries) }); err != nil {
 		return api.JournalImportReply{}, err
 	}
@@ -104,7 +108,11 @@ func (i *importing) finish(result *importResult, err error) {
 func (i *importing) change(ctx context.Context, result *importResult, name string, event events.Event) {
 	image, err := imageOf(i.life.Replica, name)
 	if err == nil {
-		err = i.life.local.inHistory(image)
+		// A client that has the right to write counts on there being no other writer.
+		writers := replica.Table(i.life.Replica).Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= events.Writing })
+		if err = i.life.local.inHistory(image); len(writers) > 0 {
+			err = errHeld(i.life.Copy, writers[0], "writes to %s")
+		}
 	}
 	if err != nil {
 		i.finish(result, err)

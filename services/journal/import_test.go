@@ -240,7 +240,7 @@ func TestImportIntoAFullLog(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 8<<20)
-	d.life.writer.fullTime = 0
+	d.life.writer.fullTime.Store(0)
 	var entries []api.ImportEntry
 	for i := range 20 {
 		entries = append(entries, importOf(api.ImportEntry{Image: "disk0"}, events.Written{Offset: uint64(i) * 65536, Data: pattern(uint64(i), 20_000)}))

@@ -97,12 +97,13 @@ func (w *writer) keepOut(ctx context.Context, u space.Use, n int, came time.Time
 	}
 	now := w.now()
 	waited := max(now.Sub(came), now.Sub(w.intake.keep(u, n, now)))
-	if waited >= min(fullTold, w.fullTime) {
+	most := time.Duration(w.fullTime.Load())
+	if waited >= min(fullTold, most) {
 		w.full(full)
 		// Room may have returned since. Only the end of a shortage for data takes the report back.
 		w.intake.keep(space.Data, n, now)
 	}
-	if waited >= w.fullTime {
+	if waited >= most {
 		return fault.New(fault.NoSpace, "there is no room: %w", full)
 	}
 	w.tail.Press()

@@ -63,6 +63,8 @@ func (js *jobs) run(ctx context.Context) error {
 		select {
 		case <-changed:
 		case <-ctx.Done():
+			all, _ = js.replica.Jobs().All()
+			herald.tell(all) // a client may have been told already
 			return nil
 		}
 	}

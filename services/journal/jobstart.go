@@ -49,7 +49,11 @@ func (js *jobs) onImage(ctx context.Context, what events.JobType, name string, p
 
 // unwritten refuses an active commit whose parent has a writer.
 func (js *jobs) unwritten(job replica.Job) error {
-	if n := js.objections.sessions.count(func(k sessionKey) bool { return k.writes(job.Parent) }); n > 0 {
+	writes := func(k sessionKey) bool { return k.writes(job.Parent) }
+	if err := js.objections.unheld(writes); err != nil {
+		return err
+	}
+	if n := js.objections.sessions.count(writes); n > 0 {
 		return fault.New(fault.Busy, "the parent %q is open for writing in %d NBD sessions: end them first", job.Base, n)
 	}
 	return nil

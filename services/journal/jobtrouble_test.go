@@ -100,7 +100,7 @@ func TestJobEndsOnAFullDisk(t *testing.T) {
 			withSpace(t, r.at, disk.space(), nil)
 			r.mend()
 			r.start()
-			r.d.life.writer.fullTime = 0
+			r.d.life.writer.fullTime.Store(0)
 			p := prepare(r)
 			before := r.all()
 			job := r.begin(p.request, p.body(api.Pacing{Bandwidth: crawl, OnError: events.OnErrorStop}))

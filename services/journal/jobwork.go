@@ -76,6 +76,11 @@ func (w *worker) work(ctx context.Context, job replica.Job) error {
 	}
 	switch job.Intent.Type {
 	case events.JobActiveCommit:
+		release, err := w.operations.before(ctx, operation{callsIn: func(id events.ImageID) bool { return id == job.Intent.Image }})
+		if err != nil {
+			return err
+		}
+		defer release()
 		return w.next(ctx, job, excluding, w.ready)
 	case events.JobCommit:
 		return w.commitLayers(ctx, job)

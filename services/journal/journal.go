@@ -46,6 +46,11 @@ type Deps struct {
 	// FrontLog says what front logs are used for, and Rings where they lie: nil where there can be none.
 	FrontLog front.Mode
 	Rings    *ring.Folder
+	// NATS is the URL at which the node's NATS takes connections. Clients that come there from this machine get a
+	// socket for their requests; empty: none do.
+	NATS string
+	// Boot tells one boot of the machine from another; empty: the system is asked.
+	Boot string
 
 	patience patience // none: [defaultPatience]
 }
@@ -78,6 +83,9 @@ func New(deps Deps) *Service {
 	}
 	if deps.FS == nil {
 		deps.FS = vfs.OS()
+	}
+	if deps.Boot == "" {
+		deps.Boot = thisBoot()
 	}
 	shared := holder.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
 	shared.Durability = deps.Durability
@@ -189,6 +197,7 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	switch {
 	case d == nil:
 	case r.Demote || r.Remove:
+		defer d.callIn(ctx)()
 		_ = s.stop(d) // those need the files, and begin anew from the log
 	default:
 		if err := s.letGo(d); err != nil {

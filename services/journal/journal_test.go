@@ -230,7 +230,7 @@ func TestFullJournalRefusesAndRecovers(t *testing.T) {
 	<-s.Ready()
 	d := acquire(t, s)
 	create(t, d, "disk0", 64<<20)
-	d.life.writer.fullTime = 0
+	d.life.writer.fullTime.Store(0)
 	// A follower that is away holds everything.
 	err := s.clients.Register(t.Context(), at.Bus, events.PositionCommitted{
 		Directory: d.dir.ID, Client: "west.node", Site: at.Node.Site.UUID, Mark: d.life.claim.Load().Mark,

@@ -113,7 +113,7 @@ func (l *life) reset(ctx context.Context, keeping *holder.Keeping) error {
 		return err
 	}
 	if !l.justReset() {
-		if err := l.writer.claimNext(events.TagReset); err != nil {
+		if err := l.writer.claimNext(events.TagReset, 0); err != nil {
 			return err
 		}
 	}
@@ -133,13 +133,13 @@ func (l *life) reset(ctx context.Context, keeping *holder.Keeping) error {
 
 // claimNext claims the tag that follows, behind everything that was placed, and returns
 // when it is safe.
-func (w *writer) claimNext(reason events.TagReason) error {
+func (w *writer) claimNext(reason events.TagReason, above events.Tag) error {
 	done := make(chan error, 1)
 	w.mu.Lock()
 	w.awaitRewound()
 	err := w.failure
 	if err == nil {
-		err = w.roll(reason, completion{done: func(err error) { done <- err }, safe: true})
+		err = w.roll(reason, above, completion{done: func(err error) { done <- err }, safe: true})
 	}
 	w.mu.Unlock()
 	if err != nil {

@@ -42,6 +42,7 @@ type life struct {
 	ranges    *rangeWriter
 	jobs      *jobs
 	past      *pastOperations
+	reception *reception
 }
 
 // claimed reports whether the claim of this life was applied: whoever copies from here on
@@ -102,7 +103,7 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *li
 	}
 	l.end, l.front = sync.OnceFunc(l.End), newFrontLog(l)
 	l.local = newLocalImages(l)
-	l.objections = &objections{replica: l.Replica, local: l.local, sessions: d.sessions, jobs: holder.Jobs{Catalog: l.Catalog()}}
+	l.objections = &objections{replica: l.Replica, copy: l.Copy, local: l.local, sessions: d.sessions, jobs: holder.Jobs{Catalog: l.Catalog()}}
 	_, limit := l.Journal.Size()
 	l.limited.Store(&limited{bytes: int64(limit)})
 	return l, nil
@@ -196,7 +197,9 @@ func (l *life) run(ctx context.Context, reason events.TagReason) error {
 			l.directory.stopping()
 		}
 		if err == nil || errors.Is(err, context.Canceled) {
-			err = finish(context.WithoutCancel(ctx), l.Tail)
+			if err = finish(context.WithoutCancel(ctx), l.Tail); err == nil {
+				l.reception.unmarkBoot()
+			}
 		}
 		if closing {
 			l.directory.enter(Closing, nil)
@@ -264,12 +267,13 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, l.Conflicts.Close()) }()
 	group, inner := errgroup.WithContext(ctx)
 	l.operations = newOperations(inner, l.writer, l.objections.allowed)
-	l.operations.after = l.local.follow
+	l.reception = newReception(l)
+	l.operations.before, l.operations.after = l.reception.before, l.local.follow
 	l.images = &imageOperations{
 		replica: l.Replica, conflicts: l.Conflicts, operations: l.operations, writer: l.writer, local: l.local, bus: l.directory.service.deps.Bus,
 	}
 	l.snapshots = &snapshotOperations{replica: l.Replica, catalog: l.copy(), operations: l.operations, local: l.local}
-	l.ranges = &rangeWriter{replica: l.Replica, operations: l.operations, use: l.use, payloadBytes: l.writer.settings.PayloadBytes}
+	l.ranges = &rangeWriter{replica: l.Replica, operations: l.operations, reception: l.reception, use: l.use, payloadBytes: l.writer.settings.PayloadBytes}
 	l.past = &pastOperations{replica: l.Replica, dir: l.Dir, past: l.Past, operations: l.operations}
 	l.past.replicas = func() (events.Mark, []api.Replica) {
 		head := l.Tail.Marks().Logged
@@ -293,6 +297,11 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 			return err
 		}
 		l.local.begin(inner)
+		receive, err := l.reception.open(inner)
+		if err != nil {
+			return err
+		}
+		group.Go(receive)
 		stop, err := l.directory.dir.Serve(inner, l.describingSettings(l.handlers())...)
 		if err != nil {
 			return err

@@ -72,7 +72,11 @@ func (s *localImages) movable(image *replica.Image) error {
 	if image.ReadOnly() {
 		return fault.New(fault.ReadOnly, "image %q has the feature %s: disable that first", image.Name(), events.FeatureReadOnly)
 	}
-	if n := s.life.directory.sessions.count(func(k sessionKey) bool { return k.image == image.ID() && k.snapshot == 0 }); n > 0 {
+	uses := func(k sessionKey) bool { return k.image == image.ID() && k.snapshot == 0 }
+	if err := s.life.objections.unheld(uses); err != nil {
+		return err
+	}
+	if n := s.life.directory.sessions.count(uses); n > 0 {
 		return fault.New(fault.Busy, "image %q is open in %d NBD sessions: its content moves to another journal, so end them first", image.Name(), n)
 	}
 	return nil

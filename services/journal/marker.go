@@ -60,7 +60,7 @@ func (w *writer) begin(entries uint32) error {
 		before++
 	}
 	if uint64(w.next)-1+uint64(entries+before) > uint64(w.maxEntry) {
-		if err := w.roll(events.TagFull, completion{}); err != nil {
+		if err := w.roll(events.TagFull, 0, completion{}); err != nil {
 			return err
 		}
 	}
@@ -95,10 +95,10 @@ func (w *writer) ripeMarker() time.Duration {
 	return -1
 }
 
-// roll queues the claim of the tag that follows, behind everything that was placed. It
+// roll queues the claim of the tag that follows this one and above, behind everything that was placed. It
 // is called under the lock.
-func (w *writer) roll(reason events.TagReason, c completion) error {
-	tag, err := w.tag.Next(w.tag.Site())
+func (w *writer) roll(reason events.TagReason, above events.Tag, c completion) error {
+	tag, err := max(w.tag, above).Next(w.tag.Site())
 	if err != nil {
 		return err
 	}

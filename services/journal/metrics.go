@@ -6,6 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
+	"tidemark/internal/api"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
 )
@@ -14,6 +15,7 @@ import (
 type metrics struct {
 	service                               *Service
 	ready, entries, bytes, unsafe, behind *prometheus.Desc
+	clients, refused, recovering          *prometheus.Desc
 
 	mu      sync.Mutex
 	written map[events.DirectoryID]written
@@ -47,13 +49,16 @@ func shownStates() []string {
 func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 	desc := func(name, help string) *prometheus.Desc { return holder.Desc(name, help, events.Master) }
 	m := &metrics{
-		service: s,
-		ready:   desc("tidemark_directory_ready", "1 while the directory takes requests at its primary."),
-		entries: desc("tidemark_journal_logged_entries_total", "Entries in the directory's history."),
-		bytes:   desc("tidemark_journal_logged_bytes_total", "Bytes of entries in the directory's history."),
-		unsafe:  desc("tidemark_journal_unsafe_bytes", "Bytes of entries that are logged and not yet synced."),
-		behind:  desc("tidemark_journal_uncheckpointed_bytes", "Bytes of entries that a restart would replay."),
-		written: map[events.DirectoryID]written{},
+		service:    s,
+		ready:      desc("tidemark_directory_ready", "1 while the directory takes requests at its primary."),
+		entries:    desc("tidemark_journal_logged_entries_total", "Entries in the directory's history."),
+		bytes:      desc("tidemark_journal_logged_bytes_total", "Bytes of entries in the directory's history."),
+		unsafe:     desc("tidemark_journal_unsafe_bytes", "Bytes of entries that are logged and not yet synced."),
+		behind:     desc("tidemark_journal_uncheckpointed_bytes", "Bytes of entries that a restart would replay."),
+		clients:    holder.Desc("tidemark_clients", "Gateways and programs that the directory knows, by state.", events.Master, "state"),
+		refused:    desc("tidemark_clients_refused_requests", "Requests of the known clients that were refused; refused writes are in conflict images."),
+		recovering: desc("tidemark_directory_recovering", "1 while requests wait for clients that may have what the journal lacks."),
+		written:    map[events.DirectoryID]written{},
 	}
 	if reg != nil {
 		reg.MustRegister(m, holder.NewMetrics(events.Master, shownStates(), s.standings))
@@ -63,7 +68,7 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 
 // Describe implements [prometheus.Collector].
 func (m *metrics) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{m.ready, m.entries, m.bytes, m.unsafe, m.behind} {
+	for _, d := range []*prometheus.Desc{m.ready, m.entries, m.bytes, m.unsafe, m.behind, m.clients, m.refused, m.recovering} {
 		ch <- d
 	}
 }
@@ -83,6 +88,7 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 		}
 		ch <- prometheus.MustNewConstMetric(m.ready, prometheus.GaugeValue, 1, holder.Labels(d.dir.Name)...)
 		held[d.dir.ID] = m.collect(ch, d, l, before)
+		m.collectClients(ch, d.dir.Name, l.reception)
 	}
 	m.written = held // no more is kept of one that is held no more
 }
@@ -95,4 +101,21 @@ func (m *metrics) collect(ch chan<- prometheus.Metric, d *directory, l *life, be
 	ch <- prometheus.MustNewConstMetric(m.unsafe, prometheus.GaugeValue, float64(marks.Logged.Bytes-min(marks.Safe.Bytes, marks.Logged.Bytes)), labels...)
 	ch <- prometheus.MustNewConstMetric(m.behind, prometheus.GaugeValue, float64(marks.Logged.Bytes-min(marks.Committed.Bytes, marks.Logged.Bytes)), labels...)
 	return sum
+}
+
+func (m *metrics) collectClients(ch chan<- prometheus.Metric, name events.DirectoryName, r *reception) {
+	states := map[string]float64{api.ClientConnected: 0, api.ClientRecovering: 0, api.ClientDelayed: 0, api.ClientEvicted: 0, api.ClientStale: 0}
+	var refused, recovering float64
+	for _, c := range r.list() {
+		states[c.State]++
+		refused += float64(c.Refused)
+	}
+	if r.window.isOpen.Load() {
+		recovering = 1
+	}
+	for state, n := range states {
+		ch <- prometheus.MustNewConstMetric(m.clients, prometheus.GaugeValue, n, holder.Labels(name, state)...)
+	}
+	ch <- prometheus.MustNewConstMetric(m.refused, prometheus.GaugeValue, refused, holder.Labels(name)...)
+	ch <- prometheus.MustNewConstMetric(m.recovering, prometheus.GaugeValue, recovering, holder.Labels(name)...)
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/clienttable"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
 	"tidemark/internal/replica"
@@ -13,6 +14,7 @@ import (
 // objections are what only the owner can object to an operation: [replica.Replica.Check] knows the rest.
 type objections struct {
 	replica  *replica.Replica
+	copy     *holder.Copy
 	local    *localImages
 	sessions *sessions
 	jobs     holder.Jobs
@@ -20,7 +22,7 @@ type objections struct {
 
 // allowed returns the first objection to an intent, nil if there is none.
 func (o *objections) allowed(intent events.Event) error {
-	return cmp.Or(o.unengaged(intent), o.whole(intent), o.local.allowed(intent), o.unused(intent))
+	return cmp.Or(o.unengaged(intent), o.whole(intent), o.local.allowed(intent), o.unused(intent), o.sharable(intent))
 }
 
 // unengaged refuses an operation that would change what a job has planned with. A flatten job plans nothing, and
@@ -89,7 +91,7 @@ func (o *objections) clonable(e events.ImageCloned) error {
 // it open: an image or a snapshot that is removed, or the content of an image that is
 // open for writing.
 func (o *objections) unused(intent events.Event) error {
-	n := o.sessions.count(func(k sessionKey) bool {
+	uses := func(k sessionKey) bool {
 		switch e := intent.(type) {
 		case events.ImageRemoved:
 			return k.image == e.Image && k.snapshot == 0
@@ -99,9 +101,41 @@ func (o *objections) unused(intent events.Event) error {
 			return k.writes(e.Image)
 		}
 		return false
-	})
-	if n > 0 {
+	}
+	if e, ok := intent.(events.ImageResized); ok { // the node's own sessions are told by an error
+		image, there := o.replica.Image(e.Image)
+		return o.unheld(func(k sessionKey) bool {
+			return there && e.Size < image.Size() && k.image == e.Image && k.snapshot == 0
+		})
+	}
+	if err := o.unheld(uses); err != nil {
+		return err
+	}
+	if n := o.sessions.count(uses); n > 0 {
 		return fault.New(fault.Busy, "it is open in %d NBD sessions", n)
 	}
 	return nil
+}
+
+// unheld refuses what a gateway or a program has open, also one that is away.
+func (o *objections) unheld(uses func(sessionKey) bool) error {
+	holders := replica.Table(o.replica).Holders(func(h clienttable.Hold) bool {
+		return uses(sessionKey{image: h.Image, snapshot: h.Snapshot, readOnly: h.Mode == events.Reading})
+	})
+	if len(holders) > 0 {
+		return errHeld(o.copy, holders[0], "has %s open")
+	}
+	return nil
+}
+
+// sharable refuses the feature shared while a known copy would stop at it, and its end while clients count on it.
+func (o *objections) sharable(intent events.Event) error {
+	e, ok := intent.(events.FeatureChanged)
+	if !ok || e.Feature != events.FeatureShared {
+		return nil
+	}
+	if image, there := o.replica.Image(e.Image); there && image.Shared() && !e.Enabled {
+		return o.unheld(func(k sessionKey) bool { return k.writes(e.Image) })
+	}
+	return o.copy.Dir.Understood(events.RevisionShared, "the feature "+events.FeatureShared)
 }

@@ -2,6 +2,7 @@ package journal
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -50,6 +51,12 @@ type operation struct {
 	frees bool
 	// ofJob says that a job takes this step, which has looked for objections by itself.
 	ofJob bool
+	// recovers says that it is part of a recovery, and does not wait for the end of that.
+	recovers bool
+	// callsIn says of which images the journal must have all writes that clients have answered; nil: of none.
+	callsIn func(events.ImageID) bool
+	// client is the numbered request that asks for it, or nil.
+	client *events.Entry
 	// intend decides what is to become true. It is called when the operation's turn has
 	// come, so it sees what all operations before it did.
 	intend func() (events.Event, error)
@@ -72,11 +79,13 @@ type operations struct {
 	writer *writer
 	ctx    context.Context                 //nolint:containedctx // of the life: an operation outlasts the request that asked for it
 	allow  func(intent events.Event) error // what only the owner can object
-	after  func(context.Context)           // is called at the end of each turn, before the answer
-	turn   chan struct{}                   // holds a token while an operation has its turn
-	line   chan struct{}                   // holds a token for each that waits, has its turn or works
-	due    chan struct{}                   // signalled when a checkpoint should follow
-	last   atomic.Uint64                   // the position of the last finish
+	// before is [reception.before].
+	before func(context.Context, operation) (after func(), err error)
+	after  func(context.Context) // is called at the end of each turn, before the answer
+	turn   chan struct{}         // holds a token while an operation has its turn
+	line   chan struct{}         // holds a token for each that waits, has its turn or works
+	due    chan struct{}         // signalled when a checkpoint should follow
+	last   atomic.Uint64         // the position of the last finish
 
 	running sync.WaitGroup
 }
@@ -85,6 +94,7 @@ func newOperations(ctx context.Context, w *writer, allow func(events.Event) erro
 	return &operations{
 		writer: w, ctx: ctx, allow: allow, turn: make(chan struct{}, 1), line: make(chan struct{}, operationsWaiting),
 		due: make(chan struct{}, 1), after: func(context.Context) {},
+		before: func(context.Context, operation) (func(), error) { return func() {}, nil },
 	}
 }
 
@@ -101,8 +111,13 @@ func (o *operations) run(ctx context.Context, op operation) (outcome, error) {
 	}
 	ctx, stop := o.writer.gate.whileHeard(ctx)
 	defer stop()
+	after, err := o.before(ctx, op)
+	if err != nil {
+		return outcome{}, err
+	}
+	defer after()
 	var out outcome
-	err := o.alone(ctx, func(context.Context) (err error) {
+	err = o.alone(ctx, func(context.Context) (err error) {
 		if out, err = o.execute(op); op.ended != nil {
 			op.ended()
 		}
@@ -230,16 +245,22 @@ func (o *operations) execute(op operation) (outcome, error) {
 	if err != nil {
 		return outcome{}, err
 	}
-	if op.isolation == ordering {
-		return o.atOnce(intent, before)
+	start := events.Entry{Event: events.OperationStarted{Intent: intent}}
+	if e := op.client; e != nil {
+		if start.Request, start.Notice, start.Version = e.Request, e.Notice, e.Version; e.Version != 0 && !slices.Equal(before, e.Before) {
+			return outcome{}, fault.New(fault.VersionMismatch, "it finds the versions %v where %v were expected", before, e.Before)
+		}
 	}
-	return o.inSteps(intent, op.work)
+	if op.isolation == ordering {
+		return o.atOnce(start, intent, before)
+	}
+	return o.inSteps(start, intent, op.work)
 }
 
 // inSteps makes an operation true that may have work of its own between its start and its
 // finish.
-func (o *operations) inSteps(intent events.Event, work func(context.Context) error) (out outcome, err error) {
-	begun, err := o.writer.logSafe(events.Entry{Event: events.OperationStarted{Intent: intent}})
+func (o *operations) inSteps(start events.Entry, intent events.Event, work func(context.Context) error) (out outcome, err error) {
+	begun, err := o.writer.logSafe(start)
 	if err != nil {
 		return outcome{}, err
 	}
@@ -247,7 +268,7 @@ func (o *operations) inSteps(intent events.Event, work func(context.Context) err
 		err = o.aside(work)
 	}
 	if err == nil {
-		out, err = o.finish(begun.position, intent)
+		out, err = o.finish(begun.position, intent, start.Version)
 	}
 	if err == nil {
 		err = o.applied(out.position)
@@ -259,13 +280,12 @@ func (o *operations) inSteps(intent events.Event, work func(context.Context) err
 // atOnce makes an operation true that has no work of its own. Its start need not be safe
 // before its finish has its place: the finish, which alone changes the replica, cannot be
 // safe before it. So writers are not stopped.
-func (o *operations) atOnce(intent events.Event, before []events.Position) (outcome, error) {
-	start, finish, err := o.writer.logPair(events.Entry{Event: events.OperationStarted{Intent: intent}},
-		func(started events.Position) events.Entry {
-			return events.Entry{Before: before, Event: events.OperationFinished{Started: started}}
-		})
+func (o *operations) atOnce(start events.Entry, intent events.Event, before []events.Position) (outcome, error) {
+	begun, finish, err := o.writer.logPair(start, func(started events.Position) events.Entry {
+		return events.Entry{Version: start.Version, Before: before, Event: events.OperationFinished{Started: started}}
+	})
 	if err != nil {
-		o.concede(start.position, err)
+		o.concede(begun.position, err)
 		return outcome{}, err
 	}
 	o.done(finish)
@@ -278,13 +298,13 @@ func (o *operations) done(finish loggedEntry) {
 	signal(o.due)
 }
 
-// finish makes an operation true.
-func (o *operations) finish(started events.Position, intent events.Event) (outcome, error) {
+// finish makes an operation true. version is that of [events.Entry].
+func (o *operations) finish(started events.Position, intent events.Event, version events.Position) (outcome, error) {
 	before, err := o.writer.replica.Check(intent)
 	if err != nil {
 		return outcome{}, err
 	}
-	finish, err := o.writer.logSafe(events.Entry{Before: before, Event: events.OperationFinished{Started: started}})
+	finish, err := o.writer.logSafe(events.Entry{Version: version, Before: before, Event: events.OperationFinished{Started: started}})
 	if err != nil {
 		return outcome{}, err
 	}

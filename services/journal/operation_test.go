@@ -261,7 +261,7 @@ func TestRefusedOperationStaysRefused(t *testing.T) {
 	s, stop := start(t, at)
 	d := acquire(t, s)
 	prepare(t, s, at, d, pattern(1, 4096))
-	d.life.writer.fullTime = 0
+	d.life.writer.fullTime.Store(0)
 	cut.arm(2)
 	_, err := call[api.Nothing](t, at, d, api.SnapRollback, snapRequest("disk0", "s1"))
 	if fault.CodeOf(err) != fault.NoSpace {

@@ -70,7 +70,11 @@ func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time) (may
 // run logs a fact without stopping writers, and returns when it is applied. Only a further restore point can
 // make a disk fuller, and that by little: all of it is taken while there is no room for writes.
 func (o *pastOperations) run(ctx context.Context, intend func() (events.Event, error)) (outcome, error) {
-	out, err := o.operations.run(ctx, operation{isolation: ordering, frees: true, intend: intend})
+	return o.runCallingIn(ctx, nil, intend)
+}
+
+func (o *pastOperations) runCallingIn(ctx context.Context, leases func(events.ImageID) bool, intend func() (events.Event, error)) (outcome, error) {
+	out, err := o.operations.run(ctx, operation{isolation: ordering, frees: true, callsIn: leases, intend: intend})
 	if err != nil {
 		return out, err
 	}
@@ -125,7 +129,7 @@ func (o *pastOperations) mark(ctx context.Context, r api.MarkRequest) (api.Named
 	if err := o.dir.Understood(events.RevisionJobs, "marks"); err != nil {
 		return api.NamedMoment{}, err
 	}
-	out, err := o.run(ctx, func() (events.Event, error) {
+	out, err := o.runCallingIn(ctx, everyImage, func() (events.Event, error) {
 		var names []string
 		_, points, _ := o.replica.Past().Points()
 		for _, point := range points {

@@ -1,6 +1,7 @@
 package journal
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -225,7 +226,7 @@ func (w *writer) whileFull(ctx context.Context, store func() error) error {
 			w.end.refusing = w.now()
 		}
 		w.full(err)
-		if w.now().Sub(w.end.refusing) >= w.fullTime {
+		if w.now().Sub(w.end.refusing) >= time.Duration(w.fullTime.Load()) {
 			return fault.New(fault.NoSpace, "the journal is full: %w", err)
 		}
 		if !beat.Sleep(ctx, fullRetryTime) {
@@ -260,7 +261,7 @@ func (w *writer) applied(m events.JournalMessage) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for i, e := range b.Entries {
-		w.forget(b.Position(i), e)
+		w.forget(cmp.Or(e.Version, b.Position(i)), e)
 	}
 	if len(w.logged) == 0 || w.logged[0].batch != b {
 		return // not ours: the log had ended inside a run, which our claim made void
@@ -272,7 +273,7 @@ func (w *writer) applied(m events.JournalMessage) {
 }
 
 // forget is called under the lock.
-func (w *writer) forget(position events.Position, e events.Entry) {
+func (w *writer) forget(version events.Position, e events.Entry) {
 	image, offset, length, ok := events.Range(e.Event)
 	if !ok {
 		return
@@ -284,7 +285,7 @@ func (w *writer) forget(position events.Position, e events.Entry) {
 	first, count := replica.Objects(offset, length, img.ObjectSize())
 	for index := first; index < first+count; index++ {
 		key := objectKey{image, index}
-		if w.pending[key] == position {
+		if w.pending[key] == version {
 			delete(w.pending, key)
 		}
 	}

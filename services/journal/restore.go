@@ -33,7 +33,11 @@ func (js *jobs) restore(ctx context.Context, r api.RestoreRequest) (api.Job, err
 		job.Intent.Moment = moment.Position
 		return job, err
 	}, func() error {
-		if n := js.objections.sessions.count(func(k sessionKey) bool { return k.snapshot == 0 }); n > 0 {
+		uses := func(k sessionKey) bool { return k.snapshot == 0 }
+		if err := js.objections.unheld(uses); err != nil {
+			return err
+		}
+		if n := js.objections.sessions.count(uses); n > 0 {
 			return fault.New(fault.Busy, "its images are open in %d NBD sessions, whose content would change under them: end them first", n)
 		}
 		return nil

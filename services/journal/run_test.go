@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"tidemark/events"
 	"tidemark/internal/bus"
@@ -118,7 +117,7 @@ func TestRunRefusedInTheMiddle(t *testing.T) {
 	s, stop := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 16<<20)
-	d.life.writer.fullTime = 0
+	d.life.writer.fullTime.Store(0)
 	dev := open(t, s, "vms/prod/disk0")
 	before, after := pattern(1, runBytes), pattern(2, runBytes)
 	write(t, dev, before, 0, true)
@@ -170,9 +169,9 @@ func TestRunStandsByItself(t *testing.T) {
 		d.Settings = DefaultSettings()
 		d.Settings.PayloadBytes = 64 << 10
 		d.Settings.FlushBytes = 256 << 10
-		d.Settings.CheckpointAge, d.Settings.CheckpointBytes = time.Hour, 1<<30 // or the log is trimmed while it is read
 	})
 	d := acquire(t, s)
+	register(t, s, d, "east.other", d.life.Tail.Marks().Logged) // or the log is trimmed while it is read
 	create(t, d, "disk0", 64<<20)
 	dev := open(t, s, "vms/prod/disk0")
 	var results []<-chan error
@@ -242,7 +241,7 @@ func TestLargeWriteBehindABrokenOne(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 64<<20)
-	d.life.writer.fullTime = 0
+	d.life.writer.fullTime.Store(0)
 	dev := open(t, s, "vms/prod/disk0")
 	large := pattern(1, largestRequest)
 	cut.arm(int64(len(large) / events.PayloadMax))

@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/clienttable"
 	"tidemark/internal/nbd"
 	"tidemark/internal/replica"
 )
@@ -74,6 +75,9 @@ func (l *life) listSessions(context.Context, api.Nothing) ([]api.Session, error)
 		if image, ok := l.Replica.Image(key.image); ok && key.client != "" {
 			all = append(all, api.Session{Image: image.Name(), Client: key.client})
 		}
+	}
+	for _, h := range l.reception.table.Holders(func(clienttable.Hold) bool { return true }) {
+		all = append(all, api.Session{Image: nameOf(l.Copy, clienttable.Subject{Image: h.Image}), Client: h.Name, Gateway: true})
 	}
 	slices.SortFunc(all, func(a, b api.Session) int {
 		return cmp.Or(strings.Compare(a.Image, b.Image), strings.Compare(a.Client, b.Client))

@@ -8,6 +8,7 @@ import (
 	"tidemark/internal/beat"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
+	"tidemark/internal/replica"
 )
 
 // unsettled reports whether an operation was started and needs a finish that says why it
@@ -54,8 +55,14 @@ func (o *operations) recover(ctx context.Context) error {
 }
 
 func (o *operations) settle(ctx context.Context, started events.Position, intent events.Event) error {
+	var version events.Position
+	for _, c := range replica.Table(o.writer.replica).All().Clients {
+		if c.Begun != nil && c.Begun.Started == started {
+			version = c.Begun.Version
+		}
+	}
 	for {
-		out, err := o.finish(started, intent)
+		out, err := o.finish(started, intent, version)
 		switch {
 		case err == nil:
 			return o.applied(out.position)

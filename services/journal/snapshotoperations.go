@@ -45,22 +45,14 @@ func (o *snapshotOperations) create(ctx context.Context, r api.SnapRequest) ([]a
 		return nil, err
 	}
 	var made []api.Snapshot
-	out, err := o.operations.run(ctx, operation{isolation: ordering, intend: func() (events.Event, error) {
-		images, err := o.snapshotted(r.Image)
-		if err != nil {
-			return nil, err
-		}
-		intent := events.SnapshotsCreated{Name: r.Snapshot, Group: r.Image == "", First: o.replica.NextSnapshotID()}
+	out, err := o.operations.run(ctx, operation{isolation: ordering, callsIn: imageNamed(o.replica, r.Image), intend: func() (events.Event, error) {
+		intent, images, err := o.intend(r.Image, r.Snapshot)
 		for i, image := range images {
-			if err := distinctSnapshot(image, r.Snapshot, 0); err != nil {
-				return nil, err
-			}
-			intent.Images = append(intent.Images, image.ID())
 			made = append(made, o.catalog.DescribeSnapshot(image.Name(), replica.SnapshotInfo{
 				ID: intent.First + events.SnapshotID(i), Name: intent.Name, Size: image.Size(), Group: intent.Group,
 			}))
 		}
-		return intent, nil
+		return intent, err
 	}})
 	if err != nil {
 		return nil, err
@@ -69,6 +61,19 @@ func (o *snapshotOperations) create(ctx context.Context, r api.SnapRequest) ([]a
 		made[i].Position, made[i].Created = out.position, out.at
 	}
 	return made, nil
+}
+
+// intend decides the snapshot of an image, or without one of all images.
+func (o *snapshotOperations) intend(of, name string) (events.SnapshotsCreated, []*replica.Image, error) {
+	intent := events.SnapshotsCreated{Name: name, Group: of == "", First: o.replica.NextSnapshotID()}
+	images, err := o.snapshotted(of)
+	for _, image := range images {
+		if err := distinctSnapshot(image, name, 0); err != nil {
+			return intent, nil, err
+		}
+		intent.Images = append(intent.Images, image.ID())
+	}
+	return intent, images, err
 }
 
 // snapshotted returns the image of a name, or all images that are neither local nor set aside.

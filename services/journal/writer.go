@@ -3,6 +3,7 @@ package journal
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"tidemark/events"
@@ -16,6 +17,8 @@ const (
 	// entryOverhead is at least what an entry takes besides data and versions, in bytes.
 	entryOverhead = 64
 	versionBytes  = 9
+	// requestBytes is what one takes besides that a client has numbered.
+	requestBytes = 32
 )
 
 // writer gives every change of a directory its place in the log. Changes that arrive
@@ -35,7 +38,7 @@ type writer struct {
 	// full is told why there is no room, each time that it is refused, and nil when there is
 	// some again.
 	full     func(why error)
-	fullTime time.Duration
+	fullTime atomic.Int64 // a duration, which tests shorten while changes wait
 	// maxEntry is the last entry of a tag.
 	maxEntry uint32
 
@@ -112,12 +115,12 @@ func newWriter(r *replica.Replica, log *bus.Log, t *tail.Tail, subject string, s
 		now:      time.Now,
 		full:     func(error) {},
 		intake:   intake{kept: make(chan struct{}, 1)},
-		fullTime: fullTime,
 		maxEntry: events.MaxEntry,
 		pending:  map[objectKey]events.Position{},
 		kick:     make(chan struct{}, 1),
 	}
 	w.changed = sync.NewCond(&w.mu)
+	w.fullTime.Store(int64(fullTime))
 	return w
 }
 
@@ -139,12 +142,18 @@ type change struct {
 	bytes  int    // of data
 	grows  int    // bytes that files may grow by beside those; known once it is submitted
 	safe   bool   // complete only when safe
+	// placement is set for the request of a gateway or a program.
+	placement *placement
 }
 
 // size returns at least what a change takes in the log, in bytes.
 func (c *change) size() int {
 	_, count := replica.Objects(c.offset, c.length, c.image.ObjectSize())
-	return entryOverhead + c.bytes + int(count)*versionBytes
+	size := entryOverhead + c.bytes + int(count)*versionBytes
+	if c.placement != nil {
+		size += requestBytes
+	}
+	return size
 }
 
 // submit gives a change its place in the log. It returns as soon as it has one; done
@@ -218,7 +227,10 @@ func (w *writer) admit(c *change, entries uint32) error {
 	case c.offset+c.length > c.image.Size():
 		return errBeyond
 	}
-	return w.begin(entries)
+	if err := w.begin(entries); err != nil || c.placement == nil {
+		return err
+	}
+	return c.placement.judge(c, events.At(w.tag, w.next), versionsAtEnd(w, c))
 }
 
 var (
@@ -226,23 +238,36 @@ var (
 	errBeyond          = fault.New(fault.NoSpace, "the range ends beyond the image")
 )
 
-// record places a change with the versions that its objects have at its place. It is
-// called under the lock.
-func (w *writer) record(c *change, part events.Part, size int, done completion) {
-	position := events.At(w.tag, w.next)
+// versionsAtEnd returns the versions that a change's objects have behind all that was placed. It is called under the
+// lock, and the result is valid until the next call.
+func versionsAtEnd(w *writer, c *change) []events.Position {
 	w.scratch = w.scratch[:0]
 	first, count := replica.Objects(c.offset, c.length, c.image.ObjectSize())
 	for index := first; index < first+count; index++ {
-		key := objectKey{c.image.ID(), index}
-		version, isPending := w.pending[key]
+		version, isPending := w.pending[objectKey{c.image.ID(), index}]
 		if !isPending {
 			version = c.image.ObjectVersion(index)
 		}
 		w.scratch = append(w.scratch, version)
-		w.pending[key] = position
+	}
+	return w.scratch
+}
+
+// record places a change with the versions that its objects have at its place. It is
+// called under the lock.
+func (w *writer) record(c *change, part events.Part, size int, done completion) {
+	e, version := events.Entry{Part: part, Event: c.event}, events.At(w.tag, w.next)
+	if p := c.placement; p == nil {
+		e.Before = versionsAtEnd(w, c)
+	} else if e.Before, e.Request = p.outcome.Before, p.request; p.outcome.Version != version {
+		e.Version, version = p.outcome.Version, p.outcome.Version
+	}
+	first, _ := replica.Objects(c.offset, c.length, c.image.ObjectSize())
+	for i := range e.Before {
+		w.pending[objectKey{c.image.ID(), first + uint64(i)}] = version
 	}
 	w.marker.changed, done.ofChange = true, true
-	w.place(events.Entry{Before: w.scratch, Part: part, Event: c.event}, size, done).grows += c.grows
+	w.place(e, size, done).grows += c.grows
 }
 
 func (w *writer) gone(image *replica.Image) bool {

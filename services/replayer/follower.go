@@ -253,6 +253,11 @@ func (f *follower) followAll(ctx context.Context, own *ownCopy) error {
 
 // follow follows one source until ctx ends, the link is lost, or the histories part.
 func (f *follower) follow(ctx context.Context, own *ownCopy) error {
+	if own.unsure {
+		if err := own.findEnd(ctx); err != nil {
+			return err
+		}
+	}
 	src, err := f.finder.find(ctx, own)
 	if err != nil {
 		return err
@@ -317,9 +322,8 @@ func (f *follower) keepReceived(ctx context.Context, own *ownCopy) error {
 		if !ok {
 			return nil
 		}
-		if err := own.Take(ctx, r, f.standing.whileFull); err != nil {
+		if err := own.keep(ctx, r, f.standing.whileFull); err != nil {
 			return err
 		}
-		own.inbox.drop()
 	}
 }

@@ -190,13 +190,15 @@ func TestCancelledResyncDoesNotComeBackByItself(t *testing.T) {
 	east.overwrite(2)
 	west.set(events.DirectoryConfigured{AutoResync: true, SyncRate: crawl})
 	job := west.job(events.JobResync, events.JobIsRunning)
+	// The resync has registered west again, so the old copy could follow on, and the cancel would be spent.
+	west.set(events.DirectoryConfigured{AutoResync: true, SyncRate: crawl, Paused: true})
+	sitetest.Eventually(t, "west is paused", west.standsStill)
 	if err := west.say(events.JobCancel); err != nil {
 		t.Fatal(err)
 	}
-	sitetest.Eventually(t, "west is disconnected once more", func() bool {
-		_, _ = ask[api.Nothing](east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
-		return west.shows(Disconnected, "its resync was cancelled")()
-	})
+	must[api.Nothing](east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+	west.set(events.DirectoryConfigured{AutoResync: true, SyncRate: crawl})
+	sitetest.Eventually(t, "west stays disconnected", west.shows(Disconnected, "its resync was cancelled"))
 	west.ends(job, events.JobCancelled)
 	west.limit(0)
 	west.resync(1, false)

@@ -51,11 +51,10 @@ func (f *following) keepSafe(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := f.own.Take(ctx, r, f.standing.whileFull); err != nil {
+		if err := f.own.keep(ctx, r, f.standing.whileFull); err != nil {
 			return err
 		}
 		f.bookmark.kept = place{f.src.siteID, f.src.begin.Stream, r.Sequence, r.Decoded.Ends(), made}
-		f.own.inbox.drop()
 		f.syncForSource()
 		claim, isClaim := r.Decoded.(*events.TagClaimed)
 		if isClaim && claim.Reason == events.TagDemoted && f.src.owns() {

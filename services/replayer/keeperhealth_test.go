@@ -3,6 +3,7 @@ package replayer
 import (
 	"bytes"
 	"context"
+	"errors"
 	"math"
 	"path/filepath"
 	"reflect"
@@ -24,12 +25,41 @@ func hangingDisk(t *testing.T, kind vfs.OpKind) (disk vfs.FS, hang, mend func())
 	mended := make(chan struct{})
 	mend = sync.OnceFunc(func() { close(mended) })
 	context.AfterFunc(t.Context(), mend) // before any cleanup waits for it
-	return vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+	rule := func(op vfs.Op) error {
 		if hangs.Load() && op.Kind == kind && filepath.Ext(op.Name) == ".img" {
 			<-mended
 		}
 		return nil
-	}), func() { hangs.Store(true) }, mend
+	}
+	if disk = vfs.NewFaulty(vfs.OS(), rule); kind == vfs.OpSync {
+		disk = syncRuled{vfs.OS(), rule}
+	}
+	return disk, func() { hangs.Store(true) }, mend
+}
+
+// syncRuled asks a rule before each sync. In a [vfs.Faulty], one that hangs would hold up all other operations
+// from whenever a checkpoint happens to begin.
+type syncRuled struct {
+	vfs.FS
+	rule func(vfs.Op) error
+}
+
+type syncRuledFile struct {
+	vfs.File
+	ask func() error
+}
+
+func (f syncRuledFile) Sync() error { return errors.Join(f.ask(), f.File.Sync()) }
+
+func (d syncRuled) Open(name string) (vfs.File, error)   { return d.ruled(d.FS.Open, name) }
+func (d syncRuled) Create(name string) (vfs.File, error) { return d.ruled(d.FS.Create, name) }
+
+func (d syncRuled) ruled(open func(string) (vfs.File, error), name string) (vfs.File, error) {
+	file, err := open(name)
+	if err != nil {
+		return nil, err
+	}
+	return syncRuledFile{file, func() error { return d.rule(vfs.Op{Kind: vfs.OpSync, Name: name}) }}, nil
 }
 
 // hangingCopy returns an owner, and a copy that has been level with it, at whose disk one kind of operation on

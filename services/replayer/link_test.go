@@ -316,18 +316,25 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 	west.sameAs(east)
 	const rate = 400 * slowlink.Kbit
 	line.Become(slowlink.Line{Rate: rate})
-	for range 2 {
+	for range 8 { // 18 s each: it is far behind for as long as the test may take
 		east.write("disk0", noise(900<<10), 8<<20)
 	}
-	var lag api.Lag
-	for began := time.Now(); time.Since(began) < stallPeriod+5*time.Second; <-time.After(time.Second) {
+	// The rate is that of the last seconds, in which a busy machine may have held up the link.
+	for began, right := time.Now(), 0; ; <-time.After(time.Second) {
 		status := must[api.Status](west, api.DirectoryStatus, api.Nothing{})
-		if lag = status.Lag; status.State != string(Replaying) {
-			t.Fatalf("after %s it is %s: %s", time.Since(began), status.State, status.Error)
+		lag, after := status.Lag, time.Since(began)
+		if status.State != string(Replaying) {
+			t.Fatalf("after %s it is %s: %s", after, status.State, status.Error)
 		}
-	}
-	if lag.Rate < rate/2 || lag.Rate > 2*rate || lag.Left == 0 {
-		t.Errorf("it catches up with %.0f bytes per second, in %.0f s; the link carries %d", lag.Rate, lag.Left, rate)
+		if right++; lag.Rate < rate/2 || lag.Rate > 2*rate || lag.Left == 0 {
+			right = 0
+		}
+		if after > stallPeriod+5*time.Second && right >= 3 {
+			break
+		}
+		if after > sitetest.Patience {
+			t.Fatalf("it catches up with %.0f bytes per second, in %.0f s; the link carries %d", lag.Rate, lag.Left, rate)
+		}
 	}
 	line.Become(slowlink.Line{})
 	west.sameAs(east)

@@ -2,10 +2,12 @@ package replayer
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 
 	"tidemark/events"
+	"tidemark/internal/bus"
 	"tidemark/internal/holder"
 	"tidemark/internal/replica"
 )
@@ -15,6 +17,8 @@ import (
 type ownCopy struct {
 	*holder.Copy
 	inbox inbox
+	// unsure is set while the journal may hold more than the tail knows.
+	unsure bool
 	// replayed is set when all is applied again that the copy may have applied before a
 	// crash, and that its files may hold parts of.
 	replayed atomic.Bool
@@ -34,6 +38,37 @@ func (o *ownCopy) replay(ctx context.Context) error {
 		return nil //nolint:nilerr // the end of ctx is how it ends
 	}
 	return err
+}
+
+// keep stores the inbox's oldest message in the journal.
+func (o *ownCopy) keep(ctx context.Context, oldest holder.Message, whileFull holder.WhileFull) error {
+	if err := o.Take(ctx, oldest, whileFull); err != nil {
+		o.unsure = errors.Is(err, bus.ErrUndecided) || errors.Is(err, bus.ErrOvertaken) // perhaps by an earlier try
+		return err
+	}
+	o.inbox.drop()
+	return nil
+}
+
+// findEnd hands the tail what the journal has stored without an answer, as when a lost link cut an append short.
+// The next source may go on with another message, for which the journal has no place then.
+func (o *ownCopy) findEnd(ctx context.Context) error {
+	if err := o.Dir.Tenure.Check(ctx); err != nil { // what is there may be another node's
+		return err
+	}
+	before := o.Tail.Marks().Logged
+	err := o.Tail.Salvage(ctx, func(events.Position) error { return nil })
+	o.unsure = err != nil
+	end := o.Tail.Marks().Logged
+	if end.Same(before) {
+		return err
+	}
+	if oldest, ok := o.inbox.oldest(); ok && oldest.Decoded.Ends().Same(end) {
+		o.inbox.drop() // a promotion keeps the rest
+	} else {
+		o.inbox.reset(end)
+	}
+	return errors.Join(err, o.Tail.AwaitReplayed(ctx)) // histories are compared by what is applied
 }
 
 // complete reports whether the copy is a disk that once was: its first sync has ended,

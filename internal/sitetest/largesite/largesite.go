@@ -90,7 +90,7 @@ func (l *Site) run(t testing.TB, node string) {
 	for _, service := range []string{events.ServiceJournal, events.ServiceReplayer} {
 		stop, err := api.Serve(ctx, l.site.Bus.Conn(), l.site.Log, holder.Reporting(node, service, func() []api.Standing {
 			return l.of(node, service)
-		}, nil))
+		}, nil, nil))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -1,0 +1,186 @@
+package journal
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/clienttable"
+	"tidemark/internal/clientwire"
+	"tidemark/internal/fault"
+	"tidemark/internal/nbd"
+	"tidemark/internal/replica"
+)
+
+// extentsMax bounds the extents of one answer: the client asks on from there.
+const extentsMax = 8192
+
+//nolint:gochecknoglobals // memory that belongs to nobody
+var readBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// call begins to answer a call. An error ends the pipe.
+func (a *attachment) call(ctx context.Context, body []byte) error {
+	c, err := clientwire.DecodeCall(body)
+	switch {
+	case err != nil:
+		return err
+	case c.Verb == clientwire.Returned:
+		a.returned.Store(c.ID)
+		a.reception.rights.changed.Ring()
+		return nil
+	case a.calls.Add(1) > clientwire.CallsMax:
+		return clientwire.ErrMalformed
+	}
+	h := a.handle(c.Subject)
+	switch {
+	case h == nil && c.Verb <= clientwire.Claim:
+		a.answer(ctx, clientwire.Answer{ID: c.ID, Err: fault.New(fault.VersionMismatch, "the client does not have the image open any more")})
+	case c.Verb == clientwire.Flush:
+		h.device.Flush(ctx, func(err error) { a.answer(ctx, clientwire.Answer{ID: c.ID, Err: toAttached(err)}) })
+	case c.Verb == clientwire.Read:
+		a.working.Go(func() { a.readFor(ctx, h, c) })
+	default:
+		c.Body = bytes.Clone(c.Body)
+		a.working.Go(func() {
+			reply, err := a.respond(ctx, h, c)
+			answer := clientwire.Answer{ID: c.ID, Err: err}
+			if err == nil {
+				answer.Body, answer.Err = json.Marshal(reply)
+			}
+			a.answer(ctx, answer)
+		})
+	}
+	return nil
+}
+
+func (a *attachment) answer(ctx context.Context, answer clientwire.Answer) {
+	if answer.Err != nil && (ctx.Err() != nil || a.reception.life.over()) {
+		answer.Err = errClosed
+	}
+	a.conn.Send(a.calls.Add(-1) == 0, answer.Append)
+}
+
+// readFor answers a read with the versions of what it shows. Those are taken afterwards: they may be too new, which
+// makes a client stricter than it need be, but never too old.
+func (a *attachment) readFor(ctx context.Context, h *handle, c clientwire.Call) {
+	answer := clientwire.Answer{ID: c.ID, Err: checkAsked(h, c, clientwire.ReadMax)}
+	buffer, _ := readBuffers.Get().(*[]byte)
+	defer readBuffers.Put(buffer)
+	if answer.Err == nil {
+		if uint64(cap(*buffer)) < c.Length {
+			*buffer = make([]byte, c.Length)
+		}
+		answer.Err = h.device.ReadAt(ctx, (*buffer)[:c.Length], c.Offset)
+	}
+	if answer.Err == nil && h.Snapshot == 0 {
+		first, count := replica.Objects(c.Offset, c.Length, h.image.ObjectSize())
+		for index := range count {
+			answer.Versions = append(answer.Versions, h.image.ShownVersion(first+index))
+		}
+		if a.reception.commitOnSharing.Load() {
+			answer.Err = toAttached(a.reception.life.Tail.AwaitApplied(ctx, a.foreign(answer.Versions)))
+		}
+	}
+	if answer.Err == nil {
+		answer.Body = (*buffer)[:c.Length]
+	}
+	a.answer(ctx, answer)
+}
+
+func checkAsked(h *handle, c clientwire.Call, most uint64) error {
+	if size := h.device.Info().Size; c.Length == 0 || c.Length > most || c.Offset > size || c.Length > size-c.Offset {
+		return fault.New(fault.Usage, "%d bytes at %d cannot be asked for of an image of %d", c.Length, c.Offset, size)
+	}
+	return nil
+}
+
+// respond answers the calls that speak JSON.
+func (a *attachment) respond(ctx context.Context, h *handle, c clientwire.Call) (any, error) {
+	r := a.reception
+	switch c.Verb {
+	case clientwire.Extents:
+		return withBody(c, func(bitmap string) ([]nbd.Extent, error) { return extentsFor(ctx, h, c, bitmap) })
+	case clientwire.Bitmaps:
+		var names []string
+		for _, b := range h.device.Bitmaps(ctx) {
+			names = append(names, b.Name)
+		}
+		return names, nil
+	case clientwire.Claim:
+		return nil, toAttached(r.rights.clear(ctx, h.image, a.id))
+	case clientwire.Lookup:
+		return withBody(c, func(name clientwire.Name) (clientwire.Description, error) { return a.lookUp(ctx, c.Subject, name) })
+	case clientwire.Recovered:
+		return withBody(c, func(said clientwire.Recovery) (clientwire.Verdict, error) { return a.recovered(ctx, said) })
+	case clientwire.Leave:
+		return nil, toAttached(r.alone(ctx, func(context.Context) error { return a.leave() }))
+	default:
+		return nil, fault.New(fault.Usage, "there is no call %d", c.Verb)
+	}
+}
+
+func withBody[Body, Reply any](c clientwire.Call, f func(Body) (Reply, error)) (any, error) {
+	var body Body
+	if err := json.Unmarshal(c.Body, &body); err != nil {
+		return nil, fault.New(fault.Usage, "call %d: %w", c.Verb, err)
+	}
+	return f(body)
+}
+
+func extentsFor(ctx context.Context, h *handle, c clientwire.Call, bitmap string) ([]nbd.Extent, error) {
+	if err := checkAsked(h, c, imageBytesMax); err != nil {
+		return nil, err
+	}
+	if bitmap == "" {
+		extents, err := h.device.Extents(ctx, c.Offset, c.Length)
+		return extents[:min(len(extents), extentsMax)], err
+	}
+	for _, b := range h.device.Bitmaps(ctx) {
+		if b.Name == bitmap {
+			return b.Extents(ctx, c.Offset, c.Length, extentsMax)
+		}
+	}
+	return nil, fault.New(fault.NotFound, "the snapshot %.100q was removed", bitmap)
+}
+
+// lookUp describes what has a name. Without one it describes a subject that the client has just opened, which is
+// to show what others have written to it. With neither it only shows that the directory is served.
+func (a *attachment) lookUp(ctx context.Context, s clienttable.Subject, name clientwire.Name) (clientwire.Description, error) {
+	l := a.reception.life
+	if err := l.operations.settled(ctx); err != nil {
+		return clientwire.Description{}, toAttached(err)
+	}
+	if name.Image == "" && s.Image == 0 {
+		return clientwire.Description{}, nil
+	}
+	if name.Image == "" {
+		if h := a.handle(s); h != nil && s.Snapshot == 0 {
+			a.reception.rights.opened(ctx, h.image, a.id)
+		}
+		return a.describe(s)
+	}
+	image, err := imageOf(l.Replica, name.Image)
+	if err != nil {
+		return clientwire.Description{}, l.directory.refuse(err)
+	}
+	s = clienttable.Subject{Image: image.ID()}
+	if name.Snapshot != "" {
+		snapshot, err := snapshotOf(image, name.Snapshot)
+		if err != nil {
+			return clientwire.Description{}, l.directory.refuse(err)
+		}
+		s.Snapshot = snapshot.ID()
+	}
+	return a.describe(s)
+}
+
+// leave forgets a client, unless there is something that an operator is to see. It is called in a turn.
+func (a *attachment) leave() error {
+	if c := a.reception.table.Get(a.id); c == nil || c.Evicted && len(c.Holds) == 0 {
+		return nil
+	}
+	defer a.refreshHandles()
+	return a.reception.note(events.Notice{What: events.ClientLeft, Client: a.id})
+}

@@ -1,0 +1,227 @@
+package journal
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/clienttable"
+	"tidemark/internal/clientwire"
+	"tidemark/internal/fault"
+	"tidemark/internal/holder"
+	"tidemark/internal/nbd"
+	"tidemark/internal/replica"
+)
+
+// handle is a hold of a client that is attached. It is replaced, never changed.
+type handle struct {
+	clienttable.Hold
+	image  *replica.Image
+	device nbd.Device
+	close  func()
+}
+
+func (a *attachment) handle(s clienttable.Subject) *handle {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.handles[s]
+}
+
+// findSubject returns the image of a subject, and the subject's name.
+func findSubject(l *holder.Copy, s clienttable.Subject) (*replica.Image, events.ImageName, error) {
+	image, ok := l.Replica.Image(s.Image)
+	if !ok {
+		return nil, events.ImageName{}, fault.New(fault.NotFound, "the image was removed")
+	}
+	name := events.ImageName{DirectoryName: l.Dir.Name, Image: image.Name()}
+	if s.Snapshot == 0 {
+		return image, name, nil
+	}
+	snapshots := image.Snapshots()
+	i := slices.IndexFunc(snapshots, func(info replica.SnapshotInfo) bool { return info.ID == s.Snapshot })
+	if i < 0 {
+		return nil, name, fault.New(fault.NotFound, "the snapshot of %s was removed", name)
+	}
+	name.Snapshot = snapshots[i].Name
+	return image, name, nil
+}
+
+func (a *attachment) describe(s clienttable.Subject) (clientwire.Description, error) {
+	image, name, err := findSubject(a.reception.life.Copy, s)
+	if err != nil {
+		return clientwire.Description{}, err
+	}
+	_, engaged := a.reception.life.jobs.engaged(s.Image)
+	d := clientwire.Description{
+		Subject: s, Name: name.Image, Size: image.Size(), ObjectSize: image.ObjectSize(), Version: image.Version(),
+		ReadOnly: image.ReadOnly() || image.Aside() != nil || engaged,
+	}
+	if snapshot, ok := image.Snapshot(name.Snapshot); ok {
+		d.Size, d.ReadOnly = snapshot.Size(), true
+	}
+	return d, nil
+}
+
+// open opens what a hold is on, as for an NBD client.
+func (a *attachment) open(ctx context.Context, hold clienttable.Hold) (*handle, error) {
+	l := a.reception.life
+	image, name, err := findSubject(a.reception.life.Copy, hold.Subject)
+	switch {
+	case err != nil:
+		return nil, err
+	case hold.Snapshot != 0 && hold.Mode > events.Reading:
+		return nil, fault.New(fault.ReadOnly, "%s is a snapshot", name)
+	case hold.Snapshot != 0:
+		device, err := l.openSnapshot(ctx, image, name)
+		return &handle{hold, image, device, func() { _ = device.Close(ctx) }}, err // it has nothing to make safe
+	case image.Local():
+		return nil, fault.New(fault.Denied, "image %s has the feature %s: it is served only by the NBD server of its node", name, events.FeatureLocal)
+	}
+	if err := image.Shown(); err != nil {
+		return nil, fault.New(fault.Denied, "%w", err)
+	}
+	s, err := l.use(ctx, image, name.String(), hold.Mode == events.Reading)
+	if err != nil {
+		return nil, err
+	}
+	s.Settled = l.operations.settled
+	return &handle{hold, image, l.directory.underLease(s), s.close}, nil
+}
+
+// openHolds opens what the table says that the client holds. What cannot be opened ends with its recovery.
+func (a *attachment) openHolds(ctx context.Context) {
+	for _, hold := range a.reception.table.Get(a.id).Holds {
+		h, err := a.open(ctx, hold)
+		if err != nil {
+			a.reception.life.Dir.Log.Warn("what a client holds cannot be opened", "client", a.id.String(), "error", err)
+			continue
+		}
+		a.handles[hold.Subject] = h
+	}
+}
+
+// refreshHandles has the handles agree with the table, but for those that would have to be opened. It is called
+// in a turn.
+func (a *attachment) refreshHandles(opened ...*handle) {
+	var holds []clienttable.Hold
+	if c := a.reception.table.Get(a.id); c != nil {
+		holds = c.Holds
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, h := range opened {
+		if a.handles == nil { // the pipe has ended while its request went on
+			h.close()
+			continue
+		}
+		if before := a.handles[h.Subject]; before != nil {
+			before.close()
+		}
+		a.handles[h.Subject] = h
+	}
+	for subject, h := range a.handles {
+		if i := slices.IndexFunc(holds, func(hold clienttable.Hold) bool { return hold.Subject == subject }); i >= 0 {
+			a.handles[subject] = &handle{holds[i], h.image, h.device, h.close}
+		} else {
+			h.close()
+			delete(a.handles, subject)
+		}
+	}
+}
+
+func (a *attachment) closeHandles() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, h := range a.handles {
+		h.close()
+	}
+	a.handles = nil
+}
+
+// hold carries out a request to open or close something, or for the right to write. It is called in a turn.
+func (a *attachment) hold(ctx context.Context, e events.Entry) (err error) {
+	r := a.reception
+	n := events.Notice{What: events.ImageHeld, Client: a.id, Image: e.Notice.Image, Snapshot: e.Notice.Snapshot, Mode: min(e.Notice.Mode, events.Caching)}
+	subject := clienttable.Subject{Image: n.Image, Snapshot: n.Snapshot}
+	if e.Version != 0 && n.Mode != events.Unheld {
+		if err := a.mayHoldAgain(ctx, &n, e); err != nil {
+			return err
+		}
+	}
+	var opened []*handle
+	switch held := a.handle(subject); {
+	case n.Mode == events.Unheld:
+	case n.Mode < events.Writing:
+		h, err := a.open(ctx, clienttable.Hold{Subject: subject, Mode: n.Mode})
+		if err != nil {
+			return err
+		}
+		opened = append(opened, h)
+	case held == nil || held.Mode < events.Reserving:
+		return errNoRight
+	default:
+		least, left := events.Writing, events.Unheld
+		if held.image.Shared() {
+			least, left = events.Caching, events.Writing
+		}
+		if err := a.endAgain(n.Image, e.Version, least, left); err != nil {
+			return err
+		}
+		defer r.rights.took()
+		if n.Mode, err = r.rights.take(held.image, a.id, n.Mode); err != nil {
+			return err
+		}
+	}
+	logged := events.Entry{Version: e.Version, Event: events.Flushed{}, Request: e.Request, Notice: &n}
+	if image, ok := r.life.Replica.Image(n.Image); ok {
+		logged.Before = []events.Position{image.Version()}
+	}
+	if err = r.log(logged); n.Mode == events.Unheld && fault.CodeOf(err) == fault.NoSpace {
+		go a.endWithRoom() // the client does not ask again
+	}
+	a.refreshHandles(opened...)
+	return err
+}
+
+// endAgain comes before the replay of a request that holds of at least some mode would have kept from an image. So
+// those that are older had been ended, or lowered to left. If the owner did that, it is in no client's log. After the
+// window they stand: their clients may have used them since. It is called in a turn.
+func (a *attachment) endAgain(image events.ImageID, version events.Position, least, left events.HoldMode) error {
+	r := a.reception
+	if !r.window.isOpen.Load() {
+		return nil
+	}
+	for _, h := range r.table.Holders(func(h clienttable.Hold) bool { return h.Image == image && h.Mode >= least && h.Since < version }) {
+		if h.Client == a.id && least >= events.Writing {
+			continue
+		}
+		if err := r.note(events.Notice{What: events.ImageHeld, Client: h.Client, Image: image, Snapshot: h.Snapshot, Mode: left}); err != nil {
+			return err
+		}
+		if other := r.attachment(h.Client); other != nil {
+			other.refreshHandles()
+		}
+	}
+	return nil
+}
+
+// mayHoldAgain refuses the replay of a hold if the image's number may be another's by now, or it has had another
+// writer since; on a shared image that costs only the lease. An operation on it that is lost for good does not count,
+// unless the image itself is of the lost part.
+func (a *attachment) mayHoldAgain(ctx context.Context, n *events.Notice, e events.Entry) error {
+	r := a.reception
+	image, name, err := findSubject(a.reception.life.Copy, clienttable.Subject{Image: n.Image})
+	if err = cmp.Or(err, r.drain(ctx)); err != nil {
+		return err
+	}
+	overtaken := n.Mode >= events.Writing && image.HasLater(e.Version)
+	if overtaken && image.Shared() {
+		n.Mode, overtaken = events.Writing, false
+	}
+	same := slices.Equal(e.Before, []events.Position{image.Version()}) || image.Version() < e.Version && r.history().has(image.Version())
+	if !same || overtaken {
+		return fault.New(fault.VersionMismatch, "image %s is not what it was at %v", name.Image, e.Version)
+	}
+	return nil
+}

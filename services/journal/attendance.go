@@ -1,0 +1,244 @@
+package journal
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/advice"
+	"tidemark/internal/api"
+	"tidemark/internal/clienttable"
+	"tidemark/internal/fault"
+	"tidemark/internal/holder"
+)
+
+// handlers answer what operators say about clients.
+func (r *reception) handlers() []api.Handler {
+	d := r.life.directory
+	list := func(context.Context, api.Nothing) ([]api.KnownClient, error) { return r.list(), nil }
+	return []api.Handler{
+		api.On(api.HolderSubject(d.dir.ID, api.ClientList), list),
+		asked(d, api.ClientEvict, r.evict), asked(d, api.ClientClear, r.clear), asked(d, api.ClientSet, r.set),
+	}
+}
+
+// list describes the clients, by name.
+func (r *reception) list() []api.KnownClient {
+	table, waitingFor, all := r.table.All(), r.window.waitingFor(), []api.KnownClient{}
+	keepFor := clienttable.Effective(table.Policy).KeepFor
+	for id, c := range table.Clients {
+		away, isAway := r.away(id)
+		gap, recovering := c.Gap, slices.Contains(waitingFor, id)
+		if a := r.attachment(id); !isAway && a != nil && !a.serving.Load() {
+			gap, recovering = a.gap, true
+		} else if recovering {
+			gap = r.window.after
+		}
+		known := api.KnownClient{
+			ID: id, Name: c.Name, State: clientState(c, recovering, isAway, away, keepFor), LastCommitted: c.Position, LastRequest: c.Last,
+			Open: []api.OpenImage{}, SecondsAway: away.Round(time.Millisecond).Seconds(), Refused: c.Refused, Reason: c.Reason,
+		}
+		if gap != 0 {
+			known.Gap = &api.Gap{After: gap, FromRequest: c.Last + 1}
+		}
+		for _, h := range c.Holds {
+			known.Open = append(known.Open, api.OpenImage{Image: nameOf(r.life.Copy, h.Subject), Mode: h.Mode.String()})
+		}
+		all = append(all, known)
+	}
+	slices.SortFunc(all, func(a, b api.KnownClient) int {
+		return cmp.Or(strings.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
+	})
+	return all
+}
+
+// clientState decides what a client is called. away is how long it has had no pipe.
+func clientState(c *clienttable.Client, recovering, isAway bool, away, keepFor time.Duration) string {
+	switch {
+	case recovering:
+		return api.ClientRecovering
+	case c.Evicted && len(c.Holds) == 0:
+		return api.ClientEvicted
+	case !isAway:
+		return api.ClientConnected
+	case away > keepFor:
+		return api.ClientStale
+	}
+	return api.ClientDelayed
+}
+
+func nameOf(c *holder.Copy, s clienttable.Subject) string {
+	_, name, _ := findSubject(c, s) // the table holds nothing on images that are gone
+	if name.Snapshot != "" {
+		return name.Image + "@" + name.Snapshot
+	}
+	return name.Image
+}
+
+// errHeld refuses something because of a client; what says what that does to an image.
+func errHeld(c *holder.Copy, h clienttable.Holder, what string) error {
+	return fault.New(fault.Busy, "client %v (%s) %s: have it close the image, or end its right with `%s`", h.Client, h.Name,
+		fmt.Sprintf(what, nameOf(c, h.Subject)), advice.Command("client", "evict", c.Dir.Name.String(), h.Client.String()))
+}
+
+// attendance is for the status. A client that has been away only for a moment is on its way back.
+func (r *reception) attendance() (s api.Attendance) {
+	if w := r.window; w.isOpen.Load() {
+		left := func(t time.Time) float64 { return max(0, time.Until(t).Round(time.Millisecond).Seconds()) }
+		s.Recovery = &api.Recovery{After: w.after, SecondsLeft: left(w.soft), SecondsAtMost: left(w.hard), WaitingFor: []api.KnownClient{}}
+	}
+	waitingFor := r.window.waitingFor()
+	for _, c := range r.list() {
+		switch {
+		case s.Recovery != nil && slices.Contains(waitingFor, c.ID):
+			s.Recovery.WaitingFor = append(s.Recovery.WaitingFor, c)
+		case c.State == api.ClientEvicted || c.SecondsAway >= awayTime.Seconds() || c.Gap != nil && c.State == api.ClientDelayed:
+			s.AbsentClients = append(s.AbsentClients, c)
+		}
+	}
+	return s
+}
+
+// chosen returns the client of an id or a name, or without one all that are to be taken then.
+func (r *reception) chosen(which string, otherwise func(api.KnownClient) bool) ([]api.KnownClient, error) {
+	all := slices.DeleteFunc(r.list(), func(c api.KnownClient) bool {
+		if which == "" {
+			return !otherwise(c)
+		}
+		return !strings.EqualFold(c.ID.String(), which) && c.Name != which
+	})
+	switch {
+	case which == "" || len(all) == 1:
+		return all, nil
+	case len(all) == 0:
+		return nil, fault.New(fault.NotFound, "there is no client %.100q: see `%s`", which, advice.Command("client", "list", r.life.Dir.Name.String()))
+	}
+	return nil, fault.New(fault.Usage, "%d clients are called %q: name one by its id", len(all), which)
+}
+
+// remove logs a notice for each of some clients, after their pipes have ended. It returns them as they were.
+func (r *reception) remove(ctx context.Context, n events.Notice, choose func() ([]api.KnownClient, error)) ([]api.KnownClient, error) {
+	var clients []api.KnownClient
+	err := r.alone(ctx, func(life context.Context) (err error) {
+		if clients, err = choose(); err != nil {
+			return err
+		}
+		for _, c := range clients {
+			n.Client = c.ID
+			if err := r.dismiss(life, c.ID); err != nil {
+				return err
+			}
+			if err := r.note(n); err != nil {
+				return err
+			}
+			r.window.excuse(c.ID)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	r.sweep(ctx)
+	return clients, nil
+}
+
+// evict ends all holds of a client, or of all that are away.
+func (r *reception) evict(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
+	return r.remove(ctx, events.Notice{What: events.ClientEvicted, Text: "an operator has evicted it"}, func() ([]api.KnownClient, error) {
+		return r.chosen(req.Client, func(c api.KnownClient) bool {
+			_, isAway := r.away(c.ID)
+			return isAway && c.State != api.ClientEvicted
+		})
+	})
+}
+
+// clear forgets a client that is away or evicted, or all that are stale or evicted.
+func (r *reception) clear(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
+	return r.remove(ctx, events.Notice{What: events.ClientLeft}, func() ([]api.KnownClient, error) {
+		clients, err := r.chosen(req.Client, func(c api.KnownClient) bool { return c.State == api.ClientStale || c.State == api.ClientEvicted })
+		for _, c := range clients {
+			if _, isAway := r.away(c.ID); !isAway && c.State != api.ClientEvicted {
+				return nil, fault.New(fault.Busy, "client %v is connected: stop it, or evict it first", c.ID)
+			}
+		}
+		return clients, err
+	})
+}
+
+// outstayed decides which of the clients that are away are forgotten when another one comes: those that are stale,
+// and the longest away of too many.
+func outstayed(all []api.KnownClient, p events.ClientPolicy) []api.KnownClient {
+	away := slices.DeleteFunc(all, func(c api.KnownClient) bool {
+		return c.SecondsAway < awayTime.Seconds() || c.State == api.ClientRecovering
+	})
+	slices.SortFunc(away, func(a, b api.KnownClient) int {
+		return cmp.Or(cmp.Compare(b.SecondsAway, a.SecondsAway), cmp.Compare(a.LastCommitted, b.LastCommitted))
+	})
+	n := max(0, len(away)-int(p.KeepMost))
+	for n < len(away) && away[n].SecondsAway > p.KeepFor.Seconds() {
+		n++
+	}
+	return away[:n]
+}
+
+// makeRoom comes before a client joins. It is called in a turn.
+func (r *reception) makeRoom() error {
+	all := r.list()
+	known := len(all)
+	for _, c := range outstayed(all, r.table.Policy()) {
+		evicted := events.Notice{What: events.ClientEvicted, Client: c.ID, Text: "it was away for too long, or too many were"}
+		if err := r.note(evicted, events.Notice{What: events.ClientLeft, Client: c.ID}); err != nil {
+			return err
+		}
+		known--
+	}
+	if known >= clientsMax {
+		return fault.New(fault.NoSpace, "the directory has %d clients, the most it can", known)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for id, a := range r.present {
+		if isClosed(a.ended) && r.table.Get(id) == nil {
+			delete(r.present, id)
+		}
+	}
+	return nil
+}
+
+// configuredClients decides what a request makes of a policy.
+func configuredClients(p events.ClientPolicy, req api.ClientSetRequest) (events.ClientPolicy, error) {
+	switch {
+	case req.Window != nil && (*req.Window < 100*time.Millisecond || *req.Window > time.Hour):
+		return p, fault.New(fault.Usage, "a recovery waits for 100ms to 1h, not for %v", *req.Window)
+	case req.KeepFor != nil && *req.KeepFor < time.Second:
+		return p, fault.New(fault.Usage, "a client is kept for a second or more, not for %v", *req.KeepFor)
+	case req.KeepMost != nil && (*req.KeepMost == 0 || *req.KeepMost > clientsMax/2):
+		return p, fault.New(fault.Usage, "1 to %d clients can be kept, not %d", clientsMax/2, *req.KeepMost)
+	}
+	return events.ClientPolicy{
+		Lenient: *cmp.Or(req.Lenient, &p.Lenient), CommitOnSharing: *cmp.Or(req.CommitOnSharing, &p.CommitOnSharing),
+		Window: *cmp.Or(req.Window, &p.Window), KeepFor: *cmp.Or(req.KeepFor, &p.KeepFor), KeepMost: *cmp.Or(req.KeepMost, &p.KeepMost),
+	}, nil
+}
+
+func (r *reception) set(ctx context.Context, req api.ClientSetRequest) (api.ClientSettings, error) {
+	err := r.alone(ctx, func(context.Context) error {
+		was := r.table.All().Policy
+		p, err := configuredClients(was, req)
+		if err == nil && p != was {
+			err = r.note(events.Notice{What: events.ClientsConfigured, Policy: p})
+		}
+		r.commitOnSharing.Store(r.table.Policy().CommitOnSharing)
+		return err
+	})
+	p := r.table.Policy()
+	s := api.ClientSettings{Reads: "strict", CommitOnSharing: p.CommitOnSharing, WindowSeconds: p.Window.Seconds(), KeepForSeconds: p.KeepFor.Seconds(), KeepMost: p.KeepMost}
+	if p.Lenient {
+		s.Reads = "lenient"
+	}
+	return s, err
+}

@@ -1,0 +1,283 @@
+package journal
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/clienttable"
+	"tidemark/internal/clientwire"
+	"tidemark/internal/fault"
+	"tidemark/internal/pipe"
+	"tidemark/internal/replica"
+)
+
+const (
+	// acceptTime is how long a client may take to come to the pipe that it was offered.
+	acceptTime = 2 * time.Second
+	// enteringMax is how much of the line of operations clients may fill: after a restart they all come at once.
+	enteringMax = 8
+	// clientsMax bounds the clients of a directory, and clientNameMax their names, in bytes.
+	clientsMax    = 16384
+	clientNameMax = 255
+)
+
+// reception serves the gateways and programs of a directory during one life. What it knows of them is in the
+// replica's client table. That is changed, and a client is let in, only in a turn of the operations; so whoever has
+// the turn sees the table as the journal's end has it, but for changes of data.
+type reception struct {
+	life     *life
+	table    *replica.Clients
+	rights   *rights
+	window   *window
+	began    time.Time
+	entering chan struct{}
+	// commitOnSharing is that of the policy, where each write can afford to look.
+	commitOnSharing atomic.Bool
+	marked          bool // see [bootMark]; guarded by the turn
+
+	mu      sync.Mutex
+	present map[events.ClientID]*attachment // each one's latest, also when it has ended
+	closed  bool
+	running sync.WaitGroup
+}
+
+func newReception(l *life) *reception {
+	r := &reception{
+		life: l, table: replica.Table(l.Replica), window: newWindow(), began: time.Now(),
+		entering: make(chan struct{}, enteringMax), present: map[events.ClientID]*attachment{},
+	}
+	r.rights = &rights{reception: r, direct: map[events.ImageID]int{}}
+	r.commitOnSharing.Store(r.table.Policy().CommitOnSharing)
+	return r
+}
+
+// open lets clients attach, and begins a recovery if one is due. The returned function serves them until ctx ends.
+func (r *reception) open(ctx context.Context) (run func() error, err error) {
+	if err := r.beginRecovery(ctx); err != nil {
+		return nil, err
+	}
+	// By itself: those who wait for their turn are not to hold up other requests.
+	stop, err := r.life.Dir.Serve(ctx, api.On(api.HolderSubject(r.life.Dir.ID, api.ClientAttach), r.attach))
+	if err != nil {
+		return nil, err
+	}
+	return func() error {
+		r.sweep(ctx)
+		r.recover(ctx)
+		<-ctx.Done()
+		stop()
+		r.mu.Lock()
+		r.closed = true
+		r.mu.Unlock()
+		r.running.Wait()
+		return nil
+	}, nil
+}
+
+// alone is [operations.alone] for the affairs of clients.
+func (r *reception) alone(ctx context.Context, f func(context.Context) error) error {
+	select {
+	case r.entering <- struct{}{}:
+		defer func() { <-r.entering }()
+	case <-ctx.Done():
+		return fault.New(fault.Timeout, "too many clients wait for the directory: %w", ctx.Err())
+	}
+	return r.life.operations.alone(ctx, f)
+}
+
+// note logs notices, and returns when the table shows them. It is called in a turn.
+func (r *reception) note(notices ...events.Notice) error {
+	for _, n := range notices {
+		if err := r.log(n.Entry()); err != nil {
+			return err
+		}
+		if n.What == events.ClientEvicted {
+			r.life.Dir.Log.Warn("a client is evicted", "client", n.Client.String(), "why", n.Text)
+			r.life.Dir.NoteWith(n.Client.String(), events.Evicted, n.Text)
+		}
+	}
+	return nil
+}
+
+func (r *reception) log(e events.Entry) error {
+	logged, err := r.life.writer.logSafe(e)
+	if err != nil {
+		return err
+	}
+	return r.life.operations.applied(logged.position)
+}
+
+// drain returns when all that has its place in the log is safe and applied, or was given up.
+func (r *reception) drain(ctx context.Context) error {
+	if err := r.life.writer.pause(); err != nil {
+		return err
+	}
+	r.life.writer.resume()
+	return r.life.Tail.Drain(ctx)
+}
+
+// attachment returns a client's latest one, or nil.
+func (r *reception) attachment(id events.ClientID) *attachment {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.present[id]
+}
+
+// away returns for how long a client has had no pipe, counted from the beginning of this life at most.
+func (r *reception) away(id events.ClientID) (_ time.Duration, isAway bool) {
+	a := r.attachment(id)
+	switch {
+	case a == nil:
+		return time.Since(r.began), true
+	case isClosed(a.ended):
+		return time.Since(a.left), true
+	}
+	return 0, false
+}
+
+// dismiss ends a client's pipe. Nothing more of it gets a place in the log, and the table shows all that did. It is
+// called in a turn.
+func (r *reception) dismiss(ctx context.Context, id events.ClientID) error {
+	a := r.attachment(id)
+	if a == nil {
+		return nil
+	}
+	a.cancel()
+	<-a.ended
+	if !a.asked {
+		return nil
+	}
+	if err := r.drain(ctx); err != nil {
+		return err
+	}
+	a.asked = false
+	return nil
+}
+
+func checkAttach(req api.AttachRequest) error {
+	switch {
+	case req.Protocol != clientwire.Protocol:
+		return fault.New(fault.Usage, "the client speaks protocol %d and this node %d: update the older one", req.Protocol, clientwire.Protocol)
+	case req.Client == 0 || req.Standing.Line == 0 || len(req.Name) > clientNameMax:
+		return fault.New(fault.Usage, "a client has an id, a line, and a name of at most %d bytes", clientNameMax)
+	case !strings.HasPrefix(req.Inbox, "_INBOX.") || strings.ContainsAny(req.Inbox, " \t\r\n*>"):
+		return fault.New(fault.Usage, "%.100q is no inbox", req.Inbox)
+	}
+	return nil
+}
+
+func (r *reception) attach(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {
+	if err := checkAttach(req); err != nil {
+		return api.AttachReply{}, err
+	}
+	if silent := r.life.writer.gate.log.Load(); silent != nil {
+		return api.AttachReply{}, r.life.directory.refuse(silent.why)
+	}
+	var reply api.AttachReply
+	err := r.alone(ctx, func(life context.Context) (err error) {
+		reply, err = r.admit(life, req)
+		return err
+	})
+	if err != nil {
+		return api.AttachReply{}, r.life.directory.refuse(err)
+	}
+	return reply, nil
+}
+
+// admit lets a client in. ctx is the life's.
+func (r *reception) admit(ctx context.Context, req api.AttachRequest) (reply api.AttachReply, err error) {
+	l := r.life
+	here := r.history()
+	if reply.Common, err = here.common(req.Standing); err != nil {
+		return reply, err
+	}
+	if r.taken(req) {
+		return reply, fault.New(fault.Busy, "another process is connected as client %v: each needs a data folder of its own, and no copy", req.Client)
+	}
+	if err := errors.Join(r.dismiss(ctx, req.Client), r.markBoot()); err != nil {
+		return reply, err
+	}
+	c, err := r.enrol(req, here)
+	if err != nil {
+		return reply, err
+	}
+	a := newAttachment(r, req, c)
+	if reply.Common < req.Standing.Seen {
+		a.gap = reply.Common
+		if err := errors.Join(r.suspectLoss(a.gap), r.outnumber(req.Standing.Seen.Tag())); err != nil {
+			return reply, err
+		}
+	}
+	deps := l.directory.service.deps
+	offered, err := pipe.Make(ctx, deps.Bus.Conn(), api.HolderSubject(l.Dir.ID, api.ClientPipe), req.Inbox, deps.NATS)
+	if err != nil {
+		return reply, err
+	}
+	reply.Offer, reply.Last, reply.Outcomes = offered.Offer, c.Last, c.Outcomes
+	a.admitted = l.Tail.Marks().Logged.Position
+	reply.Standing = api.ClientStanding{Line: c.Line, History: here.id, Joined: c.Joined, Reign: rank(here.reign()), Seen: a.admitted}
+	r.start(ctx, a, offered)
+	return reply, nil
+}
+
+// taken reports whether another process is connected under a client's id. A pipe that replays in the window may be
+// waiting for its turn, and then does not show that its process has died: it gives way to one with the same log,
+// which knows of its admission as an earlier copy does not.
+func (r *reception) taken(req api.AttachRequest) bool {
+	a, c := r.attachment(req.Client), r.table.Get(req.Client)
+	if a == nil || a.incarnation == req.Incarnation || isClosed(a.ended) {
+		return false
+	}
+	return !r.window.isOpen.Load() || a.replayed.Load() || c == nil || c.Line != req.Standing.Line || req.Standing.Seen < a.admitted
+}
+
+// enrol returns a client's record, a new one if it has none.
+func (r *reception) enrol(req api.AttachRequest, here history) (*clienttable.Client, error) {
+	c := r.table.Get(req.Client)
+	var notices []events.Notice
+	evict := func(why string) {
+		notices = append(notices, events.Notice{What: events.ClientEvicted, Client: req.Client, Text: why})
+	}
+	switch {
+	case c != nil && c.Line == req.Standing.Line:
+		if c.Last < req.Floor && (c.EvictedAt < r.life.claim.Load().Mark.Position || !c.Evicted || len(c.Holds) > 0) {
+			evict(lostBeyondReplay(c.Last, req.Floor))
+		}
+	default:
+		if err := r.makeRoom(); err != nil {
+			return nil, err
+		}
+		notices = append(notices, events.Notice{What: events.ClientJoined, Client: req.Client, Line: req.Standing.Line, Text: printable(req.Name)})
+		if here.has(req.Standing.Joined) { // which of its last requests were carried out is not known any more
+			notices[0].Last = max(req.Committed, req.Floor)
+			evict("it was cleared while it was away")
+		} else if req.Floor > 0 {
+			evict(lostBeyondReplay(0, req.Floor))
+		}
+	}
+	if err := r.note(notices...); err != nil {
+		return nil, err
+	}
+	return r.table.Get(req.Client), nil
+}
+
+// start serves a client until its pipe or ctx ends.
+func (r *reception) start(ctx context.Context, a *attachment, offered *pipe.Offered) {
+	ctx, a.cancel = context.WithCancel(ctx)
+	a.openHolds(ctx)
+	r.window.join(a.id)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.present[a.id] = a
+	if r.closed { // ctx has ended, so this does not wait
+		a.serve(ctx, offered)
+		return
+	}
+	r.running.Go(func() { a.serve(ctx, offered) })
+}

@@ -1,0 +1,160 @@
+package journal
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/bus"
+	"tidemark/internal/fault"
+	"tidemark/internal/site"
+	"tidemark/internal/vfs"
+)
+
+// bootMark is a file in a copy's folder while clients may have been answered what is not synced. It names the
+// machine's boot: who finds it after another boot knows of a power loss, and who finds it in the same one that only a
+// process has died, which loses nothing.
+const bootMark = "answering"
+
+// thisBoot returns what tells this boot of the machine from others. Where the system does not say, each start of the
+// process is taken for one.
+func thisBoot() string {
+	id, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	if err != nil {
+		random, _ := site.NewID() // without one, every boot is like the last
+		return random
+	}
+	return strings.TrimSpace(string(id))
+}
+
+func (r *reception) bootMarkPath() string { return filepath.Join(r.life.Dir.Folder(), bootMark) }
+
+// markBoot comes before a client is answered anything. It is called in a turn.
+func (r *reception) markBoot() error {
+	s := r.life.directory.service
+	if r.marked || s.replicated() && s.deps.Durability != bus.Relaxed {
+		return nil
+	}
+	err := vfs.WriteWhole(s.deps.FS, r.bootMarkPath(), []byte(s.deps.Boot))
+	r.marked = err == nil
+	return err
+}
+
+// unmarkBoot follows when all that was answered is safe. A mark that stays costs a window that is not needed.
+func (r *reception) unmarkBoot() {
+	if r != nil && r.marked {
+		_ = r.life.directory.service.deps.FS.Remove(r.bootMarkPath())
+	}
+}
+
+// beginRecovery opens the window if answered requests can be missing.
+func (r *reception) beginRecovery(ctx context.Context) error {
+	l := r.life
+	deps, claim, table := l.directory.service.deps, l.claim.Load(), r.table.All()
+	boot, err := vfs.ReadWhole(deps.FS, r.bootMarkPath())
+	powerLost := claim.Reason == events.TagOpened && !errors.Is(err, fs.ErrNotExist) && string(boot) != deps.Boot
+	if table.Recovering || len(r.expected()) > 0 && (powerLost || claim.Reason == events.TagForced || claim.Reason == events.TagLost) {
+		if err := r.alone(ctx, func(context.Context) error { return r.openWindow() }); err != nil {
+			return err
+		}
+	}
+	if err == nil {
+		_ = deps.FS.Remove(r.bootMarkPath()) // the journal says from here on whether a recovery is due
+	}
+	return nil
+}
+
+// expected returns the clients that a recovery would wait for.
+func (r *reception) expected() (ids []events.ClientID) {
+	for id, c := range r.table.All().Clients {
+		if _, isAway := r.away(id); isAway && c.Gap == 0 && (!c.Evicted || len(c.Holds) > 0) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// openWindow is called in a turn.
+func (r *reception) openWindow() error {
+	if isClosed(r.window.opened) {
+		return nil
+	}
+	l, expected, length := r.life, r.expected(), r.table.Policy().Window
+	after := l.claim.Load().Predecessor
+	r.window.open(after.Position, length, expected)
+	detail := fmt.Sprintf("the journal ended at %v; clients that are away are waited for %v: %v", after.Position, length, expected)
+	l.Dir.Log.Warn("a recovery begins", "detail", detail)
+	l.Dir.NoteAt("", events.Recovering, after, detail)
+	return r.note(events.Notice{What: events.RecoveryBegan})
+}
+
+// suspectLoss opens the window for a client that has seen what is lost behind a position, if nothing else has told
+// of that and others may still be on their way. It is called in a turn.
+func (r *reception) suspectLoss(after events.Position) error {
+	if after != r.life.claim.Load().Predecessor.Position || time.Since(r.began) > r.table.Policy().Window {
+		return nil
+	}
+	return r.openWindow()
+}
+
+// recover sees the window to its end, if one is opened before ctx ends.
+func (r *reception) recover(ctx context.Context) {
+	select {
+	case <-r.window.opened:
+	case <-ctx.Done():
+		return
+	}
+	if r.window.elapse(ctx); ctx.Err() != nil {
+		return
+	}
+	defer r.window.close()
+	err := r.alone(ctx, func(context.Context) error {
+		var missed []events.Notice
+		for _, id := range r.expected() {
+			if a := r.attachment(id); a == nil || !a.replayed.Load() {
+				missed = append(missed, events.Notice{What: events.ClientMissed, Client: id, Gap: r.window.after})
+			}
+		}
+		detail := fmt.Sprintf("%d clients did not come, and may recover later", len(missed))
+		r.life.Dir.Log.Info("the recovery has ended", "detail", detail)
+		r.life.Dir.Note(events.Recovered, detail)
+		return r.note(append(missed, events.Notice{What: events.RecoveryEnded})...)
+	})
+	if err != nil && ctx.Err() == nil {
+		r.life.Dir.Log.Warn("the end of the recovery is not logged: the next opening waits again", "error", err)
+	}
+}
+
+// tagsMissedMax bounds how far a client's word moves the tags on: about 4,096 openings of the lost primary.
+const tagsMissedMax = 1 << 24
+
+// outnumber claims a tag above one of the lost part of a history, unless the present one is: the versions that are
+// replayed must lie before their positions. A site may have missed more tags than [forcedLead]. It is called in a turn.
+func (r *reception) outnumber(lost events.Tag) error {
+	l := r.life
+	if tag := l.claim.Load().Tag; lost <= tag || lost-tag > tagsMissedMax || !r.window.isOpen.Load() {
+		return nil
+	}
+	if err := l.writer.claimNext(events.TagOpened, lost); err != nil {
+		return err
+	}
+	return l.Tail.Drain(l.operations.ctx)
+}
+
+// replayable refuses a version that would not lie behind those before it, and before all that was done without it.
+// Versions only grow.
+func (r *reception) replayable(e events.Entry) error {
+	claim := r.life.claim.Load().Mark.Position
+	overtaken := !r.window.isOpen.Load() && r.history().ancestry(e.Version) < e.Version
+	if e.Version >= claim || overtaken || len(e.Before) > 0 && slices.Max(e.Before) >= e.Version {
+		return fault.New(fault.VersionMismatch, "its version %v does not fit into the history before %v", e.Version, claim)
+	}
+	return nil
+}

@@ -1,0 +1,284 @@
+package journal
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/advice"
+	"tidemark/internal/beat"
+	"tidemark/internal/clienttable"
+	"tidemark/internal/clientwire"
+	"tidemark/internal/fault"
+	"tidemark/internal/replica"
+)
+
+const (
+	// awayTime is how long a client may be without a pipe before others take it to be away: longer than it needs to
+	// come back after a restart of either end. It is also how long a second writer waits for a first one that is
+	// there, so that a guest can move from one host to another.
+	awayTime = 5 * time.Second
+	// rightsLook is how often those look who wait for another client.
+	rightsLook = 20 * time.Millisecond
+)
+
+// nobodyKnown stands for the node's own NBD clients, who count as one writer.
+const nobodyKnown events.ClientID = 0
+
+// rights says who may write to an image, and who may answer writes by itself. NBD does not say whether a session
+// means to write, so the right is asked for with the first write.
+type rights struct {
+	reception *reception
+	changed   beat.Bell
+
+	mu      sync.Mutex
+	direct  map[events.ImageID]int // sessions of the node's own NBD server that have written
+	taking  events.ImageID         // to which a client is being given the right
+	recalls int                    // that are in force
+	recall  uint64                 // the number of the last one
+}
+
+// rivals returns the clients that keep another from writing to an image.
+func (s *rights) rivals(image *replica.Image, of events.ClientID) []clienttable.Holder {
+	least := events.Writing
+	if image.Shared() {
+		least = events.Caching
+	}
+	all := s.reception.table.Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= least })
+	return slices.DeleteFunc(all, func(h clienttable.Holder) bool { return h.Client == of })
+}
+
+func (s *rights) errTaken(image *replica.Image, rivals []clienttable.Holder) error {
+	by := "a client of this node's NBD server"
+	if len(rivals) > 0 {
+		by = fmt.Sprintf("client %v (%s)", rivals[0].Client, rivals[0].Name)
+	}
+	return fault.New(fault.Busy, "image %s is being written by %s: end that first, or allow several writers with `%s`", image.Name(), by,
+		advice.Command("image", "feature", "enable", s.reception.life.Dir.Name.Join(image.Name()), events.FeatureShared))
+}
+
+// inTheWay returns why a client cannot write to an image now. mu is held.
+func (s *rights) inTheWay(image *replica.Image, id events.ClientID) error {
+	rivals := s.rivals(image, id)
+	if len(rivals) > 0 || id == nobodyKnown && s.taking == image.ID() || id != nobodyKnown && s.direct[image.ID()] > 0 && !image.Shared() {
+		return s.errTaken(image, rivals)
+	}
+	return nil
+}
+
+// take decides in which mode a client gets the right to write. Until [rights.took] no session of the node can begin
+// to write. It is called in a turn.
+func (s *rights) take(image *replica.Image, id events.ClientID, mode events.HoldMode) (events.HoldMode, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.taking = image.ID()
+	if image.Shared() { // what others do there would not show what this one has cached
+		r := s.reception
+		holders := r.table.Holders(func(h clienttable.Hold) bool { return h.Subject == clienttable.Subject{Image: image.ID()} })
+		if len(holders) > 1 || r.life.directory.sessions.count(func(k sessionKey) bool { return k.image == image.ID() && k.snapshot == 0 }) > 1 {
+			mode = events.Writing
+		}
+	}
+	return mode, s.inTheWay(image, id)
+}
+
+func (s *rights) took() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.taking = 0
+}
+
+// enter gives a session of the node the right to write, until leave is called.
+func (s *rights) enter(ctx context.Context, image *replica.Image) (leave func(), err error) {
+	count := func(n int) error {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if err := s.inTheWay(image, nobodyKnown); err != nil && n > 0 {
+			return err
+		}
+		if s.direct[image.ID()] += n; s.direct[image.ID()] == 0 {
+			delete(s.direct, image.ID())
+		}
+		return nil
+	}
+	if err = count(1); err != nil {
+		if err = s.clear(ctx, image, nobodyKnown); err == nil {
+			err = count(1)
+		}
+	}
+	return func() { _ = count(-1) }, err
+}
+
+// clear returns when nobody is in the way of a writer: the others have closed the image, have given their lease
+// back, or are away and have lost their right.
+func (s *rights) clear(ctx context.Context, image *replica.Image, id events.ClientID) error {
+	for began := time.Now(); ; {
+		s.mu.Lock()
+		inTheWay := s.inTheWay(image, id)
+		s.mu.Unlock()
+		if inTheWay == nil {
+			return nil
+		}
+		there := true
+		for _, rival := range s.rivals(image, id) {
+			var err error
+			switch away, isAway := s.reception.away(rival.Client); {
+			case away >= awayTime:
+				err = s.displace(ctx, image, rival.Client)
+			case !isAway && image.Shared():
+				err = s.endLease(ctx, image)
+			case !isAway:
+				continue
+			}
+			if there = false; err != nil {
+				return err
+			}
+		}
+		if waited := time.Since(began); there && waited >= awayTime || waited >= 3*awayTime {
+			return inTheWay
+		}
+		if !beat.Sleep(ctx, rightsLook) {
+			return ctx.Err()
+		}
+	}
+}
+
+// displace ends the right of a writer, unless it has come back.
+func (s *rights) displace(ctx context.Context, image *replica.Image, id events.ClientID) error {
+	r := s.reception
+	return r.alone(ctx, func(context.Context) error {
+		held := slices.ContainsFunc(s.rivals(image, nobodyKnown), func(h clienttable.Holder) bool { return h.Client == id })
+		if away, _ := r.away(id); away < awayTime || !held {
+			return nil
+		}
+		why := fmt.Sprintf("another writer opened image %s while it was away", image.Name())
+		return r.note(events.Notice{What: events.ClientEvicted, Client: id, Image: image.ID(), Text: why})
+	})
+}
+
+// endLease has the writer of a shared image go on without its lease.
+func (s *rights) endLease(ctx context.Context, image *replica.Image) error {
+	r, of := s.reception, func(h clienttable.Holder) bool { return h.Image == image.ID() }
+	release, err := s.callIn(ctx, of)
+	if err != nil {
+		return err
+	}
+	defer release()
+	return r.alone(ctx, func(context.Context) error {
+		for _, h := range s.leases(of) {
+			if err := r.note(events.Notice{What: events.ImageHeld, Client: h.Client, Image: h.Image, Mode: events.Writing}); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// opened has who opens an image find there what another client has answered from its cache. A holder that does not
+// answer keeps nobody from reading.
+func (s *rights) opened(ctx context.Context, image *replica.Image, by events.ClientID) {
+	of := func(h clienttable.Holder) bool { return h.Image == image.ID() }
+	leases := s.leases(of)
+	if len(leases) == 0 || leases[0].Client == by {
+		return
+	}
+	if _, isAway := s.reception.away(leases[0].Client); isAway {
+		return
+	}
+	if image.Shared() {
+		_ = s.endLease(ctx, image) // a writer tries again
+	} else if release, err := s.callIn(ctx, of); err == nil {
+		release()
+	}
+}
+
+func (s *rights) leases(of func(clienttable.Holder) bool) []clienttable.Holder {
+	all := s.reception.table.Holders(func(h clienttable.Hold) bool { return h.Mode == events.Caching })
+	return slices.DeleteFunc(all, func(h clienttable.Holder) bool { return !of(h) })
+}
+
+// callIn returns when the journal has every write that clients have answered under some leases. Until release is
+// called, clients answer none by themselves.
+func (s *rights) callIn(ctx context.Context, of func(clienttable.Holder) bool) (release func(), err error) {
+	recall := s.changeRecalls(1)
+	release = func() { s.changeRecalls(-1) }
+	for began := time.Now(); ; {
+		rung := s.changed.Rung()
+		owing := slices.DeleteFunc(s.leases(of), func(h clienttable.Holder) bool {
+			a := s.reception.attachment(h.Client)
+			return a != nil && a.returned.Load() >= recall
+		})
+		if len(owing) == 0 {
+			return release, nil
+		}
+		if away, _ := s.reception.away(owing[0].Client); ctx.Err() != nil || max(away, time.Since(began)/2) >= awayTime {
+			release()
+			return nil, errHeld(s.reception.life.Copy, owing[0], "may have answered writes to %s that it has not delivered")
+		}
+		select {
+		case <-rung:
+		case <-beat.After(rightsLook):
+		}
+	}
+}
+
+func (s *rights) changeRecalls(by int) (recall uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.recalls += by; by > 0 {
+		s.recall++
+	}
+	told := nobodyKnown
+	for _, h := range s.leases(func(clienttable.Holder) bool { return true }) {
+		if a := s.reception.attachment(h.Client); a != nil && h.Client != told {
+			s.tellLocked(a)
+		}
+		told = h.Client
+	}
+	return s.recall
+}
+
+// tell tells a client its leases.
+func (s *rights) tell(a *attachment) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.tellLocked(a)
+}
+
+func (s *rights) tellLocked(a *attachment) {
+	if !a.serving.Load() { // it is told when it has recovered
+		return
+	}
+	leases := clientwire.Leases{Recall: s.recall}
+	if c := s.reception.table.Get(a.id); c != nil && s.recalls == 0 {
+		for _, h := range c.Holds {
+			if image, ok := s.reception.life.Replica.Image(h.Image); ok && h.Mode == events.Caching && !h.Spoiled && !image.ReadOnly() {
+				leases.Images = append(leases.Images, h.Image)
+			}
+		}
+	}
+	a.conn.Send(true, leases.Append)
+}
+
+// before is called before an operation waits for its turn, and after it the function that it returns.
+func (r *reception) before(ctx context.Context, op operation) (after func(), err error) {
+	if op.recovers {
+		return func() {}, nil
+	}
+	if err := r.window.await(ctx); err != nil || op.callsIn == nil {
+		return func() {}, err
+	}
+	return r.rights.callIn(ctx, func(h clienttable.Holder) bool { return op.callsIn(h.Image) })
+}
+
+// everyImage is for an operation that calls in all leases.
+func everyImage(events.ImageID) bool { return true }
+
+// imageNamed is for one that calls in the lease of an image; all, if the name is empty.
+func imageNamed(r *replica.Replica, name string) func(events.ImageID) bool {
+	image, ok := r.Lookup(name)
+	return func(id events.ImageID) bool { return name == "" || ok && image.ID() == id }
+}

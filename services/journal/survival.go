@@ -1,0 +1,96 @@
+package journal
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+)
+
+// history is what tells which of the positions that a client has seen are still in the directory.
+type history struct {
+	id   string
+	tags []events.TagClaimed // oldest first; there is one at least
+	end  events.Position
+}
+
+// endOf returns the last position of a tag, if the history has that.
+func (h history) endOf(tag events.Tag) (events.Position, bool) {
+	i, found := slices.BinarySearchFunc(h.tags, tag, func(t events.TagClaimed, tag events.Tag) int { return cmp.Compare(t.Tag, tag) })
+	if found && i+1 < len(h.tags) {
+		return h.tags[i+1].Predecessor.Position, true
+	}
+	return h.end, found
+}
+
+func (h history) has(p events.Position) bool {
+	end, found := h.endOf(p.Tag())
+	return found && p <= end
+}
+
+// reign returns the claim by which the directory came to this site, or went on there without what it had lost.
+func (h history) reign() events.TagClaimed {
+	for _, t := range slices.Backward(h.tags) {
+		if t.Reason != events.TagOpened && t.Reason != events.TagFull {
+			return t
+		}
+	}
+	return h.tags[0]
+}
+
+// rank orders the reigns of sites that have parted: it is the tag without [forcedLead].
+func rank(reign events.TagClaimed) events.Tag {
+	if reign.Reason == events.TagForced && reign.Tag-reign.Predecessor.Position.Tag() > forcedLead {
+		return reign.Tag - forcedLead
+	}
+	return reign.Tag
+}
+
+// partedFrom returns where this history has gone on without the end of an earlier reign: by a forced promotion, or by
+// a loss at that reign's own site. A loss elsewhere makes no site a successor.
+func (h history) partedFrom(reign events.Tag) (end events.Position, parted bool) {
+	for _, t := range slices.Backward(h.tags) {
+		switch {
+		case t.Reason == events.TagOpened || t.Reason == events.TagFull || t.Reason == events.TagReset:
+		case rank(t) <= reign || t.Reason != events.TagForced && t.Reason != events.TagLost:
+			return end, parted
+		case t.Reason == events.TagForced || t.Tag.Site() == reign.Site():
+			end, parted = t.Predecessor.Position, true
+		}
+	}
+	return end, parted
+}
+
+// ancestry returns before which position all of the history is older than a version. That is the version itself, unless
+// its tag never arrived and is higher than the one by which this site went on.
+func (h history) ancestry(version events.Position) events.Position {
+	if _, known := h.endOf(version.Tag()); known {
+		return version
+	}
+	return min(version, h.reign().Mark.Position)
+}
+
+// common returns up to where the history that a client knows is this one. It refuses a client that was with a later
+// primary: this one has come back from before a forced promotion, or from a backup.
+func (h history) common(s api.ClientStanding) (events.Position, error) {
+	end, found := h.endOf(s.Seen.Tag())
+	switch {
+	case s.History == "":
+		return h.end, nil
+	case s.History != h.id:
+		return 0, fault.New(fault.SplitBrain, "it is another directory than the one of this name that the client has used")
+	case found:
+		return min(s.Seen, end), nil
+	}
+	if end, parted := h.partedFrom(s.Reign); parted {
+		return end, nil
+	}
+	return 0, fault.New(fault.SplitBrain, "the client has been at position %v, which the history here does not lead to", s.Seen)
+}
+
+func lostBeyondReplay(last, floor uint64) string {
+	return fmt.Sprintf("the journal has lost its requests from %d on, and it has kept only those after %d", last+1, floor)
+}
