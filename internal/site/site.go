@@ -50,6 +50,10 @@ func (n Node) ReplicaDir(id events.DirectoryID) string {
 	return filepath.Join(n.Data, "replicas", string(id))
 }
 
+// SoftDir returns the folder of what the node has taken as the soft master of a directory. It is no part of the
+// copy, which can be made anew.
+func (n Node) SoftDir(id events.DirectoryID) string { return filepath.Join(n.Data, "soft", string(id)) }
+
 // NATSDir returns the folder of the NATS server that the node embeds, or has embedded.
 func (n Node) NATSDir() string { return filepath.Join(n.Data, "nats") }
 

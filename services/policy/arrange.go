@@ -21,7 +21,7 @@ func arrangements() []arrangement {
 		{"give up a copy", (*clusterView).giveUp},
 		{"make a slave", (*clusterView).makeSlave},
 		{"add a copy", (*clusterView).add},
-		{"add the soft slave", (*clusterView).addSoftSlave},
+		{"add a soft copy", (*clusterView).addSoft},
 		{"move a copy", (*clusterView).move},
 	}
 }
@@ -38,13 +38,12 @@ func (c *clusterView) arrange() Decision {
 	return Decision{Wake: c.wake}
 }
 
-func (c *clusterView) isSoftSlave(m *member) bool {
-	return m.role == events.SoftSlave && m.node == c.want.SoftSlave
-}
+// isSoft reports whether a member is the soft copy that its node is to have.
+func (c *clusterView) isSoft(m *member) bool { return m.role == c.want.softRole(m.node) }
 
 // hard returns the members that count as masters and slaves, of which all conditions hold.
 func (c *clusterView) hard(conditions ...func(*member) bool) []*member {
-	return those(slices.DeleteFunc(slices.Clone(c.members), c.isSoftSlave), conditions...)
+	return those(slices.DeleteFunc(slices.Clone(c.members), c.isSoft), conditions...)
 }
 
 // copies is how many masters and slaves there are to be.
@@ -89,7 +88,7 @@ func (c *clusterView) worst(among []*member) *member {
 	return least(those(among, func(m *member) bool { return !m.isOwner() }), func(a, b *member) int {
 		return cmp.Or(
 			first(a.leaving, b.leaving), first(a.isBroken(), b.isBroken()), first(!a.isSound(), !b.isSound()),
-			first(a.role == events.SoftSlave, b.role == events.SoftSlave), first(a.isMaster() == spareMaster, b.isMaster() == spareMaster),
+			first(a.role.Soft(), b.role.Soft()), first(a.isMaster() == spareMaster, b.isMaster() == spareMaster),
 			cmp.Compare(c.crowd(b.node, among), c.crowd(a.node, among)), cmp.Compare(c.nodes.load(b.node), c.nodes.load(a.node)),
 		)
 	})
@@ -119,20 +118,20 @@ func (c *clusterView) giveUp() events.Fact {
 	if !never && (!canSpare(m, all, c.copies()) || votes && !canSpare(m, c.hard((*member).isMaster), c.want.Masters)) {
 		return nil
 	}
-	if m.node == c.want.SoftSlave {
-		return c.reseat(m.node, events.SoftSlave)
+	if role := c.want.softRole(m.node); role != "" {
+		return c.reseat(m.node, role)
 	}
 	return &events.CopyUnmapped{Directory: c.v.d.ID, Pool: c.v.d.Name.Pool, Node: m.node, At: c.v.now}
 }
 
-// makeSlave takes the vote from a master that is one too many, and keeps a former soft slave that is needed.
+// makeSlave takes the vote from a master that is one too many, and keeps a former soft copy that is needed.
 func (c *clusterView) makeSlave() events.Fact {
 	masters := c.hard((*member).isMaster)
 	if m := c.worst(masters); m != nil && canSpare(m, masters, c.want.Masters) {
 		return c.reseat(m.node, events.Slave)
 	}
 	for _, m := range c.hard((*member).stays) {
-		if m.role == events.SoftSlave && len(c.hard((*member).stays)) <= c.copies() {
+		if m.role.Soft() && len(c.hard((*member).stays)) <= c.copies() {
 			return c.reseat(m.node, events.Slave)
 		}
 	}
@@ -146,7 +145,7 @@ func (c *clusterView) spare(beside []*member) (best string) {
 		return cmp.Or(first(a != original, b != original), cmp.Compare(c.crowd(a, beside), c.crowd(b, beside)), cmp.Compare(c.nodes.load(a), c.nodes.load(b)))
 	}
 	for _, h := range c.v.s.Spreads[events.ServiceReplayer] {
-		if c.nodes.takesCopies(h.Node) && !c.v.d.Mapping.seats(h.Node) && h.Node != c.want.SoftSlave && (best == "" || order(h.Node, best) < 0) {
+		if c.nodes.takesCopies(h.Node) && !c.v.d.Mapping.seats(h.Node) && c.want.softRole(h.Node) == "" && (best == "" || order(h.Node, best) < 0) {
 			best = h.Node
 		}
 	}
@@ -178,9 +177,11 @@ func (c *clusterView) add() events.Fact {
 	return c.seatSlave(node, "")
 }
 
-func (c *clusterView) addSoftSlave() events.Fact {
-	if node := c.want.SoftSlave; c.owner.isSound() && c.nodes.takesCopies(node) && !c.v.d.Mapping.seats(node) {
-		return c.reseat(node, events.SoftSlave)
+func (c *clusterView) addSoft() events.Fact {
+	for _, node := range c.want.softNodes() {
+		if c.owner.isSound() && c.nodes.takesCopies(node) && !c.v.d.Mapping.seats(node) {
+			return c.reseat(node, c.want.softRole(node))
+		}
 	}
 	return nil
 }

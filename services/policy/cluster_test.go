@@ -133,6 +133,25 @@ func TestTheSoftSlaveDisplacesTheOwner(t *testing.T) {
 	s.demand("*y:master:sound ")
 }
 
+func TestTheSoftMasterNeitherVotesNorTakesOver(t *testing.T) {
+	s := newCalm(t, 1, Cluster{}, "x", "y", "z")
+	s.set(Cluster{Masters: 1, SoftMaster: "y", SoftSlave: "z"})
+	s.set(Cluster{Masters: 1, SoftMaster: "z", SoftSlave: "y"})
+	s.kill("x")
+	s.settle()
+	s.demand("*x:master:gone y:soft_slave:sound z:soft_master:sound ")
+	shown := clusterOf(s.state, "d", s.now).describe()
+	if shown.Outcome != events.OutcomeNoQuorum || shown.SoftFocus != "z" || !slices.Equal(shown.Flags, []quorum.Flag{quorum.WriteSoft, quorum.ReadSoft}) {
+		t.Errorf("%+v", shown)
+	}
+	s.start("x")
+	s.set(Cluster{Masters: 1})
+	s.demand("*x:master:sound ")
+	if logs := (roster{s.state}).softLogsAt("y"); len(logs) != 1 {
+		t.Errorf("a former soft master is asked about %v", logs)
+	}
+}
+
 func TestWhatWasSaidOfDeletedFilesDoesNotCount(t *testing.T) {
 	s := newCalm(t, 1, Cluster{Masters: 2}, "x", "y")
 	s.set(Cluster{Masters: 1})
@@ -221,12 +240,15 @@ func TestRetirement(t *testing.T) {
 func TestWhatCannotBeSet(t *testing.T) {
 	s := threeMasters(t)
 	for c, want := range map[Cluster]string{
-		{}:                                "at least 1",
-		{Masters: 1, Slaves: -1}:          "0 or more",
-		{Masters: 3, Slaves: 1}:           "the site has 3 (x, y, z)",
-		{Masters: 2, Slaves: math.MaxInt}: "the site has 3",
-		{Masters: 3, SoftSlave: "z"}:      "and a soft slave need a node each",
-		{Masters: 1, SoftSlave: "w"}:      `no node "w"`,
+		{}:                                            "at least 1",
+		{Masters: 1, Slaves: -1}:                      "0 or more",
+		{Masters: 3, Slaves: 1}:                       "the site has 3 (x, y, z)",
+		{Masters: 2, Slaves: math.MaxInt}:             "the site has 3",
+		{Masters: 3, SoftSlave: "z"}:                  "and a soft slave need a node each",
+		{Masters: 1, SoftSlave: "w"}:                  `no node "w"`,
+		{Masters: 1, SoftMaster: "w"}:                 `no node "w"`,
+		{Masters: 3, SoftMaster: "z"}:                 "3 masters and a soft master need a node each",
+		{Masters: 1, SoftMaster: "z", SoftSlave: "z"}: "cannot have both",
 	} {
 		if err := (roster{s.state}).allows(c); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v", c, err)
@@ -235,6 +257,9 @@ func TestWhatCannotBeSet(t *testing.T) {
 	s.fold(up("old", "1")...)
 	if err := (roster{s.state}).allows(Cluster{Masters: 3}); err == nil || !strings.Contains(err.Error(), "node old runs a version") {
 		t.Errorf("with an old node: %v", err)
+	}
+	if err := (roster{s.state}).allows(Cluster{Masters: 1, SoftMaster: "z"}); err == nil || !strings.Contains(err.Error(), "knows no soft master") {
+		t.Errorf("a soft master with an old node: %v", err)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/advice"
 	"tidemark/internal/api"
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
@@ -39,12 +40,14 @@ func (c *clusterCommands) set(ctx context.Context, r api.ClusterSettings) (api.C
 	if err := c.knowNodes(ctx); err != nil {
 		return api.ClusterSetReply{}, err
 	}
+	var before Cluster
 	_, err = c.ledger.change(ctx, "configure the copies of "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
 		d, err := state.findStaying(name)
 		if err != nil {
 			return nil, err
 		}
-		next := d.Cluster.with(r)
+		before = d.Cluster
+		next := before.with(r)
 		if err := (roster{state}).allows(next); err != nil || next == d.Cluster.orSingle() {
 			return nil, err
 		}
@@ -58,6 +61,10 @@ func (c *clusterCommands) set(ctx context.Context, r api.ClusterSettings) (api.C
 		var d *Directory
 		if d, err = state.find(name); err == nil {
 			reply = api.ClusterSetReply{Cluster: *clusterOf(state, d.ID, now()).describe(), Warnings: d.Cluster.warnings(c.bus.Replicas())}
+			if was := before.SoftMaster; was != "" && was != d.Cluster.SoftMaster {
+				reply.Warnings = append(reply.Warnings, "node "+was+" goes on delivering what was written there, and takes writes until it hears of this: "+
+					"keep its data folder until it runs and `"+advice.Command("cluster", "status", name.String())+"` shows nothing undelivered")
+			}
 		}
 	})
 	return reply, err
@@ -75,12 +82,13 @@ func (c *clusterCommands) status(ctx context.Context, r events.DirectoryName) (a
 	}
 	var id events.DirectoryID
 	var logSilent bool
+	var logs []softLog
 	out, err := glance(ctx, c.ledger, func(state *State, noQuorum bool) (*api.Cluster, error) {
 		d, err := state.find(name)
 		if err != nil {
 			return nil, err
 		}
-		id, logSilent = d.ID, noQuorum
+		id, logSilent, logs = d.ID, noQuorum, roster{state}.softLogs(d)
 		return clusterOf(state, id, now()).describe(), nil
 	})
 	if err != nil {
@@ -99,6 +107,11 @@ func (c *clusterCommands) status(ctx context.Context, r events.DirectoryName) (a
 				status, err := api.Call[api.Status](asking, c.bus.Conn(), api.SeatSubject(seat, api.DirectoryStatus), api.Nothing{})
 				out.Nodes[i] = heard(m, seat.Node == "", status, err, logSilent)
 			})
+		}
+	}
+	for _, l := range askSoftLogs(asking, c.bus.Conn(), logs) {
+		if l.heard && (l.Node == out.SoftMaster || l.mayHoldWrites()) {
+			out.SoftLogs = append(out.SoftLogs, l.SoftLog)
 		}
 	}
 	asked.Wait()
@@ -121,11 +134,23 @@ func heard(m api.Member, owner bool, status api.Status, err error, logSilent boo
 		if owner && status.Role == events.Master {
 			m.Position = max(m.Position, status.Position.Position)
 		}
-		if m.Role == events.SoftSlave {
+		if m.Role.Soft() {
 			m.Age = &status.Lag.Seconds
 		}
 	}
 	return m
+}
+
+// hasDelivered says why a node that was a soft master is still needed.
+func (c *clusterCommands) hasDelivered(ctx context.Context, node string) error {
+	logs := look(c.ledger, func(state *State) []softLog { return roster{state}.softLogsAt(node) })
+	for _, l := range askSoftLogs(ctx, c.bus.Conn(), logs) {
+		if l.mayHoldWrites() || l.runs && !l.heard {
+			return fault.New(fault.Busy, "node %s may have writes to %s that it has not delivered: wait until `%s` shows none, or give them up with --force",
+				node, l.name, advice.Command("cluster", "status", l.name.String()))
+		}
+	}
+	return nil
 }
 
 // retire records that a node leaves, and says what it still holds.
@@ -135,6 +160,11 @@ func (c *clusterCommands) retire(ctx context.Context, r api.Retirement) (api.Ret
 	}
 	if err := c.knowNodes(ctx); err != nil {
 		return api.Retiring{}, err
+	}
+	if !r.Force {
+		if err := c.hasDelivered(ctx, r.Node); err != nil {
+			return api.Retiring{}, err
+		}
 	}
 	_, err := c.ledger.change(ctx, "retire node "+r.Node, events.StreamPools, func(state *State) (events.Fact, error) {
 		nodes := roster{state}

@@ -15,7 +15,7 @@ import (
 
 // traitsOf puts a and b into one zone, c and d into another, and every other node into its own.
 func traitsOf(node string) events.Traits {
-	return events.Traits{Seats: true, Zone: map[string]string{"a": "left", "b": "left", "c": "right", "d": "right"}[node]}
+	return events.Traits{Seats: true, Soft: true, Zone: map[string]string{"a": "left", "b": "left", "c": "right", "d": "right"}[node]}
 }
 
 func clusterNodes() []string { return []string{"a", "b", "c", "d", "e"} }
@@ -69,9 +69,9 @@ func (m *clusterModel) held(id events.DirectoryID) (all []events.Assignment) {
 
 // sound counts the seats of masters, and of masters and slaves, whose nodes live and have sound files.
 func (m *clusterModel) sound(d *Directory) (masters, copies int) {
-	softSlave := clusterOf(m.state, d.ID, m.now).want.SoftSlave // none where its node is retired, or needed for a master
+	want := clusterOf(m.state, d.ID, m.now).want // no soft copy where its node is retired, or needed for a master
 	for seat := range d.Mapping.all() {
-		soft := seat.Role == events.SoftSlave && seat.Node == softSlave
+		soft := seat.Copy && seat.Role == want.softRole(seat.Node)
 		if seat.wanted() && !soft && m.alive[seat.key()] != "" && m.files[events.SeatID{Directory: d.ID, Node: seat.Node}] == events.CopySound {
 			copies++
 			masters += number(!seat.Copy || seat.Role == events.Master)
@@ -166,7 +166,8 @@ func (m *clusterModel) actions() map[string]func(*rapid.T) {
 		"start":   func(t *rapid.T) { m.both(node(t), m.start) },
 		"silent":  func(t *rapid.T) { m.both(node(t), m.fallSilent) },
 		"set": func(t *rapid.T) {
-			c := Cluster{rapid.IntRange(1, 3).Draw(t, "masters"), rapid.IntRange(0, 1).Draw(t, "slaves"), rapid.SampledFrom([]string{"", "", "a", "e"}).Draw(t, "soft")}
+			soft := rapid.SampledFrom([]string{"", "", "a", "e"})
+			c := Cluster{rapid.IntRange(1, 3).Draw(t, "masters"), rapid.IntRange(0, 1).Draw(t, "slaves"), soft.Draw(t, "soft slave"), soft.Draw(t, "soft master")}
 			if d := m.state.Directories[directory(t)]; d != nil && (roster{m.state}).allows(c) == nil {
 				m.publish(events.StreamDirectories, c.configured(d, m.now))
 			}
@@ -202,8 +203,12 @@ func (m *clusterModel) checkWhole(t *rapid.T, d *Directory) {
 	c := clusterOf(m.state, d.ID, m.now)
 	shown := c.describe()
 	got := Cluster{Masters: len(c.hard((*member).isVoter)), Slaves: len(c.hard(func(m *member) bool { return m.role == events.Slave }))}
-	if soft := those(c.members, c.isSoftSlave); len(soft) > 0 {
-		got.SoftSlave = soft[0].node
+	for _, soft := range those(c.members, c.isSoft) {
+		if soft.role == events.SoftMaster {
+			got.SoftMaster = soft.node
+		} else {
+			got.SoftSlave = soft.node
+		}
 	}
 	if got != c.want || len(those(c.members, (*member).isSound, (*member).stays)) != c.want.nodes() || len(c.members) != c.want.nodes() ||
 		shown.Outcome != events.OutcomeAgreed || !slices.Contains([]events.Outcome{"", events.OutcomeAgreed}, d.Quorum.Outcome) {

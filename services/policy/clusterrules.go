@@ -21,11 +21,14 @@ func (c Cluster) with(r api.ClusterSettings) Cluster {
 	take(&c.Masters, r.Masters)
 	take(&c.Slaves, r.Slaves)
 	take(&c.SoftSlave, r.SoftSlave)
+	take(&c.SoftMaster, r.SoftMaster)
 	return c
 }
 
 func (c Cluster) configured(d *Directory, at events.Instant) events.Fact {
-	return &events.ClusterConfigured{Directory: d.ID, Pool: d.Name.Pool, Masters: c.Masters, Slaves: c.Slaves, SoftSlave: c.SoftSlave, At: at}
+	return &events.ClusterConfigured{
+		Directory: d.ID, Pool: d.Name.Pool, Masters: c.Masters, Slaves: c.Slaves, SoftSlave: c.SoftSlave, SoftMaster: c.SoftMaster, At: at,
+	}
 }
 
 // warnings says what an operator may not expect of it, where the log is kept by so many servers.
@@ -49,24 +52,33 @@ func (r roster) allows(c Cluster) error {
 		return fault.New(fault.Usage, "%d slaves: it is 0 or more", c.Slaves)
 	case c.SoftSlave != "" && !slices.Contains(nodes, c.SoftSlave):
 		return r.unknown(c.SoftSlave)
+	case c.SoftMaster != "" && !slices.Contains(nodes, c.SoftMaster):
+		return r.unknown(c.SoftMaster)
+	case c.SoftMaster != "" && c.SoftMaster == c.SoftSlave:
+		return fault.New(fault.Usage, "node %s cannot have both the soft master and the soft slave: drop one, with --soft-slave '' or --soft-master ''", c.SoftMaster)
 	case c.nodes() == 1:
 		return nil
 	case max(c.Masters, c.Slaves, c.nodes()) > len(nodes): // each by itself too: the sum can overflow
 		return fault.New(fault.Usage, "%s need a node each, and the site has %d (%s): ask for fewer, or add nodes", c, len(nodes), strings.Join(nodes, ", "))
+	}
+	// An older policy would take its seat away again, and an older replayer refuse it.
+	if node := r.outdated(func(t events.Traits) bool { return t.Soft }); node != "" && c.SoftMaster != "" {
+		return fault.New(fault.NotReady, "node %s runs a version that knows no soft master: upgrade all nodes first", node)
 	}
 	return r.understandSeats()
 }
 
 // String is for people.
 func (c Cluster) String() string {
-	masters, slaves := plural(c.Masters, "master", "masters"), plural(c.Slaves, "slave", "slaves")
-	switch {
-	case c.SoftSlave != "":
-		return masters + ", " + slaves + " and a soft slave"
-	case c.Slaves > 0:
-		return masters + " and " + slaves
+	parts := []string{plural(c.Masters, "master", "masters")}
+	if c.Slaves > 0 {
+		parts = append(parts, plural(c.Slaves, "slave", "slaves"))
 	}
-	return masters
+	for _, node := range c.softNodes() {
+		parts = append(parts, "a "+spoken(c.softRole(node)))
+	}
+	last := len(parts) - 1
+	return strings.TrimPrefix(strings.Join(parts[:last], ", ")+" and "+parts[last], " and ")
 }
 
 func (r roster) unknown(node string) error {
@@ -74,7 +86,7 @@ func (r roster) unknown(node string) error {
 }
 
 func (r roster) understandSeats() error {
-	if node := r.outdated(); node != "" {
+	if node := r.outdated(func(t events.Traits) bool { return t.Seats }); node != "" {
 		return fault.New(fault.NotReady, "node %s runs a version that cannot keep copies: upgrade all nodes first", node)
 	}
 	return nil
@@ -102,8 +114,8 @@ func (r roster) canLose(node string, at events.Instant) error {
 			return m.node != node && (m.isSound() || m.seat.Copy && m.state == api.MemberPending)
 		})
 		switch {
-		case want.SoftSlave == node:
-			return fault.New(fault.Busy, "node %s has the soft slave of %s: name another with `%s`, or use --force", node, d.Name, set)
+		case want.softRole(node) != "":
+			return fault.New(fault.Busy, "node %s has the %s of %s: name another with `%s`, or use --force", node, spoken(want.softRole(node)), d.Name, set)
 		case want.nodes() > left:
 			return fault.New(fault.Busy, "%s is to have %s, and %s would be left: add a node first, ask for fewer with `%s`, or use --force",
 				d.Name, want, plural(left, "node", "nodes"), set)

@@ -3,14 +3,15 @@ package policy
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"tidemark/events"
 )
 
 // Cluster is which copies a directory is to have; zero: nobody has said, and it has only its owner.
 type Cluster struct {
-	Masters, Slaves int
-	SoftSlave       string
+	Masters, Slaves       int
+	SoftSlave, SoftMaster string
 }
 
 func (c Cluster) isSet() bool { return c.Masters > 0 }
@@ -23,11 +24,28 @@ func (c Cluster) orSingle() Cluster {
 
 // nodes is how many it takes.
 func (c Cluster) nodes() int {
-	if c.SoftSlave != "" {
-		return c.Masters + c.Slaves + 1
-	}
-	return c.Masters + c.Slaves
+	return c.Masters + c.Slaves + len(c.softNodes())
 }
+
+// softNodes returns the nodes that are to have a soft copy.
+func (c Cluster) softNodes() []string {
+	return slices.DeleteFunc([]string{c.SoftMaster, c.SoftSlave}, func(node string) bool { return node == "" })
+}
+
+// softRole returns the role of the soft copy that a node is to have; "": none.
+func (c Cluster) softRole(node string) events.Role {
+	switch node {
+	case "":
+	case c.SoftMaster:
+		return events.SoftMaster
+	case c.SoftSlave:
+		return events.SoftSlave
+	}
+	return ""
+}
+
+// spoken is a role for people.
+func spoken(role events.Role) string { return strings.ReplaceAll(string(role), "_", " ") }
 
 // Verdict is what the masters of a directory amount to; see [events.QuorumChanged].
 type Verdict struct {
@@ -48,7 +66,12 @@ func evolveCluster(s *State, fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.ClusterConfigured:
 		s.Clustered = true
-		s.changeDirectory(f.Directory, func(d *Directory) { d.Cluster = Cluster{max(f.Masters, 1), max(f.Slaves, 0), f.SoftSlave} })
+		s.changeDirectory(f.Directory, func(d *Directory) {
+			d.Cluster = Cluster{max(f.Masters, 1), max(f.Slaves, 0), f.SoftSlave, f.SoftMaster}
+			if f.SoftMaster != "" && !slices.Contains(d.SoftMasters, f.SoftMaster) {
+				d.SoftMasters = append(slices.Clip(d.SoftMasters), f.SoftMaster)
+			}
+		})
 	case *events.QuorumChanged:
 		s.changeDirectory(f.Directory, func(d *Directory) { d.Quorum = Verdict{f.Outcome, f.Reason} })
 	case *events.CopyReported:
@@ -100,10 +123,10 @@ func (r roster) takesCopies(node string) bool {
 	return r.runs(node, events.ServiceReplayer) && r.s.Traits[Key{node, events.ServiceReplayer}].Seats && !r.s.Retired[node]
 }
 
-// outdated returns the first live node whose version takes a copy's seat for the owner's; "" if there is none.
-func (r roster) outdated() (node string) {
+// outdated returns the first live node whose version lacks a trait; "" if there is none.
+func (r roster) outdated(has func(events.Traits) bool) (node string) {
 	for k := range r.s.Instances {
-		if !r.s.Traits[k].Seats && (node == "" || k.Node < node) {
+		if !has(r.s.Traits[k]) && (node == "" || k.Node < node) {
 			node = k.Node
 		}
 	}

@@ -105,7 +105,7 @@ func (c *roleCommands) arrived(ctx context.Context, id events.DirectoryID, name 
 			return nil
 		case time.Now().After(deadline):
 			return fault.New(fault.Busy,
-				"promote %s: site %s has more of its history, up to %s, and this site has it up to %s; wait until it has arrived (%s), or promote with --force and lose it",
+				"promote %s: site %s has more of its history, up to %s, and this site has it up to %s; wait until it has arrived (%s), resync that site if it is in a split brain, or promote with --force and lose it",
 				name, there.Site, there.Position.Position, here.Position.Position, advice.Command("mirror", "status", name.String()))
 		}
 		select {

@@ -161,6 +161,9 @@ func (c *directoryCommands) directoryRemove(ctx context.Context, r api.Removal) 
 	if err != nil {
 		return api.Nothing{}, err
 	}
+	if err := c.checkDelivered(ctx, r, name, findPrimary); err != nil { // first: what is delivered may become an image
+		return api.Nothing{}, err
+	}
 	var found Directory
 	held, err := query(ctx, c.ledger, func(state *State) (bool, error) {
 		d, err := findPrimary(state, name)
@@ -188,6 +191,9 @@ func (c *directoryCommands) directoryRemove(ctx context.Context, r api.Removal) 
 		return findPrimary(state, name)
 	}, !whole)
 }
+
+// finder finds a directory that a command is for.
+type finder func(*State, events.DirectoryName) (*Directory, error)
 
 // findPrimary finds a directory that is primary here.
 func findPrimary(state *State, name events.DirectoryName) (*Directory, error) {
@@ -227,16 +233,47 @@ func (c *directoryCommands) checkEmpty(ctx context.Context, d Directory) error {
 	return nil
 }
 
+// checkDelivered refuses to remove a directory while a soft master may have writes that nobody would take afterwards.
+func (c *directoryCommands) checkDelivered(ctx context.Context, r api.Removal, name events.DirectoryName, find finder) error {
+	if r.AbandonUndelivered {
+		return nil
+	}
+	first := "wait until `" + advice.Command("cluster", "status", name.String()) + "` shows nothing undelivered"
+	logs, err := query(ctx, c.ledger, func(state *State) ([]softLog, error) {
+		d, err := find(state, name)
+		if err != nil {
+			return nil, err
+		}
+		if d.Intent.Role == events.Slave {
+			first = "promote the directory, which alone has them delivered"
+		}
+		return roster{state}.softLogs(d), nil
+	})
+	for _, l := range askSoftLogs(ctx, c.bus.Conn(), logs) {
+		const anyway = "give them up with --abandon-undelivered"
+		switch {
+		case !l.heard:
+			return fault.New(fault.Busy, "node %s may have undelivered writes to %s, as its soft master, and does not answer: start it, or %s", l.Node, name, anyway)
+		case l.mayHoldWrites():
+			return fault.New(fault.Busy, "node %s has a log of writes to %s that it has not delivered: %s, or %s", l.Node, name, first, anyway)
+		}
+	}
+	return err
+}
+
 // mirrorRemove gives up the copy of a directory that follows a peer.
-func (c *directoryCommands) mirrorRemove(ctx context.Context, r events.DirectoryName) (api.Nothing, error) {
-	name, err := checkName(r)
+func (c *directoryCommands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
+	name, err := checkName(r.DirectoryName)
+	if err == nil {
+		err = c.checkDelivered(ctx, r, name, findReplica)
+	}
 	if err != nil {
 		return api.Nothing{}, err
 	}
 	return api.Nothing{}, c.remove(ctx, name, findReplica, false)
 }
 
-func (c *directoryCommands) remove(ctx context.Context, name events.DirectoryName, find func(*State, events.DirectoryName) (*Directory, error), ifEmpty bool) error {
+func (c *directoryCommands) remove(ctx context.Context, name events.DirectoryName, find finder, ifEmpty bool) error {
 	var id events.DirectoryID
 	seq, err := c.ledger.change(ctx, "remove directory "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
 		d, err := find(state, name)

@@ -110,9 +110,9 @@
 //	row                 when                                                     then
 //	make a master       too few masters stay, a slave is sound                   CopyMapped (master)
 //	give up a copy      one too many, and the rest is sound or it is not         CopyUnmapped
-//	make a slave        a master too many; a former soft slave is needed         CopyMapped (slave)
+//	make a slave        a master too many; a former soft copy is needed          CopyMapped (slave)
 //	add a copy          too few copies stay, a node has none                     CopyMapped (slave)
-//	add the soft slave  its node has no seat                                     CopyMapped (soft slave)
+//	add a soft copy     its node has no seat                                     CopyMapped (soft master, soft slave)
 //	move a copy         all is well, throttle over, a better zone or less load   CopyMapped (slave, replaces)
 //
 // A resync is asked for by a number that grows (ResyncRequested). Whoever holds the replica
@@ -172,7 +172,7 @@
 //
 // The nodes with a seat are the directory's members (members.go). One is gone, pending until it holds its seat, or
 // what this incarnation has reported: absent, sound or faulty. Acquires that keep failing make it faulty too. A
-// member leaves if its node is retired or is to have the soft slave, if another copy was seated to replace it, or if
+// member leaves if its node is retired or is to have a soft copy, if another copy was seated to replace it, or if
 // it has been gone or faulty for 10 minutes. It keeps its seat until enough others are sound; where no node is to
 // spare, for ever. Only a node that is retired and gone loses it at once. A former member deletes its files when it
 // is asked to, and is no client of the journal from then on; for one that is gone the owner stops waiting by itself.
@@ -359,7 +359,7 @@
 //	peer commands        peers.go join.go token.go peeraddress.go
 //	role commands        promote.go consent.go
 //	directory commands   directories.go following.go journalsettings.go placing.go cloning.go
-//	cluster commands     clustering.go
+//	cluster commands     clustering.go softlogs.go
 //	pool commands        pools.go
 //	queries              queries.go
 //	asking peers         ask.go treeask.go

@@ -210,7 +210,7 @@ func (s *State) mapCopy(d *Directory, f *events.CopyMapped) {
 	next := before.remapped((*events.DirectoryMapped)(f))
 	s.moveLoad(d, before, next)
 	d.Mapping.setCopy(next)
-	if next.Role == events.SoftSlave { // it is one more: it neither gives way nor takes a place
+	if next.Role.Soft() { // it is one more: it neither gives way nor takes a place
 		s.replaced(d, next.Node)
 		s.replaced(d, next.Replaces)
 	}

@@ -82,7 +82,10 @@ func (c *clusterView) fitToNodes() {
 			nodes = append(nodes, seat.Node)
 		}
 	}
-	if len(nodes) <= c.want.Masters || c.v.s.Retired[c.want.SoftSlave] {
+	if len(nodes) <= c.want.Masters || c.v.s.Retired[c.want.SoftMaster] {
+		c.want.SoftMaster = ""
+	}
+	if len(nodes) < c.want.Masters+len(c.want.softNodes()) || c.v.s.Retired[c.want.SoftSlave] {
 		c.want.SoftSlave = ""
 	}
 	c.want.Masters = max(min(c.want.Masters, len(nodes)), 1)
@@ -99,7 +102,7 @@ func (c *clusterView) memberAt(seat *seatView) *member {
 	m.state, m.err, since = c.stateOf(seat)
 	// What seems to have begun only later is not lost: a clock was put back.
 	lost := m.isBroken() && since != 0 && c.isPast(since+events.Instant(replaceTime))
-	displaced := m.node == c.want.SoftSlave && m.role != events.SoftSlave
+	displaced := c.want.softRole(m.node) != "" && !c.isSoft(m)
 	m.leaving = lost || displaced || s.Retired[m.node]
 	return m
 }

@@ -67,7 +67,7 @@ func (c *clusterView) choose(role events.Role) (node string, decided bool) {
 		return heir.node, true
 	}
 	hopes := those(c.members, func(m *member) bool {
-		return (m.isSound() || m.state == api.MemberPending) && m.role != events.SoftSlave && c.nodes.runs(m.node, events.ServiceOf(role))
+		return (m.isSound() || m.state == api.MemberPending) && !m.role.Soft() && c.nodes.runs(m.node, events.ServiceOf(role))
 	})
 	return "", c.owner.stays() || len(hopes) > 0
 }

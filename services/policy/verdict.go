@@ -26,7 +26,7 @@ func (c *clusterView) listed() []api.Member {
 func (c *clusterView) describe() *api.Cluster {
 	asked := c.v.d.Cluster.orSingle()
 	out := &api.Cluster{
-		Directory: c.v.d.Name.String(), Masters: asked.Masters, Slaves: asked.Slaves, SoftSlave: asked.SoftSlave,
+		Directory: c.v.d.Name.String(), Masters: asked.Masters, Slaves: asked.Slaves, SoftSlave: asked.SoftSlave, SoftMaster: asked.SoftMaster,
 		Owner: c.v.owner.Node, Nodes: c.listed(), Pending: c.pending(),
 	}
 	resolve(out)
@@ -51,7 +51,7 @@ func resolve(c *api.Cluster) {
 			n.Role, silent = quorum.None, append(silent, m.Node+" is "+string(m.State))
 		case m.Role == events.Master && n.Absent:
 			empty = append(empty, m.Node)
-		case m.Role == events.SoftSlave && m.Node != c.SoftSlave: // it was, and is about to be something else
+		case m.Role.Soft() && m.Role != (Cluster{SoftSlave: c.SoftSlave, SoftMaster: c.SoftMaster}).softRole(m.Node): // it was, and is about to be something else
 			n.Role = quorum.None
 		}
 		nodes[i] = n
@@ -62,7 +62,10 @@ func resolve(c *api.Cluster) {
 	if seats < c.Masters { // whoever waits for this flag is about to rely on all the masters that were asked for
 		c.Flags = slices.DeleteFunc(c.Flags, func(f quorum.Flag) bool { return f == quorum.MastersSynced })
 	}
-	c.Reason, c.Position, c.Focus = "", nil, nil
+	c.Reason, c.Position, c.Focus, c.SoftFocus = "", nil, nil, ""
+	if r.SoftFocus >= 0 {
+		c.SoftFocus = c.Nodes[r.SoftFocus].Node
+	}
 	switch {
 	case r.Outcome == events.OutcomeAgreed:
 		c.Position, c.Focus = &r.Position, &c.Nodes[r.Focus].Node
@@ -75,10 +78,10 @@ func resolve(c *api.Cluster) {
 	}
 }
 
-// withoutLog says that nothing can be written, whatever the copies agree on.
+// withoutLog says that only a soft master can be written, whatever the copies agree on.
 func withoutLog(c *api.Cluster) {
 	c.Outcome, c.Position, c.Focus = events.OutcomeNoQuorum, nil, nil
-	c.Flags = slices.DeleteFunc(c.Flags, func(f quorum.Flag) bool { return f != quorum.ReadSoft })
+	c.Flags = slices.DeleteFunc(c.Flags, func(f quorum.Flag) bool { return f != quorum.ReadSoft && f != quorum.WriteSoft })
 }
 
 func (c *clusterView) verdict() Verdict {
@@ -109,15 +112,18 @@ func (c *clusterView) pending() string {
 	has := func(role events.Role) int {
 		return len(those(c.members, func(m *member) bool { return m.role == role }))
 	}
-	soft := those(c.members, c.isSoftSlave)
+	soft := those(c.members, c.isSoft)
+	lacking := slices.DeleteFunc(asked.softNodes(), func(node string) bool {
+		return slices.ContainsFunc(soft, func(m *member) bool { return m.node == node })
+	})
 	switch leaving := those(c.members, func(m *member) bool { return m.leaving && !m.isBroken() }); {
 	case has(events.Master) != asked.Masters || has(events.Slave) != asked.Slaves:
 		return fmt.Sprintf("it has %s and %s, and is to have %d and %d",
 			plural(has(events.Master), "master", "masters"), plural(has(events.Slave), "slave", "slaves"), asked.Masters, asked.Slaves)
-	case asked.SoftSlave != "" && len(soft) == 0:
-		return "node " + asked.SoftSlave + " is to have a soft slave"
-	case has(events.SoftSlave) > len(soft):
-		return "it has a soft slave too many"
+	case len(lacking) > 0:
+		return "node " + lacking[0] + " is to have a " + spoken(asked.softRole(lacking[0]))
+	case has(events.SoftSlave)+has(events.SoftMaster) > len(soft):
+		return "it has a soft copy too many"
 	case len(leaving) > 0:
 		return "the copy at node " + leaving[0].node + " is to be given up"
 	}

@@ -140,3 +140,11 @@ type background interface {
 	Context() context.Context
 	Go(work func())
 }
+
+// signal wakes who waits at a channel with room for one, now or next.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

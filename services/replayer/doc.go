@@ -231,9 +231,15 @@
 //	    One that the journal does not wait for is faulty until it does again, and still continues its last checkpoint.
 //	  - The journal forgets a copy a minute or two after it has lost its seat, also one whose node is dead (seats.go).
 //	  - Where the owner is a follower, copies hold back what it does.
-//	  - An export waits until the copy shows what the owner did when it was opened, but not at a soft slave, nor
+//	  - An export waits until the copy shows what the owner did when it was opened, but not at a soft copy, nor
 //	    without an owner. Files that are being made anew are not read.
 //	  - Copies answer for their status at their seats, and are in no report, metric, job or turn.
+//
+// # Soft masters
+//
+// A soft master is a seated copy whose exports take writes, into a log of package soft. The log belongs to the
+// service, not to the seat: a node that was cut off is taken for dead and gets its seat anew, and the sessions wait
+// for that; a node that is the soft master no longer delivers the rest, also after a restart, and then deletes the log.
 //
 // # Files
 //
@@ -241,6 +247,7 @@
 //
 //	the service        replayer.go seats.go metrics.go discard.go
 //	a seated copy      keeper*.go
+//	a soft master      soft*.go
 //	the follower       follower.go open.go serve.go servejobs.go replace.go disconnected.go condition.go
 //	resync             resync*.go
 //	finding a source   finder.go better.go register.go lineage.go namesake.go depart.go remote.go

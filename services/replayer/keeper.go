@@ -45,6 +45,7 @@ type keeper struct {
 	heads    *ownerHeads
 	health   *health
 	mender   *mender
+	soft     *softMasters
 	role     atomic.Pointer[events.Role]
 }
 

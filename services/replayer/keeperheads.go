@@ -61,13 +61,6 @@ func (h *ownerHeads) note(head events.HeadAdvanced, newest bool) {
 	}
 }
 
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // forget drops what was heard: it may be of a journal that is gone.
 func (h *ownerHeads) forget() { h.note(events.HeadAdvanced{}, true) }
 

@@ -105,7 +105,8 @@ func (k *keeper) Export(ctx context.Context, name events.ImageName) (nbd.Device,
 	if err != nil {
 		return nil, err
 	}
-	if *k.role.Load() != events.SoftSlave {
+	role := *k.role.Load()
+	if !role.Soft() {
 		if err := k.awaitLevel(ctx, own); err != nil {
 			return nil, err
 		}
@@ -113,7 +114,11 @@ func (k *keeper) Export(ctx context.Context, name events.ImageName) (nbd.Device,
 	if image, ok := own.Replica.Lookup(name.Image); ok && image.Local() {
 		return nil, fault.New(fault.NotPrimary, "image %s has the feature %s, and no content at a copy: read it at the owner's node", name, events.FeatureLocal)
 	}
-	return holder.OpenReadOnly(own.Replica, name, own.Ended(), func() {})
+	export, err := holder.OpenReadOnly(own.Replica, name, own.Ended(), func() {})
+	if image, ok := export.Content.(*replica.Image); ok && err == nil && role == events.SoftMaster && k.soft.wanted(k.dir.ID) {
+		return k.soft.export(ctx, k.dir.ID, export.Info(), image, own.Replica.Applied().Position)
+	}
+	return export, err
 }
 
 // opening reports whether files that are not served are about to be.

@@ -1,6 +1,7 @@
 package replayer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -54,6 +55,7 @@ type Service struct {
 	departures departures
 	configured *configured
 	line       *line
+	soft       *softMasters
 }
 
 // New returns a service that follows nothing until it runs.
@@ -74,8 +76,12 @@ func New(deps Deps) *Service {
 		configured: newConfigured(),
 		line:       newLine(),
 	}
+	s.soft = &softMasters{
+		shared: shared, configured: s.configured, limit: cmp.Or(deps.JournalBytesMax, softBytes), background: &s.keepers,
+		served: s.servedCopy, running: map[events.DirectoryID]*softMaster{},
+	}
 	s.configured.forgotten = s.line.forget
-	s.shared.Standings, s.shared.Needed = s.standings, s.needed
+	s.shared.Standings, s.shared.Needed, s.shared.SoftLogs = s.standings, s.needed, s.softLogs
 	s.metrics = newMetrics(deps.Metrics, s)
 	return s
 }
@@ -114,6 +120,7 @@ func (s *Service) Run(ctx context.Context) error {
 		case <-inner.Done():
 			return nil
 		}
+		s.soft.resume(inner)
 		return s.shared.Run(inner, s, func() { close(s.started) })
 	})
 	if err := group.Wait(); err != nil && ctx.Err() == nil {
@@ -264,5 +271,6 @@ func (s *Service) standings() []api.Standing {
 	return all
 }
 
-// Exports returns the images of the directories that this node follows or has a copy of, read-only.
+// Exports returns the images of the directories that this node follows or has a copy of: read-only, but at a
+// soft master.
 func (s *Service) Exports() nbd.Exports { return holder.Exports[holder.Held]{Held: s.held} }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/api"
 	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
@@ -15,7 +16,7 @@ import (
 
 // acquireCopy has the node keep a copy beside the owner's. It returns when the copy's condition is published.
 func (s *Service) acquireCopy(ctx context.Context, r *events.AcquireRequested) (events.Mark, error) {
-	if r.Role != events.Master && r.Role != events.Slave && r.Role != events.SoftSlave {
+	if r.Role != events.Master && r.Role != events.Slave && !r.Role.Soft() {
 		return events.Mark{}, fault.New(fault.Usage, "a copy cannot have the role %s", r.Role)
 	}
 	if f := s.followers.Get(r.Directory); f != nil { // a node has one folder, so one seat
@@ -27,7 +28,9 @@ func (s *Service) acquireCopy(ctx context.Context, r *events.AcquireRequested) (
 	}
 	k := s.keepers.Start(r.Assignment, func() *keeper { return s.newKeeper(r) })
 	role := r.Role
-	k.role.Store(&role)
+	if k.role.Store(&role); role == events.SoftMaster {
+		s.soft.start(r.Directory)
+	}
 	select {
 	case <-k.health.reported:
 		return k.standing.marks().Applied, nil
@@ -44,7 +47,7 @@ func (s *Service) acquireCopy(ctx context.Context, r *events.AcquireRequested) (
 func (s *Service) newKeeper(r *events.AcquireRequested) *keeper {
 	dir := &directory{Directory: holder.NewDirectory(s.shared, r), configured: s.configured}
 	standing, heads, role := newStanding(dir, s.line), newOwnerHeads(dir), r.Role
-	k := &keeper{dir: dir, standing: standing, heads: heads}
+	k := &keeper{dir: dir, standing: standing, heads: heads, soft: s.soft}
 	k.mender = &mender{dir: dir, standing: standing, heads: heads, links: s.links, lanes: s.lanes}
 	k.health = &health{
 		dir: dir, standing: standing, heads: heads, filling: &k.mender.filling,
@@ -115,6 +118,25 @@ func (s *Service) dismissVacated(ctx context.Context, now time.Time) {
 		}
 		s.configured.vacate(seat, false)
 	}
+}
+
+// servedCopy returns the files in the seat of a copy, while they are served.
+func (s *Service) servedCopy(id events.DirectoryID) (*ownCopy, error) {
+	if k := s.keepers.Get(id); k != nil {
+		return k.served()
+	}
+	return nil, fault.New(fault.NotReady, "this node has not been given its copy again")
+}
+
+// softLogs describes those of the node, by name where it has a copy.
+func (s *Service) softLogs() []api.SoftLog {
+	all := s.soft.logs()
+	for i := range all {
+		if k := s.keepers.Get(all[i].Directory); k != nil {
+			all[i].Name = k.dir.Name.String()
+		}
+	}
+	return all
 }
 
 // held returns all that the node exports.

@@ -34,8 +34,9 @@ type configured struct {
 
 // seating is what matters here of a directory's seats.
 type seating struct {
-	clustered bool // it was given copies
-	mirrored  bool // the owner's seat is a follower's
+	clustered  bool   // it was given copies
+	mirrored   bool   // the owner's seat is a follower's
+	softMaster string // the node that is to have it
 }
 
 func newConfigured() *configured {
@@ -69,7 +70,7 @@ func (c *configured) evolve(fact events.Fact) {
 		c.mu.Unlock()
 		now.Paused = false
 	case *events.ClusterConfigured:
-		c.reseat(f.Directory, func(s *seating) { s.clustered = true })
+		c.reseat(f.Directory, func(s *seating) { s.clustered, s.softMaster = true, f.SoftMaster })
 		return
 	case *events.CopyUnmapped:
 		c.vacate(events.SeatID{Directory: f.Directory, Node: f.Node}, true)
@@ -112,7 +113,7 @@ func (c *configured) reseat(id events.DirectoryID, change func(*seating)) {
 	if c.seated[id] = now; now == (seating{}) {
 		delete(c.seated, id)
 	}
-	if now != was && (c.of[id] != (Settings{}) || now.clustered && now.mirrored) {
+	if now != was && (c.of[id] != (Settings{}) || now.clustered && now.mirrored || was.softMaster != "" || now.softMaster != "") {
 		close(c.changed)
 		c.changed = make(chan struct{})
 	}
@@ -144,6 +145,13 @@ func (c *configured) clustered(id events.DirectoryID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.seated[id].clustered
+}
+
+// writtenAt reports whether a node is to take a directory's writes as its soft master. A replica takes none.
+func (c *configured) writtenAt(id events.DirectoryID, node string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.seated[id].softMaster == node && !c.seated[id].mirrored
 }
 
 // ownersSettings returns the settings by which the owner of a directory goes: a primary has none.

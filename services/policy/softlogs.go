@@ -1,0 +1,66 @@
+package policy
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+)
+
+// softLog is a log that a node may keep as the soft master of a directory, and what the node has said of it.
+type softLog struct {
+	api.SoftLog // empty if the node has none
+
+	name        events.DirectoryName
+	runs, heard bool // the node
+}
+
+func (l softLog) mayHoldWrites() bool { return l.Writes > 0 || l.Unknown }
+
+// softLogs returns those of a directory. What a retired node had is given up once it has stopped.
+func (r roster) softLogs(d *Directory) (all []softLog) {
+	for _, node := range d.SoftMasters {
+		if runs := r.runs(node, events.ServiceReplayer); runs || !r.s.Retired[node] {
+			all = append(all, softLog{SoftLog: api.SoftLog{Directory: d.ID, Node: node}, name: d.Name, runs: runs})
+		}
+	}
+	return all
+}
+
+// softLogsAt returns those of a node.
+func (r roster) softLogsAt(node string) (all []softLog) {
+	for _, d := range r.byName() {
+		all = append(all, r.softLogs(d)...)
+	}
+	return slices.DeleteFunc(all, func(l softLog) bool { return l.Node != node })
+}
+
+// askSoftLogs fills in what the nodes say.
+func askSoftLogs(ctx context.Context, nc *nats.Conn, logs []softLog) []softLog {
+	ctx, cancel := context.WithTimeout(ctx, lookTime)
+	defer cancel()
+	byNode := map[string][]*softLog{}
+	for i, l := range logs {
+		if l.runs {
+			byNode[l.Node] = append(byNode[l.Node], &logs[i])
+		}
+	}
+	var asked sync.WaitGroup
+	for node, at := range byNode {
+		asked.Go(func() {
+			report, err := api.CallParts[api.Report](ctx, nc, api.ReportSubject(node, events.ServiceReplayer), api.ReportRequest{Unusual: true})
+			for _, l := range at {
+				l.heard = err == nil
+				if i := slices.IndexFunc(report.SoftLogs, func(s api.SoftLog) bool { return s.Directory == l.Directory || s.Directory == "" }); i >= 0 {
+					l.SoftLog = report.SoftLogs[i]
+				}
+			}
+		})
+	}
+	asked.Wait()
+	return logs
+}

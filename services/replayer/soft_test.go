@@ -1,0 +1,39 @@
+package replayer
+
+import (
+	"os"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"tidemark/internal/api"
+	"tidemark/internal/sitetest"
+	"tidemark/internal/vfs"
+)
+
+// A removal asks for this report, and must not take a folder that cannot be read for an empty one.
+func TestSoftLogsThatCannotBeListedAreUnknownUntilTheyCan(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	at := sitetest.Start(t, "east")
+	if err := os.MkdirAll(at.Node.SoftDir(""), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	var mended atomic.Bool
+	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, FS: vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+		if op.Kind == vfs.OpReadDir && op.Name == at.Node.SoftDir("") && !mended.Load() {
+			return syscall.EIO
+		}
+		return nil
+	})})
+	sitetest.Run(t, s.Run)
+	<-s.Ready()
+	unknown := func(l api.SoftLog) bool { return l.Unknown && strings.Contains(l.Error, syscall.EIO.Error()) }
+	if logs := s.soft.logs(); !slices.ContainsFunc(logs, unknown) {
+		t.Errorf("the node reports %+v", logs)
+	}
+	mended.Store(true)
+	sitetest.Eventually(t, "the node knows that it has none", func() bool { return len(s.soft.logs()) == 0 })
+}

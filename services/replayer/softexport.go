@@ -1,0 +1,95 @@
+package replayer
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/beat"
+	"tidemark/internal/fault"
+	"tidemark/internal/nbd"
+	"tidemark/internal/replica"
+	"tidemark/internal/soft"
+	"tidemark/internal/space"
+)
+
+const (
+	// reseatTime is how long a request at a soft master waits for a copy that is not served.
+	reseatTime = time.Minute
+	// softLook is how often it looks meanwhile.
+	softLook = 20 * time.Millisecond
+)
+
+// export begins a session that writes into a directory's log.
+func (s *softMasters) export(ctx context.Context, id events.DirectoryID, info nbd.Info, image *replica.Image, applied events.Position) (nbd.Device, error) {
+	for {
+		switch l, err := s.start(id).opened(); {
+		case l != nil:
+			info.ReadOnly = image.ReadOnly()
+			return l.Export(info, image, softImage{s, id, image.ID(), l}, applied)
+		case err != nil: // the copy alone would show less than was acknowledged
+			return nil, errors.Join(fault.New(fault.NotReady, "image %s is not served at its soft master: %v", info.Name, err), nbd.ErrWithheld)
+		case !beat.Sleep(ctx, softLook):
+			return nil, fault.New(fault.NotReady, "the soft master's log of %s is being opened", info.Name)
+		}
+	}
+}
+
+// softImage is an image in whichever opening of the node's copy is served.
+type softImage struct {
+	all       *softMasters
+	directory events.DirectoryID
+	id        events.ImageID
+	log       *soft.Log
+}
+
+// Use implements [soft.Image].
+func (i softImage) Use(ctx context.Context, f func(soft.Base) error) error {
+	for began := time.Now(); ; {
+		if !i.all.wanted(i.directory) {
+			return soft.ErrTakenBack
+		}
+		own, err := i.all.served(i.directory)
+		if err == nil {
+			if err = i.useIn(own.Replica, f); err == nil || !hasEnded(own) {
+				return err
+			}
+		}
+		if time.Since(began) > reseatTime || !beat.Sleep(ctx, softLook) {
+			return err
+		}
+	}
+}
+
+func (i softImage) useIn(r *replica.Replica, f func(soft.Base) error) error {
+	image, ok := r.Image(i.id)
+	if !ok {
+		return fault.New(fault.NotFound, "the image was removed")
+	}
+	if err := image.Shown(); err != nil {
+		return err
+	}
+	i.log.Retire(r.Applied().Position) // else it could hide what others have written since
+	return f(image)
+}
+
+func hasEnded(own *ownCopy) bool {
+	select {
+	case <-own.Ended():
+		return true
+	default:
+		return false
+	}
+}
+
+// Admits implements [soft.Image]. The log leaves the disk's reserve to the NATS server and the copies.
+func (i softImage) Admits(base soft.Base) error {
+	if base.ReadOnly() {
+		return fault.New(fault.ReadOnly, "the image has the feature %s", events.FeatureReadOnly)
+	}
+	if err := i.all.shared.Bus.Room(space.Data); err != nil {
+		return fault.New(fault.NoSpace, "%w", err)
+	}
+	return nil
+}
