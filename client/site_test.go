@@ -1,0 +1,277 @@
+package client_test
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/bus"
+	"tidemark/internal/fault"
+	"tidemark/internal/sitetest"
+	"tidemark/services/journal"
+)
+
+const (
+	directory                      = "vms/prod"
+	directoryID events.DirectoryID = "00112233aabbccdd"
+
+	// A window that is endless ends only when all have come, however busy the machine is. One that is brief may end
+	// before anybody has: a test that uses it has one client replay at a time.
+	endless, brief = time.Hour, 100 * time.Millisecond
+)
+
+func TestMain(m *testing.M) {
+	if err := sitetest.SideBySide(12); err != nil {
+		panic(err)
+	}
+	os.Exit(m.Run())
+}
+
+func must(t testing.TB, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// scope is a part of a test with cleanups of its own.
+type scope struct {
+	testing.TB
+	cleanups []func()
+}
+
+func (s *scope) Cleanup(f func()) { s.cleanups = append(s.cleanups, f) }
+
+func (s *scope) end() {
+	for _, f := range slices.Backward(s.cleanups) {
+		f()
+	}
+	s.cleanups = nil
+}
+
+// site owns one directory, and has users.
+type site struct {
+	t     testing.TB
+	ctx   context.Context //nolint:containedctx // it bounds all that a test waits for
+	users map[string]*user
+	boot  string
+	tag   events.Tag // the last one, which policy would know of at a promotion
+	ahead events.Tag // by how much the next one skips
+
+	// These are of the present start.
+	*sitetest.Site
+	running scope
+	owner   *journal.Service
+	syncs   sync.RWMutex // locked while nothing is to become safe
+	failing atomic.Bool  // syncs do
+}
+
+func newSite(t testing.TB, window time.Duration) *site {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+	t.Cleanup(cancel)
+	s := &site{t: t, ctx: ctx, users: map[string]*user{}, boot: "first", running: scope{TB: t}}
+	s.start(t.TempDir(), "")
+	s.configure(api.ClientSetRequest{Window: &window})
+	return s
+}
+
+func (s *site) start(folder string, promote events.TagReason) {
+	s.t.Helper()
+	s.t.Cleanup(s.running.end) // before the folder goes
+	s.Site = sitetest.StartIn(&s.running, "east", folder)
+	b, err := bus.Connect(bus.Config{Name: "owner", Syncer: s, Log: s.Log, Dial: s.Server.Dial, Options: []nats.Option{s.Server.InProcess()}})
+	must(s.t, err)
+	s.running.Cleanup(b.Close)
+	stop, err := api.Serve(s.ctx, b.Conn(), s.Log, api.On(api.DirectoryResolve, resolve))
+	must(s.t, err)
+	s.running.Cleanup(stop)
+	s.owner = journal.New(journal.Deps{Bus: b, Node: s.Node, Log: s.Log, NATS: s.Server.URL(), Boot: s.boot})
+	sitetest.Run(&s.running, s.owner.Run)
+	<-s.owner.Ready()
+	s.acquire(promote)
+	for _, u := range s.users {
+		u.link.lead(s.address())
+	}
+}
+
+// resolve stands in for policy.
+func resolve(_ context.Context, name events.DirectoryName) (api.Directory, error) {
+	if name.String() != directory {
+		return api.Directory{}, fault.New(fault.NotFound, "there is no directory %s", name)
+	}
+	return api.Directory{ID: directoryID, Role: events.Master}, nil
+}
+
+func (s *site) address() string { return strings.TrimPrefix(s.Server.URL(), "nats://") }
+
+// Sync implements [bus.Syncer]. It spares the disk: what a power loss leaves is decided by [site.point].
+func (s *site) Sync(context.Context, string) error {
+	s.syncs.RLock()
+	defer s.syncs.RUnlock()
+	if s.failing.Load() {
+		return syscall.EIO
+	}
+	return nil
+}
+
+// Trimmed implements [bus.Syncer].
+func (s *site) Trimmed(ctx context.Context, stream string) error {
+	return s.Server.Trimmed(ctx, stream)
+}
+
+func assignment() events.Assignment {
+	return events.Assignment{Operation: rand.Text(), Directory: directoryID, Role: events.Master, Epoch: 1}
+}
+
+func (s *site) acquire(promote events.TagReason) {
+	s.t.Helper()
+	r := &events.AcquireRequested{Assignment: assignment(), Pool: "vms", Path: "/prod", Promote: promote}
+	if promote != "" || s.ahead != 0 {
+		r.Above = s.tag + s.ahead
+	}
+	claim, err := s.owner.Acquire(s.ctx, r)
+	must(s.t, err)
+	s.tag = claim.Position.Tag()
+}
+
+func (s *site) demote() error {
+	_, _, err := s.owner.Release(s.ctx, &events.ReleaseRequested{Assignment: assignment(), Pool: "vms", Path: "/prod", Demote: true})
+	return err
+}
+
+// disk is what a site's folder holds, by path; nil for a folder.
+type disk map[string][]byte
+
+// point returns the disk as a crash would leave it now, with all in it that was answered.
+func (s *site) point() (d disk) {
+	s.t.Helper()
+	must(s.t, s.Server.Sync(s.ctx, events.JournalStream(events.DirectoryName{Pool: "vms", Path: "/prod"}, directoryID)))
+	sitetest.Eventually(s.t, "the site's folder is read twice without a change", func() bool {
+		before, now := d, disk{}
+		err := fs.WalkDir(os.DirFS(s.Node.Data), ".", func(path string, entry fs.DirEntry, err error) error {
+			if now[path] = nil; err == nil && !entry.IsDir() {
+				now[path], err = os.ReadFile(filepath.Join(s.Node.Data, path))
+			}
+			return err
+		})
+		d = now
+		return err == nil && maps.EqualFunc(before, now, bytes.Equal)
+	})
+	return d
+}
+
+// halt stops the site behind severed links, so that no client hears that it ends in order.
+func (s *site) halt() {
+	for _, u := range s.users {
+		u.link.set(severed)
+	}
+	s.running.end()
+}
+
+// These start the site again. No user reaches it before [site.back].
+
+func (s *site) restart() {
+	s.t.Helper()
+	s.halt()
+	s.start(s.Node.Data, "")
+}
+
+func (s *site) kill() {
+	s.t.Helper()
+	s.startFrom(s.point(), "")
+}
+
+func (s *site) losePower(d disk) {
+	s.t.Helper()
+	s.boot = rand.Text()
+	s.startFrom(d, "")
+}
+
+func (s *site) promoteByForce(d disk) {
+	s.t.Helper()
+	s.startFrom(d, events.TagForced)
+}
+
+func (s *site) startFrom(d disk, promote events.TagReason) {
+	s.t.Helper()
+	s.halt()
+	folder := s.t.TempDir()
+	for _, path := range slices.Sorted(maps.Keys(d)) {
+		if d[path] == nil {
+			must(s.t, os.MkdirAll(filepath.Join(folder, path), 0o700))
+		} else {
+			must(s.t, os.WriteFile(filepath.Join(folder, path), d[path], 0o600))
+		}
+	}
+	s.start(folder, promote)
+}
+
+// try asks the owner as the command line does.
+func try[Reply any](s *site, request string, body any) (Reply, error) {
+	return api.Call[Reply](s.ctx, s.Bus.Conn(), api.HolderSubject(directoryID, request), body)
+}
+
+// ask is try for a request that is not refused.
+func ask[Reply any](s *site, request string, body any) Reply {
+	s.t.Helper()
+	reply, err := try[Reply](s, request, body)
+	must(s.t, err)
+	return reply
+}
+
+func (s *site) configure(r api.ClientSetRequest) {
+	s.t.Helper()
+	ask[any](s, api.ClientSet, r)
+}
+
+func (s *site) status() api.Status {
+	s.t.Helper()
+	return ask[api.Status](s, api.DirectoryStatus, api.Nothing{})
+}
+
+// known returns what the directory knows of a user; zero if nothing.
+func (s *site) known(name string) api.KnownClient {
+	s.t.Helper()
+	for _, c := range ask[[]api.KnownClient](s, api.ClientList, api.Nothing{}) {
+		if c.Name == name {
+			return c
+		}
+	}
+	return api.KnownClient{}
+}
+
+func (s *site) await(what string, ok func() bool) {
+	s.t.Helper()
+	sitetest.Eventually(s.t, what, ok)
+}
+
+func (s *site) awaitWindowsEnd() {
+	s.t.Helper()
+	s.await("the window ends", func() bool { return s.status().Recovery == nil })
+}
+
+// awaitWaitingFor returns when the recovery waits for just these users.
+func (s *site) awaitWaitingFor(names ...string) {
+	s.t.Helper()
+	s.await("the recovery waits for "+strings.Join(names, ", "), func() bool {
+		r := s.status().Recovery
+		return r != nil && slices.EqualFunc(r.WaitingFor, names, func(c api.KnownClient, name string) bool { return c.Name == name })
+	})
+}

@@ -1,0 +1,162 @@
+package line
+
+import (
+	"context"
+	"encoding/json"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/clientwire"
+	"tidemark/internal/fault"
+)
+
+// Directory is one use of a line. Its methods may be called concurrently.
+type Directory struct {
+	line   *line
+	closed sync.Once
+}
+
+// use counts a user in, unless the line is at its end.
+func (l *line) use() bool {
+	l.mu.Lock()
+	defer l.unlock()
+	if l.stage == leaving || l.err != nil {
+		return false
+	}
+	l.users++
+	return true
+}
+
+func (l *line) unuse() {
+	l.mu.Lock()
+	defer l.unlock()
+	l.users--
+	l.pump()
+}
+
+func (l *line) used() bool {
+	l.mu.Lock()
+	defer l.unlock()
+	return l.users > 0
+}
+
+func (l *line) owes() (events.DirectoryName, bool) {
+	l.mu.Lock()
+	defer l.unlock()
+	return l.standing.Directory, l.log != nil
+}
+
+// untoldEviction returns the one that no user was told of; zero if there is none, or no line.
+func (l *line) untoldEviction() eviction {
+	if l == nil {
+		return eviction{}
+	}
+	l.mu.Lock()
+	defer l.unlock()
+	if !l.eviction.untold() {
+		return eviction{}
+	}
+	return l.eviction
+}
+
+// Close ends the use. Images that were opened by it stay open.
+func (d *Directory) Close() { d.closed.Do(d.line.unuse) }
+
+// await has begin make w wait, under the lock, and returns its answer. It gives w up when ctx ends.
+func (l *line) await(ctx context.Context, w *waiter, h *hold, begin func()) error {
+	answered := make(chan error, 1)
+	l.start(w, h, func(err error) { answered <- err }, begin)
+	return l.wait(ctx, answered, func(other *waiter) bool { return other == w })
+}
+
+// wait returns an answer, and gives up those who wait for it when ctx ends.
+func (l *line) wait(ctx context.Context, answered <-chan error, waits func(*waiter) bool) error {
+	select {
+	case err := <-answered:
+		return err
+	case <-ctx.Done():
+	}
+	l.mu.Lock()
+	err := ctx.Err()
+	if l.outage.why != nil {
+		err = fault.New(fault.CodeOf(l.outage.why), "%w: %w", err, l.outage.why)
+	}
+	l.giveUp(err, waits)
+	l.unlock()
+	return <-answered
+}
+
+// start is await that calls back.
+func (l *line) start(w *waiter, h *hold, done func(error), begin func()) {
+	w.done, w.since = done, time.Now()
+	l.mu.Lock()
+	defer l.unlock()
+	if err := l.refusal(h, w.since); err != nil {
+		if !l.outage.logged && l.outage.outlasts(l.patience, w.since) {
+			l.outage.logged = true
+			l.logImpatience()
+		}
+		l.answer(w, err)
+		return
+	}
+	begin()
+}
+
+func (l *line) submit(r *request) func() {
+	return func() {
+		l.enqueue(r)
+		l.pump()
+	}
+}
+
+func (l *line) dispatch(c *call) {
+	l.calls.all = append(l.calls.all, c)
+	l.pump()
+}
+
+// ask makes a call that speaks JSON.
+func ask[Reply any](ctx context.Context, l *line, c *call, body any) (reply Reply, err error) {
+	c.Body = asJSON(body)(nil)
+	c.take = func(a clientwire.Answer) error { return json.Unmarshal(a.Body, &reply) }
+	err = l.await(ctx, &c.waiter, c.hold, func() {
+		if c.after = l.overlapping(c.hold, c.Offset, c.Length); c.hold == nil && l.cache.owed.count > 0 {
+			c.after = l.next - 1
+		}
+		l.dispatch(c)
+	})
+	return reply, err
+}
+
+// Lookup describes an image, or with a second name its snapshot.
+func (d *Directory) Lookup(ctx context.Context, image, snapshot string) (clientwire.Description, error) {
+	if err := events.CheckName(image); err != nil {
+		return clientwire.Description{}, fault.New(fault.Usage, "%w", err)
+	}
+	return ask[clientwire.Description](ctx, d.line, &call{Call: clientwire.Call{Verb: clientwire.Lookup}}, clientwire.Name{Image: image, Snapshot: snapshot})
+}
+
+// Check returns when an owner serves the directory, and all that was answered before is in its journal. It returns an
+// error once if the client was evicted instead.
+func (d *Directory) Check(ctx context.Context) error {
+	l := d.line
+	_, err := ask[clientwire.Description](ctx, l, &call{Call: clientwire.Call{Verb: clientwire.Lookup}}, clientwire.Name{})
+	l.mu.Lock()
+	defer l.unlock()
+	if e := &l.eviction; err == nil && e.untold() {
+		e.told = true
+		return fault.New(fault.VersionMismatch, "the client was evicted from %s: %s", l.standing.Directory, e.reason)
+	}
+	return err
+}
+
+// Operate has an operation carried out, once, and returns when that is safe. The owner gives numbers to what is new.
+// [events.ImageUnlinked] of an image's last name removes it. [events.ImageResized] shrinks an image only if that has
+// the version which is given, if one is.
+func (d *Directory) Operate(ctx context.Context, intent events.Event, version ...events.Position) error {
+	if err := d.Check(ctx); err != nil { // the first one has also told which numbers are free
+		return err
+	}
+	r := &request{entry: events.Entry{Event: intent, Before: version}}
+	return d.line.await(ctx, &r.waiter, nil, d.line.submit(r))
+}

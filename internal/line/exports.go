@@ -1,0 +1,50 @@
+package line
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/fault"
+	"tidemark/internal/nbd"
+)
+
+// Exports returns the images of the client's sites, for an NBD server.
+func (c *Client) Exports() nbd.Exports { return exports{c} }
+
+type exports struct{ client *Client }
+
+// List implements [nbd.Exports]. It fails only if no site answers.
+func (e exports) List(ctx context.Context) (all []string, _ error) {
+	var errs []error
+	for _, s := range e.client.sites {
+		names, err := s.images(ctx)
+		if all = append(all, names...); err != nil {
+			errs = append(errs, err)
+		}
+	}
+	if len(errs) == len(e.client.sites) {
+		return nil, errors.Join(errs...)
+	}
+	slices.Sort(all)
+	return slices.Compact(all), nil
+}
+
+// Open implements [nbd.Exports].
+func (e exports) Open(ctx context.Context, export string) (nbd.Device, error) {
+	name, err := events.ParseImage(export)
+	if err != nil {
+		return nil, fault.New(fault.NotFound, "export: %w", err)
+	}
+	d, err := e.client.Directory(ctx, name.DirectoryName)
+	if err != nil {
+		return nil, err
+	}
+	defer d.Close()
+	image, err := d.Open(ctx, name.Image, name.Snapshot, false)
+	if err != nil {
+		return nil, err
+	}
+	return image, nil
+}

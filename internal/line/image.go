@@ -1,0 +1,345 @@
+package line
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/clientwire"
+	"tidemark/internal/fault"
+	"tidemark/internal/nbd"
+)
+
+var errAbandoned = fault.New(fault.NotReady, "the session has ended")
+
+// Image is one session on an image or a snapshot, and an [nbd.Device]. No change waits in the caller's goroutine.
+type Image struct {
+	line    *line
+	hold    *hold
+	info    nbd.Info
+	session token
+	closed  atomic.Bool
+	wrote   atomic.Bool
+}
+
+// Open opens an image, or with a second name its snapshot. One that cannot be written is opened for reading.
+func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly bool) (*Image, error) {
+	l := d.line
+	found, err := d.Lookup(ctx, image, snapshot)
+	if err != nil {
+		return nil, err
+	}
+	mode := events.Reserving
+	if readOnly = readOnly || found.ReadOnly; readOnly {
+		mode = events.Reading
+	}
+	i := &Image{line: l}
+	r := &request{}
+	err = l.await(ctx, &r.waiter, nil, func() {
+		h := l.holds[found.Subject]
+		if h == nil {
+			h = &hold{Description: found, seen: map[uint64]events.Position{}}
+			l.holds[found.Subject] = h
+		}
+		i.hold, h.images, l.users = h, h.images+1, l.users+1
+		if h.mode >= mode {
+			l.answer(&r.waiter, nil)
+			return
+		}
+		h.asked = max(h.asked, mode) // it may pass that of another session, and must not ask for less
+		l.submit(h.request(r, h.asked))()
+	})
+	if err == nil { // from here on it cannot shrink
+		found, err = ask[clientwire.Description](ctx, l, &call{Call: clientwire.Call{Verb: clientwire.Lookup}, hold: i.hold}, clientwire.Name{})
+	}
+	if err != nil {
+		if i.hold != nil {
+			i.release(func(error) {})
+		}
+		return nil, err
+	}
+	l.mu.Lock()
+	defer l.unlock()
+	i.hold.Size = found.Size
+	name := events.ImageName{DirectoryName: l.standing.Directory, Image: image, Snapshot: snapshot}.String()
+	i.info = nbd.Info{Name: name, Description: "Tidemark image " + name, Size: found.Size, ReadOnly: readOnly}
+	return i, nil
+}
+
+// request makes r the request to hold it in a mode.
+func (h *hold) request(r *request, mode events.HoldMode) *request {
+	r.hold, r.entry = h, events.Notice{What: events.ImageHeld, Image: h.Image, Snapshot: h.Snapshot, Mode: mode}.Entry()
+	return r
+}
+
+// Take asks for the right to write, which else the first write does.
+func (i *Image) Take(ctx context.Context) error {
+	r := &request{hold: i.hold, waiter: waiter{session: &i.session}}
+	return i.line.await(ctx, &r.waiter, i.hold, func() { i.line.change(r) })
+}
+
+// change takes a write, or a request without an event that only waits for the right.
+func (l *line) change(r *request) {
+	h := r.hold
+	switch {
+	case h.taking || h.mode < events.Writing:
+		if h.parked = append(h.parked, r); !h.taking {
+			h.taking = true
+			go l.acquire(h)
+		}
+	case r.entry.Event == nil:
+		l.answer(&r.waiter, nil)
+	default:
+		l.write(r)
+	}
+}
+
+// acquire gets the right to write, and lets go on what has waited for it. The waiting for other writers is a call,
+// so that the line's other images are served meanwhile.
+func (l *line) acquire(h *hold) {
+	ctx, mode := context.Background(), events.Writing
+	if l.writeback {
+		mode = events.Caching
+	}
+	_, err := ask[any](ctx, l, &call{Call: clientwire.Call{Verb: clientwire.Claim}, hold: h}, nil)
+	if r := new(request); err == nil {
+		err = l.await(ctx, &r.waiter, h, func() {
+			if len(h.parked) == 0 || h.mode >= events.Writing {
+				l.answer(&r.waiter, nil)
+				return
+			}
+			l.standing.describe(h.Description)
+			l.save()
+			l.submit(h.request(r, mode))()
+		})
+	}
+	l.mu.Lock()
+	defer l.unlock()
+	parked := h.parked
+	h.parked, h.taking = nil, false
+	if err = cmp.Or(err, l.refusal(h, time.Now())); err != nil && len(parked) > 0 {
+		l.logger.Error("an image cannot be written", "image", l.standing.Directory.Join(h.Name), "error", err)
+	}
+	for _, r := range parked {
+		if err != nil {
+			l.answer(&r.waiter, err)
+		} else {
+			l.change(r)
+		}
+	}
+}
+
+// Info implements [nbd.Device].
+func (i *Image) Info() nbd.Info { return i.info }
+
+// Write implements [nbd.Device].
+func (i *Image) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
+	i.changeRange(ctx, off, uint64(len(p)), events.PayloadMax, fua, done, func(r *request, at, n uint64) func(events.ImageID) events.Event {
+		data := r.keepData(p[at-off:][:n])
+		return func(id events.ImageID) events.Event { return events.Written{Image: id, Offset: at, Data: data} }
+	})
+}
+
+// Zero implements [nbd.Device].
+func (i *Image) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
+	step := (events.ObjectsPerEntryMax - 1) * i.hold.ObjectSize
+	i.changeRange(ctx, z.Offset, z.Length, step, z.FUA, done, func(_ *request, at, n uint64) func(events.ImageID) events.Event {
+		return func(id events.ImageID) events.Event {
+			if z.NoHole {
+				return events.Zeroed{Image: id, Offset: at, Length: n}
+			}
+			return events.Discarded{Image: id, Offset: at, Length: n}
+		}
+	})
+}
+
+// changeRange makes requests of a range, each of at most step bytes. part prepares one; what it returns is called
+// under the lock.
+func (i *Image) changeRange(ctx context.Context, off, length, step uint64, fua bool, done func(error),
+	part func(r *request, at, n uint64) func(events.ImageID) events.Event,
+) {
+	if i.wrote.Store(true); fua {
+		flushed := done
+		done = func(err error) {
+			if err != nil {
+				flushed(err)
+				return
+			}
+			i.Flush(ctx, flushed)
+		}
+	}
+	done = joined((length+step-1)/step, done)
+	for end := off + length; off < end; off += step {
+		r := &request{hold: i.hold, waiter: i.waiter(ctx)}
+		event := part(r, off, min(step, end-off))
+		i.start(&r.waiter, done, func() {
+			r.entry.Event = event(i.hold.Image)
+			i.line.change(r)
+		})
+	}
+}
+
+type errandKey struct{}
+
+func (i *Image) waiter(ctx context.Context) waiter {
+	e, _ := ctx.Value(errandKey{}).(*token)
+	return waiter{session: &i.session, errand: e}
+}
+
+// Await calls a method that calls back, and returns its answer. When ctx ends first, what it has begun is given up.
+func (i *Image) Await(ctx context.Context, begin func(ctx context.Context, done func(error))) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	e, answered := new(token), make(chan error, 1)
+	begin(context.WithValue(ctx, errandKey{}, e), func(err error) { answered <- err })
+	return i.line.wait(ctx, answered, func(w *waiter) bool { return w.errand == e })
+}
+
+// start is that of the line, while the session lasts.
+func (i *Image) start(w *waiter, done func(error), begin func()) {
+	i.line.start(w, i.hold, done, func() {
+		if i.closed.Load() {
+			i.line.answer(w, errAbandoned)
+			return
+		}
+		begin()
+	})
+}
+
+// joined returns what is to be called n times for done to be called once, with one of the errors.
+func joined(n uint64, done func(error)) func(error) {
+	if n == 1 {
+		return done
+	}
+	var calls atomic.Uint64
+	var failure atomic.Pointer[error]
+	failure.Store(new(error))
+	return func(err error) {
+		if err != nil {
+			failure.Store(&err)
+		}
+		if calls.Add(1) == n {
+			done(*failure.Load())
+		}
+	}
+}
+
+// Flush implements [nbd.Device]. The owner answers it, when it has all that was answered here.
+func (i *Image) Flush(ctx context.Context, done func(error)) {
+	c := &call{Call: clientwire.Call{Verb: clientwire.Flush}, hold: i.hold, waiter: i.waiter(ctx)}
+	i.start(&c.waiter, done, func() {
+		c.after = i.hold.lastCached
+		i.line.dispatch(c)
+	})
+}
+
+// overlapping returns the number of the last write to a range that was answered here and not by the owner, or zero.
+// A read waits for it, which takes a round trip and spares the cache an index.
+func (l *line) overlapping(h *hold, off, length uint64) uint64 {
+	if l.cache.owed.count == 0 {
+		return 0
+	}
+	for _, r := range slices.Backward(l.requests) {
+		if _, at, n, _ := events.Range(r.entry.Event); r.cached && !r.over && r.hold == h && at < off+length && off < at+n {
+			return r.number()
+		}
+	}
+	return 0
+}
+
+// ReadAt implements [nbd.Device].
+func (i *Image) ReadAt(ctx context.Context, p []byte, off uint64) error {
+	l := i.line
+	for piece := range slices.Chunk(p, clientwire.ReadMax) {
+		c := &call{Call: clientwire.Call{Verb: clientwire.Read, Offset: off, Length: uint64(len(piece))}, hold: i.hold, waiter: waiter{session: &i.session}}
+		c.take = func(a clientwire.Answer) error {
+			if copy(piece, a.Body) != len(piece) {
+				return clientwire.ErrMalformed
+			}
+			l.saw(i.hold, c.Offset, a.Versions)
+			return nil
+		}
+		err := l.await(ctx, &c.waiter, i.hold, func() {
+			c.after = l.overlapping(i.hold, c.Offset, c.Length)
+			l.dispatch(c)
+		})
+		if err != nil {
+			return err
+		}
+		off += c.Length
+	}
+	return nil
+}
+
+// Extents implements [nbd.Device].
+func (i *Image) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, error) {
+	return i.extents(ctx, "", off, length)
+}
+
+func (i *Image) extents(ctx context.Context, bitmap string, off, length uint64) ([]nbd.Extent, error) {
+	c := &call{Call: clientwire.Call{Verb: clientwire.Extents, Offset: off, Length: length}, hold: i.hold, waiter: waiter{session: &i.session}}
+	return ask[[]nbd.Extent](ctx, i.line, c, bitmap)
+}
+
+// Bitmaps implements [nbd.Device].
+func (i *Image) Bitmaps(ctx context.Context) (all []nbd.Bitmap) {
+	names, _ := ask[[]string](ctx, i.line, &call{Call: clientwire.Call{Verb: clientwire.Bitmaps}, hold: i.hold}, nil) // it has none then
+	for _, name := range names {
+		all = append(all, nbd.Bitmap{Name: name, Extents: func(ctx context.Context, off, length uint64, _ int) ([]nbd.Extent, error) {
+			return i.extents(ctx, name, off, length)
+		}})
+	}
+	return all
+}
+
+// Ended implements [nbd.Device]. A session on an image that is in error is not ended: its client would connect
+// again, and go on as if it had lost nothing.
+func (*Image) Ended() <-chan struct{} { return nil }
+
+// Abandon implements [nbd.Abandoner]: what was not answered is not sent again.
+func (i *Image) Abandon() {
+	l := i.line
+	l.mu.Lock()
+	defer l.unlock()
+	i.closed.Store(true)
+	l.giveUp(errAbandoned, func(w *waiter) bool { return w.session == &i.session })
+}
+
+// Close implements [nbd.Device]. When ctx ends first, the line goes on delivering what was answered.
+func (i *Image) Close(ctx context.Context) (err error) {
+	i.Abandon()
+	if c := (&call{Call: clientwire.Call{Verb: clientwire.Flush}, hold: i.hold}); i.wrote.Load() {
+		err = i.line.await(ctx, &c.waiter, i.hold, func() {
+			c.after = i.hold.lastCached
+			i.line.dispatch(c)
+		})
+	}
+	released := make(chan error, 1)
+	i.release(func(err error) { released <- err })
+	select {
+	case why := <-released:
+		return cmp.Or(err, why)
+	case <-ctx.Done():
+		return cmp.Or(err, ctx.Err())
+	}
+}
+
+// release counts the session out, and with the last one has the hold ended.
+func (i *Image) release(done func(error)) {
+	l, h := i.line, i.hold
+	r := &request{waiter: waiter{done: done, since: time.Now()}}
+	l.mu.Lock()
+	defer l.unlock()
+	h.images, l.users = h.images-1, l.users-1
+	if current := l.holds[h.Subject]; h.images > 0 || current != nil && current != h || l.err != nil {
+		l.answer(&r.waiter, nil)
+	} else {
+		delete(l.holds, h.Subject)
+		l.enqueue(h.request(r, events.Unheld))
+	}
+	l.pump()
+}

@@ -1,0 +1,238 @@
+package line
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/clienttable"
+	"tidemark/internal/clientwire"
+	"tidemark/internal/fault"
+	"tidemark/internal/pipe"
+)
+
+var errLeft = errors.New("the line has left the directory")
+
+// receive takes what the owner says until the pipe breaks.
+func (l *line) receive(conn *pipe.Conn) error {
+	var answered []*request
+	for {
+		frame, err := conn.Next()
+		if err != nil {
+			return err
+		}
+		l.mu.Lock()
+		for answered = answered[:0]; ; {
+			if answered, err = l.take(frame, answered); err != nil || !conn.More() {
+				break
+			}
+			if frame, err = conn.Next(); err != nil {
+				break
+			}
+		}
+		l.conclude(answered)
+		if err == nil {
+			l.pump()
+		}
+		l.unlock()
+		if clear(answered); err != nil {
+			return conn.Break(err)
+		}
+	}
+}
+
+// take takes one frame, and adds to the requests that are answered as soon as the log is written.
+func (l *line) take(frame []byte, answered []*request) ([]*request, error) {
+	switch kind, body := frame[0], frame[1:]; kind {
+	case clientwire.KindDone:
+		d, err := clientwire.DecodeDone(body)
+		r := l.flyingRequest(d.Number)
+		if err != nil || r == nil {
+			return answered, clientwire.ErrMalformed
+		}
+		l.placed(d)
+		l.finish(r, d.Outcome)
+		return append(answered, r), nil
+	case clientwire.KindFailed:
+		return answered, l.failed(clientwire.DecodeFailed(body))
+	case clientwire.KindAnswer:
+		return answered, l.called(clientwire.DecodeAnswer(body))
+	case clientwire.KindLeases:
+		leases, err := clientwire.DecodeLeases(body)
+		if l.cache.leases, l.cache.recall = leases.Images, nil; len(leases.Images) == 0 {
+			l.cache.recall = &leases.Recall
+		}
+		return answered, err
+	}
+	return answered, clientwire.ErrMalformed
+}
+
+func (l *line) flyingRequest(number uint64) *request {
+	l.trim()
+	if i := slices.IndexFunc(l.requests[:l.sent], func(r *request) bool { return r.number() == number && r.flying }); i >= 0 {
+		return l.requests[i]
+	}
+	return nil
+}
+
+func (l *line) progress() {
+	if !l.outage.since.IsZero() && l.outage.why != nil {
+		l.logger.Info("the directory is served again", "directory", l.standing.Directory.String(), "pause", time.Since(l.outage.since).Round(time.Millisecond).String())
+	}
+	l.outage = outage{}
+}
+
+// placed notes where a request stands, and how far the journal is safe.
+func (l *line) placed(d clientwire.Done) {
+	l.progress()
+	l.standing.Seen, l.cache.rests = max(l.standing.Seen, d.Position), time.Time{}
+	for l.unsafe = append(l.unsafe, placed{d.Number, d.Position}); len(l.unsafe) > 0 && l.unsafe[0].position <= d.Safe; {
+		l.committed, l.unsafe = l.unsafe[0].number, l.unsafe[1:]
+	}
+}
+
+// finish takes the outcome of a request. Who waits for it is answered by [line.conclude].
+func (l *line) finish(r *request, o clienttable.Outcome) {
+	e := r.entry
+	created, creates := e.Event.(events.ImageCreated)
+	switch {
+	case o.Refused:
+		l.refused(r)
+	case r.replay && creates && l.standing.made(created.Image, o.Made, r.number()):
+		l.save()
+	case r.cached || r.replay && e.Version == 0 && o.Version != 0: // later requests may name that version
+		l.log.addOutcome(o)
+	case !r.replay:
+		if e.Version, e.Before = o.Version, o.Before; creates {
+			created.Image = o.Made
+			e.Event = created
+		}
+		l.log.add(e, l.committed)
+	}
+	if l.eviction.told && !r.replay && r.isBarrier() && !r.closes() { // the owner forgets it too
+		l.eviction = eviction{}
+	}
+	if h := r.hold; h != nil && e.Notice != nil {
+		if h.mode, h.since = e.Notice.Mode, o.Version; h.mode == events.Unheld {
+			l.cache.leases = slices.DeleteFunc(l.cache.leases, func(id events.ImageID) bool { return id == h.Image })
+		}
+	}
+	l.retire(r)
+}
+
+// refused deals with a request that the owner has kept instead of carrying it out. Of one that is replayed the
+// verdict says what follows.
+func (l *line) refused(r *request) {
+	if h := r.hold; h != nil {
+		l.kill(h, "a write was refused, and is kept in a conflict image")
+		l.answer(&r.waiter, h.dead)
+	}
+}
+
+// conclude writes the log, and answers requests. What the log cannot take is answered when it is safe.
+func (l *line) conclude(requests []*request) {
+	if l.log == nil { // it is leaving, and has no requests
+		return
+	}
+	failed := l.log.failing
+	err := l.log.write(&l.standing, l.committed)
+	if err != nil && !failed {
+		l.logger.Error("writes are answered only when they are safe", "directory", l.standing.Directory.String(), "error", err)
+	}
+	for _, r := range requests {
+		if err != nil && !r.cached && !r.replay {
+			l.log.floor = max(l.log.floor, r.number())
+		}
+		if err != nil && r.done != nil && !r.isBarrier() {
+			l.calls.all = append(l.calls.all, &call{waiter: r.waiter, Call: clientwire.Call{Verb: clientwire.Flush}, hold: r.hold})
+			r.done = nil
+		}
+		l.answer(&r.waiter, nil)
+	}
+}
+
+// failed takes the failure of a request. What has been answered here is not given up, whatever the owner says.
+func (l *line) failed(f clientwire.Failed, err error) error {
+	r := l.flyingRequest(f.Number)
+	switch {
+	case err != nil || r == nil:
+		return clientwire.ErrMalformed
+	case r.cached && fault.CodeOf(f.Err) == fault.NoSpace:
+		if l.cache.rests.IsZero() {
+			l.logger.Error("cached writes wait for room at the owner", "directory", l.standing.Directory.String(), "error", f.Err)
+		}
+		l.cache.rests = time.Now().Add(restTime)
+		return f.Err
+	case clientwire.Passing(f.Err) || r.cached || r.replay:
+		return f.Err
+	case fault.CodeOf(f.Err) == fault.NoSpace:
+		l.calls.putFirst()
+	}
+	l.progress()
+	l.answer(&r.waiter, f.Err)
+	l.retire(r)
+	return nil
+}
+
+func (l *line) called(a clientwire.Answer, err error) error {
+	i := slices.IndexFunc(l.calls.all, func(c *call) bool { return c.ID == a.ID })
+	if err != nil || i < 0 || a.ID == 0 {
+		return clientwire.ErrMalformed
+	}
+	c := l.calls.all[i]
+	if a.Err == nil && c.done != nil && c.take != nil {
+		a.Err = c.take(a)
+	}
+	if clientwire.Passing(a.Err) || a.Err != nil && c.Verb == clientwire.Recovered {
+		return a.Err
+	}
+	if c.Verb != clientwire.Recovered && len(l.requests) == 0 || l.cache.resting() {
+		l.progress()
+	}
+	l.calls.all, l.calls.flying = slices.Delete(l.calls.all, i, i+1), l.calls.flying-1
+	l.answer(&c.waiter, a.Err)
+	return nil
+}
+
+// saw notes the versions of what was read.
+func (l *line) saw(h *hold, offset uint64, versions []events.Position) {
+	first := offset / h.ObjectSize
+	for i, version := range versions {
+		if version > h.seen[first+uint64(i)] {
+			h.seen[first+uint64(i)], l.standing.Seen = version, max(l.standing.Seen, version)
+		}
+	}
+}
+
+// sentenced takes the verdict on some holds.
+func (l *line) sentenced(holds []*hold, verdict clientwire.Verdict) {
+	if verdict.Reason != l.eviction.reason && (verdict.Reason != "" || !l.eviction.untold()) {
+		if l.eviction = (eviction{reason: verdict.Reason}); verdict.Reason != "" {
+			l.logger.Error("the client was evicted", "directory", l.standing.Directory.String(), "why", verdict.Reason)
+		}
+	}
+	for _, h := range holds {
+		if !slices.ContainsFunc(verdict.Holds, func(kept clienttable.Hold) bool { return kept.Subject == h.Subject }) {
+			l.kill(h, cmp.Or(verdict.Reason, "the directory does not have it open for this client any more"))
+		}
+	}
+	l.stage, l.common = serving, 0
+}
+
+// kill has every further use of a hold fail. What is in the queue is still sent, to be refused and kept.
+func (l *line) kill(h *hold, why string) {
+	if h.dead != nil {
+		return
+	}
+	h.dead = fault.New(fault.VersionMismatch, "image %s must be opened anew: %s", l.standing.Directory.Join(h.Name), why)
+	l.logger.Error("an image is in error", "error", h.dead)
+	if l.holds[h.Subject] == h {
+		delete(l.holds, h.Subject)
+	}
+	for _, r := range h.parked {
+		l.answer(&r.waiter, h.dead)
+	}
+	h.parked = nil
+}

@@ -1,0 +1,141 @@
+package journal
+
+import (
+	"bytes"
+	"context"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/bus"
+	"tidemark/internal/fault"
+	"tidemark/internal/line"
+	"tidemark/internal/nbd"
+	"tidemark/internal/sitetest"
+	"tidemark/internal/space"
+)
+
+// fullOwner has a gateway, and disks that refuse one use on demand.
+type fullOwner struct {
+	bus.Space
+	refused  space.Use
+	full     atomic.Bool
+	refusals atomic.Int64
+	gateway  *line.Client
+	clients  func() []api.KnownClient
+}
+
+func (o *fullOwner) Check(u space.Use) error {
+	if u != o.refused || !o.full.Load() {
+		return nil
+	}
+	o.refusals.Add(1)
+	return bus.ErrFull
+}
+
+// startFullOwner also returns a session of disk0, whose first block has pattern 1.
+func startFullOwner(t *testing.T, refused space.Use, writeback bool) (*fullOwner, nbd.Device) {
+	t.Helper()
+	at := sitetest.Start(t, "east")
+	o := &fullOwner{Space: guardedSpace(func() error { return nil }), refused: refused}
+	withSpace(t, at, o, nil)
+	s, _ := start(t, at)
+	d := acquire(t, s)
+	create(t, d, "disk0", 8<<20)
+	create(t, d, "disk1", 8<<20)
+	d.life.writer.fullTime.Store(0)
+	o.clients = func() []api.KnownClient { return must[[]api.KnownClient](t, at, d, api.ClientList, api.Nothing{}) }
+	stop, err := api.Serve(t.Context(), at.Bus.Conn(), at.Log, api.On(api.DirectoryResolve, func(context.Context, events.DirectoryName) (api.Directory, error) {
+		return api.Directory{ID: d.dir.ID, Role: events.Master}, nil
+	}))
+	wantNil(t, err)
+	t.Cleanup(stop)
+	o.gateway, err = line.Open(line.Config{
+		Data: t.TempDir(), Sites: []line.Site{{URL: at.Server.URL()}}, Writeback: writeback, Patience: sitetest.Patience, Log: at.Log,
+	})
+	wantNil(t, err)
+	dev, err := o.gateway.Exports().Open(t.Context(), "vms/prod/disk0")
+	wantNil(t, err)
+	t.Cleanup(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+		defer cancel()
+		o.full.Store(false)
+		wantNil(t, dev.Close(ctx), o.gateway.Close(ctx))
+	})
+	write(t, dev, pattern(1, 4096), 0, true)
+	return o, dev
+}
+
+func writeByte(t *testing.T, dev nbd.Device) error {
+	written := make(chan error, 1)
+	dev.Write(t.Context(), []byte{2}, 4096, false, func(err error) { written <- err })
+	return <-written
+}
+
+func wantBlock(t *testing.T, dev nbd.Device, offset, seed uint64) {
+	t.Helper()
+	if !bytes.Equal(read(t, dev, offset, 4096), pattern(seed, 4096)) {
+		t.Errorf("the block at %d has not pattern %d", offset, seed)
+	}
+}
+
+func TestGatewayReadsWhileACachedWriteFindsNoRoom(t *testing.T) {
+	t.Parallel()
+	o, dev := startFullOwner(t, space.Data, true)
+	o.full.Store(true)
+	write(t, dev, pattern(2, 4096), 4096, false)
+	sitetest.Eventually(t, "the write is refused", func() bool { return o.refusals.Load() > 0 })
+	for range 3 {
+		wantBlock(t, dev, 0, 1)
+	}
+	o.full.Store(false)
+	wantBlock(t, dev, 4096, 2)
+}
+
+// Each write that fails ends a pipe, and with it the reads that are under way.
+func TestGatewayReadsBetweenWritesThatFindNoRoom(t *testing.T) {
+	t.Parallel()
+	o, dev := startFullOwner(t, space.Data, false)
+	o.full.Store(true)
+	var writing sync.WaitGroup
+	for range 32 {
+		writing.Go(func() {
+			err := writeByte(t, dev)
+			for fault.CodeOf(err) == fault.NoSpace {
+				err = writeByte(t, dev)
+			}
+			if err != nil {
+				t.Errorf("a write ends with %v", err)
+			}
+		})
+	}
+	sitetest.Eventually(t, "a write is refused", func() bool { return o.refusals.Load() > 0 })
+	for range 100 { // without their turn they would need a race won each
+		wantBlock(t, dev, 0, 1)
+	}
+	o.full.Store(false)
+	writing.Wait()
+}
+
+func TestClosingThatFindsNoRoomIsMadeUpFor(t *testing.T) {
+	t.Parallel()
+	for name, writes := range map[string]bool{"on its pipe": false, "on the next, which serves reads": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o, dev := startFullOwner(t, space.Placed, false)
+			other, err := o.gateway.Exports().Open(t.Context(), "vms/prod/disk1")
+			wantNil(t, err)
+			o.full.Store(true)
+			if fault.CodeOf(other.Close(t.Context())) != fault.NoSpace || writes && fault.CodeOf(writeByte(t, dev)) != fault.NoSpace {
+				t.Error("there was room")
+			}
+			for range 3 {
+				wantBlock(t, dev, 0, 1)
+			}
+			o.full.Store(false)
+			sitetest.Eventually(t, "only disk0 is open", func() bool { return len(o.clients()[0].Open) == 1 })
+		})
+	}
+}
