@@ -1,5 +1,5 @@
 // Package deploy is what it takes to run Tidemark on real machines: systemd units, a
-// container, a compose file, the NATS server's configuration, dashboards and alert rules.
+// container, a compose file, the NATS server's configuration, dashboards, alert rules and a disk for libvirt.
 // README.md says how to use them.
 //
 // The Go code here reads those files as the programs do that they are written for, so that

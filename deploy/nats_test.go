@@ -104,7 +104,7 @@ func TestNATSConfigurationSaysWhatTidemarkNeeds(t *testing.T) {
 			t.Errorf("user %s has account %v and permissions %v", u.Nkey, u.Account, u.Permissions)
 		}
 	}
-	if len(o.Nkeys) != 7 {
+	if len(o.Nkeys) != 8 {
 		t.Errorf("%d users", len(o.Nkeys))
 	}
 }
@@ -129,7 +129,7 @@ func runConfiguration(t *testing.T, maxFile string) deployed {
 	}
 	d := deployed{dir: dir, keys: map[string]*keys.Key{}}
 	files := []string{"access", "key"}
-	for _, user := range append(access.Services(), access.Node, "operator", "monitor", "gate") {
+	for _, user := range append(access.Services(), access.Node, "operator", "monitor", "gate", "gateway") {
 		files = append(files, filepath.Join(dir, user+".seed"))
 	}
 	list, err := exec.Command(program, files...).Output()
@@ -228,7 +228,9 @@ func anyMatches(patterns []string, subject string) bool {
 
 // grants are the grants of all users of a site, as package access has them.
 func grants() map[string]access.Grant {
-	all := map[string]access.Grant{"operator": access.Operator("east"), "monitor": access.Monitor("east"), "gate": access.Gate("east")}
+	all := map[string]access.Grant{
+		"operator": access.Operator("east"), "monitor": access.Monitor("east"), "gate": access.Gate("east"), "gateway": access.Gateway("east"),
+	}
 	for _, service := range append(access.Services(), access.Node) {
 		all[service] = access.Service("east", service)
 	}

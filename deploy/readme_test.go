@@ -120,7 +120,8 @@ func TestReadmeInstalls(t *testing.T) {
 	m.follow("A site in one process")
 	m.follow("A site of three hosts")
 	m.follow("A process for each service", "tidemark status")
-	enabled := slices.DeleteFunc(m.called("systemctl"), func(w string) bool { return filepath.Ext(w) != ".service" && filepath.Ext(w) != ".target" })
+	m.follow("A gateway")
+	enabled := slices.DeleteFunc(m.called("systemctl"), func(w string) bool { return !strings.HasPrefix(w, "tidemark") })
 	if len(enabled) < 6 {
 		t.Errorf("only %q is enabled", enabled)
 	}
@@ -143,7 +144,7 @@ func TestReadmeInstalls(t *testing.T) {
 			}
 		}
 	}
-	demandUsers(t, filepath.Join(m.root, "etc/tidemark/nats"), 7)
+	demandUsers(t, filepath.Join(m.root, "etc/tidemark/nats"), 8)
 }
 
 // TestReadmeComposes: the folders and files that the compose file binds are there.

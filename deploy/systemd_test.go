@@ -2,6 +2,7 @@ package deploy_test
 
 import (
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -14,9 +15,13 @@ import (
 
 	"tidemark/deploy"
 	"tidemark/internal/access"
+	"tidemark/internal/sitetest"
 )
 
-const unitFolder = "systemd"
+const (
+	unitFolder    = "systemd"
+	gatewaySocket = "tidemark-gateway.socket"
+)
 
 // units returns all services, by their files' names.
 func units(t *testing.T) map[string]deploy.Unit {
@@ -80,7 +85,7 @@ func TestUnitsRunTheProgram(t *testing.T) {
 		if err := accepts(words[1:]...); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
-		if words[1] != "serve" {
+		if words[1] != "serve" && words[1] != "gateway" {
 			continue
 		}
 		state := "/var/lib/" + strings.ReplaceAll(u.Get("Service", "StateDirectory"), "%i", "east")
@@ -211,6 +216,9 @@ func TestSystemdTakesTheUnits(t *testing.T) {
 			t.Errorf("security of %s: %v\n%s", name, err, out)
 		}
 	}
+	if out, err := output(t, exec.CommandContext(bounded(t), "systemd-analyze", "verify", "--root="+root, "--man=no", gatewaySocket)); err != nil || out != "" {
+		t.Errorf("verify %s: %v\n%s", gatewaySocket, err, out)
+	}
 	wrong := filepath.Join(root, "etc/systemd/system/tidemark-wrong.service")
 	if err := os.WriteFile(wrong, []byte("[Service]\nExecStart=/usr/local/bin/tidemark\nProtectSytem=strict\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -230,7 +238,61 @@ func TestSiteUnitServes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir := t.TempDir()
+	site := startUnit(t, u, t.TempDir(), append([]string{program}, words[1:]...), func() {})
+	if got := valueOf(site.awaitReady(t), "site"); got != "east" {
+		t.Errorf("the site is %q", got)
+	}
+	site.stop(t)
+}
+
+// TestGatewayUnitsServe has systemd's own tool hold the socket and start the gateway for the first client, who is
+// greeted although no site answers. Only the members of a group that the package creates may be that client.
+func TestGatewayUnitsServe(t *testing.T) {
+	socket, err := deploy.ReadUnit(unitFolder, gatewaySocket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	users, err := os.ReadFile("systemd/tidemark.sysusers")
+	group, mode := socket.Get("Socket", "SocketGroup"), socket.Get("Socket", "SocketMode")
+	if err != nil || mode != "0660" || !strings.Contains(string(users), "\ng "+group+" ") {
+		t.Errorf("the socket has mode %q and group %q, and the users are (%v):\n%s", mode, group, err, users)
+	}
+	if _, err := exec.LookPath("systemd-socket-activate"); err != nil {
+		t.Skip("systemd-socket-activate is missing")
+	}
+	u, dir := units(t)["tidemark-gateway.service"], t.TempDir()
+	path := filepath.Join(dir, "nbd")
+	// The site is a port of the test's, at which nobody speaks.
+	site, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = site.Close() }() // ends the test
+	words := append([]string{
+		"systemd-socket-activate", "--listen", path, "--setenv=NOTIFY_SOCKET", "--setenv=TIDEMARK_NATS_URL=nats://" + site.Addr().String(), program,
+	}, command(t, u)[1:]...)
+	gateway := startUnit(t, u, dir, words, func() {
+		var client net.Conn
+		sitetest.Eventually(t, "the socket is held", func() bool {
+			client, err = net.Dial("unix", path)
+			return err == nil
+		})
+		defer func() { _ = client.Close() }()            // nothing was written
+		_ = client.SetDeadline(time.Now().Add(testTime)) // or the read fails
+		greeting := make([]byte, 8)
+		if _, err := io.ReadFull(client, greeting); err != nil || string(greeting) != "NBDMAGIC" {
+			t.Errorf("the first client hears %q, %v", greeting, err)
+		}
+	})
+	gateway.stop(t)
+	if _, err := os.Stat(path); err != nil {
+		t.Errorf("the gateway has removed systemd's socket: %v", err)
+	}
+}
+
+// startUnit runs a unit's words with /var/lib moved to dir, does what activates it, and hears it tell systemd that it is ready.
+func startUnit(t *testing.T, u deploy.Unit, dir string, words []string, activate func()) *run {
+	t.Helper()
 	for i := range words {
 		words[i] = strings.Replace(words[i], "/var/lib/", dir+"/", 1)
 	}
@@ -239,10 +301,10 @@ func TestSiteUnitServes(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = manager.Close() }() // ends the test
-	cmd := exec.Command(program, words[1:]...)
+	cmd := exec.Command(words[0], words[1:]...)
 	cmd.Env = []string{"NOTIFY_SOCKET=" + filepath.Join(dir, "notify")}
-	site := start(t, cmd)
-	line := site.awaitReady(t)
+	r := start(t, cmd)
+	activate()
 	if u.Get("Service", "Type") == "notify" {
 		heard := make([]byte, 64)
 		if err := manager.SetReadDeadline(time.Now().Add(testTime)); err != nil {
@@ -252,8 +314,5 @@ func TestSiteUnitServes(t *testing.T) {
 			t.Errorf("systemd hears %q, %v", heard[:n], err)
 		}
 	}
-	if got := valueOf(line, "site"); got != "east" {
-		t.Errorf("the site is %q", got)
-	}
-	site.stop(t)
+	return r
 }

@@ -19,6 +19,7 @@ import (
 const (
 	userOperator = "operator"
 	userMonitor  = "monitor"
+	userGateway  = "gateway"
 	userGate     = "gate"
 
 	userListBytesMax = 1 << 20
@@ -73,8 +74,9 @@ func newAccessUsers(c *cli) *cobra.Command {
 		Long: `Reads a LIST of "USER KEY" lines (- is standard input) and prints the users and
 their permissions for an account in the NATS server's configuration; see
 deploy/nats. USER is journal, replayer, policy, notifier, node (all four),
-operator (all commands), monitor (status and lists) or gate (this command with
---follow). A user may have several lines. KEY is a public key, U….
+operator (all commands), monitor (status and lists), gateway (reads and writes
+images) or gate (this command with --follow). A user may have several lines. KEY
+is a public key, U….
 
 Peers and tokens come from the site's log. With --follow FILE the command keeps
 FILE up to date until SIGTERM. After each change it reloads the NATS server
@@ -158,11 +160,13 @@ func grantOf(site, user string) (access.Grant, error) {
 		return access.Operator(site), nil
 	case userMonitor:
 		return access.Monitor(site), nil
+	case userGateway:
+		return access.Gateway(site), nil
 	case userGate:
 		return access.Gate(site), nil
 	}
 	if names := append(access.Services(), access.Node); !slices.Contains(names, user) {
-		names = append(names, userOperator, userMonitor, userGate)
+		names = append(names, userOperator, userMonitor, userGate, userGateway)
 		return access.Grant{}, fault.New(fault.Usage, "user %q: the users are %s", user, strings.Join(names, ", "))
 	}
 	return access.Service(site, user), nil

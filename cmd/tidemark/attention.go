@@ -39,6 +39,8 @@ func (a *siteStatus) attend(worries []overview.Worry, url string) {
 		a.Attention[i] = overview.Attention{What: w.What, Message: advice.SaidTo(url, w.Message), Do: advice.SaidTo(url, w.Do)}
 		if w.Rank.Critical() {
 			a.critical++
+		} else if w.Rank == overview.Noted {
+			a.noted++
 		}
 	}
 }

@@ -88,7 +88,7 @@ func (a siteStatus) verdict(failed error) (pluginState, verdict) {
 	if failed != nil {
 		return pluginUnknown, verdict{Message: failed.Error()}
 	}
-	n, directories := len(a.Attention), 0
+	n, directories := len(a.Attention)-a.noted, 0
 	for _, p := range a.Pools {
 		directories += p.Directories
 	}

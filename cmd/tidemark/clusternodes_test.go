@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -128,12 +127,7 @@ func newNodeFolders(t *testing.T, nodes int) *nodeFolders {
 	t.Helper()
 	f := &nodeFolders{t: t, dir: t.TempDir()}
 	for range nodes {
-		l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer func() { _ = l.Close() }()
-		f.routes = append(f.routes, l.Addr().String())
+		f.routes = append(f.routes, sitetest.FreeAddress(t))
 	}
 	if code, _, messages := tidemark(t, "", "access", "key", filepath.Join(f.dir, "secret"), filepath.Join(f.dir, "other")); code != 0 {
 		t.Fatal(messages)

@@ -20,7 +20,7 @@ const wholeLook = 200 * time.Millisecond
 
 func newClusterSet(c *cli) *cobra.Command {
 	var masters, slaves int
-	var soft string
+	var soft, softMaster string
 	var wait bool
 	cmd := &cobra.Command{
 		Use: "set POOL/DIR", Short: "Say how many copies a directory has at the site's nodes", Args: takes(1, 1),
@@ -30,12 +30,17 @@ One master is the owner, and serves the images; another takes over when it dies.
 majority of the masters: 3 survive one death, 2 survive none. Slaves have no vote, and do not take
 over. The soft slave is one more copy, at the node that you name; --soft-slave '' drops it.
 
+The soft master is such a copy too, and its exports take writes even without a quorum. Its node
+keeps them until the owner can be reached. Where another has written to the same object meanwhile
+they are refused, and kept as a conflict image. After --soft-master '' the node delivers the rest.
+
 What you leave out stays as it is. The command returns when the wish is stored; the copies are then
 made in the background, and a new master votes once its copy is complete.`,
 	}
 	cmd.Flags().IntVar(&masters, "masters", 0, "copies that vote and can take over, the owner among them")
 	cmd.Flags().IntVar(&slaves, "slaves", 0, "copies that only follow")
 	cmd.Flags().StringVar(&soft, "soft-slave", "", "the `NODE` that has one more copy, which is read there however old it is; '': none")
+	cmd.Flags().StringVar(&softMaster, "soft-master", "", "the `NODE` that has one more copy, which is written there without a quorum; '': none")
 	cmd.Flags().BoolVar(&wait, "wait", false, "return when all copies are there and sound, at most after --timeout")
 	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
 		request := api.ClusterSettings{DirectoryName: name}
@@ -48,8 +53,11 @@ made in the background, and a new master votes once its copy is complete.`,
 		if cmd.Flags().Changed("soft-slave") {
 			request.SoftSlave = &soft
 		}
+		if cmd.Flags().Changed("soft-master") {
+			request.SoftMaster = &softMaster
+		}
 		if request == (api.ClusterSettings{DirectoryName: name}) && !wait {
-			return fault.New(fault.Usage, "nothing to set: give --masters, --slaves or --soft-slave")
+			return fault.New(fault.Usage, "nothing to set: give --masters, --slaves, --soft-slave or --soft-master")
 		}
 		reply, err := call[api.ClusterSetReply](ctx, s, api.ClusterSet, request)
 		if err != nil {

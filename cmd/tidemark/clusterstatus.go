@@ -20,7 +20,8 @@ func newClusterStatus(c *cli) *cobra.Command {
 
 The quorum position is the highest that a majority of the masters holds, and the focus the first
 master that stands just there. A copy is sound, absent (its first sync has not ended), faulty,
-pending (it has not answered) or gone (its node does not run; its last commit position is shown).`,
+pending (it has not answered) or gone (its node does not run; its last commit position is shown).
+Of a soft master that answers it shows what was written there and has not reached the owner.`,
 		RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
 			status, err := call[api.Cluster](ctx, s, api.ClusterStatus, name)
 			if err != nil {
@@ -29,6 +30,19 @@ pending (it has not answered) or gone (its node does not run; its last commit po
 			return c.show(status, func(t *table) { clusterRows(t, status) })
 		}),
 	}
+}
+
+func undelivered(l api.SoftLog) string {
+	text := "nothing at " + l.Node
+	if l.Unknown {
+		text = "not known at " + l.Node
+	} else if l.Writes > 0 {
+		text = fmt.Sprintf("%s at %s, writes: %d", overview.Size(l.Bytes), l.Node, l.Writes)
+	}
+	if l.Refused > 0 {
+		text += fmt.Sprintf("; refused and kept: %d", l.Refused)
+	}
+	return strings.TrimSuffix(text+"; "+oneLine(l.Error), "; ")
 }
 
 func clusterRows(t *table, c api.Cluster) {
@@ -41,6 +55,12 @@ func clusterRows(t *table, c api.Cluster) {
 		t.row("outcome:", strings.TrimSuffix(fmt.Sprintf("%s: %s", c.Outcome, c.Reason), ": "))
 	}
 	t.row("flags:", cmp.Or(strings.Trim(fmt.Sprint(c.Flags), "[]"), "-"))
+	if c.SoftFocus != "" {
+		t.row("soft focus:", c.SoftFocus)
+	}
+	for _, l := range c.SoftLogs {
+		t.row("undelivered:", undelivered(l))
+	}
 	if c.Pending != "" {
 		t.row("pending:", c.Pending)
 	}

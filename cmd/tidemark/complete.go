@@ -64,6 +64,8 @@ func flagWords(flag string) []string {
 		"services":                 allServices(),
 		"direction":                {string(events.ReceiveAndSend), string(events.ReceiveOnly)},
 		"by":                       {string(events.BalanceCount), string(events.BalanceSize), string(events.BalanceWrites)},
+		"reads":                    {readsStrict, readsLenient},
+		"cache":                    {cacheNone, cacheWriteback},
 		"check":                    {"nagios"},
 		"on-error":                 namesOf(events.ErrorPolicies(), func(p events.ErrorPolicy) string { return string(p) }),
 		"stream":                   streams,

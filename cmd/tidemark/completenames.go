@@ -31,6 +31,8 @@ func (n nameSearch) names(ctx context.Context, kind string) []string {
 	switch {
 	case kind == "ID" && n.command == "journal disconnect" && len(n.args) > 0:
 		return n.clients(ctx)
+	case kind == "[CLIENT]":
+		return n.knownClients(ctx)
 	case kind == "layer" && len(n.args) > 0:
 		return n.layers(ctx)
 	case kind == "moment" && len(n.args) > 0:
@@ -70,6 +72,19 @@ func (n nameSearch) clients(ctx context.Context) []string {
 	}
 	j, _ := askByName[api.JournalState](ctx, n.site, name, api.JournalStatus, api.Nothing{})
 	return namesOf(j.Clients, func(c api.JournalClient) string { return c.ID })
+}
+
+// knownClients returns the ids and names of the gateways and programs of the directory in the first argument.
+func (n nameSearch) knownClients(ctx context.Context) (names []string) {
+	name, err := parseDirectory(n.args[0])
+	if err != nil {
+		return nil
+	}
+	all, _ := askByName[[]api.KnownClient](ctx, n.site, name, api.ClientList, api.Nothing{})
+	for _, c := range all {
+		names = append(names, c.ID.String(), c.Name)
+	}
+	return names
 }
 
 // layers returns the snapshots of the image in the first argument, by their names alone.

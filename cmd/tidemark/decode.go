@@ -17,11 +17,15 @@ import (
 	"tidemark/events"
 	"tidemark/internal/fault"
 	"tidemark/internal/front/ring"
+	"tidemark/internal/line"
 	"tidemark/internal/textfile"
 )
 
 // payloadBytesMax is more than any payload takes, twice over for hexadecimal digits.
 const payloadBytesMax = 4 * events.MessageBytesMax
+
+// clientLogBytesMax is far more than a file of a gateway's front log grows to.
+const clientLogBytesMax = 4 << 30
 
 func newDecode(c *cli) *cobra.Command {
 	return &cobra.Command{
@@ -31,16 +35,23 @@ func newDecode(c *cli) *cobra.Command {
 as JSON. With the nats command: nats stream view POOLS --translate 'tidemark decode'
 
 A front log, such as a file in DATA/nats/refused, gives one line for each of its
-messages, oldest first.`,
+messages, oldest first. So does a file of a gateway's front log, DIR/lines/*/0 or 1,
+for each request that it holds.`,
 		Args: takes(0, 0),
 		RunE: c.action(func(context.Context, []string) error {
 			in := bufio.NewReader(c.in)
-			if beginning, _ := in.Peek(64); ring.Is(beginning) { // what fails is seen below
+			switch beginning, _ := in.Peek(64); { // what fails is seen below
+			case ring.Is(beginning):
 				return decodeRing(in, c.out)
+			case line.IsLog(beginning):
+				return decodeClientLog(in, c.out)
 			}
 			data, err := readLimited(in, payloadBytesMax)
 			if err != nil {
 				return err
+			}
+			if len(data) == 0 { // as the file of a front log is that was not begun yet
+				return fault.New(fault.Corrupt, "the input is empty")
 			}
 			m, err := decodeMessage(unhex(data))
 			if err != nil {
@@ -69,6 +80,25 @@ func decodeRing(in io.Reader, out io.Writer) error {
 				decoded
 			}{f.Sequence, m})
 		}
+	}
+	if err == nil && damage != nil {
+		return fault.New(fault.Corrupt, "%w", damage)
+	}
+	return err
+}
+
+// decodeClientLog prints the header of a file of a gateway's front log, and its requests.
+func decodeClientLog(in io.Reader, out io.Writer) error {
+	file, err := readLimited(in, clientLogBytesMax)
+	if err != nil {
+		return err
+	}
+	header, requests, damage := line.DecodeLog(file)
+	if header.Generation != 0 {
+		err = writeLine(out, decoded{"client_log", header})
+	}
+	for i := 0; i < len(requests) && err == nil; i++ {
+		err = writeLine(out, decoded{"request", journaltext.Shown{Entry: requests[i]}})
 	}
 	if err == nil && damage != nil {
 		return fault.New(fault.Corrupt, "%w", damage)
@@ -124,11 +154,11 @@ func looksLikeJournal(data []byte) bool {
 }
 
 func writeLine(w io.Writer, v any) error {
-	line, err := json.Marshal(v)
+	text, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("encode the result: %w", err)
 	}
-	if _, err := w.Write(append(line, '\n')); err != nil {
+	if _, err := w.Write(append(text, '\n')); err != nil {
 		return fmt.Errorf("print the result: %w", err)
 	}
 	return nil

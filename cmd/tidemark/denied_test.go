@@ -35,6 +35,7 @@ func TestMonitorIsDeniedAtOnce(t *testing.T) {
 		"mirror demote vms/a", "mirror demote vms", "mirror promote --force vms/a", "mirror verify vms/a", "mirror peer create-token vms",
 		"journal reset vms/a", "journal reset --local vms/a", "journal inspect vms/a", "journal export vms/a -", "journal kept vms/a",
 		"events", "events --follow", "events --follow --stream POOLS --durable d", "webhook dead retry --all", "access compare --accept",
+		"client evict vms/a", "client clear vms/a", "client set vms/a --window 1s",
 	} {
 		began := time.Now()
 		code, _, messages := as(userMonitor, command)
@@ -42,7 +43,7 @@ func TestMonitorIsDeniedAtOnce(t *testing.T) {
 			t.Errorf("%s: exit code %d after %s: %s", command, code, took, messages)
 		}
 	}
-	for _, command := range []string{"status", "mirror status", "image list", "journal tags vms/a", "mirror peer list vms", "access compare"} {
+	for _, command := range []string{"status", "mirror status", "image list", "journal tags vms/a", "mirror peer list vms", "access compare", "client list vms/a"} {
 		if code, _, messages := as(userMonitor, command); code != 0 {
 			t.Errorf("%s: exit code %d: %s", command, code, messages)
 		}

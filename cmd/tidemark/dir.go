@@ -38,21 +38,26 @@ func newDir(c *cli) *cobra.Command {
 }
 
 func newDirRemove(c *cli) *cobra.Command {
-	var force bool
+	var force, abandon bool
 	cmd := &cobra.Command{
 		Use: "remove POOL/DIR", Short: "Remove a directory that has no images, or a drill", Args: takes(1, 1),
 		Long: `Removes a directory that has no images. A drill, which is the clone of a replica,
 is removed with all that it holds; with --force, so is any directory that
 'tidemark clone --at' has made. Neither is while an NBD client has it open.`,
 		RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
-			if _, err := call[api.Nothing](ctx, s, api.DirectoryRemove, api.Removal{DirectoryName: name, Force: force}); err != nil {
+			if _, err := call[api.Nothing](ctx, s, api.DirectoryRemove, api.Removal{DirectoryName: name, Force: force, AbandonUndelivered: abandon}); err != nil {
 				return err
 			}
 			return c.showRemoved(name.String())
 		}),
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "remove a clone with all its images and snapshots")
+	abandonFlag(cmd, &abandon)
 	return cmd
+}
+
+func abandonFlag(cmd *cobra.Command, abandon *bool) {
+	cmd.Flags().BoolVar(abandon, "abandon-undelivered", false, "go on although a soft master has undelivered writes, or does not answer")
 }
 
 // requestDirectory makes a command's code out of a function that takes one directory.

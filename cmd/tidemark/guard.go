@@ -143,7 +143,7 @@ func openSiteKey(cfg *serveConfig) (*keys.Key, error) {
 // the data folder, for whoever is to come in.
 func ownKeys(data string) (map[string]*keys.Key, error) {
 	own := map[string]*keys.Key{}
-	for _, name := range append(access.Services(), access.Node, userOperator, userMonitor) {
+	for _, name := range append(access.Services(), access.Node, userOperator, userMonitor, userGateway) {
 		key, err := keys.Keep(filepath.Join(data, name+keyEnding))
 		if err != nil {
 			return nil, fmt.Errorf("key of %s: %w", name, err)

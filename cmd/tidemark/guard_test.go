@@ -97,7 +97,7 @@ func TestGuardFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	again, err := openGuards(&cfg)
-	if err != nil || again.dialer.Public() != first.dialer.Public() || len(again.own) != 7 {
+	if err != nil || again.dialer.Public() != first.dialer.Public() || len(again.own) != 8 {
 		t.Errorf("the keys are others after a restart: %v", err)
 	}
 	for name, key := range again.own {

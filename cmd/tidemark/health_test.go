@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"tidemark/internal/sitetest"
 )
 
 // TestHealth asks a process that serves, one that is not ready, and nobody.
@@ -24,7 +26,7 @@ func TestHealth(t *testing.T) {
 			}
 		}
 	}
-	if code, _, messages := tidemark(t, "", "health", "--http", freeAddress(t)); code != 6 || !strings.Contains(messages, "nobody answers") {
+	if code, _, messages := tidemark(t, "", "health", "--http", sitetest.FreeAddress(t)); code != 6 || !strings.Contains(messages, "nobody answers") {
 		t.Errorf("nobody there: exit code %d: %s", code, messages)
 	}
 	if code, _, messages := tidemark(t, "", "health", "--http", "8080"); code != 2 {
@@ -40,16 +42,6 @@ func TestUnwell(t *testing.T) {
 	if err == nil || err.Error() != "not ready: journal: not ready yet" {
 		t.Errorf("a part that is not ready: %v", err)
 	}
-}
-
-func freeAddress(t *testing.T) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = l.Close() }()
-	return l.Addr().String()
 }
 
 // TestServiceManagerIsTold: serve says READY=1 once, when it is ready, to the socket that

@@ -46,6 +46,43 @@ func isLoopback(host string) bool {
 	return ip != nil && ip.IsLoopback()
 }
 
+// checkListener refuses what is no HOST:PORT, and unless it is allowed what strangers could reach.
+func checkListener(flag, address, protection string, allowed bool) error {
+	host, err := splitAddress(address)
+	if err != nil {
+		return fault.New(fault.Usage, "--%s %q: write it like 127.0.0.1:4222", flag, address)
+	}
+	if !allowed && !isLoopback(host) {
+		return fault.New(fault.Usage, "--%s %s can be reached from other hosts without credentials or TLS: listen on 127.0.0.1, protect it with %s, or say --insecure", flag, address, protection)
+	}
+	return nil
+}
+
+// checkNBD is checkListener for --nbd, which may also be unix:PATH.
+func checkNBD(address string, allowed bool) error {
+	path, isUnix := strings.CutPrefix(address, unixPrefix)
+	if !isUnix {
+		return checkListener("nbd", address, "--nbd-tls-cert and --nbd-tls-key", allowed)
+	}
+	if len(path) == 0 || len(path) > unixPathMax {
+		return fault.New(fault.Usage, "--nbd %q: the path of a socket has 1 to %d bytes", address, unixPathMax)
+	}
+	return nil
+}
+
+// addresses names listeners as --nbd does, for a ready line.
+func addresses(listeners []net.Listener) string {
+	var all []string
+	for _, l := range listeners {
+		address := l.Addr().String()
+		if l.Addr().Network() == "unix" {
+			address = unixPrefix + address
+		}
+		all = append(all, quoted(address))
+	}
+	return strings.Join(all, ",")
+}
+
 // listen opens HOST:PORT or unix:PATH.
 func listen(ctx context.Context, address string) (net.Listener, error) {
 	path, isUnix := strings.CutPrefix(address, unixPrefix)

@@ -47,7 +47,7 @@ any is not followed.`,
 }
 
 func newMirrorRemove(c *cli) *cobra.Command {
-	var all bool
+	var all, abandon bool
 	cmd := &cobra.Command{
 		Use: "remove POOL/DIR", Short: "Delete this site's replica, or stop adding replicas of a tree", Args: takes(1, 1),
 		Long: `Deletes this site's replica of a directory, and excludes it from any followed
@@ -63,13 +63,14 @@ replicas. Existing replicas continue until you remove each of them.`,
 			if tree {
 				return c.unfollow(ctx, s, name)
 			}
-			if _, err := call[api.Nothing](ctx, s, api.MirrorRemove, name); err != nil {
+			if _, err := call[api.Nothing](ctx, s, api.MirrorRemove, api.Removal{DirectoryName: name, AbandonUndelivered: abandon}); err != nil {
 				return err
 			}
 			return c.showRemoved(name.String())
 		}),
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "stop adding replicas at and below this path; existing replicas stay")
+	abandonFlag(cmd, &abandon)
 	return cmd
 }
 

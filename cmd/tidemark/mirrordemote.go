@@ -52,12 +52,16 @@ and POOL/ the pool's root directory.`,
 func whoIsAffected(ctx context.Context, s *client, d api.Directory) (notes []string) {
 	ctx, cancel := context.WithTimeout(ctx, 3*arriveTime)
 	defer cancel()
-	if sessions, _ := askHolder[[]api.Session](ctx, s, d, api.SessionList, api.Nothing{}); len(sessions) > 0 { // notes are best effort
-		names := make([]string, len(sessions))
-		for i, one := range sessions {
-			names[i] = one.Client + " on " + one.Image
-		}
-		notes = append(notes, "attached NBD clients are disconnected, and a mounted file system gets I/O errors: "+overview.Some(names, sessionsShown))
+	sessions, _ := askHolder[[]api.Session](ctx, s, d, api.SessionList, api.Nothing{}) // notes are best effort
+	names := map[bool][]string{}
+	for _, one := range sessions {
+		names[one.Gateway] = append(names[one.Gateway], one.Client+" on "+one.Image)
+	}
+	if direct := names[false]; len(direct) > 0 {
+		notes = append(notes, "attached NBD clients are disconnected, and a mounted file system gets I/O errors: "+overview.Some(direct, sessionsShown))
+	}
+	if gateways := names[true]; len(gateways) > 0 {
+		notes = append(notes, "gateways wait until a site that they know is promoted: "+overview.Some(gateways, sessionsShown))
 	}
 	status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
 	if err == nil && status.Stream != "" && status.Split == nil && !followed(status) {

@@ -42,7 +42,7 @@ func (s siteUnderTest) shares(t *testing.T, pool string) (nodes map[string]share
 // until one reports.
 func TestNodeBeforeItsSite(t *testing.T) {
 	t.Parallel()
-	address := freeAddress(t)
+	address := sitetest.FreeAddress(t)
 	early := launchServe(t, "--data", t.TempDir(), "--node", "n1", "--nats-url", "nats://"+address)
 	sitetest.Eventually(t, "it waits", func() bool { return strings.Contains(early.log.String(), "waiting for NATS") })
 	site := siteUnderTest{startServe(t, "--data", t.TempDir(), "--site", "east", "--services", "policy,notifier", "--nats-listen", address)}

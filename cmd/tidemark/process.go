@@ -416,16 +416,8 @@ func (p *process) announce(ctx context.Context, out io.Writer) error {
 
 func (p *process) readyLine() string {
 	line := []string{"ready", "site=" + quoted(p.node.Site.Name), "node=" + quoted(p.node.Name), "nats=" + redact.URL(p.natsURL())}
-	var addresses []string
-	for _, l := range p.nbd {
-		address := l.Addr().String()
-		if l.Addr().Network() == "unix" {
-			address = unixPrefix + address
-		}
-		addresses = append(addresses, quoted(address))
-	}
-	if len(addresses) > 0 {
-		line = append(line, "nbd="+strings.Join(addresses, ","))
+	if len(p.nbd) > 0 {
+		line = append(line, "nbd="+addresses(p.nbd))
 	}
 	if p.http != nil {
 		line = append(line, "http="+p.http.Addr().String())

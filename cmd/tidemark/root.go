@@ -66,7 +66,7 @@ Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not found, 4 already exists,
 	c.register(root.PersistentFlags())
 	root.Flags().BoolVar(&c.version, "version", false, "show the program's version")
 	root.AddCommand(
-		newServe(c), newConfig(c), newDemo(c), newStatus(c),
+		newServe(c), newGateway(c), newClient(c), newConfig(c), newDemo(c), newStatus(c),
 		newPool(c), newDir(c), newImage(c), newSnap(c), newClone(c), newFlatten(c), newJournal(c), newMirror(c), newCluster(c),
 		newCommit(c), newJob(c), newHistory(c), newMark(c), newRestore(c),
 		newWebhook(c), newEvents(c), newDecode(c), newBench(c), newAccess(c), newHealth(c), newMend(c), newVersion(c), newMan(c),
@@ -151,21 +151,28 @@ func (c *cli) action(f func(ctx context.Context, args []string) error) func(*cob
 }
 
 // checkFlags validates the shared flags, and reads --nats-url @FILE.
-func (c *cli) checkFlags() error {
+func (c *cli) checkFlags() (err error) {
 	switch {
 	case c.output != outputTable && c.output != outputJSON:
 		return fault.New(fault.Usage, "--output %q: it is table or json", c.output)
 	case c.timeout <= 0:
 		return fault.New(fault.Usage, "--timeout %s: it must be more than zero", c.timeout)
 	}
-	if file, ok := strings.CutPrefix(c.natsURL, "@"); ok {
-		text, err := secretFile(file)
-		if err != nil {
-			return fault.New(fault.Usage, "--nats-url @%s: %w", file, err)
-		}
-		c.natsURL = strings.Join(strings.Fields(text), ",")
+	c.natsURL, err = urlOrFile(c.natsURL)
+	return err
+}
+
+// urlOrFile returns what --nats-url says, which it reads if that is @FILE.
+func urlOrFile(given string) (string, error) {
+	file, ok := strings.CutPrefix(given, "@")
+	if !ok {
+		return given, nil
 	}
-	return nil
+	text, err := secretFile(file)
+	if err != nil {
+		return given, fault.New(fault.Usage, "--nats-url @%s: %w", file, err)
+	}
+	return strings.Join(strings.Fields(text), ","), nil
 }
 
 // request makes a command's code out of a function that talks to a site for at most

@@ -225,34 +225,18 @@ func (cfg *serveConfig) checkAddresses() error {
 	if !cfg.serves(serviceJournal) && !cfg.serves(serviceReplayer) {
 		cfg.nbd = nil // nobody would have an image to serve
 	}
-	check := func(flag, address, protection string, protected bool) error {
-		host, err := splitAddress(address)
-		if err != nil {
-			return fault.New(fault.Usage, "--%s %q: write it like 127.0.0.1:4222", flag, address)
-		}
-		if !cfg.insecure && !protected && !isLoopback(host) {
-			return fault.New(fault.Usage, "--%s %s can be reached from other hosts without credentials or TLS: listen on 127.0.0.1, protect it with %s, or say --insecure", flag, address, protection)
-		}
-		return nil
-	}
 	if cfg.natsURL == "" {
-		if err := check("nats-listen", cfg.natsListen, "--nats-tls-cert and --nats-tls-key, which also demand a user's key", cfg.guard.natsTLS.configured()); err != nil {
+		if err := checkListener("nats-listen", cfg.natsListen, "--nats-tls-cert and --nats-tls-key, which also demand a user's key", cfg.insecure || cfg.guard.natsTLS.configured()); err != nil {
 			return err
 		}
 	}
 	if cfg.http != "" {
-		if err := check("http", cfg.http, "--http-token-file or --http-tls-cert and --http-tls-key", cfg.guard.httpToken != "" || cfg.guard.httpTLS.configured()); err != nil {
+		if err := checkListener("http", cfg.http, "--http-token-file or --http-tls-cert and --http-tls-key", cfg.insecure || cfg.guard.httpToken != "" || cfg.guard.httpTLS.configured()); err != nil {
 			return err
 		}
 	}
 	for _, address := range cfg.nbd {
-		if path, ok := strings.CutPrefix(address, unixPrefix); ok {
-			if len(path) == 0 || len(path) > unixPathMax {
-				return fault.New(fault.Usage, "--nbd %q: the path of a socket has 1 to %d bytes", address, unixPathMax)
-			}
-			continue
-		}
-		if err := check("nbd", address, "--nbd-tls-cert and --nbd-tls-key", cfg.nbdTLS.configured()); err != nil {
+		if err := checkNBD(address, cfg.insecure || cfg.nbdTLS.configured()); err != nil {
 			return err
 		}
 	}

@@ -54,7 +54,7 @@ func (p *process) assemble(context.Context) error {
 				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.guards.dialer,
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability,
 				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files, Servers: p.servers(),
-				FrontLog: front.Mode(p.cfg.journal.frontLog), Rings: p.rings(),
+				FrontLog: front.Mode(p.cfg.journal.frontLog), Rings: p.rings(), NATS: p.natsURL(),
 			})
 			p.exports = append(p.exports, owner.Exports())
 			s = owner

@@ -41,6 +41,7 @@ type siteStatus struct {
 	// brief: the directories that are well are left out.
 	brief    bool
 	critical int     // how many of Attention are
+	noted    int     // how many of them, at the end, are no matter for a check
 	worstLag float64 // of any replica, in seconds
 }
 
@@ -67,7 +68,8 @@ that need attention; --all and -o json list all of them.
 
 --check prints one line for monitoring plugins, with performance data. It exits with 0 when
 nothing needs attention, 5 when something does, and 6 when nobody answers. --check=nagios
-exits with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown).`, directoriesShown),
+exits with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown). A gateway that is away and
+owes nothing is listed, and does not count for a check.`, directoriesShown),
 		RunE: c.request(func(ctx context.Context, s *client, _ []string) error {
 			status, err := s.status(ctx, everything || c.output == outputJSON && check == checkOff)
 			if check != checkOff {

@@ -2,9 +2,14 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
+	"os"
+	"strconv"
 	"strings"
+
+	"tidemark/internal/fault"
 )
 
 // notifySocket is the variable by which a service manager says where it listens.
@@ -29,4 +34,23 @@ func tellSupervisor(ctx context.Context, socket string) error {
 		return fmt.Errorf("tell the service manager: %w", err)
 	}
 	return nil
+}
+
+// passedListeners returns the sockets that a service manager holds for the process (sd_listen_fds): they are open
+// from descriptor 3 on.
+func passedListeners() (all []net.Listener, err error) {
+	const first = 3
+	n, _ := strconv.Atoi(os.Getenv("LISTEN_FDS")) // without it there are none
+	if pid := os.Getenv("LISTEN_PID"); pid != "" && pid != strconv.Itoa(os.Getpid()) {
+		return nil, nil // they were for the parent
+	}
+	for fd := first; fd < first+n; fd++ {
+		file := os.NewFile(uintptr(fd), "passed socket")
+		l, err := net.FileListener(file)
+		if err = errors.Join(err, file.Close()); err != nil {
+			return all, fault.New(fault.Usage, "LISTEN_FDS: descriptor %d is no listening socket: %w", fd, err)
+		}
+		all = append(all, l)
+	}
+	return all, nil
 }

@@ -68,7 +68,7 @@ func startGuarded(t *testing.T, name string) *guarded {
 			t.Errorf("errors were logged:\n%s", strings.Join(seen.seen, "\n"))
 		}
 	})
-	users := []access.User{g.user(access.Operator(name)), g.user(access.Monitor(name)), g.user(access.Service(name, access.Node))}
+	users := []access.User{g.user(access.Operator(name)), g.user(access.Monitor(name)), g.user(access.Gateway(name)), g.user(access.Service(name, access.Node))}
 	for _, s := range access.Services() {
 		users = append(users, g.user(access.Service(name, s)))
 	}

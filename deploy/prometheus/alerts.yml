@@ -132,6 +132,12 @@ groups:
         annotations:
           summary: "{{ $labels.directory }} differs from its source"
           runbook: docs/MONITORING.md#alerts
+      - alert: WritesRefused
+        expr: tidemark_clients_refused_requests > 0 unless tidemark_clients_refused_requests <= tidemark_clients_refused_requests offset 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.directory }} has refused requests of a gateway: writes are kept in a conflict image"
+          runbook: docs/MONITORING.md#alerts
       - alert: DeadLetters
         expr: max by (job) (tidemark_webhook_dead_letters) > 0
         labels: { severity: warning }

@@ -272,3 +272,18 @@ tests:
             exp_annotations:
               summary: "3 copies are faulty"
               runbook: docs/MONITORING.md#alerts
+  - name: refused requests are told of for an hour
+    interval: 1m
+    input_series:
+      - series: tidemark_clients_refused_requests{directory="vms/a"}
+        values: 0x9 2x90
+    alert_rule_test:
+      - { eval_time: 5m, alertname: WritesRefused, exp_alerts: [] }
+      - eval_time: 65m
+        alertname: WritesRefused
+        exp_alerts:
+          - exp_labels: { severity: warning, directory: vms/a }
+            exp_annotations:
+              summary: "vms/a has refused requests of a gateway: writes are kept in a conflict image"
+              runbook: docs/MONITORING.md#alerts
+      - { eval_time: 75m, alertname: WritesRefused, exp_alerts: [] }

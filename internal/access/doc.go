@@ -14,6 +14,7 @@
 //	node                 all of these: one process of a further machine
 //	operator             ask everything that a command asks; read every stream; publish no fact
 //	monitor              ask the services what changes nothing; read no stream
+//	gateway              find directories and images; have a pipe to their owners
 //	gate                 read POOLS and DIRECTORIES: who is a peer of which pool
 //	peer                 of the pools that it shares: ask for directories, copy them, follow their
 //	                     journals. Nothing else, and it publishes into no stream

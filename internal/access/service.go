@@ -98,6 +98,7 @@ func cloning() Grant { return Grant{Publish: []string{api.HolderSubject("*", api
 // copying is what a replayer asks and hears that follows a pool of its own site, or keeps a copy beside the owner.
 func copying() Grant {
 	g := Grant{Publish: []string{api.SharedResolves}, Subscribe: []string{events.HeadsSubject}}
+	g.Publish = append(g.Publish, api.HolderSubject("*", api.ClientAttach), api.HolderSubject("*", api.ClientPipe+"*")) // a soft master
 	for _, request := range copyRequests() {
 		g.Publish = append(g.Publish, api.HolderSubject("*", request))
 	}
@@ -117,7 +118,7 @@ func policy() Grant {
 			look(events.StreamLifecycle),
 			[]string{
 				events.PoolsSubject, events.DirectoriesSubject, events.NotifySubject, events.LifecyclesSubject,
-				api.HolderSubject("*", api.DirectoryStatus),
+				api.HolderSubject("*", api.DirectoryStatus), api.ReportSubjects(events.ServiceReplayer),
 				api.HolderSubject("*", api.ImageList), api.HolderSubject("*", api.SessionList),
 				// A pool that follows another of the site asks here what it would ask a peer.
 				api.SharedResolves, api.SharedLists, api.HolderSubject("*", api.HistoryRead), api.PaceSubjects,
@@ -152,7 +153,7 @@ func reports() []string {
 		api.ClusterStatus,
 	}
 	for _, request := range []string{
-		api.DirectoryStatus, api.ImageList, api.ImageInfo, api.MetadataList, api.SnapList, api.TrashList,
+		api.DirectoryStatus, api.ImageList, api.ImageInfo, api.MetadataList, api.SnapList, api.TrashList, api.ClientList,
 		api.JournalInfo, api.JournalStatus, api.JournalTags,
 		api.JobList, api.JobInfo, api.JobWait, api.PastInfo, api.PastFind, api.PastAround,
 	} {

@@ -98,6 +98,7 @@ type Reports struct {
 	Held      map[[2]string]int // how many each has in all, by node and service
 	Silent    []Silence
 	WorstLag  float64 // of any replica, in seconds
+	SoftLogs  []api.SoftLog
 }
 
 // Silence is a holder that gave no report, and why.
@@ -125,7 +126,7 @@ func AskHolders(ctx context.Context, nc *nats.Conn, instances []api.Instance, un
 			all.Silent = append(all.Silent, Silence{holders[i], failures[i]})
 			continue
 		}
-		all.WorstLag = max(all.WorstLag, r.WorstLag)
+		all.WorstLag, all.SoftLogs = max(all.WorstLag, r.WorstLag), append(all.SoftLogs, r.SoftLogs...)
 		all.Held[[2]string{holders[i].Node, holders[i].Service}] = r.Held
 		for _, d := range r.Directories {
 			all.add(d)
@@ -154,9 +155,9 @@ func (r Reports) Lines(directories []api.Directory) []Line {
 	return lines
 }
 
-// Worries tells of the holders that gave no report.
+// Worries tells of the holders that gave no report, and of their soft masters.
 func (r Reports) Worries() []Worry {
-	var found []Worry
+	found := r.softWorries()
 	for _, s := range r.Silent {
 		if !api.Nobody(s.Err) {
 			found = append(found, Worry{Broken, Attention{

@@ -88,7 +88,7 @@ func (d Line) Worries() []Worry {
 	if w, wrong := d.wrong(); wrong {
 		found = append(found, w)
 	}
-	found = slices.Concat(found, d.damage(), d.troubledJobs(), d.synchronyWorries(), d.clusterWorries())
+	found = slices.Concat(found, d.damage(), d.troubledJobs(), d.synchronyWorries(), d.clusterWorries(), d.clientWorries())
 	for _, c := range d.Nodes {
 		if c.FullDisk != "" {
 			found = append(found, d.worry(Broken, makeRoomReplica, "at %s %s", c.Node, c.FullDisk))
@@ -184,7 +184,7 @@ func remedy(message string) string {
 // retried says what becomes of an error by itself, and where to look if it stays.
 func (d Line) retried() string {
 	switch d.Role {
-	case events.Slave, events.SoftSlave:
+	case events.Slave, events.SoftSlave, events.SoftMaster:
 		return "it is tried again by itself; if it stays, look at what it names and the link"
 	case events.Master:
 		return "it is opened again by itself; if it stays, look at the disk and the log of node " + d.Node

@@ -50,6 +50,7 @@ type Mirror struct {
 	Unpromotable bool        `json:"unpromotable,omitempty"`
 	api.Replication
 	api.Damage
+	api.Attendance
 }
 
 // Copy is one copy that the directory's holder knows of.
@@ -122,6 +123,8 @@ const primaryIs = "local copy is primary: "
 func (m Mirror) ShownState() string {
 	state, primary := strings.CutPrefix(m.Description, primaryIs)
 	switch {
+	case primary && m.State != SplitBrain && m.Recovery != nil:
+		return m.withSynchrony(state + ", recovering")
 	case primary && m.State != SplitBrain:
 		return m.withSynchrony(state)
 	case m.isPaused():
@@ -139,7 +142,7 @@ func Mirrored(d api.Directory, s api.Status) Mirror {
 		Tag: s.Tag, Owner: cmp.Or(s.Owner, s.LastPrimary), Position: s.Applied.Position, Received: s.Position.Position,
 		Lag: s.Lag, Following: d.Following, Progress: s.Progress, Node: s.Node, Nodes: make([]Copy, 0, len(s.Clients)),
 		Failures: s.Failures, Recoveries: s.Recoveries, Split: s.Split, Ahead: s.Ahead, Damage: s.Damage,
-		Demoted: s.Demoted, Outage: s.Outage, Unpromotable: s.Unpromotable, Replication: s.Replication,
+		Demoted: s.Demoted, Outage: s.Outage, Unpromotable: s.Unpromotable, Replication: s.Replication, Attendance: s.Attendance,
 	}
 	if s.Role == events.Master {
 		m.Description = primaryIs + s.State

@@ -26,6 +26,7 @@ const (
 	Moving                  // on its way
 	Lagging                 // lag, missing replicas, and journals that fill
 	Undelivered             // what listeners were not told
+	Noted                   // nothing is at risk: it is shown, and no check counts it
 )
 
 // Worry is an attention with its rank.

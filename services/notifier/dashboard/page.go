@@ -438,9 +438,9 @@ func turnLevel(what events.Lifecycle) Level {
 		events.SynchronousWaiting, events.SynchronousDegraded:
 		return Alarm
 	case events.Disconnected, events.Duplicated, events.RPOExceeded, events.Stalled, events.Lagging, events.Fenced, events.InstanceLost, events.InstanceDuplicated, events.JournalFilling, events.Unassigned,
-		events.JobHitError, events.HistoryFilling:
+		events.JobHitError, events.HistoryFilling, events.Evicted, events.WritesKept:
 		return Warning
-	case events.Promoted, events.Demoted, events.JournalReset, events.LocalDropped, events.ResyncStarted, events.ResyncAsked, events.JobReady:
+	case events.Promoted, events.Demoted, events.JournalReset, events.LocalDropped, events.ResyncStarted, events.ResyncAsked, events.JobReady, events.Recovering:
 		return Notice
 	default:
 		return Plain

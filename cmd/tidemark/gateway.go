@@ -1,0 +1,196 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/internal/fault"
+	"tidemark/internal/line"
+	"tidemark/internal/nbd"
+	"tidemark/internal/redact"
+	"tidemark/internal/telemetry"
+)
+
+const (
+	cacheNone      = "none"
+	cacheWriteback = "writeback"
+	// gatewayOpenTime bounds how long the opening of an image waits for an owner. No guest has it yet, and one that
+	// connects again goes on trying.
+	gatewayOpenTime = 30 * time.Second
+	// gatewayHandshakes is how many may wait so: the guests of a host come at once.
+	gatewayHandshakes = 1024
+)
+
+// gatewayConfig is what the flags of gateway say.
+type gatewayConfig struct {
+	data, name, cache, level string
+	nbd, urls, creds         []string
+	patience                 time.Duration
+	nbdTLS                   tlsFlags
+	insecure                 bool
+}
+
+func newGateway(c *cli) *cobra.Command {
+	var cfg gatewayConfig
+	cmd := &cobra.Command{
+		Use: "gateway --data DIR", Short: "Serve images beside their guests, through restarts and fail-overs", Args: takes(0, 0),
+		Long: `Runs an NBD server for the images of a site, whichever node holds them. When that
+node restarts or is replaced, guests see a pause. They get errors only after
+--patience. Prints one line that starts with "ready" when it listens.
+
+Each --nats-url names one site, with commas between the servers of a cluster. Name
+two for guests to follow a directory that is demoted at one and promoted at the
+other.
+
+Writes that were answered stay in DIR until they are safe, and are delivered after
+a restart of the gateway. With --cache writeback they are answered before the owner
+has them. A flush is always answered by the owner.
+
+Sockets that a service manager passes (LISTEN_FDS) are served too.`,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			c.acting = true
+			level, err := telemetry.ParseLevel(cfg.level)
+			if err != nil {
+				return fault.New(fault.Usage, "--log-level: %w", err)
+			}
+			client, err := cfg.client(c)
+			if err != nil {
+				return err
+			}
+			client.Log = c.logger(level)
+			leaveProcessors()
+			return cfg.run(cmd.Context(), client, c.out)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&cfg.data, "data", "", "`folder` for the gateway's identity and front logs")
+	f.StringVar(&cfg.name, "name", "", "what 'tidemark client list' calls it (default: host and folder)")
+	f.StringArrayVar(&cfg.nbd, "nbd", nil, "`address` for NBD clients: HOST:PORT or unix:PATH, may be repeated (default: unix:DIR/nbd.sock)")
+	f.StringArrayVar(&cfg.urls, "nats-url", nil, "a site's NATS `URL`, or @FILE that holds it; may be repeated (env TIDEMARK_NATS_URL, default "+defaultNATS+")")
+	f.StringArrayVar(&cfg.creds, "creds", nil, "NATS credentials `file`: one for all sites, or one for each (env TIDEMARK_CREDS)")
+	durationVar(f, &cfg.patience, "patience", line.PatienceDefault, "how long a request waits for an owner")
+	f.StringVar(&cfg.cache, "cache", cacheNone, "none, or writeback to answer writes from the front log")
+	f.StringVar(&cfg.level, "log-level", "info", "debug, info, warn or error")
+	cfg.nbdTLS.register(f, listenerNBD)
+	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without TLS")
+	return cmd
+}
+
+// leaveProcessors has a gateway use half of the processors, unless GOMAXPROCS says otherwise. Its guests need the
+// others, and with more the scheduler wakes threads for work that is done before they run.
+func leaveProcessors() {
+	if os.Getenv("GOMAXPROCS") == "" {
+		runtime.GOMAXPROCS(max(1, runtime.GOMAXPROCS(0)/2))
+	}
+}
+
+// client checks the flags, and returns what they say of the way to the sites.
+func (cfg *gatewayConfig) client(c *cli) (line.Config, error) {
+	client := line.Config{Data: cfg.data, Name: cfg.name, Patience: cfg.patience, Writeback: strings.EqualFold(cfg.cache, cacheWriteback)}
+	if cfg.urls == nil {
+		cfg.urls = []string{c.natsURL}
+	}
+	if cfg.creds == nil {
+		cfg.creds = []string{c.creds}
+	}
+	switch {
+	case cfg.data == "":
+		return client, fault.New(fault.Usage, "say where to keep the front logs: --data DIR")
+	case !client.Writeback && !strings.EqualFold(cfg.cache, cacheNone):
+		return client, fault.New(fault.Usage, "--cache %q: it is none or writeback", cfg.cache)
+	case cfg.patience <= 0:
+		return client, fault.New(fault.Usage, "--patience %s: it must be more than zero", cfg.patience)
+	case len(cfg.creds) != 1 && len(cfg.creds) != len(cfg.urls):
+		return client, fault.New(fault.Usage, "%d --creds for %d --nats-url: give one for all, or one for each", len(cfg.creds), len(cfg.urls))
+	}
+	for i, given := range cfg.urls {
+		url, err := urlOrFile(given)
+		if err = cmp.Or(err, checkURL(url)); err != nil {
+			return client, err
+		}
+		client.Sites = append(client.Sites, line.Site{URL: url, Creds: cfg.creds[i%len(cfg.creds)], CA: c.natsCA})
+	}
+	return client, cfg.nbdTLS.check()
+}
+
+// listen returns the sockets that were passed, and those that are asked for.
+func (cfg *gatewayConfig) listen(ctx context.Context) (all []net.Listener, err error) {
+	if all, err = passedListeners(); err == nil && len(all)+len(cfg.nbd) == 0 {
+		cfg.nbd = []string{unixPrefix + filepath.Join(cfg.data, "nbd.sock")}
+	}
+	for _, l := range all {
+		if l.Addr().Network() != "unix" {
+			err = cmp.Or(err, checkNBD(l.Addr().String(), cfg.insecure || cfg.nbdTLS.configured()))
+		}
+	}
+	for _, address := range cfg.nbd {
+		err = cmp.Or(err, checkNBD(address, cfg.insecure || cfg.nbdTLS.configured()))
+	}
+	for i := 0; i < len(cfg.nbd) && err == nil; i++ {
+		var l net.Listener
+		if l, err = listen(ctx, cfg.nbd[i]); err == nil {
+			all = append(all, l)
+		}
+	}
+	if err != nil {
+		for _, l := range all {
+			_ = l.Close() // nobody used it
+		}
+	}
+	return all, err
+}
+
+func (cfg *gatewayConfig) run(ctx context.Context, config line.Config, out io.Writer) error {
+	certificate, err := cfg.nbdTLS.open()
+	if err != nil {
+		return err
+	}
+	client, err := line.Open(config)
+	if err != nil {
+		return err
+	}
+	defer closeGateway(ctx, client, config.Log)
+	listeners, err := cfg.listen(ctx)
+	if err != nil {
+		return err
+	}
+	server := nbd.New(nbd.Config{
+		Exports: client.Exports(), Log: config.Log.With("part", "nbd"), TLS: certificate.Config(), HangsUp: true,
+		Limits: nbd.Limits{DrainTime: nbdDrainTime, HandshakeTime: gatewayOpenTime, Handshakes: gatewayHandshakes},
+	})
+	var actors []actor
+	for _, l := range listeners {
+		actors = append(actors, actor{"NBD on " + l.Addr().String(), func(ctx context.Context) error { return server.Serve(ctx, l) }, nbdStopTime})
+	}
+	var sites []string
+	for _, s := range config.Sites {
+		sites = append(sites, "nats="+redact.URL(s.URL))
+	}
+	if _, err := fmt.Fprintf(out, "ready client=%v nbd=%s %s\n", client.ID(), addresses(listeners), strings.Join(sites, " ")); err != nil {
+		return fmt.Errorf("say that it is ready: %w", err)
+	}
+	if err := tellSupervisor(ctx, os.Getenv(notifySocket)); err != nil {
+		config.Log.Warn("the service manager does not know that this is ready", "error", err)
+	}
+	return runActors(ctx, config.Log, actors)
+}
+
+// closeGateway ends a client. What it cannot deliver is not lost, so that is no failure.
+func closeGateway(ctx context.Context, client *line.Client, log *slog.Logger) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second) // each session has waited already
+	defer cancel()
+	if err := client.Close(ctx); err != nil {
+		log.Warn("not everything is delivered", "error", err)
+	}
+}
