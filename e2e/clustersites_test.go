@@ -72,7 +72,7 @@ func TestGrownSiteOutlivesItsFirstNode(t *testing.T) {
 	owner := c.owner(clusterImage, c.but(first)...)
 	l.demandComplete(owner)
 
-	fourth := c.add("east", freePort(t), []string{c.nodes[1].route(), c.nodes[2].route()})
+	fourth := c.add("east", sitetest.FreeAddress(t), []string{c.nodes[1].route(), c.nodes[2].route()})
 	c.start(fourth)
 	fourth.mustUnless("it has not joined", "cluster", "remove", first.node())
 	c.awaitSynced(clusterDirectory)

@@ -10,6 +10,7 @@ import (
 
 	"tidemark/internal/api"
 	"tidemark/internal/nbdclient"
+	"tidemark/internal/sitetest"
 )
 
 // cluster is a site of several nodes. Each is a [site] of the harness, under the same name.
@@ -22,7 +23,7 @@ type cluster struct {
 func newCluster(t *testing.T, name string, flags ...string) *cluster {
 	t.Helper()
 	c := &cluster{t: t}
-	routes := []string{freePort(t), freePort(t), freePort(t)}
+	routes := []string{sitetest.FreeAddress(t), sitetest.FreeAddress(t), sitetest.FreeAddress(t)}
 	for _, route := range routes {
 		c.add(name, route, routes, flags...)
 	}

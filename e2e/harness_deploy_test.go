@@ -24,6 +24,7 @@ import (
 
 	"tidemark/deploy"
 	"tidemark/internal/keys"
+	"tidemark/internal/sitetest"
 )
 
 // repository is where the files lie that an operator installs.
@@ -59,7 +60,7 @@ var natsServer = sync.OnceValues(func() (string, error) {
 // install puts a site's files in place.
 func install(t *testing.T, name string) *installation {
 	t.Helper()
-	i := &installation{site: newSite(t, name), monitor: freePort(t), parts: map[string]*process{}}
+	i := &installation{site: newSite(t, name), monitor: sitetest.FreeAddress(t), parts: map[string]*process{}}
 	i.etc, i.primaries, i.replicas = filepath.Join(i.dir, "etc"), i.socket, i.socket+"-ro"
 	if err := os.CopyFS(filepath.Join(i.etc, "nats"), os.DirFS(filepath.Join(deployFolder, "nats"))); err != nil {
 		t.Fatal(err)
@@ -143,7 +144,7 @@ func (i *installation) unit(name string) (command, environment []string) {
 func (i *installation) address(unit, flag string) string {
 	switch {
 	case flag == "--http":
-		return freePort(i.t)
+		return sitetest.FreeAddress(i.t)
 	case strings.Contains(unit, "replayer"):
 		return "unix:" + i.replicas
 	}

@@ -70,7 +70,10 @@ func (in *inside) start() {
 	node.Site, err = siteid.Identify(ctx, b, in.name)
 	in.must(err)
 
-	owner := journal.New(journal.Deps{Bus: b, Node: node, Log: log, JournalBytesMax: 1 << 30, FS: in.crash, FrontLog: in.front, Rings: in.nats.Rings()})
+	owner := journal.New(journal.Deps{
+		Bus: b, Node: node, Log: log, JournalBytesMax: 1 << 30, FS: in.crash, FrontLog: in.front, Rings: in.nats.Rings(),
+		Boot: in.folder, // a new one after each power cut
+	})
 	follower := replayer.New(replayer.Deps{Bus: b, Node: node, Log: log, JournalBytesMax: 1 << 30})
 	directories := policy.New(policy.Deps{Bus: b, Node: node, Log: log})
 	roster := notifier.New(notifier.Deps{Bus: b, Node: node, Log: log})

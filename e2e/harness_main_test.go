@@ -18,6 +18,8 @@ const (
 	longVariable = "TIDEMARK_E2E_LONG"
 	// seedVariable sets what their course follows from.
 	seedVariable = "TIDEMARK_E2E_SEED"
+	// faultsVariable names the faults that a nemesis chooses from, with commas between them.
+	faultsVariable = "TIDEMARK_E2E_FAULTS"
 )
 
 // testsPerProcessor is how many tests run at a time for each processor, unless -parallel

@@ -37,13 +37,18 @@ type process struct {
 // test ends; its log is judged then, and printed if the test failed.
 func startProcess(t testing.TB, name, log string, command ...string) *process {
 	t.Helper()
+	return startCommand(t, name, log, exec.Command(command[0], command[1:]...))
+}
+
+// startCommand is startProcess for a command that has been given more than its words.
+func startCommand(t testing.TB, name, log string, cmd *exec.Cmd) *process {
+	t.Helper()
 	out, err := os.OpenFile(log, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &process{name: name, log: log, ended: make(chan struct{})}
+	p := &process{name: name, log: log, cmd: cmd, ended: make(chan struct{})}
 	p.out.found = make(chan string, 1)
-	p.cmd = exec.Command(command[0], command[1:]...)
 	p.cmd.Stdout, p.cmd.Stderr = &p.out, out
 	p.cmd.SysProcAttr = childAttributes()
 	started := make(chan error)

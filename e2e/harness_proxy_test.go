@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"tidemark/internal/sitetest"
 )
 
 // link is a TCP connection between sites that can fail. New ones are open.
@@ -34,7 +36,7 @@ func newLink(t testing.TB, target string, rate int) *link {
 	l.rate.Store(int64(rate))
 	var listener net.Listener
 	await(t, patience, "a link listens", func() (err error) {
-		l.address = freePort(t)
+		l.address = sitetest.FreeAddress(t)
 		listener, err = net.Listen("tcp", l.address)
 		return err
 	})

@@ -6,17 +6,15 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 
 	"tidemark/internal/nbdclient"
+	"tidemark/internal/sitetest"
 )
 
 // site is one site under test. It keeps its folder, addresses and flags over restarts.
@@ -39,7 +37,7 @@ type site struct {
 // newSite makes a site that has not been started. flags are further flags of serve.
 func newSite(t testing.TB, name string, flags ...string) *site {
 	t.Helper()
-	s := &site{t: t, name: name, dir: shortDir(t), nats: freePort(t), http: freePort(t), flags: flags}
+	s := &site{t: t, name: name, dir: shortDir(t), nats: sitetest.FreeAddress(t), http: sitetest.FreeAddress(t), flags: flags}
 	s.socket = filepath.Join(s.dir, "nbd")
 	t.Cleanup(func() {
 		for _, log := range s.logs {
@@ -66,29 +64,6 @@ func shortDir(t testing.TB) string {
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) }) // a temporary folder: best effort
 	return dir
-}
-
-// givenPorts are the addresses that freePort has given to a test of this process, which
-// may not listen there yet.
-var givenPorts sync.Map
-
-// freePort returns an address on which nobody listens now. It lies below the ports that
-// the kernel gives to outgoing connections, so that it stays free over a restart.
-func freePort(t testing.TB) string {
-	t.Helper()
-	const lowest, highest, tries = 12000, 32000, 100
-	for range tries {
-		address := fmt.Sprintf("127.0.0.1:%d", lowest+rand.IntN(highest-lowest))
-		if _, given := givenPorts.LoadOrStore(address, true); given {
-			continue
-		}
-		if l, err := net.Listen("tcp", address); err == nil {
-			_ = l.Close()
-			return address
-		}
-	}
-	t.Fatal("no free port")
-	return ""
 }
 
 func (s *site) url() string  { return "nats://" + s.nats }

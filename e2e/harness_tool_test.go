@@ -19,7 +19,8 @@ func toolPackages() map[string]string {
 		"nbdkit": "nbdkit", "nbd-client": "nbd-client", "fio": "fio",
 		"mkfs.ext4": "e2fsprogs", "e2fsck": "e2fsprogs", "debugfs": "e2fsprogs",
 		"ip": "iproute2", "ss": "iproute2", "chromium": "chromium",
-		"qemu-storage-daemon": "qemu-system-common",
+		"qemu-storage-daemon": "qemu-system-common", "qemu-system-x86_64": "qemu-system-x86",
+		"virsh": "libvirt-clients", "virt-qemu-run": "libvirt-daemon-driver-qemu",
 	}
 }
 

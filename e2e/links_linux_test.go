@@ -62,6 +62,10 @@ func TestLinks(t *testing.T) {
 		<-time.After(time.Duration(900-70*i) * time.Millisecond)
 	}
 	resumes(t, west, dir, sound)
+	// Of a link's two connections one may still wait for what a hole took. It is asked within a second,
+	// and given up three seconds later.
+	<-time.After(5 * time.Second)
+	west.awaitState(dir, "replaying")
 
 	slow := weather{delay: 100 * time.Millisecond, loss: 0.02, rate: 10_000_000 / 8}
 	link.become(slow)

@@ -48,6 +48,9 @@ func (m *misfortunes) failOverByForce() {
 	for _, i := range m.followers() {
 		m.awaitServed(i)
 	}
+	for _, i := range m.followers() {
+		m.awaitFollowing(m.primary, i, misfortuneDir) // the journal of one that was just copied anew has nothing older
+	}
 	old := m.primary
 	m.lose(old, to)
 	ends := map[int]position{}
@@ -60,7 +63,7 @@ func (m *misfortunes) failOverByForce() {
 }
 
 // promoteByForce promotes a follower while the old primary is out of reach, and parts the
-// history of what was written. ends are how far the followers' journals reach.
+// history of what was written. ends are how far the followers' journals reach at least.
 func (m *misfortunes) promoteByForce(old, to int, ends map[int]position) {
 	m.t.Helper()
 	s := m.sites[to]
@@ -78,15 +81,30 @@ func (m *misfortunes) promoteByForce(old, to int, ends map[int]position) {
 	m.t.Logf("%s, promoted by force, lacks %d of %d acknowledged writes; said to be lost: %+v", s.name, verdict.Missing, verdict.Acknowledged, said)
 	there := *m.load
 	there.work = m.load.work.Fork(seen)
-	_, common := s.lastTag(misfortuneDir)
+	tag, common := s.lastTag(misfortuneDir)
 	m.apart[old] = &refused{load: &there, common: common, entries: verdict.MissingData, said: said.Entries}
 	m.primary, m.snaps = to, nil
-	for i, end := range ends {
-		if i != to && common.before(end) { // it has more of the old history than the new primary
+	for _, i := range m.followers() {
+		if common.before(ends[i]) || m.awaitBeyond(i, common).Tag < tag { // it has more of the old history than the new primary
 			m.apart[i] = &refused{load: &there, common: common, entries: 1}
 			m.count["third site ahead"]++
 		}
 	}
+}
+
+// awaitBeyond returns where a follower's journal ends once that is behind a position: in the history of the new
+// primary, or in the old one. An earlier look would miss what is still being stored.
+func (m *misfortunes) awaitBeyond(i int, common position) position {
+	m.t.Helper()
+	s := m.sites[i]
+	var now mirrorState
+	await(m.t, patience, s.name+" goes on in one of the histories", func() (err error) {
+		if now, err = s.mirrorNow(misfortuneDir); err != nil {
+			return err
+		}
+		return unless(common.before(now.Received), "it is %s at %v: %s", now.State, now.Received, now.Error)
+	})
+	return now.Received
 }
 
 // lose takes the primary away: it is killed, or cut off and written to for a while. A site

@@ -21,9 +21,6 @@ import (
 )
 
 const (
-	// faultsVariable names the faults that TestNemesis chooses from, with commas between them.
-	faultsVariable = "TIDEMARK_E2E_FAULTS"
-
 	nemesisDirectory = "vms/db"
 	nemesisRegisters = nemesisDirectory + "/registers"
 	nemesisStamped   = nemesisDirectory + "/stamped"

@@ -85,6 +85,10 @@ func cutOneSite(t *testing.T, n int, course cutCourse, random *rand.Rand, total 
 	snaps := &keptSnapshots{site: east.site, dir: "vms/cut", images: images, digests: map[string][][sha256.Size]byte{}}
 	for cut, last := 0, false; !last; cut++ {
 		last = cut+1 == min(cutsPerSite, course.cuts) || time.Now().After(deadline)
+		promoted := last && course.front != "" && cut > 0
+		if promoted { // the judge knows only this round's writes, so the follower must have those before
+			awaitLevel(t, east.site, west, "vms/cut")
+		}
 		snaps.change(random)
 		w := l.start(east.site)
 		if course.front != "" {
@@ -94,7 +98,6 @@ func cutOneSite(t *testing.T, n int, course cutCourse, random *rand.Rand, total 
 		v := l.work.Verify()
 		east.cutPower(random, func() { v = l.work.Verify() })
 		w.abandon()
-		promoted := last && course.front != "" && cut > 0
 		if promoted {
 			west.must("mirror", "promote", "vms/cut", "--force")
 			if err := l.judge(west).Prefix(); err != nil {

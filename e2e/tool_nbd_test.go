@@ -72,7 +72,7 @@ func checkInfo(t *testing.T, out string) {
 func TestNBDClient(t *testing.T) {
 	t.Parallel()
 	need(t, "nbd-client")
-	address := freePort(t)
+	address := sitetest.FreeAddress(t)
 	s := startSite(t, "east", "--nbd", address)
 	s.createImage("vms/prod/disk", "8MiB")
 	host, port, _ := strings.Cut(address, ":")

@@ -1,0 +1,171 @@
+package e2e_test
+
+import (
+	"context"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/sitetest"
+)
+
+// TestGatewayNemesis has guests at four gateways use an image of their host's own and one that all share, while one
+// fault after the other strikes. After each, the histories must be linearizable, and the journal must have each
+// answered write once and in order. No guest sees an error, unless the owner loses entries amid writes to the shared
+// image; then the writes that are refused must be in a conflict image.
+func TestGatewayNemesis(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	for name, stage := range map[string]func(*ordeal) faults{
+		"one node": (*ordeal).oneNode, "links": (*ordeal).badLinks, "cluster": (*ordeal).threeNodes,
+		"two sites": (*ordeal).twoSites, "power": (*ordeal).powerCuts,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := &ordeal{t: t, random: rand.New(rand.NewPCG(courseSeed(t), 0)), audit: newAudit(t)}
+			o.run(stage(o))
+		})
+	}
+}
+
+// faults each strike, and mend what they have broken.
+type faults map[string]func()
+
+// ordeal is one course of faults under the guests of gateways.
+type ordeal struct {
+	t      *testing.T
+	random *rand.Rand
+	owner  *site
+	hosts  []*host
+	images []*watchedImage
+	shared *watchedImage
+	audit  *audit
+}
+
+// populate makes the images at the owner, and starts gateways to some sites, each of which is given by its nodes.
+func (o *ordeal) populate(owner *site, sites ...[]*site) {
+	o.owner, o.shared = owner, newWatchedImage(owner, "shared", 0)
+	o.images = append(o.images, o.shared)
+	owner.must("image", "feature", "enable", o.shared.name, events.FeatureShared)
+	for _, name := range []string{"none-near", "writeback-near", "none-far", "writeback-far"} {
+		cache, way, _ := strings.Cut(name, "-")
+		h, own := &host{name: name}, newWatchedImage(owner, name, len(o.images))
+		var urls []string
+		for _, nodes := range sites {
+			var each []string
+			for _, node := range nodes {
+				address := node.nats
+				if way == "far" { // which keeps its pipe on NATS
+					h.links = append(h.links, newLink(o.t, address, 0))
+					address = h.links[len(h.links)-1].address
+				}
+				each = append(each, "nats://"+address)
+			}
+			urls = append(urls, strings.Join(each, ","))
+		}
+		h.gateway = startGateway(o.t, urls, "--name", name, "--cache", cache)
+		for i, image := range []*watchedImage{o.shared, own, own} {
+			h.guests = append(h.guests, &tenant{host: h, image: image, number: 1 + 3*len(o.hosts) + i})
+		}
+		o.hosts, o.images = append(o.hosts, h), append(o.images, own)
+	}
+}
+
+func (o *ordeal) run(all faults) {
+	names := slices.Sorted(maps.Keys(all))
+	if chosen := os.Getenv(faultsVariable); chosen != "" {
+		names = slices.DeleteFunc(names, func(name string) bool { return !slices.Contains(strings.Split(chosen, ","), name) })
+	}
+	if len(names) == 0 {
+		o.t.Skipf("%s names none of %q", faultsVariable, slices.Sorted(maps.Keys(all)))
+	}
+	ctx, cancel := context.WithCancel(o.t.Context())
+	var working sync.WaitGroup
+	defer working.Wait()
+	defer cancel()
+	for _, h := range o.hosts {
+		for _, g := range h.guests {
+			working.Go(func() { g.run(ctx) })
+		}
+	}
+	for began, round := time.Now(), 0; round < len(names) || time.Since(began) < courseTime(o.t); round++ {
+		if round%len(names) == 0 {
+			o.random.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
+		}
+		name, struck := names[round%len(names)], time.Now()
+		o.t.Logf("round %d: %s", round, name)
+		o.awaitServed()
+		all[name]()
+		o.awaitServed()
+		answered, refused := o.judge()
+		o.t.Logf("%d answered writes are in order and %d refused, after %s; %d replays so far", answered, refused, seconds(struck), o.replays())
+	}
+}
+
+func (o *ordeal) awaitServed() {
+	o.t.Helper()
+	awaitServed(o.t, o.hosts...)
+}
+
+// judge holds the guests still, and checks all since the last time. Their sessions go on.
+func (o *ordeal) judge() (answered, refused int) {
+	for _, w := range o.images {
+		w.gate.Lock()
+		defer w.gate.Unlock()
+		w.mayFail.Store(false)
+		w.history.crashed()
+	}
+	ctx, cancel := context.WithTimeout(o.t.Context(), patience)
+	defer cancel()
+	for _, h := range o.hosts {
+		h.struck.Store(false)
+		h.flush(ctx)
+	}
+	o.audit.follow(o.owner)
+	var conflicts []events.ImageID
+	kept := o.owner.conflictImages(guestDirectory)
+	for _, image := range kept {
+		conflicts = append(conflicts, image.ID)
+	}
+	for _, w := range o.images {
+		a, r := o.audit.demand(w, conflicts)
+		answered, refused = answered+a, refused+r
+		w.judge(o.t, o.owner)
+	}
+	for _, image := range kept { // a long course would fill the directory
+		o.owner.must("image", "remove", image.Name)
+	}
+	clear(o.audit.writes)
+	return answered, refused
+}
+
+func (s *site) conflictImages(directory string) []api.Image {
+	s.t.Helper()
+	return slices.DeleteFunc(query[[]api.Image](s, "image", "list", directory), func(i api.Image) bool { return i.ConflictOf == "" })
+}
+
+// knownClient returns what a directory knows of the client of a name.
+func (s *site) knownClient(directory, name string) (api.KnownClient, error) {
+	all, err := try[[]api.KnownClient](s, "client", "list", directory)
+	if i := slices.IndexFunc(all, func(c api.KnownClient) bool { return c.Name == name }); i >= 0 {
+		return all[i], nil
+	}
+	return api.KnownClient{}, unless(false, "no client %s in %+v: %v", name, all, err)
+}
+
+// awaitClient waits until a client is in a state.
+func (s *site) awaitClient(directory, name, state string) (c api.KnownClient) {
+	s.t.Helper()
+	await(s.t, patience, "client "+name+" is "+state, func() (err error) {
+		c, err = s.knownClient(directory, name)
+		return unless(c.State == state, "%+v, %v", c, err)
+	})
+	return c
+}
