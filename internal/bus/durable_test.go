@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"tidemark/internal/bus"
 	"tidemark/internal/sitetest"
 )
@@ -98,22 +100,31 @@ func TestDurableAfterTheClockWasSetBack(t *testing.T) {
 	}
 }
 
-// A reader that asks while its server is away gets the message once the server is back.
+// A reader that asks while its server is away gets the message once the server is back, and ends if its
+// connection is closed first.
 func TestDurableAsksDuringAnOutage(t *testing.T) {
-	dir, listen := t.TempDir(), sitetest.FreeAddress(t)
-	s := start(t, dir, listen)
-	b := connect(t, bus.Config{URL: s.URL()})
-	l, subject := newLog(t, b, 0)
-	fill(t, l, subject, 1, 1)
-	d := must(b.OpenDurable(within(t), l.Name(), bus.DurableConfig{Name: "place", Wait: time.Hour, FromStart: true}))(t)
-	s.Stop()
-	await(t, b.Conn().IsReconnecting)
-	var reading sync.WaitGroup
-	reading.Go(func() {
-		if m, err := d.Next(within(t)); err != nil || m.Sequence != 1 {
-			t.Errorf("message %d, %v", m.Sequence, err)
+	for _, want := range []error{nil, nats.ErrConnectionClosed} {
+		dir, listen := t.TempDir(), sitetest.FreeAddress(t)
+		s := start(t, dir, listen)
+		b := connect(t, bus.Config{URL: s.URL()})
+		l, subject := newLog(t, b, 0)
+		fill(t, l, subject, 1, 1)
+		d := must(b.OpenDurable(within(t), l.Name(), bus.DurableConfig{Name: "place", Wait: time.Hour, FromStart: true}))(t)
+		s.Stop()
+		await(t, b.Conn().IsReconnecting)
+		before := b.Conn().NumSubscriptions()
+		var reading sync.WaitGroup
+		reading.Go(func() {
+			if m, err := d.Next(within(t)); !errors.Is(err, want) || err == nil && m.Sequence != 1 {
+				t.Errorf("message %d, %v, want %v", m.Sequence, err, want)
+			}
+		})
+		await(t, func() bool { return b.Conn().NumSubscriptions() > before })
+		if want == nil {
+			start(t, dir, listen)
+		} else {
+			b.Close()
 		}
-	})
-	defer reading.Wait()
-	start(t, dir, listen)
+		reading.Wait()
+	}
 }
