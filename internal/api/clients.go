@@ -38,9 +38,11 @@ type ClientStanding struct {
 	Line    uint64          `json:"line"`
 	History string          `json:"history,omitempty"`
 	Joined  events.Position `json:"joined,omitzero"`
-	// Reign is the rank of the tag by which the site of its last owner became primary, and Seen the newest position that it knows of.
-	Reign events.Tag      `json:"reign,omitempty"`
-	Seen  events.Position `json:"seen,omitzero"`
+	// Promotion is the rank of the tag by which the site of its last owner became primary. Reign is the same, or the
+	// later tag by which that site went on after a loss. Seen is the newest position that it knows of.
+	Promotion events.Tag      `json:"promotion,omitempty"`
+	Reign     events.Tag      `json:"reign,omitempty"`
+	Seen      events.Position `json:"seen,omitzero"`
 	// Images are those that it has written to. Refused writes are kept even of one that is gone.
 	Images []clientwire.Description `json:"images,omitempty"`
 }

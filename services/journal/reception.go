@@ -221,7 +221,8 @@ func (r *reception) admit(ctx context.Context, req api.AttachRequest) (reply api
 	}
 	reply.Offer, reply.Last, reply.Outcomes = offered.Offer, c.Last, c.Outcomes
 	a.admitted = l.Tail.Marks().Logged.Position
-	reply.Standing = api.ClientStanding{Line: c.Line, History: here.id, Joined: c.Joined, Reign: rank(here.reign()), Seen: a.admitted}
+	reply.Standing = here.standing(a.admitted)
+	reply.Standing.Line, reply.Standing.Joined = c.Line, c.Joined
 	r.start(ctx, a, offered)
 	return reply, nil
 }

@@ -31,14 +31,28 @@ func (h history) has(p events.Position) bool {
 	return found && p <= end
 }
 
-// reign returns the claim by which the directory came to this site, or went on there without what it had lost.
-func (h history) reign() events.TagClaimed {
+// routine reports whether a claim goes on at the same site, and with all that came before.
+func routine(t events.TagClaimed) bool {
+	return t.Reason == events.TagOpened || t.Reason == events.TagFull || t.Reason == events.TagReset
+}
+
+// latestBut returns the last claim that is not passed over, or else the first.
+func (h history) latestBut(passed func(events.TagClaimed) bool) events.TagClaimed {
 	for _, t := range slices.Backward(h.tags) {
-		if t.Reason != events.TagOpened && t.Reason != events.TagFull {
+		if !passed(t) {
 			return t
 		}
 	}
 	return h.tags[0]
+}
+
+// reign returns the claim by which the directory came to this site, or went on there without what it had lost.
+func (h history) reign() events.TagClaimed { return h.latestBut(routine) }
+
+// standing returns what a client is to remember of this history when it has seen a position.
+func (h history) standing(seen events.Position) api.ClientStanding {
+	promotion := h.latestBut(func(t events.TagClaimed) bool { return routine(t) || t.Reason == events.TagLost })
+	return api.ClientStanding{History: h.id, Promotion: rank(promotion), Reign: rank(h.reign()), Seen: seen}
 }
 
 // rank orders the reigns of sites that have parted: it is the tag without [forcedLead].
@@ -49,16 +63,16 @@ func rank(reign events.TagClaimed) events.Tag {
 	return reign.Tag
 }
 
-// partedFrom returns where this history has gone on without the end of an earlier reign: by a forced promotion, or by
-// a loss at that reign's own site. A loss elsewhere makes no site a successor.
-func (h history) partedFrom(reign events.Tag) (end events.Position, parted bool) {
+// partedFrom returns where this history has gone on without the end of a client's: by a forced promotion, which may
+// have missed a loss too, or by a loss at the client's own site. A loss elsewhere makes no site a successor.
+func (h history) partedFrom(s api.ClientStanding) (end events.Position, parted bool) {
 	for _, t := range slices.Backward(h.tags) {
-		switch {
-		case t.Reason == events.TagOpened || t.Reason == events.TagFull || t.Reason == events.TagReset:
-		case rank(t) <= reign || t.Reason != events.TagForced && t.Reason != events.TagLost:
-			return end, parted
-		case t.Reason == events.TagForced || t.Tag.Site() == reign.Site():
+		switch lost := t.Reason == events.TagLost; {
+		case routine(t), lost && t.Tag.Site() != s.Reign.Site():
+		case lost && t.Tag > s.Reign, t.Reason == events.TagForced && rank(t) > s.Promotion:
 			end, parted = t.Predecessor.Position, true
+		default:
+			return end, parted
 		}
 	}
 	return end, parted
@@ -85,7 +99,7 @@ func (h history) common(s api.ClientStanding) (events.Position, error) {
 	case found:
 		return min(s.Seen, end), nil
 	}
-	if end, parted := h.partedFrom(s.Reign); parted {
+	if end, parted := h.partedFrom(s); parted {
 		return end, nil
 	}
 	return 0, fault.New(fault.SplitBrain, "the client has been at position %v, which the history here does not lead to", s.Seen)
