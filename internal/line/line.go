@@ -162,18 +162,20 @@ type calls struct {
 	starved bool
 }
 
-// putFirst has the reads that wait go before further requests. Each change that finds no room ends its pipe, and with
-// it the reads that were sent behind it.
+// putFirst has the calls that wait go before further requests, but for those that lead to more of them. Each change
+// that finds no room ends its pipe, and with it the calls that were sent behind it.
 func (cs *calls) putFirst() {
 	for _, c := range cs.all {
-		c.first = c.Verb == clientwire.Read || c.Verb == clientwire.Extents
+		c.first = c.Verb <= clientwire.Lookup && c.Verb != clientwire.Claim
 	}
 	cs.starved = true
 }
 
 // before reports whether a call that is first can be answered without the requests from a number on.
 func (cs *calls) before(number uint64) bool {
-	cs.starved = cs.starved && slices.ContainsFunc(cs.all, func(c *call) bool { return c.first && c.after < number && c.hold.dead == nil })
+	cs.starved = cs.starved && slices.ContainsFunc(cs.all, func(c *call) bool {
+		return c.first && c.after < number && (c.hold == nil || c.hold.dead == nil)
+	})
 	return cs.starved
 }
 

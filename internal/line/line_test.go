@@ -8,9 +8,10 @@ import (
 	"time"
 
 	"tidemark/internal/clientwire"
+	"tidemark/internal/fault"
 )
 
-func TestRequestsWaitOnlyForStarvedReadsThatWillBeAnswered(t *testing.T) {
+func TestRequestsWaitOnlyForStarvedCallsThatWillBeAnswered(t *testing.T) {
 	t.Parallel()
 	const number = 7
 	read := clientwire.Call{Verb: clientwire.Read}
@@ -18,15 +19,36 @@ func TestRequestsWaitOnlyForStarvedReadsThatWillBeAnswered(t *testing.T) {
 		call  call
 		waits bool
 	}{
-		"a read":                          {call{Call: read, hold: &hold{}}, true},
-		"a read of what they write":       {call{Call: read, hold: &hold{}, after: number}, false},
-		"a read of an image in error":     {call{Call: read, hold: &hold{dead: errors.New("evicted")}}, false},
-		"a flush, which may wait as well": {call{Call: clientwire.Call{Verb: clientwire.Flush}, hold: &hold{}}, false},
+		"a read":                        {call{Call: read, hold: &hold{}}, true},
+		"a read of what they write":     {call{Call: read, hold: &hold{}, after: number}, false},
+		"a read of an image in error":   {call{Call: read, hold: &hold{dead: errors.New("evicted")}}, false},
+		"a flush":                       {call{Call: clientwire.Call{Verb: clientwire.Flush}, hold: &hold{}}, true},
+		"a lookup":                      {call{Call: clientwire.Call{Verb: clientwire.Lookup}}, true},
+		"a claim, which is for a write": {call{Call: clientwire.Call{Verb: clientwire.Claim}, hold: &hold{}}, false},
 	} {
 		waiting := calls{all: []*call{&c.call}}
 		if waiting.putFirst(); waiting.before(number) != c.waits {
 			t.Errorf("%s: want %t", name, c.waits)
 		}
+	}
+}
+
+// The next pipe may take longer than the rest of the cache, and the read would never have its turn.
+func TestCachedWriteWithoutRoomLetsReadsGoFirst(t *testing.T) {
+	t.Parallel()
+	cached := &request{cached: true, flying: true}
+	cached.entry.Request.Number = 7
+	l := &line{
+		identity: &identity{patience: time.Minute, logger: slog.New(slog.DiscardHandler)},
+		queue:    queue{requests: []*request{cached}, sent: 1},
+		calls:    calls{all: []*call{{Call: clientwire.Call{Verb: clientwire.Read}, hold: &hold{}}}},
+		outage:   outage{since: time.Now().Add(-time.Hour)},
+	}
+	if l.failed(clientwire.Failed{Number: 7, Err: fault.New(fault.NoSpace, "full")}, nil) == nil || cached.over {
+		t.Error("the write is given up")
+	}
+	if err := l.refusal(nil, time.Now()); err != nil || !l.calls.before(7) {
+		t.Errorf("the read does not go first: %v", err)
 	}
 }
 

@@ -164,6 +164,8 @@ func (l *line) failed(f clientwire.Failed, err error) error {
 			l.logger.Error("cached writes wait for room at the owner", "directory", l.standing.Directory.String(), "error", f.Err)
 		}
 		l.cache.rests = time.Now().Add(restTime)
+		l.calls.putFirst()
+		l.progress()
 		return f.Err
 	case clientwire.Passing(f.Err) || r.cached || r.replay:
 		return f.Err

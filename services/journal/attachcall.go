@@ -7,11 +7,13 @@ import (
 	"sync"
 
 	"tidemark/events"
+	"tidemark/internal/beat"
 	"tidemark/internal/clienttable"
 	"tidemark/internal/clientwire"
 	"tidemark/internal/fault"
 	"tidemark/internal/nbd"
 	"tidemark/internal/replica"
+	"tidemark/internal/space"
 )
 
 // extentsMax bounds the extents of one answer: the client asks on from there.
@@ -115,7 +117,7 @@ func (a *attachment) respond(ctx context.Context, h *handle, c clientwire.Call) 
 	case clientwire.Recovered:
 		return withBody(c, func(said clientwire.Recovery) (clientwire.Verdict, error) { return a.recovered(ctx, said) })
 	case clientwire.Leave:
-		return nil, toAttached(r.alone(ctx, func(context.Context) error { return a.leave() }))
+		return nil, toAttached(r.alone(ctx, a.leave))
 	default:
 		return nil, fault.New(fault.Usage, "there is no call %d", c.Verb)
 	}
@@ -177,10 +179,32 @@ func (a *attachment) lookUp(ctx context.Context, s clienttable.Subject, name cli
 }
 
 // leave forgets a client, unless there is something that an operator is to see. It is called in a turn.
-func (a *attachment) leave() error {
-	if c := a.reception.table.Get(a.id); c == nil || c.Evicted && len(c.Holds) == 0 {
+func (a *attachment) leave(life context.Context) error {
+	r := a.reception
+	if c := r.table.Get(a.id); c == nil || c.Evicted && len(c.Holds) == 0 || r.attachment(a.id) != a {
 		return nil
 	}
 	defer a.refreshHandles()
-	return a.reception.note(events.Notice{What: events.ClientLeft, Client: a.id})
+	err := r.note(events.Notice{What: events.ClientLeft, Client: a.id})
+	if fault.CodeOf(err) == fault.NoSpace { // the client does not ask again
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if !r.closed {
+			r.running.Go(func() { a.leaveWithRoom(life) })
+		}
+	}
+	return err
+}
+
+// leaveWithRoom has a client leave as soon as the log has room for that.
+func (a *attachment) leaveWithRoom(life context.Context) {
+	r := a.reception
+	for beat.Sleep(life, roomLook) {
+		if r.life.Journal.Room(space.Placed, 0) != nil {
+			continue
+		}
+		if err := r.alone(life, a.leave); err == nil || fault.CodeOf(err) == fault.NoSpace { // then another has begun
+			return
+		}
+	}
 }

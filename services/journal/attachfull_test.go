@@ -3,6 +3,7 @@ package journal
 import (
 	"bytes"
 	"context"
+	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -25,6 +26,9 @@ type fullOwner struct {
 	refusals atomic.Int64
 	gateway  *line.Client
 	clients  func() []api.KnownClient
+	// losePower opens the directory again as after a power loss.
+	losePower func()
+	closed    bool // the test has closed the session itself
 }
 
 func (o *fullOwner) Check(u space.Use) error {
@@ -47,8 +51,16 @@ func startFullOwner(t *testing.T, refused space.Use, writeback bool) (*fullOwner
 	create(t, d, "disk1", 8<<20)
 	d.life.writer.fullTime.Store(0)
 	o.clients = func() []api.KnownClient { return must[[]api.KnownClient](t, at, d, api.ClientList, api.Nothing{}) }
+	o.losePower = func() {
+		mark := d.life.reception.bootMarkPath()
+		release(t, s, d, false)
+		wantNil(t, os.WriteFile(mark, []byte("another boot"), 0o600))
+		d = acquire(t, s)
+		d.life.writer.fullTime.Store(0)
+	}
+	id := d.dir.ID
 	stop, err := api.Serve(t.Context(), at.Bus.Conn(), at.Log, api.On(api.DirectoryResolve, func(context.Context, events.DirectoryName) (api.Directory, error) {
-		return api.Directory{ID: d.dir.ID, Role: events.Master}, nil
+		return api.Directory{ID: id, Role: events.Master}, nil
 	}))
 	wantNil(t, err)
 	t.Cleanup(stop)
@@ -62,7 +74,10 @@ func startFullOwner(t *testing.T, refused space.Use, writeback bool) (*fullOwner
 		ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
 		defer cancel()
 		o.full.Store(false)
-		wantNil(t, dev.Close(ctx), o.gateway.Close(ctx))
+		if !o.closed {
+			wantNil(t, dev.Close(ctx))
+		}
+		wantNil(t, o.gateway.Close(ctx))
 	})
 	write(t, dev, pattern(1, 4096), 0, true)
 	return o, dev
@@ -94,8 +109,8 @@ func TestGatewayReadsWhileACachedWriteFindsNoRoom(t *testing.T) {
 	wantBlock(t, dev, 4096, 2)
 }
 
-// Each write that fails ends a pipe, and with it the reads that are under way.
-func TestGatewayReadsBetweenWritesThatFindNoRoom(t *testing.T) {
+// Each write that fails ends a pipe, and with it the calls that are under way.
+func TestGatewayReadsFlushesAndOpensBetweenWritesThatFindNoRoom(t *testing.T) {
 	t.Parallel()
 	o, dev := startFullOwner(t, space.Data, false)
 	o.full.Store(true)
@@ -114,6 +129,13 @@ func TestGatewayReadsBetweenWritesThatFindNoRoom(t *testing.T) {
 	sitetest.Eventually(t, "a write is refused", func() bool { return o.refusals.Load() > 0 })
 	for range 100 { // without their turn they would need a race won each
 		wantBlock(t, dev, 0, 1)
+	}
+	for range 5 {
+		other, err := o.gateway.Exports().Open(t.Context(), "vms/prod/disk1")
+		wantNil(t, err)
+		flushed := make(chan error, 1)
+		other.Flush(t.Context(), func(err error) { flushed <- err })
+		wantNil(t, <-flushed, other.Close(t.Context()))
 	}
 	o.full.Store(false)
 	writing.Wait()
@@ -138,4 +160,27 @@ func TestClosingThatFindsNoRoomIsMadeUpFor(t *testing.T) {
 			sitetest.Eventually(t, "only disk0 is open", func() bool { return len(o.clients()[0].Open) == 1 })
 		})
 	}
+}
+
+func TestLeavingThatFindsNoRoomIsMadeUpFor(t *testing.T) {
+	t.Parallel()
+	o, dev := startFullOwner(t, space.Placed, false)
+	o.full.Store(true)
+	o.closed = true
+	if err := dev.Close(t.Context()); fault.CodeOf(err) != fault.NoSpace {
+		t.Errorf("closing ends with %v", err)
+	}
+	sitetest.Eventually(t, "the gateway has gone", func() bool { return o.clients()[0].State == api.ClientDelayed })
+	o.full.Store(false)
+	sitetest.Eventually(t, "it is forgotten", func() bool { return len(o.clients()) == 0 })
+}
+
+func TestRecoveryWithoutRoomLeadsToReads(t *testing.T) {
+	t.Parallel()
+	o, dev := startFullOwner(t, space.Placed, false)
+	o.full.Store(true)
+	o.losePower()
+	wantBlock(t, dev, 0, 1)
+	o.full.Store(false)
+	write(t, dev, pattern(2, 4096), 4096, true)
 }

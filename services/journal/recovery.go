@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/site"
+	"tidemark/internal/space"
 	"tidemark/internal/vfs"
 )
 
@@ -65,7 +66,7 @@ func (r *reception) beginRecovery(ctx context.Context) error {
 			return err
 		}
 	}
-	if err == nil {
+	if err == nil && r.table.All().Recovering == r.window.isOpen.Load() {
 		_ = deps.FS.Remove(r.bootMarkPath()) // the journal says from here on whether a recovery is due
 	}
 	return nil
@@ -92,7 +93,16 @@ func (r *reception) openWindow() error {
 	detail := fmt.Sprintf("the journal ended at %v; clients that are away are waited for %v: %v", after.Position, length, expected)
 	l.Dir.Log.Warn("a recovery begins", "detail", detail)
 	l.Dir.NoteAt("", events.Recovering, after, detail)
-	return r.note(events.Notice{What: events.RecoveryBegan})
+	began := events.Notice{What: events.RecoveryBegan}
+	err := l.Journal.Room(space.Placed, 0)
+	if err == nil {
+		err = r.note(began)
+	}
+	if errors.Is(err, bus.ErrFull) { // the directory is to open for reads
+		l.writer.owe(began.Entry())
+		return nil
+	}
+	return err
 }
 
 // suspectLoss opens the window for a client that has seen what is lost behind a position, if nothing else has told

@@ -14,6 +14,9 @@ import (
 	"tidemark/internal/space"
 )
 
+// roomLook is how often it is looked whether a full log has room for what a client has closed.
+const roomLook = time.Second
+
 // recovered ends a client's replay. The verdict falls when the others have replayed too, which may bring back what
 // this one has read.
 func (a *attachment) recovered(ctx context.Context, said clientwire.Recovery) (clientwire.Verdict, error) {
@@ -76,7 +79,7 @@ func (a *attachment) judge(ctx context.Context, said clientwire.Recovery) (clien
 
 // endWithRoom ends the pipe as soon as the log has room for closings that found none: the next verdict logs them.
 func (a *attachment) endWithRoom() {
-	tick := time.NewTicker(time.Second)
+	tick := time.NewTicker(roomLook)
 	defer tick.Stop()
 	for {
 		select {
