@@ -5,10 +5,12 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"tidemark/internal/clientwire"
 	"tidemark/internal/fault"
+	"tidemark/internal/pipe"
 )
 
 func TestRequestsWaitOnlyForStarvedCallsThatWillBeAnswered(t *testing.T) {
@@ -31,6 +33,22 @@ func TestRequestsWaitOnlyForStarvedCallsThatWillBeAnswered(t *testing.T) {
 			t.Errorf("%s: want %t", name, c.waits)
 		}
 	}
+}
+
+// A flush may wait for another site, and only a write or a discard may end that.
+func TestRequestsWaitForAStarvedFlushOnlyBriefly(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := &line{stage: serving, conn: new(pipe.Conn), calls: calls{all: []*call{{Call: clientwire.Call{Verb: clientwire.Flush}, hold: &hold{}}}}}
+		l.calls.putFirst()
+		time.Sleep(time.Hour)
+		if l.sendCalls(); !l.calls.before(1) {
+			t.Error("the time counts before the flush is sent")
+		}
+		if time.Sleep(restTime); l.calls.before(1) {
+			t.Error("requests still wait")
+		}
+	})
 }
 
 // The next pipe may take longer than the rest of the cache, and the read would never have its turn.

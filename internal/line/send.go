@@ -21,7 +21,7 @@ const (
 	// by the message.
 	lingerMax, lingerBytesMax = 32, 128 << 10
 	lingerTime                = time.Millisecond
-	// restTime is how long they wait when the owner had no room.
+	// restTime is how long they wait when the owner had no room, and how long requests wait for a flush or lookup then.
 	restTime = time.Second
 )
 
@@ -117,11 +117,14 @@ func (l *line) sendRequests() {
 		case r.over:
 		case r.abandoned:
 			l.retire(r)
-		case !r.replay && (l.stage != serving || l.calls.before(l.requests[0].number())), l.barred, r.isBarrier() && l.flying.count > 0,
+		case !r.replay && l.stage != serving, l.barred, r.isBarrier() && l.flying.count > 0,
 			l.flying.count >= clienttable.OutcomesMax || l.flying.bytes >= flyingBytesMax:
 			return
 		case !r.replay && l.cache.resting():
 			l.cache.timer.Reset(time.Until(l.cache.rests))
+			return
+		case !r.replay && l.calls.before(l.requests[0].number()):
+			l.cache.timer.Reset(restTime)
 			return
 		default:
 			e := l.standing.translate(r.entry)
@@ -173,6 +176,9 @@ func (l *line) sendCalls() {
 			continue
 		case c.hold != nil:
 			c.Subject = c.hold.Subject
+		}
+		if c.first && c.Verb >= clientwire.Flush {
+			c.yields = time.Now().Add(restTime)
 		}
 		l.calls.lastID++
 		c.ID = l.calls.lastID

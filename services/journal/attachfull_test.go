@@ -26,9 +26,9 @@ type fullOwner struct {
 	refusals atomic.Int64
 	gateway  *line.Client
 	clients  func() []api.KnownClient
-	// losePower opens the directory again as after a power loss.
-	losePower func()
-	closed    bool // the test has closed the session itself
+	// reopen opens the directory again, after a power loss or in order, and reports whether a recovery began.
+	reopen func(powerLost bool) bool
+	closed bool // the test has closed the session itself
 }
 
 func (o *fullOwner) Check(u space.Use) error {
@@ -51,12 +51,15 @@ func startFullOwner(t *testing.T, refused space.Use, writeback bool) (*fullOwner
 	create(t, d, "disk1", 8<<20)
 	d.life.writer.fullTime.Store(0)
 	o.clients = func() []api.KnownClient { return must[[]api.KnownClient](t, at, d, api.ClientList, api.Nothing{}) }
-	o.losePower = func() {
+	o.reopen = func(powerLost bool) bool {
 		mark := d.life.reception.bootMarkPath()
 		release(t, s, d, false)
-		wantNil(t, os.WriteFile(mark, []byte("another boot"), 0o600))
+		if powerLost {
+			wantNil(t, os.WriteFile(mark, []byte("another boot"), 0o600))
+		}
 		d = acquire(t, s)
 		d.life.writer.fullTime.Store(0)
+		return isClosed(d.life.reception.window.opened)
 	}
 	id := d.dir.ID
 	stop, err := api.Serve(t.Context(), at.Bus.Conn(), at.Log, api.On(api.DirectoryResolve, func(context.Context, events.DirectoryName) (api.Directory, error) {
@@ -179,8 +182,12 @@ func TestRecoveryWithoutRoomLeadsToReads(t *testing.T) {
 	t.Parallel()
 	o, dev := startFullOwner(t, space.Placed, false)
 	o.full.Store(true)
-	o.losePower()
-	wantBlock(t, dev, 0, 1)
+	for _, powerLost := range []bool{true, false} { // one that the journal does not know of is still due
+		if !o.reopen(powerLost) {
+			t.Errorf("power lost %t: there is no recovery", powerLost)
+		}
+		wantBlock(t, dev, 0, 1)
+	}
 	o.full.Store(false)
-	write(t, dev, pattern(2, 4096), 4096, true)
+	sitetest.Eventually(t, "a write is taken", func() bool { return writeByte(t, dev) == nil })
 }

@@ -40,6 +40,9 @@ type reception struct {
 	// commitOnSharing is that of the policy, where each write can afford to look.
 	commitOnSharing atomic.Bool
 	marked          bool // see [bootMark]; guarded by the turn
+	// unlogged says that the journal had no room to tell of a recovery. A mark that names no boot stands in for that
+	// until the next opening. Guarded by the turn.
+	unlogged bool
 
 	mu      sync.Mutex
 	present map[events.ClientID]*attachment // each one's latest, also when it has ended

@@ -40,7 +40,7 @@ func (r *reception) bootMarkPath() string { return filepath.Join(r.life.Dir.Fold
 // markBoot comes before a client is answered anything. It is called in a turn.
 func (r *reception) markBoot() error {
 	s := r.life.directory.service
-	if r.marked || s.replicated() && s.deps.Durability != bus.Relaxed {
+	if r.marked || r.unlogged || s.replicated() && s.deps.Durability != bus.Relaxed {
 		return nil
 	}
 	err := vfs.WriteWhole(s.deps.FS, r.bootMarkPath(), []byte(s.deps.Boot))
@@ -66,7 +66,7 @@ func (r *reception) beginRecovery(ctx context.Context) error {
 			return err
 		}
 	}
-	if err == nil && r.table.All().Recovering == r.window.isOpen.Load() {
+	if err == nil && !r.unlogged {
 		_ = deps.FS.Remove(r.bootMarkPath()) // the journal says from here on whether a recovery is due
 	}
 	return nil
@@ -100,6 +100,8 @@ func (r *reception) openWindow() error {
 	}
 	if errors.Is(err, bus.ErrFull) { // the directory is to open for reads
 		l.writer.owe(began.Entry())
+		r.marked, r.unlogged = false, true
+		_ = vfs.WriteWhole(l.directory.service.deps.FS, r.bootMarkPath(), nil) // without it clients recover as delayed ones
 		return nil
 	}
 	return err
