@@ -48,8 +48,7 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, door *door) (*server
 		if srv.Addr() != nil || cfg.unheard && srv.ReadyForConnections(addressTime) {
 			return srv, nil
 		}
-		srv.Shutdown()
-		srv.WaitForShutdown()
+		shutDown(srv)
 		if try == listenTries {
 			return nil, fmt.Errorf("NATS server on %s with store %s did not start: its log says why", cfg.Listen, cfg.Dir)
 		}

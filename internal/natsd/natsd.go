@@ -307,8 +307,15 @@ func (s *Server) Stop() {
 	if m := s.Member(); m != nil {
 		m.stop()
 	}
-	s.server.Shutdown()
-	s.server.WaitForShutdown()
+	shutDown(s.server)
+}
+
+// shutDown also takes the log away: the server does not wait for all its goroutines, and its health check would
+// still warn that it is not running.
+func shutDown(srv *server.Server) {
+	srv.Shutdown()
+	srv.WaitForShutdown()
+	srv.SetLoggerV2(nil, false, false, false)
 }
 
 // serverLog passes the server's log on. Its notices are details here.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 
@@ -239,5 +240,18 @@ func TestHandlers(t *testing.T) {
 	info, err := api.Call[api.LogInfoReply](t.Context(), c.nc, api.LogInfo, api.Nothing{})
 	if err != nil || info.Sync != "files" {
 		t.Errorf("info: %+v, %v", info, err)
+	}
+}
+
+func TestStoppedServerLogsNothingMore(t *testing.T) {
+	var log strings.Builder
+	cfg := config(t.TempDir())
+	cfg.Log = slog.New(slog.NewTextHandler(&log, nil))
+	s := start(t, cfg)
+	s.server.Warnf("in time")
+	s.Stop()
+	s.server.Warnf("too late")
+	if said := log.String(); !strings.Contains(said, "in time") || strings.Contains(said, "too late") {
+		t.Errorf("the log says:\n%s", said)
 	}
 }

@@ -46,8 +46,7 @@ func Alone(cfg Config) (*Server, error) {
 	srv.SetLoggerV2(newServerLog(cfg), false, false, false)
 	srv.Start()
 	if !srv.ReadyForConnections(probeTime) || !srv.JetStreamEnabled() {
-		srv.Shutdown()
-		srv.WaitForShutdown()
+		shutDown(srv)
 		return nil, fmt.Errorf("NATS server with store %s did not start: its log says why", cfg.Dir)
 	}
 	return running(srv, cfg, own, newDoor(cfg, own)), nil
