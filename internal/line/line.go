@@ -166,7 +166,7 @@ type calls struct {
 // that finds no room ends its pipe, and with it the calls that were sent behind it.
 func (cs *calls) putFirst() {
 	for _, c := range cs.all {
-		c.first, c.yields = c.Verb <= clientwire.Lookup && c.Verb != clientwire.Claim, time.Time{}
+		c.first, c.yields = c.Verb <= clientwire.Lookup && c.Verb != clientwire.Claim, time.Now().Add(restTime)
 	}
 	cs.starved = true
 }
@@ -174,7 +174,13 @@ func (cs *calls) putFirst() {
 // before reports whether a call that is first can be answered without the requests from a number on.
 func (cs *calls) before(number uint64) bool {
 	cs.starved = cs.starved && slices.ContainsFunc(cs.all, func(c *call) bool {
-		return c.first && c.after < number && (c.hold == nil || c.hold.dead == nil) && (c.yields.IsZero() || time.Now().Before(c.yields))
+		switch {
+		case !c.first || c.after >= number || c.hold != nil && c.hold.dead != nil:
+			return false
+		case c.ID == 0: // without a place on the pipe it is no sooner than those that have one
+			return cs.flying < clientwire.CallsMax
+		}
+		return c.Verb < clientwire.Flush || time.Now().Before(c.yields)
 	})
 	return cs.starved
 }
@@ -185,7 +191,7 @@ type call struct {
 	hold            *hold
 	after           uint64 // it is sent when the requests up to this one have their outcome
 	first           bool   // see [calls.putFirst]
-	// yields is when one that is first stops holding requests back: a flush or a lookup can wait for others without end.
+	// yields is when a flush or a lookup that is first and sent stops holding requests back: it can wait for others without end.
 	yields time.Time
 	// take is given the answer under the line's lock, unless nobody waits for it.
 	take func(clientwire.Answer) error

@@ -36,19 +36,39 @@ func TestRequestsWaitOnlyForStarvedCallsThatWillBeAnswered(t *testing.T) {
 }
 
 // A flush may wait for another site, and only a write or a discard may end that.
-func TestRequestsWaitForAStarvedFlushOnlyBriefly(t *testing.T) {
+func TestRequestsWaitForStarvedFlushesOnlyBriefly(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		l := &line{stage: serving, conn: new(pipe.Conn), calls: calls{all: []*call{{Call: clientwire.Call{Verb: clientwire.Flush}, hold: &hold{}}}}}
-		l.calls.putFirst()
-		time.Sleep(time.Hour)
-		if l.sendCalls(); !l.calls.before(1) {
-			t.Error("the time counts before the flush is sent")
-		}
-		if time.Sleep(restTime); l.calls.before(1) {
-			t.Error("requests still wait")
-		}
-	})
+	for name, c := range map[string]struct {
+		flushes  int
+		pipeEnds bool
+	}{
+		"on the next pipe":         {1, true},
+		"on a pipe that lives on":  {1, false},
+		"more than a pipe carries": {clientwire.CallsMax + 1, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				l := &line{stage: serving, conn: new(pipe.Conn), users: 1}
+				for range c.flushes {
+					l.calls.all = append(l.calls.all, &call{Call: clientwire.Call{Verb: clientwire.Flush}, hold: &hold{}, waiter: waiter{done: func(error) {}}})
+				}
+				l.sendCalls()
+				time.Sleep(time.Hour)
+				if l.calls.putFirst(); c.pipeEnds {
+					l.broke(errors.New("no room"))
+					time.Sleep(time.Hour)
+					l.stage, l.conn = serving, new(pipe.Conn)
+				}
+				if !l.calls.before(1) {
+					t.Error("the time counts before they had their turn")
+				}
+				l.sendCalls()
+				if time.Sleep(restTime); l.calls.before(1) {
+					t.Error("requests still wait")
+				}
+			})
+		})
+	}
 }
 
 // The next pipe may take longer than the rest of the cache, and the read would never have its turn.

@@ -177,7 +177,7 @@ func (l *line) sendCalls() {
 		case c.hold != nil:
 			c.Subject = c.hold.Subject
 		}
-		if c.first && c.Verb >= clientwire.Flush {
+		if c.first {
 			c.yields = time.Now().Add(restTime)
 		}
 		l.calls.lastID++
