@@ -28,7 +28,8 @@ type fullOwner struct {
 	clients  func() []api.KnownClient
 	// reopen opens the directory again, after a power loss or in order, and reports whether a recovery began.
 	reopen func(powerLost bool) bool
-	closed bool // the test has closed the session itself
+	mark   string // the path of the boot mark
+	closed bool   // the test has closed the session itself
 }
 
 func (o *fullOwner) Check(u space.Use) error {
@@ -51,11 +52,11 @@ func startFullOwner(t *testing.T, refused space.Use, writeback bool) (*fullOwner
 	create(t, d, "disk1", 8<<20)
 	d.life.writer.fullTime.Store(0)
 	o.clients = func() []api.KnownClient { return must[[]api.KnownClient](t, at, d, api.ClientList, api.Nothing{}) }
+	o.mark = d.life.reception.bootMarkPath()
 	o.reopen = func(powerLost bool) bool {
-		mark := d.life.reception.bootMarkPath()
 		release(t, s, d, false)
 		if powerLost {
-			wantNil(t, os.WriteFile(mark, []byte("another boot"), 0o600))
+			wantNil(t, os.WriteFile(o.mark, []byte("another boot"), 0o600))
 		}
 		d = acquire(t, s)
 		d.life.writer.fullTime.Store(0)
@@ -190,4 +191,20 @@ func TestRecoveryWithoutRoomLeadsToReads(t *testing.T) {
 	}
 	o.full.Store(false)
 	sitetest.Eventually(t, "a write is taken", func() bool { return writeByte(t, dev) == nil })
+}
+
+// Without the mark nothing would tell of the next power loss.
+func TestRecoveryWithoutRoomAnswersNoClientWithoutItsMark(t *testing.T) {
+	t.Parallel()
+	o, dev := startFullOwner(t, space.Placed, false)
+	o.full.Store(true)
+	wantNil(t, os.Remove(o.mark))
+	wantNil(t, os.MkdirAll(o.mark+"/in the way", 0o700))
+	if !o.reopen(false) {
+		t.Fatal("a mark that cannot be read begins no recovery")
+	}
+	wantNil(t, os.Rename(o.mark, o.mark+".aside"))
+	wantBlock(t, dev, 0, 1)
+	_, err := os.Stat(o.mark)
+	wantNil(t, err)
 }

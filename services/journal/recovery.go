@@ -40,17 +40,23 @@ func (r *reception) bootMarkPath() string { return filepath.Join(r.life.Dir.Fold
 // markBoot comes before a client is answered anything. It is called in a turn.
 func (r *reception) markBoot() error {
 	s := r.life.directory.service
-	if r.marked || r.unlogged || s.replicated() && s.deps.Durability != bus.Relaxed {
+	boot := s.deps.Boot
+	switch {
+	case r.marked:
+		return nil
+	case r.unlogged:
+		boot = ""
+	case s.replicated() && s.deps.Durability != bus.Relaxed:
 		return nil
 	}
-	err := vfs.WriteWhole(s.deps.FS, r.bootMarkPath(), []byte(s.deps.Boot))
+	err := vfs.WriteWhole(s.deps.FS, r.bootMarkPath(), []byte(boot))
 	r.marked = err == nil
 	return err
 }
 
 // unmarkBoot follows when all that was answered is safe. A mark that stays costs a window that is not needed.
 func (r *reception) unmarkBoot() {
-	if r != nil && r.marked {
+	if r != nil && r.marked && !r.unlogged {
 		_ = r.life.directory.service.deps.FS.Remove(r.bootMarkPath())
 	}
 }
@@ -101,7 +107,7 @@ func (r *reception) openWindow() error {
 	if errors.Is(err, bus.ErrFull) { // the directory is to open for reads
 		l.writer.owe(began.Entry())
 		r.marked, r.unlogged = false, true
-		_ = vfs.WriteWhole(l.directory.service.deps.FS, r.bootMarkPath(), nil) // without it clients recover as delayed ones
+		_ = r.markBoot() // each attach tries again
 		return nil
 	}
 	return err
