@@ -36,15 +36,18 @@ func startStorageDaemon(t *testing.T, size int, layers ...[2]string) *storageDae
 		runTool(t, q.dir, "qemu-io", "-c", layer[1], file)
 		command, below = append(command, "--blockdev", node), name
 	}
+	// With wait=off qemu can take a connection while its monitor moves to another thread, and then garbles or misses
+	// what it is sent.
 	startProcess(t, "qemu-storage-daemon", filepath.Join(q.dir, "log"), append(command,
 		"--nbd-server", "addr.type=unix,addr.path="+filepath.Join(q.dir, "nbd"), "--export", "type=nbd,id=e,node-name=top,name=top,writable=on",
-		"--chardev", "socket,id=qmp,server=on,wait=off,path="+filepath.Join(q.dir, "qmp"), "--monitor", "chardev=qmp")...)
+		"--chardev", "socket,id=qmp,server=on,wait=on,path="+filepath.Join(q.dir, "qmp"), "--monitor", "chardev=qmp")...)
 	awaitEvery(t, fastPoll, patience, "qemu-storage-daemon listens", func() (err error) {
 		q.conn, err = net.Dial("unix", filepath.Join(q.dir, "qmp"))
 		return err
 	})
 	t.Cleanup(func() { _ = q.conn.Close() }) // nothing is written at the end
 	q.in = json.NewDecoder(q.conn)
+	q.next() // the greeting
 	q.must("qmp_capabilities", "{}")
 	return q
 }
