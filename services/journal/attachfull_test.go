@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/bus"
+	"tidemark/internal/clientwire"
 	"tidemark/internal/fault"
 	"tidemark/internal/line"
 	"tidemark/internal/nbd"
@@ -207,4 +208,35 @@ func TestRecoveryWithoutRoomAnswersNoClientWithoutItsMark(t *testing.T) {
 	wantBlock(t, dev, 0, 1)
 	_, err := os.Stat(o.mark)
 	wantNil(t, err)
+}
+
+func TestClientThatBeginsARecoveryWithoutRoomIsNotAnsweredWithoutItsMark(t *testing.T) {
+	t.Parallel()
+	at := sitetest.Start(t, "east")
+	o := &fullOwner{Space: guardedSpace(func() error { return nil }), refused: space.Placed}
+	withSpace(t, at, o, nil)
+	s, _ := start(t, at)
+	release(t, s, acquire(t, s), false)
+	d := acquire(t, s)
+	must[api.ClientSettings](t, at, d, api.ClientSet, api.ClientSetRequest{Window: new(sitetest.Patience)})
+	conn, first, err := attachBare(t, at, d, 1, clientwire.Protocol)
+	wantNil(t, err)
+	conn.Close()
+
+	o.full.Store(true)
+	defer o.full.Store(false)
+	mark := d.life.reception.bootMarkPath()
+	wantNil(t, os.Remove(mark), os.MkdirAll(mark+"/in the way", 0o700))
+	req := api.AttachRequest{Protocol: clientwire.Protocol, Client: 1, Standing: first.Standing}
+	req.Standing.Seen = d.life.claim.Load().Predecessor.Position + 1
+	if _, _, err := attachWith(t, at, d, req); err == nil || !isClosed(d.life.reception.window.opened) {
+		t.Fatalf("want a recovery and a refusal, which is %v", err)
+	}
+	wantNil(t, os.RemoveAll(mark))
+	conn, _, err = attachWith(t, at, d, req)
+	wantNil(t, err)
+	conn.Close()
+	if boot, err := os.ReadFile(mark); err != nil || len(boot) > 0 {
+		t.Errorf("the mark is %q: %v", boot, err)
+	}
 }

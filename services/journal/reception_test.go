@@ -15,9 +15,14 @@ import (
 // attachBare attaches a client that is no line, and so can say what none would.
 func attachBare(t testing.TB, at *sitetest.Site, d *directory, id events.ClientID, protocol int) (*pipe.Conn, api.AttachReply, error) {
 	t.Helper()
+	return attachWith(t, at, d, api.AttachRequest{Protocol: protocol, Client: id, Standing: api.ClientStanding{Line: 1}})
+}
+
+func attachWith(t testing.TB, at *sitetest.Site, d *directory, req api.AttachRequest) (*pipe.Conn, api.AttachReply, error) {
+	t.Helper()
 	var reply api.AttachReply
 	conn, err := pipe.Dial(t.Context(), at.Bus.Conn(), func(inbox string) (_ pipe.Offer, err error) {
-		req := api.AttachRequest{Protocol: protocol, Client: id, Inbox: inbox, Standing: api.ClientStanding{Line: 1}}
+		req.Inbox = inbox
 		reply, err = api.Call[api.AttachReply](t.Context(), at.Bus.Conn(), api.HolderSubject(d.dir.ID, api.ClientAttach), req)
 		return reply.Offer, err
 	})

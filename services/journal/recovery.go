@@ -119,7 +119,7 @@ func (r *reception) suspectLoss(after events.Position) error {
 	if after != r.life.claim.Load().Predecessor.Position || time.Since(r.began) > r.table.Policy().Window {
 		return nil
 	}
-	return r.openWindow()
+	return errors.Join(r.openWindow(), r.markBoot()) // a window that is not logged needs another mark
 }
 
 // recover sees the window to its end, if one is opened before ctx ends.
