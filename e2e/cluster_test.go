@@ -18,10 +18,16 @@ const (
 func threeMasters(t *testing.T) (*cluster, *load) {
 	t.Helper()
 	c := newCluster(t, "east")
+	return c, c.startWithImage()
+}
+
+// startWithImage starts all nodes, creates clusterImage with three masters, and returns a load for it.
+func (c *cluster) startWithImage() *load {
+	c.t.Helper()
 	c.start(c.nodes...)
 	c.nodes[0].createImage(clusterImage, "8MiB")
 	c.keepThrice(clusterDirectory)
-	return c, newLoad(t, 8<<20, clusterImage)
+	return newLoad(c.t, 8<<20, clusterImage)
 }
 
 // TestTakeOver kills the owner under its writers. Another node goes on with all that was acknowledged, and the
@@ -89,6 +95,11 @@ func TestRollingUpgrade(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	c, l := threeMasters(t)
+	c.upgradeNodeByNode(l)
+}
+
+// upgradeNodeByNode restarts each node with the program under test, and checks that no acknowledged write is lost.
+func (c *cluster) upgradeNodeByNode(l *load) {
 	for _, node := range c.nodes {
 		owner := c.owner(clusterImage, c.nodes...)
 		w := l.start(owner)
@@ -100,6 +111,7 @@ func TestRollingUpgrade(t *testing.T) {
 			l.goOn(owner)
 			w = l.start(owner)
 		}
+		node.binary = tidemark
 		c.start(node)
 		w.awaitWrites(100)
 		w.end() // no write has failed at an owner that stayed

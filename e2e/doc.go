@@ -26,7 +26,7 @@
 //	harness_network  a link between network namespaces, packet by packet (Linux, root)
 //	harness_browser  a headless Chromium with one page
 //	harness_stores   what earlier versions stored, unpacked and served
-//	harness_released the released version, built from the repository's history
+//	harness_released the releases, built from the repository's history
 //	harness_tool     programs that are not ours: qemu-img, nbdcopy, fio
 //	harness_poll     waits with a deadline
 //	harness_main     builds the program under test, and says how many tests run at a time

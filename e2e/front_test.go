@@ -152,7 +152,7 @@ func TestFrontLogIsNotPassedOver(t *testing.T) {
 func TestReleasedVersionStopsAtAFrontLog(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	old := released(t)
+	old := firstRelease.program(t)
 	s := startSite(t, "east", "--front-log", "answers")
 	s.createImage("vms/prod/a", fmt.Sprint(killImageBytes))
 	l := shallow(newLoadOf(t, commits(), "vms/prod/a"))

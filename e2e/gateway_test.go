@@ -233,7 +233,7 @@ func TestGatewayWithReleasedReplica(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	west := newSite(t, "west")
-	west.binary = released(t)
+	west.binary = firstRelease.program(t)
 	west.start()
 	r := newRemote(t, "--cache", "writeback")
 	east := r.site

@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"cmp"
 	"net"
 	"os"
 	"os/exec"
@@ -18,6 +19,7 @@ type gateway struct {
 	dir    string
 	socket string
 	flags  []string
+	binary string   // empty: the program under test
 	held   *os.File // the listening socket, if the test holds it
 	*process
 }
@@ -68,14 +70,17 @@ func (g *gateway) holdSocket() {
 	}
 }
 
+func (g *gateway) data() string { return filepath.Join(g.dir, "data") }
+
 // start runs the gateway, for the first time or after kill or terminate, and waits until it listens.
 func (g *gateway) start() {
 	g.t.Helper()
-	args := append([]string{"gateway", "--data", filepath.Join(g.dir, "data")}, g.flags...)
-	cmd := exec.Command(tidemark, append(args, "--nbd", "unix:"+g.socket)...)
+	program := cmp.Or(g.binary, tidemark)
+	args := append([]string{"gateway", "--data", g.data()}, g.flags...)
+	cmd := exec.Command(program, append(args, "--nbd", "unix:"+g.socket)...)
 	if g.held != nil {
 		// Only the child knows its pid before the program runs.
-		cmd = exec.Command("sh", append([]string{"-c", `LISTEN_FDS=1 LISTEN_PID=$$ exec "$0" "$@"`, tidemark}, args...)...)
+		cmd = exec.Command("sh", append([]string{"-c", `LISTEN_FDS=1 LISTEN_PID=$$ exec "$0" "$@"`, program}, args...)...)
 		cmd.ExtraFiles = []*os.File{g.held}
 	}
 	g.process = startCommand(g.t, "gateway", filepath.Join(g.dir, "gateway.log"), cmd)

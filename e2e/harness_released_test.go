@@ -9,44 +9,57 @@ import (
 	"testing"
 )
 
-const (
-	// releasedCommit is what users run at one site while the other has the program under test.
-	releasedCommit = "b62cf7b922def75c456e54ca77be64f1c43036fc"
-	// releasedVariable names a binary of it, for whom building it again and again takes too long.
-	releasedVariable = "TIDEMARK_RELEASED"
+// release is a published version, which users run beside the program under test.
+type release struct {
+	version string
+	build   func() (binary string, err error) // builds once for all tests
+}
+
+var (
+	firstRelease  = newRelease("0.1.0", "b62cf7b922def75c456e54ca77be64f1c43036fc")
+	secondRelease = newRelease("0.2.0", "f14a67bdc73a3c681f05a2c66848e43df8736c35")
 )
 
-// buildReleased builds the released program from the repository's history, once for all tests.
-var buildReleased = sync.OnceValues(func() (binary string, err error) {
-	if binary := os.Getenv(releasedVariable); binary != "" {
-		return binary, nil
+// releasesVariable names a folder with the binaries tidemark-VERSION, which are then not built.
+const releasesVariable = "TIDEMARK_RELEASES"
+
+func newRelease(version, commit string) release {
+	return release{version, sync.OnceValues(func() (string, error) {
+		if dir := os.Getenv(releasesVariable); dir != "" {
+			return exec.LookPath(filepath.Join(dir, "tidemark-"+version))
+		}
+		return buildCommit(commit)
+	})}
+}
+
+// program returns the path of the release's binary.
+func (r release) program(t *testing.T) string {
+	t.Helper()
+	binary, err := r.build()
+	if err != nil {
+		lacks(t, err.Error())
 	}
-	dir := filepath.Join(filepath.Dir(tidemark), "released") // goes when the tests end
+	return binary
+}
+
+// buildCommit builds the program from the repository's history.
+func buildCommit(commit string) (binary string, err error) {
+	dir := filepath.Join(filepath.Dir(tidemark), commit) // removed when the tests end
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return "", err
 	}
 	archive := filepath.Join(dir, "source.tar.gz")
-	if out, err := exec.Command("git", "-C", "..", "archive", "-o", archive, releasedCommit).CombinedOutput(); err != nil {
-		return "", fmt.Errorf("git has no commit %s here (a clone with all of its history has): %w: %s", releasedCommit, err, out)
+	if out, err := exec.Command("git", "-C", "..", "archive", "-o", archive, commit).CombinedOutput(); err != nil {
+		return "", fmt.Errorf("git has no commit %s here (a clone with all of its history has): %w: %s", commit, err, out)
 	}
 	if err := unpack(archive, dir); err != nil {
 		return "", err
 	}
 	binary = filepath.Join(dir, "tidemark")
-	build := exec.Command("go", "build", "-buildvcs=false", "-o", binary, "./cmd/tidemark")
+	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-w", "-o", binary, "./cmd/tidemark")
 	build.Dir = dir
 	if out, err := build.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build %s: %w: %s", releasedCommit, err, out)
+		return "", fmt.Errorf("build %s: %w: %s", commit, err, out)
 	}
 	return binary, nil
-})
-
-// released returns the path of the released program.
-func released(t *testing.T) string {
-	t.Helper()
-	binary, err := buildReleased()
-	if err != nil {
-		lacks(t, err.Error())
-	}
-	return binary
 }

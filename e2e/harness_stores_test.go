@@ -16,7 +16,7 @@ import (
 	"testing"
 )
 
-// stored is what an earlier version left of two sites, unpacked and being served.
+// stored is what 0.1.0 left of two sites, unpacked and being served.
 type stored struct {
 	east, west *site
 	contents   []storedContent
@@ -30,28 +30,16 @@ type storedContent struct {
 	blocks      int    // how many blocks had been acknowledged
 }
 
-const (
-	storedBlock = 4096
-	// storesLock is held by whoever serves one of the stores: their sites know each other
-	// by addresses that cannot be changed.
-	storesLock = "tidemark-store.lock"
-)
+const storedBlock = 4096
 
 // openStore unpacks an archive and starts both of its sites.
 func openStore(t *testing.T, archive string) *stored {
 	t.Helper()
-	lockStores(t)
+	dir := unpackStore(t, archive, "tidemark-store.lock")
 	s := &stored{east: newSite(t, "east"), west: newSite(t, "west")}
 	s.east.nats, s.west.nats = "127.83.17.1:14391", "127.83.17.2:14392"
-	dir := shortDir(t)
-	if err := unpack(archive, dir); err != nil {
-		t.Fatalf("unpack %s: %v", archive, err)
-	}
 	for _, at := range []*site{s.east, s.west} {
-		at.flags = []string{"--journal-lag-age", "never"} // the archive grows older than any limit
-		if err := os.Rename(filepath.Join(dir, at.name), at.data()); err != nil {
-			t.Fatal(err)
-		}
+		at.adopt(filepath.Join(dir, at.name))
 		at.launch()
 	}
 	s.east.awaitReady(t)
@@ -59,6 +47,27 @@ func openStore(t *testing.T, archive string) *stored {
 	s.journal = filepath.Join(dir, "export.journal")
 	s.contents = readExpected(t, filepath.Join(dir, "expected"))
 	return s
+}
+
+// unpackStore unpacks an archive into a new folder. Stored sites know each other by addresses that cannot be
+// changed, so the test first takes a lock, which all archives with those addresses share.
+func unpackStore(t *testing.T, archive, lock string) (dir string) {
+	t.Helper()
+	lockStores(t, lock)
+	dir = shortDir(t)
+	if err := unpack(archive, dir); err != nil {
+		t.Fatalf("unpack %s: %v", archive, err)
+	}
+	return dir
+}
+
+// adopt makes a stored folder the data folder of a site that has not been started.
+func (s *site) adopt(folder string) {
+	s.t.Helper()
+	s.flags = append(s.flags, "--journal-lag-age", "never") // the archive grows older than any limit
+	if err := os.Rename(folder, s.data()); err != nil {
+		s.t.Fatal(err)
+	}
 }
 
 // unpack lays the folders and files of an archive into a folder.
@@ -81,9 +90,12 @@ func unpack(archive, dir string) error {
 			return err
 		}
 		name := filepath.Join(dir, filepath.FromSlash(h.Name))
-		if h.Typeflag == tar.TypeDir {
+		switch h.Typeflag {
+		case tar.TypeDir:
 			err = os.MkdirAll(name, 0o700)
-		} else {
+		case tar.TypeLink: // a layer that two directories share
+			err = os.Link(filepath.Join(dir, filepath.FromSlash(h.Linkname)), name)
+		default:
 			var content []byte // no file is large
 			content, err = io.ReadAll(files)
 			err = errors.Join(err, os.WriteFile(name, content, 0o600))
@@ -96,14 +108,14 @@ func unpack(archive, dir string) error {
 
 // lockStores waits until nobody else serves a store, in whatever process, and holds the
 // others off until the test ends.
-func lockStores(t *testing.T) {
+func lockStores(t *testing.T, lock string) {
 	t.Helper()
 	probe, err := net.Listen("tcp", "127.83.17.1:0")
 	if err != nil {
 		lacks(t, fmt.Sprintf("a loopback address besides 127.0.0.1: %v", err))
 	}
 	_ = probe.Close()
-	file, err := os.OpenFile(filepath.Join(os.TempDir(), storesLock), os.O_CREATE|os.O_RDONLY, 0o644)
+	file, err := os.OpenFile(filepath.Join(os.TempDir(), lock), os.O_CREATE|os.O_RDONLY, 0o644)
 	if err != nil {
 		t.Fatal(err)
 	}

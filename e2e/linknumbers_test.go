@@ -16,7 +16,7 @@ import (
 //	TIDEMARK_NUMBERS=1 go test -run TestLinkNumbers -timeout 1h -v ./e2e
 func TestLinkNumbers(t *testing.T) {
 	numbersRounds(t)
-	old := released(t)
+	old := firstRelease.program(t)
 	for _, line := range []slowlink.Line{
 		{Rate: 256 * slowlink.Kbit, RoundTrip: time.Second},
 		{Rate: 512 * slowlink.Kbit, RoundTrip: 100 * time.Millisecond},

@@ -160,7 +160,7 @@ func TestLocalWithReleasedVersion(t *testing.T) {
 	t.Parallel()
 	east, west := pair(t)
 	north := newSite(t, "north")
-	north.binary = released(t)
+	north.binary = firstRelease.program(t)
 	north.start()
 	peers(t, "vms", west, north)
 	for _, dir := range []string{"vms/chain", "vms/late"} {

@@ -140,7 +140,7 @@ func TestJobsBesideReleasedVersion(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	east, west := newSite(t, "east"), newSite(t, "west")
-	west.binary = released(t)
+	west.binary = firstRelease.program(t)
 	east.launch()
 	west.start()
 	east.awaitReady(t)

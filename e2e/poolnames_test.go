@@ -137,7 +137,7 @@ func TestAnotherNameWithReleasedVersion(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	east, west := newSite(t, "east"), startSite(t, "west")
-	east.binary = released(t)
+	east.binary = firstRelease.program(t)
 	east.start()
 	east.must("pool", "create", "vms")
 	east.createImage("vms/prod/a", "1MiB")

@@ -8,12 +8,20 @@ import (
 	"tidemark/internal/sitetest"
 )
 
-// TestMirrorWithReleasedVersion mirrors between a site of the released version and one of the
+// TestMirrorWithReleasedVersion mirrors between a site of each release and one of the
 // program under test, whichever has the directory first: sites are never updated at one moment.
 func TestMirrorWithReleasedVersion(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	old := released(t)
+	for _, r := range []release{firstRelease, secondRelease} {
+		t.Run(r.version, func(t *testing.T) {
+			t.Parallel()
+			mirrorWith(t, r.program(t))
+		})
+	}
+}
+
+func mirrorWith(t *testing.T, old string) {
 	for name, c := range map[string]struct {
 		east, west string // the binary of each; empty: that under test
 		flags      []string
@@ -76,4 +84,56 @@ func liveTogether(t *testing.T, east, west *site) {
 	write(east)
 	awaitLevel(t, east, west, dir)
 	sameContent(t, east, west, image)
+}
+
+// TestGatewayWithReleasedVersion runs a gateway of one version at a site of the other. Its guests keep their
+// sessions and their writes while the site is killed, and while it restarts with the program under test.
+func TestGatewayWithReleasedVersion(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	old := secondRelease.program(t)
+	for name, c := range map[string]struct{ site, gateway, cache string }{
+		"old site":               {site: old, cache: "none"},
+		"old site, writeback":    {site: old, cache: "writeback"},
+		"old gateway":            {gateway: old, cache: "none"},
+		"old gateway, writeback": {gateway: old, cache: "writeback"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newSite(t, "east")
+			s.binary = c.site
+			s.start()
+			s.createImage(guestImage, "8MiB")
+			g := newGateway(t, []string{s.url()}, "--cache", c.cache)
+			g.binary = c.gateway
+			g.start()
+
+			l := newLoad(t, 8<<20, guestImage)
+			l.pace = guestPace
+			w := l.start(g.exports())
+			w.awaitWrites(200)
+			s.kill()
+			s.start()
+			w.awaitWrites(200)
+			s.terminate()
+			s.binary = tidemark
+			s.start()
+			w.awaitWrites(200)
+			w.end()
+			l.demandComplete(g.exports())
+			g.terminate()
+			l.demandComplete(s)
+		})
+	}
+}
+
+// TestRollingUpgradeFromRelease replaces the last release at one node after the other, under a writer.
+func TestRollingUpgradeFromRelease(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	c := newCluster(t, "east")
+	for _, node := range c.nodes {
+		node.binary = secondRelease.program(t)
+	}
+	c.upgradeNodeByNode(c.startWithImage())
 }

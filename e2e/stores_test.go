@@ -11,11 +11,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// TestStoredByEarlierVersions opens what earlier versions stored, in testdata/stores: every
+// TestStoredByFirstRelease opens what 0.1.0 stored, in testdata/stores: every
 // content, role, name and setting is there, and both sites go on with it.
-func TestStoredByEarlierVersions(t *testing.T) {
+func TestStoredByFirstRelease(t *testing.T) {
 	t.Parallel()
-	archives, err := filepath.Glob("testdata/stores/*.tar.gz")
+	archives, err := filepath.Glob("testdata/stores/b62cf7b-*.tar.gz")
 	if err != nil || len(archives) < 2 {
 		t.Fatalf("%d archives: %v", len(archives), err)
 	}

@@ -13,7 +13,7 @@ func TestTreeOfReleasedVersion(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	east, west := newSite(t, "east", "--auth"), newSite(t, "west", "--auth")
-	east.binary = released(t)
+	east.binary = firstRelease.program(t)
 	for _, s := range []*site{east, west} {
 		s.creds = filepath.Join(s.data(), "operator.nk")
 		s.launch()

@@ -1,0 +1,117 @@
+package e2e_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// TestStoredBySecondRelease opens what 0.2.0 left when it was killed in mid-work, and goes on with it.
+// testdata/stores/README.md says what the archives contain.
+func TestStoredBySecondRelease(t *testing.T) {
+	t.Parallel()
+	t.Run("sites", openStoredSites)
+	t.Run("cluster", openStoredCluster)
+}
+
+func openStoredSites(t *testing.T) {
+	dir, want := unpackSecond(t, "sites")
+	east, west := newSite(t, "east"), newSite(t, "west")
+	east.nats, west.nats = "127.83.18.1:14391", "127.83.18.2:14392"
+	sites := map[string]*site{"east": east, "west": west}
+	for name, s := range sites {
+		s.adopt(filepath.Join(dir, name))
+		s.launch()
+	}
+	g := newGateway(t, []string{east.url()}, "--name", "host-1", "--cache", "writeback")
+	if err := os.Rename(filepath.Join(dir, "gateway"), g.data()); err != nil {
+		t.Fatal(err)
+	}
+	g.start()
+	east.awaitReady(t)
+	west.awaitReady(t)
+	want.awaitContents(t, sites)
+
+	if len(want.Moments) == 0 {
+		t.Fatal("the archive names no moment")
+	}
+	for moment, sum := range want.Moments {
+		for name, s := range sites {
+			clone := "vms/" + name + "-" + sum[:8]
+			s.must("clone", "vms/db", "--at", moment, clone)
+			if err := (storedContent{image: clone + "/disk0", sum: sum}).check(s); err != nil {
+				t.Errorf("the moment %s: %v", moment, err)
+			}
+		}
+	}
+
+	if job := query[struct{ State string }](east, "job", "info", "vms/gold/next"); job.State != "ready" {
+		t.Fatalf("the active commit is %s, want ready", job.State)
+	}
+	committed := east.digest("vms/gold/next")
+	east.mustUnused("job", "pivot", "vms/gold/next")
+	await(t, patience, "the pivot arrives at west", func() error {
+		return unless(west.digest("vms/gold/base") == committed, "the base has another content")
+	})
+
+	g.exports().put("vms/guest/disk", 0, textBlock("new"))
+	await(t, patience, "a new write arrives at west", func() error { return west.holds("vms/guest/disk", "new") })
+}
+
+func openStoredCluster(t *testing.T) {
+	const image = "vms/db/disk0"
+	dir, want := unpackSecond(t, "cluster")
+	c, nodes := &cluster{t: t}, map[string]*site{}
+	routes := []string{"127.83.18.11:16391", "127.83.18.12:16391", "127.83.18.13:16391"}
+	for i, route := range routes {
+		n := c.add("hub", route, routes)
+		n.nats = fmt.Sprintf("127.83.18.%d:14391", 11+i)
+		n.adopt(filepath.Join(dir, n.node()))
+		nodes[n.node()] = n
+	}
+	c.start(c.nodes...)
+	want.awaitContents(t, nodes)
+
+	c.awaitSynced("vms/db")
+	c.owner(image, c.nodes...).put(image, 0, textBlock("new"))
+	for name, n := range nodes {
+		await(t, patience, "a new write arrives at "+name, func() error { return n.holds(image, "new") })
+	}
+}
+
+// storeManifest is the file expected.json of an archive.
+type storeManifest struct {
+	Sums    [][3]string       // site or node, image, SHA-256
+	Blocks  [][3]any          // site or node, image, number of acknowledged blocks
+	Moments map[string]string // the SHA-256 of vms/db/disk0 at a mark or position
+}
+
+func unpackSecond(t *testing.T, kind string) (dir string, want storeManifest) {
+	t.Helper()
+	dir = unpackStore(t, "testdata/stores/f14a67b-"+kind+".tar.gz", "tidemark-second.lock")
+	text, err := os.ReadFile(filepath.Join(dir, "expected.json"))
+	if err == nil {
+		err = json.Unmarshal(text, &want)
+	}
+	if err != nil || len(want.Sums) == 0 || len(want.Blocks) == 0 {
+		t.Fatalf("expected.json: %+v, %v", want, err)
+	}
+	return dir, want
+}
+
+// awaitContents waits until each image has its content: replicas have to catch up, and a gateway has to deliver.
+func (m storeManifest) awaitContents(t *testing.T, sites map[string]*site) {
+	t.Helper()
+	var all []storedContent
+	for _, row := range m.Sums {
+		all = append(all, storedContent{site: row[0], image: row[1], sum: row[2]})
+	}
+	for _, row := range m.Blocks {
+		all = append(all, storedContent{site: row[0].(string), image: row[1].(string), blocks: int(row[2].(float64))})
+	}
+	for _, c := range all {
+		await(t, patience, c.image+" at "+c.site+" is whole", func() error { return c.check(sites[c.site]) })
+	}
+}
