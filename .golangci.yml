@@ -15,6 +15,7 @@ linters:
     - errname
     - errorlint
     - exhaustive
+    - forbidigo
     - funlen
     - gochecknoglobals
     - gochecknoinits
@@ -89,6 +90,12 @@ linters:
       check-type-assertions: true
     exhaustive:
       default-signifies-exhaustive: true
+    forbidigo:
+      forbid:
+        - pattern: ^rand\.(N|Int\w*|Uint\w*|Float\w*|Perm|Shuffle)$
+          msg: tests take random numbers from seeded.Rand
+        - pattern: ^rapid\.Check$
+          msg: use seeded.Check
     funlen:
       lines: 70
       statements: -1
@@ -142,6 +149,11 @@ linters:
       - path: _test\.go
         text: file-length-limit|receiver-naming
         linters: [revive]
+      # Only tests must be seeded. Those of events are by their TestMain.
+      - path-except: _test\.go
+        linters: [forbidigo]
+      - path: ^events/|bench_test\.go
+        linters: [forbidigo]
       # Fixed tables.
       - text: (transitions|copyTransitions|commandNames|factTypes) is a global variable
         linters: [gochecknoglobals]

@@ -108,7 +108,7 @@ func TestComposeServes(t *testing.T) {
 	for _, p := range processes {
 		p.stop(t)
 		if strings.Contains(p.messages.String(), "NATS refuses") {
-			t.Errorf("%s wants more than it may:\n%s", p.cmd, &p.messages)
+			t.Errorf("%s wants more than it may:\n%s", p.cmd, p.messages)
 		}
 	}
 }

@@ -111,7 +111,7 @@ func patience(t *testing.T, services int, embedsNATS bool) time.Duration {
 // run is a process that a test started.
 type run struct {
 	cmd      *exec.Cmd
-	messages bytes.Buffer
+	messages *sitetest.Log
 	ready    chan string
 	ended    chan error
 }
@@ -119,8 +119,8 @@ type run struct {
 // start runs a command until the test ends.
 func start(t *testing.T, cmd *exec.Cmd) *run {
 	t.Helper()
-	r := &run{cmd: cmd, ready: make(chan string, 1), ended: make(chan error, 1)}
-	cmd.Stderr = &r.messages
+	r := &run{cmd: cmd, messages: sitetest.NewLog(t, filepath.Base(cmd.Path)), ready: make(chan string, 1), ended: make(chan error, 1)}
+	cmd.Stderr = r.messages
 	cmd.Stdout = firstLine(r.ready)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -151,7 +151,7 @@ func (r *run) awaitReady(t *testing.T) string {
 		}
 		return line
 	case err := <-r.ended:
-		t.Fatalf("%s ended: %v\n%s", r.cmd, err, &r.messages)
+		t.Fatalf("%s ended: %v\n%s", r.cmd, err, r.messages)
 	case <-time.After(testTime):
 		t.Fatalf("%s is not ready", r.cmd)
 	}
@@ -167,7 +167,7 @@ func (r *run) stop(t *testing.T) {
 	select {
 	case err := <-r.ended:
 		if err != nil {
-			t.Errorf("%s: %v\n%s", r.cmd, err, &r.messages)
+			t.Errorf("%s: %v\n%s", r.cmd, err, r.messages)
 		}
 	case <-time.After(testTime):
 		t.Errorf("%s does not stop", r.cmd)

@@ -62,7 +62,7 @@ func TestCrowdNumbers(t *testing.T) {
 		}](east, "dir", "info", "vms/d00000").Node
 	}
 	began = time.Now()
-	east.put("vms/d00000/disk", 0, fresh(4<<10))
+	east.put("vms/d00000/disk", 0, fresh(t, 4<<10))
 	awaitLevel(t, east, west, "vms/d00000")
 	t.Logf("a write was there after %s", seconds(began))
 

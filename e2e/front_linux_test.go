@@ -2,12 +2,12 @@ package e2e_test
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"testing"
 	"time"
 
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 )
 
 // TestRealPowerCut shuts the ext4 under a site down without a word to it, while its front log answers. What was flushed
@@ -29,7 +29,7 @@ func TestRealPowerCut(t *testing.T) {
 	for began := time.Now(); cuts < 6 || time.Since(began) < courseTime(t); cuts++ {
 		w := l.start(m.site)
 		m.awaitFront("vms/cut")
-		w.awaitWrites(rand.Int64N(300))
+		w.awaitWrites(seeded.Rand(t).Int64N(300))
 		m.flags = []string{"--node", "east-1", "--front-log", []string{"answers", "flushes"}[cuts%2]}
 		cutPower(m)
 		w.abandon()

@@ -3,7 +3,6 @@ package e2e_test
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,6 +10,7 @@ import (
 
 	"tidemark/internal/front"
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 	"tidemark/internal/workload"
 )
 
@@ -216,7 +216,7 @@ func TestOldFramesStayOutOfNewJournals(t *testing.T) {
 	east.must("mirror", "promote", dir, "--force")
 	conn := west.dial(image)
 	for range 64 {
-		if err := conn.WriteAt(context.Background(), []byte("given up"), rand.Uint64N(1<<20), true); err != nil {
+		if err := conn.WriteAt(context.Background(), []byte("given up"), seeded.Rand(t).Uint64N(1<<20), true); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -72,6 +72,7 @@ type tenant struct {
 	host   *host
 	image  *watchedImage
 	number int
+	random *rand.Rand
 	reads  atomic.Int64 // only the owner answers those
 	conn   atomic.Pointer[nbdclient.Conn]
 }
@@ -113,10 +114,10 @@ func (g *tenant) access(ctx context.Context, conn *nbdclient.Conn) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	h := g.image.history
-	if rand.IntN(4) > 0 {
-		return h.anything(ctx, g.number, conn)
+	if g.random.IntN(4) > 0 {
+		return h.anything(ctx, g.random, g.number, conn)
 	}
-	err = h.read(ctx, g.number, conn, rand.IntN(registerCount))
+	err = h.read(ctx, g.number, conn, g.random.IntN(registerCount))
 	if err == nil {
 		g.reads.Add(1)
 	}

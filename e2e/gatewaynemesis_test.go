@@ -14,6 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 )
 
 // TestGatewayNemesis has guests at four gateways use an image of their host's own and one that all share, while one
@@ -29,7 +30,7 @@ func TestGatewayNemesis(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := &ordeal{t: t, random: rand.New(rand.NewPCG(courseSeed(t), 0)), audit: newAudit(t)}
+			o := &ordeal{t: t, random: rand.New(rand.NewPCG(seeded.Seed(t), 0)), audit: newAudit(t)}
 			o.run(stage(o))
 		})
 	}
@@ -72,7 +73,7 @@ func (o *ordeal) populate(owner *site, sites ...[]*site) {
 		}
 		h.gateway = startGateway(o.t, urls, "--name", name, "--cache", cache)
 		for i, image := range []*watchedImage{o.shared, own, own} {
-			h.guests = append(h.guests, &tenant{host: h, image: image, number: 1 + 3*len(o.hosts) + i})
+			h.guests = append(h.guests, &tenant{host: h, image: image, random: seeded.Rand(o.t), number: 1 + 3*len(o.hosts) + i})
 		}
 		o.hosts, o.images = append(o.hosts, h), append(o.images, own)
 	}

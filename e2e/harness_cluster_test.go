@@ -39,8 +39,13 @@ func (c *cluster) add(name, route string, routes []string, flags ...string) *sit
 	return node
 }
 
-// node is the name of a node of a cluster.
-func (s *site) node() string { return s.flags[slices.Index(s.flags, "--node")+1] }
+// node is the name of the site's node.
+func (s *site) node() string {
+	if at := slices.Index(s.flags, "--node"); at >= 0 {
+		return s.flags[at+1]
+	}
+	return s.name + "-1"
+}
 
 // start starts nodes together: alone, none would get ready.
 func (c *cluster) start(nodes ...*site) {
@@ -51,6 +56,25 @@ func (c *cluster) start(nodes ...*site) {
 	for _, n := range nodes {
 		n.awaitReady(c.t)
 	}
+	for _, n := range nodes {
+		n.awaitKnown()
+	}
+}
+
+// awaitKnown waits until the site can place directories at a node, which is ready a moment before that.
+func (s *site) awaitKnown() {
+	s.t.Helper()
+	type daemon struct {
+		Node     string
+		Services []string
+	}
+	await(s.t, patience, "the site knows "+s.node(), func() error {
+		all, err := try[[]daemon](s, "mirror", "daemons")
+		known := slices.ContainsFunc(all, func(d daemon) bool {
+			return d.Node == s.node() && slices.Contains(d.Services, "journal") && slices.Contains(d.Services, "replayer")
+		})
+		return unless(known, "%+v, %v", all, err)
+	})
 }
 
 // but returns the other nodes.

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"tidemark/internal/nbdclient"
+	"tidemark/internal/sitetest/seeded"
 )
 
 // exact is a load of writes, discards and zeroes that knows what every region of an
@@ -26,6 +27,7 @@ type region struct {
 	now    []byte // what was acknowledged, or seen
 	next   []byte // what a request under way would make of it; nil for none
 	serial uint64
+	random *rand.Rand
 }
 
 const exactWriters = 4
@@ -35,7 +37,7 @@ func newExact(t testing.TB, image string, size int) *exact {
 	e := &exact{t: t, image: image}
 	for i := range exactWriters {
 		length := size / exactWriters
-		e.regions = append(e.regions, region{offset: uint64(i * length), length: length, now: make([]byte, length)})
+		e.regions = append(e.regions, region{offset: uint64(i * length), length: length, now: make([]byte, length), random: seeded.Rand(t)})
 	}
 	return e
 }
@@ -61,21 +63,21 @@ func (r *region) change(conn *nbdclient.Conn) error {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	r.next = bytes.Clone(r.now)
-	at := rand.IntN(r.length)
-	fua := rand.IntN(8) == 0
+	at := r.random.IntN(r.length)
+	fua := r.random.IntN(8) == 0
 	r.serial++
 	var err error
-	switch rand.IntN(4) {
+	switch r.random.IntN(4) {
 	case 0:
-		part := r.next[at:min(r.length, at+1+rand.IntN(largestZero))]
+		part := r.next[at:min(r.length, at+1+r.random.IntN(largestZero))]
 		clear(part)
 		err = conn.Trim(ctx, r.offset+uint64(at), uint64(len(part)), fua)
 	case 1:
-		part := r.next[at:min(r.length, at+1+rand.IntN(largestZero))]
+		part := r.next[at:min(r.length, at+1+r.random.IntN(largestZero))]
 		clear(part)
 		err = conn.Zero(ctx, r.offset+uint64(at), uint64(len(part)), fua)
 	default:
-		part := r.next[at:min(r.length, at+1+rand.IntN(largestWrite))]
+		part := r.next[at:min(r.length, at+1+r.random.IntN(largestWrite))]
 		r.fill(part, at)
 		err = conn.WriteAt(ctx, part, r.offset+uint64(at), fua)
 	}

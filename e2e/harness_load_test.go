@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"tidemark/internal/nbdclient"
+	"tidemark/internal/sitetest/seeded"
 	"tidemark/internal/workload"
 )
 
@@ -43,7 +44,7 @@ func newLoad(t testing.TB, bytes uint64, images ...string) *load {
 func newLoadOf(t testing.TB, cfg workload.Config, images ...string) *load {
 	cfg.Images = len(images)
 	if cfg.Seed == 0 {
-		cfg.Seed = rand.Uint64()
+		cfg.Seed = seeded.Rand(t).Uint64()
 	}
 	t.Logf("load on %v: seed %d", images, cfg.Seed)
 	return &load{

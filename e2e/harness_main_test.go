@@ -3,7 +3,6 @@ package e2e_test
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -11,13 +10,12 @@ import (
 	"time"
 
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 )
 
 const (
 	// longVariable makes the tests with a random course run for about that long.
 	longVariable = "TIDEMARK_E2E_LONG"
-	// seedVariable sets what their course follows from.
-	seedVariable = "TIDEMARK_E2E_SEED"
 	// faultsVariable names the faults that a nemesis chooses from, with commas between them.
 	faultsVariable = "TIDEMARK_E2E_FAULTS"
 )
@@ -33,7 +31,7 @@ var tidemark string
 func TestMain(m *testing.M) { os.Exit(buildAndRun(m)) }
 
 func buildAndRun(m *testing.M) int {
-	if err := errors.Join(sitetest.SideBySide(testsPerProcessor), sitetest.EndAtOnce()); err != nil {
+	if err := errors.Join(sitetest.SideBySide(testsPerProcessor), sitetest.EndAtOnce(), reseedLongCourse()); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
@@ -65,20 +63,10 @@ func courseTime(t *testing.T) time.Duration {
 	return d
 }
 
-// courseSeed returns the seed of a test's random course, which it logs: the one that was set, a new one for a long
-// run, and otherwise always the same.
-func courseSeed(t *testing.T) uint64 {
-	t.Helper()
-	seed := uint64(1)
-	if os.Getenv(longVariable) != "" {
-		seed = rand.Uint64()
+// reseedLongCourse gives a long course a new seed, unless one is set.
+func reseedLongCourse() error {
+	if os.Getenv(longVariable) == "" || os.Getenv(seeded.Variable) != "" {
+		return nil
 	}
-	if text := os.Getenv(seedVariable); text != "" {
-		var err error
-		if seed, err = strconv.ParseUint(text, 10, 64); err != nil {
-			t.Fatalf("%s: %v", seedVariable, err)
-		}
-	}
-	t.Logf("%s=%d", seedVariable, seed)
-	return seed
+	return os.Setenv(seeded.Variable, strconv.FormatInt(time.Now().UnixNano(), 10))
 }

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 	"unsafe"
+
+	"tidemark/internal/sitetest/seeded"
 )
 
 // cable is a link between two network namespaces, packet by packet: TCP meets loss, delay
@@ -58,7 +60,7 @@ func cabledPair(t *testing.T) (east, west *site, c *cable) {
 		s.flags = []string{"--insecure", "--nats-listen", "0.0.0.0:" + port, "--advertise", fmt.Sprintf("nats://10.78.%d.%d:%s", net, i+1, port)}
 	}
 	for i := range sites {
-		c.passed.Go(func() { c.pass(c.ends[i], c.ends[1-i]) })
+		c.passed.Go(func() { c.pass(c.ends[i], c.ends[1-i], seeded.Rand(t)) })
 	}
 	t.Cleanup(func() { // after the sites have ended, before their networks go
 		for _, end := range c.ends {
@@ -83,7 +85,7 @@ func freeNetwork(t *testing.T) int {
 	t.Helper()
 	const lowest, highest, tries = 16, 216, 100
 	for range tries {
-		net := lowest + rand.IntN(highest-lowest)
+		net := lowest + rand.IntN(highest-lowest) //nolint:forbidigo // concurrent runs must choose differently
 		if _, given := givenNetworks.LoadOrStore(net, true); given {
 			continue
 		}
@@ -179,7 +181,7 @@ func (c *cable) reset() (heal func()) {
 }
 
 // pass carries packets one way until the end is closed.
-func (c *cable) pass(from, to *os.File) {
+func (c *cable) pass(from, to *os.File, random *rand.Rand) {
 	type packet struct {
 		data []byte
 		due  time.Time
@@ -208,7 +210,7 @@ func (c *cable) pass(from, to *os.File) {
 		if free.Before(now) {
 			free = now
 		}
-		if err != nil || w.hole || rand.Float64() < w.loss || w.rate > 0 && free.Sub(now) > queueTime {
+		if err != nil || w.hole || random.Float64() < w.loss || w.rate > 0 && free.Sub(now) > queueTime {
 			if err != nil {
 				<-time.After(pollTime)
 			}

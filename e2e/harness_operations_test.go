@@ -3,30 +3,31 @@ package e2e_test
 import (
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
+
+	"tidemark/internal/sitetest/seeded"
 )
 
 // random picks an operation. Many are refused, which is a part of it.
 func (o *operator) random() operation {
 	image, _ := o.image()
 	path := operationsDir + "/" + image
-	switch rand.IntN(14) {
+	switch seeded.Rand(o.t).IntN(14) {
 	case 0:
 		if len(o.now) < operationImages {
 			return o.create()
 		}
 		return removeImage(path, image)
 	case 1:
-		return resizeImage(path, image, operationUnit*(1+rand.IntN(5)))
+		return resizeImage(path, image, operationUnit*(1+seeded.Rand(o.t).IntN(5)))
 	case 2:
 		return renameImage(path, image, o.fresh("r"))
 	case 3:
 		return linkImage(path, image, o.fresh("l"))
 	case 4:
-		return metadata(path, image, fmt.Sprint("k", rand.IntN(3)), o.fresh("v"))
+		return metadata(path, image, fmt.Sprint("k", seeded.Rand(o.t).IntN(3)), o.fresh("v"))
 	case 5:
-		return metadata(path, image, fmt.Sprint("k", rand.IntN(3)), "")
+		return metadata(path, image, fmt.Sprint("k", seeded.Rand(o.t).IntN(3)), "")
 	case 6, 7:
 		return createSnapshot(path, image, o.fresh("s"))
 	case 8:
@@ -153,7 +154,7 @@ func flattenImage(path, name string) operation {
 // onSnapshot is an operation on a snapshot that there is, as a rule.
 func (o *operator) onSnapshot() operation {
 	name, snap := o.snapshot()
-	verb := []string{"protect", "protect", "unprotect", "remove", "rename", "rollback"}[rand.IntN(6)]
+	verb := []string{"protect", "protect", "unprotect", "remove", "rename", "rollback"}[seeded.Rand(o.t).IntN(6)]
 	args, to := []string{"snap", verb, operationsDir + "/" + name + "@" + snap}, o.fresh("t")
 	if verb == "rename" {
 		args = append(args, operationsDir+"/"+name+"@"+to)

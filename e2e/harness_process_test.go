@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"tidemark/internal/api"
+	"tidemark/internal/sitetest"
 )
 
 const (
@@ -34,7 +35,7 @@ type process struct {
 }
 
 // startProcess starts the program under test, by a whole command. It is killed, if it still runs, when the
-// test ends; its log is judged then, and printed if the test failed.
+// test ends; its log is kept if the test failed.
 func startProcess(t testing.TB, name, log string, command ...string) *process {
 	t.Helper()
 	return startCommand(t, name, log, exec.Command(command[0], command[1:]...))
@@ -43,6 +44,7 @@ func startProcess(t testing.TB, name, log string, command ...string) *process {
 // startCommand is startProcess for a command that has been given more than its words.
 func startCommand(t testing.TB, name, log string, cmd *exec.Cmd) *process {
 	t.Helper()
+	t.Cleanup(func() { keepLog(t, name, log) })
 	out, err := os.OpenFile(log, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		t.Fatal(err)
@@ -180,9 +182,9 @@ func tailOf(file string) string {
 	return fmt.Sprintf("--- the end of %s\n%s", filepath.Base(file), text[max(0, len(text)-logShown):])
 }
 
-// judgeLog fails the test if a log says that the program is broken, and prints the log
+// judgeLog fails the test if a log says that the program is broken, and keeps the log
 // of a test that failed.
-func judgeLog(t testing.TB, file string) {
+func judgeLog(t testing.TB, name, file string) {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		t.Error(err)
@@ -196,10 +198,20 @@ func judgeLog(t testing.TB, file string) {
 			t.Errorf("%s says %q:\n%s", filepath.Base(file), bad, text[at:min(len(text), at+logShown)])
 		}
 	}
-	if t.Failed() {
-		t.Log(tailOf(file))
-		whole := filepath.Base(filepath.Dir(file)) + "-" + filepath.Base(file)
-		_ = os.WriteFile(filepath.Join(t.ArtifactDir(), whole), text, 0o600) // kept with -artifacts
+	keepLog(t, name, file)
+}
+
+// keptLogs has the paths of the logs that were kept already.
+var keptLogs sync.Map
+
+// keepLog saves a log, once, if the test has failed.
+func keepLog(t testing.TB, name, file string) {
+	if !t.Failed() {
+		return
+	}
+	if _, kept := keptLogs.LoadOrStore(file, true); !kept {
+		text, _ := os.ReadFile(file) // a process that never started has none
+		sitetest.KeepLog(t, name, string(text))
 	}
 }
 

@@ -41,7 +41,7 @@ func newSite(t testing.TB, name string, flags ...string) *site {
 	s.socket = filepath.Join(s.dir, "nbd")
 	t.Cleanup(func() {
 		for _, log := range s.logs {
-			judgeLog(t, log)
+			judgeLog(t, s.node()+"-"+strings.TrimSuffix(filepath.Base(log), ".log"), log)
 		}
 	})
 	return s
@@ -85,7 +85,7 @@ func (s *site) serveAt(data, part string, flags ...string) *process {
 		s.logs = append(s.logs, log)
 	}
 	args := append([]string{"serve", "--data", data, "--site", s.name, "--node", s.name + "-1"}, flags...)
-	return startProcess(s.t, s.name+"/"+part, log, append(append(slices.Clone(s.within), s.program()), args...)...)
+	return startProcess(s.t, s.node()+"/"+part, log, append(append(slices.Clone(s.within), s.program()), args...)...)
 }
 
 // launch starts the site as one process, and does not wait for it.

@@ -3,13 +3,13 @@ package e2e_test
 import (
 	"fmt"
 	"math"
-	"math/rand/v2"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 	"tidemark/internal/workload"
 )
 
@@ -120,7 +120,7 @@ func (k *killer) cycle() {
 	for _, way := range ways {
 		total += way.weight
 	}
-	at := rand.IntN(total)
+	at := seeded.Rand(k.t).IntN(total)
 	for _, way := range ways {
 		if at -= way.weight; at < 0 {
 			k.count[way.name]++
@@ -139,7 +139,7 @@ func (k *killer) writing(most int64) (end func()) {
 	w := k.load.start(k.site)
 	k.warm()
 	changing := k.exact.start(k.site)
-	w.awaitWrites(rand.Int64N(most))
+	w.awaitWrites(seeded.Rand(k.t).Int64N(most))
 	return func() {
 		w.abandon()
 		changing.Wait()
@@ -160,7 +160,7 @@ func (k *killer) whileItStarts() {
 	end := k.writing(20)
 	k.site.kill()
 	end()
-	for range 1 + rand.IntN(3) {
+	for range 1 + seeded.Rand(k.t).IntN(3) {
 		p := k.site.launch()
 		k.killWithin(p, longestStart)
 	}
@@ -188,7 +188,7 @@ func (k *killer) inOrder() {
 
 // killWithin kills a process at a random moment, unless it has ended by then.
 func (k *killer) killWithin(p *process, longest time.Duration) {
-	moment := time.NewTimer(rand.N(longest))
+	moment := time.NewTimer(time.Duration(seeded.Rand(k.t).Int64N(int64(longest))))
 	defer moment.Stop()
 	select {
 	case <-moment.C:
@@ -216,10 +216,10 @@ func (k *killer) underSnapshot() {
 		r := k.site.run("snap", "create", name, "--timeout", "2s")
 		result <- outcome{r.code, k.load.work.Tick()}
 	}()
-	if rand.IntN(2) == 0 {
+	if seeded.Rand(k.t).IntN(2) == 0 {
 		<-answered
 	}
-	moment := time.NewTimer(rand.N(longest))
+	moment := time.NewTimer(time.Duration(seeded.Rand(k.t).Int64N(int64(longest))))
 	defer moment.Stop()
 	<-moment.C
 	k.site.kill()

@@ -13,6 +13,7 @@ import (
 
 	"tidemark/internal/nbdclient"
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 )
 
 const (
@@ -90,7 +91,7 @@ func race(t *testing.T, s *site, h *history) {
 			ctx, cancel := context.WithTimeout(context.Background(), patience)
 			defer cancel()
 			for {
-				err := h.anything(ctx, client, conn)
+				err := h.anything(ctx, seeded.Rand(t), client, conn)
 				if errors.Is(err, errMixed) {
 					t.Error(err)
 				}
@@ -107,9 +108,9 @@ func race(t *testing.T, s *site, h *history) {
 }
 
 // anything is one random access.
-func (h *history) anything(ctx context.Context, client int, conn *nbdclient.Conn) error {
-	register := rand.IntN(registerCount)
-	switch rand.IntN(10) {
+func (h *history) anything(ctx context.Context, random *rand.Rand, client int, conn *nbdclient.Conn) error {
+	register := random.IntN(registerCount)
+	switch random.IntN(10) {
 	case 0:
 		return h.clear(ctx, client, conn, register, true)
 	case 1:
@@ -117,8 +118,8 @@ func (h *history) anything(ctx context.Context, client int, conn *nbdclient.Conn
 	case 2, 3, 4:
 		return h.write(ctx, client, conn, register, 1)
 	case 5:
-		first := rand.IntN(registerCount - 1)
-		return h.write(ctx, client, conn, first, 2+rand.IntN(registerCount-first-1))
+		first := random.IntN(registerCount - 1)
+		return h.write(ctx, client, conn, first, 2+random.IntN(registerCount-first-1))
 	}
 	return h.read(ctx, client, conn, register)
 }

@@ -62,7 +62,7 @@ func measureLink(t *testing.T, line slowlink.Line, binary string) {
 	}
 	east.createImage(dir(0)+"/disk", "256MiB")
 	for at := 0; at < bytes; at += 1 << 20 {
-		east.put(dir(0)+"/disk", uint64(at), fresh(min(1<<20, bytes-at)))
+		east.put(dir(0)+"/disk", uint64(at), fresh(t, min(1<<20, bytes-at)))
 	}
 	west.must("mirror", "add", dir(0))
 	measure("first sync", 1)
@@ -77,7 +77,7 @@ func measureLink(t *testing.T, line slowlink.Line, binary string) {
 	west.terminate()
 	for i := range directories {
 		for at, each := 0, bytes/directories; at < each; at += 1 << 20 {
-			east.put(dir(i)+"/disk", uint64(at), fresh(min(1<<20, each-at)))
+			east.put(dir(i)+"/disk", uint64(at), fresh(t, min(1<<20, each-at)))
 		}
 	}
 	link.Become(line)

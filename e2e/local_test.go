@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 )
 
 const (
@@ -132,7 +133,7 @@ func TestLocalContentAtAnotherNode(t *testing.T) {
 func TestLocalPowerCut(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	random, east := rand.New(rand.NewPCG(courseSeed(t), 0)), newInside(t, "east")
+	random, east := rand.New(rand.NewPCG(seeded.Seed(t), 0)), newInside(t, "east")
 	east.start()
 	east.createImage(localSwap, cutImageBytes, "--object-size", "1MiB")
 	l := newLoadOf(t, sectors(), localSwap)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 )
 
 // TestFirstSync mirrors a directory that has data: its holes stay holes, its content is equal at
@@ -187,11 +188,11 @@ func TestKillWhileFollowing(t *testing.T) {
 	rounds := 0
 	for ; rounds < 6 || rounds < 24 && time.Since(began) < long; rounds++ {
 		w := l.start(east)
-		w.awaitWrites(rand.Int64N(400))
+		w.awaitWrites(seeded.Rand(t).Int64N(400))
 		if rounds%3 != 1 {
 			west.kill()
 		}
-		w.awaitWrites(rand.Int64N(400))
+		w.awaitWrites(seeded.Rand(t).Int64N(400))
 		if rounds%3 != 0 {
 			east.kill()
 			w.abandon()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io/fs"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"tidemark/internal/nbdclient"
+	"tidemark/internal/sitetest/seeded"
 )
 
 const (
@@ -81,7 +81,7 @@ func lagsOf(t *testing.T, source, copied *nbdclient.Conn, samples int, ended <-c
 		select {
 		case <-ended:
 			return lags
-		case <-time.After(time.Duration(rand.IntN(100)) * time.Millisecond):
+		case <-time.After(time.Duration(seeded.Rand(t).IntN(100)) * time.Millisecond):
 		}
 		at := uint64(n%256) * numbersBlock
 		copy(mark, fmt.Sprintf("sample %d", n))

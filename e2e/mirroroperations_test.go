@@ -2,11 +2,11 @@ package e2e_test
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"strconv"
 	"testing"
 
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 )
 
 // TestOperationsFollow carries operations out at the primary, many of which are refused, while a
@@ -70,7 +70,7 @@ func TestSnapshotsAndFeaturesFollow(t *testing.T) {
 	}
 	for n := range 20 {
 		east.must("snap", "rename", fmt.Sprintf("%s@s%d", image, n), fmt.Sprintf("s%d", n+1))
-		if rand.IntN(8) == 0 {
+		if seeded.Rand(t).IntN(8) == 0 {
 			west.kill()
 			west.start()
 		}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 	"tidemark/internal/workload"
 )
 
@@ -112,7 +113,7 @@ func TestMisfortunes(t *testing.T) {
 }
 
 func newMisfortunes(t *testing.T, f *fleet) *misfortunes {
-	seed := courseSeed(t)
+	seed := seeded.Seed(t)
 	m := &misfortunes{
 		fleet: f, random: rand.New(rand.NewPCG(seed, uint64(len(f.sites)))),
 		apart: map[int]*refused{}, told: map[int]int{}, count: map[string]int{},

@@ -18,6 +18,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 )
 
 const (
@@ -38,7 +39,7 @@ func TestRandomMoments(t *testing.T) {
 		t.Fatalf("%s: %v", momentsVariable, err)
 	}
 	east, west := pair(t)
-	w := newChronicler(east, west, courseSeed(t))
+	w := newChronicler(east, west, seeded.Seed(t))
 	for len(w.moments) < 2*count {
 		w.round()
 	}

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/beat"
 	"tidemark/internal/nbdclient"
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 )
 
 const (
@@ -40,7 +41,7 @@ func TestNemesis(t *testing.T) {
 	c.nodes[0].createImage(nemesisRegisters, "2MiB", "--object-size", "1MiB")
 	c.nodes[0].createImage(nemesisStamped, "16MiB")
 	c.keepThrice(nemesisDirectory)
-	n := &nemesis{t: t, cluster: c, machines: machines, load: newLoad(t, 16<<20, nemesisStamped), random: rand.New(rand.NewPCG(courseSeed(t), 0))}
+	n := &nemesis{t: t, cluster: c, machines: machines, load: newLoad(t, 16<<20, nemesisStamped), random: rand.New(rand.NewPCG(seeded.Seed(t), 0))}
 
 	faults := n.faults()
 	names := slices.Sorted(maps.Keys(faults))
@@ -174,9 +175,9 @@ func (n *nemesis) round(number uint64, name string, fault strike, victim *machin
 			working.Go(func() {
 				n.client(node, nemesisRegisters, &stop, func(ctx context.Context, _ *site, conn *nbdclient.Conn) error {
 					if client == 0 { // it waits for no write, so it would see what is stale
-						return h.read(ctx, 2*i, conn, rand.IntN(registerCount))
+						return h.read(ctx, 2*i, conn, seeded.Rand(n.t).IntN(registerCount))
 					}
-					return h.anything(ctx, 2*i+1, conn)
+					return h.anything(ctx, seeded.Rand(n.t), 2*i+1, conn)
 				})
 			})
 		}

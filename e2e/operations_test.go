@@ -4,13 +4,13 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"testing"
 	"time"
 
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 )
 
 const (
@@ -61,7 +61,7 @@ type operator struct {
 // cycle carries some operations out, kills the site under the last one, and compares.
 func (o *operator) cycle() {
 	o.t.Helper()
-	for range rand.IntN(operationsAlive) {
+	for range seeded.Rand(o.t).IntN(operationsAlive) {
 		o.writeSomewhere()
 		o.settle(o.random(), false)
 	}
@@ -122,7 +122,7 @@ func (o *operator) perform(op operation, kill bool) int {
 		// A command that is not answered would wait for long: the site is started again.
 		ended <- o.site.run(append(slices.Clone(op.args), "--timeout", "300ms")...).code
 	}()
-	moment := time.NewTimer(rand.N(2*o.took + time.Millisecond))
+	moment := time.NewTimer(time.Duration(seeded.Rand(o.t).Int64N(int64(2*o.took + time.Millisecond))))
 	defer moment.Stop()
 	<-moment.C
 	o.site.kill()
@@ -140,8 +140,8 @@ func (o *operator) writeSomewhere() {
 	if size := len(o.now[id].Content); ok && size > 0 {
 		ctx, cancel := context.WithTimeout(o.t.Context(), patience)
 		defer cancel()
-		at := rand.IntN(size)
-		data := bytes.Repeat([]byte{byte(1 + rand.IntN(255))}, 1+rand.IntN(size-at))
+		at := seeded.Rand(o.t).IntN(size)
+		data := bytes.Repeat([]byte{byte(1 + seeded.Rand(o.t).IntN(255))}, 1+seeded.Rand(o.t).IntN(size-at))
 		after, err := overwrite(ctx, o.site, operationsDir, o.now, name, at, data)
 		if err != nil {
 			o.t.Fatal(err)
@@ -160,7 +160,7 @@ func (o *operator) image() (string, bool) {
 		return "i0", false
 	}
 	slices.Sort(names)
-	return names[rand.IntN(len(names))], true
+	return names[seeded.Rand(o.t).IntN(len(names))], true
 }
 
 // snapshot picks an image and one of its snapshots, or a name that it has not.
@@ -175,7 +175,7 @@ func (o *operator) snapshot() (image, snap string) {
 		return image, "missing"
 	}
 	slices.Sort(names)
-	return image, names[rand.IntN(len(names))]
+	return image, names[seeded.Rand(o.t).IntN(len(names))]
 }
 
 func (o *operator) fresh(prefix string) string {

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/internal/front"
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 	"tidemark/internal/workload"
 )
 
@@ -44,7 +45,7 @@ type cutCourse struct {
 }
 
 func cutPowerOften(t *testing.T, course cutCourse) {
-	random := rand.New(rand.NewPCG(courseSeed(t), 0))
+	random := rand.New(rand.NewPCG(seeded.Seed(t), 0))
 	began, limit := time.Now(), cutTime
 	if long := courseTime(t); long > 0 {
 		limit = long

@@ -1,11 +1,11 @@
 package e2e_test
 
 import (
-	"math/rand/v2"
 	"testing"
 	"time"
 
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 )
 
 // rounds is how often a directory is moved to the other site and back.
@@ -25,7 +25,7 @@ func TestTwentyRounds(t *testing.T) {
 	}{
 		{"unmodified", never, never},
 		{"with writes", func() bool { return true }, never},
-		{"by chance", func() bool { return rand.IntN(2) == 0 }, func() bool { return rand.IntN(4) == 0 }},
+		{"by chance", func() bool { return seeded.Rand(t).IntN(2) == 0 }, func() bool { return seeded.Rand(t).IntN(4) == 0 }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -41,7 +41,7 @@ func TestTwentyRounds(t *testing.T) {
 			for range 2 * sitetest.Rounds(rounds) {
 				if c.writes() {
 					w := l.start(primary)
-					w.awaitWrites(rand.Int64N(100))
+					w.awaitWrites(seeded.Rand(t).Int64N(100))
 					w.end()
 				}
 				primary.must("mirror", "demote", "vms/prod")

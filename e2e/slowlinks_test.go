@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 	"tidemark/internal/slowlink"
 )
 
@@ -37,11 +38,11 @@ func slowPairOf(t *testing.T, binary string) (east, west *site, line *slowlink.L
 }
 
 // fresh returns bytes that no compression makes fewer.
-func fresh(n int) []byte {
+func fresh(t testing.TB, n int) []byte {
 	data := make([]byte, n)
 	seed := [32]byte{byte(n)}
 	for i := range seed {
-		seed[i] = byte(rand.Uint32())
+		seed[i] = byte(seeded.Rand(t).Uint32())
 	}
 	_, _ = rand.NewChaCha8(seed).Read(data) // never fails
 	return data
@@ -72,7 +73,7 @@ func TestManyDirectoriesShareASlowLink(t *testing.T) {
 
 	west.terminate()
 	for i := range directories + 1 {
-		east.put(dir(i)+"/disk", 0, fresh(backlog))
+		east.put(dir(i)+"/disk", 0, fresh(t, backlog))
 	}
 	line.Become(slowlink.Line{Rate: 2 * slowlink.Mbit, RoundTrip: 50 * time.Millisecond})
 	_, before := line.Carried()
@@ -102,7 +103,7 @@ func TestFirstSyncOverTheSlowestLink(t *testing.T) {
 	const size = 1 << 20
 	east, west, line := slowPair(t)
 	east.createImage("vms/prod/disk", "8MiB")
-	east.put("vms/prod/disk", 0, fresh(size))
+	east.put("vms/prod/disk", 0, fresh(t, size))
 	line.Become(slowlink.Line{Rate: 256 * slowlink.Kbit, RoundTrip: time.Second})
 	_, before := line.Carried()
 	began := time.Now()

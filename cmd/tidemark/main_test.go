@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -110,30 +109,12 @@ func TestDemo(t *testing.T) {
 type serving struct {
 	values map[string]string // of its ready line
 	socket string
-	log    *lockedBuffer
+	log    *sitetest.Log
 	cancel context.CancelFunc
 	ready  chan string // its first line
 	rest   chan string // what it prints after that
 	ended  chan struct{}
 	code   int // once ended
-}
-
-// lockedBuffer is a log that several goroutines write and the test reads.
-type lockedBuffer struct {
-	mu  sync.Mutex
-	buf bytes.Buffer
-}
-
-func (b *lockedBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.Write(p)
-}
-
-func (b *lockedBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.String()
 }
 
 // startServe runs serve on free ports and returns when it is ready.
@@ -165,7 +146,7 @@ func launchServe(t testing.TB, args ...string) *serving {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	s := &serving{
-		values: map[string]string{}, socket: filepath.Join(dir, "nbd"), log: &lockedBuffer{}, cancel: cancel,
+		values: map[string]string{}, socket: filepath.Join(dir, "nbd"), log: sitetest.NewLog(t, "serve"), cancel: cancel,
 		ready: make(chan string, 1), rest: make(chan string, 1), ended: make(chan struct{}),
 	}
 	all := append([]string{"serve", "--http", "127.0.0.1:0", "--nbd", unixPrefix + s.socket}, args...)

@@ -4,12 +4,13 @@ import (
 	"bufio"
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"strconv"
 	"testing"
 	"time"
+
+	"tidemark/internal/sitetest/seeded"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -91,7 +92,7 @@ func killOne(t *testing.T, dir string) uint64 {
 		last = number
 		if !began {
 			began = true
-			time.AfterFunc(rand.N(100*time.Millisecond), func() { _ = child.Process.Kill() })
+			time.AfterFunc(time.Duration(seeded.Rand(t).Int64N(int64(100*time.Millisecond))), func() { _ = child.Process.Kill() })
 		}
 	}
 	if err := child.Wait(); err == nil || !began {

@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"tidemark/internal/nbd/wire"
+	"tidemark/internal/sitetest/seeded"
 )
 
 // arriving is a connection over which data comes in pieces of the sizes that next says.
@@ -57,7 +58,7 @@ func TestRequestsAreWholeHoweverTheyArrive(t *testing.T) {
 	_, _ = rand.NewChaCha8([32]byte{}).Read(stream)
 	sizes := rapid.SampledFrom([]int{0, 4096, takeMax, takeMax + 1, 128<<10 - 1, 128 << 10, stride, stride + 1, 2 * stride})
 	pieces := rapid.SampledFrom([]int{1, wire.RequestSize, takeMax + 9, 128<<10 + 9, len(stream)})
-	rapid.Check(t, func(t *rapid.T) {
+	seeded.Check(t, func(t *rapid.T) {
 		conn := &arriving{data: bytes.NewReader(stream), next: func() int { return pieces.Draw(t, "piece") }}
 		s, rest := &session{server: server, in: newInbox(conn, time.Hour)}, stream
 		for i, n := range rapid.SliceOfN(sizes, 1, 4).Draw(t, "sizes") {

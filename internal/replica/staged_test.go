@@ -8,6 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"tidemark/events"
+	"tidemark/internal/sitetest/seeded"
 	"tidemark/internal/vfs"
 )
 
@@ -19,7 +20,7 @@ type dumbStage struct {
 }
 
 func TestSegmentsMatchModel(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	seeded.Check(t, func(t *rapid.T) {
 		var segs segments
 		var dumb dumbStage
 		type staged struct {
@@ -92,7 +93,7 @@ func checkSegments(t *rapid.T, segs segments, dumb *dumbStage) {
 func TestStagedReads(t *testing.T) {
 	root := memDir(t)
 	runs := 0
-	rapid.Check(t, func(t *rapid.T) {
+	seeded.Check(t, func(t *rapid.T) {
 		runs++
 		dir := filepath.Join(root, "r")
 		r, err := Create(vfs.OS(), dir, testIdentity())

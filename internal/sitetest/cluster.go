@@ -4,12 +4,14 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/api"
 	"tidemark/internal/bus"
 	"tidemark/internal/freeport"
 	"tidemark/internal/natsd"
@@ -17,7 +19,7 @@ import (
 )
 
 // StartCluster founds a site of the nodes n1, n2, …, each with a NATS server of its own, whose streams have three
-// replicas. It is stopped when the test ends.
+// replicas. It returns when all of them are current. The site is stopped when the test ends.
 func StartCluster(t testing.TB, name string, nodes int) []*Site {
 	t.Helper()
 	routes := make([]string, nodes)
@@ -45,8 +47,18 @@ func foundCluster(t testing.TB, name string, sites []*Site) []*Site {
 	})
 	for _, s := range sites {
 		s.Node.Site = self
+		Eventually(t, s.Node.Name+" sees all servers and replicas current", func() bool { return s.seesWholeCluster(t.Context(), len(sites)) })
 	}
 	return sites
+}
+
+// seesWholeCluster reports whether the site would survive the loss of any node.
+func (s *Site) seesWholeCluster(ctx context.Context, nodes int) bool {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second) // a request during an election is lost
+	defer cancel()
+	all, err := s.Server.Member().Servers(ctx)
+	lagging := slices.ContainsFunc(all.Servers, func(s api.Server) bool { return !s.Online || !s.Current })
+	return err == nil && len(all.Servers) == nodes && !lagging && all.Short+all.Leaderless == 0
 }
 
 func startMember(t testing.TB, node string, cluster *natsd.Cluster) *Site {

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/fault"
 	"tidemark/internal/nbd"
 	"tidemark/internal/replica"
+	"tidemark/internal/sitetest/seeded"
 	"tidemark/internal/vfs"
 )
 
@@ -158,7 +159,7 @@ func (r *rig) files() []string {
 
 func TestOneWriterReadsWhatItWroteAndIsNeverRefused(t *testing.T) {
 	root := t.TempDir()
-	rapid.Check(t, func(t *rapid.T) {
+	seeded.Check(t, func(t *rapid.T) {
 		defer os.RemoveAll(filepath.Join(root, "soft"))
 		r := newRig(t, vfs.OS(), root, 16<<10)
 		var want [imageSize]byte

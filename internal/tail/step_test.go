@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/fault"
+	"tidemark/internal/sitetest/seeded"
 )
 
 // spelt returns a queue of messages of 1 MiB: "T" is a tag, any other word a batch, each
@@ -92,7 +93,7 @@ func TestEndlessRun(t *testing.T) {
 // TestSteps takes step by step from queues that come message by message: no step ends
 // inside a run that goes on behind it, and what is not taken is an unfinished run.
 func TestSteps(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	seeded.Check(t, func(t *rapid.T) {
 		words := rapid.SliceOfN(rapid.SampledFrom([]string{"T", "w", "w,w", "0/2", "1/2", "0/3", "1/3", "2/3", "w,0/2", "1/2,w", "0/2,1/2"}), 1, 12).Draw(t, "words")
 		all := spelt(strings.Join(words, " "))
 		var queue []item

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"testing"
 
+	"tidemark/internal/sitetest/seeded"
+
 	"pgregory.net/rapid"
 )
 
@@ -17,7 +19,7 @@ import (
 // whole number of pages, nor of writes.
 func TestLarge(t *testing.T) {
 	root := t.TempDir()
-	rapid.Check(t, func(t *rapid.T) {
+	seeded.Check(t, func(t *rapid.T) {
 		name := filepath.Join(root, "f")
 		for i := range 12 {
 			_ = os.Remove(partName(name, i))

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"testing"
 
+	"tidemark/internal/sitetest/seeded"
+
 	"pgregory.net/rapid"
 )
 
@@ -21,7 +23,7 @@ func TestOSFiles(t *testing.T) {
 			continue
 		}
 		t.Cleanup(func() { _ = os.RemoveAll(root) })
-		rapid.Check(t, func(t *rapid.T) {
+		seeded.Check(t, func(t *rapid.T) {
 			name := filepath.Join(root, "f")
 			if err := fsys.RemoveAll(name); err != nil {
 				t.Fatal(err)

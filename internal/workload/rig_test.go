@@ -2,11 +2,11 @@ package workload_test
 
 import (
 	"math"
-	"math/rand/v2"
 	"testing"
 
 	"pgregory.net/rapid"
 
+	"tidemark/internal/sitetest/seeded"
 	"tidemark/internal/workload"
 )
 
@@ -17,7 +17,7 @@ func drawHistory(t *rapid.T) *history {
 }
 
 func TestEveryPrefixWithZeroesPasses(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	seeded.Check(t, func(t *rapid.T) {
 		h := drawHistory(t)
 		cut := rapid.IntRange(0, len(h.log)).Draw(t, "cut")
 		verdict := h.judge(h.contents(cut, nil))
@@ -115,7 +115,7 @@ func TestContinue(t *testing.T) {
 	}
 	mustFail(t, h.judge(lost), "foreign")
 	for range 20 {
-		w, ok := h.load.Begin(rand.IntN(testImages))
+		w, ok := h.load.Begin(seeded.Rand(t).IntN(testImages))
 		if !ok {
 			t.Fatal("no place is free after everything was settled")
 		}

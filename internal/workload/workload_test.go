@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"tidemark/internal/sitetest/seeded"
 	"tidemark/internal/workload"
 )
 
@@ -101,7 +102,7 @@ func (h *history) judge(images [][]byte) workload.Verdict {
 }
 
 func TestEveryPrefixOfTheLogPasses(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	seeded.Check(t, func(t *rapid.T) {
 		h := play(rapid.Uint64().Draw(t, "seed"), rapid.IntRange(1, 200).Draw(t, "writes"))
 		cut := rapid.IntRange(0, len(h.log)).Draw(t, "cut")
 		verdict := h.judge(h.contents(cut, nil))
@@ -122,7 +123,7 @@ func TestEveryPrefixOfTheLogPasses(t *testing.T) {
 // log without one entry that later entries must follow is refused, and accepted if the
 // entry could as well have come after all that is there.
 func TestAnOrderThatNoLogCouldHaveIsFound(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	seeded.Check(t, func(t *rapid.T) {
 		h := play(rapid.Uint64().Draw(t, "seed"), 60)
 		if len(h.log) == 0 {
 			return

@@ -7,12 +7,13 @@ import (
 	"pgregory.net/rapid"
 
 	"tidemark/events"
+	"tidemark/internal/sitetest/seeded"
 )
 
 // Whatever sizes come and go, a message keeps its bytes and does not hold much more
 // memory than it needs.
 func TestBuffers(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	seeded.Check(t, func(t *rapid.T) {
 		var p buffers
 		var kept [][]byte
 		for range rapid.IntRange(1, 50).Draw(t, "messages") {
@@ -64,7 +65,7 @@ func TestBufferClasses(t *testing.T) {
 // lent again.
 func TestMessagesGrowWithinTheClasses(t *testing.T) {
 	data := bytes.Repeat([]byte("tidemark"), events.PayloadMax/8)
-	rapid.Check(t, func(t *rapid.T) {
+	seeded.Check(t, func(t *rapid.T) {
 		var p buffers
 		moved, plain := events.NewBatchBuilder(p.get(batchOverhead)), events.NewBatchBuilder(nil)
 		for _, n := range rapid.SliceOfN(rapid.IntRange(1, len(data)), 1, 20).Draw(t, "sizes") {

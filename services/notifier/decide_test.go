@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"tidemark/events"
+	"tidemark/internal/sitetest/seeded"
 )
 
 // ear is a roster with the log that its facts go to. Time is seconds since the start.
@@ -197,7 +198,7 @@ func TestRetryAfter(t *testing.T) {
 // What waits is what was requested and not acknowledged, in the order of the log, and
 // however the two streams interleave.
 func TestWaitingIsTheDifference(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	seeded.Check(t, func(t *rapid.T) {
 		s := NewState()
 		var want []events.Assignment
 		var log []events.Fact

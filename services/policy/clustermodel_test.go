@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 )
 
 // traitsOf puts a and b into one zone, c and d into another, and every other node into its own.
@@ -225,7 +226,7 @@ func (m *clusterModel) checkWhole(t *rapid.T, d *Directory) {
 // nodes are well all is as it was asked for.
 func TestAnyClusterHistory(t *testing.T) {
 	for range sitetest.Rounds(10) {
-		rapid.Check(t, func(t *rapid.T) {
+		seeded.Check(t, func(t *rapid.T) {
 			m := &clusterModel{newModel(), map[events.SeatID]events.Condition{}}
 			for _, node := range clusterNodes()[:4] {
 				m.both(node, m.start)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -31,11 +30,8 @@ const patience = sitetest.Patience
 // machine delays them.
 const silence = 4 * time.Second
 
-func testLog() *slog.Logger {
-	if os.Getenv("TIDEMARK_TEST_LOG") != "" {
-		return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
-	}
-	return slog.New(slog.DiscardHandler)
+func testLog(t testing.TB, site string) *slog.Logger {
+	return slog.New(slog.NewTextHandler(sitetest.NewLog(t, site), nil))
 }
 
 // world is a site with its NATS. Services are started and stopped one by one.
@@ -51,7 +47,7 @@ type world struct {
 	known map[string][]events.Fact
 }
 
-func newWorld(t *testing.T, name string) *world { return newLoggedWorld(t, name, testLog()) }
+func newWorld(t *testing.T, name string) *world { return newLoggedWorld(t, name, testLog(t, name)) }
 
 func newLoggedWorld(t *testing.T, name string, log *slog.Logger) *world {
 	t.Helper()

@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/fault"
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 )
 
 // model is the world around the pure core: nodes that start, fall silent, come back and
@@ -359,7 +360,7 @@ func TestAnyHistory(t *testing.T) {
 	codes := []fault.Code{"", "", "", fault.Internal, fault.Busy, fault.SplitBrain, fault.NotFound, fault.Fenced}
 	// One call checks 100 histories; rare orders of events need more.
 	for range sitetest.Rounds(30) {
-		rapid.Check(t, func(t *rapid.T) {
+		seeded.Check(t, func(t *rapid.T) {
 			m := newModel()
 			t.Repeat(map[string]func(*rapid.T){
 				"command": func(t *rapid.T) { m.command(t, rapid.SampledFrom(directories()).Draw(t, "directory")) },

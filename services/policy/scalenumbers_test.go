@@ -3,6 +3,7 @@ package policy_test
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"os"
 	"slices"
 	"sync"
@@ -46,12 +47,12 @@ type scaled struct {
 }
 
 func newScaled(t *testing.T, size scale) *scaled {
-	server, err := natsd.Start(t.Context(), natsd.Config{Name: "west", Dir: t.TempDir(), Listen: "127.0.0.1:0", Sync: natsd.SyncFiles, Log: testLog()})
+	server, err := natsd.Start(t.Context(), natsd.Config{Name: "west", Dir: t.TempDir(), Listen: "127.0.0.1:0", Sync: natsd.SyncFiles, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(server.Stop)
-	w := &world{t: t, server: server, log: testLog(), read: map[string]uint64{}, known: map[string][]events.Fact{}}
+	w := &world{t: t, server: server, log: slog.New(slog.DiscardHandler), read: map[string]uint64{}, known: map[string][]events.Fact{}}
 	w.bus = w.connect()
 	if err := w.bus.EnsureStreams(t.Context(), events.SiteStreams()); err != nil {
 		t.Fatal(err)

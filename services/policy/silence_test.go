@@ -15,7 +15,7 @@ func TestRequestsWhileTheLogHasNoQuorum(t *testing.T) {
 	t.Parallel() // it waits, and does little
 	sites := sitetest.StartCluster(t, "east", 3)
 	w, db := &world{t: t, bus: sites[0].Bus}, dir("vms", "/db")
-	p := policy.New(policy.Deps{Bus: w.bus, Node: sites[0].Node, Log: testLog()})
+	p := policy.New(policy.Deps{Bus: w.bus, Node: sites[0].Node, Log: sites[0].Log})
 	w.run("policy", p.Run)
 	w.ready("policy", p.Ready())
 	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
