@@ -4,7 +4,7 @@ version: "2"
 
 run:
   timeout: 10m
-  build-tags: [long]
+  build-tags: [long, testtimeouts]
 
 linters:
   default: none

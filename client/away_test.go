@@ -9,9 +9,12 @@ import (
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/pipe"
+	"tidemark/internal/sitetest"
+	"tidemark/services/journal"
 )
 
-// The owner takes a client to be away after 5 seconds, which these tests wait for.
+// soonAway has the owner take a client to be away after a time that a test can wait for.
+func soonAway(to *journal.Timeouts) { to.ClientAway = 2 * time.Second }
 
 // leave severs a user's link, and returns when the owner has missed it, which takes seconds.
 func (s *site) leave(name string) {
@@ -22,6 +25,7 @@ func (s *site) leave(name string) {
 
 func TestSecondWriterIsRefusedWhileTheFirstIsThere(t *testing.T) {
 	t.Parallel()
+	sitetest.SetTimeouts(t, soonAway)
 	s := newSite(t, endless)
 	s.play("a create n; a write n 0 a")
 	s.wantRefused("b open n", "busy", s.user("a").ID(), "image feature enable")
@@ -31,6 +35,7 @@ func TestSecondWriterIsRefusedWhileTheFirstIsThere(t *testing.T) {
 
 func TestWriterThatIsAwayIsDisplacedAndItsWritesAreKept(t *testing.T) {
 	t.Parallel()
+	sitetest.SetTimeouts(t, soonAway)
 	for name, event := range map[string]func(*site){
 		"cut off":          func(*site) {},
 		"killed":           func(s *site) { s.user("a").kill(); s.revive("a") },
@@ -54,6 +59,7 @@ func TestWriterThatIsAwayIsDisplacedAndItsWritesAreKept(t *testing.T) {
 
 func TestNodesOwnServerDisplacesAWriterThatIsAway(t *testing.T) {
 	t.Parallel()
+	sitetest.SetTimeouts(t, soonAway)
 	s := newSite(t, endless)
 	s.play("a create n; a write n 0 a")
 	s.leave("a")
@@ -69,6 +75,7 @@ func TestNodesOwnServerDisplacesAWriterThatIsAway(t *testing.T) {
 
 func TestLateWritesOfADisplacedWriterAreKept(t *testing.T) {
 	t.Parallel()
+	sitetest.SetTimeouts(t, soonAway)
 	s := newSite(t, brief)
 	s.play("a create n; a write n 0 a")
 	point := s.point()
@@ -81,6 +88,7 @@ func TestLateWritesOfADisplacedWriterAreKept(t *testing.T) {
 
 func TestSnapshotIsRefusedWhileALeaseHolderIsAway(t *testing.T) {
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	s := withLease(t, "a create n; a open n; b create m")
 	s.leave("a")
 	s.play("a write n 0 a; b snapshot m s")
@@ -92,6 +100,7 @@ func TestSnapshotIsRefusedWhileALeaseHolderIsAway(t *testing.T) {
 
 func TestCachedWritesOutlastTheirClientAndADemotion(t *testing.T) {
 	t.Parallel()
+	sitetest.SetTimeouts(t, soonAway)
 	s := withLease(t, "a create n; a open n")
 	s.leave("a")
 	s.play("a write n 0 a; a write n 1 b")
@@ -106,6 +115,7 @@ func TestCachedWritesOutlastTheirClientAndADemotion(t *testing.T) {
 
 func TestAbsentClientsAreForgottenWhenAnotherComes(t *testing.T) {
 	t.Parallel()
+	sitetest.SetTimeouts(t, soonAway)
 	for name, c := range map[string]struct {
 		keep        api.ClientSetRequest
 		state, want string
@@ -150,6 +160,7 @@ func TestSilentLinkIsGivenUpAndTheRequestSentAgain(t *testing.T) {
 
 func TestClientThatWaitsLongForItsVerdictKeepsItsRights(t *testing.T) {
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	s := newSite(t, endless)
 	s.play("a create n; a open n; b join")
 	point := s.point()

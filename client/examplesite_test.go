@@ -10,6 +10,7 @@ import (
 // noTest is as much of a test as a site needs. Examples have none.
 type noTest struct{ scope }
 
+func (*noTest) Name() string                      { return "Example" }
 func (*noTest) Helper()                           {}
 func (*noTest) Logf(string, ...any)               {}
 func (*noTest) Fatal(args ...any)                 { log.Panic(args...) }

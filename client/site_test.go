@@ -102,7 +102,7 @@ func (s *site) start(folder string, promote events.TagReason) {
 	stop, err := api.Serve(s.ctx, b.Conn(), s.Log, api.On(api.DirectoryResolve, resolve))
 	must(s.t, err)
 	s.running.Cleanup(stop)
-	s.owner = journal.New(journal.Deps{Bus: b, Node: s.Node, Log: s.Log, NATS: s.Server.URL(), Boot: s.boot})
+	s.owner = journal.New(journal.Deps{Bus: b, Node: s.Node, Log: s.Log, Timeouts: sitetest.Timeouts(s.t, journal.DefaultTimeouts()), NATS: s.Server.URL(), Boot: s.boot})
 	sitetest.Run(&s.running, s.owner.Run)
 	<-s.owner.Ready()
 	s.acquire(promote)

@@ -62,6 +62,7 @@ func TestTakeOver(t *testing.T) {
 func TestBelowQuorum(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	c, _ := threeMasters(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
 	defer cancel()

@@ -11,6 +11,7 @@ import (
 func TestMirroredCluster(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	c, l := threeMasters(t)
 	west := startSite(t, "west")
 	first := c.owner(clusterImage, c.nodes...)

@@ -15,6 +15,7 @@ import (
 func TestRealPowerCut(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	need(t, "mkfs.ext4")
 	if os.Geteuid() != 0 {
 		lacks(t, "only root mounts disks")

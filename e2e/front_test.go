@@ -71,7 +71,9 @@ func killInFront(s *site, l *load, dir string) {
 
 // TestKillWithFrontLog is TestKill with eight sessions whose writes the front log answers before the journal has them.
 func TestKillWithFrontLog(t *testing.T) {
+	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	k := newKiller(t, commits(), "--front-log", "answers")
 	shallow(k.load)
 	k.warm = func() { k.site.awaitFront("vms/kill") }
@@ -84,7 +86,9 @@ func TestKillWithFrontLog(t *testing.T) {
 
 // TestPowerCutWithFrontLog is TestPowerCut while the front log answers: ring and blocks are torn independently.
 func TestPowerCutWithFrontLog(t *testing.T) {
+	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	for _, mode := range []front.Mode{front.Flushes, front.Answers} {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
@@ -96,6 +100,7 @@ func TestPowerCutWithFrontLog(t *testing.T) {
 // TestFrontLogIsNotPassedOver takes from a killed site the ring that its copy names. The directory stays down until the
 // ring is back, or its loss is accepted.
 func TestFrontLogIsNotPassedOver(t *testing.T) {
+	sitetest.Long(t)
 	t.Parallel()
 	s := startSite(t, "east", "--front-log", "answers")
 	s.createImage("vms/prod/a", fmt.Sprint(killImageBytes))

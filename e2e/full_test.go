@@ -13,12 +13,16 @@ import (
 	"tidemark/internal/nbd/wire"
 	"tidemark/internal/nbdclient"
 	"tidemark/internal/sitetest"
+	"tidemark/services/journal"
 )
 
 const (
 	fullJournal = "96MiB"
 	fullBound   = 75 * time.Second // for a request, which is never blocked for ever
 )
+
+// soonFull lets writers wait for longer than a checkpoint takes to make space, and than a lagging follower is spared.
+func soonFull(to *journal.Timeouts) { to.Full, to.LagGrace = 8*time.Second, time.Second }
 
 // fillJournal writes until the server answers with an error, and returns the error. It
 // fails the test if a write takes longer than the bound.
@@ -130,6 +134,7 @@ func demandWritable(t *testing.T, s *site, image string) {
 func TestFullJournalFollowerReturns(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, soonFull)
 	east, west, reader := fullPair(t)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
@@ -147,6 +152,7 @@ func TestFullJournalFollowerReturns(t *testing.T) {
 func TestBrimfulJournal(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, soonFull)
 	east, west, _ := fullPair(t)
 	fillToTheBrim(t, east)
 	east.kill()
@@ -161,6 +167,7 @@ func TestBrimfulJournal(t *testing.T) {
 func TestFullJournalFollowerRemoved(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, soonFull)
 	east, _, _ := fullPair(t)
 	east.must("mirror", "peer", "remove", "vms", "west")
 	demandWritable(t, east, "vms/prod/a")
@@ -172,6 +179,7 @@ func TestFullJournalFollowerRemoved(t *testing.T) {
 func TestImageLargerThanItsJournal(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	for name, followed := range map[string]bool{"alone": false, "followed": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -225,6 +233,7 @@ func writeLong(t *testing.T, s *site, image string) [sha256.Size]byte {
 func TestLaggyFollower(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	east, west := pair(t, "--journal-max-bytes", fullJournal)
 	east.createImage("vms/prod/a", fmt.Sprint(longMiB<<20))
 	west.must("mirror", "add", "vms/prod")

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/nbd/wire"
 	"tidemark/internal/nbdclient"
 	"tidemark/internal/sitetest"
+	"tidemark/services/journal"
 )
 
 // onDisk gives a site that has not been started a file system of its own, of so many MiB.
@@ -81,6 +82,7 @@ func demandFilled(t *testing.T, conn *nbdclient.Conn, from, to int) {
 func TestFullDisk(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	s := newSite(t, "east")
 	s.onDisk("400")
 	s.start()
@@ -127,6 +129,7 @@ func TestFullDisk(t *testing.T) {
 func TestDiskFilledBySomethingElse(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.Full = time.Second })
 	s := newSite(t, "east")
 	s.onDisk("200")
 	s.start()

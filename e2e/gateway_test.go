@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/nbd/wire"
 	"tidemark/internal/nbdclient"
 	"tidemark/internal/sitetest"
+	"tidemark/services/journal"
 )
 
 const (
@@ -111,6 +112,7 @@ func (s *site) demandHolds(image string, texts ...string) {
 // TestGatewayComesBackToAnotherWriter cuts off a gateway that has answered writes, and has another write the same blocks.
 func TestGatewayComesBackToAnotherWriter(t *testing.T) {
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.ClientAway = 2 * time.Second })
 	r := newRemote(t, "--cache", "writeback")
 	s := r.site
 	r.cache("late 0", "late 1", "late 2")
@@ -147,6 +149,7 @@ func TestGatewayComesBackToAnotherWriter(t *testing.T) {
 // TestGatewayDeliversWhatItAnswered kills a gateway that alone has some writes. No guest comes back to it.
 func TestGatewayDeliversWhatItAnswered(t *testing.T) {
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.ClientAway = 2 * time.Second })
 	r := newRemote(t, "--cache", "writeback")
 	r.cache("new 0", "new 1")
 	r.kill()
@@ -166,7 +169,7 @@ func TestGatewayDropsWhatItNeverAnswered(t *testing.T) {
 			_, _ = session.Read(make([]byte, 1)) // an error for the write, or the end: the gateway has noticed
 		},
 		"the gateway is killed": func(r *remote, _ *net.UnixConn) { r.kill(); r.start() },
-		"the gateway restarts":  func(r *remote, _ *net.UnixConn) { sitetest.Long(r.t); r.terminate(); r.start() },
+		"the gateway restarts":  func(r *remote, _ *net.UnixConn) { r.terminate(); r.start() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -24,6 +24,7 @@ import (
 func TestGatewayNemesis(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	for name, stage := range map[string]func(*ordeal) faults{
 		"one node": (*ordeal).oneNode, "links": (*ordeal).badLinks, "cluster": (*ordeal).threeNodes,
 		"two sites": (*ordeal).twoSites, "power": (*ordeal).powerCuts,
@@ -73,7 +74,7 @@ func (o *ordeal) populate(owner *site, sites ...[]*site) {
 		}
 		h.gateway = startGateway(o.t, urls, "--name", name, "--cache", cache)
 		for i, image := range []*watchedImage{o.shared, own, own} {
-			h.guests = append(h.guests, &tenant{host: h, image: image, random: seeded.Rand(o.t), number: 1 + 3*len(o.hosts) + i})
+			h.guests = append(h.guests, &tenant{host: h, image: image, random: seeded.Fork(o.t), number: 1 + 3*len(o.hosts) + i})
 		}
 		o.hosts, o.images = append(o.hosts, h), append(o.images, own)
 	}

@@ -16,6 +16,7 @@ const qemuImage, kernelImage = "vms/db/disk0", "vms/db/disk1"
 func TestGuest(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	needGuest(t)
 	east, _ := threeMasters(t)
 	west := startSite(t, "west")

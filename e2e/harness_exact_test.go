@@ -37,7 +37,7 @@ func newExact(t testing.TB, image string, size int) *exact {
 	e := &exact{t: t, image: image}
 	for i := range exactWriters {
 		length := size / exactWriters
-		e.regions = append(e.regions, region{offset: uint64(i * length), length: length, now: make([]byte, length), random: seeded.Rand(t)})
+		e.regions = append(e.regions, region{offset: uint64(i * length), length: length, now: make([]byte, length), random: seeded.Fork(t)})
 	}
 	return e
 }

@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/natsd"
 	"tidemark/internal/nbd"
 	siteid "tidemark/internal/site"
+	"tidemark/internal/sitetest"
 	"tidemark/internal/vfs"
 	"tidemark/services/journal"
 	"tidemark/services/notifier"
@@ -71,12 +72,13 @@ func (in *inside) start() {
 	in.must(err)
 
 	owner := journal.New(journal.Deps{
-		Bus: b, Node: node, Log: log, JournalBytesMax: 1 << 30, FS: in.crash, FrontLog: in.front, Rings: in.nats.Rings(),
+		Timeouts: sitetest.Timeouts(in.t, journal.DefaultTimeouts()),
+		Bus:      b, Node: node, Log: log, JournalBytesMax: 1 << 30, FS: in.crash, FrontLog: in.front, Rings: in.nats.Rings(),
 		Boot: in.folder, // a new one after each power cut
 	})
-	follower := replayer.New(replayer.Deps{Bus: b, Node: node, Log: log, JournalBytesMax: 1 << 30})
-	directories := policy.New(policy.Deps{Bus: b, Node: node, Log: log})
-	roster := notifier.New(notifier.Deps{Bus: b, Node: node, Log: log})
+	follower := replayer.New(replayer.Deps{Bus: b, Node: node, Log: log, Timeouts: sitetest.Timeouts(in.t, replayer.DefaultTimeouts()), JournalBytesMax: 1 << 30})
+	directories := policy.New(policy.Deps{Bus: b, Node: node, Log: log, Timeouts: sitetest.Timeouts(in.t, policy.DefaultTimeouts())})
+	roster := notifier.New(notifier.Deps{Bus: b, Node: node, Log: log, Timeouts: sitetest.Timeouts(in.t, notifier.DefaultTimeouts())})
 	server := nbd.New(nbd.Config{Exports: owner.Exports(), Log: log})
 	_ = os.Remove(in.socket) // of the last start
 	listener, err := net.Listen("unix", in.socket)

@@ -42,7 +42,7 @@ func buildAndRun(m *testing.M) int {
 	}
 	defer func() { _ = os.RemoveAll(dir) }() // a temporary folder: best effort
 	tidemark = filepath.Join(dir, "tidemark")
-	if err := sitetest.Build(tidemark); err != nil {
+	if err := sitetest.Build(tidemark, "testtimeouts"); err != nil {
 		fmt.Fprintln(os.Stderr, "build tidemark:", err)
 		return 1
 	}

@@ -60,7 +60,8 @@ func cabledPair(t *testing.T) (east, west *site, c *cable) {
 		s.flags = []string{"--insecure", "--nats-listen", "0.0.0.0:" + port, "--advertise", fmt.Sprintf("nats://10.78.%d.%d:%s", net, i+1, port)}
 	}
 	for i := range sites {
-		c.passed.Go(func() { c.pass(c.ends[i], c.ends[1-i], seeded.Rand(t)) })
+		random := seeded.Fork(t)
+		c.passed.Go(func() { c.pass(c.ends[i], c.ends[1-i], random) })
 	}
 	t.Cleanup(func() { // after the sites have ended, before their networks go
 		for _, end := range c.ends {

@@ -15,6 +15,10 @@ import (
 
 	"tidemark/internal/nbdclient"
 	"tidemark/internal/sitetest"
+	"tidemark/services/journal"
+	"tidemark/services/notifier"
+	"tidemark/services/policy"
+	"tidemark/services/replayer"
 )
 
 // site is one site under test. It keeps its folder, addresses and flags over restarts.
@@ -85,7 +89,25 @@ func (s *site) serveAt(data, part string, flags ...string) *process {
 		s.logs = append(s.logs, log)
 	}
 	args := append([]string{"serve", "--data", data, "--site", s.name, "--node", s.name + "-1"}, flags...)
-	return startProcess(s.t, s.node()+"/"+part, log, append(append(slices.Clone(s.within), s.program()), args...)...)
+	command := slices.Concat(s.within, []string{s.program()}, args)
+	cmd := exec.Command(command[0], command[1:]...)
+	cmd.Env = append(os.Environ(), "TEST_TIMEOUTS="+s.timeouts())
+	return startCommand(s.t, s.node()+"/"+part, log, cmd)
+}
+
+// timeouts returns the test's timeouts as the program reads them under the build tag testtimeouts.
+func (s *site) timeouts() string {
+	all := map[string]any{
+		"Journal":  sitetest.Timeouts(s.t, journal.DefaultTimeouts()),
+		"Replayer": sitetest.Timeouts(s.t, replayer.DefaultTimeouts()),
+		"Policy":   sitetest.Timeouts(s.t, policy.DefaultTimeouts()),
+		"Notifier": sitetest.Timeouts(s.t, notifier.DefaultTimeouts()),
+	}
+	if slices.Contains(s.flags, "--cluster-listen") {
+		delete(all, "Notifier") // a take-over needs the default if a node dies before its first lease is stored
+	}
+	text, _ := json.Marshal(all) // only numbers
+	return string(text)
 }
 
 // launch starts the site as one process, and does not wait for it.

@@ -73,6 +73,7 @@ func kills() []kill {
 // TIDEMARK_E2E_LONG=30m lets it run for so long.
 func TestKill(t *testing.T) {
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	newKiller(t, sectors()).run(killCycles)
 }
 

@@ -29,6 +29,7 @@ const (
 func TestLinearizable(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	s := startSite(t, "east")
 	s.createImage("vms/linear/a", "2MiB", "--object-size", "1MiB")
 	began, rounds := time.Now(), 0
@@ -85,13 +86,13 @@ func race(t *testing.T, s *site, h *history) {
 	var working sync.WaitGroup
 	var done atomic.Int64
 	for client := range linearClients {
-		conn := s.dial("vms/linear/a")
+		conn, random := s.dial("vms/linear/a"), seeded.Fork(t)
 		working.Go(func() {
 			defer hangUp(conn)
 			ctx, cancel := context.WithTimeout(context.Background(), patience)
 			defer cancel()
 			for {
-				err := h.anything(ctx, seeded.Rand(t), client, conn)
+				err := h.anything(ctx, random, client, conn)
 				if errors.Is(err, errMixed) {
 					t.Error(err)
 				}

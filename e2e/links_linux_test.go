@@ -34,6 +34,7 @@ func resumes(t *testing.T, west *site, dir string, heal func()) {
 func TestLinks(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	east, west, link := cabledPair(t)
 	const dir, image = "vms/prod", "vms/prod/a"
 	east.createImage(image, "16MiB", "--object-size", "1MiB")
@@ -95,6 +96,7 @@ func TestLinks(t *testing.T) {
 func TestFirstSyncOverASlowLink(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	east, west, link := cabledPair(t)
 	const dir, image = "vms/prod", "vms/prod/a"
 	east.createImage(image, "12MiB", "--object-size", "1MiB")

@@ -133,6 +133,7 @@ func TestLocalContentAtAnotherNode(t *testing.T) {
 func TestLocalPowerCut(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	random, east := rand.New(rand.NewPCG(seeded.Seed(t), 0)), newInside(t, "east")
 	east.start()
 	east.createImage(localSwap, cutImageBytes, "--object-size", "1MiB")

@@ -177,6 +177,7 @@ func fillImage(t *testing.T, s *site, image string) {
 func TestKillWhileFollowing(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	east, west := pair(t)
 	images := []string{"vms/prod/a", "vms/prod/b"}
 	for _, image := range images {

@@ -92,11 +92,12 @@ func allMisfortunes() []misfortune {
 //
 // The order of things follows from the seed, their moments do not:
 //
-//	TIDEMARK_E2E_SEED=7 go test ./e2e -run TestMisfortunes -v
+//	TIDEMARK_TEST_SEED=7 go test ./e2e -run TestMisfortunes -v
 //	TIDEMARK_E2E_LONG=30m go test ./e2e -run TestMisfortunes -timeout 2h -v
 func TestMisfortunes(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	for _, c := range []struct {
 		name  string
 		sites []string

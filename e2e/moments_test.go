@@ -33,6 +33,7 @@ const (
 // TestRandomMoments runs a random workload beside a model, and clones random moments of it, by position and by
 // time, at the primary and at a replica: names, metadata and the content of every image and snapshot are the model's.
 func TestRandomMoments(t *testing.T) {
+	sitetest.Long(t)
 	t.Parallel()
 	count, err := strconv.Atoi(cmp.Or(os.Getenv(momentsVariable), strconv.Itoa(sitetest.Rounds(momentsDefault))))
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/internal/nbdclient"
 	"tidemark/internal/sitetest"
+	"tidemark/services/journal"
 )
 
 // awaitCheck returns when a monitoring plugin would see an exit code and a text.
@@ -36,6 +37,7 @@ func followedPair(t *testing.T) (east, west *site) {
 // An idle primary notices a replica that is missing, dead or disconnected.
 func TestPrimaryTellsOfItsReplica(t *testing.T) {
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	east, west := followedPair(t)
 	west.kill()
 	east.awaitCheck(2, "east: site west: has not been heard")
@@ -51,6 +53,7 @@ func TestPrimaryTellsOfItsReplica(t *testing.T) {
 // A primary that is frozen, and later dead, is one line whose command takes over.
 func TestReplicaTellsOfItsPrimary(t *testing.T) {
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	east, west := followedPair(t)
 	demandStalled := func(cause string) {
 		west.awaitCheck(2, cause)
@@ -151,6 +154,7 @@ func TestPausedRelayIsNotThePrimary(t *testing.T) {
 func TestDirectoryWithoutAPrimaryNeedsAttention(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	east, west := followedPair(t)
 	east.must("mirror", "demote", "vms/a")
 	for _, s := range []*site{east, west} {
@@ -166,6 +170,7 @@ func TestDirectoryWithoutAPrimaryNeedsAttention(t *testing.T) {
 func TestReplicaRemovedUnheardIsMissing(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.ReplicaSilence = 4 * time.Second })
 	east, west := followedPair(t)
 	east.terminate()
 	west.must("mirror", "remove", "vms/a")

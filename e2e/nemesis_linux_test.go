@@ -36,6 +36,7 @@ const (
 func TestNemesis(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	c, machines := newMachines(t)
 	c.start(c.nodes...)
 	c.nodes[0].createImage(nemesisRegisters, "2MiB", "--object-size", "1MiB")
@@ -172,12 +173,13 @@ func (n *nemesis) round(number uint64, name string, fault strike, victim *machin
 	for i, node := range c.nodes {
 		working.Go(func() { n.client(node, nemesisStamped, &stop, n.stamp) })
 		for client := range 2 {
+			random := seeded.Fork(n.t)
 			working.Go(func() {
 				n.client(node, nemesisRegisters, &stop, func(ctx context.Context, _ *site, conn *nbdclient.Conn) error {
 					if client == 0 { // it waits for no write, so it would see what is stale
-						return h.read(ctx, 2*i, conn, seeded.Rand(n.t).IntN(registerCount))
+						return h.read(ctx, 2*i, conn, random.IntN(registerCount))
 					}
-					return h.anything(ctx, seeded.Rand(n.t), 2*i+1, conn)
+					return h.anything(ctx, random, 2*i+1, conn)
 				})
 			})
 		}

@@ -34,6 +34,7 @@ const (
 func TestKillDuringOperations(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	s := startSite(t, "east")
 	s.createImage(operationsDir+"/i0", strconv.Itoa(operationImage), "--object-size", "64KiB")
 	o := &operator{t: t, site: s, now: catalogueOf(s, operationsDir), count: map[string]int{}}

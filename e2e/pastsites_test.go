@@ -90,6 +90,7 @@ func TestClonedDirectoryIsLikeAnyOther(t *testing.T) {
 // TestDrillAtAReplica starts a replica's copy, writes all over it while replication goes on, and throws it away with
 // one command. The replica stays bit-identical, also where both have merged layers meanwhile.
 func TestDrillAtAReplica(t *testing.T) {
+	sitetest.Long(t)
 	t.Parallel()
 	const drill = "vms/drill"
 	east, west := pair(t)

@@ -73,6 +73,7 @@ func (n *nodes) incarnations(node string) (added []string) {
 func TestPausedNode(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	east := startSite(t, "east")
 	west := newNodes(t, "west", "w2", "w3")
 	peers(t, "vms", east, west.site)

@@ -34,6 +34,7 @@ const (
 // (harness_disk_test.go). TIDEMARK_E2E_LONG=30m lets it run for so long.
 func TestPowerCut(t *testing.T) {
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	cutPowerOften(t, cutCourse{cuts: sitetest.Rounds(cutCycles), load: sectors()})
 }
 

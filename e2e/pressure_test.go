@@ -21,6 +21,7 @@ const burdenedKiB = 1 << 20
 //
 //	TIDEMARK_PRESSURE=5m go test -run TestMemoryUnderPressure -timeout 1h -v ./e2e
 func TestMemoryUnderPressure(t *testing.T) {
+	sitetest.ProductionTimeouts(t)
 	length, err := time.ParseDuration(os.Getenv("TIDEMARK_PRESSURE"))
 	if err != nil {
 		t.Skip("set TIDEMARK_PRESSURE to how long to write")

@@ -43,6 +43,7 @@ func (q *quartet) launch(part string) { q.parts[part] = q.serve(part, q.flags[pa
 func TestFourProcesses(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	east, west := newQuartet(t, "east"), newQuartet(t, "west")
 	west.socket = filepath.Join(west.dir, "ro") // it follows
 	peers(t, "vms", east.site, west.site)

@@ -18,6 +18,7 @@ const rounds = 20
 func TestTwentyRounds(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	for _, c := range []struct {
 		name   string
 		writes func() bool // before a move

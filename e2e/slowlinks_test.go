@@ -54,6 +54,7 @@ func fresh(t testing.TB, n int) []byte {
 func TestManyDirectoriesShareASlowLink(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	const directories, backlog = 16, 512 << 10 // each in one message, which has a sixteenth of the link
 	east, west, line := slowPair(t)
 	dir := func(i int) string { return fmt.Sprintf("vms/d%02d", i) }
@@ -100,6 +101,7 @@ func TestManyDirectoriesShareASlowLink(t *testing.T) {
 func TestFirstSyncOverTheSlowestLink(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	const size = 1 << 20
 	east, west, line := slowPair(t)
 	east.createImage("vms/prod/disk", "8MiB")

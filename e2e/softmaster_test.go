@@ -12,11 +12,13 @@ import (
 	"tidemark/internal/nbdclient"
 	"tidemark/internal/overview"
 	"tidemark/internal/quorum"
+	"tidemark/internal/sitetest"
 )
 
 // TestSoftMaster writes at a node that is alone. What nobody has contradicted reaches the owner; the rest is kept.
 func TestSoftMaster(t *testing.T) {
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	const first, second = 0, 4 << 20 // objects
 	c := newCluster(t, "east")
 	c.start(c.nodes...)

@@ -56,6 +56,7 @@ func (q *quartet) killAt(nc *nats.Conn, s step, part string, command ...string) 
 func TestKilledAtEachStepOfAnAcquire(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	east, west := startSite(t, "east"), newQuartet(t, "west")
 	west.socket = west.dir + "/ro" // it follows
 	peers(t, "vms", east, west.site)

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/internal/nbdclient"
 	"tidemark/internal/sitetest"
+	"tidemark/services/journal"
 )
 
 // synchrony is how a synchronous directory stands.
@@ -39,7 +40,9 @@ func writeSafely(ctx context.Context, conn *nbdclient.Conn) <-chan error {
 // TestSynchronousDisaster cuts the link under writers that flush, and then kills both sites. The replica is
 // delayed, so all that it has confirmed lies in its journal alone.
 func TestSynchronousDisaster(t *testing.T) {
+	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.SiteAway = 2 * time.Second })
 	east, west, wire := linkedPair(t)
 	images := []string{"vms/prod/a", "vms/prod/b"}
 	for _, image := range images {
@@ -85,6 +88,7 @@ func TestSynchronousDisaster(t *testing.T) {
 func TestSynchronousWhenAway(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	east, west, wire := linkedPair(t)
 	east.createImage("vms/prod/a", "8MiB")
 	east.refused(2, "usage", "mirror", "set", "vms/prod", "--when-away", "degrade")

@@ -6,10 +6,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"tidemark/internal/sitetest"
 )
 
 // The folder's name is nothing that a URI or the address of a socket could hold.
 func TestBenchCompare(t *testing.T) {
+	sitetest.Long(t)
 	t.Parallel()
 	need(t, "fio", "qemu-nbd", "nbdkit")
 	dir := filepath.Join(t.TempDir(), "größe, a=b: 5% & "+strings.Repeat("long", 30))

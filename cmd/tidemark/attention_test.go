@@ -7,6 +7,7 @@ import (
 
 // What is known of a site is shown although its policy service is down.
 func TestStatusWithoutPolicy(t *testing.T) {
+	t.Parallel()
 	data := t.TempDir()
 	hub := startServe(t, "--data", data, "--site", "east", "--node", "n1", "--services", "journal,replayer,notifier")
 	at := hub.values["nats"]

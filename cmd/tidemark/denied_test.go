@@ -11,6 +11,7 @@ import (
 
 // The monitor's key gets NATS' permission error from every kind of request, and still runs what only looks.
 func TestMonitorIsDeniedAtOnce(t *testing.T) {
+	t.Parallel()
 	data := filepath.Join(t.TempDir(), "east")
 	site := startServe(t, "--data", data, "--site", "east", "--auth")
 	as := func(user, command string) (int, string, string) {

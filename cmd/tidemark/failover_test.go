@@ -124,6 +124,7 @@ func TestPoolOfManyChangesItsRole(t *testing.T) {
 // A peer that is gone can be removed, with what followed it: nothing waits for it.
 func TestUnreachablePeerIsRemoved(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
 	p := mirroredPair(t, "vms/a", "vms/b", "vms/c")
 	at := p.west.values["nats"]
 	p.must(p.east, "", "mirror", "demote", "vms/c")
@@ -187,6 +188,7 @@ func BenchmarkForcedFailOver(b *testing.B) {
 // is not copied anew.
 func TestLostPrimaryFollowsWhenItIsBack(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
 	data := t.TempDir()
 	east := func() *serving { return startServe(t, "--data", data, "--site", "east", "--node", "e1") }
 	p := &twoSites{t: t, east: east(), west: startServe(t, "--data", t.TempDir(), "--site", "west", "--journal-checkpoint-age", "100ms")}

@@ -10,6 +10,7 @@ import (
 // A site whose streams or copies are not where they were does not start, says what is missing
 // and changes nothing; with them back it goes on as what it was.
 func TestServeMissesItsSite(t *testing.T) {
+	t.Parallel()
 	data, aside := t.TempDir(), filepath.Join(t.TempDir(), "aside")
 	s := startServe(t, "--data", data, "--site", "east")
 	at := []string{"--nats-url", s.values["nats"]}

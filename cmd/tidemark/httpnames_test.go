@@ -8,6 +8,7 @@ import (
 // A site that was started without more answers a browser that asks by address, and not one that
 // was led to it by a name that means this host.
 func TestHTTPAnswersUnderItsNames(t *testing.T) {
+	t.Parallel()
 	s := startServe(t, "--data", t.TempDir(), "--http-name", "East.Example")
 	for _, c := range []struct {
 		host, path string

@@ -11,6 +11,7 @@ import (
 
 // What a former journal tells of images has the names of then, whatever happened in the journals behind it.
 func TestFormerJournalHasTheNamesOfThen(t *testing.T) {
+	t.Parallel()
 	site := startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "n1")
 	run := func(command string) (out string) {
 		t.Helper()
@@ -49,6 +50,7 @@ func TestFormerJournalHasTheNamesOfThen(t *testing.T) {
 
 // A former journal whose last message is damaged is listed, and can be deleted.
 func TestDamagedFormerJournal(t *testing.T) {
+	t.Parallel()
 	data := t.TempDir()
 	site := startServe(t, "--data", data, "--site", "east", "--node", "n1")
 	run := func(command string) (out string) {

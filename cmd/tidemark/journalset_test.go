@@ -7,6 +7,7 @@ import (
 
 // What is set for one directory's journal is in force when the command ends, and after a restart.
 func TestJournalSetCommand(t *testing.T) {
+	t.Parallel()
 	data := t.TempDir()
 	s := startServe(t, "--data", data, "--site", "east", "--node", "n1", "--journal-max-bytes", "1GiB")
 	run := func(want int, command string) string {

@@ -27,7 +27,12 @@ func main() {
 
 // runCommand carries out one command line and returns its exit code.
 func runCommand(ctx context.Context, args []string, in io.Reader, out, messages io.Writer) int {
-	c := &cli{in: in, out: out, messages: messages}
+	c := &cli{in: in, out: out, messages: messages, serviceTimeouts: testTimeouts()}
+	return c.runLine(ctx, args)
+}
+
+// runLine runs a command line, reports its error and returns the exit code.
+func (c *cli) runLine(ctx context.Context, args []string) int {
 	root := newRoot(c)
 	err := c.execute(ctx, root, args)
 	if err == nil {

@@ -18,6 +18,10 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"tidemark/internal/sitetest"
+	"tidemark/services/journal"
+	"tidemark/services/notifier"
+	"tidemark/services/policy"
+	"tidemark/services/replayer"
 )
 
 const testTime = sitetest.Patience
@@ -154,8 +158,14 @@ func launchServe(t testing.TB, args ...string) *serving {
 		all = append(all, "--nats-listen", "127.0.0.1:0")
 	}
 	out, in := io.Pipe()
+	c := &cli{in: strings.NewReader(""), out: in, messages: s.log, serviceTimeouts: serviceTimeouts{
+		Journal:  sitetest.Timeouts(t, journal.DefaultTimeouts()),
+		Replayer: sitetest.Timeouts(t, replayer.DefaultTimeouts()),
+		Policy:   sitetest.Timeouts(t, policy.DefaultTimeouts()),
+		Notifier: sitetest.Timeouts(t, notifier.DefaultTimeouts()),
+	}}
 	go func() {
-		s.code = runCommand(ctx, all, strings.NewReader(""), in, s.log)
+		s.code = c.runLine(ctx, all)
 		_ = in.Close()
 		close(s.ended)
 	}()

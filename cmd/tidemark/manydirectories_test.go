@@ -44,7 +44,7 @@ func largeSite(t *testing.T, directories, nodes int) (large *largesite.Site, at 
 		})
 	}
 	for _, service := range []service{
-		policy.New(policy.Deps{Bus: s.Bus, Node: s.Node, Log: s.Log}), notifier.New(notifier.Deps{Bus: s.Bus, Node: s.Node, Log: s.Log}),
+		policy.New(policy.Deps{Bus: s.Bus, Node: s.Node, Log: s.Log, Timeouts: sitetest.Timeouts(t, policy.DefaultTimeouts())}), notifier.New(notifier.Deps{Bus: s.Bus, Node: s.Node, Log: s.Log, Timeouts: sitetest.Timeouts(t, notifier.DefaultTimeouts())}),
 	} {
 		run(service.Run)
 		<-service.Ready()
@@ -140,6 +140,7 @@ func TestManyDirectoriesAreTold(t *testing.T) {
 
 // Status sends no request twice, and lists the directories only of a site that is small enough to show them.
 func TestStatusAsksOnce(t *testing.T) {
+	t.Parallel()
 	for directories, unasked := range map[int]string{directoriesShown: api.DirectorySummary, directoriesShown + 1: api.DirectoryList} {
 		t.Run(strconv.Itoa(directories), func(t *testing.T) {
 			_, at, _ := largeSite(t, directories, 1)

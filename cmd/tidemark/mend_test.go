@@ -85,6 +85,7 @@ func servesPrecious(t *testing.T, data string) *serving {
 // A damaged byte in a stream that is worth nothing, or can be said again, keeps nobody from an
 // image: the stream is made anew, and the old one is kept.
 func TestDamagedStreamIsMadeAnew(t *testing.T) {
+	t.Parallel()
 	for _, stream := range []string{"INSTANCES", "NOTIFICATIONS", "LIFECYCLE"} {
 		t.Run(stream, func(t *testing.T) {
 			t.Parallel()
@@ -100,6 +101,7 @@ func TestDamagedStreamIsMadeAnew(t *testing.T) {
 // Where pools or directories are damaged, the site says which command mends it. That says what
 // it would do, does it when told, and the site is the one that it was.
 func TestMend(t *testing.T) {
+	t.Parallel()
 	for _, stream := range []string{"POOLS", "DIRECTORIES"} {
 		t.Run(stream, func(t *testing.T) {
 			t.Parallel()

@@ -101,6 +101,7 @@ func (s scrape) selects(v *parser.VectorSelector) bool {
 // with those labels; counters only rise, gauges are what there is, and nothing is left of a
 // directory that is gone.
 func TestMetricsOfAPair(t *testing.T) {
+	t.Parallel()
 	takes := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer takes.Close()
 	secret := filepath.Join(t.TempDir(), "secret")

@@ -22,6 +22,7 @@ func (n *namesakes) line(directory, site string) string {
 // a person, and what was removed stays out.
 func TestWholePoolIsFollowed(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
 	n := startNamesakes(t)
 	n.must("east", "", "image", "create", "p/a/b/disk", "--size", "1MiB")
 	if got := n.line("p/a/b", "east"); got != "nobody not followed: nobody asked for it" {

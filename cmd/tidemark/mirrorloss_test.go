@@ -16,6 +16,7 @@ import (
 
 // A forced promotion is never silent about its loss, however policy answers the question before it.
 func TestForcedPromotionSaysItsLoss(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		delay time.Duration
 		err   error

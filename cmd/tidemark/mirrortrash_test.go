@@ -11,6 +11,7 @@ import (
 // follows, and in its own once it is promoted; also after a resync, and whatever was killed.
 func TestRemovedImageIsRestored(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
 	n := &namesakes{t, map[string]*serving{}}
 	for _, name := range []string{"east", "west"} {
 		n.sites[name] = startServe(t, "--data", t.TempDir(), "--site", name, "--node", name+"1")

@@ -64,6 +64,7 @@ func (n *namesakes) status() string {
 // until another one is named.
 func TestReplicaBelongsToOneSource(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
 	n := startNamesakes(t)
 	code, _, messages := n.run("west", "", "mirror", "add", "p/x")
 	if code != 5 || !strings.Contains(messages, "sites east and north have different directories p/x") || !strings.Contains(messages, "mirror add --from") {
@@ -102,6 +103,7 @@ func TestReplicaBelongsToOneSource(t *testing.T) {
 // split brain, and does not take the place of a source that is away.
 func TestNamesakeHasNoPartInADirectory(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
 	n := startNamesakes(t)
 	n.must("west", "", "mirror", "add", "p/x", "--from", "north")
 	n.follows("north's directory is followed", "p/x/of-north")

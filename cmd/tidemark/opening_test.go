@@ -12,6 +12,7 @@ import (
 // A client that comes back while the site is just starting waits for its disk, and is not told that there
 // is none.
 func TestClientWaitsForADirectoryThatIsOpened(t *testing.T) {
+	t.Parallel()
 	data := t.TempDir()
 	site := startServe(t, "--data", data, "--site", "east", "--node", "n1")
 	for _, args := range [][]string{{"pool", "create", "vms"}, {"image", "create", "vms/db/disk", "--size", "1MiB"}} {

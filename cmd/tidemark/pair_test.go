@@ -16,6 +16,7 @@ import (
 // TestTwoSites runs the scripts that talk to two sites, at $EAST and $WEST.
 func TestTwoSites(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
 	east := startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "e1")
 	west := startServe(t, "--data", t.TempDir(), "--site", "west", "--node", "w1")
 	t.Run("scripts", func(t *testing.T) { // returns when all of them have ended

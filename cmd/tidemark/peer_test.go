@@ -52,6 +52,7 @@ func (g *neighbour) eventually(what, text string, there bool, args ...string) {
 // waits no more for the replica of the other.
 func TestPeersStayInTouch(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
 	east, west := startNeighbour(t, "east"), startNeighbour(t, "west")
 	for _, g := range []*neighbour{east, west} {
 		g.must("", "pool", "create", "p")

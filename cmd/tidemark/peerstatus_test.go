@@ -9,6 +9,7 @@ import (
 // Both sites say, before a fail-over needs it, that one of them cannot be reached back.
 func TestStatusTellsOfPeers(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
 	east, west := startNeighbour(t, "east"), startNeighbour(t, "west")
 	west.stop(t)
 	west.start("west", "--advertise", "tls"+east.values["nats"][len("nats"):]) // where TLS is not spoken

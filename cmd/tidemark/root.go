@@ -38,7 +38,8 @@ type cli struct {
 	noProgress bool
 	version    bool
 
-	natsOptions []nats.Option // of every connection, see untilDenied
+	natsOptions     []nats.Option // of every connection, see untilDenied
+	serviceTimeouts serviceTimeouts
 
 	// acting is set once a command's own code runs: an error before that is a wrong
 	// command line.

@@ -177,6 +177,7 @@ func eventful(t *testing.T, s siteUnderTest, dir string) {
 // the same one after a rollback.
 func TestJournalExportAndImport(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
 	s := siteUnderTest{startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "n1")}
 	s.run(t, "", "pool", "create", "jou")
 	eventful(t, s, "jou/a")
@@ -271,6 +272,7 @@ func oneLineOf(document string) string { return fmt.Sprintf("%d %s\n", len(docum
 
 // After ten writes the journal is ten entries longer, and its client reaches the end.
 func TestJournalStatusCounts(t *testing.T) {
+	t.Parallel()
 	s := siteUnderTest{startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "n1")}
 	s.run(t, "", "pool", "create", "jou")
 	s.run(t, "", "image", "create", "jou/a/disk", "--size", "4MiB")

@@ -5,10 +5,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/sitetest"
+	"tidemark/services/replayer"
 )
 
 // spread is a site whose replicas lie at nodes of their own, and the primary's.
@@ -44,7 +46,9 @@ func newSpread(t *testing.T, first string) (s *spread, n1 *serving) {
 
 func (s *spread) node(name, folder string) *serving {
 	s.t.Helper()
-	return startServe(s.t, "--data", folder, "--node", name, "--nats-url", s.west.values["nats"], "--site-key", s.key, "--services", "journal,replayer")
+	node := startServe(s.t, "--data", folder, "--node", name, "--nats-url", s.west.values["nats"], "--site-key", s.key, "--services", "journal,replayer")
+	sitetest.Eventually(s.t, "the site knows "+name, func() bool { return slices.Contains(s.west.daemons(s.t)[name].Services, serviceReplayer) })
+	return node
 }
 
 // promoted makes everything primary at west by force, and demands that the images are whole, at n1.
@@ -65,6 +69,8 @@ func (s *spread) promoted() {
 // its node is started again. What has no copy yet goes to the new node.
 func TestReplicasStayWhenThePrimaryIsLost(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *replayer.Timeouts) { to.Stall = 4 * time.Second })
 	first := t.TempDir()
 	s, n1 := newSpread(t, first)
 	s.east.stop(t)
@@ -73,7 +79,6 @@ func TestReplicasStayWhenThePrimaryIsLost(t *testing.T) {
 	}
 	sitetest.Eventually(t, "it is known that the primary is not heard", func() bool { return facts(events.StreamPositions, `"unheard":true`) == len(s.names) })
 	s.node("n2", t.TempDir())
-	sitetest.Eventually(t, "the site knows n2", func() bool { return slices.Contains(s.west.daemons(t)["n2"].Services, serviceReplayer) })
 	s.west.run(t, "", "mirror", "add", "vms/new")
 	sitetest.Eventually(t, "the new one is at n2", func() bool { return s.west.directory(t, "vms/new").Node == "n2" })
 	n1.stop(t)
@@ -94,6 +99,7 @@ func TestReplicasStayWhenThePrimaryIsLost(t *testing.T) {
 // is refused, and names it.
 func TestForcedPromotionWhileReplicasMove(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
 	first := t.TempDir()
 	s, n1 := newSpread(t, first)
 	for _, d := range s.names {

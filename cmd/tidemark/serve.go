@@ -67,6 +67,8 @@ type serveConfig struct {
 	insecure         bool
 	level            slog.Level
 	patience         time.Duration // for an outside NATS server to answer
+
+	timeouts serviceTimeouts
 }
 
 func newServe(c *cli) *cobra.Command {
@@ -94,6 +96,7 @@ is 1. A second signal ends the process at once, with 1.`,
 		for _, warning := range s.origins.Overrides() {
 			log.Warn("the environment overrides the configuration file", "detail", warning)
 		}
+		s.cfg.timeouts = c.serviceTimeouts
 		return serve(cmd.Context(), s.cfg, log, c.out)
 	}
 	return cmd

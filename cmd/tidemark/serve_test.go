@@ -12,6 +12,7 @@ import (
 )
 
 func TestServeKeepsWhatItHasAcknowledged(t *testing.T) {
+	t.Parallel()
 	data := t.TempDir()
 	s := startServe(t, "--data", data, "--site", "a site", "--node", "n1")
 	if s.values["nbd"] != unixPrefix+s.socket || s.values["nats"] == "" || s.values["http"] == "" {
@@ -85,6 +86,7 @@ func fetch(t *testing.T, url string) string {
 }
 
 func TestServicesInProcessesOfTheirOwn(t *testing.T) {
+	t.Parallel()
 	data := t.TempDir()
 	hub := startServe(t, "--data", data, "--site", "east", "--node", "n1", "--services", "policy")
 	if hub.values["nbd"] != "" {
@@ -134,6 +136,7 @@ func TestServicesInProcessesOfTheirOwn(t *testing.T) {
 // A second data folder by the name of a node that lives would get all that the first
 // one holds: it is refused, and changes nothing.
 func TestNodeNameIsTaken(t *testing.T) {
+	t.Parallel()
 	hub := startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "n1")
 	at := hub.values["nats"]
 	other := t.TempDir()
@@ -185,6 +188,7 @@ func startOutside(t *testing.T, syncAlways bool, users ...*server.User) *server.
 }
 
 func TestOutsideServerMustProveThatItSyncs(t *testing.T) {
+	t.Parallel()
 	good, goodMonitor := outsideServer(t, true)
 	lazy, lazyMonitor := outsideServer(t, false)
 	for name, c := range map[string]struct {
@@ -219,6 +223,7 @@ func TestOutsideServerMustProveThatItSyncs(t *testing.T) {
 }
 
 func TestSyncIsRefusedOnARelaxedServer(t *testing.T) {
+	t.Parallel()
 	hub := startServe(t, "--data", t.TempDir(), "--services", "policy", "--durability", "relaxed")
 	s := launchServe(t, "--data", t.TempDir(), "--services", "journal", "--nats-url", hub.values["nats"])
 	if code := s.wait(t); code != 5 || !strings.Contains(s.log.String(), "--durability relaxed") {

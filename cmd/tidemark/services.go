@@ -20,6 +20,14 @@ type service interface {
 	Ready() <-chan struct{}
 }
 
+// serviceTimeouts are those of all services. The zero value, which is the only one outside tests, gives the defaults.
+type serviceTimeouts struct {
+	Journal  journal.Timeouts
+	Replayer replayer.Timeouts
+	Policy   policy.Timeouts
+	Notifier notifier.Timeouts
+}
+
 type namedService struct {
 	name string
 	service
@@ -54,22 +62,24 @@ func (p *process) assemble(context.Context) error {
 				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.guards.dialer,
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability,
 				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files, Servers: p.servers(),
-				FrontLog: front.Mode(p.cfg.journal.frontLog), Rings: p.rings(), NATS: p.natsURL(),
+				FrontLog: front.Mode(p.cfg.journal.frontLog), Rings: p.rings(), NATS: p.natsURL(), Timeouts: p.cfg.timeouts.Journal,
 			})
 			p.exports = append(p.exports, owner.Exports())
 			s = owner
 		case serviceReplayer:
 			follower := replayer.New(replayer.Deps{
 				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.guards.dialer,
-				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability, FS: files,
+				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability, FS: files, Timeouts: p.cfg.timeouts.Replayer,
 			})
 			p.exports = append(p.exports, follower.Exports())
 			s = follower
 		case servicePolicy:
-			s = policy.New(policy.Deps{Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics, Dialer: p.guards.dialer})
+			s = policy.New(policy.Deps{
+				Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics, Dialer: p.guards.dialer, Timeouts: p.cfg.timeouts.Policy,
+			})
 		case serviceNotifier:
 			s = notifier.New(notifier.Deps{
-				Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics, Webhooks: p.cfg.webhooks.config,
+				Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics, Webhooks: p.cfg.webhooks.config, Timeouts: p.cfg.timeouts.Notifier,
 			})
 		}
 		p.services = append(p.services, namedService{name, s})

@@ -121,10 +121,10 @@ func (g *guarded) serve(name, founder string) {
 	}
 	const journalBytes = 64 << 20
 	for _, s := range []service{
-		policy.New(policy.Deps{Bus: g.connect(access.Policy), Node: g.node, Log: g.log}),
-		notifier.New(notifier.Deps{Bus: g.connect(access.Notifier), Node: g.node, Log: g.log}),
-		journal.New(journal.Deps{Bus: g.connect(access.Journal), Node: g.node, Log: g.log, JournalBytesMax: journalBytes, Durability: bus.Relaxed}),
-		replayer.New(replayer.Deps{Bus: g.connect(access.Replayer), Node: g.node, Log: g.log, JournalBytesMax: journalBytes, Durability: bus.Relaxed}),
+		policy.New(policy.Deps{Bus: g.connect(access.Policy), Node: g.node, Log: g.log, Timeouts: sitetest.Timeouts(g.t, policy.DefaultTimeouts())}),
+		notifier.New(notifier.Deps{Bus: g.connect(access.Notifier), Node: g.node, Log: g.log, Timeouts: sitetest.Timeouts(g.t, notifier.DefaultTimeouts())}),
+		journal.New(journal.Deps{Bus: g.connect(access.Journal), Node: g.node, Log: g.log, Timeouts: sitetest.Timeouts(g.t, journal.DefaultTimeouts()), JournalBytesMax: journalBytes, Durability: bus.Relaxed}),
+		replayer.New(replayer.Deps{Bus: g.connect(access.Replayer), Node: g.node, Log: g.log, Timeouts: sitetest.Timeouts(g.t, replayer.DefaultTimeouts()), JournalBytesMax: journalBytes, Durability: bus.Relaxed}),
 	} {
 		sitetest.Run(g.t, s.Run)
 		<-s.Ready()

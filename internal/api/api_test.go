@@ -49,6 +49,7 @@ func serve(t testing.TB, nc *nats.Conn, handlers ...api.Handler) (stop func()) {
 func conn(t testing.TB) *nats.Conn { return sitetest.Start(t, "east").Bus.Conn() }
 
 func TestCall(t *testing.T) {
+	t.Parallel()
 	nc := conn(t)
 	serve(t, nc, api.On("test.greet", func(_ context.Context, q question) (answer, error) {
 		return answer{fmt.Sprint(q.Name, " ", q.Count)}, nil
@@ -74,6 +75,7 @@ func TestCall(t *testing.T) {
 
 // TestStrictRequests sends bodies that are not what is asked for.
 func TestStrictRequests(t *testing.T) {
+	t.Parallel()
 	nc := conn(t)
 	serve(t, nc, api.On("test.greet", func(context.Context, question) (answer, error) { return answer{"fine"}, nil }))
 	for _, body := range []string{
@@ -104,6 +106,7 @@ func TestStrictRequests(t *testing.T) {
 
 // TestErrorsTravel: a caller gets the code and the message that the service gave.
 func TestErrorsTravel(t *testing.T) {
+	t.Parallel()
 	nc := conn(t)
 	cases := map[string]error{
 		"usage":     fault.New(fault.Usage, "no"),
@@ -123,6 +126,7 @@ func TestErrorsTravel(t *testing.T) {
 }
 
 func TestAnswerTooLarge(t *testing.T) {
+	t.Parallel()
 	nc := conn(t)
 	serve(t, nc, api.On("test.long", func(context.Context, api.Nothing) (string, error) { return strings.Repeat("x", 3<<20), nil }))
 	if _, err := api.Call[string](within(t), nc, "test.long", api.Nothing{}); fault.CodeOf(err) != fault.Internal {
@@ -131,6 +135,7 @@ func TestAnswerTooLarge(t *testing.T) {
 }
 
 func TestNobodyAnswers(t *testing.T) {
+	t.Parallel()
 	nc := conn(t)
 	_, err := api.Call[answer](within(t), nc, "test.none", question{})
 	if fault.CodeOf(err) != fault.Timeout || !api.Nobody(err) || fault.ExitCode(err) != 6 {
@@ -157,6 +162,7 @@ func TestNobodyAnswers(t *testing.T) {
 
 // TestSeries: messages of one's own form, then perhaps an error in the package's.
 func TestSeries(t *testing.T) {
+	t.Parallel()
 	nc := conn(t)
 	serve(t, nc, api.OnSeries("test.count", func(_ context.Context, q question, send func([]byte) error) error {
 		for i := range q.Count {
@@ -202,6 +208,7 @@ func TestSeries(t *testing.T) {
 
 // TestBounded: requests beyond the bound wait, and are all answered.
 func TestBounded(t *testing.T) {
+	t.Parallel()
 	nc := conn(t)
 	const bound, all = 64, 200
 	var running, most atomic.Int64
@@ -232,6 +239,7 @@ func TestBounded(t *testing.T) {
 
 // TestStopWaits: no handler runs once stop has returned, and those that run are told.
 func TestStopWaits(t *testing.T) {
+	t.Parallel()
 	nc := conn(t)
 	for range 20 {
 		var running atomic.Int64
@@ -260,6 +268,7 @@ func TestStopWaits(t *testing.T) {
 
 // TestShared: two that serve the same subject share the requests.
 func TestShared(t *testing.T) {
+	t.Parallel()
 	site := sitetest.Start(t, "east")
 	nc := site.Bus.Conn()
 	var served [2]atomic.Int64
@@ -285,6 +294,7 @@ func TestShared(t *testing.T) {
 // of those that are to be taken first.
 func TestServingBeginsAnew(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
 	for name, call := range map[string]func(context.Context, *nats.Conn, string, any) (answer, error){
 		"asked": api.Call[answer], "taken": api.CallTaken[answer],
 	} {
@@ -336,6 +346,7 @@ func beginAnew(t *testing.T, call func(context.Context, *nats.Conn, string, any)
 // TestServingEndsWithoutALink: what is no longer served when a lost connection comes back is
 // nobody's, and gets no share of the requests once it is served anew.
 func TestServingEndsWithoutALink(t *testing.T) {
+	t.Parallel()
 	site := sitetest.Start(t, "east")
 	link := sitetest.NewLink(t, site.Server.URL())
 	far, err := nats.Connect(link.URL, nats.MaxReconnects(-1), nats.ReconnectWait(10*time.Millisecond))

@@ -13,6 +13,7 @@ import (
 // Requests of one connection have one asker, and no other connection has it, with or without an inbox
 // of its user's own.
 func TestAskerTellsConnectionsApart(t *testing.T) {
+	t.Parallel()
 	at := sitetest.Start(t, "east")
 	serve(t, at.Bus.Conn(), api.On("test.who", func(ctx context.Context, _ api.Nothing) (string, error) { return api.Asker(ctx), nil }))
 	known := map[string]bool{api.Asker(t.Context()): true} // nobody

@@ -53,6 +53,7 @@ func TestLong(t *testing.T) {
 }
 
 func TestLongUnanswered(t *testing.T) {
+	t.Parallel()
 	nc := conn(t)
 	tell := func(api.Progress) {}
 	_, err := api.CallLong[answer](within(t), nc, "test.none", question{}, time.Minute, tell)

@@ -11,6 +11,7 @@ import (
 
 // An answer that no message could hold arrives, and so do refusals and small ones.
 func TestAnswersInParts(t *testing.T) {
+	t.Parallel()
 	nc := conn(t)
 	serve(t, nc, api.On("test.list", func(_ context.Context, n int) ([]string, error) {
 		if n < 0 {

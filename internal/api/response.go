@@ -32,10 +32,11 @@ type response struct {
 	terms   terms
 	legacy  bool               // the asker has not announced the exchange
 	pace    *nats.Subscription // of a paced series, from its first part on
+	silence time.Duration      // see paceSilence
 }
 
 func newResponse(nc *nats.Conn, request *nats.Msg) *response {
-	r := &response{nc: nc, request: request, terms: announcedTerms(request.Header)}
+	r := &response{nc: nc, request: request, silence: paceSilence, terms: announcedTerms(request.Header)}
 	if len(r.terms) == 0 {
 		r.terms, r.legacy = legacyTerms(request.Header), true
 	}
@@ -124,7 +125,7 @@ func (r *response) part(ctx context.Context, data []byte) (err error) {
 
 func (r *response) awaitNext(ctx context.Context) error {
 	for {
-		word, err := receiveWithin(ctx, r.pace, paceSilence)
+		word, err := receiveWithin(ctx, r.pace, r.silence)
 		if err != nil {
 			return fault.New(fault.Timeout, "wait for the receiver of %s: %w", r.request.Subject, err)
 		}

@@ -32,7 +32,7 @@ func TestSeriesIsSentAsItIsAskedFor(t *testing.T) {
 			}
 			ended <- nil
 			return nil
-		}))
+		}).WithPaceSilence(5*time.Second))
 	if err != nil {
 		t.Fatal(err)
 	}

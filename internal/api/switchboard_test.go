@@ -15,6 +15,7 @@ import (
 
 // More requests than one directory handles at a time wait for their turn, and hold up no other directory.
 func TestSwitchboardHoldsUpNobody(t *testing.T) {
+	t.Parallel()
 	const requests, handled = 200, 64
 	nc, log := conn(t), slog.New(slog.DiscardHandler)
 	board, goOn := api.NewSwitchboard(nc, log), make(chan struct{})

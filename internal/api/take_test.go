@@ -76,6 +76,7 @@ func TestHungMember(t *testing.T) {
 
 // TestTaken: who gets no answer in time is told whether the request was taken up.
 func TestTaken(t *testing.T) {
+	t.Parallel()
 	nc := conn(t)
 	begun, release := make(chan struct{}), make(chan struct{})
 	serve(t, nc, api.On("test.work", func(context.Context, question) (answer, error) {

@@ -36,6 +36,7 @@ func deleteUnderReader(ctx context.Context, t *testing.T) (b *bus.Bus, name, sub
 // TestStreamIsDeletedUnderItsReader: a reader of a stream that is no more is told, and does
 // not wait for it to come back.
 func TestStreamIsDeletedUnderItsReader(t *testing.T) {
+	t.Parallel()
 	_, _, _, followed := deleteUnderReader(within(t), t)
 	if err := <-followed; !errors.Is(err, bus.ErrNotFound) {
 		t.Errorf("its reader ended with %v", err)
@@ -46,6 +47,7 @@ func TestStreamIsDeletedUnderItsReader(t *testing.T) {
 // same name has other messages at the same sequences; its reader is told, and does not wait
 // for those that follow.
 func TestStreamIsReplacedUnderItsReader(t *testing.T) {
+	t.Parallel()
 	ctx := within(t)
 	b, name, subject, followed := deleteUnderReader(ctx, t)
 	again, err := b.OpenLog(ctx, events.Stream{Name: name, Subjects: []string{subject}})

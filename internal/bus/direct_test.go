@@ -93,6 +93,7 @@ func wiredLog(t *testing.T) (*wire, *bus.Log, string) {
 // once, and the log goes on.
 func TestOwnConnectionFails(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
 	for name, fault := range map[string]func(*wire) *atomic.Bool{
 		"nothing is sent":      func(w *wire) *atomic.Bool { return &w.loseWrites },
 		"the answer is lost":   func(w *wire) *atomic.Bool { return &w.loseReads },
@@ -150,6 +151,7 @@ func TestOwnConnectionIsSilent(t *testing.T) {
 // use it answers the pings.
 func TestOwnConnectionEnds(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
 	w, l, subject := wiredLog(t)
 	seq := uint64(2)
 	for deadline := time.Now().Add(2 * time.Minute); w.pings.Load() == 0; seq++ {
@@ -188,6 +190,7 @@ func await(t *testing.T, ok func() bool) {
 // TestOwnConnectionCarriesAnyLength: a message is what was appended, however it was cut
 // into pieces.
 func TestOwnConnectionCarriesAnyLength(t *testing.T) {
+	t.Parallel()
 	w, l, subject := wiredLog(t)
 	last := uint64(2)
 	for _, n := range []int{0, 1, 4 << 10, 64<<10 - 1, 64 << 10, 128 << 10, 192<<10 - 1, 192 << 10, 192<<10 + 1, 256 << 10, 500_000, 512 << 10, 1 << 20} {

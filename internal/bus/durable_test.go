@@ -16,6 +16,7 @@ import (
 // TestDurable: a place outlives whoever reads at it; one message is out at a time, and
 // comes again when it was given back, or when its reader says nothing.
 func TestDurable(t *testing.T) {
+	t.Parallel()
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	b := inProcess(t, s)
 	l, subject := newLog(t, b, 0)
@@ -80,6 +81,7 @@ func TestDurable(t *testing.T) {
 // give out again only in an hour, by a clock that was an hour ahead, comes soon to who opens the
 // place anew.
 func TestDurableAfterTheClockWasSetBack(t *testing.T) {
+	t.Parallel()
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	b := inProcess(t, s)
 	l, subject := newLog(t, b, 0)
@@ -103,6 +105,7 @@ func TestDurableAfterTheClockWasSetBack(t *testing.T) {
 // A reader that asks while its server is away gets the message once the server is back, and ends if its
 // connection is closed first.
 func TestDurableAsksDuringAnOutage(t *testing.T) {
+	t.Parallel()
 	for _, want := range []error{nil, nats.ErrConnectionClosed} {
 		dir, listen := t.TempDir(), sitetest.FreeAddress(t)
 		s := start(t, dir, listen)

@@ -13,6 +13,7 @@ import (
 
 // A limit below what a log holds drops nothing, and leaves room for a tag; a higher one lets all in again.
 func TestLimitOfALog(t *testing.T) {
+	t.Parallel()
 	b := inProcess(t, start(t, t.TempDir(), "127.0.0.1:0"))
 	ctx := within(t)
 	l, subject := newLog(t, b, 64<<20)

@@ -16,6 +16,7 @@ import (
 
 // TestGuestReadsMuch: much more than one delivery is given, live and afterwards, in order.
 func TestGuestReadsMuch(t *testing.T) {
+	t.Parallel()
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	l, subject := newLog(t, inProcess(t, s), 0)
 	const messages = 100

@@ -71,6 +71,7 @@ func TestServerRestart(t *testing.T) {
 
 // After a lost connection, a watcher receives the facts that were published meanwhile.
 func TestWatchOverRestart(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	listen := sitetest.FreeAddress(t)
 	s := start(t, dir, listen)
@@ -191,6 +192,7 @@ func rot(t *testing.T, dir, stream string, data []byte, index bool) {
 // TestNobodySyncs: a remote syncer whose server's process is away does not call
 // anything safe; when the process is back, it is asked again.
 func TestNobodySyncs(t *testing.T) {
+	t.Parallel()
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	b := connect(t, bus.Config{Options: []nats.Option{s.InProcess()}})
 	l, subject := newLog(t, b, 0)
@@ -218,6 +220,7 @@ func TestNobodySyncs(t *testing.T) {
 
 // TestFailedSync: a sync that was tried and failed is an error at once.
 func TestFailedSync(t *testing.T) {
+	t.Parallel()
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	b := inProcess(t, s)
 	var asked atomic.Int64
@@ -241,6 +244,7 @@ func TestFailedSync(t *testing.T) {
 // TestSyncMeetsTheEndOfItsServer: a process that is stopping refuses; the one that follows it
 // is asked.
 func TestSyncMeetsTheEndOfItsServer(t *testing.T) {
+	t.Parallel()
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	b := inProcess(t, s)
 	var asked atomic.Int64

@@ -30,6 +30,7 @@ func change(t *testing.T, c holder.Catalog, facts ...events.Event) {
 // A copy that follows describes and exports snapshots and links, and the export of a
 // snapshot ends with it.
 func TestSnapshotsOfACopy(t *testing.T) {
+	t.Parallel()
 	own, content := filled(t)
 	site := sitetest.Start(t, "west")
 	serve(t, site, append(own.Handlers(), own.Refusals()...))
@@ -91,6 +92,7 @@ func TestSnapshotsOfACopy(t *testing.T) {
 
 // Whatever changes a directory is refused by a copy that follows.
 func TestRefusals(t *testing.T) {
+	t.Parallel()
 	own, _ := filled(t)
 	site := sitetest.Start(t, "west")
 	serve(t, site, own.Refusals())

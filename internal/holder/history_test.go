@@ -57,6 +57,7 @@ func newCopy(t *testing.T) *replica.Replica {
 
 // A long history is asked for page by page, as far back as a comparison needs.
 func TestHistoryOfAnotherSite(t *testing.T) {
+	t.Parallel()
 	at := sitetest.Start(t, "east")
 	theirs := newCopy(t)
 	source := SyncSource{

@@ -88,6 +88,7 @@ func serve(t *testing.T, site *sitetest.Site, handlers []api.Handler) {
 }
 
 func TestImages(t *testing.T) {
+	t.Parallel()
 	own, _ := filled(t)
 	site := sitetest.Start(t, "east")
 	serve(t, site, slices.Concat(own.Handlers(), own.Refusals()))
@@ -114,6 +115,7 @@ func TestImages(t *testing.T) {
 }
 
 func TestSyncSource(t *testing.T) {
+	t.Parallel()
 	own, content := filled(t)
 	site := sitetest.Start(t, "east")
 	known := &followers{marks: map[string]events.Mark{}, gone: map[string]bool{}}

@@ -13,6 +13,7 @@ import (
 // A trim that comes between looking at the log and reading its first message is no reason
 // to refuse to say how the journal is.
 func TestJournalStatusDuringATrim(t *testing.T) {
+	t.Parallel()
 	own, _ := filled(t)
 	site := sitetest.Start(t, "east")
 	name := events.JournalStream(own.Name, id)

@@ -15,6 +15,7 @@ import (
 // A node that was fenced since it opened its copy does not drop the journal, which its successor
 // writes by now; one that holds the directory does, once.
 func TestFencedNodeDropsNoJournal(t *testing.T) {
+	t.Parallel()
 	at := sitetest.Start(t, "east")
 	s := events.Stream{Name: events.JournalStream(events.DirectoryName{Pool: "vms", Path: "/prod"}, fencedID), Subjects: []string{"tidemark.journal.east.x.>"}}
 	log, err := at.Bus.OpenLog(t.Context(), s)

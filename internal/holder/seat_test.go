@@ -23,6 +23,7 @@ func seated(at *sitetest.Site) map[events.SeatID]*holder.Directory {
 }
 
 func TestFenceEndsOneSeat(t *testing.T) {
+	t.Parallel()
 	for _, node := range []string{"", "holder", "ü.b"} {
 		fenced := events.SeatID{Directory: fencedID, Node: node}
 		at := sitetest.Start(t, "east")
@@ -43,6 +44,7 @@ func TestFenceEndsOneSeat(t *testing.T) {
 }
 
 func TestEachSeatAnswersForItself(t *testing.T) {
+	t.Parallel()
 	at := sitetest.Start(t, "east")
 	all := seated(at)
 	for seat, d := range all {

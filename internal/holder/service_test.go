@@ -19,6 +19,7 @@ var errUndeletable = errors.New("nothing is deleted here")
 func (undeletable) RemoveAll(string) error { return errUndeletable }
 
 func TestRemoveUsesTheFileSystemOfTheService(t *testing.T) {
+	t.Parallel()
 	at := sitetest.Start(t, "east")
 	s := holder.Service{Bus: at.Bus, Node: at.Node, Log: at.Log, FS: undeletable{vfs.OS()}}
 	r, err := replica.Create(vfs.OS(), at.Node.ReplicaDir(id), replica.Identity{Directory: id})

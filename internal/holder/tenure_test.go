@@ -45,6 +45,7 @@ func lastWord(t *testing.T, at *sitetest.Site) *events.PositionCommitted {
 //
 // It fails when a position is published without a condition.
 func TestTenureEndsAtTheFence(t *testing.T) {
+	t.Parallel()
 	at := sitetest.Start(t, "east")
 	ended := make(chan string, 1)
 	old := tenureOf(at, "1", 3, ended)
@@ -81,6 +82,7 @@ func TestTenureEndsAtTheFence(t *testing.T) {
 
 // A later assignment of the same holder is not covered by the fence of the one before.
 func TestTenureIsRenewed(t *testing.T) {
+	t.Parallel()
 	at := sitetest.Start(t, "east")
 	held := tenureOf(at, "1", 3, nil)
 	if err := held.Check(t.Context()); err != nil {

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/sitetest/seeded"
 )
 
 // In random trees of histories (claims, demotions, orderly and forced promotions, forks at any
@@ -13,7 +14,7 @@ import (
 // the other's history is linked to it.
 func TestRelationsAgainstTree(t *testing.T) {
 	seen := map[Kind]int{}
-	for seed := range uint64(150) {
+	for seed := range seeded.Each(t, 150) {
 		w := newWorld(seed, 3)
 		for range 150 {
 			w.step()
@@ -40,7 +41,7 @@ func (w *world) failOver(from, to int) {
 // moment, wherever the follower stands.
 func TestTwentyRoundsAreNoSplitBrain(t *testing.T) {
 	for _, writes := range []int{0, 3} {
-		for seed := range uint64(50) {
+		for seed := range seeded.Each(t, 50) {
 			w := newWorld(seed, 2)
 			w.claim(0, events.TagOpened)
 			owner := 0

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/sitetest/seeded"
 )
 
 // writes counts the messages with entries on the way from a node down to one that it continues.
@@ -51,7 +52,7 @@ func decide(t *testing.T, a, b *node, forgotA, forgotB int, source Authority) Ve
 // claims alone are no split brain.
 func TestVerdictsAgainstTree(t *testing.T) {
 	seen := map[Verdict]int{}
-	for seed := range uint64(150) {
+	for seed := range seeded.Each(t, 150) {
 		w := newWorld(seed, 3)
 		for range 150 {
 			w.step()
@@ -73,7 +74,7 @@ func TestVerdictsAgainstTree(t *testing.T) {
 // the most, and none shows a split brain.
 func TestCopiesByThemselvesEndWithOneHistory(t *testing.T) {
 	const sites = 4
-	for seed := range uint64(500) {
+	for seed := range seeded.Each(t, 500) {
 		w := newWorld(seed, sites)
 		w.claim(0, events.TagOpened)
 		w.write(0)

@@ -38,6 +38,7 @@ func flood(t *testing.T, s *Server) *nats.Conn {
 // TestStrangersTakeAllConnections: the site's own services come in, and go on; the limit is
 // told, not a line for each who is refused; and a restart would not help, so the server is well.
 func TestStrangersTakeAllConnections(t *testing.T) {
+	t.Parallel()
 	var log bytes.Buffer
 	cfg := config(t.TempDir())
 	cfg.Connections = 40

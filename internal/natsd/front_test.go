@@ -50,6 +50,7 @@ func flushedInRing(t *testing.T) (dir string, number uint64, messages [][]byte) 
 
 // TestRingIsRecoveredAndSynced starts in the modes that keep no ring, too, and on a disk that fails the probe.
 func TestRingIsRecoveredAndSynced(t *testing.T) {
+	t.Parallel()
 	for _, mode := range []SyncMode{SyncFiles, SyncNever} {
 		dir, number, messages := flushedInRing(t)
 		cfg, synced := config(dir), false
@@ -74,6 +75,7 @@ func TestRingIsRecoveredAndSynced(t *testing.T) {
 }
 
 func TestUnrecoveredRingKeepsEverybodyOut(t *testing.T) {
+	t.Parallel()
 	dir, number, _ := flushedInRing(t)
 	cfg := config(dir)
 	cfg.Fsync = func(f *os.File) error {

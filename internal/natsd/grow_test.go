@@ -300,6 +300,7 @@ func TestWhoMayFoundAndWhoMayGrow(t *testing.T) {
 }
 
 func TestGrowthReadsAStreamThatTakesSeveralRequests(t *testing.T) {
+	t.Parallel()
 	l := must(connectLocal(start(t, config(t.TempDir()))))(t)
 	s := must(l.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "LARGE", Subjects: []string{"large"}}))(t)
 	const size, count = 1 << 20, 2 * readBytes >> 20

@@ -9,6 +9,7 @@ import (
 // TestHealthOfLostStream: a stream that could not be recovered would not be after another
 // restart either, which would only take the others away for a while.
 func TestHealthOfLostStream(t *testing.T) {
+	t.Parallel()
 	cfg := config(t.TempDir())
 	s := start(t, cfg)
 	connect(t, s).publish(1)

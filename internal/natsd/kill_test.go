@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/sitetest/seeded"
-
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/sitetest/seeded"
 )
 
 // victimDir names the store in the environment of the child that is killed.
@@ -55,6 +55,7 @@ func exitOn(err error) {
 // TestKilled kills a server in the middle of appending, again and again: nothing that
 // was acknowledged is missing afterwards.
 func TestKilled(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	acknowledged := uint64(0)
 	for range 10 {

@@ -136,6 +136,7 @@ func (c *client) last() uint64 {
 }
 
 func TestRestartKeepsEverything(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	s := start(t, config(dir))
 	c := connect(t, s)
@@ -162,6 +163,7 @@ func TestRestartKeepsEverything(t *testing.T) {
 }
 
 func TestModes(t *testing.T) {
+	t.Parallel()
 	for _, mode := range []SyncMode{SyncFiles, SyncAlways, SyncNever} {
 		t.Run(string(mode), func(t *testing.T) {
 			cfg := config(t.TempDir())
@@ -198,6 +200,7 @@ func TestRefusedStarts(t *testing.T) {
 }
 
 func TestSyncOfNoStream(t *testing.T) {
+	t.Parallel()
 	s := start(t, config(t.TempDir()))
 	for i := range 100 {
 		if err := s.Sync(t.Context(), fmt.Sprint("NONE", i)); err == nil {
@@ -211,6 +214,7 @@ func TestSyncOfNoStream(t *testing.T) {
 
 // TestHandlers asks a server over the network to sync.
 func TestHandlers(t *testing.T) {
+	t.Parallel()
 	s := start(t, config(t.TempDir()))
 	c := connect(t, s)
 	c.publish(1)
@@ -244,6 +248,7 @@ func TestHandlers(t *testing.T) {
 }
 
 func TestStoppedServerLogsNothingMore(t *testing.T) {
+	t.Parallel()
 	var log strings.Builder
 	cfg := config(t.TempDir())
 	cfg.Log = slog.New(slog.NewTextHandler(&log, nil))

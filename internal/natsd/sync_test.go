@@ -88,6 +88,7 @@ func block(n string) string { return testStream + "/msgs/" + n + ".blk" }
 // numbered on end, only the newest one grows, and what Sync has synced is all that a
 // server needs after a power cut.
 func TestSyncFilesConformance(t *testing.T) {
+	t.Parallel()
 	s := start(t, config(t.TempDir()))
 	d := watch(t, s)
 	c := connect(t, s)
@@ -127,6 +128,7 @@ func TestSyncFilesConformance(t *testing.T) {
 
 // TestSyncCostsOneFsync proves that a sync touches the newest block only.
 func TestSyncCostsOneFsync(t *testing.T) {
+	t.Parallel()
 	s := start(t, config(t.TempDir()))
 	d := watch(t, s)
 	c := connect(t, s)
@@ -157,6 +159,7 @@ func TestSyncCostsOneFsync(t *testing.T) {
 // TestBlockFilledDuringSync: messages that reach the newest block while it is being
 // synced, and fill it, are covered by the next sync.
 func TestBlockFilledDuringSync(t *testing.T) {
+	t.Parallel()
 	s := start(t, config(t.TempDir()))
 	d := watch(t, s)
 	c := connect(t, s)
@@ -183,6 +186,7 @@ func TestBlockFilledDuringSync(t *testing.T) {
 // TestTrimmed proves that the block in which a purge ended is synced, that syncing goes
 // on behind it, and that a power cut brings back no hole.
 func TestTrimmed(t *testing.T) {
+	t.Parallel()
 	s := start(t, config(t.TempDir()))
 	d := watch(t, s)
 	c := connect(t, s)
@@ -232,6 +236,7 @@ func (d *disk) forgetRemoved() {
 
 // TestPurgeOfEverything: the server replaces all blocks by one.
 func TestPurgeOfEverything(t *testing.T) {
+	t.Parallel()
 	s := start(t, config(t.TempDir()))
 	d := watch(t, s)
 	c := connect(t, s)
@@ -255,6 +260,7 @@ func TestPurgeOfEverything(t *testing.T) {
 // TestOldDisk copies the store while appending goes on, as a disk that stops at some
 // moment would have it: everything up to the last sync is there.
 func TestOldDisk(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	s := start(t, config(dir))
 	c := connect(t, s)
@@ -324,6 +330,7 @@ func copyTree(t *testing.T, dst, src string) {
 // TestSyncReportsFailure: a sync that fails is never forgotten, not even when the disk
 // seems to be well again: what was lost then is lost.
 func TestSyncReportsFailure(t *testing.T) {
+	t.Parallel()
 	s := start(t, config(t.TempDir()))
 	c := connect(t, s)
 	c.publish(1)
@@ -348,6 +355,7 @@ func TestSyncReportsFailure(t *testing.T) {
 // TestProbeFailureFallsBack: a store that does not keep the contract is run with every
 // message synced.
 func TestProbeFailureFallsBack(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	s, err := startWith(t.Context(), config(dir), func(s *Server) {
 		s.files.root = filepath.Join(dir, "elsewhere")
@@ -367,6 +375,7 @@ func TestProbeFailureFallsBack(t *testing.T) {
 
 // TestAnotherLimitSyncsNoOldBlock: a journal that keeps a history has thousands, and gets a new limit as that grows.
 func TestAnotherLimitSyncsNoOldBlock(t *testing.T) {
+	t.Parallel()
 	s := start(t, config(t.TempDir()))
 	d := watch(t, s)
 	c := connect(t, s)

@@ -56,6 +56,7 @@ func tear(t *testing.T, s *Server) (last uint64) {
 // TestTornTail loses the end of an unsynced block under a later one: the journal ends
 // there, goes on there, and what lay behind is put aside.
 func TestTornTail(t *testing.T) {
+	t.Parallel()
 	dir, last := tornStore(t, nil)
 	s := start(t, config(dir))
 	c := connect(t, s)
@@ -72,6 +73,7 @@ func TestTornTail(t *testing.T) {
 // TestHoleInWhatWasPromised has the same hole in a journal that had been synced to its
 // end: it is damage, and nothing is put aside for it.
 func TestHoleInWhatWasPromised(t *testing.T) {
+	t.Parallel()
 	dir, last := tornStore(t, func(s *Server, _ *client) {
 		if err := s.Sync(t.Context(), testStream); err != nil {
 			t.Fatal(err)
@@ -101,6 +103,7 @@ func mustStayDamaged(t *testing.T, dir string, last uint64) {
 // with: what was noted before says nothing of its blocks, whether all of them were synced
 // or none.
 func TestHoleInWhatAnotherModeSynced(t *testing.T) {
+	t.Parallel()
 	fallback := func(s *Server) { s.files.root = t.TempDir() } // the probe finds no message
 	for _, c := range []struct {
 		name    string
@@ -144,6 +147,7 @@ func TestHoleInWhatAnotherModeSynced(t *testing.T) {
 // TestNotesAreDroppedDurably: a power cut must not bring them back, nor may a start go on
 // without knowing that.
 func TestNotesAreDroppedDurably(t *testing.T) {
+	t.Parallel()
 	cfg := config(t.TempDir())
 	note := filepath.Join(cfg.Dir, promisedFolder, testStream)
 	if err := (promises{file: note, fsync: (*os.File).Sync}).note(1); err != nil {
@@ -166,6 +170,7 @@ func TestNotesAreDroppedDurably(t *testing.T) {
 
 // TestNotesOfRemovedJournals go with the next start; those of the others stay.
 func TestNotesOfRemovedJournals(t *testing.T) {
+	t.Parallel()
 	cfg := config(t.TempDir())
 	s, err := Start(t.Context(), cfg)
 	if err != nil {

@@ -79,6 +79,7 @@ func (v *visitor) allowed(subject string) bool {
 }
 
 func TestUsersChangeWhileOthersStay(t *testing.T) {
+	t.Parallel()
 	cfg := config(t.TempDir())
 	stays, goes, comes := newKey(t), newKey(t), newKey(t)
 	grant := access.Grant{Name: "one", Publish: []string{"one", "$JS.API.>"}, Subscribe: []string{"one"}}
@@ -146,6 +147,7 @@ func TestUsersChangeWhileOthersStay(t *testing.T) {
 
 // TestNothingGrantedIsNothing: the server takes an empty list for everything.
 func TestNothingGrantedIsNothing(t *testing.T) {
+	t.Parallel()
 	cfg := config(t.TempDir())
 	key := newKey(t)
 	cfg.Auth, cfg.Users = true, []access.User{{Key: key.Public()}}
@@ -161,6 +163,7 @@ func TestNothingGrantedIsNothing(t *testing.T) {
 // TestConnectionForOneDirectory: it may less than its user, is not touched when another directory
 // comes, and is closed with its own.
 func TestConnectionForOneDirectory(t *testing.T) {
+	t.Parallel()
 	cfg := config(t.TempDir())
 	key := newKey(t)
 	cfg.Auth = true
@@ -225,6 +228,7 @@ func TestConnectionForOneDirectory(t *testing.T) {
 // TestChangesOfUsersDisturbNobody: requests to JetStream are answered all the while. The
 // server's own way to change users takes them from everybody for a moment.
 func TestChangesOfUsersDisturbNobody(t *testing.T) {
+	t.Parallel()
 	cfg := config(t.TempDir())
 	cfg.Auth = true
 	s := start(t, cfg)
@@ -265,6 +269,7 @@ func TestChangesOfUsersDisturbNobody(t *testing.T) {
 // TestOwnConnectionOfALog appends as fast as makes a log take a connection of its own,
 // which has to sign the server's challenge.
 func TestOwnConnectionOfALog(t *testing.T) {
+	t.Parallel()
 	cfg := config(t.TempDir())
 	cfg.Auth = true
 	s := start(t, cfg)

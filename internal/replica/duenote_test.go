@@ -6,13 +6,14 @@ import (
 	"testing"
 
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 	"tidemark/internal/vfs"
 )
 
 // The note survives power loss as soon as it was made, and is gone as soon as it was taken
 // back. One that is damaged is none.
 func TestDueNoteSurvivesPowerLoss(t *testing.T) {
-	for seed := range sitetest.Rounds(uint64(20)) {
+	for seed := range seeded.Each(t, sitetest.Rounds(uint64(20))) {
 		rng := rand.New(rand.NewPCG(seed, 21))
 		fsys, dir := vfs.NewCrash(vfs.OS(), nil), filepath.Join(memDir(t), "r")
 		r := create1(t, fsys, dir)

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/internal/fault"
 	"tidemark/internal/sitetest"
+	"tidemark/internal/sitetest/seeded"
 	"tidemark/internal/vfs"
 )
 
@@ -75,7 +76,7 @@ func TestLostMetadata(t *testing.T) {
 // an image: it is there whole, or it is not, and can be made. It never seems to be lost.
 func TestPowerCutInCreationAndRemoval(t *testing.T) {
 	t.Parallel()
-	for seed := range sitetest.Rounds(uint64(10)) {
+	for seed := range seeded.Each(t, sitetest.Rounds(uint64(10))) {
 		rng := rand.New(rand.NewPCG(seed, 7))
 		root := memDir(t)
 		dir := filepath.Join(root, "replicas", "r")

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/sitetest/seeded"
 	"tidemark/internal/vfs"
 )
 
@@ -54,7 +55,7 @@ func backlog(rng *rand.Rand, messages int) *journal {
 // Groups of objects and images side by side leave what one entry after the other does.
 func TestABacklogIsAppliedAsIfInOrder(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(3) {
+	for seed := range seeded.Each(t, 3) {
 		j := backlog(rand.New(rand.NewPCG(seed, 1)), 5)
 		if staged, plain := j.applyInSteps(t, rand.New(rand.NewPCG(seed, 2)), 1, true), j.applyInSteps(t, rand.New(rand.NewPCG(seed, 3)), 9, false); staged != plain {
 			t.Fatalf("staged:\n%s\nin long steps:\n%s", staged, plain)

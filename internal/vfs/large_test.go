@@ -9,9 +9,9 @@ import (
 	"slices"
 	"testing"
 
-	"tidemark/internal/sitetest/seeded"
-
 	"pgregory.net/rapid"
+
+	"tidemark/internal/sitetest/seeded"
 )
 
 // TestLarge compares a file that lies in several with one in memory, over all that is done

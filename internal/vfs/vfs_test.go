@@ -10,9 +10,9 @@ import (
 	"slices"
 	"testing"
 
-	"tidemark/internal/sitetest/seeded"
-
 	"pgregory.net/rapid"
+
+	"tidemark/internal/sitetest/seeded"
 )
 
 func TestOSFiles(t *testing.T) {
@@ -163,7 +163,7 @@ func TestCrashImages(t *testing.T) {
 		t.Fatal(err)
 	}
 	seen := make(map[string]int)
-	for seed := range uint64(200) {
+	for seed := range seeded.Each(t, 200) {
 		dst := filepath.Join(t.TempDir(), "image")
 		if err := c.Image(root, dst, rand.New(rand.NewPCG(seed, 1))); err != nil {
 			t.Fatal(err)

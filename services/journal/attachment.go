@@ -61,7 +61,7 @@ func newAttachment(r *reception, req api.AttachRequest, c *clienttable.Client) *
 }
 
 func (a *attachment) serve(ctx context.Context, offered *pipe.Offered) {
-	accepting, cancel := context.WithTimeout(ctx, acceptTime)
+	accepting, cancel := context.WithTimeout(ctx, a.reception.life.timeouts().Accept)
 	conn, err := offered.Accept(accepting)
 	cancel()
 	if err == nil {

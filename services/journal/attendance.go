@@ -96,7 +96,7 @@ func (r *reception) attendance() (s api.Attendance) {
 		switch {
 		case s.Recovery != nil && slices.Contains(waitingFor, c.ID):
 			s.Recovery.WaitingFor = append(s.Recovery.WaitingFor, c)
-		case c.State == api.ClientEvicted || c.SecondsAway >= awayTime.Seconds() || c.Gap != nil && c.State == api.ClientDelayed:
+		case c.State == api.ClientEvicted || c.SecondsAway >= r.life.timeouts().ClientAway.Seconds() || c.Gap != nil && c.State == api.ClientDelayed:
 			s.AbsentClients = append(s.AbsentClients, c)
 		}
 	}
@@ -171,9 +171,9 @@ func (r *reception) clear(ctx context.Context, req api.ClientRequest) ([]api.Kno
 
 // outstayed decides which of the clients that are away are forgotten when another one comes: those that are stale,
 // and the longest away of too many.
-func outstayed(all []api.KnownClient, p events.ClientPolicy) []api.KnownClient {
+func outstayed(all []api.KnownClient, p events.ClientPolicy, awayAfter time.Duration) []api.KnownClient {
 	away := slices.DeleteFunc(all, func(c api.KnownClient) bool {
-		return c.SecondsAway < awayTime.Seconds() || c.State == api.ClientRecovering
+		return c.SecondsAway < awayAfter.Seconds() || c.State == api.ClientRecovering
 	})
 	slices.SortFunc(away, func(a, b api.KnownClient) int {
 		return cmp.Or(cmp.Compare(b.SecondsAway, a.SecondsAway), cmp.Compare(a.LastCommitted, b.LastCommitted))
@@ -189,7 +189,7 @@ func outstayed(all []api.KnownClient, p events.ClientPolicy) []api.KnownClient {
 func (r *reception) makeRoom() error {
 	all := r.list()
 	known := len(all)
-	for _, c := range outstayed(all, r.table.Policy()) {
+	for _, c := range outstayed(all, r.table.Policy(), r.life.timeouts().ClientAway) {
 		evicted := events.Notice{What: events.ClientEvicted, Client: c.ID, Text: "it was away for too long, or too many were"}
 		if err := r.note(evicted, events.Notice{What: events.ClientLeft, Client: c.ID}); err != nil {
 			return err

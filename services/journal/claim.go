@@ -196,7 +196,7 @@ func (l *life) newWriter(claim events.Mark) *writer {
 	entries := events.EntriesSubject(deps.Node.Site.Name, l.Dir.ID)
 	w := newWriter(l.Replica, l.Journal, l.Tail, entries, deps.Settings, claim)
 	w.claim, w.front = l.nextTag, l.front
-	w.inCluster(l.directory.service, l.Dir.Log)
+	w.runIn(l.directory.service, l.Dir.Log)
 	w.gate.heedMasters(l.directory.copies)
 	w.full = func(why error) {
 		l.directory.becameFull(why)

@@ -77,7 +77,8 @@ func stateOf(s *Service, d *directory, name string) events.ClientState {
 func TestLaggyClientIsDisconnected(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
-	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, JournalBytesMax: 96 << 20, Lag: LagLimits{grace: 300 * time.Millisecond}})
+	sitetest.SetTimeouts(t, func(to *Timeouts) { to.LagGrace = 300 * time.Millisecond })
+	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), JournalBytesMax: 96 << 20})
 	stop := sitetest.Run(t, s.Run)
 	<-s.Ready()
 	d := acquire(t, s)

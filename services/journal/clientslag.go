@@ -1,12 +1,10 @@
 package journal
 
 import (
-	"cmp"
 	"fmt"
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/tail"
 )
 
 // LagLimits says how far a follower may fall behind before a directory's journal stops
@@ -20,15 +18,11 @@ type LagLimits struct {
 	// by default 7 days.
 	Age time.Duration
 
-	grace time.Duration // see lagGrace
+	grace time.Duration // Timeouts.LagGrace
 }
 
 const (
 	lagAgeDefault = 7 * 24 * time.Hour
-	// lagGrace is how long a follower may be behind by too many bytes. It is less than a
-	// writer waits for a full journal, and more than goes by between two commits of a
-	// follower that keeps up: a burst is no reason to cut it off.
-	lagGrace = 2 * tail.CheckpointAge
 	// silentTime is how long a follower that is there may commit nothing while it is asked to,
 	// once a second: after that the journal may grow beyond its bound, until it is decided
 	// whether it waits for the follower. So no writer waits for one who is away.
@@ -44,7 +38,7 @@ func (l LagLimits) For(journalBytes int64) LagLimits {
 	if l.Age == 0 {
 		l.Age = lagAgeDefault
 	}
-	return LagLimits{Bytes: max(l.Bytes, 0), Age: max(l.Age, 0), grace: cmp.Or(l.grace, lagGrace)}
+	return LagLimits{Bytes: max(l.Bytes, 0), Age: max(l.Age, 0), grace: l.grace}
 }
 
 // An alarm comes at half of a limit, and may come again once the follower was within a

@@ -23,7 +23,6 @@ func TestLagLimits(t *testing.T) {
 		{LagLimits{Bytes: 5}, 0, LagLimits{Bytes: 5, Age: week}},
 		{LagLimits{Bytes: -1, Age: -1}, 4 << 30, LagLimits{}},
 	} {
-		c.want.grace = lagGrace
 		if got := c.said.For(c.journal); got != c.want {
 			t.Errorf("%+v of a journal of %d: %+v, want %+v", c.said, c.journal, got, c.want)
 		}

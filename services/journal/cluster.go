@@ -57,13 +57,10 @@ func (g *gate) heedMasters(of copies) {
 	}
 }
 
-// announceTime bounds a request to a replicated log that nothing is to wait for.
-const announceTime = 2 * time.Second
-
 // briefly bounds such a request.
 func (s *Service) briefly(ctx context.Context) (context.Context, context.CancelFunc) {
 	if !s.replicated() {
 		return ctx, func() {}
 	}
-	return context.WithTimeout(ctx, announceTime)
+	return context.WithTimeout(ctx, s.deps.Timeouts.Announce)
 }

@@ -26,28 +26,26 @@ import (
 	"tidemark/internal/vfs"
 )
 
-// hasty is a patience that tests can wait out.
-func hasty() patience {
-	return patience{
-		quorum: time.Second, election: 600 * time.Millisecond, stale: sitetest.Patience,
-		look: 20 * time.Millisecond, release: sitetest.Patience, releaseFaulty: 100 * time.Millisecond,
-	}
+// hasty sets timeouts that a test can wait for.
+func hasty(to *Timeouts) {
+	unhurried(to)
+	to.Quorum, to.DiskCheck = time.Second, 20*time.Millisecond
 }
 
-// unhurried is for who is not to give anything up, however busy the machine is.
-func unhurried() patience {
-	p := hasty()
-	p.quorum, p.look = time.Hour, time.Hour
-	return p
+// unhurried sets timeouts with which a node gives nothing up, however busy the machine is.
+func unhurried(to *Timeouts) {
+	to.Election, to.ReleaseFaulty = 600*time.Millisecond, 100*time.Millisecond
+	to.StaleLeader, to.DiskCheck = sitetest.Distant, sitetest.Distant
 }
 
-// nodeRig starts the service of a node with a patience. It holds nothing yet.
-func nodeRig(t *testing.T, at *sitetest.Site, node string, p patience) *jobRig {
+// nodeRig starts the service of a node. It holds nothing yet.
+func nodeRig(t *testing.T, at *sitetest.Site, node string, timeouts func(*Timeouts)) *jobRig {
 	t.Helper()
 	r, data := &jobRig{t: t, at: at}, t.TempDir()
 	r.mend()
 	r.s, r.stop = with(t, at, func(d *Deps) {
-		d.Node.Name, d.Node.Data, d.patience, d.Settings = node, data, p, DefaultSettings()
+		d.Node.Name, d.Node.Data, d.Settings = node, data, DefaultSettings()
+		timeouts(&d.Timeouts)
 		d.Settings.CheckpointAge = checkpointAgeMin
 		d.FS = vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error { return (*r.rule.Load())(op) })
 	})
@@ -55,9 +53,9 @@ func nodeRig(t *testing.T, at *sitetest.Site, node string, p patience) *jobRig {
 }
 
 // clusterRig owns a directory with three masters, and an image disk0.
-func clusterRig(t *testing.T, at *sitetest.Site, p patience) *jobRig {
+func clusterRig(t *testing.T, at *sitetest.Site, timeouts func(*Timeouts)) *jobRig {
 	t.Helper()
-	r := nodeRig(t, at, "n1", p)
+	r := nodeRig(t, at, "n1", timeouts)
 	r.d = acquire(t, r.s)
 	r.decide(&events.ClusterConfigured{Directory: r.d.dir.ID, Pool: "vms", Masters: 3})
 	r.reported(events.CopySound)
@@ -103,7 +101,7 @@ func demandNoQuorum(t *testing.T, text string, errs ...error) {
 
 func TestWritesWaitForTheMastersAndReadsDoNot(t *testing.T) {
 	t.Parallel()
-	r := clusterRig(t, sitetest.Start(t, "east"), unhurried())
+	r := clusterRig(t, sitetest.Start(t, "east"), unhurried)
 	create(t, r.d, "disk0", 1<<20)
 	dev, before, first, last := open(t, r.s, "vms/prod/disk0"), pattern(1, 4096), pattern(2, 4096), pattern(3, 2048)
 	write(t, dev, before, 0, false)
@@ -128,7 +126,7 @@ func TestWritesWaitForTheMastersAndReadsDoNot(t *testing.T) {
 // A client that gives its session up and sends again by a new one must not find the old writes over the new.
 func TestWritesThatWaitKeepTheirOrderAcrossSessions(t *testing.T) {
 	t.Parallel()
-	r := clusterRig(t, sitetest.Start(t, "east"), unhurried())
+	r := clusterRig(t, sitetest.Start(t, "east"), unhurried)
 	create(t, r.d, "disk0", 1<<20)
 	old, next, newest := open(t, r.s, "vms/prod/disk0"), open(t, r.s, "vms/prod/disk0"), pattern(2, 512)
 	r.quorum(events.OutcomeNoQuorum)
@@ -148,7 +146,7 @@ func TestWritesThatWaitKeepTheirOrderAcrossSessions(t *testing.T) {
 
 func TestWithoutTheMastersChangesAreRefusedAndJobsWait(t *testing.T) {
 	t.Parallel()
-	r := clusterRig(t, sitetest.Start(t, "east"), hasty())
+	r := clusterRig(t, sitetest.Start(t, "east"), hasty)
 	planned := copyingJobs(1 << 20)[events.JobFlatten](r)
 	job := r.runs(r.begin(planned.request, planned.body(api.Pacing{Bandwidth: 1 << 20})))
 	dev := open(t, r.s, "vms/prod/clone")
@@ -173,10 +171,10 @@ func TestJobGoesOnAtAnotherMaster(t *testing.T) {
 	for what, prepare := range copyingJobs(1 << 20) {
 		t.Run(string(what), func(t *testing.T) {
 			at := sitetest.Start(t, "east")
-			r := nodeRig(t, at, "n1", hasty())
+			r := nodeRig(t, at, "n1", hasty)
 			r.d = acquire(t, r.s)
 			release(t, r.s, r.d, false)
-			next := nodeRig(t, at, "n2", hasty()) // has the files of an older owner
+			next := nodeRig(t, at, "n2", hasty) // has the files of an older owner
 			next.d = acquire(t, next.s)
 			release(t, next.s, next.d, false)
 			r.decide(&events.ClusterConfigured{Directory: r.d.dir.ID, Pool: "vms", Masters: 3})
@@ -195,10 +193,10 @@ func TestJobGoesOnAtAnotherMaster(t *testing.T) {
 
 func TestMasterWithoutFilesCreatesNothing(t *testing.T) {
 	t.Parallel()
-	r := clusterRig(t, sitetest.Start(t, "east"), hasty())
+	r := clusterRig(t, sitetest.Start(t, "east"), hasty)
 	create(t, r.d, "disk0", 1<<20)
 	release(t, r.s, r.d, false)
-	next := nodeRig(t, r.at, "n2", hasty())
+	next := nodeRig(t, r.at, "n2", hasty)
 	_, err := next.s.Acquire(t.Context(), &events.AcquireRequested{
 		Assignment: events.Assignment{Directory: r.d.dir.ID, Role: events.Master, Epoch: 2}, Pool: "vms", Path: "/prod",
 	})
@@ -233,9 +231,9 @@ func TestFaultyOwnerIsReportedAndLetsGo(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			at := sitetest.Start(t, "east")
-			next := nodeRig(t, at, "n2", unhurried())
+			next := nodeRig(t, at, "n2", unhurried)
 			release(t, next.s, acquire(t, next.s), false)
-			r := nodeRig(t, at, "n1", hasty())
+			r := nodeRig(t, at, "n1", hasty)
 			r.d = acquire(t, r.s)
 			create(t, r.d, "disk0", 1<<20)
 			r.write("disk0", 8192, pattern(2, 4096))
@@ -286,7 +284,7 @@ func TestFullOwnerIsFaultyAndMayStillMakeRoom(t *testing.T) {
 	t.Parallel()
 	at, disk := sitetest.Start(t, "east"), &fullDisk{}
 	withSpace(t, at, disk, nil)
-	r := clusterRig(t, at, hasty())
+	r := clusterRig(t, at, hasty)
 	create(t, r.d, "disk0", 1<<20)
 	disk.full.Store(true)
 	r.reported(events.CopyFaulty)
@@ -309,7 +307,7 @@ func TestDeadCopyMakesNoWriterWait(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	s, _ := with(t, at, func(d *Deps) {
-		d.JournalBytesMax, d.Lag = 32<<20, LagLimits{Bytes: -1, Age: -1, grace: time.Millisecond}
+		d.JournalBytesMax, d.Lag, d.Timeouts.LagGrace = 32<<20, LagLimits{Bytes: -1, Age: -1}, time.Millisecond
 	})
 	r := &jobRig{t: t, at: at, s: s, d: acquire(t, s)}
 	r.decide(&events.ClusterConfigured{Directory: r.d.dir.ID, Pool: "vms", Masters: 3})
@@ -325,7 +323,7 @@ func TestDeadCopyMakesNoWriterWait(t *testing.T) {
 
 func TestEarlyClientWaitsForTheNextOwner(t *testing.T) {
 	t.Parallel()
-	r := clusterRig(t, sitetest.Start(t, "east"), hasty())
+	r := clusterRig(t, sitetest.Start(t, "east"), hasty)
 	create(t, r.d, "disk0", 1<<20)
 	release(t, r.s, r.d, false)
 	<-r.s.mappingsKnown
@@ -345,9 +343,9 @@ func TestEarlyClientWaitsForTheNextOwner(t *testing.T) {
 func TestTakeOverGoesOnWithoutLocalImages(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
-	next := nodeRig(t, at, "n2", hasty())
+	next := nodeRig(t, at, "n2", hasty)
 	release(t, next.s, acquire(t, next.s), false)
-	r := clusterRig(t, at, hasty())
+	r := clusterRig(t, at, hasty)
 	create(t, r.d, "disk0", 8<<20)
 	create(t, r.d, "root", 1<<20)
 	wantNil(t, setFeature(t, r.d, events.FeatureLocal, true))
@@ -376,7 +374,7 @@ func TestReplicatedLog(t *testing.T) {
 
 func takeOverFromWriter(t *testing.T, old, next *sitetest.Site) {
 	const blocks = 64
-	a, b := nodeRig(t, old, "n2", unhurried()), nodeRig(t, next, "n3", unhurried())
+	a, b := nodeRig(t, old, "n2", unhurried), nodeRig(t, next, "n3", unhurried)
 	request := &events.AcquireRequested{
 		Assignment: events.Assignment{Directory: "00112233aabbccee", Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/busy",
 	}
@@ -408,9 +406,10 @@ func outlastSilence(t *testing.T, at sitetest.Site) {
 	})
 	wantNil(t, err)
 	t.Cleanup(at.Bus.Close)
-	p := unhurried()
-	p.quorum = 4 * time.Second // longer than a busy machine's servers take to answer
-	r := nodeRig(t, &at, "n1", p)
+	r := nodeRig(t, &at, "n1", func(to *Timeouts) {
+		unhurried(to)
+		to.Quorum = 4 * time.Second // longer than a busy machine's servers take to answer
+	})
 	r.d = acquire(t, r.s)
 	create(t, r.d, "disk0", 1<<20)
 	l, dev, acknowledged, undecided := r.d.life, open(t, r.s, "vms/prod/disk0"), pattern(1, 4096), pattern(2, 4096)

@@ -144,7 +144,7 @@ func (h *health) reportEnded(ctx context.Context, err error) {
 // which a disk can hold up anywhere, and asks the log nothing.
 func (h *health) watch(ctx context.Context) {
 	d := h.directory
-	look := d.service.patience.look
+	look := d.service.deps.Timeouts.DiskCheck
 	var watched *life
 	var p pulse
 	for ctx.Err() == nil {

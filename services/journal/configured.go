@@ -152,7 +152,7 @@ func (d Deps) keep(set events.JournalConfigured) keeping {
 	if set.LimitBytes >= api.JournalBytesMin {
 		k.bytesMax = set.LimitBytes
 	}
-	k.lag = LagLimits{Bytes: cmp.Or(set.LagBytes, d.Lag.Bytes), Age: cmp.Or(set.LagAge, d.Lag.Age), grace: d.Lag.grace}.For(k.bytesMax)
+	k.lag = LagLimits{Bytes: cmp.Or(set.LagBytes, d.Lag.Bytes), Age: cmp.Or(set.LagAge, d.Lag.Age), grace: d.Timeouts.LagGrace}.For(k.bytesMax)
 	return k
 }
 

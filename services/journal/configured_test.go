@@ -15,7 +15,7 @@ import (
 // What is set for a journal counts over what its node was started with, and what is not, or cannot be,
 // does not.
 func TestKeeping(t *testing.T) {
-	node := Deps{Settings: DefaultSettings(), JournalBytesMax: 1 << 30, Lag: LagLimits{Age: time.Hour}}
+	node := Deps{Timeouts: DefaultTimeouts(), Settings: DefaultSettings(), JournalBytesMax: 1 << 30, Lag: LagLimits{Age: time.Hour}}
 	node.Settings.FlushAge, node.Settings.FlushEntries = time.Second, 7
 	for _, c := range []struct {
 		name string
@@ -35,7 +35,7 @@ func TestKeeping(t *testing.T) {
 		{"nothing is held back", events.JournalSettings{FlushEntries: -1, FlushAge: -1}, func(k *keeping) { k.group.FlushEntries, k.group.FlushAge = 0, 0 }},
 		{"what a later version may", events.JournalSettings{FlushBytes: 1 << 30, LagBytes: 5}, func(k *keeping) { k.lag.Bytes = 5 }},
 	} {
-		want := keeping{group: node.Settings, bytesMax: 1 << 30, lag: LagLimits{Bytes: 3 << 28, Age: time.Hour, grace: lagGrace}}
+		want := keeping{group: node.Settings, bytesMax: 1 << 30, lag: LagLimits{Bytes: 3 << 28, Age: time.Hour, grace: node.Timeouts.LagGrace}}
 		c.want(&want)
 		got := node.keep(events.JournalConfigured{JournalSettings: c.set})
 		if got.group != want.group || got.bytesMax != want.bytesMax || got.lag != want.lag {
@@ -188,7 +188,7 @@ func TestSiteIsNeverDisconnected(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
-	s, _ := with(t, at, func(d *Deps) { d.JournalBytesMax, d.Lag = 96<<20, LagLimits{grace: 100 * time.Millisecond} })
+	s, _ := with(t, at, func(d *Deps) { d.JournalBytesMax, d.Timeouts.LagGrace = 96<<20, 100*time.Millisecond })
 	d := acquire(t, s)
 	noted := lifeTurns(t, at)
 	create(t, d, "disk0", 32<<20)

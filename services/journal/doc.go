@@ -166,9 +166,9 @@
 //     when it claims a tag: fenced. The agent finds the same in INSTANCES, lets go of
 //     everything, and comes back as a new incarnation.
 //   - A disk or the log is nearly full: writes wait before they have a place in the log, at
-//     most fullTime, and then get ENOSPC. Discards and removals pass them (package space).
+//     most Timeouts.Full, and then get ENOSPC. Discards and removals pass them (package space).
 //   - Append finds the log full all the same: the batch waits while the log is trimmed, at
-//     most fullTime; then its writes and all that wait get ENOSPC, their positions are free
+//     most Timeouts.Full; then its writes and all that wait get ENOSPC, their positions are free
 //     again, and the directory goes on: reads and followers are served. An operation that
 //     was started is finished with that error as soon as there is room.
 //   - Append finds that the log ends too early: it has lost what it acknowledged. The

@@ -12,9 +12,6 @@ import (
 	"tidemark/internal/nbd"
 )
 
-// expectedTime is how long after policy has mapped a directory to this node its acquire is expected.
-const expectedTime = 10 * time.Second
-
 // expected are the directories that this node is about to take over. Until it is asked to, it knows their pools and
 // not their names.
 type expected struct {
@@ -36,13 +33,13 @@ func (s *Service) followMappings(ctx context.Context) error {
 	}
 	s.watchDirectories(ctx, events.DirectoriesMappedSubject, func() { close(s.mappingsKnown) }, func(fact events.Fact) {
 		if f, ok := fact.(*events.DirectoryMapped); ok && isClosed(s.mappingsKnown) {
-			s.expected.set(f, f.Node == s.deps.Node.Name && f.Role == events.Master && s.directories.Get(f.Directory) == nil)
+			s.expected.set(f, f.Node == s.deps.Node.Name && f.Role == events.Master && s.directories.Get(f.Directory) == nil, s.deps.Timeouts.Acquire)
 		}
 	})
 	return nil
 }
 
-func (e *expected) set(f *events.DirectoryMapped, comes bool) {
+func (e *expected) set(f *events.DirectoryMapped, comes bool, timeout time.Duration) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.of == nil {
@@ -50,7 +47,7 @@ func (e *expected) set(f *events.DirectoryMapped, comes bool) {
 	}
 	delete(e.of, f.Directory)
 	if comes {
-		e.of[f.Directory] = arrival{f.Pool, time.Now().Add(expectedTime)}
+		e.of[f.Directory] = arrival{f.Pool, time.Now().Add(timeout)}
 	}
 }
 
@@ -78,7 +75,7 @@ type exports struct {
 // Open implements [nbd.Exports].
 func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 	image, err := events.ParseImage(name)
-	for until := time.Now().Add(expectedTime); err == nil && time.Now().Before(until); {
+	for until := time.Now().Add(e.service.deps.Timeouts.Acquire); err == nil && time.Now().Before(until); {
 		if !e.service.expects(image.Pool) || e.holds(image.DirectoryName) || !beat.Sleep(ctx, gateLook) {
 			break
 		}

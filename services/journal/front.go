@@ -4,16 +4,12 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"time"
 
 	"tidemark/internal/api"
 	"tidemark/internal/front"
 	"tidemark/internal/front/ring"
 	"tidemark/internal/replica"
 )
-
-// frontCloseTime is how long a life that ends waits for its front log, which then goes on closing by itself.
-const frontCloseTime = 10 * time.Second
 
 // frontLog is that of a life. The writer of local images has nil.
 type frontLog struct {
@@ -65,7 +61,7 @@ func (f *frontLog) settle() error {
 }
 
 func (f *frontLog) close() error {
-	ctx, cancel := context.WithTimeout(context.Background(), frontCloseTime)
+	ctx, cancel := context.WithTimeout(context.Background(), f.life.timeouts().FrontClose)
 	defer cancel()
 	return f.Close(ctx)
 }

@@ -12,29 +12,6 @@ import (
 	"tidemark/internal/space"
 )
 
-// patience is how long a directory of a cluster bears with what does not go on.
-type patience struct {
-	// quorum is how long changes wait for a quorum: longer than a take-over, shorter than a guest's disk or the
-	// command line waits.
-	quorum time.Duration
-	// election is how long a replicated log may be silent without having lost its quorum.
-	election time.Duration
-	// stale is how long a leader that was cut off may be believed, which answers with an old end of the log.
-	stale time.Duration
-	// look is how often the owner's copy is looked at; see [pulse].
-	look time.Duration
-	// release is how long a copy may take to close when another one can take its place, and releaseFaulty how
-	// long one that is known to be faulty.
-	release, releaseFaulty time.Duration
-}
-
-func defaultPatience() patience {
-	return patience{
-		quorum: 15 * time.Second, election: 5 * time.Second, stale: 5 * time.Second,
-		look: time.Second, release: 10 * time.Second, releaseFaulty: time.Second,
-	}
-}
-
 // gateLook is how often those who wait at a gate look whether it has opened.
 const gateLook = 50 * time.Millisecond
 
@@ -55,7 +32,7 @@ func (w *want) after(d time.Duration) error {
 // gate keeps changes out of the log while a quorum is wanting. They wait together: once the quorum has been
 // wanting for long enough, they are refused at once until it is back.
 type gate struct {
-	patience patience
+	timeouts *Timeouts
 	logger   *slog.Logger
 	// replicated reports whether the log needs a quorum; nil: never.
 	replicated func() bool
@@ -68,11 +45,11 @@ type gate struct {
 func (g *gate) shut() bool { return g.masters.Load() != nil || g.log.Load() != nil }
 
 // logRefusal returns an error once the log has been silent for too long.
-func (g *gate) logRefusal() error { return g.log.Load().after(g.patience.quorum) }
+func (g *gate) logRefusal() error { return g.log.Load().after(g.timeouts.Quorum) }
 
 // wanting returns the quorum that status is to show as lost; an election is only a pause.
 func (g *gate) wanting() error {
-	return cmp.Or(g.log.Load().after(g.patience.election), g.masters.Load().after(0))
+	return cmp.Or(g.log.Load().after(g.timeouts.Election), g.masters.Load().after(0))
 }
 
 func (g *gate) logNeedsQuorum() bool { return g.replicated != nil && g.replicated() }
@@ -102,7 +79,7 @@ func (w *writer) pass(ctx context.Context, u space.Use) error {
 		if log == nil && u == space.Release && space.FullDisk(w.log.Room(space.Again, 0)) != "" {
 			return nil
 		}
-		if err := cmp.Or(w.failed(), log.after(g.patience.quorum), masters.after(g.patience.quorum)); err != nil {
+		if err := cmp.Or(w.failed(), log.after(g.timeouts.Quorum), masters.after(g.timeouts.Quorum)); err != nil {
 			return err
 		}
 		if !beat.Sleep(ctx, gateLook) {

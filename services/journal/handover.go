@@ -14,9 +14,9 @@ import (
 // handOver ends a directory that another master can open, in bounded time and without an error: what was
 // acknowledged is in the log, whatever becomes of the copy here. One that hangs in its disk is left behind.
 func (s *Service) handOver(d *directory) {
-	wait := s.patience.release
+	wait := s.deps.Timeouts.Release
 	if d.health.verdict().cause != nil {
-		wait = s.patience.releaseFaulty
+		wait = s.deps.Timeouts.ReleaseFaulty
 	}
 	d.announceClosing()
 	if s.directories.StopWithin(d, wait) {
@@ -52,7 +52,7 @@ func (l *life) catchUp(ctx context.Context) error {
 	for began := time.Now(); ; {
 		err := l.CatchUp(ctx)
 		stale := errors.Is(err, tail.ErrLostTail) || errors.Is(err, bus.ErrNotFound)
-		if !stale || !s.replicated() || time.Since(began) >= s.patience.stale {
+		if !stale || !s.replicated() || time.Since(began) >= s.deps.Timeouts.StaleLeader {
 			return err
 		}
 		if !beat.Sleep(ctx, staleRetryTime) {
@@ -72,7 +72,7 @@ func (l *life) readOn(ctx context.Context, reason events.TagReason, refused erro
 		switch {
 		case l.Tail.LastSequence() > known:
 			return l.mayClaim(reason)
-		case time.Since(began) >= l.directory.service.patience.stale:
+		case time.Since(began) >= l.timeouts().StaleLeader:
 			return refused
 		case !beat.Sleep(ctx, staleRetryTime):
 			return ctx.Err()

@@ -17,7 +17,7 @@ const fullTold = time.Second
 
 // intake keeps changes out while there is no room for them: before they have a place in the
 // log, so that they hold up none of those that make room. It lets them wait together: when
-// fullTime has passed since there was room last, they are refused at once until there is
+// Timeouts.Full has passed since there was room last, they are refused at once until there is
 // some again.
 type intake struct {
 	mu sync.Mutex

@@ -51,8 +51,8 @@ type Deps struct {
 	NATS string
 	// Boot tells one boot of the machine from another; empty: the system is asked.
 	Boot string
-
-	patience patience // none: [defaultPatience]
+	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
+	Timeouts Timeouts
 }
 
 // Service is the journal service of one node.
@@ -66,7 +66,6 @@ type Service struct {
 	// configured is what differs from the settings in deps.
 	configured *configured
 	stranded   stranded
-	patience   patience
 	expected   expected
 	// mappingsKnown is closed once what is mapped is news.
 	mappingsKnown chan struct{}
@@ -78,6 +77,7 @@ type Service struct {
 
 // New returns a service that holds nothing until it runs.
 func New(deps Deps) *Service {
+	deps.Timeouts = cmp.Or(deps.Timeouts, DefaultTimeouts())
 	if deps.Settings == (Settings{}) {
 		deps.Settings = DefaultSettings()
 	}
@@ -96,7 +96,6 @@ func New(deps Deps) *Service {
 		fronts:     front.NewSite(deps.FrontLog, deps.Rings, deps.Bus),
 		started:    make(chan struct{}),
 		configured: newConfigured(),
-		patience:   cmp.Or(deps.patience, defaultPatience()),
 
 		mappingsKnown: make(chan struct{}),
 	}

@@ -225,7 +225,7 @@ func TestImageOperations(t *testing.T) {
 func TestFullJournalRefusesAndRecovers(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
-	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, JournalBytesMax: 64 << 20, Lag: LagLimits{Bytes: -1}})
+	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), JournalBytesMax: 64 << 20, Lag: LagLimits{Bytes: -1}})
 	sitetest.Run(t, s.Run)
 	<-s.Ready()
 	d := acquire(t, s)

@@ -197,7 +197,7 @@ func (l *life) run(ctx context.Context, reason events.TagReason) error {
 			l.directory.stopping()
 		}
 		if err == nil || errors.Is(err, context.Canceled) {
-			if err = finish(context.WithoutCancel(ctx), l.Tail); err == nil {
+			if err = finish(context.WithoutCancel(ctx), l.Tail, l.timeouts().Drain); err == nil {
 				l.reception.unmarkBoot()
 			}
 		}
@@ -274,7 +274,7 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 	}
 	l.snapshots = &snapshotOperations{replica: l.Replica, catalog: l.copy(), operations: l.operations, local: l.local}
 	l.ranges = &rangeWriter{replica: l.Replica, operations: l.operations, reception: l.reception, use: l.use, payloadBytes: l.writer.settings.PayloadBytes}
-	l.past = &pastOperations{replica: l.Replica, dir: l.Dir, past: l.Past, operations: l.operations}
+	l.past = &pastOperations{replica: l.Replica, dir: l.Dir, past: l.Past, operations: l.operations, silence: l.timeouts().ReplicaSilence}
 	l.past.replicas = func() (events.Mark, []api.Replica) {
 		head := l.Tail.Marks().Logged
 		return head, l.replication(l.consumers(), head).Replicas
@@ -317,8 +317,8 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 }
 
 // finish makes everything that was logged safe and applied.
-func finish(ctx context.Context, t *tail.Tail) error {
-	ctx, cancel := context.WithTimeout(ctx, fullTime)
+func finish(ctx context.Context, t *tail.Tail, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return t.Drain(ctx)
 }
@@ -345,3 +345,5 @@ func (l *life) amendHead(head *events.HeadAdvanced, _ time.Time) {
 	head.Disconnected, head.Pressed = l.Dir.Service.Clients.Disconnected(l.Dir.ID), l.pressed()
 	head.Confirm = l.synchrony.on()
 }
+
+func (l *life) timeouts() *Timeouts { return &l.directory.service.deps.Timeouts }

@@ -105,7 +105,7 @@ func (j *localJournal) serve(ctx context.Context, ready chan<- struct{}) error {
 	if err := group.Wait(); err != nil {
 		return err
 	}
-	return finish(context.WithoutCancel(ctx), j.Tail)
+	return finish(context.WithoutCancel(ctx), j.Tail, j.directory.service.deps.Timeouts.Drain)
 }
 
 // takeOver replays the log and claims a tag behind its end, which fences every earlier writer. The tenure is
@@ -134,7 +134,7 @@ func (j *localJournal) claim(ctx context.Context, tag events.Tag, reason events.
 		if j.writer == nil {
 			j.writer = newWriter(j.Replica, j.Journal, j.Tail, j.directory.localSubject(), j.directory.service.deps.Settings, claim.Mark)
 			j.writer.claim, j.writer.full = j.claim, j.becameFull
-			j.writer.inCluster(j.directory.service, j.Dir.Log)
+			j.writer.runIn(j.directory.service, j.Dir.Log)
 		}
 	})
 	return claim.Mark, err

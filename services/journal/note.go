@@ -6,10 +6,6 @@ import (
 	"tidemark/events"
 )
 
-// closingTime is how long a directory waits, before it is closed for its clients, until
-// listeners can know.
-const closingTime = time.Second
-
 // announceClosing notes that the directory will be closed for its clients, once in each
 // life. The channel is closed when that is stored, nil if there is nothing to say.
 func (d *directory) announceClosing() (stored <-chan struct{}) {
@@ -36,7 +32,7 @@ func (d *directory) awaitAnnounced() {
 	if stored == nil {
 		return
 	}
-	late := time.NewTimer(closingTime)
+	late := time.NewTimer(d.service.deps.Timeouts.CloseNotice)
 	defer late.Stop()
 	select {
 	case <-stored:

@@ -30,6 +30,7 @@ type pastOperations struct {
 	operations *operations
 	// replicas returns how far the journal reaches, and how its replicas stand.
 	replicas func() (events.Mark, []api.Replica)
+	silence  time.Duration // Timeouts.ReplicaSilence
 }
 
 // record implements [holder.Record].
@@ -42,7 +43,7 @@ func (o *pastOperations) record(ctx context.Context, fact events.Event) error {
 // the directory from a split brain, unless writers need the room.
 func (o *pastOperations) tend(ctx context.Context, fact events.Event) error {
 	full := o.dir.Service.Bus.Room(space.Again) != nil
-	if head, replicas := o.replicas(); !full && mayBeReplaced(head, replicas, time.Now()) {
+	if head, replicas := o.replicas(); !full && mayBeReplaced(head, replicas, time.Now(), o.silence) {
 		return nil
 	}
 	return o.record(ctx, fact)
@@ -51,7 +52,7 @@ func (o *pastOperations) tend(ctx context.Context, fact events.Event) error {
 // mayBeReplaced reports whether a replica may have been promoted with all that a primary has: none is heard, and
 // one lacks nothing, or nothing was logged since the opening or since it fell silent: it may have received more than
 // it has reported. Such a primary can follow it without a resync, unless it logs something now.
-func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time) (may bool) {
+func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time, silence time.Duration) (may bool) {
 	idle := now.Sub(head.Time.Time())
 	for _, r := range replicas {
 		switch r.State {
@@ -59,7 +60,7 @@ func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time) (may
 			return false
 		case api.ReplicaAwaited, api.ReplicaUnheard:
 			// When it fell silent is known no better than how long it may be so.
-			quiet := !r.NeverHeard && r.Unheard > 0 && (idle+unheardAfter).Seconds() >= r.Unheard
+			quiet := !r.NeverHeard && r.Unheard > 0 && (idle+silence).Seconds() >= r.Unheard
 			may = may || r.Entries == 0 || head.Position.Entry() == 0 || quiet
 		case api.ReplicaDisconnected:
 		}
@@ -156,9 +157,6 @@ func (o *pastOperations) unmark(ctx context.Context, r api.MarkRequest) error {
 	return err
 }
 
-// cloneSilence is how long the holder of a clone's source may say nothing while it builds the clone.
-const cloneSilence = 30 * time.Second
-
 // build has the holder of a clone's source put the clone's copy into its folder, unless the clone was opened before:
 // built again, from whichever restore point the source has by now, its layers would have other numbers than its
 // journal and its replicas know.
@@ -172,7 +170,7 @@ func (d *directory) build(ctx context.Context, from *events.Source) error {
 	}
 	subject := api.HolderSubject(events.DirectoryID(events.Token(string(from.Directory))), api.PastClone)
 	request := api.PastCloneRequest{Position: from.Position, Into: d.dir.ID, Name: d.dir.Name, Node: d.service.deps.Node.Name}
-	if _, err := api.CallLong[api.Nothing](ctx, d.service.deps.Bus.Conn(), subject, request, cloneSilence, func(api.Progress) {}); err != nil {
+	if _, err := api.CallLong[api.Nothing](ctx, d.service.deps.Bus.Conn(), subject, request, d.service.deps.Timeouts.CloneSilence, func(api.Progress) {}); err != nil {
 		code := fault.CodeOf(err)
 		if code == fault.Corrupt || api.Nobody(err) { // nothing is wrong with this directory
 			code = fault.NotReady

@@ -15,15 +15,7 @@ import (
 	"tidemark/internal/space"
 )
 
-const (
-	// fullTime is how long a batch waits for a full log to be trimmed: an NBD request
-	// is never blocked for ever.
-	fullTime = 30 * time.Second
-	// answerTime is how long a batch waits for a single server that does not answer. Whether it
-	// was stored is then found out when the directory is opened again.
-	answerTime    = 30 * time.Second
-	fullRetryTime = 200 * time.Millisecond
-)
+const fullRetryTime = 200 * time.Millisecond
 
 // run publishes batches until ctx ends and the queue is empty, or one fails. The error
 // is kept: every later change gets it.
@@ -210,7 +202,7 @@ func (w *writer) complete(b *openBatch) {
 }
 
 // whileFull tries to store a message while the log is full, once: when that has taken
-// fullTime, this and all further messages are given up at once until one finds room
+// Timeouts.Full, this and all further messages are given up at once until one finds room
 // again.
 func (w *writer) whileFull(ctx context.Context, store func() error) error {
 	for {

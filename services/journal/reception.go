@@ -18,8 +18,6 @@ import (
 )
 
 const (
-	// acceptTime is how long a client may take to come to the pipe that it was offered.
-	acceptTime = 2 * time.Second
 	// enteringMax is how much of the line of operations clients may fill: after a restart they all come at once.
 	enteringMax = 8
 	// clientsMax bounds the clients of a directory, and clientNameMax their names, in bytes.
@@ -55,7 +53,7 @@ func newReception(l *life) *reception {
 		life: l, table: replica.Table(l.Replica), window: newWindow(), began: time.Now(),
 		entering: make(chan struct{}, enteringMax), present: map[events.ClientID]*attachment{},
 	}
-	r.rights = &rights{reception: r, direct: map[events.ImageID]int{}}
+	r.rights = &rights{reception: r, awayAfter: l.timeouts().ClientAway, direct: map[events.ImageID]int{}}
 	r.commitOnSharing.Store(r.table.Policy().CommitOnSharing)
 	return r
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -14,9 +13,6 @@ import (
 	"tidemark/internal/holder"
 	"tidemark/internal/peers"
 )
-
-// repairDialTime bounds the try to reach another site.
-const repairDialTime = 5 * time.Second
 
 // repairImage reads an image, and fetches from other sites what cannot be read here.
 func (l *life) repairImage(ctx context.Context, r api.ImageRequest, tell func(api.Progress)) (api.Repaired, error) {
@@ -63,11 +59,11 @@ func (d *directory) reach(ctx context.Context, peer events.PeerAdded) (holder.Ho
 	if err != nil {
 		return at, err
 	}
-	at.Conn, err = peers.Reach(peer.URL, append(options, nats.Name("tidemark repair of "+d.dir.Name.String()), nats.Timeout(repairDialTime))...)
+	at.Conn, err = peers.Reach(peer.URL, append(options, nats.Name("tidemark repair of "+d.dir.Name.String()), nats.Timeout(d.service.deps.Timeouts.RepairDial))...)
 	if err != nil {
 		return at, peers.Refused(err, "the key of this site")
 	}
-	ctx, cancel := context.WithTimeout(ctx, repairDialTime)
+	ctx, cancel := context.WithTimeout(ctx, d.service.deps.Timeouts.RepairDial)
 	defer cancel()
 	there, err := api.ResolveAt(ctx, at.Conn, peer, d.dir.Name)
 	if err != nil {

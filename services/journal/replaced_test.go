@@ -33,7 +33,7 @@ func TestHistoryMakesNoSplitBrain(t *testing.T) {
 		"another one follows":        {opened, []api.Replica{{State: api.ReplicaUnheard}, {State: api.ReplicaFollowing}}, false},
 		"given up":                   {opened, []api.Replica{{State: api.ReplicaDisconnected}}, false},
 	} {
-		if got := mayBeReplaced(c.head, c.replicas, now); got != c.want {
+		if got := mayBeReplaced(c.head, c.replicas, now, DefaultTimeouts().ReplicaSilence); got != c.want {
 			t.Errorf("%s: %t", name, got)
 		}
 	}

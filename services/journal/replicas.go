@@ -13,12 +13,8 @@ import (
 	"tidemark/internal/tail"
 )
 
-const (
-	// unheardAfter is how long a replica may be silent. It speaks at least every 3 s, so it may miss once.
-	unheardAfter = 7 * time.Second
-	// commitSlack is what a replica that keeps up seems to be behind: the primary learns only of its checkpoints.
-	commitSlack = tail.CheckpointAge + clientsCalm
-)
+// commitSlack is what a replica that keeps up seems to be behind: the primary learns only of its checkpoints.
+const commitSlack = tail.CheckpointAge + clientsCalm
 
 // vitals are what the primary has observed of one client of its journal, by its own clock.
 type vitals struct {
@@ -32,7 +28,7 @@ type vitals struct {
 }
 
 // judge says how a client stands to a journal that reaches to head.
-func (v vitals) judge(f events.PositionCommitted, head events.Mark, now time.Time) api.Replica {
+func (v vitals) judge(f events.PositionCommitted, head events.Mark, now time.Time, silence time.Duration) api.Replica {
 	r := api.Replica{State: api.ReplicaFollowing, NeverHeard: v.heard.IsZero()}
 	var behind time.Duration
 	if f.Mark.Position < head.Position {
@@ -41,7 +37,7 @@ func (v vitals) judge(f events.PositionCommitted, head events.Mark, now time.Tim
 		r.Bytes = head.Bytes - min(f.Mark.Bytes, head.Bytes)
 		r.Seconds = behind.Seconds()
 	}
-	if quiet := now.Sub(cmp.Or(v.heard, v.watched)); quiet > unheardAfter {
+	if quiet := now.Sub(cmp.Or(v.heard, v.watched)); quiet > silence {
 		r.Unheard = quiet.Seconds()
 	}
 	switch {
@@ -150,7 +146,7 @@ func (l *life) replication(clients []events.PositionCommitted, head events.Mark)
 		if peer, ok := peers.Find(pool, f.Site); ok {
 			v, _ := l.roster.vitals(f.Client, now)
 			v = v.hearing(l.Heads.Journal().Heard(f.Client))
-			r := v.judge(f, head, now)
+			r := v.judge(f, head, now, l.timeouts().ReplicaSilence)
 			r.Site, r.SameSite = peer.Site, peer.SameSite
 			if r.Unheard == 0 || !l.directory.elsewhere.lacksCopy(f.Site, v.heard) { // else it was removed there, and could not say so
 				all = append(all, r)

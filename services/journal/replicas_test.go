@@ -33,7 +33,7 @@ func TestPrimaryJudgesAReplica(t *testing.T) {
 		"dead in its first sync":        {client{Mark: head, Copying: true}, vitals{heard: ago(8)}, api.ReplicaUnheard},
 		"disconnected":                  {client{Mark: old, State: events.ClientDisconnected}, vitals{heard: ago(8)}, api.ReplicaDisconnected},
 	} {
-		if got := c.vitals.judge(c.client, head, now); got.State != c.want {
+		if got := c.vitals.judge(c.client, head, now, DefaultTimeouts().ReplicaSilence); got.State != c.want {
 			t.Errorf("%s: %+v, want %s", name, got, c.want)
 		}
 	}

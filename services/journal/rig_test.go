@@ -67,7 +67,7 @@ func (guardedSpace) Wrote(int) {}
 // with starts a service with other dependencies than start's.
 func with(t testing.TB, at *sitetest.Site, change func(*Deps)) (*Service, func()) {
 	t.Helper()
-	deps := Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, JournalBytesMax: 1 << 30}
+	deps := Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), JournalBytesMax: 1 << 30}
 	change(&deps)
 	s := New(deps)
 	stop := sitetest.Run(t, s.Run)

@@ -16,14 +16,8 @@ import (
 	"tidemark/internal/replica"
 )
 
-const (
-	// awayTime is how long a client may be without a pipe before others take it to be away: longer than it needs to
-	// come back after a restart of either end. It is also how long a second writer waits for a first one that is
-	// there, so that a guest can move from one host to another.
-	awayTime = 5 * time.Second
-	// rightsLook is how often those look who wait for another client.
-	rightsLook = 20 * time.Millisecond
-)
+// rightsLook is how often those look who wait for another client.
+const rightsLook = 20 * time.Millisecond
 
 // nobodyKnown stands for the node's own NBD clients, who count as one writer.
 const nobodyKnown events.ClientID = 0
@@ -32,6 +26,7 @@ const nobodyKnown events.ClientID = 0
 // means to write, so the right is asked for with the first write.
 type rights struct {
 	reception *reception
+	awayAfter time.Duration // Timeouts.ClientAway
 	changed   beat.Bell
 
 	mu      sync.Mutex
@@ -126,7 +121,7 @@ func (s *rights) clear(ctx context.Context, image *replica.Image, id events.Clie
 		for _, rival := range s.rivals(image, id) {
 			var err error
 			switch away, isAway := s.reception.away(rival.Client); {
-			case away >= awayTime:
+			case away >= s.awayAfter:
 				err = s.displace(ctx, image, rival.Client)
 			case !isAway && image.Shared():
 				err = s.endLease(ctx, image)
@@ -137,7 +132,7 @@ func (s *rights) clear(ctx context.Context, image *replica.Image, id events.Clie
 				return err
 			}
 		}
-		if waited := time.Since(began); there && waited >= awayTime || waited >= 3*awayTime {
+		if waited := time.Since(began); there && waited >= s.awayAfter || waited >= 3*s.awayAfter {
 			return inTheWay
 		}
 		if !beat.Sleep(ctx, rightsLook) {
@@ -151,7 +146,7 @@ func (s *rights) displace(ctx context.Context, image *replica.Image, id events.C
 	r := s.reception
 	return r.alone(ctx, func(context.Context) error {
 		held := slices.ContainsFunc(s.rivals(image, nobodyKnown), func(h clienttable.Holder) bool { return h.Client == id })
-		if away, _ := r.away(id); away < awayTime || !held {
+		if away, _ := r.away(id); away < s.awayAfter || !held {
 			return nil
 		}
 		why := fmt.Sprintf("another writer opened image %s while it was away", image.Name())
@@ -214,7 +209,7 @@ func (s *rights) callIn(ctx context.Context, of func(clienttable.Holder) bool) (
 		if len(owing) == 0 {
 			return release, nil
 		}
-		if away, _ := s.reception.away(owing[0].Client); ctx.Err() != nil || max(away, time.Since(began)/2) >= awayTime {
+		if away, _ := s.reception.away(owing[0].Client); ctx.Err() != nil || max(away, time.Since(began)/2) >= s.awayAfter {
 			release()
 			return nil, errHeld(s.reception.life.Copy, owing[0], "may have answered writes to %s that it has not delivered")
 		}

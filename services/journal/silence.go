@@ -18,15 +18,15 @@ const silenceTime = 500 * time.Millisecond
 var errUndecided = fault.New(fault.NoQuorum, "%w; the change may still take effect when it is back", bus.ErrNoQuorum)
 
 // storing returns the context under which a batch is stored, even while the directory closes: it was taken. A
-// single server has answerTime. A replicated log is waited for as long as the life lasts, so that reads go on and
+// single server has Timeouts.Append. A replicated log is waited for as long as the life lasts, so that reads go on and
 // nothing is opened anew, which could not be done without a quorum either.
 func (w *writer) storing(life context.Context, b *openBatch) (_ context.Context, stored func()) {
 	if !w.gate.logNeedsQuorum() {
-		return context.WithTimeout(context.WithoutCancel(life), answerTime)
+		return context.WithTimeout(context.WithoutCancel(life), w.gate.timeouts.Append)
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(life))
 	began, ended := time.Now(), make(chan struct{})
-	silent := time.AfterFunc(min(silenceTime, w.gate.patience.election), func() {
+	silent := time.AfterFunc(min(silenceTime, w.gate.timeouts.Election), func() {
 		defer close(ended)
 		defer cancel()
 		w.bearSilence(life, ctx.Done(), b, began)
@@ -48,10 +48,10 @@ func (w *writer) bearSilence(life context.Context, answered <-chan struct{}, b *
 	select {
 	case <-answered:
 		return
-	case <-time.After(time.Until(sent.Add(g.patience.election))):
+	case <-time.After(time.Until(sent.Add(g.timeouts.Election))):
 	}
 	g.logger.Error("the journal does not answer; writers wait, and are refused if it lasts", "error", bus.ErrNoQuorum)
-	for overdue := time.After(time.Until(sent.Add(g.patience.quorum))); ; {
+	for overdue := time.After(time.Until(sent.Add(g.timeouts.Quorum))); ; {
 		select {
 		case <-overdue:
 			w.answerUndecided(b)
@@ -88,9 +88,10 @@ func (w *writer) answerUndecided(under *openBatch) {
 	}
 }
 
-// inCluster has a writer mind the quorum of its log.
-func (w *writer) inCluster(s *Service, log *slog.Logger) {
-	w.gate.patience, w.gate.replicated, w.gate.logger = s.patience, s.replicated, log
+// runIn gives a writer the timeouts of its service, and has it mind the quorum of the service's log.
+func (w *writer) runIn(s *Service, log *slog.Logger) {
+	w.gate.timeouts, w.gate.replicated, w.gate.logger = &s.deps.Timeouts, s.replicated, log
+	w.fullTime.Store(int64(s.deps.Timeouts.Full))
 }
 
 // replicated reports whether the site's logs are kept by several servers.

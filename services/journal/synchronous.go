@@ -34,6 +34,7 @@ type synchrony struct {
 // newSynchrony returns that of a life, and adds to the configuration of its tail what it needs.
 func newSynchrony(l *life, cfg *tail.Config) *synchrony {
 	s := &synchrony{life: l, prompt: tail.NewPrompt(), wake: make(chan struct{}, 1), said: map[string]api.Unfitness{}}
+	s.debts.awayAfter = l.timeouts().SiteAway
 	applied := cfg.OnApplied
 	cfg.Prompt, cfg.OnApplied = s.prompt, func(m events.JournalMessage) {
 		s.remember(m) // before the writer forgets it
@@ -174,7 +175,7 @@ func (d *directory) confirmed(ctx context.Context, err error) error {
 	if err != nil || l == nil || !l.synchrony.on() {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, awayAfter+time.Second)
+	ctx, cancel := context.WithTimeout(ctx, d.service.deps.Timeouts.SiteAway+time.Second)
 	defer cancel()
 	if l.synchrony.await(ctx) != nil {
 		return fault.New(fault.Timeout, "it is done at this site, so do not repeat it, but no other site has confirmed it: %s", l.synchrony.why())

@@ -59,9 +59,10 @@ func (s *story) is(p phase, answered events.Position) {
 }
 
 func TestDebts(t *testing.T) {
+	awayAfter := DefaultTimeouts().SiteAway
 	tell := func(name string, w events.WhenAway, f func(*story)) {
 		t.Run(name, func(t *testing.T) {
-			s := &story{T: t, now: time.Unix(1e9, 0)}
+			s := &story{T: t, debts: debts{awayAfter: awayAfter}, now: time.Unix(1e9, 0)}
 			s.set(w, 1)
 			s.is(starting, 0)
 			f(s)

@@ -99,7 +99,7 @@ func (s *synchrony) why() string {
 	var all []string
 	for _, f := range s.candidates() {
 		v, _ := l.roster.vitals(f.Client, now)
-		heard := now.Sub(v.hearing(l.Heads.Journal().Heard(f.Client)).heard) < awayAfter-time.Second/2
+		heard := now.Sub(v.hearing(l.Heads.Journal().Heard(f.Client)).heard) < s.life.timeouts().SiteAway-time.Second/2
 		s.mu.Lock()
 		unfit, confirms := s.said[f.Client]
 		s.mu.Unlock()

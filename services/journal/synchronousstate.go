@@ -9,11 +9,6 @@ import (
 )
 
 const (
-	// awayAfter is how long a flush waits until the other site counts as away: longer than a follower takes to
-	// notice a dead link and dial again.
-	awayAfter = 4 * time.Second
-	// keepsUp is how soon it must confirm to count as back. The gap to awayAfter keeps the state from flapping.
-	keepsUp = awayAfter / 2
 	// A directory that degrades within relapseTime of its recovery stays so for a time, which doubles from
 	// awayAfter up to penaltyMax: each try costs its clients a pause.
 	relapseTime = time.Minute
@@ -58,10 +53,11 @@ type debt struct {
 
 // debts decides when flushes are answered. It has no lock and no clock; methods return the debts to be answered.
 type debts struct {
-	whenAway events.WhenAway
-	phase    phase
-	since    time.Time // of what is shown
-	open     []debt    // oldest first
+	awayAfter time.Duration // Timeouts.SiteAway
+	whenAway  events.WhenAway
+	phase     phase
+	since     time.Time // of what is shown
+	open      []debt    // oldest first
 	// answered is the last position that may have been flushed without another site, confirmed the last that one has.
 	answered, confirmed events.Position
 	// penalty is the last one, and until when it lasts. recovered is when the directory last ceased to be degraded.
@@ -69,13 +65,16 @@ type debts struct {
 	until, recovered time.Time
 }
 
+// keepsUp is how soon the other site must confirm to count as back. The gap to awayAfter keeps the state from flapping.
+func (d *debts) keepsUp() time.Duration { return d.awayAfter / 2 }
+
 // set follows the setting. logged is the end of the journal.
 func (d *debts) set(whenAway events.WhenAway, logged events.Position, now time.Time) (due []debt) {
 	d.whenAway = whenAway
 	switch {
 	case whenAway == "":
 		due = d.open
-		*d = debts{confirmed: d.confirmed}
+		*d = debts{awayAfter: d.awayAfter, confirmed: d.confirmed}
 		return due
 	case d.phase == asynchronous:
 		d.answered, d.open = logged, []debt{{position: logged, at: now}}
@@ -111,7 +110,7 @@ func (d *debts) owe(flush debt) (held bool) {
 // confirm takes the word that another site has everything up to a position.
 func (d *debts) confirm(position events.Position, now time.Time) (due []debt) {
 	d.confirmed = max(d.confirmed, position)
-	if d.phase == degraded && len(d.open) > 0 && d.open[0].position <= d.confirmed && now.Sub(d.open[0].at) <= keepsUp && d.forgiven(now) {
+	if d.phase == degraded && len(d.open) > 0 && d.open[0].position <= d.confirmed && now.Sub(d.open[0].at) <= d.keepsUp() && d.forgiven(now) {
 		d.phase = rejoining
 	}
 	return d.settle(now)
@@ -125,13 +124,13 @@ func (d *debts) settle(now time.Time) (due []debt) {
 		oldest = now.Sub(d.open[0].at)
 	}
 	complete, alarmed := d.confirmed >= d.answered, d.phase.alarm() != ""
-	switch away := oldest >= awayAfter; {
+	switch away := oldest >= d.awayAfter; {
 	case d.phase == asynchronous:
 	case d.phase == degraded && d.whenAway == events.AwayDegrade:
 		if complete && d.forgiven(now) {
 			d.enter(level, now)
 		}
-	case complete && (!alarmed && !away || oldest <= keepsUp):
+	case complete && (!alarmed && !away || oldest <= d.keepsUp()):
 		d.enter(level, now)
 	case d.whenAway == events.AwayWait && (away || alarmed):
 		d.enter(waiting, now)
@@ -148,7 +147,7 @@ func (d *debts) settle(now time.Time) (due []debt) {
 
 func (d *debts) degrade(now time.Time) {
 	if d.phase == rejoining || now.Sub(d.recovered) < relapseTime {
-		d.penalty = min(max(2*d.penalty, awayAfter), penaltyMax)
+		d.penalty = min(max(2*d.penalty, d.awayAfter), penaltyMax)
 	} else {
 		d.penalty = 0
 	}
@@ -187,5 +186,5 @@ func (d *debts) next() time.Time {
 	case d.phase == degraded, d.phase == waiting, len(d.open) == 0:
 		return time.Time{}
 	}
-	return d.open[0].at.Add(awayAfter)
+	return d.open[0].at.Add(d.awayAfter)
 }

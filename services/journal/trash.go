@@ -22,8 +22,6 @@ const (
 	// restorers is how many ranges of an image are restored at once, and restoredRange how long each is.
 	restorers     = 4
 	restoredRange = 32 << 20
-	// removedTime is how long is waited for a piece of an image that is kept elsewhere.
-	removedTime = 30 * time.Second
 )
 
 // tendTrash answers for the images that were removed while this site followed another, and that are
@@ -55,15 +53,16 @@ type removed struct {
 }
 
 // askHolder asks who holds another directory of the site.
-func askHolder[Reply any](ctx context.Context, b *bus.Bus, id events.DirectoryID, request string, body any) (Reply, error) {
-	ctx, cancel := context.WithTimeout(ctx, removedTime)
+func askHolder[Reply any](ctx context.Context, r *restorer, id events.DirectoryID, request string, body any) (Reply, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.timeout)
 	defer cancel()
 	subject := api.HolderSubject(events.DirectoryID(events.Token(string(id))), request) // a wildcard would ask everybody
-	return api.Call[Reply](ctx, b.Conn(), subject, body)
+	return api.Call[Reply](ctx, r.bus.Conn(), subject, body)
 }
 
 // restorer makes images of those that were removed.
 type restorer struct {
+	timeout time.Duration // Timeouts.TrashRead
 	here    events.DirectoryID
 	bus     *bus.Bus
 	replica *replica.Replica
@@ -77,7 +76,10 @@ func newRestorer(l *life) *restorer {
 		_, err := l.directory.current()
 		return err
 	}
-	return &restorer{here: l.Dir.ID, bus: l.directory.service.deps.Bus, replica: l.Replica, images: l.images, use: l.use, ready: ready}
+	return &restorer{
+		here: l.Dir.ID, bus: l.directory.service.deps.Bus, replica: l.Replica, images: l.images, use: l.use, ready: ready,
+		timeout: l.timeouts().TrashRead,
+	}
 }
 
 // find looks for what is to be restored: here, or at who holds the directory that it was in.
@@ -92,10 +94,10 @@ func (r *restorer) find(trash *holder.Trash, asked api.TrashRestoreRequest) remo
 	}
 	return removed{
 		func(ctx context.Context) (api.RemovedImage, error) {
-			return askHolder[api.RemovedImage](ctx, r.bus, asked.From, api.TrashInfo, api.ImageRequest{Image: asked.Image})
+			return askHolder[api.RemovedImage](ctx, r, asked.From, api.TrashInfo, api.ImageRequest{Image: asked.Image})
 		},
 		func(ctx context.Context, offset, end uint64) (api.TrashPiece, error) {
-			return askHolder[api.TrashPiece](ctx, r.bus, asked.From, api.TrashRead, api.TrashReadRequest{Image: asked.Image, Offset: offset, End: end})
+			return askHolder[api.TrashPiece](ctx, r, asked.From, api.TrashRead, api.TrashReadRequest{Image: asked.Image, Offset: offset, End: end})
 		},
 	}
 }

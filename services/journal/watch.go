@@ -21,8 +21,6 @@ import (
 const (
 	// watchAge is how often the pools' peers are asked what they are.
 	watchAge = 3 * time.Second
-	// watchTime bounds the questions to one peer about one pool.
-	watchTime = 5 * time.Second
 	// watchesAtOnce bounds how many peers are asked at a time, and each about how many
 	// directories.
 	watchesAtOnce = 16
@@ -70,7 +68,7 @@ func (w *watch) look(ctx context.Context) {
 			continue
 		}
 		group.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, watchTime)
+			ctx, cancel := context.WithTimeout(ctx, w.service.deps.Timeouts.PeerRequest)
 			defer cancel()
 			if err := w.ask(ctx, conn, s); err != nil {
 				w.service.deps.Log.Debug("peer not watched", "site", s.peer.Site, "error", err)
@@ -152,7 +150,7 @@ func (w *watch) connect(peer events.PeerAdded) *nats.Conn {
 		return nil
 	}
 	options = append(options, peers.Roaming(peer.URL, watchAge)...)
-	conn, err := nats.Connect(peer.URL, append(options, nats.Name("tidemark watch of "+w.service.deps.Node.Site.Name), nats.Timeout(watchTime),
+	conn, err := nats.Connect(peer.URL, append(options, nats.Name("tidemark watch of "+w.service.deps.Node.Site.Name), nats.Timeout(w.service.deps.Timeouts.PeerRequest),
 		nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1), nats.ReconnectWait(watchAge), nats.IgnoreAuthErrorAbort(),
 		nats.ErrorHandler(func(_ *nats.Conn, sub *nats.Subscription, err error) {
 			if w.service.clients.Peers.Has(peer.Pool, peer.Peer) { // else it may do nothing there, which is as it should be

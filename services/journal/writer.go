@@ -120,7 +120,6 @@ func newWriter(r *replica.Replica, log *bus.Log, t *tail.Tail, subject string, s
 		kick:     make(chan struct{}, 1),
 	}
 	w.changed = sync.NewCond(&w.mu)
-	w.fullTime.Store(int64(fullTime))
 	return w
 }
 

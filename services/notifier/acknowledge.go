@@ -19,8 +19,6 @@ const (
 	// writes to the same stream, gets its turn.
 	headStart = 300 * time.Millisecond
 	batchRest = 20 * time.Millisecond
-	// askTime bounds a wait for a replicated log, whose leader may have died with the question.
-	askTime = time.Second
 )
 
 // answered is an acknowledgement that the log lacks.
@@ -115,7 +113,7 @@ func (s *Service) replicated() bool { return s.bus.Replicas() > 1 }
 // asking returns the context of one attempt at the log.
 func (s *Service) asking(ctx context.Context) (context.Context, context.CancelFunc) {
 	if s.replicated() {
-		return context.WithTimeout(ctx, askTime)
+		return context.WithTimeout(ctx, s.timeouts.LogRequest)
 	}
 	return context.WithCancel(ctx)
 }

@@ -36,7 +36,7 @@ func (*leaseholder) Release(context.Context, *events.ReleaseRequested) (events.M
 
 // runMember runs a notifier and an agent at a node until the test ends.
 func runMember(t *testing.T, at *sitetest.Site) (*notifier.Service, *leaseholder) {
-	s, h := notifier.New(notifier.Deps{Bus: at.Bus, Node: at.Node, Log: at.Log}), &leaseholder{servers: at.Server}
+	s, h := notifier.New(notifier.Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, notifier.DefaultTimeouts())}), &leaseholder{servers: at.Server}
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
 	// Their errors are those of connections that the test cuts.
@@ -46,6 +46,7 @@ func runMember(t *testing.T, at *sitetest.Site) (*notifier.Service, *leaseholder
 }
 
 func TestLeasesInACluster(t *testing.T) {
+	sitetest.ProductionTimeouts(t)
 	sites := sitetest.StartCluster(t, "east", 3)
 	first, survivor := runMember(t, sites[0])
 	_, second := runMember(t, sites[1])

@@ -14,12 +14,7 @@ import (
 	"tidemark/internal/fault"
 )
 
-const (
-	// requestTime is how long one delivery waits: a node that works longer answers a
-	// later one.
-	requestTime     = 10 * time.Second
-	messageBytesMax = 1 << 10
-)
+const messageBytesMax = 1 << 10
 
 // listen subscribes to heartbeats and calls the roll.
 func (s *Service) listen() (*nats.Subscription, error) {
@@ -207,7 +202,7 @@ func (s *Service) awaitGone(ctx context.Context, a events.Assignment) {
 
 // request makes one attempt, which ends early when the instance is found gone.
 func (s *Service) request(ctx context.Context, r Request, body []byte) (events.Fact, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTime)
+	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Delivery)
 	watched := make(chan struct{})
 	go func() {
 		defer close(watched)

@@ -20,12 +20,7 @@ import (
 	"tidemark/services/notifier"
 )
 
-const (
-	patience = sitetest.Patience
-	// silence is what notifiers take for death: many heartbeats, because a busy machine delays
-	// them.
-	silence = 4 * time.Second
-)
+const patience = sitetest.Patience
 
 // fixture is a NATS server, without a notifier at first.
 type fixture struct {
@@ -73,7 +68,8 @@ func (f *fixture) connect() *bus.Bus {
 func (f *fixture) start() (s *notifier.Service, stop func()) {
 	f.t.Helper()
 	s = notifier.New(notifier.Deps{
-		Bus: f.connect(), Node: site.Node{Name: "n"}, Log: f.log, Metrics: prometheus.NewRegistry(), Silence: silence,
+		Timeouts: sitetest.Timeouts(f.t, notifier.DefaultTimeouts()),
+		Bus:      f.connect(), Node: site.Node{Name: "n"}, Log: f.log, Metrics: prometheus.NewRegistry(),
 	})
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
@@ -278,3 +274,6 @@ func success(_ int, fact events.Fact) []byte {
 	}
 	return body
 }
+
+// shortSilence is for tests in which an instance dies: several heartbeats, because a busy machine delays them.
+func shortSilence(to *notifier.Timeouts) { to.Silence = 4 * time.Second }

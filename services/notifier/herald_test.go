@@ -48,6 +48,7 @@ func created(i int) events.Fact {
 // noted, not when LIFECYCLE has dropped its notes, and not if two of them run.
 func TestHerald(t *testing.T) {
 	t.Parallel()
+	sitetest.SetTimeouts(t, shortSilence)
 	f := newFixture(t)
 	f.publish(events.StreamDirectories, created(1), created(2))
 	// As one left it that died behind its first note.

@@ -51,7 +51,7 @@ func newModel(t *testing.T) *model {
 		n := &member{
 			key: notifier.Key{Node: fmt.Sprint("n", i), Service: events.ServiceJournal}, lease: lease.New(),
 			said: events.LeaseState{Taken: m.sequence, Stored: m.sequence}, next: m.now.Add(time.Duration(i) * 3 * step),
-			roster: notifier.NewRoster(notifier.DefaultSilence, m.now), record: lease.Record{Sequence: m.sequence, Incarnation: "1"},
+			roster: notifier.NewRoster(notifier.DefaultTimeouts().Silence, m.now), record: lease.Record{Sequence: m.sequence, Incarnation: "1"},
 		}
 		m.state.Evolve(0, &events.InstanceAdded{Node: n.key.Node, Service: n.key.Service, Incarnation: "1", Lease: m.sequence})
 		m.members = append(m.members, n)
@@ -153,7 +153,7 @@ func (m *model) killOthers(killed bool) {
 	m.alone, m.paused = killed, killed
 	for _, n := range m.members[1:] {
 		n.stopped, n.deaf, n.mute = killed, true, true
-		n.roster = notifier.NewRoster(notifier.DefaultSilence, m.now)
+		n.roster = notifier.NewRoster(notifier.DefaultTimeouts().Silence, m.now)
 	}
 }
 
@@ -244,7 +244,7 @@ func TestOnlyALaterLeaseTakesAnIncarnationsPlace(t *testing.T) {
 	for taken, replaces := range map[uint64]bool{0: false, 4: false, 6: true} {
 		now, state := time.Unix(1e9, 0), notifier.NewState()
 		state.Evolve(1, &events.InstanceAdded{Node: "a", Service: "journal", Incarnation: "1", Lease: 5})
-		roster := notifier.NewRoster(notifier.DefaultSilence, now)
+		roster := notifier.NewRoster(notifier.DefaultTimeouts().Silence, now)
 		roster.Heard(state, &events.Heartbeat{Node: "a", Service: "journal", Incarnation: "2", Lease: &events.LeaseState{Taken: taken}}, now)
 		if facts := roster.Decide(state, now); (len(facts) > 0) != replaces {
 			t.Errorf("taken at %d: %v", taken, facts)
@@ -255,7 +255,7 @@ func TestOnlyALaterLeaseTakesAnIncarnationsPlace(t *testing.T) {
 func TestALeaseIsSucceededInPositionsThatWereMadeAnew(t *testing.T) {
 	begun, state, key := time.Unix(1e9, 0), notifier.NewState(), notifier.Key{Node: "a", Service: "journal"}
 	state.Evolve(1, &events.InstanceAdded{Node: key.Node, Service: key.Service, Incarnation: "1", Lease: 5000})
-	leases := notifier.NewLeases(notifier.DefaultSilence, begun)
+	leases := notifier.NewLeases(notifier.DefaultTimeouts().Silence, begun)
 	for n := range uint64(15) {
 		now := begun.Add(time.Duration(n) * time.Second)
 		leases.Suspects(state, now)

@@ -1,6 +1,7 @@
 package notifier
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -23,28 +24,28 @@ type Deps struct {
 	Node    site.Node
 	Log     *slog.Logger
 	Metrics prometheus.Registerer // nil: metrics are kept, nobody collects them
-	// Silence is how long an instance may be silent before it is taken for dead; zero
-	// is [DefaultSilence].
-	Silence time.Duration
+	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
+	Timeouts Timeouts
 	// Webhooks are who is told of turns by HTTP.
 	Webhooks webhook.Config
 }
 
-// DefaultSilence is ten heartbeats.
-const DefaultSilence = 10 * time.Second
-
-// ticksPerSilence is how often the roster is looked at within the silence that it
-// allows: often enough that a late tick is not taken for a clock that jumped.
-const ticksPerSilence = 10
+const (
+	// ticksPerSilence is how often the roster is looked at within the silence that it
+	// allows: often enough that a late tick is not taken for a clock that jumped.
+	ticksPerSilence = 10
+	// tickMax bounds the interval, because a tick also repeats a publication that failed.
+	tickMax = time.Second
+)
 
 // Service is the notifier.
 type Service struct {
-	bus     *bus.Bus
-	node    site.Node
-	log     *slog.Logger
-	metrics *metrics
-	silence time.Duration
-	ready   chan struct{}
+	bus      *bus.Bus
+	node     site.Node
+	log      *slog.Logger
+	metrics  *metrics
+	timeouts Timeouts
+	ready    chan struct{}
 	// webhooks tells of turns by HTTP.
 	webhooks *webhook.Service
 	// beat wakes the watch: somebody new was heard, or somebody left.
@@ -74,7 +75,7 @@ type courier struct{}
 // New returns a service that does nothing before Run.
 func New(d Deps) *Service {
 	s := &Service{
-		bus: d.Bus, node: d.Node, log: d.Log.With("service", "notifier"), silence: d.Silence,
+		bus: d.Bus, node: d.Node, log: d.Log.With("service", "notifier"), timeouts: cmp.Or(d.Timeouts, DefaultTimeouts()),
 		metrics:  newMetrics(d.Metrics),
 		ready:    make(chan struct{}),
 		beat:     make(chan struct{}, 1),
@@ -88,9 +89,6 @@ func New(d Deps) *Service {
 	}
 	s.fold = bus.NewFold(d.Bus, &s.mu, bus.FoldConfig{Log: s.log, OnUnreadable: s.metrics.unreadable.Inc})
 	s.webhooks = webhook.New(webhook.Deps{Bus: d.Bus, Site: d.Node.Site, Log: s.log, Metrics: d.Metrics, Config: d.Webhooks})
-	if s.silence <= 0 {
-		s.silence = DefaultSilence
-	}
 	if d.Metrics != nil {
 		d.Metrics.MustRegister(newSilence(s))
 	}
@@ -153,7 +151,7 @@ func (s *Service) serve(ctx context.Context) error {
 		return err
 	}
 	s.mu.Lock()
-	s.roster = NewRoster(s.silence, time.Now())
+	s.roster = NewRoster(s.timeouts.Silence, time.Now())
 	s.mu.Unlock()
 	heartbeats, err := s.listen()
 	if err != nil {
@@ -181,7 +179,7 @@ func (s *Service) watch(ctx context.Context) error {
 			}
 		}
 		select {
-		case <-beat.Tick(s.silence / ticksPerSilence):
+		case <-beat.Tick(min(s.timeouts.Silence/ticksPerSilence, tickMax)):
 		case <-s.beat:
 		case <-ctx.Done():
 			return nil

@@ -7,12 +7,14 @@ import (
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/sitetest"
 )
 
 // The notifier reports nodes that join, fall silent, return and leave, and repeats nothing after a
 // restart.
 func TestLiveness(t *testing.T) {
 	t.Parallel()
+	sitetest.SetTimeouts(t, shortSilence)
 	f := newFixture(t)
 	rolls, err := f.bus.Conn().SubscribeSync(events.RollCallSubject)
 	if err != nil {

@@ -19,12 +19,8 @@ import (
 	"tidemark/internal/redact"
 )
 
-const (
-	// askTime bounds the question to another site about its copy, the connection included.
-	askTime = 2 * time.Second
-	// askAge is how often a holder is asked whose answer is about to change.
-	askAge = 10 * time.Millisecond
-)
+// askAge is how often a holder is asked whose answer is about to change.
+const askAge = 10 * time.Millisecond
 
 // asker asks the peers of a pool about their directories. It changes nothing, here or there.
 type asker struct {
@@ -47,7 +43,7 @@ func (a *asker) connect(peer events.PeerAdded, name string) (*nats.Conn, error) 
 	if err != nil {
 		return nil, err
 	}
-	nc, err := peers.Reach(url, append(options, nats.Name(name), nats.Timeout(askTime), nats.NoReconnect())...)
+	nc, err := peers.Reach(url, append(options, nats.Name(name), nats.Timeout(a.ledger.timeouts.Request), nats.NoReconnect())...)
 	if err != nil {
 		refused := peers.Refused(err, "the key of this site")
 		return nil, fault.New(refused.Code, "%s: %s", redact.URL(peer.URL), peers.Cause(refused))
@@ -60,8 +56,8 @@ func (a *asker) connect(peer events.PeerAdded, name string) (*nats.Conn, error) 
 func (a *asker) askPeers(ctx context.Context, id events.DirectoryID, name events.DirectoryName, patience time.Duration) []api.PeerCopy {
 	peers := a.askable(name.Pool)
 	copies := make([]api.PeerCopy, len(peers))
-	here, _ := askHolder(ctx, a.bus.Conn(), id, 0) // else every copy counts as one of the directory
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	here, _ := a.askHolder(ctx, a.bus.Conn(), id, 0) // else every copy counts as one of the directory
+	ctx, cancel := context.WithTimeout(ctx, a.ledger.timeouts.Request)
 	defer cancel()
 	var asking sync.WaitGroup
 	for i, peer := range peers {
@@ -100,7 +96,7 @@ func (a *asker) copyAt(ctx context.Context, peer events.PeerAdded, name events.D
 		if d.Role == events.Master || d.Promoting {
 			return nil
 		}
-		status, err := askHolder(ctx, nc, d.ID, patience)
+		status, err := a.askHolder(ctx, nc, d.ID, patience)
 		c.Position = status.Position
 		return err
 	}()
@@ -113,8 +109,8 @@ func (a *asker) copyAt(ctx context.Context, peer events.PeerAdded, name events.D
 // askHolder asks whoever holds a directory, here or at another site, how far it has come.
 // One whose copy is not open does not know: it may just be opening it, or handing it over, so
 // it is asked again for as long as patience lasts.
-func askHolder(ctx context.Context, nc *nats.Conn, id events.DirectoryID, patience time.Duration) (api.Status, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+func (a *asker) askHolder(ctx context.Context, nc *nats.Conn, id events.DirectoryID, patience time.Duration) (api.Status, error) {
+	ctx, cancel := context.WithTimeout(ctx, a.ledger.timeouts.Request)
 	defer cancel()
 	tick := time.NewTicker(askAge)
 	defer tick.Stop()
@@ -157,7 +153,7 @@ func (a *asker) meant(ctx context.Context, name events.DirectoryName, from strin
 // namesakes asks peers, all at a time, which directory of a name they have.
 func (a *asker) namesakes(ctx context.Context, name events.DirectoryName, peers []events.PeerAdded) []namesake {
 	found := make([]namesake, len(peers))
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, a.ledger.timeouts.Request)
 	defer cancel()
 	var asking sync.WaitGroup
 	for i, peer := range peers {

@@ -27,7 +27,7 @@ func (c *directoryCommands) disposable(ctx context.Context, d Directory, held, f
 	case d.ClonedFrom == nil, held && !agreed:
 		return false, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, holderTime)
+	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Holder)
 	defer cancel()
 	sessions, err := api.Call[[]api.Session](ctx, c.bus.Conn(), api.HolderSubject(d.ID, api.SessionList), api.Nothing{})
 	switch {

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"tidemark/events"
 	"tidemark/internal/advice"
@@ -14,9 +13,6 @@ import (
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 )
-
-// lookTime is how long `cluster status` waits for the holders: longer than an owner waits for a silent log.
-const lookTime = 3 * time.Second
 
 // clusterCommands says which copies directories are to have, tells how those are, and retires nodes.
 type clusterCommands struct {
@@ -71,7 +67,7 @@ func (c *clusterCommands) set(ctx context.Context, r api.ClusterSettings) (api.C
 }
 
 func (c *clusterCommands) knowNodes(ctx context.Context) error {
-	return c.ledger.catchUp(ctx, quorumTime, events.StreamInstances)
+	return c.ledger.catchUp(ctx, c.ledger.timeouts.Quorum, events.StreamInstances)
 }
 
 // status asks each holder where it stands.
@@ -94,7 +90,7 @@ func (c *clusterCommands) status(ctx context.Context, r events.DirectoryName) (a
 	if err != nil {
 		return api.Cluster{}, err
 	}
-	asking, cancel := context.WithTimeout(ctx, lookTime)
+	asking, cancel := context.WithTimeout(ctx, c.ledger.timeouts.ClusterStatus)
 	defer cancel()
 	var asked sync.WaitGroup
 	for i, m := range out.Nodes {
@@ -109,7 +105,7 @@ func (c *clusterCommands) status(ctx context.Context, r events.DirectoryName) (a
 			})
 		}
 	}
-	for _, l := range askSoftLogs(asking, c.bus.Conn(), logs) {
+	for _, l := range askSoftLogs(asking, c.bus.Conn(), logs, c.ledger.timeouts.ClusterStatus) {
 		if l.heard && (l.Node == out.SoftMaster || l.mayHoldWrites()) {
 			out.SoftLogs = append(out.SoftLogs, l.SoftLog)
 		}
@@ -144,7 +140,7 @@ func heard(m api.Member, owner bool, status api.Status, err error, logSilent boo
 // hasDelivered says why a node that was a soft master is still needed.
 func (c *clusterCommands) hasDelivered(ctx context.Context, node string) error {
 	logs := look(c.ledger, func(state *State) []softLog { return roster{state}.softLogsAt(node) })
-	for _, l := range askSoftLogs(ctx, c.bus.Conn(), logs) {
+	for _, l := range askSoftLogs(ctx, c.bus.Conn(), logs, c.ledger.timeouts.ClusterStatus) {
 		if l.mayHoldWrites() || l.runs && !l.heard {
 			return fault.New(fault.Busy, "node %s may have writes to %s that it has not delivered: wait until `%s` shows none, or give them up with --force",
 				node, l.name, advice.Command("cluster", "status", l.name.String()))

@@ -18,7 +18,7 @@ import (
 func (w *world) startNode(name string) (stop func()) {
 	node := w.node
 	node.Name = name
-	p := policy.New(policy.Deps{Bus: w.connect(), Node: node, Log: w.log})
+	p := policy.New(policy.Deps{Bus: w.connect(), Node: node, Log: w.log, Timeouts: sitetest.Timeouts(w.t, policy.DefaultTimeouts())})
 	stopPolicy := w.run("policy", p.Run)
 	w.ready("policy", p.Ready())
 	h := newFakeHolder()

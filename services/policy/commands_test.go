@@ -15,6 +15,7 @@ import (
 // Pools are created, listed, enabled, disabled and removed. Bad names, duplicates and the removal
 // of a pool in use are refused.
 func TestPools(t *testing.T) {
+	t.Parallel()
 	w, _ := startAll(t, "east")
 	for _, bad := range []string{"", "a/b", "..", "a@b", "a>", "*", " a", strings.Repeat("x", 256), "a\x00b"} {
 		w.refused(fault.Usage, api.PoolCreate, api.Pool{Pool: bad}, "pool")
@@ -64,6 +65,7 @@ func TestPools(t *testing.T) {
 // Paths of directories are validated and normalised. A replica can be added only in a mirrored
 // pool that has a peer to follow.
 func TestDirectories(t *testing.T) {
+	t.Parallel()
 	w, _ := startAll(t, "west")
 	for _, subject := range []string{api.DirectoryCreate, api.DirectoryResolve, api.DirectoryRemove, api.MirrorAdd, api.MirrorRemove, api.MirrorDemote} {
 		w.refused(fault.NotFound, subject, dir("vms", "/db"), "vms")
@@ -107,6 +109,7 @@ func TestDirectories(t *testing.T) {
 
 // A directory with images stays. Who cannot be asked is not taken for empty.
 func TestDirectoryRemoveAsksTheHolder(t *testing.T) {
+	t.Parallel()
 	w, h := startAll(t, "east")
 	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
 	name := dir("vms", "/db")
@@ -151,6 +154,7 @@ func TestDirectoryRemoveAsksTheHolder(t *testing.T) {
 
 // A removal that is held up is visible, and refuses everything else.
 func TestSlowRemoval(t *testing.T) {
+	t.Parallel()
 	w, h := startAll(t, "west")
 	w.mirroredPool("vms")
 	name := dir("vms", "/db")

@@ -10,14 +10,6 @@ import (
 	"tidemark/internal/fault"
 )
 
-const (
-	// arriveTime is how long a promotion waits for what another site has and this one has
-	// not: a demotion takes a moment to arrive.
-	arriveTime = 2 * time.Second
-	// consentTime is how old a proposal may be that is carried out.
-	consentTime = 15 * time.Second
-)
-
 // propose makes it known that the site is about to own a directory, and returns the
 // sequence of that. Of two sites that do so at a time, each finds the proposal of the
 // other when it asks for consent, or one of them was answered before the other proposed.
@@ -42,7 +34,7 @@ func (c *roleCommands) propose(ctx context.Context, name events.DirectoryName) (
 
 // withdraw ends a proposal, so that another site need not wait for its end.
 func (c *roleCommands) withdraw(ctx context.Context, id events.DirectoryID, seq uint64) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.ledger.timeouts.Request)
 	defer cancel()
 	_, err := c.ledger.commit(ctx, events.StreamDirectories, func(state *State) (events.Fact, error) {
 		d := state.Directories[id]
@@ -61,7 +53,7 @@ func (c *roleCommands) withdraw(ctx context.Context, id events.DirectoryID, seq 
 // primary: only an operator can know better. Nothing is held while the sites are asked.
 func (c *roleCommands) consent(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
 	var newest api.PeerCopy
-	for _, there := range c.asker.askPeers(ctx, id, name, askTime) {
+	for _, there := range c.asker.askPeers(ctx, id, name, c.ledger.timeouts.Request) {
 		switch {
 		case there.Other:
 		case there.Role == events.Master:
@@ -87,11 +79,11 @@ func (c *roleCommands) consent(ctx context.Context, id events.DirectoryID, name 
 // arrived returns nil once this site's journal of a directory reaches as far as another
 // site's: only then is the demotion that it holds the last one.
 func (c *roleCommands) arrived(ctx context.Context, id events.DirectoryID, name events.DirectoryName, there api.PeerCopy) error {
-	deadline := time.Now().Add(arriveTime)
+	deadline := time.Now().Add(c.ledger.timeouts.Arrival)
 	tick := time.NewTicker(askAge)
 	defer tick.Stop()
 	for {
-		here, err := askHolder(ctx, c.bus.Conn(), id, askTime)
+		here, err := c.asker.askHolder(ctx, c.bus.Conn(), id, c.ledger.timeouts.Request)
 		switch {
 		case err != nil:
 			return fault.New(fault.NotReady, "promote %s: how far its copy here has come is unknown: %w", name, err)

@@ -104,6 +104,7 @@ func TestPromotionNeedsConsent(t *testing.T) {
 
 // What another site has and this one lacks is waited for a moment.
 func TestPromotionWaitsForTheDemotion(t *testing.T) {
+	t.Parallel()
 	w, _ := startAll(t, "west")
 	other := newElsewhere(t)
 	w.peer("vms", other.world)
@@ -127,6 +128,7 @@ func TestPromotionWaitsForTheDemotion(t *testing.T) {
 // A holder that meets the question while it ends, as when a demotion hands the directory over,
 // is no reason to refuse: who follows it is asked.
 func TestPromotionAsksWhoFollows(t *testing.T) {
+	t.Parallel()
 	w, _ := startAll(t, "west")
 	other := newElsewhere(t)
 	w.peer("vms", other.world)
@@ -154,6 +156,7 @@ func TestPromotionAsksWhoFollows(t *testing.T) {
 func TestPromotionWithABlackHole(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)                // the manual promises an answer after 2 s
 	hole, err := net.Listen("tcp", "127.0.0.1:0") // takes connections, says nothing
 	if err != nil {
 		t.Fatal(err)
@@ -178,6 +181,7 @@ func TestPromotionWithABlackHole(t *testing.T) {
 // Two sites are promoted in order at the same moment, each by two policies: at most one
 // of them is.
 func TestSimultaneousPromotions(t *testing.T) {
+	t.Parallel()
 	sites := []*world{newWorld(t, "east"), newWorld(t, "west")}
 	name := dir("vms", "/db")
 	for i, w := range sites {

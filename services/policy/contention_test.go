@@ -35,6 +35,7 @@ func attempts() map[string]attempt {
 
 // Two commands at once on one directory: one wins, and the other is told what it met.
 func TestContention(t *testing.T) {
+	t.Parallel()
 	for name, policies := range map[string]int{"one policy": 1, "two policies": 2} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -95,6 +96,7 @@ func (w *world) contend(name events.DirectoryName, before, first, second string,
 // What is being removed is busy, then free; its epoch goes on growing, so that nothing that was
 // asked of the old one is taken for the new one.
 func TestEpochOutlivesRemoval(t *testing.T) {
+	t.Parallel()
 	w, h := startAll(t, "west")
 	w.mirroredPool("vms")
 	name := dir("vms", "/db")

@@ -28,7 +28,7 @@ const (
 	// moveAfter is how many failed acquires in a row move a replica to another node.
 	moveAfter = 8
 	// proposalTime is how long a proposed promotion keeps other sites from theirs: whoever
-	// proposed it died, or has gone on to request or withdraw it within [consentTime].
+	// proposed it died, or has gone on to request or withdraw it within Timeouts.Consent.
 	proposalTime = 30 * time.Second
 )
 

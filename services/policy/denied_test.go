@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/keys"
 	"tidemark/internal/natsd"
 	"tidemark/internal/sitetest"
+	"tidemark/services/policy"
 )
 
 // guardedServer is a NATS server that lets one user in, over TLS or not.
@@ -79,6 +80,7 @@ func selfSigned(t *testing.T) *tls.Config {
 func TestImportSaysWhatFailed(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.NewToken = 300 * time.Millisecond })
 	east, west, logs := twoSites(t)
 	token := east.token(0).Token
 	key, err := keys.New()

@@ -2,7 +2,6 @@ package policy
 
 import (
 	"context"
-	"time"
 
 	"tidemark/events"
 	"tidemark/internal/advice"
@@ -11,12 +10,6 @@ import (
 	"tidemark/internal/fault"
 	"tidemark/internal/lookalike"
 	"tidemark/internal/site"
-)
-
-const (
-	roleTime = 30 * time.Second
-	// holderTime bounds the question to a directory's holder.
-	holderTime = 10 * time.Second
 )
 
 // directoryCommands adds, configures and removes directories and their copies. A command records
@@ -149,7 +142,7 @@ func (c *directoryCommands) nameOwner(ctx context.Context, name events.Directory
 	if replica == "" {
 		return err
 	}
-	if status, asked := askHolder(ctx, c.bus.Conn(), replica, 0); asked == nil && status.Primary != "" {
+	if status, asked := c.asker.askHolder(ctx, c.bus.Conn(), replica, 0); asked == nil && status.Primary != "" {
 		return fault.New(fault.Exists, "the directory %s exists already: it follows site %s, its primary", name, status.Primary)
 	}
 	return err
@@ -216,7 +209,7 @@ func findReplica(state *State, name events.DirectoryName) (*Directory, error) {
 // checkEmpty asks the holder of a directory whether it holds images.
 func (c *directoryCommands) checkEmpty(ctx context.Context, d Directory) error {
 	id, name := d.ID, d.Name
-	ctx, cancel := context.WithTimeout(ctx, holderTime)
+	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Holder)
 	defer cancel()
 	images, err := api.Call[[]api.Image](ctx, c.bus.Conn(), api.HolderSubject(id, api.ImageList), api.Nothing{})
 	switch {
@@ -249,7 +242,7 @@ func (c *directoryCommands) checkDelivered(ctx context.Context, r api.Removal, n
 		}
 		return roster{state}.softLogs(d), nil
 	})
-	for _, l := range askSoftLogs(ctx, c.bus.Conn(), logs) {
+	for _, l := range askSoftLogs(ctx, c.bus.Conn(), logs, c.ledger.timeouts.ClusterStatus) {
 		const anyway = "give them up with --abandon-undelivered"
 		switch {
 		case !l.heard:

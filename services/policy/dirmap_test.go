@@ -33,6 +33,7 @@ func (w *world) shows(name events.DirectoryName, state, instance string) api.Dir
 
 // Each state of the map is shown while it lasts, with whom it is about.
 func TestEveryStateOfTheMap(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "west")
 	w.startPolicy()
 	w.startNotifier()

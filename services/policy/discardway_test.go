@@ -11,6 +11,7 @@ import (
 // A request to delete an old copy goes to the node that was left, and whoever asked is told what
 // it says; a copy that stays is shown.
 func TestDiscardGoesToTheNode(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "west")
 	w.startPolicy()
 	w.startNotifier()

@@ -363,7 +363,7 @@
 //	pool commands        pools.go
 //	queries              queries.go
 //	asking peers         ask.go treeask.go
-//	the ledger           ledger.go silence.go clock.go metrics.go
+//	the ledger           ledger.go silence.go clock.go metrics.go timeouts.go
 //	descriptions         describe.go summary.go
 //	state and decisions  state.go mapping.go assignments.go names.go settings.go decide.go view.go
 //	                     seat.go facts.go fencing.go roles.go copies.go discard.go placement.go

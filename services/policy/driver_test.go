@@ -48,6 +48,7 @@ func (w *world) demandMessages(id events.DirectoryID, want ...string) {
 // While an acknowledgement is held back, the map, its log and the message agree; a policy that
 // starts meanwhile asks nothing again, and goes on with the answer.
 func TestHeldBackAcquire(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "west")
 	_, stop := w.startPolicy()
 	w.startNotifier()
@@ -75,6 +76,7 @@ func TestHeldBackAcquire(t *testing.T) {
 
 // Each of two directories is mapped once and asked for once.
 func TestTwoAreAdded(t *testing.T) {
+	t.Parallel()
 	w, h := startAll(t, "west")
 	w.mirroredPool("vms")
 	for i, path := range []string{"/a", "/b"} {
@@ -90,6 +92,7 @@ func TestTwoAreAdded(t *testing.T) {
 // The site that is followed gives way to another one, with all directories removed and added
 // again: each is released, removed, and mapped with epochs of its own.
 func TestAnotherPeer(t *testing.T) {
+	t.Parallel()
 	w, _ := startAll(t, "west")
 	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
 	var before uint64

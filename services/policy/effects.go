@@ -18,9 +18,6 @@ import (
 // balanceEvery is how often it is looked at most how directories are spread.
 const balanceEvery = time.Second
 
-// catchUpTime is how long a round waits for its streams before it logs that and tries again.
-const catchUpTime = 5 * time.Second
-
 // steering brings each directory to where the log says that it should be: it publishes what [Decide]
 // says, step by step.
 type steering struct {
@@ -99,7 +96,7 @@ func (s *steering) steer(ctx context.Context) {
 // up with first, and a directory that is stale again waits for the next round. Of the others the
 // state held all that the log did when they were taken.
 func (s *steering) round(ctx context.Context, due []events.DirectoryID) {
-	reading, cancel := context.WithTimeout(ctx, catchUpTime)
+	reading, cancel := context.WithTimeout(ctx, s.ledger.timeouts.CatchUp)
 	defer cancel()
 	if err := s.ledger.fold.CatchUp(reading, events.StreamInstances, events.StreamDirectories, events.StreamNotifications); err != nil {
 		if ctx.Err() == nil {

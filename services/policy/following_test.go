@@ -10,6 +10,7 @@ import (
 )
 
 func TestMirrorSet(t *testing.T) {
+	t.Parallel()
 	w, _ := startAll(t, "west")
 	w.mirroredPool("vms")
 	name := dir("vms", "/a")
@@ -34,6 +35,7 @@ func TestMirrorSet(t *testing.T) {
 // A resync is asked for once, whoever holds the copy; a primary, and what is not mirrored, refuses
 // it.
 func TestMirrorResync(t *testing.T) {
+	t.Parallel()
 	w, h := startAll(t, "west")
 	w.mirroredPool("vms")
 	name := dir("vms", "/a")
@@ -61,6 +63,7 @@ func TestMirrorResync(t *testing.T) {
 
 // A resync that is requested while no node has the replica reaches the node when it returns.
 func TestMirrorResyncIsAskedForAhead(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "west")
 	w.startPolicy()
 	w.startNotifier()
@@ -82,6 +85,7 @@ func TestMirrorResyncIsAskedForAhead(t *testing.T) {
 // A copy is paused and resumed by name. What is primary has none, and balance leaves a paused one where it is: another
 // node would have to copy it.
 func TestMirrorPause(t *testing.T) {
+	t.Parallel()
 	w, _ := startAll(t, "west")
 	w.mirroredPool("vms")
 	name, yes, no := dir("vms", "/a"), true, false

@@ -26,10 +26,6 @@ import (
 // patience bounds every wait of a test.
 const patience = sitetest.Patience
 
-// silence is what the notifiers of tests take for death: several heartbeats, because a busy
-// machine delays them.
-const silence = 4 * time.Second
-
 func testLog(t testing.TB, site string) *slog.Logger {
 	return slog.New(slog.NewTextHandler(sitetest.NewLog(t, site), nil))
 }
@@ -111,7 +107,7 @@ func (w *world) run(what string, f func(context.Context) error) (stop func()) {
 
 func (w *world) startPolicy() (*policy.Service, func()) {
 	w.t.Helper()
-	p := policy.New(policy.Deps{Bus: w.connect(), Node: w.node, Log: w.log})
+	p := policy.New(policy.Deps{Bus: w.connect(), Node: w.node, Log: w.log, Timeouts: sitetest.Timeouts(w.t, policy.DefaultTimeouts())})
 	stop := w.run("policy", p.Run)
 	w.ready("policy", p.Ready())
 	return p, stop
@@ -119,7 +115,7 @@ func (w *world) startPolicy() (*policy.Service, func()) {
 
 func (w *world) startNotifier() (*notifier.Service, func()) {
 	w.t.Helper()
-	n := notifier.New(notifier.Deps{Bus: w.connect(), Node: w.node, Log: w.log, Silence: silence})
+	n := notifier.New(notifier.Deps{Bus: w.connect(), Node: w.node, Log: w.log, Timeouts: sitetest.Timeouts(w.t, notifier.DefaultTimeouts())})
 	stop := w.run("notifier", n.Run)
 	w.ready("notifier", n.Ready())
 	return n, stop
@@ -360,3 +356,6 @@ func (h *fakeHolder) log() []string {
 	defer h.mu.Unlock()
 	return append([]string(nil), h.asked...)
 }
+
+// shortSilence is for tests in which an instance dies: several heartbeats, because a busy machine delays them.
+func shortSilence(to *notifier.Timeouts) { to.Silence = 4 * time.Second }

@@ -21,15 +21,11 @@ import (
 )
 
 const (
-	dialTime = 5 * time.Second
-	joinTime = 10 * time.Second
 	// joinTries bounds the site numbers that are tried: each time all that the other
 	// site knows are avoided.
 	joinTries  = 4
 	numbersMax = events.MaxSiteNumber
-	// A site's NATS may not know a token yet that was made a moment ago: its gate leaves it in
-	// peace for up to 5 s after it was told of others.
-	newTokenTime = 6 * time.Second
+	// newTokenWait is the pause before a refused token is tried again.
 	newTokenWait = 250 * time.Millisecond
 )
 
@@ -159,7 +155,7 @@ func (c *peerCommands) join(ctx context.Context, token bootstrap, r api.JoinRequ
 		return api.JoinReply{}, fault.New(fault.CodeOf(err), "import token: connect to site %s at %s: %w", token.Site, redact.URL(token.URL), err)
 	}
 	defer nc.Close()
-	ctx, cancel := context.WithTimeout(ctx, joinTime)
+	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Join)
 	defer cancel()
 	for range joinTries {
 		who := look(c.ledger, func(state *State) SiteIdentity { return state.identity(c.node.Site) })
@@ -187,9 +183,9 @@ func (c *peerCommands) reach(ctx context.Context, token bootstrap) (*nats.Conn, 
 	if err != nil {
 		return nil, fault.New(fault.Usage, "the token's key: %w", err)
 	}
-	options := append(c.dialer.With(key), nats.Name("tidemark join"), nats.Timeout(dialTime), nats.NoReconnect(), nats.RetryOnFailedConnect(false))
+	options := append(c.dialer.With(key), nats.Name("tidemark join"), nats.Timeout(c.ledger.timeouts.Dial), nats.NoReconnect(), nats.RetryOnFailedConnect(false))
 	nc, err := peers.Reach(token.URL, options...)
-	for began := time.Now(); errors.Is(err, nats.ErrAuthorization) && time.Since(began) < newTokenTime; {
+	for began := time.Now(); errors.Is(err, nats.ErrAuthorization) && time.Since(began) < c.ledger.timeouts.NewToken; {
 		if !beat.Sleep(ctx, newTokenWait) {
 			return nil, ctx.Err()
 		}

@@ -11,6 +11,7 @@ import (
 
 // Settings of a journal are kept one by one, by whichever policy, and given back one by one.
 func TestJournalSet(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "west")
 	_, stop := w.startPolicy()
 	w.startNotifier()

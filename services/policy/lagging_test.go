@@ -65,7 +65,7 @@ func (s *Service) apply(seq uint64, fact events.Fact) {
 // stream from an index on. That stream's reader goes on when the policy asks where the stream ends.
 func laggingPolicy(t *testing.T, facts []events.Fact, lagging string, from int) *Service {
 	site := sitetest.Start(t, "west")
-	p := New(Deps{Bus: site.Bus, Node: site.Node, Log: slog.New(slog.DiscardHandler)})
+	p := New(Deps{Bus: site.Bus, Node: site.Node, Log: slog.New(slog.DiscardHandler), Timeouts: sitetest.Timeouts(t, DefaultTimeouts())})
 	folded := map[string]uint64{}
 	for i, f := range facts {
 		seq, err := site.Bus.Publish(t.Context(), streamOf(f), f)
@@ -180,8 +180,9 @@ func TestLaggingPolicyKeepsADirectoryAtANewNode(t *testing.T) {
 }
 
 func TestRoundIsRepeatedWhenTheLogIsUnreachable(t *testing.T) {
+	t.Parallel()
 	site := sitetest.Start(t, "west")
-	p := New(Deps{Bus: site.Bus, Node: site.Node, Log: slog.New(slog.DiscardHandler)})
+	p := New(Deps{Bus: site.Bus, Node: site.Node, Log: slog.New(slog.DiscardHandler), Timeouts: sitetest.Timeouts(t, DefaultTimeouts())})
 	site.Bus.Conn().Close()
 	p.steering.round(t.Context(), []events.DirectoryID{"d"})
 	if due, _ := p.steering.due(now() + events.Instant(retryMax)); len(due) != 1 {

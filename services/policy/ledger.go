@@ -18,22 +18,19 @@ import (
 // to the log together, and a command waits for one batch at most.
 const batchMax = 128
 
-// settleTime is how long a command that is durable already waits for its effect, so
-// that the next command finds it.
-const settleTime = 5 * time.Second
-
 // ledger is the state of the site as its streams have it, and the only way to add to them. It lends
 // the state to callbacks that run under its lock: a function that is handed the state holds the lock.
 type ledger struct {
-	fold    *bus.Fold
-	silence silence
+	fold     *bus.Fold
+	silence  silence
+	timeouts Timeouts
 
 	mu    sync.Mutex // never held during I/O
 	state *State
 }
 
-func newLedger(b *bus.Bus, log *slog.Logger, m *metrics) *ledger {
-	l := &ledger{state: NewState(), silence: silence{bus: b}}
+func newLedger(b *bus.Bus, log *slog.Logger, m *metrics, timeouts Timeouts) *ledger {
+	l := &ledger{state: NewState(), silence: silence{bus: b, election: timeouts.Election}, timeouts: timeouts}
 	l.fold = bus.NewFold(b, &l.mu, bus.FoldConfig{
 		Log: log, OnUnreadable: m.unreadable.Inc, OnOvertaken: m.overtaken.Inc,
 		OnPublished: func(_ uint64, fact events.Fact) { m.published.WithLabelValues(fact.Kind()).Inc() },
@@ -134,7 +131,7 @@ func (l *ledger) awaitIn(ctx context.Context, stream string, condition func(*Sta
 // current returns when the state holds every command that was answered before the call,
 // by this service or by another, and the acknowledgements that it waited for.
 func (l *ledger) current(ctx context.Context) error {
-	return l.catchUp(ctx, quorumTime, commandStreams()...)
+	return l.catchUp(ctx, l.timeouts.Quorum, commandStreams()...)
 }
 
 // commandStreams returns where commands and their acknowledgements stand.
@@ -153,7 +150,7 @@ func (l *ledger) catchUp(ctx context.Context, patience time.Duration, streams ..
 
 // commit publishes the fact that decide makes of the newest state; see [bus.Fold.Commit].
 func (l *ledger) commit(ctx context.Context, stream string, decide func(*State) (events.Fact, error)) (seq uint64, err error) {
-	err = l.silence.bear(ctx, quorumTime, func(ctx context.Context) error {
+	err = l.silence.bear(ctx, l.timeouts.Quorum, func(ctx context.Context) error {
 		seq, err = l.fold.Commit(ctx, stream, func() (events.Fact, error) { return decide(l.state) })
 		return err
 	})
@@ -198,7 +195,7 @@ func (l *ledger) changePool(ctx context.Context, what, pool string, check func(*
 
 // settle waits a while for a condition; in vain is no error.
 func (l *ledger) settle(ctx context.Context, condition func(*State) bool) {
-	ctx, cancel := context.WithTimeout(ctx, settleTime)
+	ctx, cancel := context.WithTimeout(ctx, l.timeouts.Settle)
 	defer cancel()
 	_ = l.await(ctx, condition)
 }

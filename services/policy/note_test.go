@@ -23,6 +23,7 @@ func (w *world) told(path string, of ...events.Lifecycle) []events.Lifecycle {
 // TestStalledIsTold: listeners are told that no node can hold a directory, once also if
 // policy starts anew meanwhile, and that a node has it again.
 func TestStalledIsTold(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "west")
 	_, stop := w.startPolicy()
 	w.startNotifier()

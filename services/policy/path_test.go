@@ -12,6 +12,7 @@ import (
 
 // A new directory is recorded, mapped, requested from its node and acknowledged.
 func TestDirectoryIsAcquired(t *testing.T) {
+	t.Parallel()
 	w, h := startAll(t, "east")
 	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
 	d := call[api.Directory](w, api.DirectoryCreate, dir("vms", "/prod//db/"))
@@ -25,6 +26,7 @@ func TestDirectoryIsAcquired(t *testing.T) {
 
 // A change of role, there and back.
 func TestRoles(t *testing.T) {
+	t.Parallel()
 	w, h := startAll(t, "east")
 	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
 	name := dir("vms", "/db")
@@ -54,6 +56,7 @@ func TestRoles(t *testing.T) {
 var errSplit = fault.New(fault.SplitBrain, "entries that the other site never saw")
 
 func TestRefusedPromotion(t *testing.T) {
+	t.Parallel()
 	w, h := startAll(t, "west")
 	w.mirroredPool("vms")
 	name := dir("vms", "/db")
@@ -77,6 +80,7 @@ func TestRefusedPromotion(t *testing.T) {
 }
 
 func TestRefusedDemotion(t *testing.T) {
+	t.Parallel()
 	w, h := startAll(t, "east")
 	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
 	name := dir("vms", "/db")

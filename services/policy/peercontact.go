@@ -21,9 +21,6 @@ import (
 const (
 	// greetAge is about how often a peer is greeted that is reached.
 	greetAge = time.Minute
-	// lostTime is for how long tries must fail until contact counts as lost: a site that starts again, or
-	// lets a new peer in, takes a moment.
-	lostTime = 5 * time.Second
 	// backTime is how soon a peer is asked again that does not know yet whether it reaches this site.
 	backTime = 5 * time.Second
 	// deniedTime is for how long a site is not greeted that denies it, as the first release does: its NATS
@@ -49,9 +46,9 @@ type contact struct {
 
 // tried notes how a try ended, and returns after how long the next one is due.
 //
-//	unknown ──reached──► reachable ──fails for lostTime: a failure──► unreachable ──reached: a recovery──► reachable
-//	unknown ──fails for lostTime: a failure──► unreachable
-func (c *contact) tried(err error, at time.Time) time.Duration {
+//	unknown ──reached──► reachable ──fails for Timeouts.ContactLost: a failure──► unreachable ──reached: a recovery──► reachable
+//	unknown ──fails for Timeouts.ContactLost: a failure──► unreachable
+func (c *contact) tried(err error, at time.Time, lostAfter time.Duration) time.Duration {
 	if err == nil {
 		if c.State == api.Unreachable {
 			c.Recoveries++
@@ -69,7 +66,7 @@ func (c *contact) tried(err error, at time.Time) time.Duration {
 	if c.failing.IsZero() {
 		c.failing = at
 	}
-	if c.State != api.Unreachable && at.Sub(c.failing) >= lostTime {
+	if c.State != api.Unreachable && at.Sub(c.failing) >= lostAfter {
 		c.Failures++
 		c.become(api.Unreachable, at)
 	}

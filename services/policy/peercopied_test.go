@@ -24,6 +24,7 @@ func (s *standing) copied() *standing {
 // A copy of a site that runs beside it neither takes its place at a peer, nor ends what the site has with that.
 // When the site is gone, it may do both.
 func TestCopyOfAPeer(t *testing.T) {
+	t.Parallel()
 	east, west := stand(t, "east"), stand(t, "west")
 	west.follows(east.world, events.ReceiveAndSend)
 	east.awaitContact("west is reached", reached)

@@ -117,7 +117,7 @@ func (g *greeter) back(ctx context.Context, r relation, greeting api.Greeting) (
 	if greeting.Answering {
 		return known.look(r.peer).State, r.peer.URL, known.look(r.peer).Error
 	}
-	ctx, cancel := context.WithTimeout(ctx, answerTime)
+	ctx, cancel := context.WithTimeout(ctx, g.ledger.timeouts.ReturnVisit)
 	defer cancel()
 	moved, err := g.heard(ctx, r, greeting.Address)
 	switch {
@@ -133,7 +133,7 @@ func (g *greeter) back(ctx context.Context, r relation, greeting api.Greeting) (
 	})
 	if first {
 		err := g.visit(ctx, r, true)
-		c = known.change(r.peer, func(c *contact) { _, c.answering = c.tried(err, now().Time()), false })
+		c = known.change(r.peer, func(c *contact) { _, c.answering = c.tried(err, now().Time(), g.ledger.timeouts.ContactLost), false })
 	}
 	return c.State, r.peer.URL, c.Error
 }

@@ -201,6 +201,7 @@ func TestUnreachablePeerIsRemoved(t *testing.T) {
 
 // What has an owner already is not added again, and the refusal says who it is.
 func TestOwnerIsNamed(t *testing.T) {
+	t.Parallel()
 	w, _ := startAll(t, "west")
 	w.mirroredPool("vms")
 	for _, subject := range []string{api.MirrorAdd, api.DirectoryCreate} {

@@ -127,7 +127,7 @@ func (g *greeter) staysPeer(ctx context.Context, l api.Leave) (stays bool) {
 		return false
 	}
 	r.shared, r.about = []string{l.Pool}, l.Pool
-	ctx, cancel := context.WithTimeout(ctx, dialTime)
+	ctx, cancel := context.WithTimeout(ctx, g.ledger.timeouts.Dial)
 	defer cancel()
 	err := g.meet(ctx, r, func(ctx context.Context, at visitor) error {
 		reply, err := at.greet(ctx, true)

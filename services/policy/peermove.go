@@ -52,7 +52,7 @@ func (g *greeter) hasMoved(ctx context.Context, r relation, a api.Address, news 
 		err error
 	}
 	old := make(chan answer, 1)
-	before, cancel := context.WithTimeout(ctx, dialTime)
+	before, cancel := context.WithTimeout(ctx, g.ledger.timeouts.Dial)
 	defer cancel()
 	go func() {
 		there, err := g.answersAt(before, r, api.Address{URL: r.peer.URL, Auth: r.peer.Auth})

@@ -12,6 +12,7 @@ import (
 
 // Where a site lets only users in, one peer can neither move nor remove another.
 func TestPeerSpeaksForItselfAlone(t *testing.T) {
+	t.Parallel()
 	east := stand(t, "east")
 	east.stop()
 	east.node.Auth = true
@@ -68,6 +69,7 @@ func TestPeerSpeaksForItselfAlone(t *testing.T) {
 
 // What makes no sense is refused, and harms nobody.
 func TestBadGreetings(t *testing.T) {
+	t.Parallel()
 	east, west := stand(t, "east"), stand(t, "west")
 	west.follows(east.world, events.ReceiveAndSend)
 	self, peer := east.node.Site.UUID, west.node.Site.UUID

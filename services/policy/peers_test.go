@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/sitetest"
+	"tidemark/services/policy"
 )
 
 // lockedBuffer collects logs of several goroutines.
@@ -89,6 +90,7 @@ func forge(t *testing.T, token string, changes map[string]any) string {
 
 // Importing a token makes the two sites peers and enables mirroring. A second import is refused.
 func TestTokenImport(t *testing.T) {
+	t.Parallel()
 	east, west, logs := twoSites(t)
 	token := east.token(0)
 	if strings.ContainsAny(token.Token, " \n") || !strings.HasPrefix(token.Token, "tidemark1.") || !token.Enabled {
@@ -154,6 +156,7 @@ func noSecrets(t *testing.T, secret string, logs *lockedBuffer, sites ...*world)
 
 // A token is refused if it is malformed, forged or meant for another pool.
 func TestTokenErrors(t *testing.T) {
+	t.Parallel()
 	east, west, logs := twoSites(t)
 	for _, expires := range []time.Duration{-1, 31 * 24 * time.Hour} {
 		east.refused(fault.Usage, api.PeerToken, api.PeerTokenRequest{Pool: "vms", Expires: expires})
@@ -195,6 +198,7 @@ func TestTokenErrors(t *testing.T) {
 
 // The token's own site looks at the clock, too: a forged date does not help.
 func TestExpiredToken(t *testing.T) {
+	t.Parallel()
 	east, west, _ := twoSites(t)
 	token := east.token(time.Nanosecond).Token
 	west.refused(fault.Denied, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: token}, "expired")
@@ -206,6 +210,7 @@ func TestExpiredToken(t *testing.T) {
 func TestSilentAddress(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Dial = 500 * time.Millisecond })
 	east, west, _ := twoSites(t)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -225,6 +230,7 @@ func TestSilentAddress(t *testing.T) {
 }
 
 func TestReceiveOnly(t *testing.T) {
+	t.Parallel()
 	east, west, _ := twoSites(t)
 	call[api.Peer](west, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: east.token(0).Token, Direction: events.ReceiveOnly})
 	if p := east.peers(); len(p) != 1 || p[0].Direction != events.SendOnly || p[0].URL != "" {
@@ -236,6 +242,7 @@ func TestReceiveOnly(t *testing.T) {
 
 // Two sites that drew the same number: the importing one draws again.
 func TestSameNumber(t *testing.T) {
+	t.Parallel()
 	east, west, _ := twoSites(t)
 	number := east.node.Site.Number
 	same := west.node.Site
@@ -257,6 +264,7 @@ func TestSameNumber(t *testing.T) {
 
 // A token lets in one site, and lets it in no more once it was removed.
 func TestUsedToken(t *testing.T) {
+	t.Parallel()
 	east, west, _ := twoSites(t)
 	token := east.token(0).Token
 	in := content(t, token)
@@ -288,6 +296,7 @@ func TestUsedToken(t *testing.T) {
 
 // What comes in at the joining subject without a token.
 func TestJoinErrors(t *testing.T) {
+	t.Parallel()
 	east, _, _ := twoSites(t)
 	good := api.JoinRequest{Pool: "vms", Token: "feed", Secret: "x", Site: "west", UUID: "feed", URL: "nats://127.0.0.1:1", Direction: events.ReceiveAndSend}
 	east.refused(fault.Denied, api.PeerJoin, good)

@@ -16,10 +16,6 @@ import (
 )
 
 const (
-	// visitTime bounds a visit at another site: connect, ask, and the visit that it pays back meanwhile.
-	visitTime = 15 * time.Second
-	// answerTime bounds the visit that pays back: who has asked waits for it.
-	answerTime = 8 * time.Second
 	// farewellAge is how often at most a former peer is tried that does not take its farewell.
 	farewellAge = time.Hour
 	never       = 365 * 24 * time.Hour
@@ -84,7 +80,7 @@ func (g *greeter) tendPeer(ctx context.Context, site string) {
 			farewells = 0
 			err := g.visit(ctx, r, false)
 			g.logVisit(r, err)
-			g.contacts.change(r.peer, func(c *contact) { wait = c.tried(err, time.Now()) })
+			g.contacts.change(r.peer, func(c *contact) { wait = c.tried(err, time.Now(), g.ledger.timeouts.ContactLost) })
 		}
 		g.awaitNews(ctx, r, jittered(wait))
 	}
@@ -154,7 +150,7 @@ func (v visitor) exchange(ctx context.Context, answering bool) error {
 	case peers.Denied(ctx):
 		return errNotGreeted
 	case errors.As(err, new(refusal)):
-		if now().Sub(v.at.peer.At) > joinTime { // else it is just being joined, and one of the two knows it first
+		if now().Sub(v.at.peer.At) > v.from.ledger.timeouts.Join { // else it is just being joined, and one of the two knows it first
 			note(func(c *contact) { c.heardBack(api.Unreachable, "", err.Error()) })
 		}
 		return nil
@@ -171,7 +167,7 @@ func (v visitor) exchange(ctx context.Context, answering bool) error {
 
 // meet connects to a site for as long as f takes.
 func (g *greeter) meet(ctx context.Context, r relation, f func(context.Context, visitor) error) error {
-	ctx, cancel := context.WithTimeout(ctx, visitTime)
+	ctx, cancel := context.WithTimeout(ctx, g.ledger.timeouts.Visit)
 	defer cancel()
 	nc, asking, leave, err := g.dialer.Visit(ctx, r.peer, g.node.Site.Name)
 	if err != nil {

@@ -9,12 +9,14 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
 	"tidemark/internal/sitetest"
 	"tidemark/internal/slowlink"
+	"tidemark/services/policy"
 )
 
 // door opens another address of a site's NATS.
@@ -78,6 +80,7 @@ func reached(c api.Contact) bool {
 
 // A site that has moved is reached where it is now, also after both have moved, one after the other.
 func TestPeerMoves(t *testing.T) {
+	t.Parallel()
 	east, west := stand(t, "east"), stand(t, "west")
 	first, shutFirst := east.door()
 	second, shutSecond := east.door()
@@ -103,6 +106,7 @@ func TestPeerMoves(t *testing.T) {
 // A site that was just starting when it was tried stays where it is reached: that may be the only way that an
 // operator wants to be used.
 func TestPeerThatStartsDoesNotMove(t *testing.T) {
+	t.Parallel()
 	east, west := newWorld(t, "east"), newWorld(t, "west")
 	east.startPolicy()
 	p, _ := west.startPolicy()
@@ -136,6 +140,7 @@ func TestPeerThatStartsDoesNotMove(t *testing.T) {
 
 // An address that does not answer does not take the place of one that does, and both sites say so.
 func TestWrongAddressIsNotTaken(t *testing.T) {
+	t.Parallel()
 	east, west := stand(t, "east"), stand(t, "west")
 	west.follows(east.world, events.ReceiveAndSend)
 	west.awaitContact("east is reached", reached)
@@ -158,6 +163,8 @@ func TestWrongAddressIsNotTaken(t *testing.T) {
 // not make the one that asks believe that it is not answered itself.
 func TestPeerThatIsNotReachedBack(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Dial = 2 * time.Second })
 	for name, with := range map[string]func(net.Conn){
 		"closed": func(c net.Conn) { _ = c.Close() },
 		"silent": func(c net.Conn) { _, _ = io.Copy(io.Discard, c) },
@@ -183,6 +190,7 @@ func TestPeerThatIsNotReachedBack(t *testing.T) {
 }
 
 func TestPeerThatOnlyReceives(t *testing.T) {
+	t.Parallel()
 	east, west := stand(t, "east"), stand(t, "west")
 	west.restart(nowhere(t))
 	west.follows(east.world, events.ReceiveOnly)
@@ -234,6 +242,7 @@ func TestRemovalIsTold(t *testing.T) {
 
 // Two sites that remove each other, each while the other is down, leave nothing to be told, and can begin anew.
 func TestMutualRemoval(t *testing.T) {
+	t.Parallel()
 	for _, way := range []events.Direction{events.ReceiveAndSend, events.ReceiveOnly} {
 		t.Run(string(way), func(t *testing.T) {
 			t.Parallel()
@@ -289,6 +298,7 @@ func TestRemovalOfAPoolIsTold(t *testing.T) {
 
 // An old farewell does not end what a new token began.
 func TestOldFarewell(t *testing.T) {
+	t.Parallel()
 	east, west := stand(t, "east"), stand(t, "west")
 	west.follows(east.world, events.ReceiveAndSend)
 	token := ""
@@ -315,6 +325,7 @@ func TestOldFarewell(t *testing.T) {
 // A farewell that names no token, because the first release had joined, ends only the relation that it was about: the
 // site may have joined anew while that was looked into.
 func TestFarewellWithoutAToken(t *testing.T) {
+	t.Parallel()
 	east := newWorld(t, "east")
 	p, _ := east.startPolicy()
 	call[api.Pool](east, api.PoolCreate, api.Pool{Pool: "vms"})
@@ -332,6 +343,7 @@ func TestFarewellWithoutAToken(t *testing.T) {
 
 // What the first release answers, or does not, is no failure.
 func TestPeerOfTheFirstRelease(t *testing.T) {
+	t.Parallel()
 	east, old := stand(t, "east"), newWorld(t, "old")
 	old.answer(func(context.Context, events.DirectoryName) (api.Directory, error) { return api.Directory{}, nil })
 	east.publish(events.StreamPools, &events.PeerAdded{

@@ -112,7 +112,7 @@ func (c *directoryCommands) mirrorDiscard(ctx context.Context, r api.Discard) (a
 
 // awaitDiscarded waits for a node's answer, or its end.
 func (c *directoryCommands) awaitDiscarded(ctx context.Context, id events.DirectoryID, name events.DirectoryName, node, operation string) (api.Directory, error) {
-	ctx, cancel := context.WithTimeout(ctx, roleTime)
+	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Role)
 	defer cancel()
 	var kept error
 	err := c.ledger.await(ctx, func(state *State) bool {

@@ -13,6 +13,7 @@ import (
 
 // The throttle and what is balanced are the operator's, and outlive policy.
 func TestMirrorPlacement(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "west")
 	_, stop := w.startPolicy()
 	if p := call[api.Placement](w, api.MirrorPlacement, api.PlacementSettings{}); p != (api.Placement{Throttle: 300, By: events.BalanceCount, FirstSyncs: 5}) {

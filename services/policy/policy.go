@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -25,6 +26,8 @@ type Deps struct {
 	Log     *slog.Logger
 	Metrics prometheus.Registerer // nil: metrics are kept, nobody collects them
 	Dialer  peers.Dialer          // how other sites are come in at
+	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
+	Timeouts Timeouts
 }
 
 // Service is the policy service.
@@ -46,7 +49,7 @@ type Service struct {
 func New(d Deps) *Service {
 	d.Dialer.Home = d.Bus
 	log, m, notes := d.Log.With("service", "policy"), newMetrics(), turns.NewOutbox(d.Bus, d.Log)
-	l := newLedger(d.Bus, log, m)
+	l := newLedger(d.Bus, log, m, cmp.Or(d.Timeouts, DefaultTimeouts()))
 	ask := &asker{ledger: l, bus: d.Bus, dialer: d.Dialer, self: d.Node.Site.UUID}
 	s := &Service{
 		bus: d.Bus, log: log, ready: make(chan struct{}), ledger: l, notes: notes,

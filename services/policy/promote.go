@@ -52,7 +52,7 @@ func (c *roleCommands) mirrorPromote(ctx context.Context, r api.Promote) (api.Di
 		if d.Intent.Role == events.Master {
 			return nil, alreadyIs(d.Name, "primary", newView(state, d.ID, now(), "").promotes())
 		}
-		if d.Proposal.Sequence != proposal || time.Since(proposed) > consentTime {
+		if d.Proposal.Sequence != proposal || time.Since(proposed) > c.ledger.timeouts.Consent {
 			return nil, fault.New(fault.Busy, "promote %s: the consent of the other sites is too old: try again", name)
 		}
 		return &events.PromotionRequested{Directory: d.ID, Pool: d.Name.Pool, At: now()}, nil
@@ -119,7 +119,7 @@ func (c *roleCommands) changeRole(ctx context.Context, r events.DirectoryName, r
 }
 
 func (c *roleCommands) awaitRole(ctx context.Context, id events.DirectoryID, name events.DirectoryName, role events.Role, seq uint64) (api.Directory, error) {
-	ctx, cancel := context.WithTimeout(ctx, roleTime)
+	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Role)
 	defer cancel()
 	var out api.Directory
 	var outcome error

@@ -11,11 +11,13 @@ import (
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
+	"tidemark/internal/sitetest"
 	"tidemark/services/policy"
 )
 
 // A restart of policy and notifier sends nothing again.
 func TestRestartSendsNothingAgain(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "east")
 	_, stopPolicy := w.startPolicy()
 	_, stopNotifier := w.startNotifier()
@@ -62,6 +64,7 @@ func (w *world) lengths() map[string]int {
 
 // A node starts again: its directories are acquired again, under an epoch of their own.
 func TestNodeStartsAgain(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "east")
 	w.startPolicy()
 	w.startNotifier()
@@ -83,6 +86,7 @@ func TestNodeStartsAgain(t *testing.T) {
 // A node is taken for dead: it is fenced and another takes over, with a higher epoch. It goes on,
 // finds that, lets go of everything, and comes back only then, as a new incarnation.
 func TestSilentNode(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "east")
 	w.startPolicy()
 	w.startNotifier()
@@ -126,6 +130,7 @@ func TestSilentNode(t *testing.T) {
 
 // Requests to an incarnation that died are answered in its place.
 func TestDeadIncarnation(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "east")
 	w.startPolicy()
 	w.startNotifier()
@@ -154,6 +159,7 @@ func TestDeadIncarnation(t *testing.T) {
 
 // Two policies at once: every command takes effect once, and nothing is asked twice.
 func TestTwoPolicies(t *testing.T) {
+	t.Parallel()
 	w, h := startAll(t, "east")
 	w.startPolicy()
 	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})
@@ -208,6 +214,7 @@ func TestTwoPolicies(t *testing.T) {
 
 // No live node: the command succeeds, the directory waits.
 func TestStalled(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "west")
 	w.startPolicy()
 	w.startNotifier()
@@ -226,6 +233,7 @@ func TestStalled(t *testing.T) {
 
 // Garbage in the streams is skipped; it stops nobody.
 func TestGarbageInStreams(t *testing.T) {
+	t.Parallel()
 	w, _ := startAll(t, "east")
 	for _, subject := range []string{"tidemark.pool.x", "tidemark.directory.x", "tidemark.instance.x", "tidemark.notify.x", "tidemark.ack.x", "tidemark.heartbeat.x.y"} {
 		for _, body := range []string{"", "garbage", "\x93\x02\xa3odd\x80", "\xdd\xff\xff\xff\xff"} {
@@ -242,7 +250,7 @@ func TestGarbageInStreams(t *testing.T) {
 	call[api.Directory](w, api.DirectoryCreate, dir("vms", "/db"))
 	w.awaitState(dir("vms", "/db"), "mapped", events.Master)
 	// Everything reads the same garbage again after a restart.
-	p := policy.New(policy.Deps{Bus: w.connect(), Node: w.node, Log: w.log})
+	p := policy.New(policy.Deps{Bus: w.connect(), Node: w.node, Log: w.log, Timeouts: sitetest.Timeouts(t, policy.DefaultTimeouts())})
 	w.run("policy", p.Run)
 	w.ready("policy", p.Ready())
 }
@@ -250,6 +258,7 @@ func TestGarbageInStreams(t *testing.T) {
 // The log does not answer while a command is made: the command fails in time, and the
 // services go on when it is back.
 func TestCancelledRequest(t *testing.T) {
+	t.Parallel()
 	w, _ := startAll(t, "east")
 	ctx, cancel := context.WithTimeout(context.Background(), time.Nanosecond)
 	defer cancel()

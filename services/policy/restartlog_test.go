@@ -52,6 +52,7 @@ func (w *world) grown(before map[string][][]byte) map[string]int {
 // Policy and notifier keep nothing but the log: started anew, in the midst of an acquire and of a
 // release, they add nothing to it but the answers that were outstanding.
 func TestRestartAddsNothingToTheLog(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "east")
 	_, stopPolicy := w.startPolicy()
 	_, stopNotifier := w.startNotifier()

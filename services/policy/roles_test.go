@@ -34,6 +34,7 @@ func TestDemotion(t *testing.T) {
 }
 
 func TestRefusedDemotion(t *testing.T) {
+	t.Parallel()
 	s := held(t, created())
 	s.fold(demote())
 	s.acknowledge(s.step("demote"), fault.Busy)
@@ -73,6 +74,7 @@ func TestPromotion(t *testing.T) {
 }
 
 func TestRefusedPromotion(t *testing.T) {
+	t.Parallel()
 	s := held(t, tracked())
 	s.fold(promote(false))
 	s.acknowledge(s.step("let go of the old role"), "")

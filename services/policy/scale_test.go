@@ -18,7 +18,7 @@ func TestManyDirectories(t *testing.T) {
 	sitetest.Long(t)
 	w := newWorld(t, "east")
 	metrics := prometheus.NewRegistry()
-	p := policy.New(policy.Deps{Bus: w.connect(), Node: w.node, Log: w.log, Metrics: metrics})
+	p := policy.New(policy.Deps{Bus: w.connect(), Node: w.node, Log: w.log, Timeouts: sitetest.Timeouts(t, policy.DefaultTimeouts()), Metrics: metrics})
 	w.run("policy", p.Run)
 	w.ready("policy", p.Ready())
 	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})

@@ -91,7 +91,9 @@ func (s *scaled) runPolicy() time.Duration {
 
 func (s *scaled) runNotifier() {
 	s.t.Helper()
-	n := notifier.New(notifier.Deps{Bus: s.synced(), Node: s.node, Log: s.log, Silence: time.Minute})
+	timeouts := notifier.DefaultTimeouts()
+	timeouts.Silence = time.Minute
+	n := notifier.New(notifier.Deps{Bus: s.synced(), Node: s.node, Log: s.log, Timeouts: timeouts})
 	s.run("notifier", n.Run)
 	s.ready("notifier", n.Ready())
 }

@@ -11,19 +11,17 @@ import (
 )
 
 const (
-	// electionTime is how long a replicated log may be silent without having lost its quorum.
-	electionTime = 5 * time.Second
 	// probeEvery is how often it is asked for a sign of life.
 	probeEvery = time.Second
-	// A log that has lost its quorum is still given glanceTime by a question, and quorumTime by a change.
+	// glanceTime is how long a query waits for a log that has lost its quorum.
 	glanceTime = 200 * time.Millisecond
-	quorumTime = 10 * time.Second
 )
 
 // silence knows for how long a replicated log has not answered, so that not each request has to find that out.
 type silence struct {
-	bus   *bus.Bus
-	since atomic.Pointer[time.Time] // when the probe that is under way began
+	bus      *bus.Bus
+	election time.Duration             // Timeouts.Election
+	since    atomic.Pointer[time.Time] // when the probe that is under way began
 }
 
 // watch probes the log until ctx ends. One of a single server has no quorum to lose.
@@ -43,7 +41,7 @@ func (s *silence) watch(ctx context.Context) {
 // lasts reports whether no election explains the silence any more.
 func (s *silence) lasts() bool {
 	since := s.since.Load()
-	return since != nil && time.Since(*since) >= electionTime
+	return since != nil && time.Since(*since) >= s.election
 }
 
 // bear runs what waits for the log, and ends it with [bus.ErrNoQuorum] once patience is over and the silence lasts.

@@ -3,6 +3,7 @@ package policy_test
 import (
 	"sync"
 	"testing"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/api"
@@ -13,9 +14,10 @@ import (
 
 func TestRequestsWhileTheLogHasNoQuorum(t *testing.T) {
 	t.Parallel() // it waits, and does little
+	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Quorum, to.Settle = time.Second, 100*time.Millisecond })
 	sites := sitetest.StartCluster(t, "east", 3)
 	w, db := &world{t: t, bus: sites[0].Bus}, dir("vms", "/db")
-	p := policy.New(policy.Deps{Bus: w.bus, Node: sites[0].Node, Log: sites[0].Log})
+	p := policy.New(policy.Deps{Bus: w.bus, Node: sites[0].Node, Log: sites[0].Log, Timeouts: sitetest.Timeouts(t, policy.DefaultTimeouts())})
 	w.run("policy", p.Run)
 	w.ready("policy", p.Ready())
 	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})

@@ -63,6 +63,8 @@ func (w *world) shown() map[string]int {
 // epoch. The link comes back: the node lets go of all of them, and lives under another name.
 func TestNodeIsCutOff(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
+	sitetest.SetTimeouts(t, shortSilence)
 	const each, nodes = 9, 4
 	w := newWorld(t, "east")
 	w.startPolicy()
@@ -127,6 +129,8 @@ func TestNodeIsCutOff(t *testing.T) {
 // directories.
 func TestHungNodeDelaysNobody(t *testing.T) {
 	sitetest.Long(t)
+	t.Parallel()
+	sitetest.SetTimeouts(t, shortSilence)
 	w := newWorld(t, "east")
 	w.startPolicy()
 	w.startNotifier()
@@ -156,6 +160,7 @@ func TestHungNodeDelaysNobody(t *testing.T) {
 // The policy dies after the fence and before it could say so: the next one finds the fence,
 // and goes on. Two policies fence once.
 func TestFenceIsFound(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "east")
 	_, stop := w.startPolicy()
 	w.startNotifier()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -40,8 +41,8 @@ func (r roster) softLogsAt(node string) (all []softLog) {
 }
 
 // askSoftLogs fills in what the nodes say.
-func askSoftLogs(ctx context.Context, nc *nats.Conn, logs []softLog) []softLog {
-	ctx, cancel := context.WithTimeout(ctx, lookTime)
+func askSoftLogs(ctx context.Context, nc *nats.Conn, logs []softLog, timeout time.Duration) []softLog {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	byNode := map[string][]*softLog{}
 	for i, l := range logs {

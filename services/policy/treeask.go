@@ -14,12 +14,8 @@ import (
 	"tidemark/internal/fault"
 )
 
-const (
-	// listTime bounds the question to a peer for all that it has of a pool.
-	listTime = 15 * time.Second
-	// identifyMax is how many directories a peer is asked about at a time.
-	identifyMax = 16
-)
+// identifyMax is how many directories a peer is asked about at a time.
+const identifyMax = 16
 
 // survey asks all peers of a pool at a time what they have.
 func (a *asker) survey(ctx context.Context, pool string, followers bool) []*answer {
@@ -46,12 +42,12 @@ func (a *asker) askShared(ctx context.Context, peer events.PeerAdded, pool strin
 		return nil, err
 	}
 	defer nc.Close()
-	return listShared(ctx, nc, peer.PoolThere(), followers)
+	return a.listShared(ctx, nc, peer.PoolThere(), followers)
 }
 
 // listShared asks a peer for its directories of a pool. One of the first release does not tell who follows them.
-func listShared(ctx context.Context, nc *nats.Conn, pool string, followers bool) ([]api.SharedDirectory, error) {
-	ctx, cancel := context.WithTimeout(ctx, listTime)
+func (a *asker) listShared(ctx context.Context, nc *nats.Conn, pool string, followers bool) ([]api.SharedDirectory, error) {
+	ctx, cancel := context.WithTimeout(ctx, a.ledger.timeouts.List)
 	defer cancel()
 	filter := api.SharedFilter{Pool: pool, Followers: followers}
 	has, err := api.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
@@ -97,7 +93,7 @@ func (a *asker) identifyAt(ctx context.Context, peer events.PeerAdded, all []*of
 	g.SetLimit(identifyMax)
 	for _, d := range all {
 		g.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, askTime)
+			ctx, cancel := context.WithTimeout(ctx, a.ledger.timeouts.Request)
 			defer cancel()
 			d.History, d.err = a.historyAt(ctx, nc, peer, d.ID)
 			return nil

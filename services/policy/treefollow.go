@@ -158,7 +158,7 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) round {
 	}
 	offers := offersOf(pool, answers)
 	// Where nobody says which directories are meant, that takes its time; others have their turn first the next time.
-	asking, cancel := context.WithTimeout(ctx, surveyTime)
+	asking, cancel := context.WithTimeout(ctx, t.ledger.timeouts.Survey)
 	defer cancel()
 	wanted := t.those(offers, missing)
 	rand.Shuffle(len(wanted), func(i, j int) { wanted[i], wanted[j] = wanted[j], wanted[i] })

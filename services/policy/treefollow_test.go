@@ -165,6 +165,7 @@ func TestTreeWaitsForRoom(t *testing.T) {
 
 // A peer's list may be larger than a message.
 func TestLongListOfAPeer(t *testing.T) {
+	t.Parallel()
 	const directories = 2000
 	w, peer, _ := shelved(t)
 	deep := strings.Repeat("/"+strings.Repeat("x", 250), 4)
@@ -180,6 +181,7 @@ func TestLongListOfAPeer(t *testing.T) {
 }
 
 func TestTreeCommandsAreChecked(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "west")
 	w.startPolicy()
 	for _, subject := range []string{api.MirrorFollow, api.MirrorUnfollow} {

@@ -3,18 +3,10 @@ package policy
 import (
 	"context"
 	"slices"
-	"time"
 
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
-)
-
-const (
-	// firstTime is how long a command that follows a tree waits for what is there already.
-	firstTime = 10 * time.Second
-	// surveyTime is how long a command waits for what peers have: less than people wait for an answer.
-	surveyTime = 20 * time.Second
 )
 
 func (t *treeFollower) handlers() []api.Handler {
@@ -48,7 +40,7 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 	if err != nil {
 		return api.Tree{}, err
 	}
-	first, cancel := context.WithTimeout(ctx, firstTime)
+	first, cancel := context.WithTimeout(ctx, t.ledger.timeouts.FirstRound)
 	defer cancel()
 	complaints := t.followPool(first, at.Pool).complaints
 	tree := t.describeTree(at)
@@ -114,7 +106,7 @@ func (t *treeFollower) mirrorAvailable(ctx context.Context, r api.PoolFilter) (a
 	if look(t.ledger, func(state *State) bool { return state.Pools[r.Pool] == nil }) {
 		return api.Available{}, noPool(r.Pool)
 	}
-	asking, cancel := context.WithTimeout(ctx, surveyTime)
+	asking, cancel := context.WithTimeout(ctx, t.ledger.timeouts.Survey)
 	defer cancel()
 	answers := t.asker.survey(asking, r.Pool, true)
 	offers := offersOf(r.Pool, answers)

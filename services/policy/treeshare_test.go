@@ -10,6 +10,7 @@ import (
 
 // A peer is told which directory each one is, and who follows it, without asking for each.
 func TestSharedListSaysWhichAndWhoFollows(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, "east")
 	p, _ := w.startPolicy()
 	call[api.Pool](w, api.PoolCreate, api.Pool{Pool: "vms"})

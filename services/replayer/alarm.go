@@ -10,9 +10,6 @@ import (
 )
 
 const (
-	// stallPeriod is how long a copy may stand still that is behind, or may not hear of
-	// its primary, before that is an alarm.
-	stallPeriod = 10 * time.Second
 	// watchAge is how often alarms are looked at, and watchCalm how often at most while the copy is level.
 	watchAge  = time.Second
 	watchCalm = 3 * time.Second
@@ -37,7 +34,7 @@ type turn struct {
 // next decides which alarms there are now, and what listeners are told: each excess once,
 // and once that it is over. A copy that is held back on purpose may be so long behind, and
 // stand still for so long, without that being one.
-func (a alarms) next(s signs) (alarms, []turn) {
+func (a alarms) next(s signs, stall time.Duration) (alarms, []turn) {
 	var turns []turn
 	late := s.lag.Seconds - s.settings.Delay.Seconds()
 	over := s.settings.TargetRPO > 0 && late > s.settings.TargetRPO.Seconds()
@@ -49,9 +46,9 @@ func (a alarms) next(s signs) (alarms, []turn) {
 		turns = append(turns, turn{events.RPORestored, detail})
 	}
 	unheard := time.Duration(s.lag.Unheard * float64(time.Second))
-	stalled := unheard > stallPeriod || s.lag.Entries > 0 && s.still > stallPeriod+s.settings.Delay
+	stalled := unheard > stall || s.lag.Entries > 0 && s.still > stall+s.settings.Delay
 	switch {
-	case stalled && !a.stalled && unheard > stallPeriod:
+	case stalled && !a.stalled && unheard > stall:
 		turns = append(turns, turn{events.Stalled, fmt.Sprintf("the primary was not heard for %s", unheard.Round(time.Second))})
 	case stalled && !a.stalled:
 		turns = append(turns, turn{events.Stalled, fmt.Sprintf("%d entries behind, and nothing was applied for %s", s.lag.Entries, s.still.Round(time.Second))})
@@ -79,7 +76,7 @@ func (st *standing) watch(ctx context.Context) {
 		}
 		s.still = now.Sub(moved)
 		var turns []turn
-		raised, turns = raised.next(s)
+		raised, turns = raised.next(s, st.dir.timeouts.Stall)
 		age, settled = watchAge, false
 		if raised == (alarms{}) && s.lag == (api.Lag{}) {
 			age, settled = watchCalm, st.settled()

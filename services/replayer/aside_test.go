@@ -36,7 +36,7 @@ func (s *badFile) fs() vfs.FS {
 func (p *party) followOn(fsys vfs.FS) {
 	p.t.Helper()
 	p.stop()
-	p.follower = New(Deps{Bus: p.at.Bus, Node: p.at.Node, Log: p.at.Log, JournalBytesMax: 1 << 30, FS: fsys})
+	p.follower = New(Deps{Bus: p.at.Bus, Node: p.at.Node, Log: p.at.Log, Timeouts: sitetest.Timeouts(p.t, DefaultTimeouts()), JournalBytesMax: 1 << 30, FS: fsys})
 	p.stop = sitetest.Run(p.t, p.follower.Run)
 	<-p.follower.Ready()
 }
@@ -169,7 +169,7 @@ func TestAnImageIsSetAsideAtThePrimary(t *testing.T) {
 	east, west := newPair(t)
 	bad := &badFile{file: "1.img"}
 	east.stopOwner()
-	east.owner = journal.New(journal.Deps{Bus: east.at.Bus, Node: east.at.Node, Log: east.at.Log, JournalBytesMax: 1 << 30, FS: bad.fs()})
+	east.owner = journal.New(journal.Deps{Bus: east.at.Bus, Node: east.at.Node, Log: east.at.Log, Timeouts: sitetest.Timeouts(t, journal.DefaultTimeouts()), JournalBytesMax: 1 << 30, FS: bad.fs()})
 	east.stopOwner = sitetest.Run(t, east.owner.Run)
 	<-east.owner.Ready()
 	east.own("")

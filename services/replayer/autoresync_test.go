@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"math/rand/v2"
 	"testing"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/api"
@@ -32,6 +33,7 @@ func disconnectedWest(t *testing.T) (east, west *party) {
 func TestDisconnectedCopyResyncsByItself(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *Timeouts) { to.StuckBackoff = time.Second })
 	east, west := disconnectedWest(t)
 	west.set(events.DirectoryConfigured{Paused: true, AutoResync: true})
 	sitetest.Eventually(t, "west is paused", west.standsStill)

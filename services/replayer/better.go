@@ -2,19 +2,14 @@ package replayer
 
 import (
 	"context"
-	"time"
 
 	"tidemark/internal/beat"
 )
 
-// betterAge is how often a follower of a site that is no primary looks for one that it had
-// better follow. What it follows it goes on following meanwhile.
-const betterAge = 5 * time.Second
-
 // seekBetter ends a following when there is a site that is better followed. It notices a
 // source that has become primary, which is followed as before.
 func (f *finder) seekBetter(ctx context.Context, src *remote) error {
-	for !src.owns() && beat.Sleep(ctx, beat.Until(betterAge)) {
+	for !src.owns() && beat.Sleep(ctx, beat.Until(f.dir.timeouts.SourceSearch)) {
 		now, err := src.appraiseAgain(ctx, f.dir.Name)
 		if err != nil {
 			continue // whether it is there at all is for hear to say

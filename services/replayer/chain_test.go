@@ -11,6 +11,9 @@ import (
 	"tidemark/internal/sitetest"
 )
 
+// searchInterval is how often followers look for a better source in the tests of that search.
+const searchInterval = time.Second
+
 const northID events.DirectoryID = "0123456789abcdef"
 
 // befriend makes sites peers of each other, each at a URL.
@@ -68,11 +71,12 @@ func (p *party) waitsFor() events.Position {
 func TestChainOfSites(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *Timeouts) { to.SourceSearch = searchInterval })
 	c := newChain(t)
 	source := c.north.lastSource()
 	primary := func() string { return must[api.Status](c.north, api.DirectoryStatus, api.Nothing{}).Primary }
 	sitetest.Eventually(t, "north knows a primary that it does not follow", func() bool { return primary() == "east" })
-	until := time.Now().Add(betterAge + 2*time.Second) // it has looked for a better one by then
+	until := time.Now().Add(searchInterval + 2*time.Second) // it has looked for a better one by then
 	for time.Now().Before(until) {
 		c.east.write("disk0", noise(8<<10), 1<<20)
 		<-time.After(10 * time.Millisecond)
@@ -188,6 +192,7 @@ func TestSourceThatLetsGo(t *testing.T) {
 func TestFollowersOfEachOther(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *Timeouts) { to.SourceSearch = searchInterval })
 	c := newChain(t)
 	befriend(t, c.east, c.north, c.east.at.Server.URL(), c.north.at.Server.URL())
 	sitetest.Eventually(t, "north follows the primary itself", func() bool { return c.north.lastSource().peer.Site == "east" })
@@ -200,7 +205,7 @@ func TestFollowersOfEachOther(t *testing.T) {
 	sawDemotion(t, c.north, c.east)
 	sawDemotion(t, c.west, c.east)
 	c.toEast.Heal()
-	until := time.Now().Add(betterAge + stallPeriod/2)
+	until := time.Now().Add(searchInterval + 5*time.Second)
 	for time.Now().Before(until) {
 		if lag := c.west.lag(); lag.Entries != 0 {
 			t.Fatalf("nobody writes, and west is behind: %+v", lag)

@@ -2,6 +2,7 @@ package replayer
 
 import (
 	"testing"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/sitetest"
@@ -108,6 +109,7 @@ func TestClaimsAreGivenUpWithoutAPrimary(t *testing.T) {
 func TestEntriesAreNeverGivenUpForClaims(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *Timeouts) { to.StuckBackoff = time.Second })
 	c := newChain(t)
 	c.north.release()
 	c.east.write("disk0", []byte("north will lack this"), 1<<20)

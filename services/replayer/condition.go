@@ -19,9 +19,8 @@ const (
 	// conditionAge is how often the condition of a copy is looked at, which asks nobody.
 	conditionAge = 2 * time.Second
 	// A copy is too slow when it has been behind by more than farBytes, or a quarter of the journal's limit, for
-	// slowTime, or is by half of that limit; it is so until it is within a quarter of the first.
+	// Timeouts.Slow, or is by half of that limit; it is so until it is within a quarter of the first.
 	farBytes = 256 << 20
-	slowTime = 10 * time.Second
 	// unboundBytes stands for the limit of a journal that has none.
 	unboundBytes = 4 << 30
 )
@@ -67,7 +66,7 @@ type pace struct {
 }
 
 // next returns the pace of a copy that is behind by so many bytes now, in a journal with a limit.
-func (p pace) next(behind, limit uint64, now time.Time) pace {
+func (p pace) next(behind, limit uint64, now time.Time, timeout time.Duration) pace {
 	far := min(limit/4, farBytes)
 	switch {
 	case behind <= far/4:
@@ -76,7 +75,7 @@ func (p pace) next(behind, limit uint64, now time.Time) pace {
 		return pace{slow: p.slow}
 	}
 	since := cmp.Or(p.farSince, now)
-	return pace{since, p.slow || now.Sub(since) >= slowTime || behind > limit/2}
+	return pace{since, p.slow || now.Sub(since) >= timeout || behind > limit/2}
 }
 
 // pulse says whether a disk keeps up with what was taken, however little that is.

@@ -18,16 +18,16 @@ func TestPaceHasHysteresis(t *testing.T) {
 		slow   bool
 	}{
 		{0, far + 1, false},
-		{slowTime - 1, far + 1, false},
+		{DefaultTimeouts().Slow - 1, far + 1, false},
 		{1, far, false}, // a burst
 		{0, far + 1, false},
-		{slowTime, far + 1, true},
+		{DefaultTimeouts().Slow, far + 1, true},
 		{time.Hour, far / 2, true},
 		{0, far / 4, false},
 		{0, limit/2 + 1, true},
 	} {
 		now = now.Add(step.after)
-		if p = p.next(step.behind, limit, now); p.slow != step.slow {
+		if p = p.next(step.behind, limit, now, DefaultTimeouts().Slow); p.slow != step.slow {
 			t.Errorf("step %d: slow is %v", i, p.slow)
 		}
 	}

@@ -15,9 +15,7 @@ import (
 )
 
 const (
-	// confirmTime is how long a confirmation may be unanswered, beyond what the link takes, until it is repeated;
-	// confirmRest is the pause before that.
-	confirmTime = time.Second
+	// confirmRest is the pause before an unanswered confirmation is repeated.
 	confirmRest = 100 * time.Millisecond
 	// confirmsMax may be under way: one that waited for the answer to the last would cost a second round trip.
 	confirmsMax = 16
@@ -111,7 +109,7 @@ func (f *following) confirmation(complete bool) api.Confirmation {
 
 // confirm sends a confirmation. It does not stand in line with the link's questions: a client waits for it.
 func (s *source) confirm(ctx context.Context, word api.Confirmation) error {
-	ctx, cancel := context.WithTimeout(ctx, s.patience(confirmTime))
+	ctx, cancel := context.WithTimeout(ctx, s.patience(s.timeouts.Confirm))
 	defer cancel()
 	_, err := api.CallReading[api.Nothing](ctx, s.link.Talk.Conn(), api.HolderSubject(s.directory, api.SyncConfirm), events.RevisionNewest, word)
 	return err

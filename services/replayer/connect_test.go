@@ -114,6 +114,7 @@ func TestSourceRefuses(t *testing.T) {
 func TestSourceRefusesOnce(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *Timeouts) { to.StuckBackoff = time.Second })
 	o := newOrigin(t)
 	o.create("disk0", 4<<20)
 	o.settle()
@@ -186,7 +187,7 @@ func TestStoppedWhileConnecting(t *testing.T) {
 	p.follow()
 	started := time.Now()
 	p.release()
-	sitetest.Prompt(t, "a release", started, 2*askTime)
+	sitetest.Prompt(t, "a release", started, 2*DefaultTimeouts().Request)
 }
 
 // The source's journal was reset: the history that the copy lacks is gone. That is no split brain;

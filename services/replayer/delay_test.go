@@ -170,7 +170,7 @@ func TestDelayedFollowerWithAFullJournal(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	west.stop()
-	west.follower = New(Deps{Bus: west.at.Bus, Node: west.at.Node, Log: west.at.Log, JournalBytesMax: 64 << 20})
+	west.follower = New(Deps{Bus: west.at.Bus, Node: west.at.Node, Log: west.at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), JournalBytesMax: 64 << 20})
 	west.stop = sitetest.Run(t, west.follower.Run)
 	<-west.follower.Ready()
 	east.own("")

@@ -113,7 +113,7 @@ func (f *finder) moveOn(from *remote) {
 		// The search for a source has just registered there again, without awaiting the answer
 		// (see resume). That may arrive after the first departure, so the loop repeats it.
 		_ = f.sayLeft(ctx, from)
-		beat.Sleep(ctx, othersTime)
+		beat.Sleep(ctx, f.dir.timeouts.OtherPeers)
 		for ctx.Err() == nil && f.dir.Service.Clients.Peers.Has(f.dir.Name.Pool, from.siteID) {
 			err := f.sayLeft(ctx, from)
 			if err == nil || errors.Is(context.Cause(ctx), errFollowsAgain) {

@@ -107,7 +107,7 @@ func TestDepartureWaitsForItsTurn(t *testing.T) {
 		ends = append(ends, done)
 	}
 	s.release(t, false)
-	<-time.After(askTime + time.Second)
+	<-time.After(DefaultTimeouts().Request + time.Second)
 	for _, end := range ends {
 		end()
 	}

@@ -20,6 +20,7 @@ type directory struct {
 	*holder.Directory
 	asked      request // the newest resync that is in force
 	configured *configured
+	timeouts   *Timeouts
 }
 
 // request is what an operator asked for: that this site gives up what only it has. They are

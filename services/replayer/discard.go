@@ -15,10 +15,6 @@ import (
 	"tidemark/internal/replica"
 )
 
-// discardTime bounds what the holder of a directory is asked before a copy of it is deleted.
-// What is asked of this node about the directory waits meanwhile.
-const discardTime = 3 * time.Second
-
 // discard deletes the copy of a directory that this node kept when the directory left it, and
 // answers with why not where anything of it could be needed. All of this must hold:
 //
@@ -45,7 +41,7 @@ func (s *Service) discard(ctx context.Context, id events.DirectoryID, name event
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, discardTime)
+	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeouts.Discard)
 	defer cancel()
 	if err := s.heldWhole(ctx, id, ours); err != nil {
 		return err
@@ -67,7 +63,7 @@ func (s *Service) needed(ctx context.Context, r api.OldCopyRequest) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, discardTime)
+	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeouts.Discard)
 	defer cancel()
 	return s.heldWhole(ctx, r.ID, ours)
 }

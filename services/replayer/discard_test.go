@@ -72,7 +72,7 @@ func (m *moved) heard() {
 
 // discard asks the first node to delete its copy.
 func (m *moved) discard(fsys vfs.FS) error {
-	old := New(Deps{Bus: m.at.Bus, Node: m.at.Node, Log: m.at.Log, FS: fsys})
+	old := New(Deps{Bus: m.at.Bus, Node: m.at.Node, Log: m.at.Log, Timeouts: sitetest.Timeouts(m.t, DefaultTimeouts()), FS: fsys})
 	_, _, err := old.Release(m.t.Context(), &events.ReleaseRequested{
 		Assignment: events.Assignment{Operation: "9", Directory: westID, Node: m.at.Node.Name, Role: events.Slave, Epoch: 2},
 		Pool:       "vms", Path: "/prod", Discard: true,
@@ -82,7 +82,7 @@ func (m *moved) discard(fsys vfs.FS) error {
 
 // needed asks the first node why its copy stays.
 func (m *moved) needed() error {
-	old := New(Deps{Bus: m.at.Bus, Node: m.at.Node, Log: m.at.Log})
+	old := New(Deps{Bus: m.at.Bus, Node: m.at.Node, Log: m.at.Log, Timeouts: sitetest.Timeouts(m.t, DefaultTimeouts())})
 	return old.needed(m.t.Context(), api.OldCopyRequest{ID: westID})
 }
 
@@ -171,7 +171,7 @@ func TestOldCopyStaysWhileItMayBeNeeded(t *testing.T) {
 		t.Fatal(err)
 	}
 	ours.End = events.Mark{Position: m.origin.mark().Position + 1, Chain: 1}
-	old := New(Deps{Bus: m.at.Bus, Node: m.at.Node, Log: m.at.Log})
+	old := New(Deps{Bus: m.at.Bus, Node: m.at.Node, Log: m.at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts())})
 	sitetest.Eventually(t, "it has an entry that the holder lacks", func() bool {
 		m.heard()
 		return fault.CodeOf(old.heldWhole(t.Context(), westID, ours)) == fault.Busy

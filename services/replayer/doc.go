@@ -258,5 +258,5 @@
 //	                   jobs.go alarm.go tally.go catchup.go measure.go
 //	what was heard     hearing.go heard.go lag.go
 //	a source           source.go fetch.go
-//	the ground         directory.go own.go inbox.go settings.go line.go rate.go meter.go errors.go
+//	the ground         directory.go own.go inbox.go settings.go line.go rate.go meter.go errors.go timeouts.go
 package replayer

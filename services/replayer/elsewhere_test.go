@@ -38,7 +38,7 @@ func TestReplicaComesBackToANode(t *testing.T) {
 	o.random(100)
 	o.settle()
 
-	back := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, JournalBytesMax: 1 << 30})
+	back := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), JournalBytesMax: 1 << 30})
 	sitetest.Run(t, back.Run)
 	<-back.Ready()
 	acquire := &events.AcquireRequested{
@@ -106,7 +106,7 @@ func keepCopyWhileMoving(t *testing.T, followed bool) {
 	link.Cut()
 
 	acquired := func(at sitetest.Site, node string, epoch uint64) (s *Service, stop func()) {
-		s = New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, JournalBytesMax: 1 << 30})
+		s = New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), JournalBytesMax: 1 << 30})
 		stop = sitetest.Run(t, s.Run)
 		<-s.Ready()
 		_, err := s.Acquire(t.Context(), &events.AcquireRequested{

@@ -56,13 +56,10 @@ func useless(err error) bool {
 }
 
 // Back-off between tries to follow, doubling from the first to the last: replay is to go on
-// soon after a link is back. reopenLast is the last between tries to open this node's own
-// copy; retryStuck is how often a directory asks again that only an operator can help.
+// soon after a link is back.
 const (
 	retryFirst = 250 * time.Millisecond
 	retryLast  = 750 * time.Millisecond
-	reopenLast = 5 * time.Second
-	retryStuck = 10 * time.Second
 )
 
 // jittered returns a duration between half of d and d, so that many who wait for the same do not

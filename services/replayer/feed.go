@@ -14,12 +14,8 @@ import (
 	"tidemark/internal/tail"
 )
 
-const (
-	// heldAgainTime is how long is waited for another process at the source to feed on, when the
-	// one that held the directory has let go of it, and heldAgainWait how often that is tried.
-	heldAgainTime = 5 * time.Second
-	heldAgainWait = 100 * time.Millisecond
-)
+// heldAgainWait is the pause between requests for a feed while the source hands the directory over.
+const heldAgainWait = 100 * time.Millisecond
 
 // fedOn calls ask until somebody feeds on, or it is time to look for a source anew.
 func fedOn(ctx context.Context, src *source, why error, ask func() (*feed.Feed, error)) (*feed.Feed, error) {
@@ -35,7 +31,7 @@ func fedOn(ctx context.Context, src *source, why error, ask func() (*feed.Feed, 
 			return nil, ctx.Err()
 		case errors.Is(err, errLookAgain):
 			return nil, err
-		case code != fault.NotReady && code != fault.Timeout, time.Since(began) > heldAgainTime, src.ended.Err() != nil:
+		case code != fault.NotReady && code != fault.Timeout, time.Since(began) > src.timeouts.Handover, src.ended.Err() != nil:
 			return nil, fmt.Errorf("site %s: %w: %s", src.site, errLookAgain, err.Error()) // what that means is found out then
 		}
 	}

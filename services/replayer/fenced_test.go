@@ -66,7 +66,7 @@ func TestFencedFollowerDropsNoJournal(t *testing.T) {
 	o.settle()
 	sitetest.Eventually(t, "west has a journal", s.level(o.mark()))
 	stop()
-	s = New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log})
+	s = New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts())})
 	f := s.newFollower(&events.AcquireRequested{
 		Assignment: events.Assignment{Directory: westID, Role: events.Slave, Epoch: 1}, Pool: "vms", Path: "/prod",
 	})

@@ -13,12 +13,8 @@ import (
 	"tidemark/internal/replica"
 )
 
-const (
-	// copyTime bounds the wait for the next part of an object.
-	copyTime = 20 * time.Second
-	// startBytesMax bounds what a first sync begins with: every image, snapshot and layer.
-	startBytesMax = 256 << 20
-)
+// startBytesMax bounds what a first sync begins with: every image, snapshot and layer.
+const startBytesMax = 256 << 20
 
 type objectID struct {
 	layer replica.LayerID
@@ -62,7 +58,7 @@ func (s *source) objectsListed() int { return s.partBytes() / 20 }
 
 // partTime is how long a part of an object may be on its way: a slow link is given its time.
 func (s *source) partTime() time.Duration {
-	wait := s.patience(copyTime)
+	wait := s.patience(s.timeouts.Fetch)
 	if rate := s.link.Window.Rate(); rate > 0 {
 		wait += time.Duration(4 * events.ObjectPartBytesMax / rate * float64(time.Second))
 	}

@@ -133,10 +133,6 @@ func (f *finder) alone() string {
 	return fmt.Sprintf("`%s` makes this site its primary", f.dir.here().Says("mirror", "promote", f.dir.Name.String()))
 }
 
-// othersTime is how long the other peers are waited for when one has answered that is no
-// primary.
-const othersTime = time.Second
-
 // askAll asks all peers at a time, so that one that is out of reach holds up nothing. It
 // returns the first primary that answers, else another that has the directory, else why
 // there is none. Where nothing says yet which directory is meant, it hears the others out.
@@ -182,7 +178,7 @@ func (f *finder) askAll(ctx context.Context, own *ownCopy, of binding, peers []e
 				return found, nil
 			}
 			if enough == nil {
-				enough = time.After(othersTime)
+				enough = time.After(f.dir.timeouts.OtherPeers)
 			}
 		case <-enough:
 			return f.only(found, of, heard)
@@ -236,7 +232,7 @@ func (f *finder) ask(ctx context.Context, own *ownCopy, of binding, peer events.
 
 // reach joins the link to a peer. What it returns is to be closed.
 func (f *finder) reach(ctx context.Context, peer events.PeerAdded) (*remote, error) {
-	s, err := joinSource(ctx, f.links, peer, f.rate)
+	s, err := joinSource(ctx, f.links, peer, f.rate, f.dir.timeouts)
 	if err != nil {
 		return nil, err
 	}

@@ -110,7 +110,7 @@ func (f *follower) keepOpen(ctx context.Context) {
 			break
 		}
 		beat.Sleep(ctx, wait)
-		wait = min(2*wait, reopenLast)
+		wait = min(2*wait, f.dir.timeouts.ReopenBackoff)
 		f.standing.enter(Stopped, err)
 	}
 }

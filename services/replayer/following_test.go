@@ -59,7 +59,7 @@ func secondCopy(t *testing.T, at *sitetest.Site) *following {
 	node.Name = "second"
 	service := holder.NewService(events.ServiceReplayer, at.Bus, node, vfs.OS(), at.Log)
 	t.Cleanup(service.Feeds.Close)
-	dir := &directory{configured: newConfigured(), Directory: holder.NewDirectory(service, &events.AcquireRequested{
+	dir := &directory{timeouts: new(sitetest.Timeouts(t, DefaultTimeouts())), configured: newConfigured(), Directory: holder.NewDirectory(service, &events.AcquireRequested{
 		Assignment: events.Assignment{Directory: eastID, Role: events.Slave, Epoch: 1}, Pool: "vms", Path: "/prod",
 	})}
 

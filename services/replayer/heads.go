@@ -13,10 +13,6 @@ import (
 	"tidemark/internal/fault"
 )
 
-// silenceMax is how long no head may come from a source that sends one every second, beyond what
-// an answer takes over the link.
-const silenceMax = 3 * time.Second
-
 // claimWait is how long heads may name a tag whose claim has not come, before the source's
 // journal is looked at anew: it may have lost what was read of it and gone on otherwise.
 const claimWait = time.Second
@@ -33,17 +29,17 @@ func (f *following) hear(ctx context.Context) error {
 		return fmt.Errorf("listen to heads: %w", err)
 	}
 	defer func() { _ = sub.Unsubscribe() }() // fails only with the connection
-	quiet := time.NewTimer(f.src.patience(silenceMax))
+	quiet := time.NewTimer(f.src.patience(f.src.timeouts.SourceSilence))
 	defer quiet.Stop()
 	for {
 		select {
 		case msg := <-heads:
-			quiet.Reset(f.src.patience(silenceMax))
+			quiet.Reset(f.src.patience(f.src.timeouts.SourceSilence))
 			if err := f.takeHead(msg.Data); err != nil {
 				return err
 			}
 		case <-quiet.C:
-			return fmt.Errorf("nothing was heard from site %s for %s: %w", f.src.site, silenceMax, errLost)
+			return fmt.Errorf("nothing was heard from site %s for %s: %w", f.src.site, f.src.timeouts.SourceSilence, errLost)
 		case <-f.src.ended.Done():
 			return fmt.Errorf("site %s: %w", f.src.site, errLost)
 		case <-ctx.Done():

@@ -156,7 +156,7 @@ func (h *hearing) lastHeard() events.HeadHeard {
 
 // publishHead keeps a head, also when the following has just ended.
 func (h *hearing) publishHead(ctx context.Context, fact events.HeadHeard) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), h.dir.timeouts.Request)
 	defer cancel()
 	return h.dir.Tenure.Publish(ctx, &fact)
 }

@@ -230,7 +230,7 @@ func (j *jobs) conclude(ending events.JobEnding, why error) {
 
 // store stores the record, also when the work has just ended. If that fails it is tried again.
 func (j *jobs) store(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), j.dir.timeouts.Request)
 	defer cancel()
 	j.show()
 	err := j.dir.RecordCopyJobs(ctx, j.record)

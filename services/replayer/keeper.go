@@ -88,7 +88,7 @@ func (k *keeper) keepOpen(ctx context.Context) {
 		if ctx.Err() != nil || k.dir.Tenure.Over() {
 			return
 		}
-		if time.Since(began) > reopenLast {
+		if time.Since(began) > k.dir.timeouts.ReopenBackoff {
 			wait, failures = retryFirst, 0
 		}
 		if errors.Is(err, vfs.ErrLocked) && locked < lockedTries {
@@ -118,7 +118,7 @@ func (k *keeper) keepOpen(ctx context.Context) {
 			waits = errors.Is(why, errAway)
 		}
 		k.rest(ctx, wait, waits)
-		wait = min(2*wait, reopenLast)
+		wait = min(2*wait, k.dir.timeouts.ReopenBackoff)
 	}
 }
 

@@ -268,7 +268,7 @@ func TestCopyOutlivesItsJournal(t *testing.T) {
 	level.copyOf(n1)
 	level.awaitClient(events.ClientConnected)
 
-	probe, err := joinSource(t.Context(), away.follower.links, events.PeerAdded{Peer: n1.at.Node.Site.UUID, SameSite: true}, nil)
+	probe, err := joinSource(t.Context(), away.follower.links, events.PeerAdded{Peer: n1.at.Node.Site.UUID, SameSite: true}, nil, &away.follower.deps.Timeouts)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,9 +17,6 @@ import (
 	"tidemark/internal/tail"
 )
 
-// ownerTime bounds a question to the owner, or to the site's journal.
-const ownerTime = 2 * time.Second
-
 // ownerHeads is what a copy knows of how far the site's journal reaches. Whoever has the owner's seat says so at
 // the directory's subject when it is news, so a copy follows a new owner without looking for it.
 type ownerHeads struct {
@@ -83,7 +80,7 @@ func (h *ownerHeads) primaryTime() time.Time {
 
 // ask asks the owner how it stands, which is as good as a head.
 func (h *ownerHeads) ask(ctx context.Context) (api.Status, error) {
-	ctx, cancel := context.WithTimeout(ctx, ownerTime)
+	ctx, cancel := context.WithTimeout(ctx, h.dir.timeouts.OwnerRequest)
 	defer cancel()
 	status, err := api.Call[api.Status](ctx, h.dir.Service.Bus.Conn(), api.HolderSubject(h.dir.ID, api.DirectoryStatus), api.Nothing{})
 	if err == nil && status.Position == (events.Mark{}) {
@@ -123,7 +120,7 @@ func (h *ownerHeads) makeUp(ctx context.Context, taken events.Position) {
 
 // openJournal opens the site's journal as it is.
 func (h *ownerHeads) openJournal(ctx context.Context) (*bus.Log, error) {
-	ctx, cancel := context.WithTimeout(ctx, ownerTime)
+	ctx, cancel := context.WithTimeout(ctx, h.dir.timeouts.OwnerRequest)
 	defer cancel()
 	journal, err := h.dir.Service.Bus.ExistingLog(ctx, h.dir.Stream(0).Name)
 	if err != nil {
@@ -149,7 +146,7 @@ func (h *ownerHeads) locate(ctx context.Context, r *replica.Replica, hint uint64
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, h.dir.timeouts.Request)
 	defer cancel()
 	mark, sequence := r.Committed()
 	if sequence = max(sequence, hint); sequence == 0 || !(place{sequence: sequence, ends: mark}).in(ctx, journal) {

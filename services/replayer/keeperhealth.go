@@ -101,7 +101,7 @@ func (h *health) judge(now time.Time) verdict {
 		h.level = now
 	}
 	// What was taken counts, not what was applied: that may be held back on purpose.
-	h.pace = h.pace.next(head.Safe.Bytes-min(head.Safe.Bytes, marks.Logged.Bytes), cmp.Or(h.heads.limit.Load(), unboundBytes), now)
+	h.pace = h.pace.next(head.Safe.Bytes-min(head.Safe.Bytes, marks.Logged.Bytes), cmp.Or(h.heads.limit.Load(), unboundBytes), now, h.dir.timeouts.Slow)
 	switch stuck := h.pulse.stuck(own); {
 	case v.cause != nil:
 	case stuck != nil:
@@ -166,7 +166,7 @@ func (h *health) spareJournal(ctx context.Context, condition events.Condition) e
 	dropped := h.dropped || known && !was || !wanted && condition != events.CopyAbsent
 	h.mu.Unlock()
 	if dropped && wanted && own != nil {
-		dropped = !journalContinues(ctx, own, mark)
+		dropped = !journalContinues(ctx, own, mark, h.dir.timeouts.OwnerRequest)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -175,8 +175,8 @@ func (h *health) spareJournal(ctx context.Context, condition events.Condition) e
 }
 
 // journalContinues reports whether the journal is known to go on from a mark of a copy.
-func journalContinues(ctx context.Context, own *ownCopy, mark events.Mark) bool {
-	ctx, cancel := context.WithTimeout(ctx, ownerTime)
+func journalContinues(ctx context.Context, own *ownCopy, mark events.Mark, timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	_, err := tail.Find(ctx, own.Journal, mark)
 	return err == nil

@@ -179,7 +179,7 @@ func TestFollowerIsFoundToHangDuringItsRelease(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-	case <-time.After(10 * hangPatience):
+	case <-time.After(10 * DefaultTimeouts().Close):
 		t.Fatal("the release waits for the disk")
 	}
 }
@@ -245,7 +245,7 @@ func TestCopyWithoutASeatIsNoClientAnyMore(t *testing.T) {
 	for _, step := range []struct {
 		after time.Duration
 		left  int
-	}{{0, 2}, {vacantTime, 1}} {
+	}{{0, 2}, {sitetest.Distant, 1}} {
 		s.dismissVacated(t.Context(), time.Now().Add(step.after))
 		if left := s.shared.Clients.Copies(n1.id); len(left) != step.left || left[0].Client != "east.back" {
 			t.Fatalf("after %v: %+v", step.after, left)

@@ -75,11 +75,12 @@ func TestJobsAndHistoryGoOnAfterATakeOver(t *testing.T) {
 func TestFaultyCopyLetsTheJournalMoveOn(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	const limit = 128 << 20
 	var full atomic.Bool
 	n1 := newParty(t, "east", eastID)
 	n1.stopOwner()
-	n1.owner = journal.New(journal.Deps{Bus: n1.at.Bus, Node: n1.at.Node, Log: n1.at.Log, JournalBytesMax: limit, Lag: journal.LagLimits{Bytes: -1}})
+	n1.owner = journal.New(journal.Deps{Bus: n1.at.Bus, Node: n1.at.Node, Log: n1.at.Log, Timeouts: sitetest.Timeouts(t, journal.DefaultTimeouts()), JournalBytesMax: limit, Lag: journal.LagLimits{Bytes: -1}})
 	sitetest.Run(t, n1.owner.Run)
 	<-n1.owner.Ready()
 	ownerWithImage(t, n1)

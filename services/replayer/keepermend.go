@@ -156,7 +156,7 @@ func (m *mender) prepare(ctx context.Context, owner api.Status) (err error) {
 // learnResyncs has a copy count the resyncs as carried out that its owner has. Else it would carry the last one
 // out again when it takes over, and give up what nobody has asked it to.
 func (m *mender) learnResyncs(ctx context.Context, r *replica.Replica) error {
-	ctx, cancel := context.WithTimeout(ctx, ownerTime)
+	ctx, cancel := context.WithTimeout(ctx, m.dir.timeouts.OwnerRequest)
 	defer cancel()
 	s := m.dir.Service
 	owner, err := api.Call[api.SyncCheckReply](ctx, s.Bus.Conn(), api.HolderSubject(m.dir.ID, api.SyncCheck),
@@ -173,7 +173,7 @@ func (m *mender) mayReplace(ctx context.Context, old *replica.Replica, owner api
 	if old == nil || !old.Complete() || owner.Role != events.Master {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, m.dir.timeouts.Request)
 	defer cancel()
 	ours := holder.HistoryOf(old)
 	theirs, err := m.owner().History(ctx, ours)
@@ -212,7 +212,7 @@ func (m *mender) openBeside() (*replica.Replica, error) {
 // over connections of their own, so that they hold up nothing else of this node.
 func (m *mender) register(ctx context.Context, fresh *replica.Replica) (*source, error) {
 	s := m.dir.Service
-	src, err := joinSource(ctx, m.links, events.PeerAdded{Peer: s.Node.Site.UUID, Site: s.Node.Site.Name, SameSite: true}, nil)
+	src, err := joinSource(ctx, m.links, events.PeerAdded{Peer: s.Node.Site.UUID, Site: s.Node.Site.Name, SameSite: true}, nil, m.dir.timeouts)
 	if err != nil {
 		return nil, err
 	}
@@ -281,7 +281,7 @@ func (m *mender) tend(ctx context.Context, own *ownCopy, rejoined bool) error {
 			if time.Since(m.mended) > mendRest {
 				return fmt.Errorf("%w: %w", errDamaged, why)
 			}
-			beat.Sleep(ctx, retryStuck)
+			beat.Sleep(ctx, m.dir.timeouts.StuckBackoff)
 		}
 	}
 	return nil

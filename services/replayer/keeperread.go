@@ -82,7 +82,7 @@ func (r *reader) check(ctx context.Context, logged events.Mark) error {
 		if again, _ := now.Opened(); !again.Equal(made) {
 			return errMoved
 		}
-		ctx, cancel := context.WithTimeout(ctx, ownerTime)
+		ctx, cancel := context.WithTimeout(ctx, r.heads.dir.timeouts.OwnerRequest)
 		defer cancel()
 		var next uint64
 		if next, err = tail.Find(ctx, now, logged); err == nil && max(next, 1) != r.own.Tail.LastSequence()+1 {
@@ -104,7 +104,7 @@ func (r *reader) read(ctx context.Context, safe events.Mark) error {
 	if r.singly++; r.singly > singlyMax || safe.Bytes > r.own.Tail.Marks().Logged.Bytes+singlyBytes {
 		return r.follow(ctx, next, safe.Position)
 	}
-	asking, cancel := context.WithTimeout(ctx, ownerTime)
+	asking, cancel := context.WithTimeout(ctx, r.heads.dir.timeouts.OwnerRequest)
 	defer cancel()
 	m, err := r.own.Journal.Get(asking, next)
 	if err != nil {
@@ -121,7 +121,7 @@ func (r *reader) read(ctx context.Context, safe events.Mark) error {
 func (r *reader) follow(ctx context.Context, from uint64, safe events.Position) error {
 	reading, cancel := context.WithCancel(ctx)
 	defer cancel()
-	idle := time.AfterFunc(askTime, cancel)
+	idle := time.AfterFunc(r.heads.dir.timeouts.Request, cancel)
 	defer idle.Stop()
 	return r.own.Journal.FollowBy(reading, from, readBytes, func(m bus.Message) error {
 		message, err := r.admit(reading, m, safe)

@@ -16,12 +16,8 @@ import (
 	"tidemark/internal/space"
 )
 
-const (
-	// levelTime is how long an export waits for its copy to be level.
-	levelTime = 10 * time.Second
-	// openedWait is how often it looks meanwhile whether files that are being opened are.
-	openedWait = 20 * time.Millisecond
-)
+// openedWait is how often an export checks whether the copy is open yet.
+const openedWait = 20 * time.Millisecond
 
 // status describes the copy. It asks nobody.
 func (k *keeper) status(context.Context) (api.Status, error) {
@@ -96,7 +92,7 @@ func (*keeper) Kept() *holder.Conflicts { return nil }
 
 // Export implements [holder.Held].
 func (k *keeper) Export(ctx context.Context, name events.ImageName) (nbd.Device, error) {
-	ctx, cancel := context.WithTimeout(ctx, levelTime)
+	ctx, cancel := context.WithTimeout(ctx, k.dir.timeouts.Export)
 	defer cancel()
 	own, err := k.served()
 	for err != nil && k.opening() && beat.Sleep(ctx, openedWait) {

@@ -88,7 +88,7 @@ func TestAlarmsAreRaisedOnce(t *testing.T) {
 		var raised alarms
 		for i, step := range steps {
 			var turns []turn
-			raised, turns = raised.next(step.signs)
+			raised, turns = raised.next(step.signs, DefaultTimeouts().Stall)
 			var told []events.Lifecycle
 			for _, t := range turns {
 				told = append(told, t.what)

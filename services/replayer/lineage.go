@@ -35,7 +35,7 @@ func (f *finder) compare(ctx context.Context, own *ownCopy, src *remote) error {
 		return nil
 	}
 	at := src.holding()
-	asking, cancel := src.during(ctx, askTime)
+	asking, cancel := src.during(ctx, f.dir.timeouts.Request)
 	defer cancel()
 	ours := holder.HistoryOf(own.Replica)
 	theirs, err := at.History(asking, ours)
@@ -107,7 +107,7 @@ func awaitSource(ctx context.Context, why error) error {
 // goesFurther reports whether a source's journal has all that this copy's has, also what the
 // source holds back.
 func (f *finder) goesFurther(ctx context.Context, own *ownCopy, src *remote) bool {
-	asking, cancel := src.during(ctx, askTime)
+	asking, cancel := src.during(ctx, f.dir.timeouts.Request)
 	defer cancel()
 	journal, err := src.link.Bulk.ExistingLog(asking, events.JournalStream(src.peer.There(f.dir.Name), src.directory))
 	if err != nil {

@@ -201,6 +201,7 @@ func TestReplayGoesOnAfterALinkThatFlaps(t *testing.T) {
 func TestSlowLinkIsNotTakenForADeadOne(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	l := newLinked(t)
 	l.link.Slow(100*time.Millisecond, 1250<<10) // 10 Mbit/s, a round trip of 200 ms
 	l.east.write("disk0", noise(6<<20), 8<<20)
@@ -261,6 +262,7 @@ func gatherTurns(t *testing.T, p *party) func(events.Lifecycle) int {
 func TestLagGrowsWhileTheLinkIsDead(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *Timeouts) { to.Stall = 2 * time.Second })
 	l := newLinked(t)
 	told := gatherTurns(t, l.west)
 	if _, err := l.west.at.Bus.Publish(t.Context(), events.StreamDirectories,
@@ -285,7 +287,7 @@ func TestLagGrowsWhileTheLinkIsDead(t *testing.T) {
 			t.Fatalf("the lag sinks from %g to %g s while the link is dead", last, got)
 		}
 		last = got
-		return got > 12
+		return got > 6
 	})
 	sitetest.Eventually(t, "the alarms are raised", func() bool {
 		return told(events.RPOExceeded) > told(events.RPORestored) && told(events.Stalled) > told(events.Resumed)
@@ -303,6 +305,7 @@ func TestLagGrowsWhileTheLinkIsDead(t *testing.T) {
 func TestSlowLinkIsNoStandstill(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t)
 	east, west := newPair(t)
 	line, err := slowlink.Listen(strings.TrimPrefix(east.at.Server.URL(), "nats://"), slowlink.Line{})
 	if err != nil {
@@ -329,7 +332,7 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 		if right++; lag.Rate < rate/2 || lag.Rate > 2*rate || lag.Left == 0 {
 			right = 0
 		}
-		if after > stallPeriod+5*time.Second && right >= 3 {
+		if after > DefaultTimeouts().Stall+5*time.Second && right >= 3 {
 			break
 		}
 		if after > sitetest.Patience {
@@ -344,6 +347,7 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 func TestStandstillWhileMoreComes(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *Timeouts) { to.Stall = 2 * time.Second })
 	east, west := levelPair(t)
 	f := west.follower.followers.Get(westID)
 	_, release := f.standing.copy().Replica.PauseApply()

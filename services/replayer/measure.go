@@ -107,7 +107,7 @@ func (d *directory) tellUnfinished(ctx context.Context) {
 
 // tell publishes a measure, also when the following has just ended.
 func (d *directory) tell(ctx context.Context, m *events.DirectoryMeasured) bool {
-	within, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTime)
+	within, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.timeouts.Request)
 	defer cancel()
 	err := d.Tenure.Publish(within, m)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, tail.ErrFenced) {
@@ -119,7 +119,7 @@ func (d *directory) tell(ctx context.Context, m *events.DirectoryMeasured) bool 
 // unheard reports whether the primary has fallen silent, and whether that is known: who has just
 // begun to follow may not have heard it yet.
 func (st *standing) unheard(now time.Time) (silent, known bool) {
-	silent = st.behind(now).Unheard > stallPeriod.Seconds()
+	silent = st.behind(now).Unheard > st.dir.timeouts.Stall.Seconds()
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if st.halted() { // while it is paused no other node could get a copy; one that waits for its turn gets one
@@ -127,5 +127,5 @@ func (st *standing) unheard(now time.Time) (silent, known bool) {
 	}
 	h := st.hearing.snapshot()
 	heard := h.atAll() || h.lastSite != ""
-	return silent || !heard, heard || now.Sub(h.began) > stallPeriod
+	return silent || !heard, heard || now.Sub(h.began) > st.dir.timeouts.Stall
 }

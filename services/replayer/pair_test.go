@@ -75,7 +75,7 @@ func (p *party) restartOwner() {
 	if p.stopOwner != nil {
 		p.stopOwner()
 	}
-	p.owner = journal.New(journal.Deps{Bus: p.at.Bus, Node: p.at.Node, Log: p.at.Log, JournalBytesMax: 1 << 30})
+	p.owner = journal.New(journal.Deps{Bus: p.at.Bus, Node: p.at.Node, Log: p.at.Log, Timeouts: sitetest.Timeouts(p.t, journal.DefaultTimeouts()), JournalBytesMax: 1 << 30})
 	p.stopOwner = sitetest.Run(p.t, p.owner.Run)
 	<-p.owner.Ready()
 }
@@ -86,7 +86,7 @@ func (p *party) restartFollower() {
 	if p.stop != nil {
 		p.stop()
 	}
-	p.follower = New(Deps{Bus: p.at.Bus, Node: p.at.Node, Log: p.at.Log, JournalBytesMax: 1 << 30})
+	p.follower = New(Deps{Bus: p.at.Bus, Node: p.at.Node, Log: p.at.Log, Timeouts: sitetest.Timeouts(p.t, DefaultTimeouts()), JournalBytesMax: 1 << 30})
 	p.stop = sitetest.Run(p.t, p.follower.Run)
 	<-p.follower.Ready()
 }

@@ -58,7 +58,7 @@ func (f *finder) resume(ctx context.Context, own *ownCopy, src *remote) *resumed
 		return nil
 	}
 	f.departures.stop(f.dir.ID, src.siteID)
-	at := &source{link: src.link, ended: src.ended, directory: last.directory}
+	at := &source{link: src.link, timeouts: src.timeouts, ended: src.ended, directory: last.directory}
 	begin, err := askSource[holder.SyncBeginReply](ctx, at, api.SyncBegin, api.SyncBeginRequest{
 		Client: src.client, Site: src.clientSite, Mark: own.Tail.Marks().Committed, Tip: tip,
 	})

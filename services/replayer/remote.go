@@ -55,7 +55,7 @@ func (c candidate) beats(other candidate) bool {
 
 // appraise asks a source how it stands.
 func (r *remote) appraise(ctx context.Context, name events.DirectoryName) error {
-	asking, cancel := r.during(ctx, askTime)
+	asking, cancel := r.during(ctx, r.timeouts.Request)
 	at, err := api.ResolveAt(asking, r.link.Talk.Conn(), r.peer, name)
 	cancel()
 	if err != nil {
@@ -77,7 +77,7 @@ func (r *remote) appraise(ctx context.Context, name events.DirectoryName) error 
 
 // appraiseAgain asks a source that is followed how it stands now.
 func (r *remote) appraiseAgain(ctx context.Context, name events.DirectoryName) (candidate, error) {
-	again := &remote{source: &source{link: r.link, ended: r.ended}, peer: r.peer}
+	again := &remote{source: &source{link: r.link, timeouts: r.timeouts, ended: r.ended}, peer: r.peer}
 	err := again.appraise(ctx, name)
 	return again.candidate, err
 }
@@ -89,7 +89,7 @@ func (r *remote) holding() holder.Holding {
 
 // askHistory asks for as much of the source's history as a comparison with ours needs.
 func (r *remote) askHistory(ctx context.Context, ours lineage.History) (lineage.History, error) {
-	ctx, cancel := r.during(ctx, askTime)
+	ctx, cancel := r.during(ctx, r.timeouts.Request)
 	defer cancel()
 	return r.holding().History(ctx, ours)
 }
@@ -97,7 +97,7 @@ func (r *remote) askHistory(ctx context.Context, ours lineage.History) (lineage.
 // identify asks a source which directory it has. One whose copy is not open cannot tell, and is not
 // copied from either.
 func (r *remote) identify(ctx context.Context, log *slog.Logger) (history string) {
-	asking, cancel := r.during(ctx, askTime)
+	asking, cancel := r.during(ctx, r.timeouts.Request)
 	defer cancel()
 	history, err := r.holding().Identity(asking)
 	if err != nil {

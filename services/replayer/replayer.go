@@ -38,6 +38,8 @@ type Deps struct {
 	Durability string
 	// FS holds the node's copies; nil is the operating system's.
 	FS vfs.FS
+	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
+	Timeouts Timeouts
 }
 
 // Service is the replayer service of one node.
@@ -61,6 +63,7 @@ type Service struct {
 // New returns a service that follows nothing until it runs.
 func New(deps Deps) *Service {
 	deps.Dialer.Home = deps.Bus
+	deps.Timeouts = cmp.Or(deps.Timeouts, DefaultTimeouts())
 	if deps.FS == nil {
 		deps.FS = vfs.OS()
 	}
@@ -78,7 +81,7 @@ func New(deps Deps) *Service {
 	}
 	s.soft = &softMasters{
 		shared: shared, configured: s.configured, limit: cmp.Or(deps.JournalBytesMax, softBytes), background: &s.keepers,
-		served: s.servedCopy, running: map[events.DirectoryID]*softMaster{},
+		served: s.servedCopy, timeouts: &s.deps.Timeouts, running: map[events.DirectoryID]*softMaster{},
 	}
 	s.configured.forgotten = s.line.forget
 	s.shared.Standings, s.shared.Needed, s.shared.SoftLogs = s.standings, s.needed, s.softLogs
@@ -155,7 +158,7 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 
 // newFollower puts together the parts that live as long as a directory is held.
 func (s *Service) newFollower(r *events.AcquireRequested) *follower {
-	dir := &directory{holder.NewDirectory(s.shared, r), request{r.Resync, r.KeepRefused, r.Elsewhere, r.History}, s.configured}
+	dir := &directory{holder.NewDirectory(s.shared, r), request{r.Resync, r.KeepRefused, r.Elsewhere, r.History}, s.configured, &s.deps.Timeouts}
 	standing := newStanding(dir, s.line)
 	dir.Mark = func() events.Mark { return standing.marks().Applied }
 	f := &follower{
@@ -224,9 +227,6 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	return mark, true, s.shared.Remove(ctx, r.Directory, name)
 }
 
-// hangPatience is how long a follower whose disk hangs may take to close, before another master goes on without it.
-const hangPatience = time.Second
-
 // stopFollower ends a follower for a release. One that hangs is left behind, unless the release needs its files or all
 // that it has received: its successor asks the source for whatever the site's journal lacks.
 func (s *Service) stopFollower(f *follower, r *events.ReleaseRequested) {
@@ -237,7 +237,7 @@ func (s *Service) stopFollower(f *follower, r *events.ReleaseRequested) {
 	f.dir.Cancel()
 	if own, stuck := f.awaitStuck(); stuck == nil {
 		s.followers.Stop(f)
-	} else if !s.followers.StopWithin(f, hangPatience) {
+	} else if !s.followers.StopWithin(f, s.deps.Timeouts.Close) {
 		tail.Monitor{Tail: own.Tail}.Abandon(stuck)
 	}
 }
@@ -252,7 +252,7 @@ func (f *follower) awaitStuck() (*ownCopy, error) {
 		select {
 		case <-f.dir.Ended():
 			return nil, nil
-		case <-time.After(hangPatience):
+		case <-time.After(f.dir.timeouts.Close):
 		}
 	}
 }

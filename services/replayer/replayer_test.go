@@ -83,7 +83,7 @@ func follow(t testing.TB, at *sitetest.Site) (*Service, func()) { return followA
 // followAsked is follow by a site that was asked for a resync of a number.
 func followAsked(t testing.TB, at *sitetest.Site, resync uint64) (*Service, func()) {
 	t.Helper()
-	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, JournalBytesMax: 1 << 30})
+	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), JournalBytesMax: 1 << 30})
 	stop := sitetest.Run(t, s.Run)
 	<-s.Ready()
 	_, err := s.Acquire(t.Context(), &events.AcquireRequested{

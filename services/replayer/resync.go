@@ -55,7 +55,7 @@ func (r *resync) run(ctx context.Context) error {
 			continue
 		case errors.Is(err, errPoorer) && r.old.lacksPoint && r.old.unasked: // it would only fail again
 			r.dir.Log.Warn("the resync waits", "error", err)
-			wait = retryStuck
+			wait = r.dir.timeouts.StuckBackoff
 		case errors.Is(err, errPoorer):
 			r.standing.jobs.endCopying(ctx, events.JobFailed, err)
 			return r.keepOld(err)

@@ -135,7 +135,7 @@ func TestPromotionCarriesOutWhatWasDecided(t *testing.T) {
 		}
 		return nil
 	})
-	west.follower = New(Deps{Bus: west.at.Bus, Node: west.at.Node, Log: west.at.Log, JournalBytesMax: 1 << 30, FS: fsys})
+	west.follower = New(Deps{Bus: west.at.Bus, Node: west.at.Node, Log: west.at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), JournalBytesMax: 1 << 30, FS: fsys})
 	west.stop = sitetest.Run(t, west.follower.Run)
 	<-west.follower.Ready()
 	west.acquire(1, true)

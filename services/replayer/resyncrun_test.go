@@ -265,7 +265,7 @@ func TestResyncIsKilledAnywhere(t *testing.T) {
 			}
 			return fmt.Errorf("%s %s: %w", op.Kind, op.Name, killed)
 		})
-		west.follower = New(Deps{Bus: west.at.Bus, Node: west.at.Node, Log: west.at.Log, JournalBytesMax: 1 << 30, FS: fsys})
+		west.follower = New(Deps{Bus: west.at.Bus, Node: west.at.Node, Log: west.at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), JournalBytesMax: 1 << 30, FS: fsys})
 		west.stop = sitetest.Run(t, west.follower.Run)
 		<-west.follower.Ready()
 		_, err := west.follower.Acquire(t.Context(), &events.AcquireRequested{
@@ -406,7 +406,8 @@ func TestCopyIsNotClosedInOrder(t *testing.T) {
 	dead := errors.New("the disk is dead")
 	west.stop()
 	west.follower = New(Deps{
-		Bus: west.at.Bus, Node: west.at.Node, Log: west.at.Log, JournalBytesMax: 1 << 30,
+		Timeouts: sitetest.Timeouts(t, DefaultTimeouts()),
+		Bus:      west.at.Bus, Node: west.at.Node, Log: west.at.Log, JournalBytesMax: 1 << 30,
 		FS: vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
 			if broken.Load() && op.Kind == vfs.OpSync {
 				return dead

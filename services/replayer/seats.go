@@ -45,7 +45,7 @@ func (s *Service) acquireCopy(ctx context.Context, r *events.AcquireRequested) (
 
 // newKeeper puts together the parts that live as long as the seat of a copy is held.
 func (s *Service) newKeeper(r *events.AcquireRequested) *keeper {
-	dir := &directory{Directory: holder.NewDirectory(s.shared, r), configured: s.configured}
+	dir := &directory{Directory: holder.NewDirectory(s.shared, r), configured: s.configured, timeouts: &s.deps.Timeouts}
 	standing, heads, role := newStanding(dir, s.line), newOwnerHeads(dir), r.Role
 	k := &keeper{dir: dir, standing: standing, heads: heads, soft: s.soft}
 	k.mender = &mender{dir: dir, standing: standing, heads: heads, links: s.links, lanes: s.lanes}
@@ -97,13 +97,9 @@ func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (
 	return mark, nil
 }
 
-// vacantTime is how long the journal goes on waiting for a copy that has lost its seat. A node that lives has
-// removed its files by then, and said so itself.
-const vacantTime = time.Minute
-
 // tendVacated dismisses copies until ctx ends. Any node may, because a directory can be left without any.
 func (s *Service) tendVacated(ctx context.Context) error {
-	for beat.Sleep(ctx, jittered(vacantTime)) {
+	for beat.Sleep(ctx, jittered(s.deps.Timeouts.Vacant)) {
 		s.dismissVacated(ctx, time.Now())
 	}
 	return nil
@@ -111,7 +107,7 @@ func (s *Service) tendVacated(ctx context.Context) error {
 
 // dismissVacated has journals forget the copies that have had no seat for long enough.
 func (s *Service) dismissVacated(ctx context.Context, now time.Time) {
-	for _, seat := range s.configured.vacatedBy(now.Add(-vacantTime)) {
+	for _, seat := range s.configured.vacatedBy(now.Add(-s.deps.Timeouts.Vacant)) {
 		if err := s.shared.Clients.Dismiss(ctx, s.deps.Bus, seat.Directory, seat.Node); err != nil {
 			s.deps.Log.Debug("a journal still waits for a copy without a seat", "error", err)
 			return

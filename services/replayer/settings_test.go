@@ -13,7 +13,7 @@ func TestSettingsAreFollowedLive(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "west")
 	run := func() (*Service, func()) {
-		s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log})
+		s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts())})
 		stop := sitetest.Run(t, s.Run)
 		<-s.Ready()
 		return s, stop

@@ -79,7 +79,7 @@ func (s *slot) release() {
 	s.background.Go(func() {
 		defer close(left)
 		for {
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(running), askTime)
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(running), s.dir.timeouts.Request)
 			err := s.line.leave(ctx, s.dir.Service.Bus, word)
 			cancel()
 			if err == nil || running.Err() != nil {

@@ -29,6 +29,7 @@ const (
 type softMasters struct {
 	shared     *holder.Service
 	configured *configured
+	timeouts   *Timeouts
 	limit      int64 // bytes of each
 	background background
 	served     func(events.DirectoryID) (*ownCopy, error)
@@ -64,7 +65,7 @@ func (s *softMasters) resume(ctx context.Context) {
 	if err != nil {
 		s.shared.Log.Error("the logs of soft masters cannot be listed, and are not delivered meanwhile", "error", err)
 		s.background.Go(func() {
-			if beat.Sleep(ctx, reopenLast) {
+			if beat.Sleep(ctx, s.timeouts.ReopenBackoff) {
 				s.resume(ctx)
 			}
 		})
@@ -109,7 +110,7 @@ func (m *softMaster) run(ctx context.Context) {
 		l, err := soft.Open(shared.FS, shared.Node.SoftDir(m.id), m.all.limit, m.log)
 		if err != nil {
 			m.trouble(err)
-			beat.Sleep(ctx, reopenLast)
+			beat.Sleep(ctx, m.all.timeouts.ReopenBackoff)
 			continue
 		}
 		m.live(ctx, l)

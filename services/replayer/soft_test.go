@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"tidemark/internal/api"
 	"tidemark/internal/sitetest"
@@ -17,12 +18,13 @@ import (
 func TestSoftLogsThatCannotBeListedAreUnknownUntilTheyCan(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *Timeouts) { to.ReopenBackoff = 50 * time.Millisecond })
 	at := sitetest.Start(t, "east")
 	if err := os.MkdirAll(at.Node.SoftDir(""), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	var mended atomic.Bool
-	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, FS: vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), FS: vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
 		if op.Kind == vfs.OpReadDir && op.Name == at.Node.SoftDir("") && !mended.Load() {
 			return syscall.EIO
 		}

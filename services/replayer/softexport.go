@@ -14,12 +14,8 @@ import (
 	"tidemark/internal/space"
 )
 
-const (
-	// reseatTime is how long a request at a soft master waits for a copy that is not served.
-	reseatTime = time.Minute
-	// softLook is how often it looks meanwhile.
-	softLook = 20 * time.Millisecond
-)
+// softLook is how often a waiting request checks whether the copy is served again.
+const softLook = 20 * time.Millisecond
 
 // export begins a session that writes into a directory's log.
 func (s *softMasters) export(ctx context.Context, id events.DirectoryID, info nbd.Info, image *replica.Image, applied events.Position) (nbd.Device, error) {
@@ -56,7 +52,7 @@ func (i softImage) Use(ctx context.Context, f func(soft.Base) error) error {
 				return err
 			}
 		}
-		if time.Since(began) > reseatTime || !beat.Sleep(ctx, softLook) {
+		if time.Since(began) > i.all.timeouts.Reseat || !beat.Sleep(ctx, softLook) {
 			return err
 		}
 	}

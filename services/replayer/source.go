@@ -18,11 +18,8 @@ import (
 	"tidemark/internal/link"
 )
 
-const (
-	// askTime bounds one question to another site, beyond tripsMax times what an answer takes now.
-	askTime  = 5 * time.Second
-	tripsMax = 4
-)
+// tripsMax is how many of the link's present round trips a request may take beyond its timeout.
+const tripsMax = 4
 
 // admitAge is how often a source is asked whether it may still be followed, and admitCalm how often one
 // that feeds is.
@@ -39,11 +36,12 @@ type source struct {
 	client, clientSite string             // the name, and the site's UUID, by which its journal knows this copy
 	owner              atomic.Bool        // it is the directory's primary
 
-	link   *link.Link
-	rate   *rate           // nil: no bound
-	before uint64          // how many bytes had travelled over the link when it was joined
-	ended  context.Context //nolint:containedctx // ends when it is left, or the link ends
-	leave  func()          // may be called again
+	link     *link.Link
+	timeouts *Timeouts
+	rate     *rate           // nil: no bound
+	before   uint64          // how many bytes had travelled over the link when it was joined
+	ended    context.Context //nolint:containedctx // ends when it is left, or the link ends
+	leave    func()          // may be called again
 
 	begin   holder.SyncBeginReply // its answer to the registration
 	journal *bus.Log
@@ -52,12 +50,12 @@ type source struct {
 }
 
 // joinSource joins the link to a site. What it returns is to be left.
-func joinSource(ctx context.Context, links *link.Links, peer events.PeerAdded, rate *rate) (*source, error) {
+func joinSource(ctx context.Context, links *link.Links, peer events.PeerAdded, rate *rate, timeouts *Timeouts) (*source, error) {
 	joined, err := links.Join(ctx, peer)
 	if err != nil {
 		return nil, err
 	}
-	s := &source{site: peer.Site, siteID: peer.Peer, link: joined, rate: rate}
+	s := &source{site: peer.Site, siteID: peer.Peer, link: joined, rate: rate, timeouts: timeouts}
 	var end context.CancelFunc
 	s.ended, end = context.WithCancel(joined.Ended)
 	s.leave = sync.OnceFunc(func() { end(); links.Leave(joined) })
@@ -88,7 +86,7 @@ func (s *source) owns() bool { return s.owner.Load() }
 
 // register makes this site known to the source, which then trims nothing that it needs.
 func (s *source) register(ctx context.Context, committed events.Mark, copying bool) (err error) {
-	ctx, cancel := s.during(ctx, askTime)
+	ctx, cancel := s.during(ctx, s.timeouts.Request)
 	defer cancel()
 	s.begin, err = askSource[holder.SyncBeginReply](ctx, s, api.SyncBegin,
 		api.SyncBeginRequest{Client: s.client, Site: s.clientSite, Mark: committed, Copying: copying})
@@ -119,7 +117,7 @@ func (s *source) openJournal(ctx context.Context) (err error) {
 
 // existingLog opens a journal at the source.
 func (s *source) existingLog(ctx context.Context, stream string) (*bus.Log, error) {
-	ctx, cancel := s.during(ctx, askTime)
+	ctx, cancel := s.during(ctx, s.timeouts.Request)
 	defer cancel()
 	return s.link.Bulk.ExistingLog(ctx, stream)
 }
@@ -155,7 +153,7 @@ func (s *source) report(ctx context.Context, position events.PositionCommitted, 
 // sayRemoved puts the word that this client is none any more over the last one that the
 // source has on it, as long as ctx lasts. A registration that comes in between stands.
 func (s *source) sayRemoved(ctx context.Context) error {
-	bounded, cancel := s.during(ctx, askTime)
+	bounded, cancel := s.during(ctx, s.timeouts.Request)
 	defer cancel()
 	for {
 		over, err := s.lastWord(bounded)
@@ -225,7 +223,7 @@ func askSource[Reply any](ctx context.Context, s *source, kind string, request a
 
 // askReading is askSource for a copy that speaks for its followers, too.
 func askReading[Reply any](ctx context.Context, s *source, reads events.Revision, kind string, request any) (Reply, error) {
-	ctx, cancel := s.during(ctx, askTime)
+	ctx, cancel := s.during(ctx, s.timeouts.Request)
 	defer cancel()
 	return api.CallReading[Reply](ctx, s.link.Talk.Conn(), api.HolderSubject(s.directory, kind), reads, request)
 }

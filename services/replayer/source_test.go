@@ -19,7 +19,7 @@ import (
 // sourceAt is the directory at a site that is reached over its own connection.
 func sourceAt(at *sitetest.Site) *source {
 	wire := &link.Wire{Bus: at.Bus}
-	return &source{link: link.Over(wire, wire), ended: context.Background(), leave: func() {}, directory: eastID}
+	return &source{link: link.Over(wire, wire), ended: context.Background(), leave: func() {}, directory: eastID, timeouts: new(DefaultTimeouts())}
 }
 
 // fedSourceAt is sourceAt of a source that can be asked to feed.
@@ -45,9 +45,10 @@ func TestLostAnswerEndsTheListingOfObjects(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = asked.Unsubscribe() }() // fails only with the connection
-	ctx, cancel := context.WithTimeout(t.Context(), 2*askTime)
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
 	defer cancel()
 	run := &copying{source: sourceAt(at)}
+	run.source.timeouts.Request = 100 * time.Millisecond
 	err = run.pages(ctx, 1, func(api.SyncObjectsReply) {})
 	if fault.CodeOf(err) != fault.Timeout || ctx.Err() != nil {
 		t.Errorf("%v; the context: %v", err, ctx.Err())
@@ -59,10 +60,11 @@ func TestFirstHeadMayBeLate(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	src := sourceAt(sitetest.Start(t, "east"))
+	src.timeouts.SourceSilence = 100 * time.Millisecond
 	src.link.Window.Fit(feed.Sample{Trip: 500 * time.Millisecond})
 	began := time.Now()
 	err := (&following{src: src}).hear(t.Context())
-	if waited := time.Since(began); !errors.Is(err, errLost) || waited < silenceMax+tripsMax*500*time.Millisecond {
+	if waited := time.Since(began); !errors.Is(err, errLost) || waited < src.timeouts.SourceSilence+tripsMax*500*time.Millisecond {
 		t.Errorf("after %s: %v", waited, err)
 	}
 }

@@ -43,7 +43,7 @@ func (st *standing) classify(ctx context.Context, err error, wait time.Duration)
 		st.dir.NoteWith(st.partedFrom(turn), turn, err.Error())
 	}
 	st.enter(state, err)
-	return retryStuck
+	return st.dir.timeouts.StuckBackoff
 }
 
 // stuck reports whether an error says that only an operator can help, and with which state.

@@ -105,7 +105,7 @@ func TestDemotionLeavesNothingUnfinished(t *testing.T) {
 	o := newOrigin(t)
 	o.create("disk0", 4<<20)
 	started := o.started(events.ImageRenamed{Image: 1, From: "disk0", To: "other"})
-	owner := journal.New(journal.Deps{Bus: o.site.Bus, Node: o.site.Node, Log: o.site.Log})
+	owner := journal.New(journal.Deps{Bus: o.site.Bus, Node: o.site.Node, Log: o.site.Log, Timeouts: sitetest.Timeouts(t, journal.DefaultTimeouts())})
 	sitetest.Run(t, owner.Run)
 	<-owner.Ready()
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)

@@ -15,12 +15,8 @@ import (
 	"tidemark/internal/replica"
 )
 
-const (
-	// verifyPatience is how long a comparison waits for a source that is out of reach.
-	verifyPatience = 60 * time.Second
-	// mismatchesListed bounds the mismatches that a comparison lists; all are counted.
-	mismatchesListed = 1000
-)
+// mismatchesListed bounds the mismatches that a comparison lists; all are counted.
+const mismatchesListed = 1000
 
 // verifier compares a directory's copy with its source on request, and remembers the last result.
 type verifier struct {

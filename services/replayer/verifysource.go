@@ -20,8 +20,6 @@ const (
 	verifyTries = 3
 	// verifyHold bounds that time.
 	verifyHold = 5 * time.Second
-	// verifyAskTime bounds one question: the source may have to read much.
-	verifyAskTime = 30 * time.Second
 	// verifyRetry is the pause before a source is asked again.
 	verifyRetry = 20 * time.Millisecond
 )
@@ -87,8 +85,8 @@ func (v *verification) ask(ctx context.Context, ask question) (at events.Positio
 			started = time.Now()
 		case !passing(err):
 			return 0, err
-		case time.Since(started) > verifyPatience:
-			return 0, fault.New(fault.Timeout, "the source did not answer for %s: %w", verifyPatience, err)
+		case time.Since(started) > v.dir.timeouts.Verify:
+			return 0, fault.New(fault.Timeout, "the source did not answer for %s: %w", v.dir.timeouts.Verify, err)
 		}
 		beat.Sleep(ctx, 10*verifyRetry)
 	}
@@ -131,7 +129,7 @@ func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo eve
 			if v.standing.isHalted() {
 				listening = time.Now()
 			}
-			if min(quiet, time.Since(listening)) > verifyPatience {
+			if min(quiet, time.Since(listening)) > v.dir.timeouts.Verify {
 				return false, fault.New(fault.Timeout, "nothing was heard of the source for %s", quiet.Round(time.Second))
 			}
 		case <-ctx.Done():
@@ -155,7 +153,7 @@ func (s *source) outline(ctx context.Context, site string) (replica.Outline, err
 
 // askVerify asks for digests.
 func askVerify[Reply any](ctx context.Context, s *source, kind string, request any) (Reply, error) {
-	ctx, cancel := s.during(ctx, verifyAskTime)
+	ctx, cancel := s.during(ctx, s.timeouts.VerifyRequest)
 	defer cancel()
 	return api.Call[Reply](ctx, s.link.Bulk.Conn(), api.HolderSubject(s.directory, kind), request)
 }

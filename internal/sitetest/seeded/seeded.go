@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"flag"
 	"hash/crc32"
+	"iter"
 	"math/rand/v2"
 	"os"
 	"strconv"
@@ -46,6 +47,28 @@ func Rand(t testing.TB) *rand.Rand {
 		t.Cleanup(func() { generators.Delete(t) })
 	}
 	return r.(*rand.Rand) //nolint:errcheck // the map has no other values
+}
+
+// Fork returns a generator for one of a test's concurrent workers, so that the number of choices which the worker
+// gets to make does not change those of the others.
+func Fork(t testing.TB) *rand.Rand {
+	t.Helper()
+	return rand.New(rand.NewPCG(Rand(t).Uint64(), 0))
+}
+
+// Each yields the seeds from 0 to n-1, for a test that tries them all. It logs the first one that fails.
+func Each(t testing.TB, n uint64) iter.Seq[uint64] {
+	return func(yield func(uint64) bool) {
+		var seed uint64
+		defer func() { // t.Fatal ends the goroutine
+			if t.Failed() {
+				t.Logf("failed with seed %d", seed)
+			}
+		}()
+		for seed < n && yield(seed) && !t.Failed() {
+			seed++
+		}
+	}
 }
 
 type lockedSource struct {

@@ -1,0 +1,70 @@
+package sitetest
+
+import (
+	"os"
+	"reflect"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// Distant is a timeout that no test reaches, however busy the machine is.
+const Distant = time.Hour
+
+// timeoutChoices has the choices of each running top-level test, by its name. A test states them in one line, and
+// the helpers that start its services, in subtests too, need no parameter for them.
+var timeoutChoices sync.Map //nolint:gochecknoglobals // see above
+
+// production is the choice of [ProductionTimeouts]. Any other is a function that changes a service's timeouts.
+type production struct{}
+
+// Timeouts returns the timeouts with which a test starts a service. They are [Distant], but for those that the
+// service needs to make progress (tagged expires:"normally") and those that the test has set. Benchmarks and
+// measurements keep the defaults.
+func Timeouts[T any](t testing.TB, defaults T) T {
+	if _, benchmark := t.(*testing.B); benchmark || os.Getenv(NumbersVariable) != "" {
+		return withChoices(t, defaults, defaults)
+	}
+	distant := defaults
+	for field, value := range reflect.ValueOf(&distant).Elem().Fields() {
+		if field.Tag.Get("expires") != "normally" {
+			value.SetInt(int64(Distant))
+		}
+	}
+	return withChoices(t, distant, defaults)
+}
+
+func withChoices[T any](t testing.TB, timeouts, defaults T) T {
+	for _, choice := range choicesOf(t) {
+		switch choice := choice.(type) {
+		case production:
+			timeouts = defaults
+		case func(*T):
+			choice(&timeouts)
+		}
+	}
+	return timeouts
+}
+
+// SetTimeouts changes the timeouts of each service of one kind that a top-level test starts from now on.
+func SetTimeouts[T any](t testing.TB, change func(*T)) { choose(t, change) }
+
+// ProductionTimeouts has a top-level test start its services with their defaults: a test of a default, or of
+// random faults, which can need any timeout.
+func ProductionTimeouts(t testing.TB) { choose(t, production{}) }
+
+func choose(t testing.TB, choice any) {
+	if strings.Contains(t.Name(), "/") {
+		t.Fatal("only a top-level test sets timeouts: its subtests share them")
+	}
+	timeoutChoices.Store(t.Name(), append(choicesOf(t), choice))
+	t.Cleanup(func() { timeoutChoices.Delete(t.Name()) })
+}
+
+func choicesOf(t testing.TB) []any {
+	test, _, _ := strings.Cut(t.Name(), "/")
+	stored, _ := timeoutChoices.Load(test)
+	choices, _ := stored.([]any)
+	return choices
+}

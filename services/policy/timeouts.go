@@ -1,0 +1,75 @@
+package policy
+
+import "time"
+
+// Timeouts are the time limits of the service. Only tests set other values than [DefaultTimeouts].
+//
+// The tag marks those that expire in normal operation: they pace work, or end the wait for a reply that was lost.
+type Timeouts struct {
+	// Role is how long a command waits for a node to change a directory's role, or to discard a copy.
+	Role time.Duration
+	// Quorum is how long a change waits for a log that has lost its quorum.
+	Quorum time.Duration
+	// FirstRound is how long a command that follows a tree waits for the directories that exist already.
+	FirstRound time.Duration
+
+	// Consent is the age at which a proposed promotion is no longer carried out. It must stay below proposalTime.
+	Consent time.Duration `expires:"normally"`
+	// Settle is how long a command that is durable already waits for its effect, so that the next command finds it.
+	Settle time.Duration `expires:"normally"`
+	// Election is how long a replicated log may be silent without having lost its quorum.
+	Election time.Duration `expires:"normally"`
+	// CatchUp is how long a round waits for its streams before it logs that and tries again.
+	CatchUp time.Duration `expires:"normally"`
+	// Request bounds the request to a site about its copy, the connection included.
+	Request time.Duration `expires:"normally"`
+	// Holder bounds the request to a directory's holder before a removal.
+	Holder time.Duration `expires:"normally"`
+	// ClusterStatus is how long `cluster status` waits for the holders: longer than an owner waits for a silent log.
+	ClusterStatus time.Duration `expires:"normally"`
+	// Arrival is how long a promotion waits for entries that only another site has: a demotion takes a moment to
+	// arrive.
+	Arrival time.Duration `expires:"normally"`
+	// Dial bounds the connection to a peer.
+	Dial time.Duration `expires:"normally"`
+	// Join bounds the import of a token.
+	Join time.Duration `expires:"normally"`
+	// NewToken is how long a refused token is tried again: a site's NATS server learns of a new one up to 5 s late.
+	NewToken time.Duration `expires:"normally"`
+	// Visit bounds a greeting of another site: the connection, the request, and that site's greeting in return.
+	Visit time.Duration `expires:"normally"`
+	// ReturnVisit bounds the greeting in return, for which the other site waits.
+	ReturnVisit time.Duration `expires:"normally"`
+	// ContactLost is how long greetings must fail until contact counts as lost: a site that restarts, or admits a new
+	// peer, takes a moment.
+	ContactLost time.Duration `expires:"normally"`
+	// List bounds the request to a peer for all its directories of a pool.
+	List time.Duration `expires:"normally"`
+	// Survey is how long a command waits for the lists of all peers: less than people wait for an answer.
+	Survey time.Duration `expires:"normally"`
+}
+
+// DefaultTimeouts returns the timeouts of production.
+func DefaultTimeouts() Timeouts {
+	return Timeouts{
+		Role:          30 * time.Second,
+		Quorum:        10 * time.Second,
+		FirstRound:    10 * time.Second,
+		Consent:       15 * time.Second,
+		Settle:        5 * time.Second,
+		Election:      5 * time.Second,
+		CatchUp:       5 * time.Second,
+		Request:       2 * time.Second,
+		Holder:        10 * time.Second,
+		ClusterStatus: 3 * time.Second,
+		Arrival:       2 * time.Second,
+		Dial:          5 * time.Second,
+		Join:          10 * time.Second,
+		NewToken:      6 * time.Second,
+		Visit:         15 * time.Second,
+		ReturnVisit:   8 * time.Second,
+		ContactLost:   5 * time.Second,
+		List:          15 * time.Second,
+		Survey:        20 * time.Second,
+	}
+}
