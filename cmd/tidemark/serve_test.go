@@ -203,7 +203,7 @@ func TestOutsideServerMustProveThatItSyncs(t *testing.T) {
 		"quorum":           {[]string{"--nats-url", good, "--durability", "quorum"}, "not one of a cluster"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := launchServe(t, append(c.args, "--data", t.TempDir(), "--timeout", "200ms")...)
+			s := launchServe(t, append(c.args, "--data", t.TempDir())...)
 			if code := s.wait(t); code != 5 || !strings.Contains(s.log.String(), c.want) {
 				t.Errorf("exit code %d: %s", code, s.log)
 			}
