@@ -184,19 +184,20 @@ func (w *chronicler) burst(images ...string) {
 		})
 	}
 	sending.Wait()
-	w.news(func(position events.Position, e events.Event) {
-		if _, at, _, changes := events.Range(e); changes {
-			w.now = w.now.with(image, func(image *imageState) bool {
-				image.Content = bytes.Clone(image.Content)
-				return copy(image.Content[at:], sent[at]) > 0
-			})
-			delete(sent, at)
-		}
-		w.note(position.String(), "a burst", w.now)
+	// The front log answers a write before JetStream has it.
+	awaitEvery(w.t, fastPoll, patience, "the journal has the changes of "+image, func() error {
+		w.news(func(position events.Position, e events.Event) {
+			if _, at, _, changes := events.Range(e); changes {
+				w.now = w.now.with(image, func(image *imageState) bool {
+					image.Content = bytes.Clone(image.Content)
+					return copy(image.Content[at:], sent[at]) > 0
+				})
+				delete(sent, at)
+			}
+			w.note(position.String(), "a burst", w.now)
+		})
+		return unless(len(sent) == 0, "%d are missing", len(sent))
 	})
-	if len(sent) > 0 {
-		w.t.Fatalf("%d changes of %s are not in the journal", len(sent), image)
-	}
 	w.note(time.Now().Format(time.RFC3339Nano), "after a burst", w.now)
 }
 
