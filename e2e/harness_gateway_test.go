@@ -83,6 +83,7 @@ func (g *gateway) start() {
 		cmd = exec.Command("sh", append([]string{"-c", `LISTEN_FDS=1 LISTEN_PID=$$ exec "$0" "$@"`, program}, args...)...)
 		cmd.ExtraFiles = []*os.File{g.held}
 	}
+	cmd.Env = withTimeouts(g.t, false)
 	g.process = startCommand(g.t, "gateway", filepath.Join(g.dir, "gateway.log"), cmd)
 	g.awaitReady(g.t)
 }

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"tidemark/internal/nbdclient"
+	"tidemark/internal/program"
 	"tidemark/internal/sitetest"
 	"tidemark/services/journal"
 	"tidemark/services/notifier"
@@ -91,23 +92,24 @@ func (s *site) serveAt(data, part string, flags ...string) *process {
 	args := append([]string{"serve", "--data", data, "--site", s.name, "--node", s.name + "-1"}, flags...)
 	command := slices.Concat(s.within, []string{s.program()}, args)
 	cmd := exec.Command(command[0], command[1:]...)
-	cmd.Env = append(os.Environ(), "TEST_TIMEOUTS="+s.timeouts())
+	cmd.Env = withTimeouts(s.t, slices.Contains(s.flags, "--cluster-listen"))
 	return startCommand(s.t, s.node()+"/"+part, log, cmd)
 }
 
-// timeouts returns the test's timeouts as the program reads them under the build tag testtimeouts.
-func (s *site) timeouts() string {
+// withTimeouts returns an environment with the test's timeouts, which the program reads under the tag testtimeouts.
+func withTimeouts(t testing.TB, clustered bool) []string {
 	all := map[string]any{
-		"Journal":  sitetest.Timeouts(s.t, journal.DefaultTimeouts()),
-		"Replayer": sitetest.Timeouts(s.t, replayer.DefaultTimeouts()),
-		"Policy":   sitetest.Timeouts(s.t, policy.DefaultTimeouts()),
-		"Notifier": sitetest.Timeouts(s.t, notifier.DefaultTimeouts()),
+		"Program":  sitetest.Timeouts(t, program.DefaultTimeouts()),
+		"Journal":  sitetest.Timeouts(t, journal.DefaultTimeouts()),
+		"Replayer": sitetest.Timeouts(t, replayer.DefaultTimeouts()),
+		"Policy":   sitetest.Timeouts(t, policy.DefaultTimeouts()),
+		"Notifier": sitetest.Timeouts(t, notifier.DefaultTimeouts()),
 	}
-	if slices.Contains(s.flags, "--cluster-listen") {
+	if clustered {
 		delete(all, "Notifier") // a take-over needs the default if a node dies before its first lease is stored
 	}
 	text, _ := json.Marshal(all) // only numbers
-	return string(text)
+	return append(os.Environ(), "TEST_TIMEOUTS="+string(text))
 }
 
 // launch starts the site as one process, and does not wait for it.
@@ -154,6 +156,7 @@ func runProgram(t testing.TB, binary string, stdin []byte, args ...string) resul
 	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, binary, args...)
+	cmd.Env = withTimeouts(t, false)
 	var out, messages bytes.Buffer
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(stdin), &out, &messages
 	err := cmd.Run()

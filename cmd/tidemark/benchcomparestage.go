@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 	"tidemark/internal/nbdclient"
+	"tidemark/internal/program"
 	"tidemark/internal/space"
 	"tidemark/internal/tail"
 )
@@ -169,7 +170,7 @@ func (s *compareStage) startProduct(ctx context.Context, p compareServer, agains
 	} else if err != nil {
 		return err
 	}
-	site := &client{url: values["nats"]}
+	site := &client{url: values["nats"], timeouts: program.DefaultTimeouts()}
 	s.clients = append(s.clients, site)
 	image, err := parseImage(compareImage)
 	if err != nil {

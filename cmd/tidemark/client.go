@@ -21,15 +21,13 @@ import (
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/keys"
+	"tidemark/internal/program"
 	"tidemark/internal/redact"
 )
 
 const (
 	// retryWait is how long a request that may be sent again waits.
 	retryWait = 100 * time.Millisecond
-	// settleTime is how long a request about a directory waits for a node that is just
-	// taking it over.
-	settleTime = 5 * time.Second
 	// untilDeadline is as long as --timeout allows.
 	untilDeadline = 24 * time.Hour
 	// askersMax bounds the directories that are asked at a time.
@@ -41,6 +39,7 @@ const (
 type client struct {
 	url, creds, ca string
 	options        []nats.Option
+	timeouts       program.Timeouts
 	bus            *bus.Bus
 	// fromLog is set once policy did not answer and what it knows was read from the log.
 	fromLog bool
@@ -50,7 +49,7 @@ type client struct {
 }
 
 func (c *cli) client() *client {
-	return &client{url: c.natsURL, creds: c.creds, ca: c.natsCA, options: c.natsOptions}
+	return &client{url: c.natsURL, creds: c.creds, ca: c.natsCA, options: c.natsOptions, timeouts: c.timeouts.Timeouts}
 }
 
 func (s *client) close() {
@@ -187,7 +186,7 @@ func heldError(ctx context.Context, d api.Directory, request string, err error) 
 // askLong is askSettled for a request that may take hours: silence is how long its
 // holder may say nothing.
 func askLong[Reply any](ctx context.Context, s *client, d api.Directory, silence time.Duration, request string, body any, tell func(api.Progress)) (Reply, error) {
-	return settled(ctx, settleTime, func() (Reply, error) { return askLongOnce[Reply](ctx, s, d, silence, request, body, tell) })
+	return settled(ctx, s.timeouts.Settle, func() (Reply, error) { return askLongOnce[Reply](ctx, s, d, silence, request, body, tell) })
 }
 
 // askLongOnce is askLong that does not wait for a holder.
@@ -231,11 +230,11 @@ func settled[Reply any](ctx context.Context, wait time.Duration, ask func() (Rep
 
 // patience is how long is waited for the holder of a directory. That there is no node which could hold it
 // does not pass in a moment.
-func patience(d api.Directory) time.Duration {
+func (s *client) patience(d api.Directory) time.Duration {
 	if d.State == "stalled" {
 		return 0
 	}
-	return settleTime
+	return s.timeouts.Settle
 }
 
 // askByName resolves a directory's name and sends a request to whoever holds it.
@@ -245,7 +244,7 @@ func askByName[Reply any](ctx context.Context, s *client, name events.DirectoryN
 		var none Reply
 		return none, err
 	}
-	return askSettled[Reply](ctx, s, d, settleTime, request, body)
+	return askSettled[Reply](ctx, s, d, s.timeouts.Settle, request, body)
 }
 
 // answer is what the holder of a directory said.

@@ -51,7 +51,7 @@ func createClone(ctx context.Context, c *cli, s *client, source, name events.Dir
 	if err != nil {
 		return d, err
 	}
-	found, err := askSettled[api.Reached](ctx, s, d, patience(d), api.PastFind, at)
+	found, err := askSettled[api.Reached](ctx, s, d, s.patience(d), api.PastFind, at)
 	if err != nil {
 		return d, err
 	}

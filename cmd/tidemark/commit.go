@@ -100,7 +100,7 @@ func startJob(ctx context.Context, c *cli, s *client, name events.DirectoryName,
 	if err != nil {
 		return d, api.Job{}, err
 	}
-	job, err := askSettled[api.Job](ctx, s, d, settleTime, request, body)
+	job, err := askSettled[api.Job](ctx, s, d, s.timeouts.Settle, request, body)
 	return d, job, err
 }
 

@@ -12,9 +12,6 @@ import (
 	"tidemark/events"
 )
 
-// completionTime bounds how long a shell waits for names from the site.
-const completionTime = 2 * time.Second
-
 // addCompletion prepares the commands for a shell's request. What an argument or a flag takes follows
 // from its placeholder in the help text.
 func (c *cli) addCompletion(root *cobra.Command) {
@@ -85,7 +82,7 @@ func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed str
 	case c.checkFlags() != nil:
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
-	wait := completionTime
+	wait := c.timeouts.Completion
 	if cmd.Flags().Changed("timeout") {
 		wait = c.timeout
 	}

@@ -2,14 +2,10 @@ package main
 
 import (
 	"context"
-	"time"
 
 	"tidemark/internal/api"
 	"tidemark/services/notifier/dashboard"
 )
-
-// whereTime bounds the question where the dashboard is.
-const whereTime = time.Second
 
 // assembleDashboard makes the dashboard of a process that runs the notifier and serves HTTP.
 func (p *process) assembleDashboard() error {
@@ -30,7 +26,7 @@ func (p *process) assembleDashboard() error {
 
 // whereDashboard says for people where the site's dashboard is.
 func (p *process) whereDashboard(ctx context.Context) string {
-	ctx, cancel := context.WithTimeout(ctx, whereTime)
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.timeouts.DashboardLookup)
 	defer cancel()
 	place, err := api.Call[api.DashboardPlace](ctx, p.bus.Conn(), api.Dashboard, api.Nothing{})
 	if err != nil {

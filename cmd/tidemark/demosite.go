@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 
 	"tidemark/internal/freeport"
+	"tidemark/internal/program"
 )
 
 // demoSite is one of the demo's sites: a process of this program, its folder, and a
@@ -54,7 +55,7 @@ func (s *demoSite) awaitReady(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("site %s: %w", s.name, err)
 	}
-	s.client = &client{url: values["nats"]}
+	s.client = &client{url: values["nats"], timeouts: program.DefaultTimeouts()}
 	return nil
 }
 

@@ -3,14 +3,10 @@ package main
 import (
 	"context"
 	"slices"
-	"time"
 
 	"tidemark/internal/api"
 	"tidemark/internal/overview"
 )
-
-// doorsTime bounds the questions about doors: what else is known must not wait for them.
-const doorsTime = 2 * time.Second
 
 // doors is what the processes of a site say of who may come in, and is shown what.
 type doors struct {
@@ -24,7 +20,7 @@ func (s *client) doors(ctx context.Context) (d doors) {
 	if err != nil {
 		return d
 	}
-	ctx, cancel := context.WithTimeout(ctx, doorsTime)
+	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Details)
 	defer cancel()
 	shown := make(chan [][]api.Certificate, 1)
 	go func() {

@@ -24,13 +24,7 @@ const (
 	durabilityRelaxed = bus.Relaxed
 )
 
-const (
-	// embedderTime is how long a Tidemark process that embeds the site's NATS may take
-	// to answer: processes of a site are often started together.
-	embedderTime    = 5 * time.Second
-	monitorTime     = 5 * time.Second
-	monitorBytesMax = 4 << 20
-)
+const monitorBytesMax = 4 << 20
 
 // syncMode is how the embedded server is run.
 func (cfg *serveConfig) syncMode() natsd.SyncMode {
@@ -53,9 +47,9 @@ func outsideSyncer(ctx context.Context, cfg serveConfig, b *bus.Bus) (bus.Syncer
 		return bus.Unsynced{}, nil
 	}
 	if len(cfg.monitors()) > 0 {
-		return bus.Unsynced{}, provenByMonitor(ctx, cfg.monitors(), b.Conn().ConnectedServerId())
+		return bus.Unsynced{}, provenByMonitor(cfg.askMonitors(ctx), b.Conn().ConnectedServerId())
 	}
-	info, err := askEmbedder(ctx, b, min(embedderTime, cfg.patience))
+	info, err := askEmbedder(ctx, b, min(cfg.timeouts.Embedder, cfg.patience))
 	switch {
 	case err == nil && info.Sync == string(natsd.SyncNever):
 		return nil, fault.New(fault.NotReady, "the NATS server at %s does not sync its log (it runs with --durability relaxed): run it with sync, or say --durability relaxed here too", redact.URL(cfg.natsURL))
@@ -104,8 +98,7 @@ type varz struct {
 
 // provenByMonitor returns nil if the server that we are connected to, and each other that is named, says over its
 // monitoring that it syncs every message.
-func provenByMonitor(ctx context.Context, monitors []string, server string) error {
-	all := askMonitors(ctx, monitors)
+func provenByMonitor(all []monitored, server string) error {
 	ours := slices.ContainsFunc(all, func(m monitored) bool { return m.ServerID == server })
 	for _, m := range all {
 		switch {
@@ -122,8 +115,6 @@ func provenByMonitor(ctx context.Context, monitors []string, server string) erro
 
 func askMonitor(ctx context.Context, monitor string) (varz, error) {
 	var v varz
-	ctx, cancel := context.WithTimeout(ctx, monitorTime)
-	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimSuffix(monitor, "/")+"/varz", nil)
 	if err != nil {
 		return v, err

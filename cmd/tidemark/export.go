@@ -92,10 +92,10 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 	if err != nil {
 		return err
 	}
-	images, err := askSettled[[]api.Image](asking, e.client, d, patience(d), api.ImageList, api.Nothing{})
+	images, err := askSettled[[]api.Image](asking, e.client, d, e.client.patience(d), api.ImageList, api.Nothing{})
 	var snapshots []api.Snapshot
 	if err == nil {
-		snapshots, err = askSettled[[]api.Snapshot](asking, e.client, d, patience(d), api.SnapList, api.ImageRequest{})
+		snapshots, err = askSettled[[]api.Snapshot](asking, e.client, d, e.client.patience(d), api.SnapList, api.ImageRequest{})
 	}
 	var jobs []api.Job
 	if err == nil {

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/fault"
 	"tidemark/internal/line"
 	"tidemark/internal/nbd"
+	"tidemark/internal/program"
 	"tidemark/internal/redact"
 	"tidemark/internal/telemetry"
 )
@@ -25,15 +26,14 @@ import (
 const (
 	cacheNone      = "none"
 	cacheWriteback = "writeback"
-	// gatewayOpenTime bounds how long the opening of an image waits for an owner. No guest has it yet, and one that
-	// connects again goes on trying.
-	gatewayOpenTime = 30 * time.Second
-	// gatewayHandshakes is how many may wait so: the guests of a host come at once.
+	// gatewayHandshakes is how many openings may wait for an owner: the guests of a host come at once.
 	gatewayHandshakes = 1024
 )
 
 // gatewayConfig is what the flags of gateway say.
 type gatewayConfig struct {
+	timeouts program.Timeouts
+
 	data, name, cache, level string
 	nbd, urls, creds         []string
 	patience                 time.Duration
@@ -70,6 +70,7 @@ Sockets that a service manager passes (LISTEN_FDS) are served too.`,
 			}
 			client.Log = c.logger(level)
 			leaveProcessors()
+			cfg.timeouts = c.timeouts.Timeouts
 			return cfg.run(cmd.Context(), client, c.out)
 		},
 	}
@@ -167,11 +168,11 @@ func (cfg *gatewayConfig) run(ctx context.Context, config line.Config, out io.Wr
 	}
 	server := nbd.New(nbd.Config{
 		Exports: client.Exports(), Log: config.Log.With("part", "nbd"), TLS: certificate.Config(), HangsUp: true,
-		Limits: nbd.Limits{DrainTime: nbdDrainTime, HandshakeTime: gatewayOpenTime, Handshakes: gatewayHandshakes},
+		Limits: nbd.Limits{DrainTime: cfg.timeouts.NBDDrain, HandshakeTime: cfg.timeouts.GatewayOpen, Handshakes: gatewayHandshakes},
 	})
 	var actors []actor
 	for _, l := range listeners {
-		actors = append(actors, actor{"NBD on " + l.Addr().String(), func(ctx context.Context) error { return server.Serve(ctx, l) }, nbdStopTime})
+		actors = append(actors, actor{"NBD on " + l.Addr().String(), func(ctx context.Context) error { return server.Serve(ctx, l) }, cfg.timeouts.NBDStop})
 	}
 	var sites []string
 	for _, s := range config.Sites {

@@ -149,7 +149,7 @@ func showAround(ctx context.Context, c *cli, s *client, name events.DirectoryNam
 		return err
 	}
 	if at.Mark != "" || at.Position != 0 {
-		found, err := askSettled[api.Reached](asking, s, d, settleTime, api.PastFind, at)
+		found, err := askSettled[api.Reached](asking, s, d, s.timeouts.Settle, api.PastFind, at)
 		if err != nil {
 			return err
 		}

@@ -13,9 +13,6 @@ import (
 )
 
 const (
-	// holdingTime bounds how long a process waits for its directories before it says
-	// that it is ready: one that cannot be opened must not hide the others.
-	holdingTime = 20 * time.Second
 	holdingPoll = 20 * time.Millisecond
 	// holdingAsk bounds one question: it may go to a process that has just died.
 	holdingAsk = time.Second
@@ -31,7 +28,7 @@ func (p *process) awaitDirectories(ctx context.Context) {
 	if !slices.Contains(p.cfg.services, serviceJournal) && !slices.Contains(p.cfg.services, serviceReplayer) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, holdingTime)
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.timeouts.Directories)
 	defer cancel()
 	for {
 		list, err := api.CallParts[[]api.Directory](ctx, p.bus.Conn(), api.DirectoryList, api.PoolFilter{})

@@ -67,7 +67,7 @@ func (s *client) createImage(ctx context.Context, name events.ImageName, bytes, 
 	if err != nil {
 		return api.Image{}, err
 	}
-	wait := settleTime
+	wait := s.timeouts.Settle
 	if d.Error == "" && d.State != overview.Mapped && !d.NoQuorum {
 		wait = untilDeadline
 	}

@@ -49,7 +49,7 @@ func isLocal(i api.Image) bool { return slices.Contains(i.Features, events.Featu
 
 // localImages names the local images of a directory, for a message; none if that cannot be asked.
 func (s *client) localImages(ctx context.Context, d api.Directory) string {
-	ctx, cancel := context.WithTimeout(ctx, lossTime)
+	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Loss)
 	defer cancel()
 	images, _ := askHolder[[]api.Image](ctx, s, d, api.ImageList, api.Nothing{})
 	var names []string

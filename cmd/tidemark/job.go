@@ -38,7 +38,7 @@ func newJobList(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			jobs, err := askSettled[[]api.Job](ctx, s, t.directory, settleTime, api.JobList, api.ImageRequest{Image: t.image})
+			jobs, err := askSettled[[]api.Job](ctx, s, t.directory, s.timeouts.Settle, api.JobList, api.ImageRequest{Image: t.image})
 			if err != nil {
 				return err
 			}
@@ -81,7 +81,7 @@ func findJobs(ctx context.Context, s *client, text string) (target, error) {
 	if err != nil {
 		return t, missing
 	}
-	jobs, err := askSettled[[]api.Job](ctx, s, d, settleTime, api.JobList, api.ImageRequest{Image: name.Image})
+	jobs, err := askSettled[[]api.Job](ctx, s, d, s.timeouts.Settle, api.JobList, api.ImageRequest{Image: name.Image})
 	if len(jobs) == 0 && (err == nil || fault.CodeOf(err) == fault.NotFound) {
 		return t, missing
 	}
@@ -100,7 +100,7 @@ func jobAction(c *cli, f func(context.Context, *client, api.Directory, api.Job) 
 		if err != nil {
 			return err
 		}
-		job, err := askSettled[api.Job](asking, s, t.directory, settleTime, api.JobInfo, api.JobRequest{Image: t.image})
+		job, err := askSettled[api.Job](asking, s, t.directory, s.timeouts.Settle, api.JobInfo, api.JobRequest{Image: t.image})
 		if err != nil {
 			return err
 		}
@@ -200,7 +200,7 @@ func sayToJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.J
 		return sayToCopyJob(ctx, s, d, job, request)
 	}
 	request.JobRequest = api.JobRequest{Image: job.Image, ID: job.ID}
-	return askSettled[api.Job](ctx, s, d, settleTime, api.JobSay, request)
+	return askSettled[api.Job](ctx, s, d, s.timeouts.Settle, api.JobSay, request)
 }
 
 // endJob says pivot or cancel to a job, and waits until it is concluded.

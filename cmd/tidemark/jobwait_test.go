@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
+	"tidemark/internal/program"
 	"tidemark/internal/sitetest"
 )
 
@@ -63,7 +64,7 @@ func TestWaitingForAJob(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer stop()
-			_, err = awaitSuccess(ctx, &cli{timeout: testTime, noProgress: true}, &client{bus: site.Bus}, d, job(events.JobIsRunning, "", "").job)
+			_, err = awaitSuccess(ctx, &cli{timeout: testTime, noProgress: true}, &client{bus: site.Bus, timeouts: program.DefaultTimeouts()}, d, job(events.JobIsRunning, "", "").job)
 			if fault.CodeOf(err) != c.code || err != nil && !strings.Contains(err.Error(), c.message) {
 				t.Errorf("%v (%s), want %q (%s)", err, fault.CodeOf(err), c.message, c.code)
 			}

@@ -83,7 +83,7 @@ func (c *cli) journalSet(ctx context.Context, s *client, r api.JournalSetRequest
 		return err
 	}
 	if set.Role == events.Master && set.At != 0 {
-		j, err := settled(ctx, settleTime, func() (api.Journal, error) {
+		j, err := settled(ctx, s.timeouts.Settle, func() (api.Journal, error) {
 			j, err := askHolder[api.Journal](ctx, s, api.Directory{ID: set.Directory, Name: r.String()}, api.JournalInfo, api.Nothing{})
 			if err == nil && (j.Set == nil || j.Set.At < set.At || j.Settling) {
 				err = fault.New(fault.NotReady, "its primary has not heard of it yet")

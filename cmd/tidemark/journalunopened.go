@@ -25,7 +25,7 @@ func aboutJournal[Reply any](ctx context.Context, c *cli, s *client, name events
 	if err != nil {
 		return reply, err
 	}
-	reply, err = askSettled[Reply](ctx, s, d, patience(d), request, api.Nothing{})
+	reply, err = askSettled[Reply](ctx, s, d, s.patience(d), request, api.Nothing{})
 	if !unopened(err) {
 		return reply, err
 	}

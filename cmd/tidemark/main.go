@@ -27,7 +27,7 @@ func main() {
 
 // runCommand carries out one command line and returns its exit code.
 func runCommand(ctx context.Context, args []string, in io.Reader, out, messages io.Writer) int {
-	c := &cli{in: in, out: out, messages: messages, serviceTimeouts: testTimeouts()}
+	c := &cli{in: in, out: out, messages: messages, timeouts: processTimeouts()}
 	return c.runLine(ctx, args)
 }
 

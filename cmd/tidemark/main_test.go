@@ -18,10 +18,6 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"tidemark/internal/sitetest"
-	"tidemark/services/journal"
-	"tidemark/services/notifier"
-	"tidemark/services/policy"
-	"tidemark/services/replayer"
 )
 
 const testTime = sitetest.Patience
@@ -158,12 +154,7 @@ func launchServe(t testing.TB, args ...string) *serving {
 		all = append(all, "--nats-listen", "127.0.0.1:0")
 	}
 	out, in := io.Pipe()
-	c := &cli{in: strings.NewReader(""), out: in, messages: s.log, serviceTimeouts: serviceTimeouts{
-		Journal:  sitetest.Timeouts(t, journal.DefaultTimeouts()),
-		Replayer: sitetest.Timeouts(t, replayer.DefaultTimeouts()),
-		Policy:   sitetest.Timeouts(t, policy.DefaultTimeouts()),
-		Notifier: sitetest.Timeouts(t, notifier.DefaultTimeouts()),
-	}}
+	c := &cli{in: strings.NewReader(""), out: in, messages: s.log, timeouts: testTimeouts(t)}
 	go func() {
 		s.code = c.runLine(ctx, all)
 		_ = in.Close()
@@ -205,6 +196,7 @@ func (s *serving) wait(t testing.TB) int {
 func tidemark(t testing.TB, in string, args ...string) (code int, out, messages string) {
 	t.Helper()
 	var o, m bytes.Buffer
-	code = runCommand(t.Context(), args, strings.NewReader(in), &o, &m)
+	c := &cli{in: strings.NewReader(in), out: &o, messages: &m, timeouts: testTimeouts(t)}
+	code = c.runLine(t.Context(), args)
 	return code, o.String(), m.String()
 }

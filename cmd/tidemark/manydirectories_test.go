@@ -15,6 +15,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/program"
 	"tidemark/internal/sitetest"
 	"tidemark/internal/sitetest/largesite"
 	"tidemark/services/notifier"
@@ -161,7 +162,7 @@ func TestStatusAsksOnce(t *testing.T) {
 func statusRequests(t *testing.T, at string) map[string]int {
 	t.Helper()
 	const inbox = "_INBOX.counted"
-	s := &client{url: at, options: []nats.Option{nats.CustomInboxPrefix(inbox)}}
+	s := &client{url: at, options: []nats.Option{nats.CustomInboxPrefix(inbox)}, timeouts: program.DefaultTimeouts()}
 	defer s.close()
 	b, err := s.connect()
 	if err != nil {

@@ -11,9 +11,6 @@ import (
 	"tidemark/internal/overview"
 )
 
-// lossTime bounds the question what a forced promotion loses, which must not hold it up.
-const lossTime = 500 * time.Millisecond
-
 // loss is what a forced promotion gives up: entries that the former primary had logged
 // when it was last heard, and that have not arrived here.
 type loss struct {
@@ -41,10 +38,10 @@ func (l loss) String() string {
 // primary; nil if the directory is no replica: the promotion says what is wrong then.
 func (s *client) lossOf(ctx context.Context, name events.DirectoryName) *loss {
 	// Policy gets longer than the holder: the promotion has to wait for it anyway.
-	resolving, resolved := context.WithTimeout(ctx, settleTime)
+	resolving, resolved := context.WithTimeout(ctx, s.timeouts.Settle)
 	d, err := call[api.Directory](resolving, s, api.DirectoryResolve, name)
 	resolved()
-	ctx, cancel := context.WithTimeout(ctx, lossTime)
+	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Loss)
 	defer cancel()
 	for err == nil && d.Role != events.Slave && d.State != "mapped" { // a promotion that was refused is being undone
 		if !beat.Sleep(ctx, retryWait) {

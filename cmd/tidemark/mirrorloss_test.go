@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/api"
 	"tidemark/internal/beat"
 	"tidemark/internal/fault"
+	"tidemark/internal/program"
 	"tidemark/internal/sitetest"
 )
 
@@ -22,7 +23,7 @@ func TestForcedPromotionSaysItsLoss(t *testing.T) {
 		err   error
 		says  string
 	}{
-		"policy is slow": {delay: lossTime + retryWait, says: "gives up 3 entries"},
+		"policy is slow": {delay: program.DefaultTimeouts().Loss + retryWait, says: "gives up 3 entries"},
 		"policy fails":   {err: fault.New(fault.Timeout, "read the state of the site"), says: "how much is not known"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -36,9 +36,6 @@ func (c *cli) showPlace(ctx context.Context, s *client, d api.Directory) error {
 	return c.show(d, func(t *table) { dirmapRows(t, s.url, d) })
 }
 
-// needTime bounds the question whether an old copy is needed.
-const needTime = 5 * time.Second
-
 // askWhatIsNeeded has the nodes with old copies say which of them they would delete: the map knows
 // less.
 func (s *client) askWhatIsNeeded(ctx context.Context, d api.Directory) {
@@ -46,7 +43,7 @@ func (s *client) askWhatIsNeeded(ctx context.Context, d api.Directory) {
 	if err != nil {
 		return // who asked for the directory was told
 	}
-	ctx, cancel := context.WithTimeout(ctx, needTime)
+	ctx, cancel := context.WithTimeout(ctx, s.timeouts.OldCopies)
 	defer cancel()
 	for i, old := range d.OldCopies {
 		if old.Needed != "" {

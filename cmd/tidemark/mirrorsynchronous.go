@@ -58,7 +58,7 @@ func (f *synchronousFlags) set(ctx context.Context, c *cli, s *client, name even
 // awaitSynchrony waits until a primary acts on the setting, and warns if it is not synchronous then.
 func (c *cli) awaitSynchrony(ctx context.Context, s *client, d api.Directory) {
 	var m overview.Mirror
-	_, err := settled(ctx, settleTime, func() (api.Status, error) {
+	_, err := settled(ctx, s.timeouts.Settle, func() (api.Status, error) {
 		status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
 		m = overview.Mirrored(d, status)
 		var now api.Synchrony

@@ -123,7 +123,7 @@ func (s *client) removedImage(ctx context.Context, name events.ImageName) (api.D
 	if err != nil {
 		return d, api.RemovedImage{}, err
 	}
-	trash, err := askSettled[api.Trash](ctx, s, d, patience(d), api.TrashList, api.Nothing{})
+	trash, err := askSettled[api.Trash](ctx, s, d, s.patience(d), api.TrashList, api.Nothing{})
 	if err != nil {
 		return d, api.RemovedImage{}, err
 	}

@@ -39,7 +39,7 @@ func (p *process) followSite(ctx context.Context, b *bus.Bus) error {
 		}
 		// Its nodes answer once they have founded the site, or brought it.
 		return p.acrossElections(ctx, func(ctx context.Context) error {
-			_, err := askEmbedder(ctx, b, embedderTime)
+			_, err := askEmbedder(ctx, b, p.cfg.timeouts.Embedder)
 			return err
 		})
 	}
@@ -59,7 +59,7 @@ func (p *process) followSite(ctx context.Context, b *bus.Bus) error {
 	case p.cfg.natsMonitor == "":
 		return fault.New(fault.NotReady, "nothing shows that the NATS servers at %s sync their logs: run each with `sync_interval: always`, and name the monitoring of all with --nats-monitor http://HOST:8222,…", redact.URL(p.cfg.natsURL))
 	}
-	unproven, err := provenByAll(askMonitors(ctx, p.cfg.monitors()), cluster, len(replicated) > 0)
+	unproven, err := provenByAll(p.cfg.askMonitors(ctx), cluster, len(replicated) > 0)
 	for _, why := range unproven {
 		p.log.Warn("a NATS server does not show that it syncs", "error", why)
 	}
@@ -98,7 +98,10 @@ type monitored struct {
 	err error
 }
 
-func askMonitors(ctx context.Context, urls []string) []monitored {
+func (cfg *serveConfig) askMonitors(ctx context.Context) []monitored {
+	ctx, cancel := context.WithTimeout(ctx, cfg.timeouts.Monitor)
+	defer cancel()
+	urls := cfg.monitors()
 	all := make([]monitored, len(urls))
 	var asking sync.WaitGroup
 	for i, url := range urls {

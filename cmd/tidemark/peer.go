@@ -73,7 +73,7 @@ type peerLine struct {
 
 // contacts asks how the site and its peers reach each other. The first release does not answer.
 func (s *client) contacts(ctx context.Context) api.Contacts {
-	ctx, cancel := context.WithTimeout(ctx, doorsTime)
+	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Details)
 	defer cancel()
 	known, _ := call[api.Contacts](ctx, s, api.PeerContacts, api.Nothing{}) // what else is known must not wait for it
 	return known

@@ -28,16 +28,6 @@ import (
 	"tidemark/services/notifier/dashboard"
 )
 
-// How long the parts may take to stop; see [actor].
-const (
-	nbdDrainTime    = 5 * time.Second // for requests in flight, and again to close a device
-	nbdStopTime     = 15 * time.Second
-	serviceStopTime = 30 * time.Second
-	httpStopTime    = 5 * time.Second
-	busStopTime     = 5 * time.Second
-	natsStopTime    = 30 * time.Second
-)
-
 // process is one process of a site, put together from the bottom to the top:
 //
 //	                    NBD clients        HTTP
@@ -308,41 +298,41 @@ func (p *process) natsURL() string {
 
 // actors lists the parts in the order in which they are stopped.
 func (p *process) actors(out io.Writer) []actor {
-	actors := []actor{{"announcement", func(ctx context.Context) error { return p.announce(ctx, out) }, busStopTime}}
+	actors := []actor{{"announcement", func(ctx context.Context) error { return p.announce(ctx, out) }, p.cfg.timeouts.OtherStop}}
 	if len(p.nbd) > 0 {
 		server := nbd.New(nbd.Config{
 			Exports: patientExports{p.exports, p.serving, p.following}, Log: p.log.With("part", "nbd"), Registerer: p.metrics,
-			Limits: nbd.Limits{DrainTime: nbdDrainTime, Connections: p.cfg.nbdConnections}, TLS: p.nbdTLS.Config(),
+			Limits: nbd.Limits{DrainTime: p.cfg.timeouts.NBDDrain, Connections: p.cfg.nbdConnections}, TLS: p.nbdTLS.Config(),
 		})
 		for _, l := range p.nbd {
-			actors = append(actors, actor{"NBD on " + l.Addr().String(), func(ctx context.Context) error { return server.Serve(ctx, l) }, nbdStopTime})
+			actors = append(actors, actor{"NBD on " + l.Addr().String(), func(ctx context.Context) error { return server.Serve(ctx, l) }, p.cfg.timeouts.NBDStop})
 		}
 	}
 	for _, s := range p.services {
-		actors = append(actors, actor{s.name, s.Run, serviceStopTime})
+		actors = append(actors, actor{s.name, s.Run, p.cfg.timeouts.ServiceStop})
 	}
 	if p.dashboard != nil {
-		actors = append(actors, actor{"dashboard", p.dashboard.Run, httpStopTime})
+		actors = append(actors, actor{"dashboard", p.dashboard.Run, p.cfg.timeouts.OtherStop})
 	}
 	if p.http != nil {
-		actors = append(actors, actor{"HTTP", p.serveHTTP, httpStopTime})
+		actors = append(actors, actor{"HTTP", p.serveHTTP, p.cfg.timeouts.OtherStop})
 	}
 	if shown := p.certificates(); len(shown) > 0 {
 		certificate.Register(p.metrics, shown)
-		actors = append(actors, actor{"certificates", p.keepCertificates, busStopTime})
+		actors = append(actors, actor{"certificates", p.keepCertificates, p.cfg.timeouts.OtherStop})
 	}
 	if p.cfg.serves(servicePolicy) {
-		actors = append(actors, actor{"guestbook", p.keepGuestbook, busStopTime})
+		actors = append(actors, actor{"guestbook", p.keepGuestbook, p.cfg.timeouts.OtherStop})
 	}
 	if p.nats != nil && p.cfg.authenticated() {
-		actors = append(actors, actor{"gate", p.keepGate, busStopTime})
+		actors = append(actors, actor{"gate", p.keepGate, p.cfg.timeouts.OtherStop})
 	}
 	if p.nats != nil {
-		actors = append(actors, actor{"answers about the log", atEnd(p.stopAnswers), busStopTime})
+		actors = append(actors, actor{"answers about the log", atEnd(p.stopAnswers), p.cfg.timeouts.OtherStop})
 	}
-	actors = append(actors, actor{"bus", atEnd(p.bus.Close), busStopTime})
+	actors = append(actors, actor{"bus", atEnd(p.bus.Close), p.cfg.timeouts.OtherStop})
 	if p.nats != nil {
-		actors = append(actors, actor{"NATS", atEnd(p.nats.Stop), natsStopTime})
+		actors = append(actors, actor{"NATS", atEnd(p.nats.Stop), p.cfg.timeouts.ServiceStop})
 	}
 	return actors
 }

@@ -23,7 +23,7 @@ func TestReadyInSpiteOfReplicas(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer stop()
-			p := &process{bus: at.Bus, node: at.Node, log: at.Log, serving: make(chan struct{}), cfg: serveConfig{services: []string{serviceJournal, serviceReplayer}}}
+			p := &process{bus: at.Bus, node: at.Node, log: at.Log, serving: make(chan struct{}), cfg: serveConfig{timeouts: testTimeouts(t), services: []string{serviceJournal, serviceReplayer}}}
 			ctx, cancel := context.WithCancel(t.Context())
 			ended := make(chan struct{})
 			go func() { defer close(ended); p.awaitDirectories(ctx) }()

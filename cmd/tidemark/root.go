@@ -38,8 +38,8 @@ type cli struct {
 	noProgress bool
 	version    bool
 
-	natsOptions     []nats.Option // of every connection, see untilDenied
-	serviceTimeouts serviceTimeouts
+	natsOptions []nats.Option // of every connection, see untilDenied
+	timeouts    timeouts
 
 	// acting is set once a command's own code runs: an error before that is a wrong
 	// command line.

@@ -68,7 +68,7 @@ type serveConfig struct {
 	level            slog.Level
 	patience         time.Duration // for an outside NATS server to answer
 
-	timeouts serviceTimeouts
+	timeouts timeouts
 }
 
 func newServe(c *cli) *cobra.Command {
@@ -96,7 +96,7 @@ is 1. A second signal ends the process at once, with 1.`,
 		for _, warning := range s.origins.Overrides() {
 			log.Warn("the environment overrides the configuration file", "detail", warning)
 		}
-		s.cfg.timeouts = c.serviceTimeouts
+		s.cfg.timeouts = c.timeouts
 		return serve(cmd.Context(), s.cfg, log, c.out)
 	}
 	return cmd

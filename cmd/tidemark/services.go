@@ -6,6 +6,7 @@ import (
 	"tidemark/internal/front"
 	"tidemark/internal/front/ring"
 	"tidemark/internal/lease"
+	"tidemark/internal/program"
 	"tidemark/internal/vfs"
 	"tidemark/services/journal"
 	"tidemark/services/notifier"
@@ -20,8 +21,10 @@ type service interface {
 	Ready() <-chan struct{}
 }
 
-// serviceTimeouts are those of all services. The zero value, which is the only one outside tests, gives the defaults.
-type serviceTimeouts struct {
+// timeouts are those of the program and of its services. A service takes its defaults for the zero value.
+type timeouts struct {
+	program.Timeouts `json:"Program"`
+
 	Journal  journal.Timeouts
 	Replayer replayer.Timeouts
 	Policy   policy.Timeouts

@@ -8,7 +8,7 @@ import (
 
 // siteNamesByUUID returns the names of this site and of a pool's peers. It is empty if the site does not answer.
 func (s *client) siteNamesByUUID(ctx context.Context, pool string) map[string]string {
-	ctx, cancel := context.WithTimeout(ctx, doorsTime)
+	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Details)
 	defer cancel()
 	names := map[string]string{}
 	peers, _ := call[[]api.Peer](ctx, s, api.PeerList, api.Pool{Pool: pool}) // the caller shows UUIDs instead

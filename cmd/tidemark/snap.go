@@ -37,7 +37,7 @@ func newSnapCreate(c *cli) *cobra.Command {
 		Long: "Creates a read-only snapshot that contains every write acknowledged so far." + groupHelp,
 		Args: takes(1, 1),
 		RunE: c.requestTarget(func(ctx context.Context, s *client, t target) error {
-			made, err := askSettled[[]api.Snapshot](ctx, s, t.directory, settleTime, api.SnapCreate, api.SnapRequest{Image: t.image, Snapshot: t.snapshot})
+			made, err := askSettled[[]api.Snapshot](ctx, s, t.directory, s.timeouts.Settle, api.SnapCreate, api.SnapRequest{Image: t.image, Snapshot: t.snapshot})
 			if err != nil {
 				return err
 			}
@@ -57,7 +57,7 @@ func newSnapRemove(c *cli) *cobra.Command {
 		Long: "Removes a snapshot, unless it is protected." + groupHelp,
 		Args: takes(1, 1),
 		RunE: c.requestTarget(func(ctx context.Context, s *client, t target) error {
-			_, err := askSettled[api.Nothing](ctx, s, t.directory, settleTime, api.SnapRemove, api.SnapRequest{Image: t.image, Snapshot: t.snapshot})
+			_, err := askSettled[api.Nothing](ctx, s, t.directory, s.timeouts.Settle, api.SnapRemove, api.SnapRequest{Image: t.image, Snapshot: t.snapshot})
 			if err != nil {
 				return err
 			}
@@ -92,7 +92,7 @@ func newSnapList(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			all, err := askSettled[[]api.Snapshot](ctx, s, t.directory, settleTime, api.SnapList, api.ImageRequest{Image: t.image})
+			all, err := askSettled[[]api.Snapshot](ctx, s, t.directory, s.timeouts.Settle, api.SnapList, api.ImageRequest{Image: t.image})
 			if err != nil {
 				return err
 			}

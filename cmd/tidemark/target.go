@@ -96,7 +96,7 @@ func (s *client) findImage(ctx context.Context, text string) (target, error) {
 	if err != nil {
 		return target{}, err
 	}
-	_, err = askSettled[api.Image](ctx, s, d, settleTime, api.ImageInfo, api.ImageRequest{Image: name.Image})
+	_, err = askSettled[api.Image](ctx, s, d, s.timeouts.Settle, api.ImageInfo, api.ImageRequest{Image: name.Image})
 	return target{directory: d, image: name.Image}, err
 }
 

@@ -6,12 +6,15 @@ import (
 	"cmp"
 	"encoding/json"
 	"os"
+
+	"tidemark/internal/program"
 )
 
-// testTimeouts returns the timeouts that an end-to-end test has set for this process.
-func testTimeouts() (timeouts serviceTimeouts) {
-	if err := json.Unmarshal([]byte(cmp.Or(os.Getenv("TEST_TIMEOUTS"), "{}")), &timeouts); err != nil {
+// processTimeouts returns the timeouts that an end-to-end test has set for this process.
+func processTimeouts() timeouts {
+	set := timeouts{Timeouts: program.DefaultTimeouts()}
+	if err := json.Unmarshal([]byte(cmp.Or(os.Getenv("TEST_TIMEOUTS"), "{}")), &set); err != nil {
 		panic("TEST_TIMEOUTS: " + err.Error())
 	}
-	return timeouts
+	return set
 }

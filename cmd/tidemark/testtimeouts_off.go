@@ -2,5 +2,7 @@
 
 package main
 
-// testTimeouts sets none: nothing changes the timeouts of the program that users get.
-func testTimeouts() serviceTimeouts { return serviceTimeouts{} }
+import "tidemark/internal/program"
+
+// processTimeouts returns the defaults: nothing changes the timeouts of the program that users get.
+func processTimeouts() timeouts { return timeouts{Timeouts: program.DefaultTimeouts()} }

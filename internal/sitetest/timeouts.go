@@ -27,12 +27,18 @@ func Timeouts[T any](t testing.TB, defaults T) T {
 		return withChoices(t, defaults, defaults)
 	}
 	distant := defaults
-	for field, value := range reflect.ValueOf(&distant).Elem().Fields() {
-		if field.Tag.Get("expires") != "normally" {
+	postpone(reflect.ValueOf(&distant).Elem())
+	return withChoices(t, distant, defaults)
+}
+
+func postpone(timeouts reflect.Value) {
+	for field, value := range timeouts.Fields() {
+		if value.Kind() == reflect.Struct {
+			postpone(value)
+		} else if field.Tag.Get("expires") != "normally" {
 			value.SetInt(int64(Distant))
 		}
 	}
-	return withChoices(t, distant, defaults)
 }
 
 func withChoices[T any](t testing.TB, timeouts, defaults T) T {

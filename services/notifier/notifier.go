@@ -88,7 +88,9 @@ func New(d Deps) *Service {
 		couriers: map[events.SeatID]courier{},
 	}
 	s.fold = bus.NewFold(d.Bus, &s.mu, bus.FoldConfig{Log: s.log, OnUnreadable: s.metrics.unreadable.Inc})
-	s.webhooks = webhook.New(webhook.Deps{Bus: d.Bus, Site: d.Node.Site, Log: s.log, Metrics: d.Metrics, Config: d.Webhooks})
+	s.webhooks = webhook.New(webhook.Deps{
+		Bus: d.Bus, Site: d.Node.Site, Log: s.log, Metrics: d.Metrics, Config: d.Webhooks, Timeouts: s.timeouts.Webhook,
+	})
 	if d.Metrics != nil {
 		d.Metrics.MustRegister(newSilence(s))
 	}

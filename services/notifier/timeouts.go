@@ -1,6 +1,10 @@
 package notifier
 
-import "time"
+import (
+	"time"
+
+	"tidemark/services/notifier/webhook"
+)
 
 // Timeouts are the time limits of the service. Only tests set other values than [DefaultTimeouts].
 //
@@ -13,6 +17,8 @@ type Timeouts struct {
 	Delivery time.Duration `expires:"normally"`
 	// LogRequest bounds a request to a replicated log, whose leader may have died with it.
 	LogRequest time.Duration `expires:"normally"`
+
+	Webhook webhook.Timeouts
 }
 
 // DefaultTimeouts returns the timeouts of production.
@@ -21,5 +27,6 @@ func DefaultTimeouts() Timeouts {
 		Silence:    10 * time.Second,
 		Delivery:   10 * time.Second,
 		LogRequest: time.Second,
+		Webhook:    webhook.DefaultTimeouts(),
 	}
 }

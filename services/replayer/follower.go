@@ -305,7 +305,7 @@ func (f *follower) keepRate(ctx context.Context) {
 
 // finish makes what was kept safe.
 func (f *follower) finish(ctx context.Context, own *ownCopy) error {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, f.dir.timeouts.Drain)
 	defer cancel()
 	if f.keepAll.Load() {
 		if err := f.keepReceived(ctx, own); err != nil {

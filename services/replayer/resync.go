@@ -136,12 +136,10 @@ func (r *resync) prepare(ctx context.Context, following *following, src *remote)
 }
 
 // levelBytes is how far behind its source a copy may be that takes another's place, and
-// levelWait how often that is looked at. A source that is always further ahead is not waited
-// for longer than levelPatience: the copy is consistent, and goes on in its new place.
+// levelWait how often that is looked at.
 const (
-	levelBytes    = 4 << 20
-	levelWait     = 50 * time.Millisecond
-	levelPatience = 10 * time.Second
+	levelBytes = 4 << 20
+	levelWait  = 50 * time.Millisecond
 )
 
 // awaitLevel returns errLevel once the copy may take another's place. It must have come as
@@ -159,7 +157,7 @@ func (r *resync) awaitLevel(ctx context.Context, next *ownCopy, since time.Time)
 				reach = head.Safe.Position
 			}
 			applied := next.Tail.Marks().Applied
-			near := applied.Bytes+levelBytes >= head.Logged.Bytes || time.Since(since) > levelPatience
+			near := applied.Bytes+levelBytes >= head.Logged.Bytes || time.Since(since) > r.dir.timeouts.Level
 			if next.Replica.Complete() && applied.Position >= reach && near {
 				return errLevel
 			}

@@ -49,6 +49,11 @@ type Timeouts struct {
 	ReopenBackoff time.Duration `expires:"normally"`
 	// StuckBackoff is the pause between the attempts of a directory that only an operator can help.
 	StuckBackoff time.Duration `expires:"normally"`
+	// Drain is how long a follower that stops may take to make safe what it has received.
+	Drain time.Duration `expires:"normally"`
+	// Level is how long a resync waits for a source that stays far ahead. The new copy is consistent by then, and
+	// catches up after it has replaced the old one.
+	Level time.Duration `expires:"normally"`
 }
 
 // DefaultTimeouts returns the timeouts of production.
@@ -73,5 +78,7 @@ func DefaultTimeouts() Timeouts {
 		SourceSearch:  5 * time.Second,
 		ReopenBackoff: 5 * time.Second,
 		StuckBackoff:  10 * time.Second,
+		Drain:         10 * time.Second,
+		Level:         10 * time.Second,
 	}
 }

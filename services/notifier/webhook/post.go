@@ -14,16 +14,14 @@ import (
 )
 
 const (
-	tryTime        = 15 * time.Second // for one try, from the name's resolution to the answer's end
-	connectTime    = 10 * time.Second
 	idleTime       = 90 * time.Second
 	answerBytesMax = 64 << 10
 	headerBytesMax = 64 << 10
 )
 
 // newClient returns a client that goes where the address check lets it, and nowhere else.
-func newClient(allowPrivate bool) *http.Client {
-	dialer := &net.Dialer{Timeout: connectTime}
+func newClient(allowPrivate bool, connectTimeout time.Duration) *http.Client {
+	dialer := &net.Dialer{Timeout: connectTimeout}
 	if !allowPrivate {
 		dialer.Control = refusePrivate
 	}
@@ -32,7 +30,7 @@ func newClient(allowPrivate bool) *http.Client {
 			Proxy:                  nil, // not the environment's either
 			DialContext:            dialer.DialContext,
 			TLSClientConfig:        &tls.Config{MinVersion: tls.VersionTLS12},
-			TLSHandshakeTimeout:    connectTime,
+			TLSHandshakeTimeout:    connectTimeout,
 			ForceAttemptHTTP2:      true,
 			DisableCompression:     true,
 			MaxIdleConnsPerHost:    2, // a note, and a letter that is sent again

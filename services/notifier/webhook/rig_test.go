@@ -127,7 +127,7 @@ func (r *rig) start(change func(*Service), urls ...string) (s *Service, stop fun
 		cfg.Endpoints = append(cfg.Endpoints, e)
 	}
 	r.last = prometheus.NewRegistry()
-	s = New(Deps{Bus: r.site.Bus, Site: r.site.Node.Site, Log: r.site.Log, Metrics: r.last, Config: cfg})
+	s = New(Deps{Bus: r.site.Bus, Site: r.site.Node.Site, Log: r.site.Log, Metrics: r.last, Config: cfg, Timeouts: sitetest.Timeouts(r.T, DefaultTimeouts())})
 	quickly(s)
 	if change != nil {
 		change(s)

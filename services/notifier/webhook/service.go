@@ -18,11 +18,12 @@ import (
 
 // Deps is what the service needs from outside.
 type Deps struct {
-	Bus     *bus.Bus
-	Site    site.Site
-	Log     *slog.Logger
-	Metrics prometheus.Registerer // nil: metrics are kept, nobody collects them
-	Config  Config
+	Bus      *bus.Bus
+	Site     site.Site
+	Log      *slog.Logger
+	Metrics  prometheus.Registerer // nil: metrics are kept, nobody collects them
+	Config   Config
+	Timeouts Timeouts
 }
 
 // backlogAge is how often the backlog is measured.
@@ -30,23 +31,24 @@ const backlogAge = 5 * time.Second
 
 // Service delivers to all endpoints, and keeps the dead letters of the site.
 type Service struct {
-	bus     *bus.Bus
-	site    site.Site
-	log     *slog.Logger
-	metrics *metrics
-	policy  Policy
-	letters *letters
-	workers []*worker
-	began   time.Time
+	bus      *bus.Bus
+	site     site.Site
+	log      *slog.Logger
+	metrics  *metrics
+	policy   Policy
+	timeouts Timeouts
+	letters  *letters
+	workers  []*worker
+	began    time.Time
 }
 
 // New returns a service that does nothing before Run.
 func New(d Deps) *Service {
 	s := &Service{
-		bus: d.Bus, site: d.Site, log: d.Log, metrics: newMetrics(d.Metrics),
+		bus: d.Bus, site: d.Site, log: d.Log, metrics: newMetrics(d.Metrics), timeouts: d.Timeouts,
 		policy: DefaultPolicy(d.Config.GiveUp), letters: newLetters(), began: time.Now(),
 	}
-	client := newClient(d.Config.AllowPrivate)
+	client := newClient(d.Config.AllowPrivate, d.Timeouts.Connect)
 	for _, e := range d.Config.Endpoints {
 		s.add(e, client, d.Config.Secrets)
 	}
@@ -55,9 +57,9 @@ func New(d Deps) *Service {
 
 // add makes the two workers of an endpoint.
 func (s *Service) add(e Endpoint, client *http.Client, secrets []Secret) {
-	p := &poster{client: client, endpoint: e, secrets: secrets, agent: "tidemark", time: tryTime}
+	p := &poster{client: client, endpoint: e, secrets: secrets, agent: "tidemark", time: s.timeouts.Attempt}
 	place := func(name, filter string) bus.DurableConfig {
-		return bus.DurableConfig{Name: name + e.Name, Filter: filter, Wait: ackWait, Idle: idleMax}
+		return bus.DurableConfig{Name: name + e.Name, Filter: filter, Wait: s.timeouts.Redelivery, Idle: idleMax}
 	}
 	s.workers = append(s.workers,
 		&worker{

@@ -268,7 +268,7 @@ func TestNothingPrivate(t *testing.T) {
 	private := "http://localhost:" + port + "/"
 	s, _ := r.start(func(s *Service) {
 		for _, w := range s.workers {
-			w.poster.client = newClient(false)
+			w.poster.client = newClient(false, sitetest.Distant)
 		}
 	}, "http://127.0.0.1:"+port+"/", private)
 	redirects := newEndpoint(t, func(_ int, w http.ResponseWriter, _ *http.Request) {
@@ -310,7 +310,7 @@ func TestCertificates(t *testing.T) {
 	trusted := x509.NewCertPool()
 	trusted.AddCert(server.Certificate())
 	r.start(func(s *Service) {
-		client := newClient(true)
+		client := newClient(true, sitetest.Distant)
 		client.Transport.(*http.Transport).TLSClientConfig = &tls.Config{RootCAs: trusted, MinVersion: tls.VersionTLS12}
 		for _, w := range s.workers {
 			w.poster.client = client
@@ -326,7 +326,7 @@ func TestErrorsHoldNoURL(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &poster{client: newClient(false), endpoint: e, time: time.Second}
+	p := &poster{client: newClient(false, sitetest.Distant), endpoint: e, time: time.Second}
 	o := p.post(t.Context(), "id", nil)
 	if strings.Contains(o.String(), "secret") || !errors.As(o.Err, new(*BlockedError)) || !o.Refused() {
 		t.Errorf("%v", o)

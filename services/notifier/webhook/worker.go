@@ -14,8 +14,6 @@ import (
 )
 
 const (
-	// ackWait is how long a notifier that died keeps a note from being tried again.
-	ackWait = 5 * time.Second
 	// idleMax is how long a URL's position is kept that no notifier asks for.
 	idleMax       = 30 * 24 * time.Hour
 	pause         = 250 * time.Millisecond
@@ -126,7 +124,7 @@ func (w *worker) keeping(ctx context.Context, d *bus.Delivery, f func()) {
 	defer keeping.Wait()
 	defer cancel()
 	keeping.Go(func() {
-		tick := time.NewTicker(ackWait / 3)
+		tick := time.NewTicker(w.timeouts.Redelivery / 3)
 		defer tick.Stop()
 		for {
 			select {
