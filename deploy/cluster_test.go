@@ -17,6 +17,7 @@ import (
 
 // TestNodeUnitsFormASite runs three times what the unit of a node runs, with its folders and ports moved.
 func TestNodeUnitsFormASite(t *testing.T) {
+	sitetest.Medium(t)
 	m := newMachine(t)
 	m.follow("Install")
 	m.follow("A site of three hosts")

@@ -34,7 +34,7 @@ func inContainer(t *testing.T, root string, user int, words ...string) *exec.Cmd
 func TestContainerServes(t *testing.T) {
 	sitetest.Long(t)
 	if os.Getuid() != 0 {
-		t.Skip("only root may change its root")
+		t.Skip("SKIPPED: only root may change its root")
 	}
 	user, err := strconv.Atoi(strings.Split(single(t, "USER"), ":")[0])
 	if err != nil {
@@ -68,7 +68,7 @@ func TestContainerServes(t *testing.T) {
 func TestComposeServes(t *testing.T) {
 	sitetest.Long(t)
 	if os.Getuid() != 0 {
-		t.Skip("only root may change its root")
+		t.Skip("SKIPPED: only root may change its root")
 	}
 	c := composed(t)
 	user, err := strconv.Atoi(strings.Split(c.Services["policy"].User, ":")[0])

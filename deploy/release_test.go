@@ -5,6 +5,8 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"tidemark/internal/sitetest"
 )
 
 // TestPackageVersionsAscend checks that dpkg and rpm take each later build as an upgrade.
@@ -35,7 +37,7 @@ func TestPackageVersionsAscend(t *testing.T) {
 	} {
 		t.Run(tool, func(t *testing.T) {
 			if _, err := exec.LookPath(tool); err != nil {
-				t.Skip(err)
+				sitetest.Missing(t, err.Error())
 			}
 			for i, later := range history[1:] {
 				args := strings.Fields(fmt.Sprintf(older, history[i].packaged, later.packaged))

@@ -24,6 +24,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/keys"
+	"tidemark/internal/sitetest"
 )
 
 // guardedSite is a site that lets only users in, over TLS.
@@ -69,6 +70,7 @@ func certify(t *testing.T) (cert, key string) {
 // token, following, failing over and back, verify and resync; what a stranger and the other site's
 // key are refused; and that no secret is to be found anywhere but in its file.
 func TestGuardedSites(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	cert, key := certify(t)
 	east, west := guardedSite(t, "east", cert, key), guardedSite(t, "west", cert, key)

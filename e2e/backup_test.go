@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"tidemark/internal/sitetest"
 )
 
 // backupScript returns the script of docs/BACKUP.md, with the addresses of a site in it.
@@ -90,6 +92,7 @@ func (s *site) qemuIO(t *testing.T, image string, commands ...string) {
 // TestNightlyBackup runs the script of docs/BACKUP.md while a guest writes: the later nights read what has
 // changed and not a byte more, and the file of each night restores that night's snapshot.
 func TestNightlyBackup(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	need(t, "qemu-img", "qemu-io", "nbdinfo", "nbdcopy")
 	const busy, quiet = "vms/db/disk0", "vms/db/disk1"

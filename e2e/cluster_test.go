@@ -33,6 +33,7 @@ func (c *cluster) startWithImage() *load {
 // TestTakeOver kills the owner under its writers. Another node goes on with all that was acknowledged, and the
 // first comes back as a copy.
 func TestTakeOver(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	c, l := threeMasters(t)
 	first := c.owner(clusterImage, c.nodes...)

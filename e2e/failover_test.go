@@ -134,6 +134,7 @@ func awaitMirrored(t *testing.T, s *site, dir string) {
 // TestOrderlyFailOver moves a directory to the other site and back, with writes at each and
 // without, and never sees a split brain.
 func TestOrderlyFailOver(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	east, west := pair(t)
 	images := []string{"vms/prod/a", "vms/prod/b"}

@@ -18,7 +18,7 @@ func TestRealPowerCut(t *testing.T) {
 	sitetest.ProductionTimeouts(t)
 	need(t, "mkfs.ext4")
 	if os.Geteuid() != 0 {
-		lacks(t, "only root mounts disks")
+		sitetest.Missing(t, "only root mounts disks")
 	}
 	m := &machine{site: newSite(t, "east", "--node", "east-1"), t: t}
 	m.format()

@@ -20,13 +20,13 @@ import (
 func (s *site) onDisk(mebibytes string) {
 	s.t.Helper()
 	if os.Geteuid() != 0 {
-		s.t.Skip("only root can mount a small file system")
+		s.t.Skip("SKIPPED: only root can mount a small file system")
 	}
 	if err := os.Mkdir(s.data(), 0o700); err != nil {
 		s.t.Fatal(err)
 	}
 	if err := syscall.Mount("tmpfs", s.data(), "tmpfs", 0, "mode=0700,size="+mebibytes+"m"); err != nil {
-		s.t.Skipf("no small file system can be mounted here: %v", err)
+		s.t.Skipf("SKIPPED: no small file system can be mounted here: %v", err)
 	}
 	s.t.Cleanup(func() {
 		if err := syscall.Unmount(s.data(), syscall.MNT_DETACH); err != nil {

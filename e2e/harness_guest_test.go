@@ -14,6 +14,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"tidemark/internal/sitetest"
 )
 
 const (
@@ -62,7 +64,7 @@ func needGuest(t *testing.T) {
 	}
 	need(t, "qemu-system-x86_64", "nbd-client")
 	if _, err := os.Stat(filepath.Join(guestKernel, "vmlinuz")); err != nil {
-		lacks(t, "the guest's kernel is missing: run .ci/run tools")
+		sitetest.Missing(t, "the guest's kernel is missing: run .ci/run tools")
 	}
 }
 

@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"tidemark/internal/sitetest"
 )
 
 // machine is a node with a network and a disk of its own: a namespace on a bridge, and an ext4 in a file.
@@ -36,7 +38,7 @@ func newMachines(t *testing.T) (*cluster, []*machine) {
 	t.Helper()
 	need(t, "ip", "mkfs.ext4")
 	if os.Geteuid() != 0 || runtime.GOARCH != "amd64" {
-		lacks(t, "only root makes network namespaces and mounts disks, and clocks are stepped on amd64 only")
+		sitetest.Missing(t, "only root makes network namespaces and mounts disks, and clocks are stepped on amd64 only")
 	}
 	number := freeNetwork(t)
 	secret := filepath.Join(t.TempDir(), "cluster.secret")

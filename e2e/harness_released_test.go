@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+
+	"tidemark/internal/sitetest"
 )
 
 // release is a published version, which users run beside the program under test.
@@ -37,7 +39,7 @@ func (r release) program(t *testing.T) string {
 	t.Helper()
 	binary, err := r.build()
 	if err != nil {
-		lacks(t, err.Error())
+		sitetest.Missing(t, err.Error())
 	}
 	return binary
 }

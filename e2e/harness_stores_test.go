@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"tidemark/internal/sitetest"
 )
 
 // stored is what 0.1.0 left of two sites, unpacked and being served.
@@ -112,7 +114,7 @@ func lockStores(t *testing.T, lock string) {
 	t.Helper()
 	probe, err := net.Listen("tcp", "127.83.17.1:0")
 	if err != nil {
-		lacks(t, fmt.Sprintf("a loopback address besides 127.0.0.1: %v", err))
+		sitetest.Missing(t, fmt.Sprintf("a loopback address besides 127.0.0.1: %v", err))
 	}
 	_ = probe.Close()
 	file, err := os.OpenFile(filepath.Join(os.TempDir(), lock), os.O_CREATE|os.O_RDONLY, 0o644)

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"tidemark/internal/sitetest"
 )
 
 // toolPackages names the Debian package of each program that is not ours.
@@ -32,17 +34,8 @@ func need(t *testing.T, tools ...string) {
 		if _, err := toolPath(tool); err == nil {
 			continue
 		}
-		lacks(t, fmt.Sprintf("%s is missing: install the Debian package %s", tool, toolPackages()[tool]))
+		sitetest.Missing(t, fmt.Sprintf("%s is missing: install the Debian package %s", tool, toolPackages()[tool]))
 	}
-}
-
-// lacks skips a test for what this machine has not got; in CI that is a failure.
-func lacks(t *testing.T, what string) {
-	t.Helper()
-	if os.Getenv("CI") != "" {
-		t.Fatal(what)
-	}
-	t.Skip("SKIPPED: " + what)
 }
 
 func toolPath(tool string) (string, error) {

@@ -36,6 +36,7 @@ func followedPair(t *testing.T) (east, west *site) {
 
 // An idle primary notices a replica that is missing, dead or disconnected.
 func TestPrimaryTellsOfItsReplica(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	east, west := followedPair(t)
@@ -52,6 +53,7 @@ func TestPrimaryTellsOfItsReplica(t *testing.T) {
 
 // A primary that is frozen, and later dead, is one line whose command takes over.
 func TestReplicaTellsOfItsPrimary(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	east, west := followedPair(t)

@@ -33,6 +33,7 @@ const (
 // The site runs in the test's process on disks that know what was synced
 // (harness_disk_test.go). TIDEMARK_E2E_LONG=30m lets it run for so long.
 func TestPowerCut(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	cutPowerOften(t, cutCourse{cuts: sitetest.Rounds(cutCycles), load: sectors()})

@@ -6,11 +6,14 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"tidemark/internal/sitetest"
 )
 
 // TestStoredBySecondRelease opens what 0.2.0 left when it was killed in mid-work, and goes on with it.
 // testdata/stores/README.md says what the archives contain.
 func TestStoredBySecondRelease(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	t.Run("sites", openStoredSites)
 	t.Run("cluster", openStoredCluster)

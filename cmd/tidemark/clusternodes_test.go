@@ -183,6 +183,7 @@ func answerRetire(t *testing.T, url string) {
 }
 
 func TestNodesJoinAndLeave(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	f := newNodeFolders(t, 5)
 	waits := func(s *serving) *serving {

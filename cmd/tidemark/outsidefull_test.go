@@ -110,6 +110,7 @@ func TestRefusedByTheStore(t *testing.T) {
 // TestStoreThatDoesNotAnswer appends to a log whose server answers everything but that, as JetStream
 // does after its disk was full: that is told while the append is tried again, and at its end.
 func TestStoreThatDoesNotAnswer(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	outside := startOutside(t, false, &server.User{Username: "u", Password: "p", Permissions: &server.Permissions{
 		Publish: &server.SubjectPermission{Deny: []string{"OTHER"}},

@@ -68,6 +68,7 @@ func lead(t *testing.T, s *sitetest.Site, streams ...string) {
 
 // TestClusterConforms: a cluster keeps the promises of a single server.
 func TestClusterConforms(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	sites := sitetest.StartCluster(t, "east", 3)
 	conform(t, sites[1].Bus)
@@ -241,6 +242,7 @@ func (tr *traffic) goesOn(t *testing.T, when string) {
 
 // TestLeaderIsCutOff: nothing is lost or doubled at the majority, and nothing old is believed at the one that is alone.
 func TestLeaderIsCutOff(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	sites, routes := sitetest.StartClusterWithRoutes(t, "east", 3)
 	alone, other := sites[0], sites[1]

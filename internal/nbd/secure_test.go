@@ -24,6 +24,7 @@ import (
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/nbdtest"
 	"tidemark/internal/nbd/wire"
+	"tidemark/internal/sitetest"
 )
 
 // identity is a certificate for localhost that signs itself, and the pool that trusts it.
@@ -238,7 +239,7 @@ func TestClientNeedsItsCertificate(t *testing.T) {
 func TestNbdinfoOverTLS(t *testing.T) {
 	tool, err := exec.LookPath("nbdinfo")
 	if err != nil {
-		t.Skip("SKIPPED: nbdinfo is missing: install the Debian package libnbd-bin")
+		sitetest.Missing(t, "nbdinfo is missing: install the Debian package libnbd-bin")
 	}
 	id := newIdentity(t)
 	_, port, err := net.SplitHostPort(serveTLS(t, "tcp", id.server()))

@@ -26,14 +26,6 @@ const (
 	fewer = 8
 )
 
-// Long skips a slow test unless the tests are built with -tags long.
-func Long(t testing.TB) {
-	t.Helper()
-	if !LongRun {
-		t.Skip("slow test: run it with go test -tags long")
-	}
-}
-
 // Rounds returns how many of n rounds of a random course to take: all of them if [AllRounds]
 // is true, and an eighth otherwise.
 func Rounds[N ~int | ~uint64](n N) N {

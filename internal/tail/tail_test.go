@@ -27,7 +27,7 @@ func TestStations(t *testing.T) {
 	var next uint64 // sequence of the next message to be applied
 	var announced atomic.Uint64
 	r.open(func(cfg *Config) {
-		cfg.Stage = true
+		eagerOwner(cfg)
 		cfg.OnApplied = func(m events.JournalMessage) {
 			next++
 			if safe := r.syncer.safe.Load(); next > safe {
@@ -123,7 +123,7 @@ func TestHeldSync(t *testing.T) {
 func TestUnflushed(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
-	r.open(owner)
+	r.open(eagerOwner)
 	r.run()
 	r.begin()
 	r.level("safe", safe)
@@ -397,4 +397,10 @@ func (c *crowd) apply(ended <-chan struct{}) {
 		case <-t.syncWanted:
 		}
 	}
+}
+
+// eagerOwner is [owner] for a test that waits for a checkpoint.
+func eagerOwner(cfg *Config) {
+	owner(cfg)
+	cfg.CheckpointAge = 100 * time.Millisecond
 }

@@ -366,6 +366,7 @@ func TestTakeOverGoesOnWithoutLocalImages(t *testing.T) {
 }
 
 func TestReplicatedLog(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	sites := sitetest.StartCluster(t, "east", 3)
 	t.Run("the life outlasts its silence", func(t *testing.T) { outlastSilence(t, *sites[0]) })

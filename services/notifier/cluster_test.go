@@ -46,6 +46,7 @@ func runMember(t *testing.T, at *sitetest.Site) (*notifier.Service, *leaseholder
 }
 
 func TestLeasesInACluster(t *testing.T) {
+	sitetest.Medium(t)
 	sitetest.ProductionTimeouts(t)
 	sites := sitetest.StartCluster(t, "east", 3)
 	first, survivor := runMember(t, sites[0])

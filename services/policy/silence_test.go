@@ -13,6 +13,7 @@ import (
 )
 
 func TestRequestsWhileTheLogHasNoQuorum(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel() // it waits, and does little
 	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Quorum, to.Settle = time.Second, 100*time.Millisecond })
 	sites := sitetest.StartCluster(t, "east", 3)

@@ -185,6 +185,7 @@ func TestCancelledResyncLeavesTheOldCopyForGood(t *testing.T) {
 }
 
 func TestCancelledResyncDoesNotComeBackByItself(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	east, west := disconnectedWest(t)
 	east.overwrite(2)

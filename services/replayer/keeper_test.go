@@ -248,6 +248,7 @@ func TestCopiesTakeOverInTurn(t *testing.T) {
 }
 
 func TestCopiesTakeOverOnAReplicatedJournal(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	nodes := sitetest.StartCluster(t, "east", 3)
 	takeTurns(t, nodeAt(t, nodes[0], eastID), nodeAt(t, nodes[1], eastID), nodeAt(t, nodes[2], eastID))
@@ -291,6 +292,7 @@ func TestCopyOutlivesItsJournal(t *testing.T) {
 }
 
 func TestFaultyCopyIsMended(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	var failure atomic.Pointer[syscall.Errno]
 	disk := vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {

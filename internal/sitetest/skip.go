@@ -1,0 +1,34 @@
+package sitetest
+
+import (
+	"os"
+	"testing"
+)
+
+func inCI() bool { return os.Getenv("CI") != "" }
+
+// Long skips a slow test unless the tests are built with -tags long.
+func Long(t testing.TB) {
+	t.Helper()
+	if !LongRun {
+		t.Skip("slow test: run it with go test -tags long")
+	}
+}
+
+// Medium skips a test that every change must pass, but that takes too long for the run between two edits. It runs in
+// CI, and with -tags long.
+func Medium(t testing.TB) {
+	t.Helper()
+	if !inCI() {
+		Long(t)
+	}
+}
+
+// Missing skips a test for a tool that this machine lacks. In CI it fails the test: a skip would go unnoticed there.
+func Missing(t testing.TB, what string) {
+	t.Helper()
+	if inCI() {
+		t.Fatal(what)
+	}
+	t.Skip("SKIPPED: " + what)
+}
