@@ -15,6 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"tidemark/events"
 	"tidemark/internal/fault"
 	"tidemark/internal/line"
 	"tidemark/internal/nbd"
@@ -85,6 +86,36 @@ Sockets that a service manager passes (LISTEN_FDS) are served too.`,
 	f.StringVar(&cfg.level, "log-level", "info", "debug, info, warn or error")
 	cfg.nbdTLS.register(f, listenerNBD)
 	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without TLS")
+	cmd.AddCommand(newGatewayForget(c))
+	return cmd
+}
+
+func newGatewayForget(c *cli) *cobra.Command {
+	var data string
+	cmd := &cobra.Command{
+		Use: "forget POOL/DIR --data DIR", Short: "Let a gateway serve an older history of a directory", Args: takes(1, 1),
+		Long: `A gateway refuses a site whose copy of a directory is older than what it has
+served: a replaced primary, or a restored backup. This command ends that refusal.
+Shut the directory's guests down first, because their disks go back in time.
+
+The gateway may be running, unless it has the directory open or writes to deliver
+to it. Such writes are moved to DIR/refused.`,
+		RunE: func(_ *cobra.Command, args []string) error {
+			c.acting = true
+			name, err := events.ParseDirectory(args[0])
+			if err != nil {
+				return fault.New(fault.Usage, "%w", err)
+			}
+			if data == "" {
+				return fault.New(fault.Usage, "name the gateway's folder with --data")
+			}
+			if err := line.Forget(data, name, c.logger(slog.LevelInfo)); err != nil {
+				return err
+			}
+			return c.show(map[string]string{"forgotten": name.String()}, func(t *table) { t.row("forgotten:", name) })
+		},
+	}
+	cmd.Flags().StringVar(&data, "data", "", "the gateway's `folder`")
 	return cmd
 }
 

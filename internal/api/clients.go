@@ -31,6 +31,9 @@ type AttachRequest struct {
 	// Committed is the number up to which its requests were safe. Those up to Floor it cannot replay.
 	Committed uint64 `json:"committed"`
 	Floor     uint64 `json:"floor"`
+	// Probe asks only for the reply's Standing, Common and Promotions, and changes nothing. A probe names no client, so
+	// version 0.2.0 refuses it as a wrong request.
+	Probe bool `json:"probe,omitempty"`
 }
 
 // ClientStanding is what a client remembers of a directory.
@@ -55,6 +58,8 @@ type AttachReply struct {
 	Outcomes []clienttable.Outcome `json:"outcomes"`
 	// Common is up to where the history that the client has seen is this one.
 	Common events.Position `json:"common"`
+	// Promotions are the values that Standing.Promotion has had in this history, oldest first. Only a probe gets them.
+	Promotions []events.Tag `json:"promotions,omitempty"`
 }
 
 // ClientRequest names a client by its id or its name; empty: all that are away.

@@ -26,6 +26,7 @@ const (
 	// patienceLook is how often it is looked whose patience is used up.
 	patienceLook = 500 * time.Millisecond
 
+	lockFile                = "client.lock"
 	linesFolder, keptFolder = "lines", "refused"
 )
 
@@ -33,6 +34,8 @@ const (
 type route struct {
 	site int
 	id   events.DirectoryID
+	// chosen is set once the line has been attached. From then on its standing keeps it from a replaced primary.
+	chosen bool
 }
 
 // run keeps the line attached until ctx ends, or the directory is no more.
@@ -68,6 +71,7 @@ func (l *line) converse(ctx context.Context) error {
 	if err := l.resume(conn, reply); err != nil {
 		return err
 	}
+	l.route.chosen = true
 	if err = l.receive(conn); errors.Is(err, pipe.ErrSilent) {
 		l.sites[l.route.site].doubt()
 	}
@@ -85,15 +89,27 @@ func (l *line) find(ctx context.Context) (conn *pipe.Conn, reply api.AttachReply
 		req.Floor = l.log.floor
 	}
 	l.mu.Unlock()
+	excluded := make([]error, len(l.sites))
+	if !l.route.chosen {
+		if excluded, err = l.choose(ctx, name, req, known); err != nil {
+			if final(err, known) {
+				l.stop(err)
+			}
+			return nil, reply, nil, err
+		}
+	}
 	hopeless := true
 	for i := range l.sites {
-		at := route{site: (l.route.site + i) % len(l.sites)}
+		at := route{site: (l.route.site + i) % len(l.sites), chosen: l.route.chosen}
 		if i == 0 {
 			at.id = l.route.id
 		}
 		cut = l.sites[at.site].cut.Rung()
-		var why error
-		if conn, reply, why = l.attach(ctx, &at, name, req); why == nil {
+		why := excluded[at.site]
+		if why == nil {
+			conn, reply, why = l.attach(ctx, &at, name, req)
+		}
+		if why == nil {
 			l.route = at
 			return conn, reply, cut, nil
 		}
@@ -123,6 +139,7 @@ func final(err error, known bool) bool {
 }
 
 // attach asks one site. Policy is asked only when the directory is not where it was: it may be away itself.
+// A probe gets no pipe.
 func (l *line) attach(ctx context.Context, at *route, name events.DirectoryName, req api.AttachRequest) (conn *pipe.Conn, reply api.AttachReply, err error) {
 	s := l.sites[at.site]
 	cut := s.cut.Rung()
@@ -140,6 +157,10 @@ func (l *line) attach(ctx context.Context, at *route, name events.DirectoryName,
 		}
 	}()
 	dial := func() {
+		if req.Probe {
+			reply, err = api.CallTaken[api.AttachReply](ctx, nc, api.HolderSubject(at.id, api.ClientAttach), req)
+			return
+		}
 		conn, err = pipe.Dial(ctx, nc, func(inbox string) (_ pipe.Offer, err error) {
 			req.Inbox = inbox
 			reply, err = api.CallTaken[api.AttachReply](ctx, nc, api.HolderSubject(at.id, api.ClientAttach), req)
@@ -164,6 +185,9 @@ func (l *line) attach(ctx context.Context, at *route, name events.DirectoryName,
 func (l *line) resume(conn *pipe.Conn, reply api.AttachReply) (err error) {
 	l.mu.Lock()
 	defer l.unlock()
+	if err := l.remember(l.standing.Directory, reply.Standing); err != nil {
+		return err
+	}
 	if reply.Common < l.standing.Seen {
 		l.common = min(reply.Common, cmp.Or(l.common, reply.Common))
 	}

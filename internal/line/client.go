@@ -41,6 +41,7 @@ type Config struct {
 	//
 	//	client.lock    held while it runs
 	//	client         its id
+	//	histories/     for each directory that it has served, how far
 	//	lines/LINE/    the front log of each directory that it uses or owes to
 	//	refused/LINE/  one whose directory is gone, or which cannot be read
 	Data      string
@@ -73,7 +74,7 @@ func Open(cfg Config) (_ *Client, err error) {
 	if err := os.MkdirAll(c.data, 0o700); err != nil {
 		return nil, fmt.Errorf("prepare the data folder: %w", err)
 	}
-	if c.lock, err = c.fs.Lock(filepath.Join(c.data, "client.lock")); errors.Is(err, vfs.ErrLocked) {
+	if c.lock, err = c.fs.Lock(filepath.Join(c.data, lockFile)); errors.Is(err, vfs.ErrLocked) {
 		return nil, fault.New(fault.Busy, "another gateway or client runs on %s: stop it, or use another folder", c.data)
 	} else if err != nil {
 		return nil, fmt.Errorf("lock the data folder: %w", err)

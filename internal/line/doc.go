@@ -12,7 +12,7 @@
 //	finding ──► replaying ──► judged ──► serving ──► leaving
 //	   ▲────────────┴────────────┴──────────┘ the pipe breaks
 //
-//	finding    each site is asked in turn, the last one first
+//	finding    each site is asked in turn, the last one first; a new line first probes all of them
 //	replaying  the log's records behind the journal's last are sent, with the versions that they had
 //	judged     the owner says which images are still open, when the others have replayed too
 //	serving    the queue and the calls are sent
@@ -23,11 +23,12 @@
 //   - What was answered is in the log, or safe. The log is not synced: only the owner answers a flush.
 //   - What was not answered is in memory alone. It is sent again while its session lasts, and never after.
 //   - Requests are sent in the order of their numbers. One that the journal has is not sent again.
+//   - A promotion is on disk before anything is answered under it, and the primary that it replaced is not served again.
 //   - An image that has lost an answered write stays in error until it is opened anew.
 //
 // # Files
 //
 //	for users   client.go exports.go directory.go image.go decode.go
-//	the line    attach.go receive.go send.go line.go
+//	the line    attach.go choose.go histories.go receive.go send.go line.go
 //	its parts   site.go log.go standing.go
 package line

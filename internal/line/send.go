@@ -200,6 +200,9 @@ func (l *line) advance() {
 		if l.progress(); l.users > 0 {
 			return
 		}
+		if err := l.remember(l.standing.Directory, l.standing.ClientStanding); err != nil {
+			l.logger.Warn("the directory is closed without a record of its last position", "error", err)
+		}
 		// The log goes first: with it a restart would find the client cleared.
 		if err := l.log.remove(); err != nil {
 			l.logger.Warn("a front log that is not needed any more stays", "error", err)

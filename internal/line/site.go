@@ -44,11 +44,13 @@ func (s *site) keep(ctx context.Context, name string, log *slog.Logger) {
 			nats.DisconnectErrHandler(func(*nats.Conn, error) { s.cut.Ring() }),
 			nats.ClosedHandler(func(*nats.Conn) { close(closed) }),
 		}})
-		if s.trouble.Store(&err); err != nil {
+		if err != nil {
+			s.trouble.Store(&err)
 			beat.Sleep(ctx, wait)
 			continue
 		}
 		s.conn.Store(b.Conn())
+		s.trouble.Store(&err)
 		select {
 		case <-closed: // the server has refused it for good
 		case <-ctx.Done():
@@ -70,6 +72,15 @@ func (s *site) reach() (*nats.Conn, error) {
 		return nil, fault.New(fault.Denied, "%w: give other credentials with --creds", *trouble)
 	}
 	return nil, fault.New(fault.Timeout, "%w", *trouble)
+}
+
+// down reports whether the site was tried, and has no connection.
+func (s *site) down() bool {
+	if s.trouble.Load() == nil {
+		return false
+	}
+	_, err := s.reach()
+	return err != nil
 }
 
 // doubt leaves a server that has fallen silent for another one, sooner than the connection would by itself.

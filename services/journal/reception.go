@@ -174,6 +174,9 @@ func checkAttach(req api.AttachRequest) error {
 }
 
 func (r *reception) attach(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {
+	if req.Probe {
+		return r.history().probe(req.Standing)
+	}
 	if err := checkAttach(req); err != nil {
 		return api.AttachReply{}, err
 	}

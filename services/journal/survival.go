@@ -36,6 +36,9 @@ func routine(t events.TagClaimed) bool {
 	return t.Reason == events.TagOpened || t.Reason == events.TagFull || t.Reason == events.TagReset
 }
 
+// keepsPrimary reports whether the site that was primary before a claim stays so.
+func keepsPrimary(t events.TagClaimed) bool { return routine(t) || t.Reason == events.TagLost }
+
 // latestBut returns the last claim that is not passed over, or else the first.
 func (h history) latestBut(passed func(events.TagClaimed) bool) events.TagClaimed {
 	for _, t := range slices.Backward(h.tags) {
@@ -51,7 +54,7 @@ func (h history) reign() events.TagClaimed { return h.latestBut(routine) }
 
 // standing returns what a client is to remember of this history when it has seen a position.
 func (h history) standing(seen events.Position) api.ClientStanding {
-	promotion := h.latestBut(func(t events.TagClaimed) bool { return routine(t) || t.Reason == events.TagLost })
+	promotion := h.latestBut(keepsPrimary)
 	return api.ClientStanding{History: h.id, Promotion: rank(promotion), Reign: rank(h.reign()), Seen: seen}
 }
 
@@ -103,6 +106,18 @@ func (h history) common(s api.ClientStanding) (events.Position, error) {
 		return end, nil
 	}
 	return 0, fault.New(fault.SplitBrain, "the client has been at position %v, which the history here does not lead to", s.Seen)
+}
+
+// probe describes this history to a client that chooses among sites, or refuses it as [history.common] does.
+func (h history) probe(s api.ClientStanding) (reply api.AttachReply, err error) {
+	reply.Standing = h.standing(h.end)
+	for i, t := range h.tags {
+		if i == 0 || !keepsPrimary(t) {
+			reply.Promotions = append(reply.Promotions, rank(t))
+		}
+	}
+	reply.Common, err = h.common(s)
+	return reply, err
 }
 
 func lostBeyondReplay(last, floor uint64) string {

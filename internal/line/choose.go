@@ -1,0 +1,160 @@
+package line
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/beat"
+	"tidemark/internal/fault"
+	"tidemark/internal/redact"
+)
+
+// otherSitesTimeout is how long a new line waits for the other sites after one has answered as the primary.
+const otherSitesTimeout = 3 * time.Second
+
+// candidate is a site's answer to a probe.
+type candidate struct {
+	url        string
+	err        error // why the site cannot be served
+	standing   api.ClientStanding
+	promotions []events.Tag // nil from version 0.2.0
+	served     bool         // the client has served this history before
+	lacks      bool         // and has seen entries that this site does not have
+}
+
+// replaced reports whether the candidate was promoted over the primary that gave a standing.
+func (c candidate) replaced(other api.ClientStanding) bool {
+	if c.standing.History != other.History || c.standing.Promotion <= other.Promotion {
+		return false
+	}
+	// A copy does not know the tags from before its first one.
+	return len(c.promotions) == 0 || other.Promotion < c.promotions[0] || slices.Contains(c.promotions, other.Promotion)
+}
+
+// beats reports whether the candidate may be served although another one is primary too.
+func (c candidate) beats(other candidate) bool {
+	if c.standing.History != other.standing.History {
+		return c.served && !other.served
+	}
+	return c.standing.Promotion == other.standing.Promotion || c.replaced(other.standing)
+}
+
+// elect excludes all primaries but the one that replaced the others. It fails if there is no such one, or if serving
+// it would take from a guest what it has seen at another.
+func elect(all []candidate, name events.DirectoryName, forget string) error {
+	primaries := slices.DeleteFunc(slices.Clone(all), func(c candidate) bool { return c.err != nil })
+	if len(primaries) < 2 {
+		return nil
+	}
+	i := slices.IndexFunc(primaries, func(c candidate) bool {
+		return !slices.ContainsFunc(primaries, func(other candidate) bool { return !c.beats(other) })
+	})
+	if i < 0 {
+		return fault.New(fault.SplitBrain, "%s is primary at %d sites, and none was promoted over the others: demote all but one", name, len(primaries))
+	}
+	winner := primaries[i]
+	for i, c := range all {
+		switch {
+		case c.err != nil || c.beats(winner):
+		case winner.lacks && c.served && !c.lacks:
+			return fault.New(fault.SplitBrain, "%s was promoted at %s without all that this client has seen at %s, which is primary too: demote one of them, or accept the loss with `%s`",
+				name, winner.url, c.url, forget)
+		default:
+			all[i].err = fault.New(fault.SplitBrain, "the primary of %s at %s gives way to that at %s", name, c.url, winner.url)
+		}
+	}
+	return nil
+}
+
+// choose returns for each site why a line that has not been attached yet must not use it, or nil. A line that has a
+// front log takes any primary that continues it, as it would have without the restart.
+func (l *line) choose(ctx context.Context, name events.DirectoryName, req api.AttachRequest, hasLog bool) ([]error, error) {
+	served, err := l.served(name)
+	if err != nil {
+		return nil, err
+	}
+	excluded := make([]error, len(l.sites))
+	if hasLog && served[req.Standing.History].Promotion <= req.Standing.Promotion {
+		return excluded, nil // each owner checks the log's standing, which a power cut has not set back
+	}
+	if len(l.sites) == 1 && len(served) == 0 {
+		return excluded, nil
+	}
+	all := l.probeAll(ctx, func(ctx context.Context, site int) candidate {
+		return l.probe(ctx, site, name, req, served)
+	})
+	if !hasLog {
+		err = elect(all, name, l.forgetCommand(name))
+	}
+	for i, c := range all {
+		excluded[i] = c.err
+	}
+	return excluded, err
+}
+
+// probeAll probes all sites at once. If one is primary, it waits a while for those that may be too, but are not ready.
+func (l *line) probeAll(ctx context.Context, probe func(ctx context.Context, site int) candidate) []candidate {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	startTimeout := sync.OnceFunc(func() { time.AfterFunc(otherSitesTimeout, cancel) })
+	all, decided := make([]candidate, len(l.sites)), make([]bool, len(l.sites))
+	for {
+		var probing sync.WaitGroup
+		for i, s := range l.sites {
+			if decided[i] {
+				continue
+			}
+			probing.Go(func() {
+				c := probe(ctx, i)
+				if c.err == nil {
+					startTimeout()
+				}
+				all[i], decided[i] = c, c.err == nil || final(c.err, false) || fault.CodeOf(c.err) == fault.NotPrimary || s.down()
+			})
+		}
+		probing.Wait()
+		found := slices.ContainsFunc(all, func(c candidate) bool { return c.err == nil })
+		if !found || !slices.Contains(decided, false) || !beat.Sleep(ctx, connectWait) {
+			return all
+		}
+	}
+}
+
+// probe asks a site for its history, and whether that continues the one that the client has served.
+func (l *line) probe(ctx context.Context, site int, name events.DirectoryName, req api.AttachRequest, served histories) candidate {
+	at := route{site: site}
+	ask := func(s api.ClientStanding) (api.AttachReply, error) {
+		_, reply, err := l.attach(ctx, &at, name, api.AttachRequest{Probe: true, Standing: s})
+		if fault.CodeOf(err) != fault.Usage {
+			return reply, err
+		}
+		// Version 0.2.0 tells its history only to a client that attaches.
+		s.Line, s.Joined = req.Standing.Line, req.Standing.Joined
+		req.Standing = s
+		conn, reply, err := l.attach(ctx, &at, name, req)
+		if err == nil {
+			conn.Close()
+		}
+		return reply, err
+	}
+	reply, err := ask(api.ClientStanding{})
+	c := candidate{url: redact.URL(l.sites[site].URL), err: err, standing: reply.Standing, promotions: reply.Promotions}
+	last, ok := served[c.standing.History]
+	if err != nil || !ok {
+		return c
+	}
+	reply, err = ask(last)
+	c.served, c.lacks = true, reply.Common < last.Seen
+	switch {
+	case fault.CodeOf(err) != fault.SplitBrain:
+		c.err = err
+	case c.promotions == nil || !c.replaced(last):
+		c.err = fault.New(fault.SplitBrain, "%s at %s is older than what this client has served (position %v), as after a fail-over or a restored backup; to serve it anyway, run `%s`",
+			name, c.url, last.Seen, l.forgetCommand(name))
+	}
+	return c
+}

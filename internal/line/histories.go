@@ -1,0 +1,124 @@
+package line
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+
+	"tidemark/events"
+	"tidemark/internal/advice"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+	"tidemark/internal/vfs"
+)
+
+// histories has the last standing that a client had in each history of one directory name, by the history's id: a
+// directory that was created again is another one. Unlike the front log it is synced, and outlasts the line.
+type histories map[string]api.ClientStanding
+
+// historiesFile is named by a hash, because a directory's name can be longer than a file's.
+func (c *identity) historiesFile(name events.DirectoryName) string {
+	return filepath.Join(c.data, "histories", fmt.Sprintf("%x.json", sha256.Sum256([]byte(name.String()))))
+}
+
+func (c *identity) forgetCommand(name events.DirectoryName) string {
+	return advice.Command("gateway", "forget", name.String(), "--data", c.data)
+}
+
+// served reads the file each time, so that [Forget] takes effect in a running gateway.
+func (c *identity) served(name events.DirectoryName) (histories, error) {
+	all, file := histories{}, c.historiesFile(name)
+	text, err := vfs.ReadWhole(c.fs, file)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return all, nil
+	case err == nil && (json.Unmarshal(text, &all) != nil || all == nil):
+		return nil, fault.New(fault.Corrupt, "%s is damaged: check which site is primary, then run `%s`", file, c.forgetCommand(name))
+	}
+	return all, err
+}
+
+// remember stores a standing durably. A failed write is an error only after a promotion: a gateway whose disk is full
+// still follows restarts and take-overs.
+func (c *identity) remember(name events.DirectoryName, s api.ClientStanding) error {
+	all, err := c.served(name)
+	if err != nil {
+		return err
+	}
+	before, file := all[s.History], c.historiesFile(name)
+	if before.Seen == s.Seen {
+		return nil
+	}
+	all[s.History] = api.ClientStanding{History: s.History, Promotion: s.Promotion, Reign: s.Reign, Seen: s.Seen}
+	if before.History == "" {
+		err = errors.Join(c.fs.MkdirAll(filepath.Dir(file)), c.fs.SyncDir(c.data))
+	}
+	if err == nil {
+		err = vfs.WriteWhole(c.fs, file, asJSON(all)(nil))
+	}
+	switch {
+	case err == nil:
+	case before.Promotion != s.Promotion:
+		return fmt.Errorf("record the primary of %s: %w", name, err)
+	default:
+		c.logger.Warn("the directory's last position cannot be recorded", "directory", name.String(), "error", err)
+	}
+	return nil
+}
+
+// Forget lets the client with a data folder serve any history of a directory again. A front log belongs to the
+// forgotten history, so it is moved aside, for which the client must be stopped.
+func Forget(data string, name events.DirectoryName, log *slog.Logger) error {
+	c := &identity{fs: vfs.OS(), data: data, logger: log}
+	if _, err := os.Stat(filepath.Join(data, lockFile)); errors.Is(err, fs.ErrNotExist) {
+		return fault.New(fault.NotFound, "%s is not the data folder of a gateway", data)
+	}
+	lock, lockErr := c.fs.Lock(filepath.Join(data, lockFile))
+	if lockErr == nil {
+		defer func() { _ = lock.Close() }() // nothing was written to it
+	} else if !errors.Is(lockErr, vfs.ErrLocked) {
+		return lockErr
+	}
+	dir, err := c.logOf(name)
+	switch {
+	case err != nil:
+		return err
+	case dir != "" && lockErr != nil:
+		return fault.New(fault.Busy, "the gateway has %s open, or writes to deliver to it: stop the gateway first", name)
+	case dir != "":
+		if err := c.putAside(dir, errors.New("its history is forgotten")); err != nil {
+			return err
+		}
+	}
+	switch err := os.Remove(c.historiesFile(name)); {
+	case !errors.Is(err, fs.ErrNotExist):
+		return err
+	case dir == "":
+		return fault.New(fault.NotFound, "the gateway in %s has no record of %s", data, name)
+	}
+	return nil
+}
+
+// logOf returns the folder of a directory's front log, or "" if it has none.
+func (c *identity) logOf(name events.DirectoryName) (string, error) {
+	lines, err := c.fs.ReadDir(filepath.Join(c.data, linesFolder))
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	for _, line := range lines {
+		dir := filepath.Join(c.data, linesFolder, line)
+		switch kept, _, err := readLog(c.fs, dir); {
+		case errors.Is(err, errNoLog):
+		case err != nil:
+			return "", err
+		case kept.Standing.Directory == name:
+			return dir, nil
+		}
+	}
+	return "", err
+}
