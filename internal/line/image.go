@@ -232,7 +232,7 @@ func joined(n uint64, done func(error)) func(error) {
 func (i *Image) Flush(ctx context.Context, done func(error)) {
 	c := &call{Call: clientwire.Call{Verb: clientwire.Flush}, hold: i.hold, waiter: i.waiter(ctx)}
 	i.start(&c.waiter, done, func() {
-		c.after = i.hold.lastCached
+		c.after = i.line.cache.last
 		i.line.dispatch(c)
 	})
 }
@@ -314,7 +314,7 @@ func (i *Image) Close(ctx context.Context) (err error) {
 	i.Abandon()
 	if c := (&call{Call: clientwire.Call{Verb: clientwire.Flush}, hold: i.hold}); i.wrote.Load() {
 		err = i.line.await(ctx, &c.waiter, i.hold, func() {
-			c.after = i.hold.lastCached
+			c.after = i.line.cache.last
 			i.line.dispatch(c)
 		})
 	}

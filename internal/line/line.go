@@ -101,6 +101,7 @@ type placed struct {
 type cache struct {
 	leases []events.ImageID
 	owed   load
+	last   uint64  // the number of the newest, of any image: a flush covers the whole directory
 	recall *uint64 // that waits for them
 	// rests is until when no request is sent, since the owner had no room for one of them. Calls are served meanwhile.
 	rests time.Time
@@ -206,10 +207,9 @@ type hold struct {
 	images int
 	dead   error
 	// parked are the writes that wait for the right to write, while that is asked for.
-	parked     []*request
-	taking     bool
-	lastCached uint64
-	seen       map[uint64]events.Position // by object
+	parked []*request
+	taking bool
+	seen   map[uint64]events.Position // by object
 }
 
 // unlock gives the lock up, and then calls back who has an answer.

@@ -8,9 +8,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"tidemark/events"
 	"tidemark/internal/clientwire"
 	"tidemark/internal/fault"
 	"tidemark/internal/pipe"
+	"tidemark/internal/vfs"
 )
 
 func TestRequestsWaitOnlyForStarvedCallsThatWillBeAnswered(t *testing.T) {
@@ -104,5 +106,25 @@ func TestFirstRequestThatFailsAtOnceIsLogged(t *testing.T) {
 	}
 	if failed != 3 || strings.Count(log.String(), "within 1m0s: no connection") != 1 {
 		t.Errorf("%d requests failed, and the log says %q", failed, log.String())
+	}
+}
+
+func TestFlushWaitsForTheCachedWritesOfOtherImages(t *testing.T) {
+	t.Parallel()
+	log, err := createLog(vfs.OS(), t.TempDir(), standing{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = log.close() }() // ends the test
+	written := &hold{mode: events.Caching}
+	l := &line{
+		identity: &identity{patience: time.Minute}, log: log, queue: queue{next: 7},
+		cache: cache{leases: []events.ImageID{written.Image}, timer: time.NewTimer(time.Hour)},
+	}
+	answered := false
+	(&Image{line: l, hold: written}).Write(t.Context(), []byte("a"), 0, false, func(err error) { answered = err == nil })
+	(&Image{line: l, hold: &hold{}}).Flush(t.Context(), func(error) {})
+	if after := l.calls.all[0].after; !answered || after != 7 {
+		t.Errorf("the write was answered: %t; the flush waits for request %d, want 7", answered, after)
 	}
 }

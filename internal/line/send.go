@@ -82,7 +82,7 @@ func (l *line) write(r *request) {
 		l.pump()
 		return
 	}
-	r.cached, h.lastCached = true, r.number()
+	r.cached, c.last = true, r.number()
 	c.owed.add(r, 1)
 	l.answer(&r.waiter, nil)
 	switch c.lingering.add(r, 1); {
