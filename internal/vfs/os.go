@@ -1,6 +1,7 @@
 package vfs
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -135,9 +136,50 @@ func (f osFile) PunchHole(off, length int64) error {
 		return sizeErr
 	}
 	if errors.Is(err, unix.EOPNOTSUPP) {
-		return writeZeroes(f, off, length)
+		return f.erase(off, off+length)
 	}
 	return f.punch(off, length)
+}
+
+// erase makes a range read as zeroes on a file system that cannot punch holes. It overwrites only the sectors that
+// have data, because a write into a hole would take space.
+func (f osFile) erase(off, end int64) error {
+	buffer := make([]byte, min(end-off, zeroChunk))
+	for off < end {
+		// A file system that does not know its holes calls everything data, or fails.
+		if data, err := f.Seek(off, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) || data >= end {
+			return nil
+		} else if err == nil {
+			off = data
+		}
+		chunk := buffer[:min(end-off, zeroChunk)]
+		if _, err := f.ReadAt(chunk, off); err != nil {
+			return err
+		}
+		if err := eraseSectors(f, chunk, off); err != nil {
+			return err
+		}
+		off += int64(len(chunk))
+	}
+	return nil
+}
+
+// eraseSectors zeroes each run of sectors in which content, read at off, has other bytes.
+func eraseSectors(f io.WriterAt, content []byte, off int64) error {
+	const sector = 512
+	var zeroes [sector]byte
+	run := off
+	for len(content) > 0 {
+		n := min(sector-off%sector, int64(len(content)))
+		if bytes.Equal(content[:n], zeroes[:n]) {
+			if err := writeZeroes(f, run, off-run); err != nil {
+				return err
+			}
+			run = off + n
+		}
+		content, off = content[n:], off+n
+	}
+	return writeZeroes(f, run, off-run)
 }
 
 func (f osFile) punch(off, length int64) error {
