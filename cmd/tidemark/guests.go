@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"path/filepath"
@@ -16,22 +17,27 @@ import (
 	"tidemark/internal/redact"
 )
 
+func (cfg *serveConfig) guestbookFile() (string, error) {
+	data, err := filepath.Abs(cfg.data) // its own name, also where it is given as "."
+	if err != nil {
+		return "", fmt.Errorf("find a place beside the data folder: %w", err)
+	}
+	return cmp.Or(cfg.guard.guestbook, data+".guests"), nil
+}
+
 // keepGuestbook notes who is let in, and answers who compares, until ctx ends.
 func (p *process) keepGuestbook(ctx context.Context) error {
 	own := map[string]string{guestbook.SiteKey: p.guards.dialer.Public()}
 	for name, key := range p.guards.own {
 		own[name] = key.Public()
 	}
-	data, err := filepath.Abs(p.cfg.data) // its own name, also where it is given as "."
+	file, err := p.cfg.guestbookFile()
 	if err != nil {
-		return fmt.Errorf("find a place beside the data folder: %w", err)
+		return err
 	}
 	cfg := guestbook.Config{
-		Bus: p.bus, Log: p.log.With("part", "guestbook"), File: p.cfg.guard.guestbook, Otherwise: filepath.Join(data, "guests"),
+		Bus: p.bus, Log: p.log.With("part", "guestbook"), File: file, Otherwise: filepath.Join(p.cfg.data, "guests"),
 		Site: p.node.Site.UUID, Name: p.node.Site.Name, Node: p.node.Name, Own: own,
-	}
-	if cfg.File == "" {
-		cfg.File = data + ".guests"
 	}
 	keeper, err := guestbook.New(cfg)
 	if err != nil {

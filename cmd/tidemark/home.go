@@ -2,6 +2,9 @@ package main
 
 import (
 	"context"
+	"errors"
+	"io/fs"
+	"os"
 	"strings"
 
 	"tidemark/internal/advice"
@@ -11,6 +14,28 @@ import (
 	"tidemark/internal/redact"
 	"tidemark/internal/site"
 )
+
+// checkMounted refuses to create a site in a folder whose guestbook shows that it has held one: it is probably a bare
+// mount point. With an outside NATS server or a cluster, an empty folder is how a node's disk is replaced.
+func (p *process) checkMounted(context.Context) error {
+	if p.cfg.newSite || p.cfg.natsURL != "" || p.cfg.natsCluster() != nil {
+		return nil
+	}
+	file, err := p.cfg.guestbookFile()
+	if err != nil {
+		return err
+	}
+	_, bookErr := os.Stat(file)
+	_, storeErr := os.Stat(p.natsDir())
+	if bookErr == nil && errors.Is(storeErr, fs.ErrNotExist) {
+		if evidence, err := site.Examine(p.cfg.data); err != nil || evidence.Founded() {
+			return err // examine says what else is missing
+		}
+		return fault.New(fault.NotReady, "%s holds no site, but %s shows that it did: is a volume not mounted? To create a new, empty site there, start once with --new-site",
+			p.cfg.data, file)
+	}
+	return nil
+}
 
 // examine looks what the data folder says of the site that it belongs to. The streams that the
 // embedded NATS is to have are looked for before it runs: it would make their folder anew,

@@ -75,7 +75,9 @@ func serve(ctx context.Context, cfg serveConfig, log *slog.Logger, out io.Writer
 	defer p.end(nil)
 	p.serving, p.following = make(chan struct{}), make(chan struct{})
 	defer func() { p.locks.release() }()
-	for _, step := range []func(context.Context) error{p.open, p.examine, p.startNATS, p.connect, p.awaitSite, p.awaitCluster, p.join, p.assemble} {
+	for _, step := range []func(context.Context) error{
+		p.checkMounted, p.open, p.examine, p.startNATS, p.connect, p.awaitSite, p.awaitCluster, p.join, p.assemble,
+	} {
 		if err := step(ctx); err != nil {
 			for i := len(p.undo) - 1; i >= 0; i-- {
 				p.undo[i]()

@@ -65,6 +65,7 @@ type serveConfig struct {
 	natsCA           string
 	webhooks         webhookFlags
 	insecure         bool
+	newSite          bool
 	level            slog.Level
 	patience         time.Duration // for an outside NATS server to answer
 
@@ -106,6 +107,7 @@ func (cfg *serveConfig) register(f *pflag.FlagSet) {
 	cfg.journalBytesMax = defaultJournalBytes
 	f.StringVar(&cfg.data, "data", "", "`folder` for images, journals and keys")
 	f.StringVar(&cfg.site, "site", "", "name of the site (default: its stored name)")
+	f.BoolVar(&cfg.newSite, "new-site", false, "create a new site in an empty data folder, although one has been there before")
 	f.StringVar(&cfg.node, "node", "", "name of this node (default: the host's)")
 	f.StringSliceVar(&cfg.services, "services", allServices(), "services to run")
 	f.StringVar(&cfg.natsListen, "nats-listen", defaultNATSListen, "where the embedded NATS server listens")
