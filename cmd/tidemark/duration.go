@@ -97,6 +97,9 @@ type lifetime time.Duration
 // Set implements pflag.Value.
 func (u *lifetime) Set(text string) error {
 	if at, ok := parseMoment(text, time.Local); ok {
+		if err := checkLocalZone(); err != nil && !namesZone(text) {
+			return err
+		}
 		if *u = lifetime(time.Until(at)); *u <= 0 {
 			return fmt.Errorf("%s is over", text)
 		}

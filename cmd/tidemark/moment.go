@@ -126,7 +126,7 @@ func parseLocal(text string, local *time.Location) (time.Time, error) {
 	if !ok {
 		return at, errors.New("write a time like 14:03, 2026-12-18 14:03:20 or 10m ago")
 	}
-	if elsewhere, _ := parseMoment(text, time.FixedZone("", 1)); elsewhere.Equal(at) { // it names its zone
+	if namesZone(text) {
 		return at, nil
 	}
 	for _, other := range []time.Time{at.Add(-time.Hour), at.Add(time.Hour)} {
@@ -134,7 +134,7 @@ func parseLocal(text string, local *time.Location) (time.Time, error) {
 			return at, fmt.Errorf("the clocks showed that twice: write %s or %s", at.Format(time.RFC3339Nano), other.Format(time.RFC3339Nano))
 		}
 	}
-	return at, nil
+	return at, checkLocalZone()
 }
 
 // checkMarkName refuses a name that --at would not take for a mark.

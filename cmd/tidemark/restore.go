@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -39,6 +40,9 @@ without a progress report, not the total time.
 		d, job, err := startJob(ctx, c, s, name, api.PastRestore, api.RestoreRequest{At: at.Moment, Pacing: pacing})
 		if err != nil {
 			return err
+		}
+		if at.Time != 0 {
+			c.say("restoring %s to %s", name, at.Time.Time().Local().Format(time.RFC3339Nano))
 		}
 		if job, err = followJob(ctx, c, s, d, job, events.JobIsConcluded); err != nil {
 			return err

@@ -1,0 +1,37 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"time"
+	_ "time/tzdata" // a container image has no zone files
+)
+
+// checkLocalZone fails if the local time zone could not be loaded, in which case Go takes UTC without a word.
+func checkLocalZone() error {
+	tz, set := os.LookupEnv("TZ")
+	if set {
+		return checkZone(tz, time.Local)
+	}
+	if _, err := os.Lstat("/etc/localtime"); err == nil && time.Local.String() == "UTC" {
+		return errors.New("/etc/localtime names no time zone: set TZ to one like Europe/Berlin, or write the time with its offset")
+	}
+	return nil
+}
+
+// checkZone compares the value of TZ with the zone that Go has made of it.
+func checkZone(tz string, loaded *time.Location) error {
+	if loaded.String() != "UTC" || regexp.MustCompile(`(?i)^:?((UTC|GMT)([+-]?0+)?)?$`).MatchString(tz) {
+		return nil
+	}
+	return fmt.Errorf("TZ=%q is not a known time zone: name one like Europe/Berlin, or write the time with its offset", tz)
+}
+
+// namesZone reports whether a text that [parseMoment] reads means the same moment in every zone.
+func namesZone(text string) bool {
+	here, _ := parseMoment(text, time.UTC)
+	elsewhere, _ := parseMoment(text, time.FixedZone("", 1))
+	return here.Equal(elsewhere)
+}
