@@ -149,6 +149,22 @@ func TestUnitsKeepSeedsOutOfSight(t *testing.T) {
 	}
 }
 
+// Only serve and gateway tell systemd that they are ready: any other unit of type notify stays "activating".
+func TestUnitsHaveTheirTypeUserAndOrder(t *testing.T) {
+	for name, u := range units(t) {
+		want := "exec tidemark-nats"
+		if verb := command(t, u)[1]; verb == "serve" || verb == "gateway" {
+			want = "notify tidemark"
+		}
+		if got := u.Get("Service", "Type") + " " + u.Get("Service", "User"); got != want {
+			t.Errorf("%s has type and user %q, want %q", name, got, want)
+		}
+		if !slices.Contains(u.All("Unit", "Before"), "libvirt-guests.service") {
+			t.Errorf("%s may stop before the guests of its host", name)
+		}
+	}
+}
+
 // TestUnitsAreHardened: what the shared drop-in says reaches every unit.
 func TestUnitsAreHardened(t *testing.T) {
 	for name, u := range units(t) {
