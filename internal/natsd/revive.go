@@ -72,6 +72,9 @@ func (m *Member) revive(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
+	if err := checkAccessible(m.cfg.Dir); err != nil {
+		return err
+	}
 	err := m.server.EnableJetStream(&server.JetStreamConfig{
 		StoreDir: m.cfg.Dir, MaxStore: storeUnlimited, MaxMemory: memoryMax, SyncInterval: lazySync, SyncAlways: true, Strict: true,
 	})
