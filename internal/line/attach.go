@@ -113,9 +113,12 @@ func (l *line) find(ctx context.Context) (conn *pipe.Conn, reply api.AttachReply
 			l.route = at
 			return conn, reply, cut, nil
 		}
-		if hopeless = hopeless && final(why, known); err == nil {
+		switch hopeless = hopeless && final(why, known); {
+		case err == nil:
 			err = why
-		} else {
+		case !known && fault.CodeOf(why) == fault.SplitBrain: // a new code is logged, and this needs an operator
+			err = fault.New(fault.SplitBrain, "%w; %w", why, err)
+		default:
 			err = fault.New(fault.CodeOf(err), "%w; %w", err, why)
 		}
 	}
@@ -291,6 +294,9 @@ func (l *line) end(why error) {
 	l.cache.timer.Stop()
 	l.giveUp(why, func(*waiter) bool { return true })
 	if l.log == nil {
+		if fault.CodeOf(why) == fault.SplitBrain {
+			l.logger.Error("the directory is not served", "directory", l.standing.Directory.String(), "error", why)
+		}
 		return
 	}
 	err := l.log.close()
