@@ -14,6 +14,7 @@ import (
 func TestStopUnderLoad(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
+	sitetest.ProductionTimeouts(t) // a stop that exceeds them ends with an error
 	s := startSite(t, "east")
 	images := []string{"vms/prod/a", "vms/prod/b"}
 	for _, image := range images {

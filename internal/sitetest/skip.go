@@ -19,8 +19,8 @@ func Long(t testing.TB) {
 // CI, and with -tags long.
 func Medium(t testing.TB) {
 	t.Helper()
-	if !inCI() {
-		Long(t)
+	if !inCI() && !LongRun {
+		t.Skip("medium test: run it with CI=1 or -tags long")
 	}
 }
 

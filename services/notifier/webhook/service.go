@@ -1,6 +1,7 @@
 package webhook
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -44,6 +45,7 @@ type Service struct {
 
 // New returns a service that does nothing before Run.
 func New(d Deps) *Service {
+	d.Timeouts = cmp.Or(d.Timeouts, DefaultTimeouts())
 	s := &Service{
 		bus: d.Bus, site: d.Site, log: d.Log, metrics: newMetrics(d.Metrics), timeouts: d.Timeouts,
 		policy: DefaultPolicy(d.Config.GiveUp), letters: newLetters(), began: time.Now(),
