@@ -189,7 +189,11 @@ func (l *line) resume(conn *pipe.Conn, reply api.AttachReply) (err error) {
 	l.mu.Lock()
 	defer l.unlock()
 	if err := l.remember(l.standing.Directory, reply.Standing); err != nil {
-		return err
+		if reply.Standing.Promotion != l.standing.Promotion {
+			return err
+		}
+		// A gateway whose disk is full still follows restarts and take-overs.
+		l.logger.Warn("the directory is served without a record of its new tag", "error", err)
 	}
 	if reply.Common < l.standing.Seen {
 		l.common = min(reply.Common, cmp.Or(l.common, reply.Common))

@@ -38,13 +38,12 @@ func (c *identity) served(name events.DirectoryName) (histories, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return all, nil
 	case err == nil && (json.Unmarshal(text, &all) != nil || all == nil):
-		return nil, fault.New(fault.Corrupt, "%s is damaged: check which site is primary, then run `%s`", file, c.forgetCommand(name))
+		return nil, fault.New(fault.Corrupt, "%s is damaged: make sure that %s is primary at one site only, then remove the file", file, name)
 	}
 	return all, err
 }
 
-// remember stores a standing durably. A failed write is an error only after a promotion: a gateway whose disk is full
-// still follows restarts and take-overs.
+// remember stores a standing durably.
 func (c *identity) remember(name events.DirectoryName, s api.ClientStanding) error {
 	all, err := c.served(name)
 	if err != nil {
@@ -61,12 +60,8 @@ func (c *identity) remember(name events.DirectoryName, s api.ClientStanding) err
 	if err == nil {
 		err = vfs.WriteWhole(c.fs, file, asJSON(all)(nil))
 	}
-	switch {
-	case err == nil:
-	case before.Promotion != s.Promotion:
+	if err != nil {
 		return fmt.Errorf("record the primary of %s: %w", name, err)
-	default:
-		c.logger.Warn("the directory's last position cannot be recorded", "directory", name.String(), "error", err)
 	}
 	return nil
 }
