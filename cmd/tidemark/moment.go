@@ -101,6 +101,9 @@ func parsePastTime(text string, now time.Time) (time.Time, error) {
 		return now.Add(-back), err
 	}
 	onDay := func(days int, clock string) (time.Time, error) {
+		if err := checkLocalZone(); err != nil { // the date is local, even if the clock names a zone
+			return time.Time{}, err
+		}
 		return parseLocal(now.AddDate(0, 0, days).Format(time.DateOnly)+" "+clock, now.Location())
 	}
 	switch day, clock, _ := strings.Cut(text, " "); {

@@ -16,7 +16,7 @@ func checkLocalZone() error {
 		return checkZone(tz, time.Local)
 	}
 	if _, err := os.Lstat("/etc/localtime"); err == nil && time.Local.String() == "UTC" {
-		return errors.New("/etc/localtime names no time zone: set TZ to one like Europe/Berlin, or write the time with its offset")
+		return errors.New("/etc/localtime names no time zone: set TZ to one like Europe/Berlin, or write date, time and offset")
 	}
 	return nil
 }
@@ -26,7 +26,7 @@ func checkZone(tz string, loaded *time.Location) error {
 	if loaded.String() != "UTC" || regexp.MustCompile(`(?i)^:?((UTC|GMT)([+-]?0+)?)?$`).MatchString(tz) {
 		return nil
 	}
-	return fmt.Errorf("TZ=%q is not a known time zone: name one like Europe/Berlin, or write the time with its offset", tz)
+	return fmt.Errorf("TZ=%q is not a known time zone: name one like Europe/Berlin, or write date, time and offset", tz)
 }
 
 // namesZone reports whether a text that [parseMoment] reads means the same moment in every zone.
