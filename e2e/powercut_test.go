@@ -31,7 +31,7 @@ const (
 // not touch, must come to hold the same.
 //
 // The site runs in the test's process on disks that know what was synced
-// (harness_disk_test.go). TIDEMARK_E2E_LONG=30m lets it run for so long.
+// (harness_disk_test.go). TIDEMARK_E2E_LONG=30m with -tags long lets it run for so long.
 func TestPowerCut(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()

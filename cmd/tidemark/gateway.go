@@ -94,12 +94,12 @@ func newGatewayForget(c *cli) *cobra.Command {
 	var data string
 	cmd := &cobra.Command{
 		Use: "forget POOL/DIR --data DIR", Short: "Let a gateway serve an older history of a directory", Args: takes(1, 1),
-		Long: `A gateway refuses a site whose copy of a directory is older than what it has
-served: a replaced primary, or a restored backup. This command ends that refusal.
+		Long: `A gateway refuses a site that lacks the last tag under which it has served a
+directory, such as a replaced primary. This command ends that refusal.
 Shut the directory's guests down first, because their disks go back in time.
 
 The gateway may be running, unless it has the directory open or writes to deliver
-to it. Such writes are moved to DIR/refused.`,
+to it. Such writes are moved to DIR/refused. Run the command as the gateway's user.`,
 		RunE: func(_ *cobra.Command, args []string) error {
 			c.acting = true
 			name, err := events.ParseDirectory(args[0])
