@@ -9,8 +9,8 @@ import (
 	"tidemark/internal/line"
 )
 
-// leave has a user close the directory and stop, so that it has no front log.
-func (s *site) leave(name string) {
+// signOff has a user close the directory and stop, so that it has no front log.
+func (s *site) signOff(name string) {
 	s.t.Helper()
 	u := s.users[name]
 	u.dir.Close()
@@ -26,19 +26,19 @@ func TestReplacedPrimaryIsRefusedUntilItIsForgotten(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, brief)
 	s.play("a create n; a write n 0 a; a close n")
-	s.leave("a")
+	s.signOff("a")
 	old := s.point()
 	s.promoteByForce(old)
 	s.back("a")
 	s.revive("a")
 	s.play("a write n 0 b; a close n")
-	s.leave("a")
+	s.signOff("a")
 
 	s.startFrom(old, "")
 	s.back("a")
 	s.revive("a")
 	s.wantRefused("a view n", "split_brain", "gateway forget")
-	s.leave("a")
+	s.signOff("a")
 	must(t, s.forget("a"))
 	s.wantError("forgetting twice", s.forget("a"), "not_found")
 	s.revive("a")
