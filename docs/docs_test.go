@@ -285,8 +285,8 @@ func (c *commandLine) check(t *testing.T, words []string) string {
 			if !slices.Contains(node.flags, flag) {
 				return "tidemark " + strings.Join(path, " ") + " has no flag " + flag
 			}
-			// Of the flags that stand before a command, these take a value.
-			if !hasValue && slices.Contains([]string{"--nats-url", "--creds", "-o", "--output", "--timeout"}, flag) {
+			// Of the flags that stand where a command could, these take a value.
+			if !hasValue && slices.Contains([]string{"--nats-url", "--creds", "-o", "--output", "--timeout", "--data", "--nbd"}, flag) {
 				i++
 			}
 		case slices.Contains(node.subs, word):
