@@ -240,3 +240,22 @@ func TestClientThatBeginsARecoveryWithoutRoomIsNotAnsweredWithoutItsMark(t *test
 		t.Errorf("the mark is %q: %v", boot, err)
 	}
 }
+
+// An entry that waits for room was never answered, so giving it up is no failure of the close.
+func TestDirectoryClosesInOrderWhileAnEntryWaitsForRoom(t *testing.T) {
+	t.Parallel()
+	at := sitetest.Start(t, "east")
+	o := &fullOwner{Space: guardedSpace(func() error { return nil }), refused: space.Placed}
+	withSpace(t, at, o, nil)
+	s, _ := start(t, at)
+	d := acquire(t, s)
+	o.full.Store(true)
+	w := d.life.writer
+	w.owe(events.Notice{What: events.RecoveryBegan}.Entry())
+	sitetest.Eventually(t, "the writer tries to log the entry", func() bool {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		return w.turn == runner
+	})
+	release(t, s, d, false)
+}

@@ -26,7 +26,11 @@ func (w *writer) run(ctx context.Context) error {
 		b, wait := w.take()
 		if b != nil {
 			err := w.publish(ctx, b)
-			if errors.Is(err, bus.ErrFull) && ctx.Err() == nil {
+			if errors.Is(err, bus.ErrFull) {
+				if ctx.Err() != nil { // none of these changes was answered, so the directory still closes in order
+					w.fail(err, b)
+					return ctx.Err()
+				}
 				err = w.refuse(ctx, err, b)
 				b = nil
 			}
