@@ -10,11 +10,7 @@ import (
 	"tidemark/internal/api"
 	"tidemark/internal/pipe"
 	"tidemark/internal/sitetest"
-	"tidemark/services/journal"
 )
-
-// soonAway has the owner take a client to be away after a time that a test can wait for.
-func soonAway(to *journal.Timeouts) { to.ClientAway = 2 * time.Second }
 
 // leave severs a user's link, and returns when the owner has missed it, which takes seconds.
 func (s *site) leave(name string) {

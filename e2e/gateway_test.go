@@ -142,6 +142,7 @@ func TestGatewayComesBackToAnotherWriter(t *testing.T) {
 			return unless(contains(strings.Join(all, "\n"), says), "none of %q says %q", all, says)
 		})
 	}
+	disconnect(t, r.conn)
 	r.exports().put(guestImage, 2*4096, textBlock("anew"))
 	s.demandHolds(guestImage, "other 0", "other 1", "anew")
 }

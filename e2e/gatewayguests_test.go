@@ -87,7 +87,7 @@ func (g *tenant) run(ctx context.Context) {
 		for g.conn.Store(conn); err == nil; <-pace {
 			err = g.access(ctx, conn)
 		}
-		hangUp(conn)
+		_ = conn.Close(ctx) // in order, if it stands: that ends the errors after a loss
 	}
 }
 

@@ -191,22 +191,28 @@ func makeInitramfs(t *testing.T, dir string) string {
 	return path
 }
 
-// qemuShell is a qemu-io that stays connected, and is given one command at a time.
+// qemuShell is a qemu-io, or a qemu's monitor, that stays connected, and is given one command at a time.
 type qemuShell struct {
 	*process
-	t     *testing.T
-	in    io.Writer
-	asked int
+	t      *testing.T
+	in     io.Writer
+	prompt string
+	asked  int
 }
 
 func startQemuIO(t *testing.T, args []string) *qemuShell {
 	t.Helper()
-	cmd := exec.Command("qemu-io", args...)
+	return startShell(t, "qemu-io", "qemu-io> ", args)
+}
+
+func startShell(t *testing.T, program, prompt string, args []string) *qemuShell {
+	t.Helper()
+	cmd := exec.Command(program, args...)
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &qemuShell{t: t, in: in, process: startCommand(t, "qemu-io", filepath.Join(t.TempDir(), "log"), cmd)}
+	return &qemuShell{t: t, in: in, prompt: prompt, process: startCommand(t, program, filepath.Join(t.TempDir(), "log"), cmd)}
 }
 
 // send begins a command.
@@ -215,13 +221,23 @@ func (q *qemuShell) send(format string, args ...any) {
 	_, _ = fmt.Fprintf(q.in, format+"\n", args...) // if it has ended, done says so
 }
 
+func (q *qemuShell) run(command string) {
+	q.t.Helper()
+	q.send("%s", command)
+	q.done()
+}
+
+func (q *qemuShell) awaitPrompt() {
+	q.t.Helper()
+	awaitEvery(q.t, time.Millisecond, patience, "qemu answers", func() error {
+		return unless(strings.Count(q.out.String(), q.prompt) > q.asked, "%s\n%s", &q.out, q.lastWords())
+	})
+}
+
 // done waits for the prompt after the last command. No command may have failed.
 func (q *qemuShell) done() {
 	q.t.Helper()
-	awaitEvery(q.t, time.Millisecond, patience, "qemu-io answers", func() error {
-		return unless(strings.Count(q.out.String(), "qemu-io> ") > q.asked, "%s\n%s", &q.out, q.lastWords())
-	})
-	if contains(q.out.String(), "failed") {
+	if q.awaitPrompt(); contains(q.out.String(), "failed") {
 		q.t.Fatalf("qemu-io: %s\n%s", &q.out, q.lastWords())
 	}
 }

@@ -61,6 +61,22 @@ func TestSoftMaster(t *testing.T) {
 	}
 	c.start(soft)
 	awaitDelivered(soft, 1)
+	reconnected := soft.dial(clusterImage)
+	demandEIO(t, reconnected)
+	hangUp(reconnected)
+	soft.kill()
+	c.start(soft)
+	awaitDelivered(soft, 0)
+	reconnected = soft.dial(clusterImage)
+	defer hangUp(reconnected)
+	demandEIO(t, reconnected)
+	owner.must("client", "clear", clusterImage)
+	await(t, patience, "the clear reaches the soft master", func() error {
+		conn := soft.dial(clusterImage)
+		defer hangUp(conn)
+		return conn.Flush(t.Context())
+	})
+	demandEIO(t, reconnected)
 	for _, node := range []*site{owner, soft} {
 		demandTextAt(node, clusterImage, first, "hardout a quorum")
 		demandTextAt(node, clusterImage, second, "apart")

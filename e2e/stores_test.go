@@ -3,6 +3,7 @@ package e2e_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -210,10 +211,9 @@ func (s *stored) goOn(t *testing.T) {
 func (s *site) put(image string, offset uint64, data []byte) {
 	s.t.Helper()
 	conn := s.dial(image)
-	defer hangUp(conn)
 	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
 	defer cancel()
-	if err := conn.WriteAt(ctx, data, offset, true); err != nil {
+	if err := errors.Join(conn.WriteAt(ctx, data, offset, true), conn.Close(ctx)); err != nil {
 		s.t.Fatalf("write to %s at %s: %v", image, s.name, err)
 	}
 }

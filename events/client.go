@@ -68,9 +68,10 @@ const (
 	ImageOrphaned  NoticeKind = "orphaned" // Image goes once nobody holds it
 	RequestRefused NoticeKind = "refused"  // the first one about Image and Snapshot, or one about names; Text says why
 
-	RecoveryBegan     NoticeKind = "recovering" // it and the next two are of no client
+	RecoveryBegan     NoticeKind = "recovering" // it and those below are of no client
 	RecoveryEnded     NoticeKind = "recovered"
 	ClientsConfigured NoticeKind = "configured" // Policy
+	ImageCleared      NoticeKind = "cleared"    // an operator has accepted the losses of Image so far
 )
 
 // Notice is a change in what a directory knows of its clients. Its entry is a [Flushed], which changes nothing

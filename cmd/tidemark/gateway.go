@@ -15,7 +15,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/events"
 	"tidemark/internal/fault"
 	"tidemark/internal/line"
 	"tidemark/internal/nbd"
@@ -81,7 +80,7 @@ Sockets that a service manager passes (LISTEN_FDS) are served too.`,
 	f.StringArrayVar(&cfg.nbd, "nbd", nil, "`address` for NBD clients: HOST:PORT or unix:PATH, may be repeated (default: unix:DIR/nbd.sock)")
 	f.StringArrayVar(&cfg.urls, "nats-url", nil, "a site's NATS `URL`, or @FILE that holds it; may be repeated (env TIDEMARK_NATS_URL, default "+defaultNATS+")")
 	f.StringArrayVar(&cfg.creds, "creds", nil, "NATS credentials `file`: one for all sites, or one for each (env TIDEMARK_CREDS)")
-	durationVar(f, &cfg.patience, "patience", line.PatienceDefault, "how long a request waits for an owner")
+	durationVar(f, &cfg.patience, "patience", line.PatienceDefault, "how long a request waits for an owner, or for an idle writer")
 	f.StringVar(&cfg.cache, "cache", cacheNone, "none, or writeback to answer writes from the front log")
 	f.StringVar(&cfg.level, "log-level", "info", "debug, info, warn or error")
 	cfg.nbdTLS.register(f, listenerNBD)
@@ -102,9 +101,9 @@ The gateway may be running, unless it has the directory open or writes to delive
 to it. Such writes are moved to DIR/refused. Run the command as the gateway's user.`,
 		RunE: func(_ *cobra.Command, args []string) error {
 			c.acting = true
-			name, err := events.ParseDirectory(args[0])
+			name, err := parseDirectory(args[0])
 			if err != nil {
-				return fault.New(fault.Usage, "%w", err)
+				return err
 			}
 			if data == "" {
 				return fault.New(fault.Usage, "name the gateway's folder with --data")
@@ -129,7 +128,7 @@ func leaveProcessors() {
 
 // client checks the flags, and returns what they say of the way to the sites.
 func (cfg *gatewayConfig) client(c *cli) (line.Config, error) {
-	client := line.Config{Data: cfg.data, Name: cfg.name, Patience: cfg.patience, Writeback: strings.EqualFold(cfg.cache, cacheWriteback)}
+	client := line.Config{Gateway: true, Data: cfg.data, Name: cfg.name, Patience: cfg.patience, Writeback: strings.EqualFold(cfg.cache, cacheWriteback)}
 	if cfg.urls == nil {
 		cfg.urls = []string{c.natsURL}
 	}

@@ -25,11 +25,13 @@ const (
 
 func newClient(c *cli) *cobra.Command {
 	return group("client", "Manage the gateways and programs that a directory knows",
-		newClientList(c), newClientEvict(c), newClientClear(c), newClientSet(c))
+		newClientList(c), newClientEvict(c), newClientClear(c), newClientHandOver(c), newClientSet(c))
 }
 
+type clientsFunc func(ctx context.Context, s *client, name events.DirectoryName, which string) error
+
 // requestClients makes a command's code out of a function of POOL/DIR [CLIENT].
-func requestClients(c *cli, f func(ctx context.Context, s *client, name events.DirectoryName, which string) error) func(*cobra.Command, []string) error {
+func requestClients(c *cli, f clientsFunc) func(*cobra.Command, []string) error {
 	return c.request(func(ctx context.Context, s *client, args []string) error {
 		name, err := parseDirectory(args[0])
 		which := strings.TrimSpace(strings.Join(args[1:], ""))
@@ -96,28 +98,75 @@ CLIENT is an id or a name. Without it, all clients that are away are evicted.
 The guests of an evicted client get errors until they open their images anew.
 Writes that it has not delivered are refused when it returns, and kept in a
 conflict image. With -o json, prints the clients as they were before.`,
-		RunE: dismissClients(c, api.ClientEvict, "evicted", "no client is away: name one to evict it while it is connected",
-			"writes that an evicted client has not delivered are refused when it returns, and kept in a conflict image"),
+		RunE: requestClients(c, dismissClients(c, api.ClientEvict, "evicted", "no client is away: name one to evict it while it is connected",
+			"writes that an evicted client has not delivered are refused when it returns, and kept in a conflict image")),
 	}
 }
 
 func newClientClear(c *cli) *cobra.Command {
+	clearClients := dismissClients(c, api.ClientClear, "cleared", "no client is stale or evicted: name one to clear it while it is delayed",
+		"a cleared client that returns joins as a new one; writes that it has not delivered are kept in a conflict image")
 	return &cobra.Command{
-		Use: "clear POOL/DIR [CLIENT]", Short: "Forget a client that is away or evicted", Args: takes(1, 2),
+		Use: "clear POOL/DIR [CLIENT]", Short: "Forget a client that is away or evicted, or an image's losses", Args: takes(1, 2),
 		Long: `Removes a client from the directory's list, and closes the images it has open.
 CLIENT is an id or a name. Without it, all stale and evicted clients are cleared.
 A connected client must be stopped or evicted first.
 
 A cleared client that returns joins as a new one. Writes that it has not delivered
-are kept in a conflict image. With -o json, prints the clients as they were before.`,
-		RunE: dismissClients(c, api.ClientClear, "cleared", "no client is stale or evicted: name one to clear it while it is delayed",
-			"a cleared client that returns joins as a new one; writes that it has not delivered are kept in a conflict image"),
+are kept in a conflict image. With -o json, prints the clients as they were before.
+
+With POOL/DIR/IMAGE, ends the errors that gateways and soft masters give after that
+image has lost writes, and a gateway's wait for a guest whose connection broke.
+Stop the guest first: if it connects again, nothing tells it of the loss.`,
+		RunE: requestClients(c, func(ctx context.Context, s *client, name events.DirectoryName, which string) error {
+			err := clearClients(ctx, s, name, which)
+			image, noImage := parseImage(name.String())
+			if fault.CodeOf(err) != fault.NotFound || which != "" || noImage != nil {
+				return err
+			}
+			switch _, imageErr := askByName[api.Nothing](ctx, s, image.DirectoryName, api.ClientClearImage, api.ImageRequest{Image: image.Image}); {
+			case fault.CodeOf(imageErr) == fault.NotFound:
+				return fault.New(fault.NotFound, "%w; nor is there such an image", err)
+			case imageErr != nil:
+				return imageErr
+			}
+			return c.show(map[string]string{"cleared": image.String()}, func(t *table) { t.row("cleared " + image.String()) })
+		}),
+	}
+}
+
+func newClientHandOver(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "hand-over POOL/DIR/IMAGE", Short: "Make an image's writer give up its right to write", Args: takes(1, 1),
+		Long: `Makes all answered writes of the image safe, and ends its writer's right. The next
+one to write gets the right. Use it when a guest has moved to another host while
+its old connection stays open.
+
+The former writer keeps the image open. Once another has written, its writes fail,
+and so do its reads of what the other has changed.`,
+		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
+			name, err := parseImage(args[0])
+			if err != nil {
+				return err
+			}
+			done, err := askByName[api.HandOver](ctx, s, name.DirectoryName, api.ClientHandOver, api.ImageRequest{Image: name.Image})
+			if err != nil {
+				return err
+			}
+			return c.show(done, func(t *table) {
+				if done.From == "" {
+					t.row(done.Image + " has no writer")
+				} else {
+					t.row(done.From + " has handed " + done.Image + " over")
+				}
+			})
+		}),
 	}
 }
 
 // dismissClients is the code of evict and clear. It says none if the request was done to nobody, else follows.
-func dismissClients(c *cli, request, done, none, follows string) func(*cobra.Command, []string) error {
-	return requestClients(c, func(ctx context.Context, s *client, name events.DirectoryName, which string) error {
+func dismissClients(c *cli, request, done, none, follows string) clientsFunc {
+	return func(ctx context.Context, s *client, name events.DirectoryName, which string) error {
 		all, err := askByName[[]api.KnownClient](ctx, s, name, request, api.ClientRequest{Client: which})
 		if err != nil {
 			return err
@@ -133,7 +182,7 @@ func dismissClients(c *cli, request, done, none, follows string) func(*cobra.Com
 			c.say("%s %d of the clients of %s: %s", done, len(all), name, follows)
 		}
 		return err
-	})
+	}
 }
 
 func newClientSet(c *cli) *cobra.Command {

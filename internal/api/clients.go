@@ -11,11 +11,13 @@ import (
 
 // Requests about the clients of a directory, which its owner answers at a primary.
 const (
-	ClientAttach = "client.attach" // AttachRequest -> AttachReply
-	ClientList   = "client.list"   // Nothing -> []KnownClient
-	ClientEvict  = "client.evict"  // ClientRequest -> []KnownClient: those that it was done to
-	ClientClear  = "client.clear"  // the same
-	ClientSet    = "client.set"    // ClientSetRequest -> ClientSettings
+	ClientAttach     = "client.attach"     // AttachRequest -> AttachReply
+	ClientList       = "client.list"       // Nothing -> []KnownClient
+	ClientEvict      = "client.evict"      // ClientRequest -> []KnownClient: those that it was done to
+	ClientClear      = "client.clear"      // the same
+	ClientSet        = "client.set"        // ClientSetRequest -> ClientSettings
+	ClientHandOver   = "client.handover"   // ImageRequest -> HandOver
+	ClientClearImage = "client.clearimage" // ImageRequest -> Nothing
 	// ClientPipe and one more token is where the owner's end of a pipe listens.
 	ClientPipe = "client.pipe."
 )
@@ -65,6 +67,12 @@ type AttachReply struct {
 // ClientRequest names a client by its id or its name; empty: all that are away.
 type ClientRequest struct {
 	Client string `json:"client"`
+}
+
+// HandOver says who has given up the right to write to an image.
+type HandOver struct {
+	Image string `json:"image"`
+	From  string `json:"from"` // empty if nobody had it
 }
 
 // The states of a [KnownClient].

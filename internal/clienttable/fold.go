@@ -82,6 +82,11 @@ func (t *Table) notice(n *events.Notice, version events.Position, asked bool) {
 		t.Recovering = n.What == events.RecoveryBegan
 	case events.ClientsConfigured:
 		t.Policy = n.Policy
+	case events.ImageCleared:
+		if t.Cleared == nil {
+			t.Cleared = map[events.ImageID]events.Position{}
+		}
+		t.Cleared[n.Image] = version
 	case events.ClientJoined:
 		if t.Clients == nil {
 			t.Clients = map[events.ClientID]*Client{}
@@ -145,7 +150,9 @@ func (t *Table) Replay(position events.Position, images ...events.ImageID) {
 // Prune forgets what it says of images that are no more.
 func (t *Table) Prune(exists func(events.ImageID) bool) {
 	t.Orphans = slices.DeleteFunc(t.Orphans, func(id events.ImageID) bool { return !exists(id) })
-	maps.DeleteFunc(t.Replayed, func(id events.ImageID, _ events.Position) bool { return !exists(id) })
+	gone := func(id events.ImageID, _ events.Position) bool { return !exists(id) }
+	maps.DeleteFunc(t.Replayed, gone)
+	maps.DeleteFunc(t.Cleared, gone)
 	for _, c := range t.Clients {
 		c.Holds = slices.DeleteFunc(c.Holds, func(h Hold) bool { return !exists(h.Image) })
 	}

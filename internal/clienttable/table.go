@@ -25,6 +25,8 @@ type Table struct {
 	// Replayed has the position of the last replay to each image. Its versions do not show that it has changed there.
 	Replayed map[events.ImageID]events.Position `json:"replayed,omitempty"`
 	Orphans  []events.ImageID                   `json:"orphans,omitempty"`
+	// Cleared has the position of the last [events.ImageCleared] of each image.
+	Cleared map[events.ImageID]events.Position `json:"cleared,omitempty"`
 }
 
 // Client is one client's record.
@@ -92,14 +94,14 @@ func Effective(p events.ClientPolicy) events.ClientPolicy {
 
 // Empty reports whether the table says nothing.
 func (t *Table) Empty() bool {
-	return len(t.Clients) == 0 && len(t.Orphans)+len(t.Replayed) == 0 && !t.Recovering && t.Policy == events.ClientPolicy{}
+	return len(t.Clients) == 0 && len(t.Orphans)+len(t.Replayed)+len(t.Cleared) == 0 && !t.Recovering && t.Policy == events.ClientPolicy{}
 }
 
 // Clone returns a table that shares nothing with this one that a fold changes.
 func (t *Table) Clone() Table {
 	clone := *t
 	clone.Clients, clone.Orphans = maps.Clone(t.Clients), slices.Clone(t.Orphans)
-	clone.Replayed = maps.Clone(t.Replayed)
+	clone.Replayed, clone.Cleared = maps.Clone(t.Replayed), maps.Clone(t.Cleared)
 	for id, c := range clone.Clients {
 		clone.Clients[id] = c.Clone()
 	}

@@ -14,9 +14,9 @@ const (
 	Extents                 // the name of a bitmap, or "" -> []nbd.Extent
 	Bitmaps                 // -> []string
 	Flush                   // what is answered is safe
-	Claim                   // wait until other writers have gone, or end the right of those who are away
+	Claim                   // ClaimRequest -> ClaimReply: wait until other writers have gone, or end the right of those who are away
 
-	Lookup    // Name, or the call's subject -> Description
+	Lookup    // Name, or the call's subject -> Description, or Opened
 	Recovered // Recovery -> Verdict; it ends the replay on each new pipe, and nothing else is called before
 	Returned  // the call's id is the recall of [Leases]; it has no answer
 	Leave     // the client holds nothing, and is to be forgotten
@@ -44,6 +44,26 @@ type Description struct {
 	Version    events.Position `json:"version,omitzero"` // of the image
 }
 
+// Opened describes what a client has just opened. Clients send a [Description] back to owners, and older ones refuse
+// fields that they do not know.
+type Opened struct {
+	Description
+	Shared  bool            `json:"shared,omitempty"`
+	Cleared events.Position `json:"cleared,omitzero"` // see [clienttable.Table]
+}
+
+// ClaimRequest says how a client waits for other writers.
+type ClaimRequest struct {
+	Patient bool `json:"patient,omitempty"` // it waits on while the writer is idle and flushed
+	// Yielded is where it has handed the image over. If another has written since, it waits for nobody.
+	Yielded events.Position `json:"yielded,omitzero"`
+}
+
+// ClaimReply tells a patient client to ask again, because an idle writer still has the right.
+type ClaimReply struct {
+	Again bool `json:"again,omitempty"`
+}
+
 // Recovery is what a client says when it has replayed all that it had.
 type Recovery struct {
 	// Open is what it still uses. Its other holds end.
@@ -63,4 +83,6 @@ type Seen struct {
 type Verdict struct {
 	Holds  []clienttable.Hold `json:"holds"`
 	Reason string             `json:"reason,omitempty"` // why others are gone
+	// Cleared is that of [clienttable.Table], for the images that the client uses.
+	Cleared map[events.ImageID]events.Position `json:"cleared,omitempty"`
 }

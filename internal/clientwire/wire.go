@@ -14,6 +14,9 @@
 //	cached    Before: the lease's position the client has answered it itself
 //	replayed  those of its outcome         an owner has answered it, and the journal has lost it
 //
+// The outcome of a request for the right to write has two versions in Before: the image's, and the base, which is that
+// of its content. A fresh request after a hand-over has the hand-over's position there.
+//
 // Requests are carried out in the order of their numbers. Changes of data may follow each other at once, and after
 // one has failed the owner ends the pipe, so that no later one passes it. Any other request is a barrier: it is
 // sent when all before it are answered, and nothing numbered follows until it is. Calls change nothing that a

@@ -208,7 +208,7 @@ func (c Catalog) Refusals() []api.Handler {
 		api.SnapCreate, api.SnapRemove, api.SnapRename, api.SnapProtect, api.SnapUnprotect, api.SnapRollback,
 		api.SnapLimit, api.JournalLoss, api.JournalReset, api.JournalResetLocal, api.JournalDisconnect, api.JournalImport,
 		api.ImageCommit, api.ImagePull, api.PastSet, api.PastRestore, api.MarkSet, api.MarkRemove,
-		api.ClientList, api.ClientEvict, api.ClientClear, api.ClientSet,
+		api.ClientList, api.ClientEvict, api.ClientClear, api.ClientSet, api.ClientHandOver, api.ClientClearImage,
 	} {
 		handlers = append(handlers, api.On(api.HolderSubject(c.ID, request),
 			func(context.Context, any) (api.Nothing, error) { return api.Nothing{}, refuse() }))

@@ -36,6 +36,8 @@ type route struct {
 	id   events.DirectoryID
 	// chosen is set once the line has been attached. From then on its standing keeps it from a replaced primary.
 	chosen bool
+	// kept is that of the site's [candidate], for the first attach.
+	kept events.Position
 }
 
 // run keeps the line attached until ctx ends, or the directory is no more.
@@ -89,10 +91,10 @@ func (l *line) find(ctx context.Context) (conn *pipe.Conn, reply api.AttachReply
 		req.Floor = l.log.floor
 	}
 	l.mu.Unlock()
-	excluded := make([]error, len(l.sites))
+	candidates := make([]candidate, len(l.sites))
 	if !l.route.chosen {
-		if excluded, err = l.choose(ctx, name, req, known); err != nil {
-			if final(err, known) {
+		if candidates, err = l.choose(ctx, name, req, known); err != nil {
+			if !known && final(err, known) { // a log waits for the operator
 				l.stop(err)
 			}
 			return nil, reply, nil, err
@@ -105,7 +107,8 @@ func (l *line) find(ctx context.Context) (conn *pipe.Conn, reply api.AttachReply
 			at.id = l.route.id
 		}
 		cut = l.sites[at.site].cut.Rung()
-		why := excluded[at.site]
+		at.kept = candidates[at.site].kept
+		why := candidates[at.site].err
 		if why == nil {
 			conn, reply, why = l.attach(ctx, &at, name, req)
 		}
@@ -184,16 +187,36 @@ func (l *line) attach(ctx context.Context, at *route, name events.DirectoryName,
 	return conn, reply, err
 }
 
+// reconcile stores the standing that an owner has given, and the losses that no replay can repair.
+func (l *line) reconcile(reply api.AttachReply) error {
+	kept := cmp.Or(l.route.kept, ongoing)
+	if reply.Common < l.standing.Seen {
+		kept = reply.Common
+	}
+	drop := func(written positions) error { return l.dropLost(reply.Standing.History, written, kept) }
+	if l.log != nil && reply.Last < l.log.floor {
+		if err := drop(l.standing.Written); err != nil {
+			return err
+		}
+	}
+	for image, last := range l.standing.Written { // replays give them new positions
+		l.standing.Written[image] = min(last, kept)
+	}
+	err := l.remember(l.standing.Directory, reply.Standing, drop)
+	if err != nil && reply.Standing.Reign == l.standing.Reign {
+		// A gateway whose disk is full still follows restarts and take-overs, which lose nothing that was flushed.
+		l.logger.Warn("the directory is served without a record of its new tag", "error", err)
+		return nil
+	}
+	return err
+}
+
 // resume takes what the journal has of the line, and begins to send what it lacks.
 func (l *line) resume(conn *pipe.Conn, reply api.AttachReply) (err error) {
 	l.mu.Lock()
 	defer l.unlock()
-	if err := l.remember(l.standing.Directory, reply.Standing); err != nil {
-		if reply.Standing.Promotion != l.standing.Promotion {
-			return err
-		}
-		// A gateway whose disk is full still follows restarts and take-overs.
-		l.logger.Warn("the directory is served without a record of its new tag", "error", err)
+	if err := l.reconcile(reply); err != nil {
+		return err
 	}
 	if reply.Common < l.standing.Seen {
 		l.common = min(reply.Common, cmp.Or(l.common, reply.Common))
@@ -219,7 +242,7 @@ func (l *line) resume(conn *pipe.Conn, reply api.AttachReply) (err error) {
 		if i := slices.IndexFunc(reply.Outcomes, func(o clienttable.Outcome) bool { return o.Number == r.number() }); i >= 0 {
 			o = reply.Outcomes[i]
 		}
-		l.finish(r, o)
+		l.finish(r, o, o.Version)
 		answered = append(answered, r)
 	}
 	l.conclude(answered)
@@ -304,6 +327,9 @@ func (l *line) end(why error) {
 		return
 	}
 	err := l.log.close()
+	if fault.CodeOf(why) == fault.SplitBrain {
+		err = errors.Join(err, l.writeOff())
+	}
 	if final(why, true) {
 		err = errors.Join(err, l.putAside(l.log.dir, why))
 	}

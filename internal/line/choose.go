@@ -2,6 +2,7 @@ package line
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -23,7 +24,8 @@ type candidate struct {
 	standing   api.ClientStanding
 	promotions []events.Tag // nil from version 0.2.0
 	served     bool         // the client has served this history before
-	lacks      bool         // and has seen entries that this site does not have
+	// kept is the last position that the site has of what the client has seen; zero if it has all.
+	kept events.Position
 }
 
 // replaced reports whether the candidate was promoted over the primary that gave a standing.
@@ -43,9 +45,8 @@ func (c candidate) beats(other candidate) bool {
 	return c.standing.Promotion == other.standing.Promotion || c.replaced(other.standing)
 }
 
-// elect excludes all primaries but the one that replaced the others. It fails if there is no such one, or if serving
-// it would take from a guest what it has seen at another.
-func elect(all []candidate, name events.DirectoryName, forget string) error {
+// elect excludes all primaries but the one that replaced the others. It fails if there is no such one.
+func elect(all []candidate, name events.DirectoryName) error {
 	primaries := slices.DeleteFunc(slices.Clone(all), func(c candidate) bool { return c.err != nil })
 	if len(primaries) < 2 {
 		return nil
@@ -58,42 +59,32 @@ func elect(all []candidate, name events.DirectoryName, forget string) error {
 	}
 	winner := primaries[i]
 	for i, c := range all {
-		switch {
-		case c.err != nil || c.beats(winner):
-		case winner.lacks && c.served && !c.lacks:
-			return fault.New(fault.SplitBrain, "%s was promoted at %s without all that this client has seen at %s, which is primary too: demote one of them, or accept the loss with `%s`",
-				name, winner.url, c.url, forget)
-		default:
+		if c.err == nil && !c.beats(winner) {
 			all[i].err = fault.New(fault.SplitBrain, "the primary of %s at %s gives way to that at %s", name, c.url, winner.url)
 		}
 	}
 	return nil
 }
 
-// choose returns for each site why a line that has not been attached yet must not use it, or nil. A line that has a
-// front log takes any primary that continues it, as it would have without the restart.
-func (l *line) choose(ctx context.Context, name events.DirectoryName, req api.AttachRequest, hasLog bool) ([]error, error) {
+// choose returns for each site whether a line that has not been attached yet may use it.
+func (l *line) choose(ctx context.Context, name events.DirectoryName, req api.AttachRequest, hasLog bool) ([]candidate, error) {
 	served, err := l.served(name)
 	if err != nil {
 		return nil, err
 	}
-	excluded := make([]error, len(l.sites))
-	if hasLog && served[req.Standing.History].Promotion <= req.Standing.Promotion {
-		return excluded, nil // each owner checks the log's standing, which a power cut has not set back
-	}
-	if len(l.sites) == 1 && len(served) == 0 {
-		return excluded, nil
+	// The owner checks a log's standing, unless a power cut has set that back.
+	logIsCurrent := hasLog && served[req.Standing.History].Promotion <= req.Standing.Promotion
+	if len(l.sites) == 1 && (logIsCurrent || len(served) == 0) {
+		return make([]candidate, 1), nil
 	}
 	all := l.probeAll(ctx, func(ctx context.Context, site int) candidate {
-		return l.probe(ctx, site, name, req, served)
+		c := l.probe(ctx, site, name, req, served)
+		if hasLog {
+			c.served = c.standing.History == req.Standing.History
+		}
+		return c
 	})
-	if !hasLog {
-		err = elect(all, name, l.forgetCommand(name))
-	}
-	for i, c := range all {
-		excluded[i] = c.err
-	}
-	return excluded, err
+	return all, elect(all, name)
 }
 
 // probeAll probes all sites at once. If one is primary, it waits a while for those that may be too, but are not ready.
@@ -147,14 +138,29 @@ func (l *line) probe(ctx context.Context, site int, name events.DirectoryName, r
 	if err != nil || !ok {
 		return c
 	}
-	reply, err = ask(last)
-	c.served, c.lacks = true, reply.Common < last.Seen
+	reply, err = ask(last.ClientStanding)
+	if c.served = true; reply.Common < last.Seen {
+		c.kept = reply.Common
+	}
 	switch {
 	case fault.CodeOf(err) != fault.SplitBrain:
 		c.err = err
-	case c.promotions == nil || !c.replaced(last):
+	case c.promotions == nil || !c.replaced(last.ClientStanding):
 		c.err = fault.New(fault.SplitBrain, "%s at %s is older than what this client has served (position %v), as after a fail-over or a restored backup; to serve it anyway, run `%s`",
 			name, c.url, last.Seen, l.forgetCommand(name))
+	default:
+		c.kept, c.err = newestKept(last, ask)
 	}
 	return c
+}
+
+// newestKept finds the newest written position that a site has, if that cannot say where its history has parted from
+// the client's.
+func newestKept(last history, ask func(api.ClientStanding) (api.AttachReply, error)) (events.Position, error) {
+	for _, last.Seen = range slices.Backward(slices.Sorted(maps.Values(last.Written))) {
+		if reply, err := ask(last.ClientStanding); fault.CodeOf(err) != fault.SplitBrain {
+			return max(1, reply.Common), err
+		}
+	}
+	return 1, nil // before all entries
 }

@@ -14,8 +14,8 @@ func TestElect(t *testing.T) {
 	primary := func(history string, promotions ...events.Tag) candidate {
 		return candidate{standing: api.ClientStanding{History: history, Promotion: slices.Max(promotions)}, promotions: promotions}
 	}
-	served := func(c candidate, lacks bool) candidate {
-		c.served, c.lacks = true, lacks
+	served := func(c candidate) candidate {
+		c.served = true
 		return c
 	}
 	east, west := primary("h", 10), primary("h", 10, 21)
@@ -30,11 +30,10 @@ func TestElect(t *testing.T) {
 		"one site, named twice":        {[]candidate{west, east, west}, "[0 2]"},
 		"both promoted over a third":   {[]candidate{west, primary("h", 10, 22)}, "none was promoted"},
 		"unrelated directories":        {[]candidate{east, primary("other", 30)}, "none was promoted"},
-		"unrelated, one served before": {[]candidate{primary("other", 30), served(east, false)}, "[1]"},
-		"the new primary lacks writes": {[]candidate{served(east, false), served(west, true)}, "`forget`"},
-		"both lack them":               {[]candidate{served(east, true), served(west, true)}, "[1]"},
+		"unrelated, one served before": {[]candidate{primary("other", 30), served(east)}, "[1]"},
+		"both served before":           {[]candidate{served(east), served(west)}, "[1]"},
 	} {
-		err := elect(c.all, events.DirectoryName{Pool: "vms", Path: "/db"}, "forget")
+		err := elect(c.all, events.DirectoryName{Pool: "vms", Path: "/db"})
 		var left []int
 		for i, c := range c.all {
 			if err == nil && c.err == nil {

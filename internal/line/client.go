@@ -24,6 +24,7 @@ import (
 	"tidemark/internal/clientwire"
 	"tidemark/internal/fault"
 	"tidemark/internal/keys"
+	"tidemark/internal/loss"
 	"tidemark/internal/vfs"
 )
 
@@ -42,6 +43,7 @@ type Config struct {
 	//	client.lock    held while it runs
 	//	client         its id
 	//	histories/     for each directory that it has served, how far
+	//	losses.json    the losses that guests have yet to be told of
 	//	lines/LINE/    the front log of each directory that it uses or owes to
 	//	refused/LINE/  one whose directory is gone, or which cannot be read
 	Data      string
@@ -49,8 +51,10 @@ type Config struct {
 	Sites     []Site
 	Patience  time.Duration // zero: [PatienceDefault]
 	Writeback bool          // it asks for leases
-	Log       *slog.Logger
-	FS        vfs.FS // nil: the operating system's
+	// Gateway says that it serves [Client.Exports] to guests, which outlive their connections and this process.
+	Gateway bool
+	Log     *slog.Logger
+	FS      vfs.FS // nil: the operating system's
 }
 
 // Client is a writer with an identity that survives restarts.
@@ -80,7 +84,10 @@ func Open(cfg Config) (_ *Client, err error) {
 		return nil, fmt.Errorf("lock the data folder: %w", err)
 	}
 	c.ctx, c.stop = context.WithCancelCause(context.Background())
-	if err = c.identify(); err == nil {
+	if err = c.identify(); err == nil && cfg.Gateway {
+		c.losses, err = loss.Open(c.fs, c.data, c.logger)
+	}
+	if err == nil {
 		err = c.reopen()
 	}
 	if err != nil {
@@ -168,13 +175,14 @@ func (c *Client) reopen() error {
 // begin runs a line. mu is held.
 func (c *Client) begin(s standing, prepare func(*line)) *line {
 	l := &line{identity: &c.identity, ended: make(chan struct{}), standing: s, holds: map[clienttable.Subject]*hold{}}
-	l.next = 1
+	l.next, l.reserved = 1, map[events.ImageID]*reservation{}
 	l.cache.timer = time.AfterFunc(time.Hour, func() {
 		l.mu.Lock()
 		defer l.unlock()
 		l.pump()
 	})
 	prepare(l)
+	l.restoreReservations()
 	var ctx context.Context
 	ctx, l.stop = context.WithCancelCause(c.ctx)
 	c.lines[s.Directory] = l

@@ -24,11 +24,14 @@
 //   - What was not answered is in memory alone. It is sent again while its session lasts, and never after.
 //   - Requests are sent in the order of their numbers. One that the journal has is not sent again.
 //   - A promotion is on disk before anything is answered under it, and the primary that it replaced is not served again.
-//   - An image that has lost an answered write stays in error until it is opened anew.
+//   - An image that has lost an answered write stays in error until it is opened anew. At a gateway package loss
+//     says when that is possible.
+//   - A gateway keeps the right to write for a guest whose connection has broken, also through its own restart.
 //
 // # Files
 //
 //	for users   client.go exports.go directory.go image.go decode.go
 //	the line    attach.go choose.go histories.go receive.go send.go line.go
+//	who writes  right.go guests.go
 //	its parts   site.go log.go standing.go
 package line

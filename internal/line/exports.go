@@ -10,7 +10,7 @@ import (
 	"tidemark/internal/nbd"
 )
 
-// Exports returns the images of the client's sites, for an NBD server.
+// Exports returns the images of the client's sites, for an NBD server. It needs [Config.Gateway].
 func (c *Client) Exports() nbd.Exports { return exports{c} }
 
 type exports struct{ client *Client }
@@ -46,5 +46,5 @@ func (e exports) Open(ctx context.Context, export string) (nbd.Device, error) {
 	if err != nil {
 		return nil, err
 	}
-	return image, nil
+	return image.guarded(), nil
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 
@@ -19,7 +20,13 @@ import (
 
 // histories has the last standing that a client had in each history of one directory name, by the history's id: a
 // directory that was created again is another one. Unlike the front log it is synced, and outlasts the line.
-type histories map[string]api.ClientStanding
+type histories map[string]history
+
+type history struct {
+	api.ClientStanding
+	// Written is that of the lines that have ended. No log can replay those writes.
+	Written positions `json:"written,omitempty"`
+}
 
 // historiesFile is named by a hash, because a directory's name can be longer than a file's.
 func (c *identity) historiesFile(name events.DirectoryName) string {
@@ -43,17 +50,29 @@ func (c *identity) served(name events.DirectoryName) (histories, error) {
 	return all, err
 }
 
-// remember stores a standing durably.
-func (c *identity) remember(name events.DirectoryName, s api.ClientStanding) error {
+// rememberEnd stores how far a line has come, before its log goes.
+func (l *line) rememberEnd() error {
+	return l.remember(l.standing.Directory, l.standing.ClientStanding, func(written positions) error {
+		for image, last := range l.standing.Written {
+			written[image] = max(written[image], last)
+		}
+		return nil
+	})
+}
+
+// remember stores a standing durably, with what update makes of the positions.
+func (c *identity) remember(name events.DirectoryName, s api.ClientStanding, update func(positions) error) error {
 	all, err := c.served(name)
 	if err != nil {
 		return err
 	}
 	before, file := all[s.History], c.historiesFile(name)
-	if before.Seen == s.Seen {
-		return nil
+	written := positions{}
+	maps.Copy(written, before.Written)
+	if err := update(written); err != nil || before.Seen == s.Seen && maps.Equal(written, before.Written) {
+		return err
 	}
-	all[s.History] = api.ClientStanding{History: s.History, Promotion: s.Promotion, Reign: s.Reign, Seen: s.Seen}
+	all[s.History] = history{api.ClientStanding{History: s.History, Promotion: s.Promotion, Reign: s.Reign, Seen: s.Seen}, written}
 	if before.History == "" {
 		err = errors.Join(c.fs.MkdirAll(filepath.Dir(file)), c.fs.SyncDir(c.data))
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"slices"
 	"sync/atomic"
-	"time"
 
 	"tidemark/events"
 	"tidemark/internal/clientwire"
@@ -21,8 +20,13 @@ type Image struct {
 	hold    *hold
 	info    nbd.Info
 	session token
-	closed  atomic.Bool
-	wrote   atomic.Bool
+	cleared events.Position // the image's last clear when the session began
+
+	// These are guarded by the line's lock.
+	writer bool // it has asked for the right to write
+	wrote  bool
+	closed bool
+	broken bool // its connection has ended without NBD_CMD_DISC
 }
 
 // Open opens an image, or with a second name its snapshot. One that cannot be written is opened for reading.
@@ -52,8 +56,9 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 		h.asked = max(h.asked, mode) // it may pass that of another session, and must not ask for less
 		l.submit(h.request(r, h.asked))()
 	})
+	var opened clientwire.Opened
 	if err == nil { // from here on it cannot shrink
-		found, err = ask[clientwire.Description](ctx, l, &call{Call: clientwire.Call{Verb: clientwire.Lookup}, hold: i.hold}, clientwire.Name{})
+		opened, err = ask[clientwire.Opened](ctx, l, &call{Call: clientwire.Call{Verb: clientwire.Lookup}, hold: i.hold}, clientwire.Name{})
 	}
 	if err != nil {
 		if i.hold != nil {
@@ -63,9 +68,9 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 	}
 	l.mu.Lock()
 	defer l.unlock()
-	i.hold.Size = found.Size
+	i.hold.Size, i.hold.shared, i.cleared = opened.Size, opened.Shared, opened.Cleared
 	name := events.ImageName{DirectoryName: l.standing.Directory, Image: image, Snapshot: snapshot}.String()
-	i.info = nbd.Info{Name: name, Description: "Tidemark image " + name, Size: found.Size, ReadOnly: readOnly}
+	i.info = nbd.Info{Name: name, Description: "Tidemark image " + name, Size: opened.Size, ReadOnly: readOnly}
 	return i, nil
 }
 
@@ -78,58 +83,16 @@ func (h *hold) request(r *request, mode events.HoldMode) *request {
 // Take asks for the right to write, which else the first write does.
 func (i *Image) Take(ctx context.Context) error {
 	r := &request{hold: i.hold, waiter: waiter{session: &i.session}}
-	return i.line.await(ctx, &r.waiter, i.hold, func() { i.line.change(r) })
+	return i.line.await(ctx, &r.waiter, i.hold, func() { i.change(r) })
 }
 
-// change takes a write, or a request without an event that only waits for the right.
-func (l *line) change(r *request) {
-	h := r.hold
-	switch {
-	case h.taking || h.mode < events.Writing:
-		if h.parked = append(h.parked, r); !h.taking {
-			h.taking = true
-			go l.acquire(h)
-		}
-	case r.entry.Event == nil:
-		l.answer(&r.waiter, nil)
-	default:
-		l.write(r)
+// change is that of the line, for this session.
+func (i *Image) change(r *request) {
+	if !i.writer {
+		i.hold.writers++
 	}
-}
-
-// acquire gets the right to write, and lets go on what has waited for it. The waiting for other writers is a call,
-// so that the line's other images are served meanwhile.
-func (l *line) acquire(h *hold) {
-	ctx, mode := context.Background(), events.Writing
-	if l.writeback {
-		mode = events.Caching
-	}
-	_, err := ask[any](ctx, l, &call{Call: clientwire.Call{Verb: clientwire.Claim}, hold: h}, nil)
-	if r := new(request); err == nil {
-		err = l.await(ctx, &r.waiter, h, func() {
-			if len(h.parked) == 0 || h.mode >= events.Writing {
-				l.answer(&r.waiter, nil)
-				return
-			}
-			l.standing.describe(h.Description)
-			l.save()
-			l.submit(h.request(r, mode))()
-		})
-	}
-	l.mu.Lock()
-	defer l.unlock()
-	parked := h.parked
-	h.parked, h.taking = nil, false
-	if err = cmp.Or(err, l.refusal(h, time.Now())); err != nil && len(parked) > 0 {
-		l.logger.Error("an image cannot be written", "image", l.standing.Directory.Join(h.Name), "error", err)
-	}
-	for _, r := range parked {
-		if err != nil {
-			l.answer(&r.waiter, err)
-		} else {
-			l.change(r)
-		}
-	}
+	i.writer, i.wrote = true, i.wrote || r.entry.Event != nil
+	i.line.change(r)
 }
 
 // Info implements [nbd.Device].
@@ -161,7 +124,7 @@ func (i *Image) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
 func (i *Image) changeRange(ctx context.Context, off, length, step uint64, fua bool, done func(error),
 	part func(r *request, at, n uint64) func(events.ImageID) events.Event,
 ) {
-	if i.wrote.Store(true); fua {
+	if fua {
 		flushed := done
 		done = func(err error) {
 			if err != nil {
@@ -177,7 +140,7 @@ func (i *Image) changeRange(ctx context.Context, off, length, step uint64, fua b
 		event := part(r, off, min(step, end-off))
 		i.start(&r.waiter, done, func() {
 			r.entry.Event = event(i.hold.Image)
-			i.line.change(r)
+			i.change(r)
 		})
 	}
 }
@@ -202,7 +165,7 @@ func (i *Image) Await(ctx context.Context, begin func(ctx context.Context, done 
 // start is that of the line, while the session lasts.
 func (i *Image) start(w *waiter, done func(error), begin func()) {
 	i.line.start(w, i.hold, done, func() {
-		if i.closed.Load() {
+		if i.closed {
 			i.line.answer(w, errAbandoned)
 			return
 		}
@@ -261,7 +224,7 @@ func (i *Image) ReadAt(ctx context.Context, p []byte, off uint64) error {
 				return clientwire.ErrMalformed
 			}
 			l.saw(i.hold, c.Offset, a.Versions)
-			return nil
+			return i.hold.dead
 		}
 		err := l.await(ctx, &c.waiter, i.hold, func() {
 			c.after = l.overlapping(i.hold, c.Offset, c.Length)
@@ -277,7 +240,13 @@ func (i *Image) ReadAt(ctx context.Context, p []byte, off uint64) error {
 
 // Extents implements [nbd.Device].
 func (i *Image) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, error) {
-	return i.extents(ctx, "", off, length)
+	extents, err := i.extents(ctx, "", off, length)
+	i.line.mu.Lock()
+	defer i.line.unlock()
+	if i.hold.yielded != 0 { // only a read finds out whether another has written
+		extents = []nbd.Extent{{Length: length}}
+	}
+	return extents, err
 }
 
 func (i *Image) extents(ctx context.Context, bitmap string, off, length uint64) ([]nbd.Extent, error) {
@@ -301,18 +270,29 @@ func (i *Image) Bitmaps(ctx context.Context) (all []nbd.Bitmap) {
 func (*Image) Ended() <-chan struct{} { return nil }
 
 // Abandon implements [nbd.Abandoner]: what was not answered is not sent again.
-func (i *Image) Abandon() {
-	l := i.line
+func (i *Image) Abandon() { i.end(true) }
+
+// end takes no more requests of the session, and reports whether it has written.
+func (i *Image) end(broken bool) (wrote bool) {
+	l, h := i.line, i.hold
 	l.mu.Lock()
 	defer l.unlock()
-	i.closed.Store(true)
+	if !i.closed {
+		i.closed, i.broken = true, broken
+		switch {
+		case broken && (i.wrote || h.writers == 0): // without a writer, this may be a guest that has come back
+			l.reserve(h)
+		case i.wrote && l.isReserved(h):
+			l.endReservation(h.Image)
+		}
+	}
 	l.giveUp(errAbandoned, func(w *waiter) bool { return w.session == &i.session })
+	return i.wrote
 }
 
 // Close implements [nbd.Device]. When ctx ends first, the line goes on delivering what was answered.
 func (i *Image) Close(ctx context.Context) (err error) {
-	i.Abandon()
-	if c := (&call{Call: clientwire.Call{Verb: clientwire.Flush}, hold: i.hold}); i.wrote.Load() {
+	if c := (&call{Call: clientwire.Call{Verb: clientwire.Flush}, hold: i.hold}); i.end(false) {
 		err = i.line.await(ctx, &c.waiter, i.hold, func() {
 			c.after = i.line.cache.last
 			i.line.dispatch(c)
@@ -328,18 +308,22 @@ func (i *Image) Close(ctx context.Context) (err error) {
 	}
 }
 
-// release counts the session out, and with the last one has the hold ended.
+// release counts the session out.
 func (i *Image) release(done func(error)) {
 	l, h := i.line, i.hold
-	r := &request{waiter: waiter{done: done, since: time.Now()}}
 	l.mu.Lock()
 	defer l.unlock()
-	h.images, l.users = h.images-1, l.users-1
-	if current := l.holds[h.Subject]; h.images > 0 || current != nil && current != h || l.err != nil {
-		l.answer(&r.waiter, nil)
-	} else {
-		delete(l.holds, h.Subject)
-		l.enqueue(h.request(r, events.Unheld))
+	if i.writer {
+		h.writers--
 	}
+	keep := events.Caching
+	switch {
+	case h.writers > 0:
+	case l.isReserved(h): // a lease would keep snapshots from being taken while this gateway is stopped
+		keep = events.Writing
+	case i.writer && !i.broken:
+		keep, h.yielded = events.Reserving, 0
+	}
+	l.release(h, keep, done)
 	l.pump()
 }

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/clienttable"
 	"tidemark/internal/clientwire"
 	"tidemark/internal/fault"
+	"tidemark/internal/loss"
 	"tidemark/internal/pipe"
 	"tidemark/internal/vfs"
 )
@@ -36,6 +37,7 @@ type identity struct {
 	fs        vfs.FS
 	data      string
 	logger    *slog.Logger
+	losses    *loss.Ledger // nil unless it is a gateway
 }
 
 // line is a client's way to one directory.
@@ -54,10 +56,11 @@ type line struct {
 	users    int
 	err      error // why it has ended
 	queue
-	calls  calls
-	holds  map[clienttable.Subject]*hold
-	cache  cache
-	outage outage
+	calls    calls
+	holds    map[clienttable.Subject]*hold
+	reserved map[events.ImageID]*reservation
+	cache    cache
+	outage   outage
 	// common is up to where what it has read is sure to be in the history; zero: all of it.
 	common   events.Position
 	eviction eviction
@@ -139,6 +142,7 @@ type request struct {
 
 	replay    bool // it was read from the log
 	cached    bool
+	lowers    bool // it gives up the lease or the right to write
 	abandoned bool // nobody waits for it, and it is not sent again
 	flying    bool
 	over      bool
@@ -201,11 +205,20 @@ type call struct {
 // hold is an image or a snapshot that the line has open, for any number of sessions.
 type hold struct {
 	clientwire.Description
-	mode   events.HoldMode // that the owner has granted
-	asked  events.HoldMode // to be opened in
-	since  events.Position
-	images int
-	dead   error
+	mode    events.HoldMode // that the owner has granted
+	asked   events.HoldMode // to be opened in
+	since   events.Position
+	images  int // sessions, and a reservation
+	writers int // sessions that have written
+	shared  bool
+	// lowering counts the requests that lower its mode and have no outcome yet.
+	lowering int
+	// restored says that an earlier process took the right to write. This one asks again, for a new base: after a
+	// power cut the log may lack writes that the image has.
+	restored bool
+	// yielded is the position at which the right to write was handed over, or zero.
+	yielded events.Position
+	dead    error
 	// parked are the writes that wait for the right to write, while that is asked for.
 	parked []*request
 	taking bool
@@ -238,7 +251,7 @@ func (l *line) giveUp(err error, chosen func(*waiter) bool) {
 		return true
 	}
 	for _, r := range l.requests {
-		r.abandoned = drop(&r.waiter) && !r.closes() || r.abandoned
+		r.abandoned = drop(&r.waiter) && !r.closes() && !r.lowers || r.abandoned
 	}
 	for _, h := range l.holds {
 		h.parked = slices.DeleteFunc(h.parked, func(r *request) bool { return drop(&r.waiter) })
@@ -270,6 +283,7 @@ func (l *line) impatience() error {
 func (l *line) expire(now time.Time) {
 	l.mu.Lock()
 	defer l.unlock()
+	l.expireReservations(now)
 	before, out := len(l.due), l.refusal(nil, now) != nil
 	l.giveUp(l.impatience(), func(w *waiter) bool { return !w.since.IsZero() && (out || now.Sub(w.since) > l.patience) })
 	if len(l.due) > before {

@@ -205,6 +205,7 @@ func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ standing, committed uint64
 	for _, e := range s.records {
 		l.highest, committed = max(l.highest, e.Request.Number), max(committed, e.Request.Answered)
 		s.Standing.Seen = max(s.Standing.Seen, e.Version)
+		s.Standing.Written.note(e, e.Version)
 	}
 	if err := l.openFiles(); err != nil {
 		return nil, standing{}, 0, err

@@ -53,7 +53,7 @@ func (l *line) take(frame []byte, answered []*request) ([]*request, error) {
 			return answered, clientwire.ErrMalformed
 		}
 		l.placed(d)
-		l.finish(r, d.Outcome)
+		l.finish(r, d.Outcome, d.Position)
 		return append(answered, r), nil
 	case clientwire.KindFailed:
 		return answered, l.failed(clientwire.DecodeFailed(body))
@@ -94,8 +94,11 @@ func (l *line) placed(d clientwire.Done) {
 }
 
 // finish takes the outcome of a request. Who waits for it is answered by [line.conclude].
-func (l *line) finish(r *request, o clienttable.Outcome) {
+func (l *line) finish(r *request, o clienttable.Outcome, position events.Position) {
 	e := r.entry
+	if !o.Refused {
+		l.standing.Written.note(e, position)
+	}
 	created, creates := e.Event.(events.ImageCreated)
 	switch {
 	case o.Refused:
@@ -114,10 +117,8 @@ func (l *line) finish(r *request, o clienttable.Outcome) {
 	if l.eviction.told && !r.replay && r.isBarrier() && !r.closes() { // the owner forgets it too
 		l.eviction = eviction{}
 	}
-	if h := r.hold; h != nil && e.Notice != nil {
-		if h.mode, h.since = e.Notice.Mode, o.Version; h.mode == events.Unheld {
-			l.cache.leases = slices.DeleteFunc(l.cache.leases, func(id events.ImageID) bool { return id == h.Image })
-		}
+	if r.hold != nil && e.Notice != nil {
+		l.held(r, o.Version)
 	}
 	l.retire(r)
 }
@@ -125,8 +126,12 @@ func (l *line) finish(r *request, o clienttable.Outcome) {
 // refused deals with a request that the owner has kept instead of carrying it out. Of one that is replayed the
 // verdict says what follows.
 func (l *line) refused(r *request) {
+	const why = "a write was refused, and is kept in a conflict image"
+	if image, _, _, changes := events.Range(r.entry.Event); changes && (r.replay || r.cached) {
+		l.recordLoss(image, l.standing.Seen, why)
+	}
 	if h := r.hold; h != nil {
-		l.kill(h, "a write was refused, and is kept in a conflict image")
+		l.kill(h, why)
 		l.answer(&r.waiter, h.dead)
 	}
 }
@@ -205,6 +210,9 @@ func (l *line) saw(h *hold, offset uint64, versions []events.Position) {
 		if version > h.seen[first+uint64(i)] {
 			h.seen[first+uint64(i)], l.standing.Seen = version, max(l.standing.Seen, version)
 		}
+		if h.yielded != 0 && version > h.yielded {
+			l.kill(h, overtaken)
+		}
 	}
 }
 
@@ -216,10 +224,16 @@ func (l *line) sentenced(holds []*hold, verdict clientwire.Verdict) {
 		}
 	}
 	for _, h := range holds {
-		if !slices.ContainsFunc(verdict.Holds, func(kept clienttable.Hold) bool { return kept.Subject == h.Subject }) {
+		if i := slices.IndexFunc(verdict.Holds, func(kept clienttable.Hold) bool { return kept.Subject == h.Subject }); i >= 0 {
+			l.confirm(h, verdict.Holds[i])
+		} else {
 			l.kill(h, cmp.Or(verdict.Reason, "the directory does not have it open for this client any more"))
 		}
+		if l.isReserved(h) && verdict.Cleared[h.Image] > l.reserved[h.Image].at {
+			l.endReservation(h.Image)
+		}
 	}
+	l.save() // with the positions that replays have got
 	l.stage, l.common = serving, 0
 }
 
@@ -230,6 +244,13 @@ func (l *line) kill(h *hold, why string) {
 	}
 	h.dead = fault.New(fault.VersionMismatch, "image %s must be opened anew: %s", l.standing.Directory.Join(h.Name), why)
 	l.logger.Error("an image is in error", "error", h.dead)
+	// A reservation alone is no loss: its guest may be gone for good.
+	if hasSessions := h.images > 1 || h.images == 1 && !l.isReserved(h); hasSessions && h.Snapshot == 0 {
+		l.recordLoss(h.Image, l.standing.Seen, why)
+		if l.isReserved(h) {
+			l.endReservation(h.Image)
+		}
+	}
 	if l.holds[h.Subject] == h {
 		delete(l.holds, h.Subject)
 	}
@@ -237,4 +258,5 @@ func (l *line) kill(h *hold, why string) {
 		l.answer(&r.waiter, h.dead)
 	}
 	h.parked = nil
+	l.noteWriting(h)
 }

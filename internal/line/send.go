@@ -129,6 +129,9 @@ func (l *line) sendRequests() {
 		default:
 			e := l.standing.translate(r.entry)
 			e.Request.Answered = l.requests[0].number() - 1
+			if h := r.hold; e.Notice != nil && h != nil && h.yielded != 0 {
+				e.Before = []events.Position{h.yielded}
+			}
 			l.conn.Put(func(b []byte) []byte { return clientwire.AppendRequest(b, e) })
 			r.flying, l.barred = true, r.isBarrier()
 			l.flying.add(r, 1)
@@ -150,6 +153,9 @@ func (l *line) retire(r *request) {
 	}
 	if r.isBarrier() {
 		l.barriers--
+	}
+	if r.lowers {
+		r.hold.lowering--
 	}
 	r.over, r.flying = true, false
 	r.dropData()
@@ -200,12 +206,13 @@ func (l *line) advance() {
 		if l.progress(); l.users > 0 {
 			return
 		}
-		if err := l.remember(l.standing.Directory, l.standing.ClientStanding); err != nil {
-			l.logger.Warn("the directory is closed without a record of its last position", "error", err)
-		}
+		unrecorded := l.rememberEnd()
 		// The log goes first: with it a restart would find the client cleared.
 		if err := l.log.remove(); err != nil {
 			l.logger.Warn("a front log that is not needed any more stays", "error", err)
+		}
+		if unrecorded != nil && l.rememberEnd() != nil { // the log may have made room
+			l.logger.Warn("the directory is closed without a record of its last writes", "error", unrecorded)
 		}
 		l.stage, l.log = leaving, nil
 		l.calls.all = append(l.calls.all, &call{Call: clientwire.Call{Verb: clientwire.Leave}, waiter: waiter{done: func(error) { l.stop(errLeft) }}})

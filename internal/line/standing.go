@@ -14,6 +14,21 @@ type standing struct {
 	Directory events.DirectoryName `json:"directory"`
 	api.ClientStanding
 	Aliases []alias `json:"aliases,omitempty"`
+	// Writing are the images whose right to write a gateway reserves for its guests after a restart.
+	Writing []clientwire.Description `json:"writing,omitempty"`
+	Written positions                `json:"written,omitempty"`
+}
+
+// positions has the position of a gateway's last change to each image that is not shared.
+type positions map[events.ImageID]events.Position
+
+// note counts a request in that stands at a position.
+func (p positions) note(e events.Entry, at events.Position) {
+	if image, _, _, changes := events.Range(e.Event); changes {
+		if last, tracked := p[image]; tracked {
+			p[image] = max(last, at)
+		}
+	}
 }
 
 // alias says that the requests with some numbers mean another image than they name. Who replays a creation late

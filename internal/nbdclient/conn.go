@@ -83,6 +83,9 @@ func (c *Conn) MultiConn() bool { return c.terms.flags&wire.FlagCanMultiConn != 
 // (then what it acknowledged is safe, if it keeps the custom) or ctx ends, and releases
 // the connection. Calls in flight are answered by the server first.
 func (c *Conn) Close(ctx context.Context) error {
+	if ctx.Err() != nil { // servers treat a broken connection differently, so chance must not decide
+		c.fail(context.Cause(ctx))
+	}
 	stop := context.AfterFunc(ctx, func() { c.fail(context.Cause(ctx)) })
 	defer stop()
 	err := c.send(wire.Request{Command: wire.CmdDisconnect}, nil)

@@ -51,6 +51,13 @@ func (cs *Clients) Orphans() []events.ImageID {
 	return slices.Clone(cs.table.Orphans)
 }
 
+// Cleared returns the position at which an operator has last accepted the losses of an image, or zero.
+func (cs *Clients) Cleared(image events.ImageID) events.Position {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return cs.table.Cleared[image]
+}
+
 // Policy returns how clients are treated, with the defaults.
 func (cs *Clients) Policy() events.ClientPolicy {
 	cs.mu.Lock()

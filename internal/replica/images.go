@@ -132,6 +132,23 @@ func (img *Image) HasLater(p events.Position) bool {
 	return img.Version() > p || img.active.changedSince(p)
 }
 
+// ContentVersion returns the newest version among the image's objects. All copies agree on it, whichever layers
+// they have merged.
+func (img *Image) ContentVersion() events.Position {
+	img.core.applying.Lock()
+	defer img.core.applying.Unlock()
+	newest := img.versionOf(0) // a floor covers the first object at least
+	for l := img.active; l != nil; l = l.parent {
+		l.objects.touched(0, func(index uint64, o *object) bool {
+			if o.version > newest {
+				newest = max(newest, img.versionOf(index))
+			}
+			return true
+		})
+	}
+	return newest
+}
+
 // ImagesChangedSince returns the images, by number, that have something which was not there
 // at a position of this history.
 func (r *Replica) ImagesChangedSince(p events.Position) []events.ImageID {

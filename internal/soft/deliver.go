@@ -50,7 +50,7 @@ func (c *Courier) Visit(ctx context.Context) error {
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, conn.Close)()
-	if err := c.settle(req.Standing.Line, reply.Last, reply.Outcomes); err != nil {
+	if err := c.settle(req.Standing.Line, reply.Last, reply.Outcomes, reply.Standing.Seen); err != nil {
 		return err
 	}
 	if err := call(conn, clientwire.Recovered); err != nil { // it has nothing to replay, and others go first
@@ -70,7 +70,7 @@ func (c *Courier) Visit(ctx context.Context) error {
 		}
 		outcomes, err := exchange(conn, batch, data)
 		if err == nil {
-			err = c.settle(req.Standing.Line, batch[len(batch)-1].Number, outcomes)
+			err = c.settle(req.Standing.Line, batch[len(batch)-1].Number, outcomes, outcomes[len(outcomes)-1].Version)
 		}
 		if err != nil {
 			return err
@@ -92,15 +92,15 @@ func (c *Courier) dial(ctx context.Context, req api.AttachRequest) (conn *pipe.C
 	return conn, reply, err
 }
 
-// settle stores the outcomes of a line's writes up to a number, which the owner has.
-func (c *Courier) settle(line, last uint64, outcomes []clienttable.Outcome) error {
+// settle stores the outcomes of a line's writes up to a number, which the owner has at a position.
+func (c *Courier) settle(line, last uint64, outcomes []clienttable.Outcome, at events.Position) error {
 	for w := c.Log.oldest(); w != nil && w.Line == line && w.Number <= last; w = c.Log.oldest() {
 		version := never // an outcome that the owner was told to forget: this log is from a backup
 		i := slices.IndexFunc(outcomes, func(o clienttable.Outcome) bool { return o.Number == w.Number })
 		if i >= 0 && !outcomes[i].Refused {
 			version = outcomes[i].Version
 		}
-		if err := c.Log.settle(w.Number, version); err != nil {
+		if err := c.Log.settle(w.Number, version, at); err != nil {
 			return err
 		}
 		c.Settled(i >= 0 && outcomes[i].Refused)

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"tidemark/events"
+	"tidemark/internal/loss"
 	"tidemark/internal/nbd"
 )
 
@@ -25,14 +26,16 @@ type device struct {
 	since    events.Position // how far the copy was when it began
 }
 
-// Export begins a session on an image, which base is at present, in a copy that has applied so far.
-func (l *Log) Export(info nbd.Info, base Base, image Image, applied events.Position) (nbd.Device, error) {
-	l.Retire(applied) // else a refusal of the past would end this session
+// Export begins a session on an image, which base is at present, in a copy that has applied so far. cleared is
+// the position of the image's last clear.
+func (l *Log) Export(info nbd.Info, base Base, image Image, applied, cleared events.Position) (nbd.Device, error) {
+	l.Retire(applied)
 	s, err := l.join(base.ID())
 	if err != nil {
 		return nil, err
 	}
-	return &device{log: l, info: info, image: image, sessions: s, since: applied}, nil
+	d := &device{log: l, info: info, image: image, sessions: s, since: applied}
+	return l.losses.Guard(d, loss.Image{ID: base.ID()}, cleared), nil
 }
 
 // Info implements [nbd.Device].

@@ -13,14 +13,14 @@
 //
 //   - For each object a write names what its writer could read there: the log's last write to the object, or else
 //     the version in the copy. The owner takes it only on exactly that, so a write on top of a refused one is refused.
-//   - The owner knows of no session here, so it lets others write, roll back and restore. A session therefore ends
+//   - The owner knows of no session here, so it lets others write, roll back and restore. A session therefore fails
 //     at a write to an object that another has changed since it began, unless the image is shared.
 //   - Only what is synced is delivered, and the owner may forget an outcome only when that is synced here.
 //   - Each opening of the log numbers its writes in a new line. So a log that has lost its end, or comes from a backup, never
 //     uses a number that the owner has seen for another write.
 //   - A write names an earlier one only while that is undelivered. So the outcome that it needs lies behind it in
 //     the files, and these can go from the oldest on.
-//   - A refusal ends the sessions of its image before they can read what the owner has there instead.
+//   - A refusal is stored as a loss before its outcome, so sessions fail before they can read what the owner has instead.
 //
 // # Files
 //

@@ -4,10 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"sync"
 
 	"tidemark/events"
 	"tidemark/internal/fault"
+	"tidemark/internal/loss"
 	"tidemark/internal/replica"
 	"tidemark/internal/space"
 	"tidemark/internal/vfs"
@@ -23,7 +25,9 @@ const (
 var (
 	// ErrTakenBack ends the sessions of a log that takes no writes any more.
 	ErrTakenBack = fault.New(fault.NotReady, "this node is the soft master no longer")
-	errOvertaken = fault.New(fault.Fenced, "the image was changed elsewhere while this session had it open, and is not shared: open it anew")
+	// ErrLagging refuses a new session while the log shows a refused write, which would vanish under it.
+	ErrLagging   = fault.New(fault.NotReady, "the soft master's copy has yet to apply the writes before a refused one")
+	errOvertaken = errors.New("it was changed elsewhere while a session had it open, and is not shared")
 	errBeyond    = fault.New(fault.NoSpace, "the range ends beyond the image")
 )
 
@@ -48,6 +52,7 @@ type Log struct {
 	limit  int64         // bytes
 	line   uint64        // of this opening
 	news   chan struct{} // signalled by each write
+	losses *loss.Ledger
 
 	mu       sync.RWMutex
 	segments []*segment // oldest first
@@ -59,44 +64,44 @@ type Log struct {
 	undelivered uint64 // bytes
 	overlay     overlay
 	own         map[objectKey]events.Position // the versions that retired writes have left
-	sessions    map[events.ImageID]*sessions
+	sessions    *sessions
 	closed      bool
 	buf         []byte
 }
 
-// sessions are those of one image that have begun since the last were ended.
+// sessions are those that have begun since the last were ended.
 type sessions struct {
 	ended chan struct{}
 	why   error
 }
 
-// join returns what a new session of an image belongs to.
+// join returns what a new session belongs to.
 func (l *Log) join(image events.ImageID) (*sessions, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
 		return nil, ErrTakenBack
 	}
-	if l.sessions[image] == nil {
-		l.sessions[image] = &sessions{ended: make(chan struct{})}
+	if slices.ContainsFunc(l.writes[:l.settled], func(w *write) bool { return w.Image == image && w.version == never }) {
+		return nil, ErrLagging
 	}
-	return l.sessions[image], nil
-}
-
-func (l *Log) end(image events.ImageID, why error) {
-	if s := l.sessions[image]; s != nil {
-		s.why = why
-		close(s.ended)
-		delete(l.sessions, image)
+	if l.sessions == nil {
+		l.sessions = &sessions{ended: make(chan struct{})}
 	}
+	return l.sessions, nil
 }
 
 // EndSessions ends all that there are. Nothing more is written by them when it returns.
 func (l *Log) EndSessions() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for image := range l.sessions {
-		l.end(image, ErrTakenBack)
+	l.endSessions()
+}
+
+func (l *Log) endSessions() {
+	if s := l.sessions; s != nil {
+		s.why, l.sessions = ErrTakenBack, nil
+		close(s.ended)
 	}
 }
 
@@ -120,7 +125,6 @@ func (l *Log) change(by *sessions, since events.Position, base Base, k kind, off
 	for end := offset + length; offset < end; offset += h.Length {
 		h.Offset, h.Length = offset, min(end-offset, step)
 		if err := l.add(h, base, since, data[:h.dataBytes()]); errors.Is(err, errOvertaken) {
-			l.end(h.Image, err)
 			return err
 		} else if err != nil {
 			code := fault.Internal
@@ -146,7 +150,7 @@ func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
 		case o == nil:
 			version := base.ObjectVersion(key.index)
 			if version > since && version != l.own[key] && !base.Shared() {
-				return errOvertaken
+				return errors.Join(errOvertaken, l.losses.Record(loss.Image{ID: w.Image}, version, errOvertaken.Error()))
 			}
 			w.before[i].Version = version
 		case o.last.version != 0:

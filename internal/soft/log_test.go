@@ -17,6 +17,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/fault"
 	"tidemark/internal/nbd"
+	"tidemark/internal/nbd/wire"
 	"tidemark/internal/replica"
 	"tidemark/internal/sitetest/seeded"
 	"tidemark/internal/vfs"
@@ -97,7 +98,7 @@ func (r *rig) open() {
 
 func (r *rig) connect() {
 	var err error
-	r.device, err = r.log.Export(nbd.Info{}, &r.copy, &r.copy, r.applied)
+	r.device, err = r.log.Export(nbd.Info{}, &r.copy, &r.copy, r.applied, 0)
 	r.must(err)
 }
 
@@ -127,14 +128,14 @@ func (r *rig) judge() bool {
 	first, count := w.objects()
 	versions := r.owner.versions[first : first+count]
 	if r.position++; !slices.EqualFunc(w.before, versions, func(b before, v events.Position) bool { return b == before{Version: v} }) {
-		r.must(r.log.settle(w.Number, never))
+		r.must(r.log.settle(w.Number, never, r.position))
 		return false
 	}
 	r.must(w.read(r.owner.content[w.Offset:w.Offset+w.Length], w.Offset))
 	for i := range versions {
 		versions[i] = r.position
 	}
-	r.must(r.log.settle(w.Number, r.position))
+	r.must(r.log.settle(w.Number, r.position, r.position))
 	return true
 }
 
@@ -209,18 +210,21 @@ func TestOneWriterReadsWhatItWroteAndIsNeverRefused(t *testing.T) {
 	})
 }
 
-func TestARefusalTakesWhatStandsOnItAndEndsTheSession(t *testing.T) {
+func TestARefusalTakesWhatStandsOnItAndFailsSessionsUntilOneWasTold(t *testing.T) {
 	r := newRig(t, vfs.OS(), t.TempDir(), 1<<20)
 	r.must(errors.Join(r.write(0, "mine", false), r.write(objectSize, "apart", false), r.write(8, "on top", false)))
 	r.intrude()
 	if got := []bool{r.judge(), r.judge(), r.judge()}; !slices.Equal(got, []bool{false, true, false}) {
 		t.Errorf("taken: %v", got)
 	}
-	<-r.device.Ended()
-	if err := r.write(0, "late", false); !errors.Is(err, errRefused) {
-		t.Errorf("a write of the old session: %v", err)
-	}
 	r.follow()
+	for i, next := range []func(){func() {}, r.connect, r.open} {
+		next()
+		if err := r.write(0, "late", false); nbd.Errno(err) != wire.EIO {
+			t.Errorf("a write of session %d: %v", i, err)
+		}
+	}
+	r.must(r.device.Close(t.Context()))
 	r.connect()
 	r.demand(0, "hers\x00\x00\x00\x00\x00")
 	if r.must(r.write(0, "anew", false)); !r.judge() {
@@ -237,9 +241,10 @@ func TestASessionDoesNotWriteOverWhatAnotherChangedUnderIt(t *testing.T) {
 		r.intrude()
 		r.follow()
 		r.must(r.write(objectSize, "apart", false))
-		if err := r.write(0, "late", false); (fault.CodeOf(err) == fault.Fenced) == shared {
+		if err := r.write(0, "late", false); (nbd.Errno(err) == wire.EIO) == shared {
 			t.Errorf("shared: %v, and the write ends with %v", shared, err)
 		}
+		r.must(r.device.Close(t.Context()))
 		r.connect()
 		r.must(r.write(0, "anew", false))
 	}
@@ -251,12 +256,12 @@ func TestARefusedWriteDoesNotVanishUnderALaterSession(t *testing.T) {
 	r.intrude()
 	r.judge()
 	r.judge()
-	r.connect()
-	r.demand(0, "mine") // it is retired behind the other, which the copy lacks
-	r.follow()
-	if err := r.write(0, "M", false); !errors.Is(err, errRefused) {
-		t.Errorf("a write of a session that has read it: %v", err)
+	if _, err := r.log.Export(nbd.Info{}, &r.copy, &r.copy, r.applied, 0); !errors.Is(err, ErrLagging) {
+		t.Errorf("a session while the refused write waits behind one that the copy lacks: %v", err)
 	}
+	r.follow()
+	_, err := r.log.Export(nbd.Info{}, &r.copy, &r.copy, r.applied, r.position+1) // an operator has cleared it
+	r.must(err)
 	r.open()
 	r.demand(0, "hers")
 }

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/fault"
+	"tidemark/internal/loss"
 	"tidemark/internal/vfs"
 )
 
@@ -22,9 +23,13 @@ func Open(fsys vfs.FS, folder string, limit int64, log *slog.Logger) (*Log, erro
 	if err := errors.Join(fsys.MkdirAll(folder), fsys.SyncDir(parent), fsys.SyncDir(filepath.Dir(parent))); err != nil {
 		return nil, fmt.Errorf("make the soft master's log: %w", err)
 	}
+	losses, err := loss.Open(fsys, folder, log)
+	if err != nil {
+		return nil, err
+	}
 	l := &Log{
 		fs: fsys, folder: folder, limit: limit, news: make(chan struct{}, 1), overlay: overlay{}, own: map[objectKey]events.Position{},
-		sessions: map[events.ImageID]*sessions{}, line: rand.Uint64() | 1, //nolint:gosec // it only has to be new
+		losses: losses, line: rand.Uint64() | 1, //nolint:gosec // it only has to be new
 	}
 	if err := l.load(log); err != nil {
 		return nil, errors.Join(fmt.Errorf("open the soft master's log in %s: %w", folder, err), l.closeFiles())
@@ -122,14 +127,12 @@ func (l *Log) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.closed = true
-	for image := range l.sessions {
-		l.end(image, ErrTakenBack)
-	}
+	l.endSessions()
 	err := l.trim(0)
 	if s := l.newest(); s != nil {
 		err = errors.Join(err, s.sync())
 	} else {
-		_ = l.fs.Remove(l.folder) // it stays for what was put aside
+		_ = l.fs.Remove(l.folder) // it stays for losses, and what was put aside
 	}
 	return errors.Join(err, l.closeFiles())
 }

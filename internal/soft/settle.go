@@ -6,22 +6,27 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/loss"
 )
 
 // idleBytes is how much the last file may hold of retired writes: to make one anew for each write would cost two
 // syncs of the folder.
 const idleBytes = 1 << 20
 
-var errRefused = fault.New(fault.Fenced, "the owner has refused writes to this image, and keeps them as a conflict image: "+
-	"what this session has seen is gone")
+const refusal = "the owner has refused writes to it, and keeps them in a conflict image"
 
-// settle stores the outcome of the oldest undelivered write: the version that it got, or never.
-func (l *Log) settle(number uint64, version events.Position) error {
+// settle stores the outcome of the oldest undelivered write: the version that it got, or never. at is how far the
+// journal has come.
+func (l *Log) settle(number uint64, version, at events.Position) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.settled == len(l.writes) || l.writes[l.settled].Number != number || version == 0 {
 		return fmt.Errorf("the outcome %v of write %d comes out of turn", version, number)
+	}
+	if version == never {
+		if err := l.losses.Record(loss.Image{ID: l.writes[l.settled].Image}, at, refusal); err != nil {
+			return err
+		}
 	}
 	l.buf = framed(l.buf, &outcome{settled, number, version})
 	if _, err := l.append(l.buf); err != nil {
@@ -39,9 +44,6 @@ func (l *Log) settleOldest(version events.Position) {
 	w.version, w.waiting = version, nil
 	l.settled++
 	l.undelivered -= w.dataBytes()
-	if version == never {
-		l.end(w.Image, errRefused)
-	}
 }
 
 // Awaited returns the position that the copy must reach for the next write to be retired; false if none waits for it.
@@ -66,9 +68,7 @@ func (l *Log) Retire(applied events.Position) {
 	defer l.mu.Unlock()
 	for l.settled > 0 && (l.writes[0].version == never || l.writes[0].version <= applied) {
 		w := l.writes[0]
-		if l.overlay.remove(w); w.version == never {
-			l.end(w.Image, errRefused) // those that have begun since its outcome were still shown it
-		}
+		l.overlay.remove(w)
 		for first, count := w.objects(); count > 0 && w.version != never; count-- {
 			l.own[objectKey{w.Image, first + count - 1}] = w.version
 		}

@@ -40,6 +40,7 @@ func (a *attachment) call(ctx context.Context, body []byte) error {
 	case h == nil && c.Verb <= clientwire.Claim:
 		a.answer(ctx, clientwire.Answer{ID: c.ID, Err: fault.New(fault.VersionMismatch, "the client does not have the image open any more")})
 	case c.Verb == clientwire.Flush:
+		h.activity.flush()
 		h.device.Flush(ctx, func(err error) { a.answer(ctx, clientwire.Answer{ID: c.ID, Err: toAttached(err)}) })
 	case c.Verb == clientwire.Read:
 		a.working.Go(func() { a.readFor(ctx, h, c) })
@@ -111,9 +112,12 @@ func (a *attachment) respond(ctx context.Context, h *handle, c clientwire.Call) 
 		}
 		return names, nil
 	case clientwire.Claim:
-		return nil, toAttached(r.rights.clear(ctx, h.image, a.id))
+		return withBody(c, func(req clientwire.ClaimRequest) (clientwire.ClaimReply, error) { return a.claim(ctx, h, req) })
 	case clientwire.Lookup:
-		return withBody(c, func(name clientwire.Name) (clientwire.Description, error) { return a.lookUp(ctx, c.Subject, name) })
+		return withBody(c, func(name clientwire.Name) (clientwire.Opened, error) {
+			d, err := a.lookUp(ctx, c.Subject, name)
+			return clientwire.Opened{Description: d, Shared: h != nil && h.image.Shared(), Cleared: r.table.Cleared(d.Image)}, err
+		})
 	case clientwire.Recovered:
 		return withBody(c, func(said clientwire.Recovery) (clientwire.Verdict, error) { return a.recovered(ctx, said) })
 	case clientwire.Leave:
@@ -121,6 +125,21 @@ func (a *attachment) respond(ctx context.Context, h *handle, c clientwire.Call) 
 	default:
 		return nil, fault.New(fault.Usage, "there is no call %d", c.Verb)
 	}
+}
+
+// claim waits for the image's other writers. One that is idle and flushed may be the source of a live migration.
+func (a *attachment) claim(ctx context.Context, h *handle, req clientwire.ClaimRequest) (clientwire.ClaimReply, error) {
+	if req.Yielded != 0 {
+		if err := a.reception.unchangedSince(ctx, h.image, req.Yielded); err != nil {
+			return clientwire.ClaimReply{}, toAttached(err)
+		}
+	}
+	before := h.activity.changes.Load()
+	err := a.reception.rights.clear(ctx, h.image, a.id)
+	if req.Patient && fault.CodeOf(err) == fault.Busy && h.activity.idleSince(before) {
+		return clientwire.ClaimReply{Again: true}, nil
+	}
+	return clientwire.ClaimReply{}, toAttached(err)
 }
 
 func withBody[Body, Reply any](c clientwire.Call, f func(Body) (Reply, error)) (any, error) {

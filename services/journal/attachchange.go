@@ -70,11 +70,14 @@ func (a *attachment) entitled(e events.Entry) (*replica.Image, error) {
 	switch {
 	case h == nil || h.Mode < events.Writing:
 		return nil, errNoRight
+	case h.Spoiled && !h.image.Shared(): // it would lie on top of a hole
+		return nil, errNoRight
 	case replayed:
 		return h.image, a.reception.replayable(e)
 	case h.Spoiled || len(e.Before) > 0 && (h.Mode != events.Caching || e.Before[0] != h.Since):
 		return nil, errNoRight
 	}
+	h.activity.change(false)
 	return h.image, nil
 }
 

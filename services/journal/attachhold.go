@@ -17,9 +17,10 @@ import (
 // handle is a hold of a client that is attached. It is replaced, never changed.
 type handle struct {
 	clienttable.Hold
-	image  *replica.Image
-	device nbd.Device
-	close  func()
+	image    *replica.Image
+	device   nbd.Device
+	close    func()
+	activity *activity
 }
 
 func (a *attachment) handle(s clienttable.Subject) *handle {
@@ -74,7 +75,7 @@ func (a *attachment) open(ctx context.Context, hold clienttable.Hold) (*handle, 
 		return nil, fault.New(fault.ReadOnly, "%s is a snapshot", name)
 	case hold.Snapshot != 0:
 		device, err := l.openSnapshot(ctx, image, name)
-		return &handle{hold, image, device, func() { _ = device.Close(ctx) }}, err // it has nothing to make safe
+		return &handle{hold, image, device, func() { _ = device.Close(ctx) }, &activity{}}, err // it has nothing to make safe
 	case image.Local():
 		return nil, fault.New(fault.Denied, "image %s has the feature %s: it is served only by the NBD server of its node", name, events.FeatureLocal)
 	}
@@ -86,7 +87,7 @@ func (a *attachment) open(ctx context.Context, hold clienttable.Hold) (*handle, 
 		return nil, err
 	}
 	s.Settled = l.operations.settled
-	return &handle{hold, image, l.directory.underLease(s), s.close}, nil
+	return &handle{hold, image, l.directory.underLease(s), s.close, a.reception.rights.activityOf(image.ID())}, nil
 }
 
 // openHolds opens what the table says that the client holds. What cannot be opened ends with its recovery.
@@ -122,7 +123,7 @@ func (a *attachment) refreshHandles(opened ...*handle) {
 	}
 	for subject, h := range a.handles {
 		if i := slices.IndexFunc(holds, func(hold clienttable.Hold) bool { return hold.Subject == subject }); i >= 0 {
-			a.handles[subject] = &handle{holds[i], h.image, h.device, h.close}
+			a.handles[subject] = &handle{holds[i], h.image, h.device, h.close, h.activity}
 		} else {
 			h.close()
 			delete(a.handles, subject)
@@ -150,6 +151,7 @@ func (a *attachment) hold(ctx context.Context, e events.Entry) (err error) {
 		}
 	}
 	var opened []*handle
+	var base []events.Position
 	switch held := a.handle(subject); {
 	case n.Mode == events.Unheld:
 	case n.Mode < events.Writing:
@@ -172,16 +174,38 @@ func (a *attachment) hold(ctx context.Context, e events.Entry) (err error) {
 		if n.Mode, err = r.rights.take(held.image, a.id, n.Mode); err != nil {
 			return err
 		}
+		if base, err = r.base(ctx, held.image, e); err != nil {
+			return err
+		}
 	}
 	logged := events.Entry{Version: e.Version, Event: events.Flushed{}, Request: e.Request, Notice: &n}
 	if image, ok := r.life.Replica.Image(n.Image); ok {
-		logged.Before = []events.Position{image.Version()}
+		logged.Before = append([]events.Position{image.Version()}, base...)
 	}
 	if err = r.log(logged); n.Mode == events.Unheld && fault.CodeOf(err) == fault.NoSpace {
 		go a.endWithRoom() // the client does not ask again
 	}
 	a.refreshHandles(opened...)
 	return err
+}
+
+// base returns the version of the content on which a writer builds; none for a shared image. It refuses a request for
+// the right to write whose client has built on other content. It is called in a turn.
+func (r *reception) base(ctx context.Context, image *replica.Image, e events.Entry) ([]events.Position, error) {
+	if image.Shared() {
+		return nil, nil
+	}
+	if err := r.drain(ctx); err != nil {
+		return nil, err
+	}
+	content := image.ContentVersion()
+	switch replayed := e.Version != 0; {
+	case replayed && len(e.Before) > 1 && content != e.Before[1]:
+		return nil, fault.New(fault.VersionMismatch, "its writes build on version %v of the content of image %s, which is at %v here", e.Before[1], image.Name(), content)
+	case !replayed && len(e.Before) > 0 && content > e.Before[0]:
+		return nil, errHandedOver
+	}
+	return []events.Position{content}, nil
 }
 
 // endAgain comes before the replay of a request that holds of at least some mode would have kept from an image. So
@@ -219,7 +243,7 @@ func (a *attachment) mayHoldAgain(ctx context.Context, n *events.Notice, e event
 	if overtaken && image.Shared() {
 		n.Mode, overtaken = events.Writing, false
 	}
-	same := slices.Equal(e.Before, []events.Position{image.Version()}) || image.Version() < e.Version && r.history().has(image.Version())
+	same := len(e.Before) > 0 && e.Before[0] == image.Version() || image.Version() < e.Version && r.history().has(image.Version())
 	if !same || overtaken {
 		return fault.New(fault.VersionMismatch, "image %s is not what it was at %v", name.Image, e.Version)
 	}

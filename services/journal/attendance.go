@@ -23,6 +23,7 @@ func (r *reception) handlers() []api.Handler {
 	return []api.Handler{
 		api.On(api.HolderSubject(d.dir.ID, api.ClientList), list),
 		asked(d, api.ClientEvict, r.evict), asked(d, api.ClientClear, r.clear), asked(d, api.ClientSet, r.set),
+		asked(d, api.ClientHandOver, r.handOver), asked(d, api.ClientClearImage, r.clearImage),
 	}
 }
 

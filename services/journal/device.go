@@ -2,6 +2,7 @@ package journal
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"sync/atomic"
@@ -24,7 +25,7 @@ type session struct {
 	synchrony *synchrony
 	// reception has it wait for a recovery, and for the right to write; nil: it is no client of the node's own.
 	reception *reception
-	resign    func() // gives that right up; nil before the first write
+	right     atomic.Pointer[directRight] // nil before the first write
 }
 
 // newSession returns a handle that is counted nowhere. gone is closed when the writer has ended.
@@ -38,6 +39,9 @@ func (s *session) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	if err := s.View.ReadAt(ctx, p, off); err != nil {
 		return err
 	}
+	if d := s.right.Load(); d != nil {
+		return cmp.Or(s.whole(), d.checkRead(off, uint64(len(p))))
+	}
 	return s.whole()
 }
 
@@ -46,20 +50,35 @@ func (s *session) entitle(ctx context.Context) error {
 	if s.reception == nil {
 		return nil
 	}
-	if err := s.reception.window.await(ctx); err != nil || s.resign != nil {
+	if err := s.reception.window.await(ctx); err != nil || s.right.Load() != nil {
 		return err
 	}
-	resign, err := s.reception.rights.enter(ctx, s.image)
+	right, err := s.reception.rights.enter(ctx, s.image)
 	if err == nil {
-		s.resign = resign
+		s.right.Store(right)
 	}
 	return err
 }
 
+// beginChange is entitle, and holds a hand-over back until [session.endChange].
+func (s *session) beginChange(ctx context.Context, fua bool) error {
+	if err := s.entitle(ctx); err != nil || s.reception == nil {
+		return err
+	}
+	return s.right.Load().beginChange(ctx, fua)
+}
+
+func (s *session) endChange() {
+	if d := s.right.Load(); d != nil {
+		d.placing.RUnlock()
+	}
+}
+
 // release counts the session out.
 func (s *session) release() {
-	if s.close(); s.resign != nil {
-		s.resign()
+	s.close()
+	if d := s.right.Load(); d != nil {
+		d.leave()
 	}
 }
 
@@ -74,10 +93,11 @@ func (s *session) whole() error {
 // Write implements [nbd.Device]. Data longer than an entry takes becomes a run of
 // entries, which come to be together.
 func (s *session) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
-	if err := s.entitle(ctx); err != nil {
+	if err := s.beginChange(ctx, fua); err != nil {
 		s.toClient(done)(err)
 		return
 	}
+	defer s.endChange()
 	if g := &s.writer.gate; g.parks() {
 		kept := bytes.Clone(p)
 		g.parked.add(func() { s.write(ctx, kept, off, fua, done) })
@@ -103,10 +123,11 @@ func (s *session) write(ctx context.Context, p []byte, off uint64, fua bool, don
 // Zero implements [nbd.Device]. A range of more objects than an entry names becomes a
 // run of entries, which come to be together.
 func (s *session) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
-	if err := s.entitle(ctx); err != nil {
+	if err := s.beginChange(ctx, z.FUA); err != nil {
 		s.toClient(done)(err)
 		return
 	}
+	defer s.endChange()
 	if g := &s.writer.gate; g.parks() {
 		g.parked.add(func() { s.zero(ctx, z, done) })
 		return
@@ -136,6 +157,9 @@ func (s *session) Flush(ctx context.Context, done func(error)) {
 	if err := s.whole(); err != nil {
 		done(err)
 		return
+	}
+	if d := s.right.Load(); d != nil {
+		d.activity.flush()
 	}
 	done = s.toClient(done)
 	if err := s.writer.flushed(); err != nil {

@@ -88,6 +88,8 @@
 //	                           attachbarrier.go for operations and orphans, attachcall.go for the rest
 //	attachsoft.go              the writes of a soft master, which holds nothing
 //	rights.go                  one writer for an image; leases and how they are called in
+//	rightsdirect.go            the right of the node's own NBD sessions
+//	rightshandover.go          an operator hands an image over, or clears its losses
 //	recovery.go, window.go     when others wait, and the order of replays
 //	verdict.go, refused.go     evictions; conflict images
 //	attendance.go              what operators see and say; how long absent clients are known

@@ -53,7 +53,7 @@ func newReception(l *life) *reception {
 		life: l, table: replica.Table(l.Replica), window: newWindow(), began: time.Now(),
 		entering: make(chan struct{}, enteringMax), present: map[events.ClientID]*attachment{},
 	}
-	r.rights = &rights{reception: r, awayAfter: l.timeouts().ClientAway, direct: map[events.ImageID]int{}}
+	r.rights = &rights{reception: r, awayAfter: l.timeouts().ClientAway, direct: map[events.ImageID][]*directRight{}, activity: map[events.ImageID]*activity{}}
 	r.commitOnSharing.Store(r.table.Policy().CommitOnSharing)
 	return r
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"tidemark/events"
@@ -22,6 +23,9 @@ const rightsLook = 20 * time.Millisecond
 // nobodyKnown stands for the node's own NBD clients, who count as one writer.
 const nobodyKnown events.ClientID = 0
 
+// directWriter is what people are told of them.
+const directWriter = "a client of this node's NBD server"
+
 // rights says who may write to an image, and who may answer writes by itself. NBD does not say whether a session
 // means to write, so the right is asked for with the first write.
 type rights struct {
@@ -29,11 +33,12 @@ type rights struct {
 	awayAfter time.Duration // Timeouts.ClientAway
 	changed   beat.Bell
 
-	mu      sync.Mutex
-	direct  map[events.ImageID]int // sessions of the node's own NBD server that have written
-	taking  events.ImageID         // to which a client is being given the right
-	recalls int                    // that are in force
-	recall  uint64                 // the number of the last one
+	mu       sync.Mutex
+	direct   map[events.ImageID][]*directRight // that are in force
+	activity map[events.ImageID]*activity
+	taking   events.ImageID // to which a client is being given the right
+	recalls  int            // that are in force
+	recall   uint64         // the number of the last one
 }
 
 // rivals returns the clients that keep another from writing to an image.
@@ -47,18 +52,20 @@ func (s *rights) rivals(image *replica.Image, of events.ClientID) []clienttable.
 }
 
 func (s *rights) errTaken(image *replica.Image, rivals []clienttable.Holder) error {
-	by := "a client of this node's NBD server"
+	by := directWriter
 	if len(rivals) > 0 {
 		by = fmt.Sprintf("client %v (%s)", rivals[0].Client, rivals[0].Name)
 	}
-	return fault.New(fault.Busy, "image %s is being written by %s: end that first, or allow several writers with `%s`", image.Name(), by,
-		advice.Command("image", "feature", "enable", s.reception.life.Dir.Name.Join(image.Name()), events.FeatureShared))
+	name := s.reception.life.Dir.Name.Join(image.Name())
+	return fault.New(fault.Busy, "image %s is being written by %s: end that first, pass its right on with `%s`, or allow several writers with `%s`", image.Name(), by,
+		advice.Command("client", "hand-over", name),
+		advice.Command("image", "feature", "enable", name, events.FeatureShared))
 }
 
 // inTheWay returns why a client cannot write to an image now. mu is held.
 func (s *rights) inTheWay(image *replica.Image, id events.ClientID) error {
 	rivals := s.rivals(image, id)
-	if len(rivals) > 0 || id == nobodyKnown && s.taking == image.ID() || id != nobodyKnown && s.direct[image.ID()] > 0 && !image.Shared() {
+	if len(rivals) > 0 || id == nobodyKnown && s.taking == image.ID() || id != nobodyKnown && len(s.direct[image.ID()]) > 0 && !image.Shared() {
 		return s.errTaken(image, rivals)
 	}
 	return nil
@@ -86,25 +93,32 @@ func (s *rights) took() {
 	s.taking = 0
 }
 
-// enter gives a session of the node the right to write, until leave is called.
-func (s *rights) enter(ctx context.Context, image *replica.Image) (leave func(), err error) {
-	count := func(n int) error {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if err := s.inTheWay(image, nobodyKnown); err != nil && n > 0 {
-			return err
-		}
-		if s.direct[image.ID()] += n; s.direct[image.ID()] == 0 {
-			delete(s.direct, image.ID())
-		}
-		return nil
+// activity tells an idle writer of an image from one that works.
+type activity struct {
+	changes atomic.Uint64
+	flushed atomic.Uint64 // how many of them
+}
+
+func (a *activity) change(fua bool) {
+	if n := a.changes.Add(1); fua { // the journal is synced in order
+		a.flushed.Store(n)
 	}
-	if err = count(1); err != nil {
-		if err = s.clear(ctx, image, nobodyKnown); err == nil {
-			err = count(1)
-		}
+}
+
+func (a *activity) flush() { a.flushed.Store(a.changes.Load()) }
+
+// idleSince reports whether there are still so many changes, and all are flushed.
+func (a *activity) idleSince(changes uint64) bool {
+	return a.changes.Load() == changes && a.flushed.Load() == changes
+}
+
+func (s *rights) activityOf(image events.ImageID) *activity {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.activity[image] == nil {
+		s.activity[image] = &activity{}
 	}
-	return func() { _ = count(-1) }, err
+	return s.activity[image]
 }
 
 // clear returns when nobody is in the way of a writer: the others have closed the image, have given their lease

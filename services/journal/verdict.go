@@ -71,6 +71,12 @@ func (a *attachment) judge(ctx context.Context, said clientwire.Recovery) (clien
 	a.refreshHandles()
 	c := r.table.Get(a.id)
 	verdict := clientwire.Verdict{Holds: slices.DeleteFunc(c.Holds, func(h clienttable.Hold) bool { return a.handle(h.Subject) == nil })}
+	verdict.Cleared = map[events.ImageID]events.Position{}
+	for _, s := range said.Open {
+		if at := r.table.Cleared(s.Image); at != 0 {
+			verdict.Cleared[s.Image] = at
+		}
+	}
 	if c.Evicted {
 		verdict.Reason = c.Reason
 	}

@@ -112,7 +112,7 @@ func (k *keeper) Export(ctx context.Context, name events.ImageName) (nbd.Device,
 	}
 	export, err := holder.OpenReadOnly(own.Replica, name, own.Ended(), func() {})
 	if image, ok := export.Content.(*replica.Image); ok && err == nil && role == events.SoftMaster && k.soft.wanted(k.dir.ID) {
-		return k.soft.export(ctx, k.dir.ID, export.Info(), image, own.Replica.Applied().Position)
+		return k.soft.export(ctx, k.dir.ID, export.Info(), image, own.Replica)
 	}
 	return export, err
 }

@@ -18,12 +18,15 @@ import (
 const softLook = 20 * time.Millisecond
 
 // export begins a session that writes into a directory's log.
-func (s *softMasters) export(ctx context.Context, id events.DirectoryID, info nbd.Info, image *replica.Image, applied events.Position) (nbd.Device, error) {
+func (s *softMasters) export(ctx context.Context, id events.DirectoryID, info nbd.Info, image *replica.Image, r *replica.Replica) (nbd.Device, error) {
 	for {
 		switch l, err := s.start(id).opened(); {
 		case l != nil:
 			info.ReadOnly = image.ReadOnly()
-			return l.Export(info, image, softImage{s, id, image.ID(), l}, applied)
+			device, err := l.Export(info, image, softImage{s, id, image.ID(), l}, r.Applied().Position, replica.Table(r).Cleared(image.ID()))
+			if !errors.Is(err, soft.ErrLagging) || !beat.Sleep(ctx, softLook) {
+				return device, err
+			}
 		case err != nil: // the copy alone would show less than was acknowledged
 			return nil, errors.Join(fault.New(fault.NotReady, "image %s is not served at its soft master: %v", info.Name, err), nbd.ErrWithheld)
 		case !beat.Sleep(ctx, softLook):

@@ -1,0 +1,146 @@
+package journal
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"tidemark/events"
+	"tidemark/internal/fault"
+	"tidemark/internal/replica"
+)
+
+var errHandedOver = fault.New(fault.VersionMismatch, "another writer has changed the image after this one handed it over")
+
+// directRight is the right to write that the sessions of the node's own NBD server have together.
+type directRight struct {
+	rights   *rights
+	image    *replica.Image
+	activity *activity
+	sessions int // guarded by rights.mu
+	// placing is held for reading while a change gets its place in the journal.
+	placing sync.RWMutex
+	// yielded is the position at which the right was handed over; zero while it is in force.
+	yielded atomic.Uint64
+}
+
+// whenFree calls f under mu, when no gateway or program is in the way of the node's sessions.
+func (s *rights) whenFree(ctx context.Context, image *replica.Image, f func()) error {
+	try := func() error {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		err := s.inTheWay(image, nobodyKnown)
+		if err == nil {
+			f()
+		}
+		return err
+	}
+	if try() == nil {
+		return nil
+	}
+	if err := s.clear(ctx, image, nobodyKnown); err != nil {
+		return err
+	}
+	return try()
+}
+
+// enter gives a session the right to write, until [directRight.leave].
+func (s *rights) enter(ctx context.Context, image *replica.Image) (*directRight, error) {
+	d := &directRight{rights: s, image: image, activity: s.activityOf(image.ID())}
+	err := s.whenFree(ctx, image, func() {
+		all := s.direct[image.ID()]
+		if i := slices.IndexFunc(all, func(d *directRight) bool { return d.yielded.Load() == 0 }); i >= 0 {
+			d = all[i]
+		} else {
+			d.install()
+		}
+		d.sessions++
+	})
+	return d, err
+}
+
+// install and remove are called under rights.mu.
+func (d *directRight) install() {
+	d.rights.direct[d.image.ID()] = append(d.rights.direct[d.image.ID()], d)
+}
+
+func (d *directRight) remove() {
+	all, id := d.rights.direct, d.image.ID()
+	if all[id] = slices.DeleteFunc(all[id], func(other *directRight) bool { return other == d }); len(all[id]) == 0 {
+		delete(all, id)
+	}
+}
+
+func (d *directRight) leave() {
+	d.rights.mu.Lock()
+	defer d.rights.mu.Unlock()
+	if d.sessions--; d.sessions == 0 {
+		d.remove()
+	}
+}
+
+// beginChange returns with placing held for reading, and the right in force.
+func (d *directRight) beginChange(ctx context.Context, fua bool) error {
+	for d.placing.RLock(); d.yielded.Load() != 0; d.placing.RLock() {
+		d.placing.RUnlock()
+		if err := d.retake(ctx); err != nil {
+			return err
+		}
+	}
+	d.activity.change(fua)
+	return nil
+}
+
+// yield gives the right up when all its changes are safe.
+func (d *directRight) yield(ctx context.Context) error {
+	d.placing.Lock()
+	defer d.placing.Unlock()
+	r := d.rights.reception
+	if r.life.writer.gate.parks() { // those changes have no place yet
+		return fault.New(fault.NoQuorum, "the writes to image %s wait for a quorum", d.image.Name())
+	}
+	if err := r.drain(ctx); err != nil {
+		return err
+	}
+	d.rights.mu.Lock()
+	defer d.rights.mu.Unlock()
+	d.yielded.CompareAndSwap(0, uint64(r.life.Tail.Marks().Logged.Position))
+	d.remove()
+	return nil
+}
+
+// retake takes a right again that was handed over, unless another has written since.
+func (d *directRight) retake(ctx context.Context) error {
+	d.placing.Lock()
+	defer d.placing.Unlock()
+	yielded := events.Position(d.yielded.Load())
+	if yielded == 0 {
+		return nil
+	}
+	if err := d.rights.reception.unchangedSince(ctx, d.image, yielded); err != nil { // without waiting for that writer
+		return err
+	}
+	if err := d.rights.whenFree(ctx, d.image, d.install); err != nil {
+		return err
+	}
+	if err := d.rights.reception.unchangedSince(ctx, d.image, yielded); err != nil {
+		d.rights.mu.Lock()
+		defer d.rights.mu.Unlock()
+		d.remove()
+		return err
+	}
+	d.yielded.Store(0)
+	return nil
+}
+
+// checkRead refuses a range that another has changed since the right was handed over.
+func (d *directRight) checkRead(offset, length uint64) error {
+	yielded := events.Position(d.yielded.Load())
+	for first, count := replica.Objects(offset, length, d.image.ObjectSize()); yielded != 0 && count > 0; count-- {
+		if d.image.ShownVersion(first+count-1) > yielded {
+			return errHandedOver
+		}
+	}
+	return nil
+}
