@@ -11,14 +11,18 @@ import (
 	"tidemark/services/journal"
 )
 
-const recipeImage = "vms/db/disk0"
+const (
+	recipeImage = "vms/db/disk0"
+	// asGuest begins a monitor command that uses the guest's disk through its device.
+	asGuest = "qemu-io -d /machine/peripheral-anon/device[0]/virtio-backend "
+)
 
 // startMonitor runs a qemu with the manual's disk and no system, and returns its monitor.
 func startMonitor(t *testing.T, socket string, flags ...string) *qemuShell {
 	t.Helper()
 	args := slices.Concat(strings.Fields("-accel tcg -m 16 -S -nodefaults -display none -monitor stdio"), recipe(t, "qemu-system-x86_64", socket), flags)
 	q := startShell(t, "qemu-system-x86_64", "(qemu) ", args)
-	q.done()
+	q.run("info status") // the first prompt comes before qemu listens
 	return q
 }
 
@@ -39,14 +43,14 @@ func TestLiveMigration(t *testing.T) {
 			from, to := startGateway(t, []string{s.url()}, "--cache", "writeback"), startGateway(t, []string{s.url()})
 			address := "unix:" + filepath.Join(to.dir, "migration")
 			source, destination := startMonitor(t, from.socket), startMonitor(t, to.socket, "-incoming", address)
-			source.run(`qemu-io disk0 "write -P 97 0 1"`)
+			source.run(asGuest + `"write -P 97 0 1"`)
 			source.run("migrate " + address)
 			await(t, patience, "the guest has arrived", func() error {
 				destination.run("info migrate")
 				return unless(contains(destination.out.String(), "completed"), "it has not")
 			})
 			destination.run("cont")
-			destination.send(`qemu-io disk0 "write -P 98 4k 1"`)
+			destination.send(asGuest + `"write -P 98 4k 1"`)
 			to.awaitLogged("writes wait for an idle writer", 1)
 			pass(s, source)
 			destination.done()
