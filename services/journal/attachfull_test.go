@@ -69,7 +69,7 @@ func startFullOwner(t *testing.T, refused space.Use, writeback bool) (*fullOwner
 	}))
 	wantNil(t, err)
 	t.Cleanup(stop)
-	o.gateway, err = line.Open(line.Config{
+	o.gateway, err = line.Open(line.Config{Gateway: true,
 		Data: t.TempDir(), Sites: []line.Site{{URL: at.Server.URL()}}, Writeback: writeback, Patience: sitetest.Patience, Log: at.Log,
 	})
 	wantNil(t, err)
