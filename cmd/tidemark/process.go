@@ -20,7 +20,6 @@ import (
 	"tidemark/internal/certificate"
 	"tidemark/internal/fault"
 	"tidemark/internal/natsd"
-	"tidemark/internal/nbd"
 	"tidemark/internal/redact"
 	"tidemark/internal/site"
 	"tidemark/internal/space"
@@ -51,6 +50,7 @@ type process struct {
 	dashboard *dashboard.Service // nil where the notifier or HTTP is not
 	exports   exportsMux
 	nbd       []net.Listener
+	nbdActors []actor
 	nbdTLS    *certificate.Certificate // nil for none
 	guards    guards
 	http      net.Listener // nil for none
@@ -76,7 +76,7 @@ func serve(ctx context.Context, cfg serveConfig, log *slog.Logger, out io.Writer
 	p.serving, p.following = make(chan struct{}), make(chan struct{})
 	defer func() { p.locks.release() }()
 	for _, step := range []func(context.Context) error{
-		p.checkMounted, p.open, p.examine, p.startNATS, p.connect, p.awaitSite, p.awaitCluster, p.join, p.assemble,
+		p.checkMounted, p.open, p.serveNBD, p.examine, p.startNATS, p.connect, p.awaitSite, p.awaitCluster, p.join, p.assemble,
 	} {
 		if err := step(ctx); err != nil {
 			for i := len(p.undo) - 1; i >= 0; i-- {
@@ -301,15 +301,7 @@ func (p *process) natsURL() string {
 // actors lists the parts in the order in which they are stopped.
 func (p *process) actors(out io.Writer) []actor {
 	actors := []actor{{"announcement", func(ctx context.Context) error { return p.announce(ctx, out) }, p.cfg.timeouts.OtherStop}}
-	if len(p.nbd) > 0 {
-		server := nbd.New(nbd.Config{
-			Exports: patientExports{p.exports, p.serving, p.following}, Log: p.log.With("part", "nbd"), Registerer: p.metrics,
-			Limits: nbd.Limits{DrainTime: p.cfg.timeouts.NBDDrain, Connections: p.cfg.nbdConnections}, TLS: p.nbdTLS.Config(),
-		})
-		for _, l := range p.nbd {
-			actors = append(actors, actor{"NBD on " + l.Addr().String(), func(ctx context.Context) error { return server.Serve(ctx, l) }, p.cfg.timeouts.NBDStop})
-		}
-	}
+	actors = append(actors, p.nbdActors...)
 	for _, s := range p.services {
 		actors = append(actors, actor{s.name, s.Run, p.cfg.timeouts.ServiceStop})
 	}

@@ -21,6 +21,8 @@ type Timeouts struct {
 
 	// DashboardLookup bounds the request for the dashboard's address.
 	DashboardLookup time.Duration `expires:"normally"`
+	// NBDHandshake bounds the handshake of an NBD client, which waits four fifths of it for its export.
+	NBDHandshake time.Duration `expires:"normally"`
 	// NBDDrain is how long an NBD server that stops waits for requests in flight, and again for a device to close.
 	NBDDrain time.Duration `expires:"normally"`
 	// Embedder is how long the process that embeds the site's NATS server may take to answer: the processes of a site
@@ -51,6 +53,7 @@ func DefaultTimeouts() Timeouts {
 		Monitor:         5 * time.Second,
 		Completion:      2 * time.Second,
 		DashboardLookup: time.Second,
+		NBDHandshake:    10 * time.Second,
 		NBDDrain:        5 * time.Second,
 		Embedder:        5 * time.Second,
 		Directories:     20 * time.Second,

@@ -1,0 +1,67 @@
+package main
+
+import (
+	"context"
+	"sync"
+
+	"tidemark/internal/fault"
+	"tidemark/internal/nbd"
+)
+
+// startingExports keeps clients waiting until the process has its services, which in a cluster takes a quorum.
+type startingExports struct {
+	started <-chan struct{}
+	exports func() nbd.Exports // valid from then on
+}
+
+func (e startingExports) await(ctx context.Context) error {
+	select {
+	case <-e.started:
+		return nil
+	case <-ctx.Done():
+		return fault.New(fault.NotReady, "this node is still starting: its log says what it waits for")
+	}
+}
+
+// List implements [nbd.Exports].
+func (e startingExports) List(ctx context.Context) ([]string, error) {
+	if err := e.await(ctx); err != nil {
+		return nil, err
+	}
+	return e.exports().List(ctx)
+}
+
+// Open implements [nbd.Exports].
+func (e startingExports) Open(ctx context.Context, name string) (nbd.Device, error) {
+	if err := e.await(ctx); err != nil {
+		return nil, err
+	}
+	return e.exports().Open(ctx, name)
+}
+
+// serveNBD answers clients as soon as the addresses are taken: one that the kernel has accepted would wait for its
+// greeting without a limit. The actors take the running servers over.
+func (p *process) serveNBD(ctx context.Context) error {
+	if len(p.nbd) == 0 {
+		return nil
+	}
+	started := make(chan struct{})
+	start := sync.OnceFunc(func() { close(started) })
+	server := nbd.New(nbd.Config{
+		Exports: startingExports{started, func() nbd.Exports { return patientExports{p.exports, p.serving, p.following} }},
+		Log:     p.log.With("part", "nbd"), Registerer: p.metrics, TLS: p.nbdTLS.Config(),
+		Limits: nbd.Limits{HandshakeTime: p.cfg.timeouts.NBDHandshake, DrainTime: p.cfg.timeouts.NBDDrain, Connections: p.cfg.nbdConnections},
+	})
+	for _, l := range p.nbd {
+		serving, stop := context.WithCancel(context.WithoutCancel(ctx))
+		ended := make(chan error, 1)
+		go func() { ended <- server.Serve(serving, l) }()
+		p.undo = append(p.undo, func() { stop(); <-ended })
+		p.nbdActors = append(p.nbdActors, actor{"NBD on " + l.Addr().String(), func(ctx context.Context) error {
+			start()
+			defer context.AfterFunc(ctx, stop)()
+			return <-ended
+		}, p.cfg.timeouts.NBDStop})
+	}
+	return nil
+}

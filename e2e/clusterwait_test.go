@@ -1,0 +1,34 @@
+package e2e_test
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"testing"
+	"time"
+
+	"tidemark/internal/nbdclient"
+	"tidemark/internal/program"
+	"tidemark/internal/sitetest"
+)
+
+func TestNodeWithoutQuorumRefusesNBDClients(t *testing.T) {
+	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *program.Timeouts) { to.NBDHandshake = 2 * time.Second })
+	node := newCluster(t, "east").nodes[0]
+	node.launch()
+	await(t, patience, "the node waits", func() error { return unless(node.logged("waiting for other nodes") > 0, "not yet") })
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	await(t, patience, "a client is told why", func() error { // on a busy machine the handshake can end before that
+		_, err := nbdclient.Dial(ctx, "unix", node.socket, clusterImage)
+		return unless(err != nil && contains(err.Error(), "still starting"), "%v", err)
+	})
+	node.terminate()
+}
+
+// logged counts a text in the log of the site's process.
+func (s *site) logged(text string) int {
+	log, _ := os.ReadFile(s.log) // none yet
+	return bytes.Count(log, []byte(text))
+}
