@@ -32,3 +32,24 @@ func (s *site) logged(text string) int {
 	log, _ := os.ReadFile(s.log) // none yet
 	return bytes.Count(log, []byte(text))
 }
+
+// TestFailureTimeoutIsChangedNodeByNode has status warn for as long as one node differs.
+func TestFailureTimeoutIsChangedNodeByNode(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	c := newCluster(t, "east", "--failure-timeout", "4s")
+	last := c.nodes[2]
+	last.flags = append(last.flags, "--failure-timeout", "3s")
+	c.start(c.nodes...)
+	await(t, patience, "status warns", func() error {
+		r := c.nodes[0].run("status", "--check")
+		return unless(r.code != 0 && contains(r.stdout, "4s at n1, 4s at n2, 3s at n3"), "%s", r)
+	})
+	last.terminate()
+	last.flags = append(last.flags, "--failure-timeout", "4s")
+	c.start(last)
+	await(t, patience, "status is content", func() error {
+		r := c.nodes[0].run("status", "--check")
+		return unless(r.code == 0, "%s", r)
+	})
+}

@@ -51,6 +51,8 @@ type Traits struct {
 	Soft bool `json:"soft,omitempty"`
 	// URL is where other sites reach the node; empty unless the site's NATS is a cluster.
 	URL string `json:"url,omitempty"`
+	// FailureTimeout is zero unless the site's NATS is a cluster, and up to release 0.2.0.
+	FailureTimeout FailureTimeout `json:"failure_timeout,omitempty"` // nanoseconds
 }
 
 // ReasonSilent is why an instance was removed that was not heard any more.

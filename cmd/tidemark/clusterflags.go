@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/pflag"
 
@@ -26,12 +27,15 @@ type clusterFlags struct {
 	zone       string
 	secretFile string
 	secret     string // read from that
+
+	failureTimeout time.Duration
 }
 
 func (c *clusterFlags) register(f *pflag.FlagSet) {
 	f.StringVar(&c.listen, "cluster-listen", "", "`address` at which the other nodes reach this one's NATS server")
 	f.StringSliceVar(&c.join, "cluster-join", nil, "the --cluster-listen `addresses` of all nodes, this one's too")
 	f.StringVar(&c.secretFile, "cluster-secret-file", "", "`file` with a secret, the same at all nodes, from which they derive TLS for each other")
+	durationVar(f, &c.failureTimeout, "failure-timeout", events.FailureTimeoutDefault, "how long a node may be silent before the others go on without it, the same at all nodes")
 	f.StringVar(&c.zone, "zone", "", "what fails together with this node, such as a rack: copies go to different zones")
 }
 
@@ -44,6 +48,8 @@ func (cfg *serveConfig) checkCluster() error {
 		}
 	}
 	switch {
+	case c.failureTimeout < events.FailureTimeoutDefault || c.failureTimeout > events.FailureTimeoutMax:
+		return fault.New(fault.Usage, "--failure-timeout %s: it is %s to %s", c.failureTimeout, events.FailureTimeoutDefault, events.FailureTimeoutMax)
 	case c.listen == "" && len(c.join) > 0:
 		return fault.New(fault.Usage, "--cluster-join needs --cluster-listen: say at which address the other nodes reach this one")
 	case c.listen == "":
@@ -135,7 +141,15 @@ func (cfg *serveConfig) natsCluster() *natsd.Cluster {
 	if c.listen == "" {
 		return nil
 	}
-	return &natsd.Cluster{Name: cfg.site, Listen: c.listen, Routes: c.join, Zone: c.zone, Secret: c.secret}
+	return &natsd.Cluster{Name: cfg.site, Listen: c.listen, Routes: c.join, Zone: c.zone, Secret: c.secret, FailureTimeout: cfg.failureTimeout()}
+}
+
+// failureTimeout is zero unless the site's log is replicated.
+func (cfg *serveConfig) failureTimeout() events.FailureTimeout {
+	if cfg.replicas() == 1 {
+		return 0
+	}
+	return events.FailureTimeout(cfg.cluster.failureTimeout)
 }
 
 // replicas is how many servers keep each stream.

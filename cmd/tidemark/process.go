@@ -138,6 +138,7 @@ func (p *process) startNATS(ctx context.Context) error {
 	if err := free(ctx, p.cfg.natsListen); err != nil {
 		return err
 	}
+	natsd.TimeElections(p.cfg.failureTimeout())
 	server, err := startGrown(ctx, natsd.Config{
 		Name:   p.cfg.node,
 		Dir:    p.natsDir(),
@@ -286,6 +287,7 @@ func (p *process) join(ctx context.Context) error {
 	p.node = site.Node{
 		Site: who, Name: p.cfg.node, Zone: p.cfg.cluster.zone, Incarnation: incarnation, Data: p.cfg.data, DataID: p.dataID,
 		URL: p.cfg.advertised(p.natsURL()), Auth: p.cfg.authenticated() || p.nats == nil && p.cfg.creds != "",
+		FailureTimeout: p.cfg.failureTimeout(),
 	}
 	p.log.Info("joined the site", "site", who.Name, "uuid", who.UUID, "node", p.node.Name, "incarnation", incarnation)
 	return nil

@@ -40,6 +40,9 @@ func flagNeeds() []flagNeed {
 		{[]string{"http-"}, func(cfg *serveConfig) bool { return cfg.http != "" }, "--http is empty: nothing is served by HTTP"},
 		{[]string{"nats-monitor"}, func(cfg *serveConfig) bool { return cfg.natsURL != "" }, "NATS is embedded: name the outside server with --nats-url"},
 		{[]string{"cluster-secret-file"}, func(cfg *serveConfig) bool { return cfg.cluster.listen != "" }, "there is no --cluster-listen"},
+		{[]string{"failure-timeout"}, func(cfg *serveConfig) bool {
+			return cfg.cluster.listen != "" || cfg.durability == durabilityQuorum
+		}, "it is for clusters, and there is neither --cluster-listen nor --durability quorum"},
 		{[]string{"auth", "nats-tls-"}, func(cfg *serveConfig) bool { return cfg.natsURL == "" }, "NATS is not embedded: the server at --nats-url decides who comes in"},
 	}
 }

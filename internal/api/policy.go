@@ -109,6 +109,8 @@ type Instance struct {
 	Service     string         `json:"service"`
 	Incarnation string         `json:"incarnation"`
 	Since       events.Instant `json:"since"`
+	// FailureTimeout is that of [events.Traits].
+	FailureTimeout events.FailureTimeout `json:"failure_timeout,omitempty"` // nanoseconds
 }
 
 // Pool is a named set of directories.

@@ -138,7 +138,7 @@ func (a *agent) live(ctx context.Context, keeper *lease.Keeper, log *slog.Logger
 func (a *agent) beat(leaving bool, keeper *lease.Keeper, log *slog.Logger) (sent bool) {
 	err := a.bus.Send(&events.Heartbeat{
 		Node: a.node.Name, Service: a.service, Incarnation: a.node.Incarnation, Data: a.node.DataID,
-		Traits: events.Traits{Zone: a.node.Zone, Seats: true, Soft: true, URL: a.address()},
+		Traits: events.Traits{Zone: a.node.Zone, Seats: true, Soft: true, URL: a.address(), FailureTimeout: a.node.FailureTimeout},
 		Lease:  keeper.State(), Leaving: leaving, At: events.InstantOf(time.Now()),
 	})
 	if err != nil && !errors.Is(err, nats.ErrConnectionClosed) {

@@ -23,6 +23,7 @@ func (a *agent) takeLease(ctx context.Context, log *slog.Logger) (keeper *lease.
 		return nil, nil //nolint:nilnil // a nil keeper does nothing
 	}
 	cfg := lease.Config{Bus: a.bus, Node: a.node.Name, Service: a.service, Incarnation: a.node.Incarnation, Former: a.former, Log: log}
+	cfg.FailureTimeout = a.node.FailureTimeout
 	holder, leasing := a.holder.(Leasing)
 	if leasing {
 		cfg.Servers = holder.Servers()

@@ -27,6 +27,8 @@ type Config struct {
 	Former  string
 	Servers Servers // nil where this process embeds no server
 	Log     *slog.Logger
+	// FailureTimeout lengthens the wait for a lease that has lapsed.
+	FailureTimeout events.FailureTimeout
 }
 
 // Keeper takes the lease of one incarnation, renews it, and gives it back.
@@ -43,6 +45,7 @@ type Keeper struct {
 // even if it used the same data folder: a folder can be copied. While it is renewed, rival is called, once.
 func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Keeper, error) {
 	k := &Keeper{cfg: cfg, lease: New(), sent: map[uint64]time.Time{}}
+	k.lease.timeout = cfg.FailureTimeout
 	if cfg.Servers != nil {
 		k.state.Route = cfg.Servers.Route(ctx)
 	}

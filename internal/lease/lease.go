@@ -38,8 +38,9 @@ const patience = 15 * time.Second
 
 // Lease is that of one incarnation. Nil stands for a site that has no leases: it is always good, and never ends.
 type Lease struct {
-	begun atomic.Pointer[time.Time] // of the newest term; nil before the first, and after the end
-	ended chan struct{}
+	begun   atomic.Pointer[time.Time] // of the newest term; nil before the first, and after the end
+	ended   chan struct{}
+	timeout events.FailureTimeout
 
 	mu      sync.Mutex // over changes of begun, and what follows
 	over    bool
@@ -104,7 +105,7 @@ func (l *Lease) Await(ctx context.Context) error {
 	if l.Good() {
 		return nil
 	}
-	timeout := time.NewTimer(patience)
+	timeout := time.NewTimer(l.timeout.Scale(patience))
 	defer timeout.Stop()
 	for {
 		l.mu.Lock()

@@ -37,6 +37,8 @@ type Cluster struct {
 	Zone   string
 	// Secret is the same at all servers. Without one the routes are plain text, and whoever reaches Listen is a member.
 	Secret string
+	// FailureTimeout lengthens the waits for a silent route and a hanging disk. See also [TimeElections].
+	FailureTimeout events.FailureTimeout
 }
 
 // IsEmbeddedCluster reports whether the name of a cluster is that of servers which this package runs. All of them
@@ -59,7 +61,7 @@ func (c *Cluster) configure(opts *server.Options) error {
 	if opts.Cluster.Port, err = strconv.Atoi(port); err != nil {
 		return fmt.Errorf("cluster address %q: %w", c.Listen, err)
 	}
-	opts.Cluster.PingInterval, opts.Cluster.MaxPingsOut, opts.Cluster.ConnectRetries = routePing, routePingsLost, routeRetries
+	opts.Cluster.PingInterval, opts.Cluster.MaxPingsOut, opts.Cluster.ConnectRetries = c.FailureTimeout.Scale(routePing), routePingsLost, routeRetries
 	var user *url.Userinfo
 	if c.Secret != "" {
 		if opts.Cluster.TLSConfig, err = routeTLS(c.Secret, opts.ServerName); err != nil {

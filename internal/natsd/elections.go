@@ -3,6 +3,8 @@ package natsd
 import (
 	"time"
 	_ "unsafe" // for go:linkname
+
+	"tidemark/events"
 )
 
 // The server has no option for how long a group of replicas waits for its leader. These are its own variables.
@@ -33,7 +35,19 @@ func shortenElections() bool {
 		lostQuorumInterval != 10*time.Second || lostQuorumCheck != 10*time.Second {
 		return false
 	}
-	minElectionTimeout, maxElectionTimeout, leaderHeartbeat = 1500*time.Millisecond, 3*time.Second, 500*time.Millisecond
-	lostQuorumInterval, lostQuorumCheck = 4*time.Second, time.Second
+	leaderHeartbeat, lostQuorumCheck = 500*time.Millisecond, time.Second
+	setElections(0)
 	return true
+}
+
+func setElections(f events.FailureTimeout) {
+	minElectionTimeout, maxElectionTimeout, lostQuorumInterval = f.Duration()/2, f.Duration(), f.Scale(4*time.Second)
+}
+
+// TimeElections fits elections to a failure timeout. They are those of the whole process, so no server may be running
+// when the timeout changes.
+func TimeElections(f events.FailureTimeout) {
+	if electionsShortened && maxElectionTimeout != f.Duration() {
+		setElections(f)
+	}
 }

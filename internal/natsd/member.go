@@ -117,7 +117,7 @@ func (m *Member) attend(ctx context.Context, s *Server) (err error) {
 		}
 	})
 	tending.Go(func() { m.keepStoring(life) })
-	tending.Go(func() { m.resignOnHang(life, hangTime) })
+	tending.Go(func() { m.resignOnHang(life, m.cfg.Cluster.FailureTimeout.Scale(hangTime)) })
 	return errors.Join(answer(m, rollSubject, m.report), answer(m, keyringSubject, m.keyring))
 }
 

@@ -3,6 +3,8 @@ package overview
 import (
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -29,7 +31,25 @@ func (m Map) Worries(now time.Time) []Worry {
 			found = append(found, FellSilent(i.Node, i.Service))
 		}
 	}
-	return append(found, m.DeadLetters()...)
+	return slices.Concat(found, unequalTimeouts(m.Site.Instances), m.DeadLetters())
+}
+
+// unequalTimeouts tells of nodes that disagree on the failure timeout. They are not refused, so that it can be changed
+// node by node.
+func unequalTimeouts(instances []api.Instance) []Worry {
+	var each []string
+	differ := false
+	for _, i := range instances {
+		each = append(each, fmt.Sprintf("%s at %s", i.FailureTimeout.Duration(), i.Node))
+		differ = differ || i.FailureTimeout.Duration() != instances[0].FailureTimeout.Duration()
+	}
+	if !differ {
+		return nil
+	}
+	return []Worry{{Lagging, Attention{
+		"site", "its nodes have different failure timeouts: " + strings.Join(slices.Compact(each), ", "),
+		"restart them one by one with the same --failure-timeout",
+	}}}
 }
 
 // FellSilent tells of a service of a node.

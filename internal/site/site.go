@@ -33,6 +33,8 @@ type Node struct {
 	Name string
 	// Zone is that of [events.Traits].
 	Zone string
+	// FailureTimeout is that of [events.Traits].
+	FailureTimeout events.FailureTimeout
 	// Incarnation is new at each start.
 	Incarnation string
 	// Data is the folder that holds the node's replicas.

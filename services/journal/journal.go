@@ -77,7 +77,7 @@ type Service struct {
 
 // New returns a service that holds nothing until it runs.
 func New(deps Deps) *Service {
-	deps.Timeouts = cmp.Or(deps.Timeouts, DefaultTimeouts())
+	deps.Timeouts = cmp.Or(deps.Timeouts, DefaultTimeouts()).scaled(deps.Node.FailureTimeout)
 	if deps.Settings == (Settings{}) {
 		deps.Settings = DefaultSettings()
 	}

@@ -1,6 +1,10 @@
 package journal
 
-import "time"
+import (
+	"time"
+
+	"tidemark/events"
+)
 
 // Timeouts are the time limits of the service. Only tests set other values than [DefaultTimeouts].
 //
@@ -85,4 +89,12 @@ func DefaultTimeouts() Timeouts {
 		RepairDial:     5 * time.Second,
 		PeerRequest:    5 * time.Second,
 	}
+}
+
+// scaled lengthens the timeouts that must outlast an election.
+func (t Timeouts) scaled(f events.FailureTimeout) Timeouts {
+	t.Quorum = f.Scale(t.Quorum)
+	t.Election = f.Scale(t.Election)
+	t.StaleLeader = f.Scale(t.StaleLeader)
+	return t
 }

@@ -50,6 +50,7 @@
 //
 // Nothing is revoked for a term after this notifier started, was stopped or lost its connection, after the log was
 // without quorum, or after a holder said that it extends its lease alone. Who was never heard here gets the long silence.
+// A longer [events.FailureTimeout] lengthens all these waits.
 //
 // # Listeners
 //

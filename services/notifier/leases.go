@@ -31,6 +31,9 @@ type tenant struct {
 
 // Leases decides which leases are revoked. It does no I/O, and reads no clock.
 type Leases struct {
+	// FailureTimeout is set before the first call.
+	FailureTimeout events.FailureTimeout
+
 	silence time.Duration // allowed where nothing better is known
 	tenants map[Key]*tenant
 	last    time.Time // of the last tick
@@ -42,6 +45,9 @@ type Leases struct {
 func NewLeases(silence time.Duration, now time.Time) *Leases {
 	return &Leases{silence: silence, tenants: map[Key]*tenant{}, last: now, steady: now, took: now}
 }
+
+// wait is how long a lease must go without a renewal: never less than it can be good.
+func (l *Leases) wait() time.Duration { return l.FailureTimeout.Scale(events.LeaseWait) }
 
 // tenant returns nil for an instance that does not live, or has no lease.
 func (l *Leases) tenant(s *State, k Key, now time.Time) *tenant {
@@ -74,7 +80,7 @@ func (l *Leases) Heard(s *State, h *events.Heartbeat, now time.Time) {
 }
 
 func (l *Leases) logTook(now time.Time) {
-	if now.Sub(l.took) > outage {
+	if now.Sub(l.took) > l.FailureTimeout.Scale(outage) {
 		l.Refresh(now) // those who were cut off from each other do not all find back at once
 	}
 	if now.Sub(l.took) > overdue {
@@ -129,23 +135,23 @@ func (l *Leases) Saw(k Key, record lease.Record, now time.Time) *events.LeaseEnd
 func (l *Leases) forfeit(t *tenant, now time.Time) bool {
 	silence := now.Sub(t.heard)
 	switch {
-	case min(now.Sub(t.unsure), now.Sub(t.renewed)) < events.LeaseWait, now.Sub(l.last) > overdue:
+	case min(now.Sub(t.unsure), now.Sub(t.renewed)) < l.wait(), now.Sub(l.last) > overdue:
 		return false
 	case t.said.Stored == 0 && silence < l.silence:
 		return false // never heard: when a whole site starts, each node is to get its directories back
 	case now.Sub(l.took) > overdue:
 		// The log may have no quorum, and would store a revocation when the living are back.
-		return silence > l.silence && now.Sub(t.since) >= events.LeaseWait && l.allSilent(now)
-	case silence >= events.LeaseWait && t.record.Incarnation == t.incarnation && t.record.Attempt <= t.said.Attempt:
+		return silence > l.silence && now.Sub(t.since) >= l.wait() && l.allSilent(now)
+	case silence >= l.wait() && t.record.Incarnation == t.incarnation && t.record.Attempt <= t.said.Attempt:
 		return true // the term had begun when it was last heard, so it has run during an election too
 	}
-	return min(l.took.Sub(l.steady), l.took.Sub(t.since)) >= events.LeaseWait
+	return min(l.took.Sub(l.steady), l.took.Sub(t.since)) >= l.wait()
 }
 
 // allSilent reports whether nobody is left who could show that the log takes writes.
 func (l *Leases) allSilent(now time.Time) bool {
 	for _, t := range l.tenants {
-		if now.Sub(t.heard) < events.LeaseWait {
+		if now.Sub(t.heard) < l.wait() {
 			return false
 		}
 	}

@@ -217,6 +217,9 @@ func TestNoInstanceIsRemovedWhileItsLeaseIsGood(t *testing.T) {
 			oneIn := func(n int) bool { return random.IntN(n) == 0 }
 			m := newModel(t)
 			m.delay = func() bool { return oneIn(5) }
+			for i, n := range m.members { // nodes may disagree
+				n.roster.Leases.FailureTimeout = events.FailureTimeout(time.Duration(seed%3) * time.Duration(i) * 2 * time.Second)
+			}
 			for range 30 {
 				switch n := m.members[random.IntN(3)]; {
 				case m.alone || oneIn(10):
@@ -262,6 +265,23 @@ func TestALeaseIsSucceededInPositionsThatWereMadeAnew(t *testing.T) {
 		revocation := leases.Saw(key, lease.Record{Sequence: n + 1, Incarnation: "2", Attempt: n + 1}, now)
 		if over := leases.Over(key, "1"); revocation != nil || over != (n > 10) {
 			t.Fatalf("after %d s: over %t, revocation %v", n, over, revocation)
+		}
+	}
+}
+
+func TestALongerFailureTimeoutDelaysTheRevocation(t *testing.T) {
+	m := newModel(t)
+	for _, n := range m.members {
+		n.roster.Leases.FailureTimeout = events.FailureTimeout(12 * time.Second)
+	}
+	n := m.members[2]
+	for _, pause := range []time.Duration{10 * time.Second, 12 * time.Second} {
+		n.stopped = true
+		m.run(pause)
+		n.stopped = false
+		m.run(time.Second)
+		if want := pause > 10*time.Second; m.removed(n) != want || n.lease.GoodAt(m.now) == want {
+			t.Errorf("after a pause of %s: removed %t, lease good %t", pause, m.removed(n), n.lease.GoodAt(m.now))
 		}
 	}
 }

@@ -153,7 +153,8 @@ func (s *Service) serve(ctx context.Context) error {
 		return err
 	}
 	s.mu.Lock()
-	s.roster = NewRoster(s.timeouts.Silence, time.Now())
+	s.roster = NewRoster(s.node.FailureTimeout.Scale(s.timeouts.Silence), time.Now())
+	s.roster.Leases.FailureTimeout = s.node.FailureTimeout
 	s.mu.Unlock()
 	heartbeats, err := s.listen()
 	if err != nil {

@@ -24,7 +24,7 @@ func (s *State) SiteInfo() api.Site {
 func instanceList(instances map[Key]Instance) []api.Instance {
 	out := make([]api.Instance, 0, len(instances))
 	for k, i := range instances {
-		out = append(out, api.Instance{Node: k.Node, Service: k.Service, Incarnation: i.Incarnation, Since: i.Since})
+		out = append(out, api.Instance{Node: k.Node, Service: k.Service, Incarnation: i.Incarnation, Since: i.Since, FailureTimeout: i.FailureTimeout})
 	}
 	slices.SortFunc(out, func(a, b api.Instance) int {
 		return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Service, b.Service))

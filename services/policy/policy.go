@@ -49,7 +49,7 @@ type Service struct {
 func New(d Deps) *Service {
 	d.Dialer.Home = d.Bus
 	log, m, notes := d.Log.With("service", "policy"), newMetrics(), turns.NewOutbox(d.Bus, d.Log)
-	l := newLedger(d.Bus, log, m, cmp.Or(d.Timeouts, DefaultTimeouts()))
+	l := newLedger(d.Bus, log, m, cmp.Or(d.Timeouts, DefaultTimeouts()).scaled(d.Node.FailureTimeout))
 	ask := &asker{ledger: l, bus: d.Bus, dialer: d.Dialer, self: d.Node.Site.UUID}
 	s := &Service{
 		bus: d.Bus, log: log, ready: make(chan struct{}), ledger: l, notes: notes,

@@ -91,8 +91,9 @@ type Token struct {
 
 // Instance is a service of a node that is alive.
 type Instance struct {
-	Incarnation string
-	Since       events.Instant
+	Incarnation    string
+	Since          events.Instant
+	FailureTimeout events.FailureTimeout // of one that lives
 }
 
 // Directory is what the log says that a directory should be.
@@ -212,7 +213,7 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.InstanceAdded:
 		k := Key{f.Node, f.Service}
-		s.Instances[k] = Instance{f.Incarnation, f.At}
+		s.Instances[k] = Instance{f.Incarnation, f.At, f.FailureTimeout}
 		delete(s.Silent, k)
 		delete(s.Gone, k)
 		s.noteAddress(f)
@@ -223,7 +224,7 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 			delete(s.Instances, k)
 			s.Gone[k] = f.At
 			if f.Reason == events.ReasonSilent {
-				s.Silent[k] = Instance{f.Incarnation, f.At}
+				s.Silent[k] = Instance{Incarnation: f.Incarnation, Since: f.At}
 			}
 			s.changeShare(k, func(h *Share) { h.Alive = false })
 		}

@@ -1,6 +1,10 @@
 package policy
 
-import "time"
+import (
+	"time"
+
+	"tidemark/events"
+)
 
 // Timeouts are the time limits of the service. Only tests set other values than [DefaultTimeouts].
 //
@@ -72,4 +76,11 @@ func DefaultTimeouts() Timeouts {
 		List:          15 * time.Second,
 		Survey:        20 * time.Second,
 	}
+}
+
+// scaled lengthens the timeouts that must outlast an election.
+func (t Timeouts) scaled(f events.FailureTimeout) Timeouts {
+	t.Quorum = f.Scale(t.Quorum)
+	t.Election = f.Scale(t.Election)
+	return t
 }
