@@ -122,6 +122,7 @@
 //	silence.go                a replicated log that does not answer
 //	condition.go              the owner's copy is sound, faulty or absent
 //	handover.go, expected.go  letting go whatever the disk does; opening behind an end that no read proves
+//	resumable.go, resume.go   sessions outlast a lost lease, if the directory comes back unchanged
 //	copies.go                 the other nodes' copies, also as clients of the journal
 //
 // Two quorums can be wanting: that of the masters, and that of the servers which keep the log. Either way the

@@ -34,6 +34,11 @@ func (s *Service) followMappings(ctx context.Context) error {
 	s.watchDirectories(ctx, events.DirectoriesMappedSubject, func() { close(s.mappingsKnown) }, func(fact events.Fact) {
 		if f, ok := fact.(*events.DirectoryMapped); ok && isClosed(s.mappingsKnown) {
 			s.expected.set(f, f.Node == s.deps.Node.Name && f.Role == events.Master && s.directories.Get(f.Directory) == nil, s.deps.Timeouts.Acquire)
+			if f.TakeOver != nil && f.TakeOver.From == s.deps.Node.Name {
+				for r := range s.resumablesOf(f.Directory) {
+					r.makeFinal() // its client must look for the new owner, the sooner the better
+				}
+			}
 		}
 	})
 	return nil

@@ -42,6 +42,18 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 	if err != nil {
 		return nil, err
 	}
+	b, err := l.bind(ctx, name)
+	switch {
+	case err != nil:
+		return nil, err
+	case d.lease == nil:
+		return b.Device, nil
+	}
+	return newResumable(ctx, b, name), nil
+}
+
+// bind opens an image or a snapshot for an NBD client.
+func (l *life) bind(ctx context.Context, name events.ImageName) (_ *binding, err error) {
 	if name.Snapshot != "" { // one that was answered may not be applied yet
 		if err := l.operations.settled(ctx); err != nil {
 			return nil, err
@@ -51,8 +63,11 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no image %q", name)
 	}
+	b := &binding{life: l, image: image, replaced: make(chan struct{})}
 	if name.Snapshot != "" {
-		return l.openSnapshot(ctx, image, name)
+		b.snapshot = snapshotID(image, name.Snapshot)
+		b.Device, err = l.openSnapshot(ctx, image, name)
+		return b, err
 	}
 	_, engaged := l.jobs.engaged(image.ID())
 	readOnly := image.ReadOnly() || image.Aside() != nil || engaged
@@ -66,10 +81,11 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 	}
 	s.Settled, s.Recovered, s.reception = l.operations.settled, l.reception.window.await, l.reception
 	l.reception.rights.opened(ctx, image, nobodyKnown)
+	b.session, b.Device = s, l.directory.underLease(s)
 	if readOnly || s.image.Aside() != nil {
-		return d.underLease(s.Export(s.close)), nil
+		b.Device = l.directory.underLease(s.Export(s.close))
 	}
-	return d.underLease(s), nil
+	return b, nil
 }
 
 // opening returns the life that takes requests, and waits for one that is about to, also after a failure

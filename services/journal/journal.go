@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 
 	"github.com/nats-io/nats.go"
@@ -71,6 +72,8 @@ type Service struct {
 	mappingsKnown chan struct{}
 	// lease is that of the present incarnation; nil where the log is not replicated.
 	lease atomic.Pointer[lease.Lease]
+	// resumables has the directory's id for each [*resumable] that has not ended.
+	resumables sync.Map
 
 	directories holder.Directories[*directory]
 }

@@ -63,6 +63,7 @@ func (r *reception) open(ctx context.Context) (run func() error, err error) {
 	if err := r.beginRecovery(ctx); err != nil {
 		return nil, err
 	}
+	resumeSessions(r.life)
 	// By itself: those who wait for their turn are not to hold up other requests.
 	stop, err := r.life.Dir.Serve(ctx, api.On(api.HolderSubject(r.life.Dir.ID, api.ClientAttach), r.attach))
 	if err != nil {

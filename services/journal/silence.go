@@ -25,11 +25,11 @@ func (w *writer) storing(life context.Context, b *openBatch) (_ context.Context,
 		return context.WithTimeout(context.WithoutCancel(life), w.gate.timeouts.Append)
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(life))
-	began, ended := time.Now(), make(chan struct{})
-	silent := time.AfterFunc(min(silenceTime, w.gate.timeouts.Election), func() {
+	grace, ended := min(silenceTime, w.gate.timeouts.Election), make(chan struct{})
+	silent := time.AfterFunc(grace, func() {
 		defer close(ended)
 		defer cancel()
-		w.bearSilence(life, ctx.Done(), b, began)
+		w.bearSilence(life, ctx.Done(), b, time.Now().Add(-grace)) // a pause of this process is no silence of the log
 	})
 	return ctx, func() {
 		cancel()

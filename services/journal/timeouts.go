@@ -55,6 +55,8 @@ type Timeouts struct {
 	CloseNotice time.Duration `expires:"normally"`
 	// Acquire is how long the node expects an acquire after policy has mapped a directory to it.
 	Acquire time.Duration `expires:"normally"`
+	// Resume is how long sessions wait for their directory to come back after the node was presumed dead.
+	Resume time.Duration `expires:"normally"`
 	// Accept is how long a client may take to connect to the pipe that it was offered.
 	Accept time.Duration `expires:"normally"`
 	// RepairDial bounds an attempt to reach another site for a repair.
@@ -85,6 +87,7 @@ func DefaultTimeouts() Timeouts {
 		Announce:       2 * time.Second,
 		CloseNotice:    time.Second,
 		Acquire:        10 * time.Second,
+		Resume:         30 * time.Second,
 		Accept:         2 * time.Second,
 		RepairDial:     5 * time.Second,
 		PeerRequest:    5 * time.Second,
@@ -96,5 +99,6 @@ func (t Timeouts) scaled(f events.FailureTimeout) Timeouts {
 	t.Quorum = f.Scale(t.Quorum)
 	t.Election = f.Scale(t.Election)
 	t.StaleLeader = f.Scale(t.StaleLeader)
+	t.Resume = f.Scale(t.Resume)
 	return t
 }

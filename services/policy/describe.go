@@ -198,6 +198,9 @@ func (v *view) whyStalled() string {
 	if v.cluster.governs() {
 		return "its owner at node " + v.owner.Node + " is gone, and no other master has a sound copy yet: start one of their nodes"
 	}
+	if v.pausedUntil() > 0 {
+		return "its only master is at node " + v.owner.Node + ", which fell silent: start it"
+	}
 	if v.awaitedUntil() > 0 {
 		return "its primary is not heard, and its copy is at node " + v.owner.Node + ", which is gone: start it"
 	}

@@ -76,7 +76,7 @@
 //	shuffling       map in the new role        mapped in another role                          DirectoryMapped
 //	shuffling       let go to resync           a replica, held, acquired before the request    ReleaseRequested
 //	shuffling       hand over                  the owner is faulty or leaves, a voter is sound DirectoryMapped (take-over)
-//	unassociated    await its node             a replica, its primary unheard, its copy gone   wait
+//	unassociated    await its node             its only copy is gone, and may soon be back     wait
 //	unassociated    no node                    no target, no other node: stalled               wait
 //	unassociated    map                        no target                                       DirectoryMapped
 //	shuffling       rebalance                  a replica, held long enough, one node has less  DirectoryMapped
@@ -151,7 +151,8 @@
 //
 // A master is never moved for balance: its data lies at its node. When that dies it goes to a
 // node that has a copy too, if there is one, else to any: that opens it only if the journal
-// still holds all of it, and gives it back as soon as a node with a copy lives.
+// still holds all of it, and gives it back as soon as a node with a copy lives. In a cluster it first waits
+// 30 s for a node that fell silent, whose sessions can go on if it was only paused.
 //
 // A node that a replica has left keeps its copy, as long as the directory is there: it is the
 // only one that is complete until the new one is, and when the replica comes back it goes on

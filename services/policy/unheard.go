@@ -32,6 +32,9 @@ func (v *copyView) completeFor(role events.Role) string {
 // copy; zero: it does not. A node that seems to have gone only later does not count: the clock was
 // put back.
 func (v *view) awaitedUntil() events.Instant {
+	if v.owner.Role == events.Master {
+		return v.pausedUntil()
+	}
 	node := v.owner.key()
 	gone, known := v.s.Gone[node]
 	until := gone + events.Instant(awayTime)
@@ -40,6 +43,22 @@ func (v *view) awaitedUntil() events.Instant {
 		return 0
 	}
 	return until
+}
+
+// pauseTime is how long a primary with one master waits for a node of a cluster that fell silent. If that was only
+// paused, its sessions go on. Another node would end them, and can open it only while the journal is whole.
+const pauseTime = 30 * time.Second
+
+// pausedUntil is awaitedUntil for a primary.
+func (v *view) pausedUntil() events.Instant {
+	node := v.owner.key()
+	silent, known := v.s.Silent[node]
+	resumes := v.s.Traits[node].FailureTimeout != 0 // it is of a cluster, and of a release whose sessions can go on
+	if !known || !resumes || v.cluster.governs() || v.d.Intent.Role != events.Master || !v.a.Owned || v.s.Retired[node.Node] ||
+		v.a.Copies[node.Node] == 0 || v.now.Sub(silent.Since).Abs() >= pauseTime {
+		return 0
+	}
+	return silent.Since + events.Instant(pauseTime)
 }
 
 // isStranded reports whether a replica is held by a node that has nothing of it and does not hear

@@ -114,3 +114,29 @@ func TestReplicaReturnsToACompleteCopy(t *testing.T) {
 		t.Errorf("mapped %+v", f)
 	}
 }
+
+func TestPrimaryWaitsForASilentNodeOfACluster(t *testing.T) {
+	const cluster = events.FailureTimeout(events.FailureTimeoutDefault)
+	for _, c := range []struct {
+		timeout events.FailureTimeout
+		reason  string
+		away    events.Instant
+		row     string
+	}{
+		{cluster, events.ReasonSilent, 0, "await its node"},
+		{cluster, events.ReasonSilent, events.Instant(pauseTime), "map"},
+		{cluster, "left", 0, "map"},
+		{0, events.ReasonSilent, 0, "map"},
+	} {
+		s := held(t, created())
+		s.now = 4 * events.Instant(pauseTime)
+		s.state.Traits[Key{"a", events.ServiceJournal}] = events.Traits{FailureTimeout: c.timeout}
+		s.fold(up("b", "1")...)
+		s.fold(&events.InstanceRemoved{Node: "a", Service: events.ServiceJournal, Incarnation: "1", Reason: c.reason, At: s.now - c.away})
+		s.step("fence")
+		d := newView(s.state, "d", s.now, "o").decide()
+		if d.Rule != c.row || d.Fact == nil && d.Wake != s.now+events.Instant(pauseTime) {
+			t.Errorf("%+v: decided %+v", c, d)
+		}
+	}
+}

@@ -1,0 +1,93 @@
+package e2e_test
+
+import (
+	"context"
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/nbdclient"
+	"tidemark/internal/sitetest"
+)
+
+// pauseUntilFenced stops a node until the others have presumed it dead and fenced a directory of it.
+func (c *cluster) pauseUntilFenced(node *site) {
+	c.t.Helper()
+	nc := c.but(node)[0].jetStream().Conn()
+	facts, err := nc.SubscribeSync("tidemark.directory.>")
+	if err != nil || nc.Flush() != nil {
+		c.t.Fatalf("subscribe: %v", err)
+	}
+	node.pause()
+	for {
+		m, err := facts.NextMsg(patience)
+		if err != nil {
+			c.t.Fatalf("%s is not fenced: %v", node.node(), err)
+		}
+		fact, _ := events.Unmarshal(m.Data) // nil is no fence
+		if f, ok := fact.(*events.DirectoryFenced); ok && f.Node == node.node() {
+			return
+		}
+	}
+}
+
+// TestSessionsSurviveAPause has the node of a directory with one master lose its lease, twice, under writers and readers.
+func TestSessionsSurviveAPause(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	const local = clusterDirectory + "/swap"
+	c := newCluster(t, "east")
+	c.start(c.nodes...)
+	c.nodes[0].createImage(clusterImage, "8MiB")
+	c.nodes[0].createImage(local, "8MiB")
+	c.nodes[0].must("image", "feature", "enable", local, "local")
+	c.nodes[0].must("snap", "create", clusterImage+"@empty")
+	owner, l := c.owner(clusterImage, c.nodes...), newLoad(t, 8<<20, clusterImage, local)
+	readers := []*nbdclient.Conn{owner.dial(clusterImage), owner.dial(clusterImage + "@empty")}
+	w := l.start(owner)
+	for range 2 {
+		w.awaitWrites(20)
+		opened := owner.logged("directory is ready")
+		c.pauseUntilFenced(owner)
+		owner.resume()
+		await(t, patience, "the directory is opened again", func() error {
+			again := owner.logged("directory is ready") > opened
+			for _, conn := range readers {
+				if err := conn.ReadAt(t.Context(), make([]byte, 4096), 0); err != nil {
+					t.Fatalf("a read after the pause: %v", err)
+				}
+			}
+			return unless(again, "not yet")
+		})
+	}
+	w.awaitWrites(20)
+	w.end()
+	l.demandComplete(owner)
+	owner.refused(exitRefused, "busy", "image", "remove", clusterImage)
+	sitetest.DemandOneHolder(t, owner.jetStream().Conn())
+}
+
+// TestSessionsEndAfterATakeOver pauses an owner while another master takes over and writes.
+func TestSessionsEndAfterATakeOver(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	c, _ := threeMasters(t)
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	first := c.owner(clusterImage, c.nodes...)
+	reader, writer := first.dial(clusterImage), first.dial(clusterImage)
+	first.pause()
+	conn, read := c.owner(clusterImage, c.but(first)...).dial(clusterImage), make([]byte, 3)
+	if err := conn.WriteAt(ctx, []byte("new"), 0, true); err != nil {
+		t.Fatal(err)
+	}
+	first.resume()
+	if err := reader.ReadAt(ctx, read, 0); err == nil || ctx.Err() != nil {
+		t.Errorf("a read at the former owner: %q, %v", read, err)
+	}
+	if err := writer.WriteAt(ctx, []byte("old"), 0, true); err == nil || ctx.Err() != nil {
+		t.Errorf("a write at the former owner: %v", err)
+	}
+	if err := conn.ReadAt(ctx, read, 0); err != nil || string(read) != "new" {
+		t.Errorf("the new owner has %q, %v", read, err)
+	}
+}

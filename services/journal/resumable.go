@@ -1,0 +1,243 @@
+package journal
+
+import (
+	"bytes"
+	"container/list"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/internal/fault"
+	"tidemark/internal/nbd"
+)
+
+var errNotResumed = fault.New(fault.Fenced, "this node was presumed dead, and the session cannot go on: connect to the directory's owner")
+
+// resumable is an export that outlasts the loss of its node's lease. While the directory is closed its requests wait.
+// If the next life continues the last one (resume.go), all that were not answered are submitted again, in order.
+type resumable struct {
+	service *Service
+	reopen  func(*life, *binding) (*binding, error)
+	ended   chan struct{}
+	// final is closed when the session is not to be resumed any more. It goes on until its directory is closed.
+	final     chan struct{}
+	makeFinal func()
+
+	mu         sync.Mutex // over what follows; never held while a device is called
+	bound      *binding
+	unanswered list.List // of *request, oldest first
+	resuming   bool      // a new life has taken charge, and will either bind or end the session
+}
+
+// request is a write, a zeroing or a flush.
+type request struct {
+	submit func(nbd.Device, func(error))
+	done   func(error)
+	place  *list.Element // nil once it is answered
+	at     *binding      // to which it was submitted last: only that one answers it
+	held   bool          // no binding will answer it
+}
+
+func (r *resumable) binding() *binding {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.bound
+}
+
+// watch ends the session with its export, unless it is resumed in time.
+func (r *resumable) watch(b *binding) {
+	select {
+	case <-b.Ended():
+	case <-b.life.directory.lease.Ended():
+	case <-r.ended:
+	}
+	if b.lost() {
+		select {
+		case <-b.replaced:
+		case <-r.final:
+		case <-r.service.directories.Context().Done():
+		case <-time.After(r.service.deps.Timeouts.Resume):
+		}
+	}
+	r.endIf(func() bool { return r.bound == b && !r.resuming })
+}
+
+// endIf ends the session and fails the requests that were held, if a condition holds under the lock.
+func (r *resumable) endIf(condition func() bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if isClosed(r.ended) || !condition() {
+		return
+	}
+	close(r.ended)
+	r.service.resumables.Delete(r)
+	for e := r.unanswered.Front(); e != nil; {
+		q := requestAt(e)
+		if e = e.Next(); q.held {
+			r.answer(q, errNotResumed)
+		}
+	}
+}
+
+func (r *resumable) end() { r.endIf(func() bool { return true }) }
+
+func requestAt(e *list.Element) *request {
+	q, _ := e.Value.(*request) // the list holds nothing else
+	return q
+}
+
+// answer is called under the lock.
+func (r *resumable) answer(q *request, err error) {
+	r.unanswered.Remove(q.place)
+	q.place = nil
+	q.done(err)
+}
+
+// take does not block while the directory is closed: the server must read on to notice that its client has gone.
+func (r *resumable) take(done func(error), submit func(nbd.Device, func(error))) {
+	r.mu.Lock()
+	b := r.bound
+	lost := b.lost()
+	q := &request{submit: submit, done: done, at: b, held: lost}
+	if q.place = r.unanswered.PushBack(q); lost && isClosed(r.ended) {
+		r.answer(q, errNotResumed)
+	}
+	r.mu.Unlock()
+	if !lost {
+		r.send(q, b)
+	}
+}
+
+func (r *resumable) send(q *request, b *binding) {
+	q.submit(b.Device, func(err error) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		switch {
+		case q.at != b:
+		case err != nil && b.lost() && !isClosed(r.ended):
+			q.held = true
+		default:
+			r.answer(q, err)
+		}
+	})
+}
+
+// resubmit sends a new binding the unanswered requests that it has not seen. If there are none and bind is set, the
+// session goes on there. It reports whether there were any.
+func (r *resumable) resubmit(b *binding, bind bool) bool {
+	var due []*request
+	r.mu.Lock()
+	for e := r.unanswered.Front(); e != nil; e = e.Next() {
+		if q := requestAt(e); q.at != b {
+			q.at, q.held, due = b, false, append(due, q)
+		}
+	}
+	if bind && due == nil {
+		close(r.bound.replaced)
+		r.bound, r.resuming = b, false
+		go r.watch(b)
+	}
+	r.mu.Unlock()
+	for _, q := range due {
+		r.send(q, b)
+	}
+	return due != nil
+}
+
+// read repeats a request that changes nothing until a binding answers it.
+func (r *resumable) read(ctx context.Context, try func(*binding) error) error {
+	for {
+		b := r.binding()
+		if !b.lost() {
+			if err := try(b); err == nil || !b.lost() {
+				return err
+			}
+		}
+		select {
+		case <-b.replaced:
+		case <-r.ended:
+			return errNotResumed
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// Info implements [nbd.Device].
+func (r *resumable) Info() nbd.Info { return r.binding().Info() }
+
+// Write implements [nbd.Device].
+func (r *resumable) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
+	kept := bytes.Clone(p)
+	r.take(done, func(d nbd.Device, done func(error)) { d.Write(ctx, kept, off, fua, done) })
+}
+
+// Zero implements [nbd.Device].
+func (r *resumable) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
+	r.take(done, func(d nbd.Device, done func(error)) { d.Zero(ctx, z, done) })
+}
+
+// Flush implements [nbd.Device].
+func (r *resumable) Flush(ctx context.Context, done func(error)) {
+	r.take(done, func(d nbd.Device, done func(error)) { d.Flush(ctx, done) })
+}
+
+// ReadAt implements [nbd.Device].
+func (r *resumable) ReadAt(ctx context.Context, p []byte, off uint64) error {
+	return r.read(ctx, func(b *binding) error { return b.ReadAt(ctx, p, off) })
+}
+
+// Extents implements [nbd.Device].
+func (r *resumable) Extents(ctx context.Context, off, length uint64) (extents []nbd.Extent, err error) {
+	err = r.read(ctx, func(b *binding) (err error) {
+		extents, err = b.Extents(ctx, off, length)
+		return err
+	})
+	return extents, err
+}
+
+// Bitmaps implements [nbd.Device].
+func (r *resumable) Bitmaps(ctx context.Context) []nbd.Bitmap {
+	first := r.binding()
+	bitmaps := first.Bitmaps(ctx)
+	for i, bitmap := range bitmaps {
+		base := snapshotID(first.image, bitmap.Name) // another snapshot may get its name
+		bitmaps[i].Extents = func(ctx context.Context, off, length uint64, most int) (extents []nbd.Extent, err error) {
+			err = r.read(ctx, func(b *binding) (err error) {
+				current := bitmap
+				if b != first {
+					all := b.Bitmaps(ctx)
+					at := slices.IndexFunc(all, func(m nbd.Bitmap) bool { return snapshotID(b.image, m.Name) == base })
+					if at < 0 || base == 0 {
+						return fault.New(fault.NotFound, "snapshot %q was removed", bitmap.Name)
+					}
+					current = all[at]
+				}
+				extents, err = current.Extents(ctx, off, length, most)
+				return err
+			})
+			return extents, err
+		}
+	}
+	return bitmaps
+}
+
+// Ended implements [nbd.Device].
+func (r *resumable) Ended() <-chan struct{} { return r.ended }
+
+// Abandon implements [nbd.Abandoner]. A client that has hung up sends its writes again by another session.
+func (r *resumable) Abandon() { r.makeFinal() }
+
+// Close implements [nbd.Device].
+func (r *resumable) Close(ctx context.Context) error {
+	r.makeFinal()
+	b := r.binding()
+	r.endIf(func() bool { b = r.bound; return !r.resuming })
+	select {
+	case <-r.ended:
+		return r.binding().Close(ctx)
+	case <-b.replaced: // the new life has counted the session in
+		return r.Close(ctx)
+	}
+}

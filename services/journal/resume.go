@@ -1,0 +1,163 @@
+package journal
+
+import (
+	"context"
+	"iter"
+	"slices"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/fault"
+	"tidemark/internal/nbd"
+	"tidemark/internal/replica"
+)
+
+// binding is an export as one life serves it.
+type binding struct {
+	nbd.Device
+	life     *life
+	image    *replica.Image
+	snapshot events.SnapshotID // 0: the image itself
+	session  *session          // nil for a snapshot
+	replaced chan struct{}     // closed when its session goes on in a later life
+}
+
+// lost reports whether the node is known to have been presumed dead since it acquired the directory. That is for good.
+func (b *binding) lost() bool {
+	d := b.life.directory
+	return isClosed(d.lease.Ended()) || d.dir.Tenure.Over()
+}
+
+// right returns nil unless the session has begun to write.
+func (b *binding) right() *directRight {
+	if b.session == nil {
+		return nil
+	}
+	return b.session.right.Load()
+}
+
+// snapshotID returns 0 if the image has no snapshot of that name.
+func snapshotID(image *replica.Image, name string) events.SnapshotID {
+	if snapshot, ok := image.Snapshot(name); ok {
+		return snapshot.ID()
+	}
+	return 0
+}
+
+// newResumable returns an export that can go on in a later life. ctx names its client.
+func newResumable(ctx context.Context, b *binding, name events.ImageName) *resumable {
+	s := b.life.directory.service
+	r := &resumable{service: s, bound: b, ended: make(chan struct{}), final: make(chan struct{})}
+	r.makeFinal = sync.OnceFunc(func() { close(r.final) })
+	r.reopen = func(l *life, old *binding) (*binding, error) {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.deps.Timeouts.Acquire)
+		defer cancel()
+		return old.reopen(ctx, l, name)
+	}
+	s.resumables.Store(r, b.life.Dir.ID)
+	go r.watch(b)
+	return r
+}
+
+// resumablesOf yields the sessions of a directory that have not ended.
+func (s *Service) resumablesOf(id events.DirectoryID) iter.Seq[*resumable] {
+	return func(yield func(*resumable) bool) {
+		for key, of := range s.resumables.Range {
+			if r, ok := key.(*resumable); ok && of == id && !yield(r) {
+				return
+			}
+		}
+	}
+}
+
+// resumeSessions has the sessions go on that lost the directory with the node's lease. It runs before the life admits
+// anybody, so nobody can tell that a write which was logged and not answered is made twice.
+func resumeSessions(l *life) {
+	resumed := map[*resumable]*binding{}
+	for r := range l.directory.service.resumablesOf(l.Dir.ID) {
+		r.mu.Lock()
+		old := r.bound
+		waits := old.lost() && !r.resuming && !isClosed(r.ended) && !isClosed(r.final)
+		r.resuming = r.resuming || waits
+		r.mu.Unlock()
+		if !waits {
+			continue
+		}
+		b, err := r.reopen(l, old)
+		if err != nil {
+			l.Dir.Log.Warn("a session cannot go on", "image", old.image.Name(), "error", err)
+			r.end()
+			continue
+		}
+		resumed[r] = b
+	}
+	// A client may have several sessions: none reads before the repeated writes of all have their places.
+	for r, b := range resumed {
+		if b.right() != nil {
+			r.resubmit(b, false)
+		}
+	}
+	for r, b := range resumed {
+		finish := func() {
+			for more := true; more; {
+				more = r.resubmit(b, true)
+			}
+		}
+		if b.right() != nil {
+			finish()
+		} else {
+			go finish() // it has logged nothing, and its first write may wait for a gateway that is yet to be admitted
+		}
+	}
+	if len(resumed) > 0 {
+		l.Dir.Log.Info("sessions go on", "count", len(resumed))
+	}
+}
+
+// continues reports whether a history has all that a life logged up to a position under its last claim, and behind
+// that life only openings by the same node, without an entry.
+func continues(tags []events.TagClaimed, claim *events.TagClaimed, logged events.Position) bool {
+	at := slices.IndexFunc(tags, func(t events.TagClaimed) bool { return t.Mark.Same(claim.Mark) })
+	if at < 0 || at == len(tags)-1 || tags[at+1].Predecessor.Position < logged {
+		return false
+	}
+	for i := at + 1; i < len(tags); i++ {
+		t := tags[i]
+		written := i > at+1 && !t.Predecessor.Same(tags[i-1].Mark)
+		if written || t.Reason != events.TagOpened || t.Site != claim.Site || t.Node != claim.Node {
+			return false
+		}
+	}
+	return true
+}
+
+// reopen returns the same export in a later life, with the right to write if it had that.
+func (b *binding) reopen(ctx context.Context, l *life, name events.ImageName) (*binding, error) {
+	image, ok := l.Replica.Image(b.image.ID())
+	if !ok || !continues(l.Replica.Tags(), b.life.claim.Load(), b.life.Tail.Marks().Logged.Position) {
+		return nil, fault.New(fault.Fenced, "the directory was changed meanwhile")
+	}
+	if l.reception.window.isOpen.Load() {
+		return nil, fault.New(fault.Fenced, "the directory is being recovered")
+	}
+	right := b.right()
+	if right != nil && right.yielded.Load() != 0 {
+		return nil, fault.New(fault.Fenced, "it had handed the image over to another writer")
+	}
+	name.Image = image.Name()
+	next, err := l.bind(ctx, name)
+	switch {
+	case err != nil:
+		return nil, err
+	case next.snapshot != b.snapshot || next.Info().ReadOnly != b.Info().ReadOnly:
+		err = fault.New(fault.Fenced, "the export was changed meanwhile")
+	case right != nil:
+		next.session.wrote.Store(b.session.wrote.Load())
+		err = next.session.entitle(ctx)
+	}
+	if err != nil {
+		_ = next.Close(ctx) // it has written nothing
+		return nil, err
+	}
+	return next, nil
+}
