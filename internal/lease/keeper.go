@@ -33,9 +33,10 @@ type Config struct {
 
 // Keeper takes the lease of one incarnation, renews it, and gives it back.
 type Keeper struct {
-	cfg   Config
-	lease *Lease
-	sent  map[uint64]time.Time // by attempt, while its term lasts
+	cfg     Config
+	lease   *Lease
+	sent    map[uint64]time.Time // by attempt, while its term lasts
+	answers chan answer
 
 	mu    sync.Mutex // over state, which only one goroutine changes
 	state events.LeaseState
@@ -44,7 +45,7 @@ type Keeper struct {
 // Take returns once the incarnation has the lease, or with ctx's error. That of another incarnation is waited out,
 // even if it used the same data folder: a folder can be copied. While it is renewed, rival is called, once.
 func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Keeper, error) {
-	k := &Keeper{cfg: cfg, lease: New(), sent: map[uint64]time.Time{}}
+	k := &Keeper{cfg: cfg, lease: New(), sent: map[uint64]time.Time{}, answers: make(chan answer)}
 	k.lease.timeout = cfg.FailureTimeout
 	if cfg.Servers != nil {
 		k.state.Route = cfg.Servers.Route(ctx)
@@ -151,13 +152,42 @@ func (k *Keeper) renew(ctx context.Context, over uint64, announce func()) error 
 	attempt := k.state.Attempt
 	k.sent[attempt] = now
 	announce()
-	sequence, err := Replace(ctx, k.cfg.Bus, over, &events.LeaseRenewed{
+	go k.publish(ctx, over, &events.LeaseRenewed{
 		Node: k.cfg.Node, Service: k.cfg.Service, Incarnation: k.cfg.Incarnation, Attempt: attempt, At: events.InstantOf(now),
 	})
-	if err == nil {
-		k.stored(sequence, attempt)
+	for due := time.After(AskTime); ; {
+		select {
+		case a := <-k.answers:
+			if a.err == nil && (a.attempt == attempt || a.sequence > k.state.Stored) {
+				k.stored(a.sequence, a.attempt)
+				return nil
+			}
+			if a.attempt == attempt {
+				return a.err
+			}
+		case <-due:
+			return bus.ErrNoQuorum
+		case <-ctx.Done():
+			return ctx.Err()
+		}
 	}
-	return err
+}
+
+// answer is that of the log to a renewal.
+type answer struct {
+	attempt, sequence uint64
+	err               error
+}
+
+// publish waits for as long as the renewal can be of use, beside later attempts: over a busy link every answer is late.
+func (k *Keeper) publish(ctx context.Context, over uint64, f *events.LeaseRenewed) {
+	ctx, cancel := context.WithTimeout(ctx, events.LeaseTerm)
+	defer cancel()
+	sequence, err := k.cfg.Bus.PublishOver(ctx, events.StreamPositions, over, f)
+	select {
+	case k.answers <- answer{f.Attempt, sequence, err}:
+	case <-ctx.Done():
+	}
 }
 
 func (k *Keeper) stored(sequence, attempt uint64) {
