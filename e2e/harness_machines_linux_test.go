@@ -36,6 +36,12 @@ const machineDiskBytes = 4 << 30
 // newMachines makes a cluster of three machines that has not been started.
 func newMachines(t *testing.T) (*cluster, []*machine) {
 	t.Helper()
+	return newMachinesWithSpares(t, 0)
+}
+
+// newMachinesWithSpares adds machines that can join later: the first three do not list them.
+func newMachinesWithSpares(t *testing.T, spares int) (*cluster, []*machine) {
+	t.Helper()
 	need(t, "ip", "mkfs.ext4")
 	if os.Geteuid() != 0 || runtime.GOARCH != "amd64" {
 		sitetest.Missing(t, "only root makes network namespaces and mounts disks, and clocks are stepped on amd64 only")
@@ -53,7 +59,7 @@ func newMachines(t *testing.T) (*cluster, []*machine) {
 	runTool(t, "", "ip", "-n", bridge, "link", "set", "tests", "up", "master", "bridge0")
 	runTool(t, "", "ip", "addr", "add", fmt.Sprintf("10.77.%d.254/24", number), "dev", bridge)
 
-	c, machines := &cluster{t: t}, make([]*machine, 3)
+	c, machines := &cluster{t: t}, make([]*machine, 3+spares)
 	var routes []string
 	for i := range machines {
 		m := &machine{t: t, space: fmt.Sprint(bridge, i+1), address: fmt.Sprintf("10.77.%d.%d", number, i+1)}
@@ -61,7 +67,7 @@ func newMachines(t *testing.T) (*cluster, []*machine) {
 	}
 	for i, m := range machines {
 		// The routes are guarded by the secret. The listener for commands is not.
-		m.site = c.add("east", routes[i], routes, "--cluster-secret-file", secret, "--insecure")
+		m.site = c.add("east", routes[i], routes[:max(3, i+1)], "--cluster-secret-file", secret, "--insecure")
 		m.nats, m.within = m.address+":4222", []string{"ip", "netns", "exec", m.space}
 		m.connect(bridge)
 		m.format()

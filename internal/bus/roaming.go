@@ -89,7 +89,7 @@ func (r *roaming) open(ctx context.Context) error {
 		if r.from == 0 && r.owed == 0 {
 			r.from = info.State.LastSeq + 1
 		}
-		ahead := cmp.Or(r.stream.ahead, b.pullBytes)
+		ahead := min(cmp.Or(r.stream.ahead, b.pullBytes), windowMax) // the pings of a route wait behind it
 		if b.guest {
 			ahead = windowMax
 		}

@@ -59,6 +59,7 @@ func fit(limit int64, s Sample) int64 {
 type Window struct {
 	mu    sync.Mutex
 	limit int64
+	most  int64     // that limit may become
 	taken int64     // by what is asked for piece by piece
 	full  bool      // since the last sample
 	fills beat.Bell // is rung when it becomes full
@@ -72,7 +73,10 @@ type Window struct {
 }
 
 // NewWindow returns a window for a link of which nothing is known.
-func NewWindow() *Window { return &Window{limit: windowBegin} }
+func NewWindow() *Window { return NewWindowUpTo(windowMax) }
+
+// NewWindowUpTo returns a window that grows to so many bytes at most.
+func NewWindowUpTo(most int64) *Window { return &Window{limit: windowBegin, most: most} }
 
 // Fit adapts the window to a link.
 func (w *Window) Fit(s Sample) {
@@ -98,7 +102,7 @@ func (w *Window) Fit(s Sample) {
 		w.lull = 3
 	}
 	s.Least = w.least
-	w.limit = fit(w.limit, s)
+	w.limit = min(fit(w.limit, s), w.most)
 }
 
 // room is how much may be under way now. It is called under the lock.

@@ -164,6 +164,10 @@ func (l *Links) pending(at key, peer events.PeerAdded) *pending {
 	return p
 }
 
+// sameSiteBytes bounds the window within a site. Round trips are measured to this node's own server, so they do not
+// show the queue on the route to another node, in which pings and lease renewals wait too.
+const sameSiteBytes = 512 << 10
+
 // connect makes both connections.
 func (l *Links) connect(peer events.PeerAdded) (*Link, error) {
 	url, options, err := l.dialer.Route(peer)
@@ -171,6 +175,9 @@ func (l *Links) connect(peer events.PeerAdded) (*Link, error) {
 		return nil, err
 	}
 	link, urls := Over(nil, nil), peers.Shuffled(url) // in one order, so that both are likely to come to one node
+	if peer.SameSite {
+		link.Window = feed.NewWindowUpTo(sameSiteBytes)
+	}
 	var group errgroup.Group
 	for what, wire := range map[string]**Wire{"": &link.Talk, ", data": &link.Bulk} {
 		group.Go(func() (err error) {

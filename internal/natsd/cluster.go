@@ -22,6 +22,9 @@ const (
 	// heartbeats of a leader that speaks and does not hear, which would hold off an election.
 	routePing      = 500 * time.Millisecond
 	routePingsLost = 5
+	// catchUpBytes bounds what a server has in flight to replicas that catch up. Pings, votes and lease renewals queue
+	// behind it: for 0.2 s at 40 Mbit/s, where the server's default of 64 MiB takes 13 s.
+	catchUpBytes = 1 << 20
 	// routeRetries is how often, once a second, a server is dialled that is in no list and was only heard of.
 	routeRetries = 24 * 60 * 60
 )
@@ -62,6 +65,7 @@ func (c *Cluster) configure(opts *server.Options) error {
 		return fmt.Errorf("cluster address %q: %w", c.Listen, err)
 	}
 	opts.Cluster.PingInterval, opts.Cluster.MaxPingsOut, opts.Cluster.ConnectRetries = c.FailureTimeout.Scale(routePing), routePingsLost, routeRetries
+	opts.JetStreamMaxCatchup = catchUpBytes
 	var user *url.Userinfo
 	if c.Secret != "" {
 		if opts.Cluster.TLSConfig, err = routeTLS(c.Secret, opts.ServerName); err != nil {
