@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 	"tidemark/internal/nbd"
 )
@@ -52,12 +53,9 @@ func (r *resumable) watch(b *binding) {
 	case <-b.life.directory.lease.Ended():
 	case <-r.ended:
 	}
-	if b.lost() {
-		select {
-		case <-b.replaced:
-		case <-r.final:
-		case <-r.service.directories.Context().Done():
-		case <-time.After(r.service.deps.Timeouts.Resume):
+	for until := time.Now().Add(r.service.deps.Timeouts.Resume); b.lost() && time.Now().Before(until); {
+		if isClosed(b.replaced) || isClosed(r.final) || b.superseded() || !beat.Sleep(r.service.directories.Context(), gateLook) {
+			break
 		}
 	}
 	r.endIf(func() bool { return r.bound == b && !r.resuming })

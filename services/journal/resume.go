@@ -28,6 +28,13 @@ func (b *binding) lost() bool {
 	return isClosed(d.lease.Ended()) || d.dir.Tenure.Over()
 }
 
+// superseded reports whether another node is known to have opened the directory since, so that waiting is of no use.
+func (b *binding) superseded() bool {
+	s, id := b.life.directory.service, b.life.Dir.ID
+	later := func(f events.PositionCommitted) bool { return f.Mark.Position.Tag() > b.life.claim.Load().Tag }
+	return slices.ContainsFunc(s.clients.Copies(id), later) && s.directories.Get(id) == nil
+}
+
 // right returns nil unless the session has begun to write.
 func (b *binding) right() *directRight {
 	if b.session == nil {
