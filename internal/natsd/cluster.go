@@ -22,6 +22,9 @@ const (
 	// heartbeats of a leader that speaks and does not hear, which would hold off an election.
 	routePing      = 500 * time.Millisecond
 	routePingsLost = 5
+	// catchUpBytes bounds what a server has in flight to replicas that catch up. Pings, votes and lease renewals queue
+	// behind it: for 0.2 s at 40 Mbit/s, where the server's default of 64 MiB takes 13 s.
+	catchUpBytes = 1 << 20
 	// routeRetries is how often, once a second, a server is dialled that is in no list and was only heard of.
 	routeRetries = 24 * 60 * 60
 )
@@ -37,6 +40,8 @@ type Cluster struct {
 	Zone   string
 	// Secret is the same at all servers. Without one the routes are plain text, and whoever reaches Listen is a member.
 	Secret string
+	// FailureTimeout lengthens the waits for a silent route and a hanging disk. See also [TimeElections].
+	FailureTimeout events.FailureTimeout
 }
 
 // IsEmbeddedCluster reports whether the name of a cluster is that of servers which this package runs. All of them
@@ -59,7 +64,8 @@ func (c *Cluster) configure(opts *server.Options) error {
 	if opts.Cluster.Port, err = strconv.Atoi(port); err != nil {
 		return fmt.Errorf("cluster address %q: %w", c.Listen, err)
 	}
-	opts.Cluster.PingInterval, opts.Cluster.MaxPingsOut, opts.Cluster.ConnectRetries = routePing, routePingsLost, routeRetries
+	opts.Cluster.PingInterval, opts.Cluster.MaxPingsOut, opts.Cluster.ConnectRetries = c.FailureTimeout.Scale(routePing), routePingsLost, routeRetries
+	opts.JetStreamMaxCatchup = catchUpBytes
 	var user *url.Userinfo
 	if c.Secret != "" {
 		if opts.Cluster.TLSConfig, err = routeTLS(c.Secret, opts.ServerName); err != nil {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 
 	"github.com/nats-io/nats.go"
@@ -71,13 +72,15 @@ type Service struct {
 	mappingsKnown chan struct{}
 	// lease is that of the present incarnation; nil where the log is not replicated.
 	lease atomic.Pointer[lease.Lease]
+	// resumables has the directory's id for each [*resumable] that has not ended.
+	resumables sync.Map
 
 	directories holder.Directories[*directory]
 }
 
 // New returns a service that holds nothing until it runs.
 func New(deps Deps) *Service {
-	deps.Timeouts = cmp.Or(deps.Timeouts, DefaultTimeouts())
+	deps.Timeouts = cmp.Or(deps.Timeouts, DefaultTimeouts()).scaled(deps.Node.FailureTimeout)
 	if deps.Settings == (Settings{}) {
 		deps.Settings = DefaultSettings()
 	}

@@ -24,7 +24,7 @@ func (s *State) SiteInfo() api.Site {
 func instanceList(instances map[Key]Instance) []api.Instance {
 	out := make([]api.Instance, 0, len(instances))
 	for k, i := range instances {
-		out = append(out, api.Instance{Node: k.Node, Service: k.Service, Incarnation: i.Incarnation, Since: i.Since})
+		out = append(out, api.Instance{Node: k.Node, Service: k.Service, Incarnation: i.Incarnation, Since: i.Since, FailureTimeout: i.FailureTimeout})
 	}
 	slices.SortFunc(out, func(a, b api.Instance) int {
 		return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Service, b.Service))
@@ -197,6 +197,9 @@ func (v *view) whyStalled() string {
 	}
 	if v.cluster.governs() {
 		return "its owner at node " + v.owner.Node + " is gone, and no other master has a sound copy yet: start one of their nodes"
+	}
+	if v.pausedUntil() > 0 {
+		return "its only master is at node " + v.owner.Node + ", which fell silent: start it"
 	}
 	if v.awaitedUntil() > 0 {
 		return "its primary is not heard, and its copy is at node " + v.owner.Node + ", which is gone: start it"
