@@ -40,7 +40,7 @@ func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.Moment)
 	if d.State != overview.Mapped {
 		return abandonClone(ctx, c, s, d)
 	}
-	c.say("%s is %s as of %s", name, source, reachedText(api.Reached{Time: d.ClonedFrom.Time, Position: d.ClonedFrom.Position}))
+	c.say("%s is %s as of %s", name, source, chosenText(api.Reached{Time: d.ClonedFrom.Time, Position: d.ClonedFrom.Position}, at))
 	return c.show(d, func(t *table) { directoryRows(t, d) })
 }
 

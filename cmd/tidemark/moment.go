@@ -156,3 +156,15 @@ func exactTime(i events.Instant) string { return i.Time().Format(time.RFC3339Nan
 
 // reachedText writes a position with its time.
 func reachedText(r api.Reached) string { return r.Position.String() + " (" + exactTime(r.Time) + ")" }
+
+// chosenText writes the moment that --at has led to, in the zone in which --at is read.
+func chosenText(chosen api.Reached, asked api.Moment) string {
+	text := chosen.Position.String()
+	if chosen.Time != 0 {
+		text += " (" + chosen.Time.Time().Local().Format(time.RFC3339Nano) + ")"
+	}
+	if asked.Time != 0 {
+		text += ", the last change up to " + asked.Time.Time().Local().Format(time.RFC3339Nano+" MST")
+	}
+	return text
+}

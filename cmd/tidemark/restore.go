@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -41,9 +40,7 @@ without a progress report, not the total time.
 		if err != nil {
 			return err
 		}
-		if at.Time != 0 {
-			c.say("restoring %s to %s", name, at.Time.Time().Local().Format(time.RFC3339Nano))
-		}
+		c.say("restoring %s to %s", name, chosenText(momentOfJob(ctx, c, s, d, job), at.Moment))
 		if job, err = followJob(ctx, c, s, d, job, events.JobIsConcluded); err != nil {
 			return err
 		}
@@ -53,4 +50,12 @@ without a progress report, not the total time.
 		return showJob(c, job)
 	})
 	return cmd
+}
+
+// momentOfJob returns what a restore goes back to. The job runs already, so a time that cannot be learnt is left out.
+func momentOfJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job) api.Reached {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	found, _ := askSettled[api.Reached](ctx, s, d, s.timeouts.Settle, api.PastFind, api.Moment{Position: job.Moment})
+	return api.Reached{Time: found.Time, Position: job.Moment}
 }
