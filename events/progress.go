@@ -41,6 +41,8 @@ type PositionCommitted struct {
 	// LagAllowed is how far the client may be behind by its own settings: its delay and its target RPO.
 	// It is zero for a client of the first release, which does not tell.
 	LagAllowed time.Duration `json:"lag_allowed,omitempty"` // nanoseconds
+	// Starts are those of the client and of all who follow it. Releases up to 0.2.0 do not tell.
+	Starts HistoryStarts `json:"history_starts,omitempty"`
 }
 
 // PositionsFenced says that the site takes no commit position any more from whoever holds

@@ -23,6 +23,9 @@ func followerHeader(ctx context.Context, reads events.Revision) nats.Header {
 	if lag := LagAllowed(ctx); lag > 0 {
 		header.Set(lagAllowedHeader, lag.String())
 	}
+	if starts := HistoryStarts(ctx); starts != "" {
+		header.Set(historyStartsHeader, string(starts))
+	}
 	return header
 }
 
@@ -35,6 +38,9 @@ func Reads(ctx context.Context) events.Revision {
 func withReads(ctx context.Context, header nats.Header) context.Context {
 	if lag, err := time.ParseDuration(header.Get(lagAllowedHeader)); err == nil {
 		ctx = WithLagAllowed(ctx, max(lag, 0))
+	}
+	if starts := events.HistoryStarts(header.Get(historyStartsHeader)); starts != "" {
+		ctx = WithHistoryStarts(ctx, events.HistoryStartsOf(starts.Positions()))
 	}
 	reads, err := strconv.ParseUint(header.Get(readsHeader), 10, 16)
 	if err != nil {
@@ -57,4 +63,20 @@ func WithLagAllowed(ctx context.Context, lag time.Duration) context.Context {
 func LagAllowed(ctx context.Context) time.Duration {
 	lag, _ := ctx.Value(lagAllowedKey{}).(time.Duration)
 	return lag
+}
+
+// historyStartsHeader carries [events.PositionCommitted.Starts]; see readsHeader for why it is no field.
+const historyStartsHeader = "Tidemark-History-Starts"
+
+type historyStartsKey struct{}
+
+// WithHistoryStarts makes [CallReading] say where the histories of the sender and its followers start.
+func WithHistoryStarts(ctx context.Context, starts events.HistoryStarts) context.Context {
+	return context.WithValue(ctx, historyStartsKey{}, starts)
+}
+
+// HistoryStarts returns those of a request's sender; none if it does not say.
+func HistoryStarts(ctx context.Context) events.HistoryStarts {
+	starts, _ := ctx.Value(historyStartsKey{}).(events.HistoryStarts)
+	return starts
 }

@@ -32,6 +32,8 @@ type Past struct {
 	// copied is signalled when a follower has copied the layers. Its journal begins behind all restore points, so
 	// it reaches no moment before the next one.
 	copied chan struct{}
+	// started is signalled when a follower has said where its journal begins: after a resync that is later still.
+	started chan struct{}
 
 	looking  sync.Mutex // over what follows
 	alarmed  bool
@@ -73,7 +75,7 @@ func (p *Past) retention(ctx context.Context) (r retention, err error) {
 	keep, points, _ := c.Replica.Past().Points()
 	r = retention{
 		copying: copying, keep: keep, points: unnamed(points), head: c.Tail.Marks().Logged, now: events.InstantOf(time.Now()),
-		layers: c.Replica.Past().Bytes(), spare: c.Dir.Service.Bus.Spare(),
+		layers: c.Replica.Past().Bytes(), spare: c.Dir.Service.Bus.Spare(), followers: p.followerStarts(""),
 	}
 	r.outlived = len(r.points) > 0 && c.Replica.Past().Outlived(r.points[len(r.points)-1])
 	// The log is asked only when it has changed at either end: there may be thousands of idle ones.
@@ -135,7 +137,12 @@ func (p *Past) Run(ctx context.Context, record Record) error {
 		}
 		select {
 		case <-written:
-			beat.Sleep(ctx, pastAge)
+			select {
+			case <-time.After(pastAge):
+			case <-p.started:
+			case <-ctx.Done():
+			}
+		case <-p.started:
 		case <-p.copied:
 			if keep.Keep > 0 && record != nil {
 				_ = record(ctx, events.RestorePointSet{}) // else the next one that is due does it
@@ -154,6 +161,37 @@ func (p *Past) followerCopied() {
 	case p.copied <- struct{}{}:
 	default:
 	}
+}
+
+func (p *Past) followerStarted() {
+	select {
+	case p.started <- struct{}{}:
+	default:
+	}
+}
+
+// followerStarts returns what the copy's followers have reported, except those of one site.
+func (p *Past) followerStarts(except string) (all []events.Position) {
+	d := p.copy.Dir
+	for _, f := range d.Service.Clients.Others(d.ID) {
+		if f.Site != except {
+			all = append(all, f.Starts.Positions()...)
+		}
+	}
+	return all
+}
+
+// Starts returns what a replica reports to the site that it follows, for the primary to set and keep the restore
+// points that it and its own followers begin with. Without a history there is nothing to report.
+func (p *Past) Starts(ctx context.Context, followed string) (events.HistoryStarts, error) {
+	if keep, _, _ := p.copy.Replica.Past().Points(); keep.Keep == 0 {
+		return "", nil
+	}
+	r, err := p.retention(ctx)
+	if err != nil {
+		return "", err
+	}
+	return events.HistoryStartsOf(append(p.followerStarts(followed), r.start())), nil
 }
 
 // Look gives an alarm, and sets and drops restore points, as is due.

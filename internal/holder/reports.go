@@ -1,6 +1,7 @@
 package holder
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -18,6 +19,8 @@ type Reports struct {
 	Site      string // this site's UUID
 	Directory events.DirectoryID
 	Clients   *Clients // that this site knows of
+	// Started is told when a follower has reported other [events.HistoryStarts]; it may be nil.
+	Started func()
 }
 
 // Handlers answer PositionReport and PositionLast.
@@ -45,12 +48,17 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 	default:
 		return reply, fault.New(fault.Usage, "client %s: state %.20q", f.Client, string(f.State))
 	}
+	f.Starts = cmp.Or(api.HistoryStarts(ctx), known.starts) // one that has just opened does not know them yet
 	reply.Twice, err = r.Clients.heard(ctx, r.Bus, &f)
 	if err != nil || reply.Twice && f.State != events.ClientConnected {
 		return reply, err // another copy needs the journal: that one of them leaves is no end
 	}
 	if request.Over == 0 {
-		_, err = r.Bus.Publish(ctx, events.StreamPositions, &f)
+		sequence, err := r.Bus.Publish(ctx, events.StreamPositions, &f)
+		if err == nil && f.Starts != known.starts && r.Started != nil {
+			r.Clients.positions.Note(sequence, f) // the fold may not have it yet
+			r.Started()
+		}
 		return reply, err
 	}
 	_, err = r.Bus.PublishOver(ctx, events.StreamPositions, request.Over, &f)
@@ -69,6 +77,7 @@ func (r Reports) last(ctx context.Context, request api.PositionLastRequest) (api
 type word struct {
 	site     string
 	sequence uint64
+	starts   events.HistoryStarts
 }
 
 // known returns the last word on a client; [fault.NotFound] if there is none.
@@ -88,5 +97,5 @@ func (r Reports) known(ctx context.Context, client string) (word, error) {
 	if err != nil || !ok {
 		return word{}, fault.New(fault.Corrupt, "what is known of client %q cannot be read", client)
 	}
-	return word{f.Site, m.Sequence}, nil
+	return word{f.Site, m.Sequence, f.Starts}, nil
 }

@@ -36,6 +36,8 @@ type retention struct {
 	outlived bool
 	// copying says that a sync is under way: the copy has its source's points, and no journal that leads from them.
 	copying bool
+	// followers are the [retention.start] of the copies at other sites, each of which has a journal of its own.
+	followers []events.Position
 }
 
 func unnamed(points []*replica.RestorePoint) []*replica.RestorePoint {
@@ -48,6 +50,21 @@ func (r retention) reach() *replica.RestorePoint {
 		return r.points[i]
 	}
 	return nil
+}
+
+// start returns the position after which the copy's first usable restore point lies, or will.
+func (r retention) start() events.Position {
+	if i := slices.Index(r.points, r.reach()); i > 0 {
+		return max(r.begins, r.points[i-1].Position)
+	}
+	return r.begins
+}
+
+// startsIn reports whether some copy's start lies in [from, to): it can replay from a restore point at to, and not
+// from one at from.
+func (r retention) startsIn(from, to events.Position) bool {
+	within := func(start events.Position) bool { return from <= start && start < to }
+	return within(r.start()) || slices.ContainsFunc(r.followers, within)
 }
 
 // since returns how many bytes the journal has taken since a restore point.
@@ -92,7 +109,7 @@ func (r retention) due() bool {
 	last := r.points[len(r.points)-1]
 	age, bytes := r.now.Sub(last.Time), r.since(last)
 	switch {
-	case last.Position <= r.begins:
+	case last.Position <= r.begins, r.startsIn(last.Position, r.head.Position+1):
 		return true
 	case r.outlived && (age >= r.keep.Keep/pointParts || age >= pointAgeMin && r.bytes() >= r.room()):
 		return true // the newest never goes, and no write may come
@@ -117,7 +134,7 @@ func (r retention) forRoom() (n int) {
 }
 
 // spent returns the restore points that are to go: for room, for their age, and where they lie closer than their
-// age needs.
+// age needs and every copy can replay from the one before.
 func (r retention) spent() (going []events.Position) {
 	old := r.forRoom()
 	for old+1 < len(r.points) && r.now.Sub(r.points[old+1].Time) >= r.keep.Keep {
@@ -132,7 +149,8 @@ func (r retention) spent() (going []events.Position) {
 	for before, i := old, old+1; i+1 < len(r.points); i++ {
 		older, newer := r.points[before], r.points[i+1]
 		gap := newer.Bytes - min(older.Bytes, newer.Bytes)
-		if r.points[i].Restored || gap > min(r.since(newer), r.room())/thinning || newer.Time.Sub(older.Time) > r.keep.Keep/thinning {
+		needed := r.points[i].Restored || r.startsIn(r.points[i-1].Position, r.points[i].Position)
+		if needed || gap > min(r.since(newer), r.room())/thinning || newer.Time.Sub(older.Time) > r.keep.Keep/thinning {
 			before = i
 			continue
 		}

@@ -42,6 +42,10 @@ func (r retention) but(change func(*retention)) retention {
 	return r
 }
 
+func follower(start int) func(*retention) {
+	return func(r *retention) { r.followers = []events.Position{entry(start)} }
+}
+
 func TestRestorePointIsDue(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -49,6 +53,9 @@ func TestRestorePointIsDue(t *testing.T) {
 		want bool
 	}{
 		"no history":                     {retained(0, 0), false},
+		"a replica begins behind them":   {retained(day, 0, ago{}).but(follower(1)), true},
+		"a replica has one":              {retained(day, 0, ago{}, ago{}).but(follower(1)), false},
+		"a replica of another history":   {retained(day, 0, ago{}).but(follower(9)), false},
 		"a history begins":               {retained(day, 0), true},
 		"idle for long":                  {retained(day, 0, ago{30 * day, bookkeepingBytes}), false},
 		"a little, lately":               {retained(day, 0, ago{time.Hour, 4096}), false},
@@ -99,6 +106,10 @@ func TestSpentRestorePoints(t *testing.T) {
 		"the last, however old":         {retained(day, 0, ago{9 * day, 900}, ago{8 * day, 0}), []int{1}},
 		"between close ones":            {retained(day, 0, dense...), []int{2}},
 		"not where a restore has ended": {retained(day, 0, dense...).but(func(r *retention) { r.points[1].Restored = true }), nil},
+		"not a replica's first":         {retained(day, 0, dense...).but(follower(1)), nil},
+		"one before a replica's first":  {retained(day, 0, dense...).but(follower(2)), []int{2}},
+		"not a promoted copy's first":   {retained(day, 0, dense...).but(func(r *retention) { r.begins = entry(1) }), nil},
+		"not the first that is whole":   {retained(day, 0, dense...).but(func(r *retention) { r.points[0].Partial = true }), nil},
 		"not between times far apart":   {retained(day, 0, ago{20 * time.Hour, 1020}, ago{15 * time.Hour, 1010}, ago{10 * time.Hour, 1000}), nil},
 		"as many as the room needs":     {retained(day, 100, ago{4, 200}, ago{3, 150}, ago{2, 90}, ago{1, 10}), []int{1, 2}},
 		"layers take room":              {retained(day, 100, ago{2, 60}, ago{1, 30}).but(func(r *retention) { r.layers = 60 }), []int{1}},

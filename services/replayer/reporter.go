@@ -16,6 +16,8 @@ type reporter struct {
 	standing *standing
 	// disconnected is set once the owner's journal waits for this copy no more.
 	disconnected atomic.Bool
+	// starts go with every report, because two that cross must not undo each other.
+	starts atomic.Pointer[events.HistoryStarts]
 }
 
 // committed announces the copy's commit position at both sites. The source is told on
@@ -28,6 +30,9 @@ func (r *reporter) committed(ctx context.Context, mark events.Mark) error {
 		return err
 	}
 	if src := r.standing.hearing.snapshot().source; src != nil {
+		if starts := r.starts.Load(); starts != nil {
+			ctx = api.WithHistoryStarts(ctx, *starts)
+		}
 		err = errors.Join(err, r.report(api.WithLagAllowed(ctx, r.dir.lagAllowed()), src, position))
 	}
 	return err
@@ -59,15 +64,20 @@ func (r *reporter) reads(src *source) events.Revision {
 }
 
 // keepTold announces the commit position to a new source, and again whenever a follower comes or goes that reads
-// less, or the allowed lag changes: the primary must hear of that also while nothing is written.
+// less, or the allowed lag or the start of a history changes: the primary must hear of that also while nothing is written.
 func (r *reporter) keepTold(ctx context.Context, own *ownCopy, src *source) error {
+	startsNow := func() events.HistoryStarts {
+		starts, _ := own.Past.Starts(ctx, src.siteID) // with none, the source keeps those that it has
+		return starts
+	}
 	for looks := r.dir.Stir.Looks(); ; {
 		configured := r.dir.configured.changes()
-		reads, lag := r.reads(src), r.dir.lagAllowed()
+		reads, lag, starts := r.reads(src), r.dir.lagAllowed(), startsNow()
+		r.starts.Store(&starts)
 		if err := r.committed(ctx, own.Tail.Marks().Committed); err != nil {
 			return err
 		}
-		for reads == r.reads(src) && lag == r.dir.lagAllowed() {
+		for reads == r.reads(src) && lag == r.dir.lagAllowed() && starts == startsNow() {
 			if !looks.NextOr(ctx, admitAge, true, configured) {
 				return nil
 			}
