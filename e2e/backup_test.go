@@ -15,8 +15,8 @@ import (
 	"tidemark/internal/sitetest"
 )
 
-// backupScript returns the script of docs/BACKUP.md, with the addresses of a site in it.
-func backupScript(t *testing.T, s *site) string {
+// backupScript returns the script of docs/BACKUP.md, which takes snapshots at one site and reads them at another.
+func backupScript(t *testing.T, s, readAt *site) string {
 	t.Helper()
 	text, err := os.ReadFile("../docs/BACKUP.md")
 	if err != nil {
@@ -27,7 +27,7 @@ func backupScript(t *testing.T, s *site) string {
 		t.Fatal("docs/BACKUP.md has no backup.sh")
 	}
 	return strings.NewReplacer(
-		"nbd://127.0.0.1:10809/vms/db/$image@$new", s.uri("vms/db/$image@$new"),
+		"nbd://127.0.0.1:10809/vms/db/$image@$snapshot", readAt.uri("vms/db/$image@$snapshot"),
 		"tidemark ", fmt.Sprintf("'%s' --nats-url %s --timeout 60s ", s.program(), s.url()),
 	).Replace(string(script[1]))
 }
@@ -94,7 +94,7 @@ func (s *site) qemuIO(t *testing.T, image string, commands ...string) {
 func TestNightlyBackup(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
-	need(t, "qemu-img", "qemu-io", "nbdinfo", "nbdcopy")
+	need(t, "qemu-img", "qemu-io", "nbdinfo", "nbdcopy", "jq")
 	const busy, quiet = "vms/db/disk0", "vms/db/disk1"
 	s, dir := startSite(t, "east"), t.TempDir()
 	for _, image := range []string{busy, quiet} {
@@ -102,7 +102,7 @@ func TestNightlyBackup(t *testing.T) {
 		s.qemuIO(t, image, "write -P 1 2M 5M")
 	}
 	w := newLoad(t, 2<<20, busy).start(s)
-	script, last := backupScript(t, s), ""
+	script, last := backupScript(t, s, s), ""
 	held := map[string][sha256.Size]byte{} // by the file of the backup
 	for _, night := range []struct {
 		name    string

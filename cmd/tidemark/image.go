@@ -113,6 +113,7 @@ func newImageInfo(c *cli) *cobra.Command {
 			return c.show(image, func(t *table) {
 				t.row("image:", image.Name)
 				t.row("id:", image.ID)
+				t.row("uuid:", image.UUID)
 				t.row("size:", formatSize(image.Size))
 				t.row("object size:", formatSize(image.ObjectSize))
 				t.row("objects with data:", image.Objects)

@@ -21,7 +21,8 @@ const groupHelp = `
 
 POOL/DIR/IMAGE@SNAPSHOT is a snapshot of one image. POOL/DIR@SNAPSHOT is a
 snapshot of every image of a directory, at one journal position. If an image and
-a directory have the same name, write POOL/DIR/@SNAPSHOT for the directory.`
+a directory have the same name, write POOL/DIR/@SNAPSHOT for the directory.
+A snapshot's UUID can be written for its name, and never means another one.`
 
 func newSnap(c *cli) *cobra.Command {
 	return group("snap", "Manage snapshots of images and directories",
@@ -214,12 +215,12 @@ func orNone(limit uint32) string {
 }
 
 func snapshotRows(t *table, snapshots ...api.Snapshot) {
-	t.row("SNAPSHOT", "SIZE", "USED", "POSITION", "CREATED", "PROTECTED", "CLONES")
+	t.row("SNAPSHOT", "SIZE", "USED", "POSITION", "CREATED", "PROTECTED", "CLONES", "UUID")
 	for _, s := range snapshots {
 		protected := "no"
 		if s.Protected {
 			protected = "yes"
 		}
-		t.row(s.Name, formatSize(s.Size), formatSize(s.UsedBytes), s.Position, s.Created.Time().Format(time.RFC3339), protected, s.Children)
+		t.row(s.Name, formatSize(s.Size), formatSize(s.UsedBytes), s.Position, s.Created.Time().Format(time.RFC3339), protected, s.Children, s.UUID)
 	}
 }

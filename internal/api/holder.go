@@ -97,12 +97,13 @@ func HolderSubject(id events.DirectoryID, request string) string {
 // Image describes an image.
 type Image struct {
 	ID         events.ImageID     `json:"id"`
-	Name       string             `json:"name"`        // POOL/DIR/IMAGE
-	Image      string             `json:"image"`       // the last component
-	Size       uint64             `json:"size"`        // bytes
-	ObjectSize uint64             `json:"object_size"` // bytes
-	Objects    uint64             `json:"objects"`     // objects that hold data
-	UsedBytes  uint64             `json:"used_bytes"`  // allocated at this copy
+	UUID       string             `json:"uuid,omitempty"` // the same at every site; stands for the name
+	Name       string             `json:"name"`           // POOL/DIR/IMAGE
+	Image      string             `json:"image"`          // the last component
+	Size       uint64             `json:"size"`           // bytes
+	ObjectSize uint64             `json:"object_size"`    // bytes
+	Objects    uint64             `json:"objects"`        // objects that hold data
+	UsedBytes  uint64             `json:"used_bytes"`     // allocated at this copy
 	ReadOnly   bool               `json:"read_only"`
 	Version    events.Position    `json:"version"`
 	Directory  events.DirectoryID `json:"directory"`

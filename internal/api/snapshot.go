@@ -49,11 +49,12 @@ type MetadataRequest struct {
 // Snapshot describes a snapshot of an image.
 type Snapshot struct {
 	ID        events.SnapshotID `json:"id"`
-	Name      string            `json:"name"`     // POOL/DIR/IMAGE@SNAPSHOT
-	Image     string            `json:"image"`    // the last component
-	Snapshot  string            `json:"snapshot"` // behind the @
-	Size      uint64            `json:"size"`     // bytes, of the image at that time
-	Position  events.Position   `json:"position"` // at which it was made
+	UUID      string            `json:"uuid,omitempty"` // the same at every site; stands for the name
+	Name      string            `json:"name"`           // POOL/DIR/IMAGE@SNAPSHOT
+	Image     string            `json:"image"`          // the last component
+	Snapshot  string            `json:"snapshot"`       // behind the @
+	Size      uint64            `json:"size"`           // bytes, of the image at that time
+	Position  events.Position   `json:"position"`       // at which it was made
 	Created   events.Instant    `json:"created"`
 	Protected bool              `json:"protected"`
 	Group     bool              `json:"group"`      // made of the whole directory

@@ -12,7 +12,7 @@ type Verb uint8
 const (
 	Read    Verb = iota + 1 // the answer's body is the data
 	Extents                 // the name of a bitmap, or "" -> []nbd.Extent
-	Bitmaps                 // -> []string
+	Bitmaps                 // -> []string: NAME, or NAME@UUID if the body is true and the owner knows of that
 	Flush                   // what is answered is safe
 	Claim                   // wait until other writers have gone, or end the right of those who are away
 

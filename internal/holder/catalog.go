@@ -77,6 +77,14 @@ func (c Catalog) lookup(name string) (*replica.Image, error) {
 	return image, nil
 }
 
+// NameOf returns the name by which an image was found; its oldest if it was found by its UUID.
+func NameOf(image *replica.Image, asked string) string {
+	if slices.Contains(image.Names(), asked) {
+		return asked
+	}
+	return image.Name()
+}
+
 // Images describes all images, by name.
 func (c Catalog) Images() []api.Image {
 	infos := c.Replica.Images()
@@ -101,7 +109,7 @@ func (c Catalog) Image(name string) (api.Image, error) {
 		return api.Image{}, err
 	}
 	info := image.Info()
-	info.Name = name
+	info.Name = NameOf(image, name)
 	return c.describe(info), nil
 }
 
@@ -121,7 +129,7 @@ func (c Catalog) describe(i replica.ImageInfo) api.Image {
 		Objects: i.Objects, UsedBytes: i.UsedBytes, Version: i.Version, Directory: c.ID,
 		ReadOnly: c.ReadOnly || slices.Contains(i.Features, events.FeatureReadOnly),
 		Names:    i.Names, Features: i.Features, Snapshots: i.Snapshots, SnapshotLimit: limit,
-		Parent: c.parentName(i.Parent, i.Snapshot),
+		Parent: c.parentName(i.Parent, i.Snapshot), UUID: c.Replica.Identity().ImageUUID(i.ID),
 	}
 	if kept, ok := c.Replica.Image(i.ID); ok && strings.Contains(i.Name, conflictInfix) {
 		image.ConflictOf = kept.Metadata()[ConflictOfKey]
@@ -156,7 +164,7 @@ func (c Catalog) Snapshots(name string) ([]api.Snapshot, error) {
 		if err != nil {
 			return nil, err
 		}
-		return c.appendSnapshots(all, image, name), nil
+		return c.appendSnapshots(all, image, NameOf(image, name)), nil
 	}
 	for _, info := range c.Replica.Images() {
 		if image, ok := c.Replica.Image(info.ID); ok {
@@ -178,7 +186,7 @@ func (c Catalog) DescribeSnapshot(image string, s replica.SnapshotInfo) api.Snap
 	return api.Snapshot{
 		ID: s.ID, Name: c.Name.Join(image) + "@" + s.Name, Image: image, Snapshot: s.Name, Size: s.Size,
 		Position: s.Position, Created: s.Created, Protected: s.Protected, Group: s.Group,
-		Children: s.Children, UsedBytes: s.UsedBytes,
+		Children: s.Children, UsedBytes: s.UsedBytes, UUID: replica.SnapshotUUID(s.ID, s.Position, s.Created),
 	}
 }
 

@@ -275,7 +275,7 @@ func (c *Conflicts) describe(directory Catalog) []api.Image {
 	for _, k := range c.all() {
 		from := Catalog{ID: directory.ID, Name: directory.Name, Replica: k.of.replica, ReadOnly: true}
 		image := from.describe(k.image.Info())
-		image.ConflictOf = image.Image
+		image.ConflictOf, image.UUID = image.Image, "" // which would find the image that has taken its place
 		image.Image, image.Name, image.Names = k.name(), directory.Name.Join(k.name()), []string{k.name()}
 		images = append(images, image)
 	}

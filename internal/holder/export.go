@@ -106,7 +106,7 @@ func (v View) Bitmaps(ctx context.Context) []nbd.Bitmap {
 			}
 			return extents, outside(err)
 		}
-		all = append(all, nbd.Bitmap{Name: since.Name(), Extents: changed})
+		all = append(all, nbd.Bitmap{Name: since.Name(), ID: since.UUID(), Extents: changed})
 	}
 	return all
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -287,10 +288,11 @@ func (i *Image) extents(ctx context.Context, bitmap string, off, length uint64) 
 
 // Bitmaps implements [nbd.Device].
 func (i *Image) Bitmaps(ctx context.Context) (all []nbd.Bitmap) {
-	names, _ := ask[[]string](ctx, i.line, &call{Call: clientwire.Call{Verb: clientwire.Bitmaps}, hold: i.hold}, nil) // it has none then
+	names, _ := ask[[]string](ctx, i.line, &call{Call: clientwire.Call{Verb: clientwire.Bitmaps}, hold: i.hold}, true) // it has none then
 	for _, name := range names {
-		all = append(all, nbd.Bitmap{Name: name, Extents: func(ctx context.Context, off, length uint64, _ int) ([]nbd.Extent, error) {
-			return i.extents(ctx, name, off, length)
+		name, id, _ := strings.Cut(name, "@")
+		all = append(all, nbd.Bitmap{Name: name, ID: id, Extents: func(ctx context.Context, off, length uint64, _ int) ([]nbd.Extent, error) {
+			return i.extents(ctx, cmp.Or(id, name), off, length) // the name may be another snapshot's by now
 		}})
 	}
 	return all

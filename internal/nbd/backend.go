@@ -93,6 +93,7 @@ type Extent struct {
 // metadata context qemu:dirty-bitmap:NAME.
 type Bitmap struct {
 	Name string // not empty, and no other of the export has it
+	ID   string // a second name, which no other ever has; it is not listed, and may be empty
 	// Extents is like that of [Device]; the client has no use for more extents than most.
 	Extents func(ctx context.Context, off, length uint64, most int) ([]Extent, error)
 }

@@ -14,9 +14,10 @@ import (
 
 // metaContext is one kind of answer to BLOCK_STATUS.
 type metaContext struct {
-	name    string
-	extents func(ctx context.Context, off, length uint64, most int) ([]Extent, error)
-	unknown uint32 // the state that promises nothing
+	name     string
+	extents  func(ctx context.Context, off, length uint64, most int) ([]Extent, error)
+	unknown  uint32 // the state that promises nothing
+	unlisted bool   // only for who asks by its whole name
 }
 
 // offered returns the contexts of the device that is kept. Who has no use for bitmaps does not wait for them.
@@ -35,6 +36,9 @@ func (h *handshake) offered(ctx context.Context, bitmaps bool) []metaContext {
 	defer cancel()
 	for _, b := range dev.Bitmaps(ctx) {
 		all = append(all, metaContext{name: wire.DirtyBitmap + b.Name, extents: b.Extents, unknown: wire.StateDirty})
+		if b.ID != "" && b.ID != b.Name {
+			all = append(all, metaContext{name: wire.DirtyBitmap + b.ID, extents: b.Extents, unknown: wire.StateDirty, unlisted: true})
+		}
 	}
 	return all
 }
@@ -87,7 +91,7 @@ func (h *handshake) metaContext(ctx context.Context, opt wire.Option, data []byt
 		case set && asked[c.name]:
 			chosen = append(chosen, c.name)
 			id = uint32(len(chosen))
-		case set || !listed(c.name, asked):
+		case set || !listed(c.name, asked) || c.unlisted && !asked[c.name]:
 			continue
 		}
 		h.reply(opt, wire.RepMetaContext, append(binary.BigEndian.AppendUint32(nil, id), c.name...))

@@ -107,10 +107,19 @@ func (img *Image) Snapshots() []SnapshotInfo {
 }
 
 // Snapshot returns a snapshot of the image by its name.
+// Its [Snapshot.UUID] stands for a name.
 func (img *Image) Snapshot(name string) (*Snapshot, bool) {
 	img.core.mu.RLock()
 	defer img.core.mu.RUnlock()
-	return img.attributes.snapshot(name)
+	s, ok := img.attributes.snapshot(name)
+	if !ok && len(name) == uuidLength {
+		for _, s := range img.attributes.snapshots {
+			if s.UUID() == name {
+				return s, true
+			}
+		}
+	}
+	return s, ok
 }
 
 func (a *attributes) snapshot(name string) (*Snapshot, bool) {

@@ -266,7 +266,7 @@
 //	operations      operation.go clients.go
 //	the catalogue   catalogue.go check.go checksnapshot.go checkrecords.go fact*.go trash.go aside.go
 //	                image.go attributes.go snapshot.go change.go extents.go outline.go repair.go
-//	                jobs.go jobcommit.go past.go ledger.go
+//	                jobs.go jobcommit.go past.go ledger.go uuid.go
 //	layers          layer*.go chain.go badreads.go unsaved.go
 //	positions       progress.go note*.go
 //	metadata        metadata.go commit.go codec*.go pages.go records.go

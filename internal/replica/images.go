@@ -30,10 +30,18 @@ func (r *Replica) Image(id events.ImageID) (*Image, bool) {
 }
 
 // Lookup returns an image by its name.
+// Its [Identity.ImageUUID] stands for a name.
 func (r *Replica) Lookup(name string) (*Image, bool) {
 	r.core.mu.RLock()
 	defer r.core.mu.RUnlock()
 	img, ok := r.catalogue.names[name]
+	if !ok && len(name) == uuidLength {
+		for id, img := range r.catalogue.images {
+			if r.progress.identity.ImageUUID(id) == name {
+				return img, true
+			}
+		}
+	}
 	return img, ok
 }
 

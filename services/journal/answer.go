@@ -141,7 +141,7 @@ func shownSnapshot(c holder.Catalog, image, name string) (api.Snapshot, error) {
 		return api.Snapshot{}, err
 	}
 	for _, s := range all {
-		if s.Snapshot == name {
+		if s.Snapshot == name || s.UUID == name {
 			return s, nil
 		}
 	}

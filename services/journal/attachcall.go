@@ -107,6 +107,9 @@ func (a *attachment) respond(ctx context.Context, h *handle, c clientwire.Call) 
 	case clientwire.Bitmaps:
 		var names []string
 		for _, b := range h.device.Bitmaps(ctx) {
+			if string(c.Body) == "true" {
+				b.Name += "@" + b.ID
+			}
 			names = append(names, b.Name)
 		}
 		return names, nil
@@ -140,7 +143,7 @@ func extentsFor(ctx context.Context, h *handle, c clientwire.Call, bitmap string
 		return extents[:min(len(extents), extentsMax)], err
 	}
 	for _, b := range h.device.Bitmaps(ctx) {
-		if b.Name == bitmap {
+		if b.Name == bitmap || b.ID == bitmap {
 			return b.Extents(ctx, c.Offset, c.Length, extentsMax)
 		}
 	}

@@ -64,6 +64,9 @@ func imageOf(r *replica.Replica, name string) (*replica.Image, error) {
 // distinctImage refuses a new name of an image that looks like another's. Those of the image itself are
 // not looked at: it may be given its name in other characters.
 func distinctImage(r *replica.Replica, name string, of events.ImageID) error {
+	if image, ok := r.Lookup(name); ok && holder.NameOf(image, name) != name {
+		return fault.New(fault.Exists, "%s is the UUID of image %q", name, image.Name())
+	}
 	return lookalike.Check(name, func(yield func(string) bool) {
 		for _, info := range r.Images() {
 			if info.ID == of {
@@ -157,6 +160,9 @@ func (o *imageOperations) remove(ctx context.Context, r api.ImageRequest) error 
 	op := operation{isolation: excluding, destroys: true, frees: true}
 	_, err := o.operations.onImage(ctx, op, r.Image, func(image *replica.Image) (events.Event, error) {
 		if len(image.Names()) > 1 {
+			if holder.NameOf(image, r.Image) != r.Image {
+				return nil, fault.New(fault.Usage, "image %s has the names %q: remove each", r.Image, image.Names())
+			}
 			return events.ImageUnlinked{Image: image.ID(), Name: r.Image}, nil
 		}
 		return events.ImageRemoved{Image: image.ID()}, nil
@@ -169,7 +175,7 @@ func (o *imageOperations) rename(ctx context.Context, r api.ImageNameRequest) er
 		return err
 	}
 	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *replica.Image) (events.Event, error) {
-		return events.ImageRenamed{Image: image.ID(), From: r.Image, To: r.NewName}, distinctImage(o.replica, r.NewName, image.ID())
+		return events.ImageRenamed{Image: image.ID(), From: holder.NameOf(image, r.Image), To: r.NewName}, distinctImage(o.replica, r.NewName, image.ID())
 	})
 	return err
 }

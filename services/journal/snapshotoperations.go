@@ -21,6 +21,9 @@ func snapshotOf(image *replica.Image, name string) (*replica.Snapshot, error) {
 
 // distinctSnapshot refuses a new name that looks like that of another snapshot of the image.
 func distinctSnapshot(image *replica.Image, name string, of events.SnapshotID) error {
+	if s, ok := image.Snapshot(name); ok && s.UUID() == name {
+		return fault.New(fault.Exists, "%s is the UUID of snapshot %q", name, s.Name())
+	}
 	return lookalike.Check(name, func(yield func(string) bool) {
 		for _, s := range image.Snapshots() {
 			if s.ID != of && !yield(s.Name) {
@@ -59,6 +62,7 @@ func (o *snapshotOperations) create(ctx context.Context, r api.SnapRequest) ([]a
 	}
 	for i := range made {
 		made[i].Position, made[i].Created = out.position, out.at
+		made[i].UUID = replica.SnapshotUUID(made[i].ID, out.position, out.at)
 	}
 	return made, nil
 }
