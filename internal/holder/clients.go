@@ -131,8 +131,10 @@ func (c *Clients) Register(ctx context.Context, b *bus.Bus, f events.PositionCom
 	defer release()
 	f.Role, f.Registered = events.Slave, true
 	if known, err := c.find(f.Directory, f.Client); err == nil {
-		f.LagAllowed, f.Starts = known[0].LagAllowed, known[0].Starts // until its next report
+		f.LagAllowed = known[0].LagAllowed // until its next report
 	}
+	last, _ := c.positions.Last(f.Directory, f.Client)
+	f.Starts = last.Starts
 	if f.Site != c.node.Site.UUID { // a copy here announces by itself, and its tenure rules out a twin
 		c.positions.Said(f.Directory, f.Client, api.Asker(ctx), f.Mark)
 	}

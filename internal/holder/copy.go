@@ -73,7 +73,7 @@ func Open(ctx context.Context, d *Directory, o Opening) (*Copy, error) {
 	}
 	o.Tail.Keep = func() (events.Position, uint64) { return keptFrom(r) }
 	c := NewCopy(d, r, journal, o.Tail)
-	c.Past = &Past{copy: c, copied: make(chan struct{}, 1), started: make(chan struct{}, 1)}
+	c.Past = &Past{copy: c}
 	c.Heads = openHeads(d, journal)
 	c.Compaction = NewCompaction(r.Compactor(), func() bool { return (compactable == nil || compactable()) && s.Bus.Room(space.Release) == nil })
 	c.Compaction.stir = d.Stir
@@ -177,7 +177,7 @@ func (c *Copy) Source(complete func() bool) SyncSource {
 // Reports takes what the copy's followers say of themselves.
 func (c *Copy) Reports() Reports {
 	s := c.Dir.Service
-	return Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Clients: s.Clients, Started: c.Past.followerStarted}
+	return Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Clients: s.Clients, Started: c.Past.started.Ring}
 }
 
 // Describe adds the copy and its journal to a status, from one reading of the marks.

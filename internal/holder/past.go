@@ -29,11 +29,10 @@ type Past struct {
 	copy  *Copy
 	known atomic.Pointer[api.Past] // as of the last look; nil: nothing is kept
 	ends  atomic.Pointer[ends]
-	// copied is signalled when a follower has copied the layers. Its journal begins behind all restore points, so
-	// it reaches no moment before the next one.
-	copied chan struct{}
-	// started is signalled when a follower has said where its journal begins: after a resync that is later still.
-	started chan struct{}
+	// copied is the position at which a follower last ended copying the layers. It stands in for the start of one
+	// that reports none.
+	copied  atomic.Uint64
+	started beat.Bell // rung when the starts of followers have changed
 
 	looking  sync.Mutex // over what follows
 	alarmed  bool
@@ -127,6 +126,7 @@ func (p *Past) Run(ctx context.Context, record Record) error {
 	c := p.copy
 	for ctx.Err() == nil {
 		keep, points, changed := c.Replica.Past().Points()
+		started := p.started.Rung()
 		var written <-chan struct{}
 		var calm <-chan time.Time
 		if keep.Keep > 0 || len(unnamed(points)) > 0 || p.known.Load() != nil {
@@ -139,14 +139,10 @@ func (p *Past) Run(ctx context.Context, record Record) error {
 		case <-written:
 			select {
 			case <-time.After(pastAge):
-			case <-p.started:
+			case <-started:
 			case <-ctx.Done():
 			}
-		case <-p.started:
-		case <-p.copied:
-			if keep.Keep > 0 && record != nil {
-				_ = record(ctx, events.RestorePointSet{}) // else the next one that is due does it
-			}
+		case <-started:
 		case <-changed:
 		case <-calm:
 		case <-ctx.Done():
@@ -157,26 +153,20 @@ func (p *Past) Run(ctx context.Context, record Record) error {
 
 // followerCopied notes that a follower has ended its first sync.
 func (p *Past) followerCopied() {
-	select {
-	case p.copied <- struct{}{}:
-	default:
-	}
+	p.copied.Store(uint64(p.copy.Tail.Marks().Logged.Position))
+	p.started.Ring()
 }
 
-func (p *Past) followerStarted() {
-	select {
-	case p.started <- struct{}{}:
-	default:
-	}
+// StartedOr returns what is closed when the starts of followers change or other is closed, until stop is called.
+func (p *Past) StartedOr(other <-chan struct{}) (either <-chan struct{}, stop func()) {
+	return first(p.started.Rung(), other)
 }
 
-// followerStarts returns what the copy's followers have reported, except those of one site.
-func (p *Past) followerStarts(except string) (all []events.Position) {
-	d := p.copy.Dir
-	for _, f := range d.Service.Clients.Others(d.ID) {
-		if f.Site != except {
-			all = append(all, f.Starts.Positions()...)
-		}
+// followerStarts returns those of the copy's followers, except at one site.
+func (p *Past) followerStarts(except string) []events.Position {
+	all := p.copy.Dir.Service.Clients.positions.Starts(p.copy.Dir.ID, except)
+	if copied := p.copied.Load(); copied != 0 {
+		all = append(all, events.Position(copied))
 	}
 	return all
 }

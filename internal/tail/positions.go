@@ -223,3 +223,16 @@ func (p *Positions) list(id events.DirectoryID, wanted func(*client) bool) []eve
 	slices.SortFunc(all, func(a, b events.PositionCommitted) int { return cmp.Compare(a.Client, b.Client) })
 	return all
 }
+
+// Starts returns the [events.HistoryStarts] of a directory's clients, except at one site. Removed clients count: their
+// site keeps its journal while the copy moves to another node.
+func (p *Positions) Starts(id events.DirectoryID, except string) (all []events.Position) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, c := range p.of[id] {
+		if c.fact.Site != except {
+			all = append(all, c.fact.Starts.Positions()...)
+		}
+	}
+	return all
+}

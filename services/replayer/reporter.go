@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync/atomic"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/api"
@@ -66,22 +67,24 @@ func (r *reporter) reads(src *source) events.Revision {
 // keepTold announces the commit position to a new source, and again whenever a follower comes or goes that reads
 // less, or the allowed lag or the start of a history changes: the primary must hear of that also while nothing is written.
 func (r *reporter) keepTold(ctx context.Context, own *ownCopy, src *source) error {
-	startsNow := func() events.HistoryStarts {
-		starts, _ := own.Past.Starts(ctx, src.siteID) // with none, the source keeps those that it has
-		return starts
+	type news struct {
+		reads  events.Revision
+		lag    time.Duration
+		starts events.HistoryStarts
 	}
+	var told *news
 	for looks := r.dir.Stir.Looks(); ; {
-		configured := r.dir.configured.changes()
-		reads, lag, starts := r.reads(src), r.dir.lagAllowed(), startsNow()
-		r.starts.Store(&starts)
-		if err := r.committed(ctx, own.Tail.Marks().Committed); err != nil {
-			return err
+		changed, stop := own.Past.StartedOr(r.dir.configured.changes())
+		now := news{reads: r.reads(src), lag: r.dir.lagAllowed()}
+		now.starts, _ = own.Past.Starts(ctx, src.siteID) // with none, the source keeps those that it has
+		var err error
+		if told == nil || now != *told && ctx.Err() == nil {
+			r.starts.Store(&now.starts)
+			told, err = &now, r.committed(ctx, own.Tail.Marks().Committed)
 		}
-		for reads == r.reads(src) && lag == r.dir.lagAllowed() && starts == startsNow() {
-			if !looks.NextOr(ctx, admitAge, true, configured) {
-				return nil
-			}
-			configured = r.dir.configured.changes()
+		goesOn := err == nil && looks.NextOr(ctx, admitAge, true, changed)
+		if stop(); !goesOn {
+			return err
 		}
 	}
 }
