@@ -133,6 +133,8 @@ func (c *Clients) Register(ctx context.Context, b *bus.Bus, f events.PositionCom
 	if known, err := c.find(f.Directory, f.Client); err == nil {
 		f.LagAllowed = known[0].LagAllowed // until its next report
 	}
+	last, _ := c.positions.Last(f.Directory, f.Client)
+	f.Starts = last.Starts
 	if f.Site != c.node.Site.UUID { // a copy here announces by itself, and its tenure rules out a twin
 		c.positions.Said(f.Directory, f.Client, api.Asker(ctx), f.Mark)
 	}

@@ -29,9 +29,10 @@ type Past struct {
 	copy  *Copy
 	known atomic.Pointer[api.Past] // as of the last look; nil: nothing is kept
 	ends  atomic.Pointer[ends]
-	// copied is signalled when a follower has copied the layers. Its journal begins behind all restore points, so
-	// it reaches no moment before the next one.
-	copied chan struct{}
+	// copied is the position at which a follower last ended copying the layers. It stands in for the start of one
+	// that reports none.
+	copied  atomic.Uint64
+	started beat.Bell // rung when the starts of followers have changed
 
 	looking  sync.Mutex // over what follows
 	alarmed  bool
@@ -73,7 +74,7 @@ func (p *Past) retention(ctx context.Context) (r retention, err error) {
 	keep, points, _ := c.Replica.Past().Points()
 	r = retention{
 		copying: copying, keep: keep, points: unnamed(points), head: c.Tail.Marks().Logged, now: events.InstantOf(time.Now()),
-		layers: c.Replica.Past().Bytes(), spare: c.Dir.Service.Bus.Spare(),
+		layers: c.Replica.Past().Bytes(), spare: c.Dir.Service.Bus.Spare(), followers: p.followerStarts(""),
 	}
 	r.outlived = len(r.points) > 0 && c.Replica.Past().Outlived(r.points[len(r.points)-1])
 	// The log is asked only when it has changed at either end: there may be thousands of idle ones.
@@ -125,6 +126,7 @@ func (p *Past) Run(ctx context.Context, record Record) error {
 	c := p.copy
 	for ctx.Err() == nil {
 		keep, points, changed := c.Replica.Past().Points()
+		started := p.started.Rung()
 		var written <-chan struct{}
 		var calm <-chan time.Time
 		if keep.Keep > 0 || len(unnamed(points)) > 0 || p.known.Load() != nil {
@@ -135,11 +137,12 @@ func (p *Past) Run(ctx context.Context, record Record) error {
 		}
 		select {
 		case <-written:
-			beat.Sleep(ctx, pastAge)
-		case <-p.copied:
-			if keep.Keep > 0 && record != nil {
-				_ = record(ctx, events.RestorePointSet{}) // else the next one that is due does it
+			select {
+			case <-time.After(pastAge):
+			case <-started:
+			case <-ctx.Done():
 			}
+		case <-started:
 		case <-changed:
 		case <-calm:
 		case <-ctx.Done():
@@ -150,10 +153,35 @@ func (p *Past) Run(ctx context.Context, record Record) error {
 
 // followerCopied notes that a follower has ended its first sync.
 func (p *Past) followerCopied() {
-	select {
-	case p.copied <- struct{}{}:
-	default:
+	p.copied.Store(uint64(p.copy.Tail.Marks().Logged.Position))
+	p.started.Ring()
+}
+
+// StartedOr returns what is closed when the starts of followers change or other is closed, until stop is called.
+func (p *Past) StartedOr(other <-chan struct{}) (either <-chan struct{}, stop func()) {
+	return first(p.started.Rung(), other)
+}
+
+// followerStarts returns those of the copy's followers, except at one site.
+func (p *Past) followerStarts(except string) []events.Position {
+	all := p.copy.Dir.Service.Clients.positions.Starts(p.copy.Dir.ID, except)
+	if copied := p.copied.Load(); copied != 0 {
+		all = append(all, events.Position(copied))
 	}
+	return all
+}
+
+// Starts returns what a replica reports to the site that it follows, for the primary to set and keep the restore
+// points that it and its own followers begin with. Without a history there is nothing to report.
+func (p *Past) Starts(ctx context.Context, followed string) (events.HistoryStarts, error) {
+	if keep, _, _ := p.copy.Replica.Past().Points(); keep.Keep == 0 {
+		return "", nil
+	}
+	r, err := p.retention(ctx)
+	if err != nil {
+		return "", err
+	}
+	return events.HistoryStartsOf(append(p.followerStarts(followed), r.start())), nil
 }
 
 // Look gives an alarm, and sets and drops restore points, as is due.

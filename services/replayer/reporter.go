@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync/atomic"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/api"
@@ -16,6 +17,8 @@ type reporter struct {
 	standing *standing
 	// disconnected is set once the owner's journal waits for this copy no more.
 	disconnected atomic.Bool
+	// starts go with every report, because two that cross must not undo each other.
+	starts atomic.Pointer[events.HistoryStarts]
 }
 
 // committed announces the copy's commit position at both sites. The source is told on
@@ -28,6 +31,9 @@ func (r *reporter) committed(ctx context.Context, mark events.Mark) error {
 		return err
 	}
 	if src := r.standing.hearing.snapshot().source; src != nil {
+		if starts := r.starts.Load(); starts != nil {
+			ctx = api.WithHistoryStarts(ctx, *starts)
+		}
 		err = errors.Join(err, r.report(api.WithLagAllowed(ctx, r.dir.lagAllowed()), src, position))
 	}
 	return err
@@ -59,19 +65,26 @@ func (r *reporter) reads(src *source) events.Revision {
 }
 
 // keepTold announces the commit position to a new source, and again whenever a follower comes or goes that reads
-// less, or the allowed lag changes: the primary must hear of that also while nothing is written.
+// less, or the allowed lag or the start of a history changes: the primary must hear of that also while nothing is written.
 func (r *reporter) keepTold(ctx context.Context, own *ownCopy, src *source) error {
+	type news struct {
+		reads  events.Revision
+		lag    time.Duration
+		starts events.HistoryStarts
+	}
+	var told *news
 	for looks := r.dir.Stir.Looks(); ; {
-		configured := r.dir.configured.changes()
-		reads, lag := r.reads(src), r.dir.lagAllowed()
-		if err := r.committed(ctx, own.Tail.Marks().Committed); err != nil {
-			return err
+		changed, stop := own.Past.StartedOr(r.dir.configured.changes())
+		now := news{reads: r.reads(src), lag: r.dir.lagAllowed()}
+		now.starts, _ = own.Past.Starts(ctx, src.siteID) // with none, the source keeps those that it has
+		var err error
+		if told == nil || now != *told && ctx.Err() == nil {
+			r.starts.Store(&now.starts)
+			told, err = &now, r.committed(ctx, own.Tail.Marks().Committed)
 		}
-		for reads == r.reads(src) && lag == r.dir.lagAllowed() {
-			if !looks.NextOr(ctx, admitAge, true, configured) {
-				return nil
-			}
-			configured = r.dir.configured.changes()
+		goesOn := err == nil && looks.NextOr(ctx, admitAge, true, changed)
+		if stop(); !goesOn {
+			return err
 		}
 	}
 }
