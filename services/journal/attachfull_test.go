@@ -69,8 +69,8 @@ func startFullOwner(t *testing.T, refused space.Use, writeback bool) (*fullOwner
 	}))
 	wantNil(t, err)
 	t.Cleanup(stop)
-	o.gateway, err = line.Open(line.Config{Gateway: true,
-		Data: t.TempDir(), Sites: []line.Site{{URL: at.Server.URL()}}, Writeback: writeback, Patience: sitetest.Patience, Log: at.Log,
+	o.gateway, err = line.Open(line.Config{
+		Gateway: true, Data: t.TempDir(), Sites: []line.Site{{URL: at.Server.URL()}}, Writeback: writeback, Patience: sitetest.Patience, Log: at.Log,
 	})
 	wantNil(t, err)
 	dev, err := o.gateway.Exports().Open(t.Context(), "vms/prod/disk0")
