@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
 	"tidemark/events"
@@ -173,6 +174,8 @@ func (s *survey) lookIntoCopies(data string) error {
 		switch {
 		case errors.Is(err, replica.ErrNotFound):
 			continue
+		case replica.Unavailable(err):
+			return fmt.Errorf("%w; the copy may be whole, so nothing was changed: remove the cause, or move its folder away", err)
 		case err != nil:
 			s.broken = append(s.broken, brokenCopy{id: id, folder: dir, cause: err})
 			continue

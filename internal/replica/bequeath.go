@@ -16,10 +16,12 @@ const bequeathedName = "removed-"
 
 // bequeath prepares a copy in dir for another to take its place: the other one goes on keeping what is
 // removed, and, unless the old copy is kept as it is, its trash stays beside it. An old copy that
-// cannot do that gives nothing to keep: a resync is what it is given up for.
+// is damaged gives nothing to keep: a resync is what it is given up for. One that is [Unavailable] stays.
 func bequeath(fsys vfs.FS, dir string, fresh *Replica) error {
 	old, err := Open(fsys, dir)
-	if err != nil {
+	if Unavailable(err) {
+		return err
+	} else if err != nil {
 		return nil //nolint:nilerr // see above
 	}
 	keep := old.trash.KeepsRemoved()

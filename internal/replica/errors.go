@@ -108,6 +108,12 @@ func asFault(target any, code fault.Code, err error) bool {
 // corrupt returns an error for bytes, on disk or in a journal, that cannot be.
 func corrupt(format string, args ...any) error { return fault.New(fault.Corrupt, format, args...) }
 
+// Unavailable reports whether an error of [Open] or [Peek] proves neither damage nor absence, like EACCES, EIO or
+// EMFILE. Such a copy may be whole, so nothing may delete or rebuild it.
+func Unavailable(err error) bool {
+	return err != nil && !errors.Is(err, ErrNotFound) && fault.CodeOf(err) != fault.Corrupt
+}
+
 // refusal reports whether an error says that an entry must not be applied, rather
 // than that applying it went wrong.
 func refusal(err error) bool {

@@ -167,8 +167,10 @@ func (f *layerFiles) openLarge(record layerRecord) (*vfs.Large, error) {
 	path := layerPath(f.dir, record.number)
 	file, err := vfs.OpenLarge(f, path, record.layout)
 	for missing := (*fs.PathError)(nil); errors.As(err, &missing) && errors.Is(err, fs.ErrNotExist); {
-		if f.Rename(missing.Path+straySuffix, missing.Path) != nil {
+		if failed := f.Rename(missing.Path+straySuffix, missing.Path); errors.Is(failed, fs.ErrNotExist) {
 			break
+		} else if failed != nil {
+			return nil, failed
 		}
 		file, err = vfs.OpenLarge(f, path, record.layout)
 	}

@@ -110,12 +110,13 @@ func open(fsys vfs.FS, dir string) (*Replica, error) {
 
 // openLocked loads a replica; lock is its, or closed on failure.
 func openLocked(fsys vfs.FS, dir string, lock io.Closer) (*Replica, error) {
-	meta, err := openMetadata(filepath.Join(dir, metaName))
+	path := filepath.Join(dir, metaName)
+	meta, err := openMetadata(path)
 	if err != nil {
-		return nil, errors.Join(err, lock.Close())
+		return nil, errors.Join(confirmDamage(path, err), lock.Close())
 	}
 	r := assemble(fsys, dir, lock, meta)
-	err = r.load()
+	err = confirmDamage(path, r.load())
 	if err == nil {
 		err = r.notes.load()
 	}

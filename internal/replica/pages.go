@@ -2,11 +2,13 @@ package replica
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"hash/fnv"
 	"io"
 	"os"
 
+	"tidemark/internal/fault"
 	"tidemark/internal/vfs"
 )
 
@@ -48,20 +50,39 @@ func checkPages(path string) error {
 	}
 	p := &pageFile{file: file, size: uint64(os.Getpagesize()), seen: map[uint64]bool{}}
 	p.pages = uint64(info.Size()) / p.size
-	root, ok := p.root()
+	root, ok, err := p.root()
 	if !ok {
-		return nil
+		return err
 	}
 	return p.page(root)
 }
 
+// confirmDamage replaces an error that calls the metadata at path damaged by the error of reading them, if there is
+// one. bbolt maps the file, so a failing disk and a wild offset both look like a memory fault.
+func confirmDamage(path string, err error) error {
+	if fault.CodeOf(err) != fault.Corrupt {
+		return err
+	}
+	file, failed := os.Open(path)
+	if failed == nil {
+		_, failed = io.Copy(io.Discard, file)
+		_ = file.Close() // it was only read
+	}
+	if failed != nil {
+		return fmt.Errorf("read metadata: %w", vfs.Scarce(failed))
+	}
+	return err
+}
+
 // root returns the root page of the newest valid head.
-func (p *pageFile) root() (root uint64, ok bool) {
+func (p *pageFile) root() (root uint64, ok bool, err error) {
 	newest := uint64(0)
 	for number := range uint64(2) {
 		meta := make([]byte, metaLength)
-		if _, err := p.file.ReadAt(meta, int64(number*p.size+pageHeader)); err != nil {
+		if _, err := p.file.ReadAt(meta, int64(number*p.size+pageHeader)); errors.Is(err, io.EOF) {
 			continue
+		} else if err != nil { // bbolt would call the file invalid
+			return 0, false, fmt.Errorf("read page %d of the metadata: %w", number, err)
 		}
 		sum := fnv.New64a()
 		_, _ = sum.Write(meta[:metaLength-8]) // a hash takes everything
@@ -71,7 +92,7 @@ func (p *pageFile) root() (root uint64, ok bool) {
 			root, newest, ok = word(16), tx, true
 		}
 	}
-	return root, ok
+	return root, ok, nil
 }
 
 // page checks a page and everything below it.

@@ -23,7 +23,7 @@ func TestPagesThatPointOutside(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := &pageFile{file: bytes.NewReader(whole), size: uint64(os.Getpagesize())}
-	root, ok := p.root()
+	root, ok, _ := p.root()
 	if !ok {
 		t.Fatal("no head")
 	}

@@ -30,7 +30,9 @@ func peek(fsys vfs.FS, dir string) (id Identity, tags []events.TagClaimed, err e
 		return id, nil, err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
-	meta, err := openMetadata(filepath.Join(dir, metaName))
+	path := filepath.Join(dir, metaName)
+	defer func() { err = confirmDamage(path, err) }()
+	meta, err := openMetadata(path)
 	if err != nil {
 		return id, nil, err
 	}

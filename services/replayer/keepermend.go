@@ -122,6 +122,8 @@ func (m *mender) prepare(ctx context.Context, owner api.Status) (err error) {
 	if r, err := replica.Open(m.dir.Service.FS, m.dir.Folder()); err == nil { // else all of it travels
 		old.replica = r
 		defer func() { _ = r.Close() }() // it was only read
+	} else if replica.Unavailable(err) {
+		return fmt.Errorf("%w; the copy may be whole, so it is not replaced: remove the cause, or move its folder away", err)
 	}
 	if err := m.mayReplace(ctx, old.replica, owner); err != nil {
 		return err

@@ -1,0 +1,40 @@
+package replayer
+
+import (
+	"errors"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/replica"
+	"tidemark/internal/vfs"
+)
+
+// Nobody knows what such a copy holds, so it cannot be compared with the owner's.
+func TestCopyThatCannotBeOpenedIsNotRebuilt(t *testing.T) {
+	t.Parallel()
+	n1, _ := ownerWithImage(t, newParty(t, "east", eastID))
+	n2 := n1.neighbour("n2")
+	n2.seat(events.Master)
+	n2.copyOf(n1)
+	n2.unseat(false)
+	folder := n2.at.Node.ReplicaDir(n2.id)
+	n2.followOn(vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+		if op.Kind == vfs.OpOpen && filepath.Dir(op.Name) == filepath.Join(folder, "layers") {
+			return syscall.EACCES
+		}
+		return nil
+	}))
+	n2.seat(events.Master)
+	n2.awaitCondition(events.CopyFaulty)
+	k := n2.follower.keepers.Get(n2.id)
+	// The keeper itself gets here only after several seconds of failures, so this is a mender of the test's.
+	m := &mender{dir: k.mender.dir, standing: k.mender.standing, heads: k.mender.heads, links: k.mender.links, lanes: newLanes()}
+	if err := m.mend(n2.patiently()); !errors.Is(err, syscall.EACCES) && !errors.Is(err, vfs.ErrLocked) {
+		t.Errorf("the repair ends with %v", err)
+	}
+	if begun, err := vfs.OS().Exists(replica.Beside(folder)); begun || err != nil {
+		t.Errorf("a new copy was begun: %v", err)
+	}
+}
