@@ -55,6 +55,13 @@ type Device interface {
 // saying so, before what is in flight is waited for.
 type Abandoner interface{ Abandon() }
 
+// Borrower is a [Device] that needs the data of a write until it is answered. The server lends it its buffer, which
+// spares a copy.
+type Borrower interface {
+	// WriteBorrowed is called in place of Write. p is unchanged until done is called, and must not be used after that.
+	WriteBorrowed(ctx context.Context, p []byte, off uint64, fua bool, done func(error))
+}
+
 // Info describes an export.
 type Info struct {
 	Name        string // canonical name, at most 4096 bytes

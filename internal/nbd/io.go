@@ -20,17 +20,29 @@ func (t *session) write(ctx context.Context, r *request) error {
 			return err
 		}
 		t.out.engage(r)
-		t.dev.Write(ctx, p, r.Offset, fua, r.done)
+		if t.borrower == nil {
+			t.dev.Write(ctx, p, r.Offset, fua, r.done)
+			return nil
+		}
+		r.buf = t.server.buffers.get(n) // the next requests overwrite the inbox
+		copy(r.buf.data(n), p)
+		t.borrower.WriteBorrowed(ctx, r.buf.data(n), r.Offset, fua, r.done)
 		return nil
 	}
 	buf, err := t.payload(n)
-	defer func() { t.server.buffers.put(buf) }()
 	if err != nil {
+		t.server.buffers.put(buf)
 		t.out.forget(r)
 		return err
 	}
 	t.out.engage(r)
-	t.dev.Write(ctx, buf.data(n), r.Offset, fua, r.done)
+	if t.borrower == nil {
+		t.dev.Write(ctx, buf.data(n), r.Offset, fua, r.done)
+		t.server.buffers.put(buf)
+		return nil
+	}
+	r.buf = buf
+	t.borrower.WriteBorrowed(ctx, buf.data(n), r.Offset, fua, r.done)
 	return nil
 }
 

@@ -19,7 +19,7 @@ type request struct {
 	memory  int     // bytes that it counts for, in the server's
 	counted bool    // it has its part in the server's budget; else it is within freeBytes
 	working bool    // the device was, or will be, given it
-	buf     *buffer // holds reply when that carries data
+	buf     *buffer // holds reply when that carries data, or the data of a WRITE that was lent
 	reply   []byte  // wire form
 	head    [64]byte
 }

@@ -23,6 +23,7 @@ type session struct {
 	conn       net.Conn
 	dev        Device
 	abandoner  Abandoner // dev, if it is one
+	borrower   Borrower  // likewise
 	info       Info
 	structured bool          // structured replies were agreed
 	contexts   []metaContext // that were selected
@@ -49,6 +50,7 @@ func newSession(s *Server, g *agreed) *session {
 		in:         newInbox(g.conn, s.limits.StallTime),
 	}
 	t.abandoner, _ = g.dev.(Abandoner)
+	t.borrower, _ = g.dev.(Borrower)
 	t.out = newOutbox(g.conn, s.limits, s.budget, s.recycle)
 	return t
 }

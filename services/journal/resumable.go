@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"container/list"
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -31,13 +32,20 @@ type resumable struct {
 	resuming   bool      // a new life has taken charge, and will either bind or end the session
 }
 
+// submission gives a device a request, or only a flush if the request is logged already.
+type submission func(d nbd.Device, logged bool, done func(error))
+
 // request is a write, a zeroing or a flush.
 type request struct {
-	submit func(nbd.Device, func(error))
+	submit submission
 	done   func(error)
 	place  *list.Element // nil once it is answered
 	at     *binding      // to which it was submitted last: only that one answers it
 	held   bool          // no binding will answer it
+	logged bool          // the journal has it, so only a flush is repeated: a newer write may lie over it
+	// calls counts the bindings that may still read its data. done, which gives the data back, waits for them.
+	calls  int
+	result error
 }
 
 func (r *resumable) binding() *binding {
@@ -88,12 +96,13 @@ func requestAt(e *list.Element) *request {
 // answer is called under the lock.
 func (r *resumable) answer(q *request, err error) {
 	r.unanswered.Remove(q.place)
-	q.place = nil
-	q.done(err)
+	if q.place, q.result = nil, err; q.calls == 0 {
+		q.done(err)
+	}
 }
 
 // take does not block while the directory is closed: the server must read on to notice that its client has gone.
-func (r *resumable) take(done func(error), submit func(nbd.Device, func(error))) {
+func (r *resumable) take(done func(error), submit submission) {
 	r.mu.Lock()
 	b := r.bound
 	lost := b.lost()
@@ -107,18 +116,34 @@ func (r *resumable) take(done func(error), submit func(nbd.Device, func(error)))
 	}
 }
 
+// send submits a request to a binding, unless a later one has it by now.
 func (r *resumable) send(q *request, b *binding) {
-	q.submit(b.Device, func(err error) {
+	answered := func(err error) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		switch {
 		case q.at != b:
 		case err != nil && b.lost() && !isClosed(r.ended):
-			q.held = true
+			q.held, q.logged = true, q.logged || errors.Is(err, errSafeHere)
 		default:
 			r.answer(q, err)
 		}
-	})
+	}
+	r.mu.Lock()
+	due, logged := q.at == b, q.logged
+	if due {
+		q.calls++
+	}
+	r.mu.Unlock()
+	if !due {
+		return
+	}
+	q.submit(b.Device, logged, answered)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if q.calls--; q.calls == 0 && q.place == nil {
+		q.done(q.result)
+	}
 }
 
 // resubmit sends a new binding the unanswered requests that it has not seen. If there are none and bind is set, the
@@ -167,18 +192,34 @@ func (r *resumable) Info() nbd.Info { return r.binding().Info() }
 
 // Write implements [nbd.Device].
 func (r *resumable) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
-	kept := bytes.Clone(p)
-	r.take(done, func(d nbd.Device, done func(error)) { d.Write(ctx, kept, off, fua, done) })
+	r.WriteBorrowed(ctx, bytes.Clone(p), off, fua, done)
+}
+
+// WriteBorrowed implements [nbd.Borrower].
+func (r *resumable) WriteBorrowed(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
+	r.take(done, func(d nbd.Device, logged bool, done func(error)) {
+		if logged {
+			d.Flush(ctx, done)
+			return
+		}
+		d.Write(ctx, p, off, fua, done)
+	})
 }
 
 // Zero implements [nbd.Device].
 func (r *resumable) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
-	r.take(done, func(d nbd.Device, done func(error)) { d.Zero(ctx, z, done) })
+	r.take(done, func(d nbd.Device, logged bool, done func(error)) {
+		if logged {
+			d.Flush(ctx, done)
+			return
+		}
+		d.Zero(ctx, z, done)
+	})
 }
 
 // Flush implements [nbd.Device].
 func (r *resumable) Flush(ctx context.Context, done func(error)) {
-	r.take(done, func(d nbd.Device, done func(error)) { d.Flush(ctx, done) })
+	r.take(done, func(d nbd.Device, _ bool, done func(error)) { d.Flush(ctx, done) })
 }
 
 // ReadAt implements [nbd.Device].

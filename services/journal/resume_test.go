@@ -2,6 +2,9 @@ package journal
 
 import (
 	"bytes"
+	"context"
+	"fmt"
+	"net"
 	"testing"
 	"time"
 
@@ -9,6 +12,7 @@ import (
 	"tidemark/internal/fault"
 	"tidemark/internal/lease"
 	"tidemark/internal/nbd"
+	"tidemark/internal/nbdclient"
 	"tidemark/internal/sitetest"
 )
 
@@ -81,6 +85,98 @@ func TestSessionDoesNotGoOnOverALostTail(t *testing.T) {
 	for logged, want := range map[uint32]bool{4: true, 5: true, 6: false} {
 		if continues(tags, &tags[0], events.At(1, logged)) != want {
 			t.Errorf("logged up to entry %d, the journal has 5: want %t", logged, want)
+		}
+	}
+}
+
+// A forced write that only waits for another site is in the journal, and may have been overwritten since.
+func TestResumedSessionDoesNotRepeatALoggedWrite(t *testing.T) {
+	t.Parallel()
+	at := sitetest.Start(t, "east")
+	s, _ := start(t, at)
+	leaseAnew(s)
+	d := acquire(t, s)
+	create(t, d, "disk0", 1<<20)
+	configure(t, at, d, events.JournalSettings{Synchronous: events.AwayWait})
+	sitetest.Eventually(t, "flushes wait", d.life.synchrony.on)
+	first, second, newer := open(t, s, "vms/prod/disk0"), open(t, s, "vms/prod/disk0"), pattern(2, 4096)
+	forced := later(t, first, pattern(1, 4096), 0, true)
+	write(t, second, newer, 0, false)
+	leaseAnew(s)
+	release(t, s, d, false)
+	d = acquire(t, s)
+	write(t, second, newer, 4096, false)
+	wantNil(t, d.life.Tail.Sync(t.Context()))
+	if len(forced) > 0 {
+		t.Fatalf("the forced write is answered with %v, although no other site has it", <-forced)
+	}
+	configure(t, at, d, events.JournalSettings{})
+	if wantNil(t, <-forced); !bytes.Equal(read(t, second, 0, 4096), newer) {
+		t.Error("the older write has replaced the newer one")
+	}
+}
+
+// stuckDevice never answers a write, and does not return from it until it is let go.
+type stuckDevice struct {
+	nbd.Device
+	entered, letGo chan struct{}
+}
+
+func (d stuckDevice) Write(context.Context, []byte, uint64, bool, func(error)) {
+	close(d.entered)
+	<-d.letGo
+}
+
+// The NBD server reuses a write's buffer once it is answered.
+func TestBorrowedWriteIsAnsweredWhenNoLifeReadsIt(t *testing.T) {
+	t.Parallel()
+	s, _ := start(t, sitetest.Start(t, "east"))
+	leaseAnew(s)
+	d := acquire(t, s)
+	create(t, d, "disk0", 1<<20)
+	dev, _ := open(t, s, "vms/prod/disk0").(*resumable)
+	stuck, answer := stuckDevice{dev.binding().Device, make(chan struct{}), make(chan struct{})}, make(chan error, 2)
+	write(t, dev, pattern(1, 4096), 0, false)
+	dev.binding().Device = stuck
+	go dev.Write(t.Context(), pattern(2, 4096), 0, false, func(err error) { answer <- err })
+	<-stuck.entered
+	leaseAnew(s)
+	release(t, s, d, false)
+	acquire(t, s)
+	write(t, dev, pattern(3, 4096), 4096, false)
+	early := len(answer) > 0
+	close(stuck.letGo)
+	if wantNil(t, <-answer); early || !bytes.Equal(read(t, dev, 0, 4096), pattern(2, 4096)) {
+		t.Errorf("wrong content, or answered while the earlier life had the buffer (%t)", early)
+	}
+}
+
+// BenchmarkNBDWrite shows what it costs that a session can be resumed. It has one NATS server in both cases, so the
+// share is larger than in a cluster.
+func BenchmarkNBDWrite(b *testing.B) {
+	for _, size := range []int{4 << 10, 1 << 20} {
+		for _, resumable := range []bool{false, true} {
+			b.Run(fmt.Sprintf("%dKiB/resumable=%t", size>>10, resumable), func(b *testing.B) {
+				at := sitetest.Start(b, "east")
+				s, _ := start(b, at)
+				if resumable {
+					leaseAnew(s)
+				}
+				create(b, acquire(b, s), "disk0", 16<<20)
+				l, err := new(net.ListenConfig).Listen(b.Context(), "tcp", "127.0.0.1:0")
+				wantNil(b, err)
+				sitetest.Run(b, func(ctx context.Context) error {
+					return nbd.New(nbd.Config{Exports: s.Exports(), Log: at.Log}).Serve(ctx, l)
+				})
+				conn, err := nbdclient.Dial(b.Context(), "tcp", l.Addr().String(), "vms/prod/disk0")
+				wantNil(b, err)
+				block := pattern(1, size)
+				b.ReportAllocs()
+				for n := 0; b.Loop(); n++ {
+					wantNil(b, conn.WriteAt(b.Context(), block, uint64(n*size%(16<<20)), false))
+				}
+				wantNil(b, conn.Close(b.Context()))
+			})
 		}
 	}
 }

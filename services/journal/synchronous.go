@@ -2,6 +2,7 @@ package journal
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -100,8 +101,11 @@ func (s *synchrony) run(ctx context.Context) error {
 	}
 }
 
+// errSafeHere marks the error of a change that is safe in this site's journal.
+var errSafeHere = errors.New("no other site has confirmed it")
+
 func errUnconfirmed(why error) error {
-	return fault.New(fault.NotReady, "no other site has confirmed it: %w", why)
+	return fault.New(fault.NotReady, "%w: %w", errSafeHere, why)
 }
 
 func (s *synchrony) end() {
