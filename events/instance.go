@@ -30,7 +30,7 @@ type Heartbeat struct {
 }
 
 // InstanceAdded says that a service of a node was heard for the first time, or under
-// a new incarnation.
+// a new incarnation. It is repeated once if a notifier of an earlier release left out the failure timeout.
 type InstanceAdded struct {
 	Node        string `json:"node"`
 	Service     string `json:"service"`

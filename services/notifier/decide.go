@@ -132,6 +132,12 @@ func (r *Roster) about(s *State, k Key, now time.Time) events.Fact {
 			Node: k.Node, Service: k.Service, Incarnation: heard.incarnation, Traits: heard.traits, Lease: heard.lease, At: events.InstantOf(now),
 		}
 	}
+	// A notifier of release 0.2.0 leaves the failure timeout out of the record, which status and policy go by.
+	if known.Incarnation == heard.incarnation && known.FailureTimeout == 0 && heard.traits.FailureTimeout != 0 {
+		return &events.InstanceAdded{
+			Node: k.Node, Service: k.Service, Incarnation: known.Incarnation, Traits: heard.traits, Lease: known.Lease, At: known.Since,
+		}
+	}
 	return nil
 }
 

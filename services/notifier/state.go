@@ -15,6 +15,8 @@ type Instance struct {
 	Alive       bool
 	Since       events.Instant
 	Lease       uint64 // see [events.InstanceAdded]
+	// FailureTimeout is that of [events.Traits].
+	FailureTimeout events.FailureTimeout
 	// Silent is when it was taken for dead because it was not heard; zero while it is
 	// alive, and for one that left.
 	Silent events.Instant
@@ -74,7 +76,7 @@ func (s *State) added(f *events.InstanceAdded) {
 		i.retire(i.Incarnation)
 	}
 	i.Incarnation, i.Alive, i.Since, i.Silent = f.Incarnation, true, f.At, 0
-	i.Lease = f.Lease
+	i.Lease, i.FailureTimeout = f.Lease, f.FailureTimeout
 	s.Instances[k] = i
 }
 
