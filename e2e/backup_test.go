@@ -26,10 +26,12 @@ func backupScript(t *testing.T, s, readAt *site) string {
 	if script == nil {
 		t.Fatal("docs/BACKUP.md has no backup.sh")
 	}
-	return strings.NewReplacer(
-		"nbd://127.0.0.1:10809/vms/db/$image@$snapshot", readAt.uri("vms/db/$image@$snapshot"),
-		"tidemark ", fmt.Sprintf("'%s' --nats-url %s --timeout 60s ", s.program(), s.url()),
-	).Replace(string(script[1]))
+	return scriptAt(strings.ReplaceAll(string(script[1]), "nbd://127.0.0.1:10809/vms/db/$image@$snapshot", readAt.uri("vms/db/$image@$snapshot")), s)
+}
+
+// scriptAt has a script send its commands to a site.
+func scriptAt(script string, s *site) string {
+	return strings.ReplaceAll(script, "tidemark ", fmt.Sprintf("'%s' --nats-url %s --timeout 60s ", s.program(), s.url()))
 }
 
 // byteRange is the offset and the length of some bytes.
@@ -94,7 +96,7 @@ func (s *site) qemuIO(t *testing.T, image string, commands ...string) {
 func TestNightlyBackup(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
-	need(t, "qemu-img", "qemu-io", "nbdinfo", "nbdcopy", "jq")
+	need(t, "qemu-img", "qemu-io", "nbdinfo", "nbdcopy")
 	const busy, quiet = "vms/db/disk0", "vms/db/disk1"
 	s, dir := startSite(t, "east"), t.TempDir()
 	for _, image := range []string{busy, quiet} {
@@ -129,7 +131,8 @@ func TestNightlyBackup(t *testing.T) {
 				t.Errorf("%s: %d bytes were read, %d have changed; in the quiet disk %v", night.name, read, changed, known)
 			}
 		}
-		runTool(t, dir, "env", "old="+last, "sh", "-c", giveBack)
+		functions, _, _ := strings.Cut(steps, "\n}\n")
+		runTool(t, dir, "sh", "-c", functions+"\n}\n"+giveBack, "backup.sh", night.name, last)
 		for _, image := range []string{busy, quiet} {
 			held[filepath.Base(image)+"."+night.name+".qcow2"] = s.digest(image + "@" + night.name)
 		}

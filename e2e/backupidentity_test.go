@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"tidemark/internal/sitetest"
@@ -18,7 +19,7 @@ type backups struct {
 
 func newBackups(t *testing.T, primary, readAt *site) backups {
 	t.Helper()
-	need(t, "qemu-img", "qemu-io", "nbdinfo", "jq")
+	need(t, "qemu-img", "qemu-io", "nbdinfo")
 	primary.createImage("vms/db/disk0", "1MiB")
 	primary.createImage("vms/db/disk1", "1MiB")
 	return backups{t, primary, t.TempDir(), backupScript(t, primary, readAt)}
@@ -79,6 +80,30 @@ func TestBackupIncrementIsTiedToItsBase(t *testing.T) {
 	}
 	b.saves("mon", "")
 	runTool(t, b.dir, "qemu-io", "-r", "-c", "read -P 0 0 4k", "disk0.tue.qcow2") // it still stands on the first mon
+}
+
+// Users have installed the script that the manual of release 0.2.0 gave them, and keep its files.
+func TestBackupsOfTheEarlierScriptStayWhole(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	s := startSite(t, "east")
+	b := newBackups(t, s, s)
+	text, err := os.ReadFile("testdata/backup-0.2.0.sh")
+	if err != nil {
+		t.Fatal(err)
+	}
+	earlier := b
+	earlier.script = scriptAt(strings.ReplaceAll(string(text), "nbd://127.0.0.1:10809/vms/db/$image@$new", s.uri("vms/db/$image@$new")), s)
+	s.qemuIO(t, "vms/db/disk0", "write -P 1 0 4k")
+	earlier.saves("mon", "")
+	s.qemuIO(t, "vms/db/disk0", "write -P 2 64k 4k")
+	earlier.saves("tue", "mon")
+	s.qemuIO(t, "vms/db/disk0", "write -P 3 0 128k")
+	b.fails("the earlier chain stands on a file of that name", "mon", "")
+	b.fails("its base is known only by name", "wed", "tue")
+	b.saves("wed", "")
+	b.saves("thu", "wed")
+	runTool(t, b.dir, "qemu-io", "-r", "-c", "read -P 1 0 4k", "-c", "read -P 2 64k 4k", "disk0.tue.qcow2")
 }
 
 func TestUUIDStandsForAName(t *testing.T) {

@@ -18,7 +18,7 @@ func toolPackages() map[string]string {
 	return map[string]string{
 		"qemu-img": "qemu-utils", "qemu-io": "qemu-utils",
 		"qemu-nbd": "qemu-utils", "nbdinfo": "libnbd-bin", "nbdcopy": "libnbd-bin",
-		"nbdkit": "nbdkit", "nbd-client": "nbd-client", "fio": "fio", "jq": "jq",
+		"nbdkit": "nbdkit", "nbd-client": "nbd-client", "fio": "fio",
 		"mkfs.ext4": "e2fsprogs", "e2fsck": "e2fsprogs", "debugfs": "e2fsprogs",
 		"ip": "iproute2", "ss": "iproute2", "chromium": "chromium",
 		"qemu-storage-daemon": "qemu-system-common", "qemu-system-x86_64": "qemu-system-x86",
