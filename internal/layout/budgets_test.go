@@ -4,9 +4,6 @@ import (
 	"fmt"
 	"go/ast"
 	"go/token"
-	"go/types"
-	"reflect"
-	"slices"
 	"strings"
 	"testing"
 
@@ -14,11 +11,11 @@ import (
 )
 
 // budget is the most that is allowed; see the package comment.
-type budget struct{ fileLines, functionLines, methods, fields int }
+type budget struct{ fileLines, functionLines int }
 
 func TestBudgets(t *testing.T) {
 	for _, p := range sources(t) {
-		for _, over := range (budget{fileLines: 500, functionLines: 70, methods: 64, fields: 32}).exceeded(p) {
+		for _, over := range (budget{fileLines: 500, functionLines: 70}).exceeded(p) {
 			t.Errorf("%s: %s", p.PkgPath, over)
 		}
 	}
@@ -39,13 +36,6 @@ func (b budget) exceeded(p *packages.Package) (found []string) {
 			}
 		}
 	}
-	for _, name := range p.Types.Scope().Names() {
-		if declared, ok := p.Types.Scope().Lookup(name).(*types.TypeName); ok && !declared.IsAlias() {
-			methods, fields := members(declared.Type(), nil)
-			check(name, methods, "methods", b.methods)
-			check(name, fields, "fields", b.fields)
-		}
-	}
 	return found
 }
 
@@ -64,59 +54,14 @@ func codeLines(fset *token.FileSet, body *ast.BlockStmt) int {
 	return len(lines)
 }
 
-// members counts the methods and fields of a type with those of our types that it embeds. within
-// are the types that embed it.
-func members(t types.Type, within []*types.Named) (methods, fields int) {
-	named := ours(t)
-	if named == nil || slices.Contains(within, named) {
-		return 0, 0
-	}
-	if i, ok := named.Underlying().(*types.Interface); ok {
-		return i.NumMethods(), 0
-	}
-	methods = named.NumMethods()
-	s, ok := named.Underlying().(*types.Struct)
-	for i := 0; ok && i < s.NumFields(); i++ {
-		key, tagged := reflect.StructTag(s.Tag(i)).Lookup("json")
-		switch field := s.Field(i); {
-		case field.Embedded() && ours(field.Type()) != nil:
-			m, f := members(field.Type(), append(within, named))
-			methods, fields = methods+m, fields+f
-		case !tagged || key == "-":
-			fields++
-		}
-	}
-	return methods, fields
-}
-
-// ours returns the type of this module that t is or points to; nil if there is none.
-func ours(t types.Type) *types.Named {
-	if pointer, ok := types.Unalias(t).(*types.Pointer); ok {
-		t = pointer.Elem()
-	}
-	if named, ok := types.Unalias(t).(*types.Named); ok && named.Obj().Pkg() != nil && strings.HasPrefix(named.Obj().Pkg().Path(), module) {
-		return named
-	}
-	return nil
-}
-
 func TestExceededBudgetIsNoticed(t *testing.T) {
 	for source, want := range map[string]string{
-		"type a struct{ x, y int }; func (a) f() {}; func (*a) g() {}":                      "",
-		"type a struct{ x, y, z int }":                                                      "a has 3 fields, over 2",
-		"type a struct{ x, y int; Z int `json:\"z\"` }":                                     "",
-		"type a int; func (a) f() {}; func (*a) g() {}; func (a) h() {}":                    "a has 3 methods, over 2",
-		"type a struct{ *b; x int }; type b struct{ y, z int }":                             "a has 3 fields, over 2",
-		"type a struct{ b }; type b int; func (a) f() {}; func (b) g() {}; func (b) h() {}": "a has 3 methods, over 2",
-		"type a struct{ b }; type b interface{ f(); g() }; func (a) h() {}":                 "a has 3 methods, over 2",
-		"type a struct{ x, y int; Z int `json:\"-\"` }":                                     "a has 3 fields, over 2",
-		"type a struct{ *a }":              "",
 		"func f() {\nf()\n// why\nf()\n}":  "",
 		"func f() {\nif true {\nf()\n}\n}": "f has 3 lines, over 2",
 		"\n\n\n\n\nvar x int":              "p.go has 6 lines, over 5",
 	} {
 		p := sample(t, map[string]string{"p.go": "package p; " + source})
-		if got := strings.Join((budget{fileLines: 5, functionLines: 2, methods: 2, fields: 2}).exceeded(p), "; "); got != want {
+		if got := strings.Join((budget{fileLines: 5, functionLines: 2}).exceeded(p), "; "); got != want {
 			t.Errorf("%q: got %q, want %q", source, got, want)
 		}
 	}

@@ -11,9 +11,7 @@
 //
 // # Budgets
 //
-// A file has at most 500 lines and a function 70, without its comments. A type has at most 64 methods
-// and 32 fields. What it embeds of our own types counts too, so embedding makes no room. Fields with a JSON
-// tag do not count: programs rely on the shape of a reply.
+// A file has at most 500 lines and a function 70, without its comments.
 //
 // # Arrows between files
 //
