@@ -127,6 +127,25 @@ func TestGatewayWithReleasedVersion(t *testing.T) {
 	}
 }
 
+// The last release knows no hand-over, and must not show its guest what the next writer has written.
+func TestHandOverFailsTheGuestOfAReleasedGateway(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	s := newSite(t, "east")
+	s.start()
+	s.createImage(guestImage, "8MiB")
+	first, second := &remote{gateway: newGateway(t, []string{s.url()})}, &remote{gateway: startGateway(t, []string{s.url()})}
+	first.binary = secondRelease.program(t)
+	first.start()
+	first.conn, second.conn = first.dial(guestImage), second.dial(guestImage)
+	defer hangUp(first.conn)
+	defer hangUp(second.conn)
+	first.awaitWrite(0, "1")
+	s.must("client", "hand-over", guestImage)
+	second.awaitWrite(0, "2")
+	demandEIO(t, first.conn)
+}
+
 // TestRollingUpgradeFromRelease replaces the last release at one node after the other, under a writer.
 func TestRollingUpgradeFromRelease(t *testing.T) {
 	sitetest.Long(t)

@@ -116,7 +116,7 @@ func (c *Client) notice(n *events.Notice, version events.Position, asked bool) {
 			c.Holds[i].Spoiled = c.Holds[i].Spoiled || c.Holds[i].Subject == Subject{n.Image, n.Snapshot}
 		}
 	case events.ImageHeld:
-		c.hold(Hold{Subject: Subject{n.Image, n.Snapshot}, Mode: n.Mode, Since: version})
+		c.hold(Hold{Subject: Subject{n.Image, n.Snapshot}, Mode: n.Mode, Since: version, HandedOver: !asked && n.Mode == events.Reserving})
 		c.Evicted = c.Evicted && (!asked || version < c.EvictedAt || n.Mode == events.Unheld)
 	default:
 	}

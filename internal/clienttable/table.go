@@ -75,6 +75,8 @@ type Hold struct {
 	Since events.Position `json:"since"`
 	// Spoiled says that a write was refused: the hold ends with the client's recovery.
 	Spoiled bool `json:"spoiled,omitempty"`
+	// HandedOver says that the owner has ended its right to write.
+	HandedOver bool `json:"handed_over,omitempty"`
 }
 
 // Operation is a request whose start is in the journal. Whoever finishes it, it counts as the client's then.

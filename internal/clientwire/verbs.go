@@ -70,6 +70,8 @@ type Recovery struct {
 	Open []clienttable.Subject `json:"open"`
 	// Read is what it has read of the part of a history that is lost.
 	Read []Seen `json:"read,omitempty"`
+	// Yields says that it understands a hand-over. Version 0.2.0 would read on after another has written.
+	Yields bool `json:"yields,omitempty"`
 }
 
 // Seen is the newest version of an object that a client has read.

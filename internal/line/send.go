@@ -227,7 +227,7 @@ func (l *line) askVerdict() {
 	if renumber := l.standing.settle(l.next - 1); renumber != nil {
 		l.renumber(holds, renumber)
 	}
-	var said clientwire.Recovery
+	said := clientwire.Recovery{Yields: true}
 	for _, h := range holds {
 		said.Open = append(said.Open, h.Subject)
 		for object, version := range h.seen {

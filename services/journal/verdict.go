@@ -62,6 +62,11 @@ func (a *attachment) judge(ctx context.Context, said clientwire.Recovery) (clien
 			}
 		}
 	}
+	for _, h := range r.table.Get(a.id).Holds {
+		if h.HandedOver && !said.Yields {
+			stale[h.Image] = fmt.Sprintf("image %s was handed over", a.describeMeant(h.Image).Name)
+		}
+	}
 	notices := sentence(r.table.Get(a.id), said.Open, stale)
 	err := r.note(notices...)
 	if fault.CodeOf(err) == fault.NoSpace && !slices.ContainsFunc(notices, func(n events.Notice) bool { return n.What != events.ImageHeld }) {
