@@ -3,6 +3,7 @@ package client_test
 import (
 	"testing"
 
+	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/line"
 )
@@ -142,4 +143,24 @@ func TestEvictionReachesAGuestAfterAGatewayRestart(t *testing.T) {
 			c.then(h.connect())
 		})
 	}
+}
+
+// After a fail-back the primary cannot say where its history has diverged from the one that the gateway served.
+func TestClearDoesNotCoverALossFoundAfterAFailBack(t *testing.T) {
+	t.Parallel()
+	s := withImage(t)
+	h := s.host("h", line.Config{})
+	s.clearImage()
+	point := s.point()
+	s.restart()
+	s.back("h")
+	h.connect().put(0, 'a').disconnect()
+	h.awaitLeft()
+	s.promoteByForce(point)
+	must(t, s.demote())
+	s.acquire(events.TagPromoted)
+	s.back("h")
+	h.connect().wantEIO().drop()
+	s.clearImage()
+	h.connect().want("")
 }

@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"testing"
 
 	"tidemark/client"
@@ -20,8 +21,9 @@ type traveller struct {
 	hosts   [2]*host // it runs on the first
 	session session
 	cells   [2 * objects]byte
-	replica disk // what a fail-over goes back to
-	mayFail bool // there was one
+	replica disk        // what a fail-over goes back to
+	mayFail bool        // there was one
+	full    atomic.Bool // the disks of the hosts are
 }
 
 // check reboots the guest after an error. Its disk is then what it finds when it has the right to write.
@@ -29,6 +31,7 @@ func (g *traveller) check(err error) bool {
 	if err == nil {
 		return true
 	}
+	g.full.Store(false) // else the gateway may be unable to open the directory again
 	for err != nil {
 		if g.site.t.Logf("the guest gets: %v", err); !g.mayFail || !client.Evicted(err) {
 			g.site.t.FailNow()
@@ -54,6 +57,13 @@ func (g *traveller) read() {
 	if cells, err := g.session.read(); g.check(err) && cells != g.cells {
 		g.site.t.Fatalf("the guest reads %s without an error, and has written %s", letters(cells[:]), letters(g.cells[:]))
 	}
+}
+
+// writeOnAFullDisk reads first, because a gateway follows a fail-over only when it has space.
+func (g *traveller) writeOnAFullDisk() {
+	g.read()
+	g.full.Store(true)
+	g.write()
 }
 
 // migrate moves the guest to the other host, after a write that shows whether it still has its disk.
@@ -86,7 +96,15 @@ func (g *traveller) steps(failOvers bool) map[string]func() {
 		"stop the gateway": func() { g.session.drop(); g.hosts[0].restart(); connect() },
 		"migrate":          func() { g.migrate(false) },
 		"hand over":        func() { g.migrate(true) },
-		"kill the owner":   func() { s.kill(); s.back("x", "y") },
+		"fill the disk":    func() { g.writeOnAFullDisk(); g.full.Store(false) },
+		"fill and kill": func() {
+			g.writeOnAFullDisk()
+			g.hosts[0].kill()
+			g.full.Store(false)
+			g.hosts[0].start()
+			connect()
+		},
+		"kill the owner": func() { s.kill(); s.back("x", "y") },
 	}
 	if failOvers {
 		all["replicate"] = func() { g.replica = s.point() }
@@ -99,7 +117,8 @@ func (g *traveller) steps(failOvers bool) map[string]func() {
 	return all
 }
 
-// TestGuestHasItsOwnWritesOrAnError has a guest reconnect, reopen and migrate while gateways and the owner restart.
+// TestGuestHasItsOwnWritesOrAnError has a guest reconnect, reopen and migrate while gateways and the owner restart,
+// and the gateways' disks fill up.
 // Unless it gets an error, which takes a fail-over, it must read exactly what it has written.
 func TestGuestHasItsOwnWritesOrAnError(t *testing.T) {
 	sitetest.SetTimeouts(t, soonAway)
@@ -110,7 +129,8 @@ func TestGuestHasItsOwnWritesOrAnError(t *testing.T) {
 			t.Parallel()
 			s := withImage(t)
 			g := &traveller{site: s, random: seeded.Rand(t), replica: s.point()}
-			g.hosts = [2]*host{s.host("x", line.Config{}), s.host("y", line.Config{Writeback: true})}
+			disk := fillable(&g.full, false)
+			g.hosts = [2]*host{s.host("x", line.Config{FS: disk}), s.host("y", line.Config{FS: disk, Writeback: true})}
 			g.session = g.hosts[0].connect()
 			g.write()
 			steps := g.steps(round > 0)

@@ -193,7 +193,7 @@ func (l *line) reconcile(reply api.AttachReply) error {
 	if reply.Common < l.standing.Seen {
 		kept = reply.Common
 	}
-	drop := func(written positions) error { return l.dropLost(reply.Standing.History, written, kept) }
+	drop := func(written positions) error { return l.dropLost(reply.Standing, written, kept) }
 	if l.log != nil && reply.Last < l.log.floor {
 		if err := drop(l.standing.Written); err != nil {
 			return err

@@ -20,7 +20,7 @@
 //
 // # Invariants
 //
-//   - What was answered is in the log, or safe. The log is not synced: only the owner answers a flush.
+//   - What was answered is in the log, or safe and counted in the spare file. The log is not synced: only the owner answers a flush.
 //   - What was not answered is in memory alone. It is sent again while its session lasts, and never after.
 //   - Requests are sent in the order of their numbers. One that the journal has is not sent again.
 //   - A promotion is on disk before anything is answered under it, and the primary that it replaced is not served again.
@@ -32,6 +32,6 @@
 //
 //	for users   client.go exports.go directory.go image.go decode.go
 //	the line    attach.go choose.go histories.go receive.go send.go line.go
-//	who writes  right.go guests.go
-//	its parts   site.go log.go standing.go
+//	            await.go right.go guests.go
+//	its parts   site.go log.go spare.go standing.go
 package line

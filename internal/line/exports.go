@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/fault"
+	"tidemark/internal/loss"
 	"tidemark/internal/nbd"
 )
 
@@ -47,4 +48,20 @@ func (e exports) Open(ctx context.Context, export string) (nbd.Device, error) {
 		return nil, err
 	}
 	return image.guarded(), nil
+}
+
+// guarded returns the session as a guest gets it.
+func (i *Image) guarded() nbd.Device {
+	l, h := i.line, i.hold
+	l.mu.Lock()
+	defer l.unlock()
+	if h.Snapshot != 0 {
+		return i
+	}
+	if r := l.reserved[h.Image]; r != nil && r.hold.dead != nil { // this may be the guest that has lost its right
+		l.recordLoss(h.Image, r.at, r.hold.dead.Error())
+		l.endReservation(h.Image)
+		l.pump()
+	}
+	return l.losses.Guard(i, loss.Image{History: l.standing.History, ID: h.Image}, i.cleared)
 }

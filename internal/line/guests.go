@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/api"
 	"tidemark/internal/clienttable"
 	"tidemark/internal/clientwire"
 	"tidemark/internal/loss"
-	"tidemark/internal/nbd"
 )
 
 // reservation keeps a hold for a guest whose connection has broken, and which may come back and go on writing.
@@ -107,13 +107,14 @@ func (l *line) recordLoss(image events.ImageID, at events.Position, why string) 
 
 // dropLost takes the images out of written whose last change lies after the end of what a history has kept, and
 // records their loss.
-func (l *line) dropLost(history string, written positions, kept events.Position) error {
+func (l *line) dropLost(now api.ClientStanding, written positions, kept events.Position) error {
 	for image, last := range written {
 		if last <= kept || l.losses == nil {
 			continue
 		}
 		why := fmt.Sprintf("the primary of %s lacks writes up to position %v that were answered here", l.standing.Directory, last)
-		if err := l.losses.Record(loss.Image{History: history, ID: image}, kept, why); err != nil {
+		// Only a later clear may end the loss. kept would not do: it is too early where the owner cannot tell it.
+		if err := l.losses.Record(loss.Image{History: now.History, ID: image}, min(last, now.Seen), why); err != nil {
 			return err
 		}
 		if h := l.holds[clienttable.Subject{Image: image}]; h != nil {
@@ -137,20 +138,4 @@ func (l *line) writeOff() error {
 		err = l.rememberEnd()
 	}
 	return errors.Join(logErr, err)
-}
-
-// guarded returns the session as a guest gets it.
-func (i *Image) guarded() nbd.Device {
-	l, h := i.line, i.hold
-	l.mu.Lock()
-	defer l.unlock()
-	if h.Snapshot != 0 {
-		return i
-	}
-	if r := l.reserved[h.Image]; r != nil && r.hold.dead != nil { // this may be the guest that has lost its right
-		l.recordLoss(h.Image, r.at, r.hold.dead.Error())
-		l.endReservation(h.Image)
-		l.pump()
-	}
-	return l.losses.Guard(i, loss.Image{History: l.standing.History, ID: h.Image}, i.cleared)
 }

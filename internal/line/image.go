@@ -75,12 +75,6 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 	return i, nil
 }
 
-// request makes r the request to hold it in a mode.
-func (h *hold) request(r *request, mode events.HoldMode) *request {
-	r.hold, r.entry = h, events.Notice{What: events.ImageHeld, Image: h.Image, Snapshot: h.Snapshot, Mode: mode}.Entry()
-	return r
-}
-
 // Take asks for the right to write, which else the first write does.
 func (i *Image) Take(ctx context.Context) error {
 	r := &request{hold: i.hold, waiter: waiter{session: &i.session}}
@@ -199,20 +193,6 @@ func (i *Image) Flush(ctx context.Context, done func(error)) {
 		c.after = i.line.cache.last
 		i.line.dispatch(c)
 	})
-}
-
-// overlapping returns the number of the last write to a range that was answered here and not by the owner, or zero.
-// A read waits for it, which takes a round trip and spares the cache an index.
-func (l *line) overlapping(h *hold, off, length uint64) uint64 {
-	if l.cache.owed.count == 0 {
-		return 0
-	}
-	for _, r := range slices.Backward(l.requests) {
-		if _, at, n, _ := events.Range(r.entry.Event); r.cached && !r.over && r.hold == h && at < off+length && off < at+n {
-			return r.number()
-		}
-	}
-	return 0
 }
 
 // ReadAt implements [nbd.Device].

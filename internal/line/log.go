@@ -67,6 +67,7 @@ type frontLog struct {
 	reopened       bool   // it may lack outcomes that an earlier process did not live to hear
 	failing        bool   // the last write has
 	pending        []byte // frames that are not written yet
+	spareSerial    uint64 // of the last [spareRecord]
 }
 
 func checksum(salt uint32, b []byte) uint32 {
@@ -187,7 +188,7 @@ func createLog(fsys vfs.FS, dir string, s standing) (*frontLog, error) {
 		err = l.openFiles()
 	}
 	if err == nil {
-		err = errors.Join(l.turn(s), l.files[1].Sync(), fsys.SyncDir(dir), fsys.SyncDir(filepath.Dir(dir)))
+		err = errors.Join(l.turn(s), l.allocateSpare(), l.files[1].Sync(), fsys.SyncDir(dir), fsys.SyncDir(filepath.Dir(dir)))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("make a front log: %w", errors.Join(err, l.remove()))
@@ -201,7 +202,17 @@ func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ standing, committed uint64
 	if err != nil {
 		return nil, standing{}, 0, err
 	}
-	l := &frontLog{fs: fsys, dir: dir, limit: segmentBytes, head: s.header, end: s.bytes, highest: s.Floor, floor: floor, reopened: true}
+	spare, err := readSpare(fsys, dir)
+	if err != nil {
+		return nil, standing{}, 0, err
+	}
+	l := &frontLog{fs: fsys, dir: dir, limit: segmentBytes, head: s.header, end: s.bytes, reopened: true, spareSerial: spare.Serial}
+	l.highest, l.floor = max(s.Floor, spare.Floor), max(floor, spare.Floor)
+	if spare.Generation == s.Generation && spare.End == s.bytes {
+		spare.Standing.Images = s.Standing.Images
+		s.Standing = spare.Standing
+	}
+	_ = l.allocateSpare() // a full disk must not keep the log from being delivered
 	for _, e := range s.records {
 		l.highest, committed = max(l.highest, e.Request.Number), max(committed, e.Request.Answered)
 		s.Standing.Seen = max(s.Standing.Seen, e.Version)
@@ -246,6 +257,9 @@ func (l *frontLog) addStanding(s standing) {
 
 // write makes what was added survive the death of the process. After an error it is not in the log.
 func (l *frontLog) write(s *standing, committed uint64) error {
+	if l.failing && len(l.pending) > 0 { // the frames that were dropped have changed it
+		l.addStanding(*s)
+	}
 	frames := l.pending
 	if l.pending = frames[:0]; len(frames) == 0 {
 		return nil

@@ -136,25 +136,41 @@ func (l *line) refused(r *request) {
 	}
 }
 
-// conclude writes the log, and answers requests. What the log cannot take is answered when it is safe.
+// conclude writes the log, and answers requests.
 func (l *line) conclude(requests []*request) {
 	if l.log == nil { // it is leaving, and has no requests
 		return
 	}
 	failed := l.log.failing
-	err := l.log.write(&l.standing, l.committed)
-	if err != nil && !failed {
-		l.logger.Error("writes are answered only when they are safe", "directory", l.standing.Directory.String(), "error", err)
+	if err := l.log.write(&l.standing, l.committed); err != nil {
+		if !failed {
+			l.logger.Error("writes are answered only when they are safe", "directory", l.standing.Directory.String(), "error", err)
+		}
+		l.concludeUnlogged(requests)
 	}
 	for _, r := range requests {
-		if err != nil && !r.cached && !r.replay {
+		l.answer(&r.waiter, nil)
+	}
+}
+
+// concludeUnlogged has changes that the log could not take answered when they are safe. They cannot be replayed, so
+// the spare file must say that they exist: else a restart and a fail-over would lose them in silence.
+func (l *line) concludeUnlogged(requests []*request) {
+	for _, r := range requests {
+		if !r.cached && !r.replay {
 			l.log.floor = max(l.log.floor, r.number())
 		}
-		if err != nil && r.done != nil && !r.isBarrier() {
+	}
+	err := l.log.writeSpare(l.standing)
+	for _, r := range requests {
+		switch {
+		case r.done == nil || r.isBarrier():
+		case err != nil && l.losses != nil && r.hold.hasGuest():
+			l.answer(&r.waiter, fault.New(fault.NoSpace, "the gateway cannot record the write in %s: %w", l.data, err))
+		default:
 			l.calls.all = append(l.calls.all, &call{waiter: r.waiter, Call: clientwire.Call{Verb: clientwire.Flush}, hold: r.hold})
 			r.done = nil
 		}
-		l.answer(&r.waiter, nil)
 	}
 }
 

@@ -147,3 +147,9 @@ func (l *line) release(h *hold, keep events.HoldMode, done func(error)) {
 	l.noteWriting(h)
 	l.conclude(nil)
 }
+
+// request makes r the request to hold it in a mode.
+func (h *hold) request(r *request, mode events.HoldMode) *request {
+	r.hold, r.entry = h, events.Notice{What: events.ImageHeld, Image: h.Image, Snapshot: h.Snapshot, Mode: mode}.Entry()
+	return r
+}

@@ -289,3 +289,17 @@ func (l *line) renumber(granted []*hold, renumber func(events.ImageID) events.Im
 	l.cache.leases = nil
 	l.save()
 }
+
+// overlapping returns the number of the last write to a range that was answered here and not by the owner, or zero.
+// A read waits for it, which takes a round trip and spares the cache an index.
+func (l *line) overlapping(h *hold, off, length uint64) uint64 {
+	if l.cache.owed.count == 0 {
+		return 0
+	}
+	for _, r := range slices.Backward(l.requests) {
+		if _, at, n, _ := events.Range(r.entry.Event); r.cached && !r.over && r.hold == h && at < off+length && off < at+n {
+			return r.number()
+		}
+	}
+	return 0
+}

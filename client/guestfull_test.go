@@ -1,0 +1,81 @@
+package client_test
+
+import (
+	"path/filepath"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"tidemark/internal/line"
+	"tidemark/internal/vfs"
+)
+
+// fillable returns a disk that refuses writes while full is set. Unless it is copy-on-write, the one file that a
+// gateway overwrites in place still takes them.
+func fillable(full *atomic.Bool, copyOnWrite bool) vfs.FS {
+	return vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+		if full.Load() && op.Kind == vfs.OpWrite && (copyOnWrite || filepath.Base(op.Name) != "spare") {
+			return syscall.ENOSPC
+		}
+		return nil
+	})
+}
+
+func TestGatewayRemembersWritesThatItsFullDiskCouldNotLog(t *testing.T) {
+	t.Parallel()
+	for name, after := range map[string]func(*atomic.Bool, session){
+		"killed while the disk is full": func(*atomic.Bool, session) {},
+		"killed after further writes":   func(full *atomic.Bool, guest session) { full.Store(false); guest.put(4, 'c') },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := withImage(t)
+			var full atomic.Bool
+			h := s.host("h", line.Config{FS: fillable(&full, false)})
+			guest := h.connect().put(0, 'a')
+			point := s.point()
+			full.Store(true)
+			after(&full, guest.put(2, 'b'))
+			h.kill()
+			full.Store(false)
+			s.promoteByForce(point)
+			h.start()
+			h.connect().wantEIO()
+		})
+	}
+}
+
+func TestRightTakenOnAFullDiskOutlastsARestart(t *testing.T) {
+	t.Parallel()
+	for name, spaceReturns := range map[string]bool{"while it is full": false, "after space has returned": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := withImage(t)
+			var full atomic.Bool
+			h := s.host("h", line.Config{FS: fillable(&full, false)})
+			guest := h.connect()
+			full.Store(true)
+			if guest.put(0, 'a'); spaceReturns {
+				full.Store(false)
+				guest.put(1, 'b')
+			}
+			h.kill()
+			full.Store(false)
+			h.start()
+			h.connect().disconnect()
+			s.wantMode("h", "write")
+		})
+	}
+}
+
+func TestGatewayThatCanStoreNothingRefusesWrites(t *testing.T) {
+	t.Parallel()
+	s := withImage(t)
+	var full atomic.Bool
+	guest := s.host("h", line.Config{FS: fillable(&full, true)}).connect().put(0, 'a')
+	full.Store(true)
+	s.wantError("a write", <-guest.begin(0, 'a', false), "no_space")
+	guest.want("a")
+	full.Store(false)
+	guest.put(1, 'b').want("ab")
+}
