@@ -172,8 +172,7 @@ refused while it has snapshots, or a client has it open.`,
 			if err != nil {
 				return err
 			}
-			_, err = askByName[api.Nothing](ctx, s, name.DirectoryName, api.ImageRemove, api.ImageRequest{Image: name.Image})
-			if err != nil {
+			if err := s.removeImage(ctx, name); err != nil {
 				return err
 			}
 			return c.showRemoved(name.String())

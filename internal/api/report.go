@@ -59,8 +59,21 @@ type Report struct {
 	WorstLag float64 `json:"worst_lag_seconds,omitempty"`
 	// SoftLogs are those that a replayer keeps, also of directories that it does not hold.
 	SoftLogs []SoftLog `json:"soft_logs,omitempty"`
+	// Diverged are the copies that a replayer keeps because only they have some writes.
+	Diverged []DivergedCopy `json:"diverged,omitempty"`
 	// Needed says why the old copy that was asked about stays; empty: it may go.
 	Needed string `json:"needed,omitempty"`
+}
+
+// DivergedCopy is a copy that a repair has replaced, and that is kept for the writes which its directory has lost.
+type DivergedCopy struct {
+	Name   string          `json:"name"` // of the directory
+	Node   string          `json:"node"`
+	Folder string          `json:"folder"`
+	Common events.Position `json:"common"` // the last position that both histories have
+	Images []string        `json:"images"` // the names of its conflict images
+	// Partial says that it had applied writes after its last checkpoint, which it may not show.
+	Partial bool `json:"partial,omitempty"`
 }
 
 // Standing is a directory as its holder sees it, and how it is to follow. The journal's

@@ -41,12 +41,14 @@ func ConflictName(image string, at events.Position) string {
 type refusal struct {
 	Ended  events.Position  `json:"ended"` // where its history ended
 	Images []events.ImageID `json:"images"`
+	// Diverged is set if a repair has replaced the copy, and nil if an operator gave it up.
+	Diverged *divergence `json:"diverged,omitempty"`
 }
 
 // NoteRefused notes, durably, what is to be shown of the copy in dir once it is given up. As
 // long as it is not, the note means nothing.
 func NoteRefused(fsys vfs.FS, dir string, ended events.Position, images []events.ImageID) error {
-	return writeRefusal(fsys, dir, refusal{ended, images})
+	return writeRefusal(fsys, dir, refusal{Ended: ended, Images: images})
 }
 
 func writeRefusal(fsys vfs.FS, dir string, r refusal) error {
@@ -248,7 +250,8 @@ func (c *Conflicts) Remove(name string) error {
 		return c.removeTrash(name)
 	}
 	id, of := k.image.ID(), k.of
-	left := refusal{of.shown.Ended, slices.DeleteFunc(slices.Clone(of.shown.Images), func(i events.ImageID) bool { return i == id })}
+	left := of.shown
+	left.Images = slices.DeleteFunc(slices.Clone(left.Images), func(i events.ImageID) bool { return i == id })
 	if err := writeRefusal(c.fs, of.folder, left); err != nil {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}

@@ -67,7 +67,7 @@ func (s Service) Run(ctx context.Context, h instance.Holder, ready func(), more 
 		if err := s.Clients.Known(inner); err != nil {
 			return err
 		}
-		stop, err := api.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Standings, s.Needed, s.SoftLogs),
+		stop, err := api.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Standings, s.Needed, s.SoftLogs, s.reportDiverged),
 			api.On(api.JournalDiscard, s.discardJournal))...)
 		if err != nil {
 			return fmt.Errorf("answer for a report: %w", err)
@@ -85,7 +85,7 @@ func (s Service) Run(ctx context.Context, h instance.Holder, ready func(), more 
 // Reporting answers for a report of what a service of a node holds, or what of it is unusual; and
 // whether an old copy is needed, see [Service].
 func Reporting(node, service string, standings func() []api.Standing, needed func(context.Context, api.OldCopyRequest) error,
-	softLogs func() []api.SoftLog,
+	softLogs func() []api.SoftLog, more ...func(*api.Report),
 ) api.Handler {
 	return api.On(api.ReportSubject(node, service), func(ctx context.Context, r api.ReportRequest) (api.Report, error) {
 		if r.OldCopy != nil && needed != nil {
@@ -102,6 +102,9 @@ func Reporting(node, service string, standings func() []api.Standing, needed fun
 		}
 		if softLogs != nil {
 			out.SoftLogs = softLogs()
+		}
+		for _, add := range more {
+			add(&out)
 		}
 		if r.Unusual {
 			out.Directories = slices.DeleteFunc(all, func(d api.Standing) bool { return len(d.Jobs) == 0 && overview.LineOfStanding(d).Well() })
@@ -124,7 +127,7 @@ func (s Service) Replace(id events.DirectoryID, name events.DirectoryName) error
 // Remove deletes this node's copy of a directory and its journal; what is not there is
 // no error.
 func (s Service) Remove(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
-	if err := s.RemoveFiles(id, name); err != nil {
+	if err := s.removeFiles(id, name); err != nil {
 		return err
 	}
 	for _, stream := range []string{events.LocalStream(name, id), events.JournalStream(name, id)} {
@@ -135,8 +138,8 @@ func (s Service) Remove(ctx context.Context, id events.DirectoryID, name events.
 	return s.removeKept(ctx, name, id)
 }
 
-// RemoveFiles deletes this node's copy of a directory, and leaves the journal alone.
-func (s Service) RemoveFiles(id events.DirectoryID, name events.DirectoryName) error {
+// removeFiles deletes this node's copy of a directory, and leaves the journal alone.
+func (s Service) removeFiles(id events.DirectoryID, name events.DirectoryName) error {
 	if err := replica.Destroy(s.FS, s.Node.ReplicaDir(id)); err != nil && !errors.Is(err, replica.ErrNotFound) {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}

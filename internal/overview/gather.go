@@ -99,6 +99,7 @@ type Reports struct {
 	Silent    []Silence
 	WorstLag  float64 // of any replica, in seconds
 	SoftLogs  []api.SoftLog
+	Diverged  []api.DivergedCopy
 }
 
 // Silence is a holder that gave no report, and why.
@@ -127,6 +128,7 @@ func AskHolders(ctx context.Context, nc *nats.Conn, instances []api.Instance, un
 			continue
 		}
 		all.WorstLag, all.SoftLogs = max(all.WorstLag, r.WorstLag), append(all.SoftLogs, r.SoftLogs...)
+		all.Diverged = append(all.Diverged, r.Diverged...)
 		all.Held[[2]string{holders[i].Node, holders[i].Service}] = r.Held
 		for _, d := range r.Directories {
 			all.add(d)
@@ -157,7 +159,7 @@ func (r Reports) Lines(directories []api.Directory) []Line {
 
 // Worries tells of the holders that gave no report, and of their soft masters.
 func (r Reports) Worries() []Worry {
-	found := r.softWorries()
+	found := append(r.divergedWorries(), r.softWorries()...)
 	for _, s := range r.Silent {
 		if !api.Nobody(s.Err) {
 			found = append(found, Worry{Broken, Attention{

@@ -37,12 +37,12 @@ func (r *Replica) ContinueIn(sequence uint64) error {
 }
 
 // TakePlaceInJournal is [Replica.TakePlace] for a copy that goes on in the journal which it has followed. The
-// other copy is not kept.
-func (r *Replica) TakePlaceInJournal() error {
+// other copy is kept under a name, or, if that is empty, destroyed.
+func (r *Replica) TakePlaceInJournal(keep string) error {
 	r.core.applying.Lock()
 	consistent := r.progress.consistent()
 	if consistent {
-		r.progress.resync.replaces, r.core.altered = true, true
+		r.progress.resync.replaces, r.progress.resync.keep, r.core.altered = true, keep, true
 	}
 	r.core.applying.Unlock()
 	if !consistent {

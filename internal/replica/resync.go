@@ -29,6 +29,9 @@ func Local(dir string) string { return dir + ".local" }
 // its place; name tells it from others that are kept.
 func Refused(dir, name string) string { return dir + refusedSuffix + name }
 
+// IsRefused reports whether a name in the folder of all replicas is one from [Refused].
+func IsRefused(name string) bool { return strings.Contains(name, refusedSuffix) }
+
 // Resynced returns the number of the last request to give changes up that was carried out;
 // zero if there was none.
 func (r *Replica) Resynced() uint64 {
@@ -162,6 +165,20 @@ func RefusedFolders(fsys vfs.FS, dir string) ([]string, error) {
 		}
 	}
 	return folders, nil
+}
+
+// Retire keeps the replica in dir under a name, or, if that is empty, destroys it. It destroys those beside it, except
+// the ones that are kept.
+func Retire(fsys vfs.FS, dir, keep string) (err error) {
+	if keep == "" {
+		err = destroyAny(fsys, dir)
+	} else {
+		err = setBeside(fsys, dir, keep)
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(Drop(fsys, dir), DropLocal(fsys, dir), DropFork(fsys, dir))
 }
 
 // DropAll destroys all replicas beside dir: the one that was prepared, that of the local images,

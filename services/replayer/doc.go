@@ -223,6 +223,9 @@
 //	    folder, of the owner's objects and of those blocks of the old files that have the same digests. It takes the
 //	    folder's place when it is complete. The old files go earlier only if the disk has no room for both, and never
 //	    for an owner that has begun the history a second time. A node fills a few copies at a time, small ones apart.
+//	  - Old files with writes that the owner lacks are never deleted, also not with their seat, unless a resync gave
+//	    those up (keeperdiverged.go). They become conflict images, which the node reports until they are removed. Files
+//	    that cannot be opened are replaced only if they are damaged.
 //	  - A copy is absent until it has been complete, and faulty while its files fail, are damaged or made anew, its
 //	    disk is full or hangs, or it stays far behind (condition.go). An owner that is away changes nothing. What cannot be
 //	    read is repaired from the owner. The follower in the owner's seat reports its files, its room and its pulse

@@ -60,7 +60,7 @@ func (k *keeper) Run(ctx context.Context) {
 		return
 	}
 	defer stopHeads()
-	stopStatus, err := k.dir.ServeStatus(ctx, k.status)
+	stopStatus, err := k.dir.Serve(ctx, k.handlers()...)
 	if err != nil {
 		k.health.set(events.CopyFaulty, err)
 		return
@@ -116,6 +116,10 @@ func (k *keeper) keepOpen(ctx context.Context) {
 			}
 			k.health.waitsFor(why)
 			waits = errors.Is(why, errAway)
+			if errors.Is(why, errNoRoomForBoth) { // each try fills the disk for a moment
+				k.health.set(events.CopyFaulty, why)
+				beat.Sleep(ctx, k.dir.timeouts.StuckBackoff)
+			}
 		}
 		k.rest(ctx, wait, waits)
 		wait = min(2*wait, k.dir.timeouts.ReopenBackoff)

@@ -12,7 +12,6 @@ import (
 	"tidemark/internal/beat"
 	"tidemark/internal/fault"
 	"tidemark/internal/holder"
-	"tidemark/internal/lineage"
 	"tidemark/internal/link"
 	"tidemark/internal/replica"
 	"tidemark/internal/space"
@@ -33,6 +32,9 @@ const (
 
 // errDamaged says that files lack something which only a resync brings.
 var errDamaged = errors.New("the copy is damaged")
+
+// errNoRoomForBoth says why a diverged copy is not replaced.
+var errNoRoomForBoth = errors.New("it has writes that the directory has lost, so it stays until the disk has room for a second copy")
 
 // lanes bound the copies that a node fills at a time. They cross no link between sites, so they do not wait in the
 // site's line.
@@ -90,16 +92,14 @@ func (m *mender) mend(ctx context.Context) error {
 	defer m.filling.Store(false)
 	fsys, folder := m.dir.Service.FS, m.dir.Folder()
 	m.standing.jobs.progress.Store(nil)
-	err = m.prepare(ctx, owner)
+	err = m.prepare(ctx)
 	switch {
 	case err == nil, errors.Is(err, errPoorer):
 		m.mended = time.Now()
 	case ctx.Err() != nil:
 		return err
-	case isFull(err) && m.stored(): // there is no room for two, and the new one is coming from an owner that has all
-		if failed := replica.Destroy(fsys, folder); !errors.Is(failed, replica.ErrNotFound) {
-			err = errors.Join(err, failed)
-		}
+	case isFull(err) && m.stored():
+		err = errors.Join(m.makeRoom(ctx), err)
 	}
 	if errors.Is(err, tail.ErrAhead) { // a server may answer with the past
 		return err
@@ -117,15 +117,15 @@ func (m *mender) stored() bool {
 }
 
 // prepare fills the copy beside the folder, and decides that it takes its place.
-func (m *mender) prepare(ctx context.Context, owner api.Status) (err error) {
+func (m *mender) prepare(ctx context.Context) (err error) {
 	old := &donor{}
-	if r, err := replica.Open(m.dir.Service.FS, m.dir.Folder()); err == nil { // else all of it travels
-		old.replica = r
-		defer func() { _ = r.Close() }() // it was only read
-	} else if replica.Unavailable(err) {
-		return fmt.Errorf("%w; the copy may be whole, so it is not replaced: remove the cause, or move its folder away", err)
+	if old.replica, err = openOld(m.dir.Directory); err != nil {
+		return err
 	}
-	if err := m.mayReplace(ctx, old.replica, owner); err != nil {
+	if old.replica != nil { // else all of it travels
+		defer func() { _ = old.replica.Close() }() // it was only read
+	}
+	if _, err := surplusOf(ctx, m.dir, old.replica); err != nil {
 		return err
 	}
 	fresh, err := m.openBeside()
@@ -152,48 +152,43 @@ func (m *mender) prepare(ctx context.Context, owner api.Status) (err error) {
 	if err := m.learnResyncs(ctx, fresh); err != nil {
 		return err
 	}
-	return fresh.TakePlaceInJournal()
+	keep, err := keepSurplus(ctx, m.dir, old.replica) // the owner may be another by now
+	if err != nil {
+		return err
+	}
+	return fresh.TakePlaceInJournal(keep)
+}
+
+// makeRoom deletes the old files of a copy for which the disk has no room twice, if the owner has all that they hold.
+func (m *mender) makeRoom(ctx context.Context) error {
+	old, err := openOld(m.dir.Directory)
+	if err != nil {
+		return err
+	}
+	s, err := surplusOf(ctx, m.dir, old)
+	if old != nil {
+		err = errors.Join(err, old.Close())
+	}
+	switch {
+	case err != nil:
+		return err
+	case s.exists: // half a new copy would only keep the disk full
+		return errors.Join(errNoRoomForBoth, replica.Drop(m.dir.Service.FS, m.dir.Folder()))
+	}
+	if err := replica.Destroy(m.dir.Service.FS, m.dir.Folder()); !errors.Is(err, replica.ErrNotFound) {
+		return err
+	}
+	return nil
 }
 
 // learnResyncs has a copy count the resyncs as carried out that its owner has. Else it would carry the last one
 // out again when it takes over, and give up what nobody has asked it to.
 func (m *mender) learnResyncs(ctx context.Context, r *replica.Replica) error {
-	ctx, cancel := context.WithTimeout(ctx, m.dir.timeouts.OwnerRequest)
-	defer cancel()
-	s := m.dir.Service
-	owner, err := api.Call[api.SyncCheckReply](ctx, s.Bus.Conn(), api.HolderSubject(m.dir.ID, api.SyncCheck),
-		api.SyncCheckRequest{Client: s.Clients.Self(), Site: s.Node.Site.UUID})
+	number, err := ownersResyncs(ctx, m.dir)
 	if err != nil {
-		return noOwner(err)
+		return err
 	}
-	return r.SetResynced(owner.Resynced)
-}
-
-// mayReplace refuses an owner that has begun the directory's history a second time, as one does that has neither
-// files nor a journal: the copy may be all that is left.
-func (m *mender) mayReplace(ctx context.Context, old *replica.Replica, owner api.Status) error {
-	if old == nil || !old.Complete() || owner.Role != events.Master {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, m.dir.timeouts.Request)
-	defer cancel()
-	ours := holder.HistoryOf(old)
-	theirs, err := m.owner().History(ctx, ours)
-	if err != nil {
-		return noOwner(err)
-	}
-	relation := lineage.Compare(ours, theirs)
-	if relation.Kind == lineage.Diverged && relation.Common.Position == 0 && ours.End.Entries > 0 {
-		return fault.New(fault.Busy, "the owner at node %s has none of this copy's history, so the copy is left as it is; move %s away to give it up",
-			owner.Node, m.dir.Folder())
-	}
-	return nil
-}
-
-// owner is the directory at the owner's seat.
-func (m *mender) owner() holder.Holding {
-	s := m.dir.Service
-	return holder.Holding{Conn: s.Bus.Conn(), Directory: m.dir.ID, Peer: events.PeerAdded{Site: s.Node.Site.Name}, Self: s.Node.Site.UUID}
+	return r.SetResynced(number)
 }
 
 // openBeside opens the copy that is prepared. One that another has begun to replay is dropped: its files may hold
@@ -298,7 +293,7 @@ func (m *mender) repair(ctx context.Context, r *replica.Replica) {
 			continue
 		}
 		tried[place.Image] = true
-		done, err := holder.Repair{Replica: r, Others: []holder.Holding{m.owner()}}.Image(ctx, image, func(api.Progress) {})
+		done, err := holder.Repair{Replica: r, Others: []holder.Holding{ownerOf(m.dir)}}.Image(ctx, image, func(api.Progress) {})
 		m.dir.Log.Warn("what this node's copy cannot read was asked of the owner", "image", place.Image, "repaired", done.Repaired, "left", len(done.Left), "error", err)
 	}
 }

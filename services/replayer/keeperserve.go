@@ -87,8 +87,26 @@ func (k *keeper) served() (*ownCopy, error) {
 	}
 }
 
-// Kept implements [holder.Held]. What a resync gave up is the business of the owner's seat.
-func (*keeper) Kept() *holder.Conflicts { return nil }
+// Kept implements [holder.Held].
+func (k *keeper) Kept() *holder.Conflicts {
+	if own := k.standing.copy(); own != nil {
+		return own.Conflicts
+	}
+	return nil
+}
+
+// handlers answer at the seat.
+func (k *keeper) handlers() []api.Handler {
+	return []api.Handler{
+		api.On(api.HolderSubject(k.dir.ID, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) { return k.status(ctx) }),
+		api.On(api.HolderSubject(k.dir.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
+			if kept := k.Kept(); kept != nil {
+				return api.Nothing{}, kept.Remove(r.Image)
+			}
+			return api.Nothing{}, fault.New(fault.NotReady, "the copy of %s at node %s is not open: try again later", k.dir.Name, k.dir.Service.Node.Name)
+		}),
+	}
+}
 
 // Export implements [holder.Held].
 func (k *keeper) Export(ctx context.Context, name events.ImageName) (nbd.Device, error) {

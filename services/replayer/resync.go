@@ -203,6 +203,9 @@ func (r *resync) takePlace(ctx context.Context, fresh *replica.Replica, src *rem
 // name it is kept; empty if it is not to be, or there is nothing. A copy that never was
 // complete has nothing that anybody could have seen.
 func (r *resync) keepRefused(fresh *replica.Replica) (name string, err error) {
+	if r.old.outdated && r.old.replica != nil && r.old.replica.Complete() && !r.dir.resyncDue(r.old.replica) {
+		return r.keepOutdated(fresh)
+	}
 	if !r.dir.asked.keep || !r.old.exact() {
 		return "", nil
 	}
@@ -222,6 +225,16 @@ func (r *resync) keepRefused(fresh *replica.Replica) (name string, err error) {
 		return "", err
 	}
 	return name, holder.NoteRefused(r.dir.Service.FS, r.dir.Folder(), ours.End.Position, images)
+}
+
+// keepOutdated is keepRefused for a copy that nobody gave up. It is replaced because another node went on with the
+// site's journal, which does not prove that the source has all of it.
+func (r *resync) keepOutdated(fresh *replica.Replica) (name string, err error) {
+	relation := lineage.Compare(holder.HistoryOf(r.old.replica), holder.HistoryOf(fresh))
+	if relation.Ours.ClaimsOnly() {
+		return "", nil
+	}
+	return r.dir.NoteDiverged(r.old.replica, relation.Common.Position, 0)
 }
 
 // askedBy says who asked for a resync, for listeners.

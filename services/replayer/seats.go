@@ -82,7 +82,7 @@ func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (
 	if s.followers.Get(r.Directory) != nil {
 		return mark, fault.New(fault.Busy, "the files of %s here are the owner's now", dir.Name)
 	}
-	if err := s.shared.RemoveFiles(dir.ID, dir.Name); err != nil {
+	if err := removeSpare(ctx, &directory{Directory: dir, configured: s.configured, timeouts: &s.deps.Timeouts}); err != nil {
 		return mark, err
 	}
 	position := dir.Position(events.Slave, events.Mark{})

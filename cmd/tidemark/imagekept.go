@@ -1,0 +1,39 @@
+package main
+
+import (
+	"context"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/fault"
+	"tidemark/internal/overview"
+)
+
+// removeImage asks the owner, and then the nodes that keep a conflict image of that name beside their copies.
+func (s *client) removeImage(ctx context.Context, name events.ImageName) error {
+	request := api.ImageRequest{Image: name.Image}
+	_, refused := askByName[api.Nothing](ctx, s, name.DirectoryName, api.ImageRemove, request)
+	if fault.CodeOf(refused) != fault.NotFound {
+		return refused
+	}
+	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name.DirectoryName)
+	if err != nil || d.Cluster == nil {
+		return refused
+	}
+	site, err := call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
+	if err != nil {
+		return err
+	}
+	for _, c := range overview.AskHolders(ctx, s.bus.Conn(), site.Instances, true).Diverged {
+		if c.Name != name.DirectoryName.String() || !slices.Contains(c.Images, name.Image) {
+			continue
+		}
+		_, err := call[api.Nothing](ctx, s, api.SeatSubject(events.SeatID{Directory: d.ID, Node: c.Node}, api.ImageRemove), request)
+		if isNobody(err) {
+			return fault.New(fault.NotReady, "node %s keeps %s and has no copy of the directory now: delete the folder %s there", c.Node, name, c.Folder)
+		}
+		return err
+	}
+	return refused
+}

@@ -1,0 +1,214 @@
+package replayer
+
+import (
+	"bytes"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/api"
+	"tidemark/internal/bus"
+	"tidemark/internal/holder"
+	"tidemark/internal/overview"
+	"tidemark/internal/sitetest"
+	"tidemark/internal/vfs"
+)
+
+// journalNow returns what puts the site's journal back as it is now.
+func (p *party) journalNow() (putBack func()) {
+	p.t.Helper()
+	check := func(err error) {
+		p.t.Helper()
+		if err != nil {
+			p.t.Fatal(err)
+		}
+	}
+	stream := holder.NewDirectory(p.follower.shared, &events.AcquireRequested{Assignment: p.assignment(events.Slave, true), Pool: "vms", Path: "/prod"}).Stream(1 << 30)
+	ctx := p.patiently()
+	log, err := p.at.Bus.ExistingLog(ctx, stream.Name)
+	check(err)
+	state, err := log.State(ctx)
+	check(err)
+	var held []bus.Message
+	for sequence := uint64(1); sequence <= state.Last; sequence++ {
+		m, err := log.Get(ctx, max(sequence, state.First))
+		check(err)
+		held = append(held, m)
+	}
+	return func() {
+		ctx := p.patiently()
+		check(p.at.Bus.RemoveLog(ctx, stream.Name))
+		log, err := p.at.Bus.OpenLog(ctx, stream)
+		check(err)
+		for last, m := range held {
+			_, err := log.Append(ctx, m.Subject, m.Data, uint64(last))
+			check(err)
+		}
+		check(log.Trim(ctx, state.First))
+	}
+}
+
+// lostWrite returns an owner whose files and journal went back in time, a node without a seat whose copy has a write
+// that they have lost, and the image with that write. leave has that node let go of its copy.
+func lostWrite(t *testing.T, leave func(n2 *party, write func())) (n1, n2 *party, lost []byte) {
+	t.Helper()
+	n1, _ = ownerWithImage(t, newParty(t, "east", eastID))
+	must[api.Image](n1, api.ImageCreate, api.ImageCreateRequest{Image: "idle", Size: 1 << 20})
+	n2 = n1.neighbour("n2")
+	n2.seat(events.Master)
+	n2.copyOf(n1)
+	n1.handOver()
+	olderFiles, olderJournal := n1.frozen(), n1.journalNow()
+	n1.own("")
+	n2.copyOf(n1)
+	leave(n2, func() {
+		n1.write("disk0", bytes.Repeat([]byte("lost"), 1024), 5<<20)
+		n2.copyOf(n1)
+	})
+	lost = n1.read("vms/prod/disk0")
+	n1.handOver()
+	olderFiles()
+	olderJournal()
+	n1.restartOwner()
+	n1.own("")
+	n1.write("disk0", []byte("the other history"), 0)
+	return n1, n2, lost
+}
+
+func inOrder(n2 *party, write func()) {
+	write()
+	n2.unseat(false)
+}
+
+// alarms returns what `status` says of the node's report.
+func (p *party) alarms() (overview.Reports, []overview.Worry) {
+	reports := overview.AskHolders(p.patiently(), p.at.Bus.Conn(), []api.Instance{{Node: p.at.Node.Name, Service: events.ServiceReplayer}}, true)
+	return reports, reports.Worries()
+}
+
+// awaitKept waits until the node has a new copy, and returns the export that its one alarm names.
+func (p *party) awaitKept(owner *party) string {
+	p.t.Helper()
+	sitetest.Eventually(p.t, "the new copy is level", func() bool {
+		s := p.seatStatus()
+		return s.State == string(Replaying) && s.Applied.Same(owner.status().Position)
+	})
+	if p.digest("vms/prod/disk0") != owner.digest("vms/prod/disk0") {
+		p.t.Error("the new copy differs from the owner's")
+	}
+	reports, worries := p.alarms()
+	if len(worries) != 1 || !worries[0].Rank.Critical() {
+		p.t.Fatalf("alarms: %+v", worries)
+	}
+	export := "vms/prod/" + reports.Diverged[0].Images[0]
+	if !strings.Contains(worries[0].Do, "image remove "+export) {
+		p.t.Errorf("advice: %s", worries[0].Do)
+	}
+	return export
+}
+
+func TestDivergedCopyIsKept(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	n1, n2, lost := lostWrite(t, inOrder)
+	n2.seat(events.Master)
+	export := n2.awaitKept(n1)
+	if !bytes.Equal(n2.read(export), lost) {
+		t.Errorf("%s lacks the lost write", export)
+	}
+
+	n2.unseat(true)
+	n2.seat(events.Master)
+	if n2.awaitKept(n1) != export || !bytes.Equal(n2.read(export), lost) {
+		t.Error("it went with the node's seat")
+	}
+
+	seat := api.SeatSubject(events.SeatID{Directory: n2.id, Node: "n2"}, api.ImageRemove)
+	if _, err := api.Call[api.Nothing](n2.patiently(), n2.at.Bus.Conn(), seat, api.ImageRequest{Image: "disk0"}); err == nil {
+		t.Error("a copy removes an image of the directory")
+	}
+	if _, err := api.Call[api.Nothing](n2.patiently(), n2.at.Bus.Conn(), seat, api.ImageRequest{Image: filepath.Base(export)}); err != nil {
+		t.Fatal(err)
+	}
+	n2.copyOf(n1)
+	if _, worries := n2.alarms(); len(worries) > 0 {
+		t.Errorf("after its removal: %+v", worries)
+	}
+}
+
+// A copy that was away for long is given up without having been opened.
+func TestDivergedCopyOutlivesItsSeat(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	n1, n2, lost := lostWrite(t, inOrder)
+	n2.unseat(true)
+	if _, worries := n2.alarms(); len(worries) != 1 {
+		t.Fatalf("alarms: %+v", worries)
+	}
+	n2.seat(events.SoftSlave)
+	if !bytes.Equal(n2.read(n2.awaitKept(n1)), lost) {
+		t.Error("the lost write is gone")
+	}
+}
+
+func TestDivergedCopyStaysWithoutRoomForBoth(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	n1, n2, _ := lostWrite(t, inOrder)
+	var writes atomic.Int32
+	n2.followOn(vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
+		if op.Kind == vfs.OpWrite && filepath.Ext(op.Name) == ".img" && strings.Contains(op.Name, ".resync") && writes.Add(1) > 12 {
+			return syscall.ENOSPC
+		}
+		return nil
+	}))
+	n2.seat(events.Master)
+	sitetest.Eventually(t, "the copy says why it stays", func() bool { return strings.Contains(n2.seatStatus().Error, errNoRoomForBoth.Error()) })
+	n2.awaitCondition(events.CopyFaulty)
+	n2.followOn(vfs.OS())
+	n2.seat(events.Master)
+	n2.awaitKept(n1)
+}
+
+// A replica comes back to a node whose old copy has writes that the primary has lost since.
+func TestOutdatedReplicaKeepsWhatOnlyItHas(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	east, west := levelPair(t)
+	east.handOver()
+	olderFiles, olderJournal := east.frozen(), east.journalNow()
+	east.own("")
+	east.write("disk0", []byte("lost"), 0)
+	west.sameAs(east)
+	west.release()
+	east.handOver()
+	olderFiles()
+	olderJournal()
+	east.restartOwner()
+	east.own("")
+	east.write("disk0", []byte("else"), 0)
+	if err := west.at.Bus.RemoveLog(t.Context(), events.JournalStream(events.DirectoryName{Pool: "vms", Path: "/prod"}, west.id)); err != nil {
+		t.Fatal(err)
+	}
+	back := &events.AcquireRequested{Assignment: west.assignment(events.Slave, false), Pool: "vms", Path: "/prod", Elsewhere: true}
+	if _, err := west.follower.Acquire(west.patiently(), back); err != nil {
+		t.Fatal(err)
+	}
+	if export := "vms/prod/" + west.awaitConflict(); !bytes.HasPrefix(west.read(export), []byte("lost")) {
+		t.Errorf("%s lacks the lost write", export)
+	}
+}
+
+func (p *party) awaitConflict() (name string) {
+	p.t.Helper()
+	sitetest.Eventually(p.t, "a conflict image is shown", func() bool {
+		if names := p.follower.followers.Get(p.id).Kept().Names(); len(names) > 0 {
+			name = names[0]
+		}
+		return name != ""
+	})
+	return name
+}
