@@ -108,10 +108,15 @@ func TakesWrites(stream string) bool {
 	return IsJournal(stream) || strings.HasPrefix(stream, localPrefix)
 }
 
+// IsKept reports whether a stream is a [KeptStream].
+func IsKept(stream string) bool { return strings.HasPrefix(stream, keptPrefix) }
+
+const keptPrefix = "KEPT_"
+
 // KeptStream returns the name of the stream with those former journals of a directory that resets have
 // kept.
 func KeptStream(name DirectoryName, id DirectoryID) string {
-	return "KEPT_" + directoryInStream(name, id)
+	return keptPrefix + directoryInStream(name, id)
 }
 
 // KeptSubject is where the messages of one former journal are; "*" is any. Its part "kept" is no

@@ -8,10 +8,11 @@ import (
 	"tidemark/internal/overview"
 )
 
-// doors is what the processes of a site say of who may come in, and is shown what.
+// doors is what the processes of a site say of who may come in, and is shown what, and of their NATS stores.
 type doors struct {
 	certificates []api.Certificate
 	guests       []api.Guests
+	damaged      []api.DamagedBlocks
 }
 
 // doors asks all processes at a time. Who does not answer is told of for that by itself.
@@ -27,11 +28,13 @@ func (s *client) doors(ctx context.Context) (d doors) {
 		all, _ := api.CallEach[[]api.Certificate](ctx, b.Conn(), api.Certificates, api.Nothing{})
 		shown <- all
 	}()
+	damaged := make(chan []api.DamagedBlocks, 1)
+	go func() { damaged <- s.damagedBlocks(ctx, b.Conn()) }()
 	d.guests, _ = api.CallEach[api.Guests](ctx, b.Conn(), api.GuestsCompare, api.Nothing{})
-	d.certificates = slices.Concat(<-shown...)
+	d.certificates, d.damaged = slices.Concat(<-shown...), <-damaged
 	return d
 }
 
 func (d doors) worries() []overview.Worry {
-	return append(certificateWorries(d.certificates), guestWorries(d.guests)...)
+	return slices.Concat(certificateWorries(d.certificates), guestWorries(d.guests), damagedBlockWorries(d.damaged))
 }

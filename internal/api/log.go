@@ -4,7 +4,15 @@ package api
 const (
 	LogSync = "tidemark.api.log.sync" // LogSyncRequest -> Nothing
 	LogInfo = "tidemark.api.log.info" // Nothing -> LogInfoReply
+	// LogDamaged is answered by each such process.
+	LogDamaged = "tidemark.api.log.damaged" // Nothing -> DamagedBlocks
 )
+
+// DamagedBlocks names the folders in which a node keeps copies of damaged blocks of its NATS store.
+type DamagedBlocks struct {
+	Node    string   `json:"node"`
+	Folders []string `json:"folders,omitempty"`
+}
 
 // LogSyncRequest asks for a stream to be synced, or (Trimmed) for what a purge rewrote, or (CloseFront) for its
 // front log to be closed.

@@ -284,7 +284,7 @@ func persist(ctx context.Context, cfg Config, what string, try func() error) err
 
 // admit refuses a store that a server with cfg would harm, or take for less than it is.
 func admit(cfg Config) error {
-	if err := checkAccessible(cfg.Dir); err != nil {
+	if err := checkStore(cfg); err != nil {
 		return err
 	}
 	g, err := readGrowth(cfg.Dir)

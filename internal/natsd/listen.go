@@ -43,8 +43,10 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, door *door) (*server
 			return nil, fmt.Errorf("set up NATS server: %w", err)
 		}
 		door.open(srv)
-		srv.SetLoggerV2(newServerLog(cfg), false, false, false)
-		srv.Start() // has tried to listen when it returns
+		if err := openPinned(srv, cfg, srv.Start); err != nil { // has tried to listen when it returns
+			shutDown(srv)
+			return nil, err
+		}
 		if srv.Addr() != nil || cfg.unheard && srv.ReadyForConnections(addressTime) {
 			return srv, nil
 		}

@@ -20,6 +20,12 @@
 // After a power cut a journal may have a hole where one unsynced block ends and the next
 // begins; [Start] mends it, see torn.go. Then it carries front logs into their journals, see front.go.
 //
+// # What the server would destroy
+//
+// The server deletes or truncates what it cannot read. Before it runs, storecheck.go refuses a store with errors of
+// the system, and finds invalid records (blockformat.go), whose blocks are copied aside (damaged.go). While it opens
+// the streams, hard links protect their files (pins.go).
+//
 // # A cluster
 //
 // With [Config].Cluster the server is a [Member], and always syncs each message: a replicated

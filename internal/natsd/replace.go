@@ -43,8 +43,10 @@ func Alone(cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("set up NATS server: %w", err)
 	}
-	srv.SetLoggerV2(newServerLog(cfg), false, false, false)
-	srv.Start()
+	if err := openPinned(srv, cfg, srv.Start); err != nil {
+		shutDown(srv)
+		return nil, err
+	}
 	if !srv.ReadyForConnections(probeTime) || !srv.JetStreamEnabled() {
 		shutDown(srv)
 		return nil, fmt.Errorf("NATS server with store %s did not start: its log says why", cfg.Dir)
@@ -109,9 +111,12 @@ func syncTree(dir string, fsync func(*os.File) error) error {
 	})
 }
 
-// Settle goes on with a replacement of streams that was decided, and cut short. Nothing to do is
-// no error. No server may run on the folder.
+// Settle goes on with a replacement of streams that was decided, and cut short, and puts back what the server
+// deleted during a start that was cut short. Nothing to do is no error. No server may run on the folder.
 func Settle(cfg Config) error {
+	if err := restorePins(cfg); err != nil {
+		return refuseStore(err)
+	}
 	decided := filepath.Join(cfg.Dir, decidedFolder)
 	from, to := streamsFolder(decided), streamsFolder(cfg.Dir)
 	streams, err := os.ReadDir(from)

@@ -72,13 +72,16 @@ func (m *Member) revive(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
-	if err := checkAccessible(m.cfg.Dir); err != nil {
+	if err := checkStore(m.cfg); err != nil {
 		return err
 	}
-	err := m.server.EnableJetStream(&server.JetStreamConfig{
-		StoreDir: m.cfg.Dir, MaxStore: storeUnlimited, MaxMemory: memoryMax, SyncInterval: lazySync, SyncAlways: true, Strict: true,
+	var enabling error
+	err := openPinned(m.server, m.cfg, func() {
+		enabling = m.server.EnableJetStream(&server.JetStreamConfig{
+			StoreDir: m.cfg.Dir, MaxStore: storeUnlimited, MaxMemory: memoryMax, SyncInterval: lazySync, SyncAlways: true, Strict: true,
+		})
 	})
-	if err != nil {
+	if err = errors.Join(err, enabling); err != nil {
 		return errors.Join(err, m.server.ShutdownJetStream()) // of what was started
 	}
 	return nil

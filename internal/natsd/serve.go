@@ -25,6 +25,9 @@ func (s *Server) Handlers(siteKey string) []api.Handler {
 			}
 			return api.Nothing{}, s.Sync(ctx, r.Stream)
 		}),
+		api.OnEach(api.LogDamaged, func(context.Context, api.Nothing) (api.DamagedBlocks, error) {
+			return api.DamagedBlocks{Node: s.cfg.Name, Folders: damagedCopies(s.cfg.Dir)}, nil
+		}),
 		api.On(api.LogInfo, func(context.Context, api.Nothing) (api.LogInfoReply, error) {
 			open, limit := s.Connections()
 			free, total, _ := space.Free(s.cfg.Dir) // zero says that it is not known

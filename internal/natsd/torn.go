@@ -174,7 +174,7 @@ func (b *blockFiles) putAside(folder string) error {
 		}
 	}
 	// The server's own summary speaks of the blocks that are gone.
-	if err := os.Remove(filepath.Join(b.dir, "index.db")); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(filepath.Join(b.dir, indexFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return b.held.syncName(b.dir)

@@ -1,0 +1,31 @@
+package main
+
+import (
+	"context"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/internal/api"
+	"tidemark/internal/overview"
+)
+
+// damagedBlocks asks each embedded NATS server. An outside server is not asked: its users may lack the permission.
+func (s *client) damagedBlocks(ctx context.Context, conn *nats.Conn) []api.DamagedBlocks {
+	if s.logInfo(ctx).Sync == "" {
+		return nil
+	}
+	all, _ := api.CallEach[api.DamagedBlocks](ctx, conn, api.LogDamaged, api.Nothing{}) // earlier releases do not answer
+	return all
+}
+
+func damagedBlockWorries(all []api.DamagedBlocks) (found []overview.Worry) {
+	for _, node := range all {
+		for _, folder := range node.Folders {
+			found = append(found, overview.Worry{Rank: overview.Grave, Attention: overview.Attention{
+				What: node.Node, Message: "blocks of the NATS store were damaged, and were copied to " + folder,
+				Do: "check that node's disk, then remove the folder",
+			}})
+		}
+	}
+	return found
+}

@@ -1,0 +1,151 @@
+package natsd
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"hash"
+	"slices"
+	"strconv"
+
+	"github.com/minio/highwayhash"
+	"github.com/nats-io/nats-server/v2/server/avl"
+)
+
+// The server keeps each stream and each Raft log in a folder of numbered blocks, with an index of them. A block is a
+// series of records: length, sequence, time, length of the subject, subject, [length of the headers], content, checksum.
+const (
+	blocksFolder = "msgs"
+	indexFile    = "index.db"
+	indexMagic   = 11
+	indexVersion = 4
+
+	recordHeader  = 22
+	checksumBytes = 8
+	recordMax     = 32 << 20
+	headersFlag   = 1 << 31 // in the length
+	sectorBytes   = 512
+)
+
+// keyedHash returns the server's checksum for the files that a name stands for.
+func keyedHash(name string) hash.Hash {
+	key := sha256.Sum256([]byte(name))
+	h, _ := highwayhash.New64(key[:]) // it fails only for a key of another length
+	return h
+}
+
+// soundBytes returns the length of the valid records at the start of a stream's block. The server cuts off the rest.
+func soundBytes(stream string, number uint64, block []byte) int {
+	h := keyedHash(stream + "-" + strconv.FormatUint(number, 10))
+	rest := block
+	for len(rest) >= recordHeader {
+		length, subjectEnd := recordLength(rest), recordHeader+int(binary.LittleEndian.Uint16(rest[20:]))
+		content, end := subjectEnd, length-checksumBytes
+		if binary.LittleEndian.Uint32(rest)&headersFlag != 0 {
+			content += 4
+		}
+		if content > end || length > min(len(rest), recordMax) {
+			break
+		}
+		h.Reset()
+		for _, part := range [][]byte{rest[4:20], rest[recordHeader:subjectEnd], rest[content:end]} {
+			_, _ = h.Write(part) // a hash takes everything
+		}
+		if !bytes.Equal(h.Sum(nil), rest[end:length]) {
+			break
+		}
+		rest = rest[length:]
+	}
+	return len(block) - len(rest)
+}
+
+func recordLength(record []byte) int { return int(binary.LittleEndian.Uint32(record) &^ headersFlag) }
+
+// looksTorn reports whether an interrupted write explains the invalid record at an offset: the block ends in it, or
+// one of its sectors was never written.
+func looksTorn(block []byte, offset int) bool {
+	if len(block)-offset < recordHeader {
+		return true
+	}
+	length := recordLength(block[offset:])
+	if length > recordMax {
+		return false
+	}
+	end := offset + max(length, recordHeader)
+	if end > len(block) {
+		return true
+	}
+	for from := offset; from < end; {
+		to := min(from-from%sectorBytes+sectorBytes, len(block))
+		if !slices.ContainsFunc(block[from:to], func(b byte) bool { return b != 0 }) {
+			return true
+		}
+		from = to
+	}
+	return false
+}
+
+// blockIndex is what the server compares with the folder before it trusts its index.
+type blockIndex struct {
+	blocks       []uint64 // ascending
+	lastChecksum []byte   // the end of the last block
+}
+
+// decodeIndex returns false for an index that is damaged, or of another version.
+func decodeIndex(stream string, file []byte) (index blockIndex, ok bool) {
+	if len(file) < 2+2*checksumBytes || file[0] != indexMagic || file[1] != indexVersion {
+		return index, false
+	}
+	h, end := keyedHash(stream), len(file)-checksumBytes
+	_, _ = h.Write(file[:end]) // a hash takes everything
+	if !bytes.Equal(h.Sum(nil), file[end:]) {
+		return index, false
+	}
+	r := &varints{rest: file[2:end]}
+	r.nth(6) // the stream's totals
+	for subjects := r.nth(1); subjects > 0 && !r.failed; subjects-- {
+		r.skip(r.nth(1))
+		r.nth(3)
+	}
+	for blocks := r.nth(1); blocks > 0 && !r.failed; blocks-- {
+		index.blocks = append(index.blocks, r.nth(1))
+		deleted := r.nth(6)
+		if r.nth(2); deleted > 0 {
+			_, n, err := avl.Decode(r.rest)
+			if err != nil {
+				return index, false
+			}
+			r.skip(uint64(n))
+		}
+	}
+	r.nth(1) // the number of the last block
+	index.lastChecksum = r.rest
+	return index, !r.failed && len(index.blocks) > 0 && len(r.rest) == checksumBytes
+}
+
+// varints reads a series of variable-length integers.
+type varints struct {
+	rest   []byte
+	failed bool
+}
+
+// nth reads n of them, and returns the last.
+func (r *varints) nth(n int) (value uint64) {
+	for range n {
+		var length int
+		if value, length = binary.Uvarint(r.rest); length <= 0 {
+			r.failed = true
+			return 0
+		}
+		r.rest = r.rest[length:]
+	}
+	return value
+}
+
+func (r *varints) skip(n uint64) {
+	if n > uint64(len(r.rest)) {
+		r.failed = true
+		return
+	}
+	r.rest = r.rest[n:]
+}
