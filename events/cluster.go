@@ -96,6 +96,17 @@ type NodeRetired struct {
 	At   Instant `json:"at"`
 }
 
+// DirectoryRescued says that the site goes on from one node, which may lack the end of the directory's history.
+type DirectoryRescued struct {
+	Directory DirectoryID `json:"directory"`
+	Pool      string      `json:"pool"`
+	// Above is higher than any tag that the lost nodes can have given out. The site's next tag lies above it.
+	Above Tag `json:"above"`
+	// Reset says that the journal does not continue the node's copy, and that the operator agreed to give it up.
+	Reset bool    `json:"reset,omitempty"`
+	At    Instant `json:"at"`
+}
+
 // Subjects that match one kind of fact of all directories.
 const (
 	ClustersConfiguredSubject = "tidemark.directory.*.*.cluster_configured"
@@ -108,6 +119,9 @@ func (*ClusterConfigured) Kind() string { return "cluster_configured" }
 func (*CopyReported) Kind() string      { return "copy_reported" }
 func (*QuorumChanged) Kind() string     { return "quorum_changed" }
 func (*NodeRetired) Kind() string       { return "node_retired" }
+func (*DirectoryRescued) Kind() string  { return "directory_rescued" }
+
+func (f *DirectoryRescued) Subject() string { return directorySubject(f.Pool, f.Directory, f.Kind()) }
 
 func (f *ClusterConfigured) Subject() string { return directorySubject(f.Pool, f.Directory, f.Kind()) }
 

@@ -28,7 +28,7 @@ func everyFact() []Fact {
 		&PromotionRequested{}, &DemotionRequested{}, &RoleChangeRefused{}, &DirectoryForgotten{},
 		&DirectoryConfigured{}, &ResyncRequested{}, &PromotionProposed{}, &PromotionWithdrawn{}, &RemovalRefused{},
 		&DirectoryFenced{}, &PositionsFenced{}, &CopyMapped{}, &CopyUnmapped{}, &CopyFenced{},
-		&ClusterConfigured{}, &CopyReported{}, &QuorumChanged{}, &NodeRetired{},
+		&ClusterConfigured{}, &CopyReported{}, &QuorumChanged{}, &NodeRetired{}, &DirectoryRescued{},
 		&InstanceAdded{}, &InstanceRemoved{}, &Heartbeat{}, &LeaseRenewed{}, &LeaseEnded{},
 		&AcquireRequested{}, &ReleaseRequested{}, &AcquireAcknowledged{}, &ReleaseAcknowledged{},
 		&PlacementConfigured{}, &DirectoryMeasured{}, &JournalConfigured{},

@@ -34,8 +34,13 @@ type AcquireRequested struct {
 	// History is that of the directory which a slave follows, see [DirectoryTracked]; empty: not known.
 	History string `json:"history,omitempty"`
 	// Above, with a promotion, is a tag that this site may have given out in a copy which it has removed since. The
-	// next one lies above it, though the copy that is promoted may never have seen it.
+	// next one lies above it, though the copy that is promoted may never have seen it. After a rescue it is at
+	// least that of [DirectoryRescued].
 	Above Tag `json:"above,omitempty"`
+	// Rescued is set for a primary's first opening after a rescue, which claims [TagLost]. Reset is that of
+	// [DirectoryRescued].
+	Rescued bool `json:"rescued,omitempty"`
+	Reset   bool `json:"reset,omitempty"`
 	// ClonedFrom is that of [DirectoryCreated], whether or not the clone has been built.
 	ClonedFrom *Source `json:"cloned_from,omitempty"`
 }

@@ -48,6 +48,7 @@ func sampleFacts() []Fact {
 		&CopyReported{Directory: sampleID, Client: "east.n2", Node: "n2", Condition: CopyFaulty, Error: "its disk is full", At: sampleTime},
 		&QuorumChanged{Directory: sampleID, Pool: "vms", Outcome: OutcomeNoQuorum, Reason: "n2 and n3 are silent", At: sampleTime},
 		&NodeRetired{Node: "n2", At: sampleTime},
+		&DirectoryRescued{Directory: sampleID, Pool: "vms", Above: 0x201001, Reset: true, At: sampleTime},
 		&RemovalRefused{Directory: sampleID, Pool: "vms", Operation: "op1", Code: "busy", Message: "2 images", At: sampleTime},
 		&PromotionProposed{Directory: sampleID, Pool: "vms", At: sampleTime},
 		&PromotionWithdrawn{Directory: sampleID, Pool: "vms", At: sampleTime},

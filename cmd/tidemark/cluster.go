@@ -7,6 +7,6 @@ func newCluster(c *cli) *cobra.Command {
 		newClusterSet(c),
 		newClusterStatus(c),
 		newClusterResolve(c),
-		newClusterNodes(c), newClusterRemove(c),
+		newClusterNodes(c), newClusterRemove(c), newClusterRescue(c),
 	)
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"tidemark/internal/advice"
 	"tidemark/internal/fault"
 	"tidemark/internal/mend"
 	"tidemark/internal/natsd"
@@ -64,7 +65,8 @@ func (c *cli) mend(ctx context.Context, data string, yes bool) error {
 	if clustered, err := natsd.Clustered(cfg.Dir); err != nil {
 		return err
 	} else if clustered {
-		return fault.New(fault.NotReady, "%s is the folder of a node of a cluster, whose streams the other nodes have too: start a new node with an empty --data, then `tidemark cluster remove` this one", data)
+		return fault.New(fault.NotReady, "%s is the folder of a node of a cluster, whose streams the other nodes have too. While most of them run, start a new node with an empty --data, "+
+			"then `tidemark cluster remove` this one. If most are lost for good, `%s` makes a site of this folder", data, advice.Command("cluster", "rescue", "--data", data))
 	}
 	plan, err := mend.Site(ctx, cfg, data)
 	if err != nil {

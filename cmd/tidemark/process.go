@@ -148,7 +148,7 @@ func (p *process) startNATS(ctx context.Context) error {
 		TLS:    p.guards.natsTLS.Config(),
 		Log:    p.log.With("part", "nats"),
 
-		Cluster: p.cfg.natsCluster(),
+		Cluster: p.natsCluster(),
 	}, p.cfg.data)
 	if err != nil {
 		return err

@@ -98,7 +98,7 @@ is 1. A second signal ends the process at once, with 1.`,
 			log.Warn("the environment overrides the configuration file", "detail", warning)
 		}
 		s.cfg.timeouts = c.timeouts
-		return serve(cmd.Context(), s.cfg, log, c.out)
+		return serveAcrossRescue(cmd.Context(), s.cfg, log, c.out)
 	}
 	return cmd
 }

@@ -76,7 +76,7 @@ func ResetLocal(name events.DirectoryName) string {
 func Command(words ...string) string { return Place{}.Says(words...) }
 
 // said matches commands that are said to a site, and do not name it.
-var said = regexp.MustCompile(`\btidemark (access compare|clone|cluster|dir|events|history|image|job|journal|mark|mirror|pool|restore|snap|status|webhook)\b`)
+var said = regexp.MustCompile(`\btidemark (access compare|clone|cluster(?: rescue)?|dir|events|history|image|job|journal|mark|mirror|pool|restore|snap|status|webhook)\b`)
 
 // SaidTo names, in a text, the site that its commands are said to: whoever runs one may have
 // another in TIDEMARK_NATS_URL. An address with a password is not shown.
@@ -85,6 +85,9 @@ func SaidTo(url, text string) string {
 		return text
 	}
 	return said.ReplaceAllStringFunc(text, func(command string) string {
+		if strings.HasSuffix(command, " rescue") { // it works on a folder
+			return command
+		}
 		return "tidemark --nats-url " + quoted(url) + strings.TrimPrefix(command, "tidemark")
 	})
 }

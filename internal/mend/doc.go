@@ -19,5 +19,8 @@
 //     anew when an operator asks for it ([Site]): what peers, tokens and settings are lost, or
 //     had been taken back, nobody knows.
 //
+// [PlanRescue] uses the same survey to make a site of one node of a cluster: rescue.go collects what
+// that node has, and rescueplan.go decides what becomes of each directory.
+//
 // Nothing is deleted: what is replaced lies in the store's folder "aside".
 package mend

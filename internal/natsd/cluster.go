@@ -42,6 +42,11 @@ type Cluster struct {
 	Secret string
 	// FailureTimeout lengthens the waits for a silent route and a hanging disk. See also [TimeElections].
 	FailureTimeout events.FailureTimeout
+	// Joined says that the node has been part of its site, even if it keeps no stream.
+	Joined bool
+
+	era  era      // see [Config.withEra]
+	lost []string // nodes that rescues have removed
 }
 
 // IsEmbeddedCluster reports whether the name of a cluster is that of servers which this package runs. All of them
@@ -60,7 +65,7 @@ func (c *Cluster) configure(opts *server.Options) error {
 	if err != nil {
 		return fmt.Errorf("cluster address %q: %w", c.Listen, err)
 	}
-	opts.Cluster.Name, opts.Cluster.Host = clusterName(c.Name), host
+	opts.Cluster.Name, opts.Cluster.Host = clusterName(c.Name)+c.era.suffix(), host
 	if opts.Cluster.Port, err = strconv.Atoi(port); err != nil {
 		return fmt.Errorf("cluster address %q: %w", c.Listen, err)
 	}

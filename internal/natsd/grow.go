@@ -89,6 +89,9 @@ func Grow(ctx context.Context, cfg Config, means GrowthMeans) error {
 	if err != nil {
 		return err
 	}
+	if cfg, err = cfg.withEra(); err != nil {
+		return err
+	}
 	cfg.Listen = privateAddress
 	g := &grower{growth: state, cfg: cfg, means: means}
 	defer g.stop()

@@ -207,7 +207,7 @@ func scout(ctx context.Context, cfg Config) error {
 		if err != nil {
 			return err
 		}
-		waits := answers.mayGrow(cfg.Name, max(Replicas, len(cfg.Cluster.Routes)))
+		waits := cmp.Or(cfg.Cluster.refuseLostNames(answers), answers.mayGrow(cfg.Name, max(Replicas, len(cfg.Cluster.Routes))))
 		if waits == nil || fault.CodeOf(waits) == fault.Exists {
 			return waits
 		}

@@ -25,7 +25,8 @@ func markClustered(cfg Config) error {
 func refuseClustered(dir string) error {
 	clustered, err := Clustered(dir)
 	if clustered {
-		return fault.New(fault.Usage, "%s is the store of a node of a cluster, and cannot be used alone: start it with its --cluster-listen and --cluster-join", dir)
+		return fault.New(fault.Usage, "%s is the store of a node of a cluster, and cannot be used alone: start it with its --cluster-listen and --cluster-join; "+
+			"if most nodes are lost for good, see `tidemark cluster rescue --help`", dir)
 	}
 	return err
 }

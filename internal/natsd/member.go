@@ -1,6 +1,7 @@
 package natsd
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -74,7 +75,7 @@ func enrol(ctx context.Context, cfg Config) (*Member, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := misfit(neighbours, cfg.Name, ""); err != nil {
+	if err := cmp.Or(followEra(cfg, neighbours), misfit(neighbours, cfg.Name, "")); err != nil {
 		return nil, err
 	}
 	key, err := keys.New()
@@ -207,7 +208,7 @@ func (m *Member) Awaited(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := misfit(neighbours, m.cfg.Name, m.server.ID()); err != nil {
+	if err := cmp.Or(followEra(m.cfg, neighbours), misfit(neighbours, m.cfg.Name, m.server.ID())); err != nil {
 		return nil, err
 	}
 	if lines := absent(neighbours); len(lines) > 0 {

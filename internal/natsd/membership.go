@@ -58,6 +58,7 @@ func readMembership(cfg Config) (*membership, error) {
 	text, err := os.ReadFile(file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
+		m.note.Removed = slices.Clone(cfg.Cluster.lost)
 		return m, nil
 	case err != nil:
 		return nil, err

@@ -41,6 +41,12 @@
 // [Start] refuses to open a single server's store clustered. [Grow] brings it into a cluster of
 // empty servers, whose nodes wait for that in [Server.AwaitSite]: grow.go has the stages,
 // growstore.go the files, growstreams.go the streams and their checks, growmeet.go the handshake.
+//
+// # From a cluster to one server
+//
+// [BeginRescue] makes a single server's store of one member's (rescue.go), with what only its Raft
+// logs hold (raftlog.go). The lost members are kept out of the cluster that grows from it (era.go),
+// and are refused while it runs alone (standin.go).
 package natsd
 
 import (
@@ -154,6 +160,10 @@ type Server struct {
 // Start runs a server and returns once it takes connections and its way of syncing
 // was proven. An address that stays taken is a [syscall.EADDRINUSE].
 func Start(ctx context.Context, cfg Config) (*Server, error) {
+	cfg, err := cfg.withEra()
+	if err != nil {
+		return nil, err
+	}
 	if err := admit(cfg); err != nil {
 		return nil, err
 	}

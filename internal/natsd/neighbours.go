@@ -29,6 +29,7 @@ type neighbour struct {
 	id, name string // of its server; empty if it did not greet
 	trouble  string // why there can be no route to it; empty if there can
 	foreign  bool   // it is set up for another cluster: waiting does not help
+	era      era    // of one of this site
 }
 
 // neighbours reads the greeting at each listed address.
@@ -85,6 +86,7 @@ func greeting(ctx context.Context, address string, secure *tls.Config) (info ser
 
 func (c *Cluster) neighbourOf(address string, info server.Info, err error) neighbour {
 	n := neighbour{address: address, foreign: true}
+	cluster, era := splitEra(info.Cluster)
 	switch {
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		n.trouble = "has another secret: give all nodes the same --cluster-secret-file"
@@ -96,9 +98,11 @@ func (c *Cluster) neighbourOf(address string, info server.Info, err error) neigh
 		n.trouble, n.foreign = err.Error()+": it hangs, or has a --cluster-secret-file and this node has none", false
 	case err != nil:
 		n.trouble, n.foreign = "does not answer", false
-	case info.Cluster != clusterName(c.Name):
-		site, _ := url.PathUnescape(strings.TrimPrefix(info.Cluster, events.EmbeddedCluster)) // only shown
+	case cluster != clusterName(c.Name):
+		site, _ := url.PathUnescape(strings.TrimPrefix(cluster, events.EmbeddedCluster)) // only shown
 		n.trouble = fmt.Sprintf("is of site %q, not of %q: give all nodes the same --site", site, c.Name)
+	case era != c.era:
+		n.trouble, n.foreign, n.era = "has no part in the same rescue of the site: it joins only with an empty --data", false, era
 	default:
 		n.id, n.name, n.foreign = info.ID, info.Name, false
 	}

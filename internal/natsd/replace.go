@@ -111,9 +111,12 @@ func syncTree(dir string, fsync func(*os.File) error) error {
 	})
 }
 
-// Settle goes on with a replacement of streams that was decided, and cut short, and puts back what the server
-// deleted during a start that was cut short. Nothing to do is no error. No server may run on the folder.
+// Settle goes on with a rescue or a replacement of streams that was decided, and cut short, and puts back what the
+// server deleted during a start that was cut short. Nothing to do is no error. No server may run on the folder.
 func Settle(cfg Config) error {
+	if err := finishRescue(cfg); err != nil {
+		return fmt.Errorf("complete the rescue: %w", err)
+	}
 	if err := restorePins(cfg); err != nil {
 		return refuseStore(err)
 	}

@@ -1,7 +1,6 @@
 package journal
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,7 +29,8 @@ type directory struct {
 	dir     *holder.Directory
 	reason  events.TagReason // why the first tag is claimed
 	above   events.Tag       // see [events.AcquireRequested]
-	source  *events.Source   // of a clone
+	rescue  rescue
+	source  *events.Source // of a clone
 	// closeErr is why the close could not make safe what was taken; known once ended.
 	closeErr error
 	// lease is that of the incarnation which acquired the directory.
@@ -57,7 +57,8 @@ func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 	d := &directory{
 		service:   s,
 		dir:       dir,
-		reason:    cmp.Or(r.Promote, events.TagOpened),
+		reason:    firstReason(r),
+		rescue:    rescue{r.Rescued, r.Reset},
 		above:     r.Above,
 		source:    r.ClonedFrom,
 		state:     Closed,
@@ -97,6 +98,9 @@ func (d *directory) lives(ctx context.Context, reason events.TagReason) {
 		err := d.live(ctx, reason)
 		if errors.Is(err, replica.ErrNoRestorePoint) {
 			err = d.liveBeforeRestore(ctx, reason, err)
+		}
+		if resettable(err) && d.rescuing().reset {
+			err = d.liveWithoutJournal(ctx, reason)
 		}
 		switch {
 		case ctx.Err() != nil:

@@ -123,6 +123,7 @@
 //	condition.go              the owner's copy is sound, faulty or absent
 //	handover.go, expected.go  letting go whatever the disk does; opening behind an end that no read proves
 //	resumable.go, resume.go   sessions outlast a lost lease, if the directory comes back unchanged
+//	rescue.go                 the first opening after the other nodes were lost
 //	copies.go                 the other nodes' copies, also as clients of the journal
 //
 // Two quorums can be wanting: that of the masters, and that of the servers which keep the log. Either way the

@@ -37,7 +37,7 @@ func keeper(tags []events.TagClaimed) (last events.TagClaimed) {
 
 // takeOver gets the content from the local journal, if another node of the site has served it until now. If that
 // fails so does the opening, and policy gives the directory back when that node returns. A promotion by force
-// waits for nobody, and a directory with several masters goes on without its local images.
+// or a rescue waits for nobody, and a directory with several masters goes on without its local images.
 func (s *localImages) takeOver(ctx context.Context, reason events.TagReason) error {
 	d, last := s.life.directory, keeper(s.life.Replica.Tags())
 	if node := d.service.deps.Node; last.Site != node.Site.UUID || last.Node == node.Name || !s.life.Replica.HasLocal() {
@@ -53,7 +53,7 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason) err
 	switch {
 	case err == nil, ctx.Err() != nil, takenOver(err):
 		return err
-	case reason == events.TagForced && beyondRepair(err), d.service.stranded.abandoned(d.dir.ID, last.Tag):
+	case (reason == events.TagForced || d.rescuing().pending) && beyondRepair(err), d.service.stranded.abandoned(d.dir.ID, last.Tag):
 		return d.dir.Local().GiveUp(ctx, "it was at node "+last.Node)
 	case d.copies.severalMasters() && log.Last > 0 && beyondRepair(err):
 		// The other images do not wait for a node that may be dead. The local log, which is left as it is, keeps

@@ -291,12 +291,17 @@ func (d *directory) liveBeforeRestore(ctx context.Context, reason events.TagReas
 	if reason != events.TagForced {
 		return why
 	}
+	return d.liveWithoutJournal(ctx, reason)
+}
+
+// liveWithoutJournal gives the journal up, keeps it where there is room, and opens the directory.
+func (d *directory) liveWithoutJournal(ctx context.Context, reason events.TagReason) error {
 	_, err := d.giveUpJournal(ctx, false)
 	if fault.CodeOf(err) == fault.NoSpace {
 		_, err = d.giveUpJournal(ctx, true)
 	}
 	if err != nil {
-		return fmt.Errorf("give up a restore that the copy here cannot follow: %w", err)
+		return fmt.Errorf("give up a journal that the copy here cannot follow: %w", err)
 	}
 	return d.live(ctx, reason)
 }

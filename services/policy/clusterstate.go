@@ -53,6 +53,12 @@ type Verdict struct {
 	Reason  string
 }
 
+// Rescue is what a rescue of the site means for a directory; see [events.DirectoryRescued].
+type Rescue struct {
+	Above events.Tag
+	Reset bool
+}
+
 // Report is what a node said last of its copy; see [events.CopyReported].
 type Report struct {
 	Condition events.Condition
@@ -74,6 +80,8 @@ func evolveCluster(s *State, fact events.Fact) {
 		})
 	case *events.QuorumChanged:
 		s.changeDirectory(f.Directory, func(d *Directory) { d.Quorum = Verdict{f.Outcome, f.Reason} })
+	case *events.DirectoryRescued:
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Rescue = Rescue{f.Above, f.Reset} })
 	case *events.CopyReported:
 		keep(s.Reports, f.Directory, f.Node, Report{f.Condition, f.Error, f.At, f.Epoch})
 	case *events.PositionCommitted:

@@ -36,6 +36,10 @@ func (v *view) acquire() events.Fact {
 			f.Promote = events.TagForced
 		}
 	}
+	if r := v.d.Rescue; v.owner.Role == events.Master && v.a.Tag < r.Above { // no owner has claimed a tag since
+		f.Above, f.Rescued = max(f.Above, r.Above), f.Promote == ""
+		f.Reset = f.Rescued && r.Reset
+	}
 	f.Elsewhere = f.Role == events.Slave && v.copies.heldElsewhere(f.Node)
 	if f.Role == events.Slave {
 		f.History = v.history()

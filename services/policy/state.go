@@ -117,6 +117,8 @@ type Directory struct {
 	// Cluster is which copies it is to have, and Quorum what was said last of its masters.
 	Cluster Cluster
 	Quorum  Verdict
+	// Rescue is the site's last one; zero if there was none.
+	Rescue Rescue
 	// SoftMasters are the nodes that are or were its soft master: any of them may have writes to deliver.
 	SoftMasters []string
 	// History is that of the directory which is meant by the name; empty: that of the copies here.

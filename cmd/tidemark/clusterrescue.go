@@ -1,0 +1,122 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/internal/fault"
+	"tidemark/internal/mend"
+	"tidemark/internal/natsd"
+	"tidemark/internal/site"
+)
+
+// rescued is what `cluster rescue` shows.
+type rescued struct {
+	*mend.Rescue
+	Done bool `json:"done"`
+}
+
+func newClusterRescue(c *cli) *cobra.Command {
+	var data string
+	var yes bool
+	cmd := &cobra.Command{
+		Use:   "rescue --data DIR",
+		Short: "Make a site of one node, when most nodes are lost for good",
+		Long: `Turns the folder of one stopped node into a site of one node. Use it only when a
+majority of the nodes will never return: writes that only they had are lost.
+
+The command shows how far this node has each directory, and which it has no copy
+of, and asks before it changes anything. It deletes nothing: the node's NATS store
+moves to DIR/nats/aside. It can be interrupted and repeated.
+
+Afterwards start the node with its usual flags. It runs alone, and refuses the old
+nodes. To grow again, start two empty nodes with new names, and restart it.`,
+		Args: takes(0, 0),
+	}
+	cmd.RunE = c.action(func(ctx context.Context, _ []string) error {
+		if data == "" {
+			return fault.New(fault.Usage, "say with --data which folder the surviving node keeps its data in")
+		}
+		cfg := natsd.Config{Name: "rescue", Dir: site.Node{Data: data}.NATSDir(), Log: c.logger(slog.LevelError)}
+		if _, err := os.Stat(cfg.Dir); err != nil { // before the locks are created in it
+			return fault.New(fault.NotFound, "--data %s is not the folder of a node that ran with --cluster-listen: %w", data, err)
+		}
+		locks, err := lockParts(data, append([]string{"nats"}, allServices()...))
+		if err != nil {
+			return err
+		}
+		defer locks.release()
+		return c.rescue(ctx, cfg, data, yes)
+	})
+	cmd.Flags().StringVar(&data, "data", "", "data `folder` of the surviving node")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	return cmd
+}
+
+func (c *cli) rescue(ctx context.Context, cfg natsd.Config, data string, yes bool) error {
+	if err := natsd.Settle(cfg); err != nil {
+		return err
+	}
+	if node, err := natsd.Rescued(cfg.Dir); err != nil {
+		return err
+	} else if node != "" {
+		c.say("%s has been rescued already: start node %s with its usual flags", data, node)
+		return c.show(rescued{Done: true}, func(*table) {})
+	}
+	plan, err := mend.PlanRescue(ctx, cfg, data)
+	if err != nil {
+		return err
+	}
+	rows := func(t *table) { rescueRows(t, plan) }
+	if !yes {
+		err := c.show(rescued{Rescue: plan}, rows)
+		if err == nil && !c.agree("Go on without the other nodes, for good?") {
+			err = fault.New(fault.NotReady, "nothing was changed: --yes carries this plan out")
+		}
+		if err != nil {
+			return errors.Join(err, plan.Discard())
+		}
+	}
+	if err := plan.CarryOut(ctx); err != nil {
+		return fmt.Errorf("the rescue is not complete, and the same command goes on with it: %w", err)
+	}
+	if yes {
+		err = c.show(rescued{plan, true}, rows)
+	}
+	c.say("done; the old NATS store is kept in %s. Now start node %s with its usual flags", plan.Kept, plan.Node)
+	return err
+}
+
+func rescueRows(t *table, plan *mend.Rescue) {
+	t.line(fmt.Sprintf("Site %s goes on with node %s alone. Removed for good: %s.", plan.Site, plan.Node, strings.Join(plan.LostNodes, ", ")))
+	t.gap()
+	t.row("DIRECTORY", "ROLE", "FROM", "UP TO", "WRITTEN", "LATER WRITES")
+	for _, d := range plan.Directories {
+		position, written, later := "", "", "none known"
+		if d.Source != mend.FromNothing {
+			position, written = d.Position.String(), d.Time.Time().UTC().Format(time.RFC3339)
+		}
+		if d.Missing {
+			later = "MISSING"
+		}
+		t.row(d.Name, d.Role, d.Source, position, written, later)
+	}
+	t.gap()
+	for _, d := range plan.Directories {
+		for _, note := range d.Notes {
+			t.line(d.Name + ": " + note)
+		}
+	}
+	for _, warning := range plan.Warnings {
+		t.line(warning)
+	}
+	t.line("Whatever the others did while this node was down or lagging is missing, and not listed: writes, directories, settings, removed peers.")
+	t.line("Replicas of these primaries stop following until `tidemark mirror resync`. One that has more shows a split brain.")
+}
