@@ -42,7 +42,7 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 	if err != nil {
 		return nil, err
 	}
-	b, err := l.bind(ctx, name)
+	b, err := newBinding(ctx, l, name)
 	switch {
 	case err != nil:
 		return nil, err
@@ -52,8 +52,8 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 	return newResumable(ctx, b, name), nil
 }
 
-// bind opens an image or a snapshot for an NBD client.
-func (l *life) bind(ctx context.Context, name events.ImageName) (_ *binding, err error) {
+// newBinding opens an image or a snapshot for an NBD client.
+func newBinding(ctx context.Context, l *life, name events.ImageName) (_ *binding, err error) {
 	if name.Snapshot != "" { // one that was answered may not be applied yet
 		if err := l.operations.settled(ctx); err != nil {
 			return nil, err

@@ -152,7 +152,7 @@ func (b *binding) reopen(ctx context.Context, l *life, name events.ImageName) (*
 		return nil, fault.New(fault.Fenced, "it had handed the image over to another writer")
 	}
 	name.Image = image.Name()
-	next, err := l.bind(ctx, name)
+	next, err := newBinding(ctx, l, name)
 	switch {
 	case err != nil:
 		return nil, err
