@@ -1,5 +1,7 @@
 package api
 
+import "tidemark/internal/space"
+
 // Requests that the process answers which embeds the site's NATS server.
 const (
 	LogSync = "tidemark.api.log.sync" // LogSyncRequest -> Nothing
@@ -34,6 +36,8 @@ type LogInfoReply struct {
 	// DiskBytes and DiskFree are those of the disk that the log lies on; zero from the first release.
 	DiskBytes uint64 `json:"disk_bytes,omitempty"`
 	DiskFree  uint64 `json:"disk_free,omitempty"`
+	// Limits are all that can run out there: inodes and quotas too. The first two releases send none.
+	Limits []space.Limit `json:"limits,omitempty"`
 	// FullDisk says that this disk has no room for anything any more: nothing starts at the site.
 	FullDisk string `json:"full_disk,omitempty"`
 	// RefusedFrontLogs are files with writes that were answered and could not be applied.

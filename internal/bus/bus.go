@@ -85,10 +85,14 @@ type Space interface {
 	Sparing
 }
 
-// Sparing is what the history of a journal asks of the disks.
+// Sparing is what the history of a journal, and background work, ask of the disks.
 type Sparing interface {
 	// Spare returns how many bytes history could still take.
 	Spare() uint64
+	// SpareBackground returns how many bytes background work could still add to images.
+	SpareBackground() uint64
+	// FitsBackground returns an error unless it may add so many.
+	FitsBackground(bytes uint64) error
 	// Freed says that room was made.
 	Freed()
 }
@@ -258,6 +262,13 @@ func (b *Bus) Room(u space.Use) error { return full(b.space.Check(u)) }
 // Spare returns how many bytes history could still take on the disk that has least for it;
 // [math.MaxUint64] if that is not known.
 func (b *Bus) Spare() uint64 { return b.space.Spare() }
+
+// SpareBackground returns how many bytes background work could still add to images; [math.MaxUint64] if that is
+// not known.
+func (b *Bus) SpareBackground() uint64 { return b.space.SpareBackground() }
+
+// FitsBackground returns [ErrFull] unless background work may add so many bytes to images.
+func (b *Bus) FitsBackground(bytes uint64) error { return full(b.space.FitsBackground(bytes)) }
 
 // Account returns where one directory says what it has under way to the disks of this process.
 func (b *Bus) Account() *space.Account { return b.space.Account() }

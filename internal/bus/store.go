@@ -26,7 +26,7 @@ const (
 // process tells how much its disk has free. Any other server tells what the account may store,
 // and no more: of its disk, or of a limit for all accounts, nothing is known before it refuses.
 func (b *Bus) WatchStore(disks *space.Disks) {
-	s := &store{bus: b, free: math.MaxInt64}
+	s := &store{bus: b}
 	disks.AddLog(b.storeName(), s.look)
 }
 
@@ -38,46 +38,48 @@ func (b *Bus) storeName() string { return "the storage of " + b.serverName() }
 
 // store is what is known of a server's room. It is used by one at a time.
 type store struct {
-	bus         *Bus
-	free, total uint64 // as last told
-	answered    bool
-	next        time.Time // when it may be asked
+	bus      *Bus
+	limits   []space.Limit // as last told
+	answered bool
+	next     time.Time // when it may be asked
 }
 
 // look never fails: whoever cannot tell is found out by an append.
-func (s *store) look() (free, total uint64, err error) {
+func (s *store) look() ([]space.Limit, error) {
 	if now := time.Now(); !now.Before(s.next) {
 		ctx, cancel := context.WithTimeout(context.Background(), storeTime)
 		defer cancel()
-		free, total, err := s.ask(ctx)
+		limits, err := s.ask(ctx)
 		switch {
 		case err == nil:
-			s.free, s.total, s.answered = free, total, true
+			s.limits, s.answered = limits, true
 		case s.answered || !errors.Is(err, context.DeadlineExceeded):
 			s.next = now.Add(storePause)
 		default:
 			s.next = now.Add(storeSilence)
 		}
 	}
-	return s.free, s.total, nil
+	return s.limits, nil
 }
 
-func (s *store) ask(ctx context.Context) (free, total uint64, err error) {
+func (s *store) ask(ctx context.Context) ([]space.Limit, error) {
 	info, err := api.Call[api.LogInfoReply](ctx, s.bus.nc, api.LogInfo, api.Nothing{})
 	switch {
-	case err == nil && info.DiskBytes > 0:
-		return info.DiskFree, info.DiskBytes, nil
+	case err == nil && len(info.Limits) > 0:
+		return info.Limits, nil
+	case err == nil && info.DiskBytes > 0: // the second release reports only bytes
+		return []space.Limit{{Unit: space.Bytes, Free: info.DiskFree, Total: info.DiskBytes}}, nil
 	case err == nil: // the first release does not report its disk
-		return math.MaxInt64, 0, nil
+		return nil, nil
 	case !api.Nobody(err):
-		return 0, 0, err
+		return nil, err
 	}
 	account, err := s.bus.js.AccountInfo(ctx)
 	if err != nil {
-		return 0, 0, err
+		return nil, err
 	}
-	free, total = roomOf(account, s.bus.Replicas())
-	return free, total, nil
+	free, total := roomOf(account, s.bus.Replicas())
+	return []space.Limit{{Unit: space.Bytes, Free: free, Total: total}}, nil
 }
 
 // roomOf returns how much an account may store in streams of so many replicas. What it has used counts every replica,

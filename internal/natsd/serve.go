@@ -33,6 +33,7 @@ func (s *Server) Handlers(siteKey string) []api.Handler {
 			free, total, _ := space.Free(s.cfg.Dir) // zero says that it is not known
 			return api.LogInfoReply{
 				Sync: string(s.sync), Connections: open, ConnectionsMax: limit, SiteKey: siteKey, DiskBytes: total, DiskFree: free,
+				Limits:   space.Limits(s.cfg.Dir),
 				FullDisk: space.FullDisk(space.Watch(s.cfg.Dir).CheckLog(space.Recovery)), RefusedFrontLogs: s.cfg.rings.Refused(),
 			}, nil
 		}),

@@ -4,8 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"os"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -24,7 +22,8 @@ type FullError struct {
 	// Free, Underway and Kept are in bytes: what is free, how much of that was promised to what
 	// is to be written, and how much is to stay free.
 	Free, Underway, Kept uint64
-	// Says is said of a place of which the bytes are not known, behind its name.
+	// Says is said, behind its name, of a place of which the bytes are not known or not what has run out. Kept is
+	// then how many bytes of history would have to go.
 	Says string
 }
 
@@ -58,7 +57,13 @@ func Named(err error, folder string) error {
 	if FullDisk(err) != "" || !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
 		return err
 	}
-	return fmt.Errorf("%w: %w", &FullError{Where: "the disk of " + folder, Says: "is full"}, err)
+	full := &FullError{Where: "the disk of " + folder, Says: "is full"}
+	if errors.Is(err, syscall.EDQUOT) {
+		full.Says += ": a quota is used up"
+	} else if _, stat, err := statNearest(folder); err == nil && stat.Files > 0 && stat.Ffree == 0 {
+		full.Says += ": no inode is free"
+	}
+	return fmt.Errorf("%w: %w", full, err)
 }
 
 // Disks are the file systems that a process writes to, and what else keeps its data. Nil has
@@ -72,58 +77,81 @@ type Disks struct {
 
 	mu     sync.Mutex
 	looked time.Time
-	stores []Store // as of then, in the order of places
+	limits [][]Limit // as of then, in the order of places
 	err    error
 }
 
 // place is where data are kept.
 type place struct {
-	where string // for a person
-	log   bool   // journals, and what the site knows of itself
-	look  func() (free, total uint64, err error)
+	where  string // for a person
+	log    bool   // journals, and what the site knows of itself
+	images bool
+	look   func() ([]Limit, error)
 }
 
 // Watch returns the disks that folders with images and logs lie on. A folder that is not there yet
 // lies where the first one above it does that is.
-func Watch(folders ...string) *Disks { return WatchBy(Free, folders...) }
-
-// WatchBy is [Watch] with a function that returns the free and the total bytes of the disk
-// that a folder lies on.
-func WatchBy(free func(folder string) (free, total uint64, err error), folders ...string) *Disks {
+func Watch(folders ...string) *Disks {
 	d := &Disks{now: time.Now}
 	for _, folder := range folders {
-		d.places = append(d.places, folderPlace(folder, true, free))
+		d.places = append(d.places, place{"the disk of " + folder, true, true, newFolderLimits(folder, false).look})
 	}
 	return d
 }
 
-func folderPlace(folder string, log bool, free func(folder string) (free, total uint64, err error)) place {
-	return place{"the disk of " + folder, log, func() (uint64, uint64, error) { return free(folder) }}
+// WatchBy is [Watch] with a function that returns the free and the total bytes of the disk
+// that a folder lies on.
+func WatchBy(free func(folder string) (free, total uint64, err error), folders ...string) *Disks {
+	d := Watch(folders...)
+	for i, folder := range folders {
+		d.places[i].look = func() ([]Limit, error) {
+			free, total, err := free(folder)
+			return []Limit{{Unit: Bytes, Free: free, Total: total}}, err
+		}
+	}
+	return d
 }
 
-// AddImages adds the disk of a folder on which there is no log, before the disks are used.
+// AddImages adds the disk of the folder that has all images and no log, before the disks are used.
 func (d *Disks) AddImages(folder string) {
-	d.places = append(d.places, folderPlace(folder, false, Free))
+	for i := range d.places {
+		d.places[i].images = false
+	}
+	d.places = append(d.places, place{"the disk of " + folder, false, true, newFolderLimits(folder, true).look})
 }
 
 // AddLog adds a place where logs lie, before the disks are used: its name for a person, and what
-// returns its free and its total bytes, without waiting for long.
-func (d *Disks) AddLog(where string, look func() (free, total uint64, err error)) {
-	d.places = append(d.places, place{where, true, look})
+// returns its limits, without waiting for long.
+func (d *Disks) AddLog(where string, look func() ([]Limit, error)) {
+	d.places = append(d.places, place{where, true, false, look})
+}
+
+// Limits returns what can run out on the disk that a folder with logs lies on; nothing if that is not known.
+func Limits(folder string) []Limit {
+	limits, _ := newFolderLimits(folder, false).look()
+	return limits
 }
 
 // Check returns a [*FullError] if nothing more may be written for a use. One who wants room
 // has it in his [Account] already.
-func (d *Disks) Check(u Use) error { return d.check(u, false, 0) }
+func (d *Disks) Check(u Use) error { return d.check(u, anywhere, 0) }
 
 // CheckLog is Check for what is written to a log and to no image.
-func (d *Disks) CheckLog(u Use) error { return d.check(u, true, 0) }
+func (d *Disks) CheckLog(u Use) error { return d.check(u, withLogs, 0) }
 
 // Fits returns a [*FullError] if there would be no room for data where logs are, once so many bytes more
 // are in them.
-func (d *Disks) Fits(bytes uint64) error { return d.check(Data, true, bytes) }
+func (d *Disks) Fits(bytes uint64) error { return d.check(Data, withLogs, bytes) }
 
-func (d *Disks) check(u Use, onlyLogs bool, more uint64) error {
+// FitsBackground returns a [*FullError] unless [Background] work may add so many bytes to images. The work
+// reports what it writes by [Disks.Wrote].
+func (d *Disks) FitsBackground(bytes uint64) error { return d.check(Background, withImages, bytes) }
+
+func anywhere(place) bool     { return true }
+func withLogs(p place) bool   { return p.log }
+func withImages(p place) bool { return p.images }
+
+func (d *Disks) check(u Use, at func(place) bool, more uint64) error {
 	if d == nil {
 		return nil
 	}
@@ -133,14 +161,13 @@ func (d *Disks) check(u Use, onlyLogs bool, more uint64) error {
 	if d.err != nil {
 		return d.err
 	}
-	for i := range d.stores {
-		if onlyLogs && !d.places[i].log {
-			continue
-		}
-		s := d.store(i)
-		s.Underway += more
-		if !s.Admits(u) {
-			return &FullError{Where: d.places[i].where, Free: s.Free, Underway: s.Free - s.left(u), Kept: u.keeps(s.Reserve)}
+	since := d.load()
+	since.underway += more
+	for i, limits := range d.limits {
+		for _, l := range limits {
+			if at(d.places[i]) && !l.admits(u, since) {
+				return l.refusal(d.places[i].where, u, since)
+			}
 		}
 	}
 	return nil
@@ -148,7 +175,12 @@ func (d *Disks) check(u Use, onlyLogs bool, more uint64) error {
 
 // Spare returns how many bytes [History] could still take on the disk that has least for it;
 // [math.MaxUint64] if nothing is known of any.
-func (d *Disks) Spare() uint64 {
+func (d *Disks) Spare() uint64 { return d.spare(History, anywhere) }
+
+// SpareBackground is Spare for what [Background] work adds to images.
+func (d *Disks) SpareBackground() uint64 { return d.spare(Background, withImages) }
+
+func (d *Disks) spare(u Use, at func(place) bool) uint64 {
 	spare := uint64(math.MaxUint64)
 	if d == nil {
 		return spare
@@ -156,21 +188,18 @@ func (d *Disks) Spare() uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.look()
-	for i := range d.stores {
-		if s := d.store(i); s.Reserve > 0 { // else its size is not known
-			left := s.left(History)
-			spare = min(spare, left-min(left, History.keeps(s.Reserve)))
+	for i, limits := range d.limits {
+		for _, l := range limits {
+			if bytes, ok := l.spare(u, d.load()); ok && at(d.places[i]) {
+				spare = min(spare, bytes)
+			}
 		}
 	}
 	return spare
 }
 
-// store returns a place as it is by now. It is called under the lock.
-func (d *Disks) store(i int) Store {
-	s := d.stores[i]
-	s.Free -= min(s.Free, uint64(max(d.written.Load(), 0)))
-	s.Underway = uint64(max(d.underway.Load(), 0))
-	return s
+func (d *Disks) load() load {
+	return load{written: uint64(max(d.written.Load(), 0)), underway: uint64(max(d.underway.Load(), 0))}
 }
 
 // Wrote counts bytes that were written: the next look shows them.
@@ -198,14 +227,14 @@ func (d *Disks) look() {
 	}
 	// What is written meanwhile is counted twice, rather than not at all.
 	before := d.written.Load()
-	d.looked, d.stores, d.err = now, d.stores[:0], nil
+	d.looked, d.limits, d.err = now, d.limits[:0], nil
 	for _, p := range d.places {
-		free, total, err := p.look()
+		limits, err := p.look()
 		if err != nil {
 			d.err = fmt.Errorf("look at %s: %w", p.where, err)
 			return
 		}
-		d.stores = append(d.stores, Store{Free: free, Reserve: DiskReserve(total)})
+		d.limits = append(d.limits, limits)
 	}
 	d.written.Add(-before)
 }
@@ -238,21 +267,5 @@ func (a *Account) Set(bytes int64) {
 func (a *Account) Wrote(bytes int) {
 	if a != nil {
 		a.disks.Wrote(bytes)
-	}
-}
-
-// Free returns the free and the total bytes of the disk that a folder lies on.
-func Free(folder string) (free, total uint64, err error) {
-	var fs syscall.Statfs_t
-	for {
-		err := syscall.Statfs(folder, &fs)
-		above := filepath.Dir(folder)
-		switch {
-		case err == nil:
-			return fs.Bavail * uint64(fs.Bsize), fs.Blocks * uint64(fs.Bsize), nil
-		case !errors.Is(err, os.ErrNotExist) || above == folder:
-			return 0, 0, err
-		}
-		folder = above
 	}
 }

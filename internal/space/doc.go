@@ -9,9 +9,10 @@
 //	free beyond what is under way    who may still write
 //
 //	three times the reserve          [History]   what is kept only to go back to; it is cut, and nobody waits
+//	half more than the reserve       [Background] flattens, commits, restores, clones of directories, syncs
 //	an eighth more than the reserve  [Again]     the same as below, once some of it was refused
-//	the whole reserve                [Data]      writes, new images, snapshots and clones, first syncs
-//	half of it                       [Release]   discards, removals, resets, merged layers
+//	the whole reserve                [Data]      writes, new images, snapshots and clones
+//	half of it                       [Release]   discards, removals, resets, merges that free what they copy
 //	a quarter                        [Placed]    what was let in before, and is on its way
 //	an eighth                        [Recovery]  tags, commit positions, the site's own facts
 //	less                             nobody: what is there still works, and waits for room
@@ -22,6 +23,8 @@
 // Whoever is let in first asks for that room and then looks whether anything is left, so that
 // two who come at once see each other.
 //
-// [Store.Admits] is the table. [Disks] looks at the
-// file systems.
+// Bytes are one [Limit] of several. Inodes, and the bytes and inodes of a quota, each have a reserve and the same
+// table. A file size limit that the files do not fit under counts as a disk without room.
+//
+// [Store.Admits] is the table, and limits.go applies it. [Disks] looks at the file systems, through system.go.
 package space

@@ -7,6 +7,7 @@ type Use uint8
 // package comment.
 const (
 	History Use = iota
+	Background
 	Again
 	Data
 	Release
@@ -19,6 +20,8 @@ func (u Use) keeps(reserve uint64) uint64 {
 	switch u {
 	case History: // more than a fast writer takes from one trim to the next
 		return 3 * reserve
+	case Background: // writers have half a reserve left while the work gives back what it took
+		return reserve + reserve/2
 	case Again:
 		return reserve + reserve/8
 	case Release:

@@ -153,7 +153,7 @@ func TestHistoryGivesWayBeforeData(t *testing.T) {
 		refused     bool
 	}{{5 << 30, 2 << 30, false}, {2 << 30, 0, true}} {
 		d := WatchBy(func(string) (uint64, uint64, error) { return c.free, total, nil }, "a")
-		d.AddLog("unknown", func() (uint64, uint64, error) { return math.MaxInt64, 0, nil })
+		d.AddLog("unknown", func() ([]Limit, error) { return []Limit{{Unit: Bytes, Free: math.MaxInt64}}, nil })
 		if d.Spare() != c.spare || (d.Check(History) != nil) != c.refused || d.Check(Again) != nil {
 			t.Errorf("%d bytes free: %d to spare, history: %v", c.free, d.Spare(), d.Check(History))
 		}

@@ -56,6 +56,10 @@ func (guardedSpace) CheckLog(space.Use) error { return nil }
 
 func (guardedSpace) Fits(uint64) error { return nil }
 
+func (guardedSpace) SpareBackground() uint64 { return (*space.Disks)(nil).SpareBackground() }
+
+func (guardedSpace) FitsBackground(uint64) error { return nil }
+
 func (guardedSpace) Spare() uint64 { return (*space.Disks)(nil).Spare() }
 
 func (guardedSpace) Freed() {}
