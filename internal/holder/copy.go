@@ -30,6 +30,7 @@ type Copy struct {
 	Conflicts  *Conflicts // nil before [Copy.OpenConflicts]
 
 	borrowed bool
+	prepared bool // it is being filled beside the node's copy, which is background work
 	ended    chan struct{}
 }
 
@@ -75,7 +76,7 @@ func Open(ctx context.Context, d *Directory, o Opening) (*Copy, error) {
 	c := NewCopy(d, r, journal, o.Tail)
 	c.Past = &Past{copy: c}
 	c.Heads = openHeads(d, journal)
-	c.Compaction = NewCompaction(r.Compactor(), func() bool { return (compactable == nil || compactable()) && s.Bus.Room(space.Release) == nil })
+	c.Compaction = NewCompaction(r.Compactor(), func() bool { return (compactable == nil || compactable()) && s.Bus.Room(space.Recovery) == nil })
 	c.Compaction.stir = d.Stir
 	return c, nil
 }
@@ -92,7 +93,7 @@ func NewCopy(d *Directory, r *replica.Replica, journal *bus.Log, cfg tail.Config
 // as a client: committed is called after each checkpoint, to say what the copy needs no more.
 func Borrow(d *Directory, r *replica.Replica, journal *bus.Log, committed func(context.Context, events.Mark) error) *Copy {
 	c := assemble(d, r, journal, tail.Config{Account: d.Service.Bus.Account(), OnCommit: committed})
-	c.borrowed = true
+	c.borrowed, c.prepared = true, true
 	return c
 }
 
@@ -102,7 +103,7 @@ func BorrowAsSeated(d *Directory, r *replica.Replica, journal *bus.Log, cfg tail
 	cfg.Gathered = true
 	c := NewCopy(d, r, journal, cfg)
 	c.borrowed = true
-	c.Compaction = NewCompaction(r.Compactor(), func() bool { return d.Service.Bus.Room(space.Release) == nil })
+	c.Compaction = NewCompaction(r.Compactor(), func() bool { return d.Service.Bus.Room(space.Recovery) == nil })
 	c.Compaction.stir = d.Stir
 	return c
 }
@@ -110,6 +111,7 @@ func BorrowAsSeated(d *Directory, r *replica.Replica, journal *bus.Log, cfg tail
 func assemble(d *Directory, r *replica.Replica, journal *bus.Log, cfg tail.Config) *Copy {
 	cfg.Replica, cfg.Log, cfg.Logger, cfg.Stir = r, journal, d.Log, d.Stir
 	r.Reader().WhenUnreadable(d.Stir.Ring)
+	r.Compactor().KeepWithin(d.Service.Bus)
 	return &Copy{Dir: d, Replica: r, Journal: journal, Tail: tail.New(cfg), ended: make(chan struct{})}
 }
 

@@ -163,6 +163,7 @@ func (p *Past) Fork(ctx context.Context, position events.Position, folder string
 	if err != nil {
 		return nil, 0, err
 	}
+	fork.Admit = p.admitFork
 	if w.last != 0 {
 		var reached events.Position
 		err = p.read(ctx, w.first, w.last, func(m events.JournalMessage) error {
@@ -181,6 +182,16 @@ func (p *Past) Fork(ctx context.Context, position events.Position, folder string
 		return nil, 0, errors.Join(err, fork.Discard())
 	}
 	return fork, w.time, nil
+}
+
+// admitFork keeps the replay of a fork above the disk's reserve. A fork that is refused is discarded.
+func (p *Past) admitFork(bytes uint64) error {
+	disks := p.copy.Dir.Service.Bus
+	if err := disks.FitsBackground(bytes); err != nil {
+		return fault.New(fault.NoSpace, "there is no room to replay the history of %s: %w", p.copy.Dir.Name, err)
+	}
+	disks.Wrote(int(bytes))
+	return nil
 }
 
 // read calls each with the messages of the journal from one sequence to another, if they continue each other.

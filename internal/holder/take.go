@@ -39,12 +39,24 @@ func (c *Copy) Take(ctx context.Context, m Message, whileFull WhileFull) error {
 	return whileFull(ctx, func() error { return c.store(ctx, m) })
 }
 
+// RoomToFill returns [bus.ErrFull] while a copy that is prepared beside another has to wait for room. The tail's
+// account counts what it was handed.
+func (c *Copy) RoomToFill() error {
+	if !c.prepared {
+		return nil
+	}
+	return c.Dir.Service.Bus.FitsBackground(0)
+}
+
 // store is one try of Take.
 func (c *Copy) store(ctx context.Context, m Message) (err error) {
 	sequence := m.Sequence
-	if c.borrowed { // the images need room all the same
+	switch {
+	case c.prepared && useOf(m.Decoded) == space.Release:
+		err = c.RoomToFill()
+	case c.borrowed: // the images need room all the same
 		err = c.Dir.Service.Bus.Room(useOf(m.Decoded))
-	} else {
+	default:
 		sequence, err = c.append(ctx, m)
 	}
 	if err == nil {

@@ -32,6 +32,7 @@ type Compactor struct {
 	past         *Past
 	checkpointer *checkpointer
 
+	disk  Disk // nil has room for everything
 	step  stepSize
 	holds int // calls of PinLayers in force; guarded by core.applying
 
@@ -41,6 +42,7 @@ type Compactor struct {
 	savedAt uint64 // copied then
 	weighed work   // the pair that covered is about
 	covered bool
+	swept   sweep
 	buffers sync.Pool // of copyBlocks: an idle directory keeps none
 }
 
@@ -53,6 +55,9 @@ type Compactor struct {
 //
 // A step that fails for want of space or by an error of the file has changed nothing.
 func (c *Compactor) Compact(ctx context.Context) (more bool, err error) {
+	if more, err := c.GiveBack(ctx); more || err != nil {
+		return more, err
+	}
 	c.core.compacting.Lock()
 	defer c.core.compacting.Unlock()
 	return c.advance(ctx, false, c.nextWork)
@@ -62,14 +67,15 @@ func (c *Compactor) Compact(ctx context.Context) (more bool, err error) {
 const unsavedBytes = 1 << 30
 
 // advance takes a step of the work that next finds. One in a hurry takes no checkpoint while it goes on with the
-// same layers. compacting is held.
-func (c *Compactor) advance(ctx context.Context, hurry bool, next func() (work, error)) (more bool, err error) {
+// same layers and the disk has room to spare. compacting is held.
+func (c *Compactor) advance(ctx context.Context, hurry bool, next func(room) (work, error)) (more bool, err error) {
 	if err := ctx.Err(); err != nil {
 		return false, err
 	}
+	room := c.room()
 	c.core.applying.Lock()
-	w, err := next()
-	doomed := len(c.layers.doomed) > 0
+	w, err := next(room)
+	doomed := len(c.layers.doomed) > 0 || len(c.layers.freed) > 0
 	c.core.applying.Unlock()
 	if err == nil && w == (work{}) && doomed { // a copy to which nothing is applied takes no other checkpoint
 		_, err = c.checkpointer.checkpoint()
@@ -78,7 +84,7 @@ func (c *Compactor) advance(ctx context.Context, hurry bool, next func() (work, 
 		return false, err
 	}
 	// What merges is in the metadata before a byte moves, and so are most objects.
-	if !hurry || w != c.saved || c.copied-c.savedAt >= unsavedBytes {
+	if !hurry || w != c.saved || c.copied-c.savedAt >= unsavedBytes || room.spare < StepBytes {
 		if _, err := c.checkpointer.checkpoint(); err != nil {
 			return false, err
 		}
@@ -88,10 +94,14 @@ func (c *Compactor) advance(ctx context.Context, hurry bool, next func() (work, 
 	defer c.core.checkpointing.Unlock()
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
-	if again, err := next(); err != nil || again != w {
+	if again, err := next(room); err != nil || again != w {
 		return err == nil, err
 	}
+	if before := c.copied; !hurry && c.disk != nil && w.grows() { // a job counts for itself
+		defer func() { c.disk.Wrote(int(c.copied - before)) }()
+	}
 	if w.lower == nil {
+		w.upper.plan.begun = true
 		_, err = c.pullStep(w.upper, StepBytes)
 		more = err == nil
 	} else {
@@ -190,8 +200,8 @@ func (c *Compactor) held() bool { return c.holds > 0 || !c.progress.consistent()
 type work struct{ lower, upper *layer }
 
 // nextWork finds the lowest pair of layers that are to become one, else a layer that is to
-// be cut from those of another image. applying is held.
-func (c *Compactor) nextWork() (work, error) {
+// be cut from those of another image, of those that there is room for. applying is held.
+func (c *Compactor) nextWork(r room) (work, error) {
 	if err := c.core.usable(); err != nil || c.held() {
 		return work{}, err
 	}
@@ -204,7 +214,7 @@ func (c *Compactor) nextWork() (work, error) {
 	var found work
 	mergeable := c.mergeable()
 	for _, l := range c.layers.byID {
-		if p := l.parent; p != nil && !left[l] && (found.lower == nil || p.id < found.lower.id) && mergeable(l) {
+		if p := l.parent; p != nil && !left[l] && (found.lower == nil || p.id < found.lower.id) && mergeable(l) && r.fitsMerge(work{p, l}) {
 			found = work{p, l}
 		}
 	}
@@ -212,7 +222,9 @@ func (c *Compactor) nextWork() (work, error) {
 		return found, nil
 	}
 	for _, img := range c.catalogue.images {
-		if l := img.root(); img.parent == nil && !img.grafted && l.parent != nil && !l.stuck && (found.upper == nil || l.id < found.upper.id) && !l.shared() {
+		l := img.root()
+		cut := img.parent == nil && !img.grafted && l.parent != nil && !l.stuck
+		if cut && (found.upper == nil || l.id < found.upper.id) && !l.shared() && c.fitsPull(img, r) {
 			found.upper = l
 		}
 	}

@@ -5,7 +5,7 @@ package replica
 func (c *Compactor) Idle() bool {
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
-	if c.held() || len(c.layers.doomed) > 0 || len(c.trash.images) > 0 {
+	if c.held() || len(c.layers.doomed) > 0 || len(c.trash.images) > 0 || len(c.jobs.surplus) > 0 {
 		return false
 	}
 	kept := c.catalogue.snapshotted()

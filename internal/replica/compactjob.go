@@ -158,15 +158,16 @@ func (c *Compactor) Merge(ctx context.Context, image events.ImageID) (bytes uint
 	c.core.compacting.Lock()
 	defer c.core.compacting.Unlock()
 	before := c.copied
-	more, err = c.advance(ctx, true, func() (work, error) {
+	more, err = c.advance(ctx, true, func(r room) (work, error) {
 		if err := c.core.usable(); err != nil {
 			return work{}, err
 		}
 		if c.held() {
 			return work{}, errHeld()
 		}
-		if all := c.chainWork(image); len(all) > 0 {
-			return all[0], nil
+		all := c.chainWork(image)
+		if i := slices.IndexFunc(all, r.fitsMerge); i >= 0 {
+			return all[i], nil
 		}
 		return work{}, nil
 	})

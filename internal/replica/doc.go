@@ -139,6 +139,11 @@
 //   - What is freed is punched after the checkpoint that has it freed, unless it was
 //     allocated again.
 //
+// A merge punches what it has moved, so it needs room for one step, and may use half of the disk's reserve: it is
+// how a removed snapshot frees space. Work that adds to the disk for good (a pull, a merge out of a shared file)
+// begins only if it fits above the reserve (compactroom.go). What a job has copied before it was cancelled or failed
+// is freed again by [Compactor.GiveBack], at every copy.
+//
 // It holds still while a first sync runs here, or is served ([Compactor.PinLayers]), and leaves the
 // chain of an image to a job that is finalizing ([Compactor.Merge]).
 //
@@ -266,7 +271,7 @@
 //	operations      operation.go clients.go
 //	the catalogue   catalogue.go check.go checksnapshot.go checkrecords.go fact*.go trash.go aside.go
 //	                image.go attributes.go snapshot.go change.go extents.go outline.go repair.go
-//	                jobs.go jobcommit.go past.go ledger.go uuid.go
+//	                jobs.go jobcommit.go jobsurplus.go past.go ledger.go uuid.go
 //	layers          layer*.go chain.go badreads.go unsaved.go
 //	positions       progress.go note*.go
 //	metadata        metadata.go commit.go codec*.go pages.go records.go

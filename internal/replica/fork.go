@@ -29,6 +29,10 @@ func DropFork(fsys vfs.FS, dir string) error { return destroyAny(fsys, Forked(di
 // shares by hard links, and has the entries from there to the position in layers of its own. It is used by one
 // goroutine: [Fork.Replay], [Fork.Arrive], and then [Fork.Settle], or [Fork.Images] and [Fork.Changes].
 type Fork struct {
+	// Admit is asked before a step of the replay adds about so many bytes to the disk; its error ends the replay.
+	// It may be nil.
+	Admit func(bytes uint64) error
+
 	replica *Replica
 	fsys    vfs.FS
 	dir     string // that it is for
@@ -37,7 +41,8 @@ type Fork struct {
 	own     LayerID // the first of its own layers
 
 	pending []events.JournalMessage
-	bytes   uint64 // of the history, where the last step ended
+	bytes   uint64 // of the history, where the last message ended
+	takes   uint64 // bytes of the disk that pending needs, about
 }
 
 // Fork begins a fork for the replica in dir, which lies on the same filesystem, at a restore point. It is to
@@ -165,14 +170,20 @@ func (f *Fork) Replay(m events.JournalMessage) error {
 		return nil
 	}
 	f.pending = append(f.pending, &part)
-	if part.Open() || b.End.Bytes-f.bytes < forkStepBytes {
+	f.takes, f.bytes = f.takes+b.End.Bytes-f.bytes+uint64(f.replica.Growth(part.Entries...)), b.End.Bytes
+	if part.Open() || f.takes < forkStepBytes {
 		return nil
 	}
-	f.bytes = b.End.Bytes
 	return f.step()
 }
 
 func (f *Fork) step() error {
+	if f.Admit != nil && f.takes > 0 {
+		if err := f.Admit(f.takes); err != nil {
+			return err
+		}
+	}
+	f.takes = 0
 	r := f.replica
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()

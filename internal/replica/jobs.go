@@ -101,7 +101,9 @@ type Jobs struct {
 	all     []Job // by number
 	changed chan struct{}
 
-	stale bool // the metadata have something else; the applier's
+	// The applier's.
+	surplus []surplus // replaced, never changed
+	stale   bool      // the metadata have something else
 }
 
 // All returns the jobs, oldest first, and what is closed when they change. The caller must not change them.
@@ -272,6 +274,7 @@ func (js *Jobs) apply(fact events.Event, at stamp) error {
 		j.Concluded, j.Done = turn, e.Bytes
 	}
 	js.put(j, at.time)
+	js.trackSurplus(j)
 	if err == nil && !j.Open() && j.Intent.Type == events.JobRestore {
 		err = js.past.set(RestorePoint{Restored: true}, at)
 	}
@@ -297,5 +300,6 @@ func (js *Jobs) create(e events.JobCreated, at stamp) error {
 	default:
 	}
 	js.put(j, at.time)
+	js.trackSurplus(j)
 	return nil
 }

@@ -51,6 +51,13 @@ type layer struct {
 	buffer   []byte     // one block, made when first needed
 	stuck    bool       // compaction cannot go on with it: see putOff
 	pulled   uint64     // objects before this one show nothing from below: see pullStep
+	plan     pullPlan   // see fitsPull
+}
+
+// pullPlan is what compaction knows about pulling into a layer.
+type pullPlan struct {
+	bytes           uint64 // that it takes, at most
+	measured, begun bool
 }
 
 func layerPath(dir string, number uint32) string {

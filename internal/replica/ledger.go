@@ -2,6 +2,7 @@ package replica
 
 import (
 	"encoding/json"
+	"errors"
 	"slices"
 
 	"go.etcd.io/bbolt"
@@ -13,13 +14,15 @@ import (
 // in what the first release made.
 const (
 	keyJobs      = "jobs"
+	keySurplus   = "surplus" // missing while there is none; earlier releases ignore it
 	keyHistory   = "history"
 	bucketPoints = "points" // position, 8 bytes
 )
 
 // ledgerChanges is what a checkpoint stores of jobs and restore points.
 type ledgerChanges struct {
-	jobs       *[]Job // nil: as they were
+	jobs       *[]Job    // nil: as they were
+	surplus    []surplus // stored with the jobs
 	history    *events.HistoryConfigured
 	points     []*RestorePoint
 	gonePoints []events.Position
@@ -28,7 +31,7 @@ type ledgerChanges struct {
 // gatherLedger takes what differs from the metadata. applying is held.
 func gatherLedger(js *Jobs, p *Past) (c ledgerChanges) {
 	if all := js.all; js.stale {
-		c.jobs, js.stale = &all, false
+		c.jobs, c.surplus, js.stale = &all, js.surplus, false
 	}
 	if keep := p.keep; p.used {
 		c.history = &keep
@@ -45,7 +48,7 @@ func gatherLedger(js *Jobs, p *Past) (c ledgerChanges) {
 
 func (c ledgerChanges) store(tx *bbolt.Tx) error {
 	if c.jobs != nil {
-		if err := putJSON(tx, bucketReplica, []byte(keyJobs), *c.jobs); err != nil {
+		if err := errors.Join(putJSON(tx, bucketReplica, []byte(keyJobs), *c.jobs), c.storeSurplus(tx)); err != nil {
 			return err
 		}
 	}
@@ -67,6 +70,13 @@ func (c ledgerChanges) store(tx *bbolt.Tx) error {
 		}
 	}
 	return putJSON(tx, bucketReplica, []byte(keyHistory), c.history)
+}
+
+func (c ledgerChanges) storeSurplus(tx *bbolt.Tx) error {
+	if len(c.surplus) == 0 {
+		return tx.Bucket([]byte(bucketReplica)).Delete([]byte(keySurplus))
+	}
+	return putJSON(tx, bucketReplica, []byte(keySurplus), c.surplus)
 }
 
 func putJSON(tx *bbolt.Tx, bucket string, key []byte, v any) error {
@@ -101,6 +111,11 @@ func (js *Jobs) load(tx *bbolt.Tx) error {
 	var all []Job
 	if err := readJSON(tx, keyJobs, &all); err != nil {
 		return err
+	}
+	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keySurplus)) != nil {
+		if err := readJSON(tx, keySurplus, &js.surplus); err != nil {
+			return err
+		}
 	}
 	defer func() { js.stale, js.core.altered = false, false }()
 	return js.adopt(all)

@@ -6,7 +6,7 @@ import "fmt"
 // into the larger. The lower one is seen by nothing but the upper. again says that the next
 // step can go on at once; otherwise all that is left was changed since the last checkpoint.
 func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
-	upper.pulled = 0 // what was pulled may go down again
+	upper.pulled, upper.plan = 0, pullPlan{} // what was pulled may go down again
 	if !aligned(lower, upper) {
 		c.align(lower, upper)
 	}
@@ -192,6 +192,9 @@ func (c *Compactor) raise(lower, upper *layer, index uint64, o *object) error {
 		above.version = o.version
 	}
 	upper.touch(above, index)
+	if o.blocks != nil { // so a merge needs room for one step, not for the whole layer
+		c.layers.freed = append(c.layers.freed, hole{lower, index, 0, all})
+	}
 	lower.forget(o, index)
 	c.layers.raised = true
 	return nil

@@ -331,6 +331,9 @@ func workLikeJobs(t *testing.T, r *Replica, rng *rand.Rand) (err error) {
 	snapshots, index := img.Snapshots(), uint64(0)
 	_, _, _ = c.ToMerge(img.id), c.ToPull(img.id), r.Past().Bytes()
 	roll := rng.IntN(3)
+	if rng.IntN(4) == 0 {
+		c.AbandonPull(img.id)
+	}
 	for steps := 1 + rng.IntN(3); steps > 0 && err == nil; steps-- {
 		switch {
 		case roll == 0:

@@ -16,7 +16,7 @@ const copiedBytes = 1 << 20
 
 // become gives the session's image the content of another of its size, as a client would. All of it is safe and
 // applied when it returns.
-func (s *session) become(ctx context.Context, from *session, tell func(api.Progress)) error {
+func (s *session) become(ctx context.Context, from *session, awaitRoom func(bytes uint64) error, tell func(api.Progress)) error {
 	if err := s.empty(ctx); err != nil {
 		return err
 	}
@@ -24,6 +24,9 @@ func (s *session) become(ctx context.Context, from *session, tell func(api.Progr
 	err := from.eachAllocated(ctx, func(offset, end uint64, changes *underWay) error {
 		for ; offset < end; offset += copiedBytes {
 			piece := buffer[:min(copiedBytes, end-offset)]
+			if err := awaitRoom(uint64(len(piece))); err != nil {
+				return err
+			}
 			if err := from.ReadAt(ctx, piece, offset); err != nil {
 				return err
 			}

@@ -74,6 +74,7 @@
 //	jobs.go                   a worker for each open job; verbs: JobChanged, JobDecided
 //	jobwork.go, jobpace.go    the work of each state, at the job's bandwidth: JobBecameReady, JobDecided,
 //	                          JobConcluded; what an error leads to
+//	jobroom.go                room for that work, and giving back what it took
 //	jobherald.go              turns for listeners, each once
 //	past.go                   settings, marks, and the first opening of a clone
 //

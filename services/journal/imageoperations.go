@@ -198,9 +198,17 @@ func (o *imageOperations) flatten(ctx context.Context, r api.ImageRequest, tell 
 		return o.jobs.flatten(ctx, r, tell)
 	}
 	var id events.ImageID
-	op := operation{isolation: sharing, work: func(ctx context.Context) error {
+	op := operation{isolation: sharing, work: func(ctx context.Context) (err error) {
+		defer func() {
+			if err != nil && ctx.Err() == nil {
+				o.replica.Compactor().AbandonPull(id)
+			}
+		}()
 		total := uint64(0)
 		for {
+			if err := o.jobs.awaitRoom(ctx, replica.StepBytes, context.Context.Err); err != nil {
+				return err
+			}
 			if err := o.writer.awaitRoom(ctx, space.Data); err != nil {
 				return err
 			}

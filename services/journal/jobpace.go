@@ -72,8 +72,10 @@ func (p *pacer) step(ctx context.Context, expected uint64, do func() (uint64, er
 		return err
 	}
 	w, use := p.jobs.writer, space.Data
-	if p.ending != "" {
+	if p.ending != "" { // it merges, and the compactor keeps that within the disk's room
 		use = space.Release
+	} else if err := p.awaitRoom(ctx, expected); err != nil {
+		return err
 	}
 	if err := w.awaitRoom(ctx, use); err != nil {
 		return err
@@ -91,10 +93,21 @@ func (p *pacer) step(ctx context.Context, expected uint64, do func() (uint64, er
 	return err
 }
 
-// own is step for a change that goes through the journal, which finds room for it by itself.
+// awaitRoom returns when the job may add so many bytes to the disk.
+func (p *pacer) awaitRoom(ctx context.Context, bytes uint64) error {
+	if bytes == 0 {
+		return nil
+	}
+	return p.jobs.awaitRoom(ctx, bytes, p.await)
+}
+
+// own is step for a change that goes through the journal, which counts its bytes by itself.
 func (p *pacer) own(ctx context.Context, bytes uint64, submit func()) error {
 	p.owed += float64(bytes)
 	if err := p.await(ctx); err != nil {
+		return err
+	}
+	if err := p.awaitRoom(ctx, bytes); err != nil {
 		return err
 	}
 	submit()

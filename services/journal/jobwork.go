@@ -194,6 +194,10 @@ func (w *worker) finalize(ctx context.Context, job replica.Job) error {
 		if err != nil {
 			return err
 		}
+	case job.State() == events.JobIsAborting:
+		if err := w.giveBackCopies(ctx); err != nil {
+			return err
+		}
 	case job.Ending == events.JobCompleted && job.Intent.Type == events.JobCommit, job.Ending == events.JobPivoted && job.Intent.Delete:
 		err := w.copyAll(ctx, replica.StepBytes, func(uint64) (uint64, bool, error) { return w.replica.Compactor().Merge(ctx, job.Intent.Image) })
 		if ctx.Err() != nil {

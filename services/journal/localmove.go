@@ -33,7 +33,7 @@ func (s *localImages) change(ctx context.Context, r api.ImageFeatureRequest, tel
 			return s.unserved(err)
 		}
 		err = s.move(ctx, image, r.Enabled, tell)
-		if s.emptyMirrored(ctx) != nil {
+		if s.emptyMirrored(ctx) != nil || err != nil && s.align(ctx) != nil { // a move that failed gives back what it copied
 			signal(s.trouble)
 		}
 		return err
@@ -57,7 +57,10 @@ func (s *localImages) move(ctx context.Context, image *replica.Image, toLocal bo
 	if toLocal {
 		from, to = to, from
 	}
-	if err := s.life.operations.aside(func(ctx context.Context) error { return to.become(ctx, from, tell) }); err != nil {
+	err = s.life.operations.aside(func(ctx context.Context) error {
+		return to.become(ctx, from, func(bytes uint64) error { return s.life.jobs.awaitRoom(ctx, bytes, context.Context.Err) }, tell)
+	})
+	if err != nil {
 		return err
 	}
 	_, err = s.life.operations.execute(operation{isolation: sharing, intend: func() (events.Event, error) {

@@ -13,7 +13,6 @@ import (
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/replica"
-	"tidemark/internal/space"
 )
 
 const (
@@ -160,7 +159,7 @@ func (s *copying) copy(ctx context.Context, id wanted) error {
 	if err != nil {
 		return fmt.Errorf("copy object %d of layer %d: %w", id.index, id.layer, err)
 	}
-	if err := s.disks.Room(space.Data); err != nil { // it is waited for without a turn
+	if err := s.disks.FitsBackground(uint64(len(object.Data))); err != nil { // it is waited for without a turn
 		return err
 	}
 	s.disks.Wrote(len(object.Data))

@@ -256,7 +256,7 @@
 //	finding a source   finder.go better.go register.go lineage.go namesake.go depart.go remote.go
 //	verification       verify*.go
 //	following          following.go feed.go heads.go keep.go sync.go confirm.go
-//	its parts          bookmark.go copying.go donor.go reporter.go slot.go
+//	its parts          bookmark.go copying.go donor.go fillroom.go reporter.go slot.go
 //	what is told       standing.go status.go state.go stuck.go outage.go room.go
 //	                   jobs.go alarm.go tally.go catchup.go measure.go
 //	what was heard     hearing.go heard.go lag.go

@@ -2,12 +2,15 @@ package replayer
 
 import (
 	"crypto/rand"
+	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -84,6 +87,14 @@ func (d *noneToFollow) Check(u space.Use) error {
 	return nil
 }
 
+// FitsBackground lets objects be copied if none is [space.Background]: only the replay behind them has no room.
+func (d *noneToFollow) FitsBackground(bytes uint64) error {
+	if d.none == space.Background && bytes > 0 {
+		return nil
+	}
+	return d.Check(d.none)
+}
+
 // newPairOn is newPair with disks at west.
 func newPairOn(t *testing.T, disk *noneToFollow) (east, west *party) {
 	t.Helper()
@@ -133,7 +144,7 @@ func TestFullDiskHoldsUpNoOtherFirstSync(t *testing.T) {
 func TestResyncOnAFullDisk(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	disk := &noneToFollow{none: space.Release}
+	disk := &noneToFollow{none: space.Background}
 	east, west := newPairOn(t, disk)
 	east.own("")
 	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
@@ -164,3 +175,72 @@ func TestResyncOnAFullDisk(t *testing.T) {
 	disk.on.Store(false)
 	west.sameAs(east)
 }
+
+// A first sync that does not fit keeps its copy while that harms nobody. It drops it for writers, and does not
+// begin again before there is room for it.
+func TestFirstSyncGivesWayToWriters(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *Timeouts) { to.Crowded = time.Millisecond })
+	disk := &noneToFollow{none: space.Data}
+	east, west := newPairOn(t, disk)
+	east.own("")
+	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
+	content := make([]byte, 32<<20)
+	_, _ = rand.Read(content) // it never fails
+	east.write("disk0", content, 0)
+	west.limit(4 << 20)
+	west.follow()
+	hasData := func() bool {
+		names, _ := filepath.Glob(filepath.Join(west.at.Node.ReplicaDir(west.id), "layers", "*.img")) // the pattern is valid
+		return slices.ContainsFunc(names, func(name string) bool {
+			info, err := os.Stat(name)
+			return err == nil && info.Size() > 0
+		})
+	}
+	sitetest.Eventually(t, "something is copied", hasData)
+	disk.on.Store(true)
+	west.limit(0)
+	sitetest.Eventually(t, "it is dropped, and the disk is named", func() bool {
+		s, err := ask[api.Status](west, api.DirectoryStatus, api.Nothing{})
+		return err == nil && s.FullDisk != "" && !hasData()
+	})
+	disk.on.Store(false)
+	west.sameAs(east)
+}
+
+func TestFillRoom(t *testing.T) {
+	t.Parallel()
+	const held = 100 << 20
+	var free uint64 // MiB, of which 48 are the reserve, and 72 are kept from background work
+	disks := space.WatchBy(func(string) (uint64, uint64, error) { return free << 20, 960 << 20, nil }, "/the/disk")
+	var room fillRoom
+	for _, step := range []struct {
+		second int64
+		free   uint64
+		want   error
+	}{
+		{0, 80, nil},
+		{1, 60, space.ErrFull},
+		{60, 60, space.ErrFull}, // writers have room, so it may wait for ever
+		{61, 40, space.ErrFull},
+		{65, 60, space.ErrFull},
+		{72, 40, space.ErrFull}, // they have had some in between
+		{82, 40, errStartOver},
+		{83, 140, space.ErrFull}, // it would end the same way
+		{84, 172, nil},
+		{85, 80, nil},
+	} {
+		free = step.free
+		disks.Freed()
+		err := room.check(checked{disks}, func() uint64 { return held }, 10*time.Second, time.Unix(step.second, 0))
+		if !errors.Is(err, step.want) || errors.Is(err, errStartOver) != errors.Is(step.want, errStartOver) {
+			t.Errorf("second %d: %v, want %v", step.second, err, step.want)
+		}
+	}
+}
+
+// checked makes disks a fillDisk.
+type checked struct{ *space.Disks }
+
+func (c checked) Room(u space.Use) error { return c.Check(u) }

@@ -14,7 +14,6 @@ import (
 	"tidemark/internal/holder"
 	"tidemark/internal/link"
 	"tidemark/internal/replica"
-	"tidemark/internal/space"
 	"tidemark/internal/tail"
 )
 
@@ -70,6 +69,7 @@ type mender struct {
 
 	filling  atomic.Bool
 	bookmark bookmark
+	room     fillRoom
 	ours     bool      // what lies beside the folder was begun by this mender
 	mended   time.Time // when a copy was filled last
 }
@@ -80,7 +80,7 @@ func (m *mender) mend(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := m.dir.Service.Bus.Room(space.Data); err != nil {
+	if err := m.checkRoom(); err != nil {
 		return err
 	}
 	leave, err := m.lanes.enter(ctx, owner.Position)
@@ -296,4 +296,24 @@ func (m *mender) repair(ctx context.Context, r *replica.Replica) {
 		done, err := holder.Repair{Replica: r, Others: []holder.Holding{ownerOf(m.dir)}}.Image(ctx, image, func(api.Progress) {})
 		m.dir.Log.Warn("what this node's copy cannot read was asked of the owner", "image", place.Image, "repaired", done.Repaired, "left", len(done.Left), "error", err)
 	}
+}
+
+// checkRoom is [fillRoom.check] for the copy beside the folder, and drops that if writers need its room.
+func (m *mender) checkRoom() error {
+	fsys, folder := m.dir.Service.FS, m.dir.Folder()
+	err := m.room.check(m.dir.Service.Bus, func() uint64 {
+		fresh, err := replica.Open(fsys, replica.Beside(folder))
+		if err != nil {
+			return 0
+		}
+		defer func() { _ = fresh.Close() }() // it was only read
+		if fresh.Complete() {                // it may be taking the old one's place
+			return 0
+		}
+		return fresh.Compactor().Used()
+	}, m.dir.timeouts.Crowded, time.Now())
+	if errors.Is(err, errStartOver) {
+		err = errors.Join(err, replica.Drop(fsys, folder))
+	}
+	return err
 }

@@ -178,6 +178,9 @@ func replayTo(ctx context.Context, own *ownCopy, to events.Position) error {
 		if own.Tail.Marks().Logged.Position >= to {
 			return errLevel
 		}
+		if err := own.RoomToFill(); err != nil {
+			return err
+		}
 		if end.Entry() != 0 {
 			return nil
 		}
@@ -193,6 +196,9 @@ func replayTo(ctx context.Context, own *ownCopy, to events.Position) error {
 	})
 	if errors.Is(err, errLevel) {
 		return nil
+	}
+	if isFull(err) {
+		return err
 	}
 	return blame(err)
 }

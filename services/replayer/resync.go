@@ -151,6 +151,9 @@ func (r *resync) awaitLevel(ctx context.Context, next *ownCopy, since time.Time)
 	reach := events.Position(0)
 	for {
 		changed := next.Tail.Changed()
+		if err := r.slot.checkRoom(next.Replica); errors.Is(err, errStartOver) { // the replay waits for room by itself
+			return err
+		}
 		heard := r.standing.hearing.snapshot()
 		if head := heard.headSince(since); head != nil {
 			if reach == 0 {

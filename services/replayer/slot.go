@@ -9,7 +9,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/beat"
 	"tidemark/internal/replica"
-	"tidemark/internal/space"
 )
 
 // errSlot says that a copy has got a slot to be filled, after it waited for so long that another source may
@@ -25,6 +24,7 @@ type slot struct {
 	background background
 
 	epoch      atomic.Uint64 // of the assignment
+	room       fillRoom
 	asked, has bool
 	left       chan struct{} // closed when the last slot was given back; nil: there was none
 }
@@ -43,8 +43,8 @@ func (s *slot) await(ctx context.Context, src *source, r *replica.Replica) error
 			return err
 		}
 	}
-	if r.Syncing() { // it may have ended for want of room: others have some at their nodes
-		if err := s.standing.whileFull(ctx, func() error { return s.dir.Service.Bus.Room(space.Data) }); err != nil {
+	if r.Syncing() || s.room.dropped > 0 { // it may have ended for want of room: others have some at their nodes
+		if err := s.standing.whileFull(ctx, func() error { return s.checkRoom(r) }); err != nil {
 			return err
 		}
 	}
@@ -65,6 +65,11 @@ func (s *slot) await(ctx context.Context, src *source, r *replica.Replica) error
 		return errSlot
 	}
 	return nil
+}
+
+// checkRoom is [fillRoom.check] for the copy that is filled.
+func (s *slot) checkRoom(r *replica.Replica) error {
+	return s.room.check(s.dir.Service.Bus, r.Compactor().Used, s.dir.timeouts.Crowded, time.Now())
 }
 
 // release gives a slot back, or a place in the line. That is tried for as long as the service runs: nobody

@@ -18,6 +18,9 @@ type Timeouts struct {
 	// Vacant is how long the journal goes on waiting for a copy that has lost its seat. A live node has removed its
 	// files by then, and reported that.
 	Vacant time.Duration
+	// Crowded is how long writers may lack room before a first sync or a resync that does not fit drops what it has
+	// copied. They wait three times as long.
+	Crowded time.Duration
 
 	// Request bounds one request. Towards another site, tripsMax round trips are added to this and the next four.
 	Request time.Duration `expires:"normally"`
@@ -64,6 +67,7 @@ func DefaultTimeouts() Timeouts {
 		Verify:        time.Minute,
 		Reseat:        time.Minute,
 		Vacant:        time.Minute,
+		Crowded:       10 * time.Second,
 		Request:       5 * time.Second,
 		Fetch:         20 * time.Second,
 		VerifyRequest: 30 * time.Second,
