@@ -145,24 +145,27 @@ func (c *cluster) farewells(at events.Instant) map[string][]events.Fact {
 // decide says what becomes of a directory.
 func (c *cluster) decide(d *directory, w *witness, h holding) RescuedDirectory {
 	r := RescuedDirectory{Name: d.name.String(), Role: d.role, Source: h.source(), Notes: []string{}}
-	if r.Source != FromNothing {
-		r.Position, r.Time = h.end.Position, h.end.Time
-	}
 	highest := max(c.tags[d.id], h.end.Position.Tag(), h.copy.Safe.Position.Tag())
 	if w.tag != nil {
 		highest = max(highest, w.tag.Tag)
 	}
-	r.above = highest + rescueLead
+	r.above = highest + c.lead()
+	c.decideRole(&r, h, highest > 0)
+	if r.Source != FromNothing {
+		r.Position, r.Time = h.end.Position, h.end.Time
+	}
 	r.copyAside = h.unusable && (r.Source == FromJournal || r.Source == FromNothing)
-	c.decideRole(&r, d, h, highest > 0)
 	for _, f := range c.clients[d.id] {
-		if f.State == events.ClientRemoved || f.Mark.Position <= r.Position || r.Source != FromNothing && f.Mark.Entries <= h.end.Entries {
+		if d.role != events.Master || f.State == events.ClientRemoved || f.Mark.Position <= r.Position || r.Source != FromNothing && f.Mark.Entries <= h.end.Entries {
 			continue
 		}
-		if r.Missing = true; f.Site != c.site.UUID {
-			r.note("replica %s has it up to %v: to keep that, promote it there with --force, and resync here", f.Client, f.Mark.Position)
-		} else {
+		switch r.Missing = true; {
+		case f.Site == c.site.UUID:
 			r.note("%s had it up to %v", f.Client, f.Mark.Position)
+		case r.Source == FromNothing:
+			r.note("replica %s has it up to %v", f.Client, f.Mark.Position)
+		default:
+			r.note("replica %s has it up to %v: to keep that, promote it there with --force, and resync here", f.Client, f.Mark.Position)
 		}
 	}
 	if last := len(h.tags) - 1; h.local && last >= 0 && r.Role == events.Master && h.tags[last].Node != c.node {
@@ -178,12 +181,29 @@ func (c *cluster) decide(d *directory, w *witness, h holding) RescuedDirectory {
 	return r
 }
 
+// lead differs for each node, so that two folders of one site give out different tags if both are rescued.
+func (c *cluster) lead() events.Tag {
+	lead := events.Tag(rescueLead)
+	for _, node := range c.lost() {
+		if node < c.node {
+			lead += rescueLead
+		}
+	}
+	return lead
+}
+
 // decideRole keeps a directory primary only if the node has its content, and its history does not end with a demotion
 // or another site's tag: the node's streams may have lagged by different amounts.
-func (c *cluster) decideRole(r *RescuedDirectory, d *directory, h holding, opened bool) {
-	promote := advice.Command("mirror", "promote", "--force", r.Name)
+func (c *cluster) decideRole(r *RescuedDirectory, h holding, opened bool) {
+	primary := r.Role == events.Master
+	if len(h.tags) > 0 && !c.owns(h.tags[len(h.tags)-1]) {
+		r.Role = events.Slave
+	}
+	if r.Role == events.Slave && r.Source == FromJournal { // only a primary builds its copy from the journal
+		r.Source = FromNothing
+	}
 	switch {
-	case r.Source == FromNothing && d.role == events.Slave:
+	case r.Source == FromNothing && !primary:
 		r.note("this node has no copy of it: it is copied again from its primary")
 	case r.Source == FromNothing && opened:
 		r.Role = events.Slave
@@ -191,11 +211,10 @@ func (c *cluster) decideRole(r *RescuedDirectory, d *directory, h holding, opene
 			advice.Command("mirror", "remove", r.Name))
 	case r.Source == FromNothing:
 		r.note("nothing shows that it was ever opened")
-	case d.role == events.Master && len(h.tags) > 0 && !c.owns(h.tags[len(h.tags)-1]):
-		r.Role = events.Slave
-		r.note("its history here ends while this site was not primary, so it is a replica: `%s` makes it writable", promote)
-	case r.Source == FromCheckpoint:
-		r.note("the journal here does not continue this node's copy, and is given up: all after %v is lost, though the images may hold parts of it", r.Position)
+	case primary && r.Role == events.Slave:
+		r.note("its history here ends while this site was not primary, so it is a replica: `%s` makes it writable", advice.Command("mirror", "promote", "--force", r.Name))
+	case primary && r.Source == FromCheckpoint:
+		r.note("the journal here does not continue this node's copy, and is given up: all after %v is lost, though the images may hold parts of it", h.end.Position)
 	}
 }
 
