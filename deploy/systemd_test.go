@@ -88,7 +88,7 @@ func TestUnitsRunTheProgram(t *testing.T) {
 		if words[1] != "serve" && words[1] != "gateway" {
 			continue
 		}
-		state := "/var/lib/" + strings.ReplaceAll(u.Get("Service", "StateDirectory"), "%i", "east")
+		state := "/var/lib/" + strings.ReplaceAll(u.All("Service", "StateDirectory")[0], "%i", "east")
 		if data := flagOf(words, "--data"); data != state {
 			t.Errorf("%s keeps its data in %s and may write to %s", name, data, state)
 		}
@@ -114,6 +114,18 @@ func TestUnitsRunTheProgram(t *testing.T) {
 	for _, service := range append(access.Services(), "nats", "gate") {
 		if _, ok := units(t)["tidemark-"+service+".service"]; !ok {
 			t.Errorf("%s has no unit", service)
+		}
+	}
+}
+
+// serve refuses a bare mount point only if it can keep its guestbook elsewhere. A site keeps it when it grows.
+func TestUnitsOfferAGuestbookOutsideTheData(t *testing.T) {
+	const folder = "tidemark-guestbook/%i"
+	for _, name := range []string{"tidemark-site@.service", "tidemark-node@.service"} {
+		u := units(t)[name]
+		if !slices.Contains(u.All("Service", "StateDirectory"), folder) ||
+			!slices.Contains(u.All("Service", "Environment"), "TIDEMARK_DEFAULT_GUESTBOOK=/var/lib/"+folder+"/guests") {
+			t.Errorf("%s offers no writable guestbook in /var/lib/%s", name, folder)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 
@@ -17,12 +18,23 @@ import (
 	"tidemark/internal/redact"
 )
 
+// defaultGuestbook is the variable by which the systemd units offer a place outside the data volume. Unlike the flag's
+// own variable, it gives way to a configuration file and to a guestbook that is already beside the data folder.
+const defaultGuestbook = "TIDEMARK_DEFAULT_GUESTBOOK"
+
 func (cfg *serveConfig) guestbookFile() (string, error) {
 	data, err := filepath.Abs(cfg.data) // its own name, also where it is given as "."
 	if err != nil {
 		return "", fmt.Errorf("find a place beside the data folder: %w", err)
 	}
-	return cmp.Or(cfg.guard.guestbook, data+".guests"), nil
+	file := data + ".guests"
+	if offered := os.Getenv(defaultGuestbook); offered != "" {
+		_, beside := os.Stat(file)
+		if _, err := os.Stat(filepath.Dir(offered)); err == nil && beside != nil {
+			file = offered
+		}
+	}
+	return cmp.Or(cfg.guard.guestbook, file), nil
 }
 
 // keepGuestbook notes who is let in, and answers who compares, until ctx ends.

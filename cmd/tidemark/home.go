@@ -31,7 +31,7 @@ func (p *process) checkMounted(context.Context) error {
 		if evidence, err := site.Examine(p.cfg.data); err != nil || evidence.Founded() {
 			return err // examine says what else is missing
 		}
-		return fault.New(fault.NotReady, "%s holds no site, but %s shows that it did: is a volume not mounted? To create a new, empty site there, start once with --new-site",
+		return fault.New(fault.NotReady, "%s holds no site, but %s shows that it did: is a volume not mounted? To create a new, empty site there, remove that file or start once with --new-site",
 			p.cfg.data, file)
 	}
 	return nil

@@ -108,6 +108,7 @@ func (p *process) open(ctx context.Context) error {
 	if p.locks, err = lockParts(p.cfg.data, parts); err != nil {
 		return err
 	}
+	probeFileSystems(p.log, p.cfg.data, parts[0])
 	if p.nbdTLS, err = p.cfg.nbdTLS.open(); err != nil {
 		return err
 	}

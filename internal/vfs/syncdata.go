@@ -18,9 +18,3 @@ func SyncData(f File) error {
 	}
 	return nil
 }
-
-// CopiesOnWrite reports whether a folder is known to lie on a file system that never overwrites a block in place.
-func CopiesOnWrite(dir string) bool {
-	var stat unix.Statfs_t
-	return unix.Statfs(dir, &stat) == nil && uint32(stat.Type) == unix.BTRFS_SUPER_MAGIC //nolint:gosec // the magic has 32 bits
-}
