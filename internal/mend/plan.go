@@ -123,7 +123,8 @@ func alone(cfg natsd.Config, f func(*bus.Bus) error) error {
 		return err
 	}
 	defer b.Close()
-	return f(b)
+	err = f(b)
+	return cmp.Or(s.ReadFailure(), err)
 }
 
 func connect(s *natsd.Server, log *slog.Logger) (*bus.Bus, error) {

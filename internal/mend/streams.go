@@ -173,6 +173,9 @@ func Damaged(ctx context.Context, s *natsd.Server, data string, log *slog.Logger
 			damaged = append(damaged, stream.Name)
 		}
 	}
+	if err := s.ReadFailure(); err != nil {
+		return nil, err
+	}
 	if !slices.Contains(damaged, events.StreamPools) && pools.misses(directories.directories()) {
 		damaged = append(damaged, events.StreamPools)
 	}

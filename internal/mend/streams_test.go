@@ -1,11 +1,20 @@
 package mend
 
 import (
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/bus"
+	"tidemark/internal/natsd"
+	"tidemark/internal/sitetest"
 )
 
 func streamOf(name string) events.Stream {
@@ -175,5 +184,35 @@ func TestEachSeatIsRestored(t *testing.T) {
 	said := say(t, r)
 	if fence, ok := said[0].(*events.PositionsFenced); len(said) != 1 || !ok || fence.Node != "n2" || fence.Epoch != 2 {
 		t.Errorf("%+v", said)
+	}
+}
+
+// NATS answers "no such message" also when it cannot open the message's block.
+func TestBlockThatCannotBeOpenedIsNoDamage(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	cfg := natsd.Config{Name: "test", Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler)}
+	if err := alone(cfg, func(b *bus.Bus) error {
+		m, err := message(nothing(events.StreamPools))
+		return errors.Join(err, b.Refill(t.Context(), events.SiteStreams()[0], 1, []bus.Message{m}))
+	}); err != nil {
+		t.Fatal(err)
+	}
+	blocks, _ := filepath.Glob(filepath.Join(cfg.Dir, "jetstream", "*", "streams", events.StreamPools, "msgs", "*.blk"))
+	if len(blocks) != 1 {
+		t.Fatalf("the blocks are %q", blocks)
+	}
+	block := blocks[0]
+	s, err := natsd.Alone(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Stop()
+	if err := errors.Join(os.Remove(block), os.Symlink(block, block)); err != nil {
+		t.Fatal(err)
+	}
+	runtime.GC() // the server holds its cache of the block weakly
+	if damaged, err := Damaged(t.Context(), s, t.TempDir(), cfg.Log); len(damaged) > 0 || !errors.Is(err, syscall.ELOOP) {
+		t.Errorf("%v count as damaged: %v", damaged, err)
 	}
 }

@@ -24,7 +24,7 @@
 //
 // The server deletes or truncates what it cannot read. Before it runs, storecheck.go refuses a store with errors of
 // the system, and finds invalid records (blockformat.go), whose blocks are copied aside (damaged.go). While it opens
-// the streams, hard links protect their files (pins.go).
+// the streams, hard links protect their files (pins.go). Only its log tells of errors (storewatch.go).
 //
 // # A cluster
 //

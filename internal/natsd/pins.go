@@ -11,10 +11,11 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
+	"syscall"
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"tidemark/internal/fault"
 	"tidemark/internal/vfs"
 )
 
@@ -40,59 +41,49 @@ func pinPrefix(stream string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// openPinned calls open, in which srv opens its streams. After an error JetStream is shut down, and all streams are
-// still on the disk.
+// openPinned calls open, in which srv opens its streams. After an error JetStream does not run.
 func openPinned(srv *server.Server, cfg Config, open func()) error {
-	watch := &openWatch{serverLog: newServerLog(cfg), server: srv}
+	watch := &storeWatch{serverLog: newServerLog(cfg), server: srv}
 	srv.SetLoggerV2(watch, false, false, false)
 	if err := restorePins(cfg); err != nil {
 		return refuseStore(err)
 	}
-	if err := pin(cfg.Dir); err != nil { // a full disk has to start too
-		cfg.Log.Warn("the streams are opened without hard links that protect them from deletion", "error", err)
+	unprotected := pin(cfg.Dir)
+	if unprotected != nil {
+		if err := mayOpenUnpinned(cfg.Dir, unprotected); err != nil {
+			return errors.Join(refuseStore(err), unpin(cfg.Dir))
+		}
+		cfg.Log.Warn("the streams are opened without hard links that protect them from deletion", "error", unprotected)
 	}
 	open()
-	if failure := watch.end(); failure != nil {
-		return errors.Join(refuseStore(failure), restorePins(cfg))
+	failure := watch.end()
+	if failure == nil {
+		err := unpin(cfg.Dir)
+		if _, unpinned := pinFolders(cfg.Dir); err == nil && srv.JetStreamEnabled() {
+			_ = os.MkdirAll(unpinned, 0o700) // for a new store: at its next start the disk may be full
+		}
+		return err
 	}
-	return unpin(cfg.Dir)
+	if err := restorePins(cfg); err != nil {
+		return fault.New(fault.NotReady, "%w; the next start puts back what NATS has deleted, which fails now: %w", failure, vfs.Scarce(err))
+	}
+	if unprotected != nil {
+		return fault.New(fault.NotReady, "%w; NATS may have deleted it, because it could not be protected: %w", failure, unprotected)
+	}
+	return refuseStore(failure)
 }
 
-// openWatch is the server's log, which is the only place where it tells that it has failed to open a stream.
-type openWatch struct {
-	serverLog
-	server *server.Server
-
-	mu      sync.Mutex
-	ended   bool
-	failure error
-}
-
-// Warnf shuts JetStream down at the first failure. A clustered server would go on to create the stream anew, empty.
-func (w *openWatch) Warnf(format string, v ...any) {
-	w.serverLog.Warnf(format, v...)
-	if !strings.Contains(format, "Error recreating stream") || len(v) != 2 {
-		return
+// mayOpenUnpinned lets a full disk start, and a file system without hard links. Any other cause would fail the server too.
+func mayOpenUnpinned(dir string, cause error) error {
+	for _, harmless := range []error{errors.ErrUnsupported, syscall.EPERM, syscall.EXDEV, syscall.ENAMETOOLONG} {
+		if errors.Is(cause, harmless) {
+			return nil
+		}
 	}
-	if err, _ := v[1].(error); server.IsNatsErr(err, server.JSStreamStoreFailedF) && w.fail(fmt.Errorf("open stream %v: %w", v[0], err)) {
-		_ = w.server.ShutdownJetStream() // it returns no error
+	if noRoom(cause) {
+		return tryCreate(streamsFolder(dir)) // on tmpfs the pins have taken inodes
 	}
-}
-
-func (w *openWatch) fail(err error) (first bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if first = !w.ended && w.failure == nil; first {
-		w.failure = err
-	}
-	return first
-}
-
-func (w *openWatch) end() error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.ended = true
-	return w.failure
+	return cause
 }
 
 // pin links the files of all streams. The pins that it could make count also after an error.
@@ -102,7 +93,10 @@ func pin(dir string) error {
 		return err
 	}
 	pinned, unpinned := pinFolders(dir)
-	if err := errors.Join(os.MkdirAll(unpinned, 0o700), removePins(unpinned)); err != nil {
+	if err := os.MkdirAll(unpinned, 0o700); err != nil {
+		return err
+	}
+	if err := removePins(unpinned); err != nil {
 		return err
 	}
 	var failure error
@@ -176,7 +170,7 @@ func restorePins(cfg Config) error {
 		if err == nil {
 			restored++
 		} else if !errors.Is(err, fs.ErrExist) {
-			return fmt.Errorf("put back a file that NATS deleted, which the next start tries again: %w", err)
+			return fmt.Errorf("put back a file that NATS deleted: %w", err)
 		}
 	}
 	if restored > 0 {

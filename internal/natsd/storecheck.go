@@ -26,7 +26,7 @@ import (
 //   - It forgets its vote if it cannot read it, and skips a stream whose configuration it cannot read.
 //
 // So an error of the system refuses the store, and blocks with invalid records are copied aside (damaged.go). The
-// check reads what a start reads anyway, and so leaves out the blocks of journals that were closed in order.
+// check reads what a start reads anyway, and so only the last block of a journal that was closed in order.
 func checkStore(cfg Config) error {
 	err := restorePins(cfg)
 	if err == nil {
@@ -146,8 +146,10 @@ func (c *storeCheck) blocks(dir string) error {
 	}
 	slices.Sort(numbers)
 	if events.TakesWrites(name) || events.IsKept(name) {
-		if trusted, err := c.indexTrusted(name, files, numbers); trusted || err != nil {
+		if trusted, err := c.indexTrusted(name, files, numbers); err != nil {
 			return err
+		} else if trusted {
+			numbers = numbers[len(numbers)-1:] // its owner reads the journal's end
 		}
 	}
 	unsynced := numbers[len(numbers)-1]

@@ -93,7 +93,7 @@ func TestInvalidBlockIsCopiedAside(t *testing.T) {
 }
 
 // The check must agree with the server on when an index counts, or it reads too much or misses a truncation.
-func TestJournalIsReadOnlyIfTheServerWillReadIt(t *testing.T) {
+func TestCheckReadsWhatTheServerWillRead(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	s := start(t, config(dir))
@@ -135,6 +135,9 @@ func TestJournalIsReadOnlyIfTheServerWillReadIt(t *testing.T) {
 	finds("a last block that has grown", true)
 	rewrite(files.path(3), func(b []byte) []byte { return b[:len(b)-recordLength(b)] })
 	finds("the last block as it was", false)
+	rewrite(files.path(3), flip)
+	finds("a damaged last block", true)
+	rewrite(files.path(3), flip)
 	if err := os.Remove(files.path(2)); err != nil {
 		t.Fatal(err)
 	}
@@ -143,9 +146,12 @@ func TestJournalIsReadOnlyIfTheServerWillReadIt(t *testing.T) {
 
 func TestRaftLogIsCopiedFromItsDamageOn(t *testing.T) {
 	t.Parallel()
-	dir, blocks, _ := stoppedJournal(t, 10<<20)
-	group := filepath.Join(storeFolder(dir), "$SYS", "_js_", "S-R3F-x") // another name, so that no checksum fits
-	if err := errors.Join(os.MkdirAll(group, 0o700), os.Rename(blocks, filepath.Join(group, "msgs")), os.Truncate(filepath.Join(group, "msgs", "2.blk"), 0)); err != nil {
+	dir := t.TempDir()
+	blocks := filepath.Join(storeFolder(dir), "SYS", "_js_", "S-R3F-x", "msgs")
+	if err := errors.Join(os.MkdirAll(blocks, 0o700),
+		os.WriteFile(filepath.Join(blocks, "1.blk"), bytes.Repeat([]byte("damage"), 10), 0o600),
+		os.WriteFile(filepath.Join(blocks, "2.blk"), nil, 0o600), // valid
+	); err != nil {
 		t.Fatal(err)
 	}
 	err := checkStore(config(dir))
