@@ -141,7 +141,11 @@ func (cfg *serveConfig) natsCluster() *natsd.Cluster {
 	if c.listen == "" {
 		return nil
 	}
-	return &natsd.Cluster{Name: cfg.site, Listen: c.listen, Routes: c.join, Zone: c.zone, Secret: c.secret, FailureTimeout: cfg.failureTimeout()}
+	cluster := &natsd.Cluster{Name: cfg.site, Listen: c.listen, Routes: c.join, Zone: c.zone, Secret: c.secret, FailureTimeout: cfg.failureTimeout()}
+	if book, err := cfg.guestbookFile(); err == nil { // it has to stay out of backups too
+		cluster.Witness = book + ".stamp"
+	}
+	return cluster
 }
 
 // failureTimeout is zero unless the site's log is replicated.

@@ -127,7 +127,7 @@ func (s *client) statusOf(ctx context.Context, m overview.Map, lines []overview.
 	}
 	now := time.Now()
 	shared := overview.SharedWorries(lines, m.Pools, s.contacts(ctx), now)
-	status.attend(status.worries(slices.Concat(reports.Worries(), m.Worries(now), shared, doors.worries(), worriesAbout(s.logInfo(ctx)))), s.url)
+	status.attend(status.worries(slices.Concat(reports.Worries(), m.Worries(now), shared, doors.worries(), s.serverWorries(ctx), worriesAbout(s.logInfo(ctx)))), s.url)
 	return status
 }
 

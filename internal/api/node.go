@@ -21,7 +21,7 @@ type Retiring struct {
 
 // Requests that each process answers which embeds a server of the site's cluster.
 const (
-	ServerList = "tidemark.api.server.list" // Nothing -> Servers
+	ServerList = "tidemark.api.server.list" // ServerListRequest -> Servers
 	// ServerRemove takes one step, and is asked again until the removal is done.
 	ServerRemove = "tidemark.api.server.remove" // ServerRemoval -> Removing
 )
@@ -34,6 +34,26 @@ type Servers struct {
 	Leaderless int `json:"leaderless"`
 	// Removed are the nodes that have left for good.
 	Removed []string `json:"removed,omitempty"`
+	// Troubles answer a request for them.
+	Troubles []ServerTrouble `json:"troubles,omitempty"`
+}
+
+// ServerListRequest asks for [Servers].
+type ServerListRequest struct {
+	// Troubles asks for those alone, which takes no time. Release 0.2.0 ignores it.
+	Troubles bool `json:"troubles,omitempty"`
+}
+
+// ServerTrouble is what is wrong with a server that runs.
+type ServerTrouble struct {
+	Node string `json:"node"`
+	// Withheld says why it does not vote.
+	Withheld string `json:"withheld,omitempty"`
+	// Stuck counts the Raft groups in which it lags and makes no progress.
+	Stuck int `json:"stuck,omitempty"`
+	// Older and Diverged are the folders of stores that it has moved aside, by the reason.
+	Older    []string `json:"older,omitempty"`
+	Diverged []string `json:"diverged,omitempty"`
 }
 
 // Server is one of them.

@@ -40,6 +40,8 @@ type Cluster struct {
 	Zone   string
 	// Secret is the same at all servers. Without one the routes are plain text, and whoever reaches Listen is a member.
 	Secret string
+	// Witness is a file outside the data folder by which an older copy of that is recognized; empty for none.
+	Witness string
 	// FailureTimeout lengthens the waits for a silent route and a hanging disk. See also [TimeElections].
 	FailureTimeout events.FailureTimeout
 	// Joined says that the node has been part of its site, even if it keeps no stream.

@@ -43,7 +43,7 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, door *door) (*server
 			return nil, fmt.Errorf("set up NATS server: %w", err)
 		}
 		door.open(srv)
-		if err := openPinned(srv, cfg, srv.Start); err != nil { // has tried to listen when it returns
+		if err := openPinned(srv, cfg, func() { startWithheld(cfg, opts, srv.Start) }); err != nil { // has tried to listen when it returns
 			shutDown(srv)
 			return nil, err
 		}

@@ -37,6 +37,8 @@ type Member struct {
 	system  *nats.Conn
 	offered atomic.Pointer[Keyring]
 	stop    func()
+	voter   *voter
+	stuck   atomic.Pointer[map[string]int] // see [report].Stuck
 	// removalAsked is when a member last took a step of a removal.
 	removalAsked atomic.Pointer[time.Time]
 }
@@ -82,7 +84,11 @@ func enrol(ctx context.Context, cfg Config) (*Member, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Member{membership: noted, key: key, stop: func() {}}, noted.begin()
+	if err := noted.begin(); err != nil {
+		return nil, err
+	}
+	voter, err := newVoter(cfg)
+	return &Member{membership: noted, key: key, stop: func() {}, voter: voter}, err
 }
 
 // attend answers the other members, and looks after a server that runs, until stop is called.
@@ -107,11 +113,8 @@ func (m *Member) attend(ctx context.Context, s *Server) (err error) {
 			m.expel(life)
 		}
 	})
-	tending.Go(func() {
-		for beat.Sleep(life, rollEvery) {
-			_, _ = m.callRoll(life, rollCall{}) // who was cut off learns of removals; what fails is done again
-		}
-	})
+	tending.Go(func() { m.keepVoting(life) })
+	tending.Go(func() { m.watchFollowers(life) })
 	tending.Go(func() {
 		for beat.Sleep(life, spreadEvery) {
 			m.spread(life)
@@ -191,7 +194,11 @@ func (m *Member) Majority() error {
 func (m *Member) Awaited(ctx context.Context) ([]string, error) {
 	// A server that was removed follows the leader too, and calls itself healthy: a majority must have had its say.
 	admitted := false
-	if meta := m.meta(); meta.Leader != "" && m.server.Healthz(&server.HealthzOptions{JSMetaOnly: true}).Error == "" {
+	withheld, stamped, err := m.voter.waiting()
+	if err != nil {
+		return nil, err
+	}
+	if meta := m.meta(); stamped && meta.Leader != "" && m.server.Healthz(&server.HealthzOptions{JSMetaOnly: true}).Error == "" {
 		reports, err := m.callRoll(ctx, rollCall{})
 		if err != nil {
 			return nil, err
@@ -210,6 +217,9 @@ func (m *Member) Awaited(ctx context.Context) ([]string, error) {
 	}
 	if err := cmp.Or(followEra(m.cfg, neighbours), misfit(neighbours, m.cfg.Name, m.server.ID())); err != nil {
 		return nil, err
+	}
+	if withheld != "" {
+		return append([]string{withheld}, absent(neighbours)...), nil
 	}
 	if lines := absent(neighbours); len(lines) > 0 {
 		return lines, nil

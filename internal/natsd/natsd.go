@@ -34,6 +34,8 @@
 // addresses of its neighbours (neighbours.go) must agree with its name and its site. The members
 // tell each other, in the system account, how they stand (roll.go), who has left (removal.go)
 // and which keys the site has (keyring.go). One whose disk has failed returns by itself (revive.go).
+// One with an older copy of its folder does not vote (stamp.go, voting.go, voter.go), and one that does not catch up is
+// reported (lagging.go).
 // Where there are more servers than replicas, those of a stream are moved to different zones (zones.go).
 //
 // # From one server to a cluster

@@ -22,6 +22,9 @@ const (
 // another failed write the group concerned stands still. Neither ends by itself. That it has no leader or is behind
 // is no fault: the others cure that.
 func (m *Member) storeFault() error {
+	if m.voter.now().Withheld {
+		return nil
+	}
 	if !m.server.JetStreamEnabled() {
 		return errors.New("JetStream has shut down, as it does when its disk is full")
 	}
@@ -62,6 +65,18 @@ func (m *Member) keepStoring(ctx context.Context) {
 }
 
 func (m *Member) revive(ctx context.Context) error {
+	m.voter.switching.Lock()
+	defer m.voter.switching.Unlock()
+	if m.voter.now().Withheld {
+		return errors.New("this node does not vote now")
+	}
+	if err := m.stopStoring(ctx); err != nil {
+		return err
+	}
+	return m.startStoring()
+}
+
+func (m *Member) stopStoring(ctx context.Context) error {
 	if err := m.server.ShutdownJetStream(); err != nil {
 		return err
 	}
@@ -72,6 +87,10 @@ func (m *Member) revive(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
+	return nil
+}
+
+func (m *Member) startStoring() error {
 	if err := checkStore(m.cfg); err != nil {
 		return err
 	}

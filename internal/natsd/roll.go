@@ -30,6 +30,8 @@ type rollCall struct {
 	Streams bool `json:"streams,omitempty"`
 	// Removing says that the caller takes a step of a removal.
 	Removing bool `json:"removing,omitempty"`
+	// Stamped says that the caller has stamped its store for the first time since its start.
+	Stamped bool `json:"stamped,omitempty"`
 }
 
 // report is a member's answer. Only the leader of a group knows how its followers stand.
@@ -46,6 +48,9 @@ type report struct {
 	Led        map[string]tally `json:"led,omitempty"`
 	Short      int              `json:"short,omitempty"`
 	Leaderless int              `json:"leaderless,omitempty"`
+	// Stuck counts, by [peerID], the groups that it leads in which a server does not catch up.
+	Stuck map[string]int `json:"stuck,omitempty"`
+	standing
 }
 
 // tally counts the streams that one server keeps.
@@ -81,7 +86,16 @@ func (m *Member) report(asked rollCall) report {
 	if now := time.Now(); asked.Removing {
 		m.removalAsked.Store(&now)
 	}
-	r := report{Node: m.cfg.Name, Zone: m.cfg.Cluster.Zone, Removed: m.removed()}
+	r := report{Node: m.cfg.Name, Zone: m.cfg.Cluster.Zone, Removed: m.removed(), standing: m.voter.now()}
+	if stuck := m.stuck.Load(); stuck != nil {
+		r.Stuck = *stuck
+	}
+	if asked.Stamped {
+		select {
+		case m.voter.wake <- struct{}{}:
+		default:
+		}
+	}
 	if !asked.Streams {
 		return r
 	}

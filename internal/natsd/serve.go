@@ -40,7 +40,12 @@ func (s *Server) Handlers(siteKey string) []api.Handler {
 	}
 	if m := s.Member(); m != nil {
 		handlers = append(handlers, api.On(api.ServerRemove, m.Remove),
-			api.On(api.ServerList, func(ctx context.Context, _ api.Nothing) (api.Servers, error) { return m.Servers(ctx) }))
+			api.On(api.ServerList, func(ctx context.Context, r api.ServerListRequest) (api.Servers, error) {
+				if r.Troubles {
+					return api.Servers{Troubles: m.Troubles()}, nil
+				}
+				return m.Servers(ctx)
+			}))
 	}
 	return handlers
 }

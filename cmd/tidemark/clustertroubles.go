@@ -1,0 +1,43 @@
+package main
+
+import (
+	"context"
+	"fmt"
+
+	"tidemark/internal/api"
+	"tidemark/internal/overview"
+)
+
+// serverWorries reports the NATS servers of a cluster that run and do not count, and the stores that they keep aside.
+func (s *client) serverWorries(ctx context.Context) []overview.Worry {
+	if !s.inEmbeddedCluster() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Details)
+	defer cancel()
+	all, _ := api.Call[api.Servers](ctx, s.bus.Conn(), api.ServerList, api.ServerListRequest{Troubles: true}) // a silent node is reported by itself
+	return troubleWorries(all.Troubles)
+}
+
+func troubleWorries(troubles []api.ServerTrouble) (found []overview.Worry) {
+	for _, t := range troubles {
+		worry := func(rank overview.Rank, message, do string) {
+			found = append(found, overview.Worry{Rank: rank, Attention: overview.Attention{What: t.Node, Message: message, Do: do}})
+		}
+		if t.Withheld != "" {
+			worry(overview.Broken, "its NATS server does not vote: "+t.Withheld, "start the other nodes: it then copies their streams")
+		}
+		if t.Stuck > 0 {
+			worry(overview.Broken, fmt.Sprintf("its NATS server is lagging and does not catch up (Raft groups: %d), so the loss of another node can stop the site", t.Stuck),
+				"check its disk and its log; if the disk works and all other nodes run, stop it, move nats/jetstream out of its data folder, and start it")
+		}
+		for _, folder := range t.Diverged {
+			worry(overview.Broken, "the site went on from a node with an older data folder, and may have lost what was acknowledged after that was copied; this node's NATS store of that time is in "+folder,
+				"check the images and settings that changed then, and the conflict images that status lists; then delete that folder")
+		}
+		for _, folder := range t.Older {
+			worry(overview.Noted, "it started from an older data folder, and has moved that NATS store to "+folder, "delete that folder when `tidemark cluster nodes` shows the node current")
+		}
+	}
+	return found
+}

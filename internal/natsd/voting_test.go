@@ -1,0 +1,86 @@
+package natsd
+
+import (
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+)
+
+func TestJudge(t *testing.T) {
+	// node is one that has stopped at stamp 100, as the others have, and starts.
+	node := func(name string, changes ...func(*report)) report {
+		r := report{Node: name, standing: standing{Withheld: true, Unproven: true, Witnessed: 100, stampNote: stampNote{Stamp: 100, Seen: map[string]stamp{}}}}
+		for _, other := range []string{"n1", "n2", "n3"} {
+			if other != name {
+				r.Seen[other], r.Members = 100, append(r.Members, peerID(other))
+			}
+		}
+		for _, change := range changes {
+			change(&r)
+		}
+		return r
+	}
+	witnessed := func(r *report) { r.Witnessed = 200 }
+	sawLater := func(r *report) { r.Seen["n1"], r.Seen["n2"] = 200, 200 }
+	sawN1Later := func(r *report) { r.Seen["n1"] = 200 }
+	votes := func(r *report) { r.Withheld = false }
+	leads := func(r *report) { r.Withheld, r.Leader, r.Peers = false, true, map[string]string{"a": "", "b": ""} }
+	empty := func(r *report) { r.standing = standing{Empty: true, Unproven: true, stampNote: stampNote{Stamp: 300}} }
+	released := func(r *report) { r.standing = standing{} }
+	wentBack := func(r *report) { r.Stamp, r.Unproven, r.Restarts = 300, false, []restart{{50, 300}} }
+	restarted := func(r *report) { r.Stamp, r.Unproven, r.Restarts = 300, false, []restart{{100, 300}} }
+	restored := func(r *report) { r.Restored = map[string]stamp{"n1": 100} }
+	for name, c := range map[string]struct {
+		all   roll // the first one decides
+		step  step
+		doubt doubt
+	}{
+		"alone":                       {roll{node("n1")}, withhold, noDoubt},
+		"alone and running":           {roll{node("n1", votes)}, vote, noDoubt},
+		"two start":                   {roll{node("n1"), node("n2")}, vote, noDoubt},
+		"beside an earlier release":   {roll{node("n1"), node("n2", released)}, vote, noDoubt},
+		"empty":                       {roll{node("n1", empty), node("n2", sawN1Later)}, vote, noDoubt},
+		"another has restarted":       {roll{node("n1"), node("n2", restarted, votes)}, vote, noDoubt},
+		"older by its witness":        {roll{node("n1", witnessed), node("n3", votes)}, withhold, older},
+		"older by another node":       {roll{node("n1"), node("n3", sawN1Later, votes)}, withhold, older},
+		"found older after its start": {roll{node("n1", votes), node("n3", sawN1Later)}, withhold, older},
+		"a leader without a majority": {roll{node("n1", witnessed), node("n3", leads)}, withhold, older},
+		"the others elect":            {roll{node("n1", witnessed), node("n2"), node("n3")}, withhold, older},
+		"the others have a leader":    {roll{node("n1", witnessed), node("n2", votes), node("n3", leads)}, renew, older},
+		"they are of an old release":  {roll{node("n1", witnessed), node("n2", released), node("n3", released, leads)}, renew, older},
+		"two are older":               {roll{node("n1"), node("n2"), node("n3", sawLater)}, renew, older},
+		"the other has gone first":    {roll{node("n1"), node("n2", empty), node("n3", sawLater)}, renew, older},
+		"the third is older still":    {roll{node("n1", witnessed), node("n2", witnessed), node("n3")}, restore, older},
+		"all are restored":            {roll{node("n1", witnessed), node("n2", witnessed), node("n3", witnessed)}, restore, older},
+		"the others have decided so":  {roll{node("n1", witnessed), node("n2", restored, votes), node("n3", leads)}, vote, noDoubt},
+		"one of them is missing":      {roll{node("n1", witnessed), node("n2", witnessed), node("n4", empty)}, withhold, older},
+		"another went back":           {roll{node("n1"), node("n2", wentBack, votes)}, withhold, diverged},
+		"and has elected a leader":    {roll{node("n1"), node("n2", wentBack, votes), node("n3", leads, func(r *report) { r.Seen["n2"] = 300 })}, renew, diverged},
+	} {
+		if v := c.all.judge(c.all[0]); v.step != c.step || v.doubt != c.doubt {
+			t.Errorf("%s: %+v", name, v)
+		}
+	}
+}
+
+func TestStuckFollowerIsReported(t *testing.T) {
+	var stalled stalls
+	var now time.Time
+	for i := range uint64(5) {
+		now = now.Add(stuckAfter / 4)
+		peers := map[string]server.RaftzGroupPeer{
+			peerID("stuck"): {LastReplicatedIndex: 9}, peerID("slow"): {LastReplicatedIndex: i}, peerID("idle"): {LastReplicatedIndex: 10}, peerID("dead"): {},
+		}
+		if early := stalled.stuck(now.Add(-time.Second)); len(early) > 0 {
+			t.Fatalf("after %d samples: %v", i, early)
+		}
+		stalled = stalled.next(map[string]server.RaftzGroup{
+			"led": {State: server.Leader.String(), Committed: 10, Peers: peers}, "followed": {State: server.Follower.String(), Committed: 20, Peers: peers},
+		}, now)
+	}
+	found := roll{{Node: "leader", Stuck: stalled.stuck(now)}, {Node: "stuck"}, {Node: "slow"}, {Node: "idle"}}.troubles()
+	if len(found) != 1 || found[0].Node != "stuck" || found[0].Stuck != 1 {
+		t.Errorf("%+v", found)
+	}
+}
