@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -156,7 +157,32 @@ func (n *nemesis) faults() map[string]strike {
 			cutPower(n.machines...)
 			n.cluster.start(n.cluster.nodes...)
 		},
+		"older": func(victim *machine) { n.comeBackOlder(victim.site) },
 	}
+}
+
+// comeBackOlder has a node return with an older folder, together with one that lacks what the two others acknowledged.
+func (n *nemesis) comeBackOlder(victim *site) {
+	c := n.cluster
+	others := c.but(victim)
+	at := n.random.IntN(len(others))
+	behind, current := others[at], others[1-at]
+	victim.kill()
+	restore := victim.backUp(n.t)
+	c.start(victim)
+	n.awaitWrites(c.nodes...)
+	behind.kill()
+	n.awaitWrites(victim, current)
+	victim.kill()
+	current.kill()
+	if restore(); n.random.IntN(2) == 0 {
+		victim.dropWitness()
+	}
+	behind.launch()
+	victim.launchUntil(notVoting, 1)
+	c.start(current)
+	victim.awaitReady(n.t)
+	runTool(n.t, "", "rm", "-r", filepath.Join(victim.data(), "nats", "aside"))
 }
 
 // round is one fault among working clients, and the judgement of what they saw.

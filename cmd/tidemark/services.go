@@ -6,6 +6,7 @@ import (
 	"tidemark/internal/front"
 	"tidemark/internal/front/ring"
 	"tidemark/internal/lease"
+	"tidemark/internal/natsd"
 	"tidemark/internal/program"
 	"tidemark/internal/vfs"
 	"tidemark/services/journal"
@@ -71,7 +72,7 @@ func (p *process) assemble(context.Context) error {
 			s = owner
 		case serviceReplayer:
 			follower := replayer.New(replayer.Deps{
-				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.guards.dialer,
+				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.guards.dialer, Lost: natsd.DivergedStores(p.natsDir()),
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability, FS: files, Timeouts: p.cfg.timeouts.Replayer,
 			})
 			p.exports = append(p.exports, follower.Exports())

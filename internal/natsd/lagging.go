@@ -3,7 +3,6 @@ package natsd
 import (
 	"context"
 	"maps"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -99,7 +98,7 @@ func (all roll) troubles() (found []api.ServerTrouble) {
 			}
 		}
 		for _, folder := range r.Aside {
-			if strings.HasPrefix(filepath.Base(folder), storeAsidePrefix+string(diverged)) {
+			if isDiverged(folder) {
 				t.Diverged = append(t.Diverged, folder)
 			} else {
 				t.Older = append(t.Older, folder)

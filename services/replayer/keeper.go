@@ -46,6 +46,7 @@ type keeper struct {
 	health   *health
 	mender   *mender
 	soft     *softMasters
+	lost     LostJournals
 	role     atomic.Pointer[events.Role]
 }
 
@@ -68,6 +69,7 @@ func (k *keeper) Run(ctx context.Context) {
 	defer stopStatus()
 	var telling sync.WaitGroup
 	telling.Go(func() { k.health.tell(ctx) })
+	salvage(ctx, k.dir, k.lost)
 	k.keepOpen(ctx)
 	k.dir.Cancel()
 	telling.Wait()

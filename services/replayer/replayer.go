@@ -38,6 +38,8 @@ type Deps struct {
 	Durability string
 	// FS holds the node's copies; nil is the operating system's.
 	FS vfs.FS
+	// Lost may be nil: there are none.
+	Lost LostJournals
 	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
 	Timeouts Timeouts
 }

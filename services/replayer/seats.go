@@ -47,7 +47,7 @@ func (s *Service) acquireCopy(ctx context.Context, r *events.AcquireRequested) (
 func (s *Service) newKeeper(r *events.AcquireRequested) *keeper {
 	dir := &directory{Directory: holder.NewDirectory(s.shared, r), configured: s.configured, timeouts: &s.deps.Timeouts}
 	standing, heads, role := newStanding(dir, s.line), newOwnerHeads(dir), r.Role
-	k := &keeper{dir: dir, standing: standing, heads: heads, soft: s.soft}
+	k := &keeper{dir: dir, standing: standing, heads: heads, soft: s.soft, lost: s.deps.Lost}
 	k.mender = &mender{dir: dir, standing: standing, heads: heads, links: s.links, lanes: s.lanes}
 	k.health = &health{
 		dir: dir, standing: standing, heads: heads, filling: &k.mender.filling,
@@ -82,7 +82,9 @@ func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (
 	if s.followers.Get(r.Directory) != nil {
 		return mark, fault.New(fault.Busy, "the files of %s here are the owner's now", dir.Name)
 	}
-	if err := removeSpare(ctx, &directory{Directory: dir, configured: s.configured, timeouts: &s.deps.Timeouts}); err != nil {
+	spare := &directory{Directory: dir, configured: s.configured, timeouts: &s.deps.Timeouts}
+	salvage(ctx, spare, s.deps.Lost)
+	if err := removeSpare(ctx, spare); err != nil {
 		return mark, err
 	}
 	position := dir.Position(events.Slave, events.Mark{})
