@@ -251,7 +251,7 @@ func (l *Log) Frozen() error {
 		return nil
 	}
 	return fmt.Errorf("append to %s: %w: %w", l.name, ErrFull, &space.FullError{
-		Where: l.bus.serverName(), Says: "answers, and stores nothing: its disk is full, or fails, as its log says; restart it when that is mended",
+		Where: l.bus.serverName(), Says: "answers, and stores nothing: its disk is full, or fails, as its log says; restart it when that is mended, unless it is embedded and only lacked room",
 	})
 }
 

@@ -41,7 +41,7 @@ func filesMax() uint64 {
 }
 
 // Connections returns how many there are, and how many there may be.
-func (s *Server) Connections() (open, limit int) { return s.server.NumClients(), s.limit }
+func (s *Server) Connections() (open, limit int) { return s.srv().NumClients(), s.limit }
 
 // insider connects the site's own services, however many others there are.
 type insider struct{ *Server }
@@ -51,13 +51,13 @@ func (s insider) InProcessConn() (net.Conn, error) {
 	if open, limit := s.Connections(); open >= limit {
 		s.makeRoom()
 	}
-	return s.server.InProcessConn()
+	return s.srv().InProcessConn()
 }
 
 // makeRoom ends the connections over a socket that came last. Those of peers and of the site's
 // other processes have been there for longer than what a flood consists of.
 func (s *Server) makeRoom() {
-	all, err := s.server.Connz(&server.ConnzOptions{Limit: s.limit, Sort: server.ByCid})
+	all, err := s.srv().Connz(&server.ConnzOptions{Limit: s.limit, Sort: server.ByCid})
 	if err != nil {
 		return // the server refuses, and is asked again
 	}
@@ -66,7 +66,7 @@ func (s *Server) makeRoom() {
 		if overSocket := c.Port != 0; !overSocket {
 			continue
 		}
-		if s.server.DisconnectClientByID(c.Cid) == nil { // else it has just ended
+		if s.srv().DisconnectClientByID(c.Cid) == nil { // else it has just ended
 			ended++
 		}
 		if ended == roomMade {

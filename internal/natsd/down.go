@@ -14,7 +14,7 @@ import (
 // Route returns the address at which the other servers of the cluster reach this one; empty if it is alone, or listens
 // at all addresses and none of its routes names one of them.
 func (s *Server) Route(ctx context.Context) string {
-	bound := s.server.ClusterAddr()
+	bound := s.srv().ClusterAddr()
 	if bound == nil {
 		return ""
 	}
@@ -43,7 +43,7 @@ func (s *Server) Route(ctx context.Context) string {
 // is frozen or cut off does not. Nobody is dialled while one of them is connected, so a server that runs is hardly
 // ever troubled.
 func (s *Server) OthersDown(ctx context.Context, route func(name string) string) bool {
-	if s.server.NumRoutes() > 0 {
+	if s.srv().NumRoutes() > 0 {
 		return false
 	}
 	names, known := s.otherMembers()
@@ -53,7 +53,7 @@ func (s *Server) OthersDown(ctx context.Context, route func(name string) string)
 // otherMembers names the other servers that have a vote in the cluster, connected or not.
 func (s *Server) otherMembers() (names []string, all bool) {
 	const metaGroup = "_meta_"
-	accounts := s.server.Raftz(&server.RaftzOptions{GroupFilter: metaGroup})
+	accounts := s.srv().Raftz(&server.RaftzOptions{GroupFilter: metaGroup})
 	if accounts == nil {
 		return nil, false
 	}

@@ -115,7 +115,7 @@ func (l *local) answer(offers func() offer) error {
 // secure returns what the server's streams hold, after syncing it: what a replica has caught up with
 // is in no log of its group, and is not synced as it comes.
 func (s *Server) secure() (map[string]extent, error) {
-	info, err := s.server.Jsz(&server.JSzOptions{Account: account, Accounts: true, Streams: true})
+	info, err := s.srv().Jsz(&server.JSzOptions{Account: account, Accounts: true, Streams: true})
 	if err != nil {
 		return nil, err
 	}
@@ -212,7 +212,7 @@ func scout(ctx context.Context, cfg Config) error {
 			return waits
 		}
 		neighbours, err := cfg.Cluster.neighbours(ctx, cfg.Name)
-		return cmp.Or(err, misfit(neighbours, cfg.Name, s.server.ID()), fmt.Errorf("%w %q", waits, absent(neighbours)))
+		return cmp.Or(err, misfit(neighbours, cfg.Name, s.srv().ID()), fmt.Errorf("%w %q", waits, absent(neighbours)))
 	})
 }
 

@@ -22,7 +22,7 @@ func (s *Server) Healthy() error {
 }
 
 func (s *Server) faults() []server.HealthzError {
-	return s.server.Healthz(&server.HealthzOptions{Details: true}).Errors
+	return s.srv().Healthz(&server.HealthzOptions{Details: true}).Errors
 }
 
 // lostStreams returns the streams that a server which has just started could not recover.

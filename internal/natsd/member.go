@@ -93,7 +93,7 @@ func enrol(ctx context.Context, cfg Config) (*Member, error) {
 
 // attend answers the other members, and looks after a server that runs, until stop is called.
 func (m *Member) attend(ctx context.Context, s *Server) (err error) {
-	m.server = s.server
+	m.server = s.srv()
 	if !m.server.ReadyForConnections(2 * addressTime) { // its routes begin in the background
 		return fmt.Errorf("NATS server does not listen for other nodes on %s: its log says why", m.cfg.Cluster.Listen)
 	}

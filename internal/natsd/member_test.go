@@ -172,7 +172,7 @@ func TestMemberReturnsAfterItsStoreFailed(t *testing.T) {
 	t.Parallel()
 	servers := members(t, "", "", "")
 	failing := servers[2]
-	if id := failing.server.Node(); id != peerID("n3") {
+	if id := failing.srv().Node(); id != peerID("n3") {
 		t.Fatalf("NATS calls n3 %s, not %s", id, peerID("n3"))
 	}
 	nc, err := nats.Connect("", failing.InProcess())
@@ -197,7 +197,7 @@ func TestMemberReturnsAfterItsStoreFailed(t *testing.T) {
 		_, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: "S", Subjects: []string{"s"}, Replicas: Replicas})
 		return err
 	})
-	if err := failing.server.ShutdownJetStream(); err != nil {
+	if err := failing.srv().ShutdownJetStream(); err != nil {
 		t.Fatal(err)
 	}
 	if err := failing.Healthy(); err == nil || !strings.Contains(err.Error(), "shut down") {

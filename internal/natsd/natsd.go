@@ -19,6 +19,7 @@
 // contract: the server may rewrite the oldest block without syncing it, see [Server.Trimmed].
 // After a power cut a journal may have a hole where one unsynced block ends and the next
 // begins; [Start] mends it, see torn.go. Then it carries front logs into their journals, see front.go.
+// A server that is alone restarts by itself when a shortage has frozen a stream and is over, see restart.go.
 //
 // # What the server would destroy
 //
@@ -64,6 +65,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -125,10 +127,11 @@ type Config struct {
 	// Cluster is nil for a server that is alone.
 	Cluster *Cluster
 
-	member   *Member      // of Cluster, once it is enrolled
-	scouting bool         // it runs without JetStream: see scout
-	unheard  bool         // it runs without a listener: see recoverRings
-	rings    *ring.Folder // set when it starts
+	member   *Member       // of Cluster, once it is enrolled
+	scouting bool          // it runs without JetStream: see scout
+	unheard  bool          // it runs without a listener: see recoverRings
+	rings    *ring.Folder  // set when it starts
+	frozen   chan struct{} // signalled when a shortage freezes a stream; nil: nobody waits for that
 }
 
 func (cfg Config) connections() int { return cmp.Or(cfg.Connections, connectionsFor(filesMax())) }
@@ -149,7 +152,7 @@ func (cfg Config) withRings() Config {
 
 // Server is an embedded NATS server.
 type Server struct {
-	server *server.Server
+	server atomic.Pointer[server.Server] // replaced by a restart: see restart.go
 	cfg    Config
 	own    *keys.Key // of this process's connections
 	door   *door
@@ -157,7 +160,11 @@ type Server struct {
 	files  *streamFiles
 	limit  int             // of connections
 	lost   map[string]bool // streams that were not recovered at the start
+
+	stopRestarter func() // nil if there is none
 }
+
+func (s *Server) srv() *server.Server { return s.server.Load() }
 
 // Start runs a server and returns once it takes connections and its way of syncing
 // was proven. An address that stays taken is a [syscall.EADDRINUSE].
@@ -176,7 +183,12 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	if err := recoverRings(ctx, cfg); err != nil {
 		return nil, err
 	}
-	return startWith(ctx, cfg, func(*Server) {})
+	cfg.frozen = make(chan struct{}, 1)
+	s, err := startWith(ctx, cfg, func(*Server) {})
+	if err == nil {
+		s.startRestarter(ctx)
+	}
+	return s, err
 }
 
 // startWith is Start; prepare is called before the probe.
@@ -231,7 +243,8 @@ func run(ctx context.Context, cfg Config) (*Server, error) {
 func running(srv *server.Server, cfg Config, own *keys.Key, door *door) *Server {
 	files := newStreamFiles(streamsFolder(cfg.Dir), filepath.Join(cfg.Dir, promisedFolder))
 	files.fsync = cfg.fsync()
-	s := &Server{server: srv, cfg: cfg.withRings(), own: own, door: door, sync: cfg.Sync, files: files, limit: cfg.connections()}
+	s := &Server{cfg: cfg.withRings(), own: own, door: door, sync: cfg.Sync, files: files, limit: cfg.connections()}
+	s.server.Store(srv)
 	s.lost = s.lostStreams()
 	return s
 }
@@ -293,7 +306,7 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 func (s *Server) SyncMode() SyncMode { return s.sync }
 
 // URL returns where clients reach the server.
-func (s *Server) URL() string { return s.server.ClientURL() }
+func (s *Server) URL() string { return s.srv().ClientURL() }
 
 // InProcess returns an option that connects a client without a socket, as the process's own
 // user, who may do everything.
@@ -317,7 +330,7 @@ func (s *Server) Key() *keys.Key {
 }
 
 // Dial connects somebody who speaks NATS' protocol without a socket, and comes in with Key.
-func (s *Server) Dial() (net.Conn, error) { return s.server.InProcessConn() }
+func (s *Server) Dial() (net.Conn, error) { return s.srv().InProcessConn() }
 
 // Stop shuts the server down and waits until its files are closed. A member first hands the groups that it leads to
 // others, so that they need no election.
@@ -325,7 +338,10 @@ func (s *Server) Stop() {
 	if m := s.Member(); m != nil {
 		m.stop()
 	}
-	shutDown(s.server)
+	if s.stopRestarter != nil {
+		s.stopRestarter()
+	}
+	shutDown(s.srv())
 }
 
 // shutDown also takes the log away: the server does not wait for all its goroutines, and its health check would
@@ -340,10 +356,11 @@ func shutDown(srv *server.Server) {
 type serverLog struct {
 	log    *slog.Logger
 	limits *limits
+	frozen chan<- struct{}
 }
 
 func newServerLog(cfg Config) serverLog {
-	return serverLog{cfg.Log, &limits{log: cfg.Log, connections: cfg.connections(), told: map[string]time.Time{}}}
+	return serverLog{cfg.Log, &limits{log: cfg.Log, connections: cfg.connections(), told: map[string]time.Time{}}, cfg.frozen}
 }
 
 func (l serverLog) Noticef(format string, v ...any) {
@@ -358,6 +375,12 @@ func (l serverLog) Warnf(format string, v ...any) {
 func (l serverLog) Fatalf(format string, v ...any) { l.Errorf(format, v...) }
 func (l serverLog) Errorf(format string, v ...any) {
 	detail := fmt.Sprintf(format, v...)
+	if frozenByShortage(detail) {
+		select {
+		case l.frozen <- struct{}{}:
+		default:
+		}
+	}
 	if l.limits.tell(detail) || l.limits.tellOfRoute(detail) {
 		return
 	}

@@ -253,9 +253,9 @@ func TestStoppedServerLogsNothingMore(t *testing.T) {
 	cfg := config(t.TempDir())
 	cfg.Log = slog.New(slog.NewTextHandler(&log, nil))
 	s := start(t, cfg)
-	s.server.Warnf("in time")
+	s.srv().Warnf("in time")
 	s.Stop()
-	s.server.Warnf("too late")
+	s.srv().Warnf("too late")
 	if said := log.String(); !strings.Contains(said, "in time") || strings.Contains(said, "too late") {
 		t.Errorf("the log says:\n%s", said)
 	}

@@ -126,7 +126,7 @@ func TestErasHaveClustersOfDifferentNames(t *testing.T) {
 	if err := (rescueNote{Era: want}).write(cfg); err != nil {
 		t.Fatal(err)
 	}
-	if name, got := splitEra(start(t, cfg).server.ClusterName()); name != clusterName(cfg.Cluster.Name) || got != want {
+	if name, got := splitEra(start(t, cfg).srv().ClusterName()); name != clusterName(cfg.Cluster.Name) || got != want {
 		t.Errorf("cluster %s, era %v", name, got)
 	}
 }

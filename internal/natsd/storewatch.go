@@ -63,7 +63,7 @@ func (w *storeWatch) end() error {
 // ReadFailure returns the last error of the system that the running server has met in reading a block. Its clients
 // are told only that a message is missing, so after such an error a missing message proves no damage.
 func (s *Server) ReadFailure() error {
-	w, ok := s.server.Logger().(*storeWatch)
+	w, ok := s.srv().Logger().(*storeWatch)
 	if !ok {
 		return nil
 	}

@@ -65,9 +65,12 @@ func newDoor(cfg Config, own *keys.Key) *door {
 
 // open has the door ask a server who is in.
 func (d *door) open(s *server.Server) {
+	d.changing.Lock()
+	defer d.changing.Unlock()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.server = s
+	clear(d.in) // after a restart the numbers of connections begin again
 }
 
 func byKey(users []access.User) map[string]access.User {

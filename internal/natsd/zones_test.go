@@ -71,7 +71,7 @@ func TestReplicasGoToDifferentZones(t *testing.T) {
 	})
 	leaver := servers[Replicas]
 	until(t, "the server that is to leave leads, and so is not expelled while it runs", func(ctx context.Context) error {
-		if leaver.server.JetStreamIsLeader() {
+		if leaver.srv().JetStreamIsLeader() {
 			return nil
 		}
 		to := server.JSApiLeaderStepdownRequest{Placement: &server.Placement{Preferred: "n4"}}

@@ -1,0 +1,97 @@
+package natsd
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+func TestOnlyAShortageRestartsTheServer(t *testing.T) {
+	t.Parallel()
+	for line, want := range map[string]bool{
+		"JetStream stream 'A > B' critical write error: write 1.blk: no space left on device": true,
+		"Filestore [B] Critical write error: open 2.blk: disk quota exceeded":                 true,
+		"Filestore [B] Critical write error: write 1.blk: file too large":                     true,
+		"Filestore [B] Critical write error: write 1.blk: input/output error":                 false,
+		"Error writing the index: no space left on device":                                    false,
+	} {
+		if frozenByShortage(line) != want {
+			t.Errorf("%q: want %v", line, want)
+		}
+	}
+}
+
+func TestFrozenStreamStoresAgainWhenTheDiskHasRoom(t *testing.T) {
+	t.Parallel()
+	for name, auth := range map[string]bool{"open": false, "with users": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			cfg := config(t.TempDir())
+			cfg.Auth = auth
+			if err := syscall.Mount("tmpfs", cfg.Dir, "tmpfs", 0, "mode=0700,size=32m"); err != nil {
+				t.Skipf("SKIPPED: no small file system can be mounted here: %v", err)
+			}
+			t.Cleanup(func() { _ = syscall.Unmount(cfg.Dir, syscall.MNT_DETACH) }) // else removing the folder fails
+			freezeAndThaw(t, start(t, cfg))
+		})
+	}
+}
+
+func freezeAndThaw(t *testing.T, s *Server) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	until := func(what string, done func() bool) {
+		t.Helper()
+		for tick := time.Tick(10 * time.Millisecond); !done(); <-tick {
+			if ctx.Err() != nil {
+				t.Fatalf("never: %s", what)
+			}
+		}
+	}
+	c, url, data := connect(t, s), s.URL(), bytes.Repeat([]byte("data"), 64<<10)
+	if _, err := c.js.Publish(ctx, testSubject, data); err != nil {
+		t.Fatal(err)
+	}
+	hog := filepath.Join(s.cfg.Dir, "hog")
+	if err := os.WriteFile(hog, make([]byte, 32<<20), 0o600); !errors.Is(err, syscall.ENOSPC) {
+		t.Fatalf("fill the disk: %v", err)
+	}
+	if err := errors.Join(os.Truncate(hog, 31<<20+600<<10), c.nc.PublishMsg(&nats.Msg{Subject: testSubject, Data: data})); err != nil {
+		t.Fatal(err) // there is room for a part of it
+	}
+	until("the stream freezes", func() bool { return s.Healthy() != nil })
+
+	if err := os.Remove(hog); err != nil {
+		t.Fatal(err)
+	}
+	until("the server is healthy", func() bool { return s.Healthy() == nil })
+	nc, err := nats.Connect(url, s.InProcess())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer nc.Close()
+	js, _ := jetstream.New(nc) // it fails only for options
+	ack, err := js.Publish(ctx, testSubject, data)
+	if err = errors.Join(err, s.Sync(ctx, testStream)); err != nil || s.URL() != url {
+		t.Fatalf("at %s, formerly %s: %v", s.URL(), url, err)
+	}
+	stream, err := js.Stream(ctx, testStream)
+	for sequence := uint64(1); err == nil && sequence <= ack.Sequence; sequence++ {
+		var m *jetstream.RawStreamMsg
+		if m, err = stream.GetMsg(ctx, sequence); err == nil && !bytes.Equal(m.Data, data) {
+			t.Errorf("message %d has changed", sequence)
+		}
+	}
+	if err != nil {
+		t.Error(err)
+	}
+}
