@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/bus"
 	"tidemark/internal/fault"
 	"tidemark/internal/replica"
+	"tidemark/internal/space"
 	"tidemark/internal/tail"
 )
 
@@ -225,6 +226,9 @@ func (p *Past) clone(ctx context.Context, r api.PastCloneRequest, tell func(api.
 	folder := d.Service.Node.ReplicaDir(r.Into)
 	if there, err := d.Service.FS.Exists(folder); there || err != nil {
 		return api.Nothing{}, err
+	}
+	if err := d.Service.Bus.Room(space.Data); err != nil { // it takes files even if nothing is replayed
+		return api.Nothing{}, fault.New(fault.NoSpace, "there is no room for a clone of %s: %w", d.Name, err)
 	}
 	fork, at, err := p.Fork(ctx, r.Position, folder, replica.Identity{Directory: r.Into, Name: r.Name, History: string(r.Into)}, tell)
 	if err != nil {

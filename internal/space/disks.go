@@ -54,13 +54,17 @@ func FullDisk(err error) string {
 // room, it names the disk as a [*FullError] does: something else may fill a disk faster than
 // anybody looks.
 func Named(err error, folder string) error {
-	if FullDisk(err) != "" || !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
-		return err
-	}
 	full := &FullError{Where: "the disk of " + folder, Says: "is full"}
-	if errors.Is(err, syscall.EDQUOT) {
+	switch {
+	case err == nil, FullDisk(err) != "":
+		return err
+	case errors.Is(err, syscall.EDQUOT):
 		full.Says += ": a quota is used up"
-	} else if _, stat, err := statNearest(folder); err == nil && stat.Files > 0 && stat.Ffree == 0 {
+	case errors.Is(err, syscall.EFBIG) && fileSizeLimit() != noLimit:
+		full.Says = "cannot be written beyond the file size limit of the process"
+	case !errors.Is(err, syscall.ENOSPC):
+		return err
+	case noInodeFree(folder):
 		full.Says += ": no inode is free"
 	}
 	return fmt.Errorf("%w: %w", full, err)

@@ -65,11 +65,26 @@ func (f *folderLimits) look() ([]Limit, error) {
 	if f.quotas {
 		limits = append(limits, quotasOf(folder)...)
 	}
-	var size unix.Rlimit
-	if unix.Getrlimit(unix.RLIMIT_FSIZE, &size) == nil && size.Cur < math.MaxInt64 {
-		limits = append(limits, Limit{Unit: FileSize, Free: size.Cur, Total: max(FileSizeMin, f.largestFile(size.Cur))})
+	if size := fileSizeLimit(); size != noLimit {
+		limits = append(limits, Limit{Unit: FileSize, Free: size, Total: max(FileSizeMin, f.largestFile(size))})
 	}
 	return limits, nil
+}
+
+const noLimit = math.MaxInt64
+
+// fileSizeLimit returns how large this process may make a file.
+func fileSizeLimit() uint64 {
+	var size unix.Rlimit
+	if unix.Getrlimit(unix.RLIMIT_FSIZE, &size) != nil {
+		return noLimit
+	}
+	return min(size.Cur, noLimit)
+}
+
+func noInodeFree(folder string) bool {
+	_, stat, err := statNearest(folder)
+	return err == nil && stat.Files > 0 && stat.Ffree == 0
 }
 
 // takesFile reports whether a file can be created in a folder.

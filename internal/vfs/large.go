@@ -1,6 +1,7 @@
 package vfs
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -35,6 +36,8 @@ type Large struct {
 	name  string
 	mu    sync.Mutex // held while files are added
 	parts atomic.Pointer[parts]
+
+	sizeLimit func() uint64 // of the process
 }
 
 // parts are the files of a Large. They are never changed, but replaced by more.
@@ -66,7 +69,7 @@ func OpenLarge(fsys FS, name string, layout Layout) (*Large, error) {
 }
 
 func newLarge(fsys FS, name string, p *parts) *Large {
-	f := &Large{fs: fsys, name: name}
+	f := &Large{fs: fsys, name: name, sizeLimit: fileSizeLimit}
 	f.parts.Store(p)
 	return f
 }
@@ -294,8 +297,11 @@ func (f *Large) extend(count int) error {
 // divided decides what to do about the error of a write: if the one file that there was
 // cannot grow, it gets others beside it, and again says that the write is to be repeated.
 func (f *Large) divided(err error) (again bool, _ error) {
-	if err == nil || !errors.Is(err, ErrTooLarge) || f.parts.Load().span != 0 {
+	if !errors.Is(err, ErrTooLarge) {
 		return false, err
+	}
+	if limited := f.limited(); limited != nil || f.parts.Load().span != 0 {
+		return false, cmp.Or(limited, err)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
