@@ -128,7 +128,7 @@ func TestRescue(t *testing.T) {
 
 // TestRescueOfALaggingNode rescues a node that missed a take-over and its writes. A replica and a gateway saw them.
 func TestRescueOfALaggingNode(t *testing.T) {
-	sitetest.Long(t)
+	sitetest.Medium(t)
 	t.Parallel()
 	c := newCluster(t, "east")
 	c.start(c.nodes...)
