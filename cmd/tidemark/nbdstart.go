@@ -56,11 +56,12 @@ func (p *process) serveNBD(ctx context.Context) error {
 		serving, stop := context.WithCancel(context.WithoutCancel(ctx))
 		ended := make(chan error, 1)
 		go func() { ended <- server.Serve(serving, l) }()
-		p.undo = append(p.undo, func() { stop(); _ = <-ended }) // the error of the start is the one to report
+		wait := sync.OnceValue(func() error { return <-ended })
+		p.undo = append(p.undo, func() { stop(); _ = wait() }) // the error of the start is the one to report
 		p.nbdActors = append(p.nbdActors, actor{"NBD on " + l.Addr().String(), func(ctx context.Context) error {
 			start()
 			defer context.AfterFunc(ctx, stop)()
-			return <-ended
+			return wait()
 		}, p.cfg.timeouts.NBDStop})
 	}
 	return nil
