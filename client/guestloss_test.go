@@ -6,6 +6,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/line"
+	"tidemark/internal/sitetest"
 )
 
 func TestReplayNeedsItsBase(t *testing.T) {
@@ -77,6 +78,7 @@ func TestLossReachesAnIdleSession(t *testing.T) {
 }
 
 func TestLossIsRememberedUntilItWasTold(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	_, h := loseClosedWrite(t, func(*host) {})
 	h.connect().disconnect() // it has got no error

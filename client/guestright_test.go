@@ -8,6 +8,7 @@ import (
 )
 
 func TestRightOutlastsABrokenConnection(t *testing.T) {
+	sitetest.Medium(t)
 	sitetest.SetTimeouts(t, soonAway)
 	t.Parallel()
 	s := withImage(t)

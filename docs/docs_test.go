@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/sitetest"
 )
 
 const root = ".."
@@ -322,6 +323,7 @@ func commandsIn(lines []string) [][]string {
 }
 
 func TestCommandsExist(t *testing.T) {
+	sitetest.Medium(t)
 	line := build(t)
 	checked := 0
 	for name, text := range documents(t) {

@@ -307,6 +307,7 @@ func search(t *testing.T, where string, text []byte, secrets map[string]string) 
 // that service, at a server that one of them embeds. What a service needs and may not is an error
 // in its log, and fails the test.
 func TestGuardedProcesses(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, "east")
 	s.creds = filepath.Join(s.data(), "operator.nk")

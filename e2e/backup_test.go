@@ -155,6 +155,7 @@ func TestNightlyBackup(t *testing.T) {
 
 // TestDirtyBitmapAtBothSites asks an image and its snapshot, at the primary and at a replica.
 func TestDirtyBitmapAtBothSites(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	need(t, "qemu-img", "qemu-io", "nbdinfo")
 	const image, since = "vms/db/disk", "día 1: a,b"

@@ -207,6 +207,7 @@ func TestRefusals(t *testing.T) {
 
 // TestJSONKeys checks that what programs read keeps its keys.
 func TestJSONKeys(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := startSite(t, "east")
 	s.createImage("vms/disk", "8MiB")

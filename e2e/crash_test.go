@@ -11,6 +11,7 @@ import (
 // TestCrashAfterFlush kills a site right after a flush was answered, on a connection
 // other than the one that wrote: multi-conn is a promise.
 func TestCrashAfterFlush(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := startSite(t, "east")
 	s.createImage("vms/disk", "16MiB")

@@ -10,6 +10,7 @@ import (
 // TestPromoteRefused checks that a directory is not taken from a primary that is there,
 // unless by force. It fails without life.mayClaim's check of the last tag.
 func TestPromoteRefused(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	east, west := pair(t)
 	east.createImage("vms/prod/a", "8MiB")

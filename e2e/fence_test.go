@@ -93,6 +93,7 @@ func journalOf(s *site, dir string) string {
 // It fails when the writer appends without an expected last sequence
 // (internal/bus/log.go).
 func TestPausedOwner(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s, owner := fencedSite(t)
 	s.createImage("vms/prod/a", "16MiB")

@@ -111,6 +111,7 @@ func (s *site) demandHolds(image string, texts ...string) {
 
 // TestGatewayComesBackToAnotherWriter cuts off a gateway that has answered writes, and has another write the same blocks.
 func TestGatewayComesBackToAnotherWriter(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.ClientAway = 2 * time.Second })
 	r := newRemote(t, "--cache", "writeback")
@@ -214,6 +215,7 @@ func (r *remote) strandWrite(text string) *net.UnixConn {
 
 // TestGatewayLosesPatience keeps the owner away for longer than --patience. The session outlasts that.
 func TestGatewayLosesPatience(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	r := newRemote(t, "--patience", "1s")
 	began := time.Now()

@@ -72,6 +72,7 @@ func kills() []kill {
 //
 // TIDEMARK_E2E_LONG=30m lets it run for so long.
 func TestKill(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	newKiller(t, sectors()).run(killCycles)

@@ -6,9 +6,11 @@ import (
 	"time"
 
 	"tidemark/internal/api"
+	"tidemark/internal/sitetest"
 )
 
 func TestRestoreAndCloneShowTheMomentChosen(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := startSite(t, "east")
 	s.createImage("vms/db/disk", "1MiB")

@@ -106,6 +106,7 @@ func incompressible(n int) []byte {
 }
 
 func TestIncompleteReplicaSaysSo(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	east, west, wire := linkedPair(t)
 	wire.rate.Store(64 << 10)
@@ -123,6 +124,7 @@ func TestIncompleteReplicaSaysSo(t *testing.T) {
 }
 
 func TestDemoteSaysWhomItAffects(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	east, _ := pair(t)
 	east.createImage("vms/a/disk", "1MiB")

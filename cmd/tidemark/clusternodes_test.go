@@ -83,6 +83,7 @@ func TestEachOutsideServerMustSync(t *testing.T) {
 }
 
 func TestQuorumAtAnOutsideCluster(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	routes := newNodeFolders(t, 3).routes
 	var urls, monitors []string

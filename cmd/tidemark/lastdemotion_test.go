@@ -3,12 +3,15 @@ package main
 import (
 	"strings"
 	"testing"
+
+	"tidemark/internal/sitetest"
 )
 
 // A promotion needs the latest demotion. East is demoted; west is promoted, written and demoted,
 // and east has not followed that. East's journal ends with a demotion, but not with the latest
 // one.
 func TestPromotionNeedsTheLastDemotion(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	data := t.TempDir()
 	p := &twoSites{

@@ -89,6 +89,7 @@ func TestWithoutASite(t *testing.T) {
 
 // TestCommands runs the scripts that talk to a site.
 func TestCommands(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	site := startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "n1")
 	t.Run("scripts", func(t *testing.T) { // returns when all of them have ended

@@ -114,6 +114,7 @@ func TestNodeCannotBegin(t *testing.T) {
 
 // The map shows real nodes as they join and leave.
 func TestNodesComeAndGo(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	site := siteUnderTest{startServe(t, "--data", t.TempDir(), "--site", "east", "--services", "policy,notifier")}
 	site.run(t, "", "pool", "create", "vms")

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"tidemark/internal/nbdclient"
+	"tidemark/internal/sitetest"
 )
 
 func TestServeKeepsWhatItHasAcknowledged(t *testing.T) {
@@ -188,6 +189,7 @@ func startOutside(t *testing.T, syncAlways bool, users ...*server.User) *server.
 }
 
 func TestOutsideServerMustProveThatItSyncs(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	good, goodMonitor := outsideServer(t, true)
 	lazy, lazyMonitor := outsideServer(t, false)

@@ -319,6 +319,7 @@ func believesNothing(t *testing.T, b *bus.Bus, l *bus.Log, subject string, end u
 
 // TestClusterLosesAServer: a client of the server that ends goes on at another, and so does a durable place.
 func TestClusterLosesAServer(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	sites := sitetest.StartCluster(t, "east", 3)
 	urls := []string{sites[0].Node.URL, sites[1].Node.URL, sites[2].Node.URL}

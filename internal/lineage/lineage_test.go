@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/sitetest"
 	"tidemark/internal/sitetest/seeded"
 )
 
@@ -40,6 +41,7 @@ func (w *world) failOver(from, to int) {
 // Twenty rounds of fail-over and fail-back, with writes and without, are no split brain at any
 // moment, wherever the follower stands.
 func TestTwentyRoundsAreNoSplitBrain(t *testing.T) {
+	sitetest.Medium(t)
 	for _, writes := range []int{0, 3} {
 		for seed := range seeded.Each(t, 50) {
 			w := newWorld(seed, 2)

@@ -101,6 +101,7 @@ func (r *historyRig) demand(what string, least, most uint64) {
 }
 
 func TestHistoryHasRoomOfItsOwn(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	r := newHistoryRig(t)
 	r.write(96) // more than its limit and the first grant

@@ -116,6 +116,7 @@ func TestGatewayReadsWhileACachedWriteFindsNoRoom(t *testing.T) {
 
 // Each write that fails ends a pipe, and with it the calls that are under way.
 func TestGatewayReadsFlushesAndOpensBetweenWritesThatFindNoRoom(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	o, dev := startFullOwner(t, space.Data, false)
 	o.full.Store(true)

@@ -158,6 +158,7 @@ func (c *chaos) begin() {
 // A replica equals its primary after random writes, resizes, snapshots and metadata changes,
 // whether they come before, during or after the first sync.
 func TestReplicaHoldsWhatItsOwnerHolds(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")

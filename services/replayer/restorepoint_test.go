@@ -91,6 +91,7 @@ func TestCopyWithoutTheRestorePointIsPromotedByForce(t *testing.T) {
 }
 
 func TestCopyWithoutTheRestorePointFetchesWhatDiffers(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	const differs = jobImageSize / 2
 	east, west, want, _ := restoredWithoutThePoint(t, events.DirectoryConfigured{Delay: time.Hour})

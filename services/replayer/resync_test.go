@@ -151,6 +151,7 @@ func splitBrain(t testing.TB, images int, size uint64) (east, west *party, rng *
 // After a split brain the side that is told to gives up what it has, and only what differs
 // travels.
 func TestResyncAfterSplitBrain(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	const size = 64 << 20
 	east, west, rng := splitBrain(t, 1, size)
