@@ -21,6 +21,9 @@ const (
 	// only startRollTime for the answers.
 	startRollEvery = 50 * time.Millisecond
 	startRollTime  = 500 * time.Millisecond
+	// degradedRollEvery is how often stores are stamped while a member is away, and a write depends on each of the others.
+	// A copy of a folder that is younger than that is not recognized.
+	degradedRollEvery = 500 * time.Millisecond
 	// storeAsidePrefix begins the name of a whole store in asideFolder. The doubt and the time follow.
 	storeAsidePrefix = "store-"
 )
@@ -199,8 +202,11 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 		if !admitted {
 			_, _ = m.callRoll(ctx, rollCall{Stamped: true}) // who misses it calls the roll soon
 			v.mu.Lock()
-			defer v.mu.Unlock()
 			v.admitted = true
+			v.mu.Unlock()
+		}
+		if len(all) <= len(meta.Peers) {
+			return degradedRollEvery
 		}
 	case !admitted:
 		return startRollEvery

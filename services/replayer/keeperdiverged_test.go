@@ -89,7 +89,7 @@ func (p *party) alarms() (overview.Reports, []overview.Worry) {
 	return reports, reports.Worries()
 }
 
-// awaitKept waits until the node has a new copy, and returns the export that its one alarm names.
+// awaitKept waits until the node has a new copy, and returns the export that its first alarm names.
 func (p *party) awaitKept(owner *party) string {
 	p.t.Helper()
 	sitetest.Eventually(p.t, "the new copy is level", func() bool {
@@ -100,7 +100,7 @@ func (p *party) awaitKept(owner *party) string {
 		p.t.Error("the new copy differs from the owner's")
 	}
 	reports, worries := p.alarms()
-	if len(worries) != 1 || !worries[0].Rank.Critical() {
+	if len(worries) == 0 || !worries[0].Rank.Critical() || len(reports.Diverged) != 1 {
 		p.t.Fatalf("alarms: %+v", worries)
 	}
 	export := "vms/prod/" + reports.Diverged[0].Images[0]
@@ -119,6 +119,9 @@ func TestDivergedCopyIsKept(t *testing.T) {
 	if !bytes.Equal(n2.read(export), lost) {
 		t.Errorf("%s lacks the lost write", export)
 	}
+	if _, worries := n2.alarms(); len(worries) != 1 {
+		t.Errorf("an image that has not changed is reported: %+v", worries)
+	}
 
 	n2.unseat(true)
 	n2.seat(events.Master)
@@ -136,6 +139,53 @@ func TestDivergedCopyIsKept(t *testing.T) {
 	n2.copyOf(n1)
 	if _, worries := n2.alarms(); len(worries) > 0 {
 		t.Errorf("after its removal: %+v", worries)
+	}
+}
+
+// heldMessages is a journal as a node had it, by sequence.
+type heldMessages map[uint64][]byte
+
+func (heldMessages) Has(string) bool { return true }
+
+func (h heldMessages) Read(_ string, from uint64, f func(uint64, []byte) error) (err error) {
+	for ; h[from] != nil && err == nil; from++ {
+		err = f(from, h[from])
+	}
+	return err
+}
+
+// A killed copy shows only its last checkpoint, and the site's journal has lost what followed.
+func TestKilledDivergedCopyIsKept(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	for name, salvaged := range map[string]bool{"with its journal": true, "without": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			held := heldMessages{}
+			n1, n2, lost := lostWrite(t, func(n2 *party, write func()) {
+				n2.unseat(false)
+				n2.seat(events.Master)
+				write()
+				own := n2.follower.keepers.Get(n2.id).standing.copy()
+				for sequence := own.Tail.LastSequence(); sequence > 0; sequence-- {
+					if m, err := own.Journal.Get(t.Context(), sequence); err == nil { // the oldest are trimmed
+						held[sequence] = m.Data
+					}
+				}
+				killed := n2.frozen()
+				n2.unseat(false)
+				killed()
+			})
+			if salvaged {
+				n2.follower.deps.Lost = held
+			}
+			n2.seat(events.Master)
+			export := n2.awaitKept(n1)
+			reports, _ := n2.alarms()
+			if partial := reports.Diverged[0].Partial; partial && salvaged || !partial && !bytes.Equal(n2.read(export), lost) {
+				t.Errorf("%s lacks the lost write: %+v", export, reports.Diverged)
+			}
+		})
 	}
 }
 
