@@ -25,6 +25,9 @@ const (
 	recordMax     = 32 << 20
 	headersFlag   = 1 << 31 // in the length
 	sectorBytes   = 512
+
+	// compressedMagic begins a block of a stream with compression, which the server never cuts off.
+	compressedMagic = "cmp\x01"
 )
 
 // keyedHash returns the server's checksum for the files that a name stands for.
@@ -36,6 +39,9 @@ func keyedHash(name string) hash.Hash {
 
 // soundBytes returns the length of the valid records at the start of a stream's block. The server cuts off the rest.
 func soundBytes(stream string, number uint64, block []byte) int {
+	if bytes.HasPrefix(block, []byte(compressedMagic)) {
+		return len(block)
+	}
 	h := keyedHash(stream + "-" + strconv.FormatUint(number, 10))
 	rest := block
 	for len(rest) >= recordHeader {

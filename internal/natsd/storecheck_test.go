@@ -2,6 +2,7 @@ package natsd
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -206,5 +207,29 @@ func TestPinsOutlastAKillAndEndWithTheStart(t *testing.T) {
 	start(t, config(dir))
 	if must(HasStream(dir, testStream))(t) {
 		t.Error("a stream that was deleted on purpose is back")
+	}
+}
+
+// Tidemark compresses no stream, but an operator may, and programs may keep their own streams in its server.
+func TestCompressedBlockIsNoDamage(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s := start(t, config(dir))
+	js := connect(t, s).js
+	must(js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "OWN", Compression: jetstream.S2Compression, MaxBytes: 100 << 10}))(t)
+	block := filepath.Join(streamsFolder(dir), "OWN", "msgs", "1.blk")
+	for range 2 { // the second begins a new block, and the server compresses the first
+		must(js.Publish(t.Context(), "OWN", make([]byte, 30<<10)))(t)
+	}
+	until(t, "the server compresses the first block", func(context.Context) error {
+		if !bytes.HasPrefix(must(os.ReadFile(block))(t), []byte("cmp")) {
+			return errors.New("it is plain")
+		}
+		return nil
+	})
+	s.Stop()
+	err := checkStore(config(dir))
+	if copies, _ := filepath.Glob(filepath.Join(dir, "*", "OWN", "*.blk")); len(copies) > 0 || err != nil {
+		t.Errorf("the copies are %q: %v", copies, err)
 	}
 }
