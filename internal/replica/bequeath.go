@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -34,7 +35,10 @@ func bequeath(fsys vfs.FS, dir string, fresh *Replica) error {
 		left, err = old.KeepOnlyTrash()
 	}
 	name := bequeathedName + old.Applied().Position.String()
-	if closeErr := old.Close(); err != nil || closeErr != nil || !left {
+	err = errors.Join(err, old.Close())
+	if left && Unavailable(err) {
+		return fmt.Errorf("keep the removed images of the old copy: %w", err)
+	} else if err != nil || !left {
 		return nil //nolint:nilerr // see above
 	}
 	return setBeside(fsys, dir, name)

@@ -2,6 +2,7 @@ package replica
 
 import (
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -71,4 +72,49 @@ func TestStrayThatCannotBeTakenBackIsNotMissing(t *testing.T) {
 	if !errors.Is(err, syscall.EIO) || strings.Contains(err.Error(), "missing") {
 		t.Errorf("%s: %v", fault.CodeOf(err), err)
 	}
+}
+
+// failsToClose makes the copy in dir report an error when it is closed, as NFS does for a write that has failed.
+type failsToClose struct {
+	vfs.FS
+	dir string
+}
+
+type failingCloser struct{ io.Closer }
+
+func (c failingCloser) Close() error { return errors.Join(c.Closer.Close(), syscall.EIO) }
+
+func (f failsToClose) Lock(name string) (io.Closer, error) {
+	lock, err := f.FS.Lock(name)
+	if err == nil && filepath.Dir(name) == f.dir {
+		lock = failingCloser{lock}
+	}
+	return lock, err
+}
+
+func TestTrashThatCannotBeSavedIsNotErased(t *testing.T) {
+	t.Parallel()
+	r := keeping(t)
+	j, dir := oneRemoved(t, r), r.dir
+	mustCheckpoint(t, r)
+	fresh := create1(t, vfs.OS(), Beside(dir))
+	if err := replay(fresh, j.messages); err != nil {
+		t.Fatal(err)
+	}
+	mustCheckpoint(t, fresh)
+	if err := errors.Join(r.Close(), fresh.Close()); err != nil {
+		t.Fatal(err)
+	}
+	takesPlace(t, dir, "")
+	if done, err := Replace(failsToClose{vfs.OS(), dir}, dir); done || !errors.Is(err, syscall.EIO) {
+		t.Errorf("replaced %t, %v", done, err)
+	}
+	if _, err := Replace(vfs.OS(), dir); err != nil {
+		t.Fatal(err)
+	}
+	folders, err := RefusedFolders(vfs.OS(), dir)
+	if err != nil || len(folders) != 1 {
+		t.Fatalf("the removed image is kept in %v: %v", folders, err)
+	}
+	j.now.checkTrash(t, reopen(t, vfs.OS(), folders[0]))
 }
