@@ -51,7 +51,9 @@ func peek(fsys vfs.FS, dir string) (s Summary, err error) {
 		return s, err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
-	meta, err := openMetadata(filepath.Join(dir, metaName))
+	path := filepath.Join(dir, metaName)
+	defer func() { err = confirmDamage(path, err) }()
+	meta, err := openMetadata(path)
 	if err != nil {
 		return s, err
 	}
