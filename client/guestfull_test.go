@@ -79,3 +79,20 @@ func TestGatewayThatCanStoreNothingRefusesWrites(t *testing.T) {
 	full.Store(false)
 	guest.put(1, 'b').want("ab")
 }
+
+func TestImageClosedOnAFullDiskIsRemembered(t *testing.T) {
+	t.Parallel()
+	s := withImage(t)
+	var full atomic.Bool
+	h := s.host("h", line.Config{FS: fillable(&full, false)})
+	guest := h.connect().put(0, 'a')
+	point := s.point()
+	full.Store(true)
+	guest.put(2, 'b').disconnect()
+	h.kill()
+	full.Store(false)
+	s.promoteByForce(point)
+	h.start()
+	h.connect().wantEIO().disconnect()
+	h.awaitLeft()
+}

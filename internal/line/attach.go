@@ -233,7 +233,6 @@ func (l *line) resume(conn *pipe.Conn, reply api.AttachReply) (err error) {
 		return err
 	}
 	l.committed, l.unsafe, l.next = reply.Last, nil, max(l.next, reply.Last+1)
-	var answered []*request
 	for _, r := range l.requests {
 		if r.over || r.number() > reply.Last {
 			continue
@@ -243,9 +242,8 @@ func (l *line) resume(conn *pipe.Conn, reply api.AttachReply) (err error) {
 			o = reply.Outcomes[i]
 		}
 		l.finish(r, o, o.Version)
-		answered = append(answered, r)
 	}
-	l.conclude(answered)
+	l.conclude()
 	l.conn, l.stage = conn, replaying
 	l.pump()
 	return nil

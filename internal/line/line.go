@@ -86,6 +86,8 @@ type queue struct {
 	flying   load // sent, and without an outcome
 	barriers int  // among the requests
 	barred   bool // one is flying
+	// finished have their outcome, and are answered after the next write of the log.
+	finished []*request
 	// unsafe has those with an outcome that are not known to be safe, and committed the number before.
 	unsafe    []placed
 	committed uint64

@@ -17,56 +17,55 @@ var errLeft = errors.New("the line has left the directory")
 
 // receive takes what the owner says until the pipe breaks.
 func (l *line) receive(conn *pipe.Conn) error {
-	var answered []*request
 	for {
 		frame, err := conn.Next()
 		if err != nil {
 			return err
 		}
 		l.mu.Lock()
-		for answered = answered[:0]; ; {
-			if answered, err = l.take(frame, answered); err != nil || !conn.More() {
+		for {
+			if err = l.take(frame); err != nil || !conn.More() {
 				break
 			}
 			if frame, err = conn.Next(); err != nil {
 				break
 			}
 		}
-		l.conclude(answered)
+		l.conclude()
 		if err == nil {
 			l.pump()
 		}
 		l.unlock()
-		if clear(answered); err != nil {
+		if err != nil {
 			return conn.Break(err)
 		}
 	}
 }
 
-// take takes one frame, and adds to the requests that are answered as soon as the log is written.
-func (l *line) take(frame []byte, answered []*request) ([]*request, error) {
+// take takes one frame.
+func (l *line) take(frame []byte) error {
 	switch kind, body := frame[0], frame[1:]; kind {
 	case clientwire.KindDone:
 		d, err := clientwire.DecodeDone(body)
 		r := l.flyingRequest(d.Number)
 		if err != nil || r == nil {
-			return answered, clientwire.ErrMalformed
+			return clientwire.ErrMalformed
 		}
 		l.placed(d)
 		l.finish(r, d.Outcome, d.Position)
-		return append(answered, r), nil
+		return nil
 	case clientwire.KindFailed:
-		return answered, l.failed(clientwire.DecodeFailed(body))
+		return l.failed(clientwire.DecodeFailed(body))
 	case clientwire.KindAnswer:
-		return answered, l.called(clientwire.DecodeAnswer(body))
+		return l.called(clientwire.DecodeAnswer(body))
 	case clientwire.KindLeases:
 		leases, err := clientwire.DecodeLeases(body)
 		if l.cache.leases, l.cache.recall = leases.Images, nil; len(leases.Images) == 0 {
 			l.cache.recall = &leases.Recall
 		}
-		return answered, err
+		return err
 	}
-	return answered, clientwire.ErrMalformed
+	return clientwire.ErrMalformed
 }
 
 func (l *line) flyingRequest(number uint64) *request {
@@ -121,6 +120,7 @@ func (l *line) finish(r *request, o clienttable.Outcome, position events.Positio
 		l.held(r, o.Version)
 	}
 	l.retire(r)
+	l.finished = append(l.finished, r)
 }
 
 // refused deals with a request that the owner has kept instead of carrying it out. Of one that is replayed the
@@ -136,8 +136,8 @@ func (l *line) refused(r *request) {
 	}
 }
 
-// conclude writes the log, and answers requests.
-func (l *line) conclude(requests []*request) {
+// conclude writes the log, and answers the finished requests.
+func (l *line) conclude() {
 	if l.log == nil { // it is leaving, and has no requests
 		return
 	}
@@ -146,11 +146,13 @@ func (l *line) conclude(requests []*request) {
 		if !failed {
 			l.logger.Error("writes are answered only when they are safe", "directory", l.standing.Directory.String(), "error", err)
 		}
-		l.concludeUnlogged(requests)
+		l.concludeUnlogged(l.finished)
 	}
-	for _, r := range requests {
+	for _, r := range l.finished {
 		l.answer(&r.waiter, nil)
 	}
+	clear(l.finished)
+	l.finished = l.finished[:0]
 }
 
 // concludeUnlogged has changes that the log could not take answered when they are safe. They cannot be replayed, so

@@ -145,7 +145,7 @@ func (l *line) release(h *hold, keep events.HoldMode, done func(error)) {
 		l.enqueue(h.request(r, events.Unheld))
 	}
 	l.noteWriting(h)
-	l.conclude(nil)
+	l.conclude()
 }
 
 // request makes r the request to hold it in a mode.

@@ -206,13 +206,13 @@ func (l *line) advance() {
 		if l.progress(); l.users > 0 {
 			return
 		}
-		unrecorded := l.rememberEnd()
+		if l.rememberEnd() != nil && len(l.standing.Written) > 0 { // until then the log is the only record of those writes
+			l.cache.timer.Reset(restTime)
+			return
+		}
 		// The log goes first: with it a restart would find the client cleared.
 		if err := l.log.remove(); err != nil {
 			l.logger.Warn("a front log that is not needed any more stays", "error", err)
-		}
-		if unrecorded != nil && l.rememberEnd() != nil { // the log may have made room
-			l.logger.Warn("the directory is closed without a record of its last writes", "error", unrecorded)
 		}
 		l.stage, l.log = leaving, nil
 		l.calls.all = append(l.calls.all, &call{Call: clientwire.Call{Verb: clientwire.Leave}, waiter: waiter{done: func(error) { l.stop(errLeft) }}})
