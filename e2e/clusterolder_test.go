@@ -27,6 +27,7 @@ func (s *site) backUp(t *testing.T) (restore func()) {
 		t.Helper()
 		s.emptyData(t)
 		runTool(t, "", "cp", "-a", "--sparse=always", backup+"/.", s.data())
+		runTool(t, "", "sync", "-f", s.data()) // a power cut may follow
 		runTool(t, "", "rm", "-r", backup)
 	}
 }
