@@ -2,6 +2,7 @@ package natsd
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 )
 
@@ -100,19 +101,34 @@ func (all roll) judge(self report) verdict {
 			}
 		}
 	}
-	switch quorum := size/2 + 1; {
+	switch quorum, outdated := size/2+1, all.outdated(); {
 	case led && storing >= quorum:
 		v.step = renew
 	case sound >= quorum:
 		v.reason += "; it votes again when the other nodes have elected a leader"
 	case !all.complete(self):
 		v.reason += "; it votes again when a majority of the other nodes runs without it, or all nodes run"
-	case v.doubt == older && all.seen(self.Node) > self.Stamp && len(v.doubted) < Replicas:
-		v.step = renew // the node that saw it later has the newer store, and each stream keeps a replica
+	case slices.Contains(outdated, self.Node):
+		v.step = renew
 	default:
 		v.step = restore
+		maps.DeleteFunc(v.doubted, func(node string, _ stamp) bool { return slices.Contains(outdated, node) })
 	}
 	return v
+}
+
+// outdated returns the older nodes that another one saw later, and so has a newer store, even if that was restored too.
+// It returns none if a stream could lose all its replicas with them.
+func (all roll) outdated() (nodes []string) {
+	for _, r := range all {
+		if d, _ := all.doubt(r); d == older && all.seen(r.Node) > r.Stamp {
+			nodes = append(nodes, r.Node)
+		}
+	}
+	if len(nodes) >= Replicas {
+		return nil
+	}
+	return nodes
 }
 
 // complete reports whether all members of a store's cluster have answered.

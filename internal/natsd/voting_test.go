@@ -84,3 +84,27 @@ func TestStuckFollowerIsReported(t *testing.T) {
 		t.Errorf("%+v", found)
 	}
 }
+
+// Backups of a running site are made one node after the other. If the two older stores voted, they could elect a leader
+// that lacks what the newest one takes for committed.
+func TestNewestOfRestoredStoresGoesOn(t *testing.T) {
+	var all roll
+	for i, name := range []string{"n1", "n2", "n3"} {
+		at := stamp(100 * (i + 1))
+		note := stampNote{Stamp: at, Seen: map[string]stamp{"n1": at, "n2": at, "n3": at}}
+		delete(note.Seen, name)
+		all = append(all, report{Node: name, standing: standing{Withheld: true, Unproven: true, Witnessed: 900, stampNote: note}})
+	}
+	newest := all.judge(all[2])
+	if newest.step != restore {
+		t.Fatalf("n3: %+v", newest)
+	}
+	for _, restored := range []map[string]stamp{nil, newest.doubted} { // before and after n3 has decided
+		all[2].Restored = restored
+		for _, r := range all[:2] {
+			if v := all.judge(r); v.step != renew {
+				t.Errorf("%s, after %v were restored: %+v", r.Node, restored, v)
+			}
+		}
+	}
+}
