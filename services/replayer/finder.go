@@ -90,7 +90,7 @@ func (f *finder) keepPeer(ctx context.Context, src *remote) error {
 		if !f.dir.Service.Clients.Peers.Has(f.dir.Name.Pool, src.siteID) {
 			return fault.New(fault.NotReady, "site %s is no peer of pool %s any more", src.site, f.dir.Name.Pool)
 		}
-		if err := f.mirrored(); err != nil {
+		if err := f.mirrored(binding{}); err != nil {
 			return err
 		}
 		if !looks.Next(ctx, admitAge, true) {
@@ -102,33 +102,36 @@ func (f *finder) keepPeer(ctx context.Context, src *remote) error {
 // look connects to the site that is best followed, but to none of some. The one that was
 // followed last is asked to go on at once, if there is a copy that may.
 func (f *finder) look(ctx context.Context, own *ownCopy, of binding, not ...string) (*remote, error) {
-	if err := f.mirrored(); err != nil {
+	if err := f.mirrored(of); err != nil {
 		return nil, err
 	}
 	peers := slices.DeleteFunc(f.dir.peers(), func(p events.PeerAdded) bool {
 		return slices.Contains(not, p.Peer)
 	})
 	if len(peers) == 0 {
-		return nil, fault.New(fault.NotReady, "pool %s has no peer to follow; %s", f.dir.Name.Pool, f.alone())
+		return nil, fault.New(fault.NotReady, "pool %s has no peer to follow; %s", f.dir.Name.Pool, f.alone(of))
 	}
 	return f.askAll(ctx, own, of, peers)
 }
 
 // mirrored returns an error while the pool is not mirrored here.
-func (f *finder) mirrored() error {
+func (f *finder) mirrored(of binding) error {
 	if f.dir.Service.Clients.Peers.Enabled(f.dir.Name.Pool) {
 		return nil
 	}
 	if len(f.dir.peers()) == 0 {
-		return fault.New(fault.NotReady, "%w; %s", errSwitchedOff, f.alone())
+		return fault.New(fault.NotReady, "%w; %s", errSwitchedOff, f.alone(of))
 	}
 	return fault.New(fault.NotReady, "%w; `%s` turns it on", errSwitchedOff, f.dir.here().Says("mirror", "enable", f.dir.Name.Pool))
 }
 
-// alone says what helps a directory that was demoted where nobody else has it.
-func (f *finder) alone() string {
+// alone says what helps a replica that nobody else has: it was demoted, or a rescue left it without a copy.
+func (f *finder) alone(b binding) string {
 	if of := f.dir.Service.Clients.Peers.CopyOf(f.dir.Name.Pool); of != "" {
 		return fmt.Sprintf("import a new token of the pool %s, or remove this copy", of)
+	}
+	if b.empty {
+		return fmt.Sprintf("there is no complete copy here: add a peer that has one, or give the directory up with `%s`", f.dir.here().Says("mirror", "remove", f.dir.Name.String()))
 	}
 	return fmt.Sprintf("`%s` makes this site its primary", f.dir.here().Says("mirror", "promote", f.dir.Name.String()))
 }

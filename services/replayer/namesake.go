@@ -17,6 +17,7 @@ import (
 // binding says which directory a copy is to be filled from.
 type binding struct {
 	filling bool   // false: the copy holds data
+	empty   bool   // there is no complete copy that could be promoted
 	history string // empty: of any, as long as all sites that answer have the same one
 }
 
@@ -27,7 +28,7 @@ func (b binding) excludes(history string) bool {
 
 // bound returns what binds a copy to be filled; that which it replaces, if there is one, is old.
 func (f *finder) bound(old *replica.Replica) binding {
-	b := binding{filling: true, history: f.dir.asked.history}
+	b := binding{filling: true, empty: old == nil || unsynced(old), history: f.dir.asked.history}
 	if b.history == "" && old != nil {
 		b.history = old.Identity().History
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -442,4 +443,15 @@ func TestCopyIsNotClosedInOrder(t *testing.T) {
 	broken.Store(false)
 	west.follow()
 	west.sameAs(east)
+}
+
+// A rescue can leave a replica without a copy and without a peer. A promotion would be refused.
+func TestEmptyReplicaWithoutPeersIsNotToBePromoted(t *testing.T) {
+	t.Parallel()
+	east := newParty(t, "east", eastID)
+	east.follow()
+	sitetest.Eventually(t, "east gives advice", func() bool { return strings.Contains(east.status().Error, "`tidemark ") })
+	if advice := east.status().Error; !strings.Contains(advice, "mirror remove vms/prod") || strings.Contains(advice, "mirror promote") {
+		t.Error(advice)
+	}
 }
