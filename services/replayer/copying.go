@@ -159,7 +159,9 @@ func (s *copying) copy(ctx context.Context, id wanted) error {
 	if err != nil {
 		return fmt.Errorf("copy object %d of layer %d: %w", id.index, id.layer, err)
 	}
-	if err := s.disks.FitsBackground(uint64(len(object.Data))); err != nil { // it is waited for without a turn
+	// The same test as that of the wait for room (fillRoom.check), so the last object may go beyond the limit. With a
+	// stricter one the wait would end at once, and the same objects would be fetched and refused again and again.
+	if err := s.disks.FitsBackground(0); err != nil {
 		return err
 	}
 	s.disks.Wrote(len(object.Data))

@@ -77,7 +77,8 @@ func TestReplicaOnAFullDisk(t *testing.T) {
 type noneToFollow struct {
 	*space.Disks // nil: room for everything
 	on           atomic.Bool
-	none         space.Use // what there is no room for
+	none         space.Use    // what there is no room for
+	spare        atomic.Int64 // bytes that background work may still add, if none is [space.Background]
 }
 
 func (d *noneToFollow) Check(u space.Use) error {
@@ -87,13 +88,14 @@ func (d *noneToFollow) Check(u space.Use) error {
 	return nil
 }
 
-// FitsBackground lets objects be copied if none is [space.Background]: only the replay behind them has no room.
 func (d *noneToFollow) FitsBackground(bytes uint64) error {
-	if d.none == space.Background && bytes > 0 {
+	if d.none == space.Background && int64(bytes) <= d.spare.Load() {
 		return nil
 	}
 	return d.Check(d.none)
 }
+
+func (d *noneToFollow) Wrote(bytes int) { d.spare.Add(-int64(bytes)) }
 
 // newPairOn is newPair with disks at west.
 func newPairOn(t *testing.T, disk *noneToFollow) (east, west *party) {
@@ -160,6 +162,7 @@ func TestResyncOnAFullDisk(t *testing.T) {
 
 	west.refuses(0, false, "metadata of the copy are missing")
 
+	disk.spare.Store(15 << 20) // the objects are copied: only the replay behind them has no room
 	disk.on.Store(true)
 	west.limit(4 << 20)
 	west.acquire(1, false)
@@ -171,6 +174,32 @@ func TestResyncOnAFullDisk(t *testing.T) {
 		f.standing.mu.Lock()
 		defer f.standing.mu.Unlock()
 		return f.standing.full != nil
+	})
+	disk.on.Store(false)
+	west.sameAs(east)
+}
+
+// As a rule a sync stops with less room left than one object needs. It must wait then, and not fetch the same
+// objects again and again.
+func TestFirstSyncWaitsWhenLessThanAnObjectFits(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	disk := &noneToFollow{none: space.Background}
+	east, west := newPairOn(t, disk)
+	east.own("")
+	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
+	content := make([]byte, 16<<20)
+	_, _ = rand.Read(content) // it never fails
+	east.write("disk0", content, 0)
+	disk.spare.Store(6 << 20)
+	disk.on.Store(true)
+	west.follow()
+	f := west.follower.followers.Get(west.id)
+	sitetest.Eventually(t, "it waits for room without a slot", func() bool {
+		f.standing.mu.Lock()
+		full := f.standing.full != nil
+		f.standing.mu.Unlock()
+		return full && len(west.follower.line.inOrder()) == 0
 	})
 	disk.on.Store(false)
 	west.sameAs(east)
