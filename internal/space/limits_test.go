@@ -62,9 +62,15 @@ func TestQuotaLimitsByItsLowerBound(t *testing.T) {
 		{blocksHard: 8, blocksSoft: 4, bytesUsed: 1024}: {{Bytes, "user 1", 3072, 4096}},
 		{blocksHard: 2, inodesSoft: 9, inodesUsed: 10}:  {{Bytes, "user 1", 2048, 2048}, {Inodes, "user 1", 0, 9}},
 	} {
-		if got := q.limits("user 1"); !slices.Equal(got, want) {
+		if got := q.limits("user", 1); !slices.Equal(got, want) {
 			t.Errorf("%+v limits %+v, want %+v", q, got, want)
 		}
+	}
+}
+
+func TestDefaultQuotaOfXFSDoesNotLimitRoot(t *testing.T) {
+	if got := (quota{blocksHard: 8, bytesUsed: 1 << 30}).limits("user", 0); got != nil {
+		t.Errorf("root is limited by %+v", got)
 	}
 }
 

@@ -157,7 +157,7 @@ func quotasOf(folder string) (limits []Limit) {
 		var q quota
 		//nolint:gosec // the kernel fills q, which has the layout of its struct
 		if _, _, errno := unix.Syscall6(unix.SYS_QUOTACTL_FD, uintptr(fd), getQuota<<8|kind, uintptr(id), uintptr(unsafe.Pointer(&q)), 0, 0); errno == 0 {
-			limits = append(limits, q.limits(owner+" "+strconv.Itoa(id))...)
+			limits = append(limits, q.limits(owner, id)...)
 		}
 	}
 	ask(userQuota, user, "user")
@@ -167,7 +167,11 @@ func quotasOf(folder string) (limits []Limit) {
 
 // limits returns what a quota limits. A soft limit counts like a hard one: when its grace period ends, every write
 // beyond it fails at once, and no reserve would be left.
-func (q quota) limits(owner string) (limits []Limit) {
+func (q quota) limits(owner string, id int) (limits []Limit) {
+	if id == 0 { // XFS keeps the default limits of all others under this id, and does not enforce them for it
+		return nil
+	}
+	owner += " " + strconv.Itoa(id)
 	add := func(unit Unit, soft, hard, used uint64) {
 		most := hard
 		if soft != 0 && (hard == 0 || soft < hard) {
