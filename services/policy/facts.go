@@ -35,6 +35,9 @@ func (v *view) acquire() events.Fact {
 		if v.d.Intent.Force {
 			f.Promote = events.TagForced
 		}
+		if v.d.Rescue.Above > 0 { // a resync may have replaced the rescue's tags by lower ones
+			f.Above = max(f.Above, v.a.Tag)
+		}
 	}
 	if r := v.d.Rescue; v.owner.Role == events.Master && v.a.Tag < r.Above { // no owner has claimed a tag since
 		f.Above, f.Rescued = max(f.Above, r.Above), f.Promote == ""

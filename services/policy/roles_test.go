@@ -135,3 +135,22 @@ func TestPromotionWithoutANode(t *testing.T) {
 	s.fold(up("a", "1")...)
 	s.step("let go of the old role")
 }
+
+// After a rescue the site may resync to a replica whose tags are far lower. When it becomes primary again, it must not
+// give out the tags of its rescued history a second time.
+func TestPromotionStaysAboveTheTagsOfARescue(t *testing.T) {
+	const above, claimed = 0x201001, 0x203001
+	s := held(t, created())
+	for id, d := range s.state.Directories {
+		s.fold(&events.DirectoryRescued{Directory: id, Pool: d.Name.Pool, Above: above})
+		v := newView(s.state, id, 0, "1")
+		v.a.Tag = claimed
+		if f := v.acquire().(*events.AcquireRequested); f.Rescued {
+			t.Errorf("a later opening: %+v", f)
+		}
+		v.d.Intent.Promoted, v.a.Owned = true, false
+		if f := v.acquire().(*events.AcquireRequested); f.Above != claimed || f.Rescued || f.Reset {
+			t.Errorf("a promotion: %+v", f)
+		}
+	}
+}
