@@ -130,3 +130,25 @@ func TestErasHaveClustersOfDifferentNames(t *testing.T) {
 		t.Errorf("cluster %s, era %v", name, got)
 	}
 }
+
+// A backup from the time when the rescued node ran alone must not become a second site beside the grown cluster.
+func TestRescuedFolderFromBeforeItsGrowthDoesNotRunAlone(t *testing.T) {
+	t.Parallel()
+	at := clusterAddresses(t, Replicas)
+	cfg := clustered(t.TempDir(), "n1", at[0], at)
+	cfg.Cluster.Witness = filepath.Join(t.TempDir(), "stamp")
+	note := rescueNote{Era: era{1, "ID"}, Node: "n1"}
+	if err := errors.Join(note.write(cfg), writeWitness(must(cfg.withEra())(t), 100)); err != nil {
+		t.Fatal(err)
+	}
+	s, err := StandIn(t.Context(), cfg)
+	if s != nil {
+		s.Stop()
+	}
+	if fault.CodeOf(err) != fault.Fenced {
+		t.Errorf("the start: %v", err)
+	}
+	if grownSince(cfg, era{2, "ID"}) {
+		t.Error("a later rescue is taken for an older folder")
+	}
+}

@@ -71,21 +71,25 @@ type witnessNote struct {
 	Site  string `json:"site"`
 	Node  string `json:"node"`
 	Stamp stamp  `json:"stamp"`
+	Era   era    `json:"era,omitzero"` // in which the node was a member
 }
 
 // readWitness returns zero if the file says nothing about this node. It is optional, so that is no error.
-func readWitness(cfg Config) stamp {
+func readWitness(cfg Config) witnessNote {
 	var note witnessNote
 	text, err := os.ReadFile(cfg.Cluster.Witness)
 	if err != nil || json.Unmarshal(text, &note) != nil || note.Site != cfg.Cluster.Name || note.Node != cfg.Name {
-		return 0
+		return witnessNote{}
 	}
-	return note.Stamp
+	return note
 }
+
+// grownSince reports whether a node has been a member of a cluster since the rescue that began an era.
+func grownSince(cfg Config, e era) bool { return readWitness(cfg).Era == e }
 
 // writeWitness does not sync: a file that is older or torn after a power cut only knows less.
 func writeWitness(cfg Config, s stamp) error {
-	text, err := json.Marshal(witnessNote{Site: cfg.Cluster.Name, Node: cfg.Name, Stamp: s})
+	text, err := json.Marshal(witnessNote{Site: cfg.Cluster.Name, Node: cfg.Name, Stamp: s, Era: cfg.Cluster.era})
 	if err != nil || cfg.Cluster.Witness == "" {
 		return err
 	}

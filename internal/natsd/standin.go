@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/internal/beat"
+	"tidemark/internal/fault"
 )
 
 // arrivalTime is how long a rescued node waits at its start for the nodes onto which it could grow.
@@ -23,6 +24,10 @@ func StandIn(ctx context.Context, cfg Config) (*Server, error) {
 	note, err := readRescue(cfg.Dir)
 	if err != nil {
 		return nil, err
+	}
+	if grownSince(cfg, note.Era) {
+		return nil, fault.New(fault.Fenced, "%s is an older copy, from before node %s grew into a cluster again, and would run as a second site: "+
+			"to join the other nodes, start with an empty --data; if they are lost for good, remove %s", filepath.Dir(cfg.Dir), cfg.Name, cfg.Cluster.Witness)
 	}
 	cluster := *cfg.Cluster
 	cluster.era = note.Era

@@ -47,7 +47,7 @@ type voter struct {
 // newVoter reads the stamps. A store without Raft logs has no past to lose, and nor has one that has just grown.
 func newVoter(cfg Config) (*voter, error) {
 	v := &voter{cfg: cfg, wake: make(chan struct{}, 1)}
-	v.standing = standing{Witnessed: readWitness(cfg), Unproven: true, Aside: storesAside(cfg.Dir)}
+	v.standing = standing{Witnessed: readWitness(cfg).Stamp, Unproven: true, Aside: storesAside(cfg.Dir)}
 	voted, err := exists(filepath.Join(storeFolder(cfg.Dir), systemAccount, "_js_"))
 	if err != nil {
 		return nil, err
