@@ -69,9 +69,32 @@ func startCommand(t testing.TB, name, log string, cmd *exec.Cmd) *process {
 	if err := <-started; err != nil {
 		t.Fatalf("start %s: %v", name, err)
 	}
-	t.Cleanup(func() { p.kill() })
+	t.Cleanup(func() {
+		if t.Failed() {
+			p.keepStacks(t)
+		}
+		p.kill()
+	})
 	return p
 }
+
+// keepStacks ends a process that still runs, and keeps its goroutines' stacks: a log does not say what hangs.
+func (p *process) keepStacks(t testing.TB) {
+	before, err := os.Stat(p.log)
+	if err != nil || p.cmd.Process.Signal(syscall.SIGCONT) != nil || p.cmd.Process.Signal(syscall.SIGQUIT) != nil {
+		return
+	}
+	select {
+	case <-p.ended:
+	case <-time.After(stacksTimeout): // it is no Go program, or its disk is stalled
+	}
+	if text, err := os.ReadFile(p.log); err == nil && int64(len(text)) > before.Size() {
+		sitetest.KeepLog(t, p.name+"-stacks", string(text[before.Size():]))
+		_ = os.Truncate(p.log, before.Size()) // else the stacks are shown as the log's end
+	}
+}
+
+const stacksTimeout = 3 * time.Second
 
 // readyLine is a writer that finds the line which starts with "ready".
 type readyLine struct {

@@ -17,8 +17,12 @@ type startingExports struct {
 func (e startingExports) await(ctx context.Context) error {
 	select {
 	case <-e.started:
-		return nil
 	case <-ctx.Done():
+	}
+	select { // again, because the client's time may have run out while it waited for something else
+	case <-e.started:
+		return nil
+	default:
 		return fault.New(fault.NotReady, "this node is still starting: its log says what it waits for")
 	}
 }
