@@ -33,6 +33,7 @@ func (s *site) killWhen(subject string, due func(*nats.Msg) bool, command ...str
 	}
 	s.kill()
 	asking.kill()
+	nc.Close() // or it reconnects, and a request that the site cannot serve yet waits instead of failing
 	s.start()
 }
 
