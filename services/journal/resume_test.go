@@ -137,7 +137,11 @@ func TestBorrowedWriteIsAnsweredWhenNoLifeReadsIt(t *testing.T) {
 	dev, _ := open(t, s, "vms/prod/disk0").(*resumable)
 	stuck, answer := stuckDevice{dev.binding().Device, make(chan struct{}), make(chan struct{})}, make(chan error, 2)
 	write(t, dev, pattern(1, 4096), 0, false)
-	dev.binding().Device = stuck
+	b := *dev.binding() // a copy, because the session's watch reads the binding without the lock
+	b.Device = stuck
+	dev.mu.Lock()
+	dev.bound = &b
+	dev.mu.Unlock()
 	go dev.Write(t.Context(), pattern(2, 4096), 0, false, func(err error) { answer <- err })
 	<-stuck.entered
 	leaseAnew(s)
