@@ -98,6 +98,10 @@ func (c *storeCheck) path(path string) error {
 	}
 	entries, err := os.ReadDir(path)
 	for _, entry := range entries {
+		// Such a name marks a deleted stream. A server that was stopped in this process may still be removing it.
+		if strings.HasPrefix(entry.Name(), ".") {
+			continue
+		}
 		if err := c.path(filepath.Join(path, entry.Name())); err != nil {
 			return err
 		}
@@ -136,9 +140,6 @@ func fileEnd(path string) ([]byte, error) {
 // blocks verifies the blocks of one stream or Raft log.
 func (c *storeCheck) blocks(dir string) error {
 	name := filepath.Base(filepath.Dir(dir))
-	if strings.HasPrefix(name, ".") { // the server was deleting it
-		return nil
-	}
 	files := &blockFiles{dir: dir, promises: promises{file: filepath.Join(c.cfg.Dir, promisedFolder, name)}}
 	numbers, err := files.list()
 	if err != nil || len(numbers) == 0 {

@@ -41,6 +41,17 @@ func TestBlockThatCannotBeOpenedStopsTheStart(t *testing.T) {
 	connect(t, start(t, config(dir))).mustHold(1, acknowledged)
 }
 
+// A server that was stopped in this process may still be removing the files of a deleted stream.
+func TestRemainsOfADeletedStreamDoNotStopTheStart(t *testing.T) {
+	t.Parallel()
+	dir, _, last := stoppedJournal(t, 1<<10)
+	remains := filepath.Join(streamsFolder(dir), ".DELETED")
+	if err := errors.Join(os.Mkdir(remains, 0o700), os.Symlink("gone", filepath.Join(remains, "meta.sum"))); err != nil {
+		t.Fatal(err)
+	}
+	connect(t, start(t, config(dir))).mustHold(1, last)
+}
+
 // stoppedJournal returns a store that was closed in order, the folder with its journal's blocks, and the last message.
 func stoppedJournal(t *testing.T, size int) (dir, blocks string, last uint64) {
 	t.Helper()
