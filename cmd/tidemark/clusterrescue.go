@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -95,7 +96,8 @@ func (c *cli) rescue(ctx context.Context, cfg natsd.Config, data string, yes boo
 }
 
 func rescueRows(t *table, plan *mend.Rescue) {
-	t.line(fmt.Sprintf("Site %s goes on with node %s alone. Removed for good: %s.", plan.Site, plan.Node, strings.Join(plan.LostNodes, ", ")))
+	lost := cmp.Or(strings.Join(plan.LostNodes, ", "), "all other nodes, whose names this folder does not know")
+	t.line(fmt.Sprintf("Site %s goes on with node %s alone. Removed for good: %s.", plan.Site, plan.Node, lost))
 	t.gap()
 	t.row("DIRECTORY", "ROLE", "FROM", "UP TO", "WRITTEN", "LATER WRITES")
 	for _, d := range plan.Directories {
