@@ -35,6 +35,13 @@ func killedMember(t *testing.T) Config {
 		_, err := l.js.CreateStream(ctx, jetstream.StreamConfig{Name: "S", Subjects: []string{"s"}, Replicas: Replicas, AllowAtomicPublish: true})
 		return err
 	})
+	until(t, "n1 has a route to the stream's leader", func(ctx context.Context) error {
+		_, err := l.js.Publish(ctx, "s", nil, jetstream.WithExpectStream("another")) // the leader stores nothing
+		if refusal := new(jetstream.APIError); errors.As(err, &refusal) {
+			return nil
+		}
+		return err
+	})
 	for i, data := range rescuedMessages() {
 		msg := &nats.Msg{Subject: "s", Data: data, Header: nats.Header{}}
 		if i >= 2 {
