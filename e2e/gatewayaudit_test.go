@@ -41,6 +41,9 @@ func (a *audit) follow(s *site) {
 		return err
 	})
 	for _, b := range batches {
+		if after, _ := b.Continues(); b.First > 1 && after > a.read {
+			a.t.Logf("the journal at %s does not have the entries from %v to %v, as after a trim or a resync", s.name, a.read, after)
+		}
 		for i, e := range b.Entries {
 			if at := b.Position(i); at > a.read {
 				a.read = at

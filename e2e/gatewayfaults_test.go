@@ -3,8 +3,10 @@ package e2e_test
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"tidemark/internal/api"
+	"tidemark/internal/sitetest"
 )
 
 // The stages of TestGatewayNemesis, each with the faults that it allows.
@@ -104,6 +106,8 @@ func (o *ordeal) twoSites() faults {
 		},
 		// The recovery goes on without the far ones, whose own images lose nothing by that.
 		"force-late": func() {
+			o.setWindow(15 * time.Second)
+			defer o.setWindow(sitetest.Distant)
 			o.still(func() {
 				p.force(func(lose func()) { lose(); each(far, onLinks((*link).sever)) }, func() {
 					awaitServed(o.t, o.hosts[:2]...)

@@ -56,6 +56,9 @@ func (o *ordeal) populate(owner *site, sites ...[]*site) {
 	o.owner, o.shared = owner, newWatchedImage(owner, "shared", 0)
 	o.images = append(o.images, o.shared)
 	owner.must("image", "feature", "enable", o.shared.name, events.FeatureShared)
+	o.setWindow(sitetest.Distant)
+	// The audit reads the journal after each fault, and a slow fault writes more than a trim leaves.
+	owner.must("history", "set", guestDirectory, "--keep", "10m")
 	for _, name := range []string{"none-near", "writeback-near", "none-far", "writeback-far"} {
 		cache, way, _ := strings.Cut(name, "-")
 		h, own := &host{name: name}, newWatchedImage(owner, name, len(o.images))
@@ -78,6 +81,11 @@ func (o *ordeal) populate(owner *site, sites ...[]*site) {
 		}
 		o.hosts, o.images = append(o.hosts, h), append(o.images, own)
 	}
+}
+
+// setWindow sets how long a recovery waits. If it ends before a gateway is back, writes to the shared image are refused.
+func (o *ordeal) setWindow(length time.Duration) {
+	o.owner.must("client", "set", guestDirectory, "--window", length.String())
 }
 
 func (o *ordeal) run(all faults) {
