@@ -27,7 +27,8 @@ func TestRealPowerCut(t *testing.T) {
 	m.createImage("vms/cut/b", fmt.Sprint(killImageBytes))
 	l := shallow(newLoadOf(t, commits(), "vms/cut/a", "vms/cut/b"))
 	cuts, lost := 0, 0
-	for began := time.Now(); cuts < 6 || time.Since(began) < courseTime(t); cuts++ {
+	// Only a cut that comes before the journal's next sync tests the front log, and on a busy machine few do.
+	for began := time.Now(); cuts < 6 || m.rescues() == 0 && cuts < 40 || time.Since(began) < courseTime(t); cuts++ {
 		w := l.start(m.site)
 		m.awaitFront("vms/cut")
 		w.awaitWrites(seeded.Rand(t).Int64N(300))
