@@ -104,6 +104,10 @@ func TestTheOnlyCopyIsAwaited(t *testing.T) {
 	})
 	c.start(owner)
 	l.demandComplete(c.owner(clusterImage, owner))
+	c.keepThrice(clusterDirectory)
+	for _, n := range c.nodes { // the one that could not open the directory has stopped trying
+		l.demandComplete(n)
+	}
 }
 
 // route is the address at which the other nodes reach a node.

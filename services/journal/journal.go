@@ -142,7 +142,8 @@ func (s *Service) Run(ctx context.Context) error {
 
 // Acquire implements [instance.Holder]: the node becomes the owner of a directory. It
 // returns when requests are taken, or the first attempt has failed; then nothing of the
-// directory is left running.
+// directory is left running, unless a reset of its journal would help. Policy releases such a
+// directory before it gives it to another node.
 func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (events.Mark, error) {
 	if r.Role != events.Master {
 		return events.Mark{}, fault.New(fault.Usage, "the journal service serves primaries, not the role %s", r.Role)

@@ -42,6 +42,9 @@ type Occupancy struct {
 	Pending map[string]Request // not acknowledged, by operation
 	// Failure is the newest failed operation; nil once one succeeded.
 	Failure *Failure
+	// Retrying is the owner whose acquire failed, until it gets another request. It may go on trying to open the
+	// directory, so that an operator can reset the journal there.
+	Retrying events.Assignment
 }
 
 // Occupant is one incarnation of a service of a node.
@@ -65,6 +68,7 @@ type Request struct {
 	Assignment              events.Assignment
 	Release, Demote, Remove bool
 	Discard                 bool   // a release of who does not hold it: only the old copy there is deleted
+	Promote                 bool   // of an acquire
 	Resync                  uint64 // of an acquire: the number of the resync that it asks for
 	At                      events.Instant
 }
@@ -100,6 +104,9 @@ func (o *Occupancy) requested(r Request) {
 	}
 	o.Pending[r.Assignment.Operation] = r
 	who := occupantOf(r.Assignment)
+	if who == occupantOf(o.Retrying) {
+		o.Retrying = events.Assignment{}
+	}
 	h, known := o.Holders[who]
 	switch {
 	case !r.Release:
@@ -164,6 +171,9 @@ func (a *Assignments) acquired(f *events.AcquireAcknowledged) {
 		// it may have acquired the directory, and may yet come back.
 		if current && f.Code != string(fault.Fenced) {
 			delete(o.Holders, who)
+			if f.Role == events.Master && !f.Copy && !r.Promote {
+				o.Retrying = f.Assignment
+			}
 		}
 		return
 	}

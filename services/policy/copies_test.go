@@ -101,6 +101,11 @@ func TestMasterGoesToACopy(t *testing.T) {
 	if f := s.step("return to the copy").(*events.DirectoryMapped); f.Node != "a" || f.Role != events.Master {
 		t.Fatalf("mapped %+v", f)
 	}
+	release := s.step("superseded holder").(*events.ReleaseRequested) // c still tries to open it
+	if release.Node != "c" || release.Role != events.Master || release.Remove || release.Demote {
+		t.Fatalf("release %+v", release)
+	}
+	s.acknowledge(release, "")
 	s.acknowledge(s.step("acquire"), "")
 	s.step("held")
 	// A replica was at b, and is promoted at a: when a dies, b has the next best copy.
@@ -145,6 +150,7 @@ func TestMasterReturnsToTheNewestCopy(t *testing.T) {
 	if f := s.step("return to the copy").(*events.DirectoryMapped); f.Node != "b" || f.Role != events.Master {
 		t.Fatalf("mapped %+v", f)
 	}
+	s.acknowledge(s.step("superseded holder"), fault.Corrupt) // a has stopped, and says why it had failed
 	s.acknowledge(s.step("acquire"), fault.Corrupt)
 	s.now += events.Instant(retryMax)
 	s.acknowledge(s.step("acquire"), "") // it does not bounce

@@ -63,7 +63,7 @@
 //	disassociating  remove copy                removing, the mapped node lives                 ReleaseRequested (remove)
 //	disassociating  remove other copy          removing, a node that had it before lives       ReleaseRequested (remove)
 //	disassociating  forget                     removing                                        DirectoryForgotten
-//	shuffling       superseded holder          a holder not the target, or replaced once       ReleaseRequested
+//	shuffling       superseded holder          a holder or failed owner that was replaced      ReleaseRequested
 //	shuffling       change of role refused     it failed for good                              RoleChangeRefused
 //	associating     map again                  its epoch was fenced, the node lives anew       DirectoryMapped
 //	shuffling       await the copy's seat      the target's node may hold it as a copy         wait
