@@ -84,7 +84,8 @@ type site struct {
 
 func newSite(t testing.TB, window time.Duration) *site {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+	// This bounds a whole test, and the longest has forty faults.
+	ctx, cancel := context.WithTimeout(context.Background(), 4*sitetest.Patience)
 	t.Cleanup(cancel)
 	s := &site{t: t, ctx: ctx, users: map[string]*user{}, boot: "first", running: scope{TB: t}}
 	s.start(t.TempDir(), "")
