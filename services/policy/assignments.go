@@ -196,6 +196,7 @@ func (a *Assignments) released(f *events.ReleaseAcknowledged) {
 		return
 	}
 	o, code, message := a.occupancy(f.Assignment), fault.Code(f.Code), f.Message
+	_, held := o.Holders[occupantOf(f.Assignment)]
 	switch {
 	case r.Discard && code == "":
 		delete(a.Copies, f.Node)
@@ -207,6 +208,8 @@ func (a *Assignments) released(f *events.ReleaseAcknowledged) {
 		// Nothing was held. That is no demotion: it is tried again after an acquire.
 		delete(o.Holders, occupantOf(f.Assignment))
 		a.removed(r)
+		return
+	case !held && !r.Demote && !r.Remove: // a failed owner has stopped: its errors are not the directory's any more
 		return
 	case code == "" && !f.Quiesced:
 		code, message = fault.Timeout, "the directory was let go, but is still in motion"

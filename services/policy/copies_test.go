@@ -101,7 +101,7 @@ func TestMasterGoesToACopy(t *testing.T) {
 	if f := s.step("return to the copy").(*events.DirectoryMapped); f.Node != "a" || f.Role != events.Master {
 		t.Fatalf("mapped %+v", f)
 	}
-	release := s.step("superseded holder").(*events.ReleaseRequested) // c still tries to open it
+	release := s.step("stop a failed owner").(*events.ReleaseRequested) // c still tries to open it
 	if release.Node != "c" || release.Role != events.Master || release.Remove || release.Demote {
 		t.Fatalf("release %+v", release)
 	}
@@ -124,6 +124,20 @@ func TestMasterGoesToACopy(t *testing.T) {
 	if f := s.step("map").(*events.DirectoryMapped); f.Node != "a" {
 		t.Fatalf("mapped %+v", f)
 	}
+}
+
+func TestFailedOwnerIsStoppedBeforeARemoval(t *testing.T) {
+	s := held(t, created())
+	s.fold(down("a", "1")...)
+	s.fold(up("c", "1")...)
+	s.step("fence")
+	s.step("map")
+	s.acknowledge(s.step("acquire"), fault.Corrupt)
+	s.fold(up("a", "2")...)
+	s.step("return to the copy")
+	s.fold(&events.DirectoryRemoved{Directory: "d"})
+	s.acknowledge(s.step("stop a failed owner"), "")
+	s.step("remove copy")
 }
 
 // A master whose node dies goes to a node that had it before; where the copy there turns out to
@@ -150,7 +164,11 @@ func TestMasterReturnsToTheNewestCopy(t *testing.T) {
 	if f := s.step("return to the copy").(*events.DirectoryMapped); f.Node != "b" || f.Role != events.Master {
 		t.Fatalf("mapped %+v", f)
 	}
-	s.acknowledge(s.step("superseded holder"), fault.Corrupt) // a has stopped, and says why it had failed
+	stop := s.step("stop a failed owner").(*events.ReleaseRequested)
+	s.fold(&events.ReleaseAcknowledged{Assignment: stop.Assignment, Code: string(fault.Corrupt), Message: "its last try failed", At: s.now})
+	if said := s.state.describe("d", s.now).Error; said != "" {
+		t.Errorf("a's error is shown for the directory: %q", said)
+	}
 	s.acknowledge(s.step("acquire"), fault.Corrupt)
 	s.now += events.Instant(retryMax)
 	s.acknowledge(s.step("acquire"), "") // it does not bounce

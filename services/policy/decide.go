@@ -131,6 +131,7 @@ func table() []rule[*view] {
 		{Disassociating, "removal asked", func(v *view) bool { return v.d.Removing && v.owner.asked() }, nil, false},
 		{Associating, "acquire asked", func(v *view) bool { return v.owner.askedTo(false) }, nil, false},
 		{Shuffling, "release asked", func(v *view) bool { return v.owner.askedTo(true) }, nil, false},
+		{Shuffling, "stop a failed owner", func(v *view) bool { return v.owner.retriesElsewhere() }, func(v *view) events.Fact { return v.owner.releaseRetrying() }, false},
 
 		{Unassociated, "forgotten", func(v *view) bool {
 			return v.owner.forgotten && (v.keepsCopy() || v.owner.anyHolder() == nil && !v.copyIsReachable() && !v.copies.hasOtherCopy())

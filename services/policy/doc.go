@@ -56,6 +56,7 @@
 //	disassociating  removal asked              removing, anything asked                        wait
 //	associating     acquire asked                                                              wait
 //	shuffling       release asked                                                              wait
+//	shuffling       stop a failed owner        its acquire failed, and another is the target   ReleaseRequested
 //	unassociated    forgotten                  removed, and nobody is left who has it          nothing
 //	disassociating  removal refused            it failed for good: not empty                   RemovalRefused
 //	disassociating  copies let go first        removing, a copy's seat may be held             wait
@@ -63,7 +64,7 @@
 //	disassociating  remove copy                removing, the mapped node lives                 ReleaseRequested (remove)
 //	disassociating  remove other copy          removing, a node that had it before lives       ReleaseRequested (remove)
 //	disassociating  forget                     removing                                        DirectoryForgotten
-//	shuffling       superseded holder          a holder or failed owner that was replaced      ReleaseRequested
+//	shuffling       superseded holder          a holder not the target, or replaced once       ReleaseRequested
 //	shuffling       change of role refused     it failed for good                              RoleChangeRefused
 //	associating     map again                  its epoch was fenced, the node lives anew       DirectoryMapped
 //	shuffling       await the copy's seat      the target's node may hold it as a copy         wait

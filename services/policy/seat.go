@@ -85,14 +85,21 @@ func (v *seatView) anyHolder() *Holder { return v.firstHolder(func(Occupant) boo
 
 // stray is a live holder of the seat other than the target: it was silent while the seat went
 // elsewhere. So is the target itself if another incarnation of it, or another node, was
-// asked to hold the seat meanwhile: it may be fenced without knowing. So is a former target that
-// may still be trying to open the directory.
+// asked to hold the seat meanwhile: it may be fenced without knowing.
 func (v *seatView) stray() *Holder {
 	target, lives := v.target()
-	if who := occupantOf(v.occupancy.Retrying); v.alive(who) && who != target {
-		return &Holder{Assignment: v.occupancy.Retrying}
-	}
 	return v.firstHolder(func(o Occupant) bool { return !lives || o != target || v.occupancy.Holders[o].Replaced })
+}
+
+// retriesElsewhere reports whether a former target, whose acquire failed, may still be trying to open the directory.
+func (v *seatView) retriesElsewhere() bool {
+	target, _ := v.target()
+	who := occupantOf(v.occupancy.Retrying)
+	return v.alive(who) && who != target
+}
+
+func (v *seatView) releaseRetrying() events.Fact {
+	return v.release(occupantOf(v.occupancy.Retrying), events.Master)
 }
 
 // occupies reports whether a node's files may be in use for this seat: a node has one folder for a
