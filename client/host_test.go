@@ -134,7 +134,10 @@ func (c session) drop() {
 // withImage returns a site with the image n.
 func withImage(t *testing.T) *site {
 	t.Helper()
-	s := newSite(t, brief)
+	return newSite(t, brief).addImage()
+}
+
+func (s *site) addImage() *site {
 	ask[any](s, api.ImageCreate, api.ImageCreateRequest{Image: "n", Size: objects * objectBytes})
 	return s
 }

@@ -84,8 +84,13 @@ type site struct {
 
 func newSite(t testing.TB, window time.Duration) *site {
 	t.Helper()
-	// This bounds a whole test, and the longest has forty faults.
-	ctx, cancel := context.WithTimeout(context.Background(), 4*sitetest.Patience)
+	return newSiteWithin(t, window, sitetest.Patience)
+}
+
+// newSiteWithin returns a site for a test that may take as long as timeout, all its steps together.
+func newSiteWithin(t testing.TB, window, timeout time.Duration) *site {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	t.Cleanup(cancel)
 	s := &site{t: t, ctx: ctx, users: map[string]*user{}, boot: "first", running: scope{TB: t}}
 	s.start(t.TempDir(), "")
