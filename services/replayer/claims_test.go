@@ -1,6 +1,7 @@
 package replayer
 
 import (
+	"errors"
 	"testing"
 	"time"
 
@@ -53,8 +54,39 @@ func TestClaimsAreGivenUpAlongAChain(t *testing.T) {
 	}
 }
 
-// The same of two followers of one site, of which one was promoted. The other one meets the
-// primary that was there all the while.
+// West gives up its claims after north has compared the histories, and before north asks for the journal. That
+// journal does not continue north's copy, which is no split brain: north has only to compare again.
+func TestSourceGivesUpClaimsAfterTheComparison(t *testing.T) {
+	sitetest.Medium(t)
+	t.Parallel()
+	c := newChain(t)
+	c.west.release()
+	c.west.own(events.TagForced)
+	c.north.awaitClaim(c.west)
+	c.north.set(events.DirectoryConfigured{Paused: true}) // so that the test takes the follower's steps
+	sitetest.Eventually(t, "north is paused", c.north.standsStill)
+	f := c.north.follower.followers.Get(northID)
+	own := f.standing.copy()
+	src, err := f.finder.find(t.Context(), own)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer src.close()
+
+	c.east.write("disk0", []byte("east"), 1<<20)
+	c.west.release()
+	c.west.follow()
+	c.west.sameAs(c.east)
+	err = f.finder.adopt(own, src).run(t.Context())
+	if _, _, isStuck := stuck(err); isStuck || !errors.Is(err, errLookAgain) {
+		t.Fatalf("north stopped following with: %v", err)
+	}
+	c.north.set(events.DirectoryConfigured{})
+	c.north.sameAs(c.east)
+	c.north.undisturbed()
+}
+
+// Of two followers of one site, one was promoted. The other one meets the primary that was there all the while.
 func TestClaimsAreGivenUpByAnotherFollower(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()

@@ -72,6 +72,8 @@
 //
 // A copy compares what it has applied. What it has received behind that, and every message
 // that comes, is compared by the journal: it must continue the one before, under its chain.
+// If it does not, the histories are compared once more before a split brain is reported: the source may have
+// given up claims meanwhile.
 // A source that has parted is not told that it is followed. Of two primaries the one is
 // followed whose history the copy is of, before claims are given up for another one.
 //

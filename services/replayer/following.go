@@ -49,7 +49,17 @@ type terms struct {
 }
 
 // run follows until ctx ends, the source is lost, or the histories part.
-func (f *following) run(ctx context.Context) error { return f.attend(ctx, f.copyAndRead) }
+//
+// A journal that does not continue the copy proves no split brain at first: the source may have given up claims, and
+// begun a new journal, after the finder compared the histories. So the finder compares them once more.
+func (f *following) run(ctx context.Context) error {
+	err := f.attend(ctx, f.copyAndRead)
+	if end := f.own.Tail.Marks().Logged; errors.Is(err, tail.ErrDiverged) && !end.Same(f.bookmark.mismatch) {
+		f.bookmark.mismatch = end
+		return fmt.Errorf("%w: %s", errLookAgain, err.Error())
+	}
+	return err
+}
 
 // attend hears the source, and watches over the connections to it, while the copy takes from it.
 func (f *following) attend(ctx context.Context, take func(context.Context) error) error {
