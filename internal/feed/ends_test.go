@@ -20,7 +20,7 @@ func TestFeedsEndWithTheirHolder(t *testing.T) {
 	c := client(t, s.site.Server.URL(), NewWindow())
 	j := s.journal("leaving")
 	journal := j.mustFollow(c, events.Mark{}, Part{})
-	heads, _, err := c.Open(t.Context(), api.FeedRequest{Client: "west.node", Site: "w"}, Part{}, j.Start)
+	heads, _, err := c.Open(t.Context(), api.FeedRequest{Client: "west.node", Site: "w"}, Part{}, j.start)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -119,7 +119,7 @@ func TestFeedThatNobodyHas(t *testing.T) {
 	j := s.journal("unanswered")
 	_, _, err := c.Open(t.Context(), api.FeedRequest{Client: "west.node", Site: "w", Journal: true}, Part{},
 		func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
-			if _, err := j.Start(ctx, r); err != nil {
+			if _, err := j.start(ctx, r); err != nil {
 				t.Error(err)
 			}
 			return api.FeedReply{}, context.DeadlineExceeded

@@ -90,9 +90,14 @@ func client(t *testing.T, url string, window *Window) *Client {
 	return c
 }
 
+// start answers a follower, for a replica that has applied nothing.
+func (j *journal) start(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
+	return j.Start(ctx, r, events.Mark{})
+}
+
 // follow asks for a journal's messages from a mark on.
 func (j *journal) follow(c *Client, mark events.Mark, begun Part) (*Feed, api.FeedReply, error) {
-	return c.Open(j.source.t.Context(), api.FeedRequest{Client: "west.node", Site: "w", Journal: true, Mark: mark}, begun, j.Start)
+	return c.Open(j.source.t.Context(), api.FeedRequest{Client: "west.node", Site: "w", Journal: true, Mark: mark}, begun, j.start)
 }
 
 func (j *journal) mustFollow(c *Client, mark events.Mark, begun Part) *Feed {
@@ -277,7 +282,7 @@ func TestFeedFullBeforeItsAnswer(t *testing.T) {
 	}
 	f, _, err := c.Open(t.Context(), api.FeedRequest{Client: "west.node", Site: "w", Journal: true}, Part{},
 		func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
-			reply, err := j.Start(ctx, r)
+			reply, err := j.start(ctx, r)
 			sitetest.Eventually(t, "too much waits", func() bool { _, held := waiting(); return held })
 			return reply, err
 		})
@@ -300,7 +305,7 @@ func TestHeadThatIsToldLate(t *testing.T) {
 	j.Head(&events.HeadAdvanced{Logged: j.mark, Safe: j.mark, At: at, Origin: &events.Origin{Logged: j.mark, At: at}}, j.last)
 	const idle = 2 * time.Second
 	<-time.After(idle)
-	f, _, err := client(t, s.site.Server.URL(), NewWindow()).Open(t.Context(), api.FeedRequest{Client: "west.node", Site: "w"}, Part{}, j.Start)
+	f, _, err := client(t, s.site.Server.URL(), NewWindow()).Open(t.Context(), api.FeedRequest{Client: "west.node", Site: "w"}, Part{}, j.start)
 	if err != nil {
 		t.Fatal(err)
 	}

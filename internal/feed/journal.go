@@ -101,8 +101,8 @@ type feed struct {
 	unwanted bool
 }
 
-// Start begins to feed a follower: see [api.FeedRequest].
-func (j *Journal) Start(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
+// Start begins to feed a follower: see [api.FeedRequest]. applied is where the holder's replica stands.
+func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.Mark) (api.FeedReply, error) {
 	if err := events.CheckName(r.Client); err != nil {
 		return api.FeedReply{}, fault.New(fault.Usage, "client: %w", err)
 	}
@@ -115,7 +115,7 @@ func (j *Journal) Start(ctx context.Context, r api.FeedRequest) (api.FeedReply, 
 	reply := api.FeedReply{Relation: api.FeedGoesOn}
 	reply.Made, _ = j.log.Opened()
 	if r.Journal {
-		if err := j.find(ctx, r.Mark, &reply); err != nil || reply.Relation != api.FeedGoesOn {
+		if err := j.find(ctx, r.Mark, applied, &reply); err != nil || reply.Relation != api.FeedGoesOn {
 			return reply, err
 		}
 	}
@@ -143,9 +143,16 @@ func (j *Journal) Start(ctx context.Context, r api.FeedRequest) (api.FeedReply, 
 }
 
 // find says how the journal stands to a mark.
-func (j *Journal) find(ctx context.Context, mark events.Mark, reply *api.FeedReply) (err error) {
+func (j *Journal) find(ctx context.Context, mark, applied events.Mark, reply *api.FeedReply) (err error) {
 	reply.Sequence, err = tail.Find(ctx, j.log, mark)
 	switch {
+	case err == nil && applied.Position < mark.Position:
+		// An empty journal contradicts no mark, but it ends where the replica stands.
+		state, err := j.log.State(ctx)
+		if err == nil && state.Last < state.First {
+			reply.Relation, reply.End = api.FeedShorter, applied
+		}
+		return err
 	case errors.Is(err, tail.ErrAhead):
 		reply.Relation = api.FeedShorter
 		state, err := j.log.State(ctx)

@@ -96,9 +96,13 @@ func (s SyncSource) Handlers() []api.Handler {
 		api.OnSeries(api.HolderSubject(s.ID, api.SyncObject), copying.send),
 	}
 	if s.Feed != nil {
-		handlers = append(handlers, api.On(api.HolderSubject(s.ID, api.SyncFeed), s.Feed.Start))
+		handlers = append(handlers, api.On(api.HolderSubject(s.ID, api.SyncFeed), s.feed))
 	}
 	return append(handlers, s.verifyHandlers()...)
+}
+
+func (s SyncSource) feed(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
+	return s.Feed.Start(ctx, r, s.Replica.Applied())
 }
 
 func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginReply, error) {

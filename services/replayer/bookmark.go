@@ -17,7 +17,7 @@ type bookmark struct {
 	begun feed.Part // what had come of a message when a feed ended
 	hold  uint64    // what held the source's layers together when they were copied last; zero: not known
 
-	mismatch events.Mark // the copy's end when a source's journal last failed to continue it
+	mismatch events.Mark // the copy's end, if the last following found that the journal does not continue it
 
 	aheadSince time.Time   // since when the source's heads name a tag whose claim has not come
 	missed     atomic.Bool // such a claim did not come in time

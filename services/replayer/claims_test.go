@@ -1,6 +1,7 @@
 package replayer
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"time"
@@ -59,31 +60,41 @@ func TestClaimsAreGivenUpAlongAChain(t *testing.T) {
 func TestSourceGivesUpClaimsAfterTheComparison(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
-	c := newChain(t)
-	c.west.release()
-	c.west.own(events.TagForced)
-	c.north.awaitClaim(c.west)
-	c.north.set(events.DirectoryConfigured{Paused: true}) // so that the test takes the follower's steps
-	sitetest.Eventually(t, "north is paused", c.north.standsStill)
-	f := c.north.follower.followers.Get(northID)
-	own := f.standing.copy()
-	src, err := f.finder.find(t.Context(), own)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer src.close()
+	for name, meanwhile := range map[string]func(*chain){
+		"written": func(c *chain) { c.east.write("disk0", []byte("east"), 1<<20) },
+		"idle":    func(*chain) {}, // west's new journal stays empty
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newChain(t)
+			c.west.release()
+			c.west.own(events.TagForced)
+			c.north.awaitClaim(c.west)
+			c.north.set(events.DirectoryConfigured{Paused: true}) // so that the test takes the follower's steps
+			sitetest.Eventually(t, "north is paused", c.north.standsStill)
+			ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+			defer cancel()
+			f := c.north.follower.followers.Get(northID)
+			own := f.standing.copy()
+			src, err := f.finder.find(ctx, own)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer src.close()
 
-	c.east.write("disk0", []byte("east"), 1<<20)
-	c.west.release()
-	c.west.follow()
-	c.west.sameAs(c.east)
-	err = f.finder.adopt(own, src).run(t.Context())
-	if _, _, isStuck := stuck(err); isStuck || !errors.Is(err, errLookAgain) {
-		t.Fatalf("north stopped following with: %v", err)
+			meanwhile(c)
+			c.west.release()
+			c.west.follow()
+			c.west.sameAs(c.east)
+			err = f.finder.adopt(own, src).run(ctx)
+			if _, _, isStuck := stuck(err); isStuck || !errors.Is(err, errLookAgain) {
+				t.Fatalf("north stopped following with: %v", err)
+			}
+			c.north.set(events.DirectoryConfigured{})
+			c.north.sameAs(c.east)
+			c.north.undisturbed()
+		})
 	}
-	c.north.set(events.DirectoryConfigured{})
-	c.north.sameAs(c.east)
-	c.north.undisturbed()
 }
 
 // Of two followers of one site, one was promoted. The other one meets the primary that was there all the while.

@@ -54,7 +54,9 @@ type terms struct {
 // begun a new journal, after the finder compared the histories. So the finder compares them once more.
 func (f *following) run(ctx context.Context) error {
 	err := f.attend(ctx, f.copyAndRead)
-	if end := f.own.Tail.Marks().Logged; errors.Is(err, tail.ErrDiverged) && !end.Same(f.bookmark.mismatch) {
+	if !errors.Is(err, tail.ErrDiverged) {
+		f.bookmark.mismatch = events.Mark{}
+	} else if end := f.own.Tail.Marks().Logged; !end.Same(f.bookmark.mismatch) {
 		f.bookmark.mismatch = end
 		return fmt.Errorf("%w: %s", errLookAgain, err.Error())
 	}
