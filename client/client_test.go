@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"tidemark/client"
+	"tidemark/internal/sitetest"
 )
 
 func TestLargeWriteIsReplayedWhole(t *testing.T) {
@@ -27,6 +28,7 @@ func TestLargeWriteIsReplayedWhole(t *testing.T) {
 }
 
 func TestMistakesAreRefusedAndChangeNothing(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; a create m; a open n; a view m; b view n")

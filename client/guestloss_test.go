@@ -67,6 +67,7 @@ func loseClosedWrite(t *testing.T, meanwhile func(*host)) (*site, *host) {
 }
 
 func TestLossReachesAnIdleSession(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	var idle session
 	s, h := loseClosedWrite(t, func(h *host) { idle = h.connect() })
@@ -93,6 +94,7 @@ func TestLossIsRememberedUntilItWasTold(t *testing.T) {
 }
 
 func TestClearReachesAGatewayThatIsAway(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s, h := loseClosedWrite(t, (*host).kill)
 	s.clearImage()
@@ -149,6 +151,7 @@ func TestEvictionReachesAGuestAfterAGatewayRestart(t *testing.T) {
 
 // After a fail-back the primary cannot say where its history has diverged from the one that the gateway served.
 func TestClearDoesNotCoverALossFoundAfterAFailBack(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := withImage(t)
 	h := s.host("h", line.Config{})

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/line"
+	"tidemark/internal/sitetest"
 )
 
 // signOff has a user close the directory and stop, so that it has no front log.
@@ -23,6 +24,7 @@ func (s *site) forget(name string) error {
 }
 
 func TestReplacedPrimaryIsRefusedUntilItIsForgotten(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, brief)
 	s.play("a create n; a write n 0 a; a close n")

@@ -6,6 +6,7 @@ import (
 
 	"tidemark/client"
 	"tidemark/internal/api"
+	"tidemark/internal/sitetest"
 )
 
 // loss is a power loss that takes back some steps, and what is left after the recovery.
@@ -274,6 +275,7 @@ func TestOrphansStayWhileTheyAreOpen(t *testing.T) {
 }
 
 func TestSnapshotThatIsLostOrHasAnotherNumberCostsItsReaderNothingElse(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, brief)
 	s.play("a create n; a write n 0 a; b create m")
@@ -288,6 +290,7 @@ func TestSnapshotThatIsLostOrHasAnotherNumberCostsItsReaderNothingElse(t *testin
 }
 
 func TestReplayEndsARightThatItHadFoundEnded(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; a write n 0 a; b join")
@@ -302,6 +305,7 @@ func TestReplayEndsARightThatItHadFoundEnded(t *testing.T) {
 }
 
 func TestLateReplayDoesNotTakeAnImageFromItsWriter(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, brief)
 	s.play("b create n; b write n 0 b; a join")
@@ -315,6 +319,7 @@ func TestLateReplayDoesNotTakeAnImageFromItsWriter(t *testing.T) {
 }
 
 func TestRefusalEvictsFromAnImageThatWasOpenedAgain(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, brief)
 	s.play("a create n; b join")

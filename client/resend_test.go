@@ -9,6 +9,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5/msgpcode"
 
 	"tidemark/internal/api"
+	"tidemark/internal/sitetest"
 )
 
 // entries returns how many the journal has.
@@ -59,6 +60,7 @@ func TestWritesWhoseAnswersAreLostAreCarriedOutOnce(t *testing.T) {
 }
 
 func TestResentWriteDoesNotUndoALaterOneAndCanBeReplayed(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a share n; a open n; b open n")
@@ -287,6 +289,7 @@ func TestClientThatWasKilledReplaysFromItsFolder(t *testing.T) {
 }
 
 func TestImagesThatAKilledClientHadOpenAreGivenUpInTheReplayToo(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; a create m; a view m; b join")

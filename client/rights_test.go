@@ -8,9 +8,11 @@ import (
 	"tidemark/client"
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/sitetest"
 )
 
 func TestImageThatAnAbsentClientHasOpenIsSparedUntilItIsEvicted(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; a snapshot n s; a write n 0 a; a create m; a view m; b join")
@@ -91,6 +93,7 @@ func TestEvictionIsToldThoughTheLineHasLeftMeanwhile(t *testing.T) {
 }
 
 func TestEvictionHoldsAgainstAReconnection(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n")

@@ -13,6 +13,7 @@ import (
 	"tidemark/client"
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/sitetest"
 )
 
 func TestOthersWaitOnlyWhereAnsweredWritesCanBeMissing(t *testing.T) {
@@ -70,6 +71,7 @@ func TestRecoverySaysWhomItWaitsForAndWhatEachLacks(t *testing.T) {
 }
 
 func TestNobodyPassesAClientThatIsWaitedFor(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a share n; a open n; b open n; c open n")
@@ -109,6 +111,7 @@ func TestClientThatIsKilledWhileItWaitsForItsTurnComesBack(t *testing.T) {
 }
 
 func TestCopyOfAFolderDoesNotDisplaceAClientThatReplays(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; a open n; b join")
@@ -132,6 +135,7 @@ func TestCopyOfAFolderDoesNotDisplaceAClientThatReplays(t *testing.T) {
 }
 
 func TestClientThatNobodyWaitsForJoinsTheReplay(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a share n; a open n; b join")
@@ -145,6 +149,7 @@ func TestClientThatNobodyWaitsForJoinsTheReplay(t *testing.T) {
 }
 
 func TestClientWhosePositionWasPassedReplaysAfterTheOthers(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; a create m; a open n")
@@ -181,6 +186,7 @@ func TestClientThatWaitsForItsVerdictOutlastsABreak(t *testing.T) {
 }
 
 func TestEvictionEndsAReplayThatWaitsForItsTurn(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; b create m; b write m 0 x")
@@ -343,6 +349,7 @@ func TestWriteWhoseSyncHasFailedIsNotFlushedAndIsReplayed(t *testing.T) {
 }
 
 func TestRequestFailsWhenPatienceIsUsedUpAndIsNotSentLater(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n")

@@ -38,7 +38,7 @@ func TestNodeUnitsFormASite(t *testing.T) {
 			t.Fatal(err)
 		}
 		words[slices.Index(words, "--data")+1] = t.TempDir()
-		nodes = append(nodes, start(t, exec.Command(program, words[1:]...)))
+		nodes = append(nodes, start(t, exec.Command(program(t), words[1:]...)))
 	}
 	for _, node := range nodes {
 		if got := valueOf(node.awaitReady(t), "site"); got != "east" {
@@ -108,7 +108,7 @@ func buildImage(t *testing.T, tag string) {
 	}
 	_, last, _ := strings.Cut(string(recipe), "\nFROM scratch\n")
 	cmd := exec.CommandContext(bounded(t), "sh", "-euc", `mkdir -p out/data etc/ssl/certs; : >etc/ssl/certs/ca-certificates.crt
-cp "$0" out/tidemark; cat >Dockerfile; docker build --quiet --tag "$1" .`, program, tag)
+cp "$0" out/tidemark; cat >Dockerfile; docker build --quiet --tag "$1" .`, program(t), tag)
 	cmd.Dir, cmd.Stdin = t.TempDir(), strings.NewReader("FROM scratch AS build\nCOPY . /\nFROM scratch\n"+last)
 	if out, err := output(t, cmd); err != nil {
 		t.Fatalf("%v\n%s", err, out)

@@ -125,7 +125,7 @@ func TestComposeRunsEachServiceOnce(t *testing.T) {
 		if s.Image != "tidemark:latest" || s.Build.Context != "../.." || s.Build.Dockerfile != "deploy/"+containerfile {
 			t.Errorf("%s runs %s, built by %+v", name, s.Image, s.Build)
 		}
-		if err := accepts(s.Command...); err != nil {
+		if err := accepts(t, s.Command...); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 		for flag, value := range map[string]string{
@@ -153,7 +153,7 @@ func TestComposeRunsEachServiceOnce(t *testing.T) {
 		probe := s.Healthcheck.Test
 		if len(probe) < 2 || probe[0] != "CMD" || probe[1] != "/tidemark" {
 			t.Errorf("%s is probed by %q", name, probe)
-		} else if err := accepts(probe[2:]...); err != nil {
+		} else if err := accepts(t, probe[2:]...); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -195,7 +195,7 @@ func TestComposeGivesNothingAway(t *testing.T) {
 func TestComposeLetsPeersIn(t *testing.T) {
 	c := composed(t)
 	gate, nats := c.Services["gate"], c.Services["nats"]
-	if err := accepts(gate.Command...); err != nil {
+	if err := accepts(t, gate.Command...); err != nil {
 		t.Error(err)
 	}
 	source := func(s composedService, path string) string {

@@ -142,7 +142,7 @@ func TestContainerHoldsTheProgramAlone(t *testing.T) {
 	} {
 		if words[0] != "/tidemark" {
 			t.Errorf("%s runs %q", what, words)
-		} else if err := accepts(words[1:]...); err != nil {
+		} else if err := accepts(t, words[1:]...); err != nil {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
@@ -184,7 +184,7 @@ func moduleVersion(t *testing.T, module string) string {
 // TestProgramIsStatic: nothing of the system that built it is needed where it runs.
 func TestProgramIsStatic(t *testing.T) {
 	sitetest.Long(t)
-	f, err := elf.Open(program)
+	f, err := elf.Open(program(t))
 	if err != nil {
 		t.Skipf("no ELF file on this system: %v", err)
 	}
@@ -205,7 +205,7 @@ func emptyRoot(t *testing.T, owner int) string {
 	t.Helper()
 	root := t.TempDir()
 	// t.TempDir is below a folder that only its owner may pass; inside the root nobody sees that.
-	text, err := os.ReadFile(program)
+	text, err := os.ReadFile(program(t))
 	if err != nil {
 		t.Fatal(err)
 	}

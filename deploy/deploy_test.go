@@ -20,20 +20,30 @@ import (
 
 const testTime = 60 * time.Second
 
-// program is the path of the program under test.
-var program string
+// built is the path of the program under test. TestMain builds it.
+var built string
+
+// program returns that path. Building takes long, so a test that needs the program is a medium one.
+func program(t *testing.T) string {
+	t.Helper()
+	sitetest.Medium(t)
+	return built
+}
 
 func TestMain(m *testing.M) { os.Exit(buildAndRun(m)) }
 
 func buildAndRun(m *testing.M) int {
+	if !sitetest.MediumRun() {
+		return m.Run()
+	}
 	dir, err := os.MkdirTemp("", "tidemark-deploy-")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
 	defer func() { _ = os.RemoveAll(dir) }() // a temporary folder: best effort
-	program = filepath.Join(dir, "tidemark")
-	if err := buildProgram(program); err != nil {
+	built = filepath.Join(dir, "tidemark")
+	if err := buildProgram(built); err != nil {
 		fmt.Fprintln(os.Stderr, "build tidemark:", err)
 		return 1
 	}
@@ -51,9 +61,10 @@ func buildProgram(target string) error {
 
 // accepts returns nil if the program takes these flags. A flag that is asked for help is
 // read and not carried out.
-func accepts(command ...string) error {
+func accepts(t *testing.T, command ...string) error {
+	t.Helper()
 	var messages bytes.Buffer
-	cmd := exec.Command(program, append(command, "--help")...)
+	cmd := exec.Command(program(t), append(command, "--help")...)
 	cmd.Stderr = &messages
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("%w: %s", err, messages.String())
@@ -62,11 +73,11 @@ func accepts(command ...string) error {
 }
 
 func TestUnknownFlagsAreNoticed(t *testing.T) {
-	if err := accepts("serve", "--data", "d", "--services", "policy"); err != nil {
+	if err := accepts(t, "serve", "--data", "d", "--services", "policy"); err != nil {
 		t.Error(err)
 	}
 	for _, wrong := range [][]string{{"serve", "--datum", "d"}, {"serve", "--timeout", "soon"}, {"serv"}} {
-		if accepts(wrong...) == nil {
+		if accepts(t, wrong...) == nil {
 			t.Errorf("%q passes", wrong)
 		}
 	}
@@ -75,7 +86,7 @@ func TestUnknownFlagsAreNoticed(t *testing.T) {
 // stopTimes reads from the program's own help how long its parts may take to stop.
 func stopTimes(t *testing.T) (nbd, service, nats time.Duration) {
 	t.Helper()
-	help, err := exec.Command(program, "serve", "--help").Output()
+	help, err := exec.Command(program(t), "serve", "--help").Output()
 	if err != nil {
 		t.Fatal(err)
 	}

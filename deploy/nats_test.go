@@ -26,7 +26,7 @@ var update = flag.Bool("update", false, "render nats/users.conf anew")
 // render returns what the program makes of a list of users.
 func render(t *testing.T, list string) string {
 	t.Helper()
-	out, err := exec.Command(program, "access", "users", "--site", "east", list).Output()
+	out, err := exec.Command(program(t), "access", "users", "--site", "east", list).Output()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -132,7 +132,7 @@ func runConfiguration(t *testing.T, maxFile string) deployed {
 	for _, user := range append(access.Services(), access.Node, "operator", "monitor", "gate", "gateway") {
 		files = append(files, filepath.Join(dir, user+".seed"))
 	}
-	list, err := exec.Command(program, files...).Output()
+	list, err := exec.Command(program(t), files...).Output()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -324,7 +324,7 @@ func TestTooSmallStoreIsSaid(t *testing.T) {
 		t.Fatal(err)
 	}
 	dir := writeFiles(t, map[string]string{"seed": seed})
-	out, err := output(t, exec.CommandContext(bounded(t), program, "serve", "--services", "policy", "--data", filepath.Join(dir, "data"), "--http", "",
+	out, err := output(t, exec.CommandContext(bounded(t), program(t), "serve", "--services", "policy", "--data", filepath.Join(dir, "data"), "--http", "",
 		"--creds", filepath.Join(dir, "seed"), "--nats-url", d.server.ClientURL(), "--nats-monitor", "http://"+d.server.MonitorAddr().String()))
 	if err == nil || !strings.Contains(out, "raise max_file_store") {
 		t.Errorf("serve: %v\n%s", err, out)

@@ -61,7 +61,7 @@ func newMachine(t *testing.T) *machine {
 	for _, name := range []string{"systemctl", "systemd-sysusers", "chown", "podman", "nats-server"} {
 		m.provide(filepath.Join(m.bin, name), fmt.Sprintf("#!/bin/sh\necho %s \"$@\" >> %s\n", name, m.calls))
 	}
-	m.provide(filepath.Join(m.bin, "tidemark"), fmt.Sprintf("#!/bin/sh\nexec %s \"$@\"\n", program))
+	m.provide(filepath.Join(m.bin, "tidemark"), fmt.Sprintf("#!/bin/sh\nexec %s \"$@\"\n", program(t)))
 	for _, name := range []string{"tidemark", "nats-server"} {
 		if err := os.Link(filepath.Join(m.bin, name), filepath.Join(m.repository, name)); err != nil {
 			t.Fatal(err)

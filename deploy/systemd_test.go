@@ -82,7 +82,7 @@ func TestUnitsRunTheProgram(t *testing.T) {
 			t.Errorf("%s runs %q", name, words[0])
 			continue
 		}
-		if err := accepts(words[1:]...); err != nil {
+		if err := accepts(t, words[1:]...); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 		if words[1] != "serve" && words[1] != "gateway" {
@@ -266,7 +266,7 @@ func TestSiteUnitServes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	site := startUnit(t, u, t.TempDir(), append([]string{program}, words[1:]...), func() {})
+	site := startUnit(t, u, t.TempDir(), append([]string{program(t)}, words[1:]...), func() {})
 	if got := valueOf(site.awaitReady(t), "site"); got != "east" {
 		t.Errorf("the site is %q", got)
 	}
@@ -297,7 +297,7 @@ func TestGatewayUnitsServe(t *testing.T) {
 	}
 	defer func() { _ = site.Close() }() // ends the test
 	words := append([]string{
-		"systemd-socket-activate", "--listen", path, "--setenv=NOTIFY_SOCKET", "--setenv=TIDEMARK_NATS_URL=nats://" + site.Addr().String(), program,
+		"systemd-socket-activate", "--listen", path, "--setenv=NOTIFY_SOCKET", "--setenv=TIDEMARK_NATS_URL=nats://" + site.Addr().String(), program(t),
 	}, command(t, u)[1:]...)
 	gateway := startUnit(t, u, dir, words, func() {
 		var client net.Conn

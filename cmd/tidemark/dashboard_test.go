@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"tidemark/internal/sitetest"
 )
 
 // page returns what an address answers.
@@ -29,6 +31,7 @@ func page(t *testing.T, address string) string {
 
 // The dashboard is where the notifier is, shows what is made, and another process says where.
 func TestDashboardIsWithTheNotifier(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	data := t.TempDir()
 	hub := startServe(t, "--data", data, "--site", "east", "--node", "n1", "--services", "policy,notifier")

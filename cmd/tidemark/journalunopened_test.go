@@ -9,10 +9,12 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/api"
+	"tidemark/internal/sitetest"
 )
 
 // What a journal holds can be read when nobody holds its directory, and when a part of it cannot.
 func TestJournalWithoutAHolder(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	data := t.TempDir()
 	site := startServe(t, "--data", data, "--site", "east", "--node", "n1")

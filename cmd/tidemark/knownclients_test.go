@@ -87,6 +87,7 @@ func (s clientSite) writer(user string) (leave func()) {
 }
 
 func TestClientIsListedEvictedAndCleared(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	s := startClientSite(t)
 	s.says("client list vms/db -o json", 0, `^\[\]$`)

@@ -28,6 +28,7 @@ func limitStore(t *testing.T, s *server.Server, bytes int64) {
 // TestOutsideStoreIsFull fills what an account may store at a NATS server that is none of ours:
 // a part is kept for what makes room, the place is named, and writers go on when there is room.
 func TestOutsideStoreIsFull(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	outside := startOutside(t, false)
 	url := outside.ClientURL()

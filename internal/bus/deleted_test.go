@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/bus"
+	"tidemark/internal/sitetest"
 )
 
 // deleteUnderReader deletes a log of which a reader has had all three messages, and returns
@@ -62,6 +63,7 @@ func TestStreamIsReplacedUnderItsReader(t *testing.T) {
 
 // A reader that takes so long over a message that the server drops its consumer goes on with another.
 func TestReaderOutlivesItsConsumer(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	const last = 100
 	ctx := within(t)

@@ -51,6 +51,7 @@ func twoOutsideServers(t *testing.T) (url string) {
 
 // A site of one replica in an outside cluster needs nothing that a replicated one does, and is not taken for one.
 func TestOutsideCluster(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	url := twoOutsideServers(t)
 	var denied atomic.Bool

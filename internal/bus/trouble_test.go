@@ -125,6 +125,7 @@ func awaitSequence(t *testing.T, seen <-chan uint64, want uint64) {
 // TestRottenMessage flips one byte of a block file while the server is down. JetStream
 // passes over what it cannot read; a reader is told.
 func TestRottenMessage(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	const last = 40
 	for _, c := range []struct {

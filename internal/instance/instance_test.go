@@ -235,6 +235,7 @@ func (c closing) AwaitClosed() {
 // Who closes its directories has not left: it beats until that is done, and is fenced by
 // nobody in the middle of it.
 func TestLeavesWhenAllIsClosed(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	c := closing{&holder{}, make(chan struct{}), make(chan struct{})}
 	f := start(t, c)

@@ -9,9 +9,12 @@ import (
 	"testing"
 
 	"golang.org/x/tools/go/packages"
+
+	"tidemark/internal/sitetest"
 )
 
 func TestArrowsBetweenFilesPointDown(t *testing.T) {
+	sitetest.Medium(t)
 	for _, p := range sources(t) {
 		if rows := fileTable(p); len(rows) > 0 {
 			for _, wrong := range wrongArrows(p, rows) {

@@ -141,6 +141,7 @@ func (c *crasher) compact() error {
 }
 
 func TestCrashAnywhere(t *testing.T) {
+	sitetest.Medium(t)
 	crashRounds(t, 30, 3, func(fsys vfs.FS, seed uint64) vfs.FS { return vfs.NewLimited(fsys, largestFile(seed)) })
 }
 

@@ -15,11 +15,13 @@ func Long(t testing.TB) {
 	}
 }
 
-// Medium skips a test that every change must pass, but that takes too long for the run between two edits. It runs in
-// CI, and with -tags long.
+// MediumRun reports whether the medium tests run: in CI, and with -tags long.
+func MediumRun() bool { return inCI() || LongRun }
+
+// Medium skips a test that every change must pass, but that takes too long for the run between two edits.
 func Medium(t testing.TB) {
 	t.Helper()
-	if !inCI() && !LongRun {
+	if !MediumRun() {
 		t.Skip("medium test: run it with CI=1 or -tags long")
 	}
 }

@@ -174,6 +174,7 @@ func TestHistoryGivesWayOnAFullDisk(t *testing.T) {
 }
 
 func TestIdleTailNoticesThatLessIsKept(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	r := newRig(t)
 	var from atomic.Uint64

@@ -134,6 +134,7 @@ func TestUnflushed(t *testing.T) {
 // TestFailures: a step that fails ends the tail with its error, and everybody who waits
 // or comes later gets it.
 func TestFailures(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	broken := errors.New("broken disk")
 	cases := []struct {

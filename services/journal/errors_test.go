@@ -117,6 +117,7 @@ func TestDiskErrorWhileReplaying(t *testing.T) {
 // A message of the log that does not decode is never passed over. The directory is opened again
 // and again, and says why it cannot be.
 func TestCorruptMessage(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)
 	log, last, name := d.life.Journal, d.life.Tail.LastSequence(), at.Node.Site.Name

@@ -47,6 +47,7 @@ func created(i int) events.Fact {
 // is noted twice: not after a restart, not if the herald died before it kept what it had
 // noted, not when LIFECYCLE has dropped its notes, and not if two of them run.
 func TestHerald(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, shortSilence)
 	f := newFixture(t)

@@ -13,6 +13,7 @@ import (
 // The notifier reports nodes that join, fall silent, return and leave, and repeats nothing after a
 // restart.
 func TestLiveness(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, shortSilence)
 	f := newFixture(t)

@@ -63,6 +63,7 @@ func markAt(tag events.Tag, entry uint32, chain events.Chain) events.Mark {
 // An orderly promotion asks the pool's other sites: it is refused while one of them is
 // primary, is being promoted, or cannot be asked.
 func TestPromotionNeedsConsent(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	w, _ := startAll(t, "west")
 	other := newElsewhere(t)

@@ -127,6 +127,7 @@ func TestImportSaysWhatFailed(t *testing.T) {
 // TestImportWaitsForTheGate: a token that was made a moment ago may be unknown to the NATS of its
 // site for as long as that is left in peace between two changes of its users. It is tried again.
 func TestImportWaitsForTheGate(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	east, west, _ := twoSites(t)
 	token := east.token(0).Token

@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/api"
 	"tidemark/internal/fault"
+	"tidemark/internal/sitetest"
 )
 
 // A new directory is recorded, mapped, requested from its node and acknowledged.
@@ -98,6 +99,7 @@ func TestRefusedDemotion(t *testing.T) {
 
 // A failing acquire is tried again, and its error is shown meanwhile.
 func TestFailingAcquire(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	w, h := startAll(t, "east")
 	failures := 2

@@ -23,6 +23,7 @@ func (s *Service) is(t *testing.T, state State, why string) func() bool {
 // A disconnected replica stops, refuses every start and does not resync by itself. It follows
 // again after a new sync.
 func TestDisconnectedFollowerStopsUntilItIsSyncedAgain(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	o, s, at, stop := levelWest(t, 4<<20, 20)
 	kept := o.mark()

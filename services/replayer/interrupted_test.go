@@ -93,6 +93,7 @@ func synced(t *testing.T, at *sitetest.Site) (begun int, bytes uint64) {
 
 // A first sync that was interrupted goes on where it was.
 func TestInterruptedFirstSyncGoesOn(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	o := large(t)
 	at := interrupt(t, o)

@@ -431,6 +431,7 @@ func (p *party) secondMaster() *party {
 }
 
 func TestCopiesAtASiteThatMirrors(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	east, west := newPair(t)
 	_, rng := ownerWithImage(t, east)

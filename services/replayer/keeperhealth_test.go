@@ -186,6 +186,7 @@ func TestFollowerIsFoundToHangDuringItsRelease(t *testing.T) {
 
 // An owner that was taken for dead gets the seat of a copy while it still closes the same files.
 func TestFilesThatTheirNodeStillClosesAreNoFault(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	var refusals atomic.Int64
 	n1, _ := ownerWithImage(t, newParty(t, "east", eastID))
@@ -212,6 +213,7 @@ func TestFilesThatTheirNodeStillClosesAreNoFault(t *testing.T) {
 
 // The journal may be trimmed past such a copy, so it could not take over.
 func TestCopyThatIsNotAwaitedHasNoVote(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	n1, n2, mend := hangingCopy(t, vfs.OpSync)
 	sitetest.Eventually(t, "the copy has it all", func() bool { return n2.seatStatus().Safe.Same(n1.status().Position) })

@@ -66,6 +66,7 @@ func demandSplit(t *testing.T, s *api.Split, common events.Position, ours, their
 // Both sides wrote after a forced promotion. Both show it with the position where they parted and
 // what each holds since, the demoted one follows nothing, and listeners are told once.
 func TestBothSidesWritten(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	east, west := levelPair(t)
 	common, before := west.status().Applied.Position, west.status().Applied.Entries

@@ -181,6 +181,7 @@ func damaged(t *testing.T) (east, west *party) {
 }
 
 func TestVerifyFindsAndRepairs(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	east, west := damaged(t)
 	stop := meanwhile(t, func(i int) { east.write("busy", bytes.Repeat([]byte{byte(i)}, 4096), uint64(i%2048)<<12) })

@@ -84,6 +84,7 @@ func TestRetries(t *testing.T) {
 // TestOneDeadEndpoint delays no other: not one that hangs, not one that answers without
 // end, not one that nobody serves.
 func TestOneDeadEndpoint(t *testing.T) {
+	sitetest.Medium(t)
 	r := newRig(t)
 	ended := make(chan struct{})
 	t.Cleanup(func() { close(ended) })
