@@ -83,6 +83,7 @@ func scripts(folder string, variables map[string]string) testscript.Params {
 
 // TestWithoutASite runs the scripts that need no server.
 func TestWithoutASite(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	testscript.Run(t, scripts("alone", nil))
 }

@@ -151,6 +151,7 @@ func ask[Reply any](t *testing.T, b *bus.Bus, subject string, request any) Reply
 // TestServicesAsUsers runs a site whose services have the rights of one user each, and what
 // operators and monitors ask of it.
 func TestServicesAsUsers(t *testing.T) {
+	sitetest.Medium(t)
 	for _, founder := range []string{access.Policy, access.Notifier, access.Journal, access.Replayer, access.Node} {
 		t.Run("founded by "+founder, func(t *testing.T) {
 			t.Parallel()

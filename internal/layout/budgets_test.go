@@ -8,12 +8,15 @@ import (
 	"testing"
 
 	"golang.org/x/tools/go/packages"
+
+	"tidemark/internal/sitetest"
 )
 
 // budget is the most that is allowed; see the package comment.
 type budget struct{ fileLines, functionLines int }
 
 func TestBudgets(t *testing.T) {
+	sitetest.Medium(t)
 	for _, p := range sources(t) {
 		for _, over := range (budget{fileLines: 500, functionLines: 70}).exceeded(p) {
 			t.Errorf("%s: %s", p.PkgPath, over)

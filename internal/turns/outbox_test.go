@@ -130,6 +130,7 @@ func TestAFailureThatStaysIsNotedSeldom(t *testing.T) {
 // TestOutboxOutlastsTheLog: what cannot be stored now is stored later, in order, and holds
 // up nobody; a process that ends does not wait for ever.
 func TestOutboxOutlastsTheLog(t *testing.T) {
+	sitetest.Medium(t)
 	s := sitetest.Start(t, "east")
 	if err := s.Bus.RemoveLog(t.Context(), events.StreamLifecycle); err != nil {
 		t.Fatal(err)

@@ -76,6 +76,7 @@ func TestSoftWritesWhoseOutcomesWereLostAreLoggedOnce(t *testing.T) {
 }
 
 func TestSoftWritesAreJudgedByVersionsAndByOtherWriters(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		feature string

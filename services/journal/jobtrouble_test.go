@@ -24,6 +24,7 @@ func (p plannedJob) copies(op vfs.Op, kind vfs.OpKind) bool {
 
 // Scenarios 16, 21, 56, 57. Ours is better: a job that failed has polluted no base.
 func TestErrorPolicies(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	const always = -1
 	for name, c := range map[string]struct {
@@ -134,6 +135,7 @@ func (r *jobRig) drive(p plannedJob) (job api.Job, err error) {
 // Scenarios 30, 65, 66, 68, 69: whichever message of a job is the last of a life, the next one ends the job, and
 // listeners are told of each turn once.
 func TestJobOutlastsALifeThatEndsAfterAnyMessage(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	jobs := copyingJobs(4 * piece)
 	jobs[events.JobActiveCommit] = func(r *jobRig) plannedJob {
@@ -170,6 +172,7 @@ func TestJobOutlastsALifeThatEndsAfterAnyMessage(t *testing.T) {
 
 // Scenario 30. What was copied is not copied again, but by a restore, which begins anew.
 func TestJobGoesOnWhereALifeEndedInItsWork(t *testing.T) {
+	sitetest.Medium(t)
 	eachCopyingJob(t, 2*replica.StepBytes+2*piece, func(r *jobRig, p plannedJob) {
 		dir, life := r.d.dir, r.d.life.operations.ctx
 		r.failBy(func(op vfs.Op) error {

@@ -76,6 +76,7 @@ func mistakes() map[string]func(*jobRig) {
 
 // A cancel in the middle undoes a restore. One that completes is undone by a restore to its own position.
 func TestRestoreGoesBackAndForth(t *testing.T) {
+	sitetest.Medium(t)
 	t.Parallel()
 	for name, mistake := range mistakes() {
 		t.Run(name, func(t *testing.T) {
