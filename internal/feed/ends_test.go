@@ -168,3 +168,22 @@ func TestExpiringJournalIsNotReopened(t *testing.T) {
 		t.Error("it is opened again")
 	}
 }
+
+// An empty journal tells a follower that is further where the source stands, in a way that release 0.2.0 ignores.
+func TestEmptyJournalSaysWhereItsReplicaStands(t *testing.T) {
+	t.Parallel()
+	s := newSource(t)
+	log, err := s.site.Bus.OpenLog(t.Context(), events.Stream{Name: "JOURNAL_empty", Subjects: []string{"tidemark.test.empty"}, MaxBytes: 1 << 20})
+	if err != nil {
+		t.Fatal(err)
+	}
+	j := s.server.Open(log, nil, func(string) error { return nil })
+	defer j.Close()
+	applied := events.Mark{Position: events.At(1<<8, 3)}
+	for mark, end := range map[events.Mark]events.Mark{applied: {}, {Position: events.At(2<<8, 0)}: applied} {
+		reply := api.FeedReply{Relation: api.FeedGoesOn}
+		if err := j.find(t.Context(), mark, applied, &reply); err != nil || reply.Relation != api.FeedGoesOn || reply.End != end {
+			t.Errorf("a follower at %v is told %+v, %v", mark.Position, reply, err)
+		}
+	}
+}

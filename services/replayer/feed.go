@@ -84,6 +84,10 @@ func (f *following) openJournalFeed(ctx context.Context, mark events.Mark) (*fee
 			journal.Close()
 			return nil, errMoved
 		}
+		if reply.End != (events.Mark{}) {
+			journal.Close()
+			return nil, &shorterError{mark, reply.End}
+		}
 		f.src.made = reply.Made
 		return journal, nil
 	case api.FeedShorter:
