@@ -45,8 +45,8 @@ type FeedReply struct {
 	Sequence uint64 `json:"sequence,omitempty"`
 	// Made is when the journal was: one that was made anew may lack what a follower needs.
 	Made time.Time `json:"made,omitzero"`
-	// End is where one ends that is shorter. With FeedGoesOn it is set if the journal is empty, and the source
-	// stands before the mark.
+	// End is the source's last mark, if the follower's mark is later. It comes with FeedShorter, or with
+	// FeedGoesOn if the journal is empty.
 	End events.Mark `json:"end,omitzero"`
 }
 

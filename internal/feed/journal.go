@@ -147,8 +147,8 @@ func (j *Journal) find(ctx context.Context, mark, applied events.Mark, reply *ap
 	reply.Sequence, err = tail.Find(ctx, j.log, mark)
 	switch {
 	case err == nil && applied.Position < mark.Position:
-		// An empty journal contradicts no mark, but it ends where the replica stands. The relation stays: a follower
-		// of release 0.2.0 that is fed on would take FeedShorter for a split brain.
+		// Find accepts any mark in an empty journal, so End tells the follower that it is ahead. The relation is not
+		// FeedShorter: a follower of release 0.2.0 that resumes its feed would report that as a split brain.
 		state, err := j.log.State(ctx)
 		if err == nil && state.Last < state.First {
 			reply.End = applied
