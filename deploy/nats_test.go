@@ -226,8 +226,8 @@ func anyMatches(patterns []string, subject string) bool {
 	return slices.ContainsFunc(patterns, func(p string) bool { return matches(p, subject) })
 }
 
-// grants are the grants of all users of a site, as package access has them.
-func grants() map[string]access.Grant {
+// grantsByUser are the grants of all users of a site, as package access has them.
+func grantsByUser() map[string]access.Grant {
 	all := map[string]access.Grant{
 		"operator": access.Operator("east"), "monitor": access.Monitor("east"), "gate": access.Gate("east"), "gateway": access.Gateway("east"),
 	}
@@ -245,7 +245,7 @@ func TestEachUserMayDoItsOwnAndNothingElse(t *testing.T) {
 	d := runConfiguration(t, roomy)
 	publish := []string{"$SYS.REQ.SERVER.PING", "tidemark.journal.west.any.entries", "$JS.API.STREAM.DELETE.POOLS", "$JS.API.STREAM.SNAPSHOT.POOLS", "anything"}
 	subscribe := []string{">", "$SYS.>", "$JS.API.>", "_INBOX.>", "tidemark.>", "tidemark.journal.>"}
-	for _, g := range grants() {
+	for _, g := range grantsByUser() {
 		for _, pattern := range slices.Concat(g.Publish, g.DenyPublish) {
 			publish = append(publish, example(pattern))
 		}
@@ -254,7 +254,7 @@ func TestEachUserMayDoItsOwnAndNothingElse(t *testing.T) {
 	slices.Sort(publish)
 	slices.Sort(subscribe)
 	publish, subscribe = slices.Compact(publish), slices.Compact(subscribe)
-	for user, g := range grants() {
+	for user, g := range grantsByUser() {
 		t.Run(user, func(t *testing.T) {
 			subjects := make(chan string, len(publish)+len(subscribe)+1)
 			nc, err := nats.Connect(d.server.ClientURL(), append(d.keys[user].Options(), nats.ErrorHandler(refused(subjects)), nats.NoReconnect())...)

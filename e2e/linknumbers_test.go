@@ -43,7 +43,7 @@ func measureLink(t *testing.T, line slowlink.Line, binary string) {
 		link.Become(line)
 		_, before := link.Carried()
 		began := time.Now()
-		err := wait(4*seconds*time.Second, func() error {
+		err := poll(4*seconds*time.Second, func() error {
 			var all error
 			for i := range of {
 				all = errors.Join(all, level(east, west, dir(i)))
@@ -98,8 +98,8 @@ func level(source, follower *site, dir string) error {
 	return unless(here.Position == there.Position && here.State == "replaying", "%s is %s at %v of %v", dir, here.State, here.Position, there.Position)
 }
 
-// wait calls ok every second until it returns nil, or a time is over.
-func wait(limit time.Duration, ok func() error) error {
+// poll calls ok every second until it returns nil, or a time is over.
+func poll(limit time.Duration, ok func() error) error {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for began := time.Now(); ; <-tick.C {

@@ -209,8 +209,8 @@ func askSettled[Reply any](ctx context.Context, s *client, d api.Directory, wait
 }
 
 // settled asks until there is an answer that waiting would not change, for at most wait.
-func settled[Reply any](ctx context.Context, wait time.Duration, ask func() (Reply, error)) (Reply, error) {
-	deadline := time.Now().Add(wait)
+func settled[Reply any](ctx context.Context, timeout time.Duration, ask func() (Reply, error)) (Reply, error) {
+	deadline := time.Now().Add(timeout)
 	var before error
 	for {
 		reply, err := ask()

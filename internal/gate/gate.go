@@ -91,9 +91,9 @@ func (g *gate) run(ctx context.Context, known *sync.WaitGroup) error {
 	}
 	for {
 		began := time.Now()
-		wait := g.update()
+		delay := g.update()
 		beat.Sleep(ctx, min(max(settleTime, settleShare*time.Since(began)), settleMax))
-		timer := time.NewTimer(wait)
+		timer := time.NewTimer(delay)
 		select {
 		case <-g.changed:
 		case <-timer.C:

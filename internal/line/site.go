@@ -37,7 +37,7 @@ type site struct {
 
 // keep keeps the site connected until ctx ends.
 func (s *site) keep(ctx context.Context, name string, log *slog.Logger) {
-	for wait := connectWait; ctx.Err() == nil; wait = min(2*wait, 5*connectWait) {
+	for delay := connectWait; ctx.Err() == nil; delay = min(2*delay, 5*connectWait) {
 		closed := make(chan struct{})
 		b, err := bus.Connect(bus.Config{Name: "tidemark client " + name, URL: s.URL, Creds: s.Creds, CA: s.CA, Log: log, Options: []nats.Option{
 			nats.ReconnectWait(connectWait), nats.ReconnectJitter(connectWait, connectWait),
@@ -46,7 +46,7 @@ func (s *site) keep(ctx context.Context, name string, log *slog.Logger) {
 		}})
 		if err != nil {
 			s.trouble.Store(&err)
-			beat.Sleep(ctx, wait)
+			beat.Sleep(ctx, delay)
 			continue
 		}
 		s.conn.Store(b.Conn())

@@ -233,15 +233,15 @@ func (d *door) fateOf(id uint64, is access.Grant) fate {
 		return goes
 	}
 	for _, subject := range found.Conns[0].Subs {
-		if !slices.ContainsFunc(is.Subscribe, func(granted string) bool { return grants(granted, subject) }) {
+		if !slices.ContainsFunc(is.Subscribe, func(granted string) bool { return covers(granted, subject) }) {
 			return goes
 		}
 	}
 	return changes
 }
 
-// grants reports whether a granted subject stands for another, as far as that is plain.
-func grants(granted, subject string) bool {
+// covers reports whether a granted subject stands for another, as far as that is plain.
+func covers(granted, subject string) bool {
 	below, wild := strings.CutSuffix(granted, ">")
 	return granted == subject || wild && strings.HasPrefix(subject, below)
 }

@@ -156,7 +156,7 @@ func (o *Outbox) next() (queued, bool) {
 
 // store tries until a note is stored, or ctx ends.
 func (o *Outbox) store(ctx context.Context, q queued) error {
-	for wait := retryFirst; ; wait = min(2*wait, retryLast) {
+	for delay := retryFirst; ; delay = min(2*delay, retryLast) {
 		err := o.tryStore(ctx, q)
 		switch {
 		case err == nil:
@@ -167,7 +167,7 @@ func (o *Outbox) store(ctx context.Context, q queued) error {
 			continue
 		}
 		o.log.Debug("a turn is noted again", "what", string(q.turn.What), "error", err)
-		beat.Sleep(ctx, wait)
+		beat.Sleep(ctx, delay)
 	}
 }
 

@@ -88,7 +88,7 @@ func (s *localImages) follow(ctx context.Context) {
 // tend opens the local journal again when it has failed, and clears up after a move that was cut short, until ctx
 // ends. It returns an error only if another node has the directory.
 func (s *localImages) tend(ctx context.Context) error {
-	for wait := reopenFirst; ; beat.Sleep(ctx, wait) {
+	for delay := reopenFirst; ; beat.Sleep(ctx, delay) {
 		select {
 		case <-s.trouble:
 		case <-ctx.Done():
@@ -100,12 +100,12 @@ func (s *localImages) tend(ctx context.Context) error {
 		}
 		switch {
 		case err == nil, ctx.Err() != nil:
-			wait = reopenFirst
+			delay = reopenFirst
 		case takenOver(err):
 			return err
 		default:
-			wait = min(2*wait, reopenLast)
-			s.life.Dir.Log.Error("local images are not in order; it will be tried again", "error", err, "wait", wait)
+			delay = min(2*delay, reopenLast)
+			s.life.Dir.Log.Error("local images are not in order; it will be tried again", "error", err, "wait", delay)
 			signal(s.trouble)
 		}
 	}

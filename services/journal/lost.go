@@ -22,9 +22,9 @@ func resettable(err error) bool { return tail.InJournal(err) || frontLost(err) }
 
 // rest waits until a directory whose life ended with why is to be opened again, and reports whether its
 // journal was given up meanwhile. What was begun is finished, however long it takes.
-func (d *directory) rest(ctx context.Context, wait time.Duration, why error) (reset bool) {
+func (d *directory) rest(ctx context.Context, delay time.Duration, why error) (reset bool) {
 	if !resettable(why) {
-		beat.Sleep(ctx, wait)
+		beat.Sleep(ctx, delay)
 		return false
 	}
 	t, given := newRecoveryLock(), make(chan struct{})
@@ -48,13 +48,13 @@ func (d *directory) rest(ctx context.Context, wait time.Duration, why error) (re
 		}))
 	if err != nil {
 		d.dir.Log.Warn("a reset of the journal cannot be asked for", "error", err)
-		beat.Sleep(ctx, wait)
+		beat.Sleep(ctx, delay)
 		return false
 	}
 	defer stop()
 	select {
 	case <-given:
-	case <-time.After(wait):
+	case <-time.After(delay):
 	case <-ctx.Done():
 	}
 	return <-t

@@ -66,8 +66,8 @@ func (s *steering) steer(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
-		if wait := s.givesWay(); wait > 0 {
-			if !beat.Sleep(ctx, min(wait, givingWayLook)) {
+		if delay := s.givesWay(); delay > 0 {
+			if !beat.Sleep(ctx, min(delay, givingWayLook)) {
 				return
 			}
 			continue

@@ -46,9 +46,9 @@ func (s *silence) lasts() bool {
 
 // bear runs what waits for the log, and ends it with [bus.ErrNoQuorum] once patience is over and the silence lasts.
 // A log that is only slow is waited for.
-func (s *silence) bear(ctx context.Context, patience time.Duration, wait func(context.Context) error) error {
+func (s *silence) bear(ctx context.Context, patience time.Duration, await func(context.Context) error) error {
 	if s.bus.Replicas() == 1 {
-		return wait(ctx)
+		return await(ctx)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -59,7 +59,7 @@ func (s *silence) bear(ctx context.Context, patience time.Duration, wait func(co
 			}
 		}
 	}()
-	err := wait(ctx)
+	err := await(ctx)
 	if cause := context.Cause(ctx); err != nil && errors.Is(cause, bus.ErrNoQuorum) {
 		return cause
 	}

@@ -66,7 +66,7 @@ func (f *follower) Run(ctx context.Context) {
 
 // keepOpen has the copy live one life after the other, and decides what comes between them.
 func (f *follower) keepOpen(ctx context.Context) {
-	wait := retryFirst
+	delay := retryFirst
 	for ctx.Err() == nil {
 		err := f.live(ctx)
 		f.noCopyYet.Store(errors.Is(err, errNoCopyYet))
@@ -109,8 +109,8 @@ func (f *follower) keepOpen(ctx context.Context) {
 		if !f.everOpened() || ctx.Err() != nil {
 			break
 		}
-		beat.Sleep(ctx, wait)
-		wait = min(2*wait, f.dir.timeouts.ReopenBackoff)
+		beat.Sleep(ctx, delay)
+		delay = min(2*delay, f.dir.timeouts.ReopenBackoff)
 		f.standing.enter(Stopped, err)
 	}
 }
@@ -213,7 +213,7 @@ func (f *follower) followAll(ctx context.Context, own *ownCopy) error {
 	if f.reporter.remainsDisconnected(own) {
 		return f.disconnect(ctx, own, errDisconnected)
 	}
-	wait := retryFirst
+	delay := retryFirst
 	for ctx.Err() == nil {
 		started := time.Now()
 		err := f.follow(ctx, own)
@@ -240,11 +240,11 @@ func (f *follower) followAll(ctx context.Context, own *ownCopy) error {
 			return f.disconnect(ctx, own, err)
 		}
 		if time.Since(started) > retryLast {
-			wait = retryFirst
+			delay = retryFirst
 		}
 		if !errors.Is(err, errLookAgain) {
-			beat.Sleep(ctx, jittered(f.standing.classify(ctx, err, wait)))
-			wait = min(2*wait, retryLast)
+			beat.Sleep(ctx, jittered(f.standing.classify(ctx, err, delay)))
+			delay = min(2*delay, retryLast)
 		}
 		f.standing.enter(Stopped, err)
 	}

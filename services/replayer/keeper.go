@@ -80,7 +80,7 @@ func (k *keeper) Run(ctx context.Context) {
 
 // keepOpen has the copy live one life after the other, and mended in between if it has to be.
 func (k *keeper) keepOpen(ctx context.Context) {
-	wait, failures, locked := retryFirst, 0, 0
+	delay, failures, locked := retryFirst, 0, 0
 	var err error
 	for ctx.Err() == nil && !k.dir.Tenure.Over() {
 		began, before := time.Now(), err
@@ -91,7 +91,7 @@ func (k *keeper) keepOpen(ctx context.Context) {
 			return
 		}
 		if time.Since(began) > k.dir.timeouts.ReopenBackoff {
-			wait, failures = retryFirst, 0
+			delay, failures = retryFirst, 0
 		}
 		if errors.Is(err, vfs.ErrLocked) && locked < lockedTries {
 			locked++
@@ -123,8 +123,8 @@ func (k *keeper) keepOpen(ctx context.Context) {
 				beat.Sleep(ctx, k.dir.timeouts.StuckBackoff)
 			}
 		}
-		k.rest(ctx, wait, waits)
-		wait = min(2*wait, k.dir.timeouts.ReopenBackoff)
+		k.rest(ctx, delay, waits)
+		delay = min(2*delay, k.dir.timeouts.ReopenBackoff)
 	}
 }
 
@@ -139,14 +139,14 @@ func needsMending(err error, failures int) bool {
 func isFull(err error) bool { return space.FullDisk(space.Named(err, "")) != "" }
 
 // rest waits before the next try. One who waits for an owner goes on as soon as one is heard.
-func (k *keeper) rest(ctx context.Context, wait time.Duration, forOwner bool) {
+func (k *keeper) rest(ctx context.Context, delay time.Duration, forOwner bool) {
 	beat.Sleep(ctx, jittered(retryFirst))
 	var heard <-chan struct{}
 	if forOwner {
 		heard = k.heads.news
 	}
 	select {
-	case <-time.After(jittered(wait - retryFirst)):
+	case <-time.After(jittered(delay - retryFirst)):
 	case <-heard:
 	case <-ctx.Done():
 	}

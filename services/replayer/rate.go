@@ -62,8 +62,8 @@ func (r *rate) take(ctx context.Context, n int) error {
 	n = min(n, rateBurst)
 	for !r.bucket.AllowN(time.Now(), n) {
 		missing := float64(n) - r.bucket.Tokens()
-		wait := time.Duration(missing / float64(r.bucket.Limit()) * float64(time.Second))
-		beat.Sleep(ctx, min(max(wait, time.Millisecond), rateStep))
+		delay := time.Duration(missing / float64(r.bucket.Limit()) * float64(time.Second))
+		beat.Sleep(ctx, min(max(delay, time.Millisecond), rateStep))
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}

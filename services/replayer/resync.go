@@ -36,7 +36,7 @@ var errLevel = errors.New("the copy is level with its source")
 func (r *resync) run(ctx context.Context) error {
 	r.standing.enter(Resyncing, nil)
 	r.dir.Note(events.ResyncStarted, r.askedBy())
-	wait := retryFirst
+	delay := retryFirst
 	for ctx.Err() == nil {
 		r.standing.jobs.beginCopying(ctx, events.JobResync, r.old.lacksPoint)
 		err := r.try(ctx)
@@ -55,7 +55,7 @@ func (r *resync) run(ctx context.Context) error {
 			continue
 		case errors.Is(err, errPoorer) && r.old.lacksPoint && r.old.unasked: // it would only fail again
 			r.dir.Log.Warn("the resync waits", "error", err)
-			wait = r.dir.timeouts.StuckBackoff
+			delay = r.dir.timeouts.StuckBackoff
 		case errors.Is(err, errPoorer):
 			r.standing.jobs.endCopying(ctx, events.JobFailed, err)
 			return r.keepOld(err)
@@ -68,8 +68,8 @@ func (r *resync) run(ctx context.Context) error {
 			r.dir.Log.Warn("the resync waits", "error", err)
 		}
 		r.standing.enter(Resyncing, err)
-		beat.Sleep(ctx, wait)
-		wait = min(2*wait, retryLast)
+		beat.Sleep(ctx, delay)
+		delay = min(2*delay, retryLast)
 	}
 	return nil
 }

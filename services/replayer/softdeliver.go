@@ -21,14 +21,14 @@ var errOrphan = errors.New("the site does not have their directory any more")
 func (m *softMaster) deliver(ctx context.Context, l *soft.Log) {
 	node, id := m.all.shared.Node, fnv.New64a()
 	_, _ = id.Write([]byte(node.Name + " " + node.DataID)) // a hash takes everything
-	wait := retryFirst
+	delay := retryFirst
 	courier := soft.Courier{
 		Log: l, Conn: m.all.shared.Bus.Conn(), Directory: m.id,
 		Request: api.AttachRequest{Client: events.ClientID(id.Sum64() | 1), Name: "soft master at " + node.Name, Incarnation: node.Incarnation},
 		Settled: func(refused bool) {
 			m.mu.Lock()
 			defer m.mu.Unlock()
-			if m.err, wait = nil, retryFirst; refused {
+			if m.err, delay = nil, retryFirst; refused {
 				m.refused++
 			}
 			signal(m.settled)
@@ -49,9 +49,9 @@ func (m *softMaster) deliver(ctx context.Context, l *soft.Log) {
 		} else if !m.all.wanted(m.id) {
 			l.AwaitUndelivered(ctx)
 		}
-		if wait = min(2*wait, softRetry); !m.all.configured.clustered(m.id) {
-			wait = orphanRetry
+		if delay = min(2*delay, softRetry); !m.all.configured.clustered(m.id) {
+			delay = orphanRetry
 		}
-		beat.Sleep(ctx, jittered(wait))
+		beat.Sleep(ctx, jittered(delay))
 	}
 }

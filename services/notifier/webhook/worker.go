@@ -153,7 +153,7 @@ func (w *worker) answer(ctx context.Context, d *bus.Delivery, l letter, o Outcom
 	now := time.Now()
 	running := now.Sub(w.began) // by the monotonic clock
 	age := ageOf(d.Stored, now, w.began.Add(running))
-	step, wait := w.policy.Decide(o, Tried{d.Tries, w.refusals, age, running}, rand.Float64())
+	step, delay := w.policy.Decide(o, Tried{d.Tries, w.refusals, age, running}, rand.Float64())
 	w.count(o, step)
 	switch step {
 	case Deliver:
@@ -165,8 +165,8 @@ func (w *worker) answer(ctx context.Context, d *bus.Delivery, l letter, o Outcom
 		return d.Done(ctx)
 	case Again:
 	}
-	w.log.Debug("a webhook is tried again", "webhook", w.endpoint, "sequence", l.sequence, "tries", d.Tries, "outcome", o.String(), "wait", wait)
-	w.keeping(ctx, d, func() { beat.Sleep(ctx, wait) })
+	w.log.Debug("a webhook is tried again", "webhook", w.endpoint, "sequence", l.sequence, "tries", d.Tries, "outcome", o.String(), "wait", delay)
+	w.keeping(ctx, d, func() { beat.Sleep(ctx, delay) })
 	return d.Again(0)
 }
 
