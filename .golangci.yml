@@ -1,5 +1,5 @@
 # golangci-lint v2. Run: go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0 run ./...
-# The budgets are those of CONTRIBUTING.md; internal/layout tests the import direction too.
+# The budgets are those of CONTRIBUTING.md; internal/harness/layout tests the import direction too.
 version: "2"
 
 run:
@@ -44,7 +44,7 @@ linters:
             - pkg: tidemark
               desc: events imports nothing of ours
             - pkg: github.com/nats-io
-              desc: events is the language; how it travels is the business of internal/bus
+              desc: events is the language; how it travels is the business of internal/stream/bus
         internal:
           files: ["**/internal/**", "!**/cmd/**", "!**/services/**"]
           deny:
@@ -77,15 +77,15 @@ linters:
             - pkg: tidemark/cmd
               desc: imports point down
         jetstream:
-          files: ["$all", "!$test", "!**/internal/bus/**", "!**/internal/natsd/**", "!**/internal/sitetest/**"]
+          files: ["$all", "!$test", "!**/internal/stream/bus/**", "!**/internal/stream/natsd/**", "!**/internal/harness/sitetest/**"]
           deny:
             - pkg: github.com/nats-io/nats.go/jetstream
-              desc: JetStream is reached through internal/bus
+              desc: JetStream is reached through internal/stream/bus
         server:
-          files: ["$all", "!$test", "!**/internal/natsd/**"]
+          files: ["$all", "!$test", "!**/internal/stream/natsd/**"]
           deny:
             - pkg: github.com/nats-io/nats-server
-              desc: the NATS server is run by internal/natsd
+              desc: the NATS server is run by internal/stream/natsd
     errcheck:
       check-type-assertions: true
     exhaustive:
@@ -158,7 +158,7 @@ linters:
       - text: (transitions|copyTransitions|commandNames|factTypes) is a global variable
         linters: [gochecknoglobals]
       # As wide as the system calls, and the commands of the protocol, that they stand for.
-      - path: internal/(vfs/vfs|nbd/backend)\.go
+      - path: internal/(base/vfs/vfs|nbd/backend)\.go
         linters: [interfacebloat]
       # What every fact has, one line each: events.Fact says what they are.
       - path: ^events/

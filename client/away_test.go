@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/pipe"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/transport"
 )
 
 // leave severs a user's link, and returns when the owner has missed it, which takes seconds.
@@ -163,7 +163,7 @@ func TestClientThatWaitsLongForItsVerdictKeepsItsRights(t *testing.T) {
 	s.play("a write n 0 a")
 	s.losePower(point)
 	s.back("a")
-	s.await("a silent pipe would have ended", func() bool { return s.known("b").SecondsAway > 2*pipe.SilenceTime.Seconds() })
+	s.await("a silent pipe would have ended", func() bool { return s.known("b").SecondsAway > 2*transport.SilenceTime.Seconds() })
 	s.wantRecovered("b a")
 	s.play("a write n 1 b")
 	s.want("n:ab")

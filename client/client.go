@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/line"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/gateway"
 )
 
 // Site says how to reach a site.
@@ -44,16 +44,16 @@ type Config struct {
 }
 
 // Client is a writer with an identity that survives restarts.
-type Client struct{ client *line.Client }
+type Client struct{ client *gateway.Client }
 
 // Open starts a client, which at once begins to deliver what an earlier one on its folder has left. No site has to
 // answer.
 func Open(cfg Config) (*Client, error) {
-	config := line.Config{Data: cfg.Data, Name: cfg.Name, Patience: cfg.Patience, Writeback: cfg.Writeback, Log: cfg.Log}
+	config := gateway.Config{Data: cfg.Data, Name: cfg.Name, Patience: cfg.Patience, Writeback: cfg.Writeback, Log: cfg.Log}
 	for _, s := range cfg.Sites {
-		config.Sites = append(config.Sites, line.Site(s))
+		config.Sites = append(config.Sites, gateway.Site(s))
 	}
-	c, err := line.Open(config)
+	c, err := gateway.Open(config)
 	if err != nil {
 		return nil, err
 	}

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"tidemark/client"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 func TestLargeWriteIsReplayedWhole(t *testing.T) {

@@ -4,13 +4,13 @@ import (
 	"context"
 
 	"tidemark/events"
-	"tidemark/internal/clientwire"
-	"tidemark/internal/fault"
-	"tidemark/internal/line"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/gateway"
+	"tidemark/internal/proto/clientproto"
 )
 
 // Directory is a directory in use. Its operations are safe when they return.
-type Directory struct{ line *line.Directory }
+type Directory struct{ line *gateway.Directory }
 
 // Close ends the use. Images that were opened by it stay open.
 func (d *Directory) Close() { d.line.Close() }
@@ -73,9 +73,9 @@ func (d *Directory) SnapshotAll(ctx context.Context, name string) error {
 }
 
 // find tells of an eviction first: that may be why an image is not there.
-func (d *Directory) find(ctx context.Context, image string) (clientwire.Description, error) {
+func (d *Directory) find(ctx context.Context, image string) (clientproto.Description, error) {
 	if err := d.Check(ctx); err != nil {
-		return clientwire.Description{}, err
+		return clientproto.Description{}, err
 	}
 	return d.line.Lookup(ctx, image, "")
 }

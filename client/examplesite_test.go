@@ -4,7 +4,7 @@ import (
 	"log"
 	"os"
 
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // noTest is as much of a test as a site needs. Examples have none.

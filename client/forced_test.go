@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // missOpenings takes steps under a tag that is some generations on, and promotes a site that knows of none of that.

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/line"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/gateway"
 )
 
 func TestWriteThatTheFrontLogCannotTakeIsAnsweredWhenItIsSafe(t *testing.T) {
@@ -21,8 +21,8 @@ func TestWriteThatTheFrontLogCannotTakeIsAnsweredWhenItIsSafe(t *testing.T) {
 			s.play("b create n")
 			var full atomic.Bool
 			way := newLink(t, s.address())
-			c, err := line.Open(line.Config{
-				Data: t.TempDir(), Sites: []line.Site{{URL: way.url}}, Writeback: writeback, Log: s.Log,
+			c, err := gateway.Open(gateway.Config{
+				Data: t.TempDir(), Sites: []gateway.Site{{URL: way.url}}, Writeback: writeback, Log: s.Log,
 				FS: vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
 					if full.Load() && op.Kind == vfs.OpWrite {
 						return syscall.ENOSPC

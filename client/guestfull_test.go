@@ -6,8 +6,8 @@ import (
 	"syscall"
 	"testing"
 
-	"tidemark/internal/line"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/gateway"
 )
 
 // fillable returns a disk that refuses writes while full is set. Unless it is copy-on-write, the one file that a
@@ -31,7 +31,7 @@ func TestGatewayRemembersWritesThatItsFullDiskCouldNotLog(t *testing.T) {
 			t.Parallel()
 			s := withImage(t)
 			var full atomic.Bool
-			h := s.host("h", line.Config{FS: fillable(&full, false)})
+			h := s.host("h", gateway.Config{FS: fillable(&full, false)})
 			guest := h.connect().put(0, 'a')
 			point := s.point()
 			full.Store(true)
@@ -52,7 +52,7 @@ func TestRightTakenOnAFullDiskOutlastsARestart(t *testing.T) {
 			t.Parallel()
 			s := withImage(t)
 			var full atomic.Bool
-			h := s.host("h", line.Config{FS: fillable(&full, false)})
+			h := s.host("h", gateway.Config{FS: fillable(&full, false)})
 			guest := h.connect()
 			full.Store(true)
 			if guest.put(0, 'a'); spaceReturns {
@@ -72,7 +72,7 @@ func TestGatewayThatCanStoreNothingRefusesWrites(t *testing.T) {
 	t.Parallel()
 	s := withImage(t)
 	var full atomic.Bool
-	guest := s.host("h", line.Config{FS: fillable(&full, true)}).connect().put(0, 'a')
+	guest := s.host("h", gateway.Config{FS: fillable(&full, true)}).connect().put(0, 'a')
 	full.Store(true)
 	s.wantError("a write", <-guest.begin(0, 'a', false), "no_space")
 	guest.want("a")
@@ -84,7 +84,7 @@ func TestImageClosedOnAFullDiskIsRemembered(t *testing.T) {
 	t.Parallel()
 	s := withImage(t)
 	var full atomic.Bool
-	h := s.host("h", line.Config{FS: fillable(&full, false)})
+	h := s.host("h", gateway.Config{FS: fillable(&full, false)})
 	guest := h.connect().put(0, 'a')
 	point := s.point()
 	full.Store(true)

@@ -4,9 +4,9 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/line"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/gateway"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 func TestReplayNeedsItsBase(t *testing.T) {
@@ -35,7 +35,7 @@ func TestFailOverAfterAGatewayRestartLeavesNoHole(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := withImage(t)
-			h := s.host("h", line.Config{Writeback: true})
+			h := s.host("h", gateway.Config{Writeback: true})
 			guest := h.connect().put(0, 'a')
 			point := s.point()
 			end(guest.put(2, 'b'))
@@ -52,7 +52,7 @@ func TestFailOverAfterAGatewayRestartLeavesNoHole(t *testing.T) {
 func loseClosedWrite(t *testing.T, meanwhile func(*host)) (*site, *host) {
 	t.Helper()
 	s := withImage(t)
-	h := s.host("h", line.Config{})
+	h := s.host("h", gateway.Config{})
 	s.play("a create m")
 	s.connect(h.client.Exports(), "m").put(0, 'm').disconnect()
 	h.connect().put(0, 'a').disconnect()
@@ -106,7 +106,7 @@ func TestClearReachesAGatewayThatIsAway(t *testing.T) {
 func TestClearDoesNotCoverALaterLoss(t *testing.T) {
 	t.Parallel()
 	s := withImage(t)
-	h := s.host("h", line.Config{})
+	h := s.host("h", gateway.Config{})
 	guest := h.connect().put(0, 'a')
 	s.clearImage()
 	guest.want("a")
@@ -128,7 +128,7 @@ func TestEvictionReachesAGuestAfterAGatewayRestart(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := withImage(t)
-			h := s.host("h", line.Config{Writeback: true})
+			h := s.host("h", gateway.Config{Writeback: true})
 			guest := h.connect().put(0, 'a')
 			if s.sever("h"); c.cached {
 				must(t, <-guest.begin(0, 'x', false))
@@ -154,7 +154,7 @@ func TestClearDoesNotCoverALossFoundAfterAFailBack(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	s := withImage(t)
-	h := s.host("h", line.Config{})
+	h := s.host("h", gateway.Config{})
 	s.clearImage()
 	point := s.point()
 	s.restart()

@@ -9,9 +9,9 @@ import (
 	"testing"
 
 	"tidemark/client"
-	"tidemark/internal/line"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/gateway"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
 )
 
 // traveller is a guest that knows what its disk must hold.
@@ -130,7 +130,7 @@ func TestGuestHasItsOwnWritesOrAnError(t *testing.T) {
 			s := newSiteWithin(t, brief, 4*sitetest.Patience).addImage() // forty faults are slow under the race detector
 			g := &traveller{site: s, random: seeded.Rand(t), replica: s.point()}
 			disk := fillable(&g.full, false)
-			g.hosts = [2]*host{s.host("x", line.Config{FS: disk}), s.host("y", line.Config{FS: disk, Writeback: true})}
+			g.hosts = [2]*host{s.host("x", gateway.Config{FS: disk}), s.host("y", gateway.Config{FS: disk, Writeback: true})}
 			g.session = g.hosts[0].connect()
 			g.write()
 			steps := g.steps(round > 0)

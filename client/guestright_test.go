@@ -3,8 +3,8 @@ package client_test
 import (
 	"testing"
 
-	"tidemark/internal/line"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/gateway"
+	"tidemark/internal/harness/sitetest"
 )
 
 func TestRightOutlastsABrokenConnection(t *testing.T) {
@@ -12,7 +12,7 @@ func TestRightOutlastsABrokenConnection(t *testing.T) {
 	sitetest.SetTimeouts(t, soonAway)
 	t.Parallel()
 	s := withImage(t)
-	h := s.host("h", line.Config{Writeback: true})
+	h := s.host("h", gateway.Config{Writeback: true})
 	h.connect().put(0, 'a').drop()
 	s.wantMode("h", "write")
 	h.restart()
@@ -32,7 +32,7 @@ func TestRightOutlastsABrokenConnection(t *testing.T) {
 func TestReaderDoesNotKeepTheRightOfAWriterThatHasLeft(t *testing.T) {
 	t.Parallel()
 	s := withImage(t)
-	h := s.host("h", line.Config{Writeback: true})
+	h := s.host("h", gateway.Config{Writeback: true})
 	backup := h.connect()
 	h.connect().put(0, 'a').disconnect()
 	s.play("b write n 1 b; b close n")
@@ -45,7 +45,7 @@ func firstWriters(t *testing.T, test func(t *testing.T, s *site, first session))
 	t.Helper()
 	t.Parallel()
 	for name, connect := range map[string]func(*site) session{
-		"at a gateway": func(s *site) session { return s.host("first", line.Config{Writeback: true}).connect() },
+		"at a gateway": func(s *site) session { return s.host("first", gateway.Config{Writeback: true}).connect() },
 		"at the node":  func(s *site) session { return s.connect(s.owner.Exports(), "n") },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -62,7 +62,7 @@ func TestSecondWriterWaitsWhileTheFirstIsIdleAndFlushed(t *testing.T) {
 	firstWriters(t, func(t *testing.T, s *site, first session) {
 		t.Helper()
 		must(t, <-first.begin(0, 'x', false))
-		second := s.host("second", line.Config{}).connect()
+		second := s.host("second", gateway.Config{}).connect()
 		s.wantError("beside unflushed writes", <-second.begin(1, 'y', true), "busy")
 		first.put(0, 'a')
 		written := second.begin(1, 'b', true)
@@ -87,7 +87,7 @@ func TestHandOverFailsTheFirstWriterOnceAnotherHasWritten(t *testing.T) {
 				must(t, <-first.begin(1, 'b', false)) // nobody else has written
 				first.want("ab")
 				s.handOver()
-				s.host("second", line.Config{}).connect().put(2, 'c')
+				s.host("second", gateway.Config{}).connect().put(2, 'c')
 				use(first)
 				s.want("n:abc")
 			})

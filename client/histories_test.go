@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/line"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/gateway"
+	"tidemark/internal/harness/sitetest"
 )
 
 // signOff has a user close the directory and stop, so that it has no front log.
@@ -20,7 +20,7 @@ func (s *site) signOff(name string) {
 }
 
 func (s *site) forget(name string) error {
-	return line.Forget(s.users[name].config.Data, events.DirectoryName{Pool: "vms", Path: "/prod"}, s.Log)
+	return gateway.Forget(s.users[name].config.Data, events.DirectoryName{Pool: "vms", Path: "/prod"}, s.Log)
 }
 
 func TestReplacedPrimaryIsRefusedUntilItIsForgotten(t *testing.T) {

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"tidemark/client"
-	"tidemark/internal/api"
-	"tidemark/internal/line"
+	"tidemark/internal/gateway"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/wire"
+	"tidemark/internal/proto/api"
 	"tidemark/services/journal"
 )
 
@@ -21,16 +21,16 @@ import (
 type host struct {
 	site   *site
 	name   string
-	config line.Config
-	client *line.Client
+	config gateway.Config
+	client *gateway.Client
 }
 
-func (s *site) host(name string, config line.Config) *host {
+func (s *site) host(name string, config gateway.Config) *host {
 	s.t.Helper()
 	link := newLink(s.t, s.address())
 	s.users[name] = &user{link: link}
 	config.Gateway, config.Name, config.Data = true, name, s.t.TempDir()
-	config.Sites, config.Log = []line.Site{{URL: link.url}}, s.Log.With("host", name)
+	config.Sites, config.Log = []gateway.Site{{URL: link.url}}, s.Log.With("host", name)
 	h := &host{site: s, name: name, config: config}
 	h.start()
 	s.t.Cleanup(h.kill)
@@ -41,7 +41,7 @@ func (h *host) start() {
 	h.site.t.Helper()
 	var err error
 	h.site.back(h.name)
-	h.client, err = line.Open(h.config)
+	h.client, err = gateway.Open(h.config)
 	must(h.site.t, err)
 }
 

@@ -5,14 +5,14 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"tidemark/internal/fault"
-	"tidemark/internal/line"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/gateway"
 	"tidemark/internal/nbd"
 )
 
 // Image is an open image or snapshot. While it is open nobody can remove it, roll it back or shrink it.
 type Image struct {
-	image  *line.Image
+	image  *gateway.Image
 	closed atomic.Bool
 }
 

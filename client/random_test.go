@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"tidemark/client"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // wander has three users take random steps, of which many fail, and be killed now and then. An image that is not

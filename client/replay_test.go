@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"tidemark/client"
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // loss is a power loss that takes back some steps, and what is left after the recovery.

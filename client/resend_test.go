@@ -8,8 +8,8 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5/msgpcode"
 
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // entries returns how many the journal has.

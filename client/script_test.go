@@ -12,7 +12,7 @@ import (
 
 	"tidemark/client"
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // An image has 4 objects unless another number is given, and each object two cells. A cell holds one letter.

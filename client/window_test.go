@@ -12,8 +12,8 @@ import (
 
 	"tidemark/client"
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 func TestOthersWaitOnlyWhereAnsweredWritesCanBeMissing(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 // TestNodeUnitsFormASite runs three times what the unit of a node runs, with its folders and ports moved.

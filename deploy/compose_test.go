@@ -12,7 +12,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"tidemark/internal/access"
+	"tidemark/internal/auth/grants"
 )
 
 const composeFile = "compose/compose.yaml"
@@ -102,7 +102,7 @@ func composed(t *testing.T) composition {
 // node's one folder; and the NATS server that it was tested with, with our configuration.
 func TestComposeRunsEachServiceOnce(t *testing.T) {
 	c := composed(t)
-	want := append(access.Services(), "nats", "gate")
+	want := append(grants.Services(), "nats", "gate")
 	for name := range c.Services {
 		if !slices.Contains(want, name) {
 			t.Errorf("what is %s?", name)
@@ -116,7 +116,7 @@ func TestComposeRunsEachServiceOnce(t *testing.T) {
 		t.Errorf("NATS runs with %q", nats.Command)
 	}
 	var nodes []string
-	for _, name := range access.Services() {
+	for _, name := range grants.Services() {
 		s, ok := c.Services[name]
 		if !ok {
 			t.Errorf("%s does not run", name)

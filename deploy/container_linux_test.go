@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"testing"
 
-	"tidemark/internal/access"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/harness/sitetest"
 )
 
 // inContainer returns a command of the container: its root, its user, nothing else of the
@@ -79,7 +79,7 @@ func TestComposeServes(t *testing.T) {
 	root := emptyRoot(t, user)
 	giveFolder(t, filepath.Join(root, "run/tidemark"), user)
 	var processes []*run
-	for _, name := range access.Services() {
+	for _, name := range grants.Services() {
 		s := c.Services[name]
 		command := moved(s, map[string]string{
 			"nats://nats:4222": d.server.ClientURL(),

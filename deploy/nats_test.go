@@ -15,8 +15,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/deploy"
-	"tidemark/internal/access"
-	"tidemark/internal/keys"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/auth/keys"
 )
 
 const natsFolder = "nats"
@@ -129,7 +129,7 @@ func runConfiguration(t *testing.T, maxFile string) deployed {
 	}
 	d := deployed{dir: dir, keys: map[string]*keys.Key{}}
 	files := []string{"access", "key"}
-	for _, user := range append(access.Services(), access.Node, "operator", "monitor", "gate", "gateway") {
+	for _, user := range append(grants.Services(), grants.Node, "operator", "monitor", "gate", "gateway") {
 		files = append(files, filepath.Join(dir, user+".seed"))
 	}
 	list, err := exec.Command(program(t), files...).Output()
@@ -226,13 +226,13 @@ func anyMatches(patterns []string, subject string) bool {
 	return slices.ContainsFunc(patterns, func(p string) bool { return matches(p, subject) })
 }
 
-// grantsByUser are the grants of all users of a site, as package access has them.
-func grantsByUser() map[string]access.Grant {
-	all := map[string]access.Grant{
-		"operator": access.Operator("east"), "monitor": access.Monitor("east"), "gate": access.Gate("east"), "gateway": access.Gateway("east"),
+// grantsByUser are the grants of all users of a site, as package grants has them.
+func grantsByUser() map[string]grants.Grant {
+	all := map[string]grants.Grant{
+		"operator": grants.Operator("east"), "monitor": grants.Monitor("east"), "gate": grants.Gate("east"), "gateway": grants.Gateway("east"),
 	}
-	for _, service := range append(access.Services(), access.Node) {
-		all[service] = access.Service("east", service)
+	for _, service := range append(grants.Services(), grants.Node) {
+		all[service] = grants.Service("east", service)
 	}
 	return all
 }
@@ -319,7 +319,7 @@ func TestNobodyElseComesIn(t *testing.T) {
 // TestTooSmallStoreIsSaid: max_file_store is less than the streams' limits together.
 func TestTooSmallStoreIsSaid(t *testing.T) {
 	d := runConfiguration(t, "1GB")
-	seed, err := d.keys[access.Policy].Seed()
+	seed, err := d.keys[grants.Policy].Seed()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,10 +11,10 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/access"
-	"tidemark/internal/bus"
-	"tidemark/internal/keys"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/stream/bus"
 )
 
 // TestUsersChangeUnderWork: while the server reads its users again and again, whoever stays
@@ -26,7 +26,7 @@ func TestUsersChangeUnderWork(t *testing.T) {
 		t.Skip("nats-server 2.15.2 races with itself when it reloads under any JetStream request: processServiceImport reads without a lock")
 	}
 	d := runConfiguration(t, roomy)
-	b, err := bus.Connect(bus.Config{Name: "test", URL: d.server.ClientURL(), Key: d.keys[access.Node], Log: slog.New(slog.DiscardHandler)})
+	b, err := bus.Connect(bus.Config{Name: "test", URL: d.server.ClientURL(), Key: d.keys[grants.Node], Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +98,7 @@ func (d deployed) changeUsers(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		more := strings.TrimPrefix(access.Configuration(access.Joining("east", "vms").User(guest.Public())), "[\n")
+		more := strings.TrimPrefix(grants.Configuration(grants.Joining("east", "vms").User(guest.Public())), "[\n")
 		text := strings.TrimSuffix(string(own), "]\n") + more
 		if err := errors.Join(os.WriteFile(file, []byte(text), 0o600), d.server.Reload()); err != nil {
 			return err

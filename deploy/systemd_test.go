@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"tidemark/deploy"
-	"tidemark/internal/access"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/harness/sitetest"
 )
 
 const (
@@ -111,7 +111,7 @@ func TestUnitsRunTheProgram(t *testing.T) {
 	if len(folders) != 1 || len(nodes) != 1 {
 		t.Errorf("the services of a node have folders %v and names %v", folders, nodes)
 	}
-	for _, service := range append(access.Services(), "nats", "gate") {
+	for _, service := range append(grants.Services(), "nats", "gate") {
 		if _, ok := units(t)["tidemark-"+service+".service"]; !ok {
 			t.Errorf("%s has no unit", service)
 		}
@@ -149,7 +149,7 @@ func TestUnitsLeaveTimeToStop(t *testing.T) {
 
 // TestUnitsKeepSeedsOutOfSight: a service reads the seed of its own user, by credential.
 func TestUnitsKeepSeedsOutOfSight(t *testing.T) {
-	for _, service := range append(access.Services(), "gate") {
+	for _, service := range append(grants.Services(), "gate") {
 		u := units(t)["tidemark-"+service+".service"]
 		want := "nats.seed:/etc/tidemark/keys/" + service + ".seed"
 		if got := u.All("Service", "LoadCredential"); len(got) != 1 || got[0] != want {

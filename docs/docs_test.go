@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 const root = ".."

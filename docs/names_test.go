@@ -100,7 +100,7 @@ func (known tests) of(t *testing.T, folder string) []string {
 }
 
 var (
-	// A package, and tests of it that show something: `internal/tail` TestTrim, TestCommit.
+	// A package, and tests of it that show something: `internal/store/applier` TestTrim, TestCommit.
 	shownBy = regexp.MustCompile("`([a-z0-9/_]+)` ((?:(?:Test|Fuzz)\\w+(?:, )?)+)")
 	// A call that runs some tests of one package; xxx is none, for a call that measures.
 	goTest    = regexp.MustCompile("go test [^`\n#]+")

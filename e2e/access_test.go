@@ -22,9 +22,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/keys"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // guardedSite is a site that lets only users in, over TLS.

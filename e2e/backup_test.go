@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // backupScript returns the script of docs/BACKUP.md, which takes snapshots at one site and reads them at another.

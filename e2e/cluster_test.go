@@ -6,7 +6,7 @@ import (
 	"os"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 const (

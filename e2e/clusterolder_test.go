@@ -8,7 +8,7 @@ import (
 	"slices"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 const (

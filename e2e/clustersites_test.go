@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // TestMirroredCluster has a site of three nodes on either end of a mirror, and kills its owner in both roles.

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/program"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/daemon/program"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 func TestNodeWithoutQuorumRefusesNBDClients(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 // TestFirstCommand checks that a program and a folder are all that it takes.

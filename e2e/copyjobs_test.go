@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // `job pause`, `resume` and `limit` change what `mirror pause`, `resume` and `set` change.

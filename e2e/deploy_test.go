@@ -10,8 +10,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/keys"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/harness/sitetest"
 )
 
 // TestDeployedSite runs a site as deploy/ installs it: the NATS server as a process of its own

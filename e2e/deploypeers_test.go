@@ -12,8 +12,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/keys"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/harness/sitetest"
 )
 
 // TestDeployedPeers runs two sites as deploy/ installs them. West comes in at east with a key of

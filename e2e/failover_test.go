@@ -4,7 +4,7 @@ import (
 	"context"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // TestPromoteRefused checks that a directory is not taken from a primary that is there,

@@ -12,8 +12,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 // fencedSite is a site whose journal service is a process of its own, so that the owner
@@ -91,7 +91,7 @@ func journalOf(s *site, dir string) string {
 // and nothing of the old tag stands behind the claim.
 //
 // It fails when the writer appends without an expected last sequence
-// (internal/bus/log.go).
+// (internal/stream/bus/log.go).
 func TestPausedOwner(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/sitetest"
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
 )
 
 // TestRealPowerCut shuts the ext4 under a site down without a word to it, while its front log answers. What was flushed

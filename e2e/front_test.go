@@ -8,10 +8,10 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/front"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/sitetest/seeded"
-	"tidemark/internal/workload"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/workload"
+	"tidemark/internal/stream/frontlog"
 )
 
 // commits makes the small writes of a database, and now and then one that goes past the front log.
@@ -32,16 +32,16 @@ func (s *site) awaitFront(dir string) {
 	awaitEvery(s.t, fastPoll, patience, "the front log of "+dir+" answers", func() error {
 		info, err := try[struct {
 			FrontLog struct {
-				Mode    front.Mode `json:"mode"`
-				Early   int        `json:"messages_answered_early"`
-				Flushes int        `json:"flushes"`
+				Mode    frontlog.Mode `json:"mode"`
+				Early   int           `json:"messages_answered_early"`
+				Flushes int           `json:"flushes"`
 			} `json:"front_log"`
 		}](s, "journal", "info", dir)
 		if err != nil {
 			return err
 		}
 		f := info.FrontLog
-		return unless(f.Flushes > 0 && (f.Mode != front.Answers || f.Early > 0), "it says %+v", f)
+		return unless(f.Flushes > 0 && (f.Mode != frontlog.Answers || f.Early > 0), "it says %+v", f)
 	})
 }
 
@@ -89,7 +89,7 @@ func TestPowerCutWithFrontLog(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
-	for _, mode := range []front.Mode{front.Flushes, front.Answers} {
+	for _, mode := range []frontlog.Mode{frontlog.Flushes, frontlog.Answers} {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
 			cutPowerOften(t, cutCourse{cuts: sitetest.Rounds(cutCycles / 4), load: commits(), front: mode})

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/nbd/wire"
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest"
 	"tidemark/services/journal"
 )
 

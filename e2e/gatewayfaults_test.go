@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // The stages of TestGatewayNemesis, each with the faults that it allows.

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/nbd/wire"
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest"
 )
 
 // disconnect ends a session with NBD_CMD_DISC.

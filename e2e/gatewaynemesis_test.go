@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/proto/api"
 )
 
 // TestGatewayNemesis has guests at four gateways use an image of their host's own and one that all share, while one

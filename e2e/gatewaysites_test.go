@@ -3,8 +3,8 @@ package e2e_test
 import (
 	"testing"
 
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 // demandRefusal opens an image, which the gateway must refuse for a reason that it logs.

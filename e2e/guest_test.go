@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // The images of the recipes in docs/GUESTS.md.

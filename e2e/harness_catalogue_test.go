@@ -10,7 +10,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"tidemark/internal/nbdclient"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 // catalogue is everything that a directory holds: images by the first of their names, with

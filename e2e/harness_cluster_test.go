@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/api"
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/proto/api"
 )
 
 // cluster is a site of several nodes. Each is a [site] of the harness, under the same name.

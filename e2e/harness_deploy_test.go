@@ -23,8 +23,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/deploy"
-	"tidemark/internal/keys"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/harness/sitetest"
 )
 
 // repository is where the files lie that an operator installs.

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"testing"
 
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
 )
 
 const diskSector = 512

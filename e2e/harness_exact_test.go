@@ -8,8 +8,8 @@ import (
 	"sync"
 	"testing"
 
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 // exact is a load of writes, discards and zeroes that knows what every region of an

@@ -10,7 +10,7 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
-	"tidemark/internal/nbdclient"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 // access is one read or write of one register: a few bytes of an image.

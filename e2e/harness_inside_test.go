@@ -14,13 +14,13 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/front"
-	"tidemark/internal/natsd"
+	"tidemark/internal/base/vfs"
+	siteid "tidemark/internal/cluster/site"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
-	siteid "tidemark/internal/site"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/frontlog"
+	"tidemark/internal/stream/natsd"
 	"tidemark/services/journal"
 	"tidemark/services/notifier"
 	"tidemark/services/policy"
@@ -35,7 +35,7 @@ type inside struct {
 	nats   *natsd.Server
 	disk   *logDisk
 	crash  *vfs.Crash
-	front  front.Mode
+	front  frontlog.Mode
 	folder string // the present data folder
 	stop   func()
 }

@@ -6,13 +6,13 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/replica"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 const (
 	// A job takes one step for an image of smallScene bytes, and several for one of largeScene.
-	smallScene, largeScene = 1 << 20, 2*replica.StepBytes + 512<<10
+	smallScene, largeScene = 1 << 20, 2*store.StepBytes + 512<<10
 	// crawl is a bandwidth at which a job never takes a step.
 	crawl = "1"
 )
@@ -133,8 +133,8 @@ func (g staged) hold(s *site) {
 	defer command.kill() // the job outlives it
 	if g.ending == events.JobPivoted {
 		s.awaitJob(g.dir, "is ready", func(j api.Job) bool { return j.Ready })
-	} else if s.awaitJob(g.dir, "knows its size", func(j api.Job) bool { return j.End > 1 }).End > replica.StepBytes {
-		s.must("job", "limit", g.about, fmt.Sprint(replica.StepBytes))
+	} else if s.awaitJob(g.dir, "knows its size", func(j api.Job) bool { return j.End > 1 }).End > store.StepBytes {
+		s.must("job", "limit", g.about, fmt.Sprint(store.StepBytes))
 		s.awaitJob(g.dir, "has taken a step", func(j api.Job) bool { return j.Cur > 0 })
 		_ = s.run("job", "limit", g.about, crawl) // on a busy machine it may have ended
 	}

@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest/seeded"
-	"tidemark/internal/workload"
+	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/workload"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 const (

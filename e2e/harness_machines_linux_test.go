@@ -19,7 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // machine is a node with a network and a disk of its own: a namespace on a bridge, and an ext4 in a file.

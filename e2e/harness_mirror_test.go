@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/nbdclient"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 // position is TAG.ENTRY as JSON shows it.

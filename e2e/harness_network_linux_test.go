@@ -12,7 +12,7 @@ import (
 	"time"
 	"unsafe"
 
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/seeded"
 )
 
 // cable is a link between two network namespaces, packet by packet: TCP meets loss, delay

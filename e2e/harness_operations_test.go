@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/seeded"
 )
 
 // random picks an operation. Many are refused, which is a part of it.

@@ -12,7 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // in returns the site as it runs now, for a subtest to fail by.

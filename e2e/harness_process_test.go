@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 const (

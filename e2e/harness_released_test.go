@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // release is a published version, which users run beside the program under test.

@@ -13,9 +13,9 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/program"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/daemon/program"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd/nbdclient"
 	"tidemark/services/journal"
 	"tidemark/services/notifier"
 	"tidemark/services/policy"

@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // stored is what 0.1.0 left of two sites, unpacked and being served.

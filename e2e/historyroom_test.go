@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // gauge returns the value of the first series of a metric, and whether there is one.

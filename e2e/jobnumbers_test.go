@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // The tests of this file measure, and run only when TIDEMARK_NUMBERS says how many rounds:

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // heldJobs returns two sites with a directory for each scene, whose job is in its middle at both.

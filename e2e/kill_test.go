@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/sitetest"
-	"tidemark/internal/sitetest/seeded"
-	"tidemark/internal/workload"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/workload"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/slowlink"
+	"tidemark/internal/harness/faultlink"
 )
 
 // TestLinkNumbers measures how much of a slow line carries new bytes: with a first sync, and when
@@ -17,15 +17,15 @@ import (
 func TestLinkNumbers(t *testing.T) {
 	numbersRounds(t)
 	old := firstRelease.program(t)
-	for _, line := range []slowlink.Line{
-		{Rate: 256 * slowlink.Kbit, RoundTrip: time.Second},
-		{Rate: 512 * slowlink.Kbit, RoundTrip: 100 * time.Millisecond},
-		{Rate: slowlink.Mbit, RoundTrip: 100 * time.Millisecond},
-		{Rate: 2 * slowlink.Mbit, RoundTrip: 100 * time.Millisecond},
-		{Rate: 10 * slowlink.Mbit, RoundTrip: 100 * time.Millisecond},
+	for _, line := range []faultlink.Line{
+		{Rate: 256 * faultlink.Kbit, RoundTrip: time.Second},
+		{Rate: 512 * faultlink.Kbit, RoundTrip: 100 * time.Millisecond},
+		{Rate: faultlink.Mbit, RoundTrip: 100 * time.Millisecond},
+		{Rate: 2 * faultlink.Mbit, RoundTrip: 100 * time.Millisecond},
+		{Rate: 10 * faultlink.Mbit, RoundTrip: 100 * time.Millisecond},
 	} {
 		for source, binary := range map[string]string{"today's": "", "a released": old} {
-			t.Run(fmt.Sprintf("%d kbit/s, %s, from %s source", line.Rate/slowlink.Kbit, line.RoundTrip, source), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%d kbit/s, %s, from %s source", line.Rate/faultlink.Kbit, line.RoundTrip, source), func(t *testing.T) {
 				t.Parallel()
 				measureLink(t, line, binary)
 			})
@@ -33,7 +33,7 @@ func TestLinkNumbers(t *testing.T) {
 	}
 }
 
-func measureLink(t *testing.T, line slowlink.Line, binary string) {
+func measureLink(t *testing.T, line faultlink.Line, binary string) {
 	t.Helper()
 	const directories, seconds = 8, 100 // of the line, for each measurement
 	bytes := line.Rate * seconds
@@ -51,7 +51,7 @@ func measureLink(t *testing.T, line slowlink.Line, binary string) {
 			return all
 		})
 		_, after := link.Carried()
-		link.Become(slowlink.Line{})
+		link.Become(faultlink.Line{})
 		if err != nil {
 			t.Logf("%s: not within four times the time that the line needs: %v", what, err)
 			return

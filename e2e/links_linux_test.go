@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // resumeMax is how soon after the return of a link replay goes on. The program that asks

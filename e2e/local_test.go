@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
 )
 
 const (

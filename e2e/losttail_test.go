@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 // storeKept keeps a copy of the NATS store of a stopped site; putBack puts the copy in the

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/sitetest"
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
 )
 
 // TestFirstSync mirrors a directory that has data: its holes stay holes, its content is equal at

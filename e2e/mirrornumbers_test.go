@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 const (

@@ -5,8 +5,8 @@ import (
 	"strconv"
 	"testing"
 
-	"tidemark/internal/sitetest"
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
 )
 
 // TestOperationsFollow carries operations out at the primary, many of which are refused, while a

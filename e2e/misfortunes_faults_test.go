@@ -5,7 +5,7 @@ import (
 	"math"
 	"time"
 
-	"tidemark/internal/nbdclient"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 // longestStart is about how long a site takes to be ready again.

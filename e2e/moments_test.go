@@ -17,8 +17,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
 )
 
 const (

@@ -16,10 +16,10 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
-	"tidemark/internal/beat"
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 const (
@@ -126,15 +126,15 @@ func (n *nemesis) faults() map[string]strike {
 		"cut-out": cut(false, true),
 		"cut-one": func(victim *machine) {
 			defer victim.mute(others(victim)[n.random.IntN(2)])()
-			beat.Sleep(n.t.Context(), 3*time.Second) // until it is noticed
+			wait.Sleep(n.t.Context(), 3*time.Second) // until it is noticed
 			n.awaitWrites(n.cluster.nodes...)
 		},
 		"slow": func(victim *machine) {
 			for range 4 {
 				victim.pause()
-				beat.Sleep(n.t.Context(), time.Duration(n.random.Int64N(int64(2*time.Second))))
+				wait.Sleep(n.t.Context(), time.Duration(n.random.Int64N(int64(2*time.Second))))
 				victim.resume()
-				beat.Sleep(n.t.Context(), 50*time.Millisecond)
+				wait.Sleep(n.t.Context(), 50*time.Millisecond)
 			}
 		},
 		"clock": func(victim *machine) {
@@ -256,10 +256,10 @@ func (n *nemesis) atOwner(do func(context.Context, *nbdclient.Conn) error) {
 // client works at one node whenever that serves an image for writing. It waits for every answer, so it is still
 // there when a node that was replaced goes on.
 func (n *nemesis) client(node *site, image string, stop *atomic.Bool, work func(context.Context, *site, *nbdclient.Conn) error) {
-	for ; !stop.Load(); beat.Sleep(n.t.Context(), 10*nemesisPace) {
+	for ; !stop.Load(); wait.Sleep(n.t.Context(), 10*nemesisPace) {
 		ctx, cancel := context.WithTimeout(n.t.Context(), 2*patience)
 		conn, err := node.writable(ctx, image)
-		for ; err == nil && !stop.Load(); beat.Sleep(ctx, nemesisPace) {
+		for ; err == nil && !stop.Load(); wait.Sleep(ctx, nemesisPace) {
 			err = work(ctx, node, conn)
 		}
 		if errors.Is(err, errMixed) || errors.Is(err, context.DeadlineExceeded) {

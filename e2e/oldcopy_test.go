@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // TestOldCopyIsDiscardedAsPrinted runs what dirmap says of the copy that a node kept. It says it only

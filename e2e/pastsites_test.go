@@ -3,8 +3,8 @@ package e2e_test
 import (
 	"testing"
 
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // pastScene is a directory with a moment that its command, which lacks the new name, clones.

@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/front"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/sitetest/seeded"
-	"tidemark/internal/workload"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/workload"
+	"tidemark/internal/stream/frontlog"
 )
 
 const (
@@ -25,7 +25,7 @@ const (
 
 // TestPowerCut cuts the power of a site under writes, again and again: of its log only what was
 // synced is left for certain, and of what was not, any part, torn between sectors; of its copies
-// what internal/vfs says. The site must start on what is left, hold everything that was flushed or
+// what internal/base/vfs says. The site must start on what is left, hold everything that was flushed or
 // written with FUA, and hold a prefix of what was written, at one position over all images; large
 // writes are whole; snapshots are as they were. Its follower at the other site, which the cut does
 // not touch, must come to hold the same.
@@ -43,7 +43,7 @@ func TestPowerCut(t *testing.T) {
 type cutCourse struct {
 	cuts  int
 	load  workload.Config
-	front front.Mode // empty: no front log
+	front frontlog.Mode // empty: no front log
 }
 
 func cutPowerOften(t *testing.T, course cutCourse) {
@@ -82,7 +82,7 @@ func cutOneSite(t *testing.T, n int, course cutCourse, random *rand.Rand, total 
 	}
 	west.must("mirror", "add", "vms/cut")
 	l := newLoadOf(t, course.load, images...)
-	if course.front == front.Answers {
+	if course.front == frontlog.Answers {
 		shallow(l)
 	}
 	snaps := &keptSnapshots{site: east.site, dir: "vms/cut", images: images, digests: map[string][][sha256.Size]byte{}}

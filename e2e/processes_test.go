@@ -4,7 +4,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // quartet is a site of four processes, one for each service, of which the first embeds

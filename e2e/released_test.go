@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // TestMirrorWithReleasedVersion mirrors between a site of each release and one of the

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // obey runs a command line that the program printed, as it is, in a shell.

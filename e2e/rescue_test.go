@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // rescuePlan is what `cluster rescue` prints.

@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/sitetest"
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
 )
 
 // rounds is how often a directory is moved to the other site and back.

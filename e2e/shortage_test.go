@@ -14,9 +14,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd/wire"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/space"
 	"tidemark/services/journal"
 )
 
@@ -118,12 +118,12 @@ func TestFlattenThatDoesNotFit(t *testing.T) {
 	s.must("snap", "create", "vms/prod/a@base")
 	s.must("snap", "protect", "vms/prod/a@base")
 	s.must("clone", "vms/prod/a@base", "vms/prod/c")
-	before, _, _ := space.Free(s.data()) // it is there
+	before, _, _ := diskspace.Free(s.data()) // it is there
 
 	if r := s.run("flatten", "vms/prod/c"); r.code == 0 || !strings.Contains(r.stderr, "the disk of "+s.data()) {
 		t.Fatalf("the flatten does not fail, or names no disk:\n%s", r)
 	}
-	if after, _, _ := space.Free(s.data()); after+8<<20 < before {
+	if after, _, _ := diskspace.Free(s.data()); after+8<<20 < before {
 		t.Errorf("%d MiB were free before the flatten, and %d are after it", before>>20, after>>20)
 	}
 	write("vms/other/b", 20)

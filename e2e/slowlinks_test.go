@@ -6,24 +6,24 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/sitetest"
-	"tidemark/internal/sitetest/seeded"
-	"tidemark/internal/slowlink"
+	"tidemark/internal/harness/faultlink"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
 )
 
 // slowPair starts two sites that are peers; west reaches east only over a line, which is fast
 // until it becomes another.
-func slowPair(t *testing.T) (east, west *site, line *slowlink.Link) {
+func slowPair(t *testing.T) (east, west *site, line *faultlink.Link) {
 	t.Helper()
 	return slowPairOf(t, "")
 }
 
 // slowPairOf is slowPair where east runs a program of its own.
-func slowPairOf(t *testing.T, binary string) (east, west *site, line *slowlink.Link) {
+func slowPairOf(t *testing.T, binary string) (east, west *site, line *faultlink.Link) {
 	t.Helper()
 	east, west = newSite(t, "east"), newSite(t, "west")
 	east.binary = binary
-	line, err := slowlink.Listen(east.nats, slowlink.Line{})
+	line, err := faultlink.Listen(east.nats, faultlink.Line{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -76,7 +76,7 @@ func TestManyDirectoriesShareASlowLink(t *testing.T) {
 	for i := range directories + 1 {
 		east.put(dir(i)+"/disk", 0, fresh(t, backlog))
 	}
-	line.Become(slowlink.Line{Rate: 2 * slowlink.Mbit, RoundTrip: 50 * time.Millisecond})
+	line.Become(faultlink.Line{Rate: 2 * faultlink.Mbit, RoundTrip: 50 * time.Millisecond})
 	_, before := line.Carried()
 	carried := func() int64 { _, now := line.Carried(); return now - before }
 	began := time.Now()
@@ -106,7 +106,7 @@ func TestFirstSyncOverTheSlowestLink(t *testing.T) {
 	east, west, line := slowPair(t)
 	east.createImage("vms/prod/disk", "8MiB")
 	east.put("vms/prod/disk", 0, fresh(t, size))
-	line.Become(slowlink.Line{Rate: 256 * slowlink.Kbit, RoundTrip: time.Second})
+	line.Become(faultlink.Line{Rate: 256 * faultlink.Kbit, RoundTrip: time.Second})
 	_, before := line.Carried()
 	began := time.Now()
 	west.must("mirror", "add", "vms/prod")

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/api"
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/overview"
-	"tidemark/internal/quorum"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/quorum"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // TestSoftMaster writes at a node that is alone. What nobody has contradicted reaches the owner; the rest is kept.

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // TestStoredBySecondRelease opens what 0.2.0 left when it was killed in mid-work, and goes on with it.

@@ -5,7 +5,7 @@ import (
 	"regexp"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // TestFollowersOfEachOther loses the primary of two followers, which then follow each other.

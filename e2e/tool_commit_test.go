@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // These tests do the same to a qemu-storage-daemon and to a site. They pin what qemu says, and demand of the site the

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // TestFilesystem mirrors a filesystem with real files: made with mkfs.ext4, copied in

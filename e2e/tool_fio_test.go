@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd/wire"
-	"tidemark/internal/sitetest"
 )
 
 // fioArgs is a verified random load on an image.

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"tidemark/deploy"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // TestLibvirtDisk has libvirt's qemu driver, embedded in virsh, check deploy/libvirt/disk.xml against its schema and

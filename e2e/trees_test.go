@@ -4,7 +4,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // TestTreeOfReleasedVersion follows all that a site of the released version has, and what is created there later: it

@@ -15,7 +15,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // hook is a program that is told of turns by HTTP, as its author would write it: with the

@@ -11,9 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/access"
-	"tidemark/internal/fault"
-	"tidemark/internal/keys"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
 )
 
 const (
@@ -102,7 +102,7 @@ whose process ID is in the --reload file.`,
 }
 
 // listedUsers reads who is let in whatever the log says.
-func listedUsers(c *cli, site, list string) ([]access.User, error) {
+func listedUsers(c *cli, site, list string) ([]grants.User, error) {
 	if err := events.CheckName(site); err != nil {
 		return nil, fault.New(fault.Usage, "--site: %w", err)
 	}
@@ -142,8 +142,8 @@ func readUserKeys(text string) ([]userKey, error) {
 }
 
 // usersOf gives each listed key what its user may do.
-func usersOf(site string, listed []userKey) ([]access.User, error) {
-	var users []access.User
+func usersOf(site string, listed []userKey) ([]grants.User, error) {
+	var users []grants.User
 	for _, k := range listed {
 		grant, err := grantOf(site, k.User)
 		if err != nil {
@@ -154,26 +154,26 @@ func usersOf(site string, listed []userKey) ([]access.User, error) {
 	return users, nil
 }
 
-func grantOf(site, user string) (access.Grant, error) {
+func grantOf(site, user string) (grants.Grant, error) {
 	switch user {
 	case userOperator:
-		return access.Operator(site), nil
+		return grants.Operator(site), nil
 	case userMonitor:
-		return access.Monitor(site), nil
+		return grants.Monitor(site), nil
 	case userGateway:
-		return access.Gateway(site), nil
+		return grants.Gateway(site), nil
 	case userGate:
-		return access.Gate(site), nil
+		return grants.Gate(site), nil
 	}
-	if names := append(access.Services(), access.Node); !slices.Contains(names, user) {
+	if names := append(grants.Services(), grants.Node); !slices.Contains(names, user) {
 		names = append(names, userOperator, userMonitor, userGate, userGateway)
-		return access.Grant{}, fault.New(fault.Usage, "user %q: the users are %s", user, strings.Join(names, ", "))
+		return grants.Grant{}, fault.New(fault.Usage, "user %q: the users are %s", user, strings.Join(names, ", "))
 	}
-	return access.Service(site, user), nil
+	return grants.Service(site, user), nil
 }
 
 // usersFile is what an account of the server's configuration includes.
-func usersFile(site string, users []access.User) string {
+func usersFile(site string, users []grants.User) string {
 	return "# The users of site " + site + ", made by `tidemark access users`: change its list, not this.\n" +
-		"users: " + access.Configuration(users...)
+		"users: " + grants.Configuration(users...)
 }

@@ -13,11 +13,11 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/access"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/gate"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/daemon/usersync"
+	"tidemark/internal/stream/bus"
 )
 
 // pidBytesMax is more than a process id has.
@@ -34,7 +34,7 @@ type followedUsers struct {
 }
 
 // run works until ctx ends.
-func (u *followedUsers) run(ctx context.Context, c *cli, own []access.User) error {
+func (u *followedUsers) run(ctx context.Context, c *cli, own []grants.User) error {
 	u.log = c.logger(slog.LevelInfo)
 	credentials := bus.Config{Name: "tidemark access", URL: c.natsURL, Creds: c.creds, CA: c.natsCA, Log: u.log, Guest: true}
 	b, err := connectPatiently(ctx, credentials, c.timeout)
@@ -45,7 +45,7 @@ func (u *followedUsers) run(ctx context.Context, c *cli, own []access.User) erro
 	if err := awaitStreams(ctx, b, u.log, events.StreamPools, events.StreamDirectories); err != nil || ctx.Err() != nil {
 		return err
 	}
-	return gate.Keep(ctx, b, u, u.site, own, u.log)
+	return usersync.Keep(ctx, b, u, u.site, own, u.log)
 }
 
 // awaitStreams returns when the site has these streams, or ctx ends: its first process makes them.
@@ -60,15 +60,15 @@ func awaitStreams(ctx context.Context, b *bus.Bus, log *slog.Logger, streams ...
 				return err
 			}
 			log.Info("waiting for a process of the site", "stream", stream)
-			beat.Sleep(ctx, time.Second) // the loop looks whether ctx has ended
+			wait.Sleep(ctx, time.Second) // the loop looks whether ctx has ended
 		}
 	}
 	return nil
 }
 
-// SetUsers implements [gate.Server]. The first call is about the site's own users alone: until
+// SetUsers implements [usersync.Server]. The first call is about the site's own users alone: until
 // the log was read, whoever the file lets in stays.
-func (u *followedUsers) SetUsers(users []access.User) error {
+func (u *followedUsers) SetUsers(users []grants.User) error {
 	if !u.known {
 		u.known = true
 		return nil

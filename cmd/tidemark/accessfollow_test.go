@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/access"
+	"tidemark/internal/auth/grants"
 )
 
 // TestFollowedUsers: the file holds who is let in once the log was read, and the server is told
@@ -28,9 +28,9 @@ func TestFollowedUsers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	own, guest := access.User{Grant: access.Gate("east"), Key: "UOWN"}, access.User{Grant: access.Joining("east", "vms"), Key: "UGUEST"}
+	own, guest := grants.User{Grant: grants.Gate("east"), Key: "UOWN"}, grants.User{Grant: grants.Joining("east", "vms"), Key: "UGUEST"}
 	write(u.file, "what was there")
-	set := func(fails bool, users ...access.User) {
+	set := func(fails bool, users ...grants.User) {
 		t.Helper()
 		if err := u.SetUsers(users); err != nil != fails {
 			t.Fatal(err)

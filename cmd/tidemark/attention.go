@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"tidemark/internal/advice"
-	"tidemark/internal/overview"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 // errHang is why nothing is known of the directories of a node that hangs.
@@ -36,7 +36,7 @@ func (a siteStatus) worries(found []overview.Worry) []overview.Worry {
 func (a *siteStatus) attend(worries []overview.Worry, url string) {
 	a.Attention = make([]overview.Attention, len(worries))
 	for i, w := range worries {
-		a.Attention[i] = overview.Attention{What: w.What, Message: advice.SaidTo(url, w.Message), Do: advice.SaidTo(url, w.Do)}
+		a.Attention[i] = overview.Attention{What: w.What, Message: hints.SaidTo(url, w.Message), Do: hints.SaidTo(url, w.Do)}
 		if w.Rank.Critical() {
 			a.critical++
 		} else if w.Rank == overview.Noted {

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/bench"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // Bounds of a measurement.

@@ -16,8 +16,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/compare"
-	"tidemark/internal/fault"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/store/applier"
 )
 
 // compareDurationMin is far above the millisecond in which fio counts.
@@ -71,7 +71,7 @@ type compareServer struct {
 }
 
 func (c *cli) newCompare() *cobra.Command {
-	cfg := compareConfig{benchConfig: benchConfig{size: 1 << 30, duration: tail.CheckpointAge + time.Second}}
+	cfg := compareConfig{benchConfig: benchConfig{size: 1 << 30, duration: applier.CheckpointAge + time.Second}}
 	cmd := &cobra.Command{Use: "compare", Short: "Measure NBD rates beside qemu-nbd and nbdkit", Long: compareHelp, Args: takes(0, 0)}
 	for _, l := range compare.Loads() {
 		cmd.Long += fmt.Sprintf("\n  %-20s%s", l.Name, l.What)

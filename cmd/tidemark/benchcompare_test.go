@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"tidemark/cmd/tidemark/internal/compare"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 func TestCompareRefusesWrongUsage(t *testing.T) {

@@ -14,20 +14,20 @@ import (
 
 	"tidemark/cmd/tidemark/internal/compare"
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/program"
-	"tidemark/internal/space"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/daemon/program"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
 )
 
 const (
 	comparePrefix = "tidemark-bench-"
 	compareImage  = "bench/disk0"
 	// compareJournal is the room for a journal: what a checkpoint covers, and what is written meanwhile.
-	compareJournal = 2 * tail.CheckpointBytes
+	compareJournal = 2 * applier.CheckpointBytes
 )
 
 // compareStage is the servers of a comparison and their folders.
@@ -51,9 +51,9 @@ func newCompareStage(dir string, size uint64, products, peers int) (*compareStag
 		return nil, fmt.Errorf("make a folder to measure in: %w", err)
 	}
 	s.sockets = s.folder
-	free, total, err := space.Free(dir)
+	free, total, err := diskspace.Free(dir)
 	if err == nil {
-		err = checkCompareRoom(dir, free-min(free, space.DiskReserve(total)), size, products, peers)
+		err = checkCompareRoom(dir, free-min(free, diskspace.DiskReserve(total)), size, products, peers)
 	}
 	if err == nil {
 		err = s.placeSockets(products + peers)
@@ -273,7 +273,7 @@ func (s *client) awaitCheckpoint(ctx context.Context, image events.ImageName) er
 			request := api.MetadataRequest{Image: image.Image, Key: "settled", Value: status.Position.Position.String()}
 			_, err = askByName[api.Nothing](ctx, s, image.DirectoryName, api.MetadataSet, request)
 		}
-		if err != nil || !beat.Sleep(ctx, pollInterval) {
+		if err != nil || !wait.Sleep(ctx, pollInterval) {
 			return fmt.Errorf("wait for the checkpoint: %w", cmp.Or(err, ctx.Err()))
 		}
 	}

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/certificate"
-	"tidemark/internal/overview"
+	"tidemark/internal/auth/certificate"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // certificates returns those that the process shows.

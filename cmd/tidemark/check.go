@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // checkMode is the value of status --check.

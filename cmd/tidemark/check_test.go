@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/overview"
+	"tidemark/internal/status/overview"
 )
 
 // A name with a bar must not become performance data.

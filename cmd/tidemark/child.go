@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"tidemark/cmd/tidemark/internal/config"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // childStopTime is how long a site of the demo may take to stop before it is killed.

@@ -16,13 +16,13 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/keys"
-	"tidemark/internal/program"
-	"tidemark/internal/redact"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/daemon/program"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 const (
@@ -221,7 +221,7 @@ func settled[Reply any](ctx context.Context, timeout time.Duration, ask func() (
 		if !settling || time.Now().After(deadline) {
 			return reply, err
 		}
-		if !beat.Sleep(ctx, retryWait) {
+		if !wait.Sleep(ctx, retryWait) {
 			return reply, err
 		}
 		before = err

@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 func newClone(c *cli) *cobra.Command {

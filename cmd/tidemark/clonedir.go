@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/overview"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 // cloneDirectory makes a moment of a directory a directory of its own, and returns when that takes writes.
@@ -35,7 +35,7 @@ func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.Moment)
 		return err
 	}
 	if d, err = awaitClone(ctx, c, s, d); err != nil {
-		return fmt.Errorf("%w; %s is still being built: `%s` gives it up", err, name, advice.Command("dir", "remove", name.String()))
+		return fmt.Errorf("%w; %s is still being built: `%s` gives it up", err, name, hints.Command("dir", "remove", name.String()))
 	}
 	if d.State != overview.Mapped {
 		return abandonClone(ctx, c, s, d)
@@ -55,7 +55,7 @@ func createClone(ctx context.Context, c *cli, s *client, source, name events.Dir
 	if err != nil {
 		return d, err
 	}
-	for d.Node == "" && beat.Sleep(ctx, retryWait) { // its holder answers before the map knows that it does
+	for d.Node == "" && wait.Sleep(ctx, retryWait) { // its holder answers before the map knows that it does
 		if d, err = call[api.Directory](ctx, s, api.DirectoryResolve, source); err != nil {
 			return d, err
 		}
@@ -63,7 +63,7 @@ func createClone(ctx context.Context, c *cli, s *client, source, name events.Dir
 	for { // the files of the last try under that name may still be being deleted
 		_, free := call[api.Directory](ctx, s, api.DirectoryResolve, name)
 		clone, err := call[api.Directory](ctx, s, api.DirectoryClone, api.Clone{DirectoryName: name, Source: d.ID, At: found})
-		if fault.CodeOf(err) != fault.Busy || fault.CodeOf(free) == fault.NotFound || !beat.Sleep(ctx, retryWait) {
+		if fault.CodeOf(err) != fault.Busy || fault.CodeOf(free) == fault.NotFound || !wait.Sleep(ctx, retryWait) {
 			return clone, err
 		}
 	}
@@ -78,7 +78,7 @@ func awaitClone(ctx context.Context, c *cli, s *client, d api.Directory) (api.Di
 		if bar.stage == "" {
 			bar.begin("building " + d.Name)
 		}
-		if !beat.Sleep(ctx, retryWait) {
+		if !wait.Sleep(ctx, retryWait) {
 			return d, errors.New("interrupted")
 		}
 		asking, cancel := context.WithTimeout(ctx, c.timeout)

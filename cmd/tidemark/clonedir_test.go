@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 func TestACloneThatCannotBeBuiltIsRemovedAgain(t *testing.T) {

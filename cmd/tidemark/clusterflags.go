@@ -12,9 +12,9 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/natsd"
-	"tidemark/internal/site"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/stream/natsd"
 )
 
 // Whoever reaches a node sees a certificate that is derived from the secret, and can try words against it.

@@ -6,8 +6,8 @@ import (
 	"maps"
 	"path/filepath"
 
-	"tidemark/internal/keys"
-	"tidemark/internal/natsd"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/stream/natsd"
 )
 
 // keyring returns the keys that are to be the same at all nodes, by name: that with which the site comes in at its

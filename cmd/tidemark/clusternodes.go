@@ -10,11 +10,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/natsd"
-	"tidemark/internal/redact"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/natsd"
 )
 
 const (
@@ -155,7 +155,7 @@ func askUntil[Reply any](ctx context.Context, r *nodeRemoval, subject string, re
 				r.cli.say("%s", line)
 			}
 		}
-		if !beat.Sleep(ctx, removalLookEvery) {
+		if !wait.Sleep(ctx, removalLookEvery) {
 			return fmt.Errorf("%s is not removed yet; the same command goes on with it: %w", r.node, ctx.Err())
 		}
 	}

@@ -14,9 +14,9 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 func TestClusterFlagsAreChecked(t *testing.T) {

@@ -12,15 +12,15 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/internal/fault"
-	"tidemark/internal/mend"
-	"tidemark/internal/natsd"
-	"tidemark/internal/site"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/daemon/streamrepair"
+	"tidemark/internal/stream/natsd"
 )
 
 // rescued is what `cluster rescue` shows.
 type rescued struct {
-	*mend.Rescue
+	*streamrepair.Rescue
 	Done bool `json:"done"`
 }
 
@@ -71,7 +71,7 @@ func (c *cli) rescue(ctx context.Context, cfg natsd.Config, data string, yes boo
 		c.say("%s has been rescued already: start node %s with its usual flags", data, node)
 		return c.show(rescued{Done: true}, func(*table) {})
 	}
-	plan, err := mend.PlanRescue(ctx, cfg, data)
+	plan, err := streamrepair.PlanRescue(ctx, cfg, data)
 	if err != nil {
 		return err
 	}
@@ -95,14 +95,14 @@ func (c *cli) rescue(ctx context.Context, cfg natsd.Config, data string, yes boo
 	return err
 }
 
-func rescueRows(t *table, plan *mend.Rescue) {
+func rescueRows(t *table, plan *streamrepair.Rescue) {
 	lost := cmp.Or(strings.Join(plan.LostNodes, ", "), "all other nodes, whose names this folder does not know")
 	t.line(fmt.Sprintf("Site %s goes on with node %s alone. Removed for good: %s.", plan.Site, plan.Node, lost))
 	t.gap()
 	t.row("DIRECTORY", "ROLE", "FROM", "UP TO", "WRITTEN", "LATER WRITES")
 	for _, d := range plan.Directories {
 		position, written, later := "", "", "none known"
-		if d.Source != mend.FromNothing {
+		if d.Source != streamrepair.FromNothing {
 			position, written = d.Position.String(), d.Time.Time().UTC().Format(time.RFC3339)
 		}
 		if d.Missing {

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/mend"
+	"tidemark/internal/daemon/streamrepair"
 )
 
 // A node whose streams are gone does not know the other nodes.
@@ -12,7 +12,7 @@ func TestRescuePlanWithoutKnownNodes(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
 	rows := newTable(&out, 0)
-	rescueRows(rows, &mend.Rescue{Site: "east", Node: "n1"})
+	rescueRows(rows, &streamrepair.Rescue{Site: "east", Node: "n1"})
 	if err := rows.w.Flush(); err != nil || !strings.Contains(out.String(), "Removed for good: all other nodes") {
 		t.Errorf("%v\n%s", err, &out)
 	}

@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/quorum"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quorum"
 )
 
 // resolveNodesMax bounds the nodes and masters of one question.

@@ -9,10 +9,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // wholeLook is how often `cluster set --wait` asks.
@@ -82,7 +82,7 @@ made in the background, and a new master votes once its copy is complete.`,
 
 // awaitWhole asks until a directory has all its copies.
 func awaitWhole(ctx context.Context, s *client, name events.DirectoryName, last api.Cluster) (api.Cluster, error) {
-	for !last.Whole() && beat.Sleep(ctx, wholeLook) {
+	for !last.Whole() && wait.Sleep(ctx, wholeLook) {
 		now, err := call[api.Cluster](ctx, s, api.ClusterStatus, name)
 		if err == nil {
 			last = now
@@ -94,5 +94,5 @@ func awaitWhole(ctx context.Context, s *client, name events.DirectoryName, last 
 		return last, nil
 	}
 	return last, fault.New(fault.Timeout, "the copies of %s are set, and not all there yet (%s): `%s` shows how far they are",
-		name, cmp.Or(last.Reason, last.Pending, "not all are sound"), advice.Command("cluster", "status", name.String()))
+		name, cmp.Or(last.Reason, last.Pending, "not all are sound"), hints.Command("cluster", "status", name.String()))
 }

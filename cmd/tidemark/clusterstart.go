@@ -8,10 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/natsd"
-	"tidemark/internal/telemetry"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/daemon/telemetry"
+	"tidemark/internal/stream/natsd"
 )
 
 const (
@@ -55,7 +55,7 @@ func (p *process) watchCluster(ctx context.Context) {
 				break
 			}
 			tell(strings.Join(awaited, "; "))
-			beat.Sleep(ctx, waitLookEvery) // Awaited looks whether ctx has ended
+			wait.Sleep(ctx, waitLookEvery) // Awaited looks whether ctx has ended
 		}
 		close(p.waiting.led)
 		select {
@@ -106,7 +106,7 @@ func (p *process) acrossElections(ctx context.Context, step func(context.Context
 		if ctx.Err() == nil {
 			tell(err.Error())
 		}
-		if !beat.Sleep(ctx, waitLookEvery) {
+		if !wait.Sleep(ctx, waitLookEvery) {
 			return ctx.Err()
 		}
 		if code != fault.Timeout {

@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/overview"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 func newClusterStatus(c *cli) *cobra.Command {

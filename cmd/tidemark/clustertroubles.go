@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 
-	"tidemark/internal/api"
-	"tidemark/internal/overview"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // serverWorries reports the NATS servers of a cluster that run and do not count, and the stores that they keep aside.

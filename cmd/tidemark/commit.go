@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 // commitOptions are the flags of `commit`.

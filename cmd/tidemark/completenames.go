@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // nameSearch asks a site for the names that complete a word. A request that fails adds no names.

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/config"
-	"tidemark/internal/redact"
+	"tidemark/internal/base/redact"
 )
 
 func newConfig(c *cli) *cobra.Command {

@@ -7,9 +7,9 @@ import (
 	"path/filepath"
 	"strings"
 
-	"tidemark/internal/fault"
-	"tidemark/internal/redact"
-	"tidemark/internal/site"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/cluster/site"
 )
 
 // checkStart predicts errors that serve meets while it starts. Only `config check` calls it:

@@ -10,9 +10,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/overview"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/stream/bus"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 func TestRefusedConnection(t *testing.T) {

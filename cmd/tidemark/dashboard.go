@@ -3,7 +3,7 @@ package main
 import (
 	"context"
 
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 	"tidemark/services/notifier/dashboard"
 )
 

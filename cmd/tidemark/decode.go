@@ -15,10 +15,10 @@ import (
 
 	"tidemark/cmd/tidemark/internal/journaltext"
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/front/ring"
-	"tidemark/internal/line"
-	"tidemark/internal/textfile"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/textfile"
+	"tidemark/internal/gateway"
+	"tidemark/internal/stream/frontlog/ring"
 )
 
 // payloadBytesMax is more than any payload takes, twice over for hexadecimal digits.
@@ -43,7 +43,7 @@ for each request that it holds.`,
 			switch beginning, _ := in.Peek(64); { // what fails is seen below
 			case ring.Is(beginning):
 				return decodeRing(in, c.out)
-			case line.IsLog(beginning):
+			case gateway.IsLog(beginning):
 				return decodeClientLog(in, c.out)
 			}
 			data, err := readLimited(in, payloadBytesMax)
@@ -93,7 +93,7 @@ func decodeClientLog(in io.Reader, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	header, requests, damage := line.DecodeLog(file)
+	header, requests, damage := gateway.DecodeLog(file)
 	if header.Generation != 0 {
 		err = writeLine(out, decoded{"client_log", header})
 	}

@@ -14,10 +14,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/workload"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/harness/workload"
+	"tidemark/internal/proto/api"
 )
 
 const (
@@ -304,7 +304,7 @@ func (d *demo) catchUp(ctx context.Context) error {
 		if time.Since(moved) > d.cli.timeout {
 			return fault.New(fault.Timeout, "west does not catch up: %s at %s, %d entries behind (%s)", west.State, west.Position, west.Entries, west.Error)
 		}
-		if !beat.Sleep(ctx, pollInterval) {
+		if !wait.Sleep(ctx, pollInterval) {
 			return ctx.Err()
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"tidemark/internal/workload"
+	"tidemark/internal/harness/workload"
 )
 
 // TestASiteSurvivesItsDeath starts a site as the demo does, kills it, and starts it on

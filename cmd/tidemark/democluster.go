@@ -13,12 +13,12 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/freeport"
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/workload"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/harness/freeport"
+	"tidemark/internal/harness/workload"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/proto/api"
 )
 
 const (
@@ -128,7 +128,7 @@ func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
 		if err == nil {
 			return d.awaitMasters(ctx, d.sites[0])
 		}
-		if !beat.Sleep(ctx, pollInterval) {
+		if !wait.Sleep(ctx, pollInterval) {
 			return fmt.Errorf("ask for three masters: %w", err)
 		}
 	}
@@ -141,7 +141,7 @@ func (d *clusterDemo) awaitMasters(ctx context.Context, s *demoSite) error {
 		if err == nil && status.Whole() {
 			return nil
 		}
-		if !beat.Sleep(ctx, pollInterval) {
+		if !wait.Sleep(ctx, pollInterval) {
 			return fault.New(fault.Timeout, "%s does not get three sound masters: see the logs of the nodes", d.image.DirectoryName)
 		}
 	}
@@ -195,7 +195,7 @@ func (d *clusterDemo) restart(ctx context.Context, s *demoSite) error {
 func (d *clusterDemo) awaitWrites(ctx context.Context) (owner *demoSite, pause time.Duration, err error) {
 	before, _ := d.load.Written()
 	for now := before; now < before+roamingWrites; now, _ = d.load.Written() {
-		if !beat.Sleep(ctx, pollInterval) { // the client ends it when it gives up
+		if !wait.Sleep(ctx, pollInterval) { // the client ends it when it gives up
 			return nil, 0, ctx.Err()
 		}
 	}
@@ -211,7 +211,7 @@ func (d *clusterDemo) write(ctx context.Context, until <-chan struct{}) error {
 	last, at := began, 0
 	var conn *nbdclient.Conn
 	buffer := make([]byte, demoBlocksMax*workload.BlockSize)
-	for beat.Sleep(ctx, roamingPace) {
+	for wait.Sleep(ctx, roamingPace) {
 		select {
 		case <-until:
 			return conn.Close(ctx)
@@ -224,7 +224,7 @@ func (d *clusterDemo) write(ctx context.Context, until <-chan struct{}) error {
 			if conn != nil {
 				_ = conn.Close(ctx) // it has failed
 			}
-			if time.Since(last) > d.cli.timeout || !beat.Sleep(ctx, roamingPace) {
+			if time.Since(last) > d.cli.timeout || !wait.Sleep(ctx, roamingPace) {
 				return cmp.Or(ctx.Err(), error(fault.New(fault.Timeout, "no node has taken a write for %s", d.cli.timeout)))
 			}
 			at = (at + 1) % len(d.sites)

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/workload"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/harness/workload"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 const (
@@ -56,7 +56,7 @@ func (d *demo) dial(ctx context.Context, s *demoSite, image int) (*nbdclient.Con
 		if err == nil {
 			return conn, nil
 		}
-		if !beat.Sleep(ctx, pollInterval) {
+		if !wait.Sleep(ctx, pollInterval) {
 			return nil, fault.New(fault.Timeout, "%s: %w", s.name, err)
 		}
 	}
@@ -131,7 +131,7 @@ func (w *writers) write(ctx context.Context, image int, conn *nbdclient.Conn) er
 	for n := 1; !w.stop.Load(); n++ {
 		next, ok := load.Begin(image)
 		if !ok {
-			if !beat.Sleep(ctx, time.Millisecond) {
+			if !wait.Sleep(ctx, time.Millisecond) {
 				return ctx.Err()
 			}
 			continue

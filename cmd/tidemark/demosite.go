@@ -6,8 +6,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"tidemark/internal/freeport"
-	"tidemark/internal/program"
+	"tidemark/internal/daemon/program"
+	"tidemark/internal/harness/freeport"
 )
 
 // demoSite is one of the demo's sites: a process of this program, its folder, and a

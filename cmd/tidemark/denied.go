@@ -8,8 +8,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 // untilDenied runs a command, and turns NATS' permission errors into its result without waiting for --timeout.

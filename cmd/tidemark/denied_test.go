@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/beat"
+	"tidemark/internal/base/wait"
 )
 
 // The monitor's key gets NATS' permission error from every kind of request, and still runs what only looks.
@@ -24,7 +24,7 @@ func TestMonitorIsDeniedAtOnce(t *testing.T) {
 		if code == 0 {
 			break
 		}
-		if time.Now().After(deadline) || !beat.Sleep(t.Context(), retryWait) {
+		if time.Now().After(deadline) || !wait.Sleep(t.Context(), retryWait) {
 			t.Fatal(messages)
 		}
 	}

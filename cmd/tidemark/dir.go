@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 func newDir(c *cli) *cobra.Command {

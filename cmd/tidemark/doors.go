@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"tidemark/internal/api"
-	"tidemark/internal/overview"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // doors is what the processes of a site say of who may come in, and is shown what, and of their NATS stores.

@@ -9,12 +9,12 @@ import (
 	"strings"
 	"time"
 
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/natsd"
-	"tidemark/internal/redact"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
 )
 
 // The values of --durability.
@@ -73,7 +73,7 @@ func askEmbedder(ctx context.Context, b *bus.Bus, patience time.Duration) (api.L
 			return info, nobody // the time ran out while it was asked once more
 		}
 		again := api.Nobody(err) || fault.CodeOf(err) == fault.NotReady
-		if !again || !beat.Sleep(ctx, retryWait) {
+		if !again || !wait.Sleep(ctx, retryWait) {
 			return info, err
 		}
 		nobody = err

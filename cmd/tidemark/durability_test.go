@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // A process that is stopping while another one starts is not the one that syncs its log: the

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/stream/bus"
 )
 
 const (

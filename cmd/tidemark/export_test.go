@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // TestCreateWhole: a file is there with all that was written, or nothing is.

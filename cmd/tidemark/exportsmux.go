@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/nbd"
 )
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/nbd"
 )
 

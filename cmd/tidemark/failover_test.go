@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/natsd"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/stream/natsd"
 )
 
 // twoSites are a primary and a replica of directories of the pool vms.

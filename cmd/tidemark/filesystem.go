@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"tidemark/internal/site"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/cluster/site"
 )
 
 // probeFileSystems logs what the file systems of the data folder can do. It refuses none, because sites of earlier

@@ -15,12 +15,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/internal/fault"
-	"tidemark/internal/line"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/daemon/program"
+	"tidemark/internal/daemon/telemetry"
+	"tidemark/internal/gateway"
 	"tidemark/internal/nbd"
-	"tidemark/internal/program"
-	"tidemark/internal/redact"
-	"tidemark/internal/telemetry"
 )
 
 const (
@@ -80,7 +80,7 @@ Sockets that a service manager passes (LISTEN_FDS) are served too.`,
 	f.StringArrayVar(&cfg.nbd, "nbd", nil, "`address` for NBD clients: HOST:PORT or unix:PATH, may be repeated (default: unix:DIR/nbd.sock)")
 	f.StringArrayVar(&cfg.urls, "nats-url", nil, "a site's NATS `URL`, or @FILE that holds it; may be repeated (env TIDEMARK_NATS_URL, default "+defaultNATS+")")
 	f.StringArrayVar(&cfg.creds, "creds", nil, "NATS credentials `file`: one for all sites, or one for each (env TIDEMARK_CREDS)")
-	durationVar(f, &cfg.patience, "patience", line.PatienceDefault, "how long a request waits for an owner, or for an idle writer")
+	durationVar(f, &cfg.patience, "patience", gateway.PatienceDefault, "how long a request waits for an owner, or for an idle writer")
 	f.StringVar(&cfg.cache, "cache", cacheNone, "none, or writeback to answer writes from the front log")
 	f.StringVar(&cfg.level, "log-level", "info", "debug, info, warn or error")
 	cfg.nbdTLS.register(f, listenerNBD)
@@ -108,7 +108,7 @@ to it. Such writes are moved to DIR/refused. Run the command as the gateway's us
 			if data == "" {
 				return fault.New(fault.Usage, "name the gateway's folder with --data")
 			}
-			if err := line.Forget(data, name, c.logger(slog.LevelInfo)); err != nil {
+			if err := gateway.Forget(data, name, c.logger(slog.LevelInfo)); err != nil {
 				return err
 			}
 			return c.show(map[string]string{"forgotten": name.String()}, func(t *table) { t.row("forgotten:", name) })
@@ -127,8 +127,8 @@ func leaveProcessors() {
 }
 
 // client checks the flags, and returns what they say of the way to the sites.
-func (cfg *gatewayConfig) client(c *cli) (line.Config, error) {
-	client := line.Config{Gateway: true, Data: cfg.data, Name: cfg.name, Patience: cfg.patience, Writeback: strings.EqualFold(cfg.cache, cacheWriteback)}
+func (cfg *gatewayConfig) client(c *cli) (gateway.Config, error) {
+	client := gateway.Config{Gateway: true, Data: cfg.data, Name: cfg.name, Patience: cfg.patience, Writeback: strings.EqualFold(cfg.cache, cacheWriteback)}
 	if cfg.urls == nil {
 		cfg.urls = []string{c.natsURL}
 	}
@@ -150,7 +150,7 @@ func (cfg *gatewayConfig) client(c *cli) (line.Config, error) {
 		if err = cmp.Or(err, checkURL(url)); err != nil {
 			return client, err
 		}
-		client.Sites = append(client.Sites, line.Site{URL: url, Creds: cfg.creds[i%len(cfg.creds)], CA: c.natsCA})
+		client.Sites = append(client.Sites, gateway.Site{URL: url, Creds: cfg.creds[i%len(cfg.creds)], CA: c.natsCA})
 	}
 	return client, cfg.nbdTLS.check()
 }
@@ -182,12 +182,12 @@ func (cfg *gatewayConfig) listen(ctx context.Context) (all []net.Listener, err e
 	return all, err
 }
 
-func (cfg *gatewayConfig) run(ctx context.Context, config line.Config, out io.Writer) error {
+func (cfg *gatewayConfig) run(ctx context.Context, config gateway.Config, out io.Writer) error {
 	certificate, err := cfg.nbdTLS.open()
 	if err != nil {
 		return err
 	}
-	client, err := line.Open(config)
+	client, err := gateway.Open(config)
 	if err != nil {
 		return err
 	}
@@ -218,7 +218,7 @@ func (cfg *gatewayConfig) run(ctx context.Context, config line.Config, out io.Wr
 }
 
 // closeGateway ends a client. What it cannot deliver is not lost, so that is no failure.
-func closeGateway(ctx context.Context, client *line.Client, log *slog.Logger) {
+func closeGateway(ctx context.Context, client *gateway.Client, log *slog.Logger) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second) // each session has waited already
 	defer cancel()
 	if err := client.Close(ctx); err != nil {

@@ -5,8 +5,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"tidemark/internal/bus"
-	"tidemark/internal/natsd"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
 )
 
 // startGrown runs the embedded NATS. The store of a node that has run alone first grows into the

@@ -11,13 +11,13 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"tidemark/internal/access"
-	"tidemark/internal/certificate"
-	"tidemark/internal/fault"
-	"tidemark/internal/gate"
-	"tidemark/internal/keys"
-	"tidemark/internal/peers"
-	"tidemark/internal/textfile"
+	"tidemark/internal/auth/certificate"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/textfile"
+	"tidemark/internal/daemon/usersync"
+	"tidemark/internal/mirror/peers"
 )
 
 const (
@@ -143,7 +143,7 @@ func openSiteKey(cfg *serveConfig) (*keys.Key, error) {
 // the data folder, for whoever is to come in.
 func ownKeys(data string) (map[string]*keys.Key, error) {
 	own := map[string]*keys.Key{}
-	for _, name := range append(access.Services(), access.Node, userOperator, userMonitor, userGateway) {
+	for _, name := range append(grants.Services(), grants.Node, userOperator, userMonitor, userGateway) {
 		key, err := keys.Keep(filepath.Join(data, name+keyEnding))
 		if err != nil {
 			return nil, fmt.Errorf("key of %s: %w", name, err)
@@ -178,7 +178,7 @@ func readWord(flag, file, what string, bytesMin, bytesMax int) (string, error) {
 
 // keepGate lets the site's own users and its guests in, until ctx ends.
 func (p *process) keepGate(ctx context.Context) error {
-	var own []access.User
+	var own []grants.User
 	for name, key := range p.guards.own {
 		grant, err := grantOf(p.node.Site.Name, name)
 		if err != nil {
@@ -186,5 +186,5 @@ func (p *process) keepGate(ctx context.Context) error {
 		}
 		own = append(own, grant.User(key.Public()))
 	}
-	return gate.Keep(ctx, p.bus, p.nats, p.node.Site.Name, own, p.log.With("part", "gate"))
+	return usersync.Keep(ctx, p.bus, p.nats, p.node.Site.Name, own, p.log.With("part", "gate"))
 }

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/fault"
-	"tidemark/internal/keys"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
 )
 
 func guardConfig(listen string) serveConfig {

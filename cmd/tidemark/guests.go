@@ -10,12 +10,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/guestbook"
-	"tidemark/internal/overview"
-	"tidemark/internal/redact"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/daemon/restoreguard"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 // defaultGuestbook is the variable by which the systemd units offer a place outside the data volume. Unlike the flag's
@@ -39,7 +39,7 @@ func (cfg *serveConfig) guestbookFile() (string, error) {
 
 // keepGuestbook notes who is let in, and answers who compares, until ctx ends.
 func (p *process) keepGuestbook(ctx context.Context) error {
-	own := map[string]string{guestbook.SiteKey: p.guards.dialer.Public()}
+	own := map[string]string{restoreguard.SiteKey: p.guards.dialer.Public()}
 	for name, key := range p.guards.own {
 		own[name] = key.Public()
 	}
@@ -47,11 +47,11 @@ func (p *process) keepGuestbook(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	cfg := guestbook.Config{
+	cfg := restoreguard.Config{
 		Bus: p.bus, Log: p.log.With("part", "guestbook"), File: file, Otherwise: filepath.Join(p.cfg.data, "guests"),
 		Site: p.node.Site.UUID, Name: p.node.Site.Name, Node: p.node.Name, Own: own,
 	}
-	keeper, err := guestbook.New(cfg)
+	keeper, err := restoreguard.New(cfg)
 	if err != nil {
 		cfg.Log.Error("who was let in is not known: a restored backup is not noticed", "error", err)
 		<-ctx.Done()
@@ -105,10 +105,10 @@ func guestRows(t *table, url string, all []api.Guests) {
 	t.row("NODE", "WHO", "NAME", "POOL", "IS", "DO")
 	for _, g := range all {
 		for _, change := range g.Changes {
-			t.row(g.Node, change.Kind, change.Name, change.Pool, change.Change, advice.SaidTo(url, change.Do))
+			t.row(g.Node, change.Kind, change.Name, change.Pool, change.Change, hints.SaidTo(url, change.Do))
 		}
 		if g.Restored && len(g.Changes) == 0 {
-			t.row(g.Node, "-", "-", "-", "the same as before", advice.SaidTo(url, "tidemark access compare --accept"))
+			t.row(g.Node, "-", "-", "-", "the same as before", hints.SaidTo(url, "tidemark access compare --accept"))
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // healthBytesMax is more than a line for each part of a process.

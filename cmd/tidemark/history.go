@@ -12,10 +12,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/overview"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 func newHistory(c *cli) *cobra.Command {
@@ -106,7 +106,7 @@ func showPast(ctx context.Context, c *cli, s *client, name events.DirectoryName,
 		return err
 	}
 	if past.KeepSeconds == 0 && request == api.PastInfo {
-		c.say("no history is kept: `%s` begins one", advice.SaidTo(c.natsURL, advice.Command("history", "set", name.String(), "--keep", "48h")))
+		c.say("no history is kept: `%s` begins one", hints.SaidTo(c.natsURL, hints.Command("history", "set", name.String(), "--keep", "48h")))
 	}
 	past.Marks = list(past.Marks)
 	return c.show(past, func(t *table) { pastRows(t, past) })

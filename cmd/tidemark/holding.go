@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
 	"tidemark/services/journal"
 )
 
@@ -42,7 +42,7 @@ func (p *process) awaitDirectories(ctx context.Context) {
 		if !slices.ContainsFunc(list, func(d api.Directory) bool { return d.Role != events.Slave }) {
 			ready()
 		}
-		if !beat.Sleep(ctx, holdingPoll) {
+		if !wait.Sleep(ctx, holdingPoll) {
 			p.log.Warn("directories are not served yet", "count", len(list), "first", list[0].Name)
 			return
 		}

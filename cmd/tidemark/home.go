@@ -7,12 +7,12 @@ import (
 	"os"
 	"strings"
 
-	"tidemark/internal/advice"
-	"tidemark/internal/fault"
-	"tidemark/internal/mend"
-	"tidemark/internal/natsd"
-	"tidemark/internal/redact"
-	"tidemark/internal/site"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/daemon/streamrepair"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/stream/natsd"
 )
 
 // checkMounted refuses to create a site in a folder whose guestbook shows that it has held one: it is probably a bare
@@ -97,17 +97,17 @@ func startMended(ctx context.Context, cfg natsd.Config, data string) (*natsd.Ser
 	if cfg.Cluster != nil { // it answers nothing until the others are there, and they mend what it lacks
 		return server, nil
 	}
-	damaged, err := mend.Damaged(ctx, server, data, cfg.Log)
+	damaged, err := streamrepair.Damaged(ctx, server, data, cfg.Log)
 	if err != nil || len(damaged) == 0 {
 		return orStop(server, err)
 	}
 	server.Stop()
-	if lasting := mend.Lasting(damaged); len(lasting) > 0 {
+	if lasting := streamrepair.Lasting(damaged); len(lasting) > 0 {
 		return nil, fault.New(fault.Corrupt, "messages of the stream %s cannot be read: bring back a backup of all of %s, or see what `%s` can make anew",
-			strings.Join(lasting, " and "), data, advice.Command("mend", "--data", data))
+			strings.Join(lasting, " and "), data, hints.Command("mend", "--data", data))
 	}
 	cfg.Log.Warn("streams with messages that cannot be read are made anew", "streams", damaged)
-	if err := mend.Restless(ctx, cfg, damaged); err != nil {
+	if err := streamrepair.Restless(ctx, cfg, damaged); err != nil {
 		return nil, err
 	}
 	return natsd.Start(ctx, cfg)

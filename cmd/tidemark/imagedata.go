@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 func newImageFill(c *cli) *cobra.Command {

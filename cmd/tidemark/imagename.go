@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 func newImageRename(c *cli) *cobra.Command {

@@ -5,8 +5,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 func newImageRepair(c *cli) *cobra.Command {

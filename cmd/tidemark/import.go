@@ -12,8 +12,8 @@ import (
 
 	"tidemark/cmd/tidemark/internal/journaltext"
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 const (

@@ -13,8 +13,8 @@ import (
 
 	"tidemark/cmd/tidemark/internal/journaltext"
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 // executed is a site that an importer sends to: it notes what it executed, and refuses

@@ -5,8 +5,8 @@ import (
 	"io"
 	"os"
 
-	"tidemark/internal/fault"
-	"tidemark/internal/textfile"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/textfile"
 )
 
 // textOrStdin reads the whole text of a file of at most limit bytes; "-" is standard input.

@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/text/encoding/unicode"
 
-	"tidemark/internal/fault"
-	"tidemark/internal/keys"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
 )
 
 // savedAs returns a text as people's programs save it.

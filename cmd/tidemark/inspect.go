@@ -8,8 +8,8 @@ import (
 
 	"tidemark/cmd/tidemark/internal/journaltext"
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/stream/bus"
 )
 
 func newJournalInspect(c *cli) *cobra.Command {

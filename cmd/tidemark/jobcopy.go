@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
 )
 
 // settingLooks is how often a holder is asked whether a setting has reached it, settingPause the time in between.
@@ -44,7 +44,7 @@ func sayToCopyJob(ctx context.Context, s *client, d api.Directory, job api.Job, 
 		if err != nil || job.Ending != "" || arrived() {
 			return job, err
 		}
-		beat.Sleep(ctx, settingPause)
+		wait.Sleep(ctx, settingPause)
 	}
 	return job, nil
 }

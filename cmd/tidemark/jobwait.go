@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 const (
@@ -48,7 +48,7 @@ func followJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.
 		if stage != bar.stage {
 			bar.begin(stage)
 		} else {
-			beat.Sleep(ctx, jobRest)
+			wait.Sleep(ctx, jobRest)
 		}
 		now, err := askLongOnce[api.Job](ctx, s, d, min(c.timeout, jobSilence), api.JobWait, api.JobRequest{Image: job.Image, ID: job.ID}, tell)
 		switch {
@@ -79,7 +79,7 @@ func holderAway(err error) bool {
 
 // goesOn adds to the reason why a job is no longer waited for that this does not end it.
 func goesOn(job api.Job, why error) error {
-	return fmt.Errorf("%w; %s goes on: see `%s`", why, jobTitle(job), advice.Command("job", "info", job.Name))
+	return fmt.Errorf("%w; %s goes on: see `%s`", why, jobTitle(job), hints.Command("job", "info", job.Name))
 }
 
 // jobError returns what has made a job fail or pause; nil if nothing has.
@@ -90,7 +90,7 @@ func jobError(job api.Job) error {
 		return fault.New(code, "%s has failed: %s", jobTitle(job), job.Error)
 	case job.Troubled():
 		return fault.New(code, "%s is paused by an error: %s; go on with `%s`, or end it with `%s`", jobTitle(job), job.Error,
-			advice.Command("job", "resume", job.Name), advice.Command("job", "cancel", job.Name))
+			hints.Command("job", "resume", job.Name), hints.Command("job", "cancel", job.Name))
 	}
 	return nil
 }

@@ -7,10 +7,10 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/program"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/daemon/program"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // jobAnswer is what a holder says when it is asked to wait for a job.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"tidemark/internal/front"
+	"tidemark/internal/stream/frontlog"
 	"tidemark/services/journal"
 )
 
@@ -34,7 +34,7 @@ func (j *journalFlags) register(f *pflag.FlagSet) {
 	j.checkpointBytes = size(j.settings.CheckpointBytes)
 	durationVar(f, &j.settings.CheckpointAge, "journal-checkpoint-age", j.settings.CheckpointAge, "maximum time between checkpoints")
 	f.Var(&j.checkpointBytes, "journal-checkpoint-bytes", "maximum journal data between checkpoints; a restart replays it")
-	j.frontLog = frontMode(front.Answers)
+	j.frontLog = frontMode(frontlog.Answers)
 	f.Var(&j.frontLog, "front-log", "what a small file beside each busy journal answers without waiting for NATS: off, flushes, or answers (writes too)")
 	f.Var(&j.lagBytes, "journal-lag-bytes", "lag at which a replica is disconnected, or never (default: three quarters of the journal's limit)")
 	f.Var(&j.lagAge, "journal-lag-age", "time without a commit after which a replica is disconnected, or never (default: 168h)")
@@ -72,11 +72,11 @@ func (j *journalFlags) lag() journal.LagLimits {
 }
 
 // frontMode is a flag.
-type frontMode front.Mode
+type frontMode frontlog.Mode
 
 // Set implements pflag.Value.
 func (m *frontMode) Set(text string) error {
-	mode, err := front.ParseMode(text)
+	mode, err := frontlog.ParseMode(text)
 	if err == nil {
 		*m = frontMode(mode)
 	}

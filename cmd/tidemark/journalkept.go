@@ -9,10 +9,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/stream/bus"
 )
 
 // keptJournal is a former journal of a directory.
@@ -130,7 +130,7 @@ func (j journalStream) former(ctx context.Context, name events.DirectoryName, ke
 	}
 	i := slices.IndexFunc(all, func(f formerJournal) bool { return f.name == kept })
 	if i < 0 {
-		return j, nil, fault.New(fault.NotFound, "no journal %q of %s is kept: `%s` lists them", kept, name, advice.Command("journal", "kept", name.String()))
+		return j, nil, fault.New(fault.NotFound, "no journal %q of %s is kept: `%s` lists them", kept, name, hints.Command("journal", "kept", name.String()))
 	}
 	for _, f := range all[i+1:] {
 		later = append(later, f.journalStream)

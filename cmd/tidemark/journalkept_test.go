@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // What a former journal tells of images has the names of then, whatever happened in the journals behind it.

@@ -10,10 +10,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/overview"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 func newJournalReset(c *cli) *cobra.Command {
@@ -62,7 +62,7 @@ affected.`,
 			switch {
 			case reply.Kept != "":
 				c.say("%s: the old journal is kept as %s (%s): `%s` deletes it",
-					name, reply.Kept, formatSize(reply.Bytes), advice.Command("journal", "discard", name.String(), reply.Kept))
+					name, reply.Kept, formatSize(reply.Bytes), hints.Command("journal", "discard", name.String(), reply.Kept))
 			case reply.NotKept != "":
 				c.say("%s: the old journal is not kept: %s", name, reply.NotKept)
 			}

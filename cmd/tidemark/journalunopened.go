@@ -5,9 +5,9 @@ import (
 	"errors"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 // unopened reports whether an error says only that nobody has the directory open: its journal can be read

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // What a journal holds can be read when nobody holds its directory, and when a part of it cannot.

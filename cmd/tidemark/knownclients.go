@@ -12,10 +12,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/overview"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 const (
@@ -67,7 +67,7 @@ requests that it may have answered and that the journal lacks.`,
 			if which != "" {
 				all = slices.DeleteFunc(all, func(k api.KnownClient) bool { return !strings.EqualFold(k.ID.String(), which) && k.Name != which })
 				if len(all) == 0 {
-					return fault.New(fault.NotFound, "there is no client %.100q: see `%s`", which, advice.Command("client", "list", name.String()))
+					return fault.New(fault.NotFound, "there is no client %.100q: see `%s`", which, hints.Command("client", "list", name.String()))
 				}
 			}
 			return c.show(list(all), func(t *table) { clientRows(t, all) })

@@ -10,10 +10,10 @@ import (
 	"testing"
 
 	library "tidemark/client"
-	"tidemark/internal/access"
-	"tidemark/internal/api"
-	"tidemark/internal/overview"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // clientSite is a site whose services are users of their own, with the image vms/db/disk. It offers no socket beside
@@ -25,7 +25,7 @@ type clientSite struct {
 
 func startClientSite(t *testing.T) clientSite {
 	s := clientSite{startGuarded(t, "east"), t.TempDir()}
-	s.serve("east", access.Policy)
+	s.serve("east", grants.Policy)
 	for user, key := range s.keys {
 		seed, err := key.Seed()
 		if err == nil {

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // A promotion needs the latest demotion. East is demoted; west is promoted, written and demoted,

@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 func TestSocketOfADeadProcessIsReplaced(t *testing.T) {

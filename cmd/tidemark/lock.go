@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 
-	"tidemark/internal/fault"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
 )
 
 // locks keeps other processes from running the same parts on the same data folder.

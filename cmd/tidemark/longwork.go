@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // longWork asks the holder of a directory for work that may take hours, and shows how many

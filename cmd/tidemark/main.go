@@ -13,13 +13,13 @@ import (
 	"os/signal"
 	"syscall"
 
-	"tidemark/internal/fault"
-	"tidemark/internal/heap"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/daemon/gctuner"
 )
 
 func main() {
 	ctx, stop := untilSignal(context.Background())
-	go heap.Steady(ctx)
+	go gctuner.Steady(ctx)
 	code := runCommand(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
 	stop()
 	os.Exit(code)

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/cobra/doc"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 func newMan(c *cli) *cobra.Command {

@@ -12,10 +12,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/internal/advice"
-	"tidemark/internal/fault"
-	"tidemark/internal/mend"
-	"tidemark/internal/natsd"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/daemon/streamrepair"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/stream/natsd"
 )
 
 // mended is what `mend` shows.
@@ -66,9 +66,9 @@ func (c *cli) mend(ctx context.Context, data string, yes bool) error {
 		return err
 	} else if clustered {
 		return fault.New(fault.NotReady, "%s is the folder of a node of a cluster, whose streams the other nodes have too. While most of them run, start a new node with an empty --data, "+
-			"then `tidemark cluster remove` this one. If most are lost for good, `%s` makes a site of this folder", data, advice.Command("cluster", "rescue", "--data", data))
+			"then `tidemark cluster remove` this one. If most are lost for good, `%s` makes a site of this folder", data, hints.Command("cluster", "rescue", "--data", data))
 	}
-	plan, err := mend.Site(ctx, cfg, data)
+	plan, err := streamrepair.Site(ctx, cfg, data)
 	if err != nil {
 		return err
 	}

@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 func newMirrorAdd(c *cli) *cobra.Command {
@@ -86,7 +86,7 @@ func (c *cli) follow(ctx context.Context, s *client, request api.Track) error {
 	if err != nil {
 		return err
 	}
-	available := advice.SaidTo(c.natsURL, advice.Command("mirror", "available", request.Pool))
+	available := hints.SaidTo(c.natsURL, hints.Command("mirror", "available", request.Pool))
 	if tree.Troubled > 0 {
 		c.say("not followed, though they lie there: %d (`%s` says why)", tree.Troubled, available)
 	}

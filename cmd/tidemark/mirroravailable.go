@@ -7,8 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 func newMirrorAvailable(c *cli) *cobra.Command {
@@ -31,7 +31,7 @@ A peer that does not answer is listed with the reason.`,
 				return s.policyError(ctx, api.MirrorAvailable, err)
 			}
 			for i := range found.Directories {
-				found.Directories[i].Reason = advice.SaidTo(c.natsURL, found.Directories[i].Reason)
+				found.Directories[i].Reason = hints.SaidTo(c.natsURL, found.Directories[i].Reason)
 			}
 			return c.show(list(found.Directories), func(t *table) {
 				t.row("DIRECTORY", "SITE", "FOLLOWED BY", "HERE")

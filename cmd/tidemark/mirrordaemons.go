@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/overview"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // daemon is one node and what it does for the site's pools.

@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/overview"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // The reports of nodes are added up. A node that has not reported yet is left out; one that hangs

@@ -10,10 +10,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/overview"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 // sessionsShown bounds the NBD clients that a demotion names.
@@ -65,8 +65,8 @@ func whoIsAffected(ctx context.Context, s *client, d api.Directory) (notes []str
 	}
 	status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
 	if err == nil && status.Stream != "" && status.Split == nil && !followed(status) {
-		back := advice.Command("mirror", "promote", d.Pool+cmp.Or(d.Path, "/"))
-		notes = append(notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+advice.SaidTo(s.url, back)+"` takes it back (with --force while a peer cannot be reached)")
+		back := hints.Command("mirror", "promote", d.Pool+cmp.Or(d.Path, "/"))
+		notes = append(notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+hints.SaidTo(s.url, back)+"` takes it back (with --force while a peer cannot be reached)")
 	}
 	return notes
 }
@@ -93,7 +93,7 @@ func whoLacksTheEnd(ctx context.Context, s *client, d api.Directory) []string {
 			return nil
 		}
 		lacking := lacksTheEnd(copies, status.Position)
-		if len(lacking) == 0 || time.Now().After(deadline) || !beat.Sleep(ctx, retryWait) {
+		if len(lacking) == 0 || time.Now().After(deadline) || !wait.Sleep(ctx, retryWait) {
 			return lacking
 		}
 	}

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/overview"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // loss is what a forced promotion gives up: entries that the former primary had logged
@@ -44,7 +44,7 @@ func (s *client) lossOf(ctx context.Context, name events.DirectoryName) *loss {
 	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Loss)
 	defer cancel()
 	for err == nil && d.Role != events.Slave && d.State != "mapped" { // a promotion that was refused is being undone
-		if !beat.Sleep(ctx, retryWait) {
+		if !wait.Sleep(ctx, retryWait) {
 			return &loss{}
 		}
 		d, err = call[api.Directory](ctx, s, api.DirectoryResolve, name)

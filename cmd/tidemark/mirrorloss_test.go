@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/program"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/daemon/program"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // A forced promotion is never silent about its loss, however policy answers the question before it.
@@ -33,7 +33,7 @@ func TestForcedPromotionSaysItsLoss(t *testing.T) {
 			site := sitetest.Start(t, "west")
 			stop, err := api.Serve(t.Context(), site.Bus.Conn(), slog.New(slog.DiscardHandler),
 				api.On(api.DirectoryResolve, func(ctx context.Context, _ events.DirectoryName) (api.Directory, error) {
-					beat.Sleep(ctx, c.delay)
+					wait.Sleep(ctx, c.delay)
 					return api.Directory{ID: "d", Role: events.Slave, State: mapped}, c.err
 				}),
 				api.On(api.MirrorPromote, func(context.Context, api.Promote) (api.Directory, error) {

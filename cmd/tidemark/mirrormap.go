@@ -11,10 +11,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/overview"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 func newMirrorDirmap(c *cli) *cobra.Command {
@@ -60,13 +60,13 @@ func (s *client) askWhatIsNeeded(ctx context.Context, d api.Directory) {
 
 func dirmapRows(t *table, url string, d api.Directory) {
 	t.row("DIRECTORY", "ROLE", "NODE", "STATE", "EPOCH", "DELAY", "TARGET RPO", "LIMIT", "SINCE", "REASON")
-	t.row(d.Name, d.Role, d.MappedTo, d.State, d.Epoch, setting(d.Delay), setting(d.TargetRPO), limitOf(d.Following), at(d.LastShuffled), advice.SaidTo(url, cmp.Or(d.Reason, d.Error, overview.Wishes(d))))
+	t.row(d.Name, d.Role, d.MappedTo, d.State, d.Epoch, setting(d.Delay), setting(d.TargetRPO), limitOf(d.Following), at(d.LastShuffled), hints.SaidTo(url, cmp.Or(d.Reason, d.Error, overview.Wishes(d))))
 	for _, old := range d.OldCopies {
 		state := "old copy"
 		if !old.Lives {
 			state += ", node is gone"
 		}
-		discard := advice.SaidTo(url, advice.Command("mirror", "discard", d.Name, "--node", old.Node))
+		discard := hints.SaidTo(url, hints.Command("mirror", "discard", d.Name, "--node", old.Node))
 		t.row(d.Name, "", old.Node, state, "", "", "", "", at(old.Since), fmt.Sprintf("%s; %s", sizeOfCopy(old), cmp.Or(old.Needed, "`"+discard+"` deletes it")))
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"text/tabwriter"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // Sums count mapped directories. Idle nodes have none, and dead nodes are marked.

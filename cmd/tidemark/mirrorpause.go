@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 func newMirrorPause(c *cli) *cobra.Command {

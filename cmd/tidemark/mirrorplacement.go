@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 func newMirrorPlacement(c *cli) *cobra.Command {

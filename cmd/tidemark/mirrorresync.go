@@ -8,9 +8,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 func newMirrorResync(c *cli) *cobra.Command {
@@ -125,20 +125,20 @@ func isKept(name events.DirectoryName, role events.Role, keep, heard string, ope
 	switch {
 	case i >= 0 && copies[i].Other:
 		return fault.New(fault.Busy, "site %s has another directory %s, which has nothing to do with the one here: `%s` follows it instead",
-			keep, name, advice.Command("mirror", "resync", "--from", keep, name.String()))
+			keep, name, hints.Command("mirror", "resync", "--from", keep, name.String()))
 	case heard == keep, i >= 0 && owns(copies[i]):
 		return nil
 	case i < 0 && role == events.Slave && !slices.ContainsFunc(copies, owns):
 		return nil // further along a chain, where this site knows nobody
 	case i < 0:
 		return fault.New(fault.NotFound, "no site %q is known here to be primary of %s; one that only receives from this site can be followed once a token of it was imported here (`%s`)",
-			keep, name, advice.Command("mirror", "peer", "import-token", name.Pool))
+			keep, name, hints.Command("mirror", "peer", "import-token", name.Pool))
 	case copies[i].Error != "":
 		return fault.New(fault.NotReady, "whether site %s is primary of %s is not known: %s", keep, name, copies[i].Error)
 	case role == events.Slave && !open && !slices.ContainsFunc(copies, owns):
 		return nil
 	}
-	there := advice.Place{URL: copies[i].URL, Pool: copies[i].RemotePool}
+	there := hints.Place{URL: copies[i].URL, Pool: copies[i].RemotePool}
 	promote := there.Says("mirror", "promote", "--keep", keep, there.Calls(name))
 	return fault.New(fault.Busy, "site %s is not primary of %s, so nobody could follow it: `%s` makes it primary", keep, name, promote)
 }

@@ -9,11 +9,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/overview"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 const (
@@ -207,8 +207,8 @@ func (s *client) awaitRole(ctx context.Context, name events.DirectoryName, asked
 		if d.Error != "" && d.Error != asked.Error {
 			return d, fault.New(fault.NotReady, "directory %s: %s", name, d.Error)
 		}
-		if !beat.Sleep(ctx, roleAge) {
-			return d, fault.New(fault.Timeout, "directory %s is not %s yet (%s); `%s` shows how it goes on", name, overview.RoleName(role), d.State, advice.Command("mirror", "status", name.String()))
+		if !wait.Sleep(ctx, roleAge) {
+			return d, fault.New(fault.Timeout, "directory %s is not %s yet (%s); `%s` shows how it goes on", name, overview.RoleName(role), d.State, hints.Command("mirror", "status", name.String()))
 		}
 		var err error
 		if d, err = call[api.Directory](ctx, s, api.DirectoryResolve, name); err != nil {

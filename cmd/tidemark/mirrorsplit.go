@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"tidemark/internal/api"
-	"tidemark/internal/overview"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // splitRows tells of a split brain, below the directories.

@@ -7,8 +7,8 @@ import (
 	"text/tabwriter"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/overview"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 func sampleSplit() *api.Split {

@@ -7,9 +7,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/overview"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 // mirrorState is one directory as `mirror status` shows it.
@@ -48,7 +48,7 @@ A first sync or a resync shows what is copied, how fast, and how long the rest t
 			return c.show(list(states), func(t *table) {
 				t.row("DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "SECONDS", "NODES", "ERROR")
 				for _, m := range states {
-					t.row(m.Directory, m.Role, m.Primary, m.ShownState(), m.Position, overview.Behind(m.Lag), overview.Seconds(m.Lag.Seconds), len(m.Nodes), advice.SaidTo(s.url, remark(m)))
+					t.row(m.Directory, m.Role, m.Primary, m.ShownState(), m.Position, overview.Behind(m.Lag), overview.Seconds(m.Lag.Seconds), len(m.Nodes), hints.SaidTo(s.url, remark(m)))
 				}
 				for _, m := range states {
 					if m.Progress != nil {

@@ -9,9 +9,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 func newMirrorTrash(c *cli) *cobra.Command {
@@ -36,7 +36,7 @@ which it can also be read over NBD.`,
 				images = append(images, a.reply.Images...)
 				missing = errors.Join(missing, a.err)
 				if a.err == nil && a.reply.Keep == 0 && a.directory.Role == events.Slave && len(dirs) == 1 {
-					keep := advice.SaidTo(s.url, advice.Command("mirror", "set", "--keep-removed", "7d", a.directory.Name))
+					keep := hints.SaidTo(s.url, hints.Command("mirror", "set", "--keep-removed", "7d", a.directory.Name))
 					c.say("%s: images that are removed at the primary are not kept here; `%s` has them kept", a.directory.Name, keep)
 				}
 			}

@@ -6,9 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 func newMirrorVerify(c *cli) *cobra.Command {
@@ -51,7 +51,7 @@ func verifiedError(directory string, v api.Verified) error {
 		return nil
 	}
 	return fault.New(fault.Corrupt, "directory %s: %d of %d differences to the source are left; `%s` mends what can be mended, `%s` the rest",
-		directory, left, v.MismatchesTotal, advice.Command("mirror", "verify", "--repair", directory), advice.Command("mirror", "resync", directory))
+		directory, left, v.MismatchesTotal, hints.Command("mirror", "verify", "--repair", directory), hints.Command("mirror", "resync", directory))
 }
 
 func verifiedRows(t *table, v api.Verified) {

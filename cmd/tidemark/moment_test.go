@@ -7,7 +7,7 @@ import (
 	_ "time/tzdata"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 func TestMomentsAsPeopleTypeThem(t *testing.T) {

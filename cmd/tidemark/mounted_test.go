@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 func TestBareMountPointIsRefused(t *testing.T) {

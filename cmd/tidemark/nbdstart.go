@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/nbd"
 )
 

@@ -9,8 +9,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/site"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/cluster/site"
 )
 
 // rollCallTime is how long a process that starts listens for another of its name.

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // directory shows one directory as the map has it.

@@ -8,8 +8,8 @@ import (
 	"fmt"
 	"strings"
 
-	"tidemark/internal/advice"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/status/hints"
 )
 
 // The values of --output.
@@ -74,7 +74,7 @@ func (c *cli) report(err error, args []string) {
 		message = "interrupted"
 	}
 	if fault.CodeOf(err) != fault.Usage { // which is about how commands are written
-		message = advice.SaidTo(c.natsURL, message)
+		message = hints.SaidTo(c.natsURL, message)
 	}
 	if c.output == outputJSON || wantsJSON(args) {
 		line, _ := json.Marshal(map[string]any{ // strings always encode

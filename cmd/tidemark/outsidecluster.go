@@ -8,10 +8,10 @@ import (
 	"sync"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/natsd"
-	"tidemark/internal/redact"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
 )
 
 // raiseDurability is for a site whose streams are replicated. What such a stream acknowledges is safe only if each

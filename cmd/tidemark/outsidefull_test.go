@@ -10,10 +10,10 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/stream/bus"
 )
 
 // limitStore sets how many bytes the only account of a server may store; -1 is no limit.
@@ -99,7 +99,7 @@ func TestRefusedByTheStore(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := log.Append(t.Context(), log.Name(), message, 1)
-	if !errors.Is(err, bus.ErrFull) || errors.Is(err, bus.ErrBound) || !strings.Contains(space.FullDisk(err), "NATS server at "+outside.ClientURL()) {
+	if !errors.Is(err, bus.ErrFull) || errors.Is(err, bus.ErrBound) || !strings.Contains(diskspace.FullDisk(err), "NATS server at "+outside.ClientURL()) {
 		t.Errorf("beyond the account's limit: %v", err)
 	}
 	limitStore(t, outside, -1)
@@ -124,7 +124,7 @@ func TestStoreThatDoesNotAnswer(t *testing.T) {
 		ended <- err
 	}()
 	sitetest.Eventually(t, "the log is known to be frozen", func() bool { return log.Frozen() != nil })
-	if err := log.Frozen(); !errors.Is(err, bus.ErrFull) || !strings.Contains(space.FullDisk(err), "answers, and stores nothing") {
+	if err := log.Frozen(); !errors.Is(err, bus.ErrFull) || !strings.Contains(diskspace.FullDisk(err), "answers, and stores nothing") {
 		t.Error(err)
 	}
 	stop()

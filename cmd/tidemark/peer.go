@@ -11,11 +11,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/overview"
-	"tidemark/internal/redact"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 const (
@@ -112,7 +112,7 @@ func attentionRows(t *table, url string, worries []overview.Worry) {
 		t.gap()
 	}
 	for _, w := range worries {
-		t.line(advice.SaidTo(url, strings.Join([]string{"ATTENTION", w.What, w.Message, w.Do}, "  ")))
+		t.line(hints.SaidTo(url, strings.Join([]string{"ATTENTION", w.What, w.Message, w.Do}, "  ")))
 	}
 }
 

@@ -3,7 +3,7 @@ package main
 import (
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // Both sites say, before a fail-over needs it, that one of them cannot be reached back.

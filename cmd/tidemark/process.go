@@ -14,16 +14,16 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/certificate"
-	"tidemark/internal/fault"
-	"tidemark/internal/natsd"
-	"tidemark/internal/redact"
-	"tidemark/internal/site"
-	"tidemark/internal/space"
-	"tidemark/internal/telemetry"
+	"tidemark/internal/auth/certificate"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/daemon/telemetry"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
 	"tidemark/services/notifier/dashboard"
 )
 
@@ -218,10 +218,10 @@ func (p *process) answerAboutLog(ctx context.Context) (err error) {
 
 // disks returns the disks that this process writes to: that of the images, and that of the
 // journals where it embeds NATS. Another server's is asked for: see [bus.Bus.WatchStore].
-func (p *process) disks() *space.Disks {
-	disks := space.Watch()
+func (p *process) disks() *diskspace.Disks {
+	disks := diskspace.Watch()
 	if p.nats != nil {
-		disks = space.Watch(p.natsDir())
+		disks = diskspace.Watch(p.natsDir())
 	}
 	disks.AddImages(site.Node{Data: p.cfg.data}.ReplicaDir(""))
 	return disks
@@ -254,7 +254,7 @@ func connectPatiently(ctx context.Context, cfg bus.Config, patience time.Duratio
 			return nil, err
 		}
 		cfg.Log.Info("waiting for NATS", "error", err)
-		if !beat.Sleep(ctx, time.Second) {
+		if !wait.Sleep(ctx, time.Second) {
 			return nil, ctx.Err()
 		}
 	}

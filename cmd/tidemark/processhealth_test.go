@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // A replica that nobody can serve yet keeps the process from nothing but its ready line.

@@ -12,10 +12,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/access"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 // checkRole refuses credentials of a user that may not do what the services of this process do.
@@ -38,7 +38,7 @@ func (p *process) checkRole(ctx context.Context, cfg bus.Config) error {
 		if may {
 			continue
 		}
-		role := access.Node
+		role := grants.Node
 		if len(p.cfg.services) == 1 {
 			role = service
 		}

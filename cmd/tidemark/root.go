@@ -13,8 +13,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"tidemark/internal/fault"
-	"tidemark/internal/redact"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
 )
 
 const (

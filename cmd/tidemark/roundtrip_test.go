@@ -11,9 +11,9 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/api"
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/proto/api"
 )
 
 // site runs commands against a site of its own.

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 	"tidemark/services/replayer"
 )
 

@@ -14,9 +14,9 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/daemon/telemetry"
 	"tidemark/internal/nbd"
-	"tidemark/internal/telemetry"
 )
 
 // The services, in the order in which they are stopped: first those that hold

@@ -8,8 +8,8 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 func TestServeKeepsWhatItHasAcknowledged(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"io"
 	"log/slog"
 
-	"tidemark/internal/natsd"
-	"tidemark/internal/site"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/stream/natsd"
 )
 
 // serveAcrossRescue is [serve] for a node whose site may have been rescued. The rescued node runs alone until the

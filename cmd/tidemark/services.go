@@ -3,12 +3,12 @@ package main
 import (
 	"context"
 
-	"tidemark/internal/front"
-	"tidemark/internal/front/ring"
-	"tidemark/internal/lease"
-	"tidemark/internal/natsd"
-	"tidemark/internal/program"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/cluster/lease"
+	"tidemark/internal/daemon/program"
+	"tidemark/internal/stream/frontlog"
+	"tidemark/internal/stream/frontlog/ring"
+	"tidemark/internal/stream/natsd"
 	"tidemark/services/journal"
 	"tidemark/services/notifier"
 	"tidemark/services/policy"
@@ -66,7 +66,7 @@ func (p *process) assemble(context.Context) error {
 				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.guards.dialer,
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability,
 				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files, Servers: p.servers(),
-				FrontLog: front.Mode(p.cfg.journal.frontLog), Rings: p.rings(), NATS: p.natsURL(), Timeouts: p.cfg.timeouts.Journal,
+				FrontLog: frontlog.Mode(p.cfg.journal.frontLog), Rings: p.rings(), NATS: p.natsURL(), Timeouts: p.cfg.timeouts.Journal,
 			})
 			p.exports = append(p.exports, owner.Exports())
 			s = owner

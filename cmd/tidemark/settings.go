@@ -8,9 +8,9 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/config"
-	"tidemark/internal/fault"
-	"tidemark/internal/keys"
-	"tidemark/internal/telemetry"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/daemon/telemetry"
 )
 
 // settings are serve's flags, completed from the environment and a configuration file.

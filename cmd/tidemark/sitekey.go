@@ -7,9 +7,9 @@ import (
 	"path/filepath"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 // checkSiteKey refuses a node that would come in at other sites with another key than its site has

@@ -3,7 +3,7 @@ package main
 import (
 	"context"
 
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // siteNamesByUUID returns the names of this site and of a pool's peers. It is empty if the site does not answer.

@@ -7,7 +7,7 @@ import (
 	"math/big"
 	"strings"
 
-	"tidemark/internal/overview"
+	"tidemark/internal/status/overview"
 )
 
 // size is a flag for a number of bytes as people type it: 512, 64KiB, 1.5 GiB, 10G. All units are powers of

@@ -11,9 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/overview"
-	"tidemark/internal/redact"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 const (

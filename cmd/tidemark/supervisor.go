@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // notifySocket is the variable by which a service manager says where it listens.

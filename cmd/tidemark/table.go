@@ -12,7 +12,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/columns"
 	"tidemark/events"
-	"tidemark/internal/overview"
+	"tidemark/internal/status/overview"
 )
 
 // table writes aligned columns.

@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 // parseSnapshot reads POOL/DIR/IMAGE@SNAPSHOT.

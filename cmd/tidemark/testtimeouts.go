@@ -7,7 +7,7 @@ import (
 	"encoding/json"
 	"os"
 
-	"tidemark/internal/program"
+	"tidemark/internal/daemon/program"
 )
 
 // processTimeouts returns the timeouts that an end-to-end test has set for this process.

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"testing"
 
-	"tidemark/internal/program"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/daemon/program"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/services/journal"
 	"tidemark/services/notifier"
 	"tidemark/services/policy"

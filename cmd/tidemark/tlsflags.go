@@ -5,8 +5,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"tidemark/internal/certificate"
-	"tidemark/internal/fault"
+	"tidemark/internal/auth/certificate"
+	"tidemark/internal/base/fault"
 )
 
 // tlsFlags say how the clients of a listener (nbd, nats, http) are spoken to over TLS.

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"context"
 
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 // holderError says what an unanswered request about a directory means. Where no service takes

@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // flagNeed is what some of serve's flags are for: given where that is not, they would be ignored,

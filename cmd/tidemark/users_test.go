@@ -10,14 +10,14 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/access"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/keys"
-	"tidemark/internal/natsd"
-	"tidemark/internal/site"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
 	"tidemark/services/journal"
 	"tidemark/services/notifier"
 	"tidemark/services/policy"
@@ -68,9 +68,9 @@ func startGuarded(t *testing.T, name string) *guarded {
 			t.Errorf("errors were logged:\n%s", strings.Join(seen.seen, "\n"))
 		}
 	})
-	users := []access.User{g.user(access.Operator(name)), g.user(access.Monitor(name)), g.user(access.Gateway(name)), g.user(access.Service(name, access.Node))}
-	for _, s := range access.Services() {
-		users = append(users, g.user(access.Service(name, s)))
+	users := []grants.User{g.user(grants.Operator(name)), g.user(grants.Monitor(name)), g.user(grants.Gateway(name)), g.user(grants.Service(name, grants.Node))}
+	for _, s := range grants.Services() {
+		users = append(users, g.user(grants.Service(name, s)))
 	}
 	var err error
 	g.server, err = natsd.Start(t.Context(), natsd.Config{
@@ -83,7 +83,7 @@ func startGuarded(t *testing.T, name string) *guarded {
 	return g
 }
 
-func (g *guarded) user(grant access.Grant) access.User {
+func (g *guarded) user(grant grants.Grant) grants.User {
 	key, err := keys.New()
 	if err != nil {
 		g.t.Fatal(err)
@@ -121,10 +121,10 @@ func (g *guarded) serve(name, founder string) {
 	}
 	const journalBytes = 64 << 20
 	for _, s := range []service{
-		policy.New(policy.Deps{Bus: g.connect(access.Policy), Node: g.node, Log: g.log, Timeouts: sitetest.Timeouts(g.t, policy.DefaultTimeouts())}),
-		notifier.New(notifier.Deps{Bus: g.connect(access.Notifier), Node: g.node, Log: g.log, Timeouts: sitetest.Timeouts(g.t, notifier.DefaultTimeouts())}),
-		journal.New(journal.Deps{Bus: g.connect(access.Journal), Node: g.node, Log: g.log, Timeouts: sitetest.Timeouts(g.t, journal.DefaultTimeouts()), JournalBytesMax: journalBytes, Durability: bus.Relaxed}),
-		replayer.New(replayer.Deps{Bus: g.connect(access.Replayer), Node: g.node, Log: g.log, Timeouts: sitetest.Timeouts(g.t, replayer.DefaultTimeouts()), JournalBytesMax: journalBytes, Durability: bus.Relaxed}),
+		policy.New(policy.Deps{Bus: g.connect(grants.Policy), Node: g.node, Log: g.log, Timeouts: sitetest.Timeouts(g.t, policy.DefaultTimeouts())}),
+		notifier.New(notifier.Deps{Bus: g.connect(grants.Notifier), Node: g.node, Log: g.log, Timeouts: sitetest.Timeouts(g.t, notifier.DefaultTimeouts())}),
+		journal.New(journal.Deps{Bus: g.connect(grants.Journal), Node: g.node, Log: g.log, Timeouts: sitetest.Timeouts(g.t, journal.DefaultTimeouts()), JournalBytesMax: journalBytes, Durability: bus.Relaxed}),
+		replayer.New(replayer.Deps{Bus: g.connect(grants.Replayer), Node: g.node, Log: g.log, Timeouts: sitetest.Timeouts(g.t, replayer.DefaultTimeouts()), JournalBytesMax: journalBytes, Durability: bus.Relaxed}),
 	} {
 		sitetest.Run(g.t, s.Run)
 		<-s.Ready()
@@ -152,7 +152,7 @@ func ask[Reply any](t *testing.T, b *bus.Bus, subject string, request any) Reply
 // operators and monitors ask of it.
 func TestServicesAsUsers(t *testing.T) {
 	sitetest.Medium(t)
-	for _, founder := range []string{access.Policy, access.Notifier, access.Journal, access.Replayer, access.Node} {
+	for _, founder := range []string{grants.Policy, grants.Notifier, grants.Journal, grants.Replayer, grants.Node} {
 		t.Run("founded by "+founder, func(t *testing.T) {
 			t.Parallel()
 			g := startGuarded(t, "east")

@@ -8,9 +8,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/redact"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/proto/api"
 )
 
 func newWebhook(c *cli) *cobra.Command {

@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"tidemark/internal/fault"
-	"tidemark/internal/textfile"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/textfile"
 	"tidemark/services/notifier/webhook"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // TestWebhooksFromFiles: a URL may be a secret, and a command line is none.

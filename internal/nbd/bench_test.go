@@ -12,9 +12,9 @@ import (
 	"testing"
 
 	"tidemark/internal/nbd"
+	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/nbd/nbdtest"
 	"tidemark/internal/nbd/wire"
-	"tidemark/internal/nbdclient"
 )
 
 // BenchmarkRequests measures requests over a unix socket against memory, with our own

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/nbd/wire"
 )
 

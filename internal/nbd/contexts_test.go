@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/nbdtest"
 	"tidemark/internal/nbd/wire"

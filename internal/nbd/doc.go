@@ -13,7 +13,7 @@
 // The reader is the only goroutine that submits changes, so the order in which a
 // client sent them is the order in which the device sees them; completions come back
 // in any order. The writer sends all replies that are ready in one system call; that to a
-// connection's only request is sent by who completes it (package shortcut).
+// connection's only request is sent by who completes it (package sockwrite).
 //
 // Small requests are read many at a time (inbox.go). The data of a large WRITE is read past
 // that into a buffer of its own, in one system call with the next header. A unix socket that

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"strings"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/nbd/wire"
 )
 

@@ -9,8 +9,8 @@ import (
 
 	"pgregory.net/rapid"
 
+	"tidemark/internal/harness/sitetest/seeded"
 	"tidemark/internal/nbd/wire"
-	"tidemark/internal/sitetest/seeded"
 )
 
 // arriving is a connection over which data comes in pieces of the sizes that next says.

@@ -7,7 +7,7 @@ import (
 	"math/bits"
 	"unicode/utf8"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/nbd/wire"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"tidemark/internal/shortcut"
+	"tidemark/internal/base/sockwrite"
 )
 
 // freeBytes is how much memory of each connection's requests in flight does not count
@@ -57,7 +57,7 @@ type outbox struct {
 	quit     error      // why none is to wait for it any more
 
 	// For the reply to a connection's only request; guarded by mu too.
-	shortcut *shortcut.Writer
+	shortcut *sockwrite.Writer
 	alone    [1]*request
 
 	uncorking *time.Timer // ends a cork that the reader forgot; the reader's own
@@ -76,7 +76,7 @@ func newOutbox(conn net.Conn, l Limits, budget *semaphore.Weighted, release func
 		bytesMax:    l.BytesPerConn,
 		release:     release,
 		budget:      budget,
-		shortcut:    shortcut.To(conn),
+		shortcut:    sockwrite.To(conn),
 		wake:        make(chan struct{}, 1),
 		small:       make([]byte, 0, 64<<10),
 	}

@@ -21,10 +21,10 @@ import (
 	"testing"
 	"time"
 
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/nbdtest"
 	"tidemark/internal/nbd/wire"
-	"tidemark/internal/sitetest"
 )
 
 // identity is a certificate for localhost that signs itself, and the pool that trusts it.

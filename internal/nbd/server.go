@@ -14,7 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/semaphore"
 
-	"tidemark/internal/beat"
+	"tidemark/internal/base/wait"
 )
 
 // Keys of log attributes.
@@ -99,7 +99,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 			// Out of file descriptors, most likely: others will end and give theirs back.
 			s.log.Warn("accepting an NBD connection failed", keyError, err)
 			pause = min(max(2*pause, 5*time.Millisecond), time.Second)
-			if !beat.Sleep(ctx, pause) {
+			if !wait.Sleep(ctx, pause) {
 				return nil
 			}
 			continue

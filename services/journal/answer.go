@@ -6,16 +6,16 @@ import (
 	"errors"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
 )
 
 // copy is what is asked about without changing it.
-func (l *life) copy() holder.Catalog {
+func (l *life) copy() host.Catalog {
 	c := l.Catalog()
 	c.Settled, c.Journal, c.Local = l.operations.settled, l.journal(), l.local.content
 	c.CallIn = func(ctx context.Context) (func(), error) {
@@ -33,7 +33,7 @@ func (l *life) handlers() []api.Handler {
 	handlers = append(handlers, l.jobs.handlers(l.directory)...)
 	handlers = append(handlers, l.reception.handlers()...)
 	handlers = append(handlers, l.past.handlers(l.directory, c)...)
-	handlers = append(handlers, holder.RefuseVerify(l.Dir.ID, l.Dir.Name), api.On(api.HolderSubject(c.ID, api.SessionList), l.listSessions))
+	handlers = append(handlers, host.RefuseVerify(l.Dir.ID, l.Dir.Name), api.On(api.HolderSubject(c.ID, api.SessionList), l.listSessions))
 	return append(handlers, l.journalHandlers()...)
 }
 
@@ -61,7 +61,7 @@ func onLong[Request any](l *life, request string, change func(context.Context, R
 func nothing[Request any](Request) (api.Nothing, error) { return api.Nothing{}, nil }
 
 // imageHandlers answer what is said about images.
-func (l *life) imageHandlers(c holder.Catalog) []api.Handler {
+func (l *life) imageHandlers(c host.Catalog) []api.Handler {
 	return []api.Handler{
 		on(l, api.ImageCreate, l.images.create, func(r api.ImageCreateRequest) (api.Image, error) { return c.Image(r.Image) }),
 		on(l, api.ImageResize, l.images.resize, func(r api.ImageResizeRequest) (api.Image, error) { return c.Image(r.Image) }),
@@ -84,7 +84,7 @@ func (l *life) imageHandlers(c holder.Catalog) []api.Handler {
 }
 
 // snapshotHandlers answer what is said about snapshots.
-func (l *life) snapshotHandlers(c holder.Catalog) []api.Handler {
+func (l *life) snapshotHandlers(c host.Catalog) []api.Handler {
 	shown := func(ctx context.Context, r api.SnapRequest, change func(context.Context, api.SnapRequest) ([]string, error), name string) (api.Snapshot, error) {
 		images, err := change(ctx, r)
 		if err = l.directory.confirmed(ctx, err); err != nil {
@@ -127,7 +127,7 @@ func (js *jobs) handlers(d *directory) []api.Handler {
 }
 
 // handlers answer what is said about the past.
-func (o *pastOperations) handlers(d *directory, c holder.Catalog) []api.Handler {
+func (o *pastOperations) handlers(d *directory, c host.Catalog) []api.Handler {
 	unmark := func(ctx context.Context, r api.MarkRequest) (api.Nothing, error) {
 		return api.Nothing{}, o.unmark(ctx, r)
 	}
@@ -135,7 +135,7 @@ func (o *pastOperations) handlers(d *directory, c holder.Catalog) []api.Handler 
 }
 
 // shownSnapshot describes one snapshot.
-func shownSnapshot(c holder.Catalog, image, name string) (api.Snapshot, error) {
+func shownSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {
 	all, err := c.Snapshots(image)
 	if err != nil {
 		return api.Snapshot{}, err
@@ -164,7 +164,7 @@ func (d *directory) refuse(err error) error {
 		return nil
 	case errors.As(err, &coded):
 		return fault.New(coded.Code, "%s: %w", d.dir.Name, err)
-	case errors.Is(err, replica.ErrNotFound):
+	case errors.Is(err, store.ErrNotFound):
 		return fault.New(fault.NotFound, "%s: %w", d.dir.Name, err)
 	}
 	return fault.New(fault.Internal, "%s: %w", d.dir.Name, err)
@@ -197,7 +197,7 @@ func (d *directory) standing() api.Status {
 	l, full := d.life, d.full
 	s.State = string(d.state)
 	if d.err != nil {
-		s.Error, s.FullDisk = d.err.Error(), space.FullDisk(d.err)
+		s.Error, s.FullDisk = d.err.Error(), diskspace.FullDisk(d.err)
 	}
 	d.mu.Unlock()
 	if !State(s.State).serves() {
@@ -206,11 +206,11 @@ func (d *directory) standing() api.Status {
 	s.Split = d.elsewhere.split()
 	l.describe(&s)
 	if frozen := l.Journal.Frozen(); full == nil && !errors.Is(frozen, bus.ErrNoQuorum) {
-		full = cmp.Or(frozen, d.service.deps.Bus.Room(space.Data)) // nobody has written yet
+		full = cmp.Or(frozen, d.service.deps.Bus.Room(diskspace.Data)) // nobody has written yet
 	}
 	if full != nil {
 		s.State, s.Error = "full", whyFull(full, s.Clients)
-		s.FullDisk = space.FullDisk(full)
+		s.FullDisk = diskspace.FullDisk(full)
 	}
 	if why := l.writer.gate.wanting(); why != nil {
 		s.State, s.Error = string(fault.NoQuorum), why.Error()

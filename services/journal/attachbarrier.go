@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/clienttable"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/store"
 )
 
 // passBarrier carries out a request that is no change of data, and answers when it is safe.
@@ -108,7 +108,7 @@ func (r *reception) unforeseen(e events.Entry, destroys bool) error {
 // of an image does not tell: writes leave it alone. It is called in the operation's turn.
 func (r *reception) unwritten(intent events.Event, e *events.Entry) error {
 	l := r.life
-	for _, id := range replica.ImagesOf(intent) {
+	for _, id := range store.ImagesOf(intent) {
 		image, ok := l.Replica.Image(id)
 		takes := e.Notice != nil // it makes an orphan
 		switch f := intent.(type) {
@@ -135,7 +135,7 @@ func (a *attachment) vacate(intent events.Event, e events.Entry) error {
 	switch intent.(type) {
 	case events.ImageRemoved, events.ImageResized:
 		if before, err := a.reception.life.Replica.Check(intent); err == nil && slices.Equal(before, e.Before) {
-			return a.endAgain(replica.ImagesOf(intent)[0], e.Version, events.Reading, events.Unheld)
+			return a.endAgain(store.ImagesOf(intent)[0], e.Version, events.Reading, events.Unheld)
 		}
 	}
 	return nil
@@ -149,7 +149,7 @@ func (a *attachment) intend(e *events.Entry) (events.Event, error) {
 		if next := r.NextImageID(); e.Version == 0 || f.Image < next || f.Image > next+imagesInDirectory {
 			f.Image = next
 		}
-		f.ObjectSize = cmp.Or(f.ObjectSize, replica.ObjectSizeDefault)
+		f.ObjectSize = cmp.Or(f.ObjectSize, store.ObjectSizeDefault)
 		return f, cmp.Or(checkImage(f.Name, f.Size, f.ObjectSize), roomForName(r, f.Name))
 	case events.ImageResized:
 		return f, checkSize(f.Size)

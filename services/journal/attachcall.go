@@ -7,13 +7,13 @@ import (
 	"sync"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/clienttable"
-	"tidemark/internal/clientwire"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/nbd"
-	"tidemark/internal/replica"
-	"tidemark/internal/space"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/store"
 )
 
 // extentsMax bounds the extents of one answer: the client asks on from there.
@@ -24,31 +24,31 @@ var readBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // call begins to answer a call. An error ends the pipe.
 func (a *attachment) call(ctx context.Context, body []byte) error {
-	c, err := clientwire.DecodeCall(body)
+	c, err := clientproto.DecodeCall(body)
 	switch {
 	case err != nil:
 		return err
-	case c.Verb == clientwire.Returned:
+	case c.Verb == clientproto.Returned:
 		a.returned.Store(c.ID)
 		a.reception.rights.changed.Ring()
 		return nil
-	case a.calls.Add(1) > clientwire.CallsMax:
-		return clientwire.ErrMalformed
+	case a.calls.Add(1) > clientproto.CallsMax:
+		return clientproto.ErrMalformed
 	}
 	h := a.handle(c.Subject)
 	switch {
-	case h == nil && c.Verb <= clientwire.Claim:
-		a.answer(ctx, clientwire.Answer{ID: c.ID, Err: fault.New(fault.VersionMismatch, "the client does not have the image open any more")})
-	case c.Verb == clientwire.Flush:
+	case h == nil && c.Verb <= clientproto.Claim:
+		a.answer(ctx, clientproto.Answer{ID: c.ID, Err: fault.New(fault.VersionMismatch, "the client does not have the image open any more")})
+	case c.Verb == clientproto.Flush:
 		h.activity.flush()
-		h.device.Flush(ctx, func(err error) { a.answer(ctx, clientwire.Answer{ID: c.ID, Err: toAttached(err)}) })
-	case c.Verb == clientwire.Read:
+		h.device.Flush(ctx, func(err error) { a.answer(ctx, clientproto.Answer{ID: c.ID, Err: toAttached(err)}) })
+	case c.Verb == clientproto.Read:
 		a.working.Go(func() { a.readFor(ctx, h, c) })
 	default:
 		c.Body = bytes.Clone(c.Body)
 		a.working.Go(func() {
 			reply, err := a.respond(ctx, h, c)
-			answer := clientwire.Answer{ID: c.ID, Err: err}
+			answer := clientproto.Answer{ID: c.ID, Err: err}
 			if err == nil {
 				answer.Body, answer.Err = json.Marshal(reply)
 			}
@@ -58,7 +58,7 @@ func (a *attachment) call(ctx context.Context, body []byte) error {
 	return nil
 }
 
-func (a *attachment) answer(ctx context.Context, answer clientwire.Answer) {
+func (a *attachment) answer(ctx context.Context, answer clientproto.Answer) {
 	if answer.Err != nil && (ctx.Err() != nil || a.reception.life.over()) {
 		answer.Err = errClosed
 	}
@@ -67,8 +67,8 @@ func (a *attachment) answer(ctx context.Context, answer clientwire.Answer) {
 
 // readFor answers a read with the versions of what it shows. Those are taken afterwards: they may be too new, which
 // makes a client stricter than it need be, but never too old.
-func (a *attachment) readFor(ctx context.Context, h *handle, c clientwire.Call) {
-	answer := clientwire.Answer{ID: c.ID, Err: checkAsked(h, c, clientwire.ReadMax)}
+func (a *attachment) readFor(ctx context.Context, h *handle, c clientproto.Call) {
+	answer := clientproto.Answer{ID: c.ID, Err: checkAsked(h, c, clientproto.ReadMax)}
 	buffer, _ := readBuffers.Get().(*[]byte)
 	defer readBuffers.Put(buffer)
 	if answer.Err == nil {
@@ -78,7 +78,7 @@ func (a *attachment) readFor(ctx context.Context, h *handle, c clientwire.Call) 
 		answer.Err = h.device.ReadAt(ctx, (*buffer)[:c.Length], c.Offset)
 	}
 	if answer.Err == nil && h.Snapshot == 0 {
-		first, count := replica.Objects(c.Offset, c.Length, h.image.ObjectSize())
+		first, count := store.Objects(c.Offset, c.Length, h.image.ObjectSize())
 		for index := range count {
 			answer.Versions = append(answer.Versions, h.image.ShownVersion(first+index))
 		}
@@ -92,7 +92,7 @@ func (a *attachment) readFor(ctx context.Context, h *handle, c clientwire.Call) 
 	a.answer(ctx, answer)
 }
 
-func checkAsked(h *handle, c clientwire.Call, most uint64) error {
+func checkAsked(h *handle, c clientproto.Call, most uint64) error {
 	if size := h.device.Info().Size; c.Length == 0 || c.Length > most || c.Offset > size || c.Length > size-c.Offset {
 		return fault.New(fault.Usage, "%d bytes at %d cannot be asked for of an image of %d", c.Length, c.Offset, size)
 	}
@@ -100,12 +100,12 @@ func checkAsked(h *handle, c clientwire.Call, most uint64) error {
 }
 
 // respond answers the calls that speak JSON.
-func (a *attachment) respond(ctx context.Context, h *handle, c clientwire.Call) (any, error) {
+func (a *attachment) respond(ctx context.Context, h *handle, c clientproto.Call) (any, error) {
 	r := a.reception
 	switch c.Verb {
-	case clientwire.Extents:
+	case clientproto.Extents:
 		return withBody(c, func(bitmap string) ([]nbd.Extent, error) { return extentsFor(ctx, h, c, bitmap) })
-	case clientwire.Bitmaps:
+	case clientproto.Bitmaps:
 		var names []string
 		for _, b := range h.device.Bitmaps(ctx) {
 			if string(c.Body) == "true" {
@@ -114,16 +114,16 @@ func (a *attachment) respond(ctx context.Context, h *handle, c clientwire.Call) 
 			names = append(names, b.Name)
 		}
 		return names, nil
-	case clientwire.Claim:
-		return withBody(c, func(req clientwire.ClaimRequest) (clientwire.ClaimReply, error) { return a.claim(ctx, h, req) })
-	case clientwire.Lookup:
-		return withBody(c, func(name clientwire.Name) (clientwire.Opened, error) {
+	case clientproto.Claim:
+		return withBody(c, func(req clientproto.ClaimRequest) (clientproto.ClaimReply, error) { return a.claim(ctx, h, req) })
+	case clientproto.Lookup:
+		return withBody(c, func(name clientproto.Name) (clientproto.Opened, error) {
 			d, err := a.lookUp(ctx, c.Subject, name)
-			return clientwire.Opened{Description: d, Shared: h != nil && h.image.Shared(), Cleared: r.table.Cleared(d.Image)}, err
+			return clientproto.Opened{Description: d, Shared: h != nil && h.image.Shared(), Cleared: r.table.Cleared(d.Image)}, err
 		})
-	case clientwire.Recovered:
-		return withBody(c, func(said clientwire.Recovery) (clientwire.Verdict, error) { return a.recovered(ctx, said) })
-	case clientwire.Leave:
+	case clientproto.Recovered:
+		return withBody(c, func(said clientproto.Recovery) (clientproto.Verdict, error) { return a.recovered(ctx, said) })
+	case clientproto.Leave:
 		return nil, toAttached(r.alone(ctx, a.leave))
 	default:
 		return nil, fault.New(fault.Usage, "there is no call %d", c.Verb)
@@ -131,21 +131,21 @@ func (a *attachment) respond(ctx context.Context, h *handle, c clientwire.Call) 
 }
 
 // claim waits for the image's other writers. One that is idle and flushed may be the source of a live migration.
-func (a *attachment) claim(ctx context.Context, h *handle, req clientwire.ClaimRequest) (clientwire.ClaimReply, error) {
+func (a *attachment) claim(ctx context.Context, h *handle, req clientproto.ClaimRequest) (clientproto.ClaimReply, error) {
 	if req.Yielded != 0 {
 		if err := a.reception.unchangedSince(ctx, h.image, req.Yielded); err != nil {
-			return clientwire.ClaimReply{}, toAttached(err)
+			return clientproto.ClaimReply{}, toAttached(err)
 		}
 	}
 	before := h.activity.changes.Load()
 	err := a.reception.rights.clear(ctx, h.image, a.id)
 	if req.Patient && fault.CodeOf(err) == fault.Busy && h.activity.idleSince(before) {
-		return clientwire.ClaimReply{Again: true}, nil
+		return clientproto.ClaimReply{Again: true}, nil
 	}
-	return clientwire.ClaimReply{}, toAttached(err)
+	return clientproto.ClaimReply{}, toAttached(err)
 }
 
-func withBody[Body, Reply any](c clientwire.Call, f func(Body) (Reply, error)) (any, error) {
+func withBody[Body, Reply any](c clientproto.Call, f func(Body) (Reply, error)) (any, error) {
 	var body Body
 	if err := json.Unmarshal(c.Body, &body); err != nil {
 		return nil, fault.New(fault.Usage, "call %d: %w", c.Verb, err)
@@ -153,7 +153,7 @@ func withBody[Body, Reply any](c clientwire.Call, f func(Body) (Reply, error)) (
 	return f(body)
 }
 
-func extentsFor(ctx context.Context, h *handle, c clientwire.Call, bitmap string) ([]nbd.Extent, error) {
+func extentsFor(ctx context.Context, h *handle, c clientproto.Call, bitmap string) ([]nbd.Extent, error) {
 	if err := checkAsked(h, c, imageBytesMax); err != nil {
 		return nil, err
 	}
@@ -171,13 +171,13 @@ func extentsFor(ctx context.Context, h *handle, c clientwire.Call, bitmap string
 
 // lookUp describes what has a name. Without one it describes a subject that the client has just opened, which is
 // to show what others have written to it. With neither it only shows that the directory is served.
-func (a *attachment) lookUp(ctx context.Context, s clienttable.Subject, name clientwire.Name) (clientwire.Description, error) {
+func (a *attachment) lookUp(ctx context.Context, s clienttable.Subject, name clientproto.Name) (clientproto.Description, error) {
 	l := a.reception.life
 	if err := l.operations.settled(ctx); err != nil {
-		return clientwire.Description{}, toAttached(err)
+		return clientproto.Description{}, toAttached(err)
 	}
 	if name.Image == "" && s.Image == 0 {
-		return clientwire.Description{}, nil
+		return clientproto.Description{}, nil
 	}
 	if name.Image == "" {
 		if h := a.handle(s); h != nil && s.Snapshot == 0 {
@@ -187,13 +187,13 @@ func (a *attachment) lookUp(ctx context.Context, s clienttable.Subject, name cli
 	}
 	image, err := imageOf(l.Replica, name.Image)
 	if err != nil {
-		return clientwire.Description{}, l.directory.refuse(err)
+		return clientproto.Description{}, l.directory.refuse(err)
 	}
 	s = clienttable.Subject{Image: image.ID()}
 	if name.Snapshot != "" {
 		snapshot, err := snapshotOf(image, name.Snapshot)
 		if err != nil {
-			return clientwire.Description{}, l.directory.refuse(err)
+			return clientproto.Description{}, l.directory.refuse(err)
 		}
 		s.Snapshot = snapshot.ID()
 	}
@@ -221,8 +221,8 @@ func (a *attachment) leave(life context.Context) error {
 // leaveWithRoom has a client leave as soon as the log has room for that.
 func (a *attachment) leaveWithRoom(life context.Context) {
 	r := a.reception
-	for beat.Sleep(life, roomLook) {
-		if r.life.Journal.Room(space.Placed, 0) != nil {
+	for wait.Sleep(life, roomLook) {
+		if r.life.Journal.Room(diskspace.Placed, 0) != nil {
 			continue
 		}
 		if err := r.alone(life, a.leave); err == nil || fault.CodeOf(err) == fault.NoSpace { // then another has begun

@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 
 	"tidemark/events"
-	"tidemark/internal/clienttable"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/store"
 )
 
 // ownMax is how many of a client's own positions are remembered before the safe ones are forgotten.
@@ -64,7 +64,7 @@ func refuses(err error) bool {
 
 // entitled returns the image of a change that the client has the right to make. Under an unbroken lease every
 // object has a version from before the lease or of the client's own earlier requests, so naming the lease is enough.
-func (a *attachment) entitled(e events.Entry) (*replica.Image, error) {
+func (a *attachment) entitled(e events.Entry) (*store.Image, error) {
 	id, _, _, _ := events.Range(e.Event)
 	h, replayed := a.handle(clienttable.Subject{Image: id}), e.Version != 0
 	switch {
@@ -82,7 +82,7 @@ func (a *attachment) entitled(e events.Entry) (*replica.Image, error) {
 }
 
 // submit gives a change its place, or returns why it has none. exact demands the versions that it names.
-func (a *attachment) submit(ctx context.Context, image *replica.Image, e events.Entry, exact bool) error {
+func (a *attachment) submit(ctx context.Context, image *store.Image, e events.Entry, exact bool) error {
 	p := &placement{from: a, request: e.Request, exact: exact}
 	p.outcome = clienttable.Outcome{Number: e.Request.Number, Version: e.Version, Before: e.Before, Refused: e.Request.Refused}
 	c := change{image: image, event: e.Event, placement: p, safe: a.soft != nil}
@@ -112,7 +112,7 @@ func (a *attachment) submit(ctx context.Context, image *replica.Image, e events.
 
 func checkRange(c *change) error {
 	if c.length > 0 && c.bytes <= events.PayloadMax && c.offset < imageBytesMax && c.length <= imageBytesMax {
-		if _, count := replica.Objects(c.offset, c.length, c.image.ObjectSize()); count <= events.ObjectsPerEntryMax {
+		if _, count := store.Objects(c.offset, c.length, c.image.ObjectSize()); count <= events.ObjectsPerEntryMax {
 			return nil
 		}
 	}
@@ -141,7 +141,7 @@ func (p *placement) judge(c *change, position events.Position, versions []events
 }
 
 func mismatch(c *change, want, have []events.Position) error {
-	first, _ := replica.Objects(c.offset, c.length, c.image.ObjectSize())
+	first, _ := store.Objects(c.offset, c.length, c.image.ObjectSize())
 	for i := range min(len(want), len(have)) {
 		if want[i] != have[i] {
 			return fault.New(fault.VersionMismatch, "object %d has version %v where %v was expected", first+uint64(i), have[i], want[i])

@@ -9,23 +9,23 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/clientwire"
-	"tidemark/internal/fault"
-	"tidemark/internal/line"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/gateway"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/space"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/stream/bus"
 )
 
 // fullOwner has a gateway, and disks that refuse one use on demand.
 type fullOwner struct {
 	bus.Space
-	refused  space.Use
+	refused  diskspace.Use
 	full     atomic.Bool
 	refusals atomic.Int64
-	gateway  *line.Client
+	gateway  *gateway.Client
 	clients  func() []api.KnownClient
 	// reopen opens the directory again, after a power loss or in order, and reports whether a recovery began.
 	reopen func(powerLost bool) bool
@@ -33,7 +33,7 @@ type fullOwner struct {
 	closed bool   // the test has closed the session itself
 }
 
-func (o *fullOwner) Check(u space.Use) error {
+func (o *fullOwner) Check(u diskspace.Use) error {
 	if u != o.refused || !o.full.Load() {
 		return nil
 	}
@@ -42,7 +42,7 @@ func (o *fullOwner) Check(u space.Use) error {
 }
 
 // startFullOwner also returns a session of disk0, whose first block has pattern 1.
-func startFullOwner(t *testing.T, refused space.Use, writeback bool) (*fullOwner, nbd.Device) {
+func startFullOwner(t *testing.T, refused diskspace.Use, writeback bool) (*fullOwner, nbd.Device) {
 	t.Helper()
 	at := sitetest.Start(t, "east")
 	o := &fullOwner{Space: guardedSpace(func() error { return nil }), refused: refused}
@@ -69,8 +69,8 @@ func startFullOwner(t *testing.T, refused space.Use, writeback bool) (*fullOwner
 	}))
 	wantNil(t, err)
 	t.Cleanup(stop)
-	o.gateway, err = line.Open(line.Config{
-		Gateway: true, Data: t.TempDir(), Sites: []line.Site{{URL: at.Server.URL()}}, Writeback: writeback, Patience: sitetest.Patience, Log: at.Log,
+	o.gateway, err = gateway.Open(gateway.Config{
+		Gateway: true, Data: t.TempDir(), Sites: []gateway.Site{{URL: at.Server.URL()}}, Writeback: writeback, Patience: sitetest.Patience, Log: at.Log,
 	})
 	wantNil(t, err)
 	dev, err := o.gateway.Exports().Open(t.Context(), "vms/prod/disk0")
@@ -103,7 +103,7 @@ func wantBlock(t *testing.T, dev nbd.Device, offset, seed uint64) {
 
 func TestGatewayReadsWhileACachedWriteFindsNoRoom(t *testing.T) {
 	t.Parallel()
-	o, dev := startFullOwner(t, space.Data, true)
+	o, dev := startFullOwner(t, diskspace.Data, true)
 	o.full.Store(true)
 	write(t, dev, pattern(2, 4096), 4096, false)
 	sitetest.Eventually(t, "the write is refused", func() bool { return o.refusals.Load() > 0 })
@@ -118,7 +118,7 @@ func TestGatewayReadsWhileACachedWriteFindsNoRoom(t *testing.T) {
 func TestGatewayReadsFlushesAndOpensBetweenWritesThatFindNoRoom(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
-	o, dev := startFullOwner(t, space.Data, false)
+	o, dev := startFullOwner(t, diskspace.Data, false)
 	o.full.Store(true)
 	var writing sync.WaitGroup
 	for range 32 {
@@ -152,7 +152,7 @@ func TestClosingThatFindsNoRoomIsMadeUpFor(t *testing.T) {
 	for name, writes := range map[string]bool{"on its pipe": false, "on the next, which serves reads": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o, dev := startFullOwner(t, space.Placed, false)
+			o, dev := startFullOwner(t, diskspace.Placed, false)
 			other, err := o.gateway.Exports().Open(t.Context(), "vms/prod/disk1")
 			wantNil(t, err)
 			o.full.Store(true)
@@ -170,7 +170,7 @@ func TestClosingThatFindsNoRoomIsMadeUpFor(t *testing.T) {
 
 func TestLeavingThatFindsNoRoomIsMadeUpFor(t *testing.T) {
 	t.Parallel()
-	o, dev := startFullOwner(t, space.Placed, false)
+	o, dev := startFullOwner(t, diskspace.Placed, false)
 	o.full.Store(true)
 	o.closed = true
 	if err := dev.Close(t.Context()); fault.CodeOf(err) != fault.NoSpace {
@@ -183,7 +183,7 @@ func TestLeavingThatFindsNoRoomIsMadeUpFor(t *testing.T) {
 
 func TestRecoveryWithoutRoomLeadsToReads(t *testing.T) {
 	t.Parallel()
-	o, dev := startFullOwner(t, space.Placed, false)
+	o, dev := startFullOwner(t, diskspace.Placed, false)
 	o.full.Store(true)
 	for _, powerLost := range []bool{true, false} { // one that the journal does not know of is still due
 		if !o.reopen(powerLost) {
@@ -198,7 +198,7 @@ func TestRecoveryWithoutRoomLeadsToReads(t *testing.T) {
 // Without the mark nothing would tell of the next power loss.
 func TestRecoveryWithoutRoomAnswersNoClientWithoutItsMark(t *testing.T) {
 	t.Parallel()
-	o, dev := startFullOwner(t, space.Placed, false)
+	o, dev := startFullOwner(t, diskspace.Placed, false)
 	o.full.Store(true)
 	wantNil(t, os.Remove(o.mark))
 	wantNil(t, os.MkdirAll(o.mark+"/in the way", 0o700))
@@ -214,13 +214,13 @@ func TestRecoveryWithoutRoomAnswersNoClientWithoutItsMark(t *testing.T) {
 func TestClientThatBeginsARecoveryWithoutRoomIsNotAnsweredWithoutItsMark(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
-	o := &fullOwner{Space: guardedSpace(func() error { return nil }), refused: space.Placed}
+	o := &fullOwner{Space: guardedSpace(func() error { return nil }), refused: diskspace.Placed}
 	withSpace(t, at, o, nil)
 	s, _ := start(t, at)
 	release(t, s, acquire(t, s), false)
 	d := acquire(t, s)
 	must[api.ClientSettings](t, at, d, api.ClientSet, api.ClientSetRequest{Window: new(sitetest.Patience)})
-	conn, first, err := attachBare(t, at, d, 1, clientwire.Protocol)
+	conn, first, err := attachBare(t, at, d, 1, clientproto.Protocol)
 	wantNil(t, err)
 	conn.Close()
 
@@ -228,7 +228,7 @@ func TestClientThatBeginsARecoveryWithoutRoomIsNotAnsweredWithoutItsMark(t *test
 	defer o.full.Store(false)
 	mark := d.life.reception.bootMarkPath()
 	wantNil(t, os.Remove(mark), os.MkdirAll(mark+"/in the way", 0o700))
-	req := api.AttachRequest{Protocol: clientwire.Protocol, Client: 1, Standing: first.Standing}
+	req := api.AttachRequest{Protocol: clientproto.Protocol, Client: 1, Standing: first.Standing}
 	req.Standing.Seen = d.life.claim.Load().Predecessor.Position + 1
 	if _, _, err := attachWith(t, at, d, req); err == nil || !isClosed(d.life.reception.window.opened) {
 		t.Fatalf("want a recovery and a refusal, which is %v", err)
@@ -246,7 +246,7 @@ func TestClientThatBeginsARecoveryWithoutRoomIsNotAnsweredWithoutItsMark(t *test
 func TestDirectoryClosesInOrderWhileAnEntryWaitsForRoom(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
-	o := &fullOwner{Space: guardedSpace(func() error { return nil }), refused: space.Placed}
+	o := &fullOwner{Space: guardedSpace(func() error { return nil }), refused: diskspace.Placed}
 	withSpace(t, at, o, nil)
 	s, _ := start(t, at)
 	d := acquire(t, s)

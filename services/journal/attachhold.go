@@ -6,18 +6,18 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/clienttable"
-	"tidemark/internal/clientwire"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
 	"tidemark/internal/nbd"
-	"tidemark/internal/replica"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/store"
 )
 
 // handle is a hold of a client that is attached. It is replaced, never changed.
 type handle struct {
 	clienttable.Hold
-	image    *replica.Image
+	image    *store.Image
 	device   nbd.Device
 	close    func()
 	activity *activity
@@ -30,7 +30,7 @@ func (a *attachment) handle(s clienttable.Subject) *handle {
 }
 
 // findSubject returns the image of a subject, and the subject's name.
-func findSubject(l *holder.Copy, s clienttable.Subject) (*replica.Image, events.ImageName, error) {
+func findSubject(l *host.Copy, s clienttable.Subject) (*store.Image, events.ImageName, error) {
 	image, ok := l.Replica.Image(s.Image)
 	if !ok {
 		return nil, events.ImageName{}, fault.New(fault.NotFound, "the image was removed")
@@ -40,7 +40,7 @@ func findSubject(l *holder.Copy, s clienttable.Subject) (*replica.Image, events.
 		return image, name, nil
 	}
 	snapshots := image.Snapshots()
-	i := slices.IndexFunc(snapshots, func(info replica.SnapshotInfo) bool { return info.ID == s.Snapshot })
+	i := slices.IndexFunc(snapshots, func(info store.SnapshotInfo) bool { return info.ID == s.Snapshot })
 	if i < 0 {
 		return nil, name, fault.New(fault.NotFound, "the snapshot of %s was removed", name)
 	}
@@ -48,13 +48,13 @@ func findSubject(l *holder.Copy, s clienttable.Subject) (*replica.Image, events.
 	return image, name, nil
 }
 
-func (a *attachment) describe(s clienttable.Subject) (clientwire.Description, error) {
+func (a *attachment) describe(s clienttable.Subject) (clientproto.Description, error) {
 	image, name, err := findSubject(a.reception.life.Copy, s)
 	if err != nil {
-		return clientwire.Description{}, err
+		return clientproto.Description{}, err
 	}
 	_, engaged := a.reception.life.jobs.engaged(s.Image)
-	d := clientwire.Description{
+	d := clientproto.Description{
 		Subject: s, Name: name.Image, Size: image.Size(), ObjectSize: image.ObjectSize(), Version: image.Version(),
 		ReadOnly: image.ReadOnly() || image.Aside() != nil || engaged,
 	}
@@ -191,7 +191,7 @@ func (a *attachment) hold(ctx context.Context, e events.Entry) (err error) {
 
 // base returns the version of the content on which a writer builds; none for a shared image. It refuses a request for
 // the right to write whose client has built on other content. It is called in a turn.
-func (r *reception) base(ctx context.Context, image *replica.Image, e events.Entry) ([]events.Position, error) {
+func (r *reception) base(ctx context.Context, image *store.Image, e events.Entry) ([]events.Position, error) {
 	if image.Shared() {
 		return nil, nil
 	}

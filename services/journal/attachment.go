@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/clienttable"
-	"tidemark/internal/clientwire"
-	"tidemark/internal/fault"
-	"tidemark/internal/pipe"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/transport"
+	"tidemark/internal/store"
 )
 
 // attachment is one pipe of a client, from its offer to its end. One goroutine reads it and places changes of data.
@@ -23,21 +23,21 @@ type attachment struct {
 	reception   *reception
 	id          events.ClientID
 	incarnation string
-	known       []clientwire.Description // see [api.ClientStanding]
-	admitted    events.Position          // the journal's end, which the client stores before it sends anything
-	gap         events.Position          // behind which the client has seen what is lost; zero: nothing
-	conn        *pipe.Conn
+	known       []clientproto.Description // see [api.ClientStanding]
+	admitted    events.Position           // the journal's end, which the client stores before it sends anything
+	gap         events.Position           // behind which the client has seen what is lost; zero: nothing
+	conn        *transport.Conn
 	cancel      context.CancelFunc
 	working     sync.WaitGroup
 	ended       chan struct{}
 	left        time.Time // when it ended
 
 	// These are the reader's. asked is the turn's once that has ended.
-	last   uint64                            // the number of the last request
-	asked  bool                              // a request has come
-	kept   map[events.ImageID]*replica.Image // where refused writes to each image go
-	soft   *softWrites                       // nil unless it is a soft master
-	placed events.Position                   // of the last change that got one
+	last   uint64                          // the number of the last request
+	asked  bool                            // a request has come
+	kept   map[events.ImageID]*store.Image // where refused writes to each image go
+	soft   *softWrites                     // nil unless it is a soft master
+	placed events.Position                 // of the last change that got one
 
 	replayed atomic.Bool // it has said that it has no more to replay
 	serving  atomic.Bool // and the verdict has fallen
@@ -56,11 +56,11 @@ type attachment struct {
 func newAttachment(r *reception, req api.AttachRequest, c *clienttable.Client) *attachment {
 	return &attachment{
 		reception: r, id: c.ID, incarnation: req.Incarnation, known: req.Standing.Images, last: c.Last, ended: make(chan struct{}),
-		kept: map[events.ImageID]*replica.Image{}, handles: map[clienttable.Subject]*handle{}, own: map[events.Position]struct{}{},
+		kept: map[events.ImageID]*store.Image{}, handles: map[clienttable.Subject]*handle{}, own: map[events.Position]struct{}{},
 	}
 }
 
-func (a *attachment) serve(ctx context.Context, offered *pipe.Offered) {
+func (a *attachment) serve(ctx context.Context, offered *transport.Offered) {
 	accepting, cancel := context.WithTimeout(ctx, a.reception.life.timeouts().Accept)
 	conn, err := offered.Accept(accepting)
 	cancel()
@@ -74,8 +74,8 @@ func (a *attachment) serve(ctx context.Context, offered *pipe.Offered) {
 	a.closeHandles()
 	a.reception.window.leave(a.id)
 	a.reception.life.Dir.Log.Debug("a client's pipe has ended", "client", a.id.String(), "error", err)
-	if a.left = time.Now(); errors.Is(err, pipe.ErrSilent) {
-		a.left = a.left.Add(-pipe.SilenceTime)
+	if a.left = time.Now(); errors.Is(err, transport.ErrSilent) {
+		a.left = a.left.Add(-transport.SilenceTime)
 	}
 	close(a.ended)
 }
@@ -88,14 +88,14 @@ func (a *attachment) read(ctx context.Context) error {
 		}
 		a.more.Store(a.conn.More())
 		switch kind, body := frame[0], frame[1:]; kind {
-		case clientwire.KindRequest:
+		case clientproto.KindRequest:
 			err = a.request(ctx, body)
-		case clientwire.KindSoft:
+		case clientproto.KindSoft:
 			err = a.softWrite(ctx, body)
-		case clientwire.KindCall:
+		case clientproto.KindCall:
 			err = a.call(ctx, body)
 		default:
-			err = clientwire.ErrMalformed
+			err = clientproto.ErrMalformed
 		}
 		if err != nil {
 			return err
@@ -111,7 +111,7 @@ func (a *attachment) number(body []byte) (events.Entry, error) {
 		return e, err
 	case e.Request.Number <= a.last || e.Request.Answered >= e.Request.Number || a.barrier.Load(),
 		a.inFlight.Load() > clienttable.OutcomesMax:
-		return e, clientwire.ErrMalformed
+		return e, clientproto.ErrMalformed
 	}
 	a.last, a.asked = e.Request.Number, true
 	e.Request.Client, e.Request.Refused, e.Part = a.id, false, events.Part{}
@@ -144,17 +144,17 @@ func (a *attachment) done(o clienttable.Outcome, position events.Position, alone
 	if o.Version != position {
 		a.reception.window.restore(o.Version)
 	}
-	d := clientwire.Done{Outcome: o, Position: position, Safe: a.reception.life.Tail.Marks().Safe.Position}
+	d := clientproto.Done{Outcome: o, Position: position, Safe: a.reception.life.Tail.Marks().Safe.Position}
 	a.conn.Send(alone, d.Append)
 }
 
 // fail tells the client why a request has no outcome. Unless that is sure to have been the last one on its way, and
 // to have changed nothing, the pipe ends: the next one begins with what the journal has.
 func (a *attachment) fail(number uint64, err error, last bool) {
-	if err = toAttached(err); (!last || clientwire.Passing(err)) && a.stopped.Swap(true) {
+	if err = toAttached(err); (!last || clientproto.Passing(err)) && a.stopped.Swap(true) {
 		return
 	}
-	a.conn.Send(true, clientwire.Failed{Number: number, Err: err}.Append)
+	a.conn.Send(true, clientproto.Failed{Number: number, Err: err}.Append)
 	if a.stopped.Load() {
 		a.conn.Finish()
 	}

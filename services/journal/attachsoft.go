@@ -4,9 +4,9 @@ import (
 	"context"
 
 	"tidemark/events"
-	"tidemark/internal/clienttable"
-	"tidemark/internal/clientwire"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
 )
 
 var errOnRefused = fault.New(fault.VersionMismatch, "it stands on a write that was refused")
@@ -37,7 +37,7 @@ func (s *softWrites) resolve(e events.Entry) error {
 
 // softWrite judges a write of a soft master. An error ends the pipe.
 func (a *attachment) softWrite(ctx context.Context, body []byte) error {
-	write, err := clientwire.DecodeSoft(body)
+	write, err := clientproto.DecodeSoft(body)
 	if err != nil {
 		return err
 	}
@@ -48,17 +48,17 @@ func (a *attachment) softWrite(ctx context.Context, body []byte) error {
 	switch e.Event.(type) {
 	case events.Written, events.Discarded, events.Zeroed:
 	default:
-		return clientwire.ErrMalformed
+		return clientproto.ErrMalformed
 	}
 	if e.Version != 0 || !a.replayed.Load() {
-		return clientwire.ErrMalformed
+		return clientproto.ErrMalformed
 	}
 	if a.soft == nil {
 		a.soft = &softWrites{}
 	}
 	id, _, _, _ := events.Range(e.Event)
 	if err = a.placeSoft(ctx, id, write, e); err != nil {
-		a.known = []clientwire.Description{{Subject: clienttable.Subject{Image: id}, Name: write.Name, Size: write.Size, ObjectSize: write.ObjectSize}}
+		a.known = []clientproto.Description{{Subject: clienttable.Subject{Image: id}, Name: write.Name, Size: write.Size, ObjectSize: write.ObjectSize}}
 		a.settle(ctx, e, err, true)
 		return nil
 	}
@@ -68,7 +68,7 @@ func (a *attachment) softWrite(ctx context.Context, body []byte) error {
 }
 
 // placeSoft gives a soft write its place, or returns why it has none.
-func (a *attachment) placeSoft(ctx context.Context, id events.ImageID, write clientwire.Soft, e events.Entry) error {
+func (a *attachment) placeSoft(ctx context.Context, id events.ImageID, write clientproto.Soft, e events.Entry) error {
 	r := a.reception
 	if err := a.soft.resolve(e); err != nil {
 		return err

@@ -10,25 +10,25 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/soft"
-	"tidemark/internal/vfs"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/softlog"
 )
 
 // cutOff is an image at a soft master whose copy has heard of no write.
-type cutOff struct{ *replica.Image }
+type cutOff struct{ *store.Image }
 
-func (cutOff) ObjectVersion(uint64) events.Position                   { return 0 }
-func (cutOff) Admits(soft.Base) error                                 { return nil }
-func (c cutOff) Use(_ context.Context, f func(soft.Base) error) error { return f(c) }
+func (cutOff) ObjectVersion(uint64) events.Position                      { return 0 }
+func (cutOff) Admits(softlog.Base) error                                 { return nil }
+func (c cutOff) Use(_ context.Context, f func(softlog.Base) error) error { return f(c) }
 
 // softMasterOf returns a session on disk0 at a soft master, and who delivers its writes. refused lists the outcomes.
-func softMasterOf(t *testing.T, at *sitetest.Site, d *directory, fsys vfs.FS) (_ nbd.Device, _ *soft.Courier, refused *[]bool) {
+func softMasterOf(t *testing.T, at *sitetest.Site, d *directory, fsys vfs.FS) (_ nbd.Device, _ *softlog.Courier, refused *[]bool) {
 	t.Helper()
-	log, err := soft.Open(fsys, filepath.Join(t.TempDir(), "soft", "d"), 1<<30, at.Log)
+	log, err := softlog.Open(fsys, filepath.Join(t.TempDir(), "soft", "d"), 1<<30, at.Log)
 	l, closed := d.current()
 	wantNil(t, err, closed)
 	t.Cleanup(func() { wantNil(t, log.Close()) })
@@ -36,7 +36,7 @@ func softMasterOf(t *testing.T, at *sitetest.Site, d *directory, fsys vfs.FS) (_
 	dev, err := log.Export(nbd.Info{}, cutOff{image}, cutOff{image}, 0, 0)
 	wantNil(t, err)
 	refused = new([]bool)
-	return dev, &soft.Courier{
+	return dev, &softlog.Courier{
 		Log: log, Request: api.AttachRequest{Client: 7, Name: "soft"}, Settled: func(r bool) { *refused = append(*refused, r) },
 		Conn: at.Bus.Conn(), Directory: d.dir.ID,
 	}, refused

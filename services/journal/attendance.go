@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/clienttable"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/status/hints"
 )
 
 // handlers answer what operators say about clients.
@@ -72,7 +72,7 @@ func clientState(c *clienttable.Client, recovering, isAway bool, away, keepFor t
 	return api.ClientDelayed
 }
 
-func nameOf(c *holder.Copy, s clienttable.Subject) string {
+func nameOf(c *host.Copy, s clienttable.Subject) string {
 	_, name, _ := findSubject(c, s) // the table holds nothing on images that are gone
 	if name.Snapshot != "" {
 		return name.Image + "@" + name.Snapshot
@@ -81,9 +81,9 @@ func nameOf(c *holder.Copy, s clienttable.Subject) string {
 }
 
 // errHeld refuses something because of a client; what says what that does to an image.
-func errHeld(c *holder.Copy, h clienttable.Holder, what string) error {
+func errHeld(c *host.Copy, h clienttable.Holder, what string) error {
 	return fault.New(fault.Busy, "client %v (%s) %s: have it close the image, or end its right with `%s`", h.Client, h.Name,
-		fmt.Sprintf(what, nameOf(c, h.Subject)), advice.Command("client", "evict", c.Dir.Name.String(), h.Client.String()))
+		fmt.Sprintf(what, nameOf(c, h.Subject)), hints.Command("client", "evict", c.Dir.Name.String(), h.Client.String()))
 }
 
 // attendance is for the status. A client that has been away only for a moment is on its way back.
@@ -116,7 +116,7 @@ func (r *reception) chosen(which string, otherwise func(api.KnownClient) bool) (
 	case which == "" || len(all) == 1:
 		return all, nil
 	case len(all) == 0:
-		return nil, fault.New(fault.NotFound, "there is no client %.100q: see `%s`", which, advice.Command("client", "list", r.life.Dir.Name.String()))
+		return nil, fault.New(fault.NotFound, "there is no client %.100q: see `%s`", which, hints.Command("client", "list", r.life.Dir.Name.String()))
 	}
 	return nil, fault.New(fault.Usage, "%d clients are called %q: name one by its id", len(all), which)
 }

@@ -7,8 +7,8 @@ import (
 	"syscall"
 	"testing"
 
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
 )
 
 // A disk that fails for a moment costs nothing that was acknowledged: the journal has it.

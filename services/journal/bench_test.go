@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // BenchmarkSnapshotUnderLoad measures how long a snapshot of an image takes, from request

@@ -60,7 +60,7 @@ func (p *buffers) extend(b *events.BatchBuilder, n int) {
 
 // fit returns a finished message in memory of which it fills at least three quarters, or
 // the smallest there is: what waits to be applied must not take much more than what the
-// tail counts, and the largest run must stay below [tail.RunBytesMax].
+// tail counts, and the largest run must stay below [applier.RunBytesMax].
 func (p *buffers) fit(msg []byte) []byte {
 	before := p.expected.Load()
 	p.expected.Store(max(int64(len(msg)), before-before/8))

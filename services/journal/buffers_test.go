@@ -7,7 +7,7 @@ import (
 	"pgregory.net/rapid"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/seeded"
 )
 
 // Whatever sizes come and go, a message keeps its bytes and does not hold much more

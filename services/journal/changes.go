@@ -2,13 +2,13 @@ package journal
 
 import (
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/store"
 )
 
 // writing divides a write into entries, larger ones than the settings ask for where it
 // would take more of them than one change may have.
-func (w *writer) writing(image *replica.Image, offset uint64, data []byte, safe bool) []change {
+func (w *writer) writing(image *store.Image, offset uint64, data []byte, safe bool) []change {
 	most := max(w.settings.PayloadBytes, (len(data)+events.PartsMax-1)/events.PartsMax)
 	parts := make([]change, 0, (len(data)+most-1)/most)
 	for len(data) > 0 {
@@ -20,7 +20,7 @@ func (w *writer) writing(image *replica.Image, offset uint64, data []byte, safe 
 }
 
 // writeOf is a write of at most the payload of one entry.
-func writeOf(image *replica.Image, offset uint64, data []byte, safe bool) change {
+func writeOf(image *store.Image, offset uint64, data []byte, safe bool) change {
 	return change{
 		image:  image,
 		event:  events.Written{Image: image.ID(), Offset: offset, Data: data},
@@ -30,7 +30,7 @@ func writeOf(image *replica.Image, offset uint64, data []byte, safe bool) change
 
 // zeroing divides a range into entries, each of no more objects than one can name. event
 // makes the event of each.
-func zeroing(image *replica.Image, offset, length uint64, safe bool, event func(offset, length uint64) events.Event) []change {
+func zeroing(image *store.Image, offset, length uint64, safe bool, event func(offset, length uint64) events.Event) []change {
 	step := events.ObjectsPerEntryMax * image.ObjectSize()
 	parts := make([]change, 0, (offset%step+length+step-1)/step)
 	for length > 0 {
@@ -42,7 +42,7 @@ func zeroing(image *replica.Image, offset, length uint64, safe bool, event func(
 }
 
 // filling divides a fill into entries, each of whole patterns.
-func filling(image *replica.Image, offset, length uint64, pattern []byte) []change {
+func filling(image *store.Image, offset, length uint64, pattern []byte) []change {
 	unit := uint64(len(pattern))
 	step := max(unit, min(fillStepBytes, (events.ObjectsPerEntryMax-1)*image.ObjectSize())/unit*unit)
 	parts := make([]change, 0, (length+step-1)/step)
@@ -60,7 +60,7 @@ func filling(image *replica.Image, offset, length uint64, pattern []byte) []chan
 // changes returns what makes an event of another journal true of an image here. A range
 // is cut at the image's end; nothing is left of one beyond it. The event is checked like
 // anything from outside.
-func (w *writer) changes(image *replica.Image, event events.Event) ([]change, error) {
+func (w *writer) changes(image *store.Image, event events.Event) ([]change, error) {
 	_, offset, length, _ := events.Range(event)
 	size := image.Size()
 	if length == 0 || offset+length < offset {
@@ -99,7 +99,7 @@ func (w *writer) changes(image *replica.Image, event events.Event) ([]change, er
 }
 
 // comparing is a write that was found to be allowed.
-func comparing(image *replica.Image, offset uint64, compare, data []byte) change {
+func comparing(image *store.Image, offset uint64, compare, data []byte) change {
 	return change{
 		image:  image,
 		event:  events.CompareWritten{Image: image.ID(), Offset: offset, Compare: compare, Data: data},

@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/site"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/host"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // claimTries bounds how often a tag is claimed when a former owner is still writing.
@@ -38,7 +38,7 @@ func (l *life) claimPatiently(ctx context.Context, reason events.TagReason, atte
 				return err
 			}
 			l.Tail.Press()
-			beat.Sleep(ctx, fullRetryTime)
+			wait.Sleep(ctx, fullRetryTime)
 		case l.directory.service.replicated() && (errors.Is(err, bus.ErrOvertaken) || errors.Is(err, bus.ErrRolledBack)):
 			tries++
 			if err := l.readOn(ctx, reason, err); err != nil {
@@ -94,7 +94,7 @@ func (l *life) mayClaim(reason events.TagReason) error {
 // resync: no promotion fails because of it.
 func (l *life) awaitReturn(ctx context.Context) {
 	d := l.directory
-	err := d.service.clients.AwaitReturn(ctx, d.service.deps.Bus, d.dir.ID, d.dir.Name.Pool, l.Replica.Tag(), l.Tail.Marks().Logged, holder.Applied(l.Replica))
+	err := d.service.clients.AwaitReturn(ctx, d.service.deps.Bus, d.dir.ID, d.dir.Name.Pool, l.Replica.Tag(), l.Tail.Marks().Logged, host.Applied(l.Replica))
 	if err != nil && ctx.Err() == nil {
 		d.dir.Log.Warn("the journal does not wait for the former primary, which may need a resync when it is back", "error", err)
 	}
@@ -158,7 +158,7 @@ func (l *life) logClaim(ctx context.Context, tag events.Tag, reason events.TagRe
 }
 
 // newClaim returns this node's claim of a tag behind the end of a tail's log.
-func (d *directory) newClaim(tag events.Tag, reason events.TagReason, t *tail.Tail) *events.TagClaimed {
+func (d *directory) newClaim(tag events.Tag, reason events.TagReason, t *applier.Tail) *events.TagClaimed {
 	node := d.service.deps.Node
 	return &events.TagClaimed{
 		Tag: tag, Reason: reason, Site: node.Site.UUID, Node: node.Name, Incarnation: node.Incarnation, Predecessor: t.Marks().Logged,
@@ -166,7 +166,7 @@ func (d *directory) newClaim(tag events.Tag, reason events.TagReason, t *tail.Ta
 }
 
 // appendClaim gives a claim its mark, logs it, calls logged, and hands it to the tail.
-func appendClaim(ctx context.Context, log *bus.Log, t *tail.Tail, subject string, claim *events.TagClaimed, logged func()) error {
+func appendClaim(ctx context.Context, log *bus.Log, t *applier.Tail, subject string, claim *events.TagClaimed, logged func()) error {
 	msg, mark := claim.Encode(events.InstantOf(time.Now()))
 	claim.Mark = mark
 	seq, err := log.Append(ctx, subject, msg, t.LastSequence())

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store/applier"
 )
 
 // clientsAge is how often the journal looks after its clients while it is written: a fast writer
@@ -71,11 +71,11 @@ func (c *clientCare) run(ctx context.Context) error {
 			moved = stirred
 			clear(c.away) // the time until somebody lacks something is nobody's absence
 		} else {
-			calm = beat.After(clientsCalm)
+			calm = wait.After(clientsCalm)
 		}
 		select {
 		case <-moved:
-			beat.Sleep(ctx, clientsAge)
+			wait.Sleep(ctx, clientsAge)
 		case <-configured:
 		case <-calm:
 		case <-ctx.Done():
@@ -92,7 +92,7 @@ func (c *clientCare) settled() bool {
 	held, bound := l.Journal.Size()
 	return (bound == 0 || held <= bound) && l.limited.Load().refused == "" && l.Dir.Service.Bus.Conn().IsConnected() &&
 		!slices.ContainsFunc(l.Dir.Service.Clients.Others(l.Dir.ID), func(f events.PositionCommitted) bool {
-			_, second := tail.FirstOf(f.Client)
+			_, second := applier.FirstOf(f.Client)
 			return second || f.State != events.ClientDisconnected && f.Mark.Position < head
 		})
 }
@@ -237,11 +237,11 @@ func (c *clientCare) measureIdle(ctx context.Context, lag *lagged, now time.Time
 	if !away.worthKeeping(c.limits.Age) {
 		return nil
 	}
-	_, err := tail.FirstAfter(ctx, c.life.Journal, lag.Mark)
-	if lag.cut = errors.Is(err, tail.ErrTrimmed); lag.cut {
+	_, err := applier.FirstAfter(ctx, c.life.Journal, lag.Mark)
+	if lag.cut = errors.Is(err, applier.ErrTrimmed); lag.cut {
 		return nil
 	}
-	if err != nil && !errors.Is(err, tail.ErrDiverged) {
+	if err != nil && !errors.Is(err, applier.ErrDiverged) {
 		return err
 	}
 	away.kept = away.counted

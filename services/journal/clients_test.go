@@ -12,12 +12,12 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // lifeTurns listens to what is noted of directories.
@@ -56,7 +56,7 @@ func client(d *directory, name, site string, mark events.Mark) events.PositionCo
 
 func register(t *testing.T, s *Service, d *directory, name string, mark events.Mark) {
 	t.Helper()
-	at := holder.Gate{Service: s.shared, Tail: d.life.Tail}
+	at := host.Gate{Service: s.shared, Tail: d.life.Tail}
 	if err := at.Register(t.Context(), client(d, name, s.deps.Node.Site.UUID, mark)); err != nil {
 		t.Fatal(err)
 	}
@@ -362,7 +362,7 @@ func TestLostTailIsGivenUpBeforeAKill(t *testing.T) {
 			t.Fatal(err)
 		}
 		stop()
-		r, err := replica.Open(vfs.OS(), at.Node.ReplicaDir(d.dir.ID))
+		r, err := store.Open(vfs.OS(), at.Node.ReplicaDir(d.dir.ID))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -14,16 +14,16 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/wire"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/space"
-	"tidemark/internal/tail"
-	"tidemark/internal/vfs"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // hasty sets timeouts that a test can wait for.
@@ -204,7 +204,7 @@ func TestMasterWithoutFilesCreatesNothing(t *testing.T) {
 	if got := next.report(r.d.dir.ID).Condition; got != events.CopyAbsent {
 		t.Errorf("it is reported %q", got)
 	}
-	if _, err := replica.Open(vfs.OS(), next.s.deps.Node.ReplicaDir(r.d.dir.ID)); !errors.Is(err, replica.ErrNotFound) {
+	if _, err := store.Open(vfs.OS(), next.s.deps.Node.ReplicaDir(r.d.dir.ID)); !errors.Is(err, store.ErrNotFound) {
 		t.Errorf("something was created: %v", err)
 	}
 }
@@ -273,9 +273,9 @@ type fullDisk struct {
 	full atomic.Bool
 }
 
-func (f *fullDisk) Check(u space.Use) error {
-	if f.full.Load() && (u == space.Data || u == space.Again) {
-		return &space.FullError{Where: "the disk", Says: "is full"}
+func (f *fullDisk) Check(u diskspace.Use) error {
+	if f.full.Load() && (u == diskspace.Data || u == diskspace.Again) {
+		return &diskspace.FullError{Where: "the disk", Says: "is full"}
 	}
 	return nil
 }
@@ -297,7 +297,7 @@ func TestFullOwnerIsFaultyAndMayStillMakeRoom(t *testing.T) {
 func TestDiskMustStayFullToBeFaulty(t *testing.T) {
 	var p pulse
 	for look, full := range []error{bus.ErrFull, bus.ErrFull, nil, bus.ErrFull, bus.ErrFull, bus.ErrFull} {
-		if err := p.take(tail.Signs{}, full); (err != nil) != (look == 5) {
+		if err := p.take(applier.Signs{}, full); (err != nil) != (look == 5) {
 			t.Errorf("look %d: %v", look, err)
 		}
 	}

@@ -6,9 +6,9 @@ import (
 	"sync/atomic"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 const (
@@ -21,7 +21,7 @@ const (
 
 // rangeWriter carries out the writes that are asked for by a request, and not over NBD.
 type rangeWriter struct {
-	replica      *replica.Replica
+	replica      *store.Replica
 	operations   *operations
 	reception    *reception
 	use          useImage
@@ -91,7 +91,7 @@ func (w *rangeWriter) compare(ctx context.Context, r api.ImageCompareRequest) er
 
 // compareWrite has the directory to itself from the comparison until the write has its
 // place, so that no other comes between. done is called once when it is logged, or not.
-func (w *writer) compareWrite(ctx context.Context, image *replica.Image, r api.ImageCompareRequest, done func(error)) {
+func (w *writer) compareWrite(ctx context.Context, image *store.Image, r api.ImageCompareRequest, done func(error)) {
 	c := comparing(image, r.Offset, r.Compare, r.Data)
 	size := c.size()
 	if err := w.letIn(ctx, c.use(), size, 0, w.tail.Room); err != nil {
@@ -111,7 +111,7 @@ func (w *writer) compareWrite(ctx context.Context, image *replica.Image, r api.I
 	}
 }
 
-func compare(image *replica.Image, offset uint64, want []byte) error {
+func compare(image *store.Image, offset uint64, want []byte) error {
 	found := make([]byte, len(want))
 	if _, err := image.ReadAt(found, int64(offset)); err != nil {
 		return err

@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/space"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
 )
 
 // absent is the error of an opening that finds no complete copy.
@@ -38,7 +38,7 @@ func blame(err error) verdict {
 	switch {
 	case errors.As(err, new(absent)):
 		return verdict{events.CopyAbsent, err}
-	case tail.InJournal(err), fault.CodeOf(err) == fault.Corrupt, errors.As(err, &file), errors.As(err, &errno):
+	case applier.InJournal(err), fault.CodeOf(err) == fault.Corrupt, errors.As(err, &file), errors.As(err, &errno):
 		return faulty(err)
 	}
 	return verdict{}
@@ -49,12 +49,12 @@ const fullLooks = 3
 
 // pulse finds out from one look after another that a copy does not keep up, or has no room.
 type pulse struct {
-	tail.Pulse
+	applier.Pulse
 	full int // looks in a row
 }
 
 // take returns why the copy is faulty after one more look; nil: it is not. full is why its disk is, if so.
-func (p *pulse) take(s tail.Signs, full error) error {
+func (p *pulse) take(s applier.Signs, full error) error {
 	slow := p.Take(s)
 	if p.full++; full == nil {
 		p.full = 0
@@ -153,12 +153,12 @@ func (h *health) watch(ctx context.Context) {
 		if c.configured {
 			if l := h.open.Load(); l != nil {
 				if l != watched {
-					watched, p = l, pulse{Pulse: tail.Pulse{CheckpointAge: int(d.service.deps.Settings.CheckpointAge / look)}}
+					watched, p = l, pulse{Pulse: applier.Pulse{CheckpointAge: int(d.service.deps.Settings.CheckpointAge / look)}}
 				}
 				h.examine(l, &p)
 			}
 			h.report(ctx)
-			again = beat.After(look)
+			again = wait.After(look)
 		}
 		select {
 		case <-again:
@@ -170,11 +170,11 @@ func (h *health) watch(ctx context.Context) {
 
 // examine looks at an open copy once.
 func (h *health) examine(l *life, p *pulse) {
-	use := space.Data
+	use := diskspace.Data
 	if p.full >= fullLooks {
-		use = space.Again
+		use = diskspace.Again
 	}
-	s := tail.Monitor{Tail: l.Tail}.Signs()
+	s := applier.Monitor{Tail: l.Tail}.Signs()
 	ails := p.take(s, l.Dir.Service.Bus.Room(use))
 	if ails == nil { // the replica is not asked while it may hang
 		ails = damaged(l.Replica)
@@ -192,7 +192,7 @@ func (h *health) examine(l *life, p *pulse) {
 }
 
 // damaged returns an error if a copy lacks an image, or a part of one cannot be read.
-func damaged(r *replica.Replica) error {
+func damaged(r *store.Replica) error {
 	if places := r.Reader().Unreadable(); len(places) > 0 {
 		return fmt.Errorf("image %s cannot be read: %s", places[0].Image, places[0].Cause)
 	}

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 // configured is what was set for the journals and clusters of single directories. Only the newest words on that are
@@ -69,7 +69,7 @@ func (s *Service) watchDirectories(ctx context.Context, subject string, known fu
 			return
 		}
 		s.deps.Log.Warn("settings of journals are read again", "error", err)
-		beat.Sleep(ctx, reopenFirst)
+		wait.Sleep(ctx, reopenFirst)
 	}
 }
 
@@ -233,7 +233,7 @@ func (l *life) limit(ctx context.Context, bytes int64) error {
 	}
 	now := limited{bytes: bytes, at: time.Now()}
 	if err != nil {
-		now.refused = cmp.Or(space.FullDisk(err), err.Error())
+		now.refused = cmp.Or(diskspace.FullDisk(err), err.Error())
 		l.Dir.Log.Warn("the journal does not get the limit that is set", "bytes", bytes, "error", err)
 	}
 	l.limited.Store(&now)

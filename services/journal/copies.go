@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
 )
 
 // copies are those of one directory at the nodes of this site, as far as this node has heard of them.
@@ -79,7 +79,7 @@ func (c *clientCare) lookAtCopy(ctx context.Context, f events.PositionCommitted)
 	d, head, now := c.life.directory, c.life.Tail.Marks().Logged, c.now()
 	_, bound := c.life.Journal.Size()
 	lag := copyLag{bytes: head.Bytes - min(head.Bytes, f.Mark.Bytes), bound: bound}
-	lag.crowded = c.stood[f.Client] == f.Mark.Position && d.service.deps.Bus.Room(space.Data) != nil
+	lag.crowded = c.stood[f.Client] == f.Mark.Position && d.service.deps.Bus.Room(diskspace.Data) != nil
 	c.stood[f.Client] = f.Mark.Position
 	if f.State == events.ClientDisconnected || !lag.burdens() {
 		delete(c.over, f.Client)

@@ -7,10 +7,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/clienttable"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/store"
 )
 
 // quietly runs the tail of a life that takes no requests while work does, and then closes the life. The
@@ -32,7 +32,7 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 		d.dir.Log.Warn("demoted without a word of it in the journal, because the copy here cannot be read", "error", err)
 		d.dir.Note(events.Failed, err.Error())
 		// No resync can be asked of a primary, so any that its replayer finds was asked for because of this.
-		if _, err := replica.NoteDamage(d.service.deps.FS, d.dir.Folder(), 0); err != nil {
+		if _, err := store.NoteDamage(d.service.deps.FS, d.dir.Folder(), 0); err != nil {
 			d.dir.Log.Warn("a resync that is asked for at once may have to be asked for again", "error", err)
 		}
 		return events.Mark{}, nil
@@ -75,7 +75,7 @@ func (d *directory) countImages(ctx context.Context) (images int, err error) {
 		if err := l.CatchUp(ctx); err != nil {
 			return err
 		}
-		kept := holder.OpenConflicts(d.service.deps.FS, d.dir.Folder(), d.dir.Log)
+		kept := host.OpenConflicts(d.service.deps.FS, d.dir.Folder(), d.dir.Log)
 		images = len(l.Replica.Images()) + len(kept.Names())
 		return kept.Close()
 	})

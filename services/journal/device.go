@@ -8,16 +8,16 @@ import (
 	"sync/atomic"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
 	"tidemark/internal/nbd"
-	"tidemark/internal/replica"
+	"tidemark/internal/store"
 )
 
 // session is one NBD client's handle on an image that this node owns.
 type session struct {
-	holder.View
-	image  *replica.Image
+	host.View
+	image  *store.Image
 	writer *writer // of the journal that holds the image
 	close  func()
 	wrote  atomic.Bool // else its end waits for no other site
@@ -29,8 +29,8 @@ type session struct {
 }
 
 // newSession returns a handle that is counted nowhere. gone is closed when the writer has ended.
-func newSession(name string, image *replica.Image, w *writer, gone <-chan struct{}) *session {
-	return &session{View: holder.View{Name: name, Content: image, Gone: gone}, image: image, writer: w, close: func() {}}
+func newSession(name string, image *store.Image, w *writer, gone <-chan struct{}) *session {
+	return &session{View: host.View{Name: name, Content: image, Gone: gone}, image: image, writer: w, close: func() {}}
 }
 
 // ReadAt implements [nbd.Device]. Once the image was set aside it shows less than this session was
@@ -85,7 +85,7 @@ func (s *session) release() {
 // whole returns an error once the image was set aside.
 func (s *session) whole() error {
 	if a := s.image.Aside(); a != nil {
-		return fault.New(fault.Internal, "image %s: %w: %s", s.Name, replica.ErrAside, a.Cause)
+		return fault.New(fault.Internal, "image %s: %w: %s", s.Name, store.ErrAside, a.Cause)
 	}
 	return nil
 }

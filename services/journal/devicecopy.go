@@ -6,9 +6,9 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"tidemark/internal/api"
 	"tidemark/internal/nbd"
-	"tidemark/internal/replica"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // copiedBytes is how much of an image is read at a time.
@@ -59,7 +59,7 @@ func (s *session) eachAllocated(ctx context.Context, f func(offset, end uint64, 
 	defer func() { err = cmp.Or(err, changes.wait()) }()
 	for index := uint64(0); changes.failure.Load() == nil; index++ {
 		var more bool
-		if index, more, err = s.writer.replica.Reader().NextObject(replica.View{Image: s.image.ID()}, index); err != nil || !more {
+		if index, more, err = s.writer.replica.Reader().NextObject(store.View{Image: s.image.ID()}, index); err != nil || !more {
 			return err
 		}
 		offset := index * s.image.ObjectSize()

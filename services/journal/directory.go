@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/lease"
-	"tidemark/internal/replica"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/cluster/lease"
+	"tidemark/internal/host"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // Back-off of a directory that failed, doubling from the first to the last.
@@ -26,7 +26,7 @@ const (
 // after another until it is released.
 type directory struct {
 	service *Service
-	dir     *holder.Directory
+	dir     *host.Directory
 	reason  events.TagReason // why the first tag is claimed
 	above   events.Tag       // see [events.AcquireRequested]
 	rescue  rescue
@@ -53,7 +53,7 @@ type directory struct {
 }
 
 func newDirectory(s *Service, r *events.AcquireRequested) *directory {
-	dir := holder.NewDirectory(s.shared, r)
+	dir := host.NewDirectory(s.shared, r)
 	d := &directory{
 		service:   s,
 		dir:       dir,
@@ -96,7 +96,7 @@ func (d *directory) lives(ctx context.Context, reason events.TagReason) {
 		d.enter(Opening, nil)
 		started := time.Now()
 		err := d.live(ctx, reason)
-		if errors.Is(err, replica.ErrNoRestorePoint) {
+		if errors.Is(err, store.ErrNoRestorePoint) {
 			err = d.liveBeforeRestore(ctx, reason, err)
 		}
 		if resettable(err) && d.rescuing().reset {
@@ -128,12 +128,12 @@ func (d *directory) lives(ctx context.Context, reason events.TagReason) {
 
 // takenOver reports whether an error says that another writer has the directory.
 func takenOver(err error) bool {
-	return errors.Is(err, bus.ErrOvertaken) || errors.Is(err, tail.ErrFenced)
+	return errors.Is(err, bus.ErrOvertaken) || errors.Is(err, applier.ErrFenced)
 }
 
 // fenced notes that the directory is another's now.
 func (d *directory) fenced(err error) {
-	if !errors.Is(err, tail.ErrFenced) {
+	if !errors.Is(err, applier.ErrFenced) {
 		err = fault.New(fault.Fenced, "another writer has taken the directory over: %w", err)
 	}
 	d.enter(Fenced, err)

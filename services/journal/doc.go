@@ -22,12 +22,12 @@
 //	writer.publish     publish.go    the batch is sealed (chain) and appended with the
 //	                                 expected last sequence: LOGGED; staged for readers;
 //	                                 the write is acknowledged
-//	front.Log          front.go      a copy in the ring answers FLUSH and FUA: FLUSHED; without
+//	frontlog.Log          front.go      a copy in the ring answers FLUSH and FUA: FLUSHED; without
 //	                                 one they wait for safe. It may also come before the append, and
 //	                                 then the submitter publishes by itself (direct.go).
-//	tail.syncLoop      internal/tail the log is synced past it: SAFE
-//	tail.applyLoop     internal/tail versions checked, data changed: APPLIED
-//	tail.checkpoint    internal/tail data fsynced, then versions and commit mark: COMMITTED
+//	tail.syncLoop      internal/store/applier the log is synced past it: SAFE
+//	tail.applyLoop     internal/store/applier versions checked, data changed: APPLIED
+//	tail.checkpoint    internal/store/applier data fsynced, then versions and commit mark: COMMITTED
 //
 // A request that one entry does not hold becomes a run (run.go): parts placed under one
 // lock, in messages of their own where it takes several, acknowledged when the last is
@@ -38,7 +38,7 @@
 //	imageOperations,                 what a request intends
 //	snapshotOperations
 //	operations.run     operation.go  its turn: one at a time, a bounded line waits
-//	replica.Check                    decides, and gives the versions; the owner may object (objections.go)
+//	store.Check                    decides, and gives the versions; the owner may object (objections.go)
 //	OperationStarted                 logged and safe
 //	work                             flatten copies, others have their turn meanwhile,
 //	                                 and Check decides again; the others have none
@@ -80,7 +80,7 @@
 //
 // All of these are operations. A worker reads its job from the replica, never from a request, so a
 // new life needs no recovery for it. States and verbs are in events/jobstate.go. Which restore points
-// come and go is decided in package holder.
+// come and go is decided in package host.
 //
 // # Gateways and programs
 //
@@ -171,7 +171,7 @@
 //     when it claims a tag: fenced. The agent finds the same in INSTANCES, lets go of
 //     everything, and comes back as a new incarnation.
 //   - A disk or the log is nearly full: writes wait before they have a place in the log, at
-//     most Timeouts.Full, and then get ENOSPC. Discards and removals pass them (package space).
+//     most Timeouts.Full, and then get ENOSPC. Discards and removals pass them (package diskspace).
 //   - Append finds the log full all the same: the batch waits while the log is trimmed, at
 //     most Timeouts.Full; then its writes and all that wait get ENOSPC, their positions are free
 //     again, and the directory goes on: reads and followers are served. An operation that
@@ -180,7 +180,7 @@
 //     directory fails, and does not open again over such a log; listeners are told.
 //   - Append is not answered: the log is asked whether it holds the batch (package bus). A single
 //     server that stays silent fails the directory; a replicated log is waited for.
-//   - Sync, apply or checkpoint fails: the directory fails; see package tail.
+//   - Sync, apply or checkpoint fails: the directory fails; see package applier.
 //   - A close that cannot make safe what was taken returns that error. So does one that comes
 //     before a directory which failed by itself was opened again. With several masters a release
 //     succeeds all the same, and in bounded time.

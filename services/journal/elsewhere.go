@@ -9,14 +9,14 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/holder"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
 )
 
 // elsewhere is what the [watch] has seen of a directory at other sites, by their UUIDs. It outlasts the
 // directory's lives.
 type elsewhere struct {
-	dir *holder.Directory
+	dir *host.Directory
 
 	mu sync.Mutex
 	// splits are the split brains that were seen.
@@ -29,7 +29,7 @@ type elsewhere struct {
 	fullDisks map[string]string
 }
 
-func newElsewhere(dir *holder.Directory) *elsewhere {
+func newElsewhere(dir *host.Directory) *elsewhere {
 	return &elsewhere{
 		dir:       dir,
 		splits:    map[string]*api.Split{},
@@ -49,7 +49,7 @@ func (e *elsewhere) setSplit(ctx context.Context, peer events.PeerAdded, split *
 	switch {
 	case was == nil && split != nil:
 		e.dir.Log.Error("split brain", "site", split.Peer, "parted", split.Common.String())
-		e.dir.NoteAt(peer.Site, events.Diverged, events.Mark{Position: split.Common}, holder.Summary(split))
+		e.dir.NoteAt(peer.Site, events.Diverged, events.Mark{Position: split.Common}, host.Summary(split))
 	case was != nil && split == nil:
 		e.dir.Log.Info("the split brain is resolved", "site", was.Peer)
 		e.dir.NoteWith(peer.Site, events.Reunited, "")

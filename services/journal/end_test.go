@@ -6,10 +6,10 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 // Whatever comes when the directory is closed, or another writer has it, is refused and changes

@@ -10,10 +10,10 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/stream/bus"
 )
 
 var errBroken = errors.New("broken on purpose")

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/holder"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
 	"tidemark/internal/nbd"
 )
 
@@ -73,7 +73,7 @@ func (s *Service) expects(pool string) bool {
 // exports keeps a client waiting that may have come a moment before its directory: it would be given the read-only
 // export of the copy that is about to be the owner's, or be told that there is none.
 type exports struct {
-	holder.Exports[*directory]
+	host.Exports[*directory]
 	service *Service
 }
 
@@ -81,7 +81,7 @@ type exports struct {
 func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 	image, err := events.ParseImage(name)
 	for until := time.Now().Add(e.service.deps.Timeouts.Acquire); err == nil && time.Now().Before(until); {
-		if !e.service.expects(image.Pool) || e.holds(image.DirectoryName) || !beat.Sleep(ctx, gateLook) {
+		if !e.service.expects(image.Pool) || e.holds(image.DirectoryName) || !wait.Sleep(ctx, gateLook) {
 			break
 		}
 	}

@@ -4,22 +4,22 @@ import (
 	"context"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
 	"tidemark/internal/nbd"
-	"tidemark/internal/replica"
+	"tidemark/internal/store"
 )
 
 // Exports returns the images of the directories that this node owns.
 func (s *Service) Exports() nbd.Exports {
-	return exports{holder.Exports[*directory]{Held: s.directories.All}, s}
+	return exports{host.Exports[*directory]{Held: s.directories.All}, s}
 }
 
-// Directory implements [holder.Held].
-func (d *directory) Directory() *holder.Directory { return d.dir }
+// Directory implements [host.Held].
+func (d *directory) Directory() *host.Directory { return d.dir }
 
-// Served implements [holder.Held].
-func (d *directory) Served() (*replica.Replica, error) {
+// Served implements [host.Held].
+func (d *directory) Served() (*store.Replica, error) {
 	l, err := d.current()
 	if err != nil {
 		return nil, err
@@ -27,8 +27,8 @@ func (d *directory) Served() (*replica.Replica, error) {
 	return l.Replica, nil
 }
 
-// Kept implements [holder.Held].
-func (d *directory) Kept() *holder.Conflicts {
+// Kept implements [host.Held].
+func (d *directory) Kept() *host.Conflicts {
 	l, err := d.current()
 	if err != nil {
 		return nil
@@ -36,7 +36,7 @@ func (d *directory) Kept() *holder.Conflicts {
 	return l.Conflicts
 }
 
-// Export implements [holder.Held].
+// Export implements [host.Held].
 func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Device, error) {
 	l, err := d.opening(ctx)
 	if err != nil {
@@ -95,13 +95,13 @@ func (d *directory) opening(ctx context.Context) (*life, error) {
 	return d.current()
 }
 
-func (l *life) openSnapshot(ctx context.Context, image *replica.Image, name events.ImageName) (nbd.Device, error) {
+func (l *life) openSnapshot(ctx context.Context, image *store.Image, name events.ImageName) (nbd.Device, error) {
 	snapshot, ok := image.Snapshot(name.Snapshot)
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no snapshot %q", name)
 	}
 	closed := l.directory.sessions.add(sessionKey{image: image.ID(), snapshot: snapshot.ID(), readOnly: true, client: nbd.Client(ctx)})
-	e, err := holder.OpenReadOnly(l.Replica, name, l.Ended(), closed)
+	e, err := host.OpenReadOnly(l.Replica, name, l.Ended(), closed)
 	if err != nil {
 		closed()
 	}

@@ -5,12 +5,12 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/tail"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 func logEnd(t *testing.T, at *sitetest.Site, d *directory) uint64 {
@@ -33,7 +33,7 @@ func TestFencedOwner(t *testing.T) {
 	write(t, dev, pattern(2, 4096), 4096, true) // until the next owner claims a tag this is no harm
 	d.life.Tail.Hurry()
 	sitetest.Eventually(t, "the owner is fenced", func() bool { state, _ := d.condition(); return state == Fenced })
-	if _, err := d.condition(); !errors.Is(err, tail.ErrFenced) || fault.CodeOf(err) != fault.Fenced {
+	if _, err := d.condition(); !errors.Is(err, applier.ErrFenced) || fault.CodeOf(err) != fault.Fenced {
 		t.Errorf("it says %v", err)
 	}
 	if err := <-later(t, dev, pattern(3, 4096), 8192, false); err == nil {
@@ -47,7 +47,7 @@ func TestFencedOwner(t *testing.T) {
 		t.Errorf("acquired in a fenced epoch: %v", err)
 	}
 	_, _, err := s.Release(t.Context(), &events.ReleaseRequested{Assignment: r.Assignment, Pool: "vms", Path: "/prod", Demote: true})
-	if !errors.Is(err, tail.ErrFenced) {
+	if !errors.Is(err, applier.ErrFenced) {
 		t.Errorf("demoted in a fenced epoch: %v", err)
 	}
 	if now := logEnd(t, at, d); now != end {
@@ -73,10 +73,10 @@ func TestFencedBeforeItClaims(t *testing.T) {
 	overtake(t, at, d)                                                       // the successor's claim
 	end := logEnd(t, at, d)
 	at.Fence(t, d.dir.ID, 1)
-	if err := d.life.claimPatiently(t.Context(), events.TagOpened, nil); !errors.Is(err, tail.ErrFenced) {
+	if err := d.life.claimPatiently(t.Context(), events.TagOpened, nil); !errors.Is(err, applier.ErrFenced) {
 		t.Errorf("the claim ended with %v", err)
 	}
-	if err := d.life.claimTag(t.Context(), events.TagOpened); !errors.Is(err, tail.ErrFenced) && !errors.Is(err, bus.ErrOvertaken) {
+	if err := d.life.claimTag(t.Context(), events.TagOpened); !errors.Is(err, applier.ErrFenced) && !errors.Is(err, bus.ErrOvertaken) {
 		t.Errorf("the claim ended with %v", err)
 	}
 	if now := logEnd(t, at, d); now != end {
@@ -95,7 +95,7 @@ func TestReplacedCopyIsNoOwners(t *testing.T) {
 
 	other := *at
 	other.Node.Name, other.Node.Data = "n2", t.TempDir()
-	fresh, err := replica.Create(vfs.OS(), replica.Beside(other.Node.ReplicaDir(d.dir.ID)), replica.Identity{Directory: d.dir.ID, Name: d.dir.Name})
+	fresh, err := store.Create(vfs.OS(), store.Beside(other.Node.ReplicaDir(d.dir.ID)), store.Identity{Directory: d.dir.ID, Name: d.dir.Name})
 	wantNil(t, err)
 	wantNil(t, fresh.TakePlace(1, ""))
 	wantNil(t, fresh.Close())

@@ -5,22 +5,22 @@ import (
 	"errors"
 	"slices"
 
-	"tidemark/internal/api"
-	"tidemark/internal/front"
-	"tidemark/internal/front/ring"
-	"tidemark/internal/replica"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/frontlog"
+	"tidemark/internal/stream/frontlog/ring"
 )
 
 // frontLog is that of a life. The writer of local images has nil.
 type frontLog struct {
-	*front.Log
+	*frontlog.Log
 	life *life
 }
 
 func newFrontLog(l *life) *frontLog {
-	return &frontLog{life: l, Log: front.New(front.Config{
+	return &frontLog{life: l, Log: frontlog.New(frontlog.Config{
 		Site: l.directory.service.fronts, Journal: l.Journal, Logger: l.Dir.Log, WhenSafe: l.Tail.WhenSafe,
-		Name: func(number uint64) error { return replica.NameFrontLog(l.Replica, number) },
+		Name: func(number uint64) error { return store.NameFrontLog(l.Replica, number) },
 	})}
 }
 
@@ -44,7 +44,7 @@ func (f *frontLog) drain(ctx context.Context) error {
 
 func (f *frontLog) describe() *api.FrontLog {
 	counts, inUse := f.Counts()
-	mode := front.Off
+	mode := frontlog.Off
 	if f.applies() {
 		mode = f.life.directory.service.fronts.Mode()
 	}
@@ -71,7 +71,7 @@ func (s *Service) rings() *ring.Folder { return ring.In(s.deps.FS, s.deps.Node.N
 
 // frontSettled returns [ring.ErrLost] if a copy names a ring of which its journal may lack something.
 func (s *Service) frontSettled(c closed) error {
-	number, err := replica.FrontLog(c.replica)
+	number, err := store.FrontLog(c.replica)
 	if err != nil || number == 0 {
 		return err
 	}
@@ -80,7 +80,7 @@ func (s *Service) frontSettled(c closed) error {
 
 // forgetFront has a copy name no ring any more.
 func (s *Service) forgetFront(c closed) error {
-	if err := replica.NameFrontLog(c.replica, 0); err != nil {
+	if err := store.NameFrontLog(c.replica, 0); err != nil {
 		return err
 	}
 	return s.rings().DropReceipt(c.log.Name())

@@ -11,13 +11,13 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/front"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/space"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/frontlog"
 )
 
 // shutLog is disks on which no append to a log finds room while shut is set, although that seemed certain.
@@ -26,9 +26,9 @@ type shutLog struct {
 	shut *atomic.Bool
 }
 
-func (s shutLog) CheckLog(u space.Use) error {
-	if u == space.Recovery && s.shut.Load() {
-		return &space.FullError{Where: "the test", Says: "is shut"}
+func (s shutLog) CheckLog(u diskspace.Use) error {
+	if u == diskspace.Recovery && s.shut.Load() {
+		return &diskspace.FullError{Where: "the test", Says: "is shut"}
 	}
 	return nil
 }
@@ -49,7 +49,7 @@ func answerEarly(t *testing.T) answering {
 	at := sitetest.Start(t, "east")
 	a := answering{at: at, free: at.Bus, shut: new(atomic.Bool), last: pattern(7, 4096)}
 	withSpace(t, at, shutLog{func() error { return nil }, a.shut}, nil)
-	s, _ := with(t, at, func(deps *Deps) { deps.FrontLog, deps.Rings = front.Answers, at.Server.Rings() })
+	s, _ := with(t, at, func(deps *Deps) { deps.FrontLog, deps.Rings = frontlog.Answers, at.Server.Rings() })
 	t.Cleanup(func() { a.shut.Store(false) })
 	a.d = acquire(t, s)
 	create(t, a.d, "disk0", 1<<20)
@@ -77,7 +77,7 @@ func TestWritersShareTheTurn(t *testing.T) {
 	const sessions, writes = 4, 200
 	at := sitetest.Start(t, "east")
 	withSpace(t, at, &fickleSpace{guardedSpace: func() error { return nil }}, nil)
-	fronted := func(deps *Deps) { deps.FrontLog, deps.Rings = front.Answers, at.Server.Rings() }
+	fronted := func(deps *Deps) { deps.FrontLog, deps.Rings = frontlog.Answers, at.Server.Rings() }
 	s, stop := with(t, at, fronted)
 	d := acquire(t, s)
 	create(t, d, "disk0", 1<<20)
@@ -110,9 +110,9 @@ type fickleSpace struct {
 	asked atomic.Int64
 }
 
-func (f *fickleSpace) Check(u space.Use) error {
-	if u == space.Data && f.asked.Add(1)%41 == 0 {
-		return &space.FullError{Where: "the test", Says: "is fickle"}
+func (f *fickleSpace) Check(u diskspace.Use) error {
+	if u == diskspace.Data && f.asked.Add(1)%41 == 0 {
+		return &diskspace.FullError{Where: "the test", Says: "is fickle"}
 	}
 	return nil
 }
@@ -189,7 +189,7 @@ func TestAnsweredWritePassesTheLimit(t *testing.T) {
 	wantNil(t, err)
 	a.shut.Store(false)
 	wantNil(t, a.d.life.Tail.Drain(t.Context()), a.d.life.front.close())
-	if number, err := replica.FrontLog(a.d.life.Replica); number != 0 || err != nil {
+	if number, err := store.FrontLog(a.d.life.Replica); number != 0 || err != nil {
 		t.Errorf("the copy names ring %d after it was closed: %v", number, err)
 	}
 }

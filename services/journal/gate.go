@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 )
 
 // gateLook is how often those who wait at a gate look whether it has opened.
@@ -61,7 +61,7 @@ func (g *gate) whileHeard(ctx context.Context) (_ context.Context, stop func()) 
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
-		for beat.Sleep(ctx, gateLook) {
+		for wait.Sleep(ctx, gateLook) {
 			if err := g.logRefusal(); err != nil {
 				cancel(fault.New(fault.NoQuorum, "%w; what was begun goes on when it is back", err))
 			}
@@ -71,18 +71,18 @@ func (g *gate) whileHeard(ctx context.Context) (_ context.Context, stop func()) 
 }
 
 // pass returns when a change of a use may be given a place in the log, or why it is refused.
-func (w *writer) pass(ctx context.Context, u space.Use) error {
+func (w *writer) pass(ctx context.Context, u diskspace.Use) error {
 	g := &w.gate
 	for g.shut() {
 		masters, log := g.masters.Load(), g.log.Load()
 		// Copies fill alike. Where that has cost the quorum, only what makes room brings it back.
-		if log == nil && u == space.Release && space.FullDisk(w.log.Room(space.Again, 0)) != "" {
+		if log == nil && u == diskspace.Release && diskspace.FullDisk(w.log.Room(diskspace.Again, 0)) != "" {
 			return nil
 		}
 		if err := cmp.Or(w.failed(), log.after(g.timeouts.Quorum), masters.after(g.timeouts.Quorum)); err != nil {
 			return err
 		}
-		if !beat.Sleep(ctx, gateLook) {
+		if !wait.Sleep(ctx, gateLook) {
 			return ctx.Err()
 		}
 	}
@@ -100,7 +100,7 @@ func (o *operations) awaitQuorum(ctx context.Context) {
 		w.resume()
 		return w.tail.Drain(ctx)
 	}
-	for beat.Sleep(ctx, fullRetryTime) && w.open() {
+	for wait.Sleep(ctx, fullRetryTime) && w.open() {
 		if !w.gate.shut() && o.alone(ctx, decided) == nil {
 			return
 		}

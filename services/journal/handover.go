@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // handOver ends a directory that another master can open, in bounded time and without an error: what was
@@ -25,7 +25,7 @@ func (s *Service) handOver(d *directory) {
 		}
 	} else if l := d.health.open.Load(); l != nil {
 		l.end()
-		tail.Monitor{Tail: l.Tail}.Abandon(errClosed)
+		applier.Monitor{Tail: l.Tail}.Abandon(errClosed)
 	}
 }
 
@@ -42,7 +42,7 @@ func (l *life) checkpointed(ctx context.Context, mark events.Mark) error {
 // staleRetryTime is the pause before a replicated log is asked again whose answer may have been an old one.
 const staleRetryTime = 100 * time.Millisecond
 
-// catchUp is [holder.Copy.CatchUp] that does not believe at once that a replicated log has lost its tail: a server
+// catchUp is [host.Copy.CatchUp] that does not believe at once that a replicated log has lost its tail: a server
 // that lags, or was cut off, answers with the past.
 func (l *life) catchUp(ctx context.Context) error {
 	if err := l.front.settle(); err != nil {
@@ -51,11 +51,11 @@ func (l *life) catchUp(ctx context.Context) error {
 	s := l.directory.service
 	for began := time.Now(); ; {
 		err := l.CatchUp(ctx)
-		stale := errors.Is(err, tail.ErrLostTail) || errors.Is(err, bus.ErrNotFound)
+		stale := errors.Is(err, applier.ErrLostTail) || errors.Is(err, bus.ErrNotFound)
 		if !stale || !s.replicated() || time.Since(began) >= s.deps.Timeouts.StaleLeader {
 			return err
 		}
-		if !beat.Sleep(ctx, staleRetryTime) {
+		if !wait.Sleep(ctx, staleRetryTime) {
 			return ctx.Err()
 		}
 	}
@@ -74,7 +74,7 @@ func (l *life) readOn(ctx context.Context, reason events.TagReason, refused erro
 			return l.mayClaim(reason)
 		case time.Since(began) >= l.timeouts().StaleLeader:
 			return refused
-		case !beat.Sleep(ctx, staleRetryTime):
+		case !wait.Sleep(ctx, staleRetryTime):
 			return ctx.Err()
 		}
 	}

@@ -7,13 +7,13 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/lookalike"
-	"tidemark/internal/replica"
-	"tidemark/internal/space"
+	"tidemark/internal/base/confusable"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
 )
 
 // Bounds of an image.
@@ -26,14 +26,14 @@ const (
 // CheckCreation reports whether an image can be created so in a directory with room for it.
 // The error has the code [fault.Usage].
 func CheckCreation(r api.ImageCreateRequest) error {
-	return checkImage(r.Image, r.Size, cmp.Or(r.ObjectSize, replica.ObjectSizeDefault))
+	return checkImage(r.Image, r.Size, cmp.Or(r.ObjectSize, store.ObjectSizeDefault))
 }
 
 func checkImage(name string, size, objectSize uint64) error {
 	if err := checkName(name); err != nil {
 		return err
 	}
-	if err := replica.CheckImage(size, objectSize); err != nil {
+	if err := store.CheckImage(size, objectSize); err != nil {
 		return err
 	}
 	return checkSize(size)
@@ -53,7 +53,7 @@ func checkSize(size uint64) error {
 	return nil
 }
 
-func imageOf(r *replica.Replica, name string) (*replica.Image, error) {
+func imageOf(r *store.Replica, name string) (*store.Image, error) {
 	image, ok := r.Lookup(name)
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no image %q", name)
@@ -63,11 +63,11 @@ func imageOf(r *replica.Replica, name string) (*replica.Image, error) {
 
 // distinctImage refuses a new name of an image that looks like another's. Those of the image itself are
 // not looked at: it may be given its name in other characters.
-func distinctImage(r *replica.Replica, name string, of events.ImageID) error {
-	if image, ok := r.Lookup(name); ok && holder.NameOf(image, name) != name {
+func distinctImage(r *store.Replica, name string, of events.ImageID) error {
+	if image, ok := r.Lookup(name); ok && host.NameOf(image, name) != name {
 		return fault.New(fault.Exists, "%s is the UUID of image %q", name, image.Name())
 	}
-	return lookalike.Check(name, func(yield func(string) bool) {
+	return confusable.Check(name, func(yield func(string) bool) {
 		for _, info := range r.Images() {
 			if info.ID == of {
 				continue
@@ -82,7 +82,7 @@ func distinctImage(r *replica.Replica, name string, of events.ImageID) error {
 }
 
 // roomForImage refuses an image more than a directory holds.
-func roomForImage(r *replica.Replica) error {
+func roomForImage(r *store.Replica) error {
 	if len(r.Images()) >= imagesInDirectory {
 		return fault.New(fault.NoSpace, "the directory holds %d images, the most it can", imagesInDirectory)
 	}
@@ -90,7 +90,7 @@ func roomForImage(r *replica.Replica) error {
 }
 
 // roomForName is [roomForImage] for one with a new name.
-func roomForName(r *replica.Replica, name string) error {
+func roomForName(r *store.Replica, name string) error {
 	if err := distinctImage(r, name, 0); err != nil {
 		return err
 	}
@@ -99,8 +99,8 @@ func roomForName(r *replica.Replica, name string) error {
 
 // imageOperations makes operations of the requests that change images.
 type imageOperations struct {
-	replica    *replica.Replica
-	conflicts  *holder.Conflicts
+	replica    *store.Replica
+	conflicts  *host.Conflicts
 	operations *operations
 	writer     *writer
 	local      *localImages
@@ -110,7 +110,7 @@ type imageOperations struct {
 
 func (o *imageOperations) create(ctx context.Context, r api.ImageCreateRequest) error {
 	if r.ObjectSize == 0 {
-		r.ObjectSize = replica.ObjectSizeDefault
+		r.ObjectSize = store.ObjectSizeDefault
 	}
 	if err := checkImage(r.Image, r.Size, r.ObjectSize); err != nil {
 		return err
@@ -125,7 +125,7 @@ func (o *imageOperations) clone(ctx context.Context, r api.ImageCloneRequest) er
 	if err := checkName(r.NewName); err != nil {
 		return err
 	}
-	_, err := o.operations.onImage(ctx, operation{isolation: sharing, callsIn: imageNamed(o.replica, r.Image)}, r.Image, func(parent *replica.Image) (events.Event, error) {
+	_, err := o.operations.onImage(ctx, operation{isolation: sharing, callsIn: imageNamed(o.replica, r.Image)}, r.Image, func(parent *store.Image) (events.Event, error) {
 		snapshot, err := snapshotOf(parent, r.Snapshot)
 		if err != nil {
 			return nil, err
@@ -140,7 +140,7 @@ func (o *imageOperations) resize(ctx context.Context, r api.ImageResizeRequest) 
 		return err
 	}
 	op := operation{isolation: excluding, destroys: r.AllowShrink, frees: r.AllowShrink}
-	_, err := o.operations.onImage(ctx, op, r.Image, func(image *replica.Image) (events.Event, error) {
+	_, err := o.operations.onImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
 		if r.Size < image.Size() && !r.AllowShrink {
 			return nil, fault.New(fault.Busy,
 				"image %q would shrink from %d to %d bytes and lose what lies beyond; say --allow-shrink to do so",
@@ -158,9 +158,9 @@ func (o *imageOperations) remove(ctx context.Context, r api.ImageRequest) error 
 		return o.conflicts.Remove(r.Image) // it is of no history
 	}
 	op := operation{isolation: excluding, destroys: true, frees: true}
-	_, err := o.operations.onImage(ctx, op, r.Image, func(image *replica.Image) (events.Event, error) {
+	_, err := o.operations.onImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
 		if len(image.Names()) > 1 {
-			if holder.NameOf(image, r.Image) != r.Image {
+			if host.NameOf(image, r.Image) != r.Image {
 				return nil, fault.New(fault.Usage, "image %s has the names %q: remove each", r.Image, image.Names())
 			}
 			return events.ImageUnlinked{Image: image.ID(), Name: r.Image}, nil
@@ -174,8 +174,8 @@ func (o *imageOperations) rename(ctx context.Context, r api.ImageNameRequest) er
 	if err := checkName(r.NewName); err != nil {
 		return err
 	}
-	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *replica.Image) (events.Event, error) {
-		return events.ImageRenamed{Image: image.ID(), From: holder.NameOf(image, r.Image), To: r.NewName}, distinctImage(o.replica, r.NewName, image.ID())
+	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *store.Image) (events.Event, error) {
+		return events.ImageRenamed{Image: image.ID(), From: host.NameOf(image, r.Image), To: r.NewName}, distinctImage(o.replica, r.NewName, image.ID())
 	})
 	return err
 }
@@ -184,7 +184,7 @@ func (o *imageOperations) link(ctx context.Context, r api.ImageNameRequest) erro
 	if err := checkName(r.NewName); err != nil {
 		return err
 	}
-	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *replica.Image) (events.Event, error) {
+	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.ImageLinked{Image: image.ID(), Name: r.NewName}, distinctImage(o.replica, r.NewName, 0)
 	})
 	return err
@@ -206,13 +206,13 @@ func (o *imageOperations) flatten(ctx context.Context, r api.ImageRequest, tell 
 		}()
 		total := uint64(0)
 		for {
-			if err := o.jobs.awaitRoom(ctx, replica.StepBytes, context.Context.Err); err != nil {
+			if err := o.jobs.awaitRoom(ctx, store.StepBytes, context.Context.Err); err != nil {
 				return err
 			}
-			if err := o.writer.awaitRoom(ctx, space.Data); err != nil {
+			if err := o.writer.awaitRoom(ctx, diskspace.Data); err != nil {
 				return err
 			}
-			o.bus.Wrote(replica.StepBytes)
+			o.bus.Wrote(store.StepBytes)
 			left, err := o.replica.Compactor().Pull(ctx, id)
 			if fault.CodeOf(err) == fault.NotReady {
 				return nil // a follower copies the layers: compaction goes on when it has
@@ -224,7 +224,7 @@ func (o *imageOperations) flatten(ctx context.Context, r api.ImageRequest, tell 
 			tell(api.Progress{Objects: total - left, ObjectsTotal: total})
 		}
 	}}
-	_, err := o.operations.onImage(ctx, op, r.Image, func(image *replica.Image) (events.Event, error) {
+	_, err := o.operations.onImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
 		id = image.ID()
 		return events.ImageFlattened{Image: id}, nil
 	})
@@ -238,21 +238,21 @@ func (o *imageOperations) changeFeature(ctx context.Context, r api.ImageFeatureR
 	if !slices.Contains(events.Features(), r.Feature) {
 		return fault.New(fault.Usage, "there is no feature %q; there are %s", r.Feature, strings.Join(events.Features(), ", "))
 	}
-	_, err := o.operations.onImage(ctx, operation{isolation: excluding, callsIn: imageNamed(o.replica, r.Image)}, r.Image, func(image *replica.Image) (events.Event, error) {
+	_, err := o.operations.onImage(ctx, operation{isolation: excluding, callsIn: imageNamed(o.replica, r.Image)}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.FeatureChanged{Image: image.ID(), Feature: r.Feature, Enabled: r.Enabled}, nil
 	})
 	return err
 }
 
 func (o *imageOperations) setMetadata(ctx context.Context, r api.MetadataRequest) error {
-	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *replica.Image) (events.Event, error) {
+	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.MetadataSet{Image: image.ID(), Key: r.Key, Value: r.Value}, nil
 	})
 	return err
 }
 
 func (o *imageOperations) unsetMetadata(ctx context.Context, r api.MetadataRequest) error {
-	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *replica.Image) (events.Event, error) {
+	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.MetadataRemoved{Image: image.ID(), Key: r.Key}, nil
 	})
 	return err

@@ -6,10 +6,10 @@ import (
 	"sync/atomic"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/clienttable"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/store"
 )
 
 // importing is one request to execute events again that a journal once held.
@@ -109,7 +109,7 @@ func (i *importing) change(ctx context.Context, result *importResult, name strin
 	image, err := imageOf(i.life.Replica, name)
 	if err == nil {
 		// A client that has the right to write counts on there being no other writer.
-		writers := replica.Table(i.life.Replica).Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= events.Writing })
+		writers := store.Table(i.life.Replica).Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= events.Writing })
 		if err = i.life.local.inHistory(image); len(writers) > 0 {
 			err = errHeld(i.life.Copy, writers[0], "writes to %s")
 		}
@@ -139,7 +139,7 @@ func (i *importing) change(ctx context.Context, result *importResult, name strin
 }
 
 // matches compares with everything before in the log.
-func (i *importing) matches(image *replica.Image, e events.CompareWritten) bool {
+func (i *importing) matches(image *store.Image, e events.CompareWritten) bool {
 	i.logging.Wait()
 	return compare(image, e.Offset, e.Compare) == nil
 }

@@ -6,11 +6,11 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
 )
 
 // exported makes of a log what an export of it holds, as the command line does: changes
@@ -126,7 +126,7 @@ func TestImportMakesTheImageWhatItWas(t *testing.T) {
 func TestImportGoesAheadOfWaitingWriters(t *testing.T) {
 	t.Parallel()
 	at, _, d, _ := owning(t, 8<<20)
-	wantNil(t, d.life.Tail.Room(t.Context(), tail.UnappliedBytesMax))
+	wantNil(t, d.life.Tail.Room(t.Context(), applier.UnappliedBytesMax))
 	reply := must[api.JournalImportReply](t, at, d, api.JournalImport, api.JournalImportRequest{Entries: []api.ImportEntry{
 		importOf(api.ImportEntry{Image: "disk0"}, events.Written{Image: 1, Data: []byte("abc")}),
 	}})
@@ -165,7 +165,7 @@ func TestImportIgnores(t *testing.T) {
 		{"flatten", importOf(on, events.ImageFlattened{}), ""},
 		{"metadata remove", importOf(on, events.MetadataRemoved{Key: "none"}), ""},
 		{"snapshot limit", importOf(on, events.SnapshotLimitChanged{Limit: 1}), ""},
-		{"create", importOf(on, events.ImageCreated{Name: "disk0", Size: 8 << 20, ObjectSize: replica.ObjectSizeDefault}), ""},
+		{"create", importOf(on, events.ImageCreated{Name: "disk0", Size: 8 << 20, ObjectSize: store.ObjectSizeDefault}), ""},
 		{"remove", importOf(api.ImportEntry{Image: "none"}, events.ImageRemoved{}), ""},
 		{"compare and write", importOf(on, events.CompareWritten{Compare: []byte("never there"), Data: []byte("new content")}), ""},
 		{"write behind the end", importOf(on, events.Written{Offset: 8 << 20, Data: []byte{1}}), ""},
@@ -183,7 +183,7 @@ func TestImportIgnores(t *testing.T) {
 		{"a range that wraps", importOf(on, events.Discarded{Offset: 5, Length: 1<<64 - 1}), fault.Corrupt},
 		{"a pattern of nothing", importOf(on, events.PatternWritten{Length: 1 << 20}), fault.Corrupt},
 		{"a comparison with less", importOf(on, events.CompareWritten{Compare: []byte("a"), Data: []byte("ab")}), fault.Corrupt},
-		{"a name with a slash", importOf(on, events.ImageCreated{Name: "a/b", Size: 8 << 20, ObjectSize: replica.ObjectSizeDefault}), fault.Usage},
+		{"a name with a slash", importOf(on, events.ImageCreated{Name: "a/b", Size: 8 << 20, ObjectSize: store.ObjectSizeDefault}), fault.Usage},
 		{"snapshots of other images", importOf(api.ImportEntry{Images: []string{"disk0", "clone"}}, events.SnapshotsCreated{Name: "x", First: 1, Images: []events.ImageID{9}}), fault.Corrupt},
 	} {
 		t.Run(c.name, func(t *testing.T) {

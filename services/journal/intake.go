@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 )
 
 // fullTold is how long changes may wait for room before that is told: a checkpoint and a trim
@@ -22,7 +22,7 @@ const fullTold = time.Second
 type intake struct {
 	mu sync.Mutex
 	// since is from when on changes of a use are kept out; zero: they are let in.
-	since [space.Recovery + 1]time.Time
+	since [diskspace.Recovery + 1]time.Time
 	// largest is how many bytes a change had at most that was kept out since there was room.
 	largest int
 	// kept is signalled when changes begin to be kept out.
@@ -30,11 +30,11 @@ type intake struct {
 }
 
 // use says what room a change wants.
-func (c *change) use() space.Use {
+func (c *change) use() diskspace.Use {
 	if _, frees := c.event.(events.Discarded); frees {
-		return space.Release
+		return diskspace.Release
 	}
-	return space.Data
+	return diskspace.Data
 }
 
 // growth returns by how much a change may have files grow beside its data.
@@ -48,7 +48,7 @@ func (w *writer) giveBack(n, grows int) {
 
 // letIn returns when there is a quorum, and room for n more bytes, and for files that grow by others beside
 // them, and promises it. memory promises that of the tail.
-func (w *writer) letIn(ctx context.Context, u space.Use, n, grows int, memory func(context.Context, int) error) error {
+func (w *writer) letIn(ctx context.Context, u diskspace.Use, n, grows int, memory func(context.Context, int) error) error {
 	came := w.now()
 	for {
 		if err := w.pass(ctx, u); err != nil {
@@ -71,27 +71,27 @@ func (w *writer) letIn(ctx context.Context, u space.Use, n, grows int, memory fu
 }
 
 // awaitRoom is letIn for what is small.
-func (w *writer) awaitRoom(ctx context.Context, u space.Use) error {
+func (w *writer) awaitRoom(ctx context.Context, u diskspace.Use) error {
 	return w.letIn(ctx, u, 0, 0, func(context.Context, int) error { return nil })
 }
 
 // roomFor notes that there is room for a use, and so for those that need less free space.
-func (w *writer) roomFor(u space.Use) {
+func (w *writer) roomFor(u diskspace.Use) {
 	w.intake.mu.Lock()
 	was := w.intake.since[u]
 	clear(w.intake.since[u:])
-	if u == space.Data {
+	if u == diskspace.Data {
 		w.intake.largest = 0
 	}
 	w.intake.mu.Unlock()
-	if u == space.Data && !was.IsZero() {
+	if u == diskspace.Data && !was.IsZero() {
 		w.full(nil)
 	}
 }
 
 // keepOut has a change of n bytes that came at a moment wait a little for room, or returns an
 // error when that has been in vain for too long: there may be room for others, which are smaller.
-func (w *writer) keepOut(ctx context.Context, u space.Use, n int, came time.Time, full error) error {
+func (w *writer) keepOut(ctx context.Context, u diskspace.Use, n int, came time.Time, full error) error {
 	if err := w.failed(); err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (w *writer) keepOut(ctx context.Context, u space.Use, n int, came time.Time
 	if waited >= min(fullTold, most) {
 		w.full(full)
 		// Room may have returned since. Only the end of a shortage for data takes the report back.
-		w.intake.keep(space.Data, n, now)
+		w.intake.keep(diskspace.Data, n, now)
 	}
 	if waited >= most {
 		return fault.New(fault.NoSpace, "there is no room: %w", full)
@@ -120,18 +120,18 @@ func (w *writer) keepOut(ctx context.Context, u space.Use, n int, came time.Time
 
 // now returns what room is to be asked for by a change of a use: more, once that was refused, or
 // it would be refused again after the next one.
-func (i *intake) now(u space.Use) space.Use {
+func (i *intake) now(u diskspace.Use) diskspace.Use {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if u == space.Data && !i.since[u].IsZero() {
-		return space.Again
+	if u == diskspace.Data && !i.since[u].IsZero() {
+		return diskspace.Again
 	}
 	return u
 }
 
 // keep notes that a change of n bytes is kept out, and returns since when those of its use have
 // been.
-func (i *intake) keep(u space.Use, n int, now time.Time) time.Time {
+func (i *intake) keep(u diskspace.Use, n int, now time.Time) time.Time {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.largest = max(i.largest, n)
@@ -151,7 +151,7 @@ func (w *writer) fits(ctx context.Context) bool {
 		return false
 	}
 	defer w.tail.Return(n)
-	return w.log.Room(space.Again, w.tail.Promised()) == nil
+	return w.log.Room(diskspace.Again, w.tail.Promised()) == nil
 }
 
 // watchRoom notices that there is room again, also when nobody asks for any, until ctx ends.
@@ -163,8 +163,8 @@ func (w *writer) watchRoom(ctx context.Context) error {
 			return nil
 		}
 		for !w.fits(ctx) && ctx.Err() == nil {
-			beat.Sleep(ctx, fullRetryTime)
+			wait.Sleep(ctx, fullRetryTime)
 		}
-		w.roomFor(space.Data)
+		w.roomFor(diskspace.Data)
 	}
 }

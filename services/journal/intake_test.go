@@ -8,19 +8,19 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/space"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 // disk is one of 960 MiB, whose free MiB a test sets: it has a reserve of 48.
 type disk struct{ free atomic.Uint64 }
 
-func (d *disk) space() *space.Disks {
-	return space.WatchBy(func(string) (free, total uint64, err error) { return d.free.Load() << 20, 960 << 20, nil }, "/the/disk")
+func (d *disk) space() *diskspace.Disks {
+	return diskspace.WatchBy(func(string) (free, total uint64, err error) { return d.free.Load() << 20, 960 << 20, nil }, "/the/disk")
 }
 
 // discard makes a range of a device free.
@@ -47,7 +47,7 @@ func TestFullDiskTakesWhatMakesRoom(t *testing.T) {
 	dev, other := open(t, s, "vms/prod/disk0"), open(t, s, "vms/prod/disk0")
 
 	disk.free.Store(30)
-	sitetest.Eventually(t, "it is looked at", func() bool { return d.life.Journal.Room(space.Data, 0) != nil })
+	sitetest.Eventually(t, "it is looked at", func() bool { return d.life.Journal.Room(diskspace.Data, 0) != nil })
 	waiting := make(chan error, 1)
 	go func() { waiting <- <-later(t, other, pattern(2, 4096), 4096, false) }()
 	sitetest.Eventually(t, "the disk is named", func() bool {
@@ -103,7 +103,7 @@ func TestFullDiskRefusesCompareAndWrite(t *testing.T) {
 	request := api.ImageCompareRequest{Image: "disk0", Compare: make([]byte, 512), Data: pattern(1, 512)}
 
 	disk.free.Store(30)
-	sitetest.Eventually(t, "it is looked at", func() bool { return d.life.Journal.Room(space.Data, 0) != nil })
+	sitetest.Eventually(t, "it is looked at", func() bool { return d.life.Journal.Room(diskspace.Data, 0) != nil })
 	if err := d.life.ranges.compare(t.Context(), request); fault.CodeOf(err) != fault.NoSpace {
 		t.Errorf("on a full disk: %v", err)
 	}
@@ -141,9 +141,9 @@ func TestFullDiskRefusesWhatFillsIt(t *testing.T) {
 	wantNil(t, zero(0, 16<<20))
 	wantNil(t, d.life.Tail.Drain(t.Context()))
 	disk.free.Store(30)
-	sitetest.Eventually(t, "it is looked at", func() bool { return d.life.Journal.Room(space.Data, 0) != nil })
+	sitetest.Eventually(t, "it is looked at", func() bool { return d.life.Journal.Room(diskspace.Data, 0) != nil })
 	disk.free.Store(60)
-	sitetest.Eventually(t, "it is looked at again", func() bool { return d.life.Journal.Room(space.Again, 0) == nil })
+	sitetest.Eventually(t, "it is looked at again", func() bool { return d.life.Journal.Room(diskspace.Again, 0) == nil })
 	if err := zero(32<<20, 16<<20); fault.CodeOf(err) != fault.NoSpace {
 		t.Errorf("16 MiB are zeroed where 12 are left: %v", err)
 	}
@@ -159,9 +159,9 @@ func TestFullDiskRefusesWhatFillsIt(t *testing.T) {
 func TestUseOfAChange(t *testing.T) {
 	for _, c := range []struct {
 		event events.Event
-		want  space.Use
+		want  diskspace.Use
 	}{
-		{events.Written{}, space.Data}, {events.Zeroed{}, space.Data}, {events.Discarded{}, space.Release},
+		{events.Written{}, diskspace.Data}, {events.Zeroed{}, diskspace.Data}, {events.Discarded{}, diskspace.Release},
 	} {
 		if got := (&change{event: c.event}).use(); got != c.want {
 			t.Errorf("%T: %d", c.event, got)
@@ -171,19 +171,19 @@ func TestUseOfAChange(t *testing.T) {
 
 // A report of a full journal is taken back, also if room returned just before it was made.
 func TestLateReportOfAFullJournalEnds(t *testing.T) {
-	for _, use := range []space.Use{space.Data, space.Release} {
+	for _, use := range []diskspace.Use{diskspace.Data, diskspace.Release} {
 		w := &writer{now: time.Now}
 		var reported error
 		w.full = func(why error) {
 			if why != nil {
-				w.roomFor(space.Data)
+				w.roomFor(diskspace.Data)
 			}
 			reported = why
 		}
 		if err := w.keepOut(t.Context(), use, 1, time.Now(), bus.ErrFull); fault.CodeOf(err) != fault.NoSpace {
 			t.Fatalf("use %d is not refused: %v", use, err)
 		}
-		if w.roomFor(space.Data); reported != nil {
+		if w.roomFor(diskspace.Data); reported != nil {
 			t.Errorf("use %d: still reported: %v", use, reported)
 		}
 		if later := time.Now().Add(time.Hour); !w.intake.keep(use, 1, later).Equal(later) {

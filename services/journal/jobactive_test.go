@@ -9,9 +9,9 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // Scenarios 2, 31, 34, 35, 38, 44, 47. The clone's name is gone afterwards, so no old top can be started.

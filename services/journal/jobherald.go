@@ -4,33 +4,33 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
+	"tidemark/internal/host"
+	"tidemark/internal/store"
 )
 
 // jobHerald tells listeners of the entries about jobs that this site has logged, each once.
 type jobHerald struct {
-	dir  *holder.Directory
+	dir  *host.Directory
 	site uint16
 	told map[events.Position]bool // nil before the first call
 }
 
-func newJobHerald(dir *holder.Directory, r *replica.Replica) *jobHerald {
+func newJobHerald(dir *host.Directory, r *store.Replica) *jobHerald {
 	return &jobHerald{dir: dir, site: r.Applied().Position.Tag().Site()}
 }
 
 // tell notes what it has not noted yet. An earlier life may have died before it could, so the first call notes the
 // last job of each image again: what is there already is not stored twice.
-func (h *jobHerald) tell(all []replica.Job) {
+func (h *jobHerald) tell(all []store.Job) {
 	last := map[string]events.Position{}
 	for _, job := range all {
 		last[job.Name] = job.ID()
 	}
 	told := make(map[events.Position]bool, len(h.told))
 	for _, job := range all {
-		note := func(what events.Lifecycle, turn replica.Turn, detail ...string) {
+		note := func(what events.Lifecycle, turn store.Turn, detail ...string) {
 			fresh := !h.told[turn.Position] && (h.told != nil || last[job.Name] == job.ID())
-			if fresh && turn != (replica.Turn{}) && turn.Position.Tag().Site() == h.site {
+			if fresh && turn != (store.Turn{}) && turn.Position.Tag().Site() == h.site {
 				h.dir.NoteOnce(job.Name, what, events.Mark{Position: turn.Position, Time: turn.Time}, turn.Time, strings.TrimSuffix(strings.Join(detail, ": "), ": "))
 			}
 			told[turn.Position] = true

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/replica"
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/store"
 )
 
 const (
@@ -20,9 +20,9 @@ const (
 // stepBytes returns how much a job copies at a time: under a limit, a quarter of a second's worth.
 func stepBytes(bandwidth uint64) uint64 {
 	if bandwidth == 0 {
-		return replica.StepBytes
+		return store.StepBytes
 	}
-	return min(max(bandwidth/4, replica.BlockSize), replica.StepBytes)
+	return min(max(bandwidth/4, store.BlockSize), store.StepBytes)
 }
 
 // meter says how far the work of a job has come, in bytes.
@@ -71,9 +71,9 @@ func (p *pacer) step(ctx context.Context, expected uint64, do func() (uint64, er
 	if err := p.await(ctx); err != nil {
 		return err
 	}
-	w, use := p.jobs.writer, space.Data
+	w, use := p.jobs.writer, diskspace.Data
 	if p.ending != "" { // it merges, and the compactor keeps that within the disk's room
-		use = space.Release
+		use = diskspace.Release
 	} else if err := p.awaitRoom(ctx, expected); err != nil {
 		return err
 	}

@@ -11,12 +11,12 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/proto/api"
 )
 
 const (

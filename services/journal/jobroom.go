@@ -5,9 +5,9 @@ import (
 	"context"
 	"time"
 
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 )
 
 // backgroundPart is the part of Timeouts.Full for which background work waits for room: long enough for trims and
@@ -25,10 +25,10 @@ func (js *jobs) awaitRoom(ctx context.Context, bytes uint64, wanted func(context
 			return nil
 		}
 		if w.now().Sub(began) >= time.Duration(w.fullTime.Load())/backgroundPart {
-			return fault.New(fault.NoSpace, "there is no room to copy more: %s", cmp.Or(space.FullDisk(full), full.Error()))
+			return fault.New(fault.NoSpace, "there is no room to copy more: %s", cmp.Or(diskspace.FullDisk(full), full.Error()))
 		}
 		w.tail.Press()
-		if !beat.Sleep(ctx, fullRetryTime) {
+		if !wait.Sleep(ctx, fullRetryTime) {
 			return ctx.Err()
 		}
 		if err := wanted(ctx); err != nil {
@@ -41,7 +41,7 @@ func (js *jobs) awaitRoom(ctx context.Context, bytes uint64, wanted func(context
 // job has ended. What cannot be done now is left to compaction.
 func (w *worker) giveBackCopies(ctx context.Context) error {
 	disks := w.dir.Service.Bus
-	for more := true; more && disks.Room(space.Recovery) == nil; {
+	for more := true; more && disks.Room(diskspace.Recovery) == nil; {
 		var err error
 		if more, err = w.replica.Compactor().GiveBack(ctx); err != nil && ctx.Err() == nil {
 			w.dir.Log.Warn("what a job has copied is given back later", "error", err)

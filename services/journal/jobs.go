@@ -7,34 +7,34 @@ import (
 	"sync/atomic"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // jobs carries out the jobs of a directory's journal during one life. All that it knows of them is what the replica
 // has applied, so a new life, at any site, goes on as this one would have. Each job has a worker (jobwork.go);
 // verbs are entries, which the worker sees like anybody else.
 type jobs struct {
-	replica    *replica.Replica
-	dir        *holder.Directory
-	past       *holder.Past
-	catalog    holder.Catalog
+	replica    *store.Replica
+	dir        *host.Directory
+	past       *host.Past
+	catalog    host.Catalog
 	operations *operations
 	objections *objections
 	writer     *writer
 
 	// starting is the job that is being created: it keeps sessions out before the replica shows it.
-	starting atomic.Pointer[replica.Job]
+	starting atomic.Pointer[store.Job]
 
 	mu      sync.Mutex
 	workers map[events.Position]*worker
 }
 
 // served answers for the directory's jobs.
-func (js *jobs) served() holder.Jobs {
-	return holder.Jobs{Catalog: js.catalog, Others: js.dir.CopyJobs, Say: js.say, Progress: js.progress}
+func (js *jobs) served() host.Jobs {
+	return host.Jobs{Catalog: js.catalog, Others: js.dir.CopyJobs, Say: js.say, Progress: js.progress}
 }
 
 // run gives each job that is open a worker, and tells listeners what happens to jobs, until ctx ends.
@@ -81,7 +81,7 @@ func (js *jobs) progress(id events.Position) (done, left uint64, ok bool) {
 
 // create logs a job. intend is called in its turn, and its job is refused while another one is about its images,
 // or while admit, which is called when no further session can be opened against it, has an error.
-func (js *jobs) create(ctx context.Context, isolation isolation, intend func() (replica.Job, error), admit func() error) (api.Job, error) {
+func (js *jobs) create(ctx context.Context, isolation isolation, intend func() (store.Job, error), admit func() error) (api.Job, error) {
 	if err := js.dir.Understood(events.RevisionJobs, "jobs"); err != nil {
 		return api.Job{}, err
 	}
@@ -105,7 +105,7 @@ func (js *jobs) create(ctx context.Context, isolation isolation, intend func() (
 
 // vacant refuses a new job while another is about one of its images, or about all if it names none.
 func (js *jobs) vacant(what events.JobType, images ...events.ImageID) error {
-	other, ok := js.replica.Jobs().Find(func(j replica.Job) bool {
+	other, ok := js.replica.Jobs().Find(func(j store.Job) bool {
 		about := len(images) == 0
 		for _, image := range images {
 			about = about || j.About(image)
@@ -127,8 +127,8 @@ func (js *jobs) describe(id events.Position) (api.Job, error) {
 }
 
 // engaged returns the job that keeps writers from an image, if there is one. A restore keeps readers away, too.
-func (js *jobs) engaged(image events.ImageID) (replica.Job, bool) {
-	keeps := func(j replica.Job) bool { return j.Restores() || j.Open() && j.Ending == "" && j.Parent == image }
+func (js *jobs) engaged(image events.ImageID) (store.Job, bool) {
+	keeps := func(j store.Job) bool { return j.Restores() || j.Open() && j.Ending == "" && j.Parent == image }
 	if job := js.starting.Load(); job != nil && keeps(*job) { // first: it is forgotten only when the replica shows it
 		return *job, true
 	}
@@ -144,7 +144,7 @@ func (js *jobs) admit(image events.ImageID, readOnly bool) error {
 }
 
 // turn logs the entry that intend makes of a job as it is in its turn.
-func (js *jobs) turn(ctx context.Context, id events.Position, isolation isolation, intend func(replica.Job) (events.Event, error)) error {
+func (js *jobs) turn(ctx context.Context, id events.Position, isolation isolation, intend func(store.Job) (events.Event, error)) error {
 	_, err := js.operations.run(ctx, operation{isolation: isolation, ofJob: true, frees: true, intend: func() (events.Event, error) {
 		job, ok := js.replica.Jobs().Get(id)
 		if !ok {
@@ -157,7 +157,7 @@ func (js *jobs) turn(ctx context.Context, id events.Position, isolation isolatio
 
 // say carries out a verb.
 func (js *jobs) say(ctx context.Context, asked api.Job, r api.JobVerbRequest) (api.Job, error) {
-	job, ok := js.replica.Jobs().Find(func(j replica.Job) bool { return j.ID().String() == asked.ID })
+	job, ok := js.replica.Jobs().Find(func(j store.Job) bool { return j.ID().String() == asked.ID })
 	if !ok {
 		return api.Job{}, asked.Refuse(string(r.Verb)) // one of this copy, from when it followed
 	}
@@ -165,7 +165,7 @@ func (js *jobs) say(ctx context.Context, asked api.Job, r api.JobVerbRequest) (a
 	if job.Intent.Type == events.JobActiveCommit && (r.Verb == events.JobPivot || r.Verb == events.JobCancel) {
 		isolation = excluding // the parent is to show no write that comes later
 	}
-	err := js.turn(ctx, job.ID(), isolation, func(job replica.Job) (events.Event, error) {
+	err := js.turn(ctx, job.ID(), isolation, func(job store.Job) (events.Event, error) {
 		if err := js.served().Describe(job).Take(r.Verb); err != nil {
 			return nil, err
 		}
@@ -181,7 +181,7 @@ func (js *jobs) say(ctx context.Context, asked api.Job, r api.JobVerbRequest) (a
 }
 
 // answer decides what a verb other than pivot makes of a job that takes it.
-func answer(job replica.Job, r api.JobVerbRequest) events.Event {
+func answer(job store.Job, r api.JobVerbRequest) events.Event {
 	changed := events.JobChanged{Job: job.ID(), Paused: r.Verb == events.JobPause, Bandwidth: job.Intent.Bandwidth}
 	switch {
 	case r.Verb == events.JobLimit:
@@ -199,7 +199,7 @@ func answer(job replica.Job, r api.JobVerbRequest) events.Event {
 
 // pivot decides an active commit for the clone. The snapshot that it stood on goes if that was asked for, and if
 // neither another clone nor a client needs it.
-func (js *jobs) pivot(job replica.Job) events.Event {
+func (js *jobs) pivot(job store.Job) events.Event {
 	plain := events.JobDecided{Job: job.ID(), Ending: events.JobPivoted}
 	clone, ok := js.replica.Image(job.Intent.Image)
 	if !ok || !job.Intent.Delete {

@@ -17,7 +17,7 @@ package journal
 //	64          no format is probed
 //	70, 71      there is no record beside the journal, and no hypervisor with a list of its own
 //	73, 74, 75  there are no groups of jobs; a restore is one job for all images
-//	79          permissions are the bus's: see internal/access
+//	79          permissions are the bus's: see internal/auth/grants
 
 import (
 	"fmt"
@@ -26,9 +26,9 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/proto/api"
 )
 
 // Scenarios 1, 3, 6, 8, 9, 10, 14: each has words of its own, and nothing is logged.

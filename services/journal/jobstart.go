@@ -7,24 +7,24 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/overview"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/store"
 )
 
 // newJob returns the beginning of a job that works as was asked.
-func newJob(what events.JobType, p api.Pacing) (replica.Job, error) {
+func newJob(what events.JobType, p api.Pacing) (store.Job, error) {
 	policy := cmp.Or(p.OnError, events.OnErrorReport)
 	if !slices.Contains(events.ErrorPolicies(), policy) {
-		return replica.Job{}, fault.New(fault.Usage, "there is no error policy %.40q; there are report, stop and retry", policy)
+		return store.Job{}, fault.New(fault.Usage, "there is no error policy %.40q; there are report, stop and retry", policy)
 	}
-	return replica.Job{Intent: events.JobCreated{Type: what, Bandwidth: p.Bandwidth, OnError: policy}}, nil
+	return store.Job{Intent: events.JobCreated{Type: what, Bandwidth: p.Bandwidth, OnError: policy}}, nil
 }
 
 // onImage creates a job on an image. intend completes it.
-func (js *jobs) onImage(ctx context.Context, what events.JobType, name string, p api.Pacing, intend func(*replica.Job, *replica.Image) error) (api.Job, error) {
+func (js *jobs) onImage(ctx context.Context, what events.JobType, name string, p api.Pacing, intend func(*store.Job, *store.Image) error) (api.Job, error) {
 	job, err := newJob(what, p)
 	if err != nil {
 		return api.Job{}, err
@@ -33,7 +33,7 @@ func (js *jobs) onImage(ctx context.Context, what events.JobType, name string, p
 	if what == events.JobActiveCommit {
 		isolation = excluding // what the parent was written to is seen only when that is applied
 	}
-	return js.create(ctx, isolation, func() (replica.Job, error) {
+	return js.create(ctx, isolation, func() (store.Job, error) {
 		image, err := imageOf(js.replica, name)
 		if err != nil {
 			return job, err
@@ -48,7 +48,7 @@ func (js *jobs) onImage(ctx context.Context, what events.JobType, name string, p
 }
 
 // unwritten refuses an active commit whose parent has a writer.
-func (js *jobs) unwritten(job replica.Job) error {
+func (js *jobs) unwritten(job store.Job) error {
 	writes := func(k sessionKey) bool { return k.writes(job.Parent) }
 	if err := js.objections.unheld(writes); err != nil {
 		return err
@@ -61,7 +61,7 @@ func (js *jobs) unwritten(job replica.Job) error {
 
 // pull starts a flatten job.
 func (js *jobs) pull(ctx context.Context, r api.PullRequest) (api.Job, error) {
-	return js.onImage(ctx, events.JobFlatten, r.Image, r.Pacing, func(job *replica.Job, image *replica.Image) error {
+	return js.onImage(ctx, events.JobFlatten, r.Image, r.Pacing, func(job *store.Job, image *store.Image) error {
 		job.Intent.Bytes = js.replica.Compactor().ToPull(image.ID())
 		return nil
 	})
@@ -100,16 +100,16 @@ func (js *jobs) commit(ctx context.Context, r api.CommitRequest) (api.Job, error
 	case r.Active && r.Top != "":
 		return api.Job{}, fault.New(fault.Usage, "--active commits the active layer, and %.100q is not active: leave out one of --active and --top", r.Top)
 	case r.Top != "":
-		return js.onImage(ctx, events.JobCommit, r.Image, r.Pacing, func(job *replica.Job, image *replica.Image) error {
+		return js.onImage(ctx, events.JobCommit, r.Image, r.Pacing, func(job *store.Job, image *store.Image) error {
 			return js.intermediate(job, image, r)
 		})
 	}
-	return js.onImage(ctx, events.JobActiveCommit, r.Image, r.Pacing, func(job *replica.Job, image *replica.Image) error {
+	return js.onImage(ctx, events.JobActiveCommit, r.Image, r.Pacing, func(job *store.Job, image *store.Image) error {
 		return js.active(job, image, r)
 	})
 }
 
-func (js *jobs) intermediate(job *replica.Job, image *replica.Image, r api.CommitRequest) error {
+func (js *jobs) intermediate(job *store.Job, image *store.Image, r api.CommitRequest) error {
 	top, err := snapshotOf(image, r.Top)
 	if err != nil {
 		return fault.New(fault.NotFound, "top: %w", err)
@@ -138,7 +138,7 @@ func (js *jobs) intermediate(job *replica.Job, image *replica.Image, r api.Commi
 }
 
 // mayGo refuses a commit over snapshots that somebody needs.
-func (js *jobs) mayGo(snapshots []replica.SnapshotInfo) error {
+func (js *jobs) mayGo(snapshots []store.SnapshotInfo) error {
 	for _, s := range snapshots {
 		if s.Protected {
 			return fault.New(fault.Busy, "snapshot %q would go, and is protected", s.Name)
@@ -150,7 +150,7 @@ func (js *jobs) mayGo(snapshots []replica.SnapshotInfo) error {
 	return nil
 }
 
-func (js *jobs) active(job *replica.Job, clone *replica.Image, r api.CommitRequest) error {
+func (js *jobs) active(job *store.Job, clone *store.Image, r api.CommitRequest) error {
 	id, _, _ := clone.Parent()
 	parent, isClone := js.replica.Image(id)
 	switch {
@@ -160,7 +160,7 @@ func (js *jobs) active(job *replica.Job, clone *replica.Image, r api.CommitReque
 		return fault.New(fault.Usage, "a commit of the active layer requires --active; --top names another one")
 	case !isClone:
 		return fault.New(fault.Usage, "image %q is no clone, so it has no parent to commit into; `%s` merges its active layer with the one below",
-			r.Image, advice.Command("snap", "remove", js.dir.Name.Join(r.Image)+"@SNAPSHOT"))
+			r.Image, hints.Command("snap", "remove", js.dir.Name.Join(r.Image)+"@SNAPSHOT"))
 	}
 	job.Parent, job.Base, job.Intent.Delete = id, parent.Name(), r.Delete
 	described, _ := js.catalog.Image(r.Image) // it was found in this turn
@@ -181,7 +181,7 @@ func (js *jobs) active(job *replica.Job, clone *replica.Image, r api.CommitReque
 }
 
 // ready decides the entry that makes an active commit ready.
-func (js *jobs) ready(job replica.Job) (events.Event, error) {
+func (js *jobs) ready(job store.Job) (events.Event, error) {
 	e := events.JobBecameReady{Job: job.ID()}
 	clone, there := js.replica.Image(job.Intent.Image)
 	parent, thereToo := js.replica.Image(job.Parent)

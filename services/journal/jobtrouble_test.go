@@ -9,11 +9,11 @@ import (
 	"unicode/utf8"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // copies reports whether an operation on a file is one with which a job copies. A restore's own files are those of
@@ -75,7 +75,7 @@ func TestErrorPolicies(t *testing.T) {
 
 func TestRetryGivesUp(t *testing.T) {
 	t.Parallel()
-	job := replica.Job{Intent: events.JobCreated{OnError: events.OnErrorRetry}}
+	job := store.Job{Intent: events.JobCreated{OnError: events.OnErrorRetry}}
 	cause := errors.New("x" + strings.Repeat("ä", errorBytesMax))
 	if verdict := verdictOn(job, cause, jobTries-1); verdict != nil {
 		t.Errorf("before the last try: %+v", verdict)
@@ -173,7 +173,7 @@ func TestJobOutlastsALifeThatEndsAfterAnyMessage(t *testing.T) {
 // Scenario 30. What was copied is not copied again, but by a restore, which begins anew.
 func TestJobGoesOnWhereALifeEndedInItsWork(t *testing.T) {
 	sitetest.Medium(t)
-	eachCopyingJob(t, 2*replica.StepBytes+2*piece, func(r *jobRig, p plannedJob) {
+	eachCopyingJob(t, 2*store.StepBytes+2*piece, func(r *jobRig, p plannedJob) {
 		dir, life := r.d.dir, r.d.life.operations.ctx
 		r.failBy(func(op vfs.Op) error {
 			if p.copies(op, vfs.OpRead) {
@@ -203,9 +203,9 @@ func TestJobGoesOnWhereALifeEndedInItsWork(t *testing.T) {
 // leftToCopy demands that the closed copy has copied some of what its job has to, and not all.
 func (r *jobRig) leftToCopy() {
 	r.t.Helper()
-	closed, err := replica.Open(vfs.OS(), r.d.dir.Folder())
+	closed, err := store.Open(vfs.OS(), r.d.dir.Folder())
 	wantNil(r.t, err)
-	job, _ := closed.Jobs().Find(replica.Job.Open)
+	job, _ := closed.Jobs().Find(store.Job.Open)
 	left := closed.Compactor().ToPull(job.Intent.Image)
 	if job.Intent.Type == events.JobCommit {
 		plan, err := closed.Compactor().PlanCommit(job.Intent.Image, job.Intent.Top, job.Intent.Base, false)

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store"
 )
 
 const (
@@ -68,7 +68,7 @@ func (w *worker) run(ctx context.Context) {
 }
 
 // work takes a job from its state to the next one.
-func (w *worker) work(ctx context.Context, job replica.Job) error {
+func (w *worker) work(ctx context.Context, job store.Job) error {
 	w.measure(job)
 	w.pacer = pacer{jobs: w.jobs, id: w.id, ending: job.Ending, meter: &w.meter}
 	if job.Ending != "" {
@@ -96,14 +96,14 @@ func (w *worker) work(ctx context.Context, job replica.Job) error {
 			return err
 		}
 	}
-	return w.next(ctx, job, sharing, func(replica.Job) (events.Event, error) {
+	return w.next(ctx, job, sharing, func(store.Job) (events.Event, error) {
 		return events.JobDecided{Job: w.id, Ending: events.JobCompleted}, nil
 	})
 }
 
 // next logs what follows a job's work, unless a verb has changed its state meanwhile.
-func (w *worker) next(ctx context.Context, was replica.Job, isolation isolation, intend func(replica.Job) (events.Event, error)) error {
-	return w.turn(ctx, w.id, isolation, func(job replica.Job) (events.Event, error) {
+func (w *worker) next(ctx context.Context, was store.Job, isolation isolation, intend func(store.Job) (events.Event, error)) error {
+	return w.turn(ctx, w.id, isolation, func(job store.Job) (events.Event, error) {
 		if job.State() != was.State() {
 			return nil, errOvertaken
 		}
@@ -112,7 +112,7 @@ func (w *worker) next(ctx context.Context, was replica.Job, isolation isolation,
 }
 
 // measure finds out from the layers how much is left: progress is in no log.
-func (w *worker) measure(job replica.Job) {
+func (w *worker) measure(job store.Job) {
 	c, left := w.replica.Compactor(), job.Intent.Bytes
 	switch {
 	case job.Intent.Type == events.JobRestore, job.Ending == events.JobCancelled, job.Ending == events.JobFailed:
@@ -132,12 +132,12 @@ func (w *worker) measure(job replica.Job) {
 	w.meter.set(max(done, job.Intent.Bytes-min(left, job.Intent.Bytes)), left)
 }
 
-func (w *worker) plan(job replica.Job) (replica.Commit, error) {
+func (w *worker) plan(job store.Job) (store.Commit, error) {
 	return w.replica.Compactor().PlanCommit(job.Intent.Image, job.Intent.Top, job.Intent.Base, false)
 }
 
 // commitLayers lifts what an intermediate commit can before its snapshots go, and has them go.
-func (w *worker) commitLayers(ctx context.Context, job replica.Job) error {
+func (w *worker) commitLayers(ctx context.Context, job store.Job) error {
 	plan, err := w.plan(job)
 	if err == nil && plan.Lifts {
 		index := uint64(0)
@@ -149,7 +149,7 @@ func (w *worker) commitLayers(ctx context.Context, job replica.Job) error {
 	if err != nil {
 		return err
 	}
-	return w.next(ctx, job, sharing, func(replica.Job) (events.Event, error) {
+	return w.next(ctx, job, sharing, func(store.Job) (events.Event, error) {
 		decided := events.JobDecided{Job: w.id, Ending: events.JobCompleted}
 		for _, s := range plan.Going {
 			decided.Remove = append(decided.Remove, s.ID)
@@ -184,12 +184,12 @@ func (w *worker) copyAll(ctx context.Context, least uint64, step func(most uint6
 }
 
 // finalize does what is left of a job that is decided, and concludes it.
-func (w *worker) finalize(ctx context.Context, job replica.Job) error {
+func (w *worker) finalize(ctx context.Context, job store.Job) error {
 	switch {
 	case job.Intent.Type == events.JobRestore && job.Ending != events.JobCompleted:
 		err := w.restoreTo(ctx, job.ID())
-		if errors.Is(err, replica.ErrNoRestorePoint) || fault.CodeOf(err) == fault.NotFound {
-			err = w.next(ctx, job, sharing, func(job replica.Job) (events.Event, error) { return notUndone(job, err), nil })
+		if errors.Is(err, store.ErrNoRestorePoint) || fault.CodeOf(err) == fault.NotFound {
+			err = w.next(ctx, job, sharing, func(job store.Job) (events.Event, error) { return notUndone(job, err), nil })
 		}
 		if err != nil {
 			return err
@@ -199,7 +199,7 @@ func (w *worker) finalize(ctx context.Context, job replica.Job) error {
 			return err
 		}
 	case job.Ending == events.JobCompleted && job.Intent.Type == events.JobCommit, job.Ending == events.JobPivoted && job.Intent.Delete:
-		err := w.copyAll(ctx, replica.StepBytes, func(uint64) (uint64, bool, error) { return w.replica.Compactor().Merge(ctx, job.Intent.Image) })
+		err := w.copyAll(ctx, store.StepBytes, func(uint64) (uint64, bool, error) { return w.replica.Compactor().Merge(ctx, job.Intent.Image) })
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -207,7 +207,7 @@ func (w *worker) finalize(ctx context.Context, job replica.Job) error {
 			w.dir.Log.Warn("layers are left to be merged later", "image", job.Name, "error", err)
 		}
 	}
-	return w.next(ctx, job, sharing, func(replica.Job) (events.Event, error) {
+	return w.next(ctx, job, sharing, func(store.Job) (events.Event, error) {
 		done, _, _ := w.meter.read()
 		return events.JobConcluded{Job: w.id, Bytes: done}, nil
 	})
@@ -215,7 +215,7 @@ func (w *worker) finalize(ctx context.Context, job replica.Job) error {
 
 // notUndone says of a restore that the copy lacks what it would be undone with. To try for ever would keep all
 // clients out.
-func notUndone(job replica.Job, cause error) events.Event {
+func notUndone(job store.Job, cause error) events.Event {
 	return events.JobChanged{
 		Job: job.ID(), Code: string(fault.CodeOf(cause)),
 		Error: loggable("it could not be undone, so the images are as it has left them: " + cause.Error()),
@@ -227,10 +227,10 @@ func loggable(text string) string {
 }
 
 // failed does what a job's policy says of an error. One that is decided can only try again.
-func (w *worker) failed(ctx context.Context, job replica.Job, cause error, failures int) {
+func (w *worker) failed(ctx context.Context, job store.Job, cause error, failures int) {
 	w.dir.Log.Warn("a job has met an error", "job", string(job.Intent.Type), "image", job.Name, "error", cause)
 	if verdict := verdictOn(job, cause, failures); verdict != nil {
-		err := w.next(ctx, job, sharing, func(now replica.Job) (events.Event, error) { return verdictOn(now, cause, failures), nil })
+		err := w.next(ctx, job, sharing, func(now store.Job) (events.Event, error) { return verdictOn(now, cause, failures), nil })
 		if err == nil || errors.Is(err, errOvertaken) {
 			return
 		}
@@ -241,13 +241,13 @@ func (w *worker) failed(ctx context.Context, job replica.Job, cause error, failu
 	}
 	select {
 	case <-changed: // a cancel does not wait
-	case <-beat.After(min(retryFirst<<min(failures-1, jobTries), reopenLast)):
+	case <-wait.After(min(retryFirst<<min(failures-1, jobTries), reopenLast)):
 	case <-ctx.Done():
 	}
 }
 
 // verdictOn decides what is logged of a job that has met an error so many times in a row; nil: it tries again.
-func verdictOn(job replica.Job, cause error, failures int) events.Event {
+func verdictOn(job store.Job, cause error, failures int) events.Event {
 	code := fault.CodeOf(cause)
 	if errors.Is(cause, syscall.ENOSPC) || errors.Is(cause, syscall.EDQUOT) {
 		code = fault.NoSpace

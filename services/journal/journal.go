@@ -13,16 +13,16 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/front"
-	"tidemark/internal/front/ring"
-	"tidemark/internal/holder"
-	"tidemark/internal/lease"
-	"tidemark/internal/peers"
-	"tidemark/internal/site"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/cluster/lease"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/frontlog"
+	"tidemark/internal/stream/frontlog/ring"
 )
 
 // Deps is what the service needs.
@@ -45,7 +45,7 @@ type Deps struct {
 	// Servers lets reads go on while all other NATS servers are down; nil where this process embeds none.
 	Servers lease.Servers
 	// FrontLog says what front logs are used for, and Rings where they lie: nil where there can be none.
-	FrontLog front.Mode
+	FrontLog frontlog.Mode
 	Rings    *ring.Folder
 	// NATS is the URL at which the node's NATS takes connections. Clients that come there from this machine get a
 	// socket for their requests; empty: none do.
@@ -59,10 +59,10 @@ type Deps struct {
 // Service is the journal service of one node.
 type Service struct {
 	deps    Deps
-	shared  *holder.Service
-	clients *holder.Clients
+	shared  *host.Service
+	clients *host.Clients
 	metrics *metrics
-	fronts  *front.Site
+	fronts  *frontlog.Site
 	started chan struct{}
 	// configured is what differs from the settings in deps.
 	configured *configured
@@ -75,7 +75,7 @@ type Service struct {
 	// resumables has the directory's id for each [*resumable] that has not ended.
 	resumables sync.Map
 
-	directories holder.Directories[*directory]
+	directories host.Directories[*directory]
 }
 
 // New returns a service that holds nothing until it runs.
@@ -90,13 +90,13 @@ func New(deps Deps) *Service {
 	if deps.Boot == "" {
 		deps.Boot = thisBoot()
 	}
-	shared := holder.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
+	shared := host.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
 	shared.Durability = deps.Durability
 	s := &Service{
 		deps:       deps,
 		shared:     shared,
 		clients:    shared.Clients,
-		fronts:     front.NewSite(deps.FrontLog, deps.Rings, deps.Bus),
+		fronts:     frontlog.NewSite(deps.FrontLog, deps.Rings, deps.Bus),
 		started:    make(chan struct{}),
 		configured: newConfigured(),
 
@@ -107,10 +107,10 @@ func New(deps Deps) *Service {
 	return s
 }
 
-// Fenced implements [instance.Fenceable].
+// Fenced implements [agent.Fenceable].
 func (s *Service) Fenced() <-chan string { return s.shared.Ended }
 
-// AwaitClosed implements [instance.Closing].
+// AwaitClosed implements [agent.Closing].
 func (s *Service) AwaitClosed() { s.directories.AwaitClosed() }
 
 // Ready is closed when the service can be told to acquire directories.
@@ -118,7 +118,7 @@ func (s *Service) Ready() <-chan struct{} { return s.started }
 
 // Run serves until ctx ends. Everything that was acknowledged is safe when it returns.
 //
-//	notifier ──acquire/release──> instance.Run ──> Acquire, Release
+//	notifier ──acquire/release──> agent.Run ──> Acquire, Release
 //	                                                   │ one goroutine each
 //	NBD ──> Exports ──> session ──> writer ──> log     directory.Run
 //	                        └────── replica <── tail <─┘
@@ -140,7 +140,7 @@ func (s *Service) Run(ctx context.Context) error {
 	return group.Wait()
 }
 
-// Acquire implements [instance.Holder]: the node becomes the owner of a directory. It
+// Acquire implements [agent.Holder]: the node becomes the owner of a directory. It
 // returns when requests are taken, or the first attempt has failed; then nothing of the
 // directory is left running, unless a reset of its journal would help. Policy releases such a
 // directory before it gives it to another node.
@@ -190,7 +190,7 @@ func (s *Service) letGo(d *directory) error {
 	return nil
 }
 
-// Release implements [instance.Holder]: the node lets go of a directory. Sessions are
+// Release implements [agent.Holder]: the node lets go of a directory. Sessions are
 // closed, what was acknowledged is safe and applied; with Demote the journal says so,
 // with Remove the copy and the journal are deleted.
 func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (events.Mark, bool, error) {

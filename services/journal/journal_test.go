@@ -7,11 +7,11 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/wire"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 func start(t testing.TB, at *sitetest.Site) (*Service, func()) {

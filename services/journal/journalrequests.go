@@ -5,16 +5,16 @@ import (
 	"errors"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
 )
 
 // journal is what the directory's journal is asked about.
-func (l *life) journal() *holder.Journal {
+func (l *life) journal() *host.Journal {
 	deps := l.directory.service.deps
 	settings, lag := deps.Settings, deps.Lag.For(deps.JournalBytesMax)
-	return &holder.Journal{
+	return &host.Journal{
 		Log: l.Journal,
 		Info: api.Journal{
 			Subject: events.JournalSubject(deps.Node.Site.Name, l.Dir.ID), Durability: deps.Durability,
@@ -24,9 +24,9 @@ func (l *life) journal() *holder.Journal {
 			InFlight: settings.MaxInFlight, PayloadBytes: uint64(settings.PayloadBytes),
 			LagBytes: uint64(lag.Bytes), LagSeconds: lag.Age.Seconds(),
 		},
-		Condition: func() holder.Condition {
+		Condition: func() host.Condition {
 			state, cause := l.directory.condition()
-			return holder.Condition{
+			return host.Condition{
 				State: string(state), Cause: cause, Head: l.Tail.Marks().Logged,
 				Clients: l.consumers(),
 			}
@@ -95,7 +95,7 @@ func (l *life) justReset() bool {
 	return claim.Reason == events.TagReset && l.Tail.Marks().Logged.Position == claim.Mark.Position
 }
 
-func (l *life) reset(ctx context.Context, keeping *holder.Keeping) error {
+func (l *life) reset(ctx context.Context, keeping *host.Keeping) error {
 	if _, err := l.Tail.Commit(ctx); err != nil { // most of it while writers go on
 		return err
 	}

@@ -11,11 +11,11 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // What a journal holds before an entry that does not fit the copy is in the images after a reset.
@@ -159,7 +159,7 @@ func TestSalvageWithoutTheLog(t *testing.T) {
 	c, err := d.openClosed(t.Context())
 	wantNil(t, err)
 	at.Bus.Close()
-	if _, err := d.carry(t.Context(), c, journalPart{endOfJournal, endOfJournal}); err == nil || tail.InJournal(err) {
+	if _, err := d.carry(t.Context(), c, journalPart{endOfJournal, endOfJournal}); err == nil || applier.InJournal(err) {
 		t.Errorf("carried what cannot be read: %v", err)
 	}
 	wantNil(t, c.replica.Close())

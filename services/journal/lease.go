@@ -3,14 +3,14 @@ package journal
 import (
 	"context"
 
-	"tidemark/internal/lease"
+	"tidemark/internal/cluster/lease"
 	"tidemark/internal/nbd"
 )
 
-// Servers implements [instance.Leasing].
+// Servers implements [agent.Leasing].
 func (s *Service) Servers() lease.Servers { return s.deps.Servers }
 
-// Leased implements [instance.Leasing].
+// Leased implements [agent.Leasing].
 func (s *Service) Leased(l *lease.Lease) { s.lease.Store(l) }
 
 // leased is an export that answers nothing from this node's copy alone unless the lease is good afterwards: else

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/fault"
-	"tidemark/internal/lease"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/cluster/lease"
 	"tidemark/internal/nbd"
 )
 

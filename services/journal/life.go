@@ -11,17 +11,17 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // life is one opening of a directory: from its last checkpoint to the end of its tag.
 type life struct {
-	*holder.Copy
+	*host.Copy
 	directory  *directory
 	writer     *writer
 	front      *frontLog
@@ -34,7 +34,7 @@ type life struct {
 	press      time.Time                         // when clients were last asked to commit; only amendHead uses it
 	limited    atomic.Pointer[limited]           // the log's
 	resetting  sync.Mutex                        // held by who resets the journal
-	end        func()                            // [holder.Copy.End], once
+	end        func()                            // [host.Copy.End], once
 
 	// Those who carry requests out; nil, like operations, before takeRequests.
 	images    *imageOperations
@@ -93,8 +93,8 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *li
 	cfg.OnCommit = l.checkpointed
 	cfg.Sync = func(ctx context.Context, sequence uint64) error { return l.front.Sync(ctx, sequence) }
 	l.synchrony = newSynchrony(l, &cfg)
-	l.Copy, err = holder.Open(ctx, d.dir, holder.Opening{
-		Replica: func(ctx context.Context) (*replica.Replica, error) { return d.openReplica(ctx, reason) },
+	l.Copy, err = host.Open(ctx, d.dir, host.Opening{
+		Replica: func(ctx context.Context) (*store.Replica, error) { return d.openReplica(ctx, reason) },
 		Journal: d.openLog,
 		Tail:    cfg,
 	})
@@ -103,7 +103,7 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *li
 	}
 	l.end, l.front = sync.OnceFunc(l.End), newFrontLog(l)
 	l.local = newLocalImages(l)
-	l.objections = &objections{replica: l.Replica, copy: l.Copy, local: l.local, sessions: d.sessions, jobs: holder.Jobs{Catalog: l.Catalog()}}
+	l.objections = &objections{replica: l.Replica, copy: l.Copy, local: l.local, sessions: d.sessions, jobs: host.Jobs{Catalog: l.Catalog()}}
 	_, limit := l.Journal.Size()
 	l.limited.Store(&limited{bytes: int64(limit)})
 	return l, nil
@@ -112,7 +112,7 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *li
 // openLog opens the journal of the directory's copy, a new one if there is none. Its limit does not keep the
 // directory down: neither one that was set for it and that the server has no room for, nor one below what
 // the journal holds, which would leave no room for a tag.
-func (d *directory) openLog(ctx context.Context, r *replica.Replica) (*bus.Log, error) {
+func (d *directory) openLog(ctx context.Context, r *store.Replica) (*bus.Log, error) {
 	if err := d.service.configured.await(ctx); err != nil {
 		return nil, err
 	}
@@ -139,30 +139,30 @@ func (d *directory) openLog(ctx context.Context, r *replica.Replica) (*bus.Log, 
 // should not be empty, Replay notices, because the log does not begin at the beginning.
 // Only a complete copy is promoted. What a resync was preparing is void: the copy that it
 // was to replace is the owner's now.
-func (d *directory) openReplica(ctx context.Context, reason events.TagReason) (*replica.Replica, error) {
+func (d *directory) openReplica(ctx context.Context, reason events.TagReason) (*store.Replica, error) {
 	dir, fsys := d.dir.Folder(), d.service.deps.FS
-	r, err := replica.Open(fsys, dir)
+	r, err := store.Open(fsys, dir)
 	promoting := reason == events.TagPromoted || reason == events.TagForced
-	if errors.Is(err, replica.ErrNotFound) && !promoting {
+	if errors.Is(err, store.ErrNotFound) && !promoting {
 		err = cmp.Or(d.copies.mayBeginEmpty(ctx), err)
 	}
 	switch {
-	case errors.Is(err, replica.ErrNotFound) && promoting:
+	case errors.Is(err, store.ErrNotFound) && promoting:
 		return nil, fault.New(fault.NotReady, "there is no copy of %s here to promote", d.dir.Name)
-	case errors.Is(err, replica.ErrNotFound) && d.source != nil:
+	case errors.Is(err, store.ErrNotFound) && d.source != nil:
 		if err := d.build(ctx, d.source); err != nil {
 			return nil, err
 		}
-		return replica.Open(fsys, dir)
-	case errors.Is(err, replica.ErrNotFound):
-		if err := replica.Drop(fsys, dir); err != nil {
+		return store.Open(fsys, dir)
+	case errors.Is(err, store.ErrNotFound):
+		if err := store.Drop(fsys, dir); err != nil {
 			return nil, err
 		}
-		return replica.Create(fsys, dir, replica.Identity{Directory: d.dir.ID, Name: d.dir.Name, History: string(d.dir.ID)})
+		return store.Create(fsys, dir, store.Identity{Directory: d.dir.ID, Name: d.dir.Name, History: string(d.dir.ID)})
 	case err != nil:
 		return nil, err
 	}
-	begun, err := fsys.Exists(replica.Beside(dir))
+	begun, err := fsys.Exists(store.Beside(dir))
 	empty := promoting && begun && r.Applied() == (events.Mark{}) // the first copy is prepared beside it
 	switch {
 	case err != nil:
@@ -174,10 +174,10 @@ func (d *directory) openReplica(ctx context.Context, reason events.TagReason) (*
 		err = errIncomplete()
 	case r.Applied() == (events.Mark{}):
 		if err = d.copies.mayBeginEmpty(ctx); err == nil {
-			err = replica.Drop(fsys, dir)
+			err = store.Drop(fsys, dir)
 		}
 	default:
-		err = replica.Drop(fsys, dir)
+		err = store.Drop(fsys, dir)
 	}
 	if err != nil {
 		return nil, errors.Join(err, r.Close())
@@ -317,7 +317,7 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 }
 
 // finish makes everything that was logged safe and applied.
-func finish(ctx context.Context, t *tail.Tail, timeout time.Duration) error {
+func finish(ctx context.Context, t *applier.Tail, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return t.Drain(ctx)

@@ -7,9 +7,9 @@ import (
 	"sync"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store"
 )
 
 // localImages keeps the content of a directory's local images during one life. The directory's own history says
@@ -47,7 +47,7 @@ func (s *localImages) setJournal(j *localJournal) {
 }
 
 // content returns the image that holds the content of a local one.
-func (s *localImages) content(id events.ImageID) (*replica.Image, bool) {
+func (s *localImages) content(id events.ImageID) (*store.Image, bool) {
 	if j, _ := s.current(); j != nil {
 		return j.Replica.Lookup(contentName(id))
 	}
@@ -88,7 +88,7 @@ func (s *localImages) follow(ctx context.Context) {
 // tend opens the local journal again when it has failed, and clears up after a move that was cut short, until ctx
 // ends. It returns an error only if another node has the directory.
 func (s *localImages) tend(ctx context.Context) error {
-	for delay := reopenFirst; ; beat.Sleep(ctx, delay) {
+	for delay := reopenFirst; ; wait.Sleep(ctx, delay) {
 		select {
 		case <-s.trouble:
 		case <-ctx.Done():
@@ -134,13 +134,13 @@ func (s *localImages) align(ctx context.Context) (err error) {
 
 // wanted returns the images whose content the local journal has to hold. What it leaves out is deleted, so it
 // answers only while it is sure what the directory's journal holds, and counts an operation that may yet come true.
-func (s *localImages) wanted(ctx context.Context) ([]replica.ImageInfo, error) {
+func (s *localImages) wanted(ctx context.Context) ([]store.ImageInfo, error) {
 	if err := cmp.Or(s.life.Tail.Drain(ctx), s.life.writer.failed()); err != nil {
 		return nil, err
 	}
 	unfinished := s.life.Replica.Unfinished()
-	return slices.DeleteFunc(s.life.Replica.Images(), func(image replica.ImageInfo) bool {
-		enables := func(o replica.Operation) bool { return o.Intent == localChanged(image.ID, true) }
+	return slices.DeleteFunc(s.life.Replica.Images(), func(image store.ImageInfo) bool {
+		enables := func(o store.Operation) bool { return o.Intent == localChanged(image.ID, true) }
 		return !image.Local() && !s.moves(image.ID) && !slices.ContainsFunc(unfinished, enables)
 	}), nil
 }

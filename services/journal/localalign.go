@@ -4,17 +4,17 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/replica"
+	"tidemark/internal/store"
 )
 
 // nextAlignment decides what is to become true next in a local journal that has some images, so that it has one
 // like each of the wanted images of the directory, and no other; nil: that is so. next is the number of a new one.
-func nextAlignment(wanted, have []replica.ImageInfo, next events.ImageID) events.Event {
-	spare := make(map[string]replica.ImageInfo, len(have))
+func nextAlignment(wanted, have []store.ImageInfo, next events.ImageID) events.Event {
+	spare := make(map[string]store.ImageInfo, len(have))
 	for _, content := range have {
 		spare[content.Name] = content
 	}
-	readOnly := func(i replica.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureReadOnly) }
+	readOnly := func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureReadOnly) }
 	for _, image := range wanted {
 		name := contentName(image.ID)
 		content, there := spare[name]
@@ -38,7 +38,7 @@ func nextAlignment(wanted, have []replica.ImageInfo, next events.ImageID) events
 }
 
 // align gives the local journal the images that are wanted.
-func (j *localJournal) align(wanted []replica.ImageInfo) error {
+func (j *localJournal) align(wanted []store.ImageInfo) error {
 	for {
 		fact := nextAlignment(wanted, j.Replica.Images(), j.Replica.NextImageID())
 		if fact == nil {

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // beyondRepair reports whether a local journal stays closed however often it is tried: it is damaged.
@@ -23,7 +23,7 @@ func (s *localImages) unserved(why error) error {
 		return fault.New(fault.NotReady, "local images are not served: %w", why)
 	}
 	return fault.New(fault.NotReady, "local images are not served: %w; or `%s` goes on with what this node can read of them, and gives up the rest",
-		why, advice.ResetLocal(s.life.Dir.Name))
+		why, hints.ResetLocal(s.life.Dir.Name))
 }
 
 // wrong returns what an operator has to know of the local images; nil: nothing.
@@ -36,7 +36,7 @@ func (s *localImages) wrong() error {
 		return nil
 	}
 	const remedy = "no other copy has it: save what it shows, remove it and create it again"
-	switch damage := holder.DamageOf(j.Replica); {
+	switch damage := host.DamageOf(j.Replica); {
 	case len(damage.Aside) > 0:
 		return fmt.Errorf("local image %s was set aside: %s; %s", s.nameOf(damage.Aside[0].Image), damage.Aside[0].Cause, remedy)
 	case len(damage.Unreadable) > 0:

@@ -10,20 +10,20 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
-	"tidemark/internal/tail"
+	"tidemark/internal/host"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // localBytesMax bounds a local journal. Nobody follows it, so it holds little more than what lies between two
 // checkpoints.
-const localBytesMax = 2 * tail.CheckpointBytes
+const localBytesMax = 2 * applier.CheckpointBytes
 
 // localJournal is one opening of a directory's second history, which stays at the site: a log, a replica, and
 // the same writer and tail between them as the first one has.
 type localJournal struct {
-	*holder.Copy
+	*host.Copy
 	directory  *directory
 	writer     *writer
 	operations *operations
@@ -42,8 +42,8 @@ func (d *directory) openLocal(ctx context.Context, failed func()) (*localJournal
 	}
 	j := &localJournal{directory: d}
 	cfg := d.service.deps.Settings.tail(func(m events.JournalMessage) { j.writer.applied(m) })
-	cfg.TrimBelow = func() events.Position { return tail.Everything }
-	j.Copy = holder.NewCopy(d.dir, c.replica, c.log, cfg)
+	cfg.TrimBelow = func() events.Position { return applier.Everything }
+	j.Copy = host.NewCopy(d.dir, c.replica, c.log, cfg)
 	ctx, j.stop = context.WithCancel(ctx)
 	ready := make(chan struct{})
 	go func() {
@@ -68,9 +68,9 @@ func (d *directory) openLocal(ctx context.Context, failed func()) (*localJournal
 // openClosedLocal opens the replica and the log of the local journal.
 func (d *directory) openClosedLocal(ctx context.Context) (closed, error) {
 	deps, at := d.service.deps, d.dir.Local()
-	r, err := replica.Open(deps.FS, at.Folder)
-	if errors.Is(err, replica.ErrNotFound) {
-		r, err = replica.Create(deps.FS, at.Folder, replica.Identity{Directory: d.dir.ID, Name: d.dir.Name, History: at.Stream})
+	r, err := store.Open(deps.FS, at.Folder)
+	if errors.Is(err, store.ErrNotFound) {
+		r, err = store.Create(deps.FS, at.Folder, store.Identity{Directory: d.dir.ID, Name: d.dir.Name, History: at.Stream})
 	}
 	if err != nil {
 		return closed{}, err

@@ -5,10 +5,10 @@ import (
 	"context"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store"
 )
 
 func localChanged(image events.ImageID, enabled bool) events.Event {
@@ -41,7 +41,7 @@ func (s *localImages) change(ctx context.Context, r api.ImageFeatureRequest, tel
 }
 
 // move copies an image's content while no client has it open, and logs where it is from now on.
-func (s *localImages) move(ctx context.Context, image *replica.Image, toLocal bool, tell func(api.Progress)) error {
+func (s *localImages) move(ctx context.Context, image *store.Image, toLocal bool, tell func(api.Progress)) error {
 	defer s.beginMove(image.ID())() // before sessions are counted: who opens one later sees it
 	if err := cmp.Or(s.movable(image), s.understood(toLocal)); err != nil {
 		return err
@@ -71,7 +71,7 @@ func (s *localImages) move(ctx context.Context, image *replica.Image, toLocal bo
 }
 
 // movable refuses an image that cannot be copied as it is.
-func (s *localImages) movable(image *replica.Image) error {
+func (s *localImages) movable(image *store.Image) error {
 	if image.ReadOnly() {
 		return fault.New(fault.ReadOnly, "image %q has the feature %s: disable that first", image.Name(), events.FeatureReadOnly)
 	}
@@ -160,7 +160,7 @@ func (s *localImages) allowed(intent events.Event) error {
 }
 
 // inHistory refuses an image whose content is not, or is about not to be, in the directory's history.
-func (s *localImages) inHistory(image *replica.Image) error {
+func (s *localImages) inHistory(image *store.Image) error {
 	switch {
 	case s.moves(image.ID()):
 		return errMoving(image.Name())
@@ -170,7 +170,7 @@ func (s *localImages) inHistory(image *replica.Image) error {
 	return nil
 }
 
-func (s *localImages) errLocal(image *replica.Image) error {
+func (s *localImages) errLocal(image *store.Image) error {
 	return fault.New(fault.Busy, "image %q is local, so its content is no part of the directory's history; `%s` makes it one",
-		image.Name(), advice.Command("image", "feature", "disable", s.life.Dir.Name.Join(image.Name()), events.FeatureLocal))
+		image.Name(), hints.Command("image", "feature", "disable", s.life.Dir.Name.Join(image.Name()), events.FeatureLocal))
 }

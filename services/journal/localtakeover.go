@@ -6,10 +6,10 @@ import (
 	"sync"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store/applier"
 )
 
 // The content of local images is at the node that served the directory last. Another one claims the directory only
@@ -22,7 +22,7 @@ func (s *localImages) dropStale(ctx context.Context) error {
 	if tag := s.life.Replica.Tag(); tag == nil || tag.Site == s.life.directory.service.deps.Node.Site.UUID {
 		return nil
 	}
-	return s.life.Dir.Local().GiveUp(ctx, holder.AnotherPrimary)
+	return s.life.Dir.Local().GiveUp(ctx, host.AnotherPrimary)
 }
 
 // keeper returns the last tag under which a directory was served; a demotion may be claimed at any node.
@@ -45,7 +45,7 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason) err
 	}
 	log, err := d.service.deps.Bus.State(ctx, d.dir.Local().Stream)
 	if err == nil && log.Last == 0 { // every opening leaves a tag: it is not to be taken for one of empty images
-		err = tail.ErrLostTail
+		err = applier.ErrLostTail
 	}
 	if err == nil {
 		_, err = s.open(ctx)
@@ -63,7 +63,7 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason) err
 	}
 	d.dir.Log.Warn("the content of local images cannot be had here", "error", err)
 	return fault.New(fault.NotReady, "the content of its local images is at node %s, which has to open it; only if that is gone for good, %s gives the content up",
-		last.Node, advice.ResetLocal(d.dir.Name))
+		last.Node, hints.ResetLocal(d.dir.Name))
 }
 
 // stranded are the directories that this node could not take over for want of their local images. What an operator

@@ -8,23 +8,23 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // resettable reports whether a directory that cannot be opened can be once its journal is given up: what
 // is wrong is in the journal, and the copy goes on without.
-func resettable(err error) bool { return tail.InJournal(err) || frontLost(err) }
+func resettable(err error) bool { return applier.InJournal(err) || frontLost(err) }
 
 // rest waits until a directory whose life ended with why is to be opened again, and reports whether its
 // journal was given up meanwhile. What was begun is finished, however long it takes.
 func (d *directory) rest(ctx context.Context, delay time.Duration, why error) (reset bool) {
 	if !resettable(why) {
-		beat.Sleep(ctx, delay)
+		wait.Sleep(ctx, delay)
 		return false
 	}
 	t, given := newRecoveryLock(), make(chan struct{})
@@ -48,7 +48,7 @@ func (d *directory) rest(ctx context.Context, delay time.Duration, why error) (r
 		}))
 	if err != nil {
 		d.dir.Log.Warn("a reset of the journal cannot be asked for", "error", err)
-		beat.Sleep(ctx, delay)
+		wait.Sleep(ctx, delay)
 		return false
 	}
 	defer stop()
@@ -89,7 +89,7 @@ func (t recoveryLock) have(ctx context.Context, work func() (given bool, err err
 
 // closed is the copy of a directory that is closed, with its journal.
 type closed struct {
-	replica *replica.Replica
+	replica *store.Replica
 	log     *bus.Log
 }
 
@@ -102,7 +102,7 @@ func (c closed) giveUpTo(ctx context.Context, last uint64) error {
 }
 
 func (d *directory) openClosed(ctx context.Context) (closed, error) {
-	r, err := replica.Open(d.service.deps.FS, d.dir.Folder())
+	r, err := store.Open(d.service.deps.FS, d.dir.Folder())
 	if err != nil {
 		return closed{}, err
 	}
@@ -125,10 +125,10 @@ func (d *directory) salvage(ctx context.Context, open func(context.Context) (clo
 		applied, err := d.carry(ctx, c, part)
 		less, smaller := part.without(applied)
 		switch {
-		case err == nil, tail.InJournal(err) && !smaller:
+		case err == nil, applier.InJournal(err) && !smaller:
 			lost, err = d.lost(ctx, c)
 			return lost, errors.Join(err, c.replica.Close())
-		case !tail.InJournal(err):
+		case !applier.InJournal(err):
 			return lost, errors.Join(err, c.replica.Close())
 		}
 		if err := c.replica.Close(); err != nil {
@@ -156,14 +156,14 @@ func (p journalPart) without(applied events.Position) (journalPart, bool) {
 
 // carry has a part of the journal applied and in a checkpoint, and returns up to where it was applied.
 func (d *directory) carry(ctx context.Context, c closed, part journalPart) (applied events.Position, err error) {
-	t := tail.New(tail.Config{Replica: c.replica, Log: c.log, Logger: d.dir.Log})
+	t := applier.New(applier.Config{Replica: c.replica, Log: c.log, Logger: d.dir.Log})
 	var why error
 	// Who waited for the tail has its error. One that comes after the checkpoint takes nothing back.
 	_ = t.While(ctx, func(context.Context) error {
 		why = t.Salvage(ctx, func(end events.Position) error {
 			switch {
 			case end > part.until:
-				return tail.ErrUnfit
+				return applier.ErrUnfit
 			case end > part.sure:
 				return t.Drain(ctx)
 			}
@@ -174,7 +174,7 @@ func (d *directory) carry(ctx context.Context, c closed, part journalPart) (appl
 		}
 		return nil
 	})
-	if err == nil && why != nil && !tail.InJournal(why) { // what was not read just now is not lost
+	if err == nil && why != nil && !applier.InJournal(why) { // what was not read just now is not lost
 		err = why
 	}
 	applied = t.Marks().Applied.Position

@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/tail"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // A disk may need longer to give up what a journal has lost than the directory waits until it is
@@ -39,7 +39,7 @@ func TestGivingUpOutlastsTheWait(t *testing.T) {
 	slow.Store(true)
 	closed := newDirectory(s, asMaster())
 	given := make(chan bool, 1)
-	go func() { given <- closed.rest(t.Context(), wait, tail.ErrLostTail) }()
+	go func() { given <- closed.rest(t.Context(), wait, applier.ErrLostTail) }()
 	sitetest.Eventually(t, "the reset is taken", func() bool {
 		_, err := call[api.Nothing](t, at, closed, api.JournalReset, api.Nothing{})
 		if err != nil && len(given) == 1 {
@@ -142,7 +142,7 @@ func TestResetByAFencedNode(t *testing.T) {
 	s, _ := start(t, at)
 	late := newDirectory(s, asMaster())
 	at.Fence(t, d.dir.ID, asMaster().Epoch)
-	if _, err := late.giveUpJournal(t.Context(), true); !errors.Is(err, tail.ErrFenced) {
+	if _, err := late.giveUpJournal(t.Context(), true); !errors.Is(err, applier.ErrFenced) {
 		t.Errorf("it is not refused: %v", err)
 	}
 	if left := messagesIn(t, at, d.life.Journal.Name()); len(left) != len(held) {

@@ -7,9 +7,9 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // Every acquire of a clone names its source. Once it was opened, a node without its files neither builds it again

@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/store"
 )
 
 // An owner's copy without its metadata is not taken for a new one: it is refused with what is
@@ -33,7 +33,7 @@ func TestCopyWithoutMetadataIsKept(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
 	defer cancel()
-	if _, err := s.Acquire(ctx, request); !errors.Is(err, replica.ErrLost) || !strings.Contains(err.Error(), dir) {
+	if _, err := s.Acquire(ctx, request); !errors.Is(err, store.ErrLost) || !strings.Contains(err.Error(), dir) {
 		t.Errorf("acquire: %v", err)
 	}
 	for _, remove := range []bool{false, true} {

@@ -4,7 +4,7 @@ import (
 	"os"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 func TestMain(m *testing.M) {

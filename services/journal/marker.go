@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
+	"tidemark/internal/stream/bus"
 )
 
 // markerAge is how long the mark of a flush waits for a message to ride with.

@@ -6,9 +6,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
 )
 
 // metrics are read from the directories when they are asked for.
@@ -47,7 +47,7 @@ func shownStates() []string {
 }
 
 func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
-	desc := func(name, help string) *prometheus.Desc { return holder.Desc(name, help, events.Master) }
+	desc := func(name, help string) *prometheus.Desc { return host.Desc(name, help, events.Master) }
 	m := &metrics{
 		service:    s,
 		ready:      desc("tidemark_directory_ready", "1 while the directory takes requests at its primary."),
@@ -55,13 +55,13 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 		bytes:      desc("tidemark_journal_logged_bytes_total", "Bytes of entries in the directory's history."),
 		unsafe:     desc("tidemark_journal_unsafe_bytes", "Bytes of entries that are logged and not yet synced."),
 		behind:     desc("tidemark_journal_uncheckpointed_bytes", "Bytes of entries that a restart would replay."),
-		clients:    holder.Desc("tidemark_clients", "Gateways and programs that the directory knows, by state.", events.Master, "state"),
+		clients:    host.Desc("tidemark_clients", "Gateways and programs that the directory knows, by state.", events.Master, "state"),
 		refused:    desc("tidemark_clients_refused_requests", "Requests of the known clients that were refused; refused writes are in conflict images."),
 		recovering: desc("tidemark_directory_recovering", "1 while requests wait for clients that may have what the journal lacks."),
 		written:    map[events.DirectoryID]written{},
 	}
 	if reg != nil {
-		reg.MustRegister(m, holder.NewMetrics(events.Master, shownStates(), s.standings))
+		reg.MustRegister(m, host.NewMetrics(events.Master, shownStates(), s.standings))
 	}
 	return m
 }
@@ -83,10 +83,10 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 		held[d.dir.ID] = before
 		l, err := d.current()
 		if err != nil {
-			ch <- prometheus.MustNewConstMetric(m.ready, prometheus.GaugeValue, 0, holder.Labels(d.dir.Name)...)
+			ch <- prometheus.MustNewConstMetric(m.ready, prometheus.GaugeValue, 0, host.Labels(d.dir.Name)...)
 			continue
 		}
-		ch <- prometheus.MustNewConstMetric(m.ready, prometheus.GaugeValue, 1, holder.Labels(d.dir.Name)...)
+		ch <- prometheus.MustNewConstMetric(m.ready, prometheus.GaugeValue, 1, host.Labels(d.dir.Name)...)
 		held[d.dir.ID] = m.collect(ch, d, l, before)
 		m.collectClients(ch, d.dir.Name, l.reception)
 	}
@@ -94,7 +94,7 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 }
 
 func (m *metrics) collect(ch chan<- prometheus.Metric, d *directory, l *life, before written) written {
-	marks, labels := l.Tail.Marks(), holder.Labels(d.dir.Name)
+	marks, labels := l.Tail.Marks(), host.Labels(d.dir.Name)
 	sum := before.next(marks.Logged)
 	ch <- prometheus.MustNewConstMetric(m.entries, prometheus.CounterValue, float64(sum.entries), labels...)
 	ch <- prometheus.MustNewConstMetric(m.bytes, prometheus.CounterValue, float64(sum.bytes), labels...)
@@ -114,8 +114,8 @@ func (m *metrics) collectClients(ch chan<- prometheus.Metric, name events.Direct
 		recovering = 1
 	}
 	for state, n := range states {
-		ch <- prometheus.MustNewConstMetric(m.clients, prometheus.GaugeValue, n, holder.Labels(name, state)...)
+		ch <- prometheus.MustNewConstMetric(m.clients, prometheus.GaugeValue, n, host.Labels(name, state)...)
 	}
-	ch <- prometheus.MustNewConstMetric(m.refused, prometheus.GaugeValue, refused, holder.Labels(name)...)
-	ch <- prometheus.MustNewConstMetric(m.recovering, prometheus.GaugeValue, recovering, holder.Labels(name)...)
+	ch <- prometheus.MustNewConstMetric(m.refused, prometheus.GaugeValue, refused, host.Labels(name)...)
+	ch <- prometheus.MustNewConstMetric(m.recovering, prometheus.GaugeValue, recovering, host.Labels(name)...)
 }

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // Listeners are told once that a directory closes, before it is closed for its clients, and once

@@ -5,19 +5,19 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/clienttable"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/store"
 )
 
-// objections are what only the owner can object to an operation: [replica.Replica.Check] knows the rest.
+// objections are what only the owner can object to an operation: [store.Replica.Check] knows the rest.
 type objections struct {
-	replica  *replica.Replica
-	copy     *holder.Copy
+	replica  *store.Replica
+	copy     *host.Copy
 	local    *localImages
 	sessions *sessions
-	jobs     holder.Jobs
+	jobs     host.Jobs
 }
 
 // allowed returns the first objection to an intent, nil if there is none.
@@ -39,9 +39,9 @@ func (o *objections) unengaged(intent events.Event) error {
 	case events.ImageRemoved:
 		what = "remove"
 	}
-	job, ok := o.replica.Jobs().Find(func(j replica.Job) bool {
+	job, ok := o.replica.Jobs().Find(func(j store.Job) bool {
 		plans := j.Open() && j.Ending == "" && j.Intent.Type != events.JobFlatten
-		return j.Restores() || plans && what != "" && slices.ContainsFunc(replica.ImagesOf(intent), j.About)
+		return j.Restores() || plans && what != "" && slices.ContainsFunc(store.ImagesOf(intent), j.About)
 	})
 	if ok {
 		return o.jobs.Describe(job).Refuse(cmp.Or(what, "metadata"))
@@ -67,7 +67,7 @@ func (o *objections) whole(intent events.Event) error {
 	}
 	for _, id := range images {
 		if image, ok := o.replica.Image(id); ok && image.Aside() != nil {
-			return fault.New(fault.ReadOnly, "image %q: %w: %s", image.Name(), replica.ErrAside, image.Aside().Cause)
+			return fault.New(fault.ReadOnly, "image %q: %w: %s", image.Name(), store.ErrAside, image.Aside().Cause)
 		}
 	}
 	return nil
@@ -119,7 +119,7 @@ func (o *objections) unused(intent events.Event) error {
 
 // unheld refuses what a gateway or a program has open, also one that is away.
 func (o *objections) unheld(uses func(sessionKey) bool) error {
-	holders := replica.Table(o.replica).Holders(func(h clienttable.Hold) bool {
+	holders := store.Table(o.replica).Holders(func(h clienttable.Hold) bool {
 		return uses(sessionKey{image: h.Image, snapshot: h.Snapshot, readOnly: h.Mode == events.Reading})
 	})
 	if len(holders) > 0 {

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store"
 )
 
 // operationsWaiting bounds the operations of a directory that wait for their turn or are
@@ -100,11 +100,11 @@ func newOperations(ctx context.Context, w *writer, allow func(events.Event) erro
 
 // run carries an operation out when its turn has come, and returns when it is safe, and
 // applied unless it is only ordering. When ctx ends first the operation goes on, if it
-// has begun. Errors that say why it cannot be are those of [replica.Replica.Check].
+// has begun. Errors that say why it cannot be are those of [store.Replica.Check].
 func (o *operations) run(ctx context.Context, op operation) (outcome, error) {
-	use := space.Data
+	use := diskspace.Data
 	if op.frees {
-		use = space.Release
+		use = diskspace.Release
 	}
 	if err := o.writer.awaitRoom(ctx, use); err != nil { // before its turn: others may make room
 		return outcome{}, err
@@ -134,7 +134,7 @@ func (o *operations) run(ctx context.Context, op operation) (outcome, error) {
 
 // onImage carries out an operation on an image. intend is called with the image when the
 // operation's turn has come.
-func (o *operations) onImage(ctx context.Context, op operation, name string, intend func(*replica.Image) (events.Event, error)) (outcome, error) {
+func (o *operations) onImage(ctx context.Context, op operation, name string, intend func(*store.Image) (events.Event, error)) (outcome, error) {
 	op.intend = func() (events.Event, error) {
 		image, err := imageOf(o.writer.replica, name)
 		if err != nil {
@@ -331,7 +331,7 @@ func (o *operations) commits(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		}
-		beat.Sleep(ctx, commitAge)
+		wait.Sleep(ctx, commitAge)
 		if err := o.settled(ctx); err != nil {
 			return nil //nolint:nilerr // the tail reports its failure itself
 		}

@@ -8,10 +8,10 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 func snapRequest(image, snapshot string) api.SnapRequest {
@@ -224,7 +224,7 @@ func TestOperationsWaitInABoundedLine(t *testing.T) {
 	begun, release := make(chan struct{}), make(chan struct{})
 	var running sync.WaitGroup
 	running.Go(func() {
-		_, err := l.operations.onImage(t.Context(), operation{isolation: sharing}, "disk0", func(image *replica.Image) (events.Event, error) {
+		_, err := l.operations.onImage(t.Context(), operation{isolation: sharing}, "disk0", func(image *store.Image) (events.Event, error) {
 			close(begun)
 			<-release
 			return events.MetadataSet{Image: image.ID(), Key: "k", Value: "first"}, nil

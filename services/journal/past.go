@@ -7,13 +7,13 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/lookalike"
-	"tidemark/internal/replica"
-	"tidemark/internal/space"
+	"tidemark/internal/base/confusable"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
 )
 
 // Bounds of a history.
@@ -24,16 +24,16 @@ const (
 
 // pastOperations makes operations of what changes a directory's history.
 type pastOperations struct {
-	replica    *replica.Replica
-	dir        *holder.Directory
-	past       *holder.Past
+	replica    *store.Replica
+	dir        *host.Directory
+	past       *host.Past
 	operations *operations
 	// replicas returns how far the journal reaches, and how its replicas stand.
 	replicas func() (events.Mark, []api.Replica)
 	silence  time.Duration // Timeouts.ReplicaSilence
 }
 
-// record implements [holder.Record].
+// record implements [host.Record].
 func (o *pastOperations) record(ctx context.Context, fact events.Event) error {
 	_, err := o.run(ctx, func() (events.Event, error) { return fact, nil })
 	return err
@@ -42,7 +42,7 @@ func (o *pastOperations) record(ctx context.Context, fact events.Event) error {
 // tend is record for what nobody has asked for. It leaves the journal as it is while that may be all that keeps
 // the directory from a split brain, unless writers need the room.
 func (o *pastOperations) tend(ctx context.Context, fact events.Event) error {
-	full := o.dir.Service.Bus.Room(space.Again) != nil
+	full := o.dir.Service.Bus.Room(diskspace.Again) != nil
 	if head, replicas := o.replicas(); !full && mayBeReplaced(head, replicas, time.Now(), o.silence) {
 		return nil
 	}
@@ -138,10 +138,10 @@ func (o *pastOperations) mark(ctx context.Context, r api.MarkRequest) (api.Named
 				names = append(names, point.Name)
 			}
 		}
-		if len(names) >= replica.MarksMax {
+		if len(names) >= store.MarksMax {
 			return nil, fault.New(fault.NoSpace, "the directory has %d marks, the most it can: remove one", len(names))
 		}
-		return events.RestorePointSet{Name: r.Name}, lookalike.Check(r.Name, slices.Values(names))
+		return events.RestorePointSet{Name: r.Name}, confusable.Check(r.Name, slices.Values(names))
 	})
 	return api.NamedMoment{Name: r.Name, Reached: api.Reached{Time: out.at, Position: out.position}}, err
 }

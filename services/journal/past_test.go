@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
 )
 
 func TestMarkNamesAMomentWithoutAHistory(t *testing.T) {
@@ -91,7 +91,7 @@ func TestOlderCopyRefusesWhatItCannotRead(t *testing.T) {
 }
 
 // anyPeer admits every site.
-type anyPeer struct{ holder.Followers }
+type anyPeer struct{ host.Followers }
 
 func (anyPeer) Admit(string, string) error { return nil }
 
@@ -108,7 +108,7 @@ func TestOlderFollowerIsRefusedWhileNewEntriesAreToCome(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
 		defer cancel()
 		asking := api.SyncBeginRequest{Client: "west.node", Site: "west", Tip: &api.Tip{History: "another"}} // so it is not made known
-		_, err := api.CallReading[holder.SyncBeginReply](ctx, r.at.Bus.Conn(), api.HolderSubject(source.ID, api.SyncBegin), reads, asking)
+		_, err := api.CallReading[host.SyncBeginReply](ctx, r.at.Bus.Conn(), api.HolderSubject(source.ID, api.SyncBegin), reads, asking)
 		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "update it") {
 			t.Errorf("%s, revision %d: %v", when, reads, err)
 		}

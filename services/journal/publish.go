@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
 )
 
 const fullRetryTime = 200 * time.Millisecond
@@ -225,7 +225,7 @@ func (w *writer) whileFull(ctx context.Context, store func() error) error {
 		if w.now().Sub(w.end.refusing) >= time.Duration(w.fullTime.Load()) {
 			return fault.New(fault.NoSpace, "the journal is full: %w", err)
 		}
-		if !beat.Sleep(ctx, fullRetryTime) {
+		if !wait.Sleep(ctx, fullRetryTime) {
 			return fault.New(fault.NoSpace, "the journal is full: %w", err)
 		}
 	}
@@ -233,7 +233,7 @@ func (w *writer) whileFull(ctx context.Context, store func() error) error {
 
 // append stores the message of a batch behind the last one.
 func (w *writer) append(ctx context.Context, b *openBatch, msg []byte, last uint64) (uint64, error) {
-	if err := w.log.Room(space.Placed, 0); err != nil {
+	if err := w.log.Room(diskspace.Placed, 0); err != nil {
 		return 0, err
 	}
 	ctx, stored := w.storing(ctx, b)
@@ -278,7 +278,7 @@ func (w *writer) forget(version events.Position, e events.Entry) {
 	if !ok {
 		return
 	}
-	first, count := replica.Objects(offset, length, img.ObjectSize())
+	first, count := store.Objects(offset, length, img.ObjectSize())
 	for index := first; index < first+count; index++ {
 		key := objectKey{image, index}
 		if w.pending[key] == version {

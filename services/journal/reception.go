@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/clienttable"
-	"tidemark/internal/clientwire"
-	"tidemark/internal/fault"
-	"tidemark/internal/pipe"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/transport"
+	"tidemark/internal/store"
 )
 
 const (
@@ -30,7 +30,7 @@ const (
 // the turn sees the table as the journal's end has it, but for changes of data.
 type reception struct {
 	life     *life
-	table    *replica.Clients
+	table    *store.Clients
 	rights   *rights
 	window   *window
 	began    time.Time
@@ -50,7 +50,7 @@ type reception struct {
 
 func newReception(l *life) *reception {
 	r := &reception{
-		life: l, table: replica.Table(l.Replica), window: newWindow(), began: time.Now(),
+		life: l, table: store.Table(l.Replica), window: newWindow(), began: time.Now(),
 		entering: make(chan struct{}, enteringMax), present: map[events.ClientID]*attachment{},
 	}
 	r.rights = &rights{reception: r, awayAfter: l.timeouts().ClientAway, direct: map[events.ImageID][]*directRight{}, activity: map[events.ImageID]*activity{}}
@@ -164,8 +164,8 @@ func (r *reception) dismiss(ctx context.Context, id events.ClientID) error {
 
 func checkAttach(req api.AttachRequest) error {
 	switch {
-	case req.Protocol != clientwire.Protocol:
-		return fault.New(fault.Usage, "the client speaks protocol %d and this node %d: update the older one", req.Protocol, clientwire.Protocol)
+	case req.Protocol != clientproto.Protocol:
+		return fault.New(fault.Usage, "the client speaks protocol %d and this node %d: update the older one", req.Protocol, clientproto.Protocol)
 	case req.Client == 0 || req.Standing.Line == 0 || len(req.Name) > clientNameMax:
 		return fault.New(fault.Usage, "a client has an id, a line, and a name of at most %d bytes", clientNameMax)
 	case !strings.HasPrefix(req.Inbox, "_INBOX.") || strings.ContainsAny(req.Inbox, " \t\r\n*>"):
@@ -220,7 +220,7 @@ func (r *reception) admit(ctx context.Context, req api.AttachRequest) (reply api
 		}
 	}
 	deps := l.directory.service.deps
-	offered, err := pipe.Make(ctx, deps.Bus.Conn(), api.HolderSubject(l.Dir.ID, api.ClientPipe), req.Inbox, deps.NATS)
+	offered, err := transport.Make(ctx, deps.Bus.Conn(), api.HolderSubject(l.Dir.ID, api.ClientPipe), req.Inbox, deps.NATS)
 	if err != nil {
 		return reply, err
 	}
@@ -274,7 +274,7 @@ func (r *reception) enrol(req api.AttachRequest, here history) (*clienttable.Cli
 }
 
 // start serves a client until its pipe or ctx ends.
-func (r *reception) start(ctx context.Context, a *attachment, offered *pipe.Offered) {
+func (r *reception) start(ctx context.Context, a *attachment, offered *transport.Offered) {
 	ctx, a.cancel = context.WithCancel(ctx)
 	a.openHolds(ctx)
 	r.window.join(a.id)

@@ -12,11 +12,11 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/site"
-	"tidemark/internal/space"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/stream/bus"
 )
 
 // bootMark is a file in a copy's folder while clients may have been answered what is not synced. It names the
@@ -100,7 +100,7 @@ func (r *reception) openWindow() error {
 	l.Dir.Log.Warn("a recovery begins", "detail", detail)
 	l.Dir.NoteAt("", events.Recovering, after, detail)
 	began := events.Notice{What: events.RecoveryBegan}
-	err := l.Journal.Room(space.Placed, 0)
+	err := l.Journal.Room(diskspace.Placed, 0)
 	if err == nil {
 		err = r.note(began)
 	}

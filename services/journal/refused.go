@@ -9,10 +9,10 @@ import (
 	"unicode"
 
 	"tidemark/events"
-	"tidemark/internal/clienttable"
-	"tidemark/internal/clientwire"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/store"
 )
 
 // keep logs a change that is refused as one of a conflict image. That is an image like any other, of the size of
@@ -59,31 +59,31 @@ func (a *attachment) noteRefusal(about clienttable.Subject, text string, request
 }
 
 // describeMeant describes an image as the client knew it: its number may be another's by now, or nobody's.
-func (a *attachment) describeMeant(id events.ImageID) clientwire.Description {
+func (a *attachment) describeMeant(id events.ImageID) clientproto.Description {
 	subject := clienttable.Subject{Image: id}
-	i := slices.IndexFunc(a.known, func(d clientwire.Description) bool { return d.Subject == subject })
+	i := slices.IndexFunc(a.known, func(d clientproto.Description) bool { return d.Subject == subject })
 	if i >= 0 && checkImage(a.known[i].Name, a.known[i].Size, a.known[i].ObjectSize) == nil {
 		return a.known[i]
 	}
 	d, _ := a.describe(subject)
-	d.Name, d.ObjectSize = cmp.Or(d.Name, fmt.Sprintf("image-%d", id)), cmp.Or(d.ObjectSize, replica.ObjectSizeDefault)
+	d.Name, d.ObjectSize = cmp.Or(d.Name, fmt.Sprintf("image-%d", id)), cmp.Or(d.ObjectSize, store.ObjectSizeDefault)
 	return d
 }
 
-func (a *attachment) makeConflict(ctx context.Context, meant clientwire.Description) (*replica.Image, error) {
+func (a *attachment) makeConflict(ctx context.Context, meant clientproto.Description) (*store.Image, error) {
 	l := a.reception.life
 	var created events.ImageCreated
 	intents := []func() (events.Event, error){
 		func() (events.Event, error) {
-			name := holder.ConflictName(meant.Name, l.Tail.Marks().Logged.Position)
+			name := host.ConflictName(meant.Name, l.Tail.Marks().Logged.Position)
 			created = events.ImageCreated{Image: l.Replica.NextImageID(), Name: name, Size: meant.Size, ObjectSize: meant.ObjectSize}
 			return created, cmp.Or(checkSize(meant.Size), roomForImage(l.Replica))
 		},
 		func() (events.Event, error) {
-			return events.MetadataSet{Image: created.Image, Key: holder.ConflictOfKey, Value: meant.Name}, nil
+			return events.MetadataSet{Image: created.Image, Key: host.ConflictOfKey, Value: meant.Name}, nil
 		},
 		func() (events.Event, error) {
-			return events.MetadataSet{Image: created.Image, Key: holder.ConflictClientKey, Value: a.id.String()}, nil
+			return events.MetadataSet{Image: created.Image, Key: host.ConflictClientKey, Value: a.id.String()}, nil
 		},
 	}
 	for _, intend := range intents {

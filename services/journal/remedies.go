@@ -8,24 +8,24 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/status/hints"
 )
 
 // remedied says with an error of this node's copy, or of its journal, what mends it besides the files
 // that are gone, where that is known: the replica of another site takes its place, or what the
 // journal has lost is given up.
 func (d *directory) remedied(err error) error {
-	here := advice.Place{Site: d.service.deps.Node.Site.Name, URL: d.service.deps.Node.URL, Primary: true}
+	here := hints.Place{Site: d.service.deps.Node.Site.Name, URL: d.service.deps.Node.URL, Primary: true}
 	switch {
 	case resettable(err):
 		here.Lost = true
 	case fault.CodeOf(err) == fault.Corrupt:
 		here.Broken = true
 	default:
-		return space.Named(err, d.dir.Folder())
+		return diskspace.Named(err, d.dir.Folder())
 	}
 	if errors.Is(err, events.ErrFormat) {
 		err = fmt.Errorf("%w; a newer version of Tidemark has written it: start that one", err)
@@ -36,17 +36,17 @@ func (d *directory) remedied(err error) error {
 	}
 	replicas := d.replicas()
 	if len(replicas) > 0 {
-		others := append([]advice.Place{here}, replicas[1:]...)
-		err = fmt.Errorf("%w; or `%s` goes on with the replica of site %s", err, advice.Keep(d.dir.Name, replicas[0], others...), replicas[0].Site)
+		others := append([]hints.Place{here}, replicas[1:]...)
+		err = fmt.Errorf("%w; or `%s` goes on with the replica of site %s", err, hints.Keep(d.dir.Name, replicas[0], others...), replicas[0].Site)
 	}
 	if here.Lost {
-		err = fmt.Errorf("%w; or `%s` gives up what the journal lacks", err, advice.Keep(d.dir.Name, here, replicas...))
+		err = fmt.Errorf("%w; or `%s` gives up what the journal lacks", err, hints.Keep(d.dir.Name, here, replicas...))
 	}
 	return err
 }
 
 // nodeWithCopy returns the node of this site that has most of a directory which this one never had; else "".
-func nodeWithCopy(dir *holder.Directory) string {
+func nodeWithCopy(dir *host.Directory) string {
 	copies := dir.Service.Clients.Copies(dir.ID)
 	if _, had := dir.Service.Clients.Own(dir.ID); had || len(copies) == 0 {
 		return ""
@@ -56,17 +56,17 @@ func nodeWithCopy(dir *holder.Directory) string {
 }
 
 // replicas are the other sites that follow the directory, that which has most first.
-func (d *directory) replicas() []advice.Place {
+func (d *directory) replicas() []hints.Place {
 	clients := d.service.clients.Others(d.dir.ID)
 	slices.SortStableFunc(clients, func(a, b events.PositionCommitted) int {
 		return cmp.Compare(b.Mark.Position, a.Mark.Position)
 	})
 	peers := d.service.clients.Peers.Receivable(d.dir.Name.Pool)
-	var found []advice.Place
+	var found []hints.Place
 	for _, c := range clients {
 		i := slices.IndexFunc(peers, func(p events.PeerAdded) bool { return p.Peer == c.Site })
-		if i >= 0 && !slices.Contains(found, advice.PlaceOf(peers[i])) {
-			found = append(found, advice.PlaceOf(peers[i]))
+		if i >= 0 && !slices.Contains(found, hints.PlaceOf(peers[i])) {
+			found = append(found, hints.PlaceOf(peers[i]))
 		}
 	}
 	return found

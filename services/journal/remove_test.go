@@ -5,11 +5,11 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
 )
 
 // A directory is removed as empty only if its log says so after it was let go of: whether it
@@ -35,7 +35,7 @@ func TestOnlyWhatIsEmptyIsRemoved(t *testing.T) {
 	}
 	// Nobody holds it, and its copy is gone: the log has the image all the same.
 	stop()
-	if err := replica.Destroy(vfs.OS(), at.Node.ReplicaDir(d.dir.ID)); err != nil {
+	if err := store.Destroy(vfs.OS(), at.Node.ReplicaDir(d.dir.ID)); err != nil {
 		t.Fatal(err)
 	}
 	s, _ = start(t, at)
@@ -51,7 +51,7 @@ func TestOnlyWhatIsEmptyIsRemoved(t *testing.T) {
 			t.Errorf("an empty directory is not removed: %v", err)
 		}
 	}
-	if _, err := replica.Open(vfs.OS(), at.Node.ReplicaDir(d.dir.ID)); !errors.Is(err, replica.ErrNotFound) {
+	if _, err := store.Open(vfs.OS(), at.Node.ReplicaDir(d.dir.ID)); !errors.Is(err, store.ErrNotFound) {
 		t.Errorf("its copy is still there: %v", err)
 	}
 	if _, err := at.Bus.ExistingLog(t.Context(), events.JournalStream(d.dir.Name, d.dir.ID)); !errors.Is(err, bus.ErrNotFound) {

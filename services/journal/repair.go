@@ -8,10 +8,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/peers"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
 )
 
 // repairImage reads an image, and fetches from other sites what cannot be read here.
@@ -31,12 +31,12 @@ func (l *life) repairImage(ctx context.Context, r api.ImageRequest, tell func(ap
 	}
 	others, closeAll, unreached := l.directory.others(ctx)
 	defer closeAll()
-	return holder.Repair{Replica: l.Replica, Others: others, Unreached: unreached}.Image(ctx, image, tell)
+	return host.Repair{Replica: l.Replica, Others: others, Unreached: unreached}.Image(ctx, image, tell)
 }
 
 // others connects to the sites that may have copies of the directory. Why some could not be
 // reached is returned too.
-func (d *directory) others(ctx context.Context) (others []holder.Holding, closeAll func(), unreached error) {
+func (d *directory) others(ctx context.Context) (others []host.Holding, closeAll func(), unreached error) {
 	for _, peer := range d.service.clients.Peers.Receivable(d.dir.Name.Pool) {
 		at, err := d.reach(ctx, peer)
 		if err != nil {
@@ -53,8 +53,8 @@ func (d *directory) others(ctx context.Context) (others []holder.Holding, closeA
 }
 
 // reach connects to a peer and finds the directory there.
-func (d *directory) reach(ctx context.Context, peer events.PeerAdded) (holder.Holding, error) {
-	at := holder.Holding{Peer: peer, Self: d.service.deps.Node.Site.UUID}
+func (d *directory) reach(ctx context.Context, peer events.PeerAdded) (host.Holding, error) {
+	at := host.Holding{Peer: peer, Self: d.service.deps.Node.Site.UUID}
 	options, err := d.service.deps.Dialer.Options(peer)
 	if err != nil {
 		return at, err

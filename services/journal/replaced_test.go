@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // TestHistoryMakesNoSplitBrain: a primary that may have been replaced logs no restore point of its own accord.
@@ -53,7 +53,7 @@ func TestHistoryGivesRoomWhileNoReplicaIsHeard(t *testing.T) {
 	logs := func() bool {
 		// With a name, so that it is told from those that the directory sets by itself.
 		wantNil(t, past.tend(t.Context(), events.RestorePointSet{Name: "probe"}))
-		return d.life.Replica.Past().Find(func(p *replica.RestorePoint) bool { return p.Name == "probe" }) != nil
+		return d.life.Replica.Past().Find(func(p *store.RestorePoint) bool { return p.Name == "probe" }) != nil
 	}
 	disk.free.Store(100)
 	sitetest.Eventually(t, "the disk has nothing to spare for a history", func() bool { return at.Bus.Spare() == 0 })

@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/tail"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
 )
 
 // commitSlack is what a replica that keeps up seems to be behind: the primary learns only of its checkpoints.
-const commitSlack = tail.CheckpointAge + clientsCalm
+const commitSlack = applier.CheckpointAge + clientsCalm
 
 // vitals are what the primary has observed of one client of its journal, by its own clock.
 type vitals struct {
@@ -124,7 +124,7 @@ func (c *clientCare) observe(ctx context.Context) {
 		case !known, v.dated != f.Mark.Position && v.behind(f, now) > commitSlack:
 			// The estimate counts a pause between two writes as lag; the journal knows better.
 			v.lacking, v.dated = f.Mark.Time.Time(), f.Mark.Position
-			if next, err := tail.FirstAfter(ctx, l.Journal, f.Mark); err == nil {
+			if next, err := applier.FirstAfter(ctx, l.Journal, f.Mark); err == nil {
 				v.lacking = next.Ends().Time.Time()
 			}
 		}

@@ -8,9 +8,9 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // beforeRestore, and the job's number, end the name of an image that had to make way.
@@ -22,7 +22,7 @@ func (js *jobs) restore(ctx context.Context, r api.RestoreRequest) (api.Job, err
 	if err != nil {
 		return api.Job{}, err
 	}
-	return js.create(ctx, excluding, func() (replica.Job, error) { // in the turn, no restore point goes
+	return js.create(ctx, excluding, func() (store.Job, error) { // in the turn, no restore point goes
 		if err := cmp.Or(js.vacant(events.JobRestore), js.replica.Whole()); err != nil {
 			return job, err
 		}
@@ -80,7 +80,7 @@ func (w *worker) restoreTo(ctx context.Context, position events.Position) (err e
 }
 
 // returning decides what gives images that were spared the names back that a restore has taken from them.
-func returning(now []replica.ImageInfo, then []replica.ForkedImage, ending string) (facts []events.Event) {
+func returning(now []store.ImageInfo, then []store.ForkedImage, ending string) (facts []events.Event) {
 	has := map[events.ImageID][]string{}
 	for _, image := range now {
 		has[image.ID] = image.Names
@@ -96,12 +96,12 @@ func returning(now []replica.ImageInfo, then []replica.ForkedImage, ending strin
 }
 
 // restorable leaves out, and spares, the images that are local or were: the history has nothing of their content.
-func restorable(now []replica.ImageInfo, then []replica.ForkedImage) (_ []replica.ForkedImage, spared map[events.ImageID]bool) {
+func restorable(now []store.ImageInfo, then []store.ForkedImage) (_ []store.ForkedImage, spared map[events.ImageID]bool) {
 	spared = map[events.ImageID]bool{}
 	for _, image := range now {
 		spared[image.ID] = image.Local()
 	}
-	return slices.DeleteFunc(then, func(image replica.ForkedImage) bool {
+	return slices.DeleteFunc(then, func(image store.ForkedImage) bool {
 		spared[image.ID] = spared[image.ID] || slices.Contains(image.Features, events.FeatureLocal)
 		return spared[image.ID]
 	}), spared
@@ -109,7 +109,7 @@ func restorable(now []replica.ImageInfo, then []replica.ForkedImage) (_ []replic
 
 // clearing decides what makes way for the images of a moment. One that came later goes, unless it has snapshots
 // or is spared; a name that another had then gets an ending.
-func clearing(now []replica.ImageInfo, then []replica.ForkedImage, spared map[events.ImageID]bool, ending string) (facts []events.Event) {
+func clearing(now []store.ImageInfo, then []store.ForkedImage, spared map[events.ImageID]bool, ending string) (facts []events.Event) {
 	owners, restored := map[string]events.ImageID{}, map[events.ImageID]bool{}
 	for _, image := range then {
 		restored[image.ID] = true
@@ -137,14 +137,14 @@ func (w *worker) makeTrue(ctx context.Context, facts ...events.Event) error {
 		if err := w.pacer.await(ctx); err != nil {
 			return err
 		}
-		if err := w.turn(ctx, w.id, excluding, func(replica.Job) (events.Event, error) { return fact, nil }); err != nil {
+		if err := w.turn(ctx, w.id, excluding, func(store.Job) (events.Event, error) { return fact, nil }); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (w *worker) restoreImage(ctx context.Context, fork *replica.Fork, then replica.ForkedImage) error {
+func (w *worker) restoreImage(ctx context.Context, fork *store.Fork, then store.ForkedImage) error {
 	if _, err := w.replica.Check(then.Restored); err != nil {
 		then.Restored.Parent = 0 // that snapshot is gone, or the image's own by now; its layer is there all the same
 	}
@@ -174,7 +174,7 @@ func (w *worker) restoreImage(ctx context.Context, fork *replica.Fork, then repl
 }
 
 // settings decides what gives an image that was restored the metadata, the limit and the features that it had.
-func settings(metadata map[string]string, now replica.ImageInfo, then replica.ImageRecord) (facts []events.Event) {
+func settings(metadata map[string]string, now store.ImageInfo, then store.ImageRecord) (facts []events.Event) {
 	for _, key := range slices.Sorted(maps.Keys(metadata)) {
 		if _, had := then.Metadata[key]; !had {
 			facts = append(facts, events.MetadataRemoved{Image: then.ID, Key: key})

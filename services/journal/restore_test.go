@@ -7,10 +7,10 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // held starts a restore, and returns when it has put the first image back and waits to write to it.
@@ -90,7 +90,7 @@ func TestRestoreGoesBackAndForth(t *testing.T) {
 			r.restore(moment)
 			r.shows(then)
 			r.put("a", 3, 8)
-			job, _ := r.d.life.Replica.Jobs().Find(func(replica.Job) bool { return true })
+			job, _ := r.d.life.Replica.Jobs().Find(func(store.Job) bool { return true })
 			undone := job.ID()
 			r.refused(fault.NotFound, "was being restored", api.PastFind, api.Moment{Position: undone + 2})
 			r.restore(api.Moment{Position: undone})

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/nbd"
 )
 
@@ -62,7 +62,7 @@ func (r *resumable) watch(b *binding) {
 	case <-r.ended:
 	}
 	for until := time.Now().Add(r.service.deps.Timeouts.Resume); b.lost() && time.Now().Before(until); {
-		if isClosed(b.replaced) || isClosed(r.final) || b.superseded() || !beat.Sleep(r.service.directories.Context(), gateLook) {
+		if isClosed(b.replaced) || isClosed(r.final) || b.superseded() || !wait.Sleep(r.service.directories.Context(), gateLook) {
 			break
 		}
 	}

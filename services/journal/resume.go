@@ -7,16 +7,16 @@ import (
 	"sync"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/nbd"
-	"tidemark/internal/replica"
+	"tidemark/internal/store"
 )
 
 // binding is an export as one life serves it.
 type binding struct {
 	nbd.Device
 	life     *life
-	image    *replica.Image
+	image    *store.Image
 	snapshot events.SnapshotID // 0: the image itself
 	session  *session          // nil for a snapshot
 	replaced chan struct{}     // closed when its session goes on in a later life
@@ -44,7 +44,7 @@ func (b *binding) right() *directRight {
 }
 
 // snapshotID returns 0 if the image has no snapshot of that name.
-func snapshotID(image *replica.Image, name string) events.SnapshotID {
+func snapshotID(image *store.Image, name string) events.SnapshotID {
 	if snapshot, ok := image.Snapshot(name); ok {
 		return snapshot.ID()
 	}

@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/lease"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/cluster/lease"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
-	"tidemark/internal/nbdclient"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 // leaseAnew ends the service's lease, as a revocation does, and gives it one that outlasts the test.

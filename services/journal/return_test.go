@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/holder"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
 )
 
 // A former primary is awaited until a node of its site follows, whichever that is; one whose site may not
@@ -33,7 +33,7 @@ func TestFormerPrimaryIsAwaited(t *testing.T) {
 		}
 	}
 	want("west.n1")
-	gate := holder.Gate{Service: s.shared, Tail: d.life.Tail}
+	gate := host.Gate{Service: s.shared, Tail: d.life.Tail}
 	wantNil(t, gate.Register(t.Context(), client(d, "west.n2", "west-uuid", mark)))
 	want("west.n2")
 	wantNil(t, gate.Register(t.Context(), client(d, "west.n3", "west-uuid", mark))) // both follow
@@ -56,7 +56,7 @@ func TestFormerPrimaryReturnsBeyondTheLimits(t *testing.T) {
 	if left := s.clients.Others(d.dir.ID); len(left) > 0 {
 		t.Errorf("the journal still waits for %v", left)
 	}
-	begun, err := api.Call[holder.SyncBeginReply](t.Context(), at.Bus.Conn(), api.HolderSubject(d.dir.ID, api.SyncBegin),
+	begun, err := api.Call[host.SyncBeginReply](t.Context(), at.Bus.Conn(), api.HolderSubject(d.dir.ID, api.SyncBegin),
 		api.SyncBeginRequest{Client: "west.n1", Site: "west-uuid", Mark: mark})
 	wantNil(t, err)
 	if begun.Disconnected {

@@ -9,11 +9,11 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/space"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 // guarded gives a site's bus a guard, which is asked before each message of changes, and
@@ -45,26 +45,26 @@ func withSpace(t testing.TB, at *sitetest.Site, disks bus.Space, syncer bus.Sync
 // guardedSpace asks before each message of changes whether there is room.
 type guardedSpace func() error
 
-func (g guardedSpace) Check(u space.Use) error {
-	if u == space.Placed {
+func (g guardedSpace) Check(u diskspace.Use) error {
+	if u == diskspace.Placed {
 		return g()
 	}
 	return nil
 }
 
-func (guardedSpace) CheckLog(space.Use) error { return nil }
+func (guardedSpace) CheckLog(diskspace.Use) error { return nil }
 
 func (guardedSpace) Fits(uint64) error { return nil }
 
-func (guardedSpace) SpareBackground() uint64 { return (*space.Disks)(nil).SpareBackground() }
+func (guardedSpace) SpareBackground() uint64 { return (*diskspace.Disks)(nil).SpareBackground() }
 
 func (guardedSpace) FitsBackground(uint64) error { return nil }
 
-func (guardedSpace) Spare() uint64 { return (*space.Disks)(nil).Spare() }
+func (guardedSpace) Spare() uint64 { return (*diskspace.Disks)(nil).Spare() }
 
 func (guardedSpace) Freed() {}
 
-func (guardedSpace) Account() *space.Account { return nil }
+func (guardedSpace) Account() *diskspace.Account { return nil }
 
 func (guardedSpace) Wrote(int) {}
 

@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/beat"
-	"tidemark/internal/clienttable"
-	"tidemark/internal/clientwire"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store"
 )
 
 // rightsLook is how often those look who wait for another client.
@@ -31,7 +31,7 @@ const directWriter = "a client of this node's NBD server"
 type rights struct {
 	reception *reception
 	awayAfter time.Duration // Timeouts.ClientAway
-	changed   beat.Bell
+	changed   wait.Bell
 
 	mu       sync.Mutex
 	direct   map[events.ImageID][]*directRight // that are in force
@@ -42,7 +42,7 @@ type rights struct {
 }
 
 // rivals returns the clients that keep another from writing to an image.
-func (s *rights) rivals(image *replica.Image, of events.ClientID) []clienttable.Holder {
+func (s *rights) rivals(image *store.Image, of events.ClientID) []clienttable.Holder {
 	least := events.Writing
 	if image.Shared() {
 		least = events.Caching
@@ -51,19 +51,19 @@ func (s *rights) rivals(image *replica.Image, of events.ClientID) []clienttable.
 	return slices.DeleteFunc(all, func(h clienttable.Holder) bool { return h.Client == of })
 }
 
-func (s *rights) errTaken(image *replica.Image, rivals []clienttable.Holder) error {
+func (s *rights) errTaken(image *store.Image, rivals []clienttable.Holder) error {
 	by := directWriter
 	if len(rivals) > 0 {
 		by = fmt.Sprintf("client %v (%s)", rivals[0].Client, rivals[0].Name)
 	}
 	name := s.reception.life.Dir.Name.Join(image.Name())
 	return fault.New(fault.Busy, "image %s is being written by %s: end that first, pass its right on with `%s`, or allow several writers with `%s`", image.Name(), by,
-		advice.Command("client", "hand-over", name),
-		advice.Command("image", "feature", "enable", name, events.FeatureShared))
+		hints.Command("client", "hand-over", name),
+		hints.Command("image", "feature", "enable", name, events.FeatureShared))
 }
 
 // inTheWay returns why a client cannot write to an image now. mu is held.
-func (s *rights) inTheWay(image *replica.Image, id events.ClientID) error {
+func (s *rights) inTheWay(image *store.Image, id events.ClientID) error {
 	rivals := s.rivals(image, id)
 	if len(rivals) > 0 || id == nobodyKnown && s.taking == image.ID() || id != nobodyKnown && len(s.direct[image.ID()]) > 0 && !image.Shared() {
 		return s.errTaken(image, rivals)
@@ -73,7 +73,7 @@ func (s *rights) inTheWay(image *replica.Image, id events.ClientID) error {
 
 // take decides in which mode a client gets the right to write. Until [rights.took] no session of the node can begin
 // to write. It is called in a turn.
-func (s *rights) take(image *replica.Image, id events.ClientID, mode events.HoldMode) (events.HoldMode, error) {
+func (s *rights) take(image *store.Image, id events.ClientID, mode events.HoldMode) (events.HoldMode, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.taking = image.ID()
@@ -123,7 +123,7 @@ func (s *rights) activityOf(image events.ImageID) *activity {
 
 // clear returns when nobody is in the way of a writer: the others have closed the image, have given their lease
 // back, or are away and have lost their right.
-func (s *rights) clear(ctx context.Context, image *replica.Image, id events.ClientID) error {
+func (s *rights) clear(ctx context.Context, image *store.Image, id events.ClientID) error {
 	for began := time.Now(); ; {
 		s.mu.Lock()
 		inTheWay := s.inTheWay(image, id)
@@ -149,14 +149,14 @@ func (s *rights) clear(ctx context.Context, image *replica.Image, id events.Clie
 		if waited := time.Since(began); there && waited >= s.awayAfter || waited >= 3*s.awayAfter {
 			return inTheWay
 		}
-		if !beat.Sleep(ctx, rightsLook) {
+		if !wait.Sleep(ctx, rightsLook) {
 			return ctx.Err()
 		}
 	}
 }
 
 // displace ends the right of a writer, unless it has come back.
-func (s *rights) displace(ctx context.Context, image *replica.Image, id events.ClientID) error {
+func (s *rights) displace(ctx context.Context, image *store.Image, id events.ClientID) error {
 	r := s.reception
 	return r.alone(ctx, func(context.Context) error {
 		held := slices.ContainsFunc(s.rivals(image, nobodyKnown), func(h clienttable.Holder) bool { return h.Client == id })
@@ -169,7 +169,7 @@ func (s *rights) displace(ctx context.Context, image *replica.Image, id events.C
 }
 
 // endLease has the writer of a shared image go on without its lease.
-func (s *rights) endLease(ctx context.Context, image *replica.Image) error {
+func (s *rights) endLease(ctx context.Context, image *store.Image) error {
 	r, of := s.reception, func(h clienttable.Holder) bool { return h.Image == image.ID() }
 	release, err := s.callIn(ctx, of)
 	if err != nil {
@@ -188,7 +188,7 @@ func (s *rights) endLease(ctx context.Context, image *replica.Image) error {
 
 // opened has who opens an image find there what another client has answered from its cache. A holder that does not
 // answer keeps nobody from reading.
-func (s *rights) opened(ctx context.Context, image *replica.Image, by events.ClientID) {
+func (s *rights) opened(ctx context.Context, image *store.Image, by events.ClientID) {
 	of := func(h clienttable.Holder) bool { return h.Image == image.ID() }
 	leases := s.leases(of)
 	if len(leases) == 0 || leases[0].Client == by {
@@ -229,7 +229,7 @@ func (s *rights) callIn(ctx context.Context, of func(clienttable.Holder) bool) (
 		}
 		select {
 		case <-rung:
-		case <-beat.After(rightsLook):
+		case <-wait.After(rightsLook):
 		}
 	}
 }
@@ -261,7 +261,7 @@ func (s *rights) tellLocked(a *attachment) {
 	if !a.serving.Load() { // it is told when it has recovered
 		return
 	}
-	leases := clientwire.Leases{Recall: s.recall}
+	leases := clientproto.Leases{Recall: s.recall}
 	if c := s.reception.table.Get(a.id); c != nil && s.recalls == 0 {
 		for _, h := range c.Holds {
 			if image, ok := s.reception.life.Replica.Image(h.Image); ok && h.Mode == events.Caching && !h.Spoiled && !image.ReadOnly() {
@@ -287,7 +287,7 @@ func (r *reception) before(ctx context.Context, op operation) (after func(), err
 func everyImage(events.ImageID) bool { return true }
 
 // imageNamed is for one that calls in the lease of an image; all, if the name is empty.
-func imageNamed(r *replica.Replica, name string) func(events.ImageID) bool {
+func imageNamed(r *store.Replica, name string) func(events.ImageID) bool {
 	image, ok := r.Lookup(name)
 	return func(id events.ImageID) bool { return name == "" || ok && image.ID() == id }
 }

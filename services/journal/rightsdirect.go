@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/store"
 )
 
 var errHandedOver = fault.New(fault.VersionMismatch, "another writer has changed the image after this one handed it over")
@@ -16,7 +16,7 @@ var errHandedOver = fault.New(fault.VersionMismatch, "another writer has changed
 // directRight is the right to write that the sessions of the node's own NBD server have together.
 type directRight struct {
 	rights   *rights
-	image    *replica.Image
+	image    *store.Image
 	activity *activity
 	sessions int // guarded by rights.mu
 	// placing is held for reading while a change gets its place in the journal.
@@ -26,7 +26,7 @@ type directRight struct {
 }
 
 // whenFree calls f under mu, when no gateway or program is in the way of the node's sessions.
-func (s *rights) whenFree(ctx context.Context, image *replica.Image, f func()) error {
+func (s *rights) whenFree(ctx context.Context, image *store.Image, f func()) error {
 	try := func() error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -46,7 +46,7 @@ func (s *rights) whenFree(ctx context.Context, image *replica.Image, f func()) e
 }
 
 // enter gives a session the right to write, until [directRight.leave].
-func (s *rights) enter(ctx context.Context, image *replica.Image) (*directRight, error) {
+func (s *rights) enter(ctx context.Context, image *store.Image) (*directRight, error) {
 	d := &directRight{rights: s, image: image, activity: s.activityOf(image.ID())}
 	err := s.whenFree(ctx, image, func() {
 		all := s.direct[image.ID()]
@@ -137,7 +137,7 @@ func (d *directRight) retake(ctx context.Context) error {
 // checkRead refuses a range that another has changed since the right was handed over.
 func (d *directRight) checkRead(offset, length uint64) error {
 	yielded := events.Position(d.yielded.Load())
-	for first, count := replica.Objects(offset, length, d.image.ObjectSize()); yielded != 0 && count > 0; count-- {
+	for first, count := store.Objects(offset, length, d.image.ObjectSize()); yielded != 0 && count > 0; count-- {
 		if d.image.ShownVersion(first+count-1) > yielded {
 			return errHandedOver
 		}

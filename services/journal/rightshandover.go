@@ -6,10 +6,10 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/clienttable"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/store"
 )
 
 // handOver ends the right of an image's writer when all its writes are safe. The writer keeps the image open.
@@ -56,7 +56,7 @@ func (r *reception) handOver(ctx context.Context, req api.ImageRequest) (reply a
 }
 
 // unchangedSince refuses a writer that has handed an image over at a position, if another has written since.
-func (r *reception) unchangedSince(ctx context.Context, image *replica.Image, yielded events.Position) error {
+func (r *reception) unchangedSince(ctx context.Context, image *store.Image, yielded events.Position) error {
 	if err := r.drain(ctx); err != nil {
 		return err
 	}

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
 )
 
 const (
@@ -58,7 +58,7 @@ type roomWatch struct {
 // run looks now and then until ctx ends.
 func (r *roomWatch) run(ctx context.Context) error {
 	d := r.life.directory
-	if d.copies.severalMasters() && !beat.Sleep(ctx, roomAge) { // a take-over of many has enough to ask the log
+	if d.copies.severalMasters() && !wait.Sleep(ctx, roomAge) { // a take-over of many has enough to ask the log
 		return nil
 	}
 	r.filling = d.dir.Lasts(ctx, "", events.JournalFilling)
@@ -134,7 +134,7 @@ func (l *life) pressed() bool {
 // whyFull says for a person what writers wait for, and who can help: a disk is never the fault
 // of a client.
 func whyFull(why error, clients []api.Client) string {
-	if disk := space.FullDisk(why); disk != "" {
+	if disk := diskspace.FullDisk(why); disk != "" {
 		return disk + "; writers wait"
 	}
 	last, behind := "", uint64(0)

@@ -5,15 +5,15 @@ import (
 	"sync/atomic"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/store/applier"
 )
 
 var errEarlier = fault.New(fault.Busy, "what was to come before it was refused")
 
 // runBytesMax bounds the entries of a run, in bytes. In memory their messages take up to a
 // third more.
-const runBytesMax = tail.RunBytesMax / 4 * 3
+const runBytesMax = applier.RunBytesMax / 4 * 3
 
 // batchOverhead is what a message takes besides its entries, in bytes.
 const batchOverhead = 128

@@ -9,10 +9,10 @@ import (
 	"sync"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/clienttable"
 	"tidemark/internal/nbd"
-	"tidemark/internal/replica"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/store"
 )
 
 // sessionKey tells apart what NBD clients have open.
@@ -86,10 +86,10 @@ func (l *life) listSessions(context.Context, api.Nothing) ([]api.Session, error)
 }
 
 // useImage is [life.use], for those who write to images as a client would.
-type useImage func(ctx context.Context, image *replica.Image, name string, readOnly bool) (*session, error)
+type useImage func(ctx context.Context, image *store.Image, name string, readOnly bool) (*session, error)
 
 // use counts a client of an image in, and returns its handle on the content, in whichever journal that is.
-func (l *life) use(ctx context.Context, image *replica.Image, name string, readOnly bool) (s *session, err error) {
+func (l *life) use(ctx context.Context, image *store.Image, name string, readOnly bool) (s *session, err error) {
 	closed := l.directory.sessions.add(sessionKey{image: image.ID(), readOnly: readOnly, client: nbd.Client(ctx)}) // first: no move or job begins after it
 	switch err = l.jobs.admit(image.ID(), readOnly); {
 	case err != nil:
@@ -109,7 +109,7 @@ func (l *life) use(ctx context.Context, image *replica.Image, name string, readO
 }
 
 // mirrored returns a handle on what an image holds in the directory's history.
-func (l *life) mirrored(image *replica.Image, name string) *session {
+func (l *life) mirrored(image *store.Image, name string) *session {
 	s := newSession(name, image, l.writer, l.Ended())
 	s.synchrony = l.synchrony
 	return s

@@ -4,9 +4,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
 )
 
 // Settings say how changes are gathered into messages of the log (group commit) and how
@@ -49,7 +49,7 @@ const (
 func DefaultSettings() Settings {
 	return Settings{
 		FlushBytes: events.BatchBytesMax, WritethroughUntilFlush: true, MaxInFlight: 1, PayloadBytes: events.PayloadMax,
-		CheckpointAge: tail.CheckpointAge, CheckpointBytes: tail.CheckpointBytes,
+		CheckpointAge: applier.CheckpointAge, CheckpointBytes: applier.CheckpointBytes,
 	}
 }
 
@@ -88,6 +88,6 @@ func (s Settings) due(entries, bytes int, age time.Duration) (bool, time.Duratio
 }
 
 // tail is what the tails of all journals that clients write to have in common.
-func (s Settings) tail(applied func(events.JournalMessage)) tail.Config {
-	return tail.Config{Stage: true, CheckpointAge: s.CheckpointAge, CheckpointBytes: s.CheckpointBytes, OnApplied: applied}
+func (s Settings) tail(applied func(events.JournalMessage)) applier.Config {
+	return applier.Config{Stage: true, CheckpointAge: s.CheckpointAge, CheckpointBytes: s.CheckpointBytes, OnApplied: applied}
 }

@@ -5,10 +5,10 @@ import (
 	"errors"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
 )
 
 // unsettled reports whether an operation was started and needs a finish that says why it
@@ -33,7 +33,7 @@ func (o *operations) abandon(started events.Position, cause error) {
 		if _, err := o.writer.logSafe(failure(started, cause)); !errors.Is(err, bus.ErrFull) {
 			return // logged, or the life has ended
 		}
-		beat.Sleep(o.ctx, fullRetryTime)
+		wait.Sleep(o.ctx, fullRetryTime)
 	}
 }
 
@@ -56,7 +56,7 @@ func (o *operations) recover(ctx context.Context) error {
 
 func (o *operations) settle(ctx context.Context, started events.Position, intent events.Event) error {
 	var version events.Position
-	for _, c := range replica.Table(o.writer.replica).All().Clients {
+	for _, c := range store.Table(o.writer.replica).All().Clients {
 		if c.Begun != nil && c.Begun.Started == started {
 			version = c.Begun.Version
 		}
@@ -67,7 +67,7 @@ func (o *operations) settle(ctx context.Context, started events.Position, intent
 		case err == nil:
 			return o.applied(out.position)
 		case errors.Is(err, bus.ErrFull):
-			beat.Sleep(ctx, fullRetryTime)
+			wait.Sleep(ctx, fullRetryTime)
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}

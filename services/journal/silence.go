@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/stream/bus"
 )
 
 // silenceTime is how long a message may be unanswered before further changes are kept out of the queue: what has

@@ -4,14 +4,14 @@ import (
 	"context"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/lookalike"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/confusable"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
-func snapshotOf(image *replica.Image, name string) (*replica.Snapshot, error) {
+func snapshotOf(image *store.Image, name string) (*store.Snapshot, error) {
 	snapshot, ok := image.Snapshot(name)
 	if !ok {
 		return nil, fault.New(fault.NotFound, "image %q has no snapshot %q", image.Name(), name)
@@ -20,11 +20,11 @@ func snapshotOf(image *replica.Image, name string) (*replica.Snapshot, error) {
 }
 
 // distinctSnapshot refuses a new name that looks like that of another snapshot of the image.
-func distinctSnapshot(image *replica.Image, name string, of events.SnapshotID) error {
+func distinctSnapshot(image *store.Image, name string, of events.SnapshotID) error {
 	if s, ok := image.Snapshot(name); ok && s.UUID() == name {
 		return fault.New(fault.Exists, "%s is the UUID of snapshot %q", name, s.Name())
 	}
-	return lookalike.Check(name, func(yield func(string) bool) {
+	return confusable.Check(name, func(yield func(string) bool) {
 		for _, s := range image.Snapshots() {
 			if s.ID != of && !yield(s.Name) {
 				return
@@ -35,8 +35,8 @@ func distinctSnapshot(image *replica.Image, name string, of events.SnapshotID) e
 
 // snapshotOperations makes operations of the requests that change snapshots.
 type snapshotOperations struct {
-	replica    *replica.Replica
-	catalog    holder.Catalog
+	replica    *store.Replica
+	catalog    host.Catalog
 	operations *operations
 	local      *localImages
 }
@@ -51,7 +51,7 @@ func (o *snapshotOperations) create(ctx context.Context, r api.SnapRequest) ([]a
 	out, err := o.operations.run(ctx, operation{isolation: ordering, callsIn: imageNamed(o.replica, r.Image), intend: func() (events.Event, error) {
 		intent, images, err := o.intend(r.Image, r.Snapshot)
 		for i, image := range images {
-			made = append(made, o.catalog.DescribeSnapshot(image.Name(), replica.SnapshotInfo{
+			made = append(made, o.catalog.DescribeSnapshot(image.Name(), store.SnapshotInfo{
 				ID: intent.First + events.SnapshotID(i), Name: intent.Name, Size: image.Size(), Group: intent.Group,
 			}))
 		}
@@ -62,13 +62,13 @@ func (o *snapshotOperations) create(ctx context.Context, r api.SnapRequest) ([]a
 	}
 	for i := range made {
 		made[i].Position, made[i].Created = out.position, out.at
-		made[i].UUID = replica.SnapshotUUID(made[i].ID, out.position, out.at)
+		made[i].UUID = store.SnapshotUUID(made[i].ID, out.position, out.at)
 	}
 	return made, nil
 }
 
 // intend decides the snapshot of an image, or without one of all images.
-func (o *snapshotOperations) intend(of, name string) (events.SnapshotsCreated, []*replica.Image, error) {
+func (o *snapshotOperations) intend(of, name string) (events.SnapshotsCreated, []*store.Image, error) {
 	intent := events.SnapshotsCreated{Name: name, Group: of == "", First: o.replica.NextSnapshotID()}
 	images, err := o.snapshotted(of)
 	for _, image := range images {
@@ -81,15 +81,15 @@ func (o *snapshotOperations) intend(of, name string) (events.SnapshotsCreated, [
 }
 
 // snapshotted returns the image of a name, or all images that are neither local nor set aside.
-func (o *snapshotOperations) snapshotted(name string) ([]*replica.Image, error) {
+func (o *snapshotOperations) snapshotted(name string) ([]*store.Image, error) {
 	if name != "" {
 		image, err := imageOf(o.replica, name)
 		if err != nil {
 			return nil, err
 		}
-		return []*replica.Image{image}, nil
+		return []*store.Image{image}, nil
 	}
-	var images []*replica.Image
+	var images []*store.Image
 	for _, info := range o.replica.Images() {
 		if image, ok := o.replica.Image(info.ID); ok && info.Aside == nil && !info.Local() {
 			images = append(images, image)
@@ -103,7 +103,7 @@ func (o *snapshotOperations) snapshotted(name string) ([]*replica.Image, error) 
 
 // onSnapshots carries out an operation on the snapshot of a name: of one image, or of each
 // that has it. It returns the names of the images.
-func (o *snapshotOperations) onSnapshots(ctx context.Context, r api.SnapRequest, op operation, intend func(*replica.Image, *replica.Snapshot) (events.Event, error)) ([]string, error) {
+func (o *snapshotOperations) onSnapshots(ctx context.Context, r api.SnapRequest, op operation, intend func(*store.Image, *store.Snapshot) (events.Event, error)) ([]string, error) {
 	names := []string{r.Image}
 	if r.Image == "" {
 		var err error
@@ -112,7 +112,7 @@ func (o *snapshotOperations) onSnapshots(ctx context.Context, r api.SnapRequest,
 		}
 	}
 	for _, name := range names {
-		_, err := o.operations.onImage(ctx, op, name, func(image *replica.Image) (events.Event, error) {
+		_, err := o.operations.onImage(ctx, op, name, func(image *store.Image) (events.Event, error) {
 			snapshot, err := snapshotOf(image, r.Snapshot)
 			if err != nil {
 				return nil, err
@@ -148,7 +148,7 @@ func (o *snapshotOperations) having(ctx context.Context, snapshot string) ([]str
 }
 
 func (o *snapshotOperations) remove(ctx context.Context, r api.SnapRequest) error {
-	_, err := o.onSnapshots(ctx, r, operation{isolation: sharing, frees: true}, func(image *replica.Image, s *replica.Snapshot) (events.Event, error) {
+	_, err := o.onSnapshots(ctx, r, operation{isolation: sharing, frees: true}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
 		return events.SnapshotRemoved{Image: image.ID(), Snapshot: s.ID()}, nil
 	})
 	return err
@@ -158,19 +158,19 @@ func (o *snapshotOperations) rename(ctx context.Context, r api.SnapRequest, name
 	if err := checkName(name); err != nil {
 		return nil, err
 	}
-	return o.onSnapshots(ctx, r, operation{isolation: sharing}, func(image *replica.Image, s *replica.Snapshot) (events.Event, error) {
+	return o.onSnapshots(ctx, r, operation{isolation: sharing}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
 		return events.SnapshotRenamed{Image: image.ID(), Snapshot: s.ID(), Name: name}, distinctSnapshot(image, name, s.ID())
 	})
 }
 
 func (o *snapshotOperations) protect(ctx context.Context, r api.SnapRequest) ([]string, error) {
-	return o.onSnapshots(ctx, r, operation{isolation: sharing}, func(image *replica.Image, s *replica.Snapshot) (events.Event, error) {
+	return o.onSnapshots(ctx, r, operation{isolation: sharing}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
 		return events.SnapshotProtected{Image: image.ID(), Snapshot: s.ID()}, nil
 	})
 }
 
 func (o *snapshotOperations) unprotect(ctx context.Context, r api.SnapRequest) ([]string, error) {
-	return o.onSnapshots(ctx, r, operation{isolation: sharing, frees: true}, func(image *replica.Image, s *replica.Snapshot) (events.Event, error) {
+	return o.onSnapshots(ctx, r, operation{isolation: sharing, frees: true}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
 		return events.SnapshotUnprotected{Image: image.ID(), Snapshot: s.ID()}, nil
 	})
 }
@@ -188,7 +188,7 @@ func (o *snapshotOperations) rollback(ctx context.Context, r api.SnapRequest) er
 		}
 	}
 	op := operation{isolation: excluding, destroys: true, frees: true}
-	_, err := o.onSnapshots(ctx, r, op, func(image *replica.Image, s *replica.Snapshot) (events.Event, error) {
+	_, err := o.onSnapshots(ctx, r, op, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
 		return events.SnapshotRolledBack{Image: image.ID(), Snapshot: s.ID()}, nil
 	})
 	return err
@@ -199,7 +199,7 @@ func (o *snapshotOperations) limit(ctx context.Context, r api.SnapLimitRequest) 
 	if limit == 0 {
 		limit = events.SnapshotsMax
 	}
-	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *replica.Image) (events.Event, error) {
+	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.SnapshotLimitChanged{Image: image.ID(), Limit: limit}, nil
 	})
 	return err

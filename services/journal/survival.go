@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 // history is what tells which of the positions that a client has seen are still in the directory.

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
 )
 
 // marksKept is about how many ends of messages are remembered to check confirmations by. One that is older is
@@ -21,8 +21,8 @@ const marksKept = 4096
 // Sessions of local images have none: hold and await may be called on nil.
 type synchrony struct {
 	life   *life
-	prompt *tail.Prompt  // on while the directory is synchronous, and not before it has a writer
-	wake   chan struct{} // the phase or the next deadline may have changed
+	prompt *applier.Prompt // on while the directory is synchronous, and not before it has a writer
+	wake   chan struct{}   // the phase or the next deadline may have changed
 
 	mu    sync.Mutex
 	debts debts
@@ -33,8 +33,8 @@ type synchrony struct {
 }
 
 // newSynchrony returns that of a life, and adds to the configuration of its tail what it needs.
-func newSynchrony(l *life, cfg *tail.Config) *synchrony {
-	s := &synchrony{life: l, prompt: tail.NewPrompt(), wake: make(chan struct{}, 1), said: map[string]api.Unfitness{}}
+func newSynchrony(l *life, cfg *applier.Config) *synchrony {
+	s := &synchrony{life: l, prompt: applier.NewPrompt(), wake: make(chan struct{}, 1), said: map[string]api.Unfitness{}}
 	s.debts.awayAfter = l.timeouts().SiteAway
 	applied := cfg.OnApplied
 	cfg.Prompt, cfg.OnApplied = s.prompt, func(m events.JournalMessage) {
@@ -238,9 +238,9 @@ func (s *synchrony) check(ctx context.Context, mark events.Mark) error {
 	case known:
 		return nil
 	case mark.Position >= end.Position:
-		return fault.New(fault.Usage, "%v is not in the journal: %w", mark.Position, tail.ErrDiverged)
+		return fault.New(fault.Usage, "%v is not in the journal: %w", mark.Position, applier.ErrDiverged)
 	}
-	_, err := tail.Find(ctx, s.life.Journal, mark)
+	_, err := applier.Find(ctx, s.life.Journal, mark)
 	return err
 }
 

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // recall takes up the alarm that an earlier owner has left, which it returns. So a directory that
@@ -106,7 +106,7 @@ func (s *synchrony) why() string {
 		all = append(all, "replica "+f.Client+" "+excuse(f, heard, confirms, unfit))
 	}
 	if all == nil {
-		return "no other site follows it: run `" + advice.Command("mirror", "add", l.Dir.Name.String()) + "` at one"
+		return "no other site follows it: run `" + hints.Command("mirror", "add", l.Dir.Name.String()) + "` at one"
 	}
 	return strings.Join(all, "; ")
 }

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/tail"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/store/applier"
 )
 
 // Other tests run with other timeouts, and would not notice a change of those that users rely on.
@@ -20,7 +20,7 @@ func TestDefaultTimeouts(t *testing.T) {
 	if got := fmt.Sprintf("%+v", to); got != want {
 		t.Errorf("the service runs with\n%s, want\n%s", got, want)
 	}
-	if to.LagGrace >= to.Full || to.LagGrace < 2*tail.CheckpointAge {
+	if to.LagGrace >= to.Full || to.LagGrace < 2*applier.CheckpointAge {
 		t.Error("a lagging follower must get two checkpoints, and be disconnected before writers are refused")
 	}
 	if to.Quorum <= to.Election+events.LeaseWait {

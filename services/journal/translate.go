@@ -4,13 +4,13 @@ import (
 	"errors"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // translator makes intents for a replica of the facts that are imported.
-type translator struct{ replica *replica.Replica }
+type translator struct{ replica *store.Replica }
 
 // translate gives a fact of another journal the numbers that its images and snapshots
 // have here.
@@ -74,7 +74,7 @@ func (t translator) translateSnapshots(e api.ImportEntry, f events.SnapshotsCrea
 
 // aboutImage returns a fact about an image that is known under a name; nil for a fact
 // about a snapshot.
-func aboutImage(image *replica.Image, name string, fact events.Event) events.Event {
+func aboutImage(image *store.Image, name string, fact events.Event) events.Event {
 	switch f := fact.(type) {
 	case events.ImageResized:
 		f.Image = image.ID()
@@ -111,7 +111,7 @@ func aboutImage(image *replica.Image, name string, fact events.Event) events.Eve
 }
 
 // aboutSnapshot returns a fact about a snapshot.
-func (t translator) aboutSnapshot(image *replica.Image, snapshot *replica.Snapshot, fact events.Event) (events.Event, error) {
+func (t translator) aboutSnapshot(image *store.Image, snapshot *store.Snapshot, fact events.Event) (events.Event, error) {
 	switch f := fact.(type) {
 	case events.ImageCloned:
 		f.Image, f.Parent, f.Snapshot = t.replica.NextImageID(), image.ID(), snapshot.ID()

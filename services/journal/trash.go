@@ -9,11 +9,11 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
 )
 
 const (
@@ -28,7 +28,7 @@ const (
 // kept, until ctx ends.
 func (l *life) tendTrash(ctx context.Context) error {
 	d := l.directory
-	trash := holder.NewTrash(l.copy(), d.dir.Folder(), d.dir.Damage())
+	trash := host.NewTrash(l.copy(), d.dir.Folder(), d.dir.Damage())
 	restorer := newRestorer(l)
 	restore := api.OnLong(api.HolderSubject(d.dir.ID, api.TrashRestore),
 		func(ctx context.Context, r api.TrashRestoreRequest, tell func(api.Progress)) (api.Image, error) {
@@ -65,7 +65,7 @@ type restorer struct {
 	timeout time.Duration // Timeouts.TrashRead
 	here    events.DirectoryID
 	bus     *bus.Bus
-	replica *replica.Replica
+	replica *store.Replica
 	images  *imageOperations
 	use     useImage
 	ready   func() error // why the directory takes no requests
@@ -83,7 +83,7 @@ func newRestorer(l *life) *restorer {
 }
 
 // find looks for what is to be restored: here, or at who holds the directory that it was in.
-func (r *restorer) find(trash *holder.Trash, asked api.TrashRestoreRequest) removed {
+func (r *restorer) find(trash *host.Trash, asked api.TrashRestoreRequest) removed {
 	if asked.From == r.here {
 		return removed{
 			func(context.Context) (api.RemovedImage, error) { return trash.Info(asked.Image) },

@@ -15,12 +15,12 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
 )
 
 // gated is a syncer whose syncs wait while the gate is locked.
@@ -59,7 +59,7 @@ func TestOperationKeepsTheDirectoryUntilItIsApplied(t *testing.T) {
 	operated, wrote := make(chan error, 1), make(chan error, 1)
 	g.gate.Lock()
 	go func() {
-		_, err := l.operations.onImage(ctx, operation{isolation: excluding}, "disk0", func(image *replica.Image) (events.Event, error) {
+		_, err := l.operations.onImage(ctx, operation{isolation: excluding}, "disk0", func(image *store.Image) (events.Event, error) {
 			defer giveUp()
 			return events.ImageResized{Image: image.ID(), Size: 5 << 20}, nil
 		})
@@ -207,7 +207,7 @@ func TestBrimfulJournalServesItsFollowers(t *testing.T) {
 	sitetest.Eventually(t, "a follower is answered", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, err := api.Call[holder.SyncBeginReply](ctx, at.Bus.Conn(), api.HolderSubject(d.dir.ID, api.SyncBegin), request)
+		_, err := api.Call[host.SyncBeginReply](ctx, at.Bus.Conn(), api.HolderSubject(d.dir.ID, api.SyncBegin), request)
 		return err == nil
 	})
 	sitetest.Eventually(t, "a tag finds no room", func() bool {
@@ -227,7 +227,7 @@ func TestResyncCountsThatFollowsTheDemotionOfADamagedCopy(t *testing.T) {
 	release(t, s, d, false)
 	wantNil(t, os.WriteFile(filepath.Join(d.dir.Folder(), "meta.db"), []byte("damaged"), 0o600))
 	release(t, s, d, true)
-	if seen, err := replica.NoteDamage(s.deps.FS, d.dir.Folder(), 1); seen != 0 || err != nil {
+	if seen, err := store.NoteDamage(s.deps.FS, d.dir.Folder(), 1); seen != 0 || err != nil {
 		t.Errorf("requests up to %d do not count: %v", seen, err)
 	}
 }

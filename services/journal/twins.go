@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/holder"
-	"tidemark/internal/tail"
+	"tidemark/internal/host"
+	"tidemark/internal/store/applier"
 )
 
 // secondKept is how long after an opening the journal is kept for a second copy that an earlier
@@ -16,7 +16,7 @@ const secondKept = time.Hour
 // alone reports whether a client stands for a second copy in another one's name, and only one of
 // them is left. Listeners are told when there are two, and when there are no more.
 func (c *clientCare) alone(ctx context.Context, f events.PositionCommitted) bool {
-	first, second := tail.FirstOf(f.Client)
+	first, second := applier.FirstOf(f.Client)
 	if !second {
 		return false
 	}
@@ -25,7 +25,7 @@ func (c *clientCare) alone(ctx context.Context, f events.PositionCommitted) bool
 	case d.service.clients.Twice(d.dir.ID, first):
 		if !c.twice[first] && !d.dir.Lasts(ctx, first, events.Duplicated) {
 			d.dir.Log.Error("two copies run under one name", "client", first)
-			d.dir.NoteAt(first, events.Duplicated, f.Mark, holder.Duplicated(first).Error())
+			d.dir.NoteAt(first, events.Duplicated, f.Mark, host.Duplicated(first).Error())
 		}
 		c.twice[first] = true
 		return false
@@ -40,8 +40,8 @@ func (c *clientCare) alone(ctx context.Context, f events.PositionCommitted) bool
 // duplicated returns what is to be said of the first client that follows twice; nil: none does.
 func duplicated(clients []events.PositionCommitted) error {
 	for _, f := range clients {
-		if first, second := tail.FirstOf(f.Client); second {
-			return holder.Duplicated(first)
+		if first, second := applier.FirstOf(f.Client); second {
+			return host.Duplicated(first)
 		}
 	}
 	return nil

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/clienttable"
-	"tidemark/internal/clientwire"
-	"tidemark/internal/fault"
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
 )
 
 // roomLook is how often it is looked whether a full log has room for what a client has closed.
@@ -19,11 +19,11 @@ const roomLook = time.Second
 
 // recovered ends a client's replay. The verdict falls when the others have replayed too, which may bring back what
 // this one has read.
-func (a *attachment) recovered(ctx context.Context, said clientwire.Recovery) (clientwire.Verdict, error) {
+func (a *attachment) recovered(ctx context.Context, said clientproto.Recovery) (clientproto.Verdict, error) {
 	r := a.reception
 	a.replayed.Store(true)
 	r.window.excuse(a.id)
-	var verdict clientwire.Verdict
+	var verdict clientproto.Verdict
 	err := r.window.await(ctx)
 	if err == nil {
 		err = r.alone(ctx, func(life context.Context) (err error) {
@@ -32,7 +32,7 @@ func (a *attachment) recovered(ctx context.Context, said clientwire.Recovery) (c
 		})
 	}
 	if err != nil {
-		return clientwire.Verdict{}, toAttached(err)
+		return clientproto.Verdict{}, toAttached(err)
 	}
 	r.sweep(ctx)
 	a.serving.Store(true)
@@ -41,18 +41,18 @@ func (a *attachment) recovered(ctx context.Context, said clientwire.Recovery) (c
 }
 
 // judge is called in a turn.
-func (a *attachment) judge(ctx context.Context, said clientwire.Recovery) (clientwire.Verdict, error) {
+func (a *attachment) judge(ctx context.Context, said clientproto.Recovery) (clientproto.Verdict, error) {
 	r := a.reception
 	if err := ctx.Err(); err != nil || r.attachment(a.id) != a || r.table.Get(a.id) == nil {
-		return clientwire.Verdict{}, errClosed
+		return clientproto.Verdict{}, errClosed
 	}
 	if err := r.life.Tail.Drain(ctx); err != nil { // the client may leave now, and drop its log
-		return clientwire.Verdict{}, err
+		return clientproto.Verdict{}, err
 	}
 	stale := map[events.ImageID]string{}
 	if len(said.Read) > 0 && !r.table.Policy().Lenient {
 		if err := r.drain(ctx); err != nil { // the last replays of others may still be on their way
-			return clientwire.Verdict{}, err
+			return clientproto.Verdict{}, err
 		}
 		here := r.history()
 		for _, seen := range said.Read {
@@ -75,7 +75,7 @@ func (a *attachment) judge(ctx context.Context, said clientwire.Recovery) (clien
 	}
 	a.refreshHandles()
 	c := r.table.Get(a.id)
-	verdict := clientwire.Verdict{Holds: slices.DeleteFunc(c.Holds, func(h clienttable.Hold) bool { return a.handle(h.Subject) == nil })}
+	verdict := clientproto.Verdict{Holds: slices.DeleteFunc(c.Holds, func(h clienttable.Hold) bool { return a.handle(h.Subject) == nil })}
 	verdict.Cleared = map[events.ImageID]events.Position{}
 	for _, s := range said.Open {
 		if at := r.table.Cleared(s.Image); at != 0 {
@@ -97,7 +97,7 @@ func (a *attachment) endWithRoom() {
 		case <-a.conn.Done():
 			return
 		case <-tick.C:
-			if a.reception.life.Journal.Room(space.Placed, 0) == nil {
+			if a.reception.life.Journal.Room(diskspace.Placed, 0) == nil {
 				a.conn.Close()
 			}
 		}
@@ -136,7 +136,7 @@ func sentence(c *clienttable.Client, open []clienttable.Subject, stale map[event
 }
 
 // gone reports whether a version that a client has read is lost, and has not come back.
-func (a *attachment) gone(here history, seen clientwire.Seen) bool {
+func (a *attachment) gone(here history, seen clientproto.Seen) bool {
 	version, h := events.Position(seen.Version), a.handle(clienttable.Subject{Image: seen.Image})
 	if h == nil || here.has(version) || a.reception.window.hasRestored(version) {
 		return false

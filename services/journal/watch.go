@@ -10,12 +10,12 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/holder"
-	"tidemark/internal/lineage"
-	"tidemark/internal/peers"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/lineage"
+	"tidemark/internal/stream/bus"
 )
 
 const (
@@ -40,7 +40,7 @@ func (w *watch) run(ctx context.Context) error {
 	defer w.close(func(string) bool { return true })
 	for {
 		select {
-		case <-beat.Tick(watchAge):
+		case <-wait.Tick(watchAge):
 			w.look(ctx)
 		case <-ctx.Done():
 			return nil
@@ -87,7 +87,7 @@ func (w *watch) surveys(ctx context.Context) []survey {
 	before := w.settled
 	w.settled = make(map[*directory]<-chan struct{}, len(held))
 	for _, d := range held {
-		if stirred, ok := before[d]; ok && !beat.Rang(stirred) {
+		if stirred, ok := before[d]; ok && !wait.Rang(stirred) {
 			w.settled[d] = stirred
 		} else if state, _ := d.condition(); state.serves() {
 			w.settled[d] = d.dir.Stir.Rung()
@@ -191,7 +191,7 @@ func (w *watch) ask(ctx context.Context, conn *nats.Conn, s survey) error {
 			d.elsewhere.setSplit(ctx, s.peer, nil)
 			continue
 		}
-		at := holder.Holding{Conn: conn, Directory: list[i].ID, Peer: s.peer, Self: w.service.deps.Node.Site.UUID}
+		at := host.Holding{Conn: conn, Directory: list[i].ID, Peer: s.peer, Self: w.service.deps.Node.Site.UUID}
 		group.Go(func() error {
 			if err := d.compare(ctx, at, list[i].Role == events.Master); err != nil {
 				d.dir.Log.Debug("directory not watched", "site", s.peer.Site, "error", err)
@@ -203,12 +203,12 @@ func (w *watch) ask(ctx context.Context, conn *nats.Conn, s survey) error {
 }
 
 // compare compares the directory's history with that of a peer's copy.
-func (d *directory) compare(ctx context.Context, at holder.Holding, primary bool) error {
+func (d *directory) compare(ctx context.Context, at host.Holding, primary bool) error {
 	l, err := d.current()
 	if err != nil {
 		return err
 	}
-	theirs, fullDisk, err := at.HistoryAndDisk(ctx, holder.HistoryOf(l.Replica))
+	theirs, fullDisk, err := at.HistoryAndDisk(ctx, host.HistoryOf(l.Replica))
 	if err != nil { // a copy that has failed tells no more than how it is
 		status, failed := api.Call[api.Status](ctx, at.Conn, api.HolderSubject(at.Directory, api.DirectoryStatus), api.Nothing{})
 		if failed == nil {
@@ -219,9 +219,9 @@ func (d *directory) compare(ctx context.Context, at holder.Holding, primary bool
 	}
 	d.elsewhere.setFullDisk(at.Peer.Peer, fullDisk)
 	self := d.service.deps.Node.Site
-	parting := holder.Parting{
+	parting := host.Parting{
 		Self: d.service.deps.Node, Others: d.elsewhere.withCopy(), Name: d.dir.Name, Replica: l.Replica, Journal: l.Journal, Primary: true,
-		Ours: holder.HistoryOf(l.Replica), Theirs: theirs, TheirsPrimary: primary && holder.Owns(theirs, at.Peer.Peer),
+		Ours: host.HistoryOf(l.Replica), Theirs: theirs, TheirsPrimary: primary && host.Owns(theirs, at.Peer.Peer),
 	}
 	parting.Relation = lineage.Compare(parting.Ours, theirs)
 	d.elsewhere.hasCopy(at.Peer, parting.Relation.Kind != lineage.OtherLife)

@@ -5,12 +5,12 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/lineage"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/store"
+	"tidemark/internal/store/lineage"
+	"tidemark/internal/stream/bus"
 )
 
 // tags is what a side holds that has only claimed.
@@ -126,15 +126,15 @@ func TestNothingToPromote(t *testing.T) {
 	// The first copy of a replica that another node had is prepared beside an empty one, and
 	// what there is of it is not lost.
 	dir := at.Node.ReplicaDir(r.Directory)
-	for _, dir := range []string{dir, replica.Beside(dir)} {
-		c, err := replica.Create(vfs.OS(), dir, replica.Identity{Directory: r.Directory, Name: events.DirectoryName{Pool: r.Pool, Path: r.Path}})
+	for _, dir := range []string{dir, store.Beside(dir)} {
+		c, err := store.Create(vfs.OS(), dir, store.Identity{Directory: r.Directory, Name: events.DirectoryName{Pool: r.Pool, Path: r.Path}})
 		wantNil(t, err)
 		wantNil(t, c.Close())
 	}
 	if _, err := s.Acquire(t.Context(), r); fault.CodeOf(err) != fault.NotReady || len(s.directories.All()) != 0 {
 		t.Errorf("%v", err)
 	}
-	if there, err := vfs.OS().Exists(replica.Beside(dir)); err != nil || !there {
+	if there, err := vfs.OS().Exists(store.Beside(dir)); err != nil || !there {
 		t.Errorf("what was prepared is gone (%v)", err)
 	}
 }

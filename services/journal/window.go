@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 )
 
 // unplaced is the version, for the order of a replay, of a request that never had a position.
@@ -58,7 +58,7 @@ func (o *replayOrder) pass(id events.ClientID) {
 type window struct {
 	isOpen       atomic.Bool
 	opened, over chan struct{}
-	changed      beat.Bell
+	changed      wait.Bell
 
 	mu       sync.Mutex
 	order    replayOrder

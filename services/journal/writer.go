@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 const (
@@ -24,10 +24,10 @@ const (
 // writer gives every change of a directory its place in the log. Changes that arrive
 // while one message is under way gather in the next.
 type writer struct {
-	replica  *replica.Replica
+	replica  *store.Replica
 	log      *bus.Log
 	front    *frontLog
-	tail     *tail.Tail
+	tail     *applier.Tail
 	subject  string
 	settings Settings
 	now      func() time.Time
@@ -108,7 +108,7 @@ type completion struct {
 }
 
 // newWriter returns a writer for a tag that was just claimed with the mark claim.
-func newWriter(r *replica.Replica, log *bus.Log, t *tail.Tail, subject string, settings Settings, claim events.Mark) *writer {
+func newWriter(r *store.Replica, log *bus.Log, t *applier.Tail, subject string, settings Settings, claim events.Mark) *writer {
 	w := &writer{
 		replica: r, log: log, tail: t, subject: subject, settings: settings,
 		tag: claim.Position.Tag(), end: ending{mark: claim}, next: 1,
@@ -134,7 +134,7 @@ func (w *writer) configure(s Settings) {
 
 // change is one event on a range of an image, ready for the log.
 type change struct {
-	image  *replica.Image
+	image  *store.Image
 	event  events.Event
 	offset uint64 // bytes
 	length uint64 // bytes, at least 1
@@ -147,7 +147,7 @@ type change struct {
 
 // size returns at least what a change takes in the log, in bytes.
 func (c *change) size() int {
-	_, count := replica.Objects(c.offset, c.length, c.image.ObjectSize())
+	_, count := store.Objects(c.offset, c.length, c.image.ObjectSize())
 	size := entryOverhead + c.bytes + int(count)*versionBytes
 	if c.placement != nil {
 		size += requestBytes
@@ -220,7 +220,7 @@ func (w *writer) admit(c *change, entries uint32) error {
 	case w.gone(c.image):
 		return fault.New(fault.NotFound, "the image was removed")
 	case c.image.Aside() != nil:
-		return fault.New(fault.ReadOnly, "%w: %s", replica.ErrAside, c.image.Aside().Cause)
+		return fault.New(fault.ReadOnly, "%w: %s", store.ErrAside, c.image.Aside().Cause)
 	case c.image.ReadOnly():
 		return errFeatureReadOnly
 	case c.offset+c.length > c.image.Size():
@@ -241,7 +241,7 @@ var (
 // lock, and the result is valid until the next call.
 func versionsAtEnd(w *writer, c *change) []events.Position {
 	w.scratch = w.scratch[:0]
-	first, count := replica.Objects(c.offset, c.length, c.image.ObjectSize())
+	first, count := store.Objects(c.offset, c.length, c.image.ObjectSize())
 	for index := first; index < first+count; index++ {
 		version, isPending := w.pending[objectKey{c.image.ID(), index}]
 		if !isPending {
@@ -261,7 +261,7 @@ func (w *writer) record(c *change, part events.Part, size int, done completion) 
 	} else if e.Before, e.Request = p.outcome.Before, p.request; p.outcome.Version != version {
 		e.Version, version = p.outcome.Version, p.outcome.Version
 	}
-	first, _ := replica.Objects(c.offset, c.length, c.image.ObjectSize())
+	first, _ := store.Objects(c.offset, c.length, c.image.ObjectSize())
 	for i := range e.Before {
 		w.pending[objectKey{c.image.ID(), first + uint64(i)}] = version
 	}
@@ -269,7 +269,7 @@ func (w *writer) record(c *change, part events.Part, size int, done completion) 
 	w.place(e, size, done).grows += c.grows
 }
 
-func (w *writer) gone(image *replica.Image) bool {
+func (w *writer) gone(image *store.Image) bool {
 	now, ok := w.replica.Image(image.ID())
 	return !ok || now != image
 }

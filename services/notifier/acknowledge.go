@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
 )
 
 const (
@@ -71,7 +71,7 @@ func (s *Service) storeAnswers(ctx context.Context) {
 		case err != nil && ctx.Err() == nil:
 			failures++
 			s.log.Warn("acknowledgements not published", "count", count, "error", err)
-			beat.Sleep(ctx, s.retryAfter(failures))
+			wait.Sleep(ctx, s.retryAfter(failures))
 			continue
 		case count == 0:
 			select {
@@ -79,7 +79,7 @@ func (s *Service) storeAnswers(ctx context.Context) {
 			case <-ctx.Done():
 			}
 		case s.replicated():
-			beat.Sleep(ctx, batchRest)
+			wait.Sleep(ctx, batchRest)
 		}
 		failures = 0
 	}

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/instance"
-	"tidemark/internal/lease"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/cluster/agent"
+	"tidemark/internal/cluster/lease"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 	"tidemark/services/notifier"
 )
 
@@ -41,7 +41,7 @@ func runMember(t *testing.T, at *sitetest.Site) (*notifier.Service, *leaseholder
 	t.Cleanup(running.Wait)
 	// Their errors are those of connections that the test cuts.
 	running.Go(func() { _ = s.Run(t.Context()) })
-	running.Go(func() { _ = instance.Run(t.Context(), at.Bus, at.Node, events.ServiceJournal, h, at.Log) })
+	running.Go(func() { _ = agent.Run(t.Context(), at.Bus, at.Node, events.ServiceJournal, h, at.Log) })
 	return s, h
 }
 

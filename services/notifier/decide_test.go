@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/seeded"
 )
 
 // ear is a roster with the log that its facts go to. Time is seconds since the start.

@@ -23,7 +23,7 @@
 //
 // An incarnation that is gone never comes back, nor does one that a newer one took the place
 // of: what it held may be another's. Its heartbeats are passed over. Its agent reads
-// INSTANCES (package instance), lets everything go, and announces itself anew.
+// INSTANCES (package agent), lets everything go, and announces itself anew.
 //
 // Where the log is not replicated, silence decides. Who may be wrong, and what comes of it:
 //
@@ -61,7 +61,7 @@
 // last cause of each stream stands in DELIVERIES too. A note is published on the condition
 // that LIFECYCLE ends where this herald has read it to, so that two notifiers note it once.
 // What nobody can derive (an alarm, a closing, a fence) the holders note themselves, see
-// package turns. Programs that want to be told by HTTP: package webhook.
+// package eventlog. Programs that want to be told by HTTP: package webhook.
 //
 // # Delivery
 //
@@ -89,7 +89,7 @@
 // # When a step fails
 //
 //   - The node does not answer: the same operation is sent again; the agent at the node
-//     (package instance) runs it once.
+//     (package agent) runs it once.
 //   - The notifier dies after the node answered and before the acknowledgement is stored:
 //     the next one sends the operation again and gets the same answer.
 //   - The notifier dies otherwise: the next one folds the streams and goes on.

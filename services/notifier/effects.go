@@ -11,7 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 const messageBytesMax = 1 << 10

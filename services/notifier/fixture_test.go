@@ -13,10 +13,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/natsd"
-	"tidemark/internal/site"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
 	"tidemark/services/notifier"
 )
 

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
 )
 
 // herald notes in LIFECYCLE the turns that other streams hold as facts: each exactly
@@ -54,7 +54,7 @@ func keepHeralding(ctx context.Context, b *bus.Bus, log *slog.Logger) {
 			return
 		}
 		log.Warn("turns are derived again", "error", err)
-		if !beat.Sleep(ctx, heraldPause) {
+		if !wait.Sleep(ctx, heraldPause) {
 			return
 		}
 	}
@@ -178,7 +178,7 @@ const markAge = time.Second
 func (h *herald) mark(ctx context.Context) error {
 	for {
 		select {
-		case <-beat.Tick(markAge):
+		case <-wait.Tick(markAge):
 			if err := h.markAll(ctx); err != nil {
 				return err
 			}

@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/stream/bus"
 )
 
 // derived returns the notes that name a cause, in short and sorted: streams are read side

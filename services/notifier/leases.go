@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/lease"
+	"tidemark/internal/cluster/lease"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/lease"
+	"tidemark/internal/cluster/lease"
 	"tidemark/services/notifier"
 )
 

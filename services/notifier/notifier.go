@@ -12,9 +12,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/site"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/stream/bus"
 	"tidemark/services/notifier/webhook"
 )
 
@@ -177,12 +177,12 @@ func (s *Service) watch(ctx context.Context) error {
 	for {
 		if err := s.publishLiveness(ctx); err != nil && ctx.Err() == nil {
 			s.log.Warn("liveness not published", "error", err)
-			if s.replicated() && beat.Sleep(ctx, leaseTick) {
+			if s.replicated() && wait.Sleep(ctx, leaseTick) {
 				continue // a take-over may wait for it
 			}
 		}
 		select {
-		case <-beat.Tick(min(s.timeouts.Silence/ticksPerSilence, tickMax)):
+		case <-wait.Tick(min(s.timeouts.Silence/ticksPerSilence, tickMax)):
 		case <-s.beat:
 		case <-ctx.Done():
 			return nil

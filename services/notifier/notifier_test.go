@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // The notifier reports nodes that join, fall silent, return and leave, and repeats nothing after a

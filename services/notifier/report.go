@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // Report is a snapshot of the service.

@@ -8,7 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/lease"
+	"tidemark/internal/cluster/lease"
 )
 
 // leaseTick is how often leases are thought about. The log is asked only about those that are overdue.

@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
-	"tidemark/internal/overview"
+	"tidemark/internal/status/overview"
 )
 
 // silence tells, when it is asked, which services of nodes are not heard.

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // Other tests run with other timeouts, and would not notice a change of those that users rely on.

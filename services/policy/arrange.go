@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // arrangement is one row of the table by which a directory gets the seats that it is to have.

@@ -11,12 +11,12 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/peers"
-	"tidemark/internal/redact"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 // askAge is how often a holder is asked whose answer is about to change.
@@ -87,7 +87,7 @@ func (a *asker) copyAt(ctx context.Context, peer events.PeerAdded, name events.D
 		}
 		c.Role, c.Promoting = d.Role, d.Promoting
 		if history != "" {
-			at := holder.Holding{Conn: nc, Directory: d.ID, Peer: peer, Self: a.self}
+			at := host.Holding{Conn: nc, Directory: d.ID, Peer: peer, Self: a.self}
 			theirs, err := at.Identity(ctx)
 			if c.Other = err == nil && theirs != "" && theirs != history; c.Other {
 				return nil
@@ -181,7 +181,7 @@ func (a *asker) identify(ctx context.Context, peer events.PeerAdded, name events
 
 // historyAt asks which directory one at a peer is.
 func (a *asker) historyAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, id events.DirectoryID) (history string, err error) {
-	history, err = holder.Holding{Conn: nc, Directory: id, Peer: peer, Self: a.self}.Identity(ctx)
+	history, err = host.Holding{Conn: nc, Directory: id, Peer: peer, Self: a.self}.Identity(ctx)
 	if err == nil && history == "" {
 		err = fault.New(fault.NotReady, "its copy is empty")
 	}

@@ -2,7 +2,7 @@ package policy
 
 import (
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // Assignments is what NOTIFICATIONS says about one directory.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // The pause between tries starts at 1 s and doubles up to 30 s. A new incarnation is asked at

@@ -2,9 +2,9 @@ package policy
 
 import (
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // sourceOf returns what a clone of a moment begins with, if it can be built now.
@@ -51,7 +51,7 @@ func (s *State) dispensable(source *Directory) error {
 	for _, d := range s.Directories {
 		if s.unbuilt(d) && !d.Removing && d.ClonedFrom.Directory == source.ID {
 			return fault.New(fault.Busy, "the directory %s is being cloned to %s: wait for that, or give it up with `%s`",
-				source.Name, d.Name, advice.Command("dir", "remove", d.Name.String()))
+				source.Name, d.Name, hints.Command("dir", "remove", d.Name.String()))
 		}
 	}
 	return nil

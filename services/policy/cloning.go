@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 // directoryClone creates a directory that begins as a moment of another one. It does not wait long: the

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/quorum"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quorum"
+	"tidemark/internal/proto/api"
 )
 
 func threeMasters(t *testing.T) *calm {

@@ -8,10 +8,10 @@ import (
 	"sync"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/stream/bus"
 )
 
 // clusterCommands says which copies directories are to have, tells how those are, and retires nodes.
@@ -59,7 +59,7 @@ func (c *clusterCommands) set(ctx context.Context, r api.ClusterSettings) (api.C
 			reply = api.ClusterSetReply{Cluster: *clusterOf(state, d.ID, now()).describe(), Warnings: d.Cluster.warnings(c.bus.Replicas())}
 			if was := before.SoftMaster; was != "" && was != d.Cluster.SoftMaster {
 				reply.Warnings = append(reply.Warnings, "node "+was+" goes on delivering what was written there, and takes writes until it hears of this: "+
-					"keep its data folder until it runs and `"+advice.Command("cluster", "status", name.String())+"` shows nothing undelivered")
+					"keep its data folder until it runs and `"+hints.Command("cluster", "status", name.String())+"` shows nothing undelivered")
 			}
 		}
 	})
@@ -143,7 +143,7 @@ func (c *clusterCommands) hasDelivered(ctx context.Context, node string) error {
 	for _, l := range askSoftLogs(ctx, c.bus.Conn(), logs, c.ledger.timeouts.ClusterStatus) {
 		if l.mayHoldWrites() || l.runs && !l.heard {
 			return fault.New(fault.Busy, "node %s may have writes to %s that it has not delivered: wait until `%s` shows none, or give them up with --force",
-				node, l.name, advice.Command("cluster", "status", l.name.String()))
+				node, l.name, hints.Command("cluster", "status", l.name.String()))
 		}
 	}
 	return nil

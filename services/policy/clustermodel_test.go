@@ -8,10 +8,10 @@ import (
 	"pgregory.net/rapid"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/proto/api"
 )
 
 // traitsOf puts a and b into one zone, c and d into another, and every other node into its own.

@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // What an operator may ask of copies and nodes.
@@ -109,7 +109,7 @@ func (r roster) canLose(node string, at events.Instant) error {
 	left := len(slices.DeleteFunc(r.staying(), func(other string) bool { return other == node }))
 	for _, d := range r.byName() {
 		want, c := d.Cluster.orSingle(), clusterOf(r.s, d.ID, at)
-		set := advice.Command("cluster", "set", d.Name.String())
+		set := hints.Command("cluster", "set", d.Name.String())
 		elsewhere := those(c.members, func(m *member) bool {
 			return m.node != node && (m.isSound() || m.seat.Copy && m.state == api.MemberPending)
 		})

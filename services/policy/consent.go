@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // propose makes it known that the site is about to own a directory, and returns the
@@ -98,7 +98,7 @@ func (c *roleCommands) arrived(ctx context.Context, id events.DirectoryID, name 
 		case time.Now().After(deadline):
 			return fault.New(fault.Busy,
 				"promote %s: site %s has more of its history, up to %s, and this site has it up to %s; wait until it has arrived (%s), resync that site if it is in a split brain, or promote with --force and lose it",
-				name, there.Site, there.Position.Position, here.Position.Position, advice.Command("mirror", "status", name.String()))
+				name, there.Site, there.Position.Position, here.Position.Position, hints.Command("mirror", "status", name.String()))
 		}
 		select {
 		case <-tick.C:

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // elsewhere is another site: what it says of its copy of any directory.

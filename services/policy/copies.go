@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // copyView is what is known of the copies of a directory that lie at nodes, with a seat or without.

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // A replica that is being filled is not moved: it would begin again.

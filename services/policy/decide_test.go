@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // The table in the package comment is the table in the code.

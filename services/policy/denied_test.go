@@ -14,12 +14,12 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/access"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/keys"
-	"tidemark/internal/natsd"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/natsd"
 	"tidemark/services/policy"
 )
 
@@ -31,7 +31,7 @@ func guardedServer(t *testing.T, seed *keys.Key, config *tls.Config) *natsd.Serv
 		Log: slog.New(slog.DiscardHandler),
 	}
 	if seed != nil {
-		cfg.Users = []access.User{access.Joining("east", "vms").User(seed.Public())}
+		cfg.Users = []grants.User{grants.Joining("east", "vms").User(seed.Public())}
 	}
 	s, err := natsd.Start(t.Context(), cfg)
 	if err != nil {
@@ -143,7 +143,7 @@ func TestImportWaitsForTheGate(t *testing.T) {
 	server := guardedServer(t, nil, nil)
 	told := make(chan error, 1)
 	time.AfterFunc(late, func() {
-		told <- server.SetUsers([]access.User{access.Joining("east", "vms").User(key.Public())})
+		told <- server.SetUsers([]grants.User{grants.Joining("east", "vms").User(key.Public())})
 	})
 	// It is let in, where nobody answers.
 	west.refused(fault.Timeout, api.PeerImport, api.PeerImportRequest{

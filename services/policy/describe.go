@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/redact"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/proto/api"
 )
 
 // SiteInfo describes the site as its log has it, and who lives in it.

@@ -4,12 +4,12 @@ import (
 	"context"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/lookalike"
-	"tidemark/internal/site"
+	"tidemark/internal/base/confusable"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/stream/bus"
 )
 
 // directoryCommands adds, configures and removes directories and their copies. A command records
@@ -45,7 +45,7 @@ func (c *directoryCommands) create(ctx context.Context, r events.DirectoryName, 
 		if of := state.Pools[n.Pool].CopyOf; of != "" {
 			return nil, fault.New(fault.Busy, "the pool %q holds only copies of the pool %q: create the directory there", n.Pool, of)
 		}
-		if err := lookalike.CheckPath(n.Path, state.pathsIn(n.Pool)); err != nil {
+		if err := confusable.CheckPath(n.Path, state.pathsIn(n.Pool)); err != nil {
 			return nil, err
 		}
 		source, err := from(state)
@@ -192,7 +192,7 @@ type finder func(*State, events.DirectoryName) (*Directory, error)
 func findPrimary(state *State, name events.DirectoryName) (*Directory, error) {
 	d, err := state.findStaying(name)
 	if err == nil && d.Intent.Role == events.Slave {
-		return nil, fault.New(fault.Busy, "the directory %s follows a peer: `%s` ends that", name, advice.Command("mirror", "remove", name.String()))
+		return nil, fault.New(fault.Busy, "the directory %s follows a peer: `%s` ends that", name, hints.Command("mirror", "remove", name.String()))
 	}
 	return d, err
 }
@@ -219,7 +219,7 @@ func (c *directoryCommands) checkEmpty(ctx context.Context, d Directory) error {
 		return fault.New(fault.CodeOf(err), "list the images of %s: %w", name, err)
 	case len(images) > 0 && d.ClonedFrom != nil:
 		return fault.New(fault.Busy, "the directory %s holds %s: `%s` throws the clone away with all that it holds",
-			name, plural(len(images), "image", "images"), advice.Command("dir", "remove", name.String(), "--force"))
+			name, plural(len(images), "image", "images"), hints.Command("dir", "remove", name.String(), "--force"))
 	case len(images) > 0:
 		return fault.New(fault.Busy, "the directory %s holds %s: remove them first", name, plural(len(images), "image", "images"))
 	}
@@ -231,7 +231,7 @@ func (c *directoryCommands) checkDelivered(ctx context.Context, r api.Removal, n
 	if r.AbandonUndelivered {
 		return nil
 	}
-	first := "wait until `" + advice.Command("cluster", "status", name.String()) + "` shows nothing undelivered"
+	first := "wait until `" + hints.Command("cluster", "status", name.String()) + "` shows nothing undelivered"
 	logs, err := query(ctx, c.ledger, func(state *State) ([]softLog, error) {
 		d, err := find(state, name)
 		if err != nil {

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // gate holds a fake holder's answers back until it is opened.

@@ -242,7 +242,7 @@
 //	DIRECTORIES  DirectoryMapped  a higher epoch; to the same node if it lives anew
 //
 // A holder publishes its commit positions on the condition that the fence which it knows is
-// the newest of its subject (package holder, Tenure). So from the first message on, the log
+// the newest of its subject (package host, Tenure). So from the first message on, the log
 // itself refuses every word of an assignment up to that epoch, and the holder learns it from
 // the refusal; what stands there of it was stored before. One fence covers all earlier
 // epochs of its seat, hence whoever was fenced before, and no other seat: a copy's fence names its

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/site"
-	"tidemark/internal/turns"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/eventlog"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/stream/bus"
 )
 
 // balanceEvery is how often it is looked at most how directories are spread.
@@ -24,7 +24,7 @@ type steering struct {
 	ledger *ledger
 	bus    *bus.Bus
 	log    *slog.Logger
-	notes  *turns.Outbox
+	notes  *eventlog.Outbox
 	// work wakes the steering: a directory must be looked at.
 	work chan struct{}
 
@@ -49,7 +49,7 @@ type steering struct {
 	rivals rivals
 }
 
-func newSteering(l *ledger, b *bus.Bus, log *slog.Logger, notes *turns.Outbox, node string) *steering {
+func newSteering(l *ledger, b *bus.Bus, log *slog.Logger, notes *eventlog.Outbox, node string) *steering {
 	return &steering{
 		ledger: l, bus: b, log: log, notes: notes,
 		work:       make(chan struct{}, 1),
@@ -67,7 +67,7 @@ func (s *steering) steer(ctx context.Context) {
 	defer timer.Stop()
 	for {
 		if delay := s.givesWay(); delay > 0 {
-			if !beat.Sleep(ctx, min(delay, givingWayLook)) {
+			if !wait.Sleep(ctx, min(delay, givingWayLook)) {
 				return
 			}
 			continue

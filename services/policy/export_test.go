@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // SharedList is what a peer is answered.

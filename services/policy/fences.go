@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
+	"tidemark/internal/stream/bus"
 )
 
 // fencesMax is how many directories are fenced at a time.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // fleet is a site of many nodes and directories around the pure core: it does what the

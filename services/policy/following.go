@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // mirrorResync makes it durable that this site's copy gives up what the primary has not.
@@ -52,7 +52,7 @@ func resyncable(state *State, name events.DirectoryName) (*Directory, error) {
 		return nil, fault.New(fault.NotReady, "the directory %s is not mirrored: mirroring of the pool %q is off", name, name.Pool)
 	case d.Intent.Role == events.Master:
 		return nil, fault.New(fault.Busy,
-			"the directory %s is primary here: a resync gives its content up for that of another site, which --keep names (%s)", name, advice.Resync(name, advice.Place{}, "SITE"))
+			"the directory %s is primary here: a resync gives its content up for that of another site, which --keep names (%s)", name, hints.Resync(name, hints.Place{}, "SITE"))
 	case !p.followable():
 		return nil, fault.New(fault.NotReady, "the pool %q has no peer to follow", name.Pool)
 	}

@@ -12,13 +12,13 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/instance"
-	"tidemark/internal/natsd"
-	"tidemark/internal/site"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/cluster/agent"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
 	"tidemark/services/notifier"
 	"tidemark/services/policy"
 )
@@ -135,7 +135,7 @@ func (w *world) startAgent(node, incarnation, service string, h *fakeHolder) (st
 	n := w.node
 	n.Name, n.Incarnation = node, incarnation
 	b := w.connect()
-	return w.run("agent", func(ctx context.Context) error { return instance.Run(ctx, b, n, service, h, w.log) })
+	return w.run("agent", func(ctx context.Context) error { return agent.Run(ctx, b, n, service, h, w.log) })
 }
 
 // both runs the two services of a node that hold directories.

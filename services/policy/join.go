@@ -11,13 +11,13 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/peers"
-	"tidemark/internal/redact"
-	"tidemark/internal/site"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 const (
@@ -88,7 +88,7 @@ func (c *peerCommands) peerImport(ctx context.Context, r api.PeerImportRequest) 
 func (c *peerCommands) checkImport(state *State, r api.PeerImportRequest) (bootstrap, error) {
 	p := state.Pools[r.Pool]
 	if p == nil {
-		return bootstrap{}, fault.New(fault.NotFound, "there is no pool %q: create it first (%s)", r.Pool, advice.Command("pool", "create", r.Pool))
+		return bootstrap{}, fault.New(fault.NotFound, "there is no pool %q: create it first (%s)", r.Pool, hints.Command("pool", "create", r.Pool))
 	}
 	token, err := decodeToken(r.Token)
 	if err != nil {
@@ -126,7 +126,7 @@ func (c *peerCommands) checkNewPeer(state *State, pool string, p *Pool, token bo
 	if known, ok := p.Peers[uuid]; ok && known.URL != "" {
 		return fault.New(fault.Exists,
 			"site %s is a peer of the pool %q already: to change its address or direction, remove it first (%s)",
-			known.Site, pool, advice.Command("mirror", "peer", "remove", pool, uuid))
+			known.Site, pool, hints.Command("mirror", "peer", "remove", pool, uuid))
 	}
 	return cmp.Or(c.checkPeerName(state, pool, p, uuid, name), state.pairable(pool, uuid, token.Pool))
 }
@@ -186,7 +186,7 @@ func (c *peerCommands) reach(ctx context.Context, token bootstrap) (*nats.Conn, 
 	options := append(c.dialer.With(key), nats.Name("tidemark join"), nats.Timeout(c.ledger.timeouts.Dial), nats.NoReconnect(), nats.RetryOnFailedConnect(false))
 	nc, err := peers.Reach(token.URL, options...)
 	for began := time.Now(); errors.Is(err, nats.ErrAuthorization) && time.Since(began) < c.ledger.timeouts.NewToken; {
-		if !beat.Sleep(ctx, newTokenWait) {
+		if !wait.Sleep(ctx, newTokenWait) {
 			return nil, ctx.Err()
 		}
 		nc, err = peers.Reach(token.URL, options...)

@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 // journalSet changes how the journal of a directory is kept. A replica keeps it for when it is primary.

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 // Settings of a journal are kept one by one, by whichever policy, and given back one by one.

@@ -8,8 +8,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/stream/bus"
 )
 
 // Each stream has its own reader, so a policy can know an effect before its cause when another

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/stream/bus"
 )
 
 // batchMax is how many directories are decided about at a time: what is decided is under way

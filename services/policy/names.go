@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // checkName checks and normalises the name of a directory.

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/status/hints"
 )
 
 // A directory's name does not say which one it is: each site may have one of its own. What tells them
@@ -43,7 +43,7 @@ func which(name events.DirectoryName, from string, have []namesake) (history str
 	}
 	if len(sites) > 1 {
 		return "", fault.New(fault.Busy, "sites %s have different directories %s: say which one is meant (`%s`)",
-			strings.Join(sites, " and "), name, advice.Command("mirror", "add", "--from", sites[0], name.String()))
+			strings.Join(sites, " and "), name, hints.Command("mirror", "add", "--from", sites[0], name.String()))
 	}
 	if len(known) < len(have) { // one that does not say now may have another
 		return "", nil

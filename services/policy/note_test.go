@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // told returns what listeners were told of a directory, of some turns.

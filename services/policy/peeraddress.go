@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/peers"
+	"tidemark/internal/mirror/peers"
 )
 
 // addressKept is how long peers are still told the address of a node that is gone: a list that changed with every

@@ -13,9 +13,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/peers"
-	"tidemark/internal/redact"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
 )
 
 const (

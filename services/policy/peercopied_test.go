@@ -4,9 +4,9 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/peers"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
 )
 
 // copied is a site that runs from a copy of another one's data folder.

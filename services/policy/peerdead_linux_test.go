@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // A site is found at its new address though nothing answers at the old one, not even with a refusal.

@@ -9,9 +9,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/peers"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
 )
 
 // visitor is this site while it is connected to another one.

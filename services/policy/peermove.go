@@ -5,10 +5,10 @@ import (
 	"fmt"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/peers"
-	"tidemark/internal/redact"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
 )
 
 // heard takes note of where a site says that it is reached. It is reached there from then on if it has moved

@@ -4,10 +4,10 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/keys"
-	"tidemark/internal/peers"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
 )
 
 // Where a site lets only users in, one peer can neither move nor remove another.

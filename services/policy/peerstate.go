@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/site"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // farewellTime is how long a former peer is tried to be told that it is none any more.
@@ -193,10 +193,10 @@ func (s *State) identity(known site.Site) SiteIdentity {
 func (p *Pool) follows(name string) error {
 	switch {
 	case !p.Mirroring:
-		return fault.New(fault.NotReady, "mirroring of the pool %q is off: %s", name, advice.Command("mirror", "enable", name))
+		return fault.New(fault.NotReady, "mirroring of the pool %q is off: %s", name, hints.Command("mirror", "enable", name))
 	case !p.followable():
 		return fault.New(fault.NotReady,
-			"the pool %q has no peer to follow: import a token that the other site created (%s)", name, advice.Command("mirror", "peer", "import-token", name))
+			"the pool %q has no peer to follow: import a token that the other site created (%s)", name, hints.Command("mirror", "peer", "import-token", name))
 	}
 	return nil
 }

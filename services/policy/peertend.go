@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/peers"
-	"tidemark/internal/site"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
 )
 
 const (

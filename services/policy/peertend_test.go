@@ -12,17 +12,17 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/slowlink"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/faultlink"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 	"tidemark/services/policy"
 )
 
 // door opens another address of a site's NATS.
 func (w *world) door() (url string, shut func()) {
 	w.t.Helper()
-	l, err := slowlink.Listen(strings.TrimPrefix(w.server.URL(), "nats://"), slowlink.Line{})
+	l, err := faultlink.Listen(strings.TrimPrefix(w.server.URL(), "nats://"), faultlink.Line{})
 	if err != nil {
 		w.t.Fatal(err)
 	}

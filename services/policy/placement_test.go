@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 func spreadOf(counts []int) int { return slices.Max(counts) - slices.Min(counts) }

@@ -12,11 +12,11 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/peers"
-	"tidemark/internal/site"
-	"tidemark/internal/turns"
+	"tidemark/internal/cluster/eventlog"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 // Deps is what the service needs from outside.
@@ -37,7 +37,7 @@ type Service struct {
 	ready chan struct{}
 
 	ledger   *ledger
-	notes    *turns.Outbox
+	notes    *eventlog.Outbox
 	steering *steering
 	greeter  *greeter
 	trees    *treeFollower
@@ -48,7 +48,7 @@ type Service struct {
 // New returns a service that does nothing before Run.
 func New(d Deps) *Service {
 	d.Dialer.Home = d.Bus
-	log, m, notes := d.Log.With("service", "policy"), newMetrics(), turns.NewOutbox(d.Bus, d.Log)
+	log, m, notes := d.Log.With("service", "policy"), newMetrics(), eventlog.NewOutbox(d.Bus, d.Log)
 	l := newLedger(d.Bus, log, m, cmp.Or(d.Timeouts, DefaultTimeouts()).scaled(d.Node.FailureTimeout))
 	ask := &asker{ledger: l, bus: d.Bus, dialer: d.Dialer, self: d.Node.Site.UUID}
 	s := &Service{

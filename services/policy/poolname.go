@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // A pool may have another name at a peer. Whoever asks uses the names of the site that is asked, so grants and

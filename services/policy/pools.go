@@ -5,9 +5,9 @@ import (
 	"maps"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/lookalike"
+	"tidemark/internal/base/confusable"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 // poolCommands creates and removes pools, and turns their mirroring on and off.
@@ -36,7 +36,7 @@ func (c *poolCommands) poolCreate(ctx context.Context, r api.Pool) (api.Pool, er
 		if state.Pools[r.Pool] != nil {
 			return nil, fault.New(fault.Exists, "the pool %q exists already", r.Pool)
 		}
-		if err := lookalike.Check(r.Pool, maps.Keys(state.Pools)); err != nil {
+		if err := confusable.Check(r.Pool, maps.Keys(state.Pools)); err != nil {
 			return nil, err
 		}
 		return &events.PoolCreated{Pool: r.Pool, At: now()}, nil

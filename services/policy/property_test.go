@@ -11,9 +11,9 @@ import (
 	"pgregory.net/rapid"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/sitetest/seeded"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
 )
 
 // model is the world around the pure core: nodes that start, fall silent, come back and

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 // raw returns the messages of the streams that policy and notifier fold, byte for byte.

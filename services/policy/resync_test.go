@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 func resync(number uint64, keep bool) events.Fact {

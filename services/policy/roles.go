@@ -4,7 +4,7 @@ import (
 	"cmp"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // mayBecome returns an error if a directory cannot be given a role.

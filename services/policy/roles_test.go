@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 func TestDemotion(t *testing.T) {

@@ -2,7 +2,7 @@ package policy
 
 import (
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // A pool may follow another of its own site. The two are peers like any others, by one fact each, so that limits,

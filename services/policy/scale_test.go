@@ -8,8 +8,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 	"tidemark/services/policy"
 )
 

@@ -14,12 +14,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/instance"
-	"tidemark/internal/natsd"
-	"tidemark/internal/site"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/cluster/agent"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
 	"tidemark/services/notifier"
 	"tidemark/services/policy"
 )
@@ -107,7 +107,7 @@ func (s *scaled) runNodes() {
 		node.Name, node.Incarnation = fmt.Sprintf("n%02d", i), "inc-1"
 		s.holders = append(s.holders, h)
 		s.nodes = append(s.nodes, s.run("agent", func(ctx context.Context) error {
-			return instance.Run(ctx, b, node, events.ServiceReplayer, h, s.log)
+			return agent.Run(ctx, b, node, events.ServiceReplayer, h, s.log)
 		}))
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // withCopy brings a directory to node a, and a copy of it to node b.

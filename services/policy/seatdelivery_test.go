@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // With the real streams, notifier and agents: a copy that hangs delays neither another copy nor the

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // Settings is how a replica follows; the fields are those of [events.DirectoryConfigured].

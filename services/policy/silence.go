@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
 )
 
 const (
@@ -26,7 +26,7 @@ type silence struct {
 
 // watch probes the log until ctx ends. One of a single server has no quorum to lose.
 func (s *silence) watch(ctx context.Context) {
-	for s.bus.Replicas() > 1 && beat.Sleep(ctx, probeEvery) {
+	for s.bus.Replicas() > 1 && wait.Sleep(ctx, probeEvery) {
 		began := time.Now()
 		s.since.Store(&began)
 		for _, stream := range streams() {
@@ -53,7 +53,7 @@ func (s *silence) bear(ctx context.Context, patience time.Duration, await func(c
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
-		for pause := patience; beat.Sleep(ctx, pause); pause = glanceTime {
+		for pause := patience; wait.Sleep(ctx, pause); pause = glanceTime {
 			if s.lasts() {
 				cancel(bus.ErrNoQuorum)
 			}

@@ -9,10 +9,10 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/instance"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/cluster/agent"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 // bothOver runs the two services of a node over a link of their own.
@@ -26,7 +26,7 @@ func (w *world) bothOver(link *sitetest.Link, node, incarnation string, h *fakeH
 		w.t.Cleanup(b.Close)
 		n := w.node
 		n.Name, n.Incarnation = node, incarnation
-		w.run("agent", func(ctx context.Context) error { return instance.Run(ctx, b, n, service, h, w.log) })
+		w.run("agent", func(ctx context.Context) error { return agent.Run(ctx, b, n, service, h, w.log) })
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // Simulated weeks of a large site: nodes come and go, and every balance is found and kept.

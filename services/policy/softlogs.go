@@ -9,7 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // softLog is a log that a node may keep as the soft master of a directory, and what the node has said of it.

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // Summary describes the directories that are not where they should be, and counts the others.

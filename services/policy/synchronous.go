@@ -4,9 +4,9 @@ import (
 	"cmp"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // synchronousWith returns whether a directory of the pool is synchronous after a change, and how.
@@ -35,11 +35,11 @@ func (p *Pool) mayConfirm(d *Directory) error {
 		switch {
 		case peer.SameSite, peer.Direction == events.ReceiveOnly:
 		case !p.Mirroring:
-			return fault.New(fault.NotReady, "%s cannot be synchronous while mirroring of its pool is off: turn it on (%s)", d.Name, advice.Command("mirror", "enable", pool))
+			return fault.New(fault.NotReady, "%s cannot be synchronous while mirroring of its pool is off: turn it on (%s)", d.Name, hints.Command("mirror", "enable", pool))
 		default:
 			return nil
 		}
 	}
 	return fault.New(fault.NotReady, "%s cannot be synchronous, because no other site may follow the pool %q from here: add a peer first (%s)",
-		d.Name, pool, advice.Command("mirror", "peer", "create-token", pool))
+		d.Name, pool, hints.Command("mirror", "peer", "create-token", pool))
 }

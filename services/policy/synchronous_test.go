@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 func TestSynchronousNeedsAnotherSite(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // Other tests run with other timeouts, and would not notice a change of those that users rely on.

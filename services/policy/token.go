@@ -14,9 +14,9 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/keys"
-	"tidemark/internal/peers"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/mirror/peers"
 )
 
 // A bootstrap token is one line of text:

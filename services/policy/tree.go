@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // Trees are what is followed whole. All of it is folded from DIRECTORIES, except Ended.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // treeScript is a site, west, that shares the pool p with east and north.

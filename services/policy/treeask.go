@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/access"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 // identifyMax is how many directories a peer is asked about at a time.
@@ -37,7 +37,7 @@ func (a *asker) survey(ctx context.Context, pool string, followers bool) []*answ
 func (a *asker) askShared(ctx context.Context, peer events.PeerAdded, pool string, followers bool) ([]api.SharedDirectory, error) {
 	// By its name the connection is for one directory, and for none that there is: it gets the grant of a question
 	// like this one, and not those of thousands of directories each time.
-	nc, err := a.connect(peer, access.ConnectionFor("tidemark trees", pool))
+	nc, err := a.connect(peer, grants.ConnectionFor("tidemark trees", pool))
 	if err != nil {
 		return nil, err
 	}

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/site"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/stream/bus"
 )
 
 const (

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // answer is what a peer has of a pool.
@@ -58,7 +58,7 @@ func (s *State) judge(o offer) verdict {
 	case !tree.Followed:
 		return verdict{why: "nobody asked for it"}
 	case s.Trees.Left[o.name]:
-		return verdict{why: "it was removed here: `" + advice.Command("mirror", "add", o.name.String()) + "` follows it again"}
+		return verdict{why: "it was removed here: `" + hints.Command("mirror", "add", o.name.String()) + "` follows it again"}
 	case s.gaveUp(o):
 		return verdict{why: "it was removed here, where it came from, and is primary nowhere"}
 	case pool == nil:
@@ -243,5 +243,5 @@ func offersOf(pool string, answers []*answer) []offer {
 
 // unfollowable is the error of a tree that nothing is followed in.
 func unfollowable(at events.DirectoryName) error {
-	return fault.New(fault.NotFound, "%s is not followed as a whole: `%s` lists what is", api.TreeName(at), advice.Command("mirror", "available", at.Pool))
+	return fault.New(fault.NotFound, "%s is not followed as a whole: `%s` lists what is", api.TreeName(at), hints.Command("mirror", "available", at.Pool))
 }

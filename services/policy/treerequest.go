@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 func (t *treeFollower) handlers() []api.Handler {

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // A peer is told which directory each one is, and who follows it, without asking for each.

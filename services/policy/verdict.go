@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/quorum"
+	"tidemark/internal/base/quorum"
+	"tidemark/internal/proto/api"
 )
 
 // listed returns the members as the interface has them.

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // view is one directory in the light of everything else. Its own methods are about the owner's seat:

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // A site that holds less is looked at while the primary is out of reach, and is not followed: it is

@@ -3,13 +3,13 @@ package replayer
 import (
 	"context"
 
-	"tidemark/internal/beat"
+	"tidemark/internal/base/wait"
 )
 
 // seekBetter ends a following when there is a site that is better followed. It notices a
 // source that has become primary, which is followed as before.
 func (f *finder) seekBetter(ctx context.Context, src *remote) error {
-	for !src.owns() && beat.Sleep(ctx, beat.Until(f.dir.timeouts.SourceSearch)) {
+	for !src.owns() && wait.Sleep(ctx, wait.Until(f.dir.timeouts.SourceSearch)) {
 		now, err := src.appraiseAgain(ctx, f.dir.Name)
 		if err != nil {
 			continue // whether it is there at all is for hear to say

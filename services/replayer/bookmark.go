@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/feed"
-	"tidemark/internal/tail"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/store/applier"
 )
 
 // bookmark is what one following leaves to the next, so that a lost link costs little. It needs no lock: a directory
@@ -50,5 +50,5 @@ func (b *bookmark) whereIn(ctx context.Context, src *source, mark events.Mark) (
 	if at := b.kept; at.sequence > 0 && at.siteID == src.siteID && at.stream == src.begin.Stream && at.ends.Same(mark) && at.in(ctx, src.journal) {
 		return at.sequence + 1, nil // where the copying began
 	}
-	return tail.Find(ctx, src.journal, mark)
+	return applier.Find(ctx, src.journal, mark)
 }

@@ -3,7 +3,7 @@ package replayer
 import (
 	"time"
 
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // catchUpMin is how many bytes a copy must be behind for its rate to say anything: below that

@@ -8,10 +8,10 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // undisturbed demands that listeners at a site were never told of a split brain.

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/replica"
-	"tidemark/internal/space"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
 )
 
 const (
@@ -38,8 +38,8 @@ type verdict struct {
 }
 
 // judgeOpen returns the condition of a complete copy that is open. shortage is why it has no room, if so.
-func judgeOpen(r *replica.Replica, shortage error) verdict {
-	if space.FullDisk(shortage) != "" {
+func judgeOpen(r *store.Replica, shortage error) verdict {
+	if diskspace.FullDisk(shortage) != "" {
 		return verdict{events.CopyFaulty, shortage}
 	}
 	if why := damageOf(r); why != nil {
@@ -49,7 +49,7 @@ func judgeOpen(r *replica.Replica, shortage error) verdict {
 }
 
 // damageOf returns the first thing that files cannot take or give; nil if there is none.
-func damageOf(r *replica.Replica) error {
+func damageOf(r *store.Replica) error {
 	if aside := r.AsideImages(); len(aside) > 0 {
 		return fmt.Errorf("image %s was set aside: %s", aside[0].Name, aside[0].Cause)
 	}
@@ -82,7 +82,7 @@ func (p pace) next(behind, limit uint64, now time.Time, timeout time.Duration) p
 type pulse struct {
 	mu    sync.Mutex
 	of    *ownCopy
-	looks tail.Pulse
+	looks applier.Pulse
 	why   error
 }
 
@@ -91,10 +91,10 @@ func (p *pulse) feel(own *ownCopy) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if own != p.of {
-		p.of, p.looks, p.why = own, tail.Pulse{}, nil
+		p.of, p.looks, p.why = own, applier.Pulse{}, nil
 	}
 	if own != nil && !own.filling.Load() { // a first sync applies nothing until it has all objects
-		p.why = p.looks.Take(tail.Monitor{Tail: own.Tail}.Signs())
+		p.why = p.looks.Take(applier.Monitor{Tail: own.Tail}.Signs())
 	}
 }
 
@@ -151,7 +151,7 @@ func (f *follower) tendCopies(ctx context.Context) {
 	clustered, stop := f.dir.until(ctx, func(Settings) bool { return f.dir.configured.clustered(f.dir.ID) })
 	<-clustered.Done()
 	stop()
-	for ok := ctx.Err() == nil; ok; ok = beat.Sleep(ctx, beat.Until(conditionAge)) {
+	for ok := ctx.Err() == nil; ok; ok = wait.Sleep(ctx, wait.Until(conditionAge)) {
 		f.pulse.feel(f.standing.copy())
 		if err := errors.Join(f.reportCondition(ctx), f.disconnectCopies(ctx)); err != nil && ctx.Err() == nil && !f.dir.Tenure.Over() {
 			f.dir.Log.Warn("the copies of the directory were not looked after", "error", err)

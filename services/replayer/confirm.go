@@ -8,10 +8,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 const (
@@ -70,7 +70,7 @@ func (f *following) confirm(ctx context.Context) error {
 			if word := f.confirmation(complete); word != said {
 				said = word
 				sending.Go(func() error {
-					if f.src.confirm(ctx, word) != nil && beat.Sleep(ctx, confirmRest) {
+					if f.src.confirm(ctx, word) != nil && wait.Sleep(ctx, confirmRest) {
 						lost.send()
 					}
 					return nil
@@ -92,7 +92,7 @@ func (f *following) confirm(ctx context.Context) error {
 // restore which the copy cannot follow.
 func (f *following) confirmation(complete bool) api.Confirmation {
 	word := api.Confirmation{Client: f.src.client, Site: f.src.clientSite}
-	switch safe, sure := (tail.Monitor{Tail: f.own.Tail}).Sure(); {
+	switch safe, sure := (applier.Monitor{Tail: f.own.Tail}).Sure(); {
 	case f.dir.Service.Durability == bus.Relaxed:
 		word.Unfit = api.UnfitRelaxed
 	case !complete:

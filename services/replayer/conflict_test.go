@@ -8,11 +8,11 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // conflicts returns the conflict images that a site lists, by name.
@@ -114,7 +114,7 @@ func TestResyncKeepsWhatIsRefused(t *testing.T) {
 	}
 	clear(kept)
 	check("after the last was removed")
-	if folders, err := replica.RefusedFolders(vfs.OS(), west.at.Node.ReplicaDir(west.id)); err != nil || len(folders) > 0 {
+	if folders, err := store.RefusedFolders(vfs.OS(), west.at.Node.ReplicaDir(west.id)); err != nil || len(folders) > 0 {
 		t.Errorf("left behind: %v, %v", folders, err)
 	}
 }

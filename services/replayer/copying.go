@@ -9,10 +9,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
 )
 
 const (
@@ -29,7 +29,7 @@ const (
 
 // copying is one run of a first sync, or of a resync.
 type copying struct {
-	replica *replica.Replica
+	replica *store.Replica
 	source  *source
 	donor   *donor   // nil for a first sync
 	disks   *bus.Bus // knows the room at this node
@@ -40,7 +40,7 @@ type copying struct {
 // wanted is an object that is to be copied.
 type wanted struct {
 	objectID
-	like replica.LayerRecord // of its layer
+	like store.LayerRecord // of its layer
 	// here is not zero if the donor has the very same: all entries up to here are in it
 	// that changed it.
 	here events.Position
@@ -49,7 +49,7 @@ type wanted struct {
 
 // all copies every object of layers that this copy does not have, several at a time, and
 // saves what it has now and then. show is given its meter.
-func (s *copying) all(ctx context.Context, layers []replica.LayerRecord, show func(*meter)) error {
+func (s *copying) all(ctx context.Context, layers []store.LayerRecord, show func(*meter)) error {
 	missing, err := s.list(ctx, layers)
 	if err != nil {
 		return err
@@ -94,7 +94,7 @@ func (s *copying) renewHold(ctx context.Context, every time.Duration) {
 
 // list returns the objects of layers that this copy lacks. One that was dropped meanwhile
 // has none: replay drops it here too.
-func (s *copying) list(ctx context.Context, layers []replica.LayerRecord) ([]wanted, error) {
+func (s *copying) list(ctx context.Context, layers []store.LayerRecord) ([]wanted, error) {
 	var missing []wanted
 	var have, bytes, done, size uint64
 	for _, layer := range layers {
@@ -132,7 +132,7 @@ func (s *copying) list(ctx context.Context, layers []replica.LayerRecord) ([]wan
 }
 
 // pages gives take every page of the list of objects that a layer of the source has.
-func (s *copying) pages(ctx context.Context, layer replica.LayerID, take func(api.SyncObjectsReply)) error {
+func (s *copying) pages(ctx context.Context, layer store.LayerID, take func(api.SyncObjectsReply)) error {
 	for from := uint64(0); ; {
 		page, err := askSource[api.SyncObjectsReply](ctx, s.source, api.SyncObjects, api.SyncObjectsRequest{
 			Hold: s.source.begin.Hold, Layer: uint32(layer), From: from, Imprints: s.donor.exact(), Most: s.source.objectsListed(),
@@ -174,7 +174,7 @@ func (s *copying) copy(ctx context.Context, id wanted) error {
 }
 
 // fetch returns an object as the source has it, from the donor as far as that has the same.
-func (s *copying) fetch(ctx context.Context, id wanted) (replica.ObjectCopy, error) {
+func (s *copying) fetch(ctx context.Context, id wanted) (store.ObjectCopy, error) {
 	if id.here != 0 {
 		if object, err := s.donor.take(id); err == nil {
 			return object, nil
@@ -182,7 +182,7 @@ func (s *copying) fetch(ctx context.Context, id wanted) (replica.ObjectCopy, err
 	}
 	have, err := s.donor.shown(id)
 	if err != nil {
-		have = replica.ObjectCopy{} // what the old copy cannot give comes from the source
+		have = store.ObjectCopy{} // what the old copy cannot give comes from the source
 	}
 	if s.source.rate.slow() {
 		s.alone.Lock()

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // damageMetadata overwrites most of the metadata of a copy that nobody has open.

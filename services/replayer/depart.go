@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
+	"tidemark/internal/base/wait"
 )
 
 // errFollowsAgain says that a source need not be told any more that this site left.
@@ -113,14 +113,14 @@ func (f *finder) moveOn(from *remote) {
 		// The search for a source has just registered there again, without awaiting the answer
 		// (see resume). That may arrive after the first departure, so the loop repeats it.
 		_ = f.sayLeft(ctx, from)
-		beat.Sleep(ctx, f.dir.timeouts.OtherPeers)
+		wait.Sleep(ctx, f.dir.timeouts.OtherPeers)
 		for ctx.Err() == nil && f.dir.Service.Clients.Peers.Has(f.dir.Name.Pool, from.siteID) {
 			err := f.sayLeft(ctx, from)
 			if err == nil || errors.Is(context.Cause(ctx), errFollowsAgain) {
 				return
 			}
 			f.dir.Log.Debug("the former source was not told that another is followed", "site", from.site, "error", err)
-			beat.Sleep(ctx, jittered(moveOnWait))
+			wait.Sleep(ctx, jittered(moveOnWait))
 		}
 	})
 }

@@ -8,16 +8,16 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/overview"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/store"
 )
 
 // directory is a directory that this node was told to follow, with what an operator asks of it.
 type directory struct {
-	*holder.Directory
+	*host.Directory
 	asked      request // the newest resync that is in force
 	configured *configured
 	timeouts   *Timeouts
@@ -36,7 +36,7 @@ type request struct {
 
 // resyncDue reports whether a resync was asked for that this copy has not seen. One that is
 // empty, or whose first sync has not ended, has nothing to give up: see resyncEmpty.
-func (d *directory) resyncDue(r *replica.Replica) bool { return d.asked.number > r.Resynced() }
+func (d *directory) resyncDue(r *store.Replica) bool { return d.asked.number > r.Resynced() }
 
 // settings returns how the directory is to be followed now.
 func (d *directory) settings() Settings { return d.configured.settings(d.ID) }
@@ -106,13 +106,13 @@ func (d *directory) followsOwnSite() bool {
 }
 
 // here is this site, for advice.
-func (d *directory) here() advice.Place {
+func (d *directory) here() hints.Place {
 	node := d.Service.Node
-	return advice.Place{Site: node.Site.Name, URL: node.URL}
+	return hints.Place{Site: node.Site.Name, URL: node.URL}
 }
 
 // dropLocal gives the space back that local images took while this site was primary, once another has been.
-func (d *directory) dropLocal(ctx context.Context, r *replica.Replica) error {
+func (d *directory) dropLocal(ctx context.Context, r *store.Replica) error {
 	if tag := r.Tag(); tag == nil || tag.Site == d.Service.Node.Site.UUID {
 		return nil
 	}
@@ -120,16 +120,16 @@ func (d *directory) dropLocal(ctx context.Context, r *replica.Replica) error {
 	if there, err := local.Exists(); !there {
 		return err
 	}
-	return local.GiveUp(ctx, holder.AnotherPrimary)
+	return local.GiveUp(ctx, host.AnotherPrimary)
 }
 
 // openBeside opens the copy that is prepared, an empty one if there is none.
-func (d *directory) openBeside() (*replica.Replica, error) {
-	fsys, dir := d.Service.FS, replica.Beside(d.Folder())
-	fresh, err := replica.Open(fsys, dir)
+func (d *directory) openBeside() (*store.Replica, error) {
+	fsys, dir := d.Service.FS, store.Beside(d.Folder())
+	fresh, err := store.Open(fsys, dir)
 	switch {
-	case errors.Is(err, replica.ErrNotFound):
-		return replica.Create(fsys, dir, replica.Identity{Directory: d.ID, Name: d.Name})
+	case errors.Is(err, store.ErrNotFound):
+		return store.Create(fsys, dir, store.Identity{Directory: d.ID, Name: d.Name})
 	case fault.CodeOf(err) == fault.Corrupt:
 		return nil, fmt.Errorf("%w: %w", err, errStartOver)
 	}

@@ -7,12 +7,12 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/lineage"
-	"tidemark/internal/overview"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/store"
+	"tidemark/internal/store/lineage"
 )
 
 // discard deletes the copy of a directory that this node kept when the directory left it, and
@@ -35,8 +35,8 @@ func (s *Service) discard(ctx context.Context, id events.DirectoryID, name event
 		}
 	}
 	ours, err := s.spared(id)
-	if errors.Is(err, replica.ErrNotFound) {
-		return errors.Join(s.erased(id), replica.DropAll(fsys, dir)) // an earlier one was cut short
+	if errors.Is(err, store.ErrNotFound) {
+		return errors.Join(s.erased(id), store.DropAll(fsys, dir)) // an earlier one was cut short
 	}
 	if err != nil {
 		return err
@@ -46,7 +46,7 @@ func (s *Service) discard(ctx context.Context, id events.DirectoryID, name event
 	if err := s.heldWhole(ctx, id, ours); err != nil {
 		return err
 	}
-	if err := errors.Join(replica.Destroy(fsys, dir), replica.DropAll(fsys, dir)); err != nil {
+	if err := errors.Join(store.Destroy(fsys, dir), store.DropAll(fsys, dir)); err != nil {
 		return fmt.Errorf("discard the old copy of %s: %w", name, err)
 	}
 	s.deps.Log.Info("an old copy was deleted: another node has all that was in it", "directory", name.String(), "position", ours.End.Position.String())
@@ -57,7 +57,7 @@ func (s *Service) discard(ctx context.Context, id events.DirectoryID, name event
 // over at that moment finds the copy in use, and tries again.
 func (s *Service) needed(ctx context.Context, r api.OldCopyRequest) error {
 	ours, err := s.spared(r.ID)
-	if errors.Is(err, replica.ErrNotFound) {
+	if errors.Is(err, store.ErrNotFound) {
 		return nil
 	}
 	if err != nil {
@@ -78,17 +78,17 @@ func (s *Service) erased(id events.DirectoryID) error {
 	if there, err := s.deps.FS.Exists(dir); err != nil || !there {
 		return err
 	}
-	return replica.Destroy(s.deps.FS, dir)
+	return store.Destroy(s.deps.FS, dir)
 }
 
-// spared returns the history of a copy that nobody at this node needs; [replica.ErrNotFound] if
+// spared returns the history of a copy that nobody at this node needs; [store.ErrNotFound] if
 // there is none.
 func (s *Service) spared(id events.DirectoryID) (lineage.History, error) {
 	dir := s.deps.Node.ReplicaDir(id)
 	if s.follows(id) {
 		return lineage.History{}, fault.New(fault.Busy, "it is in use there")
 	}
-	refused, err := replica.RefusedFolders(s.deps.FS, dir)
+	refused, err := store.RefusedFolders(s.deps.FS, dir)
 	if err != nil {
 		return lineage.History{}, err
 	}
@@ -97,11 +97,11 @@ func (s *Service) spared(id events.DirectoryID) (lineage.History, error) {
 			return lineage.History{}, err
 		}
 	}
-	r, err := replica.Open(s.deps.FS, dir)
+	r, err := store.Open(s.deps.FS, dir)
 	if err != nil {
 		return lineage.History{}, err
 	}
-	ours := holder.HistoryOf(r)
+	ours := host.HistoryOf(r)
 	return ours, errors.Join(trashKept(r), r.Close())
 }
 
@@ -119,7 +119,7 @@ func (s *Service) heldWhole(ctx context.Context, id events.DirectoryID, ours lin
 	if len(status.Aside)+len(status.Unreadable) > 0 {
 		return fault.New(fault.Busy, "the copy at node %s lacks something: `tidemark status` tells what", status.Node)
 	}
-	theirs, err := holder.Holding{Conn: conn, Directory: id, Self: s.deps.Node.Site.UUID}.History(ctx, ours)
+	theirs, err := host.Holding{Conn: conn, Directory: id, Self: s.deps.Node.Site.UUID}.History(ctx, ours)
 	if err != nil {
 		return fault.New(fault.NotReady, "how far the copy at node %s reaches is not known: %w", status.Node, err)
 	}
@@ -132,7 +132,7 @@ func (s *Service) heldWhole(ctx context.Context, id events.DirectoryID, ours lin
 
 // trashKept returns an error while a copy that nobody holds has an image that was removed and is still to be
 // kept. Nobody gives up there what is over.
-func trashKept(r *replica.Replica) error {
+func trashKept(r *store.Replica) error {
 	keep, until := r.Trash().KeepsRemoved(), time.Now()
 	for _, t := range r.Trash().Images() {
 		if end := t.Since.Time().Add(keep); end.After(until) {
@@ -147,7 +147,7 @@ func trashKept(r *replica.Replica) error {
 
 // givenUp returns an error if something is still to be kept of a copy whose place was taken.
 func (s *Service) givenUp(folder string) error {
-	r, err := replica.Open(s.deps.FS, folder)
+	r, err := store.Open(s.deps.FS, folder)
 	if err == nil && len(r.Images()) == 0 {
 		return errors.Join(trashKept(r), r.Close())
 	}

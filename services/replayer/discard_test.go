@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // moved is a site whose replica went from one node to another, which keeps its old copy.
@@ -103,8 +103,8 @@ func osFS() vfs.FS { return vfs.OS() }
 // there reports whether the first node's copy is one, whole.
 func (m *moved) there() bool {
 	m.t.Helper()
-	r, err := replica.Open(vfs.OS(), m.dir)
-	if errors.Is(err, replica.ErrNotFound) {
+	r, err := store.Open(vfs.OS(), m.dir)
+	if errors.Is(err, store.ErrNotFound) {
 		return false
 	}
 	if err != nil {
@@ -152,7 +152,7 @@ func TestOldCopyStaysWhileItMayBeNeeded(t *testing.T) {
 	m.link.Heal()
 	m.heard()
 
-	kept := replica.Refused(m.dir, "x")
+	kept := store.Refused(m.dir, "x")
 	if err := os.CopyFS(kept, os.DirFS(m.backup)); err != nil {
 		t.Fatal(err)
 	}
@@ -161,12 +161,12 @@ func TestOldCopyStaysWhileItMayBeNeeded(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	r, err := replica.Open(vfs.OS(), m.dir)
+	r, err := store.Open(vfs.OS(), m.dir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	m.refusedOpen()
-	ours := holder.HistoryOf(r)
+	ours := host.HistoryOf(r)
 	if err := r.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -210,13 +210,13 @@ func TestOldCopyStaysForItsTrash(t *testing.T) {
 	m.goOn()
 	m.refused("a removed image is kept in it", fault.Busy)
 
-	beside := replica.Refused(m.dir, "removed-x")
+	beside := store.Refused(m.dir, "removed-x")
 	if err := os.CopyFS(beside, os.DirFS(m.dir)); err != nil {
 		t.Fatal(err)
 	}
-	change := func(dir string, do func(*replica.Replica) error) {
+	change := func(dir string, do func(*store.Replica) error) {
 		t.Helper()
-		r, err := replica.Open(vfs.OS(), dir)
+		r, err := store.Open(vfs.OS(), dir)
 		if err == nil {
 			err = errors.Join(do(r), r.Close())
 		}
@@ -224,8 +224,8 @@ func TestOldCopyStaysForItsTrash(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	over := func(r *replica.Replica) error { return r.Trash().KeepRemoved(1) }
-	change(beside, func(r *replica.Replica) error { _, err := r.KeepOnlyTrash(); return err })
+	over := func(r *store.Replica) error { return r.Trash().KeepRemoved(1) }
+	change(beside, func(r *store.Replica) error { _, err := r.KeepOnlyTrash(); return err })
 	change(m.dir, over)
 	m.refused("a removed image is kept beside it", fault.Busy)
 	change(beside, over)

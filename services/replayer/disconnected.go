@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
+	"tidemark/internal/status/hints"
 )
 
 // disconnect stops following until the directory is released, unless the copy resyncs by itself. This site remembers it, in
@@ -18,7 +18,7 @@ func (f *follower) disconnect(ctx context.Context, own *ownCopy, why error) erro
 		f.dir.Log.Warn("commit position not published", "error", err)
 	}
 	f.standing.failed(why)
-	err := fmt.Errorf("%w; `%s` brings it back", why, advice.Resync(f.dir.Name, f.dir.here(), f.standing.hearing.lastPrimary()))
+	err := fmt.Errorf("%w; `%s` brings it back", why, hints.Resync(f.dir.Name, f.dir.here(), f.standing.hearing.lastPrimary()))
 	f.standing.enter(Disconnected, err)
 	f.dir.Log.Error("not following any more", "error", err)
 	f.dir.NoteWith(f.dir.Service.Clients.Self(), events.Disconnected, err.Error())

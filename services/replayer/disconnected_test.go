@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // is reports whether the followed directory's status names a state, and why.

@@ -119,17 +119,17 @@
 //   - It takes the old one's place when it is consistent, has everything that was safe when it
 //     was first heard, and is at most 4 MiB behind. One transaction of its metadata decides
 //     that; before it a crash leaves the old copy, after it whoever opens the directory next,
-//     owner or follower, carries it out ([replica.Replace]): the folders change places, and
+//     owner or follower, carries it out ([store.Replace]): the folders change places, and
 //     the journal here begins anew behind the new copy's mark.
 //   - Until then the old copy is as it was, and can be promoted by force: what was prepared is
 //     dropped then, and the request void. What was prepared from a history that cannot be gone
 //     on with is dropped too, and begun again.
 //   - With keep, the old copy's folder stays, and those of its images that have something
 //     which was not there where the histories parted are shown read-only
-//     ([holder.Conflicts]).
+//     ([host.Conflicts]).
 //   - A copy that cannot be opened because its journal or its files failed is replaced in the
 //     same way, but not kept. One whose metadata are damaged does not know which requests it
-//     has seen: one counts that is made after that was noticed ([replica.NoteDamage]).
+//     has seen: one counts that is made after that was noticed ([store.NoteDamage]).
 //
 // # An old copy
 //
@@ -168,7 +168,7 @@
 // Connections are never mended. When one ends, or no byte comes for 3 s and two round trips, the peers
 // are dialled anew: a try every half a second, all peers at a time. The source that was followed before is
 // asked how it stands, to be let in as long as it goes on with what this copy has
-// ([holder.SyncBeginReply]), and for its journal, all at once. So replay goes on within 2 s of a link's
+// ([host.SyncBeginReply]), and for its journal, all at once. So replay goes on within 2 s of a link's
 // return, whatever TCP is waiting for, and inside the message that was on its way. Objects come in parts, each as it
 // is asked for. The directory's rate bounds both (rate.go).
 //
@@ -181,7 +181,7 @@
 // through followers what the primary said last and how long ago. So lag is known to be zero, or grows
 // (lag.go).
 // Two alarms are raised once and taken back once: lag above the target, and a copy that
-// stands still or hears nothing (alarm.go). Nobody looks at a copy that is level and fed until it stirs (package holder).
+// stands still or hears nothing (alarm.go). Nobody looks at a copy that is level and fed until it stirs (package host).
 //
 // # Verify
 //
@@ -242,7 +242,7 @@
 //
 // # Soft masters
 //
-// A soft master is a seated copy whose exports take writes, into a log of package soft. The log belongs to the
+// A soft master is a seated copy whose exports take writes, into a log of package softlog. The log belongs to the
 // service, not to the seat: a node that was cut off is taken for dead and gets its seat anew, and the sessions wait
 // for that; a node that is the soft master no longer delivers the rest, also after a restart, and then deletes the log.
 //

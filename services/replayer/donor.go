@@ -4,16 +4,16 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/holder"
-	"tidemark/internal/lineage"
-	"tidemark/internal/replica"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/lineage"
 )
 
 // donor is the copy that a resync is to replace: what it has need not travel. A nil donor
 // has nothing.
 type donor struct {
-	replica *replica.Replica // nil: it cannot be opened
+	replica *store.Replica // nil: it cannot be opened
 	// whole: its files hold what its versions say. Of one that is not, blocks are taken by
 	// their digests alone.
 	whole bool
@@ -34,7 +34,7 @@ type donor struct {
 func (d *donor) trust(source lineage.History) {
 	// An image that was set aside may hold parts of what it lacks.
 	if d.exact() && d.replica.Whole() == nil {
-		d.unsure, d.common = holder.ExactVersions(holder.HistoryOf(d.replica), source)
+		d.unsure, d.common = host.ExactVersions(host.HistoryOf(d.replica), source)
 	}
 }
 
@@ -47,26 +47,26 @@ func (d *donor) exact() bool { return d != nil && d.replica != nil && d.whole }
 // has reports whether the donor has the very same of an object as a source, in whose list
 // it is the i-th: of one version of a common history there is one content.
 func (d *donor) has(id objectID, page api.SyncObjectsReply, i int) bool {
-	if !d.exact() || len(page.Versions) != len(page.Objects) || len(page.Bitmaps) != replica.DigestSize*len(page.Objects) {
+	if !d.exact() || len(page.Versions) != len(page.Objects) || len(page.Bitmaps) != store.DigestSize*len(page.Objects) {
 		return false
 	}
 	mine, err := d.replica.Reader().ImprintObject(id.layer, id.index)
 	return err == nil && d.unsure < mine.Version && mine.Version <= d.common && uint64(mine.Version) == page.Versions[i] &&
-		mine.Bitmaps == replica.Digest(page.Bitmaps[replica.DigestSize*i:][:replica.DigestSize])
+		mine.Bitmaps == store.Digest(page.Bitmaps[store.DigestSize*i:][:store.DigestSize])
 }
 
 // take returns an object of which the donor has the very same as the source. Nothing is
 // applied to the donor, and nothing is merged in it, since that was found.
-func (d *donor) take(w wanted) (replica.ObjectCopy, error) {
+func (d *donor) take(w wanted) (store.ObjectCopy, error) {
 	object, err := d.replica.Reader().CopyObject(w.layer, w.index, nil)
 	object.AtLeast, object.AtMost = w.here, max(w.here, object.Version)
 	return object, err
 }
 
 // shown returns what the donor most likely has in the place of an object.
-func (d *donor) shown(w wanted) (replica.ObjectCopy, error) {
+func (d *donor) shown(w wanted) (store.ObjectCopy, error) {
 	if d == nil || d.replica == nil {
-		return replica.ObjectCopy{}, nil
+		return store.ObjectCopy{}, nil
 	}
 	object, err := d.replica.Reader().ShownObject(w.like, w.index, nil)
 	object.Data = slices.Clip(object.Data)

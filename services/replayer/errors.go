@@ -5,11 +5,11 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"tidemark/internal/api"
-	"tidemark/internal/feed"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
-	"tidemark/internal/tail"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
 )
 
 // errLookAgain ends a following that must be set up anew, without anything being wrong.
@@ -41,18 +41,18 @@ var errOtherLife = errors.New("it has another directory of this name, not the on
 type splitError struct{ split *api.Split }
 
 // Error implements error.
-func (e *splitError) Error() string { return holder.Summary(e.split) }
+func (e *splitError) Error() string { return host.Summary(e.split) }
 
-// Is matches [tail.ErrDiverged].
-func (e *splitError) Is(target error) bool { return target == tail.ErrDiverged }
+// Is matches [applier.ErrDiverged].
+func (e *splitError) Is(target error) bool { return target == applier.ErrDiverged }
 
 // useless reports whether an error means that what was prepared is of no history that could
 // be gone on with.
 func useless(err error) bool {
-	var diverged *replica.DivergedError
-	var mismatch *replica.MismatchError
-	return errors.Is(err, errStartOver) || errors.Is(err, replica.ErrAstray) || errors.Is(err, errDisconnected) || errors.Is(err, tail.ErrTrimmed) ||
-		errors.Is(err, replica.ErrNoRestorePoint) || errors.Is(err, tail.ErrDiverged) || errors.As(err, &diverged) || errors.As(err, &mismatch)
+	var diverged *store.DivergedError
+	var mismatch *store.MismatchError
+	return errors.Is(err, errStartOver) || errors.Is(err, store.ErrAstray) || errors.Is(err, errDisconnected) || errors.Is(err, applier.ErrTrimmed) ||
+		errors.Is(err, store.ErrNoRestorePoint) || errors.Is(err, applier.ErrDiverged) || errors.As(err, &diverged) || errors.As(err, &mismatch)
 }
 
 // Back-off between tries to follow, doubling from the first to the last: replay is to go on

@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/store"
 )
 
 // fact publishes an operation's fact as the origin's replica allows it, and applies it.
@@ -45,7 +45,7 @@ func (s *script) fill(id events.ImageID) {
 		e = events.Written{Image: id, Offset: offset, Data: data}
 	}
 	var before []events.Position
-	first, count := replica.Objects(offset, length, image.Info().ObjectSize)
+	first, count := store.Objects(offset, length, image.Info().ObjectSize)
 	for index := first; index < first+count; index++ {
 		before = append(before, image.ObjectVersion(index))
 	}
@@ -103,7 +103,7 @@ func (s *script) step(done map[string]int) {
 }
 
 // same compares all that two replicas hold.
-func same(t *testing.T, want, got *replica.Replica) {
+func same(t *testing.T, want, got *store.Replica) {
 	t.Helper()
 	infos := want.Images()
 	if n := len(got.Images()); n != len(infos) {

@@ -7,11 +7,11 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/feed"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
 )
 
 // heldAgainWait is the pause between requests for a feed while the source hands the directory over.
@@ -22,7 +22,7 @@ func fedOn(ctx context.Context, src *source, why error, ask func() (*feed.Feed, 
 	if fault.CodeOf(why) != fault.NotReady || errors.Is(why, errLookAgain) {
 		return nil, fmt.Errorf("site %s: %w", src.site, why)
 	}
-	for began := time.Now(); ; beat.Sleep(ctx, heldAgainWait) {
+	for began := time.Now(); ; wait.Sleep(ctx, heldAgainWait) {
 		again, err := ask()
 		switch code := fault.CodeOf(err); {
 		case err == nil:
@@ -71,7 +71,7 @@ func (f *following) takeHeads(ctx context.Context, heads *feed.Feed) error {
 }
 
 // openJournalFeed asks a source for its journal, from where it continues this copy's. Errors are
-// those of [tail.Find].
+// those of [applier.Find].
 func (f *following) openJournalFeed(ctx context.Context, mark events.Mark) (*feed.Feed, error) {
 	journal, reply, err := f.src.askFeed(ctx, api.FeedRequest{Journal: true, Mark: mark}, f.bookmark.begun)
 	if err != nil {
@@ -93,9 +93,9 @@ func (f *following) openJournalFeed(ctx context.Context, mark events.Mark) (*fee
 	case api.FeedShorter:
 		return nil, &shorterError{mark, reply.End}
 	case api.FeedTrimmed:
-		return nil, fmt.Errorf("it begins behind %v: %w", mark.Position, tail.ErrTrimmed)
+		return nil, fmt.Errorf("it begins behind %v: %w", mark.Position, applier.ErrTrimmed)
 	case api.FeedParted:
-		return nil, fmt.Errorf("at %v, where this copy ends: %w", mark.Position, tail.ErrDiverged)
+		return nil, fmt.Errorf("at %v, where this copy ends: %w", mark.Position, applier.ErrDiverged)
 	}
 	return nil, fault.New(fault.Corrupt, "the source says %q of its journal", reply.Relation)
 }
@@ -108,9 +108,9 @@ func (e *shorterError) Error() string {
 	return fmt.Sprintf("it ends at %v, and this copy at %v", e.theirs.Position, e.ours.Position)
 }
 
-// Is matches [tail.ErrAhead] and [tail.ErrDiverged], as [tail.Find] has it.
+// Is matches [applier.ErrAhead] and [applier.ErrDiverged], as [applier.Find] has it.
 func (e *shorterError) Is(target error) bool {
-	return target == tail.ErrAhead || target == tail.ErrDiverged
+	return target == applier.ErrAhead || target == applier.ErrDiverged
 }
 
 // readFeed takes the messages of a source's journal until ctx or the feed ends.

@@ -5,9 +5,9 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/store/applier"
 )
 
 // A follower that was fenced finds that out when it says how far it has come, applies and says
@@ -28,7 +28,7 @@ func TestFencedFollower(t *testing.T) {
 	stood, there := f.standing.marks(), o.lastWord()
 	o.random(100)
 	o.settle()
-	if err := f.standing.failure(); !errors.Is(err, tail.ErrFenced) {
+	if err := f.standing.failure(); !errors.Is(err, applier.ErrFenced) {
 		t.Errorf("it says %v", err)
 	}
 	r := &events.AcquireRequested{
@@ -79,7 +79,7 @@ func TestFencedFollowerDropsNoJournal(t *testing.T) {
 		t.Fatal(err)
 	}
 	at.Fence(t, westID, 1)
-	if _, err := f.openJournal(t.Context(), r); !errors.Is(err, tail.ErrFenced) {
+	if _, err := f.openJournal(t.Context(), r); !errors.Is(err, applier.ErrFenced) {
 		t.Errorf("a fenced follower: %v", err)
 	}
 	name := events.JournalStream(events.DirectoryName{Pool: "vms", Path: "/prod"}, westID)

@@ -8,25 +8,25 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // startBytesMax bounds what a first sync begins with: every image, snapshot and layer.
 const startBytesMax = 256 << 20
 
 type objectID struct {
-	layer replica.LayerID
+	layer store.LayerID
 	index uint64
 }
 
 // start asks for where the source stands.
-func (s *source) start(ctx context.Context) (replica.SyncStart, error) {
-	var start replica.SyncStart
+func (s *source) start(ctx context.Context) (store.SyncStart, error) {
+	var start store.SyncStart
 	copied, err := s.fetch(ctx, api.SyncStart, api.SyncStartRequest{Hold: s.begin.Hold, PartBytes: s.partBytes()}, objectID{}, startBytesMax, func(int) {})
 	if err == nil {
-		start, err = replica.DecodeSyncStart(copied.Data)
+		start, err = store.DecodeSyncStart(copied.Data)
 	}
 	if err != nil {
 		return start, fmt.Errorf("ask where site %s stands: %w", s.site, err)
@@ -36,12 +36,12 @@ func (s *source) start(ctx context.Context) (replica.SyncStart, error) {
 
 // object asks for one object, but for those blocks of it that are the same in have. got is
 // told of every part that comes, in bytes.
-func (s *source) object(ctx context.Context, id objectID, have replica.ObjectCopy, got func(bytes int)) (replica.ObjectCopy, error) {
+func (s *source) object(ctx context.Context, id objectID, have store.ObjectCopy, got func(bytes int)) (store.ObjectCopy, error) {
 	request := api.SyncObjectRequest{Hold: s.begin.Hold, Layer: uint32(id.layer), Index: id.index, PartBytes: s.partBytes()}
 	if len(have.Data) > 0 {
-		request.Have, request.Digests = bytesOf(have.Blocks), replica.AppendDigests(nil, have.Data)
+		request.Have, request.Digests = bytesOf(have.Blocks), store.AppendDigests(nil, have.Data)
 	}
-	return s.fetch(ctx, api.SyncObject, request, id, replica.ObjectSizeMax, got)
+	return s.fetch(ctx, api.SyncObject, request, id, store.ObjectSizeMax, got)
 }
 
 // partBytes is how large the parts of an object are to be: eight of them fill what may be under way.
@@ -70,8 +70,8 @@ const partsAhead = 16
 
 // fetch asks for one object, of at most a number of bytes, and puts its parts together.
 // They are asked for as the rate and the link allow it.
-func (s *source) fetch(ctx context.Context, kind string, request any, id objectID, bytesMax int, got func(bytes int)) (replica.ObjectCopy, error) {
-	var object replica.ObjectCopy
+func (s *source) fetch(ctx context.Context, kind string, request any, id objectID, bytesMax int, got func(bytes int)) (store.ObjectCopy, error) {
+	var object store.ObjectCopy
 	ctx, cancel := s.while(ctx)
 	defer cancel()
 	window, size := s.link.Window, int64(cmp.Or(s.partBytes(), events.ObjectPartBytesMax))
@@ -90,11 +90,11 @@ func (s *source) fetch(ctx context.Context, kind string, request any, id objectI
 		switch {
 		case err != nil:
 			return object, err
-		case replica.LayerID(part.Layer) != id.layer || part.Index != id.index || part.Part != next:
+		case store.LayerID(part.Layer) != id.layer || part.Index != id.index || part.Part != next:
 			return object, fault.New(fault.Corrupt, "the source sent part %d of object %d of layer %d instead", part.Part, part.Index, part.Layer)
 		}
 		if next == 0 {
-			object = replica.ObjectCopy{
+			object = store.ObjectCopy{
 				Version: part.Version, AtLeast: part.AtLeast, AtMost: part.AtMost,
 				Blocks: words(part.Blocks), Hidden: words(part.Hidden), Same: words(part.Same),
 			}

@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"time"
 
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
 )
 
 // fillDisk is the disk that a copy is filled on: a [*bus.Bus].
 type fillDisk interface {
-	Room(u space.Use) error
+	Room(u diskspace.Use) error
 	FitsBackground(bytes uint64) error
 }
 
@@ -30,8 +30,8 @@ func (f *fillRoom) check(disk fillDisk, held func() uint64, patience time.Durati
 		*f = fillRoom{}
 		return nil
 	}
-	var full *space.FullError
-	if !errors.As(err, &full) || full.Says != "" || disk.Room(space.Data) == nil { // dropping frees only bytes
+	var full *diskspace.FullError
+	if !errors.As(err, &full) || full.Says != "" || disk.Room(diskspace.Data) == nil { // dropping frees only bytes
 		f.crowded = time.Time{}
 		return err
 	}

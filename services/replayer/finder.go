@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/link"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/mirror/link"
 )
 
 // finder chooses a directory's source among the peers of its pool, registers there, and leaves the one before.

@@ -11,9 +11,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/replica"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
 )
 
 // follower holds one directory: it opens the node's copy, has it follow one source after the other, and decides
@@ -79,7 +79,7 @@ func (f *follower) keepOpen(ctx context.Context) {
 			f.standing.enter(Stopped, nil)
 			continue
 		}
-		if f.outdated(err) || errors.Is(err, replica.ErrNoRestorePoint) {
+		if f.outdated(err) || errors.Is(err, store.ErrNoRestorePoint) {
 			f.dir.Log.Warn("this node's copy cannot go on with the site's journal; a new one is prepared", "reason", err)
 			if f.resyncBroken(ctx, err) || ctx.Err() != nil {
 				f.standing.enter(Stopped, nil)
@@ -92,9 +92,9 @@ func (f *follower) keepOpen(ctx context.Context) {
 			f.fenced(ctx, err)
 			break
 		}
-		if errors.Is(err, errStartOver) || errors.Is(err, replica.ErrAstray) {
+		if errors.Is(err, errStartOver) || errors.Is(err, store.ErrAstray) {
 			f.dir.Log.Warn("the first sync starts over", "error", err)
-			if err := replica.Empty(f.dir.Service.FS, f.dir.Folder()); err == nil {
+			if err := store.Empty(f.dir.Service.FS, f.dir.Folder()); err == nil {
 				f.standing.enter(Stopped, nil)
 				continue
 			}
@@ -109,7 +109,7 @@ func (f *follower) keepOpen(ctx context.Context) {
 		if !f.everOpened() || ctx.Err() != nil {
 			break
 		}
-		beat.Sleep(ctx, delay)
+		wait.Sleep(ctx, delay)
 		delay = min(2*delay, f.dir.timeouts.ReopenBackoff)
 		f.standing.enter(Stopped, err)
 	}
@@ -236,14 +236,14 @@ func (f *follower) followAll(ctx context.Context, own *ownCopy) error {
 		if f.dir.resyncDue(own.Replica) && useless(err) {
 			return fmt.Errorf("a resync was asked for: %w: %w", err, errStartOver)
 		}
-		if errors.Is(err, errDisconnected) || errors.Is(err, tail.ErrTrimmed) && f.resyncsItself(ctx, own) == nil {
+		if errors.Is(err, errDisconnected) || errors.Is(err, applier.ErrTrimmed) && f.resyncsItself(ctx, own) == nil {
 			return f.disconnect(ctx, own, err)
 		}
 		if time.Since(started) > retryLast {
 			delay = retryFirst
 		}
 		if !errors.Is(err, errLookAgain) {
-			beat.Sleep(ctx, jittered(f.standing.classify(ctx, err, delay)))
+			wait.Sleep(ctx, jittered(f.standing.classify(ctx, err, delay)))
 			delay = min(2*delay, retryLast)
 		}
 		f.standing.enter(Stopped, err)

@@ -10,12 +10,12 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // behindWait is how long a source that is behind this copy is given to catch up before
@@ -54,7 +54,7 @@ type terms struct {
 // begun a new journal, after the finder compared the histories. So the finder compares them once more.
 func (f *following) run(ctx context.Context) error {
 	err := f.attend(ctx, f.copyAndRead)
-	if !errors.Is(err, tail.ErrDiverged) {
+	if !errors.Is(err, applier.ErrDiverged) {
 		f.bookmark.mismatch = events.Mark{}
 	} else if end := f.own.Tail.Marks().Logged; !end.Same(f.bookmark.mismatch) {
 		f.bookmark.mismatch = end
@@ -86,8 +86,8 @@ func (f *following) copyAndRead(ctx context.Context) error {
 		return fmt.Errorf("first sync from site %s: %w", f.src.site, err)
 	}
 	read, err := f.reader(ctx)
-	if errors.Is(err, tail.ErrAhead) && !f.src.owns() && isPrefix(ctx, err, f.src, f.own.Journal) {
-		beat.Sleep(ctx, behindWait) // it has to catch up with us, not we with it
+	if errors.Is(err, applier.ErrAhead) && !f.src.owns() && isPrefix(ctx, err, f.src, f.own.Journal) {
+		wait.Sleep(ctx, behindWait) // it has to catch up with us, not we with it
 		return errLookAgain
 	}
 	if err != nil {
@@ -97,7 +97,7 @@ func (f *following) copyAndRead(ctx context.Context) error {
 		if !f.own.filling.Load() {
 			f.standing.jobs.end(ctx, events.JobCancelled, errUnwanted, events.JobResync)
 		}
-		if err := replica.Drop(f.dir.Service.FS, f.dir.Folder()); err != nil {
+		if err := store.Drop(f.dir.Service.FS, f.dir.Folder()); err != nil {
 			return err
 		}
 	}
@@ -108,7 +108,7 @@ func (f *following) copyAndRead(ctx context.Context) error {
 }
 
 // reader finds where a source's journal continues this copy's, and returns what reads it from
-// there. Errors are those of [tail.Find].
+// there. Errors are those of [applier.Find].
 func (f *following) reader(ctx context.Context) (func(context.Context) error, error) {
 	mark := f.own.Tail.Marks().Logged
 	if f.src.begin.Feeds {
@@ -171,7 +171,7 @@ func (f *following) read(ctx context.Context, from uint64) error {
 // another one goes on. Only then is a copy that is ahead of a source not parted from it.
 func isPrefix(ctx context.Context, why error, src *source, long *bus.Log) bool {
 	if shorter := (*shorterError)(nil); errors.As(why, &shorter) {
-		_, err := tail.Find(ctx, long, shorter.theirs)
+		_, err := applier.Find(ctx, long, shorter.theirs)
 		return err == nil
 	}
 	short := src.journal
@@ -187,7 +187,7 @@ func isPrefix(ctx context.Context, why error, src *source, long *bus.Log) bool {
 	if err != nil {
 		return false
 	}
-	_, err = tail.Find(ctx, long, message.Ends())
+	_, err = applier.Find(ctx, long, message.Ends())
 	return err == nil
 }
 
@@ -201,7 +201,7 @@ func (f *following) keepAsking(ctx context.Context) error {
 		calm = admitCalm
 	}
 	for age, again := admitAge, false; ; {
-		beat.Sleep(ctx, beat.Until(age))
+		wait.Sleep(ctx, wait.Until(age))
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // the end of ctx is how it ends
 		}

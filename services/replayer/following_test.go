@@ -8,11 +8,11 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // A following needs no peer and no other site. Here a second node of the owner's site is filled from the owner, and
@@ -35,7 +35,7 @@ func TestFollowingASourceOfItsOwnSite(t *testing.T) {
 	})
 
 	const want = "copied, then followed"
-	dev, err := holder.OpenReadOnly(f.own.Replica, events.ImageName{Image: "disk0"}, f.own.Ended(), func() {})
+	dev, err := host.OpenReadOnly(f.own.Replica, events.ImageName{Image: "disk0"}, f.own.Ended(), func() {})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -57,9 +57,9 @@ func secondCopy(t *testing.T, at *sitetest.Site) *following {
 	t.Helper()
 	node := at.Node
 	node.Name = "second"
-	service := holder.NewService(events.ServiceReplayer, at.Bus, node, vfs.OS(), at.Log)
+	service := host.NewService(events.ServiceReplayer, at.Bus, node, vfs.OS(), at.Log)
 	t.Cleanup(service.Feeds.Close)
-	dir := &directory{timeouts: new(sitetest.Timeouts(t, DefaultTimeouts())), configured: newConfigured(), Directory: holder.NewDirectory(service, &events.AcquireRequested{
+	dir := &directory{timeouts: new(sitetest.Timeouts(t, DefaultTimeouts())), configured: newConfigured(), Directory: host.NewDirectory(service, &events.AcquireRequested{
 		Assignment: events.Assignment{Directory: eastID, Role: events.Slave, Epoch: 1}, Pool: "vms", Path: "/prod",
 	})}
 
@@ -68,7 +68,7 @@ func secondCopy(t *testing.T, at *sitetest.Site) *following {
 	if err := errors.Join(src.register(t.Context(), events.Mark{}, true), src.openJournal(t.Context())); err != nil {
 		t.Fatal(err)
 	}
-	r, err := replica.Create(vfs.OS(), filepath.Join(t.TempDir(), "copy"), replica.Identity{Directory: dir.ID, Name: dir.Name})
+	r, err := store.Create(vfs.OS(), filepath.Join(t.TempDir(), "copy"), store.Identity{Directory: dir.ID, Name: dir.Name})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,6 +82,6 @@ func secondCopy(t *testing.T, at *sitetest.Site) *following {
 	always := func(context.Context) error { return nil }
 	return &following{
 		dir: dir, standing: standing, reporter: reporter, slot: &slot{}, bookmark: &bookmark{},
-		own: &ownCopy{Copy: holder.Borrow(dir.Directory, r, src.journal, announce)}, src: src, terms: terms{always, always},
+		own: &ownCopy{Copy: host.Borrow(dir.Directory, r, src.journal, announce)}, src: src, terms: terms{always, always},
 	}
 }

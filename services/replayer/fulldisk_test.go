@@ -14,11 +14,11 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/space"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 // fullDisk is a disk with images that has no room while it is on.
@@ -75,21 +75,21 @@ func TestReplicaOnAFullDisk(t *testing.T) {
 
 // noneToFollow are disks that have no room for what is followed while it is on.
 type noneToFollow struct {
-	*space.Disks // nil: room for everything
-	on           atomic.Bool
-	none         space.Use    // what there is no room for
-	spare        atomic.Int64 // bytes that background work may still add, if none is [space.Background]
+	*diskspace.Disks // nil: room for everything
+	on               atomic.Bool
+	none             diskspace.Use // what there is no room for
+	spare            atomic.Int64  // bytes that background work may still add, if none is [diskspace.Background]
 }
 
-func (d *noneToFollow) Check(u space.Use) error {
+func (d *noneToFollow) Check(u diskspace.Use) error {
 	if d.on.Load() && u == d.none {
-		return &space.FullError{Where: "the disk"}
+		return &diskspace.FullError{Where: "the disk"}
 	}
 	return nil
 }
 
 func (d *noneToFollow) FitsBackground(bytes uint64) error {
-	if d.none == space.Background && int64(bytes) <= d.spare.Load() {
+	if d.none == diskspace.Background && int64(bytes) <= d.spare.Load() {
 		return nil
 	}
 	return d.Check(d.none)
@@ -118,7 +118,7 @@ func newPairOn(t *testing.T, disk *noneToFollow) (east, west *party) {
 func TestFullDiskHoldsUpNoOtherFirstSync(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	disk := &noneToFollow{none: space.Data}
+	disk := &noneToFollow{none: diskspace.Data}
 	east, west := newPairOn(t, disk)
 	east.own("")
 	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
@@ -146,7 +146,7 @@ func TestFullDiskHoldsUpNoOtherFirstSync(t *testing.T) {
 func TestResyncOnAFullDisk(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	disk := &noneToFollow{none: space.Background}
+	disk := &noneToFollow{none: diskspace.Background}
 	east, west := newPairOn(t, disk)
 	east.own("")
 	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
@@ -184,7 +184,7 @@ func TestResyncOnAFullDisk(t *testing.T) {
 func TestFirstSyncWaitsWhenLessThanAnObjectFits(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	disk := &noneToFollow{none: space.Background}
+	disk := &noneToFollow{none: diskspace.Background}
 	east, west := newPairOn(t, disk)
 	east.own("")
 	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
@@ -211,7 +211,7 @@ func TestFirstSyncGivesWayToWriters(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.Crowded = time.Millisecond })
-	disk := &noneToFollow{none: space.Data}
+	disk := &noneToFollow{none: diskspace.Data}
 	east, west := newPairOn(t, disk)
 	east.own("")
 	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 64 << 20})
@@ -242,7 +242,7 @@ func TestFillRoom(t *testing.T) {
 	t.Parallel()
 	const held = 100 << 20
 	var free uint64 // MiB, of which 48 are the reserve, and 72 are kept from background work
-	disks := space.WatchBy(func(string) (uint64, uint64, error) { return free << 20, 960 << 20, nil }, "/the/disk")
+	disks := diskspace.WatchBy(func(string) (uint64, uint64, error) { return free << 20, 960 << 20, nil }, "/the/disk")
 	var room fillRoom
 	for _, step := range []struct {
 		second int64
@@ -250,13 +250,13 @@ func TestFillRoom(t *testing.T) {
 		want   error
 	}{
 		{0, 80, nil},
-		{1, 60, space.ErrFull},
-		{60, 60, space.ErrFull}, // writers have room, so it may wait for ever
-		{61, 40, space.ErrFull},
-		{65, 60, space.ErrFull},
-		{72, 40, space.ErrFull}, // they have had some in between
+		{1, 60, diskspace.ErrFull},
+		{60, 60, diskspace.ErrFull}, // writers have room, so it may wait for ever
+		{61, 40, diskspace.ErrFull},
+		{65, 60, diskspace.ErrFull},
+		{72, 40, diskspace.ErrFull}, // they have had some in between
 		{82, 40, errStartOver},
-		{83, 140, space.ErrFull}, // it would end the same way
+		{83, 140, diskspace.ErrFull}, // it would end the same way
 		{84, 172, nil},
 		{85, 80, nil},
 	} {
@@ -270,6 +270,6 @@ func TestFillRoom(t *testing.T) {
 }
 
 // checked makes disks a fillDisk.
-type checked struct{ *space.Disks }
+type checked struct{ *diskspace.Disks }
 
-func (c checked) Room(u space.Use) error { return c.Check(u) }
+func (c checked) Room(u diskspace.Use) error { return c.Check(u) }

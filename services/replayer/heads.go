@@ -9,8 +9,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 )
 
 // claimWait is how long heads may name a tag whose claim has not come, before the source's
@@ -98,6 +98,6 @@ func (f *following) awaitHead(ctx context.Context) {
 		return
 	}
 	for ctx.Err() == nil && f.head.Load() == nil {
-		beat.Sleep(ctx, headWait)
+		wait.Sleep(ctx, headWait)
 	}
 }

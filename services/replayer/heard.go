@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/feed"
+	"tidemark/internal/mirror/feed"
 )
 
 // heard is what is known of a source, and through it of the primary. Its heads are replaced, never changed.

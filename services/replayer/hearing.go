@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/feed"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/stream/bus"
 )
 
 // hearing keeps what is heard of a directory's primary, across sources and restarts.

@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // While a copying asks its source for nothing, because all is here, it has the source go on

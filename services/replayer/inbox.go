@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"tidemark/events"
-	"tidemark/internal/holder"
+	"tidemark/internal/host"
 )
 
 // inboxBytesMax bounds what is received and not kept yet, in bytes. A single message
@@ -19,7 +19,7 @@ const inboxBytesMax = 32 << 20
 // source reports them safe, or when the copy is promoted without the source.
 type inbox struct {
 	mu       sync.Mutex
-	messages []holder.Message
+	messages []host.Message
 	bytes    int
 	end      events.Mark     // of the last message received
 	safe     events.Position // at the source
@@ -58,7 +58,7 @@ func (b *inbox) begin(p events.Position) {
 var errNoRoomForClaim = fmt.Errorf("the claim that settles what was received has no room: %w", errLookAgain)
 
 // put adds a message that continues the last one. It waits while the inbox is full.
-func (b *inbox) put(ctx context.Context, r holder.Message) error {
+func (b *inbox) put(ctx context.Context, r host.Message) error {
 	never := false
 	err := b.wait(ctx, func() bool {
 		if b.bytes > 0 && b.bytes+len(r.Data) > inboxBytesMax {
@@ -106,7 +106,7 @@ func (b *inbox) allow(p events.Position) (ahead bool) {
 }
 
 // first waits for the oldest message to be safe, and returns it. It stays until dropped.
-func (b *inbox) first(ctx context.Context) (r holder.Message, err error) {
+func (b *inbox) first(ctx context.Context) (r host.Message, err error) {
 	err = b.wait(ctx, func() bool {
 		if len(b.messages) == 0 || b.messages[0].Decoded.Ends().Position > b.safe {
 			return false
@@ -122,17 +122,17 @@ func (b *inbox) drop() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.bytes -= len(b.messages[0].Data)
-	b.messages[0] = holder.Message{}
+	b.messages[0] = host.Message{}
 	b.messages = b.messages[1:]
 	b.announce()
 }
 
 // oldest returns the oldest message, safe or not.
-func (b *inbox) oldest() (r holder.Message, ok bool) {
+func (b *inbox) oldest() (r host.Message, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.messages) == 0 {
-		return holder.Message{}, false
+		return host.Message{}, false
 	}
 	return b.messages[0], true
 }

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/holder"
+	"tidemark/internal/host"
 )
 
 // A backlog of an earlier tag than the source's is kept although its claim has not come: it
@@ -16,8 +16,8 @@ import (
 // was read before.
 func TestInboxOfABacklogBeforeALaterTag(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		earlier := func(entry uint32) holder.Message {
-			return holder.Message{
+		earlier := func(entry uint32) host.Message {
+			return host.Message{
 				Decoded: &events.Batch{Tag: 5, First: entry, End: events.Mark{Position: events.At(5, entry)}},
 				Data:    make([]byte, inboxBytesMax),
 			}
@@ -49,8 +49,8 @@ func TestInboxWithoutRoomForTheClaim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
-		message := func(entry uint32, safe events.Position) holder.Message {
-			return holder.Message{
+		message := func(entry uint32, safe events.Position) host.Message {
+			return host.Message{
 				Decoded: &events.Batch{Tag: 5, First: entry, End: events.Mark{Position: events.At(5, entry)}, Safe: safe},
 				Data:    make([]byte, inboxBytesMax),
 			}

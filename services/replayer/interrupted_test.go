@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/stream/bus"
 )
 
 // large is an origin with an image of 32 MiB whose content lies in two layers, half in each.

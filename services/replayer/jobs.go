@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
 )
 
 // errCancelled ends the work of a job that is not to go on.
@@ -186,7 +186,7 @@ func (j *jobs) keepStored(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		beat.Sleep(ctx, time.Second)
+		wait.Sleep(ctx, time.Second)
 		j.mu.Lock()
 		j.storeSoon(ctx)
 		j.mu.Unlock()

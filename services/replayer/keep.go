@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/holder"
-	"tidemark/internal/tail"
+	"tidemark/internal/host"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // receive takes one message of the source, if it continues what was received before.
@@ -22,7 +22,7 @@ func (f *following) receive(ctx context.Context, m bus.Message) error {
 	switch {
 	case message.Follows(last):
 	case last.Same(f.own.Tail.Marks().Logged):
-		return fmt.Errorf("message %d does not continue %v: %w", m.Sequence, last.Position, tail.ErrDiverged)
+		return fmt.Errorf("message %d does not continue %v: %w", m.Sequence, last.Position, applier.ErrDiverged)
 	default: // what was received and not kept may be lost at the source
 		return errLookAgain
 	}
@@ -32,7 +32,7 @@ func (f *following) receive(ctx context.Context, m bus.Message) error {
 	if err := f.src.rate.take(ctx, len(m.Data)); err != nil {
 		return err
 	}
-	err = f.own.inbox.put(ctx, holder.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence})
+	err = f.own.inbox.put(ctx, host.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence})
 	if errors.Is(err, errNoRoomForClaim) {
 		f.bookmark.missed.Store(true)
 	}

@@ -11,12 +11,12 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
-	"tidemark/internal/space"
-	"tidemark/internal/tail"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
 )
 
 const (
@@ -50,8 +50,8 @@ type keeper struct {
 	role     atomic.Pointer[events.Role]
 }
 
-// Directory implements [holder.Runner].
-func (k *keeper) Directory() *holder.Directory { return k.dir.Directory }
+// Directory implements [host.Runner].
+func (k *keeper) Directory() *host.Directory { return k.dir.Directory }
 
 // Run keeps the copy until ctx ends, or the seat is fenced.
 func (k *keeper) Run(ctx context.Context) {
@@ -101,11 +101,11 @@ func (k *keeper) keepOpen(ctx context.Context) {
 		switch {
 		case errors.Is(err, errMoved):
 			k.heads.forget()
-		case waits, errors.Is(err, tail.ErrAhead) && !errors.Is(before, tail.ErrAhead): // a server may answer with the past
+		case waits, errors.Is(err, applier.ErrAhead) && !errors.Is(before, applier.ErrAhead): // a server may answer with the past
 			k.health.waitsFor(err)
 		default:
 			failures++
-			k.health.failed(space.Named(err, k.dir.Folder()))
+			k.health.failed(diskspace.Named(err, k.dir.Folder()))
 			if !needsMending(err, failures) {
 				break
 			}
@@ -120,7 +120,7 @@ func (k *keeper) keepOpen(ctx context.Context) {
 			waits = errors.Is(why, errAway)
 			if errors.Is(why, errNoRoomForBoth) { // each try fills the disk for a moment
 				k.health.set(events.CopyFaulty, why)
-				beat.Sleep(ctx, k.dir.timeouts.StuckBackoff)
+				wait.Sleep(ctx, k.dir.timeouts.StuckBackoff)
 			}
 		}
 		k.rest(ctx, delay, waits)
@@ -130,17 +130,17 @@ func (k *keeper) keepOpen(ctx context.Context) {
 
 // needsMending reports whether opening a copy again does not help, after it has failed so many times in a row.
 func needsMending(err error, failures int) bool {
-	if errors.Is(err, errAbsent) || errors.Is(err, errDamaged) || errors.Is(err, errGivenUp) || errors.Is(err, replica.ErrAstray) {
+	if errors.Is(err, errAbsent) || errors.Is(err, errDamaged) || errors.Is(err, errGivenUp) || errors.Is(err, store.ErrAstray) {
 		return true
 	}
-	return tail.InJournal(err) || broken(err) || failures >= reopenTries && !errors.Is(err, vfs.ErrLocked) && !isFull(err)
+	return applier.InJournal(err) || broken(err) || failures >= reopenTries && !errors.Is(err, vfs.ErrLocked) && !isFull(err)
 }
 
-func isFull(err error) bool { return space.FullDisk(space.Named(err, "")) != "" }
+func isFull(err error) bool { return diskspace.FullDisk(diskspace.Named(err, "")) != "" }
 
 // rest waits before the next try. One who waits for an owner goes on as soon as one is heard.
 func (k *keeper) rest(ctx context.Context, delay time.Duration, forOwner bool) {
-	beat.Sleep(ctx, jittered(retryFirst))
+	wait.Sleep(ctx, jittered(retryFirst))
 	var heard <-chan struct{}
 	if forOwner {
 		heard = k.heads.news
@@ -165,7 +165,7 @@ func (k *keeper) live(ctx context.Context) (err error) {
 	}
 	noted, _ := notedAhead(r)
 	_, found := r.Committed()
-	own := &ownCopy{Copy: holder.BorrowAsSeated(k.dir.Directory, r, journal, tail.Config{
+	own := &ownCopy{Copy: host.BorrowAsSeated(k.dir.Directory, r, journal, applier.Config{
 		Delay: k.dir.ownersDelay, Clock: k.heads.primaryTime,
 		OnCommit: func(inner context.Context, mark events.Mark) error {
 			if ctx.Err() != nil { // a take-over may be waiting, and an older position only keeps more
@@ -192,20 +192,20 @@ func (k *keeper) live(ctx context.Context) (err error) {
 }
 
 // openReplica opens the node's files, if they have been complete.
-func (k *keeper) openReplica() (*replica.Replica, error) {
+func (k *keeper) openReplica() (*store.Replica, error) {
 	if err := k.dir.Service.Replace(k.dir.ID, k.dir.Name); err != nil {
 		return nil, err
 	}
-	r, err := replica.Open(k.dir.Service.FS, k.dir.Folder())
+	r, err := store.Open(k.dir.Service.FS, k.dir.Folder())
 	switch {
-	case errors.Is(err, replica.ErrNotFound):
+	case errors.Is(err, store.ErrNotFound):
 		return nil, errAbsent
 	case err != nil:
 		return nil, err
 	case unsynced(r):
 		return nil, errors.Join(errAbsent, r.Close())
 	}
-	if err := replica.DropFork(k.dir.Service.FS, k.dir.Folder()); err != nil { // as an owner's restore leaves it
+	if err := store.DropFork(k.dir.Service.FS, k.dir.Folder()); err != nil { // as an owner's restore leaves it
 		return nil, errors.Join(err, r.Close())
 	}
 	return r, nil
@@ -220,7 +220,7 @@ func (k *keeper) recover(ctx context.Context, own *ownCopy, noted events.Mark) e
 	if err := k.health.join(ctx, own.Tail.Marks().Committed); err != nil {
 		return fmt.Errorf("%w: %w", errAway, err)
 	}
-	if err := replayTo(ctx, own, tail.Everything); err != nil {
+	if err := replayTo(ctx, own, applier.Everything); err != nil {
 		return err
 	}
 	if own.Tail.Marks().Logged.Position < noted.Position {
@@ -248,8 +248,8 @@ func (k *keeper) serve(ctx context.Context, own *ownCopy, rejoined bool) error {
 	group.Go(func() error { return own.Compaction.Run(inner) })
 	group.Go(func() error { return k.mender.tend(inner, own, rejoined) })
 	group.Go(func() error {
-		silent := holder.DamageWatch{Log: k.dir.Log, Note: func(string, events.Lifecycle, string) {}, Stir: k.dir.Stir} // the owner tells
-		trash := holder.NewTrash(own.Catalog(), k.dir.Folder(), silent)
+		silent := host.DamageWatch{Log: k.dir.Log, Note: func(string, events.Lifecycle, string) {}, Stir: k.dir.Stir} // the owner tells
+		trash := host.NewTrash(own.Catalog(), k.dir.Folder(), silent)
 		trash.Keep = func() (time.Duration, <-chan struct{}) {
 			changed := k.dir.configured.changes()
 			return k.dir.configured.ownersSettings(k.dir.ID).KeepRemoved, changed

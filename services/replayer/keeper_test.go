@@ -16,12 +16,12 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/tail"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
 )
 
 const seatedImageSize = 8 << 20
@@ -363,7 +363,7 @@ func TestCopyIsCompactedKeptAndRemoved(t *testing.T) {
 	}
 	n2.unseat(true)
 	n2.awaitClient(events.ClientRemoved)
-	if _, _, err := replica.Peek(vfs.OS(), n2.at.Node.ReplicaDir(n2.id)); !errors.Is(err, replica.ErrNotFound) {
+	if _, _, err := store.Peek(vfs.OS(), n2.at.Node.ReplicaDir(n2.id)); !errors.Is(err, store.ErrNotFound) {
 		t.Errorf("the files after their removal: %v", err)
 	}
 	n1.write("disk0", []byte("the journal is still there"), 0)
@@ -383,7 +383,7 @@ func TestCopyIsCompactedKeptAndRemoved(t *testing.T) {
 		}
 		select {
 		case <-fenced.dir.Ended():
-			return errors.Is(fenced.dir.Tenure.Check(t.Context()), tail.ErrFenced)
+			return errors.Is(fenced.dir.Tenure.Check(t.Context()), applier.ErrFenced)
 		default:
 			return false
 		}
@@ -405,7 +405,7 @@ func TestCopyOutlastsAnOwnerThatBeginsEmpty(t *testing.T) {
 	n2.awaitCondition(events.CopyFaulty)
 	sitetest.Eventually(t, "the copy says why it stays", func() bool { return bytes.Contains([]byte(n2.seatStatus().Error), []byte("left as it is")) })
 	n2.unseat(false)
-	r, err := replica.Open(vfs.OS(), n2.at.Node.ReplicaDir(n2.id))
+	r, err := store.Open(vfs.OS(), n2.at.Node.ReplicaDir(n2.id))
 	if err != nil {
 		t.Fatal(err)
 	}

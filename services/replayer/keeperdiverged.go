@@ -6,11 +6,11 @@ import (
 	"fmt"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/lineage"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/lineage"
 )
 
 // histories holds what decides whether a seated copy has writes that its owner lacks.
@@ -54,16 +54,16 @@ func (c histories) surplus() surplus {
 }
 
 // openOld opens the files that are to be replaced or deleted. It returns nil if there are none, or they are damaged.
-func openOld(dir *holder.Directory) (*replica.Replica, error) {
-	r, err := replica.Open(dir.Service.FS, dir.Folder())
-	if replica.Unavailable(err) {
+func openOld(dir *host.Directory) (*store.Replica, error) {
+	r, err := store.Open(dir.Service.FS, dir.Folder())
+	if store.Unavailable(err) {
 		return nil, fmt.Errorf("%w; the copy may be whole, so it is not replaced: remove the cause, or move its folder away", err)
 	}
 	return r, nil
 }
 
 // surplusOf compares files, which may be nil, with the owner. It returns an error while they must stay as they are.
-func surplusOf(ctx context.Context, dir *directory, old *replica.Replica) (surplus, error) {
+func surplusOf(ctx context.Context, dir *directory, old *store.Replica) (surplus, error) {
 	if old == nil || !old.Complete() || old.Applied() == (events.Mark{}) {
 		return surplus{}, nil
 	}
@@ -75,7 +75,7 @@ func surplusOf(ctx context.Context, dir *directory, old *replica.Replica) (surpl
 	if err != nil {
 		return surplus{}, err
 	}
-	c := histories{ours: holder.HistoryOf(old), logged: owner.Position.Position, resynced: resynced > old.Resynced(), site: dir.Service.Node.Site.UUID}
+	c := histories{ours: host.HistoryOf(old), logged: owner.Position.Position, resynced: resynced > old.Resynced(), site: dir.Service.Node.Site.UUID}
 	ctx, cancel := context.WithTimeout(ctx, dir.timeouts.Request)
 	defer cancel()
 	if c.theirs, err = ownerOf(dir).History(ctx, c.ours); err != nil {
@@ -95,7 +95,7 @@ func surplusOf(ctx context.Context, dir *directory, old *replica.Replica) (surpl
 }
 
 // keepSurplus returns the name under which files are to be kept; empty if the owner has all that they hold.
-func keepSurplus(ctx context.Context, dir *directory, old *replica.Replica) (string, error) {
+func keepSurplus(ctx context.Context, dir *directory, old *store.Replica) (string, error) {
 	s, err := surplusOf(ctx, dir, old)
 	if err != nil || !s.exists {
 		return "", err
@@ -123,9 +123,9 @@ func removeSpare(ctx context.Context, dir *directory) error {
 }
 
 // ownerOf is the directory at the owner's seat.
-func ownerOf(dir *directory) holder.Holding {
+func ownerOf(dir *directory) host.Holding {
 	s := dir.Service
-	return holder.Holding{Conn: s.Bus.Conn(), Directory: dir.ID, Peer: events.PeerAdded{Site: s.Node.Site.Name}, Self: s.Node.Site.UUID}
+	return host.Holding{Conn: s.Bus.Conn(), Directory: dir.ID, Peer: events.PeerAdded{Site: s.Node.Site.Name}, Self: s.Node.Site.UUID}
 }
 
 // ownersResyncs returns the number of the last resync that the owner has carried out.

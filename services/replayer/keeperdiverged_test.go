@@ -9,12 +9,12 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/holder"
-	"tidemark/internal/overview"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/stream/bus"
 )
 
 // journalNow returns what puts the site's journal back as it is now.
@@ -26,7 +26,7 @@ func (p *party) journalNow() (putBack func()) {
 			p.t.Fatal(err)
 		}
 	}
-	stream := holder.NewDirectory(p.follower.shared, &events.AcquireRequested{Assignment: p.assignment(events.Slave, true), Pool: "vms", Path: "/prod"}).Stream(1 << 30)
+	stream := host.NewDirectory(p.follower.shared, &events.AcquireRequested{Assignment: p.assignment(events.Slave, true), Pool: "vms", Path: "/prod"}).Stream(1 << 30)
 	ctx := p.patiently()
 	log, err := p.at.Bus.ExistingLog(ctx, stream.Name)
 	check(err)

@@ -11,10 +11,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/replica"
-	"tidemark/internal/tail"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // ownerHeads is what a copy knows of how far the site's journal reaches. Whoever has the owner's seat says so at
@@ -133,7 +133,7 @@ func (h *ownerHeads) openJournal(ctx context.Context) (*bus.Log, error) {
 
 // blame makes an error of reading the journal [errAway], unless it is about what the journal holds.
 func blame(err error) error {
-	if err == nil || tail.InJournal(err) || errors.Is(err, errGivenUp) {
+	if err == nil || applier.InJournal(err) || errors.Is(err, errGivenUp) {
 		return err
 	}
 	return fmt.Errorf("%w for the journal: %s", errAway, err.Error())
@@ -141,7 +141,7 @@ func blame(err error) error {
 
 // locate opens the site's journal, and has files that were just opened stand where it continues them: it may have
 // begun anew since they were written. hint is where that is likely to be, if they do not know.
-func (h *ownerHeads) locate(ctx context.Context, r *replica.Replica, hint uint64) (*bus.Log, error) {
+func (h *ownerHeads) locate(ctx context.Context, r *store.Replica, hint uint64) (*bus.Log, error) {
 	journal, err := h.openJournal(ctx)
 	if err != nil {
 		return nil, err
@@ -155,7 +155,7 @@ func (h *ownerHeads) locate(ctx context.Context, r *replica.Replica, hint uint64
 		}
 	}
 	if noted, ok := notedAhead(r); ok { // the files may hold parts of it
-		if _, err := tail.Find(ctx, journal, noted); err != nil {
+		if _, err := applier.Find(ctx, journal, noted); err != nil {
 			return nil, blame(err)
 		}
 	}
@@ -164,7 +164,7 @@ func (h *ownerHeads) locate(ctx context.Context, r *replica.Replica, hint uint64
 
 // find returns the sequence behind which the journal continues a mark; believed is where it did.
 func (h *ownerHeads) find(ctx context.Context, journal *bus.Log, mark events.Mark, believed uint64) (uint64, error) {
-	next, err := tail.Find(ctx, journal, mark)
+	next, err := applier.Find(ctx, journal, mark)
 	if _, last := journal.Opened(); err != nil || last > 0 {
 		return max(next, 1) - 1, err
 	}
@@ -174,18 +174,18 @@ func (h *ownerHeads) find(ctx context.Context, journal *bus.Log, mark events.Mar
 	case err != nil && believed == 0:
 		return 0, nil
 	case err != nil:
-		return 0, fmt.Errorf("the journal has begun anew, and no owner says where: %w", tail.ErrLostTail)
+		return 0, fmt.Errorf("the journal has begun anew, and no owner says where: %w", applier.ErrLostTail)
 	case !owner.Position.Same(mark):
 		if state, err := journal.State(ctx); err != nil || state.Last > 0 {
 			return 0, errors.New("it has just begun")
 		}
-		return 0, fmt.Errorf("the journal begins anew at %v, and the copy is at %v: %w", owner.Position.Position, mark.Position, tail.ErrDiverged)
+		return 0, fmt.Errorf("the journal begins anew at %v, and the copy is at %v: %w", owner.Position.Position, mark.Position, applier.ErrDiverged)
 	}
 	return 0, nil
 }
 
 // notedAhead returns how far the journal was safe, if that lies behind the last checkpoint.
-func notedAhead(r *replica.Replica) (events.Mark, bool) {
+func notedAhead(r *store.Replica) (events.Mark, bool) {
 	_, committed := r.Committed()
 	if noted, sequence := r.Notes().NotedSafe(); sequence > committed && !r.NewJournal() {
 		return noted, true

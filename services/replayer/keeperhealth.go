@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store/applier"
 )
 
 // health is what a seated copy says of itself in POSITIONS: its condition, how far it has committed, and whether
@@ -116,7 +116,7 @@ func (h *health) judge(now time.Time) verdict {
 func (h *health) tell(ctx context.Context) {
 	reported := sync.OnceFunc(func() { close(h.reported) })
 	for ctx.Err() == nil {
-		again := beat.After(conditionAge)
+		again := wait.After(conditionAge)
 		if v := h.judge(time.Now()); v.condition != "" {
 			err := h.spareJournal(ctx, v.condition)
 			if v = h.vote(v); err == nil {
@@ -125,7 +125,7 @@ func (h *health) tell(ctx context.Context) {
 			if err == nil {
 				reported()
 			}
-			if errors.Is(err, tail.ErrFenced) {
+			if errors.Is(err, applier.ErrFenced) {
 				h.dir.Cancel()
 			} else if err != nil && ctx.Err() == nil {
 				h.dir.Log.Warn("the condition of this node's copy is not published yet", "error", err)
@@ -178,7 +178,7 @@ func (h *health) spareJournal(ctx context.Context, condition events.Condition) e
 func journalContinues(ctx context.Context, own *ownCopy, mark events.Mark, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	_, err := tail.Find(ctx, own.Journal, mark)
+	_, err := applier.Find(ctx, own.Journal, mark)
 	return err == nil
 }
 

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/tail"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/store/applier"
 )
 
 // hangingDisk returns a disk at which one kind of operation on images hangs from when hang is called until mend is.
@@ -167,7 +167,7 @@ func TestFollowerIsFoundToHangDuringItsRelease(t *testing.T) {
 	hanging := west.follower.followers.Get(west.id)
 	own := hanging.standing.copy()
 	sitetest.Eventually(t, "the write is safe and not applied", func() bool {
-		signs := tail.Monitor{Tail: own.Tail}.Signs()
+		signs := applier.Monitor{Tail: own.Tail}.Signs()
 		return signs.Busy && own.Tail.Marks().Safe.Position == signs.Due && signs.Applied < signs.Due
 	})
 	ctx, released := west.patiently(), make(chan error, 1)

@@ -11,9 +11,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 	"tidemark/services/journal"
 )
 

@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/link"
-	"tidemark/internal/replica"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/link"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
 )
 
 const (
@@ -101,11 +101,11 @@ func (m *mender) mend(ctx context.Context) error {
 	case isFull(err) && m.stored():
 		err = errors.Join(m.makeRoom(ctx), err)
 	}
-	if errors.Is(err, tail.ErrAhead) { // a server may answer with the past
+	if errors.Is(err, applier.ErrAhead) { // a server may answer with the past
 		return err
 	}
-	if useless(err) || tail.InJournal(err) || errors.Is(err, errPoorer) || errors.Is(err, errGivenUp) || fault.CodeOf(err) == fault.Corrupt {
-		err = errors.Join(err, replica.Drop(fsys, folder))
+	if useless(err) || applier.InJournal(err) || errors.Is(err, errPoorer) || errors.Is(err, errGivenUp) || fault.CodeOf(err) == fault.Corrupt {
+		err = errors.Join(err, store.Drop(fsys, folder))
 	}
 	return err
 }
@@ -173,9 +173,9 @@ func (m *mender) makeRoom(ctx context.Context) error {
 	case err != nil:
 		return err
 	case s.exists: // half a new copy would only keep the disk full
-		return errors.Join(errNoRoomForBoth, replica.Drop(m.dir.Service.FS, m.dir.Folder()))
+		return errors.Join(errNoRoomForBoth, store.Drop(m.dir.Service.FS, m.dir.Folder()))
 	}
-	if err := replica.Destroy(m.dir.Service.FS, m.dir.Folder()); !errors.Is(err, replica.ErrNotFound) {
+	if err := store.Destroy(m.dir.Service.FS, m.dir.Folder()); !errors.Is(err, store.ErrNotFound) {
 		return err
 	}
 	return nil
@@ -183,7 +183,7 @@ func (m *mender) makeRoom(ctx context.Context) error {
 
 // learnResyncs has a copy count the resyncs as carried out that its owner has. Else it would carry the last one
 // out again when it takes over, and give up what nobody has asked it to.
-func (m *mender) learnResyncs(ctx context.Context, r *replica.Replica) error {
+func (m *mender) learnResyncs(ctx context.Context, r *store.Replica) error {
 	number, err := ownersResyncs(ctx, m.dir)
 	if err != nil {
 		return err
@@ -193,10 +193,10 @@ func (m *mender) learnResyncs(ctx context.Context, r *replica.Replica) error {
 
 // openBeside opens the copy that is prepared. One that another has begun to replay is dropped: its files may hold
 // parts of what this site's journal never had.
-func (m *mender) openBeside() (*replica.Replica, error) {
+func (m *mender) openBeside() (*store.Replica, error) {
 	fresh, err := m.dir.openBeside()
 	if err == nil && !m.ours && !unsynced(fresh) {
-		if err = errors.Join(fresh.Close(), replica.Drop(m.dir.Service.FS, m.dir.Folder())); err != nil {
+		if err = errors.Join(fresh.Close(), store.Drop(m.dir.Service.FS, m.dir.Folder())); err != nil {
 			return nil, err
 		}
 		fresh, err = m.dir.openBeside()
@@ -207,7 +207,7 @@ func (m *mender) openBeside() (*replica.Replica, error) {
 
 // register has the owner keep its journal, and hold its layers together, for a copy that is filled. Objects come
 // over connections of their own, so that they hold up nothing else of this node.
-func (m *mender) register(ctx context.Context, fresh *replica.Replica) (*source, error) {
+func (m *mender) register(ctx context.Context, fresh *store.Replica) (*source, error) {
 	s := m.dir.Service
 	src, err := joinSource(ctx, m.links, events.PeerAdded{Peer: s.Node.Site.UUID, Site: s.Node.Site.Name, SameSite: true}, nil, m.dir.timeouts)
 	if err != nil {
@@ -228,8 +228,8 @@ func (m *mender) register(ctx context.Context, fresh *replica.Replica) (*source,
 }
 
 // fill copies the owner's objects, and replays just as far as makes them one disk: the rest may not be due.
-func (m *mender) fill(ctx context.Context, fresh *replica.Replica, src *source, old *donor) error {
-	next := &ownCopy{Copy: holder.Borrow(m.dir.Directory, fresh, src.journal, nil)}
+func (m *mender) fill(ctx context.Context, fresh *store.Replica, src *source, old *donor) error {
+	next := &ownCopy{Copy: host.Borrow(m.dir.Directory, fresh, src.journal, nil)}
 	defer m.standing.setProgress(nil)
 	if next.unsynced() {
 		m.dir.Log.Info("this node's copy is filled from the owner", "anew", old.replica != nil)
@@ -263,7 +263,7 @@ func (m *mender) fill(ctx context.Context, fresh *replica.Replica, src *source, 
 // to resync from. rejoined: the journal has begun anew under the copy, as it does after a resync of the owner.
 func (m *mender) tend(ctx context.Context, own *ownCopy, rejoined bool) error {
 	learnt := !rejoined || m.learnResyncs(ctx, own.Replica) == nil
-	for beat.Sleep(ctx, beat.Until(damageAge)) {
+	for wait.Sleep(ctx, wait.Until(damageAge)) {
 		learnt = learnt || m.learnResyncs(ctx, own.Replica) == nil
 		m.heads.makeUp(ctx, own.Tail.Marks().Logged.Position)
 		if damageOf(own.Replica) == nil {
@@ -278,14 +278,14 @@ func (m *mender) tend(ctx context.Context, own *ownCopy, rejoined bool) error {
 			if time.Since(m.mended) > mendRest {
 				return fmt.Errorf("%w: %w", errDamaged, why)
 			}
-			beat.Sleep(ctx, m.dir.timeouts.StuckBackoff)
+			wait.Sleep(ctx, m.dir.timeouts.StuckBackoff)
 		}
 	}
 	return nil
 }
 
 // repair overwrites with the owner's what cannot be read.
-func (m *mender) repair(ctx context.Context, r *replica.Replica) {
+func (m *mender) repair(ctx context.Context, r *store.Replica) {
 	tried := map[string]bool{}
 	for _, place := range r.Reader().Unreadable() {
 		image, ok := r.Lookup(place.Image)
@@ -293,7 +293,7 @@ func (m *mender) repair(ctx context.Context, r *replica.Replica) {
 			continue
 		}
 		tried[place.Image] = true
-		done, err := holder.Repair{Replica: r, Others: []holder.Holding{ownerOf(m.dir)}}.Image(ctx, image, func(api.Progress) {})
+		done, err := host.Repair{Replica: r, Others: []host.Holding{ownerOf(m.dir)}}.Image(ctx, image, func(api.Progress) {})
 		m.dir.Log.Warn("what this node's copy cannot read was asked of the owner", "image", place.Image, "repaired", done.Repaired, "left", len(done.Left), "error", err)
 	}
 }
@@ -302,7 +302,7 @@ func (m *mender) repair(ctx context.Context, r *replica.Replica) {
 func (m *mender) checkRoom() error {
 	fsys, folder := m.dir.Service.FS, m.dir.Folder()
 	err := m.room.check(m.dir.Service.Bus, func() uint64 {
-		fresh, err := replica.Open(fsys, replica.Beside(folder))
+		fresh, err := store.Open(fsys, store.Beside(folder))
 		if err != nil {
 			return 0
 		}
@@ -313,7 +313,7 @@ func (m *mender) checkRoom() error {
 		return fresh.Compactor().Used()
 	}, m.dir.timeouts.Crowded, time.Now())
 	if errors.Is(err, errStartOver) {
-		err = errors.Join(err, replica.Drop(fsys, folder))
+		err = errors.Join(err, store.Drop(fsys, folder))
 	}
 	return err
 }

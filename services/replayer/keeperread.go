@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/holder"
-	"tidemark/internal/tail"
+	"tidemark/internal/host"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 const (
@@ -30,7 +30,7 @@ var errGivenUp = errors.New("the owner has given up what its journal had lost, a
 type reader struct {
 	own       *ownCopy
 	heads     *ownerHeads
-	whileFull holder.WhileFull
+	whileFull host.WhileFull
 
 	singly int       // how many messages were asked for one by one
 	since  time.Time // since when
@@ -85,11 +85,11 @@ func (r *reader) check(ctx context.Context, logged events.Mark) error {
 		ctx, cancel := context.WithTimeout(ctx, r.heads.dir.timeouts.OwnerRequest)
 		defer cancel()
 		var next uint64
-		if next, err = tail.Find(ctx, now, logged); err == nil && max(next, 1) != r.own.Tail.LastSequence()+1 {
+		if next, err = applier.Find(ctx, now, logged); err == nil && max(next, 1) != r.own.Tail.LastSequence()+1 {
 			return errMoved
 		}
 	}
-	if tail.InJournal(err) && !errors.Is(err, tail.ErrAhead) {
+	if applier.InJournal(err) && !errors.Is(err, applier.ErrAhead) {
 		return errMoved
 	}
 	return nil
@@ -136,13 +136,13 @@ func (r *reader) follow(ctx context.Context, from uint64, safe events.Position) 
 
 // admit returns a message once it is safe. safe is how far the journal was before the message was read. Behind that
 // only the owner who wrote it can vouch for it: the journal may have lost it before another one came.
-func (r *reader) admit(ctx context.Context, m bus.Message, safe events.Position) (holder.Message, error) {
+func (r *reader) admit(ctx context.Context, m bus.Message, safe events.Position) (host.Message, error) {
 	message, err := events.DecodeJournal(m.Data)
 	if err != nil {
-		return holder.Message{}, fmt.Errorf("message %d: %w", m.Sequence, err)
+		return host.Message{}, fmt.Errorf("message %d: %w", m.Sequence, err)
 	}
 	if !message.Follows(r.own.Tail.Marks().Logged) {
-		return holder.Message{}, errMoved
+		return host.Message{}, errMoved
 	}
 	for end := message.Ends().Position; end > safe; {
 		head, _ := r.heads.newest()
@@ -150,7 +150,7 @@ func (r *reader) admit(ctx context.Context, m bus.Message, safe events.Position)
 			r.own.Tail.Hurry()
 		}
 		if head.Safe.Position.Tag() > end.Tag() {
-			return holder.Message{}, errLookAgain
+			return host.Message{}, errLookAgain
 		}
 		if head.Safe.Position >= end {
 			break
@@ -158,10 +158,10 @@ func (r *reader) admit(ctx context.Context, m bus.Message, safe events.Position)
 		select {
 		case <-r.heads.news:
 		case <-ctx.Done():
-			return holder.Message{}, ctx.Err()
+			return host.Message{}, ctx.Err()
 		}
 	}
-	return holder.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence}, givenUp(message)
+	return host.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence}, givenUp(message)
 }
 
 func givenUp(m events.JournalMessage) error {

@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"tidemark/events"
-	"tidemark/internal/replica"
+	"tidemark/internal/store"
 )
 
 // LostJournals are this node's replicas of journals from before the site lost some of their messages.
@@ -22,7 +22,7 @@ func salvage(ctx context.Context, dir *directory, lost LostJournals) {
 	if lost == nil || !lost.Has(dir.Stream(0).Name) {
 		return
 	}
-	var r *replica.Replica
+	var r *store.Replica
 	err := dir.Service.Replace(dir.ID, dir.Name)
 	if err == nil {
 		r, err = openOld(dir.Directory)
@@ -35,7 +35,7 @@ func salvage(ctx context.Context, dir *directory, lost LostJournals) {
 	}
 }
 
-func applyLost(ctx context.Context, r *replica.Replica, stream string, lost LostJournals) error {
+func applyLost(ctx context.Context, r *store.Replica, stream string, lost LostJournals) error {
 	if _, delayed := r.Notes().NotedDue(); delayed || !r.Complete() {
 		return nil
 	}

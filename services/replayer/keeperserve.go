@@ -7,13 +7,13 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
 	"tidemark/internal/nbd"
-	"tidemark/internal/replica"
-	"tidemark/internal/space"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // openedWait is how often an export checks whether the copy is open yet.
@@ -50,7 +50,7 @@ func (k *keeper) status(context.Context) (api.Status, error) {
 	if own != nil {
 		own.Describe(&s)
 	}
-	s.Tag, s.FullDisk = s.Applied.Position.Tag(), space.FullDisk(k.standing.shortage())
+	s.Tag, s.FullDisk = s.Applied.Position.Tag(), diskspace.FullDisk(k.standing.shortage())
 	head, at := k.heads.newest()
 	if s.Position.Position > head.Logged.Position {
 		head.Logged = s.Position
@@ -64,8 +64,8 @@ func (k *keeper) status(context.Context) (api.Status, error) {
 	return s, nil
 }
 
-// Served implements [holder.Held].
-func (k *keeper) Served() (*replica.Replica, error) {
+// Served implements [host.Held].
+func (k *keeper) Served() (*store.Replica, error) {
 	own, err := k.served()
 	if err != nil {
 		return nil, err
@@ -87,8 +87,8 @@ func (k *keeper) served() (*ownCopy, error) {
 	}
 }
 
-// Kept implements [holder.Held].
-func (k *keeper) Kept() *holder.Conflicts {
+// Kept implements [host.Held].
+func (k *keeper) Kept() *host.Conflicts {
 	if own := k.standing.copy(); own != nil {
 		return own.Conflicts
 	}
@@ -108,12 +108,12 @@ func (k *keeper) handlers() []api.Handler {
 	}
 }
 
-// Export implements [holder.Held].
+// Export implements [host.Held].
 func (k *keeper) Export(ctx context.Context, name events.ImageName) (nbd.Device, error) {
 	ctx, cancel := context.WithTimeout(ctx, k.dir.timeouts.Export)
 	defer cancel()
 	own, err := k.served()
-	for err != nil && k.opening() && beat.Sleep(ctx, openedWait) {
+	for err != nil && k.opening() && wait.Sleep(ctx, openedWait) {
 		own, err = k.served()
 	}
 	if err != nil {
@@ -128,8 +128,8 @@ func (k *keeper) Export(ctx context.Context, name events.ImageName) (nbd.Device,
 	if image, ok := own.Replica.Lookup(name.Image); ok && image.Local() {
 		return nil, fault.New(fault.NotPrimary, "image %s has the feature %s, and no content at a copy: read it at the owner's node", name, events.FeatureLocal)
 	}
-	export, err := holder.OpenReadOnly(own.Replica, name, own.Ended(), func() {})
-	if image, ok := export.Content.(*replica.Image); ok && err == nil && role == events.SoftMaster && k.soft.wanted(k.dir.ID) {
+	export, err := host.OpenReadOnly(own.Replica, name, own.Ended(), func() {})
+	if image, ok := export.Content.(*store.Image); ok && err == nil && role == events.SoftMaster && k.soft.wanted(k.dir.ID) {
 		return k.soft.export(ctx, k.dir.ID, export.Info(), image, own.Replica)
 	}
 	return export, err

@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/replica"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/store"
 )
 
 // Nobody knows what such a copy holds, so it cannot be compared with the owner's.
@@ -34,7 +34,7 @@ func TestCopyThatCannotBeOpenedIsNotRebuilt(t *testing.T) {
 	if err := m.mend(n2.patiently()); !errors.Is(err, syscall.EACCES) && !errors.Is(err, vfs.ErrLocked) {
 		t.Errorf("the repair ends with %v", err)
 	}
-	if begun, err := vfs.OS().Exists(replica.Beside(folder)); begun || err != nil {
+	if begun, err := vfs.OS().Exists(store.Beside(folder)); begun || err != nil {
 		t.Errorf("a new copy was begun: %v", err)
 	}
 }

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // headsMissing is how long a primary may not be heard, which says every second how far it

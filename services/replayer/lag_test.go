@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // Entries, bytes and seconds are of one reading: never negative, never zero because nothing

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 // steadyRate is the writes per second of the lag benchmark: of 4 KiB, about half of what one

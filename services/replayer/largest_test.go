@@ -4,9 +4,9 @@ import (
 	"bytes"
 	"testing"
 
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // TestSmallFiles follows and resyncs on a file system of which each file holds 64 KiB: images lie in

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
 )
 
 // line is who is copied whole in this site, by a first sync or a resync, and who waits for that: a fold
@@ -85,7 +85,7 @@ func (l *line) follow(ctx context.Context, b *bus.Bus, log *slog.Logger) error {
 				err := b.Watch(ctx, stream, subject, k.close, func(seq uint64, fact events.Fact) error { l.evolve(seq, fact); return nil })
 				if ctx.Err() == nil {
 					log.Warn("reading the line of first syncs again", "stream", stream, "error", err)
-					beat.Sleep(ctx, time.Second)
+					wait.Sleep(ctx, time.Second)
 				}
 			}
 			return nil

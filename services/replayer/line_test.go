@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 func joins(id events.DirectoryID, standing events.SyncStanding) *events.SyncQueued {

@@ -7,11 +7,11 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/holder"
-	"tidemark/internal/lineage"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/store/lineage"
 )
 
 // errRewound says that the copy has given up claims that nobody needs, and is to be opened
@@ -28,7 +28,7 @@ func (e *claimsError) Error() string {
 }
 
 // compare asks a source for its history before it is followed, and says what stands against
-// that: a [*splitError], a [*claimsError], [tail.ErrTrimmed] or errOtherLife. A history that is not known to have parted is for the journal to check,
+// that: a [*splitError], a [*claimsError], [applier.ErrTrimmed] or errOtherLife. A history that is not known to have parted is for the journal to check,
 // message by message.
 func (f *finder) compare(ctx context.Context, own *ownCopy, src *remote) error {
 	if own.unsynced() {
@@ -37,7 +37,7 @@ func (f *finder) compare(ctx context.Context, own *ownCopy, src *remote) error {
 	at := src.holding()
 	asking, cancel := src.during(ctx, f.dir.timeouts.Request)
 	defer cancel()
-	ours := holder.HistoryOf(own.Replica)
+	ours := host.HistoryOf(own.Replica)
 	theirs, err := at.History(asking, ours)
 	switch {
 	case api.Nobody(err): // nobody holds it there: registering will tell
@@ -54,7 +54,7 @@ func (f *finder) compare(ctx context.Context, own *ownCopy, src *remote) error {
 		}
 		return claims
 	case lineage.Parted:
-		parting := holder.Parting{
+		parting := host.Parting{
 			Self: f.dir.Service.Node, Others: f.othersThan(src), Name: f.dir.Name, Replica: own.Replica, Journal: own.Journal,
 			Ours: ours, Theirs: theirs, TheirsPrimary: src.primary, Relation: relation,
 		}
@@ -64,14 +64,14 @@ func (f *finder) compare(ctx context.Context, own *ownCopy, src *remote) error {
 			return errJournalTooShort
 		}
 		return fmt.Errorf("site %s keeps too little of its history to tell whether this copy, at %v, is of it: %w",
-			src.site, ours.End.Position, tail.ErrTrimmed)
+			src.site, ours.End.Position, applier.ErrTrimmed)
 	case lineage.Foreign:
 		return f.another(src.site)
 	case lineage.Await:
 		if relation.Kind == lineage.Ahead {
 			return errAhead
 		}
-		beat.Sleep(ctx, behindWait)
+		wait.Sleep(ctx, behindWait)
 		return errLookAgain
 	case lineage.Follow:
 	}
@@ -100,7 +100,7 @@ func awaitSource(ctx context.Context, why error) error {
 	if claims := (*claimsError)(nil); errors.As(why, &claims) {
 		return claims
 	}
-	beat.Sleep(ctx, behindWait)
+	wait.Sleep(ctx, behindWait)
 	return errLookAgain
 }
 
@@ -113,7 +113,7 @@ func (f *finder) goesFurther(ctx context.Context, own *ownCopy, src *remote) boo
 	if err != nil {
 		return false
 	}
-	last, err := tail.Ending(asking, journal, own.Tail.Marks().Logged)
+	last, err := applier.Ending(asking, journal, own.Tail.Marks().Logged)
 	return err == nil && last != nil
 }
 
@@ -125,14 +125,14 @@ func (f *finder) rewind(ctx context.Context, own *ownCopy, to events.Mark) error
 		return err
 	}
 	if marks := own.Tail.Marks(); !marks.Applied.Same(marks.Logged) {
-		return fmt.Errorf("a change is incomplete at %v: %w", marks.Logged.Position, tail.ErrDiverged)
+		return fmt.Errorf("a change is incomplete at %v: %w", marks.Logged.Position, applier.ErrDiverged)
 	}
-	last, err := tail.Ending(ctx, own.Journal, to)
+	last, err := applier.Ending(ctx, own.Journal, to)
 	if err != nil {
 		return fmt.Errorf("look at %v before rewinding: %w", to.Position, err)
 	}
 	if batch, ok := last.(*events.Batch); ok && batch.Open() {
-		return fmt.Errorf("a change was interrupted at %v: %w", to.Position, tail.ErrDiverged)
+		return fmt.Errorf("a change was interrupted at %v: %w", to.Position, applier.ErrDiverged)
 	}
 	if last != nil {
 		to = last.Ends() // with its time

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/slowlink"
+	"tidemark/internal/harness/faultlink"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // resumeMax is how soon after the return of a link replay goes on.
@@ -307,7 +307,7 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	east, west := newPair(t)
-	line, err := slowlink.Listen(strings.TrimPrefix(east.at.Server.URL(), "nats://"), slowlink.Line{})
+	line, err := faultlink.Listen(strings.TrimPrefix(east.at.Server.URL(), "nats://"), faultlink.Line{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -317,8 +317,8 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 16 << 20})
 	west.follow()
 	west.sameAs(east)
-	const rate = 400 * slowlink.Kbit
-	line.Become(slowlink.Line{Rate: rate})
+	const rate = 400 * faultlink.Kbit
+	line.Become(faultlink.Line{Rate: rate})
 	for range 8 { // 18 s each: it is far behind for as long as the test may take
 		east.write("disk0", noise(900<<10), 8<<20)
 	}
@@ -339,7 +339,7 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 			t.Fatalf("it catches up with %.0f bytes per second, in %.0f s; the link carries %d", lag.Rate, lag.Left, rate)
 		}
 	}
-	line.Become(slowlink.Line{})
+	line.Become(faultlink.Line{})
 	west.sameAs(east)
 }
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/tail"
+	"tidemark/internal/store/applier"
 )
 
 const (
@@ -110,7 +110,7 @@ func (d *directory) tell(ctx context.Context, m *events.DirectoryMeasured) bool 
 	within, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.timeouts.Request)
 	defer cancel()
 	err := d.Tenure.Publish(within, m)
-	if err != nil && ctx.Err() == nil && !errors.Is(err, tail.ErrFenced) {
+	if err != nil && ctx.Err() == nil && !errors.Is(err, applier.ErrFenced) {
 		d.Log.Warn("what the copy amounts to is not told", "error", err)
 	}
 	return err == nil

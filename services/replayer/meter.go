@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"tidemark/internal/api"
+	"tidemark/internal/proto/api"
 )
 
 const (

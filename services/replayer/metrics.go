@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
-	"tidemark/internal/holder"
+	"tidemark/internal/host"
 )
 
 // metrics are read from the followers when they are asked for.
@@ -17,7 +17,7 @@ type metrics struct {
 }
 
 func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
-	desc := func(name, help string) *prometheus.Desc { return holder.Desc(name, help, events.Slave) }
+	desc := func(name, help string) *prometheus.Desc { return host.Desc(name, help, events.Slave) }
 	m := &metrics{
 		service: s,
 		seconds: desc("tidemark_replication_lag_seconds", "How long this copy has been behind its primary; it grows while the primary is not heard."),
@@ -33,7 +33,7 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 		verifiedTime: desc("tidemark_verify_timestamp_seconds", "When this copy was last compared with its source."),
 	}
 	if reg != nil {
-		reg.MustRegister(m, holder.NewMetrics(events.Slave, shownStates(), s.standings))
+		reg.MustRegister(m, host.NewMetrics(events.Slave, shownStates(), s.standings))
 	}
 	return m
 }
@@ -62,7 +62,7 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 }
 
 func (m *metrics) collect(ch chan<- prometheus.Metric, f *follower) {
-	l, settings, labels := f.standing.behind(time.Now()), f.dir.settings(), holder.Labels(f.dir.Name)
+	l, settings, labels := f.standing.behind(time.Now()), f.dir.settings(), host.Labels(f.dir.Name)
 	last := f.verifier.last.Load()
 	gauge := func(d *prometheus.Desc, v float64) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"slices"
 
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/store"
 )
 
 // A directory's name does not say which one it is: each site may have one of its own. What binds a
@@ -27,7 +27,7 @@ func (b binding) excludes(history string) bool {
 }
 
 // bound returns what binds a copy to be filled; that which it replaces, if there is one, is old.
-func (f *finder) bound(old *replica.Replica) binding {
+func (f *finder) bound(old *store.Replica) binding {
 	b := binding{filling: true, empty: old == nil || unsynced(old), history: f.dir.asked.history}
 	if b.history == "" && old != nil {
 		b.history = old.Identity().History

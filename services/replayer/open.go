@@ -5,10 +5,10 @@ import (
 	"errors"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
-	"tidemark/internal/tail"
+	"tidemark/internal/host"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // open opens this node's copy, an empty one if there is none, and its journal.
@@ -20,10 +20,10 @@ func (f *follower) open(ctx context.Context) (_ *ownCopy, err error) {
 		return nil, err
 	}
 	own := &ownCopy{}
-	own.Copy, err = holder.Open(ctx, f.dir.Directory, holder.Opening{
+	own.Copy, err = host.Open(ctx, f.dir.Directory, host.Opening{
 		Replica: f.openReplica,
 		Journal: f.openJournal,
-		Tail: tail.Config{
+		Tail: applier.Config{
 			Gathered: true, Delay: f.dir.delay, Clock: f.standing.hearing.primaryTime,
 			OnCommit: func(ctx context.Context, mark events.Mark) error {
 				if f.dir.Left() {
@@ -43,21 +43,21 @@ func (f *follower) open(ctx context.Context) (_ *ownCopy, err error) {
 }
 
 // openReplica opens this node's copy. An empty one has nothing to give up.
-func (f *follower) openReplica(ctx context.Context) (*replica.Replica, error) {
+func (f *follower) openReplica(ctx context.Context) (*store.Replica, error) {
 	if err := f.dir.Service.Clients.AwaitNobody(ctx, f.dir.Service.Bus, f.dir.ID); err != nil {
 		return nil, err
 	}
 	f.standing.hearing.recallHead(ctx) // also for who is told what mends a copy that cannot be opened
 	fsys, dir := f.dir.Service.FS, f.dir.Folder()
-	r, err := replica.Open(fsys, dir)
-	if errors.Is(err, replica.ErrNotFound) {
-		r, err = replica.Create(fsys, dir, replica.Identity{Directory: f.dir.ID, Name: f.dir.Name})
+	r, err := store.Open(fsys, dir)
+	if errors.Is(err, store.ErrNotFound) {
+		r, err = store.Create(fsys, dir, store.Identity{Directory: f.dir.ID, Name: f.dir.Name})
 		if err == nil {
 			err = r.SetResynced(f.dir.asked.number)
 		}
 	}
 	if err == nil {
-		err = replica.NameFrontLog(r, 0) // another has owned the directory since
+		err = store.NameFrontLog(r, 0) // another has owned the directory since
 	}
 	if err != nil && r != nil {
 		err = errors.Join(err, r.Close())
@@ -73,7 +73,7 @@ var errNoCopyYet = errors.New("there is no copy here yet")
 // openJournal opens this site's journal of the directory. A copy that is empty has no use for a
 // journal that begins behind the beginning, but another copy may, and for one that holds nothing
 // since the copy of another node was filled: errNoCopyYet.
-func (f *follower) openJournal(ctx context.Context, r *replica.Replica) (*bus.Log, error) {
+func (f *follower) openJournal(ctx context.Context, r *store.Replica) (*bus.Log, error) {
 	log, err := f.dir.Tenure.OpenJournal(ctx, r, f.dir.Stream(f.journalBytesMax))
 	if err != nil || r.Syncing() || r.Applied() != (events.Mark{}) {
 		return log, err

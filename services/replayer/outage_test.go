@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/overview"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // A site that refuses is an error and one that is silent an outage; the primary counts before other peers.

@@ -7,15 +7,15 @@ import (
 	"sync/atomic"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
+	"tidemark/internal/host"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
 )
 
 // ownCopy is this node's copy while it is open: from its last checkpoint to the end of
 // what was received.
 type ownCopy struct {
-	*holder.Copy
+	*host.Copy
 	inbox inbox
 	// unsure is set while the journal may hold more than the tail knows.
 	unsure bool
@@ -41,7 +41,7 @@ func (o *ownCopy) replay(ctx context.Context) error {
 }
 
 // keep stores the inbox's oldest message in the journal.
-func (o *ownCopy) keep(ctx context.Context, oldest holder.Message, whileFull holder.WhileFull) error {
+func (o *ownCopy) keep(ctx context.Context, oldest host.Message, whileFull host.WhileFull) error {
 	if err := o.Take(ctx, oldest, whileFull); err != nil {
 		o.unsure = errors.Is(err, bus.ErrUndecided) || errors.Is(err, bus.ErrOvertaken) // perhaps by an earlier try
 		return err
@@ -87,4 +87,4 @@ func (o *ownCopy) received() events.Mark {
 // unsynced reports whether the copy is empty, or its first sync has not ended.
 func (o *ownCopy) unsynced() bool { return unsynced(o.Replica) }
 
-func unsynced(r *replica.Replica) bool { return r.Applied() == (events.Mark{}) || r.Syncing() }
+func unsynced(r *store.Replica) bool { return r.Applied() == (events.Mark{}) || r.Syncing() }

@@ -9,9 +9,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"tidemark/events"
-	"tidemark/internal/api"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/proto/api"
 	"tidemark/services/journal"
 )
 

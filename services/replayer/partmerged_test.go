@@ -7,9 +7,9 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/store"
 )
 
 // overlaid is an origin with an image of 32 MiB in two layers that are to become one: of
@@ -42,7 +42,7 @@ func overlaid(t *testing.T) *origin {
 
 // begun makes a site's copy one whose first sync was interrupted when it had the objects of
 // some layers.
-func begun(t *testing.T, o *origin, at *sitetest.Site, layers ...replica.LayerID) {
+func begun(t *testing.T, o *origin, at *sitetest.Site, layers ...store.LayerID) {
 	t.Helper()
 	start, err := o.replica.SyncStart()
 	if err != nil {
@@ -51,10 +51,10 @@ func begun(t *testing.T, o *origin, at *sitetest.Site, layers ...replica.LayerID
 	begunFrom(t, o, at, start, layers...)
 }
 
-func begunFrom(t *testing.T, o *origin, at *sitetest.Site, start replica.SyncStart, layers ...replica.LayerID) {
+func begunFrom(t *testing.T, o *origin, at *sitetest.Site, start store.SyncStart, layers ...store.LayerID) {
 	t.Helper()
 	dir := at.Node.ReplicaDir(westID)
-	r, err := replica.Create(vfs.OS(), dir, replica.Identity{
+	r, err := store.Create(vfs.OS(), dir, store.Identity{
 		Directory: westID, Name: events.DirectoryName{Pool: "vms", Path: "/prod"},
 	})
 	if err != nil {
@@ -93,7 +93,7 @@ func goesOn(t *testing.T, o *origin, at *sitetest.Site) {
 func TestInterruptedFirstSyncWhileLayersAreMerged(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
-	for _, have := range []replica.LayerID{1, 2} {
+	for _, have := range []store.LayerID{1, 2} {
 		t.Run(fmt.Sprintf("has layer %d", have), func(t *testing.T) {
 			o := overlaid(t)
 			at := sitetest.Start(t, "west")

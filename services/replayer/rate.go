@@ -6,7 +6,7 @@ import (
 
 	limiter "golang.org/x/time/rate"
 
-	"tidemark/internal/beat"
+	"tidemark/internal/base/wait"
 )
 
 const (
@@ -63,7 +63,7 @@ func (r *rate) take(ctx context.Context, n int) error {
 	for !r.bucket.AllowN(time.Now(), n) {
 		missing := float64(n) - r.bucket.Tokens()
 		delay := time.Duration(missing / float64(r.bucket.Limit()) * float64(time.Second))
-		beat.Sleep(ctx, min(max(delay, time.Millisecond), rateStep))
+		wait.Sleep(ctx, min(max(delay, time.Millisecond), rateStep))
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}

@@ -5,8 +5,8 @@ import (
 	"errors"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/holder"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
 )
 
 // join makes this site known to a source. One whose history has parted from this copy's is
@@ -42,7 +42,7 @@ func (f *finder) join(ctx context.Context, own *ownCopy, src *remote) error {
 // resumed is what a source has answered that is registered with again.
 type resumed struct {
 	directory events.DirectoryID // there
-	begin     holder.SyncBeginReply
+	begin     host.SyncBeginReply
 }
 
 // resume registers with the source that was followed last, as long as its history leads through the
@@ -53,13 +53,13 @@ func (f *finder) resume(ctx context.Context, own *ownCopy, src *remote) *resumed
 	if own == nil || own.unsynced() || last == nil || last.siteID != src.siteID {
 		return nil
 	}
-	tip := holder.TipOf(own.Replica)
+	tip := host.TipOf(own.Replica)
 	if tip == nil {
 		return nil
 	}
 	f.departures.stop(f.dir.ID, src.siteID)
 	at := &source{link: src.link, timeouts: src.timeouts, ended: src.ended, directory: last.directory}
-	begin, err := askSource[holder.SyncBeginReply](ctx, at, api.SyncBegin, api.SyncBeginRequest{
+	begin, err := askSource[host.SyncBeginReply](ctx, at, api.SyncBegin, api.SyncBeginRequest{
 		Client: src.client, Site: src.clientSite, Mark: own.Tail.Marks().Committed, Tip: tip,
 	})
 	if err != nil || !begin.Linked || begin.Disconnected {

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"testing"
 
-	"tidemark/internal/api"
-	"tidemark/internal/holder"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
 )
 
 // A client that says where its history ends is made known only where the history leads through
@@ -15,7 +15,7 @@ func TestMadeKnownOnlyWithACommonHistory(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
 	own := west.follower.followers.Get(westID).standing.copy()
-	right := *holder.TipOf(own.Replica)
+	right := *host.TipOf(own.Replica)
 	otherLife, otherTag, otherChain, ahead := right, right, right, right
 	otherLife.History = "another"
 	otherTag.Claim.Mark.Chain++
@@ -28,7 +28,7 @@ func TestMadeKnownOnlyWithACommonHistory(t *testing.T) {
 		"north.same": {right, true}, "north.life": {otherLife, false}, "north.tag": {otherTag, false},
 		"north.chain": {otherChain, false}, "north.ahead": {ahead, false},
 	} {
-		reply := must[holder.SyncBeginReply](east, api.SyncBegin, api.SyncBeginRequest{
+		reply := must[host.SyncBeginReply](east, api.SyncBegin, api.SyncBeginRequest{
 			Client: client, Site: west.at.Node.Site.UUID, Mark: right.End, Tip: &c.tip,
 		})
 		known := func() bool {

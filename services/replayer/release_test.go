@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // releaseMax is how long a follower takes at most to let go of a directory, whatever its

@@ -5,9 +5,9 @@ import (
 	"log/slog"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/holder"
-	"tidemark/internal/lineage"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/lineage"
 )
 
 // remote is a source at a peer. It is reached over the link that all directories share which are followed there.
@@ -83,8 +83,8 @@ func (r *remote) appraiseAgain(ctx context.Context, name events.DirectoryName) (
 }
 
 // holding returns the directory at a source, to ask about its history.
-func (r *remote) holding() holder.Holding {
-	return holder.Holding{Conn: r.link.Talk.Conn(), Directory: r.directory, Peer: r.peer, Self: r.clientSite}
+func (r *remote) holding() host.Holding {
+	return host.Holding{Conn: r.link.Talk.Conn(), Directory: r.directory, Peer: r.peer, Self: r.clientSite}
 }
 
 // askHistory asks for as much of the source's history as a comparison with ours needs.

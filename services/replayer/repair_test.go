@@ -9,9 +9,9 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // What a primary's disk no longer gives is told of, once, and comes back from a replica, in the

@@ -6,12 +6,12 @@ import (
 	"fmt"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/space"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 func (f *follower) newResync(old *donor) *resync {
@@ -72,12 +72,12 @@ func (f *follower) resyncBroken(ctx context.Context, cause error) bool {
 	if !broken(cause) && !outdated {
 		return false
 	}
-	old, err := replica.Open(f.dir.Service.FS, f.dir.Folder())
+	old, err := store.Open(f.dir.Service.FS, f.dir.Folder())
 	if err != nil {
 		return fault.CodeOf(err) == fault.Corrupt && f.resyncUnreadable(ctx, cause)
 	}
 	defer func() { _ = old.Close() }() // it was only read
-	due, lacksPoint := f.dir.resyncDue(old), errors.Is(cause, replica.ErrNoRestorePoint)
+	due, lacksPoint := f.dir.resyncDue(old), errors.Is(cause, store.ErrNoRestorePoint)
 	if !due && !outdated && !lacksPoint {
 		return false
 	}
@@ -87,7 +87,7 @@ func (f *follower) resyncBroken(ctx context.Context, cause error) bool {
 // resyncUnreadable is a resync whose old copy cannot even be opened. What requests it has
 // carried out nobody knows, so only one counts that is asked for after that was noticed.
 func (f *follower) resyncUnreadable(ctx context.Context, cause error) bool {
-	seen, err := replica.NoteDamage(f.dir.Service.FS, f.dir.Folder(), f.dir.asked.number)
+	seen, err := store.NoteDamage(f.dir.Service.FS, f.dir.Folder(), f.dir.asked.number)
 	if err != nil {
 		f.dir.Log.Error("a resync cannot be asked for", "error", err)
 		return false
@@ -113,19 +113,19 @@ var errNotKept = errors.New("the copy here failed and cannot be kept as conflict
 
 // broken reports whether a copy failed in a way that opening it again does not help.
 func broken(err error) bool {
-	var diverged *replica.DivergedError
-	var mismatch *replica.MismatchError
-	return errors.Is(err, tail.ErrLostTail) || errors.Is(err, tail.ErrDiverged) || errors.Is(err, bus.ErrRolledBack) ||
-		errors.Is(err, replica.ErrNoRestorePoint) || errors.As(err, &diverged) || errors.As(err, &mismatch) || fault.CodeOf(err) == fault.Corrupt
+	var diverged *store.DivergedError
+	var mismatch *store.MismatchError
+	return errors.Is(err, applier.ErrLostTail) || errors.Is(err, applier.ErrDiverged) || errors.Is(err, bus.ErrRolledBack) ||
+		errors.Is(err, store.ErrNoRestorePoint) || errors.As(err, &diverged) || errors.As(err, &mismatch) || fault.CodeOf(err) == fault.Corrupt
 }
 
 // remedied says with an error of a copy what mends it, where that is known.
 func (f *follower) remedied(err error) error {
-	err = space.Named(err, f.dir.Folder())
+	err = diskspace.Named(err, f.dir.Folder())
 	if !broken(err) {
 		return err
 	}
 	at := f.dir.here()
 	at.Broken = true
-	return fmt.Errorf("%w; `%s` makes this copy anew", err, advice.Resync(f.dir.Name, at, f.standing.hearing.lastPrimary()))
+	return fmt.Errorf("%w; `%s` makes this copy anew", err, hints.Resync(f.dir.Name, at, f.standing.hearing.lastPrimary()))
 }

@@ -12,16 +12,16 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/link"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/link"
+	"tidemark/internal/mirror/peers"
 	"tidemark/internal/nbd"
-	"tidemark/internal/peers"
-	"tidemark/internal/site"
-	"tidemark/internal/tail"
-	"tidemark/internal/vfs"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // Deps is what the service needs.
@@ -47,13 +47,13 @@ type Deps struct {
 // Service is the replayer service of one node.
 type Service struct {
 	deps    Deps
-	shared  *holder.Service
+	shared  *host.Service
 	metrics *metrics
 	links   *link.Links // to peers
 	started chan struct{}
 
-	followers holder.Directories[*follower]
-	keepers   holder.Directories[*keeper]
+	followers host.Directories[*follower]
+	keepers   host.Directories[*keeper]
 
 	lanes      lanes
 	departures departures
@@ -69,7 +69,7 @@ func New(deps Deps) *Service {
 	if deps.FS == nil {
 		deps.FS = vfs.OS()
 	}
-	shared := holder.NewService(events.ServiceReplayer, deps.Bus, deps.Node, deps.FS, deps.Log)
+	shared := host.NewService(events.ServiceReplayer, deps.Bus, deps.Node, deps.FS, deps.Log)
 	shared.Durability = deps.Durability
 	s := &Service{
 		deps:    deps,
@@ -91,10 +91,10 @@ func New(deps Deps) *Service {
 	return s
 }
 
-// Fenced implements [instance.Fenceable].
+// Fenced implements [agent.Fenceable].
 func (s *Service) Fenced() <-chan string { return s.shared.Ended }
 
-// AwaitClosed implements [instance.Closing].
+// AwaitClosed implements [agent.Closing].
 func (s *Service) AwaitClosed() {
 	s.followers.AwaitClosed()
 	s.keepers.AwaitClosed()
@@ -105,7 +105,7 @@ func (s *Service) Ready() <-chan struct{} { return s.started }
 
 // Run serves until ctx ends. What was received is safe when it returns.
 //
-//	notifier ──acquire/release──> instance.Run ──> Acquire, Release
+//	notifier ──acquire/release──> agent.Run ──> Acquire, Release
 //	                                                   │ one goroutine each
 //	POOLS ──> clients ──> source ──journal, objects──> follower.Run ──> journal here ──> tail
 //	DIRECTORIES ──> settings ─────────────────────────────┘
@@ -134,7 +134,7 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
-// Acquire implements [instance.Holder]: the node follows a directory from now on. It
+// Acquire implements [agent.Holder]: the node follows a directory from now on. It
 // returns when the node's own copy is open; the source may be out of reach.
 func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (events.Mark, error) {
 	if r.Copy {
@@ -160,7 +160,7 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 
 // newFollower puts together the parts that live as long as a directory is held.
 func (s *Service) newFollower(r *events.AcquireRequested) *follower {
-	dir := &directory{holder.NewDirectory(s.shared, r), request{r.Resync, r.KeepRefused, r.Elsewhere, r.History}, s.configured, &s.deps.Timeouts}
+	dir := &directory{host.NewDirectory(s.shared, r), request{r.Resync, r.KeepRefused, r.Elsewhere, r.History}, s.configured, &s.deps.Timeouts}
 	standing := newStanding(dir, s.line)
 	dir.Mark = func() events.Mark { return standing.marks().Applied }
 	f := &follower{
@@ -192,7 +192,7 @@ func (s *Service) endOutdated(r *events.AcquireRequested) {
 	s.followers.Stop(f)
 }
 
-// Release implements [instance.Holder]: the node stops following. What the source has
+// Release implements [agent.Holder]: the node stops following. What the source has
 // reported safe, or with KeepAll everything that was received, is safe in this site's
 // journal when it returns; with Remove the copy and the journal are
 // deleted and the source is told that it need not wait for this client any more. With KeepAll
@@ -240,7 +240,7 @@ func (s *Service) stopFollower(f *follower, r *events.ReleaseRequested) {
 	if own, stuck := f.awaitStuck(); stuck == nil {
 		s.followers.Stop(f)
 	} else if !s.followers.StopWithin(f, s.deps.Timeouts.Close) {
-		tail.Monitor{Tail: own.Tail}.Abandon(stuck)
+		applier.Monitor{Tail: own.Tail}.Abandon(stuck)
 	}
 }
 
@@ -275,4 +275,4 @@ func (s *Service) standings() []api.Standing {
 
 // Exports returns the images of the directories that this node follows or has a copy of: read-only, but at a
 // soft master.
-func (s *Service) Exports() nbd.Exports { return holder.Exports[holder.Held]{Held: s.held} }
+func (s *Service) Exports() nbd.Exports { return host.Exports[host.Held]{Held: s.held} }

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/tail"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
 )
 
 // reporter tells the copy's commit position to those that keep a journal for it: this site, and the source.
@@ -23,11 +23,11 @@ type reporter struct {
 
 // committed announces the copy's commit position at both sites. The source is told on
 // a best effort: it learns the next one; and only if this site's log has taken it, so that
-// a node which was fenced tells it nothing more. [tail.ErrFenced] says that this one was.
+// a node which was fenced tells it nothing more. [applier.ErrFenced] says that this one was.
 func (r *reporter) committed(ctx context.Context, mark events.Mark) error {
 	position := r.position(mark)
 	err := r.dir.Tenure.Announce(ctx, position)
-	if errors.Is(err, tail.ErrFenced) {
+	if errors.Is(err, applier.ErrFenced) {
 		return err
 	}
 	if src := r.standing.hearing.snapshot().source; src != nil {

@@ -9,10 +9,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/holder"
-	"tidemark/internal/lineage"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/store"
+	"tidemark/internal/store/lineage"
 )
 
 // resync prepares a new copy beside an old one. It lives until the new one takes the place, or is given up.
@@ -61,14 +61,14 @@ func (r *resync) run(ctx context.Context) error {
 			return r.keepOld(err)
 		case useless(err):
 			r.dir.Log.Warn("the resync starts over", "error", err)
-			if dropErr := replica.Drop(r.dir.Service.FS, r.dir.Folder()); dropErr != nil {
+			if dropErr := store.Drop(r.dir.Service.FS, r.dir.Folder()); dropErr != nil {
 				err = errors.Join(err, dropErr)
 			}
 		default:
 			r.dir.Log.Warn("the resync waits", "error", err)
 		}
 		r.standing.enter(Resyncing, err)
-		beat.Sleep(ctx, delay)
+		wait.Sleep(ctx, delay)
 		delay = min(2*delay, retryLast)
 	}
 	return nil
@@ -86,7 +86,7 @@ func (r *resync) try(ctx context.Context) (err error) {
 		return err
 	}
 	defer src.close()
-	next := &ownCopy{Copy: holder.Borrow(r.dir.Directory, fresh, src.journal, func(ctx context.Context, mark events.Mark) error {
+	next := &ownCopy{Copy: host.Borrow(r.dir.Directory, fresh, src.journal, func(ctx context.Context, mark events.Mark) error {
 		if err := r.dir.Tenure.Check(ctx); err != nil {
 			return err
 		}
@@ -176,7 +176,7 @@ func (r *resync) awaitLevel(ctx context.Context, next *ownCopy, since time.Time)
 
 // takePlace decides that the new copy takes the old one's place: from here on a crash does
 // not stop it. The rest is done when the copy is opened anew.
-func (r *resync) takePlace(ctx context.Context, fresh *replica.Replica, src *remote) error {
+func (r *resync) takePlace(ctx context.Context, fresh *store.Replica, src *remote) error {
 	before, err := replaceable(r.old, fresh)
 	if err != nil {
 		return err
@@ -205,15 +205,15 @@ func (r *resync) takePlace(ctx context.Context, fresh *replica.Replica, src *rem
 // keepRefused notes what the old copy has that the new one has not, and returns under which
 // name it is kept; empty if it is not to be, or there is nothing. A copy that never was
 // complete has nothing that anybody could have seen.
-func (r *resync) keepRefused(fresh *replica.Replica) (name string, err error) {
+func (r *resync) keepRefused(fresh *store.Replica) (name string, err error) {
 	if r.old.outdated && r.old.replica != nil && r.old.replica.Complete() && !r.dir.resyncDue(r.old.replica) {
 		return r.keepOutdated(fresh)
 	}
 	if !r.dir.asked.keep || !r.old.exact() {
 		return "", nil
 	}
-	ours := holder.HistoryOf(r.old.replica)
-	relation := lineage.Compare(ours, holder.HistoryOf(fresh))
+	ours := host.HistoryOf(r.old.replica)
+	relation := lineage.Compare(ours, host.HistoryOf(fresh))
 	if relation.Kind == lineage.Same || relation.Kind == lineage.Behind {
 		return "", nil
 	}
@@ -223,17 +223,17 @@ func (r *resync) keepRefused(fresh *replica.Replica) (name string, err error) {
 	}
 	name = ours.End.Position.String()
 	// Positions are unique: what is kept under this name ended there too, and is the same.
-	there, err := r.dir.Service.FS.Exists(replica.Refused(r.dir.Folder(), name))
+	there, err := r.dir.Service.FS.Exists(store.Refused(r.dir.Folder(), name))
 	if err != nil || there {
 		return "", err
 	}
-	return name, holder.NoteRefused(r.dir.Service.FS, r.dir.Folder(), ours.End.Position, images)
+	return name, host.NoteRefused(r.dir.Service.FS, r.dir.Folder(), ours.End.Position, images)
 }
 
 // keepOutdated is keepRefused for a copy that nobody gave up. It is replaced because another node went on with the
 // site's journal, which does not prove that the source has all of it.
-func (r *resync) keepOutdated(fresh *replica.Replica) (name string, err error) {
-	relation := lineage.Compare(holder.HistoryOf(r.old.replica), holder.HistoryOf(fresh))
+func (r *resync) keepOutdated(fresh *store.Replica) (name string, err error) {
+	relation := lineage.Compare(host.HistoryOf(r.old.replica), host.HistoryOf(fresh))
 	if relation.Ours.ClaimsOnly() {
 		return "", nil
 	}

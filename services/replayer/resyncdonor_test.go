@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/replica"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // An object is taken from the old copy only if version and bitmaps are those of the source:
@@ -54,7 +54,7 @@ func TestDonorHasTheVerySameOnly(t *testing.T) {
 	if err != nil || taken.AtLeast != mine.Version+7 || taken.AtMost < taken.AtLeast || !bytes.Equal(taken.Data, data) {
 		t.Errorf("taken: %+v, %v", taken.Version, err)
 	}
-	shown, err := whole.shown(wanted{objectID: objectID{9, 0}, like: replica.LayerRecord{ID: 9, Owner: 1, ObjectSize: replica.ObjectSizeDefault}})
+	shown, err := whole.shown(wanted{objectID: objectID{9, 0}, like: store.LayerRecord{ID: 9, Owner: 1, ObjectSize: store.ObjectSizeDefault}})
 	if err != nil || !bytes.Equal(shown.Data, data) {
 		t.Errorf("shown of an unknown layer of a known image: %d bytes, %v", len(shown.Data), err)
 	}

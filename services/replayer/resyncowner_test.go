@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/replica"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/store"
 )
 
 // A copy that a resync was preparing, and that was killed while it followed, may have in its
@@ -17,12 +17,12 @@ func TestPreparedCopyGoesOnWithItsOwner(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
 	left := filepath.Join(t.TempDir(), "left") // as it would be after a kill
-	copied := func() *replica.Replica {
+	copied := func() *store.Replica {
 		t.Helper()
 		if err := os.CopyFS(left, os.DirFS(west.at.Node.ReplicaDir(westID))); err != nil {
 			t.Fatal(err)
 		}
-		r, err := replica.Open(vfs.OS(), left)
+		r, err := store.Open(vfs.OS(), left)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 
-	"tidemark/internal/holder"
-	"tidemark/internal/lineage"
-	"tidemark/internal/replica"
+	"tidemark/internal/host"
+	"tidemark/internal/store"
+	"tidemark/internal/store/lineage"
 )
 
 // errPoorer says that a new copy lacks an image that the old one shows.
@@ -15,14 +15,14 @@ var errPoorer = errors.New("the old copy stays")
 
 // replaceable returns an error if a copy that was prepared lacks an image that the old one shows,
 // and otherwise which images the old one had set aside.
-func replaceable(old *donor, fresh *replica.Replica) (aside []replica.AsideImage, err error) {
+func replaceable(old *donor, fresh *store.Replica) (aside []store.AsideImage, err error) {
 	if old == nil || old.replica == nil {
 		return nil, nil
 	}
 	if err := fresh.MayReplace(old.replica); err != nil {
 		return nil, fmt.Errorf("%w: %w", err, errPoorer)
 	}
-	if err := old.losesNothing(holder.HistoryOf(fresh)); err != nil {
+	if err := old.losesNothing(host.HistoryOf(fresh)); err != nil {
 		return nil, err
 	}
 	return old.replica.AsideImages(), nil
@@ -32,7 +32,7 @@ func replaceable(old *donor, fresh *replica.Replica) (aside []replica.AsideImage
 // is carried out as far as it can be, and the old copy is gone on with. Asked again, a resync
 // finds out whether the cause was mended.
 func (r *resync) keepOld(why error) error {
-	if err := replica.Drop(r.dir.Service.FS, r.dir.Folder()); err != nil {
+	if err := store.Drop(r.dir.Service.FS, r.dir.Folder()); err != nil {
 		return errors.Join(why, err)
 	}
 	if r.old.unasked { // the copy stays disconnected
@@ -50,7 +50,7 @@ var errNotCovered = fmt.Errorf("it is not resynced by itself, because it may hol
 
 // losesNothing returns errNotCovered if a copy that nobody has given up has something that another history lacks.
 func (d *donor) losesNothing(other lineage.History) error {
-	if !d.unasked || other.Covers(holder.HistoryOf(d.replica)) {
+	if !d.unasked || other.Covers(host.HistoryOf(d.replica)) {
 		return nil
 	}
 	return errNotCovered
@@ -61,7 +61,7 @@ func (d *donor) mayResync(ctx context.Context, src *remote) error {
 	if !d.unasked {
 		return nil
 	}
-	theirs, err := src.askHistory(ctx, holder.HistoryOf(d.replica))
+	theirs, err := src.askHistory(ctx, host.HistoryOf(d.replica))
 	if err != nil {
 		return err
 	}

@@ -13,10 +13,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // limit bounds what a site fetches, in bytes per second.
@@ -39,7 +39,7 @@ func (p *party) copying() {
 
 func (p *party) beside() bool {
 	p.t.Helper()
-	there, err := vfs.OS().Exists(replica.Beside(p.at.Node.ReplicaDir(p.id)))
+	there, err := vfs.OS().Exists(store.Beside(p.at.Node.ReplicaDir(p.id)))
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -227,7 +227,7 @@ func TestSecondResyncAndRemovalWhileAResyncRuns(t *testing.T) {
 	west.copying()
 	west.follower.release(t, true)
 	dir := west.at.Node.ReplicaDir(westID)
-	for _, folder := range []string{dir, replica.Beside(dir)} {
+	for _, folder := range []string{dir, store.Beside(dir)} {
 		if there, err := vfs.OS().Exists(folder); there || err != nil {
 			t.Errorf("%s is still there: %v", folder, err)
 		}
@@ -382,7 +382,7 @@ func TestCopyThatIsGoneIsSyncedAnew(t *testing.T) {
 	west.sameAs(east)
 	west.letGo()
 	dir := west.at.Node.ReplicaDir(westID)
-	if err := replica.Destroy(vfs.OS(), dir); err != nil {
+	if err := store.Destroy(vfs.OS(), dir); err != nil {
 		t.Fatal(err)
 	}
 	if err := west.at.Bus.RemoveLog(t.Context(), events.JournalStream(events.DirectoryName{Pool: "vms", Path: "/prod"}, westID)); err != nil {

@@ -6,9 +6,9 @@ import (
 	"errors"
 	"time"
 
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
 )
 
 // fullWait is how long a full disk or journal at this site is waited for before it is tried
@@ -32,7 +32,7 @@ func (st *standing) whileFull(ctx context.Context, store func() error) error {
 		if own := st.copy(); own != nil {
 			own.Tail.Press()
 		}
-		beat.Sleep(ctx, fullWait)
+		wait.Sleep(ctx, fullWait)
 	}
 }
 
@@ -47,15 +47,15 @@ func (st *standing) setFull(why error) {
 func (st *standing) shortage() error {
 	st.mu.Lock()
 	full, own := st.full, st.own
-	if full == nil && space.FullDisk(st.err) != "" {
+	if full == nil && diskspace.FullDisk(st.err) != "" {
 		full = st.err
 	}
 	st.mu.Unlock()
 	if full == nil && own != nil {
 		full = own.Journal.Frozen()
 	}
-	return cmp.Or(full, st.dir.Service.Bus.Room(space.Release))
+	return cmp.Or(full, st.dir.Service.Bus.Room(diskspace.Release))
 }
 
 // fullDisk names the disk here that has no room for what is followed; empty for none.
-func (st *standing) fullDisk() string { return space.FullDisk(st.shortage()) }
+func (st *standing) fullDisk() string { return diskspace.FullDisk(st.shortage()) }

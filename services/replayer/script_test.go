@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
 )
 
 // script is a directory's history as its owner would write it, together with the bytes
@@ -26,8 +26,8 @@ type script struct {
 	rand       *rand.Rand
 	history    string // whose life the directory is
 	log        *bus.Log
-	replica    *replica.Replica
-	compaction *holder.Compaction
+	replica    *store.Replica
+	compaction *host.Compaction
 	images     []*scripted
 	batch      *events.BatchBuilder
 	tag        events.Tag
@@ -52,7 +52,7 @@ type stored struct {
 // forbid tells followers that they may not follow; nil that they may.
 func (s *script) forbid(err error) { s.admit.Store(&err) }
 
-// Admit implements [holder.Followers].
+// Admit implements [host.Followers].
 func (s *script) Admit(string, string) error {
 	s.admitted.Add(1)
 	if once := s.admitOnce.Swap(nil); once != nil {
@@ -61,12 +61,12 @@ func (s *script) Admit(string, string) error {
 	return *s.admit.Load()
 }
 
-// Disconnected implements [holder.Followers].
+// Disconnected implements [host.Followers].
 func (s *script) Disconnected(_ events.DirectoryID, client string) bool {
 	return s.disconnected.Load() && client == "west.node"
 }
 
-// Register implements [holder.Followers].
+// Register implements [host.Followers].
 func (s *script) Register(ctx context.Context, f events.PositionCommitted) error {
 	s.disconnected.Store(false)
 	f.Role, f.State, f.Registered = events.Slave, events.ClientConnected, true
@@ -141,12 +141,12 @@ func (s *script) begin() {
 	if s.log, err = s.at.Bus.OpenLog(context.Background(), s.stream()); err != nil {
 		s.t.Fatal(err)
 	}
-	s.replica, err = replica.Create(vfs.OS(), s.t.TempDir()+"/east", replica.Identity{Directory: eastID, History: s.history})
+	s.replica, err = store.Create(vfs.OS(), s.t.TempDir()+"/east", store.Identity{Directory: eastID, History: s.history})
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	r := s.replica
-	s.compaction = holder.NewCompaction(r.Compactor(), func() bool { return true })
+	s.compaction = host.NewCompaction(r.Compactor(), func() bool { return true })
 	s.t.Cleanup(func() { _ = r.Close() })
 	s.claim()
 }
@@ -185,7 +185,7 @@ func (s *script) create(name string, size int) {
 	image := &scripted{events.ImageID(len(s.images) + 1), name, make([]byte, size), map[uint64]events.Position{}}
 	s.images = append(s.images, image)
 	s.add(events.Entry{Before: []events.Position{0}, Event: events.ImageCreated{
-		Image: image.id, Name: name, Size: uint64(size), ObjectSize: replica.ObjectSizeDefault,
+		Image: image.id, Name: name, Size: uint64(size), ObjectSize: store.ObjectSizeDefault,
 	}})
 	s.publish()
 }
@@ -206,7 +206,7 @@ func (s *script) entry(image *scripted, e events.Event, offset uint64, data []by
 }
 
 func (s *script) changeOf(image *scripted, e events.Event, part events.Part, offset uint64, data []byte) {
-	first, count := replica.Objects(offset, uint64(len(data)), replica.ObjectSizeDefault)
+	first, count := store.Objects(offset, uint64(len(data)), store.ObjectSizeDefault)
 	next := s.end.Position + 1
 	if s.batch != nil {
 		next += events.Position(s.batch.Count())
@@ -294,9 +294,9 @@ func (s *script) want(name string) []byte {
 
 // handlers answer a first sync as an owner does.
 func (s *script) handlers() []api.Handler {
-	source := func() holder.SyncSource {
-		return holder.SyncSource{
-			Catalog: holder.Catalog{ID: eastID, Replica: s.replica}, Site: "east", Stream: s.stream().Name,
+	source := func() host.SyncSource {
+		return host.SyncSource{
+			Catalog: host.Catalog{ID: eastID, Replica: s.replica}, Site: "east", Stream: s.stream().Name,
 			Complete: func() bool { return true }, Followers: s,
 			Compaction: s.compaction,
 		}
@@ -305,6 +305,6 @@ func (s *script) handlers() []api.Handler {
 		at := s.replica.Applied()
 		return api.Status{Position: at, Applied: at}, nil
 	})
-	reports := holder.Reports{Bus: s.at.Bus, Site: s.at.Node.Site.UUID, Directory: eastID, Clients: holder.NewClients(s.at.Node)}
+	reports := host.Reports{Bus: s.at.Bus, Site: s.at.Node.Site.UUID, Directory: eastID, Clients: host.NewClients(s.at.Node)}
 	return append(append(source().Handlers(), reports.Handlers()...), status)
 }

@@ -7,11 +7,11 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
 )
 
 // acquireCopy has the node keep a copy beside the owner's. It returns when the copy's condition is published.
@@ -45,7 +45,7 @@ func (s *Service) acquireCopy(ctx context.Context, r *events.AcquireRequested) (
 
 // newKeeper puts together the parts that live as long as the seat of a copy is held.
 func (s *Service) newKeeper(r *events.AcquireRequested) *keeper {
-	dir := &directory{Directory: holder.NewDirectory(s.shared, r), configured: s.configured, timeouts: &s.deps.Timeouts}
+	dir := &directory{Directory: host.NewDirectory(s.shared, r), configured: s.configured, timeouts: &s.deps.Timeouts}
 	standing, heads, role := newStanding(dir, s.line), newOwnerHeads(dir), r.Role
 	k := &keeper{dir: dir, standing: standing, heads: heads, soft: s.soft, lost: s.deps.Lost}
 	k.mender = &mender{dir: dir, standing: standing, heads: heads, links: s.links, lanes: s.lanes}
@@ -78,7 +78,7 @@ func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (
 	// earlier incarnation: if it ended this one, the request would be made again to the next, without end.
 	unheld := *s.shared
 	unheld.Ended = nil
-	dir := holder.NewDirectory(&unheld, &events.AcquireRequested{Assignment: r.Assignment, Pool: r.Pool, Path: r.Path})
+	dir := host.NewDirectory(&unheld, &events.AcquireRequested{Assignment: r.Assignment, Pool: r.Pool, Path: r.Path})
 	if s.followers.Get(r.Directory) != nil {
 		return mark, fault.New(fault.Busy, "the files of %s here are the owner's now", dir.Name)
 	}
@@ -90,7 +90,7 @@ func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (
 	position := dir.Position(events.Slave, events.Mark{})
 	position.State = events.ClientRemoved
 	err := errors.Join(dir.Report(ctx, events.CopyAbsent, nil), dir.Tenure.Announce(ctx, position))
-	if errors.Is(err, tail.ErrFenced) { // the journal must not wait for files that are gone, whoever says so
+	if errors.Is(err, applier.ErrFenced) { // the journal must not wait for files that are gone, whoever says so
 		_, err = s.deps.Bus.Publish(ctx, events.StreamPositions, &position)
 	}
 	if err != nil {
@@ -101,7 +101,7 @@ func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (
 
 // tendVacated dismisses copies until ctx ends. Any node may, because a directory can be left without any.
 func (s *Service) tendVacated(ctx context.Context) error {
-	for beat.Sleep(ctx, jittered(s.deps.Timeouts.Vacant)) {
+	for wait.Sleep(ctx, jittered(s.deps.Timeouts.Vacant)) {
 		s.dismissVacated(ctx, time.Now())
 	}
 	return nil
@@ -138,7 +138,7 @@ func (s *Service) softLogs() []api.SoftLog {
 }
 
 // held returns all that the node exports.
-func (s *Service) held() (all []holder.Held) {
+func (s *Service) held() (all []host.Held) {
 	for _, f := range s.followers.All() {
 		all = append(all, f)
 	}

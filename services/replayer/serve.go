@@ -7,18 +7,18 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
 	"tidemark/internal/nbd"
-	"tidemark/internal/replica"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // handlers answer the requests about the directory's images while its copy is open.
 func (f *follower) handlers(own *ownCopy) []api.Handler {
 	images := own.Catalog()
 	images.ReadOnly = true
-	images.Journal = &holder.Journal{Log: own.Journal, Info: api.Journal{Durability: f.dir.Service.Durability}, Condition: f.standing.journalState}
+	images.Journal = &host.Journal{Log: own.Journal, Info: api.Journal{Durability: f.dir.Service.Durability}, Condition: f.standing.journalState}
 	source := own.Source(own.complete)
 	source.FullDisk = f.standing.fullDisk
 	verify := api.OnLong(api.HolderSubject(f.dir.ID, api.MirrorVerify),
@@ -28,12 +28,12 @@ func (f *follower) handlers(own *ownCopy) []api.Handler {
 	return slices.Concat(images.Handlers(), images.Refusals(), own.Past.Handlers(images), source.Handlers(), own.Reports().Handlers(), []api.Handler{verify})
 }
 
-// Directory implements [holder.Held].
-func (f *follower) Directory() *holder.Directory { return f.dir.Directory }
+// Directory implements [host.Held].
+func (f *follower) Directory() *host.Directory { return f.dir.Directory }
 
-// Served implements [holder.Held]. A copy whose first sync has not ended is not served: it
+// Served implements [host.Held]. A copy whose first sync has not ended is not served: it
 // is no disk that ever was.
-func (f *follower) Served() (*replica.Replica, error) {
+func (f *follower) Served() (*store.Replica, error) {
 	own, err := f.served()
 	if err != nil {
 		return nil, err
@@ -53,28 +53,28 @@ func (f *follower) served() (*ownCopy, error) {
 	return own, nil
 }
 
-// Kept implements [holder.Held].
-func (f *follower) Kept() *holder.Conflicts {
+// Kept implements [host.Held].
+func (f *follower) Kept() *host.Conflicts {
 	if own := f.standing.copy(); own != nil {
 		return own.Conflicts
 	}
 	return nil
 }
 
-// Export implements [holder.Held].
+// Export implements [host.Held].
 func (f *follower) Export(ctx context.Context, name events.ImageName) (nbd.Device, error) {
 	f.awaitOpen(ctx)
 	own, err := f.served()
 	if err != nil {
 		return nil, err
 	}
-	return holder.OpenReadOnly(own.Replica, name, own.Ended(), func() {})
+	return host.OpenReadOnly(own.Replica, name, own.Ended(), func() {})
 }
 
 // tendTrash keeps the images that the primary removes for as long as the directory's settings say, and
 // answers for them, until ctx ends.
 func (f *follower) tendTrash(ctx context.Context, own *ownCopy) error {
-	trash := holder.NewTrash(own.Catalog(), f.dir.Folder(), f.dir.Damage())
+	trash := host.NewTrash(own.Catalog(), f.dir.Folder(), f.dir.Damage())
 	trash.Keep = func() (time.Duration, <-chan struct{}) {
 		changed := f.dir.configured.changes()
 		return f.dir.settings().KeepRemoved, changed

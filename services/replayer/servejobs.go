@@ -5,16 +5,16 @@ import (
 	"fmt"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // jobHandlers answer for all jobs of the directory, whether its copy is open or not.
 func (f *follower) jobHandlers() []api.Handler {
-	closed := holder.Catalog{ID: f.dir.ID, Name: f.dir.Name}
-	return holder.Jobs{Catalog: closed, Others: f.copyJobs, Say: f.sayToJob, Current: func() holder.Catalog {
+	closed := host.Catalog{ID: f.dir.ID, Name: f.dir.Name}
+	return host.Jobs{Catalog: closed, Others: f.copyJobs, Say: f.sayToJob, Current: func() host.Catalog {
 		if own := f.standing.copy(); own != nil {
 			return own.Catalog()
 		}
@@ -51,13 +51,13 @@ func (f *follower) sayToJob(ctx context.Context, job api.Job, r api.JobVerbReque
 }
 
 // recoverJob finds out what has become of a resync, once the copy is open. It returns
-// [replica.ErrNoRestorePoint] if the copy is known to fail for that, so that what was prepared is gone on with.
+// [store.ErrNoRestorePoint] if the copy is known to fail for that, so that what was prepared is gone on with.
 func (f *follower) recoverJob(ctx context.Context, own *ownCopy) error {
 	jobs := f.standing.jobs
 	job := jobs.running()
 	if job.Decided {
 		// Opening has carried out what the new copy knew to be decided.
-		prepared, err := f.dir.Service.FS.Exists(replica.Beside(f.dir.Folder()))
+		prepared, err := f.dir.Service.FS.Exists(store.Beside(f.dir.Folder()))
 		if err != nil {
 			return err
 		}
@@ -70,7 +70,7 @@ func (f *follower) recoverJob(ctx context.Context, own *ownCopy) error {
 		}
 	}
 	if job.LacksPoint && !own.unsynced() {
-		return fmt.Errorf("its resync has not ended: %w", replica.ErrNoRestorePoint)
+		return fmt.Errorf("its resync has not ended: %w", store.ErrNoRestorePoint)
 	}
 	request, _ := jobs.cancelled()
 	return own.Replica.SetResynced(min(request, f.dir.asked.number))
@@ -96,7 +96,7 @@ func (f *follower) beginJob(ctx context.Context, own *ownCopy) error {
 	if !unwanted {
 		return nil
 	}
-	return replica.Drop(f.dir.Service.FS, f.dir.Folder())
+	return store.Drop(f.dir.Service.FS, f.dir.Folder())
 }
 
 // awaitFirstSync ends the job of a copy that is being filled as soon as that is complete, or returns with ctx.

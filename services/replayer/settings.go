@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
+	"tidemark/internal/stream/bus"
 )
 
 // Settings is how a directory is followed, as [events.DirectoryConfigured] has it.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/harness/sitetest"
 )
 
 // Settings are followed live, and are known before anything is acquired after a restart.

@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/holder"
-	"tidemark/internal/soft"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/store/softlog"
 )
 
 const (
@@ -27,7 +27,7 @@ const (
 
 // softMasters are the logs that this node keeps as the soft master of directories, or kept and still delivers.
 type softMasters struct {
-	shared     *holder.Service
+	shared     *host.Service
 	configured *configured
 	timeouts   *Timeouts
 	limit      int64 // bytes of each
@@ -47,8 +47,8 @@ type softMaster struct {
 	settled chan struct{} // signalled when outcomes were stored
 
 	mu      sync.Mutex
-	open    *soft.Log // nil while it is not
-	err     error     // why it is not open, or not delivered
+	open    *softlog.Log // nil while it is not
+	err     error        // why it is not open, or not delivered
 	refused uint64
 }
 
@@ -65,7 +65,7 @@ func (s *softMasters) resume(ctx context.Context) {
 	if err != nil {
 		s.shared.Log.Error("the logs of soft masters cannot be listed, and are not delivered meanwhile", "error", err)
 		s.background.Go(func() {
-			if beat.Sleep(ctx, s.timeouts.ReopenBackoff) {
+			if wait.Sleep(ctx, s.timeouts.ReopenBackoff) {
 				s.resume(ctx)
 			}
 		})
@@ -107,10 +107,10 @@ func (s *softMasters) forget(id events.DirectoryID) bool {
 func (m *softMaster) run(ctx context.Context) {
 	shared := m.all.shared
 	for ctx.Err() == nil {
-		l, err := soft.Open(shared.FS, shared.Node.SoftDir(m.id), m.all.limit, m.log)
+		l, err := softlog.Open(shared.FS, shared.Node.SoftDir(m.id), m.all.limit, m.log)
 		if err != nil {
 			m.trouble(err)
-			beat.Sleep(ctx, m.all.timeouts.ReopenBackoff)
+			wait.Sleep(ctx, m.all.timeouts.ReopenBackoff)
 			continue
 		}
 		m.live(ctx, l)
@@ -121,13 +121,13 @@ func (m *softMaster) run(ctx context.Context) {
 	}
 }
 
-func (m *softMaster) live(ctx context.Context, l *soft.Log) {
+func (m *softMaster) live(ctx context.Context, l *softlog.Log) {
 	m.became(l)
 	delivering, stop := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() { m.deliver(delivering, l) })
 	m.retire(ctx, l)
-	beat.Sleep(ctx, softRetry) // for the last visit to end: the owner would go on listing a client that is away
+	wait.Sleep(ctx, softRetry) // for the last visit to end: the owner would go on listing a client that is away
 	stop()
 	running.Wait()
 	m.became(nil)
@@ -137,13 +137,13 @@ func (m *softMaster) live(ctx context.Context, l *soft.Log) {
 }
 
 // retire has the log give up what the copy shows, until ctx ends or the log is empty and not wanted.
-func (m *softMaster) retire(ctx context.Context, l *soft.Log) {
+func (m *softMaster) retire(ctx context.Context, l *softlog.Log) {
 	for ctx.Err() == nil {
 		changed := m.all.configured.changes()
 		if !m.all.wanted(m.id) {
 			l.EndSessions()
 			writes, _ := l.Undelivered()
-			if l.Retire(tail.Everything); writes == 0 {
+			if l.Retire(applier.Everything); writes == 0 {
 				return
 			}
 		} else if awaited, waits := l.Awaited(); waits {
@@ -173,7 +173,7 @@ func (m *softMaster) awaitApplied(ctx context.Context, position events.Position)
 	return 0
 }
 
-func (m *softMaster) became(l *soft.Log) {
+func (m *softMaster) became(l *softlog.Log) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.open, m.err = l, nil
@@ -189,7 +189,7 @@ func (m *softMaster) trouble(err error) {
 	m.err = err
 }
 
-func (m *softMaster) opened() (*soft.Log, error) {
+func (m *softMaster) opened() (*softlog.Log, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.open, m.err

@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/api"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 )
 
 // A removal asks for this report, and must not take a folder that cannot be read for an empty one.

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/soft"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/softlog"
 )
 
 // orphanRetry takes the place of softRetry for a directory that the site does not know any more.
@@ -18,11 +18,11 @@ const orphanRetry = time.Minute
 var errOrphan = errors.New("the site does not have their directory any more")
 
 // deliver hands the log's writes to whoever owns the directory, until ctx ends.
-func (m *softMaster) deliver(ctx context.Context, l *soft.Log) {
+func (m *softMaster) deliver(ctx context.Context, l *softlog.Log) {
 	node, id := m.all.shared.Node, fnv.New64a()
 	_, _ = id.Write([]byte(node.Name + " " + node.DataID)) // a hash takes everything
 	delay := retryFirst
-	courier := soft.Courier{
+	courier := softlog.Courier{
 		Log: l, Conn: m.all.shared.Bus.Conn(), Directory: m.id,
 		Request: api.AttachRequest{Client: events.ClientID(id.Sum64() | 1), Name: "soft master at " + node.Name, Incarnation: node.Incarnation},
 		Settled: func(refused bool) {
@@ -52,6 +52,6 @@ func (m *softMaster) deliver(ctx context.Context, l *soft.Log) {
 		if delay = min(2*delay, softRetry); !m.all.configured.clustered(m.id) {
 			delay = orphanRetry
 		}
-		beat.Sleep(ctx, jittered(delay))
+		wait.Sleep(ctx, jittered(delay))
 	}
 }

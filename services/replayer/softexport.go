@@ -6,30 +6,30 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/nbd"
-	"tidemark/internal/replica"
-	"tidemark/internal/soft"
-	"tidemark/internal/space"
+	"tidemark/internal/store"
+	"tidemark/internal/store/softlog"
 )
 
 // softLook is how often a waiting request checks whether the copy is served again.
 const softLook = 20 * time.Millisecond
 
 // export begins a session that writes into a directory's log.
-func (s *softMasters) export(ctx context.Context, id events.DirectoryID, info nbd.Info, image *replica.Image, r *replica.Replica) (nbd.Device, error) {
+func (s *softMasters) export(ctx context.Context, id events.DirectoryID, info nbd.Info, image *store.Image, r *store.Replica) (nbd.Device, error) {
 	for {
 		switch l, err := s.start(id).opened(); {
 		case l != nil:
 			info.ReadOnly = image.ReadOnly()
-			device, err := l.Export(info, image, softImage{s, id, image.ID(), l}, r.Applied().Position, replica.Table(r).Cleared(image.ID()))
-			if !errors.Is(err, soft.ErrLagging) || !beat.Sleep(ctx, softLook) {
+			device, err := l.Export(info, image, softImage{s, id, image.ID(), l}, r.Applied().Position, store.Table(r).Cleared(image.ID()))
+			if !errors.Is(err, softlog.ErrLagging) || !wait.Sleep(ctx, softLook) {
 				return device, err
 			}
 		case err != nil: // the copy alone would show less than was acknowledged
 			return nil, errors.Join(fault.New(fault.NotReady, "image %s is not served at its soft master: %v", info.Name, err), nbd.ErrWithheld)
-		case !beat.Sleep(ctx, softLook):
+		case !wait.Sleep(ctx, softLook):
 			return nil, fault.New(fault.NotReady, "the soft master's log of %s is being opened", info.Name)
 		}
 	}
@@ -40,14 +40,14 @@ type softImage struct {
 	all       *softMasters
 	directory events.DirectoryID
 	id        events.ImageID
-	log       *soft.Log
+	log       *softlog.Log
 }
 
-// Use implements [soft.Image].
-func (i softImage) Use(ctx context.Context, f func(soft.Base) error) error {
+// Use implements [softlog.Image].
+func (i softImage) Use(ctx context.Context, f func(softlog.Base) error) error {
 	for began := time.Now(); ; {
 		if !i.all.wanted(i.directory) {
-			return soft.ErrTakenBack
+			return softlog.ErrTakenBack
 		}
 		own, err := i.all.served(i.directory)
 		if err == nil {
@@ -55,13 +55,13 @@ func (i softImage) Use(ctx context.Context, f func(soft.Base) error) error {
 				return err
 			}
 		}
-		if time.Since(began) > i.all.timeouts.Reseat || !beat.Sleep(ctx, softLook) {
+		if time.Since(began) > i.all.timeouts.Reseat || !wait.Sleep(ctx, softLook) {
 			return err
 		}
 	}
 }
 
-func (i softImage) useIn(r *replica.Replica, f func(soft.Base) error) error {
+func (i softImage) useIn(r *store.Replica, f func(softlog.Base) error) error {
 	image, ok := r.Image(i.id)
 	if !ok {
 		return fault.New(fault.NotFound, "the image was removed")
@@ -82,12 +82,12 @@ func hasEnded(own *ownCopy) bool {
 	}
 }
 
-// Admits implements [soft.Image]. The log leaves the disk's reserve to the NATS server and the copies.
-func (i softImage) Admits(base soft.Base) error {
+// Admits implements [softlog.Image]. The log leaves the disk's reserve to the NATS server and the copies.
+func (i softImage) Admits(base softlog.Base) error {
 	if base.ReadOnly() {
 		return fault.New(fault.ReadOnly, "the image has the feature %s", events.FeatureReadOnly)
 	}
-	if err := i.all.shared.Bus.Room(space.Data); err != nil {
+	if err := i.all.shared.Bus.Room(diskspace.Data); err != nil {
 		return fault.New(fault.NoSpace, "%w", err)
 	}
 	return nil

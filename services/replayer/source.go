@@ -10,12 +10,12 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
-	"tidemark/internal/feed"
-	"tidemark/internal/holder"
-	"tidemark/internal/link"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/mirror/link"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 // tripsMax is how many of the link's present round trips a request may take beyond its timeout.
@@ -43,7 +43,7 @@ type source struct {
 	ended    context.Context //nolint:containedctx // ends when it is left, or the link ends
 	leave    func()          // may be called again
 
-	begin   holder.SyncBeginReply // its answer to the registration
+	begin   host.SyncBeginReply // its answer to the registration
 	journal *bus.Log
 	from    place     // where its journal goes on that was followed before; zero: not known
 	made    time.Time // when the journal was that is fed; zero: none is yet
@@ -88,7 +88,7 @@ func (s *source) owns() bool { return s.owner.Load() }
 func (s *source) register(ctx context.Context, committed events.Mark, copying bool) (err error) {
 	ctx, cancel := s.during(ctx, s.timeouts.Request)
 	defer cancel()
-	s.begin, err = askSource[holder.SyncBeginReply](ctx, s, api.SyncBegin,
+	s.begin, err = askSource[host.SyncBeginReply](ctx, s, api.SyncBegin,
 		api.SyncBeginRequest{Client: s.client, Site: s.clientSite, Mark: committed, Copying: copying})
 	if err != nil {
 		return err

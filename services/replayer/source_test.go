@@ -9,11 +9,11 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/feed"
-	"tidemark/internal/link"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/mirror/link"
+	"tidemark/internal/proto/api"
 )
 
 // sourceAt is the directory at a site that is reached over its own connection.

@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
-	"tidemark/internal/vfs"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 func (p *party) status() api.Status {
@@ -201,7 +201,7 @@ func TestRewindingIsInterrupted(t *testing.T) {
 	west.own(events.TagForced)
 	west.write("disk0", []byte("west"), 5<<20)
 	east.release()
-	r, err := replica.Open(vfs.OS(), east.at.Node.ReplicaDir(eastID))
+	r, err := store.Open(vfs.OS(), east.at.Node.ReplicaDir(eastID))
 	if err != nil {
 		t.Fatal(err)
 	}

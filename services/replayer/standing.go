@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/fault"
-	"tidemark/internal/feed"
-	"tidemark/internal/holder"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/store/applier"
 )
 
 // standing is what is told of a directory's copy: its state, lag, alarms and tallies. Those who do the work write it;
@@ -25,7 +25,7 @@ type standing struct {
 
 	mu       sync.Mutex
 	own      *ownCopy                  // nil while it is not open
-	left     tail.Marks                // how far the copy had come when it was closed
+	left     applier.Marks             // how far the copy had come when it was closed
 	closedAs *events.DirectoryMeasured // what it amounted to when it was closed for good; nil before
 	state    State
 	err      error
@@ -115,7 +115,7 @@ func (st *standing) copy() *ownCopy {
 }
 
 // marks returns how far this copy has come; zero before it was opened.
-func (st *standing) marks() tail.Marks {
+func (st *standing) marks() applier.Marks {
 	st.mu.Lock()
 	own, left := st.own, st.left
 	st.mu.Unlock()
@@ -220,7 +220,7 @@ func (st *standing) hearsTwice(twice bool) {
 		st.dir.NoteWith(self, events.Unique, "")
 		return
 	}
-	err := holder.Duplicated(self)
+	err := host.Duplicated(self)
 	st.dir.Log.Error("this copy follows under a name that another one has", "error", err)
 	st.dir.NoteWith(self, events.Duplicated, err.Error())
 }

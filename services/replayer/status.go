@@ -8,18 +8,18 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/holder"
-	"tidemark/internal/overview"
-	"tidemark/internal/space"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/stream/bus"
 )
 
 // journalState says how far this site's copy of the journal has come, and who follows it.
-func (st *standing) journalState() holder.Condition {
+func (st *standing) journalState() host.Condition {
 	st.mu.Lock()
 	own := st.own
-	now := holder.Condition{State: string(st.state), Cause: st.err}
+	now := host.Condition{State: string(st.state), Cause: st.err}
 	st.mu.Unlock()
 	if own != nil {
 		now.Head = own.Tail.Marks().Logged
@@ -69,7 +69,7 @@ func (st *standing) described() api.Status {
 		s.Error = st.err.Error()
 	}
 	st.describeHalt(&s)
-	if s.FullDisk = space.FullDisk(full); full != nil && s.Error == "" {
+	if s.FullDisk = diskspace.FullDisk(full); full != nil && s.Error == "" {
 		s.Error = cmp.Or(s.FullDisk, "the journal at this site is full: following waits until it can be trimmed")
 	}
 	h := st.hearing.snapshot()
@@ -80,7 +80,7 @@ func (st *standing) described() api.Status {
 		return s
 	}
 	own.Describe(&s)
-	s.Jobs = append(s.Jobs, holder.Jobs{Catalog: own.Catalog()}.Open()...)
+	s.Jobs = append(s.Jobs, host.Jobs{Catalog: own.Catalog()}.Open()...)
 	s.Tag = s.Applied.Position.Tag()
 	s.Unpromotable = !own.Replica.Complete() || st.dir.followsOwnSite()
 	applied, tag := s.Applied, own.Replica.Tag()
@@ -108,7 +108,7 @@ func (st *standing) described() api.Status {
 func (st *standing) describeTrouble(h *heard, s *api.Status) {
 	if s.Split = st.impasse.split; s.Split != nil && (s.State == string(Stopped) || s.State == string(Errored)) {
 		s.State = string(SplitBrain) // as long as nobody says otherwise
-		s.Error = holder.Summary(s.Split)
+		s.Error = host.Summary(s.Split)
 	}
 	if s.State == string(Replaying) && (!h.atAll() || h.untold()) && s.Lag.Unheard == 0 {
 		s.State = string(Stopped) // within a second it is known how far there is to go
@@ -120,7 +120,7 @@ func (st *standing) describeTrouble(h *heard, s *api.Status) {
 	switch {
 	case s.Error != "":
 	case st.twice.Load():
-		s.Error = holder.Duplicated(st.dir.Service.Clients.Self()).Error()
+		s.Error = host.Duplicated(st.dir.Service.Clients.Self()).Error()
 	case s.State == overview.Stalled:
 		s.Error = fmt.Sprintf("%d entries behind, and nothing is applied", s.Lag.Entries)
 	}

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
 )
 
 // impasse is what only an operator can help with, and what listeners know of it.
@@ -49,9 +49,9 @@ func (st *standing) classify(ctx context.Context, err error, wait time.Duration)
 // stuck reports whether an error says that only an operator can help, and with which state.
 func stuck(err error) (State, events.Lifecycle, bool) {
 	switch {
-	case errors.Is(err, tail.ErrDiverged), fault.CodeOf(err) == fault.SplitBrain:
+	case errors.Is(err, applier.ErrDiverged), fault.CodeOf(err) == fault.SplitBrain:
 		return SplitBrain, events.Diverged, true
-	case errors.Is(err, tail.ErrTrimmed), errors.Is(err, errOtherLife):
+	case errors.Is(err, applier.ErrTrimmed), errors.Is(err, errOtherLife):
 		return Disconnected, events.Disconnected, true
 	}
 	return "", "", false

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // firstSync fills an empty copy, or goes on filling one that was interrupted. A copy
@@ -57,7 +57,7 @@ func (f *following) fill(ctx context.Context, old *donor) (*meter, error) {
 		}
 	}
 	f.bookmark.hold = f.src.begin.Hold
-	old.trust(holder.HistoryOf(f.own.Replica))
+	old.trust(host.HistoryOf(f.own.Replica))
 	if old == nil {
 		f.dir.Note(events.SyncStarted, "from site "+f.src.site)
 	}
@@ -80,7 +80,7 @@ func (f *following) fill(ctx context.Context, old *donor) (*meter, error) {
 }
 
 // beginSync makes an empty copy one that waits for the objects of the source's layers.
-func (f *following) beginSync(ctx context.Context, start replica.SyncStart) error {
+func (f *following) beginSync(ctx context.Context, start store.SyncStart) error {
 	if f.reporter != nil { // a seated copy is registered at this very site
 		if err := f.reporter.reconnected(ctx); err != nil {
 			return err

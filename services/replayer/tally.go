@@ -3,7 +3,7 @@ package replayer
 import (
 	"errors"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // failsAfter is how many tries to follow must fail, one after the other, for a directory to

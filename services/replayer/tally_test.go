@@ -4,14 +4,14 @@ import (
 	"errors"
 	"testing"
 
-	"tidemark/internal/fault"
-	"tidemark/internal/tail"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/store/applier"
 )
 
 // A failure counts once, when it lasts, and its end as a recovery; what is waited for is none.
 func TestTally(t *testing.T) {
 	gone, busy := fault.New(fault.NotFound, "there is no directory vms/db"), fault.New(fault.Busy, "it is being opened")
-	diverged := tail.ErrDiverged
+	diverged := applier.ErrDiverged
 	type step struct {
 		err                  error // nil: it is followed
 		times                int

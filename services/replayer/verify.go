@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // mismatchesListed bounds the mismatches that a comparison lists; all are counted.
@@ -82,7 +82,7 @@ func (vr *verifier) verify(ctx context.Context, own *ownCopy, r api.VerifyReques
 // An object's version says which entry changed it last, so two copies of an object in the
 // same version must hold the same, wherever their replicas stand. The source says how an
 // object is now, and in which version; this copy, which is behind, waits until it has the
-// object in exactly that version, and compares then ([replica.Witnesses.DigestAt]). If it
+// object in exactly that version, and compares then ([store.Witnesses.DigestAt]). If it
 // turns out to be ahead, because the source's answer took its time, it asks again, and
 // after a few times holds its own replay for as long as it asks. So each comparison ends.
 // What is not data is compared in the same way, at the end of one message.
@@ -95,7 +95,7 @@ type verification struct {
 	own      *ownCopy
 	repair   bool
 	tell     func(api.Progress)
-	images   map[events.ImageID]replica.ImageRecord
+	images   map[events.ImageID]store.ImageRecord
 	meter    *meter     // of the job
 	pacing   sync.Mutex // is held by who waits for the limit
 
@@ -133,13 +133,13 @@ func (v *verification) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var views []replica.View
+	var views []store.View
 	for _, s := range outline.Snapshots {
-		views = append(views, replica.View{Image: s.Image, Snapshot: s.ID})
+		views = append(views, store.View{Image: s.Image, Snapshot: s.ID})
 	}
-	v.images = make(map[events.ImageID]replica.ImageRecord, len(outline.Images))
+	v.images = make(map[events.ImageID]store.ImageRecord, len(outline.Images))
 	for _, img := range outline.Images {
-		views = append(views, replica.View{Image: img.ID})
+		views = append(views, store.View{Image: img.ID})
 		v.images[img.ID] = img
 	}
 	v.found.Position, v.found.Images, v.found.Snapshots = outline.Mark.Position, len(outline.Images), len(outline.Snapshots)
@@ -169,7 +169,7 @@ func (v *verification) run(ctx context.Context) error {
 }
 
 // count returns how many objects this copy has, and how many bytes they stand for.
-func (v *verification) count(ctx context.Context, views []replica.View) (objects, bytes uint64, err error) {
+func (v *verification) count(ctx context.Context, views []store.View) (objects, bytes uint64, err error) {
 	for _, view := range views {
 		for index := uint64(0); ctx.Err() == nil; index++ {
 			var ok bool
@@ -185,15 +185,15 @@ func (v *verification) count(ctx context.Context, views []replica.View) (objects
 }
 
 // outline compares what is not data, and returns what both sides have.
-func (v *verification) outline(ctx context.Context) (replica.Outline, error) {
+func (v *verification) outline(ctx context.Context) (store.Outline, error) {
 	for try := 0; ; try++ {
-		var theirs replica.Outline
+		var theirs store.Outline
 		release, err := v.ahead(ctx, try, func(ctx context.Context, src *source) (at events.Position, err error) {
 			theirs, err = src.outline(ctx, v.site())
 			return theirs.Mark.Position, err
 		})
 		if err != nil {
-			return replica.Outline{}, err
+			return store.Outline{}, err
 		}
 		w, passed := v.own.Replica.Witnesses().OutlineAt(theirs.Mark.Position)
 		release()
@@ -203,7 +203,7 @@ func (v *verification) outline(ctx context.Context) (replica.Outline, error) {
 		reached, err := v.await(ctx, w.Done(), theirs.Mark.Position)
 		switch {
 		case err != nil:
-			return replica.Outline{}, err
+			return store.Outline{}, err
 		case reached:
 			v.outlineDiffers(w.Outline.Differences(&theirs))
 			return common(w.Outline, theirs), nil
@@ -211,7 +211,7 @@ func (v *verification) outline(ctx context.Context) (replica.Outline, error) {
 	}
 }
 
-func (v *verification) outlineDiffers(differences []replica.Difference) {
+func (v *verification) outlineDiffers(differences []store.Difference) {
 	for _, d := range differences {
 		v.add(api.Mismatch{Image: d.Image, Snapshot: d.Snapshot, Detail: d.What + "; " + needsResync})
 	}
@@ -221,13 +221,13 @@ func (v *verification) outlineDiffers(differences []replica.Difference) {
 const needsResync = "this cannot be repaired here: see `tidemark mirror resync`"
 
 // common returns the images and snapshots of the first outline that the other has too.
-func common(ours, theirs replica.Outline) replica.Outline {
-	ours.Images = slices.DeleteFunc(ours.Images, func(r replica.ImageRecord) bool {
-		return !slices.ContainsFunc(theirs.Images, func(o replica.ImageRecord) bool { return o.ID == r.ID && o.ObjectSize == r.ObjectSize })
+func common(ours, theirs store.Outline) store.Outline {
+	ours.Images = slices.DeleteFunc(ours.Images, func(r store.ImageRecord) bool {
+		return !slices.ContainsFunc(theirs.Images, func(o store.ImageRecord) bool { return o.ID == r.ID && o.ObjectSize == r.ObjectSize })
 	})
-	ours.Snapshots = slices.DeleteFunc(ours.Snapshots, func(r replica.SnapshotRecord) bool {
-		there := slices.ContainsFunc(theirs.Snapshots, func(o replica.SnapshotRecord) bool { return o.ID == r.ID })
-		return !there || !slices.ContainsFunc(ours.Images, func(o replica.ImageRecord) bool { return o.ID == r.Image })
+	ours.Snapshots = slices.DeleteFunc(ours.Snapshots, func(r store.SnapshotRecord) bool {
+		there := slices.ContainsFunc(theirs.Snapshots, func(o store.SnapshotRecord) bool { return o.ID == r.ID })
+		return !there || !slices.ContainsFunc(ours.Images, func(o store.ImageRecord) bool { return o.ID == r.Image })
 	})
 	return ours
 }

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // verify compares a follower's copy with its source; tell may be nil.
@@ -412,8 +412,8 @@ func TestVerifyOverALinkThatFails(t *testing.T) {
 // A source that describes more blocks than an object has is no reason to repair anything, nor
 // to fail altogether.
 func TestRepairOfBlocksThatAreNone(t *testing.T) {
-	m := meeting{met: true, mine: replica.ObjectDigest{Blocks: make([]replica.Digest, 1)}}
-	m.theirs.Blocks = make([]replica.Digest, 200)
+	m := meeting{met: true, mine: store.ObjectDigest{Blocks: make([]store.Digest, 1)}}
+	m.theirs.Blocks = make([]store.Digest, 200)
 	if err := (&comparison{}).overwrite(t.Context(), 0, m); fault.CodeOf(err) != fault.Corrupt {
 		t.Errorf("repaired by a source that cannot be: %v", err)
 	}

@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // verifyAtOnce is how many objects are compared at a time: most of the time of one that is
@@ -21,8 +21,8 @@ const verifyAtOnce = 8
 // comparison is that of one image, or of one snapshot.
 type comparison struct {
 	*verification
-	view     replica.View
-	image    replica.ImageRecord
+	view     store.View
+	image    store.ImageRecord
 	snapshot string // its name
 }
 
@@ -32,7 +32,7 @@ func (c *comparison) run(ctx context.Context) error {
 	for from := uint64(0); ; {
 		page, err := c.objects(ctx, c.view, from)
 		if err == nil {
-			samples := make(map[uint64]replica.ObjectDigest, len(page.Objects))
+			samples := make(map[uint64]store.ObjectDigest, len(page.Objects))
 			for _, o := range page.Objects {
 				samples[o.Index] = o.ObjectDigest
 			}
@@ -60,11 +60,11 @@ func (c *comparison) unknown(why string) {
 
 // removed reports whether an error says that what it is about is not there any more.
 func removed(err error) bool {
-	return errors.Is(err, replica.ErrNotFound) || fault.CodeOf(err) == fault.NotFound
+	return errors.Is(err, store.ErrNotFound) || fault.CodeOf(err) == fault.NotFound
 }
 
 // page compares the objects from one index to another; to is zero for the end.
-func (c *comparison) page(ctx context.Context, from, to uint64, theirs map[uint64]replica.ObjectDigest) error {
+func (c *comparison) page(ctx context.Context, from, to uint64, theirs map[uint64]store.ObjectDigest) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.SetLimit(verifyAtOnce)
 	for index, sample := range theirs {
@@ -83,7 +83,7 @@ func (c *comparison) page(ctx context.Context, from, to uint64, theirs map[uint6
 }
 
 // object compares an object. sample is what the source said of it, nil if it said nothing.
-func (c *comparison) object(ctx context.Context, index uint64, sample *replica.ObjectDigest) error {
+func (c *comparison) object(ctx context.Context, index uint64, sample *store.ObjectDigest) error {
 	bytes := bytesInObject(c.image.ObjectSize, c.size(), index)
 	if err := c.pace(ctx, bytes); err != nil {
 		return err
@@ -114,19 +114,19 @@ func (c *comparison) size() uint64 {
 
 // meeting is an object as both sides had it in the same version.
 type meeting struct {
-	mine, theirs replica.ObjectDigest
+	mine, theirs store.ObjectDigest
 	met          bool // false: this copy went past the source's version and never had it
 }
 
 func (m meeting) equal() bool { return m.met && m.mine.Content == m.theirs.Content }
 
 // meet finds a version of an object that both sides had.
-func (c *comparison) meet(ctx context.Context, index uint64, sample *replica.ObjectDigest) (m meeting, err error) {
+func (c *comparison) meet(ctx context.Context, index uint64, sample *store.ObjectDigest) (m meeting, err error) {
 	for try := 0; ; try++ {
 		release := func() {}
 		if sample == nil {
 			release, err = c.ahead(ctx, try, func(ctx context.Context, src *source) (at events.Position, err error) {
-				m.theirs, err = askVerify[replica.ObjectDigest](ctx, src, api.VerifyObject, c.request(index))
+				m.theirs, err = askVerify[store.ObjectDigest](ctx, src, api.VerifyObject, c.request(index))
 				return m.theirs.AtLeast, err
 			})
 			if err != nil {

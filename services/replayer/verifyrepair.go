@@ -7,9 +7,9 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/fault"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // repairTries bounds the repairs of one object: what is written to it meanwhile may be
@@ -45,9 +45,9 @@ func (c *comparison) differs(ctx context.Context, index uint64) error {
 		c.dir.Log.Warn("an object differed from the source's until it was written again", "image", c.image.Name, "object", index)
 		return nil
 	}
-	out.Offset = base + blocks[0]*replica.BlockSize
-	out.Length = (blocks[len(blocks)-1] - blocks[0] + 1) * replica.BlockSize
-	out.Blocks, out.Bytes = uint64(len(blocks)), uint64(len(blocks))*replica.BlockSize
+	out.Offset = base + blocks[0]*store.BlockSize
+	out.Length = (blocks[len(blocks)-1] - blocks[0] + 1) * store.BlockSize
+	out.Blocks, out.Bytes = uint64(len(blocks)), uint64(len(blocks))*store.BlockSize
 	if m.mine.Failure != nil {
 		out.Detail = m.mine.Failure.Error()
 	}
@@ -66,7 +66,7 @@ func (c *comparison) differs(ctx context.Context, index uint64) error {
 func (c *comparison) mend(ctx context.Context, index uint64, m meeting) (why string, err error) {
 	for range repairTries {
 		err := c.overwrite(ctx, index, m)
-		if errors.Is(err, replica.ErrNotRepairable) {
+		if errors.Is(err, store.ErrNotRepairable) {
 			return fmt.Sprintf("%v; %s", err, needsResync), nil
 		}
 		if err != nil {
@@ -94,7 +94,7 @@ func (c *comparison) overwrite(ctx context.Context, index uint64, m meeting) err
 		blocks[b/64] |= 1 << (b % 64)
 	}
 	for try := 0; ; try++ {
-		var content replica.ObjectCopy
+		var content store.ObjectCopy
 		release, err := c.ahead(ctx, try, func(ctx context.Context, src *source) (at events.Position, err error) {
 			content, err = src.content(ctx, api.VerifyContentRequest{VerifyObjectRequest: c.request(index), Blocks: blocks})
 			return content.AtLeast, err
@@ -111,7 +111,7 @@ func (c *comparison) overwrite(ctx context.Context, index uint64, m meeting) err
 
 // overwriteAt waits for this copy to have the object as the source had it; done is false when
 // it was ahead of that.
-func (c *comparison) overwriteAt(ctx context.Context, index uint64, content replica.ObjectCopy, release func()) (done bool, err error) {
+func (c *comparison) overwriteAt(ctx context.Context, index uint64, content store.ObjectCopy, release func()) (done bool, err error) {
 	defer release()
 	if c.view.Snapshot != 0 {
 		return true, c.own.Replica.RepairSnapshot(c.view, index, content)
@@ -129,14 +129,14 @@ func (c *comparison) overwriteAt(ctx context.Context, index uint64, content repl
 	case done:
 		return true, w.Err()
 	case w.Since <= content.AtLeast:
-		return true, fmt.Errorf("version %v never came: %w", content.Version, replica.ErrNotRepairable)
+		return true, fmt.Errorf("version %v never came: %w", content.Version, store.ErrNotRepairable)
 	}
 	return false, nil
 }
 
 // content asks for blocks of an object.
-func (s *source) content(ctx context.Context, r api.VerifyContentRequest) (replica.ObjectCopy, error) {
-	content, err := s.fetch(ctx, api.VerifyContent, r, objectID{}, replica.ObjectSizeMax, func(int) {})
+func (s *source) content(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
+	content, err := s.fetch(ctx, api.VerifyContent, r, objectID{}, store.ObjectSizeMax, func(int) {})
 	if err == nil && !slices.Equal(content.Blocks, r.Blocks) {
 		err = fault.New(fault.Corrupt, "site %s sent other blocks of object %d than it was asked for", s.site, r.Index)
 	}

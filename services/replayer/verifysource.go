@@ -7,11 +7,11 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
-	"tidemark/internal/holder"
-	"tidemark/internal/replica"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 const (
@@ -65,7 +65,7 @@ func (v *verification) held(ctx context.Context, ask question) (release func(), 
 }
 
 func pauseOrEnd(ctx context.Context, d time.Duration) error {
-	beat.Sleep(ctx, d)
+	wait.Sleep(ctx, d)
 	return ctx.Err()
 }
 
@@ -88,7 +88,7 @@ func (v *verification) ask(ctx context.Context, ask question) (at events.Positio
 		case time.Since(started) > v.dir.timeouts.Verify:
 			return 0, fault.New(fault.Timeout, "the source did not answer for %s: %w", v.dir.timeouts.Verify, err)
 		}
-		beat.Sleep(ctx, 10*verifyRetry)
+		wait.Sleep(ctx, 10*verifyRetry)
 	}
 }
 
@@ -139,11 +139,11 @@ func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo eve
 }
 
 // outline asks for everything that the source has besides data.
-func (s *source) outline(ctx context.Context, site string) (replica.Outline, error) {
-	var outline replica.Outline
+func (s *source) outline(ctx context.Context, site string) (store.Outline, error) {
+	var outline store.Outline
 	copied, err := s.fetch(ctx, api.VerifyOutline, api.VerifyOutlineRequest{Site: site}, objectID{}, startBytesMax, func(int) {})
 	if err == nil {
-		outline, err = replica.DecodeOutline(copied.Data)
+		outline, err = store.DecodeOutline(copied.Data)
 	}
 	if err != nil {
 		return outline, fmt.Errorf("ask what site %s has: %w", s.site, err)
@@ -159,9 +159,9 @@ func askVerify[Reply any](ctx context.Context, s *source, kind string, request a
 }
 
 // objects asks for the digests of an image's or snapshot's objects from an index on.
-func (v *verification) objects(ctx context.Context, view replica.View, from uint64) (page holder.VerifyObjectsReply, err error) {
+func (v *verification) objects(ctx context.Context, view store.View, from uint64) (page host.VerifyObjectsReply, err error) {
 	_, err = v.ask(ctx, func(ctx context.Context, src *source) (at events.Position, err error) {
-		page, err = askVerify[holder.VerifyObjectsReply](ctx, src, api.VerifyObjects,
+		page, err = askVerify[host.VerifyObjectsReply](ctx, src, api.VerifyObjects,
 			api.VerifyObjectsRequest{Site: v.site(), Image: view.Image, Snapshot: view.Snapshot, From: from})
 		return 0, err
 	})

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sync"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/nbd"
 )
 

@@ -9,7 +9,7 @@ import (
 	"path"
 	"time"
 
-	"tidemark/internal/bus"
+	"tidemark/internal/stream/bus"
 )
 
 const (

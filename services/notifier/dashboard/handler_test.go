@@ -19,8 +19,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"tidemark/events"
-	"tidemark/internal/site"
-	"tidemark/internal/sitetest"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/harness/sitetest"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write the golden files anew")

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/advice"
-	"tidemark/internal/overview"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 const (
@@ -258,7 +258,7 @@ func (s *State) concerns(now time.Time) []Concern {
 			return
 		}
 		told[w] = true
-		all = append(all, ranked{w.Rank, Concern{levelOf(w.Rank), w.What, w.Message, choices(advice.SaidTo(s.last.URL, w.Do)), moment(since, now)}})
+		all = append(all, ranked{w.Rank, Concern{levelOf(w.Rank), w.What, w.Message, choices(hints.SaidTo(s.last.URL, w.Do)), moment(since, now)}})
 	}
 	if len(s.last.Map.Site.Instances) == 0 {
 		add(overview.Worry{Rank: overview.Grave, Attention: overview.Attention{

@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 // letterKey names a letter: a note for a webhook.
@@ -55,7 +55,7 @@ func (l *letters) follow(ctx context.Context, b *bus.Bus, log *slog.Logger, m *m
 			return
 		}
 		log.Warn("dead letters are read again", "error", err)
-		if !beat.Sleep(ctx, pause) {
+		if !wait.Sleep(ctx, pause) {
 			return
 		}
 	}

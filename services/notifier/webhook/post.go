@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"time"
 
-	"tidemark/internal/redact"
+	"tidemark/internal/base/redact"
 )
 
 const (

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/beat"
-	"tidemark/internal/bus"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
 )
 
 const (
@@ -50,7 +50,7 @@ func (w *worker) run(ctx context.Context) {
 			return
 		}
 		w.log.Warn("notes for a webhook are read again", "webhook", w.endpoint, "stream", w.stream, "error", err)
-		if !beat.Sleep(ctx, pause) {
+		if !wait.Sleep(ctx, pause) {
 			return
 		}
 	}
@@ -166,7 +166,7 @@ func (w *worker) answer(ctx context.Context, d *bus.Delivery, l letter, o Outcom
 	case Again:
 	}
 	w.log.Debug("a webhook is tried again", "webhook", w.endpoint, "sequence", l.sequence, "tries", d.Tries, "outcome", o.String(), "wait", delay)
-	w.keeping(ctx, d, func() { beat.Sleep(ctx, delay) })
+	w.keeping(ctx, d, func() { wait.Sleep(ctx, delay) })
 	return d.Again(0)
 }
 

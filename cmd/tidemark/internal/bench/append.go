@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/api"
-	"tidemark/internal/bus"
-	"tidemark/internal/natsd"
 	"tidemark/internal/nbd"
-	"tidemark/internal/tail"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
 )
 
 // rawEntries is how many blocks the raw baseline packs into one message.
@@ -93,7 +93,7 @@ func newRaw(ctx context.Context, o Options, safe bool) (func(context.Context) (f
 
 // syncOften syncs a log as a tail does whose clients never flush, until ctx ends.
 func syncOften(ctx context.Context, log *bus.Log) error {
-	tick := time.NewTicker(tail.SyncAgeMax)
+	tick := time.NewTicker(applier.SyncAgeMax)
 	defer tick.Stop()
 	for {
 		select {

@@ -17,10 +17,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/bus"
-	"tidemark/internal/natsd"
+	"tidemark/internal/cluster/site"
 	"tidemark/internal/nbd"
-	"tidemark/internal/site"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
 	"tidemark/services/journal"
 )
 

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"tidemark/internal/nbd"
-	"tidemark/internal/nbdclient"
+	"tidemark/internal/nbd/nbdclient"
 )
 
 // Write measures writes through NBD over a unix socket: how many a second with Depth in

@@ -18,8 +18,8 @@ import (
 	"syscall"
 	"time"
 
-	"tidemark/internal/beat"
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 )
 
 const (
@@ -154,7 +154,7 @@ func awaitRest(ctx context.Context, pid int) time.Duration {
 	used := processorTime(pid)
 	for range restLooks {
 		before := used
-		slept := beat.Sleep(ctx, restTime)
+		slept := wait.Sleep(ctx, restTime)
 		if used = processorTime(pid); !slept || used-before <= tick {
 			break
 		}

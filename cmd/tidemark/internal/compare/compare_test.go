@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 func TestEveryServerTakesEveryPlace(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // The sizes of requests, in bytes. An image is a multiple of LargeBlock.

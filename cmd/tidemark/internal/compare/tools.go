@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"tidemark/internal/fault"
+	"tidemark/internal/base/fault"
 )
 
 // Fio is the installed fio.

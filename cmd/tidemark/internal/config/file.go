@@ -13,7 +13,7 @@ import (
 	"github.com/pelletier/go-toml/v2/unstable"
 	"go.yaml.in/yaml/v3"
 
-	"tidemark/internal/textfile"
+	"tidemark/internal/base/textfile"
 )
 
 const (

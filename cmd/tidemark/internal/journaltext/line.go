@@ -10,7 +10,7 @@ import (
 	"strconv"
 
 	"tidemark/events"
-	"tidemark/internal/textfile"
+	"tidemark/internal/base/textfile"
 )
 
 // LineBytesMax bounds a line of an export: an entry of full size in base64, or a

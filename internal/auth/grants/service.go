@@ -1,0 +1,163 @@
+package grants
+
+import (
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+// Names of users.
+const (
+	Journal  = events.ServiceJournal
+	Replayer = events.ServiceReplayer
+	Policy   = "policy"
+	Notifier = "notifier"
+	Node     = "node"
+)
+
+// Services names the services that have a user each.
+func Services() []string { return []string{Journal, Replayer, Policy, Notifier} }
+
+// Service is what one service of a site does; nothing for a service that there is not.
+// [Node] is all of them.
+func Service(site, service string) Grant {
+	switch service {
+	case Journal:
+		return Join(service, process(), holder(site, service), cloning())
+	case Replayer:
+		return Join(service, process(), holder(site, service), copying())
+	case Policy:
+		return Join(service, process(), policy())
+	case Notifier:
+		return Join(service, process(), notifier())
+	case Node:
+		var all []Grant
+		for _, s := range Services() {
+			all = append(all, Service(site, s))
+		}
+		return Join(service, all...)
+	}
+	return Grant{Name: service}
+}
+
+// process is what every process of a site does: it makes sure that the site's streams are
+// there, which alters none, learns who the site is or founds it, and has the log synced.
+func process() Grant {
+	return Grant{
+		Publish: slices.Concat(
+			each(func(s string) []string { return []string{jsAPI + "STREAM.CREATE." + s, jsAPI + "STREAM.INFO." + s} }, siteStreams()...),
+			read(events.StreamPools),
+			[]string{
+				(&events.SiteNumbered{}).Subject(),
+				api.LogSync, api.LogInfo, api.Dashboard,
+				jsAPI + "INFO", // how much may be stored
+				inboxes + ".>",
+			},
+		),
+		Subscribe: append(elections(), api.Certificates),
+	}
+}
+
+// holder is what a service does that holds directories.
+func holder(site, service string) Grant {
+	closed := []string{events.StreamNotifications, events.StreamDeliveries}
+	return Grant{
+		Publish: slices.Concat(
+			read(anyStream), change(anyStream),
+			[]string{
+				events.JournalsSubject(site),
+				events.PositionsSubject,
+				events.HeadsSubject,
+				events.LifecyclesSubject,
+				events.HeartbeatSubjects(service),
+				events.RollCallSubject,
+				api.DirectoryList, api.PaceSubjects,
+				api.HolderSubject("*", api.DirectoryStatus), api.HolderSubject("*", api.HistoryRead),
+				api.HolderSubject("*", api.TrashInfo), api.HolderSubject("*", api.TrashRead),
+			},
+		),
+		// Who holds a directory fences nobody.
+		DenyPublish: slices.Concat(each(alter, siteStreams()...), each(readOnly, closed...),
+			// The newest note of a turn says whether it was told; nobody here follows them.
+			follow(events.StreamLifecycle),
+			[]string{events.FenceSubject("*")}),
+		Subscribe: []string{
+			events.HeartbeatSubjects("*"), // a node that starts listens for its twin
+			events.RollCallSubject,
+			events.ControlSubjects(service),
+			api.HolderSubjects, api.ReportSubjects(service),
+			api.PaceSubjects,
+		},
+	}
+}
+
+// cloning is what the journal service asks that opens the clone of a directory for the first time.
+func cloning() Grant { return Grant{Publish: []string{api.HolderSubject("*", api.PastClone)}} }
+
+// copying is what a replayer asks and hears that follows a pool of its own site, or keeps a copy beside the owner.
+func copying() Grant {
+	g := Grant{Publish: []string{api.SharedResolves}, Subscribe: []string{events.HeadsSubject}}
+	g.Publish = append(g.Publish, api.HolderSubject("*", api.ClientAttach), api.HolderSubject("*", api.ClientPipe+"*")) // a soft master
+	for _, request := range copyRequests() {
+		g.Publish = append(g.Publish, api.HolderSubject("*", request))
+	}
+	return g
+}
+
+// readOnly is what [read] grants beyond a look at how the stream stands, which everybody needs
+// who makes sure that it is there.
+func readOnly(stream string) []string {
+	return slices.DeleteFunc(read(stream), func(s string) bool { return s == jsAPI+"STREAM.INFO."+stream })
+}
+
+func policy() Grant {
+	return Grant{
+		Publish: slices.Concat(
+			each(read, events.StreamPools, events.StreamDirectories, events.StreamInstances, events.StreamNotifications, events.StreamPositions),
+			look(events.StreamLifecycle),
+			[]string{
+				events.PoolsSubject, events.DirectoriesSubject, events.NotifySubject, events.LifecyclesSubject,
+				api.HolderSubject("*", api.DirectoryStatus), api.ReportSubjects(events.ServiceReplayer),
+				api.HolderSubject("*", api.ImageList), api.HolderSubject("*", api.SessionList),
+				// A pool that follows another of the site asks here what it would ask a peer.
+				api.SharedResolves, api.SharedLists, api.HolderSubject("*", api.HistoryRead), api.PaceSubjects,
+				events.FenceSubject("*"),
+			},
+		),
+		Subscribe: append(api.PolicySubjects(), api.PaceSubjects),
+	}
+}
+
+func notifier() Grant {
+	return Grant{
+		Publish: slices.Concat(
+			each(read, siteStreams()...),
+			reports(),
+			[]string{
+				events.InstancesSubject, events.AckSubject, events.LifecyclesSubject, events.DeliveriesSubject,
+				events.ControlSubjects("*"), events.LeasesSubject,
+				events.RollCallSubject,
+				api.PaceSubjects,
+			},
+		),
+		Subscribe: append(api.NotifierSubjects(), events.HeartbeatSubjects("*"), api.Dashboard, api.PaceSubjects),
+	}
+}
+
+// reports are the requests that change nothing.
+func reports() []string {
+	all := []string{
+		api.SiteInfo, api.PoolList, api.PeerList, api.PeerContacts, api.DirectoryList, api.DirectoryResolve, api.DirectorySummary,
+		api.ServerList, api.MirrorPeers, api.MirrorAvailable, api.ReportSubjectsAll, api.Certificates, api.GuestsCompare, api.WebhookList, api.WebhookDead,
+		api.ClusterStatus, api.LogDamaged,
+	}
+	for _, request := range []string{
+		api.DirectoryStatus, api.ImageList, api.ImageInfo, api.MetadataList, api.SnapList, api.TrashList, api.ClientList,
+		api.JournalInfo, api.JournalStatus, api.JournalTags,
+		api.JobList, api.JobInfo, api.JobWait, api.PastInfo, api.PastFind, api.PastAround,
+	} {
+		all = append(all, api.HolderSubject("*", request))
+	}
+	return all
+}

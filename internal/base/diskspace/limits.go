@@ -1,0 +1,96 @@
+package diskspace
+
+import "fmt"
+
+// Unit says what a [Limit] counts.
+type Unit string
+
+// The units of limits.
+const (
+	Bytes  Unit = "bytes"
+	Inodes Unit = "inodes"
+	// FileSize is the size that one file may have: Free is the limit, and Total the size that is needed.
+	FileSize Unit = "file_size"
+)
+
+// Limit is one thing that can run out on a disk. Its JSON tells other processes about the disk of a NATS server.
+type Limit struct {
+	Unit Unit `json:"unit"`
+	// Quota names whose limit it is, as "user 998". It is empty for the file system's own.
+	Quota string `json:"quota,omitempty"`
+	Free  uint64 `json:"free"`
+	Total uint64 `json:"total"`
+}
+
+const (
+	// A new directory takes about 20 inodes, and a snapshot two for each image.
+	inodeReserveMin = 256
+	inodeReserveMax = 4096
+	// inodeBytes is how much history one inode holds: a block file of a journal.
+	inodeBytes = 8 << 20
+	// FileSizeMin is the smallest file size limit that the block files of journals and front logs fit under.
+	FileSizeMin = 16 << 20
+)
+
+// InodeReserve returns the reserve of a disk with so many inodes: a twentieth, within bounds.
+func InodeReserve(total uint64) uint64 {
+	return min(max(total/diskPart, inodeReserveMin), inodeReserveMax, total/diskPartMost)
+}
+
+// load is what a process has added to its disks since it looked at them, in bytes.
+type load struct{ written, underway uint64 }
+
+func (l Limit) store(since load) Store {
+	if l.Unit == Inodes {
+		return Store{Free: l.Free, Reserve: InodeReserve(l.Total)}
+	}
+	return Store{Free: l.Free - min(l.Free, since.written), Reserve: DiskReserve(l.Total), Underway: since.underway}
+}
+
+// admits reports whether the limit leaves room for a use. A unit of a later release limits nothing.
+func (l Limit) admits(u Use, since load) bool {
+	switch l.Unit {
+	case Bytes, Inodes:
+		return l.store(since).Admits(u)
+	case FileSize: // only an image's file is too large if the journals fit, so a directory can still open
+		return l.Free >= l.Total || u >= Placed && l.Free >= FileSizeMin
+	}
+	return true
+}
+
+// spare returns how many bytes a use could still take; ok is false if the limit sets no number.
+func (l Limit) spare(u Use, since load) (bytes uint64, ok bool) {
+	s := l.store(since)
+	switch {
+	case l.Total == 0: // its size is not known
+		return 0, false
+	case !l.admits(u, since):
+		return 0, true
+	case l.Unit == Bytes:
+		return s.left(u) - u.keeps(s.Reserve), true
+	case l.Unit == Inodes && u == History:
+		return min(s.Free-u.keeps(s.Reserve), 1<<38) * inodeBytes, true
+	}
+	return 0, false
+}
+
+// refusal describes a limit that does not admit a use at a place.
+func (l Limit) refusal(where string, u Use, since load) *FullError {
+	if l.Quota != "" {
+		where = "the quota of " + l.Quota + " on " + where
+	}
+	s := l.store(since)
+	kept := u.keeps(s.Reserve)
+	switch l.Unit {
+	case Inodes:
+		return &FullError{
+			Where: where, Says: fmt.Sprintf("is full: %d inodes are free, and %d are kept free", s.Free, kept),
+			Kept: (kept - s.Free) * inodeBytes,
+		}
+	case FileSize:
+		return &FullError{Where: where, Says: fmt.Sprintf(
+			"cannot be written: the file size limit of the process is %d bytes, and files there need %d; raise it with prlimit --fsize", l.Free, l.Total)}
+	case Bytes:
+	}
+	return &FullError{Where: where, Free: s.Free, Underway: s.Free - s.left(u), Kept: kept}
+}

@@ -1,0 +1,187 @@
+package diskspace
+
+import (
+	"bytes"
+	"errors"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"strconv"
+	"syscall"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// Free returns the free and the total bytes of the disk that a folder lies on. A project quota counts, because
+// ext4 and XFS report it as the size of the disk.
+func Free(folder string) (free, total uint64, err error) {
+	_, stat, err := statNearest(folder)
+	return stat.Bavail * uint64(stat.Bsize), stat.Blocks * uint64(stat.Bsize), err
+}
+
+// statNearest describes the file system of a folder, or of the nearest one above it that exists.
+func statNearest(folder string) (found string, stat syscall.Statfs_t, err error) {
+	for {
+		err = syscall.Statfs(folder, &stat)
+		above := filepath.Dir(folder)
+		if !errors.Is(err, os.ErrNotExist) || above == folder {
+			return folder, stat, err
+		}
+		folder = above
+	}
+}
+
+// measureAge is how often a folder is searched again for its largest file, while that is beyond the file size limit.
+const measureAge = 5 * time.Second
+
+// folderLimits asks the operating system what limits writing in a folder. It is used by one goroutine at a time.
+type folderLimits struct {
+	folder string
+	quotas bool // they may be asked for
+	images bool // its files may have any size
+
+	// largest is the size of the largest file, as measured at a time and under a file size limit.
+	largest, under uint64
+	measured       time.Time
+}
+
+func newFolderLimits(folder string, images bool) *folderLimits {
+	return &folderLimits{folder: folder, quotas: mayAskQuotas(), images: images}
+}
+
+func (f *folderLimits) look() ([]Limit, error) {
+	folder, stat, err := statNearest(f.folder)
+	if err != nil {
+		return nil, err
+	}
+	limits := []Limit{{Unit: Bytes, Free: stat.Bavail * uint64(stat.Bsize), Total: stat.Blocks * uint64(stat.Bsize)}}
+	// btrfs counts no inodes, and some network file systems report that none is free whatever they have.
+	if stat.Files > 0 && stat.Ffree <= stat.Files && (stat.Ffree > 0 || !takesFile(folder)) {
+		limits = append(limits, Limit{Unit: Inodes, Free: stat.Ffree, Total: stat.Files})
+	}
+	if f.quotas {
+		limits = append(limits, quotasOf(folder)...)
+	}
+	if size := fileSizeLimit(); size != noLimit {
+		limits = append(limits, Limit{Unit: FileSize, Free: size, Total: max(FileSizeMin, f.largestFile(size))})
+	}
+	return limits, nil
+}
+
+const noLimit = math.MaxInt64
+
+// fileSizeLimit returns how large this process may make a file.
+func fileSizeLimit() uint64 {
+	var size unix.Rlimit
+	if unix.Getrlimit(unix.RLIMIT_FSIZE, &size) != nil {
+		return noLimit
+	}
+	return min(size.Cur, noLimit)
+}
+
+func noInodeFree(folder string) bool {
+	_, stat, err := statNearest(folder)
+	return err == nil && stat.Files > 0 && stat.Ffree == 0
+}
+
+// takesFile reports whether a file can be created in a folder.
+func takesFile(folder string) bool {
+	file, err := os.CreateTemp(folder, ".inode-")
+	if err != nil {
+		return false
+	}
+	_, _ = file.Close(), os.Remove(file.Name()) // it is empty
+	return true
+}
+
+// largestFile returns the size of the largest file of an image. New data is spread over files that fit under the
+// limit, but nothing can be written to the far end of a file that grew under a higher one.
+func (f *folderLimits) largestFile(limit uint64) uint64 {
+	if !f.images || limit == f.under && (f.largest <= limit || time.Since(f.measured) < measureAge) {
+		return f.largest
+	}
+	f.largest, f.under, f.measured = 0, limit, time.Now()
+	_ = filepath.WalkDir(f.folder+string(filepath.Separator), func(_ string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.Type().IsRegular() {
+			if info, err := entry.Info(); err == nil {
+				f.largest = max(f.largest, uint64(info.Size()))
+			}
+		}
+		return nil // files come and go meanwhile
+	})
+	return f.largest
+}
+
+// mayAskQuotas reports whether quotactl_fd is worth its risk. A system call filter may kill the process for it, so
+// under a filter it is called only where some file system is mounted with quotas.
+func mayAskQuotas() bool {
+	if mode, err := unix.PrctlRetInt(unix.PR_GET_SECCOMP, 0, 0, 0, 0); err != nil || mode == 0 {
+		return true
+	}
+	mounts, _ := os.ReadFile("/proc/self/mountinfo") // unknown counts as none
+	return bytes.Count(mounts, []byte("quota")) > bytes.Count(mounts, []byte("noquota"))
+}
+
+// quota is struct if_dqblk of linux/quota.h.
+type quota struct {
+	blocksHard, blocksSoft, bytesUsed  uint64
+	inodesHard, inodesSoft, inodesUsed uint64
+	_, _                               uint64 // when the grace periods end
+	_, _                               uint32 // which fields are valid, and padding
+}
+
+// Constants of linux/quota.h.
+const (
+	getQuota        = 0x800007
+	userQuota       = 0
+	groupQuota      = 1
+	quotaBlockBytes = 1024
+)
+
+// quotasOf returns the quotas of the user and the group that new files in a folder belong to. It returns none where
+// the system does not tell: without quotas, before Linux 5.14, and on NFS and ZFS.
+func quotasOf(folder string) (limits []Limit) {
+	fd, err := unix.Open(folder, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil
+	}
+	defer func() { _ = unix.Close(fd) }() // nothing was written
+	user, group := os.Geteuid(), os.Getegid()
+	if stat := (unix.Stat_t{}); unix.Fstat(fd, &stat) == nil && stat.Mode&unix.S_ISGID != 0 {
+		group = int(stat.Gid)
+	}
+	ask := func(kind uintptr, id int, owner string) {
+		var q quota
+		//nolint:gosec // the kernel fills q, which has the layout of its struct
+		if _, _, errno := unix.Syscall6(unix.SYS_QUOTACTL_FD, uintptr(fd), getQuota<<8|kind, uintptr(id), uintptr(unsafe.Pointer(&q)), 0, 0); errno == 0 {
+			limits = append(limits, q.limits(owner, id)...)
+		}
+	}
+	ask(userQuota, user, "user")
+	ask(groupQuota, group, "group")
+	return limits
+}
+
+// limits returns what a quota limits. A soft limit counts like a hard one: when its grace period ends, every write
+// beyond it fails at once, and no reserve would be left.
+func (q quota) limits(owner string, id int) (limits []Limit) {
+	if id == 0 { // XFS keeps the default limits of all others under this id, and does not enforce them for it
+		return nil
+	}
+	owner += " " + strconv.Itoa(id)
+	add := func(unit Unit, soft, hard, used uint64) {
+		most := hard
+		if soft != 0 && (hard == 0 || soft < hard) {
+			most = soft
+		}
+		if most != 0 {
+			limits = append(limits, Limit{Unit: unit, Quota: owner, Free: most - min(used, most), Total: most})
+		}
+	}
+	add(Bytes, q.blocksSoft*quotaBlockBytes, q.blocksHard*quotaBlockBytes, q.bytesUsed)
+	add(Inodes, q.inodesSoft, q.inodesHard, q.inodesUsed)
+	return limits
+}

@@ -1,0 +1,167 @@
+// Package quorum is the rule by which the copies of a directory agree: one pure function, [Resolve].
+//
+// The positions of a directory lie in one history, so a copy at 6 also holds 5. That makes the position which a
+// majority holds a median: one master that runs ahead, or falls behind, changes nothing. The roles and flags are
+// those of HAMMER2's cluster.
+package quorum
+
+import (
+	"cmp"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// Roles that the rule knows besides those of package events. No copy is given one.
+const (
+	SuperRoot events.Role = "super_root" // a cluster of one
+	Cache     events.Role = "cache"
+	Dummy     events.Role = "dummy"
+	None      events.Role = "none"
+)
+
+// Node is one copy, as far as it is known.
+type Node struct {
+	Role     events.Role
+	Position events.Position
+	Absent   bool // it holds nothing, which is below every position
+	Faulty   bool
+	Invalid  bool // its history is another
+	Pending  bool // it was asked, and has not answered
+}
+
+func (n Node) sound() bool { return !n.Faulty && !n.Invalid && !n.Pending }
+
+// Votes reports whether the node counts towards a quorum.
+func (n Node) Votes() bool { return n.Role == events.Master && n.sound() }
+
+// compare orders nodes by what they hold.
+func compare(a, b Node) int {
+	switch {
+	case a.Absent && b.Absent:
+		return 0
+	case a.Absent:
+		return -1
+	case b.Absent:
+		return 1
+	}
+	return cmp.Compare(a.Position, b.Position)
+}
+
+// Flag is one thing that holds of a set of copies.
+type Flag string
+
+// The flags, in the order in which they are listed.
+const (
+	WriteHard     Flag = "write_hard"
+	ReadHard      Flag = "read_hard"
+	WriteSoft     Flag = "write_soft"
+	ReadSoft      Flag = "read_soft"
+	MastersSynced Flag = "masters_synced"
+	SlavesSynced  Flag = "slaves_synced"
+)
+
+// What a focus is when it is no index of a node.
+const (
+	NoFocus  = -1
+	Conflict = -2 // several soft copies could be it
+)
+
+// Resolution is what a set of copies amounts to.
+type Resolution struct {
+	Outcome events.Outcome
+	Quorum  int // how many votes it takes
+	// Position is the highest that a quorum holds, and Focus the first voter that stands exactly there. Position
+	// means nothing without a Focus.
+	Position  events.Position
+	Focus     int
+	SoftFocus int
+	Readers   []int // the voters and sound slaves at or above Position
+	Flags     []Flag
+}
+
+// Resolve applies the rule to the copies that are visible of a directory that is to have so many masters. A set
+// that cannot be is a [fault.Usage].
+func Resolve(masters int, nodes []Node) (Resolution, error) {
+	if root := indexes(nodes, hasRole(SuperRoot)); len(root) > 0 {
+		return resolveRoot(nodes, root[0])
+	}
+	masters = max(masters, len(indexes(nodes, hasRole(events.Master))))
+	r := Resolution{Outcome: events.OutcomeNoQuorum, Quorum: masters/2 + 1, Focus: NoFocus}
+	var soft []Flag
+	r.SoftFocus, soft = softView(nodes)
+
+	votes := slices.DeleteFunc(slices.Clone(nodes), func(n Node) bool { return !n.Votes() })
+	if len(votes) < r.Quorum {
+		pending := indexes(nodes, func(n Node) bool { return n.Role == events.Master && n.Pending && !n.Faulty && !n.Invalid })
+		if len(votes)+len(pending) >= r.Quorum {
+			r.Outcome = events.OutcomeWait
+		}
+		r.Flags = soft
+		return r, nil
+	}
+	slices.SortFunc(votes, compare)
+	agreed := votes[len(votes)-r.Quorum]
+	level := func(n Node) bool { return n.sound() && compare(n, agreed) >= 0 }
+	r.Outcome = events.OutcomeAbsent
+	if !agreed.Absent {
+		r.Outcome, r.Position, r.Flags = events.OutcomeAgreed, agreed.Position, []Flag{WriteHard, ReadHard}
+		r.Focus = slices.IndexFunc(nodes, func(n Node) bool { return n.Votes() && compare(n, agreed) == 0 })
+		r.Readers = indexes(nodes, func(n Node) bool { return level(n) && (n.Role == events.Master || n.Role == events.Slave) })
+	}
+	r.Flags = append(r.Flags, soft...)
+	if len(votes) == masters && compare(votes[0], votes[masters-1]) == 0 {
+		r.Flags = append(r.Flags, MastersSynced)
+	}
+	if !slices.ContainsFunc(nodes, func(n Node) bool { return n.Role == events.Slave && !level(n) }) {
+		r.Flags = append(r.Flags, SlavesSynced)
+	}
+	return r, nil
+}
+
+// softView is independent of what the masters agree on.
+func softView(nodes []Node) (focus int, flags []Flag) {
+	masters, slaves := indexes(nodes, hasRole(events.SoftMaster)), indexes(nodes, hasRole(events.SoftSlave))
+	readable := func(at []int) bool { return len(at) == 1 && nodes[at[0]].sound() && !nodes[at[0]].Absent }
+	switch {
+	case readable(masters):
+		return masters[0], []Flag{WriteSoft, ReadSoft}
+	case len(masters) > 1 || len(slaves) > 1:
+		return Conflict, nil
+	case readable(slaves):
+		return slaves[0], []Flag{ReadSoft}
+	}
+	return NoFocus, nil
+}
+
+// resolveRoot resolves a cluster of one.
+func resolveRoot(nodes []Node, at int) (Resolution, error) {
+	for i, n := range nodes {
+		if i != at && n.Role != Cache && n.Role != Dummy && n.Role != None {
+			return Resolution{}, fault.New(fault.Usage, "node %d is a super-root, which is a cluster of one: node %d cannot be in it", at, i)
+		}
+	}
+	root := nodes[at]
+	if !root.Faulty && !root.Invalid {
+		alone := slices.Clone(nodes)
+		alone[at].Role = events.Master
+		return Resolve(1, alone)
+	}
+	r := Resolution{Outcome: events.OutcomeError, Quorum: 1, Focus: NoFocus, SoftFocus: NoFocus}
+	if !root.Absent {
+		r.Position, r.Focus = root.Position, at
+	}
+	return r, nil
+}
+
+func hasRole(role events.Role) func(Node) bool { return func(n Node) bool { return n.Role == role } }
+
+func indexes(nodes []Node, counts func(Node) bool) (at []int) {
+	for i, n := range nodes {
+		if counts(n) {
+			at = append(at, i)
+		}
+	}
+	return at
+}

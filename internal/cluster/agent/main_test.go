@@ -1,0 +1,15 @@
+package agent_test
+
+import (
+	"os"
+	"testing"
+
+	"tidemark/internal/harness/sitetest"
+)
+
+func TestMain(m *testing.M) {
+	if err := sitetest.SideBySide(3); err != nil {
+		panic(err)
+	}
+	os.Exit(m.Run())
+}

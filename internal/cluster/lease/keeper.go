@@ -1,0 +1,228 @@
+package lease
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
+)
+
+const (
+	renewEvery = 500 * time.Millisecond
+	// retryEvery is short because a dead node's lease is revoked only when those of the living are renewed again.
+	retryEvery = 100 * time.Millisecond
+)
+
+// Config says whose lease is kept.
+type Config struct {
+	Bus                        *bus.Bus
+	Node, Service, Incarnation string
+	// Former is the incarnation that this process had before, if any: its lease has ended here.
+	Former  string
+	Servers Servers // nil where this process embeds no server
+	Log     *slog.Logger
+	// FailureTimeout lengthens the wait for a lease that has lapsed.
+	FailureTimeout events.FailureTimeout
+}
+
+// Keeper takes the lease of one incarnation, renews it, and gives it back.
+type Keeper struct {
+	cfg     Config
+	lease   *Lease
+	sent    map[uint64]time.Time // by attempt, while its term lasts
+	answers chan answer
+
+	mu    sync.Mutex // over state, which only one goroutine changes
+	state events.LeaseState
+}
+
+// Take returns once the incarnation has the lease, or with ctx's error. That of another incarnation is waited out,
+// even if it used the same data folder: a folder can be copied. While it is renewed, rival is called, once.
+func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Keeper, error) {
+	k := &Keeper{cfg: cfg, lease: New(), sent: map[uint64]time.Time{}, answers: make(chan answer)}
+	k.lease.timeout = cfg.FailureTimeout
+	if cfg.Servers != nil {
+		k.state.Route = cfg.Servers.Route(ctx)
+	}
+	var seen Record
+	since, told := time.Now(), false
+	for {
+		record, err := Look(ctx, cfg.Bus, cfg.Node, cfg.Service)
+		vacant := record.Sequence == 0 || record.Ended || record.Incarnation == cfg.Incarnation || cfg.Former != "" && record.Incarnation == cfg.Former
+		if err == nil && record != seen {
+			if !vacant && !told && record.Incarnation == seen.Incarnation {
+				told = true
+				rival(record.Incarnation)
+			}
+			seen, since = record, time.Now()
+		}
+		if err == nil && (vacant || time.Since(since) >= events.LeaseWait) && k.renew(ctx, record.Sequence, func() {}) == nil {
+			k.state.Taken = k.state.Stored
+			return k, nil
+		}
+		if !wait.Sleep(ctx, retryEvery) {
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// Lease returns the lease; nil for a nil keeper.
+func (k *Keeper) Lease() *Lease {
+	if k == nil {
+		return nil
+	}
+	return k.lease
+}
+
+// State returns what heartbeats are to say; nil for a nil keeper.
+func (k *Keeper) State() *events.LeaseState {
+	if k == nil {
+		return nil
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	state := k.state
+	return &state
+}
+
+func (k *Keeper) change(f func(*events.LeaseState)) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	f(&k.state)
+}
+
+// Keep renews the lease until stop is called, which ends it, or until it is found revoked. heartbeat sends one
+// with [Keeper.State].
+func (k *Keeper) Keep(ctx context.Context, heartbeat func() (sent bool)) (stop func()) {
+	if k == nil {
+		return func() {}
+	}
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // it is needed while directories close
+	var running sync.WaitGroup
+	running.Go(func() { k.keep(ctx, heartbeat) })
+	return func() {
+		k.lease.End()
+		cancel()
+		running.Wait()
+	}
+}
+
+func (k *Keeper) keep(ctx context.Context, heartbeat func() (sent bool)) {
+	others := watchOthers(k.cfg)
+	defer others.stop()
+	for pause, lapsed := renewEvery, false; wait.Sleep(ctx, pause); {
+		begun := time.Now()
+		err := k.renew(ctx, k.state.Stored, func() { heartbeat() })
+		if errors.Is(err, bus.ErrOvertaken) && !k.catchUp(ctx) {
+			k.cfg.Log.Warn("the lease was revoked")
+			k.lease.End()
+			return
+		}
+		every := renewEvery
+		if err == nil {
+			heartbeat() // notifiers learn from it that the log takes writes
+		} else {
+			every = retryEvery
+			k.extendAlone(ctx, others, heartbeat)
+		}
+		pause = every - time.Since(begun)
+		switch good := k.lease.Good(); {
+		case good && lapsed:
+			k.cfg.Log.Info("the lease is good again")
+			lapsed = false
+		case !good && !lapsed && ctx.Err() == nil:
+			k.cfg.Log.Warn("the lease has lapsed: reads of images that this service owns wait", "error", err)
+			lapsed = true
+		}
+	}
+}
+
+// renew makes one attempt. announce comes between the beginning of the term and the publish: who hears it knows when
+// that term ends at the latest, even if it cannot read the log just then.
+func (k *Keeper) renew(ctx context.Context, over uint64, announce func()) error {
+	now := time.Now()
+	maps.DeleteFunc(k.sent, func(_ uint64, sent time.Time) bool { return now.Sub(sent) > events.LeaseTerm })
+	k.change(func(s *events.LeaseState) { s.Attempt++ })
+	attempt := k.state.Attempt
+	k.sent[attempt] = now
+	announce()
+	go k.publish(ctx, over, &events.LeaseRenewed{
+		Node: k.cfg.Node, Service: k.cfg.Service, Incarnation: k.cfg.Incarnation, Attempt: attempt, At: events.InstantOf(now),
+	})
+	for due := time.After(AskTime); ; {
+		select {
+		case a := <-k.answers:
+			if a.err == nil && (a.attempt == attempt || a.sequence > k.state.Stored) {
+				k.stored(a.sequence, a.attempt)
+				return nil
+			}
+			if a.attempt == attempt {
+				return a.err
+			}
+		case <-due:
+			return bus.ErrNoQuorum
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// answer is that of the log to a renewal.
+type answer struct {
+	attempt, sequence uint64
+	err               error
+}
+
+// publish waits for as long as the renewal can be of use, beside later attempts: over a busy link every answer is late.
+func (k *Keeper) publish(ctx context.Context, over uint64, f *events.LeaseRenewed) {
+	ctx, cancel := context.WithTimeout(ctx, events.LeaseTerm)
+	defer cancel()
+	sequence, err := k.cfg.Bus.PublishOver(ctx, events.StreamPositions, over, f)
+	select {
+	case k.answers <- answer{f.Attempt, sequence, err}:
+	case <-ctx.Done():
+	}
+}
+
+func (k *Keeper) stored(sequence, attempt uint64) {
+	k.change(func(s *events.LeaseState) { s.Stored = sequence })
+	if sent, lasts := k.sent[attempt]; lasts {
+		k.lease.Renewed(sent)
+	}
+}
+
+// catchUp learns what a renewal was refused for: most often an earlier one whose answer was lost. It reports false
+// if the lease is over.
+func (k *Keeper) catchUp(ctx context.Context) bool {
+	record, err := Look(ctx, k.cfg.Bus, k.cfg.Node, k.cfg.Service)
+	switch {
+	case err != nil:
+	case record.Supersedes(k.cfg.Incarnation, k.state.Stored):
+		return false
+	case record.Sequence > k.state.Stored:
+		k.stored(record.Sequence, record.Attempt)
+	}
+	return true
+}
+
+// GiveBack says in the log that a lease which was stopped has ended, so that the next incarnation need not wait.
+func (k *Keeper) GiveBack(ctx context.Context) {
+	if k == nil {
+		return
+	}
+	ctx = context.WithoutCancel(ctx)
+	ended := &events.LeaseEnded{Node: k.cfg.Node, Service: k.cfg.Service, Incarnation: k.cfg.Incarnation, At: events.InstantOf(time.Now())}
+	_, err := Replace(ctx, k.cfg.Bus, k.state.Stored, ended)
+	if errors.Is(err, bus.ErrOvertaken) && k.catchUp(ctx) { // the stop cut a renewal short
+		_, err = Replace(ctx, k.cfg.Bus, k.state.Stored, ended)
+	}
+	if err != nil {
+		k.cfg.Log.Info("the lease was not given back, and runs out", "error", err)
+	}
+}

@@ -1,0 +1,128 @@
+// Package lease lets an incarnation know, without asking anybody, that what it holds was not given on.
+//
+// On a site whose log is replicated, each service that holds directories has one subject in POSITIONS. Whoever
+// publishes there names the message that it follows, so all agree on the order of renewals and revocations.
+//
+//	         the subject is vacant,            no renewal for a term
+//	         or its renewal has run out       ───────────────────────►
+//	waiting ───────────────────────────► good                         lapsed
+//	                                       │  ◄───────────────────────   │
+//	                                       │      a renewal is stored    │
+//	                                       └──────────► ended ◄──────────┘
+//	                                    revoked, given back, or its incarnation is gone
+//
+// Invariants:
+//
+//   - A term is counted from before its renewal was sent. Others count from when they learn of that renewal, and
+//     for longer ([events.LeaseWait]).
+//   - Nobody replaces a renewal whose term may last. So a later message that is not the incarnation's own renewal
+//     proves that its lease is over, however old the news is.
+//   - A lease that is good again was never revoked: what was read while it had lapsed was not stale.
+//   - Without the log a lease is extended only while it is good, and only by the proof that no other server runs.
+//
+// When a notifier revokes is told in its package; the reasons are in docs/adr/0012-leases.md.
+package lease
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// patience is how long a lapsed lease is waited for: several elections, and less than clients wait for a disk.
+const patience = 15 * time.Second
+
+// Lease is that of one incarnation. Nil stands for a site that has no leases: it is always good, and never ends.
+type Lease struct {
+	begun   atomic.Pointer[time.Time] // of the newest term; nil before the first, and after the end
+	ended   chan struct{}
+	timeout events.FailureTimeout
+
+	mu      sync.Mutex // over changes of begun, and what follows
+	over    bool
+	changed chan struct{} // closed and replaced with each term
+}
+
+// New returns a lease that is not good before its first renewal.
+func New() *Lease { return &Lease{ended: make(chan struct{}), changed: make(chan struct{})} }
+
+// Good reports whether nobody else can have been given what the incarnation holds.
+func (l *Lease) Good() bool { return l == nil || l.GoodAt(time.Now()) }
+
+// GoodAt is Good at a time. The monotonic clock stands while a machine is suspended, and the wall clock can be set
+// back, so the term must last by both.
+func (l *Lease) GoodAt(now time.Time) bool {
+	begun := l.begun.Load()
+	return begun != nil && max(now.Sub(*begun), now.Round(0).Sub(begun.Round(0))) < events.LeaseTerm
+}
+
+// Renewed takes note that the log holds a renewal that was sent at a time.
+func (l *Lease) Renewed(sent time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if begun := l.begun.Load(); l.over || begun != nil && sent.Before(*begun) {
+		return
+	}
+	l.begun.Store(&sent)
+	close(l.changed)
+	l.changed = make(chan struct{})
+}
+
+// Alone takes note that each other server was found not to run, at some moment between two times. That extends
+// only a lease that is still good: before they ended, the others may have revoked one that had lapsed.
+func (l *Lease) Alone(from, to time.Time) {
+	if l.GoodAt(to) {
+		l.Renewed(from)
+	}
+}
+
+// End ends the lease for good.
+func (l *Lease) End() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.over {
+		l.over = true
+		l.begun.Store(nil)
+		close(l.ended)
+	}
+}
+
+// Ended is closed by End.
+func (l *Lease) Ended() <-chan struct{} {
+	if l == nil {
+		return nil
+	}
+	return l.ended
+}
+
+// Await returns nil as soon as the lease is good, [fault.Fenced] once it has ended, and [fault.NoQuorum] if it stays
+// lapsed.
+func (l *Lease) Await(ctx context.Context) error {
+	if l.Good() {
+		return nil
+	}
+	timeout := time.NewTimer(l.timeout.Scale(patience))
+	defer timeout.Stop()
+	for {
+		l.mu.Lock()
+		changed := l.changed
+		l.mu.Unlock()
+		if l.Good() {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-l.ended:
+			return fault.New(fault.Fenced, "this node owns the directory no more: connect to its owner")
+		case <-timeout.C:
+			return fault.New(fault.NoQuorum,
+				"no quorum: this node does not reach a majority of the site's NATS servers, so another may own the directory by now: read a snapshot, or bring the servers back")
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}

@@ -1,0 +1,137 @@
+package site
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/stream/bus"
+)
+
+// Evidence is what a data folder says, by itself, of the site that it belongs to: whether one
+// is to be found, and not founded.
+type Evidence struct {
+	Dir    string // the data folder
+	Home   Home
+	Copies int // directories that the folder has copies of
+}
+
+// Examine collects the evidence in a data folder. It changes nothing. A folder of copies that
+// is not the one in which they were made is refused.
+func Examine(dir string) (Evidence, error) {
+	home, err := ReadHome(dir)
+	if err != nil {
+		return Evidence{}, err
+	}
+	copies, err := CopiesIn(dir)
+	if err != nil {
+		return Evidence{}, err
+	}
+	e := Evidence{dir, home, len(copies)}
+	if !home.Copies {
+		return e, nil
+	}
+	folder := filepath.Join(dir, copiesFolder)
+	_, err = os.Lstat(filepath.Join(folder, copiesMark))
+	if errors.Is(err, fs.ErrNotExist) {
+		return e, fault.New(fault.NotReady, "%s is not the folder that the copies of %s were in, it has no %s: is a volume not mounted? If the copies are gone for good, remove %s, and they are made anew where that is possible",
+			folder, e.site(), copiesMark, filepath.Join(dir, homeFile))
+	}
+	return e, err
+}
+
+// Founded reports whether the folder was part of a site.
+func (e Evidence) Founded() bool { return e.Home.Site != "" || e.Copies > 0 }
+
+// site names the site for people.
+func (e Evidence) site() string {
+	if e.Home.Name != "" {
+		return "site " + e.Home.Name
+	}
+	return fmt.Sprintf("the site with copies of %d directories in %s", e.Copies, e.Dir)
+}
+
+// Demand refuses to go on where a site was and its streams are not, or not all of them: they
+// would be made anew, empty, and nobody would be told. store is where they are, for people; has
+// says which of them are there.
+func (e Evidence) Demand(store string, has func(stream string) (bool, error)) error {
+	// A first start that was cut short leaves neither evidence nor a stream that is made later. That one is
+	// looked for first: another process may make them all just now.
+	later, err := has(events.StreamInstances)
+	if err != nil {
+		return err
+	}
+	var missing []string
+	for _, s := range []string{events.StreamPools, events.StreamDirectories} {
+		there, err := has(s)
+		if err != nil {
+			return err
+		}
+		if !there {
+			missing = append(missing, s)
+		}
+	}
+	if len(missing) == 0 || !later && !e.Founded() {
+		return nil
+	}
+	return e.lost("%s lacks the streams of %s (%s)", store, e.site(), strings.Join(missing, ", "))
+}
+
+// lost is the error about a site that was there.
+func (e Evidence) lost(format string, args ...any) error {
+	return fault.New(fault.NotReady, "%s: is a volume not mounted, or a backup half restored? Nothing was changed: bring back what is missing, or see what `%s` can make anew, or begin a new site with another --data",
+		fmt.Sprintf(format, args...), hints.Command("mend", "--data", e.Dir))
+}
+
+// HeldBy returns which streams a NATS has, for [Evidence.Demand].
+func HeldBy(ctx context.Context, b *bus.Bus) func(stream string) (bool, error) {
+	return func(stream string) (bool, error) {
+		_, err := b.State(ctx, stream)
+		if errors.Is(err, bus.ErrNotFound) {
+			return false, nil
+		}
+		return err == nil, err
+	}
+}
+
+// Join returns the identity of the site that a NATS holds, and founds one there only if the
+// data folder shows that there was none: else it is refused, as is another site than the
+// folder's. The streams that are missing are made; one of which the server has lost only the
+// description keeps its messages. store names the NATS for people.
+func (e Evidence) Join(ctx context.Context, b *bus.Bus, store, name string) (Site, error) {
+	if err := b.EnsureStreams(ctx, events.SiteStreams()); err != nil {
+		return Site{}, err
+	}
+	if e.Founded() {
+		if err := e.recognise(ctx, b, store); err != nil {
+			return Site{}, err
+		}
+	}
+	return Identify(ctx, b, name)
+}
+
+// recognise refuses a NATS that has forgotten the folder's site, or knows another.
+func (e Evidence) recognise(ctx context.Context, b *bus.Bus, store string) error {
+	known, err := Current(ctx, b)
+	switch {
+	case errors.Is(err, bus.ErrNotFound):
+		return e.lost("%s does not know %s any more (stream %s)", store, e.site(), events.StreamPools)
+	case err != nil:
+		return err
+	case e.Home.Site != "" && e.Home.Site != known.UUID:
+		return fault.New(fault.NotReady, "%s belongs to site %s (%s), and %s is that of site %s (%s): name the NATS of the first, or use another --data",
+			e.Dir, e.Home.Name, e.Home.Site, store, known.Name, known.UUID)
+	}
+	directories, err := b.State(ctx, events.StreamDirectories)
+	if err == nil && directories.First > directories.Last && e.Copies > 0 {
+		return e.lost("%s has no directories any more (stream %s), and %s has copies of %d", store, events.StreamDirectories, e.Dir, e.Copies)
+	}
+	return err
+}

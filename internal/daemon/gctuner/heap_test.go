@@ -1,0 +1,47 @@
+package gctuner
+
+import (
+	"runtime"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+func TestNextGoal(t *testing.T) {
+	const mib = 1 << 20
+	for name, c := range map[string]struct {
+		before, live float64 // MiB
+		age          time.Duration
+		percent      int
+	}{
+		"a small heap is left alone":     {before: 8, live: 1, percent: 100},
+		"one that grows may double":      {before: 100, live: 80, percent: 100},
+		"a low keeps the size":           {before: 200, live: 50, percent: 300},
+		"a deep one keeps less":          {before: 200, live: 10, percent: percentMax},
+		"a size is forgotten by halves":  {before: 200, live: 40, age: halfLife, percent: 150},
+		"an idle heap is as Go has it":   {before: 256, live: 10, age: 2 * time.Minute, percent: 100},
+		"a large heap is left alone too": {before: 2000, live: 500, percent: 100},
+	} {
+		then := time.Unix(0, 0)
+		got := goal{bytes: c.before * mib, decided: then}.next(then.Add(c.age), c.live*mib)
+		if got.percent != c.percent {
+			t.Errorf("%s: %d %%, not %d", name, got.percent, c.percent)
+		}
+	}
+}
+
+// A goal that was set once and never corrected would let the heap outgrow its bound.
+func TestThePercentageFollowsWhatIsAlive(t *testing.T) {
+	runtime.GC() // of what earlier tests have left
+	var set atomic.Int64
+	go follow(t.Context(), goal{bytes: keptMax, percent: 100, decided: time.Now()}, func(percent int) int { return int(set.Swap(int64(percent))) })
+	collectUntil := func(percent int64) {
+		for set.Load() != percent {
+			runtime.GC()
+		}
+	}
+	collectUntil(percentMax)
+	alive := make([]byte, keptMax/2) // never touched
+	collectUntil(100)
+	runtime.KeepAlive(alive)
+}

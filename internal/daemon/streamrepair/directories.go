@@ -1,0 +1,126 @@
+package streamrepair
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"tidemark/events"
+)
+
+// directory is what the facts of DIRECTORIES say of one.
+type directory struct {
+	id        events.DirectoryID
+	name      events.DirectoryName
+	role      events.Role // that it is to have
+	owner     seat
+	copies    map[string]*seat // by node
+	forgotten bool
+}
+
+// seat is what they say of one seat of a directory.
+type seat struct {
+	id     events.SeatID
+	node   string      // empty: nobody is to hold it
+	role   events.Role // that it had last at node
+	epoch  uint64      // of that
+	fenced uint64
+}
+
+func (s *seat) mapped(f *events.DirectoryMapped) {
+	if f.Epoch > s.epoch {
+		s.node, s.role, s.epoch = f.Node, f.Role, f.Epoch
+	}
+}
+
+// ownerMapped moves the owner. A copy at its new node gives way, and after a take-over its old node has one.
+func (d *directory) ownerMapped(f *events.DirectoryMapped) {
+	if f.Epoch <= d.owner.epoch {
+		return
+	}
+	d.owner.mapped(f)
+	d.vacate(f.Node)
+	if f.TakeOver != nil {
+		d.copyAt(f.TakeOver.From).mapped(&events.DirectoryMapped{Node: f.TakeOver.From, Role: events.Master, Epoch: f.Epoch - 1})
+	}
+}
+
+func (d *directory) vacate(node string) {
+	if s := d.copies[node]; s != nil {
+		s.node = ""
+	}
+}
+
+func (d *directory) copyAt(node string) *seat {
+	if d.copies[node] == nil {
+		d.copies[node] = &seat{id: events.SeatID{Directory: d.id, Node: node}}
+	}
+	return d.copies[node]
+}
+
+// seats returns the owner's seat, then those of copies by node.
+func (d *directory) seats() []*seat {
+	all := []*seat{&d.owner}
+	for _, node := range slices.Sorted(maps.Keys(d.copies)) {
+		all = append(all, d.copies[node])
+	}
+	return all
+}
+
+// directories folds DIRECTORIES as far as that matters here.
+func (l left) directories() map[events.DirectoryID]*directory {
+	all := map[events.DirectoryID]*directory{}
+	add := func(id events.DirectoryID, pool, path string, role events.Role) {
+		if d := all[id]; d == nil || d.forgotten {
+			all[id] = &directory{
+				id: id, name: events.DirectoryName{Pool: pool, Path: path}, role: role,
+				owner: seat{id: events.SeatID{Directory: id}}, copies: map[string]*seat{},
+			}
+		}
+	}
+	of := func(id events.DirectoryID, change func(*directory)) {
+		if d := all[id]; d != nil {
+			change(d)
+		}
+	}
+	l.facts(func(fact events.Fact) {
+		switch f := fact.(type) {
+		case *events.DirectoryCreated:
+			add(f.Directory, f.Pool, f.Path, events.Master)
+		case *events.DirectoryTracked:
+			add(f.Directory, f.Pool, f.Path, events.Slave)
+		case *events.DirectoryForgotten:
+			of(f.Directory, func(d *directory) { d.forgotten = true })
+		case *events.DirectoryMapped:
+			of(f.Directory, func(d *directory) { d.ownerMapped(f) })
+		case *events.DirectoryFenced:
+			of(f.Directory, func(d *directory) { d.owner.fenced = max(d.owner.fenced, f.Epoch) })
+		case *events.CopyMapped:
+			of(f.Directory, func(d *directory) { d.copyAt(f.Node).mapped((*events.DirectoryMapped)(f)) })
+		case *events.CopyUnmapped:
+			of(f.Directory, func(d *directory) { d.vacate(f.Node) })
+		case *events.CopyFenced:
+			of(f.Directory, func(d *directory) { d.copyAt(f.Node).fenced = max(d.copyAt(f.Node).fenced, f.Epoch) })
+		case *events.PromotionRequested:
+			of(f.Directory, func(d *directory) { d.role = events.Master })
+		case *events.DemotionRequested:
+			of(f.Directory, func(d *directory) { d.role = events.Slave })
+		case *events.RoleChangeRefused:
+			of(f.Directory, func(d *directory) { d.role = f.Role })
+		}
+	})
+	return all
+}
+
+// staying returns the directories that are there, by name.
+func staying(all map[events.DirectoryID]*directory) []*directory {
+	return slices.SortedFunc(func(yield func(*directory) bool) {
+		for d := range maps.Values(all) {
+			if !d.forgotten && !yield(d) {
+				return
+			}
+		}
+	}, func(a, b *directory) int {
+		return cmp.Or(cmp.Compare(a.name.String(), b.name.String()), cmp.Compare(a.id, b.id))
+	})
+}

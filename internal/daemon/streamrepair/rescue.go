@@ -1,0 +1,177 @@
+package streamrepair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
+)
+
+// Rescue is the plan for making a site of one node of a cluster.
+type Rescue struct {
+	Site        string             `json:"site"`
+	Node        string             `json:"node"`
+	LostNodes   []string           `json:"lost_nodes"`
+	Directories []RescuedDirectory `json:"directories"`
+	// Warnings are about the whole site.
+	Warnings []string `json:"warnings"`
+	// Kept is the folder to which the node's NATS store moves.
+	Kept string `json:"kept"`
+
+	store *natsd.Rescue
+	aside []string // folders of copies that cannot be opened
+}
+
+// PlanRescue prepares the streams of the new site beside the node's own, which stay as they are. The caller ends with
+// [Rescue.CarryOut] or [Rescue.Discard]. No server may run on the folder.
+func PlanRescue(ctx context.Context, cfg natsd.Config, data string) (*Rescue, error) {
+	if _, err := site.Examine(data); err != nil { // an unmounted folder of copies would look like none
+		return nil, err
+	}
+	store, err := natsd.BeginRescue(ctx, cfg)
+	if err != nil {
+		return nil, err
+	}
+	r := &Rescue{Node: store.Node, Kept: store.Aside, Directories: []RescuedDirectory{}, Warnings: []string{}, store: store}
+	for _, stream := range store.Incomplete {
+		r.Warnings = append(r.Warnings, "the last messages of stream "+stream+" cannot be read")
+	}
+	if err = r.mendDraft(ctx, data); err == nil {
+		err = alone(store.Draft, func(b *bus.Bus) error { return r.prepare(ctx, b, data) })
+	}
+	if err != nil {
+		return nil, errors.Join(err, store.Discard())
+	}
+	return r, nil
+}
+
+// mendDraft rebuilds the site's streams that are damaged, or that this node of more than three did not keep.
+func (r *Rescue) mendDraft(ctx context.Context, data string) error {
+	plan, err := Site(ctx, r.store.Draft, data)
+	if err != nil || len(plan.refills) == 0 {
+		return err
+	}
+	for _, lost := range plan.Lost {
+		r.Warnings = append(r.Warnings, "lost: "+lost)
+	}
+	plan.aside = nil // the copies stay until the operator has agreed
+	return plan.CarryOut(ctx, r.store.Draft)
+}
+
+// prepare decides about each directory, and publishes the result in the draft.
+func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
+	s, err := lookAround(ctx, b, data)
+	if err != nil {
+		return err
+	}
+	c, at := s.cluster(r.Node), now()
+	r.Site, r.LostNodes = c.site.Name, c.lost()
+	if c.retired[r.Node] {
+		r.Warnings = append(r.Warnings, "node "+r.Node+" was being removed from the site, and is given nothing: start it with another --node")
+	}
+	facts := c.farewells(at)
+	for _, d := range staying(s.directories()) {
+		h, err := inspect(ctx, b, d, site.Node{Data: data}.ReplicaDir(d.id))
+		if err != nil {
+			return fmt.Errorf("directory %s: %w", d.name, err)
+		}
+		rescued := c.decide(d, s.witness(d.id), h)
+		if rescued.copyAside {
+			r.aside = append(r.aside, h.folder)
+		}
+		r.Directories = append(r.Directories, rescued)
+		facts[events.StreamDirectories] = append(facts[events.StreamDirectories], c.takeOver(d, s.witness(d.id), rescued, at)...)
+	}
+	for _, stream := range slices.Sorted(maps.Keys(facts)) {
+		for _, f := range facts[stream] {
+			if _, err := b.Publish(ctx, stream, f); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// inspect reads a directory's copy, and its journal from the copy's checkpoint on, as its next owner will.
+func inspect(ctx context.Context, b *bus.Bus, d *directory, folder string) (h holding, err error) {
+	h.folder = folder
+	copied, err := store.Summarize(vfs.OS(), folder)
+	switch {
+	case errors.Is(err, store.ErrNotFound):
+	case fault.CodeOf(err) == fault.Corrupt, err == nil && copied.Syncing:
+		h.unusable = true
+	case err != nil:
+		return h, err
+	default:
+		h.copy = copied
+	}
+	if _, err := b.State(ctx, events.LocalStream(d.name, d.id)); ignoreMissing(err) != nil {
+		return h, err
+	} else if err == nil {
+		h.local = true
+	}
+	if err := h.follow(ctx, b, d); err != nil || h.end.Position >= h.copy.Reach {
+		return h, err
+	}
+	h = holding{folder: folder, local: h.local, unusable: true} // its first sync has not become consistent
+	return h, h.follow(ctx, b, d)
+}
+
+var errBreak = errors.New("the journal does not continue")
+
+// follow finds how far the journal continues the copy.
+func (h *holding) follow(ctx context.Context, b *bus.Bus, d *directory) error {
+	h.end, h.tags = h.copy.Committed, h.copy.Tags
+	log, err := b.ExistingLog(ctx, events.JournalStream(d.name, d.id))
+	if err != nil {
+		h.broken = h.end.Position > 0
+		return ignoreMissing(err)
+	}
+	state, err := log.State(ctx)
+	if err != nil {
+		return err
+	}
+	from := h.copy.Sequence + 1
+	h.broken = state.Last < max(h.copy.Sequence, h.copy.SafeSequence) || state.First > from
+	if state.First > from || state.Last < h.copy.Sequence {
+		return nil
+	}
+	err = log.ReadTo(ctx, max(h.copy.Sequence, state.First, 1), state.Last, func(m bus.Message) error {
+		message, err := events.DecodeJournal(m.Data)
+		switch {
+		case errors.Is(err, events.ErrFormat):
+			return fmt.Errorf("%w; a newer version of Tidemark has written it: rescue with that one", err)
+		case err != nil, m.Sequence < from && !message.Ends().Same(h.end), m.Sequence >= from && !message.Follows(h.end):
+			return errBreak
+		}
+		if claim, ok := message.(*events.TagClaimed); ok && m.Sequence >= from {
+			h.tags = append(h.tags, *claim)
+		}
+		h.end = message.Ends()
+		return nil
+	})
+	if errors.Is(err, errBreak) || errors.Is(err, bus.ErrGap) {
+		h.broken, err = true, nil
+	}
+	return err
+}
+
+// Discard leaves the node as it was.
+func (r *Rescue) Discard() error { return r.store.Discard() }
+
+// CarryOut makes the folder that of a site with one node. After a crash it is that, or still the cluster's node.
+func (r *Rescue) CarryOut(ctx context.Context) error {
+	if err := (&Plan{aside: r.aside}).CarryOut(ctx, r.store.Draft); err != nil {
+		return err
+	}
+	return r.store.Commit(r.LostNodes)
+}

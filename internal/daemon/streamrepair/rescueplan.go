@@ -1,0 +1,249 @@
+package streamrepair
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store"
+)
+
+// rescueLead is 512 generations of tags: more than the lost nodes can have used without this one, also with a forced
+// promotion, which skips 256. Clients compare positions without chains, so no tag may be given out twice.
+const rescueLead = 512 * (events.MaxSiteNumber + 1)
+
+// Source says what a rescued directory goes on from.
+type Source string
+
+// The sources.
+const (
+	FromCopy    Source = "copy"    // the node's copy, and the journal after it
+	FromJournal Source = "journal" // the journal alone, which has the whole history
+	// FromCheckpoint is the copy, which the journal does not continue to the known end. The journal is given up.
+	FromCheckpoint Source = "checkpoint"
+	FromNothing    Source = "none" // the node has no copy, and cannot build one
+)
+
+// RescuedDirectory is what becomes of one directory.
+type RescuedDirectory struct {
+	Name   string      `json:"name"`
+	Role   events.Role `json:"role"`
+	Source Source      `json:"source"`
+	// Position is the last entry that the node has, and Time when that was written.
+	Position events.Position `json:"position"`
+	Time     events.Instant  `json:"time"`
+	// Missing is set if another node or site is known to have had later entries. Without it, some may still be missing.
+	Missing bool     `json:"missing"`
+	Notes   []string `json:"notes"`
+
+	above     events.Tag
+	copyAside bool
+}
+
+// holding is what the node has of a directory.
+type holding struct {
+	folder   string
+	copy     store.Summary // zero if there is none, or it is unusable
+	unusable bool          // the folder holds a copy that is damaged or incomplete
+	local    bool          // there is a journal of local images
+	// end and tags are those of the copy after all that continues it in the journal.
+	end    events.Mark
+	tags   []events.TagClaimed
+	broken bool // the journal lacks something, or holds something else
+}
+
+func (h holding) source() Source {
+	switch copied := h.copy.Committed.Position > 0; {
+	case copied && h.broken:
+		return FromCheckpoint
+	case copied:
+		return FromCopy
+	case h.end.Position > 0 && !h.broken:
+		return FromJournal
+	}
+	return FromNothing
+}
+
+// cluster is what the streams of the surviving node say about all nodes.
+type cluster struct {
+	site     site.Site
+	node     string // that survives
+	nodes    map[string]bool
+	retired  map[string]bool
+	alive    map[[2]string]*events.InstanceAdded // by node and service
+	clients  map[events.DirectoryID][]*events.PositionCommitted
+	settings map[events.DirectoryID]*events.ClusterConfigured
+	tags     map[events.DirectoryID]events.Tag // the highest that any fact names
+}
+
+func (s *survey) cluster(node string) *cluster {
+	c := &cluster{
+		site: s.identity(), node: node, nodes: map[string]bool{}, retired: map[string]bool{}, alive: map[[2]string]*events.InstanceAdded{},
+		clients: map[events.DirectoryID][]*events.PositionCommitted{}, settings: map[events.DirectoryID]*events.ClusterConfigured{},
+		tags: map[events.DirectoryID]events.Tag{},
+	}
+	for _, l := range s.streams {
+		l.facts(c.hear)
+	}
+	return c
+}
+
+func (c *cluster) hear(fact events.Fact) {
+	switch f := fact.(type) {
+	case *events.InstanceAdded:
+		c.nodes[f.Node], c.alive[[2]string{f.Node, f.Service}] = true, f
+	case *events.InstanceRemoved:
+		if k := [2]string{f.Node, f.Service}; c.alive[k] != nil && c.alive[k].Incarnation == f.Incarnation {
+			delete(c.alive, k)
+		}
+	case *events.LeaseRenewed:
+		c.nodes[f.Node] = true
+	case *events.NodeRetired:
+		c.retired[f.Node] = true
+	case *events.ClusterConfigured:
+		c.settings[f.Directory] = f
+	case *events.PositionCommitted:
+		c.clients[f.Directory] = append(c.clients[f.Directory], f)
+		c.tags[f.Directory] = max(c.tags[f.Directory], f.Mark.Position.Tag())
+	case *events.AcquireAcknowledged:
+		c.tags[f.Directory] = max(c.tags[f.Directory], f.Mark.Position.Tag())
+	case *events.DirectoryRescued:
+		c.tags[f.Directory] = max(c.tags[f.Directory], f.Above)
+	}
+}
+
+// lost returns the other nodes of the site, by name.
+func (c *cluster) lost() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.nodes)), func(node string) bool { return node == c.node || c.retired[node] })
+}
+
+// farewells returns, by stream, the facts that retire the lost nodes. No journal waits for their copies any more.
+func (c *cluster) farewells(at events.Instant) map[string][]events.Fact {
+	facts := map[string][]events.Fact{}
+	for _, node := range c.lost() {
+		facts[events.StreamPools] = append(facts[events.StreamPools], &events.NodeRetired{Node: node, At: at})
+	}
+	for _, f := range c.alive {
+		facts[events.StreamInstances] = append(facts[events.StreamInstances],
+			&events.InstanceRemoved{Node: f.Node, Service: f.Service, Incarnation: f.Incarnation, Reason: "left", At: at})
+	}
+	for _, f := range slices.Concat(slices.Collect(maps.Values(c.clients))...) {
+		if node, ours := strings.CutPrefix(f.Client, c.site.Name+"."); ours && node != c.node && c.nodes[node] && f.State != events.ClientRemoved {
+			removed := *f
+			removed.State, removed.Registered, removed.Incarnation, removed.Epoch, removed.At = events.ClientRemoved, false, "", 0, at
+			facts[events.StreamPositions] = append(facts[events.StreamPositions], &removed)
+		}
+	}
+	return facts
+}
+
+// decide says what becomes of a directory.
+func (c *cluster) decide(d *directory, w *witness, h holding) RescuedDirectory {
+	r := RescuedDirectory{Name: d.name.String(), Role: d.role, Source: h.source(), Notes: []string{}}
+	highest := max(c.tags[d.id], h.end.Position.Tag(), h.copy.Safe.Position.Tag())
+	if w.tag != nil {
+		highest = max(highest, w.tag.Tag)
+	}
+	r.above = highest + c.lead()
+	c.decideRole(&r, h, highest > 0)
+	if r.Source != FromNothing {
+		r.Position, r.Time = h.end.Position, h.end.Time
+	}
+	r.copyAside = h.unusable && (r.Source == FromJournal || r.Source == FromNothing)
+	for _, f := range c.clients[d.id] {
+		if d.role != events.Master || f.State == events.ClientRemoved || f.Mark.Position <= r.Position || r.Source != FromNothing && f.Mark.Entries <= h.end.Entries {
+			continue
+		}
+		switch r.Missing = true; {
+		case f.Site == c.site.UUID:
+			r.note("%s had it up to %v", f.Client, f.Mark.Position)
+		case r.Source == FromNothing:
+			r.note("replica %s has it up to %v", f.Client, f.Mark.Position)
+		default:
+			r.note("replica %s has it up to %v: to keep that, promote it there with --force, and resync here", f.Client, f.Mark.Position)
+		}
+	}
+	if last := len(h.tags) - 1; h.local && last >= 0 && r.Role == events.Master && h.tags[last].Node != c.node {
+		r.note("its local images were at node %s, and are empty unless their journal still holds all their content", h.tags[last].Node)
+	}
+	if s := c.settings[d.id]; s != nil && s.SoftMaster != "" && s.SoftMaster != c.node {
+		r.note("writes that the soft master %s had not delivered are lost", s.SoftMaster)
+	}
+	if s := c.settings[d.id]; s != nil && s.Masters+s.Slaves > 1 {
+		r.note("it has one copy from now on; after growing, `%s` restores the others",
+			hints.Command("cluster", "set", r.Name, "--masters", fmt.Sprint(s.Masters), "--slaves", fmt.Sprint(s.Slaves)))
+	}
+	return r
+}
+
+// lead differs for each node, so that two folders of one site give out different tags if both are rescued.
+func (c *cluster) lead() events.Tag {
+	lead := events.Tag(rescueLead)
+	for _, node := range c.lost() {
+		if node < c.node {
+			lead += rescueLead
+		}
+	}
+	return lead
+}
+
+// decideRole keeps a directory primary only if the node has its content, and its history does not end with a demotion
+// or another site's tag: the node's streams may have lagged by different amounts.
+func (c *cluster) decideRole(r *RescuedDirectory, h holding, opened bool) {
+	primary := r.Role == events.Master
+	if len(h.tags) > 0 && !c.owns(h.tags[len(h.tags)-1]) {
+		r.Role = events.Slave
+	}
+	if r.Role == events.Slave && r.Source == FromJournal { // only a primary builds its copy from the journal
+		r.Source = FromNothing
+	}
+	switch {
+	case r.Source == FromNothing && !primary:
+		r.note("this node has no copy of it: it is copied again from its primary")
+	case r.Source == FromNothing && opened:
+		r.Role = events.Slave
+		r.note("THIS NODE HAS NO COPY OF IT, and it is primary no longer: promote a replica at another site with --force, or remove it with `%s`",
+			hints.Command("mirror", "remove", r.Name))
+	case r.Source == FromNothing:
+		r.note("nothing shows that it was ever opened")
+	case primary && r.Role == events.Slave:
+		r.note("its history here ends while this site was not primary, so it is a replica: `%s` makes it writable", hints.Command("mirror", "promote", "--force", r.Name))
+	case primary && r.Source == FromCheckpoint:
+		r.note("the journal here does not continue this node's copy, and is given up: all after %v is lost, though the images may hold parts of it", h.end.Position)
+	}
+}
+
+func (c *cluster) owns(t events.TagClaimed) bool {
+	return t.Site == c.site.UUID && t.Reason != events.TagDemoted
+}
+
+func (r *RescuedDirectory) note(format string, args ...any) {
+	r.Notes = append(r.Notes, fmt.Sprintf(format, args...))
+}
+
+// takeOver returns the facts that make the surviving node a directory's only holder.
+func (c *cluster) takeOver(d *directory, w *witness, r RescuedDirectory, at events.Instant) []events.Fact {
+	id, pool := d.id, d.name.Pool
+	facts := []events.Fact{&events.DirectoryRescued{Directory: id, Pool: pool, Above: r.above, Reset: r.Source == FromCheckpoint, At: at}}
+	if r.Role != d.role {
+		facts = append(facts, &events.RoleChangeRefused{
+			Directory: id, Pool: pool, Role: r.Role, Operation: nobody, Code: string(fault.NotReady), Message: "the rescued node has no copy that it could be primary with", At: at,
+		})
+	}
+	if c.settings[id] != nil {
+		facts = append(facts,
+			&events.ClusterConfigured{Directory: id, Pool: pool, Masters: 1, At: at},
+			&events.QuorumChanged{Directory: id, Pool: pool, Outcome: events.OutcomeAgreed, At: at})
+	}
+	for _, node := range slices.Sorted(maps.Keys(d.copies)) {
+		if d.copies[node].node != "" {
+			facts = append(facts, &events.CopyUnmapped{Directory: id, Pool: pool, Node: node, At: at})
+		}
+	}
+	return append(facts, &events.DirectoryMapped{Directory: id, Pool: pool, Node: c.node, Role: r.Role, Epoch: w.epoch + 1, At: at})
+}

@@ -1,0 +1,59 @@
+package streamrepair
+
+import (
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/store"
+)
+
+func clusterOf(node string, facts ...events.Fact) *cluster {
+	c := (&survey{home: site.Home{Site: "east-id", Name: "east"}}).cluster(node)
+	c.nodes = map[string]bool{"n1": true, "n2": true, "n3": true}
+	for _, f := range facts {
+		c.hear(f)
+	}
+	return c
+}
+
+func TestWhatBecomesOfARescuedDirectory(t *testing.T) {
+	end, later := events.Mark{Position: events.At(0x1001, 5), Entries: 5}, events.Mark{Position: events.At(0x2001, 1), Entries: 6}
+	copied := store.Summary{Committed: end}
+	ours, theirs := []events.TagClaimed{{Site: "east-id"}}, []events.TagClaimed{{Site: "west-id"}}
+	demoted := []events.TagClaimed{{Site: "east-id", Reason: events.TagDemoted}}
+	for name, c := range map[string]struct {
+		was, is   events.Role
+		has       holding
+		elsewhere events.Mark
+		source    Source
+		missing   bool
+	}{
+		"a copy":                     {events.Master, events.Master, holding{copy: copied, end: end, tags: ours}, end, FromCopy, false},
+		"a copy that lags":           {events.Master, events.Master, holding{copy: copied, end: end, tags: ours}, later, FromCopy, true},
+		"a whole journal":            {events.Master, events.Master, holding{end: end, tags: ours}, end, FromJournal, false},
+		"a copy without its journal": {events.Master, events.Master, holding{copy: copied, end: end, tags: ours, broken: true}, end, FromCheckpoint, false},
+		"a trimmed journal":          {events.Master, events.Slave, holding{broken: true}, end, FromNothing, true},
+		"not even a journal":         {events.Master, events.Slave, holding{}, end, FromNothing, true},
+		"never opened":               {events.Master, events.Master, holding{}, events.Mark{}, FromNothing, false},
+		"demoted":                    {events.Master, events.Slave, holding{copy: copied, end: end, tags: demoted}, end, FromCopy, false},
+		"its promotion is missing":   {events.Master, events.Slave, holding{copy: copied, end: end, tags: theirs}, end, FromCopy, false},
+		"a replica that lags":        {events.Slave, events.Slave, holding{copy: copied, end: end, tags: theirs}, later, FromCopy, false},
+		"a replica's journal":        {events.Slave, events.Slave, holding{end: end, tags: theirs}, end, FromNothing, false},
+	} {
+		other := &events.PositionCommitted{Directory: "d", Client: "east.n2", Site: "east-id", Mark: c.elsewhere}
+		got := clusterOf("n1", other).decide(&directory{id: "d", role: c.was}, &witness{}, c.has)
+		if got.Role != c.is || got.Source != c.source || got.Missing != c.missing || got.above < c.elsewhere.Position.Tag()+rescueLead {
+			t.Errorf("%s: %+v", name, got)
+		}
+	}
+}
+
+func TestTwoRescuesOfOneSiteShareNoTags(t *testing.T) {
+	above := func(node string) events.Tag {
+		return clusterOf(node).decide(&directory{role: events.Master}, &witness{}, holding{}).above
+	}
+	if n1, n2, n3 := above("n1"), above("n2"), above("n3"); n2 < n1+rescueLead || n3 < n2+rescueLead {
+		t.Errorf("they go on above %v, %v and %v", n1, n2, n3)
+	}
+}

@@ -1,0 +1,344 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/transport"
+)
+
+const (
+	// attachTime bounds an attach that an owner has taken up: it may have to wait for its journal.
+	attachTime = 10 * time.Second
+	// A line that gets nowhere tries again after a part of the time that this has lasted, within these bounds.
+	retryMin, retryMax = 10 * time.Millisecond, 200 * time.Millisecond
+	// patienceLook is how often it is looked whose patience is used up.
+	patienceLook = 500 * time.Millisecond
+
+	lockFile                = "client.lock"
+	linesFolder, keptFolder = "lines", "refused"
+)
+
+// route is where a line has found its directory last.
+type route struct {
+	site int
+	id   events.DirectoryID
+	// chosen is set once the line has been attached. From then on its standing keeps it from a replaced primary.
+	chosen bool
+	// kept is that of the site's [candidate], for the first attach.
+	kept events.Position
+}
+
+// run keeps the line attached until ctx ends, or the directory is no more.
+func (l *line) run(ctx context.Context) {
+	defer close(l.ended)
+	go func() {
+		for wait.Sleep(ctx, min(patienceLook, l.patience)) {
+			l.expire(time.Now())
+		}
+	}()
+	for ctx.Err() == nil {
+		wait.Sleep(ctx, l.broke(l.converse(ctx)))
+	}
+	l.end(context.Cause(ctx))
+}
+
+// converse is the life of one pipe.
+func (l *line) converse(ctx context.Context) error {
+	conn, reply, cut, err := l.find(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	go func() { // a socket beside NATS is only a quicker way: it ends with that
+		select {
+		case <-cut:
+			_ = conn.Break(errors.New("the connection to NATS was lost"))
+		case <-ctx.Done():
+			conn.Close()
+		case <-conn.Done():
+		}
+	}()
+	if err := l.resume(conn, reply); err != nil {
+		return err
+	}
+	l.route.chosen = true
+	if err = l.receive(conn); errors.Is(err, transport.ErrSilent) {
+		l.sites[l.route.site].doubt()
+	}
+	return err
+}
+
+// find attaches to the first site that has an owner. It stops the line if all say that there never will be one.
+func (l *line) find(ctx context.Context) (conn *transport.Conn, reply api.AttachReply, cut <-chan struct{}, err error) {
+	l.mu.Lock()
+	req := l.hello
+	req.Standing, req.Committed = l.standing.ClientStanding, l.committed
+	req.Standing.Images = slices.Clone(req.Standing.Images)
+	name, known := l.standing.Directory, l.log != nil
+	if known {
+		req.Floor = l.log.floor
+	}
+	l.mu.Unlock()
+	candidates := make([]candidate, len(l.sites))
+	if !l.route.chosen {
+		if candidates, err = l.choose(ctx, name, req, known); err != nil {
+			if !known && final(err, known) { // a log waits for the operator
+				l.stop(err)
+			}
+			return nil, reply, nil, err
+		}
+	}
+	hopeless := true
+	for i := range l.sites {
+		at := route{site: (l.route.site + i) % len(l.sites), chosen: l.route.chosen}
+		if i == 0 {
+			at.id = l.route.id
+		}
+		cut = l.sites[at.site].cut.Rung()
+		at.kept = candidates[at.site].kept
+		why := candidates[at.site].err
+		if why == nil {
+			conn, reply, why = l.attach(ctx, &at, name, req)
+		}
+		if why == nil {
+			l.route = at
+			return conn, reply, cut, nil
+		}
+		switch hopeless = hopeless && final(why, known); {
+		case err == nil:
+			err = why
+		case !known && fault.CodeOf(why) == fault.SplitBrain: // a new code is logged, and this needs an operator
+			err = fault.New(fault.SplitBrain, "%w; %w", why, err)
+		default:
+			err = fault.New(fault.CodeOf(err), "%w; %w", err, why)
+		}
+	}
+	if hopeless {
+		l.stop(err)
+	}
+	return nil, reply, nil, err
+}
+
+// final reports whether it is of no use to ask a site again. A line that an owner has known gives up only for a
+// directory that is gone, or is another.
+func final(err error, known bool) bool {
+	switch fault.CodeOf(err) {
+	case fault.NotFound, fault.SplitBrain:
+		return true
+	case fault.Usage, fault.Denied:
+		return !known
+	default:
+		return false
+	}
+}
+
+// attach asks one site. Policy is asked only when the directory is not where it was: it may be away itself.
+// A probe gets no pipe.
+func (l *line) attach(ctx context.Context, at *route, name events.DirectoryName, req api.AttachRequest) (conn *transport.Conn, reply api.AttachReply, err error) {
+	s := l.sites[at.site]
+	cut := s.cut.Rung()
+	nc, err := s.reach()
+	if err != nil {
+		return nil, reply, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, attachTime)
+	defer cancel()
+	go func() {
+		select {
+		case <-cut:
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	dial := func() {
+		if req.Probe {
+			reply, err = api.CallTaken[api.AttachReply](ctx, nc, api.HolderSubject(at.id, api.ClientAttach), req)
+			return
+		}
+		conn, err = transport.Dial(ctx, nc, func(inbox string) (_ transport.Offer, err error) {
+			req.Inbox = inbox
+			reply, err = api.CallTaken[api.AttachReply](ctx, nc, api.HolderSubject(at.id, api.ClientAttach), req)
+			return reply.Offer, err
+		})
+	}
+	if at.id != "" {
+		if dial(); !api.Nobody(err) {
+			return conn, reply, err
+		}
+	}
+	if at.id, err = s.resolve(ctx, nc, name); err != nil {
+		return nil, reply, err
+	}
+	if dial(); api.Nobody(err) {
+		err = fault.New(fault.NotReady, "no node has %s open, or its version serves no gateways", name)
+	}
+	return conn, reply, err
+}
+
+// reconcile stores the standing that an owner has given, and the losses that no replay can repair.
+func (l *line) reconcile(reply api.AttachReply) error {
+	kept := cmp.Or(l.route.kept, ongoing)
+	if reply.Common < l.standing.Seen {
+		kept = reply.Common
+	}
+	drop := func(written positions) error { return l.dropLost(reply.Standing, written, kept) }
+	if l.log != nil && reply.Last < l.log.floor {
+		if err := drop(l.standing.Written); err != nil {
+			return err
+		}
+	}
+	for image, last := range l.standing.Written { // replays give them new positions
+		l.standing.Written[image] = min(last, kept)
+	}
+	err := l.remember(l.standing.Directory, reply.Standing, drop)
+	if err != nil && reply.Standing.Reign == l.standing.Reign {
+		// A gateway whose disk is full still follows restarts and take-overs, which lose nothing that was flushed.
+		l.logger.Warn("the directory is served without a record of its new tag", "error", err)
+		return nil
+	}
+	return err
+}
+
+// resume takes what the journal has of the line, and begins to send what it lacks.
+func (l *line) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
+	l.mu.Lock()
+	defer l.unlock()
+	if err := l.reconcile(reply); err != nil {
+		return err
+	}
+	if reply.Common < l.standing.Seen {
+		l.common = min(reply.Common, cmp.Or(l.common, reply.Common))
+	}
+	reply.Standing.Images = l.standing.Images
+	l.standing.ClientStanding = reply.Standing
+	if l.log == nil {
+		if l.log, err = createLog(l.fs, filepath.Join(l.data, linesFolder, fmt.Sprintf("%016x", l.standing.Line)), l.standing); err != nil {
+			return err
+		}
+	}
+	l.save()
+	if err := l.loadReplays(reply); err != nil {
+		return err
+	}
+	l.committed, l.unsafe, l.next = reply.Last, nil, max(l.next, reply.Last+1)
+	for _, r := range l.requests {
+		if r.over || r.number() > reply.Last {
+			continue
+		}
+		o := clienttable.Outcome{Refused: !r.replay} // an owner that knows none has not carried it out
+		if i := slices.IndexFunc(reply.Outcomes, func(o clienttable.Outcome) bool { return o.Number == r.number() }); i >= 0 {
+			o = reply.Outcomes[i]
+		}
+		l.finish(r, o, o.Version)
+	}
+	l.conclude()
+	l.conn, l.stage = conn, replaying
+	l.pump()
+	return nil
+}
+
+// loadReplays puts the log's requests before those of the queue, from the first on whose outcome may be news.
+func (l *line) loadReplays(reply api.AttachReply) error {
+	l.trim()
+	after, before := reply.Last, l.next
+	if len(l.requests) > 0 {
+		before = l.requests[0].number()
+	}
+	if i := slices.IndexFunc(reply.Outcomes, func(o clienttable.Outcome) bool { return o.Made != 0 || l.log.reopened }); i >= 0 {
+		after = reply.Outcomes[i].Number - 1
+	}
+	l.log.reopened = false
+	if after >= min(l.log.highest, before-1) {
+		return nil
+	}
+	kept, _, err := readLog(l.fs, l.log.dir)
+	if err != nil {
+		return err
+	}
+	var replays []*request
+	for _, e := range kept.records {
+		if after < e.Request.Number && e.Request.Number < before {
+			r := &request{entry: e, replay: true}
+			l.count(r)
+			replays = append(replays, r)
+		}
+	}
+	if n := len(replays); n > 0 && replays[n-1].number() > reply.Last {
+		l.logger.Warn("requests that were answered are replayed", "directory", l.standing.Directory.String(), "from", reply.Last+1, "to", replays[n-1].number())
+	}
+	l.requests = append(replays, l.requests...)
+	return nil
+}
+
+// broke notes that there is no pipe, and returns how long to wait for the next try.
+func (l *line) broke(err error) time.Duration {
+	l.mu.Lock()
+	defer l.unlock()
+	if l.stage == leaving || l.log == nil && l.users == 0 {
+		l.stage = leaving
+		l.stop(errLeft)
+		return 0
+	}
+	l.conn, l.stage, l.cache.recall = nil, finding, nil
+	l.sent, l.flying, l.barred, l.calls.flying = 0, load{}, false, 0
+	for _, r := range l.requests {
+		r.flying = false
+	}
+	l.calls.all = slices.DeleteFunc(l.calls.all, func(c *call) bool {
+		c.ID = 0
+		return c.done == nil || c.Verb == clientproto.Recovered
+	})
+	if l.outage.since.IsZero() {
+		l.outage.since = time.Now()
+		return 0
+	}
+	if l.outage.why == nil || fault.CodeOf(l.outage.why) != fault.CodeOf(err) {
+		l.logger.Warn("requests wait for the directory's owner", "directory", l.standing.Directory.String(), "error", err)
+	}
+	l.outage.why = err
+	return min(max(time.Since(l.outage.since)/20, retryMin), retryMax)
+}
+
+// end fails all that waits. A log that no owner will take is put aside.
+func (l *line) end(why error) {
+	l.mu.Lock()
+	defer l.unlock()
+	l.err, l.conn = why, nil
+	l.cache.timer.Stop()
+	l.giveUp(why, func(*waiter) bool { return true })
+	if l.log == nil {
+		if fault.CodeOf(why) == fault.SplitBrain {
+			l.logger.Error("the directory is not served", "directory", l.standing.Directory.String(), "error", why)
+		}
+		return
+	}
+	err := l.log.close()
+	if fault.CodeOf(why) == fault.SplitBrain {
+		err = errors.Join(err, l.writeOff())
+	}
+	if final(why, true) {
+		err = errors.Join(err, l.putAside(l.log.dir, why))
+	}
+	if l.log = nil; err != nil {
+		l.logger.Error("a front log cannot be closed", "error", err)
+	}
+}
+
+// putAside keeps a log for a person.
+func (c *identity) putAside(dir string, why error) error {
+	kept := filepath.Join(c.data, keptFolder, filepath.Base(dir))
+	c.logger.Error("a front log cannot be delivered, and is kept", "folder", kept, "error", why)
+	return errors.Join(c.fs.MkdirAll(filepath.Dir(kept)), c.fs.Rename(dir, kept))
+}

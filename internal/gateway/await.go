@@ -1,0 +1,75 @@
+package gateway
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/clientproto"
+)
+
+// await has begin make w wait, under the lock, and returns its answer. It gives w up when ctx ends.
+func (l *line) await(ctx context.Context, w *waiter, h *hold, begin func()) error {
+	answered := make(chan error, 1)
+	l.start(w, h, func(err error) { answered <- err }, begin)
+	return l.wait(ctx, answered, func(other *waiter) bool { return other == w })
+}
+
+// wait returns an answer, and gives up those who wait for it when ctx ends.
+func (l *line) wait(ctx context.Context, answered <-chan error, waits func(*waiter) bool) error {
+	select {
+	case err := <-answered:
+		return err
+	case <-ctx.Done():
+	}
+	l.mu.Lock()
+	err := ctx.Err()
+	if l.outage.why != nil {
+		err = fault.New(fault.CodeOf(l.outage.why), "%w: %w", err, l.outage.why)
+	}
+	l.giveUp(err, waits)
+	l.unlock()
+	return <-answered
+}
+
+// start is await that calls back.
+func (l *line) start(w *waiter, h *hold, done func(error), begin func()) {
+	w.done, w.since = done, time.Now()
+	l.mu.Lock()
+	defer l.unlock()
+	if err := l.refusal(h, w.since); err != nil {
+		if !l.outage.logged && l.outage.outlasts(l.patience, w.since) {
+			l.outage.logged = true
+			l.logImpatience()
+		}
+		l.answer(w, err)
+		return
+	}
+	begin()
+}
+
+func (l *line) submit(r *request) func() {
+	return func() {
+		l.enqueue(r)
+		l.pump()
+	}
+}
+
+func (l *line) dispatch(c *call) {
+	l.calls.all = append(l.calls.all, c)
+	l.pump()
+}
+
+// ask makes a call that speaks JSON.
+func ask[Reply any](ctx context.Context, l *line, c *call, body any) (reply Reply, err error) {
+	c.Body = asJSON(body)(nil)
+	c.take = func(a clientproto.Answer) error { return json.Unmarshal(a.Body, &reply) }
+	err = l.await(ctx, &c.waiter, c.hold, func() {
+		if c.after = l.overlapping(c.hold, c.Offset, c.Length); c.hold == nil && l.cache.owed.count > 0 {
+			c.after = l.next - 1
+		}
+		l.dispatch(c)
+	})
+	return reply, err
+}

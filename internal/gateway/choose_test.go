@@ -1,0 +1,47 @@
+package gateway
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+func TestElect(t *testing.T) {
+	primary := func(history string, promotions ...events.Tag) candidate {
+		return candidate{standing: api.ClientStanding{History: history, Promotion: slices.Max(promotions)}, promotions: promotions}
+	}
+	served := func(c candidate) candidate {
+		c.served = true
+		return c
+	}
+	east, west := primary("h", 10), primary("h", 10, 21)
+	for name, c := range map[string]struct {
+		all  []candidate
+		want string // the sites that may be served, or a part of the error
+	}{
+		"one primary":                  {[]candidate{east, {err: errClosed}}, "[0]"},
+		"promoted over the first":      {[]candidate{east, west}, "[1]"},
+		"promoted over the second":     {[]candidate{west, east}, "[0]"},
+		"promoted, with fewer tags":    {[]candidate{east, primary("h", 15, 21)}, "[1]"},
+		"one site, named twice":        {[]candidate{west, east, west}, "[0 2]"},
+		"both promoted over a third":   {[]candidate{west, primary("h", 10, 22)}, "none was promoted"},
+		"unrelated directories":        {[]candidate{east, primary("other", 30)}, "none was promoted"},
+		"unrelated, one served before": {[]candidate{primary("other", 30), served(east)}, "[1]"},
+		"both served before":           {[]candidate{served(east), served(west)}, "[1]"},
+	} {
+		err := elect(c.all, events.DirectoryName{Pool: "vms", Path: "/db"})
+		var left []int
+		for i, c := range c.all {
+			if err == nil && c.err == nil {
+				left = append(left, i)
+			}
+		}
+		if got := fmt.Sprint(left, err); !strings.Contains(got, c.want) {
+			t.Errorf("%s: %s, want %s", name, got, c.want)
+		}
+	}
+}

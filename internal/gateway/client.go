@@ -1,0 +1,270 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/store/loss"
+)
+
+// PatienceDefault is how long a request waits for an owner if nothing else is said.
+const PatienceDefault = 5 * time.Minute
+
+// nameMax bounds what a client calls itself, in bytes.
+const nameMax = 255
+
+var errClosed = fault.New(fault.NotReady, "the client is closed")
+
+// Config is what a client needs.
+type Config struct {
+	// Data is its folder:
+	//
+	//	client.lock    held while it runs
+	//	client         its id
+	//	histories/     for each directory that it has served, how far
+	//	losses.json    the losses that guests have yet to be told of
+	//	lines/LINE/    the front log of each directory that it uses or owes to
+	//	refused/LINE/  one whose directory is gone, or which cannot be read
+	Data      string
+	Name      string // for people; empty: the host's and the folder
+	Sites     []Site
+	Patience  time.Duration // zero: [PatienceDefault]
+	Writeback bool          // it asks for leases
+	// Gateway says that it serves [Client.Exports] to guests, which outlive their connections and this process.
+	Gateway bool
+	Log     *slog.Logger
+	FS      vfs.FS // nil: the operating system's
+}
+
+// Client is a writer with an identity that survives restarts.
+type Client struct {
+	identity
+	ctx     context.Context //nolint:containedctx // of its lines, which outlast those who begin them
+	stop    context.CancelCauseFunc
+	lock    io.Closer
+	running sync.WaitGroup
+
+	mu    sync.Mutex
+	lines map[events.DirectoryName]*line
+}
+
+// Open starts a client, which at once begins to deliver what it owes. No site has to answer.
+func Open(cfg Config) (_ *Client, err error) {
+	c := &Client{lines: map[events.DirectoryName]*line{}}
+	if c.identity, err = cfg.identity(); err != nil {
+		return nil, err
+	}
+	if err := os.MkdirAll(c.data, 0o700); err != nil {
+		return nil, fmt.Errorf("prepare the data folder: %w", err)
+	}
+	if c.lock, err = c.fs.Lock(filepath.Join(c.data, lockFile)); errors.Is(err, vfs.ErrLocked) {
+		return nil, fault.New(fault.Busy, "another gateway or client runs on %s: stop it, or use another folder", c.data)
+	} else if err != nil {
+		return nil, fmt.Errorf("lock the data folder: %w", err)
+	}
+	c.ctx, c.stop = context.WithCancelCause(context.Background())
+	if err = c.identify(); err == nil && cfg.Gateway {
+		c.losses, err = loss.Open(c.fs, c.data, c.logger)
+	}
+	if err == nil {
+		err = c.reopen()
+	}
+	if err != nil {
+		return nil, errors.Join(err, c.halt())
+	}
+	for _, s := range c.sites {
+		c.running.Go(func() { s.keep(c.ctx, c.hello.Name, c.logger) })
+	}
+	return c, nil
+}
+
+func (cfg Config) identity() (c identity, err error) {
+	c = identity{
+		hello:    api.AttachRequest{Protocol: clientproto.Protocol, Incarnation: rand.Text()},
+		patience: cmp.Or(cfg.Patience, PatienceDefault), writeback: cfg.Writeback,
+		fs: cmp.Or(cfg.FS, vfs.OS()), logger: cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)),
+	}
+	if cfg.Data == "" || len(cfg.Sites) == 0 || cfg.Patience < 0 || len(cfg.Name) > nameMax {
+		return c, fault.New(fault.Usage, "a client has a data folder, a site, a patience above zero, and a name of at most %d bytes", nameMax)
+	}
+	for _, s := range cfg.Sites {
+		if s.Creds != "" {
+			_, err = keys.Credentials(s.Creds)
+		}
+		if s.CA != "" && err == nil {
+			_, err = keys.Trust(s.CA)
+		}
+		if err != nil {
+			return c, fault.New(fault.Usage, "%w", err)
+		}
+		c.sites = append(c.sites, &site{Site: s})
+	}
+	host, _ := os.Hostname() // the folder says enough without it
+	c.data, err = filepath.Abs(cfg.Data)
+	c.hello.Name = cmp.Or(cfg.Name, host+":"+c.data)
+	c.hello.Name = strings.ToValidUTF8(c.hello.Name[:min(len(c.hello.Name), nameMax)], "")
+	return c, err
+}
+
+func randomNumber() uint64 {
+	var b [8]byte
+	_, _ = rand.Read(b[:]) // it does not fail
+	return max(1, binary.BigEndian.Uint64(b[:]))
+}
+
+func (c *Client) identify() error {
+	name := filepath.Join(c.data, "client")
+	text, err := vfs.ReadWhole(c.fs, name)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		c.hello.Client = events.ClientID(randomNumber())
+		return vfs.WriteWhole(c.fs, name, []byte(c.hello.Client.String()+"\n"))
+	case err == nil && (c.hello.Client.UnmarshalText([]byte(strings.TrimSpace(string(text)))) != nil || c.hello.Client == 0):
+		return fault.New(fault.Corrupt, "%s holds no client's id: put back the one that `tidemark client list` shows", name)
+	}
+	return err
+}
+
+// reopen begins the lines whose logs are there.
+func (c *Client) reopen() error {
+	names, err := c.fs.ReadDir(filepath.Join(c.data, linesFolder))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, name := range names {
+		dir := filepath.Join(c.data, linesFolder, name)
+		log, s, committed, err := openLog(c.fs, dir)
+		switch {
+		case errors.Is(err, errNoLog):
+			err = c.putAside(dir, err)
+		case err == nil && c.lines[s.Directory] != nil:
+			err = errors.Join(log.close(), c.putAside(dir, fmt.Errorf("there is another for %s", s.Directory)))
+		case err == nil:
+			c.begin(s, func(l *line) { l.log, l.committed, l.next = log, committed, log.highest+1 })
+		}
+		if err != nil {
+			return fmt.Errorf("open the front log in %s: %w", dir, err)
+		}
+	}
+	return err
+}
+
+// begin runs a line. mu is held.
+func (c *Client) begin(s standing, prepare func(*line)) *line {
+	l := &line{identity: &c.identity, ended: make(chan struct{}), standing: s, holds: map[clienttable.Subject]*hold{}}
+	l.next, l.reserved = 1, map[events.ImageID]*reservation{}
+	l.cache.timer = time.AfterFunc(time.Hour, func() {
+		l.mu.Lock()
+		defer l.unlock()
+		l.pump()
+	})
+	prepare(l)
+	l.restoreReservations()
+	var ctx context.Context
+	ctx, l.stop = context.WithCancelCause(c.ctx)
+	c.lines[s.Directory] = l
+	c.running.Go(func() {
+		l.run(ctx)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if c.lines[s.Directory] == l && !l.untoldEviction().untold() {
+			delete(c.lines, s.Directory)
+		}
+	})
+	return l
+}
+
+// ID returns what directories know the client by.
+func (c *Client) ID() events.ClientID { return c.hello.Client }
+
+// Directory returns a use of a directory, which is to be closed. It does not wait for an owner.
+func (c *Client) Directory(ctx context.Context, name events.DirectoryName) (*Directory, error) {
+	for {
+		c.mu.Lock()
+		l := c.lines[name]
+		switch {
+		case c.ctx.Err() != nil:
+			c.mu.Unlock()
+			return nil, errClosed
+		case l == nil || isClosed(l.ended):
+			untold := l.untoldEviction()
+			l = c.begin(standing{Directory: name, ClientStanding: api.ClientStanding{Line: randomNumber()}}, func(l *line) { l.users, l.eviction = 1, untold })
+			c.mu.Unlock()
+			return &Directory{line: l}, nil
+		}
+		c.mu.Unlock()
+		if l.use() {
+			return &Directory{line: l}, nil
+		}
+		select {
+		case <-l.ended:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// Close waits until ctx ends for the lines that are not used to deliver what they owe. It returns an error if one has
+// not; its log is taken up by the next [Open].
+func (c *Client) Close(ctx context.Context) error {
+	c.mu.Lock()
+	lines := slices.Collect(maps.Values(c.lines))
+	c.mu.Unlock()
+	var owing []string
+	for _, l := range lines {
+		if !l.used() {
+			select {
+			case <-l.ended:
+			case <-ctx.Done():
+			}
+		}
+		if name, owes := l.owes(); owes {
+			owing = append(owing, name.String())
+		}
+	}
+	err := c.halt()
+	if slices.Sort(owing); len(owing) > 0 {
+		return errors.Join(err, fault.New(fault.Timeout, "the front log of %s stays in %s, and is delivered after the next start", strings.Join(owing, ", "), c.data))
+	}
+	return err
+}
+
+func (c *Client) halt() error {
+	c.mu.Lock()
+	c.stop(errClosed)
+	c.mu.Unlock()
+	c.running.Wait()
+	return c.lock.Close()
+}

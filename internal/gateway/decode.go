@@ -1,0 +1,35 @@
+package gateway
+
+import (
+	"bytes"
+	"errors"
+
+	"tidemark/events"
+)
+
+// IsLog reports whether a file that begins so is one of a front log.
+func IsLog(beginning []byte) bool {
+	return len(beginning) > frameHead && beginning[frameHead-1] == frameHeader && bytes.HasPrefix(beginning[frameHead:], []byte(`{"format":`))
+}
+
+// LogFile describes one file of a front log, for people.
+type LogFile struct {
+	// Generation is higher in the newer of the two files.
+	Generation uint64 `json:"generation"`
+	// Floor is the highest number of a request in the files before it.
+	Floor    uint64 `json:"floor"`
+	Requests int    `json:"requests"`
+	standing
+}
+
+// DecodeLog reads one file of a front log as far as a client would. With an error it returns what came before that.
+func DecodeLog(file []byte) (LogFile, []events.Entry, error) {
+	s, err := decodeSegment(file)
+	if err == nil && s.Generation == 0 {
+		err = errors.New("the header of the front log is damaged")
+	}
+	if n := len(s.records); err != nil && n > 0 && s.records[n-1].Event == nil {
+		s.records = s.records[:n-1]
+	}
+	return LogFile{s.Generation, s.Floor, len(s.records), s.Standing}, s.records, err
+}

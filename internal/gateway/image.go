@@ -1,0 +1,311 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/nbd"
+	"tidemark/internal/proto/clientproto"
+)
+
+var errAbandoned = fault.New(fault.NotReady, "the session has ended")
+
+// Image is one session on an image or a snapshot, and an [nbd.Device]. No change waits in the caller's goroutine.
+type Image struct {
+	line    *line
+	hold    *hold
+	info    nbd.Info
+	session token
+	cleared events.Position // the image's last clear when the session began
+
+	// These are guarded by the line's lock.
+	writer bool // it has asked for the right to write
+	wrote  bool
+	closed bool
+	broken bool // its connection has ended without NBD_CMD_DISC
+}
+
+// Open opens an image, or with a second name its snapshot. One that cannot be written is opened for reading.
+func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly bool) (*Image, error) {
+	l := d.line
+	found, err := d.Lookup(ctx, image, snapshot)
+	if err != nil {
+		return nil, err
+	}
+	mode := events.Reserving
+	if readOnly = readOnly || found.ReadOnly; readOnly {
+		mode = events.Reading
+	}
+	i := &Image{line: l}
+	r := &request{}
+	err = l.await(ctx, &r.waiter, nil, func() {
+		h := l.holds[found.Subject]
+		if h == nil {
+			h = &hold{Description: found, seen: map[uint64]events.Position{}}
+			l.holds[found.Subject] = h
+		}
+		i.hold, h.images, l.users = h, h.images+1, l.users+1
+		if h.mode >= mode {
+			l.answer(&r.waiter, nil)
+			return
+		}
+		h.asked = max(h.asked, mode) // it may pass that of another session, and must not ask for less
+		l.submit(h.request(r, h.asked))()
+	})
+	var opened clientproto.Opened
+	if err == nil { // from here on it cannot shrink
+		opened, err = ask[clientproto.Opened](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}, hold: i.hold}, clientproto.Name{})
+	}
+	if err != nil {
+		if i.hold != nil {
+			i.release(func(error) {})
+		}
+		return nil, err
+	}
+	l.mu.Lock()
+	defer l.unlock()
+	i.hold.Size, i.hold.shared, i.cleared = opened.Size, opened.Shared, opened.Cleared
+	name := events.ImageName{DirectoryName: l.standing.Directory, Image: image, Snapshot: snapshot}.String()
+	i.info = nbd.Info{Name: name, Description: "Tidemark image " + name, Size: opened.Size, ReadOnly: readOnly}
+	return i, nil
+}
+
+// Take asks for the right to write, which else the first write does.
+func (i *Image) Take(ctx context.Context) error {
+	r := &request{hold: i.hold, waiter: waiter{session: &i.session}}
+	return i.line.await(ctx, &r.waiter, i.hold, func() { i.change(r) })
+}
+
+// change is that of the line, for this session.
+func (i *Image) change(r *request) {
+	if !i.writer {
+		i.hold.writers++
+	}
+	i.writer, i.wrote = true, i.wrote || r.entry.Event != nil
+	i.line.change(r)
+}
+
+// Info implements [nbd.Device].
+func (i *Image) Info() nbd.Info { return i.info }
+
+// Write implements [nbd.Device].
+func (i *Image) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
+	i.changeRange(ctx, off, uint64(len(p)), events.PayloadMax, fua, done, func(r *request, at, n uint64) func(events.ImageID) events.Event {
+		data := r.keepData(p[at-off:][:n])
+		return func(id events.ImageID) events.Event { return events.Written{Image: id, Offset: at, Data: data} }
+	})
+}
+
+// Zero implements [nbd.Device].
+func (i *Image) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
+	step := (events.ObjectsPerEntryMax - 1) * i.hold.ObjectSize
+	i.changeRange(ctx, z.Offset, z.Length, step, z.FUA, done, func(_ *request, at, n uint64) func(events.ImageID) events.Event {
+		return func(id events.ImageID) events.Event {
+			if z.NoHole {
+				return events.Zeroed{Image: id, Offset: at, Length: n}
+			}
+			return events.Discarded{Image: id, Offset: at, Length: n}
+		}
+	})
+}
+
+// changeRange makes requests of a range, each of at most step bytes. part prepares one; what it returns is called
+// under the lock.
+func (i *Image) changeRange(ctx context.Context, off, length, step uint64, fua bool, done func(error),
+	part func(r *request, at, n uint64) func(events.ImageID) events.Event,
+) {
+	if fua {
+		flushed := done
+		done = func(err error) {
+			if err != nil {
+				flushed(err)
+				return
+			}
+			i.Flush(ctx, flushed)
+		}
+	}
+	done = joined((length+step-1)/step, done)
+	for end := off + length; off < end; off += step {
+		r := &request{hold: i.hold, waiter: i.waiter(ctx)}
+		event := part(r, off, min(step, end-off))
+		i.start(&r.waiter, done, func() {
+			r.entry.Event = event(i.hold.Image)
+			i.change(r)
+		})
+	}
+}
+
+type errandKey struct{}
+
+func (i *Image) waiter(ctx context.Context) waiter {
+	e, _ := ctx.Value(errandKey{}).(*token)
+	return waiter{session: &i.session, errand: e}
+}
+
+// Await calls a method that calls back, and returns its answer. When ctx ends first, what it has begun is given up.
+func (i *Image) Await(ctx context.Context, begin func(ctx context.Context, done func(error))) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	e, answered := new(token), make(chan error, 1)
+	begin(context.WithValue(ctx, errandKey{}, e), func(err error) { answered <- err })
+	return i.line.wait(ctx, answered, func(w *waiter) bool { return w.errand == e })
+}
+
+// start is that of the line, while the session lasts.
+func (i *Image) start(w *waiter, done func(error), begin func()) {
+	i.line.start(w, i.hold, done, func() {
+		if i.closed {
+			i.line.answer(w, errAbandoned)
+			return
+		}
+		begin()
+	})
+}
+
+// joined returns what is to be called n times for done to be called once, with one of the errors.
+func joined(n uint64, done func(error)) func(error) {
+	if n == 1 {
+		return done
+	}
+	var calls atomic.Uint64
+	var failure atomic.Pointer[error]
+	failure.Store(new(error))
+	return func(err error) {
+		if err != nil {
+			failure.Store(&err)
+		}
+		if calls.Add(1) == n {
+			done(*failure.Load())
+		}
+	}
+}
+
+// Flush implements [nbd.Device]. The owner answers it, when it has all that was answered here.
+func (i *Image) Flush(ctx context.Context, done func(error)) {
+	c := &call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: i.hold, waiter: i.waiter(ctx)}
+	i.start(&c.waiter, done, func() {
+		c.after = i.line.cache.last
+		i.line.dispatch(c)
+	})
+}
+
+// ReadAt implements [nbd.Device].
+func (i *Image) ReadAt(ctx context.Context, p []byte, off uint64) error {
+	l := i.line
+	for piece := range slices.Chunk(p, clientproto.ReadMax) {
+		c := &call{Call: clientproto.Call{Verb: clientproto.Read, Offset: off, Length: uint64(len(piece))}, hold: i.hold, waiter: waiter{session: &i.session}}
+		c.take = func(a clientproto.Answer) error {
+			if copy(piece, a.Body) != len(piece) {
+				return clientproto.ErrMalformed
+			}
+			l.saw(i.hold, c.Offset, a.Versions)
+			return i.hold.dead
+		}
+		err := l.await(ctx, &c.waiter, i.hold, func() {
+			c.after = l.overlapping(i.hold, c.Offset, c.Length)
+			l.dispatch(c)
+		})
+		if err != nil {
+			return err
+		}
+		off += c.Length
+	}
+	return nil
+}
+
+// Extents implements [nbd.Device].
+func (i *Image) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, error) {
+	extents, err := i.extents(ctx, "", off, length)
+	i.line.mu.Lock()
+	defer i.line.unlock()
+	if i.hold.yielded != 0 { // only a read finds out whether another has written
+		extents = []nbd.Extent{{Length: length}}
+	}
+	return extents, err
+}
+
+func (i *Image) extents(ctx context.Context, bitmap string, off, length uint64) ([]nbd.Extent, error) {
+	c := &call{Call: clientproto.Call{Verb: clientproto.Extents, Offset: off, Length: length}, hold: i.hold, waiter: waiter{session: &i.session}}
+	return ask[[]nbd.Extent](ctx, i.line, c, bitmap)
+}
+
+// Bitmaps implements [nbd.Device].
+func (i *Image) Bitmaps(ctx context.Context) (all []nbd.Bitmap) {
+	names, _ := ask[[]string](ctx, i.line, &call{Call: clientproto.Call{Verb: clientproto.Bitmaps}, hold: i.hold}, true) // it has none then
+	for _, name := range names {
+		name, id, _ := strings.Cut(name, "@")
+		all = append(all, nbd.Bitmap{Name: name, ID: id, Extents: func(ctx context.Context, off, length uint64, _ int) ([]nbd.Extent, error) {
+			return i.extents(ctx, cmp.Or(id, name), off, length) // the name may be another snapshot's by now
+		}})
+	}
+	return all
+}
+
+// Ended implements [nbd.Device]. A session on an image that is in error is not ended: its client would connect
+// again, and go on as if it had lost nothing.
+func (*Image) Ended() <-chan struct{} { return nil }
+
+// Abandon implements [nbd.Abandoner]: what was not answered is not sent again.
+func (i *Image) Abandon() { i.end(true) }
+
+// end takes no more requests of the session, and reports whether it has written.
+func (i *Image) end(broken bool) (wrote bool) {
+	l, h := i.line, i.hold
+	l.mu.Lock()
+	defer l.unlock()
+	if !i.closed {
+		i.closed, i.broken = true, broken
+		switch {
+		case broken && (i.wrote || h.writers == 0): // without a writer, this may be a guest that has come back
+			l.reserve(h)
+		case i.wrote && l.isReserved(h):
+			l.endReservation(h.Image)
+		}
+	}
+	l.giveUp(errAbandoned, func(w *waiter) bool { return w.session == &i.session })
+	return i.wrote
+}
+
+// Close implements [nbd.Device]. When ctx ends first, the line goes on delivering what was answered.
+func (i *Image) Close(ctx context.Context) (err error) {
+	if c := (&call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: i.hold}); i.end(false) {
+		err = i.line.await(ctx, &c.waiter, i.hold, func() {
+			c.after = i.line.cache.last
+			i.line.dispatch(c)
+		})
+	}
+	released := make(chan error, 1)
+	i.release(func(err error) { released <- err })
+	select {
+	case why := <-released:
+		return cmp.Or(err, why)
+	case <-ctx.Done():
+		return cmp.Or(err, ctx.Err())
+	}
+}
+
+// release counts the session out.
+func (i *Image) release(done func(error)) {
+	l, h := i.line, i.hold
+	l.mu.Lock()
+	defer l.unlock()
+	if i.writer {
+		h.writers--
+	}
+	keep := events.Caching
+	switch {
+	case h.writers > 0:
+	case l.isReserved(h): // a lease would keep snapshots from being taken while this gateway is stopped
+		keep = events.Writing
+	case i.writer && !i.broken:
+		keep, h.yielded = events.Reserving, 0
+	}
+	l.release(h, keep, done)
+	l.pump()
+}

@@ -1,0 +1,288 @@
+package gateway
+
+import (
+	"cmp"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io/fs"
+	"math/rand/v2"
+	"path/filepath"
+	"slices"
+	"strconv"
+
+	"tidemark/events"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/proto/clienttable"
+)
+
+// A line's front log is two files, 0 and 1, that are written in turn, each from its beginning:
+//
+//	frame   length (4), CRC-32C (4), kind (1), and so many bytes: a header or a standing in JSON, or an entry
+//
+// The record of a cached write has no versions. They follow in an outcome, an entry that has nothing else.
+//
+// The first frame is the header. The checksums of the others begin with its salt, so that neither what the file held
+// before nor a guest's data pass for a frame. A file is read up to the first frame that does not check out, and the
+// older one counts only if it is as long as the newer one says. So after a power loss what is left has no hole.
+//
+// A file is begun anew only when all that it holds is safe, and as late as possible: another site that is promoted by
+// force lacks more than what was not safe.
+const (
+	logFormat = 1
+	// segmentBytes is how long a file gets, unless the other one is still needed.
+	segmentBytes = 32 << 20
+	frameHead    = 9
+
+	frameHeader   = 'h'
+	frameStanding = 's'
+	frameRecord   = 'r'
+	frameOutcome  = 'o'
+)
+
+var errNoLog = errors.New("neither file of the front log has a header")
+
+type header struct {
+	Format     int    `json:"format"`
+	Generation uint64 `json:"generation"` // counts the files that were begun
+	Salt       uint32 `json:"salt"`
+	// Floor is the highest number in all files before this one, and Before how long the last of them was.
+	Floor    uint64   `json:"floor"`
+	Before   int64    `json:"before"`
+	Standing standing `json:"standing"`
+}
+
+// frontLog keeps the requests of one line that were answered.
+type frontLog struct {
+	fs    vfs.FS
+	dir   string
+	files [2]vfs.File
+	head  header // of the file that is written
+	end   int64
+	// highest is the highest number that was recorded. Up to floor records may be missing.
+	highest, floor uint64
+	limit          int64  // [segmentBytes]
+	reopened       bool   // it may lack outcomes that an earlier process did not live to hear
+	failing        bool   // the last write has
+	pending        []byte // frames that are not written yet
+	spareSerial    uint64 // of the last [spareRecord]
+}
+
+func checksum(salt uint32, b []byte) uint32 {
+	return crc32.Update(salt, crc32.MakeTable(crc32.Castagnoli), b) // made once by the library
+}
+
+func appendFrame(b []byte, salt uint32, kind byte, body func([]byte) []byte) []byte {
+	at := len(b)
+	b = body(append(b, 0, 0, 0, 0, 0, 0, 0, 0, kind))
+	binary.BigEndian.PutUint32(b[at:], uint32(len(b)-at-frameHead))
+	binary.BigEndian.PutUint32(b[at+4:], checksum(salt, b[at+8:]))
+	return b
+}
+
+func asJSON(v any) func([]byte) []byte {
+	data, _ := json.Marshal(v) // plain data always encode
+	return func(b []byte) []byte { return append(b, data...) }
+}
+
+// cutFrame returns the frame that b begins with; kind zero if there is none.
+func cutFrame(b []byte, salt uint32) (kind byte, body, rest []byte) {
+	if len(b) < frameHead {
+		return 0, nil, b
+	}
+	end := frameHead + uint64(binary.BigEndian.Uint32(b))
+	if end > uint64(len(b)) || checksum(salt, b[8:end]) != binary.BigEndian.Uint32(b[4:]) {
+		return 0, nil, b
+	}
+	return b[8], b[frameHead:end], b[end:]
+}
+
+// segment is what one file holds. Its header has the last standing.
+type segment struct {
+	header
+	records, outcomes []events.Entry
+	bytes             int64
+}
+
+// decodeSegment returns one of generation zero for a file without a header.
+func decodeSegment(file []byte) (s segment, err error) {
+	kind, body, rest := cutFrame(file, 0)
+	if kind != frameHeader || json.Unmarshal(body, &s.header) != nil {
+		return segment{}, nil //nolint:nilerr // it was just being begun
+	}
+	if s.Format != logFormat {
+		return segment{}, fmt.Errorf("front log of format %d: %w", s.Format, events.ErrFormat)
+	}
+	for err == nil && kind != 0 {
+		s.bytes = int64(len(file) - len(rest))
+		switch kind, body, rest = cutFrame(rest, s.Salt); kind {
+		case frameStanding:
+			s.Standing = standing{}
+			err = json.Unmarshal(body, &s.Standing)
+		case frameRecord:
+			s.records, err = appendEntry(s.records, body)
+		case frameOutcome:
+			s.outcomes, err = appendEntry(s.outcomes, body)
+		}
+	}
+	return s, err
+}
+
+func appendEntry(all []events.Entry, body []byte) ([]events.Entry, error) {
+	e, err := events.DecodeEntry(body)
+	return append(all, e), err
+}
+
+func byNumber(a, b events.Entry) int { return cmp.Compare(a.Request.Number, b.Request.Number) }
+
+// readLog returns the newer file with the records of both, by number, and the number up to which some may be missing.
+func readLog(fsys vfs.FS, dir string) (newer segment, floor uint64, err error) {
+	var older segment
+	for i := range 2 {
+		file, err := vfs.ReadWhole(fsys, filepath.Join(dir, strconv.Itoa(i)))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return newer, 0, err
+		}
+		if older, err = decodeSegment(file); err != nil {
+			return newer, 0, err
+		}
+		if older.Generation > newer.Generation {
+			older, newer = newer, older
+		}
+	}
+	if newer.Generation == 0 {
+		return newer, 0, errNoLog
+	}
+	floor = newer.Floor
+	if older.Generation+1 == newer.Generation && older.bytes == newer.Before {
+		floor, newer.records, newer.outcomes = older.Floor, append(older.records, newer.records...), append(older.outcomes, newer.outcomes...)
+	}
+	slices.SortStableFunc(newer.records, byNumber)
+	for _, o := range newer.outcomes {
+		if i, found := slices.BinarySearchFunc(newer.records, o, byNumber); found {
+			newer.records[i].Version, newer.records[i].Before = o.Version, o.Before
+		}
+	}
+	return newer, floor, nil
+}
+
+func (l *frontLog) openFiles() (err error) {
+	for i := range l.files {
+		if l.files[i], err = l.fs.Create(filepath.Join(l.dir, strconv.Itoa(i))); err != nil {
+			return errors.Join(err, l.close())
+		}
+	}
+	return nil
+}
+
+func (l *frontLog) file() vfs.File { return l.files[l.head.Generation%2] }
+
+// createLog makes a log whose standing survives a power loss: else nobody would tell the owner that the client's
+// holds are void.
+func createLog(fsys vfs.FS, dir string, s standing) (*frontLog, error) {
+	l := &frontLog{fs: fsys, dir: dir, limit: segmentBytes}
+	err := fsys.MkdirAll(dir)
+	if err == nil {
+		err = l.openFiles()
+	}
+	if err == nil {
+		err = errors.Join(l.turn(s), l.allocateSpare(), l.files[1].Sync(), fsys.SyncDir(dir), fsys.SyncDir(filepath.Dir(dir)))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("make a front log: %w", errors.Join(err, l.remove()))
+	}
+	return l, nil
+}
+
+// openLog returns a log that is there, its standing, and the number up to which its requests were known to be safe.
+func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ standing, committed uint64, err error) {
+	s, floor, err := readLog(fsys, dir)
+	if err != nil {
+		return nil, standing{}, 0, err
+	}
+	spare, err := readSpare(fsys, dir)
+	if err != nil {
+		return nil, standing{}, 0, err
+	}
+	l := &frontLog{fs: fsys, dir: dir, limit: segmentBytes, head: s.header, end: s.bytes, reopened: true, spareSerial: spare.Serial}
+	l.highest, l.floor = max(s.Floor, spare.Floor), max(floor, spare.Floor)
+	if spare.Generation == s.Generation && spare.End == s.bytes {
+		spare.Standing.Images = s.Standing.Images
+		s.Standing = spare.Standing
+	}
+	_ = l.allocateSpare() // a full disk must not keep the log from being delivered
+	for _, e := range s.records {
+		l.highest, committed = max(l.highest, e.Request.Number), max(committed, e.Request.Answered)
+		s.Standing.Seen = max(s.Standing.Seen, e.Version)
+		s.Standing.Written.note(e, e.Version)
+	}
+	if err := l.openFiles(); err != nil {
+		return nil, standing{}, 0, err
+	}
+	if err := l.file().Truncate(l.end); err != nil { // frames behind a torn one must not come to light again
+		return nil, standing{}, 0, errors.Join(err, l.close())
+	}
+	return l, s.Standing, committed, nil
+}
+
+// turn begins the other file.
+func (l *frontLog) turn(s standing) error {
+	next := header{logFormat, l.head.Generation + 1, rand.Uint32() | 1, l.highest, l.end, s} //nolint:gosec // a guest cannot see it
+	frame := appendFrame(nil, 0, frameHeader, asJSON(next))
+	l.floor = max(l.floor, l.head.Floor)
+	if _, err := l.files[next.Generation%2].WriteAt(frame, 0); err != nil {
+		return err
+	}
+	l.head, l.end = next, int64(len(frame))
+	return nil
+}
+
+// add adds a request, which is in the log after the next write. committed is how far requests are safe.
+func (l *frontLog) add(e events.Entry, committed uint64) {
+	e.Request = events.Request{Number: e.Request.Number, Answered: min(committed, e.Request.Number)}
+	l.pending = appendFrame(l.pending, l.head.Salt, frameRecord, func(b []byte) []byte { return events.AppendEntry(b, e) })
+	l.highest = max(l.highest, e.Request.Number)
+}
+
+func (l *frontLog) addOutcome(o clienttable.Outcome) {
+	e := events.Entry{Version: o.Version, Before: o.Before, Event: events.Flushed{}, Request: events.Request{Number: o.Number}}
+	l.pending = appendFrame(l.pending, l.head.Salt, frameOutcome, func(b []byte) []byte { return events.AppendEntry(b, e) })
+}
+
+func (l *frontLog) addStanding(s standing) {
+	l.pending = appendFrame(l.pending, l.head.Salt, frameStanding, asJSON(s))
+}
+
+// write makes what was added survive the death of the process. After an error it is not in the log.
+func (l *frontLog) write(s *standing, committed uint64) error {
+	if l.failing && len(l.pending) > 0 { // the frames that were dropped have changed it
+		l.addStanding(*s)
+	}
+	frames := l.pending
+	if l.pending = frames[:0]; len(frames) == 0 {
+		return nil
+	}
+	_, err := l.file().WriteAt(frames, l.end)
+	if l.failing = err != nil; l.failing {
+		return errors.Join(fmt.Errorf("write to the front log: %w", err), l.file().Truncate(l.end))
+	}
+	if l.end += int64(len(frames)); l.end >= l.limit && l.head.Floor <= committed {
+		_ = l.turn(*s) // this file goes on, and the next write tries again
+	}
+	return nil
+}
+
+func (l *frontLog) close() (err error) {
+	for i, f := range l.files {
+		if l.files[i] = nil; f != nil {
+			err = errors.Join(err, f.Close())
+		}
+	}
+	return err
+}
+
+func (l *frontLog) remove() error {
+	return errors.Join(l.close(), l.fs.RemoveAll(l.dir), l.fs.SyncDir(filepath.Dir(l.dir)))
+}

@@ -1,0 +1,280 @@
+package gateway
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/transport"
+)
+
+var errLeft = errors.New("the line has left the directory")
+
+// receive takes what the owner says until the pipe breaks.
+func (l *line) receive(conn *transport.Conn) error {
+	for {
+		frame, err := conn.Next()
+		if err != nil {
+			return err
+		}
+		l.mu.Lock()
+		for {
+			if err = l.take(frame); err != nil || !conn.More() {
+				break
+			}
+			if frame, err = conn.Next(); err != nil {
+				break
+			}
+		}
+		l.conclude()
+		if err == nil {
+			l.pump()
+		}
+		l.unlock()
+		if err != nil {
+			return conn.Break(err)
+		}
+	}
+}
+
+// take takes one frame.
+func (l *line) take(frame []byte) error {
+	switch kind, body := frame[0], frame[1:]; kind {
+	case clientproto.KindDone:
+		d, err := clientproto.DecodeDone(body)
+		r := l.flyingRequest(d.Number)
+		if err != nil || r == nil {
+			return clientproto.ErrMalformed
+		}
+		l.placed(d)
+		l.finish(r, d.Outcome, d.Position)
+		return nil
+	case clientproto.KindFailed:
+		return l.failed(clientproto.DecodeFailed(body))
+	case clientproto.KindAnswer:
+		return l.called(clientproto.DecodeAnswer(body))
+	case clientproto.KindLeases:
+		leases, err := clientproto.DecodeLeases(body)
+		if l.cache.leases, l.cache.recall = leases.Images, nil; len(leases.Images) == 0 {
+			l.cache.recall = &leases.Recall
+		}
+		return err
+	}
+	return clientproto.ErrMalformed
+}
+
+func (l *line) flyingRequest(number uint64) *request {
+	l.trim()
+	if i := slices.IndexFunc(l.requests[:l.sent], func(r *request) bool { return r.number() == number && r.flying }); i >= 0 {
+		return l.requests[i]
+	}
+	return nil
+}
+
+func (l *line) progress() {
+	if !l.outage.since.IsZero() && l.outage.why != nil {
+		l.logger.Info("the directory is served again", "directory", l.standing.Directory.String(), "pause", time.Since(l.outage.since).Round(time.Millisecond).String())
+	}
+	l.outage = outage{}
+}
+
+// placed notes where a request stands, and how far the journal is safe.
+func (l *line) placed(d clientproto.Done) {
+	l.progress()
+	l.standing.Seen, l.cache.rests = max(l.standing.Seen, d.Position), time.Time{}
+	for l.unsafe = append(l.unsafe, placed{d.Number, d.Position}); len(l.unsafe) > 0 && l.unsafe[0].position <= d.Safe; {
+		l.committed, l.unsafe = l.unsafe[0].number, l.unsafe[1:]
+	}
+}
+
+// finish takes the outcome of a request. Who waits for it is answered by [line.conclude].
+func (l *line) finish(r *request, o clienttable.Outcome, position events.Position) {
+	e := r.entry
+	if !o.Refused {
+		l.standing.Written.note(e, position)
+	}
+	created, creates := e.Event.(events.ImageCreated)
+	switch {
+	case o.Refused:
+		l.refused(r)
+	case r.replay && creates && l.standing.made(created.Image, o.Made, r.number()):
+		l.save()
+	case r.cached || r.replay && e.Version == 0 && o.Version != 0: // later requests may name that version
+		l.log.addOutcome(o)
+	case !r.replay:
+		if e.Version, e.Before = o.Version, o.Before; creates {
+			created.Image = o.Made
+			e.Event = created
+		}
+		l.log.add(e, l.committed)
+	}
+	if l.eviction.told && !r.replay && r.isBarrier() && !r.closes() { // the owner forgets it too
+		l.eviction = eviction{}
+	}
+	if r.hold != nil && e.Notice != nil {
+		l.held(r, o.Version)
+	}
+	l.retire(r)
+	l.finished = append(l.finished, r)
+}
+
+// refused deals with a request that the owner has kept instead of carrying it out. Of one that is replayed the
+// verdict says what follows.
+func (l *line) refused(r *request) {
+	const why = "a write was refused, and is kept in a conflict image"
+	if image, _, _, changes := events.Range(r.entry.Event); changes && (r.replay || r.cached) {
+		l.recordLoss(image, l.standing.Seen, why)
+	}
+	if h := r.hold; h != nil {
+		l.kill(h, why)
+		l.answer(&r.waiter, h.dead)
+	}
+}
+
+// conclude writes the log, and answers the finished requests.
+func (l *line) conclude() {
+	if l.log == nil { // it is leaving, and has no requests
+		return
+	}
+	failed := l.log.failing
+	if err := l.log.write(&l.standing, l.committed); err != nil {
+		if !failed {
+			l.logger.Error("writes are answered only when they are safe", "directory", l.standing.Directory.String(), "error", err)
+		}
+		l.concludeUnlogged(l.finished)
+	}
+	for _, r := range l.finished {
+		l.answer(&r.waiter, nil)
+	}
+	clear(l.finished)
+	l.finished = l.finished[:0]
+}
+
+// concludeUnlogged has changes that the log could not take answered when they are safe. They cannot be replayed, so
+// the spare file must say that they exist: else a restart and a fail-over would lose them in silence.
+func (l *line) concludeUnlogged(requests []*request) {
+	for _, r := range requests {
+		if !r.cached && !r.replay {
+			l.log.floor = max(l.log.floor, r.number())
+		}
+	}
+	err := l.log.writeSpare(l.standing)
+	for _, r := range requests {
+		switch {
+		case r.done == nil || r.isBarrier():
+		case err != nil && l.losses != nil && r.hold.hasGuest():
+			l.answer(&r.waiter, fault.New(fault.NoSpace, "the gateway cannot record the write in %s: %w", l.data, err))
+		default:
+			l.calls.all = append(l.calls.all, &call{waiter: r.waiter, Call: clientproto.Call{Verb: clientproto.Flush}, hold: r.hold})
+			r.done = nil
+		}
+	}
+}
+
+// failed takes the failure of a request. What has been answered here is not given up, whatever the owner says.
+func (l *line) failed(f clientproto.Failed, err error) error {
+	r := l.flyingRequest(f.Number)
+	switch {
+	case err != nil || r == nil:
+		return clientproto.ErrMalformed
+	case r.cached && fault.CodeOf(f.Err) == fault.NoSpace:
+		if l.cache.rests.IsZero() {
+			l.logger.Error("cached writes wait for room at the owner", "directory", l.standing.Directory.String(), "error", f.Err)
+		}
+		l.cache.rests = time.Now().Add(restTime)
+		l.calls.putFirst()
+		l.progress()
+		return f.Err
+	case clientproto.Passing(f.Err) || r.cached || r.replay:
+		return f.Err
+	case fault.CodeOf(f.Err) == fault.NoSpace:
+		l.calls.putFirst()
+	}
+	l.progress()
+	l.answer(&r.waiter, f.Err)
+	l.retire(r)
+	return nil
+}
+
+func (l *line) called(a clientproto.Answer, err error) error {
+	i := slices.IndexFunc(l.calls.all, func(c *call) bool { return c.ID == a.ID })
+	if err != nil || i < 0 || a.ID == 0 {
+		return clientproto.ErrMalformed
+	}
+	c := l.calls.all[i]
+	if a.Err == nil && c.done != nil && c.take != nil {
+		a.Err = c.take(a)
+	}
+	if clientproto.Passing(a.Err) || a.Err != nil && c.Verb == clientproto.Recovered {
+		return a.Err
+	}
+	if c.Verb != clientproto.Recovered && len(l.requests) == 0 || l.cache.resting() {
+		l.progress()
+	}
+	l.calls.all, l.calls.flying = slices.Delete(l.calls.all, i, i+1), l.calls.flying-1
+	l.answer(&c.waiter, a.Err)
+	return nil
+}
+
+// saw notes the versions of what was read.
+func (l *line) saw(h *hold, offset uint64, versions []events.Position) {
+	first := offset / h.ObjectSize
+	for i, version := range versions {
+		if version > h.seen[first+uint64(i)] {
+			h.seen[first+uint64(i)], l.standing.Seen = version, max(l.standing.Seen, version)
+		}
+		if h.yielded != 0 && version > h.yielded {
+			l.kill(h, overtaken)
+		}
+	}
+}
+
+// sentenced takes the verdict on some holds.
+func (l *line) sentenced(holds []*hold, verdict clientproto.Verdict) {
+	if verdict.Reason != l.eviction.reason && (verdict.Reason != "" || !l.eviction.untold()) {
+		if l.eviction = (eviction{reason: verdict.Reason}); verdict.Reason != "" {
+			l.logger.Error("the client was evicted", "directory", l.standing.Directory.String(), "why", verdict.Reason)
+		}
+	}
+	for _, h := range holds {
+		if i := slices.IndexFunc(verdict.Holds, func(kept clienttable.Hold) bool { return kept.Subject == h.Subject }); i >= 0 {
+			l.confirm(h, verdict.Holds[i])
+		} else {
+			l.kill(h, cmp.Or(verdict.Reason, "the directory does not have it open for this client any more"))
+		}
+		if l.isReserved(h) && verdict.Cleared[h.Image] > l.reserved[h.Image].at {
+			l.endReservation(h.Image)
+		}
+	}
+	l.save() // with the positions that replays have got
+	l.stage, l.common = serving, 0
+}
+
+// kill has every further use of a hold fail. What is in the queue is still sent, to be refused and kept.
+func (l *line) kill(h *hold, why string) {
+	if h.dead != nil {
+		return
+	}
+	h.dead = fault.New(fault.VersionMismatch, "image %s must be opened anew: %s", l.standing.Directory.Join(h.Name), why)
+	l.logger.Error("an image is in error", "error", h.dead)
+	// A reservation alone is no loss: its guest may be gone for good.
+	if hasSessions := h.images > 1 || h.images == 1 && !l.isReserved(h); hasSessions && h.Snapshot == 0 {
+		l.recordLoss(h.Image, l.standing.Seen, why)
+		if l.isReserved(h) {
+			l.endReservation(h.Image)
+		}
+	}
+	if l.holds[h.Subject] == h {
+		delete(l.holds, h.Subject)
+	}
+	for _, r := range h.parked {
+		l.answer(&r.waiter, h.dead)
+	}
+	h.parked = nil
+	l.noteWriting(h)
+}

@@ -1,0 +1,155 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/status/hints"
+)
+
+const overtaken = "another writer has changed it after it was handed over"
+
+// writeMode is the mode that the client asks for to write.
+func (c *identity) writeMode() events.HoldMode {
+	if c.writeback {
+		return events.Caching
+	}
+	return events.Writing
+}
+
+// ready reports whether the hold has a mode, and keeps it behind the requests in the queue.
+func (h *hold) ready(mode events.HoldMode) bool {
+	return h.mode >= mode && h.lowering == 0 && !h.restored
+}
+
+// change takes a write, or a request without an event that only waits for the right.
+func (l *line) change(r *request) {
+	h := r.hold
+	switch {
+	case h.taking || !h.ready(l.writeMode()):
+		if h.parked = append(h.parked, r); !h.taking {
+			h.taking = true
+			go l.acquire(h)
+		}
+	case r.entry.Event == nil:
+		l.answer(&r.waiter, nil)
+	default:
+		l.write(r)
+	}
+}
+
+// acquire tries once to get the right to write, and takes what has waited for it up again. The waiting for other
+// writers is a call, so that the line's other images are served meanwhile.
+func (l *line) acquire(h *hold) {
+	l.mu.Lock()
+	ctx, claim := context.Background(), clientproto.ClaimRequest{Patient: l.losses != nil, Yielded: h.yielded}
+	l.unlock()
+	reply, err := ask[clientproto.ClaimReply](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Claim}, hold: h}, claim)
+	if r := new(request); err == nil && !reply.Again {
+		err = l.await(ctx, &r.waiter, h, func() {
+			if len(h.parked) == 0 || h.ready(l.writeMode()) {
+				l.answer(&r.waiter, nil)
+				return
+			}
+			l.standing.describe(h.Description)
+			l.save()
+			l.submit(h.request(r, l.writeMode()))()
+		})
+	}
+	l.mu.Lock()
+	defer l.unlock()
+	if h.yielded != 0 && fault.CodeOf(err) == fault.VersionMismatch {
+		l.kill(h, overtaken)
+	}
+	parked, name := h.parked, l.standing.Directory.Join(h.Name)
+	h.parked, h.taking = nil, false
+	switch err = cmp.Or(err, l.refusal(h, time.Now())); {
+	case len(parked) == 0:
+	case err != nil:
+		l.logger.Error("an image cannot be written", "image", name, "error", err)
+	case reply.Again:
+		l.logger.Warn("writes wait for an idle writer to close the image", "image", name, "advice", hints.Command("client", "hand-over", name))
+	}
+	for _, r := range parked {
+		if err != nil {
+			l.answer(&r.waiter, err)
+		} else {
+			l.change(r)
+		}
+	}
+}
+
+// held takes the outcome of a request for a mode.
+func (l *line) held(r *request, version events.Position) {
+	h, mode := r.hold, r.entry.Notice.Mode
+	if min(h.mode, mode) < events.Writing { // else the right is the same, with a lease or without
+		h.since = version
+	}
+	if h.mode = mode; mode >= events.Writing && !r.lowers {
+		h.restored, h.yielded = false, 0
+	}
+	if mode < events.Caching && h.Snapshot == 0 {
+		l.cache.leases = slices.DeleteFunc(l.cache.leases, func(id events.ImageID) bool { return id == h.Image })
+	}
+	l.noteWriting(h)
+}
+
+// confirm takes what a verdict says of a hold that is kept.
+func (l *line) confirm(h *hold, kept clienttable.Hold) {
+	switch h.since = kept.Since; {
+	case h.mode >= events.Writing && kept.Mode < events.Writing:
+		h.mode, h.yielded = kept.Mode, kept.Since
+		l.repark(h)
+	case h.mode < events.Writing && kept.Mode >= events.Writing: // a fail-over has lost the hand-over
+		h.mode, h.yielded = kept.Mode, 0
+	}
+}
+
+// repark makes the unanswered writes of a hold that was handed over wait for the right again.
+func (l *line) repark(h *hold) {
+	later := h.parked
+	h.parked = nil
+	for _, r := range l.requests {
+		switch {
+		case r.hold != h || r.over || r.cached || r.abandoned:
+		case r.lowers:
+			r.abandoned = true
+			l.answer(&r.waiter, nil)
+		case !r.isBarrier():
+			l.change(&request{waiter: r.waiter, entry: events.Entry{Event: r.entry.Event}, buffer: r.buffer, hold: h})
+			r.done, r.buffer, r.abandoned = nil, nil, true
+		}
+	}
+	h.parked = append(h.parked, later...)
+}
+
+// release counts a session or a reservation out. The last one ends the hold; others lower it to a mode.
+func (l *line) release(h *hold, keep events.HoldMode, done func(error)) {
+	r := &request{waiter: waiter{done: done, since: time.Now()}}
+	h.images, l.users = h.images-1, l.users-1
+	switch current := l.holds[h.Subject]; {
+	case l.err != nil, current != nil && current != h, h.images > 0 && (h.dead != nil || h.mode <= keep):
+		l.answer(&r.waiter, nil)
+	case h.images > 0:
+		r.lowers = true
+		h.lowering++
+		l.enqueue(h.request(r, keep))
+	default:
+		delete(l.holds, h.Subject)
+		l.enqueue(h.request(r, events.Unheld))
+	}
+	l.noteWriting(h)
+	l.conclude()
+}
+
+// request makes r the request to hold it in a mode.
+func (h *hold) request(r *request, mode events.HoldMode) *request {
+	r.hold, r.entry = h, events.Notice{What: events.ImageHeld, Image: h.Image, Snapshot: h.Snapshot, Mode: mode}.Entry()
+	return r
+}

@@ -1,0 +1,305 @@
+package gateway
+
+import (
+	"encoding/json"
+	"math/bits"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+)
+
+const (
+	// flyingBytesMax bounds the data on their way to the owner.
+	flyingBytesMax = 4 << 20
+	// The cache holds so many writes or bytes that the owner has not; further ones wait for it.
+	owedMax, owedBytesMax = 4096, 32 << 20
+	// Cached writes are sent when so many or so much have gathered, or after lingerTime: the owner's cost is mostly
+	// by the message.
+	lingerMax, lingerBytesMax = 32, 128 << 10
+	lingerTime                = time.Millisecond
+	// restTime is how long they wait when the owner had no room, and how long requests wait for a flush or lookup then.
+	restTime = time.Second
+)
+
+// buffers holds memory for the data of writes, by the power of two that it has.
+var buffers [bits.UintSize]sync.Pool //nolint:gochecknoglobals // memory that belongs to nobody
+
+// keepData gives a request a copy of its data.
+func (r *request) keepData(p []byte) []byte {
+	class := bits.Len(uint(len(p) - 1))
+	if r.buffer, _ = buffers[class].Get().(*[]byte); r.buffer == nil {
+		r.buffer = new(make([]byte, 1<<class))
+	}
+	return (*r.buffer)[:copy(*r.buffer, p)]
+}
+
+func (r *request) dropData() {
+	if r.buffer != nil {
+		buffers[bits.Len(uint(len(*r.buffer)-1))].Put(r.buffer)
+		r.buffer, r.entry.Event = nil, events.Discarded{}
+	}
+}
+
+// enqueue gives a request its number.
+func (l *line) enqueue(r *request) {
+	r.entry.Request.Number = l.next
+	l.next++
+	l.requests = append(l.requests, r)
+	l.count(r)
+}
+
+// count puts a request on the books. One without data weighs by the objects that it may touch: their versions have to
+// fit into the answer to an attach.
+func (l *line) count(r *request) {
+	const objectMin, objectWeight = 4 << 10, 256 // bytes
+	_, _, length, changes := events.Range(r.entry.Event)
+	switch _, written := r.entry.Event.(events.Written); {
+	case written:
+		r.bytes = int(length)
+	case changes:
+		r.bytes = int(min(length/objectMin+1, events.ObjectsPerEntryMax)) * objectWeight
+	default:
+		l.barriers++
+	}
+}
+
+// write takes a change of an image that the line may write to.
+func (l *line) write(r *request) {
+	l.enqueue(r)
+	h, c := r.hold, &l.cache
+	// Behind a barrier nothing is cached: the barrier may be waiting for just that to be delivered.
+	if l.barriers > 0 || !slices.Contains(c.leases, h.Image) || c.owed.count >= owedMax || c.owed.bytes >= owedBytesMax {
+		l.pump()
+		return
+	}
+	r.entry.Before = []events.Position{h.since}
+	if l.log.add(r.entry, l.committed); l.log.write(&l.standing, l.committed) != nil {
+		r.entry.Before = nil
+		l.pump()
+		return
+	}
+	r.cached, c.last = true, r.number()
+	c.owed.add(r, 1)
+	l.answer(&r.waiter, nil)
+	switch c.lingering.add(r, 1); {
+	case c.lingering.count >= lingerMax || c.lingering.bytes >= lingerBytesMax:
+		l.pump()
+	case c.lingering.count == 1:
+		c.timer.Reset(lingerTime)
+	}
+}
+
+// pump sends what can be sent.
+func (l *line) pump() {
+	if l.conn == nil {
+		return
+	}
+	alone := l.flying.count+l.calls.flying == 0
+	l.cache.lingering = load{}
+	l.sendRequests()
+	if recall := l.cache.recall; recall != nil && l.cache.owed.count == 0 {
+		l.conn.Put((&clientproto.Call{ID: *recall, Verb: clientproto.Returned}).Append)
+		l.cache.recall = nil
+	}
+	l.advance()
+	l.sendCalls()
+	l.conn.Flush(alone)
+}
+
+func (l *line) sendRequests() {
+	for l.trim(); l.sent < len(l.requests); l.trim() {
+		r := l.requests[l.sent]
+		switch {
+		case r.over:
+		case r.abandoned:
+			l.retire(r)
+		case !r.replay && l.stage != serving, l.barred, r.isBarrier() && l.flying.count > 0,
+			l.flying.count >= clienttable.OutcomesMax || l.flying.bytes >= flyingBytesMax:
+			return
+		case !r.replay && l.cache.resting():
+			l.cache.timer.Reset(time.Until(l.cache.rests))
+			return
+		case !r.replay && l.calls.before(l.requests[0].number()):
+			l.cache.timer.Reset(restTime)
+			return
+		default:
+			e := l.standing.translate(r.entry)
+			e.Request.Answered = l.requests[0].number() - 1
+			if h := r.hold; e.Notice != nil && h != nil && h.yielded != 0 {
+				e.Before = []events.Position{h.yielded}
+			}
+			l.conn.Put(func(b []byte) []byte { return clientproto.AppendRequest(b, e) })
+			r.flying, l.barred = true, r.isBarrier()
+			l.flying.add(r, 1)
+		}
+		l.sent++
+	}
+}
+
+func (c *cache) resting() bool { return !c.rests.IsZero() && time.Now().Before(c.rests) }
+
+// retire takes a request out of the queue.
+func (l *line) retire(r *request) {
+	if r.flying {
+		l.flying.add(r, -1)
+		l.barred = false
+	}
+	if r.cached {
+		l.cache.owed.add(r, -1)
+	}
+	if r.isBarrier() {
+		l.barriers--
+	}
+	if r.lowers {
+		r.hold.lowering--
+	}
+	r.over, r.flying = true, false
+	r.dropData()
+}
+
+func (l *line) trim() {
+	for len(l.requests) > 0 && l.requests[0].over {
+		l.requests[0], l.requests, l.sent = nil, l.requests[1:], max(0, l.sent-1)
+	}
+}
+
+func (l *line) sendCalls() {
+	dead := false
+	for _, c := range l.calls.all {
+		switch {
+		case c.ID != 0:
+			continue
+		case l.stage != serving && c.Verb < clientproto.Recovered, len(l.requests) > 0 && l.requests[0].number() <= c.after,
+			l.calls.flying >= clientproto.CallsMax:
+			continue
+		case c.hold != nil && c.hold.dead != nil:
+			l.answer(&c.waiter, c.hold.dead)
+			dead = true
+			continue
+		case c.hold != nil:
+			c.Subject = c.hold.Subject
+		}
+		if c.first {
+			c.yields = time.Now().Add(restTime)
+		}
+		l.calls.lastID++
+		c.ID = l.calls.lastID
+		l.calls.flying++
+		l.conn.Put(c.Append)
+	}
+	if dead {
+		l.calls.all = slices.DeleteFunc(l.calls.all, func(c *call) bool { return c.ID == 0 && c.done == nil })
+	}
+}
+
+// advance goes on to the next stage when one is through.
+func (l *line) advance() {
+	switch {
+	case l.stage == replaying && (len(l.requests) == 0 || !l.requests[0].replay):
+		l.stage = judged
+		l.askVerdict()
+	case l.stage == serving && len(l.requests) == 0 && len(l.calls.all) == 0:
+		if l.progress(); l.users > 0 {
+			return
+		}
+		if l.rememberEnd() != nil && len(l.standing.Written) > 0 { // until then the log is the only record of those writes
+			l.cache.timer.Reset(restTime)
+			return
+		}
+		// The log goes first: with it a restart would find the client cleared.
+		if err := l.log.remove(); err != nil {
+			l.logger.Warn("a front log that is not needed any more stays", "error", err)
+		}
+		l.stage, l.log = leaving, nil
+		l.calls.all = append(l.calls.all, &call{Call: clientproto.Call{Verb: clientproto.Leave}, waiter: waiter{done: func(error) { l.stop(errLeft) }}})
+	}
+}
+
+// seenMax bounds the objects that one question names. With more the client counts as having read what is lost.
+const seenMax = 50_000
+
+func (l *line) askVerdict() {
+	holds := l.granted()
+	if renumber := l.standing.settle(l.next - 1); renumber != nil {
+		l.renumber(holds, renumber)
+	}
+	said := clientproto.Recovery{Yields: true}
+	for _, h := range holds {
+		said.Open = append(said.Open, h.Subject)
+		for object, version := range h.seen {
+			if l.common == 0 || version <= l.common {
+				continue
+			}
+			if len(said.Read) >= seenMax {
+				said.Read = append(said.Read, clientproto.Seen{Image: h.Image, Version: ongoing})
+				break
+			}
+			said.Read = append(said.Read, clientproto.Seen{Image: h.Image, Object: object, Version: uint64(version)})
+		}
+	}
+	c := &call{Call: clientproto.Call{Verb: clientproto.Recovered, Body: asJSON(said)(nil)}, waiter: waiter{done: func(error) {}}}
+	c.take = func(a clientproto.Answer) error {
+		var verdict clientproto.Verdict
+		if err := json.Unmarshal(a.Body, &verdict); err != nil {
+			return err
+		}
+		l.sentenced(holds, verdict)
+		return nil
+	}
+	l.calls.all = append(l.calls.all, c)
+}
+
+// granted returns the holds that the owner has granted and that are still needed, also by requests in the queue.
+func (l *line) granted() (all []*hold) {
+	add := func(h *hold) {
+		if h != nil && h.mode != events.Unheld && h.dead == nil && !slices.Contains(all, h) {
+			all = append(all, h)
+		}
+	}
+	for _, h := range l.holds {
+		add(h)
+	}
+	for _, r := range l.requests {
+		add(r.hold)
+	}
+	return all
+}
+
+func (l *line) renumber(granted []*hold, renumber func(events.ImageID) events.ImageID) {
+	all := l.holds
+	l.holds = map[clienttable.Subject]*hold{}
+	for _, h := range all {
+		if !slices.Contains(granted, h) {
+			granted = append(granted, h)
+		}
+	}
+	for _, h := range granted {
+		inUse := all[h.Subject] == h
+		if h.Image = renumber(h.Image); inUse {
+			l.holds[h.Subject] = h
+		}
+		for _, r := range h.parked {
+			r.entry.Event = events.About(r.entry.Event, renumber)
+		}
+	}
+	l.cache.leases = nil
+	l.save()
+}
+
+// overlapping returns the number of the last write to a range that was answered here and not by the owner, or zero.
+// A read waits for it, which takes a round trip and spares the cache an index.
+func (l *line) overlapping(h *hold, off, length uint64) uint64 {
+	if l.cache.owed.count == 0 {
+		return 0
+	}
+	for _, r := range slices.Backward(l.requests) {
+		if _, at, n, _ := events.Range(r.entry.Event); r.cached && !r.over && r.hold == h && at < off+length && off < at+n {
+			return r.number()
+		}
+	}
+	return 0
+}

@@ -1,0 +1,109 @@
+package gateway
+
+import (
+	"math"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clientproto"
+)
+
+// standing is what a line knows besides its requests, and stores with them.
+type standing struct {
+	Directory events.DirectoryName `json:"directory"`
+	api.ClientStanding
+	Aliases []alias `json:"aliases,omitempty"`
+	// Writing are the images whose right to write a gateway reserves for its guests after a restart.
+	Writing []clientproto.Description `json:"writing,omitempty"`
+	Written positions                 `json:"written,omitempty"`
+}
+
+// positions has the position of a gateway's last change to each image that is not shared.
+type positions map[events.ImageID]events.Position
+
+// note counts a request in that stands at a position.
+func (p positions) note(e events.Entry, at events.Position) {
+	if image, _, _, changes := events.Range(e.Event); changes {
+		if last, tracked := p[image]; tracked {
+			p[image] = max(last, at)
+		}
+	}
+}
+
+// alias says that the requests with some numbers mean another image than they name. Who replays a creation late
+// finds its number given out, and gets another.
+type alias struct {
+	From  events.ImageID `json:"from"`
+	To    events.ImageID `json:"to"`
+	By    uint64         `json:"by"` // the request that has made the image
+	First uint64         `json:"first"`
+	Last  uint64         `json:"last"` // [ongoing] until the recovery has ended
+}
+
+const ongoing = math.MaxUint64
+
+// meant returns the image that a request means.
+func (s *standing) meant(named events.ImageID, number uint64) events.ImageID {
+	for _, a := range slices.Backward(s.Aliases) {
+		if a.From == named && a.First <= number && number <= a.Last {
+			return a.To
+		}
+	}
+	return named
+}
+
+// translate returns a request as the owner is to see it.
+func (s *standing) translate(e events.Entry) events.Entry {
+	if len(s.Aliases) == 0 {
+		return e
+	}
+	meant := func(id events.ImageID) events.ImageID { return s.meant(id, e.Request.Number) }
+	if e.Event = events.About(e.Event, meant); e.Notice != nil {
+		e.Notice = new(*e.Notice)
+		e.Notice.Image = meant(e.Notice.Image)
+	}
+	return e
+}
+
+// made notes which image the replay of a creation has made. It reports whether that is news.
+func (s *standing) made(named, made events.ImageID, number uint64) bool {
+	was := s.meant(named, number)
+	if was == made {
+		return false
+	}
+	first := number
+	for i, a := range s.Aliases { // it was replayed before, and lost again
+		if a.By == number {
+			s.Aliases[i].To, first = made, a.Last+1
+		}
+	}
+	if first != 0 {
+		s.Aliases = append(s.Aliases, alias{From: was, To: made, By: number, First: first, Last: ongoing})
+	}
+	return true
+}
+
+// settle ends the aliases of a recovery with the last request so far. It returns what later ones are to name
+// instead of an image, nil if nothing changes.
+func (s *standing) settle(last uint64) func(events.ImageID) events.ImageID {
+	before := standing{Aliases: slices.Clone(s.Aliases)}
+	if !slices.ContainsFunc(s.Aliases, func(a alias) bool { return a.Last == ongoing }) {
+		return nil
+	}
+	for i := range s.Aliases {
+		s.Aliases[i].Last = min(s.Aliases[i].Last, last)
+	}
+	renumber := func(id events.ImageID) events.ImageID { return before.meant(id, ongoing) }
+	for i := range s.Images {
+		s.Images[i].Image = renumber(s.Images[i].Image)
+	}
+	return renumber
+}
+
+// describe notes an image that is about to be written to.
+func (s *standing) describe(d clientproto.Description) {
+	const most = 1024 // the owner knows the others, unless they are gone
+	s.Images = slices.DeleteFunc(s.Images, func(other clientproto.Description) bool { return other.Subject == d.Subject })
+	s.Images = append(s.Images[max(0, len(s.Images)+1-most):], d)
+}

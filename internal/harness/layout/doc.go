@@ -1,0 +1,27 @@
+// Package layout holds no code, only the tests of this module's structure.
+//
+// # Imports
+//
+// Packages import down, never up or sideways.
+//
+//	cmd, client, e2e ──> services ──> internal ──> events
+//
+// Services do not know each other, events knows nothing of ours, and JetStream is
+// reached through internal/stream/bus alone (internal/stream/natsd, which runs the server, aside).
+//
+// # Budgets
+//
+// A file has at most 500 lines and a function 70, without its comments.
+//
+// # Arrows between files
+//
+// A package whose files are layered says so in its comment, in a table under the heading "Files":
+//
+//	effects     service.go peer*.go
+//	            fold.go
+//	decisions   decide.go
+//	state       state.go
+//
+// Every file but doc.go and the tests stands in one row. A file may use what is declared in its own row
+// and in those below. A line without a title continues the row.
+package layout

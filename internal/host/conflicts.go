@@ -1,0 +1,286 @@
+package host
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/nbd"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+)
+
+// refusedNote is the file, in the folder of a copy that was given up, that says what is
+// shown of it.
+const refusedNote = "refused.json"
+
+// conflictInfix stands between an image's name and where its copy ended.
+const conflictInfix = ".conflict-"
+
+// The metadata of an image that keeps a client's refused writes: the name of the image that was meant, and the client.
+const (
+	ConflictOfKey     = "conflict-of"
+	ConflictClientKey = "conflict-client"
+)
+
+// ConflictName returns the name under which what was refused of an image at a position is kept.
+func ConflictName(image string, at events.Position) string {
+	return events.DeriveName(image, conflictInfix+at.String())
+}
+
+// refusal is what is shown of a copy that was given up.
+type refusal struct {
+	Ended  events.Position  `json:"ended"` // where its history ended
+	Images []events.ImageID `json:"images"`
+	// Diverged is set if a repair has replaced the copy, and nil if an operator gave it up.
+	Diverged *divergence `json:"diverged,omitempty"`
+}
+
+// NoteRefused notes, durably, what is to be shown of the copy in dir once it is given up. As
+// long as it is not, the note means nothing.
+func NoteRefused(fsys vfs.FS, dir string, ended events.Position, images []events.ImageID) error {
+	return writeRefusal(fsys, dir, refusal{Ended: ended, Images: images})
+}
+
+func writeRefusal(fsys vfs.FS, dir string, r refusal) error {
+	data, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	return vfs.WriteWhole(fsys, filepath.Join(dir, refusedNote), data)
+}
+
+func readRefusal(fsys vfs.FS, dir string) (r refusal, err error) {
+	data, err := vfs.ReadWhole(fsys, filepath.Join(dir, refusedNote))
+	if err != nil {
+		return r, err
+	}
+	return r, json.Unmarshal(data, &r)
+}
+
+// Conflicts are the images of those copies of a directory that a resync gave up and that
+// were to be kept: read-only, under the name of each with where its history ended. They are
+// of this node alone, and of no history: they stay, whatever becomes of the directory here,
+// until each is removed. A nil one has none.
+//
+// Images that were removed at the primary and are kept for a while ([Trash]) are found here in the same
+// way, but are not listed.
+type Conflicts struct {
+	fs   vfs.FS
+	dir  string // of the node's copy
+	log  *slog.Logger
+	mu   sync.Mutex
+	kept []*refused
+	own  *store.Replica // the node's copy, for its trash; nil: that is not shown
+}
+
+// refused is one copy that was given up.
+type refused struct {
+	folder  string
+	shown   refusal
+	replica *store.Replica
+	gone    map[events.ImageID]chan struct{} // each closed when its image is shown no more
+}
+
+// OpenConflicts opens what was kept beside the copy in dir. What cannot be opened is logged,
+// and stays as it is: it must not keep the directory from being served.
+func OpenConflicts(fsys vfs.FS, dir string, log *slog.Logger) *Conflicts {
+	c := &Conflicts{fs: fsys, dir: dir, log: log}
+	folders, err := store.RefusedFolders(fsys, dir)
+	if err != nil {
+		log.Error("conflict images cannot be listed", "error", err)
+	}
+	for _, folder := range folders {
+		kept, err := openRefused(fsys, folder)
+		if errors.Is(err, store.ErrNotFound) { // its removal was interrupted
+			err = fsys.RemoveAll(folder)
+		}
+		if err != nil {
+			log.Error("conflict images cannot be shown", "folder", folder, "error", err)
+			continue
+		}
+		if kept.spent() { // the removal of the last one was interrupted
+			if err := errors.Join(kept.replica.Close(), store.Destroy(fsys, folder)); err != nil {
+				log.Error("a copy of which nothing is shown cannot be removed", "folder", folder, "error", err)
+			}
+			continue
+		}
+		c.kept = append(c.kept, kept)
+	}
+	return c
+}
+
+func openRefused(fsys vfs.FS, folder string) (*refused, error) {
+	r, err := store.Open(fsys, folder)
+	if err != nil {
+		return nil, err
+	}
+	shown, err := readRefusal(fsys, folder)
+	if errors.Is(err, fs.ErrNotExist) && len(r.Images()) == 0 {
+		err = nil // it is kept for its trash alone
+	}
+	if err != nil {
+		return nil, errors.Join(err, r.Close())
+	}
+	k := &refused{folder: folder, shown: shown, replica: r, gone: map[events.ImageID]chan struct{}{}}
+	for _, id := range shown.Images {
+		k.gone[id] = make(chan struct{})
+	}
+	return k, nil
+}
+
+// Close ends all sessions on conflict images and closes their copies.
+func (c *Conflicts) Close() error {
+	if c == nil {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var errs []error
+	for _, k := range c.kept {
+		for _, id := range k.shown.Images {
+			close(k.gone[id])
+		}
+		errs = append(errs, k.replica.Close())
+	}
+	c.kept, c.own = nil, nil
+	return errors.Join(errs...)
+}
+
+// conflict is one image that is shown of a copy that was given up.
+type conflict struct {
+	of    *refused
+	image *store.Image
+}
+
+func (k conflict) name() string { return ConflictName(k.image.Name(), k.of.shown.Ended) }
+
+// all returns the conflict images, by name. It is called under the lock.
+func (c *Conflicts) all() []conflict {
+	var all []conflict
+	for _, k := range c.kept {
+		for _, id := range k.shown.Images {
+			if image, ok := k.replica.Image(id); ok {
+				all = append(all, conflict{k, image})
+			}
+		}
+	}
+	slices.SortFunc(all, func(a, b conflict) int { return strings.Compare(a.name(), b.name()) })
+	return all
+}
+
+// find returns the conflict image of a name. It is called under the lock.
+func (c *Conflicts) find(name string) (conflict, bool) {
+	if !strings.Contains(name, conflictInfix) {
+		return conflict{}, false
+	}
+	for _, k := range c.all() {
+		if k.name() == name {
+			return k, true
+		}
+	}
+	return conflict{}, false
+}
+
+// Names returns the names of the conflict images, in order.
+func (c *Conflicts) Names() []string {
+	if c == nil {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var names []string
+	for _, k := range c.all() {
+		names = append(names, k.name())
+	}
+	return names
+}
+
+// Has reports whether there is a conflict image of a name.
+func (c *Conflicts) Has(name string) bool {
+	if c == nil {
+		return false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if _, ok := c.find(name); ok {
+		return true
+	}
+	_, err := c.findTrash(name)
+	return err == nil
+}
+
+// Export opens a conflict image, or a snapshot of it, for reading; [fault.NotFound] if there
+// is none of that name.
+func (c *Conflicts) Export(name events.ImageName) (nbd.Device, error) {
+	if c == nil {
+		return nil, fault.New(fault.NotFound, "there is no image %q", name)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	k, ok := c.find(name.Image)
+	if !ok {
+		return c.exportTrash(name)
+	}
+	original := name
+	original.Image = k.image.Name()
+	e, err := OpenReadOnly(k.of.replica, original, k.of.gone[k.image.ID()], func() {})
+	if err != nil {
+		return nil, err
+	}
+	e.Name = name.String()
+	return e, nil
+}
+
+// Remove stops showing a conflict image, for good, and removes its copy with the last one.
+func (c *Conflicts) Remove(name string) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	k, ok := c.find(name)
+	if !ok {
+		return c.removeTrash(name)
+	}
+	id, of := k.image.ID(), k.of
+	left := of.shown
+	left.Images = slices.DeleteFunc(slices.Clone(left.Images), func(i events.ImageID) bool { return i == id })
+	if err := writeRefusal(c.fs, of.folder, left); err != nil {
+		return fmt.Errorf("remove %s: %w", name, err)
+	}
+	of.shown = left
+	close(of.gone[id])
+	if len(left.Images) > 0 {
+		return nil
+	}
+	_, err := of.replica.KeepOnlyTrash()
+	if err = errors.Join(err, c.removeSpent()); err != nil {
+		return fmt.Errorf("remove %s: %w", name, err)
+	}
+	return nil
+}
+
+// describe returns the conflict images of a directory, by name.
+func (c *Conflicts) describe(directory Catalog) []api.Image {
+	if c == nil {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var images []api.Image
+	for _, k := range c.all() {
+		from := Catalog{ID: directory.ID, Name: directory.Name, Replica: k.of.replica, ReadOnly: true}
+		image := from.describe(k.image.Info())
+		image.ConflictOf, image.UUID = image.Image, "" // which would find the image that has taken its place
+		image.Image, image.Name, image.Names = k.name(), directory.Name.Join(k.name()), []string{k.name()}
+		images = append(images, image)
+	}
+	return images
+}

@@ -1,0 +1,210 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
+)
+
+// Copy is one opening of a copy of a directory: a replica, the journal that feeds it, and the tail between
+// the two. It is used inside [applier.Tail.While], and closed after that.
+type Copy struct {
+	Dir     *Directory
+	Replica *store.Replica
+	Journal *bus.Log
+	Tail    *applier.Tail
+	// Heads and Past are nil unless [Open] has made the copy: nobody follows the others. Nor is one compacted that
+	// is only prepared.
+	Heads      *Heads
+	Compaction *Compaction
+	Past       *Past
+	Conflicts  *Conflicts // nil before [Copy.OpenConflicts]
+
+	borrowed bool
+	prepared bool // it is being filled beside the node's copy, which is background work
+	ended    chan struct{}
+}
+
+// Opening is what differs by role in how the node's copy is opened.
+type Opening struct {
+	Replica func(context.Context) (*store.Replica, error)
+	Journal func(context.Context, *store.Replica) (*bus.Log, error)
+	// Tail is completed as [NewCopy] says, and trims what no client of the journal needs.
+	Tail applier.Config
+	// Primary returns the UUID of the other site that is primary, if one is known: the journal keeps nothing
+	// for it. It may be nil.
+	Primary func() string
+	// Compactable reports whether layers may be merged. It may be nil: as soon as the copy is tended.
+	Compactable func() bool
+}
+
+// Open opens the node's copy of a directory with this site's journal, which others may follow. A copy that a
+// resync has prepared takes its place first, if that was decided.
+func Open(ctx context.Context, d *Directory, o Opening) (*Copy, error) {
+	s := d.Service
+	if err := s.Replace(d.ID, d.Name); err != nil {
+		return nil, err
+	}
+	r, err := o.Replica(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var journal *bus.Log
+	if err = store.DropFork(s.FS, d.Folder()); err == nil { // what a restore left would keep files shared
+		journal, err = o.Journal(ctx, r)
+	}
+	if err != nil {
+		return nil, errors.Join(err, r.Close())
+	}
+	primary, compactable := o.Primary, o.Compactable
+	o.Tail.TrimBelow = func() events.Position {
+		if primary == nil {
+			return s.Clients.Needed(d.ID, d.Name.Pool, "")
+		}
+		return s.Clients.Needed(d.ID, d.Name.Pool, primary())
+	}
+	o.Tail.Keep = func() (events.Position, uint64) { return keptFrom(r) }
+	c := NewCopy(d, r, journal, o.Tail)
+	c.Past = &Past{copy: c}
+	c.Heads = openHeads(d, journal)
+	c.Compaction = NewCompaction(r.Compactor(), func() bool { return (compactable == nil || compactable()) && s.Bus.Room(diskspace.Recovery) == nil })
+	c.Compaction.stir = d.Stir
+	return c, nil
+}
+
+// NewCopy returns the copy of a replica with a journal of its own. It sets Replica, Log, Logger, Stir and NoteSafe
+// of cfg.
+func NewCopy(d *Directory, r *store.Replica, journal *bus.Log, cfg applier.Config) *Copy {
+	cfg.NoteSafe = d.Service.Durability != bus.Relaxed
+	return assemble(d, r, journal, cfg)
+}
+
+// Borrow returns a copy that is fed from the journal of another, at this site or at any. It never appends to
+// that journal and never trims it. After a crash it replays from there, so the journal's holder has to know it
+// as a client: committed is called after each checkpoint, to say what the copy needs no more.
+func Borrow(d *Directory, r *store.Replica, journal *bus.Log, committed func(context.Context, events.Mark) error) *Copy {
+	c := assemble(d, r, journal, applier.Config{Account: d.Service.Bus.Account(), OnCommit: committed})
+	c.borrowed, c.prepared = true, true
+	return c
+}
+
+// BorrowAsSeated is [Borrow] for the node's own copy in the seat of a copy, which stays: it is compacted, and
+// notes what an owner would who opens the files next. cfg is completed as [NewCopy] says.
+func BorrowAsSeated(d *Directory, r *store.Replica, journal *bus.Log, cfg applier.Config) *Copy {
+	cfg.Gathered = true
+	c := NewCopy(d, r, journal, cfg)
+	c.borrowed = true
+	c.Compaction = NewCompaction(r.Compactor(), func() bool { return d.Service.Bus.Room(diskspace.Recovery) == nil })
+	c.Compaction.stir = d.Stir
+	return c
+}
+
+func assemble(d *Directory, r *store.Replica, journal *bus.Log, cfg applier.Config) *Copy {
+	cfg.Replica, cfg.Log, cfg.Logger, cfg.Stir = r, journal, d.Log, d.Stir
+	r.Reader().WhenUnreadable(d.Stir.Ring)
+	r.Compactor().KeepWithin(d.Service.Bus)
+	return &Copy{Dir: d, Replica: r, Journal: journal, Tail: applier.New(cfg), ended: make(chan struct{})}
+}
+
+// Borrowed reports whether the journal is another copy's.
+func (c *Copy) Borrowed() bool { return c.borrowed }
+
+// OpenConflicts opens what resyncs have given up and kept beside the copy.
+func (c *Copy) OpenConflicts() {
+	c.Conflicts = OpenConflicts(c.Dir.Service.FS, c.Dir.Folder(), c.Dir.Log)
+}
+
+// CatchUp carries the journal into the replica, up to its present end.
+func (c *Copy) CatchUp(ctx context.Context) error {
+	if err := c.Tail.Replay(ctx); err != nil {
+		return err
+	}
+	return c.Tail.Drain(ctx)
+}
+
+// AmendHead adds to a head what only the holder in one role knows.
+type AmendHead func(head *events.HeadAdvanced, now time.Time)
+
+// Tend has a group announce heads, give space back and tell of damage, until ctx ends.
+func (c *Copy) Tend(ctx context.Context, group *errgroup.Group, amend AmendHead) {
+	group.Go(func() error {
+		return c.Tail.Heads(ctx, func(marks applier.Marks, moved bool) time.Duration { return c.sendHead(marks, moved, amend) })
+	})
+	group.Go(func() error { return c.Compaction.Run(ctx) })
+	group.Go(func() error { return c.Dir.Damage().Run(ctx, c.Replica) })
+}
+
+// SendHead announces the head once, for a copy that is not tended.
+func (c *Copy) SendHead(amend AmendHead) { c.sendHead(c.Tail.Marks(), true, amend) }
+
+// sendHead tells followers how far the journal is logged and safe. That includes what the copy holds back: a
+// delay is of this site alone.
+func (c *Copy) sendHead(marks applier.Marks, moved bool, amend AmendHead) (again time.Duration) {
+	again, err := c.Heads.tell(c.Tail.LastSequence(), moved, func() *events.HeadAdvanced {
+		now := time.Now()
+		head := &events.HeadAdvanced{Directory: c.Dir.ID, Logged: marks.Logged, Safe: marks.Safe, At: events.InstantOf(now)}
+		amend(head, now)
+		return head
+	})
+	if err != nil {
+		c.Dir.Log.Debug("head not sent", "error", err)
+	}
+	return again
+}
+
+// Catalog describes the copy's images and its conflicts.
+func (c *Copy) Catalog() Catalog {
+	return Catalog{ID: c.Dir.ID, Name: c.Dir.Name, Replica: c.Replica, Conflicts: c.Conflicts}
+}
+
+// Source lets followers copy and follow the copy; see [SyncSource] for complete.
+func (c *Copy) Source(complete func() bool) SyncSource {
+	s := c.Dir.Service
+	return SyncSource{
+		Catalog: c.Catalog(), Site: s.Node.Site.Name, Home: s.Node.Site.UUID, Stream: c.Journal.Name(), Complete: complete,
+		Followers: Gate{Service: s, Tail: c.Tail}, Compaction: c.Compaction, Feed: c.Heads.Journal(),
+		Copied: c.Past.followerCopied,
+	}
+}
+
+// Reports takes what the copy's followers say of themselves.
+func (c *Copy) Reports() Reports {
+	s := c.Dir.Service
+	return Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Clients: s.Clients, Started: c.Past.started.Ring}
+}
+
+// Describe adds the copy and its journal to a status, from one reading of the marks.
+func (c *Copy) Describe(s *api.Status) {
+	marks := c.Tail.Marks()
+	s.Position, s.Safe, s.Applied, s.Committed = marks.Logged, marks.Safe, marks.Applied, marks.Committed
+	s.Stream, s.History = c.Journal.Name(), c.Replica.Identity().History
+	s.Bytes, s.BytesLimit = c.Journal.Size()
+	s.Since = c.Journal.Since()
+	s.Damage = DamageOf(c.Replica)
+	if c.Past != nil {
+		s.Past = c.Past.known.Load()
+	}
+}
+
+// End tells the copy's clients that it serves them no longer. It is called at most once.
+func (c *Copy) End() { close(c.ended) }
+
+// Ended is closed by [Copy.End].
+func (c *Copy) Ended() <-chan struct{} { return c.ended }
+
+// Close lets go of the replica. The journal stays open to those who follow it for a little longer.
+func (c *Copy) Close() error {
+	if c.Heads != nil {
+		c.Heads.Journal().Close()
+	}
+	return errors.Join(c.Conflicts.Close(), c.Replica.Close())
+}

@@ -1,0 +1,120 @@
+package host
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/store"
+)
+
+const (
+	// damageAge is how often a copy is looked at for damage that nobody was told of.
+	damageAge = 2 * time.Second
+	// readAgainEvery says at which of these moments what could not be read is tried again.
+	readAgainEvery = 5
+)
+
+// DamageOf describes what the files of a copy cannot take or give.
+func DamageOf(r *store.Replica) api.Damage {
+	d := api.Damage{ReadErrors: r.Reader().ReadErrors(), StrayFiles: r.Strays()}
+	for _, a := range r.AsideImages() {
+		d.Aside = append(d.Aside, asideOf(a.Name, a.Aside))
+	}
+	for _, u := range r.Reader().Unreadable() {
+		d.Unreadable = append(d.Unreadable, api.Unreadable(u))
+	}
+	return d
+}
+
+func asideOf(name string, a store.Aside) api.Aside {
+	return api.Aside{Image: name, From: a.From, Since: a.Since, Cause: a.Cause, Absent: a.Absent}
+}
+
+// DamageWatch tells of damage: once for each image, not for each entry or read.
+type DamageWatch struct {
+	Log *slog.Logger
+	// Note has a turn noted that is about an image.
+	Note func(image string, what events.Lifecycle, detail string)
+	// Stir is the directory's. It may be nil.
+	Stir *wait.Bell
+}
+
+// Run looks after an open copy until ctx ends.
+func (w DamageWatch) Run(ctx context.Context, r *store.Replica) error {
+	if strays := r.Strays(); len(strays) > 0 {
+		w.Log.Warn("files of layers are kept that the metadata do not know", "files", strays)
+	}
+	var aside []store.AsideImage
+	unreadable := map[string]bool{}
+	for looks, looked := w.Stir.Looks(), 1; ; looked++ {
+		whole := r.Consistent() // a first sync sets images aside without an entry
+		now := r.AsideImages()
+		w.setAside(aside, now)
+		w.Restored(aside, now)
+		aside = now
+		unreadable = w.unreadable(unreadable, r.Reader().Unreadable())
+		if !looks.Next(ctx, damageAge, whole && len(aside)+len(unreadable) == 0) {
+			return nil
+		}
+		if looked%readAgainEvery == 0 {
+			r.Reader().ReadAgain()
+		}
+	}
+}
+
+// setAside tells of images that are set aside now and were not before.
+func (w DamageWatch) setAside(before, now []store.AsideImage) {
+	for _, a := range without(now, before) {
+		w.Log.Error("an image was set aside", "image", a.Name, "from", a.From.String(), "cause", a.Cause)
+		w.Note(a.Name, events.ImageAside, fmt.Sprintf("it lacks everything from %v on: %s", a.From, a.Cause))
+	}
+}
+
+// Restored tells of images that were set aside before and are not now.
+func (w DamageWatch) Restored(before, now []store.AsideImage) {
+	for _, a := range without(before, now) {
+		w.Log.Info("an image is set aside no more", "image", a.Name)
+		w.Note(a.Name, events.ImageWhole, "")
+	}
+}
+
+// without returns those of some images that are not among others.
+func without(some, others []store.AsideImage) []store.AsideImage {
+	known := make(map[events.ImageID]bool, len(others))
+	for _, o := range others {
+		known[o.ID] = true
+	}
+	var left []store.AsideImage
+	for _, s := range some {
+		if !known[s.ID] {
+			left = append(left, s)
+		}
+	}
+	return left
+}
+
+// unreadable tells of images with places that cannot be read, or that all can be again, and
+// returns those with any.
+func (w DamageWatch) unreadable(before map[string]bool, places []store.Unreadable) (now map[string]bool) {
+	now = map[string]bool{}
+	for _, p := range places {
+		if !now[p.Image] && !before[p.Image] {
+			w.Log.Error("an image cannot be read", "image", p.Image, "offset", p.Offset, "length", p.Length, "cause", p.Cause)
+			w.Note(p.Image, events.ReadFailed, fmt.Sprintf("%s at %d: %s", overview.Size(p.Length), p.Offset, p.Cause))
+		}
+		now[p.Image] = true
+	}
+	for image := range before {
+		if !now[image] {
+			w.Log.Info("an image can be read again", "image", image)
+			w.Note(image, events.ReadRestored, "")
+		}
+	}
+	return now
+}

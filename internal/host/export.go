@@ -1,0 +1,192 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/nbd"
+	"tidemark/internal/store"
+)
+
+// Block sizes that NBD clients are told.
+const (
+	blockMin       = 1
+	blockPreferred = 4 << 10
+	blockMax       = 32 << 20
+)
+
+// Content is what an export shows: a [*store.Image] or a [*store.Snapshot].
+type Content interface {
+	Size() uint64
+	ReadAt(p []byte, off int64) (int, error)
+	Extents(offset, length uint64) ([]store.Extent, error)
+	Bases() []*store.Snapshot
+	Changed(since *store.Snapshot, offset, length uint64, most int) ([]store.Stretch, error)
+}
+
+// View is what every session on an export has: its description and its content.
+type View struct {
+	Name     string // of the export
+	Content  Content
+	ReadOnly bool
+	Gone     <-chan struct{} // closed when the export ends
+	// Settled returns when the copy has the snapshots that commands have been answered about; nil: it always has.
+	Settled func(context.Context) error
+	// Recovered returns when clients have put back what the content had lost; nil: it has lost nothing.
+	Recovered func(context.Context) error
+}
+
+func (v View) recovered(ctx context.Context) error {
+	if v.Recovered == nil {
+		return nil
+	}
+	return v.Recovered(ctx)
+}
+
+// Info implements [nbd.Device].
+func (v View) Info() nbd.Info {
+	return nbd.Info{
+		Name: v.Name, Description: "Tidemark image " + v.Name, Size: v.Content.Size(), ReadOnly: v.ReadOnly,
+		BlockMin: blockMin, BlockPreferred: blockPreferred, BlockMax: blockMax,
+	}
+}
+
+// ReadAt implements [nbd.Device].
+func (v View) ReadAt(ctx context.Context, p []byte, off uint64) error {
+	if err := v.recovered(ctx); err != nil {
+		return err
+	}
+	_, err := v.Content.ReadAt(p, int64(off))
+	return outside(err)
+}
+
+// outside says of a range beyond an image's end that it is the request that is wrong: the client
+// took the size from when it came, and the image has shrunk since.
+func outside(err error) error {
+	if errors.Is(err, store.ErrRange) {
+		return fault.New(fault.Usage, "%w", err)
+	}
+	return err
+}
+
+// Extents implements [nbd.Device].
+func (v View) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, error) {
+	if err := v.recovered(ctx); err != nil {
+		return nil, err
+	}
+	found, err := v.Content.Extents(off, length)
+	if err != nil {
+		return nil, outside(err)
+	}
+	extents := make([]nbd.Extent, len(found))
+	for i, e := range found {
+		extents[i] = nbd.Extent{Length: e.Length, Hole: e.Hole, Zero: e.Zero}
+	}
+	return extents, nil
+}
+
+// Bitmaps implements [nbd.Device]: each snapshot of the image gives its name to what has changed since.
+func (v View) Bitmaps(ctx context.Context) []nbd.Bitmap {
+	if v.Settled != nil && v.Settled(ctx) != nil {
+		return nil
+	}
+	var all []nbd.Bitmap
+	for _, since := range v.Content.Bases() {
+		changed := func(ctx context.Context, off, length uint64, most int) ([]nbd.Extent, error) {
+			if err := v.recovered(ctx); err != nil {
+				return nil, err
+			}
+			found, err := v.Content.Changed(since, off, length, most)
+			extents := make([]nbd.Extent, len(found))
+			for i, s := range found {
+				extents[i] = nbd.Extent{Length: s.Length, Dirty: s.Changed}
+			}
+			return extents, outside(err)
+		}
+		all = append(all, nbd.Bitmap{Name: since.Name(), ID: since.UUID(), Extents: changed})
+	}
+	return all
+}
+
+// Ended implements [nbd.Device].
+func (v View) Ended() <-chan struct{} { return v.Gone }
+
+// ReadOnlyExport is a session on what cannot be written here.
+type ReadOnlyExport struct {
+	View
+	close func()
+}
+
+// Export returns a session that can only read the view; closed is called when it ends.
+func (v View) Export(closed func()) ReadOnlyExport {
+	v.ReadOnly = true
+	return ReadOnlyExport{View: v, close: closed}
+}
+
+// OpenReadOnly opens an image or a snapshot of a copy for reading. The export ends when
+// gone is closed or the snapshot is removed; closed is called when the session ends.
+func OpenReadOnly(r *store.Replica, name events.ImageName, gone <-chan struct{}, closed func()) (ReadOnlyExport, error) {
+	image, ok := r.Lookup(name.Image)
+	if !ok {
+		return ReadOnlyExport{}, fault.New(fault.NotFound, "there is no image %q", name)
+	}
+	e := View{Name: name.String(), Content: image, Gone: gone}.Export(closed)
+	if name.Snapshot == "" {
+		return e, image.Shown()
+	}
+	snapshot, ok := image.Snapshot(name.Snapshot)
+	if !ok {
+		return ReadOnlyExport{}, fault.New(fault.NotFound, "there is no snapshot %q", name)
+	}
+	if err := snapshot.Shown(); err != nil {
+		return ReadOnlyExport{}, err
+	}
+	e.Content = snapshot
+	either, stop := first(gone, snapshot.Removed())
+	e.Gone, e.close = either, func() { stop(); closed() }
+	return e, nil
+}
+
+// first returns a channel that is closed when the first of two is, until stop is called,
+// which waits for the goroutine in between.
+func first(a, b <-chan struct{}) (either <-chan struct{}, stop func()) {
+	closed, stopped := make(chan struct{}), make(chan struct{})
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		select {
+		case <-a:
+			close(closed)
+		case <-b:
+			close(closed)
+		case <-stopped:
+		}
+	})
+	return closed, func() {
+		close(stopped)
+		watching.Wait()
+	}
+}
+
+var errReadOnly = fault.New(fault.ReadOnly, "the export is read-only here")
+
+// Write implements [nbd.Device].
+func (ReadOnlyExport) Write(_ context.Context, _ []byte, _ uint64, _ bool, done func(error)) {
+	done(errReadOnly)
+}
+
+// Zero implements [nbd.Device].
+func (ReadOnlyExport) Zero(_ context.Context, _ nbd.ZeroRequest, done func(error)) {
+	done(errReadOnly)
+}
+
+// Flush implements [nbd.Device]: a session that wrote nothing has nothing to flush.
+func (ReadOnlyExport) Flush(_ context.Context, done func(error)) { done(nil) }
+
+// Close implements [nbd.Device].
+func (e ReadOnlyExport) Close(context.Context) error {
+	e.close()
+	return nil
+}

@@ -1,0 +1,97 @@
+package host
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/store/applier"
+)
+
+const keptTime = 10 * time.Minute
+
+// looksCounted counts how often those who tend a copy look at it.
+type looksCounted struct{ heads, made, compaction, trash atomic.Int64 }
+
+// after lets time pass, and returns the looks that were taken meanwhile.
+func (n *looksCounted) after(d time.Duration) [3]int64 {
+	time.Sleep(d)
+	synctest.Wait()
+	return [3]int64{n.heads.Swap(0), n.compaction.Swap(0), n.trash.Swap(0)}
+}
+
+// tendCounted tends a copy from which an image was removed, in a bubble of time, while f runs.
+func tendCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCounted)) {
+	t.Helper()
+	at := sitetest.Start(t, "east")
+	journal, err := at.Bus.OpenLog(t.Context(), events.Stream{Name: "JOURNAL_idle", Subjects: []string{"idle.>"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		s := &Service{Bus: at.Bus, Node: at.Node, Log: at.Log, Clients: NewClients(at.Node), Feeds: feed.NewServer(at.Bus.Conn(), at.Log)}
+		d, trash, n := NewDirectory(s, &events.AcquireRequested{}), trashOf(t, "a"), &looksCounted{}
+		c := NewCopy(d, trash.Catalog.Replica, journal, applier.Config{})
+		c.Heads = openHeads(d, journal)
+		c.Compaction = NewCompaction(c.Replica.Compactor(), func() bool { return n.compaction.Add(1) > 0 })
+		trash.Keep = func() (time.Duration, <-chan struct{}) { n.trash.Add(1); return keptTime, nil }
+		c.Compaction.stir, trash.stir = d.Stir, d.Stir
+		ctx, cancel := context.WithCancel(t.Context())
+		var tending sync.WaitGroup
+		defer tending.Wait()
+		defer cancel()
+		tending.Go(func() { trash.Run(ctx) })
+		tending.Go(func() { _ = c.Compaction.Run(ctx) })
+		tending.Go(func() {
+			_ = c.Tail.Heads(ctx, func(marks applier.Marks, moved bool) time.Duration {
+				n.heads.Add(1)
+				return c.sendHead(marks, moved, func(*events.HeadAdvanced, time.Time) { n.made.Add(1) })
+			})
+		})
+		n.after(time.Minute)
+		f(t, d, n)
+	})
+}
+
+// A feed begins with the last head that was made. That must not be one from before its follower was let in again.
+func TestHeadIsMadeAnewForWhoIsNotFedYet(t *testing.T) {
+	tendCounted(t, func(t *testing.T, d *Directory, n *looksCounted) {
+		before := n.made.Load()
+		d.Service.Clients.positions.Note(1, events.PositionCommitted{Client: "west.n", Site: "west", State: events.ClientConnected, Reads: events.RevisionNewest})
+		if n.after(time.Minute); n.made.Load() == before {
+			t.Error("no head was made")
+		}
+	})
+}
+
+// Once time has nothing left to change nobody looks at a copy, but once after it has stirred, and once more
+// after a head that was news.
+// Only a follower of the first release is sent heads.
+func TestIdleCopyIsLeftAlone(t *testing.T) {
+	tendCounted(t, func(t *testing.T, d *Directory, n *looksCounted) {
+		if looks := n.after(time.Minute); looks[1] == 0 || looks[2] == 0 {
+			t.Errorf("in a minute with an image that is kept: %v looks", looks)
+		}
+		n.after(keptTime)
+		if looks := n.after(time.Hour); looks != [3]int64{} {
+			t.Errorf("in an idle hour: %v looks", looks)
+		}
+		follower := events.PositionCommitted{Client: "west.n", Site: "west", Role: events.Slave, State: events.ClientConnected, Reads: events.RevisionNewest}
+		d.Service.Clients.positions.Note(1, follower)
+		if looks := n.after(time.Hour); looks != [3]int64{2, 1, 1} {
+			t.Errorf("in the hour after a follower has come: %v looks", looks)
+		}
+		follower.Reads = 0
+		d.Service.Clients.positions.Note(2, follower)
+		n.after(time.Minute)
+		if looks := n.after(time.Minute); looks != [3]int64{60, 0, 0} {
+			t.Errorf("in a minute with a follower of the first release: %v looks", looks)
+		}
+	})
+}

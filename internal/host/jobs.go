@@ -1,0 +1,187 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+)
+
+const (
+	// waitAge is how often a job that is waited for is looked at, beside when an entry changes it.
+	waitAge = 250 * time.Millisecond
+	// tellAge is how often its progress is announced.
+	tellAge = time.Second
+)
+
+// Jobs answers for all jobs of a directory, whatever their type: those of its journal, and those of this copy.
+type Jobs struct {
+	Catalog Catalog // its Replica may be nil: no copy is open
+	// Current returns what stands for Catalog at the moment, where the handlers outlive the copy. It may be nil.
+	Current func() Catalog
+	// Others returns the jobs that are not in the journal. It may be nil.
+	Others func(ctx context.Context) ([]api.Job, error)
+	// Say carries out a verb that the job takes in its state.
+	Say func(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error)
+	// Progress returns how many bytes of a job in the journal are done and left; ok is false before its work has
+	// begun. It is nil where this site is not the one that works.
+	Progress func(id events.Position) (done, left uint64, ok bool)
+}
+
+// Handlers answer JobList, JobInfo, JobWait and JobSay.
+func (j Jobs) Handlers() []api.Handler {
+	id := j.Catalog.ID
+	return []api.Handler{
+		api.On(api.HolderSubject(id, api.JobList), j.list),
+		api.On(api.HolderSubject(id, api.JobInfo), j.Find),
+		api.OnLong(api.HolderSubject(id, api.JobWait), j.Wait),
+		api.On(api.HolderSubject(id, api.JobSay), func(ctx context.Context, r api.JobVerbRequest) (api.Job, error) {
+			if !slices.Contains(events.JobVerbs(), r.Verb) {
+				return api.Job{}, fault.New(fault.Usage, "jobs know no verb %.40q", r.Verb)
+			}
+			job, err := j.Find(ctx, r.JobRequest)
+			if err = cmp.Or(err, job.Take(r.Verb)); err != nil {
+				return api.Job{}, err
+			}
+			return j.Say(ctx, job, r)
+		}),
+	}
+}
+
+// Open describes the jobs of the journal that are not concluded.
+func (j Jobs) Open() []api.Job { return j.logged(store.Job.Open) }
+
+// logged describes the jobs of the journal that match and are still listed.
+func (j Jobs) logged(match func(store.Job) bool) (described []api.Job) {
+	if j.Catalog.Replica == nil {
+		return nil
+	}
+	all, _ := j.Catalog.Replica.Jobs().All()
+	for _, job := range all {
+		if (job.Open() || time.Since(job.Concluded.Time.Time()) <= events.JobsKept) && match(job) {
+			described = append(described, j.Describe(job))
+		}
+	}
+	return described
+}
+
+// list returns the jobs of an image, by a name that it has or had, or all.
+func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
+	if j.Current != nil {
+		j.Catalog = j.Current()
+	}
+	if r.Image == "" {
+		all := append([]api.Job{}, j.logged(func(store.Job) bool { return true })...)
+		if j.Others == nil {
+			return all, nil
+		}
+		others, err := j.Others(ctx)
+		all = append(all, others...)
+		slices.SortStableFunc(all, func(a, b api.Job) int { return cmp.Compare(a.Created, b.Created) })
+		return all, err
+	}
+	if j.Catalog.Replica == nil {
+		return nil, fault.New(fault.NotReady, "the copy of %s here is not open", j.Catalog.Name)
+	}
+	image, err := j.Catalog.lookup(r.Image)
+	all := j.logged(func(job store.Job) bool {
+		if err != nil {
+			return job.Name == r.Image
+		}
+		return job.About(image.ID()) && job.Intent.Type != events.JobRestore
+	})
+	if len(all) > 0 {
+		return all, nil
+	}
+	return []api.Job{}, err
+}
+
+// Find returns the job that a request means: of several, the newest that is not concluded, else the newest.
+func (j Jobs) Find(ctx context.Context, r api.JobRequest) (api.Job, error) {
+	image := r.Image
+	if r.ID != "" {
+		image = ""
+	}
+	all, err := j.list(ctx, api.ImageRequest{Image: image})
+	if err != nil {
+		return api.Job{}, err
+	}
+	all = slices.DeleteFunc(all, func(job api.Job) bool {
+		return r.ID != "" && job.ID != r.ID || r == api.JobRequest{} && job.Image != ""
+	})
+	if len(all) == 0 {
+		name := j.Catalog.Name.String()
+		if r.Image != "" {
+			name = j.Catalog.Name.Join(r.Image)
+		}
+		return api.Job{}, fault.New(fault.NotFound, "%s has no job", name)
+	}
+	for _, job := range slices.Backward(all) {
+		if job.State != events.JobIsConcluded {
+			return job, nil
+		}
+	}
+	return all[len(all)-1], nil
+}
+
+// Wait returns a job once it does not go on by itself.
+func (j Jobs) Wait(ctx context.Context, r api.JobRequest, tell func(api.Progress)) (api.Job, error) {
+	for told := (time.Time{}); ; {
+		var changed <-chan struct{}
+		if j.Catalog.Replica != nil {
+			_, changed = j.Catalog.Replica.Jobs().All()
+		}
+		job, err := j.Find(ctx, r)
+		if err != nil || job.State == events.JobIsConcluded || job.State.Takes(events.JobPivot) || job.State.Takes(events.JobResume) {
+			return job, err
+		}
+		if r.ID = job.ID; time.Since(told) >= tellAge {
+			told = time.Now()
+			tell(api.Progress{Bytes: job.Cur, BytesTotal: job.End})
+		}
+		select {
+		case <-changed:
+		case <-wait.After(waitAge):
+		case <-ctx.Done():
+			return job, fault.New(fault.NotReady, "the job is not waited for any more: %w", ctx.Err())
+		}
+	}
+}
+
+// Describe describes a job of the journal.
+func (j Jobs) Describe(job store.Job) api.Job {
+	out := api.Job{
+		ID: job.ID().String(), Name: j.Catalog.Name.String(), Image: job.Name, Type: job.Intent.Type, State: job.State(),
+		Ready: job.Mirrors(), Bandwidth: job.Intent.Bandwidth, Error: job.Error, Code: job.Code, OnError: job.Intent.OnError,
+		Base: job.Base, Top: job.Top, Kept: job.Kept, Moment: job.Intent.Moment, Created: job.Created.Time, Ended: job.Concluded.Time,
+	}
+	if job.Name != "" {
+		out.Name = j.Catalog.Name.Join(job.Name)
+	}
+	if job.Ready != (store.Turn{}) {
+		out.ReadyAt = &job.Ready.Position
+	}
+	if !job.Open() {
+		out.Ending = job.Ending
+	}
+	done, left := job.Done, job.Intent.Bytes-min(job.Done, job.Intent.Bytes)
+	if j.Progress != nil && job.Open() {
+		if d, l, ok := j.Progress(job.ID()); ok {
+			done, left = d, l
+		} else if out.State == events.JobIsRunning {
+			out.State = events.JobIsCreated
+		}
+	}
+	out.Cur, out.End = done, done+max(left, 1) // nobody is to take it for ready
+	if out.Ready || !job.Open() && job.Ending != events.JobCancelled && job.Ending != events.JobFailed {
+		out.End = max(done, job.Intent.Bytes)
+		out.Cur = out.End
+	}
+	return out
+}

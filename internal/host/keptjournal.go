@@ -1,0 +1,123 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
+)
+
+// Keeping copies a journal that is about to be reset to where the directory's former journals are. It is
+// begun anew after a crash, under another name: what the first one left can be deleted like the others.
+type Keeping struct {
+	bus    *bus.Bus
+	log    *bus.Log
+	stream events.Stream // of the former journals
+	site   string
+	id     events.DirectoryID
+	last   uint64 // of the journal, when it was begun
+	next   uint64 // what comes from this sequence on is not copied yet
+	reply  api.JournalResetReply
+	err    error // why it is not kept
+}
+
+// Keep begins to keep a journal. With discard nothing is kept. Nor is its history, where it is known how far
+// that reaches: the images have all of it, and it may take most of the disk.
+func (s Service) Keep(ctx context.Context, name events.DirectoryName, id events.DirectoryID, log *bus.Log, discard bool) (*Keeping, error) {
+	site := s.Node.Site.Name
+	k := &Keeping{bus: s.Bus, log: log, site: site, id: id}
+	k.stream = events.Stream{Name: events.KeptStream(name, id), Subjects: []string{events.KeptSubject(site, id, "*")}}
+	state, err := log.State(ctx)
+	k.last = state.Last
+	if err != nil || discard || state.Last < state.First {
+		return k, err
+	}
+	if below := log.KeptBelow(); below > state.First {
+		k.next, state.Bytes = below, state.Bytes-min(state.Bytes, log.Kept())
+	}
+	if err := s.Bus.Fits(state.Bytes); err != nil {
+		k.err = fault.New(fault.NoSpace, "there is no room to keep a journal of %d MiB: %w", state.Bytes>>20, err)
+		return k, nil
+	}
+	k.reply.Kept = strings.ReplaceAll(time.Now().UTC().Format("20060102-150405.000"), ".", "-")
+	k.reply.Bytes = state.Bytes
+	return k, k.CatchUp(ctx)
+}
+
+// Refused returns why the journal is not kept, nil if it is, or need not be.
+func (k *Keeping) Refused() error { return k.err }
+
+// Reply says what was kept.
+func (k *Keeping) Reply() api.JournalResetReply {
+	if k.err != nil {
+		k.reply.NotKept = k.err.Error()
+	}
+	return k.reply
+}
+
+// CatchUp copies what the journal holds and was not copied yet, as far as it can be read. That there is no
+// room ends the keeping; after any other error the journal must stay.
+func (k *Keeping) CatchUp(ctx context.Context) error {
+	if k.reply.Kept == "" {
+		return nil
+	}
+	subject := events.KeptSubject(k.site, k.id, k.reply.Kept)
+	var err error
+	switch k.next, err = k.bus.Copy(ctx, k.log.Name(), k.next, k.stream, subject); {
+	case err == nil:
+		return nil
+	case !errors.Is(err, bus.ErrFull):
+		return fmt.Errorf("the old journal is not dropped, because it could not be kept; with --discard it is: %w", err)
+	}
+	k.err = err
+	return k.drop(ctx)
+}
+
+// Abandon is called when a reset has failed: what the journal still holds is not kept.
+func (k *Keeping) Abandon(ctx context.Context) error {
+	if state, err := k.log.State(context.WithoutCancel(ctx)); err != nil || state.First > k.last || k.reply.Kept == "" {
+		return err
+	}
+	return k.drop(ctx)
+}
+
+func (k *Keeping) drop(ctx context.Context) error {
+	subject := events.KeptSubject(k.site, k.id, k.reply.Kept)
+	k.reply = api.JournalResetReply{}
+	if err := k.bus.Drop(context.WithoutCancel(ctx), k.stream.Name, subject); !errors.Is(err, bus.ErrNotFound) {
+		return err
+	}
+	return nil
+}
+
+// discardJournal deletes a former journal.
+func (s Service) discardJournal(ctx context.Context, r api.JournalDiscardRequest) (api.Nothing, error) {
+	if events.Token(r.Kept) != r.Kept || events.Token(string(r.Directory)) != string(r.Directory) || r.Kept == "" || r.Directory == "" {
+		return api.Nothing{}, fault.New(fault.Usage, "%q is no name of a kept journal", r.Kept)
+	}
+	stream, subject := events.KeptStream(r.DirectoryName, r.Directory), events.KeptSubject(s.Node.Site.Name, r.Directory, r.Kept)
+	subjects, err := s.Bus.Subjects(ctx, stream) // its messages may be damaged
+	there := slices.Contains(subjects, subject)
+	if there {
+		err = s.Bus.Drop(ctx, stream, subject)
+	}
+	if err == nil && !there || errors.Is(err, bus.ErrNotFound) {
+		return api.Nothing{}, fault.New(fault.NotFound, "no journal %q of %s is kept", r.Kept, r.DirectoryName)
+	}
+	return api.Nothing{}, err
+}
+
+// removeKept deletes all former journals of a directory.
+func (s Service) removeKept(ctx context.Context, name events.DirectoryName, id events.DirectoryID) error {
+	if err := s.Bus.RemoveLog(ctx, events.KeptStream(name, id)); err != nil {
+		return fmt.Errorf("remove the kept journals of %s: %w", name, err)
+	}
+	return nil
+}

@@ -1,0 +1,133 @@
+package host
+
+import (
+	"cmp"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+// Metrics are what is told of every directory that a service holds, whatever its role. They
+// are read when they are asked for, from what is known here, so a directory that is let go
+// is told of no more.
+type Metrics struct {
+	states    []string
+	standings func() []api.Standing
+	now       func() time.Time
+	replicas  replicaMetrics
+
+	state, split, applied, bytes, limit, history, aside, readErrors *prometheus.Desc
+	pastBytes, pastReach, pastRoom                                  *prometheus.Desc
+
+	mu     sync.Mutex
+	failed map[events.DirectoryID]failedReads
+}
+
+// failedReads counts reads that have failed, over all openings of a copy.
+type failedReads struct{ total, seen uint64 }
+
+// next adds what has failed since; a copy that was opened anew counts from zero.
+func (f failedReads) next(now uint64) failedReads {
+	if now < f.seen {
+		f.seen = 0
+	}
+	return failedReads{f.total + now - f.seen, now}
+}
+
+// directoryLabels are the labels of everything about a directory. Its name includes the pool,
+// as commands take it.
+func directoryLabels() []string { return []string{"pool", "directory"} }
+
+// Desc describes a metric of a directory; labels follow those that all of them have.
+func Desc(name, help string, role events.Role, labels ...string) *prometheus.Desc {
+	return prometheus.NewDesc(name, help, append(directoryLabels(), labels...), prometheus.Labels{"role": string(role)})
+}
+
+// Labels returns the values of a directory's labels.
+func Labels(name events.DirectoryName, more ...string) []string {
+	return append([]string{name.Pool, name.String()}, more...)
+}
+
+// NewMetrics describes the directories that are held in one role, in one of the states given.
+func NewMetrics(role events.Role, states []string, standings func() []api.Standing) *Metrics {
+	return &Metrics{
+		states: states, standings: standings, now: time.Now, replicas: newReplicaMetrics(role), failed: map[events.DirectoryID]failedReads{},
+		state: Desc("tidemark_directory_state", "1 for the state that the directory is in at this node, 0 for the others that it could be in.", role, "state"),
+		split: Desc("tidemark_split_brain", "1 while the history here and another site's have parted, or both are primary.", role),
+		applied: Desc("tidemark_last_applied_timestamp_seconds",
+			"When the newest entry that this copy has applied was written at its primary.", role),
+		bytes:      Desc("tidemark_journal_bytes", "Bytes that the directory's journal takes at this site.", role),
+		limit:      Desc("tidemark_journal_limit_bytes", "Bytes that the directory's journal may take; 0: there is no limit.", role),
+		history:    Desc("tidemark_history_seconds", "How far back the directory's journal reaches at this site.", role),
+		pastBytes:  Desc("tidemark_history_bytes", "About how many bytes the kept history of the directory takes at this node.", role),
+		pastReach:  Desc("tidemark_history_reach_seconds", "How far back any moment of the directory can be reached at this node.", role),
+		pastRoom:   Desc("tidemark_history_room_seconds", "How far back the room of the history reaches at the present rate; 0: nothing is written.", role),
+		aside:      Desc("tidemark_images_aside", "Images of the directory that were set aside at this node, because an entry can never be applied to them here.", role),
+		readErrors: Desc("tidemark_read_errors_total", "Reads of the files of this node's copy that have failed.", role),
+	}
+}
+
+// Describe implements [prometheus.Collector].
+func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
+	for _, d := range append(m.replicas.descs(), m.state, m.split, m.applied, m.bytes, m.limit, m.history, m.aside, m.readErrors, m.pastBytes, m.pastReach, m.pastRoom) {
+		ch <- d
+	}
+}
+
+// Collect implements [prometheus.Collector].
+func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
+	now := events.InstantOf(m.now())
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	failed := map[events.DirectoryID]failedReads{}
+	for _, s := range m.standings() {
+		failed[s.ID] = m.failed[s.ID].next(s.ReadErrors)
+		m.collect(ch, s, now, failed[s.ID].total)
+	}
+	m.failed = failed // no more is kept of one that is held no more
+}
+
+func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.Standing, now events.Instant, readErrors uint64) {
+	name, err := events.ParseDirectory(s.Name)
+	if err != nil {
+		return // nothing is held under such a name
+	}
+	gauge := func(d *prometheus.Desc, v float64, more ...string) {
+		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, Labels(name, more...)...)
+	}
+	for _, state := range m.states {
+		gauge(m.state, one(state == s.State), state)
+	}
+	if s.Role == events.Master {
+		m.replicas.collect(s.Replication, gauge)
+	}
+	gauge(m.split, one(s.Split != nil || s.State == "split_brain"))
+	gauge(m.applied, float64(s.Applied.Time)/float64(time.Second))
+	gauge(m.bytes, float64(s.Bytes))
+	gauge(m.limit, float64(s.BytesLimit))
+	history := 0.0
+	if s.Since != 0 {
+		history = max(0, now.Sub(s.Since).Seconds())
+	}
+	gauge(m.history, history)
+	past, reach := cmp.Or(s.Past, &api.Past{}), 0.0
+	if past.Reaches != nil {
+		reach = max(0, now.Sub(past.Reaches.Time).Seconds())
+	}
+	gauge(m.pastBytes, float64(past.Bytes))
+	gauge(m.pastReach, reach)
+	gauge(m.pastRoom, past.RoomSeconds)
+	gauge(m.aside, float64(len(s.Aside)))
+	ch <- prometheus.MustNewConstMetric(m.readErrors, prometheus.CounterValue, float64(readErrors), Labels(name)...)
+}
+
+func one(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
+}

@@ -1,0 +1,220 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/lineage"
+)
+
+const (
+	// contentTime bounds the wait for the next part of what another site was asked for.
+	contentTime = 20 * time.Second
+	// repairTries is how often a block is asked for whose object is being written to, or has not
+	// come as far at the other site, and repairPause lies between two tries.
+	repairTries = 50
+	repairPause = 100 * time.Millisecond
+)
+
+// ExactVersions says which versions stand for one content in two copies: those behind the first
+// position and up to the second. Behind what the histories have in common the same tags may be
+// given out again; up to a place where a lost journal was given up images hold parts of what was
+// lost, and tags that were forgotten may have been such places.
+func ExactVersions(ours, theirs lineage.History) (after, upTo events.Position) {
+	for _, tags := range [][]events.TagClaimed{ours.Tags, theirs.Tags} {
+		for i, t := range tags {
+			if i == 0 || t.Reason == events.TagLost {
+				after = max(after, t.Predecessor.Position)
+			}
+		}
+	}
+	return after, lineage.Compare(ours, theirs).Common.Position
+}
+
+// Repair puts content from other sites where a primary's own files cannot be read: only into an
+// object that has exactly the version of which the content is.
+type Repair struct {
+	Replica *store.Replica
+	Others  []Holding // copies of the directory
+	// Unreached says why others could not be asked; nil: all could.
+	Unreached error
+}
+
+// Image reads all of an image and its snapshots, and repairs what cannot be read. Snapshots go
+// first: what an image shares with them is theirs.
+func (r Repair) Image(ctx context.Context, image *store.Image, tell func(api.Progress)) (api.Repaired, error) {
+	out := api.Repaired{Left: []api.Unreadable{}}
+	views := []store.View{}
+	for _, s := range image.Snapshots() {
+		views = append(views, store.View{Image: image.ID(), Snapshot: s.ID})
+	}
+	for _, view := range append(views, store.View{Image: image.ID()}) {
+		for from := uint64(0); ; {
+			index, ok, err := r.Replica.Reader().NextObject(view, from)
+			if errors.Is(err, store.ErrNotFound) || err == nil && !ok {
+				break // it went, or that was the last one
+			}
+			if err == nil {
+				err = r.object(ctx, image, view, index, &out)
+			}
+			if err != nil {
+				return out, err
+			}
+			from = index + 1
+			out.Objects++
+			tell(api.Progress{Objects: out.Objects, ObjectsTotal: max(out.Objects, image.Info().Objects)})
+		}
+	}
+	r.Replica.Reader().ReadAgain()
+	return out, nil
+}
+
+// object repairs one object of a view, if need be, and notes what is left.
+func (r Repair) object(ctx context.Context, image *store.Image, view store.View, index uint64, out *api.Repaired) error {
+	before, err := r.Replica.Reader().Digest(view, index)
+	if err != nil || before.Failure == nil {
+		return ignoreGone(err)
+	}
+	out.Damaged += uint64(len(before.Unread()))
+	why := r.mend(ctx, view, index)
+	after, err := r.Replica.Reader().Digest(view, index)
+	if err != nil {
+		return ignoreGone(err)
+	}
+	left := after.Unread()
+	out.Repaired += uint64(len(before.Unread()) - min(len(left), len(before.Unread())))
+	if len(left) > 0 {
+		if why == nil {
+			why = after.Failure
+		}
+		out.Left = append(out.Left, api.Unreadable{
+			Image: image.Name(), Offset: index*image.ObjectSize() + left[0]*store.BlockSize,
+			Length: (left[len(left)-1] - left[0] + 1) * store.BlockSize, Cause: why.Error(),
+		})
+	}
+	return ctx.Err()
+}
+
+// ignoreGone returns nil for the error of a view that went meanwhile.
+func ignoreGone(err error) error {
+	if errors.Is(err, store.ErrNotFound) {
+		return nil
+	}
+	return err
+}
+
+// mend fetches what an object lacks from the first site that has it in the version that it has
+// here, and returns why that is none.
+func (r Repair) mend(ctx context.Context, view store.View, index uint64) error {
+	why := r.Unreached
+	if why == nil {
+		why = fault.New(fault.NotFound, "no other site mirrors it")
+	}
+	for try := range repairTries {
+		if try > 0 {
+			if !wait.Sleep(ctx, repairPause) {
+				return ctx.Err()
+			}
+		}
+		now, err := r.Replica.Reader().Digest(view, index)
+		if err != nil || now.Failure == nil {
+			return err
+		}
+		again := false
+		for _, other := range r.Others {
+			done, err := r.from(ctx, other, view, index, now)
+			if done {
+				return err
+			}
+			again = again || err == nil
+			if err != nil {
+				why = fmt.Errorf("site %s: %w", other.Peer.Site, err)
+			}
+		}
+		if !again {
+			return why
+		}
+	}
+	return fault.New(fault.Busy, "no other site had it in the version that it had here; try again while less is written to it")
+}
+
+// from takes an object's unreadable blocks from another site. Without an error and not done, the
+// other copy had another version than this one.
+func (r Repair) from(ctx context.Context, other Holding, view store.View, index uint64, now store.ObjectDigest) (done bool, err error) {
+	ours := HistoryOf(r.Replica)
+	theirs, err := other.History(ctx, ours)
+	if err != nil {
+		return false, err
+	}
+	if after, upTo := ExactVersions(ours, theirs); now.Version <= after || now.Version > upTo {
+		return false, fault.New(fault.Busy, "it is not known to have the same content as this copy")
+	}
+	blocks := make([]uint64, (len(now.Blocks)+63)/64)
+	for _, b := range now.Unread() {
+		blocks[b/64] |= 1 << (b % 64)
+	}
+	content, err := other.content(ctx, api.VerifyContentRequest{
+		VerifyObjectRequest: api.VerifyObjectRequest{Site: other.Self, Image: view.Image, Snapshot: view.Snapshot, Index: index}, Blocks: blocks,
+	})
+	if err != nil || content.Version != now.Version {
+		return false, err
+	}
+	if view.Snapshot != 0 {
+		return true, r.Replica.RepairSnapshot(view, index, content)
+	}
+	w, err := r.Replica.Witnesses().RepairAt(view.Image, index, content)
+	if err != nil {
+		return true, err
+	}
+	defer w.Stop()
+	select {
+	case <-w.Done():
+		return true, w.Err()
+	default: // it was written to meanwhile
+		return false, nil
+	}
+}
+
+// content asks for blocks of an object, and puts their parts together.
+func (h Holding) content(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
+	var object store.ObjectCopy
+	parts, err := api.CallSeries(h.Conn, api.HolderSubject(h.Directory, api.VerifyContent), r)
+	if err != nil {
+		return object, err
+	}
+	defer parts.Close()
+	for next := uint32(0); ; next++ {
+		part, err := nextPart(ctx, parts)
+		if err != nil {
+			return object, err
+		}
+		if next == 0 {
+			object.Version, object.AtLeast, object.AtMost, object.Blocks = part.Version, part.AtLeast, part.AtMost, wordsOf(part.Blocks)
+		}
+		object.Data = append(object.Data, part.Data...)
+		switch {
+		case part.Part != next || len(object.Data) > store.ObjectSizeMax || !slices.Equal(object.Blocks, r.Blocks):
+			return object, fault.New(fault.Corrupt, "it sent something else than it was asked for")
+		case next+1 == part.Parts:
+			return object, nil
+		}
+	}
+}
+
+func nextPart(ctx context.Context, parts *api.Series) (*events.ObjectPart, error) {
+	ctx, cancel := context.WithTimeout(ctx, contentTime)
+	defer cancel()
+	data, err := parts.Next(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return events.DecodeObjectPart(data)
+}

@@ -1,0 +1,101 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
+)
+
+// Reports keeps in POSITIONS what followers at other sites say of themselves. They publish
+// nothing there on their own, so a follower can speak for clients of its own site alone, and
+// what the log holds was written by this site.
+type Reports struct {
+	Bus       *bus.Bus
+	Site      string // this site's UUID
+	Directory events.DirectoryID
+	Clients   *Clients // that this site knows of
+	// Started is told when a follower has reported other [events.HistoryStarts]; it may be nil.
+	Started func()
+}
+
+// Handlers answer PositionReport and PositionLast.
+func (r Reports) Handlers() []api.Handler {
+	return []api.Handler{
+		api.On(api.HolderSubject(r.Directory, api.PositionReport), r.report),
+		api.On(api.HolderSubject(r.Directory, api.PositionLast), r.last),
+	}
+}
+
+func (r Reports) report(ctx context.Context, request api.PositionReportRequest) (api.PositionReportReply, error) {
+	var reply api.PositionReportReply
+	f := request.Position
+	f.Directory, f.Registered, f.Role, f.Reads = r.Directory, false, events.Slave, api.Reads(ctx)
+	f.Copying, f.LagAllowed = false, api.LagAllowed(ctx)
+	known, err := r.known(ctx, f.Client)
+	switch {
+	case err != nil:
+		return reply, err
+	case f.Site == r.Site || f.Site != known.site:
+		return reply, fault.New(fault.Denied, "client %s is not of the site that reports for it", f.Client)
+	}
+	switch f.State {
+	case events.ClientConnected, events.ClientDisconnected, events.ClientRemoved:
+	default:
+		return reply, fault.New(fault.Usage, "client %s: state %.20q", f.Client, string(f.State))
+	}
+	f.Starts = cmp.Or(api.HistoryStarts(ctx), known.starts) // one that has just opened does not know them yet
+	reply.Twice, err = r.Clients.heard(ctx, r.Bus, &f)
+	if err != nil || reply.Twice && f.State != events.ClientConnected {
+		return reply, err // another copy needs the journal: that one of them leaves is no end
+	}
+	if request.Over == 0 {
+		sequence, err := r.Bus.Publish(ctx, events.StreamPositions, &f)
+		if err == nil && f.Starts != known.starts && r.Started != nil {
+			r.Clients.positions.Note(sequence, f) // the fold may not have it yet
+			r.Started()
+		}
+		return reply, err
+	}
+	_, err = r.Bus.PublishOver(ctx, events.StreamPositions, request.Over, &f)
+	if reply.Overtaken = errors.Is(err, bus.ErrOvertaken); reply.Overtaken {
+		err = nil
+	}
+	return reply, err
+}
+
+func (r Reports) last(ctx context.Context, request api.PositionLastRequest) (api.PositionLastReply, error) {
+	known, err := r.known(ctx, request.Client)
+	return api.PositionLastReply{Sequence: known.sequence}, err
+}
+
+// word is the newest that is known of a client.
+type word struct {
+	site     string
+	sequence uint64
+	starts   events.HistoryStarts
+}
+
+// known returns the last word on a client; [fault.NotFound] if there is none.
+func (r Reports) known(ctx context.Context, client string) (word, error) {
+	if err := events.CheckName(client); err != nil {
+		return word{}, fault.New(fault.Usage, "client: %w", err)
+	}
+	m, err := r.Bus.Last(ctx, events.StreamPositions, events.PositionSubject(r.Directory, client))
+	if errors.Is(err, bus.ErrNotFound) {
+		return word{}, fault.New(fault.NotFound, "the journal has no client %q", client)
+	}
+	if err != nil {
+		return word{}, err
+	}
+	fact, err := events.Unmarshal(m.Data)
+	f, ok := fact.(*events.PositionCommitted)
+	if err != nil || !ok {
+		return word{}, fault.New(fault.Corrupt, "what is known of client %q cannot be read", client)
+	}
+	return word{f.Site, m.Sequence, f.Starts}, nil
+}

@@ -1,0 +1,174 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/cluster/agent"
+	"tidemark/internal/cluster/eventlog"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
+)
+
+// Service is what the services that hold directories have in common.
+type Service struct {
+	Name    string // of the service, as instances are listed
+	Bus     *bus.Bus
+	Node    site.Node
+	Log     *slog.Logger
+	FS      vfs.FS // holds the node's copies
+	Clients *Clients
+	Notes   *eventlog.Outbox
+	Feeds   *feed.Server
+	// Requests answers for the directories.
+	Requests *api.Switchboard
+	// Durability is that of the journals: "sync", "quorum" or "relaxed".
+	Durability string
+	// Standings describes what is held now, without asking anybody.
+	Standings func() []api.Standing
+	// Needed returns why an old copy stays, nil if it may be deleted; nil where there are none.
+	Needed func(ctx context.Context, r api.OldCopyRequest) error
+	// SoftLogs describes the logs of soft masters, without asking anybody; nil where there are none.
+	SoftLogs func() []api.SoftLog
+	// Ended is told the incarnation whose tenure of a directory was found to have ended; nil
+	// tells nobody. It has room for one.
+	Ended chan string
+}
+
+// NewService returns the common part of a service that holds nothing yet.
+func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.Logger) *Service {
+	s := &Service{
+		Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
+		Notes: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
+		Requests: api.NewSwitchboard(b.Conn(), log),
+	}
+	s.Feeds.Admissions = &s.Clients.admissions
+	return s
+}
+
+// Run has h told what to acquire and release until ctx ends. ready is called once it is
+// known who follows, so that nothing which a follower needs can be trimmed. more is answered
+// meanwhile.
+func (s Service) Run(ctx context.Context, h agent.Holder, ready func(), more ...api.Handler) error {
+	group, inner := errgroup.WithContext(ctx)
+	group.Go(func() error { return s.Clients.Follow(inner, s.Bus) })
+	group.Go(func() error {
+		if err := s.Clients.Known(inner); err != nil {
+			return err
+		}
+		stop, err := api.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Standings, s.Needed, s.SoftLogs, s.reportDiverged),
+			api.On(api.JournalDiscard, s.discardJournal))...)
+		if err != nil {
+			return fmt.Errorf("answer for a report: %w", err)
+		}
+		defer stop()
+		ready()
+		return agent.Run(inner, s.Bus, s.Node, s.Name, h, s.Log)
+	})
+	if err := group.Wait(); err != nil && ctx.Err() == nil {
+		return fmt.Errorf("%s: %w", s.Name, err)
+	}
+	return nil
+}
+
+// Reporting answers for a report of what a service of a node holds, or what of it is unusual; and
+// whether an old copy is needed, see [Service].
+func Reporting(node, service string, standings func() []api.Standing, needed func(context.Context, api.OldCopyRequest) error,
+	softLogs func() []api.SoftLog, more ...func(*api.Report),
+) api.Handler {
+	return api.On(api.ReportSubject(node, service), func(ctx context.Context, r api.ReportRequest) (api.Report, error) {
+		if r.OldCopy != nil && needed != nil {
+			out := api.Report{Node: node, Service: service}
+			if err := needed(ctx, *r.OldCopy); err != nil {
+				out.Needed = err.Error()
+			}
+			return out, nil
+		}
+		all := standings()
+		out := api.Report{Node: node, Service: service, Held: len(all), Directories: all}
+		for _, d := range all {
+			out.WorstLag = max(out.WorstLag, overview.WorstLag(d.Lag, d.Replicas).Seconds)
+		}
+		if softLogs != nil {
+			out.SoftLogs = softLogs()
+		}
+		for _, add := range more {
+			add(&out)
+		}
+		if r.Unusual {
+			out.Directories = slices.DeleteFunc(all, func(d api.Standing) bool { return len(d.Jobs) == 0 && overview.LineOfStanding(d).Well() })
+		}
+		return out, nil
+	})
+}
+
+// Replace has the copy that a resync prepared take the place of the node's own, if that was
+// decided; see [store.Replace]. Whoever holds the directory calls it before the copy is
+// opened.
+func (s Service) Replace(id events.DirectoryID, name events.DirectoryName) error {
+	done, err := store.Replace(s.FS, s.Node.ReplicaDir(id))
+	if done {
+		s.Log.Info("a resynced copy has taken the place of the old one", "directory", name.String())
+	}
+	return err
+}
+
+// Remove deletes this node's copy of a directory and its journal; what is not there is
+// no error.
+func (s Service) Remove(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
+	if err := s.removeFiles(id, name); err != nil {
+		return err
+	}
+	for _, stream := range []string{events.LocalStream(name, id), events.JournalStream(name, id)} {
+		if err := s.Bus.RemoveLog(ctx, stream); err != nil {
+			return fmt.Errorf("remove %s: %w", name, err)
+		}
+	}
+	return s.removeKept(ctx, name, id)
+}
+
+// removeFiles deletes this node's copy of a directory, and leaves the journal alone.
+func (s Service) removeFiles(id events.DirectoryID, name events.DirectoryName) error {
+	if err := store.Destroy(s.FS, s.Node.ReplicaDir(id)); err != nil && !errors.Is(err, store.ErrNotFound) {
+		return fmt.Errorf("remove %s: %w", name, err)
+	}
+	if err := store.DropAll(s.FS, s.Node.ReplicaDir(id)); err != nil {
+		return fmt.Errorf("remove %s: %w", name, err)
+	}
+	return nil
+}
+
+// Admit returns an error if a site may not follow the directories of a pool now.
+func (s Service) Admit(pool, site string) error { return s.Clients.Admit(pool, site) }
+
+// Disconnected reports whether a directory's journal no longer waits for a client.
+func (s Service) Disconnected(id events.DirectoryID, client string) bool {
+	for _, f := range s.Clients.Of(id) {
+		if f.Client == client {
+			return f.State == events.ClientDisconnected
+		}
+	}
+	return false
+}
+
+// Register makes a client of a directory's journal known before anything that it needs can
+// be trimmed.
+func (s Service) Register(ctx context.Context, f events.PositionCommitted) error {
+	return s.Clients.Register(ctx, s.Bus, f)
+}
+
+// LetGo says that this process holds a directory no longer: followers are to look for who does.
+func (s Service) LetGo(id events.DirectoryID, name events.DirectoryName) {
+	s.Feeds.LetGo(events.JournalStream(name, id))
+}

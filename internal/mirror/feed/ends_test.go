@@ -1,0 +1,189 @@
+package feed
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+)
+
+// TestFeedsEndWithTheirHolder: who has all that a process held is told at once that it has let go of the
+// directory, behind the last head. Another one may hold it then, whose journal is longer.
+func TestFeedsEndWithTheirHolder(t *testing.T) {
+	t.Parallel()
+	s := newSource(t)
+	c := client(t, s.site.Server.URL(), NewWindow())
+	j := s.journal("leaving")
+	journal := j.mustFollow(c, events.Mark{}, Part{})
+	heads, _, err := c.Open(t.Context(), api.FeedRequest{Client: "west.node", Site: "w"}, Part{}, j.start)
+	if err != nil {
+		t.Fatal(err)
+	}
+	j.demand(journal, 0)
+	j.write([]byte("last"))
+	j.Journal.Close()
+	s.server.LetGo(j.log.Name())
+	j.demandOne(journal, 1)
+	_, err = journal.Next(within(t))
+	if fault.CodeOf(err) != fault.NotReady {
+		t.Errorf("the journal ends with %v", err)
+	}
+	var last Head
+	for err = nil; err == nil; {
+		var head Head
+		if head, err = heads.NextHead(within(t)); err == nil {
+			last = head
+		}
+	}
+	if fault.CodeOf(err) != fault.NotReady || last.HeadAdvanced == nil || last.Logged != j.mark {
+		t.Errorf("heads end with %v behind %+v", err, last.HeadAdvanced)
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.closed {
+		t.Errorf("that was told %s later", closeTime)
+	}
+}
+
+// TestFeedEnds: whoever is fed hears why that ends, behind all that was written before.
+func TestFeedEnds(t *testing.T) {
+	t.Parallel()
+	s := newSource(t)
+	c := client(t, s.site.Server.URL(), NewWindow())
+	j := s.journal("ends")
+	f := j.mustFollow(c, events.Mark{}, Part{})
+	j.write(noise(100 << 10))
+	j.demand(f, 0)
+	s.server.Close()
+	if _, err := f.Next(within(t)); fault.CodeOf(err) != fault.NotReady && !errors.Is(err, ErrLost) {
+		t.Errorf("it ends with %v", err)
+	}
+	if _, _, err := j.follow(client(t, s.site.Server.URL(), NewWindow()), j.mark, Part{}); err != nil && fault.CodeOf(err) != fault.NotReady {
+		t.Errorf("asked afterwards: %v", err)
+	}
+}
+
+// TestFeedEndsBesideABacklog: that a directory is let go of is told while there is always more of another's
+// journal to be sent, but never before the rest of its own message.
+func TestFeedEndsBesideABacklog(t *testing.T) {
+	t.Parallel()
+	for ended, told := range map[uint32]bool{1: false, 2: true} {
+		one := &feed{id: 1}
+		l := &line{ends: []ending{{one, nil}}}
+		if ended != 1 {
+			l.ends[0].feed = &feed{id: ended}
+		}
+		l.out.rest = piece{feed: one}
+		if got := len(l.news(nil, frameMin)) > 0; got != told {
+			t.Errorf("feed %d has ended inside a message of feed 1: it is told: %t", ended, got)
+		}
+	}
+}
+
+// TestLostFrame: a frame that did not come ends the feeds, whose follower then asks anew; nothing is
+// put together of what is left.
+func TestLostFrame(t *testing.T) {
+	t.Parallel()
+	s := newSource(t)
+	c := client(t, s.site.Server.URL(), NewWindow())
+	j := s.journal("gap")
+	f := j.mustFollow(c, events.Mark{}, Part{})
+	j.demand(f, 0)
+	c.mu.Lock()
+	f.from.taken -= 10 // as if one more had been sent before
+	c.mu.Unlock()
+	j.write([]byte("behind it"))
+	if m, err := f.Next(within(t)); !errors.Is(err, ErrLost) {
+		t.Errorf("message %d, %v; want %v", m.Sequence, err, ErrLost)
+	}
+	if heard := f.Heard(); heard.IsZero() {
+		t.Error("it is forgotten when the source was heard")
+	}
+	f.Close()
+	sitetest.Eventually(t, "nobody is fed any more", func() bool { return !j.Followed() })
+	if j.Heard("west.node").IsZero() {
+		t.Error("it is forgotten when the follower was heard")
+	}
+}
+
+// TestFeedThatNobodyHas: who asked was gone when the answer came. The journal is not sent to nobody.
+func TestFeedThatNobodyHas(t *testing.T) {
+	t.Parallel()
+	s := newSource(t)
+	c := client(t, s.site.Server.URL(), NewWindow())
+	j := s.journal("unanswered")
+	_, _, err := c.Open(t.Context(), api.FeedRequest{Client: "west.node", Site: "w", Journal: true}, Part{},
+		func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
+			if _, err := j.start(ctx, r); err != nil {
+				t.Error(err)
+			}
+			return api.FeedReply{}, context.DeadlineExceeded
+		})
+	if !errors.Is(err, context.DeadlineExceeded) {
+		t.Fatal(err)
+	}
+	j.write([]byte("stray")) // the first message may have come while the answer was awaited
+	sitetest.Eventually(t, "nobody is fed any more", func() bool { return !j.Followed() })
+}
+
+// TestSilentSource: a process that feeds is gone when it has said nothing while all came over the link
+// that was sent.
+func TestSilentSource(t *testing.T) {
+	t.Parallel()
+	s := newSource(t)
+	window := NewWindow()
+	c := client(t, s.site.Server.URL(), window)
+	j := s.journal("silent")
+	f := j.mustFollow(c, events.Mark{}, Part{})
+	j.demand(f, 0)
+	c.mu.Lock()
+	f.from.heard, f.from.since = time.Time{}, time.Now().Add(-2*silence)
+	c.from = map[string]*incoming{"silent": f.from} // which nobody sends by
+	c.mu.Unlock()
+	window.Fit(Sample{})
+	if _, err := f.Next(within(t)); !errors.Is(err, ErrLost) {
+		t.Errorf("it ends with %v", err)
+	}
+}
+
+// A journal that is opened just when its closed predecessor expires must not be that one: nobody could follow it.
+func TestExpiringJournalIsNotReopened(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	j := newSource(t).journal("expiring").Journal
+	j.server.mu.Lock() // as Open does
+	defer j.server.mu.Unlock()
+	j.Close()
+	sitetest.Eventually(t, "it has expired", func() bool {
+		j.mu.Lock()
+		defer j.mu.Unlock()
+		return j.closed
+	})
+	if j.reopen() {
+		t.Error("it is opened again")
+	}
+}
+
+// An empty journal tells a follower that is further where the source stands, in a way that release 0.2.0 ignores.
+func TestEmptyJournalSaysWhereItsReplicaStands(t *testing.T) {
+	t.Parallel()
+	s := newSource(t)
+	log, err := s.site.Bus.OpenLog(t.Context(), events.Stream{Name: "JOURNAL_empty", Subjects: []string{"tidemark.test.empty"}, MaxBytes: 1 << 20})
+	if err != nil {
+		t.Fatal(err)
+	}
+	j := s.server.Open(log, nil, func(string) error { return nil })
+	defer j.Close()
+	applied := events.Mark{Position: events.At(1<<8, 3)}
+	for mark, end := range map[events.Mark]events.Mark{applied: {}, {Position: events.At(2<<8, 0)}: applied} {
+		reply := api.FeedReply{Relation: api.FeedGoesOn}
+		if err := j.find(t.Context(), mark, applied, &reply); err != nil || reply.Relation != api.FeedGoesOn || reply.End != end {
+			t.Errorf("a follower at %v is told %+v, %v", mark.Position, reply, err)
+		}
+	}
+}

@@ -1,0 +1,35 @@
+package link
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/harness/faultlink"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/mirror/peers"
+)
+
+// TestLinkThatNobodyWaitedFor: a link that is up only when all who wanted it have gone is not kept.
+func TestLinkThatNobodyWaitedFor(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	site := sitetest.Start(t, "east")
+	line, err := faultlink.Listen(strings.TrimPrefix(site.Server.URL(), "nats://"), faultlink.Line{RoundTrip: 200 * time.Millisecond})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(line.Close)
+	links := New("west", peers.Dialer{}, site.Log)
+	t.Cleanup(links.Close)
+	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	if _, err := links.Join(ctx, events.PeerAdded{Peer: "e", Site: "east", URL: line.URL()}); !errors.Is(err, context.DeadlineExceeded) {
+		t.Fatalf("it was joined: %v", err)
+	}
+	sitetest.Eventually(t, "it was dialled", func() bool { _, ever := line.Connections(); return ever > 0 })
+	sitetest.Eventually(t, "no connection is left", func() bool { now, _ := line.Connections(); return now == 0 })
+}

@@ -1,0 +1,56 @@
+package peers_test
+
+import (
+	"net"
+	"net/url"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/mirror/link"
+	"tidemark/internal/mirror/peers"
+)
+
+// The first release parses a list as one URL.
+func TestListPassesTheFirstRelease(t *testing.T) {
+	for _, all := range [][]string{{"nats://a:1", "tls://b:2"}, {"tls://[2001:db8::1]:1", "tls://[2001:db8::2]:1"}, {"nats://10.0.0.1:1", "nats://[2001:db8::2]:1"}} {
+		list := peers.List(all, 1024)
+		if u, err := url.Parse(list); err != nil || u.Host == "" || u.User != nil || !slices.Equal(peers.Addresses(list), all) {
+			t.Errorf("%q: %v", list, err)
+		}
+	}
+}
+
+// One node is dead, and one takes connections and says nothing.
+func TestWhicheverNodeAnswersIsReached(t *testing.T) {
+	at := sitetest.Start(t, "east")
+	list := at.Node.URL
+	for _, dead := range []bool{false, true} {
+		l, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer func() { _ = l.Close() }()
+		if list += ",nats://" + l.Addr().String(); dead {
+			_ = l.Close()
+		}
+	}
+	for range 4 { // the order is by chance
+		began := time.Now()
+		nc, err := peers.Reach(list, nats.Timeout(20*time.Second), nats.NoReconnect())
+		if err != nil {
+			t.Fatal(err)
+		}
+		nc.Close()
+		links := link.New("test", peers.Dialer{}, at.Log)
+		_, err = links.Join(t.Context(), events.PeerAdded{Peer: "beef", URL: list})
+		if links.Close(); err != nil {
+			t.Fatal(err)
+		}
+		sitetest.Prompt(t, "reaching it twice", began, 3*time.Second)
+	}
+}

@@ -1,0 +1,118 @@
+// Package peers knows which sites share each pool: a fold of the stream POOLS that
+// services keep which talk to other sites.
+package peers
+
+import (
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// Peers is the fold. Its methods may be called concurrently.
+type Peers struct {
+	mu      sync.Mutex
+	of      map[string]map[string]events.PeerAdded // by pool, by the peer's UUID
+	enabled map[string]bool                        // pools that may be mirrored
+	copyOf  map[string]string                      // see CopyOf
+}
+
+// New returns an empty fold.
+func New() *Peers {
+	return &Peers{of: map[string]map[string]events.PeerAdded{}, enabled: map[string]bool{}, copyOf: map[string]string{}}
+}
+
+// Evolve takes one fact of the stream.
+func (p *Peers) Evolve(_ uint64, fact events.Fact) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch f := fact.(type) {
+	case *events.PeerAdded:
+		if p.of[f.Pool] == nil {
+			p.of[f.Pool] = map[string]events.PeerAdded{}
+		}
+		p.of[f.Pool][f.Peer] = *f
+		if f.FollowsOwnSite() {
+			p.copyOf[f.Pool] = f.RemotePool
+		}
+	case *events.PeerRemoved:
+		delete(p.of[f.Pool], f.Peer)
+	case *events.MirrorEnabled:
+		p.enabled[f.Pool] = true
+	case *events.MirrorDisabled:
+		delete(p.enabled, f.Pool)
+	case *events.PoolRemoved:
+		delete(p.of, f.Pool)
+		delete(p.copyOf, f.Pool)
+		delete(p.enabled, f.Pool)
+	}
+	return nil
+}
+
+// Receivable returns the peers of a pool that this site may receive from.
+func (p *Peers) Receivable(pool string) []events.PeerAdded {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	var list []events.PeerAdded
+	for _, peer := range p.of[pool] {
+		if peer.Direction != events.SendOnly && peer.URL != "" {
+			list = append(list, peer)
+		}
+	}
+	return list
+}
+
+// Check returns an error if the site of that UUID may not follow a pool's directories
+// here: it is no peer, or the pool is not mirrored.
+func (p *Peers) Check(pool, site string) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, ok := p.of[pool][site]; !ok {
+		return fault.New(fault.Denied, "this site is no peer of pool %s there", pool)
+	}
+	if !p.enabled[pool] {
+		return fault.New(fault.NotReady, "mirroring of pool %s is disabled there", pool)
+	}
+	return nil
+}
+
+// Enabled reports whether mirroring of a pool is on here.
+func (p *Peers) Enabled(pool string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.enabled[pool]
+}
+
+// Find returns what is known of the site of that UUID as a peer of a pool.
+func (p *Peers) Find(pool, site string) (peer events.PeerAdded, ok bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	peer, ok = p.of[pool][site]
+	return peer, ok
+}
+
+// Has reports whether the site of that UUID is a peer of a pool.
+func (p *Peers) Has(pool, site string) bool {
+	_, ok := p.Find(pool, site)
+	return ok
+}
+
+// Succeeded reports whether another pool is paired now with the one that a former peer has: that site knows
+// the followers of both by the same names.
+func (p *Peers) Succeeded(former events.PeerAdded) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for pool, peers := range p.of {
+		if peer, ok := peers[former.Peer]; ok && pool != former.Pool && !peer.SameSite && peer.PoolThere() == former.PoolThere() {
+			return true
+		}
+	}
+	return false
+}
+
+// CopyOf returns the pool of this site that a pool follows, or did; empty: none.
+func (p *Peers) CopyOf(pool string) string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.copyOf[pool]
+}

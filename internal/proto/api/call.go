@@ -1,0 +1,172 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+)
+
+// quietTime is how long nothing may come behind an answer before there is taken to be no other.
+const quietTime = 100 * time.Millisecond
+
+// ErrTaken is in the error of [CallTaken] when a member was told to carry the request out and
+// did not answer in time: it may have done so all the same. Without it nothing was done.
+var ErrTaken = errors.New("it was taken up, and may have been carried out all the same")
+
+// Call sends a request and waits for its reply until ctx ends. It returns the
+// [*fault.Error] that the service answered with; [fault.Timeout] when nobody did.
+func Call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
+	return call[Reply](ctx, nc, subject, request, callOptions{})
+}
+
+// CallReading is [Call] for a follower, which says what it reads.
+func CallReading[Reply any](ctx context.Context, nc *nats.Conn, subject string, reads events.Revision, request any) (Reply, error) {
+	return call[Reply](ctx, nc, subject, request, callOptions{header: followerHeader(ctx, reads)})
+}
+
+// CallTaken is [Call] for a request that several members may serve, of which some may hang.
+func CallTaken[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
+	return call[Reply](ctx, nc, subject, request, callOptions{terms: terms{termTake}, command: true})
+}
+
+// CallParts is [CallTaken] for a query whose answer may be larger than a message.
+func CallParts[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
+	return call[Reply](ctx, nc, subject, request, callOptions{terms: terms{termTake, termParts}})
+}
+
+// CallLong is [Call] for a request of [OnLong]: it waits as long as the service goes on
+// telling, which tell is given. [fault.Timeout] is returned after silence.
+func CallLong[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, silence time.Duration, tell func(Progress)) (Reply, error) {
+	return call[Reply](ctx, nc, subject, request, callOptions{terms: terms{termProgress}, silence: silence, tell: tell})
+}
+
+// callOptions are what the calls differ in.
+type callOptions struct {
+	terms   terms
+	header  nats.Header // of a plain request
+	command bool        // the request may change something: see [ErrTaken]
+	// With termProgress, silence bounds the wait for each frame, and tell is given the progress.
+	silence time.Duration
+	tell    func(Progress)
+}
+
+func call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, o callOptions) (Reply, error) {
+	var none Reply
+	ctx, release := untilDenied(ctx, subject)
+	defer release()
+	body, err := encodeRequest(request)
+	if err != nil {
+		return none, err
+	}
+	answer, err := ask(ctx, nc, subject, body, o)
+	if err != nil {
+		return none, unanswered(ctx, nc, subject, body, err)
+	}
+	return decodeAnswer[Reply](subject, answer)
+}
+
+// ask sends a request and returns the whole answer.
+func ask(ctx context.Context, nc *nats.Conn, subject string, body []byte, o callOptions) ([]byte, error) {
+	if len(o.terms) == 0 {
+		// One message comes back, so the connection's shared inbox will do. That saves a
+		// subscription, and [Asker] depends on it.
+		msg, err := nc.RequestMsgWithContext(ctx, &nats.Msg{Subject: subject, Header: o.header, Data: body})
+		if err != nil {
+			return nil, err
+		}
+		return msg.Data, nil
+	}
+	x, err := openExchange(nc, subject, body, o.terms)
+	if err != nil {
+		return nil, err
+	}
+	defer x.close()
+	answer, err := collect(ctx, x, o)
+	if err != nil && o.command && x.begun {
+		err = fmt.Errorf("%w: %w", ErrTaken, err)
+	}
+	return answer, err
+}
+
+// collect reads an exchange to its end and joins the pieces of the answer.
+func collect(ctx context.Context, x *exchange, o callOptions) (answer []byte, err error) {
+	long := o.terms.has(termProgress)
+	for {
+		var f frame
+		if long {
+			f, err = x.nextWithin(ctx, o.silence)
+		} else {
+			f, err = x.next(ctx)
+		}
+		switch {
+		case err != nil:
+			return nil, err
+		case f.kind == frameProgress && long:
+			var p Progress
+			if err := json.Unmarshal(f.data, &p); err != nil {
+				return nil, malformed(x.request.Subject, err)
+			}
+			o.tell(p)
+		case f.kind == framePart:
+			answer = append(answer, f.data...)
+		case f.kind == frameEnd:
+			return append(answer, f.data...), nil
+		}
+	}
+}
+
+// CallEach sends a request to all who serve a subject, and returns what came until ctx ended or
+// nothing came for a moment. That nobody serves it is no error.
+func CallEach[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) ([]Reply, error) {
+	ctx, release := untilDenied(ctx, subject)
+	defer release()
+	body, err := encodeRequest(request)
+	if err != nil {
+		return nil, err
+	}
+	x, err := openExchange(nc, subject, body, nil)
+	if err != nil {
+		return nil, err
+	}
+	defer x.close()
+	end, err := x.next(ctx)
+	if err != nil && !Nobody(err) {
+		return nil, unanswered(ctx, nc, subject, body, err)
+	}
+	var all []Reply
+	for ; err == nil; end, err = x.nextWithin(ctx, quietTime) {
+		reply, err := decodeAnswer[Reply](subject, end.data)
+		if err != nil {
+			return all, err
+		}
+		all = append(all, reply)
+	}
+	return all, nil
+}
+
+// unanswered says why a request got no answer.
+func unanswered(ctx context.Context, nc *nats.Conn, subject string, body []byte, err error) error {
+	switch {
+	case fault.CodeOf(err) == fault.Corrupt:
+		return err
+	case fault.CodeOf(context.Cause(ctx)) == fault.Denied:
+		return context.Cause(ctx)
+	case errors.Is(err, nats.ErrNoResponders):
+		return fault.New(fault.Timeout, "no service answers %s at %s: %w", subject, redact.URL(nc.ConnectedUrl()), err)
+	case errors.Is(err, nats.ErrMaxPayload):
+		return fault.New(fault.Usage, "request to %s: %d bytes: %w", subject, len(body), err)
+	}
+	return fault.New(fault.Timeout, "waiting for an answer to %s: %w", subject, err)
+}
+
+// Nobody reports whether an error of [Call] says that no service listens for the
+// request: it was not delivered, and may be sent again.
+func Nobody(err error) bool { return errors.Is(err, nats.ErrNoResponders) }

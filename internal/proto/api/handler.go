@@ -1,0 +1,115 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// Handler answers one kind of request.
+type Handler struct {
+	subject string
+	each    bool // see [OnEach]
+	long    bool // see [OnLong]
+	series  bool // see [OnSeries]
+	handle  func(context.Context, *response) (reply any, err error)
+}
+
+// On makes a handler of a function. Its errors are answered by their code.
+func On[Request, Reply any](subject string, f func(context.Context, Request) (Reply, error)) Handler {
+	return Handler{subject: subject, handle: func(ctx context.Context, r *response) (any, error) {
+		request, err := decodeRequest[Request](subject, r.request.Data)
+		if err != nil {
+			return nil, err
+		}
+		return f(ctx, request)
+	}}
+}
+
+// OnEach is [On] for what each process knows of itself: all who serve the subject answer.
+func OnEach[Request, Reply any](subject string, f func(context.Context, Request) (Reply, error)) Handler {
+	h := On(subject, f)
+	h.each = true
+	return h
+}
+
+// OnShared is [On] for requests whose subject names a pool, as [SharedResolve] does: one that
+// asks for another pool is refused, because its sender was let ask for that one alone.
+func OnShared[Request, Reply any](subjects string, pool func(Request) string, f func(context.Context, Request) (Reply, error)) Handler {
+	return Handler{subject: subjects, handle: func(ctx context.Context, r *response) (any, error) {
+		subject := r.request.Subject
+		request, err := decodeRequest[Request](subject, r.request.Data)
+		if err != nil {
+			return nil, err
+		}
+		if named := strings.Replace(subjects, "*", events.Token(pool(request)), 1); named != subject {
+			return nil, fault.New(fault.Denied, "request to %s: it is about another pool", subject)
+		}
+		return f(ctx, request)
+	}}
+}
+
+// OnLong makes a handler of a function whose work may take hours: nothing bounds it but
+// the end of serving, and its sender hears every second what the function told last.
+func OnLong[Request, Reply any](subject string, f func(ctx context.Context, r Request, tell func(Progress)) (Reply, error)) Handler {
+	return Handler{subject: subject, long: true, handle: func(ctx context.Context, r *response) (any, error) {
+		request, err := decodeRequest[Request](subject, r.request.Data)
+		if err != nil {
+			return nil, err
+		}
+		tell, stop := r.progress(ctx)
+		defer stop()
+		return f(ctx, request, tell)
+	}}
+}
+
+// OnSeries makes a handler of a function that answers with several messages of its own
+// form. Its error is answered in the form of this package; see [AnsweredError].
+func OnSeries[Request any](subject string, f func(ctx context.Context, r Request, send func([]byte) error) error) Handler {
+	return Handler{subject: subject, series: true, handle: func(ctx context.Context, r *response) (any, error) {
+		request, err := decodeRequest[Request](subject, r.request.Data)
+		if err != nil {
+			return nil, err
+		}
+		return nil, f(ctx, request, func(data []byte) error { return r.part(ctx, data) })
+	}}
+}
+
+// Amended returns handlers of which the one for a subject has its reply changed before that is sent: by
+// who knows more of what is described than the one that describes it.
+func Amended[Reply any](handlers []Handler, subject string, amend func(*Reply)) []Handler {
+	i := slices.IndexFunc(handlers, func(h Handler) bool { return h.subject == subject })
+	answer := handlers[i].handle
+	handlers[i].handle = func(ctx context.Context, r *response) (any, error) {
+		reply, err := answer(ctx, r)
+		if described, ok := reply.(Reply); ok && err == nil {
+			amend(&described)
+			return described, nil
+		}
+		return reply, err
+	}
+	return handlers
+}
+
+// respond leads a request from its taking to its end.
+func (h Handler) respond(ctx context.Context, r *response) error {
+	defer r.close()
+	if !r.take(ctx) {
+		return nil
+	}
+	reply, err := h.handle(withReads(withAsker(ctx, r.request.Reply), r.request.Header), r)
+	if h.series && err == nil {
+		return nil // its parts say which is the last
+	}
+	err = r.end(encodeAnswer(reply, err))
+	if errors.Is(err, nats.ErrMaxPayload) {
+		err = r.end(encodeAnswer(nil, fault.New(fault.Internal, "the answer to %s is too large: %w", h.subject, err)))
+	}
+	return err
+}

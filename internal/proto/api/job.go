@@ -1,0 +1,106 @@
+package api
+
+import (
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// Requests about jobs, answered by the holder of their directory. A request without an image is about the job of
+// the directory itself: a restore, a first sync, a resync, a verification.
+const (
+	JobList = "job.list" // ImageRequest -> []Job, oldest first; all of the directory without an image
+	JobInfo = "job.info" // JobRequest -> Job
+	// JobWait answers when a job is ready, paused or concluded, and tells its progress meanwhile: see [OnLong].
+	JobWait     = "job.wait"     // JobRequest -> Job
+	JobSay      = "job.say"      // JobVerbRequest -> Job
+	ImageCommit = "image.commit" // CommitRequest -> Job
+	// ImagePull is [ImageFlatten] that does not wait.
+	ImagePull = "image.pull" // PullRequest -> Job
+)
+
+// Job describes a job of any type.
+type Job struct {
+	// ID is unique within the directory. That of a job in the journal is the position of its creation.
+	ID        string           `json:"id"`
+	Name      string           `json:"name"`  // POOL/DIR/IMAGE, or POOL/DIR
+	Image     string           `json:"image"` // empty: it is about the directory
+	Type      events.JobType   `json:"type"`
+	State     events.JobState  `json:"state"`
+	Ending    events.JobEnding `json:"ending"` // empty until it is concluded
+	Cur       uint64           `json:"cur"`    // bytes; below End until it is ready or has completed
+	End       uint64           `json:"end"`
+	Ready     bool             `json:"ready"`
+	ReadyAt   *events.Position `json:"ready_at"`  // null: it never was
+	Bandwidth uint64           `json:"bandwidth"` // bytes per second; 0: no limit
+	// Error has paused it or made it fail. Code tells want of space from other errors.
+	Error   string             `json:"error"`
+	Code    fault.Code         `json:"code,omitempty"`
+	OnError events.ErrorPolicy `json:"on_error,omitempty"`
+	// Base is the snapshot or the parent that a commit merges into, Top the snapshot that it merges from.
+	Base string `json:"base,omitempty"`
+	Top  string `json:"top,omitempty"`
+	// Kept is the snapshot that holds what the parent had before it was ready.
+	Kept    string          `json:"kept,omitempty"`
+	Moment  events.Position `json:"moment,omitzero"` // that a restore goes back to
+	Created events.Instant  `json:"created"`
+	Ended   events.Instant  `json:"ended,omitzero"`
+}
+
+// Troubled reports whether an error has paused the job.
+func (j Job) Troubled() bool {
+	return j.Error != "" && (j.State == events.JobIsPaused || j.State == events.JobIsStandby)
+}
+
+// Take returns the one refusal that there is for a verb which a job does not take in its state; nil if it does.
+func (j Job) Take(verb events.JobVerb) error {
+	if j.State.Takes(verb) {
+		return nil
+	}
+	return j.Refuse(string(verb))
+}
+
+// Refuse says that a job is in the way of a verb or a command.
+func (j Job) Refuse(what string) error {
+	return fault.New(fault.Busy, "job %s of %s in state %s cannot take %s", j.Type, j.Name, j.State, what)
+}
+
+// JobRequest names a job: the one with ID, else the newest of an image, which may be the parent in an active
+// commit, or of the directory.
+type JobRequest struct {
+	Image string `json:"image,omitempty"`
+	ID    string `json:"id,omitempty"`
+}
+
+// JobVerbRequest says something to a job. It is answered when that is recorded.
+type JobVerbRequest struct {
+	JobRequest
+	Verb      events.JobVerb `json:"verb"`
+	Force     bool           `json:"force,omitempty"`     // of cancel
+	Bandwidth uint64         `json:"bandwidth,omitempty"` // of limit
+}
+
+// Pacing says how a new job works.
+type Pacing struct {
+	Bandwidth uint64             `json:"bandwidth,omitempty"` // bytes per second; 0: no limit
+	OnError   events.ErrorPolicy `json:"on_error,omitempty"`  // empty: report
+}
+
+// PullRequest starts a flatten job.
+type PullRequest struct {
+	Image string `json:"image"`
+	Pacing
+}
+
+// CommitRequest starts a commit job. Layers are named by the snapshots that closed them.
+type CommitRequest struct {
+	Image   string `json:"image"`
+	Top     string `json:"top,omitempty"`  // empty: the active layer
+	Base    string `json:"base,omitempty"` // empty: the image's lowest layer, or the parent of a clone
+	Shallow bool   `json:"shallow,omitempty"`
+	Active  bool   `json:"active,omitempty"`
+	// Delete agrees that the snapshots between the merged layers go. It includes Agreed.
+	Delete bool `json:"delete,omitempty"`
+	// Agreed agrees that what was written to the parent since the clone's snapshot stays only as a snapshot.
+	Agreed bool `json:"agreed,omitempty"`
+	Pacing
+}

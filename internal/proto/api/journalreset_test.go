@@ -1,0 +1,22 @@
+package api
+
+import (
+	"encoding/json"
+	"testing"
+
+	"tidemark/internal/base/fault"
+)
+
+// A service of the first release drops a journal that is reset. It refuses who expects that it is kept.
+func TestResetIsRefusedWhereNothingIsKept(t *testing.T) {
+	asked, err := json.Marshal(JournalResetRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := decodeRequest[Nothing](JournalReset, asked); fault.CodeOf(err) != fault.Usage {
+		t.Errorf("the first release takes %s: %v", asked, err)
+	}
+	if _, err := decodeRequest[JournalResetRequest](JournalReset, []byte("{}")); err != nil {
+		t.Errorf("what the first release asks: %v", err)
+	}
+}

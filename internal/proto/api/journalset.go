@@ -1,0 +1,117 @@
+package api
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// JournalSet changes how the journal of a directory is kept; the policy service answers it.
+const JournalSet = "tidemark.api.directory.journal" // JournalSetRequest -> JournalSettings
+
+// Bounds of what can be set.
+const (
+	// JournalBytesMin is below what a journal can be trimmed to: whole blocks, behind the checkpoint.
+	JournalBytesMin = 64 << 20
+	journalBytesMax = 1 << 60
+	FlushAgeMax     = time.Minute
+)
+
+// JournalSetRequest changes settings of one directory's journal. What is nil stays as it is; zero gives
+// a setting back to what the node was started with, and a negative value is none: see
+// [events.JournalSettings]. With nothing set, it only asks.
+type JournalSetRequest struct {
+	events.DirectoryName
+	LimitBytes             *int64         `json:"limit_bytes,omitempty"`
+	LagBytes               *int64         `json:"lag_bytes,omitempty"`
+	LagAge                 *time.Duration `json:"lag_age,omitempty"` // nanoseconds
+	FlushBytes             *int64         `json:"flush_bytes,omitempty"`
+	FlushEntries           *int64         `json:"flush_entries,omitempty"`
+	FlushAge               *time.Duration `json:"flush_age,omitempty"` // nanoseconds
+	WritethroughUntilFlush *int           `json:"writethrough_until_flush,omitempty"`
+	// NeverDisconnect are names of sites, instead of those that were named before.
+	NeverDisconnect *[]string `json:"never_disconnect,omitempty"`
+	// Synchronous turns that on or off. WhenAway is empty to stay as it is, which at first is to wait.
+	Synchronous *bool           `json:"synchronous,omitempty"`
+	WhenAway    events.WhenAway `json:"when_away,omitempty"`
+}
+
+// Check returns an error with the code [fault.Usage] for a setting out of its range.
+func (r JournalSetRequest) Check() error {
+	for _, c := range []struct {
+		what     string
+		value    *int64
+		min, max int64
+		none     bool
+	}{
+		{"the limit of a journal is from 64MiB, below which it could not be trimmed, to 1EiB", r.LimitBytes, JournalBytesMin, journalBytesMax, false},
+		{"a replica may be behind by 1 byte to 1EiB, or never be disconnected for that", r.LagBytes, 1, journalBytesMax, true},
+		{"a replica may commit nothing for up to 365 days, or never be disconnected for that", (*int64)(r.LagAge), 1, int64(SettingMax), true},
+		{"a message of the journal is closed at 1 byte to 512KiB", r.FlushBytes, 1, events.BatchBytesMax, false},
+		{"a message of the journal is sent with 1 entry or more, or there is no such bound", r.FlushEntries, 1, math.MaxInt32, true},
+		{"a message of the journal is held back for up to 1m", (*int64)(r.FlushAge), 1, int64(FlushAgeMax), true},
+	} {
+		if c.value == nil || *c.value == 0 || c.none && *c.value < 0 {
+			continue
+		}
+		if *c.value < c.min || *c.value > c.max {
+			return fault.New(fault.Usage, "%s", c.what)
+		}
+	}
+	return r.checkSynchronous()
+}
+
+// JournalSettings are the settings that were made for one directory's journal at this site. What is
+// absent is as the node was started with; 0 is none, as in [Journal].
+type JournalSettings struct {
+	Directory       events.DirectoryID `json:"directory,omitempty"`
+	Role            events.Role        `json:"role,omitempty"` // of the copy here: they count while it is the master
+	LimitBytes      *int64             `json:"limit_bytes,omitempty"`
+	LagBytes        *int64             `json:"lag_bytes,omitempty"`
+	LagSeconds      *float64           `json:"lag_age_seconds,omitempty"`
+	FlushBytes      *int64             `json:"flush_bytes,omitempty"`
+	FlushEntries    *int64             `json:"flush_entries,omitempty"`
+	FlushSeconds    *float64           `json:"flush_age_seconds,omitempty"`
+	Writethrough    *bool              `json:"writethrough_until_flush,omitempty"`
+	NeverDisconnect []string           `json:"never_disconnect,omitempty"` // names of sites
+	At              events.Instant     `json:"at"`                         // of the last change; 0: there was none
+}
+
+// JournalSettingsOf describes settings.
+func JournalSettingsOf(f events.JournalConfigured) JournalSettings {
+	s := JournalSettings{
+		Directory: f.Directory, At: f.At,
+		LimitBytes: set(f.LimitBytes), LagBytes: set(f.LagBytes), FlushBytes: set(f.FlushBytes), FlushEntries: set(f.FlushEntries),
+		LagSeconds: seconds(f.LagAge), FlushSeconds: seconds(f.FlushAge),
+	}
+	if f.WritethroughUntilFlush != 0 {
+		on := f.WritethroughUntilFlush > 0
+		s.Writethrough = &on
+	}
+	for _, site := range f.NeverDisconnect {
+		s.NeverDisconnect = append(s.NeverDisconnect, site)
+	}
+	slices.Sort(s.NeverDisconnect)
+	return s
+}
+
+// set returns a setting that was made, 0 for none, and nil for one that was not.
+func set(v int64) *int64 {
+	if v == 0 {
+		return nil
+	}
+	v = max(v, 0)
+	return &v
+}
+
+func seconds(d time.Duration) *float64 {
+	v := set(int64(d))
+	if v == nil {
+		return nil
+	}
+	s := time.Duration(*v).Seconds()
+	return &s
+}

@@ -1,0 +1,339 @@
+package api_test
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
+)
+
+// These tests play one end of a request by hand, byte for byte, against the package's other end.
+
+// form is a way to put the exchange on the wire.
+type form string
+
+const (
+	firstRelease form = "first release"
+	announced    form = "announced"
+)
+
+// inBothForms runs a test once for each form, with a subject of its own.
+func inBothForms(t *testing.T, test func(t *testing.T, f form, nc *nats.Conn, subject string)) {
+	t.Parallel()
+	nc := conn(t)
+	for _, f := range []form{firstRelease, announced} {
+		t.Run(string(f), func(t *testing.T) {
+			t.Parallel()
+			test(t, f, nc, "test."+string(f[:1]))
+		})
+	}
+}
+
+// header returns the header of a request with terms.
+func (f form) header(terms ...string) nats.Header {
+	old := map[string]string{"take": "Tidemark-Take", "progress": "Tidemark-Progress", "parts": "Tidemark-Parts", "paced": "Tidemark-Paced"}
+	header := nats.Header{}
+	for _, term := range terms {
+		if f == announced {
+			header.Add("Tidemark-Exchange", term)
+		} else {
+			header.Set(old[term], "yes")
+		}
+	}
+	return header
+}
+
+// frame returns a message of a response. The first release has its data in place of the * of old.
+func (f form) frame(kind, data, old string) *nats.Msg {
+	switch {
+	case f == announced:
+		return &nats.Msg{Header: nats.Header{"Tidemark-Frame": {kind}}, Data: []byte(data)}
+	case kind == "returned":
+		return &nats.Msg{Header: nats.Header{"Tidemark-Take": {data}}}
+	}
+	return &nats.Msg{Data: []byte(strings.Replace(old, "*", data, 1))}
+}
+
+// player is an end that is played by hand.
+type player struct {
+	t   *testing.T
+	nc  *nats.Conn
+	sub *nats.Subscription
+}
+
+func play(t *testing.T, nc *nats.Conn, subject string) player {
+	sub, err := nc.SubscribeSync(subject)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return player{t, nc, sub}
+}
+
+func playAsker(t *testing.T, nc *nats.Conn, subject string, header nats.Header) player {
+	p := play(t, nc, nc.NewInbox())
+	p.request(subject, &nats.Msg{Header: header, Data: []byte("{}")})
+	return p
+}
+
+func word(text string) *nats.Msg { return &nats.Msg{Data: []byte(text)} }
+
+func (p player) send(to string, msg *nats.Msg) {
+	p.t.Helper()
+	msg.Subject = to
+	if err := p.nc.PublishMsg(msg); err != nil {
+		p.t.Fatal(err)
+	}
+}
+
+// request sends a message whose reply is to come to the player.
+func (p player) request(to string, msg *nats.Msg) {
+	p.t.Helper()
+	msg.Reply = p.sub.Subject
+	p.send(to, msg)
+}
+
+// expect returns the reply subject of the next message but those that a slow machine repeats.
+func (p player) expect(want *nats.Msg, repeated ...*nats.Msg) string {
+	p.t.Helper()
+	for {
+		got, err := p.sub.NextMsgWithContext(within(p.t))
+		if err != nil {
+			p.t.Fatal(err)
+		}
+		is := func(m *nats.Msg) bool {
+			return string(got.Data) == string(m.Data) && maps.EqualFunc(got.Header, m.Header, slices.Equal)
+		}
+		if is(want) {
+			return got.Reply
+		}
+		if !slices.ContainsFunc(repeated, is) {
+			p.t.Fatalf("got %v %.80q, want %v %.80q", got.Header, got.Data, want.Header, want.Data)
+		}
+	}
+}
+
+// expectRequest expects terms in both forms.
+func (p player) expectRequest(terms ...string) (inbox string) {
+	p.t.Helper()
+	header := firstRelease.header(terms...)
+	maps.Copy(header, announced.header(terms...))
+	return p.expect(&nats.Msg{Header: header, Data: []byte("{}")})
+}
+
+// expectNothing checks that nothing else was sent to the player over its connection.
+func (p player) expectNothing() {
+	p.t.Helper()
+	p.send(p.sub.Subject, word("nothing"))
+	p.expect(word("nothing"))
+}
+
+// calling runs a call that is to return "done", and returns a function that waits for it.
+func calling(t *testing.T, call func(context.Context) (string, error)) (wait func()) {
+	var got string
+	ctx, ended := within(t), make(chan error, 1)
+	go func() {
+		var err error
+		got, err = call(ctx)
+		ended <- err
+	}()
+	return func() {
+		t.Helper()
+		if err := <-ended; err != nil || got != "done" {
+			t.Errorf("the call returned %q, %v", got, err)
+		}
+	}
+}
+
+const (
+	doneAnswer = `{"reply":"done"}`
+	busyAnswer = `{"error":{"code":"busy","message":"no"}}`
+	twoOfFive  = `{"objects":2,"objects_total":5,"bytes":0}`
+)
+
+func TestWireOfPlainRequests(t *testing.T) {
+	nc := conn(t)
+	serve(t, nc, api.On("test.served", func(context.Context, api.Nothing) (string, error) { return "done", nil }))
+	playAsker(t, nc, "test.served", nil).expect(word(doneAnswer))
+	playAsker(t, nc, "test.served", announced.header("unknown")).expect(announced.frame("end", doneAnswer, ""))
+
+	service := play(t, nc, "test.played")
+	wait := calling(t, func(ctx context.Context) (string, error) {
+		return api.Call[string](ctx, nc, "test.played", api.Nothing{})
+	})
+	service.send(service.expectRequest(), word(doneAnswer))
+	wait()
+
+	// A service may ignore all terms.
+	wait = calling(t, func(ctx context.Context) (string, error) {
+		return api.CallParts[string](ctx, nc, "test.played", api.Nothing{})
+	})
+	service.send(service.expectRequest("take", "parts"), word(doneAnswer))
+	wait()
+}
+
+func TestWireServesParts(t *testing.T) {
+	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
+		const partBytes = 512 << 10
+		text := strings.Repeat("m", partBytes)
+		whole := `{"reply":"` + text + `"}`
+		serve(t, nc, api.On(subject, func(context.Context, api.Nothing) (string, error) { return text, nil }))
+		asker := playAsker(t, nc, subject, f.header("take", "parts"))
+		asker.send(asker.expect(f.frame("taken", "", "")), word(""))
+		if pace := asker.expect(f.frame("part", whole[:partBytes], "m*")) + asker.expect(f.frame("end", whole[partBytes:], "e*")); pace != "" {
+			t.Errorf("the answer has a reply subject: %s", pace)
+		}
+		asker = playAsker(t, nc, subject, f.header("take"))
+		asker.send(asker.expect(f.frame("taken", "", "")), word(""))
+		asker.expect(f.frame("end", whole, "*"))
+	})
+}
+
+func TestWireServesNothingWithoutGo(t *testing.T) {
+	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
+		stop := serve(t, nc, api.On(subject, func(context.Context, api.Nothing) (string, error) {
+			t.Error("the request was executed")
+			return "", nil
+		}))
+		player{t: t, nc: nc}.send(subject, &nats.Msg{Reply: "_INBOX.gone", Header: f.header("take"), Data: []byte("{}")})
+		asker := playAsker(t, nc, subject, f.header("take"))
+		pace := asker.expect(f.frame("taken", "", ""))
+		if !strings.HasPrefix(pace, "tidemark.pace.") {
+			t.Errorf("no user may publish to %q", pace)
+		}
+		stop()
+		asker.expect(f.frame("returned", pace, ""))
+		asker.expectNothing()
+	})
+}
+
+func TestWireServesProgress(t *testing.T) {
+	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
+		stop := serve(t, nc, api.OnLong(subject, func(ctx context.Context, _ api.Nothing, tell func(api.Progress)) (string, error) {
+			tell(api.Progress{Objects: 2, ObjectsTotal: 5})
+			<-ctx.Done()
+			return "done", nil
+		}))
+		asker := playAsker(t, nc, subject, f.header("progress"))
+		progress := f.frame("progress", twoOfFive, `{"progress":*}`)
+		asker.expect(progress)
+		stop()
+		asker.expect(f.frame("end", doneAnswer, "*"), progress)
+	})
+}
+
+func TestWireServesSeries(t *testing.T) {
+	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
+		outcome := make(chan error, 1)
+		stop := serve(t, nc, api.OnSeries(subject, func(_ context.Context, _ api.Nothing, send func([]byte) error) error {
+			for _, part := range []string{"one", "two"} {
+				if err := send([]byte(part)); err != nil {
+					return err
+				}
+			}
+			return <-outcome
+		}))
+		series := func(err error) player {
+			outcome <- err
+			asker := playAsker(t, nc, subject, f.header("paced"))
+			pace := asker.expect(f.frame("part", "one", "*"))
+			asker.send(pace, word("hold"))
+			asker.expectNothing()
+			asker.send(pace, word("next"))
+			asker.expect(f.frame("part", "two", "*"))
+			return asker
+		}
+		series(fault.New(fault.Busy, "no")).expect(f.frame("end", busyAnswer, "*"))
+		asker := series(nil)
+		stop()
+		asker.expectNothing()
+	})
+}
+
+// Only one member at a time is told to go, whichever forms the members of a queue group have.
+func TestWireAsksOneMember(t *testing.T) {
+	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
+		group := play(t, nc, subject)
+		first, late, last := play(t, nc, api.PaceSubject()), play(t, nc, api.PaceSubject()), play(t, nc, api.PaceSubject())
+		wait := calling(t, func(ctx context.Context) (string, error) {
+			return api.CallParts[string](ctx, nc, subject, api.Nothing{})
+		})
+		inbox := group.expectRequest("take", "parts")
+		first.request(inbox, f.frame("taken", "", ""))
+		first.expect(word(""))
+		for _, other := range []form{firstRelease, f, firstRelease} {
+			late.request(inbox, other.frame("taken", "", ""))
+			late.send(inbox, other.frame("returned", late.sub.Subject, ""))
+		}
+		first.send(inbox, f.frame("returned", first.sub.Subject, ""))
+		last.request(group.expectRequest("take", "parts"), f.frame("taken", "", ""))
+		last.expect(word(""))
+		last.send(inbox, f.frame("part", `{"reply":"don`, "m*"))
+		last.send(inbox, f.frame("end", `e"}`, "e*"))
+		wait()
+		late.expectNothing()
+	})
+}
+
+func TestWireAsksForProgress(t *testing.T) {
+	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
+		service := play(t, nc, subject)
+		var told []api.Progress
+		wait := calling(t, func(ctx context.Context) (string, error) {
+			return api.CallLong[string](ctx, nc, subject, api.Nothing{}, sitetest.Patience, func(p api.Progress) { told = append(told, p) })
+		})
+		inbox := service.expectRequest("progress")
+		service.send(inbox, f.frame("progress", twoOfFive, `{"progress":*}`))
+		service.send(inbox, f.frame("end", doneAnswer, "*"))
+		wait()
+		if !slices.Equal(told, []api.Progress{{Objects: 2, ObjectsTotal: 5}}) {
+			t.Errorf("told %+v", told)
+		}
+	})
+}
+
+func TestWireAsksForSeries(t *testing.T) {
+	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
+		service, sender := play(t, nc, subject), play(t, nc, api.PaceSubject())
+		series, err := api.CallSeries(nc, subject, api.Nothing{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer series.Close()
+		inbox := service.expectRequest("paced")
+		sender.request(inbox, f.frame("part", "more", "*"))
+		if data, err := series.Next(within(t)); err != nil || string(data) != "more" {
+			t.Errorf("the part: %q, %v", data, err)
+		}
+		sender.expectNothing()
+		sender.send(inbox, f.frame("end", busyAnswer, "*"))
+		if _, err := series.Next(within(t)); fault.CodeOf(err) != fault.Busy {
+			t.Errorf("the end: %v", err)
+		}
+		sender.expect(word("next"))
+	})
+}
+
+// BenchmarkCall measures both ends of a request, and the server between them.
+func BenchmarkCall(b *testing.B) {
+	nc := conn(b)
+	serve(b, nc, api.On("test.work", func(context.Context, question) (answer, error) { return answer{"done"}, nil }))
+	for name, call := range map[string]func(context.Context, *nats.Conn, string, any) (answer, error){
+		"plain": api.Call[answer], "taken": api.CallTaken[answer],
+	} {
+		b.Run(name, func(b *testing.B) {
+			b.ReportAllocs()
+			for b.Loop() {
+				if _, err := call(b.Context(), nc, "test.work", question{}); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
+	}
+}

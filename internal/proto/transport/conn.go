@@ -1,0 +1,250 @@
+// Package transport carries frames between a client and the owner of a directory: in order, each once, or the pipe
+// breaks and both ends notice.
+//
+// The owner makes an [Offer] in its answer to a NATS request, so a pipe is open to whoever NATS lets ask. It runs
+// over NATS (nats.go). A client that has come straight to the owner's NATS server on the same machine gets a unix
+// socket instead (socket.go), which spares each request two trips through that server.
+//
+// On either, a frame is its length in 4 bytes and then its bytes. An empty one is a sign of life.
+package transport
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"tidemark/internal/base/sockwrite"
+	"tidemark/internal/base/wait"
+)
+
+const (
+	// FrameMax bounds a frame, in bytes.
+	FrameMax    = 4 << 20
+	lengthBytes = 4
+	// unsentMax bounds what waits for a peer that does not read. Clients ask for far less at a time.
+	unsentMax = 64 << 20
+	// A buffer for reading begins small and grows with the load: most pipes are idle.
+	readMin, readMax = 16 << 10, 512 << 10
+
+	// A pipe is given up when nothing came for so many pulses. They are counted, not timed, so an end that was
+	// stopped itself does not blame the other.
+	pulse        = 500 * time.Millisecond
+	silentPulses = 5
+	// SilenceTime is how long that takes at least.
+	SilenceTime = silentPulses * pulse
+)
+
+// Why a pipe has broken.
+var (
+	ErrSilent  = errors.New("the other end has fallen silent")
+	errClosed  = errors.New("the pipe was closed")
+	errClogged = errors.New("the other end takes nothing")
+)
+
+// Conn is one end of a pipe. One goroutine reads; any may send, and none of those waits for the other end.
+type Conn struct {
+	stream   io.ReadWriteCloser
+	shortcut *sockwrite.Writer
+
+	in         []byte // in[from:to] has come and was not taken
+	from, to   int
+	waits      atomic.Bool  // for the stream
+	quiet      atomic.Int32 // pulses of that
+	kick, done chan struct{}
+
+	mu      sync.Mutex
+	out     []byte
+	writing bool // what was out before is on its way
+	spoke   bool // since the last pulse
+	last    bool // the pipe ends when out is written
+	err     error
+}
+
+func newConn(stream io.ReadWriteCloser) *Conn {
+	c := &Conn{stream: stream, shortcut: sockwrite.To(stream), in: make([]byte, readMin), kick: make(chan struct{}, 1), done: make(chan struct{})}
+	go c.write()
+	go c.watch()
+	return c
+}
+
+// Put adds the frame that build appends. It goes out with the next [Conn.Flush].
+func (c *Conn) Put(build func([]byte) []byte) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.err != nil || c.last {
+		return
+	}
+	at := len(c.out)
+	c.out = build(append(c.out, 0, 0, 0, 0))
+	binary.BigEndian.PutUint32(c.out[at:], uint32(len(c.out)-at-lengthBytes))
+	if len(c.out) > unsentMax {
+		c.breakLocked(errClogged)
+	}
+}
+
+// Flush has what was put sent. With alone the caller does that itself if it takes no waiting, which is quickest when
+// nothing follows. Otherwise frames gather while the writer wakes.
+func (c *Conn) Flush(alone bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if alone && !c.writing && len(c.out) > 0 {
+		c.out, c.spoke = c.out[:copy(c.out, c.shortcut.Send(c.out))], true
+	}
+	if len(c.out) > 0 {
+		c.wake()
+	}
+}
+
+// Send is Put and Flush.
+func (c *Conn) Send(alone bool, build func([]byte) []byte) {
+	c.Put(build)
+	c.Flush(alone)
+}
+
+func (c *Conn) wake() {
+	select {
+	case c.kick <- struct{}{}:
+	default:
+	}
+}
+
+func (c *Conn) write() {
+	var out []byte
+	for {
+		select {
+		case <-c.kick:
+		case <-c.done:
+			return
+		}
+		c.mu.Lock()
+		out, c.out = c.out, out[:0]
+		c.writing, c.spoke = true, true
+		last := c.last
+		c.mu.Unlock()
+		var err error
+		if len(out) > 0 {
+			_, err = c.stream.Write(out)
+		}
+		c.mu.Lock()
+		// What the other end has sent before it closed its socket is still to be read.
+		hungUp := errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET)
+		if c.writing, c.last = false, c.last || hungUp; !hungUp && (err != nil || last) {
+			c.breakLocked(cmp.Or(err, errClosed))
+		}
+		c.mu.Unlock()
+		if hungUp {
+			return
+		}
+	}
+}
+
+// watch gives signs of life, and looks for the other end's.
+func (c *Conn) watch() {
+	for {
+		select {
+		case <-wait.Tick(pulse):
+		case <-c.done:
+			return
+		}
+		c.mu.Lock()
+		if (c.waits.Load() || c.last) && c.quiet.Add(1) > silentPulses {
+			c.breakLocked(ErrSilent)
+		}
+		if !c.spoke && len(c.out) == 0 {
+			c.out = append(c.out, 0, 0, 0, 0)
+		}
+		if c.spoke = false; len(c.out) > 0 {
+			c.wake()
+		}
+		c.mu.Unlock()
+	}
+}
+
+// Next returns the next frame, which is valid until the next call, or why the pipe has broken.
+func (c *Conn) Next() ([]byte, error) {
+	for {
+		need, whole := c.front()
+		switch {
+		case need > lengthBytes+FrameMax:
+			return nil, c.Break(fmt.Errorf("a frame of %d bytes is too long", need))
+		case !whole:
+			if err := c.fill(need); err != nil {
+				return nil, c.Break(err)
+			}
+		default:
+			frame := c.in[c.from+lengthBytes : c.from+need]
+			if c.from += need; len(frame) > 0 {
+				return frame, nil
+			}
+		}
+	}
+}
+
+// More reports whether Next would return without waiting.
+func (c *Conn) More() bool {
+	for {
+		need, whole := c.front()
+		if !whole || need > lengthBytes {
+			return whole
+		}
+		c.from += need
+	}
+}
+
+// front returns how many bytes the first frame takes as far as is known, and whether they are there.
+func (c *Conn) front() (need int, whole bool) {
+	if need = lengthBytes; c.to-c.from >= need {
+		need += int(binary.BigEndian.Uint32(c.in[c.from:]))
+	}
+	return need, c.to-c.from >= need
+}
+
+func (c *Conn) fill(need int) error {
+	rest := c.in[c.from:c.to]
+	if full := c.to == len(c.in); need > len(c.in) || full && len(c.in) < readMax {
+		c.in = make([]byte, max(need, min(2*len(c.in), readMax)))
+	}
+	c.from, c.to = 0, copy(c.in, rest)
+	c.waits.Store(true)
+	n, err := c.stream.Read(c.in[c.to:])
+	c.waits.Store(false)
+	c.quiet.Store(0)
+	c.to += n
+	return err
+}
+
+// Finish ends the pipe once what was put is sent.
+func (c *Conn) Finish() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.last = true
+	c.wake()
+}
+
+// Close ends the pipe at once.
+func (c *Conn) Close() { _ = c.Break(errClosed) }
+
+// Break ends the pipe for a reason, and returns the first that there was.
+func (c *Conn) Break(why error) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.breakLocked(why)
+	return c.err
+}
+
+func (c *Conn) breakLocked(why error) {
+	if c.err == nil {
+		c.err, c.out = why, nil
+		close(c.done)
+		go c.stream.Close() // it may wait for a link that is dead, and nothing depends on it
+	}
+}
+
+// Done is closed when the pipe has ended.
+func (c *Conn) Done() <-chan struct{} { return c.done }

@@ -1,0 +1,102 @@
+package transport
+
+import (
+	"encoding/binary"
+	"errors"
+	"io"
+	"sync"
+
+	"github.com/nats-io/nats.go"
+)
+
+// A message is its number, from 1, in 8 bytes, and then the next bytes of the stream. An empty one ends the stream.
+// NATS may drop a message, but does not reorder those of one connection.
+const (
+	numberBytes = 8
+	chunkMax    = 256 << 10
+	// chunksWaiting is above what a client's requests in flight make. More are dropped, which breaks the pipe.
+	chunksWaiting = 1024
+)
+
+var errGap = errors.New("NATS has dropped a message")
+
+// messages is a stream of bytes over NATS.
+type messages struct {
+	nc     *nats.Conn
+	to     string
+	sub    *nats.Subscription
+	in     chan *nats.Msg
+	closed chan struct{}
+	once   sync.Once
+
+	rest        []byte // of the last message that came
+	err         error  // of the next Read: what came before it is whole
+	heard, sent uint64
+	out         []byte
+}
+
+func subscribe(nc *nats.Conn, subject, to string) (*messages, error) {
+	m := &messages{nc: nc, to: to, in: make(chan *nats.Msg, chunksWaiting), closed: make(chan struct{})}
+	var err error
+	m.sub, err = nc.ChanSubscribe(subject, m.in)
+	return m, err
+}
+
+// take makes a message the one that is read.
+func (m *messages) take(msg *nats.Msg) error {
+	m.heard++
+	switch {
+	case len(msg.Data) < numberBytes:
+		return io.EOF
+	case binary.BigEndian.Uint64(msg.Data) != m.heard:
+		return errGap
+	}
+	m.rest = msg.Data[numberBytes:]
+	return nil
+}
+
+// Read takes what has come, and waits only while that is nothing.
+func (m *messages) Read(p []byte) (n int, err error) {
+	if m.err != nil {
+		return 0, m.err
+	}
+	for {
+		copied := copy(p[n:], m.rest)
+		n, m.rest = n+copied, m.rest[copied:]
+		if n == len(p) || n > 0 && len(m.in) == 0 {
+			return n, nil
+		}
+		select {
+		case msg := <-m.in:
+			m.err = m.take(msg)
+		case <-m.closed:
+			m.err = io.ErrClosedPipe
+		}
+		if m.err != nil {
+			return n, nil //nolint:nilerr // the next call returns it
+		}
+	}
+}
+
+func (m *messages) Write(p []byte) (n int, err error) {
+	for n < len(p) && err == nil {
+		chunk := p[n:min(len(p), n+chunkMax)]
+		m.sent++
+		m.out = append(binary.BigEndian.AppendUint64(m.out[:0], m.sent), chunk...)
+		n, err = n+len(chunk), m.nc.Publish(m.to, m.out)
+	}
+	return n, err
+}
+
+func (m *messages) Close() error {
+	m.abandon()
+	return m.nc.Publish(m.to, nil)
+}
+
+// abandon is Close of a stream that the other end does not use.
+func (m *messages) abandon() {
+	m.once.Do(func() {
+		close(m.closed)
+		_ = m.sub.Unsubscribe() // the connection is gone: so is the subscription
+	})
+}

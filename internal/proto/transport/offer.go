@@ -1,0 +1,79 @@
+package transport
+
+import (
+	"context"
+	"crypto/rand"
+	"net"
+
+	"github.com/nats-io/nats.go"
+)
+
+// Offer is how a client reaches the owner's end of one pipe.
+type Offer struct {
+	Subject string  `json:"subject"`
+	Socket  *Socket `json:"socket,omitempty"`
+}
+
+// Offered is the owner's end before the client has come.
+type Offered struct {
+	Offer
+	messages *messages
+	listener net.Listener // nil: there is no socket
+}
+
+// Make offers a pipe at a subject below a prefix, to a client that listens at inbox. via is the URL at which the
+// owner's NATS server takes connections, or those of several with commas. [Offered.Accept] must follow.
+func Make(ctx context.Context, nc *nats.Conn, prefix, inbox, via string) (*Offered, error) {
+	o := &Offered{Offer: Offer{Subject: prefix + rand.Text()}}
+	var err error
+	if o.messages, err = subscribe(nc, o.Subject, inbox); err != nil {
+		return nil, err
+	}
+	o.Socket, o.listener = listen(ctx, via)
+	return o, nil
+}
+
+// Accept waits for the client to come either way, until ctx ends.
+func (o *Offered) Accept(ctx context.Context) (*Conn, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	sockets := make(chan net.Conn)
+	if o.listener != nil {
+		go o.Socket.accept(ctx, o.listener, sockets)
+	}
+	var err error
+	select {
+	case socket := <-sockets:
+		o.messages.abandon()
+		return newConn(socket), nil
+	case first := <-o.messages.in:
+		if err = o.messages.take(first); err == nil {
+			return newConn(o.messages), nil
+		}
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	o.messages.abandon()
+	return nil, err
+}
+
+// Dial asks for a pipe: ask tells the owner the inbox, and returns its offer.
+func Dial(ctx context.Context, nc *nats.Conn, ask func(inbox string) (Offer, error)) (*Conn, error) {
+	m, err := subscribe(nc, nc.NewInbox(), "")
+	if err != nil {
+		return nil, err
+	}
+	offer, err := ask(m.sub.Subject)
+	if err != nil {
+		m.abandon()
+		return nil, err
+	}
+	if socket := offer.Socket.dial(ctx, nc.ConnectedAddr()); socket != nil {
+		m.abandon()
+		return newConn(socket), nil
+	}
+	m.to = offer.Subject
+	c := newConn(m)
+	c.Send(false, func(b []byte) []byte { return b }) // which tells the owner the way
+	return c, nil
+}

@@ -1,0 +1,94 @@
+package transport
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/subtle"
+	"io"
+	"net"
+	"net/url"
+	"runtime"
+	"slices"
+	"strings"
+	"time"
+)
+
+// knockTime bounds the exchange of secrets.
+const knockTime = time.Second
+
+// Socket is an abstract unix socket for one connection. Any process of the machine may find it, so each end shows
+// the other a secret that has come through NATS.
+type Socket struct {
+	Name   string `json:"name"`
+	Knock  string `json:"knock"`
+	Answer string `json:"answer"`
+	// Ports are those of the owner's NATS servers. A client that is connected to another was sent through a tunnel or
+	// a proxy, and keeps to that.
+	Ports []string `json:"ports"`
+}
+
+// listen returns nil where there can be no such socket.
+func listen(ctx context.Context, via string) (*Socket, net.Listener) {
+	s := &Socket{Name: "@tidemark-" + rand.Text(), Knock: rand.Text(), Answer: rand.Text()}
+	for one := range strings.SplitSeq(via, ",") {
+		if u, err := url.Parse(strings.TrimSpace(one)); err == nil && u.Port() != "" {
+			s.Ports = append(s.Ports, u.Port())
+		}
+	}
+	if runtime.GOOS != "linux" || len(s.Ports) == 0 {
+		return nil, nil
+	}
+	l, err := new(net.ListenConfig).Listen(ctx, "unix", s.Name)
+	if err != nil {
+		return nil, nil
+	}
+	return s, l
+}
+
+// accept hands over the first connection that knows the secret, and closes the listener when ctx ends.
+func (s *Socket) accept(ctx context.Context, l net.Listener, accepted chan<- net.Conn) {
+	context.AfterFunc(ctx, func() { _ = l.Close() })
+	for {
+		conn, err := l.Accept()
+		if err != nil {
+			return
+		}
+		if hears(conn, s.Knock) && says(conn, s.Answer) {
+			select {
+			case accepted <- conn:
+				return
+			case <-ctx.Done():
+			}
+		}
+		_ = conn.Close()
+	}
+}
+
+// dial returns nil if the socket is not for a client that is connected to a NATS server at an address.
+func (s *Socket) dial(ctx context.Context, server string) net.Conn {
+	_, port, _ := net.SplitHostPort(server)
+	if s == nil || !slices.Contains(s.Ports, port) || !strings.HasPrefix(s.Name, "@") {
+		return nil
+	}
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", s.Name)
+	if err != nil {
+		return nil
+	}
+	if !says(conn, s.Knock) || !hears(conn, s.Answer) {
+		_ = conn.Close()
+		return nil
+	}
+	return conn
+}
+
+func says(conn net.Conn, secret string) bool {
+	_, err := io.WriteString(conn, secret)
+	return err == nil
+}
+
+func hears(conn net.Conn, secret string) bool {
+	heard := make([]byte, len(secret))
+	_ = conn.SetReadDeadline(time.Now().Add(knockTime)) // the read tells of a connection that is gone
+	_, err := io.ReadFull(conn, heard)
+	return err == nil && subtle.ConstantTimeCompare(heard, []byte(secret)) == 1 && conn.SetReadDeadline(time.Time{}) == nil
+}

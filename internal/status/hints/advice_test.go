@@ -1,0 +1,55 @@
+package hints
+
+import (
+	"os/exec"
+	"testing"
+
+	"tidemark/events"
+)
+
+func TestKeep(t *testing.T) {
+	name := events.DirectoryName{Pool: "vms", Path: "/prod"}
+	east := Place{Site: "east", URL: "nats://u:secret@east:4222", Primary: true}
+	west, north := Place{Site: "west", URL: "tls://west"}, Place{Site: "north"}
+	for _, c := range []struct{ got, want string }{
+		{Keep(name, east, west, north), "tidemark --nats-url tls://west mirror resync --keep east --keep-refused vms/prod" +
+			" && tidemark mirror resync --keep east --keep-refused vms/prod"},
+		{Keep(name, west, east), "tidemark --nats-url tls://west mirror promote --force --keep west vms/prod" +
+			" && tidemark --nats-url nats://u:xxxxx@east:4222 mirror resync --keep west --keep-refused vms/prod"},
+		{Resync(name, Place{Site: "west", Broken: true}, ""), "tidemark mirror resync vms/prod"},
+		{Keep(name, west, Place{Site: "east", Primary: true, Lost: true}), "tidemark --nats-url tls://west mirror promote --force --keep west vms/prod" +
+			" && tidemark journal reset --keep east vms/prod && tidemark mirror resync --keep west --keep-refused vms/prod"},
+		{Keep(name, Place{Site: "east", Primary: true, Lost: true}, north), "tidemark journal reset --keep east vms/prod" +
+			" && tidemark mirror resync --keep east --keep-refused vms/prod"},
+	} {
+		if c.got != c.want {
+			t.Errorf("%s\nwant %s", c.got, c.want)
+		}
+	}
+}
+
+// A command that names no site gets the one that it was printed at.
+func TestSaidTo(t *testing.T) {
+	for _, c := range []struct{ url, text, want string }{
+		{"nats://w:4222", "mend it, then: tidemark mirror resync vms/a", "mend it, then: tidemark --nats-url nats://w:4222 mirror resync vms/a"},
+		{"nats://w:4222", "`" + Command("dir", "remove", "vms/a b") + "`, or tidemark status", "`tidemark --nats-url nats://w:4222 dir remove 'vms/a b'`, or tidemark --nats-url nats://w:4222 status"},
+		{"nats://w:4222", "tidemark --nats-url nats://e:4222 mirror resync vms/a", "tidemark --nats-url nats://e:4222 mirror resync vms/a"},
+		{"nats://w:4222", Command("cluster", "status", "vms/a"), "tidemark --nats-url nats://w:4222 cluster status vms/a"},
+		{"nats://w:4222", "start a node: tidemark serve", "start a node: tidemark serve"},
+		{"nats://u:secret@w:4222", "tidemark status", "tidemark status"},
+	} {
+		if got := SaidTo(c.url, c.text); got != c.want {
+			t.Errorf("%s\nwant %s", got, c.want)
+		}
+	}
+}
+
+// A shell reads each word as it was meant.
+func TestQuoted(t *testing.T) {
+	for _, word := range []string{"vms/prod", "it's", "a b", "$HOME `id` \\ \"", "", "~", "ü*?"} {
+		out, err := exec.Command("sh", "-c", "printf %s "+quoted(word)).Output()
+		if err != nil || string(out) != word {
+			t.Errorf("%q is read as %q: %v", word, out, err)
+		}
+	}
+}

@@ -1,0 +1,108 @@
+package overview
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// ClientName names a client for people.
+func ClientName(c api.KnownClient) string { return fmt.Sprintf("%v (%s)", c.ID, c.Name) }
+
+// Lacking says which requests of a client the journal may lack; "" if none.
+func Lacking(gap *api.Gap) string {
+	if gap == nil {
+		return ""
+	}
+	return fmt.Sprintf("requests from %d after %v", gap.FromRequest, gap.After)
+}
+
+// Opened says what a client has open.
+func Opened(open []api.OpenImage) string {
+	names := make([]string, len(open))
+	for i, o := range open {
+		names[i] = o.Image + ":" + o.Mode
+	}
+	return strings.Join(names, ",")
+}
+
+// clientsNamed bounds how many clients a worry names.
+const clientsNamed = 5
+
+// clientWorries tells of a recovery, and of the clients that are not served: one line for all that are alike.
+// None of it is critical: a recovery ends by itself, and what a client holds is not lost.
+func (d Line) clientWorries() (found []Worry) {
+	if r := d.Recovery; r != nil {
+		found = append(found, d.worry(Busy, "wait"+Or+"go on without those that are away: "+hints.Command("client", "evict", d.Directory),
+			"recovery: requests wait for clients, %s more for those that are away and %s at most: %s",
+			Seconds(r.SecondsLeft), Seconds(r.SecondsAtMost), cmp.Or(describeClients(r.WaitingFor), "all have replayed")))
+	}
+	var order []absence
+	alike := map[absence][]api.KnownClient{}
+	for _, c := range d.AbsentClients {
+		a := absenceOf(c)
+		if alike[a] == nil {
+			order = append(order, a)
+		}
+		alike[a] = append(alike[a], c)
+	}
+	for _, a := range order {
+		clients := alike[a]
+		who, command := "client", hints.Command("client", a.verb, d.Directory, clients[0].ID.String())
+		if len(clients) > 1 { // without a client the command would take others too
+			who, command = fmt.Sprint(len(clients), " clients"), hints.Command("client", a.verb, d.Directory, "CLIENT")
+		}
+		found = append(found, d.worry(a.rank, a.first+command, "%s %s: %s", who, a.what, describeClients(clients)))
+	}
+	return found
+}
+
+// absence is what is to be said of a client that is not served: first stands before the command with verb.
+type absence struct {
+	rank              Rank
+	what, first, verb string
+}
+
+func absenceOf(c api.KnownClient) absence {
+	const start = "start it" + Or + "if it is gone for good: "
+	owes := c.Gap != nil || slices.ContainsFunc(c.Open, func(o api.OpenImage) bool { return o.Mode == events.Caching.String() })
+	switch {
+	case c.State == api.ClientEvicted && c.Refused > 0:
+		return absence{Lagging, "evicted, with refused writes", "look at the conflict image, then: ", "clear"}
+	case c.State == api.ClientEvicted && c.SecondsAway == 0:
+		return absence{Lagging, "evicted, and still running", "have its guests open their images anew" + Or, "clear"}
+	case c.State == api.ClientEvicted:
+		return absence{Noted, "evicted", "if it is gone for good: ", "clear"}
+	case owes:
+		return absence{Lagging, c.State + ", and may hold answered writes", start, "evict"}
+	case c.State == api.ClientStale:
+		return absence{Noted, c.State, start, "clear"}
+	}
+	return absence{Noted, c.State, start, "evict"}
+}
+
+func describeClients(clients []api.KnownClient) string {
+	texts := make([]string, len(clients))
+	for i, c := range clients {
+		var facts []string
+		if c.SecondsAway > 0 {
+			facts = append(facts, "away for "+Seconds(math.Ceil(c.SecondsAway)))
+		}
+		if c.Gap != nil {
+			facts = append(facts, "the journal may lack its "+Lacking(c.Gap))
+		}
+		if c.State == api.ClientEvicted && c.Reason != "" {
+			facts = append(facts, c.Reason)
+		}
+		if texts[i] = ClientName(c); facts != nil {
+			texts[i] += " [" + strings.Join(facts, "; ") + "]"
+		}
+	}
+	return Some(texts, clientsNamed)
+}

@@ -1,0 +1,51 @@
+package overview
+
+import (
+	"strconv"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// damage lists what the files of a directory's copy cannot take or give.
+func (d Line) damage() []Worry {
+	var found []Worry
+	for _, a := range d.Aside {
+		shows := "it shows what was before that"
+		if a.Absent {
+			shows = "nothing of it is here"
+		}
+		found = append(found, d.worry(Grave, d.whole(), "image %s was set aside: it lacks everything from %v on, and %s: %s", a.Image, a.From, shows, a.Cause))
+	}
+	if len(d.Unreadable) > 0 {
+		first, more := d.Unreadable[0], ""
+		if n := len(d.Unreadable); n > 1 {
+			more = ", one of " + strconv.Itoa(n) + " places"
+		}
+		found = append(found, d.worry(Grave, d.readable(first), "image %s cannot be read at %d (%s)%s: %s",
+			first.Image, first.Offset, Size(first.Length), more, first.Cause))
+	}
+	if n := len(d.StrayFiles); n > 0 {
+		found = append(found, d.worry(Undelivered, "put the newer meta.db back if there is one; delete them if all images are as they should be",
+			"its copy at node %s has %d files that its metadata do not know: %s", d.Node, n, d.StrayFiles[0]))
+	}
+	return found
+}
+
+// whole is what makes an image whole again that was set aside.
+func (d Line) whole() string {
+	if d.Role == events.Slave {
+		return "mend the cause, then: " + hints.Command("mirror", "resync", d.Directory)
+	}
+	return "mend the cause; demote it here (" + hints.Command("mirror", "demote", d.Directory) + "), promote it at the site of a replica, and make this copy anew: " +
+		hints.Command("mirror", "resync", d.Directory)
+}
+
+// readable is what mends a place that cannot be read.
+func (d Line) readable(u api.Unreadable) string {
+	if d.Role == events.Slave {
+		return hints.Command("mirror", "verify", "--repair", d.Directory)
+	}
+	return hints.Command("image", "repair", d.Directory+"/"+u.Image)
+}

@@ -1,0 +1,215 @@
+package overview
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// Line is one directory as `status` shows it. Its keys are part of the interface.
+type Line struct {
+	Mirror
+	Mapping    string `json:"mapping"`
+	Durability string `json:"durability"`
+	Bytes      uint64 `json:"journal_bytes"`
+	BytesLimit uint64 `json:"journal_limit_bytes"`
+	// Jobs are those that are not concluded. `status` lists them for the whole site.
+	Jobs []api.Job `json:"-"`
+}
+
+// errNobody is why nothing is known of a directory that no report names.
+var errNobody = errors.New("nobody holds it: is the journal or replayer service of a node running?")
+
+// LineOf puts together what the map and the directory's holder say; status is nil where no
+// holder says anything.
+func LineOf(d api.Directory, status *api.Status) Line {
+	if status == nil {
+		why := errNobody
+		if d.Error != "" {
+			why = errors.New(d.Error)
+		}
+		return Line{Mirror: Unheld(d, why, true), Mapping: d.State}
+	}
+	return Line{
+		Mirror: Mirrored(d, *status), Mapping: d.State,
+		Durability: status.Durability, Bytes: status.Bytes, BytesLimit: status.BytesLimit, Jobs: status.Jobs,
+	}
+}
+
+// LineOfStanding is the line of a directory that is where it should be, as its holder alone
+// knows it.
+func LineOfStanding(s api.Standing) Line {
+	return LineOf(api.Directory{
+		ID: s.ID, Name: s.Name, Role: s.Role, Node: s.Node, State: Mapped, Following: s.Following,
+	}, &s.Status)
+}
+
+// Pool is the pool that the directory lies in.
+func (m Mirror) Pool() string {
+	pool, _, _ := strings.Cut(m.Directory, "/")
+	return pool
+}
+
+// DefaultRPO is how far a replica without a target RPO may be behind, beyond its delay, before it
+// needs attention.
+const DefaultRPO = 10 * time.Second
+
+// Worst returns the rank of the worst thing about a directory; wrong is false for one that is well.
+func (d Line) Worst() (rank Rank, wrong bool) {
+	var ranks []Rank
+	for _, w := range d.Worries() {
+		ranks = append(ranks, w.Rank)
+	}
+	for _, t := range d.troubles() {
+		ranks = append(ranks, t.rank())
+	}
+	if len(ranks) == 0 {
+		return 0, false
+	}
+	return slices.Min(ranks), true
+}
+
+// Well reports whether nothing about a directory needs attention.
+func (d Line) Well() bool {
+	_, wrong := d.Worst()
+	return !wrong
+}
+
+// Worries lists what needs attention of this directory alone; [SharedWorries] has the rest.
+func (d Line) Worries() []Worry {
+	var found []Worry
+	if w, wrong := d.wrong(); wrong {
+		found = append(found, w)
+	}
+	found = slices.Concat(found, d.damage(), d.troubledJobs(), d.synchronyWorries(), d.clusterWorries(), d.clientWorries())
+	for _, c := range d.Nodes {
+		if c.FullDisk != "" {
+			found = append(found, d.worry(Broken, makeRoomReplica, "at %s %s", c.Node, c.FullDisk))
+		}
+	}
+	if d.Lag.Seconds > d.LagAllowed() && d.Lag.Unheard == 0 && d.Outage == nil && d.FullDisk == "" && d.Place == 0 && !d.isPaused() {
+		found = append(found, d.worry(Lagging, hints.Command("mirror", "status", d.Directory),
+			"lagging: %s behind its primary (%s)", Seconds(d.Lag.Seconds), Behind(d.Lag)))
+	}
+	if d.BytesLimit > 0 && d.Bytes > d.BytesLimit/10*9 {
+		found = append(found, d.worry(Lagging, "see whom it waits for: "+hints.Command("journal", "status", d.Directory),
+			"its journal is almost full: %s of %s", Size(d.Bytes), Size(d.BytesLimit)))
+	}
+	for i, w := range found {
+		found[i] = scarce(w)
+	}
+	return found
+}
+
+// troubledJobs tells of the jobs that an error has paused, where they can be resumed.
+func (d Line) troubledJobs() []Worry {
+	var found []Worry
+	for _, j := range d.Jobs {
+		if !j.Troubled() || d.Role != events.Master {
+			continue
+		}
+		rank := Moving
+		if j.Type == events.JobRestore { // the directory takes no writes meanwhile
+			rank = Broken
+		}
+		found = append(found, Worry{rank, Attention{
+			j.Name, fmt.Sprintf("job %s is paused by an error: %s", j.Type, j.Error),
+			hints.Command("job", "resume", j.Name) + Or + hints.Command("job", "cancel", j.Name),
+		}})
+	}
+	return found
+}
+
+// What helps a full disk: a replica cannot be discarded from.
+const (
+	makeRoom        = "discard or remove what is not needed, or enlarge the disk"
+	makeRoomReplica = "make room on that disk, or enlarge it"
+)
+
+// wrong is what is wrong with a directory's state, if anything is.
+func (d Line) wrong() (Worry, bool) {
+	switch {
+	case d.Outage != nil: // one line tells of it for all directories
+	case string(d.State) == string(events.OutcomeNoQuorum) && d.lacksMasters(): // clusterWorries says so, and what to do
+	case d.State == SplitBrain:
+		return d.worry(Grave, d.resolution(), "split_brain: %s", d.Error), true
+	case d.FullDisk != "" && (d.Role == events.Slave || d.State == Errored):
+		return d.worry(Broken, makeRoomReplica, "%s", d.FullDisk), true
+	case d.FullDisk != "":
+		return d.worry(Broken, makeRoom, "%s", d.FullDisk), true
+	case d.State == Errored:
+		return d.worry(Grave, cmp.Or(remedy(d.Error), d.retried()), "error: %s", d.Error), true
+	case d.State == Disconnected:
+		return d.worry(Broken, cmp.Or(remedy(d.Error), hints.Command("mirror", "resync", d.Directory)), "disconnected: %s", d.Error), true
+	case d.State == Stalled && d.Primary != "":
+		return d.worry(Broken, "look at site "+d.Primary+" and the link to it", "stalled: %s", d.Error), true
+	case d.State == Stalled && d.Ahead != nil: // a follower answers, which knows its neighbours only
+		return d.worry(Broken, "look at each site up to the primary, and the links between them", "stalled: %s", d.Error), true
+	case d.State == Stalled && strings.HasPrefix(d.Error, "directory "+d.Directory): // a node has it, and cannot open it
+		return d.worry(Broken, cmp.Or(remedy(d.Error), "it is tried again by itself; if it stays, look at what it names and the log of its node"), "stalled: %s", d.Error), true
+	case d.State == Stalled:
+		return d.worry(Broken, cmp.Or(remedy(d.Error), "start a node with its copy"), "stalled: %s", cmp.Or(d.Error, "no node holds it")), true
+	case d.State == Resync && d.Place > 0:
+		return d.worry(Busy, "nothing: it goes on by itself", "resync: %s", d.Description), true
+	case d.State == Resync && d.Error != "":
+		return d.worry(Broken, "look at the link to its primary"+Or+"promote it at the site that has what is wanted", "resync: %s", d.Error), true
+	case d.State == Resync:
+		return d.worry(Busy, "nothing: it goes on by itself", "resync: %s", Copied(d.Progress)), true
+	case d.Error != "":
+		return d.worry(Broken, remedy(d.Error), "%s: %s", d.ShownState(), d.Error), true
+	case d.Mapping != Mapped:
+		return d.worry(Moving, "", "it is not where it should be yet: %s", d.Mapping), true
+	}
+	return Worry{}, false
+}
+
+// remedy returns the commands that an error names in backquotes; empty if it names none.
+func remedy(message string) string {
+	var commands []string
+	for i, part := range strings.Split(message, "`") {
+		if i%2 == 1 && strings.HasPrefix(part, "tidemark ") {
+			commands = append(commands, part)
+		}
+	}
+	return strings.Join(commands, Or)
+}
+
+// retried says what becomes of an error by itself, and where to look if it stays.
+func (d Line) retried() string {
+	switch d.Role {
+	case events.Slave, events.SoftSlave, events.SoftMaster:
+		return "it is tried again by itself; if it stays, look at what it names and the link"
+	case events.Master:
+		return "it is opened again by itself; if it stays, look at the disk and the log of node " + d.Node
+	}
+	return ""
+}
+
+// resolution is what resolves a split brain.
+func (d Line) resolution() string {
+	if d.Split != nil && len(d.Split.Resolve) > 0 {
+		return strings.Join(d.Split.Resolve, Or)
+	}
+	return "see how: " + hints.Command("mirror", "status", d.Directory)
+}
+
+func (d Line) worry(rank Rank, do, format string, args ...any) Worry {
+	return Worry{rank, Attention{d.Directory, fmt.Sprintf(format, args...), do}}
+}
+
+// LagAllowed is in seconds. What is held back on purpose is no lag.
+func (d Line) LagAllowed() float64 {
+	return d.Delay + cmp.Or(d.TargetRPO, DefaultRPO.Seconds())
+}
+
+// sortLines sorts by name.
+func sortLines(lines []Line) {
+	slices.SortFunc(lines, func(a, b Line) int { return strings.Compare(a.Directory, b.Directory) })
+}

@@ -1,0 +1,176 @@
+package overview
+
+import (
+	"cmp"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// Mirror is one directory as `mirror status` shows it. Its keys are part of the interface.
+type Mirror struct {
+	Directory string      `json:"directory"`
+	Role      events.Role `json:"role"`
+	Primary   string      `json:"primary"`
+	// State is syncing, replaying, stopped, error, split_brain, resync or stalled. The
+	// copy of the primary itself follows nobody: stopped.
+	State       string `json:"state"`
+	Description string `json:"description,omitempty"`
+	// Place is set while the copy waits until others are copied: 1 is the next one.
+	Place int    `json:"place_in_line,omitempty"`
+	Error string `json:"error,omitempty"`
+	// FullDisk is that of [api.Status].
+	FullDisk string `json:"full_disk,omitempty"`
+	// Tag and Owner are of the ownership in force: who gave the tag out.
+	Tag   events.Tag `json:"tag"`
+	Owner string     `json:"owner"`
+	// Position is how far this site's copy has come: what its images show.
+	Position events.Position `json:"position"`
+	// Received is how far its journal reaches.
+	Received events.Position `json:"received"`
+	api.Lag
+	api.Following
+	Progress *api.Progress `json:"progress,omitempty"`
+	Node     string        `json:"node"`
+	Nodes    []Copy        `json:"nodes"`
+	// Cluster is set for a directory that is to have copies at several nodes of this site.
+	Cluster *api.Cluster `json:"cluster,omitempty"`
+	// Failures and Recoveries are those of [api.Status].
+	Failures   uint64 `json:"failure_count"`
+	Recoveries uint64 `json:"recovery_count"`
+	// Split is set in a split brain: how the histories parted, and what resolves it.
+	Split *api.Split `json:"split,omitempty"`
+	// Ahead is, of a replica, what a forced promotion would lose as far as it is known.
+	Ahead *api.Ahead `json:"ahead,omitempty"`
+	// Demoted, Outage and Unpromotable are those of [api.Status].
+	Demoted      bool        `json:"demoted,omitempty"`
+	Outage       *api.Outage `json:"outage,omitempty"`
+	Unpromotable bool        `json:"unpromotable,omitempty"`
+	api.Replication
+	api.Damage
+	api.Attendance
+}
+
+// Copy is one copy that the directory's holder knows of.
+type Copy struct {
+	Node     string             `json:"node"` // SITE.NODE
+	Role     events.Role        `json:"role"`
+	State    events.ClientState `json:"state"`
+	Position events.Position    `json:"position"`
+	Entries  uint64             `json:"entries_behind"`
+	Bytes    uint64             `json:"bytes_behind"`
+	Seen     events.Instant     `json:"seen"`
+	FullDisk string             `json:"full_disk,omitempty"` // that of [api.Client]
+}
+
+// The states that are told apart here.
+const (
+	Stopped      = "stopped"
+	Replaying    = "replaying"
+	Errored      = "error"
+	Stalled      = "stalled" // of the map too
+	SplitBrain   = "split_brain"
+	Disconnected = "disconnected"
+	Resync       = "resync"
+	Mapped       = "mapped" // of the map: the directory is where it should be
+)
+
+// Unheld is a directory that its holder says nothing of, and why. nobody: no service took
+// the question.
+func Unheld(d api.Directory, why error, nobody bool) Mirror {
+	state := Stopped
+	switch {
+	case d.State == Stalled || d.Node == "":
+		state = Stalled
+	case !nobody:
+		state = Errored
+	}
+	return Mirror{
+		Directory: d.Name, Role: d.Role, State: state, Error: oneLine(why.Error()), Node: d.Node, Nodes: withMembers([]Copy{}, d.Cluster),
+		Following: d.Following, Cluster: d.Cluster,
+	}
+}
+
+func untilResumed(directory string) string {
+	return "it stands still until `" + hints.Command("mirror", "resume", directory) + "`"
+}
+
+// Wishes says what an operator wants of the copy of a directory here, besides its figures; empty: nothing.
+func Wishes(d api.Directory) string {
+	var all []string
+	if d.Paused && d.Role == events.Slave {
+		all = append(all, "paused: "+untilResumed(d.Name))
+	}
+	if d.AutoResync {
+		all = append(all, "resyncs by itself")
+	}
+	if d.WhenAway != "" {
+		all = append(all, synchronyWish(d))
+	}
+	return strings.Join(all, "; ")
+}
+
+// isPaused reports whether it is a copy that stands still because an operator wants it to.
+func (m Mirror) isPaused() bool { return m.Role == events.Slave && m.Paused && m.State == Stopped }
+
+// primaryIs stands before a primary's own state in its description.
+const primaryIs = "local copy is primary: "
+
+// ShownState is the state as people read it, in every table. In JSON a primary, a paused replica and one
+// that waits to be copied are all stopped.
+func (m Mirror) ShownState() string {
+	state, primary := strings.CutPrefix(m.Description, primaryIs)
+	switch {
+	case primary && m.State != SplitBrain && m.Recovery != nil:
+		return m.withSynchrony(state + ", recovering")
+	case primary && m.State != SplitBrain:
+		return m.withSynchrony(state)
+	case m.isPaused():
+		return "paused"
+	case m.Place > 0:
+		return "waiting"
+	}
+	return m.State
+}
+
+// Mirrored puts the map's and the holder's view together.
+func Mirrored(d api.Directory, s api.Status) Mirror {
+	m := Mirror{
+		Directory: d.Name, Role: s.Role, Primary: cmp.Or(s.Primary, s.LastPrimary), State: s.State, Error: s.Error, FullDisk: s.FullDisk,
+		Tag: s.Tag, Owner: cmp.Or(s.Owner, s.LastPrimary), Position: s.Applied.Position, Received: s.Position.Position,
+		Lag: s.Lag, Following: d.Following, Progress: s.Progress, Node: s.Node, Nodes: make([]Copy, 0, len(s.Clients)),
+		Failures: s.Failures, Recoveries: s.Recoveries, Split: s.Split, Ahead: s.Ahead, Damage: s.Damage,
+		Demoted: s.Demoted, Outage: s.Outage, Unpromotable: s.Unpromotable, Replication: s.Replication, Attendance: s.Attendance,
+	}
+	if s.Role == events.Master {
+		m.Description = primaryIs + s.State
+		m.State, m.Position = Stopped, s.Position.Position
+		if s.State == Errored {
+			m.State = Errored
+		}
+		if s.Split != nil {
+			m.State, m.Error = SplitBrain, splitError(s.Split)
+		}
+	}
+	if m.Error == "" {
+		m.Error = d.Error
+	}
+	if m.Place = s.Place; m.Place > 0 {
+		m.Description, m.Error = m.Error, ""
+	} else if m.isPaused() {
+		m.Description = untilResumed(m.Directory)
+	}
+	for _, c := range s.Clients {
+		m.Nodes = append(m.Nodes, Copy{c.ID, c.Role, c.State, c.Position, c.Entries, c.Bytes, c.Seen, c.FullDisk})
+	}
+	if s.Role == events.Slave && len(m.Nodes) == 0 { // a follower knows of its own copy only
+		m.Nodes = append(m.Nodes, Copy{
+			Node: s.Node, Role: s.Role, State: events.ClientConnected, Position: s.Committed.Position,
+			Entries: s.Lag.Entries, Bytes: s.Lag.Bytes,
+		})
+	}
+	m.Nodes, m.Cluster = withMembers(m.Nodes, d.Cluster), d.Cluster
+	return m
+}

@@ -1,0 +1,43 @@
+package overview
+
+import (
+	"fmt"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// PeerWorries tells of peers that are not reached, or do not reach this site: a fail-over or the way back would
+// find out too late. Of one that ended the mirroring it tells for as long as of a service that fell silent.
+func PeerWorries(c api.Contacts, now time.Time) []Worry {
+	var found []Worry
+	for _, p := range c.Peers {
+		worry := func(do, format string, args ...any) {
+			found = append(found, Worry{Broken, Attention{"site " + p.Site, fmt.Sprintf(format, args...), do}})
+		}
+		const way = "the network between the sites, and the address that %s gives with serve --advertise"
+		switch {
+		case p.State == api.Unreachable:
+			worry("look whether it runs, at "+fmt.Sprintf(way, "it"), "this site cannot reach it at %s: %s", p.URL, p.Error)
+		case p.State == api.Reachable && p.Error != "":
+			worry("look at "+fmt.Sprintf(way, "it"), "%s", p.Error)
+		}
+		switch {
+		case p.BackError != "" && p.BackURL != "":
+			worry("look at "+fmt.Sprintf(way, "this one"), "it cannot reach this site at %s, so it could not follow it after a fail-over: %s", p.BackURL, p.BackError)
+		case p.BackError != "":
+			worry("remove the peer at both sites, and import a new token", "it does not take this site for a peer: %s", p.BackError)
+		}
+	}
+	for _, e := range c.Ended {
+		if events.InstantOf(now).Sub(e.At) < SilenceTold {
+			found = append(found, Worry{Undelivered, Attention{
+				"pool " + e.Pool, fmt.Sprintf("site %s ended the mirroring with this site at %s", e.Site, e.At.Time().Format(time.RFC3339)),
+				"import a new token to begin anew" + Or + "take note: " + hints.Command("mirror", "peer", "remove", e.Pool, e.Site),
+			}})
+		}
+	}
+	return found
+}

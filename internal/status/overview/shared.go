@@ -1,0 +1,256 @@
+package overview
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// namesShown bounds the names and the commands in one line.
+const namesShown = 3
+
+// The troubles of a pool, beside the states of a replica.
+const (
+	missing  api.ReplicaState = "missing"  // a primary has no replica
+	orphaned api.ReplicaState = "orphaned" // a replica has no primary
+)
+
+// trouble is a cause that many directories have in common. A silent primary counts as unheard, so that
+// a site which is primary of some directories and replica of others is one trouble.
+type trouble struct {
+	state api.ReplicaState
+	of    string // a site, or a pool
+}
+
+func (t trouble) rank() Rank {
+	switch t.state {
+	case api.ReplicaUnheard, api.ReplicaDisconnected:
+		return Broken
+	case api.ReplicaSyncing, api.ReplicaAwaited:
+		return Busy
+	default:
+		return Lagging
+	}
+}
+
+func (m Mirror) troubles() (all []trouble) {
+	if m.State == SplitBrain { // that explains why the other site does not follow
+		return nil
+	}
+	if m.Outage != nil {
+		all = append(all, trouble{api.ReplicaUnheard, m.Outage.Site})
+	}
+	if m.Demoted && m.State == Replaying {
+		all = append(all, trouble{orphaned, m.Pool()})
+	}
+	if m.Missing() {
+		all = append(all, trouble{missing, m.Pool()})
+	}
+	for _, r := range m.Replicas {
+		if r.State != api.ReplicaFollowing {
+			all = append(all, trouble{r.State, r.Site})
+		}
+	}
+	return all
+}
+
+// SharedWorries tells once of each site and pool what is wrong with it, and which directories depend on it.
+// lines may leave out the directories that are well.
+func SharedWorries(lines []Line, pools []api.Pool, contacts api.Contacts, now time.Time) []Worry {
+	affected := map[trouble][]Line{}
+	var troubles []trouble
+	for _, d := range lines {
+		for _, t := range d.troubles() {
+			if affected[t] = append(affected[t], d); len(affected[t]) == 1 {
+				troubles = append(troubles, t)
+			}
+		}
+	}
+	var found []Worry
+	for _, t := range troubles {
+		found = append(found, Worry{t.rank(), t.attention(affected[t], pools, now)})
+	}
+	contacts.Peers = slices.DeleteFunc(slices.Clone(contacts.Peers), func(p api.Contact) bool {
+		return affected[trouble{api.ReplicaUnheard, p.Site}] != nil && p.BackError == ""
+	})
+	return append(found, PeerWorries(contacts, now)...)
+}
+
+func (t trouble) attention(lines []Line, pools []api.Pool, now time.Time) Attention {
+	site, first := siteName(t.of), lines[0]
+	switch t.state {
+	case api.ReplicaUnheard:
+		return silence(t.of, lines, pools, now)
+	case api.ReplicaDisconnected:
+		return Attention{
+			site, "disconnected from " + directories(lines) + ": the journal no longer keeps what its replica needs",
+			"run `mirror resync` at " + site + Or + "give the site up: " + hints.Command("mirror", "peer", "remove", first.Pool(), t.of),
+		}
+	case api.ReplicaSyncing:
+		return Attention{site, "still copying " + directories(lines) + ": it cannot take over yet", "nothing: it goes on by itself"}
+	case api.ReplicaAwaited:
+		return Attention{site, "has not connected yet for " + directories(lines), "wait a few seconds"}
+	case orphaned:
+		return Attention{"pool " + t.of, "no site is primary of " + directories(lines), "run `mirror promote` at the site that is to take writes"}
+	case api.ReplicaBehind:
+		worst := WorstLag(api.Lag{}, replicasAt(t.of, lines))
+		return Attention{
+			site, fmt.Sprintf("too far behind on %s: up to %s (%s)", directories(lines), Seconds(worst.Seconds), Behind(worst)),
+			"check the link to " + site + ", and its disk",
+		}
+	default:
+		return Attention{
+			"pool " + t.of, "mirrored, but no replica follows " + directories(lines),
+			"run `mirror add` at the site that is to keep the replica, unless it is queued there",
+		}
+	}
+}
+
+// silence tells of a site that is not heard.
+func silence(site string, lines []Line, pools []api.Pool, now time.Time) Attention {
+	var stalled, unreplicated []Line
+	var outage api.Outage
+	for _, d := range lines {
+		if d.Outage == nil {
+			unreplicated = append(unreplicated, d)
+			continue
+		}
+		stalled = append(stalled, d)
+		outage.Since, outage.Cause = max(outage.Since, d.Outage.Since), cmp.Or(outage.Cause, d.Outage.Cause)
+		outage.Relay = cmp.Or(outage.Relay, d.Outage.Relay)
+	}
+	since, exact := lastHeard(outage.Since, replicasAt(site, lines), now)
+	outage.Since = since
+	a := Attention{siteName(site), notHeard(outage, now), "check the site and the link to it"}
+	if !exact {
+		a.Message += " or longer"
+	}
+	if outage.Relay != "" {
+		a.Do = "run `status` at site " + outage.Relay
+	}
+	if len(unreplicated) > 0 {
+		a.Message += "; its replica does not follow " + directories(unreplicated)
+	}
+	if len(stalled) == 0 {
+		a.Do += Or + "resume the replica there if it is paused"
+		return a
+	}
+	a.Message += "; stalled here: " + directories(stalled)
+	if commands := takeOver(site, lines, pools); commands != "" {
+		a.Do += Or + "take over if it is gone for good: " + commands
+	}
+	return a
+}
+
+// lastHeard returns the latest word of a site, of which one came at heard, or zero. If there was none it
+// returns since when one is awaited, which is not exact.
+func lastHeard(heard events.Instant, replicas []api.Replica, now time.Time) (_ events.Instant, exact bool) {
+	awaited := events.InstantOf(now)
+	for _, r := range replicas {
+		if at := events.InstantOf(now.Add(-time.Duration(r.Unheard * float64(time.Second)))); r.NeverHeard {
+			awaited = min(awaited, at)
+		} else {
+			heard = max(heard, at)
+		}
+	}
+	return cmp.Or(heard, awaited), heard != 0
+}
+
+// takeOver returns the commands that promote the replicas of a silent primary. It names a whole pool only
+// if all its directories depend on that site: the command would also promote replicas of a site that lives.
+func takeOver(site string, lines []Line, pools []api.Pool) string {
+	replicas, covered := map[string][]string{}, map[string]int{}
+	for _, d := range lines {
+		if d.Outage != nil && (site == "" || d.Primary != site && !d.Demoted || d.Outage.Relay != "" || d.Unpromotable) {
+			continue
+		}
+		if covered[d.Pool()]++; d.Outage != nil {
+			replicas[d.Pool()] = append(replicas[d.Pool()], d.Directory)
+		}
+	}
+	var commands []string
+	for _, p := range pools {
+		targets := replicas[p.Pool]
+		if len(targets) > 1 && covered[p.Pool] == p.Directories {
+			targets = []string{p.Pool}
+		} else if root := slices.Index(targets, p.Pool); root >= 0 {
+			targets[root] += "/" // its name alone means the whole pool
+		}
+		for _, target := range targets {
+			commands = append(commands, hints.Command("mirror", "promote", "--force", target))
+		}
+	}
+	if more := len(commands) - namesShown; more > 0 {
+		return fmt.Sprintf("%s # and %d more", strings.Join(commands[:namesShown], " && "), more)
+	}
+	return strings.Join(commands, " && ")
+}
+
+func replicasAt(site string, lines []Line) (all []api.Replica) {
+	for _, d := range lines {
+		for _, r := range d.Replicas {
+			if r.Site == site {
+				all = append(all, r)
+			}
+		}
+	}
+	return all
+}
+
+// WorstLag returns the greatest of a directory's own lag and those of its replicas.
+func WorstLag(worst api.Lag, replicas []api.Replica) api.Lag {
+	for _, r := range replicas {
+		if r.Seconds > worst.Seconds {
+			worst = r.Lag
+		}
+	}
+	return worst
+}
+
+// ReplicaRemark says in a few words what is wrong with a primary's replicas; empty if nothing is.
+func (m Mirror) ReplicaRemark() string {
+	var all []string
+	for _, t := range m.troubles() {
+		if t.state == missing {
+			return "no replica"
+		}
+		all = append(all, "replica "+t.of+" is "+string(t.state))
+	}
+	return strings.Join(all, ", ")
+}
+
+// OutageText says which site is silent, since when, and why.
+func OutageText(o api.Outage, now time.Time) string { return siteName(o.Site) + " " + notHeard(o, now) }
+
+func notHeard(o api.Outage, now time.Time) string {
+	since := o.Since.Time()
+	text := fmt.Sprintf("has not been heard for %s, since %s", max(0, now.Sub(since)).Round(time.Second), since.Format(time.RFC3339))
+	if o.Relay != "" {
+		text += " (through site " + o.Relay + ")"
+	}
+	if o.Cause != "" {
+		text += " (" + o.Cause + ")"
+	}
+	return text
+}
+
+func siteName(site string) string {
+	if site == "" {
+		return "the primary"
+	}
+	return "site " + site
+}
+
+func directories(lines []Line) string {
+	names := make([]string, len(lines))
+	for i, d := range lines {
+		names[i] = d.Directory
+	}
+	return Some(names, namesShown)
+}

@@ -1,0 +1,84 @@
+package overview
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+func stalledBy(site, directory string, since time.Time) Line {
+	return LineOfStanding(api.Standing{Status: api.Status{
+		Name: directory, Role: events.Slave, State: Stalled, Error: "silent", LastPrimary: "east",
+		Lag: api.Lag{Seconds: 60, Unheard: 60}, Outage: &api.Outage{Site: site, Since: events.InstantOf(since)},
+	}})
+}
+
+func primaryWith(directory string, replicas ...api.Replica) Line {
+	return LineOfStanding(api.Standing{Status: api.Status{
+		Name: directory, Role: events.Master, State: "ready", Replication: api.Replication{Mirrored: true, Replicas: replicas},
+	}})
+}
+
+func TestDeadSiteIsOneLine(t *testing.T) {
+	now := time.Date(2026, 11, 20, 12, 1, 0, 0, time.UTC)
+	lines := []Line{primaryWith("vms/own", api.Replica{Site: "east", State: api.ReplicaUnheard, Lag: api.Lag{Unheard: 62}})}
+	for i := range 5 {
+		lines = append(lines, stalledBy("east", fmt.Sprint("vms/d", i), now.Add(-time.Minute)))
+	}
+	contacts := api.Contacts{Peers: []api.Contact{{Site: "east", Reach: api.Reach{State: api.Unreachable}}}}
+	got := SharedWorries(lines, []api.Pool{{Pool: "vms", Directories: 6}}, contacts, now)
+	for _, d := range lines {
+		if got = append(got, d.Worries()...); d.Well() {
+			t.Errorf("%s is well", d.Directory)
+		}
+	}
+	want := Worry{Broken, Attention{
+		"site east",
+		"has not been heard for 1m0s, since 2026-11-20T12:00:00Z; its replica does not follow vms/own; stalled here: vms/d0, vms/d1, vms/d2 and 2 more",
+		"check the site and the link to it, or take over if it is gone for good: tidemark mirror promote --force vms",
+	}}
+	if len(got) != 1 || got[0] != want {
+		t.Errorf("%+v", got)
+	}
+}
+
+// The advice promotes nothing whose primary may live, and nothing that cannot be promoted.
+func TestTakeOverNamesOnlyWhatTheSiteOwned(t *testing.T) {
+	of := func(directory string) Line { return stalledBy("east", directory, time.Time{}) }
+	incomplete, relayed := of("vms/new"), of("vms/far")
+	incomplete.Unpromotable, relayed.Primary = true, "north"
+	for name, c := range map[string]struct {
+		lines []Line
+		want  string
+	}{
+		"the whole pool":            {[]Line{of("vms/a"), of("vms/b"), of("vms/c")}, "vms"},
+		"another directory is well": {[]Line{of("vms/a"), of("vms/b")}, "vms/a && vms/b"},
+		"one is incomplete":         {[]Line{of("vms/a"), of("vms/b"), incomplete}, "vms/a && vms/b"},
+		"the site only relays":      {[]Line{relayed}, ""},
+		"the root directory":        {[]Line{of("vms")}, "vms/"},
+	} {
+		got := takeOver("east", c.lines, []api.Pool{{Pool: "vms", Directories: 3}})
+		if strings.ReplaceAll(got, "tidemark mirror promote --force ", "") != c.want {
+			t.Errorf("%s: %q", name, got)
+		}
+	}
+}
+
+func TestPrimaryIsWellOnlyIfItsReplicasFollow(t *testing.T) {
+	following := api.Replica{Site: "north", State: api.ReplicaFollowing}
+	if primaryWith("vms/a").Well() || !primaryWith("vms/a", following).Well() {
+		t.Error("a primary is to be well with a replica, and not without")
+	}
+	for state, critical := range map[api.ReplicaState]bool{
+		api.ReplicaBehind: false, api.ReplicaSyncing: false, api.ReplicaUnheard: true, api.ReplicaDisconnected: true,
+	} {
+		got := SharedWorries([]Line{primaryWith("vms/a", following, api.Replica{Site: "west", State: state})}, nil, api.Contacts{}, time.Now())
+		if len(got) != 1 || got[0].What != "site west" || got[0].Rank.Critical() != critical || !strings.Contains(got[0].Message, "vms/a") {
+			t.Errorf("%s: %+v", state, got)
+		}
+	}
+}

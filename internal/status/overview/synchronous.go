@@ -1,0 +1,52 @@
+package overview
+
+import (
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// SynchronyRemark says since when and why a synchronous directory is not so; empty if it is, or is not to be.
+func (m Mirror) SynchronyRemark() string {
+	s := m.Synchronous
+	if s == nil || s.State == api.Synchronous {
+		return ""
+	}
+	what := "flushes wait for another site"
+	if s.State == api.Degraded {
+		what = "flushes are safe at this site only"
+	}
+	return what + " since " + s.Since.Time().Format(time.RFC3339) + ": " + s.Why
+}
+
+// synchronyWorries tells of a synchronous directory whose flushes no other site confirms.
+func (d Line) synchronyWorries() []Worry {
+	remark := d.SynchronyRemark()
+	if remark == "" || d.Synchronous.Starting {
+		return nil
+	}
+	do := "bring a replica back: it is synchronous again by itself"
+	if d.Synchronous.State == api.Waiting {
+		do = "bring a replica back" + Or + hints.Command("mirror", "set", d.Directory, "--when-away", string(events.AwayDegrade))
+	}
+	return []Worry{d.worry(Broken, do, "%s: %s", d.Synchronous.State, remark)}
+}
+
+// withSynchrony adds to the state of a primary how it stands with the other sites, if it is to be synchronous.
+func (m Mirror) withSynchrony(state string) string {
+	if m.Synchronous == nil {
+		return state
+	}
+	return state + ", " + string(m.Synchronous.State)
+}
+
+// synchronyWish says that a directory is set to be synchronous.
+func synchronyWish(d api.Directory) string {
+	wish := "synchronous (when away: " + string(d.WhenAway) + ")"
+	if d.Role != events.Master {
+		wish += " once it is primary here"
+	}
+	return wish
+}

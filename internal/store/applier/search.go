@@ -1,0 +1,115 @@
+package applier
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"tidemark/events"
+	"tidemark/internal/stream/bus"
+)
+
+// near says at which end of a log a search begins. The server reads a whole block for each message that
+// is looked at, so the middle of a long history is left alone unless what is sought lies there.
+type near bool
+
+const (
+	nearFirst near = false
+	nearEnd   near = true
+	// stride is by how much each step from that end is longer than the one before.
+	stride = 16
+)
+
+// place lies before the message with a sequence.
+type place struct {
+	seq uint64
+	// behind is where the message before it ends; zero if that was not among those that were searched.
+	behind events.Mark
+}
+
+// search returns the place before the first message from first on, and below end, that does not lie
+// before what is sought; end if all do.
+func (t *trimmer) search(ctx context.Context, first, end uint64, from near, before func(seq uint64, ends events.Mark) bool) (place, error) {
+	at := place{seq: first}
+	for reach := uint64(1); at.seq < end; reach = min(reach*stride, end) {
+		half := (end - at.seq) / 2
+		seq := at.seq + min(reach-1, half)
+		if from == nearEnd {
+			seq = end - 1 - min(reach-1, half)
+		}
+		mark, err := t.markAt(ctx, seq)
+		if err != nil {
+			return place{}, err
+		}
+		if before(seq, mark) {
+			at = place{seq + 1, mark}
+		} else {
+			end = seq
+		}
+	}
+	return at, nil
+}
+
+// lookUp calls find with the state of the log, and again if that was trimmed under its hands.
+func (t *trimmer) lookUp(ctx context.Context, find func(bus.State) (uint64, error)) (uint64, error) {
+	for {
+		state, err := t.log.State(ctx)
+		if err != nil {
+			return 0, err
+		}
+		seq, err := find(state)
+		if !errors.Is(err, bus.ErrNotFound) {
+			return seq, err
+		}
+		now, stateErr := t.log.State(ctx)
+		if stateErr != nil || now.First == state.First {
+			return 0, err
+		}
+	}
+}
+
+// Locate returns the sequence of the message that holds the entry at a position.
+//
+// [ErrTrimmed]: the log begins behind it. [ErrAhead]: it ends before. [ErrDiverged]: there is no such
+// entry, because its tag ended earlier or was never claimed.
+func Locate(ctx context.Context, log *bus.Log, position events.Position) (sequence uint64, err error) {
+	t := &trimmer{log: log}
+	return t.lookUp(ctx, func(state bus.State) (uint64, error) {
+		at, err := t.search(ctx, state.First, state.Last+1, nearEnd, func(_ uint64, m events.Mark) bool { return m.Position < position })
+		if err != nil {
+			return 0, err
+		}
+		if at.seq > state.Last {
+			return 0, fmt.Errorf("the log ends before %v: %w", position, ErrAhead)
+		}
+		message, err := t.messageAt(ctx, at.seq)
+		if err != nil {
+			return 0, err
+		}
+		previous, _ := message.Continues()
+		switch {
+		case position <= previous:
+			return 0, fmt.Errorf("the log begins behind %v: %w", position, ErrTrimmed)
+		case position.Tag() != message.Ends().Position.Tag():
+			return 0, fmt.Errorf("there is no entry %v: %w", position, ErrDiverged)
+		}
+		return at.seq, nil
+	})
+}
+
+// LocateTime returns the sequence of the last message that was published at or before a time, by its
+// writer's clock; [ErrTrimmed] if there is none. Where that clock was set back across the time, it is one
+// that a later message follows.
+func LocateTime(ctx context.Context, log *bus.Log, when events.Instant) (sequence uint64, err error) {
+	t := &trimmer{log: log}
+	return t.lookUp(ctx, func(state bus.State) (uint64, error) {
+		at, err := t.search(ctx, state.First, state.Last+1, nearEnd, func(_ uint64, m events.Mark) bool { return m.Time <= when })
+		if err != nil {
+			return 0, err
+		}
+		if at.seq == state.First {
+			return 0, fmt.Errorf("the log holds nothing that old: %w", ErrTrimmed)
+		}
+		return at.seq - 1, nil
+	})
+}

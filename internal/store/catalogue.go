@@ -1,0 +1,320 @@
+package store
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"go.etcd.io/bbolt"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// catalogue is the images of a copy with their names and snapshots. It checks facts and makes them
+// true, and drops the layers that nothing stands on any more.
+type catalogue struct {
+	core     *core
+	progress *progress
+	layers   *layerStore
+	trash    *Trash
+	past     *Past
+
+	// Guarded by core.mu.
+	images map[events.ImageID]*Image
+	names  map[string]*Image
+
+	// Guarded by core.applying.
+	snapshots     map[events.SnapshotID]*Snapshot
+	nextImage     events.ImageID
+	nextSnapshot  events.SnapshotID
+	goneImages    []events.ImageID    // that the next checkpoint forgets
+	goneSnapshots []events.SnapshotID // likewise
+}
+
+// View names content that can be read: that of an image, or of one of its snapshots.
+type View struct {
+	Image    events.ImageID    `json:"image"`
+	Snapshot events.SnapshotID `json:"snapshot"` // 0: what the image holds now
+}
+
+// String names the view in an error.
+func (v View) String() string {
+	if v.Snapshot == 0 {
+		return fmt.Sprintf("image %d", v.Image)
+	}
+	return fmt.Sprintf("snapshot %d of image %d", v.Snapshot, v.Image)
+}
+
+// view finds what a view names; snapshot is nil for an image's own content.
+func (cat *catalogue) view(v View) (*Image, *Snapshot, error) {
+	cat.core.mu.RLock()
+	defer cat.core.mu.RUnlock()
+	img := cat.images[v.Image]
+	if img == nil {
+		return nil, nil, fault.New(fault.NotFound, "%v: %w", v, ErrNotFound)
+	}
+	if v.Snapshot == 0 {
+		return img, nil, nil
+	}
+	for _, s := range img.snapshots {
+		if s.id == v.Snapshot {
+			return img, s, nil
+		}
+	}
+	return nil, nil, fault.New(fault.NotFound, "%v: %w", v, ErrNotFound)
+}
+
+// children counts the clones of each snapshot. applying is held.
+func (cat *catalogue) children() map[*Snapshot]int {
+	out := make(map[*Snapshot]int)
+	for _, img := range cat.images {
+		if img.parent != nil {
+			out[img.parent]++
+		}
+	}
+	return out
+}
+
+// references counts what stands on each layer: other layers, images, snapshots, what is kept of
+// images that were removed, restore points.
+func (cat *catalogue) references() map[*layer]int {
+	refs := make(map[*layer]int, len(cat.layers.byID))
+	for _, l := range cat.layers.byID {
+		if l.parent != nil {
+			refs[l.parent]++
+		}
+	}
+	for _, img := range cat.images {
+		refs[img.active]++
+	}
+	for _, s := range cat.snapshots {
+		refs[s.layer]++
+	}
+	for _, t := range cat.trash.images {
+		refs[t.Content.layer]++
+	}
+	for id, n := range cat.past.held {
+		refs[cat.layers.byID[id]] += n
+	}
+	return refs
+}
+
+// sweep drops layers that nothing refers to, and then those below them of which the same
+// becomes true. Readers cannot come to any of them: chain is held.
+func (cat *catalogue) sweep(layers ...*layer) {
+	refs := cat.references()
+	for _, l := range layers {
+		for l != nil && refs[l] == 0 && cat.layers.byID[l.id] == l {
+			cat.layers.drop(l)
+			l = l.parent
+			refs[l]--
+		}
+	}
+}
+
+// layerSet holds layers together with all that they stand on.
+type layerSet map[*layer]bool
+
+func (s layerSet) add(l *layer) {
+	for ; l != nil && !s[l]; l = l.parent {
+		s[l] = true
+	}
+}
+
+// live returns the layers that an image or a snapshot shows.
+func (cat *catalogue) live() layerSet {
+	live := make(layerSet, len(cat.layers.byID))
+	for _, img := range cat.images {
+		live.add(img.active)
+	}
+	for _, s := range cat.snapshots {
+		live.add(s.layer)
+	}
+	return live
+}
+
+// liveWithPast adds those that a restore point shows.
+func (cat *catalogue) liveWithPast() layerSet {
+	live := cat.live()
+	for id := range cat.past.held {
+		live.add(cat.layers.byID[id])
+	}
+	return live
+}
+
+// snapshotted returns the layers that snapshots have closed.
+func (cat *catalogue) snapshotted() map[*layer]bool {
+	closed := make(map[*layer]bool, len(cat.snapshots))
+	for _, s := range cat.snapshots {
+		closed[s.layer] = true
+	}
+	return closed
+}
+
+// stretch returns a layer of an image, and those below that only restore points keep apart from it: to a user
+// they are one.
+func (cat *catalogue) stretch(img *Image, l *layer) []*layer {
+	all := []*layer{l}
+	for l = l.parent; l != nil && l.owner == img.id && cat.past.held[l.id] > 0; l = l.parent {
+		if slices.ContainsFunc(img.snapshots, func(s *Snapshot) bool { return s.layer == l }) {
+			break
+		}
+		all = append(all, l)
+	}
+	return all
+}
+
+// usage returns how many objects of a stretch hold data, and how many bytes; at most, if it has several layers.
+func (cat *catalogue) usage(img *Image, top *layer) (objects, bytes uint64) {
+	for _, l := range cat.stretch(img, top) {
+		objects, bytes = objects+l.filled, bytes+l.used*BlockSize
+	}
+	return min(objects, top.objects.count), min(bytes, blockEnd(top.size))
+}
+
+// layerRecords leaves out what is only kept here.
+func (cat *catalogue) layerRecords() []LayerRecord {
+	out := make([]LayerRecord, 0, len(cat.layers.byID))
+	for l := range cat.liveWithPast() {
+		out = append(out, l.record())
+	}
+	slices.SortFunc(out, func(a, b LayerRecord) int { return cmp.Compare(a.ID, b.ID) })
+	return out
+}
+
+// records returns those of all images and snapshots, by number.
+func (cat *catalogue) records() (images []ImageRecord, snapshots []SnapshotRecord) {
+	for _, img := range cat.images {
+		images = append(images, img.record())
+	}
+	for _, s := range cat.snapshots {
+		snapshots = append(snapshots, s.record())
+	}
+	slices.SortFunc(images, func(a, b ImageRecord) int { return cmp.Compare(a.ID, b.ID) })
+	slices.SortFunc(snapshots, func(a, b SnapshotRecord) int { return cmp.Compare(a.ID, b.ID) })
+	return images, snapshots
+}
+
+// lockLayer protects all of a layer, and what stands on what, from readers until the
+// returned function is called. applying is held.
+func (cat *catalogue) lockLayer(l *layer) (unlock func()) {
+	img := cat.images[l.owner]
+	if img == nil || img.active != l {
+		cat.core.chain.Lock()
+		return cat.core.chain.Unlock
+	}
+	img.lockAll()
+	cat.core.chain.Lock()
+	return func() {
+		cat.core.chain.Unlock()
+		img.unlockAll()
+	}
+}
+
+// lockObject protects an object of a layer from readers until the returned function is
+// called: applying is held.
+func (cat *catalogue) lockObject(l *layer, index uint64) (unlock func()) {
+	var s *stripe
+	if img := cat.images[l.owner]; img != nil && img.active == l {
+		s = img.stripe(index)
+		s.mu.Lock()
+	}
+	cat.core.chain.Lock()
+	return func() {
+		cat.core.chain.Unlock()
+		if s != nil {
+			s.mu.Unlock()
+		}
+	}
+}
+
+// gatherRecords takes the records of images and snapshots that differ from the metadata.
+func (cat *catalogue) gatherRecords(c *commit) {
+	for _, img := range cat.images {
+		if img.stale {
+			c.images = append(c.images, img.record())
+		}
+		img.stale, img.recorded = false, true
+	}
+	for _, s := range cat.snapshots {
+		if s.stale {
+			c.snapshots = append(c.snapshots, s.record())
+		}
+		s.stale, s.recorded = false, true
+	}
+	c.goneImages, c.goneSnapshots = cat.goneImages, cat.goneSnapshots
+	cat.goneImages, cat.goneSnapshots = nil, nil
+}
+
+func (img *Image) record() ImageRecord {
+	a := &img.attributes
+	record := ImageRecord{
+		ID: img.id, Name: a.names[0], Size: img.Size(), ObjectSize: img.objectSize, Version: img.Version(),
+		Links: a.names[1:], Layer: img.active.id, Features: a.features, Metadata: a.metadata, SnapshotLimit: a.limit,
+		Grafted: a.grafted,
+	}
+	if a.parent != nil {
+		record.Parent = a.parent.id
+	}
+	return record
+}
+
+func (s *Snapshot) record() SnapshotRecord {
+	return SnapshotRecord{
+		ID: s.id, Image: s.image.id, Name: s.name, Size: s.size, Position: s.position, Created: s.created,
+		Protected: s.protected, Group: s.group, Layer: s.layer.id,
+	}
+}
+
+// load reads images, snapshots and layers, and puts them together.
+func (cat *catalogue) load(tx *bbolt.Tx, s state) error {
+	rs, layers, err := readRecords(tx, s)
+	if err != nil {
+		return err
+	}
+	if err := rs.check(); err != nil {
+		return fmt.Errorf("metadata: %w", err)
+	}
+	if err := cat.layers.load(layers, s); err != nil {
+		return err
+	}
+	cat.nextImage, cat.nextSnapshot = s.nextImage, s.nextSnapshot
+	cat.arrange(&rs)
+	cat.core.altered = false
+	for _, img := range cat.images {
+		img.stale, img.recorded = false, true
+	}
+	for _, s := range cat.snapshots {
+		s.stale, s.recorded = false, true
+	}
+	return nil
+}
+
+// arrange makes images and snapshots as checked records describe them. The layers are
+// there already.
+func (cat *catalogue) arrange(rs *records) {
+	for _, record := range rs.images {
+		img := cat.newImage(record.ID, record.ObjectSize, record.Size, record.Version)
+		cat.addImage(img, cat.layers.byID[record.Layer], attributes{
+			names: append([]string{record.Name}, record.Links...), features: record.Features,
+			metadata: record.Metadata, limit: record.SnapshotLimit, grafted: record.Grafted,
+		})
+	}
+	slices.SortFunc(rs.snapshots, func(a, b SnapshotRecord) int { return cmp.Compare(a.ID, b.ID) })
+	for _, record := range rs.snapshots {
+		img := cat.images[record.Image]
+		s := &Snapshot{
+			catalogue: cat, objectSize: img.objectSize, image: img, id: record.ID, name: record.Name, size: record.Size, position: record.Position, created: record.Created,
+			protected: record.Protected, group: record.Group, layer: cat.layers.byID[record.Layer],
+			removed: make(chan struct{}), stale: true,
+		}
+		cat.snapshots[s.id] = s
+		img.snapshots = append(img.snapshots, s)
+	}
+	for _, record := range rs.images {
+		if record.Parent != 0 {
+			cat.images[record.ID].parent = cat.snapshots[record.Parent]
+		}
+	}
+}

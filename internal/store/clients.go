@@ -1,0 +1,131 @@
+package store
+
+import (
+	"slices"
+	"sync"
+
+	"go.etcd.io/bbolt"
+
+	"tidemark/events"
+	"tidemark/internal/proto/clienttable"
+)
+
+// keyClients is the record of the client table, in JSON. It is missing where no client ever came.
+const keyClients = "clients"
+
+// Clients keeps the client table as of the entries applied. It has a lock of its own, so that looking at it does
+// not wait for a step.
+type Clients struct {
+	catalogue *catalogue
+
+	mu    sync.Mutex
+	table clienttable.Table
+	stale bool // it differs from the metadata
+}
+
+// All returns a copy of the table.
+func (cs *Clients) All() clienttable.Table {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return cs.table.Clone()
+}
+
+// Get returns a copy of a client's record, nil if it has none.
+func (cs *Clients) Get(id events.ClientID) *clienttable.Client {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return cs.table.Clients[id].Clone()
+}
+
+// Holders is [clienttable.Table.Holders].
+func (cs *Clients) Holders(of func(clienttable.Hold) bool) []clienttable.Holder {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return cs.table.Holders(of)
+}
+
+// Orphans returns the images that go once nobody holds them.
+func (cs *Clients) Orphans() []events.ImageID {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return slices.Clone(cs.table.Orphans)
+}
+
+// Cleared returns the position at which an operator has last accepted the losses of an image, or zero.
+func (cs *Clients) Cleared(image events.ImageID) events.Position {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return cs.table.Cleared[image]
+}
+
+// Policy returns how clients are treated, with the defaults.
+func (cs *Clients) Policy() events.ClientPolicy {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return clienttable.Effective(cs.table.Policy)
+}
+
+// fold takes an entry that was applied. applying is held.
+func (cs *Clients) fold(e *events.Entry, position events.Position) {
+	if !clienttable.Concerns(e) {
+		return
+	}
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if e.Notice == nil && cs.table.Empty() {
+		return
+	}
+	cs.table.Fold(e, position)
+	cs.stale = true
+	if e.Version != 0 {
+		cs.table.Replay(position, cs.given(e)...)
+	}
+	if _, finish := e.Event.(events.OperationFinished); finish {
+		cs.table.Prune(func(id events.ImageID) bool { return cs.catalogue.images[id] != nil })
+	}
+}
+
+// given returns the images to which a replayed entry has given its version.
+func (cs *Clients) given(e *events.Entry) (images []events.ImageID) {
+	if image, _, _, changes := events.Range(e.Event); changes {
+		return []events.ImageID{image}
+	}
+	for id, img := range cs.catalogue.images {
+		if img.Version() == e.Version {
+			images = append(images, id)
+		}
+	}
+	return images
+}
+
+// adopt replaces the table.
+func (cs *Clients) adopt(t clienttable.Table) error {
+	if !t.Sound() {
+		return corrupt("the client table contradicts itself")
+	}
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	cs.stale, cs.table = cs.stale || !t.Empty(), t.Clone()
+	return nil
+}
+
+// gather adds the table to a checkpoint, if it has changed.
+func (cs *Clients) gather(c *commit) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if cs.stale {
+		table := cs.table.Clone()
+		c.clients, cs.stale = func(tx *bbolt.Tx) error { return putJSON(tx, bucketReplica, []byte(keyClients), table) }, false
+	}
+}
+
+func (cs *Clients) load(tx *bbolt.Tx) error {
+	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keyClients)) == nil {
+		return nil
+	}
+	var t clienttable.Table
+	if err := readJSON(tx, keyClients, &t); err != nil {
+		return err
+	}
+	return cs.adopt(t)
+}

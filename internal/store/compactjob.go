@@ -1,0 +1,212 @@
+package store
+
+import (
+	"context"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// liftedMax is how much a commit lifts although sinking would copy less, in bytes: about a second of a disk's
+// time is worth it that the job can be cancelled.
+const liftedMax = 256 << 20
+
+// Commit is what an intermediate commit would do to an image's layers as they are here.
+type Commit struct {
+	Base, Top events.SnapshotID
+	Going     []SnapshotInfo // from the base up to, and without, the top
+	// Lifts says that the top layer is first given all that it shows of the others ([Compactor.Lift]), which
+	// changes nothing that anybody sees. Otherwise the snapshots go first, and the smaller layers are moved into
+	// the larger.
+	Lifts bool
+	Bytes uint64 // about how much is copied
+}
+
+// PlanCommit says what it takes to merge the layers of an image from the one that the snapshot base has closed to
+// the one that top has. Without a base that is the lowest, or, if shallow, the next below the top.
+func (c *Compactor) PlanCommit(image events.ImageID, top, base events.SnapshotID, shallow bool) (Commit, error) {
+	c.core.applying.Lock()
+	defer c.core.applying.Unlock()
+	img, upper, err := c.catalogue.view(View{image, top})
+	if err != nil {
+		return Commit{}, err
+	}
+	if !img.active.above(upper.layer) {
+		return Commit{}, fault.New(fault.Usage, "snapshot %q is not in the chain of image %q: that was rolled back or restored since", upper.name, img.names[0])
+	}
+	below := img.snapshotsBelow(upper.layer)
+	switch i := slices.IndexFunc(below, func(s *Snapshot) bool { return s.id == base }); {
+	case base == top:
+		return Commit{}, fault.New(fault.Usage, "layer %q cannot be committed into itself", upper.name)
+	case i < 0 && base != 0:
+		return Commit{}, fault.New(fault.Usage, "the base is not in the chain below %q", upper.name)
+	case len(below) == 0:
+		return Commit{}, fault.New(fault.Usage, "layer %q has no backing layer: it is the lowest of image %q", upper.name, img.names[0])
+	case i >= 0:
+		below = below[:i+1]
+	case shallow:
+		below = below[:1]
+	}
+	lowest, clones := below[len(below)-1], c.catalogue.children()
+	plan := Commit{Base: lowest.id, Top: top}
+	for _, s := range slices.Backward(below) {
+		plan.Going = append(plan.Going, s.info(clones[s]))
+	}
+	plan.Lifts, plan.Bytes = c.cost(upper.layer, lowest.layer)
+	return plan, c.catalogue.checkAlone(upper.layer, below)
+}
+
+// snapshotsBelow returns the snapshots of an image that a layer stands on, from the top down.
+func (img *Image) snapshotsBelow(l *layer) (below []*Snapshot) {
+	closed := make(map[*layer]*Snapshot, len(img.snapshots))
+	for _, s := range img.snapshots {
+		closed[s.layer] = s
+	}
+	for l = l.parent; l != nil; l = l.parent {
+		if s := closed[l]; s != nil {
+			below = append(below, s)
+		}
+	}
+	return below
+}
+
+// checkAlone refuses a commit of layers that something else stands on: they could not become one.
+func (cat *catalogue) checkAlone(top *layer, going []*Snapshot) error {
+	lowest := going[len(going)-1]
+	beside := func(l *layer) bool { return l.above(lowest.layer) && !l.above(top) }
+	for _, img := range cat.images {
+		if beside(img.active) {
+			return fault.New(fault.Busy, "image %q stands on the layers below the top, too", img.names[0])
+		}
+	}
+	for _, s := range cat.snapshots {
+		if beside(s.layer) && !slices.Contains(going, s) {
+			return fault.New(fault.Busy, "snapshot %q of image %q stands on the layers below the top, too", s.name, s.image.names[0])
+		}
+	}
+	return nil
+}
+
+// cost says whether the layers from top down to lowest are merged by lifting, and how many bytes that copies.
+func (c *Compactor) cost(top, lowest *layer) (lifts bool, bytes uint64) {
+	all, largest, alone := top.used, top.used, !top.shared()
+	for l := top; l != lowest; {
+		l = l.parent
+		all, largest, alone = all+l.used, max(largest, l.used), alone && c.past.held[l.id] == 0
+	}
+	sunk, lifted := (all-largest)*BlockSize, top.borrowed(lowest.parent)
+	if alone && lifted <= max(sunk, liftedMax) {
+		return true, lifted
+	}
+	return false, sunk
+}
+
+// Lift copies into the top layer of a commit about most bytes of what it shows of those down to the base, from
+// the object at an index on. It returns how much it has copied, where to go on, and whether anything is left. It
+// changes no content and no version. Errors are those of [Compactor.Pull].
+func (c *Compactor) Lift(ctx context.Context, commit Commit, index, most uint64) (bytes, next uint64, more bool, err error) {
+	next = index
+	err = c.copying(ctx, func() error {
+		top, base := c.catalogue.snapshots[commit.Top], c.catalogue.snapshots[commit.Base]
+		if top == nil || base == nil {
+			return fault.New(fault.NotFound, "the snapshots of the commit are gone: %w", ErrNotFound)
+		}
+		l := top.layer
+		if l.shared() {
+			return nil
+		}
+		before := c.copied
+		for until := before + min(most, c.step.bytes); next < l.objects.count && c.copied < until; {
+			whole, err := c.pullObject(l, next, base.layer.parent, until-c.copied)
+			if err != nil {
+				return err
+			}
+			if whole {
+				next = l.after(next)
+			}
+		}
+		bytes, more = c.copied-before, next < l.objects.count
+		return nil
+	})
+	return bytes, next, more, err
+}
+
+// ToPull returns how many bytes [Compactor.Pull] has left to copy of an image.
+func (c *Compactor) ToPull(image events.ImageID) uint64 {
+	c.core.applying.Lock()
+	defer c.core.applying.Unlock()
+	if img := c.catalogue.images[image]; img != nil && !img.root().shared() {
+		return img.root().borrowed(nil)
+	}
+	return 0
+}
+
+// ToMerge returns about how many bytes [Compactor.Merge] has left to copy of an image.
+func (c *Compactor) ToMerge(image events.ImageID) (bytes uint64) {
+	c.core.applying.Lock()
+	defer c.core.applying.Unlock()
+	for _, w := range c.chainWork(image) {
+		bytes += min(w.uncovered(), w.upper.used) * BlockSize
+	}
+	return bytes
+}
+
+// Merge is [Compactor.Compact] for the chain of one image, which that leaves alone while a job is finalizing. It
+// returns how much it has copied, too. It takes fewer checkpoints, so space returns later.
+func (c *Compactor) Merge(ctx context.Context, image events.ImageID) (bytes uint64, more bool, err error) {
+	c.core.compacting.Lock()
+	defer c.core.compacting.Unlock()
+	before := c.copied
+	more, err = c.advance(ctx, true, func(r room) (work, error) {
+		if err := c.core.usable(); err != nil {
+			return work{}, err
+		}
+		if c.held() {
+			return work{}, errHeld()
+		}
+		all := c.chainWork(image)
+		if i := slices.IndexFunc(all, r.fitsMerge); i >= 0 {
+			return all[i], nil
+		}
+		return work{}, nil
+	})
+	return c.copied - before, more, err
+}
+
+// chainWork returns the pairs in an image's chain that are to become one, from the top down, so that what was
+// lifted is not copied again. That with the active layer comes last: a writer may keep it from ending.
+func (c *Compactor) chainWork(image events.ImageID) (all []work) {
+	img := c.catalogue.images[image]
+	if img == nil {
+		return nil
+	}
+	mergeable := c.mergeable()
+	for l := img.active.parent; l != nil; l = l.parent {
+		if mergeable(l) {
+			all = append(all, work{l.parent, l})
+		}
+	}
+	if mergeable(img.active) {
+		all = append(all, work{img.active.parent, img.active})
+	}
+	return all
+}
+
+// WrittenApart reports whether an image holds something that its clone does not stand on, or has gone back
+// behind the clone's snapshot, and about how many bytes of data.
+func (img *Image) WrittenApart(clone *Image) (bytes uint64, differs bool) {
+	img.core.applying.Lock()
+	defer img.core.applying.Unlock()
+	common := map[*layer]bool{}
+	for l := clone.active; l != nil; l = l.parent {
+		common[l] = true
+	}
+	l := img.active
+	for ; l != nil && !common[l]; l = l.parent {
+		bytes += l.used * BlockSize
+		differs = differs || l.objects.any() || l.parent == nil || l.parent.size != l.size || l.overlap != blockEnd(l.size)
+	}
+	wentBack := clone.parent != nil && !l.above(clone.parent.layer)
+	return min(bytes, img.Size()), differs || wentBack
+}

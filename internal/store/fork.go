@@ -1,0 +1,332 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/proto/clienttable"
+)
+
+// forkStepBytes is about how much of a journal a fork applies at once.
+const forkStepBytes = 8 << 20
+
+// Forked returns the folder in which a [Fork] is made for the replica in dir: to become it, or to restore it.
+func Forked(dir string) string { return dir + ".fork" }
+
+// DropFork destroys what there is of a fork for the replica in dir.
+func DropFork(fsys vfs.FS, dir string) error { return destroyAny(fsys, Forked(dir)) }
+
+// Fork is a directory as it was at one position. It stands on the layers of a restore point, whose files it
+// shares by hard links, and has the entries from there to the position in layers of its own. It is used by one
+// goroutine: [Fork.Replay], [Fork.Arrive], and then [Fork.Settle], or [Fork.Images] and [Fork.Changes].
+type Fork struct {
+	// Admit is asked before a step of the replay adds about so many bytes to the disk; its error ends the replay.
+	// It may be nil.
+	Admit func(bytes uint64) error
+
+	replica *Replica
+	fsys    vfs.FS
+	dir     string // that it is for
+	from    events.Position
+	until   events.Position
+	own     LayerID // the first of its own layers
+
+	pending []events.JournalMessage
+	bytes   uint64 // of the history, where the last message ended
+	takes   uint64 // bytes of the disk that pending needs, about
+}
+
+// Fork begins a fork for the replica in dir, which lies on the same filesystem, at a restore point. It is to
+// come to the position until.
+func (r *Replica) Fork(dir string, id Identity, from, until events.Position) (_ *Fork, err error) {
+	fsys := r.files.FS
+	if err := DropFork(fsys, dir); err != nil {
+		return nil, err
+	}
+	f := &Fork{fsys: fsys, dir: dir, from: from, until: until}
+	if f.replica, err = Create(fsys, Forked(dir), id); err != nil {
+		return nil, err
+	}
+	if err := f.begin(r); err != nil {
+		return nil, errors.Join(fmt.Errorf("go back to restore point %v: %w", from, err), f.Discard())
+	}
+	return f, nil
+}
+
+// begin makes the fork's replica what the source was at the restore point. Nobody else knows it yet, so it is
+// changed without its locks.
+func (f *Fork) begin(source *Replica) error {
+	source.core.compacting.Lock() // closed layers stay as they are
+	defer source.core.compacting.Unlock()
+	point, err := source.past.usable(f.from)
+	if err != nil {
+		return err
+	}
+	if !source.Consistent() {
+		return fault.New(fault.NotReady, "%w", ErrSyncing)
+	}
+	// After a crash the source must not find a layer active, and write to it again, that is shared by then.
+	if _, err := source.checkpointer.checkpoint(); err != nil {
+		return err
+	}
+	r := f.replica
+	for _, id := range point.layers() {
+		for id != 0 && r.layers.byID[id] == nil {
+			if id, err = f.share(source, id); err != nil {
+				return err
+			}
+		}
+	}
+	f.own, f.bytes, r.past.passing, r.past.used = r.layers.next, point.Bytes, true, true
+	r.operations.unfinished = slices.Clone(point.Unfinished)
+	if err := f.arrange(point); err != nil {
+		return err
+	}
+	return r.jobs.adopt(point.Jobs)
+}
+
+// share gives the fork a layer of the source, and returns the one that this stands on. Until arrange, a parent is
+// only its number.
+func (f *Fork) share(source *Replica, id LayerID) (parent LayerID, err error) {
+	source.core.applying.Lock()
+	defer source.core.applying.Unlock()
+	if _, err := source.past.usable(f.from); err != nil { // it may have been dropped meanwhile
+		return 0, err
+	}
+	from, ls := source.layers.byID[id], f.replica.layers
+	record := layerRecord{from.record(), ls.files.next, from.file.Layout()}
+	if err := from.file.Link(layerPath(ls.files.dir, record.number)); err != nil {
+		return 0, err
+	}
+	if err := ls.open(record); err != nil {
+		return 0, err
+	}
+	l := ls.byID[id]
+	l.parent, l.stale, l.recorded = &layer{id: record.Parent}, true, false
+	ls.files.next, ls.next = ls.files.next+1, max(ls.next, id+1)
+	from.objects.touched(0, func(index uint64, o *object) bool {
+		if o.version != 0 {
+			mine := l.objects.make(index)
+			l.replace(mine, l.objects.copyOf(o.blocks), l.objects.copyOf(o.hidden))
+			mine.version = o.version
+			l.touch(mine, index)
+		}
+		return true
+	})
+	return record.Parent, nil
+}
+
+// arrange puts the shared layers on each other, and the images of a restore point on top.
+func (f *Fork) arrange(point *RestorePoint) error {
+	r := f.replica
+	for _, l := range r.layers.byID {
+		l.parent = r.layers.byID[l.parent.id]
+	}
+	rs := &records{images: slices.Clone(point.Images), snapshots: slices.Clone(point.Snapshots)}
+	for i, img := range rs.images {
+		closed := r.layers.byID[img.Layer]
+		l, err := r.layers.create(img.ID, closed.objectSize, closed.size, closed)
+		if err != nil {
+			return err
+		}
+		rs.images[i].Layer = l.id
+	}
+	for _, l := range r.layers.byID {
+		rs.layers = append(rs.layers, l.record())
+	}
+	rs.next.image, rs.next.snapshot, rs.next.layer = point.NextImage, point.NextSnapshot, r.layers.next
+	if err := rs.check(); err != nil {
+		return err
+	}
+	r.catalogue.arrange(rs)
+	r.catalogue.nextImage, r.catalogue.nextSnapshot = point.NextImage, point.NextSnapshot
+	return nil
+}
+
+// Replay takes the next message of the source's journal, from the one that holds the restore point on. The caller
+// has checked that each continues the one before. What lies outside of the fork's stretch is left out.
+func (f *Fork) Replay(m events.JournalMessage) error {
+	b, ok := m.(*events.Batch)
+	if !ok || b.End.Position <= f.from || b.Position(0) > f.until {
+		return nil
+	}
+	part := *b
+	if f.until < b.End.Position {
+		part.Entries, part.End.Position = b.Entries[:f.until-b.Position(0)+1], f.until
+	}
+	if f.from >= b.Position(0) {
+		part.Entries, part.First = part.Entries[f.from-b.Position(0)+1:], f.from.Entry()+1
+	}
+	if len(part.Entries) == 0 {
+		return nil
+	}
+	f.pending = append(f.pending, &part)
+	f.takes, f.bytes = f.takes+b.End.Bytes-f.bytes+uint64(f.replica.Growth(part.Entries...)), b.End.Bytes
+	if part.Open() || f.takes < forkStepBytes {
+		return nil
+	}
+	return f.step()
+}
+
+func (f *Fork) step() error {
+	if f.Admit != nil && f.takes > 0 {
+		if err := f.Admit(f.takes); err != nil {
+			return err
+		}
+	}
+	f.takes = 0
+	r := f.replica
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	err := r.applier.applyMessages(f.pending)
+	clear(f.pending)
+	f.pending = f.pending[:0]
+	if errors.Is(err, ErrNoRestorePoint) {
+		return f.errRestoring()
+	}
+	return err
+}
+
+func (f *Fork) errRestoring() error {
+	return fault.New(fault.NotFound, "at %v the directory was being restored: choose a moment before or after that", f.until)
+}
+
+// Arrive ends the replay. A change of several entries that the position cuts is not there. Jobs and clients are the
+// source's business: a parent that showed its clone is a copy of it.
+func (f *Fork) Arrive() error {
+	if err := f.step(); err != nil {
+		return err
+	}
+	r := f.replica
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	for _, j := range r.jobs.open() {
+		if j.Restores() && j.ID() != f.until {
+			return f.errRestoring()
+		}
+		if !j.Mirrors() {
+			continue
+		}
+		if err := r.jobs.decide(j, events.JobDecided{Ending: events.JobStopped}, stamp{position: f.until, version: f.until}); err != nil {
+			return err
+		}
+	}
+	r.jobs.set(nil)
+	r.operations.unfinished, r.operations.started = nil, nil
+	return errors.Join(r.clients.adopt(clienttable.Table{}), r.Whole())
+}
+
+// Settle makes the fork, durably, the replica that it is for, and closes it. Its history begins at the fork's
+// position, so that the versions in shared layers lie before all that it gives out. No journal leads there from
+// nothing: a node without these files cannot take the directory for an empty one.
+func (f *Fork) Settle(ctx context.Context, at events.Instant) error {
+	r := f.replica
+	r.progress.applied = events.Mark{Position: f.until, Chain: events.Chain(xxhash.Sum64String(r.Identity().History)), Time: at}
+	r.core.altered = true
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if _, err := r.checkpointer.save(); err != nil { // somebody waits, and it is no more than one replay has written
+		return err
+	}
+	if err := r.Close(); err != nil {
+		return err
+	}
+	if err := f.fsys.Rename(Forked(f.dir), f.dir); err != nil {
+		return err
+	}
+	return f.fsys.SyncDir(filepath.Dir(f.dir))
+}
+
+// Discard closes the fork and destroys it, unless it is settled.
+func (f *Fork) Discard() error { return errors.Join(f.replica.Close(), DropFork(f.fsys, f.dir)) }
+
+// ForkedImage is an image of a fork, and the entry that puts the source's on the layer that it stands on.
+type ForkedImage struct {
+	ImageRecord
+	Restored events.ImageRestored
+	Bytes    uint64 // about how much [Fork.Changes] has
+}
+
+// Images returns the fork's images, by number.
+func (f *Fork) Images() []ForkedImage {
+	records, _ := f.replica.catalogue.records()
+	all := make([]ForkedImage, len(records))
+	for i, img := range records {
+		e := events.ImageRestored{
+			Point: f.from, Image: img.ID, Size: img.Size, ObjectSize: img.ObjectSize, Overlap: blockEnd(img.Size),
+			Names: append([]string{img.Name}, img.Links...), Parent: img.Parent,
+		}
+		l, blocks := f.replica.layers.byID[img.Layer], uint64(0)
+		for ; l != nil && l.id >= f.own; l = l.parent {
+			e.Overlap, blocks = min(e.Overlap, l.overlap), blocks+l.used
+		}
+		if l != nil {
+			e.Layer = uint32(l.id)
+			if img.Size < l.size { // the block in which it was cut off is among the changes, and must not be filled from below
+				e.Overlap = min(e.Overlap, img.Size/BlockSize*BlockSize)
+			}
+		}
+		all[i] = ForkedImage{img, e, min(blocks*BlockSize, img.Size)}
+	}
+	return all
+}
+
+// Changes calls each with what an image of the fork has above the restore point's layer, in order: writes of at
+// most [events.PayloadMax], whose data are used again afterwards, zeroes and discards. A block is named once,
+// however often it was written.
+func (f *Fork) Changes(image events.ImageID, each func(events.Event) error) error {
+	top := f.replica.catalogue.images[image].active
+	touched := map[uint64]*bitmap{}
+	for l := top; l != nil && l.id >= f.own; l = l.parent {
+		l.objects.touched(0, func(index uint64, o *object) bool {
+			if index < top.objects.count && (o.blocks != nil || o.hidden != nil) {
+				touched[index] = touched[index].union(o.blocks).union(o.hidden)
+			}
+			return true
+		})
+	}
+	buffer := make([]byte, events.PayloadMax)
+	for _, index := range slices.Sorted(maps.Keys(touched)) {
+		if err := top.changes(image, index, touched[index], buffer, each); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// changes calls each with what a layer shows of some blocks of an object.
+func (l *layer) changes(image events.ImageID, index uint64, which *bitmap, buffer []byte, each func(events.Event) error) error {
+	base, visible := index*l.objectSize, l.visible(index, make([]uint64, len(which.words)))
+	blocks := blockEnd(min(l.objectSize, l.size-base)) / BlockSize
+	return which.runs(blocks, func(from, to uint64) error {
+		for from < to {
+			allocated, end := visible.run(from, min(to, from+uint64(len(buffer))/BlockSize))
+			offset := base + from*BlockSize
+			data := buffer[:min(base+end*BlockSize, l.size)-offset]
+			var change events.Event = events.Discarded{Image: image, Offset: offset, Length: uint64(len(data))}
+			if allocated {
+				if err := l.read(index, from*BlockSize, data); err != nil {
+					return err
+				}
+				if change = (events.Written{Image: image, Offset: offset, Data: data}); allZero(data) {
+					change = events.Zeroed{Image: image, Offset: offset, Length: uint64(len(data))}
+				}
+			}
+			if err := each(change); err != nil {
+				return err
+			}
+			from = end
+		}
+		return nil
+	})
+}

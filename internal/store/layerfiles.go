@@ -1,0 +1,198 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+)
+
+const (
+	// freshSuffix is that of an empty file that lies beside a layer's file until the first
+	// checkpoint that names it is complete.
+	freshSuffix = ".new"
+	// straySuffix is that of files that were put aside: see [Replica.Strays].
+	straySuffix = ".stray"
+)
+
+// layerFiles is the filesystem on which layers make their files. It marks each as one that the
+// metadata do not know yet. What proves that a file is of no use lies beside it, because the
+// metadata cannot: they may be a backup that is older than the file.
+type layerFiles struct {
+	vfs.FS
+	dir    string   // of the replica
+	next   uint32   // number of the next file; guarded by core.applying
+	strays []string // see [Replica.Strays]; never changed once opened
+
+	mu    sync.Mutex
+	fresh []string // marks; guarded by mu
+}
+
+// Create implements [vfs.FS].
+func (f *layerFiles) Create(name string) (vfs.File, error) {
+	mark, err := f.FS.Create(name + freshSuffix)
+	if err == nil {
+		err = mark.Close()
+	}
+	if err != nil {
+		return nil, err
+	}
+	f.mu.Lock()
+	f.fresh = append(f.fresh, name+freshSuffix)
+	f.mu.Unlock()
+	return f.FS.Create(name)
+}
+
+// take returns the marks of the files that were made since it was called last.
+func (f *layerFiles) take() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	fresh := f.fresh
+	f.fresh = nil
+	return fresh
+}
+
+// settle takes marks away for good. It comes after the metadata name their files, or a kill in between
+// would leave strays.
+func (f *layerFiles) settle(fresh []string) error {
+	for _, mark := range fresh {
+		if err := f.Remove(mark); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("settle a new file of a layer: %w", err)
+		}
+	}
+	return f.syncNames(fresh)
+}
+
+// syncNames makes durable which files there are, if any is new.
+func (f *layerFiles) syncNames(fresh []string) error {
+	if len(fresh) == 0 {
+		return nil
+	}
+	if err := f.SyncDir(filepath.Join(f.dir, layersFolder)); err != nil {
+		return fmt.Errorf("sync the names of layers: %w", err)
+	}
+	return nil
+}
+
+// fileNumber returns the number in the name of a layer's file, zero if it is none.
+func fileNumber(name string) uint32 {
+	digits, rest, _ := strings.Cut(name, layerSuffix)
+	number, err := strconv.ParseUint(digits, 10, 32)
+	if err != nil || rest != "" && rest[0] != '.' {
+		return 0
+	}
+	return uint32(number)
+}
+
+// folder is what lies in the layers' folder when a replica is opened.
+type folder struct {
+	names []string
+	known map[string]bool // the files that the metadata name
+	next  uint32          // the number that they give out next
+}
+
+// leftover reports whether a file that the metadata do not name is of no use, for certain: no
+// complete checkpoint ever named it, or they have forgotten the layer. That holds for later
+// metadata too, because a number is given out once.
+func (f folder) leftover(name string) bool {
+	if slices.Contains(f.names, name+freshSuffix) {
+		return true
+	}
+	number := fileNumber(name)
+	return number > 0 && number < f.next && !f.known[strconv.FormatUint(uint64(number), 10)+layerSuffix]
+}
+
+// tidy removes the files that are left over from a crash, and puts aside what else the
+// metadata do not name. No new file gets the number of one that is aside.
+func (f *layerFiles) tidy(layers map[LayerID]*layer) error {
+	dir := filepath.Join(f.dir, layersFolder)
+	names, err := f.ReadDir(dir)
+	if err != nil {
+		return fmt.Errorf("list layers: %w", err)
+	}
+	found := folder{names: names, known: make(map[string]bool, len(layers)), next: f.next}
+	for _, l := range layers {
+		for _, name := range l.file.Names() {
+			found.known[filepath.Base(name)] = true
+		}
+	}
+	var marks []string
+	for _, name := range names {
+		switch {
+		case found.known[name]:
+		case strings.HasSuffix(name, freshSuffix):
+			marks = append(marks, filepath.Join(dir, name)) // they go last: without one its file would be kept
+		case strings.HasSuffix(name, straySuffix):
+			f.strays = append(f.strays, name)
+		case found.leftover(name):
+			err = f.Remove(filepath.Join(dir, name))
+		default:
+			err = f.putAside(filepath.Join(dir, name))
+			f.strays = append(f.strays, name+straySuffix)
+		}
+		if err != nil {
+			return fmt.Errorf("tidy the files of layers: %w", err)
+		}
+	}
+	for _, name := range f.strays {
+		f.next = max(f.next, fileNumber(name)+1)
+	}
+	return f.settle(marks)
+}
+
+// putAside gives a file the name of a stray. One that has that name gives way: the newest is
+// the one that is taken back.
+func (f *layerFiles) putAside(path string) error {
+	aside := path + straySuffix
+	there, err := f.Exists(aside)
+	if err == nil && there {
+		err = f.putAside(aside)
+	}
+	if err != nil {
+		return err
+	}
+	return f.Rename(path, aside)
+}
+
+// openLarge opens the file of a layer. What of it was put aside, because the metadata were
+// older for a while, is taken back.
+func (f *layerFiles) openLarge(record layerRecord) (*vfs.Large, error) {
+	path := layerPath(f.dir, record.number)
+	file, err := vfs.OpenLarge(f, path, record.layout)
+	for missing := (*fs.PathError)(nil); errors.As(err, &missing) && errors.Is(err, fs.ErrNotExist); {
+		if failed := f.Rename(missing.Path+straySuffix, missing.Path); errors.Is(failed, fs.ErrNotExist) {
+			break
+		} else if failed != nil {
+			return nil, failed
+		}
+		file, err = vfs.OpenLarge(f, path, record.layout)
+	}
+	return file, err
+}
+
+// bury removes the files of layers that are committed as forgotten. What cannot be
+// removed now is no layer's any more, and goes when the replica is opened.
+func (f *layerFiles) bury(doomed []*layer) {
+	for _, l := range doomed {
+		_ = l.file.Close()
+		for _, name := range l.file.Names() {
+			_ = f.Remove(name)
+		}
+	}
+}
+
+// checkLargest reports whether the filesystem could hold an image of a size if it were full of
+// data. An entry is not checked by it: other copies may have what this one cannot.
+func (f *layerFiles) checkLargest(size uint64) error {
+	if err := vfs.CheckLarge(f.FS, f.dir, size); err != nil {
+		return fault.New(fault.NoSpace, "an image of %d bytes: %w", size, err)
+	}
+	return nil
+}

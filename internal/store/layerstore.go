@@ -1,0 +1,309 @@
+package store
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+
+	"go.etcd.io/bbolt"
+
+	"tidemark/events"
+	"tidemark/internal/base/vfs"
+)
+
+// layerStore holds the layers of a copy, from the making of each until the checkpoint that forgets
+// it. It does not know which images and snapshots stand on them.
+type layerStore struct {
+	core   *core
+	files  *layerFiles
+	bad    *badReads // where layers note the reads that fail
+	zeroes []byte    // one block, never written
+
+	byID map[LayerID]*layer // guarded by core.mu
+
+	// Guarded by core.applying.
+	next   LayerID
+	lost   int       // objects that are missing
+	raised bool      // compaction has moved objects up that the metadata have further down
+	gone   []LayerID // that the next checkpoint forgets
+	doomed []*layer  // dropped ones, whose files it removes
+	freed  []hole    // of closed layers, which it punches
+}
+
+// create makes an empty layer with a file for an image. Its number is the next one.
+func (ls *layerStore) create(owner events.ImageID, objectSize, size uint64, parent *layer) (*layer, error) {
+	l := &layer{id: ls.next, owner: owner, objectSize: objectSize, size: size, parent: parent}
+	if parent != nil {
+		l.overlap = blockEnd(size)
+	}
+	if err := ls.add(l); err != nil {
+		return nil, err
+	}
+	ls.next++
+	return l, nil
+}
+
+// add gives a layer a file and a table, and makes it known.
+func (ls *layerStore) add(l *layer) error {
+	l.number = ls.files.next
+	path := layerPath(ls.files.dir, l.number)
+	file, err := vfs.CreateLarge(ls.files, path)
+	if err != nil {
+		return fmt.Errorf("create layer %s: %w", path, err)
+	}
+	l.file, l.unsynced, l.stale = file, true, true
+	ls.prepare(l)
+	ls.files.next++
+	ls.core.altered = true
+	ls.core.mu.Lock()
+	defer ls.core.mu.Unlock()
+	ls.byID[l.id] = l
+	return nil
+}
+
+// prepare gives a layer an empty table.
+func (ls *layerStore) prepare(l *layer) {
+	l.zeroes, l.bad = ls.zeroes, ls.bad
+	l.objects = newTable(objectCount(l.size, l.objectSize), l.objectSize/BlockSize)
+}
+
+// drop forgets a layer. Its file is removed after the checkpoint that forgets it.
+func (ls *layerStore) drop(l *layer) {
+	ls.lost -= l.drop(0)
+	l.objects = l.objects.resized(0)
+	if l.recorded {
+		ls.gone = append(ls.gone, l.id)
+	}
+	ls.doomed = append(ls.doomed, l)
+	ls.core.altered = true
+	ls.core.mu.Lock()
+	defer ls.core.mu.Unlock()
+	delete(ls.byID, l.id)
+}
+
+// forgiveMissing no longer waits for the objects of an image that a first sync has not brought.
+func (ls *layerStore) forgiveMissing(image events.ImageID) {
+	for _, l := range ls.byID {
+		if l.owner != image {
+			continue
+		}
+		l.objects.touched(0, func(index uint64, o *object) bool {
+			if o.flags&missing != 0 {
+				o.flags &^= missing
+				l.touch(o, index)
+				ls.lost--
+			}
+			return true
+		})
+	}
+}
+
+// changes is what one checkpoint makes durable.
+type changes struct {
+	commit commit
+	files  []*layer // to sync
+	fresh  []string // marks of new files, to settle
+	doomed []*layer // to remove once committed
+	freed  []hole   // to punch once committed
+}
+
+// gather begins a checkpoint with the files and objects that have changed; few is that of appendObject.
+// applying is held.
+func (ls *layerStore) gather(few bool) *changes {
+	ls.noteLayouts()
+	snap := &changes{fresh: ls.files.take(), doomed: ls.doomed, freed: ls.freed}
+	c := &snap.commit
+	for _, l := range ls.byID {
+		if l.unsynced {
+			snap.files = append(snap.files, l)
+			l.unsynced = false
+		}
+		c.addObjects(l, few)
+		c.state.objects += l.records
+	}
+	for _, l := range ls.doomed {
+		if l.records > 0 {
+			c.goneFiles = append(c.goneFiles, l.number)
+		}
+	}
+	ls.doomed, ls.freed, ls.raised = nil, nil, false
+	return snap
+}
+
+// noteLayouts has the next checkpoint record the files that were added to layers. applying is
+// held.
+func (ls *layerStore) noteLayouts() {
+	for _, l := range ls.byID {
+		if now := l.file.Layout(); now != l.layout {
+			l.layout, l.stale, ls.core.altered = now, true, true
+		}
+	}
+}
+
+// addObjects records what changed in a layer's table.
+func (c *commit) addObjects(l *layer, few bool) {
+	for _, index := range l.gone {
+		c.goneObjects = append(c.goneObjects, keyOfObject(l.number, index))
+		l.records--
+	}
+	var arena []byte
+	for _, index := range l.changed {
+		o := l.objects.get(index)
+		if o == nil || o.flags&dirty == 0 {
+			continue // dropped, or recorded already in this round
+		}
+		if o.flags&recorded == 0 {
+			l.records++
+		}
+		o.flags, o.unwritten = o.flags&^dirty|recorded, 0
+		if cap(arena)-len(arena) < objectRecordMax {
+			arena = make([]byte, 0, arenaSize)
+		}
+		key, start := keyOfObject(l.number, index), len(arena)
+		arena = appendObject(append(arena, recordVersion), o, l.objects.full, few)
+		arena = sealRecord(arena, start, []byte(bucketObjects), key[:])
+		c.objects = append(c.objects, objectRecord{key, arena[start:len(arena):len(arena)]})
+	}
+	l.gone, l.changed = nil, nil
+}
+
+const (
+	// objectRecordMax bounds an object's record: its bitmaps, and what is around them.
+	objectRecordMax = 2*ObjectSizeMax/BlockSize/8 + 64
+	// arenaSize is how much room for records is made at once; nothing moves once made.
+	arenaSize = 64 << 10
+)
+
+// gatherRecords takes the records of layers that differ from the metadata.
+func (ls *layerStore) gatherRecords(c *commit) {
+	for _, l := range ls.byID {
+		if l.stale {
+			c.layers = append(c.layers, layerRecord{l.record(), l.number, l.layout})
+		}
+		l.stale, l.recorded = false, true
+	}
+	c.goneLayers, ls.gone = ls.gone, nil
+}
+
+func (l *layer) record() LayerRecord {
+	record := LayerRecord{
+		ID: l.id, Owner: l.owner, ObjectSize: l.objectSize, Size: l.size, Overlap: l.overlap, Floor: l.floor, FloorEnd: l.floorEnd,
+	}
+	if l.parent != nil {
+		record.Parent = l.parent.id
+	}
+	return record
+}
+
+// hole is a range of blocks of an object that are not allocated any more. Unlike what an
+// entry frees, which its replay frees again, they may be punched only when the metadata
+// have forgotten them.
+type hole struct {
+	layer    *layer
+	index    uint64
+	from, to uint64 // blocks
+}
+
+// punchFreed punches what compaction freed before the checkpoint that was just made, as
+// far as it was not allocated again. checkpointing and applying are held.
+func (ls *layerStore) punchFreed(freed []hole) error {
+	own := map[*layer]bool{} // its file is there, and nobody else's
+	for _, h := range freed {
+		l := h.layer
+		if _, asked := own[l]; !asked {
+			own[l] = ls.byID[l.id] == l && !l.shared()
+		}
+		if !own[l] {
+			continue
+		}
+		var blocks *bitmap
+		if o := l.objects.get(h.index); o != nil {
+			blocks = o.blocks
+		}
+		base := h.index * l.objectSize
+		for at := h.from; at < h.to; {
+			allocated, end := blocks.run(at, h.to)
+			if !allocated {
+				if err := l.punch(base+at*BlockSize, base+end*BlockSize); err != nil {
+					return ls.core.fail(err)
+				}
+			}
+			at = end
+		}
+	}
+	return nil
+}
+
+// load opens the layers that checked records describe, and puts each on its parent.
+func (ls *layerStore) load(layers []layerRecord, s state) error {
+	ls.next, ls.files.next = s.nextLayer, s.nextFile
+	for _, record := range layers {
+		if err := ls.open(record); err != nil {
+			return err
+		}
+	}
+	for _, record := range layers {
+		ls.byID[record.ID].parent = ls.byID[record.Parent]
+	}
+	return nil
+}
+
+// open opens a layer's file.
+func (ls *layerStore) open(record layerRecord) error {
+	file, err := ls.files.openLarge(record)
+	if errors.Is(err, fs.ErrNotExist) {
+		return corrupt("a file of layer %d is missing: %w", record.ID, err)
+	} else if err != nil {
+		return fmt.Errorf("open layer %d: %w", record.ID, err)
+	}
+	l := newLayerOf(record.LayerRecord)
+	l.number, l.file, l.layout, l.recorded = record.number, file, record.layout, true
+	ls.prepare(l)
+	ls.byID[l.id] = l
+	return nil
+}
+
+// newLayerOf returns a layer as a record describes it, without parent, file and table.
+func newLayerOf(record LayerRecord) *layer {
+	return &layer{
+		id: record.ID, owner: record.Owner, objectSize: record.ObjectSize, size: record.Size,
+		overlap: record.Overlap, floor: record.Floor, floorEnd: record.FloorEnd,
+	}
+}
+
+func (ls *layerStore) loadObjects(tx *bbolt.Tx, count uint64) error {
+	files := make(map[uint32]*layer, len(ls.byID))
+	for _, l := range ls.byID {
+		files[l.number] = l
+	}
+	return each(tx, bucketObjects, len(objectKey{}), count, func(key []byte, d *decoder) error {
+		number, index := binary.BigEndian.Uint32(key[:4]), binary.BigEndian.Uint64(key[4:])
+		l := files[number]
+		if l == nil || index >= l.objects.count {
+			return corrupt("object %d of file %d in the metadata belongs to nothing", index, number)
+		}
+		o := l.objects.make(index)
+		d.object(o, l.objects)
+		if o.blocks != nil {
+			l.filled++
+			l.used += uint64(o.blocks.count)
+		}
+		if o.flags&missing != 0 {
+			ls.lost++
+		}
+		l.records++
+		return nil
+	})
+}
+
+func (ls *layerStore) close() error {
+	var errs []error
+	for _, l := range ls.byID {
+		errs = append(errs, l.file.Close())
+	}
+	for _, l := range ls.doomed {
+		errs = append(errs, l.file.Close())
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,149 @@
+// Package loss tells guests that their image has lost writes which a gateway or soft master had answered.
+//
+// Only an error tells: a client whose connection is closed connects again and goes on. So a loss is stored, and
+// every session of the image fails with EIO, also after a restart. New sessions work again when
+//
+//   - no session remains, and one that got an error has disconnected in order, or
+//   - an operator has cleared the image, which the directory's journal records.
+package loss
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+)
+
+// Image identifies an image. Its name would not: that can pass to another one.
+type Image struct {
+	History string         `json:"history,omitempty"` // empty in a ledger of one directory
+	ID      events.ImageID `json:"image"`
+}
+
+// record is a loss as it is stored.
+type record struct {
+	Image
+	At     events.Position `json:"at"` // a clear after this position ends it
+	Reason string          `json:"reason"`
+}
+
+// group is the sessions of an image that have begun since its last loss ended. They fail together, and for good.
+type group struct {
+	loss     atomic.Pointer[record]
+	sessions int
+	told     bool
+}
+
+// Ledger keeps the losses that guests have yet to be told of. Its methods may be called concurrently.
+type Ledger struct {
+	fs   vfs.FS
+	file string
+	log  *slog.Logger
+
+	mu      sync.Mutex
+	groups  map[Image]*group
+	unsaved bool
+}
+
+// Open reads the ledger of a folder. It has a file only while there are losses.
+func Open(fsys vfs.FS, folder string, log *slog.Logger) (*Ledger, error) {
+	l := &Ledger{fs: fsys, file: filepath.Join(folder, "losses.json"), log: log, groups: map[Image]*group{}}
+	var all []record
+	switch text, err := vfs.ReadWhole(fsys, l.file); {
+	case errors.Is(err, fs.ErrNotExist):
+	case err != nil:
+		return nil, err
+	case json.Unmarshal(text, &all) != nil:
+		return nil, fault.New(fault.Corrupt, "%s is damaged, and named images that have lost writes: shut this host's guests down, then remove the file", l.file)
+	}
+	for _, r := range all {
+		l.groupOf(r.Image).loss.Store(&r)
+	}
+	return l, nil
+}
+
+func (l *Ledger) groupOf(image Image) *group {
+	if l.groups[image] == nil {
+		l.groups[image] = &group{}
+	}
+	return l.groups[image]
+}
+
+// Record makes the sessions of an image fail, also if it returns an error because it cannot store that.
+// at is the journal's position when the loss happened.
+func (l *Ledger) Record(image Image, at events.Position, reason string) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.groupOf(image).loss.CompareAndSwap(nil, &record{image, at, reason}) {
+		l.log.Error("an image gives errors until its guest has been told of a loss", "image_id", image.ID, "reason", reason)
+		l.unsaved = true
+	}
+	return l.save()
+}
+
+// join counts a session in. cleared is the position of the image's last clear.
+func (l *Ledger) join(image Image, cleared events.Position) *group {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if r := l.groupOf(image).loss.Load(); r != nil && cleared > r.At {
+		delete(l.groups, image)
+		l.unsaved = true
+	}
+	l.trySave()
+	g := l.groupOf(image)
+	g.sessions++
+	return g
+}
+
+// leave counts a session out.
+func (l *Ledger) leave(image Image, g *group, gotError, broken bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch g.sessions--; {
+	case gotError && !broken:
+		g.told = true
+	case broken && !gotError: // its client knows nothing, and may come back
+		g.told = false
+	}
+	if lost := g.loss.Load() != nil; g.sessions == 0 && l.groups[image] == g && (g.told || !lost) {
+		delete(l.groups, image)
+		l.unsaved = l.unsaved || lost
+	}
+	l.trySave()
+}
+
+func (l *Ledger) trySave() {
+	if err := l.save(); err != nil {
+		l.log.Error("the stored losses are out of date", "error", err)
+	}
+}
+
+func (l *Ledger) save() (err error) {
+	if !l.unsaved {
+		return nil
+	}
+	var all []*record
+	for _, g := range l.groups {
+		if r := g.loss.Load(); r != nil {
+			all = append(all, r)
+		}
+	}
+	if len(all) == 0 {
+		err = errors.Join(l.fs.RemoveAll(l.file), l.fs.SyncDir(filepath.Dir(l.file)))
+	} else {
+		text, _ := json.Marshal(all) // plain data always encode
+		err = vfs.WriteWhole(l.fs, l.file, text)
+	}
+	if l.unsaved = err != nil; l.unsaved {
+		return fmt.Errorf("store losses: %w", err)
+	}
+	return nil
+}

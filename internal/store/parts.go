@@ -1,0 +1,25 @@
+package store
+
+// Notes returns what the copy notes of its journal between checkpoints.
+func (r *Replica) Notes() *Notes { return r.notes }
+
+// Reader returns what reads, digests and copies the objects of layers and views.
+func (r *Replica) Reader() *Reader { return r.reader }
+
+// Witnesses returns what looks at the copy, or repairs it, when applying comes to a version.
+func (r *Replica) Witnesses() *Witnesses { return r.witnesses }
+
+// Compactor returns what merges layers and gives their space back.
+func (r *Replica) Compactor() *Compactor { return r.compactor }
+
+// Trash returns the images that were removed and are kept.
+func (r *Replica) Trash() *Trash { return r.trash }
+
+// Jobs returns the jobs of the history.
+func (r *Replica) Jobs() *Jobs { return r.jobs }
+
+// Past returns the restore points.
+func (r *Replica) Past() *Past { return r.past }
+
+// Table returns a replica's client table.
+func Table(r *Replica) *Clients { return r.clients }

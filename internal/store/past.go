@@ -1,0 +1,296 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// MarksMax is the most marks that a directory can have: each is a layer of every image.
+const MarksMax = 256
+
+// ErrNoRestorePoint is returned for a restore point that this copy has dropped, or lacks content of. From
+// [Replica.Apply] it means that the copy can go on only by a resync.
+var ErrNoRestorePoint = errors.New("this copy does not have the restore point")
+
+// RestorePoint is a directory as it was at one position.
+type RestorePoint struct {
+	Position events.Position `json:"position"`
+	Time     events.Instant  `json:"time"`
+	Bytes    uint64          `json:"bytes"` // of the history up to the end of its message
+	Name     string          `json:"name"`  // of a mark
+	// Restored says that a restore ended here: no earlier restore point leads to it by replay.
+	Restored bool `json:"restored"`
+	// Partial says that an image lacks content in it. It is of no use then, but numbers layers as elsewhere.
+	Partial bool `json:"partial"`
+
+	Images       []ImageRecord     `json:"images"` // each with the layer that was closed
+	Snapshots    []SnapshotRecord  `json:"snapshots"`
+	Unfinished   []Operation       `json:"unfinished"`
+	Jobs         []Job             `json:"jobs"` // that were open
+	NextImage    events.ImageID    `json:"next_image"`
+	NextSnapshot events.SnapshotID `json:"next_snapshot"`
+}
+
+// layers returns the layers that the point keeps as they are. Merging leaves such a layer its number.
+func (p *RestorePoint) layers() []LayerID {
+	ids := make([]LayerID, 0, len(p.Images)+len(p.Snapshots))
+	for _, img := range p.Images {
+		ids = append(ids, img.Layer)
+	}
+	for _, s := range p.Snapshots {
+		ids = append(ids, s.Layer)
+	}
+	return ids
+}
+
+// Past is the restore points of a copy, and for how long its history is to be kept. Entries set and drop them,
+// so that all copies have the same; a copy that is short of space may drop some earlier ([Past.Drop]).
+type Past struct {
+	core       *core
+	layers     *layerStore
+	catalogue  *catalogue
+	jobs       *Jobs
+	unfinished func() []Operation
+	pinned     func() bool // layers have to stay as they are
+
+	// Guarded by core.mu; only holders of applying change them. points is replaced, never changed.
+	keep    events.HistoryConfigured
+	points  []*RestorePoint // by position
+	changed chan struct{}
+
+	// Guarded by core.applying.
+	held    map[LayerID]int // how many points keep a layer
+	saved   []*RestorePoint // as the metadata have them
+	used    bool            // files may be shared: see state.ledger
+	passing bool            // of a [Fork]: it keeps no past
+}
+
+// Points returns how long the history is to be kept, its restore points, oldest first, and what is closed when
+// either changes. The caller must not change them.
+func (p *Past) Points() (events.HistoryConfigured, []*RestorePoint, <-chan struct{}) {
+	p.core.mu.RLock()
+	defer p.core.mu.RUnlock()
+	return p.keep, p.points, p.changed
+}
+
+// Find returns the newest restore point that matches, nil if there is none.
+func (p *Past) Find(match func(*RestorePoint) bool) *RestorePoint {
+	_, points, _ := p.Points()
+	for _, point := range slices.Backward(points) {
+		if match(point) {
+			return point
+		}
+	}
+	return nil
+}
+
+// Mark returns the restore point of a name, nil if there is none.
+func (p *Past) Mark(name string) *RestorePoint {
+	return p.Find(func(point *RestorePoint) bool { return name != "" && point.Name == name })
+}
+
+// usable returns the restore point at a position.
+func (p *Past) usable(at events.Position) (*RestorePoint, error) {
+	if point := p.Find(func(point *RestorePoint) bool { return point.Position == at && !point.Partial }); point != nil {
+		return point, nil
+	}
+	return nil, fault.New(fault.NotFound, "%w %v", ErrNoRestorePoint, at)
+}
+
+// replace puts other points in the place of all, and drops the layers that only the old ones kept. applying is
+// held.
+func (p *Past) replace(keep events.HistoryConfigured, points []*RestorePoint) {
+	was := p.held
+	p.held = make(map[LayerID]int, len(was))
+	for _, point := range points {
+		for _, id := range point.layers() {
+			p.held[id]++
+		}
+	}
+	p.core.mu.Lock()
+	close(p.changed)
+	p.keep, p.points, p.changed = keep, points, make(chan struct{})
+	p.core.mu.Unlock()
+	p.used, p.core.altered = p.used || len(points) > 0 || keep != events.HistoryConfigured{}, true
+
+	var freed []*layer
+	for id := range was {
+		if p.held[id] == 0 {
+			freed = append(freed, p.layers.byID[id])
+		}
+	}
+	p.core.chain.Lock()
+	defer p.core.chain.Unlock()
+	p.catalogue.sweep(freed...)
+}
+
+// adopt takes the past of the metadata or of a source. Layers and images are there already.
+func (p *Past) adopt(keep events.HistoryConfigured, points []*RestorePoint) error {
+	active := make(map[*layer]bool, len(p.catalogue.images))
+	for _, img := range p.catalogue.images {
+		active[img.active] = true
+	}
+	for i, point := range points {
+		if point == nil || i > 0 && point.Position <= points[i-1].Position {
+			return corrupt("the restore points are out of order")
+		}
+		for _, id := range point.layers() {
+			if l := p.layers.byID[id]; l == nil || active[l] {
+				return corrupt("restore point %v cannot have layer %d", point.Position, id)
+			}
+		}
+	}
+	p.replace(keep, slices.Clone(points))
+	return nil
+}
+
+// spoil notes that a closed layer lacks content. applying is held.
+func (p *Past) spoil() {
+	points := slices.Clone(p.points)
+	for i, point := range points {
+		partial := *point
+		partial.Partial, points[i] = true, &partial
+	}
+	p.core.mu.Lock()
+	defer p.core.mu.Unlock()
+	p.points, p.core.altered = points, true
+}
+
+// check reports whether a fact about the past could be made true. Whether this copy still has a restore point
+// is not asked: others may.
+func (p *Past) check(fact events.Event) error {
+	switch e := fact.(type) {
+	case events.HistoryConfigured, events.RestorePointsDropped:
+		return nil
+	case events.RestorePointSet:
+		if e.Name == "" {
+			return nil
+		}
+		if err := events.CheckName(e.Name); err != nil {
+			return fault.New(fault.Usage, "mark: %w", err)
+		}
+		if p.Mark(e.Name) != nil {
+			return fault.New(fault.Exists, "mark %q %w", e.Name, ErrExists)
+		}
+		return nil
+	case events.ImageRestored:
+		return p.catalogue.checkRestored(e)
+	}
+	return fault.New(fault.Usage, "%T is no operation", fact)
+}
+
+// apply makes a fact about the past true that was checked.
+func (p *Past) apply(fact events.Event, at stamp) error {
+	switch e := fact.(type) {
+	case events.HistoryConfigured:
+		if !p.passing {
+			p.replace(e, p.points)
+		}
+	case events.RestorePointSet:
+		return p.set(RestorePoint{Name: e.Name}, at)
+	case events.RestorePointsDropped:
+		p.drop(e.Points)
+	case events.ImageRestored:
+		below, err := p.layerOf(e)
+		if err != nil {
+			return fmt.Errorf("apply entry %v: %w", at.position, err)
+		}
+		return p.catalogue.restoreImage(e, below, at)
+	}
+	return nil
+}
+
+// set closes the layer of every image, and keeps all as a restore point.
+func (p *Past) set(point RestorePoint, at stamp) error {
+	if p.passing {
+		return nil
+	}
+	cat := p.catalogue
+	point.Position, point.Time, point.Bytes = at.position, at.time, at.bytes
+	point.Images, point.Snapshots = cat.records()
+	point.NextImage, point.NextSnapshot, point.Jobs = cat.nextImage, cat.nextSnapshot, p.jobs.open()
+	point.Unfinished = p.unfinished()
+	for _, record := range point.Images { // by number: so are the new layers, on every replica
+		img := cat.images[record.ID]
+		if _, err := cat.closeLayer(img); err != nil {
+			return err
+		}
+		point.Partial = point.Partial || img.aside != nil
+	}
+	p.replace(p.keep, append(slices.Clone(p.points), &point))
+	return nil
+}
+
+func (p *Past) drop(positions []events.Position) {
+	p.replace(p.keep, slices.DeleteFunc(slices.Clone(p.points), func(point *RestorePoint) bool {
+		return slices.Contains(positions, point.Position)
+	}))
+}
+
+// Drop gives up restore points at this copy alone; the next checkpoint has that. It fails with the code not_ready
+// while layers have to stay as they are: who copies them would not learn that some are gone.
+func (p *Past) Drop(positions []events.Position) error {
+	p.core.applying.Lock()
+	defer p.core.applying.Unlock()
+	if err := p.core.usable(); err != nil {
+		return err
+	}
+	if p.pinned() {
+		return errHeld()
+	}
+	p.drop(positions)
+	return nil
+}
+
+// layerOf returns the layer that a restored image stands on, nil for none.
+func (p *Past) layerOf(e events.ImageRestored) (*layer, error) {
+	if e.Layer == 0 {
+		return nil, nil
+	}
+	point, err := p.usable(e.Point)
+	if err != nil {
+		return nil, err
+	}
+	l := p.layers.byID[LayerID(e.Layer)]
+	if !slices.Contains(point.layers(), LayerID(e.Layer)) || l.objectSize != e.ObjectSize ||
+		e.Overlap > blockEnd(l.size) || min(e.Overlap, l.size) > e.Size {
+		return nil, corrupt("image %d cannot stand on layer %d of restore point %v", e.Image, e.Layer, e.Point)
+	}
+	return l, nil
+}
+
+// Bytes returns about how much the layers take that would go, or be merged away, without the restore points that
+// have no name. It takes all that was written over such a point for overwritten.
+func (p *Past) Bytes() uint64 {
+	p.core.applying.Lock()
+	defer p.core.applying.Unlock()
+	wanted := p.catalogue.snapshotted()
+	for _, point := range p.points {
+		for _, id := range point.layers() {
+			wanted[p.layers.byID[id]] = wanted[p.layers.byID[id]] || point.Name != ""
+		}
+	}
+	live, blocks := p.catalogue.live(), uint64(0)
+	for l := range p.catalogue.liveWithPast() {
+		switch {
+		case !live[l] && !wanted[l]:
+			blocks += l.used
+		case l.parent != nil && p.held[l.parent.id] > 0 && !wanted[l.parent]:
+			blocks += l.used
+		}
+	}
+	return blocks * BlockSize
+}
+
+// Outlived reports whether a restore point keeps a snapshot that is gone, or a layer that nothing shows any more.
+func (p *Past) Outlived(point *RestorePoint) bool {
+	p.core.applying.Lock()
+	defer p.core.applying.Unlock()
+	live := p.catalogue.live()
+	return slices.ContainsFunc(point.Images, func(img ImageRecord) bool { return !live[p.layers.byID[img.Layer]] }) ||
+		slices.ContainsFunc(point.Snapshots, func(s SnapshotRecord) bool { return p.catalogue.snapshots[s.ID] == nil })
+}

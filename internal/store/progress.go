@@ -1,0 +1,287 @@
+package store
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"slices"
+
+	"go.etcd.io/bbolt"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// progress is which history a copy follows, and how far it has come in it.
+type progress struct {
+	core *core
+
+	// Guarded by core.applying.
+	passed     events.Position // within a step: where the last message ends that was dealt with
+	reach      events.Position // the last position that an installed object may include
+	syncing    bool
+	resync     resync
+	newJournal bool // see [Replica.Rewind]
+	tagsSaved  int
+	goneTags   []events.Tag // that the next checkpoint forgets
+
+	// Guarded by core.mu.
+	identity  Identity
+	tags      []events.TagClaimed
+	begun     events.Position // where the step ends that is being applied, or was
+	staged    events.Position // where the last message ends that was staged
+	applied   events.Mark
+	seq       uint64
+	committed commitPoint
+}
+
+// identityNow is [Replica.Identity].
+func (p *progress) identityNow() Identity {
+	p.core.mu.RLock()
+	defer p.core.mu.RUnlock()
+	return p.identity
+}
+
+// shown returns how far entries were staged.
+func (p *progress) shown() events.Position {
+	p.core.mu.RLock()
+	defer p.core.mu.RUnlock()
+	return p.staged
+}
+
+// appliedNow is [Replica.Applied].
+func (p *progress) appliedNow() events.Mark {
+	p.core.mu.RLock()
+	defer p.core.mu.RUnlock()
+	return p.applied
+}
+
+// committedNow is [Replica.Committed].
+func (p *progress) committedNow() (mark events.Mark, seq uint64) {
+	p.core.mu.RLock()
+	defer p.core.mu.RUnlock()
+	return p.committed.mark, p.committed.seq
+}
+
+// catchingUp reports whether objects may include entries behind what was applied.
+func (p *progress) catchingUp() bool { return max(p.applied.Position, p.passed) < p.reach }
+
+// consistent is [Replica.Consistent] for the holder of applying.
+func (p *progress) consistent() bool { return !p.syncing && !p.catchingUp() }
+
+// follows reports whether a message continues the history up to a mark.
+func (p *progress) follows(m events.JournalMessage, applied events.Mark) error {
+	end := m.Ends()
+	if m.Follows(applied) {
+		return nil
+	}
+	gap := &GapError{Applied: applied, Message: end}
+	diverged := &DivergedError{Applied: applied, Message: end}
+	at := applied.Position
+	if end.Position == at && end.Chain != applied.Chain {
+		return diverged
+	}
+	if end.Position <= at {
+		if p.ours(end) {
+			return gap
+		}
+		return diverged
+	}
+	switch m := m.(type) {
+	case *events.Batch:
+		// A writer's messages end where they end: one that begins at or before what
+		// was applied, and ends beyond it, is another writer's.
+		if m.Tag == at.Tag() && m.First <= at.Entry()+1 {
+			return diverged
+		}
+	case *events.TagClaimed:
+		// The new owner continues a history that lacks what was applied here, or
+		// holds something else there.
+		if m.Predecessor.Position <= at {
+			return diverged
+		}
+	}
+	return gap
+}
+
+// ours reports whether the end of a message at or before what was applied lies in the
+// history that led here, as far as the tags kept can tell: in one of them, and not
+// behind the entry that the next one continues.
+func (p *progress) ours(end events.Mark) bool {
+	i, found := slices.BinarySearchFunc(p.tags, end.Position.Tag(), func(t events.TagClaimed, tag events.Tag) int {
+		return cmp.Compare(t.Tag, tag)
+	})
+	switch {
+	case !found:
+		return i == 0 // older than any tag that we know
+	case end.Position == p.tags[i].Mark.Position && end.Chain != p.tags[i].Mark.Chain:
+		return false
+	case i+1 < len(p.tags):
+		return end.Position <= p.tags[i+1].Predecessor.Position
+	}
+	return true
+}
+
+func (p *progress) applyTag(t *events.TagClaimed) error {
+	if t.Tag > p.reach.Tag() && t.Predecessor.Position < p.reach {
+		return p.core.fail(fmt.Errorf("tag %d continues %v, and objects were copied as of %v: %w", t.Tag, t.Predecessor.Position, p.reach, ErrAstray))
+	}
+	if _, mark := t.Encode(t.Mark.Time); !mark.Same(t.Mark) {
+		return corrupt("tag %d: its chain is %v where its content gives %v", t.Tag, t.Mark.Chain, mark.Chain)
+	}
+	p.core.mu.Lock()
+	defer p.core.mu.Unlock()
+	p.tags = append(p.tags, *t)
+	return nil
+}
+
+// rewind is [Replica.Rewind] up to its checkpoint.
+func (p *progress) rewind(to events.Mark) error {
+	p.core.checkpointing.Lock()
+	defer p.core.checkpointing.Unlock()
+	p.core.applying.Lock()
+	defer p.core.applying.Unlock()
+	if err := p.core.usable(); err != nil {
+		return err
+	}
+	keep, _ := slices.BinarySearchFunc(p.tags, to.Position.Tag()+1, func(t events.TagClaimed, tag events.Tag) int {
+		return int(int64(t.Tag) - int64(tag))
+	})
+	switch {
+	case !p.consistent():
+		return fault.New(fault.NotReady, "rewind: %w", ErrSyncing)
+	case keep == len(p.tags) || !p.tags[keep].Predecessor.Same(to):
+		return fault.New(fault.NotReady, "rewind: no tag of this history continues %v", to.Position)
+	case p.applied.Entries != to.Entries || p.applied.Bytes != to.Bytes:
+		return fault.New(fault.NotReady, "rewind: there are entries behind %v", to.Position)
+	}
+	if to.Time == 0 { // a predecessor's mark has none
+		to.Time = p.tags[keep].Mark.Time
+	}
+	for _, t := range p.tags[keep:max(keep, p.tagsSaved)] {
+		p.goneTags = append(p.goneTags, t.Tag)
+	}
+	p.core.mu.Lock()
+	defer p.core.mu.Unlock()
+	p.tags = slices.Clone(p.tags[:keep])
+	p.tagsSaved = min(p.tagsSaved, keep)
+	p.begun, p.applied, p.seq = to.Position, to, 0
+	p.reach = min(p.reach, to.Position) // it was passed
+	p.newJournal, p.core.altered = true, true
+	return nil
+}
+
+// beginSync adopts a source's history up to a mark. applying is held.
+func (p *progress) beginSync(identity Identity, mark events.Mark, tags []events.TagClaimed) {
+	p.syncing, p.core.altered, p.reach = true, true, mark.Position
+	p.core.mu.Lock()
+	defer p.core.mu.Unlock()
+	p.identity, p.applied, p.begun = identity, mark, mark.Position
+	p.tags = slices.Clone(tags)
+}
+
+// endSync is [Replica.EndSync] up to its checkpoint.
+func (p *progress) endSync(reached, logged events.Position) error {
+	p.core.applying.Lock()
+	defer p.core.applying.Unlock()
+	if err := p.core.usable(); err != nil {
+		return err
+	}
+	if !p.syncing {
+		return fault.New(fault.NotReady, "%w", ErrNotSyncing)
+	}
+	if reached < p.applied.Position {
+		return fault.New(fault.NotReady, "source at %v, sync from %v: %w", reached, p.applied.Position, ErrStale)
+	}
+	if max(p.reach, reached) > logged {
+		return corrupt("copies up to %v of a source at %v whose journal ends at %v", p.reach, reached, logged)
+	}
+	p.syncing, p.core.altered, p.reach = false, true, max(p.reach, reached)
+	return nil
+}
+
+// takePlace is [Replica.TakePlace] up to its checkpoint.
+func (p *progress) takePlace(number uint64, keep string) error {
+	p.core.applying.Lock()
+	defer p.core.applying.Unlock()
+	if err := p.core.usable(); err != nil {
+		return err
+	}
+	if !p.consistent() {
+		return fault.New(fault.NotReady, "%w", ErrSyncing)
+	}
+	if len(keep) > stringMax {
+		return fault.New(fault.Usage, "a name of %d bytes", len(keep))
+	}
+	p.resync = resync{max(number, p.resync.number), true, keep}
+	p.newJournal, p.core.altered = true, true
+	p.core.mu.Lock()
+	defer p.core.mu.Unlock()
+	p.seq = 0
+	return nil
+}
+
+// gather adds the history to a checkpoint. applying is held.
+func (p *progress) gather(c *commit) {
+	c.identity, c.goneTags, c.newJournal, c.resync = p.identity, p.goneTags, p.newJournal, p.resync
+	c.tags = slices.Clone(p.tags[p.tagsSaved:])
+	p.tagsSaved, p.goneTags = len(p.tags), nil
+}
+
+// load reads where the last checkpoint left the copy, and returns its state record.
+func (p *progress) load(tx *bbolt.Tx) (s state, err error) {
+	d, err := record(tx, bucketReplica, keyIdentity)
+	if err != nil {
+		return s, err
+	}
+	if p.identity = d.identity(); !d.finish() {
+		return s, corrupt("the identity in the metadata is damaged")
+	}
+	if d, err = record(tx, bucketReplica, keyState); err != nil {
+		return s, err
+	}
+	s = d.state()
+	if !d.finish() {
+		return s, corrupt("the state in the metadata is damaged")
+	}
+	p.committed, p.applied, p.seq = s.commit, s.commit.mark, s.commit.seq
+	p.begun = s.commit.mark.Position
+	p.reach, p.syncing = s.reach, s.syncing
+	p.newJournal = tx.Bucket([]byte(bucketReplica)).Get([]byte(keyNewJournal)) != nil
+	if err := p.loadResync(tx); err != nil {
+		return s, err
+	}
+	return s, p.loadTags(tx, s.tags)
+}
+
+func (p *progress) loadTags(tx *bbolt.Tx, count uint64) error {
+	err := each(tx, bucketTags, 4, count, func(key []byte, d *decoder) error {
+		t, err := events.DecodeTagClaimed(d.bytes(uint64(len(d.b))))
+		if err != nil {
+			return corrupt("tag %x in the metadata: %v", key, err) // not wrapped: it is no damage of a journal
+		}
+		if uint32(t.Tag) != binary.BigEndian.Uint32(key) {
+			return corrupt("tag %d in the metadata lies under %x", t.Tag, key)
+		}
+		// Nothing may alias the mapped file.
+		p.tags = append(p.tags, *t)
+		return nil
+	})
+	p.tagsSaved = len(p.tags)
+	return err
+}
+
+// loadResync reads the resync record. A copy has none before its first checkpoint.
+func (p *progress) loadResync(tx *bbolt.Tx) error {
+	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keyResync)) == nil {
+		return nil
+	}
+	d, err := record(tx, bucketReplica, keyResync)
+	if err != nil {
+		return err
+	}
+	if p.resync = d.resync(); !d.finish() {
+		return corrupt("what the metadata say of resyncs is damaged")
+	}
+	return nil
+}

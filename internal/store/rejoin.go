@@ -1,0 +1,55 @@
+package store
+
+import (
+	"fmt"
+
+	"tidemark/internal/base/fault"
+)
+
+// ContinueIn says, durably, that the message behind a sequence continues the last checkpoint, in a journal that
+// another copy writes: the caller has found it there. So that journal is not to be replaced ([Replica.NewJournal]).
+// Nothing may have been applied since that checkpoint.
+func (r *Replica) ContinueIn(sequence uint64) error {
+	mark, before := r.Committed()
+	if sequence == before && !r.NewJournal() {
+		return nil
+	}
+	due, _ := r.notes.NotedDue()
+	if r.NewJournal() { // the notes are about a journal that is gone
+		due = before
+	}
+	if err := r.notes.renote(mark, sequence); err != nil {
+		return err
+	}
+	if err := r.notes.changeDue(sequence+due-min(due, before), true); err != nil {
+		return err
+	}
+	r.core.applying.Lock()
+	r.core.mu.Lock()
+	r.progress.seq = sequence
+	r.core.mu.Unlock()
+	r.progress.newJournal, r.core.altered = false, true
+	r.core.applying.Unlock()
+	if _, err := r.checkpointer.checkpoint(); err != nil {
+		return fmt.Errorf("continue behind message %d: %w", sequence, err)
+	}
+	return nil
+}
+
+// TakePlaceInJournal is [Replica.TakePlace] for a copy that goes on in the journal which it has followed. The
+// other copy is kept under a name, or, if that is empty, destroyed.
+func (r *Replica) TakePlaceInJournal(keep string) error {
+	r.core.applying.Lock()
+	consistent := r.progress.consistent()
+	if consistent {
+		r.progress.resync.replaces, r.progress.resync.keep, r.core.altered = true, keep, true
+	}
+	r.core.applying.Unlock()
+	if !consistent {
+		return fault.New(fault.NotReady, "take the place of another copy: %w", ErrSyncing)
+	}
+	if _, err := r.checkpointer.checkpoint(); err != nil {
+		return fmt.Errorf("take the place of another copy: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,110 @@
+package store
+
+import (
+	"io"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/vfs"
+)
+
+// Replica is one node's copy of a directory. Its methods and those of its parts may be called
+// concurrently, but [Replica.ApplyRun] by one goroutine, the applier, and [Replica.Stage] in the order
+// of the journal.
+type Replica struct {
+	dir  string
+	lock io.Closer
+	meta *metadata
+	core *core
+
+	notes        *Notes
+	files        *layerFiles
+	failed       *failedFiles
+	progress     *progress
+	layers       *layerStore
+	catalogue    *catalogue
+	trash        *Trash
+	operations   *operations
+	jobs         *Jobs
+	past         *Past
+	clients      *Clients
+	reader       *Reader
+	witnesses    *Witnesses
+	checkpointer *checkpointer
+	compactor    *Compactor
+	applier      *applier
+}
+
+// assemble makes the parts of a replica, empty, and hands each those that it works with.
+func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Replica {
+	r := &Replica{dir: dir, lock: lock, meta: meta, core: &core{}, notes: newNotes(fsys, dir)}
+	r.files = &layerFiles{FS: fsys, dir: dir}
+	r.failed = &failedFiles{meta: meta}
+	r.progress = &progress{core: r.core}
+	r.layers = &layerStore{core: r.core, files: r.files, zeroes: make([]byte, BlockSize), byID: make(map[LayerID]*layer)}
+	r.catalogue = &catalogue{
+		core: r.core, progress: r.progress, layers: r.layers,
+		images: make(map[events.ImageID]*Image), names: make(map[string]*Image), snapshots: make(map[events.SnapshotID]*Snapshot),
+	}
+	r.trash = &Trash{core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue}
+	r.operations = &operations{core: r.core, catalogue: r.catalogue}
+	r.past = &Past{
+		core: r.core, layers: r.layers, catalogue: r.catalogue, changed: make(chan struct{}),
+		unfinished: func() []Operation { return slices.Clone(r.operations.unfinished) },
+	}
+	r.jobs = &Jobs{core: r.core, catalogue: r.catalogue, past: r.past, changed: make(chan struct{})}
+	r.clients = &Clients{catalogue: r.catalogue}
+	r.reader = &Reader{core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue}
+	r.witnesses = &Witnesses{core: r.core, progress: r.progress, catalogue: r.catalogue, operations: r.operations}
+	r.checkpointer = &checkpointer{
+		core: r.core, meta: meta, files: r.files, failed: r.failed, progress: r.progress, layers: r.layers,
+		catalogue: r.catalogue, trash: r.trash, operations: r.operations, jobs: r.jobs, past: r.past, clients: r.clients, syncs: syncsMax,
+	}
+	r.compactor = &Compactor{
+		core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue, trash: r.trash,
+		jobs: r.jobs, past: r.past, checkpointer: r.checkpointer, step: defaultStep(),
+	}
+	r.applier = &applier{
+		core: r.core, failed: r.failed, progress: r.progress, layers: r.layers, catalogue: r.catalogue,
+		operations: r.operations, witnesses: r.witnesses, clients: r.clients,
+	}
+	// These lead to a part that is made later.
+	r.layers.bad, r.catalogue.trash, r.trash.checkpoint = &r.reader.bad, r.trash, r.checkpointer.checkpoint
+	r.catalogue.past, r.operations.jobs, r.past.jobs, r.past.pinned = r.past, r.jobs, r.jobs, r.compactor.held
+	return r
+}
+
+// Identity returns whose copy this is.
+func (r *Replica) Identity() Identity { return r.progress.identityNow() }
+
+// Committed returns the mark of the last checkpoint, from which replay starts after
+// [Open], and the sequence that its message had in the journal's stream: a hint for
+// where to start reading.
+func (r *Replica) Committed() (mark events.Mark, seq uint64) { return r.progress.committedNow() }
+
+// Applied returns the end of the last message applied. It is never before Committed.
+func (r *Replica) Applied() events.Mark { return r.progress.appliedNow() }
+
+// Tag returns the newest tag applied, nil if there is none.
+func (r *Replica) Tag() *events.TagClaimed {
+	r.core.mu.RLock()
+	defer r.core.mu.RUnlock()
+	if len(r.progress.tags) == 0 {
+		return nil
+	}
+	t := r.progress.tags[len(r.progress.tags)-1]
+	return &t
+}
+
+// Tags returns all tags of the history as far as it was applied here, oldest first.
+func (r *Replica) Tags() []events.TagClaimed {
+	r.core.mu.RLock()
+	defer r.core.mu.RUnlock()
+	return slices.Clone(r.progress.tags)
+}
+
+// Strays returns the names of files in the layers' folder that the metadata do not know, and
+// that may yet be the newest data of images: the metadata are older than they, or power was
+// lost in the moment before a checkpoint named them. They are kept until somebody deletes
+// them, or puts the metadata back that name them.
+func (r *Replica) Strays() []string { return slices.Clone(r.files.strays) }

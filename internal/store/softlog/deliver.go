@@ -1,0 +1,160 @@
+package softlog
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/transport"
+)
+
+const (
+	// lingerTime is how long a visit waits for further writes. Then it leaves, so that an idle soft master costs
+	// nothing, and is nobody whom a recovery would wait for.
+	lingerTime = time.Second
+	// attachTime bounds an attach that an owner has taken up: it may have to wait for its journal.
+	attachTime = 10 * time.Second
+)
+
+// Courier delivers the writes of a log to the directory's owner, as one of its clients.
+type Courier struct {
+	Log       *Log
+	Conn      *nats.Conn
+	Directory events.DirectoryID
+	Request   api.AttachRequest // says who the client is
+	// Settled is called when an outcome is stored.
+	Settled func(refused bool)
+}
+
+// Visit is the life of one pipe: it delivers the oldest line of the log, and leaves when nothing more comes.
+func (c *Courier) Visit(ctx context.Context) error {
+	l, req := c.Log, c.Request
+	req.Protocol, req.Standing.Line = clientproto.Protocol, l.line
+	if w := l.oldest(); w != nil {
+		req.Standing.Line = w.Line
+	}
+	if err := l.Sync(); err != nil { // another line makes the owner forget the last one's outcomes
+		return err
+	}
+	conn, reply, err := c.dial(ctx, req)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, conn.Close)()
+	if err := c.settle(req.Standing.Line, reply.Last, reply.Outcomes, reply.Standing.Seen); err != nil {
+		return err
+	}
+	if err := call(conn, clientproto.Recovered); err != nil { // it has nothing to replay, and others go first
+		return err
+	}
+	data := make([]byte, events.PayloadMax)
+	for {
+		lingering, cancel := context.WithTimeout(ctx, lingerTime)
+		l.AwaitUndelivered(lingering)
+		cancel()
+		batch, err := l.batch(req.Standing.Line)
+		if err != nil {
+			return err
+		}
+		if len(batch) == 0 {
+			return call(conn, clientproto.Leave)
+		}
+		outcomes, err := exchange(conn, batch, data)
+		if err == nil {
+			err = c.settle(req.Standing.Line, batch[len(batch)-1].Number, outcomes, outcomes[len(outcomes)-1].Version)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+func (c *Courier) dial(ctx context.Context, req api.AttachRequest) (conn *transport.Conn, reply api.AttachReply, err error) {
+	ctx, cancel := context.WithTimeout(ctx, attachTime)
+	defer cancel()
+	conn, err = transport.Dial(ctx, c.Conn, func(inbox string) (_ transport.Offer, err error) {
+		req.Inbox = inbox
+		reply, err = api.CallTaken[api.AttachReply](ctx, c.Conn, api.HolderSubject(c.Directory, api.ClientAttach), req)
+		return reply.Offer, err
+	})
+	if api.Nobody(err) {
+		err = fault.New(fault.NotReady, "no node that can be reached has the directory open as a primary")
+	}
+	return conn, reply, err
+}
+
+// settle stores the outcomes of a line's writes up to a number, which the owner has at a position.
+func (c *Courier) settle(line, last uint64, outcomes []clienttable.Outcome, at events.Position) error {
+	for w := c.Log.oldest(); w != nil && w.Line == line && w.Number <= last; w = c.Log.oldest() {
+		version := never // an outcome that the owner was told to forget: this log is from a backup
+		i := slices.IndexFunc(outcomes, func(o clienttable.Outcome) bool { return o.Number == w.Number })
+		if i >= 0 && !outcomes[i].Refused {
+			version = outcomes[i].Version
+		}
+		if err := c.Log.settle(w.Number, version, at); err != nil {
+			return err
+		}
+		c.Settled(i >= 0 && outcomes[i].Refused)
+	}
+	return nil
+}
+
+// exchange sends a batch, and returns its outcomes, which may come in any order.
+func exchange(conn *transport.Conn, batch []*write, data []byte) (outcomes []clienttable.Outcome, err error) {
+	first := batch[0].Number
+	for _, w := range batch {
+		request, err := w.request(first-1, data)
+		if err != nil {
+			return nil, err
+		}
+		conn.Send(len(batch) == 1, request.Append)
+	}
+	outcomes = make([]clienttable.Outcome, len(batch))
+	for range batch {
+		body, err := await(conn, clientproto.KindDone)
+		if err != nil {
+			return nil, err
+		}
+		done, err := clientproto.DecodeDone(body)
+		if i := done.Number - first; err != nil || i >= uint64(len(batch)) || outcomes[i].Number != 0 {
+			return nil, clientproto.ErrMalformed
+		}
+		outcomes[done.Number-first] = done.Outcome
+	}
+	return outcomes, nil
+}
+
+func call(conn *transport.Conn, verb clientproto.Verb) error {
+	conn.Send(true, (&clientproto.Call{ID: 1, Verb: verb, Body: []byte("{}")}).Append)
+	body, err := await(conn, clientproto.KindAnswer)
+	if err != nil {
+		return err
+	}
+	answer, err := clientproto.DecodeAnswer(body)
+	return cmp.Or(err, answer.Err)
+}
+
+// await returns what follows the kind in the next frame of that kind, or why a request has failed.
+func await(conn *transport.Conn, kind byte) ([]byte, error) {
+	for {
+		frame, err := conn.Next()
+		switch {
+		case err != nil:
+			return nil, err
+		case frame[0] == kind:
+			return frame[1:], nil
+		case frame[0] == clientproto.KindFailed:
+			failed, err := clientproto.DecodeFailed(frame[1:])
+			return nil, cmp.Or(err, failed.Err)
+		}
+	}
+}

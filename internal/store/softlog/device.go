@@ -1,0 +1,124 @@
+package softlog
+
+import (
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/nbd"
+	"tidemark/internal/store/loss"
+)
+
+// Image is an image of the node's copy, which may be closed and opened again while a session lasts.
+type Image interface {
+	// Use calls f with the image as the copy has it now. It may wait for the copy, and call f again if that
+	// has failed because the copy was closed meanwhile.
+	Use(ctx context.Context, f func(Base) error) error
+	// Admits returns why no change is taken now.
+	Admits(Base) error
+}
+
+// device is one NBD client's handle on an image at a soft master.
+type device struct {
+	log      *Log
+	info     nbd.Info
+	image    Image
+	sessions *sessions
+	since    events.Position // how far the copy was when it began
+}
+
+// Export begins a session on an image, which base is at present, in a copy that has applied so far. cleared is
+// the position of the image's last clear.
+func (l *Log) Export(info nbd.Info, base Base, image Image, applied, cleared events.Position) (nbd.Device, error) {
+	l.Retire(applied)
+	s, err := l.join(base.ID())
+	if err != nil {
+		return nil, err
+	}
+	d := &device{log: l, info: info, image: image, sessions: s, since: applied}
+	return l.losses.Guard(d, loss.Image{ID: base.ID()}, cleared), nil
+}
+
+// Info implements [nbd.Device].
+func (d *device) Info() nbd.Info { return d.info }
+
+// Write implements [nbd.Device].
+func (d *device) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
+	d.change(ctx, written, off, uint64(len(p)), p, fua, done)
+}
+
+// Zero implements [nbd.Device].
+func (d *device) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
+	k := discarded
+	if z.NoHole {
+		k = zeroed
+	}
+	d.change(ctx, k, z.Offset, z.Length, nil, z.FUA, done)
+}
+
+func (d *device) change(ctx context.Context, k kind, offset, length uint64, data []byte, fua bool, done func(error)) {
+	err := d.image.Use(ctx, func(base Base) error {
+		if err := d.image.Admits(base); err != nil {
+			return err
+		}
+		return d.log.change(d.sessions, d.since, base, k, offset, length, data)
+	})
+	if err != nil || !fua {
+		done(err)
+		return
+	}
+	d.Flush(ctx, done)
+}
+
+// Flush implements [nbd.Device]. The session goes on meanwhile, so one sync serves many.
+func (d *device) Flush(_ context.Context, done func(error)) {
+	go func() { done(d.log.Sync()) }()
+}
+
+// look calls f while no write is retired: the copy may not have had it when f began.
+func (d *device) look(ctx context.Context, f func(Base) error) error {
+	return d.image.Use(ctx, func(base Base) error {
+		d.log.mu.RLock()
+		defer d.log.mu.RUnlock()
+		if d.sessions.why != nil {
+			return d.sessions.why
+		}
+		return f(base)
+	})
+}
+
+// ReadAt implements [nbd.Device].
+func (d *device) ReadAt(ctx context.Context, p []byte, off uint64) error {
+	return d.look(ctx, func(base Base) error {
+		if _, err := base.ReadAt(p, int64(off)); err != nil {
+			return err
+		}
+		return d.log.overlay.read(base.ID(), base.ObjectSize(), p, off)
+	})
+}
+
+// Extents implements [nbd.Device].
+func (d *device) Extents(ctx context.Context, off, length uint64) (all []nbd.Extent, err error) {
+	err = d.look(ctx, func(base Base) error {
+		shown := d.log.overlay.next(base.ID(), base.ObjectSize(), off, off+length)
+		if shown.from <= off {
+			all = []nbd.Extent{{Length: min(shown.to-off, length), Hole: shown.of.Kind == discarded, Zero: shown.of.Kind != written}}
+			return nil
+		}
+		found, err := base.Extents(off, shown.from-off)
+		all = make([]nbd.Extent, len(found))
+		for i, e := range found {
+			all[i] = nbd.Extent{Length: e.Length, Hole: e.Hole, Zero: e.Zero}
+		}
+		return err
+	})
+	return all, err
+}
+
+// Bitmaps implements [nbd.Device]. Those of the copy would miss the log's writes.
+func (*device) Bitmaps(context.Context) []nbd.Bitmap { return nil }
+
+// Ended implements [nbd.Device].
+func (d *device) Ended() <-chan struct{} { return d.sessions.ended }
+
+// Close implements [nbd.Device].
+func (d *device) Close(context.Context) error { return d.log.Sync() }

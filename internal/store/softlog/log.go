@@ -1,0 +1,250 @@
+package softlog
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/store"
+	"tidemark/internal/store/loss"
+)
+
+const (
+	// WritesMax bounds the writes of a log, and so its memory: each takes about 300 bytes.
+	WritesMax = 1 << 19
+	// segmentBytes is from which size on a file is followed by the next.
+	segmentBytes = 8 << 20
+)
+
+var (
+	// ErrTakenBack ends the sessions of a log that takes no writes any more.
+	ErrTakenBack = fault.New(fault.NotReady, "this node is the soft master no longer")
+	// ErrLagging refuses a new session while the log shows a refused write, which would vanish under it.
+	ErrLagging   = fault.New(fault.NotReady, "the soft master's copy has yet to apply the writes before a refused one")
+	errOvertaken = errors.New("it was changed elsewhere while a session had it open, and is not shared")
+	errBeyond    = fault.New(fault.NoSpace, "the range ends beyond the image")
+)
+
+// Base is an image of the node's copy: a [*store.Image].
+type Base interface { //nolint:interfacebloat // it is there so that tests need no replica
+	ID() events.ImageID
+	Name() string
+	ReadOnly() bool
+	Shared() bool
+	Version() events.Position
+	Size() uint64
+	ObjectSize() uint64
+	ObjectVersion(index uint64) events.Position
+	ReadAt(p []byte, off int64) (int, error)
+	Extents(offset, length uint64) ([]store.Extent, error)
+}
+
+// Log holds the writes of one directory. Its methods may be called concurrently.
+type Log struct {
+	fs     vfs.FS
+	folder string
+	limit  int64         // bytes
+	line   uint64        // of this opening
+	news   chan struct{} // signalled by each write
+	losses *loss.Ledger
+
+	mu       sync.RWMutex
+	segments []*segment // oldest first
+	files    uint64     // the number of the last one that was made
+	// writes are those that are not retired, with consecutive numbers up to last; the first so many are settled.
+	writes      []*write
+	last        uint64
+	settled     int
+	undelivered uint64 // bytes
+	overlay     overlay
+	own         map[objectKey]events.Position // the versions that retired writes have left
+	sessions    *sessions
+	closed      bool
+	buf         []byte
+}
+
+// sessions are those that have begun since the last were ended.
+type sessions struct {
+	ended chan struct{}
+	why   error
+}
+
+// join returns what a new session belongs to.
+func (l *Log) join(image events.ImageID) (*sessions, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed {
+		return nil, ErrTakenBack
+	}
+	if slices.ContainsFunc(l.writes[:l.settled], func(w *write) bool { return w.Image == image && w.version == never }) {
+		return nil, ErrLagging
+	}
+	if l.sessions == nil {
+		l.sessions = &sessions{ended: make(chan struct{})}
+	}
+	return l.sessions, nil
+}
+
+// EndSessions ends all that there are. Nothing more is written by them when it returns.
+func (l *Log) EndSessions() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.endSessions()
+}
+
+func (l *Log) endSessions() {
+	if s := l.sessions; s != nil {
+		s.why, l.sessions = ErrTakenBack, nil
+		close(s.ended)
+	}
+}
+
+// change adds a change of a range, as writes that an entry each can hold.
+func (l *Log) change(by *sessions, since events.Position, base Base, k kind, offset, length uint64, data []byte) error {
+	h := head{Kind: k, Image: base.ID(), ImageVersion: base.Version(), Size: base.Size(), ObjectSize: base.ObjectSize()}
+	step := (events.ObjectsPerEntryMax - 1) * h.ObjectSize
+	if k == written {
+		step = min(step, events.PayloadMax)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case by.why != nil:
+		return by.why
+	case offset+length > h.Size:
+		return errBeyond
+	case l.bytes()+int64(len(data)) > l.limit || len(l.writes)+int(length/step) >= WritesMax:
+		return fault.New(fault.NoSpace, "the soft master's log is full, with %d writes in %d bytes: it takes more once the owner has them", len(l.writes), l.bytes())
+	}
+	for end := offset + length; offset < end; offset += h.Length {
+		h.Offset, h.Length = offset, min(end-offset, step)
+		if err := l.add(h, base, since, data[:h.dataBytes()]); errors.Is(err, errOvertaken) {
+			return err
+		} else if err != nil {
+			code := fault.Internal
+			if err = diskspace.Named(err, l.folder); diskspace.FullDisk(err) != "" {
+				code = fault.NoSpace
+			}
+			return fault.New(code, "write to the soft master's log: %w", err)
+		}
+		data = data[h.dataBytes():]
+	}
+	return nil
+}
+
+// add appends one write, with what its writer can see of each object. Its session began when the copy was at since.
+func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
+	w := &write{head: h, name: base.Name()}
+	w.Number, w.Line, w.NameBytes = l.last+1, l.line, uint16(len(w.name))
+	first, count := w.objects()
+	w.before = make([]before, count)
+	for i := range w.before {
+		key := objectKey{w.Image, first + uint64(i)}
+		switch o := l.overlay[key]; {
+		case o == nil:
+			version := base.ObjectVersion(key.index)
+			if version > since && version != l.own[key] && !base.Shared() {
+				return errors.Join(errOvertaken, l.losses.Record(loss.Image{ID: w.Image}, version, errOvertaken.Error()))
+			}
+			w.before[i].Version = version
+		case o.last.version != 0:
+			w.before[i].Version = o.last.version
+		default:
+			w.before[i].Earlier = o.last.Number
+		}
+	}
+	l.buf = append(append(framed(l.buf, &w.head, w.before), w.name...), data...)
+	s, err := l.append(l.buf)
+	if err != nil {
+		return err
+	}
+	l.hold(w, s, s.end.Load())
+	select {
+	case l.news <- struct{}{}:
+	default:
+	}
+	return nil
+}
+
+// hold takes a write that lies in a file.
+func (l *Log) hold(w *write, s *segment, end int64) {
+	w.segment, w.end, s.last = s, end, w.Number
+	for i := range w.before {
+		if earlier := l.write(w.before[i].Earlier); earlier != nil {
+			earlier.waiting = append(earlier.waiting, &w.before[i])
+		}
+	}
+	l.writes, l.last = append(l.writes, w), w.Number
+	l.undelivered += w.dataBytes()
+	l.overlay.add(w)
+}
+
+// write returns the write of a number; nil if it is retired.
+func (l *Log) write(number uint64) *write {
+	if back := l.last - number; number <= l.last && back < uint64(len(l.writes)) {
+		return l.writes[uint64(len(l.writes))-1-back]
+	}
+	return nil
+}
+
+func (l *Log) bytes() (n int64) {
+	for _, s := range l.segments {
+		n += s.end.Load()
+	}
+	return n
+}
+
+// newest returns the file that is appended to; nil if there is none.
+func (l *Log) newest() *segment {
+	if len(l.segments) == 0 {
+		return nil
+	}
+	return l.segments[len(l.segments)-1]
+}
+
+// append adds a record, and returns the file that it ends.
+func (l *Log) append(record []byte) (*segment, error) {
+	s := l.newest()
+	if s != nil && s.end.Load() < min(segmentBytes, l.limit/4) {
+		return s, s.append(record)
+	}
+	if s != nil {
+		if err := s.seal(); err != nil {
+			return nil, err
+		}
+	}
+	s = &segment{name: filepath.Join(l.folder, fmt.Sprintf("%016x%s", l.files+1, suffix)), last: l.last}
+	var err error
+	if s.file, err = l.fs.Create(s.name); err != nil {
+		return nil, err
+	}
+	if err := l.fs.SyncDir(l.folder); err != nil {
+		return nil, errors.Join(err, s.file.Close())
+	}
+	l.files, l.segments = l.files+1, append(l.segments, s)
+	return s, s.append(record)
+}
+
+// Sync makes all that was written durable.
+func (l *Log) Sync() error {
+	l.mu.RLock()
+	s := l.newest()
+	l.mu.RUnlock()
+	if s == nil {
+		return nil
+	}
+	return s.sync()
+}
+
+// Undelivered returns how many writes have no outcome, and their bytes of data.
+func (l *Log) Undelivered() (writes int, bytes uint64) {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return len(l.writes) - l.settled, l.undelivered
+}

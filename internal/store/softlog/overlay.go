@@ -1,0 +1,102 @@
+package softlog
+
+import (
+	"slices"
+	"sort"
+
+	"tidemark/events"
+)
+
+// overlay is what the writes of a log show, by object.
+type overlay map[objectKey]*object
+
+type objectKey struct {
+	image events.ImageID
+	index uint64
+}
+
+type object struct {
+	last   *write
+	pieces []piece // sorted, and not overlapping
+}
+
+// piece is the bytes [from, to) of an image, as a write shows them.
+type piece struct {
+	from, to uint64
+	of       *write
+}
+
+// behind returns the index of the first piece that ends behind an offset.
+func (o *object) behind(offset uint64) int {
+	return sort.Search(len(o.pieces), func(i int) bool { return o.pieces[i].to > offset })
+}
+
+// add lays a write over all that is there.
+func (v overlay) add(w *write) {
+	first, count := w.objects()
+	for index := first; index < first+count; index++ {
+		key := objectKey{w.Image, index}
+		if v[key] == nil {
+			v[key] = &object{}
+		}
+		v[key].cover(piece{max(w.Offset, index*w.ObjectSize), min(w.Offset+w.Length, (index+1)*w.ObjectSize), w})
+	}
+}
+
+func (o *object) cover(p piece) {
+	first, last := o.behind(p.from), o.behind(p.to)
+	with := []piece{p}
+	if first < len(o.pieces) && o.pieces[first].from < p.from {
+		with = []piece{{o.pieces[first].from, p.from, o.pieces[first].of}, p}
+	}
+	if last < len(o.pieces) {
+		o.pieces[last].from = max(o.pieces[last].from, p.to)
+	}
+	o.last, o.pieces = p.of, slices.Replace(o.pieces, first, last, with...)
+}
+
+// remove takes the oldest write away.
+func (v overlay) remove(w *write) {
+	first, count := w.objects()
+	for index := first; index < first+count; index++ {
+		key := objectKey{w.Image, index}
+		if o := v[key]; o.last == w {
+			delete(v, key)
+		} else {
+			o.pieces = slices.DeleteFunc(o.pieces, func(p piece) bool { return p.of == w })
+		}
+	}
+}
+
+// read lays what is shown of an image over p, which holds the copy's bytes from an offset on.
+func (v overlay) read(image events.ImageID, objectSize uint64, p []byte, offset uint64) error {
+	end := offset + uint64(len(p))
+	for index := offset / objectSize; index*objectSize < end; index++ {
+		o := v[objectKey{image, index}]
+		if o == nil {
+			continue
+		}
+		for _, shown := range o.pieces[o.behind(offset):] {
+			from, to := max(shown.from, offset), min(shown.to, end)
+			if from >= to {
+				break
+			}
+			if err := shown.of.read(p[from-offset:to-offset], from); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// next returns the first piece of an image that reaches into [offset, end); an empty one at end if there is none.
+func (v overlay) next(image events.ImageID, objectSize, offset, end uint64) piece {
+	for index := offset / objectSize; index*objectSize < end; index++ {
+		if o := v[objectKey{image, index}]; o != nil {
+			if i := o.behind(offset); i < len(o.pieces) && o.pieces[i].from < end {
+				return o.pieces[i]
+			}
+		}
+	}
+	return piece{from: end, to: end}
+}

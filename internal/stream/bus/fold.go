@@ -1,0 +1,305 @@
+package bus
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+)
+
+// Fold keeps a state up to date with streams, and publishes what is decided on that state on the
+// condition that it is still the newest.
+//
+//	streams ─► Follow ─► Evolve ─► state ─► Known, CatchUp, Await, Changed
+//	   ▲                             │
+//	   └─── Commit ◄─── decide ◄─────┘
+//
+// The state and its lock belong to the caller, as with a [sync.Cond]. The methods take the lock
+// themselves, and never hold it during I/O. Each stream has its own reader, so the state may hold
+// an effect before its cause in another stream, until [Fold.CatchUp] returns.
+type Fold struct {
+	bus      *Bus
+	cfg      FoldConfig
+	known    chan struct{}
+	setKnown func()
+	// committing is full while a goroutine decides, publishes and waits for its facts: two at a
+	// time would only overtake each other.
+	committing chan struct{}
+
+	mu      sync.Locker              // protects the state and what follows
+	folded  map[string]uint64        // the last sequence, by stream
+	changed map[string]chan struct{} // closed at the next change, by stream; only those asked for
+}
+
+// FoldConfig says how a fold deals with failures, and whom it tells. All of it is optional.
+type FoldConfig struct {
+	Recovery Recovery
+	Pause    time.Duration // before a reader that failed starts again; zero is 250 ms
+	Log      *slog.Logger  // nil is that of the bus
+	// Quiet keeps messages that do not decode out of the log, except with [Source.Newest]. They are
+	// passed over either way: whoever may publish one must not be able to stop a service for good.
+	Quiet bool
+
+	// The hooks are called without the lock.
+	OnUnreadable func()                             // a source without Newest has such a message
+	OnOvertaken  func()                             // another writer was faster
+	OnPublished  func(seq uint64, fact events.Fact) // a fact is durable, and perhaps not folded yet
+}
+
+// Recovery is what a fold does when a reader fails.
+type Recovery int
+
+const (
+	// Resume reads on where the reader stopped. Only a gap ends the fold, or a stream whose
+	// start cannot be looked up.
+	Resume Recovery = iota
+	// Skip never ends the fold, and is for a state that nothing depends on. It reads on where the
+	// reader stopped, or where the source starts by then if that is later, which it never is with
+	// From. So it stays at a hole until the start has passed it, and leaves out the messages of a
+	// stream that was created again, up to the sequence that it had reached.
+	Skip
+	// Abort ends the fold, for a caller that starts over with a new state. Such a caller is also
+	// told of a stream that has lost what was folded: CatchUp and commits return [ErrRolledBack].
+	Abort
+)
+
+// Source is a stream that is folded: from its first message on, unless one of From, Tail and
+// Newest is set.
+type Source struct {
+	Stream string
+	// Evolve adds a fact to the state. It runs under the lock.
+	Evolve func(seq uint64, fact events.Fact)
+
+	From uint64 // the sequence to start at
+	Tail uint64 // how many of the last messages to start with
+	// Newest is a filter: the newest fact of each subject that matches is folded, then every new
+	// one, and the newest again after a failure. That leaves sequences out, so the stream can be
+	// neither caught up with nor committed to.
+	Newest string
+}
+
+// AnyStream stands for every change of a fold's state, whatever its cause.
+const AnyStream = ""
+
+// NewFold returns a fold of a state that mu protects. It reads nothing before [Fold.Follow].
+func NewFold(b *Bus, mu sync.Locker, cfg FoldConfig) *Fold {
+	known := make(chan struct{})
+	return &Fold{
+		bus: b, cfg: cfg, known: known, setKnown: sync.OnceFunc(func() { close(known) }), committing: make(chan struct{}, 1),
+		mu: mu, folded: map[string]uint64{}, changed: map[string]chan struct{}{},
+	}
+}
+
+// Follow folds the sources until ctx ends, which is no error, or until a reader fails beyond
+// [Recovery].
+func (f *Fold) Follow(ctx context.Context, sources ...Source) error {
+	var read atomic.Int64
+	group, inner := errgroup.WithContext(ctx)
+	for _, source := range sources {
+		r := &foldReader{fold: f, source: source, log: cmp.Or(f.cfg.Log, f.bus.log), caughtUp: sync.OnceFunc(func() {
+			if read.Add(1) == int64(len(sources)) {
+				f.setKnown()
+			}
+		})}
+		group.Go(func() error { return r.run(inner) })
+	}
+	if err := group.Wait(); ctx.Err() == nil {
+		return err
+	}
+	return nil
+}
+
+// Known returns when the state holds what the sources held as Follow began, or with ctx's error.
+// It does not wait for a source that has From set.
+func (f *Fold) Known(ctx context.Context) error {
+	select {
+	case <-f.known:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// CatchUp returns when the state holds everything that the streams held at the call.
+func (f *Fold) CatchUp(ctx context.Context, streams ...string) error {
+	for _, stream := range streams {
+		f.mu.Lock()
+		folded := f.folded[stream]
+		f.mu.Unlock()
+		state, err := f.bus.State(ctx, stream)
+		if err != nil {
+			return err
+		}
+		if state.Last < folded && f.cfg.Recovery == Abort {
+			return fmt.Errorf("stream %s ends at %d and was read to %d: %w", stream, state.Last, folded, ErrRolledBack)
+		}
+		if err := f.awaitSequence(ctx, stream, state.Last); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f *Fold) awaitSequence(ctx context.Context, stream string, seq uint64) error {
+	return f.Await(ctx, stream, func() bool { return f.folded[stream] >= seq })
+}
+
+// Await returns when condition holds, or with ctx's error. condition runs under the lock: at once,
+// and again when the stream, or [AnyStream], has changed the state.
+func (f *Fold) Await(ctx context.Context, stream string, condition func() bool) error {
+	for {
+		f.mu.Lock()
+		done, changed := condition(), f.nextChange(stream)
+		f.mu.Unlock()
+		if done {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// Changed returns a channel that is closed at the next message of a stream, or of [AnyStream].
+// A caller that takes it before it looks at the state misses no change.
+func (f *Fold) Changed(stream string) <-chan struct{} {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.nextChange(stream)
+}
+
+// Update runs change under the lock, for what no stream says, and wakes those who wait for
+// [AnyStream].
+func (f *Fold) Update(change func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	change()
+	f.signal(AnyStream)
+}
+
+// advance moves the fold to a sequence of a source. fact is nil where there is none to add.
+func (f *Fold) advance(source Source, seq uint64, fact events.Fact) {
+	f.Update(func() {
+		if fact != nil {
+			source.Evolve(seq, fact)
+		}
+		f.folded[source.Stream] = seq
+		f.signal(source.Stream)
+	})
+}
+
+// nextChange is called under the lock, as is signal.
+func (f *Fold) nextChange(stream string) <-chan struct{} {
+	if f.changed[stream] == nil {
+		f.changed[stream] = make(chan struct{})
+	}
+	return f.changed[stream]
+}
+
+func (f *Fold) signal(stream string) {
+	if changed := f.changed[stream]; changed != nil {
+		close(changed)
+		delete(f.changed, stream)
+	}
+}
+
+// foldReader feeds a fold from one source.
+type foldReader struct {
+	fold     *Fold
+	source   Source
+	log      *slog.Logger
+	caughtUp func()
+	next     uint64 // zero until it is known where to start
+	held     uint64 // the stream's last sequence at that time
+}
+
+// run reads until ctx ends or a failure is final, and returns which.
+func (r *foldReader) run(ctx context.Context) error {
+	for {
+		err := r.read(ctx)
+		if ctx.Err() != nil || !r.recovers(err) {
+			return err
+		}
+		r.log.Warn("reading a stream again", "stream", r.source.Stream, "from", r.next, "error", err)
+		if !wait.Sleep(ctx, cmp.Or(r.fold.cfg.Pause, brokenWait)) {
+			return ctx.Err()
+		}
+	}
+}
+
+func (r *foldReader) recovers(err error) bool {
+	if recovery := r.fold.cfg.Recovery; recovery != Resume {
+		return recovery == Skip
+	}
+	return r.source.Newest != "" || r.next > 0 && !errors.Is(err, ErrGap)
+}
+
+func (r *foldReader) read(ctx context.Context) error {
+	f, source := r.fold, r.source
+	if source.Newest != "" {
+		return f.bus.Watch(ctx, source.Stream, source.Newest, r.caughtUp, func(seq uint64, fact events.Fact) error {
+			f.advance(source, seq, fact)
+			return nil
+		})
+	}
+	if r.next == 0 || f.cfg.Recovery == Skip {
+		if err := r.seek(ctx); err != nil {
+			return err
+		}
+	}
+	return f.bus.follow(ctx, reading{stream: source.Stream, held: r.held}, r.next, func(m Message) error {
+		r.advance(m.Sequence, r.decode(m))
+		return nil
+	})
+}
+
+// seek moves on to where the source starts, and never back.
+func (r *foldReader) seek(ctx context.Context) error {
+	from := r.source.From
+	if from == 0 {
+		state, err := r.fold.bus.cluster.awaitState(ctx, r.source.Stream)
+		if err != nil {
+			return err
+		}
+		from, r.held = state.First, state.Last
+		if tail := r.source.Tail; tail > 0 && state.Last > tail {
+			from = max(from, state.Last-tail+1)
+		}
+	}
+	r.advance(max(from, r.next)-1, nil)
+	return nil
+}
+
+func (r *foldReader) advance(seq uint64, fact events.Fact) {
+	r.fold.advance(r.source, seq, fact)
+	r.next = seq + 1
+	if seq >= r.held {
+		r.caughtUp()
+	}
+}
+
+// decode returns nil for a message that is no fact.
+func (r *foldReader) decode(m Message) events.Fact {
+	fact, err := events.Unmarshal(m.Data)
+	if err == nil {
+		return fact
+	}
+	if count := r.fold.cfg.OnUnreadable; count != nil {
+		count()
+	}
+	if !r.fold.cfg.Quiet {
+		r.log.Error("message passed over: it cannot be read", "stream", r.source.Stream, "sequence", m.Sequence, "error", err)
+	}
+	return nil
+}

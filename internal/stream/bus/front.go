@@ -1,0 +1,76 @@
+package bus
+
+import (
+	"context"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+)
+
+// Fronted is a [Syncer] whose journals may have a front log (package frontlog): messages that were answered, and are
+// still on their way to the stream.
+type Fronted interface {
+	// CloseFront has the front log of a stream take nothing more, and returns when the stream has all that it held.
+	CloseFront(ctx context.Context, stream string) error
+}
+
+func closeFront(ctx context.Context, s Syncer, stream string) error {
+	f, ok := s.(Fronted)
+	if !ok {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, remoteSyncTime)
+	defer cancel()
+	return f.CloseFront(ctx, stream)
+}
+
+// CloseFront is called between reading the log's end and claiming a tag behind it. To open a log, and to remove one,
+// begins so too.
+func (l *Log) CloseFront(ctx context.Context) error { return closeFront(ctx, l.bus.syncer, l.name) }
+
+// CloseFront implements [Fronted].
+func (r *RemoteSyncer) CloseFront(ctx context.Context, stream string) error {
+	return unlessUnknown(r.ask(ctx, api.LogSyncRequest{Stream: stream, CloseFront: true}))
+}
+
+// RelaxedSyncer is the [Syncer] of a node that wants nothing synced, at a server that another Tidemark process may embed.
+// That one may have answered writes all the same.
+type RelaxedSyncer struct {
+	Unsynced
+	Conn *nats.Conn
+}
+
+// CloseFront implements [Fronted].
+func (c RelaxedSyncer) CloseFront(ctx context.Context, stream string) error {
+	_, err := api.Call[api.Nothing](ctx, c.Conn, api.LogSync, api.LogSyncRequest{Stream: stream, CloseFront: true})
+	if api.Nobody(err) {
+		return nil
+	}
+	return unlessUnknown(err)
+}
+
+// unlessUnknown passes over the answer of a version that knows no front logs.
+func unlessUnknown(err error) error {
+	if fault.CodeOf(err) == fault.Usage {
+		return nil
+	}
+	return err
+}
+
+// Widen lets the stream take a little more than it holds, whatever its limit is: for messages that were answered.
+func (l *Log) Widen(ctx context.Context) error {
+	if _, err := l.State(ctx); err != nil {
+		return err
+	}
+	l.resizing.Lock()
+	defer l.resizing.Unlock()
+	b := l.bounds(l.limit.Load(), l.granted.Load(), l.stretched.Load())
+	b.least += events.MessageBytesMax
+	if err := l.give(ctx, b); err != nil {
+		return err
+	}
+	return l.Sync(ctx) // the server has written the stream's description anew
+}

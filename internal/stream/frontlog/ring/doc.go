@@ -1,0 +1,27 @@
+// Package ring is the file of a front log (package frontlog), the folder of those files, and their recovery.
+//
+// # On disk
+//
+//	DATA/nats/front/STREAM          a ring of 16 MiB, or the receipt that it leaves: its header, closed
+//	DATA/nats/refused/STREAM-NUMBER a ring whose frames were not applied
+//
+//	page 0    magic, format (1 byte), closed (1), ring number (8), the stream's creation (8),
+//	          length (2) and name of the stream, CRC-32C
+//	frames    ring number (8), sequence (8), safe (8), flushed (8), lengths of subject (2) and
+//	          message (4), subject, message, CRC-32C
+//
+// Numbers are big endian. A frame begins on a page of 4 KiB, and one that would pass the end of the file begins on
+// page 1 instead. It is overwritten only once the journal is synced past it.
+//
+// # Recovery
+//
+//	killed in a frame                its checksum fails; it was not answered
+//	killed between frame and append  appended
+//	power lost, ring ahead           the frames that continue the journal are appended
+//	power lost, journal ahead        nothing to do
+//	both torn                        the journal ends at its hole, frames continue it; what lacks was not flushed
+//	anything else                    refused and kept; see [Refusal]
+//
+// A replica names its ring while that is in use, and is opened only with the receipt. So a ring that is missing or was
+// replaced is noticed. One that is restored to an earlier moment of its own life is not.
+package ring

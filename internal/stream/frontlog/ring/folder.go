@@ -1,0 +1,233 @@
+package ring
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/vfs"
+)
+
+// Folders in that of the NATS server, and the ending of a file that is being made. No stream has a dot in its name.
+const (
+	frontFolder   = "front"
+	refusedFolder = "refused"
+	unfinished    = ".new"
+)
+
+// zeroBytes are written at a time when a ring is made. Larger writes would give the page cache larger folios, each
+// of which every later frame in it has to walk.
+const zeroBytes = 16 << 10
+
+// ErrLost is returned when a ring that was in use has not been carried into its journal.
+var ErrLost = errors.New("the front log is lost, and with it perhaps the last writes that were flushed")
+
+// Folder holds the rings of one NATS server, one for each stream at most, and knows who writes to them.
+type Folder struct {
+	fs  vfs.FS
+	dir string // the server's
+	log *slog.Logger
+
+	mu    sync.Mutex
+	users map[string]User // by stream
+}
+
+// User is who may put frames into the ring of a stream.
+type User interface {
+	// Close has it put no more, and returns nil when all of them are in the journal, synced.
+	Close(ctx context.Context) error
+}
+
+// In returns the rings of the server whose store is dir.
+func In(fsys vfs.FS, dir string, log *slog.Logger) *Folder {
+	return &Folder{fs: fsys, dir: dir, log: log, users: map[string]User{}}
+}
+
+func (f *Folder) path(name string) string { return filepath.Join(f.dir, frontFolder, name) }
+
+// Pays reports whether a ring is synced faster than a journal here: not where every write takes a new block.
+func (f *Folder) Pays() bool { return !vfs.CopiesOnWrite(f.dir) }
+
+// Make makes the ring of a stream, durably. All its blocks are written, so that no sync of a frame has to wait for
+// the file system's own journal.
+func (f *Folder) Make(stream string, created time.Time) (*Ring, error) {
+	h := Header{Number: newNumber(), Stream: stream, Created: events.InstantOf(created)}
+	file, err := f.replace(h, Bytes)
+	if err != nil {
+		return nil, fmt.Errorf("make the front log of %s: %w", stream, err)
+	}
+	return &Ring{folder: f, header: h, file: file}, nil
+}
+
+func newNumber() uint64 {
+	var random [8]byte
+	_, _ = rand.Read(random[:]) // it does not fail
+	return order.Uint64(random[:]) | 1
+}
+
+// leaveReceipt closes the header of a ring in place, which a full disk allows too, and then gives the rest back.
+func (f *Folder) leaveReceipt(h Header) error {
+	file, err := f.fs.Open(f.path(h.Stream))
+	if err != nil {
+		return err
+	}
+	h.Closed = true
+	if _, err = file.WriteAt(h.encode(), 0); err == nil {
+		err = file.Sync()
+	}
+	if err == nil {
+		err = file.Truncate(pageBytes)
+	}
+	return errors.Join(err, file.Close())
+}
+
+// replace gives a stream a file of a header and zeroes, whole or not at all, and returns it open.
+func (f *Folder) replace(h Header, size int64) (_ vfs.File, err error) {
+	name := f.path(h.Stream)
+	if err := f.makeFolder(frontFolder); err != nil {
+		return nil, err
+	}
+	file, err := f.fs.Create(name + unfinished)
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, file.Close(), f.remove(h.Stream+unfinished))
+		}
+	}()
+	_, err = file.WriteAt(h.encode(), 0)
+	zeroes := make([]byte, zeroBytes)
+	for at := int64(pageBytes); at < size && err == nil; at += zeroBytes {
+		_, err = file.WriteAt(zeroes[:min(zeroBytes, size-at)], at)
+	}
+	if err := errors.Join(err, file.Truncate(size), file.Sync()); err != nil {
+		return nil, err
+	}
+	if err := f.fs.Rename(name+unfinished, name); err != nil {
+		return nil, err
+	}
+	return file, f.fs.SyncDir(filepath.Dir(name))
+}
+
+func (f *Folder) makeFolder(name string) error {
+	if err := f.fs.MkdirAll(filepath.Join(f.dir, name)); err != nil {
+		return err
+	}
+	return f.fs.SyncDir(f.dir)
+}
+
+func (f *Folder) remove(name string) error {
+	if err := f.fs.Remove(f.path(name)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// read returns up to so many bytes from the beginning of a stream's file.
+func (f *Folder) read(stream string, bytes int) ([]byte, error) {
+	file, err := f.fs.Open(f.path(stream))
+	if err != nil {
+		return nil, err
+	}
+	content := make([]byte, bytes)
+	n, err := file.ReadAt(content, 0)
+	if errors.Is(err, io.EOF) {
+		err = nil
+	}
+	return content[:n], errors.Join(err, file.Close())
+}
+
+func (f *Folder) header(stream string) (Header, error) {
+	page, err := f.read(stream, pageBytes)
+	if err != nil {
+		return Header{}, err
+	}
+	return decodeHeader(page)
+}
+
+// Settled returns nil if there is a receipt for a stream's ring, and [ErrLost] if there will be none.
+func (f *Folder) Settled(stream string, number uint64) error {
+	switch h, err := f.header(stream); {
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, ErrDamaged):
+		return fmt.Errorf("%w: %s is missing, or was refused when NATS started; if you have it, bring it back while the site is stopped", ErrLost, f.path(stream))
+	case err != nil:
+		return fmt.Errorf("read the front log: %w", err)
+	case h.Number != number:
+		return fmt.Errorf("%w: %s is another one than was in use; if you have that, bring it back while the site is stopped", ErrLost, f.path(stream))
+	case !h.Closed:
+		return fmt.Errorf("%w: %s is not in the journal yet: start the NATS server of that folder, without --nats-url", ErrLost, f.path(stream))
+	}
+	return nil
+}
+
+// DropReceipt removes the receipt of a stream, which nobody will ask for any more.
+func (f *Folder) DropReceipt(stream string) error {
+	if h, err := f.header(stream); err != nil || !h.Closed {
+		return nil //nolint:nilerr // what is no receipt stays
+	}
+	return f.remove(stream)
+}
+
+// refuse keeps a ring whose frames are not applied, and says so.
+func (f *Folder) refuse(stream string, h Header, why Refusal) error {
+	kept := filepath.Join(f.dir, refusedFolder, fmt.Sprintf("%s-%016x", stream, cmp.Or(h.Number, newNumber())))
+	f.log.Error("a front log is refused: its writes are not applied, and it is kept", "stream", stream, "why", why, "file", kept)
+	if err := f.makeFolder(refusedFolder); err != nil {
+		return err
+	}
+	if err := f.fs.Link(f.path(stream), kept); err != nil && !errors.Is(err, fs.ErrExist) { // by an earlier attempt
+		return err
+	}
+	if err := f.fs.SyncDir(filepath.Dir(kept)); err != nil {
+		return err
+	}
+	if why != Overtaken {
+		return errors.Join(f.remove(stream), f.fs.SyncDir(f.path("")))
+	}
+	h.Closed = true
+	receipt, err := f.replace(h, pageBytes)
+	if err != nil {
+		return err
+	}
+	return receipt.Close()
+}
+
+// Refused returns the files of the rings that were refused, until a person removes them.
+func (f *Folder) Refused() []string {
+	dir := filepath.Join(f.dir, refusedFolder)
+	names, _ := f.fs.ReadDir(dir) // as a rule there is no such folder
+	for i, name := range names {
+		names[i] = filepath.Join(dir, name)
+	}
+	return names
+}
+
+// Unsettled returns the streams that have a ring which was not closed. It removes what was left half made, and the
+// receipts of streams that exist no more. Nobody uses the folder yet.
+func (f *Folder) Unsettled(exists func(stream string) bool) (streams []string, err error) {
+	names, err := f.fs.ReadDir(f.path(""))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	for _, name := range names {
+		h, unread := f.header(name)
+		switch {
+		case strings.HasSuffix(name, unfinished), unread == nil && h.Closed && !exists(name):
+			err = errors.Join(err, f.remove(name))
+		case events.TakesWrites(name) && (unread != nil || !h.Closed):
+			streams = append(streams, name)
+		}
+	}
+	return streams, err
+}

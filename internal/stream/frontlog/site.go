@@ -1,0 +1,103 @@
+package frontlog
+
+import (
+	"context"
+	"strings"
+	"sync"
+
+	"golang.org/x/sync/semaphore"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/stream/frontlog/ring"
+)
+
+// Mode says what front logs are used for.
+type Mode string
+
+// The modes; each does all that the one before does.
+const (
+	Off     Mode = "off"
+	Flushes Mode = "flushes"
+	Answers Mode = "answers"
+)
+
+// ParseMode reads a mode as a person types it.
+func ParseMode(text string) (Mode, error) {
+	switch m := Mode(strings.ToLower(strings.TrimSpace(text))); m {
+	case Off, Flushes, Answers:
+		return m, nil
+	}
+	return "", fault.New(fault.Usage, "%q is none of %s, %s and %s", text, Off, Flushes, Answers)
+}
+
+// ringsMax bounds the rings of a process, and with them what they take of the disk and of the page cache: 1 GiB.
+const ringsMax = 64
+
+// Disks says whether there is room for a ring, and is told of it: a [*bus.Bus].
+type Disks interface {
+	Fits(bytes uint64) error
+	Wrote(bytes int)
+}
+
+// Site is what the front logs of a process share. Nil is a process without any.
+type Site struct {
+	mode  Mode
+	rings *ring.Folder
+	disks Disks
+	slots *semaphore.Weighted
+
+	// ctx ends when answered messages are left to the next start. A ring may outlive its directory until then.
+	ctx    context.Context //nolint:containedctx // it is the life of goroutines that no call outlasts
+	stop   context.CancelFunc
+	living sync.WaitGroup
+}
+
+// NewSite returns the front logs in a folder, nil where there are to be none.
+func NewSite(mode Mode, rings *ring.Folder, disks Disks) *Site {
+	if mode == Off || mode == "" || rings == nil {
+		return nil
+	}
+	s := &Site{mode: mode, rings: rings, disks: disks, slots: semaphore.NewWeighted(ringsMax)}
+	s.ctx, s.stop = context.WithCancel(context.Background())
+	return s
+}
+
+// Mode returns what front logs are used for.
+func (s *Site) Mode() Mode {
+	if s == nil {
+		return Off
+	}
+	return s.mode
+}
+
+// Stop leaves the rings that are not closed yet to the next start. Every writer has ended.
+func (s *Site) Stop() {
+	if s != nil {
+		s.stop()
+		s.living.Wait()
+	}
+}
+
+// reserve reports whether there may be one more ring, until release.
+func (s *Site) reserve() bool {
+	if !s.slots.TryAcquire(1) {
+		return false
+	}
+	s.living.Add(1)
+	return true
+}
+
+func (s *Site) release() {
+	s.slots.Release(1)
+	s.living.Done()
+}
+
+// hasRoom reports whether a ring takes little of what is left for data, and counts it as written if so.
+func (s *Site) hasRoom() bool {
+	const timesOver = 16
+	if s.disks.Fits(timesOver*ring.Bytes) != nil {
+		return false
+	}
+	s.disks.Wrote(ring.Bytes)
+	return true
+}

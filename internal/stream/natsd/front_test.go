@@ -1,0 +1,91 @@
+package natsd
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/events"
+	"tidemark/internal/stream/frontlog/ring"
+)
+
+// flushedInRing returns a store whose ring has messages 1 to 6 of a journal, which has the first two, and no room.
+func flushedInRing(t *testing.T) (dir string, number uint64, messages [][]byte) {
+	t.Helper()
+	dir = t.TempDir()
+	s, err := Start(t.Context(), config(dir))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Stop()
+	c := connect(t, s)
+	r, err := s.Rings().Make(testStream, c.stream.CachedInfo().Created)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var end events.Mark
+	for sequence := uint64(1); sequence <= 6; sequence++ {
+		batch := events.NewBatchBuilder(nil)
+		batch.Append(events.Entry{Event: events.Flushed{}})
+		f := ring.Frame{Sequence: sequence, Subject: testSubject}
+		f.Message, end = batch.Seal(1, end, 0, 1)
+		if messages, err = append(messages, f.Message), errors.Join(err, r.Put(f)); err == nil && sequence <= 2 {
+			_, err = c.js.Publish(t.Context(), f.Subject, f.Message)
+		}
+	}
+	info, infoErr := c.stream.Info(t.Context())
+	if err := errors.Join(err, infoErr, r.Close()); err != nil {
+		t.Fatal(err)
+	}
+	info.Config.MaxBytes, info.Config.Discard = int64(info.State.Bytes), jetstream.DiscardNew
+	if _, err := c.js.UpdateStream(t.Context(), info.Config); err != nil {
+		t.Fatal(err)
+	}
+	return dir, r.Number(), messages
+}
+
+// TestRingIsRecoveredAndSynced starts in the modes that keep no ring, too, and on a disk that fails the probe.
+func TestRingIsRecoveredAndSynced(t *testing.T) {
+	t.Parallel()
+	for _, mode := range []SyncMode{SyncFiles, SyncNever} {
+		dir, number, messages := flushedInRing(t)
+		cfg, synced := config(dir), false
+		cfg.Sync, cfg.Fsync = mode, func(f *os.File) error {
+			if strings.Contains(f.Name(), probeStream) {
+				return os.ErrPermission
+			}
+			synced = synced || strings.HasSuffix(f.Name(), ".blk")
+			return f.Sync()
+		}
+		s := start(t, cfg)
+		stream := connect(t, s).stream
+		for i, want := range messages {
+			if m, err := stream.GetMsg(t.Context(), uint64(i+1)); err != nil || !bytes.Equal(m.Data, want) {
+				t.Fatalf("%s: message %d is not the frame: %v", mode, i+1, err)
+			}
+		}
+		if err := s.cfg.rings.Settled(testStream, number); err != nil || !synced || s.Rings() != nil {
+			t.Errorf("%s: settled: %v; synced: %v; may have rings: %v", mode, err, synced, s.Rings() != nil)
+		}
+	}
+}
+
+func TestUnrecoveredRingKeepsEverybodyOut(t *testing.T) {
+	t.Parallel()
+	dir, number, _ := flushedInRing(t)
+	cfg := config(dir)
+	cfg.Fsync = func(f *os.File) error {
+		if strings.Contains(f.Name(), testStream) {
+			return os.ErrPermission
+		}
+		return f.Sync()
+	}
+	s := start(t, cfg)
+	if s.CloseFront(t.Context(), testStream) == nil || s.cfg.rings.Settled(testStream, number) == nil {
+		t.Error("a ring counts as closed whose journal could not be synced")
+	}
+}

@@ -1,0 +1,333 @@
+package natsd
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+const (
+	streamsAtOnce = 8
+	readBytes     = 4 * maxPayload   // that are asked for at once
+	readTime      = 10 * time.Second // for one message
+	// askAgainTime cuts that wait into pieces. An iterator skips a request while it is busy with
+	// the last one, and makes up for it only when it is called again.
+	askAgainTime = 250 * time.Millisecond
+	// readerName is the consumer by which a stream is read. One that a crash has left is replaced.
+	readerName = "growth"
+)
+
+// adoptee is a stream of the single server: how it is made, and what it has to hold.
+type adoptee struct {
+	Config    jetstream.StreamConfig `json:"config"`
+	Content   content                `json:"content"`
+	Consumers []keptConsumer         `json:"consumers,omitempty"`
+}
+
+// keptConsumer is a durable consumer, and its place by how many messages are not done.
+type keptConsumer struct {
+	Config jetstream.ConsumerConfig `json:"config"`
+	Behind uint64                   `json:"behind"`
+}
+
+func behind(c *jetstream.ConsumerInfo) uint64 { return c.NumPending + uint64(max(c.NumAckPending, 0)) }
+
+// extent is which messages a stream has.
+type extent struct {
+	First    uint64 `json:"first"` // zero without messages, for which servers name different ones
+	Last     uint64 `json:"last"`
+	Messages uint64 `json:"messages"`
+}
+
+func extentOf(first, last, messages uint64) extent {
+	if messages == 0 {
+		first = 0
+	}
+	return extent{first, last, messages}
+}
+
+// content stands for all that a stream holds.
+type content struct {
+	Extent extent `json:"extent"`
+	Digest string `json:"digest"` // of each message's sequence, time, subject, headers and data
+	// End is where a journal's chain ends; Breaks counts its messages that do not continue the one before.
+	End    events.Mark `json:"end"`
+	Breaks int         `json:"breaks,omitempty"`
+}
+
+// chain takes the next message of a journal.
+func (c *content) chain(data []byte) {
+	m, err := events.DecodeJournal(data)
+	if err != nil || c.End != (events.Mark{}) && !m.Follows(c.End) {
+		c.Breaks++
+	}
+	if err == nil {
+		c.End = m.Ends()
+	}
+}
+
+// local is a connection to the process's own server, which ends with that.
+type local struct {
+	server *Server
+	nc     *nats.Conn
+	js     jetstream.JetStream
+}
+
+func connectLocal(s *Server) (*local, error) {
+	quiet := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}) // about the end of the server; all else fails a request
+	nc, err := nats.Connect("", s.InProcess(), nats.NoReconnect(), nats.Name("tidemark growth"), quiet)
+	if err != nil {
+		return nil, fmt.Errorf("connect: %w", err)
+	}
+	js, err := jetstream.New(nc)
+	return &local{s, nc, js}, err
+}
+
+// each does something with all streams, until it has succeeded with each.
+func (g *grower) each(ctx context.Context, what string, do func(context.Context, adoptee) error) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(streamsAtOnce)
+	for _, a := range g.Streams {
+		group.Go(func() error {
+			return persist(ctx, g.cfg, what, func() error {
+				if err := do(ctx, a); err != nil {
+					return fmt.Errorf("stream %s: %w", a.Config.Name, err)
+				}
+				return nil
+			})
+		})
+	}
+	return group.Wait()
+}
+
+// inventory reads all streams in a single server's folder. One that it could not open is refused: it
+// would be dropped with what was set aside.
+func (l *local) inventory(ctx context.Context) ([]adoptee, error) {
+	dir := l.server.cfg.Dir
+	names, err := storedStreams(dir)
+	if err != nil {
+		return nil, err
+	}
+	all := make([]adoptee, len(names))
+	for i, name := range names {
+		if all[i], err = l.describe(ctx, name); err != nil {
+			return nil, fmt.Errorf("read stream %s (mend it, or move it out of %s): %w", name, streamsFolder(dir), err)
+		}
+		if breaks := all[i].Content.Breaks; breaks > 0 {
+			l.server.cfg.Log.Warn("a journal's chain is broken; it is adopted as it is", "stream", name, "breaks", breaks)
+		}
+	}
+	return all, nil
+}
+
+func (l *local) describe(ctx context.Context, name string) (adoptee, error) {
+	s, err := l.js.Stream(ctx, name)
+	if err != nil {
+		return adoptee{}, err
+	}
+	a := adoptee{Config: s.CachedInfo().Config}
+	list := s.ListConsumers(ctx)
+	for c := range list.Info() {
+		if c.Config.Durable != "" {
+			a.Consumers = append(a.Consumers, keptConsumer{c.Config, behind(c)})
+		}
+	}
+	if err := list.Err(); err != nil {
+		return a, err
+	}
+	a.Content, err = readContent(ctx, s)
+	return a, err
+}
+
+// readContent reads a stream that nobody writes to from end to end.
+func readContent(ctx context.Context, s jetstream.Stream) (content, error) {
+	info := s.CachedInfo()
+	c := content{Extent: extentOf(info.State.FirstSeq, info.State.LastSeq, info.State.Msgs)}
+	if c.Extent.Messages == 0 {
+		return c, nil
+	}
+	if info.State.Consumers > 0 {
+		if err := s.DeleteConsumer(ctx, readerName); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
+			return c, err
+		}
+	}
+	reader, err := s.CreateConsumer(ctx, jetstream.ConsumerConfig{
+		Name: readerName, AckPolicy: jetstream.AckNonePolicy, MemoryStorage: true, Replicas: 1, InactiveThreshold: time.Minute,
+	})
+	if err != nil {
+		return c, err
+	}
+	messages, err := reader.Messages(jetstream.PullMaxBytes(readBytes))
+	if err != nil {
+		return c, err
+	}
+	defer messages.Stop()
+	digest := sha256.New()
+	for n := range c.Extent.Messages {
+		msg, at, err := nextMessage(ctx, messages, n+1)
+		if err != nil {
+			return c, err
+		}
+		_, _ = fmt.Fprintln(digest, at.Sequence.Stream, at.Timestamp.UnixNano(), msg.Subject(), msg.Headers(), len(msg.Data())) // a hash takes all
+		digest.Write(msg.Data())
+		if events.IsJournal(info.Config.Name) {
+			c.chain(msg.Data())
+		}
+	}
+	c.Digest = hex.EncodeToString(digest.Sum(nil))
+	return c, s.DeleteConsumer(ctx, readerName)
+}
+
+// nextMessage returns what a consumer delivers as its n-th message.
+func nextMessage(ctx context.Context, messages jetstream.MessagesContext, n uint64) (jetstream.Msg, *jetstream.MsgMetadata, error) {
+	ctx, cancel := context.WithTimeout(ctx, readTime)
+	defer cancel()
+	for ctx.Err() == nil {
+		msg, err := messages.Next(jetstream.NextMaxWait(askAgainTime))
+		if errors.Is(err, nats.ErrTimeout) {
+			continue
+		} else if err != nil {
+			return nil, nil, err
+		}
+		at, err := msg.Metadata()
+		if err == nil && at.Sequence.Consumer != n {
+			err = fmt.Errorf("delivery %d was lost on its way", n)
+		}
+		return msg, at, err
+	}
+	return nil, nil, ctx.Err()
+}
+
+// onlyHere returns a stream's configuration with one replica, at this server.
+func (l *local) onlyHere(cfg jetstream.StreamConfig) jetstream.StreamConfig {
+	cfg.Replicas, cfg.Placement = 1, &jetstream.Placement{Tags: []string{nodeTag(l.server.cfg.Name)}}
+	return cfg
+}
+
+// place makes a stream and its consumers at this server. The cluster is kept for this growth, so
+// another stream of the name is what an earlier try has left.
+func (l *local) place(ctx context.Context, a adoptee) error {
+	s, err := l.js.CreateStream(ctx, l.onlyHere(a.Config))
+	if errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
+		if err = l.js.DeleteStream(ctx, a.Config.Name); err == nil {
+			s, err = l.js.CreateStream(ctx, l.onlyHere(a.Config))
+		}
+	}
+	if err != nil {
+		return err
+	}
+	for _, c := range a.Consumers {
+		if _, err := s.CreateOrUpdateConsumer(ctx, c.Config); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// led returns a stream as its leader knows it; errDiffers if it is gone or has other messages.
+func (l *local) led(ctx context.Context, a adoptee) (jetstream.Stream, error) {
+	s, err := l.js.Stream(ctx, a.Config.Name)
+	if err != nil {
+		return nil, differsIfGone(err)
+	}
+	info := s.CachedInfo()
+	if info.Cluster == nil || info.Cluster.Leader == "" {
+		return nil, errors.New("it has no leader")
+	}
+	if has := extentOf(info.State.FirstSeq, info.State.LastSeq, info.State.Msgs); has != a.Content.Extent {
+		return nil, fmt.Errorf("%w: it has %+v, not %+v", errDiffers, has, a.Content.Extent)
+	}
+	return s, nil
+}
+
+func differsIfGone(err error) error {
+	if errors.Is(err, jetstream.ErrStreamNotFound) || errors.Is(err, jetstream.ErrConsumerNotFound) {
+		return fmt.Errorf("%w: %w", errDiffers, err)
+	}
+	return err
+}
+
+// check compares a stream and its consumers with what the single server had.
+func (l *local) check(ctx context.Context, a adoptee) error {
+	s, err := l.led(ctx, a)
+	if err != nil {
+		return err
+	}
+	has, err := readContent(ctx, s)
+	if err != nil {
+		return err
+	}
+	if has != a.Content {
+		return fmt.Errorf("%w: it holds %+v, not %+v", errDiffers, has, a.Content)
+	}
+	for _, kept := range a.Consumers {
+		c, err := s.Consumer(ctx, kept.Config.Durable)
+		if err != nil {
+			return differsIfGone(err)
+		}
+		if is := behind(c.CachedInfo()); is != kept.Behind {
+			return fmt.Errorf("%w: its consumer %s is %d behind, not %d", errDiffers, kept.Config.Durable, is, kept.Behind)
+		}
+	}
+	return nil
+}
+
+// current returns nil once the followers of a stream and of its consumers are level with their leaders.
+func (l *local) current(ctx context.Context, a adoptee) error {
+	s, err := l.led(ctx, a)
+	if err != nil {
+		return err
+	}
+	groups := []*jetstream.ClusterInfo{s.CachedInfo().Cluster}
+	for _, kept := range a.Consumers {
+		c, err := s.Consumer(ctx, kept.Config.Durable)
+		if err != nil {
+			return differsIfGone(err)
+		}
+		if kept.Config.Replicas == 0 { // as many as the stream has
+			groups = append(groups, c.CachedInfo().Cluster)
+		}
+	}
+	late := func(p *jetstream.PeerInfo) bool { return !p.Current || p.Offline || p.Lag > 0 }
+	for _, group := range groups {
+		if group == nil || len(group.Replicas) < Replicas-1 || slices.ContainsFunc(group.Replicas, late) {
+			return errors.New("not all of its replicas are current")
+		}
+	}
+	return nil
+}
+
+// claim keeps the cluster for one growth, unless it has streams or is kept for another.
+func (l *local) claim(ctx context.Context, id string) error {
+	growing, err := l.has(ctx, growthSubject)
+	if err != nil {
+		return err
+	}
+	taken := fault.New(fault.Exists, "the cluster has streams already, of another site or of a growth that was given up: %s", onlyEmptyNodes)
+	if !growing {
+		account, err := l.js.AccountInfo(ctx)
+		if err != nil {
+			return err
+		}
+		if account.Streams > 0 {
+			return taken
+		}
+	}
+	// The same configuration is no error, and of two that differ one is refused.
+	_, err = l.js.CreateStream(ctx, l.onlyHere(jetstream.StreamConfig{Name: growthStream, Subjects: []string{growthSubject}, Description: id}))
+	if errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
+		return taken
+	}
+	return err
+}

@@ -1,0 +1,118 @@
+package natsd
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+)
+
+// removalStep is what is next in the removal of a server. It follows from how the cluster stands, so a removal that
+// was interrupted goes on wherever it is asked for again.
+type removalStep int
+
+const (
+	awaitRemoval removalStep = iota // NATS is at work
+	evacuate                        // its streams are to move while it still serves them
+	dismiss                         // all are to note that it is gone; the leader then expels it
+	removalDone
+)
+
+// nextRemovalStep refuses a removal that would leave too few servers.
+func nextRemovalStep(all api.Servers, node string) (removalStep, api.Removing, error) {
+	var leaver *api.Server
+	others, current, moving := 0, true, 0
+	for _, s := range all.Servers {
+		if s.ID == peerID(node) {
+			leaver = &s
+		} else if s.Online {
+			others, current, moving = others+1, current && s.Current, max(moving, s.Moving)
+		}
+	}
+	dismissed := slices.Contains(all.Removed, node)
+	left := api.Removing{Short: max(all.Short+all.Leaderless, moving)}
+	if leaver != nil {
+		left.Streams = leaver.Streams
+	}
+	switch {
+	case !slices.ContainsFunc(all.Servers, func(s api.Server) bool { return s.Leader }):
+		return awaitRemoval, left, fault.New(fault.NoQuorum, "the site's nodes have no leader: a majority of them must run for one to be removed")
+	case leaver == nil && !dismissed:
+		return awaitRemoval, left, fault.New(fault.NotFound, "the site has no NATS server called %q: see `tidemark cluster nodes`", node)
+	case leaver == nil && left.Short == 0 && current:
+		left.Done = true
+		return removalDone, left, nil
+	case dismissed:
+		return awaitRemoval, left, nil
+	case others < Replicas:
+		return awaitRemoval, left, fault.New(fault.Busy,
+			"without %s the site has %d nodes that run, and needs %d: first start another with a new --node, an empty --data and the --cluster-join of the others", node, others, Replicas)
+	case !leaver.Online, leaver.Streams == 0 && all.Leaderless == 0 && current:
+		return dismiss, left, nil
+	case leaver.Moving < leaver.Streams:
+		return evacuate, left, nil
+	}
+	return awaitRemoval, left, nil
+}
+
+// Remove takes the next step of a server's removal, and says what is left.
+func (m *Member) Remove(ctx context.Context, r api.ServerRemoval) (api.Removing, error) {
+	all, err := m.servers(ctx, rollCall{Streams: true, Removing: true})
+	if err != nil {
+		return api.Removing{}, err
+	}
+	step, left, err := nextRemovalStep(all, r.Node)
+	switch {
+	case err != nil || r.Check:
+	case step == evacuate:
+		err = m.letGo(ctx, server.JSApiEvacuateServer, r.Node)
+	case step == dismiss:
+		_, err = m.callRoll(ctx, rollCall{Removed: []string{r.Node}})
+	}
+	return left, m.unlessStopping(err) // as it does when it is the one that was dismissed
+}
+
+// expel has the leader take removed servers out of the meta group, also one that has come back into it. NATS gives
+// the streams that they kept to others. A leader is not among its own peers: one that was removed has to stop (see
+// [Member.Removed]), and its successor expels it.
+func (m *Member) expel(ctx context.Context) {
+	for _, node := range m.removed() {
+		if _, member := m.meta().Peers[peerID(node)]; !member || !m.server.JetStreamIsLeader() {
+			continue
+		}
+		if err := m.letGo(ctx, server.JSApiRemoveServer, node); err != nil {
+			m.cfg.Log.Debug("a removed node is still a member", "node", node, "error", err)
+		}
+	}
+}
+
+// letGo asks the leader of the meta group to evacuate or to remove a server.
+func (m *Member) letGo(ctx context.Context, subject, node string) error {
+	if err := m.askLeader(ctx, subject, map[string]string{"peer_id": peerID(node)}); err != nil {
+		return fault.New(fault.Timeout, "the leader of the site's nodes has not let %s go: %w", node, err)
+	}
+	return nil
+}
+
+// askLeader sends a request to the leader of the meta group.
+func (m *Member) askLeader(ctx context.Context, subject string, request any) error {
+	data, err := json.Marshal(request)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, answerTime)
+	defer cancel()
+	msg, err := m.system.RequestWithContext(ctx, subject, data)
+	if err != nil {
+		return err
+	}
+	var reply server.ApiResponse
+	if err := json.Unmarshal(msg.Data, &reply); err != nil {
+		return err
+	}
+	return reply.ToError()
+}

@@ -1,0 +1,267 @@
+package natsd
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+	"golang.org/x/sys/unix"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// draftFolder is in [Config].Dir, and laid out like it. It is void unless the [rescueNote] is pending.
+const draftFolder = "rescue"
+
+// Rescue turns the store of one member of a cluster into that of a single server. It works on a draft, which
+// replaces the member's store only at [Rescue.Commit].
+type Rescue struct {
+	Node  string // the member's name
+	Draft Config // of the new store, for [Alone]
+	// Aside is where the member's store is kept after the commit.
+	Aside string
+	// Incomplete names the streams whose Raft log could not be replayed to its end.
+	Incomplete []string
+
+	cfg  Config
+	note rescueNote
+}
+
+// Rescued returns the node whose store was rescued in a server's folder; "" if it is clustered, or never was.
+func Rescued(dir string) (node string, err error) {
+	note, err := readRescue(dir)
+	if err != nil {
+		return "", err
+	}
+	if clustered, err := Clustered(dir); clustered || err != nil {
+		return "", err
+	}
+	return note.Node, nil
+}
+
+// BeginRescue makes the draft from a member's store, which it leaves as it is. No server may run on the folder.
+func BeginRescue(ctx context.Context, cfg Config) (*Rescue, error) {
+	member, err := rescuable(cfg)
+	if err != nil {
+		return nil, err
+	}
+	before, err := readRescue(cfg.Dir)
+	if err != nil {
+		return nil, err
+	}
+	r := &Rescue{Node: member.Node, Draft: cfg, cfg: cfg}
+	r.note = rescueNote{
+		Era: era{before.Era.Number + 1, rand.Text()[:eraIDBytes]}, Node: member.Node, Removed: slices.Concat(before.Removed, member.Removed),
+		Pending: "cluster-" + time.Now().UTC().Format("20060102T150405Z"),
+	}
+	r.Draft.Dir, r.Aside = filepath.Join(cfg.Dir, draftFolder), filepath.Join(cfg.Dir, asideFolder, r.note.Pending)
+	if err := r.Discard(); err != nil { // the draft of an interrupted run
+		return nil, err
+	}
+	if err := r.fill(ctx); err != nil {
+		return nil, errors.Join(fmt.Errorf("copy the streams in %s, which are unchanged: %w", cfg.Dir, err), r.Discard())
+	}
+	return r, nil
+}
+
+// rescuable returns which member a folder belongs to, or why it cannot be rescued.
+func rescuable(cfg Config) (member membershipNote, err error) {
+	if clustered, err := Clustered(cfg.Dir); err != nil {
+		return member, err
+	} else if !clustered {
+		return member, fault.New(fault.Usage, "%s is not the store of a node of a cluster: only a node that ran with --cluster-listen can be rescued", cfg.Dir)
+	}
+	var stat unix.Stat_t
+	if err := unix.Stat(cfg.Dir, &stat); err == nil && int(stat.Uid) != os.Geteuid() {
+		return member, fault.New(fault.Denied, "%s belongs to user %d, who could not use files that another user creates: run the rescue as that user", cfg.Dir, stat.Uid)
+	}
+	file := filepath.Join(cfg.Dir, membershipFile)
+	text, err := os.ReadFile(file)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return member, err
+	}
+	if json.Unmarshal(text, &member) != nil || member.Node == "" {
+		return member, fault.New(fault.Corrupt, "%s does not say which node this is: remove it, then start and stop the node once with its usual flags", file)
+	}
+	if slices.Contains(member.Removed, member.Node) {
+		return member, fault.New(fault.Fenced, "node %q was removed from its site, and its streams were moved to the others: rescue one of those", member.Node)
+	}
+	return member, checkStore(cfg)
+}
+
+// fill gives the draft the member's streams, with one replica each and with what only their Raft logs hold.
+func (r *Rescue) fill(ctx context.Context) error {
+	streams, err := storedStreams(r.cfg.Dir)
+	if err != nil {
+		return err
+	}
+	streams = slices.DeleteFunc(streams, func(name string) bool { return name == growthStream })
+	for _, name := range streams {
+		to := filepath.Join(streamsFolder(r.Draft.Dir), name)
+		if err := linkStream(filepath.Join(streamsFolder(r.cfg.Dir), name), to, events.TakesWrites(name)); err != nil {
+			return err
+		}
+		if err := errors.Join(unshareInvalid(to), makeSingle(to)); err != nil {
+			return err
+		}
+	}
+	logs, err := raftLogs(r.cfg.Dir)
+	if err != nil {
+		return err
+	}
+	s, err := Alone(r.Draft)
+	if err != nil {
+		return err
+	}
+	defer s.Stop()
+	l, err := connectLocal(s)
+	if err != nil {
+		return err
+	}
+	for _, name := range streams {
+		if logs[name] == "" {
+			continue
+		}
+		if err := l.replay(ctx, name, logs[name]); errors.Is(err, errRaftLog) {
+			r.Incomplete = append(r.Incomplete, name)
+		} else if err != nil {
+			return fmt.Errorf("replay the Raft log of stream %s: %w", name, err)
+		}
+	}
+	return nil
+}
+
+// unshareInvalid replaces the links to invalid blocks in a stream's folder by copies. The server cuts such a block
+// off in place, which would change the member's store too.
+func unshareInvalid(folder string) error {
+	files := blockFiles{dir: filepath.Join(folder, blocksFolder)}
+	blocks, err := files.list()
+	for _, n := range blocks {
+		block, err := os.ReadFile(files.path(n))
+		if err == nil && soundBytes(filepath.Base(folder), n, block) < len(block) {
+			if err = os.Remove(files.path(n)); err == nil {
+				err = os.WriteFile(files.path(n), block, 0o600)
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return err
+}
+
+// makeSingle rewrites the configuration in a stream's folder: a single server opens no replicated stream.
+func makeSingle(folder string) error {
+	file := filepath.Join(folder, server.JetStreamMetaFile)
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return fmt.Errorf("%w; to go on without this stream, move its folder out of the store", err)
+	}
+	var info server.FileStreamInfo
+	if err := json.Unmarshal(text, &info); err != nil {
+		return fault.New(fault.Corrupt, "the configuration of stream %s is damaged; to go on without it, move its folder out of the store", filepath.Base(folder))
+	}
+	info.Replicas, info.Placement, info.AllowAtomicPublish = 1, nil, false
+	if text, err = json.Marshal(info); err != nil {
+		return err
+	}
+	h := keyedHash(filepath.Base(folder))
+	_, _ = h.Write(text) // a hash takes everything
+	sum := hex.EncodeToString(h.Sum(nil))
+	return errors.Join(os.WriteFile(file, text, 0o600), os.WriteFile(filepath.Join(folder, server.JetStreamMetaFileSum), []byte(sum), 0o600))
+}
+
+// replay appends to a stream what its Raft log holds beyond its end. That includes entries which no majority had
+// yet: the survivor cannot tell them from those that were acknowledged.
+func (l *local) replay(ctx context.Context, name, log string) error {
+	s, err := l.js.Stream(ctx, name)
+	if err != nil {
+		return err
+	}
+	cfg, last, held := s.CachedInfo().Config, s.CachedInfo().State.LastSeq, int64(s.CachedInfo().State.Bytes) //nolint:gosec // far below 2^63
+	return readRaftLog(log, func(p proposal) (err error) {
+		switch {
+		case p.after < last:
+			return nil
+		case p.after > last || p.subject == "":
+			return errRaftLog
+		}
+		// The purges that made room for this message may be missing too.
+		if held += int64(recordHeader + checksumBytes + 4 + len(p.subject) + len(p.header) + len(p.data)); cfg.MaxBytes > 0 && held >= cfg.MaxBytes && events.TakesWrites(name) {
+			cfg.MaxBytes = held + maxPayload
+			if _, err := l.js.UpdateStream(ctx, cfg); err != nil {
+				return err
+			}
+		}
+		msg := &nats.Msg{Subject: p.subject, Data: p.data}
+		if len(p.header) > 0 {
+			if msg.Header, err = nats.DecodeHeadersMsg(p.header); err != nil {
+				return errRaftLog
+			}
+			maps.DeleteFunc(msg.Header, func(key string, _ []string) bool { return strings.HasPrefix(key, "Nats-") }) // the leader has checked them
+		}
+		last++
+		_, err = l.js.PublishMsg(ctx, msg)
+		return err
+	})
+}
+
+// Discard removes the draft. It must not follow [Rescue.Commit].
+func (r *Rescue) Discard() error { return os.RemoveAll(r.Draft.Dir) }
+
+// Commit puts the draft in the place of the member's store, and notes the lost nodes as removed. After a crash the
+// folder is still the member's, or [Settle] completes the change.
+func (r *Rescue) Commit(lost []string) error {
+	if err := syncTree(r.Draft.Dir, r.cfg.fsync()); err != nil {
+		return err
+	}
+	r.note.Removed = slices.Compact(slices.Sorted(slices.Values(append(r.note.Removed, lost...))))
+	if err := r.note.write(r.cfg); err != nil { // the commit point
+		return err
+	}
+	return finishRescue(r.cfg)
+}
+
+// finishRescue completes a rescue that was committed, if there is one. Each step can be repeated.
+func finishRescue(cfg Config) error {
+	note, err := readRescue(cfg.Dir)
+	if err != nil || note.Pending == "" {
+		return err
+	}
+	draft, aside := filepath.Join(cfg.Dir, draftFolder), filepath.Join(cfg.Dir, asideFolder, note.Pending)
+	if err := errors.Join(os.MkdirAll(aside, 0o700), syncName(cfg.fsync(), filepath.Dir(aside)), syncName(cfg.fsync(), cfg.Dir)); err != nil {
+		return err
+	}
+	drafted, err := exists(storeFolder(draft))
+	if err != nil {
+		return err
+	}
+	if drafted {
+		for _, name := range []string{server.JetStreamStoreDir, membershipFile, growthFile, singleFolder, supersededFile, clusteredFile} {
+			if err := move(cfg, filepath.Join(cfg.Dir, name), filepath.Join(aside, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return err
+			}
+		}
+		if err := move(cfg, storeFolder(draft), storeFolder(cfg.Dir)); err != nil {
+			return err
+		}
+	}
+	if err := os.RemoveAll(draft); err != nil {
+		return err
+	}
+	note.Pending = ""
+	return note.write(cfg)
+}

@@ -1,0 +1,161 @@
+package natsd
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/base/fault"
+)
+
+// rescuedMessages are small, compressed in the Raft log, and, the last two, an atomic batch.
+func rescuedMessages() [][]byte {
+	return [][]byte{[]byte("small"), bytes.Repeat([]byte("large"), 20_000), []byte("first of a batch"), []byte("its commit")}
+}
+
+// killedMember returns the folder of a member after a power cut: stream S has its messages in the Raft log alone.
+func killedMember(t *testing.T) Config {
+	t.Helper()
+	servers := members(t, "", "", "")
+	l := must(connectLocal(servers[0]))(t)
+	until(t, "the stream is made", func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		_, err := l.js.CreateStream(ctx, jetstream.StreamConfig{Name: "S", Subjects: []string{"s"}, Replicas: Replicas, AllowAtomicPublish: true})
+		return err
+	})
+	until(t, "n1 has a route to the stream's leader", func(ctx context.Context) error {
+		_, err := l.js.Publish(ctx, "s", nil, jetstream.WithExpectStream("another")) // the leader stores nothing
+		if refusal := new(jetstream.APIError); errors.As(err, &refusal) {
+			return nil
+		}
+		return err
+	})
+	for i, data := range rescuedMessages() {
+		msg := &nats.Msg{Subject: "s", Data: data, Header: nats.Header{}}
+		if i >= 2 {
+			msg.Header = nats.Header{"Nats-Batch-Id": {"b"}, "Nats-Batch-Sequence": {strconv.Itoa(i - 1)}}
+		}
+		if i == 3 {
+			msg.Header.Set("Nats-Batch-Commit", "1")
+		}
+		must(l.nc.RequestMsgWithContext(t.Context(), msg))(t)
+	}
+	until(t, "n1 has them all", func(context.Context) error {
+		if streams := servers[0].Member().streams(); len(streams) != 1 || streams[0].State.LastSeq != 4 {
+			return fmt.Errorf("%+v", streams)
+		}
+		return nil
+	})
+	cfg := Config{Name: "n1", Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler)}
+	until(t, "its folder is copied", func(context.Context) error { // a temporary file may vanish meanwhile
+		return errors.Join(os.RemoveAll(cfg.Dir), os.CopyFS(cfg.Dir, os.DirFS(servers[0].cfg.Dir)))
+	})
+	blocks := filepath.Join(streamsFolder(cfg.Dir), "S", blocksFolder)
+	if err := errors.Join(os.RemoveAll(blocks), os.Mkdir(blocks, 0o700)); err != nil {
+		t.Fatal(err)
+	}
+	return cfg
+}
+
+func demandRescued(t *testing.T, cfg Config) {
+	t.Helper()
+	s := must(Alone(cfg))(t)
+	defer s.Stop()
+	stream := must(must(connectLocal(s))(t).js.Stream(t.Context(), "S"))(t)
+	var held [][]byte
+	for seq := range stream.CachedInfo().State.LastSeq {
+		held = append(held, must(stream.GetMsg(t.Context(), seq+1))(t).Data)
+	}
+	if !slices.EqualFunc(held, rescuedMessages(), bytes.Equal) {
+		t.Fatalf("the stream holds %.20q", held)
+	}
+	if kept := must(filepath.Glob(filepath.Join(cfg.Dir, asideFolder, "*", "jetstream", systemAccount)))(t); len(kept) != 1 {
+		t.Errorf("the member's store is kept in %v", kept)
+	}
+}
+
+// The rescue is interrupted at each sync of its commit, and run again.
+func TestRescueReplaysTheRaftLog(t *testing.T) {
+	t.Parallel()
+	member := killedMember(t)
+	errCrash := errors.New("crash")
+	for crashAt, crashed := 1, true; crashed; crashAt++ {
+		cfg, syncs := member, 0
+		cfg.Dir = t.TempDir()
+		if err := os.CopyFS(cfg.Dir, os.DirFS(member.Dir)); err != nil {
+			t.Fatal(err)
+		}
+		r := must(BeginRescue(t.Context(), cfg))(t)
+		r.cfg.Fsync = func(f *os.File) error {
+			if filepath.Dir(f.Name()) == cfg.Dir || f.Name() == cfg.Dir { // not each file of the draft
+				syncs++
+			}
+			if syncs >= crashAt {
+				return errCrash
+			}
+			return nil
+		}
+		crashed = errors.Is(r.Commit([]string{"n2", "n3"}), errCrash)
+		if err := Settle(cfg); err != nil {
+			t.Fatal(err)
+		}
+		if must(Rescued(cfg.Dir))(t) == "" {
+			if err := must(BeginRescue(t.Context(), cfg))(t).Commit([]string{"n2", "n3"}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		demandRescued(t, cfg)
+		cfg.Name = "n2"
+		if _, err := Start(t.Context(), cfg); fault.CodeOf(err) != fault.Usage {
+			t.Errorf("a start under the name of a lost node: %v", err)
+		}
+	}
+}
+
+// A node of an earlier release knows no eras: the servers themselves must refuse the route.
+func TestErasHaveClustersOfDifferentNames(t *testing.T) {
+	t.Parallel()
+	at, dir := clusterAddresses(t, Replicas), t.TempDir()
+	cfg, want := clustered(dir, "n1", at[0], at), era{2, "ID"}
+	cfg.Cluster.Name = "a/1-site"
+	if err := (rescueNote{Era: want}).write(cfg); err != nil {
+		t.Fatal(err)
+	}
+	if name, got := splitEra(start(t, cfg).srv().ClusterName()); name != clusterName(cfg.Cluster.Name) || got != want {
+		t.Errorf("cluster %s, era %v", name, got)
+	}
+}
+
+// A backup from the time when the rescued node ran alone must not become a second site beside the grown cluster.
+func TestRescuedFolderFromBeforeItsGrowthDoesNotRunAlone(t *testing.T) {
+	t.Parallel()
+	at := clusterAddresses(t, Replicas)
+	cfg := clustered(t.TempDir(), "n1", at[0], at)
+	cfg.Cluster.Witness = filepath.Join(t.TempDir(), "stamp")
+	note := rescueNote{Era: era{1, "ID"}, Node: "n1"}
+	if err := errors.Join(note.write(cfg), writeWitness(must(cfg.withEra())(t), 100)); err != nil {
+		t.Fatal(err)
+	}
+	s, err := StandIn(t.Context(), cfg)
+	if s != nil {
+		s.Stop()
+	}
+	if fault.CodeOf(err) != fault.Fenced {
+		t.Errorf("the start: %v", err)
+	}
+	if grownSince(cfg, era{2, "ID"}) {
+		t.Error("a later rescue is taken for an older folder")
+	}
+}

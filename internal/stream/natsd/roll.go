@@ -1,0 +1,203 @@
+package natsd
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+)
+
+const (
+	rollSubject = "tidemark.member.roll"
+	// A replica is current while its leader has heard of it within heardWithin, and it lacks at most lagMax entries:
+	// under writes the slower of two followers always lacks some.
+	heardWithin = 3 * time.Second
+	lagMax      = 64
+)
+
+// rollCall is what a member says when it calls the others.
+type rollCall struct {
+	Removed []string `json:"removed,omitempty"`
+	// Streams asks for an account of them, which takes a while where there are thousands.
+	Streams bool `json:"streams,omitempty"`
+	// Removing says that the caller takes a step of a removal.
+	Removing bool `json:"removing,omitempty"`
+	// Stamped says that the caller has stamped its store for the first time since its start.
+	Stamped bool `json:"stamped,omitempty"`
+}
+
+// report is a member's answer. Only the leader of a group knows how its followers stand.
+type report struct {
+	Node    string   `json:"node"`
+	Zone    string   `json:"zone,omitempty"`
+	Removed []string `json:"removed,omitempty"`
+	Leader  bool     `json:"leader,omitempty"` // of the meta group
+	Current bool     `json:"current,omitempty"`
+	// Peers are the other servers of the meta group: names, which may be empty, by [peerID].
+	Peers map[string]string `json:"peers,omitempty"`
+	// Led is about the streams that it leads, by the [peerID] of each server that keeps them; Leaderless counts those
+	// that it keeps and nobody leads.
+	Led        map[string]tally `json:"led,omitempty"`
+	Short      int              `json:"short,omitempty"`
+	Leaderless int              `json:"leaderless,omitempty"`
+	// Stuck counts, by [peerID], the groups that it leads in which a server does not catch up.
+	Stuck map[string]int `json:"stuck,omitempty"`
+	standing
+}
+
+// tally counts the streams that one server keeps.
+type tally struct {
+	Streams int `json:"streams"`
+	Short   int `json:"short"`  // with fewer than [Replicas] current replicas
+	Moving  int `json:"moving"` // on their way to other servers
+}
+
+// peerID is what NATS calls a server in its groups. It knows the name only of one that it has met since its start.
+func peerID(name string) string {
+	const digits = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+	sum := sha256.Sum256([]byte(name))
+	id := sum[:8]
+	for i, b := range id {
+		id[i] = digits[int(b)%len(digits)]
+	}
+	return string(id)
+}
+
+// callRoll returns the reports of those who answer. Both sides learn who was removed.
+func (m *Member) callRoll(ctx context.Context, r rollCall) ([]report, error) {
+	r.Removed = append(r.Removed, m.removed()...)
+	reports, _, err := gather[report](ctx, m, rollSubject, r)
+	for _, answered := range reports {
+		m.learn(answered.Removed)
+	}
+	return reports, err
+}
+
+func (m *Member) report(asked rollCall) report {
+	m.learn(asked.Removed)
+	if now := time.Now(); asked.Removing {
+		m.removalAsked.Store(&now)
+	}
+	r := report{Node: m.cfg.Name, Zone: m.cfg.Cluster.Zone, Removed: m.removed(), standing: m.voter.now()}
+	if stuck := m.stuck.Load(); stuck != nil {
+		r.Stuck = *stuck
+	}
+	if asked.Stamped {
+		select {
+		case m.voter.wake <- struct{}{}:
+		default:
+		}
+	}
+	if !asked.Streams {
+		return r
+	}
+	r.Leader, r.Peers, r.Led = m.server.JetStreamIsLeader(), map[string]string{}, map[string]tally{}
+	r.Current = m.server.Healthz(&server.HealthzOptions{}).Error == ""
+	for id, peer := range m.meta().Peers {
+		r.Peers[id] = peer.Name
+	}
+	for _, stream := range m.streams() {
+		r.count(stream.Cluster)
+	}
+	return r
+}
+
+// streams returns those that this server keeps; none while it stores nothing.
+func (m *Member) streams() (all []server.StreamDetail) {
+	if info, err := m.server.Jsz(&server.JSzOptions{Account: account, Streams: true}); err == nil {
+		for _, a := range info.AccountDetails {
+			all = append(all, a.Streams...)
+		}
+	}
+	return all
+}
+
+// count adds a stream that the reporting server keeps.
+func (r *report) count(group *server.ClusterInfo) {
+	if group == nil || group.Leader == "" {
+		r.Leaderless++
+		return
+	}
+	if group.Leader != r.Node {
+		return
+	}
+	keepers, current := []string{peerID(r.Node)}, 1
+	for _, p := range group.Replicas {
+		keepers = append(keepers, p.Peer)
+		if !p.Offline && !p.Pending && p.Active > 0 && p.Active < heardWithin && p.Lag <= lagMax {
+			current++
+		}
+	}
+	short := one(current < Replicas)
+	r.Short += short
+	for _, id := range keepers {
+		t := r.Led[id]
+		r.Led[id] = tally{t.Streams + 1, t.Short + short, t.Moving + one(group.Desired != nil)}
+	}
+}
+
+func one(counts bool) int {
+	if counts {
+		return 1
+	}
+	return 0
+}
+
+// Servers describes the cluster.
+func (m *Member) Servers(ctx context.Context) (api.Servers, error) {
+	return m.servers(ctx, rollCall{Streams: true})
+}
+
+func (m *Member) servers(ctx context.Context, r rollCall) (api.Servers, error) {
+	reports, err := m.callRoll(ctx, r)
+	return serversOf(reports), m.unlessStopping(err)
+}
+
+// unlessStopping has whoever asked try again, at another server, if this one has stopped meanwhile.
+func (m *Member) unlessStopping(err error) error {
+	if errors.Is(err, context.Canceled) {
+		return fault.New(fault.NotReady, "node %s is stopping: ask again", m.cfg.Name)
+	}
+	return err
+}
+
+// serversOf puts reports together. The leader says who is a member; without one, whoever anybody knows is.
+func serversOf(reports []report) api.Servers {
+	all := api.Servers{Servers: []api.Server{}}
+	names, known := map[string]string{}, map[string]string{}
+	led := slices.ContainsFunc(reports, func(r report) bool { return r.Leader })
+	for _, r := range reports {
+		for _, node := range append(slices.Collect(maps.Values(r.Peers)), append(r.Removed, r.Node)...) {
+			known[peerID(node)] = node
+		}
+		if r.Leader || !led {
+			maps.Copy(names, r.Peers)
+			names[peerID(r.Node)] = r.Node
+		}
+		all.Removed = append(all.Removed, r.Removed...)
+		all.Short, all.Leaderless = all.Short+r.Short, max(all.Leaderless, r.Leaderless)
+	}
+	slices.Sort(all.Removed)
+	all.Removed = slices.Compact(all.Removed)
+	for id := range names {
+		s := api.Server{ID: id, Node: known[id]}
+		for _, r := range reports {
+			t := r.Led[id]
+			s.Streams, s.Short, s.Moving = s.Streams+t.Streams, s.Short+t.Short, s.Moving+t.Moving
+			if r.Node == s.Node {
+				s.Zone, s.Online, s.Current, s.Leader = r.Zone, true, r.Current, r.Leader
+			}
+		}
+		all.Servers = append(all.Servers, s)
+	}
+	slices.SortFunc(all.Servers, func(a, b api.Server) int { return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.ID, b.ID)) })
+	return all
+}

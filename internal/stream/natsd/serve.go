@@ -1,0 +1,51 @@
+package natsd
+
+import (
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+)
+
+// Handlers answer processes that use this server over the network, need its log synced, and are to
+// have the site's key, whose public half they are told.
+func (s *Server) Handlers(siteKey string) []api.Handler {
+	handlers := []api.Handler{
+		api.On(api.LogSync, func(ctx context.Context, r api.LogSyncRequest) (api.Nothing, error) {
+			if err := events.CheckName(r.Stream); err != nil {
+				return api.Nothing{}, fault.New(fault.Usage, "stream: %w", err)
+			}
+			if r.CloseFront {
+				return api.Nothing{}, s.CloseFront(ctx, r.Stream)
+			}
+			if r.Trimmed {
+				return api.Nothing{}, s.Trimmed(ctx, r.Stream)
+			}
+			return api.Nothing{}, s.Sync(ctx, r.Stream)
+		}),
+		api.OnEach(api.LogDamaged, func(context.Context, api.Nothing) (api.DamagedBlocks, error) {
+			return api.DamagedBlocks{Node: s.cfg.Name, Folders: damagedCopies(s.cfg.Dir)}, nil
+		}),
+		api.On(api.LogInfo, func(context.Context, api.Nothing) (api.LogInfoReply, error) {
+			open, limit := s.Connections()
+			free, total, _ := diskspace.Free(s.cfg.Dir) // zero says that it is not known
+			return api.LogInfoReply{
+				Sync: string(s.sync), Connections: open, ConnectionsMax: limit, SiteKey: siteKey, DiskBytes: total, DiskFree: free,
+				Limits:   diskspace.Limits(s.cfg.Dir),
+				FullDisk: diskspace.FullDisk(diskspace.Watch(s.cfg.Dir).CheckLog(diskspace.Recovery)), RefusedFrontLogs: s.cfg.rings.Refused(),
+			}, nil
+		}),
+	}
+	if m := s.Member(); m != nil {
+		handlers = append(handlers, api.On(api.ServerRemove, m.Remove),
+			api.On(api.ServerList, func(ctx context.Context, r api.ServerListRequest) (api.Servers, error) {
+				if r.Troubles {
+					return api.Servers{Troubles: m.Troubles()}, nil
+				}
+				return m.Servers(ctx)
+			}))
+	}
+	return handlers
+}

@@ -1,0 +1,246 @@
+package natsd
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+)
+
+// Permissions do not stop root, so the block is replaced by a link to itself, which no user can open.
+func TestBlockThatCannotBeOpenedStopsTheStart(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	acknowledged := killOne(t, dir)
+	blocks, _ := filepath.Glob(filepath.Join(streamsFolder(dir), "JOURNAL*", "msgs", "1.blk"))
+	if len(blocks) != 1 {
+		t.Fatalf("the journal's first blocks: %q", blocks)
+	}
+	block, kept := blocks[0], filepath.Join(dir, "kept")
+	if err := errors.Join(os.Rename(block, kept), os.Symlink(block, block)); err != nil {
+		t.Fatal(err)
+	}
+	s, err := Start(t.Context(), config(dir))
+	if err == nil {
+		s.Stop()
+	}
+	if fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), block) {
+		t.Fatalf("the start does not refuse %s: %v", block, err)
+	}
+	if err := errors.Join(os.Remove(block), os.Rename(kept, block)); err != nil {
+		t.Fatal(err)
+	}
+	connect(t, start(t, config(dir))).mustHold(1, acknowledged)
+}
+
+// A server that was stopped in this process may still be removing the files of a deleted stream.
+func TestRemainsOfADeletedStreamDoNotStopTheStart(t *testing.T) {
+	t.Parallel()
+	dir, _, last := stoppedJournal(t, 1<<10)
+	remains := filepath.Join(streamsFolder(dir), ".DELETED")
+	if err := errors.Join(os.Mkdir(remains, 0o700), os.Symlink("gone", filepath.Join(remains, "meta.sum"))); err != nil {
+		t.Fatal(err)
+	}
+	connect(t, start(t, config(dir))).mustHold(1, last)
+}
+
+// stoppedJournal returns a store that was closed in order, the folder with its journal's blocks, and the last message.
+func stoppedJournal(t *testing.T, size int) (dir, blocks string, last uint64) {
+	t.Helper()
+	dir = t.TempDir()
+	s := start(t, config(dir))
+	last = connect(t, s).publishBytes(1, size)
+	s.Stop()
+	return dir, filepath.Join(streamsFolder(dir), testStream, "msgs"), last
+}
+
+func mustRefuse(t *testing.T, cfg Config, text string) {
+	t.Helper()
+	s, err := Start(t.Context(), cfg)
+	if err == nil {
+		s.Stop()
+	}
+	if fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), text) {
+		t.Errorf("the start is not refused for %s: %v", text, err)
+	}
+}
+
+func TestInvalidBlockIsCopiedAside(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		folder string
+		change func([]byte) []byte
+	}{
+		"a flipped bit":  {"damaged", func(b []byte) []byte { b[len(b)/2] ^= 1; return b }},
+		"a wrong length": {"damaged", func(b []byte) []byte { b[3] = 0x7f; return b }},
+		"a short end":    {"torn", func(b []byte) []byte { return b[:len(b)-5] }},
+		"a zeroed end":   {"torn", func(b []byte) []byte { return append(b, make([]byte, 4096)...) }},
+	} {
+		dir, blocks, _ := stoppedJournal(t, 1<<18)
+		block := filepath.Join(blocks, "1.blk")
+		content := c.change(must(os.ReadFile(block))(t))
+		if err := errors.Join(os.WriteFile(block, content, 0o600), os.Remove(filepath.Join(blocks, "index.db"))); err != nil {
+			t.Fatal(err)
+		}
+		start(t, config(dir)).Stop()
+		copies, _ := filepath.Glob(filepath.Join(dir, "*", testStream, "*.blk"))
+		if len(copies) != 1 || !strings.HasPrefix(copies[0], filepath.Join(dir, c.folder)) || !bytes.Equal(must(os.ReadFile(copies[0]))(t), content) {
+			t.Errorf("%s: the copies are %q, want one in %s", name, copies, c.folder)
+		}
+		if reported := len(damagedCopies(dir)) > 0; reported != (c.folder == "damaged") {
+			t.Errorf("%s: reported: %t", name, reported)
+		}
+		if left, _ := os.ReadFile(block); len(left) != soundBytes(testStream, 1, content) {
+			t.Errorf("%s: the server keeps %d bytes, not %d", name, len(left), soundBytes(testStream, 1, content))
+		}
+	}
+}
+
+// The check must agree with the server on when an index counts, or it reads too much or misses a truncation.
+func TestCheckReadsWhatTheServerWillRead(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s := start(t, config(dir))
+	c := connect(t, s)
+	c.publishBytes(1, 18<<20)
+	if _, err := c.js.Publish(t.Context(), testSubject, nil, jetstream.WithMsgID("with headers")); err != nil {
+		t.Fatal(err)
+	}
+	if err := c.stream.DeleteMsg(t.Context(), 3); err != nil {
+		t.Fatal(err)
+	}
+	s.Stop()
+	files := s.files.stream(testStream)
+	index := filepath.Join(files.dir, indexFile)
+	rewrite := func(file string, change func([]byte) []byte) {
+		t.Helper()
+		if err := os.WriteFile(file, change(must(os.ReadFile(file))(t)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	flip := func(b []byte) []byte { b[len(b)/2] ^= 1; return b }
+	finds := func(what string, want bool) {
+		t.Helper()
+		err := checkStore(config(dir))
+		if got := len(damagedCopies(dir)) > 0; got != want || err != nil {
+			t.Errorf("%s: damage found: %t, %v", what, got, err)
+		}
+		if err := os.RemoveAll(filepath.Join(dir, damagedFolder)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	rewrite(index, flip)
+	finds("sound blocks", false)
+	rewrite(files.path(1), flip)
+	finds("a damaged index", true)
+	rewrite(index, flip)
+	finds("a current index", false)
+	rewrite(files.path(3), func(b []byte) []byte { return append(b, b[:recordLength(b)]...) })
+	finds("a last block that has grown", true)
+	rewrite(files.path(3), func(b []byte) []byte { return b[:len(b)-recordLength(b)] })
+	finds("the last block as it was", false)
+	rewrite(files.path(3), flip)
+	finds("a damaged last block", true)
+	rewrite(files.path(3), flip)
+	if err := os.Remove(files.path(2)); err != nil {
+		t.Fatal(err)
+	}
+	finds("a missing block", true)
+}
+
+func TestRaftLogIsCopiedFromItsDamageOn(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	blocks := filepath.Join(storeFolder(dir), "SYS", "_js_", "S-R3F-x", "msgs")
+	if err := errors.Join(os.MkdirAll(blocks, 0o700),
+		os.WriteFile(filepath.Join(blocks, "1.blk"), bytes.Repeat([]byte("damage"), 10), 0o600),
+		os.WriteFile(filepath.Join(blocks, "2.blk"), nil, 0o600), // valid
+	); err != nil {
+		t.Fatal(err)
+	}
+	err := checkStore(config(dir))
+	if copies, _ := filepath.Glob(filepath.Join(dir, damagedFolder, "S-R3F-x", "*.blk")); len(copies) != 2 || err != nil {
+		t.Errorf("the copies are %q: %v", copies, err)
+	}
+}
+
+// A folder in place of the key file passes the check, and makes the server fail as a shortage of files would.
+func TestStreamThatTheServerFailsToOpenStays(t *testing.T) {
+	t.Parallel()
+	for _, inCluster := range []bool{false, true} {
+		dir, blocks, last := stoppedJournal(t, 1<<18)
+		cfg, obstacle := config(dir), filepath.Join(filepath.Dir(blocks), "meta.key")
+		if err := os.Symlink(t.TempDir(), obstacle); err != nil {
+			t.Fatal(err)
+		}
+		if inCluster {
+			at := clusterAddresses(t, Replicas)
+			cfg = clustered(dir, "n1", at[0], at)
+			if err := markClustered(cfg); err != nil {
+				t.Fatal(err)
+			}
+		}
+		mustRefuse(t, cfg, testStream)
+		if err := errors.Join(os.Remove(obstacle), os.RemoveAll(filepath.Join(dir, clusteredFile))); err != nil {
+			t.Fatal(err)
+		}
+		connect(t, start(t, config(dir))).mustHold(1, last)
+	}
+}
+
+func TestPinsOutlastAKillAndEndWithTheStart(t *testing.T) {
+	t.Parallel()
+	dir, blocks, last := stoppedJournal(t, 1<<18)
+	if err := errors.Join(pin(dir), os.RemoveAll(filepath.Dir(blocks)), Settle(config(dir))); err != nil {
+		t.Fatal(err)
+	}
+	if !must(HasStream(dir, testStream))(t) {
+		t.Error("the stream is missing when serve examines its folder")
+	}
+	s := start(t, config(dir))
+	c := connect(t, s)
+	c.mustHold(1, last)
+	if must(vfs.OS().Linked(filepath.Join(blocks, "1.blk")))(t) {
+		t.Error("a pin keeps the block's space")
+	}
+	if err := c.js.DeleteStream(t.Context(), testStream); err != nil {
+		t.Fatal(err)
+	}
+	s.Stop()
+	start(t, config(dir))
+	if must(HasStream(dir, testStream))(t) {
+		t.Error("a stream that was deleted on purpose is back")
+	}
+}
+
+// Tidemark compresses no stream, but an operator may, and programs may keep their own streams in its server.
+func TestCompressedBlockIsNoDamage(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s := start(t, config(dir))
+	js := connect(t, s).js
+	must(js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "OWN", Compression: jetstream.S2Compression, MaxBytes: 100 << 10}))(t)
+	block := filepath.Join(streamsFolder(dir), "OWN", "msgs", "1.blk")
+	for range 2 { // the second begins a new block, and the server compresses the first
+		must(js.Publish(t.Context(), "OWN", make([]byte, 30<<10)))(t)
+	}
+	until(t, "the server compresses the first block", func(context.Context) error {
+		if !bytes.HasPrefix(must(os.ReadFile(block))(t), []byte("cmp")) {
+			return errors.New("it is plain")
+		}
+		return nil
+	})
+	s.Stop()
+	err := checkStore(config(dir))
+	if copies, _ := filepath.Glob(filepath.Join(dir, "*", "OWN", "*.blk")); len(copies) > 0 || err != nil {
+		t.Errorf("the copies are %q: %v", copies, err)
+	}
+}

@@ -1,0 +1,382 @@
+package natsd
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+)
+
+// Sync returns when every message that the stream acknowledged before the call
+// survives power loss. It costs one fsync of the newest block file as a rule.
+func (s *Server) Sync(ctx context.Context, stream string) error {
+	if s.sync != SyncFiles {
+		return ctx.Err()
+	}
+	s.files.closeIdle(time.Now())
+	return patiently(ctx, s.files.stream(stream).sync)
+}
+
+// Trimmed must be called after messages were purged from the head of a stream: the
+// server may have rewritten the block that they ended in, without syncing it. Callers
+// purge only what lies [TrimSlack] behind their own checkpoint, so that nothing in that
+// block is needed to recover this site if the power fails in between.
+func (s *Server) Trimmed(ctx context.Context, stream string) error {
+	if s.sync != SyncFiles {
+		return ctx.Err()
+	}
+	return patiently(ctx, s.files.stream(stream).syncOldest)
+}
+
+const (
+	scarceTime = 20 * time.Second // how long a sync waits for what the process has too little of
+	scarceRest = 20 * time.Millisecond
+)
+
+// patiently repeats what fails because too many files are open, or memory is short, at the
+// moment: nothing was lost by it, and whoever waits for a sync would fail for good.
+func patiently(ctx context.Context, sync func() error) error {
+	for began := time.Now(); ; {
+		err := sync()
+		scarce := errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOMEM)
+		if !scarce || time.Since(began) > scarceTime {
+			return err
+		}
+		if !wait.Sleep(ctx, scarceRest) {
+			return errors.Join(ctx.Err(), err)
+		}
+	}
+}
+
+// TrimSlack is at least the size of one block file, in bytes.
+const TrimSlack = 16 << 20
+
+// streamFiles finds the block files of each stream.
+type streamFiles struct {
+	root     string
+	promised string // folder of the notes; see [promises]
+	// fsync syncs an open file or folder; tests look on.
+	fsync  func(*os.File) error
+	mu     sync.Mutex
+	open   map[string]*blockFiles
+	looked time.Time // for idle ones
+}
+
+func newStreamFiles(root, promised string) *streamFiles {
+	return &streamFiles{root: root, promised: promised, fsync: (*os.File).Sync, open: map[string]*blockFiles{}}
+}
+
+// closeIdle closes, now and then, the files of streams that nobody has synced for a while.
+func (f *streamFiles) closeIdle(now time.Time) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if now.Sub(f.looked) < heldTime/2 {
+		return
+	}
+	f.looked = now
+	for _, b := range f.open {
+		if b.mu.TryLock() { // else it is not idle
+			b.closeIdle(now)
+			b.mu.Unlock()
+		}
+	}
+}
+
+func (f *streamFiles) stream(name string) *blockFiles {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	b := f.open[name]
+	if b == nil {
+		b = &blockFiles{
+			dir:       filepath.Join(f.root, name, "msgs"),
+			held:      held{fsync: func(file *os.File) error { return f.fsync(file) }},
+			rewritten: name == events.StreamPositions,
+		}
+		if events.TakesWrites(name) {
+			b.promises = promises{file: filepath.Join(f.promised, name), fsync: b.held.sync}
+		}
+		if _, err := os.Stat(b.dir); err == nil { // only streams that exist take memory
+			f.open[name] = b
+		}
+	}
+	return b
+}
+
+// blockFiles are the files 1.blk, 2.blk, … of one stream. Messages are appended to the
+// newest; an older one changes only when the head of the stream is trimmed.
+type blockFiles struct {
+	dir string
+	// rewritten is set for a stream that keeps the last message of each subject: the
+	// server drops messages from the middle of its blocks, so all of them may change. It
+	// stays small.
+	rewritten bool
+	promises  promises // of a journal
+	mu        sync.Mutex
+	held      held      // the newest block; of a stream that is rewritten, all
+	synced    time.Time // zero: what is held may have to be synced
+	// meta is the description of the stream as it was when the stream was last synced whole.
+	// A stream that was made anew under its name, or changed, has another.
+	meta os.FileInfo
+	// newest is the block that the last sync ended with. All older ones are synced and
+	// so are the names of all up to it. Zero: none yet.
+	newest uint64
+}
+
+// sync makes what the stream has acknowledged survive power loss. Only the error of an fsync
+// lasts: after any other the next call does what this one did not.
+func (b *blockFiles) sync() error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.held.failed != nil {
+		return b.held.failed
+	}
+	b.synced = time.Time{}
+	if err := b.syncNew(); err != nil {
+		return err
+	}
+	b.synced = time.Now()
+	return nil
+}
+
+func (b *blockFiles) syncNew() error {
+	meta, err := os.Stat(b.metaFile())
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	// A stream that was only given another limit still has the block that is held open. Its older ones, which a
+	// history makes thousands, are not synced again while flushes wait.
+	_, held := b.held.files[b.path(b.newest)]
+	updated := !sameContent(b.meta, meta)
+	if b.newest == 0 || b.rewritten || updated && !held {
+		return b.syncAll(meta)
+	}
+	// The newest block is found before anything is synced: a block changes until the next
+	// one exists, so one that was synced while it was the newest must be synced again.
+	newest := b.newest
+	for {
+		next, err := exists(b.path(newest + 1))
+		if err != nil {
+			return err
+		}
+		if !next {
+			break
+		}
+		newest++
+	}
+	for n := b.newest; n <= newest; n++ {
+		replaced, err := b.syncBlock(n)
+		if replaced || errors.Is(err, fs.ErrNotExist) { // trimmed away, or all blocks were replaced
+			return b.syncAll(meta)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if updated {
+		return b.syncStream(meta, newest)
+	}
+	if newest == b.newest {
+		return nil
+	}
+	if err := b.held.syncName(b.dir); err != nil {
+		return err
+	}
+	return b.reached(newest)
+}
+
+// syncBlock syncs a block, and says whether another file has taken its place since it was opened.
+func (b *blockFiles) syncBlock(n uint64) (replaced bool, err error) {
+	file, replaced, err := b.held.open(b.path(n))
+	if err != nil {
+		return replaced, err
+	}
+	return replaced, b.held.sync(file)
+}
+
+// reached notes the block that a sync ended with.
+func (b *blockFiles) reached(newest uint64) error {
+	if b.promises.file != "" {
+		if err := b.promises.note(newest); err != nil {
+			return fmt.Errorf("note block %d: %w", newest, err)
+		}
+	}
+	b.newest = newest
+	for name := range b.held.files {
+		if there, err := exists(name); err == nil && !there || !b.rewritten && name != b.path(newest) {
+			b.held.close(name)
+		}
+	}
+	return nil
+}
+
+// closeIdle closes the files if nobody has synced them for a while. b.mu is held.
+func (b *blockFiles) closeIdle(now time.Time) {
+	if b.synced.IsZero() || now.Sub(b.synced) < heldTime {
+		return
+	}
+	for name := range b.held.files {
+		b.held.close(name)
+	}
+}
+
+func (b *blockFiles) metaFile() string { return filepath.Join(filepath.Dir(b.dir), "meta.inf") }
+
+// sameContent reports whether a file is the one that it was, and was not written to since.
+func sameContent(a, b os.FileInfo) bool {
+	return a != nil && b != nil && os.SameFile(a, b) && a.ModTime().Equal(b.ModTime())
+}
+
+// syncAll syncs every block, and the folders up to the stream's own name. meta is the stream's
+// description as it was before.
+func (b *blockFiles) syncAll(meta os.FileInfo) error {
+	blocks, err := b.list()
+	if err != nil {
+		return err
+	}
+	var newest uint64
+	for _, n := range blocks {
+		if _, err := b.syncBlock(n); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		newest = max(newest, n)
+		if !b.rewritten && newest != n {
+			b.held.close(b.path(n))
+		}
+	}
+	return b.syncStream(meta, newest)
+}
+
+// syncStream syncs all of a stream but its blocks, which are synced up to newest.
+func (b *blockFiles) syncStream(meta os.FileInfo, newest uint64) error {
+	stream := filepath.Dir(b.dir)
+	for _, file := range []string{b.metaFile(), filepath.Join(stream, "meta.sum")} {
+		if err := b.held.syncName(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	for _, dir := range []string{b.dir, stream, filepath.Dir(stream)} {
+		if err := b.held.syncName(dir); err != nil {
+			return err
+		}
+	}
+	if err := b.reached(newest); err != nil {
+		return err
+	}
+	b.meta = meta
+	return nil
+}
+
+func (b *blockFiles) syncOldest() error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	blocks, err := b.list()
+	if err != nil || len(blocks) == 0 {
+		return err
+	}
+	oldest := slices.Min(blocks)
+	if err := b.held.syncName(b.path(oldest)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return b.held.syncName(b.dir)
+}
+
+func (b *blockFiles) path(n uint64) string {
+	return filepath.Join(b.dir, strconv.FormatUint(n, 10)+".blk")
+}
+
+func (b *blockFiles) list() ([]uint64, error) {
+	entries, err := os.ReadDir(b.dir)
+	if err != nil {
+		return nil, fmt.Errorf("list blocks of a stream: %w", err)
+	}
+	var blocks []uint64
+	for _, e := range entries {
+		if name, ok := strings.CutSuffix(e.Name(), ".blk"); ok {
+			if n, err := strconv.ParseUint(name, 10, 64); err == nil {
+				blocks = append(blocks, n)
+			}
+		}
+	}
+	return blocks, nil
+}
+
+const (
+	probeStream = "TIDEMARK_PROBE"
+	probeTime   = 10 * time.Second
+	// storeDepth is how far Config.Dir's parent lies above the streams.
+	storeDepth = 4
+)
+
+// probe proves the contract of SyncFiles: an acknowledged message stands, byte for
+// byte, in a block file where Sync looks for it.
+func (s *Server) probe(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTime)
+	defer cancel()
+	nc, err := nats.Connect("", s.InProcess())
+	if err != nil {
+		return fmt.Errorf("connect: %w", err)
+	}
+	defer nc.Close()
+	js, err := jetstream.New(nc)
+	if err != nil {
+		return err
+	}
+	_, err = js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{
+		Name: probeStream, Subjects: []string{"tidemark.probe"}, MaxMsgs: 1, Storage: jetstream.FileStorage,
+	})
+	if err != nil {
+		return fmt.Errorf("create probe stream: %w", err)
+	}
+	payload := make([]byte, 64)
+	if _, err := rand.Read(payload); err != nil {
+		return err
+	}
+	if _, err := js.Publish(ctx, "tidemark.probe", payload); err != nil {
+		return fmt.Errorf("publish probe: %w", err)
+	}
+	if err := s.files.stream(probeStream).find(payload); err != nil {
+		return err
+	}
+	if err := s.Sync(ctx, probeStream); err != nil {
+		return err
+	}
+	// The names of the folders down to the streams are made once, by the first start.
+	for dir, levels := s.files.root, 0; levels <= storeDepth; dir, levels = filepath.Dir(dir), levels+1 {
+		if err := syncName(s.files.fsync, dir); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+var errProbeNotFound = errors.New("an acknowledged message is in no block file")
+
+func (b *blockFiles) find(payload []byte) error {
+	blocks, err := b.list()
+	if err != nil {
+		return err
+	}
+	for _, n := range blocks {
+		content, err := os.ReadFile(b.path(n))
+		if err == nil && bytes.Contains(content, payload) {
+			return nil
+		}
+	}
+	return errProbeNotFound
+}
