@@ -23,6 +23,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/journal"
 )
@@ -105,7 +106,7 @@ func (s *site) start(folder string, promote events.TagReason) {
 	b, err := bus.Connect(bus.Config{Name: "owner", Syncer: s, Log: s.Log, Dial: s.Server.Dial, Options: []nats.Option{s.Server.InProcess()}})
 	must(s.t, err)
 	s.running.Cleanup(b.Close)
-	stop, err := api.Serve(s.ctx, b.Conn(), s.Log, api.On(api.DirectoryResolve, resolve))
+	stop, err := rpc.Serve(s.ctx, b.Conn(), s.Log, rpc.On(api.DirectoryResolve, resolve))
 	must(s.t, err)
 	s.running.Cleanup(stop)
 	s.owner = journal.New(journal.Deps{Bus: b, Node: s.Node, Log: s.Log, Timeouts: sitetest.Timeouts(s.t, journal.DefaultTimeouts()), NATS: s.Server.URL(), Boot: s.boot})
@@ -231,7 +232,7 @@ func (s *site) startFrom(d disk, promote events.TagReason) {
 
 // try asks the owner as the command line does.
 func try[Reply any](s *site, request string, body any) (Reply, error) {
-	return api.Call[Reply](s.ctx, s.Bus.Conn(), api.HolderSubject(directoryID, request), body)
+	return rpc.Call[Reply](s.ctx, s.Bus.Conn(), api.HolderSubject(directoryID, request), body)
 }
 
 // ask is try for a request that is not refused.

@@ -25,6 +25,7 @@ import (
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // guardedSite is a site that lets only users in, over TLS.
@@ -222,10 +223,10 @@ func peerMayOnlyFollow(t *testing.T, at, of *site, cert string) {
 		api.HolderSubject(private, api.DirectoryStatus), api.HolderSubject(shared, api.ImageRemove), api.HolderSubject(shared, api.JournalReset),
 		api.SharedList("private"), api.DirectoryList, api.PoolRemove, api.PeerToken, api.PeerRemove, api.MirrorPromote, api.LogSync,
 	)
-	if _, err := api.Call[[]api.Directory](t.Context(), nc, api.SharedList("vms"), api.PoolFilter{Pool: "private"}); err == nil {
+	if _, err := rpc.Call[[]api.Directory](t.Context(), nc, api.SharedList("vms"), api.PoolFilter{Pool: "private"}); err == nil {
 		t.Error("a peer lists the directories of a pool that is not shared")
 	}
-	if list, err := api.Call[[]api.Directory](t.Context(), nc, api.SharedList("vms"), api.PoolFilter{Pool: "vms"}); err != nil || len(list) != 1 {
+	if list, err := rpc.Call[[]api.Directory](t.Context(), nc, api.SharedList("vms"), api.PoolFilter{Pool: "vms"}); err != nil || len(list) != 1 {
 		t.Errorf("a peer asks for what is shared: %+v, %v", list, err)
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // The tests of this file measure, and run only when TIDEMARK_NUMBERS is set.
@@ -77,16 +78,16 @@ func TestCrowdTakeOverNumbers(t *testing.T) {
 	}
 	began := time.Now()
 	atAll(t, asked, directories, func(nc *nats.Conn, i int) error {
-		if _, err := api.Call[api.Directory](t.Context(), nc, api.DirectoryCreate, name(i)); err != nil {
+		if _, err := rpc.Call[api.Directory](t.Context(), nc, api.DirectoryCreate, name(i)); err != nil {
 			return err
 		}
-		_, err := api.Call[api.ClusterSetReply](t.Context(), nc, api.ClusterSet, api.ClusterSettings{DirectoryName: name(i), Masters: new(3)})
+		_, err := rpc.Call[api.ClusterSetReply](t.Context(), nc, api.ClusterSet, api.ClusterSettings{DirectoryName: name(i), Masters: new(3)})
 		return err
 	})
 	nc := asked.jetStream().Conn()
 	ready := func(nodes ...*site) (n int) {
 		for _, node := range nodes {
-			report, _ := api.Call[api.Report](t.Context(), nc, api.ReportSubject(node.node(), events.ServiceJournal), api.ReportRequest{Unusual: true})
+			report, _ := rpc.Call[api.Report](t.Context(), nc, api.ReportSubject(node.node(), events.ServiceJournal), api.ReportRequest{Unusual: true})
 			n += report.Held - len(report.Directories)
 		}
 		return n
@@ -94,7 +95,7 @@ func TestCrowdTakeOverNumbers(t *testing.T) {
 	for _, victim := range c.but(asked) {
 		for i := range directories {
 			await(t, 20*time.Minute, "three masters", func() error {
-				status, err := api.Call[api.Cluster](t.Context(), nc, api.ClusterStatus, name(i))
+				status, err := rpc.Call[api.Cluster](t.Context(), nc, api.ClusterStatus, name(i))
 				return unless(err == nil && status.Whole(), "%+v, %v", status, err)
 			})
 		}

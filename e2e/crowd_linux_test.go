@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // TestCrowdNumbers measures what so many directories cost of which none is written: the part of a processor at a
@@ -30,7 +31,7 @@ func TestCrowdNumbers(t *testing.T) {
 		return events.DirectoryName{Pool: "vms", Path: fmt.Sprintf("/d%05d", i)}
 	}
 	create := func(nc *nats.Conn, i int) error {
-		_, err := api.Call[api.Directory](t.Context(), nc, api.DirectoryCreate, name(i))
+		_, err := rpc.Call[api.Directory](t.Context(), nc, api.DirectoryCreate, name(i))
 		return err
 	}
 	sites[2].must("pool", "create", "vms")
@@ -41,7 +42,7 @@ func TestCrowdNumbers(t *testing.T) {
 	t.Logf("%d directories were made in %s", directories, seconds(began))
 	began = time.Now()
 	atAll(t, west, directories, func(nc *nats.Conn, i int) error {
-		_, err := api.Call[api.Directory](t.Context(), nc, api.MirrorAdd, name(i))
+		_, err := rpc.Call[api.Directory](t.Context(), nc, api.MirrorAdd, name(i))
 		return err
 	})
 	awaitAllLevel(t, west)

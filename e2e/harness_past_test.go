@@ -13,6 +13,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // in returns the site as it runs now, for a subtest to fail by.
@@ -39,7 +40,7 @@ func inquire[T any](s *site, subject string, body any) (reply T) {
 		defer nc.Close()
 		ctx, cancel := context.WithTimeout(s.t.Context(), patience)
 		defer cancel()
-		reply, err = api.Call[T](ctx, nc, subject, body)
+		reply, err = rpc.Call[T](ctx, nc, subject, body)
 		return err
 	})
 	return reply

@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/certificate"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 )
 
@@ -22,7 +23,7 @@ func (p *process) certificates() []*certificate.Certificate {
 // keepCertificates follows the certificates' files, and answers who asks for them, until ctx ends.
 func (p *process) keepCertificates(ctx context.Context) error {
 	log := p.log.With("part", "certificates")
-	stop, err := api.Serve(ctx, p.bus.Conn(), log, api.OnEach(api.Certificates, func(context.Context, api.Nothing) ([]api.Certificate, error) {
+	stop, err := rpc.Serve(ctx, p.bus.Conn(), log, rpc.OnEach(api.Certificates, func(context.Context, api.Nothing) ([]api.Certificate, error) {
 		var all []api.Certificate
 		for _, c := range p.certificates() {
 			reason, refused := c.Life().Ails(time.Now())

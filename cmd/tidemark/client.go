@@ -22,6 +22,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -128,7 +129,7 @@ func call[Reply any](ctx context.Context, s *client, subject string, request any
 	if err != nil {
 		return none, err
 	}
-	reply, err := api.CallTaken[Reply](ctx, b.Conn(), subject, request)
+	reply, err := rpc.CallTaken[Reply](ctx, b.Conn(), subject, request)
 	if err != nil {
 		return none, s.policyError(ctx, subject, err)
 	}
@@ -138,7 +139,7 @@ func call[Reply any](ctx context.Context, s *client, subject string, request any
 // policyError says what an unanswered request to the policy service means.
 func (s *client) policyError(ctx context.Context, request string, err error) error {
 	switch {
-	case api.Nobody(err):
+	case rpc.Nobody(err):
 		return nobodyError{fault.New(fault.Timeout, "nobody answers %s at %s: is `tidemark serve` with the policy service running there?", request, redact.URL(s.url))}
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return unansweredError(request, err)
@@ -148,8 +149,8 @@ func (s *client) policyError(ctx context.Context, request string, err error) err
 
 // unansweredError says of a request whose time ran out whether it may have been carried out.
 func unansweredError(request string, err error) error {
-	if errors.Is(err, api.ErrTaken) {
-		return fault.New(fault.Timeout, "no answer to %s in time: %w", request, api.ErrTaken)
+	if errors.Is(err, rpc.ErrTaken) {
+		return fault.New(fault.Timeout, "no answer to %s in time: %w", request, rpc.ErrTaken)
 	}
 	return fault.New(fault.Timeout, "no answer to %s in time", request)
 }
@@ -162,20 +163,20 @@ func askHolder[Reply any](ctx context.Context, s *client, d api.Directory, reque
 	if err != nil {
 		return none, err
 	}
-	reply, err := api.CallTaken[Reply](ctx, b.Conn(), api.HolderSubject(d.ID, request), body)
+	reply, err := rpc.CallTaken[Reply](ctx, b.Conn(), api.HolderSubject(d.ID, request), body)
 	return reply, s.holderError(ctx, d, request, err)
 }
 
 // heldError says what an unanswered request about a directory means.
 func heldError(ctx context.Context, d api.Directory, request string, err error) error {
 	switch {
-	case api.Nobody(err) && d.NoQuorum:
+	case rpc.Nobody(err) && d.NoQuorum:
 		return nobodyError{fault.New(fault.NoQuorum, "nobody holds directory %s, and no node can take it over: %w", d.Name, bus.ErrNoQuorum)}
-	case api.Nobody(err) && d.Error != "" && d.State != stalled:
+	case rpc.Nobody(err) && d.Error != "" && d.State != stalled:
 		return nobodyError{fault.New(fault.NotReady, "directory %s has failed, and is tried again: %s", d.Name, strings.TrimPrefix(d.Error, "directory "+d.Name+": "))}
-	case api.Nobody(err) && d.Error != "":
+	case rpc.Nobody(err) && d.Error != "":
 		return nobodyError{fault.New(fault.Timeout, "nobody holds directory %s: %s", d.Name, d.Error)}
-	case api.Nobody(err):
+	case rpc.Nobody(err):
 		return nobodyError{fault.New(fault.Timeout, "nobody holds directory %s: is the journal or replayer service of a node running?", d.Name)}
 	case err != nil && (errors.Is(ctx.Err(), context.DeadlineExceeded) || errors.Is(err, context.DeadlineExceeded)):
 		return fmt.Errorf("directory %s: %w", d.Name, unansweredError(request, err))
@@ -185,18 +186,18 @@ func heldError(ctx context.Context, d api.Directory, request string, err error) 
 
 // askLong is askSettled for a request that may take hours: silence is how long its
 // holder may say nothing.
-func askLong[Reply any](ctx context.Context, s *client, d api.Directory, silence time.Duration, request string, body any, tell func(api.Progress)) (Reply, error) {
+func askLong[Reply any](ctx context.Context, s *client, d api.Directory, silence time.Duration, request string, body any, tell func(rpc.Progress)) (Reply, error) {
 	return settled(ctx, s.timeouts.Settle, func() (Reply, error) { return askLongOnce[Reply](ctx, s, d, silence, request, body, tell) })
 }
 
 // askLongOnce is askLong that does not wait for a holder.
-func askLongOnce[Reply any](ctx context.Context, s *client, d api.Directory, silence time.Duration, request string, body any, tell func(api.Progress)) (Reply, error) {
+func askLongOnce[Reply any](ctx context.Context, s *client, d api.Directory, silence time.Duration, request string, body any, tell func(rpc.Progress)) (Reply, error) {
 	var none Reply
 	b, err := s.connect()
 	if err != nil {
 		return none, err
 	}
-	reply, err := api.CallLong[Reply](ctx, b.Conn(), api.HolderSubject(d.ID, request), body, silence, tell)
+	reply, err := rpc.CallLong[Reply](ctx, b.Conn(), api.HolderSubject(d.ID, request), body, silence, tell)
 	explaining, cancel := context.WithTimeout(ctx, silence) // ctx has no deadline
 	defer cancel()
 	return reply, s.holderError(explaining, d, request, err)
@@ -268,7 +269,7 @@ func askHolders[Reply any](ctx context.Context, s *client, dirs []api.Directory,
 		slots <- struct{}{}
 		asking.Go(func() {
 			defer func() { <-slots }()
-			reply, err := api.Call[Reply](ctx, b.Conn(), api.HolderSubject(d.ID, request), api.Nothing{})
+			reply, err := rpc.Call[Reply](ctx, b.Conn(), api.HolderSubject(d.ID, request), api.Nothing{})
 			answers[i] = answer[Reply]{d, reply, s.holderError(ctx, d, request, err)}
 		})
 	}

@@ -16,6 +16,7 @@ import (
 
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -174,7 +175,7 @@ func answerRetire(t *testing.T, url string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(b.Close)
-	stop, err := api.Serve(t.Context(), b.Conn(), log, api.On(api.NodeRetire, func(_ context.Context, r api.Retirement) (api.Retiring, error) {
+	stop, err := rpc.Serve(t.Context(), b.Conn(), log, rpc.On(api.NodeRetire, func(_ context.Context, r api.Retirement) (api.Retiring, error) {
 		return api.Retiring{Node: r.Node}, nil
 	}))
 	if err != nil {

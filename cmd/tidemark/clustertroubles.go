@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 )
 
@@ -15,7 +16,7 @@ func (s *client) serverWorries(ctx context.Context) []overview.Worry {
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Details)
 	defer cancel()
-	all, _ := api.Call[api.Servers](ctx, s.bus.Conn(), api.ServerList, api.ServerListRequest{Troubles: true}) // a silent node is reported by itself
+	all, _ := rpc.Call[api.Servers](ctx, s.bus.Conn(), api.ServerList, api.ServerListRequest{Troubles: true}) // a silent node is reported by itself
 	return troubleWorries(all.Troubles)
 }
 

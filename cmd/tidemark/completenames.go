@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // nameSearch asks a site for the names that complete a word. A request that fails adds no names.
@@ -107,7 +108,7 @@ func (n nameSearch) available(ctx context.Context) []string {
 	if err != nil {
 		return nil
 	}
-	found, _ := api.CallParts[api.Available](ctx, b.Conn(), api.MirrorAvailable, api.PoolFilter{Pool: pool})
+	found, _ := rpc.CallParts[api.Available](ctx, b.Conn(), api.MirrorAvailable, api.PoolFilter{Pool: pool})
 	open := slices.DeleteFunc(found.Directories, func(d api.AvailableDirectory) bool { return d.Followed })
 	return namesOf(open, func(d api.AvailableDirectory) string { return d.Directory })
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
 )
@@ -47,7 +48,7 @@ func (s *client) logInfo(ctx context.Context) api.LogInfoReply {
 		}
 		ctx, cancel := context.WithTimeout(ctx, connectionsAsk)
 		defer cancel()
-		s.logSaid, _ = api.Call[api.LogInfoReply](ctx, b.Conn(), api.LogInfo, api.Nothing{})
+		s.logSaid, _ = rpc.Call[api.LogInfoReply](ctx, b.Conn(), api.LogInfo, api.Nothing{})
 	})
 	return s.logSaid
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 )
 
@@ -14,7 +15,7 @@ func (s *client) damagedBlocks(ctx context.Context, conn *nats.Conn) []api.Damag
 	if s.logInfo(ctx).Sync == "" {
 		return nil
 	}
-	all, _ := api.CallEach[api.DamagedBlocks](ctx, conn, api.LogDamaged, api.Nothing{}) // earlier releases do not answer
+	all, _ := rpc.CallEach[api.DamagedBlocks](ctx, conn, api.LogDamaged, api.Nothing{}) // earlier releases do not answer
 	return all
 }
 

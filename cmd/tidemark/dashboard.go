@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/services/notifier/dashboard"
 )
 
@@ -28,7 +29,7 @@ func (p *process) assembleDashboard() error {
 func (p *process) whereDashboard(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.timeouts.DashboardLookup)
 	defer cancel()
-	place, err := api.Call[api.DashboardPlace](ctx, p.bus.Conn(), api.Dashboard, api.Nothing{})
+	place, err := rpc.Call[api.DashboardPlace](ctx, p.bus.Conn(), api.Dashboard, api.Nothing{})
 	if err != nil {
 		return "The dashboard is served by the process that runs the notifier. None answers now."
 	}

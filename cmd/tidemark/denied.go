@@ -10,6 +10,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // untilDenied runs a command, and turns NATS' permission errors into its result without waiting for --timeout.
@@ -17,7 +18,7 @@ import (
 // A denied API request fails alone, because commands like status can do without some answers. Any other
 // denial ends the whole command: the JetStream client has no way to fail a single request.
 func (c *cli) untilDenied(ctx context.Context, command func(context.Context) error) error {
-	var denials api.Denials
+	var denials rpc.Denials
 	ctx, cancel := context.WithCancelCause(denials.Watch(ctx))
 	defer cancel(nil)
 	c.natsOptions = []nats.Option{nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 )
 
@@ -25,12 +26,12 @@ func (s *client) doors(ctx context.Context) (d doors) {
 	defer cancel()
 	shown := make(chan [][]api.Certificate, 1)
 	go func() {
-		all, _ := api.CallEach[[]api.Certificate](ctx, b.Conn(), api.Certificates, api.Nothing{})
+		all, _ := rpc.CallEach[[]api.Certificate](ctx, b.Conn(), api.Certificates, api.Nothing{})
 		shown <- all
 	}()
 	damaged := make(chan []api.DamagedBlocks, 1)
 	go func() { damaged <- s.damagedBlocks(ctx, b.Conn()) }()
-	d.guests, _ = api.CallEach[api.Guests](ctx, b.Conn(), api.GuestsCompare, api.Nothing{})
+	d.guests, _ = rpc.CallEach[api.Guests](ctx, b.Conn(), api.GuestsCompare, api.Nothing{})
 	d.certificates, d.damaged = slices.Concat(<-shown...), <-damaged
 	return d
 }

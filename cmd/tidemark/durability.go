@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/natsd"
 )
@@ -55,7 +56,7 @@ func outsideSyncer(ctx context.Context, cfg serveConfig, b *bus.Bus) (bus.Syncer
 		return nil, fault.New(fault.NotReady, "the NATS server at %s does not sync its log (it runs with --durability relaxed): run it with sync, or say --durability relaxed here too", redact.URL(cfg.natsURL))
 	case err == nil:
 		return bus.NewRemoteSyncer(b.Conn()), nil
-	case !api.Nobody(err):
+	case !rpc.Nobody(err):
 		return nil, err
 	}
 	return nil, fault.New(fault.NotReady, "nothing shows that the NATS server at %s syncs its log: run it with `sync_interval: always` and name its monitoring with --nats-monitor http://HOST:8222, or say --durability relaxed", redact.URL(cfg.natsURL))
@@ -68,11 +69,11 @@ func askEmbedder(ctx context.Context, b *bus.Bus, patience time.Duration) (api.L
 	defer cancel()
 	var nobody error
 	for {
-		info, err := api.Call[api.LogInfoReply](ctx, b.Conn(), api.LogInfo, api.Nothing{})
+		info, err := rpc.Call[api.LogInfoReply](ctx, b.Conn(), api.LogInfo, api.Nothing{})
 		if ctx.Err() != nil && nobody != nil {
 			return info, nobody // the time ran out while it was asked once more
 		}
-		again := api.Nobody(err) || fault.CodeOf(err) == fault.NotReady
+		again := rpc.Nobody(err) || fault.CodeOf(err) == fault.NotReady
 		if !again || !wait.Sleep(ctx, retryWait) {
 			return info, err
 		}

@@ -8,6 +8,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // A process that is stopping while another one starts is not the one that syncs its log: the
@@ -15,7 +16,7 @@ import (
 func TestEmbedderIsAskedAgain(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	var asked atomic.Int64
-	stop, err := api.Serve(t.Context(), at.Bus.Conn(), at.Log, api.On(api.LogInfo, func(context.Context, api.Nothing) (api.LogInfoReply, error) {
+	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.LogInfo, func(context.Context, api.Nothing) (api.LogInfoReply, error) {
 		if asked.Add(1) == 1 {
 			return api.LogInfoReply{}, fault.New(fault.NotReady, "stopping")
 		}

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/redact"
 	"tidemark/internal/daemon/restoreguard"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 )
@@ -57,7 +58,7 @@ func (p *process) keepGuestbook(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
-	stop, err := api.Serve(ctx, p.bus.Conn(), cfg.Log, keeper.Handlers()...)
+	stop, err := rpc.Serve(ctx, p.bus.Conn(), cfg.Log, keeper.Handlers()...)
 	if err != nil {
 		return fmt.Errorf("answer requests about guests: %w", err)
 	}
@@ -83,7 +84,7 @@ current state.`,
 			if accept {
 				subject = api.GuestsAccept
 			}
-			all, err := api.CallEach[api.Guests](ctx, b.Conn(), subject, api.Nothing{})
+			all, err := rpc.CallEach[api.Guests](ctx, b.Conn(), subject, api.Nothing{})
 			if err != nil {
 				return err
 			}

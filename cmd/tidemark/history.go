@@ -14,6 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 )
@@ -156,7 +157,7 @@ func showAround(ctx context.Context, c *cli, s *client, name events.DirectoryNam
 		at.Time = found.Time
 	}
 	request := api.AroundRequest{Time: cmp.Or(at.Time, events.InstantOf(time.Now())), Span: span}
-	around, err := askLong[api.Around](ctx, s, d, c.timeout, api.PastAround, request, func(api.Progress) {})
+	around, err := askLong[api.Around](ctx, s, d, c.timeout, api.PastAround, request, func(rpc.Progress) {})
 	if err != nil {
 		return err
 	}

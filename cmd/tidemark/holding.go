@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/services/journal"
 )
 
@@ -31,7 +32,7 @@ func (p *process) awaitDirectories(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.timeouts.Directories)
 	defer cancel()
 	for {
-		list, err := api.CallParts[[]api.Directory](ctx, p.bus.Conn(), api.DirectoryList, api.PoolFilter{})
+		list, err := rpc.CallParts[[]api.Directory](ctx, p.bus.Conn(), api.DirectoryList, api.PoolFilter{})
 		if err != nil {
 			return
 		}
@@ -60,7 +61,7 @@ func (p *process) settled(ctx context.Context, d api.Directory) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, holdingAsk)
 	defer cancel()
-	status, err := api.Call[api.Status](ctx, p.bus.Conn(), api.HolderSubject(d.ID, api.DirectoryStatus), api.Nothing{})
+	status, err := rpc.Call[api.Status](ctx, p.bus.Conn(), api.HolderSubject(d.ID, api.DirectoryStatus), api.Nothing{})
 	if err != nil {
 		return false
 	}

@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // executed is a site that an importer sends to: it notes what it executed, and refuses
@@ -40,7 +41,7 @@ func (x *executed) send(_ context.Context, entries []api.ImportEntry) (api.Journ
 		}
 		_, offset, _, data := events.Range(entry.Event)
 		if data && x.refuses[offset] {
-			reply.Refused = &api.Refusal{Code: fault.NoSpace, Message: "no room"}
+			reply.Refused = &rpc.Refusal{Code: fault.NoSpace, Message: "no room"}
 			break
 		}
 		if data {
@@ -199,7 +200,7 @@ func TestImportOfWhatTheSiteRefuses(t *testing.T) {
 	}
 	broken := importing(&executed{}, true)
 	broken.send = func(context.Context, []api.ImportEntry) (api.JournalImportReply, error) {
-		return api.JournalImportReply{Executed: 4, Refused: &api.Refusal{}}, nil
+		return api.JournalImportReply{Executed: 4, Refused: &rpc.Refusal{}}, nil
 	}
 	if err := broken.all(t.Context(), strings.NewReader(text)); fault.CodeOf(err) != fault.Corrupt {
 		t.Errorf("an answer that contradicts itself: %v", err)

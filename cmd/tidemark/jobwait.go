@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 )
 
@@ -35,7 +36,7 @@ func followJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.
 	bar := c.progress()
 	defer bar.end()
 	heard := time.Now()
-	tell := func(p api.Progress) {
+	tell := func(p rpc.Progress) {
 		if heard = time.Now(); p.BytesTotal > 0 {
 			bar.at(p.Bytes, p.BytesTotal)
 		}

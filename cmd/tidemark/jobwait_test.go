@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // jobAnswer is what a holder says when it is asked to wait for a job.
@@ -51,8 +52,8 @@ func TestWaitingForAJob(t *testing.T) {
 			defer interrupt()
 			d := api.Directory{ID: events.DirectoryID(name), Name: "vms/a"}
 			var asked atomic.Int32
-			stop, err := api.Serve(t.Context(), site.Bus.Conn(), site.Log, api.OnLong(api.HolderSubject(d.ID, api.JobWait),
-				func(serving context.Context, _ api.JobRequest, _ func(api.Progress)) (api.Job, error) {
+			stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), site.Log, rpc.OnLong(api.HolderSubject(d.ID, api.JobWait),
+				func(serving context.Context, _ api.JobRequest, _ func(rpc.Progress)) (api.Job, error) {
 					if n := int(asked.Add(1)); n <= len(c.answers) {
 						return c.answers[n-1].job, c.answers[n-1].err
 					}

@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 )
@@ -86,7 +87,7 @@ func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
 	}
 	outcome := "a node that lacks the content of the local images opens it without, at the next try"
 	if held := d.Role == events.Master && d.State == overview.Mapped; held || !s.abandonLocal(asking, d.ID) {
-		outcome, err = askLong[string](ctx, s, d, c.timeout, api.JournalResetLocal, api.Nothing{}, func(api.Progress) {})
+		outcome, err = askLong[string](ctx, s, d, c.timeout, api.JournalResetLocal, api.Nothing{}, func(rpc.Progress) {})
 	}
 	if err != nil {
 		return err
@@ -101,7 +102,7 @@ func (s *client) abandonLocal(ctx context.Context, id events.DirectoryID) bool {
 	if err != nil {
 		return false // the next request says why
 	}
-	waited, _ := api.CallEach[bool](ctx, b.Conn(), api.LocalAbandon, id)
+	waited, _ := rpc.CallEach[bool](ctx, b.Conn(), api.LocalAbandon, id)
 	return slices.Contains(waited, true)
 }
 

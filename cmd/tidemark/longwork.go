@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // longWork asks the holder of a directory for work that may take hours, and shows how many
@@ -28,7 +29,7 @@ func longWork[Reply any](ctx context.Context, c *cli, name events.DirectoryName,
 		begin()
 	}
 	defer bar.end()
-	return askLong[Reply](ctx, s, d, c.timeout, request, body, func(p api.Progress) {
+	return askLong[Reply](ctx, s, d, c.timeout, request, body, func(p rpc.Progress) {
 		begin()
 		if p.ObjectsTotal > 0 { // else how much there is to do is not known yet
 			bar.at(p.Objects, p.ObjectsTotal)

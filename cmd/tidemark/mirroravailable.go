@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 )
 
@@ -26,7 +27,7 @@ A peer that does not answer is listed with the reason.`,
 			if err != nil {
 				return err
 			}
-			found, err := api.CallParts[api.Available](ctx, b.Conn(), api.MirrorAvailable, api.PoolFilter{Pool: pool.Pool})
+			found, err := rpc.CallParts[api.Available](ctx, b.Conn(), api.MirrorAvailable, api.PoolFilter{Pool: pool.Pool})
 			if err != nil {
 				return s.policyError(ctx, api.MirrorAvailable, err)
 			}

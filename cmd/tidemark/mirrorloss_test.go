@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // A forced promotion is never silent about its loss, however policy answers the question before it.
@@ -31,15 +32,15 @@ func TestForcedPromotionSaysItsLoss(t *testing.T) {
 				sitetest.Long(t)
 			}
 			site := sitetest.Start(t, "west")
-			stop, err := api.Serve(t.Context(), site.Bus.Conn(), slog.New(slog.DiscardHandler),
-				api.On(api.DirectoryResolve, func(ctx context.Context, _ events.DirectoryName) (api.Directory, error) {
+			stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), slog.New(slog.DiscardHandler),
+				rpc.On(api.DirectoryResolve, func(ctx context.Context, _ events.DirectoryName) (api.Directory, error) {
 					wait.Sleep(ctx, c.delay)
 					return api.Directory{ID: "d", Role: events.Slave, State: mapped}, c.err
 				}),
-				api.On(api.MirrorPromote, func(context.Context, api.Promote) (api.Directory, error) {
+				rpc.On(api.MirrorPromote, func(context.Context, api.Promote) (api.Directory, error) {
 					return api.Directory{ID: "d", Role: events.Master, State: mapped}, nil
 				}),
-				api.On(api.HolderSubject("d", api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
+				rpc.On(api.HolderSubject("d", api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
 					return api.Status{Role: events.Master, Ahead: &api.Ahead{Known: true, Entries: 3}}, nil
 				}))
 			if err != nil {

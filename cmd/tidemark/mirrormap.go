@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 )
@@ -49,7 +50,7 @@ func (s *client) askWhatIsNeeded(ctx context.Context, d api.Directory) {
 		if old.Needed != "" {
 			continue
 		}
-		r, err := api.Call[api.Report](ctx, b.Conn(), api.ReportSubject(old.Node, events.ServiceReplayer),
+		r, err := rpc.Call[api.Report](ctx, b.Conn(), api.ReportSubject(old.Node, events.ServiceReplayer),
 			api.ReportRequest{OldCopy: &api.OldCopyRequest{ID: d.ID, DirectoryName: events.DirectoryName{Pool: d.Pool, Path: d.Path}}})
 		if err != nil {
 			r.Needed = "whether it is needed is not known: " + err.Error()

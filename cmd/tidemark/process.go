@@ -21,7 +21,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/daemon/telemetry"
-	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/natsd"
 	"tidemark/services/notifier/dashboard"
@@ -208,7 +208,7 @@ func (p *process) connect(ctx context.Context) error {
 func (p *process) answerAboutLog(ctx context.Context) (err error) {
 	// The other processes of the site need the answers until they have stopped, so the
 	// signal that stops this one must not end them.
-	p.stopAnswers, err = api.Serve(context.WithoutCancel(ctx), p.bus.Conn(), p.log, p.nats.Handlers(p.guards.dialer.Public())...)
+	p.stopAnswers, err = rpc.Serve(context.WithoutCancel(ctx), p.bus.Conn(), p.log, p.nats.Handlers(p.guards.dialer.Public())...)
 	if err != nil {
 		return fmt.Errorf("answer requests about the log: %w", err)
 	}

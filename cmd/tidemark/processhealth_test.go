@@ -7,6 +7,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // A replica that nobody can serve yet keeps the process from nothing but its ready line.
@@ -15,7 +16,7 @@ func TestReadyInSpiteOfReplicas(t *testing.T) {
 		t.Run(string(role), func(t *testing.T) {
 			at := sitetest.Start(t, "east")
 			asked := make(chan struct{}, 100)
-			stop, err := api.Serve(t.Context(), at.Bus.Conn(), at.Log, api.On(api.DirectoryList, func(context.Context, api.PoolFilter) ([]api.Directory, error) {
+			stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.DirectoryList, func(context.Context, api.PoolFilter) ([]api.Directory, error) {
 				asked <- struct{}{}
 				return []api.Directory{{Name: "vms/prod", Role: role, State: "acquiring"}}, nil
 			}))

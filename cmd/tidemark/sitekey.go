@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -19,7 +20,7 @@ func (p *process) checkSiteKey(ctx context.Context) error {
 	if p.nats != nil || !p.cfg.serves(serviceReplayer) && !p.cfg.serves(serviceJournal) && !p.cfg.serves(servicePolicy) {
 		return nil
 	}
-	info, err := api.Call[api.LogInfoReply](ctx, p.bus.Conn(), api.LogInfo, api.Nothing{})
+	info, err := rpc.Call[api.LogInfoReply](ctx, p.bus.Conn(), api.LogInfo, api.Nothing{})
 	if err != nil || info.SiteKey == "" || info.SiteKey == p.guards.dialer.Public() {
 		return nil //nolint:nilerr // an outside server, or the first release
 	}

@@ -6,6 +6,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/services/policy"
 )
@@ -82,11 +83,11 @@ func (s *client) listDirectories(ctx context.Context, filter api.PoolFilter) ([]
 	if err != nil {
 		return nil, err
 	}
-	all, err := api.CallParts[[]api.Directory](ctx, b.Conn(), api.DirectoryList, filter)
+	all, err := rpc.CallParts[[]api.Directory](ctx, b.Conn(), api.DirectoryList, filter)
 	switch {
 	case err == nil:
 		return all, nil
-	case !api.Nobody(err):
+	case !rpc.Nobody(err):
 		return nil, s.policyError(ctx, api.DirectoryList, err)
 	}
 	state, err := s.readState(ctx, s.policyError(ctx, api.DirectoryList, err))

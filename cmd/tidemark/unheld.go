@@ -6,6 +6,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // holderError says what an unanswered request about a directory means. Where no service takes
@@ -13,11 +14,11 @@ import (
 // answers for its state, and that says more than that nobody is there.
 func (s *client) holderError(ctx context.Context, d api.Directory, request string, err error) error {
 	b, failed := s.connect()
-	if !api.Nobody(err) || failed != nil {
+	if !rpc.Nobody(err) || failed != nil {
 		return heldError(ctx, d, request, err)
 	}
 	if request != api.DirectoryStatus {
-		status, failed := api.Call[api.Status](ctx, b.Conn(), api.HolderSubject(d.ID, api.DirectoryStatus), api.Nothing{})
+		status, failed := rpc.Call[api.Status](ctx, b.Conn(), api.HolderSubject(d.ID, api.DirectoryStatus), api.Nothing{})
 		if failed == nil {
 			return nobodyError{fault.New(fault.NotReady, "directory %s is not served now, its state is %s: %s",
 				d.Name, status.State, cmp.Or(status.Error, "try again in a moment"))}

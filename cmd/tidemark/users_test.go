@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/natsd"
 	"tidemark/services/journal"
@@ -139,8 +140,8 @@ func ask[Reply any](t *testing.T, b *bus.Bus, subject string, request any) Reply
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	sitetest.Eventually(t, fmt.Sprintf("%s is answered", subject), func() bool {
-		reply, err = api.Call[Reply](ctx, b.Conn(), subject, request)
-		return err == nil || !api.Nobody(err) && fault.CodeOf(err) != fault.NotReady && fault.CodeOf(err) != fault.Busy
+		reply, err = rpc.Call[Reply](ctx, b.Conn(), subject, request)
+		return err == nil || !rpc.Nobody(err) && fault.CodeOf(err) != fault.NotReady && fault.CodeOf(err) != fault.Busy
 	})
 	if err != nil {
 		t.Fatalf("%s: %v", subject, err)

@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/proto/transport"
 )
 
@@ -164,24 +165,24 @@ func (l *line) attach(ctx context.Context, at *route, name events.DirectoryName,
 	}()
 	dial := func() {
 		if req.Probe {
-			reply, err = api.CallTaken[api.AttachReply](ctx, nc, api.HolderSubject(at.id, api.ClientAttach), req)
+			reply, err = rpc.CallTaken[api.AttachReply](ctx, nc, api.HolderSubject(at.id, api.ClientAttach), req)
 			return
 		}
 		conn, err = transport.Dial(ctx, nc, func(inbox string) (_ transport.Offer, err error) {
 			req.Inbox = inbox
-			reply, err = api.CallTaken[api.AttachReply](ctx, nc, api.HolderSubject(at.id, api.ClientAttach), req)
+			reply, err = rpc.CallTaken[api.AttachReply](ctx, nc, api.HolderSubject(at.id, api.ClientAttach), req)
 			return reply.Offer, err
 		})
 	}
 	if at.id != "" {
-		if dial(); !api.Nobody(err) {
+		if dial(); !rpc.Nobody(err) {
 			return conn, reply, err
 		}
 	}
 	if at.id, err = s.resolve(ctx, nc, name); err != nil {
 		return nil, reply, err
 	}
-	if dial(); api.Nobody(err) {
+	if dial(); rpc.Nobody(err) {
 		err = fault.New(fault.NotReady, "no node has %s open, or its version serves no gateways", name)
 	}
 	return conn, reply, err

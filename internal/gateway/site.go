@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -94,7 +95,7 @@ func (s *site) doubt() {
 func (s *site) resolve(ctx context.Context, nc *nats.Conn, name events.DirectoryName) (events.DirectoryID, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
-	d, err := api.Call[api.Directory](ctx, nc, api.DirectoryResolve, name)
+	d, err := rpc.Call[api.Directory](ctx, nc, api.DirectoryResolve, name)
 	if err == nil && d.Role != events.Master {
 		return "", fault.New(fault.NotPrimary, "%s is not primary at %s", name, redact.URL(s.URL))
 	}
@@ -107,12 +108,12 @@ func (s *site) images(ctx context.Context) (names []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	all, err := api.CallParts[[]api.Directory](ctx, nc, api.DirectoryList, api.PoolFilter{})
+	all, err := rpc.CallParts[[]api.Directory](ctx, nc, api.DirectoryList, api.PoolFilter{})
 	for _, d := range all {
 		if d.Role != events.Master {
 			continue
 		}
-		images, _ := api.Call[[]api.Image](ctx, nc, api.HolderSubject(d.ID, api.ImageList), api.Nothing{})
+		images, _ := rpc.Call[[]api.Image](ctx, nc, api.HolderSubject(d.ID, api.ImageList), api.Nothing{})
 		for _, image := range images {
 			for _, name := range image.Names {
 				names = append(names, events.DirectoryName{Pool: d.Pool, Path: d.Path}.Join(name))

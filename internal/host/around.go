@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
@@ -24,7 +25,7 @@ const (
 )
 
 // around answers [api.PastAround].
-func (p *Past) around(ctx context.Context, r api.AroundRequest, tell func(api.Progress)) (api.Around, error) {
+func (p *Past) around(ctx context.Context, r api.AroundRequest, tell func(rpc.Progress)) (api.Around, error) {
 	if r.Span <= 0 || r.Span > aroundSpanMax {
 		return api.Around{}, fault.New(fault.Usage, "the journal is read up to %v before and after a time, not %v", aroundSpanMax, r.Span)
 	}
@@ -43,7 +44,7 @@ func (p *Past) around(ctx context.Context, r api.AroundRequest, tell func(api.Pr
 	}
 	c := newChronicle(p.copy.Replica)
 	err = p.read(ctx, first, last, func(m events.JournalMessage) error {
-		tell(api.Progress{})
+		tell(rpc.Progress{})
 		if b, ok := m.(*events.Batch); ok {
 			c.add(b, b.End.Time >= from)
 		}

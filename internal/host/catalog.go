@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
 )
@@ -32,8 +33,8 @@ type Catalog struct {
 }
 
 // Handlers answer what can be asked about a copy without changing it.
-func (c Catalog) Handlers() []api.Handler {
-	handlers := []api.Handler{
+func (c Catalog) Handlers() []rpc.Handler {
+	handlers := []rpc.Handler{
 		on(c, api.ImageList, func(api.Nothing) ([]api.Image, error) { return c.Images(), nil }),
 		on(c, api.ImageInfo, func(r api.ImageRequest) (api.Image, error) { return c.Image(r.Image) }),
 		on(c, api.SnapList, func(r api.ImageRequest) ([]api.Snapshot, error) { return c.Snapshots(r.Image) }),
@@ -52,8 +53,8 @@ func (c Catalog) Handlers() []api.Handler {
 }
 
 // on makes a handler of a function that looks at the settled copy.
-func on[Request, Reply any](c Catalog, request string, f func(Request) (Reply, error)) api.Handler {
-	return api.On(api.HolderSubject(c.ID, request), func(ctx context.Context, r Request) (Reply, error) {
+func on[Request, Reply any](c Catalog, request string, f func(Request) (Reply, error)) rpc.Handler {
+	return rpc.On(api.HolderSubject(c.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		if err := c.settle(ctx); err != nil {
 			var none Reply
 			return none, err
@@ -192,12 +193,12 @@ func (c Catalog) DescribeSnapshot(image string, s store.SnapshotInfo) api.Snapsh
 
 // Refusals answer the requests that only a primary can serve. What is this node's alone can
 // be removed here all the same.
-func (c Catalog) Refusals() []api.Handler {
+func (c Catalog) Refusals() []rpc.Handler {
 	refuse := func() error {
 		return fault.New(fault.NotPrimary, "directory %s is not primary at this site; change it at its primary, or promote it first", c.Name)
 	}
-	handlers := []api.Handler{
-		api.On(api.HolderSubject(c.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
+	handlers := []rpc.Handler{
+		rpc.On(api.HolderSubject(c.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
 			if c.Conflicts.Has(r.Image) {
 				return api.Nothing{}, c.Conflicts.Remove(r.Image)
 			}
@@ -206,7 +207,7 @@ func (c Catalog) Refusals() []api.Handler {
 			}
 			return api.Nothing{}, refuse()
 		}),
-		api.On(api.HolderSubject(c.ID, api.ImageRepair), func(context.Context, api.ImageRequest) (api.Repaired, error) {
+		rpc.On(api.HolderSubject(c.ID, api.ImageRepair), func(context.Context, api.ImageRequest) (api.Repaired, error) {
 			return api.Repaired{}, fault.New(fault.NotPrimary, "directory %s follows another site here: `%s` repairs this copy", c.Name, hints.Command("mirror", "verify", "--repair", c.Name.String()))
 		}),
 	}
@@ -218,7 +219,7 @@ func (c Catalog) Refusals() []api.Handler {
 		api.ImageCommit, api.ImagePull, api.PastSet, api.PastRestore, api.MarkSet, api.MarkRemove,
 		api.ClientList, api.ClientEvict, api.ClientClear, api.ClientSet, api.ClientHandOver, api.ClientClearImage,
 	} {
-		handlers = append(handlers, api.On(api.HolderSubject(c.ID, request),
+		handlers = append(handlers, rpc.On(api.HolderSubject(c.ID, request),
 			func(context.Context, any) (api.Nothing, error) { return api.Nothing{}, refuse() }))
 	}
 	return handlers

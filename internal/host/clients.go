@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/mirror/peers"
-	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 )
@@ -136,7 +136,7 @@ func (c *Clients) Register(ctx context.Context, b *bus.Bus, f events.PositionCom
 	last, _ := c.positions.Last(f.Directory, f.Client)
 	f.Starts = last.Starts
 	if f.Site != c.node.Site.UUID { // a copy here announces by itself, and its tenure rules out a twin
-		c.positions.Said(f.Directory, f.Client, api.Asker(ctx), f.Mark)
+		c.positions.Said(f.Directory, f.Client, rpc.Asker(ctx), f.Mark)
 	}
 	if err := c.publish(ctx, b, f, events.ClientConnected); err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
 )
@@ -131,5 +132,5 @@ func (h Holding) changed(ctx context.Context, position events.Position) (uint64,
 }
 
 func (h Holding) read(ctx context.Context, r api.HistoryRequest) (api.History, error) {
-	return api.Call[api.History](ctx, h.Conn, api.HolderSubject(h.Directory, api.HistoryRead), r)
+	return rpc.Call[api.History](ctx, h.Conn, api.HolderSubject(h.Directory, api.HistoryRead), r)
 }

@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
 )
@@ -63,7 +64,7 @@ func TestHistoryOfAnotherSite(t *testing.T) {
 	source := SyncSource{
 		Catalog: Catalog{ID: "00112233aabbccdd", Name: events.DirectoryName{Pool: "vms", Path: "/prod"}, Replica: theirs}, Followers: allowing{"stranger"},
 	}
-	stop, err := api.Serve(t.Context(), at.Bus.Conn(), at.Log, api.On(api.HolderSubject(source.ID, api.HistoryRead), source.history))
+	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.HolderSubject(source.ID, api.HistoryRead), source.history))
 	if err != nil {
 		t.Fatal(err)
 	}

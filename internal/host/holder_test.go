@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -75,12 +76,12 @@ func ask[Reply any](t *testing.T, site *sitetest.Site, request string, body any)
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
 	defer cancel()
-	return api.Call[Reply](ctx, site.Bus.Conn(), api.HolderSubject(id, request), body)
+	return rpc.Call[Reply](ctx, site.Bus.Conn(), api.HolderSubject(id, request), body)
 }
 
-func serve(t *testing.T, site *sitetest.Site, handlers []api.Handler) {
+func serve(t *testing.T, site *sitetest.Site, handlers []rpc.Handler) {
 	t.Helper()
-	stop, err := api.Serve(t.Context(), site.Bus.Conn(), site.Log, handlers...)
+	stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), site.Log, handlers...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -315,7 +316,7 @@ func series(t *testing.T, site *sitetest.Site, kind string, request any) ([]*eve
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := api.AnsweredError(m.Data); err != nil {
+		if err := rpc.AnsweredError(m.Data); err != nil {
 			return parts, err
 		}
 		p, err := events.DecodeObjectPart(m.Data)

@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -35,13 +36,13 @@ type Jobs struct {
 }
 
 // Handlers answer JobList, JobInfo, JobWait and JobSay.
-func (j Jobs) Handlers() []api.Handler {
+func (j Jobs) Handlers() []rpc.Handler {
 	id := j.Catalog.ID
-	return []api.Handler{
-		api.On(api.HolderSubject(id, api.JobList), j.list),
-		api.On(api.HolderSubject(id, api.JobInfo), j.Find),
-		api.OnLong(api.HolderSubject(id, api.JobWait), j.Wait),
-		api.On(api.HolderSubject(id, api.JobSay), func(ctx context.Context, r api.JobVerbRequest) (api.Job, error) {
+	return []rpc.Handler{
+		rpc.On(api.HolderSubject(id, api.JobList), j.list),
+		rpc.On(api.HolderSubject(id, api.JobInfo), j.Find),
+		rpc.OnLong(api.HolderSubject(id, api.JobWait), j.Wait),
+		rpc.On(api.HolderSubject(id, api.JobSay), func(ctx context.Context, r api.JobVerbRequest) (api.Job, error) {
 			if !slices.Contains(events.JobVerbs(), r.Verb) {
 				return api.Job{}, fault.New(fault.Usage, "jobs know no verb %.40q", r.Verb)
 			}
@@ -131,7 +132,7 @@ func (j Jobs) Find(ctx context.Context, r api.JobRequest) (api.Job, error) {
 }
 
 // Wait returns a job once it does not go on by itself.
-func (j Jobs) Wait(ctx context.Context, r api.JobRequest, tell func(api.Progress)) (api.Job, error) {
+func (j Jobs) Wait(ctx context.Context, r api.JobRequest, tell func(rpc.Progress)) (api.Job, error) {
 	for told := (time.Time{}); ; {
 		var changed <-chan struct{}
 		if j.Catalog.Replica != nil {
@@ -143,7 +144,7 @@ func (j Jobs) Wait(ctx context.Context, r api.JobRequest, tell func(api.Progress
 		}
 		if r.ID = job.ID; time.Since(told) >= tellAge {
 			told = time.Now()
-			tell(api.Progress{Bytes: job.Cur, BytesTotal: job.End})
+			tell(rpc.Progress{Bytes: job.Cur, BytesTotal: job.End})
 		}
 		select {
 		case <-changed:

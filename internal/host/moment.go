@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
@@ -155,7 +156,7 @@ func (p *Past) unreached(ctx context.Context, why error) error {
 }
 
 // Fork returns the directory as it was at a position, for the replica in a folder. The caller discards it.
-func (p *Past) Fork(ctx context.Context, position events.Position, folder string, id store.Identity, tell func(api.Progress)) (*store.Fork, events.Instant, error) {
+func (p *Past) Fork(ctx context.Context, position events.Position, folder string, id store.Identity, tell func(rpc.Progress)) (*store.Fork, events.Instant, error) {
 	w, err := p.wayTo(ctx, position)
 	if err != nil {
 		return nil, 0, err
@@ -169,7 +170,7 @@ func (p *Past) Fork(ctx context.Context, position events.Position, folder string
 		var reached events.Position
 		err = p.read(ctx, w.first, w.last, func(m events.JournalMessage) error {
 			reached = m.Ends().Position
-			tell(api.Progress{Bytes: m.Ends().Bytes - w.point.Bytes, BytesTotal: w.bytes})
+			tell(rpc.Progress{Bytes: m.Ends().Bytes - w.point.Bytes, BytesTotal: w.bytes})
 			return fork.Replay(m)
 		})
 		if err == nil && reached < position {
@@ -215,7 +216,7 @@ func (p *Past) read(ctx context.Context, first, last uint64, each func(events.Jo
 }
 
 // clone answers [api.PastClone]. A clone that is there is left as it is: the answer may have been lost.
-func (p *Past) clone(ctx context.Context, r api.PastCloneRequest, tell func(api.Progress)) (api.Nothing, error) {
+func (p *Past) clone(ctx context.Context, r api.PastCloneRequest, tell func(rpc.Progress)) (api.Nothing, error) {
 	d := p.copy.Dir
 	if ok, _ := regexp.MatchString(`^[0-9a-f]{16}$`, string(r.Into)); !ok { // it names a folder
 		return api.Nothing{}, fault.New(fault.Usage, "%.40q is no id of a directory", r.Into)

@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
 )
@@ -46,19 +47,19 @@ type ends struct {
 }
 
 // Handlers answer what can be asked about the past without changing it. c describes the same copy.
-func (p *Past) Handlers(c Catalog) []api.Handler {
-	return []api.Handler{
-		api.On(api.HolderSubject(c.ID, api.PastInfo), func(ctx context.Context, _ api.Nothing) (api.Past, error) {
+func (p *Past) Handlers(c Catalog) []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.HolderSubject(c.ID, api.PastInfo), func(ctx context.Context, _ api.Nothing) (api.Past, error) {
 			if err := c.settle(ctx); err != nil {
 				return api.Past{}, err
 			}
 			return p.Info(ctx)
 		}),
-		api.On(api.HolderSubject(c.ID, api.PastFind), func(ctx context.Context, m api.Moment) (api.Reached, error) {
+		rpc.On(api.HolderSubject(c.ID, api.PastFind), func(ctx context.Context, m api.Moment) (api.Reached, error) {
 			return p.Find(ctx, c, m)
 		}),
-		api.OnLong(api.HolderSubject(c.ID, api.PastAround), p.around),
-		api.OnLong(api.HolderSubject(c.ID, api.PastClone), p.clone),
+		rpc.OnLong(api.HolderSubject(c.ID, api.PastAround), p.around),
+		rpc.OnLong(api.HolderSubject(c.ID, api.PastClone), p.clone),
 	}
 }
 

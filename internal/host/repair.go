@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
 )
@@ -50,7 +51,7 @@ type Repair struct {
 
 // Image reads all of an image and its snapshots, and repairs what cannot be read. Snapshots go
 // first: what an image shares with them is theirs.
-func (r Repair) Image(ctx context.Context, image *store.Image, tell func(api.Progress)) (api.Repaired, error) {
+func (r Repair) Image(ctx context.Context, image *store.Image, tell func(rpc.Progress)) (api.Repaired, error) {
 	out := api.Repaired{Left: []api.Unreadable{}}
 	views := []store.View{}
 	for _, s := range image.Snapshots() {
@@ -70,7 +71,7 @@ func (r Repair) Image(ctx context.Context, image *store.Image, tell func(api.Pro
 			}
 			from = index + 1
 			out.Objects++
-			tell(api.Progress{Objects: out.Objects, ObjectsTotal: max(out.Objects, image.Info().Objects)})
+			tell(rpc.Progress{Objects: out.Objects, ObjectsTotal: max(out.Objects, image.Info().Objects)})
 		}
 	}
 	r.Replica.Reader().ReadAgain()
@@ -186,7 +187,7 @@ func (r Repair) from(ctx context.Context, other Holding, view store.View, index 
 // content asks for blocks of an object, and puts their parts together.
 func (h Holding) content(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
 	var object store.ObjectCopy
-	parts, err := api.CallSeries(h.Conn, api.HolderSubject(h.Directory, api.VerifyContent), r)
+	parts, err := rpc.CallSeries(h.Conn, api.HolderSubject(h.Directory, api.VerifyContent), r)
 	if err != nil {
 		return object, err
 	}
@@ -209,7 +210,7 @@ func (h Holding) content(ctx context.Context, r api.VerifyContentRequest) (store
 	}
 }
 
-func nextPart(ctx context.Context, parts *api.Series) (*events.ObjectPart, error) {
+func nextPart(ctx context.Context, parts *rpc.Series) (*events.ObjectPart, error) {
 	ctx, cancel := context.WithTimeout(ctx, contentTime)
 	defer cancel()
 	data, err := parts.Next(ctx)

@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -24,18 +25,18 @@ type Reports struct {
 }
 
 // Handlers answer PositionReport and PositionLast.
-func (r Reports) Handlers() []api.Handler {
-	return []api.Handler{
-		api.On(api.HolderSubject(r.Directory, api.PositionReport), r.report),
-		api.On(api.HolderSubject(r.Directory, api.PositionLast), r.last),
+func (r Reports) Handlers() []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.HolderSubject(r.Directory, api.PositionReport), r.report),
+		rpc.On(api.HolderSubject(r.Directory, api.PositionLast), r.last),
 	}
 }
 
 func (r Reports) report(ctx context.Context, request api.PositionReportRequest) (api.PositionReportReply, error) {
 	var reply api.PositionReportReply
 	f := request.Position
-	f.Directory, f.Registered, f.Role, f.Reads = r.Directory, false, events.Slave, api.Reads(ctx)
-	f.Copying, f.LagAllowed = false, api.LagAllowed(ctx)
+	f.Directory, f.Registered, f.Role, f.Reads = r.Directory, false, events.Slave, rpc.Reads(ctx)
+	f.Copying, f.LagAllowed = false, rpc.LagAllowed(ctx)
 	known, err := r.known(ctx, f.Client)
 	switch {
 	case err != nil:
@@ -48,7 +49,7 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 	default:
 		return reply, fault.New(fault.Usage, "client %s: state %.20q", f.Client, string(f.State))
 	}
-	f.Starts = cmp.Or(api.HistoryStarts(ctx), known.starts) // one that has just opened does not know them yet
+	f.Starts = cmp.Or(rpc.HistoryStarts(ctx), known.starts) // one that has just opened does not know them yet
 	reply.Twice, err = r.Clients.heard(ctx, r.Bus, &f)
 	if err != nil || reply.Twice && f.State != events.ClientConnected {
 		return reply, err // another copy needs the journal: that one of them leaves is no end

@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/applier"
 )
 
@@ -63,7 +64,7 @@ func TestEachSeatAnswersForItself(t *testing.T) {
 	}
 	for range 20 { // a shared subject goes to any of them
 		for subject, node := range subjects {
-			if got, err := api.Call[api.Status](t.Context(), at.Bus.Conn(), subject, api.Nothing{}); err != nil || got.Node != node {
+			if got, err := rpc.Call[api.Status](t.Context(), at.Bus.Conn(), subject, api.Nothing{}); err != nil || got.Node != node {
 				t.Fatalf("%s was answered by %q: %v", subject, got.Node, err)
 			}
 		}

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
@@ -32,7 +33,7 @@ type Service struct {
 	Notes   *eventlog.Outbox
 	Feeds   *feed.Server
 	// Requests answers for the directories.
-	Requests *api.Switchboard
+	Requests *rpc.Switchboard
 	// Durability is that of the journals: "sync", "quorum" or "relaxed".
 	Durability string
 	// Standings describes what is held now, without asking anybody.
@@ -51,7 +52,7 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 	s := &Service{
 		Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
 		Notes: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
-		Requests: api.NewSwitchboard(b.Conn(), log),
+		Requests: rpc.NewSwitchboard(b.Conn(), log),
 	}
 	s.Feeds.Admissions = &s.Clients.admissions
 	return s
@@ -60,15 +61,15 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 // Run has h told what to acquire and release until ctx ends. ready is called once it is
 // known who follows, so that nothing which a follower needs can be trimmed. more is answered
 // meanwhile.
-func (s Service) Run(ctx context.Context, h agent.Holder, ready func(), more ...api.Handler) error {
+func (s Service) Run(ctx context.Context, h agent.Holder, ready func(), more ...rpc.Handler) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return s.Clients.Follow(inner, s.Bus) })
 	group.Go(func() error {
 		if err := s.Clients.Known(inner); err != nil {
 			return err
 		}
-		stop, err := api.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Standings, s.Needed, s.SoftLogs, s.reportDiverged),
-			api.On(api.JournalDiscard, s.discardJournal))...)
+		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Standings, s.Needed, s.SoftLogs, s.reportDiverged),
+			rpc.On(api.JournalDiscard, s.discardJournal))...)
 		if err != nil {
 			return fmt.Errorf("answer for a report: %w", err)
 		}
@@ -86,8 +87,8 @@ func (s Service) Run(ctx context.Context, h agent.Holder, ready func(), more ...
 // whether an old copy is needed, see [Service].
 func Reporting(node, service string, standings func() []api.Standing, needed func(context.Context, api.OldCopyRequest) error,
 	softLogs func() []api.SoftLog, more ...func(*api.Report),
-) api.Handler {
-	return api.On(api.ReportSubject(node, service), func(ctx context.Context, r api.ReportRequest) (api.Report, error) {
+) rpc.Handler {
+	return rpc.On(api.ReportSubject(node, service), func(ctx context.Context, r api.ReportRequest) (api.Report, error) {
 		if r.OldCopy != nil && needed != nil {
 			out := api.Report{Node: node, Service: service}
 			if err := needed(ctx, *r.OldCopy); err != nil {

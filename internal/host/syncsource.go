@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 )
@@ -79,24 +80,24 @@ type Followers interface {
 
 // Handlers answer HistoryRead, SyncBegin, SyncCheck, SyncStart, SyncObjects, SyncObject and SyncEnd,
 // and those who compare their copies.
-func (s SyncSource) Handlers() []api.Handler {
+func (s SyncSource) Handlers() []rpc.Handler {
 	copying := copies{source: s, slots: make(chan struct{}, copiesMax)}
-	handlers := []api.Handler{
-		api.On(api.HolderSubject(s.ID, api.SyncBegin), s.begin),
-		api.On(api.HolderSubject(s.ID, api.SyncCheck), s.check),
-		api.On(api.HolderSubject(s.ID, api.HistoryRead), s.history),
-		api.On(api.HolderSubject(s.ID, api.SyncEnd), func(_ context.Context, r api.SyncEndRequest) (api.Nothing, error) {
+	handlers := []rpc.Handler{
+		rpc.On(api.HolderSubject(s.ID, api.SyncBegin), s.begin),
+		rpc.On(api.HolderSubject(s.ID, api.SyncCheck), s.check),
+		rpc.On(api.HolderSubject(s.ID, api.HistoryRead), s.history),
+		rpc.On(api.HolderSubject(s.ID, api.SyncEnd), func(_ context.Context, r api.SyncEndRequest) (api.Nothing, error) {
 			if s.Compaction.LetGo(r.Hold); s.Copied != nil {
 				s.Copied()
 			}
 			return api.Nothing{}, nil
 		}),
-		api.On(api.HolderSubject(s.ID, api.SyncObjects), s.objects),
-		api.OnSeries(api.HolderSubject(s.ID, api.SyncStart), s.start),
-		api.OnSeries(api.HolderSubject(s.ID, api.SyncObject), copying.send),
+		rpc.On(api.HolderSubject(s.ID, api.SyncObjects), s.objects),
+		rpc.OnSeries(api.HolderSubject(s.ID, api.SyncStart), s.start),
+		rpc.OnSeries(api.HolderSubject(s.ID, api.SyncObject), copying.send),
 	}
 	if s.Feed != nil {
-		handlers = append(handlers, api.On(api.HolderSubject(s.ID, api.SyncFeed), s.feed))
+		handlers = append(handlers, rpc.On(api.HolderSubject(s.ID, api.SyncFeed), s.feed))
 	}
 	return append(handlers, s.verifyHandlers()...)
 }
@@ -112,7 +113,7 @@ func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBegi
 	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
 		return SyncBeginReply{}, err
 	}
-	if err := s.readable(api.Reads(ctx)); err != nil {
+	if err := s.readable(rpc.Reads(ctx)); err != nil {
 		return SyncBeginReply{}, err
 	}
 	if r.Tip != nil && !leadsThrough(HistoryOf(s.Replica), *r.Tip) {
@@ -131,7 +132,7 @@ func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBegi
 		mark, _ = s.Replica.Committed()
 	}
 	err := s.Followers.Register(ctx, events.PositionCommitted{
-		Directory: s.ID, Client: r.Client, Site: r.Site, Mark: mark, Reads: api.Reads(ctx), Copying: r.Copying,
+		Directory: s.ID, Client: r.Client, Site: r.Site, Mark: mark, Reads: rpc.Reads(ctx), Copying: r.Copying,
 	})
 	switch {
 	case errors.Is(err, applier.ErrTrimmed) && r.Mark != (events.Mark{}):

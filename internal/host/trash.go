@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 const (
@@ -50,8 +51,8 @@ type Trash struct {
 }
 
 // Handlers answer for what is kept.
-func (t *Trash) Handlers() []api.Handler {
-	return []api.Handler{
+func (t *Trash) Handlers() []rpc.Handler {
+	return []rpc.Handler{
 		on(t.Catalog, api.TrashList, func(api.Nothing) (api.Trash, error) { return t.list(), nil }),
 		on(t.Catalog, api.TrashInfo, func(r api.ImageRequest) (api.RemovedImage, error) { return t.Info(r.Image) }),
 		on(t.Catalog, api.TrashRead, t.Read),

@@ -7,7 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 )
@@ -20,7 +20,7 @@ import (
 // heard notes what a client says of itself over a connection. twice: another copy speaks in its
 // name, too; f is then what is to be said of the client.
 func (c *Clients) heard(ctx context.Context, b *bus.Bus, f *events.PositionCommitted) (twice bool, err error) {
-	connection := api.Asker(ctx)
+	connection := rpc.Asker(ctx)
 	if connection == "" {
 		return false, nil
 	}

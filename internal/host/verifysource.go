@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -40,13 +41,13 @@ type verifier struct {
 }
 
 // verifyHandlers answer VerifyOutline, VerifyObjects, VerifyObject and VerifyContent.
-func (s SyncSource) verifyHandlers() []api.Handler {
+func (s SyncSource) verifyHandlers() []rpc.Handler {
 	v := verifier{source: s, slots: make(chan struct{}, digestsAtOnce)}
-	return []api.Handler{
-		api.OnSeries(api.HolderSubject(s.ID, api.VerifyOutline), v.outline),
-		api.On(api.HolderSubject(s.ID, api.VerifyObjects), v.objects),
-		api.On(api.HolderSubject(s.ID, api.VerifyObject), v.object),
-		api.OnSeries(api.HolderSubject(s.ID, api.VerifyContent), v.content),
+	return []rpc.Handler{
+		rpc.OnSeries(api.HolderSubject(s.ID, api.VerifyOutline), v.outline),
+		rpc.On(api.HolderSubject(s.ID, api.VerifyObjects), v.objects),
+		rpc.On(api.HolderSubject(s.ID, api.VerifyObject), v.object),
+		rpc.OnSeries(api.HolderSubject(s.ID, api.VerifyContent), v.content),
 	}
 }
 
@@ -179,8 +180,8 @@ func gone(err error) error {
 }
 
 // RefuseVerify refuses to compare the copy of a directory that is primary here.
-func RefuseVerify(id events.DirectoryID, name events.DirectoryName) api.Handler {
-	return api.On(api.HolderSubject(id, api.MirrorVerify), func(context.Context, api.VerifyRequest) (api.Verified, error) {
+func RefuseVerify(id events.DirectoryID, name events.DirectoryName) rpc.Handler {
+	return rpc.On(api.HolderSubject(id, api.MirrorVerify), func(context.Context, api.VerifyRequest) (api.Verified, error) {
 		return api.Verified{}, fault.New(fault.Busy,
 			"directory %s is primary at this site, and is what others are compared with; verify it at a site that follows it", name)
 	})

@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 )
@@ -25,7 +26,7 @@ func (l *life) copy() host.Catalog {
 }
 
 // handlers answer the requests about the directory while it is ready.
-func (l *life) handlers() []api.Handler {
+func (l *life) handlers() []rpc.Handler {
 	c := l.copy()
 	handlers := c.Handlers()
 	handlers = append(handlers, l.imageHandlers(c)...)
@@ -33,13 +34,13 @@ func (l *life) handlers() []api.Handler {
 	handlers = append(handlers, l.jobs.handlers(l.directory)...)
 	handlers = append(handlers, l.reception.handlers()...)
 	handlers = append(handlers, l.past.handlers(l.directory, c)...)
-	handlers = append(handlers, host.RefuseVerify(l.Dir.ID, l.Dir.Name), api.On(api.HolderSubject(c.ID, api.SessionList), l.listSessions))
+	handlers = append(handlers, host.RefuseVerify(l.Dir.ID, l.Dir.Name), rpc.On(api.HolderSubject(c.ID, api.SessionList), l.listSessions))
 	return append(handlers, l.journalHandlers()...)
 }
 
 // on makes a handler of a function that changes the directory. show describes the result.
-func on[Request, Reply any](l *life, request string, change func(context.Context, Request) error, show func(Request) (Reply, error)) api.Handler {
-	return api.On(api.HolderSubject(l.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
+func on[Request, Reply any](l *life, request string, change func(context.Context, Request) error, show func(Request) (Reply, error)) rpc.Handler {
+	return rpc.On(api.HolderSubject(l.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		var none Reply
 		if err := l.directory.confirmed(ctx, change(ctx, r)); err != nil {
 			return none, l.directory.refuse(err)
@@ -49,8 +50,8 @@ func on[Request, Reply any](l *life, request string, change func(context.Context
 }
 
 // onLong is on for a change of an image that may take long.
-func onLong[Request any](l *life, request string, change func(context.Context, Request, func(api.Progress)) error, show func(Request) (api.Image, error)) api.Handler {
-	return api.OnLong(api.HolderSubject(l.Dir.ID, request), func(ctx context.Context, r Request, tell func(api.Progress)) (api.Image, error) {
+func onLong[Request any](l *life, request string, change func(context.Context, Request, func(rpc.Progress)) error, show func(Request) (api.Image, error)) rpc.Handler {
+	return rpc.OnLong(api.HolderSubject(l.Dir.ID, request), func(ctx context.Context, r Request, tell func(rpc.Progress)) (api.Image, error) {
 		if err := l.directory.confirmed(ctx, change(ctx, r, tell)); err != nil {
 			return api.Image{}, l.directory.refuse(err)
 		}
@@ -61,8 +62,8 @@ func onLong[Request any](l *life, request string, change func(context.Context, R
 func nothing[Request any](Request) (api.Nothing, error) { return api.Nothing{}, nil }
 
 // imageHandlers answer what is said about images.
-func (l *life) imageHandlers(c host.Catalog) []api.Handler {
-	return []api.Handler{
+func (l *life) imageHandlers(c host.Catalog) []rpc.Handler {
+	return []rpc.Handler{
 		on(l, api.ImageCreate, l.images.create, func(r api.ImageCreateRequest) (api.Image, error) { return c.Image(r.Image) }),
 		on(l, api.ImageResize, l.images.resize, func(r api.ImageResizeRequest) (api.Image, error) { return c.Image(r.Image) }),
 		on(l, api.ImageRemove, l.images.remove, nothing),
@@ -73,8 +74,8 @@ func (l *life) imageHandlers(c host.Catalog) []api.Handler {
 		on(l, api.ImageCompare, l.ranges.compare, nothing),
 		on(l, api.MetadataSet, l.images.setMetadata, nothing),
 		on(l, api.MetadataUnset, l.images.unsetMetadata, nothing),
-		api.OnLong(api.HolderSubject(l.Dir.ID, api.ImageRepair),
-			func(ctx context.Context, r api.ImageRequest, tell func(api.Progress)) (api.Repaired, error) {
+		rpc.OnLong(api.HolderSubject(l.Dir.ID, api.ImageRepair),
+			func(ctx context.Context, r api.ImageRequest, tell func(rpc.Progress)) (api.Repaired, error) {
 				repaired, err := l.repairImage(ctx, r, tell)
 				return repaired, l.directory.refuse(err)
 			}),
@@ -84,7 +85,7 @@ func (l *life) imageHandlers(c host.Catalog) []api.Handler {
 }
 
 // snapshotHandlers answer what is said about snapshots.
-func (l *life) snapshotHandlers(c host.Catalog) []api.Handler {
+func (l *life) snapshotHandlers(c host.Catalog) []rpc.Handler {
 	shown := func(ctx context.Context, r api.SnapRequest, change func(context.Context, api.SnapRequest) ([]string, error), name string) (api.Snapshot, error) {
 		images, err := change(ctx, r)
 		if err = l.directory.confirmed(ctx, err); err != nil {
@@ -93,18 +94,18 @@ func (l *life) snapshotHandlers(c host.Catalog) []api.Handler {
 		return shownSnapshot(c, images[0], name)
 	}
 	id := l.Dir.ID
-	return []api.Handler{
+	return []rpc.Handler{
 		asked(l.directory, api.SnapCreate, l.snapshots.create),
 		on(l, api.SnapRemove, l.snapshots.remove, nothing),
 		on(l, api.SnapRollback, l.snapshots.rollback, nothing),
 		on(l, api.SnapLimit, l.snapshots.limit, nothing),
-		api.On(api.HolderSubject(id, api.SnapProtect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
+		rpc.On(api.HolderSubject(id, api.SnapProtect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
 			return shown(ctx, r, l.snapshots.protect, r.Snapshot)
 		}),
-		api.On(api.HolderSubject(id, api.SnapUnprotect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
+		rpc.On(api.HolderSubject(id, api.SnapUnprotect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
 			return shown(ctx, r, l.snapshots.unprotect, r.Snapshot)
 		}),
-		api.On(api.HolderSubject(id, api.SnapRename), func(ctx context.Context, r api.SnapRenameRequest) (api.Snapshot, error) {
+		rpc.On(api.HolderSubject(id, api.SnapRename), func(ctx context.Context, r api.SnapRenameRequest) (api.Snapshot, error) {
 			rename := func(ctx context.Context, from api.SnapRequest) ([]string, error) {
 				return l.snapshots.rename(ctx, from, r.NewName)
 			}
@@ -114,20 +115,20 @@ func (l *life) snapshotHandlers(c host.Catalog) []api.Handler {
 }
 
 // asked makes a handler of a function that changes the directory and describes the result itself.
-func asked[Request, Reply any](d *directory, request string, f func(context.Context, Request) (Reply, error)) api.Handler {
-	return api.On(api.HolderSubject(d.dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
+func asked[Request, Reply any](d *directory, request string, f func(context.Context, Request) (Reply, error)) rpc.Handler {
+	return rpc.On(api.HolderSubject(d.dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		reply, err := f(ctx, r)
 		return reply, d.refuse(d.confirmed(ctx, err))
 	})
 }
 
 // handlers answer what is said about jobs.
-func (js *jobs) handlers(d *directory) []api.Handler {
+func (js *jobs) handlers(d *directory) []rpc.Handler {
 	return append(js.served().Handlers(), asked(d, api.ImageCommit, js.commit), asked(d, api.ImagePull, js.pull), asked(d, api.PastRestore, js.restore))
 }
 
 // handlers answer what is said about the past.
-func (o *pastOperations) handlers(d *directory, c host.Catalog) []api.Handler {
+func (o *pastOperations) handlers(d *directory, c host.Catalog) []rpc.Handler {
 	unmark := func(ctx context.Context, r api.MarkRequest) (api.Nothing, error) {
 		return api.Nothing{}, o.unmark(ctx, r)
 	}
@@ -149,10 +150,10 @@ func shownSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {
 }
 
 // sourceHandlers let followers copy and follow the directory.
-func (l *life) sourceHandlers(reason events.TagReason) []api.Handler {
+func (l *life) sourceHandlers(reason events.TagReason) []rpc.Handler {
 	source := l.Source(func() bool { return reason != events.TagLost || l.claimed() }) // everything was replayed before
 	source.Heard = l.roster.hear
-	confirm := api.On(api.HolderSubject(l.Dir.ID, api.SyncConfirm), l.synchrony.confirm)
+	confirm := rpc.On(api.HolderSubject(l.Dir.ID, api.SyncConfirm), l.synchrony.confirm)
 	return append(append(source.Handlers(), confirm), l.Reports().Handlers()...)
 }
 

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -64,7 +65,7 @@ func startFullOwner(t *testing.T, refused diskspace.Use, writeback bool) (*fullO
 		return isClosed(d.life.reception.window.opened)
 	}
 	id := d.dir.ID
-	stop, err := api.Serve(t.Context(), at.Bus.Conn(), at.Log, api.On(api.DirectoryResolve, func(context.Context, events.DirectoryName) (api.Directory, error) {
+	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.DirectoryResolve, func(context.Context, events.DirectoryName) (api.Directory, error) {
 		return api.Directory{ID: id, Role: events.Master}, nil
 	}))
 	wantNil(t, err)

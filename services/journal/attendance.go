@@ -13,15 +13,16 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 )
 
 // handlers answer what operators say about clients.
-func (r *reception) handlers() []api.Handler {
+func (r *reception) handlers() []rpc.Handler {
 	d := r.life.directory
 	list := func(context.Context, api.Nothing) ([]api.KnownClient, error) { return r.list(), nil }
-	return []api.Handler{
-		api.On(api.HolderSubject(d.dir.ID, api.ClientList), list),
+	return []rpc.Handler{
+		rpc.On(api.HolderSubject(d.dir.ID, api.ClientList), list),
 		asked(d, api.ClientEvict, r.evict), asked(d, api.ClientClear, r.clear), asked(d, api.ClientSet, r.set),
 		asked(d, api.ClientHandOver, r.handOver), asked(d, api.ClientClearImage, r.clearImage),
 	}

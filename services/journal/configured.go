@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -178,9 +179,9 @@ func (l *life) configureWriter(ctx context.Context) error {
 
 // describingSettings returns handlers that say of the journal how it is kept now: what they describe
 // it by is as the node was started.
-func (l *life) describingSettings(handlers []api.Handler) []api.Handler {
+func (l *life) describingSettings(handlers []rpc.Handler) []rpc.Handler {
 	s, id := l.directory.service, l.Dir.ID
-	handlers = api.Amended(handlers, api.HolderSubject(id, api.JournalInfo), func(j *api.Journal) {
+	handlers = rpc.Amended(handlers, api.HolderSubject(id, api.JournalInfo), func(j *api.Journal) {
 		k, _ := s.keeping(id)
 		_, limit := l.Journal.Size()
 		j.BytesLimit, j.FrontLog = limit, l.front.describe()
@@ -198,7 +199,7 @@ func (l *life) describingSettings(handlers []api.Handler) []api.Handler {
 		set := api.JournalSettingsOf(k.set)
 		j.Set = &set
 	})
-	return api.Amended(handlers, api.HolderSubject(id, api.JournalStatus), func(j *api.JournalState) {
+	return rpc.Amended(handlers, api.HolderSubject(id, api.JournalStatus), func(j *api.JournalState) {
 		k, _ := s.keeping(id)
 		clients := s.clients.Others(id)
 		for i := range j.Clients {

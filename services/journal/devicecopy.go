@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	"tidemark/internal/nbd"
-	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -16,7 +16,7 @@ const copiedBytes = 1 << 20
 
 // become gives the session's image the content of another of its size, as a client would. All of it is safe and
 // applied when it returns.
-func (s *session) become(ctx context.Context, from *session, awaitRoom func(bytes uint64) error, tell func(api.Progress)) error {
+func (s *session) become(ctx context.Context, from *session, awaitRoom func(bytes uint64) error, tell func(rpc.Progress)) error {
 	if err := s.empty(ctx); err != nil {
 		return err
 	}
@@ -32,7 +32,7 @@ func (s *session) become(ctx context.Context, from *session, awaitRoom func(byte
 			}
 			s.Write(ctx, piece, offset, false, changes.add())
 		}
-		tell(api.Progress{Objects: end / objectSize, ObjectsTotal: from.image.Size() / objectSize})
+		tell(rpc.Progress{Objects: end / objectSize, ObjectsTotal: from.image.Size() / objectSize})
 		return nil
 	})
 	if err != nil {

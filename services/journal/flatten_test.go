@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // pausedFlatten is a flatten whose copying is held up after its first step.
@@ -39,7 +40,7 @@ func pauseFlatten(t *testing.T, s *Service, at *sitetest.Site, d *directory, con
 	told := false
 	l := d.life
 	go func() {
-		ended <- l.images.flatten(context.Background(), api.ImageRequest{Image: "clone"}, func(api.Progress) {
+		ended <- l.images.flatten(context.Background(), api.ImageRequest{Image: "clone"}, func(rpc.Progress) {
 			if !told {
 				told = true
 				close(copies)

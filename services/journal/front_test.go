@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/frontlog"
@@ -152,7 +153,7 @@ func TestTakeOverClosesTheFrontLog(t *testing.T) {
 
 func takeOver(t *testing.T, syncer func(*nats.Conn) bus.Syncer) {
 	a := answerEarly(t)
-	stop, err := api.Serve(context.WithoutCancel(t.Context()), a.free.Conn(), a.at.Log, a.at.Server.Handlers("")...)
+	stop, err := rpc.Serve(context.WithoutCancel(t.Context()), a.free.Conn(), a.at.Log, a.at.Server.Handlers("")...)
 	wantNil(t, err)
 	t.Cleanup(stop) // after the node that needs it
 	other := *a.at

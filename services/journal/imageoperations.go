@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 )
@@ -193,7 +194,7 @@ func (o *imageOperations) link(ctx context.Context, r api.ImageNameRequest) erro
 // flatten copies into a clone what it still reads from its parent, and then cuts the
 // two apart. That is a job, unless a copy is known that reads none: then it is one operation, whose copying ends
 // with the life. The next one only cuts.
-func (o *imageOperations) flatten(ctx context.Context, r api.ImageRequest, tell func(api.Progress)) error {
+func (o *imageOperations) flatten(ctx context.Context, r api.ImageRequest, tell func(rpc.Progress)) error {
 	if o.jobs.dir.Understood(events.RevisionJobs, "jobs") == nil {
 		return o.jobs.flatten(ctx, r, tell)
 	}
@@ -221,7 +222,7 @@ func (o *imageOperations) flatten(ctx context.Context, r api.ImageRequest, tell 
 				return err
 			}
 			total = max(total, left)
-			tell(api.Progress{Objects: total - left, ObjectsTotal: total})
+			tell(rpc.Progress{Objects: total - left, ObjectsTotal: total})
 		}
 	}}
 	_, err := o.operations.onImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
@@ -231,7 +232,7 @@ func (o *imageOperations) flatten(ctx context.Context, r api.ImageRequest, tell 
 	return err
 }
 
-func (o *imageOperations) changeFeature(ctx context.Context, r api.ImageFeatureRequest, tell func(api.Progress)) error {
+func (o *imageOperations) changeFeature(ctx context.Context, r api.ImageFeatureRequest, tell func(rpc.Progress)) error {
 	if r.Feature == events.FeatureLocal {
 		return o.local.change(ctx, r, tell)
 	}

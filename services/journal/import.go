@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -67,7 +68,7 @@ func (i *importing) reply() api.JournalImportReply {
 	for _, r := range i.results {
 		switch {
 		case r.err != nil:
-			reply.Refused = &api.Refusal{Code: fault.CodeOf(r.err), Message: r.err.Error()}
+			reply.Refused = &rpc.Refusal{Code: fault.CodeOf(r.err), Message: r.err.Error()}
 			return reply
 		case r.ignored:
 			reply.Ignored++

@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 const (
@@ -230,7 +231,7 @@ func (r *jobRig) wait(job api.Job) (api.Job, error) {
 	ctx, cancel := context.WithTimeout(r.t.Context(), sitetest.Patience)
 	defer cancel()
 	subject := api.HolderSubject(r.d.dir.ID, api.JobWait)
-	return api.CallLong[api.Job](ctx, r.at.Bus.Conn(), subject, api.JobRequest{ID: job.ID}, sitetest.Patience, func(api.Progress) {})
+	return rpc.CallLong[api.Job](ctx, r.at.Bus.Conn(), subject, api.JobRequest{ID: job.ID}, sitetest.Patience, func(rpc.Progress) {})
 }
 
 // reaches demands the state in which a job stops going on by itself.

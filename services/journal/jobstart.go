@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
@@ -68,7 +69,7 @@ func (js *jobs) pull(ctx context.Context, r api.PullRequest) (api.Job, error) {
 }
 
 // flatten starts a flatten job, or finds the one that runs, and waits until it has ended.
-func (js *jobs) flatten(ctx context.Context, r api.ImageRequest, tell func(api.Progress)) error {
+func (js *jobs) flatten(ctx context.Context, r api.ImageRequest, tell func(rpc.Progress)) error {
 	image, err := imageOf(js.replica, r.Image)
 	if err != nil {
 		return err
@@ -78,7 +79,7 @@ func (js *jobs) flatten(ctx context.Context, r api.ImageRequest, tell func(api.P
 		job, err = js.pull(ctx, api.PullRequest{Image: r.Image})
 	}
 	if err == nil {
-		job, err = js.served().Wait(ctx, api.JobRequest{ID: job.ID}, func(p api.Progress) {
+		job, err = js.served().Wait(ctx, api.JobRequest{ID: job.ID}, func(p rpc.Progress) {
 			p.Objects, p.ObjectsTotal = p.Bytes/image.ObjectSize(), p.BytesTotal/image.ObjectSize()
 			tell(p)
 		})

@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/frontlog"
 	"tidemark/internal/stream/frontlog/ring"
@@ -132,7 +133,7 @@ func (s *Service) Run(ctx context.Context) error {
 	defer s.directories.Begin(ctx)()
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error {
-		return s.shared.Run(inner, s, func() { close(s.started) }, api.OnEach(api.LocalAbandon, s.stranded.abandon))
+		return s.shared.Run(inner, s, func() { close(s.started) }, rpc.OnEach(api.LocalAbandon, s.stranded.abandon))
 	})
 	group.Go(func() error { return s.configured.follow(inner, s) })
 	group.Go(func() error { return s.followMappings(inner) })

@@ -8,6 +8,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // journal is what the directory's journal is asked about.
@@ -35,19 +36,19 @@ func (l *life) journal() *host.Journal {
 }
 
 // journalHandlers answer what is said about the journal.
-func (l *life) journalHandlers() []api.Handler {
-	return []api.Handler{
-		api.OnLong(api.HolderSubject(l.Dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(api.Progress)) (api.JournalLost, error) {
+func (l *life) journalHandlers() []rpc.Handler {
+	return []rpc.Handler{
+		rpc.OnLong(api.HolderSubject(l.Dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (api.JournalLost, error) {
 			state, err := l.Journal.State(ctx)
 			return l.directory.held(state), l.directory.refuse(err)
 		}),
-		api.OnLong(api.HolderSubject(l.Dir.ID, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(api.Progress)) (api.JournalResetReply, error) {
+		rpc.OnLong(api.HolderSubject(l.Dir.ID, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(rpc.Progress)) (api.JournalResetReply, error) {
 			reply, err := l.resetJournal(ctx, r)
 			return reply, l.directory.refuse(err)
 		}),
-		api.OnLong(api.HolderSubject(l.Dir.ID, api.JournalResetLocal), l.local.reset),
+		rpc.OnLong(api.HolderSubject(l.Dir.ID, api.JournalResetLocal), l.local.reset),
 		on(l, api.JournalDisconnect, l.disconnectClient, nothing),
-		api.On(api.HolderSubject(l.Dir.ID, api.JournalImport), func(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
+		rpc.On(api.HolderSubject(l.Dir.ID, api.JournalImport), func(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
 			reply, err := l.importEvents(ctx, r)
 			return reply, l.directory.refuse(l.directory.confirmed(ctx, err))
 		}),

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 )
@@ -94,7 +95,7 @@ func TestResetsAtOnce(t *testing.T) {
 	var asking sync.WaitGroup
 	for range 4 {
 		asking.Go(func() {
-			_, err := api.Call[api.JournalResetReply](t.Context(), at.Bus.Conn(), api.HolderSubject(d.dir.ID, api.JournalReset), api.JournalResetRequest{})
+			_, err := rpc.Call[api.JournalResetReply](t.Context(), at.Bus.Conn(), api.HolderSubject(d.dir.ID, api.JournalReset), api.JournalResetRequest{})
 			if err != nil && fault.CodeOf(err) != fault.Busy {
 				t.Error(err)
 			}

@@ -14,13 +14,14 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 const localExport = "vms/prod/disk0"
 
 func setFeature(t *testing.T, d *directory, feature string, on bool) error {
 	t.Helper()
-	return d.life.images.changeFeature(t.Context(), api.ImageFeatureRequest{Image: "disk0", Feature: feature, Enabled: on}, func(api.Progress) {})
+	return d.life.images.changeFeature(t.Context(), api.ImageFeatureRequest{Image: "disk0", Feature: feature, Enabled: on}, func(rpc.Progress) {})
 }
 
 // fillDisk writes data to disk0, across the border of two objects, and returns what checks that they are there.
@@ -95,7 +96,7 @@ func TestNothingChangesAnImageThatMoves(t *testing.T) {
 			l.images.resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}), setFeature(t, d, events.FeatureReadOnly, true))
 		create(t, d, "other", 1<<20)
 	})
-	wantNil(t, l.images.changeFeature(ctx, api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureLocal, Enabled: true}, func(api.Progress) { meanwhile() }))
+	wantNil(t, l.images.changeFeature(ctx, api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureLocal, Enabled: true}, func(rpc.Progress) { meanwhile() }))
 	demand(s)
 	if len(l.Replica.Images()) != 2 {
 		t.Error("nothing was tried during the move")

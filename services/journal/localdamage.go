@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 )
 
@@ -59,7 +60,7 @@ func (s *localImages) nameOf(content string) string {
 }
 
 // reset gives up a local journal that cannot be opened, and says what has become of the images.
-func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(api.Progress)) (string, error) {
+func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (string, error) {
 	d, outcome := s.life.directory, ""
 	err := s.life.operations.alone(ctx, func(ctx context.Context) (err error) {
 		switch why := s.align(ctx); {

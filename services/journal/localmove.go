@@ -7,6 +7,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
 )
@@ -17,7 +18,7 @@ func localChanged(image events.ImageID, enabled bool) events.Event {
 
 // change makes an image local, or mirrored again. Its content is copied to the other journal, then the feature
 // is logged, which is the commit point, and then the first place is emptied.
-func (s *localImages) change(ctx context.Context, r api.ImageFeatureRequest, tell func(api.Progress)) error {
+func (s *localImages) change(ctx context.Context, r api.ImageFeatureRequest, tell func(rpc.Progress)) error {
 	return s.life.operations.alone(ctx, func(ctx context.Context) error {
 		image, err := imageOf(s.life.Replica, r.Image)
 		if err != nil {
@@ -41,7 +42,7 @@ func (s *localImages) change(ctx context.Context, r api.ImageFeatureRequest, tel
 }
 
 // move copies an image's content while no client has it open, and logs where it is from now on.
-func (s *localImages) move(ctx context.Context, image *store.Image, toLocal bool, tell func(api.Progress)) error {
+func (s *localImages) move(ctx context.Context, image *store.Image, toLocal bool, tell func(rpc.Progress)) error {
 	defer s.beginMove(image.ID())() // before sessions are counted: who opens one later sees it
 	if err := cmp.Or(s.movable(image), s.understood(toLocal)); err != nil {
 		return err

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 )
@@ -99,7 +100,7 @@ func TestResetOfADamagedJournal(t *testing.T) {
 	}
 	discard := api.JournalDiscardRequest{DirectoryName: d.dir.Name, Directory: d.dir.ID, Kept: reply.Kept}
 	for _, want := range []fault.Code{"", fault.NotFound} {
-		_, err := api.Call[api.Nothing](t.Context(), at.Bus.Conn(), api.JournalDiscard, discard)
+		_, err := rpc.Call[api.Nothing](t.Context(), at.Bus.Conn(), api.JournalDiscard, discard)
 		if (err == nil) != (want == "") || err != nil && fault.CodeOf(err) != want {
 			t.Errorf("discard: %v, want %q", err, want)
 		}

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 )
@@ -170,9 +171,9 @@ func (d *directory) build(ctx context.Context, from *events.Source) error {
 	}
 	subject := api.HolderSubject(events.DirectoryID(events.Token(string(from.Directory))), api.PastClone)
 	request := api.PastCloneRequest{Position: from.Position, Into: d.dir.ID, Name: d.dir.Name, Node: d.service.deps.Node.Name}
-	if _, err := api.CallLong[api.Nothing](ctx, d.service.deps.Bus.Conn(), subject, request, d.service.deps.Timeouts.CloneSilence, func(api.Progress) {}); err != nil {
+	if _, err := rpc.CallLong[api.Nothing](ctx, d.service.deps.Bus.Conn(), subject, request, d.service.deps.Timeouts.CloneSilence, func(rpc.Progress) {}); err != nil {
 		code := fault.CodeOf(err)
-		if code == fault.Corrupt || api.Nobody(err) { // nothing is wrong with this directory
+		if code == fault.Corrupt || rpc.Nobody(err) { // nothing is wrong with this directory
 			code = fault.NotReady
 		}
 		return fault.New(code, "clone %s as of %v: %s", from.Name, from.Position, err.Error())

@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 func TestMarkNamesAMomentWithoutAHistory(t *testing.T) {
@@ -79,7 +80,7 @@ func TestOlderCopyRefusesWhatItCannotRead(t *testing.T) {
 	} {
 		r.refused(fault.Busy, "the copy west.old", request, body)
 	}
-	wantNil(t, r.d.life.images.flatten(t.Context(), api.ImageRequest{Image: "other"}, func(api.Progress) {}))
+	wantNil(t, r.d.life.images.flatten(t.Context(), api.ImageRequest{Image: "other"}, func(rpc.Progress) {}))
 	if r.shows(want); infoOf(t, r.at, r.d, "other").Parent != "" {
 		t.Error("it was not flattened")
 	}
@@ -108,7 +109,7 @@ func TestOlderFollowerIsRefusedWhileNewEntriesAreToCome(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
 		defer cancel()
 		asking := api.SyncBeginRequest{Client: "west.node", Site: "west", Tip: &api.Tip{History: "another"}} // so it is not made known
-		_, err := api.CallReading[host.SyncBeginReply](ctx, r.at.Bus.Conn(), api.HolderSubject(source.ID, api.SyncBegin), reads, asking)
+		_, err := rpc.CallReading[host.SyncBeginReply](ctx, r.at.Bus.Conn(), api.HolderSubject(source.ID, api.SyncBegin), reads, asking)
 		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "update it") {
 			t.Errorf("%s, revision %d: %v", when, reads, err)
 		}

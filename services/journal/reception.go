@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/proto/transport"
 	"tidemark/internal/store"
 )
@@ -65,7 +66,7 @@ func (r *reception) open(ctx context.Context) (run func() error, err error) {
 	}
 	resumeSessions(r.life)
 	// By itself: those who wait for their turn are not to hold up other requests.
-	stop, err := r.life.Dir.Serve(ctx, api.On(api.HolderSubject(r.life.Dir.ID, api.ClientAttach), r.attach))
+	stop, err := r.life.Dir.Serve(ctx, rpc.On(api.HolderSubject(r.life.Dir.ID, api.ClientAttach), r.attach))
 	if err != nil {
 		return nil, err
 	}

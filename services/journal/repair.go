@@ -12,10 +12,11 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // repairImage reads an image, and fetches from other sites what cannot be read here.
-func (l *life) repairImage(ctx context.Context, r api.ImageRequest, tell func(api.Progress)) (api.Repaired, error) {
+func (l *life) repairImage(ctx context.Context, r api.ImageRequest, tell func(rpc.Progress)) (api.Repaired, error) {
 	image, err := imageOf(l.Replica, r.Image)
 	if err != nil {
 		return api.Repaired{}, err

@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -49,7 +50,7 @@ func (js *jobs) restore(ctx context.Context, r api.RestoreRequest) (api.Job, err
 // the position are played into a fork first. What the journal gets is their sum, which needs no snapshot, name or
 // number that may be gone by now.
 func (w *worker) restoreTo(ctx context.Context, position events.Position) (err error) {
-	fork, _, err := w.past.Fork(ctx, position, w.dir.Folder(), w.replica.Identity(), func(api.Progress) {})
+	fork, _, err := w.past.Fork(ctx, position, w.dir.Folder(), w.replica.Identity(), func(rpc.Progress) {})
 	if err != nil {
 		return err
 	}

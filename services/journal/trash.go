@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 )
@@ -30,8 +31,8 @@ func (l *life) tendTrash(ctx context.Context) error {
 	d := l.directory
 	trash := host.NewTrash(l.copy(), d.dir.Folder(), d.dir.Damage())
 	restorer := newRestorer(l)
-	restore := api.OnLong(api.HolderSubject(d.dir.ID, api.TrashRestore),
-		func(ctx context.Context, r api.TrashRestoreRequest, tell func(api.Progress)) (api.Image, error) {
+	restore := rpc.OnLong(api.HolderSubject(d.dir.ID, api.TrashRestore),
+		func(ctx context.Context, r api.TrashRestoreRequest, tell func(rpc.Progress)) (api.Image, error) {
 			if err := restorer.restore(ctx, restorer.find(trash, r), r.NewName, tell); err != nil {
 				return api.Image{}, d.refuse(err)
 			}
@@ -57,7 +58,7 @@ func askHolder[Reply any](ctx context.Context, r *restorer, id events.DirectoryI
 	ctx, cancel := context.WithTimeout(ctx, r.timeout)
 	defer cancel()
 	subject := api.HolderSubject(events.DirectoryID(events.Token(string(id))), request) // a wildcard would ask everybody
-	return api.Call[Reply](ctx, r.bus.Conn(), subject, body)
+	return rpc.Call[Reply](ctx, r.bus.Conn(), subject, body)
 }
 
 // restorer makes images of those that were removed.
@@ -103,7 +104,7 @@ func (r *restorer) find(trash *host.Trash, asked api.TrashRestoreRequest) remove
 }
 
 // restore makes an image with the content of one that was removed. It has its name when it is whole.
-func (r *restorer) restore(ctx context.Context, from removed, name string, tell func(api.Progress)) error {
+func (r *restorer) restore(ctx context.Context, from removed, name string, tell func(rpc.Progress)) error {
 	if err := r.ready(); err != nil {
 		return err
 	}
@@ -140,7 +141,7 @@ func (r *restorer) restore(ctx context.Context, from removed, name string, tell 
 }
 
 // fill writes the content of an image that was removed to a new one, as a client would.
-func (r *restorer) fill(ctx context.Context, from removed, name string, info api.RemovedImage, tell func(api.Progress)) (err error) {
+func (r *restorer) fill(ctx context.Context, from removed, name string, info api.RemovedImage, tell func(rpc.Progress)) (err error) {
 	image, err := imageOf(r.replica, name)
 	if err != nil {
 		return err
@@ -160,7 +161,7 @@ func (r *restorer) fill(ctx context.Context, from removed, name string, info api
 					return nil
 				}
 				err := s.copy(inner, from, end-restoredRange, min(end, info.Size), func(bytes uint64) {
-					tell(api.Progress{Objects: copied.Add(bytes) / info.ObjectSize, ObjectsTotal: info.Size / info.ObjectSize})
+					tell(rpc.Progress{Objects: copied.Add(bytes) / info.ObjectSize, ObjectsTotal: info.Size / info.ObjectSize})
 				})
 				if err != nil {
 					return err

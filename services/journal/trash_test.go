@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // What was removed while this site followed another can be restored once it is primary; what it removes
@@ -77,7 +78,7 @@ func TestRestoreBrokenOff(t *testing.T) {
 			return api.TrashPiece{Data: []byte{1}, Next: 4096}, nil
 		},
 	}
-	if err := newRestorer(d.life).restore(t.Context(), from, "back", func(api.Progress) {}); fault.CodeOf(err) != fault.Timeout {
+	if err := newRestorer(d.life).restore(t.Context(), from, "back", func(rpc.Progress) {}); fault.CodeOf(err) != fault.Timeout {
 		t.Errorf("it returned %v", err)
 	}
 	if images := must[[]api.Image](t, at, d, api.ImageList, api.Nothing{}); len(images) != 1 {

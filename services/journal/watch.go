@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/lineage"
 	"tidemark/internal/stream/bus"
 )
@@ -178,7 +179,7 @@ func (w *watch) close(unwatched func(url string) bool) {
 // ask looks at what a peer has of directories.
 func (w *watch) ask(ctx context.Context, conn *nats.Conn, s survey) error {
 	pool := s.peer.PoolThere()
-	list, err := api.CallParts[[]api.Directory](ctx, conn, api.SharedList(pool), api.PoolFilter{Pool: pool})
+	list, err := rpc.CallParts[[]api.Directory](ctx, conn, api.SharedList(pool), api.PoolFilter{Pool: pool})
 	if err != nil {
 		return fmt.Errorf("list its directories: %w", err)
 	}
@@ -210,7 +211,7 @@ func (d *directory) compare(ctx context.Context, at host.Holding, primary bool) 
 	}
 	theirs, fullDisk, err := at.HistoryAndDisk(ctx, host.HistoryOf(l.Replica))
 	if err != nil { // a copy that has failed tells no more than how it is
-		status, failed := api.Call[api.Status](ctx, at.Conn, api.HolderSubject(at.Directory, api.DirectoryStatus), api.Nothing{})
+		status, failed := rpc.Call[api.Status](ctx, at.Conn, api.HolderSubject(at.Directory, api.DirectoryStatus), api.Nothing{})
 		if failed == nil {
 			d.elsewhere.setFullDisk(at.Peer.Peer, status.FullDisk)
 		}

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -117,7 +118,7 @@ func (a *asker) askHolder(ctx context.Context, nc *nats.Conn, id events.Director
 	deadline := time.Now().Add(patience)
 	var before error
 	for {
-		status, err := api.Call[api.Status](ctx, nc, api.HolderSubject(id, api.DirectoryStatus), api.Nothing{})
+		status, err := rpc.Call[api.Status](ctx, nc, api.HolderSubject(id, api.DirectoryStatus), api.Nothing{})
 		switch {
 		case err == nil && status.Stream != "":
 			return status, nil
@@ -125,7 +126,7 @@ func (a *asker) askHolder(ctx context.Context, nc *nats.Conn, id events.Director
 			err = fault.New(fault.NotReady, "the copy is not open (%s): %s", status.State, cmp.Or(status.Error, "try again"))
 		case ctx.Err() != nil && before != nil:
 			return status, before // it says more
-		case !api.Nobody(err) && fault.CodeOf(err) != fault.NotReady: // else it ends or begins
+		case !rpc.Nobody(err) && fault.CodeOf(err) != fault.NotReady: // else it ends or begins
 			return status, err
 		}
 		if time.Now().After(deadline) {

@@ -6,6 +6,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // directoryClone creates a directory that begins as a moment of another one. It does not wait long: the
@@ -29,7 +30,7 @@ func (c *directoryCommands) disposable(ctx context.Context, d Directory, held, f
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Holder)
 	defer cancel()
-	sessions, err := api.Call[[]api.Session](ctx, c.bus.Conn(), api.HolderSubject(d.ID, api.SessionList), api.Nothing{})
+	sessions, err := rpc.Call[[]api.Session](ctx, c.bus.Conn(), api.HolderSubject(d.ID, api.SessionList), api.Nothing{})
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return false, fault.New(fault.NotReady, "whether the directory %s is in use is unknown: its holder does not answer", d.Name)

@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 func cloneOf(source api.Directory, path string) api.Clone {
@@ -17,11 +18,11 @@ func cloneOf(source api.Directory, path string) api.Clone {
 // withImage answers for a directory that holds an image, which a client has open while open is set.
 func (w *world) withImage(d api.Directory, open *atomic.Bool) {
 	w.t.Helper()
-	stop, err := api.Serve(context.Background(), w.bus.Conn(), w.log,
-		api.On(api.HolderSubject(d.ID, api.ImageList), func(context.Context, api.Nothing) ([]api.Image, error) {
+	stop, err := rpc.Serve(context.Background(), w.bus.Conn(), w.log,
+		rpc.On(api.HolderSubject(d.ID, api.ImageList), func(context.Context, api.Nothing) ([]api.Image, error) {
 			return []api.Image{{Image: "disk"}}, nil
 		}),
-		api.On(api.HolderSubject(d.ID, api.SessionList), func(context.Context, api.Nothing) (all []api.Session, _ error) {
+		rpc.On(api.HolderSubject(d.ID, api.SessionList), func(context.Context, api.Nothing) (all []api.Session, _ error) {
 			if open.Load() {
 				all = append(all, api.Session{Image: "disk", Client: "guest"})
 			}

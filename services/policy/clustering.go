@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/stream/bus"
 )
@@ -20,11 +21,11 @@ type clusterCommands struct {
 	bus    *bus.Bus
 }
 
-func (c *clusterCommands) handlers() []api.Handler {
-	return []api.Handler{
-		api.On(api.ClusterSet, c.set),
-		api.On(api.ClusterStatus, c.status),
-		api.On(api.NodeRetire, c.retire),
+func (c *clusterCommands) handlers() []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.ClusterSet, c.set),
+		rpc.On(api.ClusterStatus, c.status),
+		rpc.On(api.NodeRetire, c.retire),
 	}
 }
 
@@ -100,7 +101,7 @@ func (c *clusterCommands) status(ctx context.Context, r events.DirectoryName) (a
 		}
 		if m.State != api.MemberGone {
 			asked.Go(func() {
-				status, err := api.Call[api.Status](asking, c.bus.Conn(), api.SeatSubject(seat, api.DirectoryStatus), api.Nothing{})
+				status, err := rpc.Call[api.Status](asking, c.bus.Conn(), api.SeatSubject(seat, api.DirectoryStatus), api.Nothing{})
 				out.Nodes[i] = heard(m, seat.Node == "", status, err, logSilent)
 			})
 		}

@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/services/policy"
 )
 
@@ -60,7 +61,7 @@ func clusters(t *testing.T, directories int) (*world, map[string]func()) {
 func (w *world) awaitAll(what string, holds func(api.Directory) bool) {
 	w.t.Helper()
 	w.eventually(what, func() bool {
-		all, err := api.CallParts[[]api.Directory](w.t.Context(), w.bus.Conn(), api.DirectoryList, api.PoolFilter{})
+		all, err := rpc.CallParts[[]api.Directory](w.t.Context(), w.bus.Conn(), api.DirectoryList, api.PoolFilter{})
 		return err == nil && !slices.ContainsFunc(all, func(d api.Directory) bool { return !holds(d) })
 	})
 }
@@ -78,7 +79,7 @@ func TestACopysLife(t *testing.T) {
 	name, two := dir("vms", "/d0"), 2
 	w.refused(fault.Usage, api.ClusterSet, api.ClusterSettings{DirectoryName: name, Slaves: &two}, "the site has 3")
 	w.refused(fault.Busy, api.NodeRetire, api.Retirement{Node: "n1"}, "vms/d0", "--force")
-	stop, err := api.Serve(t.Context(), w.bus.Conn(), w.log, api.On(api.SeatSubject(events.SeatID{Directory: "d0", Node: "n3"}, api.DirectoryStatus),
+	stop, err := rpc.Serve(t.Context(), w.bus.Conn(), w.log, rpc.On(api.SeatSubject(events.SeatID{Directory: "d0", Node: "n3"}, api.DirectoryStatus),
 		func(context.Context, api.Nothing) (api.Status, error) {
 			return api.Status{Applied: events.Mark{Position: events.At(1, 9)}}, nil
 		}))

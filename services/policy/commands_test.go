@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // Pools are created, listed, enabled, disabled and removed. Bad names, duplicates and the removal
@@ -117,8 +118,8 @@ func TestDirectoryRemoveAsksTheHolder(t *testing.T) {
 	w.refused(fault.NotReady, api.DirectoryRemove, name, "images")
 	images := make(chan []api.Image, 1)
 	images <- []api.Image{{Name: "vms/db/disk0"}, {Name: "vms/db/disk1"}}
-	stop, err := api.Serve(context.Background(), w.bus.Conn(), w.log,
-		api.On(api.HolderSubject(d.ID, api.ImageList), func(context.Context, api.Nothing) ([]api.Image, error) {
+	stop, err := rpc.Serve(context.Background(), w.bus.Conn(), w.log,
+		rpc.On(api.HolderSubject(d.ID, api.ImageList), func(context.Context, api.Nothing) ([]api.Image, error) {
 			list := <-images
 			images <- list
 			return list, nil

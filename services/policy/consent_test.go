@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // elsewhere is another site: what it says of its copy of any directory.
@@ -48,8 +49,8 @@ func (e *elsewhere) set(change func(*api.Directory, *api.Status)) {
 // stands answers for the holder of a directory.
 func (w *world) stands(id events.DirectoryID, status func() api.Status) {
 	w.t.Helper()
-	stop, err := api.Serve(context.Background(), w.bus.Conn(), w.log,
-		api.On(api.HolderSubject(id, api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) { return status(), nil }))
+	stop, err := rpc.Serve(context.Background(), w.bus.Conn(), w.log,
+		rpc.On(api.HolderSubject(id, api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) { return status(), nil }))
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -135,8 +136,8 @@ func TestPromotionAsksWhoFollows(t *testing.T) {
 	w.peer("vms", other.world)
 	other.set(func(d *api.Directory, _ *api.Status) { d.ID = "handed-over" })
 	var asked atomic.Int64
-	stop, err := api.Serve(context.Background(), other.bus.Conn(), other.log,
-		api.On(api.HolderSubject("handed-over", api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
+	stop, err := rpc.Serve(context.Background(), other.bus.Conn(), other.log,
+		rpc.On(api.HolderSubject("handed-over", api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
 			if asked.Add(1) == 1 {
 				return api.Status{}, fault.New(fault.NotReady, "stopping")
 			}

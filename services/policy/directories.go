@@ -8,6 +8,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/stream/bus"
 )
@@ -20,18 +21,18 @@ type directoryCommands struct {
 	asker  *asker
 }
 
-func (c *directoryCommands) handlers() []api.Handler {
-	return []api.Handler{
-		api.On(api.DirectoryCreate, c.directoryCreate),
-		api.On(api.DirectoryClone, c.directoryClone),
-		api.On(api.DirectoryRemove, c.directoryRemove),
-		api.On(api.JournalSet, c.journalSet),
-		api.On(api.MirrorAdd, c.mirrorAdd),
-		api.On(api.MirrorRemove, c.mirrorRemove),
-		api.On(api.MirrorResync, c.mirrorResync),
-		api.On(api.MirrorSet, c.mirrorSet),
-		api.On(api.MirrorPlacement, c.mirrorPlacement),
-		api.On(api.MirrorDiscard, c.mirrorDiscard),
+func (c *directoryCommands) handlers() []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.DirectoryCreate, c.directoryCreate),
+		rpc.On(api.DirectoryClone, c.directoryClone),
+		rpc.On(api.DirectoryRemove, c.directoryRemove),
+		rpc.On(api.JournalSet, c.journalSet),
+		rpc.On(api.MirrorAdd, c.mirrorAdd),
+		rpc.On(api.MirrorRemove, c.mirrorRemove),
+		rpc.On(api.MirrorResync, c.mirrorResync),
+		rpc.On(api.MirrorSet, c.mirrorSet),
+		rpc.On(api.MirrorPlacement, c.mirrorPlacement),
+		rpc.On(api.MirrorDiscard, c.mirrorDiscard),
 	}
 }
 
@@ -211,7 +212,7 @@ func (c *directoryCommands) checkEmpty(ctx context.Context, d Directory) error {
 	id, name := d.ID, d.Name
 	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Holder)
 	defer cancel()
-	images, err := api.Call[[]api.Image](ctx, c.bus.Conn(), api.HolderSubject(id, api.ImageList), api.Nothing{})
+	images, err := rpc.Call[[]api.Image](ctx, c.bus.Conn(), api.HolderSubject(id, api.ImageList), api.Nothing{})
 	switch {
 	case fault.CodeOf(err) == fault.Timeout:
 		return fault.New(fault.NotReady, "whether the directory %s holds images is unknown: nobody who holds it answers", name)

@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/natsd"
 	"tidemark/services/notifier"
@@ -173,7 +174,7 @@ func (w *world) eventually(what string, f func() bool) {
 func try[R any](w *world, subject string, request any) (R, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
 	defer cancel()
-	return api.Call[R](ctx, w.bus.Conn(), subject, request)
+	return rpc.Call[R](ctx, w.bus.Conn(), subject, request)
 }
 
 func call[R any](w *world, subject string, request any) R {
@@ -272,7 +273,7 @@ func (w *world) mirroredPool(pool string) {
 // answer lets the site say what it is for a directory.
 func (w *world) answer(resolve func(context.Context, events.DirectoryName) (api.Directory, error)) {
 	w.t.Helper()
-	stop, err := api.Serve(context.Background(), w.bus.Conn(), w.log, api.On(api.SharedResolve("vms"), resolve))
+	stop, err := rpc.Serve(context.Background(), w.bus.Conn(), w.log, rpc.On(api.SharedResolve("vms"), resolve))
 	if err != nil {
 		w.t.Fatal(err)
 	}

@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 )
 
@@ -224,7 +225,7 @@ func (c *peerCommands) renumber(ctx context.Context, taken []uint16) error {
 // askToJoin asks a site to be let in. One of the first release knows no other name of a pool, and needs none for a
 // peer that it never asks anything.
 func askToJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinReply, error) {
-	reply, err := api.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
+	reply, err := rpc.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
 	switch {
 	case fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), `unknown field "remote_pool"`):
 		return reply, err
@@ -233,7 +234,7 @@ func askToJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinR
 			"its version of Tidemark cannot follow a pool of another name: update it, or only follow it (--direction %s)", events.ReceiveOnly)
 	}
 	r.RemotePool = ""
-	return api.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
+	return rpc.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
 }
 
 // joinWithin has a pool follow the one that a token of this site is for. As in every import the pool that

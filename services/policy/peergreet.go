@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // visitor is this site while it is connected to another one.
@@ -43,7 +44,7 @@ func (v visitor) greet(ctx context.Context, answering bool) (reply api.GreetingR
 	if err != nil {
 		return reply, err
 	}
-	reply, err = api.Call[api.GreetingReply](ctx, v.nc, api.SharedGreet(pool), request)
+	reply, err = rpc.Call[api.GreetingReply](ctx, v.nc, api.SharedGreet(pool), request)
 	switch {
 	case fault.CodeOf(err) == fault.Denied:
 		return reply, refusal{err}

@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/redact"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // farewells tells a site that it is no peer of some pools any more. What it does not take is told again.
@@ -39,7 +40,7 @@ func (v visitor) leave(ctx context.Context, f events.PeerAdded) error {
 	if err != nil {
 		return err
 	}
-	_, err = api.Call[api.Nothing](ctx, v.nc, api.SharedLeave(pool), request)
+	_, err = rpc.Call[api.Nothing](ctx, v.nc, api.SharedLeave(pool), request)
 	return err
 }
 

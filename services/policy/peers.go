@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 const (
@@ -32,12 +33,12 @@ type peerCommands struct {
 	refused prometheus.Counter // sites that came with a token and were not let in
 }
 
-func (c *peerCommands) handlers() []api.Handler {
-	return []api.Handler{
-		api.On(api.PeerToken, c.peerToken),
-		api.On(api.PeerImport, c.peerImport),
-		api.On(api.PeerJoin, c.peerJoin),
-		api.On(api.PeerRemove, c.peerRemove),
+func (c *peerCommands) handlers() []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.PeerToken, c.peerToken),
+		rpc.On(api.PeerImport, c.peerImport),
+		rpc.On(api.PeerJoin, c.peerJoin),
+		rpc.On(api.PeerRemove, c.peerRemove),
 	}
 }
 

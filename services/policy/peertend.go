@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 const (
@@ -31,12 +32,12 @@ type greeter struct {
 	contacts *contacts
 }
 
-func (g *greeter) handlers() []api.Handler {
+func (g *greeter) handlers() []rpc.Handler {
 	pool := func(r api.Signed) string { return r.Pool }
-	return []api.Handler{
-		api.On(api.PeerContacts, g.peerContacts),
-		api.OnShared(api.SharedGreets, pool, g.greeted),
-		api.OnShared(api.SharedLeaves, pool, g.left),
+	return []rpc.Handler{
+		rpc.On(api.PeerContacts, g.peerContacts),
+		rpc.OnShared(api.SharedGreets, pool, g.greeted),
+		rpc.OnShared(api.SharedLeaves, pool, g.left),
 	}
 }
 
@@ -141,7 +142,7 @@ var errNotGreeted = errors.New("it does not let a greeting about this pool throu
 func (v visitor) exchange(ctx context.Context, answering bool) error {
 	reply, err := v.greet(ctx, answering)
 	note := func(f func(*contact)) { v.from.contacts.change(v.at.peer, f) }
-	if api.Nobody(err) {
+	if rpc.Nobody(err) {
 		note(func(c *contact) { c.unheard++ })
 		return nil
 	}

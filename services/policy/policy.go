@@ -15,7 +15,7 @@ import (
 	"tidemark/internal/cluster/eventlog"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/mirror/peers"
-	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -42,7 +42,7 @@ type Service struct {
 	greeter  *greeter
 	trees    *treeFollower
 	queries  *queries
-	handlers []api.Handler
+	handlers []rpc.Handler
 }
 
 // New returns a service that does nothing before Run.
@@ -107,7 +107,7 @@ func (s *Service) serve(ctx context.Context) error {
 	if err := s.ledger.fold.Known(ctx); err != nil {
 		return err
 	}
-	stop, err := api.Serve(ctx, s.bus.Conn(), s.log, s.handlers...)
+	stop, err := rpc.Serve(ctx, s.bus.Conn(), s.log, s.handlers...)
 	if err != nil {
 		return fmt.Errorf("answer requests: %w", err)
 	}

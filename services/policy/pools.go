@@ -8,6 +8,7 @@ import (
 	"tidemark/internal/base/confusable"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // poolCommands creates and removes pools, and turns their mirroring on and off.
@@ -15,12 +16,12 @@ type poolCommands struct {
 	ledger *ledger
 }
 
-func (c *poolCommands) handlers() []api.Handler {
-	return []api.Handler{
-		api.On(api.PoolCreate, c.poolCreate),
-		api.On(api.PoolRemove, c.poolRemove),
-		api.On(api.MirrorEnable, c.mirrorEnable),
-		api.On(api.MirrorDisable, c.mirrorDisable),
+func (c *poolCommands) handlers() []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.PoolCreate, c.poolCreate),
+		rpc.On(api.PoolRemove, c.poolRemove),
+		rpc.On(api.MirrorEnable, c.mirrorEnable),
+		rpc.On(api.MirrorDisable, c.mirrorDisable),
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
 )
@@ -21,11 +22,11 @@ type roleCommands struct {
 	log    *slog.Logger
 }
 
-func (c *roleCommands) handlers() []api.Handler {
-	return []api.Handler{
-		api.On(api.MirrorPromote, c.mirrorPromote),
-		api.On(api.MirrorDemote, c.mirrorDemote),
-		api.On(api.MirrorPeers, c.mirrorPeers),
+func (c *roleCommands) handlers() []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.MirrorPromote, c.mirrorPromote),
+		rpc.On(api.MirrorDemote, c.mirrorDemote),
+		rpc.On(api.MirrorPeers, c.mirrorPeers),
 	}
 }
 

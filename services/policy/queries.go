@@ -8,6 +8,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -19,16 +20,16 @@ type queries struct {
 	node   site.Node
 }
 
-func (q *queries) handlers() []api.Handler {
-	return []api.Handler{
-		api.On(api.SiteInfo, q.siteInfo),
-		api.On(api.PoolList, q.poolList),
-		api.On(api.PeerList, q.peerList),
-		api.On(api.DirectoryList, q.directoryList),
-		api.On(api.DirectoryResolve, q.directoryResolve),
-		api.On(api.DirectorySummary, q.directorySummary),
-		api.OnShared(api.SharedResolves, func(r events.DirectoryName) string { return r.Pool }, q.sharedResolve),
-		api.OnShared(api.SharedLists, func(r api.SharedFilter) string { return r.Pool }, q.sharedList),
+func (q *queries) handlers() []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.SiteInfo, q.siteInfo),
+		rpc.On(api.PoolList, q.poolList),
+		rpc.On(api.PeerList, q.peerList),
+		rpc.On(api.DirectoryList, q.directoryList),
+		rpc.On(api.DirectoryResolve, q.directoryResolve),
+		rpc.On(api.DirectorySummary, q.directorySummary),
+		rpc.OnShared(api.SharedResolves, func(r events.DirectoryName) string { return r.Pool }, q.sharedResolve),
+		rpc.OnShared(api.SharedLists, func(r api.SharedFilter) string { return r.Pool }, q.sharedList),
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/services/policy"
 )
 
@@ -262,7 +263,7 @@ func TestCancelledRequest(t *testing.T) {
 	w, _ := startAll(t, "east")
 	ctx, cancel := context.WithTimeout(context.Background(), time.Nanosecond)
 	defer cancel()
-	_, err := api.Call[api.Pool](ctx, w.bus.Conn(), api.PoolCreate, api.Pool{Pool: "vms"})
+	_, err := rpc.Call[api.Pool](ctx, w.bus.Conn(), api.PoolCreate, api.Pool{Pool: "vms"})
 	if fault.CodeOf(err) != fault.Timeout {
 		t.Errorf("got %v", err)
 	}

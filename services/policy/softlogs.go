@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // softLog is a log that a node may keep as the soft master of a directory, and what the node has said of it.
@@ -53,7 +54,7 @@ func askSoftLogs(ctx context.Context, nc *nats.Conn, logs []softLog, timeout tim
 	var asked sync.WaitGroup
 	for node, at := range byNode {
 		asked.Go(func() {
-			report, err := api.CallParts[api.Report](ctx, nc, api.ReportSubject(node, events.ServiceReplayer), api.ReportRequest{Unusual: true})
+			report, err := rpc.CallParts[api.Report](ctx, nc, api.ReportSubject(node, events.ServiceReplayer), api.ReportRequest{Unusual: true})
 			for _, l := range at {
 				l.heard = err == nil
 				if i := slices.IndexFunc(report.SoftLogs, func(s api.SoftLog) bool { return s.Directory == l.Directory || s.Directory == "" }); i >= 0 {

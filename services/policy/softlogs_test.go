@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 func TestARemovalDoesNotStrandSoftWrites(t *testing.T) {
@@ -28,9 +29,9 @@ func TestARemovalDoesNotStrandSoftWrites(t *testing.T) {
 	w.refused(fault.Busy, api.NodeRetire, api.Retirement{Node: "node-1"}, "not delivered")
 
 	var delivered, unlisted atomic.Bool
-	stop, err := api.Serve(t.Context(), w.bus.Conn(), w.log,
-		api.On(api.HolderSubject("*", api.ImageList), func(context.Context, api.Nothing) ([]api.Image, error) { return nil, nil }),
-		api.On(api.ReportSubject("node-1", events.ServiceReplayer), func(context.Context, api.ReportRequest) (api.Report, error) {
+	stop, err := rpc.Serve(t.Context(), w.bus.Conn(), w.log,
+		rpc.On(api.HolderSubject("*", api.ImageList), func(context.Context, api.Nothing) ([]api.Image, error) { return nil, nil }),
+		rpc.On(api.ReportSubject("node-1", events.ServiceReplayer), func(context.Context, api.ReportRequest) (api.Report, error) {
 			logs := []api.SoftLog{{Directory: "r", Node: "node-1", Unknown: true}, {Directory: "p", Node: "node-1", Writes: 1}}
 			if delivered.Load() {
 				logs = logs[:1]

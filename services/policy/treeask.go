@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // identifyMax is how many directories a peer is asked about at a time.
@@ -50,14 +51,14 @@ func (a *asker) listShared(ctx context.Context, nc *nats.Conn, pool string, foll
 	ctx, cancel := context.WithTimeout(ctx, a.ledger.timeouts.List)
 	defer cancel()
 	filter := api.SharedFilter{Pool: pool, Followers: followers}
-	has, err := api.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
+	has, err := rpc.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
 	if followers && fault.CodeOf(err) == fault.Usage {
 		filter.Followers = false
-		has, err = api.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
+		has, err = rpc.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
 	}
 	// Only who may follow something there may have an answer in parts: so it is not asked for at first.
 	if fault.CodeOf(err) == fault.Internal {
-		return api.CallParts[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
+		return rpc.CallParts[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
 	}
 	return has, err
 }

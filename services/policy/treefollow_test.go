@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // shelf is what a peer of the released version has of the pool vms: it lists it, and refuses to say more.
@@ -56,7 +57,7 @@ func shelved(t *testing.T) (*world, *shelf, *lockedBuffer) {
 	w := newLoggedWorld(t, "west", slog.New(slog.NewTextHandler(logs, nil)))
 	w.startPolicy()
 	elsewhere, s := newWorld(t, "elsewhere"), &shelf{}
-	stop, err := api.Serve(context.Background(), elsewhere.bus.Conn(), elsewhere.log, api.On(api.SharedList("vms"), s.list))
+	stop, err := rpc.Serve(context.Background(), elsewhere.bus.Conn(), elsewhere.log, rpc.On(api.SharedList("vms"), s.list))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -174,7 +175,7 @@ func TestLongListOfAPeer(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	found, err := api.CallParts[api.Available](ctx, w.bus.Conn(), api.MirrorAvailable, api.PoolFilter{Pool: "vms"})
+	found, err := rpc.CallParts[api.Available](ctx, w.bus.Conn(), api.MirrorAvailable, api.PoolFilter{Pool: "vms"})
 	if err != nil || len(found.Directories) != directories {
 		t.Errorf("%d directories, %v", len(found.Directories), err)
 	}

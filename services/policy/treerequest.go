@@ -7,13 +7,14 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
-func (t *treeFollower) handlers() []api.Handler {
-	return []api.Handler{
-		api.On(api.MirrorFollow, t.mirrorFollow),
-		api.On(api.MirrorUnfollow, t.mirrorUnfollow),
-		api.On(api.MirrorAvailable, t.mirrorAvailable),
+func (t *treeFollower) handlers() []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.MirrorFollow, t.mirrorFollow),
+		rpc.On(api.MirrorUnfollow, t.mirrorUnfollow),
+		rpc.On(api.MirrorAvailable, t.mirrorAvailable),
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 )
@@ -111,6 +112,6 @@ func (f *following) confirmation(complete bool) api.Confirmation {
 func (s *source) confirm(ctx context.Context, word api.Confirmation) error {
 	ctx, cancel := context.WithTimeout(ctx, s.patience(s.timeouts.Confirm))
 	defer cancel()
-	_, err := api.CallReading[api.Nothing](ctx, s.link.Talk.Conn(), api.HolderSubject(s.directory, api.SyncConfirm), events.RevisionNewest, word)
+	_, err := rpc.CallReading[api.Nothing](ctx, s.link.Talk.Conn(), api.HolderSubject(s.directory, api.SyncConfirm), events.RevisionNewest, word)
 	return err
 }

@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
@@ -109,7 +110,7 @@ func (s *Service) spared(id events.DirectoryID) (lineage.History, error) {
 // and its primary can be heard.
 func (s *Service) heldWhole(ctx context.Context, id events.DirectoryID, ours lineage.History) error {
 	conn := s.deps.Bus.Conn()
-	status, err := api.Call[api.Status](ctx, conn, api.HolderSubject(id, api.DirectoryStatus), api.Nothing{})
+	status, err := rpc.Call[api.Status](ctx, conn, api.HolderSubject(id, api.DirectoryStatus), api.Nothing{})
 	if err != nil {
 		return fault.New(fault.NotReady, "whoever holds the directory now does not answer: %w", err)
 	}

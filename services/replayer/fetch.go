@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -78,7 +79,7 @@ func (s *source) fetch(ctx context.Context, kind string, request any, id objectI
 	if err := window.Take(ctx, size); err != nil {
 		return object, err
 	}
-	parts, err := api.CallSeries(s.link.Bulk.Conn(), api.HolderSubject(s.directory, kind), request)
+	parts, err := rpc.CallSeries(s.link.Bulk.Conn(), api.HolderSubject(s.directory, kind), request)
 	if err != nil {
 		window.Give(size)
 		return object, err
@@ -118,7 +119,7 @@ func (s *source) fetch(ctx context.Context, kind string, request any, id objectI
 
 // askOn asks for parts of size bytes, of which so many have not come: for one when none is on its way,
 // and for more as long as the link has room. What has a rate comes one by one.
-func (s *source) askOn(ctx context.Context, parts *api.Series, left int, size int64) error {
+func (s *source) askOn(ctx context.Context, parts *rpc.Series, left int, size int64) error {
 	window, ahead := s.link.Window, partsAhead
 	if s.rate.bound() {
 		ahead = 1
@@ -138,7 +139,7 @@ func (s *source) askOn(ctx context.Context, parts *api.Series, left int, size in
 	return nil
 }
 
-func nextPart(ctx context.Context, parts *api.Series, patience time.Duration) (*events.ObjectPart, error) {
+func nextPart(ctx context.Context, parts *rpc.Series, patience time.Duration) (*events.ObjectPart, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	data, err := parts.Next(ctx)

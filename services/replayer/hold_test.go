@@ -8,6 +8,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // While a copying asks its source for nothing, because all is here, it has the source go on
@@ -16,8 +17,8 @@ func TestHoldIsRenewedWhileNothingIsAskedFor(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	asked := make(chan uint64)
-	stop, err := api.Serve(t.Context(), at.Bus.Conn(), at.Log,
-		api.On(api.HolderSubject(eastID, api.SyncObjects), func(ctx context.Context, r api.SyncObjectsRequest) (api.SyncObjectsReply, error) {
+	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log,
+		rpc.On(api.HolderSubject(eastID, api.SyncObjects), func(ctx context.Context, r api.SyncObjectsRequest) (api.SyncObjectsReply, error) {
 			select {
 			case asked <- r.Hold:
 			case <-ctx.Done():

@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 )
@@ -131,7 +132,7 @@ func (p *party) awaitClient(want events.ClientState) {
 
 func (p *party) seatStatus() api.Status {
 	p.t.Helper()
-	s, err := api.Call[api.Status](p.patiently(), p.at.Bus.Conn(), api.SeatSubject(events.SeatID{Directory: p.id, Node: p.at.Node.Name}, api.DirectoryStatus), api.Nothing{})
+	s, err := rpc.Call[api.Status](p.patiently(), p.at.Bus.Conn(), api.SeatSubject(events.SeatID{Directory: p.id, Node: p.at.Node.Name}, api.DirectoryStatus), api.Nothing{})
 	if err != nil {
 		p.t.Fatalf("%s: status: %v", p.at.Node.Name, err)
 	}

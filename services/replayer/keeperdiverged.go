@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
 )
@@ -133,7 +134,7 @@ func ownersResyncs(ctx context.Context, dir *directory) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, dir.timeouts.OwnerRequest)
 	defer cancel()
 	s := dir.Service
-	owner, err := api.Call[api.SyncCheckReply](ctx, s.Bus.Conn(), api.HolderSubject(dir.ID, api.SyncCheck),
+	owner, err := rpc.Call[api.SyncCheckReply](ctx, s.Bus.Conn(), api.HolderSubject(dir.ID, api.SyncCheck),
 		api.SyncCheckRequest{Client: s.Clients.Self(), Site: s.Node.Site.UUID})
 	if err != nil {
 		return 0, noOwner(err)

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
 )
@@ -130,10 +131,10 @@ func TestDivergedCopyIsKept(t *testing.T) {
 	}
 
 	seat := api.SeatSubject(events.SeatID{Directory: n2.id, Node: "n2"}, api.ImageRemove)
-	if _, err := api.Call[api.Nothing](n2.patiently(), n2.at.Bus.Conn(), seat, api.ImageRequest{Image: "disk0"}); err == nil {
+	if _, err := rpc.Call[api.Nothing](n2.patiently(), n2.at.Bus.Conn(), seat, api.ImageRequest{Image: "disk0"}); err == nil {
 		t.Error("a copy removes an image of the directory")
 	}
-	if _, err := api.Call[api.Nothing](n2.patiently(), n2.at.Bus.Conn(), seat, api.ImageRequest{Image: filepath.Base(export)}); err != nil {
+	if _, err := rpc.Call[api.Nothing](n2.patiently(), n2.at.Bus.Conn(), seat, api.ImageRequest{Image: filepath.Base(export)}); err != nil {
 		t.Fatal(err)
 	}
 	n2.copyOf(n1)

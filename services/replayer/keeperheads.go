@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
@@ -82,7 +83,7 @@ func (h *ownerHeads) primaryTime() time.Time {
 func (h *ownerHeads) ask(ctx context.Context) (api.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, h.dir.timeouts.OwnerRequest)
 	defer cancel()
-	status, err := api.Call[api.Status](ctx, h.dir.Service.Bus.Conn(), api.HolderSubject(h.dir.ID, api.DirectoryStatus), api.Nothing{})
+	status, err := rpc.Call[api.Status](ctx, h.dir.Service.Bus.Conn(), api.HolderSubject(h.dir.ID, api.DirectoryStatus), api.Nothing{})
 	if err == nil && status.Position == (events.Mark{}) {
 		err = errors.New("it has nothing open")
 	}

@@ -12,7 +12,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/link"
-	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 )
@@ -293,7 +293,7 @@ func (m *mender) repair(ctx context.Context, r *store.Replica) {
 			continue
 		}
 		tried[place.Image] = true
-		done, err := host.Repair{Replica: r, Others: []host.Holding{ownerOf(m.dir)}}.Image(ctx, image, func(api.Progress) {})
+		done, err := host.Repair{Replica: r, Others: []host.Holding{ownerOf(m.dir)}}.Image(ctx, image, func(rpc.Progress) {})
 		m.dir.Log.Warn("what this node's copy cannot read was asked of the owner", "image", place.Image, "repaired", done.Repaired, "left", len(done.Left), "error", err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -96,10 +97,10 @@ func (k *keeper) Kept() *host.Conflicts {
 }
 
 // handlers answer at the seat.
-func (k *keeper) handlers() []api.Handler {
-	return []api.Handler{
-		api.On(api.HolderSubject(k.dir.ID, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) { return k.status(ctx) }),
-		api.On(api.HolderSubject(k.dir.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
+func (k *keeper) handlers() []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.HolderSubject(k.dir.ID, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) { return k.status(ctx) }),
+		rpc.On(api.HolderSubject(k.dir.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
 			if kept := k.Kept(); kept != nil {
 				return api.Nothing{}, kept.Remove(r.Image)
 			}

@@ -9,7 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
-	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/store/lineage"
 )
@@ -40,7 +40,7 @@ func (f *finder) compare(ctx context.Context, own *ownCopy, src *remote) error {
 	ours := host.HistoryOf(own.Replica)
 	theirs, err := at.History(asking, ours)
 	switch {
-	case api.Nobody(err): // nobody holds it there: registering will tell
+	case rpc.Nobody(err): // nobody holds it there: registering will tell
 		return nil
 	case err != nil:
 		return err

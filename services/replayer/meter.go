@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 const (
@@ -17,7 +17,7 @@ const (
 // meter counts what is copied, and how fast that goes.
 type meter struct {
 	mu      sync.Mutex
-	counted api.Progress // without what progress computes
+	counted rpc.Progress // without what progress computes
 	began   time.Time
 	// readings are of the last meterWindow, oldest first.
 	readings []reading
@@ -34,7 +34,7 @@ type reading struct {
 // newMeter returns a meter of a copying of so much, of which done objects are here already.
 func newMeter(done, objects, bytes uint64, now time.Time) *meter {
 	return &meter{
-		counted:  api.Progress{Objects: done, ObjectsTotal: done + objects, BytesTotal: bytes},
+		counted:  rpc.Progress{Objects: done, ObjectsTotal: done + objects, BytesTotal: bytes},
 		began:    now,
 		readings: []reading{{now, 0}},
 	}
@@ -76,7 +76,7 @@ func (m *meter) extent() (done, size uint64) {
 
 // progress tells how far the copying has come. Time that passes without anything lowers
 // the rate.
-func (m *meter) progress(now time.Time) *api.Progress {
+func (m *meter) progress(now time.Time) *rpc.Progress {
 	if m == nil {
 		return nil
 	}

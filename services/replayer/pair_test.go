@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/services/journal"
 )
 
@@ -44,11 +45,11 @@ func newParty(t testing.TB, name string, id events.DirectoryID) *party {
 func newPartyAt(t testing.TB, at *sitetest.Site, id events.DirectoryID) *party {
 	t.Helper()
 	p := &party{t: t, at: at, id: id}
-	stop, err := api.Serve(context.Background(), p.at.Bus.Conn(), p.at.Log,
-		api.On(api.SharedResolve("vms"), func(context.Context, events.DirectoryName) (api.Directory, error) {
+	stop, err := rpc.Serve(context.Background(), p.at.Bus.Conn(), p.at.Log,
+		rpc.On(api.SharedResolve("vms"), func(context.Context, events.DirectoryName) (api.Directory, error) {
 			return p.directory(), nil
 		}),
-		api.On(api.SharedList("vms"), func(context.Context, api.PoolFilter) ([]api.Directory, error) {
+		rpc.On(api.SharedList("vms"), func(context.Context, api.PoolFilter) ([]api.Directory, error) {
 			return []api.Directory{p.directory()}, nil
 		}))
 	if err != nil {
@@ -143,7 +144,7 @@ func (p *party) release() {
 func ask[Reply any](p *party, kind string, request any) (Reply, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
 	defer cancel()
-	return api.Call[Reply](ctx, p.at.Bus.Conn(), api.HolderSubject(p.id, kind), request)
+	return rpc.Call[Reply](ctx, p.at.Bus.Conn(), api.HolderSubject(p.id, kind), request)
 }
 
 // must sends a request that is not refused.

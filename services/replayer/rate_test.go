@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // limit sets the rate of west, in bytes per second.
@@ -70,7 +71,7 @@ func TestRateFollowsItsSetting(t *testing.T) {
 	for off := range uint64(12) {
 		l.east.write("large", noise(4<<20), off<<22)
 	}
-	progress := func() *api.Progress { return must[api.Status](l.west, api.DirectoryStatus, api.Nothing{}).Progress }
+	progress := func() *rpc.Progress { return must[api.Status](l.west, api.DirectoryStatus, api.Nothing{}).Progress }
 	const slowly = 256 << 10 // takes minutes: a busy machine has the time for all of this
 	l.limit(t, slowly)
 	l.west.follow()

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -45,8 +46,8 @@ func (o *origin) serve() {
 	if o.stopServing != nil {
 		o.stopServing()
 	}
-	stop, err := api.Serve(context.Background(), o.site.Bus.Conn(), o.site.Log, append(o.handlers(),
-		api.On(api.SharedResolve("vms"), func(context.Context, events.DirectoryName) (api.Directory, error) {
+	stop, err := rpc.Serve(context.Background(), o.site.Bus.Conn(), o.site.Log, append(o.handlers(),
+		rpc.On(api.SharedResolve("vms"), func(context.Context, events.DirectoryName) (api.Directory, error) {
 			return api.Directory{ID: eastID, Pool: "vms", Path: "/prod", Role: events.Master}, nil
 		}))...)
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/applier"
 )
 
@@ -32,9 +32,9 @@ func (r *reporter) committed(ctx context.Context, mark events.Mark) error {
 	}
 	if src := r.standing.hearing.snapshot().source; src != nil {
 		if starts := r.starts.Load(); starts != nil {
-			ctx = api.WithHistoryStarts(ctx, *starts)
+			ctx = rpc.WithHistoryStarts(ctx, *starts)
 		}
-		err = errors.Join(err, r.report(api.WithLagAllowed(ctx, r.dir.lagAllowed()), src, position))
+		err = errors.Join(err, r.report(rpc.WithLagAllowed(ctx, r.dir.lagAllowed()), src, position))
 	}
 	return err
 }

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 )
@@ -293,7 +294,7 @@ func (s *script) want(name string) []byte {
 }
 
 // handlers answer a first sync as an owner does.
-func (s *script) handlers() []api.Handler {
+func (s *script) handlers() []rpc.Handler {
 	source := func() host.SyncSource {
 		return host.SyncSource{
 			Catalog: host.Catalog{ID: eastID, Replica: s.replica}, Site: "east", Stream: s.stream().Name,
@@ -301,7 +302,7 @@ func (s *script) handlers() []api.Handler {
 			Compaction: s.compaction,
 		}
 	}
-	status := api.On(api.HolderSubject(eastID, api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
+	status := rpc.On(api.HolderSubject(eastID, api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
 		at := s.replica.Applied()
 		return api.Status{Position: at, Applied: at}, nil
 	})

@@ -11,21 +11,22 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
 // handlers answer the requests about the directory's images while its copy is open.
-func (f *follower) handlers(own *ownCopy) []api.Handler {
+func (f *follower) handlers(own *ownCopy) []rpc.Handler {
 	images := own.Catalog()
 	images.ReadOnly = true
 	images.Journal = &host.Journal{Log: own.Journal, Info: api.Journal{Durability: f.dir.Service.Durability}, Condition: f.standing.journalState}
 	source := own.Source(own.complete)
 	source.FullDisk = f.standing.fullDisk
-	verify := api.OnLong(api.HolderSubject(f.dir.ID, api.MirrorVerify),
-		func(ctx context.Context, r api.VerifyRequest, tell func(api.Progress)) (api.Verified, error) {
+	verify := rpc.OnLong(api.HolderSubject(f.dir.ID, api.MirrorVerify),
+		func(ctx context.Context, r api.VerifyRequest, tell func(rpc.Progress)) (api.Verified, error) {
 			return f.verifier.verify(ctx, own, r, tell)
 		})
-	return slices.Concat(images.Handlers(), images.Refusals(), own.Past.Handlers(images), source.Handlers(), own.Reports().Handlers(), []api.Handler{verify})
+	return slices.Concat(images.Handlers(), images.Refusals(), own.Past.Handlers(images), source.Handlers(), own.Reports().Handlers(), []rpc.Handler{verify})
 }
 
 // Directory implements [host.Held].
@@ -79,7 +80,7 @@ func (f *follower) tendTrash(ctx context.Context, own *ownCopy) error {
 		changed := f.dir.configured.changes()
 		return f.dir.settings().KeepRemoved, changed
 	}
-	restore := api.On(api.HolderSubject(f.dir.ID, api.TrashRestore), func(context.Context, api.TrashRestoreRequest) (api.Image, error) {
+	restore := rpc.On(api.HolderSubject(f.dir.ID, api.TrashRestore), func(context.Context, api.TrashRestoreRequest) (api.Image, error) {
 		return api.Image{}, fault.New(fault.NotPrimary, "directory %s is not primary at this site: promote it, or restore the image in a directory that is", f.dir.Name)
 	})
 	stop, err := f.dir.Serve(ctx, append(trash.Handlers(), restore)...)

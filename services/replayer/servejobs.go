@@ -8,11 +8,12 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
 // jobHandlers answer for all jobs of the directory, whether its copy is open or not.
-func (f *follower) jobHandlers() []api.Handler {
+func (f *follower) jobHandlers() []rpc.Handler {
 	closed := host.Catalog{ID: f.dir.ID, Name: f.dir.Name}
 	return host.Jobs{Catalog: closed, Others: f.copyJobs, Say: f.sayToJob, Current: func() host.Catalog {
 		if own := f.standing.copy(); own != nil {

@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -34,7 +35,7 @@ type verified struct {
 }
 
 // verify compares the copy with its source, one comparison at a time.
-func (vr *verifier) verify(ctx context.Context, own *ownCopy, r api.VerifyRequest, tell func(api.Progress)) (api.Verified, error) {
+func (vr *verifier) verify(ctx context.Context, own *ownCopy, r api.VerifyRequest, tell func(rpc.Progress)) (api.Verified, error) {
 	if !vr.busy.CompareAndSwap(false, true) {
 		return api.Verified{}, fault.New(fault.Busy, "directory %s is being verified already", vr.dir.Name)
 	}
@@ -94,7 +95,7 @@ type verification struct {
 	standing *standing
 	own      *ownCopy
 	repair   bool
-	tell     func(api.Progress)
+	tell     func(rpc.Progress)
 	images   map[events.ImageID]store.ImageRecord
 	meter    *meter     // of the job
 	pacing   sync.Mutex // is held by who waits for the limit
@@ -258,7 +259,7 @@ func (v *verification) compared(bytes uint64) {
 	v.mu.Lock()
 	v.found.Objects++
 	v.found.Bytes += bytes
-	p := api.Progress{Objects: v.found.Objects, ObjectsTotal: max(v.total, v.found.Objects), Bytes: v.found.Bytes}
+	p := rpc.Progress{Objects: v.found.Objects, ObjectsTotal: max(v.total, v.found.Objects), Bytes: v.found.Bytes}
 	v.mu.Unlock()
 	v.meter.finished(bytes)
 	v.tell(p)

@@ -14,24 +14,25 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
 // verify compares a follower's copy with its source; tell may be nil.
-func (p *party) verify(repair bool, tell func(api.Progress)) (api.Verified, error) {
+func (p *party) verify(repair bool, tell func(rpc.Progress)) (api.Verified, error) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
 	defer cancel()
 	if tell == nil {
-		return api.CallLong[api.Verified](ctx, p.at.Bus.Conn(), api.HolderSubject(p.id, api.MirrorVerify),
-			api.VerifyRequest{Repair: repair}, time.Minute, func(api.Progress) {})
+		return rpc.CallLong[api.Verified](ctx, p.at.Bus.Conn(), api.HolderSubject(p.id, api.MirrorVerify),
+			api.VerifyRequest{Repair: repair}, time.Minute, func(rpc.Progress) {})
 	}
 	f := p.follower.followers.Get(p.id)
 	return f.verifier.verify(ctx, f.standing.copy(), api.VerifyRequest{Repair: repair}, tell)
 }
 
 // sound demands that a comparison finds nothing.
-func (p *party) sound(tell func(api.Progress)) api.Verified {
+func (p *party) sound(tell func(rpc.Progress)) api.Verified {
 	p.t.Helper()
 	v, err := p.verify(false, tell)
 	if err != nil {
@@ -308,9 +309,9 @@ func TestRepairOfAnObjectThatAlwaysChanges(t *testing.T) {
 }
 
 // once calls f at the first progress of a comparison.
-func once(f func()) func(api.Progress) {
+func once(f func()) func(rpc.Progress) {
 	var first sync.Once
-	return func(api.Progress) { first.Do(f) }
+	return func(rpc.Progress) { first.Do(f) }
 }
 
 func TestVerifyAcrossInterruptions(t *testing.T) {

@@ -3,6 +3,7 @@ package grants
 import (
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // Directory is a directory that a peer may follow.
@@ -27,7 +28,7 @@ func Peer(_, pool string, directories ...Directory) Grant {
 		}
 		g.Subscribe = append(g.Subscribe, events.HeadSubject(d.ID), events.ElectedSubject(events.JournalStream(d.Name, d.ID)))
 	}
-	g.Publish, g.Subscribe = tidy(append(g.Publish, api.PaceSubjects)), tidy(g.Subscribe)
+	g.Publish, g.Subscribe = tidy(append(g.Publish, rpc.PaceSubjects)), tidy(g.Subscribe)
 	return g
 }
 

@@ -5,6 +5,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // Operator is who may say every command: all requests, and reading of every stream. What
@@ -14,7 +15,7 @@ func Operator(string) Grant {
 		Name: "operator",
 		Publish: slices.Concat(read(anyStream), []string{
 			jsAPI + "STREAM.NAMES", jsAPI + "STREAM.LIST", jsAPI + "INFO",
-			api.Requests, api.PaceSubjects,
+			api.Requests, rpc.PaceSubjects,
 		}),
 		DenyPublish: []string{api.LogSync, api.PeerJoin},
 		Subscribe:   append(elections(), events.HeadsSubject, events.HeartbeatSubjects("*"), events.LifecyclesSubject),
@@ -26,7 +27,7 @@ func Operator(string) Grant {
 func Monitor(string) Grant {
 	return Grant{
 		Name:      "monitor",
-		Publish:   append(reports(), api.PaceSubjects),
+		Publish:   append(reports(), rpc.PaceSubjects),
 		Subscribe: []string{events.HeadsSubject, events.HeartbeatSubjects("*"), events.LifecyclesSubject},
 	}
 }

@@ -5,6 +5,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // Names of users.
@@ -72,7 +73,7 @@ func holder(site, service string) Grant {
 				events.LifecyclesSubject,
 				events.HeartbeatSubjects(service),
 				events.RollCallSubject,
-				api.DirectoryList, api.PaceSubjects,
+				api.DirectoryList, rpc.PaceSubjects,
 				api.HolderSubject("*", api.DirectoryStatus), api.HolderSubject("*", api.HistoryRead),
 				api.HolderSubject("*", api.TrashInfo), api.HolderSubject("*", api.TrashRead),
 			},
@@ -87,7 +88,7 @@ func holder(site, service string) Grant {
 			events.RollCallSubject,
 			events.ControlSubjects(service),
 			api.HolderSubjects, api.ReportSubjects(service),
-			api.PaceSubjects,
+			rpc.PaceSubjects,
 		},
 	}
 }
@@ -121,11 +122,11 @@ func policy() Grant {
 				api.HolderSubject("*", api.DirectoryStatus), api.ReportSubjects(events.ServiceReplayer),
 				api.HolderSubject("*", api.ImageList), api.HolderSubject("*", api.SessionList),
 				// A pool that follows another of the site asks here what it would ask a peer.
-				api.SharedResolves, api.SharedLists, api.HolderSubject("*", api.HistoryRead), api.PaceSubjects,
+				api.SharedResolves, api.SharedLists, api.HolderSubject("*", api.HistoryRead), rpc.PaceSubjects,
 				events.FenceSubject("*"),
 			},
 		),
-		Subscribe: append(api.PolicySubjects(), api.PaceSubjects),
+		Subscribe: append(api.PolicySubjects(), rpc.PaceSubjects),
 	}
 }
 
@@ -138,10 +139,10 @@ func notifier() Grant {
 				events.InstancesSubject, events.AckSubject, events.LifecyclesSubject, events.DeliveriesSubject,
 				events.ControlSubjects("*"), events.LeasesSubject,
 				events.RollCallSubject,
-				api.PaceSubjects,
+				rpc.PaceSubjects,
 			},
 		),
-		Subscribe: append(api.NotifierSubjects(), events.HeartbeatSubjects("*"), api.Dashboard, api.PaceSubjects),
+		Subscribe: append(api.NotifierSubjects(), events.HeartbeatSubjects("*"), api.Dashboard, rpc.PaceSubjects),
 	}
 }
 

@@ -27,6 +27,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -168,12 +169,12 @@ func (k *Keeper) write() {
 }
 
 // Handlers answer the requests to compare and to accept.
-func (k *Keeper) Handlers() []api.Handler {
-	return []api.Handler{k.handler(api.GuestsCompare), k.handler(api.GuestsAccept)}
+func (k *Keeper) Handlers() []rpc.Handler {
+	return []rpc.Handler{k.handler(api.GuestsCompare), k.handler(api.GuestsAccept)}
 }
 
-func (k *Keeper) handler(subject string) api.Handler {
-	return api.OnEach(subject, func(context.Context, api.Nothing) (api.Guests, error) {
+func (k *Keeper) handler(subject string) rpc.Handler {
+	return rpc.OnEach(subject, func(context.Context, api.Nothing) (api.Guests, error) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		if subject == api.GuestsAccept && k.known {

@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // ErrLost says that nothing more comes of a feed, because the link or the source is gone.
@@ -214,7 +215,7 @@ func (c *Client) give(f *Feed, i events.FeedItem) error {
 			f.told(Head{head, i.Sequence, time.Now()})
 		}
 	case events.FeedEnd:
-		var why api.Refusal
+		var why rpc.Refusal
 		if err := json.Unmarshal(i.Data, &why); err != nil {
 			return fmt.Errorf("the end of a feed: %w: %w", events.ErrCorrupt, err)
 		}

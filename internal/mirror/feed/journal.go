@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 )
@@ -106,7 +107,7 @@ func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.M
 	if err := events.CheckName(r.Client); err != nil {
 		return api.FeedReply{}, fault.New(fault.Usage, "client: %w", err)
 	}
-	if !api.Answerable(r.To) || r.To == "" {
+	if !rpc.Answerable(r.To) || r.To == "" {
 		return api.FeedReply{}, fault.New(fault.Usage, "a feed cannot go to %q", r.To)
 	}
 	if err := j.admit(r.Site); err != nil {

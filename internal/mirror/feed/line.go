@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 const (
@@ -67,7 +68,7 @@ func (s *Server) line(r api.FeedRequest) (*line, error) {
 		heard: time.Now(), wake: make(chan struct{}, 1),
 	}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
-	if l.asks, err = s.nc.Subscribe(api.PaceSubject(), l.hear); err != nil {
+	if l.asks, err = s.nc.Subscribe(rpc.PaceSubject(), l.hear); err != nil {
 		l.cancel()
 		return nil, err
 	}
@@ -121,7 +122,7 @@ func (l *line) end(f *feed, why *fault.Error) {
 
 // refusal is an error as it is sent.
 func refusal(why *fault.Error) []byte {
-	data, _ := json.Marshal(api.Refusal{Code: why.Code, Message: why.Error()}) // strings always encode
+	data, _ := json.Marshal(rpc.Refusal{Code: why.Code, Message: why.Error()}) // strings always encode
 	return data
 }
 

@@ -14,7 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // errDenied ends a question that the other site's NATS does not let through.
@@ -84,7 +84,7 @@ func Cause(err error) string {
 	switch {
 	case errors.Is(err, nats.ErrNoServers): // which nats.go returns in place of that
 		return syscall.ECONNREFUSED.Error()
-	case api.Nobody(err):
+	case rpc.Nobody(err):
 		return "its NATS server runs, but no service answers"
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, nats.ErrTimeout):
 		return "no answer"

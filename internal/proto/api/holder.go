@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/proto/rpc"
 )
 
 // Requests about one directory, answered by the service that holds it: the journal
@@ -79,11 +80,11 @@ func SeatSubject(seat events.SeatID, request string) string {
 }
 
 // AtSeat returns handlers of a directory that answer at the subjects of a seat, not at the owner's.
-func AtSeat(seat events.SeatID, handlers []Handler) []Handler {
+func AtSeat(seat events.SeatID, handlers []rpc.Handler) []rpc.Handler {
 	owners, moved := HolderSubject(seat.Directory, ""), slices.Clone(handlers)
 	for i, h := range handlers {
-		if request, ok := strings.CutPrefix(h.subject, owners); ok && seat.Node != "" {
-			moved[i].subject = SeatSubject(seat, request)
+		if request, ok := strings.CutPrefix(h.Subject, owners); ok && seat.Node != "" {
+			moved[i].Subject = SeatSubject(seat, request)
 		}
 	}
 	return moved
@@ -165,19 +166,19 @@ type Status struct {
 	// Place is, of a copy that waits until others are copied, its place in the line; the next one has 1.
 	Place int `json:"place_in_line,omitempty"`
 	// FullDisk says which disk of the holder's node has no room for what is written; empty: none.
-	FullDisk   string      `json:"full_disk,omitempty"`
-	Tag        events.Tag  `json:"tag"`
-	Owner      string      `json:"owner"`    // the site that gave out the tag
-	Position   events.Mark `json:"position"` // how far the journal reaches here
-	Safe       events.Mark `json:"safe"`
-	Applied    events.Mark `json:"applied"`
-	Committed  events.Mark `json:"committed"`
-	Lag        Lag         `json:"lag"` // at a follower: behind the primary
-	Clients    []Client    `json:"clients"`
-	Durability string      `json:"durability"`
-	Progress   *Progress   `json:"progress,omitempty"` // of a first sync or resync
-	Jobs       []Job       `json:"jobs,omitempty"`     // that are not concluded
-	Past       *Past       `json:"past,omitempty"`     // as of the last look at it; nil: no history is kept
+	FullDisk   string        `json:"full_disk,omitempty"`
+	Tag        events.Tag    `json:"tag"`
+	Owner      string        `json:"owner"`    // the site that gave out the tag
+	Position   events.Mark   `json:"position"` // how far the journal reaches here
+	Safe       events.Mark   `json:"safe"`
+	Applied    events.Mark   `json:"applied"`
+	Committed  events.Mark   `json:"committed"`
+	Lag        Lag           `json:"lag"` // at a follower: behind the primary
+	Clients    []Client      `json:"clients"`
+	Durability string        `json:"durability"`
+	Progress   *rpc.Progress `json:"progress,omitempty"` // of a first sync or resync
+	Jobs       []Job         `json:"jobs,omitempty"`     // that are not concluded
+	Past       *Past         `json:"past,omitempty"`     // as of the last look at it; nil: no history is kept
 	// Split is set while the history here and that of another site have parted, or the
 	// other site is primary too.
 	Split *Split `json:"split,omitempty"`

@@ -1,6 +1,9 @@
 package api
 
-import "tidemark/events"
+import (
+	"tidemark/events"
+	"tidemark/internal/proto/rpc"
+)
 
 // Journal describes a directory's journal: what does not change while it is written.
 type Journal struct {
@@ -128,7 +131,7 @@ type JournalImportReply struct {
 	Ignored  uint64 `json:"ignored"`
 	// Refused says why the entry behind those was not executed, nor any behind it; absent
 	// when all were. Its index in the request is Executed + Ignored.
-	Refused *Refusal `json:"refused,omitempty"`
+	Refused *rpc.Refusal `json:"refused,omitempty"`
 }
 
 // FrontLog says what a directory's front log is used for, and what it has done since the directory was opened.

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/proto/rpc"
 )
 
 // Requests that the policy service answers.
@@ -57,7 +58,7 @@ func SharedResolve(pool string) string { return shared(events.Token(pool), share
 // ResolveAt asks a peer for its copy of a directory, which is named as it is here.
 func ResolveAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, name events.DirectoryName) (Directory, error) {
 	there := peer.There(name)
-	return Call[Directory](ctx, nc, SharedResolve(there.Pool), there)
+	return rpc.Call[Directory](ctx, nc, SharedResolve(there.Pool), there)
 }
 
 // SharedList is where a peer asks for the directories of a pool: [DirectoryList].

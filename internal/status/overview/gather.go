@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // reportTime is how long a holder may take to report: one that hangs must not hide the others.
@@ -36,10 +37,10 @@ type Map struct {
 
 // AskOutline asks for the map without its directories.
 func AskOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
-	if m.Site, err = api.CallParts[api.Site](ctx, nc, api.SiteInfo, api.Nothing{}); err != nil {
+	if m.Site, err = rpc.CallParts[api.Site](ctx, nc, api.SiteInfo, api.Nothing{}); err != nil {
 		return m, err
 	}
-	if m.Pools, err = api.CallParts[[]api.Pool](ctx, nc, api.PoolList, api.Nothing{}); err != nil {
+	if m.Pools, err = rpc.CallParts[[]api.Pool](ctx, nc, api.PoolList, api.Nothing{}); err != nil {
 		return m, err
 	}
 	hooks := make(chan []api.Webhook, 1)
@@ -49,7 +50,7 @@ func AskOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 	failures := make([]error, len(m.Pools))
 	inParallel(len(m.Pools), func(i int) {
 		if m.Pools[i].Peers > 0 {
-			lists[i], failures[i] = api.CallParts[[]api.Peer](ctx, nc, api.PeerList, api.Pool{Pool: m.Pools[i].Pool})
+			lists[i], failures[i] = rpc.CallParts[[]api.Peer](ctx, nc, api.PeerList, api.Pool{Pool: m.Pools[i].Pool})
 		}
 	})
 	for i, p := range m.Pools {
@@ -72,7 +73,7 @@ func AskMap(ctx context.Context, nc *nats.Conn) (Map, error) {
 
 // AskDirectories asks for what [AskOutline] leaves out.
 func AskDirectories(ctx context.Context, nc *nats.Conn) ([]api.Directory, error) {
-	return api.CallParts[[]api.Directory](ctx, nc, api.DirectoryList, api.PoolFilter{})
+	return rpc.CallParts[[]api.Directory](ctx, nc, api.DirectoryList, api.PoolFilter{})
 }
 
 // DirectoryCount returns how many directories the site has, which an outline knows too.
@@ -119,7 +120,7 @@ func AskHolders(ctx context.Context, nc *nats.Conn, instances []api.Instance, un
 		within, cancel := context.WithTimeout(ctx, reportTime)
 		defer cancel()
 		subject := api.ReportSubject(holders[i].Node, holders[i].Service)
-		reports[i], failures[i] = api.CallParts[api.Report](within, nc, subject, api.ReportRequest{Unusual: unusual})
+		reports[i], failures[i] = rpc.CallParts[api.Report](within, nc, subject, api.ReportRequest{Unusual: unusual})
 	})
 	all := Reports{Standings: map[events.DirectoryID]api.Standing{}, Held: map[[2]string]int{}}
 	for i, r := range reports {
@@ -161,7 +162,7 @@ func (r Reports) Lines(directories []api.Directory) []Line {
 func (r Reports) Worries() []Worry {
 	found := append(r.divergedWorries(), r.softWorries()...)
 	for _, s := range r.Silent {
-		if !api.Nobody(s.Err) {
+		if !rpc.Nobody(s.Err) {
 			found = append(found, Worry{Broken, Attention{
 				s.Node, "its " + s.Service + " service does not say how its directories are", "look at node " + s.Node + " and its log",
 			}})
@@ -181,7 +182,7 @@ type Brief struct {
 func AskBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b Brief, complete bool, err error) {
 	reported := make(chan Reports, 1)
 	go func() { reported <- AskHolders(ctx, nc, instances, true) }()
-	summary, err := api.CallParts[api.Summary](ctx, nc, api.DirectorySummary, api.Nothing{})
+	summary, err := rpc.CallParts[api.Summary](ctx, nc, api.DirectorySummary, api.Nothing{})
 	b.Reports = <-reported
 	if err != nil {
 		return b, false, fmt.Errorf("ask for what is unusual: %w", err)
@@ -216,7 +217,7 @@ func (r Reports) cover(s api.Summary) bool {
 // Hangs reports whether a holder took the question and did not answer in time.
 func (r Reports) Hangs(node, service string) bool {
 	return slices.ContainsFunc(r.Silent, func(s Silence) bool {
-		return s.Node == node && s.Service == service && !api.Nobody(s.Err)
+		return s.Node == node && s.Service == service && !rpc.Nobody(s.Err)
 	})
 }
 

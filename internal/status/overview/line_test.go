@@ -5,6 +5,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // A line names what needs attention first, and what to do about it.
@@ -65,7 +66,7 @@ func TestAttention(t *testing.T) {
 			[]want{{0, "error: damaged; `tidemark mirror resync vms/prod` makes this copy anew", "tidemark mirror resync vms/prod"}},
 		},
 		"a resync": {
-			with(line("resync", ""), func(l *Line) { l.Progress = &api.Progress{Objects: 3, ObjectsTotal: 9, Bytes: 4096} }),
+			with(line("resync", ""), func(l *Line) { l.Progress = &rpc.Progress{Objects: 3, ObjectsTotal: 9, Bytes: 4096} }),
 			[]want{{2, "resync: 3 of 9 objects, 4KiB", "nothing: it goes on by itself"}},
 		},
 		"a resync without a primary": {

@@ -6,6 +6,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 )
 
@@ -32,7 +33,7 @@ type Mirror struct {
 	Received events.Position `json:"received"`
 	api.Lag
 	api.Following
-	Progress *api.Progress `json:"progress,omitempty"`
+	Progress *rpc.Progress `json:"progress,omitempty"`
 	Node     string        `json:"node"`
 	Nodes    []Copy        `json:"nodes"`
 	// Cluster is set for a directory that is to have copies at several nodes of this site.

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // SilenceTold is for how long a service that fell silent is told of: one that is gone for
@@ -86,7 +87,7 @@ func (m Map) DeadLetters() []Worry {
 func askWebhooks(ctx context.Context, nc *nats.Conn) []api.Webhook {
 	within, cancel := context.WithTimeout(ctx, reportTime)
 	defer cancel()
-	hooks, err := api.CallParts[[]api.Webhook](within, nc, api.WebhookList, api.Nothing{})
+	hooks, err := rpc.CallParts[[]api.Webhook](within, nc, api.WebhookList, api.Nothing{})
 	if err != nil {
 		return nil
 	}

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // SizeUnits are the units of a size above the byte, each 1024 times the one before.
@@ -57,7 +58,7 @@ func pace(rate, left float64) (text string) {
 }
 
 // Copied tells in one line how far a first sync or a resync has come.
-func Copied(p *api.Progress) string {
+func Copied(p *rpc.Progress) string {
 	if p == nil {
 		return "not begun"
 	}

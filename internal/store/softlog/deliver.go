@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/proto/transport"
 )
 
@@ -83,10 +84,10 @@ func (c *Courier) dial(ctx context.Context, req api.AttachRequest) (conn *transp
 	defer cancel()
 	conn, err = transport.Dial(ctx, c.Conn, func(inbox string) (_ transport.Offer, err error) {
 		req.Inbox = inbox
-		reply, err = api.CallTaken[api.AttachReply](ctx, c.Conn, api.HolderSubject(c.Directory, api.ClientAttach), req)
+		reply, err = rpc.CallTaken[api.AttachReply](ctx, c.Conn, api.HolderSubject(c.Directory, api.ClientAttach), req)
 		return reply.Offer, err
 	})
-	if api.Nobody(err) {
+	if rpc.Nobody(err) {
 		err = fault.New(fault.NotReady, "no node that can be reached has the directory open as a primary")
 	}
 	return conn, reply, err

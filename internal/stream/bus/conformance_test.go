@@ -11,7 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
-	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/natsd"
 )
@@ -74,7 +74,7 @@ func TestConformance(t *testing.T) {
 			t.Parallel()
 			s := start(t, t.TempDir(), "127.0.0.1:0")
 			own := inProcess(t, s)
-			stop, err := api.Serve(t.Context(), own.Conn(), quiet(), s.Handlers("")...)
+			stop, err := rpc.Serve(t.Context(), own.Conn(), quiet(), s.Handlers("")...)
 			if err != nil {
 				t.Fatal(err)
 			}

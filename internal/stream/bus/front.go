@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // Fronted is a [Syncer] whose journals may have a front log (package frontlog): messages that were answered, and are
@@ -45,8 +46,8 @@ type RelaxedSyncer struct {
 
 // CloseFront implements [Fronted].
 func (c RelaxedSyncer) CloseFront(ctx context.Context, stream string) error {
-	_, err := api.Call[api.Nothing](ctx, c.Conn, api.LogSync, api.LogSyncRequest{Stream: stream, CloseFront: true})
-	if api.Nobody(err) {
+	_, err := rpc.Call[api.Nothing](ctx, c.Conn, api.LogSync, api.LogSyncRequest{Stream: stream, CloseFront: true})
+	if rpc.Nobody(err) {
 		return nil
 	}
 	return unlessUnknown(err)

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // RemoteSyncer is the [Syncer] for a server that another Tidemark process embeds: that
@@ -97,7 +98,7 @@ func (r *RemoteSyncer) ask(ctx context.Context, request api.LogSyncRequest) erro
 func (r *RemoteSyncer) askOnce(ctx context.Context, request api.LogSyncRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, remoteAnswerTime)
 	defer cancel()
-	_, err := api.Call[api.Nothing](ctx, r.nc, api.LogSync, request)
+	_, err := rpc.Call[api.Nothing](ctx, r.nc, api.LogSync, request)
 	return err
 }
 

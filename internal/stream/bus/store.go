@@ -11,6 +11,7 @@ import (
 
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 const (
@@ -63,7 +64,7 @@ func (s *store) look() ([]diskspace.Limit, error) {
 }
 
 func (s *store) ask(ctx context.Context) ([]diskspace.Limit, error) {
-	info, err := api.Call[api.LogInfoReply](ctx, s.bus.nc, api.LogInfo, api.Nothing{})
+	info, err := rpc.Call[api.LogInfoReply](ctx, s.bus.nc, api.LogInfo, api.Nothing{})
 	switch {
 	case err == nil && len(info.Limits) > 0:
 		return info.Limits, nil
@@ -71,7 +72,7 @@ func (s *store) ask(ctx context.Context) ([]diskspace.Limit, error) {
 		return []diskspace.Limit{{Unit: diskspace.Bytes, Free: info.DiskFree, Total: info.DiskBytes}}, nil
 	case err == nil: // the first release does not report its disk
 		return nil, nil
-	case !api.Nobody(err):
+	case !rpc.Nobody(err):
 		return nil, err
 	}
 	account, err := s.bus.js.AccountInfo(ctx)

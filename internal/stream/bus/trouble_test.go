@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -209,7 +210,7 @@ func TestNobodySyncs(t *testing.T) {
 	}
 	synced := make(chan error, 1)
 	go func() { synced <- l.Sync(within(t)) }()
-	stop, err := api.Serve(t.Context(), b.Conn(), quiet(), s.Handlers("")...)
+	stop, err := rpc.Serve(t.Context(), b.Conn(), quiet(), s.Handlers("")...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -225,7 +226,7 @@ func TestFailedSync(t *testing.T) {
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	b := inProcess(t, s)
 	var asked atomic.Int64
-	stop, err := api.Serve(t.Context(), b.Conn(), quiet(), api.On(api.LogSync,
+	stop, err := rpc.Serve(t.Context(), b.Conn(), quiet(), rpc.On(api.LogSync,
 		func(context.Context, api.LogSyncRequest) (api.Nothing, error) {
 			asked.Add(1)
 			return api.Nothing{}, errors.New("broken disk")
@@ -249,7 +250,7 @@ func TestSyncMeetsTheEndOfItsServer(t *testing.T) {
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	b := inProcess(t, s)
 	var asked atomic.Int64
-	stop, err := api.Serve(t.Context(), b.Conn(), quiet(), api.On(api.LogSync,
+	stop, err := rpc.Serve(t.Context(), b.Conn(), quiet(), rpc.On(api.LogSync,
 		func(context.Context, api.LogSyncRequest) (api.Nothing, error) {
 			if asked.Add(1) == 1 {
 				return api.Nothing{}, fault.New(fault.NotReady, "stopping")

@@ -15,6 +15,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 const (
@@ -218,14 +219,14 @@ func TestHandlers(t *testing.T) {
 	s := start(t, config(t.TempDir()))
 	c := connect(t, s)
 	c.publish(1)
-	stop, err := api.Serve(t.Context(), c.nc, slog.New(slog.DiscardHandler), s.Handlers("")...)
+	stop, err := rpc.Serve(t.Context(), c.nc, slog.New(slog.DiscardHandler), s.Handlers("")...)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(stop)
 	d := watch(t, s)
 	call := func(r api.LogSyncRequest) error {
-		_, err := api.Call[api.Nothing](t.Context(), c.nc, api.LogSync, r)
+		_, err := rpc.Call[api.Nothing](t.Context(), c.nc, api.LogSync, r)
 		return err
 	}
 	for _, trimmed := range []bool{false, true} {
@@ -241,7 +242,7 @@ func TestHandlers(t *testing.T) {
 	if err := call(api.LogSyncRequest{Stream: "NONE"}); err == nil || len(d.taken()) != 0 {
 		t.Errorf("a stream that is not there: %v", err)
 	}
-	info, err := api.Call[api.LogInfoReply](t.Context(), c.nc, api.LogInfo, api.Nothing{})
+	info, err := rpc.Call[api.LogInfoReply](t.Context(), c.nc, api.LogInfo, api.Nothing{})
 	if err != nil || info.Sync != "files" {
 		t.Errorf("info: %+v, %v", info, err)
 	}

@@ -7,13 +7,14 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // Handlers answer processes that use this server over the network, need its log synced, and are to
 // have the site's key, whose public half they are told.
-func (s *Server) Handlers(siteKey string) []api.Handler {
-	handlers := []api.Handler{
-		api.On(api.LogSync, func(ctx context.Context, r api.LogSyncRequest) (api.Nothing, error) {
+func (s *Server) Handlers(siteKey string) []rpc.Handler {
+	handlers := []rpc.Handler{
+		rpc.On(api.LogSync, func(ctx context.Context, r api.LogSyncRequest) (api.Nothing, error) {
 			if err := events.CheckName(r.Stream); err != nil {
 				return api.Nothing{}, fault.New(fault.Usage, "stream: %w", err)
 			}
@@ -25,10 +26,10 @@ func (s *Server) Handlers(siteKey string) []api.Handler {
 			}
 			return api.Nothing{}, s.Sync(ctx, r.Stream)
 		}),
-		api.OnEach(api.LogDamaged, func(context.Context, api.Nothing) (api.DamagedBlocks, error) {
+		rpc.OnEach(api.LogDamaged, func(context.Context, api.Nothing) (api.DamagedBlocks, error) {
 			return api.DamagedBlocks{Node: s.cfg.Name, Folders: damagedCopies(s.cfg.Dir)}, nil
 		}),
-		api.On(api.LogInfo, func(context.Context, api.Nothing) (api.LogInfoReply, error) {
+		rpc.On(api.LogInfo, func(context.Context, api.Nothing) (api.LogInfoReply, error) {
 			open, limit := s.Connections()
 			free, total, _ := diskspace.Free(s.cfg.Dir) // zero says that it is not known
 			return api.LogInfoReply{
@@ -39,8 +40,8 @@ func (s *Server) Handlers(siteKey string) []api.Handler {
 		}),
 	}
 	if m := s.Member(); m != nil {
-		handlers = append(handlers, api.On(api.ServerRemove, m.Remove),
-			api.On(api.ServerList, func(ctx context.Context, r api.ServerListRequest) (api.Servers, error) {
+		handlers = append(handlers, rpc.On(api.ServerRemove, m.Remove),
+			rpc.On(api.ServerList, func(ctx context.Context, r api.ServerListRequest) (api.Servers, error) {
 				if r.Troubles {
 					return api.Servers{Troubles: m.Troubles()}, nil
 				}

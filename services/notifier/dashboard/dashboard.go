@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
 )
@@ -80,10 +81,10 @@ func New(d Deps) (*Service, error) {
 //	INSTANCES ─► follow ─────────────────────────┘
 func (s *Service) Run(ctx context.Context) error {
 	defer close(s.ended)
-	where := api.On(api.Dashboard, func(context.Context, api.Nothing) (api.DashboardPlace, error) {
+	where := rpc.On(api.Dashboard, func(context.Context, api.Nothing) (api.DashboardPlace, error) {
 		return api.DashboardPlace{Node: s.deps.Node.Name, URL: s.deps.URL}, nil
 	})
-	stop, err := api.Serve(ctx, s.deps.Bus.Conn(), s.deps.Log, where)
+	stop, err := rpc.Serve(ctx, s.deps.Bus.Conn(), s.deps.Log, where)
 	if err != nil {
 		return fmt.Errorf("dashboard: %w", err)
 	}
@@ -172,7 +173,7 @@ func (s *Service) ask(ctx context.Context) (Snapshot, error) {
 		return Snapshot{}, err
 	}
 	reports := overview.AskHolders(ctx, nc, m.Site.Instances, false)
-	contacts, _ := api.Call[api.Contacts](ctx, nc, api.PeerContacts, api.Nothing{}) // policy of the first release has none
+	contacts, _ := rpc.Call[api.Contacts](ctx, nc, api.PeerContacts, api.Nothing{}) // policy of the first release has none
 	return Snapshot{At: time.Now(), Map: m, Contacts: contacts, Lines: reports.Lines(m.Directories), Reports: reports, URL: s.deps.Node.URL}, nil
 }
 
@@ -181,7 +182,7 @@ var errNotConnected = errors.New("there is no connection to NATS")
 // why says for people why the site could not be asked.
 func why(err error) string {
 	switch {
-	case api.Nobody(err):
+	case rpc.Nobody(err):
 		return "no policy service answers"
 	case errors.Is(err, errNotConnected):
 		return errNotConnected.Error()

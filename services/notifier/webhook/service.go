@@ -14,6 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -76,9 +77,9 @@ func (s *Service) add(e Endpoint, client *http.Client, secrets []Secret) {
 
 // Run delivers, and answers requests, until ctx ends.
 func (s *Service) Run(ctx context.Context) error {
-	stop, err := api.Serve(ctx, s.bus.Conn(), s.log,
-		api.On(api.WebhookList, s.list), api.On(api.WebhookDead, s.dead), api.On(api.WebhookRetry, s.retry),
-		api.On(api.WebhookDiscard, s.discard))
+	stop, err := rpc.Serve(ctx, s.bus.Conn(), s.log,
+		rpc.On(api.WebhookList, s.list), rpc.On(api.WebhookDead, s.dead), rpc.On(api.WebhookRetry, s.retry),
+		rpc.On(api.WebhookDiscard, s.discard))
 	if err != nil {
 		return fmt.Errorf("webhooks: answer requests: %w", err)
 	}

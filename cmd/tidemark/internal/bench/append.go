@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/natsd"
@@ -146,7 +147,7 @@ func submit(ctx context.Context, o Options, dev nbd.Device, safe bool) (float64,
 }
 
 func createImage(ctx context.Context, b *bus.Bus, size uint64) error {
-	_, err := api.Call[api.Image](ctx, b.Conn(), api.HolderSubject(benchDirectory, api.ImageCreate),
+	_, err := rpc.Call[api.Image](ctx, b.Conn(), api.HolderSubject(benchDirectory, api.ImageCreate),
 		api.ImageCreateRequest{Image: "disk0", Size: size})
 	return err
 }

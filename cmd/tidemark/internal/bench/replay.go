@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/replayer"
 )
@@ -35,8 +36,8 @@ func Replay(ctx context.Context, o Options) ([]Result, error) {
 		return nil, err
 	}
 	defer east.stop()
-	stop, err := api.Serve(ctx, east.bus.Conn(), o.Log,
-		api.On(api.SharedResolve("bench"), func(context.Context, events.DirectoryName) (api.Directory, error) {
+	stop, err := rpc.Serve(ctx, east.bus.Conn(), o.Log,
+		rpc.On(api.SharedResolve("bench"), func(context.Context, events.DirectoryName) (api.Directory, error) {
 			return api.Directory{ID: benchDirectory, Pool: "bench", Path: "/", Role: events.Master}, nil
 		}))
 	if err != nil {
@@ -216,7 +217,7 @@ func level(ctx context.Context, b *bus.Bus, head events.Mark) error {
 var errLevel = errors.New("level")
 
 func (p *place) status(ctx context.Context) (api.Status, error) {
-	return api.Call[api.Status](ctx, p.bus.Conn(), api.HolderSubject(benchDirectory, api.DirectoryStatus), api.Nothing{})
+	return rpc.Call[api.Status](ctx, p.bus.Conn(), api.HolderSubject(benchDirectory, api.DirectoryStatus), api.Nothing{})
 }
 
 // drop is a round of the baseline: it makes the backlog first.

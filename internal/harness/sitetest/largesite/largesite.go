@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // Site is a site with many directories, all held by nodes that are simulated: they answer
@@ -88,7 +89,7 @@ func (l *Site) run(t testing.TB, node string) {
 	var running sync.WaitGroup
 	var stops []func()
 	for _, service := range []string{events.ServiceJournal, events.ServiceReplayer} {
-		stop, err := api.Serve(ctx, l.site.Bus.Conn(), l.site.Log, host.Reporting(node, service, func() []api.Standing {
+		stop, err := rpc.Serve(ctx, l.site.Bus.Conn(), l.site.Log, host.Reporting(node, service, func() []api.Standing {
 			return l.of(node, service)
 		}, nil, nil))
 		if err != nil {

@@ -1,4 +1,4 @@
-package api_test
+package rpc_test
 
 import (
 	"context"
@@ -8,7 +8,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // TestLong: who asks for it hears how the work goes on, for longer than it would bear
@@ -19,7 +19,7 @@ func TestLong(t *testing.T) {
 	nc := conn(t)
 	var asked atomic.Int64
 	release := make(chan struct{})
-	serve(t, nc, api.OnLong("test.copy", func(ctx context.Context, q question, tell func(api.Progress)) (answer, error) {
+	serve(t, nc, rpc.OnLong("test.copy", func(ctx context.Context, q question, tell func(rpc.Progress)) (answer, error) {
 		if _, bounded := ctx.Deadline(); bounded {
 			t.Error("a long request has a deadline")
 		}
@@ -27,16 +27,16 @@ func TestLong(t *testing.T) {
 			return answer{}, fault.New(fault.Busy, "nothing to copy")
 		}
 		asked.Add(1)
-		tell(api.Progress{Objects: 3, ObjectsTotal: 5})
+		tell(rpc.Progress{Objects: 3, ObjectsTotal: 5})
 		<-release
 		return answer{"copied " + q.Name}, nil
 	}))
-	tell := func(api.Progress) { t.Error("progress of what failed at once") }
-	if _, err := api.CallLong[answer](within(t), nc, "test.copy", question{}, time.Minute, tell); fault.CodeOf(err) != fault.Busy {
+	tell := func(rpc.Progress) { t.Error("progress of what failed at once") }
+	if _, err := rpc.CallLong[answer](within(t), nc, "test.copy", question{}, time.Minute, tell); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("a refusal: %v", err)
 	}
 	news := 0
-	got, err := api.CallLong[answer](within(t), nc, "test.copy", question{"disk", 1}, 4*time.Second, func(p api.Progress) {
+	got, err := rpc.CallLong[answer](within(t), nc, "test.copy", question{"disk", 1}, 4*time.Second, func(p rpc.Progress) {
 		if p.Objects != 3 || p.ObjectsTotal != 5 {
 			t.Errorf("progress %+v", p)
 		}
@@ -47,7 +47,7 @@ func TestLong(t *testing.T) {
 	if err != nil || got.Text != "copied disk" || news < 5 {
 		t.Errorf("answered %+v, %v, after %d messages", got, err, news)
 	}
-	if got, err := api.Call[answer](within(t), nc, "test.copy", question{"x", 1}); err != nil || got.Text != "copied x" {
+	if got, err := rpc.Call[answer](within(t), nc, "test.copy", question{"x", 1}); err != nil || got.Text != "copied x" {
 		t.Errorf("asked without progress: %+v, %v", got, err)
 	}
 }
@@ -55,21 +55,21 @@ func TestLong(t *testing.T) {
 func TestLongUnanswered(t *testing.T) {
 	t.Parallel()
 	nc := conn(t)
-	tell := func(api.Progress) {}
-	_, err := api.CallLong[answer](within(t), nc, "test.none", question{}, time.Minute, tell)
-	if fault.CodeOf(err) != fault.Timeout || !api.Nobody(err) {
+	tell := func(rpc.Progress) {}
+	_, err := rpc.CallLong[answer](within(t), nc, "test.none", question{}, time.Minute, tell)
+	if fault.CodeOf(err) != fault.Timeout || !rpc.Nobody(err) {
 		t.Errorf("no responder: %v", err)
 	}
 	if _, err := nc.SubscribeSync("test.silent"); err != nil {
 		t.Fatal(err)
 	}
-	_, err = api.CallLong[answer](within(t), nc, "test.silent", question{}, 20*time.Millisecond, tell)
-	if fault.CodeOf(err) != fault.Timeout || api.Nobody(err) {
+	_, err = rpc.CallLong[answer](within(t), nc, "test.silent", question{}, 20*time.Millisecond, tell)
+	if fault.CodeOf(err) != fault.Timeout || rpc.Nobody(err) {
 		t.Errorf("silence: %v", err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err = api.CallLong[answer](ctx, nc, "test.silent", question{}, time.Minute, tell); err == nil {
+	if _, err = rpc.CallLong[answer](ctx, nc, "test.silent", question{}, time.Minute, tell); err == nil {
 		t.Error("a call that was given up has an answer")
 	}
 }

@@ -1,4 +1,4 @@
-package api
+package rpc
 
 import (
 	"context"
@@ -27,7 +27,7 @@ const requestTime = 60 * time.Second
 func Serve(ctx context.Context, nc *nats.Conn, log *slog.Logger, handlers ...Handler) (stop func(), err error) {
 	s := newServing(ctx, nc, log)
 	err = s.subscribe(handlers, func(h Handler, queue string) (*nats.Subscription, error) {
-		return nc.QueueSubscribe(h.subject, queue, func(msg *nats.Msg) { s.answer(h, msg) })
+		return nc.QueueSubscribe(h.Subject, queue, func(msg *nats.Msg) { s.answer(h, msg) })
 	})
 	if err != nil {
 		s.stop()
@@ -77,7 +77,7 @@ func newServing(ctx context.Context, nc *nats.Conn, log *slog.Logger) *serving {
 // answer starts a request's handler. The subscription's own goroutine waits for a slot.
 func (s *serving) answer(h Handler, msg *nats.Msg) {
 	if !Answerable(msg.Reply) {
-		s.log.Warn("request not answered: its reply would go to where facts are", "subject", h.subject)
+		s.log.Warn("request not answered: its reply would go to where facts are", "subject", h.Subject)
 		return
 	}
 	r := newResponse(s.nc, msg)
@@ -102,7 +102,7 @@ func (s *serving) answer(h Handler, msg *nats.Msg) {
 		ctx, cancel := s.bounded(h, r)
 		defer cancel()
 		if err := h.respond(ctx, r); err != nil {
-			s.log.Warn("answer not sent", "subject", h.subject, "error", err)
+			s.log.Warn("answer not sent", "subject", h.Subject, "error", err)
 		}
 		if s.answered != nil {
 			s.answered()
@@ -125,9 +125,9 @@ func (s *serving) refuseLate(h Handler, r *response) {
 	if r.terms.has(termTake) {
 		return
 	}
-	err := fault.New(fault.NotReady, "who answers %s is stopping, or begins anew", h.subject)
+	err := fault.New(fault.NotReady, "who answers %s is stopping, or begins anew", h.Subject)
 	if err := r.end(encodeAnswer(nil, err)); err != nil {
-		s.log.Warn("refusal not sent", "subject", h.subject, "error", err)
+		s.log.Warn("refusal not sent", "subject", h.Subject, "error", err)
 	}
 }
 

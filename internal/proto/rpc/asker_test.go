@@ -1,4 +1,4 @@
-package api_test
+package rpc_test
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // Requests of one connection have one asker, and no other connection has it, with or without an inbox
@@ -15,21 +16,21 @@ import (
 func TestAskerTellsConnectionsApart(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
-	serve(t, at.Bus.Conn(), api.On("test.who", func(ctx context.Context, _ api.Nothing) (string, error) { return api.Asker(ctx), nil }))
-	known := map[string]bool{api.Asker(t.Context()): true} // nobody
+	serve(t, at.Bus.Conn(), rpc.On("test.who", func(ctx context.Context, _ api.Nothing) (string, error) { return rpc.Asker(ctx), nil }))
+	known := map[string]bool{rpc.Asker(t.Context()): true} // nobody
 	for _, options := range [][]nats.Option{nil, nil, {nats.CustomInboxPrefix("_INBOX.KEY")}, {nats.CustomInboxPrefix("_INBOX.KEY")}} {
 		nc, err := nats.Connect(at.Server.URL(), options...)
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(nc.Close)
-		first, err := api.Call[string](within(t), nc, "test.who", api.Nothing{})
+		first, err := rpc.Call[string](within(t), nc, "test.who", api.Nothing{})
 		if err != nil || known[first] {
 			t.Fatalf("%v: asker %q, and there were %v", err, first, known)
 		}
 		known[first] = true
 		for range 3 {
-			if again, err := api.Call[string](within(t), nc, "test.who", api.Nothing{}); err != nil || again != first {
+			if again, err := rpc.Call[string](within(t), nc, "test.who", api.Nothing{}); err != nil || again != first {
 				t.Errorf("%v: asker %q, and %q before", err, again, first)
 			}
 		}

@@ -1,4 +1,4 @@
-package api_test
+package rpc_test
 
 import (
 	"context"
@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // More requests than one directory handles at a time wait for their turn, and hold up no other directory.
@@ -18,11 +18,11 @@ func TestSwitchboardHoldsUpNobody(t *testing.T) {
 	t.Parallel()
 	const requests, handled = 200, 64
 	nc, log := conn(t), slog.New(slog.DiscardHandler)
-	board, goOn := api.NewSwitchboard(nc, log), make(chan struct{})
+	board, goOn := rpc.NewSwitchboard(nc, log), make(chan struct{})
 	var begun, answered atomic.Int64
-	for _, h := range []api.Handler{
-		api.On("test.slow", func(context.Context, question) (answer, error) { begun.Add(1); <-goOn; return answer{}, nil }),
-		api.On("test.quick", func(context.Context, question) (answer, error) { return answer{}, nil }),
+	for _, h := range []rpc.Handler{
+		rpc.On("test.slow", func(context.Context, question) (answer, error) { begun.Add(1); <-goOn; return answer{}, nil }),
+		rpc.On("test.quick", func(context.Context, question) (answer, error) { return answer{}, nil }),
 	} {
 		stop, err := board.Serve(t.Context(), log, func() { answered.Add(1) }, h)
 		if err != nil {
@@ -31,7 +31,7 @@ func TestSwitchboardHoldsUpNobody(t *testing.T) {
 		defer stop()
 	}
 	ask := func(subject string) {
-		if _, err := api.Call[answer](within(t), nc, subject, question{}); err != nil {
+		if _, err := rpc.Call[answer](within(t), nc, subject, question{}); err != nil {
 			t.Error(err)
 		}
 	}
@@ -48,11 +48,11 @@ func TestSwitchboardHoldsUpNobody(t *testing.T) {
 
 // TestSwitchboardBeginsAnew is TestServingBeginsAnew.
 func TestSwitchboardBeginsAnew(t *testing.T) {
-	var board *api.Switchboard
-	beginAnew(t, api.Call[answer], func(t testing.TB, nc *nats.Conn, handlers ...api.Handler) func() {
+	var board *rpc.Switchboard
+	beginAnew(t, rpc.Call[answer], func(t testing.TB, nc *nats.Conn, handlers ...rpc.Handler) func() {
 		log := slog.New(slog.DiscardHandler)
 		if board == nil {
-			board = api.NewSwitchboard(nc, log)
+			board = rpc.NewSwitchboard(nc, log)
 		}
 		stop, err := board.Serve(t.Context(), log, nil, handlers...)
 		if err != nil {

@@ -1,4 +1,4 @@
-package api_test
+package rpc_test
 
 import (
 	"context"
@@ -12,7 +12,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // TestHungMember: of two members one hangs. Every request is answered by the other, and what
@@ -31,14 +31,14 @@ func TestHungMember(t *testing.T) {
 	const patience = 30 * time.Second
 	var done [2]atomic.Int64
 	for i, member := range []*nats.Conn{hung, nc} {
-		serve(t, member, api.On("test.work", func(context.Context, question) (answer, error) {
+		serve(t, member, rpc.On("test.work", func(context.Context, question) (answer, error) {
 			done[i].Add(1)
 			return answer{"done"}, nil
 		}))
 	}
 	ask := map[string]func() (answer, error){
-		"taken": func() (answer, error) { return api.CallTaken[answer](within(t), nc, "test.work", question{}) },
-		"parts": func() (answer, error) { return api.CallParts[answer](within(t), nc, "test.work", question{}) },
+		"taken": func() (answer, error) { return rpc.CallTaken[answer](within(t), nc, "test.work", question{}) },
+		"parts": func() (answer, error) { return rpc.CallParts[answer](within(t), nc, "test.work", question{}) },
 	}
 	all := func(n int) {
 		t.Helper()
@@ -79,7 +79,7 @@ func TestTaken(t *testing.T) {
 	t.Parallel()
 	nc := conn(t)
 	begun, release := make(chan struct{}), make(chan struct{})
-	serve(t, nc, api.On("test.work", func(context.Context, question) (answer, error) {
+	serve(t, nc, rpc.On("test.work", func(context.Context, question) (answer, error) {
 		close(begun)
 		<-release
 		return answer{"done"}, nil
@@ -95,9 +95,9 @@ func TestTaken(t *testing.T) {
 			ctx, cancel = context.WithCancel(within(t))
 			go func() { <-begun; cancel() }()
 		}
-		_, err := api.CallTaken[answer](ctx, nc, subject, question{})
+		_, err := rpc.CallTaken[answer](ctx, nc, subject, question{})
 		cancel()
-		if fault.CodeOf(err) != fault.Timeout || errors.Is(err, api.ErrTaken) != taken || api.Nobody(err) != (subject == "test.nobody") {
+		if fault.CodeOf(err) != fault.Timeout || errors.Is(err, rpc.ErrTaken) != taken || rpc.Nobody(err) != (subject == "test.nobody") {
 			t.Errorf("%s: %v", subject, err)
 		}
 	}

@@ -1,4 +1,4 @@
-package api_test
+package rpc_test
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // These tests play one end of a request by hand, byte for byte, against the package's other end.
@@ -159,20 +160,20 @@ const (
 
 func TestWireOfPlainRequests(t *testing.T) {
 	nc := conn(t)
-	serve(t, nc, api.On("test.served", func(context.Context, api.Nothing) (string, error) { return "done", nil }))
+	serve(t, nc, rpc.On("test.served", func(context.Context, api.Nothing) (string, error) { return "done", nil }))
 	playAsker(t, nc, "test.served", nil).expect(word(doneAnswer))
 	playAsker(t, nc, "test.served", announced.header("unknown")).expect(announced.frame("end", doneAnswer, ""))
 
 	service := play(t, nc, "test.played")
 	wait := calling(t, func(ctx context.Context) (string, error) {
-		return api.Call[string](ctx, nc, "test.played", api.Nothing{})
+		return rpc.Call[string](ctx, nc, "test.played", api.Nothing{})
 	})
 	service.send(service.expectRequest(), word(doneAnswer))
 	wait()
 
 	// A service may ignore all terms.
 	wait = calling(t, func(ctx context.Context) (string, error) {
-		return api.CallParts[string](ctx, nc, "test.played", api.Nothing{})
+		return rpc.CallParts[string](ctx, nc, "test.played", api.Nothing{})
 	})
 	service.send(service.expectRequest("take", "parts"), word(doneAnswer))
 	wait()
@@ -183,7 +184,7 @@ func TestWireServesParts(t *testing.T) {
 		const partBytes = 512 << 10
 		text := strings.Repeat("m", partBytes)
 		whole := `{"reply":"` + text + `"}`
-		serve(t, nc, api.On(subject, func(context.Context, api.Nothing) (string, error) { return text, nil }))
+		serve(t, nc, rpc.On(subject, func(context.Context, api.Nothing) (string, error) { return text, nil }))
 		asker := playAsker(t, nc, subject, f.header("take", "parts"))
 		asker.send(asker.expect(f.frame("taken", "", "")), word(""))
 		if pace := asker.expect(f.frame("part", whole[:partBytes], "m*")) + asker.expect(f.frame("end", whole[partBytes:], "e*")); pace != "" {
@@ -197,7 +198,7 @@ func TestWireServesParts(t *testing.T) {
 
 func TestWireServesNothingWithoutGo(t *testing.T) {
 	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
-		stop := serve(t, nc, api.On(subject, func(context.Context, api.Nothing) (string, error) {
+		stop := serve(t, nc, rpc.On(subject, func(context.Context, api.Nothing) (string, error) {
 			t.Error("the request was executed")
 			return "", nil
 		}))
@@ -215,8 +216,8 @@ func TestWireServesNothingWithoutGo(t *testing.T) {
 
 func TestWireServesProgress(t *testing.T) {
 	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
-		stop := serve(t, nc, api.OnLong(subject, func(ctx context.Context, _ api.Nothing, tell func(api.Progress)) (string, error) {
-			tell(api.Progress{Objects: 2, ObjectsTotal: 5})
+		stop := serve(t, nc, rpc.OnLong(subject, func(ctx context.Context, _ api.Nothing, tell func(rpc.Progress)) (string, error) {
+			tell(rpc.Progress{Objects: 2, ObjectsTotal: 5})
 			<-ctx.Done()
 			return "done", nil
 		}))
@@ -231,7 +232,7 @@ func TestWireServesProgress(t *testing.T) {
 func TestWireServesSeries(t *testing.T) {
 	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
 		outcome := make(chan error, 1)
-		stop := serve(t, nc, api.OnSeries(subject, func(_ context.Context, _ api.Nothing, send func([]byte) error) error {
+		stop := serve(t, nc, rpc.OnSeries(subject, func(_ context.Context, _ api.Nothing, send func([]byte) error) error {
 			for _, part := range []string{"one", "two"} {
 				if err := send([]byte(part)); err != nil {
 					return err
@@ -260,9 +261,9 @@ func TestWireServesSeries(t *testing.T) {
 func TestWireAsksOneMember(t *testing.T) {
 	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
 		group := play(t, nc, subject)
-		first, late, last := play(t, nc, api.PaceSubject()), play(t, nc, api.PaceSubject()), play(t, nc, api.PaceSubject())
+		first, late, last := play(t, nc, rpc.PaceSubject()), play(t, nc, rpc.PaceSubject()), play(t, nc, rpc.PaceSubject())
 		wait := calling(t, func(ctx context.Context) (string, error) {
-			return api.CallParts[string](ctx, nc, subject, api.Nothing{})
+			return rpc.CallParts[string](ctx, nc, subject, api.Nothing{})
 		})
 		inbox := group.expectRequest("take", "parts")
 		first.request(inbox, f.frame("taken", "", ""))
@@ -284,15 +285,15 @@ func TestWireAsksOneMember(t *testing.T) {
 func TestWireAsksForProgress(t *testing.T) {
 	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
 		service := play(t, nc, subject)
-		var told []api.Progress
+		var told []rpc.Progress
 		wait := calling(t, func(ctx context.Context) (string, error) {
-			return api.CallLong[string](ctx, nc, subject, api.Nothing{}, sitetest.Patience, func(p api.Progress) { told = append(told, p) })
+			return rpc.CallLong[string](ctx, nc, subject, api.Nothing{}, sitetest.Patience, func(p rpc.Progress) { told = append(told, p) })
 		})
 		inbox := service.expectRequest("progress")
 		service.send(inbox, f.frame("progress", twoOfFive, `{"progress":*}`))
 		service.send(inbox, f.frame("end", doneAnswer, "*"))
 		wait()
-		if !slices.Equal(told, []api.Progress{{Objects: 2, ObjectsTotal: 5}}) {
+		if !slices.Equal(told, []rpc.Progress{{Objects: 2, ObjectsTotal: 5}}) {
 			t.Errorf("told %+v", told)
 		}
 	})
@@ -300,8 +301,8 @@ func TestWireAsksForProgress(t *testing.T) {
 
 func TestWireAsksForSeries(t *testing.T) {
 	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
-		service, sender := play(t, nc, subject), play(t, nc, api.PaceSubject())
-		series, err := api.CallSeries(nc, subject, api.Nothing{})
+		service, sender := play(t, nc, subject), play(t, nc, rpc.PaceSubject())
+		series, err := rpc.CallSeries(nc, subject, api.Nothing{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -323,9 +324,9 @@ func TestWireAsksForSeries(t *testing.T) {
 // BenchmarkCall measures both ends of a request, and the server between them.
 func BenchmarkCall(b *testing.B) {
 	nc := conn(b)
-	serve(b, nc, api.On("test.work", func(context.Context, question) (answer, error) { return answer{"done"}, nil }))
+	serve(b, nc, rpc.On("test.work", func(context.Context, question) (answer, error) { return answer{"done"}, nil }))
 	for name, call := range map[string]func(context.Context, *nats.Conn, string, any) (answer, error){
-		"plain": api.Call[answer], "taken": api.CallTaken[answer],
+		"plain": rpc.Call[answer], "taken": rpc.CallTaken[answer],
 	} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()

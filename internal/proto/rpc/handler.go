@@ -1,4 +1,4 @@
-package api
+package rpc
 
 import (
 	"context"
@@ -14,7 +14,7 @@ import (
 
 // Handler answers one kind of request.
 type Handler struct {
-	subject string
+	Subject string
 	each    bool // see [OnEach]
 	long    bool // see [OnLong]
 	series  bool // see [OnSeries]
@@ -23,7 +23,7 @@ type Handler struct {
 
 // On makes a handler of a function. Its errors are answered by their code.
 func On[Request, Reply any](subject string, f func(context.Context, Request) (Reply, error)) Handler {
-	return Handler{subject: subject, handle: func(ctx context.Context, r *response) (any, error) {
+	return Handler{Subject: subject, handle: func(ctx context.Context, r *response) (any, error) {
 		request, err := decodeRequest[Request](subject, r.request.Data)
 		if err != nil {
 			return nil, err
@@ -42,7 +42,7 @@ func OnEach[Request, Reply any](subject string, f func(context.Context, Request)
 // OnShared is [On] for requests whose subject names a pool, as [SharedResolve] does: one that
 // asks for another pool is refused, because its sender was let ask for that one alone.
 func OnShared[Request, Reply any](subjects string, pool func(Request) string, f func(context.Context, Request) (Reply, error)) Handler {
-	return Handler{subject: subjects, handle: func(ctx context.Context, r *response) (any, error) {
+	return Handler{Subject: subjects, handle: func(ctx context.Context, r *response) (any, error) {
 		subject := r.request.Subject
 		request, err := decodeRequest[Request](subject, r.request.Data)
 		if err != nil {
@@ -58,7 +58,7 @@ func OnShared[Request, Reply any](subjects string, pool func(Request) string, f 
 // OnLong makes a handler of a function whose work may take hours: nothing bounds it but
 // the end of serving, and its sender hears every second what the function told last.
 func OnLong[Request, Reply any](subject string, f func(ctx context.Context, r Request, tell func(Progress)) (Reply, error)) Handler {
-	return Handler{subject: subject, long: true, handle: func(ctx context.Context, r *response) (any, error) {
+	return Handler{Subject: subject, long: true, handle: func(ctx context.Context, r *response) (any, error) {
 		request, err := decodeRequest[Request](subject, r.request.Data)
 		if err != nil {
 			return nil, err
@@ -72,7 +72,7 @@ func OnLong[Request, Reply any](subject string, f func(ctx context.Context, r Re
 // OnSeries makes a handler of a function that answers with several messages of its own
 // form. Its error is answered in the form of this package; see [AnsweredError].
 func OnSeries[Request any](subject string, f func(ctx context.Context, r Request, send func([]byte) error) error) Handler {
-	return Handler{subject: subject, series: true, handle: func(ctx context.Context, r *response) (any, error) {
+	return Handler{Subject: subject, series: true, handle: func(ctx context.Context, r *response) (any, error) {
 		request, err := decodeRequest[Request](subject, r.request.Data)
 		if err != nil {
 			return nil, err
@@ -84,7 +84,7 @@ func OnSeries[Request any](subject string, f func(ctx context.Context, r Request
 // Amended returns handlers of which the one for a subject has its reply changed before that is sent: by
 // who knows more of what is described than the one that describes it.
 func Amended[Reply any](handlers []Handler, subject string, amend func(*Reply)) []Handler {
-	i := slices.IndexFunc(handlers, func(h Handler) bool { return h.subject == subject })
+	i := slices.IndexFunc(handlers, func(h Handler) bool { return h.Subject == subject })
 	answer := handlers[i].handle
 	handlers[i].handle = func(ctx context.Context, r *response) (any, error) {
 		reply, err := answer(ctx, r)
@@ -109,7 +109,7 @@ func (h Handler) respond(ctx context.Context, r *response) error {
 	}
 	err = r.end(encodeAnswer(reply, err))
 	if errors.Is(err, nats.ErrMaxPayload) {
-		err = r.end(encodeAnswer(nil, fault.New(fault.Internal, "the answer to %s is too large: %w", h.subject, err)))
+		err = r.end(encodeAnswer(nil, fault.New(fault.Internal, "the answer to %s is too large: %w", h.Subject, err)))
 	}
 	return err
 }

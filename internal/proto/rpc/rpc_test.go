@@ -1,4 +1,4 @@
-package api_test
+package rpc_test
 
 import (
 	"context"
@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 type question struct {
@@ -35,9 +36,9 @@ func within(t testing.TB) context.Context {
 	return ctx
 }
 
-func serve(t testing.TB, nc *nats.Conn, handlers ...api.Handler) (stop func()) {
+func serve(t testing.TB, nc *nats.Conn, handlers ...rpc.Handler) (stop func()) {
 	t.Helper()
-	stop, err := api.Serve(t.Context(), nc, slog.New(slog.DiscardHandler), handlers...)
+	stop, err := rpc.Serve(t.Context(), nc, slog.New(slog.DiscardHandler), handlers...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,24 +52,24 @@ func conn(t testing.TB) *nats.Conn { return sitetest.Start(t, "east").Bus.Conn()
 func TestCall(t *testing.T) {
 	t.Parallel()
 	nc := conn(t)
-	serve(t, nc, api.On("test.greet", func(_ context.Context, q question) (answer, error) {
+	serve(t, nc, rpc.On("test.greet", func(_ context.Context, q question) (answer, error) {
 		return answer{fmt.Sprint(q.Name, " ", q.Count)}, nil
-	}), api.On("test.list", func(context.Context, api.Nothing) ([]answer, error) { return nil, nil }))
-	got, err := api.Call[answer](within(t), nc, "test.greet", question{"hello", 3})
+	}), rpc.On("test.list", func(context.Context, api.Nothing) ([]answer, error) { return nil, nil }))
+	got, err := rpc.Call[answer](within(t), nc, "test.greet", question{"hello", 3})
 	if err != nil || got.Text != "hello 3" {
 		t.Errorf("got %+v, %v", got, err)
 	}
-	if list, err := api.Call[[]answer](within(t), nc, "test.list", api.Nothing{}); err != nil || len(list) != 0 {
+	if list, err := rpc.Call[[]answer](within(t), nc, "test.list", api.Nothing{}); err != nil || len(list) != 0 {
 		t.Errorf("an empty list: %v, %v", list, err)
 	}
-	if _, err := api.Call[[]answer](within(t), nc, "test.greet", question{}); fault.CodeOf(err) != fault.Corrupt {
+	if _, err := rpc.Call[[]answer](within(t), nc, "test.greet", question{}); fault.CodeOf(err) != fault.Corrupt {
 		t.Errorf("an answer of another form: %v", err)
 	}
-	if _, err := api.Call[answer](within(t), nc, "test.greet", func() {}); fault.CodeOf(err) != fault.Internal {
+	if _, err := rpc.Call[answer](within(t), nc, "test.greet", func() {}); fault.CodeOf(err) != fault.Internal {
 		t.Errorf("a request that cannot be encoded: %v", err)
 	}
 	big := question{Name: strings.Repeat("x", 3<<20)}
-	if _, err := api.Call[answer](within(t), nc, "test.greet", big); fault.CodeOf(err) != fault.Usage {
+	if _, err := rpc.Call[answer](within(t), nc, "test.greet", big); fault.CodeOf(err) != fault.Usage {
 		t.Errorf("a request that is too large: %v", err)
 	}
 }
@@ -77,7 +78,7 @@ func TestCall(t *testing.T) {
 func TestStrictRequests(t *testing.T) {
 	t.Parallel()
 	nc := conn(t)
-	serve(t, nc, api.On("test.greet", func(context.Context, question) (answer, error) { return answer{"fine"}, nil }))
+	serve(t, nc, rpc.On("test.greet", func(context.Context, question) (answer, error) { return answer{"fine"}, nil }))
 	for _, body := range []string{
 		``, ` `, `{`, `[]`, `"x"`, `5`, `{"name":5}`, `{"count":"1"}`, `{"count":1.5}`, `{"count":99999999999999999999}`,
 		`{"nam":"x"}`, `{"name":"x","more":1}`, `{"name":"x"} {"name":"y"}`, `{"name":"x"}]`, `{"name":"x"}garbage`, "\x00", "{\"name\":\"x\"}\x00",
@@ -115,9 +116,9 @@ func TestErrorsTravel(t *testing.T) {
 		"timeout":   fmt.Errorf("ask: %w", context.DeadlineExceeded),
 		"internal":  errors.New("something"),
 	}
-	serve(t, nc, api.On("test.fail", func(_ context.Context, q question) (answer, error) { return answer{"x"}, cases[q.Name] }))
+	serve(t, nc, rpc.On("test.fail", func(_ context.Context, q question) (answer, error) { return answer{"x"}, cases[q.Name] }))
 	for code, want := range cases {
-		got, err := api.Call[answer](within(t), nc, "test.fail", question{Name: code})
+		got, err := rpc.Call[answer](within(t), nc, "test.fail", question{Name: code})
 		var e *fault.Error
 		if !errors.As(err, &e) || string(e.Code) != code || e.Message != want.Error() || got.Text != "" {
 			t.Errorf("%s: %+v, %v", code, got, err)
@@ -128,8 +129,8 @@ func TestErrorsTravel(t *testing.T) {
 func TestAnswerTooLarge(t *testing.T) {
 	t.Parallel()
 	nc := conn(t)
-	serve(t, nc, api.On("test.long", func(context.Context, api.Nothing) (string, error) { return strings.Repeat("x", 3<<20), nil }))
-	if _, err := api.Call[string](within(t), nc, "test.long", api.Nothing{}); fault.CodeOf(err) != fault.Internal {
+	serve(t, nc, rpc.On("test.long", func(context.Context, api.Nothing) (string, error) { return strings.Repeat("x", 3<<20), nil }))
+	if _, err := rpc.Call[string](within(t), nc, "test.long", api.Nothing{}); fault.CodeOf(err) != fault.Internal {
 		t.Errorf("got %v", err)
 	}
 }
@@ -137,8 +138,8 @@ func TestAnswerTooLarge(t *testing.T) {
 func TestNobodyAnswers(t *testing.T) {
 	t.Parallel()
 	nc := conn(t)
-	_, err := api.Call[answer](within(t), nc, "test.none", question{})
-	if fault.CodeOf(err) != fault.Timeout || !api.Nobody(err) || fault.ExitCode(err) != 6 {
+	_, err := rpc.Call[answer](within(t), nc, "test.none", question{})
+	if fault.CodeOf(err) != fault.Timeout || !rpc.Nobody(err) || fault.ExitCode(err) != 6 {
 		t.Errorf("no responder: %v", err)
 	}
 	sub, err := nc.SubscribeSync("test.silent")
@@ -148,14 +149,14 @@ func TestNobodyAnswers(t *testing.T) {
 	defer func() { _ = sub.Unsubscribe() }()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
-	_, err = api.Call[answer](ctx, nc, "test.silent", question{})
-	if fault.CodeOf(err) != fault.Timeout || api.Nobody(err) {
+	_, err = rpc.Call[answer](ctx, nc, "test.silent", question{})
+	if fault.CodeOf(err) != fault.Timeout || rpc.Nobody(err) {
 		t.Errorf("silence: %v", err)
 	}
 	if _, err := nc.Subscribe("test.babble", func(m *nats.Msg) { _ = m.Respond([]byte("not JSON")) }); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := api.Call[answer](within(t), nc, "test.babble", question{}); fault.CodeOf(err) != fault.Corrupt {
+	if _, err := rpc.Call[answer](within(t), nc, "test.babble", question{}); fault.CodeOf(err) != fault.Corrupt {
 		t.Errorf("babble: %v", err)
 	}
 }
@@ -164,7 +165,7 @@ func TestNobodyAnswers(t *testing.T) {
 func TestSeries(t *testing.T) {
 	t.Parallel()
 	nc := conn(t)
-	serve(t, nc, api.OnSeries("test.count", func(_ context.Context, q question, send func([]byte) error) error {
+	serve(t, nc, rpc.OnSeries("test.count", func(_ context.Context, q question, send func([]byte) error) error {
 		for i := range q.Count {
 			if err := send([]byte{byte(i)}); err != nil {
 				return err
@@ -190,17 +191,17 @@ func TestSeries(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		answered := api.AnsweredError(m.Data)
+		answered := rpc.AnsweredError(m.Data)
 		if i < 3 && (answered != nil || len(m.Data) != 1 || m.Data[0] != byte(i)) || i == 3 && fault.CodeOf(answered) != fault.NotFound {
 			t.Errorf("message %d: %q, %v", i, m.Data, answered)
 		}
 	}
 	m, err := ask(`{"cnt":3}`).NextMsgWithContext(within(t))
-	if err != nil || fault.CodeOf(api.AnsweredError(m.Data)) != fault.Usage {
+	if err != nil || fault.CodeOf(rpc.AnsweredError(m.Data)) != fault.Usage {
 		t.Errorf("a bad request: %v", err)
 	}
 	for _, data := range []string{"", "{", "{}", `{"reply":1}`, "x", "\x9c"} {
-		if err := api.AnsweredError([]byte(data)); err != nil {
+		if err := rpc.AnsweredError([]byte(data)); err != nil {
 			t.Errorf("%q stands for %v", data, err)
 		}
 	}
@@ -213,7 +214,7 @@ func TestBounded(t *testing.T) {
 	const bound, all = 64, 200
 	var running, most atomic.Int64
 	release := make(chan struct{})
-	serve(t, nc, api.On("test.work", func(context.Context, api.Nothing) (answer, error) {
+	serve(t, nc, rpc.On("test.work", func(context.Context, api.Nothing) (answer, error) {
 		now := running.Add(1)
 		defer running.Add(-1)
 		for seen := most.Load(); now > seen && !most.CompareAndSwap(seen, now); seen = most.Load() {
@@ -224,7 +225,7 @@ func TestBounded(t *testing.T) {
 	var callers sync.WaitGroup
 	for range all {
 		callers.Go(func() {
-			if _, err := api.Call[answer](within(t), nc, "test.work", api.Nothing{}); err != nil {
+			if _, err := rpc.Call[answer](within(t), nc, "test.work", api.Nothing{}); err != nil {
 				t.Error(err)
 			}
 		})
@@ -244,7 +245,7 @@ func TestStopWaits(t *testing.T) {
 	for range 20 {
 		var running atomic.Int64
 		began := make(chan struct{}, 1000)
-		stop := serve(t, nc, api.On("test.work", func(ctx context.Context, _ api.Nothing) (answer, error) {
+		stop := serve(t, nc, rpc.On("test.work", func(ctx context.Context, _ api.Nothing) (answer, error) {
 			running.Add(1)
 			defer running.Add(-1)
 			began <- struct{}{}
@@ -254,7 +255,7 @@ func TestStopWaits(t *testing.T) {
 		var callers sync.WaitGroup
 		ctx, cancel := context.WithCancel(t.Context())
 		for range 100 {
-			callers.Go(func() { _, _ = api.Call[answer](ctx, nc, "test.work", api.Nothing{}) })
+			callers.Go(func() { _, _ = rpc.Call[answer](ctx, nc, "test.work", api.Nothing{}) })
 		}
 		<-began
 		stop()
@@ -273,14 +274,14 @@ func TestShared(t *testing.T) {
 	nc := site.Bus.Conn()
 	var served [2]atomic.Int64
 	for i := range served {
-		serve(t, nc, api.On("test.work", func(context.Context, api.Nothing) (answer, error) {
+		serve(t, nc, rpc.On("test.work", func(context.Context, api.Nothing) (answer, error) {
 			served[i].Add(1)
 			return answer{}, nil
 		}))
 	}
 	const all = 200
 	for range all {
-		if _, err := api.Call[answer](within(t), nc, "test.work", api.Nothing{}); err != nil {
+		if _, err := rpc.Call[answer](within(t), nc, "test.work", api.Nothing{}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -296,14 +297,14 @@ func TestServingBeginsAnew(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	for name, call := range map[string]func(context.Context, *nats.Conn, string, any) (answer, error){
-		"asked": api.Call[answer], "taken": api.CallTaken[answer],
+		"asked": rpc.Call[answer], "taken": rpc.CallTaken[answer],
 	} {
 		t.Run(name, func(t *testing.T) { beginAnew(t, call, serve) })
 	}
 }
 
 func beginAnew(t *testing.T, call func(context.Context, *nats.Conn, string, any) (answer, error),
-	serve func(testing.TB, *nats.Conn, ...api.Handler) func(),
+	serve func(testing.TB, *nats.Conn, ...rpc.Handler) func(),
 ) {
 	t.Helper()
 	nc := conn(t)
@@ -323,7 +324,7 @@ func beginAnew(t *testing.T, call func(context.Context, *nats.Conn, string, any)
 					counts[0].Add(1)
 				case fault.CodeOf(err) == fault.NotReady:
 					counts[1].Add(1)
-				case api.Nobody(err):
+				case rpc.Nobody(err):
 					counts[2].Add(1)
 				default:
 					t.Error(err)
@@ -333,7 +334,7 @@ func beginAnew(t *testing.T, call func(context.Context, *nats.Conn, string, any)
 		})
 	}
 	for range sitetest.Rounds(200) {
-		stop := serve(t, nc, api.On("test.work", func(context.Context, question) (answer, error) { return answer{"done"}, nil }))
+		stop := serve(t, nc, rpc.On("test.work", func(context.Context, question) (answer, error) { return answer{"done"}, nil }))
 		seen := counts[0].Load()
 		sitetest.Eventually(t, "it is served", func() bool { return counts[0].Load() > seen })
 		stop()
@@ -354,7 +355,7 @@ func TestServingEndsWithoutALink(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(far.Close)
-	work := api.On("test.work", func(context.Context, question) (answer, error) { return answer{"done"}, nil })
+	work := rpc.On("test.work", func(context.Context, question) (answer, error) { return answer{"done"}, nil })
 	stop := serve(t, far, work)
 	link.Cut()
 	sitetest.Eventually(t, "the link is lost", func() bool { return !far.IsConnected() })
@@ -364,13 +365,25 @@ func TestServingEndsWithoutALink(t *testing.T) {
 	if err := far.FlushTimeout(sitetest.Patience); err != nil { // the server has all that was subscribed to
 		t.Fatal(err)
 	}
-	if _, err := api.Call[answer](within(t), site.Bus.Conn(), "test.work", question{}); !api.Nobody(err) {
+	if _, err := rpc.Call[answer](within(t), site.Bus.Conn(), "test.work", question{}); !rpc.Nobody(err) {
 		t.Errorf("somebody listens still: %v", err)
 	}
 	serve(t, far, work)
 	for range 50 {
-		if got, err := api.Call[answer](within(t), site.Bus.Conn(), "test.work", question{}); err != nil || got.Text != "done" {
+		if got, err := rpc.Call[answer](within(t), site.Bus.Conn(), "test.work", question{}); err != nil || got.Text != "done" {
 			t.Fatalf("%+v, %v", got, err)
 		}
+	}
+}
+
+// BenchmarkEncodeDirectories encodes the answer that holds 10,000 directories.
+func BenchmarkEncodeDirectories(b *testing.B) {
+	all := make([]api.Directory, 10_000)
+	for i := range all {
+		all[i] = api.Directory{Pool: "vms", Path: fmt.Sprintf("/d%05d", i), Name: fmt.Sprintf("vms/d%05d", i), Node: "n1", MappedTo: "n1", State: "mapped", Epoch: 1}
+	}
+	b.ReportAllocs()
+	for b.Loop() {
+		b.SetBytes(int64(len(rpc.EncodeAnswer(all, nil))))
 	}
 }

@@ -1,22 +1,24 @@
-package api
+package rpc_test
 
 import (
 	"encoding/json"
 	"testing"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // A service of the first release drops a journal that is reset. It refuses who expects that it is kept.
 func TestResetIsRefusedWhereNothingIsKept(t *testing.T) {
-	asked, err := json.Marshal(JournalResetRequest{})
+	asked, err := json.Marshal(api.JournalResetRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := decodeRequest[Nothing](JournalReset, asked); fault.CodeOf(err) != fault.Usage {
+	if _, err := rpc.DecodeRequest[api.Nothing](api.JournalReset, asked); fault.CodeOf(err) != fault.Usage {
 		t.Errorf("the first release takes %s: %v", asked, err)
 	}
-	if _, err := decodeRequest[JournalResetRequest](JournalReset, []byte("{}")); err != nil {
+	if _, err := rpc.DecodeRequest[api.JournalResetRequest](api.JournalReset, []byte("{}")); err != nil {
 		t.Errorf("what the first release asks: %v", err)
 	}
 }

@@ -1,4 +1,4 @@
-package api
+package rpc
 
 import (
 	"context"
@@ -22,4 +22,10 @@ func TestDefaultPaceSilence(t *testing.T) {
 	if got := newResponse(nil, &nats.Msg{}).silence; got != 30*time.Second {
 		t.Errorf("a sender waits %s for its receiver", got)
 	}
+}
+
+var EncodeAnswer = encodeAnswer
+
+func DecodeRequest[T any](subject string, data []byte) (T, error) {
+	return decodeRequest[T](subject, data)
 }

@@ -1,4 +1,4 @@
-package api_test
+package rpc_test
 
 import (
 	"bytes"
@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // A receiver decides when each message after the first is sent, and one that stops taking
@@ -21,8 +22,8 @@ func TestSeriesIsSentAsItIsAskedFor(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	var sent atomic.Int64
 	ended := make(chan error, 1)
-	stop, err := api.Serve(t.Context(), at.Bus.Conn(), at.Log,
-		api.OnSeries("test.series", func(_ context.Context, _ api.Nothing, send func([]byte) error) error {
+	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log,
+		rpc.OnSeries("test.series", func(_ context.Context, _ api.Nothing, send func([]byte) error) error {
 			for i := range byte(5) {
 				if err := send([]byte{i}); err != nil {
 					ended <- err
@@ -40,7 +41,7 @@ func TestSeriesIsSentAsItIsAskedFor(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
 	defer cancel()
 
-	s, err := api.CallSeries(at.Bus.Conn(), "test.series", api.Nothing{})
+	s, err := rpc.CallSeries(at.Bus.Conn(), "test.series", api.Nothing{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +59,7 @@ func TestSeriesIsSentAsItIsAskedFor(t *testing.T) {
 		t.Errorf("the series ended with %v", err)
 	}
 
-	if s, err = api.CallSeries(at.Bus.Conn(), "test.series", api.Nothing{}); err != nil {
+	if s, err = rpc.CallSeries(at.Bus.Conn(), "test.series", api.Nothing{}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err = s.Next(ctx); err != nil {

@@ -1,4 +1,4 @@
-package api
+package rpc
 
 import (
 	"context"
@@ -14,7 +14,7 @@ import (
 func TestLateRequest(t *testing.T) {
 	s := newServing(t.Context(), nil, slog.New(slog.DiscardHandler))
 	var ran atomic.Int64
-	h := On("test", func(context.Context, Nothing) (Nothing, error) { ran.Add(1); return Nothing{}, nil })
+	h := On("test", func(context.Context, struct{}) (struct{}, error) { ran.Add(1); return struct{}{}, nil })
 	s.stop()
 	for range requestsMax {
 		s.answer(h, &nats.Msg{Data: []byte("{}")})
@@ -46,8 +46,8 @@ func TestRequestLeavesNothingBehind(t *testing.T) {
 	s := newServing(t.Context(), nil, slog.New(slog.DiscardHandler))
 	life := &watched{Context: s.ctx}
 	s.ctx = life
-	short := On("test", func(context.Context, Nothing) (Nothing, error) { return Nothing{}, nil })
-	long := OnLong("test", func(context.Context, Nothing, func(Progress)) (Nothing, error) { return Nothing{}, nil })
+	short := On("test", func(context.Context, struct{}) (struct{}, error) { return struct{}{}, nil })
+	long := OnLong("test", func(context.Context, struct{}, func(Progress)) (struct{}, error) { return struct{}{}, nil })
 	for range requestsMax {
 		s.answer(short, &nats.Msg{Data: []byte("{}")})
 		s.answer(long, &nats.Msg{Data: []byte("{}")})

@@ -1,4 +1,4 @@
-package api
+package rpc
 
 import (
 	"context"
@@ -54,7 +54,7 @@ func (b *Switchboard) Serve(ctx context.Context, log *slog.Logger, answered func
 	err = s.subscribe(handlers, func(h Handler, queue string) (*nats.Subscription, error) {
 		b.mu.Lock() // or the first request might find no line
 		defer b.mu.Unlock()
-		sub, err := b.nc.ChanQueueSubscribe(h.subject, queue, b.calls)
+		sub, err := b.nc.ChanQueueSubscribe(h.Subject, queue, b.calls)
 		if err == nil {
 			b.lines[sub] = &line{serving: s, handler: h}
 		}
@@ -78,7 +78,7 @@ func (b *Switchboard) operate(closed <-chan nats.Status) {
 		select {
 		case msg := <-b.calls:
 			if !b.connect(msg) {
-				stopped.answer(Handler{subject: msg.Subject}, msg) // which refuses it
+				stopped.answer(Handler{Subject: msg.Subject}, msg) // which refuses it
 			}
 		case <-closed:
 			return
