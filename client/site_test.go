@@ -232,7 +232,7 @@ func (s *site) startFrom(d disk, promote events.TagReason) {
 
 // try asks the owner as the command line does.
 func try[Reply any](s *site, request string, body any) (Reply, error) {
-	return rpc.Call[Reply](s.ctx, s.Bus.Conn(), api.HolderSubject(directoryID, request), body)
+	return rpc.Call[Reply](s.ctx, s.Bus.Conn(), api.HostSubject(directoryID, request), body)
 }
 
 // ask is try for a request that is not refused.

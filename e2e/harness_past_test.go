@@ -56,13 +56,13 @@ func (s *site) directoryID(dir string) events.DirectoryID {
 func (s *site) catalogue(dir string) catalogue {
 	s.t.Helper()
 	id, out := s.directoryID(dir), catalogue{}
-	for _, image := range inquire[[]api.Image](s, api.HolderSubject(id, api.ImageList), api.Nothing{}) {
+	for _, image := range inquire[[]api.Image](s, api.HostSubject(id, api.ImageList), api.Nothing{}) {
 		out[image.Image] = imageState{
 			Names: image.Names, Parent: image.Parent, Content: contentOf(s, image.Name), Snaps: map[string]snapState{},
-			Metadata: inquire[map[string]string](s, api.HolderSubject(id, api.MetadataList), api.ImageRequest{Image: image.Image}),
+			Metadata: inquire[map[string]string](s, api.HostSubject(id, api.MetadataList), api.ImageRequest{Image: image.Image}),
 		}
 	}
-	for _, snap := range inquire[[]api.Snapshot](s, api.HolderSubject(id, api.SnapList), api.ImageRequest{}) {
+	for _, snap := range inquire[[]api.Snapshot](s, api.HostSubject(id, api.SnapList), api.ImageRequest{}) {
 		out[snap.Image].Snaps[snap.Snapshot] = snapState{contentOf(s, snap.Name), snap.Protected}
 	}
 	return out
@@ -71,7 +71,7 @@ func (s *site) catalogue(dir string) catalogue {
 // jobs lists the jobs of a directory's journal.
 func (s *site) jobs(dir string) []api.Job {
 	s.t.Helper()
-	all := inquire[[]api.Job](s, api.HolderSubject(s.directoryID(dir), api.JobList), api.ImageRequest{})
+	all := inquire[[]api.Job](s, api.HostSubject(s.directoryID(dir), api.JobList), api.ImageRequest{})
 	return slices.DeleteFunc(all, func(job api.Job) bool { return ofACopy(string(job.Type)) })
 }
 

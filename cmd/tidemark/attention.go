@@ -15,14 +15,14 @@ var errHang = errors.New("the node that holds it does not answer")
 // worries lists what needs attention: parted histories and errors, then what is not
 // followed or held, then what is on its way, then lag and full journals.
 // found is what is known of the site besides.
-func (a siteStatus) worries(found []overview.Worry) []overview.Worry {
+func (a siteStatus) worries(found []overview.Warning) []overview.Warning {
 	if len(a.Nodes) == 0 {
-		found = append(found, overview.Worry{Rank: overview.Grave, Attention: overview.Attention{
+		found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
 			What: "site", Message: "no node is alive: does the notifier service run?", Do: "start a node: tidemark serve",
 		}})
 	}
 	if a.FromLog {
-		found = append(found, overview.Worry{Rank: overview.Grave, Attention: overview.Attention{
+		found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
 			What: "policy", Message: "nobody answers: this is what the log says, and nothing can be changed", Do: "start the policy service of a node",
 		}})
 	}
@@ -33,7 +33,7 @@ func (a siteStatus) worries(found []overview.Worry) []overview.Worry {
 }
 
 // attend takes what needs attention, with commands that name the site at url.
-func (a *siteStatus) attend(worries []overview.Worry, url string) {
+func (a *siteStatus) attend(worries []overview.Warning, url string) {
 	a.Attention = make([]overview.Attention, len(worries))
 	for i, w := range worries {
 		a.Attention[i] = overview.Attention{What: w.What, Message: hints.SaidTo(url, w.Message), Do: hints.SaidTo(url, w.Do)}

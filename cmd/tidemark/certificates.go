@@ -52,8 +52,8 @@ func (p *process) refusedCertificates() string {
 }
 
 // certificateWorries tells of the certificates that are to be renewed.
-func certificateWorries(all []api.Certificate) []overview.Worry {
-	var found []overview.Worry
+func certificateWorries(all []api.Certificate) []overview.Warning {
+	var found []overview.Warning
 	for _, c := range all {
 		if c.Reason == "" {
 			continue
@@ -62,7 +62,7 @@ func certificateWorries(all []api.Certificate) []overview.Worry {
 		if c.Refused {
 			rank = overview.Grave
 		}
-		found = append(found, overview.Worry{Rank: rank, Attention: overview.Attention{
+		found = append(found, overview.Warning{Rank: rank, Attention: overview.Attention{
 			What: c.Node, Message: fmt.Sprintf("the certificate of its %s listener: %s", strings.ToUpper(c.Listener), c.Reason),
 			Do: "replace its files: they are read again at once",
 		}})

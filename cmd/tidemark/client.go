@@ -163,7 +163,7 @@ func askHolder[Reply any](ctx context.Context, s *client, d api.Directory, reque
 	if err != nil {
 		return none, err
 	}
-	reply, err := rpc.CallTaken[Reply](ctx, b.Conn(), api.HolderSubject(d.ID, request), body)
+	reply, err := rpc.CallTaken[Reply](ctx, b.Conn(), api.HostSubject(d.ID, request), body)
 	return reply, s.holderError(ctx, d, request, err)
 }
 
@@ -197,7 +197,7 @@ func askLongOnce[Reply any](ctx context.Context, s *client, d api.Directory, sil
 	if err != nil {
 		return none, err
 	}
-	reply, err := rpc.CallLong[Reply](ctx, b.Conn(), api.HolderSubject(d.ID, request), body, silence, tell)
+	reply, err := rpc.CallLong[Reply](ctx, b.Conn(), api.HostSubject(d.ID, request), body, silence, tell)
 	explaining, cancel := context.WithTimeout(ctx, silence) // ctx has no deadline
 	defer cancel()
 	return reply, s.holderError(explaining, d, request, err)
@@ -269,7 +269,7 @@ func askHolders[Reply any](ctx context.Context, s *client, dirs []api.Directory,
 		slots <- struct{}{}
 		asking.Go(func() {
 			defer func() { <-slots }()
-			reply, err := rpc.Call[Reply](ctx, b.Conn(), api.HolderSubject(d.ID, request), api.Nothing{})
+			reply, err := rpc.Call[Reply](ctx, b.Conn(), api.HostSubject(d.ID, request), api.Nothing{})
 			answers[i] = answer[Reply]{d, reply, s.holderError(ctx, d, request, err)}
 		})
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // serverWorries reports the NATS servers of a cluster that run and do not count, and the stores that they keep aside.
-func (s *client) serverWorries(ctx context.Context) []overview.Worry {
+func (s *client) serverWorries(ctx context.Context) []overview.Warning {
 	if !s.inEmbeddedCluster() {
 		return nil
 	}
@@ -20,10 +20,10 @@ func (s *client) serverWorries(ctx context.Context) []overview.Worry {
 	return troubleWorries(all.Troubles)
 }
 
-func troubleWorries(troubles []api.ServerTrouble) (found []overview.Worry) {
+func troubleWorries(troubles []api.ServerTrouble) (found []overview.Warning) {
 	for _, t := range troubles {
 		worry := func(rank overview.Rank, message, do string) {
-			found = append(found, overview.Worry{Rank: rank, Attention: overview.Attention{What: t.Node, Message: message, Do: do}})
+			found = append(found, overview.Warning{Rank: rank, Attention: overview.Attention{What: t.Node, Message: message, Do: do}})
 		}
 		if t.Withheld != "" {
 			worry(overview.Broken, "its NATS server does not vote: "+t.Withheld, "start the other nodes: it then copies their streams")

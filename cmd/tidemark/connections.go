@@ -55,10 +55,10 @@ func (s *client) logInfo(ctx context.Context) api.LogInfoReply {
 
 // worriesAbout says when the site's embedded NATS server runs out of connections or of disk, or has refused
 // a front log.
-func worriesAbout(info api.LogInfoReply) []overview.Worry {
-	var found []overview.Worry
+func worriesAbout(info api.LogInfoReply) []overview.Warning {
+	var found []overview.Warning
 	worry := func(message, do string) {
-		found = append(found, overview.Worry{Rank: overview.Grave, Attention: overview.Attention{What: "nats", Message: message, Do: do}})
+		found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{What: "nats", Message: message, Do: do}})
 	}
 	if info.FullDisk != "" {
 		worry(info.FullDisk+"; nothing starts, and nothing changes", "make room on that disk, or enlarge it")

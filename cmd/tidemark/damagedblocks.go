@@ -19,10 +19,10 @@ func (s *client) damagedBlocks(ctx context.Context, conn *nats.Conn) []api.Damag
 	return all
 }
 
-func damagedBlockWorries(all []api.DamagedBlocks) (found []overview.Worry) {
+func damagedBlockWorries(all []api.DamagedBlocks) (found []overview.Warning) {
 	for _, node := range all {
 		for _, folder := range node.Folders {
-			found = append(found, overview.Worry{Rank: overview.Grave, Attention: overview.Attention{
+			found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
 				What: node.Node, Message: "blocks of the NATS store were damaged, and were copied to " + folder,
 				Do: "check that node's disk, then remove the folder",
 			}})

@@ -36,6 +36,6 @@ func (s *client) doors(ctx context.Context) (d doors) {
 	return d
 }
 
-func (d doors) worries() []overview.Worry {
+func (d doors) worries() []overview.Warning {
 	return slices.Concat(certificateWorries(d.certificates), guestWorries(d.guests), damagedBlockWorries(d.damaged))
 }

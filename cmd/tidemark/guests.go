@@ -115,11 +115,11 @@ func guestRows(t *table, url string, all []api.Guests) {
 }
 
 // guestWorries tells of nodes that find their site older than it was.
-func guestWorries(all []api.Guests) []overview.Worry {
-	var found []overview.Worry
+func guestWorries(all []api.Guests) []overview.Warning {
+	var found []overview.Warning
 	for _, g := range all {
 		if g.Restored {
-			found = append(found, overview.Worry{Rank: overview.Grave, Attention: overview.Attention{
+			found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
 				What: g.Node, Message: fmt.Sprintf("the site is older than it was, as after a backup was restored: %d who may come in differ", len(g.Changes)),
 				Do: "tidemark access compare",
 			}})

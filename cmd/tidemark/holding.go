@@ -61,7 +61,7 @@ func (p *process) settled(ctx context.Context, d api.Directory) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, holdingAsk)
 	defer cancel()
-	status, err := rpc.Call[api.Status](ctx, p.bus.Conn(), api.HolderSubject(d.ID, api.DirectoryStatus), api.Nothing{})
+	status, err := rpc.Call[api.Status](ctx, p.bus.Conn(), api.HostSubject(d.ID, api.DirectoryStatus), api.Nothing{})
 	if err != nil {
 		return false
 	}

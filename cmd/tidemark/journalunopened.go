@@ -41,7 +41,7 @@ func aboutJournal[Reply any](ctx context.Context, c *cli, s *client, name events
 // condition says how far a journal and its clients have come, as the log itself tells.
 func (j journalStream) condition(ctx context.Context, why error) (s api.JournalState, err error) {
 	s = api.JournalState{State: "closed", Error: why.Error(), Bytes: j.state.Bytes}
-	if d, err := rpc.Call[api.Status](ctx, j.bus.Conn(), api.HolderSubject(j.directory.ID, api.DirectoryStatus), api.Nothing{}); err == nil {
+	if d, err := rpc.Call[api.Status](ctx, j.bus.Conn(), api.HostSubject(j.directory.ID, api.DirectoryStatus), api.Nothing{}); err == nil {
 		s.State = d.State // it has failed
 	}
 	var end events.Mark

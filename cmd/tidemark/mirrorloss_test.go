@@ -40,7 +40,7 @@ func TestForcedPromotionSaysItsLoss(t *testing.T) {
 				rpc.On(api.MirrorPromote, func(context.Context, api.Promote) (api.Directory, error) {
 					return api.Directory{ID: "d", Role: events.Master, State: mapped}, nil
 				}),
-				rpc.On(api.HolderSubject("d", api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
+				rpc.On(api.HostSubject("d", api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
 					return api.Status{Role: events.Master, Ahead: &api.Ahead{Known: true, Entries: 3}}, nil
 				}))
 			if err != nil {

@@ -107,7 +107,7 @@ func contactRows(t *table, lines []peerLine, peers []api.Peer) {
 }
 
 // attentionRows shows what is wrong below a table, and what helps.
-func attentionRows(t *table, url string, worries []overview.Worry) {
+func attentionRows(t *table, url string, worries []overview.Warning) {
 	if len(worries) > 0 {
 		t.gap()
 	}

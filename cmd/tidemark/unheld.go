@@ -18,7 +18,7 @@ func (s *client) holderError(ctx context.Context, d api.Directory, request strin
 		return heldError(ctx, d, request, err)
 	}
 	if request != api.DirectoryStatus {
-		status, failed := rpc.Call[api.Status](ctx, b.Conn(), api.HolderSubject(d.ID, api.DirectoryStatus), api.Nothing{})
+		status, failed := rpc.Call[api.Status](ctx, b.Conn(), api.HostSubject(d.ID, api.DirectoryStatus), api.Nothing{})
 		if failed == nil {
 			return nobodyError{fault.New(fault.NotReady, "directory %s is not served now, its state is %s: %s",
 				d.Name, status.State, cmp.Or(status.Error, "try again in a moment"))}

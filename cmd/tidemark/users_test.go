@@ -168,7 +168,7 @@ func operate(t *testing.T, g *guarded) {
 	name := events.DirectoryName{Pool: "vms", Path: "/prod"}
 	ask[api.Pool](t, op, api.PoolCreate, api.Pool{Pool: "vms"})
 	d := ask[api.Directory](t, op, api.DirectoryCreate, name)
-	holder := func(request string) string { return api.HolderSubject(d.ID, request) }
+	holder := func(request string) string { return api.HostSubject(d.ID, request) }
 	ask[api.Image](t, op, holder(api.ImageCreate), api.ImageCreateRequest{Image: "a", Size: 1 << 20})
 	ask[[]api.Snapshot](t, op, holder(api.SnapCreate), api.SnapRequest{Image: "a", Snapshot: "s"})
 	ask[api.Directory](t, op, api.MirrorDemote, name)

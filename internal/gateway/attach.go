@@ -107,7 +107,7 @@ func (l *line) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 		if i == 0 {
 			at.id = l.route.id
 		}
-		cut = l.sites[at.site].cut.Rung()
+		cut = l.sites[at.site].cut.Watch()
 		at.kept = candidates[at.site].kept
 		why := candidates[at.site].err
 		if why == nil {
@@ -149,7 +149,7 @@ func final(err error, known bool) bool {
 // A probe gets no pipe.
 func (l *line) attach(ctx context.Context, at *route, name events.DirectoryName, req api.AttachRequest) (conn *transport.Conn, reply api.AttachReply, err error) {
 	s := l.sites[at.site]
-	cut := s.cut.Rung()
+	cut := s.cut.Watch()
 	nc, err := s.reach()
 	if err != nil {
 		return nil, reply, err
@@ -165,12 +165,12 @@ func (l *line) attach(ctx context.Context, at *route, name events.DirectoryName,
 	}()
 	dial := func() {
 		if req.Probe {
-			reply, err = rpc.CallTaken[api.AttachReply](ctx, nc, api.HolderSubject(at.id, api.ClientAttach), req)
+			reply, err = rpc.CallTaken[api.AttachReply](ctx, nc, api.HostSubject(at.id, api.ClientAttach), req)
 			return
 		}
 		conn, err = transport.Dial(ctx, nc, func(inbox string) (_ transport.Offer, err error) {
 			req.Inbox = inbox
-			reply, err = rpc.CallTaken[api.AttachReply](ctx, nc, api.HolderSubject(at.id, api.ClientAttach), req)
+			reply, err = rpc.CallTaken[api.AttachReply](ctx, nc, api.HostSubject(at.id, api.ClientAttach), req)
 			return reply.Offer, err
 		})
 	}

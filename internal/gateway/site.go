@@ -33,7 +33,7 @@ type site struct {
 	Site
 	conn    atomic.Pointer[nats.Conn]
 	trouble atomic.Pointer[error] // why there is none
-	cut     wait.Bell             // rung when it is lost
+	cut     wait.Signal           // rung when it is lost
 }
 
 // keep keeps the site connected until ctx ends.
@@ -42,7 +42,7 @@ func (s *site) keep(ctx context.Context, name string, log *slog.Logger) {
 		closed := make(chan struct{})
 		b, err := bus.Connect(bus.Config{Name: "tidemark client " + name, URL: s.URL, Creds: s.Creds, CA: s.CA, Log: log, Options: []nats.Option{
 			nats.ReconnectWait(connectWait), nats.ReconnectJitter(connectWait, connectWait),
-			nats.DisconnectErrHandler(func(*nats.Conn, error) { s.cut.Ring() }),
+			nats.DisconnectErrHandler(func(*nats.Conn, error) { s.cut.Notify() }),
 			nats.ClosedHandler(func(*nats.Conn) { close(closed) }),
 		}})
 		if err != nil {
@@ -113,7 +113,7 @@ func (s *site) images(ctx context.Context) (names []string, err error) {
 		if d.Role != events.Master {
 			continue
 		}
-		images, _ := rpc.Call[[]api.Image](ctx, nc, api.HolderSubject(d.ID, api.ImageList), api.Nothing{})
+		images, _ := rpc.Call[[]api.Image](ctx, nc, api.HostSubject(d.ID, api.ImageList), api.Nothing{})
 		for _, image := range images {
 			for _, name := range image.Names {
 				names = append(names, events.DirectoryName{Pool: d.Pool, Path: d.Path}.Join(name))

@@ -66,7 +66,7 @@ type chronicle struct {
 }
 
 // newChronicle knows the names that a copy has or had at a restore point or in a job, the newest of each.
-func newChronicle(r *store.Replica) *chronicle {
+func newChronicle(r *store.Store) *chronicle {
 	c := &chronicle{
 		Around: api.Around{Minutes: []api.Minute{}, Operations: []api.Happened{}},
 		images: map[events.ImageID]string{}, snapshots: map[events.SnapshotID]string{},

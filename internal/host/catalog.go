@@ -17,7 +17,7 @@ import (
 type Catalog struct {
 	ID       events.DirectoryID
 	Name     events.DirectoryName
-	Replica  *store.Replica
+	Replica  *store.Store
 	ReadOnly bool // the images cannot be written here
 	// Settled returns when the copy shows everything that was answered before. It may be
 	// nil: it does always.
@@ -54,7 +54,7 @@ func (c Catalog) Handlers() []rpc.Handler {
 
 // on makes a handler of a function that looks at the settled copy.
 func on[Request, Reply any](c Catalog, request string, f func(Request) (Reply, error)) rpc.Handler {
-	return rpc.On(api.HolderSubject(c.ID, request), func(ctx context.Context, r Request) (Reply, error) {
+	return rpc.On(api.HostSubject(c.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		if err := c.settle(ctx); err != nil {
 			var none Reply
 			return none, err
@@ -198,7 +198,7 @@ func (c Catalog) Refusals() []rpc.Handler {
 		return fault.New(fault.NotPrimary, "directory %s is not primary at this site; change it at its primary, or promote it first", c.Name)
 	}
 	handlers := []rpc.Handler{
-		rpc.On(api.HolderSubject(c.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
+		rpc.On(api.HostSubject(c.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
 			if c.Conflicts.Has(r.Image) {
 				return api.Nothing{}, c.Conflicts.Remove(r.Image)
 			}
@@ -207,7 +207,7 @@ func (c Catalog) Refusals() []rpc.Handler {
 			}
 			return api.Nothing{}, refuse()
 		}),
-		rpc.On(api.HolderSubject(c.ID, api.ImageRepair), func(context.Context, api.ImageRequest) (api.Repaired, error) {
+		rpc.On(api.HostSubject(c.ID, api.ImageRepair), func(context.Context, api.ImageRequest) (api.Repaired, error) {
 			return api.Repaired{}, fault.New(fault.NotPrimary, "directory %s follows another site here: `%s` repairs this copy", c.Name, hints.Command("mirror", "verify", "--repair", c.Name.String()))
 		}),
 	}
@@ -219,7 +219,7 @@ func (c Catalog) Refusals() []rpc.Handler {
 		api.ImageCommit, api.ImagePull, api.PastSet, api.PastRestore, api.MarkSet, api.MarkRemove,
 		api.ClientList, api.ClientEvict, api.ClientClear, api.ClientSet, api.ClientHandOver, api.ClientClearImage,
 	} {
-		handlers = append(handlers, rpc.On(api.HolderSubject(c.ID, request),
+		handlers = append(handlers, rpc.On(api.HostSubject(c.ID, request),
 			func(context.Context, any) (api.Nothing, error) { return api.Nothing{}, refuse() }))
 	}
 	return handlers

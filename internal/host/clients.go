@@ -26,7 +26,7 @@ type Clients struct {
 	positions  *applier.Positions
 	node       site.Node
 	poolsRead  chan struct{}
-	admissions wait.Bell // is rung when Peers has changed
+	admissions wait.Signal // is rung when Peers has changed
 }
 
 // NewClients returns a fold that knows nobody yet.
@@ -54,7 +54,7 @@ func (c *Clients) Follow(ctx context.Context, b *bus.Bus) error {
 	group.Go(func() error {
 		return b.FollowFacts(inner, events.StreamPools, func() { close(c.poolsRead) }, func(seq uint64, f events.Fact) error {
 			defer c.positions.StirAll()
-			defer c.admissions.Ring()
+			defer c.admissions.Notify()
 			return c.Peers.Evolve(seq, f)
 		})
 	})
@@ -136,7 +136,7 @@ func (c *Clients) Register(ctx context.Context, b *bus.Bus, f events.PositionCom
 	last, _ := c.positions.Last(f.Directory, f.Client)
 	f.Starts = last.Starts
 	if f.Site != c.node.Site.UUID { // a copy here announces by itself, and its tenure rules out a twin
-		c.positions.Said(f.Directory, f.Client, rpc.Asker(ctx), f.Mark)
+		c.positions.Said(f.Directory, f.Client, rpc.Caller(ctx), f.Mark)
 	}
 	if err := c.publish(ctx, b, f, events.ClientConnected); err != nil {
 		return err
@@ -264,7 +264,7 @@ func (c *Clients) publish(ctx context.Context, b *bus.Bus, f events.PositionComm
 // Gate is where followers of a directory are let in, whose journal is behind a tail.
 type Gate struct {
 	*Service
-	Tail *applier.Tail
+	Tail *applier.Applier
 }
 
 // Register makes a follower known at a mark that the journal still continues, and no

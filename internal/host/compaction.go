@@ -40,7 +40,7 @@ type Compactable interface {
 type Compaction struct {
 	copy  Compactable
 	ready func() bool
-	stir  *wait.Bell
+	stir  *wait.Signal
 
 	mu      sync.Mutex
 	holds   map[uint64]time.Time // those in force, by name, and until when
@@ -56,7 +56,7 @@ func NewCompaction(c Compactable, ready func() bool) *Compaction {
 // Run takes steps until ctx ends or one fails.
 func (c *Compaction) Run(ctx context.Context) error {
 	defer c.end(func(uint64, time.Time) bool { return true })
-	for looks, idle := c.stir.Looks(), compactionAge; ctx.Err() == nil; {
+	for looks, idle := c.stir.Poller(), compactionAge; ctx.Err() == nil; {
 		started := time.Now()
 		c.end(func(_ uint64, until time.Time) bool { return started.After(until) })
 		more, settled, err := c.step(ctx)
@@ -66,7 +66,7 @@ func (c *Compaction) Run(ctx context.Context) error {
 			return fmt.Errorf("compact: %w", err)
 		case more:
 			idle = compactionAge
-			c.stir.Ring() // the copy amounts to less
+			c.stir.Notify() // the copy amounts to less
 			wait.Sleep(ctx, min(compactionRest*time.Since(started), compactionRestMax))
 		default:
 			looks.Next(ctx, idle, settled)
@@ -93,7 +93,7 @@ func (c *Compaction) Pin() uint64 {
 	if len(c.holds) == 0 {
 		c.release = c.copy.PinLayers()
 	}
-	c.stir.Ring() // the hold has to run out
+	c.stir.Notify() // the hold has to run out
 	hold := rand.Uint64() | 1
 	c.holds[hold] = time.Now().Add(holdAge)
 	return hold

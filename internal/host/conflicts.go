@@ -80,14 +80,14 @@ type Conflicts struct {
 	log  *slog.Logger
 	mu   sync.Mutex
 	kept []*refused
-	own  *store.Replica // the node's copy, for its trash; nil: that is not shown
+	own  *store.Store // the node's copy, for its trash; nil: that is not shown
 }
 
 // refused is one copy that was given up.
 type refused struct {
 	folder  string
 	shown   refusal
-	replica *store.Replica
+	replica *store.Store
 	gone    map[events.ImageID]chan struct{} // each closed when its image is shown no more
 }
 

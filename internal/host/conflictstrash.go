@@ -18,7 +18,7 @@ const removedInfix = ".removed-"
 // trashed is an image that was removed and is kept: in the node's copy, or in one whose place was taken.
 type trashed struct {
 	store.Trashed
-	in *store.Replica
+	in *store.Store
 }
 
 func (t trashed) name() string {
@@ -26,7 +26,7 @@ func (t trashed) name() string {
 }
 
 // showTrash has the images found, too, that are kept in the node's own copy.
-func (c *Conflicts) showTrash(own *store.Replica) {
+func (c *Conflicts) showTrash(own *store.Store) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.own = own
@@ -36,7 +36,7 @@ func (c *Conflicts) showTrash(own *store.Replica) {
 // called under the lock.
 func (c *Conflicts) trash() []trashed {
 	var all []trashed
-	add := func(in *store.Replica) {
+	add := func(in *store.Store) {
 		for _, t := range in.Trash().Images() {
 			all = append(all, trashed{t, in})
 		}

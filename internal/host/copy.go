@@ -16,12 +16,12 @@ import (
 )
 
 // Copy is one opening of a copy of a directory: a replica, the journal that feeds it, and the tail between
-// the two. It is used inside [applier.Tail.While], and closed after that.
+// the two. It is used inside [applier.Applier.While], and closed after that.
 type Copy struct {
 	Dir     *Directory
-	Replica *store.Replica
+	Replica *store.Store
 	Journal *bus.Log
-	Tail    *applier.Tail
+	Tail    *applier.Applier
 	// Heads and Past are nil unless [Open] has made the copy: nobody follows the others. Nor is one compacted that
 	// is only prepared.
 	Heads      *Heads
@@ -36,8 +36,8 @@ type Copy struct {
 
 // Opening is what differs by role in how the node's copy is opened.
 type Opening struct {
-	Replica func(context.Context) (*store.Replica, error)
-	Journal func(context.Context, *store.Replica) (*bus.Log, error)
+	Replica func(context.Context) (*store.Store, error)
+	Journal func(context.Context, *store.Store) (*bus.Log, error)
 	// Tail is completed as [NewCopy] says, and trims what no client of the journal needs.
 	Tail applier.Config
 	// Primary returns the UUID of the other site that is primary, if one is known: the journal keeps nothing
@@ -83,7 +83,7 @@ func Open(ctx context.Context, d *Directory, o Opening) (*Copy, error) {
 
 // NewCopy returns the copy of a replica with a journal of its own. It sets Replica, Log, Logger, Stir and NoteSafe
 // of cfg.
-func NewCopy(d *Directory, r *store.Replica, journal *bus.Log, cfg applier.Config) *Copy {
+func NewCopy(d *Directory, r *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
 	cfg.NoteSafe = d.Service.Durability != bus.Relaxed
 	return assemble(d, r, journal, cfg)
 }
@@ -91,7 +91,7 @@ func NewCopy(d *Directory, r *store.Replica, journal *bus.Log, cfg applier.Confi
 // Borrow returns a copy that is fed from the journal of another, at this site or at any. It never appends to
 // that journal and never trims it. After a crash it replays from there, so the journal's holder has to know it
 // as a client: committed is called after each checkpoint, to say what the copy needs no more.
-func Borrow(d *Directory, r *store.Replica, journal *bus.Log, committed func(context.Context, events.Mark) error) *Copy {
+func Borrow(d *Directory, r *store.Store, journal *bus.Log, committed func(context.Context, events.Mark) error) *Copy {
 	c := assemble(d, r, journal, applier.Config{Account: d.Service.Bus.Account(), OnCommit: committed})
 	c.borrowed, c.prepared = true, true
 	return c
@@ -99,7 +99,7 @@ func Borrow(d *Directory, r *store.Replica, journal *bus.Log, committed func(con
 
 // BorrowAsSeated is [Borrow] for the node's own copy in the seat of a copy, which stays: it is compacted, and
 // notes what an owner would who opens the files next. cfg is completed as [NewCopy] says.
-func BorrowAsSeated(d *Directory, r *store.Replica, journal *bus.Log, cfg applier.Config) *Copy {
+func BorrowAsSeated(d *Directory, r *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
 	cfg.Gathered = true
 	c := NewCopy(d, r, journal, cfg)
 	c.borrowed = true
@@ -108,9 +108,9 @@ func BorrowAsSeated(d *Directory, r *store.Replica, journal *bus.Log, cfg applie
 	return c
 }
 
-func assemble(d *Directory, r *store.Replica, journal *bus.Log, cfg applier.Config) *Copy {
+func assemble(d *Directory, r *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
 	cfg.Replica, cfg.Log, cfg.Logger, cfg.Stir = r, journal, d.Log, d.Stir
-	r.Reader().WhenUnreadable(d.Stir.Ring)
+	r.Reader().WhenUnreadable(d.Stir.Notify)
 	r.Compactor().KeepWithin(d.Service.Bus)
 	return &Copy{Dir: d, Replica: r, Journal: journal, Tail: applier.New(cfg), ended: make(chan struct{})}
 }
@@ -179,7 +179,7 @@ func (c *Copy) Source(complete func() bool) SyncSource {
 // Reports takes what the copy's followers say of themselves.
 func (c *Copy) Reports() Reports {
 	s := c.Dir.Service
-	return Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Clients: s.Clients, Started: c.Past.started.Ring}
+	return Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Clients: s.Clients, Started: c.Past.started.Notify}
 }
 
 // Describe adds the copy and its journal to a status, from one reading of the marks.

@@ -21,7 +21,7 @@ const (
 )
 
 // DamageOf describes what the files of a copy cannot take or give.
-func DamageOf(r *store.Replica) api.Damage {
+func DamageOf(r *store.Store) api.Damage {
 	d := api.Damage{ReadErrors: r.Reader().ReadErrors(), StrayFiles: r.Strays()}
 	for _, a := range r.AsideImages() {
 		d.Aside = append(d.Aside, asideOf(a.Name, a.Aside))
@@ -42,17 +42,17 @@ type DamageWatch struct {
 	// Note has a turn noted that is about an image.
 	Note func(image string, what events.Lifecycle, detail string)
 	// Stir is the directory's. It may be nil.
-	Stir *wait.Bell
+	Stir *wait.Signal
 }
 
 // Run looks after an open copy until ctx ends.
-func (w DamageWatch) Run(ctx context.Context, r *store.Replica) error {
+func (w DamageWatch) Run(ctx context.Context, r *store.Store) error {
 	if strays := r.Strays(); len(strays) > 0 {
 		w.Log.Warn("files of layers are kept that the metadata do not know", "files", strays)
 	}
 	var aside []store.AsideImage
 	unreadable := map[string]bool{}
-	for looks, looked := w.Stir.Looks(), 1; ; looked++ {
+	for looks, looked := w.Stir.Poller(), 1; ; looked++ {
 		whole := r.Consistent() // a first sync sets images aside without an entry
 		now := r.AsideImages()
 		w.setAside(aside, now)

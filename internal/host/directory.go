@@ -32,7 +32,7 @@ type Directory struct {
 	// Drill is set for the clone of a replica.
 	Drill bool
 	// Stir is rung by whatever may give those who look after the directory something to do; see the package's comment.
-	Stir *wait.Bell
+	Stir *wait.Signal
 
 	seat  events.SeatID
 	ended chan struct{}
@@ -101,7 +101,7 @@ func (d *Directory) Status(role events.Role) api.Status {
 // Serve answers requests about the directory until stop is called, at the subjects of its seat. All of its
 // handlers are served here, so those of a [Runner] that was left behind do not answer in its successor's place.
 func (d *Directory) Serve(ctx context.Context, handlers ...rpc.Handler) (stop func(), err error) {
-	stop, err = d.Service.Requests.Serve(ctx, d.Log, d.Stir.Ring, api.AtSeat(d.seat, handlers)...)
+	stop, err = d.Service.Requests.Serve(ctx, d.Log, d.Stir.Notify, api.AtSeat(d.seat, handlers)...)
 	if err != nil {
 		return nil, err
 	}
@@ -110,7 +110,7 @@ func (d *Directory) Serve(ctx context.Context, handlers ...rpc.Handler) (stop fu
 
 // ServeStatus answers for the directory's state, whatever it is, until stop is called.
 func (d *Directory) ServeStatus(ctx context.Context, status func(context.Context) (api.Status, error)) (stop func(), err error) {
-	return d.Serve(ctx, rpc.On(api.HolderSubject(d.ID, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) {
+	return d.Serve(ctx, rpc.On(api.HostSubject(d.ID, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) {
 		return status(ctx)
 	}))
 }

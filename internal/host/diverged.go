@@ -25,7 +25,7 @@ type divergence struct {
 // NoteDiverged prepares the node's copy for being kept, because it has writes after common that the directory's history
 // lacks. It returns the name under which to keep it, which is empty if no image has changed. Where the copy has applied
 // more than its last checkpoint, up to applied, any image may have changed.
-func (d *Directory) NoteDiverged(r *store.Replica, common, applied events.Position) (name string, err error) {
+func (d *Directory) NoteDiverged(r *store.Store, common, applied events.Position) (name string, err error) {
 	ended := r.Applied().Position
 	note := refusal{Images: r.ImagesChangedSince(common), Diverged: &divergence{
 		Directory: d.Name, Common: common, Names: map[events.ImageID]string{}, Partial: applied > ended,

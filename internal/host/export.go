@@ -128,7 +128,7 @@ func (v View) Export(closed func()) ReadOnlyExport {
 
 // OpenReadOnly opens an image or a snapshot of a copy for reading. The export ends when
 // gone is closed or the snapshot is removed; closed is called when the session ends.
-func OpenReadOnly(r *store.Replica, name events.ImageName, gone <-chan struct{}, closed func()) (ReadOnlyExport, error) {
+func OpenReadOnly(r *store.Store, name events.ImageName, gone <-chan struct{}, closed func()) (ReadOnlyExport, error) {
 	image, ok := r.Lookup(name.Image)
 	if !ok {
 		return ReadOnlyExport{}, fault.New(fault.NotFound, "there is no image %q", name)

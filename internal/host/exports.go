@@ -14,7 +14,7 @@ import (
 type Held interface {
 	Directory() *Directory
 	// Served returns the copy whose images are exported now; an error while none is.
-	Served() (*store.Replica, error)
+	Served() (*store.Store, error)
 	// Kept returns the conflict images that are exported too; nil if there are none.
 	Kept() *Conflicts
 	// Export opens an image or a snapshot of the directory, and waits for one that is just being opened.
@@ -44,7 +44,7 @@ func (e Exports[D]) List(context.Context) ([]string, error) {
 }
 
 // exported lists a copy's images under all their names, and their snapshots.
-func exported(directory events.DirectoryName, r *store.Replica) []string {
+func exported(directory events.DirectoryName, r *store.Store) []string {
 	var names []string
 	for _, info := range r.Images() {
 		for _, name := range info.Names {

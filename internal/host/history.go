@@ -53,13 +53,13 @@ func since(tags []events.TagClaimed, known events.Mark) []events.TagClaimed {
 }
 
 // HistoryOf returns what a copy knows of its history.
-func HistoryOf(r *store.Replica) lineage.History {
+func HistoryOf(r *store.Store) lineage.History {
 	id, tags, end := r.History()
 	return lineage.History{ID: id, Tags: tags, End: end}
 }
 
 // TipOf returns where a copy's history ends; nil for one that holds no tag.
-func TipOf(r *store.Replica) *api.Tip {
+func TipOf(r *store.Store) *api.Tip {
 	id, tags, end := r.History()
 	if len(tags) == 0 {
 		return nil
@@ -132,5 +132,5 @@ func (h Holding) changed(ctx context.Context, position events.Position) (uint64,
 }
 
 func (h Holding) read(ctx context.Context, r api.HistoryRequest) (api.History, error) {
-	return rpc.Call[api.History](ctx, h.Conn, api.HolderSubject(h.Directory, api.HistoryRead), r)
+	return rpc.Call[api.History](ctx, h.Conn, api.HostSubject(h.Directory, api.HistoryRead), r)
 }

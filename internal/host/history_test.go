@@ -29,7 +29,7 @@ func (allowing) Disconnected(events.DirectoryID, string) bool { return false }
 func (allowing) Register(context.Context, events.PositionCommitted) error { return nil }
 
 // claims applies n claims of a site and returns what the copy knows then.
-func claims(t *testing.T, r *store.Replica, n int, site uint16) lineage.History {
+func claims(t *testing.T, r *store.Store, n int, site uint16) lineage.History {
 	t.Helper()
 	for range n {
 		end := r.Applied()
@@ -46,7 +46,7 @@ func claims(t *testing.T, r *store.Replica, n int, site uint16) lineage.History 
 	return HistoryOf(r)
 }
 
-func newCopy(t *testing.T) *store.Replica {
+func newCopy(t *testing.T) *store.Store {
 	t.Helper()
 	r, err := store.Create(vfs.OS(), t.TempDir()+"/copy", store.Identity{Directory: "00112233aabbccdd", History: "h"})
 	if err != nil {
@@ -64,7 +64,7 @@ func TestHistoryOfAnotherSite(t *testing.T) {
 	source := SyncSource{
 		Catalog: Catalog{ID: "00112233aabbccdd", Name: events.DirectoryName{Pool: "vms", Path: "/prod"}, Replica: theirs}, Followers: allowing{"stranger"},
 	}
-	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.HolderSubject(source.ID, api.HistoryRead), source.history))
+	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.HostSubject(source.ID, api.HistoryRead), source.history))
 	if err != nil {
 		t.Fatal(err)
 	}

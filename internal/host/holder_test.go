@@ -61,7 +61,7 @@ func filled(t *testing.T) (host.Catalog, []byte) {
 	return host.Catalog{ID: id, Name: name, Replica: r, ReadOnly: true}, content
 }
 
-func apply(t *testing.T, r *store.Replica, msg []byte) {
+func apply(t *testing.T, r *store.Store, msg []byte) {
 	t.Helper()
 	m, err := events.DecodeJournal(msg)
 	if err != nil {
@@ -76,7 +76,7 @@ func ask[Reply any](t *testing.T, site *sitetest.Site, request string, body any)
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
 	defer cancel()
-	return rpc.Call[Reply](ctx, site.Bus.Conn(), api.HolderSubject(id, request), body)
+	return rpc.Call[Reply](ctx, site.Bus.Conn(), api.HostSubject(id, request), body)
 }
 
 func serve(t *testing.T, site *sitetest.Site, handlers []rpc.Handler) {
@@ -255,7 +255,7 @@ func checkPages(t *testing.T, site *sitetest.Site, hold uint64, layer uint32) {
 }
 
 // checkStart asks for where the source stands.
-func checkStart(t *testing.T, site *sitetest.Site, hold uint64, r *store.Replica) {
+func checkStart(t *testing.T, site *sitetest.Site, hold uint64, r *store.Store) {
 	t.Helper()
 	parts, err := series(t, site, api.SyncStart, api.SyncStartRequest{Hold: hold})
 	if err != nil {
@@ -305,7 +305,7 @@ func series(t *testing.T, site *sitetest.Site, kind string, request any) ([]*eve
 		t.Fatal(err)
 	}
 	defer func() { _ = sub.Unsubscribe() }()
-	if err := nc.PublishRequest(api.HolderSubject(id, kind), inbox, body); err != nil {
+	if err := nc.PublishRequest(api.HostSubject(id, kind), inbox, body); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)

@@ -39,10 +39,10 @@ type Jobs struct {
 func (j Jobs) Handlers() []rpc.Handler {
 	id := j.Catalog.ID
 	return []rpc.Handler{
-		rpc.On(api.HolderSubject(id, api.JobList), j.list),
-		rpc.On(api.HolderSubject(id, api.JobInfo), j.Find),
-		rpc.OnLong(api.HolderSubject(id, api.JobWait), j.Wait),
-		rpc.On(api.HolderSubject(id, api.JobSay), func(ctx context.Context, r api.JobVerbRequest) (api.Job, error) {
+		rpc.On(api.HostSubject(id, api.JobList), j.list),
+		rpc.On(api.HostSubject(id, api.JobInfo), j.Find),
+		rpc.OnLong(api.HostSubject(id, api.JobWait), j.Wait),
+		rpc.On(api.HostSubject(id, api.JobSay), func(ctx context.Context, r api.JobVerbRequest) (api.Job, error) {
 			if !slices.Contains(events.JobVerbs(), r.Verb) {
 				return api.Job{}, fault.New(fault.Usage, "jobs know no verb %.40q", r.Verb)
 			}

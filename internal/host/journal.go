@@ -35,13 +35,13 @@ type Condition struct {
 // handlers answer JournalInfo, JournalStatus and JournalTags.
 func (j *Journal) handlers(c Catalog) []rpc.Handler {
 	return []rpc.Handler{
-		rpc.On(api.HolderSubject(c.ID, api.JournalInfo), func(context.Context, api.Nothing) (api.Journal, error) {
+		rpc.On(api.HostSubject(c.ID, api.JournalInfo), func(context.Context, api.Nothing) (api.Journal, error) {
 			info := j.Info
 			info.Directory, info.Name, info.History = c.ID, c.Name.String(), c.Replica.Identity().History
 			info.Stream = j.Log.Name()
 			return info, nil
 		}),
-		rpc.On(api.HolderSubject(c.ID, api.JournalStatus), func(ctx context.Context, _ api.Nothing) (api.JournalState, error) {
+		rpc.On(api.HostSubject(c.ID, api.JournalStatus), func(ctx context.Context, _ api.Nothing) (api.JournalState, error) {
 			return j.status(ctx)
 		}),
 		on(c, api.JournalTags, func(api.Nothing) ([]api.Tag, error) { return describeTags(c.Replica.Tags()), nil }),

@@ -11,7 +11,7 @@ import (
 // OpenJournal opens the journal of a copy that is held under a tenure, after replacing it by
 // an empty one if the copy was rewound, or took another's place, and that was not done yet.
 // Doing it again after a crash changes nothing.
-func (t *Tenure) OpenJournal(ctx context.Context, r *store.Replica, s events.Stream) (*bus.Log, error) {
+func (t *Tenure) OpenJournal(ctx context.Context, r *store.Store, s events.Stream) (*bus.Log, error) {
 	if !r.NewJournal() {
 		return t.bus.OpenLog(ctx, s)
 	}

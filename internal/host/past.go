@@ -33,7 +33,7 @@ type Past struct {
 	// copied is the position at which a follower last ended copying the layers. It stands in for the start of one
 	// that reports none.
 	copied  atomic.Uint64
-	started wait.Bell // rung when the starts of followers have changed
+	started wait.Signal // rung when the starts of followers have changed
 
 	looking  sync.Mutex // over what follows
 	alarmed  bool
@@ -49,17 +49,17 @@ type ends struct {
 // Handlers answer what can be asked about the past without changing it. c describes the same copy.
 func (p *Past) Handlers(c Catalog) []rpc.Handler {
 	return []rpc.Handler{
-		rpc.On(api.HolderSubject(c.ID, api.PastInfo), func(ctx context.Context, _ api.Nothing) (api.Past, error) {
+		rpc.On(api.HostSubject(c.ID, api.PastInfo), func(ctx context.Context, _ api.Nothing) (api.Past, error) {
 			if err := c.settle(ctx); err != nil {
 				return api.Past{}, err
 			}
 			return p.Info(ctx)
 		}),
-		rpc.On(api.HolderSubject(c.ID, api.PastFind), func(ctx context.Context, m api.Moment) (api.Reached, error) {
+		rpc.On(api.HostSubject(c.ID, api.PastFind), func(ctx context.Context, m api.Moment) (api.Reached, error) {
 			return p.Find(ctx, c, m)
 		}),
-		rpc.OnLong(api.HolderSubject(c.ID, api.PastAround), p.around),
-		rpc.OnLong(api.HolderSubject(c.ID, api.PastClone), p.clone),
+		rpc.OnLong(api.HostSubject(c.ID, api.PastAround), p.around),
+		rpc.OnLong(api.HostSubject(c.ID, api.PastClone), p.clone),
 	}
 }
 
@@ -127,7 +127,7 @@ func (p *Past) Run(ctx context.Context, record Record) error {
 	c := p.copy
 	for ctx.Err() == nil {
 		keep, points, changed := c.Replica.Past().Points()
-		started := p.started.Rung()
+		started := p.started.Watch()
 		var written <-chan struct{}
 		var calm <-chan time.Time
 		if keep.Keep > 0 || len(unnamed(points)) > 0 || p.known.Load() != nil {
@@ -155,12 +155,12 @@ func (p *Past) Run(ctx context.Context, record Record) error {
 // followerCopied notes that a follower has ended its first sync.
 func (p *Past) followerCopied() {
 	p.copied.Store(uint64(p.copy.Tail.Marks().Logged.Position))
-	p.started.Ring()
+	p.started.Notify()
 }
 
 // StartedOr returns what is closed when the starts of followers change or other is closed, until stop is called.
 func (p *Past) StartedOr(other <-chan struct{}) (either <-chan struct{}, stop func()) {
-	return first(p.started.Rung(), other)
+	return first(p.started.Watch(), other)
 }
 
 // followerStarts returns those of the copy's followers, except at one site.
@@ -209,7 +209,7 @@ func (p *Past) Look(ctx context.Context, record Record) error {
 		if r.keep.KeepBytes = 0; r.forRoom() == 0 {
 			return nil
 		}
-		defer c.Dir.Stir.Ring() // compaction gives their layers back
+		defer c.Dir.Stir.Notify() // compaction gives their layers back
 		return c.Replica.Past().Drop(r.spent()[:r.forRoom()])
 	}
 	if going := r.spent(); len(going) > 0 {

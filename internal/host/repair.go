@@ -43,7 +43,7 @@ func ExactVersions(ours, theirs lineage.History) (after, upTo events.Position) {
 // Repair puts content from other sites where a primary's own files cannot be read: only into an
 // object that has exactly the version of which the content is.
 type Repair struct {
-	Replica *store.Replica
+	Replica *store.Store
 	Others  []Holding // copies of the directory
 	// Unreached says why others could not be asked; nil: all could.
 	Unreached error
@@ -187,7 +187,7 @@ func (r Repair) from(ctx context.Context, other Holding, view store.View, index 
 // content asks for blocks of an object, and puts their parts together.
 func (h Holding) content(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
 	var object store.ObjectCopy
-	parts, err := rpc.CallSeries(h.Conn, api.HolderSubject(h.Directory, api.VerifyContent), r)
+	parts, err := rpc.CallSeries(h.Conn, api.HostSubject(h.Directory, api.VerifyContent), r)
 	if err != nil {
 		return object, err
 	}

@@ -27,8 +27,8 @@ type Reports struct {
 // Handlers answer PositionReport and PositionLast.
 func (r Reports) Handlers() []rpc.Handler {
 	return []rpc.Handler{
-		rpc.On(api.HolderSubject(r.Directory, api.PositionReport), r.report),
-		rpc.On(api.HolderSubject(r.Directory, api.PositionLast), r.last),
+		rpc.On(api.HostSubject(r.Directory, api.PositionReport), r.report),
+		rpc.On(api.HostSubject(r.Directory, api.PositionLast), r.last),
 	}
 }
 

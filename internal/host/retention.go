@@ -161,7 +161,7 @@ func (r retention) spent() (going []events.Position) {
 
 // keptFrom says what the journal of a copy is to keep for its history: see [applier.Config]. A restore has all that
 // it needs kept.
-func keptFrom(r *store.Replica) (from events.Position, room uint64) {
+func keptFrom(r *store.Store) (from events.Position, room uint64) {
 	keep, points, _ := r.Past().Points()
 	if i := slices.IndexFunc(points, func(p *store.RestorePoint) bool { return p.Name == "" }); i >= 0 {
 		from = points[i].Position
@@ -175,6 +175,6 @@ func keptFrom(r *store.Replica) (from events.Position, room uint64) {
 }
 
 // pointBefore returns the restore point from which a position is reached, nil if there is none.
-func pointBefore(r *store.Replica, position events.Position) *store.RestorePoint {
+func pointBefore(r *store.Store, position events.Position) *store.RestorePoint {
 	return r.Past().Find(func(p *store.RestorePoint) bool { return p.Position <= position && !p.Partial })
 }

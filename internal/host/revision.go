@@ -35,14 +35,14 @@ func (d *Directory) Understood(revision events.Revision, what string) error {
 }
 
 // logsJobs reports whether entries of [events.RevisionJobs] are to come without another command.
-func logsJobs(r *store.Replica) bool {
+func logsJobs(r *store.Store) bool {
 	keep, points, _ := r.Past().Points()
 	_, working := r.Jobs().Find(store.Job.Open)
 	return working || len(points) > 0 || keep.Keep > 0
 }
 
 // Applied returns a revision that whoever was the owner of a copy's history last is known to read.
-func Applied(r *store.Replica) events.Revision {
+func Applied(r *store.Store) events.Revision {
 	if slices.ContainsFunc(r.Images(), func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureShared) }) {
 		return events.RevisionShared
 	}

@@ -61,7 +61,7 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 // Run has h told what to acquire and release until ctx ends. ready is called once it is
 // known who follows, so that nothing which a follower needs can be trimmed. more is answered
 // meanwhile.
-func (s Service) Run(ctx context.Context, h agent.Holder, ready func(), more ...rpc.Handler) error {
+func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rpc.Handler) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return s.Clients.Follow(inner, s.Bus) })
 	group.Go(func() error {

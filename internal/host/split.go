@@ -21,7 +21,7 @@ const splitTags = 8
 type Parting struct {
 	Self    site.Node
 	Name    events.DirectoryName
-	Replica *store.Replica
+	Replica *store.Store
 	Journal *bus.Log // ours
 	Primary bool     // we are
 	Ours    lineage.History

@@ -83,21 +83,21 @@ type Followers interface {
 func (s SyncSource) Handlers() []rpc.Handler {
 	copying := copies{source: s, slots: make(chan struct{}, copiesMax)}
 	handlers := []rpc.Handler{
-		rpc.On(api.HolderSubject(s.ID, api.SyncBegin), s.begin),
-		rpc.On(api.HolderSubject(s.ID, api.SyncCheck), s.check),
-		rpc.On(api.HolderSubject(s.ID, api.HistoryRead), s.history),
-		rpc.On(api.HolderSubject(s.ID, api.SyncEnd), func(_ context.Context, r api.SyncEndRequest) (api.Nothing, error) {
+		rpc.On(api.HostSubject(s.ID, api.SyncBegin), s.begin),
+		rpc.On(api.HostSubject(s.ID, api.SyncCheck), s.check),
+		rpc.On(api.HostSubject(s.ID, api.HistoryRead), s.history),
+		rpc.On(api.HostSubject(s.ID, api.SyncEnd), func(_ context.Context, r api.SyncEndRequest) (api.Nothing, error) {
 			if s.Compaction.LetGo(r.Hold); s.Copied != nil {
 				s.Copied()
 			}
 			return api.Nothing{}, nil
 		}),
-		rpc.On(api.HolderSubject(s.ID, api.SyncObjects), s.objects),
-		rpc.OnSeries(api.HolderSubject(s.ID, api.SyncStart), s.start),
-		rpc.OnSeries(api.HolderSubject(s.ID, api.SyncObject), copying.send),
+		rpc.On(api.HostSubject(s.ID, api.SyncObjects), s.objects),
+		rpc.OnSeries(api.HostSubject(s.ID, api.SyncStart), s.start),
+		rpc.OnSeries(api.HostSubject(s.ID, api.SyncObject), copying.send),
 	}
 	if s.Feed != nil {
-		handlers = append(handlers, rpc.On(api.HolderSubject(s.ID, api.SyncFeed), s.feed))
+		handlers = append(handlers, rpc.On(api.HostSubject(s.ID, api.SyncFeed), s.feed))
 	}
 	return append(handlers, s.verifyHandlers()...)
 }

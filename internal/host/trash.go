@@ -43,7 +43,7 @@ type Trash struct {
 	Keep func() (time.Duration, <-chan struct{})
 	// Free returns the free and the total bytes of the disk with the images.
 	Free func() (free, total uint64, err error)
-	stir *wait.Bell
+	stir *wait.Signal
 
 	mu      sync.Mutex
 	read    map[string]time.Time // when something of an image was read last, by its name
@@ -159,14 +159,14 @@ func (t *Trash) isRead(name string, now time.Time) bool {
 // directory's.
 func (t *Trash) Run(ctx context.Context) {
 	said := ""
-	for looks := t.stir.Looks(); ; {
+	for looks := t.stir.Poller(); ; {
 		changed, err := t.heed()
 		if err == nil {
 			err = t.tidy(time.Now())
 		}
 		if err != nil && err.Error() != said {
 			said = err.Error()
-			t.stir.Ring() // the copy may have failed, which its compaction notices
+			t.stir.Notify() // the copy may have failed, which its compaction notices
 			t.Log.Warn("images that were removed and are kept cannot be looked after", "error", err)
 		}
 		if !looks.NextOr(ctx, trashAge, err == nil && len(t.all()) == 0, changed) {

@@ -20,7 +20,7 @@ import (
 // heard notes what a client says of itself over a connection. twice: another copy speaks in its
 // name, too; f is then what is to be said of the client.
 func (c *Clients) heard(ctx context.Context, b *bus.Bus, f *events.PositionCommitted) (twice bool, err error) {
-	connection := rpc.Asker(ctx)
+	connection := rpc.Caller(ctx)
 	if connection == "" {
 		return false, nil
 	}

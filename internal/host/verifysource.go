@@ -44,10 +44,10 @@ type verifier struct {
 func (s SyncSource) verifyHandlers() []rpc.Handler {
 	v := verifier{source: s, slots: make(chan struct{}, digestsAtOnce)}
 	return []rpc.Handler{
-		rpc.OnSeries(api.HolderSubject(s.ID, api.VerifyOutline), v.outline),
-		rpc.On(api.HolderSubject(s.ID, api.VerifyObjects), v.objects),
-		rpc.On(api.HolderSubject(s.ID, api.VerifyObject), v.object),
-		rpc.OnSeries(api.HolderSubject(s.ID, api.VerifyContent), v.content),
+		rpc.OnSeries(api.HostSubject(s.ID, api.VerifyOutline), v.outline),
+		rpc.On(api.HostSubject(s.ID, api.VerifyObjects), v.objects),
+		rpc.On(api.HostSubject(s.ID, api.VerifyObject), v.object),
+		rpc.OnSeries(api.HostSubject(s.ID, api.VerifyContent), v.content),
 	}
 }
 
@@ -181,7 +181,7 @@ func gone(err error) error {
 
 // RefuseVerify refuses to compare the copy of a directory that is primary here.
 func RefuseVerify(id events.DirectoryID, name events.DirectoryName) rpc.Handler {
-	return rpc.On(api.HolderSubject(id, api.MirrorVerify), func(context.Context, api.VerifyRequest) (api.Verified, error) {
+	return rpc.On(api.HostSubject(id, api.MirrorVerify), func(context.Context, api.VerifyRequest) (api.Verified, error) {
 		return api.Verified{}, fault.New(fault.Busy,
 			"directory %s is primary at this site, and is what others are compared with; verify it at a site that follows it", name)
 	})

@@ -6,7 +6,7 @@ import (
 	"tidemark/events"
 )
 
-// applier carries out the steps of [Replica.ApplyRun]: it plans and writes changes of data, and hands
+// applier carries out the steps of [Store.ApplyRun]: it plans and writes changes of data, and hands
 // tags, facts and operations to the parts that keep them. core.applying is held throughout.
 type applier struct {
 	core       *core

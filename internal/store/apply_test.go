@@ -335,7 +335,7 @@ func TestConcurrentReads(t *testing.T) {
 }
 
 // watch reads the image until done.
-func watch(t *testing.T, r *Replica, img *Image, rng *rand.Rand, done <-chan struct{}) {
+func watch(t *testing.T, r *Store, img *Image, rng *rand.Rand, done <-chan struct{}) {
 	last := make([]uint64, img.Size()/BlockSize)
 	p := make([]byte, img.Size())
 	for {

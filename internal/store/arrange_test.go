@@ -56,7 +56,7 @@ var contradictions = map[string]func(s *SyncStart){
 }
 
 // startOf returns what a first sync from a replica begins with, as the network carries it.
-func startOf(t *testing.T, r *Replica) (s SyncStart) {
+func startOf(t *testing.T, r *Store) (s SyncStart) {
 	t.Helper()
 	start, err := r.SyncStart()
 	if err != nil {

@@ -96,7 +96,7 @@ func (cat *catalogue) loadAside(tx *bbolt.Tx) error {
 	return nil
 }
 
-// asideImages is [Replica.AsideImages].
+// asideImages is [Store.AsideImages].
 func (cat *catalogue) asideImages() []AsideImage {
 	cat.core.mu.RLock()
 	defer cat.core.mu.RUnlock()

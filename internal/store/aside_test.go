@@ -113,7 +113,7 @@ func TestImagesAreSetAside(t *testing.T) {
 }
 
 // checkAside demands that each image is what it is in now, or what it was before it was set aside.
-func (j *journal) checkAside(t *testing.T, r *Replica, now *model) {
+func (j *journal) checkAside(t *testing.T, r *Store, now *model) {
 	t.Helper()
 	if len(r.Images()) != len(now.images) {
 		t.Fatalf("%d images, not %d", len(r.Images()), len(now.images))

@@ -16,7 +16,7 @@ const benchImage = 1 << 30 // bytes
 
 // benchReplica returns a replica in memory with one image that is allocated
 // throughout when filled is set.
-func benchReplica(b *testing.B, filled bool) (*Replica, *journal) {
+func benchReplica(b *testing.B, filled bool) (*Store, *journal) {
 	b.Helper()
 	j := newJournal(rand.New(rand.NewPCG(1, 1)).IntN)
 	j.claim(1)
@@ -54,7 +54,7 @@ func seal(b *testing.B, j *journal, builder *events.BatchBuilder) *events.Batch 
 }
 
 // writes makes messages of n random writes of 4 KiB with the versions that they meet.
-func writes(b *testing.B, r *Replica, j *journal, n int) []*events.Batch {
+func writes(b *testing.B, r *Store, j *journal, n int) []*events.Batch {
 	b.Helper()
 	img, _ := r.Image(1)
 	versions := make(map[uint64]events.Position)

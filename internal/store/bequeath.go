@@ -18,7 +18,7 @@ const bequeathedName = "removed-"
 // bequeath prepares a copy in dir for another to take its place: the other one goes on keeping what is
 // removed, and, unless the old copy is kept as it is, its trash stays beside it. An old copy that
 // is damaged gives nothing to keep: a resync is what it is given up for. One that is [Unavailable] stays.
-func bequeath(fsys vfs.FS, dir string, fresh *Replica) error {
+func bequeath(fsys vfs.FS, dir string, fresh *Store) error {
 	old, err := Open(fsys, dir)
 	if Unavailable(err) {
 		return err
@@ -63,7 +63,7 @@ func setBeside(fsys vfs.FS, dir, name string) error {
 
 // trashMissing removes the images that a newer copy of the same directory lacks: their removal is in a
 // part of the journal that this copy was never given.
-func (r *Replica) trashMissing(newer *Replica) {
+func (r *Store) trashMissing(newer *Store) {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	if r.Identity().History != newer.Identity().History {
@@ -83,7 +83,7 @@ func (r *Replica) trashMissing(newer *Replica) {
 
 // KeepOnlyTrash gives up, durably, all of a copy that nobody follows a journal with any more but the
 // images that were removed and are kept, and reports whether there is one.
-func (r *Replica) KeepOnlyTrash() (left bool, err error) {
+func (r *Store) KeepOnlyTrash() (left bool, err error) {
 	if !r.trash.Any() {
 		return false, nil
 	}

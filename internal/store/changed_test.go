@@ -52,7 +52,7 @@ func snapshotOfFirst(id events.SnapshotID) events.Event {
 }
 
 // withBase returns an image of 16 blocks whose first 8 hold data, as in its snapshot s1.
-func withBase(t *testing.T) (*journal, *Replica, *Image) {
+func withBase(t *testing.T) (*journal, *Store, *Image) {
 	j := newJournal(nil)
 	j.claim(1)
 	j.batch(events.ImageCreated{Image: 1, Name: "a", Size: 16 * BlockSize, ObjectSize: 4 * BlockSize}, fillBlocks(1, 0, 8, 1), snapshotOfFirst(1))
@@ -154,7 +154,7 @@ func checkChanges(t *testing.T, of comparer, data []byte, allocated []bool, sinc
 	}
 }
 
-func (m *model) checkChanges(t *testing.T, r *Replica, staged bool) {
+func (m *model) checkChanges(t *testing.T, r *Store, staged bool) {
 	t.Helper()
 	for id, now := range m.images {
 		img, _ := r.Image(id)

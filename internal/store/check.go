@@ -99,7 +99,7 @@ func snapshotOfFact(fact events.Event) (image events.ImageID, snapshot events.Sn
 	return 0, 0, false
 }
 
-// check is [Replica.Check] without the versions. applying is held.
+// check is [Store.Check] without the versions. applying is held.
 func (cat *catalogue) check(fact events.Event) error {
 	switch e := fact.(type) {
 	case events.ImageCreated:

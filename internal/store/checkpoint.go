@@ -28,7 +28,7 @@ type checkpointer struct {
 	syncs      int // files at a time
 }
 
-// checkpoint is [Replica.Checkpoint] without a context.
+// checkpoint is [Store.Checkpoint] without a context.
 func (cp *checkpointer) checkpoint() (events.Mark, error) {
 	cp.core.checkpointing.Lock()
 	defer cp.core.checkpointing.Unlock()

@@ -168,7 +168,7 @@ func (c *commit) storeObjects(b *bbolt.Bucket) error {
 }
 
 // keyNewJournal is set while the journal that a replica had is to be replaced by an empty
-// one; see [Replica.Rewind].
+// one; see [Store.Rewind].
 const keyNewJournal = "new_journal"
 
 // storeHistory stores what a rewinding changed.

@@ -177,7 +177,7 @@ func (c *Compactor) saveRaised() error {
 }
 
 // PinLayers keeps layers from being merged until release is called, once or more: a
-// source of a first sync holds it from [Replica.SyncStart] until the last object is copied.
+// source of a first sync holds it from [Store.SyncStart] until the last object is copied.
 func (c *Compactor) PinLayers() (release func()) {
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()

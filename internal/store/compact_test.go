@@ -18,7 +18,7 @@ import (
 )
 
 // diskUsed returns how many bytes the layers' files take on the disk, and how many there are.
-func diskUsed(t *testing.T, r *Replica) (bytes uint64, files int) {
+func diskUsed(t *testing.T, r *Store) (bytes uint64, files int) {
 	t.Helper()
 	names, err := filepath.Glob(filepath.Join(r.dir, layersFolder, "*"))
 	if err != nil {
@@ -34,7 +34,7 @@ func diskUsed(t *testing.T, r *Replica) (bytes uint64, files int) {
 	return bytes, len(names)
 }
 
-func compactAll(t *testing.T, r *Replica) {
+func compactAll(t *testing.T, r *Store) {
 	t.Helper()
 	for steps := 0; ; steps++ {
 		more, err := r.Compactor().Compact(t.Context())

@@ -14,7 +14,7 @@ import (
 const parentBlocks = 64
 
 // largeClone returns the owner of a parent that is full of data, and of its clone, image 2. Steps copy one object.
-func largeClone(t *testing.T, r *Replica) *owner {
+func largeClone(t *testing.T, r *Store) *owner {
 	t.Helper()
 	o := newOwner(t, rand.New(rand.NewPCG(1, 2)), r, newModel())
 	o.write(

@@ -9,14 +9,14 @@ import (
 )
 
 // check compares a replica with the model as of its mark.
-func (m *model) check(t testing.TB, r *Replica) {
+func (m *model) check(t testing.TB, r *Store) {
 	t.Helper()
 	if err := m.differs(r); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func (m *model) differs(r *Replica) error {
+func (m *model) differs(r *Store) error {
 	infos := r.Images()
 	if len(infos) != len(m.images) {
 		return fmt.Errorf("%d images where the model has %d", len(infos), len(m.images))

@@ -21,7 +21,7 @@ const (
 // Locks are taken in the order gate, compacting, checkpointing, applying, stripes of an image by
 // number, chain, mu.
 type core struct {
-	// gate is held while messages are applied, and by [Replica.PauseApply].
+	// gate is held while messages are applied, and by [Store.PauseApply].
 	gate sync.Mutex
 	// compacting makes steps of compaction serial.
 	compacting sync.Mutex

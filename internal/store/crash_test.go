@@ -22,7 +22,7 @@ type crasher struct {
 	rng    *rand.Rand
 	dir    string // of the replica
 	crash  *vfs.Crash
-	r      *Replica
+	r      *Store
 	images []crashImage
 	every  int
 	nested func() // called in a sync, once
@@ -35,7 +35,7 @@ type crashImage struct {
 }
 
 // inTurn has a replica sync one file after the other, so that where it crashes follows from the seed.
-func inTurn(r *Replica) *Replica {
+func inTurn(r *Store) *Store {
 	r.checkpointer.syncs = 1
 	return r
 }
@@ -236,7 +236,7 @@ func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, dir string, on fun
 
 // checkRecords demands that images and versions are those of the replica's mark, and
 // that what no later message touches has its content already.
-func (j *journal) checkRecords(t *testing.T, r *Replica) {
+func (j *journal) checkRecords(t *testing.T, r *Store) {
 	t.Helper()
 	at := -1
 	for i, m := range j.messages {
@@ -327,7 +327,7 @@ func failEach(t *testing.T, kind vfs.OpKind, seed uint64) {
 }
 
 // checkFailed demands that a replica refuses everything but reads.
-func checkFailed(t *testing.T, r *Replica, j *journal) {
+func checkFailed(t *testing.T, r *Store, j *journal) {
 	t.Helper()
 	if _, err := r.Checkpoint(t.Context()); !errors.Is(err, errInjected) {
 		t.Fatalf("checkpoint of a failed replica: %v", err)

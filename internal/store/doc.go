@@ -1,7 +1,7 @@
 // Package store is one node's copy of a directory: images with their snapshots and
 // clones, the versions of their objects, the operations that have begun and not ended,
 // and the position that the copy has come to. The owner's own copy is a replica like any
-// other; there is one way to change one, [Replica.ApplyRun].
+// other; there is one way to change one, [Store.ApplyRun].
 //
 // # On disk
 //
@@ -76,11 +76,11 @@
 // kernel lets one write at a time into a file.
 //
 // What was written goes to the disk in pieces, of several objects and files at a time (writeback.go): when
-// [Replica.WriteBack] asks for it, and what is left before a checkpoint syncs its files, side by side too.
+// [Store.WriteBack] asks for it, and what is left before a checkpoint syncs its files, side by side too.
 //
 // # Facts and operations
 //
-// [Replica.Check] says whether a fact could be made true, and with which versions. The
+// [Store.Check] says whether a fact could be made true, and with which versions. The
 // owner decides by it before it logs, recovery before it finishes what a dead owner began,
 // and Apply before it changes anything: an entry that it refuses cannot be in a history that
 // this copy has followed, and is corrupt. The start of an operation changes only the list of
@@ -103,7 +103,7 @@
 //   - An object changes only from exactly the version that an entry names, all objects
 //     of an entry are checked before one is changed, and the version is set after the
 //     data, under the lock that readers and copiers of the object take. It may be ahead of
-//     [Replica.Applied] within a step, never of where the step ends.
+//     [Store.Applied] within a step, never of where the step ends.
 //   - A reader of a block sees either what an entry staged, or what the same entry
 //     applied, or what came later: both change hands under the object's lock. A reader of a
 //     snapshot sees what was applied up to its position, and nothing else, ever.
@@ -187,9 +187,9 @@
 //	whole   absent  Apply               the same as the first, before a first sync has caught up
 //	-       absent  Apply               it is a clone of a snapshot that has no content here
 //	any     gone    Apply               it is removed
-//	aside   whole   TakePlace           only as another copy, made anew: [Replica.MayReplace]
+//	aside   whole   TakePlace           only as another copy, made anew: [Store.MayReplace]
 //
-//	whole   everything up to [Replica.Applied] is in it
+//	whole   everything up to [Store.Applied] is in it
 //	aside   it shows everything before [Aside].From, and of what followed up to the next flush
 //	        perhaps parts, like a disk that lost power there; snapshots taken later have no content
 //	absent  nothing of it can be shown
@@ -200,7 +200,7 @@
 // its names, metadata and snapshots go on, because other images' depend on them. The notes are part
 // of each checkpoint: a crash before it replays the entries, and finds the same again. The
 // mark goes on, so the journal may be cut past what the image lacks: it comes only
-// from another copy. [Replica.SyncStart] is refused meanwhile, and of a donor nothing is
+// from another copy. [Store.SyncStart] is refused meanwhile, and of a donor nothing is
 // taken by its versions.
 //
 // # Images that were removed
@@ -219,7 +219,7 @@
 // # First sync
 //
 // A follower that has nothing adopts the source's mark S with the images, snapshots, layers
-// and unfinished operations ([Replica.BeginSync]), installs the objects of each layer,
+// and unfinished operations ([Store.BeginSync]), installs the objects of each layer,
 // copied one by one in any order while the source goes on, and then replays from S. An
 // object of a layer that was active was copied at some position after S, so replay finds it
 // too new; versions only grow along a history, therefore an object at or above an entry's
@@ -239,14 +239,14 @@
 //	DIR.refused-NAME   one whose place was taken, and that is kept
 //
 // A resync fills DIR.resync as a first sync fills a copy, and has it apply the source's
-// journal. [Replica.TakePlace] decides, in one transaction of the new copy's metadata: its
+// journal. [Store.TakePlace] decides, in one transaction of the new copy's metadata: its
 // number is that of the request, its journal begins anew, and whether the old copy is kept.
 // [Replace] then moves or destroys DIR, and renames DIR.resync. Each step looks at what is
 // there, so it is repeated after a crash; the flag that the journal begins anew
-// ([Replica.NewJournal]) outlasts the renaming, so the old copy's journal is never taken for
+// ([Store.NewJournal]) outlasts the renaming, so the old copy's journal is never taken for
 // the new one's. [Imprint] says whether two copies have the same of an object,
 // [ObjectCopy.LeaveOut] and [ObjectCopy.PutBack] leave blocks out of what travels. A copy that follows a journal
-// which another one writes keeps that journal ([Replica.TakePlaceInJournal], [Replica.ContinueIn]).
+// which another one writes keeps that journal ([Store.TakePlaceInJournal], [Store.ContinueIn]).
 //
 // # Cost
 //
@@ -257,7 +257,7 @@
 //
 // # Files
 //
-// A [Replica] is made of parts, each of which keeps one kind of state and is handed the parts that it works
+// A [Store] is made of parts, each of which keeps one kind of state and is handed the parts that it works
 // with (see assemble). None knows the Replica. They share its locks, whose order is in core.go. Those that other
 // packages work with are handed out (parts.go).
 //

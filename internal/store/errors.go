@@ -15,7 +15,7 @@ var (
 	// ErrNotFound is returned where there is no replica, or no image.
 	ErrNotFound = errors.New("not found")
 	// ErrExists is returned by [Create] where there is a replica, and by
-	// [Replica.BeginSync] on one that holds something.
+	// [Store.BeginSync] on one that holds something.
 	ErrExists = errors.New("already exists")
 	// ErrGap is matched by a [*GapError].
 	ErrGap = errors.New("does not continue the history")
@@ -23,18 +23,18 @@ var (
 	ErrDiverged = errors.New("histories have diverged")
 	// ErrRange is returned for a range that does not lie within the image.
 	ErrRange = errors.New("beyond the end of the image")
-	// ErrSyncing is returned by [Replica.Apply] while a first sync runs.
+	// ErrSyncing is returned by [Store.Apply] while a first sync runs.
 	ErrSyncing = errors.New("the first sync has not ended")
 	// ErrNotSyncing is returned by the calls of a first sync when none runs.
 	ErrNotSyncing = errors.New("no first sync runs")
-	// ErrStale is returned by [Replica.InstallObject] for a copy older than the state
+	// ErrStale is returned by [Store.InstallObject] for a copy older than the state
 	// that the sync began with: copy the object again, when its source has caught up.
 	ErrStale = errors.New("the copy is older than the start of the sync")
-	// ErrAstray is returned by [Replica.Apply] when the history goes on without entries that
+	// ErrAstray is returned by [Store.Apply] when the history goes on without entries that
 	// objects include which a first sync has copied: only its former owner had them. The
 	// copy was never consistent, and is to be made anew.
 	ErrAstray = errors.New("the history goes on without what was copied")
-	// ErrClosed is returned by what changes a replica after [Replica.Close].
+	// ErrClosed is returned by what changes a replica after [Store.Close].
 	ErrClosed = errors.New("the replica is closed")
 )
 

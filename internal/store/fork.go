@@ -33,7 +33,7 @@ type Fork struct {
 	// It may be nil.
 	Admit func(bytes uint64) error
 
-	replica *Replica
+	replica *Store
 	fsys    vfs.FS
 	dir     string // that it is for
 	from    events.Position
@@ -47,7 +47,7 @@ type Fork struct {
 
 // Fork begins a fork for the replica in dir, which lies on the same filesystem, at a restore point. It is to
 // come to the position until.
-func (r *Replica) Fork(dir string, id Identity, from, until events.Position) (_ *Fork, err error) {
+func (r *Store) Fork(dir string, id Identity, from, until events.Position) (_ *Fork, err error) {
 	fsys := r.files.FS
 	if err := DropFork(fsys, dir); err != nil {
 		return nil, err
@@ -64,7 +64,7 @@ func (r *Replica) Fork(dir string, id Identity, from, until events.Position) (_ 
 
 // begin makes the fork's replica what the source was at the restore point. Nobody else knows it yet, so it is
 // changed without its locks.
-func (f *Fork) begin(source *Replica) error {
+func (f *Fork) begin(source *Store) error {
 	source.core.compacting.Lock() // closed layers stay as they are
 	defer source.core.compacting.Unlock()
 	point, err := source.past.usable(f.from)
@@ -96,7 +96,7 @@ func (f *Fork) begin(source *Replica) error {
 
 // share gives the fork a layer of the source, and returns the one that this stands on. Until arrange, a parent is
 // only its number.
-func (f *Fork) share(source *Replica, id LayerID) (parent LayerID, err error) {
+func (f *Fork) share(source *Store, id LayerID) (parent LayerID, err error) {
 	source.core.applying.Lock()
 	defer source.core.applying.Unlock()
 	if _, err := source.past.usable(f.from); err != nil { // it may have been dropped meanwhile

@@ -9,7 +9,7 @@ import (
 )
 
 // FrontLog returns the number of the ring that the metadata name; zero: none.
-func FrontLog(r *Replica) (number uint64, err error) {
+func FrontLog(r *Store) (number uint64, err error) {
 	err = r.meta.view(func(tx *bbolt.Tx) error {
 		if !namesFrontLog(tx) {
 			return nil
@@ -27,7 +27,7 @@ func FrontLog(r *Replica) (number uint64, err error) {
 }
 
 // NameFrontLog has the metadata name a ring, or none with zero, durably. It may be called beside everything else.
-func NameFrontLog(r *Replica, number uint64) error {
+func NameFrontLog(r *Store, number uint64) error {
 	if err := r.core.usable(); err != nil {
 		return err
 	}

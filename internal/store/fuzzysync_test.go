@@ -43,8 +43,8 @@ type fuzzySync struct {
 	t        *testing.T
 	rng      *rand.Rand
 	j        *journal
-	source   *Replica
-	follower *Replica
+	source   *Store
+	follower *Store
 	dir      string // the follower's
 	fs       *vfs.Crash
 	step     func() // of the source, if it is not the journal's next random message

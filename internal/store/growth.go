@@ -4,7 +4,7 @@ import "tidemark/events"
 
 // Growth returns by how many bytes the files of images may grow with what entries fill or zero
 // and do not carry: a few bytes of the log can fill a disk. It is exact but for what is staged.
-func (r *Replica) Growth(entries ...events.Entry) int {
+func (r *Store) Growth(entries ...events.Entry) int {
 	grows := uint64(0)
 	for _, e := range entries {
 		switch e.Event.(type) {

@@ -9,7 +9,7 @@ import (
 
 // History returns all that tells this copy's history from another: its identity, its tags,
 // oldest first, and its end, as they are between two messages.
-func (r *Replica) History() (id string, tags []events.TagClaimed, end events.Mark) {
+func (r *Store) History() (id string, tags []events.TagClaimed, end events.Mark) {
 	r.core.mu.RLock()
 	defer r.core.mu.RUnlock()
 	tags = slices.Clone(r.progress.tags)
@@ -21,10 +21,10 @@ func (r *Replica) History() (id string, tags []events.TagClaimed, end events.Mar
 
 // Rewind gives up the claims behind a mark of this history, none of which was followed by
 // an entry: the images are what they were there. From then on the replica stands at the
-// mark, durably, and its journal is to be replaced by an empty one: [Replica.NewJournal] is
-// true until [Replica.JournalReplaced]. It is refused ([fault.NotReady]) where entries would
+// mark, durably, and its journal is to be replaced by an empty one: [Store.NewJournal] is
+// true until [Store.JournalReplaced]. It is refused ([fault.NotReady]) where entries would
 // be lost.
-func (r *Replica) Rewind(to events.Mark) error {
+func (r *Store) Rewind(to events.Mark) error {
 	if err := r.progress.rewind(to); err != nil {
 		return err
 	}
@@ -34,7 +34,7 @@ func (r *Replica) Rewind(to events.Mark) error {
 
 // NewJournal reports whether the journal's stream holds nothing of this copy's any more:
 // it is to be emptied before anything is read from it.
-func (r *Replica) NewJournal() bool {
+func (r *Store) NewJournal() bool {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	return r.progress.newJournal
@@ -42,7 +42,7 @@ func (r *Replica) NewJournal() bool {
 
 // JournalReplaced says, durably, that the journal's stream is empty. Nothing was noted to be
 // safe in it: that comes first, so that a crash in between has the stream replaced again.
-func (r *Replica) JournalReplaced() error {
+func (r *Store) JournalReplaced() error {
 	noted, _ := r.notes.NotedSafe() // its position stays, as in ContinueBehind
 	if err := r.notes.renote(noted, 0); err != nil {
 		return err
@@ -59,7 +59,7 @@ func (r *Replica) JournalReplaced() error {
 // up. The note keeps its position, because a tag that was given out must not be given out
 // again. It is behind the checkpoint at least, which says that something was given up until
 // something else is noted.
-func (r *Replica) ContinueBehind(sequence uint64) error {
+func (r *Store) ContinueBehind(sequence uint64) error {
 	r.core.applying.Lock()
 	r.core.mu.Lock()
 	r.progress.seq = sequence

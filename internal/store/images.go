@@ -10,7 +10,7 @@ import (
 )
 
 // Images describes all images, by name, as they are between two messages.
-func (r *Replica) Images() []ImageInfo {
+func (r *Store) Images() []ImageInfo {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	out := make([]ImageInfo, 0, len(r.catalogue.images))
@@ -22,7 +22,7 @@ func (r *Replica) Images() []ImageInfo {
 }
 
 // Image returns an image by its number.
-func (r *Replica) Image(id events.ImageID) (*Image, bool) {
+func (r *Store) Image(id events.ImageID) (*Image, bool) {
 	r.core.mu.RLock()
 	defer r.core.mu.RUnlock()
 	img, ok := r.catalogue.images[id]
@@ -31,7 +31,7 @@ func (r *Replica) Image(id events.ImageID) (*Image, bool) {
 
 // Lookup returns an image by its name.
 // Its [Identity.ImageUUID] stands for a name.
-func (r *Replica) Lookup(name string) (*Image, bool) {
+func (r *Store) Lookup(name string) (*Image, bool) {
 	r.core.mu.RLock()
 	defer r.core.mu.RUnlock()
 	img, ok := r.catalogue.names[name]
@@ -46,11 +46,11 @@ func (r *Replica) Lookup(name string) (*Image, bool) {
 }
 
 // HasLocal reports whether any image has [events.FeatureLocal].
-func (r *Replica) HasLocal() bool { return slices.ContainsFunc(r.Images(), ImageInfo.Local) }
+func (r *Store) HasLocal() bool { return slices.ContainsFunc(r.Images(), ImageInfo.Local) }
 
 // NextImageID returns a number above that of every image there ever was, as of the
 // messages applied.
-func (r *Replica) NextImageID() events.ImageID {
+func (r *Store) NextImageID() events.ImageID {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	return r.catalogue.nextImage
@@ -58,7 +58,7 @@ func (r *Replica) NextImageID() events.ImageID {
 
 // NextSnapshotID returns a number above that of every snapshot there ever was, as of the
 // messages applied.
-func (r *Replica) NextSnapshotID() events.SnapshotID {
+func (r *Store) NextSnapshotID() events.SnapshotID {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	return r.catalogue.nextSnapshot
@@ -66,7 +66,7 @@ func (r *Replica) NextSnapshotID() events.SnapshotID {
 
 // Unfinished returns the operations that were started and have neither finished nor
 // failed, as of the messages applied, oldest first.
-func (r *Replica) Unfinished() []Operation {
+func (r *Store) Unfinished() []Operation {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	return slices.Clone(r.operations.unfinished)
@@ -79,7 +79,7 @@ func (r *Replica) Unfinished() []Operation {
 // and no_space.
 //
 // A number that the intent gives out is demanded to be new, but need not be the next one.
-func (r *Replica) Check(intent events.Event) (before []events.Position, err error) {
+func (r *Store) Check(intent events.Event) (before []events.Position, err error) {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	if events.RevisionOf(intent) == events.RevisionJobs {
@@ -105,7 +105,7 @@ func (r *Replica) Check(intent events.Event) (before []events.Position, err erro
 
 // Outline returns the replica's outline as of the last message applied. It fails with
 // [ErrSyncing] while the replica is not consistent.
-func (r *Replica) Outline() (Outline, error) {
+func (r *Store) Outline() (Outline, error) {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	if !r.progress.consistent() {
@@ -115,7 +115,7 @@ func (r *Replica) Outline() (Outline, error) {
 }
 
 // ChangedSince counts the objects of images that changed behind a position of this history.
-func (r *Replica) ChangedSince(p events.Position) (objects uint64) {
+func (r *Store) ChangedSince(p events.Position) (objects uint64) {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	for _, img := range r.catalogue.images {
@@ -159,7 +159,7 @@ func (img *Image) ContentVersion() events.Position {
 
 // ImagesChangedSince returns the images, by number, that have something which was not there
 // at a position of this history.
-func (r *Replica) ImagesChangedSince(p events.Position) []events.ImageID {
+func (r *Store) ImagesChangedSince(p events.Position) []events.ImageID {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	var changed []events.ImageID
@@ -186,11 +186,11 @@ func (l *layer) changedSince(p events.Position) (changed bool) {
 }
 
 // AsideImages returns the images that were set aside, by number.
-func (r *Replica) AsideImages() []AsideImage { return r.catalogue.asideImages() }
+func (r *Store) AsideImages() []AsideImage { return r.catalogue.asideImages() }
 
 // Whole returns an error that names the images which were set aside, if there are any: a copy
 // without them is no source for another.
-func (r *Replica) Whole() error {
+func (r *Store) Whole() error {
 	all := r.AsideImages()
 	if len(all) == 0 {
 		return nil
@@ -204,7 +204,7 @@ func (r *Replica) Whole() error {
 
 // MayReplace returns an error if this copy lacks an image that another one shows whole, or the
 // last that is left of one: it must not take the place of that.
-func (r *Replica) MayReplace(old *Replica) error {
+func (r *Store) MayReplace(old *Store) error {
 	for _, a := range r.AsideImages() {
 		img, there := old.Image(a.ID)
 		if there && (img.Aside() == nil || a.Absent && img.Shown() == nil) {
@@ -216,7 +216,7 @@ func (r *Replica) MayReplace(old *Replica) error {
 
 // RepairSnapshot is [Witnesses.RepairAt] for a snapshot, whose content never changes. Blocks
 // that an earlier snapshot reads as well are [ErrNotRepairable].
-func (r *Replica) RepairSnapshot(v View, index uint64, repair ObjectCopy) error {
+func (r *Store) RepairSnapshot(v View, index uint64, repair ObjectCopy) error {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	if err := r.core.usable(); err != nil {

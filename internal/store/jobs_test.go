@@ -242,7 +242,7 @@ func TestSourcesThatContradictTheirJobsAndPointsAreRefused(t *testing.T) {
 
 // firstReleaseReads reports whether a program would open the metadata that knows neither jobs nor restore points:
 // it refuses a state or an image with more than it knows.
-func firstReleaseReads(t *testing.T, r *Replica) (reads bool) {
+func firstReleaseReads(t *testing.T, r *Store) (reads bool) {
 	t.Helper()
 	mustCheckpoint(t, r)
 	err := r.meta.view(func(tx *bbolt.Tx) error {

@@ -49,7 +49,7 @@ func TestLargerThanFiles(t *testing.T) {
 }
 
 // copyAll makes a follower by a first sync of a source that stands still.
-func copyAll(t *testing.T, source, follower *Replica) {
+func copyAll(t *testing.T, source, follower *Store) {
 	t.Helper()
 	start, err := source.SyncStart()
 	if err == nil {

@@ -18,7 +18,7 @@ const (
 	// freshSuffix is that of an empty file that lies beside a layer's file until the first
 	// checkpoint that names it is complete.
 	freshSuffix = ".new"
-	// straySuffix is that of files that were put aside: see [Replica.Strays].
+	// straySuffix is that of files that were put aside: see [Store.Strays].
 	straySuffix = ".stray"
 )
 
@@ -29,7 +29,7 @@ type layerFiles struct {
 	vfs.FS
 	dir    string   // of the replica
 	next   uint32   // number of the next file; guarded by core.applying
-	strays []string // see [Replica.Strays]; never changed once opened
+	strays []string // see [Store.Strays]; never changed once opened
 
 	mu    sync.Mutex
 	fresh []string // marks; guarded by mu

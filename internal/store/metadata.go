@@ -106,7 +106,7 @@ func openBolt(path string) (*metadata, error) {
 }
 
 // createMetadata makes the metadata of an empty replica, durably; newJournal is what
-// [Replica.NewJournal] returns, and nextFile the number of its first file.
+// [Store.NewJournal] returns, and nextFile the number of its first file.
 func createMetadata(path string, id Identity, newJournal bool, nextFile uint32) error {
 	m, err := openBolt(path)
 	if err != nil {

@@ -140,7 +140,7 @@ func (m *model) forked(at events.Position) *model {
 }
 
 // ledgerDiffers compares the open jobs, and the content of all restore points that the replica still has.
-func (m *model) ledgerDiffers(r *Replica) error {
+func (m *model) ledgerDiffers(r *Store) error {
 	if got := r.jobs.open(); !slices.EqualFunc(got, m.jobs, func(a Job, b modelJob) bool {
 		return a.ID() == b.id && a.Parent == b.parent && a.Mirrors() == b.mirrors() && a.Ending == b.ending
 	}) {
@@ -155,7 +155,7 @@ func (m *model) ledgerDiffers(r *Replica) error {
 	return nil
 }
 
-func (m *model) pointDiffers(r *Replica, point *RestorePoint) error {
+func (m *model) pointDiffers(r *Store, point *RestorePoint) error {
 	if m == nil || len(point.Images) != len(m.images) || len(point.Snapshots) != m.snapshots() {
 		return fmt.Errorf("the model has no such point with %d images and %d snapshots", len(point.Images), len(point.Snapshots))
 	}

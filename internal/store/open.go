@@ -16,7 +16,7 @@ import (
 // Create makes the folder dir with an empty replica in it. It fails with [ErrExists]
 // where there is one and with [vfs.ErrLocked] when somebody uses it. A crash leaves
 // either nothing that [Open] finds or the whole.
-func Create(fsys vfs.FS, dir string, id Identity) (*Replica, error) {
+func Create(fsys vfs.FS, dir string, id Identity) (*Store, error) {
 	r, err := create(fsys, dir, id)
 	if err != nil {
 		return nil, fmt.Errorf("create replica of %v in %s: %w", id.Name, dir, err)
@@ -24,7 +24,7 @@ func Create(fsys vfs.FS, dir string, id Identity) (*Replica, error) {
 	return r, nil
 }
 
-func create(fsys vfs.FS, dir string, id Identity) (*Replica, error) {
+func create(fsys vfs.FS, dir string, id Identity) (*Store, error) {
 	if err := fsys.MkdirAll(dir); err != nil {
 		return nil, err
 	}
@@ -85,11 +85,11 @@ func takeLock(fsys vfs.FS, dir string) (io.Closer, error) {
 
 // Open opens the replica in the folder dir as its last checkpoint left it; what was
 // applied later must be applied again. After a crash the files may hold parts of that
-// already: content is what [Replica.Applied] names only from where the replica had come
+// already: content is what [Store.Applied] names only from where the replica had come
 // before. It fails with [ErrNotFound] where there is none,
 // with [vfs.ErrLocked] when somebody uses it, and with [fault.Corrupt] when what is
 // there cannot be: with [ErrLost] when its metadata are missing.
-func Open(fsys vfs.FS, dir string) (*Replica, error) {
+func Open(fsys vfs.FS, dir string) (*Store, error) {
 	r, err := open(fsys, dir)
 	if err != nil {
 		return nil, fmt.Errorf("open replica in %s: %w", dir, err)
@@ -97,7 +97,7 @@ func Open(fsys vfs.FS, dir string) (*Replica, error) {
 	return r, nil
 }
 
-func open(fsys vfs.FS, dir string) (*Replica, error) {
+func open(fsys vfs.FS, dir string) (*Store, error) {
 	if err := demandReplica(fsys, dir); err != nil {
 		return nil, err
 	}
@@ -109,7 +109,7 @@ func open(fsys vfs.FS, dir string) (*Replica, error) {
 }
 
 // openLocked loads a replica; lock is its, or closed on failure.
-func openLocked(fsys vfs.FS, dir string, lock io.Closer) (*Replica, error) {
+func openLocked(fsys vfs.FS, dir string, lock io.Closer) (*Store, error) {
 	path := filepath.Join(dir, metaName)
 	meta, err := openMetadata(path)
 	if err != nil {
@@ -130,7 +130,7 @@ func openLocked(fsys vfs.FS, dir string, lock io.Closer) (*Replica, error) {
 }
 
 // load reads the metadata into memory and opens the layers.
-func (r *Replica) load() error {
+func (r *Store) load() error {
 	return r.meta.view(func(tx *bbolt.Tx) error {
 		s, err := r.progress.load(tx)
 		if err != nil {
@@ -161,7 +161,7 @@ func (r *Replica) load() error {
 
 // Close closes the replica and gives its lock up. It makes no checkpoint: what was
 // applied since the last one must be applied again.
-func (r *Replica) Close() error {
+func (r *Store) Close() error {
 	r.core.checkpointing.Lock()
 	defer r.core.checkpointing.Unlock()
 	r.core.applying.Lock()
@@ -179,7 +179,7 @@ func (r *Replica) Close() error {
 	return nil
 }
 
-func (r *Replica) closeFiles() error {
+func (r *Store) closeFiles() error {
 	return errors.Join(r.layers.close(), r.notes.close(), r.meta.close(), r.lock.Close())
 }
 

@@ -16,7 +16,7 @@ import (
 
 // withSnapshots returns a journal and a replica with image 1 ("a") that has the snapshots 1
 // ("s1") and 2 ("s2", protected) with different content, and image 2 ("c"), a clone of s2.
-func withSnapshots(t *testing.T) (*journal, *Replica) {
+func withSnapshots(t *testing.T) (*journal, *Store) {
 	j := newJournal(nil)
 	j.claim(1)
 	one := []events.ImageID{1}
@@ -306,7 +306,7 @@ func TestRemovedSnapshot(t *testing.T) {
 	}
 }
 
-func imageNamed(t *testing.T, r *Replica, name string) *Image {
+func imageNamed(t *testing.T, r *Store, name string) *Image {
 	t.Helper()
 	img, ok := r.Lookup(name)
 	if !ok {

@@ -22,7 +22,7 @@ type Outline struct {
 	NextSnapshot events.SnapshotID `json:"next_snapshot"`
 }
 
-// outline is [Replica.Outline] for the holder of applying.
+// outline is [Store.Outline] for the holder of applying.
 func (cat *catalogue) outline(unfinished []Operation) Outline {
 	o := Outline{
 		History: cat.progress.identityNow().History, Mark: cat.progress.appliedNow(), Unfinished: slices.Clone(unfinished),

@@ -20,10 +20,10 @@ type owner struct {
 	rng   *rand.Rand
 	j     *journal
 	first *model // before the journal
-	r     *Replica
+	r     *Store
 }
 
-func newOwner(t *testing.T, rng *rand.Rand, r *Replica, now *model) *owner {
+func newOwner(t *testing.T, rng *rand.Rand, r *Store, now *model) *owner {
 	o := &owner{t: t, rng: rng, r: r, first: now.clone(), j: &journal{intN: rng.IntN, now: now, mark: r.Applied()}}
 	o.j.claim(1)
 	o.apply()
@@ -213,7 +213,7 @@ func (o *owner) ready(job modelJob) events.Event {
 }
 
 // moment returns a random position that a copy can go back to, and the restore point before it.
-func (o *owner) moment(r *Replica) (from, until events.Position, ok bool) {
+func (o *owner) moment(r *Store) (from, until events.Position, ok bool) {
 	_, points, _ := r.Past().Points()
 	if len(points) == 0 {
 		return 0, 0, false
@@ -249,7 +249,7 @@ func firstOf(m events.JournalMessage) events.Position {
 }
 
 // fork returns a copy's fork at a position, and what that has to be.
-func (o *owner) fork(r *Replica, dir string, from, until events.Position) (*Fork, *model) {
+func (o *owner) fork(r *Store, dir string, from, until events.Position) (*Fork, *model) {
 	o.t.Helper()
 	f, err := r.Fork(dir, testIdentity(), from, until)
 	o.must(err)
@@ -322,7 +322,7 @@ func (o *owner) restoreTo(from, until events.Position) {
 }
 
 // workLikeJobs takes some steps of Merge, Lift or Pull, of any image.
-func workLikeJobs(t *testing.T, r *Replica, rng *rand.Rand) (err error) {
+func workLikeJobs(t *testing.T, r *Store, rng *rand.Rand) (err error) {
 	images, c := r.Images(), r.Compactor()
 	if len(images) == 0 {
 		return nil
@@ -353,7 +353,7 @@ func workLikeJobs(t *testing.T, r *Replica, rng *rand.Rand) (err error) {
 }
 
 // compactAnyhow takes small steps of any kind of compaction, so that much is left half done.
-func compactAnyhow(t *testing.T, r *Replica, rng *rand.Rand) {
+func compactAnyhow(t *testing.T, r *Store, rng *rand.Rand) {
 	t.Helper()
 	r.compactor.step = stepSize{bytes: uint64(1+rng.IntN(4)) * BlockSize, objects: 1 + rng.IntN(4)}
 	for err := error(nil); rng.IntN(3) > 0; {

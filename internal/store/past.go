@@ -13,7 +13,7 @@ import (
 const MarksMax = 256
 
 // ErrNoRestorePoint is returned for a restore point that this copy has dropped, or lacks content of. From
-// [Replica.Apply] it means that the copy can go on only by a resync.
+// [Store.Apply] it means that the copy can go on only by a resync.
 var ErrNoRestorePoint = errors.New("this copy does not have the restore point")
 
 // RestorePoint is a directory as it was at one position.

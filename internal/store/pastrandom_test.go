@@ -41,7 +41,7 @@ func guardingLinks(t *testing.T) vfs.FS {
 func newDir(t *testing.T) string { return filepath.Join(memDir(t), "r") }
 
 // reopened returns a copy after a kill, with the messages applied again that it had.
-func (o *owner) reopened(r *Replica) *Replica {
+func (o *owner) reopened(r *Store) *Store {
 	o.t.Helper()
 	had := slices.IndexFunc(o.j.messages, func(m events.JournalMessage) bool { return m.Ends().Same(r.Applied()) })
 	o.must(r.Close())
@@ -51,7 +51,7 @@ func (o *owner) reopened(r *Replica) *Replica {
 }
 
 // cloned returns the owner of a new directory that is a random moment of a copy; nil if that has none.
-func (o *owner) cloned(r *Replica) *owner {
+func (o *owner) cloned(r *Store) *owner {
 	o.t.Helper()
 	from, until, ok := o.moment(r)
 	if !ok {
@@ -65,7 +65,7 @@ func (o *owner) cloned(r *Replica) *owner {
 }
 
 // dropLocally has a copy give up one of its restore points.
-func (o *owner) dropLocally(r *Replica) {
+func (o *owner) dropLocally(r *Store) {
 	if point := r.Past().Find(func(p *RestorePoint) bool { return p.Name == "" && o.rng.IntN(2) == 0 }); point != nil {
 		if err := r.Past().Drop([]events.Position{point.Position}); err != nil && fault.CodeOf(err) != fault.NotReady {
 			o.t.Fatal(err)
@@ -157,7 +157,7 @@ func TestClonedDirectoriesEqualTheirModels(t *testing.T) {
 }
 
 // synced returns a follower whose first sync has overlapped whatever the owner did, and was interrupted.
-func (o *owner) synced() *Replica {
+func (o *owner) synced() *Store {
 	s := &fuzzySync{t: o.t, rng: o.rng, j: o.j, source: o.r, step: o.live, crashes: o.rng.IntN(4)}
 	release := o.r.Compactor().PinLayers()
 	for start := s.begin(); !s.copyAll(start); {
@@ -177,7 +177,7 @@ func (o *owner) synced() *Replica {
 
 // follow has a follower catch up, and compares it with the owner's copy. It reports whether the follower had
 // the restore points for that.
-func (o *owner) follow(follower *Replica) bool {
+func (o *owner) follow(follower *Store) bool {
 	o.t.Helper()
 	for end := 0; end < len(o.j.messages); {
 		end = stepEnd(o.j.messages, end, 1+o.rng.IntN(4))

@@ -143,7 +143,7 @@ func (j *journal) applyInSteps(t *testing.T, rng *rand.Rand, most int, staged bo
 }
 
 // describeLayers says what a replica knows of its layers' objects.
-func describeLayers(r *Replica) string {
+func describeLayers(r *Store) string {
 	var out strings.Builder
 	ids := make([]LayerID, 0, len(r.layers.byID))
 	for id := range r.layers.byID {

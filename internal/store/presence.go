@@ -87,7 +87,7 @@ func wipe(fsys vfs.FS, dir string) error {
 }
 
 // Empty makes the replica in dir an empty one, in one durable step, whose journal is to be
-// replaced ([Replica.NewJournal]): what it holds was never of use to anybody. Files that are
+// replaced ([Store.NewJournal]): what it holds was never of use to anybody. Files that are
 // left over go when it is opened.
 func Empty(fsys vfs.FS, dir string) error {
 	if err := empty(fsys, dir); err != nil {

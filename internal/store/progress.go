@@ -21,7 +21,7 @@ type progress struct {
 	reach      events.Position // the last position that an installed object may include
 	syncing    bool
 	resync     resync
-	newJournal bool // see [Replica.Rewind]
+	newJournal bool // see [Store.Rewind]
 	tagsSaved  int
 	goneTags   []events.Tag // that the next checkpoint forgets
 
@@ -35,7 +35,7 @@ type progress struct {
 	committed commitPoint
 }
 
-// identityNow is [Replica.Identity].
+// identityNow is [Store.Identity].
 func (p *progress) identityNow() Identity {
 	p.core.mu.RLock()
 	defer p.core.mu.RUnlock()
@@ -49,14 +49,14 @@ func (p *progress) shown() events.Position {
 	return p.staged
 }
 
-// appliedNow is [Replica.Applied].
+// appliedNow is [Store.Applied].
 func (p *progress) appliedNow() events.Mark {
 	p.core.mu.RLock()
 	defer p.core.mu.RUnlock()
 	return p.applied
 }
 
-// committedNow is [Replica.Committed].
+// committedNow is [Store.Committed].
 func (p *progress) committedNow() (mark events.Mark, seq uint64) {
 	p.core.mu.RLock()
 	defer p.core.mu.RUnlock()
@@ -66,7 +66,7 @@ func (p *progress) committedNow() (mark events.Mark, seq uint64) {
 // catchingUp reports whether objects may include entries behind what was applied.
 func (p *progress) catchingUp() bool { return max(p.applied.Position, p.passed) < p.reach }
 
-// consistent is [Replica.Consistent] for the holder of applying.
+// consistent is [Store.Consistent] for the holder of applying.
 func (p *progress) consistent() bool { return !p.syncing && !p.catchingUp() }
 
 // follows reports whether a message continues the history up to a mark.
@@ -135,7 +135,7 @@ func (p *progress) applyTag(t *events.TagClaimed) error {
 	return nil
 }
 
-// rewind is [Replica.Rewind] up to its checkpoint.
+// rewind is [Store.Rewind] up to its checkpoint.
 func (p *progress) rewind(to events.Mark) error {
 	p.core.checkpointing.Lock()
 	defer p.core.checkpointing.Unlock()
@@ -180,7 +180,7 @@ func (p *progress) beginSync(identity Identity, mark events.Mark, tags []events.
 	p.tags = slices.Clone(tags)
 }
 
-// endSync is [Replica.EndSync] up to its checkpoint.
+// endSync is [Store.EndSync] up to its checkpoint.
 func (p *progress) endSync(reached, logged events.Position) error {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
@@ -200,7 +200,7 @@ func (p *progress) endSync(reached, logged events.Position) error {
 	return nil
 }
 
-// takePlace is [Replica.TakePlace] up to its checkpoint.
+// takePlace is [Store.TakePlace] up to its checkpoint.
 func (p *progress) takePlace(number uint64, keep string) error {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()

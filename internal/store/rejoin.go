@@ -7,9 +7,9 @@ import (
 )
 
 // ContinueIn says, durably, that the message behind a sequence continues the last checkpoint, in a journal that
-// another copy writes: the caller has found it there. So that journal is not to be replaced ([Replica.NewJournal]).
+// another copy writes: the caller has found it there. So that journal is not to be replaced ([Store.NewJournal]).
 // Nothing may have been applied since that checkpoint.
-func (r *Replica) ContinueIn(sequence uint64) error {
+func (r *Store) ContinueIn(sequence uint64) error {
 	mark, before := r.Committed()
 	if sequence == before && !r.NewJournal() {
 		return nil
@@ -36,9 +36,9 @@ func (r *Replica) ContinueIn(sequence uint64) error {
 	return nil
 }
 
-// TakePlaceInJournal is [Replica.TakePlace] for a copy that goes on in the journal which it has followed. The
+// TakePlaceInJournal is [Store.TakePlace] for a copy that goes on in the journal which it has followed. The
 // other copy is kept under a name, or, if that is empty, destroyed.
-func (r *Replica) TakePlaceInJournal(keep string) error {
+func (r *Store) TakePlaceInJournal(keep string) error {
 	r.core.applying.Lock()
 	consistent := r.progress.consistent()
 	if consistent {

@@ -8,10 +8,10 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// Replica is one node's copy of a directory. Its methods and those of its parts may be called
-// concurrently, but [Replica.ApplyRun] by one goroutine, the applier, and [Replica.Stage] in the order
+// Store is one node's copy of a directory. Its methods and those of its parts may be called
+// concurrently, but [Store.ApplyRun] by one goroutine, the applier, and [Store.Stage] in the order
 // of the journal.
-type Replica struct {
+type Store struct {
 	dir  string
 	lock io.Closer
 	meta *metadata
@@ -36,8 +36,8 @@ type Replica struct {
 }
 
 // assemble makes the parts of a replica, empty, and hands each those that it works with.
-func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Replica {
-	r := &Replica{dir: dir, lock: lock, meta: meta, core: &core{}, notes: newNotes(fsys, dir)}
+func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
+	r := &Store{dir: dir, lock: lock, meta: meta, core: &core{}, notes: newNotes(fsys, dir)}
 	r.files = &layerFiles{FS: fsys, dir: dir}
 	r.failed = &failedFiles{meta: meta}
 	r.progress = &progress{core: r.core}
@@ -75,18 +75,18 @@ func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Replica 
 }
 
 // Identity returns whose copy this is.
-func (r *Replica) Identity() Identity { return r.progress.identityNow() }
+func (r *Store) Identity() Identity { return r.progress.identityNow() }
 
 // Committed returns the mark of the last checkpoint, from which replay starts after
 // [Open], and the sequence that its message had in the journal's stream: a hint for
 // where to start reading.
-func (r *Replica) Committed() (mark events.Mark, seq uint64) { return r.progress.committedNow() }
+func (r *Store) Committed() (mark events.Mark, seq uint64) { return r.progress.committedNow() }
 
 // Applied returns the end of the last message applied. It is never before Committed.
-func (r *Replica) Applied() events.Mark { return r.progress.appliedNow() }
+func (r *Store) Applied() events.Mark { return r.progress.appliedNow() }
 
 // Tag returns the newest tag applied, nil if there is none.
-func (r *Replica) Tag() *events.TagClaimed {
+func (r *Store) Tag() *events.TagClaimed {
 	r.core.mu.RLock()
 	defer r.core.mu.RUnlock()
 	if len(r.progress.tags) == 0 {
@@ -97,7 +97,7 @@ func (r *Replica) Tag() *events.TagClaimed {
 }
 
 // Tags returns all tags of the history as far as it was applied here, oldest first.
-func (r *Replica) Tags() []events.TagClaimed {
+func (r *Store) Tags() []events.TagClaimed {
 	r.core.mu.RLock()
 	defer r.core.mu.RUnlock()
 	return slices.Clone(r.progress.tags)
@@ -107,4 +107,4 @@ func (r *Replica) Tags() []events.TagClaimed {
 // that may yet be the newest data of images: the metadata are older than they, or power was
 // lost in the moment before a checkpoint named them. They are kept until somebody deletes
 // them, or puts the metadata back that name them.
-func (r *Replica) Strays() []string { return slices.Clone(r.files.strays) }
+func (r *Store) Strays() []string { return slices.Clone(r.files.strays) }

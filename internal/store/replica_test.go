@@ -54,7 +54,7 @@ var removeStale = sync.OnceFunc(func() {
 	}
 })
 
-func create1(t testing.TB, fsys vfs.FS, dir string) *Replica {
+func create1(t testing.TB, fsys vfs.FS, dir string) *Store {
 	t.Helper()
 	r, err := Create(fsys, dir, testIdentity())
 	if err != nil {
@@ -64,7 +64,7 @@ func create1(t testing.TB, fsys vfs.FS, dir string) *Replica {
 	return r
 }
 
-func reopen(t testing.TB, fsys vfs.FS, dir string) *Replica {
+func reopen(t testing.TB, fsys vfs.FS, dir string) *Store {
 	t.Helper()
 	r, err := Open(fsys, dir)
 	if err != nil {
@@ -74,14 +74,14 @@ func reopen(t testing.TB, fsys vfs.FS, dir string) *Replica {
 	return r
 }
 
-func mustApply(t testing.TB, r *Replica, m events.JournalMessage) {
+func mustApply(t testing.TB, r *Store, m events.JournalMessage) {
 	t.Helper()
 	if err := r.Apply(m, 1); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func mustCheckpoint(t testing.TB, r *Replica) events.Mark {
+func mustCheckpoint(t testing.TB, r *Store) events.Mark {
 	t.Helper()
 	mark, err := r.Checkpoint(context.Background())
 	if err != nil {
@@ -91,12 +91,12 @@ func mustCheckpoint(t testing.TB, r *Replica) events.Mark {
 }
 
 // replay applies the messages of a journal behind what was applied.
-func replay(r *Replica, messages []events.JournalMessage) error {
+func replay(r *Store, messages []events.JournalMessage) error {
 	return replaySteps(r, messages, 1)
 }
 
 // replaySteps is replay with a number of messages at once.
-func replaySteps(r *Replica, messages []events.JournalMessage, n int) error {
+func replaySteps(r *Store, messages []events.JournalMessage, n int) error {
 	for next := 0; next < len(messages); {
 		from, to := next, stepEnd(messages, next, n)
 		for from < to && messages[from].Ends().Position <= r.Applied().Position {
@@ -113,7 +113,7 @@ func replaySteps(r *Replica, messages []events.JournalMessage, n int) error {
 }
 
 // compactSome takes some steps of compaction.
-func compactSome(t testing.TB, r *Replica, rng *rand.Rand) {
+func compactSome(t testing.TB, r *Store, rng *rand.Rand) {
 	t.Helper()
 	r.compactor.step = stepSize{bytes: 4 * BlockSize, objects: 1 + rng.IntN(4)}
 	for range 1 + rng.IntN(4) {

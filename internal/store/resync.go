@@ -34,7 +34,7 @@ func IsRefused(name string) bool { return strings.Contains(name, refusedSuffix) 
 
 // Resynced returns the number of the last request to give changes up that was carried out;
 // zero if there was none.
-func (r *Replica) Resynced() uint64 {
+func (r *Store) Resynced() uint64 {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	return r.progress.resync.number
@@ -42,7 +42,7 @@ func (r *Replica) Resynced() uint64 {
 
 // SetResynced notes, durably, that all requests up to a number are carried out, or are void.
 // A smaller number than is known changes nothing.
-func (r *Replica) SetResynced(number uint64) error {
+func (r *Store) SetResynced(number uint64) error {
 	r.core.applying.Lock()
 	known := number <= r.progress.resync.number
 	if !known {
@@ -60,10 +60,10 @@ func (r *Replica) SetResynced(number uint64) error {
 
 // TakePlace makes this copy, durably, the one that takes the place of the replica beside
 // which it was made ([Beside]), to carry out the request of a number: [Replace] does it. Its
-// journal is another from here on, which begins at its mark ([Replica.NewJournal]). The other
+// journal is another from here on, which begins at its mark ([Store.NewJournal]). The other
 // copy is kept under a name, or, if that is empty, destroyed. A copy that is not consistent is
 // refused with [ErrSyncing].
-func (r *Replica) TakePlace(number uint64, keep string) error {
+func (r *Store) TakePlace(number uint64, keep string) error {
 	if err := r.progress.takePlace(number, keep); err != nil {
 		return fmt.Errorf("take the place of another copy: %w", err)
 	}
@@ -73,7 +73,7 @@ func (r *Replica) TakePlace(number uint64, keep string) error {
 	return nil
 }
 
-// Replace carries out what [Replica.TakePlace] decided: the copy beside dir takes the place
+// Replace carries out what [Store.TakePlace] decided: the copy beside dir takes the place
 // of the one in dir. A crash at any moment leaves what another call goes on with. done is
 // false if there is no copy beside dir, or if it has not been decided that it takes the
 // place: it stays as it is then. Images that were removed and are kept outlast the copy: see bequeath.

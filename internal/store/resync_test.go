@@ -223,7 +223,7 @@ func TestImprintsTellMergedLayers(t *testing.T) {
 		merged, apart := create1(t, vfs.OS(), filepath.Join(memDir(t), "a")), create1(t, vfs.OS(), filepath.Join(memDir(t), "b"))
 		for range 60 {
 			j.random(6)
-			for _, r := range []*Replica{merged, apart} {
+			for _, r := range []*Store{merged, apart} {
 				mustApply(t, r, j.messages[len(j.messages)-1])
 			}
 		}

@@ -9,22 +9,22 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Apply applies a safe message of the journal that continues [Replica.Applied]. seq is
+// Apply applies a safe message of the journal that continues [Store.Applied]. seq is
 // its sequence in the journal's stream, kept by the next checkpoint. What
-// [Replica.Stage] made visible of the message gives way to what is applied. A run of parts
-// that the message cuts is void: use [Replica.ApplyRun].
+// [Store.Stage] made visible of the message gives way to what is applied. A run of parts
+// that the message cuts is void: use [Store.ApplyRun].
 //
 // A message that does not continue what was applied is a [*GapError] or, when it
 // belongs to another history, a [*DivergedError]. An entry that meets an object of the
 // wrong version is a [*MismatchError], and one that cannot be (it ends beyond its
-// image, is about an image that is not there, or makes a fact true that [Replica.Check]
+// image, is about an image that is not there, or makes a fact true that [Store.Check]
 // refuses) has the code [fault.Corrupt]; nothing of such an entry is changed. While a
 // first sync runs it is [ErrSyncing].
 //
 // When entries before the wrong one were applied, or the files could not be changed,
 // the replica has failed: it can still be read, but this and every later Apply and
 // Checkpoint returns the error. Open it again and replay.
-func (r *Replica) Apply(m events.JournalMessage, seq uint64) error {
+func (r *Store) Apply(m events.JournalMessage, seq uint64) error {
 	return r.ApplyRun([]events.JournalMessage{m}, seq)
 }
 
@@ -33,9 +33,9 @@ func (r *Replica) Apply(m events.JournalMessage, seq uint64) error {
 // many calls of Apply: what lies side by side is written at once, what is overwritten in
 // the same step is not written. The parts of a change that is not complete within ms are
 // void: they change nothing, and what was staged of them disappears. seq is the sequence
-// of the last message. Errors are those of [Replica.Apply], which is ApplyRun of one
+// of the last message. Errors are those of [Store.Apply], which is ApplyRun of one
 // message; of a step that fails the messages before the wrong one may be applied or not.
-func (r *Replica) ApplyRun(ms []events.JournalMessage, seq uint64) error {
+func (r *Store) ApplyRun(ms []events.JournalMessage, seq uint64) error {
 	r.core.gate.Lock()
 	defer r.core.gate.Unlock()
 	r.core.applying.Lock()
@@ -70,18 +70,18 @@ func (r *Replica) ApplyRun(ms []events.JournalMessage, seq uint64) error {
 
 // PauseApply keeps messages from being applied until release is called, and returns the
 // position between two messages at which the replica stands.
-func (r *Replica) PauseApply() (at events.Position, release func()) {
+func (r *Store) PauseApply() (at events.Position, release func()) {
 	r.core.gate.Lock()
 	return r.Applied().Position, sync.OnceFunc(r.core.gate.Unlock)
 }
 
 // Stage makes the IO entries of a logged batch visible to reads before they may be
 // applied: they are logged, but not yet safe. Nothing but memory is touched. The
-// batch's memory is read until [Replica.Apply] of the same batch returned nil, or
-// until [Replica.Close]. Batches are staged in the journal's order; one that was
+// batch's memory is read until [Store.Apply] of the same batch returned nil, or
+// until [Store.Close]. Batches are staged in the journal's order; one that was
 // applied is left out. Entries of images that do not exist yet, and whatever lies beyond an
 // image's end, show only when applied.
-func (r *Replica) Stage(b *events.Batch) {
+func (r *Store) Stage(b *events.Batch) {
 	r.core.mu.Lock()
 	applied := r.progress.applied.Position
 	r.progress.staged = b.End.Position
@@ -107,7 +107,7 @@ func (r *Replica) Stage(b *events.Batch) {
 //
 // After a failure of a sync or of the transaction nothing is known about the disk, and
 // the kernel may have dropped what it could not write: the replica has failed for good.
-func (r *Replica) Checkpoint(ctx context.Context) (events.Mark, error) {
+func (r *Store) Checkpoint(ctx context.Context) (events.Mark, error) {
 	if err := ctx.Err(); err != nil {
 		return events.Mark{}, fmt.Errorf("checkpoint: %w", err)
 	}
@@ -116,8 +116,8 @@ func (r *Replica) Checkpoint(ctx context.Context) (events.Mark, error) {
 
 // WriteBack has the disk write what was applied and gains nothing by waiting, a bounded amount at a time,
 // so that the next checkpoint finds less to do. It makes nothing durable. Apply and reads go on meanwhile.
-// A failure is one of [Replica.Checkpoint]: the system may not report it again.
-func (r *Replica) WriteBack() error {
+// A failure is one of [Store.Checkpoint]: the system may not report it again.
+func (r *Store) WriteBack() error {
 	r.core.checkpointing.Lock()
 	defer r.core.checkpointing.Unlock()
 	return r.checkpointer.writeBack(r.checkpointer.unwritten(ripe))

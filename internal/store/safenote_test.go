@@ -14,14 +14,14 @@ import (
 // and whatever of the note had reached the disk: the new journal, which is shorter, would be
 // taken for one that has lost its tail.
 func TestSafeNoteDoesNotOutliveItsJournal(t *testing.T) {
-	give := map[string]func(r *Replica, common events.Mark) error{
-		"replaced": func(r *Replica, common events.Mark) error {
+	give := map[string]func(r *Store, common events.Mark) error{
+		"replaced": func(r *Store, common events.Mark) error {
 			if err := r.Rewind(common); err != nil {
 				return err
 			}
 			return r.JournalReplaced()
 		},
-		"given up": func(r *Replica, _ events.Mark) error { return r.ContinueBehind(0) },
+		"given up": func(r *Store, _ events.Mark) error { return r.ContinueBehind(0) },
 	}
 	for name, giveUp := range give {
 		t.Run(name, func(t *testing.T) {
@@ -32,7 +32,7 @@ func TestSafeNoteDoesNotOutliveItsJournal(t *testing.T) {
 	}
 }
 
-func noteGoesWithItsJournal(t *testing.T, seed uint64, always bool, giveUp func(*Replica, events.Mark) error) {
+func noteGoesWithItsJournal(t *testing.T, seed uint64, always bool, giveUp func(*Store, events.Mark) error) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 5))
 	var fsys *vfs.Crash

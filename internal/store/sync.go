@@ -38,7 +38,7 @@ type SyncStart struct {
 // then copies the objects of all layers in any order, and afterwards replays from the
 // mark. Until they are copied [Compactor.PinLayers] should be in force. It fails
 // with [ErrSyncing] while this replica is not consistent itself.
-func (r *Replica) SyncStart() (SyncStart, error) {
+func (r *Store) SyncStart() (SyncStart, error) {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	if !r.progress.consistent() {
@@ -62,7 +62,7 @@ func (r *Replica) SyncStart() (SyncStart, error) {
 // waits for the objects. An image that the filesystem could not hold is set aside. It fails with
 // [ErrExists] when the replica is not empty, also when a sync began before: that one
 // goes on where it was.
-func (r *Replica) BeginSync(start SyncStart) error {
+func (r *Store) BeginSync(start SyncStart) error {
 	if err := r.adopt(start); err != nil {
 		return fmt.Errorf("begin the first sync: %w", err)
 	}
@@ -72,7 +72,7 @@ func (r *Replica) BeginSync(start SyncStart) error {
 	return nil
 }
 
-func (r *Replica) adopt(start SyncStart) error {
+func (r *Store) adopt(start SyncStart) error {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	if err := r.core.usable(); err != nil {
@@ -157,7 +157,7 @@ func checkUnderWay(unfinished []Operation, jobs []Job, at events.Position) error
 
 // Wants reports whether a first sync is to copy the objects of a layer: not if nothing that stands
 // on it can be shown, because it was set aside.
-func (r *Replica) Wants(id LayerID) bool {
+func (r *Store) Wants(id LayerID) bool {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	l := r.layers.byID[id]
@@ -176,7 +176,7 @@ func (r *Replica) Wants(id LayerID) bool {
 // checkpoint makes it durable. An object that lies beyond the image's end as of the
 // sync's start is left out, because replay makes it. A copy that is older than the
 // sync's start is [ErrStale], one that contradicts itself has the code [fault.Corrupt].
-func (r *Replica) InstallObject(layer LayerID, index uint64, c ObjectCopy) error {
+func (r *Store) InstallObject(layer LayerID, index uint64, c ObjectCopy) error {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	if err := r.core.usable(); err != nil {
@@ -249,7 +249,7 @@ func (l *layer) install(index uint64, c ObjectCopy, blocks, hidden *bitmap) erro
 // after [Open] the last checkpoint says which, so that a sync that was killed copies
 // only the others. An object that the source never touched is not told apart from one
 // that is still to come.
-func (r *Replica) Synced(layer LayerID, index uint64) (version events.Position, ok bool) {
+func (r *Store) Synced(layer LayerID, index uint64) (version events.Position, ok bool) {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	l := r.layers.byID[layer]
@@ -261,32 +261,32 @@ func (r *Replica) Synced(layer LayerID, index uint64) (version events.Position, 
 }
 
 // Syncing reports whether a first sync has begun and not ended.
-func (r *Replica) Syncing() bool {
+func (r *Store) Syncing() bool {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	return r.progress.syncing
 }
 
-// Consistent reports whether the replica holds exactly what [Replica.Applied] names:
+// Consistent reports whether the replica holds exactly what [Store.Applied] names:
 // no first sync runs, and replay has gone as far as the newest copy that it installed.
 // It knows nothing of what a crash interrupted: see [Open].
-func (r *Replica) Consistent() bool {
+func (r *Store) Consistent() bool {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	return r.progress.consistent()
 }
 
 // Complete reports whether the replica is a disk that once was. One that waits for its first
-// sync is [Replica.Consistent], and holds nothing. Its mark is read first, because a sync may begin in between.
-func (r *Replica) Complete() bool { return r.Applied() != (events.Mark{}) && r.Consistent() }
+// sync is [Store.Consistent], and holds nothing. Its mark is read first, because a sync may begin in between.
+func (r *Store) Complete() bool { return r.Applied() != (events.Mark{}) && r.Consistent() }
 
 // EndSync ends a first sync, durably: all objects are installed, and replay may begin.
-// reached is where the source had come ([Replica.Applied] there) once its objects had
+// reached is where the source had come ([Store.Applied] there) once its objects had
 // been listed; an object that it dropped before is not in the list, and replay from
 // the start needs it no longer from there on. logged is how far the source's journal
 // reached then. A copy that claims to hold what lies behind that would be waited for for
 // ever: it has the code [fault.Corrupt].
-func (r *Replica) EndSync(reached, logged events.Position) error {
+func (r *Store) EndSync(reached, logged events.Position) error {
 	if err := r.progress.endSync(reached, logged); err != nil {
 		return fmt.Errorf("end the first sync: %w", err)
 	}
@@ -298,7 +298,7 @@ func (r *Replica) EndSync(reached, logged events.Position) error {
 
 // Reach returns the position that replay must have passed before a copy that was synced is
 // consistent; zero once it is.
-func (r *Replica) Reach() events.Position {
+func (r *Store) Reach() events.Position {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	if !r.progress.catchingUp() {
@@ -309,13 +309,13 @@ func (r *Replica) Reach() events.Position {
 
 // Layers returns all layers, parents before their children, as they are between two
 // messages. A first sync copies the objects of each: [Reader.LayerObjects] lists them at
-// the source, [Reader.CopyObject] reads one there, [Replica.InstallObject] puts it here.
+// the source, [Reader.CopyObject] reads one there, [Store.InstallObject] puts it here.
 //
 // A layer that the source no longer has was dropped by an entry behind the sync's start,
 // which replay comes to: its objects are left out. That is so while the source holds its
 // layers together ([Compactor.PinLayers]). A sync that was interrupted, so that it may
 // not have, goes on only if [SyncStart.Continues] says so.
-func (r *Replica) Layers() []LayerRecord {
+func (r *Store) Layers() []LayerRecord {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	return r.catalogue.layerRecords()

@@ -82,7 +82,7 @@ func TestSyncRefusals(t *testing.T) {
 }
 
 // refuseCopies installs copies that cannot be, made of a good one.
-func refuseCopies(t *testing.T, follower *Replica, c ObjectCopy) {
+func refuseCopies(t *testing.T, follower *Store, c ObjectCopy) {
 	t.Helper()
 	stale := c
 	stale.AtLeast--

@@ -15,7 +15,7 @@ import (
 )
 
 // checkTrash demands that just the images which were removed are kept, with what they held then.
-func (m *model) checkTrash(t testing.TB, r *Replica) {
+func (m *model) checkTrash(t testing.TB, r *Store) {
 	t.Helper()
 	kept := map[events.ImageID]bool{}
 	for _, one := range slices.Backward(r.Trash().Images()) {
@@ -43,7 +43,7 @@ func (m *model) checkTrash(t testing.TB, r *Replica) {
 }
 
 // keeping returns a replica in a folder of its own that keeps what is removed.
-func keeping(t *testing.T) *Replica {
+func keeping(t *testing.T) *Store {
 	t.Helper()
 	r := create1(t, vfs.OS(), filepath.Join(memDir(t), "r"))
 	if err := r.Trash().KeepRemoved(time.Hour); err != nil {
@@ -95,7 +95,7 @@ func TestTrashKeepsContent(t *testing.T) {
 }
 
 // oneRemoved applies a history to a replica at the end of which disk1 is gone and disk2 is there.
-func oneRemoved(t *testing.T, r *Replica) *journal {
+func oneRemoved(t *testing.T, r *Store) *journal {
 	t.Helper()
 	j := newJournal(rand.New(rand.NewPCG(1, 1)).IntN)
 	j.claim(1)

@@ -21,7 +21,7 @@ type sampled struct {
 }
 
 // sampling takes samples of a replica's objects until stop is called, which returns them.
-func sampling(r *Replica, seed uint64) (stop func() []sampled) {
+func sampling(r *Store, seed uint64) (stop func() []sampled) {
 	rng := rand.New(rand.NewPCG(seed, 9))
 	var out []sampled
 	var running sync.WaitGroup
@@ -82,7 +82,7 @@ func TestWitnessesSeeWhatTheSourceHad(t *testing.T) {
 
 // compareAll has the follower replay to where the source is, and compares what it had on the
 // way with samples; waited counts those whose moment was still to come.
-func compareAll(t *testing.T, follower, source *Replica, samples []sampled, messages []events.JournalMessage) (waited int) {
+func compareAll(t *testing.T, follower, source *Store, samples []sampled, messages []events.JournalMessage) (waited int) {
 	t.Helper()
 	theirs, err := source.Outline()
 	if err != nil {
@@ -134,7 +134,7 @@ func compareAll(t *testing.T, follower, source *Replica, samples []sampled, mess
 
 // withNoise returns a source and a copy of it with three layers: a snapshot of an image with a
 // clone, and both images changed since.
-func withNoise(t *testing.T) (j *journal, source, follower *Replica) {
+func withNoise(t *testing.T) (j *journal, source, follower *Store) {
 	t.Helper()
 	j = newJournal(nil)
 	j.claim(1)
@@ -144,7 +144,7 @@ func withNoise(t *testing.T) (j *journal, source, follower *Replica) {
 	j.batch(events.SnapshotProtected{Image: 1, Snapshot: 1}, events.ImageCloned{Image: 2, Name: "b", Parent: 1, Snapshot: 1})
 	j.batch(fillBlocks(1, 2, 2, 3), fillBlocks(2, 4, 2, 4))
 	source, follower = create1(t, vfs.OS(), memDir(t)), create1(t, vfs.OS(), memDir(t))
-	for _, r := range []*Replica{source, follower} {
+	for _, r := range []*Store{source, follower} {
 		if err := replay(r, j.messages); err != nil {
 			t.Fatal(err)
 		}
@@ -154,7 +154,7 @@ func withNoise(t *testing.T) (j *journal, source, follower *Replica) {
 }
 
 // spoil changes a byte of a block in the file of the layer that a view reads it from.
-func spoil(t *testing.T, r *Replica, v View, index, block uint64) {
+func spoil(t *testing.T, r *Store, v View, index, block uint64) {
 	t.Helper()
 	err := r.reader.withView(v, index, func(l *layer) error {
 		at := l.layerOf(index, block)
@@ -174,7 +174,7 @@ func spoil(t *testing.T, r *Replica, v View, index, block uint64) {
 	}
 }
 
-func digestOfView(t *testing.T, r *Replica, v View) ObjectDigest {
+func digestOfView(t *testing.T, r *Store, v View) ObjectDigest {
 	t.Helper()
 	d, err := r.Reader().Digest(v, 0)
 	if err != nil {

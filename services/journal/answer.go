@@ -34,13 +34,13 @@ func (l *life) handlers() []rpc.Handler {
 	handlers = append(handlers, l.jobs.handlers(l.directory)...)
 	handlers = append(handlers, l.reception.handlers()...)
 	handlers = append(handlers, l.past.handlers(l.directory, c)...)
-	handlers = append(handlers, host.RefuseVerify(l.Dir.ID, l.Dir.Name), rpc.On(api.HolderSubject(c.ID, api.SessionList), l.listSessions))
+	handlers = append(handlers, host.RefuseVerify(l.Dir.ID, l.Dir.Name), rpc.On(api.HostSubject(c.ID, api.SessionList), l.listSessions))
 	return append(handlers, l.journalHandlers()...)
 }
 
 // on makes a handler of a function that changes the directory. show describes the result.
 func on[Request, Reply any](l *life, request string, change func(context.Context, Request) error, show func(Request) (Reply, error)) rpc.Handler {
-	return rpc.On(api.HolderSubject(l.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
+	return rpc.On(api.HostSubject(l.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		var none Reply
 		if err := l.directory.confirmed(ctx, change(ctx, r)); err != nil {
 			return none, l.directory.refuse(err)
@@ -51,7 +51,7 @@ func on[Request, Reply any](l *life, request string, change func(context.Context
 
 // onLong is on for a change of an image that may take long.
 func onLong[Request any](l *life, request string, change func(context.Context, Request, func(rpc.Progress)) error, show func(Request) (api.Image, error)) rpc.Handler {
-	return rpc.OnLong(api.HolderSubject(l.Dir.ID, request), func(ctx context.Context, r Request, tell func(rpc.Progress)) (api.Image, error) {
+	return rpc.OnLong(api.HostSubject(l.Dir.ID, request), func(ctx context.Context, r Request, tell func(rpc.Progress)) (api.Image, error) {
 		if err := l.directory.confirmed(ctx, change(ctx, r, tell)); err != nil {
 			return api.Image{}, l.directory.refuse(err)
 		}
@@ -74,7 +74,7 @@ func (l *life) imageHandlers(c host.Catalog) []rpc.Handler {
 		on(l, api.ImageCompare, l.ranges.compare, nothing),
 		on(l, api.MetadataSet, l.images.setMetadata, nothing),
 		on(l, api.MetadataUnset, l.images.unsetMetadata, nothing),
-		rpc.OnLong(api.HolderSubject(l.Dir.ID, api.ImageRepair),
+		rpc.OnLong(api.HostSubject(l.Dir.ID, api.ImageRepair),
 			func(ctx context.Context, r api.ImageRequest, tell func(rpc.Progress)) (api.Repaired, error) {
 				repaired, err := l.repairImage(ctx, r, tell)
 				return repaired, l.directory.refuse(err)
@@ -99,13 +99,13 @@ func (l *life) snapshotHandlers(c host.Catalog) []rpc.Handler {
 		on(l, api.SnapRemove, l.snapshots.remove, nothing),
 		on(l, api.SnapRollback, l.snapshots.rollback, nothing),
 		on(l, api.SnapLimit, l.snapshots.limit, nothing),
-		rpc.On(api.HolderSubject(id, api.SnapProtect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
+		rpc.On(api.HostSubject(id, api.SnapProtect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
 			return shown(ctx, r, l.snapshots.protect, r.Snapshot)
 		}),
-		rpc.On(api.HolderSubject(id, api.SnapUnprotect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
+		rpc.On(api.HostSubject(id, api.SnapUnprotect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
 			return shown(ctx, r, l.snapshots.unprotect, r.Snapshot)
 		}),
-		rpc.On(api.HolderSubject(id, api.SnapRename), func(ctx context.Context, r api.SnapRenameRequest) (api.Snapshot, error) {
+		rpc.On(api.HostSubject(id, api.SnapRename), func(ctx context.Context, r api.SnapRenameRequest) (api.Snapshot, error) {
 			rename := func(ctx context.Context, from api.SnapRequest) ([]string, error) {
 				return l.snapshots.rename(ctx, from, r.NewName)
 			}
@@ -116,7 +116,7 @@ func (l *life) snapshotHandlers(c host.Catalog) []rpc.Handler {
 
 // asked makes a handler of a function that changes the directory and describes the result itself.
 func asked[Request, Reply any](d *directory, request string, f func(context.Context, Request) (Reply, error)) rpc.Handler {
-	return rpc.On(api.HolderSubject(d.dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
+	return rpc.On(api.HostSubject(d.dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		reply, err := f(ctx, r)
 		return reply, d.refuse(d.confirmed(ctx, err))
 	})
@@ -153,7 +153,7 @@ func shownSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {
 func (l *life) sourceHandlers(reason events.TagReason) []rpc.Handler {
 	source := l.Source(func() bool { return reason != events.TagLost || l.claimed() }) // everything was replayed before
 	source.Heard = l.roster.hear
-	confirm := rpc.On(api.HolderSubject(l.Dir.ID, api.SyncConfirm), l.synchrony.confirm)
+	confirm := rpc.On(api.HostSubject(l.Dir.ID, api.SyncConfirm), l.synchrony.confirm)
 	return append(append(source.Handlers(), confirm), l.Reports().Handlers()...)
 }
 

@@ -30,7 +30,7 @@ func (a *attachment) call(ctx context.Context, body []byte) error {
 		return err
 	case c.Verb == clientproto.Returned:
 		a.returned.Store(c.ID)
-		a.reception.rights.changed.Ring()
+		a.reception.rights.changed.Notify()
 		return nil
 	case a.calls.Add(1) > clientproto.CallsMax:
 		return clientproto.ErrMalformed

@@ -22,7 +22,7 @@ func (r *reception) handlers() []rpc.Handler {
 	d := r.life.directory
 	list := func(context.Context, api.Nothing) ([]api.KnownClient, error) { return r.list(), nil }
 	return []rpc.Handler{
-		rpc.On(api.HolderSubject(d.dir.ID, api.ClientList), list),
+		rpc.On(api.HostSubject(d.dir.ID, api.ClientList), list),
 		asked(d, api.ClientEvict, r.evict), asked(d, api.ClientClear, r.clear), asked(d, api.ClientSet, r.set),
 		asked(d, api.ClientHandOver, r.handOver), asked(d, api.ClientClearImage, r.clearImage),
 	}

@@ -158,7 +158,7 @@ func (l *life) logClaim(ctx context.Context, tag events.Tag, reason events.TagRe
 }
 
 // newClaim returns this node's claim of a tag behind the end of a tail's log.
-func (d *directory) newClaim(tag events.Tag, reason events.TagReason, t *applier.Tail) *events.TagClaimed {
+func (d *directory) newClaim(tag events.Tag, reason events.TagReason, t *applier.Applier) *events.TagClaimed {
 	node := d.service.deps.Node
 	return &events.TagClaimed{
 		Tag: tag, Reason: reason, Site: node.Site.UUID, Node: node.Name, Incarnation: node.Incarnation, Predecessor: t.Marks().Logged,
@@ -166,7 +166,7 @@ func (d *directory) newClaim(tag events.Tag, reason events.TagReason, t *applier
 }
 
 // appendClaim gives a claim its mark, logs it, calls logged, and hands it to the tail.
-func appendClaim(ctx context.Context, log *bus.Log, t *applier.Tail, subject string, claim *events.TagClaimed, logged func()) error {
+func appendClaim(ctx context.Context, log *bus.Log, t *applier.Applier, subject string, claim *events.TagClaimed, logged func()) error {
 	msg, mark := claim.Encode(events.InstantOf(time.Now()))
 	claim.Mark = mark
 	seq, err := log.Append(ctx, subject, msg, t.LastSequence())

@@ -59,7 +59,7 @@ func newClientCare(l *life) *clientCare {
 func (c *clientCare) run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		_, configured := c.life.directory.service.keeping(c.life.Dir.ID)
-		moved, stirred := c.life.Tail.Changed(), c.life.Dir.Stir.Rung()
+		moved, stirred := c.life.Tail.Changed(), c.life.Dir.Stir.Watch()
 		settled := c.settled() // before and after: a trim or a new connection does not stir
 		err := c.look(ctx)
 		if err != nil && ctx.Err() == nil {

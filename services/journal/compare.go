@@ -21,7 +21,7 @@ const (
 
 // rangeWriter carries out the writes that are asked for by a request, and not over NBD.
 type rangeWriter struct {
-	replica      *store.Replica
+	replica      *store.Store
 	operations   *operations
 	reception    *reception
 	use          useImage

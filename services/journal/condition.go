@@ -174,7 +174,7 @@ func (h *health) examine(l *life, p *pulse) {
 	if p.full >= fullLooks {
 		use = diskspace.Again
 	}
-	s := applier.Monitor{Tail: l.Tail}.Signs()
+	s := applier.Monitor{Applier: l.Tail}.Signs()
 	ails := p.take(s, l.Dir.Service.Bus.Room(use))
 	if ails == nil { // the replica is not asked while it may hang
 		ails = damaged(l.Replica)
@@ -192,7 +192,7 @@ func (h *health) examine(l *life, p *pulse) {
 }
 
 // damaged returns an error if a copy lacks an image, or a part of one cannot be read.
-func damaged(r *store.Replica) error {
+func damaged(r *store.Store) error {
 	if places := r.Reader().Unreadable(); len(places) > 0 {
 		return fmt.Errorf("image %s cannot be read: %s", places[0].Image, places[0].Cause)
 	}

@@ -181,7 +181,7 @@ func (l *life) configureWriter(ctx context.Context) error {
 // it by is as the node was started.
 func (l *life) describingSettings(handlers []rpc.Handler) []rpc.Handler {
 	s, id := l.directory.service, l.Dir.ID
-	handlers = rpc.Amended(handlers, api.HolderSubject(id, api.JournalInfo), func(j *api.Journal) {
+	handlers = rpc.Amended(handlers, api.HostSubject(id, api.JournalInfo), func(j *api.Journal) {
 		k, _ := s.keeping(id)
 		_, limit := l.Journal.Size()
 		j.BytesLimit, j.FrontLog = limit, l.front.describe()
@@ -199,7 +199,7 @@ func (l *life) describingSettings(handlers []rpc.Handler) []rpc.Handler {
 		set := api.JournalSettingsOf(k.set)
 		j.Set = &set
 	})
-	return rpc.Amended(handlers, api.HolderSubject(id, api.JournalStatus), func(j *api.JournalState) {
+	return rpc.Amended(handlers, api.HostSubject(id, api.JournalStatus), func(j *api.JournalState) {
 		k, _ := s.keeping(id)
 		clients := s.clients.Others(id)
 		for i := range j.Clients {
@@ -238,6 +238,6 @@ func (l *life) limit(ctx context.Context, bytes int64) error {
 		l.Dir.Log.Warn("the journal does not get the limit that is set", "bytes", bytes, "error", err)
 	}
 	l.limited.Store(&now)
-	l.Dir.Stir.Ring()
+	l.Dir.Stir.Notify()
 	return nil
 }

@@ -300,7 +300,7 @@ func (d *directory) becameFull(why error) {
 	tell := d.shortage.is(why != nil, time.Now())
 	d.mu.Unlock()
 	if tell {
-		d.dir.Stir.Ring()
+		d.dir.Stir.Notify()
 		d.dir.Log.Error("journal is full; writers wait", "error", why)
 		d.dir.Note(events.JournalFull, "")
 	}

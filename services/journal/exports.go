@@ -19,7 +19,7 @@ func (s *Service) Exports() nbd.Exports {
 func (d *directory) Directory() *host.Directory { return d.dir }
 
 // Served implements [host.Held].
-func (d *directory) Served() (*store.Replica, error) {
+func (d *directory) Served() (*store.Store, error) {
 	l, err := d.current()
 	if err != nil {
 		return nil, err

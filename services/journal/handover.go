@@ -25,7 +25,7 @@ func (s *Service) handOver(d *directory) {
 		}
 	} else if l := d.health.open.Load(); l != nil {
 		l.end()
-		applier.Monitor{Tail: l.Tail}.Abandon(errClosed)
+		applier.Monitor{Applier: l.Tail}.Abandon(errClosed)
 	}
 }
 

@@ -54,7 +54,7 @@ func checkSize(size uint64) error {
 	return nil
 }
 
-func imageOf(r *store.Replica, name string) (*store.Image, error) {
+func imageOf(r *store.Store, name string) (*store.Image, error) {
 	image, ok := r.Lookup(name)
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no image %q", name)
@@ -64,7 +64,7 @@ func imageOf(r *store.Replica, name string) (*store.Image, error) {
 
 // distinctImage refuses a new name of an image that looks like another's. Those of the image itself are
 // not looked at: it may be given its name in other characters.
-func distinctImage(r *store.Replica, name string, of events.ImageID) error {
+func distinctImage(r *store.Store, name string, of events.ImageID) error {
 	if image, ok := r.Lookup(name); ok && host.NameOf(image, name) != name {
 		return fault.New(fault.Exists, "%s is the UUID of image %q", name, image.Name())
 	}
@@ -83,7 +83,7 @@ func distinctImage(r *store.Replica, name string, of events.ImageID) error {
 }
 
 // roomForImage refuses an image more than a directory holds.
-func roomForImage(r *store.Replica) error {
+func roomForImage(r *store.Store) error {
 	if len(r.Images()) >= imagesInDirectory {
 		return fault.New(fault.NoSpace, "the directory holds %d images, the most it can", imagesInDirectory)
 	}
@@ -91,7 +91,7 @@ func roomForImage(r *store.Replica) error {
 }
 
 // roomForName is [roomForImage] for one with a new name.
-func roomForName(r *store.Replica, name string) error {
+func roomForName(r *store.Store, name string) error {
 	if err := distinctImage(r, name, 0); err != nil {
 		return err
 	}
@@ -100,7 +100,7 @@ func roomForName(r *store.Replica, name string) error {
 
 // imageOperations makes operations of the requests that change images.
 type imageOperations struct {
-	replica    *store.Replica
+	replica    *store.Store
 	conflicts  *host.Conflicts
 	operations *operations
 	writer     *writer

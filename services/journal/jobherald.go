@@ -15,7 +15,7 @@ type jobHerald struct {
 	told map[events.Position]bool // nil before the first call
 }
 
-func newJobHerald(dir *host.Directory, r *store.Replica) *jobHerald {
+func newJobHerald(dir *host.Directory, r *store.Store) *jobHerald {
 	return &jobHerald{dir: dir, site: r.Applied().Position.Tag().Site()}
 }
 

@@ -230,7 +230,7 @@ func (r *jobRig) say(job api.Job, v events.JobVerb) api.Job {
 func (r *jobRig) wait(job api.Job) (api.Job, error) {
 	ctx, cancel := context.WithTimeout(r.t.Context(), sitetest.Patience)
 	defer cancel()
-	subject := api.HolderSubject(r.d.dir.ID, api.JobWait)
+	subject := api.HostSubject(r.d.dir.ID, api.JobWait)
 	return rpc.CallLong[api.Job](ctx, r.at.Bus.Conn(), subject, api.JobRequest{ID: job.ID}, sitetest.Patience, func(rpc.Progress) {})
 }
 

@@ -17,7 +17,7 @@ import (
 // has applied, so a new life, at any site, goes on as this one would have. Each job has a worker (jobwork.go);
 // verbs are entries, which the worker sees like anybody else.
 type jobs struct {
-	replica    *store.Replica
+	replica    *store.Store
 	dir        *host.Directory
 	past       *host.Past
 	catalog    host.Catalog

@@ -141,7 +141,7 @@ func (s *Service) Run(ctx context.Context) error {
 	return group.Wait()
 }
 
-// Acquire implements [agent.Holder]: the node becomes the owner of a directory. It
+// Acquire implements [agent.Host]: the node becomes the owner of a directory. It
 // returns when requests are taken, or the first attempt has failed; then nothing of the
 // directory is left running, unless a reset of its journal would help. Policy releases such a
 // directory before it gives it to another node.
@@ -191,7 +191,7 @@ func (s *Service) letGo(d *directory) error {
 	return nil
 }
 
-// Release implements [agent.Holder]: the node lets go of a directory. Sessions are
+// Release implements [agent.Host]: the node lets go of a directory. Sessions are
 // closed, what was acknowledged is safe and applied; with Demote the journal says so,
 // with Remove the copy and the journal are deleted.
 func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (events.Mark, bool, error) {

@@ -38,17 +38,17 @@ func (l *life) journal() *host.Journal {
 // journalHandlers answer what is said about the journal.
 func (l *life) journalHandlers() []rpc.Handler {
 	return []rpc.Handler{
-		rpc.OnLong(api.HolderSubject(l.Dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (api.JournalLost, error) {
+		rpc.OnLong(api.HostSubject(l.Dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (api.JournalLost, error) {
 			state, err := l.Journal.State(ctx)
 			return l.directory.held(state), l.directory.refuse(err)
 		}),
-		rpc.OnLong(api.HolderSubject(l.Dir.ID, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(rpc.Progress)) (api.JournalResetReply, error) {
+		rpc.OnLong(api.HostSubject(l.Dir.ID, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(rpc.Progress)) (api.JournalResetReply, error) {
 			reply, err := l.resetJournal(ctx, r)
 			return reply, l.directory.refuse(err)
 		}),
-		rpc.OnLong(api.HolderSubject(l.Dir.ID, api.JournalResetLocal), l.local.reset),
+		rpc.OnLong(api.HostSubject(l.Dir.ID, api.JournalResetLocal), l.local.reset),
 		on(l, api.JournalDisconnect, l.disconnectClient, nothing),
-		rpc.On(api.HolderSubject(l.Dir.ID, api.JournalImport), func(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
+		rpc.On(api.HostSubject(l.Dir.ID, api.JournalImport), func(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
 			reply, err := l.importEvents(ctx, r)
 			return reply, l.directory.refuse(l.directory.confirmed(ctx, err))
 		}),

@@ -95,7 +95,7 @@ func TestResetsAtOnce(t *testing.T) {
 	var asking sync.WaitGroup
 	for range 4 {
 		asking.Go(func() {
-			_, err := rpc.Call[api.JournalResetReply](t.Context(), at.Bus.Conn(), api.HolderSubject(d.dir.ID, api.JournalReset), api.JournalResetRequest{})
+			_, err := rpc.Call[api.JournalResetReply](t.Context(), at.Bus.Conn(), api.HostSubject(d.dir.ID, api.JournalReset), api.JournalResetRequest{})
 			if err != nil && fault.CodeOf(err) != fault.Busy {
 				t.Error(err)
 			}

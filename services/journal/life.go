@@ -94,7 +94,7 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *li
 	cfg.Sync = func(ctx context.Context, sequence uint64) error { return l.front.Sync(ctx, sequence) }
 	l.synchrony = newSynchrony(l, &cfg)
 	l.Copy, err = host.Open(ctx, d.dir, host.Opening{
-		Replica: func(ctx context.Context) (*store.Replica, error) { return d.openReplica(ctx, reason) },
+		Replica: func(ctx context.Context) (*store.Store, error) { return d.openReplica(ctx, reason) },
 		Journal: d.openLog,
 		Tail:    cfg,
 	})
@@ -112,7 +112,7 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *li
 // openLog opens the journal of the directory's copy, a new one if there is none. Its limit does not keep the
 // directory down: neither one that was set for it and that the server has no room for, nor one below what
 // the journal holds, which would leave no room for a tag.
-func (d *directory) openLog(ctx context.Context, r *store.Replica) (*bus.Log, error) {
+func (d *directory) openLog(ctx context.Context, r *store.Store) (*bus.Log, error) {
 	if err := d.service.configured.await(ctx); err != nil {
 		return nil, err
 	}
@@ -139,7 +139,7 @@ func (d *directory) openLog(ctx context.Context, r *store.Replica) (*bus.Log, er
 // should not be empty, Replay notices, because the log does not begin at the beginning.
 // Only a complete copy is promoted. What a resync was preparing is void: the copy that it
 // was to replace is the owner's now.
-func (d *directory) openReplica(ctx context.Context, reason events.TagReason) (*store.Replica, error) {
+func (d *directory) openReplica(ctx context.Context, reason events.TagReason) (*store.Store, error) {
 	dir, fsys := d.dir.Folder(), d.service.deps.FS
 	r, err := store.Open(fsys, dir)
 	promoting := reason == events.TagPromoted || reason == events.TagForced
@@ -317,7 +317,7 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 }
 
 // finish makes everything that was logged safe and applied.
-func finish(ctx context.Context, t *applier.Tail, timeout time.Duration) error {
+func finish(ctx context.Context, t *applier.Applier, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return t.Drain(ctx)

@@ -30,14 +30,14 @@ func (d *directory) rest(ctx context.Context, delay time.Duration, why error) (r
 	}
 	t, given := newRecoveryLock(), make(chan struct{})
 	stop, err := d.dir.Serve(ctx,
-		rpc.OnLong(api.HolderSubject(d.dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (lost api.JournalLost, err error) {
+		rpc.OnLong(api.HostSubject(d.dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (lost api.JournalLost, err error) {
 			err = t.have(ctx, func() (bool, error) {
 				lost, err = d.salvage(ctx, d.openClosed)
 				return false, d.refuse(err)
 			})
 			return lost, err
 		}),
-		rpc.OnLong(api.HolderSubject(d.dir.ID, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(rpc.Progress)) (reply api.JournalResetReply, err error) {
+		rpc.OnLong(api.HostSubject(d.dir.ID, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(rpc.Progress)) (reply api.JournalResetReply, err error) {
 			err = t.have(ctx, func() (bool, error) {
 				if reply, err = d.giveUpJournal(ctx, r.Discard); err != nil {
 					return false, fmt.Errorf("reset the journal of %s: %w", d.dir.Name, err)
@@ -90,7 +90,7 @@ func (t recoveryLock) have(ctx context.Context, work func() (given bool, err err
 
 // closed is the copy of a directory that is closed, with its journal.
 type closed struct {
-	replica *store.Replica
+	replica *store.Store
 	log     *bus.Log
 }
 

@@ -11,9 +11,9 @@ import (
 	"tidemark/internal/store"
 )
 
-// objections are what only the owner can object to an operation: [store.Replica.Check] knows the rest.
+// objections are what only the owner can object to an operation: [store.Store.Check] knows the rest.
 type objections struct {
-	replica  *store.Replica
+	replica  *store.Store
 	copy     *host.Copy
 	local    *localImages
 	sessions *sessions

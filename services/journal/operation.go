@@ -100,7 +100,7 @@ func newOperations(ctx context.Context, w *writer, allow func(events.Event) erro
 
 // run carries an operation out when its turn has come, and returns when it is safe, and
 // applied unless it is only ordering. When ctx ends first the operation goes on, if it
-// has begun. Errors that say why it cannot be are those of [store.Replica.Check].
+// has begun. Errors that say why it cannot be are those of [store.Store.Check].
 func (o *operations) run(ctx context.Context, op operation) (outcome, error) {
 	use := diskspace.Data
 	if op.frees {

@@ -25,7 +25,7 @@ const (
 
 // pastOperations makes operations of what changes a directory's history.
 type pastOperations struct {
-	replica    *store.Replica
+	replica    *store.Store
 	dir        *host.Directory
 	past       *host.Past
 	operations *operations
@@ -169,7 +169,7 @@ func (d *directory) build(ctx context.Context, from *events.Source) error {
 		return fault.New(fault.Corrupt, "the files of this clone are not in %s at node %s, and it is not made from %s a second time; it goes on when they are put back",
 			d.dir.Folder(), d.service.deps.Node.Name, from.Name)
 	}
-	subject := api.HolderSubject(events.DirectoryID(events.Token(string(from.Directory))), api.PastClone)
+	subject := api.HostSubject(events.DirectoryID(events.Token(string(from.Directory))), api.PastClone)
 	request := api.PastCloneRequest{Position: from.Position, Into: d.dir.ID, Name: d.dir.Name, Node: d.service.deps.Node.Name}
 	if _, err := rpc.CallLong[api.Nothing](ctx, d.service.deps.Bus.Conn(), subject, request, d.service.deps.Timeouts.CloneSilence, func(rpc.Progress) {}); err != nil {
 		code := fault.CodeOf(err)

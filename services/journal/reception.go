@@ -66,7 +66,7 @@ func (r *reception) open(ctx context.Context) (run func() error, err error) {
 	}
 	resumeSessions(r.life)
 	// By itself: those who wait for their turn are not to hold up other requests.
-	stop, err := r.life.Dir.Serve(ctx, rpc.On(api.HolderSubject(r.life.Dir.ID, api.ClientAttach), r.attach))
+	stop, err := r.life.Dir.Serve(ctx, rpc.On(api.HostSubject(r.life.Dir.ID, api.ClientAttach), r.attach))
 	if err != nil {
 		return nil, err
 	}
@@ -221,7 +221,7 @@ func (r *reception) admit(ctx context.Context, req api.AttachRequest) (reply api
 		}
 	}
 	deps := l.directory.service.deps
-	offered, err := transport.Make(ctx, deps.Bus.Conn(), api.HolderSubject(l.Dir.ID, api.ClientPipe), req.Inbox, deps.NATS)
+	offered, err := transport.Make(ctx, deps.Bus.Conn(), api.HostSubject(l.Dir.ID, api.ClientPipe), req.Inbox, deps.NATS)
 	if err != nil {
 		return reply, err
 	}

@@ -24,7 +24,7 @@ func attachWith(t testing.TB, at *sitetest.Site, d *directory, req api.AttachReq
 	var reply api.AttachReply
 	conn, err := transport.Dial(t.Context(), at.Bus.Conn(), func(inbox string) (_ transport.Offer, err error) {
 		req.Inbox = inbox
-		reply, err = rpc.Call[api.AttachReply](t.Context(), at.Bus.Conn(), api.HolderSubject(d.dir.ID, api.ClientAttach), req)
+		reply, err = rpc.Call[api.AttachReply](t.Context(), at.Bus.Conn(), api.HostSubject(d.dir.ID, api.ClientAttach), req)
 		return reply.Offer, err
 	})
 	return conn, reply, err

@@ -57,7 +57,7 @@ func TestFormerPrimaryReturnsBeyondTheLimits(t *testing.T) {
 	if left := s.clients.Others(d.dir.ID); len(left) > 0 {
 		t.Errorf("the journal still waits for %v", left)
 	}
-	begun, err := rpc.Call[host.SyncBeginReply](t.Context(), at.Bus.Conn(), api.HolderSubject(d.dir.ID, api.SyncBegin),
+	begun, err := rpc.Call[host.SyncBeginReply](t.Context(), at.Bus.Conn(), api.HostSubject(d.dir.ID, api.SyncBegin),
 		api.SyncBeginRequest{Client: "west.n1", Site: "west-uuid", Mark: mark})
 	wantNil(t, err)
 	if begun.Disconnected {

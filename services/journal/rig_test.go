@@ -147,7 +147,7 @@ func call[Reply any](t testing.TB, at *sitetest.Site, d *directory, request stri
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
 	defer cancel()
-	return rpc.Call[Reply](ctx, at.Bus.Conn(), api.HolderSubject(d.dir.ID, request), body)
+	return rpc.Call[Reply](ctx, at.Bus.Conn(), api.HostSubject(d.dir.ID, request), body)
 }
 
 // must is call for a request that is not refused.

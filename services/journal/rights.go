@@ -31,7 +31,7 @@ const directWriter = "a client of this node's NBD server"
 type rights struct {
 	reception *reception
 	awayAfter time.Duration // Timeouts.ClientAway
-	changed   wait.Bell
+	changed   wait.Signal
 
 	mu       sync.Mutex
 	direct   map[events.ImageID][]*directRight // that are in force
@@ -215,7 +215,7 @@ func (s *rights) callIn(ctx context.Context, of func(clienttable.Holder) bool) (
 	recall := s.changeRecalls(1)
 	release = func() { s.changeRecalls(-1) }
 	for began := time.Now(); ; {
-		rung := s.changed.Rung()
+		rung := s.changed.Watch()
 		owing := slices.DeleteFunc(s.leases(of), func(h clienttable.Holder) bool {
 			a := s.reception.attachment(h.Client)
 			return a != nil && a.returned.Load() >= recall
@@ -287,7 +287,7 @@ func (r *reception) before(ctx context.Context, op operation) (after func(), err
 func everyImage(events.ImageID) bool { return true }
 
 // imageNamed is for one that calls in the lease of an image; all, if the name is empty.
-func imageNamed(r *store.Replica, name string) func(events.ImageID) bool {
+func imageNamed(r *store.Store, name string) func(events.ImageID) bool {
 	image, ok := r.Lookup(name)
 	return func(id events.ImageID) bool { return name == "" || ok && image.ID() == id }
 }

@@ -67,7 +67,7 @@ func (r *roomWatch) run(ctx context.Context) error {
 		d.shortage.told = true
 		d.mu.Unlock()
 	}
-	for looks := d.dir.Stir.Looks(); ; {
+	for looks := d.dir.Stir.Poller(); ; {
 		err := r.look(ctx)
 		if err != nil && ctx.Err() == nil {
 			d.dir.Log.Debug("how full the journal is could not be asked", "error", err)

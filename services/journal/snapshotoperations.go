@@ -35,7 +35,7 @@ func distinctSnapshot(image *store.Image, name string, of events.SnapshotID) err
 
 // snapshotOperations makes operations of the requests that change snapshots.
 type snapshotOperations struct {
-	replica    *store.Replica
+	replica    *store.Store
 	catalog    host.Catalog
 	operations *operations
 	local      *localImages

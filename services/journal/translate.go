@@ -10,7 +10,7 @@ import (
 )
 
 // translator makes intents for a replica of the facts that are imported.
-type translator struct{ replica *store.Replica }
+type translator struct{ replica *store.Store }
 
 // translate gives a fact of another journal the numbers that its images and snapshots
 // have here.

@@ -31,7 +31,7 @@ func (l *life) tendTrash(ctx context.Context) error {
 	d := l.directory
 	trash := host.NewTrash(l.copy(), d.dir.Folder(), d.dir.Damage())
 	restorer := newRestorer(l)
-	restore := rpc.OnLong(api.HolderSubject(d.dir.ID, api.TrashRestore),
+	restore := rpc.OnLong(api.HostSubject(d.dir.ID, api.TrashRestore),
 		func(ctx context.Context, r api.TrashRestoreRequest, tell func(rpc.Progress)) (api.Image, error) {
 			if err := restorer.restore(ctx, restorer.find(trash, r), r.NewName, tell); err != nil {
 				return api.Image{}, d.refuse(err)
@@ -57,7 +57,7 @@ type removed struct {
 func askHolder[Reply any](ctx context.Context, r *restorer, id events.DirectoryID, request string, body any) (Reply, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.timeout)
 	defer cancel()
-	subject := api.HolderSubject(events.DirectoryID(events.Token(string(id))), request) // a wildcard would ask everybody
+	subject := api.HostSubject(events.DirectoryID(events.Token(string(id))), request) // a wildcard would ask everybody
 	return rpc.Call[Reply](ctx, r.bus.Conn(), subject, body)
 }
 
@@ -66,7 +66,7 @@ type restorer struct {
 	timeout time.Duration // Timeouts.TrashRead
 	here    events.DirectoryID
 	bus     *bus.Bus
-	replica *store.Replica
+	replica *store.Store
 	images  *imageOperations
 	use     useImage
 	ready   func() error // why the directory takes no requests

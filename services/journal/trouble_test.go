@@ -208,7 +208,7 @@ func TestBrimfulJournalServesItsFollowers(t *testing.T) {
 	sitetest.Eventually(t, "a follower is answered", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, err := rpc.Call[host.SyncBeginReply](ctx, at.Bus.Conn(), api.HolderSubject(d.dir.ID, api.SyncBegin), request)
+		_, err := rpc.Call[host.SyncBeginReply](ctx, at.Bus.Conn(), api.HostSubject(d.dir.ID, api.SyncBegin), request)
 		return err == nil
 	})
 	sitetest.Eventually(t, "a tag finds no room", func() bool {

@@ -88,10 +88,10 @@ func (w *watch) surveys(ctx context.Context) []survey {
 	before := w.settled
 	w.settled = make(map[*directory]<-chan struct{}, len(held))
 	for _, d := range held {
-		if stirred, ok := before[d]; ok && !wait.Rang(stirred) {
+		if stirred, ok := before[d]; ok && !wait.Fired(stirred) {
 			w.settled[d] = stirred
 		} else if state, _ := d.condition(); state.serves() {
-			w.settled[d] = d.dir.Stir.Rung()
+			w.settled[d] = d.dir.Stir.Watch()
 			pools[d.dir.Name.Pool] = append(pools[d.dir.Name.Pool], d)
 		}
 	}
@@ -211,7 +211,7 @@ func (d *directory) compare(ctx context.Context, at host.Holding, primary bool) 
 	}
 	theirs, fullDisk, err := at.HistoryAndDisk(ctx, host.HistoryOf(l.Replica))
 	if err != nil { // a copy that has failed tells no more than how it is
-		status, failed := rpc.Call[api.Status](ctx, at.Conn, api.HolderSubject(at.Directory, api.DirectoryStatus), api.Nothing{})
+		status, failed := rpc.Call[api.Status](ctx, at.Conn, api.HostSubject(at.Directory, api.DirectoryStatus), api.Nothing{})
 		if failed == nil {
 			d.elsewhere.setFullDisk(at.Peer.Peer, status.FullDisk)
 		}

@@ -58,7 +58,7 @@ func (o *replayOrder) pass(id events.ClientID) {
 type window struct {
 	isOpen       atomic.Bool
 	opened, over chan struct{}
-	changed      wait.Bell
+	changed      wait.Signal
 
 	mu       sync.Mutex
 	order    replayOrder
@@ -79,7 +79,7 @@ func (w *window) change(f func(o *replayOrder)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	f(&w.order)
-	w.changed.Ring()
+	w.changed.Notify()
 }
 
 // open begins to wait for clients, unless there was a window already.
@@ -130,7 +130,7 @@ func (w *window) turn(ctx context.Context, id events.ClientID, version events.Po
 	}
 	w.change(func(o *replayOrder) { o.offer(id, cmp.Or(version, unplaced)) })
 	for {
-		rung := w.changed.Rung()
+		rung := w.changed.Watch()
 		w.mu.Lock()
 		due := w.order.due(id)
 		if due {
@@ -167,7 +167,7 @@ func (w *window) await(ctx context.Context) error {
 func (w *window) elapse(ctx context.Context) {
 	soft, hard := time.After(time.Until(w.soft)), time.After(time.Until(w.hard))
 	for {
-		rung := w.changed.Rung()
+		rung := w.changed.Watch()
 		if len(w.waitingFor()) == 0 {
 			return
 		}

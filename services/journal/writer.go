@@ -24,10 +24,10 @@ const (
 // writer gives every change of a directory its place in the log. Changes that arrive
 // while one message is under way gather in the next.
 type writer struct {
-	replica  *store.Replica
+	replica  *store.Store
 	log      *bus.Log
 	front    *frontLog
-	tail     *applier.Tail
+	tail     *applier.Applier
 	subject  string
 	settings Settings
 	now      func() time.Time
@@ -108,7 +108,7 @@ type completion struct {
 }
 
 // newWriter returns a writer for a tag that was just claimed with the mark claim.
-func newWriter(r *store.Replica, log *bus.Log, t *applier.Tail, subject string, settings Settings, claim events.Mark) *writer {
+func newWriter(r *store.Store, log *bus.Log, t *applier.Applier, subject string, settings Settings, claim events.Mark) *writer {
 	w := &writer{
 		replica: r, log: log, tail: t, subject: subject, settings: settings,
 		tag: claim.Position.Tag(), end: ending{mark: claim}, next: 1,

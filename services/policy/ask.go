@@ -118,7 +118,7 @@ func (a *asker) askHolder(ctx context.Context, nc *nats.Conn, id events.Director
 	deadline := time.Now().Add(patience)
 	var before error
 	for {
-		status, err := rpc.Call[api.Status](ctx, nc, api.HolderSubject(id, api.DirectoryStatus), api.Nothing{})
+		status, err := rpc.Call[api.Status](ctx, nc, api.HostSubject(id, api.DirectoryStatus), api.Nothing{})
 		switch {
 		case err == nil && status.Stream != "":
 			return status, nil

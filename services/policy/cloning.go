@@ -30,7 +30,7 @@ func (c *directoryCommands) disposable(ctx context.Context, d Directory, held, f
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Holder)
 	defer cancel()
-	sessions, err := rpc.Call[[]api.Session](ctx, c.bus.Conn(), api.HolderSubject(d.ID, api.SessionList), api.Nothing{})
+	sessions, err := rpc.Call[[]api.Session](ctx, c.bus.Conn(), api.HostSubject(d.ID, api.SessionList), api.Nothing{})
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return false, fault.New(fault.NotReady, "whether the directory %s is in use is unknown: its holder does not answer", d.Name)

@@ -19,10 +19,10 @@ func cloneOf(source api.Directory, path string) api.Clone {
 func (w *world) withImage(d api.Directory, open *atomic.Bool) {
 	w.t.Helper()
 	stop, err := rpc.Serve(context.Background(), w.bus.Conn(), w.log,
-		rpc.On(api.HolderSubject(d.ID, api.ImageList), func(context.Context, api.Nothing) ([]api.Image, error) {
+		rpc.On(api.HostSubject(d.ID, api.ImageList), func(context.Context, api.Nothing) ([]api.Image, error) {
 			return []api.Image{{Image: "disk"}}, nil
 		}),
-		rpc.On(api.HolderSubject(d.ID, api.SessionList), func(context.Context, api.Nothing) (all []api.Session, _ error) {
+		rpc.On(api.HostSubject(d.ID, api.SessionList), func(context.Context, api.Nothing) (all []api.Session, _ error) {
 			if open.Load() {
 				all = append(all, api.Session{Image: "disk", Client: "guest"})
 			}

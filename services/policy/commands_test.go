@@ -119,7 +119,7 @@ func TestDirectoryRemoveAsksTheHolder(t *testing.T) {
 	images := make(chan []api.Image, 1)
 	images <- []api.Image{{Name: "vms/db/disk0"}, {Name: "vms/db/disk1"}}
 	stop, err := rpc.Serve(context.Background(), w.bus.Conn(), w.log,
-		rpc.On(api.HolderSubject(d.ID, api.ImageList), func(context.Context, api.Nothing) ([]api.Image, error) {
+		rpc.On(api.HostSubject(d.ID, api.ImageList), func(context.Context, api.Nothing) ([]api.Image, error) {
 			list := <-images
 			images <- list
 			return list, nil

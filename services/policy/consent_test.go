@@ -50,7 +50,7 @@ func (e *elsewhere) set(change func(*api.Directory, *api.Status)) {
 func (w *world) stands(id events.DirectoryID, status func() api.Status) {
 	w.t.Helper()
 	stop, err := rpc.Serve(context.Background(), w.bus.Conn(), w.log,
-		rpc.On(api.HolderSubject(id, api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) { return status(), nil }))
+		rpc.On(api.HostSubject(id, api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) { return status(), nil }))
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -137,7 +137,7 @@ func TestPromotionAsksWhoFollows(t *testing.T) {
 	other.set(func(d *api.Directory, _ *api.Status) { d.ID = "handed-over" })
 	var asked atomic.Int64
 	stop, err := rpc.Serve(context.Background(), other.bus.Conn(), other.log,
-		rpc.On(api.HolderSubject("handed-over", api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
+		rpc.On(api.HostSubject("handed-over", api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
 			if asked.Add(1) == 1 {
 				return api.Status{}, fault.New(fault.NotReady, "stopping")
 			}

@@ -212,7 +212,7 @@ func (c *directoryCommands) checkEmpty(ctx context.Context, d Directory) error {
 	id, name := d.ID, d.Name
 	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Holder)
 	defer cancel()
-	images, err := rpc.Call[[]api.Image](ctx, c.bus.Conn(), api.HolderSubject(id, api.ImageList), api.Nothing{})
+	images, err := rpc.Call[[]api.Image](ctx, c.bus.Conn(), api.HostSubject(id, api.ImageList), api.Nothing{})
 	switch {
 	case fault.CodeOf(err) == fault.Timeout:
 		return fault.New(fault.NotReady, "whether the directory %s holds images is unknown: nobody who holds it answers", name)

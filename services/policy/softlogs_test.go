@@ -30,7 +30,7 @@ func TestARemovalDoesNotStrandSoftWrites(t *testing.T) {
 
 	var delivered, unlisted atomic.Bool
 	stop, err := rpc.Serve(t.Context(), w.bus.Conn(), w.log,
-		rpc.On(api.HolderSubject("*", api.ImageList), func(context.Context, api.Nothing) ([]api.Image, error) { return nil, nil }),
+		rpc.On(api.HostSubject("*", api.ImageList), func(context.Context, api.Nothing) ([]api.Image, error) { return nil, nil }),
 		rpc.On(api.ReportSubject("node-1", events.ServiceReplayer), func(context.Context, api.ReportRequest) (api.Report, error) {
 			logs := []api.SoftLog{{Directory: "r", Node: "node-1", Unknown: true}, {Directory: "p", Node: "node-1", Writes: 1}}
 			if delivered.Load() {

@@ -65,7 +65,7 @@ func (st *standing) watch(ctx context.Context) {
 	raised := alarms{rpo: st.dir.Lasts(ctx, "", events.RPOExceeded), stalled: st.dir.Lasts(ctx, "", events.Stalled)}
 	var done progressed
 	moved := time.Now()
-	for looks, age, settled := st.dir.Stir.Looks(), watchAge, false; looks.Next(ctx, age, settled); {
+	for looks, age, settled := st.dir.Stir.Poller(), watchAge, false; looks.Next(ctx, age, settled); {
 		now := time.Now()
 		s := signs{lag: st.behind(now), settings: st.dir.settings()}
 		if is := st.progressed(); is != done || settled || s.lag.Entries == 0 || st.isHalted() {

@@ -38,7 +38,7 @@ type verdict struct {
 }
 
 // judgeOpen returns the condition of a complete copy that is open. shortage is why it has no room, if so.
-func judgeOpen(r *store.Replica, shortage error) verdict {
+func judgeOpen(r *store.Store, shortage error) verdict {
 	if diskspace.FullDisk(shortage) != "" {
 		return verdict{events.CopyFaulty, shortage}
 	}
@@ -49,7 +49,7 @@ func judgeOpen(r *store.Replica, shortage error) verdict {
 }
 
 // damageOf returns the first thing that files cannot take or give; nil if there is none.
-func damageOf(r *store.Replica) error {
+func damageOf(r *store.Store) error {
 	if aside := r.AsideImages(); len(aside) > 0 {
 		return fmt.Errorf("image %s was set aside: %s", aside[0].Name, aside[0].Cause)
 	}
@@ -94,7 +94,7 @@ func (p *pulse) feel(own *ownCopy) {
 		p.of, p.looks, p.why = own, applier.Pulse{}, nil
 	}
 	if own != nil && !own.filling.Load() { // a first sync applies nothing until it has all objects
-		p.why = p.looks.Take(applier.Monitor{Tail: own.Tail}.Signs())
+		p.why = p.looks.Take(applier.Monitor{Applier: own.Tail}.Signs())
 	}
 }
 

@@ -93,7 +93,7 @@ func (f *following) confirm(ctx context.Context) error {
 // restore which the copy cannot follow.
 func (f *following) confirmation(complete bool) api.Confirmation {
 	word := api.Confirmation{Client: f.src.client, Site: f.src.clientSite}
-	switch safe, sure := (applier.Monitor{Tail: f.own.Tail}).Sure(); {
+	switch safe, sure := (applier.Monitor{Applier: f.own.Tail}).Sure(); {
 	case f.dir.Service.Durability == bus.Relaxed:
 		word.Unfit = api.UnfitRelaxed
 	case !complete:
@@ -112,6 +112,6 @@ func (f *following) confirmation(complete bool) api.Confirmation {
 func (s *source) confirm(ctx context.Context, word api.Confirmation) error {
 	ctx, cancel := context.WithTimeout(ctx, s.patience(s.timeouts.Confirm))
 	defer cancel()
-	_, err := rpc.CallReading[api.Nothing](ctx, s.link.Talk.Conn(), api.HolderSubject(s.directory, api.SyncConfirm), events.RevisionNewest, word)
+	_, err := rpc.CallReading[api.Nothing](ctx, s.link.Talk.Conn(), api.HostSubject(s.directory, api.SyncConfirm), events.RevisionNewest, word)
 	return err
 }

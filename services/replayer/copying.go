@@ -29,7 +29,7 @@ const (
 
 // copying is one run of a first sync, or of a resync.
 type copying struct {
-	replica *store.Replica
+	replica *store.Store
 	source  *source
 	donor   *donor   // nil for a first sync
 	disks   *bus.Bus // knows the room at this node

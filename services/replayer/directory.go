@@ -36,7 +36,7 @@ type request struct {
 
 // resyncDue reports whether a resync was asked for that this copy has not seen. One that is
 // empty, or whose first sync has not ended, has nothing to give up: see resyncEmpty.
-func (d *directory) resyncDue(r *store.Replica) bool { return d.asked.number > r.Resynced() }
+func (d *directory) resyncDue(r *store.Store) bool { return d.asked.number > r.Resynced() }
 
 // settings returns how the directory is to be followed now.
 func (d *directory) settings() Settings { return d.configured.settings(d.ID) }
@@ -112,7 +112,7 @@ func (d *directory) here() hints.Place {
 }
 
 // dropLocal gives the space back that local images took while this site was primary, once another has been.
-func (d *directory) dropLocal(ctx context.Context, r *store.Replica) error {
+func (d *directory) dropLocal(ctx context.Context, r *store.Store) error {
 	if tag := r.Tag(); tag == nil || tag.Site == d.Service.Node.Site.UUID {
 		return nil
 	}
@@ -124,7 +124,7 @@ func (d *directory) dropLocal(ctx context.Context, r *store.Replica) error {
 }
 
 // openBeside opens the copy that is prepared, an empty one if there is none.
-func (d *directory) openBeside() (*store.Replica, error) {
+func (d *directory) openBeside() (*store.Store, error) {
 	fsys, dir := d.Service.FS, store.Beside(d.Folder())
 	fresh, err := store.Open(fsys, dir)
 	switch {

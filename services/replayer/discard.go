@@ -110,7 +110,7 @@ func (s *Service) spared(id events.DirectoryID) (lineage.History, error) {
 // and its primary can be heard.
 func (s *Service) heldWhole(ctx context.Context, id events.DirectoryID, ours lineage.History) error {
 	conn := s.deps.Bus.Conn()
-	status, err := rpc.Call[api.Status](ctx, conn, api.HolderSubject(id, api.DirectoryStatus), api.Nothing{})
+	status, err := rpc.Call[api.Status](ctx, conn, api.HostSubject(id, api.DirectoryStatus), api.Nothing{})
 	if err != nil {
 		return fault.New(fault.NotReady, "whoever holds the directory now does not answer: %w", err)
 	}
@@ -133,7 +133,7 @@ func (s *Service) heldWhole(ctx context.Context, id events.DirectoryID, ours lin
 
 // trashKept returns an error while a copy that nobody holds has an image that was removed and is still to be
 // kept. Nobody gives up there what is over.
-func trashKept(r *store.Replica) error {
+func trashKept(r *store.Store) error {
 	keep, until := r.Trash().KeepsRemoved(), time.Now()
 	for _, t := range r.Trash().Images() {
 		if end := t.Since.Time().Add(keep); end.After(until) {

@@ -214,7 +214,7 @@ func TestOldCopyStaysForItsTrash(t *testing.T) {
 	if err := os.CopyFS(beside, os.DirFS(m.dir)); err != nil {
 		t.Fatal(err)
 	}
-	change := func(dir string, do func(*store.Replica) error) {
+	change := func(dir string, do func(*store.Store) error) {
 		t.Helper()
 		r, err := store.Open(vfs.OS(), dir)
 		if err == nil {
@@ -224,8 +224,8 @@ func TestOldCopyStaysForItsTrash(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	over := func(r *store.Replica) error { return r.Trash().KeepRemoved(1) }
-	change(beside, func(r *store.Replica) error { _, err := r.KeepOnlyTrash(); return err })
+	over := func(r *store.Store) error { return r.Trash().KeepRemoved(1) }
+	change(beside, func(r *store.Store) error { _, err := r.KeepOnlyTrash(); return err })
 	change(m.dir, over)
 	m.refused("a removed image is kept beside it", fault.Busy)
 	change(beside, over)

@@ -13,7 +13,7 @@ import (
 // donor is the copy that a resync is to replace: what it has need not travel. A nil donor
 // has nothing.
 type donor struct {
-	replica *store.Replica // nil: it cannot be opened
+	replica *store.Store // nil: it cannot be opened
 	// whole: its files hold what its versions say. Of one that is not, blocks are taken by
 	// their digests alone.
 	whole bool

@@ -103,7 +103,7 @@ func (s *script) step(done map[string]int) {
 }
 
 // same compares all that two replicas hold.
-func same(t *testing.T, want, got *store.Replica) {
+func same(t *testing.T, want, got *store.Store) {
 	t.Helper()
 	infos := want.Images()
 	if n := len(got.Images()); n != len(infos) {

@@ -79,7 +79,7 @@ func (s *source) fetch(ctx context.Context, kind string, request any, id objectI
 	if err := window.Take(ctx, size); err != nil {
 		return object, err
 	}
-	parts, err := rpc.CallSeries(s.link.Bulk.Conn(), api.HolderSubject(s.directory, kind), request)
+	parts, err := rpc.CallSeries(s.link.Bulk.Conn(), api.HostSubject(s.directory, kind), request)
 	if err != nil {
 		window.Give(size)
 		return object, err

@@ -86,7 +86,7 @@ func (f *finder) adopt(own *ownCopy, src *remote) *following {
 
 // keepPeer ends a following that is not wanted here any more.
 func (f *finder) keepPeer(ctx context.Context, src *remote) error {
-	for looks := f.dir.Stir.Looks(); ; {
+	for looks := f.dir.Stir.Poller(); ; {
 		if !f.dir.Service.Clients.Peers.Has(f.dir.Name.Pool, src.siteID) {
 			return fault.New(fault.NotReady, "site %s is no peer of pool %s any more", src.site, f.dir.Name.Pool)
 		}

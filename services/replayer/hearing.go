@@ -49,7 +49,7 @@ func (h *hearing) setFeed(heads *feed.Feed) {
 	defer h.mu.Unlock()
 	h.heard.keepStill()
 	h.heard.feed, h.heard.toldAt = heads, time.Time{}
-	if h.dir.Stir.Ring(); heads != nil {
+	if h.dir.Stir.Notify(); heads != nil {
 		heads.StirWhenQuiet(h.dir.Stir)
 	}
 }
@@ -60,7 +60,7 @@ func (h *hearing) noteHead(own *ownCopy, head *events.HeadAdvanced, at time.Time
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.heard.note(head, at, applied, h.isEcho(head))
-	h.dir.Stir.Ring()
+	h.dir.Stir.Notify()
 }
 
 // isEcho reports whether a head says of the primary only what this site has said itself: sites that follow
@@ -127,7 +127,7 @@ const headKept = 5 * time.Second
 // keepHead keeps what is heard of the source for whoever asks after a restart what it had.
 func (h *hearing) keepHead(ctx context.Context) error {
 	var kept events.Position
-	for looks, first := h.dir.Stir.Looks(), true; ; first = false {
+	for looks, first := h.dir.Stir.Poller(), true; ; first = false {
 		ended := !looks.Next(ctx, headKept, !first)
 		fact := h.lastHeard()
 		if fact.Head.Position != kept || ended && fact.Head.Position != 0 { // an idle primary is heard too

@@ -18,7 +18,7 @@ func TestHoldIsRenewedWhileNothingIsAskedFor(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	asked := make(chan uint64)
 	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log,
-		rpc.On(api.HolderSubject(eastID, api.SyncObjects), func(ctx context.Context, r api.SyncObjectsRequest) (api.SyncObjectsReply, error) {
+		rpc.On(api.HostSubject(eastID, api.SyncObjects), func(ctx context.Context, r api.SyncObjectsRequest) (api.SyncObjectsReply, error) {
 			select {
 			case asked <- r.Hold:
 			case <-ctx.Done():

@@ -192,7 +192,7 @@ func (k *keeper) live(ctx context.Context) (err error) {
 }
 
 // openReplica opens the node's files, if they have been complete.
-func (k *keeper) openReplica() (*store.Replica, error) {
+func (k *keeper) openReplica() (*store.Store, error) {
 	if err := k.dir.Service.Replace(k.dir.ID, k.dir.Name); err != nil {
 		return nil, err
 	}

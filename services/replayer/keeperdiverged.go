@@ -55,7 +55,7 @@ func (c histories) surplus() surplus {
 }
 
 // openOld opens the files that are to be replaced or deleted. It returns nil if there are none, or they are damaged.
-func openOld(dir *host.Directory) (*store.Replica, error) {
+func openOld(dir *host.Directory) (*store.Store, error) {
 	r, err := store.Open(dir.Service.FS, dir.Folder())
 	if store.Unavailable(err) {
 		return nil, fmt.Errorf("%w; the copy may be whole, so it is not replaced: remove the cause, or move its folder away", err)
@@ -64,7 +64,7 @@ func openOld(dir *host.Directory) (*store.Replica, error) {
 }
 
 // surplusOf compares files, which may be nil, with the owner. It returns an error while they must stay as they are.
-func surplusOf(ctx context.Context, dir *directory, old *store.Replica) (surplus, error) {
+func surplusOf(ctx context.Context, dir *directory, old *store.Store) (surplus, error) {
 	if old == nil || !old.Complete() || old.Applied() == (events.Mark{}) {
 		return surplus{}, nil
 	}
@@ -96,7 +96,7 @@ func surplusOf(ctx context.Context, dir *directory, old *store.Replica) (surplus
 }
 
 // keepSurplus returns the name under which files are to be kept; empty if the owner has all that they hold.
-func keepSurplus(ctx context.Context, dir *directory, old *store.Replica) (string, error) {
+func keepSurplus(ctx context.Context, dir *directory, old *store.Store) (string, error) {
 	s, err := surplusOf(ctx, dir, old)
 	if err != nil || !s.exists {
 		return "", err
@@ -134,7 +134,7 @@ func ownersResyncs(ctx context.Context, dir *directory) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, dir.timeouts.OwnerRequest)
 	defer cancel()
 	s := dir.Service
-	owner, err := rpc.Call[api.SyncCheckReply](ctx, s.Bus.Conn(), api.HolderSubject(dir.ID, api.SyncCheck),
+	owner, err := rpc.Call[api.SyncCheckReply](ctx, s.Bus.Conn(), api.HostSubject(dir.ID, api.SyncCheck),
 		api.SyncCheckRequest{Client: s.Clients.Self(), Site: s.Node.Site.UUID})
 	if err != nil {
 		return 0, noOwner(err)

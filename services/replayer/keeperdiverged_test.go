@@ -85,7 +85,7 @@ func inOrder(n2 *party, write func()) {
 }
 
 // alarms returns what `status` says of the node's report.
-func (p *party) alarms() (overview.Reports, []overview.Worry) {
+func (p *party) alarms() (overview.Reports, []overview.Warning) {
 	reports := overview.AskHolders(p.patiently(), p.at.Bus.Conn(), []api.Instance{{Node: p.at.Node.Name, Service: events.ServiceReplayer}}, true)
 	return reports, reports.Worries()
 }

@@ -83,7 +83,7 @@ func (h *ownerHeads) primaryTime() time.Time {
 func (h *ownerHeads) ask(ctx context.Context) (api.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, h.dir.timeouts.OwnerRequest)
 	defer cancel()
-	status, err := rpc.Call[api.Status](ctx, h.dir.Service.Bus.Conn(), api.HolderSubject(h.dir.ID, api.DirectoryStatus), api.Nothing{})
+	status, err := rpc.Call[api.Status](ctx, h.dir.Service.Bus.Conn(), api.HostSubject(h.dir.ID, api.DirectoryStatus), api.Nothing{})
 	if err == nil && status.Position == (events.Mark{}) {
 		err = errors.New("it has nothing open")
 	}
@@ -142,7 +142,7 @@ func blame(err error) error {
 
 // locate opens the site's journal, and has files that were just opened stand where it continues them: it may have
 // begun anew since they were written. hint is where that is likely to be, if they do not know.
-func (h *ownerHeads) locate(ctx context.Context, r *store.Replica, hint uint64) (*bus.Log, error) {
+func (h *ownerHeads) locate(ctx context.Context, r *store.Store, hint uint64) (*bus.Log, error) {
 	journal, err := h.openJournal(ctx)
 	if err != nil {
 		return nil, err
@@ -186,7 +186,7 @@ func (h *ownerHeads) find(ctx context.Context, journal *bus.Log, mark events.Mar
 }
 
 // notedAhead returns how far the journal was safe, if that lies behind the last checkpoint.
-func notedAhead(r *store.Replica) (events.Mark, bool) {
+func notedAhead(r *store.Store) (events.Mark, bool) {
 	_, committed := r.Committed()
 	if noted, sequence := r.Notes().NotedSafe(); sequence > committed && !r.NewJournal() {
 		return noted, true

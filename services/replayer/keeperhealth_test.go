@@ -167,7 +167,7 @@ func TestFollowerIsFoundToHangDuringItsRelease(t *testing.T) {
 	hanging := west.follower.followers.Get(west.id)
 	own := hanging.standing.copy()
 	sitetest.Eventually(t, "the write is safe and not applied", func() bool {
-		signs := applier.Monitor{Tail: own.Tail}.Signs()
+		signs := applier.Monitor{Applier: own.Tail}.Signs()
 		return signs.Busy && own.Tail.Marks().Safe.Position == signs.Due && signs.Applied < signs.Due
 	})
 	ctx, released := west.patiently(), make(chan error, 1)

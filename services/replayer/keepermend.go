@@ -183,7 +183,7 @@ func (m *mender) makeRoom(ctx context.Context) error {
 
 // learnResyncs has a copy count the resyncs as carried out that its owner has. Else it would carry the last one
 // out again when it takes over, and give up what nobody has asked it to.
-func (m *mender) learnResyncs(ctx context.Context, r *store.Replica) error {
+func (m *mender) learnResyncs(ctx context.Context, r *store.Store) error {
 	number, err := ownersResyncs(ctx, m.dir)
 	if err != nil {
 		return err
@@ -193,7 +193,7 @@ func (m *mender) learnResyncs(ctx context.Context, r *store.Replica) error {
 
 // openBeside opens the copy that is prepared. One that another has begun to replay is dropped: its files may hold
 // parts of what this site's journal never had.
-func (m *mender) openBeside() (*store.Replica, error) {
+func (m *mender) openBeside() (*store.Store, error) {
 	fresh, err := m.dir.openBeside()
 	if err == nil && !m.ours && !unsynced(fresh) {
 		if err = errors.Join(fresh.Close(), store.Drop(m.dir.Service.FS, m.dir.Folder())); err != nil {
@@ -207,7 +207,7 @@ func (m *mender) openBeside() (*store.Replica, error) {
 
 // register has the owner keep its journal, and hold its layers together, for a copy that is filled. Objects come
 // over connections of their own, so that they hold up nothing else of this node.
-func (m *mender) register(ctx context.Context, fresh *store.Replica) (*source, error) {
+func (m *mender) register(ctx context.Context, fresh *store.Store) (*source, error) {
 	s := m.dir.Service
 	src, err := joinSource(ctx, m.links, events.PeerAdded{Peer: s.Node.Site.UUID, Site: s.Node.Site.Name, SameSite: true}, nil, m.dir.timeouts)
 	if err != nil {
@@ -228,7 +228,7 @@ func (m *mender) register(ctx context.Context, fresh *store.Replica) (*source, e
 }
 
 // fill copies the owner's objects, and replays just as far as makes them one disk: the rest may not be due.
-func (m *mender) fill(ctx context.Context, fresh *store.Replica, src *source, old *donor) error {
+func (m *mender) fill(ctx context.Context, fresh *store.Store, src *source, old *donor) error {
 	next := &ownCopy{Copy: host.Borrow(m.dir.Directory, fresh, src.journal, nil)}
 	defer m.standing.setProgress(nil)
 	if next.unsynced() {
@@ -285,7 +285,7 @@ func (m *mender) tend(ctx context.Context, own *ownCopy, rejoined bool) error {
 }
 
 // repair overwrites with the owner's what cannot be read.
-func (m *mender) repair(ctx context.Context, r *store.Replica) {
+func (m *mender) repair(ctx context.Context, r *store.Store) {
 	tried := map[string]bool{}
 	for _, place := range r.Reader().Unreadable() {
 		image, ok := r.Lookup(place.Image)

@@ -22,7 +22,7 @@ func salvage(ctx context.Context, dir *directory, lost LostJournals) {
 	if lost == nil || !lost.Has(dir.Stream(0).Name) {
 		return
 	}
-	var r *store.Replica
+	var r *store.Store
 	err := dir.Service.Replace(dir.ID, dir.Name)
 	if err == nil {
 		r, err = openOld(dir.Directory)
@@ -35,7 +35,7 @@ func salvage(ctx context.Context, dir *directory, lost LostJournals) {
 	}
 }
 
-func applyLost(ctx context.Context, r *store.Replica, stream string, lost LostJournals) error {
+func applyLost(ctx context.Context, r *store.Store, stream string, lost LostJournals) error {
 	if _, delayed := r.Notes().NotedDue(); delayed || !r.Complete() {
 		return nil
 	}

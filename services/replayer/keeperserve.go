@@ -66,7 +66,7 @@ func (k *keeper) status(context.Context) (api.Status, error) {
 }
 
 // Served implements [host.Held].
-func (k *keeper) Served() (*store.Replica, error) {
+func (k *keeper) Served() (*store.Store, error) {
 	own, err := k.served()
 	if err != nil {
 		return nil, err
@@ -99,8 +99,8 @@ func (k *keeper) Kept() *host.Conflicts {
 // handlers answer at the seat.
 func (k *keeper) handlers() []rpc.Handler {
 	return []rpc.Handler{
-		rpc.On(api.HolderSubject(k.dir.ID, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) { return k.status(ctx) }),
-		rpc.On(api.HolderSubject(k.dir.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
+		rpc.On(api.HostSubject(k.dir.ID, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) { return k.status(ctx) }),
+		rpc.On(api.HostSubject(k.dir.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
 			if kept := k.Kept(); kept != nil {
 				return api.Nothing{}, kept.Remove(r.Image)
 			}

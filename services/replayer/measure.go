@@ -23,7 +23,7 @@ const (
 // nodes: seldom, and only what has changed by much. What it was at the end is told too, because
 // the copy may stay here when the directory leaves.
 func (st *standing) measure(ctx context.Context) {
-	looks, age, settled := st.dir.Stir.Looks(), unfinishedAge, false
+	looks, age, settled := st.dir.Stir.Poller(), unfinishedAge, false
 	var told, last *events.DirectoryMeasured
 	var counted, written uint64 // bytes of the history, now and when that was told
 	var since time.Time         // when it was

@@ -27,7 +27,7 @@ func (b binding) excludes(history string) bool {
 }
 
 // bound returns what binds a copy to be filled; that which it replaces, if there is one, is old.
-func (f *finder) bound(old *store.Replica) binding {
+func (f *finder) bound(old *store.Store) binding {
 	b := binding{filling: true, empty: old == nil || unsynced(old), history: f.dir.asked.history}
 	if b.history == "" && old != nil {
 		b.history = old.Identity().History

@@ -43,7 +43,7 @@ func (f *follower) open(ctx context.Context) (_ *ownCopy, err error) {
 }
 
 // openReplica opens this node's copy. An empty one has nothing to give up.
-func (f *follower) openReplica(ctx context.Context) (*store.Replica, error) {
+func (f *follower) openReplica(ctx context.Context) (*store.Store, error) {
 	if err := f.dir.Service.Clients.AwaitNobody(ctx, f.dir.Service.Bus, f.dir.ID); err != nil {
 		return nil, err
 	}
@@ -73,7 +73,7 @@ var errNoCopyYet = errors.New("there is no copy here yet")
 // openJournal opens this site's journal of the directory. A copy that is empty has no use for a
 // journal that begins behind the beginning, but another copy may, and for one that holds nothing
 // since the copy of another node was filled: errNoCopyYet.
-func (f *follower) openJournal(ctx context.Context, r *store.Replica) (*bus.Log, error) {
+func (f *follower) openJournal(ctx context.Context, r *store.Store) (*bus.Log, error) {
 	log, err := f.dir.Tenure.OpenJournal(ctx, r, f.dir.Stream(f.journalBytesMax))
 	if err != nil || r.Syncing() || r.Applied() != (events.Mark{}) {
 		return log, err

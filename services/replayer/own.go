@@ -87,4 +87,4 @@ func (o *ownCopy) received() events.Mark {
 // unsynced reports whether the copy is empty, or its first sync has not ended.
 func (o *ownCopy) unsynced() bool { return unsynced(o.Replica) }
 
-func unsynced(r *store.Replica) bool { return r.Applied() == (events.Mark{}) || r.Syncing() }
+func unsynced(r *store.Store) bool { return r.Applied() == (events.Mark{}) || r.Syncing() }

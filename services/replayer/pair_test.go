@@ -144,7 +144,7 @@ func (p *party) release() {
 func ask[Reply any](p *party, kind string, request any) (Reply, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
 	defer cancel()
-	return rpc.Call[Reply](ctx, p.at.Bus.Conn(), api.HolderSubject(p.id, kind), request)
+	return rpc.Call[Reply](ctx, p.at.Bus.Conn(), api.HostSubject(p.id, kind), request)
 }
 
 // must sends a request that is not refused.

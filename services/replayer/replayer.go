@@ -134,7 +134,7 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
-// Acquire implements [agent.Holder]: the node follows a directory from now on. It
+// Acquire implements [agent.Host]: the node follows a directory from now on. It
 // returns when the node's own copy is open; the source may be out of reach.
 func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (events.Mark, error) {
 	if r.Copy {
@@ -192,7 +192,7 @@ func (s *Service) endOutdated(r *events.AcquireRequested) {
 	s.followers.Stop(f)
 }
 
-// Release implements [agent.Holder]: the node stops following. What the source has
+// Release implements [agent.Host]: the node stops following. What the source has
 // reported safe, or with KeepAll everything that was received, is safe in this site's
 // journal when it returns; with Remove the copy and the journal are
 // deleted and the source is told that it need not wait for this client any more. With KeepAll
@@ -240,7 +240,7 @@ func (s *Service) stopFollower(f *follower, r *events.ReleaseRequested) {
 	if own, stuck := f.awaitStuck(); stuck == nil {
 		s.followers.Stop(f)
 	} else if !s.followers.StopWithin(f, s.deps.Timeouts.Close) {
-		applier.Monitor{Tail: own.Tail}.Abandon(stuck)
+		applier.Monitor{Applier: own.Tail}.Abandon(stuck)
 	}
 }
 

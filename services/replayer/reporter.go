@@ -73,7 +73,7 @@ func (r *reporter) keepTold(ctx context.Context, own *ownCopy, src *source) erro
 		starts events.HistoryStarts
 	}
 	var told *news
-	for looks := r.dir.Stir.Looks(); ; {
+	for looks := r.dir.Stir.Poller(); ; {
 		changed, stop := own.Past.StartedOr(r.dir.configured.changes())
 		now := news{reads: r.reads(src), lag: r.dir.lagAllowed()}
 		now.starts, _ = own.Past.Starts(ctx, src.siteID) // with none, the source keeps those that it has

@@ -176,7 +176,7 @@ func (r *resync) awaitLevel(ctx context.Context, next *ownCopy, since time.Time)
 
 // takePlace decides that the new copy takes the old one's place: from here on a crash does
 // not stop it. The rest is done when the copy is opened anew.
-func (r *resync) takePlace(ctx context.Context, fresh *store.Replica, src *remote) error {
+func (r *resync) takePlace(ctx context.Context, fresh *store.Store, src *remote) error {
 	before, err := replaceable(r.old, fresh)
 	if err != nil {
 		return err
@@ -205,7 +205,7 @@ func (r *resync) takePlace(ctx context.Context, fresh *store.Replica, src *remot
 // keepRefused notes what the old copy has that the new one has not, and returns under which
 // name it is kept; empty if it is not to be, or there is nothing. A copy that never was
 // complete has nothing that anybody could have seen.
-func (r *resync) keepRefused(fresh *store.Replica) (name string, err error) {
+func (r *resync) keepRefused(fresh *store.Store) (name string, err error) {
 	if r.old.outdated && r.old.replica != nil && r.old.replica.Complete() && !r.dir.resyncDue(r.old.replica) {
 		return r.keepOutdated(fresh)
 	}
@@ -232,7 +232,7 @@ func (r *resync) keepRefused(fresh *store.Replica) (name string, err error) {
 
 // keepOutdated is keepRefused for a copy that nobody gave up. It is replaced because another node went on with the
 // site's journal, which does not prove that the source has all of it.
-func (r *resync) keepOutdated(fresh *store.Replica) (name string, err error) {
+func (r *resync) keepOutdated(fresh *store.Store) (name string, err error) {
 	relation := lineage.Compare(host.HistoryOf(r.old.replica), host.HistoryOf(fresh))
 	if relation.Ours.ClaimsOnly() {
 		return "", nil

@@ -17,7 +17,7 @@ func TestPreparedCopyGoesOnWithItsOwner(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
 	left := filepath.Join(t.TempDir(), "left") // as it would be after a kill
-	copied := func() *store.Replica {
+	copied := func() *store.Store {
 		t.Helper()
 		if err := os.CopyFS(left, os.DirFS(west.at.Node.ReplicaDir(westID))); err != nil {
 			t.Fatal(err)

@@ -15,7 +15,7 @@ var errPoorer = errors.New("the old copy stays")
 
 // replaceable returns an error if a copy that was prepared lacks an image that the old one shows,
 // and otherwise which images the old one had set aside.
-func replaceable(old *donor, fresh *store.Replica) (aside []store.AsideImage, err error) {
+func replaceable(old *donor, fresh *store.Store) (aside []store.AsideImage, err error) {
 	if old == nil || old.replica == nil {
 		return nil, nil
 	}

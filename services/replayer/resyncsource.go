@@ -17,7 +17,7 @@ import (
 // who goes on with this copy's own history, or who hears a primary that is no peer here. At the end
 // of a chain there is nobody else. A copy that failed has nothing to set against a history that
 // its last primary ended in order: it is made anew from that, though nobody is primary now.
-func (r *resync) findGood(ctx context.Context, fresh *store.Replica) (*remote, error) {
+func (r *resync) findGood(ctx context.Context, fresh *store.Store) (*remote, error) {
 	src, err := r.finder.look(ctx, nil, r.finder.bound(r.old.replica))
 	if err == nil && !src.primary && !r.old.outdated && !r.old.takesAnySource() && !r.speaksForPrimary(ctx, src) {
 		src.close()
@@ -67,7 +67,7 @@ func (r *resync) speaksForPrimary(ctx context.Context, src *remote) bool {
 // goesOn demands, of a new copy that was left while it followed, that its source has all that
 // its files may hold parts of. There is no journal here that has it: whoever owned the
 // directory then does, and nobody else who may have been promoted since.
-func (r *resync) goesOn(ctx context.Context, fresh *store.Replica, src *remote) error {
+func (r *resync) goesOn(ctx context.Context, fresh *store.Store, src *remote) error {
 	theirs, err := src.askHistory(ctx, host.HistoryOf(fresh))
 	if err != nil {
 		return err

@@ -27,7 +27,7 @@ type script struct {
 	rand       *rand.Rand
 	history    string // whose life the directory is
 	log        *bus.Log
-	replica    *store.Replica
+	replica    *store.Store
 	compaction *host.Compaction
 	images     []*scripted
 	batch      *events.BatchBuilder
@@ -302,7 +302,7 @@ func (s *script) handlers() []rpc.Handler {
 			Compaction: s.compaction,
 		}
 	}
-	status := rpc.On(api.HolderSubject(eastID, api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
+	status := rpc.On(api.HostSubject(eastID, api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
 		at := s.replica.Applied()
 		return api.Status{Position: at, Applied: at}, nil
 	})

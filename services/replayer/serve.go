@@ -22,7 +22,7 @@ func (f *follower) handlers(own *ownCopy) []rpc.Handler {
 	images.Journal = &host.Journal{Log: own.Journal, Info: api.Journal{Durability: f.dir.Service.Durability}, Condition: f.standing.journalState}
 	source := own.Source(own.complete)
 	source.FullDisk = f.standing.fullDisk
-	verify := rpc.OnLong(api.HolderSubject(f.dir.ID, api.MirrorVerify),
+	verify := rpc.OnLong(api.HostSubject(f.dir.ID, api.MirrorVerify),
 		func(ctx context.Context, r api.VerifyRequest, tell func(rpc.Progress)) (api.Verified, error) {
 			return f.verifier.verify(ctx, own, r, tell)
 		})
@@ -34,7 +34,7 @@ func (f *follower) Directory() *host.Directory { return f.dir.Directory }
 
 // Served implements [host.Held]. A copy whose first sync has not ended is not served: it
 // is no disk that ever was.
-func (f *follower) Served() (*store.Replica, error) {
+func (f *follower) Served() (*store.Store, error) {
 	own, err := f.served()
 	if err != nil {
 		return nil, err
@@ -80,7 +80,7 @@ func (f *follower) tendTrash(ctx context.Context, own *ownCopy) error {
 		changed := f.dir.configured.changes()
 		return f.dir.settings().KeepRemoved, changed
 	}
-	restore := rpc.On(api.HolderSubject(f.dir.ID, api.TrashRestore), func(context.Context, api.TrashRestoreRequest) (api.Image, error) {
+	restore := rpc.On(api.HostSubject(f.dir.ID, api.TrashRestore), func(context.Context, api.TrashRestoreRequest) (api.Image, error) {
 		return api.Image{}, fault.New(fault.NotPrimary, "directory %s is not primary at this site: promote it, or restore the image in a directory that is", f.dir.Name)
 	})
 	stop, err := f.dir.Serve(ctx, append(trash.Handlers(), restore)...)

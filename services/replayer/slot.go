@@ -31,7 +31,7 @@ type slot struct {
 
 // await waits until a copy may be filled, if it has to be. A source was found by then, and is not told yet:
 // it would keep its journal for as long as the line takes, and what has no source is in nobody's way.
-func (s *slot) await(ctx context.Context, src *source, r *store.Replica) error {
+func (s *slot) await(ctx context.Context, src *source, r *store.Store) error {
 	if s.has || !unsynced(r) {
 		return nil
 	}
@@ -68,7 +68,7 @@ func (s *slot) await(ctx context.Context, src *source, r *store.Replica) error {
 }
 
 // checkRoom is [fillRoom.check] for the copy that is filled.
-func (s *slot) checkRoom(r *store.Replica) error {
+func (s *slot) checkRoom(r *store.Store) error {
 	return s.room.check(s.dir.Service.Bus, r.Compactor().Used, s.dir.timeouts.Crowded, time.Now())
 }
 

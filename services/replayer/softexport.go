@@ -18,7 +18,7 @@ import (
 const softLook = 20 * time.Millisecond
 
 // export begins a session that writes into a directory's log.
-func (s *softMasters) export(ctx context.Context, id events.DirectoryID, info nbd.Info, image *store.Image, r *store.Replica) (nbd.Device, error) {
+func (s *softMasters) export(ctx context.Context, id events.DirectoryID, info nbd.Info, image *store.Image, r *store.Store) (nbd.Device, error) {
 	for {
 		switch l, err := s.start(id).opened(); {
 		case l != nil:
@@ -61,7 +61,7 @@ func (i softImage) Use(ctx context.Context, f func(softlog.Base) error) error {
 	}
 }
 
-func (i softImage) useIn(r *store.Replica, f func(softlog.Base) error) error {
+func (i softImage) useIn(r *store.Store, f func(softlog.Base) error) error {
 	image, ok := r.Image(i.id)
 	if !ok {
 		return fault.New(fault.NotFound, "the image was removed")

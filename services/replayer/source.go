@@ -226,7 +226,7 @@ func askSource[Reply any](ctx context.Context, s *source, kind string, request a
 func askReading[Reply any](ctx context.Context, s *source, reads events.Revision, kind string, request any) (Reply, error) {
 	ctx, cancel := s.during(ctx, s.timeouts.Request)
 	defer cancel()
-	return rpc.CallReading[Reply](ctx, s.link.Talk.Conn(), api.HolderSubject(s.directory, kind), reads, request)
+	return rpc.CallReading[Reply](ctx, s.link.Talk.Conn(), api.HostSubject(s.directory, kind), reads, request)
 }
 
 // travelled returns how many bytes have come and gone over the link since the source was joined: those of

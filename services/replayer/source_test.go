@@ -40,7 +40,7 @@ func TestLostAnswerEndsTheListingOfObjects(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
-	asked, err := at.Bus.Conn().Subscribe(api.HolderSubject(eastID, api.SyncObjects), func(*nats.Msg) {})
+	asked, err := at.Bus.Conn().Subscribe(api.HostSubject(eastID, api.SyncObjects), func(*nats.Msg) {})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -24,7 +24,7 @@ func (p *party) verify(repair bool, tell func(rpc.Progress)) (api.Verified, erro
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
 	defer cancel()
 	if tell == nil {
-		return rpc.CallLong[api.Verified](ctx, p.at.Bus.Conn(), api.HolderSubject(p.id, api.MirrorVerify),
+		return rpc.CallLong[api.Verified](ctx, p.at.Bus.Conn(), api.HostSubject(p.id, api.MirrorVerify),
 			api.VerifyRequest{Repair: repair}, time.Minute, func(rpc.Progress) {})
 	}
 	f := p.follower.followers.Get(p.id)

@@ -156,7 +156,7 @@ func (s *source) outline(ctx context.Context, site string) (store.Outline, error
 func askVerify[Reply any](ctx context.Context, s *source, kind string, request any) (Reply, error) {
 	ctx, cancel := s.during(ctx, s.timeouts.VerifyRequest)
 	defer cancel()
-	return rpc.Call[Reply](ctx, s.link.Bulk.Conn(), api.HolderSubject(s.directory, kind), request)
+	return rpc.Call[Reply](ctx, s.link.Bulk.Conn(), api.HostSubject(s.directory, kind), request)
 }
 
 // objects asks for the digests of an image's or snapshot's objects from an index on.

@@ -11,8 +11,8 @@ func Gateway(string) Grant {
 	return Grant{
 		Name: "gateway",
 		Publish: []string{
-			api.DirectoryResolve, api.DirectoryList, api.HolderSubject("*", api.ImageList), rpc.PaceSubjects,
-			api.HolderSubject("*", api.ClientAttach), api.HolderSubject("*", api.ClientPipe+"*"),
+			api.DirectoryResolve, api.DirectoryList, api.HostSubject("*", api.ImageList), rpc.PaceSubjects,
+			api.HostSubject("*", api.ClientAttach), api.HostSubject("*", api.ClientPipe+"*"),
 		},
 	}
 }

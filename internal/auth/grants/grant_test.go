@@ -30,7 +30,7 @@ func directory(id events.DirectoryID, path string) grants.Directory {
 // ofHolder returns the subjects of requests about a directory.
 func ofHolder(requests ...string) []string {
 	for i, request := range requests {
-		requests[i] = api.HolderSubject(mine, request)
+		requests[i] = api.HostSubject(mine, request)
 	}
 	return requests
 }

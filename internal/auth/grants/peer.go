@@ -24,7 +24,7 @@ func Peer(_, pool string, directories ...Directory) Grant {
 	for _, d := range directories {
 		g.Publish = append(g.Publish, heed(events.JournalStream(d.Name, d.ID))...)
 		for _, request := range copyRequests() {
-			g.Publish = append(g.Publish, api.HolderSubject(d.ID, request))
+			g.Publish = append(g.Publish, api.HostSubject(d.ID, request))
 		}
 		g.Subscribe = append(g.Subscribe, events.HeadSubject(d.ID), events.ElectedSubject(events.JournalStream(d.Name, d.ID)))
 	}
@@ -38,7 +38,7 @@ func asking(pool string, directories []Directory) Grant {
 	g := Grant{Name: "peer of pool " + pool, Publish: []string{api.SharedResolve(pool), api.SharedList(pool)}}
 	for _, d := range directories {
 		for _, request := range []string{api.DirectoryStatus, api.HistoryRead, api.SyncBegin, api.SyncCheck} {
-			g.Publish = append(g.Publish, api.HolderSubject(d.ID, request))
+			g.Publish = append(g.Publish, api.HostSubject(d.ID, request))
 		}
 	}
 	g.Publish = tidy(g.Publish)

@@ -74,8 +74,8 @@ func holder(site, service string) Grant {
 				events.HeartbeatSubjects(service),
 				events.RollCallSubject,
 				api.DirectoryList, rpc.PaceSubjects,
-				api.HolderSubject("*", api.DirectoryStatus), api.HolderSubject("*", api.HistoryRead),
-				api.HolderSubject("*", api.TrashInfo), api.HolderSubject("*", api.TrashRead),
+				api.HostSubject("*", api.DirectoryStatus), api.HostSubject("*", api.HistoryRead),
+				api.HostSubject("*", api.TrashInfo), api.HostSubject("*", api.TrashRead),
 			},
 		),
 		// Who holds a directory fences nobody.
@@ -94,14 +94,14 @@ func holder(site, service string) Grant {
 }
 
 // cloning is what the journal service asks that opens the clone of a directory for the first time.
-func cloning() Grant { return Grant{Publish: []string{api.HolderSubject("*", api.PastClone)}} }
+func cloning() Grant { return Grant{Publish: []string{api.HostSubject("*", api.PastClone)}} }
 
 // copying is what a replayer asks and hears that follows a pool of its own site, or keeps a copy beside the owner.
 func copying() Grant {
 	g := Grant{Publish: []string{api.SharedResolves}, Subscribe: []string{events.HeadsSubject}}
-	g.Publish = append(g.Publish, api.HolderSubject("*", api.ClientAttach), api.HolderSubject("*", api.ClientPipe+"*")) // a soft master
+	g.Publish = append(g.Publish, api.HostSubject("*", api.ClientAttach), api.HostSubject("*", api.ClientPipe+"*")) // a soft master
 	for _, request := range copyRequests() {
-		g.Publish = append(g.Publish, api.HolderSubject("*", request))
+		g.Publish = append(g.Publish, api.HostSubject("*", request))
 	}
 	return g
 }
@@ -119,10 +119,10 @@ func policy() Grant {
 			look(events.StreamLifecycle),
 			[]string{
 				events.PoolsSubject, events.DirectoriesSubject, events.NotifySubject, events.LifecyclesSubject,
-				api.HolderSubject("*", api.DirectoryStatus), api.ReportSubjects(events.ServiceReplayer),
-				api.HolderSubject("*", api.ImageList), api.HolderSubject("*", api.SessionList),
+				api.HostSubject("*", api.DirectoryStatus), api.ReportSubjects(events.ServiceReplayer),
+				api.HostSubject("*", api.ImageList), api.HostSubject("*", api.SessionList),
 				// A pool that follows another of the site asks here what it would ask a peer.
-				api.SharedResolves, api.SharedLists, api.HolderSubject("*", api.HistoryRead), rpc.PaceSubjects,
+				api.SharedResolves, api.SharedLists, api.HostSubject("*", api.HistoryRead), rpc.PaceSubjects,
 				events.FenceSubject("*"),
 			},
 		),
@@ -158,7 +158,7 @@ func reports() []string {
 		api.JournalInfo, api.JournalStatus, api.JournalTags,
 		api.JobList, api.JobInfo, api.JobWait, api.PastInfo, api.PastFind, api.PastAround,
 	} {
-		all = append(all, api.HolderSubject("*", request))
+		all = append(all, api.HostSubject("*", request))
 	}
 	return all
 }

@@ -32,7 +32,7 @@ const (
 //	Run ──────┤ beat: each second, at a roll call, once when leaving
 //	          ├ lease: renewed twice a second, where the log is replicated
 //	          └ desk: control requests, a goroutine each, in order per directory
-func Run(ctx context.Context, b *bus.Bus, node site.Node, service string, h Holder, log *slog.Logger) error {
+func Run(ctx context.Context, b *bus.Bus, node site.Node, service string, h Host, log *slog.Logger) error {
 	standing := newStanding(b, node.Name, service, log)
 	end, err := b.State(ctx, events.StreamInstances)
 	if err != nil {
@@ -52,7 +52,7 @@ type agent struct {
 	bus      *bus.Bus
 	node     site.Node
 	service  string
-	holder   Holder
+	holder   Host
 	standing *standing
 	log      *slog.Logger
 	former   string // the incarnation before this one, in this process

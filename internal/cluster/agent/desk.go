@@ -181,7 +181,7 @@ func newRequest(fact events.Fact) *request {
 	return nil
 }
 
-func (r *request) perform(ctx context.Context, h Holder) (mark events.Mark, quiesced bool, err error) {
+func (r *request) perform(ctx context.Context, h Host) (mark events.Mark, quiesced bool, err error) {
 	if r.acquire != nil {
 		mark, err = h.Acquire(ctx, r.acquire)
 		return mark, false, err

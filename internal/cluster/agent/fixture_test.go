@@ -68,7 +68,7 @@ type fixture struct {
 	stop  func() // ends the agent and waits for it
 }
 
-func start(t *testing.T, h agent.Holder) *fixture {
+func start(t *testing.T, h agent.Host) *fixture {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
 	server, err := natsd.Start(t.Context(), natsd.Config{

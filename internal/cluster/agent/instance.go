@@ -47,7 +47,7 @@ import (
 	"tidemark/internal/cluster/site"
 )
 
-// Holder holds directories. The agent never calls it twice at a time for one directory.
+// Host holds directories. The agent never calls it twice at a time for one directory.
 //
 // Both methods are asked again after a doubtful outcome, so both are idempotent: to
 // acquire what is held already, in the same role, answers with its mark, and to release
@@ -56,7 +56,7 @@ import (
 // doubtful, and is acquired again if it is to stay. A promotion that took effect and
 // whose answer was lost is asked again. Errors are answered by their [fault.Code]; ctx
 // ends with the agent.
-type Holder interface {
+type Host interface {
 	// Acquire takes a directory over, and returns from where.
 	Acquire(ctx context.Context, r *events.AcquireRequested) (events.Mark, error)
 	// Release lets a directory go, and returns where it stood. quiesced says that
@@ -64,13 +64,13 @@ type Holder interface {
 	Release(ctx context.Context, r *events.ReleaseRequested) (mark events.Mark, quiesced bool, err error)
 }
 
-// Fenceable is a [Holder] that finds out by itself that the log takes its word no more.
+// Fenceable is a [Host] that finds out by itself that the log takes its word no more.
 type Fenceable interface {
 	// Fenced delivers the incarnation that found so.
 	Fenced() <-chan string
 }
 
-// Closing is a [Holder] whose directories end together with the agent.
+// Closing is a [Host] whose directories end together with the agent.
 type Closing interface {
 	// AwaitClosed returns when nothing is held any more, at once if what is held does not
 	// end now.
@@ -81,7 +81,7 @@ type Closing interface {
 type desk struct {
 	node    site.Node
 	service string
-	holder  Holder
+	holder  Host
 	log     *slog.Logger
 	slots   chan struct{} // bounds what runs at a time
 	running sync.WaitGroup
@@ -110,7 +110,7 @@ const (
 	answersMax  = 8192 // kept for duplicates, which a notifier may send that is a whole take-over behind
 )
 
-func newDesk(node site.Node, service string, h Holder, log *slog.Logger) *desk {
+func newDesk(node site.Node, service string, h Host, log *slog.Logger) *desk {
 	return &desk{
 		node: node, service: service, holder: h, log: log,
 		slots: make(chan struct{}, parallelMax),

@@ -8,7 +8,7 @@ import (
 	"tidemark/internal/cluster/lease"
 )
 
-// Leasing is a [Holder] that answers for its directories only while its incarnation's lease is good.
+// Leasing is a [Host] that answers for its directories only while its incarnation's lease is good.
 type Leasing interface {
 	// Servers returns nil where the process embeds no NATS server.
 	Servers() lease.Servers

@@ -319,7 +319,7 @@ func (c *Client) keep() {
 func (c *Client) stir(in *incoming) {
 	for _, f := range c.feeds {
 		if f.from == in {
-			f.stir.Ring()
+			f.stir.Notify()
 		}
 	}
 }

@@ -24,8 +24,8 @@ const (
 type Feed struct {
 	client *Client
 	id     uint32
-	from   *incoming  // who feeds it, also when that was lost; set once, under the client's lock
-	stir   *wait.Bell // see StirWhenQuiet; under the client's lock
+	from   *incoming    // who feeds it, also when that was lost; set once, under the client's lock
+	stir   *wait.Signal // see StirWhenQuiet; under the client's lock
 
 	mu       sync.Mutex
 	messages []bus.Message
@@ -220,7 +220,7 @@ func (f *Feed) wait(ctx context.Context) error {
 func (f *Feed) Heard() time.Time { return f.client.heard(f) }
 
 // StirWhenQuiet has a bell rung every second while the source misses its pulse, so that nobody has to watch [Feed.Heard].
-func (f *Feed) StirWhenQuiet(stir *wait.Bell) {
+func (f *Feed) StirWhenQuiet(stir *wait.Signal) {
 	f.client.mu.Lock()
 	defer f.client.mu.Unlock()
 	f.stir = stir

@@ -26,7 +26,7 @@ type Server struct {
 	nc  *nats.Conn
 	log *slog.Logger
 	// Admissions is rung when it may have changed who may follow. Without one that is asked all the time.
-	Admissions *wait.Bell
+	Admissions *wait.Signal
 
 	mu       sync.Mutex
 	lines    map[string]*line    // by where their frames go
@@ -45,7 +45,7 @@ type Journal struct {
 	log    *bus.Log
 	// admit returns an error if a site may not follow the directory now.
 	admit func(site string) error
-	stir  *wait.Bell // is rung when a feed has ended
+	stir  *wait.Signal // is rung when a feed has ended
 
 	mu     sync.Mutex
 	feeds  map[*feed]bool
@@ -60,7 +60,7 @@ type Journal struct {
 }
 
 // Open returns a journal that can be followed. It is to be closed.
-func (s *Server) Open(log *bus.Log, stir *wait.Bell, admit func(site string) error) *Journal {
+func (s *Server) Open(log *bus.Log, stir *wait.Signal, admit func(site string) error) *Journal {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	made, _ := log.Opened()
@@ -274,7 +274,7 @@ func (j *Journal) forget(f *feed) {
 	delete(j.feeds, f)
 	maps.DeleteFunc(j.parted, func(_ string, at time.Time) bool { return time.Since(at) > partedTime })
 	j.parted[f.client] = later(j.parted[f.client], heard)
-	j.stir.Ring()
+	j.stir.Notify()
 }
 
 // closeTime is how long a journal that was closed goes on to be fed.

@@ -181,7 +181,7 @@ func (f *feed) setPaused(on bool) {
 
 // watch ends the line when its follower is gone, and feeds that are not allowed any more.
 func (l *line) watch() {
-	for changed := l.server.Admissions.Rung(); ; {
+	for changed := l.server.Admissions.Watch(); ; {
 		select {
 		case <-wait.Tick(admitAge):
 		case <-l.ctx.Done():
@@ -190,8 +190,8 @@ func (l *line) watch() {
 		l.mu.Lock()
 		gone := time.Since(l.heard) > paceSilence
 		var feeds []*feed
-		if l.joined || wait.Rang(changed) {
-			feeds, changed, l.joined = slices.Collect(maps.Values(l.feeds)), l.server.Admissions.Rung(), false
+		if l.joined || wait.Fired(changed) {
+			feeds, changed, l.joined = slices.Collect(maps.Values(l.feeds)), l.server.Admissions.Watch(), false
 		}
 		l.mu.Unlock()
 		if gone {

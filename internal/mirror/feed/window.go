@@ -59,10 +59,10 @@ func fit(limit int64, s Sample) int64 {
 type Window struct {
 	mu    sync.Mutex
 	limit int64
-	most  int64     // that limit may become
-	taken int64     // by what is asked for piece by piece
-	full  bool      // since the last sample
-	fills wait.Bell // is rung when it becomes full
+	most  int64       // that limit may become
+	taken int64       // by what is asked for piece by piece
+	full  bool        // since the last sample
+	fills wait.Signal // is rung when it becomes full
 	rate  float64
 	trip  time.Duration // of the last sample
 	came  time.Time     // what was sent over the link before this has come
@@ -117,9 +117,9 @@ func (w *Window) room() int64 {
 func (w *Window) Filled() <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	filled := w.fills.Rung()
+	filled := w.fills.Watch()
 	if w.full {
-		w.fills.Ring()
+		w.fills.Notify()
 	}
 	return filled
 }
@@ -127,7 +127,7 @@ func (w *Window) Filled() <-chan struct{} {
 // fill is called under the lock.
 func (w *Window) fill() {
 	w.full = true
-	w.fills.Ring()
+	w.fills.Notify()
 }
 
 // Rate is what the link carries in bytes per second; zero: more than was tried.

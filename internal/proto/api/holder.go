@@ -81,7 +81,7 @@ func SeatSubject(seat events.SeatID, request string) string {
 
 // AtSeat returns handlers of a directory that answer at the subjects of a seat, not at the owner's.
 func AtSeat(seat events.SeatID, handlers []rpc.Handler) []rpc.Handler {
-	owners, moved := HolderSubject(seat.Directory, ""), slices.Clone(handlers)
+	owners, moved := HostSubject(seat.Directory, ""), slices.Clone(handlers)
 	for i, h := range handlers {
 		if request, ok := strings.CutPrefix(h.Subject, owners); ok && seat.Node != "" {
 			moved[i].Subject = SeatSubject(seat, request)
@@ -90,8 +90,8 @@ func AtSeat(seat events.SeatID, handlers []rpc.Handler) []rpc.Handler {
 	return moved
 }
 
-// HolderSubject returns the subject of a request about a directory, which its owner answers.
-func HolderSubject(id events.DirectoryID, request string) string {
+// HostSubject returns the subject of a request about a directory, which its owner answers.
+func HostSubject(id events.DirectoryID, request string) string {
 	return SeatSubject(events.SeatID{Directory: id}, request)
 }
 

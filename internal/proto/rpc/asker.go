@@ -5,13 +5,13 @@ import (
 	"strings"
 )
 
-// askerKey is under what a request's context holds its [Asker].
+// askerKey is under what a request's context holds its [Caller].
 type askerKey struct{}
 
-// Asker names the connection that a request came by, to tell it from every other: nats.go has
+// Caller names the connection that a request came by, to tell it from every other: nats.go has
 // the answers to all requests of a connection sent below one random subject, whatever the
 // program behind it says of itself. It is empty outside of a handler.
-func Asker(ctx context.Context) string {
+func Caller(ctx context.Context) string {
 	asker, _ := ctx.Value(askerKey{}).(string)
 	return asker
 }

@@ -16,8 +16,8 @@ import (
 func TestAskerTellsConnectionsApart(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
-	serve(t, at.Bus.Conn(), rpc.On("test.who", func(ctx context.Context, _ api.Nothing) (string, error) { return rpc.Asker(ctx), nil }))
-	known := map[string]bool{rpc.Asker(t.Context()): true} // nobody
+	serve(t, at.Bus.Conn(), rpc.On("test.who", func(ctx context.Context, _ api.Nothing) (string, error) { return rpc.Caller(ctx), nil }))
+	known := map[string]bool{rpc.Caller(t.Context()): true} // nobody
 	for _, options := range [][]nats.Option{nil, nil, {nats.CustomInboxPrefix("_INBOX.KEY")}, {nats.CustomInboxPrefix("_INBOX.KEY")}} {
 		nc, err := nats.Connect(at.Server.URL(), options...)
 		if err != nil {

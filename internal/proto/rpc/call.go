@@ -77,7 +77,7 @@ func call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request
 func ask(ctx context.Context, nc *nats.Conn, subject string, body []byte, o callOptions) ([]byte, error) {
 	if len(o.terms) == 0 {
 		// One message comes back, so the connection's shared inbox will do. That saves a
-		// subscription, and [Asker] depends on it.
+		// subscription, and [Caller] depends on it.
 		msg, err := nc.RequestMsgWithContext(ctx, &nats.Msg{Subject: subject, Header: o.header, Data: body})
 		if err != nil {
 			return nil, err

@@ -37,7 +37,7 @@ const clientsNamed = 5
 
 // clientWorries tells of a recovery, and of the clients that are not served: one line for all that are alike.
 // None of it is critical: a recovery ends by itself, and what a client holds is not lost.
-func (d Line) clientWorries() (found []Worry) {
+func (d Line) clientWorries() (found []Warning) {
 	if r := d.Recovery; r != nil {
 		found = append(found, d.worry(Busy, "wait"+Or+"go on without those that are away: "+hints.Command("client", "evict", d.Directory),
 			"recovery: requests wait for clients, %s more for those that are away and %s at most: %s",

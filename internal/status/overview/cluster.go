@@ -58,7 +58,7 @@ func (d Line) lacksMasters() bool {
 
 // clusterWorries tells of the directory's quorum and copies. What is said of a node that is gone is the same for
 // all its directories, so it is said once.
-func (d Line) clusterWorries() (found []Worry) {
+func (d Line) clusterWorries() (found []Warning) {
 	c := d.Cluster
 	if c == nil {
 		return nil
@@ -74,7 +74,7 @@ func (d Line) clusterWorries() (found []Worry) {
 	for _, m := range c.Nodes {
 		switch {
 		case m.State == api.MemberGone:
-			found = append(found, Worry{Broken, Attention{m.Node, "it is gone, and its copies fall behind", "start it" + Or + "remove it from the site"}})
+			found = append(found, Warning{Broken, Attention{m.Node, "it is gone, and its copies fall behind", "start it" + Or + "remove it from the site"}})
 		case m.State == api.MemberFaulty:
 			found = append(found, d.worry(Broken, "look at node "+m.Node+": the copy is mended by itself once it can be", "its copy at node %s is faulty: %s", m.Node, m.Error))
 		case m.State == api.MemberAbsent && m.Node != c.Owner:

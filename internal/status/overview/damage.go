@@ -9,8 +9,8 @@ import (
 )
 
 // damage lists what the files of a directory's copy cannot take or give.
-func (d Line) damage() []Worry {
-	var found []Worry
+func (d Line) damage() []Warning {
+	var found []Warning
 	for _, a := range d.Aside {
 		shows := "it shows what was before that"
 		if a.Absent {

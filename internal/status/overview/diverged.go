@@ -7,7 +7,7 @@ import (
 )
 
 // divergedWorries reports each image with acknowledged writes that only a replaced copy has.
-func (r Reports) divergedWorries() (found []Worry) {
+func (r Reports) divergedWorries() (found []Warning) {
 	for _, c := range r.Diverged {
 		has := "has"
 		if c.Partial {
@@ -15,7 +15,7 @@ func (r Reports) divergedWorries() (found []Worry) {
 		}
 		for _, image := range c.Images {
 			export := c.Name + "/" + image
-			found = append(found, Worry{Grave, Attention{
+			found = append(found, Warning{Grave, Attention{
 				c.Name, fmt.Sprintf("its copy at node %s had diverged and was kept: %s %s writes after %v that the directory has lost", c.Node, export, has, c.Common),
 				fmt.Sprintf("copy what you need from the read-only NBD export %s at node %s, then: %s", export, c.Node, hints.Command("image", "remove", export)),
 			}})

@@ -159,11 +159,11 @@ func (r Reports) Lines(directories []api.Directory) []Line {
 }
 
 // Worries tells of the holders that gave no report, and of their soft masters.
-func (r Reports) Worries() []Worry {
+func (r Reports) Worries() []Warning {
 	found := append(r.divergedWorries(), r.softWorries()...)
 	for _, s := range r.Silent {
 		if !rpc.Nobody(s.Err) {
-			found = append(found, Worry{Broken, Attention{
+			found = append(found, Warning{Broken, Attention{
 				s.Node, "its " + s.Service + " service does not say how its directories are", "look at node " + s.Node + " and its log",
 			}})
 		}

@@ -83,8 +83,8 @@ func (d Line) Well() bool {
 }
 
 // Worries lists what needs attention of this directory alone; [SharedWorries] has the rest.
-func (d Line) Worries() []Worry {
-	var found []Worry
+func (d Line) Worries() []Warning {
+	var found []Warning
 	if w, wrong := d.wrong(); wrong {
 		found = append(found, w)
 	}
@@ -109,8 +109,8 @@ func (d Line) Worries() []Worry {
 }
 
 // troubledJobs tells of the jobs that an error has paused, where they can be resumed.
-func (d Line) troubledJobs() []Worry {
-	var found []Worry
+func (d Line) troubledJobs() []Warning {
+	var found []Warning
 	for _, j := range d.Jobs {
 		if !j.Troubled() || d.Role != events.Master {
 			continue
@@ -119,7 +119,7 @@ func (d Line) troubledJobs() []Worry {
 		if j.Type == events.JobRestore { // the directory takes no writes meanwhile
 			rank = Broken
 		}
-		found = append(found, Worry{rank, Attention{
+		found = append(found, Warning{rank, Attention{
 			j.Name, fmt.Sprintf("job %s is paused by an error: %s", j.Type, j.Error),
 			hints.Command("job", "resume", j.Name) + Or + hints.Command("job", "cancel", j.Name),
 		}})
@@ -134,7 +134,7 @@ const (
 )
 
 // wrong is what is wrong with a directory's state, if anything is.
-func (d Line) wrong() (Worry, bool) {
+func (d Line) wrong() (Warning, bool) {
 	switch {
 	case d.Outage != nil: // one line tells of it for all directories
 	case string(d.State) == string(events.OutcomeNoQuorum) && d.lacksMasters(): // clusterWorries says so, and what to do
@@ -167,7 +167,7 @@ func (d Line) wrong() (Worry, bool) {
 	case d.Mapping != Mapped:
 		return d.worry(Moving, "", "it is not where it should be yet: %s", d.Mapping), true
 	}
-	return Worry{}, false
+	return Warning{}, false
 }
 
 // remedy returns the commands that an error names in backquotes; empty if it names none.
@@ -200,8 +200,8 @@ func (d Line) resolution() string {
 	return "see how: " + hints.Command("mirror", "status", d.Directory)
 }
 
-func (d Line) worry(rank Rank, do, format string, args ...any) Worry {
-	return Worry{rank, Attention{d.Directory, fmt.Sprintf(format, args...), do}}
+func (d Line) worry(rank Rank, do, format string, args ...any) Warning {
+	return Warning{rank, Attention{d.Directory, fmt.Sprintf(format, args...), do}}
 }
 
 // LagAllowed is in seconds. What is held back on purpose is no lag.

@@ -138,7 +138,7 @@ func TestOnlyAJobThatAnErrorHasPausedNeedsAttention(t *testing.T) {
 		{Name: "vms/a/rests", Type: events.JobFlatten, State: events.JobIsPaused},
 		{Name: "vms/a/stuck", Type: events.JobCommit, State: events.JobIsPaused, Error: "no room"},
 	}}
-	want := Worry{Moving, Attention{
+	want := Warning{Moving, Attention{
 		"vms/a/stuck", "job commit is paused by an error: no room", "tidemark job resume vms/a/stuck, or tidemark job cancel vms/a/stuck",
 	}}
 	if got := LineOfStanding(api.Standing{Status: status}).Worries(); len(got) != 1 || got[0] != want {

@@ -11,11 +11,11 @@ import (
 
 // PeerWorries tells of peers that are not reached, or do not reach this site: a fail-over or the way back would
 // find out too late. Of one that ended the mirroring it tells for as long as of a service that fell silent.
-func PeerWorries(c api.Contacts, now time.Time) []Worry {
-	var found []Worry
+func PeerWorries(c api.Contacts, now time.Time) []Warning {
+	var found []Warning
 	for _, p := range c.Peers {
 		worry := func(do, format string, args ...any) {
-			found = append(found, Worry{Broken, Attention{"site " + p.Site, fmt.Sprintf(format, args...), do}})
+			found = append(found, Warning{Broken, Attention{"site " + p.Site, fmt.Sprintf(format, args...), do}})
 		}
 		const way = "the network between the sites, and the address that %s gives with serve --advertise"
 		switch {
@@ -33,7 +33,7 @@ func PeerWorries(c api.Contacts, now time.Time) []Worry {
 	}
 	for _, e := range c.Ended {
 		if events.InstantOf(now).Sub(e.At) < SilenceTold {
-			found = append(found, Worry{Undelivered, Attention{
+			found = append(found, Warning{Undelivered, Attention{
 				"pool " + e.Pool, fmt.Sprintf("site %s ended the mirroring with this site at %s", e.Site, e.At.Time().Format(time.RFC3339)),
 				"import a new token to begin anew" + Or + "take note: " + hints.Command("mirror", "peer", "remove", e.Pool, e.Site),
 			}})

@@ -62,7 +62,7 @@ func (m Mirror) troubles() (all []trouble) {
 
 // SharedWorries tells once of each site and pool what is wrong with it, and which directories depend on it.
 // lines may leave out the directories that are well.
-func SharedWorries(lines []Line, pools []api.Pool, contacts api.Contacts, now time.Time) []Worry {
+func SharedWorries(lines []Line, pools []api.Pool, contacts api.Contacts, now time.Time) []Warning {
 	affected := map[trouble][]Line{}
 	var troubles []trouble
 	for _, d := range lines {
@@ -72,9 +72,9 @@ func SharedWorries(lines []Line, pools []api.Pool, contacts api.Contacts, now ti
 			}
 		}
 	}
-	var found []Worry
+	var found []Warning
 	for _, t := range troubles {
-		found = append(found, Worry{t.rank(), t.attention(affected[t], pools, now)})
+		found = append(found, Warning{t.rank(), t.attention(affected[t], pools, now)})
 	}
 	contacts.Peers = slices.DeleteFunc(slices.Clone(contacts.Peers), func(p api.Contact) bool {
 		return affected[trouble{api.ReplicaUnheard, p.Site}] != nil && p.BackError == ""

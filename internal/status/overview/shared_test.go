@@ -36,7 +36,7 @@ func TestDeadSiteIsOneLine(t *testing.T) {
 			t.Errorf("%s is well", d.Directory)
 		}
 	}
-	want := Worry{Broken, Attention{
+	want := Warning{Broken, Attention{
 		"site east",
 		"has not been heard for 1m0s, since 2026-11-20T12:00:00Z; its replica does not follow vms/own; stalled here: vms/d0, vms/d1, vms/d2 and 2 more",
 		"check the site and the link to it, or take over if it is gone for good: tidemark mirror promote --force vms",

@@ -19,10 +19,10 @@ import (
 const SilenceTold = 7 * 24 * time.Hour
 
 // Worries tells of a log without a quorum, of services that fell silent, and of notes that no webhook took.
-func (m Map) Worries(now time.Time) []Worry {
-	var found []Worry
+func (m Map) Worries(now time.Time) []Warning {
+	var found []Warning
 	if m.Site.NoQuorum {
-		found = append(found, Worry{Grave, Attention{
+		found = append(found, Warning{Grave, Attention{
 			"site", "it has no quorum: a majority of its NATS servers does not answer, so nothing is written, and this is what one node knew last",
 			"start the other nodes, or mend the network between them",
 		}})
@@ -37,7 +37,7 @@ func (m Map) Worries(now time.Time) []Worry {
 
 // unequalTimeouts tells of nodes that disagree on the failure timeout. They are not refused, so that it can be changed
 // node by node.
-func unequalTimeouts(instances []api.Instance) []Worry {
+func unequalTimeouts(instances []api.Instance) []Warning {
 	var each []string
 	differ := false
 	for _, i := range instances {
@@ -47,22 +47,22 @@ func unequalTimeouts(instances []api.Instance) []Worry {
 	if !differ {
 		return nil
 	}
-	return []Worry{{Lagging, Attention{
+	return []Warning{{Lagging, Attention{
 		"site", "its nodes have different failure timeouts: " + strings.Join(slices.Compact(each), ", "),
 		"restart them one by one with the same --failure-timeout",
 	}}}
 }
 
 // FellSilent tells of a service of a node.
-func FellSilent(node, service string) Worry {
-	return Worry{Broken, Attention{
+func FellSilent(node, service string) Warning {
+	return Warning{Broken, Attention{
 		node, "its " + service + " service fell silent", "look at the host; when it is back it rejoins by itself",
 	}}
 }
 
 // DeadLetters tells of webhooks that did not take their notes.
-func (m Map) DeadLetters() []Worry {
-	var found []Worry
+func (m Map) DeadLetters() []Warning {
+	var found []Warning
 	for _, h := range m.Webhooks {
 		if h.Dead == 0 {
 			continue
@@ -75,7 +75,7 @@ func (m Map) DeadLetters() []Worry {
 		if h.Dead == 1 {
 			notes = "note"
 		}
-		found = append(found, Worry{Undelivered, Attention{
+		found = append(found, Warning{Undelivered, Attention{
 			"webhook " + h.Host, fmt.Sprintf("%d %s could not be delivered: tidemark webhook dead list", h.Dead, notes), do,
 		}})
 	}

@@ -24,7 +24,7 @@ func TestWorriesOfASite(t *testing.T) {
 			{Webhook: "c", Host: "c.example", Dead: 1},
 		},
 	}
-	want := []Worry{
+	want := []Warning{
 		{Broken, Attention{"n1", "its replayer service fell silent", "look at the host; when it is back it rejoins by itself"}},
 		{Undelivered, Attention{
 			"webhook a.example", "2 notes could not be delivered: tidemark webhook dead list",

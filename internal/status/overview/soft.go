@@ -6,18 +6,18 @@ import (
 )
 
 // softWorries tells of answered writes that are stuck at a soft master. Those that are merely on their way are no news.
-func (r Reports) softWorries() (found []Worry) {
+func (r Reports) softWorries() (found []Warning) {
 	for _, l := range r.SoftLogs {
 		what, away := cmp.Or(l.Name, l.Node), "stop node "+l.Node+", and move "+l.Folder+" away"
 		switch {
 		case l.Error == "":
 		case l.Unknown:
-			found = append(found, Worry{Grave, Attention{
+			found = append(found, Warning{Grave, Attention{
 				what, fmt.Sprintf("the soft master's log at node %s cannot be opened: %s", l.Node, l.Error),
 				"restore it" + Or + "to give its writes up: " + away,
 			}})
 		case l.Writes > 0:
-			found = append(found, Worry{Broken, Attention{
+			found = append(found, Warning{Broken, Attention{
 				what, fmt.Sprintf("the soft master at node %s cannot deliver what only it has (%s, writes: %d): %s", l.Node, Size(l.Bytes), l.Writes, l.Error),
 				"have the directory open as a primary, within that node's reach" + Or + "to give them up: " + away,
 			}})

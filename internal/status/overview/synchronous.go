@@ -22,7 +22,7 @@ func (m Mirror) SynchronyRemark() string {
 }
 
 // synchronyWorries tells of a synchronous directory whose flushes no other site confirms.
-func (d Line) synchronyWorries() []Worry {
+func (d Line) synchronyWorries() []Warning {
 	remark := d.SynchronyRemark()
 	if remark == "" || d.Synchronous.Starting {
 		return nil
@@ -31,7 +31,7 @@ func (d Line) synchronyWorries() []Worry {
 	if d.Synchronous.State == api.Waiting {
 		do = "bring a replica back" + Or + hints.Command("mirror", "set", d.Directory, "--when-away", string(events.AwayDegrade))
 	}
-	return []Worry{d.worry(Broken, do, "%s: %s", d.Synchronous.State, remark)}
+	return []Warning{d.worry(Broken, do, "%s: %s", d.Synchronous.State, remark)}
 }
 
 // withSynchrony adds to the state of a primary how it stands with the other sites, if it is to be synchronous.

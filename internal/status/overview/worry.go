@@ -29,8 +29,8 @@ const (
 	Noted                   // nothing is at risk: it is shown, and no check counts it
 )
 
-// Worry is an attention with its rank.
-type Worry struct {
+// Warning is an attention with its rank.
+type Warning struct {
 	Rank Rank
 	Attention
 }
@@ -40,13 +40,13 @@ func (r Rank) Critical() bool { return r <= Broken }
 
 // Sum puts the worst first, leaves the others in order, and tells of a thing once that several
 // directories worry about.
-func Sum(all []Worry) []Worry {
-	told := make(map[Worry]bool, len(all))
-	once := slices.DeleteFunc(all, func(w Worry) bool {
+func Sum(all []Warning) []Warning {
+	told := make(map[Warning]bool, len(all))
+	once := slices.DeleteFunc(all, func(w Warning) bool {
 		known := told[w]
 		told[w] = true
 		return known
 	})
-	slices.SortStableFunc(once, func(x, y Worry) int { return cmp.Compare(x.Rank, y.Rank) })
+	slices.SortStableFunc(once, func(x, y Warning) int { return cmp.Compare(x.Rank, y.Rank) })
 	return once
 }

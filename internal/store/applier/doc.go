@@ -14,27 +14,27 @@
 //   - The messages of a run (one change of several entries) are applied as one step,
 //     once its last one is safe; what breaks a run off decides that it is void. A
 //     checkpoint never falls inside of one, and readers do not see a part of one. A log
-//     may end inside a run: [Tail.Drain] and [Tail.Replay] leave it where it is.
+//     may end inside a run: [Applier.Drain] and [Applier.Replay] leave it where it is.
 //   - Steps that are safe are applied several at once, up to 8 MiB of them (1 MiB while clients
 //     are served): the replica writes what lies side by side together. Then no checkpoint falls
 //     between them either.
 //   - What is not yet applied is bounded: at most [UnappliedBytesMax] is unapplied or
-//     promised by [Tail.Room], where writers wait in turn. What readers see of it before
+//     promised by [Applier.Room], where writers wait in turn. What readers see of it before
 //     it is applied is the same memory, not a second copy.
 //   - With a delay a message is applied when it is due, and kept in the log alone until
 //     then. Nothing is applied that was not noted durably before, so that a replica which is
 //     opened again knows what its files may hold parts of (held.go).
-//   - A backlog (what a restart replays, or what [Tail.Expect] announces) is written back while it is
+//   - A backlog (what a restart replays, or what [Applier.Expect] announces) is written back while it is
 //     applied, as far as that pays, and checkpointed on the way. Writeback commits nothing (pace.go).
 //   - A commit position is announced only after the checkpoint that it names.
 //   - The log is cut only below what every client needs ([Positions]), and not while one
-//     is being let in ([Tail.BetweenTrims]).
+//     is being let in ([Applier.BetweenTrims]).
 //   - History ([Config.Keep]) is what would have been cut otherwise. It counts towards no
 //     limit of the log, and is cut, oldest first, before a writer would wait for its room.
 //
 // # When a step fails
 //
-// A failed sync, apply, writeback or checkpoint ends [Tail.Run] with the error and fails every
+// A failed sync, apply, writeback or checkpoint ends [Applier.Run] with the error and fails every
 // waiter; nothing is retried on the same open files, because a page that failed to reach
 // the disk may be lost without a second error. The holder closes the replica, opens it
 // again at its last checkpoint and replays the log.

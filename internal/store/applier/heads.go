@@ -14,7 +14,7 @@ const headGap = 5 * time.Millisecond
 // Heads calls send whenever a mark that followers care about has moved, and as long after the last
 // call as that has said, until ctx ends. A head that is lost is made up for by the next. If it says zero
 // although nothing has moved, it is not called again before [Config.Stir] rings.
-func (t *Tail) Heads(ctx context.Context, send func(marks Marks, moved bool) (again time.Duration)) error {
+func (t *Applier) Heads(ctx context.Context, send func(marks Marks, moved bool) (again time.Duration)) error {
 	var sent Marks
 	var stirred <-chan struct{}
 	age := time.NewTimer(0)
@@ -37,7 +37,7 @@ func (t *Tail) Heads(ctx context.Context, send func(marks Marks, moved bool) (ag
 			stirred = nil
 			age.Reset(wait.Until(0))
 		case <-age.C:
-			stirred = t.cfg.Stir.Rung()
+			stirred = t.cfg.Stir.Watch()
 			if again := send(t.Marks(), false); again > 0 {
 				stirred = nil
 				age.Reset(wait.Until(again))

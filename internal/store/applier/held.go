@@ -41,7 +41,7 @@ type holding struct {
 }
 
 // delayLoop holds messages back as long as there is a delay, and queues them when they are due.
-func (t *Tail) delayLoop(ctx context.Context) error {
+func (t *Applier) delayLoop(ctx context.Context) error {
 	select {
 	case <-t.replayed: // the log was checked to its end, and what must be replayed is known
 	case <-ctx.Done():
@@ -81,7 +81,7 @@ func await(ctx context.Context, timer <-chan time.Time, signals ...<-chan struct
 	}
 }
 
-func (t *Tail) held() holding {
+func (t *Applier) held() holding {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.holding
@@ -89,7 +89,7 @@ func (t *Tail) held() holding {
 
 // beginDelay begins to hold back: what is queued already is applied, nothing else is before it is
 // noted.
-func (t *Tail) beginDelay() error {
+func (t *Applier) beginDelay() error {
 	t.mu.Lock()
 	t.holding = holding{on: true, next: t.lastSeq + 1, due: t.lastSeq}
 	noted := t.lastSeq
@@ -98,7 +98,7 @@ func (t *Tail) beginDelay() error {
 }
 
 // endDelay ends it, unless something is held back.
-func (t *Tail) endDelay() error {
+func (t *Applier) endDelay() error {
 	if err := t.cfg.Replica.Notes().ForgetDue(); err != nil {
 		return err
 	}
@@ -109,7 +109,7 @@ func (t *Tail) endDelay() error {
 }
 
 // releaseAll makes everything due that was logged so far, and returns its last sequence.
-func (t *Tail) releaseAll() uint64 {
+func (t *Applier) releaseAll() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.holding.due = max(t.holding.due, t.lastSeq)
@@ -118,7 +118,7 @@ func (t *Tail) releaseAll() uint64 {
 }
 
 // noteReplayed notes that the log was read to its end.
-func (t *Tail) noteReplayed() {
+func (t *Applier) noteReplayed() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.replayTo = t.lastSeq
@@ -132,7 +132,7 @@ func (t *Tail) noteReplayed() {
 	}
 }
 
-func (t *Tail) replayedTo() uint64 {
+func (t *Applier) replayedTo() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.replayTo
@@ -140,7 +140,7 @@ func (t *Tail) replayedTo() uint64 {
 
 // queueDue waits until the first message that is held back is due, and queues it and what is
 // due behind it.
-func (t *Tail) queueDue(ctx context.Context, delay time.Duration, changed <-chan struct{}) error {
+func (t *Applier) queueDue(ctx context.Context, delay time.Duration, changed <-chan struct{}) error {
 	h := release{tail: t, delay: delay, reach: t.cfg.Replica.Reach()}
 	from := t.held().next
 	m, err := t.cfg.Log.Get(ctx, from)
@@ -167,7 +167,7 @@ func (t *Tail) queueDue(ctx context.Context, delay time.Duration, changed <-chan
 
 // release is one reading of what is due.
 type release struct {
-	tail  *Tail
+	tail  *Applier
 	delay time.Duration
 	// reach is how far a first sync has to be replayed before the copy can be used: that far
 	// everything is due.

@@ -57,7 +57,7 @@ func (r *historyRig) reopen() {
 	if r.log, err = b.OpenLog(r.ctx(), events.Stream{Name: name, MaxBytes: historyLimit}); err != nil {
 		r.t.Fatal(err)
 	}
-	r.tail = &Tail{trimmer: trimmer{
+	r.tail = &Applier{trimmer: trimmer{
 		log:   r.log,
 		below: func() events.Position { return r.needed },
 		keep:  func() (events.Position, uint64) { return r.from, r.room },

@@ -12,7 +12,7 @@ import (
 
 // syncLoop syncs the log when somebody waits for it, and otherwise a while after the first
 // message that is not safe. One sync serves everybody who came before it.
-func (t *Tail) syncLoop(ctx context.Context) error {
+func (t *Applier) syncLoop(ctx context.Context) error {
 	var took time.Duration
 	for {
 		if err := t.awaitSyncDue(ctx, took); err != nil {
@@ -49,7 +49,7 @@ func syncAge(took time.Duration) time.Duration {
 // syncAge returns how long a message may stay unsafe here when nobody flushes. It is called
 // under the lock. What comes gathered has waited for a sync at its source already, and waits
 // only as long again as the last sync took, unless there is a backlog to be worked off.
-func (t *Tail) syncAge(took time.Duration) time.Duration {
+func (t *Applier) syncAge(took time.Duration) time.Duration {
 	if t.cfg.Gathered && t.unapplied < backlogBytes {
 		return took
 	}
@@ -62,7 +62,7 @@ func (t *Tail) syncAge(took time.Duration) time.Duration {
 const syncRestMax = time.Second
 
 // awaitSyncDue returns when a sync is due.
-func (t *Tail) awaitSyncDue(ctx context.Context, took time.Duration) error {
+func (t *Applier) awaitSyncDue(ctx context.Context, took time.Duration) error {
 	var age <-chan time.Time
 	for {
 		t.mu.Lock()
@@ -86,7 +86,7 @@ func (t *Tail) awaitSyncDue(ctx context.Context, took time.Duration) error {
 	}
 }
 
-func (t *Tail) becameSafe(mark events.Mark, seq uint64) {
+func (t *Applier) becameSafe(mark events.Mark, seq uint64) {
 	t.mu.Lock()
 	t.marks.Safe, t.safeSeq = mark, seq
 	var ready []waiter
@@ -108,7 +108,7 @@ func (t *Tail) becameSafe(mark events.Mark, seq uint64) {
 }
 
 // applyLoop applies what is safe, in order.
-func (t *Tail) applyLoop(ctx context.Context) error {
+func (t *Applier) applyLoop(ctx context.Context) error {
 	var messages []events.JournalMessage
 	for {
 		next, err := t.applicable()
@@ -145,7 +145,7 @@ func (t *Tail) applyLoop(ctx context.Context) error {
 
 // applicable returns what is to be applied next, at once: nothing while that is not known
 // or not safe.
-func (t *Tail) applicable() ([]item, error) {
+func (t *Applier) applicable() ([]item, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	enough := stepsBytes
@@ -157,7 +157,7 @@ func (t *Tail) applicable() ([]item, error) {
 }
 
 // applied takes the items at the head of the queue away.
-func (t *Tail) applied(items []item) {
+func (t *Applier) applied(items []item) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	n := len(items)
@@ -185,7 +185,7 @@ func (t *Tail) applied(items []item) {
 // nothing follows what there is, and trims the log: then, and
 // whenever its clients have moved on. A full log takes no message, so a trim must not
 // wait for one.
-func (t *Tail) checkpointLoop(ctx context.Context) error {
+func (t *Applier) checkpointLoop(ctx context.Context) error {
 	calm := clientsAge
 	clients := time.NewTimer(calm)
 	defer clients.Stop()
@@ -228,7 +228,7 @@ func (t *Tail) checkpointLoop(ctx context.Context) error {
 
 // awaitCheckpointDue returns when what was applied just now is to be checkpointed. Until then it writes a
 // backlog back.
-func (t *Tail) awaitCheckpointDue(ctx context.Context) error {
+func (t *Applier) awaitCheckpointDue(ctx context.Context) error {
 	age, idle := time.NewTicker(t.cfg.CheckpointAge), time.NewTicker(idleAge)
 	defer age.Stop()
 	defer idle.Stop()
@@ -267,7 +267,7 @@ func (t *Tail) awaitCheckpointDue(ctx context.Context) error {
 }
 
 // checkpoint takes a checkpoint now and trims the log.
-func (t *Tail) checkpoint(ctx context.Context) error {
+func (t *Applier) checkpoint(ctx context.Context) error {
 	mark, err := t.cfg.Replica.Checkpoint(ctx)
 	if err != nil {
 		return fmt.Errorf("checkpoint: %w", err)
@@ -291,7 +291,7 @@ func (t *Tail) checkpoint(ctx context.Context) error {
 
 // tell hands a checkpoint's mark to OnCommit. If that fails it is tried again a checkpoint's
 // age later, or when the tail ends, also if nothing was applied meanwhile.
-func (t *Tail) tell(ctx context.Context, mark events.Mark) error {
+func (t *Applier) tell(ctx context.Context, mark events.Mark) error {
 	if t.cfg.OnCommit != nil {
 		err := t.cfg.OnCommit(ctx, mark)
 		if errors.Is(err, ErrFenced) {
@@ -309,7 +309,7 @@ func (t *Tail) tell(ctx context.Context, mark events.Mark) error {
 	return nil
 }
 
-func (t *Tail) trim(ctx context.Context, committed events.Mark) {
+func (t *Applier) trim(ctx context.Context, committed events.Mark) {
 	t.trimming.Lock()
 	defer t.trimming.Unlock()
 	step := uint64(trimStep)

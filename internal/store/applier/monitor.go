@@ -7,7 +7,7 @@ import (
 )
 
 // Monitor is a tail as seen by one who judges what its copy is good for. It never waits for the disk, which may hang.
-type Monitor struct{ Tail *Tail }
+type Monitor struct{ Applier *Applier }
 
 // Signs are what one look at a tail finds.
 type Signs struct {
@@ -18,7 +18,7 @@ type Signs struct {
 
 // Signs looks once.
 func (m Monitor) Signs() Signs {
-	t := m.Tail
+	t := m.Applier
 	next, _ := t.applicable()
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -31,7 +31,7 @@ func (m Monitor) Signs() Signs {
 }
 
 // Abandon answers all who wait for the tail, and all who come later, with an error.
-func (m Monitor) Abandon(err error) { m.Tail.fail(err) }
+func (m Monitor) Abandon(err error) { m.Applier.fail(err) }
 
 // In looks, a second or two apart. They are counted instead of timed: a process that was stopped has no slow disk.
 const (

@@ -44,7 +44,7 @@ func (p pace) next(marks Marks, bound uint64) chore {
 }
 
 // Hurry asks for a checkpoint now.
-func (t *Tail) Hurry() {
+func (t *Applier) Hurry() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.pace.asked = true
@@ -53,7 +53,7 @@ func (t *Tail) Hurry() {
 
 // Expect says how far the source of a follower is safe. If that is far ahead, what lies between is written
 // back while it is applied, and checkpointed as soon as it is. What a delay holds back is no backlog.
-func (t *Tail) Expect(head events.Mark) {
+func (t *Applier) Expect(head events.Mark) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.holding.on && head.Bytes > t.marks.Applied.Bytes+t.cfg.CheckpointBytes/backlogPart {
@@ -62,7 +62,7 @@ func (t *Tail) Expect(head events.Mark) {
 }
 
 // takeChore returns what is due, to one who will do it.
-func (t *Tail) takeChore() chore {
+func (t *Applier) takeChore() chore {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	due := t.pace.next(t.marks, t.cfg.CheckpointBytes)

@@ -44,7 +44,7 @@ func TestWhatIsABacklog(t *testing.T) {
 		ahead         uint64 // bytes
 		held, backlog bool
 	}{{far, false, true}, {far - 1, false, false}, {far, true, false}} {
-		tail := &Tail{cfg: bounded, holding: holding{on: c.held}}
+		tail := &Applier{cfg: bounded, holding: holding{on: c.held}}
 		tail.Expect(events.Mark{Position: 7, Bytes: c.ahead})
 		if got := tail.pace.backlogEnd == 7; got != c.backlog {
 			t.Errorf("%+v: %v", c, got)
@@ -55,7 +55,7 @@ func TestWhatIsABacklog(t *testing.T) {
 // What is applied while a checkpoint is taken is still beyond the bound. That is no reason for another.
 func TestOneCheckpointForOneBound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tail := &Tail{cfg: bounded, hurry: make(chan struct{}, 1)}
+		tail := &Applier{cfg: bounded, hurry: make(chan struct{}, 1)}
 		tail.queue = []item{{message: &events.Batch{End: events.Mark{Bytes: CheckpointBytes + 1}}}}
 		tail.applied(tail.queue)
 		tail.marks.Committed.Bytes = CheckpointBytes

@@ -18,7 +18,7 @@ type Positions struct {
 	mu    sync.Mutex
 	known chan struct{} // closed when the stream was read to its end once
 	of    map[events.DirectoryID]map[string]*client
-	stirs map[events.DirectoryID]*wait.Bell
+	stirs map[events.DirectoryID]*wait.Signal
 }
 
 // client is the newest word about one client of a directory's journal.
@@ -42,15 +42,15 @@ const Everything = ^events.Position(0)
 
 // NewPositions returns an empty fold.
 func NewPositions() *Positions {
-	return &Positions{known: make(chan struct{}), of: map[events.DirectoryID]map[string]*client{}, stirs: map[events.DirectoryID]*wait.Bell{}}
+	return &Positions{known: make(chan struct{}), of: map[events.DirectoryID]map[string]*client{}, stirs: map[events.DirectoryID]*wait.Signal{}}
 }
 
 // Stir returns a directory's bell, which is rung here when something was said of a client.
-func (p *Positions) Stir(id events.DirectoryID) *wait.Bell {
+func (p *Positions) Stir(id events.DirectoryID) *wait.Signal {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.stirs[id] == nil {
-		p.stirs[id] = new(wait.Bell)
+		p.stirs[id] = new(wait.Signal)
 	}
 	return p.stirs[id]
 }
@@ -60,7 +60,7 @@ func (p *Positions) StirAll() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, stir := range p.stirs {
-		stir.Ring()
+		stir.Notify()
 	}
 }
 
@@ -88,7 +88,7 @@ func (p *Positions) Follow(ctx context.Context, b *bus.Bus) error {
 func (p *Positions) Note(seq uint64, f events.PositionCommitted) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	defer p.stirs[f.Directory].Ring()
+	defer p.stirs[f.Directory].Notify()
 	c := p.client(f.Directory, f.Client)
 	rules := isRuling(f) && seq > c.ruled
 	if rules {

@@ -13,7 +13,7 @@ import (
 // when the last one is handed over. A log that does not hold the checkpoint's own
 // message any more (trimmed exactly there) is fine; one that ends before it, or before
 // what the replica has noted to be safe, has lost what it acknowledged, and is refused.
-func (t *Tail) Replay(ctx context.Context) error {
+func (t *Applier) Replay(ctx context.Context) error {
 	state, err := t.cfg.Log.State(ctx)
 	if err != nil {
 		return err
@@ -40,7 +40,7 @@ func (t *Tail) Replay(ctx context.Context) error {
 // Salvage is Replay for a log that lacks something, or holds what does not belong there: it hands over
 // what continues the last checkpoint, and returns why there is no more of it before the log ends. next is
 // told where each message ends before that is handed over; its error ends it.
-func (t *Tail) Salvage(ctx context.Context, next func(end events.Position) error) error {
+func (t *Applier) Salvage(ctx context.Context, next func(end events.Position) error) error {
 	state, err := t.cfg.Log.State(ctx)
 	if err != nil {
 		return err
@@ -50,7 +50,7 @@ func (t *Tail) Salvage(ctx context.Context, next func(end events.Position) error
 }
 
 // handOver hands over what the log holds behind the last checkpoint, up to a sequence, or an error of next.
-func (t *Tail) handOver(ctx context.Context, last uint64, next func(end events.Position) error) error {
+func (t *Applier) handOver(ctx context.Context, last uint64, next func(end events.Position) error) error {
 	t.setReplaying(true)
 	defer t.setReplaying(false)
 	if err := t.cfg.Log.ReadTo(ctx, t.LastSequence()+1, last, t.replayer(ctx, t.Marks().Logged, next)); err != nil {
@@ -59,20 +59,20 @@ func (t *Tail) handOver(ctx context.Context, last uint64, next func(end events.P
 	return nil
 }
 
-func (t *Tail) setReplaying(now bool) {
+func (t *Applier) setReplaying(now bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.pace.replaying = now
 }
 
-func (t *Tail) isReplaying() bool {
+func (t *Applier) isReplaying() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.pace.replaying
 }
 
 // replayer returns what takes the messages that continue previous, in order, unless next has an error.
-func (t *Tail) replayer(ctx context.Context, previous events.Mark, next func(end events.Position) error) func(bus.Message) error {
+func (t *Applier) replayer(ctx context.Context, previous events.Mark, next func(end events.Position) error) func(bus.Message) error {
 	return func(m bus.Message) error {
 		message, err := events.DecodeJournal(m.Data)
 		if err != nil {

@@ -24,7 +24,7 @@ func TestIdleCheckpoint(t *testing.T) {
 		{"more to come", much, much + 1, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			tail := &Tail{cfg: bounded, hurry: make(chan struct{}, 1)}
+			tail := &Applier{cfg: bounded, hurry: make(chan struct{}, 1)}
 			tail.marks.Applied.Bytes, tail.marks.Logged.Bytes = c.applied, c.logged
 			began := time.Now()
 			if err := tail.awaitCheckpointDue(t.Context()); err != nil {
@@ -40,7 +40,7 @@ func TestIdleCheckpoint(t *testing.T) {
 // A restart that replays takes no checkpoint because of age, and one soon after.
 func TestNoCheckpointByAgeWhileReplaying(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tail := &Tail{cfg: bounded, hurry: make(chan struct{}, 1)}
+		tail := &Applier{cfg: bounded, hurry: make(chan struct{}, 1)}
 		tail.setReplaying(true)
 		due := make(chan error, 1)
 		go func() { due <- tail.awaitCheckpointDue(t.Context()) }()
@@ -71,7 +71,7 @@ func TestCheckpointBounds(t *testing.T) {
 		{true, CheckpointBytes - 1, false},
 		{true, CheckpointBytes, true},
 	} {
-		tail := &Tail{cfg: bounded, pace: pace{replaying: c.replaying}, hurry: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1)}
+		tail := &Applier{cfg: bounded, pace: pace{replaying: c.replaying}, hurry: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1)}
 		it := item{message: &events.Batch{End: events.Mark{Bytes: c.bytes}}}
 		tail.queue = []item{it}
 		tail.applied([]item{it})

@@ -27,7 +27,7 @@ func (r *restores) note(m events.JournalMessage) {
 // Sure returns how far the log of a follower is safe, and whether the replica can be brought there. That is not
 // known while a restore is still to be applied: the replica may lack its restore point by then.
 func (m Monitor) Sure() (safe events.Mark, sure bool) {
-	t := m.Tail
+	t := m.Applier
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.marks.Safe, t.marks.Applied.Position >= t.restores.finished

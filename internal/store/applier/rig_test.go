@@ -77,8 +77,8 @@ type rig struct {
 	log     *bus.Log
 	dir     string
 	fs      vfs.FS
-	replica *store.Replica
-	tail    *Tail
+	replica *store.Store
+	tail    *Applier
 	cfg     Config
 	// noteSafe is Config.NoteSafe.
 	noteSafe bool

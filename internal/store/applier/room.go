@@ -12,11 +12,11 @@ import (
 type roomWaiter struct{ bytes int } // not empty, so that each has its own address
 
 // Room waits until n bytes more may become unapplied, and promises them to the caller,
-// who gives the promise back with [Tail.Return] after handing the bytes over (or giving
+// who gives the promise back with [Applier.Return] after handing the bytes over (or giving
 // them up). Who came first is served first. A single request larger than the bound is let
 // through when nothing else is under way. For a run the promise is asked for as a whole,
 // before its first part is logged.
-func (t *Tail) Room(ctx context.Context, n int) error {
+func (t *Applier) Room(ctx context.Context, n int) error {
 	t.mu.Lock()
 	if t.failure == nil && len(t.line) == 0 && t.hasRoom(n) {
 		t.reserve(n)
@@ -41,10 +41,10 @@ func (t *Tail) Room(ctx context.Context, n int) error {
 	})
 }
 
-// RoomAhead is [Tail.Room] for one who keeps all others from handing over what they were
+// RoomAhead is [Applier.Room] for one who keeps all others from handing over what they were
 // promised: it neither stands in line behind them nor counts what they hold, which would
 // be to wait for itself.
-func (t *Tail) RoomAhead(ctx context.Context, n int) error {
+func (t *Applier) RoomAhead(ctx context.Context, n int) error {
 	return t.wait(ctx, func() bool {
 		if t.unapplied > 0 && t.unapplied+n > UnappliedBytesMax {
 			t.wanted = t.lastSeq
@@ -57,7 +57,7 @@ func (t *Tail) RoomAhead(ctx context.Context, n int) error {
 }
 
 // leave takes somebody out of the line; the next one looks whether there is room.
-func (t *Tail) leave(me *roomWaiter) {
+func (t *Applier) leave(me *roomWaiter) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.line = slices.DeleteFunc(t.line, func(w *roomWaiter) bool { return w == me })
@@ -65,26 +65,26 @@ func (t *Tail) leave(me *roomWaiter) {
 }
 
 // hasRoom is called under the lock.
-func (t *Tail) hasRoom(n int) bool {
+func (t *Applier) hasRoom(n int) bool {
 	used := t.unapplied + t.reserved
 	return used+n <= UnappliedBytesMax || used == 0
 }
 
 // reserve is called under the lock.
-func (t *Tail) reserve(n int) {
+func (t *Applier) reserve(n int) {
 	t.reserved += n
 	t.tellUnderway()
 }
 
 // Promised returns how many bytes Room has promised that were not given back.
-func (t *Tail) Promised() int {
+func (t *Applier) Promised() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.reserved
 }
 
 // Press asks for room in the log: a checkpoint now, and a trim of whatever can go.
-func (t *Tail) Press() {
+func (t *Applier) Press() {
 	t.pressed.Store(true)
 	signal(t.trimDue)
 	t.Hurry()
@@ -99,7 +99,7 @@ const (
 )
 
 // enqueue queues messages that are to be applied. It is called under the lock.
-func (t *Tail) enqueue(items ...item) {
+func (t *Applier) enqueue(items ...item) {
 	t.queue = append(t.queue, items...)
 	for _, it := range items {
 		t.unapplied += it.bytes
@@ -109,7 +109,7 @@ func (t *Tail) enqueue(items ...item) {
 }
 
 // inFiles returns what the entries of a message may take in files beside their data.
-func (t *Tail) inFiles(m events.JournalMessage) int {
+func (t *Applier) inFiles(m events.JournalMessage) int {
 	if b, ok := m.(*events.Batch); ok {
 		return len(b.Entries)*edgeBytes + t.cfg.Replica.Growth(b.Entries...)
 	}
@@ -118,7 +118,7 @@ func (t *Tail) inFiles(m events.JournalMessage) int {
 
 // Grow says that images' files are to grow by n bytes with what is on its way to the log; what is
 // negative takes that back, once it is logged or given up.
-func (t *Tail) Grow(n int) {
+func (t *Applier) Grow(n int) {
 	if n == 0 {
 		return
 	}
@@ -131,7 +131,7 @@ func (t *Tail) Grow(n int) {
 // tellUnderway says how much this directory has still to write: what was promised to the log
 // and to an image, what was logged to an image, and what was applied to the next checkpoint.
 // When the tail has ended that is nothing. It is called under the lock.
-func (t *Tail) tellUnderway() {
+func (t *Applier) tellUnderway() {
 	if t.failure != nil {
 		t.account.Set(0)
 		return
@@ -141,7 +141,7 @@ func (t *Tail) tellUnderway() {
 }
 
 // Return gives back what Room promised.
-func (t *Tail) Return(n int) {
+func (t *Applier) Return(n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.reserve(-n)

@@ -217,7 +217,7 @@ func TestLargestRun(t *testing.T) {
 // TestLargeRequestIsNotStarved: who asks for much room gets it in turn, though small
 // requests would always find some.
 func TestLargeRequestIsNotStarved(t *testing.T) {
-	tail := &Tail{syncWanted: make(chan struct{}, 1)}
+	tail := &Applier{syncWanted: make(chan struct{}, 1)}
 	if err := tail.Room(t.Context(), UnappliedBytesMax/2+1); err != nil {
 		t.Fatal(err)
 	}
@@ -242,7 +242,7 @@ func TestLargeRequestIsNotStarved(t *testing.T) {
 // TestRoomAhead: it neither waits for promises nor for those who stand in line, but for
 // what is not applied yet.
 func TestRoomAhead(t *testing.T) {
-	tail := &Tail{syncWanted: make(chan struct{}, 1)}
+	tail := &Applier{syncWanted: make(chan struct{}, 1)}
 	if err := tail.Room(t.Context(), UnappliedBytesMax); err != nil {
 		t.Fatal(err)
 	}

@@ -168,7 +168,7 @@ func TestGatheredMessagesAreSyncedSoonerUnlessTheyAreABacklog(t *testing.T) {
 		{true, backlogBytes - 1, took},
 		{true, backlogBytes, SyncAgeMin},
 	} {
-		tail := &Tail{cfg: Config{Gathered: c.gathered}, unapplied: c.unapplied}
+		tail := &Applier{cfg: Config{Gathered: c.gathered}, unapplied: c.unapplied}
 		if got := tail.syncAge(took); got != c.want {
 			t.Errorf("%+v: %s", c, got)
 		}
@@ -179,7 +179,7 @@ func TestGatheredMessagesAreSyncedSoonerUnlessTheyAreABacklog(t *testing.T) {
 func TestAPauseIsNoSlowSync(t *testing.T) {
 	for _, gathered := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			tail := &Tail{cfg: Config{Gathered: gathered}, lastSeq: 1}
+			tail := &Applier{cfg: Config{Gathered: gathered}, lastSeq: 1}
 			began := time.Now()
 			if err := tail.awaitSyncDue(t.Context(), time.Hour); err != nil {
 				t.Fatal(err)

@@ -49,14 +49,14 @@ const (
 
 // Config says what a tail connects.
 type Config struct {
-	Replica *store.Replica
+	Replica *store.Store
 	Log     *bus.Log
 	Logger  *slog.Logger
 	// Sync makes the log safe up to a sequence; nil: that of Log, which has all that was handed over.
 	Sync func(ctx context.Context, sequence uint64) error
 	// Stage makes logged writes visible to readers at once: for an owner, whose clients
 	// must see what was acknowledged. A follower shows only what is applied, and what a
-	// restart replays shows only then, too: await [Tail.Drain] before anybody reads.
+	// restart replays shows only then, too: await [Applier.Drain] before anybody reads.
 	Stage bool
 	// NoteSafe: the replica notes how far the log is safe, so that a log which ends before
 	// that is noticed, whatever was checkpointed. Not for a log that may lose what it
@@ -90,15 +90,15 @@ type Config struct {
 	// Prompt says when no head may be put off; nil: any may.
 	Prompt *Prompt
 	// Stir is rung when a mark moves. It may be nil.
-	Stir *wait.Bell
+	Stir *wait.Signal
 	// Account is told what is under way to disks; nil: that of Log.
 	Account *diskspace.Account
 	// Clock says what time it is by the clock that wrote the messages; nil: by this machine's.
 	Clock func() time.Time
 }
 
-// Tail is the way of one directory's messages from the log to the replica.
-type Tail struct {
+// Applier is the way of one directory's messages from the log to the replica.
+type Applier struct {
 	cfg Config
 	// trimming is held from the moment that a trim asks what may go until that is gone.
 	trimming sync.Mutex
@@ -160,7 +160,7 @@ type waiter struct {
 }
 
 // New returns a tail that stands at the replica's last checkpoint.
-func New(cfg Config) *Tail {
+func New(cfg Config) *Applier {
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
 	}
@@ -170,7 +170,7 @@ func New(cfg Config) *Tail {
 	cfg.CheckpointAge = cmp.Or(cfg.CheckpointAge, CheckpointAge)
 	cfg.CheckpointBytes = cmp.Or(cfg.CheckpointBytes, CheckpointBytes)
 	committed, seq := cfg.Replica.Committed()
-	t := &Tail{
+	t := &Applier{
 		cfg:           cfg,
 		marks:         Marks{committed, committed, committed, committed},
 		told:          committed,
@@ -194,7 +194,7 @@ func New(cfg Config) *Tail {
 
 // Rebase makes the tail stand at the replica's checkpoint again, after a first sync has
 // begun there. Nothing may be queued.
-func (t *Tail) Rebase() {
+func (t *Applier) Rebase() {
 	committed, seq := t.cfg.Replica.Committed()
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -208,7 +208,7 @@ func (t *Tail) Rebase() {
 // Run syncs, applies and checkpoints until ctx ends or a step fails, and returns ctx's cause
 // or what failed, as everybody does who waits. When ctx ends what is applied is checkpointed
 // once more.
-func (t *Tail) Run(ctx context.Context) error {
+func (t *Applier) Run(ctx context.Context) error {
 	if t.cfg.Delay == nil { // then nothing is noted before it is applied
 		if err := t.cfg.Replica.Notes().ForgetDue(); err != nil {
 			t.fail(err)
@@ -235,7 +235,7 @@ func (t *Tail) Run(ctx context.Context) error {
 
 // While runs the tail while f does, and a little longer: what is applied is
 // checkpointed when it returns.
-func (t *Tail) While(ctx context.Context, f func(context.Context) error) error {
+func (t *Applier) While(ctx context.Context, f func(context.Context) error) error {
 	tailCtx, stopTail := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopTail()
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -255,10 +255,10 @@ func (t *Tail) While(ctx context.Context, f func(context.Context) error) error {
 }
 
 // Logged hands over a message that the log has acknowledged under a sequence: the one
-// after [Tail.LastSequence]. bytes is the memory that it holds, which the tail owns until
+// after [Applier.LastSequence]. bytes is the memory that it holds, which the tail owns until
 // it is applied; while messages are held back it keeps none of it. It is called by one at
 // a time.
-func (t *Tail) Logged(m events.JournalMessage, seq uint64, bytes int) {
+func (t *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
 	if t.cfg.Stage {
 		t.stage(m)
 	}
@@ -276,7 +276,7 @@ func (t *Tail) Logged(m events.JournalMessage, seq uint64, bytes int) {
 	}
 	if t.safeSeq == t.lastSeq { // else its time is running already
 		signal(t.syncWanted)
-		t.cfg.Stir.Ring() // the sync may hang
+		t.cfg.Stir.Notify() // the sync may hang
 	}
 	// Nobody waits for this mark: waking them for each message would be in vain.
 	t.marks.Logged, t.lastSeq = m.Ends(), seq
@@ -285,7 +285,7 @@ func (t *Tail) Logged(m events.JournalMessage, seq uint64, bytes int) {
 // stage makes a message visible to readers; one that belongs to a run that spans messages
 // not before the run is complete. One that breaks off is never seen. What a restart replays
 // is seen when it is applied: nobody reads before that.
-func (t *Tail) stage(m events.JournalMessage) {
+func (t *Applier) stage(m events.JournalMessage) {
 	batch, ok := m.(*events.Batch)
 	if n := len(t.unstaged); n > 0 && !continues(t.unstaged[n-1], m) {
 		t.unstaged = nil
@@ -308,14 +308,14 @@ func (t *Tail) stage(m events.JournalMessage) {
 }
 
 // LastSequence returns the log's sequence of the last message handed over.
-func (t *Tail) LastSequence() uint64 {
+func (t *Applier) LastSequence() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.lastSeq
 }
 
 // Marks returns how far each station has come.
-func (t *Tail) Marks() Marks {
+func (t *Applier) Marks() Marks {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.marks
@@ -323,14 +323,14 @@ func (t *Tail) Marks() Marks {
 
 // Changed returns a channel that is closed when a mark other than Logged moves or the
 // tail fails.
-func (t *Tail) Changed() <-chan struct{} {
+func (t *Applier) Changed() <-chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.change()
 }
 
 // change returns what announce closes next. It is called under the lock.
-func (t *Tail) change() <-chan struct{} {
+func (t *Applier) change() <-chan struct{} {
 	if t.changed == nil {
 		t.changed = make(chan struct{})
 	}

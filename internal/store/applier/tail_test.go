@@ -299,7 +299,7 @@ func TestRebase(t *testing.T) {
 
 // TestRoomReturned: room that is given back wakes who waits for it, however much it is.
 func TestRoomReturned(t *testing.T) {
-	tail := &Tail{syncWanted: make(chan struct{}, 1)}
+	tail := &Applier{syncWanted: make(chan struct{}, 1)}
 	const part = UnappliedBytesMax * 5 / 8
 	if err := tail.Room(t.Context(), part); err != nil {
 		t.Fatal(err)
@@ -323,7 +323,7 @@ func TestRoomReturned(t *testing.T) {
 // TestRoom: many writers, one applier; the bound holds at every moment, all get through.
 func TestRoom(t *testing.T) {
 	seeded.Check(t, func(rt *rapid.T) {
-		tail := &Tail{syncWanted: make(chan struct{}, 1), applyReady: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1), hurry: make(chan struct{}, 1)}
+		tail := &Applier{syncWanted: make(chan struct{}, 1), applyReady: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1), hurry: make(chan struct{}, 1)}
 		writers, each := rapid.IntRange(1, 8).Draw(rt, "writers"), rapid.IntRange(1, 20).Draw(rt, "each")
 		crowd := &crowd{
 			tail: tail, each: each, seed: rapid.Uint64().Draw(rt, "seed"),
@@ -346,7 +346,7 @@ func TestRoom(t *testing.T) {
 
 // crowd is writers that want room.
 type crowd struct {
-	tail          *Tail
+	tail          *Applier
 	each, largest int
 	seed          uint64
 	logging       sync.Mutex

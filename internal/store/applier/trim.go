@@ -83,7 +83,7 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 // BetweenTrims calls f while the log is not trimmed, with the position behind which the
 // log holds everything, and returns its error: a consumer that f makes known at or behind
 // that position is heeded by the next trim.
-func (t *Tail) BetweenTrims(ctx context.Context, f func(begins events.Position) error) error {
+func (t *Applier) BetweenTrims(ctx context.Context, f func(begins events.Position) error) error {
 	t.trimming.Lock()
 	defer t.trimming.Unlock()
 	begins, err := t.begins(ctx)
@@ -94,14 +94,14 @@ func (t *Tail) BetweenTrims(ctx context.Context, f func(begins events.Position) 
 }
 
 // Begins returns the position behind which the log holds everything.
-func (t *Tail) Begins(ctx context.Context) (events.Position, error) {
+func (t *Applier) Begins(ctx context.Context) (events.Position, error) {
 	t.trimming.Lock()
 	defer t.trimming.Unlock()
 	return t.begins(ctx)
 }
 
 // begins is called between trims.
-func (t *Tail) begins(ctx context.Context) (events.Position, error) {
+func (t *Applier) begins(ctx context.Context) (events.Position, error) {
 	logged := t.Marks().Logged.Position
 	state, err := t.cfg.Log.State(ctx)
 	if err != nil || state.Last < state.First {

@@ -7,7 +7,7 @@ import (
 )
 
 // WhenSafe calls done once everything logged so far is safe, or the tail has failed.
-func (t *Tail) WhenSafe(done func(error)) {
+func (t *Applier) WhenSafe(done func(error)) {
 	t.mu.Lock()
 	if t.safeSeq >= t.lastSeq { // whatever has become of the tail
 		t.mu.Unlock()
@@ -27,7 +27,7 @@ func (t *Tail) WhenSafe(done func(error)) {
 }
 
 // Sync returns when everything logged so far is safe.
-func (t *Tail) Sync(ctx context.Context) error {
+func (t *Applier) Sync(ctx context.Context) error {
 	done := make(chan error, 1)
 	t.WhenSafe(func(err error) { done <- err })
 	select {
@@ -40,16 +40,16 @@ func (t *Tail) Sync(ctx context.Context) error {
 
 // Drain returns when everything logged so far is safe and applied, what is held back too, but
 // for a run that the log ends in: whether that is a change at all, only the next message tells.
-func (t *Tail) Drain(ctx context.Context) error { return t.drain(ctx, t.releaseAll()) }
+func (t *Applier) Drain(ctx context.Context) error { return t.drain(ctx, t.releaseAll()) }
 
 // AwaitReplayed returns when everything is applied again that may have been applied before
 // the replica was opened. What is held back since then is not waited for. It is called once
-// [Tail.Replay] has returned.
-func (t *Tail) AwaitReplayed(ctx context.Context) error { return t.drain(ctx, t.replayedTo()) }
+// [Applier.Replay] has returned.
+func (t *Applier) AwaitReplayed(ctx context.Context) error { return t.drain(ctx, t.replayedTo()) }
 
 // drain returns when what was logged up to a sequence is applied, but for a run that the log
 // ends in.
-func (t *Tail) drain(ctx context.Context, seq uint64) error {
+func (t *Applier) drain(ctx context.Context, seq uint64) error {
 	if err := t.Sync(ctx); err != nil {
 		return err
 	}
@@ -67,7 +67,7 @@ func (t *Tail) drain(ctx context.Context, seq uint64) error {
 
 // AwaitApplied returns when everything up to a position is applied. A position that is
 // not logged yet is waited for.
-func (t *Tail) AwaitApplied(ctx context.Context, position events.Position) error {
+func (t *Applier) AwaitApplied(ctx context.Context, position events.Position) error {
 	return t.wait(ctx, func() bool {
 		if t.marks.Safe.Position < position {
 			t.wanted = t.lastSeq
@@ -79,7 +79,7 @@ func (t *Tail) AwaitApplied(ctx context.Context, position events.Position) error
 
 // Commit takes a checkpoint of what is applied now, and returns the mark that is
 // committed then. A checkpoint that is under way and holds all of that will do.
-func (t *Tail) Commit(ctx context.Context) (events.Mark, error) {
+func (t *Applier) Commit(ctx context.Context) (events.Mark, error) {
 	marks := t.Marks()
 	if marks.Committed == marks.Applied {
 		return marks.Committed, nil
@@ -95,7 +95,7 @@ func (t *Tail) Commit(ctx context.Context) (events.Mark, error) {
 }
 
 // wait returns when ok, which is called under the lock, is true.
-func (t *Tail) wait(ctx context.Context, ok func() bool) error {
+func (t *Applier) wait(ctx context.Context, ok func() bool) error {
 	for {
 		t.mu.Lock()
 		satisfied, failure, changed := t.failure == nil && ok(), t.failure, t.change()
@@ -115,8 +115,8 @@ func (t *Tail) wait(ctx context.Context, ok func() bool) error {
 }
 
 // announce wakes all who wait for a change. It is called under the lock.
-func (t *Tail) announce() {
-	t.cfg.Stir.Ring()
+func (t *Applier) announce() {
+	t.cfg.Stir.Notify()
 	if t.changed != nil {
 		close(t.changed)
 		t.changed = nil
@@ -124,7 +124,7 @@ func (t *Tail) announce() {
 }
 
 // fail ends the tail: every waiter, present and future, gets the error.
-func (t *Tail) fail(err error) {
+func (t *Applier) fail(err error) {
 	if err == nil {
 		err = context.Canceled
 	}

@@ -84,7 +84,7 @@ func (c *Courier) dial(ctx context.Context, req api.AttachRequest) (conn *transp
 	defer cancel()
 	conn, err = transport.Dial(ctx, c.Conn, func(inbox string) (_ transport.Offer, err error) {
 		req.Inbox = inbox
-		reply, err = rpc.CallTaken[api.AttachReply](ctx, c.Conn, api.HolderSubject(c.Directory, api.ClientAttach), req)
+		reply, err = rpc.CallTaken[api.AttachReply](ctx, c.Conn, api.HostSubject(c.Directory, api.ClientAttach), req)
 		return reply.Offer, err
 	})
 	if rpc.Nobody(err) {

@@ -252,8 +252,8 @@ func (s *State) concerns(now time.Time) []Concern {
 		Concern
 	}
 	var all []ranked
-	told := map[overview.Worry]bool{} // several directories may worry about the same thing
-	add := func(w overview.Worry, since time.Time) {
+	told := map[overview.Warning]bool{} // several directories may worry about the same thing
+	add := func(w overview.Warning, since time.Time) {
 		if told[w] {
 			return
 		}
@@ -261,7 +261,7 @@ func (s *State) concerns(now time.Time) []Concern {
 		all = append(all, ranked{w.Rank, Concern{levelOf(w.Rank), w.What, w.Message, choices(hints.SaidTo(s.last.URL, w.Do)), moment(since, now)}})
 	}
 	if len(s.last.Map.Site.Instances) == 0 {
-		add(overview.Worry{Rank: overview.Grave, Attention: overview.Attention{
+		add(overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
 			What: "site", Message: "no node is alive", Do: "start a node: tidemark serve",
 		}}, time.Time{})
 	}

@@ -147,7 +147,7 @@ func submit(ctx context.Context, o Options, dev nbd.Device, safe bool) (float64,
 }
 
 func createImage(ctx context.Context, b *bus.Bus, size uint64) error {
-	_, err := rpc.Call[api.Image](ctx, b.Conn(), api.HolderSubject(benchDirectory, api.ImageCreate),
+	_, err := rpc.Call[api.Image](ctx, b.Conn(), api.HostSubject(benchDirectory, api.ImageCreate),
 		api.ImageCreateRequest{Image: "disk0", Size: size})
 	return err
 }

@@ -217,7 +217,7 @@ func level(ctx context.Context, b *bus.Bus, head events.Mark) error {
 var errLevel = errors.New("level")
 
 func (p *place) status(ctx context.Context) (api.Status, error) {
-	return rpc.Call[api.Status](ctx, p.bus.Conn(), api.HolderSubject(benchDirectory, api.DirectoryStatus), api.Nothing{})
+	return rpc.Call[api.Status](ctx, p.bus.Conn(), api.HostSubject(benchDirectory, api.DirectoryStatus), api.Nothing{})
 }
 
 // drop is a round of the baseline: it makes the backlog first.

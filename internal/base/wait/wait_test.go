@@ -44,15 +44,15 @@ func TestSleepEndsWithItsContext(t *testing.T) {
 // Looks that find everything settled are followed by none until the bell rings, be it during one of them.
 func TestLooksRest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var bell Bell
+		var signal Signal
 		var looked atomic.Int64
 		go func() {
-			for looks := bell.Looks(); ; {
+			for poller := signal.Poller(); ; {
 				n := looked.Add(1)
 				if n == 3 {
-					bell.Ring()
+					signal.Notify()
 				}
-				if !looks.Next(t.Context(), time.Second, n >= 3) {
+				if !poller.Next(t.Context(), time.Second, n >= 3) {
 					return
 				}
 			}
@@ -62,7 +62,7 @@ func TestLooksRest(t *testing.T) {
 			if got := looked.Load(); got != want {
 				t.Errorf("%d looks, want %d", got, want)
 			}
-			bell.Ring()
+			signal.Notify()
 		}
 	})
 }

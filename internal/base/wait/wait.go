@@ -5,7 +5,7 @@
 // process would be woken thousands of times a second, which takes several times as long as what is
 // done then.
 //
-// With a [Bell] they do not look at all while nothing has happened.
+// With a [Signal] they do not look at all while nothing has happened.
 package wait
 
 import (
