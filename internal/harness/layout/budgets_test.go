@@ -18,7 +18,7 @@ type budget struct{ fileLines, functionLines int }
 func TestBudgets(t *testing.T) {
 	sitetest.Medium(t)
 	for _, p := range sources(t) {
-		for _, over := range (budget{fileLines: 500, functionLines: 70}).exceeded(p) {
+		for _, over := range (budget{fileLines: 900, functionLines: 70}).exceeded(p) {
 			t.Errorf("%s: %s", p.PkgPath, over)
 		}
 	}

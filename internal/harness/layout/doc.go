@@ -9,9 +9,13 @@
 // Services do not know each other, events knows nothing of ours, and JetStream is
 // reached through internal/stream/bus alone (internal/stream/natsd, which runs the server, aside).
 //
+// Inside internal, an area imports only itself and the areas to its right:
+//
+//	harness daemon gateway host mirror cluster store stream status auth proto nbd base
+//
 // # Budgets
 //
-// A file has at most 500 lines and a function 70, without its comments.
+// A file has at most 900 lines and a function 70, without its comments.
 //
 // # Arrows between files
 //

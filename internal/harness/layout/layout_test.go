@@ -84,14 +84,24 @@ func layerOf(path string) layer {
 }
 
 // serviceOf returns the service that a package belongs to, "" for none.
-func serviceOf(path string) string {
-	rest, ok := strings.CutPrefix(path, module+"services/")
+func serviceOf(path string) string { return folderIn("services/", path) }
+
+func folderIn(parent, path string) string {
+	rest, ok := strings.CutPrefix(path, module+parent)
 	if !ok {
 		return ""
 	}
 	name, _, _ := strings.Cut(rest, "/")
 	return name
 }
+
+// areas are the folders of internal, from the bottom up.
+var areas = []string{
+	"base", "nbd", "proto", "auth", "status", "stream", "store", "cluster", "mirror", "host", "gateway", "daemon", "harness",
+}
+
+// areaOf returns the area of a package in internal, and "" for any other package.
+func areaOf(path string) string { return folderIn("internal/", path) }
 
 // wrong says why a package must not import another; "" if it may.
 func wrong(from, to string) string {
@@ -102,6 +112,10 @@ func wrong(from, to string) string {
 		return "events imports nothing of ours"
 	case serviceOf(from) != "" && serviceOf(to) != "" && serviceOf(from) != serviceOf(to):
 		return "services do not import each other: they meet on the bus"
+	case areaOf(from) != "" && slices.Index(areas, areaOf(from)) < slices.Index(areas, areaOf(to)):
+		return "an area imports only the areas before it: " + strings.Join(areas, ", ")
+	case areaOf(to) == "harness" && (serviceOf(from) != "" || from == module+"client"):
+		return "the harness is for tests and the demo"
 	// What checks a site in tests reads the server's own times, which nothing else needs.
 	case to == jetStream && !slices.Contains([]string{module + "internal/stream/bus", module + "internal/stream/natsd", module + "internal/harness/sitetest"}, from):
 		return "JetStream is reached through internal/stream/bus"
@@ -117,6 +131,14 @@ func TestImportDirection(t *testing.T) {
 			if why := wrong(p.ImportPath, to); why != "" {
 				t.Errorf("%s imports %s: %s", p.ImportPath, to, why)
 			}
+		}
+	}
+}
+
+func TestEveryPackageIsInAnArea(t *testing.T) {
+	for _, p := range list(t) {
+		if area := areaOf(p.ImportPath); area != "" && !slices.Contains(areas, area) {
+			t.Errorf("%s is in none of the areas %v", p.ImportPath, areas)
 		}
 	}
 }
@@ -152,6 +174,10 @@ func TestWrongIsNoticed(t *testing.T) {
 		{"tidemark/internal/bus", jetStream, false},
 		{"tidemark/internal/bus", "tidemark/services/journal", true},
 		{"tidemark/events", "tidemark/internal/fault", true},
+		{"tidemark/internal/store/applier", "tidemark/internal/stream/bus", false},
+		{"tidemark/internal/stream/bus", "tidemark/internal/store", true},
+		{"tidemark/internal/store/applier", "tidemark/internal/store", false},
+		{"tidemark/services/journal", "tidemark/internal/harness/sitetest", true},
 		{"tidemark/events", "github.com/vmihailenco/msgpack/v5", false},
 		{"tidemark/cmd/tidemark", "tidemark/services/journal", false},
 		{"tidemark/services/journal", "tidemark/cmd/tidemark/internal/bench", true},
