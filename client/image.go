@@ -10,16 +10,16 @@ import (
 	"tidemark/internal/nbd"
 )
 
-// Image is an open image or snapshot. While it is open nobody can remove it, roll it back or shrink it.
+// Image is an open image or snapshot. While it is open, it cannot be removed, rolled back or shrunk.
 type Image struct {
 	image  *gateway.Image
 	closed atomic.Bool
 }
 
-// Open opens an image for reading and writing. Unless it has the feature shared, that is refused while another writer
-// is connected, and ends the right of one that is away.
+// Open opens an image for reading and writing. Unless the image has the feature shared, Open fails while another writer
+// is connected, and revokes the right of a writer that is disconnected.
 func (d *Directory) Open(ctx context.Context, image string) (*Image, error) {
-	opened, err := d.line.Open(ctx, image, "", false)
+	opened, err := d.dir.Open(ctx, image, "", false)
 	if err != nil {
 		return nil, err
 	}
@@ -37,7 +37,7 @@ func (d *Directory) Open(ctx context.Context, image string) (*Image, error) {
 // OpenReadOnly opens IMAGE or IMAGE@SNAPSHOT for reading.
 func (d *Directory) OpenReadOnly(ctx context.Context, name string) (*Image, error) {
 	image, snapshot, _ := strings.Cut(name, "@")
-	opened, err := d.line.Open(ctx, image, snapshot, true)
+	opened, err := d.dir.Open(ctx, image, snapshot, true)
 	if err != nil {
 		return nil, err
 	}
@@ -67,8 +67,8 @@ func (i *Image) Read(ctx context.Context, p []byte, offset uint64) error {
 	return i.image.ReadAt(ctx, p, offset)
 }
 
-// Write stores p at an offset. It survives the death of this process and of the owner's when it returns, and a power
-// loss of both machines after [Image.Flush]. More than 256 KiB are written in pieces.
+// Write stores p at an offset. When it returns, the data survives a crash of this process and of the owner's. After
+// [Image.Flush] it also survives a power loss of both machines. More than 256 KiB are written in pieces.
 func (i *Image) Write(ctx context.Context, p []byte, offset uint64) error {
 	if err := i.check(offset, uint64(len(p)), true); err != nil || len(p) == 0 {
 		return err
@@ -76,7 +76,7 @@ func (i *Image) Write(ctx context.Context, p []byte, offset uint64) error {
 	return i.image.Await(ctx, func(ctx context.Context, done func(error)) { i.image.Write(ctx, p, offset, false, done) })
 }
 
-// Discard makes a range read as zeroes, and gives its space back.
+// Discard makes a range read as zeroes, and frees its space.
 func (i *Image) Discard(ctx context.Context, offset, length uint64) error {
 	if err := i.check(offset, length, true); err != nil || length == 0 {
 		return err
@@ -94,7 +94,7 @@ func (i *Image) Flush(ctx context.Context) error {
 	return i.image.Await(ctx, i.image.Flush)
 }
 
-// Close flushes and closes the image. When ctx ends first, the client goes on doing so.
+// Close flushes and closes the image. If ctx ends first, the client finishes in the background.
 func (i *Image) Close(ctx context.Context) error {
 	if i.closed.Swap(true) {
 		return nil

@@ -1,13 +1,14 @@
 package events
 
-// EmbeddedCluster begins the name of each cluster of embedded NATS servers, which a client is told when it connects.
+// EmbeddedCluster is the prefix of the name of every cluster of embedded NATS servers. A client receives that name when
+// it connects.
 const EmbeddedCluster = "tidemark:"
 
-// advisories begins the subjects on which NATS itself says what happens to streams.
+// advisories is the prefix of the subjects on which NATS itself reports changes of streams.
 const advisories = "$JS.EVENT.ADVISORY.STREAM."
 
-// ElectedSubject is where NATS says that a replicated stream has a new leader.
+// ElectedSubject returns the subject on which NATS reports that a replicated stream has a new leader.
 func ElectedSubject(stream string) string { return advisories + "LEADER_ELECTED." + stream }
 
-// DeletedSubject is where NATS says that a stream was deleted.
+// DeletedSubject returns the subject on which NATS reports that a stream was deleted.
 func DeletedSubject(stream string) string { return advisories + "DELETED." + stream }

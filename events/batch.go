@@ -34,23 +34,22 @@ const (
 	tagKind         = "tag"
 )
 
-// Bounds of a journal message.
+// Limits of a journal message.
 const (
-	// BatchBytesMax is where a batch is closed: measured on JetStream, larger messages
-	// cost more than they save.
+	// BatchBytesMax is the size at which a batch is closed. Measured on JetStream, larger messages cost more than they
+	// save.
 	BatchBytesMax = 512 << 10
-	// MessageBytesMax is the largest message that the bus carries: a batch that stood
-	// just below BatchBytesMax may still take one entry of full size.
+	// MessageBytesMax is the largest message that the bus carries: a batch just below BatchBytesMax may still take one
+	// entry of full size.
 	MessageBytesMax = 1 << 20
 	// PayloadMax is the most data that one Written carries; a longer write becomes
 	// several entries.
 	PayloadMax = 256 << 10
-	// ComparedMax is the most data that one CompareWritten carries: it holds two of them.
+	// ComparedMax is the most data that one CompareWritten writes. The entry carries as much again for the comparison.
 	ComparedMax = PayloadMax / 2
-	// PartsMax bounds the entries that make one change.
+	// PartsMax is the largest number of entries in one change.
 	PartsMax = 4096
-	// ObjectsPerEntryMax bounds the objects that one entry touches, and with them the
-	// versions that it carries.
+	// ObjectsPerEntryMax limits the objects that one entry touches, and so the versions that it carries.
 	ObjectsPerEntryMax = 4096
 )
 
@@ -68,11 +67,11 @@ type Batch struct {
 // Position returns the position of the i-th entry.
 func (b *Batch) Position(i int) Position { return At(b.Tag, b.First+uint32(i)) }
 
-// Open reports whether the batch ends inside a change of several entries, whose other
-// parts follow in the next message, if they ever do.
+// Open reports whether the batch ends in the middle of a multi-part change. The remaining parts are in the next
+// message, unless the change was cut off (see [Part]).
 func (b *Batch) Open() bool { return !b.Entries[len(b.Entries)-1].Part.Last() }
 
-// BatchBuilder gathers entries into a message.
+// BatchBuilder encodes entries into a journal message.
 type BatchBuilder struct {
 	buf   []byte
 	count uint32
@@ -95,10 +94,10 @@ func (b *BatchBuilder) Append(e Entry) {
 	b.bytes += uint64(len(b.buf) - before)
 }
 
-// Cap returns how large the message can become in its present storage, in bytes.
+// Cap returns how large the message can become in its current buffer, in bytes.
 func (b *BatchBuilder) Cap() int { return cap(b.buf) }
 
-// Move continues the batch in buf's storage, and returns the storage that it had.
+// Move copies the batch into buf's storage, continues it there, and returns the previous buffer.
 func (b *BatchBuilder) Move(buf []byte) []byte {
 	before := b.buf
 	b.buf = append(buf[:0], before...)
@@ -111,9 +110,8 @@ func (b *BatchBuilder) Count() int { return int(b.count) }
 // Size returns the message's size so far, in bytes.
 func (b *BatchBuilder) Size() int { return len(b.buf) + chainSize }
 
-// Seal writes the header over the reserved room and the chain at the end. previous is
-// the mark of the entry before; safe and now travel along. It
-// returns the message and its end. The builder must not be used again.
+// Seal fills in the header and appends the chain. previous is the mark of the entry before the batch; safe and now are
+// stored in the header. It returns the message and the mark of its last entry. The builder must not be used again.
 func (b *BatchBuilder) Seal(tag Tag, previous Mark, safe Position, now Instant) ([]byte, Mark) {
 	first := uint32(1)
 	if previous.Position.Tag() == tag {
@@ -142,9 +140,8 @@ func (b *BatchBuilder) Seal(tag Tag, previous Mark, safe Position, now Instant) 
 	return b.buf, end
 }
 
-// DecodeBatch reads a journal message of entries. The result aliases msg.
-// It returns [ErrCorrupt] for bytes that do not check out, [ErrFormat] for a newer
-// format.
+// DecodeBatch decodes a journal message of entries. The result aliases msg. It returns [ErrCorrupt] for a malformed
+// message or a wrong checksum, and [ErrFormat] for a newer format.
 func DecodeBatch(msg []byte) (*Batch, error) {
 	r, chain, err := openJournalMessage(msg, batchKind, batchFields)
 	if err != nil {
@@ -153,8 +150,8 @@ func DecodeBatch(msg []byte) (*Batch, error) {
 	return r.batch(chain)
 }
 
-// DecodeSealed is [DecodeBatch] for a message that this process has just sealed and kept
-// to itself: its checksum is not computed again.
+// DecodeSealed is [DecodeBatch] without the verification of the checksum. It is for a message that this process has
+// just sealed and that has not left its memory.
 func DecodeSealed(msg []byte) (*Batch, error) {
 	r, chain, err := parseJournalMessage(msg, batchKind, batchFields)
 	if err != nil {
@@ -163,7 +160,7 @@ func DecodeSealed(msg []byte) (*Batch, error) {
 	return r.batch(chain)
 }
 
-// batch reads what follows the kind of a batch.
+// batch reads the fields that follow the kind of a batch.
 func (r *reader) batch(chain Chain) (*Batch, error) {
 	b := &Batch{
 		Tag:    Tag(r.limited(1<<32-1, "the tag")),
@@ -178,9 +175,9 @@ func (r *reader) batch(chain Chain) (*Batch, error) {
 	}
 	if r.err == nil {
 		b.End.Position = At(b.Tag, b.First+uint32(n)-1)
-		room := min(n, len(r.b)/entryBytesMin) // no more can follow
-		b.Entries = make([]Entry, 0, room)
-		arena := make([]Position, 0, room)
+		capacity := min(n, len(r.b)/entryBytesMin) // the remaining bytes cannot hold more
+		b.Entries = make([]Entry, 0, capacity)
+		arena := make([]Position, 0, capacity)
 		for range n {
 			b.Entries = append(b.Entries, r.entry(&arena))
 			if r.err != nil {
@@ -194,7 +191,7 @@ func (r *reader) batch(chain Chain) (*Batch, error) {
 	return b, nil
 }
 
-// finish demands that a message was read to its end (the chain was cut off before).
+// finish returns the reader's error, or an error if unread bytes remain. The chain is not part of the reader's input.
 func (r *reader) finish() error {
 	if r.err == nil && len(r.b) != 0 {
 		r.fail("bytes follow the last field")
@@ -202,8 +199,8 @@ func (r *reader) finish() error {
 	return r.err
 }
 
-// openJournalMessage checks version, kind and chain of a journal message, and returns
-// a reader that stands behind the kind and ends before the chain.
+// openJournalMessage checks the version, kind and chain of a journal message. It returns a reader of the fields between
+// the kind and the chain.
 func openJournalMessage(msg []byte, kind string, fields int) (*reader, Chain, error) {
 	r, chain, err := parseJournalMessage(msg, kind, fields)
 	if err == nil && Chain(xxhash.Sum64(msg[:len(msg)-chainSize])) != chain {
@@ -212,7 +209,7 @@ func openJournalMessage(msg []byte, kind string, fields int) (*reader, Chain, er
 	return r, chain, err
 }
 
-// parseJournalMessage is openJournalMessage without a look at what the chain covers.
+// parseJournalMessage is openJournalMessage without the verification of the chain.
 func parseJournalMessage(msg []byte, kind string, fields int) (*reader, Chain, error) {
 	if len(msg) < chainSize {
 		return nil, 0, corrupt("it is too short")

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// What is said of clients stands behind the fields that an entry has always had, where older versions skip it:
+// The fields about clients follow an entry's other fields, where older releases skip them:
 //
 //	…, part's index, part's count, client, number, unanswered, refused[, notice]
 
-// ClientID tells a gateway, or a program with the client library, from all others. It is random and never zero.
+// ClientID identifies a client: a gateway, or a program that uses package client. It is random and never zero.
 type ClientID uint64
 
 // String returns 16 hexadecimal digits.
@@ -26,65 +26,66 @@ func (c *ClientID) UnmarshalText(text []byte) error {
 	return err
 }
 
-// Request names the request that an entry was made of; zero for an entry of no client.
+// Request identifies the client request that produced an entry. It is zero for an entry that no client requested.
 type Request struct {
 	Client ClientID `json:"client"`
-	// Number counts the client's requests to a directory, from 1. They are carried out in that order.
+	// Number counts the client's requests to a directory, from 1. They are executed in that order.
 	Number uint64 `json:"number"`
-	// Answered is below Number: up to there the client asks for no outcome any more.
+	// Answered is less than Number. The client no longer needs the result of any request up to it.
 	Answered uint64 `json:"answered"`
-	// Refused says that the request was not carried out. The entry keeps its data in a conflict image.
+	// Refused is set if the request was not executed. The entry then saves its data in a conflict image.
 	Refused bool `json:"refused,omitempty"`
 }
 
-// HoldMode says what a client may do with an image that it has open. Each allows what those before it do.
+// HoldMode is what a client may do with an image that it has open (a hold). Each mode includes the rights of the modes
+// before it.
 type HoldMode uint8
 
-// The modes.
+// The hold modes.
 const (
 	Unheld    HoldMode = iota
-	Reading            // it will not write
-	Reserving          // it may ask for the right to write
+	Reading            // the client will not write
+	Reserving          // the client may request the right to write
 	Writing
-	Caching // it has a lease, and may have answered writes that the owner lacks
+	Caching // the client has a lease, and may have answered writes that the owner lacks
 )
 
-// String returns the word that people are shown.
+// String returns the name that is shown to users.
 func (m HoldMode) String() string {
 	return [...]string{"closed", "read", "open", "write", "lease"}[min(m, Caching)]
 }
 
-// NoticeKind says what a [Notice] is about. A kind that a program does not know changes nothing there.
+// NoticeKind is the kind of a [Notice]. A program ignores the kinds that it does not recognise.
 type NoticeKind string
 
-// The kinds, with the fields that each has besides Client.
+// The kinds of notices, with the fields that each sets besides Client.
 const (
-	ClientJoined   NoticeKind = "joined"   // Line, Last; Text is its name. What was known of it before is void.
-	ClientLeft     NoticeKind = "left"     // it is forgotten
-	ClientMissed   NoticeKind = "missed"   // a recovery went on without it; Gap
-	ClientReturned NoticeKind = "returned" // it has recovered late
-	ClientEvicted  NoticeKind = "evicted"  // from Image, or from all if that is zero; Text says why
+	ClientJoined   NoticeKind = "joined"   // Line, Last; Text is the client's name. Its earlier state is void.
+	ClientLeft     NoticeKind = "left"     // the client's state is deleted
+	ClientMissed   NoticeKind = "missed"   // a recovery went on without the client; Gap
+	ClientReturned NoticeKind = "returned" // the client has recovered late
+	ClientEvicted  NoticeKind = "evicted"  // from Image, or from all images if that is zero; Text is the reason
 	ImageHeld      NoticeKind = "held"     // Image, Snapshot, Mode
-	ImageOrphaned  NoticeKind = "orphaned" // Image goes once nobody holds it
-	RequestRefused NoticeKind = "refused"  // the first one about Image and Snapshot, or one about names; Text says why
+	ImageOrphaned  NoticeKind = "orphaned" // Image is removed once no client has it open
+	RequestRefused NoticeKind = "refused"  // the first refusal for Image and Snapshot, or one for names; Text is the reason
 
-	RecoveryBegan     NoticeKind = "recovering" // it and those below are of no client
+	RecoveryBegan     NoticeKind = "recovering" // this kind and those below have no Client
 	RecoveryEnded     NoticeKind = "recovered"
 	ClientsConfigured NoticeKind = "configured" // Policy
 	ImageCleared      NoticeKind = "cleared"    // an operator has accepted the losses of Image so far
 )
 
-// Notice is a change in what a directory knows of its clients. Its entry is a [Flushed], which changes nothing
-// for an older version, or the start of an operation that it belongs to.
+// Notice is a change in the state that a directory stores about its clients. Its entry is either a [Flushed], which
+// changes nothing for an older release, or the start of the operation that the notice belongs to.
 type Notice struct {
 	What     NoticeKind   `json:"what"`
 	Client   ClientID     `json:"client,omitzero"`
 	Image    ImageID      `json:"image,omitempty"`
 	Snapshot SnapshotID   `json:"snapshot,omitempty"`
 	Mode     HoldMode     `json:"mode,omitempty"`
-	Line     uint64       `json:"line,omitempty"` // tells one run of the client's numbers from another
-	Last     uint64       `json:"last,omitempty"` // the number after which they go on
-	Gap      Position     `json:"gap,omitzero"`   // behind which answered requests may be missing
+	Line     uint64       `json:"line,omitempty"` // the client's epoch: it identifies one sequence of request numbers
+	Last     uint64       `json:"last,omitempty"` // the request number after which that sequence continues
+	Gap      Position     `json:"gap,omitzero"`   // answered requests may be missing after this position
 	Text     string       `json:"text,omitempty"`
 	Policy   ClientPolicy `json:"policy,omitzero"`
 }
@@ -92,20 +93,20 @@ type Notice struct {
 // Entry returns the entry that carries a notice and nothing else.
 func (n Notice) Entry() Entry { return Entry{Event: Flushed{}, Notice: &n} }
 
-// ClientPolicy is how a directory treats its clients. A zero field stands for its default.
+// ClientPolicy is how a directory treats its clients. A zero field means its default.
 type ClientPolicy struct {
-	// Lenient lets a client go on that has read what is lost.
+	// Lenient allows a client to continue although it has read data that was lost.
 	Lenient bool `json:"lenient,omitempty"`
 	// CommitOnSharing makes one client's change safe before another one uses it.
 	CommitOnSharing bool `json:"commit_on_sharing,omitempty"`
-	// Window is how long a recovery waits for a client.
+	// Window is the recovery timeout: how long a recovery waits for a client.
 	Window time.Duration `json:"window,omitempty"` // nanoseconds
-	// KeepFor and KeepMost bound for how long, and how many, clients are known that are away.
+	// KeepFor is how long the state of a disconnected client is retained, and KeepMost for how many such clients.
 	KeepFor  time.Duration `json:"keep_for,omitempty"` // nanoseconds
 	KeepMost uint32        `json:"keep_most,omitempty"`
 }
 
-// NoticeTextMax bounds the text of a notice, in bytes.
+// NoticeTextMax limits the text of a notice, in bytes.
 const NoticeTextMax = 1024
 
 const (
@@ -113,7 +114,7 @@ const (
 	noticeFields  = 14
 )
 
-// trailingFields counts what an entry has behind the fields of its kind.
+// trailingFields returns the number of fields that follow those of the entry's kind.
 func (e *Entry) trailingFields() int {
 	switch {
 	case e.Notice != nil:
@@ -165,7 +166,8 @@ func (r *reader) notice() *Notice {
 	return n
 }
 
-// About returns a change of data, or an operation's intent, as one of another image.
+// About returns e, a change of data or an operation's intent, with its image IDs mapped by other. It returns the kinds
+// of events that it does not handle unchanged.
 func About(e Event, other func(ImageID) ImageID) Event {
 	switch e := e.(type) {
 	case Written:
@@ -196,10 +198,10 @@ func About(e Event, other func(ImageID) ImageID) Event {
 	return e
 }
 
-// Turns of a directory's clients. With is the client, if the turn has one.
+// Lifecycle events about a directory's clients. With is the client, if the event concerns one.
 const (
-	Recovering Lifecycle = "recovery_began" // others wait for clients that may have what the journal lacks
+	Recovering Lifecycle = "recovery_began" // requests wait for clients that may have writes that the journal lacks
 	Recovered  Lifecycle = "recovery_ended"
-	Evicted    Lifecycle = "client_evicted" // Detail says why
+	Evicted    Lifecycle = "client_evicted" // Detail is the reason
 	WritesKept Lifecycle = "writes_refused" // Detail names the conflict image
 )

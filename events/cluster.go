@@ -1,34 +1,34 @@
 package events
 
-// ClusterConfigured says which copies a directory is to have at the nodes of this site; the newest is in force.
+// ClusterConfigured records how many copies a directory should have on the nodes of this site. The newest one applies.
 // A directory without one has one master.
 type ClusterConfigured struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`
-	Masters   int         `json:"masters"` // the owner is one of them
+	Masters   int         `json:"masters"` // including the owner
 	Slaves    int         `json:"slaves"`
-	// SoftSlave is the node that has a [SoftSlave] besides; empty: none has.
+	// SoftSlave is the node that has an additional [SoftSlave] copy, or empty.
 	SoftSlave string  `json:"soft_slave,omitempty"`
 	At        Instant `json:"at"`
-	// SoftMaster is the node that has a [SoftMaster] besides; empty: none has.
+	// SoftMaster is the node that has an additional [SoftMaster] copy, or empty.
 	SoftMaster string `json:"soft_master,omitempty"`
 }
 
-// Condition is what a node's copy of a directory is good for.
+// Condition is the health of a node's copy of a directory.
 type Condition string
 
 // The conditions.
 const (
-	// CopyAbsent holds nothing that could be opened: its first sync has not ended.
+	// CopyAbsent means that there is no copy to open: its first sync has not ended.
 	CopyAbsent Condition = "absent"
-	// CopySound is complete, and the site's journal continues it.
+	// CopySound means that the copy is healthy: it is complete, and the site's journal continues it.
 	CopySound Condition = "sound"
-	// CopyFaulty cannot keep up, cannot be read or written, or is not continued by the site's journal.
+	// CopyFaulty means that the copy cannot keep up, cannot be read or written, or is not continued by the site's journal.
 	CopyFaulty Condition = "faulty"
 )
 
-// CopyReported says in which condition the copy at a node is, the owner's too. Its holder publishes it under its
-// tenure, before it acknowledges an acquire and whenever the condition changes.
+// CopyReported records the condition of the copy at a node, which may be the owner. The copy's host publishes it with
+// its fencing token, before it acknowledges an acquire and whenever the condition changes.
 type CopyReported struct {
 	Directory DirectoryID `json:"directory"`
 	Client    string      `json:"client"` // SITE.NODE
@@ -36,78 +36,79 @@ type CopyReported struct {
 	Condition Condition   `json:"condition"`
 	Error     string      `json:"error,omitempty"` // why it is faulty
 	At        Instant     `json:"at"`
-	// Epoch is that of the holder's assignment, and filled in by its tenure: what a node said before it was given
-	// its seat is about files that may be gone.
+	// Epoch is the epoch of the host's assignment, taken from its fencing token. A report from before the node got its
+	// seat describes files that may be gone.
 	Epoch uint64 `json:"epoch,omitempty"`
 }
 
-// TakeOver says whom a new owner follows. That node keeps its place, as a master copy in the epoch before the
-// new owner's: one fact says both, so no crash can come between them.
+// TakeOver names the previous owner in the mapping of a new one. That node keeps a seat, as a master copy in the epoch
+// before the new owner's. One fact records both changes, so that no crash can separate them.
 type TakeOver struct {
 	From string         `json:"from"`
 	Why  TakeOverReason `json:"why"`
 }
 
-// TakeOverReason is why an owner gave way.
+// TakeOverReason is why an owner was replaced.
 type TakeOverReason string
 
-// The reasons.
+// The reasons for a take-over.
 const (
 	OwnerGone    TakeOverReason = "gone"
 	OwnerFaulty  TakeOverReason = "faulty"
 	OwnerLeaving TakeOverReason = "leaving" // its node is retired, or is to have a soft copy
 )
 
-// Turns of a directory with copies. The notifier notes the first three, policy the others, with the node as With.
+// Lifecycle events of a directory with copies. The notifier publishes the first three. Policy publishes the others,
+// with the node as With. CopyMended means that the copy is repaired.
 const (
-	TakenOver      Lifecycle = "taken_over" // Node is to be the owner; Detail says in whose place, and why
+	TakenOver      Lifecycle = "taken_over" // Node is the new owner; Detail names the previous one and the reason
 	QuorumLost     Lifecycle = "quorum_lost"
 	QuorumRestored Lifecycle = "quorum_restored"
 	CopyFailed     Lifecycle = "copy_faulty"
 	CopyMended     Lifecycle = "copy_mended"
 )
 
-// Outcome is what the masters of a directory agree on.
+// Outcome is the result of the vote among the masters of a directory.
 type Outcome string
 
 // The outcomes.
 const (
-	OutcomeAgreed   Outcome = "agreed"    // a majority holds a position
-	OutcomeAbsent   Outcome = "absent"    // a majority holds nothing
-	OutcomeWait     Outcome = "wait"      // those who have not answered yet decide
-	OutcomeNoQuorum Outcome = "no_quorum" // too few can vote
+	OutcomeAgreed   Outcome = "agreed"    // a majority has reached a position
+	OutcomeAbsent   Outcome = "absent"    // a majority has no copy
+	OutcomeWait     Outcome = "wait"      // the result depends on masters that have not reported yet
+	OutcomeNoQuorum Outcome = "no_quorum" // too few masters can vote
 	OutcomeError    Outcome = "error"     // the only copy that counts is faulty
 )
 
-// QuorumChanged says that the outcome of a directory's masters is another than before. The owner takes writes while
-// the newest is [OutcomeAgreed], or there is none.
+// QuorumChanged records a new outcome of the vote among a directory's masters. The owner accepts writes while the
+// newest outcome is [OutcomeAgreed], or none is recorded.
 type QuorumChanged struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`
 	Outcome   Outcome     `json:"outcome"`
-	Reason    string      `json:"reason,omitempty"` // for people: which masters do not vote, and why
+	Reason    string      `json:"reason,omitempty"` // for operators: which masters do not vote, and why
 	At        Instant     `json:"at"`
 }
 
-// NodeRetired says that a node leaves the site for good: it is given nothing any more, and what it holds goes
-// to others.
+// NodeRetired records that a node leaves the site permanently. It gets no new seats, and its seats move to other nodes.
 type NodeRetired struct {
 	Node string  `json:"node"`
 	At   Instant `json:"at"`
 }
 
-// DirectoryRescued says that the site goes on from one node, which may lack the end of the directory's history.
+// DirectoryRescued records that the site continues from a single node, which may lack the end of the directory's
+// history.
 type DirectoryRescued struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`
-	// Above is higher than any tag that the lost nodes can have given out. The site's next tag lies above it.
+	// Above is higher than any tag that the lost nodes can have claimed. The site's next tag is higher still.
 	Above Tag `json:"above"`
-	// Reset says that the journal does not continue the node's copy, and that the operator agreed to give it up.
+	// Reset is set if the journal does not continue the node's copy, and the operator agreed to discard the journal.
 	Reset bool    `json:"reset,omitempty"`
 	At    Instant `json:"at"`
 }
 
-// Subjects that match one kind of fact of all directories.
+// Subjects that each match one kind of fact for all directories.
 const (
 	ClustersConfiguredSubject = "tidemark.directory.*.*.cluster_configured"
 	QuorumsSubject            = "tidemark.directory.*.*.quorum_changed"

@@ -2,28 +2,28 @@ package events
 
 import "strconv"
 
-// TurnDerived says how far the notifier has made notes of the facts of a stream, so that
-// one that starts notes none again, however many notes have been dropped since.
+// TurnDerived is the notifier's progress in deriving lifecycle events ("turns") from the facts of a stream. With it a
+// restarted notifier publishes no event twice, even if LIFECYCLE has dropped the earlier ones.
 type TurnDerived struct {
-	Cause Cause   `json:"cause"` // of the last note
-	Note  uint64  `json:"note"`  // its sequence in LIFECYCLE
+	Cause Cause   `json:"cause"` // of the last event
+	Note  uint64  `json:"note"`  // that event's sequence in LIFECYCLE
 	At    Instant `json:"at"`
 }
 
-// LetterDied says that a note could not be delivered to a webhook, and that it is not
-// tried any more unless somebody asks for it.
+// LetterDied records a dead letter: a lifecycle event that could not be delivered to a webhook, and is not retried
+// unless an operator requests it.
 type LetterDied struct {
 	Webhook string `json:"webhook"` // name: a hash of the URL, which may be a secret itself
 	Host    string `json:"host"`    // of the URL
-	// Sequence is the note's in LIFECYCLE. It names the letter.
+	// Sequence is the event's sequence in LIFECYCLE. It identifies the dead letter.
 	Sequence uint64         `json:"sequence"`
 	Turn     LifecycleNoted `json:"turn"`
 	Tries    uint64         `json:"tries"`
-	Error    string         `json:"error"` // of the last one
+	Error    string         `json:"error"` // of the last try
 	At       Instant        `json:"at"`
 }
 
-// LetterResent says that a dead letter is to be tried again: it is dead no more.
+// LetterResent records that a dead letter is to be delivered again. It no longer counts as dead.
 type LetterResent struct {
 	Webhook  string         `json:"webhook"`
 	Host     string         `json:"host"`
@@ -32,7 +32,7 @@ type LetterResent struct {
 	At       Instant        `json:"at"`
 }
 
-// LetterDiscarded says that nobody wants to hear a dead letter any more.
+// LetterDiscarded records that a dead letter was dropped and will not be delivered.
 type LetterDiscarded struct {
 	Webhook  string  `json:"webhook"`
 	Sequence uint64  `json:"sequence"`
@@ -41,11 +41,10 @@ type LetterDiscarded struct {
 
 const deliveryPrefix = "tidemark.delivery."
 
-// LettersSubject matches what became of the letters of a webhook that died; "*" is
-// every webhook.
+// LettersSubject returns the filter for the facts about a webhook's dead letters. "*" means every webhook.
 func LettersSubject(webhook string) string { return deliveryPrefix + "letter." + webhook + ".*" }
 
-// DerivedSubject matches what TurnDerived says of all streams.
+// DerivedSubject matches the [TurnDerived] facts of all streams.
 const DerivedSubject = deliveryPrefix + "derived.*"
 
 func letterSubject(webhook string, sequence uint64) string {

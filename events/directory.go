@@ -2,69 +2,70 @@ package events
 
 import "time"
 
-// Role is what a node's copy of a directory is.
+// Role is the role of a node's copy of a directory.
 type Role string
 
 // The roles, after HAMMER2's PFS types.
 const (
-	// Master is the copy of the owner, which takes writes, or one that votes and could take its place.
+	// Master is the copy of the owner, which accepts writes, or a copy that votes and can take over.
 	Master Role = "master"
 	// Slave is a copy that follows a journal.
 	Slave Role = "slave"
-	// SoftSlave is a slave that is read as it is, however far behind.
+	// SoftSlave is a slave that serves reads however far it lags.
 	SoftSlave Role = "soft_slave"
-	// SoftMaster is a soft slave that is also written, whatever the masters agree on. The owner judges its writes later.
+	// SoftMaster is a soft slave that also accepts writes, with or without a quorum. The owner validates those writes
+	// later.
 	SoftMaster Role = "soft_master"
 )
 
-// Soft reports whether a copy in the role is one besides masters and slaves, at a node that an operator has named.
+// Soft reports whether the role is SoftSlave or SoftMaster. Such a copy is additional to the masters and slaves, and an
+// operator chooses its node.
 func (r Role) Soft() bool { return r == SoftSlave || r == SoftMaster }
 
-// DirectoryCreated says that a directory came to be at this site, as its primary.
+// DirectoryCreated records that a directory was created, with this site as its primary.
 type DirectoryCreated struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`
 	Path      string      `json:"path"`
 	At        Instant     `json:"at"`
-	// ClonedFrom is what it holds at first; nil: nothing.
+	// ClonedFrom is the origin of the directory's initial content, or nil if it starts empty.
 	ClonedFrom *Source `json:"cloned_from,omitempty"`
 }
 
-// Source is the moment of another directory of the site that a clone begins with.
+// Source is the origin of a cloned directory: a point in time of another directory of the same site.
 type Source struct {
 	Directory DirectoryID `json:"directory"`
 	Name      string      `json:"name"` // POOL/DIR
 	Position  Position    `json:"position"`
 	Time      Instant     `json:"time"` // of the position
-	// Node held that directory then. The clone shares its files, so it is built there.
+	// Node hosted that directory at the time. The clone shares its files, so it is built there.
 	Node string `json:"node"`
 	// Drill is set when that directory was a replica: the clone rehearses a fail-over.
 	Drill bool `json:"drill,omitempty"`
 }
 
-// DirectoryTracked says that this site follows the directory of that name at a peer.
+// DirectoryTracked records that this site follows the directory of the same name at a peer.
 type DirectoryTracked struct {
 	Directory DirectoryID `json:"directory"` // its id at this site
 	Pool      string      `json:"pool"`
 	Path      string      `json:"path"`
-	// History is that of the directory which is meant (its id where it was created): others of its
-	// name have nothing to do with it. Empty: the first one that is heard of.
+	// History identifies the directory to follow, by its id at the site that created it. Other directories of the same
+	// name are unrelated. If it is empty, the first one found is followed.
 	History string  `json:"history,omitempty"`
 	At      Instant `json:"at"`
 }
 
-// DirectoryRemoved says that a directory is to be given up here: released by the node
-// that holds it, then its copy deleted. Other sites' copies are not touched.
+// DirectoryRemoved records that a directory is to be removed at this site: its node releases it, and then deletes its
+// copy. The copies of other sites are not affected.
 type DirectoryRemoved struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`
-	// IfEmpty: only if it holds no images when it was let go of.
+	// IfEmpty removes the directory only if it contains no images when it is released.
 	IfEmpty bool    `json:"if_empty,omitempty"`
 	At      Instant `json:"at"`
 }
 
-// RemovalRefused says that a directory is not removed after all. Operation is the release
-// that was refused.
+// RemovalRefused records that a directory is not removed after all. Operation is the release that was refused.
 type RemovalRefused struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`
@@ -74,8 +75,8 @@ type RemovalRefused struct {
 	At        Instant     `json:"at"`
 }
 
-// DirectoryMapped says which node has the owner's seat of a directory, in which role. Node is
-// empty when nobody has. Epoch grows with each mapping of the directory and never returns.
+// DirectoryMapped records which node has the owner's seat of a directory, and in which role. Node is empty if the seat
+// is vacant. Epoch increases with each mapping of the directory, and is never reused.
 type DirectoryMapped struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`
@@ -83,15 +84,14 @@ type DirectoryMapped struct {
 	Role      Role        `json:"role"`
 	Epoch     uint64      `json:"epoch"`
 	At        Instant     `json:"at"`
-	// TakeOver is set where the owner of a directory with copies goes to another node.
+	// TakeOver is set if the ownership of a directory with copies moves to another node.
 	TakeOver *TakeOver `json:"take_over,omitempty"`
-	// Replaces is, in a [CopyMapped], the node whose copy is given up once this one is sound.
+	// Replaces is, in a [CopyMapped], the node whose copy is dropped once this one is healthy.
 	Replaces string `json:"replaces,omitempty"`
 }
 
-// DirectoryFenced says that an instance that is gone, and that may have held a directory
-// under an epoch, cannot say anything for it any more: [PositionsFenced] stands in the log.
-// Whoever is to hold the directory next is mapped with a higher epoch.
+// DirectoryFenced records that an instance that is gone, and that may have hosted a directory in an epoch, can no
+// longer publish for it: [PositionsFenced] is in the log. The directory's next host is mapped with a higher epoch.
 type DirectoryFenced struct {
 	Directory   DirectoryID `json:"directory"`
 	Pool        string      `json:"pool"`
@@ -102,23 +102,23 @@ type DirectoryFenced struct {
 	At          Instant     `json:"at"`
 }
 
-// PromotionProposed says that this site is about to own a directory and asks the pool's
-// other sites, which must not promote it meanwhile. It is followed by PromotionRequested or
-// PromotionWithdrawn, or has no effect any more after a while.
+// PromotionProposed records that this site is about to own a directory and is requesting the consent of the pool's
+// other sites, which must not promote it meanwhile. It is followed by [PromotionRequested] or [PromotionWithdrawn], or
+// it expires.
 type PromotionProposed struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`
 	At        Instant     `json:"at"`
 }
 
-// PromotionWithdrawn says that a proposed promotion does not take place.
+// PromotionWithdrawn records that a proposed promotion does not take place.
 type PromotionWithdrawn struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`
 	At        Instant     `json:"at"`
 }
 
-// PromotionRequested says that an operator wants this site to own a directory.
+// PromotionRequested records an operator's request to make this site the primary of a directory.
 type PromotionRequested struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`
@@ -126,63 +126,59 @@ type PromotionRequested struct {
 	At        Instant     `json:"at"`
 }
 
-// DemotionRequested says that an operator wants this site to give up owning a directory.
+// DemotionRequested records an operator's request that this site stop being the primary of a directory.
 type DemotionRequested struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`
 	At        Instant     `json:"at"`
 }
 
-// RoleChangeRefused says that a promotion or demotion was tried and refused for good, and
-// which role the directory keeps. Operation is the acquire or release that was refused.
+// RoleChangeRefused records that a promotion or demotion was refused and will not be retried. Operation is the acquire
+// or release that was refused.
 type RoleChangeRefused struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`
-	Role      Role        `json:"role"` // the role that stays
+	Role      Role        `json:"role"` // the role that the directory keeps
 	Operation string      `json:"operation"`
 	Code      string      `json:"code"`
 	Message   string      `json:"message"`
 	At        Instant     `json:"at"`
 }
 
-// DirectoryConfigured says how this site is to follow a directory: all such settings, so
-// that the newest one of a directory is in force. It counts while the directory is a replica.
+// DirectoryConfigured records how this site follows a directory. It contains all such settings, so only the newest one
+// of a directory applies. It has an effect while the directory is a replica.
 type DirectoryConfigured struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`
-	// Delay is how long an entry waits here, counted from its own time, before it is
-	// applied; 0 is not at all.
+	// Delay is the age that an entry must reach before it is applied here. Zero applies it at once.
 	Delay time.Duration `json:"delay"` // nanoseconds
-	// TargetRPO is how far the copy may be behind before that is an alarm; 0 is any lag.
+	// TargetRPO is the lag above which an alarm is raised. Zero allows any lag.
 	TargetRPO time.Duration `json:"target_rpo"` // nanoseconds
-	// SyncRate bounds what a first sync or a resync fetches, in bytes per second; 0 is
-	// no bound.
+	// SyncRate limits the transfer of a first sync or a resync, in bytes per second. Zero is no limit.
 	SyncRate uint64 `json:"sync_rate"`
-	// Paused: the copy stands still, and is kept.
+	// Paused stops replication. The copy is retained.
 	Paused bool `json:"paused,omitempty"`
-	// AutoResync: a copy that has nothing of its own is resynced by itself when its source no longer
-	// has what it needs.
+	// AutoResync resyncs a copy automatically when its source no longer has the entries that it needs, provided that the
+	// copy has no changes of its own.
 	AutoResync bool `json:"auto_resync,omitempty"`
-	// KeepRemoved is how long an image that was removed at the primary can be restored here; 0: not at all.
+	// KeepRemoved is how long an image that was removed at the primary can be restored here. Zero disables this.
 	KeepRemoved time.Duration `json:"keep_removed,omitempty"` // nanoseconds
 	At          Instant       `json:"at"`
 }
 
-// ResyncRequested says that an operator gives up what this site's copy has and the
-// primary has not. Number counts the requests of a directory from 1.
+// ResyncRequested records that an operator gives up the changes that this site's copy has and the primary lacks. Number
+// counts the requests of a directory from 1.
 type ResyncRequested struct {
 	Directory   DirectoryID `json:"directory"`
 	Pool        string      `json:"pool"`
 	Number      uint64      `json:"number"`
-	KeepRefused bool        `json:"keep_refused"` // as a conflict image
-	// History, if it is not empty, is that of another directory of the name, which is followed from
-	// now on.
+	KeepRefused bool        `json:"keep_refused"` // save those changes as a conflict image
+	// History, if set, identifies another directory of the same name, which is followed from then on.
 	History string  `json:"history,omitempty"`
 	At      Instant `json:"at"`
 }
 
-// DirectoryForgotten says that the removal of a directory is complete: nobody holds it,
-// and its name is free again.
+// DirectoryForgotten records that the removal of a directory is complete: no node hosts it, and its name is free again.
 type DirectoryForgotten struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`

@@ -2,49 +2,45 @@ package events
 
 import "fmt"
 
-// ImageID numbers an image within its directory, from 1. It is never used again.
+// ImageID numbers an image within its directory, from 1. IDs are never reused.
 type ImageID uint32
 
-// Entry is one change of a directory as its journal holds it: what happened, and the
-// version that every object it touched had before.
+// Entry is one change of a directory, as stored in its journal: an event, and the previous version of every object that
+// the event touches.
 type Entry struct {
-	// Version is what the touched objects get. It is zero for an entry that is where
-	// it was first executed, whose version is its own position; an entry replayed by
-	// recovery keeps the position of its first execution here.
+	// Version is the new version of the touched objects. Normally it is zero, which means the entry's own position. An
+	// entry that a client replays during recovery has the position of its first execution here.
 	Version Position
-	// Before holds the version of each object that the event touches, in the order
-	// that [Event] documents, as it was before the event. An entry applies only where
-	// all of them match (version-based recovery).
+	// Before holds the version that each touched object had before the event, in the order that [Event] documents. An
+	// entry applies only if all of them match (version-based recovery).
 	Before []Position
-	// Part says that the entry is one of several which make one change; zero for an
-	// entry that is a change of its own.
+	// Part is set if the entry is one of several that make one change.
 	Part  Part
 	Event Event
-	// Request and Notice are what the entry says of clients; see client.go.
+	// Request and Notice carry information about clients; see client.go.
 	Request Request
 	Notice  *Notice
 }
 
-// Part is an entry's place among consecutive entries of one tag that make one change:
-// a write or a discard larger than an entry. Either all of them are applied or none. A
-// run that breaks off (its writer died, or the log was full), so that anything but
-// the next part follows, is void: it changes nothing.
+// Part is an entry's place in a multi-part change: consecutive entries of one tag that carry a write or a discard too
+// large for one entry. Either all parts are applied or none. If anything but the next part follows (because the writer
+// died, or the log was full), the change is cut off and has no effect.
 type Part struct {
 	Index uint32 // from 0
-	Count uint32 // 2 to [PartsMax]; 0: the entry is no part
+	Count uint32 // 2 to [PartsMax]; 0: the entry is a whole change
 }
 
-// Last reports whether the entry completes its change. An entry that is no part does.
+// Last reports whether the entry completes its change. It is true for the zero Part.
 func (p Part) Last() bool { return p.Index+1 >= p.Count }
 
-// Continues reports whether a part is the one that follows another.
+// Continues reports whether p is the part that follows before.
 func (p Part) Continues(before Part) bool {
 	return p.Count != 0 && p.Count == before.Count && p.Index == before.Index+1
 }
 
-// Event is a fact that a journal holds. The set is closed; io.go has those that change
-// data, operation.go those about images and snapshots, each with the versions that its
-// entry names, job.go and history.go those about jobs and the past.
+// Event is the payload of an entry. The set of events is closed. io.go has the events that change data, and
+// operation.go those about images and snapshots; both files describe the versions that their entries carry. job.go and
+// history.go have the events about jobs and restore points.
 type Event interface {
 	kind() eventKind
 	append(b []byte) []byte
@@ -92,8 +88,8 @@ const (
 	kindImageRestored        eventKind = 83
 )
 
-// An entry is [kind, version, [before…], fields…], and behind the fields of its kind
-// the part's index and count: left out where the entry is no part, unless more follows (client.go).
+// An entry is encoded as [kind, version, [before…], fields…]. The part's index and count follow the fields of the kind.
+// They are omitted if they are zero and nothing follows them (client.go).
 const (
 	entryFixedFields = 3
 	partFields       = 2
@@ -103,9 +99,9 @@ const (
 // of one byte.
 const entryBytesMin = 4
 
-// fieldsOf says how many fields the format gives to a kind, and whether it knows it; a
-// later format may add some at the end, which are skipped.
-func fieldsOf(k eventKind) (fields int, known bool) {
+// fieldCount returns the number of fields of a kind, and whether the kind is known. A later format may append fields,
+// which are skipped.
+func fieldCount(k eventKind) (fields int, known bool) {
 	switch k {
 	case kindFlushed:
 		return 0, true
@@ -130,10 +126,10 @@ func fieldsOf(k eventKind) (fields int, known bool) {
 	return 0, false
 }
 
-// AppendEntry is [EncodeEntry] behind what b holds.
+// AppendEntry appends the result of [EncodeEntry] to b.
 func AppendEntry(b []byte, e Entry) []byte {
 	k := e.Event.kind()
-	fields, _ := fieldsOf(k)
+	fields, _ := fieldCount(k)
 	trailing := e.trailingFields()
 	b = appendArray(b, entryFixedFields+fields+trailing)
 	b = appendUint(b, uint64(k))
@@ -155,8 +151,7 @@ func AppendEntry(b []byte, e Entry) []byte {
 	return b
 }
 
-// entry reads one entry; versions are appended to arena, so that a batch costs one
-// allocation for all of them.
+// entry reads one entry. It appends the versions to arena, so that a batch needs one allocation for all of them.
 func (r *reader) entry(arena *[]Position) Entry {
 	fields := r.array()
 	k := eventKind(r.limited(255, "an entry's kind"))
@@ -168,13 +163,13 @@ func (r *reader) entry(arena *[]Position) Entry {
 		*arena = append(*arena, Position(r.uint()))
 	}
 	e.Before = (*arena)[start:len(*arena):len(*arena)]
-	wanted, known := fieldsOf(k)
+	wanted, known := fieldCount(k)
 	if r.err != nil {
 		return e
 	}
 	if !known {
-		// A kind that a newer writer knows: applying the rest without it would make
-		// this copy differ from the others for ever.
+		// A newer release wrote this kind. Skipping it and applying the rest would make this copy differ from the others
+		// permanently.
 		r.err = fmt.Errorf("entry kind %d: %w", k, ErrFormat)
 		return e
 	}
@@ -217,11 +212,11 @@ func (r *reader) event(k eventKind) Event {
 	return r.operationEvent(k)
 }
 
-// EncodeEntry returns an entry by itself, outside of a batch: as an export holds it.
+// EncodeEntry encodes a single entry outside a batch, as in an exported journal.
 func EncodeEntry(e Entry) []byte { return AppendEntry(nil, e) }
 
-// DecodeEntry reads what [EncodeEntry] wrote. The result aliases b. It returns
-// [ErrCorrupt] for bytes that do not check out, [ErrFormat] for a kind that is not known.
+// DecodeEntry decodes the result of [EncodeEntry]. The entry aliases b. It returns [ErrCorrupt] for malformed input,
+// and [ErrFormat] for an unknown kind.
 func DecodeEntry(b []byte) (Entry, error) {
 	r := &reader{b: b}
 	var arena []Position

@@ -8,19 +8,19 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// Fact is something that happened outside a journal: a pool was created, a directory
-// was mapped, an acquire was acknowledged. The set is closed; [everyFact] lists it.
+// Fact is an event of the control plane, which is not part of any journal: a pool was created, a directory was mapped,
+// an acquire was acknowledged. The set of facts is closed; allFacts lists it.
 type Fact interface {
 	// Kind names the fact on the wire, in snake case. A kind never changes its meaning.
 	Kind() string
-	// Subject is where the fact is published.
+	// Subject returns the subject on which the fact is published.
 	Subject() string
 }
 
 const factFields = 3
 
-// everyFact returns a zero fact of each kind.
-func everyFact() []Fact {
+// allFacts returns a zero fact of each kind.
+func allFacts() []Fact {
 	return []Fact{
 		&PoolCreated{}, &PoolRemoved{}, &MirrorEnabled{}, &MirrorDisabled{},
 		&TokenCreated{}, &PeerAdded{}, &PeerRemoved{}, &SiteNumbered{},
@@ -39,10 +39,10 @@ func everyFact() []Fact {
 	}
 }
 
-// factTypes are the structs by kind, so that decoding one fact does not cost more with each kind.
+// factTypes maps each kind to its struct, so that the cost of decoding does not grow with the number of kinds.
 var factTypes = func() map[string]reflect.Type {
 	types := map[string]reflect.Type{}
-	for _, f := range everyFact() {
+	for _, f := range allFacts() {
 		types[f.Kind()] = reflect.TypeOf(f).Elem()
 	}
 	return types
@@ -51,7 +51,7 @@ var factTypes = func() map[string]reflect.Type {
 // newFact returns a pointer to a zero fact of a kind.
 func newFact(kind string) (Fact, error) {
 	if t, known := factTypes[kind]; known {
-		f, _ := reflect.TypeAssert[Fact](reflect.New(t)) // it was made from one
+		f, _ := reflect.TypeAssert[Fact](reflect.New(t)) // every type in factTypes is a Fact
 		return f, nil
 	}
 	return nil, fmt.Errorf("kind %.40q: %w", kind, ErrFormat)
@@ -72,10 +72,10 @@ func Marshal(f Fact) ([]byte, error) {
 	return buf.Bytes(), nil
 }
 
-// Unmarshal decodes a fact and returns a pointer to its struct. It returns
-// [ErrCorrupt] for bytes that are no fact and [ErrFormat] for a newer format or kind.
+// Unmarshal decodes a fact and returns a pointer to its struct. It returns [ErrCorrupt] for malformed input, and
+// [ErrFormat] for a newer format or an unknown kind.
 func Unmarshal(msg []byte) (Fact, error) {
-	if err := guard(msg); err != nil {
+	if err := checkBounds(msg); err != nil {
 		return nil, err
 	}
 	r := &reader{b: msg}

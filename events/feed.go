@@ -2,7 +2,7 @@ package events
 
 import "fmt"
 
-// FeedBytesMax bounds what one frame of a feed carries, before it is compressed.
+// FeedBytesMax limits the payload of one frame of a feed, before compression.
 const FeedBytesMax = 512 << 10
 
 const (
@@ -11,16 +11,16 @@ const (
 	feedItemFields  = 6
 )
 
-// FeedFrame is one message of a feed: what the holders of a site's directories send to one
-// process of another site, for all the directories that this follows. It is not stored.
+// FeedFrame is one message of a feed. A feed carries the journals of all directories that one process follows at
+// another site, from the hosts of those directories to that process. Frames are not stored.
 type FeedFrame struct {
-	// At is how many bytes of frames were sent before this one: what is missing was lost.
+	// At is the number of bytes of frames that were sent before this one, so the receiver can detect a loss.
 	At uint64
-	// Size is how long Items are once they are decompressed (zstd); zero: they are as they are.
+	// Size is the length of Items after decompression (zstd), or zero if they are not compressed.
 	Size uint32
-	// Waited: it could have been sent earlier, had more been allowed to be under way.
+	// Waited is set if flow control delayed the frame: a larger window would have let it out earlier.
 	Waited bool
-	Items  []byte // what [FeedItem.Append] wrote, one behind the other
+	Items  []byte // consecutive results of [FeedItem.Append]
 }
 
 // Encode returns the message.
@@ -54,36 +54,35 @@ func DecodeFeedFrame(msg []byte) (FeedFrame, error) {
 	return f, r.err
 }
 
-// FeedItemKind says what an item of a feed is.
+// FeedItemKind is the kind of a [FeedItem].
 type FeedItemKind uint8
 
-// The kinds of items. A reader passes over others.
+// The kinds of items. A reader skips unknown kinds.
 const (
-	// FeedPiece is a part of a message of the journal.
+	// FeedPiece is a fragment of a journal message.
 	FeedPiece FeedItemKind = 1
-	// FeedHead says how far the journal reaches: Data is a [HeadAdvanced].
+	// FeedHead reports the head of the journal: Data is a [HeadAdvanced].
 	FeedHead FeedItemKind = 2
-	// FeedEnd says that nothing more comes of this directory, and why: Data is for the layer
-	// above.
+	// FeedEnd ends the feed of this directory. Data is the reason, which the layer above interprets.
 	FeedEnd FeedItemKind = 3
 )
 
-// FeedItem is about one directory.
+// FeedItem is one item of a frame. It concerns one directory.
 type FeedItem struct {
-	Feed uint32 // which one: the follower has chosen the number
+	Feed uint32 // the number that the follower has chosen for the directory
 	Kind FeedItemKind
-	// Sequence is, of a piece, the message's place in its stream; of a head, that of the last
-	// message that the stream held then.
+	// Sequence is, for a piece, the stream sequence of its message. For a head it is that of the stream's last message at
+	// the time.
 	Sequence uint64
 	Size     uint32 // of the whole message
-	Offset   uint32 // where Data lies in it
+	Offset   uint32 // of Data in the message
 	Data     []byte
 }
 
-// FeedItemBytes is the most that an item takes besides its data.
+// FeedItemBytes is the largest size of an encoded item without its data.
 const FeedItemBytes = 1 + 5 + 1 + 9 + 5 + 5 + 5
 
-// Append adds the item to those of a frame.
+// Append appends the encoded item to b, the items of a frame.
 func (i FeedItem) Append(b []byte) []byte {
 	b = appendArray(b, feedItemFields)
 	b = appendUint(b, uint64(i.Feed))
@@ -94,7 +93,7 @@ func (i FeedItem) Append(b []byte) []byte {
 	return appendBin(b, i.Data)
 }
 
-// FeedItems reads the items of a frame, which alias b, and gives each to f.
+// FeedItems decodes the items of a frame and calls f for each. The items alias b.
 func FeedItems(b []byte, f func(FeedItem) error) error {
 	r := &reader{b: b}
 	for len(r.b) > 0 {

@@ -244,7 +244,7 @@ func TestGoldenIsComplete(t *testing.T) {
 		"tag":                         true,
 		"token_created_key":           true,
 	}
-	for _, f := range everyFact() {
+	for _, f := range allFacts() {
 		want[f.Kind()] = true
 	}
 	kinds := map[eventKind]string{}
@@ -253,7 +253,7 @@ func TestGoldenIsComplete(t *testing.T) {
 		kinds[e.kind()] = name
 	}
 	for k := range 256 {
-		if _, known := fieldsOf(eventKind(k)); known && kinds[eventKind(k)] == "" {
+		if _, known := fieldCount(eventKind(k)); known && kinds[eventKind(k)] == "" {
 			t.Errorf("no sample of event kind %d", k)
 		}
 	}
@@ -273,7 +273,7 @@ func TestGoldenIsComplete(t *testing.T) {
 // TestEveryFactIsListed reads the package's source for types that call themselves a fact.
 func TestEveryFactIsListed(t *testing.T) {
 	listed := map[string]bool{}
-	for _, f := range everyFact() {
+	for _, f := range allFacts() {
 		name := fmt.Sprintf("%T", f)
 		if listed[name] || listed[f.Kind()] {
 			t.Errorf("%s or its kind is listed twice", name)

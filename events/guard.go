@@ -5,10 +5,10 @@ import "encoding/binary"
 // depthMax is how deep a message may nest. Facts need four levels.
 const depthMax = 8
 
-// guard walks one msgpack value and refuses whatever could make a reflecting decoder
-// allocate or recurse beyond the size of the message: lengths that exceed what is
-// left, deep nesting, extension types, and bytes after the value.
-func guard(b []byte) error {
+// checkBounds walks one msgpack value. It rejects input that could make a reflecting decoder allocate or recurse beyond
+// the size of the message: lengths that exceed the remaining bytes, deep nesting, extension types, and bytes after the
+// value.
+func checkBounds(b []byte) error {
 	rest, err := skipValue(b, 0)
 	if err != nil {
 		return err
@@ -26,8 +26,8 @@ func (e corruptError) Is(target error) bool { return target == ErrCorrupt }
 
 func corrupt(what string) error { return corruptError(what) }
 
-// shape says what follows a type byte: how many bytes hold a length, whether that
-// length (plus fixed) counts bytes or values.
+// shape describes the data after a msgpack type byte. Its length is fixed plus a number of lengthBytes bytes, and
+// counts either bytes or nested values.
 type shape struct {
 	lengthBytes int
 	fixed       uint64
@@ -63,7 +63,7 @@ func shapeOf(c byte) shape {
 	return shape{refused: true}
 }
 
-// skipValue returns what follows the first value of b.
+// skipValue returns the bytes after the first value of b.
 func skipValue(b []byte, depth int) ([]byte, error) {
 	if len(b) == 0 {
 		return nil, corrupt("it ends too early")

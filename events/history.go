@@ -5,34 +5,34 @@ import (
 	"time"
 )
 
-// HistoryConfigured says how long every copy keeps the directory's past.
+// HistoryConfigured records how long every copy retains the directory's history, for point-in-time access.
 type HistoryConfigured struct {
-	Keep      time.Duration // 0: not at all
+	Keep      time.Duration // 0: no history is retained
 	KeepBytes uint64        // 0: as much as the disk can spare
 }
 
-// RestorePointSet says that every image has a new active layer, and that the closed ones are kept together
-// with all names and snapshots, as of this position.
+// RestorePointSet records a restore point at this position. Every image gets a new active layer, and the closed layers
+// are retained together with all names and snapshots.
 type RestorePointSet struct {
-	Name string // of a mark, which stays until it is dropped by name; else empty
+	Name string // set for a named restore point (a user's mark), which stays until it is dropped by name
 }
 
-// RestorePointsDropped says that restore points are gone. A copy may have dropped them before.
+// RestorePointsDropped records that restore points were deleted. A copy may have dropped them earlier.
 type RestorePointsDropped struct {
 	Points []Position
 }
 
-// ImageRestored says that an image, which may have been removed, stands on a layer of a restore point again,
-// and is empty above it. It has no features. Every object's version becomes that of the entry.
+// ImageRestored records that an image, which may have been removed, was reset to a layer of a restore point, with
+// nothing written on top of it. The image has no features. Every object's version becomes that of the entry.
 type ImageRestored struct {
 	Point      Position
-	Layer      uint32 // 0: it stands on nothing
-	Overlap    uint64 // bytes of the layer that show
+	Layer      uint32 // the base layer; 0: none
+	Overlap    uint64 // bytes of the base layer that are visible
 	Image      ImageID
 	Size       uint64     // bytes
 	ObjectSize uint64     // bytes
 	Names      []string   // oldest first
-	Parent     SnapshotID // that it is a clone of; 0: none
+	Parent     SnapshotID // the snapshot that the image is a clone of; 0: none
 }
 
 func (HistoryConfigured) kind() eventKind    { return kindHistoryConfigured }
@@ -59,8 +59,8 @@ func (e ImageRestored) append(b []byte) []byte {
 	return appendUint(b, uint64(e.Parent))
 }
 
-// historyFact reads a fact about a directory's past; nil for another kind.
-func (r *reader) historyFact(k eventKind) Event {
+// historyEvent reads an event about a directory's history. It returns nil for another kind.
+func (r *reader) historyEvent(k eventKind) Event {
 	switch k {
 	case kindHistoryConfigured:
 		return HistoryConfigured{time.Duration(r.limited(math.MaxInt64, "an age")), r.uint()}

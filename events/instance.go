@@ -1,12 +1,12 @@
 package events
 
-// The services that hold directories, as instances name them.
+// The names of the services that host directories. A running service on one node is an instance.
 const (
 	ServiceJournal  = "journal"
 	ServiceReplayer = "replayer"
 )
 
-// ServiceOf returns the service that holds a directory in a role.
+// ServiceOf returns the service that hosts a directory in a role.
 func ServiceOf(r Role) string {
 	if r == Master {
 		return ServiceJournal
@@ -14,8 +14,7 @@ func ServiceOf(r Role) string {
 	return ServiceReplayer
 }
 
-// Heartbeat says that one service of a node lives. It is published at least every second and
-// not stored.
+// Heartbeat reports that one service of a node is alive. It is published at least every second, and not stored.
 type Heartbeat struct {
 	Node        string `json:"node"`
 	Service     string `json:"service"`
@@ -23,14 +22,14 @@ type Heartbeat struct {
 	// Data is the id of the process's data folder.
 	Data string `json:"data,omitempty"`
 	Traits
-	// Lease is nil where the log is not replicated.
+	// Lease is nil if the log is not replicated.
 	Lease   *LeaseState `json:"lease,omitempty"`
-	Leaving bool        `json:"leaving"` // the last one, of a clean stop
+	Leaving bool        `json:"leaving"` // set in the last heartbeat of a clean stop
 	At      Instant     `json:"at"`
 }
 
-// InstanceAdded says that a service of a node was heard for the first time, or under
-// a new incarnation. It is repeated once if a notifier of an earlier release left out the failure timeout.
+// InstanceAdded records the first heartbeat of a service of a node, or of a new incarnation of it. It is repeated once
+// if a notifier of an earlier release left out the failure timeout.
 type InstanceAdded struct {
 	Node        string `json:"node"`
 	Service     string `json:"service"`
@@ -41,13 +40,14 @@ type InstanceAdded struct {
 	At    Instant `json:"at"`
 }
 
-// Traits are what a node says of itself for the placement of copies, and for peers.
+// Traits are the properties that a node reports for the placement of copies, and for peers.
 type Traits struct {
-	// Zone names what fails together with the node: a rack, a room. Empty: nothing else does.
+	// Zone is the node's failure domain, such as a rack or a room. If it is empty, the node fails independently of all
+	// others.
 	Zone string `json:"zone,omitempty"`
-	// Seats is set by a version that tells a copy's seat from the owner's.
+	// Seats is set by a release that distinguishes a copy's seat from the owner's.
 	Seats bool `json:"seats,omitempty"`
-	// Soft is set by a version that knows the role [SoftMaster].
+	// Soft is set by a release that supports the role [SoftMaster].
 	Soft bool `json:"soft,omitempty"`
 	// URL is where other sites reach the node; empty unless the site's NATS is a cluster.
 	URL string `json:"url,omitempty"`
@@ -55,10 +55,10 @@ type Traits struct {
 	FailureTimeout FailureTimeout `json:"failure_timeout,omitempty"` // nanoseconds
 }
 
-// ReasonSilent is why an instance was removed that was not heard any more.
+// ReasonSilent is the reason for removing an instance whose heartbeats have stopped.
 const ReasonSilent = "silent"
 
-// InstanceRemoved says that a service of a node left or fell silent.
+// InstanceRemoved records that a service of a node stopped cleanly, or that its heartbeats ceased.
 type InstanceRemoved struct {
 	Node        string  `json:"node"`
 	Service     string  `json:"service"`

@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// Instant is a moment in Unix nanoseconds; JSON shows it in RFC 3339. Zero is no time.
+// Instant is a point in time, in Unix nanoseconds. JSON shows it in RFC 3339. Zero means no time.
 type Instant int64
 
-// InstantOf converts a time.
+// InstantOf converts a time to an Instant. The zero time becomes zero.
 func InstantOf(t time.Time) Instant {
 	if t.IsZero() {
 		return 0
@@ -17,7 +17,7 @@ func InstantOf(t time.Time) Instant {
 	return Instant(t.UnixNano())
 }
 
-// Time converts back.
+// Time returns the instant as a time in UTC. Zero becomes the zero time.
 func (i Instant) Time() time.Time {
 	if i == 0 {
 		return time.Time{}

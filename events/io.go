@@ -1,31 +1,31 @@
 package events
 
-// The objects of an IO event are those of the image's data that its range touches, by
-// ascending index. Flushed touches none.
+// The entry of an IO event carries the versions of the image's objects that its range touches, by ascending index.
+// Flushed touches none.
 
-// Written says that Data was written at Offset.
+// Written records that Data was written at Offset.
 type Written struct {
 	Image  ImageID
 	Offset uint64 // bytes
 	Data   []byte // 1 byte to [PayloadMax]
 }
 
-// Discarded says that a range was given back: it reads as zeroes and takes no space.
-// NBD leaves the content after a TRIM open; here it is defined, so that replicas agree.
+// Discarded records that a range was deallocated: it reads as zeroes and takes no space. NBD leaves the content after a
+// TRIM undefined. Here it is defined, so that all copies agree.
 type Discarded struct {
 	Image  ImageID
 	Offset uint64 // bytes
 	Length uint64 // bytes
 }
 
-// Zeroed says that a range reads as zeroes and keeps its space allocated.
+// Zeroed records that a range reads as zeroes and keeps its space allocated.
 type Zeroed struct {
 	Image  ImageID
 	Offset uint64 // bytes
 	Length uint64 // bytes
 }
 
-// PatternWritten says that a range was filled with copies of Pattern (SCSI WRITE SAME).
+// PatternWritten records that a range was filled with copies of Pattern (SCSI WRITE SAME).
 type PatternWritten struct {
 	Image   ImageID
 	Offset  uint64 // bytes
@@ -33,9 +33,8 @@ type PatternWritten struct {
 	Pattern []byte // 1 byte to [PayloadMax]
 }
 
-// CompareWritten says that Offset held Compare, byte for byte, and that Data was written
-// there (SCSI COMPARE AND WRITE). A comparison that failed changed nothing and is not
-// in the journal.
+// CompareWritten records that the bytes at Offset equalled Compare, and that Data was written there (SCSI COMPARE AND
+// WRITE). A failed comparison changes nothing and is not logged.
 type CompareWritten struct {
 	Image   ImageID
 	Offset  uint64 // bytes
@@ -43,9 +42,8 @@ type CompareWritten struct {
 	Data    []byte // 1 byte to [ComparedMax]
 }
 
-// Flushed says that a client asked for everything before it to be safe. It changes
-// nothing; it tells which positions a client's own recovery counts on. Flushes without
-// a change between them are one.
+// Flushed records that a client requested all earlier entries to be made safe. It changes nothing, but shows which
+// positions the client's own crash recovery relies on. Flushes without a change between them are logged once.
 type Flushed struct{}
 
 func (Written) kind() eventKind        { return kindWritten }
@@ -82,7 +80,7 @@ func appendRange(b []byte, image ImageID, offset, length uint64) []byte {
 	return appendUint(b, length)
 }
 
-// ioEvent reads an IO event; nil for another kind.
+// ioEvent reads an IO event. It returns nil for another kind.
 func (r *reader) ioEvent(k eventKind) Event {
 	switch k {
 	case kindWritten:

@@ -2,60 +2,61 @@ package events
 
 import "time"
 
-// JobsKept is how long a job that has ended stays listed.
+// JobsKept is how long a job stays listed after it has ended.
 const JobsKept = 7 * 24 * time.Hour
 
-// The facts of this file and of history.go are intents of operations, like those of operation.go, and need
-// [RevisionJobs]. Their entries name no versions: each names the job or the restore point that it continues.
-// The number of a job, and that of a restore point, is the position of the entry that made it.
+// The job events below and the events of history.go are intents of operations, like those of operation.go, and need
+// [RevisionJobs]. Their entries carry no versions: each names the job or the restore point that it continues. A job or
+// restore point is identified by the position of the entry that created it.
 
-// JobCreated says that a job has begun. Nothing has changed by it yet. A restore sets a restore point here, and
-// another one where it is concluded.
+// JobCreated records that a job has begun. It has changed nothing yet. A restore sets one restore point here, and
+// another one when it is concluded.
 type JobCreated struct {
 	Type  JobType
 	Image ImageID // 0 for a restore
-	// Base and Top closed the lowest and the highest layer that a commit merges.
+	// Base and Top are the snapshots that closed the lowest and the highest layer that a commit merges.
 	Base, Top SnapshotID
-	// Delete lets the snapshot that a clone stands on go at the pivot, unless something else needs it.
+	// Delete removes the clone's parent snapshot at the pivot, unless something else needs it.
 	Delete    bool
 	Bandwidth uint64 // bytes per second; 0: no limit
 	OnError   ErrorPolicy
-	Bytes     uint64   // about how much there is to copy
-	Moment    Position // that a restore goes back to
+	Bytes     uint64   // an estimate of the data to copy
+	Moment    Position // the point in time that a restore goes back to
 }
 
-// JobChanged says how a job is to work from now on.
+// JobChanged records new settings of a job.
 type JobChanged struct {
 	Job       Position
 	Paused    bool
 	Bandwidth uint64
-	// Code and Error say what has paused it, if no request has.
+	// Code and Error describe the error that paused the job. They are empty if a request did.
 	Code, Error string
 }
 
-// JobBecameReady says that the parent of an active commit's clone stands on the clone's layers, and shows what
-// the clone does. Unless Keep is empty, what the parent held stays as a snapshot of that name and number.
+// JobBecameReady records that an active commit is ready: the clone's parent is based on the clone's layers, and has the
+// same content. If Keep is set, the parent's previous content remains as a snapshot with the name Keep and the ID
+// Snapshot.
 type JobBecameReady struct {
 	Job      Position
 	Keep     string
 	Snapshot SnapshotID
 }
 
-// JobDecided says how a job will end, and makes that true of names and snapshots. What is left to do changes
-// no content, except for a restore.
+// JobDecided records how a job will end, and changes names and snapshots accordingly. The remaining work changes no
+// content, except for a restore.
 type JobDecided struct {
 	Job    Position
 	Ending JobEnding
-	// Remove are the snapshots that go, by number.
+	// Remove lists the snapshots that are removed.
 	Remove []SnapshotID
-	// Code and Error say why it fails.
+	// Code and Error describe why the job fails.
 	Code, Error string
 }
 
-// JobConcluded says that a job that was decided has ended.
+// JobConcluded records that a job that was decided has ended.
 type JobConcluded struct {
 	Job   Position
-	Bytes uint64 // how far it has come
+	Bytes uint64 // its final progress
 }
 
 func (JobCreated) kind() eventKind     { return kindJobCreated }
@@ -87,8 +88,8 @@ func (e JobDecided) append(b []byte) []byte {
 
 func (e JobConcluded) append(b []byte) []byte { return appendUints(b, uint64(e.Job), e.Bytes) }
 
-// jobFact reads a fact about a job; nil for another kind.
-func (r *reader) jobFact(k eventKind) Event {
+// jobEvent reads an event about a job or about history. It returns nil for another kind.
+func (r *reader) jobEvent(k eventKind) Event {
 	switch k {
 	case kindJobCreated:
 		return JobCreated{
@@ -103,6 +104,6 @@ func (r *reader) jobFact(k eventKind) Event {
 	case kindJobConcluded:
 		return JobConcluded{r.position(), r.uint()}
 	default:
-		return r.historyFact(k)
+		return r.historyEvent(k)
 	}
 }

@@ -2,53 +2,53 @@ package events
 
 import "slices"
 
-// JobType says what a job does.
+// JobType is the kind of work that a job does.
 type JobType string
 
-// Jobs on images are entries of their directory's journal (job.go).
+// Jobs on images, which are recorded as entries of their directory's journal.
 const (
 	JobCommit       JobType = "commit"        // merges layers that snapshots have closed
-	JobActiveCommit JobType = "active-commit" // puts a clone in the place of its parent
-	JobFlatten      JobType = "flatten"       // copies into a clone what it reads from its parent
-	JobRestore      JobType = "restore"       // puts a directory back to a moment
+	JobActiveCommit JobType = "active-commit" // replaces a parent by its clone
+	JobFlatten      JobType = "flatten"       // copies into a clone the data that it reads from its parent
+	JobRestore      JobType = "restore"       // resets a directory to a point in time
 )
 
-// Jobs of one copy are facts of its site.
+// Jobs of one copy, which are recorded as facts of its site.
 const (
 	JobFirstSync JobType = "first-sync"
 	JobResync    JobType = "resync"
 	JobVerify    JobType = "verify"
 )
 
-// JobState is where a job stands in its life.
+// JobState is the state of a job.
 type JobState string
 
 // The states of a job.
 const (
-	JobIsCreated    JobState = "created"    // it waits for something before it can work
-	JobIsRunning    JobState = "running"    // it works, and has changed nothing that a cancel would not undo
+	JobIsCreated    JobState = "created"    // it cannot start its work yet
+	JobIsRunning    JobState = "running"    // it is working; a cancel would undo all its changes
 	JobIsPaused     JobState = "paused"     // by request, or by an error
-	JobIsReady      JobState = "ready"      // parent and clone show the same; it waits for a decision
+	JobIsReady      JobState = "ready"      // parent and clone have the same content; it waits for a decision
 	JobIsStandby    JobState = "standby"    // paused while ready
-	JobIsFinalizing JobState = "finalizing" // its outcome is decided, and what is left is merged
-	JobIsAborting   JobState = "aborting"   // what it has done is undone
-	JobIsConcluded  JobState = "concluded"  // it has an ending
+	JobIsFinalizing JobState = "finalizing" // its outcome is decided, and the remaining data is being merged
+	JobIsAborting   JobState = "aborting"   // its changes are being undone
+	JobIsConcluded  JobState = "concluded"  // it has a [JobEnding]
 )
 
-// JobEnding says how a job has ended.
+// JobEnding is how a job has ended.
 type JobEnding string
 
 // The endings of a job.
 const (
-	JobCompleted JobEnding = "completed" // by itself
+	JobCompleted JobEnding = "completed" // it finished without a request
 	JobPivoted   JobEnding = "pivoted"   // the clone has the parent's names and snapshots
-	JobStopped   JobEnding = "stopped"   // cancelled when ready: the parent is the clone as of then
-	JobAbandoned JobEnding = "abandoned" // cancelled by force when ready: the parent is the clone as of ready
-	JobCancelled JobEnding = "cancelled" // before it was ready: everything is as it was
-	JobFailed    JobEnding = "failed"    // the same, because of an error
+	JobStopped   JobEnding = "stopped"   // cancelled when ready: the parent has the clone's content as of the cancel
+	JobAbandoned JobEnding = "abandoned" // cancelled by force when ready: the parent has the clone's content as of ready
+	JobCancelled JobEnding = "cancelled" // cancelled before it was ready: nothing has changed
+	JobFailed    JobEnding = "failed"    // ended by an error: nothing has changed
 )
 
-// JobVerb is what can be said to a job.
+// JobVerb is a command to a job.
 type JobVerb string
 
 // The verbs.
@@ -60,7 +60,7 @@ const (
 	JobLimit  JobVerb = "limit"
 )
 
-// JobStates returns all states, in the order of a job's life.
+// JobStates returns all states, in the order in which a job passes through them.
 func JobStates() []JobState {
 	return []JobState{JobIsCreated, JobIsRunning, JobIsPaused, JobIsReady, JobIsStandby, JobIsFinalizing, JobIsAborting, JobIsConcluded}
 }
@@ -68,7 +68,7 @@ func JobStates() []JobState {
 // JobVerbs returns all verbs.
 func JobVerbs() []JobVerb { return []JobVerb{JobPivot, JobCancel, JobPause, JobResume, JobLimit} }
 
-// Takes reports whether a job in this state takes a verb. docs/JOBS.md has the same table.
+// Takes reports whether a job in this state accepts a verb. docs/JOBS.md has the same table.
 func (s JobState) Takes(verb JobVerb) bool {
 	return slices.Contains(map[JobState][]JobVerb{
 		JobIsCreated:    {JobCancel, JobPause, JobLimit},
@@ -80,14 +80,14 @@ func (s JobState) Takes(verb JobVerb) bool {
 	}[s], verb)
 }
 
-// ErrorPolicy says what a job does when a read or a write fails.
+// ErrorPolicy is what a job does when a read or a write fails.
 type ErrorPolicy string
 
 // The error policies.
 const (
 	OnErrorReport ErrorPolicy = "report" // it fails
 	OnErrorStop   ErrorPolicy = "stop"   // it pauses
-	OnErrorRetry  ErrorPolicy = "retry"  // it tries again some times, and fails then
+	OnErrorRetry  ErrorPolicy = "retry"  // it retries a few times, and then fails
 )
 
 // ErrorPolicies returns all error policies, the default first.

@@ -3,16 +3,16 @@ package events
 import "time"
 
 const (
-	// LeaseTerm is how long a lease is good from when its renewal was sent. Holders and those who take a lease
-	// away must agree on it, so it is part of the format.
+	// LeaseTerm is how long a lease is valid after its renewal was sent. The owner of a lease and the nodes that revoke it
+	// must agree on it, so it is part of the format.
 	LeaseTerm = 2500 * time.Millisecond
-	// LeaseWait is how long others wait for a lease to run out: their clocks may be a tenth faster.
+	// LeaseWait is how long other nodes wait for a lease to expire: their clocks may be a tenth faster.
 	LeaseWait = LeaseTerm + LeaseTerm/10
 )
 
-// LeaseRenewed says that an incarnation holds the lease of its service at its node. Like [LeaseEnded] it is published
-// on the condition that it follows the message which its sender knows, and it replaces the renewal of another
-// incarnation only when that has run out.
+// LeaseRenewed records that an incarnation holds the lease of its service at its node. Like [LeaseEnded], it is
+// published on condition that the subject's last message is the one that the sender has seen. It replaces the renewal
+// of another incarnation only after that has expired.
 type LeaseRenewed struct {
 	Node        string  `json:"node"`
 	Service     string  `json:"service"`
@@ -21,31 +21,31 @@ type LeaseRenewed struct {
 	At          Instant `json:"at"`
 }
 
-// LeaseEnded says that the lease of an incarnation is good no more, and never will be.
+// LeaseEnded records that the lease of an incarnation has ended permanently.
 type LeaseEnded struct {
 	Node        string `json:"node"`
 	Service     string `json:"service"`
 	Incarnation string `json:"incarnation"`
-	// RevokedBy is the node of the notifier that took it away; empty if it was given back.
+	// RevokedBy is the node of the notifier that revoked the lease, or empty if the instance released it.
 	RevokedBy string  `json:"revoked_by,omitempty"`
 	At        Instant `json:"at"`
 }
 
-// LeaseState is what a [Heartbeat] says of its sender's lease.
+// LeaseState is the state of the sender's lease, as reported in a [Heartbeat].
 type LeaseState struct {
-	// Taken and Stored are the sequences in POSITIONS of the first renewal, and of the newest one known to be there.
+	// Taken and Stored are the sequences in POSITIONS of the first renewal, and of the newest one known to be stored.
 	Taken  uint64 `json:"taken"`
 	Stored uint64 `json:"stored"`
-	// Attempt is the newest renewal whose term has begun. It is told before it is sent.
+	// Attempt is the newest renewal whose term has begun. It is announced here before the renewal is sent.
 	Attempt uint64 `json:"attempt"`
-	// Alone says that the lease is extended without the log, because no other NATS server runs.
+	// Alone is set if the lease is extended without the log, because no other NATS server runs.
 	Alone bool `json:"alone,omitempty"`
-	// Route is where the node's embedded server listens for the others, if it has one.
+	// Route is the address at which the node's embedded server, if it has one, listens for the other servers.
 	Route string `json:"route,omitempty"`
 }
 
-// LeaseSubject is where the lease of a service of a node stands. It has a token more than commit positions, and
-// "lease" is no directory's id.
+// LeaseSubject returns the subject of the lease of a service of a node. It cannot clash with a commit position: it has
+// one token more, and "lease" is not a directory id.
 func LeaseSubject(node, service string) string {
 	return leasePrefix + Token(node) + "." + Token(service)
 }

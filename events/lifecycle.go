@@ -1,103 +1,104 @@
 package events
 
-// Lifecycle names a turn in the life of a directory, or of the site.
+// Lifecycle is the kind of a lifecycle event: a change in a directory or in the site that operators may want to follow.
+// Some exported names and JSON keys call such an event a "turn" or a "note".
 type Lifecycle string
 
-// Turns that the notifier notes, because another stream holds the fact that they are
-// about: each exactly once, also if nobody could note it at the time. At is the fact's.
+// Events that the notifier derives from facts in other streams. Each is published exactly once, even if no notifier was
+// running at the time. At is the time of the fact.
 const (
-	Created     Lifecycle = "created"          // the directory came to be here
+	Created     Lifecycle = "created"          // the directory was created here
 	Tracked     Lifecycle = "tracked"          // the directory is to be followed here
 	Removed     Lifecycle = "removed"          // its removal is complete
-	ResyncAsked Lifecycle = "resync_requested" // an operator gives up what only the copy here has
+	ResyncAsked Lifecycle = "resync_requested" // an operator gives up the changes that only this copy has
 	Assigned    Lifecycle = "assigned"         // a node has opened it, in the role that Detail names
-	Released    Lifecycle = "released"         // a node has let go of it
-	Promoted    Lifecycle = "promoted"         // this site owns it now
-	Demoted     Lifecycle = "demoted"          // this site owns it no more
+	Released    Lifecycle = "released"         // a node has released it
+	Promoted    Lifecycle = "promoted"         // this site has become its primary
+	Demoted     Lifecycle = "demoted"          // this site is no longer its primary
 
-	InstanceJoined Lifecycle = "instance_joined" // a service of a node lives; of no directory
-	InstanceLeft   Lifecycle = "instance_left"   // it said goodbye
-	InstanceLost   Lifecycle = "instance_lost"   // it fell silent
+	InstanceJoined Lifecycle = "instance_joined" // a service of a node has started; the event has no directory
+	InstanceLeft   Lifecycle = "instance_left"   // the service stopped cleanly
+	InstanceLost   Lifecycle = "instance_lost"   // its heartbeats have ceased
 
-	// AcknowledgementRejected: an answer to an acquire or release was late, came twice, was
-	// for somebody else or could not be read. It has changed nothing; Detail says why.
+	// AcknowledgementRejected means that an answer to an acquire or release was late, a duplicate, for another assignment,
+	// or unreadable. It has changed nothing. Detail is the reason.
 	AcknowledgementRejected Lifecycle = "acknowledgement_rejected"
 )
 
-// Turns that whoever holds a directory notes, because nobody else knows of them. What
-// cannot be noted within a few seconds is logged and lost.
+// Events that a directory's host publishes, because only the host observes them. An event that cannot be published
+// within a few seconds is logged and dropped.
 const (
 	Opened  Lifecycle = "opened"
-	Closing Lifecycle = "closing" // clients are served no more in a moment
+	Closing Lifecycle = "closing" // the host is about to stop serving clients
 	Closed  Lifecycle = "closed"
 	Fenced  Lifecycle = "fenced" // another writer has taken the directory over
 	Failed  Lifecycle = "failed"
 
-	JournalFilling Lifecycle = "journal_nearly_full" // 4/5 of what it may hold
-	JournalDrained Lifecycle = "journal_drained"     // it is nearly full no more
-	JournalFull    Lifecycle = "journal_full"        // writers wait
-	JournalRoom    Lifecycle = "journal_room"        // they wait no more
+	JournalFilling Lifecycle = "journal_nearly_full" // at 4/5 of its limit
+	JournalDrained Lifecycle = "journal_drained"     // no longer nearly full
+	JournalFull    Lifecycle = "journal_full"        // writes are blocked
+	JournalRoom    Lifecycle = "journal_room"        // there is space again
 
 	Lagging      Lifecycle = "lagging"   // a client will be disconnected if it does not catch up
-	CaughtUp     Lifecycle = "caught_up" // it lags no more
+	CaughtUp     Lifecycle = "caught_up" // it no longer lags
 	Disconnected Lifecycle = "disconnected"
 	Reconnected  Lifecycle = "reconnected"
-	Duplicated   Lifecycle = "duplicated"    // two running copies follow under one client's name
-	Unique       Lifecycle = "unique"        // one does again
-	LostTail     Lifecycle = "lost_tail"     // the journal lacks what it had acknowledged
+	Duplicated   Lifecycle = "duplicated"    // two running copies follow under the same client name
+	Unique       Lifecycle = "unique"        // only one is left
+	LostTail     Lifecycle = "lost_tail"     // the journal lacks entries that it had acknowledged
 	JournalReset Lifecycle = "journal_reset" // history and clients were dropped
-	LocalDropped Lifecycle = "local_dropped" // content of local images was given up; Detail says why
+	LocalDropped Lifecycle = "local_dropped" // the content of local images was discarded; Detail is the reason
 
 	Diverged Lifecycle = "diverged" // split brain
-	Reunited Lifecycle = "reunited" // it is resolved
+	Reunited Lifecycle = "reunited" // the split brain is resolved
 
 	SyncStarted   Lifecycle = "sync_started"
 	SyncEnded     Lifecycle = "sync_ended"
 	ResyncStarted Lifecycle = "resync_started"
-	ResyncEnded   Lifecycle = "resync_ended" // the new copy is complete, and takes the old one's place
+	ResyncEnded   Lifecycle = "resync_ended" // the new copy is complete, and replaces the old one
 
-	RPOExceeded Lifecycle = "rpo_exceeded" // a copy is further behind than its target allows
+	RPOExceeded Lifecycle = "rpo_exceeded" // a copy lags more than its target allows
 	RPORestored Lifecycle = "rpo_restored"
-	Stalled     Lifecycle = "stalled" // a copy is behind and stands still, or hears nothing
-	Resumed     Lifecycle = "resumed" // it is stalled no more
+	Stalled     Lifecycle = "stalled" // a copy lags and makes no progress, or receives nothing
+	Resumed     Lifecycle = "resumed" // it is no longer stalled
 
-	ImageAside   Lifecycle = "image_set_aside" // an entry can never be applied to it here; With is the image
-	ImageWhole   Lifecycle = "image_whole"     // it is set aside no more
+	ImageAside   Lifecycle = "image_set_aside" // the image With is quarantined: an entry can never be applied to it here
+	ImageWhole   Lifecycle = "image_whole"     // it is no longer quarantined
 	ReadFailed   Lifecycle = "read_failed"     // a file of this copy cannot be read; With is the image
-	ReadRestored Lifecycle = "read_restored"   // it can be again
+	ReadRestored Lifecycle = "read_restored"   // the file is readable again
 
 	VerifyStarted    Lifecycle = "verify_started"
 	VerifyEnded      Lifecycle = "verify_ended"
 	VerifyMismatched Lifecycle = "verify_mismatched" // the copy differs from its source
 )
 
-// Unassigned is noted by policy: no live node can hold the directory.
+// Unassigned is published by policy when no running node can host the directory.
 const Unassigned Lifecycle = "unassigned"
 
-// Unreadable stands where a note was that a disk has damaged.
+// Unreadable is the placeholder for an event that was damaged on disk.
 const Unreadable Lifecycle = "unreadable"
 
-// InstanceDuplicated is noted by a service of a node that waits, because a newer process has its
-// name. It is of no directory, and over when the service joins again.
+// InstanceDuplicated is published by a service of a node that waits because a newer process has its name. The event has
+// no directory. The condition ends when the service joins again.
 const InstanceDuplicated Lifecycle = "instance_duplicated"
 
-// Turns of jobs, each noted once at a site. With is the image, if the job has one, and Mark has the position of
+// Events about jobs, each published once at a site. With is the image, if the job has one, and Mark has the position of
 // the entry.
 const (
 	JobBegan    Lifecycle = "job_created" // Detail is its type
-	JobReady    Lifecycle = "job_ready"   // parent and clone show the same: it may be ended
+	JobReady    Lifecycle = "job_ready"   // parent and clone have the same content: the job may be ended
 	JobHitError Lifecycle = "job_error"   // an error has paused it
 	JobEnded    Lifecycle = "job_ended"   // Detail begins with its ending
 )
 
-// Turns of a directory's history, noted for each copy.
+// Events about a directory's retained history, published for each copy.
 const (
-	HistoryFilling Lifecycle = "history_nearly_full" // its oldest moments will go before their time
-	HistoryRoom    Lifecycle = "history_room"        // it has room again
+	HistoryFilling Lifecycle = "history_nearly_full" // its oldest points in time will be dropped early
+	HistoryRoom    Lifecycle = "history_room"        // there is space again
 )
 
-// standing lists the turns that last until another one ends them.
-func standing() map[Lifecycle]Lifecycle {
+// lastingEvents maps each event that begins a lasting condition to the event that ends it.
+func lastingEvents() map[Lifecycle]Lifecycle {
 	return map[Lifecycle]Lifecycle{
 		JournalFilling: JournalDrained,
 		JournalFull:    JournalRoom,
@@ -118,16 +119,15 @@ func standing() map[Lifecycle]Lifecycle {
 	}
 }
 
-// EndedBy returns the turn that ends one which lasts, and false for one that does not:
-// it is over as soon as it is noted.
+// EndedBy returns the event that ends the condition that l begins. It returns false if l begins no lasting condition.
 func (l Lifecycle) EndedBy() (Lifecycle, bool) {
-	end, lasts := standing()[l]
+	end, lasts := lastingEvents()[l]
 	return end, lasts
 }
 
-// Ends returns the turn that this one ends, and false if it ends none.
+// Ends returns the event whose condition l ends, and false if it ends none.
 func (l Lifecycle) Ends() (Lifecycle, bool) {
-	for begin, end := range standing() {
+	for begin, end := range lastingEvents() {
 		if end == l {
 			return begin, true
 		}
@@ -135,38 +135,37 @@ func (l Lifecycle) Ends() (Lifecycle, bool) {
 	return "", false
 }
 
-// Cause says which message a turn was derived from: no two notes have the same.
+// Cause identifies the message that a lifecycle event was derived from. No two events have the same.
 type Cause struct {
 	Stream   string `json:"stream"`
 	Sequence uint64 `json:"sequence"`
-	Part     int    `json:"part,omitempty"` // of several turns that one message is, from 0
+	Part     int    `json:"part,omitempty"` // from 0, if one message yields several events
 }
 
-// LifecycleNoted tells listeners of a turn in a directory's life, or in the site's. No
-// state is folded from it.
+// LifecycleNoted is a lifecycle event of a directory or of the site. It only informs subscribers: no state is rebuilt
+// from it.
 type LifecycleNoted struct {
-	Directory DirectoryID `json:"directory"` // empty for a turn of the site
+	Directory DirectoryID `json:"directory"` // empty for an event of the site
 	Pool      string      `json:"pool"`
 	Path      string      `json:"path"`
 	Node      string      `json:"node"`
 	What      Lifecycle   `json:"what"`
-	// With is whom the turn is about besides the directory: a client of its journal, the
-	// UUID of another site, a service of the node, an image.
+	// With is the other party that the event concerns: a client of the directory's journal, the UUID of another site, a
+	// service of the node, or an image.
 	With   string  `json:"with,omitempty"`
 	Mark   Mark    `json:"mark"`
 	Detail string  `json:"detail,omitempty"`
-	Cause  *Cause  `json:"cause,omitempty"` // nil: whoever noted it is the only one who knows
+	Cause  *Cause  `json:"cause,omitempty"` // nil if the event is not derived from a stored message
 	At     Instant `json:"at"`
 }
 
 // Kind implements [Fact].
 func (*LifecycleNoted) Kind() string { return "lifecycle_noted" }
 
-// lifecycleOfSite stands in a subject where a directory's id stands otherwise.
+// lifecycleOfSite replaces the directory's id in the subject of an event of the site.
 const lifecycleOfSite = "site"
 
-// Subject implements [Fact]: tidemark.lifecycle.DIRECTORY.WHAT, with one token more where
-// With is set.
+// Subject implements [Fact]: tidemark.lifecycle.DIRECTORY.WHAT, with one more token if With is set.
 func (f *LifecycleNoted) Subject() string {
 	about := lifecycleOfSite
 	if f.Directory != "" {

@@ -1,5 +1,5 @@
 package events
 
-// TrashShrinks is noted by whoever holds a directory: its disk is nearly full, so images that were
-// removed and are kept go before their time, the oldest first.
+// TrashShrinks is published by a directory's host when its disk is nearly full. Removed images that are still retained
+// are then deleted early, the oldest first.
 const TrashShrinks Lifecycle = "trash_shrinks"

@@ -10,8 +10,8 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// ErrName is returned for a name that cannot be a pool, directory, image, node or
-// site. The message says which name and why.
+// ErrName is returned for an invalid name of a pool, directory, image, node or site. The message gives the name and the
+// reason.
 var ErrName = errors.New("invalid name")
 
 const (
@@ -19,11 +19,10 @@ const (
 	pathBytesMax = 1024
 )
 
-// CheckName reports whether s can be one component of a name: a pool, one step of a
-// directory's path, an image, a snapshot, a node or a site. It holds 1 to 255 bytes of
-// UTF-8 without control or format characters, surrounding blanks, or any of / @ * > \, is
-// neither "." nor "..", and does not begin with '-'. Format characters show a name as
-// another one; what begins with '-' is taken for a flag.
+// CheckName returns an error unless s can be one component of a name: a pool, one element of a directory's path, an
+// image, a snapshot, a node or a site. A component is 1 to 255 bytes of UTF-8 without control or format characters,
+// surrounding white space, or any of / @ * > \. It is neither "." nor "..", and does not begin with '-'. Format
+// characters can make one name look like another, and a leading '-' would be parsed as a flag.
 func CheckName(s string) error {
 	switch {
 	case s == "":
@@ -47,8 +46,8 @@ func CheckName(s string) error {
 	return nil
 }
 
-// DeriveName returns the name of something that is made from what has a name: that and an ending.
-// Where both are too long for a name, a digest stands for what is left out of the first.
+// DeriveName returns name followed by ending, as the name of a derived object. If that is too long, it truncates name
+// and inserts a digest of it.
 func DeriveName(name, ending string) string {
 	if len(name)+len(ending) <= nameBytesMax {
 		return name + ending
@@ -88,9 +87,8 @@ func ParseDirectory(s string) (DirectoryName, error) {
 	return DirectoryName{pool, path}, nil
 }
 
-// CleanPath returns the absolute, normalised form of a directory's path: one leading
-// slash, no empty steps, none at the end. A step of ".." is refused, not resolved: it
-// is never what a name means.
+// CleanPath returns the absolute, normalised form of a directory's path: one leading slash, no empty elements, and no
+// trailing slash. It rejects ".." instead of resolving it, because that is never intended in a name.
 func CleanPath(path string) (string, error) {
 	if len(path) > pathBytesMax {
 		return "", fmt.Errorf("%w: the path is longer than %d bytes", ErrName, pathBytesMax)

@@ -1,80 +1,78 @@
 package events
 
-// Assignment identifies one acquire or release: an acknowledgement repeats it, and one
-// that does not match the assignment in force changes nothing.
+// Assignment identifies one request to acquire or release a directory. The acknowledgement repeats it. An
+// acknowledgement that does not match the current assignment changes nothing.
 type Assignment struct {
 	Operation   string      `json:"operation"` // unique for each request
 	Directory   DirectoryID `json:"directory"`
 	Node        string      `json:"node"`
-	Incarnation string      `json:"incarnation"` // of the service that is asked
+	Incarnation string      `json:"incarnation"` // of the service that receives the request
 	Role        Role        `json:"role"`
 	Epoch       uint64      `json:"epoch"` // of the mapping that the request carries out
-	// Copy is set for the seat of a copy at Node, and not for the owner's; see [SeatID].
+	// Copy is set for the seat of a copy at Node, and unset for the owner's seat; see [SeatID].
 	Copy bool `json:"copy,omitempty"`
 }
 
-// AcquireRequested says that policy wants a node to hold a directory.
+// AcquireRequested is policy's request to a node to open and host a directory.
 type AcquireRequested struct {
 	Assignment
 	Pool string `json:"pool"`
 	Path string `json:"path"`
-	// Promote is set when the node becomes master of a directory that this site
-	// followed until now: "orderly" or "forced", else empty.
+	// Promote is "orderly" or "forced" if the node becomes master of a directory that this site has been following.
+	// Otherwise it is empty.
 	Promote TagReason `json:"promote,omitempty"`
-	// Resync is the number of the newest [ResyncRequested] that is in force, and
-	// KeepRefused what it asked for; zero is none. A copy that was resynced for a lower
-	// number is resynced.
+	// Resync is the number of the newest [ResyncRequested] that applies, or zero, and KeepRefused is that request's
+	// option. A copy whose last resync had a lower number is resynced.
 	Resync      uint64  `json:"resync,omitempty"`
 	KeepRefused bool    `json:"keep_refused,omitempty"`
 	At          Instant `json:"at"`
-	// Elsewhere is set when another node of the site has held the directory too: a slave's copy
-	// that does not fit the site's journal is then an old one, and is replaced; where there is
-	// none, one is made, and the journal is left alone until it is complete.
+	// Elsewhere is set if another node of the site has hosted the directory too. A slave's copy that does not match the
+	// site's journal is then stale, and is replaced. If there is no copy, one is made, and the journal is not touched
+	// until it is complete.
 	Elsewhere bool `json:"elsewhere,omitempty"`
-	// History is that of the directory which a slave follows, see [DirectoryTracked]; empty: not known.
+	// History identifies the directory that a slave follows (see [DirectoryTracked]). It is empty if unknown.
 	History string `json:"history,omitempty"`
-	// Above, with a promotion, is a tag that this site may have given out in a copy which it has removed since. The
-	// next one lies above it, though the copy that is promoted may never have seen it. After a rescue it is at
-	// least that of [DirectoryRescued].
+	// Above, in a promotion, is a tag that this site may have claimed in a copy that it has removed since. The next tag
+	// must be higher, although the promoted copy may never have seen it. After a rescue it is at least
+	// [DirectoryRescued.Above].
 	Above Tag `json:"above,omitempty"`
-	// Rescued is set for a primary's first opening after a rescue, which claims [TagLost]. Reset is that of
+	// Rescued is set for a primary's first opening after a rescue, which claims [TagLost]. Reset is copied from
 	// [DirectoryRescued].
 	Rescued bool `json:"rescued,omitempty"`
 	Reset   bool `json:"reset,omitempty"`
-	// ClonedFrom is that of [DirectoryCreated], whether or not the clone has been built.
+	// ClonedFrom is copied from [DirectoryCreated], whether or not the clone has been built.
 	ClonedFrom *Source `json:"cloned_from,omitempty"`
 }
 
-// ReleaseRequested says that policy wants a node to let go of a directory.
+// ReleaseRequested is policy's request to a node to close and release a directory.
 type ReleaseRequested struct {
 	Assignment
 	Pool string `json:"pool"`
 	Path string `json:"path"`
-	// Demote asks a master to end its ownership in the journal before it lets go.
+	// Demote makes a master end its ownership in the journal before it releases the directory.
 	Demote bool `json:"demote"`
-	// Remove asks for the copy to be deleted after it was let go; with IfEmpty, at a
-	// master, only if it holds no images then, and else with the error busy for nothing
-	// to be deleted.
+	// Remove deletes the copy after the release. With IfEmpty, a master that still contains images deletes nothing and
+	// returns the error busy.
 	Remove  bool `json:"remove"`
 	IfEmpty bool `json:"if_empty,omitempty"`
-	// KeepAll asks a slave to keep also what it received and its origin has not reported
-	// safe: the copy is about to be promoted without its origin.
+	// KeepAll makes a slave also keep the entries that it has received but that its source has not reported safe: the copy
+	// is about to be promoted without its source.
 	KeepAll bool `json:"keep_all,omitempty"`
-	// Discard asks a node that does not hold the directory to delete the copy that it kept
-	// when the directory left it, if the holder has all that is in it; the journal stays.
+	// Discard is sent to a node that no longer hosts the directory. The node deletes its leftover copy, provided that the
+	// current host has everything in it. The journal is not deleted.
 	Discard bool    `json:"discard,omitempty"`
 	At      Instant `json:"at"`
-	// ClonedFrom is that of [DirectoryCreated]: a node without the files of a clone must not take it for empty.
+	// ClonedFrom is copied from [DirectoryCreated]: a node that lacks the files of a clone must not treat it as empty.
 	ClonedFrom *Source `json:"cloned_from,omitempty"`
 }
 
 // AcquireAcknowledged is a node's answer to an acquire.
 type AcquireAcknowledged struct {
 	Assignment
-	// Code is empty on success, else an error code of the interface ("busy", …).
+	// Code is empty on success, and otherwise one of the command line's error codes ("busy", …).
 	Code    string  `json:"code,omitempty"`
 	Message string  `json:"message,omitempty"`
-	Mark    Mark    `json:"mark"` // from where the node took over
+	Mark    Mark    `json:"mark"` // the mark at which the node took over
 	At      Instant `json:"at"`
 }
 
@@ -83,8 +81,8 @@ type ReleaseAcknowledged struct {
 	Assignment
 	Code     string  `json:"code,omitempty"`
 	Message  string  `json:"message,omitempty"`
-	Quiesced bool    `json:"quiesced"` // nothing of the directory is still in motion
-	Mark     Mark    `json:"mark"`     // where the node let go
+	Quiesced bool    `json:"quiesced"` // all activity on the directory has stopped
+	Mark     Mark    `json:"mark"`     // the mark at which the node released it
 	At       Instant `json:"at"`
 }
 

@@ -7,34 +7,33 @@ const ObjectPartBytesMax = 512 << 10
 
 const (
 	objectPartKind = "object"
-	// objectPartFields counts the fields of a part; the first form ended before the
-	// layer, the second, which is still used where it suffices, before Same.
+	// objectPartFields is the number of fields of a part. The first wire form ends before Layer. The second, which is
+	// still used where it suffices, ends before Same.
 	objectPartFields       = 15
 	secondObjectPartFields = 14
 	firstObjectPartFields  = 12
 )
 
-// ObjectPart is one message of the answer to a request for an object's content: the
-// object's data is the concatenation of its parts. It is not stored.
+// ObjectPart is one message of the reply to a request for an object's content. The object's data is the concatenation
+// of its parts. Parts are not stored.
 type ObjectPart struct {
-	Image   ImageID // in the first form, which knew no layers; else zero
-	Layer   uint32  // zero in the first form
+	Image   ImageID // only in the first wire form, which has no layers
+	Layer   uint32  // zero in the first wire form
 	Index   uint64
 	Version Position
 	Part    uint32 // from 0
 	Parts   uint32 // at least 1
-	// AtLeast and AtMost bound the entries in the content: all up to AtLeast, none
-	// behind AtMost.
+	// AtLeast and AtMost bound the entries that the content reflects: all up to AtLeast, and none after AtMost.
 	AtLeast, AtMost Position
 	// Blocks, in part 0, has a bit for each block of the object, set when it is
 	// allocated: 64-bit words, little-endian, the lowest bit first.
 	Blocks []byte
-	// Hidden, in part 0 and in the form of Blocks, has a bit for each block that reads
-	// as zeroes whatever lies in the layers below.
+	// Hidden, in part 0 and in the form of Blocks, has a bit for each block that reads as zeroes regardless of the layers
+	// below.
 	Hidden []byte
 	Data   []byte // of the allocated blocks that are not in Same, packed
-	// Same, in part 0 and in the form of Blocks, has a bit for each block that was left
-	// out because whoever asked has it.
+	// Same, in part 0 and in the form of Blocks, has a bit for each block that was left out because the requester already
+	// has it.
 	Same []byte
 }
 

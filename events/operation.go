@@ -2,10 +2,10 @@ package events
 
 import "fmt"
 
-// SnapshotID numbers a snapshot within its directory, from 1. It is never used again.
+// SnapshotID numbers a snapshot within its directory, from 1. IDs are never reused.
 type SnapshotID uint32
 
-// Bounds of what operations carry.
+// Limits of operations.
 const (
 	// SnapshotsMax is the most snapshots that an image can have.
 	SnapshotsMax = 4096
@@ -17,8 +17,8 @@ const (
 // FeatureReadOnly is the feature of an image that refuses writes wherever it is opened.
 const FeatureReadOnly = "read-only"
 
-// FeatureLocal is the feature of an image that is not mirrored. In the directory's history it is empty: what is
-// written to it goes to a journal that stays at the primary's site, [LocalStream].
+// FeatureLocal is the feature of an image that is not mirrored. In the directory's history the image is empty: its
+// writes go to a separate journal that stays at the primary's site, [LocalStream].
 const FeatureLocal = "local"
 
 // FeatureShared is the feature of an image that several clients may write to at a time.
@@ -27,29 +27,33 @@ const FeatureShared = "shared"
 // Features returns the features that an image can have, sorted.
 func Features() []string { return []string{FeatureLocal, FeatureReadOnly, FeatureShared} }
 
-// An operation on images or snapshots is two entries. OperationStarted says what is about to
-// become true; when the operation is done, OperationFinished makes it true, or says why it
-// does not come to be. The number of an operation is the position of its start.
+// An operation on images or snapshots is two entries. OperationStarted records the intent. When the work is done,
+// OperationFinished makes the intent take effect, or records why it failed. An operation is identified by the position
+// of its start.
 //
-// The entry that makes a fact true (an OperationFinished without failure, or the fact by
-// itself) names these versions: of ImageCreated and ImageCloned that of the name (absent:
-// zero); of SnapshotsCreated those of its images, in order; of every other that of the
-// image. A start, and a finish with a failure, name none.
+// The entry with which an intent takes effect (an OperationFinished without failure, or the intent logged by itself)
+// carries these versions:
+//
+//   - ImageCreated and ImageCloned: that of the name, or zero if the name is absent.
+//   - SnapshotsCreated: those of its images, in order.
+//   - Every other intent: that of the image.
+//
+// A start, and a finish with a failure, carry none.
 
-// OperationStarted says that an operation has begun whose outcome will be Intent, one of
-// the facts of this file but these two.
+// OperationStarted records that an operation has begun. Intent is its planned outcome: an event about images,
+// snapshots, jobs or history.
 type OperationStarted struct {
 	Intent Event
 }
 
-// OperationFinished says how the operation ended that began at Started: Failure is empty
-// when its intent is true now, and otherwise the code of the error that ended it.
+// OperationFinished records the end of the operation that began at Started. Failure is empty if the intent has taken
+// effect, and otherwise the error code.
 type OperationFinished struct {
 	Started Position
 	Failure string
 }
 
-// ImageCreated says that an image came to be, empty.
+// ImageCreated records that an empty image was created.
 type ImageCreated struct {
 	Image      ImageID
 	Name       string
@@ -57,19 +61,19 @@ type ImageCreated struct {
 	ObjectSize uint64 // bytes, a power of two
 }
 
-// ImageResized says that an image has a new size; what lies beyond it is gone.
+// ImageResized records that an image has a new size. Data beyond it is discarded.
 type ImageResized struct {
 	Image ImageID
 	Size  uint64 // bytes
 }
 
-// ImageRemoved says that an image, all its names and its data are gone. It had no snapshots.
+// ImageRemoved records that an image was deleted with all its names and data. It had no snapshots.
 type ImageRemoved struct {
 	Image ImageID
 }
 
-// ImageCloned says that an image came to be with the size and content of a protected
-// snapshot of another image of the directory, whose layers it stands on.
+// ImageCloned records that an image was created with the size and content of a protected snapshot of another image of
+// the directory. It shares that snapshot's layers.
 type ImageCloned struct {
 	Image    ImageID
 	Name     string
@@ -77,53 +81,52 @@ type ImageCloned struct {
 	Snapshot SnapshotID
 }
 
-// ImageRenamed says that one of an image's names was replaced.
+// ImageRenamed records that one of an image's names was replaced.
 type ImageRenamed struct {
 	Image ImageID
 	From  string
 	To    string
 }
 
-// ImageLinked says that an image has a further name.
+// ImageLinked records that an image has an additional name.
 type ImageLinked struct {
 	Image ImageID
 	Name  string
 }
 
-// ImageUnlinked says that an image lost one of its names; it was not the last.
+// ImageUnlinked records that one of an image's names was removed. It was not the last.
 type ImageUnlinked struct {
 	Image ImageID
 	Name  string
 }
 
-// ImageFlattened says that a clone no longer depends on its parent's snapshot.
+// ImageFlattened records that a clone no longer depends on its parent's snapshot.
 type ImageFlattened struct {
 	Image ImageID
 }
 
-// FeatureChanged says that a feature of an image was turned on or off.
+// FeatureChanged records that a feature of an image was turned on or off.
 type FeatureChanged struct {
 	Image   ImageID
 	Feature string
 	Enabled bool
 }
 
-// MetadataSet says that a key of an image's metadata has a value.
+// MetadataSet records the value of a key in an image's metadata.
 type MetadataSet struct {
 	Image ImageID
 	Key   string
 	Value string
 }
 
-// MetadataRemoved says that an image's metadata lost a key.
+// MetadataRemoved records that a key was removed from an image's metadata.
 type MetadataRemoved struct {
 	Image ImageID
 	Key   string
 }
 
-// SnapshotsCreated says that images have a snapshot, all as of this position: the i-th
-// image the one with number First+i, all under one name. Group tells a snapshot of the
-// directory from one of an image.
+// SnapshotsCreated records a snapshot of each of Images, all at this position and under one name. The snapshot of
+// Images[i] has the ID First+i. Group distinguishes a snapshot of the directory from a snapshot of one image.
 type SnapshotsCreated struct {
 	Name   string
 	Group  bool
@@ -131,40 +134,39 @@ type SnapshotsCreated struct {
 	Images []ImageID
 }
 
-// SnapshotRemoved says that a snapshot, neither protected nor a clone's parent, is gone.
+// SnapshotRemoved records that a snapshot was deleted. It was neither protected nor a clone's parent.
 type SnapshotRemoved struct {
 	Image    ImageID
 	Snapshot SnapshotID
 }
 
-// SnapshotRenamed says that a snapshot has another name.
+// SnapshotRenamed records that a snapshot has a new name.
 type SnapshotRenamed struct {
 	Image    ImageID
 	Snapshot SnapshotID
 	Name     string
 }
 
-// SnapshotProtected says that a snapshot cannot be removed and may have clones.
+// SnapshotProtected records that a snapshot cannot be removed and may have clones.
 type SnapshotProtected struct {
 	Image    ImageID
 	Snapshot SnapshotID
 }
 
-// SnapshotUnprotected says that a snapshot without clones may be removed again.
+// SnapshotUnprotected records that a snapshot without clones may be removed again.
 type SnapshotUnprotected struct {
 	Image    ImageID
 	Snapshot SnapshotID
 }
 
-// SnapshotRolledBack says that an image has the size and content of one of its snapshots
-// again. Every object's version becomes that of the entry.
+// SnapshotRolledBack records that an image has the size and content of one of its snapshots again. Every object's
+// version becomes that of the entry.
 type SnapshotRolledBack struct {
 	Image    ImageID
 	Snapshot SnapshotID
 }
 
-// SnapshotLimitChanged says how many snapshots an image may have; [SnapshotsMax] is no limit
-// of its own.
+// SnapshotLimitChanged records how many snapshots an image may have. [SnapshotsMax] removes the image's own limit.
 type SnapshotLimitChanged struct {
 	Image ImageID
 	Limit uint32
@@ -193,7 +195,7 @@ func (SnapshotLimitChanged) kind() eventKind { return kindSnapshotLimitChanged }
 
 func (e OperationStarted) append(b []byte) []byte {
 	k := e.Intent.kind()
-	fields, _ := fieldsOf(k)
+	fields, _ := fieldCount(k)
 	return e.Intent.append(appendUint(appendArray(b, 1+fields), uint64(k)))
 }
 
@@ -293,7 +295,7 @@ func appendBool(b []byte, v bool) []byte {
 	return append(b, mpFalse)
 }
 
-// operationEvent reads an event of an operation.
+// operationEvent reads the start or finish of an operation, or an intent that is logged by itself.
 func (r *reader) operationEvent(k eventKind) Event {
 	switch k {
 	case kindOperationStarted:
@@ -301,15 +303,15 @@ func (r *reader) operationEvent(k eventKind) Event {
 	case kindOperationFinished:
 		return OperationFinished{Position(r.uint()), r.string()}
 	default:
-		return r.fact(k)
+		return r.intentFields(k)
 	}
 }
 
-// intent reads the fact that an operation is about: [kind, fields…].
+// intent reads the intent inside an OperationStarted: [kind, fields…].
 func (r *reader) intent() Event {
 	fields := r.array() - 1
 	k := eventKind(r.limited(255, "an operation's kind"))
-	wanted, known := fieldsOf(k)
+	wanted, known := fieldCount(k)
 	switch {
 	case r.err != nil:
 		return nil
@@ -320,7 +322,7 @@ func (r *reader) intent() Event {
 		r.fail("an operation has too few fields")
 		return nil
 	}
-	e := r.fact(k)
+	e := r.intentFields(k)
 	if e == nil {
 		r.fail("an operation is about no fact")
 		return nil
@@ -331,13 +333,13 @@ func (r *reader) intent() Event {
 	return e
 }
 
-// fact reads what an operation makes true; nil for another kind.
-func (r *reader) fact(k eventKind) Event {
+// intentFields reads the fields of an event that can be an intent. It returns nil for another kind.
+func (r *reader) intentFields(k eventKind) Event {
 	if k >= kindJobCreated {
-		return r.jobFact(k)
+		return r.jobEvent(k)
 	}
 	if k >= kindSnapshotsCreated {
-		return r.snapshotFact(k)
+		return r.snapshotEvent(k)
 	}
 	switch k {
 	case kindImageCreated:
@@ -367,7 +369,7 @@ func (r *reader) fact(k eventKind) Event {
 	}
 }
 
-func (r *reader) snapshotFact(k eventKind) Event {
+func (r *reader) snapshotEvent(k eventKind) Event {
 	switch k {
 	case kindSnapshotsCreated:
 		return SnapshotsCreated{r.string(), r.bool(), r.snapshot(), list(r, r.image)}

@@ -2,71 +2,67 @@ package events
 
 import "time"
 
-// Balance says what the nodes of a site are to have equal parts of.
+// Balance is the quantity that policy equalises across the nodes of a site.
 type Balance string
 
-// What directories count for when they are spread over nodes.
+// The weights that a directory can have in balancing.
 const (
-	BalanceCount  Balance = "count"  // each the same
+	BalanceCount  Balance = "count"  // the same for every directory
 	BalanceSize   Balance = "size"   // the bytes of its copy
 	BalanceWrites Balance = "writes" // the bytes per second that are written to it
 )
 
-// PlacementConfigured says how the site spreads replicas over its nodes; the newest is in
-// force.
+// PlacementConfigured records how the site spreads replicas over its nodes. The newest one applies.
 type PlacementConfigured struct {
-	// Throttle is how long a replica stays at a node before balance may move it again;
-	// 0 and less is not at all.
+	// Throttle is how long a replica stays at a node before balancing may move it again. Zero or less is no delay.
 	Throttle time.Duration `json:"throttle"` // nanoseconds
 	By       Balance       `json:"by"`
 	At       Instant       `json:"at"`
 }
 
-// DirectoryMeasured says what a node's copy of a directory amounts to. Its holder publishes
-// it when it changed by much, and seldom: see [DirectoryMeasured.Worth].
+// DirectoryMeasured records the size and load of a node's copy of a directory. The copy's host publishes it rarely, and
+// only after a significant change: see [DirectoryMeasured.Worth].
 type DirectoryMeasured struct {
 	Directory DirectoryID `json:"directory"`
 	Client    string      `json:"client"` // SITE.NODE
 	Node      string      `json:"node"`
 	Bytes     uint64      `json:"bytes"` // that the copy takes on disk
-	Rate      uint64      `json:"rate"`  // bytes per second that were written to it of late
-	// Complete is set once the copy is none that a first sync or resync still fills.
+	Rate      uint64      `json:"rate"`  // recent writes, in bytes per second
+	// Complete is set once no first sync or resync is filling the copy.
 	Complete bool `json:"complete"`
-	// Unheard is set while the holder does not hear the primary: no other node could get a copy.
+	// Unheard is set while the host has no contact with the primary. Another node could not get a copy then.
 	Unheard bool `json:"unheard,omitempty"`
-	// Applied is how far the copy had come. It is told anew when its node lets go of the directory.
+	// Applied is the copy's applied position. It is published again when the node releases the directory.
 	Applied Position `json:"applied,omitempty"`
-	// Aside is how many of its images were set aside.
+	// Aside is the number of the copy's quarantined images.
 	Aside int `json:"images_aside,omitempty"`
-	// History is that of the directory, see [DirectoryTracked]; empty: not known yet.
+	// History identifies the directory (see [DirectoryTracked]). It is empty while unknown.
 	History string  `json:"history,omitempty"`
 	At      Instant `json:"at"`
-	// Copy is set if the node told it from the seat of a copy, not as the owner.
+	// Copy is set if the node reports from the seat of a copy, not as the owner.
 	Copy bool `json:"copy,omitempty"`
 }
 
-// MeasureEvery is how long a measure stands at least before another replaces it, unless the
-// copy became complete, the primary fell silent, or either is so no more.
+// MeasureEvery is the shortest interval between two measurements that differ only in size or rate.
 const MeasureEvery = 10 * time.Minute
 
-// Worth reports whether a measure is worth telling after the last one that was told: a number
-// has doubled or halved, the copy is complete now, or no more, the primary is heard now, or no
-// more, an image was set aside, or it is another directory. What wavers by less is not told, so that nothing is moved for it.
+// Worth reports whether f is worth publishing after last, the previous published measurement. It is if Complete,
+// Unheard, Aside or History has changed, or if [MeasureEvery] has passed and the size or rate has doubled or halved.
+// Smaller fluctuations are not published, so that they move no directory.
 func (f *DirectoryMeasured) Worth(last *DirectoryMeasured) bool {
 	if last == nil || last.Complete != f.Complete || last.Unheard != f.Unheard || last.Aside != f.Aside || last.History != f.History {
 		return true
 	}
-	return f.At.Sub(last.At).Abs() >= MeasureEvery && (far(f.Bytes, last.Bytes, 64<<20) || far(f.Rate, last.Rate, 64<<10))
+	return f.At.Sub(last.At).Abs() >= MeasureEvery && (differsTwofold(f.Bytes, last.Bytes, 64<<20) || differsTwofold(f.Rate, last.Rate, 64<<10))
 }
 
-// far reports whether two numbers differ by more than a factor of two; below least they are
-// all the same.
-func far(a, b, least uint64) bool {
+// differsTwofold reports whether two numbers differ by more than a factor of two. Numbers below least count as least.
+func differsTwofold(a, b, least uint64) bool {
 	a, b = max(a, least), max(b, least)
 	return a/2 > b || b/2 > a
 }
 
-// MeasuresSubject matches what is measured of all directories.
+// MeasuresSubject matches the measurements of all directories.
 const MeasuresSubject = "tidemark.position.*.*.measured"
 
 func (*PlacementConfigured) Kind() string { return "placement_configured" }

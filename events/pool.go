@@ -7,7 +7,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Direction says which way a peer's directories may flow.
+// Direction is the direction in which directories may be mirrored between this site and a peer.
 type Direction string
 
 // The directions of a peer.
@@ -17,68 +17,68 @@ const (
 	SendOnly       Direction = "tx-only" // the other end of rx-only
 )
 
-// PoolCreated says that a pool came to be.
+// PoolCreated records that a pool was created.
 type PoolCreated struct {
 	Pool string  `json:"pool"`
 	At   Instant `json:"at"`
 }
 
-// PoolRemoved says that an empty pool was removed.
+// PoolRemoved records that an empty pool was removed.
 type PoolRemoved struct {
 	Pool string  `json:"pool"`
 	At   Instant `json:"at"`
 }
 
-// MirrorEnabled says that the directories of a pool may be mirrored.
+// MirrorEnabled records that the directories of a pool may be mirrored.
 type MirrorEnabled struct {
 	Pool string  `json:"pool"`
 	At   Instant `json:"at"`
 }
 
-// MirrorDisabled says that peers may no longer follow a pool's directories, nor it theirs.
+// MirrorDisabled records that a pool's directories are no longer mirrored, in either direction.
 type MirrorDisabled struct {
 	Pool string  `json:"pool"`
 	At   Instant `json:"at"`
 }
 
-// TokenCreated says that a bootstrap token was handed out. The secret is not in it:
-// only its SHA-256, against which the bearer is checked.
+// TokenCreated records that a bootstrap token was issued. It contains only the SHA-256 of the secret, against which the
+// bearer is checked.
 type TokenCreated struct {
 	Pool       string  `json:"pool"`
 	Token      string  `json:"token"` // the token's public id
 	SecretHash []byte  `json:"secret_hash"`
 	Expires    Instant `json:"expires"`
 	At         Instant `json:"at"`
-	// Key is the public half of the key with which the bearer comes in to join; empty where
-	// the site's NATS lets everybody in.
+	// Key is the public key with which the bearer connects in order to join. It is empty if the site's NATS requires no
+	// authentication.
 	Key string `json:"key,omitempty"`
 }
 
-// PeerAdded says that another site became a peer of a pool, or that it is reached elsewhere now: then
-// everything else is as it was, At too.
+// PeerAdded records that another site became a peer of a pool, or that a peer has a new address. In the second case all
+// other fields are unchanged, including At.
 type PeerAdded struct {
 	Pool string `json:"pool"`
 	Peer string `json:"peer"` // the peer site's UUID
 	Site string `json:"site"` // its name
-	// URL is where the peer's NATS answers; empty when the peer only receives, so that
-	// nothing can be followed from it.
+	// URL is the address of the peer's NATS. It is empty if the peer only receives, so that nothing can be followed from
+	// it.
 	URL       string    `json:"url"`
 	Direction Direction `json:"direction"`
-	// Number is the peer's site number as far as known, else zero.
+	// Number is the peer's site number, or zero if unknown.
 	Number uint16 `json:"number,omitempty"`
-	// Token brought the two together: both sites know the relation by it. The first release keeps it only
-	// where it was created.
+	// Token is the bootstrap token that joined the two sites. Both identify the relation by it. Release 0.1.0 stores it
+	// only at the site that created it.
 	Token string  `json:"token,omitempty"`
 	At    Instant `json:"at"`
-	// Key is the public half of the key with which the peer comes in here; empty: it has none,
-	// and can come in only where everybody is let in.
+	// Key is the public key with which the peer connects to this site. If it is empty, the peer can connect only if this
+	// site requires no authentication.
 	Key string `json:"key,omitempty"`
-	// Auth is set if the peer's NATS lets only users in: this site comes with its own key.
+	// Auth is set if the peer's NATS requires authentication. This site then connects with its own key.
 	Auth bool `json:"auth,omitempty"`
-	// RemotePool is the pool's name at the peer; empty where it is the same.
+	// RemotePool is the pool's name at the peer, or empty if it is the same.
 	RemotePool string `json:"remote_pool,omitempty"`
-	// SameSite is set where the other pool is of this site. The pool that follows has the site itself for its peer;
-	// the one that is followed knows the other by [CopyPeer].
+	// SameSite is set if the other pool belongs to this site. The pool that follows has the site itself as its peer. The
+	// pool that is followed identifies the other one by [CopyPeer].
 	SameSite bool `json:"same_site,omitempty"`
 }
 
@@ -94,23 +94,23 @@ func (f PeerAdded) There(name DirectoryName) DirectoryName {
 // FollowsOwnSite reports whether the pool holds copies of another pool of its site.
 func (f PeerAdded) FollowsOwnSite() bool { return f.SameSite && f.Direction == ReceiveOnly }
 
-// CopyPeer returns the UUID and the name by which a pool that follows another of its own site is known to that one.
-// By those of the site, a journal would take the copy for its owner's.
+// CopyPeer returns the UUID and the name under which a pool follows another pool of its own site. Under the site's own
+// UUID and name, a journal would mistake the copy for its owner's.
 func CopyPeer(uuid, site, pool string) (peer, name string) {
 	return fmt.Sprintf("%016x", xxhash.Sum64String(uuid+"/"+pool)), site + ":" + pool
 }
 
-// PeerRemoved says that a site is no longer a peer of a pool.
+// PeerRemoved records that a site is no longer a peer of a pool.
 type PeerRemoved struct {
 	Pool string  `json:"pool"`
 	Peer string  `json:"peer"`
 	At   Instant `json:"at"`
-	// ByPeer: the other site ended it, and need not be told.
+	// ByPeer is set if the other site ended the relation, and so need not be notified.
 	ByPeer bool `json:"by_peer,omitempty"`
 }
 
-// SiteNumbered says which number the site puts into the tags that it gives out from
-// now on: chosen at random first, chosen again when a peer turns out to have the same.
+// SiteNumbered records the number that the site puts into the tags that it claims from then on. The number is chosen at
+// random, and chosen again if a peer turns out to have the same.
 type SiteNumbered struct {
 	Site   string  `json:"site"` // the site's UUID
 	Name   string  `json:"name"`
@@ -118,7 +118,7 @@ type SiteNumbered struct {
 	At     Instant `json:"at"`
 }
 
-// PeerRemovalTold says that a site which was a peer of a pool knows that it is none any more.
+// PeerRemovalTold records that a former peer of a pool has been notified of its removal.
 type PeerRemovalTold struct {
 	Pool string  `json:"pool"`
 	Peer string  `json:"peer"`

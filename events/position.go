@@ -9,17 +9,17 @@ import (
 	"strings"
 )
 
-// Position is where an entry stands in a directory's history: the tag (one period
-// of one writer's ownership) in the high 32 bits, the entry within it, from 1, in the
-// low 32 bits. It is also the version of every object that the entry changed. Zero is
-// no position: nothing was ever written. Within one history a greater position is
-// later; across diverged histories only equality together with a chain has meaning.
+// Position is the place of an entry in a directory's history. The high 32 bits are the tag (one period of one writer's
+// ownership), and the low 32 bits number the entries within the tag, from 1. A position is also the version of every
+// object that the entry changed. Zero means that nothing was ever written.
+//
+// Within one history a greater position is later. Positions of diverged histories can only be compared for equality,
+// and only together with their chains.
 //
 // The layout is that of Lustre's version {epoch, transno}.
 type Position uint64
 
-// MaxEntry is the last entry number that a tag can hold; a tag that reaches it is
-// followed by another of the same owner.
+// MaxEntry is the highest entry number in a tag. An owner that reaches it claims a new tag.
 const MaxEntry = 1<<32 - 1
 
 // At returns the position of an entry in a tag.
@@ -64,16 +64,15 @@ func (p *Position) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// Tag numbers one period of one writer's ownership of a directory. The low
-// [siteBits] bits are the number of the site that gave the tag out, the others count
-// generations: two sites can both believe that they are next (a split brain) and still
-// never give the same tag to different histories.
+// Tag numbers one period of one writer's ownership of a directory. The low 12 bits are the number of the site that
+// claimed the tag, and the others count generations. So even if two sites both claim the next generation (a split
+// brain), their histories never share a tag.
 type Tag uint32
 
 const (
 	siteBits = 12
-	// MaxSiteNumber is the largest number a site can have. Sites that share a pool
-	// have different numbers; peers settle them when a token is imported.
+	// MaxSiteNumber is the largest number that a site can have. Sites that share a pool have different numbers, which they
+	// agree on when a token is imported.
 	MaxSiteNumber = 1<<siteBits - 1
 	maxGeneration = 1<<(32-siteBits) - 1
 )
@@ -92,10 +91,10 @@ func (t Tag) Next(site uint16) (Tag, error) {
 	return Tag(generation<<siteBits | uint32(site)&MaxSiteNumber), nil
 }
 
-// Site returns the number of the site that gave out the tag.
+// Site returns the number of the site that claimed the tag.
 func (t Tag) Site() uint16 { return uint16(t & MaxSiteNumber) }
 
-// Mark is a position together with what proves and measures the history up to it.
+// Mark is a position together with the hash and the size of the history up to it.
 type Mark struct {
 	Position Position `json:"position"`
 	// Chain is the running hash of the history up to and including Position.

@@ -2,7 +2,7 @@ package events
 
 import "time"
 
-// ClientState is what a journal's client is doing.
+// ClientState is the state of a client of a journal. In this sense a client is a copy that reads the journal.
 type ClientState string
 
 // The states of a client of a journal.
@@ -10,12 +10,11 @@ const (
 	ClientConnected    ClientState = "connected"
 	ClientSyncing      ClientState = "syncing"
 	ClientDisconnected ClientState = "disconnected"
-	ClientRemoved      ClientState = "removed" // it is no client any more, unless it is let in again
+	ClientRemoved      ClientState = "removed" // no longer a client, unless it registers again
 )
 
-// PositionCommitted says how far a client of a journal has come for good: it is
-// published only after the checkpoint that it names. The stream keeps the newest of
-// each client; the journal is trimmed below the least of them.
+// PositionCommitted records the durable position of a client of a journal. It is published only after the checkpoint
+// that it names. The stream retains the newest one of each client, and the journal is trimmed below the lowest of them.
 type PositionCommitted struct {
 	Directory DirectoryID `json:"directory"`
 	Client    string      `json:"client"`         // SITE.NODE
@@ -23,83 +22,82 @@ type PositionCommitted struct {
 	Role      Role        `json:"role"`
 	State     ClientState `json:"state"`
 	Mark      Mark        `json:"mark"`
-	// Registered says that the owner has let the client in at this position. Only that
-	// makes a client connected again that was disconnected.
+	// Registered is set if the owner has admitted the client at this position. Only such a fact reconnects a disconnected
+	// client.
 	Registered bool    `json:"registered,omitempty"`
 	At         Instant `json:"at"`
-	// Incarnation and Epoch are those of the assignment under which the client holds the
-	// directory; empty where the client's own site does not publish it.
+	// Incarnation and Epoch are those of the assignment under which the client hosts the directory. They are empty unless
+	// the client's own site publishes the fact.
 	Incarnation string `json:"incarnation,omitempty"`
 	Epoch       uint64 `json:"epoch,omitempty"`
-	// Idle is for how long the client has committed nothing of what it lacks, as the owner has
-	// counted: it says so now and then, in the client's place. Zero in the client's own words.
+	// Idle is how long the client has lagged without committing anything, as measured by the owner. The owner publishes it
+	// periodically on the client's behalf. It is zero in the client's own reports.
 	Idle time.Duration `json:"idle,omitempty"` // nanoseconds
-	// Reads is what the client understands, and all who follow it.
+	// Reads is the revision that the client and all its followers can read.
 	Reads Revision `json:"reads,omitempty"`
-	// Copying says that the client was let in for a first sync or a resync, and has committed nothing since.
+	// Copying is set if the client was admitted for a first sync or a resync, and has committed nothing since.
 	Copying bool `json:"copying,omitempty"`
-	// LagAllowed is how far the client may be behind by its own settings: its delay and its target RPO.
-	// It is zero for a client of the first release, which does not tell.
+	// LagAllowed is the lag that the client's own settings allow: its delay and its target RPO. Release 0.1.0 does not
+	// report it.
 	LagAllowed time.Duration `json:"lag_allowed,omitempty"` // nanoseconds
-	// Starts are those of the client and of all who follow it. Releases up to 0.2.0 do not tell.
+	// Starts are the history starts of the client and all its followers. Releases up to 0.2.0 do not report them.
 	Starts HistoryStarts `json:"history_starts,omitempty"`
 }
 
-// PositionsFenced says that the site takes no commit position any more from whoever holds
-// a seat of a directory under an assignment up to an epoch: holders publish theirs on the
-// condition that the newest of these is the one that they know. The stream keeps the newest
-// of each seat, whose epoch only grows.
+// PositionsFenced records that the site accepts no more commit positions for a seat of a directory from assignments up
+// to Epoch. A host publishes its position on condition that the seat's newest fence is still the one that it has seen.
+// The stream retains the newest fence of each seat, whose epoch only increases.
 type PositionsFenced struct {
 	Directory DirectoryID `json:"directory"`
 	Epoch     uint64      `json:"epoch"`
 	At        Instant     `json:"at"`
-	// Node is that of a copy's seat; empty for the owner's, whose fence covers every node that had it.
+	// Node is the node of a copy's seat. It is empty for the owner's seat, whose fence covers every node that had it.
 	Node string `json:"node,omitempty"`
 }
 
 // Seat returns the seat that is fenced.
 func (f *PositionsFenced) Seat() SeatID { return SeatID{f.Directory, f.Node} }
 
-// HeadAdvanced says how far a directory's journal reaches. Its owner publishes it when
-// the safe position moves and once a second; it is not stored.
+// HeadAdvanced reports the head of a directory's journal: how far it is logged and safe. The owner publishes it when
+// the safe position moves, and once a second. It is not stored.
 type HeadAdvanced struct {
 	Directory DirectoryID `json:"directory"`
 	Logged    Mark        `json:"logged"`
 	Safe      Mark        `json:"safe"`
-	// Disconnected names the clients that the journal no longer waits for: what they
-	// need may be gone. Each must sync again.
+	// Disconnected names the clients that the journal no longer waits for. The entries that they need may have been
+	// trimmed, so each must sync again.
 	Disconnected []string `json:"disconnected,omitempty"`
-	// Pressed says that the journal has little room left: its clients should commit what they
-	// have, so that it can be cut, and is known not to wait for somebody who is away.
+	// Pressed is set if the journal is short of space. Its clients should then commit what they have, so that it can be
+	// trimmed, and so that the owner can distinguish them from unreachable clients.
 	Pressed bool `json:"pressed,omitempty"`
-	// Confirm says that flushes wait until a follower at another site has said how far its own journal is safe.
+	// Confirm is set if flushes wait until a follower at another site has reported how far its own journal is safe.
 	Confirm bool `json:"confirm,omitempty"`
-	// Origin is what a follower passes on of the primary that it follows, directly or not;
-	// nil at a primary, and where a history has none.
+	// Origin is the head of the primary, as forwarded by a follower that follows it directly or through others. It is nil
+	// at a primary, and if the history has no primary.
 	Origin *Origin `json:"origin,omitempty"`
 	At     Instant `json:"at"`
 }
 
-// Origin says how far a primary was logged when it was heard last.
+// Origin is the logged mark of a primary at the last contact with it.
 type Origin struct {
 	Logged Mark          `json:"logged"`
-	At     Instant       `json:"at"`  // by the primary's clock; zero: it was never heard
-	Age    time.Duration `json:"age"` // nanoseconds since it was heard
-	// Site is the primary's name; empty while the sender does not know it.
+	At     Instant       `json:"at"`  // by the primary's clock; zero: there was no contact yet
+	Age    time.Duration `json:"age"` // nanoseconds since that contact
+	// Site is the primary's name, or empty while it is unknown to the sender.
 	Site string `json:"site,omitempty"`
-	// Through has the UUIDs of the sites that have passed this on, so that none takes its own word for
-	// news of the primary; empty from the first release.
+	// Through has the UUIDs of the sites that have forwarded this, so that no site mistakes its own report for news of the
+	// primary. Release 0.1.0 leaves it empty.
 	Through []string `json:"through,omitempty"`
 }
 
-// HeadHeard says how far a follower knows its source to have been: it outlives the source
-// and the follower's process, so that a forced promotion can say what it loses.
+// HeadHeard records the last head that a follower received from its source. It is stored, and so survives the source
+// and the follower's process: a forced promotion uses it to report how much it loses.
 type HeadHeard struct {
 	Directory DirectoryID `json:"directory"`        // at this site
 	Client    string      `json:"client"`           // SITE.NODE of the follower
 	Source    string      `json:"source,omitempty"` // name of the source's site
-	// Primary is the name of the site that owned the directory then, if another than the source;
-	// empty from the first release.
+	// Primary is the name of the site that owned the directory at the time, if that was not the source. Release 0.1.0
+	// leaves it empty.
 	Primary string  `json:"primary,omitempty"`
 	Head    Mark    `json:"head"`
 	At      Instant `json:"at"`

@@ -1,16 +1,15 @@
 package events
 
-// SeatID names a seat: the place of one holder in the map of a directory. Every directory has the
-// owner's seat, whose holder writes the site's journal, as a primary or as the follower of another
-// site; it moves from node to node. Any other seat is that of a copy, and belongs to one node.
+// SeatID identifies a seat: one node's membership in a directory. Every directory has the owner's seat, which moves
+// from node to node. Its host writes the site's journal, as a primary or as the follower of another site. Any other
+// seat is that of a copy, and belongs to one node.
 type SeatID struct {
 	Directory DirectoryID
-	Node      string // of a copy; empty for the owner's seat, wherever that is
+	Node      string // of a copy; empty for the owner's seat
 }
 
-// Token returns the seat as one token of a subject: DIRECTORY for the owner's, DIRECTORY@NODE for a
-// copy's. So a permission for any directory covers its copies, and one for a certain directory, as a
-// peer has it, only the owner.
+// Token returns the seat as one token of a subject: DIRECTORY for the owner's seat, DIRECTORY@NODE for a copy's. So a
+// wildcard permission covers copies too, while a permission for one directory, such as a peer's, covers only the owner.
 func (s SeatID) Token() string {
 	if s.Node == "" {
 		return string(s.Directory)
@@ -18,7 +17,7 @@ func (s SeatID) Token() string {
 	return string(s.Directory) + "@" + Token(s.Node)
 }
 
-// FenceSubject is where policy fences the holders of the seat that are gone.
+// FenceSubject returns the subject on which policy fences the seat's former hosts.
 func (s SeatID) FenceSubject() string { return FenceSubject(DirectoryID(s.Token())) }
 
 // Seat returns the seat that the assignment is for.
@@ -29,7 +28,7 @@ func (a Assignment) Seat() SeatID {
 	return SeatID{Directory: a.Directory}
 }
 
-// Service returns the service that is asked. A copy follows, whatever its role.
+// Service returns the service that receives the request. The replayer hosts every copy, whatever its role.
 func (a Assignment) Service() string {
 	if a.Copy {
 		return ServiceReplayer
@@ -37,17 +36,17 @@ func (a Assignment) Service() string {
 	return ServiceOf(a.Role)
 }
 
-// In DIRECTORIES the seat of a copy has kinds of its own: a version that knows only the owner's
-// seat would take a new field for a move of the owner.
+// In DIRECTORIES the seat of a copy has its own kinds of facts. With only a new field, a release that supports only the
+// owner's seat would mistake them for a move of the owner.
 type (
-	// CopyMapped says that a node is to hold a copy of a directory beside the owner, in a role. Epoch is
-	// counted with that of [DirectoryMapped]: no two mappings of a directory share one.
+	// CopyMapped records that a node is to host a copy of a directory, in a role, in addition to the owner. Epoch shares
+	// its counter with [DirectoryMapped], so no two mappings of a directory have the same.
 	CopyMapped DirectoryMapped
 	// CopyFenced is [DirectoryFenced] for the seat of the copy at Node.
 	CopyFenced DirectoryFenced
 )
 
-// CopyUnmapped says that a node is to let go of its copy of a directory. It keeps the files.
+// CopyUnmapped records that a node is to release its copy of a directory. It keeps the files.
 type CopyUnmapped struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`

@@ -17,7 +17,7 @@ const (
 	StreamDeliveries    = "DELIVERIES"
 )
 
-// Stream describes one stream: what the bus must create before it is used.
+// Stream describes a JetStream stream, which the bus must create before it is used.
 type Stream struct {
 	Name     string
 	Subjects []string
@@ -26,8 +26,8 @@ type Stream struct {
 	MaxBytes int64
 	// LastPerSubject keeps only the newest message of each subject.
 	LastPerSubject bool
-	// Rolling drops the oldest messages at MaxBytes instead of refusing new ones: for
-	// records that inform and that no state is folded from.
+	// Rolling drops the oldest messages at MaxBytes instead of refusing new ones. It is for informational records, from
+	// which no state is rebuilt.
 	Rolling bool
 }
 
@@ -53,8 +53,7 @@ func SiteStreams() []Stream {
 	}
 }
 
-// Token turns a name into one token of a subject that a person can still read: bytes
-// other than letters, digits, '-' and '_' become =XX.
+// Token escapes a name as one readable token of a subject: bytes other than letters, digits, '-' and '_' become =XX.
 func Token(name string) string {
 	var b strings.Builder
 	for i := range len(name) {
@@ -80,8 +79,8 @@ const (
 // IsJournal reports whether a stream is a directory's journal, by its name.
 func IsJournal(stream string) bool { return strings.HasPrefix(stream, journalPrefix) }
 
-// JournalStream returns the name of a directory's journal stream. The name is for
-// people; the id keeps it unique when a directory is removed and created again.
+// JournalStream returns the name of a directory's journal stream. It contains the directory's name for operators, and
+// the id to stay unique when a directory is removed and created again.
 func JournalStream(name DirectoryName, id DirectoryID) string {
 	return journalPrefix + directoryInStream(name, id)
 }
@@ -91,19 +90,19 @@ func directoryInStream(name DirectoryName, id DirectoryID) string {
 	return shorten(Token(name.Pool)) + "_" + shorten(Token(path)) + "_" + string(id)
 }
 
-// LocalStream returns the name of a directory's local journal, which holds what is written to images with
-// [FeatureLocal]. No peer may read it.
+// LocalStream returns the name of a directory's local journal, which holds the writes to images with [FeatureLocal]. No
+// peer may read it.
 func LocalStream(name DirectoryName, id DirectoryID) string {
 	return localPrefix + directoryInStream(name, id)
 }
 
-// LocalSubject is where the tags and entries of a local journal are published. Its part "local" is no
-// directory's id.
+// LocalSubject returns the subject of the tags and entries of a local journal. Its token "local" is not a valid
+// directory id.
 func LocalSubject(site string, id DirectoryID) string {
 	return "tidemark.journal." + Token(site) + ".local." + string(id)
 }
 
-// TakesWrites reports whether what clients write is acknowledged from a stream: a journal, or a local one.
+// TakesWrites reports whether clients' writes are acknowledged from a stream: a journal, or a local journal.
 func TakesWrites(stream string) bool {
 	return IsJournal(stream) || strings.HasPrefix(stream, localPrefix)
 }
@@ -113,14 +112,13 @@ func IsKept(stream string) bool { return strings.HasPrefix(stream, keptPrefix) }
 
 const keptPrefix = "KEPT_"
 
-// KeptStream returns the name of the stream with those former journals of a directory that resets have
-// kept.
+// KeptStream returns the name of the stream in which resets archive a directory's former journals.
 func KeptStream(name DirectoryName, id DirectoryID) string {
 	return keptPrefix + directoryInStream(name, id)
 }
 
-// KeptSubject is where the messages of one former journal are; "*" is any. Its part "kept" is no
-// directory's id.
+// KeptSubject returns the subject of the messages of one archived journal; "*" means any. Its token "kept" is not a
+// valid directory id.
 func KeptSubject(site string, id DirectoryID, kept string) string {
 	return "tidemark.journal." + Token(site) + ".kept." + string(id) + "." + kept
 }
@@ -128,8 +126,8 @@ func KeptSubject(site string, id DirectoryID, kept string) string {
 // IsJournalStream reports whether a stream is the journal of a directory.
 func IsJournalStream(name string) bool { return strings.HasPrefix(name, journalPrefix) }
 
-// shorten keeps a stream's name within what the server allows (255 bytes): the two
-// shortened parts, the prefix, the id and what joins them.
+// shorten truncates one part of a stream's name, so that two such parts, the prefix, the id and the separators fit into
+// the server's limit of 255 bytes.
 func shorten(s string) string {
 	const bytesInStream = 112
 	return s[:min(len(s), bytesInStream)]
@@ -142,49 +140,49 @@ func JournalSubject(site string, id DirectoryID) string {
 	return "tidemark.journal." + Token(site) + "." + string(id)
 }
 
-// EntriesSubject is where batches of entries are published.
+// EntriesSubject returns the subject on which batches of entries are published.
 func EntriesSubject(site string, id DirectoryID) string {
 	return JournalSubject(site, id) + ".entries"
 }
 
-// TagSubject is where tags are claimed.
+// TagSubject returns the subject on which tags are claimed.
 func TagSubject(site string, id DirectoryID) string { return JournalSubject(site, id) + ".tag" }
 
-// ClaimsSubject matches what is published at [TagSubject], at any site.
+// ClaimsSubject returns the filter for a directory's [TagSubject] at any site.
 func ClaimsSubject(id DirectoryID) string { return "tidemark.journal.*." + string(id) + ".tag" }
 
-// HeadSubject is where the owner of a directory tells its followers, without storing
-// it, how far the journal is logged and safe.
+// HeadSubject returns the subject on which a directory's owner reports to its followers how far the journal is logged
+// and safe. These messages are not stored.
 func HeadSubject(id DirectoryID) string { return "tidemark.head." + string(id) }
 
-// PositionSubject is where a client of a directory's journal keeps its commit position.
+// PositionSubject returns the subject of the commit position of a client of a directory's journal.
 func PositionSubject(id DirectoryID, client string) string {
 	return "tidemark.position." + string(id) + "." + Token(client)
 }
 
-// ClientsSubject matches the commit positions of all clients of a directory's journal.
+// ClientsSubject returns the filter for the commit positions of all clients of a directory's journal.
 func ClientsSubject(id DirectoryID) string { return "tidemark.position." + string(id) + ".*" }
 
-// HeardSubject is where a follower of a directory keeps how far it knows its source to be.
+// HeardSubject returns the subject on which a follower records the last head of its source ([HeadHeard]).
 func HeardSubject(id DirectoryID, client string) string {
 	return PositionSubject(id, client) + ".heard"
 }
 
-// FenceSubject is where policy fences the owners of a directory that are gone. It has a
-// token more than those that peers publish to.
+// FenceSubject returns the subject on which policy fences a directory's former owners. It has one token more than the
+// subjects that peers publish to.
 func FenceSubject(id DirectoryID) string { return "tidemark.position." + string(id) + ".holder.fence" }
 
-// HeartbeatSubject is where an instance says that it lives; it is not stored.
+// HeartbeatSubject returns the subject of an instance's heartbeats, which are not stored.
 func HeartbeatSubject(node, service string) string {
 	return "tidemark.heartbeat." + Token(node) + "." + Token(service)
 }
 
-// HeartbeatsSubject matches the heartbeats of all services of a node.
+// HeartbeatsSubject returns the filter for the heartbeats of all services of a node.
 func HeartbeatsSubject(node string) string {
 	return "tidemark.heartbeat." + Token(node) + ".*"
 }
 
-// Where the facts of each kind are published, and what is not stored: for whoever grants it.
+// Filters for the subjects of each stream, and for heads, which are not stored. NATS permissions are built from them.
 const (
 	PoolsSubject       = "tidemark.pool.>"
 	DirectoriesSubject = "tidemark.directory.>"
@@ -197,19 +195,20 @@ const (
 	HeadsSubject       = "tidemark.head.*"
 )
 
-// JournalsSubject matches what is published to all journals of a site.
+// JournalsSubject returns the filter for all journals of a site.
 func JournalsSubject(site string) string { return "tidemark.journal." + Token(site) + ".>" }
 
-// HeartbeatSubjects matches the heartbeats of a service of all nodes; "*" is all services.
+// HeartbeatSubjects returns the filter for the heartbeats of a service on all nodes; "*" means all services.
 func HeartbeatSubjects(service string) string { return "tidemark.heartbeat.*." + service }
 
-// ControlSubjects matches what is delivered to a service of all nodes; "*" is all services.
+// ControlSubjects returns the filter for the [ControlSubject] of a service on all nodes; "*" means all services.
 func ControlSubjects(service string) string { return "tidemark.control.*." + service }
 
-// RollCallSubject is where the notifier, and a process that starts, ask all instances for a heartbeat at once.
+// RollCallSubject is the subject on which the notifier, or a starting process, requests an immediate heartbeat from all
+// instances.
 const RollCallSubject = "tidemark.rollcall"
 
-// ControlSubject is where the notifier delivers acquire and release to an instance.
+// ControlSubject returns the subject on which the notifier delivers acquire and release requests to an instance.
 func ControlSubject(node, service string) string {
 	return "tidemark.control." + Token(node) + "." + Token(service)
 }

@@ -1,19 +1,20 @@
 package events
 
-// WhenAway says what the flushes of a synchronous directory do while no other site confirms them. It is empty
-// for a directory that is not synchronous.
+// WhenAway is how the flushes of a synchronous directory behave while no other site confirms them. It is empty for a
+// directory that is not synchronous.
 type WhenAway string
 
-// What flushes do meanwhile.
+// The behaviours of flushes without a confirmation.
 const (
 	AwayWait    WhenAway = "wait"    // they are not answered
 	AwayDegrade WhenAway = "degrade" // they are answered once they are safe at this site
 )
 
-// Turns of a synchronous directory, noted by its primary. Detail of those that last says why.
+// Lifecycle events of a synchronous directory, published by its primary. For the two that begin a condition, Detail is
+// the reason.
 const (
 	SynchronousWaiting  Lifecycle = "synchronous_waiting" // flushes wait for another site
 	SynchronousResumed  Lifecycle = "synchronous_resumed"
-	SynchronousDegraded Lifecycle = "synchronous_degraded" // flushes are answered without it
+	SynchronousDegraded Lifecycle = "synchronous_degraded" // flushes are answered without another site
 	SynchronousRestored Lifecycle = "synchronous_restored"
 )

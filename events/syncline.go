@@ -1,42 +1,40 @@
 package events
 
-// SyncStanding is where a directory stands in the line of those that are to be copied whole.
+// SyncStanding is a directory's status in the site's queue of first syncs and resyncs.
 type SyncStanding string
 
-// The standings. Those that claim a turn come before those that wait for one, each in the order
-// in which they said so.
+// The statuses in the queue. Directories that claim a slot precede those that wait for one. Each group is in the order
+// of publication.
 const (
 	SyncWaits  SyncStanding = "waits"
 	SyncClaims SyncStanding = "claims"
-	SyncLeft   SyncStanding = "left" // it needs no turn any more
+	SyncLeft   SyncStanding = "left" // it no longer needs a slot
 )
 
-// SyncQueued says where a directory stands in the site's line of first syncs and resyncs, of which
-// [FirstSyncsBounded] are under way at a time. The stream keeps the newest of each directory, which counts
-// until its holder says that it has left, or is fenced.
+// SyncQueued records a directory's status in the site's queue of first syncs and resyncs, of which only a limited
+// number run at a time ([FirstSyncsBounded]). The stream retains the newest one of each directory. It applies until the
+// directory's host publishes [SyncLeft] or is fenced.
 type SyncQueued struct {
 	Directory DirectoryID  `json:"directory"`
 	Node      string       `json:"node"`
-	Epoch     uint64       `json:"epoch"` // of the assignment under which the directory is held
+	Epoch     uint64       `json:"epoch"` // of the host's assignment
 	Standing  SyncStanding `json:"standing"`
 	At        Instant      `json:"at"`
 }
 
-// FirstSyncsDefault is how many first syncs and resyncs are under way in a site at a time, unless it
-// was told otherwise.
+// FirstSyncsDefault is the default number of first syncs and resyncs that may run in a site at a time.
 const FirstSyncsDefault = 5
 
-// FirstSyncsBounded says how many first syncs and resyncs may be under way in the site at a time; the
-// newest is in force.
+// FirstSyncsBounded records how many first syncs and resyncs may run in the site at a time. The newest one applies.
 type FirstSyncsBounded struct {
 	Most int     `json:"most"`
 	At   Instant `json:"at"`
 }
 
-// SyncLineSubject matches what is said in the line, and the fences of those who said it.
+// SyncLineSubject matches the facts of the sync queue, and the fences of the hosts that published them.
 const SyncLineSubject = "tidemark.position.*.holder.*"
 
-// SyncSubject is where the holder of a directory says where that stands in the line.
+// SyncSubject returns the subject on which a directory's host publishes its status in the sync queue.
 func SyncSubject(id DirectoryID) string { return "tidemark.position." + string(id) + ".holder.sync" }
 
 // Kind and Subject implement [Fact].

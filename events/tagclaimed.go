@@ -6,7 +6,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// TagReason says why a tag was claimed.
+// TagReason is the reason why a tag was claimed.
 type TagReason string
 
 // The reasons for a tag.
@@ -14,18 +14,18 @@ const (
 	TagOpened   TagReason = "opened"   // the owner opened the directory
 	TagPromoted TagReason = "promoted" // an orderly promotion
 	TagForced   TagReason = "forced"   // a promotion without the former owner's consent
-	TagDemoted  TagReason = "demoted"  // nobody owns the directory from here on
-	TagFull     TagReason = "full"     // the former tag's entries ran out
-	TagReset    TagReason = "reset"    // what came before was dropped from the journal
-	// TagLost: the journal had lost its end, which was given up. The images may hold parts of
-	// it, in versions that others have too: nobody else's copy continues this one's.
+	TagDemoted  TagReason = "demoted"  // the directory has no owner from here on
+	TagFull     TagReason = "full"     // the previous tag ran out of entry numbers
+	TagReset    TagReason = "reset"    // the earlier entries were dropped from the journal
+	// TagLost means that the journal had lost its last entries, and that they were given up. The images may contain parts
+	// of them, under versions that other copies have too. So no other copy's history continues this one.
 	TagLost TagReason = "lost"
 )
 
 const tagFields = 14
 
-// TagClaimed says that a writer took a directory over: it is entry 0 of its tag. It
-// names its predecessor exactly, so tags form a chain that two sites can compare.
+// TagClaimed is a claim: it records that a writer took a directory over, and is entry 0 of its tag. It names its
+// predecessor exactly, so the tags form a sequence that two sites can compare.
 type TagClaimed struct {
 	Tag         Tag
 	Reason      TagReason
@@ -37,7 +37,7 @@ type TagClaimed struct {
 	Predecessor Mark
 	// PredecessorSite is the site UUID of the tag before, empty for the first.
 	PredecessorSite string
-	Mark            Mark // the claim itself: Tag.0, the chain with it
+	Mark            Mark // of the claim itself: position Tag.0, and the chain including the claim
 }
 
 // Encode returns the message and the claim's own mark.
@@ -90,14 +90,14 @@ func DecodeTagClaimed(msg []byte) (*TagClaimed, error) {
 	return t, nil
 }
 
-// JournalMessage is what a journal stream holds: a [*Batch] or a [*TagClaimed].
+// JournalMessage is a message of a journal stream: a [*Batch] or a [*TagClaimed].
 type JournalMessage interface {
 	// Follows reports whether the message continues a history that ends at m: the next
 	// entry of the same tag, or a later tag that names m as its predecessor, under the
 	// same chain.
 	Follows(m Mark) bool
-	// Continues returns the position and chain of the history that the message follows;
-	// zero for the claim that begins one.
+	// Continues returns the position and chain of the history that the message follows. They are zero for the first claim
+	// of a history.
 	Continues() (Position, Chain)
 	// Ends returns the mark of the history after the message.
 	Ends() Mark
@@ -129,8 +129,8 @@ func (t *TagClaimed) Follows(m Mark) bool {
 		t.Tag > m.Position.Tag()
 }
 
-// DecodeJournal reads any journal message. Errors are those of [DecodeBatch]; a sound
-// message of a kind that this program does not know is [ErrFormat].
+// DecodeJournal decodes any journal message. Errors are those of [DecodeBatch]. For an intact message of an unknown
+// kind it returns [ErrFormat].
 func DecodeJournal(msg []byte) (JournalMessage, error) {
 	r := &reader{b: msg}
 	n := r.array()
@@ -150,7 +150,7 @@ func DecodeJournal(msg []byte) (JournalMessage, error) {
 	}
 }
 
-// journalMessage keeps a nil pointer from becoming a message.
+// journalMessage converts a decoder's result, so that a nil pointer does not become a non-nil interface.
 func journalMessage[M JournalMessage](m M, err error) (JournalMessage, error) {
 	if err != nil {
 		return nil, err

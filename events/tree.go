@@ -1,16 +1,16 @@
 package events
 
-// TreeTracked says that this site follows every directory that a peer has at a path or below it, also
-// those that are created later.
+// TreeTracked records that this site follows every directory that a peer has at or below a path, including those that
+// are created later.
 type TreeTracked struct {
 	Pool string `json:"pool"`
 	Path string `json:"path"` // "/" is the whole pool
-	// Peer is the UUID of the site whose directories are meant; empty: any peer of the pool.
+	// Peer is the UUID of the site whose directories are followed. Empty means any peer of the pool.
 	Peer string  `json:"peer,omitempty"`
 	At   Instant `json:"at"`
 }
 
-// TreeDropped says that what is created below a path from now on is not followed by itself.
+// TreeDropped records that new directories below a path are no longer followed automatically.
 type TreeDropped struct {
 	Pool string  `json:"pool"`
 	Path string  `json:"path"`

@@ -9,10 +9,10 @@ import (
 // FormatVersion is the version that this package writes, and the newest that it reads.
 const FormatVersion = 1
 
-// ErrCorrupt is returned for bytes that are not what they claim to be.
+// ErrCorrupt is returned for a malformed message, or one with a wrong checksum.
 var ErrCorrupt = errors.New("corrupt message")
 
-// ErrFormat is returned for a message of a newer format than this program knows.
+// ErrFormat is returned for a message in a newer format than this program supports.
 var ErrFormat = errors.New("unknown message format")
 
 // The msgpack type bytes that journal messages use. Header fields are written at full
@@ -80,8 +80,8 @@ func appendBin(b, data []byte) []byte {
 	return append(b, data...)
 }
 
-// reader parses msgpack out of a slice. Its first error sticks; after it every read
-// returns zero. Nothing is allocated from a length that the bytes only claim.
+// reader parses msgpack from a slice. Its first error is sticky: every later read returns zero. It checks each length
+// against the remaining input before it allocates.
 type reader struct {
 	b   []byte
 	err error
@@ -144,8 +144,8 @@ func (r *reader) limited(limit uint64, what string) uint64 {
 	return v
 }
 
-// array reads the header of an array; every element takes at least one byte, so a
-// count above what is left is a lie.
+// array reads the header of an array. Every element takes at least one byte, so a count above the remaining bytes is
+// invalid.
 func (r *reader) array() int {
 	c := r.byte()
 	var n uint64
@@ -212,7 +212,7 @@ func (r *reader) bin() []byte {
 	return nil
 }
 
-// skip passes over one value of any type that guard lets through.
+// skip skips one value of any type that checkBounds accepts.
 func (r *reader) skip() {
 	rest, err := skipValue(r.b, 0)
 	if err != nil {
