@@ -237,3 +237,87 @@ func (f *ResyncRequested) Subject() string { return directorySubject(f.Pool, f.D
 func (f *DirectoryForgotten) Subject() string {
 	return directorySubject(f.Pool, f.Directory, f.Kind())
 }
+
+// TreeTracked records that this site follows every directory that a peer has at or below a path, including those that
+// are created later.
+type TreeTracked struct {
+	Pool string `json:"pool"`
+	Path string `json:"path"` // "/" is the whole pool
+	// Peer is the UUID of the site whose directories are followed. Empty means any peer of the pool.
+	Peer string  `json:"peer,omitempty"`
+	At   Instant `json:"at"`
+}
+
+// TreeDropped records that new directories below a path are no longer followed automatically.
+type TreeDropped struct {
+	Pool string  `json:"pool"`
+	Path string  `json:"path"`
+	At   Instant `json:"at"`
+}
+
+// Kind and Subject implement [Fact].
+
+func (*TreeTracked) Kind() string { return "tree_tracked" }
+func (*TreeDropped) Kind() string { return "tree_dropped" }
+
+func (f *TreeTracked) Subject() string { return directorySubject(f.Pool, "tree", f.Kind()) }
+func (f *TreeDropped) Subject() string { return directorySubject(f.Pool, "tree", f.Kind()) }
+
+// JournalConfigured records the settings of a directory's journal at this site. It contains all such settings, so only
+// the newest one of a directory applies. It has an effect while the directory is primary here.
+type JournalConfigured struct {
+	Directory DirectoryID `json:"directory"`
+	Pool      string      `json:"pool"`
+	JournalSettings
+	At Instant `json:"at"`
+}
+
+// JournalSettings are the settings of one directory's journal. Zero means the default that the owner's node was started
+// with. A negative value turns a setting off, where that is possible.
+type JournalSettings struct {
+	// LimitBytes is the largest size of the journal.
+	LimitBytes int64 `json:"limit_bytes,omitempty"`
+	// LagBytes and LagAge are how far a replica may lag before the journal stops retaining entries for it. If they are
+	// off, there is no limit.
+	LagBytes int64         `json:"lag_bytes,omitempty"`
+	LagAge   time.Duration `json:"lag_age,omitempty"` // nanoseconds
+	// FlushBytes is the size at which a message is closed. FlushAge is how long a message may be delayed to collect
+	// entries; it is published earlier once it has FlushEntries entries.
+	FlushBytes   int64         `json:"flush_bytes,omitempty"`
+	FlushEntries int64         `json:"flush_entries,omitempty"`
+	FlushAge     time.Duration `json:"flush_age,omitempty"` // nanoseconds
+	// WritethroughUntilFlush, if positive, delays no message until a client has flushed for the first time.
+	WritethroughUntilFlush int `json:"writethrough_until_flush,omitempty"`
+	// NeverDisconnect names the sites, by their UUIDs, whose replicas the journal waits for however far they lag.
+	NeverDisconnect map[string]string `json:"never_disconnect,omitempty"`
+	// Synchronous is set if a flush is answered only once its data is safe in a replica at another site.
+	Synchronous WhenAway `json:"synchronous,omitempty"`
+}
+
+// JournalsConfiguredSubject matches the settings of all directories' journals.
+const JournalsConfiguredSubject = "tidemark.directory.*.*.journal_configured"
+
+// Kind and Subject implement [Fact].
+
+func (*JournalConfigured) Kind() string { return "journal_configured" }
+
+func (f *JournalConfigured) Subject() string { return directorySubject(f.Pool, f.Directory, f.Kind()) }
+
+// WhenAway is how the flushes of a synchronous directory behave while no other site confirms them. It is empty for a
+// directory that is not synchronous.
+type WhenAway string
+
+// The behaviours of flushes without a confirmation.
+const (
+	AwayWait    WhenAway = "wait"    // they are not answered
+	AwayDegrade WhenAway = "degrade" // they are answered once they are safe at this site
+)
+
+// Lifecycle events of a synchronous directory, published by its primary. For the two that begin a condition, Detail is
+// the reason.
+const (
+	SynchronousWaiting  Lifecycle = "synchronous_waiting" // flushes wait for another site
+	SynchronousResumed  Lifecycle = "synchronous_resumed"
+	SynchronousDegraded Lifecycle = "synchronous_degraded" // flushes are answered without another site
+	SynchronousRestored Lifecycle = "synchronous_restored"
+)

@@ -315,3 +315,54 @@ func receiversOf(t *testing.T, method string) []string {
 	}
 	return names
 }
+
+func TestGoldenPeerRemovalTold(t *testing.T) {
+	const name = "peer_removal_told"
+	want := &PeerRemovalTold{Pool: "vms", Peer: "00ff", At: sampleTime}
+	msg, err := Marshal(want)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if *update {
+		createGolden(t, name, msg)
+	}
+	stored := readGolden(t, name)
+	got, err := Unmarshal(stored)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff(Fact(want), got); diff != "" || !bytes.Equal(msg, stored) {
+		t.Errorf("decoded (-want +got):\n%s\nencoded again: %x", diff, msg)
+	}
+}
+
+// Settings of journals are read by all nodes of a site, of other versions too.
+func TestJournalSettingsAreStored(t *testing.T) {
+	f := &JournalConfigured{Directory: sampleID, Pool: "vms", At: sampleTime, JournalSettings: JournalSettings{
+		LimitBytes: 1 << 36, LagBytes: -1, LagAge: 48 * time.Hour, FlushBytes: 4096, FlushEntries: 64, FlushAge: 5 * time.Millisecond,
+		WritethroughUntilFlush: -1, NeverDisconnect: map[string]string{"00ff": "west"},
+	}}
+	if *update {
+		createGolden(t, f.Kind(), factFixture("", f).encode(t))
+	}
+	got, err := Unmarshal(readGolden(t, f.Kind()))
+	if diff := cmp.Diff(Fact(f), got); diff != "" || err != nil {
+		t.Errorf("%v\n%s", err, diff)
+	}
+}
+
+// What is said in the line of first syncs is read by all nodes of a site, of other versions too.
+func TestSyncLineIsStored(t *testing.T) {
+	for _, f := range []Fact{
+		&SyncQueued{Directory: sampleID, Node: "n1", Epoch: 300, Standing: SyncClaims, At: sampleTime},
+		&FirstSyncsBounded{Most: 7, At: sampleTime},
+	} {
+		if *update {
+			createGolden(t, f.Kind(), factFixture("", f).encode(t))
+		}
+		got, err := Unmarshal(readGolden(t, f.Kind()))
+		if diff := cmp.Diff(f, got); diff != "" || err != nil {
+			t.Errorf("%s: %v\n%s", f.Kind(), err, diff)
+		}
+	}
+}

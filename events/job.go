@@ -1,6 +1,101 @@
 package events
 
-import "time"
+import (
+	"slices"
+	"strings"
+	"time"
+)
+
+// JobType is the kind of work that a job does.
+type JobType string
+
+// Jobs on images, which are recorded as entries of their directory's journal.
+const (
+	JobCommit       JobType = "commit"        // merges layers that snapshots have closed
+	JobActiveCommit JobType = "active-commit" // replaces a parent by its clone
+	JobFlatten      JobType = "flatten"       // copies into a clone the data that it reads from its parent
+	JobRestore      JobType = "restore"       // resets a directory to a point in time
+)
+
+// Jobs of one copy, which are recorded as facts of its site.
+const (
+	JobFirstSync JobType = "first-sync"
+	JobResync    JobType = "resync"
+	JobVerify    JobType = "verify"
+)
+
+// JobState is the state of a job.
+type JobState string
+
+// The states of a job.
+const (
+	JobIsCreated    JobState = "created"    // it cannot start its work yet
+	JobIsRunning    JobState = "running"    // it is working; a cancel would undo all its changes
+	JobIsPaused     JobState = "paused"     // by request, or by an error
+	JobIsReady      JobState = "ready"      // parent and clone have the same content; it waits for a decision
+	JobIsStandby    JobState = "standby"    // paused while ready
+	JobIsFinalizing JobState = "finalizing" // its outcome is decided, and the remaining data is being merged
+	JobIsAborting   JobState = "aborting"   // its changes are being undone
+	JobIsConcluded  JobState = "concluded"  // it has a [JobEnding]
+)
+
+// JobEnding is how a job has ended.
+type JobEnding string
+
+// The endings of a job.
+const (
+	JobCompleted JobEnding = "completed" // it finished without a request
+	JobPivoted   JobEnding = "pivoted"   // the clone has the parent's names and snapshots
+	JobStopped   JobEnding = "stopped"   // cancelled when ready: the parent has the clone's content as of the cancel
+	JobAbandoned JobEnding = "abandoned" // cancelled by force when ready: the parent has the clone's content as of ready
+	JobCancelled JobEnding = "cancelled" // cancelled before it was ready: nothing has changed
+	JobFailed    JobEnding = "failed"    // ended by an error: nothing has changed
+)
+
+// JobVerb is a command to a job.
+type JobVerb string
+
+// The verbs.
+const (
+	JobPivot  JobVerb = "pivot"
+	JobCancel JobVerb = "cancel"
+	JobPause  JobVerb = "pause"
+	JobResume JobVerb = "resume"
+	JobLimit  JobVerb = "limit"
+)
+
+// JobStates returns all states, in the order in which a job passes through them.
+func JobStates() []JobState {
+	return []JobState{JobIsCreated, JobIsRunning, JobIsPaused, JobIsReady, JobIsStandby, JobIsFinalizing, JobIsAborting, JobIsConcluded}
+}
+
+// JobVerbs returns all verbs.
+func JobVerbs() []JobVerb { return []JobVerb{JobPivot, JobCancel, JobPause, JobResume, JobLimit} }
+
+// Takes reports whether a job in this state accepts a verb. docs/JOBS.md has the same table.
+func (s JobState) Takes(verb JobVerb) bool {
+	return slices.Contains(map[JobState][]JobVerb{
+		JobIsCreated:    {JobCancel, JobPause, JobLimit},
+		JobIsRunning:    {JobCancel, JobPause, JobLimit},
+		JobIsPaused:     {JobCancel, JobResume, JobLimit},
+		JobIsReady:      {JobPivot, JobCancel, JobPause, JobLimit},
+		JobIsStandby:    {JobPivot, JobCancel, JobResume, JobLimit},
+		JobIsFinalizing: {JobLimit},
+	}[s], verb)
+}
+
+// ErrorPolicy is what a job does when a read or a write fails.
+type ErrorPolicy string
+
+// The error policies.
+const (
+	OnErrorReport ErrorPolicy = "report" // it fails
+	OnErrorStop   ErrorPolicy = "stop"   // it pauses
+	OnErrorRetry  ErrorPolicy = "retry"  // it retries a few times, and then fails
+)
+
+// ErrorPolicies returns all error policies, the default first.
+func ErrorPolicies() []ErrorPolicy { return []ErrorPolicy{OnErrorReport, OnErrorStop, OnErrorRetry} }
 
 // JobsKept is how long a job stays listed after it has ended.
 const JobsKept = 7 * 24 * time.Hour
@@ -106,4 +201,91 @@ func (r *reader) jobEvent(k eventKind) Event {
 	default:
 		return r.historyEvent(k)
 	}
+}
+
+const (
+	// CopyJobsMax is how many jobs of a directory's copy are retained.
+	CopyJobsMax = 32
+	// copyJobErrorMax limits the error text that is stored for each job, in bytes.
+	copyJobErrorMax = 512
+)
+
+// OfCopy reports whether jobs of this type belong to one copy. Such jobs are not entries of the journal.
+func (t JobType) OfCopy() bool { return t == JobFirstSync || t == JobResync || t == JobVerify }
+
+// CopyJob is a first sync, a resync or a verification.
+type CopyJob struct {
+	Number  uint64  `json:"number"` // from 1, for each directory
+	Type    JobType `json:"type"`
+	Created Instant `json:"created"`
+	// LacksPoint is set for a resync whose old copy cannot continue, because it lacks a restore point.
+	LacksPoint bool `json:"lacks_point,omitempty"`
+	// Decided is set once the new copy is about to replace the old one.
+	Decided bool `json:"decided,omitempty"`
+
+	Ending JobEnding `json:"ending,omitempty"` // empty while the job runs
+	Ended  Instant   `json:"ended,omitempty"`
+	Bytes  uint64    `json:"bytes,omitempty"` // the job's size, as far as it was known at the end
+	Error  string    `json:"error,omitempty"`
+	Code   string    `json:"code,omitempty"` // of the error
+}
+
+// CopyJobsRecorded lists the jobs of a site's copy of a directory, regardless of the node that hosts it. The stream
+// retains the newest one of each directory.
+type CopyJobsRecorded struct {
+	Directory DirectoryID `json:"directory"`
+	Jobs      []CopyJob   `json:"jobs"` // oldest first; all but the last have ended
+	// CancelledRequest is the number of the newest resync request that was cancelled.
+	CancelledRequest uint64 `json:"cancelled_request,omitempty"`
+	// CancelledAt is the copy's position at that time. While the copy stays there, it is not resynced automatically
+	// either.
+	CancelledAt Position `json:"cancelled_at,omitempty"`
+	At          Instant  `json:"at"`
+}
+
+// CopyJobsSubject returns the subject on which a directory's host records the jobs of its copy. It matches none of the
+// filters for commit positions, measurements and the queue of first syncs.
+func CopyJobsSubject(id DirectoryID) string { return "tidemark.position." + string(id) + ".copy.jobs" }
+
+// Kind implements [Fact].
+func (*CopyJobsRecorded) Kind() string { return "copy_jobs_recorded" }
+
+// Subject implements [Fact].
+func (f *CopyJobsRecorded) Subject() string { return CopyJobsSubject(f.Directory) }
+
+// Running returns the job that has not ended, or nil.
+func (f *CopyJobsRecorded) Running() *CopyJob {
+	if n := len(f.Jobs); n > 0 && f.Jobs[n-1].Ending == "" {
+		return &f.Jobs[n-1]
+	}
+	return nil
+}
+
+// Listed returns the jobs that are running, or that ended at most [JobsKept] ago.
+func (f *CopyJobsRecorded) Listed(now Instant) []CopyJob {
+	return slices.DeleteFunc(slices.Clone(f.Jobs), func(j CopyJob) bool { return j.Ending != "" && now.Sub(j.Ended) > JobsKept })
+}
+
+// Begin adds a job, and drops the jobs that are no longer listed. No job may be running.
+func (f *CopyJobsRecorded) Begin(t JobType, now Instant) {
+	job := CopyJob{Number: 1, Type: t, Created: f.advance(now)}
+	if n := len(f.Jobs); n > 0 {
+		job.Number += f.Jobs[n-1].Number
+	}
+	jobs := append(f.Listed(now), job)
+	f.Jobs = jobs[max(0, len(jobs)-CopyJobsMax):]
+}
+
+// End ends the running job. why is the error text, and may be empty.
+func (f *CopyJobsRecorded) End(ending JobEnding, why string, now Instant) {
+	job := f.Running()
+	job.Ending, job.Ended = ending, f.advance(now)
+	job.Error = strings.ToValidUTF8(why[:min(len(why), copyJobErrorMax)], "")
+}
+
+// advance returns the timestamp for a change. It increases even if the nodes' clocks disagree, because it is used to
+// decide whether the lifecycle event for a change has been published.
+func (f *CopyJobsRecorded) advance(now Instant) Instant {
+	f.At = max(now, f.At+1)
+	return f.At
 }

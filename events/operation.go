@@ -288,13 +288,6 @@ func (e SnapshotLimitChanged) append(b []byte) []byte {
 	return appendUint(appendUint(b, uint64(e.Image)), uint64(e.Limit))
 }
 
-func appendBool(b []byte, v bool) []byte {
-	if v {
-		return append(b, mpTrue)
-	}
-	return append(b, mpFalse)
-}
-
 // operationEvent reads the start or finish of an operation, or an intent that is logged by itself.
 func (r *reader) operationEvent(k eventKind) Event {
 	switch k {
@@ -391,5 +384,3 @@ func (r *reader) snapshotEvent(k eventKind) Event {
 }
 
 func (r *reader) snapshot() SnapshotID { return SnapshotID(r.uint32("a snapshot's number")) }
-
-func (r *reader) uint32(what string) uint32 { return uint32(r.limited(1<<32-1, what)) }
