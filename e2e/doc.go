@@ -22,7 +22,7 @@
 //	harness_qmp      a qemu-storage-daemon with a chain of files, and the events of its jobs
 //	harness_inside   a site in the test's own process, whose power can be cut
 //	harness_disk     what a power cut leaves of a NATS store
-//	harness_proxy    a TCP link that can be cut, silenced and slowed down
+//	harness_proxy    a faultlink between sites, which can be cut, stalled and slowed down
 //	harness_network  a link between network namespaces, packet by packet (Linux, root)
 //	harness_browser  a headless Chromium with one page
 //	harness_stores   what earlier versions stored, unpacked and served

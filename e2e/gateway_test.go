@@ -51,7 +51,7 @@ func newRemote(t *testing.T, flags ...string) *remote {
 	r := &remote{site: startSite(t, "east")}
 	r.site.createImage(guestImage, "8MiB")
 	r.wire = newLink(t, r.site.nats, 0)
-	r.gateway = startGateway(t, []string{"nats://" + r.wire.address}, append(flags, "--name", "remote")...)
+	r.gateway = startGateway(t, []string{r.wire.URL()}, append(flags, "--name", "remote")...)
 	r.conn = r.dial(guestImage)
 	t.Cleanup(func() { hangUp(r.conn) })
 	r.awaitWrite(0, "old")
@@ -76,7 +76,7 @@ func (r *remote) awaitWrite(block uint64, text string) {
 func (r *remote) cutOff() {
 	r.t.Helper()
 	before := r.logged(ownerMissed)
-	r.wire.sever()
+	r.wire.Cut()
 	r.awaitLogged(ownerMissed, before+1)
 }
 
@@ -119,7 +119,7 @@ func TestGatewayComesBackToAnotherWriter(t *testing.T) {
 	r.cache("late 0", "late 1", "late 2")
 	other := startGateway(t, []string{s.url()}, "--name", "other")
 	other.exports().put(guestImage, 0, slices.Concat(textBlock("other 0"), textBlock("other 1")))
-	r.wire.heal()
+	r.wire.Heal()
 
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
@@ -155,7 +155,7 @@ func TestGatewayDeliversWhatItAnswered(t *testing.T) {
 	r := newRemote(t, "--cache", "writeback")
 	r.cache("new 0", "new 1")
 	r.kill()
-	r.wire.heal()
+	r.wire.Heal()
 	r.site.demandHolds(guestImage, "old", "")
 	r.start()
 	await(t, patience, "the writes are delivered", func() error { return r.site.holds(guestImage, "new 0", "new 1") })
@@ -177,7 +177,7 @@ func TestGatewayDropsWhatItNeverAnswered(t *testing.T) {
 			t.Parallel()
 			r := newRemote(t)
 			end(r, r.strandWrite("never answered"))
-			r.wire.heal()
+			r.wire.Heal()
 			r.exports().put(guestImage, 4096, textBlock("next")) // it would be behind that write
 			r.site.demandHolds(guestImage, "old", "next")
 		})
@@ -224,12 +224,12 @@ func TestGatewayLosesPatience(t *testing.T) {
 	if !errors.Is(err, wire.EIO) || time.Since(began) < time.Second {
 		t.Errorf("after %s: %v", seconds(began), err)
 	}
-	for _, why := range []string{"no owner has served " + guestDirectory + " within 1s", "no connection to NATS at nats://" + r.wire.address} {
+	for _, why := range []string{"no owner has served " + guestDirectory + " within 1s", "no connection to NATS at nats://" + r.wire.Addr()} {
 		if r.logged(why) == 0 || err != nil && !contains(err.Error(), why) {
 			t.Errorf("the guest's error and the log are to say %q: %v", why, err)
 		}
 	}
-	r.wire.heal()
+	r.wire.Heal()
 	r.awaitWrite(1, "next")
 	r.site.demandHolds(guestImage, "old", "next")
 }
@@ -260,7 +260,7 @@ func TestGatewayWithReleasedReplica(t *testing.T) {
 	east.must("client", "evict", guestDirectory, "remote")
 	east.kill()
 	east.start()
-	r.wire.heal()
+	r.wire.Heal()
 	if err := r.write(0, "refused too", true); err == nil {
 		t.Error("an evicted gateway writes")
 	}

@@ -36,18 +36,18 @@ func (o *ordeal) badLinks() faults {
 	far := o.hosts[2:]
 	return faults{
 		"freeze-gateways": func() { o.keepAway(o.someHosts(), (*host).pause, (*host).resume) },
-		"cut":             func() { o.keepAway(far, onLinks((*link).sever), onLinks((*link).heal)) },
-		"silence":         func() { o.keepAway(far, onLinks((*link).silence), onLinks((*link).heal)) },
+		"cut":             func() { o.keepAway(far, onLinks((*link).Cut), onLinks((*link).Heal)) },
+		"silence":         func() { o.keepAway(far, onLinks((*link).Stall), onLinks((*link).Heal)) },
 		"cut-hang-up": func() {
-			o.keepAway(far, onLinks((*link).sever), func(h *host) { h.dropGuests(); each(h.links, (*link).heal) })
+			o.keepAway(far, onLinks((*link).Cut), func(h *host) { h.dropGuests(); each(h.links, (*link).Heal) })
 		},
 		"storm": func() { o.storm(func() { s.kill(); s.start() }) },
 		// What the gateways sent before they died arrives beside what they send after.
 		"silence-kill": func() {
-			each(far, onLinks((*link).silence))
+			each(far, onLinks((*link).Stall))
 			awaitServed(o.t, o.hosts[:2]...)
 			o.restartHosts(far, (*host).kill, func() {})
-			each(far, onLinks((*link).heal))
+			each(far, onLinks((*link).Heal))
 		},
 	}
 }
@@ -97,10 +97,10 @@ func (o *ordeal) twoSites() faults {
 	return o.inLongCourses(all, faults{
 		"force-shared": func() { p.force(o.amidSharedWrites, func() {}) },
 		"fail-over-cut": func() {
-			o.keepAway(far, onLinks((*link).sever), func(*host) {})
+			o.keepAway(far, onLinks((*link).Cut), func(*host) {})
 			p.east.must("mirror", "demote", guestDirectory)
 			p.west.promote(guestDirectory)
-			each(far, onLinks((*link).heal))
+			each(far, onLinks((*link).Heal))
 			o.awaitServed()
 			p.move(p.west, p.east)
 		},
@@ -109,9 +109,9 @@ func (o *ordeal) twoSites() faults {
 			o.setWindow(15 * time.Second)
 			defer o.setWindow(sitetest.Distant)
 			o.still(func() {
-				p.force(func(lose func()) { lose(); each(far, onLinks((*link).sever)) }, func() {
+				p.force(func(lose func()) { lose(); each(far, onLinks((*link).Cut)) }, func() {
 					awaitServed(o.t, o.hosts[:2]...)
-					each(far, onLinks((*link).heal))
+					each(far, onLinks((*link).Heal))
 				})
 			}, o.shared)
 		},
@@ -139,13 +139,13 @@ func (p sitePair) move(from, to *site) {
 func (p sitePair) force(around func(lose func()), then func()) {
 	east, west := p.east, p.west
 	p.level(east, west)
-	p.wire.silence()
+	p.wire.Stall()
 	before := p.replays()
 	for range 5 { // a guest's reads have writes between them
 		p.awaitServed()
 	}
 	around(east.kill)
-	p.wire.sever()
+	p.wire.Cut()
 	west.must("mirror", "promote", "--force", guestDirectory)
 	then()
 	p.awaitServed()
@@ -154,7 +154,7 @@ func (p sitePair) force(around func(lose func()), then func()) {
 	}
 	east.start() // as a second primary, which no gateway may go back to
 	p.awaitServed()
-	p.wire.heal()
+	p.wire.Heal()
 	east.must("mirror", "demote", guestDirectory)
 	east.awaitState(guestDirectory, "split_brain")
 	east.must("mirror", "resync", guestDirectory)
@@ -219,18 +219,18 @@ func (o *ordeal) storm(atOwner func()) {
 		case 0:
 			atOwner()
 		case 1:
-			each(h.links, (*link).sever)
+			each(h.links, (*link).Cut)
 		case 2:
-			each(h.links, (*link).silence)
+			each(h.links, (*link).Stall)
 		case 3, 4:
-			each(h.links, (*link).heal)
+			each(h.links, (*link).Heal)
 		case 5:
 			h.dropGuests()
 		default:
 			o.restartHosts([]*host{h}, (*host).kill, func() {})
 		}
 	}
-	each(o.hosts, onLinks((*link).heal))
+	each(o.hosts, onLinks((*link).Heal))
 }
 
 // still does something while the guests of some images have nothing under way.

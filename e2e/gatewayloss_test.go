@@ -88,7 +88,7 @@ func TestQemuIsToldOfALoss(t *testing.T) {
 	q.run("write -P 98 0 512")
 	r.kill()
 	r.site.must("client", "evict", "vms/db", "remote")
-	r.wire.heal()
+	r.wire.Heal()
 	r.start()
 	q.send("read 0 512")
 	if q.awaitPrompt(); !contains(q.out.String(), "read failed: Input/output error") {

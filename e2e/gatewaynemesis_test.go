@@ -69,7 +69,7 @@ func (o *ordeal) populate(owner *site, sites ...[]*site) {
 				address := node.nats
 				if way == "far" { // which keeps its pipe on NATS
 					h.links = append(h.links, newLink(o.t, address, 0))
-					address = h.links[len(h.links)-1].address
+					address = h.links[len(h.links)-1].Addr()
 				}
 				each = append(each, "nats://"+address)
 			}

@@ -55,7 +55,7 @@ func (f *fleet) reachableFrom(from, to int) {
 	if s.process != nil {
 		s.terminate()
 	}
-	s.flags = []string{"--advertise", "nats://" + f.wires[[2]int{from, to}].address}
+	s.flags = []string{"--advertise", f.wires[[2]int{from, to}].URL()}
 	s.launch()
 }
 

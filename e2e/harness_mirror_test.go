@@ -125,7 +125,7 @@ func linkedPair(t testing.TB) (east, west *site, wire *link) {
 	t.Helper()
 	east, west = newSite(t, "east"), newSite(t, "west")
 	wire = newLink(t, east.nats, 0)
-	east.flags = []string{"--advertise", "nats://" + wire.address}
+	east.flags = []string{"--advertise", wire.URL()}
 	east.launch()
 	west.launch()
 	east.awaitReady(t)

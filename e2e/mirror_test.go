@@ -101,7 +101,7 @@ func TestKillDuringFirstSync(t *testing.T) {
 	const rate, slowRate, megabytes = 12 << 20, 2 << 20, 64
 	east, west := newSite(t, "east"), newSite(t, "west")
 	slow := newLink(t, east.nats, rate)
-	east.flags = []string{"--advertise", "nats://" + slow.address}
+	east.flags = []string{"--advertise", slow.URL()}
 	east.start()
 	west.start()
 	east.createImage("vms/prod/a", fmt.Sprintf("%dMiB", megabytes), "--object-size", "1MiB")
@@ -116,7 +116,7 @@ func TestKillDuringFirstSync(t *testing.T) {
 	west.start()
 	again := awaitCopied(t, west, copied.Progress.Objects)
 	t.Logf("killed after %d of %d objects, went on with %d", copied.Progress.Objects, copied.Progress.Total, again.Progress.Objects)
-	slow.rate.Store(rate)
+	slow.setRate(rate)
 	east.kill()
 	east.start()
 	awaitLevel(t, east, west, "vms/prod")
@@ -227,13 +227,13 @@ func TestLink(t *testing.T) {
 	for _, fault := range []struct {
 		name string
 		act  func()
-	}{{"cut", wire.sever}, {"silent", wire.silence}} {
+	}{{"cut", wire.Cut}, {"silent", wire.Stall}} {
 		fault.act()
 		w := l.start(east)
 		w.awaitWrites(200)
 		w.end()
 		awaitStale(t, west, fault.name)
-		wire.heal()
+		wire.Heal()
 		began := time.Now()
 		awaitLevel(t, east, west, "vms/prod")
 		sitetest.Prompt(t, fault.name+" link: level after it was healed", began, 20*time.Second)

@@ -172,7 +172,7 @@ func TestDeadLinkHoldsNothingUp(t *testing.T) {
 	const bound, megabytes = 15 * time.Second, 32
 	east, west := newSite(t, "east"), newSite(t, "west")
 	wire := newLink(t, east.nats, 2<<20)
-	east.flags = []string{"--advertise", "nats://" + wire.address}
+	east.flags = []string{"--advertise", wire.URL()}
 	east.start()
 	west.start()
 	east.createImage("vms/prod/a", fmt.Sprintf("%dMiB", megabytes), "--object-size", "1MiB")
@@ -186,15 +186,15 @@ func TestDeadLinkHoldsNothingUp(t *testing.T) {
 	}
 	west.must("mirror", "add", "vms/prod")
 	awaitCopied(t, west, 4)
-	wire.silence()
+	wire.Stall()
 	timed("stop in a first sync", west.terminate)
 	timed("start without a source", func() { west.start() })
 	timed("remove in a first sync", func() { west.must("mirror", "remove", "vms/prod") })
-	wire.heal()
-	wire.rate.Store(0)
+	wire.Heal()
+	wire.setRate(0)
 	west.addAgain("vms/prod")
 	awaitLevel(t, east, west, "vms/prod")
-	wire.silence()
+	wire.Stall()
 	timed("stop while following", west.terminate)
 	timed("start while following", func() { west.start() })
 	timed("promote", func() { west.must("mirror", "promote", "--force", "vms/prod") })
@@ -208,7 +208,7 @@ func TestLimitIsLive(t *testing.T) {
 	const slow, fast, limit, megabytes = 4 << 20, 8 << 20, 1 << 20, 96
 	east, west := newSite(t, "east"), newSite(t, "west")
 	wire := newLink(t, east.nats, slow)
-	east.flags = []string{"--advertise", "nats://" + wire.address}
+	east.flags = []string{"--advertise", wire.URL()}
 	east.start()
 	west.start()
 	east.createImage("vms/prod/a", fmt.Sprintf("%dMiB", megabytes), "--object-size", "1MiB")
@@ -224,20 +224,20 @@ func TestLimitIsLive(t *testing.T) {
 	if west.mirror("vms/prod").State == "replaying" {
 		t.Fatal("the first sync ended before the limit was seen: slow the link down")
 	}
-	wire.rate.Store(fast)
+	wire.setRate(fast)
 	west.must("mirror", "set", "vms/prod", "--limit", "0")
 	await(t, patience, "the limit is gone", func() error {
 		now := wire.rateNow()
 		return unless(now > 3*limit, "%.1f MB/s", now/1e6)
 	})
-	wire.rate.Store(0)
+	wire.setRate(0)
 	awaitLevel(t, east, west, "vms/prod")
 	sameContent(t, east, west, "vms/prod/a")
 }
 
 // rateNow is how many bytes a second a link carries during a second.
 func (l *link) rateNow() float64 {
-	before, began := l.carried.Load(), time.Now()
+	before, began := l.totalBytes(), time.Now()
 	<-time.After(time.Second)
-	return float64(l.carried.Load()-before) / time.Since(began).Seconds()
+	return float64(l.totalBytes()-before) / time.Since(began).Seconds()
 }

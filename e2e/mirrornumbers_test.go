@@ -173,20 +173,20 @@ func TestResyncNumbers(t *testing.T) {
 	awaitLevelWithin(t, east, west, 20*patience)
 	took := time.Since(began)
 	t.Logf("first sync of %d MB: %s, %.0f MB/s", size/1000000, took.Round(10*time.Millisecond), size/1e6/took.Seconds())
-	f.around(1, (*link).sever)
+	f.around(1, (*link).Cut)
 	west.must("mirror", "promote", "--force", numbersDir)
 	changed := fmt.Sprintf("--rw=randwrite --bs=64k --iodepth=16 --size=4G --io_size=%d", size/100)
 	fioWrites(t, east, changed)
 	fioWrites(t, west, "--rw=randwrite --bs=4k --iodepth=16 --size=4G --io_size=4M")
 	east.must("mirror", "demote", numbersDir)
-	f.around(1, (*link).heal)
+	f.around(1, (*link).Heal)
 	east.awaitState(numbersDir, "split_brain")
-	before := f.wires[[2]int{0, 1}].carried.Load()
+	before := f.wires[[2]int{0, 1}].totalBytes()
 	began = time.Now()
 	east.must("mirror", "resync", numbersDir)
 	awaitLevelWithin(t, west, east, 20*patience)
 	took = time.Since(began)
-	moved := f.wires[[2]int{0, 1}].carried.Load() - before
+	moved := f.wires[[2]int{0, 1}].totalBytes() - before
 	t.Logf("resync after 1%% of %d MB was changed at random in 64 KiB: %.1f MB travelled, %.2f %% of the image (wanted under 3 %%), in %s",
 		size/1000000, float64(moved)/1e6, 100*float64(moved)/size, took.Round(10*time.Millisecond))
 	if east.digest(numbersImage) != west.digest(numbersImage) {

@@ -112,29 +112,29 @@ func (m *misfortunes) awaitBeyond(i int, common position) position {
 func (m *misfortunes) lose(old, to int) {
 	s := m.sites[old]
 	if m.random.IntN(2) == 0 {
-		m.around(to, (*link).silence)
+		m.around(to, (*link).Stall)
 		m.writing.awaitWrites(m.random.Int64N(60))
 	}
 	switch m.random.IntN(3) {
 	case 0:
 		s.kill()
 		m.loseWriters()
-		m.around(old, (*link).sever)
+		m.around(old, (*link).Cut)
 	case 1:
-		m.around(old, (*link).sever)
+		m.around(old, (*link).Cut)
 		m.writing.awaitWrites(m.random.Int64N(60))
 		m.stopWriting()
 	default:
-		m.around(old, (*link).silence)
+		m.around(old, (*link).Stall)
 		m.writing.awaitWrites(m.random.Int64N(60))
 		m.stopWriting()
 	}
 	// What waits in a silent link can still arrive when it breaks: it does so before anybody
 	// is promoted.
-	m.around(old, (*link).sever)
+	m.around(old, (*link).Cut)
 	for ends, wire := range m.wires {
 		if ends[0] != old && ends[1] != old {
-			wire.heal()
+			wire.Heal()
 		}
 	}
 }

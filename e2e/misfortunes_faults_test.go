@@ -48,8 +48,8 @@ func (m *misfortunes) killFollower() {
 	s.start()
 }
 
-func (m *misfortunes) cutLink()     { m.around(m.follower(), (*link).sever) }
-func (m *misfortunes) silenceLink() { m.around(m.follower(), (*link).silence) }
+func (m *misfortunes) cutLink()     { m.around(m.follower(), (*link).Cut) }
+func (m *misfortunes) silenceLink() { m.around(m.follower(), (*link).Stall) }
 
 // restart stops a site in order and starts it again.
 func (m *misfortunes) restart() {
@@ -124,7 +124,7 @@ func (m *misfortunes) lookAtFollower() {
 	if !s.running() {
 		s.start()
 	}
-	m.around(i, (*link).sever)
+	m.around(i, (*link).Cut)
 	defer m.healLinks()
 	if !s.serves(m.load.images[0]) {
 		m.count["not looked at"]++ // its copy is not complete: it is no disk that ever was

@@ -283,9 +283,9 @@ func (m *misfortunes) healLinks() {
 	for ends, wire := range m.wires {
 		a, b := ends[0], ends[1]
 		if m.apart[a] != nil && b != m.primary || m.apart[b] != nil && a != m.primary {
-			wire.sever()
+			wire.Cut()
 		} else {
-			wire.heal()
+			wire.Heal()
 		}
 	}
 }

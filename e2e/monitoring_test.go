@@ -94,7 +94,7 @@ func TestPrimaryKnowsHowFarAReplicaMayLag(t *testing.T) {
 	}
 	west.must("mirror", "set", "vms/delayed", "--delay", "1h")
 	east.put("vms/delayed/disk", 0, []byte("held back"))
-	wire.rate.Store(64 << 10)
+	wire.setRate(64 << 10)
 	east.put("vms/slow/disk", 0, incompressible(4<<20))
 	east.awaitCheck(1, "too far behind on vms/slow:")
 }
@@ -109,7 +109,7 @@ func TestIncompleteReplicaSaysSo(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	east, west, wire := linkedPair(t)
-	wire.rate.Store(64 << 10)
+	wire.setRate(64 << 10)
 	east.createImage("vms/a/disk", "16MiB")
 	east.put("vms/a/disk", 0, incompressible(8<<20))
 	west.must("mirror", "add", "vms/a")

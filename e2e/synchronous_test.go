@@ -59,7 +59,7 @@ func TestSynchronousDisaster(t *testing.T) {
 	l := newLoad(t, 16<<20, images...)
 	w := l.start(east)
 	w.awaitWrites(1000)
-	wire.silence()
+	wire.Stall()
 	awaitSynchrony(east, "waiting", "replica west.")
 	conn := east.dial(images[0])
 	defer hangUp(conn)
@@ -70,7 +70,7 @@ func TestSynchronousDisaster(t *testing.T) {
 	}
 	east.kill()
 	west.kill()
-	wire.sever()
+	wire.Cut()
 	w.abandon()
 	west.start()
 	west.must("mirror", "promote", "--force", "vms/prod")
@@ -121,7 +121,7 @@ func TestSynchronousWhenAway(t *testing.T) {
 	answered(answer, false)
 	awaitSynchrony(east, "synchronous", "")
 
-	wire.sever()
+	wire.Cut()
 	answer = held("is not heard")
 	east.must("mirror", "set", "vms/prod", "--when-away", "degrade")
 	answered(answer, false)
@@ -133,12 +133,12 @@ func TestSynchronousWhenAway(t *testing.T) {
 	if status := east.run("status"); !contains(status.String(), "degraded: flushes are safe at this site only") {
 		t.Errorf("status: %s", status)
 	}
-	wire.heal()
+	wire.Heal()
 	awaitSynchrony(east, "synchronous", "")
 
 	east.must("mirror", "set", "vms/prod", "--when-away", "wait")
 	conn = east.dial("vms/prod/a")
-	wire.sever()
+	wire.Cut()
 	answer = held("is not heard")
 	east.must("mirror", "demote", "vms/prod")
 	answered(answer, true)

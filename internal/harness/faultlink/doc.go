@@ -1,15 +1,19 @@
-// Package faultlink is a slow line between sites, for tests: a TCP proxy whose connections
-// share one rate in each direction, wait in one bounded queue as in a router, and have a
-// round trip. It counts the bytes each way, so that a test can say which part of them was
-// of use.
+// Package faultlink is a TCP proxy that injects network faults in tests. A [Link] can be slow ([Link.Become]), and it
+// can fail in three ways:
 //
-//	line, err := faultlink.Listen("127.0.0.1:4222", faultlink.Line{Rate: 2 * faultlink.Mbit, RoundTrip: time.Second})
+//	                  open connections                  new connections
+//	[Link.Cut]        are closed                        are closed at once
+//	[Link.Stall]      deliver their data after Heal     likewise
+//	[Link.BlackHole]  never deliver anything again      likewise, if they begin before Heal
+//
+// Otherwise bytes keep their order and none is lost. The link counts the bytes in each direction, so that a test can
+// compute which share of them was useful.
+//
+//	link, err := faultlink.Listen("127.0.0.1:4222", faultlink.Line{Rate: 2 * faultlink.Mbit, RoundTrip: time.Second})
 //	...
-//	nats.Connect(gateway.URL())
+//	nats.Connect(link.URL())
 //
-// What it does as a real line: the sender is held back by the line, not by memory (segments
-// and windows are small, so that its kernel takes no megabytes at once); what was on the line
-// when the receiver hung up has used it; bytes keep their order, and none is lost. Two things
-// are better than on a real line: connecting takes no time before the first byte, and headers
-// of packets cost nothing.
+// [Listen] models a link between sites, with a router (see [Config.Router]). The sender is throttled by the link and
+// not by memory, and data that was in flight when the receiver closed has still used the link. Two things are better
+// than on a real link: a dial returns at once, and packet headers cost nothing. [ListenWith] builds other links.
 package faultlink

@@ -1,6 +1,8 @@
 package faultlink
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"net"
 	"sync"
@@ -8,228 +10,305 @@ import (
 	"time"
 )
 
-// Rates of lines, in bytes per second.
+// Units of rates, in bytes per second.
 const (
 	Kbit = 1000 / 8
 	Mbit = 1000 * Kbit
 )
 
+// queueDelay is the longest that a packet waits in a router's queue, as in a home router.
+const queueDelay = 250 * time.Millisecond
+
+// Line is the rate and the latency of a link. The zero value is as fast as loopback.
+type Line struct {
+	Rate      int           // bytes per second in each direction; zero: no limit
+	RoundTrip time.Duration // when nothing is queued
+}
+
+// Config holds the properties of a link that never change.
+type Config struct {
+	Target  string // HOST:PORT to connect to
+	Address string // HOST:PORT to listen on; empty: any free port on loopback
+	// PacketBytes is the most that a connection sends at a time, and WindowPackets how many packets it may have in
+	// flight in each direction. Both are required.
+	PacketBytes, WindowPackets int
+	// Router makes all connections share the rate and one bounded queue in each direction. Their sockets get small
+	// buffers, and the target sees a connection begin and end only after the latency. Without it, each connection has
+	// the whole rate.
+	Router bool
+	// FastToTarget applies the rate only to the data that comes back from the target.
+	FastToTarget bool
+	// Reject, if set, is called for each packet. If it returns true, the packet's connection is closed.
+	Reject func(packet []byte) bool
+}
+
+type linkState int
+
 const (
-	// queueTime is how long a line's queue is, as a home's router has it.
-	queueTime = 250 * time.Millisecond
-	// parcelBytes is what a connection puts on the line at a time.
-	parcelBytes = 4 << 10
-	// windowParcels is how much of a connection may be on the line: a window of 1 MiB.
-	windowParcels = 256
+	healthy linkState = iota
+	cut
+	stalled
+	blackHole
 )
 
-// Line says what a link is like. All connections share it.
-type Line struct {
-	Rate      int           // bytes per second in each direction; zero: no bound
-	RoundTrip time.Duration // there and back, when nothing is queued
-}
-
-// Link is a line to one address. Its connections come in at [Link.Addr].
+// Link forwards the connections that it accepts at [Link.Addr] to one target. A new link is healthy.
 type Link struct {
-	target   string
-	listener net.Listener
-	there    way // to the target
-	back     way
-	closed   chan struct{}
-	serving  sync.WaitGroup
+	config             Config
+	listener           net.Listener
+	dialer             net.Dialer
+	toTarget, toClient direction
+	line               atomic.Pointer[Line]
+	closed             chan struct{}
+	serving            sync.WaitGroup
 
-	mu     sync.Mutex
-	ended  bool
-	open   map[net.Conn]bool // both ends of every connection
-	made   int               // connections ever
-	atOnce int               // connections open now
+	mu       sync.Mutex // guards the fields below
+	changed  sync.Cond  // broadcast when state changes
+	state    linkState
+	closing  bool // the state stays cut
+	conns    map[*connection]bool
+	accepted int // connections so far
 }
 
-// Listen opens a link to HOST:PORT, on a loopback address of its own.
+// direction is the state that all connections share in one direction.
+type direction struct {
+	sent      atomic.Int64 // bytes
+	unlimited bool         // the rate does not apply
+	shared    pacer        // used only with a router
+}
+
+// pacer spaces packets out according to a rate.
+type pacer struct {
+	mu   sync.Mutex // held while a packet waits for space in the queue, so that packets enter it in order
+	idle time.Time  // when all earlier packets will have been sent
+}
+
+// connection is one forwarded connection.
+type connection struct {
+	sockets []net.Conn  // to the client, and to the target once that is dialled; guarded by Link.mu
+	lost    atomic.Bool // it was in a black hole, and drops all data
+}
+
+type packet struct {
+	data []byte    // empty: the end of the connection
+	due  time.Time // when it arrives
+}
+
+// Listen opens a link with a router to a target, HOST:PORT. Each connection has a window of 1 MiB.
 func Listen(target string, line Line) (*Link, error) {
-	listener, err := (&net.ListenConfig{Control: narrow}).Listen(context.Background(), "tcp", "127.0.0.1:0")
+	return ListenWith(Config{Target: target, PacketBytes: 4 << 10, WindowPackets: 256, Router: true}, line)
+}
+
+// ListenWith opens a link with any configuration.
+func ListenWith(config Config, line Line) (*Link, error) {
+	l := &Link{config: config, closed: make(chan struct{}), conns: map[*connection]bool{}}
+	l.changed.L, l.toTarget.unlimited = &l.mu, config.FastToTarget
+	l.Become(line)
+	if config.Router {
+		l.dialer.Control = shrinkBuffers
+	}
+	listen := net.ListenConfig{Control: l.dialer.Control}
+	listener, err := listen.Listen(context.Background(), "tcp", cmp.Or(config.Address, "127.0.0.1:0"))
 	if err != nil {
 		return nil, err
 	}
-	l := &Link{target: target, listener: listener, closed: make(chan struct{}), open: map[net.Conn]bool{}}
-	l.Become(line)
+	l.listener = listener
 	l.serving.Go(l.accept)
 	return l, nil
 }
 
-// Addr is where connections come in, as HOST:PORT.
+// Addr returns the address that the link listens on, as HOST:PORT.
 func (l *Link) Addr() string { return l.listener.Addr().String() }
 
-// URL is the same for a client of NATS.
+// URL returns the same address for a NATS client.
 func (l *Link) URL() string { return "nats://" + l.Addr() }
 
-// Become changes the line for what is put on it from now on.
-func (l *Link) Become(line Line) {
-	l.there.become(line)
-	l.back.become(line)
+// Become sets the rate and the latency for all later packets.
+func (l *Link) Become(line Line) { l.line.Store(&line) }
+
+// Carried returns the bytes that have entered the link so far, in each direction.
+func (l *Link) Carried() (toTarget, toClient int64) {
+	return l.toTarget.sent.Load(), l.toClient.sent.Load()
 }
 
-// Carried returns the bytes that were put on the line so far, to the target and back.
-func (l *Link) Carried() (there, back int64) { return l.there.carried.Load(), l.back.carried.Load() }
-
-// Connections returns how many are open now, and how many there have ever been.
+// Connections returns how many connections are open, and how many there have been.
 func (l *Link) Connections() (now, ever int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.atOnce, l.made
+	return len(l.conns), l.accepted
 }
 
-// Close ends every connection, and returns when nothing runs any more. It is called once.
+// Cut closes every connection, and each new one as soon as it is accepted. Both ends notice the failure.
+func (l *Link) Cut() { l.setState(cut) }
+
+// Stall keeps the connections open but blocks their data. After Heal the data arrives, as it does when TCP retransmits.
+func (l *Link) Stall() { l.setState(stalled) }
+
+// BlackHole silently drops all data. The open connections never deliver anything again, as when TCP has backed off for
+// a long time. Neither do the connections that begin before Heal.
+func (l *Link) BlackHole() { l.setState(blackHole) }
+
+// Heal ends a fault. It does not change the rate or the latency.
+func (l *Link) Heal() { l.setState(healthy) }
+
+// Close closes every connection, and waits for the link's goroutines. It must be called only once.
 func (l *Link) Close() {
 	_ = l.listener.Close()
 	close(l.closed)
 	l.mu.Lock()
-	l.ended = true
-	for conn := range l.open {
-		_ = conn.Close()
-	}
+	l.closing = true
 	l.mu.Unlock()
+	l.Cut()
 	l.serving.Wait()
+}
+
+func (l *Link) setState(state linkState) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.state = state; l.closing {
+		l.state = cut
+	}
+	for c := range l.conns {
+		c.applyState(l.state)
+	}
+	l.changed.Broadcast()
+}
+
+// applyState applies a link's fault to the connection. The caller holds Link.mu.
+func (c *connection) applyState(state linkState) {
+	if state == blackHole {
+		c.lost.Store(true)
+	}
+	if state == cut {
+		for _, socket := range c.sockets {
+			_ = socket.Close()
+		}
+	}
 }
 
 func (l *Link) accept() {
 	for {
-		near, err := l.listener.Accept()
+		client, err := l.listener.Accept()
 		if err != nil {
 			return
 		}
-		l.serving.Go(func() { l.serve(near) })
+		l.serving.Go(func() { l.serve(client) })
 	}
 }
 
-// serve carries one connection until both directions have ended.
-func (l *Link) serve(near net.Conn) {
-	defer l.forget(near)
-	if !l.adopt(near) {
+// serve forwards one connection until both directions have ended.
+func (l *Link) serve(client net.Conn) {
+	c := new(connection)
+	defer l.remove(c)
+	if !l.addSocket(c, client) {
 		return
 	}
-	l.count(1)
-	defer l.count(-1)
-	l.pause(l.there.delay()) // until the other end hears of it
-	dialer := net.Dialer{Control: narrow}
-	far, err := dialer.Dial("tcp", l.target)
-	if err != nil {
+	if l.config.Router {
+		l.sleep(l.line.Load().RoundTrip / 2)
+	}
+	target, err := l.dialer.Dial("tcp", l.config.Target)
+	if err != nil || !l.addSocket(c, target) {
 		return
 	}
-	defer l.forget(far)
-	if !l.adopt(far) {
-		return
+	var forwarding sync.WaitGroup
+	forwarding.Go(func() { l.forward(c, target, client, &l.toTarget) })
+	forwarding.Go(func() { l.forward(c, client, target, &l.toClient) })
+	forwarding.Wait()
+}
+
+// addSocket registers one socket of a connection, so that faults affect it. It reports false if the link is cut.
+func (l *Link) addSocket(c *connection, socket net.Conn) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.conns[c] {
+		l.conns[c] = true
+		l.accepted++
 	}
-	var passing sync.WaitGroup
-	passing.Go(func() { l.pass(far, near, &l.there) })
-	passing.Go(func() { l.pass(near, far, &l.back) })
-	passing.Wait()
+	c.sockets = append(c.sockets, socket)
+	c.applyState(l.state)
+	return l.state != cut
 }
 
-// adopt notes one end of a connection; false means that the link is closed.
-func (l *Link) adopt(conn net.Conn) bool {
+func (l *Link) remove(c *connection) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.open[conn] = true
-	return !l.ended
+	delete(l.conns, c)
+	c.applyState(cut)
 }
 
-func (l *Link) forget(conn net.Conn) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.open, conn)
-	_ = conn.Close()
-}
-
-func (l *Link) count(more int) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.atOnce += more
-	l.made += max(0, more)
-}
-
-// parcel is what is on the line; without data, the end of its connection.
-type parcel struct {
-	data []byte
-	due  time.Time // when it comes out
-}
-
-// pass carries one direction of a connection. Its end travels as its bytes do.
-func (l *Link) pass(to, from net.Conn, w *way) {
-	under := make(chan parcel, windowParcels)
-	var arriving sync.WaitGroup
-	arriving.Go(func() {
-		for p := range under {
-			l.pause(time.Until(p.due))
-			if _, err := to.Write(p.data); err != nil {
-				_ = from.Close() // what is still on the line comes, for nothing
+// forward copies one direction of a connection. When from ends, it delivers the packets in flight and closes to.
+func (l *Link) forward(c *connection, to, from net.Conn, d *direction) {
+	inFlight, window := make(chan packet, l.config.WindowPackets), make(chan struct{}, l.config.WindowPackets)
+	var delivering sync.WaitGroup
+	defer delivering.Wait()
+	defer close(inFlight)
+	delivering.Go(func() {
+		for p := range inFlight {
+			if l.sleep(time.Until(p.due)); !c.lost.Load() {
+				if _, err := to.Write(p.data); err != nil {
+					_ = from.Close() // the packets in flight still take their time
+				}
 			}
+			<-window
 		}
 		_ = to.Close()
 	})
+	pace, buffer := new(pacer), make([]byte, l.config.PacketBytes)
+	if l.config.Router {
+		pace = &d.shared
+	}
 	for {
-		data := make([]byte, parcelBytes)
-		n, err := from.Read(data)
-		if n > 0 || err != nil {
-			under <- parcel{data[:n], w.put(n, l.pause)}
+		window <- struct{}{}
+		n, err := from.Read(buffer)
+		if l.config.Reject != nil && l.config.Reject(buffer[:n]) {
+			_ = from.Close()
+			return
+		}
+		if n > 0 {
+			l.waitWhileStalled()
+		}
+		if n > 0 || l.config.Router {
+			inFlight <- packet{bytes.Clone(buffer[:n]), l.schedule(d, pace, n)}
 		}
 		if err != nil {
-			break
+			return
 		}
 	}
-	close(under)
-	arriving.Wait()
 }
 
-// pause waits for a time, or until the link is closed.
-func (l *Link) pause(d time.Duration) {
+func (l *Link) waitWhileStalled() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for l.state == stalled {
+		l.changed.Wait()
+	}
+}
+
+// schedule accounts for a packet of n bytes, and returns when it arrives. With a router it first waits for space in
+// the queue.
+func (l *Link) schedule(d *direction, p *pacer, n int) time.Time {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if l.config.Router {
+		l.sleep(time.Until(p.idle.Add(-queueDelay)))
+	}
+	if now := time.Now(); p.idle.Before(now) {
+		p.idle = now
+	}
+	line := l.line.Load()
+	if line.Rate > 0 && !d.unlimited {
+		p.idle = p.idle.Add(time.Duration(n) * time.Second / time.Duration(line.Rate))
+	}
+	d.sent.Add(int64(n))
+	return p.idle.Add(line.RoundTrip / 2)
+}
+
+// sleep waits for d, or until the link is closed.
+func (l *Link) sleep(d time.Duration) {
 	if d <= 0 {
 		return
 	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(d):
 	case <-l.closed:
 	}
-}
-
-// way is one direction of a line.
-type way struct {
-	carried atomic.Int64
-	turn    sync.Mutex // held while a parcel waits for room in the queue: who came first goes first
-
-	mu   sync.Mutex
-	line Line
-	free time.Time // when the line has carried all that it was given; in turn
-}
-
-func (w *way) become(line Line) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.line = line
-}
-
-func (w *way) now() Line {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.line
-}
-
-func (w *way) delay() time.Duration { return w.now().RoundTrip / 2 }
-
-// put waits for room in the queue, puts n bytes on the line, and returns when they come out.
-func (w *way) put(n int, pause func(time.Duration)) time.Time {
-	w.turn.Lock()
-	defer w.turn.Unlock()
-	pause(time.Until(w.free.Add(-queueTime)))
-	if now := time.Now(); w.free.Before(now) {
-		w.free = now
-	}
-	line := w.now()
-	if line.Rate > 0 {
-		w.free = w.free.Add(time.Duration(n) * time.Second / time.Duration(line.Rate))
-	}
-	w.carried.Add(int64(n))
-	return w.free.Add(line.RoundTrip / 2)
 }

@@ -1,15 +1,33 @@
 package faultlink
 
 import (
+	"errors"
 	"io"
 	"net"
+	"os"
+	"runtime"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 )
 
-// echo returns a link to a server that sends back what it gets.
+// echo returns a link with a router to an echo server.
 func echo(t *testing.T, line Line) *Link {
+	t.Helper()
+	return echoBy(t, func(target string) (*Link, error) { return Listen(target, line) })
+}
+
+// echoWith returns a link with any configuration to an echo server.
+func echoWith(t *testing.T, config Config, line Line) *Link {
+	t.Helper()
+	return echoBy(t, func(target string) (*Link, error) {
+		config.Target, config.PacketBytes, config.WindowPackets = target, 16<<10, 1
+		return ListenWith(config, line)
+	})
+}
+
+func echoBy(t *testing.T, listen func(target string) (*Link, error)) *Link {
 	t.Helper()
 	server, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -28,7 +46,7 @@ func echo(t *testing.T, line Line) *Link {
 			})
 		}
 	})
-	link, err := Listen(server.Addr().String(), line)
+	link, err := listen(server.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -102,7 +120,7 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// TestSenderIsHeldBack: what a line cannot carry stays with the sender, who notices.
+// TestSenderIsHeldBack: a sender blocks when the link cannot carry its data.
 func TestSenderIsHeldBack(t *testing.T) {
 	t.Parallel()
 	const most = 1 << 20 // of kernel, queue and line together
@@ -117,7 +135,7 @@ func TestSenderIsHeldBack(t *testing.T) {
 	}
 }
 
-// TestEndTravels: who hangs up is noticed at the other end, behind all that was sent.
+// TestEndTravels: a close arrives at the other end, after all data.
 func TestEndTravels(t *testing.T) {
 	t.Parallel()
 	server, err := net.Listen("tcp", "127.0.0.1:0")
@@ -143,4 +161,82 @@ func TestEndTravels(t *testing.T) {
 	if got, err := io.ReadAll(far); len(got) != 20000 || err != nil {
 		t.Errorf("%d bytes came before the end, want 20000: %v", len(got), err)
 	}
+}
+
+// outcome sends a text unless it is empty, and reports whether an echo arrives, the connection is closed, or nothing
+// happens within the timeout.
+func outcome(conn net.Conn, text string, timeout time.Duration) string {
+	_, _ = conn.Write([]byte(text)) // a failure shows in the read
+	_ = conn.SetReadDeadline(time.Now().Add(timeout))
+	switch _, err := conn.Read(make([]byte, 16)); {
+	case err == nil:
+		return "echo"
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		return "silent"
+	}
+	return "closed"
+}
+
+func expect(t *testing.T, conn net.Conn, text, want, when string) {
+	t.Helper()
+	timeout := time.Minute
+	if want == "silent" {
+		timeout = 100 * time.Millisecond
+	}
+	if got := outcome(conn, text, timeout); got != want {
+		t.Errorf("%s: %s, want %s", when, got, want)
+	}
+}
+
+// TestFaults checks the table in the package comment.
+func TestFaults(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name          string
+		fail          func(*Link)
+		during, after string
+		textAfterHeal string
+	}{
+		{"cut", (*Link).Cut, "closed", "closed", "x"},
+		{"stall", (*Link).Stall, "silent", "echo", ""}, // the earlier byte arrives
+		{"black hole", (*Link).BlackHole, "silent", "silent", "x"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			link := echoWith(t, Config{}, Line{})
+			old := dial(t, link)
+			expect(t, old, "x", "echo", "before the fault")
+			c.fail(link)
+			expect(t, old, "x", c.during, "an old connection during the fault")
+			during := dial(t, link)
+			for _, ever := link.Connections(); ever < 2; _, ever = link.Connections() {
+				runtime.Gosched() // until the link has accepted it
+			}
+			expect(t, during, "x", c.during, "a new connection during the fault")
+			link.Heal()
+			expect(t, old, c.textAfterHeal, c.after, "the old connection after the fault")
+			expect(t, during, c.textAfterHeal, c.after, "the new connection after the fault")
+			expect(t, dial(t, link), "x", "echo", "a connection that begins after the fault")
+		})
+	}
+}
+
+func TestRejectClosesTheConnection(t *testing.T) {
+	t.Parallel()
+	conn := dial(t, echoWith(t, Config{Reject: func(packet []byte) bool { return string(packet) == "!" }}, Line{}))
+	expect(t, conn, "x", "echo", "an accepted packet")
+	expect(t, conn, "!", "closed", "a rejected packet")
+}
+
+// TestRateWithoutRouter: a slow connection does not delay another one, and FastToTarget limits only the way back.
+func TestRateWithoutRouter(t *testing.T) {
+	t.Parallel()
+	link := echoWith(t, Config{FastToTarget: true}, Line{Rate: 1})
+	slow := dial(t, link)
+	expect(t, slow, strings.Repeat("x", 1000), "silent", "1000 bytes at 1 byte per second")
+	for _, back := link.Carried(); back == 0; _, back = link.Carried() {
+		runtime.Gosched() // until the echo has entered the link
+	}
+	link.Become(Line{})
+	expect(t, dial(t, link), "x", "echo", "another connection")
 }

@@ -2,7 +2,6 @@ package sitetest
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 
 	"tidemark/internal/stream/natsd"
@@ -15,7 +14,6 @@ type Routes map[string][]*Link
 func StartClusterWithRoutes(t testing.TB, name string, nodes int) ([]*Site, Routes) {
 	t.Helper()
 	node := func(i int) string { return fmt.Sprintf("n%d", i+1) }
-	address := func(l *Link) string { return strings.TrimPrefix(l.URL, "nats://") }
 	listens := make([]string, nodes)
 	for i := range listens {
 		listens[i] = FreeAddress(t)
@@ -25,12 +23,12 @@ func StartClusterWithRoutes(t testing.TB, name string, nodes int) ([]*Site, Rout
 	nowhere.Cut()
 	routes, clusters := Routes{}, make([]*natsd.Cluster, nodes)
 	for from := range clusters {
-		clusters[from] = &natsd.Cluster{Name: name, Listen: listens[from], Advertise: address(nowhere), Routes: []string{listens[from]}}
+		clusters[from] = &natsd.Cluster{Name: name, Listen: listens[from], Advertise: nowhere.Addr(), Routes: []string{listens[from]}}
 		for to, listen := range listens {
 			if to != from {
 				link := NewLink(t, "nats://"+listen)
 				routes[node(from)], routes[node(to)] = append(routes[node(from)], link), append(routes[node(to)], link)
-				clusters[from].Routes = append(clusters[from].Routes, address(link))
+				clusters[from].Routes = append(clusters[from].Routes, link.Addr())
 			}
 		}
 	}
