@@ -2,61 +2,56 @@ package nbd
 
 import "context"
 
-// Exports finds what an export name serves.
+// Exports resolves export names to devices.
 type Exports interface {
-	// List returns the names, sorted. The names are what a client may know of: who
-	// must not see an export does not find it here.
+	// List returns the sorted names of the exports. It must omit the exports that clients may not see.
 	List(ctx context.Context) ([]string, error)
-	// Open returns a session's handle on an export, and may wait for one that is about to be there. ctx bounds the call, not the
-	// handle. Errors carry fault codes: not_found becomes ERR_UNKNOWN, a state that
-	// passes ERR_SHUTDOWN, anything else ERR_POLICY.
+	// Open returns a session's handle on an export. It may wait for an export that is about to become available. ctx
+	// bounds the call, not the handle. Errors carry fault codes: not_found becomes ERR_UNKNOWN, a transient state
+	// ERR_SHUTDOWN, and anything else ERR_POLICY.
 	Open(ctx context.Context, name string) (Device, error)
 }
 
 // Device is one session's handle on an export.
 //
-// Write, Zero and Flush are called by one goroutine in the order of arrival. They
-// return as soon as the request has its place in that order, and may block for
-// back-pressure until ctx ends. done is called exactly once, from any goroutine,
-// possibly before they return; it never blocks. Ranges lie within Info's size and are
-// never empty, and a read-only device is sent no changes.
+// One goroutine calls Write, Zero and Flush, in the order in which the requests arrived. They return as soon as the
+// request's place in that order is fixed, and may block for back-pressure until ctx ends. The device calls done exactly
+// once, from any goroutine, possibly before the method returns; done never blocks. Ranges lie within Info's size and
+// are never empty, and a read-only device receives no changes.
 //
-// Several sessions may be open on one export, and clients are told so: what Flush (or
-// a forced write) of any of them promises holds for the acknowledged writes of all.
+// Several sessions may be open on one export, and the server advertises that (multi-conn). So a Flush or a FUA write in
+// any session must cover the acknowledged writes of all sessions.
 type Device interface {
 	// Info describes the export as this session sees it, unchanged until Close.
 	Info() Info
-	// Write stores p at off; p is the caller's again when Write returns. With fua,
-	// done means that it is on stable storage.
+	// Write stores p at off. It must not use p after it returns. With fua, it calls done only when the data is on stable
+	// storage.
 	Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error))
-	// Zero makes a range read as zeroes, without writing them: clients are promised
-	// that it is quick however long the range is.
+	// Zero makes a range read as zeroes without writing them. The server advertises that this is fast for any length.
 	Zero(ctx context.Context, z ZeroRequest, done func(error))
-	// Flush is done when everything acknowledged before it, in any session of the
-	// export, is on stable storage.
+	// Flush calls done when all changes acknowledged before it, in any session of the export, are on stable storage.
 	Flush(ctx context.Context, done func(error))
 	// ReadAt fills p from off; it blocks, and several goroutines call it.
 	ReadAt(ctx context.Context, p []byte, off uint64) error
 	// Extents describes the range from off: at least its first byte; it may stop early
 	// and does not go beyond off+length. Several goroutines call it.
 	Extents(ctx context.Context, off, length uint64) ([]Extent, error)
-	// Bitmaps returns the dirty bitmaps that the export has now. It may wait until ctx
-	// ends, and has none then.
+	// Bitmaps returns the export's current dirty bitmaps. It may block, and returns none if ctx ends first.
 	Bitmaps(ctx context.Context) []Bitmap
 	// Ended is closed when the export ends (its role changed, it was removed): the
 	// session answers what is in flight, refuses the rest with ESHUTDOWN and closes.
 	Ended() <-chan struct{}
-	// Close ends the session, after the last done. What was acknowledged is safe when
-	// it returns nil. It is called once.
+	// Close ends the session. It is called once, after the last done. If it returns nil, all acknowledged changes are
+	// safe.
 	Close(ctx context.Context) error
 }
 
-// Abandoner is a [Device] whose requests may wait for long. Abandon is called when its client has gone without
-// saying so, before what is in flight is waited for.
+// Abandoner is a [Device] whose requests may block for long. The server calls Abandon when the client has gone without
+// a DISC, before it waits for the requests in flight.
 type Abandoner interface{ Abandon() }
 
-// Borrower is a [Device] that needs the data of a write until it is answered. The server lends it its buffer, which
-// spares a copy.
+// Borrower is a [Device] that needs the data of a write until it is answered. The server lends it the buffer, which
+// saves a copy.
 type Borrower interface {
 	// WriteBorrowed is called in place of Write. p is unchanged until done is called, and must not be used after that.
 	WriteBorrowed(ctx context.Context, p []byte, off uint64, fua bool, done func(error))
@@ -65,7 +60,7 @@ type Borrower interface {
 // Info describes an export.
 type Info struct {
 	Name        string // canonical name, at most 4096 bytes
-	Description string // for a person, at most 4096 bytes; may be empty
+	Description string // for users, at most 4096 bytes; may be empty
 	Size        uint64 // bytes
 	ReadOnly    bool
 	// BlockMin is the alignment that requests need, a power of two up to 64 KiB; the
@@ -91,16 +86,16 @@ type ZeroRequest struct {
 // Extent is a run of bytes in one state.
 type Extent struct {
 	Length uint64 // bytes
-	Hole   bool   // takes no space: a write there may fail for want of it
+	Hole   bool   // not allocated: a write there may fail for lack of space
 	Zero   bool   // reads as zeroes
-	Dirty  bool   // has changed; only a [Bitmap] says this, and nothing else
+	Dirty  bool   // has changed; set only by a [Bitmap], which sets no other flag
 }
 
-// Bitmap says which parts of an export have changed since some moment. Clients know it as the
-// metadata context qemu:dirty-bitmap:NAME.
+// Bitmap reports which parts of an export have changed since some point in time. Clients see it as the metadata context
+// qemu:dirty-bitmap:NAME.
 type Bitmap struct {
-	Name string // not empty, and no other of the export has it
-	ID   string // a second name, which no other ever has; it is not listed, and may be empty
-	// Extents is like that of [Device]; the client has no use for more extents than most.
+	Name string // not empty, and unique within the export
+	ID   string // an alias that is never reused; it is not listed, and may be empty
+	// Extents is like that of [Device]. The client needs no more than most extents.
 	Extents func(ctx context.Context, off, length uint64, most int) ([]Extent, error)
 }

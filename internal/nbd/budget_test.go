@@ -12,7 +12,7 @@ import (
 
 // tight are limits under which two requests of 32 MiB use up the budget.
 func tight() nbd.Limits {
-	return nbd.Limits{PayloadMax: 32 << 20, BytesPerConn: 32 << 20, BytesTotal: 64 << 20, DrainTime: time.Hour, StallTime: time.Hour}
+	return nbd.Limits{PayloadMax: 32 << 20, BytesPerConn: 32 << 20, BytesTotal: 64 << 20, DrainTime: time.Hour, StallTimeout: time.Hour}
 }
 
 func largeDisk() *nbdtest.Disk {
@@ -184,7 +184,7 @@ func TestVanishedClientDoesNotWaitForTheBudget(t *testing.T) {
 func TestAbandonedRequestsGiveTheirBytesBack(t *testing.T) {
 	d := largeDisk()
 	l := tight()
-	l.StallTime = 500 * time.Millisecond
+	l.StallTimeout = 500 * time.Millisecond
 	s := serve(t, l, d)
 	for range 3 { // replies that nobody takes, data that does not come
 		s.simple(t).request(read(1, 32<<20), nil)

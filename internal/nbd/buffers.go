@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// Buffers come in powers of two from 4 KiB, each with room for a reply's header in
-// front, so that header and data go out as one piece, and for the next request's behind.
+// Buffers come in powers of two from 4 KiB. Each has headroom for a reply's header, so that header and data go out as
+// one piece, and tailroom for the next request's header.
 const (
 	headroom       = 64
 	tailroom       = 64
@@ -22,8 +22,8 @@ type buffer struct {
 	class int
 }
 
-// buffers is a server's pool. Nothing else keeps buffers, so that the garbage collector
-// takes those back that have not been of use for a while.
+// buffers is a server's buffer pool. Nothing else retains buffers, so the garbage collector frees those that were not
+// used for a while.
 type buffers struct {
 	classes [bufferClasses]sync.Pool
 }
@@ -36,8 +36,8 @@ func classOf(n int) int {
 	return bits.Len(uint(n-1)) - smallestShift
 }
 
-// memoryFor returns how much memory, in bytes, a request for n bytes of data counts for:
-// where that makes a difference, its buffer.
+// memoryFor returns the bytes of memory that are charged for a request with n bytes of data. A large request is charged
+// for its whole buffer.
 func memoryFor(n int) int {
 	if n <= takeMax {
 		return n
@@ -45,8 +45,7 @@ func memoryFor(n int) int {
 	return 1 << (classOf(n) + smallestShift)
 }
 
-// get returns a buffer for n bytes (up to largestPayload) beyond the headroom. Its
-// content is whatever it was used for last.
+// get returns a buffer for n bytes (up to largestPayload) after the headroom. It is not cleared.
 func (p *buffers) get(n int) *buffer {
 	class := classOf(n)
 	if b, ok := p.classes[class].Get().(*buffer); ok {
@@ -56,7 +55,7 @@ func (p *buffers) get(n int) *buffer {
 	return &buffer{b: make([]byte, n, n+tailroom), class: class}
 }
 
-// put takes a buffer back; nil is ignored.
+// put returns a buffer to the pool; nil is ignored.
 func (p *buffers) put(b *buffer) {
 	if b != nil {
 		p.classes[b.class].Put(b)

@@ -7,7 +7,8 @@ import (
 
 type clientKey struct{}
 
-// Client returns, within [Exports.Open], the address of the client for people; elsewhere it is empty.
+// Client returns the client's address, for display, from the context of [Exports.Open]. For any other context it
+// returns "".
 func Client(ctx context.Context) string {
 	client, _ := ctx.Value(clientKey{}).(string)
 	return client

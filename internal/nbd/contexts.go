@@ -16,11 +16,11 @@ import (
 type metaContext struct {
 	name     string
 	extents  func(ctx context.Context, off, length uint64, most int) ([]Extent, error)
-	unknown  uint32 // the state that promises nothing
-	unlisted bool   // only for who asks by its whole name
+	unknown  uint32 // the state to report if nothing is known
+	unlisted bool   // offered only to a client that requests its full name
 }
 
-// offered returns the contexts of the device that is kept. Who has no use for bitmaps does not wait for them.
+// offered returns the contexts of h.dev. It includes the bitmaps only on request, because Bitmaps may block.
 func (h *handshake) offered(ctx context.Context, bitmaps bool) []metaContext {
 	dev := h.dev
 	all := []metaContext{{
@@ -32,7 +32,7 @@ func (h *handshake) offered(ctx context.Context, bitmaps bool) []metaContext {
 	if !bitmaps {
 		return all
 	}
-	ctx, cancel := h.opening(ctx)
+	ctx, cancel := h.openContext(ctx)
 	defer cancel()
 	for _, b := range dev.Bitmaps(ctx) {
 		all = append(all, metaContext{name: wire.DirtyBitmap + b.Name, extents: b.Extents, unknown: wire.StateDirty})
@@ -45,8 +45,8 @@ func (h *handshake) offered(ctx context.Context, bitmaps bool) []metaContext {
 
 func isBitmap(name string) bool { return strings.HasPrefix(name, wire.DirtyBitmap) }
 
-// selected returns the contexts that were chosen, which a session keeps whatever they are called later. One
-// that has gone since it was selected answers with an error: the client was told that it has it.
+// selected returns the contexts that the client chose. A session keeps them even if they are renamed later. A context
+// that has vanished since it was selected answers with an error, because the server has already confirmed it.
 func (h *handshake) selected(ctx context.Context) []metaContext {
 	names, byName := h.meta.contexts, make(map[string]metaContext)
 	for _, c := range h.offered(ctx, slices.ContainsFunc(names, isBitmap)) {
@@ -68,14 +68,14 @@ func (h *handshake) selected(ctx context.Context) []metaContext {
 // metaContext answers LIST_META_CONTEXT and SET_META_CONTEXT.
 func (h *handshake) metaContext(ctx context.Context, opt wire.Option, data []byte) {
 	set := opt == wire.OptSetMetaContext
-	if set { // whatever comes of it, the choice before is void
+	if set { // a SET voids the previous selection, even if it fails
 		h.meta = selection{}
 		if !h.structured {
 			h.refuse(opt, wire.RepErrInvalid, "structured replies must be agreed first")
 			return
 		}
 	}
-	name, asked, err := parseQueries(data)
+	name, queries, err := parseQueries(data)
 	if err != nil {
 		h.refuse(opt, wire.RepErrInvalid, err.Error())
 		return
@@ -85,13 +85,13 @@ func (h *handshake) metaContext(ctx context.Context, opt wire.Option, data []byt
 		return
 	}
 	var chosen []string
-	for _, c := range h.offered(ctx, !set || slices.ContainsFunc(slices.Collect(maps.Keys(asked)), isBitmap)) {
+	for _, c := range h.offered(ctx, !set || slices.ContainsFunc(slices.Collect(maps.Keys(queries)), isBitmap)) {
 		var id uint32
 		switch {
-		case set && asked[c.name]:
+		case set && queries[c.name]:
 			chosen = append(chosen, c.name)
 			id = uint32(len(chosen))
-		case set || !listed(c.name, asked) || c.unlisted && !asked[c.name]:
+		case set || !listed(c.name, queries) || c.unlisted && !queries[c.name]:
 			continue
 		}
 		h.reply(opt, wire.RepMetaContext, append(binary.BigEndian.AppendUint32(nil, id), c.name...))
@@ -102,17 +102,17 @@ func (h *handshake) metaContext(ctx context.Context, opt wire.Option, data []byt
 	h.ack(opt)
 }
 
-// listed reports whether the queries of a LIST ask for a context: by its name, by its namespace, as
-// one of all dirty bitmaps, or by being none at all.
-func listed(name string, asked map[string]bool) bool {
+// listed reports whether the queries of a LIST match a context: by its name, by its namespace, or by the prefix of all
+// dirty bitmaps. An empty list of queries matches every context.
+func listed(name string, queries map[string]bool) bool {
 	namespace, _, _ := strings.Cut(name, ":")
-	return len(asked) == 0 || asked[name] || asked[namespace+":"] || asked[wire.DirtyBitmap] && isBitmap(name)
+	return len(queries) == 0 || queries[name] || queries[namespace+":"] || queries[wire.DirtyBitmap] && isBitmap(name)
 }
 
 // parseQueries reads the export's name and the queries.
-func parseQueries(data []byte) (name string, asked map[string]bool, err error) {
+func parseQueries(data []byte) (name string, queries map[string]bool, err error) {
 	r := optionReader{b: data}
-	name, asked = r.string(), make(map[string]bool)
+	name, queries = r.string(), make(map[string]bool)
 	for range r.uint32() {
 		q := r.string()
 		if r.bad {
@@ -121,10 +121,10 @@ func parseQueries(data []byte) (name string, asked map[string]bool, err error) {
 		if strings.IndexByte(q, ':') <= 0 {
 			return "", nil, errors.New("a query has no namespace")
 		}
-		asked[q] = true
+		queries[q] = true
 	}
 	if r.bad || len(r.b) != 0 {
 		return "", nil, errors.New("the lengths in the option do not add up")
 	}
-	return name, asked, nil
+	return name, queries, nil
 }

@@ -8,104 +8,103 @@ import (
 	"sync"
 )
 
-// errEvicted says that a connection was closed to make room for a newer one.
+// errEvicted means that a connection was closed during its handshake in favour of a newer one.
 var errEvicted = errors.New("the connection made room for a newer one")
 
-// leavingMax is how many evicted connections may be about to end at a time. Most end
-// within microseconds; who waits for a device takes longer, and is not to pile up.
-const leavingMax = 256
+// closingMax limits the evicted connections that have not ended yet. Most end within microseconds, but those that wait
+// for a device take longer and must not pile up.
+const closingMax = 256
 
-// errFull says that as many clients as may use exports at a time do so already.
+// errFull means that the limit of sessions is reached.
 var errFull = errors.New("too many NBD connections are open")
 
-// door counts a server's connections and knows those that are before the end of their
-// handshake. It never lets anybody wait: where there is no room for another handshake, the
-// oldest makes some. A good client is through in milliseconds, so that those which send
-// nothing shut out only each other. There is always room to be told that there is none.
-type door struct {
-	places     int // how many connections there may be behind their handshake
-	handshakes int // how many before its end
+// admission limits a server's sessions and handshakes. It never blocks: at the limit of handshakes it evicts the oldest
+// one. A working client finishes its handshake in milliseconds, so silent connections evict only each other. A client
+// can always get far enough to receive the refusal of its session.
+type admission struct {
+	sessionsMax   int // limit of connections that have finished their handshake
+	handshakesMax int // limit of those that have not
 
-	mu       sync.Mutex // guards what follows, and the visitors' state
-	inside   int        // visitors that have a place
-	leaving  int        // visitors that were evicted and have not ended yet
-	greeting list.List  // of *visitor: before the end of their handshake, oldest first
+	mu         sync.Mutex // guards the fields below, and the state of each clientConn
+	sessions   int        // connections in transmission
+	closing    int        // evicted connections that have not ended yet
+	handshakes list.List  // of *clientConn, oldest first
 }
 
-// visitor is an accepted connection.
-type visitor struct {
-	conn    net.Conn
-	cancel  context.CancelFunc // ends the context of the handshake
-	element *list.Element      // in door.greeting; nil when not there
-	inside  bool
-	evicted bool
+// clientConn is an accepted connection.
+type clientConn struct {
+	conn      net.Conn
+	cancel    context.CancelFunc // ends the context of the handshake
+	element   *list.Element      // in admission.handshakes, or nil
+	inSession bool
+	evicted   bool
 }
 
-// admit begins v's handshake. If another had to make room, it is returned and the caller cuts
-// it off. ok is false when there is no room even so.
-func (d *door) admit(v *visitor) (evicted *visitor, ok bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.leaving >= leavingMax {
+// admit registers c's handshake. If that evicts another connection, the caller must abort it. ok is false if c is
+// refused.
+func (a *admission) admit(c *clientConn) (evicted *clientConn, ok bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.closing >= closingMax {
 		return nil, false
 	}
-	if d.greeting.Len() >= d.handshakes {
-		evicted = d.greeting.Front().Value.(*visitor) //nolint:errcheck // the list holds nothing else
-		d.forget(evicted)
+	if a.handshakes.Len() >= a.handshakesMax {
+		evicted = a.handshakes.Front().Value.(*clientConn) //nolint:errcheck // the list holds nothing else
+		a.removeHandshake(evicted)
 		evicted.evicted = true
-		d.leaving++
+		a.closing++
 	}
-	v.element = d.greeting.PushBack(v)
+	c.element = a.handshakes.PushBack(c)
 	return evicted, true
 }
 
-// enter gives v its place at the end of its handshake: from then on it is not evicted. It
-// returns [errEvicted] if it was already, and [errFull] if there is no place.
-func (d *door) enter(v *visitor) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+// startSession counts c as a session at the end of its handshake. From then on it cannot be evicted. It returns
+// [errEvicted] if c is already evicted, and [errFull] at the limit of sessions.
+func (a *admission) startSession(c *clientConn) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
 	switch {
-	case v.evicted:
+	case c.evicted:
 		return errEvicted
-	case d.inside >= d.places:
+	case a.sessions >= a.sessionsMax:
 		return errFull
 	}
-	d.forget(v)
-	v.inside = true
-	d.inside++
+	a.removeHandshake(c)
+	c.inSession = true
+	a.sessions++
 	return nil
 }
 
-// hasEvicted reports whether v had to make room.
-func (d *door) hasEvicted(v *visitor) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return v.evicted
+// isEvicted reports whether c was evicted.
+func (a *admission) isEvicted(c *clientConn) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return c.evicted
 }
 
-// leave takes v off the books, when it has ended.
-func (d *door) leave(v *visitor) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.forget(v)
+// release unregisters c after it has ended.
+func (a *admission) release(c *clientConn) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.removeHandshake(c)
 	switch {
-	case v.evicted:
-		d.leaving--
-	case v.inside:
-		d.inside--
+	case c.evicted:
+		a.closing--
+	case c.inSession:
+		a.sessions--
 	}
 }
 
-// forget takes v off the list of handshakes. The caller holds mu.
-func (d *door) forget(v *visitor) {
-	if v.element != nil {
-		d.greeting.Remove(v.element)
-		v.element = nil
+// removeHandshake takes c off the list of handshakes. The caller holds mu.
+func (a *admission) removeHandshake(c *clientConn) {
+	if c.element != nil {
+		a.handshakes.Remove(c.element)
+		c.element = nil
 	}
 }
 
-// cutOff ends v's handshake, wherever it is.
-func (v *visitor) cutOff() {
-	v.cancel()
-	_ = v.conn.Close()
+// abort cancels c's handshake and closes its socket.
+func (c *clientConn) abort() {
+	c.cancel()
+	_ = c.conn.Close()
 }

@@ -9,10 +9,10 @@ import (
 	"tidemark/internal/nbd/wire"
 )
 
-// Errno returns the protocol's number for a device's error: that of a [wire.Errno] in
-// its chain, else by fault code. A context that was cancelled means that the server
-// ends, so ESHUTDOWN; what is not known is EIO. So is a lost quorum: ESHUTDOWN would have
-// the client leave a session that can still read, and will write again.
+// Errno returns the protocol's number for a device's error: that of a [wire.Errno] in its chain, or else the one for
+// its fault code. A cancelled context means that the server is stopping, and becomes ESHUTDOWN. Unknown errors become
+// EIO. So does a lost quorum: ESHUTDOWN would make the client leave a session that can still read, and will be able to
+// write again.
 func Errno(err error) wire.Errno {
 	var errno wire.Errno
 	switch {
@@ -36,8 +36,8 @@ func Errno(err error) wire.Errno {
 	return wire.EIO
 }
 
-// ErrWithheld marks an export that exists and will not be served for a long time. Clients that show
-// only the kind of a refusal would otherwise report that the server is shutting down.
+// ErrWithheld marks an export that exists but will not be served for a long time. Without it, clients that show only
+// the kind of a refusal would report that the server is shutting down.
 var ErrWithheld = errors.New("the export is withheld")
 
 // refusal returns the answer of the handshake for an error of [Exports].
@@ -60,9 +60,9 @@ func refusal(err error) wire.OptReply {
 // textMax bounds the text of an error that a client is shown, in bytes.
 const textMax = 512
 
-// explain returns the text that a client is shown for an error. Only a [*fault.Error]
-// was written for people outside; what else went wrong is for the log.
-func explain(err error, otherwise string) string {
+// clientMessage returns the text that a client is shown for an error. Only a [*fault.Error] is written for users; any
+// other error is replaced by otherwise.
+func clientMessage(err error, otherwise string) string {
 	var e *fault.Error
 	text := otherwise
 	if errors.As(err, &e) {

@@ -11,39 +11,39 @@ import (
 	"tidemark/internal/nbd/wire"
 )
 
-// errAborted says that the client ended the handshake properly.
+// errAborted means that the client ended the handshake with ABORT.
 var errAborted = errors.New("the client ended the handshake")
 
 // handshake is the option phase of a connection. It reads exactly the bytes of one
 // option at a time: what follows belongs to the next phase, which may be TLS.
 type handshake struct {
-	server    *Server
-	conn      net.Conn
-	takePlace func() error // before the last answer; see [door.enter]
-	noZeroes  bool
-	secure    bool   // STARTTLS was agreed
-	securing  bool   // TLS begins behind the answer under way
-	out       []byte // answers to the option under way
-	discarded uint64 // bytes of oversized options
+	server       *Server
+	conn         net.Conn
+	startSession func() error // called before the last answer; see [admission.startSession]
+	noZeroes     bool
+	tlsAgreed    bool   // STARTTLS was agreed
+	tlsPending   bool   // TLS begins after the current answer
+	out          []byte // answers to the current option
+	discarded    uint64 // bytes of oversized options
 
 	structured bool
 	meta       selection
 
-	// dev is the device that was last asked about, kept for a GO that follows: both
-	// must say the same.
+	// dev is the device that the client last queried. It stays open for a following GO, so that both report the same
+	// properties.
 	dev     Device
 	devName string
 }
 
-// selection is what SET_META_CONTEXT chose. It counts only for the export it names.
+// selection is the result of SET_META_CONTEXT. It applies only to the export that it names.
 type selection struct {
 	export   string
-	contexts []string // their names; each has its place here, from 1, as its number
+	contexts []string // their names; a context's id is its index plus 1
 }
 
-// agreed is the outcome of a handshake. Whoever has it closes the device.
-type agreed struct {
-	conn       net.Conn // where transmission takes place: not the accepted one after TLS
+// negotiated is the result of a handshake. Its receiver must close the device.
+type negotiated struct {
+	conn       net.Conn // for transmission; after STARTTLS it wraps the accepted connection
 	dev        Device
 	info       Info
 	structured bool
@@ -52,45 +52,45 @@ type agreed struct {
 
 // run negotiates until the client enters transmission. Any error means that the
 // connection is to be closed; no device is open then.
-func (h *handshake) run(ctx context.Context) (_ *agreed, err error) {
+func (h *handshake) run(ctx context.Context) (_ *negotiated, err error) {
 	defer func() {
 		if err != nil {
-			h.keep(ctx, nil, "")
+			h.setDevice(ctx, nil, "")
 		}
 	}()
-	if err := h.greet(); err != nil {
+	if err := h.exchangeFlags(); err != nil {
 		return nil, err
 	}
 	for {
-		opt, data, ok, err := h.option()
+		opt, data, ok, err := h.readOption()
 		if err != nil {
 			return nil, err
 		}
 		h.out = h.out[:0]
-		var g *agreed
+		var result *negotiated
 		if !ok {
 			h.refuse(opt, wire.RepErrTooBig, "the option is too long")
-		} else if g, err = h.answer(ctx, opt, data); err != nil && !errors.Is(err, errAborted) {
+		} else if result, err = h.answer(ctx, opt, data); err != nil && !errors.Is(err, errAborted) {
 			return nil, err
 		}
-		if g != nil {
-			if err := h.takePlace(); err != nil {
-				h.dev = g.dev // to be closed like any other
-				if g, err = nil, h.refuseFull(opt, err); err != nil {
+		if result != nil {
+			if err := h.startSession(); err != nil {
+				h.dev = result.dev // so that it is closed
+				if result, err = nil, h.refuseFull(opt, err); err != nil {
 					return nil, err
 				}
 			}
 		}
 		if _, werr := h.conn.Write(h.out); werr != nil {
-			if g != nil {
-				h.dev = g.dev // to be closed like any other
+			if result != nil {
+				h.dev = result.dev // so that it is closed
 			}
 			return nil, errors.Join(err, werr)
 		}
-		if g != nil || err != nil {
-			return g, err
+		if result != nil || err != nil {
+			return result, err
 		}
-		if h.securing {
+		if h.tlsPending {
 			if err := h.upgrade(ctx); err != nil {
 				return nil, err
 			}
@@ -98,9 +98,9 @@ func (h *handshake) run(ctx context.Context) (_ *agreed, err error) {
 	}
 }
 
-// greet exchanges the first words. A client that sets flags which were not offered, or
-// lacks fixed newstyle, cannot be talked to.
-func (h *handshake) greet() error {
+// exchangeFlags sends the server's magic and flags, and reads the client's flags. It rejects a client that sets flags
+// which were not offered, or lacks fixed newstyle.
+func (h *handshake) exchangeFlags() error {
 	const offered = wire.HandshakeFixedNewstyle | wire.HandshakeNoZeroes
 	b := binary.BigEndian.AppendUint64(nil, wire.MagicInit)
 	b = binary.BigEndian.AppendUint64(b, wire.MagicOption)
@@ -123,8 +123,8 @@ func (h *handshake) greet() error {
 // discardOptions times OptionBytes is what a client may waste on oversized options.
 const discardOptions = 16
 
-// option reads one option. ok is false when its data was too long and was skipped.
-func (h *handshake) option() (opt wire.Option, data []byte, ok bool, err error) {
+// readOption reads one option. ok is false when its data was too long and was skipped.
+func (h *handshake) readOption() (opt wire.Option, data []byte, ok bool, err error) {
 	var header [wire.OptionSize]byte
 	if _, err := io.ReadFull(h.conn, header[:]); err != nil {
 		return 0, nil, false, fmt.Errorf("read an option: %w", err)
@@ -149,12 +149,12 @@ func (h *handshake) option() (opt wire.Option, data []byte, ok bool, err error) 
 	return opt, data, true, nil
 }
 
-// answer carries out one option; its answers are left in h.out. It returns what was
-// agreed when the client enters transmission.
-func (h *handshake) answer(ctx context.Context, opt wire.Option, data []byte) (*agreed, error) {
-	if h.mustSecure() && opt != wire.OptStartTLS && opt != wire.OptAbort {
+// answer executes one option, and leaves its answers in h.out. It returns the negotiated parameters if the client
+// enters transmission.
+func (h *handshake) answer(ctx context.Context, opt wire.Option, data []byte) (*negotiated, error) {
+	if h.needsTLS() && opt != wire.OptStartTLS && opt != wire.OptAbort {
 		if opt == wire.OptExportName {
-			return nil, errPlain
+			return nil, errTLSRequired
 		}
 		h.refuse(opt, wire.RepErrTLSRequired, "this server speaks only TLS here: begin with STARTTLS")
 		return nil, nil
@@ -186,19 +186,19 @@ func (h *handshake) answer(ctx context.Context, opt wire.Option, data []byte) (*
 	return nil, nil
 }
 
-// refuseFull says to a client that there is no place for it, so that it can say so too. With
-// EXPORT_NAME that cannot be said, and ends the connection.
+// refuseFull refuses an option because the limit of sessions is reached, so that the client can report the reason.
+// EXPORT_NAME cannot be refused, so then it returns err, which closes the connection.
 func (h *handshake) refuseFull(opt wire.Option, err error) error {
 	if !errors.Is(err, errFull) || opt == wire.OptExportName {
 		return err
 	}
-	h.server.noteFull(h.conn)
+	h.server.reportFull(h.conn)
 	h.out = h.out[:0]
 	h.refuse(opt, wire.RepErrPolicy, fmt.Sprintf("%d connections are open, no more are allowed (--nbd-max-connections)", h.server.limits.Connections))
 	return nil
 }
 
-// reply adds an answer to what is sent for the option.
+// reply appends an answer to h.out.
 func (h *handshake) reply(opt wire.Option, kind wire.OptReply, data []byte) {
 	h.out = wire.AppendOptReply(h.out, opt, kind, len(data))
 	h.out = append(h.out, data...)
@@ -217,5 +217,5 @@ func (h *handshake) refuseFor(opt wire.Option, err error) {
 	if kind == wire.RepErrUnknown {
 		text = "there is no such export"
 	}
-	h.refuse(opt, kind, explain(err, text))
+	h.refuse(opt, kind, clientMessage(err, text))
 }

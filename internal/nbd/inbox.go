@@ -15,36 +15,36 @@ import (
 const (
 	// inboxBytes stays in a processor's cache while it is copied from.
 	inboxBytes = 64 << 10
-	// takeMax is the largest payload that is handed on without leaving the inbox;
-	// a larger one is read into a buffer of its own.
+	// takeMax is the largest payload that is passed on straight from the inbox. A larger one is read into a buffer of its
+	// own.
 	takeMax = 32 << 10
-	// stride is the part of a payload that has StallTime to arrive or to be taken.
+	// stride is how much of a payload must arrive, or be accepted by the client, within one StallTimeout.
 	stride = 1 << 20
 )
 
-// inbox reads requests ahead, so that one system call fetches many. Only the reader
-// uses it, but for interrupt.
+// inbox reads requests ahead, so that one system call fetches many. Only the reader goroutine uses it, except for
+// interrupt.
 type inbox struct {
-	conn  net.Conn
-	stall time.Duration
-	buf   []byte
-	r, w  int    // buf[r:w] has arrived and was not taken yet
-	armed bool   // a deadline is set
-	large bool   // a large payload was read since the inbox was filled last
-	waits func() // called before every wait for the client
+	conn       net.Conn
+	stall      time.Duration
+	buf        []byte
+	r, w       int    // buf[r:w] has arrived and was not taken yet
+	armed      bool   // a deadline is set
+	large      bool   // a large payload was read since the inbox was filled last
+	beforeWait func() // called before every wait for the client
 
-	mu          sync.Mutex // guards interrupted, and the deadline against it
-	interrupted bool       // the deadline has passed for good
+	mu          sync.Mutex // guards interrupted, and orders changes of the deadline with it
+	interrupted bool       // the deadline stays expired
 }
 
 func newInbox(conn net.Conn, stall time.Duration) *inbox {
-	return &inbox{conn: conn, stall: stall, buf: make([]byte, inboxBytes), waits: func() {}}
+	return &inbox{conn: conn, stall: stall, buf: make([]byte, inboxBytes), beforeWait: func() {}}
 }
 
 // buffered reports whether n bytes can be taken without waiting.
 func (in *inbox) buffered(n int) bool { return in.w-in.r >= n }
 
-// await waits, without bound, until anything can be taken.
+// await waits, without a deadline, until at least one byte is buffered.
 func (in *inbox) await() error {
 	if in.buffered(1) {
 		return nil
@@ -75,9 +75,9 @@ func (in *inbox) take(n int) ([]byte, error) {
 	return b, nil
 }
 
-// read fills p, past the inbox where it holds too little. It may overwrite up to
-// [wire.RequestSize] bytes of p's capacity: the header of the next request comes along if it
-// has arrived, so that one system call serves a large WRITE.
+// read fills p, first from the inbox and then directly from the connection. It may overwrite up to [wire.RequestSize]
+// bytes of p's spare capacity: it also reads the next request's header if that has arrived, so that one system call
+// serves a large WRITE.
 func (in *inbox) read(p []byte) error {
 	in.large = true
 	for len(p) > 0 {
@@ -86,7 +86,7 @@ func (in *inbox) read(p []byte) error {
 		in.r += n
 		if n < len(part) {
 			in.arm()
-			in.waits()
+			in.beforeWait()
 			rest := part[n:min(cap(part), len(part)+wire.RequestSize)]
 			got, err := io.ReadAtLeast(in.conn, rest, len(part)-n)
 			if err != nil {
@@ -111,17 +111,17 @@ func (in *inbox) discard(n uint64) error {
 	return nil
 }
 
-// fill reads what is there, at least one byte.
+// fill reads the available bytes, at least one.
 func (in *inbox) fill() error {
 	if in.r == in.w {
 		in.r, in.w = 0, 0
 	}
-	room := in.buf[in.w:]
-	if in.large { // another is likely to follow, whose data would have to be copied out of here
-		room, in.large = room[:min(len(room), wire.RequestSize)], false
+	space := in.buf[in.w:]
+	if in.large { // another large payload is likely to follow, and would have to be copied out of the inbox
+		space, in.large = space[:min(len(space), wire.RequestSize)], false
 	}
-	in.waits()
-	n, err := in.conn.Read(room)
+	in.beforeWait()
+	n, err := in.conn.Read(space)
 	in.w += n
 	if n > 0 {
 		return nil
@@ -132,7 +132,7 @@ func (in *inbox) fill() error {
 	return err
 }
 
-// arm gives what is awaited next StallTime to arrive.
+// arm sets the deadline for the next data to one StallTimeout from now.
 func (in *inbox) arm() {
 	in.armed = true
 	in.setDeadline(time.Now().Add(in.stall))
@@ -142,18 +142,18 @@ func (in *inbox) setDeadline(t time.Time) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if !in.interrupted {
-		// A connection that cannot take a deadline is closed, which the read will say.
+		// This fails only on a closed connection, which the read then reports.
 		_ = in.conn.SetReadDeadline(t)
 	}
 }
 
-// guard calls gone if the client leaves before stop is called. Nothing is read
-// meanwhile: the client is seen to leave whatever it has sent before.
-func (in *inbox) guard(gone func()) (stop func()) {
+// watchHangup calls gone if the client disconnects before stop is called. It reads nothing, so it detects the
+// disconnect even if unread requests precede it.
+func (in *inbox) watchHangup(gone func()) (stop func()) {
 	in.setDeadline(time.Time{})
 	var watching sync.WaitGroup
 	watching.Go(func() {
-		if hungUp(in.conn) {
+		if waitForHangup(in.conn) {
 			gone()
 		}
 	})
@@ -165,10 +165,9 @@ func (in *inbox) guard(gone func()) (stop func()) {
 	}
 }
 
-// hungUp waits until the other end of conn is closed, which it reports, or until the
-// deadline for reading passes.
-func hungUp(conn net.Conn) bool {
-	c, ok := underneath(conn).(syscall.Conn)
+// waitForHangup waits until the other end of conn is closed, and reports true, or until the read deadline passes.
+func waitForHangup(conn net.Conn) bool {
+	c, ok := socketOf(conn).(syscall.Conn)
 	if !ok {
 		return false
 	}
@@ -177,7 +176,7 @@ func hungUp(conn net.Conn) bool {
 		return false
 	}
 	gone := false
-	// Whatever happens on the connection lets the function be called again.
+	// raw.Read calls the function again after every event on the connection.
 	err = raw.Read(func(fd uintptr) bool {
 		p := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}
 		n, err := unix.Poll(p, 0)
@@ -187,7 +186,7 @@ func hungUp(conn net.Conn) bool {
 	return gone && err == nil
 }
 
-// interrupt ends the reader's waiting now and for ever. Any goroutine may call it.
+// interrupt makes the current and all later reads from the connection fail. Any goroutine may call it.
 func (in *inbox) interrupt() {
 	in.mu.Lock()
 	defer in.mu.Unlock()

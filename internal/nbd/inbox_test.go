@@ -45,7 +45,7 @@ func receive(t rapid.TB, s *session, n int) []byte {
 		}
 		return append(got, data...)
 	}
-	buf, err := s.payload(n)
+	buf, err := s.readPayload(n)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,51 +9,51 @@ import (
 // payloadStep is how much memory a WRITE gets before its data has begun to arrive.
 const payloadStep = 1 << 20
 
-// write gives a WRITE to the device. Small data is handed on where it arrived.
-func (t *session) write(ctx context.Context, r *request) error {
+// write passes a WRITE to the device. Small data is passed straight from the inbox.
+func (s *session) write(ctx context.Context, r *request) error {
 	fua := r.Flags&wire.CmdFlagFUA != 0
 	n := int(r.Length)
 	if n <= takeMax {
-		p, err := t.in.take(n)
+		p, err := s.in.take(n)
 		if err != nil {
-			t.out.forget(r)
+			s.out.discard(r)
 			return err
 		}
-		t.out.engage(r)
-		if t.borrower == nil {
-			t.dev.Write(ctx, p, r.Offset, fua, r.done)
+		s.out.markAtDevice(r)
+		if s.borrower == nil {
+			s.dev.Write(ctx, p, r.Offset, fua, r.done)
 			return nil
 		}
-		r.buf = t.server.buffers.get(n) // the next requests overwrite the inbox
+		r.buf = s.server.buffers.get(n) // the next requests overwrite the inbox
 		copy(r.buf.data(n), p)
-		t.borrower.WriteBorrowed(ctx, r.buf.data(n), r.Offset, fua, r.done)
+		s.borrower.WriteBorrowed(ctx, r.buf.data(n), r.Offset, fua, r.done)
 		return nil
 	}
-	buf, err := t.payload(n)
+	buf, err := s.readPayload(n)
 	if err != nil {
-		t.server.buffers.put(buf)
-		t.out.forget(r)
+		s.server.buffers.put(buf)
+		s.out.discard(r)
 		return err
 	}
-	t.out.engage(r)
-	if t.borrower == nil {
-		t.dev.Write(ctx, buf.data(n), r.Offset, fua, r.done)
-		t.server.buffers.put(buf)
+	s.out.markAtDevice(r)
+	if s.borrower == nil {
+		s.dev.Write(ctx, buf.data(n), r.Offset, fua, r.done)
+		s.server.buffers.put(buf)
 		return nil
 	}
 	r.buf = buf
-	t.borrower.WriteBorrowed(ctx, buf.data(n), r.Offset, fua, r.done)
+	s.borrower.WriteBorrowed(ctx, buf.data(n), r.Offset, fua, r.done)
 	return nil
 }
 
-// payload reads n bytes into a buffer, which grows as they arrive: who claims much and
-// sends nothing gets little.
-func (t *session) payload(n int) (*buffer, error) {
-	pool := &t.server.buffers
+// readPayload reads n bytes into a buffer that grows as they arrive, so a client that announces much and sends nothing
+// costs little memory.
+func (s *session) readPayload(n int) (*buffer, error) {
+	pool := &s.server.buffers
 	buf := pool.get(min(n, payloadStep))
 	for have := 0; ; {
 		upto := min(n, buf.size())
-		if err := t.in.read(buf.data(upto)[have:]); err != nil {
+		if err := s.in.read(buf.data(upto)[have:]); err != nil {
 			return buf, err
 		}
 		if have = upto; have == n {
@@ -66,21 +66,21 @@ func (t *session) payload(n int) (*buffer, error) {
 	}
 }
 
-// answer serves what is queued for reading.
-func (t *session) answer(ctx context.Context, r *request) {
+// serveQueued serves a request from the read queue.
+func (s *session) serveQueued(ctx context.Context, r *request) {
 	if r.Command == wire.CmdBlockStatus {
-		t.blockStatus(ctx, r)
+		s.blockStatus(ctx, r)
 	} else {
-		t.read(ctx, r)
+		s.read(ctx, r)
 	}
 }
 
-// read answers a READ. The reply is begun only when all data is there: after a simple
-// header that says success, a failure could not be told any more.
-func (t *session) read(ctx context.Context, r *request) {
+// read answers a READ. It begins the reply only when it has all data, because a simple reply cannot report a failure
+// after its header.
+func (s *session) read(ctx context.Context, r *request) {
 	n := int(r.Length)
-	r.buf = t.server.buffers.get(n)
-	if err := t.dev.ReadAt(ctx, r.buf.data(n), r.Offset); err != nil {
+	r.buf = s.server.buffers.get(n)
+	if err := s.dev.ReadAt(ctx, r.buf.data(n), r.Offset); err != nil {
 		r.fail(err)
 		return
 	}
@@ -88,17 +88,17 @@ func (t *session) read(ctx context.Context, r *request) {
 	header := r.dataHeader(scratch[:0])
 	r.reply = r.buf.b[headroom-len(header) : headroom+n]
 	copy(r.reply, header)
-	t.answered(r, 0)
+	s.answered(r, 0)
 }
 
-// blockStatus answers a BLOCK_STATUS: a chunk for each context, or the error of one alone.
-func (t *session) blockStatus(ctx context.Context, r *request) {
-	most := max(maxDescriptors/len(t.contexts), 1)
+// blockStatus answers a BLOCK_STATUS with a chunk for each context, or only with the first error.
+func (s *session) blockStatus(ctx context.Context, r *request) {
+	most := max(maxDescriptors/len(s.contexts), 1)
 	if r.Flags&wire.CmdFlagReqOne != 0 {
 		most = 1
 	}
 	var reply []byte
-	for i, c := range t.contexts {
+	for i, c := range s.contexts {
 		extents, err := c.extents(ctx, r.Offset, uint64(r.Length), most)
 		if err != nil {
 			r.fail(err)
@@ -107,5 +107,5 @@ func (t *session) blockStatus(ctx context.Context, r *request) {
 		reply = r.appendStatus(reply, i, extents, most)
 	}
 	r.reply = reply
-	t.answered(r, 0)
+	s.answered(r, 0)
 }

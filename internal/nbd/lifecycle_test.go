@@ -188,7 +188,7 @@ func TestShutdownAnswersWhatIsInFlightAndRefusesTheRest(t *testing.T) {
 
 func TestShutdownDoesNotWaitForHalfARequest(t *testing.T) {
 	d := newDisk()
-	s := serve(t, nbd.Limits{DrainTime: time.Hour, StallTime: time.Hour}, d)
+	s := serve(t, nbd.Limits{DrainTime: time.Hour, StallTimeout: time.Hour}, d)
 	small, large, header, greeting := s.simple(t), s.simple(t), s.simple(t), s.dial(t)
 	small.request(write(1, 4), []byte("dat"))
 	large.request(write(1, 200<<10), make([]byte, 1000))
@@ -249,7 +249,7 @@ func TestEndedExportEndsItsSessionsOnly(t *testing.T) {
 
 func TestHalfARequestMustGoOn(t *testing.T) {
 	t.Parallel()
-	s := serve(t, nbd.Limits{StallTime: 500 * time.Millisecond}, newDisk())
+	s := serve(t, nbd.Limits{StallTimeout: 500 * time.Millisecond}, newDisk())
 	header, payload, large, idle := s.simple(t), s.simple(t), s.simple(t), s.simple(t)
 	header.send(write(1, 4).Append(nil)[:27])
 	header.gone()
@@ -262,7 +262,7 @@ func TestHalfARequestMustGoOn(t *testing.T) {
 
 func TestUntakenRepliesDropTheConnectionAndHarmNobody(t *testing.T) {
 	d := newDisk()
-	s := serve(t, nbd.Limits{StallTime: 500 * time.Millisecond}, d)
+	s := serve(t, nbd.Limits{StallTimeout: 500 * time.Millisecond}, d)
 	lazy, other := s.simple(t), s.simple(t)
 	for range 64 {
 		lazy.request(wire.Request{Command: wire.CmdRead, Length: diskSize}, nil)

@@ -7,13 +7,12 @@ import (
 	"tidemark/internal/nbd/wire"
 )
 
-// Limits bounds what clients can cost. A zero field stands for its default.
+// Limits bounds the resources that clients can use. A zero field means its default.
 type Limits struct {
-	// Connections is how many may use exports at a time over all listeners. One more is told so
-	// at the end of its handshake. Default 8192: far more than a host has disks.
+	// Connections limits the concurrent sessions over all listeners. Any further client is refused at the end of its
+	// handshake. Default 8192: far more than a host has disks.
 	Connections int
-	// Handshakes is how many connections may be before the end of their handshake; for
-	// one more, the oldest of them is closed. Default 32.
+	// Handshakes limits the concurrent handshakes. A further connection evicts the oldest of them. Default 32.
 	Handshakes int
 	// HandshakeTime is how long a handshake may take. Default 10 s.
 	HandshakeTime time.Duration
@@ -22,28 +21,26 @@ type Limits struct {
 	// RequestsPerConn is how many requests of a connection may be unanswered before
 	// the server stops reading from it. Default 128.
 	RequestsPerConn int
-	// BytesPerConn is the same for the bytes that they write or ask for; it is at least
-	// PayloadMax. Default 64 MiB.
+	// BytesPerConn is the same for the bytes that those requests write or read. It is at least PayloadMax. Default 64 MiB.
 	BytesPerConn int
-	// BytesTotal is the same, in bytes of memory, over all connections: one that has no
-	// part in it waits. The first 256 KiB of each connection do not count, so that small
-	// requests go on whatever others do: the data in flight takes at most BytesTotal and
-	// 256 KiB times Connections. It is at least twice BytesPerConn. Default 512 MiB.
+	// BytesTotal is the memory budget for the requests of all connections. A request that does not fit waits. The first
+	// 256 KiB of each connection do not count, so that other connections cannot block its small requests. So the data in
+	// flight takes at most BytesTotal plus 256 KiB times Connections. It is at least twice BytesPerConn. Default 512 MiB.
 	BytesTotal int
-	// ReadsPerConn is how many READ and BLOCK_STATUS of a connection are at the device
-	// at a time. Default 32.
+	// ReadsPerConn limits the READ and BLOCK_STATUS requests of a connection that the device serves concurrently. Default
+	// 32.
 	ReadsPerConn int
 	// PayloadMax is the largest READ and WRITE, in bytes: 1 MiB to 1 GiB. Default 32 MiB.
 	PayloadMax int
-	// StallTime is how long the rest of a request that was begun, or the taking of
-	// replies, may stand still: each MiB of data has this time anew. Default 60 s.
-	StallTime time.Duration
+	// StallTimeout is how long a partly received request, or a reply, may make no progress. It restarts with each MiB of
+	// data. Default 60 s.
+	StallTimeout time.Duration
 	// DrainTime is how long the requests in flight may take when a session ends, and
 	// again how long the device may take to close. Default 30 s.
 	DrainTime time.Duration
 }
 
-// ConnectionsDefault is how many connections may use exports at a time if nothing else is said.
+// ConnectionsDefault is the default of [Limits.Connections].
 const ConnectionsDefault = 8192
 
 const (
@@ -51,7 +48,7 @@ const (
 	payloadCeiling = 1 << 30
 )
 
-// withDefaults returns l with defaults for zero fields and impossible values mended.
+// withDefaults returns l with defaults for zero fields and impossible values corrected.
 func (l Limits) withDefaults() Limits {
 	l.Connections = cmp.Or(max(l.Connections, 0), ConnectionsDefault)
 	l.Handshakes = cmp.Or(max(l.Handshakes, 0), 32)
@@ -65,7 +62,7 @@ func (l Limits) withDefaults() Limits {
 	l.BytesPerConn = max(l.BytesPerConn, l.PayloadMax)
 	l.BytesTotal = cmp.Or(max(l.BytesTotal, 0), 512<<20)
 	l.BytesTotal = max(l.BytesTotal, 2*l.BytesPerConn)
-	l.StallTime = cmp.Or(max(l.StallTime, 0), time.Minute)
+	l.StallTimeout = cmp.Or(max(l.StallTimeout, 0), time.Minute)
 	l.DrainTime = cmp.Or(max(l.DrainTime, 0), 30*time.Second)
 	return l
 }

@@ -8,8 +8,8 @@ import (
 	"tidemark/internal/nbd/wire"
 )
 
-// metrics are the server's figures. Commands are resolved to their series beforehand,
-// so that counting a request looks nothing up.
+// metrics are the server's metrics. The series of each command is resolved in advance, so that counting a request needs
+// no lookup.
 type metrics struct {
 	connections prometheus.Gauge
 	refused     prometheus.Counter
@@ -51,7 +51,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}, []string{"command"})
 	for i := range m.seconds {
 		m.seconds[i] = seconds.WithLabelValues(commandName(wire.Command(i)))
-		m.failed.WithLabelValues(commandName(wire.Command(i))) // it is 0 before the first
+		m.failed.WithLabelValues(commandName(wire.Command(i))) // export the series as 0 before the first error
 	}
 	if reg != nil {
 		reg.MustRegister(m.connections, m.refused, m.evicted, m.failed, m.read, m.written, seconds)

@@ -11,8 +11,8 @@ import (
 	"tidemark/internal/nbd/wire"
 )
 
-// open returns the device of an export. The empty name stands for the only export
-// there is. The device of the name that was opened last is kept.
+// open returns the device of an export, and caches it in h.dev. The empty name means the only export, if there is
+// exactly one.
 func (h *handshake) open(ctx context.Context, name string) (Device, error) {
 	if len(name) > wire.StringMax || !utf8.ValidString(name) {
 		return nil, fault.New(fault.NotFound, "no export can have this name")
@@ -30,19 +30,19 @@ func (h *handshake) open(ctx context.Context, name string) (Device, error) {
 	if h.dev != nil && h.devName == name {
 		return h.dev, nil
 	}
-	opening, cancel := h.opening(ctx)
+	openCtx, cancel := h.openContext(ctx)
 	defer cancel()
-	dev, err := h.server.exports.Open(context.WithValue(opening, clientKey{}, clientOf(h.conn)), name)
+	dev, err := h.server.exports.Open(context.WithValue(openCtx, clientKey{}, clientOf(h.conn)), name)
 	if err != nil {
 		return nil, err
 	}
-	h.keep(ctx, dev, name)
+	h.setDevice(ctx, dev, name)
 	return dev, nil
 }
 
-// opening bounds how long an export may be waited for: less than the rest of the handshake, so that a client
-// is told why it waited in vain.
-func (h *handshake) opening(ctx context.Context) (context.Context, context.CancelFunc) {
+// openContext limits the wait for an export. It ends before the handshake's deadline, so that there is time to send the
+// client the reason.
+func (h *handshake) openContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	deadline, bounded := ctx.Deadline()
 	if !bounded {
 		return ctx, func() {}
@@ -50,8 +50,8 @@ func (h *handshake) opening(ctx context.Context) (context.Context, context.Cance
 	return context.WithDeadline(ctx, deadline.Add(-h.server.limits.HandshakeTime/5))
 }
 
-// keep makes dev the device that is kept and closes the one before.
-func (h *handshake) keep(ctx context.Context, dev Device, name string) {
+// setDevice replaces h.dev, and closes the previous device.
+func (h *handshake) setDevice(ctx context.Context, dev Device, name string) {
 	if h.dev != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), h.server.limits.DrainTime)
 		defer cancel()
@@ -62,24 +62,23 @@ func (h *handshake) keep(ctx context.Context, dev Device, name string) {
 	h.dev, h.devName = dev, name
 }
 
-// enter hands the kept device over to transmission.
-func (h *handshake) enter(ctx context.Context, name string) *agreed {
-	g := &agreed{
+// enter hands h.dev over to transmission.
+func (h *handshake) enter(ctx context.Context, name string) *negotiated {
+	result := &negotiated{
 		conn:       h.conn,
 		dev:        h.dev,
-		info:       h.described(h.dev),
+		info:       h.deviceInfo(h.dev),
 		structured: h.structured,
 	}
 	if h.meta.export == name {
-		g.contexts = h.selected(ctx)
+		result.contexts = h.selected(ctx)
 	}
 	h.dev = nil
-	return g
+	return result
 }
 
-// described returns a device's Info with defaults filled in and within what the
-// protocol allows.
-func (h *handshake) described(dev Device) Info {
+// deviceInfo returns a device's Info with defaults filled in, and clamped to the limits of the protocol.
+func (h *handshake) deviceInfo(dev Device) Info {
 	info := dev.Info()
 	limit := uint32(h.server.limits.PayloadMax)
 	info.BlockMin = cmp.Or(info.BlockMin, 1)
@@ -95,8 +94,8 @@ func (h *handshake) described(dev Device) Info {
 	return info
 }
 
-// transmissionFlags says what an export can do. Multi-conn is true for a writable one
-// too: what a flush promises holds for all sessions (see [Device]).
+// transmissionFlags returns the capabilities of an export. Multi-conn is set for a writable one too, because a flush
+// covers all sessions (see [Device]).
 func (h *handshake) transmissionFlags(info Info) uint16 {
 	flags := uint16(wire.FlagHasFlags | wire.FlagSendFlush | wire.FlagSendFUA | wire.FlagCanMultiConn | wire.FlagSendCache)
 	if info.ReadOnly {
@@ -110,13 +109,13 @@ func (h *handshake) transmissionFlags(info Info) uint16 {
 	return flags
 }
 
-// exportName is the old way into transmission. It cannot say no but by closing.
-func (h *handshake) exportName(ctx context.Context, name string) (*agreed, error) {
+// exportName handles EXPORT_NAME, the old way into transmission. It can refuse only by closing the connection.
+func (h *handshake) exportName(ctx context.Context, name string) (*negotiated, error) {
 	dev, err := h.open(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	info := h.described(dev)
+	info := h.deviceInfo(dev)
 	h.out = binary.BigEndian.AppendUint64(h.out, info.Size)
 	h.out = binary.BigEndian.AppendUint16(h.out, h.transmissionFlags(info))
 	if !h.noZeroes {
@@ -144,8 +143,8 @@ func (h *handshake) list(ctx context.Context, data []byte) {
 	h.ack(wire.OptList)
 }
 
-// info answers INFO and GO. It returns what was agreed if it was a GO that succeeded.
-func (h *handshake) info(ctx context.Context, opt wire.Option, data []byte) *agreed {
+// info answers INFO and GO. After a successful GO it returns the negotiated parameters.
+func (h *handshake) info(ctx context.Context, opt wire.Option, data []byte) *negotiated {
 	r := optionReader{b: data}
 	name := r.string()
 	wanted := make(map[wire.InfoType]bool)
@@ -162,7 +161,7 @@ func (h *handshake) info(ctx context.Context, opt wire.Option, data []byte) *agr
 		h.refuseFor(opt, err)
 		return nil
 	}
-	info := h.described(dev)
+	info := h.deviceInfo(dev)
 	b := binary.BigEndian.AppendUint16(nil, uint16(wire.InfoExport))
 	b = binary.BigEndian.AppendUint64(b, info.Size)
 	h.reply(opt, wire.RepInfo, binary.BigEndian.AppendUint16(b, h.transmissionFlags(info)))
@@ -185,8 +184,8 @@ func (h *handshake) info(ctx context.Context, opt wire.Option, data []byte) *agr
 	return h.enter(ctx, name)
 }
 
-// optionReader reads the fields of an option's data. After one that is not there, bad
-// is set and everything reads as zero.
+// optionReader reads the fields of an option's data. After a read beyond the end, bad is set and everything reads as
+// zero.
 type optionReader struct {
 	b   []byte
 	bad bool

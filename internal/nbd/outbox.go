@@ -13,56 +13,56 @@ import (
 	"tidemark/internal/base/sockwrite"
 )
 
-// freeBytes is how much memory of each connection's requests in flight does not count
-// in the server's budget: small requests wait for nobody else's large ones.
-const freeBytes = 256 << 10
+// exemptBytes is how much memory each connection's requests may use outside the server's budget, so that small requests
+// never wait for other connections' large ones.
+const exemptBytes = 256 << 10
 
-// errNoBudget says that a request has to wait for the server's budget.
+// errNoBudget means that a request has to wait for the server's budget.
 var errNoBudget = errors.New("too many bytes are in flight")
 
 const (
 	// copyMax is the largest reply that is copied next to others: below it, copying is
 	// cheaper than one more piece for the kernel to gather.
 	copyMax = 1 << 10
-	// gatherBytes is where one system call's worth of replies is closed.
+	// gatherBytes is the size at which the gathered replies are sent with one system call.
 	gatherBytes = 1 << 20
 )
 
-// outbox holds the requests of a connection from admission until their reply is
-// written, counts them, and writes. Requests are admitted by the reader, pushed by
-// whoever completes them, and written by one goroutine, unless they take the [shortcut].
+// outbox accounts for the requests of a connection from their admission until their reply is written, and writes the
+// replies. The reader admits a request, and the goroutine that completes it pushes it. One writer goroutine sends the
+// replies, except for those that take the fast path (package sockwrite).
 type outbox struct {
 	conn        net.Conn
 	stall       time.Duration
 	requestsMax int
 	bytesMax    int
-	release     func([]*request) // takes back what was written
+	release     func([]*request) // recycles requests whose replies are written
 	budget      *semaphore.Weighted
-	wake        chan struct{} // holds one: there is something to do
+	wake        chan struct{} // capacity 1: the writer has work
 
-	mu       sync.Mutex
-	change   sync.Cond  // of mu: anything below fell, or failed or abandoned was set
-	queue    []*request // completed, oldest first
-	requests int        // admitted and not yet written
-	bytes    int        // their weight
-	working  int        // of these, those that the device was given
-	failed   error      // the first failure to write: from then on replies are thrown away
-	closing  bool       // nothing is pushed any more
-	dropped  bool       // waiting for what is outstanding was given up
-	corked   bool       // the writer is not woken for each reply
-	stopped  bool       // the writer has ended
-	free     int        // memory of those requests that are not in the budget
-	wanted   int        // memory of the one that waits for the budget
-	relieve  func()     // not nil while one does: lets it look again
-	quit     error      // why none is to wait for it any more
+	mu           sync.Mutex
+	change       sync.Cond  // on mu: a count below fell, or failed or abandoned was set
+	queue        []*request // completed, oldest first
+	requests     int        // admitted and not yet written
+	bytes        int        // their weight
+	atDevice     int        // of these, those that were passed to the device
+	failed       error      // the first write error; later replies are dropped
+	closing      bool       // no more requests are pushed
+	abandoned    bool       // drain no longer waits for outstanding requests
+	corked       bool       // the writer is not woken for each reply
+	stopped      bool       // the writer has ended
+	exempt       int        // memory of the requests that are outside the budget
+	waitingBytes int        // memory of the request that waits for the budget
+	wakeWaiter   func()     // set while a request waits for the budget: makes it check again
+	waitErr      error      // if set, no request waits for the budget any more
 
 	// For the reply to a connection's only request; guarded by mu too.
-	shortcut *sockwrite.Writer
-	alone    [1]*request
+	fastPath *sockwrite.Writer
+	single   [1]*request
 
-	uncorking *time.Timer // ends a cork that the reader forgot; the reader's own
+	uncorkTimer *time.Timer // ends a cork if the reader is blocked; used only by the reader
 
-	// The writer's own.
+	// Used only by the writer.
 	taken  []*request
 	small  []byte // copies of small replies
 	pieces net.Buffers
@@ -71,25 +71,24 @@ type outbox struct {
 func newOutbox(conn net.Conn, l Limits, budget *semaphore.Weighted, release func([]*request)) *outbox {
 	o := &outbox{
 		conn:        conn,
-		stall:       l.StallTime,
+		stall:       l.StallTimeout,
 		requestsMax: l.RequestsPerConn,
 		bytesMax:    l.BytesPerConn,
 		release:     release,
 		budget:      budget,
-		shortcut:    sockwrite.To(conn),
+		fastPath:    sockwrite.To(conn),
 		wake:        make(chan struct{}, 1),
 		small:       make([]byte, 0, 64<<10),
 	}
 	o.change.L = &o.mu
-	o.uncorking = time.AfterFunc(time.Hour, o.uncork)
-	o.uncorking.Stop()
+	o.uncorkTimer = time.AfterFunc(time.Hour, o.uncork)
+	o.uncorkTimer.Stop()
 	return o
 }
 
-// admit waits until r fits into the connection's limits and counts it. A single request
-// always fits. It returns an error, and counts nothing, when replies cannot be written
-// any more, and errNoBudget when r does not fit into the server's budget: await waits
-// for that.
+// admit waits until r fits into the connection's limits, and counts it. A single request always fits. It counts nothing
+// if it returns an error: the write error if replies can no longer be written, or errNoBudget if r does not fit into
+// the server's budget. The caller then calls awaitBudget.
 func (o *outbox) admit(r *request) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -103,7 +102,7 @@ func (o *outbox) admit(r *request) error {
 	if o.failed != nil {
 		return o.failed
 	}
-	if !o.claim(r) {
+	if !o.tryReserve(r) {
 		return errNoBudget
 	}
 	o.count(r)
@@ -115,110 +114,109 @@ func (o *outbox) exceeds(r *request) bool {
 	return o.requests > 0 && (o.requests >= o.requestsMax || o.bytes+r.weight > o.bytesMax)
 }
 
-// full is exceeds for who does not hold mu.
+// full is exceeds for a caller that does not hold mu.
 func (o *outbox) full(r *request) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.exceeds(r)
 }
 
-// claim finds room for r within freeBytes or the budget, if there is any. The caller
-// holds mu.
-func (o *outbox) claim(r *request) bool {
-	if o.free+r.memory <= freeBytes {
-		o.free += r.memory
+// tryReserve reserves r's memory within exemptBytes or from the budget, and reports whether it could. The caller holds
+// mu.
+func (o *outbox) tryReserve(r *request) bool {
+	if o.exempt+r.memory <= exemptBytes {
+		o.exempt += r.memory
 		return true
 	}
-	r.counted = o.budget.TryAcquire(int64(r.memory))
-	return r.counted
+	r.inBudget = o.budget.TryAcquire(int64(r.memory))
+	return r.inBudget
 }
 
-// count puts r on the books. The caller holds mu.
+// count adds r to the counters. The caller holds mu.
 func (o *outbox) count(r *request) {
 	o.requests++
 	o.bytes += r.weight
-	if r.working {
-		o.working++
+	if r.atDevice {
+		o.atDevice++
 	}
 }
 
-// await waits until r, which fits otherwise, fits into the budget or within freeBytes,
-// and counts it. It returns an error, and counts nothing, when replies cannot be written
-// any more, ctx ends or giveUp was called.
-func (o *outbox) await(ctx context.Context, r *request) error {
+// awaitBudget waits until r, which fits the connection's limits, fits into the budget or within exemptBytes, and counts
+// it. It returns an error, and counts nothing, if replies can no longer be written, ctx ends, or stopWaiting was
+// called.
+func (o *outbox) awaitBudget(ctx context.Context, r *request) error {
 	o.uncork()
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for !r.counted && !o.claim(r) {
-		if err := cmp.Or(o.failed, o.quit, ctx.Err()); err != nil {
+	for !r.inBudget && !o.tryReserve(r) {
+		if err := cmp.Or(o.failed, o.waitErr, ctx.Err()); err != nil {
 			return err
 		}
 		waiting, cancel := context.WithCancel(ctx)
-		o.wanted, o.relieve = r.memory, cancel
+		o.waitingBytes, o.wakeWaiter = r.memory, cancel
 		o.mu.Unlock()
-		r.counted = o.budget.Acquire(waiting, int64(r.memory)) == nil
+		r.inBudget = o.budget.Acquire(waiting, int64(r.memory)) == nil
 		cancel()
 		o.mu.Lock()
-		o.relieve = nil
+		o.wakeWaiter = nil
 	}
 	o.count(r)
 	return nil
 }
 
-// giveUp lets nobody wait for the budget any more: await returns err.
-func (o *outbox) giveUp(err error) {
+// stopWaiting makes the current and all later waits in awaitBudget return err.
+func (o *outbox) stopWaiting(err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.quit = err
+	o.waitErr = err
 	o.recheck()
 }
 
-// recheck lets who waits for the budget look again if there is a reason to: else it
-// keeps its place in the queue. The caller holds mu.
+// recheck wakes the request that waits for the budget, but only if it can stop waiting: otherwise it would lose its
+// place in the semaphore's queue. The caller holds mu.
 func (o *outbox) recheck() {
-	if o.relieve != nil && (o.failed != nil || o.quit != nil || o.free+o.wanted <= freeBytes) {
-		o.relieve()
+	if o.wakeWaiter != nil && (o.failed != nil || o.waitErr != nil || o.exempt+o.waitingBytes <= exemptBytes) {
+		o.wakeWaiter()
 	}
 }
 
-// push hands over a completed request. It never blocks for the client's sake.
+// push hands over a completed request. It never blocks on the client.
 func (o *outbox) push(r *request) {
 	o.mu.Lock()
 	if o.stopped {
 		defer o.mu.Unlock()
-		o.giveBack(o.subtract([]*request{r}))
+		o.releaseBudget(o.subtract([]*request{r}))
 		return
 	}
-	if o.requests == 1 && !o.corked && o.failed == nil { // so the writer has nothing under way
-		if r.reply = o.shortcut.Send(r.reply); len(r.reply) == 0 {
+	if o.requests == 1 && !o.corked && o.failed == nil { // so the writer is idle
+		if r.reply = o.fastPath.Send(r.reply); len(r.reply) == 0 {
 			defer o.mu.Unlock()
-			o.alone[0] = r
-			o.giveBack(o.subtract(o.alone[:]))
-			o.release(o.alone[:])
+			o.single[0] = r
+			o.releaseBudget(o.subtract(o.single[:]))
+			o.release(o.single[:])
 			return
 		}
 	}
 	o.queue = append(o.queue, r)
-	wake := len(o.queue) == 1 && !o.corked // else who was first has woken the writer
+	wake := len(o.queue) == 1 && !o.corked // otherwise the first push has woken the writer
 	o.mu.Unlock()
 	if wake {
 		o.signal()
 	}
 }
 
-// corkTime bounds how long a cork can hold a reply back, should a device let the reader
-// wait in the middle of a batch.
-const corkTime = time.Millisecond
+// corkTimeout bounds how long a cork delays a reply, in case a device blocks the reader in the middle of a batch.
+const corkTimeout = time.Millisecond
 
-// cork lets replies gather while the reader has more requests at hand.
+// cork holds replies back, to batch them, while the reader has more requests buffered.
 func (o *outbox) cork() {
 	o.mu.Lock()
 	o.corked = true
 	o.mu.Unlock()
-	o.uncorking.Reset(corkTime)
+	o.uncorkTimer.Reset(corkTimeout)
 }
 
-// uncork lets the writer have what has gathered.
+// uncork releases the held replies to the writer.
 func (o *outbox) uncork() {
 	o.mu.Lock()
 	o.corked = false
@@ -239,9 +237,9 @@ func (o *outbox) signal() {
 // run writes replies until finish.
 func (o *outbox) run() {
 	for range o.wake {
-		for o.next() {
+		for o.takeQueue() {
 			err := o.write()
-			o.settle(err)
+			o.releaseTaken(err)
 		}
 		o.mu.Lock()
 		o.stopped = o.closing && len(o.queue) == 0
@@ -253,42 +251,42 @@ func (o *outbox) run() {
 	}
 }
 
-// next takes what is in the queue; it reports whether that is anything.
-func (o *outbox) next() bool {
+// takeQueue moves the queue to o.taken, and reports whether it held anything.
+func (o *outbox) takeQueue() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.taken, o.queue = o.queue, o.taken[:0]
 	return len(o.taken) > 0
 }
 
-// settle takes the written (or lost) requests off the books.
-func (o *outbox) settle(err error) {
+// releaseTaken releases the requests in o.taken after their replies were written, or lost with err.
+func (o *outbox) releaseTaken(err error) {
 	o.mu.Lock()
 	if err != nil && o.failed == nil {
 		o.failed = err
-		// The reader may be waiting for a client that will not hear any more.
+		// Unblock the reader, which may be waiting for a client that can no longer receive replies.
 		_ = o.conn.Close()
 	}
 	budget := o.subtract(o.taken)
 	o.mu.Unlock()
 	o.release(o.taken)
-	o.giveBack(budget)
+	o.releaseBudget(budget)
 	clear(o.taken)
 }
 
-// subtract takes requests off the books, but for their part in the budget, in bytes,
-// which it returns. The caller holds mu.
+// subtract removes requests from the counters. It returns the bytes that the caller must release to the budget. The
+// caller holds mu.
 func (o *outbox) subtract(rs []*request) (budget int) {
 	for _, r := range rs {
 		o.requests--
 		o.bytes -= r.weight
-		if r.working {
-			o.working--
+		if r.atDevice {
+			o.atDevice--
 		}
-		if r.counted {
+		if r.inBudget {
 			budget += r.memory
 		} else {
-			o.free -= r.memory
+			o.exempt -= r.memory
 		}
 	}
 	o.recheck()
@@ -296,30 +294,29 @@ func (o *outbox) subtract(rs []*request) (budget int) {
 	return budget
 }
 
-// giveBack returns n bytes to the budget.
-func (o *outbox) giveBack(n int) {
+// releaseBudget returns n bytes to the budget.
+func (o *outbox) releaseBudget(n int) {
 	if n > 0 {
 		o.budget.Release(int64(n))
 	}
 }
 
-// engage counts an admitted request as one that the device has, from now on.
-func (o *outbox) engage(r *request) {
-	if r.working {
+// markAtDevice counts an admitted request as passed to the device.
+func (o *outbox) markAtDevice(r *request) {
+	if r.atDevice {
 		return
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	r.working = true
-	o.working++
+	r.atDevice = true
+	o.atDevice++
 }
 
-// forget takes an admitted request off the books that gets no reply, because it did not
-// arrive whole.
-func (o *outbox) forget(r *request) {
+// discard releases an admitted request that gets no reply, because it did not arrive completely.
+func (o *outbox) discard(r *request) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.giveBack(o.subtract([]*request{r}))
+	o.releaseBudget(o.subtract([]*request{r}))
 }
 
 // write sends the taken replies in as few system calls as the limits on their size
@@ -355,7 +352,7 @@ func (o *outbox) write() error {
 	return err
 }
 
-// add copies a small reply to the end of what is to be sent.
+// add appends a copy of a small reply to the data to send.
 func (o *outbox) add(reply []byte) {
 	start := len(o.small)
 	o.small = append(o.small, reply...)
@@ -387,22 +384,22 @@ func (o *outbox) send() error {
 	return err
 }
 
-// drain waits until the device has no request of this connection left and its replies
-// are written, or until abandon. It reports which.
+// drain waits until the device has completed all requests of this connection and their replies are written, and reports
+// true. It reports false if abandon ends the wait first.
 func (o *outbox) drain() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for o.working > 0 && !o.dropped {
+	for o.atDevice > 0 && !o.abandoned {
 		o.change.Wait()
 	}
-	return o.working == 0
+	return o.atDevice == 0
 }
 
 // abandon ends drain's waiting, and the writer's.
 func (o *outbox) abandon() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.dropped = true
+	o.abandoned = true
 	_ = o.conn.Close()
 	o.change.Broadcast()
 }

@@ -2,17 +2,16 @@ package nbd
 
 import "sync"
 
-// readQueue hands requests to a pool of goroutines that grows as it is needed.
+// readQueue hands requests to a pool of goroutines that grows on demand.
 //
-// Waking a goroutine costs more than a read from memory. So at most one is being woken
-// at a time, and whoever runs first wakes the next if there is still work: reads that
-// are fast are done by one or two goroutines, one after the other; reads that block
-// bring up, within microseconds of each other, as many as the limit allows.
+// Waking a goroutine costs more than a read from memory. So at most one is being woken at a time, and a goroutine that
+// takes a request wakes the next if more are queued. Fast reads are thus served in sequence by one or two goroutines.
+// Reads that block start as many goroutines as the limit allows, within microseconds of each other.
 //
-// While requests are queued, a goroutine is being woken or all are busy.
+// Invariant: while requests are queued, a goroutine is being woken or all are busy.
 type readQueue struct {
 	limit   int            // goroutines
-	serve   func(*request) // what they do
+	serve   func(*request) // serves one request
 	running sync.WaitGroup
 
 	mu      sync.Mutex // guards what follows
@@ -45,7 +44,7 @@ func (q *readQueue) push(r *request) {
 	q.wake()
 }
 
-// wake brings up one more goroutine, if that is of use. The caller holds mu.
+// wake wakes or starts one more goroutine, unless one is already being woken. The caller holds mu.
 func (q *readQueue) wake() {
 	switch {
 	case q.waking:

@@ -12,20 +12,19 @@ import (
 // done is bound once, so that handing it to a device costs nothing.
 type request struct {
 	wire.Request
-	session *session
-	done    func(error) // complete
-	started time.Time
-	weight  int     // bytes that it counts for, in the connection's limit on bytes in flight
-	memory  int     // bytes that it counts for, in the server's
-	counted bool    // it has its part in the server's budget; else it is within freeBytes
-	working bool    // the device was, or will be, given it
-	buf     *buffer // holds reply when that carries data, or the data of a WRITE that was lent
-	reply   []byte  // wire form
-	head    [64]byte
+	session  *session
+	done     func(error) // r.complete
+	started  time.Time
+	weight   int     // bytes charged to the connection's limit
+	memory   int     // bytes charged to the server's budget
+	inBudget bool    // memory is taken from the budget, not from exemptBytes
+	atDevice bool    // it was, or will be, passed to the device
+	buf      *buffer // holds reply when that carries data, or the data of a WRITE that was lent
+	reply    []byte  // wire form
+	head     [64]byte
 }
 
-// complete makes the reply of a change (or of anything else that answers with success
-// or failure alone) and hands it to the writer.
+// complete builds a reply without data, such as that of a change, and hands it to the writer.
 func (r *request) complete(err error) {
 	if err != nil {
 		r.fail(err)
@@ -35,11 +34,11 @@ func (r *request) complete(err error) {
 	r.session.answered(r, 0)
 }
 
-// fail makes the reply of an error.
+// fail builds an error reply, and hands it to the writer.
 func (r *request) fail(err error) {
 	errno := Errno(err)
 	if r.session.structured {
-		text := explain(err, errno.Error())
+		text := clientMessage(err, errno.Error())
 		b := wire.AppendChunk(r.head[:0], wire.ChunkDone, wire.ChunkError, r.Cookie, uint32(6+len(text)))
 		b = binary.BigEndian.AppendUint32(b, uint32(errno))
 		b = binary.BigEndian.AppendUint16(b, uint16(len(text)))
@@ -50,7 +49,7 @@ func (r *request) fail(err error) {
 	r.session.answered(r, errno)
 }
 
-// dataHeader is what stands before the data of a READ, at most headroom bytes.
+// dataHeader appends the header that precedes the data of a READ, at most headroom bytes.
 func (r *request) dataHeader(b []byte) []byte {
 	switch {
 	case !r.session.structured:
@@ -62,19 +61,19 @@ func (r *request) dataHeader(b []byte) []byte {
 	return binary.BigEndian.AppendUint64(b, r.Offset)
 }
 
-// maxDescriptors bounds the extents in one answer, of all its contexts together; what lies
-// beyond, a client asks for again. The protocol allows 2^20 for each.
+// maxDescriptors limits the extents in one answer, over all its contexts. A client requests the rest again. The
+// protocol allows 2^20 for each context.
 const maxDescriptors = 1 << 16
 
-// appendStatus appends the chunk of one of the session's contexts to the answer to
-// BLOCK_STATUS. Extents beyond the request or the limit and empty ones are cut off, equal
-// neighbours joined; where nothing is known the status promises nothing.
+// appendStatus appends the chunk of one of the session's contexts to the answer to BLOCK_STATUS. It drops empty extents
+// and those beyond the request or the limit, and merges equal neighbours. Without any extent it reports the context's
+// unknown state.
 func (r *request) appendStatus(b []byte, which int, extents []Extent, limit int) []byte {
 	const fixed = wire.StructuredSize + 4
 	start := len(b)
 	b = slices.Grow(b, fixed+8*min(len(extents)+1, limit))[:start+fixed]
 	left := uint64(r.Length)
-	var length uint64 // of the extent under way
+	var length uint64 // of the current extent
 	var state uint32
 	count := 0
 	flush := func() {

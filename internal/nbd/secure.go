@@ -11,42 +11,39 @@ import (
 	"tidemark/internal/nbd/wire"
 )
 
-// errPlain ends a connection whose client wants an export without TLS, in the one way
-// that cannot be refused otherwise.
-var errPlain = errors.New("the client did not ask for TLS first")
+// errTLSRequired closes a connection whose client sends EXPORT_NAME without TLS. That option has no error reply.
+var errTLSRequired = errors.New("the client did not ask for TLS first")
 
-// farewellTime bounds how long the end of a TLS session may take to be said.
-const farewellTime = time.Second
+// closeNotifyTimeout bounds the sending of TLS's close_notify.
+const closeNotifyTimeout = time.Second
 
-// secured is a connection after STARTTLS. Close never waits for the client, as that of a
-// plain connection does not.
-type secured struct{ *tls.Conn }
+// tlsConn is a connection after STARTTLS. Like that of a plain connection, its Close never waits for the client.
+type tlsConn struct{ *tls.Conn }
 
-func (c secured) Close() error { return c.NetConn().Close() }
+func (c tlsConn) Close() error { return c.NetConn().Close() }
 
-// bid tells the client that nothing more comes, so that it can tell the end of a session
-// from a link that was cut.
-func bid(conn net.Conn) {
-	c, ok := conn.(secured)
+// sendCloseNotify ends a TLS session cleanly, so that the client can distinguish that from a broken link.
+func sendCloseNotify(conn net.Conn) {
+	c, ok := conn.(tlsConn)
 	if !ok {
 		return
 	}
-	_ = c.SetWriteDeadline(time.Now().Add(farewellTime))
-	_ = c.CloseWrite() // whoever is gone already does not hear it
+	_ = c.SetWriteDeadline(time.Now().Add(closeNotifyTimeout))
+	_ = c.CloseWrite() // the client may be gone already
 }
 
-// underneath returns the connection that the system knows.
-func underneath(conn net.Conn) net.Conn {
-	if c, ok := conn.(secured); ok {
+// socketOf returns the connection under TLS, or conn itself.
+func socketOf(conn net.Conn) net.Conn {
+	if c, ok := conn.(tlsConn); ok {
 		return c.NetConn()
 	}
 	return conn
 }
 
-// mustSecure reports whether a client gets nothing before STARTTLS. Whoever reaches a
-// unix socket is on this machine, and let in by its permissions.
-func (h *handshake) mustSecure() bool {
-	return h.server.tls != nil && !h.secure && h.conn.LocalAddr().Network() != "unix"
+// needsTLS reports whether the client must send STARTTLS first. A client on a unix socket need not: it is on this
+// machine, and the socket's permissions admit it.
+func (h *handshake) needsTLS() bool {
+	return h.server.tls != nil && !h.tlsAgreed && h.conn.LocalAddr().Network() != "unix"
 }
 
 // startTLS answers STARTTLS.
@@ -54,24 +51,23 @@ func (h *handshake) startTLS(data []byte) {
 	switch {
 	case h.server.tls == nil:
 		h.refuse(wire.OptStartTLS, wire.RepErrUnsup, "the server has no certificate")
-	case len(data) != 0 || h.secure:
+	case len(data) != 0 || h.tlsAgreed:
 		h.refuse(wire.OptStartTLS, wire.RepErrInvalid, "STARTTLS takes no data and is agreed once")
 	default:
-		h.secure, h.securing = true, true
+		h.tlsAgreed, h.tlsPending = true, true
 		h.ack(wire.OptStartTLS)
 	}
 }
 
-// upgrade goes on over TLS. What was agreed before, when anybody could have put words
-// into the client's mouth, is void.
+// upgrade switches to TLS. It discards all earlier negotiation, which an attacker could have forged.
 func (h *handshake) upgrade(ctx context.Context) error {
-	h.securing = false
+	h.tlsPending = false
 	h.structured, h.meta = false, selection{}
-	h.keep(ctx, nil, "")
+	h.setDevice(ctx, nil, "")
 	conn := tls.Server(h.conn, h.server.tls)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		return fmt.Errorf("TLS: %w", err)
 	}
-	h.conn = secured{conn}
+	h.conn = tlsConn{conn}
 	return nil
 }

@@ -24,18 +24,17 @@ const (
 	keyError  = "error"
 )
 
-// Config is what a server needs.
+// Config configures a server.
 type Config struct {
 	Exports    Exports
 	Log        *slog.Logger
 	Limits     Limits
-	Registerer prometheus.Registerer // takes one server; may be nil: then nobody sees the metrics
-	// TLS has the server's certificate, and the authority of its clients' where they
-	// need one; nil: there is no TLS. Clients on other than unix sockets then get
-	// nothing without it; those on unix sockets may ask for it.
+	Registerer prometheus.Registerer // for one server only; if nil, the metrics are not exported
+	// TLS has the server's certificate, and the authority for client certificates if those are required. Nil disables TLS.
+	// With it, TLS is optional on unix sockets and required on all others.
 	TLS *tls.Config
-	// HangsUp has a server that ends close its connections without a word. A client that connects again sends its
-	// requests again then, where it would have handed ESHUTDOWN to its user.
+	// HangsUp makes a stopping server close its connections without answering. A client that reconnects then resends its
+	// requests, whereas it would pass an ESHUTDOWN on to its user.
 	HangsUp bool
 }
 
@@ -50,31 +49,30 @@ type Server struct {
 	buffers  buffers
 	requests sync.Pool
 
-	door   door
-	budget *semaphore.Weighted // of bytes in flight
-	wide   *semaphore.Weighted // of sockets with a large buffer
+	admission    admission
+	budget       *semaphore.Weighted // of bytes in flight
+	largeSockets *semaphore.Weighted // of sockets with a large buffer
 }
 
-// New returns a server that listens nowhere yet.
+// New returns a server. Call [Server.Serve] to accept connections.
 func New(c Config) *Server {
 	l := c.Limits.withDefaults()
 	return &Server{
-		exports: c.Exports,
-		log:     c.Log,
-		limits:  l,
-		tls:     c.TLS,
-		hangsUp: c.HangsUp,
-		metrics: newMetrics(c.Registerer),
-		door:    door{places: l.Connections, handshakes: l.Handshakes},
-		budget:  semaphore.NewWeighted(int64(l.BytesTotal)),
-		wide:    semaphore.NewWeighted(wideMax),
+		exports:      c.Exports,
+		log:          c.Log,
+		limits:       l,
+		tls:          c.TLS,
+		hangsUp:      c.HangsUp,
+		metrics:      newMetrics(c.Registerer),
+		admission:    admission{sessionsMax: l.Connections, handshakesMax: l.Handshakes},
+		budget:       semaphore.NewWeighted(int64(l.BytesTotal)),
+		largeSockets: semaphore.NewWeighted(largeSocketsMax),
 	}
 }
 
-// Serve accepts connections until ctx ends or the listener fails, and returns when
-// every session that it started has ended; it closes the listener. It may be called
-// for several listeners at a time. When ctx ends, clients get ESHUTDOWN for new
-// requests, what is in flight is finished (see [Limits]), and Serve returns nil.
+// Serve accepts connections until ctx ends or the listener fails, and returns when every session that it started has
+// ended. It closes the listener. It may be called for several listeners at a time. When ctx ends, new requests get
+// ESHUTDOWN, those in flight are finished (see [Limits]), and Serve returns nil.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	var sessions sync.WaitGroup
 	defer sessions.Wait()
@@ -84,7 +82,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 			_ = l.Close()
 		}
 	}()
-	var pause time.Duration
+	backoff := wait.Backoff{First: 5 * time.Millisecond, Max: time.Second}
 	for {
 		conn, err := l.Accept()
 		switch {
@@ -96,63 +94,61 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		case errors.Is(err, net.ErrClosed):
 			return fmt.Errorf("accept NBD connections: %w", err)
 		case err != nil:
-			// Out of file descriptors, most likely: others will end and give theirs back.
+			// Most likely there is no file descriptor left. Retry: other connections will end and free theirs.
 			s.log.Warn("accepting an NBD connection failed", keyError, err)
-			pause = min(max(2*pause, 5*time.Millisecond), time.Second)
-			if !wait.Sleep(ctx, pause) {
+			if !wait.Sleep(ctx, backoff.Next()) {
 				return nil
 			}
 			continue
 		}
-		pause = 0
-		bounded, cancel := context.WithTimeout(ctx, s.limits.HandshakeTime)
-		v := &visitor{conn: conn, cancel: cancel}
-		if !s.admit(v) {
-			v.cutOff()
+		backoff.Reset()
+		handshakeCtx, cancel := context.WithTimeout(ctx, s.limits.HandshakeTime)
+		c := &clientConn{conn: conn, cancel: cancel}
+		if !s.admit(c) {
+			c.abort()
 			continue
 		}
-		sessions.Go(func() { s.connection(ctx, bounded, v) })
+		sessions.Go(func() { s.serveConn(ctx, handshakeCtx, c) })
 	}
 }
 
-// admit lets a connection begin its handshake, if need be in place of another. It never blocks.
-func (s *Server) admit(v *visitor) bool {
-	evicted, ok := s.door.admit(v)
+// admit lets a connection begin its handshake, evicting another one if needed. It never blocks.
+func (s *Server) admit(c *clientConn) bool {
+	evicted, ok := s.admission.admit(c)
 	if !ok {
-		s.noteFull(v.conn)
+		s.reportFull(c.conn)
 		return false
 	}
 	if evicted != nil {
 		s.metrics.evicted.Inc()
 		s.log.Debug("closed an NBD connection in handshake to make room for another", keyClient, evicted.conn.RemoteAddr().String())
-		evicted.cutOff()
+		evicted.abort()
 	}
 	return true
 }
 
-// noteFull notes that there was no place for a client.
-func (s *Server) noteFull(conn net.Conn) {
+// reportFull counts and logs that a client was refused because of the limits.
+func (s *Server) reportFull(conn net.Conn) {
 	s.metrics.refused.Inc()
 	s.log.Warn("refused an NBD connection: too many are open", keyClient, conn.RemoteAddr().String(), "most", s.limits.Connections)
 }
 
-// connection serves one connection from greeting to close. bounded is ctx up to the end
-// of the handshake.
-func (s *Server) connection(ctx, bounded context.Context, v *visitor) {
-	conn := v.conn
+// serveConn serves one connection from handshake to close. handshakeCtx is ctx with the deadline of the handshake.
+func (s *Server) serveConn(ctx, handshakeCtx context.Context, c *clientConn) {
+	conn := c.conn
 	s.metrics.connections.Inc()
 	defer func() {
-		v.cutOff()
-		s.door.leave(v)
+		c.abort()
+		s.admission.release(c)
 		s.metrics.connections.Dec()
 	}()
 	log := s.log.With(keyClient, conn.RemoteAddr().String())
 	if tcp, ok := conn.(*net.TCPConn); ok {
-		// Replies are gathered here; the kernel is not to wait for more. (Go's default,
-		// but the latency of every client hangs on it.)
+		// The outbox batches replies, so the kernel must not delay them. This is Go's default, but the latency of every
+		// client depends on it.
 		_ = tcp.SetNoDelay(true)
 	}
-	g, err := s.handshake(ctx, bounded, v)
+	result, err := s.handshake(ctx, handshakeCtx, c)
 	switch {
 	case errors.Is(err, errAborted), errors.Is(err, errEvicted), errors.Is(err, io.EOF):
 		return
@@ -160,60 +156,59 @@ func (s *Server) connection(ctx, bounded context.Context, v *visitor) {
 		log.Info("an NBD handshake failed", keyError, err)
 		return
 	}
-	log = log.With(keyExport, g.info.Name)
+	log = log.With(keyExport, result.info.Name)
 	log.Debug("an NBD session began")
-	newSession(s, g).run(ctx, log)
-	bid(g.conn)
+	newSession(s, result).run(ctx, log)
+	sendCloseNotify(result.conn)
 }
 
-// handshake negotiates until bounded ends. Whoever it lets through is not evicted any
-// more.
-func (s *Server) handshake(ctx, bounded context.Context, v *visitor) (*agreed, error) {
-	g, err := s.negotiate(ctx, bounded, v)
-	if s.door.hasEvicted(v) {
+// handshake negotiates until handshakeCtx ends. After it has succeeded, the connection cannot be evicted.
+func (s *Server) handshake(ctx, handshakeCtx context.Context, c *clientConn) (*negotiated, error) {
+	result, err := s.negotiate(ctx, handshakeCtx, c)
+	if s.admission.isEvicted(c) {
 		return nil, errEvicted
 	}
-	return g, err
+	return result, err
 }
 
-// negotiate is handshake but for what happens at the door.
-func (s *Server) negotiate(ctx, bounded context.Context, v *visitor) (*agreed, error) {
-	conn := v.conn
-	deadline, _ := bounded.Deadline()
+// negotiate is handshake without the check for eviction.
+func (s *Server) negotiate(ctx, handshakeCtx context.Context, c *clientConn) (*negotiated, error) {
+	conn := c.conn
+	deadline, _ := handshakeCtx.Deadline()
 	if err := conn.SetDeadline(deadline); err != nil {
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	h := &handshake{server: s, conn: conn, takePlace: func() error { return s.door.enter(v) }}
-	g, err := h.run(bounded)
+	h := &handshake{server: s, conn: conn, startSession: func() error { return s.admission.startSession(c) }}
+	result, err := h.run(handshakeCtx)
 	if err != nil {
 		return nil, err
 	}
 	stop()
-	// If ctx has ended, the session sees it and ends in good order.
+	// If ctx has ended, the session notices that and ends cleanly.
 	if err := conn.SetDeadline(time.Time{}); err != nil {
-		return nil, errors.Join(err, g.dev.Close(bounded))
+		return nil, errors.Join(err, result.dev.Close(handshakeCtx))
 	}
-	return g, nil
+	return result, nil
 }
 
-// request returns a fresh request of a session.
-func (s *Server) request(t *session) *request {
+// newRequest returns a fresh request of a session.
+func (s *Server) newRequest(owner *session) *request {
 	r, ok := s.requests.Get().(*request)
 	if !ok {
 		r = new(request)
 		r.done = r.complete
 	}
-	r.session, r.started = t, time.Now()
+	r.session, r.started = owner, time.Now()
 	return r
 }
 
-// recycle takes requests back whose replies are written.
+// recycle returns requests whose replies are written to the pool.
 func (s *Server) recycle(rs []*request) {
 	for _, r := range rs {
 		s.buffers.put(r.buf)
-		r.session, r.buf, r.reply, r.weight, r.memory, r.counted, r.working = nil, nil, nil, 0, 0, false, false
+		r.session, r.buf, r.reply, r.weight, r.memory, r.inBudget, r.atDevice = nil, nil, nil, 0, 0, false, false
 		s.requests.Put(r)
 	}
 }

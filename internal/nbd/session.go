@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/nbd/wire"
 )
 
-// errDisconnect says that the client ended the session properly.
+// errDisconnect means that the client ended the session with DISC.
 var errDisconnect = errors.New("the client disconnected")
 
 // session is the transmission phase of a connection.
@@ -31,132 +31,130 @@ type session struct {
 
 	in  *inbox
 	out *outbox
-	// ending is set when export or server end: new requests are refused.
+	// ending is set when the export or the server ends. New requests are then refused.
 	ending atomic.Bool
 
-	reads *readQueue // READ and BLOCK_STATUS
-	wide  bool       // its socket has a large buffer
+	reads       *readQueue // READ and BLOCK_STATUS
+	largeSocket bool       // its socket has a large buffer
 }
 
-func newSession(s *Server, g *agreed) *session {
-	t := &session{
-		server:     s,
-		conn:       g.conn,
-		dev:        g.dev,
-		info:       g.info,
-		structured: g.structured,
-		contexts:   g.contexts,
-		payloadMax: g.info.BlockMax,
-		in:         newInbox(g.conn, s.limits.StallTime),
+func newSession(server *Server, result *negotiated) *session {
+	s := &session{
+		server:     server,
+		conn:       result.conn,
+		dev:        result.dev,
+		info:       result.info,
+		structured: result.structured,
+		contexts:   result.contexts,
+		payloadMax: result.info.BlockMax,
+		in:         newInbox(result.conn, server.limits.StallTimeout),
 	}
-	t.abandoner, _ = g.dev.(Abandoner)
-	t.borrower, _ = g.dev.(Borrower)
-	t.out = newOutbox(g.conn, s.limits, s.budget, s.recycle)
-	return t
+	s.abandoner, _ = result.dev.(Abandoner)
+	s.borrower, _ = result.dev.(Borrower)
+	s.out = newOutbox(result.conn, server.limits, server.budget, server.recycle)
+	return s
 }
 
-// run serves requests until the client leaves, the export ends or ctx does, waits for
-// what is in flight and closes the device.
-func (t *session) run(ctx context.Context, log *slog.Logger) {
-	// What is in flight when ctx ends is finished, not cancelled: the drain's bound is
-	// what cancels it.
+// run serves requests until the client leaves, the export ends or ctx ends. Then it waits for the requests in flight
+// and closes the device.
+func (s *session) run(ctx context.Context, log *slog.Logger) {
+	// Requests in flight when ctx ends are finished. Only the drain timeout cancels them.
 	work, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	defer t.narrow()
+	defer s.releaseSocketBuffer()
 
 	var helpers sync.WaitGroup
-	helpers.Go(t.out.run)
+	helpers.Go(s.out.run)
 	left := make(chan struct{})
-	helpers.Go(func() { t.watch(ctx, left, cancel) })
+	helpers.Go(func() { s.watch(ctx, left, cancel) })
 
-	t.reads = newReadQueue(t.server.limits.ReadsPerConn, func(r *request) { t.answer(work, r) })
-	reason := t.serve(work)
-	if t.abandoner != nil && !errors.Is(reason, errDisconnect) {
-		t.abandoner.Abandon()
+	s.reads = newReadQueue(s.server.limits.ReadsPerConn, func(r *request) { s.serveQueued(work, r) })
+	reason := s.serve(work)
+	if s.abandoner != nil && !errors.Is(reason, errDisconnect) {
+		s.abandoner.Abandon()
 	}
-	t.out.uncork()
+	s.out.uncork()
 	close(left)
-	t.reads.close()
-	drained := t.drain(cancel)
+	s.reads.close()
+	drained := s.drain(cancel)
 	if drained {
-		t.reads.wait()
+		s.reads.wait()
 	}
-	t.out.finish()
-	// Whoever does not take the last replies does not hold up the device's end.
-	cut := time.AfterFunc(t.server.limits.DrainTime, func() { _ = t.conn.Close() })
+	s.out.finish()
+	// A client that does not read the last replies must not delay closing the device.
+	cut := time.AfterFunc(s.server.limits.DrainTime, func() { _ = s.conn.Close() })
 	helpers.Wait()
 	cut.Stop()
 
-	closing, cancelClosing := context.WithTimeout(context.WithoutCancel(ctx), t.server.limits.DrainTime)
+	closing, cancelClosing := context.WithTimeout(context.WithoutCancel(ctx), s.server.limits.DrainTime)
 	defer cancelClosing()
-	if err := t.dev.Close(closing); err != nil {
+	if err := s.dev.Close(closing); err != nil {
 		log.Error("closing an export failed: its last writes may not be safe", keyError, err)
 	}
 	switch {
 	case !drained:
 		log.Error("an export did not answer in time; its session was given up")
-	case errors.Is(reason, errDisconnect), errors.Is(reason, io.EOF), t.ending.Load():
+	case errors.Is(reason, errDisconnect), errors.Is(reason, io.EOF), s.ending.Load():
 		log.Debug("an NBD session ended")
 	default:
 		log.Info("an NBD session was cut off", keyError, reason)
 	}
 }
 
-// watch begins the session's end when the export or the server end, until left is
-// closed: requests are refused from then on, and when those in flight are answered the
-// reader is told to stop.
-func (t *session) watch(ctx context.Context, left <-chan struct{}, cancel func()) {
+// watch starts the session's shutdown if the export or the server ends before left is closed. From then on new requests
+// are refused. Once those in flight are answered, it interrupts the reader.
+func (s *session) watch(ctx context.Context, left <-chan struct{}, cancel func()) {
 	select {
 	case <-left:
 		return
-	case <-t.dev.Ended():
+	case <-s.dev.Ended():
 	case <-ctx.Done():
-		if t.server.hangsUp {
-			_ = t.conn.Close()
+		if s.server.hangsUp {
+			_ = s.conn.Close()
 		}
-		if t.server.hangsUp && t.abandoner != nil {
-			t.abandoner.Abandon()
+		if s.server.hangsUp && s.abandoner != nil {
+			s.abandoner.Abandon()
 		}
 	}
-	t.ending.Store(true)
-	t.out.giveUp(wire.ESHUTDOWN)
-	t.drain(cancel)
-	t.in.interrupt()
+	s.ending.Store(true)
+	s.out.stopWaiting(wire.ESHUTDOWN)
+	s.drain(cancel)
+	s.in.interrupt()
 }
 
-// drain waits for the requests in flight: DrainTime, then, with the device's calls
-// cancelled, as long again. It reports whether all were answered.
-func (t *session) drain(cancel func()) bool {
-	bound := t.server.limits.DrainTime
+// drain waits up to DrainTimeout for the requests in flight. Then it cancels the device's calls and waits as long
+// again. It reports whether all were answered.
+func (s *session) drain(cancel func()) bool {
+	bound := s.server.limits.DrainTime
 	first := time.AfterFunc(bound, cancel)
 	defer first.Stop()
-	second := time.AfterFunc(2*bound, t.out.abandon)
+	second := time.AfterFunc(2*bound, s.out.abandon)
 	defer second.Stop()
-	return t.out.drain()
+	return s.out.drain()
 }
 
 // serve reads and dispatches requests until one cannot be read.
-func (t *session) serve(ctx context.Context) error {
+func (s *session) serve(ctx context.Context) error {
 	corked := false
-	t.in.waits = func() {
+	s.in.beforeWait = func() {
 		if corked {
 			corked = false
-			t.out.uncork()
+			s.out.uncork()
 		}
 	}
 	for {
-		if !corked && t.in.buffered(2*wire.RequestSize) {
+		if !corked && s.in.buffered(2*wire.RequestSize) {
 			corked = true
-			t.out.cork()
+			s.out.cork()
 		}
-		if err := t.in.await(); err != nil {
+		if err := s.in.await(); err != nil {
 			return err
 		}
-		header, err := t.in.take(wire.RequestSize)
+		header, err := s.in.take(wire.RequestSize)
 		if err != nil {
 			return fmt.Errorf("read a request: %w", err)
 		}
-		r := t.server.request(t)
+		r := s.server.newRequest(s)
 		var ok bool
 		if r.Request, ok = wire.ParseRequest(header); !ok {
 			return errors.New("a request has the wrong magic")
@@ -164,28 +162,28 @@ func (t *session) serve(ctx context.Context) error {
 		if r.Command == wire.CmdDisconnect {
 			return errDisconnect
 		}
-		if err := t.dispatch(ctx, r); err != nil {
+		if err := s.dispatch(ctx, r); err != nil {
 			return err
 		}
 	}
 }
 
-// dispatch checks a request, consumes its payload and gives it to whom it concerns. It
-// returns an error when the connection is of no use any more.
-func (t *session) dispatch(ctx context.Context, r *request) error {
-	refused := t.check(r)
-	if t.ending.Load() && refused == nil {
+// dispatch validates a request, consumes its payload, and passes it to the device or the read queue. It returns an
+// error if the connection has become unusable.
+func (s *session) dispatch(ctx context.Context, r *request) error {
+	refused := s.check(r)
+	if s.ending.Load() && refused == nil {
 		refused = wire.ESHUTDOWN
 	}
-	r.working = refused == nil && (r.Command == wire.CmdFlush || r.Length > 0 && r.Command != wire.CmdCache)
+	r.atDevice = refused == nil && (r.Command == wire.CmdFlush || r.Length > 0 && r.Command != wire.CmdCache)
 	if refused == nil && (r.Command == wire.CmdRead || r.Command == wire.CmdWrite) {
 		r.weight = int(r.Length)
 		r.memory = memoryFor(r.weight)
 	}
-	if r.Command == wire.CmdWrite && !t.in.buffered(r.weight) {
-		r.working = false // until its data is there: the end of a session does not wait for that
+	if r.Command == wire.CmdWrite && !s.in.buffered(r.weight) {
+		r.atDevice = false // until its data has arrived: the end of a session does not wait for that
 	}
-	switch err := t.admit(ctx, r); {
+	switch err := s.admit(ctx, r); {
 	case errors.Is(err, wire.ESHUTDOWN):
 		refused = err
 	case err != nil:
@@ -193,27 +191,27 @@ func (t *session) dispatch(ctx context.Context, r *request) error {
 	}
 	switch {
 	case refused != nil:
-		if err := t.skip(r); err != nil {
-			t.out.forget(r)
+		if err := s.skip(r); err != nil {
+			s.out.discard(r)
 			return err
 		}
 		r.fail(refused)
 	case r.Command == wire.CmdFlush:
-		t.dev.Flush(ctx, r.done)
+		s.dev.Flush(ctx, r.done)
 	case r.Command == wire.CmdRead && r.Length == 0:
 		r.reply = r.dataHeader(r.head[:0])
-		t.answered(r, 0)
+		s.answered(r, 0)
 	case r.Length == 0, r.Command == wire.CmdCache: // CACHE is a hint: there is nothing to do
 		r.complete(nil)
 	case r.Command == wire.CmdRead:
-		t.widen(r.Length)
-		t.reads.push(r)
+		s.growSocketBuffer(r.Length)
+		s.reads.push(r)
 	case r.Command == wire.CmdBlockStatus:
-		t.reads.push(r)
+		s.reads.push(r)
 	case r.Command == wire.CmdWrite:
-		return t.write(ctx, r)
+		return s.write(ctx, r)
 	default:
-		t.dev.Zero(ctx, ZeroRequest{
+		s.dev.Zero(ctx, ZeroRequest{
 			Offset: r.Offset,
 			Length: uint64(r.Length),
 			Trim:   r.Command == wire.CmdTrim,
@@ -224,46 +222,46 @@ func (t *session) dispatch(ctx context.Context, r *request) error {
 	return nil
 }
 
-// admit waits until r fits into the limits and counts it. When export or server end
-// while it waits for the server's, it counts r as one that is refused and returns
-// ESHUTDOWN. With any other error the connection is of no use any more.
-func (t *session) admit(ctx context.Context, r *request) error {
+// admit waits until r fits into the limits, and counts it. If the export or the server ends while r waits for the
+// server's budget, it counts r as a refused request and returns ESHUTDOWN. After any other error the connection is
+// unusable.
+func (s *session) admit(ctx context.Context, r *request) error {
 	stop := func() {}
-	if t.abandoner != nil && t.out.full(r) {
-		stop = t.in.guard(t.abandoner.Abandon)
+	if s.abandoner != nil && s.out.full(r) {
+		stop = s.in.watchHangup(s.abandoner.Abandon)
 	}
-	err := t.out.admit(r)
+	err := s.out.admit(r)
 	if stop(); !errors.Is(err, errNoBudget) {
 		return err
 	}
-	stop = t.in.guard(func() { t.out.giveUp(io.EOF) })
-	err = t.out.await(ctx, r)
+	stop = s.in.watchHangup(func() { s.out.stopWaiting(io.EOF) })
+	err = s.out.awaitBudget(ctx, r)
 	stop()
 	if !errors.Is(err, wire.ESHUTDOWN) {
 		return err
 	}
-	r.weight, r.memory, r.working = 0, 0, false
-	if err := t.out.admit(r); err != nil {
+	r.weight, r.memory, r.atDevice = 0, 0, false
+	if err := s.out.admit(r); err != nil {
 		return err
 	}
 	return wire.ESHUTDOWN
 }
 
-// check returns why a request is refused, nil if it is not.
-func (t *session) check(r *request) error {
-	allowed := uint16(wire.CmdFlagFUA) // valid, and without meaning, on what changes nothing
+// check returns the reason to refuse a request, or nil.
+func (s *session) check(r *request) error {
+	allowed := uint16(wire.CmdFlagFUA) // allowed, and ignored, on commands that change nothing
 	beyond := wire.EINVAL              // the error of a range outside the export
 	changes := true
 	switch r.Command {
 	case wire.CmdRead:
 		changes = false
-		if t.structured {
+		if s.structured {
 			allowed |= wire.CmdFlagDF
 		}
 	case wire.CmdWrite:
 		beyond = wire.ENOSPC
 	case wire.CmdFlush:
-		// Offset and length are reserved; clients that fill them in are let be.
+		// Offset and length are reserved, but some clients set them: ignore them.
 		if r.Flags&^allowed != 0 {
 			return wire.EINVAL
 		}
@@ -277,40 +275,40 @@ func (t *session) check(r *request) error {
 	case wire.CmdBlockStatus:
 		changes = false
 		allowed |= wire.CmdFlagReqOne
-		if len(t.contexts) == 0 || r.Length == 0 { // an answer cannot be empty
+		if len(s.contexts) == 0 || r.Length == 0 { // an answer cannot be empty
 			return wire.EINVAL
 		}
 	default:
 		return wire.EINVAL
 	}
-	size, length := t.info.Size, uint64(r.Length)
+	size, length := s.info.Size, uint64(r.Length)
 	switch {
 	case r.Flags&^allowed != 0:
 		return wire.EINVAL
-	case changes && t.info.ReadOnly:
+	case changes && s.info.ReadOnly:
 		return wire.EPERM
 	case r.Offset > size || length > size-r.Offset:
 		return beyond
-	case (r.Command == wire.CmdRead || r.Command == wire.CmdWrite) && r.Length > t.payloadMax:
+	case (r.Command == wire.CmdRead || r.Command == wire.CmdWrite) && r.Length > s.payloadMax:
 		return wire.EINVAL
 	}
 	return nil
 }
 
-// skip consumes the payload of a refused request. Only a WRITE has one, whatever the
-// length of another command says. One far beyond the limit is not worth waiting for.
-func (t *session) skip(r *request) error {
+// skip consumes the payload of a refused request. Only a WRITE has one, whatever the length field of another command
+// is. A payload far beyond the limit is not worth reading, and ends the connection.
+func (s *session) skip(r *request) error {
 	if r.Command != wire.CmdWrite {
 		return nil
 	}
-	if uint64(r.Length) > 2*uint64(t.server.limits.PayloadMax) {
+	if uint64(r.Length) > 2*uint64(s.server.limits.PayloadMax) {
 		return fmt.Errorf("a WRITE of %d bytes is far over the limit", r.Length)
 	}
-	return t.in.discard(uint64(r.Length))
+	return s.in.discard(uint64(r.Length))
 }
 
-// answered counts a request whose reply is made and queues it for the writer.
-func (t *session) answered(r *request, errno wire.Errno) {
-	t.server.metrics.answered(r, errno)
-	t.out.push(r)
+// answered counts a request whose reply is built, and queues it for the writer.
+func (s *session) answered(r *request, errno wire.Errno) {
+	s.server.metrics.answered(r, errno)
+	s.out.push(r)
 }

@@ -24,24 +24,24 @@ func TestFewSocketsAreWideAtATime(t *testing.T) {
 	reading := func(sizes ...uint32) *session {
 		s := &session{server: server, conn: conn}
 		for _, n := range sizes {
-			s.widen(n)
+			s.growSocketBuffer(n)
 		}
 		return s
 	}
 	small := reading(takeMax)
-	if small.wide {
+	if small.largeSocket {
 		t.Error("small reads got a large buffer")
 	}
 	var last *session
-	for i := range wideMax {
-		if last = reading(takeMax+1, takeMax+1); !last.wide {
+	for i := range largeSocketsMax {
+		if last = reading(takeMax+1, takeMax+1); !last.largeSocket {
 			t.Fatalf("session %d got no large buffer", i)
 		}
 	}
-	if small.narrow(); reading(takeMax + 1).wide {
+	if small.releaseSocketBuffer(); reading(takeMax + 1).largeSocket {
 		t.Error("one too many has a large buffer")
 	}
-	if last.narrow(); !reading(takeMax + 1).wide {
+	if last.releaseSocketBuffer(); !reading(takeMax + 1).largeSocket {
 		t.Error("the large buffer of a session that has ended is lost")
 	}
 }

@@ -1,11 +1,10 @@
-// Package confusable keeps names apart that people cannot tell from each other: "ü" is one character
-// or a "u" with a mark, depending on the keyboard, the editor and the file system that it comes
-// from. Whoever asks for a new name is refused one that looks like another; an entry that is applied
-// is never refused for it, because replicas must agree with sites that know no such rule, and names
-// that exist are found as they are written.
+// Package confusable rejects a new name that looks the same as an existing one. "ü" is either one character or a "u"
+// with a combining mark, depending on the keyboard, editor or file system that it comes from. The check applies only to
+// requests for new names. Applying an entry never fails for it, because replicas must agree with sites that lack the
+// rule. Existing names are looked up exactly as they are written.
 //
-// "Disk" and "disk" are two names: everybody sees that, programs use it, and which letters belong
-// together differs between languages.
+// "Disk" and "disk" are different names: the difference is visible, programs rely on it, and case folding differs
+// between languages.
 package confusable
 
 import (
@@ -18,8 +17,8 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Check refuses a new name if it looks like one of those that exist. That it is one of them is for
-// the caller to say.
+// Check returns an error if a new name looks like an existing one but differs from it. The caller checks for an exact
+// duplicate.
 func Check(name string, existing iter.Seq[string]) error {
 	composed := norm.NFC.String(name)
 	for other := range existing {
@@ -30,22 +29,22 @@ func Check(name string, existing iter.Seq[string]) error {
 	return nil
 }
 
-// CheckPath is [Check] for a directory's path: each step of it leads where an existing one does, or
-// looks like none beside it.
+// CheckPath is [Check] for a directory's path. Each element must either equal an existing one or look different from
+// all its siblings.
 func CheckPath(path string, existing iter.Seq[string]) error {
-	steps, plain := strings.Split(path, "/"), isPlain(path)
+	elements, ascii := strings.Split(path, "/"), isASCII(path)
 	for other := range existing {
-		if plain && isPlain(other) {
+		if ascii && isASCII(other) {
 			continue // a site may have thousands
 		}
-		for i, step := range strings.Split(other, "/") {
-			if i >= len(steps) {
+		for i, element := range strings.Split(other, "/") {
+			if i >= len(elements) {
 				break
 			}
-			if err := Check(steps[i], func(yield func(string) bool) { yield(step) }); err != nil {
+			if err := Check(elements[i], func(yield func(string) bool) { yield(element) }); err != nil {
 				return err
 			}
-			if step != steps[i] {
+			if element != elements[i] {
 				break
 			}
 		}
@@ -53,8 +52,8 @@ func CheckPath(path string, existing iter.Seq[string]) error {
 	return nil
 }
 
-// isPlain reports whether a text is in ASCII: no other such text looks like it.
-func isPlain(text string) bool {
+// isASCII reports whether a text is ASCII. Two different ASCII texts never look the same.
+func isASCII(text string) bool {
 	for i := range len(text) {
 		if text[i] >= utf8.RuneSelf {
 			return false

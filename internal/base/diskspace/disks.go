@@ -10,20 +10,20 @@ import (
 	"time"
 )
 
-// lookAge is how long one look at the disks is good for; what was written since is counted.
-const lookAge = 100 * time.Millisecond
+// refreshInterval is how long a measurement of the disks is used. The bytes written since then are subtracted from it.
+const refreshInterval = 100 * time.Millisecond
 
 // ErrFull is matched by [*FullError].
 var ErrFull = errors.New("the disk is full")
 
-// FullError says what has no room for a use.
+// FullError describes the disk or other store that has no space for a use.
 type FullError struct {
-	Where string // for a person, as "the disk of /data"
-	// Free, Underway and Kept are in bytes: what is free, how much of that was promised to what
-	// is to be written, and how much is to stay free.
+	Where string // for users, such as "the disk of /data"
+	// Free, Underway and Kept are the bytes that are free, the part of them that admitted writes will need, and the bytes
+	// that must stay free.
 	Free, Underway, Kept uint64
-	// Says is said, behind its name, of a place of which the bytes are not known or not what has run out. Kept is
-	// then how many bytes of history would have to go.
+	// Says, if set, follows Where in the message. It is used if the bytes are unknown or another limit was reached. Kept
+	// is then how many bytes of history would have to be dropped.
 	Says string
 }
 
@@ -42,7 +42,7 @@ func (e *FullError) Error() string {
 // Is matches [ErrFull].
 func (e *FullError) Is(target error) bool { return target == ErrFull }
 
-// FullDisk says which disk an error is about, and how full that is; empty for any other error.
+// FullDisk returns the message of the [*FullError] in err's chain, or "" if there is none.
 func FullDisk(err error) string {
 	if full := (*FullError)(nil); errors.As(err, &full) {
 		return full.Error()
@@ -50,9 +50,9 @@ func FullDisk(err error) string {
 	return ""
 }
 
-// Named returns an error about files in a folder. If the system says in it that their disk had no
-// room, it names the disk as a [*FullError] does: something else may fill a disk faster than
-// anybody looks.
+// Named wraps an out-of-space error of the system, about files in a folder, in a [*FullError] that names the disk.
+// Other errors are returned unchanged. Such errors occur because another program can fill a disk between two
+// measurements.
 func Named(err error, folder string) error {
 	full := &FullError{Where: "the disk of " + folder, Says: "is full"}
 	switch {
@@ -70,45 +70,44 @@ func Named(err error, folder string) error {
 	return fmt.Errorf("%w: %w", full, err)
 }
 
-// Disks are the file systems that a process writes to, and what else keeps its data. Nil has
-// room for everything.
+// Disks tracks the free space of the file systems and other stores that a process writes to. A nil *Disks has unlimited
+// space.
 type Disks struct {
-	places []place
-	now    func() time.Time
+	locations []location
+	now       func() time.Time
 
-	// underway is the sum of all accounts, and written what was written since the last look.
-	underway, written atomic.Int64
+	// inFlight is the sum of all accounts, and written the bytes written since the last refresh.
+	inFlight, written atomic.Int64
 
-	mu     sync.Mutex
-	looked time.Time
-	limits [][]Limit // as of then, in the order of places
-	err    error
+	mu        sync.Mutex
+	refreshed time.Time
+	limits    [][]Limit // as of the last refresh, in the order of locations
+	err       error
 }
 
-// place is where data are kept.
-type place struct {
-	where  string // for a person
-	log    bool   // journals, and what the site knows of itself
-	images bool
-	look   func() ([]Limit, error)
+// location is a disk or another store that holds data.
+type location struct {
+	where   string // for users
+	log     bool   // it holds journals and the site's control streams
+	images  bool
+	measure func() ([]Limit, error)
 }
 
-// Watch returns the disks that folders with images and logs lie on. A folder that is not there yet
-// lies where the first one above it does that is.
+// Watch returns the disks of folders that hold images and logs. For a folder that does not exist yet, it uses the
+// nearest existing ancestor.
 func Watch(folders ...string) *Disks {
 	d := &Disks{now: time.Now}
 	for _, folder := range folders {
-		d.places = append(d.places, place{"the disk of " + folder, true, true, newFolderLimits(folder, false).look})
+		d.locations = append(d.locations, location{"the disk of " + folder, true, true, newFolderLimits(folder, false).measure})
 	}
 	return d
 }
 
-// WatchBy is [Watch] with a function that returns the free and the total bytes of the disk
-// that a folder lies on.
+// WatchBy is [Watch] with a function that returns the free and the total bytes of a folder's disk.
 func WatchBy(free func(folder string) (free, total uint64, err error), folders ...string) *Disks {
 	d := Watch(folders...)
 	for i, folder := range folders {
-		d.places[i].look = func() ([]Limit, error) {
+		d.locations[i].measure = func() ([]Limit, error) {
 			free, total, err := free(folder)
 			return []Limit{{Unit: Bytes, Free: free, Total: total}}, err
 		}
@@ -116,85 +115,83 @@ func WatchBy(free func(folder string) (free, total uint64, err error), folders .
 	return d
 }
 
-// AddImages adds the disk of the folder that has all images and no log, before the disks are used.
+// AddImages adds the disk of a folder that holds all images and no logs. It must be called before d is used.
 func (d *Disks) AddImages(folder string) {
-	for i := range d.places {
-		d.places[i].images = false
+	for i := range d.locations {
+		d.locations[i].images = false
 	}
-	d.places = append(d.places, place{"the disk of " + folder, false, true, newFolderLimits(folder, true).look})
+	d.locations = append(d.locations, location{"the disk of " + folder, false, true, newFolderLimits(folder, true).measure})
 }
 
-// AddLog adds a place where logs lie, before the disks are used: its name for a person, and what
-// returns its limits, without waiting for long.
-func (d *Disks) AddLog(where string, look func() ([]Limit, error)) {
-	d.places = append(d.places, place{where, true, false, look})
+// AddLog adds a store of logs, with its name for users and a function that returns its limits quickly. It must be
+// called before d is used.
+func (d *Disks) AddLog(where string, measure func() ([]Limit, error)) {
+	d.locations = append(d.locations, location{where, true, false, measure})
 }
 
-// Limits returns what can run out on the disk that a folder with logs lies on; nothing if that is not known.
+// Limits returns the limits of the disk of a folder with logs, or nil if they are unknown.
 func Limits(folder string) []Limit {
-	limits, _ := newFolderLimits(folder, false).look()
+	limits, _ := newFolderLimits(folder, false).measure()
 	return limits
 }
 
-// Check returns a [*FullError] if nothing more may be written for a use. One who wants room
-// has it in his [Account] already.
+// Check returns a [*FullError] if nothing more may be written for a use. The caller must already have added the space
+// that it needs to its [Account].
 func (d *Disks) Check(u Use) error { return d.check(u, anywhere, 0) }
 
-// CheckLog is Check for what is written to a log and to no image.
+// CheckLog is Check for data that is written only to a log.
 func (d *Disks) CheckLog(u Use) error { return d.check(u, withLogs, 0) }
 
-// Fits returns a [*FullError] if there would be no room for data where logs are, once so many bytes more
-// are in them.
+// Fits returns a [*FullError] if the stores of logs would refuse [Data] after that many more bytes.
 func (d *Disks) Fits(bytes uint64) error { return d.check(Data, withLogs, bytes) }
 
-// FitsBackground returns a [*FullError] unless [Background] work may add so many bytes to images. The work
-// reports what it writes by [Disks.Wrote].
+// FitsBackground returns a [*FullError] unless [Background] work may add that many bytes to images. The work reports
+// its writes with [Disks.Wrote].
 func (d *Disks) FitsBackground(bytes uint64) error { return d.check(Background, withImages, bytes) }
 
-func anywhere(place) bool     { return true }
-func withLogs(p place) bool   { return p.log }
-func withImages(p place) bool { return p.images }
+func anywhere(location) bool     { return true }
+func withLogs(p location) bool   { return p.log }
+func withImages(p location) bool { return p.images }
 
-func (d *Disks) check(u Use, at func(place) bool, more uint64) error {
+func (d *Disks) check(u Use, at func(location) bool, more uint64) error {
 	if d == nil {
 		return nil
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.look()
+	d.refresh()
 	if d.err != nil {
 		return d.err
 	}
 	since := d.load()
-	since.underway += more
+	since.inFlight += more
 	for i, limits := range d.limits {
 		for _, l := range limits {
-			if at(d.places[i]) && !l.admits(u, since) {
-				return l.refusal(d.places[i].where, u, since)
+			if at(d.locations[i]) && !l.admits(u, since) {
+				return l.refusal(d.locations[i].where, u, since)
 			}
 		}
 	}
 	return nil
 }
 
-// Spare returns how many bytes [History] could still take on the disk that has least for it;
-// [math.MaxUint64] if nothing is known of any.
+// Spare returns how many more bytes [History] may take on the fullest disk, or [math.MaxUint64] if no limit is known.
 func (d *Disks) Spare() uint64 { return d.spare(History, anywhere) }
 
-// SpareBackground is Spare for what [Background] work adds to images.
+// SpareBackground is Spare for the bytes that [Background] work adds to images.
 func (d *Disks) SpareBackground() uint64 { return d.spare(Background, withImages) }
 
-func (d *Disks) spare(u Use, at func(place) bool) uint64 {
+func (d *Disks) spare(u Use, at func(location) bool) uint64 {
 	spare := uint64(math.MaxUint64)
 	if d == nil {
 		return spare
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.look()
+	d.refresh()
 	for i, limits := range d.limits {
 		for _, l := range limits {
-			if bytes, ok := l.spare(u, d.load()); ok && at(d.places[i]) {
+			if bytes, ok := l.spare(u, d.load()); ok && at(d.locations[i]) {
 				spare = min(spare, bytes)
 			}
 		}
@@ -203,37 +200,37 @@ func (d *Disks) spare(u Use, at func(place) bool) uint64 {
 }
 
 func (d *Disks) load() load {
-	return load{written: uint64(max(d.written.Load(), 0)), underway: uint64(max(d.underway.Load(), 0))}
+	return load{written: uint64(max(d.written.Load(), 0)), inFlight: uint64(max(d.inFlight.Load(), 0))}
 }
 
-// Wrote counts bytes that were written: the next look shows them.
+// Wrote counts written bytes as used until the next measurement includes them.
 func (d *Disks) Wrote(bytes int) {
 	if d != nil {
 		d.written.Add(int64(bytes))
 	}
 }
 
-// Freed says that room was made, so that nobody makes it once more: the last look is void.
+// Freed invalidates the last measurement after space was freed, so that no caller frees more because of stale numbers.
 func (d *Disks) Freed() {
 	if d == nil {
 		return
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.looked = time.Time{}
+	d.refreshed = time.Time{}
 }
 
-// look asks the file systems when the last look is too old. It is called under the lock.
-func (d *Disks) look() {
+// refresh measures the disks again if the last measurement is too old. The caller holds mu.
+func (d *Disks) refresh() {
 	now := d.now()
-	if now.Sub(d.looked) < lookAge {
+	if now.Sub(d.refreshed) < refreshInterval {
 		return
 	}
-	// What is written meanwhile is counted twice, rather than not at all.
+	// Bytes that are written during the measurement may be counted twice, which is safer than not at all.
 	before := d.written.Load()
-	d.looked, d.limits, d.err = now, d.limits[:0], nil
-	for _, p := range d.places {
-		limits, err := p.look()
+	d.refreshed, d.limits, d.err = now, d.limits[:0], nil
+	for _, p := range d.locations {
+		limits, err := p.measure()
 		if err != nil {
 			d.err = fmt.Errorf("look at %s: %w", p.where, err)
 			return
@@ -243,14 +240,14 @@ func (d *Disks) look() {
 	d.written.Add(-before)
 }
 
-// Account is what one directory has under way to the disks of a process. Nil is one that
-// nobody looks at. It is used by one goroutine at a time.
+// Account holds the bytes that one directory has in flight to the disks of a process. A nil *Account ignores all calls.
+// One goroutine at a time may use it.
 type Account struct {
 	disks *Disks
 	bytes int64
 }
 
-// Account returns an empty account; of nil disks, nil.
+// Account returns an empty account, or nil if d is nil.
 func (d *Disks) Account() *Account {
 	if d == nil {
 		return nil
@@ -258,16 +255,16 @@ func (d *Disks) Account() *Account {
 	return &Account{disks: d}
 }
 
-// Set says how many bytes are under way now.
+// Set sets the number of bytes in flight.
 func (a *Account) Set(bytes int64) {
 	if a == nil || bytes == a.bytes {
 		return
 	}
-	a.disks.underway.Add(bytes - a.bytes)
+	a.disks.inFlight.Add(bytes - a.bytes)
 	a.bytes = bytes
 }
 
-// Wrote says that bytes were written of what is under way.
+// Wrote counts written bytes like [Disks.Wrote].
 func (a *Account) Wrote(bytes int) {
 	if a != nil {
 		a.disks.Wrote(bytes)

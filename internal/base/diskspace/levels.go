@@ -1,6 +1,6 @@
 package diskspace
 
-// Use is what room is wanted for.
+// Use is a class of writes. It determines how much of the reserve they may use.
 type Use uint8
 
 // The uses, from the one that is refused first to the one that is refused last; see the
@@ -15,12 +15,12 @@ const (
 	Recovery
 )
 
-// keeps returns how much a use leaves free.
-func (u Use) keeps(reserve uint64) uint64 {
+// freeMin returns how much a use must leave free.
+func (u Use) freeMin(reserve uint64) uint64 {
 	switch u {
-	case History: // more than a fast writer takes from one trim to the next
+	case History: // more than a fast writer consumes between two trims
 		return 3 * reserve
-	case Background: // writers have half a reserve left while the work gives back what it took
+	case Background: // writers have half a reserve left while the work frees its space again
 		return reserve + reserve/2
 	case Again:
 		return reserve + reserve/8
@@ -35,19 +35,19 @@ func (u Use) keeps(reserve uint64) uint64 {
 	}
 }
 
-// Store is a disk or a journal at one moment, in bytes.
+// Store is the state of a disk or a journal at one time, in bytes.
 type Store struct {
 	Free    uint64
 	Reserve uint64
-	// Underway is what was let in and is still to be written.
+	// Underway is the bytes in flight: admitted, but not written yet.
 	Underway uint64
 }
 
-// Admits reports whether something may be written for a use. What is on its way already, or
-// is needed to get it there, does not wait for itself.
-func (s Store) Admits(u Use) bool { return s.left(u) >= u.keeps(s.Reserve) }
+// Admits reports whether a use may write. [Placed] and [Recovery] ignore the bytes in flight: they are those bytes, or
+// are needed to complete them, and must not wait for themselves.
+func (s Store) Admits(u Use) bool { return s.available(u) >= u.freeMin(s.Reserve) }
 
-func (s Store) left(u Use) uint64 {
+func (s Store) available(u Use) uint64 {
 	if u == Placed || u == Recovery {
 		return s.Free
 	}
@@ -56,19 +56,19 @@ func (s Store) left(u Use) uint64 {
 
 // Bounds of reserves.
 const (
-	diskReserveMin    = 48 << 20 // a trim may have 8 MiB written again, and metadata are written anew
+	diskReserveMin    = 48 << 20 // a trim may rewrite 8 MiB, and metadata is rewritten too
 	diskReserveMax    = 1 << 30
-	diskPart          = 20
-	diskPartMost      = 6 // of a disk that is so small that little else would be left
+	diskDivisor       = 20
+	smallDiskDivisor  = 6 // the reserve of a very small disk is at most a sixth of it
 	journalReserveMax = 64 << 20
-	journalPart       = 16
+	journalDivisor    = 16
 )
 
-// DiskReserve returns the reserve of a disk of so many bytes: a twentieth, within bounds.
+// DiskReserve returns the reserve of a disk of total bytes: a twentieth, within bounds.
 func DiskReserve(total uint64) uint64 {
-	return min(max(total/diskPart, diskReserveMin), diskReserveMax, total/diskPartMost)
+	return min(max(total/diskDivisor, diskReserveMin), diskReserveMax, total/smallDiskDivisor)
 }
 
-// JournalReserve returns the reserve of a journal of so many bytes: discards and removals are
-// small, and there may be many.
-func JournalReserve(limit uint64) uint64 { return min(limit/journalPart, journalReserveMax) }
+// JournalReserve returns the reserve of a journal of limit bytes. It is for discards and removals, which are small but
+// may be many.
+func JournalReserve(limit uint64) uint64 { return min(limit/journalDivisor, journalReserveMax) }

@@ -2,7 +2,7 @@ package diskspace
 
 import "fmt"
 
-// Unit says what a [Limit] counts.
+// Unit is the quantity that a [Limit] counts.
 type Unit string
 
 // The units of limits.
@@ -13,10 +13,10 @@ const (
 	FileSize Unit = "file_size"
 )
 
-// Limit is one thing that can run out on a disk. Its JSON tells other processes about the disk of a NATS server.
+// Limit is one resource that can run out on a disk. As JSON it reports the disk of a NATS server to other processes.
 type Limit struct {
 	Unit Unit `json:"unit"`
-	// Quota names whose limit it is, as "user 998". It is empty for the file system's own.
+	// Quota names the owner of a quota, such as "user 998". It is empty for a limit of the file system itself.
 	Quota string `json:"quota,omitempty"`
 	Free  uint64 `json:"free"`
 	Total uint64 `json:"total"`
@@ -32,22 +32,22 @@ const (
 	FileSizeMin = 16 << 20
 )
 
-// InodeReserve returns the reserve of a disk with so many inodes: a twentieth, within bounds.
+// InodeReserve returns the reserve of a disk with total inodes: a twentieth, within bounds.
 func InodeReserve(total uint64) uint64 {
-	return min(max(total/diskPart, inodeReserveMin), inodeReserveMax, total/diskPartMost)
+	return min(max(total/diskDivisor, inodeReserveMin), inodeReserveMax, total/smallDiskDivisor)
 }
 
-// load is what a process has added to its disks since it looked at them, in bytes.
-type load struct{ written, underway uint64 }
+// load is the bytes that a process has written since the last measurement, and those that it has in flight.
+type load struct{ written, inFlight uint64 }
 
 func (l Limit) store(since load) Store {
 	if l.Unit == Inodes {
 		return Store{Free: l.Free, Reserve: InodeReserve(l.Total)}
 	}
-	return Store{Free: l.Free - min(l.Free, since.written), Reserve: DiskReserve(l.Total), Underway: since.underway}
+	return Store{Free: l.Free - min(l.Free, since.written), Reserve: DiskReserve(l.Total), Underway: since.inFlight}
 }
 
-// admits reports whether the limit leaves room for a use. A unit of a later release limits nothing.
+// admits reports whether the limit leaves space for a use. A unit from a later release limits nothing.
 func (l Limit) admits(u Use, since load) bool {
 	switch l.Unit {
 	case Bytes, Inodes:
@@ -58,7 +58,7 @@ func (l Limit) admits(u Use, since load) bool {
 	return true
 }
 
-// spare returns how many bytes a use could still take; ok is false if the limit sets no number.
+// spare returns how many more bytes a use may take. ok is false if the limit does not translate into bytes.
 func (l Limit) spare(u Use, since load) (bytes uint64, ok bool) {
 	s := l.store(since)
 	switch {
@@ -67,20 +67,20 @@ func (l Limit) spare(u Use, since load) (bytes uint64, ok bool) {
 	case !l.admits(u, since):
 		return 0, true
 	case l.Unit == Bytes:
-		return s.left(u) - u.keeps(s.Reserve), true
+		return s.available(u) - u.freeMin(s.Reserve), true
 	case l.Unit == Inodes && u == History:
-		return min(s.Free-u.keeps(s.Reserve), 1<<38) * inodeBytes, true
+		return min(s.Free-u.freeMin(s.Reserve), 1<<38) * inodeBytes, true
 	}
 	return 0, false
 }
 
-// refusal describes a limit that does not admit a use at a place.
+// refusal returns the error for a use that the limit does not admit.
 func (l Limit) refusal(where string, u Use, since load) *FullError {
 	if l.Quota != "" {
 		where = "the quota of " + l.Quota + " on " + where
 	}
 	s := l.store(since)
-	kept := u.keeps(s.Reserve)
+	kept := u.freeMin(s.Reserve)
 	switch l.Unit {
 	case Inodes:
 		return &FullError{
@@ -92,5 +92,5 @@ func (l Limit) refusal(where string, u Use, since load) *FullError {
 			"cannot be written: the file size limit of the process is %d bytes, and files there need %d; raise it with prlimit --fsize", l.Free, l.Total)}
 	case Bytes:
 	}
-	return &FullError{Where: where, Free: s.Free, Underway: s.Free - s.left(u), Kept: kept}
+	return &FullError{Where: where, Free: s.Free, Underway: s.Free - s.available(u), Kept: kept}
 }

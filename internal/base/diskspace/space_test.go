@@ -101,13 +101,13 @@ func TestUnderwayCounts(t *testing.T) {
 	if says := FullDisk(f.Check(Data)); !strings.Contains(says, "88 MiB are free, 60 MiB are needed for what is under way, and 48 MiB are kept free") {
 		t.Error(says)
 	}
-	f.at, f.bytes["disk"] = f.at.Add(lookAge), 88*mib
+	f.at, f.bytes["disk"] = f.at.Add(refreshInterval), 88*mib
 	check("it shows", true)
 	f.bytes["disk"] = 148 * mib
-	f.at = f.at.Add(lookAge)
+	f.at = f.at.Add(refreshInterval)
 	check("something else made room", false)
 	a.Set(0)
-	f.at, f.bytes["disk"] = f.at.Add(lookAge), 49*mib
+	f.at, f.bytes["disk"] = f.at.Add(refreshInterval), 49*mib
 	check("nothing is under way any more", false)
 	if f.looks != 4 {
 		t.Errorf("%d looks at 4 moments", f.looks)
@@ -121,7 +121,7 @@ func TestFullDiskIsNamed(t *testing.T) {
 	if err := f.Check(Data); !errors.Is(err, ErrFull) || !strings.Contains(err.Error(), "journals") {
 		t.Errorf("%v", err)
 	}
-	f.err, f.at = errors.ErrUnsupported, f.at.Add(lookAge)
+	f.err, f.at = errors.ErrUnsupported, f.at.Add(refreshInterval)
 	if err := f.Check(Recovery); !errors.Is(err, errors.ErrUnsupported) {
 		t.Errorf("a disk that cannot be looked at: %v", err)
 	}

@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Free returns the free and the total bytes of the disk that a folder lies on. A project quota counts, because
-// ext4 and XFS report it as the size of the disk.
+// Free returns the free and the total bytes of a folder's disk. A project quota counts, because ext4 and XFS report it
+// as the size of the disk.
 func Free(folder string) (free, total uint64, err error) {
 	_, stat, err := statNearest(folder)
 	return stat.Bavail * uint64(stat.Bsize), stat.Blocks * uint64(stat.Bsize), err
@@ -34,32 +34,33 @@ func statNearest(folder string) (found string, stat syscall.Statfs_t, err error)
 	}
 }
 
-// measureAge is how often a folder is searched again for its largest file, while that is beyond the file size limit.
-const measureAge = 5 * time.Second
+// rescanInterval is how often a folder is searched again for its largest file, while that file exceeds the file size
+// limit.
+const rescanInterval = 5 * time.Second
 
-// folderLimits asks the operating system what limits writing in a folder. It is used by one goroutine at a time.
+// folderLimits queries the operating system for the limits on writing in a folder. One goroutine at a time may use it.
 type folderLimits struct {
 	folder string
-	quotas bool // they may be asked for
+	quotas bool // quotas may be queried
 	images bool // its files may have any size
 
-	// largest is the size of the largest file, as measured at a time and under a file size limit.
+	// largest is the size of the largest file. It was found at the time measured, with the file size limit under.
 	largest, under uint64
 	measured       time.Time
 }
 
 func newFolderLimits(folder string, images bool) *folderLimits {
-	return &folderLimits{folder: folder, quotas: mayAskQuotas(), images: images}
+	return &folderLimits{folder: folder, quotas: canQueryQuotas(), images: images}
 }
 
-func (f *folderLimits) look() ([]Limit, error) {
+func (f *folderLimits) measure() ([]Limit, error) {
 	folder, stat, err := statNearest(f.folder)
 	if err != nil {
 		return nil, err
 	}
 	limits := []Limit{{Unit: Bytes, Free: stat.Bavail * uint64(stat.Bsize), Total: stat.Blocks * uint64(stat.Bsize)}}
-	// btrfs counts no inodes, and some network file systems report that none is free whatever they have.
-	if stat.Files > 0 && stat.Ffree <= stat.Files && (stat.Ffree > 0 || !takesFile(folder)) {
+	// btrfs counts no inodes, and some network file systems always report that none is free.
+	if stat.Files > 0 && stat.Ffree <= stat.Files && (stat.Ffree > 0 || !canCreateFile(folder)) {
 		limits = append(limits, Limit{Unit: Inodes, Free: stat.Ffree, Total: stat.Files})
 	}
 	if f.quotas {
@@ -87,8 +88,8 @@ func noInodeFree(folder string) bool {
 	return err == nil && stat.Files > 0 && stat.Ffree == 0
 }
 
-// takesFile reports whether a file can be created in a folder.
-func takesFile(folder string) bool {
+// canCreateFile reports whether a file can be created in a folder.
+func canCreateFile(folder string) bool {
 	file, err := os.CreateTemp(folder, ".inode-")
 	if err != nil {
 		return false
@@ -100,7 +101,7 @@ func takesFile(folder string) bool {
 // largestFile returns the size of the largest file of an image. New data is spread over files that fit under the
 // limit, but nothing can be written to the far end of a file that grew under a higher one.
 func (f *folderLimits) largestFile(limit uint64) uint64 {
-	if !f.images || limit == f.under && (f.largest <= limit || time.Since(f.measured) < measureAge) {
+	if !f.images || limit == f.under && (f.largest <= limit || time.Since(f.measured) < rescanInterval) {
 		return f.largest
 	}
 	f.largest, f.under, f.measured = 0, limit, time.Now()
@@ -115,9 +116,9 @@ func (f *folderLimits) largestFile(limit uint64) uint64 {
 	return f.largest
 }
 
-// mayAskQuotas reports whether quotactl_fd is worth its risk. A system call filter may kill the process for it, so
-// under a filter it is called only where some file system is mounted with quotas.
-func mayAskQuotas() bool {
+// canQueryQuotas reports whether quotactl_fd is worth its risk. A system call filter may kill the process for it, so
+// under a filter it is called only if some file system is mounted with quotas.
+func canQueryQuotas() bool {
 	if mode, err := unix.PrctlRetInt(unix.PR_GET_SECCOMP, 0, 0, 0, 0); err != nil || mode == 0 {
 		return true
 	}
@@ -141,8 +142,8 @@ const (
 	quotaBlockBytes = 1024
 )
 
-// quotasOf returns the quotas of the user and the group that new files in a folder belong to. It returns none where
-// the system does not tell: without quotas, before Linux 5.14, and on NFS and ZFS.
+// quotasOf returns the quotas of the user and the group that own new files in a folder. It returns none if the system
+// does not report them: without quotas, before Linux 5.14, and on NFS and ZFS.
 func quotasOf(folder string) (limits []Limit) {
 	fd, err := unix.Open(folder, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -153,22 +154,22 @@ func quotasOf(folder string) (limits []Limit) {
 	if stat := (unix.Stat_t{}); unix.Fstat(fd, &stat) == nil && stat.Mode&unix.S_ISGID != 0 {
 		group = int(stat.Gid)
 	}
-	ask := func(kind uintptr, id int, owner string) {
+	query := func(kind uintptr, id int, owner string) {
 		var q quota
 		//nolint:gosec // the kernel fills q, which has the layout of its struct
 		if _, _, errno := unix.Syscall6(unix.SYS_QUOTACTL_FD, uintptr(fd), getQuota<<8|kind, uintptr(id), uintptr(unsafe.Pointer(&q)), 0, 0); errno == 0 {
 			limits = append(limits, q.limits(owner, id)...)
 		}
 	}
-	ask(userQuota, user, "user")
-	ask(groupQuota, group, "group")
+	query(userQuota, user, "user")
+	query(groupQuota, group, "group")
 	return limits
 }
 
-// limits returns what a quota limits. A soft limit counts like a hard one: when its grace period ends, every write
+// limits converts a quota to limits. A soft limit counts like a hard one: when its grace period ends, every write
 // beyond it fails at once, and no reserve would be left.
 func (q quota) limits(owner string, id int) (limits []Limit) {
-	if id == 0 { // XFS keeps the default limits of all others under this id, and does not enforce them for it
+	if id == 0 { // XFS stores the default limits for all other ids under this one, and does not enforce them for it
 		return nil
 	}
 	owner += " " + strconv.Itoa(id)

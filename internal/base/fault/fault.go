@@ -1,9 +1,8 @@
-// Package fault is the one table of ways in which a request can fail: each has a code
-// that JSON carries, and an exit code for the command line. Package nbd gives the same
-// errors a number of its protocol.
+// Package fault classifies the errors of requests. Each class has a code for JSON and an exit code for the command
+// line. Package nbd maps the same codes to the error numbers of its protocol.
 //
-// An error that crosses a boundary (the command line, the bus, NBD) is an [*Error];
-// inside, errors are wrapped as usual and [CodeOf] finds the one that decides.
+// An error that crosses a boundary (the command line, the bus, NBD) is an [*Error]. Inside, errors are wrapped as
+// usual, and [CodeOf] finds the code.
 package fault
 
 import (
@@ -35,8 +34,8 @@ const (
 	NoQuorum        Code = "no_quorum"
 )
 
-// Error is a failure with a code. Its message is one line for a person: what was wrong
-// with what, and what to do where that is known.
+// Error is a failure with a code. Its message is one line for the user: what failed and why, and the remedy if one is
+// known.
 type Error struct {
 	Code    Code
 	Message string

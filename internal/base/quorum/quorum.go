@@ -1,8 +1,8 @@
-// Package quorum is the rule by which the copies of a directory agree: one pure function, [Resolve].
+// Package quorum decides what the copies of a directory agree on. The rule is one pure function, [Resolve].
 //
-// The positions of a directory lie in one history, so a copy at 6 also holds 5. That makes the position which a
-// majority holds a median: one master that runs ahead, or falls behind, changes nothing. The roles and flags are
-// those of HAMMER2's cluster.
+// The positions of a directory belong to one history, so a copy at 6 also contains 5. The position that a majority has
+// reached is therefore a median: a single master that leads or lags changes nothing. The roles and flags are those of
+// HAMMER2's cluster.
 package quorum
 
 import (
@@ -13,7 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Roles that the rule knows besides those of package events. No copy is given one.
+// Roles that the rule supports in addition to those of package events. No real copy has one.
 const (
 	SuperRoot events.Role = "super_root" // a cluster of one
 	Cache     events.Role = "cache"
@@ -21,22 +21,22 @@ const (
 	None      events.Role = "none"
 )
 
-// Node is one copy, as far as it is known.
+// Node is the known state of one copy.
 type Node struct {
 	Role     events.Role
 	Position events.Position
-	Absent   bool // it holds nothing, which is below every position
+	Absent   bool // it has no data, which ranks below every position
 	Faulty   bool
-	Invalid  bool // its history is another
-	Pending  bool // it was asked, and has not answered
+	Invalid  bool // it has a different history
+	Pending  bool // it has not reported yet
 }
 
-func (n Node) sound() bool { return !n.Faulty && !n.Invalid && !n.Pending }
+func (n Node) healthy() bool { return !n.Faulty && !n.Invalid && !n.Pending }
 
 // Votes reports whether the node counts towards a quorum.
-func (n Node) Votes() bool { return n.Role == events.Master && n.sound() }
+func (n Node) Votes() bool { return n.Role == events.Master && n.healthy() }
 
-// compare orders nodes by what they hold.
+// compare orders nodes by position.
 func compare(a, b Node) int {
 	switch {
 	case a.Absent && b.Absent:
@@ -49,7 +49,7 @@ func compare(a, b Node) int {
 	return cmp.Compare(a.Position, b.Position)
 }
 
-// Flag is one thing that holds of a set of copies.
+// Flag is a property of a set of copies.
 type Flag string
 
 // The flags, in the order in which they are listed.
@@ -62,27 +62,27 @@ const (
 	SlavesSynced  Flag = "slaves_synced"
 )
 
-// What a focus is when it is no index of a node.
+// Values of a focus that are not the index of a node.
 const (
 	NoFocus  = -1
-	Conflict = -2 // several soft copies could be it
+	Conflict = -2 // several soft copies are candidates
 )
 
-// Resolution is what a set of copies amounts to.
+// Resolution is the result of [Resolve].
 type Resolution struct {
 	Outcome events.Outcome
-	Quorum  int // how many votes it takes
-	// Position is the highest that a quorum holds, and Focus the first voter that stands exactly there. Position
-	// means nothing without a Focus.
+	Quorum  int // the number of votes needed
+	// Position is the highest that a quorum has reached, and Focus the index of the first voter that is exactly there.
+	// Position is meaningless without a Focus.
 	Position  events.Position
 	Focus     int
 	SoftFocus int
-	Readers   []int // the voters and sound slaves at or above Position
+	Readers   []int // the voters and healthy slaves at or above Position
 	Flags     []Flag
 }
 
-// Resolve applies the rule to the copies that are visible of a directory that is to have so many masters. A set
-// that cannot be is a [fault.Usage].
+// Resolve applies the rule to the visible copies of a directory that is configured for that many masters. For an
+// impossible set it returns a [fault.Usage].
 func Resolve(masters int, nodes []Node) (Resolution, error) {
 	if root := indexes(nodes, hasRole(SuperRoot)); len(root) > 0 {
 		return resolveRoot(nodes, root[0])
@@ -90,7 +90,7 @@ func Resolve(masters int, nodes []Node) (Resolution, error) {
 	masters = max(masters, len(indexes(nodes, hasRole(events.Master))))
 	r := Resolution{Outcome: events.OutcomeNoQuorum, Quorum: masters/2 + 1, Focus: NoFocus}
 	var soft []Flag
-	r.SoftFocus, soft = softView(nodes)
+	r.SoftFocus, soft = resolveSoft(nodes)
 
 	votes := slices.DeleteFunc(slices.Clone(nodes), func(n Node) bool { return !n.Votes() })
 	if len(votes) < r.Quorum {
@@ -103,27 +103,27 @@ func Resolve(masters int, nodes []Node) (Resolution, error) {
 	}
 	slices.SortFunc(votes, compare)
 	agreed := votes[len(votes)-r.Quorum]
-	level := func(n Node) bool { return n.sound() && compare(n, agreed) >= 0 }
+	caughtUp := func(n Node) bool { return n.healthy() && compare(n, agreed) >= 0 }
 	r.Outcome = events.OutcomeAbsent
 	if !agreed.Absent {
 		r.Outcome, r.Position, r.Flags = events.OutcomeAgreed, agreed.Position, []Flag{WriteHard, ReadHard}
 		r.Focus = slices.IndexFunc(nodes, func(n Node) bool { return n.Votes() && compare(n, agreed) == 0 })
-		r.Readers = indexes(nodes, func(n Node) bool { return level(n) && (n.Role == events.Master || n.Role == events.Slave) })
+		r.Readers = indexes(nodes, func(n Node) bool { return caughtUp(n) && (n.Role == events.Master || n.Role == events.Slave) })
 	}
 	r.Flags = append(r.Flags, soft...)
 	if len(votes) == masters && compare(votes[0], votes[masters-1]) == 0 {
 		r.Flags = append(r.Flags, MastersSynced)
 	}
-	if !slices.ContainsFunc(nodes, func(n Node) bool { return n.Role == events.Slave && !level(n) }) {
+	if !slices.ContainsFunc(nodes, func(n Node) bool { return n.Role == events.Slave && !caughtUp(n) }) {
 		r.Flags = append(r.Flags, SlavesSynced)
 	}
 	return r, nil
 }
 
-// softView is independent of what the masters agree on.
-func softView(nodes []Node) (focus int, flags []Flag) {
+// resolveSoft returns the focus and the flags of the soft copies, which do not depend on the masters.
+func resolveSoft(nodes []Node) (focus int, flags []Flag) {
 	masters, slaves := indexes(nodes, hasRole(events.SoftMaster)), indexes(nodes, hasRole(events.SoftSlave))
-	readable := func(at []int) bool { return len(at) == 1 && nodes[at[0]].sound() && !nodes[at[0]].Absent }
+	readable := func(at []int) bool { return len(at) == 1 && nodes[at[0]].healthy() && !nodes[at[0]].Absent }
 	switch {
 	case readable(masters):
 		return masters[0], []Flag{WriteSoft, ReadSoft}

@@ -1,5 +1,5 @@
-// Package redact takes the secrets out of addresses that are shown: in errors, logs, tables and
-// JSON. Whoever prints an URL prints what [URL] returns of it.
+// Package redact removes secrets from addresses before they appear in errors, logs, tables and JSON. Code that prints a
+// URL must pass it through [URL].
 package redact
 
 import (
@@ -9,12 +9,11 @@ import (
 	"strings"
 )
 
-// hidden stands for a secret, as it does where Go shows an URL.
+// hidden replaces a secret, as in package net/url.
 const hidden = "xxxxx"
 
-// URL returns an URL, or a list of them, with its users but without their passwords. A user
-// without a password is a token, and goes as well. Text that is no URL may still hold a password,
-// and is treated alike.
+// URL returns a URL, or a list of them, with user names but without passwords. A user without a password is a token,
+// and is hidden too. Text that is not a URL may still contain a password, and is treated the same way.
 func URL(list string) string {
 	starts := regexp.MustCompile(`[A-Za-z][A-Za-z0-9+.-]*://`).FindAllStringIndex(list, -1)
 	if len(starts) == 0 {
@@ -32,8 +31,8 @@ func URL(list string) string {
 	return shown.String()
 }
 
-// withoutPassword hides what stands before the last @: a password may hold one, and anything else
-// that an address should not.
+// withoutPassword hides the secret before the last @. A password may itself contain an @, or any other character that
+// is invalid in an address.
 func withoutPassword(address string) string {
 	at := strings.LastIndex(address, "@")
 	if at < 0 {
@@ -45,8 +44,7 @@ func withoutPassword(address string) string {
 	return hidden + address[at:]
 }
 
-// Error returns an error without the URL that it repeats, as those of package net/url and
-// net/http do.
+// Error strips the URL from an error of package net/url or net/http.
 func Error(err error) error {
 	if u := (*url.Error)(nil); errors.As(err, &u) {
 		return u.Err

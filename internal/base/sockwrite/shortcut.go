@@ -1,5 +1,5 @@
-// Package sockwrite writes to a socket what it takes at once. A peer that waits for each message is spared the waking
-// of a writing goroutine that way.
+// Package sockwrite writes to a socket without blocking, on the caller's goroutine. This fast path saves waking a
+// writer goroutine, which matters to a peer that waits for each message.
 package sockwrite
 
 import (
@@ -8,22 +8,22 @@ import (
 	"syscall"
 )
 
-// bytesMax is the longest message that takes the shortcut: 16 KiB of data with a header. Who sends it is held up for
-// no more than a few microseconds.
+// bytesMax is the longest message that takes the fast path: 16 KiB of data with a header. That delays the sender by at
+// most a few microseconds.
 const bytesMax = 17 << 10
 
-// Writer is the shortcut to one connection. One goroutine at a time uses it.
+// Writer is the fast path of one connection. One goroutine at a time may use it.
 type Writer struct {
 	raw   syscall.RawConn  // nil: there is no plain socket
 	call  func(fd uintptr) // write, bound once
-	bytes []byte           // what is left to write
+	bytes []byte           // the bytes left to write
 }
 
-// To returns the shortcut to a connection, which takes nothing unless that is a plain socket.
+// To returns the fast path of a connection. It writes nothing unless conn is a plain socket.
 func To(conn io.Writer) *Writer {
 	w := &Writer{}
 	w.call = w.write
-	switch c := conn.(type) { // Go's own sockets never block; under TLS there is no shortcut
+	switch c := conn.(type) { // Go's own sockets never block; TLS has no fast path
 	case *net.UnixConn:
 		w.raw, _ = c.SyscallConn()
 	case *net.TCPConn:
@@ -32,7 +32,8 @@ func To(conn io.Writer) *Writer {
 	return w
 }
 
-// Send returns what is left of a message. It reports no failure: whoever writes the rest meets that again.
+// Send writes as much of a message as the socket accepts at once, and returns the rest. It reports no error: the caller
+// gets the same error when it writes the rest.
 func (w *Writer) Send(message []byte) []byte {
 	if w.raw == nil || len(message) > bytesMax {
 		return message

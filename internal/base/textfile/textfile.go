@@ -1,10 +1,10 @@
-// Package textfile reads text as people and their programs save it. Editors put a byte-order
-// mark in front, PowerShell's > writes UTF-16, lines end in CR LF or CR alone, and behind the
-// last word come spaces, empty lines or no newline at all: none of that changes what a file
-// says. What cannot be read is refused with its cause, never guessed.
+// Package textfile reads text files as editors and shells save them. Editors add a byte-order mark, PowerShell's >
+// writes UTF-16, lines may end in CR LF or CR alone, and the last word may be followed by spaces, empty lines or no
+// newline at all. None of that changes the meaning of a file. Unreadable input is rejected with the reason, and never
+// guessed at.
 //
-// Every file that a person writes or saves is read here: tokens, keys, secrets, lists,
-// certificates, exports. [NewReader] is for what is large, [File] and [Read] for the rest.
+// Every file that a user writes or saves is read through this package: tokens, keys, secrets, lists, certificates,
+// exports. Use [NewReader] for large files, and [File] or [Read] for the rest.
 package textfile
 
 import (
@@ -21,13 +21,13 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// NewReader returns the text of r in UTF-8 without a mark, its lines ended by "\n" alone. Without
-// a mark the bytes are taken as they are: whether they are UTF-8 is for the caller to see.
+// NewReader returns the text of r as UTF-8 without a byte-order mark, with "\n" as the line ending. Input without a
+// byte-order mark is not transcoded, and the caller must check that it is UTF-8.
 func NewReader(r io.Reader) io.Reader {
 	return transform.NewReader(r, transform.Chain(unicodetext.BOMOverride(transform.Nop), lineEnds{}))
 }
 
-// lineEnds makes "\n" of "\r\n" and of "\r".
+// lineEnds converts "\r\n" and "\r" to "\n".
 type lineEnds struct{ transform.NopResetter }
 
 // Transform implements [transform.Transformer].
@@ -57,7 +57,7 @@ func (lineEnds) Transform(dst, src []byte, atEOF bool) (written, read int, err e
 	return written, read, nil
 }
 
-// File returns what [Read] does of a file; its errors name it.
+// File is [Read] for a file. Its errors include the file's name.
 func File(name string, limit int64) (string, error) {
 	f, err := os.Open(name)
 	if err != nil {
@@ -71,8 +71,8 @@ func File(name string, limit int64) (string, error) {
 	return text, nil
 }
 
-// Read returns the whole text of r, which has at most limit bytes and says something. No line of
-// it has spaces behind its last word.
+// Read returns the whole text of r, without trailing spaces on any line. It returns an error if the text is blank or
+// longer than limit bytes.
 func Read(r io.Reader, limit int64) (string, error) {
 	data, err := io.ReadAll(io.LimitReader(NewReader(r), limit+1))
 	if err != nil {
@@ -98,7 +98,7 @@ func Read(r io.Reader, limit int64) (string, error) {
 	return text.String(), nil
 }
 
-// Check says why bytes are no text in UTF-8, if they are not.
+// Check returns an error that explains why data is not UTF-8 text, or nil.
 func Check(data []byte) error {
 	if bytes.IndexByte(data, 0) >= 0 {
 		return errors.New("it holds NUL bytes: it is no text, or UTF-16 without a byte-order mark: save it as UTF-8")
@@ -109,7 +109,7 @@ func Check(data []byte) error {
 	return nil
 }
 
-// Word returns the only word of a text, as a token or a password is one.
+// Word returns the only word of a text, such as a token or a password.
 func Word(text string) (string, error) {
 	text = strings.TrimSpace(text)
 	if lines := strings.Count(text, "\n") + 1; lines > 1 {

@@ -8,28 +8,26 @@ import (
 	"syscall"
 )
 
-// Bounded is a filesystem that keeps a bounded number of its files open in the operating
-// system, however many its users have open. The others are opened again by name when they are
-// used, so nobody may rename them meanwhile.
+// Bounded is a filesystem that limits the number of open file descriptors, however many files its callers have open.
+// The other files are reopened by name on use, so they must not be renamed meanwhile.
 //
-// A file is closed only when nobody uses it, and when everything that was written to it was
-// synced by the same handle: another one may never hear that a page could not be written.
-// Where that sync fails, the file stays open, and its next Sync returns the error. While all
-// are in use there may be more than the bound.
+// A descriptor is closed only while it is not in use, and after all writes through it were synced through it: another
+// descriptor might never see a writeback error. If that sync fails, the file stays open, and its next Sync returns the
+// error. While all descriptors are in use, the limit may be exceeded.
 type Bounded struct {
 	FS
-	most int
+	openMax int
 
 	mu   sync.Mutex     // taken after that of a file
 	open []*boundedFile // that have a handle; guarded by mu
-	hand int            // where the search for one to close goes on; guarded by mu
+	hand int            // the clock hand of the search for a file to close; guarded by mu
 }
 
 // NewBounded wraps a filesystem; most is how many files stay open.
-func NewBounded(fsys FS, most int) *Bounded { return &Bounded{FS: fsys, most: max(1, most)} }
+func NewBounded(fsys FS, most int) *Bounded { return &Bounded{FS: fsys, openMax: max(1, most)} }
 
-// OpenFilesMax returns how many files of replicas may be open: a quarter of what the process
-// may have, which the Go runtime has raised as far as it can.
+// OpenFilesMax returns how many files the stores of a process may keep open: a quarter of the process's limit, which
+// the Go runtime has raised as far as it can.
 func OpenFilesMax() int {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
@@ -41,7 +39,7 @@ func OpenFilesMax() int {
 // Open implements [FS].
 func (b *Bounded) Open(name string) (File, error) { return b.add(name, b.FS.Open, 0) }
 
-// Create implements [FS]. A file that is new has to be synced, though it is empty.
+// Create implements [FS]. A new file counts as unsynced, although it is empty.
 func (b *Bounded) Create(name string) (File, error) { return b.add(name, b.FS.Create, 1) }
 
 func (b *Bounded) add(name string, open func(string) (File, error), written uint64) (File, error) {
@@ -53,28 +51,27 @@ func (b *Bounded) add(name string, open func(string) (File, error), written uint
 	return f, nil
 }
 
-// boundedFile is a file that is open for its user, and perhaps for the operating system.
+// boundedFile is a file that its caller has open, with or without a descriptor.
 type boundedFile struct {
 	fs   *Bounded
 	name string
-	used atomic.Bool // since it was last looked at for one to close
+	used atomic.Bool // since the clock hand last passed it
 
 	// mu is held for reading while the handle is used, and for writing while it is opened or
 	// closed.
 	mu     sync.RWMutex
-	handle File // nil: there is none, and nothing to be synced
+	handle File // nil: there is no descriptor, and nothing to sync
 	closed bool // by the user
-	at     int  // its place in fs.open
+	index  int  // its index in fs.open
 
-	// written counts the changes that have ended, synced how many had when the last good sync
-	// began.
+	// written counts the completed changes. synced is the value that it had when the last successful sync began.
 	written, synced atomic.Uint64
-	failed          atomic.Pointer[error] // of a sync; it stays
+	failed          atomic.Pointer[error] // the first sync error; it is never cleared
 }
 
 // open gives the file a handle, unless it has one.
 func (f *boundedFile) open(open func(string) (File, error)) error {
-	f.fs.makeRoom()
+	f.fs.evict()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {
@@ -84,7 +81,7 @@ func (f *boundedFile) open(open func(string) (File, error)) error {
 		return nil
 	}
 	handle, err := open(f.name)
-	for isScarce(err) && f.fs.closeOne() {
+	for isTooManyFiles(err) && f.fs.closeOne() {
 		handle, err = open(f.name)
 	}
 	if err != nil {
@@ -93,16 +90,16 @@ func (f *boundedFile) open(open func(string) (File, error)) error {
 	f.handle = handle
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
-	f.at = len(f.fs.open)
+	f.index = len(f.fs.open)
 	f.fs.open = append(f.fs.open, f)
 	return nil
 }
 
-// makeRoom closes files until there is room for another, as far as they are not in use.
-func (b *Bounded) makeRoom() {
+// evict closes idle files until another one may be opened, or no more can be closed.
+func (b *Bounded) evict() {
 	for {
 		b.mu.Lock()
-		full := len(b.open) >= b.most
+		full := len(b.open) >= b.openMax
 		b.mu.Unlock()
 		if !full || !b.closeOne() {
 			return
@@ -110,10 +107,10 @@ func (b *Bounded) makeRoom() {
 	}
 }
 
-// closeTries is how many files may turn out to be in use before more than the bound are open.
+// closeTries is how many candidates may turn out to be in use before the limit is exceeded.
 const closeTries = 8
 
-// closeOne closes a file that nobody has used for a while, if there is one that can be.
+// closeOne closes a file that was not used recently, and reports whether it could.
 func (b *Bounded) closeOne() bool {
 	for range closeTries {
 		f := b.idle()
@@ -127,18 +124,18 @@ func (b *Bounded) closeOne() bool {
 	return false
 }
 
-// idle returns a file that may be closed: rather one that was not used since the last search
-// came by, and rather one that need not be synced. Nil: there is none.
+// idle returns a candidate for closing, or nil. It prefers a file that was not used since the clock hand last passed
+// it, and one that needs no sync.
 func (b *Bounded) idle() *boundedFile {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for look := range 3 * len(b.open) {
+	for step := range 3 * len(b.open) {
 		b.hand = (b.hand + 1) % len(b.open)
 		f := b.open[b.hand]
-		if f.failed.Load() != nil || f.used.Swap(false) || f.unsynced() && look < 2*len(b.open) {
+		if f.failed.Load() != nil || f.used.Swap(false) || f.unsynced() && step < 2*len(b.open) {
 			continue
 		}
-		if f.mu.TryLock() { // nobody reads it: one slow reader would have the same file come up each time
+		if f.mu.TryLock() { // skip files in use: otherwise one slow reader would make the same file come up each time
 			f.mu.Unlock()
 			return f
 		}
@@ -146,7 +143,7 @@ func (b *Bounded) idle() *boundedFile {
 	return nil
 }
 
-// release closes the handle, after a sync if need be, unless the file is used meanwhile.
+// release syncs the file if needed and closes its handle, unless the file is in use meanwhile.
 func (f *boundedFile) release() (done bool) {
 	if f.unsynced() && f.Sync() != nil {
 		return false
@@ -158,7 +155,7 @@ func (f *boundedFile) release() (done bool) {
 	if f.handle == nil || f.unsynced() || f.failed.Load() != nil {
 		return false
 	}
-	_ = f.drop() // everything is synced: the error can be about nothing that matters
+	_ = f.drop() // everything is synced, so an error loses no data
 	return true
 }
 
@@ -170,7 +167,7 @@ func (f *boundedFile) drop() error {
 	b := f.fs
 	b.mu.Lock()
 	last := b.open[len(b.open)-1]
-	b.open[f.at], last.at = last, f.at
+	b.open[f.index], last.index = last, f.index
 	b.open[len(b.open)-1] = nil
 	b.open = b.open[:len(b.open)-1]
 	b.mu.Unlock()
@@ -181,18 +178,18 @@ func (f *boundedFile) drop() error {
 
 func (f *boundedFile) unsynced() bool { return f.written.Load() != f.synced.Load() }
 
-// sync syncs by the handle, which is there.
+// sync syncs through the handle, which must be open.
 func (f *boundedFile) sync() error {
 	written := f.written.Load()
-	if err := f.outcome(f.handle.Sync()); err != nil {
+	if err := f.stickyError(f.handle.Sync()); err != nil {
 		return err
 	}
 	f.synced.Store(written)
 	return nil
 }
 
-// outcome keeps the first error of a sync, and returns it ever after.
-func (f *boundedFile) outcome(err error) error {
+// stickyError records the first sync error, and returns it from then on.
+func (f *boundedFile) stickyError(err error) error {
 	if err != nil {
 		f.failed.CompareAndSwap(nil, &err)
 	}
@@ -202,7 +199,7 @@ func (f *boundedFile) outcome(err error) error {
 	return nil
 }
 
-// use returns the handle, which stays until f.mu is unlocked for reading.
+// use returns the handle with f.mu locked for reading. The handle is valid until the caller unlocks it.
 func (f *boundedFile) use() (File, error) {
 	for {
 		f.mu.RLock()
@@ -219,7 +216,7 @@ func (f *boundedFile) use() (File, error) {
 	}
 }
 
-// change makes a change by the handle.
+// change calls do with the handle, and counts that as a change.
 func (f *boundedFile) change(do func(File) error) error {
 	handle, err := f.use()
 	if err != nil {
@@ -295,9 +292,9 @@ func (f *boundedFile) AwaitWriteback(off, length int64) error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	if f.handle == nil {
-		return f.outcome(nil)
+		return f.stickyError(nil)
 	}
-	return f.outcome(f.handle.AwaitWriteback(off, length))
+	return f.stickyError(f.handle.AwaitWriteback(off, length))
 }
 
 // Sync implements [File].
@@ -305,7 +302,7 @@ func (f *boundedFile) Sync() error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	if f.handle == nil {
-		return f.outcome(nil)
+		return f.stickyError(nil)
 	}
 	return f.sync()
 }

@@ -4,7 +4,7 @@ import "maps"
 
 const (
 	pageSize   = 4096
-	sectorSize = 512 // what a disk writes whole or not at all
+	sectorSize = 512 // the unit that a disk writes atomically
 )
 
 // content is a sparse file in memory. Pages are never changed once shared by a clone.

@@ -12,13 +12,11 @@ import (
 	"sync"
 )
 
-// Crash is a filesystem that knows what a power cut would leave on the disk. It is
-// for tests, and small files.
+// Crash is a filesystem that can simulate a power cut. It is for tests with small files.
 //
-// Files are really there, so that code beside the seam can open them; of those opened
-// through the seam it also keeps what is durable (content up to the last Sync, names
-// up to the last SyncDir) and what came after. [Crash.Image] writes a folder that a
-// power cut could have left.
+// The files really exist, so that code that bypasses [FS] can open them. For files that are opened through Crash, it
+// also records the durable state (content up to the last Sync, names up to the last SyncDir) and the changes since.
+// [Crash.Image] writes a folder that a power cut could have left.
 type Crash struct {
 	FS
 	mu      sync.Mutex
@@ -35,8 +33,7 @@ type inode struct {
 	pending []change
 }
 
-// nameOp gives a name to an inode, or takes it away when the inode is nil. A rename
-// is two that happen together.
+// nameOp binds names to inodes atomically; a nil inode removes the name. A rename changes two names.
 type nameOp struct {
 	names  []string
 	inodes []*inode
@@ -74,7 +71,7 @@ func (c *Crash) Open(name string) (File, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	n := c.live[name]
-	if n == nil { // it was there before us: durable as it is
+	if n == nil { // it existed before c, so its content counts as durable
 		if n, err = load(f); err != nil {
 			return nil, errors.Join(err, f.Close())
 		}
@@ -116,7 +113,7 @@ func (c *Crash) Create(name string) (File, error) {
 	return &crashFile{f, c, n, name}, nil
 }
 
-// rename applies a change of names to what is live and notes it. c.mu is held.
+// rename applies a change of names to the live state, and records it as not yet durable. c.mu is held.
 func (c *Crash) rename(op nameOp) {
 	op.applyTo(c.live)
 	dir := filepath.Dir(op.names[0])
@@ -147,8 +144,7 @@ func (c *Crash) Remove(name string) error {
 	return nil
 }
 
-// RemoveAll implements [FS]. Files go one by one; with the folder that they were in, that is
-// durable.
+// RemoveAll implements [FS]. It removes the files one by one. The removals become durable when dir's parent is synced.
 func (c *Crash) RemoveAll(dir string) error {
 	c.mu.Lock()
 	names := sortedKeys(c.live)
@@ -221,10 +217,9 @@ func (c *Crash) SyncDir(dir string) error {
 	return nil
 }
 
-// Image writes into the folder dst what a power cut at this moment could have left of
-// the folder root. Everything durable is there; of what is not, rng chooses what is
-// kept, dropped or torn between sectors, and in which order it reached the disk.
-// Files that were not opened through the seam are copied as they are.
+// Image writes into the folder dst a state of the folder root that a power cut at this time could have left. All
+// durable changes are in it. For the others, rng chooses which are kept, dropped or torn between sectors, and in which
+// order they reached the disk. Files that were not opened through c are copied as they are.
 func (c *Crash) Image(root, dst string, rng *rand.Rand) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -292,7 +287,7 @@ func (c *Crash) copyOthers(root, dst string) error {
 	})
 }
 
-// survivor returns what the disk holds of a file after the cut.
+// survivor returns a possible content of the file after a power cut.
 func (n *inode) survivor(rng *rand.Rand) *content {
 	out := n.durable.clone()
 	order := slices.Clone(n.pending)
@@ -333,7 +328,7 @@ type crashFile struct {
 	name string
 }
 
-// record notes a change that run makes to the file itself.
+// record adds a change to the pending ones, and calls run to make it in the real file.
 func (f *crashFile) record(g change, run func() error) error {
 	f.fs.announce(g.kind, f.name)
 	f.fs.mu.Lock()
@@ -360,7 +355,7 @@ func (f *crashFile) WriteVector(pieces [][]byte, off int64) error {
 	return nil
 }
 
-// StartWriteback implements [File]: what is not synced may be on the disk anyway.
+// StartWriteback implements [File]. It does nothing: unsynced data may reach the disk anyway.
 func (f *crashFile) StartWriteback(int64, int64) {}
 
 // AwaitWriteback implements [File].

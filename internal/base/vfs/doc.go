@@ -1,9 +1,8 @@
-// Package vfs is the seam between the store and the disk: [FS] is what the store asks
-// of a filesystem, [OS] answers it, [NewFaulty] fails on demand, [NewLimited] has small files,
-// and [NewCrash] knows what a power cut would leave. [NewBounded] keeps few files open, and a
-// [Large] is a file of any size, which takes many small writes by one system call where it can.
-// [Probe] finds out what a real file system can do.
+// Package vfs abstracts the file system under the store. [FS] is the interface, and [OS] the real implementation. Three
+// wrappers are for tests: [NewFaulty] injects errors, [NewLimited] limits the size of files, and [NewCrash] simulates
+// power cuts. [NewBounded] limits the open descriptors. A [Large] is a file of any size, which batches small writes
+// into one system call where it can. [Probe] tests the features of a real file system.
 //
-// Names are paths of the operating system: a metadata store that insists on a real
-// file (bbolt) opens the same names beside the seam.
+// Names are paths of the operating system, because a metadata store that needs a real file (bbolt) opens the same names
+// directly.
 package vfs

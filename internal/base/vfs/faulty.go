@@ -42,14 +42,13 @@ type Faulty struct {
 	count map[OpKind]int // guarded by mu
 }
 
-// NewFaulty wraps a filesystem. Before each operation rule is asked, serially; an
-// error that it returns is what the operation returns. A write that fails has written
-// the first half of its data.
+// NewFaulty wraps a filesystem. It calls rule before each operation, serially. If rule returns an error, the operation
+// fails with it. A write that fails has written the first half of its data.
 func NewFaulty(fsys FS, rule func(Op) error) *Faulty {
 	return &Faulty{FS: fsys, rule: rule, count: make(map[OpKind]int)}
 }
 
-// FailNth is a rule that fails the n-th operation (from 1) of a kind, and it alone.
+// FailNth returns a rule that fails only the n-th operation (from 1) of a kind.
 func FailNth(kind OpKind, n int, err error) func(Op) error {
 	return func(op Op) error {
 		if op.Kind == kind && op.Nth == n {
@@ -59,7 +58,7 @@ func FailNth(kind OpKind, n int, err error) func(Op) error {
 	}
 }
 
-// Count returns how many operations of a kind were asked for.
+// Count returns how many operations of a kind were attempted.
 func (f *Faulty) Count(kind OpKind) int {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -11,26 +11,24 @@ import (
 	"sync/atomic"
 )
 
-// largeFilesMax is the most files that a Large lies in.
+// largeFilesMax is the most files that a Large may consist of.
 const largeFilesMax = 4096
 
-// Layout says in which files a [Large] lies. The zero value is one file, whatever its size.
+// Layout describes the files of a [Large]. The zero value is one file of any size.
 type Layout struct {
-	Span  uint64 // bytes that each file but the last has room for; whole pages
-	Files uint32 // how many there are
+	Span  uint64 // capacity of each file but the last, in bytes; whole pages
+	Files uint32 // number of files
 }
 
-// Large is a file of any size. It is one file for as long as the filesystem holds that. The
-// first write that would make it too large ([ErrTooLarge]) divides it: what lies behind the
-// largest file that there can be goes into others, NAME.1, NAME.2, … Nothing moves but a part
-// of a page, so the first file goes on as it is, however large it has become.
+// Large is a file of any size. It is a single file for as long as the filesystem allows. The first write that would
+// make it too large ([ErrTooLarge]) splits it: data beyond the largest possible file goes into further files, NAME.1,
+// NAME.2, … At most a part of a page moves, so the first file stays as it is, however large it has become.
 //
-// Which files there are is never read from the folder. Whoever owns the file keeps its
-// [Layout] together with what it knows of the content, after [FS.SyncDir]: until then a
-// crash leaves the file as it was, and files beside it that belong to nothing.
+// The set of files is never read from the folder. The caller stores the [Layout] together with its own metadata about
+// the content, after [FS.SyncDir]. Until then a crash leaves the file as it was, plus orphaned files next to it.
 //
-// Changes are made by one goroutine at a time; all else may be called concurrently. Only
-// what was written may be read: the rest may be zeroes or [io.EOF].
+// One goroutine at a time may make changes; all other methods may be called concurrently. Only written ranges may be
+// read: the rest may return zeroes or [io.EOF].
 type Large struct {
 	fs    FS
 	name  string
@@ -40,13 +38,13 @@ type Large struct {
 	sizeLimit func() uint64 // of the process
 }
 
-// parts are the files of a Large. They are never changed, but replaced by more.
+// parts are the files of a Large. A parts value is immutable, and is replaced when files are added.
 type parts struct {
 	span  int64 // 0: there is one file
 	files []File
 }
 
-// CreateLarge makes an empty file. What an existing one holds is kept.
+// CreateLarge creates an empty file. An existing file keeps its content.
 func CreateLarge(fsys FS, name string) (*Large, error) {
 	file, err := fsys.Create(name)
 	if err != nil {
@@ -55,7 +53,7 @@ func CreateLarge(fsys FS, name string) (*Large, error) {
 	return newLarge(fsys, name, &parts{files: []File{file}}), nil
 }
 
-// OpenLarge opens a file as its layout describes it. All of its files have to be there.
+// OpenLarge opens a file with the given layout. All of its files must exist.
 func OpenLarge(fsys FS, name string, layout Layout) (*Large, error) {
 	f := newLarge(fsys, name, &parts{span: int64(layout.Span)})
 	for i := range max(1, int(layout.Files)) {
@@ -81,7 +79,7 @@ func partName(name string, i int) string {
 	return name + "." + strconv.Itoa(i)
 }
 
-// Sound reports whether a file can have such a layout.
+// Sound reports whether the layout is valid.
 func (l Layout) Sound() bool {
 	if l.Span == 0 {
 		return l.Files == 0
@@ -89,7 +87,7 @@ func (l Layout) Sound() bool {
 	return l.Span%pageSize == 0 && l.Span < 1<<62 && l.Files > 0 && l.Files <= largeFilesMax
 }
 
-// Layout returns in which files it lies at the moment.
+// Layout returns the current layout.
 func (f *Large) Layout() Layout {
 	p := f.parts.Load()
 	if p.span == 0 {
@@ -107,7 +105,7 @@ func (f *Large) Names() []string {
 	return names
 }
 
-// Link gives all of its files further names: those of a Large called name.
+// Link creates hard links to all of its files, which form a Large called name.
 func (f *Large) Link(name string) error {
 	for i, from := range f.Names() {
 		if err := f.fs.Link(from, partName(name, i)); err != nil {
@@ -120,13 +118,13 @@ func (f *Large) Link(name string) error {
 // Linked reports whether it has another name, too.
 func (f *Large) Linked() (bool, error) { return f.fs.Linked(f.name) }
 
-// piece is the part of a range that one file holds.
+// piece is the part of a range that is in one file.
 type piece struct {
-	file        File // nil: there is none yet
+	file        File // nil: the file does not exist yet
 	off, length int64
 }
 
-// first returns the part of a range that the first of its files holds.
+// first returns the first piece of a range.
 func (p *parts) first(off, length int64) piece {
 	if p.span == 0 {
 		return piece{p.files[0], off, length}
@@ -139,7 +137,7 @@ func (p *parts) first(off, length int64) piece {
 	return out
 }
 
-// each calls do with the files that hold a range, but for those that there are not.
+// each calls do for each piece of a range whose file exists.
 func (f *Large) each(off, length int64, do func(piece) error) error {
 	p := f.parts.Load()
 	for length > 0 {
@@ -171,12 +169,12 @@ func (f *Large) ReadAt(p []byte, off int64) (n int, err error) {
 // WriteAt implements [io.WriterAt].
 func (f *Large) WriteAt(p []byte, off int64) (n int, err error) {
 	for n < len(p) {
-		part, err := f.room(off+int64(n), int64(len(p)-n))
+		part, err := f.firstForWrite(off+int64(n), int64(len(p)-n))
 		if err != nil {
 			return n, err
 		}
 		some, err := part.file.WriteAt(p[n:n+int(part.length)], part.off)
-		if again, err := f.divided(err); again {
+		if again, err := f.splitIfTooLarge(err); again {
 			continue
 		} else if err != nil {
 			return n + some, err
@@ -194,7 +192,7 @@ func (f *Large) WriteVector(pieces [][]byte, off int64) error {
 	}
 	if part := f.parts.Load().first(off, length); part.file != nil && part.length == length {
 		err := part.file.WriteVector(pieces, part.off)
-		if again, err := f.divided(err); !again {
+		if again, err := f.splitIfTooLarge(err); !again {
 			return err
 		}
 	}
@@ -210,12 +208,12 @@ func (f *Large) WriteVector(pieces [][]byte, off int64) error {
 // ZeroRange makes a range read as zeroes as [File] does.
 func (f *Large) ZeroRange(off, length int64) error {
 	for length > 0 {
-		part, err := f.room(off, length)
+		part, err := f.firstForWrite(off, length)
 		if err != nil {
 			return err
 		}
 		err = part.file.ZeroRange(part.off, part.length)
-		if again, err := f.divided(err); again {
+		if again, err := f.splitIfTooLarge(err); again {
 			continue
 		} else if err != nil {
 			return err
@@ -225,23 +223,23 @@ func (f *Large) ZeroRange(off, length int64) error {
 	return nil
 }
 
-// PunchHole gives the space of a range back as [File] does.
+// PunchHole frees the space of a range as [File] does.
 func (f *Large) PunchHole(off, length int64) error {
 	return f.each(off, length, func(p piece) error { return p.file.PunchHole(p.off, p.length) })
 }
 
 // StartWriteback begins to write a range to the disk as [File] does.
 func (f *Large) StartWriteback(off, length int64) {
-	_ = f.each(off, length, func(p piece) error { p.file.StartWriteback(p.off, p.length); return nil }) // it fails nowhere
+	_ = f.each(off, length, func(p piece) error { p.file.StartWriteback(p.off, p.length); return nil }) // the callback never fails
 }
 
-// AwaitWriteback waits for that as [File] does.
+// AwaitWriteback waits for the writeback of a range as [File] does.
 func (f *Large) AwaitWriteback(off, length int64) error {
 	return f.each(off, length, func(p piece) error { return p.file.AwaitWriteback(p.off, p.length) })
 }
 
-// Sync makes what was written durable, but for the names of files that were added: see
-// [Large.Layout]. After an error nothing is known about what is.
+// Sync makes all writes durable, except for the names of added files: see [Large]. After an error it is unknown which
+// writes are durable.
 func (f *Large) Sync() error {
 	for _, file := range f.parts.Load().files {
 		if err := file.Sync(); err != nil {
@@ -260,8 +258,8 @@ func (f *Large) Close() error {
 	return errors.Join(errs...)
 }
 
-// room is first for a range that is written to: the file is made if it is not there.
-func (f *Large) room(off, length int64) (piece, error) {
+// firstForWrite returns the first piece of a range, and creates its file if needed.
+func (f *Large) firstForWrite(off, length int64) (piece, error) {
 	p := f.parts.Load()
 	part := p.first(off, length)
 	if part.file != nil {
@@ -294,13 +292,13 @@ func (f *Large) extend(count int) error {
 	return nil
 }
 
-// divided decides what to do about the error of a write: if the one file that there was
-// cannot grow, it gets others beside it, and again says that the write is to be repeated.
-func (f *Large) divided(err error) (again bool, _ error) {
+// splitIfTooLarge handles the error of a write. If f is a single file that cannot grow, it adds a second file, and
+// returns again = true: the caller must repeat the write.
+func (f *Large) splitIfTooLarge(err error) (again bool, _ error) {
 	if !errors.Is(err, ErrTooLarge) {
 		return false, err
 	}
-	if limited := f.limited(); limited != nil || f.parts.Load().span != 0 {
+	if limited := f.checkSizeLimit(); limited != nil || f.parts.Load().span != 0 {
 		return false, cmp.Or(limited, err)
 	}
 	f.mu.Lock()
@@ -314,7 +312,7 @@ func (f *Large) divided(err error) (again bool, _ error) {
 	if err != nil {
 		return false, fmt.Errorf("add a file to %s: %w", f.name, err)
 	}
-	span, err := largest(second)
+	span, err := probeSizeMax(second)
 	if err != nil {
 		return false, errors.Join(fmt.Errorf("find out how large files can be beside %s: %w", f.name, err), second.Close())
 	}
@@ -331,9 +329,8 @@ func (f *Large) divided(err error) (again bool, _ error) {
 	return true, nil
 }
 
-// largest returns how large a file can become, in whole pages. The file is empty, and stays
-// so.
-func largest(f File) (int64, error) {
+// probeSizeMax returns how large a file can become, rounded down to whole pages. f must be empty, and is left empty.
+func probeSizeMax(f File) (int64, error) {
 	can, cannot := int64(0), int64(1<<62/pageSize) // pages
 	for cannot-can > 1 {
 		pages := can + (cannot-can)/2
@@ -355,20 +352,19 @@ func largest(f File) (int64, error) {
 	return can * pageSize, nil
 }
 
-// CheckLarge reports whether a [Large] in a folder could have a size in bytes; if not, the
-// error is an [ErrTooLarge] that names the limit. Whatever else goes wrong says nothing of
-// that, and is left for whoever makes the file.
+// CheckLarge returns an [ErrTooLarge] that names the limit if a [Large] in a folder cannot have a size in bytes. It
+// ignores other errors: they do not concern the size, and recur when the file is created.
 func CheckLarge(fsys FS, dir string, size uint64) error {
 	name := filepath.Join(dir, "probe")
 	f, err := fsys.Create(name)
 	if err != nil {
 		return nil
 	}
-	defer func() { _, _ = f.Close(), fsys.Remove(name) }() // an empty file that nobody looks at
+	defer func() { _, _ = f.Close(), fsys.Remove(name) }() // the probe file is empty and unused
 	if err := f.Truncate(int64(size)); !errors.Is(err, ErrTooLarge) {
 		return nil
 	}
-	span, err := largest(f)
+	span, err := probeSizeMax(f)
 	if errors.Is(err, ErrTooLarge) || err == nil && size > uint64(span)*largeFilesMax {
 		return fmt.Errorf("%w: %d bytes in %s, and %d such files hold less than %d bytes", ErrTooLarge, span, dir, largeFilesMax, size)
 	}

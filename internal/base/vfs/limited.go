@@ -1,13 +1,13 @@
 package vfs
 
-// Limited is a filesystem whose files have a largest size. It is for tests.
+// Limited is a filesystem with a maximum file size. It is for tests.
 type Limited struct {
 	FS
-	most int64 // bytes
+	sizeMax int64 // bytes
 }
 
-// NewLimited wraps a filesystem: no file grows beyond most bytes. As with Linux, a write
-// over the limit fails when what lies before it is written.
+// NewLimited wraps a filesystem so that no file grows beyond most bytes. As on Linux, a write across the limit fails
+// after writing the part before it.
 func NewLimited(fsys FS, most int64) *Limited { return &Limited{fsys, most} }
 
 // Open implements [FS].
@@ -20,19 +20,19 @@ func (l *Limited) wrap(file File, err error) (File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &limitedFile{file, l.most}, nil
+	return &limitedFile{file, l.sizeMax}, nil
 }
 
 type limitedFile struct {
 	File
-	most int64
+	sizeMax int64
 }
 
 func (f *limitedFile) WriteAt(p []byte, off int64) (int, error) {
-	if off+int64(len(p)) <= f.most {
+	if off+int64(len(p)) <= f.sizeMax {
 		return f.File.WriteAt(p, off)
 	}
-	n, err := f.File.WriteAt(p[:max(0, f.most-off)], off)
+	n, err := f.File.WriteAt(p[:max(0, f.sizeMax-off)], off)
 	if err != nil {
 		return n, err
 	}
@@ -50,14 +50,14 @@ func (f *limitedFile) WriteVector(pieces [][]byte, off int64) error {
 }
 
 func (f *limitedFile) Truncate(size int64) error {
-	if size > f.most {
+	if size > f.sizeMax {
 		return ErrTooLarge
 	}
 	return f.File.Truncate(size)
 }
 
 func (f *limitedFile) ZeroRange(off, length int64) error {
-	if off+length > f.most {
+	if off+length > f.sizeMax {
 		return ErrTooLarge
 	}
 	return f.File.ZeroRange(off, length)

@@ -95,9 +95,8 @@ func (osFS) Lock(name string) (io.Closer, error) {
 	return nil, errors.Join(fmt.Errorf("lock %s: %w", name, err), f.Close())
 }
 
-// osLock is a lock that is held. It is given up by name, not by closing the file alone: a
-// process that is just being started has the file open too, and would hold the lock until
-// it has closed that.
+// osLock is a held lock. Close unlocks it explicitly, because closing the file is not enough: a child process that is
+// being started has the file open too, and would hold the lock until it closes it.
 type osLock struct{ *os.File }
 
 func (l osLock) Close() error {
@@ -115,7 +114,7 @@ func (f osFile) Size() (int64, error) {
 	return info.Size(), nil
 }
 
-// tooLarge marks an error that says that a file cannot be so large.
+// tooLarge wraps EFBIG in [ErrTooLarge].
 func tooLarge(err error) error {
 	if errors.Is(err, unix.EFBIG) {
 		return fmt.Errorf("%w: %w", ErrTooLarge, err)
@@ -130,7 +129,7 @@ func (f osFile) PunchHole(off, length int64) error {
 	if !errors.Is(err, ErrTooLarge) && !errors.Is(err, unix.EOPNOTSUPP) {
 		return err
 	}
-	// The system refuses a range that no file can have, though there is nothing to punch.
+	// The system rejects a range beyond the largest possible file, although there is nothing to punch.
 	size, sizeErr := f.Size()
 	if length = min(length, size-off); sizeErr != nil || length <= 0 {
 		return sizeErr
@@ -146,7 +145,7 @@ func (f osFile) PunchHole(off, length int64) error {
 func (f osFile) erase(off, end int64) error {
 	buffer := make([]byte, min(end-off, zeroChunk))
 	for off < end {
-		// A file system that does not know its holes calls everything data, or fails.
+		// A file system that does not track holes reports everything as data, or fails.
 		if data, err := f.Seek(off, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) || data >= end {
 			return nil
 		} else if err == nil {
@@ -191,8 +190,7 @@ func (f osFile) ZeroRange(off, length int64) error {
 	if !errors.Is(err, unix.EOPNOTSUPP) {
 		return err
 	}
-	// tmpfs knows no ZERO_RANGE, but punching and plain allocation, which together
-	// are the same.
+	// tmpfs lacks ZERO_RANGE. Punching followed by plain allocation has the same effect.
 	if err := f.PunchHole(off, length); err != nil {
 		return err
 	}
@@ -214,7 +212,7 @@ func (f osFile) fallocate(mode uint32, off, length int64) error {
 	return nil
 }
 
-// control runs a system call on a file's descriptor, again when a signal cut it short.
+// control runs a system call on a file's descriptor, and repeats it after EINTR.
 func control(f *os.File, call func(fd int) error) error {
 	raw, err := f.SyscallConn()
 	if err != nil {

@@ -9,24 +9,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Entering the kernel can cost as much as putting a block into the page cache, and io_submit(2) is the
-// one call that takes writes to many places. For a file without O_DIRECT it is not asynchronous: it makes
-// one write after the other as pwritev would, and returns when they are in the page cache. Where the
-// system has no such call, or no queue to spare, each write is a call of its own.
+// Entering the kernel can cost as much as putting a block into the page cache, and io_submit(2) is the only call that
+// takes writes to many offsets. For a file without O_DIRECT it is synchronous: it makes the writes in order as pwritev
+// would, and returns when they are in the page cache. If the system lacks the call, or has no queue left, each write is
+// a call of its own.
 const (
-	// queueWrites is how many writes are submitted at once, and queuesMax by how many goroutines at a
-	// time. All processes together may have fs.aio-max-nr, 65,536 by default.
+	// queueWrites is how many writes are submitted at once, and queuesMax by how many goroutines at a time. All processes
+	// together are limited by fs.aio-max-nr, 65,536 by default.
 	queueWrites = 64
 	queuesMax   = 16
-	// submitMin is how many writes make it worth while: submitting takes two calls.
+	// submitMin is the fewest writes that are worth submitting, which takes two calls.
 	submitMin = 3
 
 	commandPwritev = 8 // IOCB_CMD_PWRITEV
 )
 
-// request is struct iocb of linux/aio_abi.h.
-type request struct {
-	data    uint64 // comes back in its outcome
+// iocb is struct iocb of linux/aio_abi.h.
+type iocb struct {
+	data    uint64 // returned in its ioEvent
 	_       uint64
 	command uint16
 	_       int16
@@ -37,36 +37,36 @@ type request struct {
 	_       [2]uint64
 }
 
-// outcome is struct io_event of linux/aio_abi.h.
-type outcome struct {
+// ioEvent is struct io_event of linux/aio_abi.h.
+type ioEvent struct {
 	data   uint64
 	_      uint64
 	result int64 // bytes written, or the number of an error, negated
 	_      int64
 }
 
-// queue is a context of io_setup(2), with the memory that the kernel is shown.
-type queue struct {
+// aioQueue is a context of io_setup(2), with the memory that is passed to the kernel.
+type aioQueue struct {
 	id       uintptr
-	calls    []Write // that are to be submitted; their pieces lie in pieces
+	calls    []Write // not submitted yet; their Pieces are slices of pieces
 	pieces   [][]byte
 	vectors  []unix.Iovec
-	requests [queueWrites]request
-	pointers [queueWrites]*request
-	outcomes [queueWrites]outcome
+	requests [queueWrites]iocb
+	pointers [queueWrites]*iocb
+	results  [queueWrites]ioEvent
 }
 
-// queuePool lends queues. None is given back to the system, which takes tens of milliseconds.
+// queuePool reuses queues. It never destroys one, because that takes tens of milliseconds.
 type queuePool struct {
 	mu   sync.Mutex
-	idle []*queue // guarded by mu
-	left int      // how many more may be made; guarded by mu
+	idle []*aioQueue // guarded by mu
+	left int         // how many more may be made; guarded by mu
 }
 
 var queues = queuePool{left: queuesMax} //nolint:gochecknoglobals // they are the process's, like its descriptors
 
-// take returns nil if there is no queue to be had.
-func (p *queuePool) take() *queue {
+// take returns a queue, or nil if none is available.
+func (p *queuePool) take() *aioQueue {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if last := len(p.idle) - 1; last >= 0 {
@@ -78,14 +78,14 @@ func (p *queuePool) take() *queue {
 		return nil
 	}
 	p.left--
-	q := new(queue)
+	q := new(aioQueue)
 	if _, _, errno := unix.Syscall(unix.SYS_IO_SETUP, queueWrites, uintptr(unsafe.Pointer(&q.id)), 0); errno != 0 {
 		return nil
 	}
 	return q
 }
 
-func (p *queuePool) put(q *queue) {
+func (p *queuePool) put(q *aioQueue) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.idle = append(p.idle, q)
@@ -107,34 +107,34 @@ func (f osFile) writeBy(pool *queuePool, writes []Write) error {
 			return q.flush(f)
 		})
 		if err != nil {
-			return q.end(pool, err)
+			return q.release(pool, err)
 		}
 	}
-	return q.end(pool, q.flush(f))
+	return q.release(pool, q.flush(f))
 }
 
-// errOutcomes says that a queue has not told what became of its writes.
-var errOutcomes = errors.New("io_getevents")
+// errGetEvents means that the results of a queue's writes could not be fetched.
+var errGetEvents = errors.New("io_getevents")
 
-// end gives the queue back, unless the next user might get outcomes that are not theirs.
-func (q *queue) end(pool *queuePool, err error) error {
-	if !errors.Is(err, errOutcomes) {
+// release returns the queue to the pool, unless its next user might receive stale results.
+func (q *aioQueue) release(pool *queuePool, err error) error {
+	if !errors.Is(err, errGetEvents) {
 		pool.put(q)
 	}
 	return err
 }
 
-// flush makes the calls that were gathered. What the system does not take, or writes in part, is
-// written the usual way, which says why.
-func (q *queue) flush(f osFile) error {
-	defer q.forget()
+// flush submits the collected calls. Calls that the system rejects or completes only in part are finished with ordinary
+// writes, which report the error.
+func (q *aioQueue) flush(f osFile) error {
+	defer q.reset()
 	taken := 0
 	if len(q.calls) >= submitMin {
 		if err := control(f.File, func(fd int) error { taken = q.submit(fd); return q.await(taken) }); err != nil {
 			return fmt.Errorf("write to %s: %w", f.Name(), err)
 		}
 	}
-	for _, o := range q.outcomes[:taken] {
+	for _, o := range q.results[:taken] {
 		call := q.calls[o.data]
 		if errno := unix.Errno(-o.result); o.result < 0 && errno != unix.EINTR {
 			return fmt.Errorf("write at %d of %s: %w", call.Off, f.Name(), tooLarge(errno))
@@ -146,8 +146,8 @@ func (q *queue) flush(f osFile) error {
 	return writeEach(f, q.calls[taken:])
 }
 
-// submit returns how many of the calls, from the first on, the system has taken.
-func (q *queue) submit(fd int) int {
+// submit submits the calls, and returns how many of them the system accepted, counted from the first.
+func (q *aioQueue) submit(fd int) int {
 	for _, p := range q.pieces {
 		vector := unix.Iovec{Base: &p[0]}
 		vector.SetLen(len(p))
@@ -155,7 +155,7 @@ func (q *queue) submit(fd int) int {
 	}
 	first := 0
 	for i, call := range q.calls {
-		q.requests[i] = request{
+		q.requests[i] = iocb{
 			data: uint64(i), command: commandPwritev, fd: uint32(fd), off: call.Off,
 			vector: uint64(uintptr(unsafe.Pointer(&q.vectors[first]))), pieces: uint64(len(call.Pieces)),
 		}
@@ -169,24 +169,24 @@ func (q *queue) submit(fd int) int {
 	return int(taken)
 }
 
-// await fetches the outcomes of what was submitted.
-func (q *queue) await(count int) error {
+// await fetches the results of count submitted calls.
+func (q *aioQueue) await(count int) error {
 	for have := 0; have < count; {
 		want := uintptr(count - have)
-		got, _, errno := unix.Syscall6(unix.SYS_IO_GETEVENTS, q.id, want, want, uintptr(unsafe.Pointer(&q.outcomes[have])), 0, 0)
+		got, _, errno := unix.Syscall6(unix.SYS_IO_GETEVENTS, q.id, want, want, uintptr(unsafe.Pointer(&q.results[have])), 0, 0)
 		switch errno {
 		case 0:
 			have += int(got)
 		case unix.EINTR:
 		default:
-			return fmt.Errorf("%w: %w", errOutcomes, errno)
+			return fmt.Errorf("%w: %w", errGetEvents, errno)
 		}
 	}
 	return nil
 }
 
-// forget lets the memory of the data go.
-func (q *queue) forget() {
+// reset drops the references to the callers' data.
+func (q *aioQueue) reset() {
 	clear(q.calls)
 	clear(q.pieces)
 	clear(q.vectors)

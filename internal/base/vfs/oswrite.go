@@ -7,11 +7,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// writeBytes is how much one system call writes, in bytes; calls meet at its multiples. A page
-// of the page cache is as large as the call that made it, up to megabytes, and until it is
-// dropped each later write into it, however short, goes through a list of all its blocks: 4 KiB
-// take 2 us where they were written 4 KiB at a time, 3 us after 32 KiB, 7 us after 128 KiB and
-// 70 us after 4 MiB. Long writes gain nothing by longer calls.
+// writeBytes is the most that one system call writes; calls are split at its multiples. A page of the page cache is as
+// large as the call that created it, up to megabytes. Until the page is dropped, each later write into it, however
+// short, walks a list of all its blocks: a write of 4 KiB takes 2 us if the data was first written 4 KiB at a time, 3
+// us after 32 KiB, 7 us after 128 KiB and 70 us after 4 MiB. Long writes gain nothing from longer calls.
 const writeBytes = 32 << 10
 
 // WriteAt implements [File].
@@ -62,7 +61,7 @@ func eachCall(pieces [][]byte, off int64, write func(call [][]byte, off int64) e
 // vectorMax is the most pieces that the system takes in one write (IOV_MAX).
 const vectorMax = 1024
 
-// writeCall writes at most vectorMax pieces by one call, and what that leaves by itself.
+// writeCall writes at most vectorMax pieces with one call, and any remainder with further calls.
 func (f osFile) writeCall(pieces [][]byte, off int64) error {
 	n := 0
 	err := control(f.File, func(fd int) (err error) {
@@ -75,7 +74,7 @@ func (f osFile) writeCall(pieces [][]byte, off int64) error {
 	return f.writeRest(pieces, off, n)
 }
 
-// writeRest writes what lies behind the first n bytes of pieces: so one that was written in part says why.
+// writeRest writes the data after the first n bytes of pieces. That reveals the error that caused a short write.
 func (f osFile) writeRest(pieces [][]byte, off int64, n int) error {
 	for _, p := range pieces {
 		if n < len(p) {
@@ -89,13 +88,12 @@ func (f osFile) writeRest(pieces [][]byte, off int64, n int) error {
 	return nil
 }
 
-// StartWriteback implements [File]. The system does not report errors to it, but to who
-// waits.
+// StartWriteback implements [File]. The system reports errors not here, but to the call that waits.
 func (f osFile) StartWriteback(off, length int64) {
 	_ = f.syncRange(off, length, unix.SYNC_FILE_RANGE_WRITE)
 }
 
-// AwaitWriteback implements [File]. Where the system does not know it, Sync does it all.
+// AwaitWriteback implements [File]. If the system lacks the call, Sync does all the work.
 func (f osFile) AwaitWriteback(off, length int64) error {
 	err := f.syncRange(off, length, unix.SYNC_FILE_RANGE_WAIT_BEFORE)
 	if err == nil || errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.ESPIPE) {

@@ -32,7 +32,7 @@ type Traits struct {
 
 const zfsMagic = 0x2fc12fc1
 
-// identify returns what the type of a folder's file system tells.
+// identify returns the traits that follow from the type of a folder's file system.
 func identify(dir string) (Traits, error) {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(dir, &stat); err != nil {
@@ -69,7 +69,7 @@ func CopiesOnWrite(dir string) bool {
 // probeBytes is the size of the probe's file, of which it writes only one page.
 const probeBytes = 1 << 20
 
-// Probe tries each [Feature] on a file that it creates and removes. Nobody else may use that name, or the name with
+// Probe tries each [Feature] on a file that it creates and removes. Nothing else may use that name, or the name with
 // ".link" appended. After an error, such as a full disk, the traits are incomplete.
 func Probe(name string) (t Traits, err error) {
 	dir, link := filepath.Dir(name), name+".link"
@@ -108,7 +108,7 @@ func Probe(name string) (t Traits, err error) {
 	return t, nil
 }
 
-// unsupported reports whether an error is one of the ways in which file systems say that they lack a call.
+// unsupported reports whether err is one of the errors that file systems return for a call that they lack.
 func unsupported(err error) bool {
 	return errors.Is(err, errors.ErrUnsupported) || errors.Is(err, unix.EPERM) || errors.Is(err, unix.ENODEV) ||
 		errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOLCK)

@@ -6,8 +6,8 @@ import (
 	"syscall"
 )
 
-// Scarce names, in an error that says that this process has too many files open, how many it may
-// have and what raises that. Any other error is returned as it is.
+// Scarce adds to a "too many open files" error the process's limit and how to raise it. It returns any other error
+// unchanged.
 func Scarce(err error) error {
 	var limit syscall.Rlimit
 	if !errors.Is(err, syscall.EMFILE) || syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) != nil {
@@ -16,7 +16,7 @@ func Scarce(err error) error {
 	return fmt.Errorf("%w: this process may have %d (LimitNOFILE, ulimit -n)", err, limit.Cur)
 }
 
-// isScarce reports whether an error says that too many files are open.
-func isScarce(err error) bool {
+// isTooManyFiles reports whether err means that too many files are open.
+func isTooManyFiles(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }

@@ -2,19 +2,19 @@ package vfs
 
 import "errors"
 
-// Write is pieces of data that are to lie one behind the other from an offset on.
+// Write is pieces of data to be written contiguously from an offset.
 type Write struct {
 	Off    int64
 	Pieces [][]byte
 }
 
-// scatterer is a file that has a cheaper way to make many writes than one after the other. It is no
-// part of [File], so that whatever wraps a file to watch or to fail its writes sees each of them.
+// scatterer is a file that can batch many writes. The method is not part of [File], so that a wrapper that observes or
+// fails writes sees each of them.
 type scatterer interface {
 	writeScattered(writes []Write) error
 }
 
-// writeScattered makes writes that do not overlap. After an error any of them may be there.
+// writeScattered makes writes that do not overlap. After an error any of them may have been made.
 func writeScattered(f File, writes []Write) error {
 	if s, ok := f.(scatterer); ok {
 		return s.writeScattered(writes)
@@ -22,7 +22,7 @@ func writeScattered(f File, writes []Write) error {
 	return writeEach(f, writes)
 }
 
-// vectorWriter is what a [File] and a [Large] have in common for writing.
+// vectorWriter is the write methods that [File] and [Large] share.
 type vectorWriter interface {
 	WriteAt(p []byte, off int64) (int, error)
 	WriteVector(pieces [][]byte, off int64) error
@@ -46,13 +46,13 @@ func (f *boundedFile) writeScattered(writes []Write) error {
 	return f.change(func(handle File) error { return writeScattered(handle, writes) })
 }
 
-// WriteScattered makes writes that do not overlap, by fewer system calls than there are writes where
-// that is possible. After an error, or a crash in the middle, any of them may be there.
+// WriteScattered makes writes that do not overlap, batching system calls where possible. After an error or a crash, any
+// of them may have been made.
 func (f *Large) WriteScattered(writes []Write) error {
 	if p := f.parts.Load(); p.span == 0 {
 		if err := writeScattered(p.files[0], writes); !errors.Is(err, ErrTooLarge) {
 			return err
 		}
 	}
-	return writeEach(f, writes) // it lies in several files, or is about to
+	return writeEach(f, writes) // f has several files, or is about to be split
 }

@@ -67,7 +67,7 @@ func openForTest(t *testing.T, flags int) osFile {
 
 // Without a queue, and with one that the system does not know, the same is written.
 func TestScatteredWritesWithoutSubmitting(t *testing.T) {
-	for name, pool := range map[string]*queuePool{"no queue": {}, "refused": {idle: []*queue{{}}}} {
+	for name, pool := range map[string]*queuePool{"no queue": {}, "refused": {idle: []*aioQueue{{}}}} {
 		f := openForTest(t, os.O_RDWR)
 		writes, want := scattered(rand.New(rand.NewPCG(2, 3)), 2*queueWrites)
 		if err := f.writeBy(pool, writes); err != nil {
@@ -81,7 +81,7 @@ func TestScatteredWritesWithoutSubmitting(t *testing.T) {
 
 // The way around a refusal would hide requests that the system never understands.
 func TestTheSystemTakesWhatIsSubmitted(t *testing.T) {
-	if unsafe.Sizeof(request{}) != 64 || unsafe.Sizeof(outcome{}) != 32 {
+	if unsafe.Sizeof(iocb{}) != 64 || unsafe.Sizeof(ioEvent{}) != 32 {
 		t.Fatal("these are not the kernel's structures")
 	}
 	q := (&queuePool{left: 1}).take()
@@ -105,7 +105,7 @@ func TestAScatteredWriteThatFails(t *testing.T) {
 		t.Error("a file that is open for reading was written")
 	}
 	f := openForTest(t, os.O_RDWR)
-	limit, err := largest(f)
+	limit, err := probeSizeMax(f)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,8 +6,8 @@ import (
 	"syscall"
 )
 
-// spanMin is the smallest file size limit of a process under which a [Large] is divided. Its parts keep their size
-// for ever, so it must not follow a limit that nothing else works under.
+// spanMin is the smallest file size limit of a process under which a [Large] is split. The size of its parts is
+// permanent, so it must not be derived from a limit that is too low for the process to work at all.
 const spanMin = 16 << 20
 
 // fileSizeLimit returns how large this process may make a file.
@@ -19,8 +19,8 @@ func fileSizeLimit() uint64 {
 	return limit.Cur
 }
 
-// sizeLimitError says that the process's file size limit is below what a file has or needs. Unlike [ErrTooLarge]
-// that ends when somebody raises the limit, so it counts as a full disk.
+// sizeLimitError means that the process's file size limit is below the size that a file has or needs. Unlike
+// [ErrTooLarge], the condition ends when an operator raises the limit, so it counts as a full disk.
 type sizeLimitError struct {
 	name  string
 	limit uint64
@@ -34,13 +34,13 @@ func (e *sizeLimitError) Error() string {
 // Is matches [syscall.ENOSPC].
 func (*sizeLimitError) Is(target error) bool { return target == syscall.ENOSPC }
 
-// limited returns a [*sizeLimitError] if the process's limit is why a write was too large, and dividing the file
-// does not help.
-func (f *Large) limited() error {
+// checkSizeLimit returns a [*sizeLimitError] if a write was too large because of the process's limit, and splitting the
+// file would not help.
+func (f *Large) checkSizeLimit() error {
 	p, limit := f.parts.Load(), f.sizeLimit()
 	needs := p.span
 	if needs == 0 {
-		size, _ := p.files[0].Size() // dividing meets that error too
+		size, _ := p.files[0].Size() // the split meets that error too
 		needs = max(size, spanMin)
 	}
 	if limit < uint64(needs) {

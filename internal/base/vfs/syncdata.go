@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SyncData is [File.Sync] without what is not needed to read the data back, such as the time of the last change.
-// Where no block was allocated since, the file system's own journal is not waited for.
+// SyncData is [File.Sync] without the metadata that is not needed to read the data back, such as the modification time.
+// Unless blocks were allocated, it does not wait for the file system's own journal.
 func SyncData(f File) error {
 	plain, ok := f.(osFile)
 	if !ok {

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 )
 
-// WriteWhole gives a file its content durably. A crash leaves the old content or the new.
+// WriteWhole replaces a file's content durably and atomically: a crash leaves the old content or the new.
 func WriteWhole(fsys FS, name string, data []byte) error {
 	fresh := name + ".new"
 	if err := fsys.RemoveAll(fresh); err != nil {
@@ -26,7 +26,7 @@ func WriteWhole(fsys FS, name string, data []byte) error {
 	return fsys.SyncDir(filepath.Dir(name))
 }
 
-// ReadWhole returns what a file holds.
+// ReadWhole returns a file's content.
 func ReadWhole(fsys FS, name string) (_ []byte, err error) {
 	file, err := fsys.Open(name)
 	if err != nil {

@@ -6,39 +6,40 @@ import (
 	"time"
 )
 
-// Signal tells any number of goroutines that something may have changed. It is rung after the change. While nobody
-// listens that costs one load. A nil Bell rings all the time, so who has none looks as if nothing were ever settled.
+// Signal notifies any number of goroutines that something may have changed. Call Notify after the change; without
+// watchers that costs one atomic load. A nil Signal fires all the time, so its watchers simply poll.
 type Signal struct{ next atomic.Pointer[chan struct{}] }
 
 // alwaysFired is closed.
 var alwaysFired = func() chan struct{} { c := make(chan struct{}); close(c); return c }() //nolint:gochecknoglobals // it never changes
 
-// Notify closes what [Signal.Watch] has returned.
-func (b *Signal) Notify() {
-	if b == nil || b.next.Load() == nil {
+// Notify closes the channel that [Signal.Watch] has returned.
+func (s *Signal) Notify() {
+	if s == nil || s.next.Load() == nil {
 		return
 	}
-	if c := b.next.Swap(nil); c != nil {
+	if c := s.next.Swap(nil); c != nil {
 		close(*c)
 	}
 }
 
-// Watch returns what the next ring closes. It is to be taken before the look that it ends the wait after.
-func (b *Signal) Watch() <-chan struct{} {
-	if b == nil {
+// Watch returns a channel that the next Notify closes. Call it before checking the condition, so that no change is
+// missed.
+func (s *Signal) Watch() <-chan struct{} {
+	if s == nil {
 		return alwaysFired
 	}
 	for {
-		if c := b.next.Load(); c != nil {
+		if c := s.next.Load(); c != nil {
 			return *c
 		}
-		if c := make(chan struct{}); b.next.CompareAndSwap(nil, &c) {
+		if c := make(chan struct{}); s.next.CompareAndSwap(nil, &c) {
 			return c
 		}
 	}
 }
 
-// Fired reports whether what [Signal.Watch] has returned is closed.
+// Fired reports whether a channel from [Signal.Watch] is closed.
 func Fired(changed <-chan struct{}) bool {
 	select {
 	case <-changed:
@@ -48,23 +49,24 @@ func Fired(changed <-chan struct{}) bool {
 	}
 }
 
-// Poller paces a goroutine that looks at something now and then, and leaves out the looks that would find nothing new.
+// Poller paces a goroutine that checks something periodically, and skips the checks that would find nothing new.
 type Poller struct {
 	signal  *Signal
 	changed <-chan struct{}
 }
 
-// Poller is called before the first look.
-func (b *Signal) Poller() *Poller { return &Poller{b, b.Watch()} }
+// Poller returns a poller for the signal. Call it before the first check.
+func (s *Signal) Poller() *Poller { return &Poller{s, s.Watch()} }
 
-// Next waits for the next look: as long as [Until] says, and, if the last one has found everything settled, until
-// the bell has rung since that began. Settled is what time alone does not change. Next reports false if ctx ends first.
-func (l *Poller) Next(ctx context.Context, d time.Duration, settled bool) bool {
-	return l.NextOr(ctx, d, settled, nil)
+// Next waits until the next check is due: for d, rounded up as by [Until]. If settled is true, it also waits until the
+// signal has fired since the last check began. Pass true if that check found nothing that time alone can change. Next
+// reports false if ctx ends first.
+func (p *Poller) Next(ctx context.Context, d time.Duration, settled bool) bool {
+	return p.NextOr(ctx, d, settled, nil)
 }
 
 // NextOr is Next, but returns at once when sooner is closed.
-func (l *Poller) NextOr(ctx context.Context, d time.Duration, settled bool, sooner <-chan struct{}) bool {
+func (p *Poller) NextOr(ctx context.Context, d time.Duration, settled bool, sooner <-chan struct{}) bool {
 	select {
 	case <-After(d):
 	case <-sooner:
@@ -72,11 +74,11 @@ func (l *Poller) NextOr(ctx context.Context, d time.Duration, settled bool, soon
 	}
 	if settled {
 		select {
-		case <-l.changed:
+		case <-p.changed:
 		case <-sooner:
 		case <-ctx.Done():
 		}
 	}
-	l.changed = l.signal.Watch()
+	p.changed = p.signal.Watch()
 	return ctx.Err() == nil
 }

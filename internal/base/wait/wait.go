@@ -1,11 +1,11 @@
-// Package wait is how goroutines wait for time to pass. [Sleep] waits with a context.
+// Package wait has the timers, signals and backoff that goroutines wait with. [Sleep] waits with a context, and
+// [Backoff] paces retries.
 //
-// [Until] makes what many goroutines do now and then happen at the same moments. Thousands of
-// open copies look after themselves every few seconds. If each did so at a moment of its own, an idle
-// process would be woken thousands of times a second, which takes several times as long as what is
-// done then.
+// [Until] coalesces the timers of periodic work. Thousands of open copies each do maintenance every few seconds. With
+// independent timers an idle process would wake thousands of times a second, which costs several times as much as the
+// work itself.
 //
-// With a [Signal] they do not look at all while nothing has happened.
+// With a [Signal] they skip the work entirely while nothing has changed.
 package wait
 
 import (
@@ -13,24 +13,24 @@ import (
 	"time"
 )
 
-// every is how far moments are apart at which things happen together. With several in a second, what
-// is done at one of them keeps no request waiting for long.
-const every = 100 * time.Millisecond
+// slotInterval is the spacing of the times to which timers are aligned. With several slots a second, the work of one
+// slot delays no request for long.
+const slotInterval = 100 * time.Millisecond
 
-// Until returns how long it takes until the first such moment that is d away or more.
+// Until returns the time until the first multiple of 100 ms on the clock that is at least d away.
 func Until(d time.Duration) time.Duration {
-	over := time.Duration(time.Now().Add(d).UnixNano()) % every
-	return d + (every-over)%every
+	over := time.Duration(time.Now().Add(d).UnixNano()) % slotInterval
+	return d + (slotInterval-over)%slotInterval
 }
 
-// After is [time.After], as late as [Until] says.
+// After is [time.After] with d rounded up by [Until].
 func After(d time.Duration) <-chan time.Time { return time.After(Until(d)) }
 
-// UntilTick returns how long it takes until the clock shows the next multiple of d. What services do every second
-// or so is done at those moments: to wake an idle process takes far longer than any of it.
+// UntilTick returns the time until the clock reaches the next multiple of d. Services align their periodic work to
+// those times, because waking an idle process costs far more than the work.
 func UntilTick(d time.Duration) time.Duration { return d - time.Duration(time.Now().UnixNano())%d }
 
-// Tick is [time.After], as late as [UntilTick] says.
+// Tick is [time.After] for the duration that [UntilTick] returns.
 func Tick(d time.Duration) <-chan time.Time { return time.After(UntilTick(d)) }
 
 // Sleep waits for d. It reports false if ctx ends first.

@@ -16,7 +16,7 @@ func TestTogether(t *testing.T) {
 		for range 10 {
 			time.Sleep(7 * time.Millisecond)
 			wait := Until(2 * time.Second)
-			if wait < 2*time.Second || wait >= 2*time.Second+every {
+			if wait < 2*time.Second || wait >= 2*time.Second+slotInterval {
 				t.Errorf("it waits for %s", wait)
 			}
 			ends[time.Now().Add(wait)] = true

@@ -27,16 +27,16 @@ type Extent struct {
 
 // Conn is a connection to one export.
 type Conn struct {
-	conn  net.Conn
-	r     *bufio.Reader
-	terms terms
-	done  chan struct{} // closed when the receiver has ended
+	conn   net.Conn
+	r      *bufio.Reader
+	params params
+	done   chan struct{} // closed when the receiver has ended
 
 	sending sync.Mutex // held while a request goes out; taken before mu
 	mu      sync.Mutex // guards what follows
 	calls   map[uint64]*call
 	cookie  uint64
-	broken  error // why nothing works any more
+	broken  error // why the connection is unusable
 }
 
 // call is a request that waits for its reply.
@@ -53,37 +53,36 @@ type call struct {
 // the server's default. ctx bounds the call, not the connection. A server that has no
 // such export, or does not serve it now, is a [*RefusedError].
 func Dial(ctx context.Context, network, address, export string) (*Conn, error) {
-	h, letGo, err := dial(ctx, network, address)
+	h, detach, err := dial(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
-	t, err := h.enter(export)
-	if stopped := letGo(); err == nil {
+	p, err := h.enter(export)
+	if stopped := detach(); err == nil {
 		err = stopped
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open NBD export %q: %w", export, errors.Join(err, h.conn.Close()))
 	}
-	c := &Conn{conn: h.conn, r: h.r, terms: t, done: make(chan struct{}), calls: make(map[uint64]*call)}
+	c := &Conn{conn: h.conn, r: h.r, params: p, done: make(chan struct{}), calls: make(map[uint64]*call)}
 	go c.receive()
 	return c, nil
 }
 
 // Size returns the export's size in bytes, as it was when the connection was made.
-func (c *Conn) Size() uint64 { return c.terms.size }
+func (c *Conn) Size() uint64 { return c.params.size }
 
 // ReadOnly reports whether the export takes no writes.
-func (c *Conn) ReadOnly() bool { return c.terms.flags&wire.FlagReadOnly != 0 }
+func (c *Conn) ReadOnly() bool { return c.params.flags&wire.FlagReadOnly != 0 }
 
 // MultiConn reports whether the server promises that a flush on one connection counts
 // for all.
-func (c *Conn) MultiConn() bool { return c.terms.flags&wire.FlagCanMultiConn != 0 }
+func (c *Conn) MultiConn() bool { return c.params.flags&wire.FlagCanMultiConn != 0 }
 
-// Close tells the server that the session ends, waits until it has closed its side
-// (then what it acknowledged is safe, if it keeps the custom) or ctx ends, and releases
-// the connection. Calls in flight are answered by the server first.
+// Close sends DISC, waits until the server has closed its side or ctx ends, and releases the connection. The server
+// first answers the calls in flight. By convention, it closes only when the acknowledged writes are safe.
 func (c *Conn) Close(ctx context.Context) error {
-	if ctx.Err() != nil { // servers treat a broken connection differently, so chance must not decide
+	if ctx.Err() != nil { // servers treat a broken connection differently from a DISC, so avoid a race between the two
 		c.fail(context.Cause(ctx))
 	}
 	stop := context.AfterFunc(ctx, func() { c.fail(context.Cause(ctx)) })
@@ -101,8 +100,8 @@ func (c *Conn) Close(ctx context.Context) error {
 	return err
 }
 
-// do sends a request and waits for its reply. If ctx ends first the connection is
-// broken: a late reply must not write into memory that is the caller's again.
+// do sends a request and waits for its reply. If ctx ends first, it breaks the connection: a late reply must not write
+// into a buffer that the caller is using again.
 func (c *Conn) do(ctx context.Context, k *call, payload []byte) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -154,7 +153,7 @@ func (c *Conn) send(r wire.Request, payload []byte) error {
 	return nil
 }
 
-// fail breaks the connection; the first reason stays.
+// fail breaks the connection. Only the first reason is recorded.
 func (c *Conn) fail(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

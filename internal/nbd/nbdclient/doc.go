@@ -1,8 +1,6 @@
-// Package nbdclient is a small NBD client: pipelined, without cgo, for the demo, for
-// measurements and for tests. A [Conn] is used by many goroutines at a time; their
-// requests share one connection, and replies find them by cookie.
+// Package nbdclient is a small pipelined NBD client without cgo, for the demo, measurements and tests. Many goroutines
+// may use a [Conn] at a time. Their requests share one connection, and replies are matched by cookie.
 //
-// What the server sends is checked like any foreign input: a reply that fits no
-// request, or says more than was asked for, breaks the connection. A connection that
-// is broken stays so; every later call returns the reason.
+// The client treats the server's replies as untrusted input: a reply that matches no request, or exceeds the requested
+// range, breaks the connection. A broken connection stays broken, and every later call returns the reason.
 package nbdclient

@@ -17,10 +17,10 @@ import (
 type RefusedError struct {
 	Option wire.Option
 	Reply  wire.OptReply
-	Text   string // the server's words, may be empty
+	Text   string // the server's message; may be empty
 }
 
-// Error names the refusal and the server's words.
+// Error returns the kind of the refusal and the server's message.
 func (e *RefusedError) Error() string {
 	what := map[wire.OptReply]string{
 		wire.RepErrUnsup:       "not supported",
@@ -43,35 +43,35 @@ func (e *RefusedError) Error() string {
 // replyMax bounds the data of one answer of the handshake, in bytes.
 const replyMax = 64 << 10
 
-// haggler is the client's side of a handshake.
-type haggler struct {
+// handshake is the client's side of the option phase.
+type handshake struct {
 	conn net.Conn
 	r    *bufio.Reader
 }
 
-// dial connects and exchanges greetings; ctx bounds both. The returned function ends
-// ctx's hold on the connection, and must be called once.
-func dial(ctx context.Context, network, address string) (*haggler, func() error, error) {
+// dial connects and exchanges the handshake flags. ctx bounds that and all later I/O, until the returned function
+// detaches it from the connection. That function must be called once.
+func dial(ctx context.Context, network, address string) (*handshake, func() error, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, network, address)
 	if err != nil {
 		return nil, nil, fmt.Errorf("connect to the NBD server: %w", err)
 	}
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
-	h := &haggler{conn: conn, r: bufio.NewReaderSize(conn, 256<<10)}
-	if err := h.greet(); err != nil {
+	h := &handshake{conn: conn, r: bufio.NewReaderSize(conn, 256<<10)}
+	if err := h.exchangeFlags(); err != nil {
 		stop()
 		return nil, nil, errors.Join(err, conn.Close())
 	}
-	letGo := func() error {
+	detach := func() error {
 		if !stop() {
 			return context.Cause(ctx)
 		}
 		return nil
 	}
-	return h, letGo, nil
+	return h, detach, nil
 }
 
-func (h *haggler) greet() error {
+func (h *handshake) exchangeFlags() error {
 	var b [18]byte
 	if _, err := io.ReadFull(h.r, b[:]); err != nil {
 		return fmt.Errorf("read the NBD greeting: %w", err)
@@ -87,9 +87,9 @@ func (h *haggler) greet() error {
 	return err
 }
 
-// ask sends an option and passes its answers to each, until the final one. It returns
-// a [*RefusedError] if that is a refusal.
-func (h *haggler) ask(opt wire.Option, data []byte, each func(wire.OptReply, []byte) error) error {
+// request sends an option and calls each for every answer before the final one. It returns a [*RefusedError] if the
+// final one is a refusal.
+func (h *handshake) request(opt wire.Option, data []byte, each func(wire.OptReply, []byte) error) error {
 	if _, err := h.conn.Write(wire.AppendOption(nil, opt, data)); err != nil {
 		return fmt.Errorf("send an NBD option: %w", err)
 	}
@@ -121,10 +121,9 @@ func (h *haggler) ask(opt wire.Option, data []byte, each func(wire.OptReply, []b
 	}
 }
 
-// try is ask for what can be done without: a refusal is no error. It reports whether
-// the server agreed.
-func (h *haggler) try(opt wire.Option, data []byte, each func(wire.OptReply, []byte) error) (bool, error) {
-	err := h.ask(opt, data, each)
+// try is request for an optional feature: a refusal is not an error. It reports whether the server agreed.
+func (h *handshake) try(opt wire.Option, data []byte, each func(wire.OptReply, []byte) error) (bool, error) {
+	err := h.request(opt, data, each)
 	var refused *RefusedError
 	if errors.As(err, &refused) {
 		return false, nil
@@ -134,14 +133,14 @@ func (h *haggler) try(opt wire.Option, data []byte, each func(wire.OptReply, []b
 
 // List returns the names of a server's exports. ctx bounds the call.
 func List(ctx context.Context, network, address string) ([]string, error) {
-	h, letGo, err := dial(ctx, network, address)
+	h, detach, err := dial(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = h.conn.Close() }()
-	defer func() { _ = letGo() }()
+	defer func() { _ = detach() }()
 	var names []string
-	err = h.ask(wire.OptList, nil, func(kind wire.OptReply, b []byte) error {
+	err = h.request(wire.OptList, nil, func(kind wire.OptReply, b []byte) error {
 		if kind != wire.RepServer || len(b) < 4 || uint64(binary.BigEndian.Uint32(b)) > uint64(len(b)-4) {
 			return errors.New("the NBD server's list is malformed")
 		}
@@ -151,11 +150,11 @@ func List(ctx context.Context, network, address string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	return names, h.ask(wire.OptAbort, nil, nil)
+	return names, h.request(wire.OptAbort, nil, nil)
 }
 
-// terms are what the handshake came to.
-type terms struct {
+// params are the results of the handshake.
+type params struct {
 	size       uint64
 	flags      uint16
 	payloadMax uint32
@@ -165,13 +164,13 @@ type terms struct {
 }
 
 // enter negotiates for an export and goes into transmission.
-func (h *haggler) enter(export string) (terms, error) {
-	t := terms{payloadMax: wire.PayloadDefault}
+func (h *handshake) enter(export string) (params, error) {
+	p := params{payloadMax: wire.PayloadDefault}
 	var err error
-	if t.structured, err = h.try(wire.OptStructuredReply, nil, nil); err != nil {
-		return t, err
+	if p.structured, err = h.try(wire.OptStructuredReply, nil, nil); err != nil {
+		return p, err
 	}
-	if t.structured {
+	if p.structured {
 		query := wire.AppendString(nil, export)
 		query = binary.BigEndian.AppendUint32(query, 1)
 		query = wire.AppendString(query, wire.BaseAllocation)
@@ -179,31 +178,31 @@ func (h *haggler) enter(export string) (terms, error) {
 			if kind != wire.RepMetaContext || len(b) < 4 || string(b[4:]) != wire.BaseAllocation {
 				return errors.New("the NBD server selected a context that nobody asked for")
 			}
-			t.allocation, t.context = true, binary.BigEndian.Uint32(b)
+			p.allocation, p.context = true, binary.BigEndian.Uint32(b)
 			return nil
 		})
 		if err != nil {
-			return t, err
+			return p, err
 		}
 	}
 	req := wire.AppendString(nil, export)
 	req = binary.BigEndian.AppendUint16(req, 1)
 	req = binary.BigEndian.AppendUint16(req, uint16(wire.InfoBlockSize))
 	described := false
-	err = h.ask(wire.OptGo, req, func(kind wire.OptReply, b []byte) error {
+	err = h.request(wire.OptGo, req, func(kind wire.OptReply, b []byte) error {
 		if kind != wire.RepInfo || len(b) < 2 {
 			return errors.New("the NBD server's description of the export is malformed")
 		}
 		switch info := wire.InfoType(binary.BigEndian.Uint16(b)); {
 		case info == wire.InfoExport && len(b) == 12:
-			t.size, t.flags, described = binary.BigEndian.Uint64(b[2:]), binary.BigEndian.Uint16(b[10:]), true
+			p.size, p.flags, described = binary.BigEndian.Uint64(b[2:]), binary.BigEndian.Uint16(b[10:]), true
 		case info == wire.InfoBlockSize && len(b) == 14:
-			t.payloadMax = min(max(binary.BigEndian.Uint32(b[10:]), 512), wire.PayloadDefault)
+			p.payloadMax = min(max(binary.BigEndian.Uint32(b[10:]), 512), wire.PayloadDefault)
 		}
 		return nil
 	})
 	if err == nil && !described {
 		err = errors.New("the NBD server did not say how large the export is")
 	}
-	return t, err
+	return p, err
 }

@@ -9,12 +9,12 @@ import (
 	"tidemark/internal/nbd/wire"
 )
 
-// receive takes replies until the connection breaks, then answers whatever is open.
+// receive reads replies until the connection breaks, and then fails all pending calls.
 func (c *Conn) receive() {
 	defer close(c.done)
 	var err error
 	for err == nil {
-		err = c.reply()
+		err = c.readReply()
 	}
 	if errors.Is(err, io.EOF) {
 		err = fmt.Errorf("the NBD server closed the connection: %w", io.ErrUnexpectedEOF)
@@ -28,8 +28,8 @@ func (c *Conn) receive() {
 	}
 }
 
-// reply takes one simple reply or one chunk.
-func (c *Conn) reply() error {
+// readReply reads one simple reply or one chunk.
+func (c *Conn) readReply() error {
 	var b [wire.StructuredSize]byte
 	if _, err := io.ReadFull(c.r, b[:wire.SimpleSize]); err != nil {
 		return err
@@ -43,15 +43,15 @@ func (c *Conn) reply() error {
 	}
 	switch magic := binary.BigEndian.Uint32(b[:]); {
 	case magic == wire.MagicSimple:
-		return c.simple(k, Errno(binary.BigEndian.Uint32(b[4:])))
-	case magic != wire.MagicStructured || !c.terms.structured:
+		return c.readSimple(k, Errno(binary.BigEndian.Uint32(b[4:])))
+	case magic != wire.MagicStructured || !c.params.structured:
 		return errors.New("the NBD server's reply has the wrong magic")
 	}
 	if _, err := io.ReadFull(c.r, b[wire.SimpleSize:]); err != nil {
 		return err
 	}
 	length := binary.BigEndian.Uint32(b[16:])
-	if err := c.chunk(k, wire.ChunkType(binary.BigEndian.Uint16(b[6:])), length); err != nil {
+	if err := c.readChunk(k, wire.ChunkType(binary.BigEndian.Uint16(b[6:])), length); err != nil {
 		return err
 	}
 	if binary.BigEndian.Uint16(b[4:])&wire.ChunkDone == 0 {
@@ -64,29 +64,29 @@ func (c *Conn) reply() error {
 	case k.request.Command == wire.CmdBlockStatus && len(k.extents) == 0:
 		return errors.New("the NBD server's reply has no extents")
 	}
-	c.answer(k, k.err)
+	c.complete(k, k.err)
 	return nil //nolint:nilerr // the error goes to the caller of the request
 }
 
-// simple takes the rest of a simple reply.
-func (c *Conn) simple(k *call, errno Errno) error {
-	structuredOnly := k.request.Command == wire.CmdRead && c.terms.structured || k.request.Command == wire.CmdBlockStatus
+// readSimple reads the rest of a simple reply.
+func (c *Conn) readSimple(k *call, errno Errno) error {
+	structuredOnly := k.request.Command == wire.CmdRead && c.params.structured || k.request.Command == wire.CmdBlockStatus
 	if structuredOnly && (errno == 0 || k.request.Command == wire.CmdRead) {
 		return errors.New("the NBD server sent a simple reply where a structured one was agreed")
 	}
 	if errno != 0 {
-		c.answer(k, errno)
+		c.complete(k, errno)
 		return nil
 	}
 	if _, err := io.ReadFull(c.r, k.data); err != nil {
 		return err
 	}
-	c.answer(k, nil)
+	c.complete(k, nil)
 	return nil
 }
 
-// answer ends a call.
-func (c *Conn) answer(k *call, err error) {
+// complete ends a call with err.
+func (c *Conn) complete(k *call, err error) {
 	c.mu.Lock()
 	delete(c.calls, k.request.Cookie)
 	c.mu.Unlock()
@@ -96,30 +96,30 @@ func (c *Conn) answer(k *call, err error) {
 // textMax bounds the payload of an error chunk, in bytes.
 const textMax = 64 << 10
 
-// chunk takes the payload of a chunk.
-func (c *Conn) chunk(k *call, kind wire.ChunkType, length uint32) error {
+// readChunk reads the payload of a chunk.
+func (c *Conn) readChunk(k *call, kind wire.ChunkType, length uint32) error {
 	switch {
 	case kind == wire.ChunkNone && length == 0:
 		return nil
 	case kind == wire.ChunkOffsetData && length > 8:
-		p, err := c.place(k, uint64(length-8))
+		p, err := c.readOffset(k, uint64(length-8))
 		if err != nil {
 			return err
 		}
 		_, err = io.ReadFull(c.r, p)
 		return err
 	case kind == wire.ChunkOffsetHole && length == 12:
-		return c.hole(k)
+		return c.readHole(k)
 	case kind == wire.ChunkBlockStatus && length >= 12 && length%8 == 4 && length <= 4+8<<20:
-		return c.status(k, length)
+		return c.readStatus(k, length)
 	case kind&(1<<15) != 0 && length >= 6 && length <= textMax:
-		return c.failure(k, length)
+		return c.readError(k, length)
 	}
 	return fmt.Errorf("the NBD server sent a chunk of type %#x with %d bytes", kind, length)
 }
 
-// place reads a chunk's offset and returns where its n bytes go.
-func (c *Conn) place(k *call, n uint64) ([]byte, error) {
+// readOffset reads a chunk's offset, and returns the destination of its n bytes.
+func (c *Conn) readOffset(k *call, n uint64) ([]byte, error) {
 	var b [8]byte
 	if _, err := io.ReadFull(c.r, b[:]); err != nil {
 		return nil, err
@@ -133,14 +133,14 @@ func (c *Conn) place(k *call, n uint64) ([]byte, error) {
 	return k.data[off : off+n], nil
 }
 
-// hole takes a chunk that stands for zeroes.
-func (c *Conn) hole(k *call) error {
+// readHole reads a chunk that represents zeroes.
+func (c *Conn) readHole(k *call) error {
 	b, err := c.r.Peek(12)
 	if err != nil {
 		return err
 	}
 	n := uint64(binary.BigEndian.Uint32(b[8:]))
-	p, err := c.place(k, n)
+	p, err := c.readOffset(k, n)
 	if err != nil {
 		return err
 	}
@@ -149,13 +149,13 @@ func (c *Conn) hole(k *call) error {
 	return err
 }
 
-// status takes the extents of base:allocation.
-func (c *Conn) status(k *call, length uint32) error {
+// readStatus reads the extents of base:allocation.
+func (c *Conn) readStatus(k *call, length uint32) error {
 	b := make([]byte, length)
 	if _, err := io.ReadFull(c.r, b); err != nil {
 		return err
 	}
-	if k.request.Command != wire.CmdBlockStatus || binary.BigEndian.Uint32(b) != c.terms.context || k.extents != nil {
+	if k.request.Command != wire.CmdBlockStatus || binary.BigEndian.Uint32(b) != c.params.context || k.extents != nil {
 		return errors.New("the NBD server sent extents that were not asked for")
 	}
 	left := uint64(k.request.Length)
@@ -171,8 +171,8 @@ func (c *Conn) status(k *call, length uint32) error {
 	return nil
 }
 
-// failure takes an error chunk.
-func (c *Conn) failure(k *call, length uint32) error {
+// readError reads an error chunk.
+func (c *Conn) readError(k *call, length uint32) error {
 	b := make([]byte, length)
 	if _, err := io.ReadFull(c.r, b); err != nil {
 		return err

@@ -12,7 +12,7 @@ const zeroMax = 1 << 30
 
 // ReadAt fills p from off.
 func (c *Conn) ReadAt(ctx context.Context, p []byte, off uint64) error {
-	return c.pieces(uint64(len(p)), uint64(c.terms.payloadMax), func(at, n uint64) error {
+	return c.eachPiece(uint64(len(p)), uint64(c.params.payloadMax), func(at, n uint64) error {
 		r := wire.Request{Command: wire.CmdRead, Offset: off + at, Length: uint32(n)}
 		return c.do(ctx, &call{request: r, data: p[at : at+n]}, nil)
 	})
@@ -20,7 +20,7 @@ func (c *Conn) ReadAt(ctx context.Context, p []byte, off uint64) error {
 
 // WriteAt writes p at off; with fua it is on stable storage when WriteAt returns nil.
 func (c *Conn) WriteAt(ctx context.Context, p []byte, off uint64, fua bool) error {
-	return c.pieces(uint64(len(p)), uint64(c.terms.payloadMax), func(at, n uint64) error {
+	return c.eachPiece(uint64(len(p)), uint64(c.params.payloadMax), func(at, n uint64) error {
 		r := wire.Request{Command: wire.CmdWrite, Flags: c.fua(fua), Offset: off + at, Length: uint32(n)}
 		return c.do(ctx, &call{request: r}, p[at:at+n])
 	})
@@ -29,34 +29,34 @@ func (c *Conn) WriteAt(ctx context.Context, p []byte, off uint64, fua bool) erro
 // Zero makes a range read as zeroes and keeps its space allocated; [wire.ENOTSUP] if
 // the server cannot.
 func (c *Conn) Zero(ctx context.Context, off, length uint64, fua bool) error {
-	if c.terms.flags&wire.FlagSendWriteZeroes == 0 {
+	if c.params.flags&wire.FlagSendWriteZeroes == 0 {
 		return wire.ENOTSUP
 	}
-	return c.effect(ctx, wire.CmdWriteZeroes, wire.CmdFlagNoHole|c.fua(fua), off, length)
+	return c.rangeCommand(ctx, wire.CmdWriteZeroes, wire.CmdFlagNoHole|c.fua(fua), off, length)
 }
 
-// Trim gives a range back; what it reads as afterwards is the server's to say.
-// [wire.ENOTSUP] if the server cannot.
+// Trim deallocates a range. Its content afterwards depends on the server. It returns [wire.ENOTSUP] if the server does
+// not support it.
 func (c *Conn) Trim(ctx context.Context, off, length uint64, fua bool) error {
-	if c.terms.flags&wire.FlagSendTrim == 0 {
+	if c.params.flags&wire.FlagSendTrim == 0 {
 		return wire.ENOTSUP
 	}
-	return c.effect(ctx, wire.CmdTrim, c.fua(fua), off, length)
+	return c.rangeCommand(ctx, wire.CmdTrim, c.fua(fua), off, length)
 }
 
-// Flush returns nil when every write that was answered before is on stable storage.
-// [wire.ENOTSUP] if the server cannot: then there is no such promise to be had.
+// Flush returns nil when every write that was answered before is on stable storage. It returns [wire.ENOTSUP] if the
+// server does not support it.
 func (c *Conn) Flush(ctx context.Context) error {
-	if c.terms.flags&wire.FlagSendFlush == 0 {
+	if c.params.flags&wire.FlagSendFlush == 0 {
 		return wire.ENOTSUP
 	}
 	return c.do(ctx, &call{request: wire.Request{Command: wire.CmdFlush}}, nil)
 }
 
-// Extents returns the state of every byte of a range, in order, neighbours in the same
-// state joined; [wire.ENOTSUP] if the server does not know.
+// Extents returns the state of every byte of a range, in order, with equal neighbours merged. It returns [wire.ENOTSUP]
+// if the server does not support it.
 func (c *Conn) Extents(ctx context.Context, off, length uint64) ([]Extent, error) {
-	if !c.terms.allocation {
+	if !c.params.allocation {
 		return nil, wire.ENOTSUP
 	}
 	var out []Extent
@@ -79,8 +79,8 @@ func (c *Conn) Extents(ctx context.Context, off, length uint64) ([]Extent, error
 	return out, nil
 }
 
-func (c *Conn) effect(ctx context.Context, cmd wire.Command, flags uint16, off, length uint64) error {
-	return c.pieces(length, zeroMax, func(at, n uint64) error {
+func (c *Conn) rangeCommand(ctx context.Context, cmd wire.Command, flags uint16, off, length uint64) error {
+	return c.eachPiece(length, zeroMax, func(at, n uint64) error {
 		r := wire.Request{Command: cmd, Flags: flags, Offset: off + at, Length: uint32(n)}
 		return c.do(ctx, &call{request: r}, nil)
 	})
@@ -93,9 +93,8 @@ func (c *Conn) fua(wanted bool) uint16 {
 	return 0
 }
 
-// pieces calls f for consecutive parts of a range, of at most largest bytes each, one
-// after the other. An empty range is one empty part.
-func (c *Conn) pieces(length, largest uint64, f func(at, n uint64) error) error {
+// eachPiece calls f for consecutive parts of a range, of at most largest bytes each. An empty range is one empty part.
+func (c *Conn) eachPiece(length, largest uint64, f func(at, n uint64) error) error {
 	for at := uint64(0); ; {
 		n := min(length-at, largest)
 		if err := f(at, n); err != nil {

@@ -8,10 +8,10 @@ import (
 	"tidemark/internal/nbd"
 )
 
-// pageBytes is the grain in which a disk knows what is allocated.
+// pageBytes is the unit in which a disk tracks allocation.
 const pageBytes = 64 << 10
 
-// Op is one change that a disk was asked for.
+// Op is one change that a disk has received.
 type Op struct {
 	Kind   string // "write", "zero", "trim" or "flush"
 	Offset uint64
@@ -20,8 +20,8 @@ type Op struct {
 	NoHole bool
 }
 
-// Disk is an export in memory. Its methods may be used from any goroutine; what is set
-// holds for requests that come later.
+// Disk is an export in memory. Its methods may be called from any goroutine. A setting applies to the requests that
+// arrive after it.
 type Disk struct {
 	info  nbd.Info
 	ended chan struct{}
@@ -50,14 +50,14 @@ func NewDisk(info nbd.Info) *Disk {
 	}
 }
 
-// Refuse lets Open fail from now on; nil lets it succeed again.
+// Refuse makes Open fail with err; nil makes it succeed again.
 func (d *Disk) Refuse(err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.refuse = err
 }
 
-// Fail lets requests fail from now on; nil lets them succeed again.
+// Fail makes requests fail with err; nil makes them succeed again.
 func (d *Disk) Fail(err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -174,7 +174,7 @@ func (h *handle) change(ctx context.Context, op Op, done func(error), apply func
 	}()
 }
 
-// mark notes which pages are allocated. Freeing spares those that it covers in part.
+// mark records which pages are allocated. A page that is only partly freed stays allocated.
 func (h *handle) mark(off, n uint64, allocated bool) {
 	first, last := off/pageBytes, (off+n+pageBytes-1)/pageBytes
 	if !allocated {

@@ -1,4 +1,4 @@
-// Package nbdtest has exports in memory, for tests of whatever speaks NBD.
+// Package nbdtest provides exports in memory, for tests of NBD servers and clients.
 package nbdtest
 
 import (

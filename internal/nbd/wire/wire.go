@@ -34,7 +34,7 @@ const (
 	FlagSendFastZero    = 1 << 11 // only with FlagSendWriteZeroes
 )
 
-// Option is a question of the handshake.
+// Option is a request of the handshake.
 type Option uint32
 
 // The options.
@@ -50,8 +50,8 @@ const (
 	OptSetMetaContext  Option = 10
 )
 
-// OptReply is the kind of an answer to an option. Those with [OptReplyError] set are
-// refusals, whose data is a text for a person.
+// OptReply is the kind of an answer to an option. Those with [OptReplyError] set are refusals, whose data is a message
+// for the user.
 type OptReply uint32
 
 // OptReplyError is the bit that every refusal has.
@@ -74,10 +74,10 @@ const (
 	RepErrTooBig                 = OptReplyError | 9
 )
 
-// InfoType is a fact about an export that INFO and GO ask for.
+// InfoType is a property of an export that INFO and GO can request.
 type InfoType uint16
 
-// The facts.
+// The properties.
 const (
 	InfoExport      InfoType = 0 // size and transmission flags; always sent
 	InfoName        InfoType = 1
@@ -85,7 +85,7 @@ const (
 	InfoBlockSize   InfoType = 3
 )
 
-// Command is what a request wants.
+// Command is the type of a request.
 type Command uint16
 
 // The commands.
@@ -126,16 +126,16 @@ const (
 	ChunkErrorOffset ChunkType = 1<<15 | 2
 )
 
-// BaseAllocation is the metadata context of which ranges are stored.
+// BaseAllocation is the metadata context that reports which ranges are allocated.
 const BaseAllocation = "base:allocation"
 
 // Status bits of base:allocation.
 const (
-	StateHole = 1 << 0 // a write there may fail for want of space
+	StateHole = 1 << 0 // a write there may fail for lack of space
 	StateZero = 1 << 1 // reads as zeroes
 )
 
-// DirtyBitmap begins the names of qemu's metadata contexts of which ranges have changed.
+// DirtyBitmap is the prefix of qemu's metadata contexts that report which ranges have changed.
 const DirtyBitmap = "qemu:dirty-bitmap:"
 
 // StateDirty is the one flag of an extent in a [DirtyBitmap] context.
@@ -154,7 +154,7 @@ const (
 	StructuredSize = 20
 	OptionSize     = 16
 	OptReplySize   = 20
-	ExportPadding  = 124 // zeroes after EXPORT_NAME's answer, unless both sides do without
+	ExportPadding  = 124 // zeroes after EXPORT_NAME's answer, unless both sides set NoZeroes
 )
 
 // Request is the header of one request.
@@ -166,7 +166,7 @@ type Request struct {
 	Length  uint32 // bytes
 }
 
-// ParseRequest reads a header of [RequestSize] bytes; it reports whether the magic fits.
+// ParseRequest reads a header of [RequestSize] bytes, and reports whether its magic is correct.
 func ParseRequest(b []byte) (Request, bool) {
 	_ = b[RequestSize-1]
 	return Request{
