@@ -1,7 +1,6 @@
-// Package deploy is what it takes to run Tidemark on real machines: systemd units, a
-// container, a compose file, the NATS server's configuration, dashboards, alert rules and a disk for libvirt.
-// README.md says how to use them.
+// Package deploy holds the files for running Tidemark on real machines: systemd units, a container, a compose file, the
+// NATS server's configuration, dashboards, alert rules and a disk for libvirt. README.md explains how to use them.
 //
-// The Go code here reads those files as the programs do that they are written for, so that
-// tests can run exactly what they say: nothing of it is part of the binary.
+// The Go code here parses those files the way their real readers do, so that tests can run exactly the commands in
+// them. None of it is part of the binary.
 package deploy

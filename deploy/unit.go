@@ -53,7 +53,7 @@ func dropIns(name string) []string {
 			folders = append(folders, stem[:i+1]+kind+".d")
 		}
 	}
-	slices.Sort(folders) // a prefix comes before what it begins
+	slices.Sort(folders) // a prefix sorts before the longer names
 	return folders
 }
 
@@ -110,7 +110,7 @@ var (
 // ${NAME} stands for one word or a part of it, a $NAME that is a word for as many as it has.
 func (u Unit) Command(specifiers, variables map[string]string) ([]string, error) {
 	var missing []string
-	look := func(name, key string, in map[string]string) string {
+	lookUp := func(name, key string, in map[string]string) string {
 		value, ok := in[key]
 		if !ok {
 			missing = append(missing, name)
@@ -118,16 +118,16 @@ func (u Unit) Command(specifiers, variables map[string]string) ([]string, error)
 		return value
 	}
 	line := specifier.ReplaceAllStringFunc(u.Get("Service", "ExecStart"), func(s string) string {
-		return look(s, s[1:], specifiers)
+		return lookUp(s, s[1:], specifiers)
 	})
 	var words []string
 	for word := range strings.FieldsSeq(line) {
 		if m := wholeWord.FindStringSubmatch(word); m != nil {
-			words = append(words, strings.Fields(look(word, m[1], variables))...)
+			words = append(words, strings.Fields(lookUp(word, m[1], variables))...)
 			continue
 		}
 		words = append(words, inWord.ReplaceAllStringFunc(word, func(s string) string {
-			return look(s, s[2:len(s)-1], variables)
+			return lookUp(s, s[2:len(s)-1], variables)
 		}))
 	}
 	if len(missing) > 0 || len(words) == 0 {

@@ -7,13 +7,13 @@
 //	harness_attributes   what makes a child end with the test
 //	harness_site     a site of one or several processes, its command line, its exports
 //	harness_deploy   the same as deploy/ installs it, with a NATS server of its own
-//	harness_mirror   two sites that are peers, and what `mirror status` says of them
+//	harness_mirror   two sites that are peers, and their `mirror status`
 //	harness_fleet    several sites, with a link of its own between any two
 //	harness_cluster  a site of three nodes, and which of them owns an image
 //	harness_gateway  a gateway to one or several sites, and a supervisor that holds its socket
 //	harness_guest    a virtual machine that writes to a gateway's disks, and the recipes of docs/GUESTS.md
 //	harness_machines its nodes with a network, a disk and a clock each, which fail (Linux, root)
-//	harness_load     writers over several NBD connections, and the judge of what is left
+//	harness_load     writers over several NBD connections, and the verification of the images
 //	harness_exact    the same on no block's boundary, one request at a time
 //	harness_history  what several clients did, for the check of linearizability
 //	harness_catalogue, harness_operations   all that a directory holds, and what operations make of it
@@ -29,9 +29,9 @@
 //	harness_released the releases, built from the repository's history
 //	harness_tool     programs that are not ours: qemu-img, nbdcopy, fio
 //	harness_poll     waits with a deadline
-//	harness_main     builds the program under test, and says how many tests run at a time
+//	harness_main     builds the program under test, and sets how many tests run at a time
 //
-// Nothing sleeps: every wait is for something that can be seen, with a deadline. The
+// Nothing sleeps: every wait is for an observable condition, with a deadline. The
 // processes run with the race detector when the tests do; a data race, a panic or a
 // transition that the program itself calls impossible, in the log of any process, fails
 // the test that started it.

@@ -133,7 +133,7 @@ func (q Request) append(b []byte) []byte {
 
 func (r *reader) request() Request {
 	q := Request{Client: ClientID(r.uint()), Number: r.uint()}
-	q.Answered, q.Refused = q.Number-r.limited(q.Number, "what a client has not been answered"), r.bool()
+	q.Answered, q.Refused = q.Number-r.limited(q.Number, "the count of unanswered requests"), r.bool()
 	return q
 }
 

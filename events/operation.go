@@ -317,7 +317,7 @@ func (r *reader) intent() Event {
 	}
 	e := r.intentFields(k)
 	if e == nil {
-		r.fail("an operation is about no fact")
+		r.fail("an operation's intent is invalid")
 		return nil
 	}
 	for range fields - wanted {

@@ -241,7 +241,7 @@ func appendList[N ~uint32 | ~uint64](b []byte, all []N) []byte {
 func list[T any](r *reader, one func() T) []T {
 	n := r.array()
 	if n > ObjectsPerEntryMax {
-		r.fail("an operation is about too many things")
+		r.fail("a list is too long")
 		return nil
 	}
 	all := make([]T, 0, n)

@@ -9,7 +9,7 @@ import (
 )
 
 // errEvicted means that a connection was closed during its handshake in favour of a newer one.
-var errEvicted = errors.New("the connection made room for a newer one")
+var errEvicted = errors.New("the connection was evicted for a newer one")
 
 // closingMax limits the evicted connections that have not ended yet. Most end within microseconds, but those that wait
 // for a device take longer and must not pile up.

@@ -32,7 +32,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Name: "tidemark_nbd_connections_refused_total", Help: "NBD connections closed at once, because there were too many.",
 		}),
 		evicted: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "tidemark_nbd_connections_evicted_total", Help: "NBD connections closed before the end of their handshake, to make room for others.",
+			Name: "tidemark_nbd_connections_evicted_total", Help: "NBD connections closed before the end of their handshake, to admit others.",
 		}),
 		failed: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "tidemark_nbd_request_errors_total", Help: "NBD requests answered with an error.",

@@ -56,7 +56,7 @@ func (h *handshake) setDevice(ctx context.Context, dev Device, name string) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), h.server.limits.DrainTime)
 		defer cancel()
 		if err := h.dev.Close(ctx); err != nil {
-			h.server.log.Warn("closing an export that was only asked about failed", keyExport, h.devName, keyError, err)
+			h.server.log.Warn("closing an export that was only queried failed", keyExport, h.devName, keyError, err)
 		}
 	}
 	h.dev, h.devName = dev, name

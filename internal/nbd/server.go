@@ -121,7 +121,7 @@ func (s *Server) admit(c *clientConn) bool {
 	}
 	if evicted != nil {
 		s.metrics.evicted.Inc()
-		s.log.Debug("closed an NBD connection in handshake to make room for another", keyClient, evicted.conn.RemoteAddr().String())
+		s.log.Debug("closed an NBD connection in handshake to admit another", keyClient, evicted.conn.RemoteAddr().String())
 		evicted.abort()
 	}
 	return true

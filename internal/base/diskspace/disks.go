@@ -232,7 +232,7 @@ func (d *Disks) refresh() {
 	for _, p := range d.locations {
 		limits, err := p.measure()
 		if err != nil {
-			d.err = fmt.Errorf("look at %s: %w", p.where, err)
+			d.err = fmt.Errorf("measure %s: %w", p.where, err)
 			return
 		}
 		d.limits = append(d.limits, limits)

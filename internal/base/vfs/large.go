@@ -277,7 +277,7 @@ func (f *Large) extend(count int) error {
 	defer f.mu.Unlock()
 	p := *f.parts.Load()
 	if count > largeFilesMax {
-		return fmt.Errorf("%w: %s would lie in more than %d files of %d bytes", ErrTooLarge, f.name, largeFilesMax, p.span)
+		return fmt.Errorf("%w: %s would need more than %d files of %d bytes", ErrTooLarge, f.name, largeFilesMax, p.span)
 	}
 	p.files = p.files[:len(p.files):len(p.files)]
 	for len(p.files) < count {
@@ -314,7 +314,7 @@ func (f *Large) splitIfTooLarge(err error) (again bool, _ error) {
 	}
 	span, err := probeSizeMax(second)
 	if err != nil {
-		return false, errors.Join(fmt.Errorf("find out how large files can be beside %s: %w", f.name, err), second.Close())
+		return false, errors.Join(fmt.Errorf("find the largest file size for %s: %w", f.name, err), second.Close())
 	}
 	span = max(span, size/pageSize*pageSize) // a limit may have been lowered
 	if rest := make([]byte, max(0, size-span)); len(rest) > 0 {

@@ -34,14 +34,14 @@ func TestNextGoal(t *testing.T) {
 func TestThePercentageFollowsWhatIsAlive(t *testing.T) {
 	runtime.GC() // of what earlier tests have left
 	var set atomic.Int64
-	go follow(t.Context(), goal{bytes: keptMax, percent: 100, decided: time.Now()}, func(percent int) int { return int(set.Swap(int64(percent))) })
+	go tune(t.Context(), goal{bytes: retainedMax, percent: 100, decided: time.Now()}, func(percent int) int { return int(set.Swap(int64(percent))) })
 	collectUntil := func(percent int64) {
 		for set.Load() != percent {
 			runtime.GC()
 		}
 	}
 	collectUntil(percentMax)
-	alive := make([]byte, keptMax/2) // never touched
+	alive := make([]byte, retainedMax/2) // never touched
 	collectUntil(100)
 	runtime.KeepAlive(alive)
 }

@@ -10,27 +10,28 @@ import (
 )
 
 const (
-	// The runtime collects every two minutes however little was allocated, which for 1,000 idle directories takes more
-	// than all else together. After quietTime without a collection the next is put off, for putOffMax at most.
-	quietTime = 100 * time.Second
-	putOffMax = time.Hour
-	// scanPerMinute is for how many bytes to scan it is put off by a minute. They are what a collection costs, and
-	// buffers are not among them: a small site soon gives back what a burst has left.
+	// The runtime collects every two minutes however little was allocated. With 1,000 idle directories that costs more
+	// than all other work together. So after idleTimeout without a collection the next one is postponed, by at most
+	// postponeMax.
+	idleTimeout = 100 * time.Second
+	postponeMax = time.Hour
+	// scanPerMinute is the scannable bytes for which a collection is postponed by one minute. Those bytes determine its
+	// cost, and do not include buffers, so a small site soon releases the memory of a burst.
 	scanPerMinute = 2 << 20
 )
 
-// putOffTime returns how long a collection is put off that has so many bytes to scan.
-func putOffTime(scan uint64) time.Duration {
-	return min(time.Duration(scan/scanPerMinute)*time.Minute, putOffMax)
+// postponeDelay returns how long to postpone a collection that has scan bytes to scan.
+func postponeDelay(scan uint64) time.Duration {
+	return min(time.Duration(scan/scanPerMinute)*time.Minute, postponeMax)
 }
 
-// awaitCollection returns after the next collection, or when ctx ends. It puts off one that only time asks for, unless
-// the environment has GOMEMLIMIT.
+// awaitCollection returns after the next collection, or when ctx ends. It postpones the runtime's periodic collection,
+// unless GOMEMLIMIT is set.
 func awaitCollection(ctx context.Context) {
 	collected := nextCollection()
-	if outlasts(ctx, collected, quietTime) && debug.SetMemoryLimit(-1) == math.MaxInt64 {
-		putOff(func() {
-			if outlasts(ctx, collected, putOffTime(readMetric("/gc/scan/total:bytes"))) {
+	if timesOut(ctx, collected, idleTimeout) && debug.SetMemoryLimit(-1) == math.MaxInt64 {
+		withoutPeriodicGC(func() {
+			if timesOut(ctx, collected, postponeDelay(readMetric("/gc/scan/total:bytes"))) {
 				runtime.GC()
 			}
 		})
@@ -41,26 +42,26 @@ func awaitCollection(ctx context.Context) {
 	}
 }
 
-// putOff has a limit of memory stand for the heap's goal while wait runs: a collection begins when the heap has grown
-// about as far as it might have, but the runtime forces none without a percentage.
-func putOff(wait func()) {
+// withoutPeriodicGC replaces GOGC by a memory limit while wait runs. A collection still begins when the heap has grown
+// to about its goal, but the runtime forces no periodic one while GOGC is off.
+func withoutPeriodicGC(wait func()) {
 	inUse := readMetric("/memory/classes/total:bytes") - readMetric("/memory/classes/heap/released:bytes")
 	goal := readMetric("/gc/heap/goal:bytes")
-	room := goal - min(goal, readMetric("/memory/classes/heap/objects:bytes"))
-	defer debug.SetMemoryLimit(debug.SetMemoryLimit(int64(inUse + room)))
+	headroom := goal - min(goal, readMetric("/memory/classes/heap/objects:bytes"))
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(int64(inUse + headroom)))
 	defer debug.SetGCPercent(debug.SetGCPercent(-1))
 	wait()
 }
 
-// nextCollection returns what is closed after the next collection.
+// nextCollection returns a channel that is closed after the next collection.
 func nextCollection() <-chan struct{} {
 	collected := make(chan struct{})
-	runtime.AddCleanup(new(*byte), func(c chan struct{}) { close(c) }, collected) // with a pointer it shares its memory with nothing
+	runtime.AddCleanup(new(*byte), func(c chan struct{}) { close(c) }, collected) // a pointer type is never batched with other tiny objects
 	return collected
 }
 
-// outlasts reports whether d passes before either ctx ends or event is closed.
-func outlasts(ctx context.Context, event <-chan struct{}, d time.Duration) bool {
+// timesOut reports whether d passes before either ctx ends or event is closed.
+func timesOut(ctx context.Context, event <-chan struct{}, d time.Duration) bool {
 	select {
 	case <-time.After(d):
 		return true

@@ -9,7 +9,7 @@ import (
 // While collections are put off a heap that grows is still collected, and afterwards all is as it was.
 func TestGrowingHeapIsCollected(t *testing.T) {
 	percent, limit := readMetric("/gc/gogc:percent"), debug.SetMemoryLimit(-1)
-	putOff(func() {
+	withoutPeriodicGC(func() {
 		collected := nextCollection()
 		for range 4096 {
 			select {

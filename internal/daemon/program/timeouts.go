@@ -6,7 +6,8 @@ import "time"
 
 // Timeouts are the time limits of the program. Only tests set other values than [DefaultTimeouts].
 //
-// The tag marks those that expire in normal operation: they end the wait for a process that is not there.
+// The struct tag marks the timeouts that expire in normal operation: they end the wait for a process that is not
+// running.
 type Timeouts struct {
 	// NBDStop is how long an NBD server may take to stop: longer than twice NBDDrain.
 	NBDStop time.Duration
@@ -31,16 +32,16 @@ type Timeouts struct {
 	// Directories is how long a process waits for its directories before it reports that it is ready: one that cannot
 	// be opened must not hide the others.
 	Directories time.Duration `expires:"normally"`
-	// GatewayOpen is how long a gateway waits for an owner when it opens an image. No guest has the image yet, and one
-	// that reconnects goes on trying.
+	// GatewayOpen is how long a gateway waits for an owner when it opens an image. No guest has the image yet, and a guest
+	// that reconnects keeps trying.
 	GatewayOpen time.Duration `expires:"normally"`
 	// Settle is how long a command waits for a node that is taking a directory over.
 	Settle time.Duration `expires:"normally"`
 	// Details bounds a request for details without which a command still has a result.
 	Details time.Duration `expires:"normally"`
-	// Loss bounds the request for what a forced promotion loses, which must not delay it.
+	// Loss bounds the request for the data that a forced promotion would lose. It must not delay the promotion.
 	Loss time.Duration `expires:"normally"`
-	// OldCopies bounds the requests whether the old copies of a directory are needed.
+	// OldCopies bounds the requests that check whether the old copies of a directory are needed.
 	OldCopies time.Duration `expires:"normally"`
 }
 

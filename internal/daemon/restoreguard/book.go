@@ -11,20 +11,20 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// book is what the file holds.
-type book struct {
+// guestbook is the content of the file.
+type guestbook struct {
 	Site string `json:"site"` // UUID
-	// Read is the last message of POOLS that the book knows of, and Chain a digest of all up to it.
+	// Read is the sequence of the last message of POOLS that the file reflects, and Chain a digest of all messages up to
+	// it.
 	Read   uint64      `json:"read"`
 	Chain  string      `json:"chain"`
 	Guests []api.Guest `json:"guests"`
-	// Replaced are the keys of the site's own users that were replaced: one that is back comes from
-	// a backup.
+	// Replaced are the former keys of the site's own users. If one of them is in use again, it came from a backup.
 	Replaced []string `json:"replaced,omitempty"`
 }
 
-// load reads a book; one that is not there is empty.
-func load(file string) (b book, err error) {
+// load reads the file. A missing file yields an empty guestbook.
+func load(file string) (b guestbook, err error) {
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return b, nil
@@ -33,13 +33,13 @@ func load(file string) (b book, err error) {
 		return b, err
 	}
 	if err := json.Unmarshal(text, &b); err != nil {
-		return book{}, fault.New(fault.Corrupt, "%s cannot be read: remove it, and it is made anew", file)
+		return guestbook{}, fault.New(fault.Corrupt, "%s cannot be read: remove it, and it is recreated", file)
 	}
 	return b, nil
 }
 
-// store writes the book, as a whole and durably.
-func (b book) store(file string) error {
+// store replaces the file atomically, after syncing its content.
+func (b guestbook) store(file string) error {
 	text, err := json.MarshalIndent(b, "", "  ")
 	if err != nil {
 		return err
@@ -48,7 +48,7 @@ func (b book) store(file string) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = os.Remove(f.Name()) }() // it has its own name by then
+	defer func() { _ = os.Remove(f.Name()) }() // after the rename there is nothing to remove
 	_, err = f.Write(append(text, '\n'))
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err

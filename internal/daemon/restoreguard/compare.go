@@ -8,10 +8,10 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// identity is what a guest keeps when its key is replaced.
+// identity returns the fields of a user that stay the same when its key is replaced.
 func identity(g api.Guest) [3]string { return [3]string{g.Kind, g.Pool, cmp.Or(g.ID, g.Name)} }
 
-// Compare says what makes a list of guests another than one before, by kind, pool and name.
+// Compare returns the differences between two lists of users, sorted by kind, pool and name.
 func Compare(before, now []api.Guest) []api.GuestChange {
 	known := map[[3]string]api.Guest{}
 	for _, g := range before {
@@ -23,14 +23,14 @@ func Compare(before, now []api.Guest) []api.GuestChange {
 		delete(known, identity(g))
 		switch {
 		case !there:
-			changes = append(changes, changed(g, api.GuestAdded))
+			changes = append(changes, newChange(g, api.GuestAdded))
 		case was.Key != g.Key:
-			changes = append(changes, changed(g, api.GuestRekeyed))
+			changes = append(changes, newChange(g, api.GuestRekeyed))
 		}
 	}
 	for _, g := range known {
 		if g.Kind != api.KindToken { // it may have expired since
-			changes = append(changes, changed(g, api.GuestMissing))
+			changes = append(changes, newChange(g, api.GuestMissing))
 		}
 	}
 	slices.SortFunc(changes, func(a, b api.GuestChange) int {
@@ -39,11 +39,11 @@ func Compare(before, now []api.Guest) []api.GuestChange {
 	return changes
 }
 
-// SiteKey names the key with which a site comes in at its peers, among those of its own users.
+// SiteKey is the name, among the site's own users, of the key with which the site connects to its peers.
 const SiteKey = "site"
 
-// changed adds what is to be done about a change that is not wanted.
-func changed(g api.Guest, change string) api.GuestChange {
+// newChange returns a change with a hint on how to undo it.
+func newChange(g api.Guest, change string) api.GuestChange {
 	var do string
 	switch {
 	case g.Kind == api.KindOwnUser && g.Name == SiteKey:
@@ -51,7 +51,7 @@ func changed(g api.Guest, change string) api.GuestChange {
 	case g.Kind == api.KindOwnUser:
 		do = "stop the process, delete the file of the key in its data folder, and start it"
 	case g.Kind == api.KindToken:
-		do = "whoever has it can join until it expires: then look at " + hints.Command("mirror", "peer", "list", g.Pool)
+		do = "its bearer can join until it expires: then check " + hints.Command("mirror", "peer", "list", g.Pool)
 	case change == api.GuestAdded:
 		do = hints.Command("mirror", "peer", "remove", g.Pool, g.ID)
 	case change == api.GuestRekeyed:

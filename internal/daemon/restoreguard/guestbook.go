@@ -1,14 +1,13 @@
-// Package restoreguard notes, in a file beside the data folder, whom a site lets in: its peers, the
-// bearers of its tokens, its own users. A backup that is restored takes the site's log and keys
-// back, and with them everybody in who was removed since. The log itself cannot tell; the book
-// can, because it knows how far the log was.
+// Package restoreguard detects that a site was restored from a backup. A restore rolls the site's log and keys back,
+// and so readmits every peer, token and user that was removed since. The log itself cannot show that. So this package
+// records, in a file next to the data folder (the guestbook), the users that the site admits and how far the log had
+// come.
 //
-//	POOLS ──► fold ──► who is let in now ──┬──► the book, while the log goes on where it was
-//	                                      └──► compared with the book, once it does not
+//	POOLS ──► fold ──► admitted users ──┬──► written to the file, while the log continues the recorded one
+//	                                    └──► compared with the file, once it does not
 //
-// The book is no authority: nobody is let in or kept out by it. When it is lost with the data
-// folder nothing is noticed here; that replicas are ahead of their primary then shows as a split
-// brain.
+// The file grants and denies nothing. If it is lost with the data folder, this package detects nothing. Replicas that
+// are ahead of their primary then show up as a split brain.
 package restoreguard
 
 import (
@@ -31,87 +30,88 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Config is what a keeper needs.
+// Config configures a [Guard].
 type Config struct {
 	Bus *bus.Bus
 	Log *slog.Logger
-	// File is the book; Otherwise is where it is where that cannot be written.
+	// File is the path of the guestbook. Otherwise is the path to use if File is not writable.
 	File, Otherwise string
 	Site, Name      string            // the site's UUID and name
-	Node            string            // where the keeper runs
+	Node            string            // this node's name
 	Own             map[string]string // public keys of the site's own users, by name
 }
 
-// Keeper keeps the book.
-type Keeper struct {
+// Guard maintains the guestbook, and compares it with the site's log.
+type Guard struct {
 	cfg Config
 
-	mu     sync.Mutex // protects what follows
-	file   string
-	book   book
-	guests *grants.Guests
-	read   uint64 // of POOLS
-	chain  [sha256.Size]byte
-	known  bool // all that POOLS held at the start was read
-	// restored: the log or the keys are older than the book. It is left as it was until somebody
-	// accepts who is let in now.
+	mu    sync.Mutex // guards the fields below
+	file  string
+	book  guestbook
+	users *grants.Guests
+	read  uint64 // the last sequence read from POOLS
+	chain [sha256.Size]byte
+	known bool // POOLS was read up to where it ended at the start
+	// restored is set if the log or the keys are older than the guestbook. The file then stays unchanged until an operator
+	// accepts the current users.
 	restored bool
 }
 
-// New opens the book.
-func New(cfg Config) (*Keeper, error) {
-	k := &Keeper{cfg: cfg, file: cfg.File, guests: grants.NewGuests(cfg.Name)}
+// New loads the guestbook.
+func New(cfg Config) (*Guard, error) {
+	k := &Guard{cfg: cfg, file: cfg.File, users: grants.NewGuests(cfg.Name)}
 	var err error
 	if k.book, err = load(k.file); err == nil && k.book.Site == "" {
 		k.book, err = load(cfg.Otherwise)
 	}
 	if k.book.Site != cfg.Site {
-		k.book = book{} // of another site that was here before
+		k.book = guestbook{} // it belongs to an earlier site in this folder
 	}
 	return k, err
 }
 
-// Run follows the site's log until ctx ends. That the book cannot be kept harms nobody else.
-func (k *Keeper) Run(ctx context.Context) error {
+// Run follows the site's log until ctx ends. A failure is only logged, because nothing else depends on the guestbook.
+func (k *Guard) Run(ctx context.Context) error {
 	if err := k.follow(ctx); err != nil && ctx.Err() == nil {
-		k.cfg.Log.Warn("who is let in is not noted any more: a restored backup may not be noticed", "error", err)
+		k.cfg.Log.Warn("the admitted users are no longer recorded: a restored backup may not be noticed", "error", err)
 	}
 	<-ctx.Done()
 	return nil
 }
 
-func (k *Keeper) follow(ctx context.Context) error {
+func (k *Guard) follow(ctx context.Context) error {
 	state, err := k.cfg.Bus.State(ctx, events.StreamPools)
 	if err != nil {
 		return err
 	}
 	if state.Last < state.First {
-		k.caughtUp()
+		k.onCaughtUp()
 	}
 	return k.cfg.Bus.Follow(ctx, events.StreamPools, max(state.First, 1), func(m bus.Message) error {
-		k.take(m)
+		k.apply(m)
 		if m.Sequence >= state.Last {
-			k.caughtUp()
+			k.onCaughtUp()
 		}
 		return nil
 	})
 }
 
-// take reads one message.
-func (k *Keeper) take(m bus.Message) {
+// apply folds one message of POOLS.
+func (k *Guard) apply(m bus.Message) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.read, k.chain = m.Sequence, sha256.Sum256(append(k.chain[:], m.Data...))
-	if fact, err := events.Unmarshal(m.Data); err == nil { // who serves the site tells of others
-		k.guests.Evolve(fact)
+	if fact, err := events.Unmarshal(m.Data); err == nil { // the services report malformed messages
+		k.users.Evolve(fact)
 	}
 	if m.Sequence == k.book.Read && k.book.Chain != hex.EncodeToString(k.chain[:]) {
 		k.restored = true
 	}
 }
 
-// caughtUp compares the log with the book when it is first read, and keeps the book from then on.
-func (k *Keeper) caughtUp() {
+// onCaughtUp compares the log with the guestbook the first time that it is called. Unless that reveals a restore, every
+// call updates the file.
+func (k *Guard) onCaughtUp() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if !k.known {
@@ -119,7 +119,7 @@ func (k *Keeper) caughtUp() {
 		back := slices.ContainsFunc(k.book.Replaced, func(key string) bool { return slices.Contains(slices.Collect(maps.Values(k.cfg.Own)), key) })
 		k.restored = k.restored || k.read < k.book.Read || back
 		if k.restored {
-			k.cfg.Log.Error("the site is older than it was: was a backup restored? Whoever was removed since may come in again: see `tidemark access compare`",
+			k.cfg.Log.Error("the site is older than it was: was a backup restored? Peers and users that were removed since may be admitted again: see `tidemark access compare`",
 				"changes", len(k.changes()))
 		}
 	}
@@ -128,27 +128,27 @@ func (k *Keeper) caughtUp() {
 	}
 }
 
-// now lists who is let in. The caller holds mu.
-func (k *Keeper) now() []api.Guest {
-	all := k.guests.List(events.InstantOf(time.Now()))
+// admitted lists the users that the site currently admits. The caller holds mu.
+func (k *Guard) admitted() []api.Guest {
+	all := k.users.List(events.InstantOf(time.Now()))
 	for _, name := range slices.Sorted(maps.Keys(k.cfg.Own)) {
 		all = append(all, api.Guest{Kind: api.KindOwnUser, Name: name, Key: k.cfg.Own[name]})
 	}
 	return all
 }
 
-// changes returns what makes those who are let in others than before. A key of the site's own that
-// never was replaced is a new one, as whoever lost the last one to a backup has to make: nobody else
-// has it. The caller holds mu.
-func (k *Keeper) changes() []api.GuestChange {
-	return slices.DeleteFunc(Compare(k.book.Guests, k.now()), func(c api.GuestChange) bool {
+// changes returns the differences between the guestbook and the admitted users. It omits an own key that is not among
+// the replaced ones: that is a fresh key, such as an operator must create after a restore, and no outsider has it. The
+// caller holds mu.
+func (k *Guard) changes() []api.GuestChange {
+	return slices.DeleteFunc(Compare(k.book.Guests, k.admitted()), func(c api.GuestChange) bool {
 		return c.Kind == api.KindOwnUser && c.Change == api.GuestRekeyed && !slices.Contains(k.book.Replaced, c.Key)
 	})
 }
 
-// write brings the book up to date. The caller holds mu.
-func (k *Keeper) write() {
-	next := book{Site: k.cfg.Site, Read: k.read, Chain: hex.EncodeToString(k.chain[:]), Guests: k.now(), Replaced: k.book.Replaced}
+// write updates the guestbook. The caller holds mu.
+func (k *Guard) write() {
+	next := guestbook{Site: k.cfg.Site, Read: k.read, Chain: hex.EncodeToString(k.chain[:]), Guests: k.admitted(), Replaced: k.book.Replaced}
 	for _, was := range k.book.Guests {
 		if key := k.cfg.Own[was.Name]; was.Kind == api.KindOwnUser && key != "" && key != was.Key {
 			next.Replaced = append(next.Replaced, was.Key)
@@ -157,23 +157,23 @@ func (k *Keeper) write() {
 	next.Replaced = slices.DeleteFunc(next.Replaced, func(key string) bool { return slices.Contains(slices.Collect(maps.Values(k.cfg.Own)), key) })
 	err := next.store(k.file)
 	if k.file != k.cfg.Otherwise && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
-		k.cfg.Log.Info("who is let in is noted in the data folder: a backup of all of it that is restored is not noticed; name a place outside with --guestbook", "error", err)
+		k.cfg.Log.Info("the admitted users are recorded inside the data folder, so a restore of the whole folder is not noticed; name a file outside with --guestbook", "error", err)
 		k.file = k.cfg.Otherwise
 		err = next.store(k.file)
 	}
 	if err != nil {
-		k.cfg.Log.Warn("who is let in was not noted: a restored backup may not be noticed", "error", err)
+		k.cfg.Log.Warn("the admitted users were not recorded: a restored backup may not be noticed", "error", err)
 		return
 	}
 	k.book, k.restored = next, false
 }
 
 // Handlers answer the requests to compare and to accept.
-func (k *Keeper) Handlers() []rpc.Handler {
+func (k *Guard) Handlers() []rpc.Handler {
 	return []rpc.Handler{k.handler(api.GuestsCompare), k.handler(api.GuestsAccept)}
 }
 
-func (k *Keeper) handler(subject string) rpc.Handler {
+func (k *Guard) handler(subject string) rpc.Handler {
 	return rpc.OnEach(subject, func(context.Context, api.Nothing) (api.Guests, error) {
 		k.mu.Lock()
 		defer k.mu.Unlock()

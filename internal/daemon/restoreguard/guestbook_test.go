@@ -29,7 +29,7 @@ func (l log) messages(t *testing.T) []bus.Message {
 }
 
 // start reads a log as a process does that starts, and returns what has changed.
-func start(t *testing.T, file string, l log, own string) (*Keeper, []string) {
+func start(t *testing.T, file string, l log, own string) (*Guard, []string) {
 	t.Helper()
 	k, err := New(Config{
 		Log: slog.New(slog.DiscardHandler), File: file, Otherwise: file + ".inside",
@@ -39,9 +39,9 @@ func start(t *testing.T, file string, l log, own string) (*Keeper, []string) {
 		t.Fatal(err)
 	}
 	for _, m := range l.messages(t) {
-		k.take(m)
+		k.apply(m)
 	}
-	k.caughtUp()
+	k.onCaughtUp()
 	if !k.restored {
 		return k, nil
 	}
@@ -59,7 +59,7 @@ func TestARestoredBackupIsNoticed(t *testing.T) {
 	}
 	backup := log{&events.PoolCreated{Pool: "vms"}, peer("w", "K1"), peer("n", "K1")}
 	full := append(slices.Clone(backup), &events.PeerRemoved{Pool: "vms", Peer: "w"}, peer("n", "K2"), peer("s", "K1"))
-	expect := func(when string, l log, own string, want ...string) *Keeper {
+	expect := func(when string, l log, own string, want ...string) *Guard {
 		t.Helper()
 		k, got := start(t, file, l, own)
 		if !slices.Equal(got, want) {

@@ -8,22 +8,22 @@ import (
 	"tidemark/events"
 )
 
-// directory is what the facts of DIRECTORIES say of one.
+// directory is the state of one directory according to the facts of DIRECTORIES.
 type directory struct {
 	id        events.DirectoryID
 	name      events.DirectoryName
-	role      events.Role // that it is to have
+	role      events.Role // the requested role
 	owner     seat
 	copies    map[string]*seat // by node
 	forgotten bool
 }
 
-// seat is what they say of one seat of a directory.
+// seat is the state of one seat of a directory according to DIRECTORIES.
 type seat struct {
 	id     events.SeatID
-	node   string      // empty: nobody is to hold it
-	role   events.Role // that it had last at node
-	epoch  uint64      // of that
+	node   string      // empty: vacant
+	role   events.Role // of the last mapping
+	epoch  uint64      // of the last mapping
 	fenced uint64
 }
 
@@ -33,7 +33,8 @@ func (s *seat) mapped(f *events.DirectoryMapped) {
 	}
 }
 
-// ownerMapped moves the owner. A copy at its new node gives way, and after a take-over its old node has one.
+// ownerMapped moves the owner's seat. It replaces a copy at the new node, and after a take-over the old node gets a
+// copy.
 func (d *directory) ownerMapped(f *events.DirectoryMapped) {
 	if f.Epoch <= d.owner.epoch {
 		return
@@ -67,8 +68,8 @@ func (d *directory) seats() []*seat {
 	return all
 }
 
-// directories folds DIRECTORIES as far as that matters here.
-func (l left) directories() map[events.DirectoryID]*directory {
+// directories folds the facts of DIRECTORIES that matter to a repair.
+func (l remnant) directories() map[events.DirectoryID]*directory {
 	all := map[events.DirectoryID]*directory{}
 	add := func(id events.DirectoryID, pool, path string, role events.Role) {
 		if d := all[id]; d == nil || d.forgotten {
@@ -112,8 +113,8 @@ func (l left) directories() map[events.DirectoryID]*directory {
 	return all
 }
 
-// staying returns the directories that are there, by name.
-func staying(all map[events.DirectoryID]*directory) []*directory {
+// existing returns the directories that are not forgotten, sorted by name.
+func existing(all map[events.DirectoryID]*directory) []*directory {
 	return slices.SortedFunc(func(yield func(*directory) bool) {
 		for d := range maps.Values(all) {
 			if !d.forgotten && !yield(d) {

@@ -1,26 +1,25 @@
-// Package streamrepair makes the streams of a site anew from what can be read of them, and from what
-// copies and journals know, where a disk has damaged them or they are gone.
+// Package streamrepair rebuilds the control streams of a site after a disk has damaged or lost them. It uses their
+// readable messages, and the metadata of copies and journals.
 //
-//	streams, message by message ─┐
-//	journals: the last tag       ├─► survey ─► plan ─► new streams, which take the old ones' places
-//	copies: whose, and their tags┘              └───► what nobody knows any more
+//	streams, message by message ──┐
+//	journals: the last tag        ├─► survey ─► plan ─► new streams, which replace the old ones
+//	copies: identity and tags   ──┘              └────► a list of what cannot be recovered
 //
-// A message that cannot be read is replaced by one that says nothing, so that each of the others
-// keeps its place: whoever remembers how far it has read goes on from there. What the lost ones
-// may have said, and must not be forgotten, is said again at the end.
+// An unreadable message is replaced by a filler without effect, so that all others keep their sequences and every
+// reader can resume from its stored position. Essential facts that may have been lost are appended again at the end:
 //
-//   - INSTANCES, LIFECYCLE, DELIVERIES: nothing. Instances are heard again.
-//   - NOTIFICATIONS: each directory was acquired as the map has it, by somebody who is gone. So
-//     it is fenced before it is given to anybody.
-//   - POSITIONS: fences as DIRECTORIES knows them; a client whose word is lost needs all that the
-//     journal still holds, until it speaks again.
-//   - POOLS, DIRECTORIES: the site's identity, its pools, its directories, each in the role that
-//     its last tag says and mapped above every epoch that anybody names. These two are only made
-//     anew when an operator asks for it ([Site]): what peers, tokens and settings are lost, or
-//     had been taken back, nobody knows.
+//   - INSTANCES, LIFECYCLE, DELIVERIES: none. Instances keep sending heartbeats.
+//   - NOTIFICATIONS: each directory was acquired as it is mapped, by an instance that is gone. So it is fenced before
+//     it is assigned again.
+//   - POSITIONS: the fences that DIRECTORIES records. A client whose commit position is lost is assumed to need the
+//     whole journal, until it reports again.
+//   - POOLS, DIRECTORIES: the site's identity, its pools and its directories. Each directory gets the role that its
+//     last tag implies, and is mapped above every epoch found anywhere. These two streams are rebuilt only on an
+//     operator's request ([Site]), because it is impossible to know which peers, tokens and settings were lost, or had
+//     been revoked.
 //
-// [PlanRescue] uses the same survey to make a site of one node of a cluster: rescue.go collects what
-// that node has, and rescueplan.go decides what becomes of each directory.
+// [PlanRescue] uses the same survey to turn one node of a cluster into a site. rescue.go collects the node's data, and
+// rescueplan.go decides the outcome for each directory.
 //
-// Nothing is deleted: what is replaced lies in the store's folder "aside".
+// Nothing is deleted: replaced streams are moved to the store's folder "aside".
 package streamrepair

@@ -22,23 +22,23 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// Plan is what becomes of a site's streams.
+// Plan is a planned repair of a site's streams.
 type Plan struct {
-	// Restored says what is made anew, and Lost what cannot be: a line each.
+	// Restored describes what is rebuilt, and Lost what cannot be, in one line of text for each item.
 	Restored, Lost []string
-	refills        []refilled
-	aside          []string // folders of copies to be made anew from their journals
+	refills        []rebuiltStream
+	moveAway       []string // folders of copies to move away, so that they are rebuilt from their journals
 }
 
 // Empty reports whether there is nothing to do.
-func (p *Plan) Empty() bool { return len(p.refills) == 0 && len(p.aside) == 0 }
+func (p *Plan) Empty() bool { return len(p.refills) == 0 && len(p.moveAway) == 0 }
 
-// Site plans how all streams of a site are made anew that are damaged or missing. data is its
-// data folder. Nothing is changed; no server may run on the folder.
+// Site plans the repair of all damaged or missing streams of a site. data is its data folder. It changes nothing. No
+// server may be running on the folder.
 func Site(ctx context.Context, cfg natsd.Config, data string) (*Plan, error) {
 	var plan *Plan
-	err := alone(cfg, func(b *bus.Bus) error {
-		s, err := lookAround(ctx, b, data)
+	err := withPrivateServer(cfg, func(b *bus.Bus) error {
+		s, err := takeSurvey(ctx, b, data)
 		if err != nil {
 			return err
 		}
@@ -48,25 +48,25 @@ func Site(ctx context.Context, cfg natsd.Config, data string) (*Plan, error) {
 	return plan, err
 }
 
-// Restless makes anew what is damaged of the streams that can be mended without asking anybody;
-// see the package comment. No server may run on the folder.
+// Restless repairs the damaged streams that need no operator's decision; see the package comment. It returns an error
+// if damaged names any other stream. No server may be running on the folder.
 func Restless(ctx context.Context, cfg natsd.Config, damaged []string) error {
 	if lasting := Lasting(damaged); len(lasting) > 0 {
-		return fault.New(fault.Corrupt, "messages of %s cannot be read", list(lasting))
+		return fault.New(fault.Corrupt, "messages of %s cannot be read", joinNames(lasting))
 	}
-	s := &survey{streams: map[string]left{}}
+	s := &survey{streams: map[string]remnant{}}
 	var plan *Plan
-	err := alone(cfg, func(b *bus.Bus) error {
+	err := withPrivateServer(cfg, func(b *bus.Bus) error {
 		for _, stream := range events.SiteStreams() {
-			l, err := read(ctx, b, stream)
+			l, err := readRemnant(ctx, b, stream)
 			if err != nil {
 				return err
 			}
-			l.absent = false // it is made as it always was
+			l.absent = false // a missing stream is created at startup as usual
 			s.streams[stream.Name] = l
 		}
 		var err error
-		plan, err = s.restless(&Plan{}, s.directories(), func(d *directory) (events.Mark, error) { return journalBegin(ctx, b, d) }, now())
+		plan, err = s.planAutomatic(&Plan{}, s.directories(), func(d *directory) (events.Mark, error) { return journalBegin(ctx, b, d) }, now())
 		return err
 	})
 	if err != nil || plan.Empty() {
@@ -75,12 +75,12 @@ func Restless(ctx context.Context, cfg natsd.Config, damaged []string) error {
 	return plan.CarryOut(ctx, cfg)
 }
 
-// CarryOut puts the new streams in the places of the old ones, which are kept. A crash leaves the
-// old ones, or what the next start goes on with.
+// CarryOut replaces the old streams by the new ones, and keeps the old ones. A crash leaves either the old streams, or
+// a replacement that the next start completes.
 func (p *Plan) CarryOut(ctx context.Context, cfg natsd.Config) error {
-	for _, folder := range p.aside {
-		if err := os.Rename(folder, folder+asideSuffix+strconv.FormatInt(time.Now().Unix(), 10)); err != nil {
-			return fmt.Errorf("put a copy aside: %w", err)
+	for _, folder := range p.moveAway {
+		if err := os.Rename(folder, folder+movedSuffix+strconv.FormatInt(time.Now().Unix(), 10)); err != nil {
+			return fmt.Errorf("move a copy away: %w", err)
 		}
 	}
 	if len(p.refills) == 0 {
@@ -101,9 +101,9 @@ func (p *Plan) CarryOut(ctx context.Context, cfg natsd.Config) error {
 	})
 }
 
-// alone runs f with a store that nobody else reaches: an empty one where there is none, so that
-// none is made.
-func alone(cfg natsd.Config, f func(*bus.Bus) error) error {
+// withPrivateServer runs f with a NATS server on the store that no other client can reach. If the store does not exist,
+// it uses a temporary one, so that none is created.
+func withPrivateServer(cfg natsd.Config, f func(*bus.Bus) error) error {
 	if _, err := os.Stat(cfg.Dir); errors.Is(err, fs.ErrNotExist) {
 		if cfg.Dir, err = os.MkdirTemp("", "tidemark-mend-"); err != nil {
 			return err
@@ -131,7 +131,7 @@ func connect(s *natsd.Server, log *slog.Logger) (*bus.Bus, error) {
 	return bus.Connect(bus.Config{Name: "tidemark mend", Syncer: s, Log: log, Options: []nats.Option{s.InProcess()}})
 }
 
-// plan decides about all streams.
+// plan plans the repair of all streams.
 func (s *survey) plan(begin func(*directory) (events.Mark, error), now events.Instant) (*Plan, error) {
 	p := &Plan{}
 	s.planCopies(p)
@@ -142,63 +142,63 @@ func (s *survey) plan(begin func(*directory) (events.Mark, error), now events.In
 		}
 	}
 	if len(unlogged) > 0 {
-		p.lose("the journals of %s: each copy goes on from its last checkpoint after `tidemark journal reset` at a primary, `tidemark mirror resync` at a replica", list(unlogged))
+		p.addLost("the journals of %s: each copy goes on from its last checkpoint after `tidemark journal reset` at a primary, `tidemark mirror resync` at a replica", joinNames(unlogged))
 	}
 	directories := s.directories()
-	who := s.identity()
-	if who.UUID == "" {
+	self := s.identity()
+	if self.UUID == "" {
 		return nil, fault.New(fault.NotFound, "nothing here says which site this was: neither site.json in the data folder nor the stream %s", events.StreamPools)
 	}
-	if s.lacksDirectories() {
+	if s.directoriesNeedRepair() {
 		l := s.streams[events.StreamDirectories]
-		r, err := l.refill(s.directoryFacts(p, who.UUID, now)...)
+		r, err := l.refill(s.directoryFacts(p, self.UUID, now)...)
 		if err != nil {
 			return nil, err
 		}
 		p.refills = append(p.refills, r)
-		l.messages = r.messages // as it will be
+		l.messages = r.messages // as they will be after the repair
 		directories = l.directories()
 	}
-	if s.lacksPools() {
-		p.restore("site %s (%s), number %d", who.Name, who.UUID, who.Number)
-		r, err := s.streams[events.StreamPools].refill(s.poolFacts(p, &events.SiteNumbered{Site: who.UUID, Name: who.Name, Number: who.Number, At: now}, now)...)
+	if s.poolsNeedRepair() {
+		p.addRestored("site %s (%s), number %d", self.Name, self.UUID, self.Number)
+		r, err := s.streams[events.StreamPools].refill(s.poolFacts(p, &events.SiteNumbered{Site: self.UUID, Name: self.Name, Number: self.Number, At: now}, now)...)
 		if err != nil {
 			return nil, err
 		}
 		p.refills = append(p.refills, r)
 	}
-	return s.restless(p, directories, begin, now)
+	return s.planAutomatic(p, directories, begin, now)
 }
 
-// asideSuffix is in the name of a copy's folder that was put aside, before the time.
-const asideSuffix = ".aside-"
+// movedSuffix, followed by the time, is appended to the name of a copy's folder that is moved away.
+const movedSuffix = ".aside-"
 
-// planCopies decides about copies whose metadata are damaged or missing. One that this site owns
-// can be made anew from its journal alone, if that is whole: it is put aside for that.
+// planCopies handles the copies whose metadata is damaged or missing. A copy that this site owns can be rebuilt from
+// its journal alone, if that has the whole history. It is moved away for that.
 func (s *survey) planCopies(p *Plan) {
-	who := s.identity().UUID
+	self := s.identity().UUID
 	for _, c := range s.broken {
-		w := s.witness(c.id)
+		w := s.evidenceFor(c.id)
 		switch {
-		case w.name.Path != "" && w.role(who) == events.Master && c.whole:
-			p.aside = append(p.aside, c.folder)
-			p.restore("the copy of %s, from its journal, when the site starts; the old one is kept in %s%sTIME", w.name, c.folder, asideSuffix)
-		case w.name.Path != "" && w.role(who) == events.Slave:
-			p.lose("the copy of %s: `%s` makes it anew when the site runs", w.name, hints.Command("mirror", "resync", w.name.String()))
+		case w.name.Path != "" && w.role(self) == events.Master && c.whole:
+			p.moveAway = append(p.moveAway, c.folder)
+			p.addRestored("the copy of %s, from its journal, when the site starts; the old one is kept in %s%sTIME", w.name, c.folder, movedSuffix)
+		case w.name.Path != "" && w.role(self) == events.Slave:
+			p.addLost("the copy of %s: `%s` rebuilds it when the site runs", w.name, hints.Command("mirror", "resync", w.name.String()))
 		default:
-			p.lose("a copy that only a backup of its metadata or a replica at another site can bring back: %v", c.cause)
+			p.addLost("a copy that only a backup of its metadata or a replica at another site can bring back: %v", c.cause)
 		}
 	}
 }
 
-// lacksDirectories reports whether DIRECTORIES must be made anew.
-func (s *survey) lacksDirectories() bool {
+// directoriesNeedRepair reports whether DIRECTORIES must be rebuilt.
+func (s *survey) directoriesNeedRepair() bool {
 	l := s.streams[events.StreamDirectories]
 	return l.damaged || l.absent || len(l.messages) == 0 && len(s.known()) > 0
 }
 
-// lacksPools reports whether POOLS must be made anew.
-func (s *survey) lacksPools() bool {
+// poolsNeedRepair reports whether POOLS must be rebuilt.
+func (s *survey) poolsNeedRepair() bool {
 	l, named := s.streams[events.StreamPools], false
 	l.facts(func(fact events.Fact) {
 		_, ok := fact.(*events.SiteNumbered)
@@ -207,22 +207,22 @@ func (s *survey) lacksPools() bool {
 	return l.damaged || l.absent || !named
 }
 
-func (p *Plan) restore(format string, args ...any) {
+func (p *Plan) addRestored(format string, args ...any) {
 	p.Restored = append(p.Restored, fmt.Sprintf(format, args...))
 }
 
-func (p *Plan) lose(format string, args ...any) {
+func (p *Plan) addLost(format string, args ...any) {
 	p.Lost = append(p.Lost, fmt.Sprintf(format, args...))
 }
 
-// restless plans the streams that nobody need be asked about.
-func (s *survey) restless(p *Plan, directories map[events.DirectoryID]*directory, begin func(*directory) (events.Mark, error), now events.Instant) (*Plan, error) {
+// planAutomatic plans the repair of the streams that need no operator's decision.
+func (s *survey) planAutomatic(p *Plan, directories map[events.DirectoryID]*directory, begin func(*directory) (events.Mark, error), now events.Instant) (*Plan, error) {
 	for _, stream := range events.SiteStreams() {
 		l := s.streams[stream.Name]
 		if !l.damaged && !l.absent || len(Lasting([]string{l.Name})) > 0 {
 			continue
 		}
-		var r refilled
+		var r rebuiltStream
 		var err error
 		switch l.Name {
 		case events.StreamNotifications:
@@ -237,7 +237,7 @@ func (s *survey) restless(p *Plan, directories map[events.DirectoryID]*directory
 		}
 		p.refills = append(p.refills, r)
 		if l.damaged {
-			p.restore("stream %s, but for %d messages that cannot be read", l.Name, l.missing())
+			p.addRestored("stream %s, but for %d messages that cannot be read", l.Name, l.missing())
 		}
 	}
 	return p, nil
@@ -254,14 +254,14 @@ func (s *survey) peers() map[string]string {
 	return peers
 }
 
-// directoryFacts returns what DIRECTORIES must say besides what can be read in it: each directory
-// that there is a copy or a journal of, in the role of its last tag, above every epoch.
+// directoryFacts returns the facts to append to the readable part of DIRECTORIES. They map each directory that has a
+// copy or a journal, in the role of its last tag and above every known epoch.
 func (s *survey) directoryFacts(p *Plan, site string, now events.Instant) []events.Fact {
 	l := s.streams[events.StreamDirectories]
-	p.lose("%s of stream %s: settings of replicas (delay, target RPO, limit) and of copies (cluster set), resyncs and removals that were asked for", l.howMuch(), l.Name)
+	p.addLost("%s of stream %s: settings of replicas (delay, target RPO, limit) and of copies (cluster set), resyncs and removals that were asked for", l.describeLoss(), l.Name)
 	directories := s.directories()
 	taken := map[events.DirectoryName]bool{}
-	for _, d := range staying(directories) {
+	for _, d := range existing(directories) {
 		taken[d.name] = true
 	}
 	var facts []events.Fact
@@ -272,7 +272,7 @@ func (s *survey) directoryFacts(p *Plan, site string, now events.Instant) []even
 		case d != nil && d.forgotten:
 			continue
 		case d == nil && (w.tag == nil && !w.owned || taken[w.name]):
-			p.lose("directory %s (%s): nothing but its name is left, or another one has that", w.name, id)
+			p.addLost("directory %s (%s): nothing but its name is left, or another one has that", w.name, id)
 			continue
 		case d == nil && role == events.Master:
 			facts = append(facts, &events.DirectoryCreated{Directory: id, Pool: pool, Path: path, At: now, ClonedFrom: w.clonedFrom})
@@ -280,29 +280,29 @@ func (s *survey) directoryFacts(p *Plan, site string, now events.Instant) []even
 			facts = append(facts, &events.DirectoryTracked{Directory: id, Pool: pool, Path: path, History: w.history, At: now})
 		case d.role != role && w.tag != nil:
 			facts = append(facts, &events.RoleChangeRefused{
-				Directory: id, Pool: pool, Role: role, Operation: nobody, Code: string(fault.Corrupt), Message: "the role is that of the last tag: what was asked for is lost", At: now,
+				Directory: id, Pool: pool, Role: role, Operation: placeholder, Code: string(fault.Corrupt), Message: "the role is that of the last tag: what was asked for is lost", At: now,
 			})
 		default:
 			role = d.role
 		}
 		taken[w.name] = true
 		facts = append(facts, &events.DirectoryMapped{Directory: id, Pool: pool, Node: s.nodeOf(w, site), Role: role, Epoch: w.epoch + 1, At: now})
-		p.restore("directory %s as a %s", w.name, overview.RoleName(role))
+		p.addRestored("directory %s as a %s", w.name, overview.RoleName(role))
 	}
 	return facts
 }
 
-// nodeOf returns where the newest copy of a directory is, as far as is known; empty: policy
-// places it.
-func (s *survey) nodeOf(w *witness, site string) string {
+// nodeOf returns the node with the newest copy of a directory. If that is unknown it returns "", and policy places the
+// directory.
+func (s *survey) nodeOf(w *evidence, site string) string {
 	if w.node == "" && w.tag != nil && w.tag.Site == site {
 		return w.tag.Node
 	}
 	return w.node
 }
 
-// howMuch says how much of a stream is gone.
-func (l left) howMuch() string {
+// describeLoss describes how much of a stream is gone.
+func (l remnant) describeLoss() string {
 	switch {
 	case l.last < l.first:
 		return "all"
@@ -312,13 +312,13 @@ func (l left) howMuch() string {
 	return fmt.Sprintf("%d of %d messages", l.missing(), l.last+1-l.first)
 }
 
-// poolFacts returns what POOLS must say besides what can be read in it: who the site is, and each
-// pool that has a directory. What was said of a pool whose beginning is lost is said again.
-func (s *survey) poolFacts(p *Plan, who *events.SiteNumbered, now events.Instant) []events.Fact {
+// poolFacts returns the facts to append to the readable part of POOLS: the site's identity, and each pool that has a
+// directory. If a pool's creation is lost, its surviving facts are repeated after the new one.
+func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instant) []events.Fact {
 	l := s.streams[events.StreamPools]
-	p.lose("%s of stream %s: peers, tokens, mirroring and placement that were set there, and whether peers or tokens were taken back", l.howMuch(), l.Name)
-	facts := []events.Fact{who}
-	there, said := map[string]bool{}, map[string][]events.Fact{}
+	p.addLost("%s of stream %s: peers, tokens, mirroring and placement that were set there, and whether peers or tokens were taken back", l.describeLoss(), l.Name)
+	facts := []events.Fact{self}
+	there, surviving := map[string]bool{}, map[string][]events.Fact{}
 	l.facts(func(fact events.Fact) {
 		switch f := fact.(type) {
 		case *events.PoolCreated:
@@ -327,7 +327,7 @@ func (s *survey) poolFacts(p *Plan, who *events.SiteNumbered, now events.Instant
 			there[f.Pool] = false
 		default:
 			if pool := poolOf(fact); pool != "" {
-				said[pool] = append(said[pool], fact)
+				surviving[pool] = append(surviving[pool], fact)
 			}
 		}
 	})
@@ -340,11 +340,11 @@ func (s *survey) poolFacts(p *Plan, who *events.SiteNumbered, now events.Instant
 		if there[pool] {
 			continue
 		}
-		facts = append(append(facts, &events.PoolCreated{Pool: pool, At: now}), said[pool]...)
-		p.restore("pool %s, with %s", pool, cmp.Or(map[bool]string{true: "what can still be read of its settings"}[len(said[pool]) > 0], "no peers"))
+		facts = append(append(facts, &events.PoolCreated{Pool: pool, At: now}), surviving[pool]...)
+		p.addRestored("pool %s, with %s", pool, cmp.Or(map[bool]string{true: "what can still be read of its settings"}[len(surviving[pool]) > 0], "no peers"))
 	}
 	for name := range s.peers() {
-		p.restore("peer %s, unless it had been removed: see `tidemark mirror peer list`", name)
+		p.addRestored("peer %s, unless it had been removed: see `tidemark mirror peer list`", name)
 	}
 	return facts
 }

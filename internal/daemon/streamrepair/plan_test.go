@@ -18,16 +18,16 @@ func TestDirectoriesFromWhatIsLeft(t *testing.T) {
 	tag := func(site string, reason events.TagReason) *events.TagClaimed {
 		return &events.TagClaimed{Tag: 5, Site: site, Node: "n1", Reason: reason}
 	}
-	s := &survey{home: site.Home{Site: us, Name: "east", Number: 7}, streams: map[string]left{}, witnesses: map[events.DirectoryID]*witness{}}
+	s := &survey{home: site.Home{Site: us, Name: "east", Number: 7}, streams: map[string]remnant{}, evidence: map[events.DirectoryID]*evidence{}}
 	for _, stream := range events.SiteStreams() {
-		s.streams[stream.Name] = left{Stream: stream, first: 1}
+		s.streams[stream.Name] = remnant{Stream: stream, first: 1}
 	}
 	s.streams[events.StreamDirectories] = leftWith(t, events.StreamDirectories, 1, nil,
 		&events.DirectoryCreated{Directory: "demoted", Pool: "vms", Path: "/demoted"},
 		&events.DirectoryCreated{Directory: "gone", Pool: "vms", Path: "/gone"},
 		&events.DirectoryForgotten{Directory: "gone", Pool: "vms"},
 		&events.DirectoryCreated{Directory: "new", Pool: "vms", Path: "/new"})
-	for id, w := range map[events.DirectoryID]*witness{
+	for id, w := range map[events.DirectoryID]*evidence{
 		"ours":    {epoch: 9, tag: tag(us, events.TagOpened)},
 		"theirs":  {epoch: 2, tag: tag(them, events.TagForced), node: "n2"},
 		"demoted": {epoch: 3, tag: tag(us, events.TagDemoted)},
@@ -37,14 +37,14 @@ func TestDirectoriesFromWhatIsLeft(t *testing.T) {
 		"rumour":  {epoch: 1},
 	} {
 		w.id, w.name = id, name("/"+string(id))
-		s.witnesses[id] = w
+		s.evidence[id] = w
 	}
 	p, err := s.plan(func(*directory) (events.Mark, error) { return events.Mark{}, nil }, 1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	i := slices.IndexFunc(p.refills, func(r refilled) bool { return r.Name == events.StreamDirectories })
-	after := left{messages: p.refills[i].messages}.directories()
+	i := slices.IndexFunc(p.refills, func(r rebuiltStream) bool { return r.Name == events.StreamDirectories })
+	after := remnant{messages: p.refills[i].messages}.directories()
 	for id, want := range map[events.DirectoryID]directory{
 		"ours":    {role: events.Master, owner: seat{node: "n1", epoch: 10}},
 		"theirs":  {role: events.Slave, owner: seat{node: "n2", epoch: 3}},
@@ -63,23 +63,23 @@ func TestDirectoriesFromWhatIsLeft(t *testing.T) {
 	if after["rumour"] != nil || !strings.Contains(strings.Join(p.Lost, "\n"), "vms/rumour") {
 		t.Errorf("a name without anything: %+v, lost: %q", after["rumour"], p.Lost)
 	}
-	pools := p.refills[slices.IndexFunc(p.refills, func(r refilled) bool { return r.Name == events.StreamPools })]
-	s.streams[events.StreamPools] = left{Stream: pools.Stream, messages: pools.messages}
-	if who := s.identity(); who != (site.Site{UUID: us, Name: "east", Number: 7}) {
-		t.Errorf("the site is %+v", who)
+	pools := p.refills[slices.IndexFunc(p.refills, func(r rebuiltStream) bool { return r.Name == events.StreamPools })]
+	s.streams[events.StreamPools] = remnant{Stream: pools.Stream, messages: pools.messages}
+	if self := s.identity(); self != (site.Site{UUID: us, Name: "east", Number: 7}) {
+		t.Errorf("the site is %+v", self)
 	}
 }
 
 func TestADrillStaysOne(t *testing.T) {
 	t.Parallel()
 	source := events.Source{Directory: "replica", Name: "vms/db", Position: events.At(1, 1), Node: "n1", Drill: true}
-	s := &survey{witnesses: map[events.DirectoryID]*witness{}, streams: map[string]left{
+	s := &survey{evidence: map[events.DirectoryID]*evidence{}, streams: map[string]remnant{
 		events.StreamNotifications: leftWith(t, events.StreamNotifications, 1, nil, &events.AcquireRequested{
 			Assignment: events.Assignment{Directory: "drill"}, Pool: "vms", Path: "/drill", ClonedFrom: &source,
 		}),
 	}}
-	s.hearStreams()
-	s.witness("drill").owned = true
+	s.scanStreams()
+	s.evidenceFor("drill").owned = true
 	f, ok := s.directoryFacts(&Plan{}, "us", 1)[0].(*events.DirectoryCreated)
 	if !ok || f.ClonedFrom == nil || *f.ClonedFrom != source {
 		t.Errorf("%+v", f)
@@ -89,7 +89,7 @@ func TestADrillStaysOne(t *testing.T) {
 // Without a word of who the site was nothing is made up.
 func TestNobodyKnowsTheSite(t *testing.T) {
 	t.Parallel()
-	s := &survey{streams: map[string]left{}, witnesses: map[events.DirectoryID]*witness{}}
+	s := &survey{streams: map[string]remnant{}, evidence: map[events.DirectoryID]*evidence{}}
 	if _, err := s.plan(nil, 1); err == nil || !strings.Contains(err.Error(), "which site") {
 		t.Errorf("%v", err)
 	}

@@ -16,7 +16,7 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// Rescue is the plan for making a site of one node of a cluster.
+// Rescue is the plan for turning one node of a cluster into a site.
 type Rescue struct {
 	Site        string             `json:"site"`
 	Node        string             `json:"node"`
@@ -27,14 +27,14 @@ type Rescue struct {
 	// Kept is the folder to which the node's NATS store moves.
 	Kept string `json:"kept"`
 
-	store *natsd.Rescue
-	aside []string // folders of copies that cannot be opened
+	store    *natsd.Rescue
+	moveAway []string // folders of copies that cannot be opened
 }
 
-// PlanRescue prepares the streams of the new site beside the node's own, which stay as they are. The caller ends with
-// [Rescue.CarryOut] or [Rescue.Discard]. No server may run on the folder.
+// PlanRescue prepares the streams of the new site in a staging store, and leaves the node's own unchanged. The caller
+// must then call [Rescue.CarryOut] or [Rescue.Discard]. No server may be running on the folder.
 func PlanRescue(ctx context.Context, cfg natsd.Config, data string) (*Rescue, error) {
-	if _, err := site.Examine(data); err != nil { // an unmounted folder of copies would look like none
+	if _, err := site.Examine(data); err != nil { // an unmounted folder of copies would look empty
 		return nil, err
 	}
 	store, err := natsd.BeginRescue(ctx, cfg)
@@ -45,8 +45,8 @@ func PlanRescue(ctx context.Context, cfg natsd.Config, data string) (*Rescue, er
 	for _, stream := range store.Incomplete {
 		r.Warnings = append(r.Warnings, "the last messages of stream "+stream+" cannot be read")
 	}
-	if err = r.mendDraft(ctx, data); err == nil {
-		err = alone(store.Draft, func(b *bus.Bus) error { return r.prepare(ctx, b, data) })
+	if err = r.repairDraft(ctx, data); err == nil {
+		err = withPrivateServer(store.Draft, func(b *bus.Bus) error { return r.prepare(ctx, b, data) })
 	}
 	if err != nil {
 		return nil, errors.Join(err, store.Discard())
@@ -54,8 +54,9 @@ func PlanRescue(ctx context.Context, cfg natsd.Config, data string) (*Rescue, er
 	return r, nil
 }
 
-// mendDraft rebuilds the site's streams that are damaged, or that this node of more than three did not keep.
-func (r *Rescue) mendDraft(ctx context.Context, data string) error {
+// repairDraft rebuilds the site's streams that are damaged, or that this node, in a cluster of more than three, had no
+// replica of.
+func (r *Rescue) repairDraft(ctx context.Context, data string) error {
 	plan, err := Site(ctx, r.store.Draft, data)
 	if err != nil || len(plan.refills) == 0 {
 		return err
@@ -63,13 +64,13 @@ func (r *Rescue) mendDraft(ctx context.Context, data string) error {
 	for _, lost := range plan.Lost {
 		r.Warnings = append(r.Warnings, "lost: "+lost)
 	}
-	plan.aside = nil // the copies stay until the operator has agreed
+	plan.moveAway = nil // the copies stay until the operator has agreed
 	return plan.CarryOut(ctx, r.store.Draft)
 }
 
-// prepare decides about each directory, and publishes the result in the draft.
+// prepare decides the outcome for each directory, and publishes it in the draft.
 func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
-	s, err := lookAround(ctx, b, data)
+	s, err := takeSurvey(ctx, b, data)
 	if err != nil {
 		return err
 	}
@@ -78,18 +79,18 @@ func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
 	if c.retired[r.Node] {
 		r.Warnings = append(r.Warnings, "node "+r.Node+" was being removed from the site, and is given nothing: start it with another --node")
 	}
-	facts := c.farewells(at)
-	for _, d := range staying(s.directories()) {
+	facts := c.retireLostNodes(at)
+	for _, d := range existing(s.directories()) {
 		h, err := inspect(ctx, b, d, site.Node{Data: data}.ReplicaDir(d.id))
 		if err != nil {
 			return fmt.Errorf("directory %s: %w", d.name, err)
 		}
-		rescued := c.decide(d, s.witness(d.id), h)
-		if rescued.copyAside {
-			r.aside = append(r.aside, h.folder)
+		rescued := c.decide(d, s.evidenceFor(d.id), h)
+		if rescued.moveCopyAway {
+			r.moveAway = append(r.moveAway, h.folder)
 		}
 		r.Directories = append(r.Directories, rescued)
-		facts[events.StreamDirectories] = append(facts[events.StreamDirectories], c.takeOver(d, s.witness(d.id), rescued, at)...)
+		facts[events.StreamDirectories] = append(facts[events.StreamDirectories], c.takeOver(d, s.evidenceFor(d.id), rescued, at)...)
 	}
 	for _, stream := range slices.Sorted(maps.Keys(facts)) {
 		for _, f := range facts[stream] {
@@ -102,7 +103,7 @@ func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
 }
 
 // inspect reads a directory's copy, and its journal from the copy's checkpoint on, as its next owner will.
-func inspect(ctx context.Context, b *bus.Bus, d *directory, folder string) (h holding, err error) {
+func inspect(ctx context.Context, b *bus.Bus, d *directory, folder string) (h localData, err error) {
 	h.folder = folder
 	copied, err := store.Summarize(vfs.OS(), folder)
 	switch {
@@ -119,17 +120,17 @@ func inspect(ctx context.Context, b *bus.Bus, d *directory, folder string) (h ho
 	} else if err == nil {
 		h.local = true
 	}
-	if err := h.follow(ctx, b, d); err != nil || h.end.Position >= h.copy.Reach {
+	if err := h.scanJournal(ctx, b, d); err != nil || h.end.Position >= h.copy.Reach {
 		return h, err
 	}
-	h = holding{folder: folder, local: h.local, unusable: true} // its first sync has not become consistent
-	return h, h.follow(ctx, b, d)
+	h = localData{folder: folder, local: h.local, unusable: true} // its first sync has not become consistent
+	return h, h.scanJournal(ctx, b, d)
 }
 
 var errBreak = errors.New("the journal does not continue")
 
-// follow finds how far the journal continues the copy.
-func (h *holding) follow(ctx context.Context, b *bus.Bus, d *directory) error {
+// scanJournal finds how far the journal continues the copy.
+func (h *localData) scanJournal(ctx context.Context, b *bus.Bus, d *directory) error {
 	h.end, h.tags = h.copy.Committed, h.copy.Tags
 	log, err := b.ExistingLog(ctx, events.JournalStream(d.name, d.id))
 	if err != nil {
@@ -168,9 +169,10 @@ func (h *holding) follow(ctx context.Context, b *bus.Bus, d *directory) error {
 // Discard leaves the node as it was.
 func (r *Rescue) Discard() error { return r.store.Discard() }
 
-// CarryOut makes the folder that of a site with one node. After a crash it is that, or still the cluster's node.
+// CarryOut turns the folder into that of a site with one node. After a crash it is either that, or still the cluster's
+// node.
 func (r *Rescue) CarryOut(ctx context.Context) error {
-	if err := (&Plan{aside: r.aside}).CarryOut(ctx, r.store.Draft); err != nil {
+	if err := (&Plan{moveAway: r.moveAway}).CarryOut(ctx, r.store.Draft); err != nil {
 		return err
 	}
 	return r.store.Commit(r.LostNodes)

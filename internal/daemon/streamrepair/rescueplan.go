@@ -13,23 +13,24 @@ import (
 	"tidemark/internal/store"
 )
 
-// rescueLead is 512 generations of tags: more than the lost nodes can have used without this one, also with a forced
-// promotion, which skips 256. Clients compare positions without chains, so no tag may be given out twice.
+// rescueLead is 512 generations of tags: more than the lost nodes can have used without this one, even with a forced
+// promotion, which skips 256. Clients compare positions without chains, so no tag may be claimed twice.
 const rescueLead = 512 * (events.MaxSiteNumber + 1)
 
-// Source says what a rescued directory goes on from.
+// Source is the data that a rescued directory continues from.
 type Source string
 
 // The sources.
 const (
 	FromCopy    Source = "copy"    // the node's copy, and the journal after it
 	FromJournal Source = "journal" // the journal alone, which has the whole history
-	// FromCheckpoint is the copy, which the journal does not continue to the known end. The journal is given up.
+	// FromCheckpoint is the copy alone, because the journal does not continue it to the known end. The journal is
+	// discarded.
 	FromCheckpoint Source = "checkpoint"
 	FromNothing    Source = "none" // the node has no copy, and cannot build one
 )
 
-// RescuedDirectory is what becomes of one directory.
+// RescuedDirectory is the outcome of a rescue for one directory.
 type RescuedDirectory struct {
 	Name   string      `json:"name"`
 	Role   events.Role `json:"role"`
@@ -41,23 +42,23 @@ type RescuedDirectory struct {
 	Missing bool     `json:"missing"`
 	Notes   []string `json:"notes"`
 
-	above     events.Tag
-	copyAside bool
+	above        events.Tag
+	moveCopyAway bool
 }
 
-// holding is what the node has of a directory.
-type holding struct {
+// localData is the data that the node has of a directory.
+type localData struct {
 	folder   string
 	copy     store.Summary // zero if there is none, or it is unusable
 	unusable bool          // the folder holds a copy that is damaged or incomplete
 	local    bool          // there is a journal of local images
-	// end and tags are those of the copy after all that continues it in the journal.
+	// end and tags are those of the copy after replaying all of the journal that continues it.
 	end    events.Mark
 	tags   []events.TagClaimed
-	broken bool // the journal lacks something, or holds something else
+	broken bool // the journal lacks entries, or has another history
 }
 
-func (h holding) source() Source {
+func (h localData) source() Source {
 	switch copied := h.copy.Committed.Position > 0; {
 	case copied && h.broken:
 		return FromCheckpoint
@@ -69,10 +70,10 @@ func (h holding) source() Source {
 	return FromNothing
 }
 
-// cluster is what the streams of the surviving node say about all nodes.
+// cluster is the state of all nodes according to the streams of the surviving node.
 type cluster struct {
 	site     site.Site
-	node     string // that survives
+	node     string // the survivor
 	nodes    map[string]bool
 	retired  map[string]bool
 	alive    map[[2]string]*events.InstanceAdded // by node and service
@@ -88,12 +89,12 @@ func (s *survey) cluster(node string) *cluster {
 		tags: map[events.DirectoryID]events.Tag{},
 	}
 	for _, l := range s.streams {
-		l.facts(c.hear)
+		l.facts(c.apply)
 	}
 	return c
 }
 
-func (c *cluster) hear(fact events.Fact) {
+func (c *cluster) apply(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.InstanceAdded:
 		c.nodes[f.Node], c.alive[[2]string{f.Node, f.Service}] = true, f
@@ -122,8 +123,9 @@ func (c *cluster) lost() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.nodes)), func(node string) bool { return node == c.node || c.retired[node] })
 }
 
-// farewells returns, by stream, the facts that retire the lost nodes. No journal waits for their copies any more.
-func (c *cluster) farewells(at events.Instant) map[string][]events.Fact {
+// retireLostNodes returns, by stream, the facts that retire the lost nodes. Afterwards no journal waits for their
+// copies.
+func (c *cluster) retireLostNodes(at events.Instant) map[string][]events.Fact {
 	facts := map[string][]events.Fact{}
 	for _, node := range c.lost() {
 		facts[events.StreamPools] = append(facts[events.StreamPools], &events.NodeRetired{Node: node, At: at})
@@ -142,8 +144,8 @@ func (c *cluster) farewells(at events.Instant) map[string][]events.Fact {
 	return facts
 }
 
-// decide says what becomes of a directory.
-func (c *cluster) decide(d *directory, w *witness, h holding) RescuedDirectory {
+// decide returns the outcome for a directory.
+func (c *cluster) decide(d *directory, w *evidence, h localData) RescuedDirectory {
 	r := RescuedDirectory{Name: d.name.String(), Role: d.role, Source: h.source(), Notes: []string{}}
 	highest := max(c.tags[d.id], h.end.Position.Tag(), h.copy.Safe.Position.Tag())
 	if w.tag != nil {
@@ -154,34 +156,35 @@ func (c *cluster) decide(d *directory, w *witness, h holding) RescuedDirectory {
 	if r.Source != FromNothing {
 		r.Position, r.Time = h.end.Position, h.end.Time
 	}
-	r.copyAside = h.unusable && (r.Source == FromJournal || r.Source == FromNothing)
+	r.moveCopyAway = h.unusable && (r.Source == FromJournal || r.Source == FromNothing)
 	for _, f := range c.clients[d.id] {
 		if d.role != events.Master || f.State == events.ClientRemoved || f.Mark.Position <= r.Position || r.Source != FromNothing && f.Mark.Entries <= h.end.Entries {
 			continue
 		}
 		switch r.Missing = true; {
 		case f.Site == c.site.UUID:
-			r.note("%s had it up to %v", f.Client, f.Mark.Position)
+			r.addNote("%s had it up to %v", f.Client, f.Mark.Position)
 		case r.Source == FromNothing:
-			r.note("replica %s has it up to %v", f.Client, f.Mark.Position)
+			r.addNote("replica %s has it up to %v", f.Client, f.Mark.Position)
 		default:
-			r.note("replica %s has it up to %v: to keep that, promote it there with --force, and resync here", f.Client, f.Mark.Position)
+			r.addNote("replica %s has it up to %v: to keep that, promote it there with --force, and resync here", f.Client, f.Mark.Position)
 		}
 	}
 	if last := len(h.tags) - 1; h.local && last >= 0 && r.Role == events.Master && h.tags[last].Node != c.node {
-		r.note("its local images were at node %s, and are empty unless their journal still holds all their content", h.tags[last].Node)
+		r.addNote("its local images were at node %s, and are empty unless their journal still holds all their content", h.tags[last].Node)
 	}
 	if s := c.settings[d.id]; s != nil && s.SoftMaster != "" && s.SoftMaster != c.node {
-		r.note("writes that the soft master %s had not delivered are lost", s.SoftMaster)
+		r.addNote("writes that the soft master %s had not delivered are lost", s.SoftMaster)
 	}
 	if s := c.settings[d.id]; s != nil && s.Masters+s.Slaves > 1 {
-		r.note("it has one copy from now on; after growing, `%s` restores the others",
+		r.addNote("it has one copy from now on; after growing, `%s` restores the others",
 			hints.Command("cluster", "set", r.Name, "--masters", fmt.Sprint(s.Masters), "--slaves", fmt.Sprint(s.Slaves)))
 	}
 	return r
 }
 
-// lead differs for each node, so that two folders of one site give out different tags if both are rescued.
+// lead returns how far the tags skip ahead. It differs for each node, so that two folders of one site claim different
+// tags if both are rescued.
 func (c *cluster) lead() events.Tag {
 	lead := events.Tag(rescueLead)
 	for _, node := range c.lost() {
@@ -194,7 +197,7 @@ func (c *cluster) lead() events.Tag {
 
 // decideRole keeps a directory primary only if the node has its content, and its history does not end with a demotion
 // or another site's tag: the node's streams may have lagged by different amounts.
-func (c *cluster) decideRole(r *RescuedDirectory, h holding, opened bool) {
+func (c *cluster) decideRole(r *RescuedDirectory, h localData, opened bool) {
 	primary := r.Role == events.Master
 	if len(h.tags) > 0 && !c.owns(h.tags[len(h.tags)-1]) {
 		r.Role = events.Slave
@@ -204,17 +207,17 @@ func (c *cluster) decideRole(r *RescuedDirectory, h holding, opened bool) {
 	}
 	switch {
 	case r.Source == FromNothing && !primary:
-		r.note("this node has no copy of it: it is copied again from its primary")
+		r.addNote("this node has no copy of it: it is copied again from its primary")
 	case r.Source == FromNothing && opened:
 		r.Role = events.Slave
-		r.note("THIS NODE HAS NO COPY OF IT, and it is primary no longer: promote a replica at another site with --force, or remove it with `%s`",
+		r.addNote("THIS NODE HAS NO COPY OF IT, and it is primary no longer: promote a replica at another site with --force, or remove it with `%s`",
 			hints.Command("mirror", "remove", r.Name))
 	case r.Source == FromNothing:
-		r.note("nothing shows that it was ever opened")
+		r.addNote("nothing shows that it was ever opened")
 	case primary && r.Role == events.Slave:
-		r.note("its history here ends while this site was not primary, so it is a replica: `%s` makes it writable", hints.Command("mirror", "promote", "--force", r.Name))
+		r.addNote("its history here ends while this site was not primary, so it is a replica: `%s` makes it writable", hints.Command("mirror", "promote", "--force", r.Name))
 	case primary && r.Source == FromCheckpoint:
-		r.note("the journal here does not continue this node's copy, and is given up: all after %v is lost, though the images may hold parts of it", h.end.Position)
+		r.addNote("the journal here does not continue this node's copy, and is given up: all after %v is lost, though the images may hold parts of it", h.end.Position)
 	}
 }
 
@@ -222,17 +225,17 @@ func (c *cluster) owns(t events.TagClaimed) bool {
 	return t.Site == c.site.UUID && t.Reason != events.TagDemoted
 }
 
-func (r *RescuedDirectory) note(format string, args ...any) {
+func (r *RescuedDirectory) addNote(format string, args ...any) {
 	r.Notes = append(r.Notes, fmt.Sprintf(format, args...))
 }
 
-// takeOver returns the facts that make the surviving node a directory's only holder.
-func (c *cluster) takeOver(d *directory, w *witness, r RescuedDirectory, at events.Instant) []events.Fact {
+// takeOver returns the facts that make the surviving node a directory's only host.
+func (c *cluster) takeOver(d *directory, w *evidence, r RescuedDirectory, at events.Instant) []events.Fact {
 	id, pool := d.id, d.name.Pool
 	facts := []events.Fact{&events.DirectoryRescued{Directory: id, Pool: pool, Above: r.above, Reset: r.Source == FromCheckpoint, At: at}}
 	if r.Role != d.role {
 		facts = append(facts, &events.RoleChangeRefused{
-			Directory: id, Pool: pool, Role: r.Role, Operation: nobody, Code: string(fault.NotReady), Message: "the rescued node has no copy that it could be primary with", At: at,
+			Directory: id, Pool: pool, Role: r.Role, Operation: placeholder, Code: string(fault.NotReady), Message: "the rescued node has no copy that it could be primary with", At: at,
 		})
 	}
 	if c.settings[id] != nil {

@@ -12,7 +12,7 @@ func clusterOf(node string, facts ...events.Fact) *cluster {
 	c := (&survey{home: site.Home{Site: "east-id", Name: "east"}}).cluster(node)
 	c.nodes = map[string]bool{"n1": true, "n2": true, "n3": true}
 	for _, f := range facts {
-		c.hear(f)
+		c.apply(f)
 	}
 	return c
 }
@@ -24,25 +24,25 @@ func TestWhatBecomesOfARescuedDirectory(t *testing.T) {
 	demoted := []events.TagClaimed{{Site: "east-id", Reason: events.TagDemoted}}
 	for name, c := range map[string]struct {
 		was, is   events.Role
-		has       holding
+		has       localData
 		elsewhere events.Mark
 		source    Source
 		missing   bool
 	}{
-		"a copy":                     {events.Master, events.Master, holding{copy: copied, end: end, tags: ours}, end, FromCopy, false},
-		"a copy that lags":           {events.Master, events.Master, holding{copy: copied, end: end, tags: ours}, later, FromCopy, true},
-		"a whole journal":            {events.Master, events.Master, holding{end: end, tags: ours}, end, FromJournal, false},
-		"a copy without its journal": {events.Master, events.Master, holding{copy: copied, end: end, tags: ours, broken: true}, end, FromCheckpoint, false},
-		"a trimmed journal":          {events.Master, events.Slave, holding{broken: true}, end, FromNothing, true},
-		"not even a journal":         {events.Master, events.Slave, holding{}, end, FromNothing, true},
-		"never opened":               {events.Master, events.Master, holding{}, events.Mark{}, FromNothing, false},
-		"demoted":                    {events.Master, events.Slave, holding{copy: copied, end: end, tags: demoted}, end, FromCopy, false},
-		"its promotion is missing":   {events.Master, events.Slave, holding{copy: copied, end: end, tags: theirs}, end, FromCopy, false},
-		"a replica that lags":        {events.Slave, events.Slave, holding{copy: copied, end: end, tags: theirs}, later, FromCopy, false},
-		"a replica's journal":        {events.Slave, events.Slave, holding{end: end, tags: theirs}, end, FromNothing, false},
+		"a copy":                     {events.Master, events.Master, localData{copy: copied, end: end, tags: ours}, end, FromCopy, false},
+		"a copy that lags":           {events.Master, events.Master, localData{copy: copied, end: end, tags: ours}, later, FromCopy, true},
+		"a whole journal":            {events.Master, events.Master, localData{end: end, tags: ours}, end, FromJournal, false},
+		"a copy without its journal": {events.Master, events.Master, localData{copy: copied, end: end, tags: ours, broken: true}, end, FromCheckpoint, false},
+		"a trimmed journal":          {events.Master, events.Slave, localData{broken: true}, end, FromNothing, true},
+		"not even a journal":         {events.Master, events.Slave, localData{}, end, FromNothing, true},
+		"never opened":               {events.Master, events.Master, localData{}, events.Mark{}, FromNothing, false},
+		"demoted":                    {events.Master, events.Slave, localData{copy: copied, end: end, tags: demoted}, end, FromCopy, false},
+		"its promotion is missing":   {events.Master, events.Slave, localData{copy: copied, end: end, tags: theirs}, end, FromCopy, false},
+		"a replica that lags":        {events.Slave, events.Slave, localData{copy: copied, end: end, tags: theirs}, later, FromCopy, false},
+		"a replica's journal":        {events.Slave, events.Slave, localData{end: end, tags: theirs}, end, FromNothing, false},
 	} {
 		other := &events.PositionCommitted{Directory: "d", Client: "east.n2", Site: "east-id", Mark: c.elsewhere}
-		got := clusterOf("n1", other).decide(&directory{id: "d", role: c.was}, &witness{}, c.has)
+		got := clusterOf("n1", other).decide(&directory{id: "d", role: c.was}, &evidence{}, c.has)
 		if got.Role != c.is || got.Source != c.source || got.Missing != c.missing || got.above < c.elsewhere.Position.Tag()+rescueLead {
 			t.Errorf("%s: %+v", name, got)
 		}
@@ -51,7 +51,7 @@ func TestWhatBecomesOfARescuedDirectory(t *testing.T) {
 
 func TestTwoRescuesOfOneSiteShareNoTags(t *testing.T) {
 	above := func(node string) events.Tag {
-		return clusterOf(node).decide(&directory{role: events.Master}, &witness{}, holding{}).above
+		return clusterOf(node).decide(&directory{role: events.Master}, &evidence{}, localData{}).above
 	}
 	if n1, n2, n3 := above("n1"), above("n2"), above("n3"); n2 < n1+rescueLead || n3 < n2+rescueLead {
 		t.Errorf("they go on above %v, %v and %v", n1, n2, n3)

@@ -10,54 +10,54 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// refillNotifications says again of each seat what NOTIFICATIONS may have said last: it was
-// acquired as the map has it, by somebody of whom nobody has heard, so who is gone, and is
-// fenced before the seat is given on. Where that can be read nothing is said.
-func refillNotifications(l left, directories map[events.DirectoryID]*directory, now events.Instant) (refilled, error) {
-	asked := map[events.Assignment]bool{}
-	held := map[events.SeatID]uint64{} // the newest epoch that was asked for and acknowledged
+// refillNotifications appends, for each seat, the last acquire that NOTIFICATIONS may have lost. The seat counts as
+// acquired as it is mapped, by an unknown incarnation. That incarnation counts as gone, so it is fenced before the seat
+// is reassigned. Nothing is appended for a seat whose acquire is still readable.
+func refillNotifications(l remnant, directories map[events.DirectoryID]*directory, now events.Instant) (rebuiltStream, error) {
+	requested := map[events.Assignment]bool{}
+	held := map[events.SeatID]uint64{} // the newest epoch that was requested and acknowledged
 	l.facts(func(fact events.Fact) {
 		switch f := fact.(type) {
 		case *events.AcquireRequested:
-			asked[f.Assignment] = true
+			requested[f.Assignment] = true
 		case *events.AcquireAcknowledged:
-			if f.Code == "" && asked[f.Assignment] {
+			if f.Code == "" && requested[f.Assignment] {
 				held[f.Seat()] = max(held[f.Seat()], f.Epoch)
 			}
 		}
 	})
-	var said []events.Fact
-	for _, d := range staying(directories) {
+	var facts []events.Fact
+	for _, d := range existing(directories) {
 		for _, s := range d.seats() {
 			if s.epoch == 0 || s.node == "" || held[s.id] >= s.epoch {
 				continue
 			}
 			a := events.Assignment{
-				Operation: nobody + "-" + s.id.Token(), Directory: d.id, Node: s.node, Incarnation: nobody, Role: s.role, Epoch: s.epoch,
+				Operation: placeholder + "-" + s.id.Token(), Directory: d.id, Node: s.node, Incarnation: placeholder, Role: s.role, Epoch: s.epoch,
 				Copy: s != &d.owner,
 			}
-			said = append(said,
+			facts = append(facts,
 				&events.AcquireRequested{Assignment: a, Pool: d.name.Pool, Path: d.name.Path, At: now},
 				&events.AcquireAcknowledged{Assignment: a, At: now})
 		}
 	}
-	return l.refill(said...)
+	return l.refill(facts...)
 }
 
-// refillPositions restores the fences, and has the journals wait for the clients whose word is
-// lost, from their beginning on. begin returns where a directory's journal begins.
-func refillPositions(l left, directories map[events.DirectoryID]*directory, peers map[string]string, begin func(*directory) (events.Mark, error), now events.Instant) (refilled, error) {
+// refillPositions restores the fences. It puts each client whose commit position is lost at the start of its journal,
+// so that nothing is trimmed. begin returns where a directory's journal starts.
+func refillPositions(l remnant, directories map[events.DirectoryID]*directory, peers map[string]string, begin func(*directory) (events.Mark, error), now events.Instant) (rebuiltStream, error) {
 	fences := map[events.SeatID]uint64{}
 	l.facts(func(fact events.Fact) {
 		if f, ok := fact.(*events.PositionsFenced); ok {
 			fences[f.Seat()] = f.Epoch
 		}
 	})
-	var said []events.Fact
-	for _, d := range staying(directories) {
+	var facts []events.Fact
+	for _, d := range existing(directories) {
 		for _, s := range d.seats() {
 			if s.fenced > fences[s.id] {
-				said = append(said, &events.PositionsFenced{Directory: d.id, Node: s.id.Node, Epoch: s.fenced, At: now})
+				facts = append(facts, &events.PositionsFenced{Directory: d.id, Node: s.id.Node, Epoch: s.fenced, At: now})
 			}
 		}
 	}
@@ -69,17 +69,17 @@ func refillPositions(l left, directories map[events.DirectoryID]*directory, peer
 		}
 		mark, err := begin(d)
 		if err != nil {
-			return refilled{}, err
+			return rebuiltStream{}, err
 		}
 		site, _, _ := strings.Cut(client, ".")
-		said = append(said, &events.PositionCommitted{
+		facts = append(facts, &events.PositionCommitted{
 			Directory: id, Client: client, Site: peers[site], Role: events.Slave, State: events.ClientConnected, Mark: mark, At: now,
 		})
 	}
-	return l.refill(said...)
+	return l.refill(facts...)
 }
 
-// clientOf returns whose commit position is kept at a subject.
+// clientOf returns the directory and the client whose commit position a subject holds.
 func clientOf(subject string) (id events.DirectoryID, client string, ok bool) {
 	tokens := strings.Split(subject, ".")
 	if len(tokens) != 4 || !strings.HasPrefix(subject, strings.TrimSuffix(events.PositionsSubject, ">")) {
@@ -105,8 +105,8 @@ func nameOf(token string) string {
 	return b.String()
 }
 
-// journalBegin returns where the first message of a directory's journal ends; nothing of one that
-// is empty or not there.
+// journalBegin returns the end mark of the first message of a directory's journal, or zero if the journal is empty or
+// missing.
 func journalBegin(ctx context.Context, b *bus.Bus, d *directory) (events.Mark, error) {
 	first, err := firstOfJournal(ctx, b, d.name, d.id)
 	if err != nil || first == nil {

@@ -16,8 +16,8 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// left is what is left of one stream.
-type left struct {
+// remnant is the readable part of one stream.
+type remnant struct {
 	events.Stream
 	absent      bool
 	damaged     bool
@@ -26,9 +26,9 @@ type left struct {
 	lost        []string // subjects of messages that cannot be read, where the stream keeps the last of each
 }
 
-// read reads what is left of a stream.
-func read(ctx context.Context, b *bus.Bus, s events.Stream) (left, error) {
-	l := left{Stream: s, first: 1}
+// readRemnant reads the readable messages of a stream.
+func readRemnant(ctx context.Context, b *bus.Bus, s events.Stream) (remnant, error) {
+	l := remnant{Stream: s, first: 1}
 	state, err := b.State(ctx, s.Name)
 	if errors.Is(err, bus.ErrNotFound) {
 		l.absent = true
@@ -38,7 +38,7 @@ func read(ctx context.Context, b *bus.Bus, s events.Stream) (left, error) {
 		return l, err
 	}
 	l.first, l.last = state.First, state.Last
-	l.damaged, err = b.Readable(ctx, s.Name, 0, l.keep)
+	l.damaged, err = b.Readable(ctx, s.Name, 0, l.add)
 	if err != nil || !l.damaged || !s.LastPerSubject {
 		return l, err
 	}
@@ -55,39 +55,38 @@ func read(ctx context.Context, b *bus.Bus, s events.Stream) (left, error) {
 	return l, nil
 }
 
-func (l *left) keep(m bus.Message) error {
+func (l *remnant) add(m bus.Message) error {
 	m.Data = slices.Clone(m.Data)
 	l.messages = append(l.messages, m)
 	return nil
 }
 
 // missing returns how many messages cannot be read.
-func (l left) missing() int {
+func (l remnant) missing() int {
 	if l.LastPerSubject {
 		return len(l.lost)
 	}
 	return int(l.last+1-l.first) - len(l.messages)
 }
 
-// refilled is a stream as it is to be.
-type refilled struct {
+// rebuiltStream is the content of a stream after its repair.
+type rebuiltStream struct {
 	events.Stream
 	first    uint64
 	messages []bus.Message
 }
 
-// refill puts in the place of each message that cannot be read one that says nothing, and facts
-// behind them all. Of a stream that keeps the last message of each subject the places do not
-// matter: it goes on behind its end.
-func (l left) refill(facts ...events.Fact) (refilled, error) {
-	r := refilled{Stream: l.Stream, first: max(l.first, 1)}
+// refill replaces each unreadable message by a filler, and appends facts. In a stream that keeps only the last message
+// of each subject, sequences do not matter, so all its messages are renumbered after its old end.
+func (l remnant) refill(facts ...events.Fact) (rebuiltStream, error) {
+	r := rebuiltStream{Stream: l.Stream, first: max(l.first, 1)}
 	if l.LastPerSubject {
 		r.first, r.messages = l.last+1, l.messages
 	} else if l.last >= l.first {
 		next := l.first
 		for _, m := range append(slices.Clip(l.messages), bus.Message{Sequence: l.last + 1}) {
 			for ; next < m.Sequence; next++ {
-				filler, err := message(nothing(l.Name))
+				filler, err := message(fillerFact(l.Name))
 				if err != nil {
 					return r, err
 				}
@@ -114,26 +113,26 @@ func message(f events.Fact) (bus.Message, error) {
 	return bus.Message{Subject: f.Subject(), Data: data}, err
 }
 
-// nobody is a name that nothing has.
-const nobody = "unreadable"
+// placeholder is a name that no real object has.
+const placeholder = "unreadable"
 
-// nothing returns a fact that changes nothing for those who read a stream.
-func nothing(stream string) events.Fact {
+// fillerFact returns a fact that has no effect on the readers of a stream.
+func fillerFact(stream string) events.Fact {
 	switch stream {
 	case events.StreamPools:
-		return &events.MirrorDisabled{Pool: "/" + nobody} // no pool can be called so
+		return &events.MirrorDisabled{Pool: "/" + placeholder} // not a valid pool name
 	case events.StreamDirectories:
-		return &events.PromotionWithdrawn{Directory: nobody, Pool: nobody}
+		return &events.PromotionWithdrawn{Directory: placeholder, Pool: placeholder}
 	case events.StreamInstances:
-		return &events.InstanceRemoved{Node: nobody, Service: nobody, Incarnation: nobody, Reason: "left"}
+		return &events.InstanceRemoved{Node: placeholder, Service: placeholder, Incarnation: placeholder, Reason: "left"}
 	case events.StreamNotifications:
-		return &events.ReleaseAcknowledged{Assignment: events.Assignment{Operation: nobody, Directory: nobody, Node: nobody}}
+		return &events.ReleaseAcknowledged{Assignment: events.Assignment{Operation: placeholder, Directory: placeholder, Node: placeholder}}
 	}
 	return &events.LifecycleNoted{What: events.Unreadable, Detail: "what was noted here cannot be read any more"}
 }
 
-// facts gives f each fact that can be read in a stream.
-func (l left) facts(f func(events.Fact)) {
+// facts calls f for each readable fact of the stream.
+func (l remnant) facts(f func(events.Fact)) {
 	for _, m := range l.messages {
 		if fact, err := events.Unmarshal(m.Data); err == nil {
 			f(fact)
@@ -141,12 +140,11 @@ func (l left) facts(f func(events.Fact)) {
 	}
 }
 
-// looks is how often a stream is looked at in which somebody may have replaced a message meanwhile.
-const looks = 3
+// scansMax is how often to scan a stream in which a concurrent writer may have replaced a message.
+const scansMax = 3
 
-// Damaged returns which streams of a site have messages that cannot be read, or have lost some as
-// the copies in its data folder show. One to which others write meanwhile may be among them
-// without cause.
+// Damaged returns the streams of a site that have unreadable messages, or that the copies in its data folder show to
+// have lost some. A stream with concurrent writers may be reported falsely.
 func Damaged(ctx context.Context, s *natsd.Server, data string, log *slog.Logger) ([]string, error) {
 	b, err := connect(s, log)
 	if err != nil {
@@ -154,58 +152,58 @@ func Damaged(ctx context.Context, s *natsd.Server, data string, log *slog.Logger
 	}
 	defer b.Close()
 	var damaged []string
-	var pools, directories left
+	var pools, directories remnant
 	for _, stream := range events.SiteStreams() {
-		hurt, keep := true, func(bus.Message) error { return nil }
+		unreadable, keep := true, func(bus.Message) error { return nil }
 		switch stream.Name {
 		case events.StreamPools:
-			keep = pools.keep
+			keep = pools.add
 		case events.StreamDirectories:
-			keep = directories.keep
+			keep = directories.add
 		}
-		for try := 0; hurt && (try == 0 || stream.LastPerSubject && try < looks); try++ {
-			hurt, err = b.Readable(ctx, stream.Name, 0, keep)
+		for try := 0; unreadable && (try == 0 || stream.LastPerSubject && try < scansMax); try++ {
+			unreadable, err = b.Readable(ctx, stream.Name, 0, keep)
 			if err = ignoreMissing(err); err != nil {
 				return nil, fmt.Errorf("look for damage: %w", err)
 			}
 		}
-		if hurt {
+		if unreadable {
 			damaged = append(damaged, stream.Name)
 		}
 	}
 	if err := s.ReadFailure(); err != nil {
 		return nil, err
 	}
-	if !slices.Contains(damaged, events.StreamPools) && pools.misses(directories.directories()) {
+	if !slices.Contains(damaged, events.StreamPools) && pools.lacksPool(directories.directories()) {
 		damaged = append(damaged, events.StreamPools)
 	}
 	if !slices.Contains(damaged, events.StreamDirectories) {
-		missed, err := missed(data, directories.directories())
+		unknown, err := hasUnknownCopy(data, directories.directories())
 		if err != nil {
 			return nil, err
 		}
-		if missed {
+		if unknown {
 			damaged = append(damaged, events.StreamDirectories)
 		}
 	}
 	return damaged, nil
 }
 
-// misses reports whether there is a directory in a pool that POOLS has never heard of.
-func (l left) misses(directories map[events.DirectoryID]*directory) bool {
+// lacksPool reports whether a directory is in a pool that POOLS does not record.
+func (l remnant) lacksPool(directories map[events.DirectoryID]*directory) bool {
 	created := map[string]bool{}
 	l.facts(func(fact events.Fact) {
 		if f, ok := fact.(*events.PoolCreated); ok {
 			created[f.Pool] = true
 		}
 	})
-	return slices.ContainsFunc(staying(directories), func(d *directory) bool { return !created[d.name.Pool] })
+	return slices.ContainsFunc(existing(directories), func(d *directory) bool { return !created[d.name.Pool] })
 }
 
-// missed reports whether there is a copy of a directory that DIRECTORIES has never heard of. After
-// a kill the server cuts a stream off where a message is damaged, and says nothing. A directory
-// is known, durably, before there is a copy, and for ever.
-func missed(data string, known map[events.DirectoryID]*directory) (bool, error) {
+// hasUnknownCopy reports whether there is a copy of a directory that DIRECTORIES does not record. That reveals a loss:
+// after a kill the server silently truncates a stream at a damaged message. A directory is recorded durably before it
+// has a copy, and the record is never deleted.
+func hasUnknownCopy(data string, known map[events.DirectoryID]*directory) (bool, error) {
 	ids, err := site.CopiesIn(data)
 	if err != nil {
 		return false, err
@@ -215,16 +213,15 @@ func missed(data string, known map[events.DirectoryID]*directory) (bool, error) 
 			return false
 		}
 		identity, _, err := store.Peek(vfs.OS(), site.Node{Data: data}.ReplicaDir(id))
-		return err == nil && identity.Directory == id // else it is something that was put there
+		return err == nil && identity.Directory == id // otherwise it is a foreign folder
 	}), nil
 }
 
-// Lasting returns those of some streams that are only made anew when an operator asks for it.
+// Lasting returns those of the streams that are rebuilt only on an operator's request.
 func Lasting(streams []string) []string {
 	return slices.DeleteFunc(slices.Clone(streams), func(s string) bool {
 		return s != events.StreamPools && s != events.StreamDirectories
 	})
 }
 
-// list joins names for people.
-func list(names []string) string { return strings.Join(names, ", ") }
+func joinNames(names []string) string { return strings.Join(names, ", ") }

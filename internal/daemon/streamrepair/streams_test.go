@@ -24,9 +24,9 @@ func streamOf(name string) events.Stream {
 
 // leftWith returns what is left of a stream that held facts from a sequence on, of which nil
 // ones cannot be read.
-func leftWith(t *testing.T, name string, first uint64, facts ...events.Fact) left {
+func leftWith(t *testing.T, name string, first uint64, facts ...events.Fact) remnant {
 	t.Helper()
-	l := left{Stream: streamOf(name), first: first, last: first + uint64(len(facts)) - 1}
+	l := remnant{Stream: streamOf(name), first: first, last: first + uint64(len(facts)) - 1}
 	for i, f := range facts {
 		if f == nil {
 			l.damaged = true
@@ -59,7 +59,7 @@ func TestRefillKeepsPlaces(t *testing.T) {
 		}
 		for i, f := range append(slices.Clip(facts), &events.PoolCreated{Pool: "c"}) {
 			if f == nil {
-				f = nothing(events.StreamPools)
+				f = fillerFact(events.StreamPools)
 			}
 			if want, _ := message(f); string(r.messages[i].Data) != string(want.Data) || r.messages[i].Subject != want.Subject {
 				t.Errorf("%s: message %d is another", what, i)
@@ -75,7 +75,7 @@ func TestNothingFitsItsStream(t *testing.T) {
 		if s.LastPerSubject {
 			continue
 		}
-		m, err := message(nothing(s.Name))
+		m, err := message(fillerFact(s.Name))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -103,7 +103,7 @@ func TestClientOfASubject(t *testing.T) {
 	}
 }
 
-func say(t *testing.T, r refilled) (facts []events.Fact) {
+func say(t *testing.T, r rebuiltStream) (facts []events.Fact) {
 	t.Helper()
 	for _, m := range r.messages {
 		f, err := events.Unmarshal(m.Data)
@@ -192,8 +192,8 @@ func TestBlockThatCannotBeOpenedIsNoDamage(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	cfg := natsd.Config{Name: "test", Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler)}
-	if err := alone(cfg, func(b *bus.Bus) error {
-		m, err := message(nothing(events.StreamPools))
+	if err := withPrivateServer(cfg, func(b *bus.Bus) error {
+		m, err := message(fillerFact(events.StreamPools))
 		return errors.Join(err, b.Refill(t.Context(), events.SiteStreams()[0], 1, []bus.Message{m}))
 	}); err != nil {
 		t.Fatal(err)

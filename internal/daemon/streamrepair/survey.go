@@ -14,29 +14,29 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// witness is what the copies here, the journals and the other streams say of a directory.
-type witness struct {
+// evidence is the information about a directory from the local copies, the journals and the other streams.
+type evidence struct {
 	id    events.DirectoryID
 	name  events.DirectoryName
-	owned bool   // it began at this site, as far as a copy tells that nobody has written to
-	epoch uint64 // the highest that anybody names
-	node  string // that held it last
+	owned bool   // its copy shows that it was created at this site; this decides if it has no tag yet
+	epoch uint64 // the highest found anywhere
+	node  string // its last host
 	tag   *events.TagClaimed
-	// copied: there is a copy here; unlogged: and no journal that it could go on from.
+	// copied is set if there is a local copy, and unlogged if that copy has no journal to continue from.
 	copied, unlogged bool
-	history          string // as its copy here says
-	// second: the tags of this site in it may be those of a directory in another pool.
+	history          string // according to the local copy
+	// second is set if this site's tags in it may be those of a directory in another pool.
 	second bool
-	// clonedFrom is what acquires said: a drill stays one.
+	// clonedFrom is taken from acquire requests, so that a drill stays a drill.
 	clonedFrom *events.Source
 }
 
 // survey is everything that is left of a site.
 type survey struct {
-	home      site.Home
-	streams   map[string]left
-	witnesses map[events.DirectoryID]*witness
-	broken    []brokenCopy
+	home     site.Home
+	streams  map[string]remnant
+	evidence map[events.DirectoryID]*evidence
+	broken   []brokenCopy
 }
 
 // brokenCopy is a copy whose metadata are damaged or missing.
@@ -44,89 +44,88 @@ type brokenCopy struct {
 	id     events.DirectoryID
 	folder string
 	cause  error
-	// whole: the journal here begins at the beginning of the history, so that a copy can be made
-	// of it alone.
+	// whole is set if the local journal starts at the beginning of the history, so that a copy can be built from it alone.
 	whole bool
 }
 
-func (s *survey) witness(id events.DirectoryID) *witness {
-	w := s.witnesses[id]
+func (s *survey) evidenceFor(id events.DirectoryID) *evidence {
+	w := s.evidence[id]
 	if w == nil {
-		w = &witness{id: id}
-		s.witnesses[id] = w
+		w = &evidence{id: id}
+		s.evidence[id] = w
 	}
 	return w
 }
 
-// lookAround reads everything that is left of a site. It changes nothing.
-func lookAround(ctx context.Context, b *bus.Bus, data string) (*survey, error) {
-	s := &survey{streams: map[string]left{}, witnesses: map[events.DirectoryID]*witness{}}
+// takeSurvey reads everything that is left of a site. It changes nothing.
+func takeSurvey(ctx context.Context, b *bus.Bus, data string) (*survey, error) {
+	s := &survey{streams: map[string]remnant{}, evidence: map[events.DirectoryID]*evidence{}}
 	var err error
 	if s.home, err = site.ReadHome(data); err != nil {
 		return nil, err
 	}
 	for _, stream := range events.SiteStreams() {
-		if s.streams[stream.Name], err = read(ctx, b, stream); err != nil {
+		if s.streams[stream.Name], err = readRemnant(ctx, b, stream); err != nil {
 			return nil, err
 		}
 	}
-	s.goOn()
-	s.hearStreams()
-	if err := s.lookIntoCopies(data); err != nil {
+	s.restoreEnds()
+	s.scanStreams()
+	if err := s.scanCopies(data); err != nil {
 		return nil, err
 	}
 	if l := s.streams[events.StreamDirectories]; !l.damaged && !l.absent {
-		if l.damaged, err = missed(data, l.directories()); err != nil {
+		if l.damaged, err = hasUnknownCopy(data, l.directories()); err != nil {
 			return nil, err
 		}
 		s.streams[l.Name] = l
 	}
 	if l := s.streams[events.StreamPools]; !l.absent {
-		l.damaged = l.damaged || l.misses(s.directories())
+		l.damaged = l.damaged || l.lacksPool(s.directories())
 		s.streams[l.Name] = l
 	}
-	if err := s.lookIntoJournals(ctx, b); err != nil {
+	if err := s.scanJournals(ctx, b); err != nil {
 		return nil, err
 	}
 	s.findSecondCopies()
 	return s, nil
 }
 
-// goOn has streams that have lost their end go on behind what was noted of them in others.
-func (s *survey) goOn() {
-	noted := map[string]uint64{}
+// restoreEnds moves the end of a truncated stream up to the highest sequence that other streams refer to.
+func (s *survey) restoreEnds() {
+	referenced := map[string]uint64{}
 	for _, l := range s.streams {
 		l.facts(func(fact events.Fact) {
 			switch f := fact.(type) {
 			case *events.TurnDerived:
-				noted[f.Cause.Stream] = max(noted[f.Cause.Stream], f.Cause.Sequence)
+				referenced[f.Cause.Stream] = max(referenced[f.Cause.Stream], f.Cause.Sequence)
 			case *events.LifecycleNoted:
 				if f.Cause != nil {
-					noted[f.Cause.Stream] = max(noted[f.Cause.Stream], f.Cause.Sequence)
+					referenced[f.Cause.Stream] = max(referenced[f.Cause.Stream], f.Cause.Sequence)
 				}
 			}
 		})
 	}
 	for name, l := range s.streams {
-		if l.last < noted[name] {
+		if l.last < referenced[name] {
 			if l.last < l.first {
-				l.first = noted[name] + 1
+				l.first = referenced[name] + 1
 			}
-			l.last = noted[name]
+			l.last = referenced[name]
 			s.streams[name] = l
 		}
 	}
 }
 
-// hearStreams takes from the streams what they say of directories.
-func (s *survey) hearStreams() {
+// scanStreams collects the evidence about directories from the streams.
+func (s *survey) scanStreams() {
 	held := func(a events.Assignment) {
-		w := s.witness(a.Directory)
+		w := s.evidenceFor(a.Directory)
 		w.epoch = max(w.epoch, a.Epoch)
 	}
 	named := func(id events.DirectoryID, pool, path string) {
 		if id != "" && path != "" {
-			s.witness(id).name = events.DirectoryName{Pool: pool, Path: path}
+			s.evidenceFor(id).name = events.DirectoryName{Pool: pool, Path: path}
 		}
 	}
 	for _, l := range s.streams {
@@ -135,10 +134,10 @@ func (s *survey) hearStreams() {
 			case *events.AcquireRequested:
 				held(f.Assignment)
 				named(f.Directory, f.Pool, f.Path)
-				s.witness(f.Directory).clonedFrom = cmp.Or(f.ClonedFrom, s.witness(f.Directory).clonedFrom)
+				s.evidenceFor(f.Directory).clonedFrom = cmp.Or(f.ClonedFrom, s.evidenceFor(f.Directory).clonedFrom)
 			case *events.AcquireAcknowledged:
 				if held(f.Assignment); f.Code == "" && !f.Copy {
-					s.witness(f.Directory).node = f.Node
+					s.evidenceFor(f.Directory).node = f.Node
 				}
 			case *events.PositionsFenced:
 				held(events.Assignment{Directory: f.Directory, Epoch: f.Epoch})
@@ -150,7 +149,7 @@ func (s *survey) hearStreams() {
 		})
 	}
 	for id, d := range s.directories() {
-		w := s.witness(id)
+		w := s.evidenceFor(id)
 		w.name, w.node = d.name, cmp.Or(d.owner.node, w.node)
 		for _, seat := range d.seats() {
 			w.epoch = max(w.epoch, seat.epoch, seat.fenced)
@@ -162,8 +161,8 @@ func (s *survey) directories() map[events.DirectoryID]*directory {
 	return s.streams[events.StreamDirectories].directories()
 }
 
-// lookIntoCopies learns from the copies in a data folder whose they are, and their last tags.
-func (s *survey) lookIntoCopies(data string) error {
+// scanCopies collects the identities and the last tags of the copies in a data folder.
+func (s *survey) scanCopies(data string) error {
 	ids, err := site.CopiesIn(data)
 	if err != nil {
 		return err
@@ -180,27 +179,27 @@ func (s *survey) lookIntoCopies(data string) error {
 			s.broken = append(s.broken, brokenCopy{id: id, folder: dir, cause: err})
 			continue
 		}
-		w := s.witness(id)
+		w := s.evidenceFor(id)
 		w.name, w.owned, w.copied = identity.Name, identity.History == string(id), true
 		w.history = identity.History
 		for _, t := range tags {
-			w.claimed(&t)
+			w.addClaim(&t)
 		}
 	}
 	return nil
 }
 
-// claimed notes a tag, if it is the newest one.
-func (w *witness) claimed(t *events.TagClaimed) {
+// addClaim records a claim, if its tag is the newest one.
+func (w *evidence) addClaim(t *events.TagClaimed) {
 	if w.tag == nil || w.tag.Tag < t.Tag {
 		w.tag = t
 	}
 }
 
-// lookIntoJournals learns the last tag of each directory that has a journal here.
-func (s *survey) lookIntoJournals(ctx context.Context, b *bus.Bus) error {
-	who := s.identity()
-	for id, w := range s.witnesses {
+// scanJournals collects the last tag of each directory that has a local journal.
+func (s *survey) scanJournals(ctx context.Context, b *bus.Bus) error {
+	self := s.identity()
+	for id, w := range s.evidence {
 		if w.name.Path == "" {
 			continue
 		}
@@ -209,20 +208,20 @@ func (s *survey) lookIntoJournals(ctx context.Context, b *bus.Bus) error {
 			w.unlogged = w.copied && w.tag != nil
 			continue
 		}
-		m, err := b.Last(ctx, journal, events.TagSubject(who.Name, id))
+		m, err := b.Last(ctx, journal, events.TagSubject(self.Name, id))
 		if err != nil {
 			if ignoreMissing(err) != nil {
 				return err
 			}
-			continue // the journal began behind it
+			continue // the journal starts after the claim
 		}
 		if t, err := events.DecodeTagClaimed(m.Data); err == nil {
-			w.claimed(t)
+			w.addClaim(t)
 		}
 	}
 	for i := range s.broken {
 		c := &s.broken[i]
-		first, err := firstOfJournal(ctx, b, s.witness(c.id).name, c.id)
+		first, err := firstOfJournal(ctx, b, s.evidenceFor(c.id).name, c.id)
 		if err != nil {
 			return err
 		}
@@ -241,8 +240,8 @@ func ignoreMissing(err error) error {
 	return err
 }
 
-// identity returns who the site is: as POOLS says last, unless its data folder remembers what can
-// be read there no more. Zero: neither knows.
+// identity returns the site's identity: the last one in POOLS, unless the data folder records one that is no longer
+// readable there. It is zero if neither has one.
 func (s *survey) identity() site.Site {
 	home := site.Site{UUID: s.home.Site, Name: s.home.Name, Number: s.home.Number}
 	var last site.Site
@@ -259,23 +258,23 @@ func (s *survey) identity() site.Site {
 	return home
 }
 
-// role returns what this site's copy of a directory is by the last tag that anybody here knows.
-func (w *witness) role(site string) events.Role {
+// role returns the role of this site's copy of a directory, according to the last tag found.
+func (w *evidence) role(site string) events.Role {
 	if w.tag == nil && w.owned || w.tag != nil && w.tag.Site == site && w.tag.Reason != events.TagDemoted && !w.second {
 		return events.Master
 	}
 	return events.Slave
 }
 
-// known returns the witnesses that know the name of their directory, by name.
-func (s *survey) known() []*witness {
-	var all []*witness
-	for _, w := range s.witnesses {
+// known returns the evidence of the directories whose name is known, sorted by name.
+func (s *survey) known() []*evidence {
+	var all []*evidence
+	for _, w := range s.evidence {
 		if w.name.Path != "" {
 			all = append(all, w)
 		}
 	}
-	slices.SortFunc(all, func(a, b *witness) int {
+	slices.SortFunc(all, func(a, b *evidence) int {
 		return cmp.Or(cmp.Compare(a.name.String(), b.name.String()), cmp.Compare(a.id, b.id))
 	})
 	return all

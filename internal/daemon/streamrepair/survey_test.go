@@ -19,7 +19,7 @@ func TestCopyThatCannotBeOpenedIsNotBroken(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := &survey{}
-	if err := s.lookIntoCopies(data); !errors.Is(err, syscall.ELOOP) || len(s.broken) > 0 {
+	if err := s.scanCopies(data); !errors.Is(err, syscall.ELOOP) || len(s.broken) > 0 {
 		t.Errorf("%d copies count as broken: %v", len(s.broken), err)
 	}
 }

@@ -6,8 +6,8 @@ import (
 	"net/http"
 )
 
-// Check is one thing that must be well. Test returns nil or says what is wrong; it is
-// called for each request, from several goroutines, and must not block for long.
+// Check is one health check. Test returns nil, or an error that describes the problem. It is called for each request,
+// from several goroutines, and must not block for long.
 type Check struct {
 	Name string
 	Test func() error
@@ -15,7 +15,7 @@ type Check struct {
 
 var errNotYet = errors.New("not ready yet")
 
-// Signalled returns a check that is well once the channel is closed.
+// Signalled returns a check that passes once the channel is closed.
 func Signalled(name string, ready <-chan struct{}) Check {
 	return Check{name, func() error {
 		select {
@@ -27,7 +27,7 @@ func Signalled(name string, ready <-chan struct{}) Check {
 	}}
 }
 
-// report answers 200 when every check is well and 503 otherwise, one line for each.
+// report answers 200 if every check passes and 503 otherwise, with one line for each check.
 func report(checks ...[]Check) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		status, body := http.StatusOK, ""
@@ -43,6 +43,6 @@ func report(checks ...[]Check) http.HandlerFunc {
 		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 		w.Header().Set("Cache-Control", "no-store")
 		w.WriteHeader(status)
-		_, _ = w.Write([]byte(body)) // the client is gone: nobody to tell
+		_, _ = w.Write([]byte(body)) // an error means that the client is gone
 	}
 }

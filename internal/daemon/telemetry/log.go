@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// LogFormat is how log records look.
+// LogFormat is the format of log records.
 type LogFormat int
 
 // The formats: text for a person at a terminal, JSON for everything else.

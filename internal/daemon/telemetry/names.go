@@ -8,16 +8,15 @@ import (
 	"strings"
 )
 
-// named lets requests through that were made to an address, to localhost, or to one of names.
+// requireKnownHost admits requests whose Host is an IP address, localhost, or one of names.
 //
-// A page that a browser on this host has loaded from anywhere may ask what it likes of its own
-// name, and whoever owns that name can have it mean 127.0.0.1 (DNS rebinding). The browser says
-// in Host which name it asked for; what is no name cannot be made to mean something else.
-// Whether the process is healthy anybody may ask: it tells nothing.
-func named(names []string, h http.Handler) http.Handler {
+// This prevents DNS rebinding. Any web page that a browser on this host has loaded may send requests to its own domain
+// name, and the owner of that name can point it at 127.0.0.1. The browser puts that name into Host, and an IP address
+// cannot be redirected. Health requests are exempt, because they reveal nothing.
+func requireKnownHost(names []string, h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		host := hostOf(r.Host)
-		if !public(r) && host != "localhost" && net.ParseIP(host) == nil && !slices.Contains(names, host) {
+		if !isHealthRequest(r) && host != "localhost" && net.ParseIP(host) == nil && !slices.Contains(names, host) {
 			http.Error(w, fmt.Sprintf("this is not answered under the name %.100q: ask by address or as localhost, or start with --http-name", host), http.StatusForbidden)
 			return
 		}
@@ -35,5 +34,7 @@ func hostOf(host string) string {
 	return strings.ToLower(strings.TrimSuffix(host, "."))
 }
 
-// public reports whether a request is about health alone.
-func public(r *http.Request) bool { return r.URL.Path == "/healthz" || r.URL.Path == "/readyz" }
+// isHealthRequest reports whether a request is for health or readiness.
+func isHealthRequest(r *http.Request) bool {
+	return r.URL.Path == "/healthz" || r.URL.Path == "/readyz"
+}

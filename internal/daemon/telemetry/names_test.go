@@ -36,7 +36,7 @@ func TestForeignNamesAreRefused(t *testing.T) {
 		r := httptest.NewRequest(http.MethodGet, "http://x"+c.path, nil)
 		r.Host = c.host
 		w := httptest.NewRecorder()
-		named([]string{"east.example"}, pages).ServeHTTP(w, r)
+		requireKnownHost([]string{"east.example"}, pages).ServeHTTP(w, r)
 		if w.Code != c.want {
 			t.Errorf("Host %q, %s: %d, want %d", c.host, c.path, w.Code, c.want)
 		}

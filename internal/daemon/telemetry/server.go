@@ -15,31 +15,30 @@ import (
 )
 
 const (
-	headerTime     = 5 * time.Second
-	answerTime     = 30 * time.Second
-	idleTime       = time.Minute
+	headerTimeout  = 5 * time.Second
+	requestTimeout = 30 * time.Second
+	idleTimeout    = time.Minute
 	headerBytesMax = 32 << 10
-	drainTime      = 2 * time.Second
+	drainTimeout   = 2 * time.Second
 )
 
-// Config says what the HTTP server shows.
+// Config configures the HTTP server.
 type Config struct {
 	Title   string // of the page: site and node
 	Metrics prometheus.Gatherer
-	// Live must be well for the process to be healthy: a check belongs there only if a restart
-	// cures what it finds, because whoever supervises the process restarts it then. Live and
-	// Ready must be well for it to be ready: to serve the clients of what is owned here.
-	// Neither is ever about a replica, another site or a limit that is reached.
+	// Live checks must pass for the process to be healthy. A check belongs there only if a restart cures its failure,
+	// because a supervisor then restarts the process. Live and Ready checks must pass for it to be ready to serve the
+	// clients of the directories that it owns. Neither ever covers a replica, another site or a limit that is reached.
 	Live, Ready []Check
-	// Home serves what no other page does, the dashboard; nil where there is none. Elsewhere
-	// then says where it is; it may be nil too.
+	// Home is the dashboard, which serves all other paths. If it is nil, Elsewhere returns a text on where to find it.
+	// Elsewhere may be nil too.
 	Home      http.Handler
 	Elsewhere func(context.Context) string
-	// Token is what a request must carry, but for those about health; empty: none.
+	// Token, unless empty, is required in every request except those for health.
 	Token string
-	// Names, in lower case, are those under which it answers besides localhost and addresses.
-	// They are not looked at where there is a token, or AnyName is set: something else (TLS)
-	// shows that a browser has asked for this server.
+	// Names are the host names, in lower case, that the server accepts besides localhost and IP addresses. They are not
+	// checked if there is a token, or if AnyName is set because something else (TLS) proves that a browser meant this
+	// server.
 	Names   []string
 	AnyName bool
 	Log     *slog.Logger
@@ -99,32 +98,31 @@ func page(cfg Config) http.HandlerFunc {
 	}
 }
 
-// protected is the handler behind what keeps strangers out.
+// protected returns the handler wrapped in its access check.
 func protected(cfg Config) http.Handler {
 	switch {
 	case cfg.Token != "":
-		return guarded(cfg.Token, Handler(cfg))
+		return requireToken(cfg.Token, Handler(cfg))
 	case cfg.AnyName:
 		return Handler(cfg)
 	}
-	return named(cfg.Names, Handler(cfg))
+	return requireKnownHost(cfg.Names, Handler(cfg))
 }
 
-// Serve answers requests on the listener until ctx ends, then lets those under way
-// finish for a moment.
+// Serve answers requests on the listener until ctx ends, and then briefly waits for those in flight.
 func Serve(ctx context.Context, l net.Listener, cfg Config) error {
 	srv := &http.Server{
 		Handler:           protected(cfg),
-		ReadHeaderTimeout: headerTime,
-		ReadTimeout:       answerTime,
-		WriteTimeout:      answerTime,
-		IdleTimeout:       idleTime,
+		ReadHeaderTimeout: headerTimeout,
+		ReadTimeout:       requestTimeout,
+		WriteTimeout:      requestTimeout,
+		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    headerBytesMax,
 		ErrorLog:          slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug),
 	}
 	stopped := make(chan error, 1)
 	unwatch := context.AfterFunc(ctx, func() {
-		drain, cancel := context.WithTimeout(context.WithoutCancel(ctx), drainTime)
+		drain, cancel := context.WithTimeout(context.WithoutCancel(ctx), drainTimeout)
 		defer cancel()
 		err := srv.Shutdown(drain)
 		if errors.Is(err, context.DeadlineExceeded) {
@@ -133,7 +131,7 @@ func Serve(ctx context.Context, l net.Listener, cfg Config) error {
 		stopped <- err
 	})
 	err := srv.Serve(l)
-	if unwatch() { // nobody asked it to stop
+	if unwatch() { // it stopped although ctx has not ended
 		return fmt.Errorf("serve HTTP on %s: %w", l.Addr(), err)
 	}
 	return <-stopped

@@ -7,17 +7,17 @@ import (
 	"strings"
 )
 
-// guarded lets requests through that carry the token: as a bearer (a scraper, curl), or as the
-// password of whatever user (a browser asks for it). Whether the process is healthy anybody may
-// ask: a supervisor has no secret. An empty token guards nothing.
-func guarded(token string, h http.Handler) http.Handler {
+// requireToken admits requests that carry the token, either as a bearer token (a scraper, curl) or as the password of
+// any user (a browser prompts for it). Health requests are exempt, because a supervisor has no secret. An empty token
+// admits all requests.
+func requireToken(token string, h http.Handler) http.Handler {
 	if token == "" {
 		return h
 	}
 	want := sha256.Sum256([]byte(token))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		got := sha256.Sum256([]byte(shown(r)))
-		if !public(r) && subtle.ConstantTimeCompare(got[:], want[:]) != 1 {
+		got := sha256.Sum256([]byte(tokenOf(r)))
+		if !isHealthRequest(r) && subtle.ConstantTimeCompare(got[:], want[:]) != 1 {
 			w.Header().Set("WWW-Authenticate", `Basic realm="Tidemark", charset="UTF-8"`)
 			http.Error(w, "the token is missing or wrong: send it as a bearer, or as the password of any user", http.StatusUnauthorized)
 			return
@@ -26,8 +26,8 @@ func guarded(token string, h http.Handler) http.Handler {
 	})
 }
 
-// shown returns the token that a request carries.
-func shown(r *http.Request) string {
+// tokenOf returns the token that a request carries.
+func tokenOf(r *http.Request) string {
 	if _, password, ok := r.BasicAuth(); ok {
 		return password
 	}

@@ -37,7 +37,7 @@ func TestTokenGuardsEverythingButHealth(t *testing.T) {
 		r.URL.Path = c.path
 		c.show(r)
 		w := httptest.NewRecorder()
-		guarded(c.token, pages).ServeHTTP(w, r)
+		requireToken(c.token, pages).ServeHTTP(w, r)
 		if w.Code != c.want || (w.Code == http.StatusUnauthorized) != (w.Header().Get("WWW-Authenticate") != "") {
 			t.Errorf("%s: %d, want %d", c.name, w.Code, c.want)
 		}

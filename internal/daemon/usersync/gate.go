@@ -1,6 +1,6 @@
-// Package usersync keeps the users of a running NATS server up to date with the site's log: peers
-// come in while they are peers, and the bearers of tokens until those were used, expire or
-// are void. Who may do what is decided in package grants.
+// Package usersync keeps the users of a running NATS server in step with the site's log. A peer is admitted while it is
+// a peer, and the bearer of a token until the token is used, expires or is revoked. Package grants decides the
+// permissions.
 package usersync
 
 import (
@@ -23,23 +23,23 @@ type Server interface {
 	SetUsers(users []grants.User) error
 }
 
-// settleTime is how long the server is left in peace after it was told: a pool's directories
-// are often made one after the other. What comes after a while is told at once.
+// cooldownMin is the shortest pause after an update of the server. It batches changes, because a pool's directories are
+// often created in quick succession. A change after the pause is applied at once.
 const (
-	settleTime = 20 * time.Millisecond
-	// settleShare is how many times as long it is left in peace as a change took: a peer of
-	// thousands of directories has a grant that takes a while.
-	settleShare = 9
-	settleMax   = 5 * time.Second
+	cooldownMin = 20 * time.Millisecond
+	// cooldownFactor is the pause as a multiple of the time that the update took. The grant of a peer with thousands of
+	// directories is slow to apply.
+	cooldownFactor = 9
+	cooldownMax    = 5 * time.Second
 )
 
-// retryTime is how long is waited after the server did not take its users.
-const retryTime = time.Second
+// retryDelay is the wait after the server has rejected an update.
+const retryDelay = time.Second
 
-// Keep lets the site's own users in at once, and its guests as the log says, until ctx ends.
-// Only the first change can make it return an error.
+// Keep admits the site's own users at once, and then keeps its peer users in step with the log until ctx ends. A failed
+// update is retried; only a failure of the first is returned.
 func Keep(ctx context.Context, b *bus.Bus, server Server, site string, own []grants.User, log *slog.Logger) error {
-	g := &gate{server: server, own: own, log: log, guests: grants.NewGuests(site), changed: make(chan struct{}, 1)}
+	s := &syncer{server: server, own: own, log: log, peerUsers: grants.NewGuests(site), changed: make(chan struct{}, 1)}
 	if err := server.SetUsers(own); err != nil {
 		return err
 	}
@@ -47,41 +47,41 @@ func Keep(ctx context.Context, b *bus.Bus, server Server, site string, own []gra
 	group, inner := errgroup.WithContext(ctx)
 	for _, stream := range []string{events.StreamPools, events.StreamDirectories} {
 		known.Add(1)
-		group.Go(func() error { return b.FollowFacts(inner, stream, known.Done, g.evolve) })
+		group.Go(func() error { return b.FollowFacts(inner, stream, known.Done, s.evolve) })
 	}
-	group.Go(func() error { return g.run(inner, &known) })
+	group.Go(func() error { return s.run(inner, &known) })
 	if err := group.Wait(); err != nil && ctx.Err() == nil {
 		return err
 	}
 	return nil
 }
 
-type gate struct {
+type syncer struct {
 	server  Server
 	own     []grants.User
 	log     *slog.Logger
 	changed chan struct{}
-	users   []grants.User // that the server has, besides its own
-	told    bool          // the server was told of its guests, or that there are none
+	users   []grants.User // the peer users that the server has
+	synced  bool          // the server has received the peer users at least once, even if there are none
 
-	mu     sync.Mutex
-	guests *grants.Guests
+	mu        sync.Mutex
+	peerUsers *grants.Guests
 }
 
-func (g *gate) evolve(_ uint64, fact events.Fact) error {
-	g.mu.Lock()
-	g.guests.Evolve(fact)
-	g.mu.Unlock()
+func (s *syncer) evolve(_ uint64, fact events.Fact) error {
+	s.mu.Lock()
+	s.peerUsers.Evolve(fact)
+	s.mu.Unlock()
 	select {
-	case g.changed <- struct{}{}:
-	default: // it looks anyway
+	case s.changed <- struct{}{}:
+	default: // an update is already pending
 	}
 	return nil
 }
 
-// run waits until both streams were read to their ends: half of what is known would close
-// the connections of those who are let in by the other half.
-func (g *gate) run(ctx context.Context, known *sync.WaitGroup) error {
+// run updates the server after each change. It first waits until both streams are read to their ends: a partial state
+// would disconnect the users that the rest admits.
+func (s *syncer) run(ctx context.Context, known *sync.WaitGroup) error {
 	read := make(chan struct{})
 	go func() { known.Wait(); close(read) }() // ends with the process if a stream is never read
 	select {
@@ -91,11 +91,11 @@ func (g *gate) run(ctx context.Context, known *sync.WaitGroup) error {
 	}
 	for {
 		began := time.Now()
-		delay := g.update()
-		wait.Sleep(ctx, min(max(settleTime, settleShare*time.Since(began)), settleMax))
+		delay := s.update()
+		wait.Sleep(ctx, min(max(cooldownMin, cooldownFactor*time.Since(began)), cooldownMax))
 		timer := time.NewTimer(delay)
 		select {
-		case <-g.changed:
+		case <-s.changed:
 		case <-timer.C:
 		case <-ctx.Done():
 			timer.Stop()
@@ -105,22 +105,22 @@ func (g *gate) run(ctx context.Context, known *sync.WaitGroup) error {
 	}
 }
 
-// forever is longer than any token lives.
+// forever is longer than any token is valid.
 const forever = 24 * time.Hour
 
-// update tells the server who is let in now, and returns how long that holds at most.
-func (g *gate) update() time.Duration {
+// update gives the server the current users, and returns the time until the next update is due.
+func (s *syncer) update() time.Duration {
 	now := time.Now()
-	g.mu.Lock()
-	users, next := g.guests.Users(events.InstantOf(now))
-	g.mu.Unlock()
-	if !g.told || !reflect.DeepEqual(users, g.users) {
-		if err := g.server.SetUsers(g.with(users)); err != nil {
-			g.log.Error("the users of the NATS server were not changed: peers may not come in, or who was removed may", "error", err)
-			return retryTime
+	s.mu.Lock()
+	users, next := s.peerUsers.Users(events.InstantOf(now))
+	s.mu.Unlock()
+	if !s.synced || !reflect.DeepEqual(users, s.users) {
+		if err := s.server.SetUsers(s.withOwnUsers(users)); err != nil {
+			s.log.Error("the users of the NATS server were not changed: new peers may be refused, and removed ones admitted", "error", err)
+			return retryDelay
 		}
-		g.log.Info("the users of the NATS server were changed", "guests", len(users))
-		g.users, g.told = users, true
+		s.log.Info("the users of the NATS server were changed", "guests", len(users))
+		s.users, s.synced = users, true
 	}
 	if next == 0 {
 		return forever
@@ -128,15 +128,15 @@ func (g *gate) update() time.Duration {
 	return min(max(next.Time().Sub(now), 0), forever)
 }
 
-// with adds guests to the site's own users. A guest that shows one of their keys is not let
-// in by it: it would be let do what it is not.
-func (g *gate) with(guests []grants.User) []grants.User {
+// withOwnUsers returns the site's own users followed by the peer users. It drops a peer user that has one of the own
+// keys, because that key would get the wrong permissions.
+func (s *syncer) withOwnUsers(peerUsers []grants.User) []grants.User {
 	taken := map[string]bool{}
-	all := append([]grants.User{}, g.own...)
+	all := append([]grants.User{}, s.own...)
 	for _, u := range all {
 		taken[u.Key] = true
 	}
-	for _, u := range guests {
+	for _, u := range peerUsers {
 		if !taken[u.Key] {
 			all = append(all, u)
 		}

@@ -57,7 +57,7 @@ type Link struct {
 	listener           net.Listener
 	dialer             net.Dialer
 	toTarget, toClient direction
-	line               atomic.Pointer[Line]
+	speed              atomic.Pointer[Line]
 	closed             chan struct{}
 	serving            sync.WaitGroup
 
@@ -94,15 +94,15 @@ type packet struct {
 }
 
 // Listen opens a link with a router to a target, HOST:PORT. Each connection has a window of 1 MiB.
-func Listen(target string, line Line) (*Link, error) {
-	return ListenWith(Config{Target: target, PacketBytes: 4 << 10, WindowPackets: 256, Router: true}, line)
+func Listen(target string, speed Line) (*Link, error) {
+	return ListenWith(Config{Target: target, PacketBytes: 4 << 10, WindowPackets: 256, Router: true}, speed)
 }
 
 // ListenWith opens a link with any configuration.
-func ListenWith(config Config, line Line) (*Link, error) {
+func ListenWith(config Config, speed Line) (*Link, error) {
 	l := &Link{config: config, closed: make(chan struct{}), conns: map[*connection]bool{}}
 	l.changed.L, l.toTarget.unlimited = &l.mu, config.FastToTarget
-	l.Become(line)
+	l.Become(speed)
 	if config.Router {
 		l.dialer.Control = shrinkBuffers
 	}
@@ -123,7 +123,7 @@ func (l *Link) Addr() string { return l.listener.Addr().String() }
 func (l *Link) URL() string { return "nats://" + l.Addr() }
 
 // Become sets the rate and the latency for all later packets.
-func (l *Link) Become(line Line) { l.line.Store(&line) }
+func (l *Link) Become(speed Line) { l.speed.Store(&speed) }
 
 // Carried returns the bytes that have entered the link so far, in each direction.
 func (l *Link) Carried() (toTarget, toClient int64) {
@@ -203,7 +203,7 @@ func (l *Link) serve(client net.Conn) {
 		return
 	}
 	if l.config.Router {
-		l.sleep(l.line.Load().RoundTrip / 2)
+		l.sleep(l.speed.Load().RoundTrip / 2)
 	}
 	target, err := l.dialer.Dial("tcp", l.config.Target)
 	if err != nil || !l.addSocket(c, target) {
@@ -294,12 +294,12 @@ func (l *Link) schedule(d *direction, p *pacer, n int) time.Time {
 	if now := time.Now(); p.idle.Before(now) {
 		p.idle = now
 	}
-	line := l.line.Load()
-	if line.Rate > 0 && !d.unlimited {
-		p.idle = p.idle.Add(time.Duration(n) * time.Second / time.Duration(line.Rate))
+	speed := l.speed.Load()
+	if speed.Rate > 0 && !d.unlimited {
+		p.idle = p.idle.Add(time.Duration(n) * time.Second / time.Duration(speed.Rate))
 	}
 	d.sent.Add(int64(n))
-	return p.idle.Add(line.RoundTrip / 2)
+	return p.idle.Add(speed.RoundTrip / 2)
 }
 
 // sleep waits for d, or until the link is closed.

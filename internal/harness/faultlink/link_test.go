@@ -13,17 +13,17 @@ import (
 )
 
 // echo returns a link with a router to an echo server.
-func echo(t *testing.T, line Line) *Link {
+func echo(t *testing.T, speed Line) *Link {
 	t.Helper()
-	return echoBy(t, func(target string) (*Link, error) { return Listen(target, line) })
+	return echoBy(t, func(target string) (*Link, error) { return Listen(target, speed) })
 }
 
 // echoWith returns a link with any configuration to an echo server.
-func echoWith(t *testing.T, config Config, line Line) *Link {
+func echoWith(t *testing.T, config Config, speed Line) *Link {
 	t.Helper()
 	return echoBy(t, func(target string) (*Link, error) {
 		config.Target, config.PacketBytes, config.WindowPackets = target, 16<<10, 1
-		return ListenWith(config, line)
+		return ListenWith(config, speed)
 	})
 }
 
@@ -72,8 +72,8 @@ func dial(t *testing.T, link *Link) net.Conn {
 func TestConnectionsShareTheRate(t *testing.T) {
 	t.Parallel()
 	const connections, each = 4, 32 << 10
-	line := Line{Rate: 2 * Mbit}
-	link := echo(t, line)
+	speed := Line{Rate: 2 * Mbit}
+	link := echo(t, speed)
 	began := time.Now()
 	var all sync.WaitGroup
 	for range connections {
@@ -90,7 +90,7 @@ func TestConnectionsShareTheRate(t *testing.T) {
 		})
 	}
 	all.Wait()
-	if least := time.Duration(connections*each) * time.Second / time.Duration(line.Rate); time.Since(began) < least {
+	if least := time.Duration(connections*each) * time.Second / time.Duration(speed.Rate); time.Since(began) < least {
 		t.Errorf("%d bytes came in %s, the line needs %s", connections*each, time.Since(began), least)
 	}
 	if there, back := link.Carried(); there != connections*each || back != connections*each {
@@ -104,8 +104,8 @@ func TestConnectionsShareTheRate(t *testing.T) {
 // TestRoundTrip: an answer takes one, the first one too.
 func TestRoundTrip(t *testing.T) {
 	t.Parallel()
-	line := Line{RoundTrip: 100 * time.Millisecond}
-	conn := dial(t, echo(t, line))
+	speed := Line{RoundTrip: 100 * time.Millisecond}
+	conn := dial(t, echo(t, speed))
 	for range 2 {
 		began := time.Now()
 		if _, err := conn.Write([]byte("there")); err != nil {
@@ -114,8 +114,8 @@ func TestRoundTrip(t *testing.T) {
 		if _, err := io.ReadFull(conn, make([]byte, 5)); err != nil {
 			t.Fatal(err)
 		}
-		if took := time.Since(began); took < line.RoundTrip {
-			t.Errorf("an answer came after %s, the round trip is %s", took, line.RoundTrip)
+		if took := time.Since(began); took < speed.RoundTrip {
+			t.Errorf("an answer came after %s, the round trip is %s", took, speed.RoundTrip)
 		}
 	}
 }

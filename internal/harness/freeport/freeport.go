@@ -19,7 +19,7 @@ const (
 	tries           = 100
 )
 
-// Reserve returns a TCP address at which nobody listens now. It is reserved until ctx ends.
+// Reserve returns a TCP address that is not in use. It is reserved until ctx ends.
 func Reserve(ctx context.Context) (address string, err error) {
 	for range tries {
 		address = fmt.Sprintf("127.0.0.1:%d", lowest+rand.IntN(highest-lowest))

@@ -18,7 +18,7 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// StartCluster founds a site of the nodes n1, n2, …, each with a NATS server of its own, whose streams have three
+// StartCluster creates a site with the nodes n1, n2, …, each with a NATS server of its own, whose streams have three
 // replicas. It returns when all of them are current. The site is stopped when the test ends.
 func StartCluster(t testing.TB, name string, nodes int) []*Site {
 	t.Helper()
@@ -30,14 +30,14 @@ func StartCluster(t testing.TB, name string, nodes int) []*Site {
 	for i := range sites {
 		sites[i] = startMember(t, fmt.Sprintf("n%d", i+1), &natsd.Cluster{Name: name, Listen: routes[i], Routes: routes})
 	}
-	return foundCluster(t, name, sites)
+	return initCluster(t, name, sites)
 }
 
-func foundCluster(t testing.TB, name string, sites []*Site) []*Site {
+func initCluster(t testing.TB, name string, sites []*Site) []*Site {
 	t.Helper()
 	var self site.Site
 	Eventually(t, "the cluster has its streams", func() bool {
-		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second) // a question before the first election is lost
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second) // a request before the first election is lost
 		defer cancel()
 		err := sites[0].Bus.EnsureStreams(ctx, events.SiteStreams())
 		if err == nil {
@@ -84,7 +84,7 @@ func startMember(t testing.TB, node string, cluster *natsd.Cluster) *Site {
 	return &Site{Bus: b, Node: site.Node{Name: node, Incarnation: incarnation, Data: dir, URL: server.URL()}, Server: server, Log: log}
 }
 
-// FreeAddress returns an address at which nobody listens, and which stays the test's own over restarts.
+// FreeAddress returns an unused address, which stays reserved for the test across restarts.
 func FreeAddress(t testing.TB) string {
 	t.Helper()
 	address, err := freeport.Reserve(t.Context())

@@ -14,7 +14,7 @@ import (
 	"tidemark/events"
 )
 
-// Stored is a fact as a site's log has it.
+// Stored is a fact with its place in a site's log.
 type Stored struct {
 	At       time.Time // when the server stored it
 	Stream   string
@@ -22,14 +22,13 @@ type Stored struct {
 	Fact     events.Fact
 }
 
-// DemandOneHolder reads a site's control streams and fails the test where a seat could
-// have been held by two at a time; see [HolderFaults]. It is called at the end of each test
-// that moves a directory.
+// DemandOneHolder reads a site's control streams, and fails the test if a seat could have had two hosts at a time; see
+// [FencingViolations]. Call it at the end of each test that moves a directory.
 func DemandOneHolder(t testing.TB, nc *nats.Conn) {
 	t.Helper()
 	var facts []Stored
-	Eventually(t, "who held what can be read", func() bool {
-		ctx, cancel := context.WithTimeout(context.Background(), Patience/8) // in a cluster a question can be lost
+	Eventually(t, "the control streams can be read", func() bool {
+		ctx, cancel := context.WithTimeout(context.Background(), Patience/8) // in a cluster a request can be lost
 		defer cancel()
 		var err error
 		if facts, err = readStored(ctx, nc, events.StreamInstances, events.StreamPositions, events.StreamDirectories, events.StreamNotifications); err != nil {
@@ -37,12 +36,12 @@ func DemandOneHolder(t testing.TB, nc *nats.Conn) {
 		}
 		return err == nil
 	})
-	for _, fault := range HolderFaults(facts) {
+	for _, fault := range FencingViolations(facts) {
 		t.Error(fault)
 	}
 }
 
-// readStored returns what streams hold, in the order in which the server stored it.
+// readStored returns the facts of streams, in the order in which the server stored them.
 func readStored(ctx context.Context, nc *nats.Conn, streams ...string) ([]Stored, error) {
 	js, err := jetstream.New(nc)
 	if err != nil {
@@ -76,7 +75,7 @@ func readStored(ctx context.Context, nc *nats.Conn, streams ...string) ([]Stored
 				return nil, fmt.Errorf("read stream %s: %w", name, err)
 			}
 			last = meta.NumPending == 0
-			if fact, err := events.Unmarshal(msg.Data()); err == nil { // services pass over what is none
+			if fact, err := events.Unmarshal(msg.Data()); err == nil { // services skip malformed messages too
 				all = append(all, Stored{meta.Timestamp, name, meta.Sequence.Stream, fact})
 			}
 		}
@@ -85,21 +84,20 @@ func readStored(ctx context.Context, nc *nats.Conn, streams ...string) ([]Stored
 	return all, nil
 }
 
-// HolderFaults says where facts, in the order in which they were stored, break what fencing
-// promises:
+// FencingViolations returns the violations of the fencing invariants in facts, which must be in the order in which they were
+// stored:
 //
-//   - An incarnation that was removed, or that another one took the place of, is never added
-//     again.
-//   - From the request to acquire a seat to a refusal, to a release that is quiesced, or
-//     to the fence of its epoch, nobody else is asked to acquire it, and its node is asked to
-//     acquire no other seat of the directory.
-//   - Only who is gone is fenced; the fence stands in POSITIONS before DIRECTORIES says so;
-//     epochs of mappings grow, beyond each fence.
-//   - A commit position was said under an assignment that was asked for, and none stands
-//     behind a fence of its seat and epoch.
-func HolderFaults(facts []Stored) []string {
-	c := holderCheck{
-		alive: map[occupant]string{}, gone: map[occupant]bool{}, directories: map[events.DirectoryID]*heldDirectory{},
+//   - An incarnation that was removed or replaced is never added again.
+//   - A request to acquire a seat is in force until a refusal, a quiesced release, or the fence of its epoch. Meanwhile
+//     no other instance is requested to acquire that seat, and its node is requested to acquire no other seat of the
+//     directory.
+//   - Only an instance that is gone is fenced. The fence is in POSITIONS before DIRECTORIES records it. The epochs of
+//     mappings increase, and exceed each fence.
+//   - Every commit position belongs to an assignment that was requested, and none comes after a fence of its seat and
+//     epoch.
+func FencingViolations(facts []Stored) []string {
+	c := fencingCheck{
+		alive: map[instance]string{}, gone: map[instance]bool{}, directories: map[events.DirectoryID]*directoryState{},
 	}
 	for _, f := range facts {
 		c.fold(f)
@@ -108,70 +106,70 @@ func HolderFaults(facts []Stored) []string {
 	return c.faults
 }
 
-// occupant is one incarnation of a service of a node; without an incarnation the service itself.
-type occupant struct{ node, service, incarnation string }
+// instance is one incarnation of a service of a node. Without an incarnation it is the service itself.
+type instance struct{ node, service, incarnation string }
 
-func (o occupant) vague() occupant { return occupant{o.node, o.service, ""} }
+func (o instance) withoutIncarnation() instance { return instance{o.node, o.service, ""} }
 
-func occupantOf(a events.Assignment) occupant { return occupant{a.Node, a.Service(), a.Incarnation} }
+func instanceOf(a events.Assignment) instance { return instance{a.Node, a.Service(), a.Incarnation} }
 
-// tenure is one incarnation in one epoch of a directory.
-type tenure struct {
+// fencingToken is one incarnation in one epoch of a directory.
+type fencingToken struct {
 	incarnation string
 	epoch       uint64
 }
 
-// held is an occupant in a seat.
-type held struct {
-	occupant
+// member is an instance in a seat.
+type member struct {
+	instance
 	seat events.SeatID
 }
 
-func heldBy(a events.Assignment) held { return held{occupantOf(a), a.Seat()} }
+func memberOf(a events.Assignment) member { return member{instanceOf(a), a.Seat()} }
 
-type heldDirectory struct {
-	holds   map[held]events.Assignment
-	pending map[string]events.Assignment // by operation
-	asked   map[tenure]events.SeatID
-	mapped  uint64                   // the newest epoch
-	fenced  map[events.SeatID]uint64 // the greatest epoch that DIRECTORIES calls fenced
-	fences  map[events.SeatID]Stored // in POSITIONS
-	said    []word
+type directoryState struct {
+	holds     map[member]events.Assignment
+	pending   map[string]events.Assignment // by operation
+	requested map[fencingToken]events.SeatID
+	mapped    uint64                   // the newest epoch
+	fenced    map[events.SeatID]uint64 // the highest epoch that DIRECTORIES records as fenced
+	fences    map[events.SeatID]Stored // in POSITIONS
+	positions []storedPosition
 }
 
-// word is a commit position and where it stands.
-type word struct {
+// storedPosition is a commit position with its place in the stream.
+type storedPosition struct {
 	Stored
 	position *events.PositionCommitted
 }
 
-type holderCheck struct {
-	alive       map[occupant]string
-	gone        map[occupant]bool
-	directories map[events.DirectoryID]*heldDirectory
+type fencingCheck struct {
+	alive       map[instance]string
+	gone        map[instance]bool
+	directories map[events.DirectoryID]*directoryState
 	faults      []string
 }
 
-func (c *holderCheck) fault(s Stored, format string, args ...any) {
+func (c *fencingCheck) fault(s Stored, format string, args ...any) {
 	c.faults = append(c.faults, fmt.Sprintf("%s %d, a %s: ", s.Stream, s.Sequence, s.Fact.Kind())+fmt.Sprintf(format, args...))
 }
 
-func (c *holderCheck) directory(id events.DirectoryID) *heldDirectory {
+func (c *fencingCheck) directory(id events.DirectoryID) *directoryState {
 	if c.directories[id] == nil {
-		c.directories[id] = &heldDirectory{
-			holds: map[held]events.Assignment{}, pending: map[string]events.Assignment{}, asked: map[tenure]events.SeatID{},
+		c.directories[id] = &directoryState{
+			holds: map[member]events.Assignment{}, pending: map[string]events.Assignment{}, requested: map[fencingToken]events.SeatID{},
 			fenced: map[events.SeatID]uint64{}, fences: map[events.SeatID]Stored{},
 		}
 	}
 	return c.directories[id]
 }
 
-func (c *holderCheck) fold(s Stored) {
+func (c *fencingCheck) fold(s Stored) {
 	switch f := s.Fact.(type) {
 	case *events.InstanceAdded:
-		c.added(s, occupant{f.Node, f.Service, f.Incarnation})
+		c.added(s, instance{f.Node, f.Service, f.Incarnation})
 	case *events.InstanceRemoved:
-		c.gone[occupant{f.Node, f.Service, f.Incarnation}] = true
+		c.gone[instance{f.Node, f.Service, f.Incarnation}] = true
 	case *events.DirectoryMapped:
 		c.mapped(s, events.SeatID{Directory: f.Directory}, f.Epoch)
 	case *events.CopyMapped:
@@ -181,40 +179,40 @@ func (c *holderCheck) fold(s Stored) {
 	case *events.CopyFenced:
 		c.fenced(s, events.SeatID{Directory: f.Directory, Node: f.Node}, (*events.DirectoryFenced)(f))
 	case *events.AcquireRequested:
-		c.asked(s, f.Assignment)
+		c.acquireRequested(s, f.Assignment)
 	case *events.ReleaseRequested:
 		d := c.directory(f.Directory)
 		d.pending[f.Operation] = f.Assignment
-		d.asked[tenure{f.Incarnation, f.Epoch}] = f.Seat()
+		d.requested[fencingToken{f.Incarnation, f.Epoch}] = f.Seat()
 	case *events.AcquireAcknowledged:
 		if d := c.directory(f.Directory); d.answered(f.Assignment) && f.Code != "" && f.Code != "fenced" {
-			delete(d.holds, heldBy(f.Assignment))
+			delete(d.holds, memberOf(f.Assignment))
 		}
 	case *events.ReleaseAcknowledged:
 		if d := c.directory(f.Directory); d.answered(f.Assignment) && (f.Code == "" && f.Quiesced || f.Code == "not_found") {
-			delete(d.holds, heldBy(f.Assignment))
+			delete(d.holds, memberOf(f.Assignment))
 		}
 	case *events.PositionsFenced:
 		c.directory(f.Directory).fences[f.Seat()] = s
 	case *events.PositionCommitted:
 		if f.Incarnation != "" {
 			d := c.directory(f.Directory)
-			d.said = append(d.said, word{s, f})
+			d.positions = append(d.positions, storedPosition{s, f})
 		}
 	}
 }
 
-func (c *holderCheck) added(s Stored, who occupant) {
-	if c.gone[who] {
-		c.fault(s, "%v comes back", who)
+func (c *fencingCheck) added(s Stored, added instance) {
+	if c.gone[added] {
+		c.fault(s, "%v comes back", added)
 	}
-	if before := c.alive[who.vague()]; before != "" && before != who.incarnation {
-		c.gone[occupant{who.node, who.service, before}] = true
+	if before := c.alive[added.withoutIncarnation()]; before != "" && before != added.incarnation {
+		c.gone[instance{added.node, added.service, before}] = true
 	}
-	c.alive[who.vague()] = who.incarnation
+	c.alive[added.withoutIncarnation()] = added.incarnation
 }
 
-func (c *holderCheck) mapped(s Stored, seat events.SeatID, epoch uint64) {
+func (c *fencingCheck) mapped(s Stored, seat events.SeatID, epoch uint64) {
 	d := c.directory(seat.Directory)
 	if epoch <= max(d.mapped, d.fenced[seat]) {
 		c.fault(s, "epoch %d of %s follows %d, and %d is fenced", epoch, seat.Token(), d.mapped, d.fenced[seat])
@@ -222,39 +220,39 @@ func (c *holderCheck) mapped(s Stored, seat events.SeatID, epoch uint64) {
 	d.mapped = max(d.mapped, epoch)
 }
 
-func (c *holderCheck) fenced(s Stored, seat events.SeatID, f *events.DirectoryFenced) {
+func (c *fencingCheck) fenced(s Stored, seat events.SeatID, f *events.DirectoryFenced) {
 	d := c.directory(f.Directory)
-	if !c.gone[occupant{f.Node, f.Service, f.Incarnation}] {
-		c.fault(s, "%+v is fenced while it lives", f)
+	if !c.gone[instance{f.Node, f.Service, f.Incarnation}] {
+		c.fault(s, "%+v is fenced while it is alive", f)
 	}
 	fence, ok := d.fences[seat].Fact.(*events.PositionsFenced)
-	// The stream keeps the newest fence only: one of a later epoch may have taken the place.
+	// The stream keeps only the newest fence, which may be of a later epoch.
 	if d.fenced[seat] = max(d.fenced[seat], f.Epoch); ok && fence.Epoch < f.Epoch {
 		c.fault(s, "epoch %d is called fenced, and %d is", f.Epoch, fence.Epoch)
 	}
-	for who, a := range d.holds {
-		if who.seat == seat && a.Epoch <= f.Epoch {
-			delete(d.holds, who)
+	for host, a := range d.holds {
+		if host.seat == seat && a.Epoch <= f.Epoch {
+			delete(d.holds, host)
 		}
 	}
 }
 
-func (c *holderCheck) asked(s Stored, a events.Assignment) {
+func (c *fencingCheck) acquireRequested(s Stored, a events.Assignment) {
 	d := c.directory(a.Directory)
-	for who, other := range d.holds {
-		if who != heldBy(a) && (who.seat == a.Seat() || who.node == a.Node) {
+	for host, other := range d.holds {
+		if host != memberOf(a) && (host.seat == a.Seat() || host.node == a.Node) {
 			c.fault(s, "%+v is asked while this one may hold it: %+v", a, other)
 		}
 	}
 	if fenced := d.fenced[a.Seat()]; fenced > 0 && a.Epoch <= fenced {
 		c.fault(s, "epoch %d is asked for, and %d is fenced", a.Epoch, fenced)
 	}
-	d.holds[heldBy(a)], d.pending[a.Operation] = a, a
-	d.asked[tenure{a.Incarnation, a.Epoch}] = a.Seat()
+	d.holds[memberOf(a)], d.pending[a.Operation] = a, a
+	d.requested[fencingToken{a.Incarnation, a.Epoch}] = a.Seat()
 }
 
 // answered reports whether an acknowledgement is the first for its request.
-func (d *heldDirectory) answered(a events.Assignment) bool {
+func (d *directoryState) answered(a events.Assignment) bool {
 	asked, ok := d.pending[a.Operation]
 	if !ok || asked != a {
 		return false
@@ -263,7 +261,7 @@ func (d *heldDirectory) answered(a events.Assignment) bool {
 	return true
 }
 
-func (c *holderCheck) checkPositions() {
+func (c *fencingCheck) checkPositions() {
 	for _, id := range slices.Sorted(maps.Keys(c.directories)) {
 		d := c.directories[id]
 		for seat, epoch := range d.fenced {
@@ -271,21 +269,21 @@ func (c *holderCheck) checkPositions() {
 				c.faults = append(c.faults, fmt.Sprintf("directory %s: epoch %d is called fenced, and POSITIONS has %+v", seat.Token(), epoch, fence))
 			}
 		}
-		for _, s := range d.said {
+		for _, s := range d.positions {
 			f := s.position
-			seat, asked := d.asked[tenure{f.Incarnation, f.Epoch}]
+			seat, asked := d.requested[fencingToken{f.Incarnation, f.Epoch}]
 			if !asked {
-				c.fault(s.Stored, "%s says it in epoch %d as %s, which was asked for nothing", f.Client, f.Epoch, f.Incarnation)
+				c.fault(s.Stored, "%s publishes it in epoch %d as %s, which was asked for nothing", f.Client, f.Epoch, f.Incarnation)
 			}
 			if fence, ok := d.fences[seat].Fact.(*events.PositionsFenced); ok && s.Sequence > d.fences[seat].Sequence && f.Epoch <= fence.Epoch {
-				c.fault(s.Stored, "%s says it in epoch %d as %s, behind the fence of epoch %d", f.Client, f.Epoch, f.Incarnation, fence.Epoch)
+				c.fault(s.Stored, "%s publishes it in epoch %d as %s, after the fence of epoch %d", f.Client, f.Epoch, f.Incarnation, fence.Epoch)
 			}
 		}
 	}
 }
 
-// Fence publishes what policy does before a directory is given on: whoever holds it in an
-// epoch up to this one is gone.
+// Fence publishes the fence that policy publishes before it reassigns a directory. It fences every host with an epoch
+// up to this one.
 func (s *Site) Fence(t testing.TB, id events.DirectoryID, epoch uint64) {
 	t.Helper()
 	fence := &events.PositionsFenced{Directory: id, Epoch: epoch, At: events.InstantOf(time.Now())}

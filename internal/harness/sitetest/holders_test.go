@@ -51,7 +51,7 @@ func TestHolderFaults(t *testing.T) {
 			acquire(copyAt("b", 1)), acquire(first), down("a", "1"), fence, fenced, said("2", 1),
 		}},
 		{"two seats at a node", "may hold it", []events.Fact{acquire(first), acquire(copyAt("a", 2))}},
-		{"a copy's word behind its fence", "behind the fence", []events.Fact{
+		{"a copy's position after its fence", "after the fence", []events.Fact{
 			acquire(copyAt("b", 2)), &events.PositionsFenced{Directory: "d", Node: "b", Epoch: 2}, said("2", 2),
 		}},
 		{"not quiesced", "may hold it", []events.Fact{
@@ -62,7 +62,7 @@ func TestHolderFaults(t *testing.T) {
 		{"another's acknowledgement", "may hold it", []events.Fact{
 			acquire(first), &events.AcquireAcknowledged{Assignment: at("a", "1", "1", 7), Code: "busy"}, acquire(at("b", "2", "2", 2)),
 		}},
-		{"fenced alive", "while it lives", []events.Fact{up("a", "1"), acquire(first), fence, fenced}},
+		{"fenced alive", "while it is alive", []events.Fact{up("a", "1"), acquire(first), fence, fenced}},
 		{"comes back", "comes back", []events.Fact{up("a", "1"), down("a", "1"), up("a", "1")}},
 		{"comes back after its twin", "comes back", []events.Fact{up("a", "1"), up("a", "2"), up("a", "1")}},
 		{"fence not in the log", "POSITIONS has", []events.Fact{acquire(first), down("a", "1"), fenced}},
@@ -70,7 +70,7 @@ func TestHolderFaults(t *testing.T) {
 		{"mapped in a fenced epoch", "is fenced", []events.Fact{
 			acquire(first), down("a", "1"), fence, fenced, &events.DirectoryMapped{Directory: "d", Epoch: 1},
 		}},
-		{"a word behind the fence", "behind the fence", []events.Fact{acquire(first), down("a", "1"), fence, said("1", 1), fenced}},
+		{"a position after the fence", "after the fence", []events.Fact{acquire(first), down("a", "1"), fence, said("1", 1), fenced}},
 		{"a word of who was not asked", "asked for nothing", []events.Fact{acquire(first), said("1", 2)}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -78,7 +78,7 @@ func TestHolderFaults(t *testing.T) {
 			for i, f := range c.facts {
 				stored = append(stored, sitetest.Stored{Sequence: uint64(i + 1), Fact: f})
 			}
-			got := strings.Join(sitetest.HolderFaults(stored), "\n")
+			got := strings.Join(sitetest.FencingViolations(stored), "\n")
 			if (got == "") != (c.fault == "") || !strings.Contains(got, c.fault) {
 				t.Errorf("found %q, want %q", got, c.fault)
 			}

@@ -7,7 +7,7 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// Routes are the links between the servers of a cluster: for each node those from it and to it.
+// Routes are the links between the servers of a cluster: for each node, the links from it and to it.
 type Routes map[string][]*Link
 
 // StartClusterWithRoutes is [StartCluster] with servers that reach each other only over links.
@@ -18,7 +18,7 @@ func StartClusterWithRoutes(t testing.TB, name string, nodes int) ([]*Site, Rout
 	for i := range listens {
 		listens[i] = FreeAddress(t)
 	}
-	// Servers tell each other where the third is, and would go round the links.
+	// Servers advertise each other's addresses, and would use them to bypass the links.
 	nowhere := NewLink(t, "nats://"+listens[0])
 	nowhere.Cut()
 	routes, clusters := Routes{}, make([]*natsd.Cluster, nodes)
@@ -36,17 +36,17 @@ func StartClusterWithRoutes(t testing.TB, name string, nodes int) ([]*Site, Rout
 	for i := range sites {
 		sites[i] = startMember(t, node(i), clusters[i])
 	}
-	return foundCluster(t, name, sites), routes
+	return initCluster(t, name, sites), routes
 }
 
-// Isolate swallows all that a node and the others send each other: to them it is frozen, or has lost power.
+// Isolate drops all traffic between a node and the others. To them it appears frozen, or powered off.
 func (r Routes) Isolate(node string) {
 	for _, link := range r[node] {
 		link.BlackHole()
 	}
 }
 
-// Rejoin lets a node and all others connect anew.
+// Rejoin lets a node and all others reconnect.
 func (r Routes) Rejoin(node string) {
 	for _, link := range r[node] {
 		link.Cut()

@@ -1,10 +1,9 @@
-// Package sitetest is what the tests of several packages share: a site in the test's own
-// process (a NATS server on disk, its streams, a node), a link that fails on demand, waits
-// with a deadline, and a look at the streams for two that held one directory at a time.
+// Package sitetest has the helpers that the tests of several packages share: a site in the test's own process (a NATS
+// server on disk, its streams, a node), a link that fails on demand, waits with a deadline, and a check that no seat
+// ever had two hosts at a time.
 //
-// Nothing here sleeps. A test that waits, waits for something that can be seen, for at most
-// [Patience]; how long something took is judged by [Within] and [Prompt], which know that the
-// machine may be busy.
+// Nothing here sleeps. A test waits for an observable condition, for at most [Patience]. [Within] and [Prompt] check
+// durations, and allow for a busy machine.
 package sitetest
 
 import (
@@ -29,7 +28,7 @@ type Site struct {
 	Log    *slog.Logger
 }
 
-// Start founds a site in a temporary folder. It is stopped when the test ends.
+// Start creates a site in a temporary folder. It is stopped when the test ends.
 func Start(t testing.TB, name string) *Site {
 	t.Helper()
 	return StartIn(t, name, t.TempDir())
@@ -93,7 +92,7 @@ func Run(t testing.TB, run func(context.Context) error) (stop func()) {
 	return stop
 }
 
-// Eventually waits until ok holds, at most for a while that only a defect uses up.
+// Eventually waits until ok returns true, and fails the test after [Patience].
 func Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	deadline := time.Now().Add(Patience)

@@ -19,7 +19,7 @@ var timeoutChoices sync.Map //nolint:gochecknoglobals // see above
 // production is the choice of [ProductionTimeouts]. Any other is a function that changes a service's timeouts.
 type production struct{}
 
-// Timeouts returns the timeouts with which a test starts a service. They are [Distant], but for those that the
+// Timeouts returns the timeouts with which a test starts a service. They are [Distant], except for those that the
 // service needs to make progress (tagged expires:"normally") and those that the test has set. Benchmarks and
 // measurements keep the defaults.
 func Timeouts[T any](t testing.TB, defaults T) T {
@@ -53,11 +53,11 @@ func withChoices[T any](t testing.TB, timeouts, defaults T) T {
 	return timeouts
 }
 
-// SetTimeouts changes the timeouts of each service of one kind that a top-level test starts from now on.
+// SetTimeouts changes the timeouts of each service of one kind that a top-level test starts afterwards.
 func SetTimeouts[T any](t testing.TB, change func(*T)) { choose(t, change) }
 
-// ProductionTimeouts has a top-level test start its services with their defaults: a test of a default, or of
-// random faults, which can need any timeout.
+// ProductionTimeouts makes a top-level test start its services with their defaults. It is for a test of a default, or
+// of random faults, which can need any timeout.
 func ProductionTimeouts(t testing.TB) { choose(t, production{}) }
 
 func choose(t testing.TB, choice any) {

@@ -18,7 +18,7 @@ const (
 	checksumSize = 8
 )
 
-// blockID is what a block says about itself.
+// blockID is the header of a block: it identifies the write and the place.
 type blockID struct {
 	seed, image, block, write uint64
 }
@@ -38,14 +38,14 @@ func (id blockID) fill(p []byte) {
 	binary.BigEndian.PutUint64(p[end:], xxhash.Sum64(p[:end]))
 }
 
-// readBlock returns what a block says about itself, ok false for one that is all
-// zeroes, and an error for anything that no write put there.
+// readBlock returns a block's header. ok is false for a block of zeroes. It returns an error for content that no write
+// produced.
 func readBlock(p []byte) (id blockID, ok bool, err error) {
 	if bytes.Count(p, []byte{0}) == len(p) {
 		return id, false, nil
 	}
 	if !bytes.HasPrefix(p, []byte(magic)) {
-		return id, false, fmt.Errorf("bytes that nobody wrote: % x…", p[:16])
+		return id, false, fmt.Errorf("bytes that no write produced: % x…", p[:16])
 	}
 	end := len(p) - checksumSize
 	if xxhash.Sum64(p[:end]) != binary.BigEndian.Uint64(p[end:]) {

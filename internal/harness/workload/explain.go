@@ -5,8 +5,7 @@ import (
 	"slices"
 )
 
-// explanation is the smallest closed set of writes that explains a content, or the
-// faults that say why there is none.
+// explanation is the smallest closed set of writes that explains a content, or the faults that show why there is none.
 type explanation struct {
 	present []bool // by index in the log
 	faults  faults
@@ -16,12 +15,12 @@ type explanation struct {
 type explainer struct {
 	*Verifier
 	explanation
-	history [][][]int // by image and block: indices of the writes that cover it, in order
-	needed  [][]int   // by image and block: how many of those are present for certain
-	answers []int     // indices of the answered writes, by acknowledgement
-	closed  int       // so many of answers are known to come before a present write
-	cause   []int     // by index: the present write that made it so, -1 for none
-	unseen  []int     // writes that became present, and whose blocks are to be looked at
+	history   [][][]int // by image and block: indices of the writes that cover it, in order
+	needed    [][]int   // by image and block: how many of those are present for certain
+	answers   []int     // indices of the answered writes, by acknowledgement
+	closed    int       // the first so many of answers are known to precede a present write
+	cause     []int     // by index: the present write that made it so, -1 for none
+	unchecked []int     // writes that became present, and whose blocks are not checked yet
 }
 
 // explain returns the smallest explanation with all writes that floor demands.
@@ -46,11 +45,11 @@ func (v *Verifier) explain(floor func(record) bool) explanation {
 			e.include(i, -1)
 		}
 	}
-	e.settle()
+	e.propagate()
 	for image := range v.content {
 		for block := range v.content[image] {
-			e.look(image, uint64(block))
-			e.settle()
+			e.explainBlock(image, uint64(block))
+			e.propagate()
 		}
 	}
 	return e.explanation
@@ -62,7 +61,7 @@ func (e *explainer) include(i, cause int) {
 		return
 	}
 	e.present[i], e.cause[i] = true, cause
-	e.unseen = append(e.unseen, i)
+	e.unchecked = append(e.unchecked, i)
 	for ; e.closed < len(e.answers); e.closed++ {
 		earlier := e.answers[e.closed]
 		if e.log[earlier].acknowledged >= e.log[i].submitted {
@@ -70,30 +69,30 @@ func (e *explainer) include(i, cause int) {
 		}
 		if !e.present[earlier] {
 			e.present[earlier], e.cause[earlier] = true, i
-			e.unseen = append(e.unseen, earlier)
+			e.unchecked = append(e.unchecked, earlier)
 		}
 	}
 }
 
-// settle looks at the blocks of all writes that became present.
-func (e *explainer) settle() {
-	for len(e.unseen) > 0 {
-		i := e.unseen[len(e.unseen)-1]
-		e.unseen = e.unseen[:len(e.unseen)-1]
+// propagate checks the blocks of all writes that became present.
+func (e *explainer) propagate() {
+	for len(e.unchecked) > 0 {
+		i := e.unchecked[len(e.unchecked)-1]
+		e.unchecked = e.unchecked[:len(e.unchecked)-1]
 		r := e.log[i]
 		for b := r.First; b < r.First+uint64(r.Blocks); b++ {
 			at := slices.Index(e.history[r.Image][b], i) + 1
 			if at > e.needed[r.Image][b] {
 				e.needed[r.Image][b] = at
-				e.look(r.Image, b)
+				e.explainBlock(r.Image, b)
 			}
 		}
 	}
 }
 
-// look explains one block: by the writes that are present, or else by the next one that
-// left what it holds.
-func (e *explainer) look(image int, block uint64) {
+// explainBlock explains one block by the writes that are present, or else by including the next write that matches its
+// content.
+func (e *explainer) explainBlock(image int, block uint64) {
 	writes := e.history[image][block]
 	for n := e.needed[image][block]; n <= len(writes); n++ {
 		if e.after(image, block, n) != e.content[image][block] {
@@ -104,7 +103,7 @@ func (e *explainer) look(image int, block uint64) {
 		}
 		return
 	}
-	e.blame(image, block)
+	e.reportFault(image, block)
 }
 
 // after returns what a block holds after so many of its writes.
@@ -119,8 +118,8 @@ func (e *explainer) after(image int, block uint64, n int) uint64 {
 	return r.Number
 }
 
-// blame says why a block cannot be explained.
-func (e *explainer) blame(image int, block uint64) {
+// reportFault records why a block cannot be explained.
+func (e *explainer) reportFault(image int, block uint64) {
 	n := e.needed[image][block]
 	if n == 0 {
 		e.faults.add("image %d, block %d: it holds write %d, which was not the last one there", image, block, e.content[image][block])
@@ -128,7 +127,7 @@ func (e *explainer) blame(image int, block uint64) {
 	}
 	i := e.history[image][block][n-1]
 	r := e.log[i]
-	switch held := e.held(r); {
+	switch held := e.blocksPresent(r); {
 	case held > 0:
 		e.faults.add("write %d (image %d, block %d, %d blocks): only %d of its blocks are there", r.Number, r.Image, r.First, r.Blocks, held)
 	case e.cause[i] >= 0:
@@ -140,8 +139,8 @@ func (e *explainer) blame(image int, block uint64) {
 	}
 }
 
-// held counts the blocks that show a write for certain.
-func (e *explainer) held(r record) int {
+// blocksPresent counts the blocks that certainly contain a write.
+func (e *explainer) blocksPresent(r record) int {
 	n := 0
 	for b := r.First; b < r.First+uint64(r.Blocks); b++ {
 		if e.content[r.Image][b] == r.Number {

@@ -6,15 +6,12 @@ import (
 	"slices"
 )
 
-// forkNumbers is how many numbers of writes one side of a fork leaves to the other: more
-// than any run makes.
+// forkNumbers is the range of write numbers that one side of a fork leaves to the other: more than any run uses.
 const forkNumbers = 1 << 32
 
-// Fork parts a history in two, as a promotion by force does: the workload returned goes on
-// from all that was noted so far, and this one from what a verifier was shown, as after
-// [Workload.Continue]. Both may be written to from now on, each at a place of its own;
-// no block of the one is taken for one of the other. The writes in flight are those of
-// the workload that is returned.
+// Fork splits a history in two, as a forced promotion does. The returned workload continues from everything recorded so
+// far, including the writes in flight. w continues from the content that v has observed, as after [Workload.Continue].
+// Both may then be used, each on its own copy, and no block of one is mistaken for a block of the other.
 func (w *Workload) Fork(v *Verifier) *Workload {
 	w.mu.Lock()
 	apart := &Workload{

@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// faultsShown bounds the faults that a verdict spells out.
+// faultsShown limits the faults that a result describes.
 const faultsShown = 5
 
-// Verifier is shown all of the images' content and judges it.
+// Verifier receives the whole content of the images, and checks it against the writes.
 type Verifier struct {
 	seed    uint64
 	unit    uint64
@@ -20,10 +20,10 @@ type Verifier struct {
 	safe    uint64
 	content [][]uint64 // by image and block: the write it holds, 0 for zeroes
 	seen    [][]bool
-	strange faults // found while looking
+	invalid faults // found by Observe, or blocks that it never received
 }
 
-// faults collects what is wrong.
+// faults counts faults, and keeps the descriptions of the first few.
 type faults struct {
 	count int
 	shown []string
@@ -36,7 +36,7 @@ func (f *faults) add(format string, args ...any) {
 	}
 }
 
-// Verify returns a verifier for what was noted so far.
+// Verify returns a verifier for the writes recorded so far.
 func (w *Workload) Verify() *Verifier {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -48,31 +48,30 @@ func (w *Workload) Verify() *Verifier {
 	return v
 }
 
-// Observe shows the verifier what an image holds from offset on. offset and the length
-// are multiples of the block size; the order does not matter.
+// Observe gives the verifier an image's content from offset on. offset and the length are multiples of the block size.
+// The order of calls does not matter.
 func (v *Verifier) Observe(image int, offset uint64, p []byte) {
 	for ; uint64(len(p)) >= v.unit; p, offset = p[v.unit:], offset+v.unit {
 		block := offset / v.unit
 		if block >= uint64(len(v.content[image])) {
-			v.strange.add("image %d is larger than it was made", image)
+			v.invalid.add("image %d is larger than it was made", image)
 			return
 		}
 		v.seen[image][block] = true
 		id, written, err := readBlock(p[:v.unit])
 		switch {
 		case err != nil:
-			v.strange.add("image %d, block %d: %w", image, block, err)
+			v.invalid.add("image %d, block %d: %w", image, block, err)
 		case !written:
 		case !v.known(id, image, block):
-			v.strange.add("image %d, block %d: foreign data (it says: image %d, block %d, write %d)", image, block, id.image, id.block, id.write)
+			v.invalid.add("image %d, block %d: foreign data (it says: image %d, block %d, write %d)", image, block, id.image, id.block, id.write)
 		default:
 			v.content[image][block] = id.write
 		}
 	}
 }
 
-// known reports whether a write of this run put the block here, and it could be there
-// now.
+// known reports whether a write of this run put the block here, and may still be visible.
 func (v *Verifier) known(id blockID, image int, block uint64) bool {
 	if id.seed != v.seed || id.image != uint64(image) || id.block != block || id.write == 0 {
 		return false
@@ -87,53 +86,53 @@ func (v *Verifier) known(id blockID, image int, block uint64) bool {
 	return !w.Zeroes && w.Image == image && block >= w.First && block-w.First < uint64(w.Blocks)
 }
 
-// Verdict is what the content of all images together amounts to.
+// Verdict is the result of verifying all images together.
 type Verdict struct {
-	// Faults says why the content is no prefix of what was written, at one position
-	// over all images; the first few are spelt out.
+	// Faults describes the first few reasons why the content is not a prefix of the writes, at one position over all
+	// images.
 	Faults     []string
 	FaultCount int
 	Submitted  int // writes
 	// Acknowledged counts the writes that were answered, Present those of all writes
 	// that the content holds or that a present one overwrote.
 	Acknowledged, Present int
-	// Missing counts the acknowledged writes that the content does not hold, MissingData
-	// those of them that are not of zeroes: one of zeroes may be there unseen.
+	// Missing counts the acknowledged writes that the content lacks. MissingData counts those of them that are not writes
+	// of zeroes, which may be present without being visible.
 	Missing, MissingData int
 	MissingBytes         int64
 	// MissingTime is from the acknowledgement of the oldest missing write to the last
 	// acknowledgement of all.
 	MissingTime time.Duration
-	// MissingFlushed counts those of them that a flush had promised.
+	// MissingFlushed counts the missing writes that a flush had covered.
 	MissingFlushed int
-	// FirstMissing spells one of the missing writes out.
+	// FirstMissing describes one of the missing writes.
 	FirstMissing string
 }
 
-// Verdict judges what was observed.
+// Verdict verifies the observed content.
 func (v *Verifier) Verdict() Verdict {
-	v.demandAll()
+	v.requireAllObserved()
 	all := v.explain(func(r record) bool { return r.acknowledged != 0 })
 	best := all
-	for _, floor := range []func(record) bool{v.promised, func(record) bool { return false }} {
+	for _, floor := range []func(record) bool{v.flushed, func(record) bool { return false }} {
 		if best.faults.count > 0 {
 			best = v.explain(floor)
 		}
 	}
 	out := v.count(best)
-	out.FaultCount = v.strange.count + best.faults.count
-	out.Faults = append(append(out.Faults, v.strange.shown...), best.faults.shown...)
+	out.FaultCount = v.invalid.count + best.faults.count
+	out.Faults = append(append(out.Faults, v.invalid.shown...), best.faults.shown...)
 	if len(all.faults.shown) > 0 {
 		out.FirstMissing = all.faults.shown[0]
 	}
 	return out
 }
 
-// Between judges the content as that of a snapshot, which was asked for and answered at
-// two moments of [Workload.Tick]: everything acknowledged before is in it, and nothing
-// submitted after. ended is [math.MaxUint64] if it was never answered.
+// Between verifies the content as a snapshot that was requested and answered at two ticks ([Workload.Tick]). It must
+// contain every write acknowledged before begun, and none submitted after ended. ended is [math.MaxUint64] if the
+// request was never answered.
 func (v *Verifier) Between(begun, ended uint64) Verdict {
-	v.demandAll()
+	v.requireAllObserved()
 	least := v.explain(func(r record) bool { return r.acknowledged != 0 && r.acknowledged < begun })
 	for i, r := range v.log {
 		if least.present[i] && r.submitted > ended {
@@ -141,17 +140,17 @@ func (v *Verifier) Between(begun, ended uint64) Verdict {
 		}
 	}
 	out := v.count(least)
-	out.FaultCount = v.strange.count + least.faults.count
-	out.Faults = append(append(out.Faults, v.strange.shown...), least.faults.shown...)
+	out.FaultCount = v.invalid.count + least.faults.count
+	out.Faults = append(append(out.Faults, v.invalid.shown...), least.faults.shown...)
 	return out
 }
 
-// promised reports whether a flush has promised a write.
-func (v *Verifier) promised(r record) bool {
+// flushed reports whether a flush or FUA has covered a write.
+func (v *Verifier) flushed(r record) bool {
 	return r.durable || r.acknowledged != 0 && r.acknowledged < v.safe
 }
 
-// count tells what a set of present writes leaves out.
+// count counts the writes that an explanation includes and lacks.
 func (v *Verifier) count(e explanation) Verdict {
 	out := Verdict{Submitted: len(v.log)}
 	var lastAt time.Duration
@@ -171,7 +170,7 @@ func (v *Verifier) count(e explanation) Verdict {
 			}
 			out.MissingBytes += int64(r.Bytes())
 			missingAt = min(missingAt, r.at)
-			if v.promised(r) {
+			if v.flushed(r) {
 				out.MissingFlushed++
 			}
 		}
@@ -182,12 +181,12 @@ func (v *Verifier) count(e explanation) Verdict {
 	return out
 }
 
-// demandAll notes blocks that nobody showed: a verdict without them would be none.
-func (v *Verifier) demandAll() {
+// requireAllObserved records a fault for each block that was not observed: a result without them would be meaningless.
+func (v *Verifier) requireAllObserved() {
 	for image, blocks := range v.seen {
 		for block, seen := range blocks {
 			if !seen {
-				v.strange.add("image %d, block %d: it was not looked at", image, block)
+				v.invalid.add("image %d, block %d: it was not looked at", image, block)
 			}
 		}
 	}

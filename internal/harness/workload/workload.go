@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Config says what is written.
+// Config describes the writes to generate.
 type Config struct {
 	Seed       uint64
 	Images     int
@@ -14,8 +14,8 @@ type Config struct {
 	// BlockBytes is the unit of every write: a multiple of 8, at least 64; zero is
 	// [BlockSize].
 	BlockBytes int
-	// BlocksMax is the largest write, in blocks. It must be no more than what the
-	// system under test keeps whole: a write of which only a part is there is a fault.
+	// BlocksMax is the largest write, in blocks. It must not exceed what the system under test writes atomically, because
+	// a partial write is a fault.
 	BlocksMax int
 	// LargeMax is the size of the largest of the few large writes, in blocks; zero: none.
 	LargeMax int
@@ -58,12 +58,12 @@ type Workload struct {
 	before  uint64     // number of the last write before the log
 	log     []record
 	busy    []map[uint64]bool // by image: blocks that a write in flight covers
-	safe    uint64            // what was acknowledged before this tick has been flushed
+	safe    uint64            // writes acknowledged before this tick have been flushed
 	written int               // acknowledged writes, of all time
 	bytes   int64             // of those
 }
 
-// record is what is known of one write: record i is of write before+i+1.
+// record is the state of one write. Record i is that of write before+i+1.
 type record struct {
 	Write
 	submitted    uint64
@@ -94,10 +94,9 @@ const (
 	hotPart  = 8
 )
 
-// Begin chooses a write to an image and notes that it is submitted: it must be called
-// before the write is sent. ok is false when no free place was found, because too many
-// writes are in flight (one that failed stays in flight until [Workload.Continue]: nobody
-// knows whether it is there).
+// Begin chooses a write to an image and records it as submitted. Call it before sending the write. ok is false if no
+// free range was found, because too many writes are in flight. A failed write stays in flight until
+// [Workload.Continue], because its outcome is unknown.
 func (w *Workload) Begin(image int) (next Write, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -154,8 +153,7 @@ func (w *Workload) Data(n Write, p []byte) {
 	}
 }
 
-// Acknowledge notes that a write was answered, at a time since the run began. It must
-// be called after the answer has come.
+// Acknowledge records that a write was answered, at a time since the run began. Call it after the answer has arrived.
 func (w *Workload) Acknowledge(n Write, at time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -174,8 +172,8 @@ func (w *Workload) acknowledge(n Write, at time.Duration) *record {
 	return r
 }
 
-// AcknowledgeSafe is [Workload.Acknowledge] for a write with FUA: it is safe, and so is
-// what was acknowledged before it was submitted.
+// AcknowledgeSafe is [Workload.Acknowledge] for a write with FUA. It is safe, and so are the writes that were
+// acknowledged before it was submitted.
 func (w *Workload) AcknowledgeSafe(n Write, at time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -184,12 +182,11 @@ func (w *Workload) AcknowledgeSafe(n Write, at time.Duration) {
 	w.safe = max(w.safe, r.submitted)
 }
 
-// BeginFlush notes that a flush is submitted, before it is sent, and returns what
-// [Workload.EndFlush] needs.
+// BeginFlush records that a flush is submitted, and returns the argument for [Workload.EndFlush]. Call it before
+// sending the flush.
 func (w *Workload) BeginFlush() uint64 { return w.Tick() }
 
-// Tick returns the present time: it is after everything that was noted, and before
-// everything that will be.
+// Tick returns the current logical time, which is after all earlier records and before all later ones.
 func (w *Workload) Tick() uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -197,16 +194,15 @@ func (w *Workload) Tick() uint64 {
 	return w.clock
 }
 
-// EndFlush notes that a flush was answered.
+// EndFlush records that a flush was answered.
 func (w *Workload) EndFlush(begun uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.safe = max(w.safe, begun)
 }
 
-// Continue takes what a verifier was shown for the state from which the writes go on,
-// and forgets those before: none of them may be in flight any more. It is for a crash,
-// after which nobody answers what was under way.
+// Continue takes the content that v has observed as the new base, and drops the earlier writes, none of which may still
+// be in flight. Use it after a crash, when the outstanding writes will never be answered.
 func (w *Workload) Continue(v *Verifier) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

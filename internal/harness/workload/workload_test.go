@@ -239,7 +239,7 @@ func TestForeignData(t *testing.T) {
 	t.Run("noise", func(t *testing.T) {
 		images := h.contents(cut, nil)
 		copy(images[0][3*workload.BlockSize:], bytes.Repeat([]byte{0xa5}, workload.BlockSize))
-		mustFail(t, h.judge(images), "nobody wrote")
+		mustFail(t, h.judge(images), "no write produced")
 	})
 }
 

@@ -176,7 +176,7 @@ func (h *handshake) enter(export string) (params, error) {
 		query = wire.AppendString(query, wire.BaseAllocation)
 		_, err = h.try(wire.OptSetMetaContext, query, func(kind wire.OptReply, b []byte) error {
 			if kind != wire.RepMetaContext || len(b) < 4 || string(b[4:]) != wire.BaseAllocation {
-				return errors.New("the NBD server selected a context that nobody asked for")
+				return errors.New("the NBD server selected a context that was not requested")
 			}
 			p.allocation, p.context = true, binary.BigEndian.Uint32(b)
 			return nil

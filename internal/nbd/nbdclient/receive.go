@@ -39,7 +39,7 @@ func (c *Conn) readReply() error {
 	k := c.calls[cookie]
 	c.mu.Unlock()
 	if k == nil {
-		return errors.New("the NBD server answered a request that nobody made")
+		return errors.New("the NBD server answered a request that was not sent")
 	}
 	switch magic := binary.BigEndian.Uint32(b[:]); {
 	case magic == wire.MagicSimple:

@@ -9,22 +9,22 @@ import (
 	"time"
 )
 
-// restFactor keeps hot loops fast: a place rests this many times as long as it has delayed.
-const restFactor = 100
+// cooldownFactor keeps hot loops fast: after a delay, a call site is exempt for this many times as long.
+const cooldownFactor = 100
 
-var restsUntil [math.MaxUint16 + 1]atomic.Int64 //nolint:gochecknoglobals // inserted calls have no receiver
+var exemptUntil [math.MaxUint16 + 1]atomic.Int64 //nolint:gochecknoglobals // inserted calls have no receiver
 
-// At sleeps for up to longest at one in odds calls from a place. It leaves synctest bubbles
-// alone, whose clock starts in the year 2000.
+// At sleeps for up to longest in one of odds calls from a call site. It skips synctest bubbles, whose clock starts in
+// the year 2000.
 func At(place uint16, odds int, longest time.Duration) {
 	if rand.IntN(odds) != 0 {
 		return
 	}
 	now := time.Now()
-	if now.Year() < 2020 || now.UnixNano() < restsUntil[place].Load() {
+	if now.Year() < 2020 || now.UnixNano() < exemptUntil[place].Load() {
 		return
 	}
 	delay := rand.N(longest)
-	restsUntil[place].Store(now.Add(restFactor * delay).UnixNano())
+	exemptUntil[place].Store(now.Add(cooldownFactor * delay).UnixNano())
 	time.Sleep(delay)
 }

@@ -17,15 +17,14 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// Site is a site with many directories, all held by nodes that are simulated: they answer
-// like nodes and hold nothing.
+// Site is a site with many directories on simulated nodes, which answer requests but store nothing.
 type Site struct {
 	Pool  string
 	site  *sitetest.Site
 	nodes int
 
-	mu        sync.Mutex
-	standings map[string][]api.Standing // by node
+	mu       sync.Mutex
+	statuses map[string][]api.Standing // by node
 }
 
 // publishers is how many facts are published at a time: each waits to be synced.
@@ -34,7 +33,7 @@ const publishers = 32
 // New fills a site with directories that follow site "west", spread over nodes.
 func New(t testing.TB, s *sitetest.Site, directories, nodes int) *Site {
 	t.Helper()
-	l := &Site{Pool: "vms", site: s, nodes: nodes, standings: map[string][]api.Standing{}}
+	l := &Site{Pool: "vms", site: s, nodes: nodes, statuses: map[string][]api.Standing{}}
 	publish := func(stream string, f events.Fact) {
 		if _, err := s.Bus.Publish(t.Context(), stream, f); err != nil {
 			t.Errorf("publish %s: %v", f.Kind(), err)
@@ -53,7 +52,7 @@ func New(t testing.TB, s *sitetest.Site, directories, nodes int) *Site {
 	for i := range directories {
 		name, node := events.DirectoryName{Pool: l.Pool, Path: fmt.Sprintf("/d%05d", i)}, nodeName(i%nodes)
 		id := events.DirectoryID(fmt.Sprintf("%016x", i))
-		l.standings[node] = append(l.standings[node], standingOf(id, name, node))
+		l.statuses[node] = append(l.statuses[node], statusOf(id, name, node))
 		slots <- struct{}{}
 		publishing.Go(func() {
 			defer func() { <-slots }()
@@ -73,7 +72,7 @@ func New(t testing.TB, s *sitetest.Site, directories, nodes int) *Site {
 
 func nodeName(n int) string { return fmt.Sprintf("node%02d", n) }
 
-func standingOf(id events.DirectoryID, name events.DirectoryName, node string) api.Standing {
+func statusOf(id events.DirectoryID, name events.DirectoryName, node string) api.Standing {
 	at := events.Mark{Position: events.At(4097, 12345), Entries: 12345, Bytes: 1 << 30}
 	return api.Standing{Status: api.Status{
 		ID: id, Name: name.String(), Node: node, Role: events.Slave, State: "replaying", Primary: "west", Owner: "west",
@@ -90,7 +89,7 @@ func (l *Site) run(t testing.TB, node string) {
 	var stops []func()
 	for _, service := range []string{events.ServiceJournal, events.ServiceReplayer} {
 		stop, err := rpc.Serve(ctx, l.site.Bus.Conn(), l.site.Log, host.Reporting(node, service, func() []api.Standing {
-			return l.of(node, service)
+			return l.statusesOf(node, service)
 		}, nil, nil))
 		if err != nil {
 			t.Fatal(err)
@@ -112,23 +111,23 @@ func (l *Site) run(t testing.TB, node string) {
 	})
 }
 
-func (l *Site) of(node, service string) []api.Standing {
+func (l *Site) statusesOf(node, service string) []api.Standing {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if service != events.ServiceReplayer {
 		return nil
 	}
-	return append([]api.Standing{}, l.standings[node]...)
+	return append([]api.Standing{}, l.statuses[node]...)
 }
 
-// Change changes what the holder of directory i says of it from now on.
+// Change changes the status that the host of directory i reports.
 func (l *Site) Change(i int, change func(*api.Standing)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	change(&l.standings[nodeName(i%l.nodes)][i/l.nodes])
+	change(&l.statuses[nodeName(i%l.nodes)][i/l.nodes])
 }
 
-// simulated is a holder that does what it is told at once.
+// simulated is a host that acknowledges every request at once.
 type simulated struct{}
 
 func (simulated) Acquire(context.Context, *events.AcquireRequested) (events.Mark, error) {
