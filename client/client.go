@@ -14,11 +14,15 @@ package client
 import (
 	"context"
 	"log/slog"
+	"strings"
+	"sync/atomic"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/gateway"
+	"tidemark/internal/nbd"
+	"tidemark/internal/proto/clientproto"
 )
 
 // Site is the address of a site, with the credentials for it.
@@ -89,3 +93,183 @@ func Code(err error) string { return string(fault.CodeOf(err)) }
 // Evicted reports whether an error means that an answered request is missing from the directory, or that the client has
 // lost its right to an image. That image returns the error until it is closed, and the directory returns it once.
 func Evicted(err error) bool { return fault.CodeOf(err) == fault.VersionMismatch }
+
+// Directory is a handle for a directory. Its operations are safe (durable) when they return.
+type Directory struct{ dir *gateway.Directory }
+
+// Close releases the handle. Images that were opened through it stay open.
+func (d *Directory) Close() { d.dir.Close() }
+
+// Check waits until an owner serves the directory and the client has recovered. It reports an eviction once.
+func (d *Directory) Check(ctx context.Context) error { return d.dir.Check(ctx) }
+
+// Size returns the size of an image in bytes.
+func (d *Directory) Size(ctx context.Context, image string) (uint64, error) {
+	found, err := d.dir.Lookup(ctx, image, "")
+	return found.Size, err
+}
+
+// Create creates an empty image. Its size is a multiple of 512 bytes.
+func (d *Directory) Create(ctx context.Context, image string, size uint64) error {
+	return d.operate(ctx, events.ImageCreated{Name: image, Size: size}, image)
+}
+
+// Resize changes the size of an image. It shrinks an image only with allowShrink, and not while a client has it open.
+// Clients that have it open see a larger size when they reopen it.
+func (d *Directory) Resize(ctx context.Context, image string, size uint64, allowShrink bool) error {
+	found, err := d.find(ctx, image)
+	switch {
+	case err != nil:
+		return err
+	case allowShrink:
+		return d.dir.Operate(ctx, events.ImageResized{Image: found.Image, Size: size})
+	case size < found.Size:
+		return fault.New(fault.Busy, "image %q would shrink from %d to %d bytes and lose what lies beyond", image, found.Size, size)
+	}
+	return d.dir.Operate(ctx, events.ImageResized{Image: found.Image, Size: size}, found.Version)
+}
+
+// Rename replaces a name of an image by an unused one.
+func (d *Directory) Rename(ctx context.Context, image, to string) error {
+	return d.onImage(ctx, image, to, func(id events.ImageID) events.Event { return events.ImageRenamed{Image: id, From: image, To: to} })
+}
+
+// Link gives an image an additional name.
+func (d *Directory) Link(ctx context.Context, image, name string) error {
+	return d.onImage(ctx, image, name, func(id events.ImageID) events.Event { return events.ImageLinked{Image: id, Name: name} })
+}
+
+// Remove removes a name, and with the last name the image. That is refused while other clients have the image open. If
+// only this client has, the image remains as NAME.orphan-NUMBER until it is closed.
+func (d *Directory) Remove(ctx context.Context, image string) error {
+	return d.onImage(ctx, image, image, func(id events.ImageID) events.Event { return events.ImageUnlinked{Image: id, Name: image} })
+}
+
+// Snapshot takes a snapshot of an image. It contains all writes that any client has answered.
+func (d *Directory) Snapshot(ctx context.Context, image, name string) error {
+	return d.onImage(ctx, image, name, func(id events.ImageID) events.Event {
+		return events.SnapshotsCreated{Name: name, Images: []events.ImageID{id}}
+	})
+}
+
+// SnapshotAll takes a snapshot of all images at one position.
+func (d *Directory) SnapshotAll(ctx context.Context, name string) error {
+	return d.operate(ctx, events.SnapshotsCreated{Name: name, Group: true}, name)
+}
+
+// find looks an image up. It reports an eviction first, because that may be why the image is missing.
+func (d *Directory) find(ctx context.Context, image string) (clientproto.Description, error) {
+	if err := d.Check(ctx); err != nil {
+		return clientproto.Description{}, err
+	}
+	return d.dir.Lookup(ctx, image, "")
+}
+
+func (d *Directory) onImage(ctx context.Context, image, name string, intent func(events.ImageID) events.Event) error {
+	found, err := d.find(ctx, image)
+	if err != nil {
+		return err
+	}
+	return d.operate(ctx, intent(found.Image), name)
+}
+
+func (d *Directory) operate(ctx context.Context, intent events.Event, names ...string) error {
+	for _, name := range names {
+		if err := events.CheckName(name); err != nil {
+			return fault.New(fault.Usage, "%w", err)
+		}
+	}
+	return d.dir.Operate(ctx, intent)
+}
+
+// Image is an open image or snapshot. While it is open, it cannot be removed, rolled back or shrunk.
+type Image struct {
+	image  *gateway.Image
+	closed atomic.Bool
+}
+
+// Open opens an image for reading and writing. Unless the image has the feature shared, Open fails while another writer
+// is connected, and revokes the right of a writer that is disconnected.
+func (d *Directory) Open(ctx context.Context, image string) (*Image, error) {
+	opened, err := d.dir.Open(ctx, image, "", false)
+	if err != nil {
+		return nil, err
+	}
+	i := &Image{image: opened}
+	if err = i.check(0, 0, true); err == nil {
+		err = opened.Take(ctx)
+	}
+	if err != nil {
+		_ = opened.Close(ctx) // it has written nothing
+		return nil, err
+	}
+	return i, nil
+}
+
+// OpenReadOnly opens IMAGE or IMAGE@SNAPSHOT for reading.
+func (d *Directory) OpenReadOnly(ctx context.Context, name string) (*Image, error) {
+	image, snapshot, _ := strings.Cut(name, "@")
+	opened, err := d.dir.Open(ctx, image, snapshot, true)
+	if err != nil {
+		return nil, err
+	}
+	return &Image{image: opened}, nil
+}
+
+// Size returns the size in bytes that the image had when it was opened.
+func (i *Image) Size() uint64 { return i.image.Info().Size }
+
+func (i *Image) check(offset, length uint64, changes bool) error {
+	switch info := i.image.Info(); {
+	case i.closed.Load():
+		return fault.New(fault.Usage, "image %s is closed", info.Name)
+	case changes && info.ReadOnly:
+		return fault.New(fault.ReadOnly, "image %s is read-only", info.Name)
+	case offset > info.Size || length > info.Size-offset:
+		return fault.New(fault.Usage, "%d bytes at %d do not lie in image %s of %d bytes", length, offset, info.Name, info.Size)
+	}
+	return nil
+}
+
+// Read fills p from an offset.
+func (i *Image) Read(ctx context.Context, p []byte, offset uint64) error {
+	if err := i.check(offset, uint64(len(p)), false); err != nil {
+		return err
+	}
+	return i.image.ReadAt(ctx, p, offset)
+}
+
+// Write stores p at an offset. When it returns, the data survives a crash of this process and of the owner's. After
+// [Image.Flush] it also survives a power loss of both machines. More than 256 KiB are written in pieces.
+func (i *Image) Write(ctx context.Context, p []byte, offset uint64) error {
+	if err := i.check(offset, uint64(len(p)), true); err != nil || len(p) == 0 {
+		return err
+	}
+	return i.image.Await(ctx, func(ctx context.Context, done func(error)) { i.image.Write(ctx, p, offset, false, done) })
+}
+
+// Discard makes a range read as zeroes, and frees its space.
+func (i *Image) Discard(ctx context.Context, offset, length uint64) error {
+	if err := i.check(offset, length, true); err != nil || length == 0 {
+		return err
+	}
+	return i.image.Await(ctx, func(ctx context.Context, done func(error)) {
+		i.image.Zero(ctx, nbd.ZeroRequest{Offset: offset, Length: length}, done)
+	})
+}
+
+// Flush returns when all writes that have returned are safe at the owner.
+func (i *Image) Flush(ctx context.Context) error {
+	if err := i.check(0, 0, false); err != nil {
+		return err
+	}
+	return i.image.Await(ctx, i.image.Flush)
+}
+
+// Close flushes and closes the image. If ctx ends first, the client finishes in the background.
+func (i *Image) Close(ctx context.Context) error {
+	if i.closed.Swap(true) {
+		return nil
+	}
+	return i.image.Close(ctx)
+}

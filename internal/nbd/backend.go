@@ -1,6 +1,14 @@
 package nbd
 
-import "context"
+import (
+	"context"
+	"errors"
+	"net"
+	"strings"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/nbd/wire"
+)
 
 // Exports resolves export names to devices.
 type Exports interface {
@@ -98,4 +106,85 @@ type Bitmap struct {
 	ID   string // an alias that is never reused; it is not listed, and may be empty
 	// Extents is like that of [Device]. The client needs no more than most extents.
 	Extents func(ctx context.Context, off, length uint64, most int) ([]Extent, error)
+}
+
+type clientKey struct{}
+
+// Client returns the client's address, for display, from the context of [Exports.Open]. For any other context it
+// returns "".
+func Client(ctx context.Context) string {
+	client, _ := ctx.Value(clientKey{}).(string)
+	return client
+}
+
+func clientOf(conn net.Conn) string {
+	if socket, ok := conn.LocalAddr().(*net.UnixAddr); ok { // its clients have no address of their own
+		return "unix:" + socket.Name
+	}
+	return conn.RemoteAddr().String()
+}
+
+// Errno returns the protocol's number for a device's error: that of a [wire.Errno] in its chain, or else the one for
+// its fault code. A cancelled context means that the server is stopping, and becomes ESHUTDOWN. Unknown errors become
+// EIO. So does a lost quorum: ESHUTDOWN would make the client leave a session that can still read, and will be able to
+// write again.
+func Errno(err error) wire.Errno {
+	var errno wire.Errno
+	switch {
+	case err == nil:
+		return 0
+	case errors.As(err, &errno) && errno != 0:
+		return errno
+	case errors.Is(err, context.Canceled):
+		return wire.ESHUTDOWN
+	}
+	switch fault.CodeOf(err) {
+	case fault.NoSpace:
+		return wire.ENOSPC
+	case fault.ReadOnly, fault.NotPrimary, fault.Denied:
+		return wire.EPERM
+	case fault.Fenced, fault.NotReady:
+		return wire.ESHUTDOWN
+	case fault.Usage:
+		return wire.EINVAL
+	}
+	return wire.EIO
+}
+
+// ErrWithheld marks an export that exists but will not be served for a long time. Without it, clients that show only
+// the kind of a refusal would report that the server is shutting down.
+var ErrWithheld = errors.New("the export is withheld")
+
+// refusal returns the answer of the handshake for an error of [Exports].
+func refusal(err error) wire.OptReply {
+	if errors.Is(err, ErrWithheld) {
+		return wire.RepErrPolicy
+	}
+	if errors.Is(err, context.Canceled) {
+		return wire.RepErrShutdown
+	}
+	switch fault.CodeOf(err) {
+	case fault.NotFound:
+		return wire.RepErrUnknown
+	case fault.NotReady, fault.Fenced, fault.Busy, fault.Timeout:
+		return wire.RepErrShutdown
+	}
+	return wire.RepErrPolicy
+}
+
+// textMax bounds the text of an error that a client is shown, in bytes.
+const textMax = 512
+
+// clientMessage returns the text that a client is shown for an error. Only a [*fault.Error] is written for users; any
+// other error is replaced by otherwise.
+func clientMessage(err error, otherwise string) string {
+	var e *fault.Error
+	text := otherwise
+	if errors.As(err, &e) {
+		text = e.Message
+	}
+	if len(text) > textMax {
+		text = text[:textMax]
+	}
+	return strings.ToValidUTF8(text, "")
 }

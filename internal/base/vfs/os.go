@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -246,4 +247,32 @@ func writeZeroes(f io.WriterAt, off, length int64) error {
 		length -= int64(n)
 	}
 	return nil
+}
+
+// SyncData is [File.Sync] without the metadata that is not needed to read the data back, such as the modification time.
+// Unless blocks were allocated, it does not wait for the file system's own journal.
+func SyncData(f File) error {
+	plain, ok := f.(osFile)
+	if !ok {
+		return f.Sync()
+	}
+	if err := control(plain.File, unix.Fdatasync); err != nil {
+		return &fs.PathError{Op: "fdatasync", Path: plain.Name(), Err: err}
+	}
+	return nil
+}
+
+// Scarce adds to a "too many open files" error the process's limit and how to raise it. It returns any other error
+// unchanged.
+func Scarce(err error) error {
+	var limit syscall.Rlimit
+	if !errors.Is(err, syscall.EMFILE) || syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) != nil {
+		return err
+	}
+	return fmt.Errorf("%w: this process may have %d (LimitNOFILE, ulimit -n)", err, limit.Cur)
+}
+
+// isTooManyFiles reports whether err means that too many files are open.
+func isTooManyFiles(err error) bool {
+	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }

@@ -1,6 +1,13 @@
 package vfs
 
-import "errors"
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
 
 // Write is pieces of data to be written contiguously from an offset.
 type Write struct {
@@ -55,4 +62,188 @@ func (f *Large) WriteScattered(writes []Write) error {
 		}
 	}
 	return writeEach(f, writes) // f has several files, or is about to be split
+}
+
+// Entering the kernel can cost as much as putting a block into the page cache, and io_submit(2) is the only call that
+// takes writes to many offsets. For a file without O_DIRECT it is synchronous: it makes the writes in order as pwritev
+// would, and returns when they are in the page cache. If the system lacks the call, or has no queue left, each write is
+// a call of its own.
+const (
+	// queueWrites is how many writes are submitted at once, and queuesMax by how many goroutines at a time. All processes
+	// together are limited by fs.aio-max-nr, 65,536 by default.
+	queueWrites = 64
+	queuesMax   = 16
+	// submitMin is the fewest writes that are worth submitting, which takes two calls.
+	submitMin = 3
+
+	commandPwritev = 8 // IOCB_CMD_PWRITEV
+)
+
+// iocb is struct iocb of linux/aio_abi.h.
+type iocb struct {
+	data    uint64 // returned in its ioEvent
+	_       uint64
+	command uint16
+	_       int16
+	fd      uint32
+	vector  uint64 // address
+	pieces  uint64
+	off     int64
+	_       [2]uint64
+}
+
+// ioEvent is struct io_event of linux/aio_abi.h.
+type ioEvent struct {
+	data   uint64
+	_      uint64
+	result int64 // bytes written, or the number of an error, negated
+	_      int64
+}
+
+// aioQueue is a context of io_setup(2), with the memory that is passed to the kernel.
+type aioQueue struct {
+	id       uintptr
+	calls    []Write // not submitted yet; their Pieces are slices of pieces
+	pieces   [][]byte
+	vectors  []unix.Iovec
+	requests [queueWrites]iocb
+	pointers [queueWrites]*iocb
+	results  [queueWrites]ioEvent
+}
+
+// queuePool reuses queues. It never destroys one, because that takes tens of milliseconds.
+type queuePool struct {
+	mu   sync.Mutex
+	idle []*aioQueue // guarded by mu
+	left int         // how many more may be made; guarded by mu
+}
+
+var queues = queuePool{left: queuesMax} //nolint:gochecknoglobals // they are the process's, like its descriptors
+
+// take returns a queue, or nil if none is available.
+func (p *queuePool) take() *aioQueue {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if last := len(p.idle) - 1; last >= 0 {
+		q := p.idle[last]
+		p.idle = p.idle[:last]
+		return q
+	}
+	if p.left == 0 {
+		return nil
+	}
+	p.left--
+	q := new(aioQueue)
+	if _, _, errno := unix.Syscall(unix.SYS_IO_SETUP, queueWrites, uintptr(unsafe.Pointer(&q.id)), 0); errno != 0 {
+		return nil
+	}
+	return q
+}
+
+func (p *queuePool) put(q *aioQueue) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.idle = append(p.idle, q)
+}
+
+func (f osFile) writeScattered(writes []Write) error { return f.writeBy(&queues, writes) }
+
+func (f osFile) writeBy(pool *queuePool, writes []Write) error {
+	q := pool.take()
+	if q == nil {
+		return writeEach(f, writes)
+	}
+	for _, w := range writes {
+		err := eachCall(w.Pieces, w.Off, func(call [][]byte, off int64) error {
+			q.pieces = append(q.pieces, call...)
+			if q.calls = append(q.calls, Write{off, q.pieces[len(q.pieces)-len(call):]}); len(q.calls) < queueWrites {
+				return nil
+			}
+			return q.flush(f)
+		})
+		if err != nil {
+			return q.release(pool, err)
+		}
+	}
+	return q.release(pool, q.flush(f))
+}
+
+// errGetEvents means that the results of a queue's writes could not be fetched.
+var errGetEvents = errors.New("io_getevents")
+
+// release returns the queue to the pool, unless its next user might receive stale results.
+func (q *aioQueue) release(pool *queuePool, err error) error {
+	if !errors.Is(err, errGetEvents) {
+		pool.put(q)
+	}
+	return err
+}
+
+// flush submits the collected calls. Calls that the system rejects or completes only in part are finished with ordinary
+// writes, which report the error.
+func (q *aioQueue) flush(f osFile) error {
+	defer q.reset()
+	taken := 0
+	if len(q.calls) >= submitMin {
+		if err := control(f.File, func(fd int) error { taken = q.submit(fd); return q.await(taken) }); err != nil {
+			return fmt.Errorf("write to %s: %w", f.Name(), err)
+		}
+	}
+	for _, o := range q.results[:taken] {
+		call := q.calls[o.data]
+		if errno := unix.Errno(-o.result); o.result < 0 && errno != unix.EINTR {
+			return fmt.Errorf("write at %d of %s: %w", call.Off, f.Name(), tooLarge(errno))
+		}
+		if err := f.writeRest(call.Pieces, call.Off, int(max(0, o.result))); err != nil {
+			return err
+		}
+	}
+	return writeEach(f, q.calls[taken:])
+}
+
+// submit submits the calls, and returns how many of them the system accepted, counted from the first.
+func (q *aioQueue) submit(fd int) int {
+	for _, p := range q.pieces {
+		vector := unix.Iovec{Base: &p[0]}
+		vector.SetLen(len(p))
+		q.vectors = append(q.vectors, vector)
+	}
+	first := 0
+	for i, call := range q.calls {
+		q.requests[i] = iocb{
+			data: uint64(i), command: commandPwritev, fd: uint32(fd), off: call.Off,
+			vector: uint64(uintptr(unsafe.Pointer(&q.vectors[first]))), pieces: uint64(len(call.Pieces)),
+		}
+		q.pointers[i] = &q.requests[i]
+		first += len(call.Pieces)
+	}
+	taken, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, q.id, uintptr(len(q.calls)), uintptr(unsafe.Pointer(&q.pointers)))
+	if errno != 0 {
+		return 0
+	}
+	return int(taken)
+}
+
+// await fetches the results of count submitted calls.
+func (q *aioQueue) await(count int) error {
+	for have := 0; have < count; {
+		want := uintptr(count - have)
+		got, _, errno := unix.Syscall6(unix.SYS_IO_GETEVENTS, q.id, want, want, uintptr(unsafe.Pointer(&q.results[have])), 0, 0)
+		switch errno {
+		case 0:
+			have += int(got)
+		case unix.EINTR:
+		default:
+			return fmt.Errorf("%w: %w", errGetEvents, errno)
+		}
+	}
+	return nil
+}
+
+// reset drops the references to the callers' data.
+func (q *aioQueue) reset() {
+	clear(q.calls)
+	clear(q.pieces)
+	clear(q.vectors)
+	q.calls, q.pieces, q.vectors = q.calls[:0], q.pieces[:0], q.vectors[:0]
 }

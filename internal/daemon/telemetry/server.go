@@ -2,12 +2,16 @@ package telemetry
 
 import (
 	"context"
+	"crypto/sha256"
+	"crypto/subtle"
 	"errors"
 	"fmt"
 	"html/template"
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -135,4 +139,107 @@ func Serve(ctx context.Context, l net.Listener, cfg Config) error {
 		return fmt.Errorf("serve HTTP on %s: %w", l.Addr(), err)
 	}
 	return <-stopped
+}
+
+// Check is one health check. Test returns nil, or an error that describes the problem. It is called for each request,
+// from several goroutines, and must not block for long.
+type Check struct {
+	Name string
+	Test func() error
+}
+
+var errNotYet = errors.New("not ready yet")
+
+// Signalled returns a check that passes once the channel is closed.
+func Signalled(name string, ready <-chan struct{}) Check {
+	return Check{name, func() error {
+		select {
+		case <-ready:
+			return nil
+		default:
+			return errNotYet
+		}
+	}}
+}
+
+// report answers 200 if every check passes and 503 otherwise, with one line for each check.
+func report(checks ...[]Check) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) {
+		status, body := http.StatusOK, ""
+		for _, group := range checks {
+			for _, c := range group {
+				result := "ok"
+				if err := c.Test(); err != nil {
+					status, result = http.StatusServiceUnavailable, err.Error()
+				}
+				body += fmt.Sprintf("%s: %s\n", c.Name, result)
+			}
+		}
+		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+		w.Header().Set("Cache-Control", "no-store")
+		w.WriteHeader(status)
+		_, _ = w.Write([]byte(body)) // an error means that the client is gone
+	}
+}
+
+// requireKnownHost admits requests whose Host is an IP address, localhost, or one of names.
+//
+// This prevents DNS rebinding. Any web page that a browser on this host has loaded may send requests to its own domain
+// name, and the owner of that name can point it at 127.0.0.1. The browser puts that name into Host, and an IP address
+// cannot be redirected. Health requests are exempt, because they reveal nothing.
+func requireKnownHost(names []string, h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		host := hostOf(r.Host)
+		if !isHealthRequest(r) && host != "localhost" && net.ParseIP(host) == nil && !slices.Contains(names, host) {
+			http.Error(w, fmt.Sprintf("this is not answered under the name %.100q: ask by address or as localhost, or start with --http-name", host), http.StatusForbidden)
+			return
+		}
+		h.ServeHTTP(w, r)
+	})
+}
+
+// hostOf returns the host of a request's Host, as names are compared: without its port,
+// brackets and final dot.
+func hostOf(host string) string {
+	if name, _, err := net.SplitHostPort(host); err == nil {
+		host = name
+	}
+	host = strings.TrimSuffix(strings.TrimPrefix(host, "["), "]")
+	return strings.ToLower(strings.TrimSuffix(host, "."))
+}
+
+// isHealthRequest reports whether a request is for health or readiness.
+func isHealthRequest(r *http.Request) bool {
+	return r.URL.Path == "/healthz" || r.URL.Path == "/readyz"
+}
+
+// requireToken admits requests that carry the token, either as a bearer token (a scraper, curl) or as the password of
+// any user (a browser prompts for it). Health requests are exempt, because a supervisor has no secret. An empty token
+// admits all requests.
+func requireToken(token string, h http.Handler) http.Handler {
+	if token == "" {
+		return h
+	}
+	want := sha256.Sum256([]byte(token))
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		got := sha256.Sum256([]byte(tokenOf(r)))
+		if !isHealthRequest(r) && subtle.ConstantTimeCompare(got[:], want[:]) != 1 {
+			w.Header().Set("WWW-Authenticate", `Basic realm="Tidemark", charset="UTF-8"`)
+			http.Error(w, "the token is missing or wrong: send it as a bearer, or as the password of any user", http.StatusUnauthorized)
+			return
+		}
+		h.ServeHTTP(w, r)
+	})
+}
+
+// tokenOf returns the token that a request carries.
+func tokenOf(r *http.Request) string {
+	if _, password, ok := r.BasicAuth(); ok {
+		return password
+	}
+	kind, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	if !strings.EqualFold(kind, "Bearer") {
+		return ""
+	}
+	return token
 }

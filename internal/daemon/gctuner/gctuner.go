@@ -1,13 +1,66 @@
+// Package gctuner keeps Go's heap at the size that it has needed recently.
+//
+// The embedded NATS server allocates twice the size of each message that it stores, and the live heap swings by tens of
+// megabytes with the writes that wait to be applied. By default the runtime returns memory to the system after each
+// low, and takes a page fault for every 4 KiB of it at the next high, several times a second. This package instead
+// delays a collection until the heap reaches its recent goal: twice the live heap at some recent time, or up to five
+// times for one cycle after a deep low. It also collects an idle heap less often than the runtime would.
 package gctuner
 
 import (
 	"context"
 	"math"
+	"os"
 	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
 )
+
+const (
+	// retainedMax limits the goal that is carried over, in bytes. A larger heap is rarely collected anyway.
+	retainedMax = 256 << 20
+	// halfLife is the time in which an earlier goal decays by half.
+	halfLife = 30 * time.Second
+	// percentMax limits GOGC. A collection sets the next goal with the percentage that was computed for the previous one,
+	// and that goal applies until this package corrects it.
+	percentMax = 400
+	// liveMin is the smallest live heap that is assumed, in bytes: the runtime scales its own minimum heap, of that size,
+	// by GOGC.
+	liveMin = 4 << 20
+)
+
+// Steady tunes the collector of this process until ctx ends, unless GOGC is set in the environment.
+func Steady(ctx context.Context) {
+	if os.Getenv("GOGC") == "" {
+		tune(ctx, goal{percent: 100}, debug.SetGCPercent)
+	}
+}
+
+// goal is the heap size at which the next collection is due.
+type goal struct {
+	bytes   float64 // of the heap
+	percent int     // the same goal as a value of GOGC
+	decided time.Time
+}
+
+// tune sets a new goal after each collection, until ctx ends.
+func tune(ctx context.Context, g goal, set func(percent int) int) {
+	for awaitCollection(ctx); ctx.Err() == nil; awaitCollection(ctx) {
+		before := g.percent
+		if g = g.next(time.Now(), float64(readMetric("/gc/heap/live:bytes"))); g.percent != before {
+			set(g.percent) // it briefly stops the world
+		}
+	}
+}
+
+// next returns the goal after a collection that has left live bytes.
+func (g goal) next(now time.Time, live float64) goal {
+	live = max(live, liveMin)
+	kept := min(g.bytes, retainedMax) * math.Exp2(-now.Sub(g.decided).Seconds()/halfLife.Seconds())
+	bytes := max(kept, 2*live)
+	return goal{bytes: bytes, percent: min(int((bytes/live-1)*100), percentMax), decided: now}
+}
 
 const (
 	// The runtime collects every two minutes however little was allocated. With 1,000 idle directories that costs more

@@ -2,12 +2,45 @@ package sitetest
 
 import (
 	"flag"
+	"fmt"
 	"os"
+	"os/exec"
 	"runtime"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 )
+
+func inCI() bool { return os.Getenv("CI") != "" }
+
+// Long skips a slow test unless the tests are built with -tags long.
+func Long(t testing.TB) {
+	t.Helper()
+	if !LongRun {
+		t.Skip("slow test: run it with go test -tags long")
+	}
+}
+
+// MediumRun reports whether the medium tests run: in CI, and with -tags long.
+func MediumRun() bool { return inCI() || LongRun }
+
+// Medium skips a test that every change must pass, but that takes too long for the run between two edits.
+func Medium(t testing.TB) {
+	t.Helper()
+	if !MediumRun() {
+		t.Skip("medium test: run it with CI=1 or -tags long")
+	}
+}
+
+// Missing skips a test for a tool that this machine lacks. In CI it fails the test: a skip would go unnoticed there.
+func Missing(t testing.TB, what string) {
+	t.Helper()
+	if inCI() {
+		t.Fatal(what)
+	}
+	t.Skip("SKIPPED: " + what)
+}
 
 const (
 	// Patience is the timeout for something that must happen. It expires only if there is a defect, so it is long enough
@@ -77,4 +110,17 @@ func Within(t testing.TB, what string, took, limit time.Duration) {
 	if took > limit {
 		t.Errorf("%s: it took %s, at most %s are allowed", what, took.Round(time.Millisecond), limit)
 	}
+}
+
+// Build compiles the program to target, with the race detector if the tests have it. It
+// shares the tests' compiled packages, and leaves out debug information to link faster.
+func Build(target string, tags ...string) error {
+	args := []string{"build", "-ldflags=-w", "-tags=" + strings.Join(tags, ","), "-o", target}
+	if RaceDetector {
+		args = append(args, "-race")
+	}
+	if out, err := exec.Command("go", append(args, "tidemark/cmd/tidemark")...).CombinedOutput(); err != nil {
+		return fmt.Errorf("%w: %s", err, out)
+	}
+	return nil
 }

@@ -11,13 +11,17 @@
 package restoreguard
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"io/fs"
 	"log/slog"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"syscall"
@@ -25,8 +29,10 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/auth/grants"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
 	"tidemark/internal/stream/bus"
 )
 
@@ -186,4 +192,103 @@ func (k *Guard) handler(subject string) rpc.Handler {
 		}
 		return reply, nil
 	})
+}
+
+// guestbook is the content of the file.
+type guestbook struct {
+	Site string `json:"site"` // UUID
+	// Read is the sequence of the last message of POOLS that the file reflects, and Chain a digest of all messages up to
+	// it.
+	Read   uint64      `json:"read"`
+	Chain  string      `json:"chain"`
+	Guests []api.Guest `json:"guests"`
+	// Replaced are the former keys of the site's own users. If one of them is in use again, it came from a backup.
+	Replaced []string `json:"replaced,omitempty"`
+}
+
+// load reads the file. A missing file yields an empty guestbook.
+func load(file string) (b guestbook, err error) {
+	text, err := os.ReadFile(file)
+	if errors.Is(err, fs.ErrNotExist) {
+		return b, nil
+	}
+	if err != nil {
+		return b, err
+	}
+	if err := json.Unmarshal(text, &b); err != nil {
+		return guestbook{}, fault.New(fault.Corrupt, "%s cannot be read: remove it, and it is recreated", file)
+	}
+	return b, nil
+}
+
+// store replaces the file atomically, after syncing its content.
+func (b guestbook) store(file string) error {
+	text, err := json.MarshalIndent(b, "", "  ")
+	if err != nil {
+		return err
+	}
+	f, err := os.CreateTemp(filepath.Dir(file), "."+filepath.Base(file)+"-*") // mode 0600
+	if err != nil {
+		return err
+	}
+	defer func() { _ = os.Remove(f.Name()) }() // after the rename there is nothing to remove
+	_, err = f.Write(append(text, '\n'))
+	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	return os.Rename(f.Name(), file)
+}
+
+// identity returns the fields of a user that stay the same when its key is replaced.
+func identity(g api.Guest) [3]string { return [3]string{g.Kind, g.Pool, cmp.Or(g.ID, g.Name)} }
+
+// Compare returns the differences between two lists of users, sorted by kind, pool and name.
+func Compare(before, now []api.Guest) []api.GuestChange {
+	known := map[[3]string]api.Guest{}
+	for _, g := range before {
+		known[identity(g)] = g
+	}
+	changes := []api.GuestChange{}
+	for _, g := range now {
+		was, there := known[identity(g)]
+		delete(known, identity(g))
+		switch {
+		case !there:
+			changes = append(changes, newChange(g, api.GuestAdded))
+		case was.Key != g.Key:
+			changes = append(changes, newChange(g, api.GuestRekeyed))
+		}
+	}
+	for _, g := range known {
+		if g.Kind != api.KindToken { // it may have expired since
+			changes = append(changes, newChange(g, api.GuestMissing))
+		}
+	}
+	slices.SortFunc(changes, func(a, b api.GuestChange) int {
+		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
+	})
+	return changes
+}
+
+// SiteKey is the name, among the site's own users, of the key with which the site connects to its peers.
+const SiteKey = "site"
+
+// newChange returns a change with a hint on how to undo it.
+func newChange(g api.Guest, change string) api.GuestChange {
+	var do string
+	switch {
+	case g.Kind == api.KindOwnUser && g.Name == SiteKey:
+		do = "stop the process, delete the file of the key in its data folder, and start it; its peers do not know the new one: remove each peer at both sites, and import a new token"
+	case g.Kind == api.KindOwnUser:
+		do = "stop the process, delete the file of the key in its data folder, and start it"
+	case g.Kind == api.KindToken:
+		do = "its bearer can join until it expires: then check " + hints.Command("mirror", "peer", "list", g.Pool)
+	case change == api.GuestAdded:
+		do = hints.Command("mirror", "peer", "remove", g.Pool, g.ID)
+	case change == api.GuestRekeyed:
+		do = "remove the peer at both sites, and import a new token"
+	default:
+		do = "import a token again, or leave it out"
+	}
+	return api.GuestChange{Guest: g, Change: change, Do: do}
 }
