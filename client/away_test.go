@@ -154,7 +154,7 @@ func TestSilentLinkIsGivenUpAndTheRequestSentAgain(t *testing.T) {
 	s.want("n:a")
 }
 
-func TestClientThatWaitsLongForItsVerdictKeepsItsRights(t *testing.T) {
+func TestClientThatWaitsLongForItsResultKeepsItsRights(t *testing.T) {
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	s := newSite(t, endless)

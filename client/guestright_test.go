@@ -84,7 +84,7 @@ func TestHandOverFailsTheFirstWriterOnceAnotherHasWritten(t *testing.T) {
 				if from, again := s.handOver(), s.handOver(); from == "" || again != "" {
 					t.Errorf("handed over from %q, then from %q", from, again)
 				}
-				must(t, <-first.begin(1, 'b', false)) // nobody else has written
+				must(t, <-first.begin(1, 'b', false)) // no other client has written
 				first.want("ab")
 				s.handOver()
 				s.host("second", gateway.Config{}).connect().put(2, 'c')

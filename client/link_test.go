@@ -15,7 +15,7 @@ const (
 	severed
 	requestsLost
 	answersLost
-	// replayAnswersLost turns into answersLost behind the answer that lets a client in.
+	// replayAnswersLost turns into answersLost after the answer that admits a client.
 	replayAnswersLost
 	// requestsHeld keeps what the client says until the site says something, and is fair from then on.
 	requestsHeld

@@ -52,7 +52,7 @@ func runLosses(t *testing.T, losses []loss) {
 	}
 }
 
-func TestNothingIsLostWhenEverybodyComesBack(t *testing.T) {
+func TestNothingIsLostWhenAllClientsComeBack(t *testing.T) {
 	runLosses(t, []loss{
 		{name: "nothing to replay", safe: "a create n; a write n 0 a", primary: "a b", then: "a write n 1 b", want: "n:ab"},
 		{
@@ -154,7 +154,7 @@ func TestOperationsAreReplayedWhereTheirNamesHaveTheVersionsThatTheyHad(t *testi
 }
 
 // In all of these b never comes back.
-func TestWhatWasReadIsJudgedObjectByObject(t *testing.T) {
+func TestReadsAreValidatedObjectByObject(t *testing.T) {
 	const two = "a create n; a create m; b write n 0 a; a view n; a open m"
 	runLosses(t, []loss{
 		{name: "a lost version", safe: two, lost: "b write n 2 b; a read n 2 b; a write m 0 c", primary: "a!", then: "a write m 1 d", want: "m:cd n:a"},
@@ -171,7 +171,7 @@ func TestWhatWasReadIsJudgedObjectByObject(t *testing.T) {
 	})
 }
 
-func TestWhoComesLateRecoversLate(t *testing.T) {
+func TestLateClientRecoversLate(t *testing.T) {
 	const shared = "a share n; a open n; b open n"
 	runLosses(t, []loss{
 		{

@@ -304,7 +304,7 @@ func TestImagesThatAKilledClientHadOpenAreGivenUpInTheReplayToo(t *testing.T) {
 	s.want("n:ab")
 }
 
-func TestClientWhoseLeavingIsLostBeginsAnew(t *testing.T) {
+func TestClientWhoseLeavingIsLostStartsOver(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; a write n 0 a; b join")

@@ -189,7 +189,7 @@ func TestImageThatBecomesReadOnlyIsNotCached(t *testing.T) {
 	t.Parallel()
 	s := withLease(t, "a create n; a write n 0 a")
 	ask[any](s, api.ImageFeature, api.ImageFeatureRequest{Image: "n", Feature: events.FeatureReadOnly, Enabled: true})
-	s.play("a read n 0 a") // behind what it was told of its leases
+	s.play("a read n 0 a") // its reply comes after the messages about its leases
 	s.wantRefused("a write n 0 x", "read_only")
 	s.want("n:a")
 }

@@ -194,7 +194,8 @@ func (s *site) wantError(what string, err error, code string, texts ...string) {
 	}
 }
 
-// wantRecovered lets users come back, and waits for their verdicts. Those with an exclamation mark are evicted.
+// wantRecovered reconnects users, and waits for the results of their recovery. Those with an exclamation mark are
+// evicted.
 func (s *site) wantRecovered(names string) {
 	s.t.Helper()
 	s.back(strings.Fields(strings.ReplaceAll(names, "!", ""))...)

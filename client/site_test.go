@@ -32,8 +32,8 @@ const (
 	directory                      = "vms/prod"
 	directoryID events.DirectoryID = "00112233aabbccdd"
 
-	// A window that is endless ends only when all have come, however busy the machine is. One that is brief may end
-	// before anybody has: a test that uses it has one client replay at a time.
+	// An endless window ends only when all clients have returned, however busy the machine is. A brief one may end before
+	// any client has, so a test that uses it lets one client replay at a time.
 	endless, brief = time.Hour, 100 * time.Millisecond
 )
 
@@ -184,7 +184,7 @@ func (s *site) point() (d disk) {
 	return d
 }
 
-// halt stops the site behind severed links, so that no client hears that it ends in order.
+// halt cuts the links before it stops the site, so that no client notices a clean shutdown.
 func (s *site) halt() {
 	for _, u := range s.users {
 		u.link.set(severed)

@@ -47,7 +47,7 @@ func TestOthersWaitOnlyWhereAnsweredWritesCanBeMissing(t *testing.T) {
 	}
 }
 
-func TestRecoverySaysWhomItWaitsForAndWhatEachLacks(t *testing.T) {
+func TestRecoveryReportsAwaitedClientsAndWhatEachLacks(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; b create m; b open m")
@@ -70,7 +70,7 @@ func TestRecoverySaysWhomItWaitsForAndWhatEachLacks(t *testing.T) {
 	s.want("m:b n:a")
 }
 
-func TestNobodyPassesAClientThatIsWaitedFor(t *testing.T) {
+func TestNoClientOvertakesAnAwaitedOne(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
@@ -134,7 +134,7 @@ func TestCopyOfAFolderDoesNotDisplaceAClientThatReplays(t *testing.T) {
 	s.want("n:a")
 }
 
-func TestClientThatNobodyWaitsForJoinsTheReplay(t *testing.T) {
+func TestClientThatIsNotAwaitedJoinsTheReplay(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
@@ -165,7 +165,7 @@ func TestClientWhosePositionWasPassedReplaysAfterTheOthers(t *testing.T) {
 	s.want("m:c n:a")
 }
 
-func TestClientThatWaitsForItsVerdictOutlastsABreak(t *testing.T) {
+func TestClientThatWaitsForItsResultOutlastsABreak(t *testing.T) {
 	t.Parallel()
 	for name, interrupt := range map[string]func(*site){"its link": func(s *site) { s.sever("a") }, "the owner": (*site).kill} {
 		t.Run(name, func(t *testing.T) {
@@ -212,7 +212,7 @@ func TestNewClientIsServedWhenTheWindowEnds(t *testing.T) {
 	}
 	s.configure(api.ClientSetRequest{Window: new(endless)})
 	s.losePower(s.point())
-	s.awaitWaitingFor("b") // and not again for who has missed a recovery
+	s.awaitWaitingFor("b") // and not again for a client that has missed a recovery
 	s.wantRecovered("b a")
 }
 
@@ -348,18 +348,18 @@ func TestWriteWhoseSyncHasFailedIsNotFlushedAndIsReplayed(t *testing.T) {
 	s.want("n:ab")
 }
 
-func TestRequestFailsWhenPatienceIsUsedUpAndIsNotSentLater(t *testing.T) {
+func TestRequestFailsOnTimeoutAndIsNotSentLater(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n")
-	const patience = 2 * time.Second // enough for a busy machine to serve it before
-	s.join("b", client.Config{Patience: patience})
+	const timeout = 2 * time.Second // enough for a busy machine to serve it before
+	s.join("b", client.Config{Patience: timeout})
 	s.play("b write n 0 a")
 	s.sever("b")
 	began := time.Now()
-	s.wantRefused("b write n 1 b", "timeout", directory, patience.String())
-	if waited := time.Since(began); waited < patience/2 {
+	s.wantRefused("b write n 1 b", "timeout", directory, timeout.String())
+	if waited := time.Since(began); waited < timeout/2 {
 		t.Errorf("it has waited for %v", waited)
 	}
 	s.back("b")

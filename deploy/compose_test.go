@@ -177,7 +177,7 @@ func TestComposeGivesNothingAway(t *testing.T) {
 		if !slices.Equal(s.Networks, []string{"site"}) {
 			t.Errorf("%s is in the networks %q", name, s.Networks)
 		}
-		if need := patience(t, 1, false); s.StopGrace < need {
+		if need := stopTimeout(t, 1, false); s.StopGrace < need {
 			t.Errorf("%s is killed after %s, and may need %s", name, s.StopGrace, need)
 		}
 		if s.Ulimits.Nofile < 65536 || s.Restart != "unless-stopped" || len(s.Healthcheck.Test) == 0 && name != "gate" {

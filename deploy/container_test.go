@@ -103,8 +103,8 @@ func buildAsContainer(target string) error {
 	return errors.New(containerfile + " does not build the program")
 }
 
-// TestContainerHoldsTheProgramAlone: from scratch, as nobody, with a probe that needs no
-// shell, and commands that the program takes.
+// TestContainerHoldsTheProgramAlone: from scratch, as the user `nobody`, with a probe that needs no shell, and commands
+// that the program takes.
 func TestContainerHoldsTheProgramAlone(t *testing.T) {
 	if from := single(t, "FROM"); from != "scratch" {
 		t.Errorf("the container stands on %s", from)
@@ -204,7 +204,7 @@ func TestProgramIsStatic(t *testing.T) {
 func emptyRoot(t *testing.T, owner int) string {
 	t.Helper()
 	root := t.TempDir()
-	// t.TempDir is below a folder that only its owner may pass; inside the root nobody sees that.
+	// t.TempDir is below a folder that only its owner may enter; inside the root that is not visible.
 	text, err := os.ReadFile(program(t))
 	if err != nil {
 		t.Fatal(err)

@@ -18,7 +18,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-const testTime = 60 * time.Second
+const testTimeout = 60 * time.Second
 
 // built is the path of the program under test. TestMain builds it.
 var built string
@@ -108,8 +108,8 @@ func stopTimes(t *testing.T) (nbd, service, nats time.Duration) {
 // HTTP, answers about the log, bus.
 const smallParts = 20 * time.Second
 
-// patience is how long a process may need to stop that runs some services.
-func patience(t *testing.T, services int, embedsNATS bool) time.Duration {
+// stopTimeout is how long a process that runs some services may need to stop.
+func stopTimeout(t *testing.T, services int, embedsNATS bool) time.Duration {
 	t.Helper()
 	nbd, service, nats := stopTimes(t)
 	all := nbd + time.Duration(services)*service + smallParts
@@ -163,7 +163,7 @@ func (r *run) awaitReady(t *testing.T) string {
 		return line
 	case err := <-r.ended:
 		t.Fatalf("%s ended: %v\n%s", r.cmd, err, r.messages)
-	case <-time.After(testTime):
+	case <-time.After(testTimeout):
 		t.Fatalf("%s is not ready", r.cmd)
 	}
 	return ""
@@ -180,7 +180,7 @@ func (r *run) stop(t *testing.T) {
 		if err != nil {
 			t.Errorf("%s: %v\n%s", r.cmd, err, r.messages)
 		}
-	case <-time.After(testTime):
+	case <-time.After(testTimeout):
 		t.Errorf("%s does not stop", r.cmd)
 	}
 }
@@ -208,7 +208,7 @@ func output(t *testing.T, cmd *exec.Cmd) (string, error) {
 
 func bounded(t *testing.T) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), testTime)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }

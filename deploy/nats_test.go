@@ -163,7 +163,7 @@ func runConfiguration(t *testing.T, maxFile string) deployed {
 		d.server.Shutdown()
 		d.server.WaitForShutdown()
 	})
-	if !d.server.ReadyForConnections(testTime) {
+	if !d.server.ReadyForConnections(testTimeout) {
 		t.Fatal("the NATS server does not start")
 	}
 	return d
@@ -183,7 +183,7 @@ func refused(subjects chan<- string) nats.ErrHandler {
 // until reads subjects to the one that is the last, and sorts what came before it.
 func until(t *testing.T, subjects <-chan string, last string) []string {
 	t.Helper()
-	limit := time.NewTimer(testTime)
+	limit := time.NewTimer(testTimeout)
 	defer limit.Stop()
 	var all []string
 	for {
@@ -283,7 +283,7 @@ func TestEachUserMayDoItsOwnAndNothingElse(t *testing.T) {
 			if len(want) < len(subscribe)/2 {
 				t.Fatalf("only %d subjects are tried that %s may not", len(want), user)
 			}
-			const last = "the.end" // nobody may, and refusals come in order
+			const last = "the.end" // no user may, and refusals come in order
 			if err := nc.Publish(last, nil); err != nil {
 				t.Fatal(err)
 			}
@@ -299,18 +299,18 @@ func without(all, some []string) []string {
 	return slices.DeleteFunc(slices.Clone(all), func(s string) bool { return slices.Contains(some, s) })
 }
 
-// TestNobodyElseComesIn: without a key, or with one that is not listed.
-func TestNobodyElseComesIn(t *testing.T) {
+// TestNoOtherUserIsAdmitted: without a key, or with one that is not listed.
+func TestNoOtherUserIsAdmitted(t *testing.T) {
 	d := runConfiguration(t, roomy)
 	stranger, err := keys.New()
 	if err != nil {
 		t.Fatal(err)
 	}
-	for who, options := range map[string][]nats.Option{
+	for user, options := range map[string][]nats.Option{
 		"nobody": nil, "a stranger": stranger.Options(), "a password": {nats.UserInfo("admin", "admin")},
 	} {
 		if nc, err := nats.Connect(d.server.ClientURL(), options...); !errors.Is(err, nats.ErrAuthorization) {
-			t.Errorf("%s: %v", who, err)
+			t.Errorf("%s: %v", user, err)
 			nc.Close()
 		}
 	}

@@ -77,8 +77,7 @@ func (m *machine) provide(path, script string) {
 	}
 }
 
-// follow says a section's commands, as somebody does who copies them: it ends at the first that
-// fails.
+// follow runs a section's commands as a reader would copy them. It stops at the first that fails.
 func (m *machine) follow(heading string, but ...string) {
 	m.t.Helper()
 	script := shellOf(m.t, heading)

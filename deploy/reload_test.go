@@ -17,10 +17,9 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// TestUsersChangeUnderWork: while the server reads its users again and again, whoever stays
-// notices nothing. Every fourth request failed with "no responders" before package bus sent
-// again what nobody took: a server that reads its accounts takes JetStream away for a moment.
-// No stream is made meanwhile.
+// TestUsersChangeUnderWork: while the server reloads its users repeatedly, the users that stay notice nothing. A reload
+// takes JetStream away for a moment, so without package bus's retry every fourth request fails with "no responders". No
+// stream is created meanwhile.
 func TestUsersChangeUnderWork(t *testing.T) {
 	if sitetest.RaceDetector {
 		t.Skip("nats-server 2.15.2 races with itself when it reloads under any JetStream request: processServiceImport reads without a lock")

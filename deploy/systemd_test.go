@@ -137,9 +137,9 @@ func TestUnitsLeaveTimeToStop(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: TimeoutStopSec: %v", name, err)
 		}
-		need := patience(t, 1, false)
+		need := stopTimeout(t, 1, false)
 		if strings.Contains(name, "@") {
-			need = patience(t, 4, true)
+			need = stopTimeout(t, 4, true)
 		}
 		if got := time.Duration(seconds) * time.Second; got < need {
 			t.Errorf("%s: stopped for at most %s, which may need %s", name, got, need)
@@ -273,8 +273,9 @@ func TestSiteUnitServes(t *testing.T) {
 	site.stop(t)
 }
 
-// TestGatewayUnitsServe has systemd's own tool hold the socket and start the gateway for the first client, who is
-// greeted although no site answers. Only the members of a group that the package creates may be that client.
+// TestGatewayUnitsServe has systemd's own tool hold the socket and start the gateway for the first client, which gets
+// the start of the handshake although no site answers. Only the members of a group that the package creates may be that
+// client.
 func TestGatewayUnitsServe(t *testing.T) {
 	socket, err := deploy.ReadUnit(unitFolder, gatewaySocket)
 	if err != nil {
@@ -290,7 +291,7 @@ func TestGatewayUnitsServe(t *testing.T) {
 	}
 	u, dir := units(t)["tidemark-gateway.service"], t.TempDir()
 	path := filepath.Join(dir, "nbd")
-	// The site is a port of the test's, at which nobody speaks.
+	// The site is a port of the test's, which never answers.
 	site, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -305,11 +306,11 @@ func TestGatewayUnitsServe(t *testing.T) {
 			client, err = net.Dial("unix", path)
 			return err == nil
 		})
-		defer func() { _ = client.Close() }()            // nothing was written
-		_ = client.SetDeadline(time.Now().Add(testTime)) // or the read fails
-		greeting := make([]byte, 8)
-		if _, err := io.ReadFull(client, greeting); err != nil || string(greeting) != "NBDMAGIC" {
-			t.Errorf("the first client hears %q, %v", greeting, err)
+		defer func() { _ = client.Close() }()               // nothing was written
+		_ = client.SetDeadline(time.Now().Add(testTimeout)) // or the read fails
+		magic := make([]byte, 8)
+		if _, err := io.ReadFull(client, magic); err != nil || string(magic) != "NBDMAGIC" {
+			t.Errorf("the first client hears %q, %v", magic, err)
 		}
 	})
 	gateway.stop(t)
@@ -335,7 +336,7 @@ func startUnit(t *testing.T, u deploy.Unit, dir string, words []string, activate
 	activate()
 	if u.Get("Service", "Type") == "notify" {
 		heard := make([]byte, 64)
-		if err := manager.SetReadDeadline(time.Now().Add(testTime)); err != nil {
+		if err := manager.SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
 			t.Fatal(err)
 		}
 		if n, err := manager.Read(heard); err != nil || string(heard[:n]) != "READY=1" {

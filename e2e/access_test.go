@@ -67,9 +67,9 @@ func certify(t *testing.T) (cert, key string) {
 	return write("cert.pem", "CERTIFICATE", der), write("key.pem", "PRIVATE KEY", secret)
 }
 
-// TestGuardedSites goes through the life of a replica between two sites that let only users in: a
-// token, following, failing over and back, verify and resync; what a stranger and the other site's
-// key are refused; and that no secret is to be found anywhere but in its file.
+// TestGuardedSites runs a replica between two sites that require authentication: a token, following, failing over and
+// back, verify and resync. It checks what is refused to a stranger and to the other site's key, and that no secret
+// appears anywhere but in its file.
 func TestGuardedSites(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
@@ -149,7 +149,7 @@ func guest(t *testing.T, s *site, cert string, key *keys.Key) *nats.Conn {
 // awaitGuest comes in as soon as the server knows of the key.
 func awaitGuest(t *testing.T, s *site, cert string, key *keys.Key) (nc *nats.Conn) {
 	t.Helper()
-	await(t, patience, "the key is let in at "+s.name, func() error {
+	await(t, waitTimeout, "the key is let in at "+s.name, func() error {
 		nc = guest(t, s, cert, key)
 		return unless(nc != nil, "it is refused")
 	})
@@ -246,7 +246,7 @@ func removedPeerIsOut(t *testing.T, at, of *site, cert string) {
 	}
 	nc := awaitGuest(t, at, cert, key)
 	at.must("mirror", "peer", "remove", "vms", of.name)
-	await(t, patience, "the connection of the former peer is closed", func() error {
+	await(t, waitTimeout, "the connection of the former peer is closed", func() error {
 		return unless(nc.IsClosed(), "it is %s", nc.Status())
 	})
 	if guest(t, at, cert, key) != nil {
@@ -319,7 +319,7 @@ func TestGuardedProcesses(t *testing.T) {
 		if service == "replayer" {
 			socket = filepath.Join(s.dir, "ro")
 		}
-		await(t, patience, "the key of "+service+" is there", func() error {
+		await(t, waitTimeout, "the key of "+service+" is there", func() error {
 			_, err := os.Stat(filepath.Join(s.data(), service+".nk"))
 			return err
 		})

@@ -25,7 +25,7 @@ const wideParts = `(() => {
 	return wide.slice(0, 5);
 })()`
 
-// faint lists texts whose contrast with what is behind them is below WCAG's AA.
+// faint lists texts whose contrast with their background is below WCAG's AA.
 const faint = `(() => {
 	const parse = (c) => { const p = c.match(/[\d.]+/g).map(Number); return p.length < 4 ? [...p, 1] : p; };
 	const light = ([r, g, b]) => { const f = (v) => { v /= 255; return v <= 0.04045 ? v / 12.92 : ((v + 0.055) / 1.055) ** 2.4; };
@@ -47,7 +47,7 @@ const faint = `(() => {
 	return found.slice(0, 5);
 })()`
 
-// unnamed lists what a reader who does not see the page would not be told.
+// unnamed lists the elements that a screen reader could not name.
 const unnamed = `(() => {
 	const found = [];
 	const one = (selector) => { const n = document.querySelectorAll(selector).length; if (n !== 1) found.push(n + " of " + selector); };
@@ -117,7 +117,7 @@ func TestDashboard(t *testing.T) {
 	awaitLevel(t, east, west, "vms/prod/db")
 	b.awaitText("#facts", "Backlog")
 	west.must("mirror", "promote", "--force", "vms/prod/mail")
-	await(t, patience, "the promoted directory is shown as primary", func() error {
+	await(t, waitTimeout, "the promoted directory is shown as primary", func() error {
 		row := ask[string](b, `[...document.querySelectorAll("#rows tr")].find((r) => r.innerText.includes("prod/mail"))?.innerText ?? ""`)
 		return unless(strings.Contains(row, "primary"), "its row is %q", row)
 	})

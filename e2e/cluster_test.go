@@ -65,7 +65,7 @@ func TestBelowQuorum(t *testing.T) {
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	c, _ := threeMasters(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
 	owner := c.owner(clusterImage, c.nodes...)
 	conn := owner.dial(clusterImage)
@@ -89,7 +89,7 @@ func TestBelowQuorum(t *testing.T) {
 	owner.refused(exitRefused, "no_quorum", "snap", "create", clusterImage+"@none")
 
 	c.start(c.but(owner)[0])
-	await(t, patience, "the session's writes go on", func() error { return conn.WriteAt(ctx, written, 2<<20, true) })
+	await(t, waitTimeout, "the session's writes go on", func() error { return conn.WriteAt(ctx, written, 2<<20, true) })
 }
 
 // TestRollingUpgrade stops and starts one node after the other under a writer.

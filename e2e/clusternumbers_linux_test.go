@@ -55,7 +55,7 @@ func TestTakeOverNumbers(t *testing.T) {
 }
 
 func (c *cluster) writeAt(node *site, image string) {
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
 	defer cancel()
 	conn := node.dial(image)
 	defer hangUp(conn)

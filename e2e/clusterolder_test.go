@@ -38,8 +38,8 @@ func (s *site) emptyData(t *testing.T) {
 	runTool(t, "", "find", s.data(), "-mindepth", "1", "-delete")
 }
 
-// dropWitness leaves a node as it is under the systemd units, or after a rollback of its whole machine.
-func (s *site) dropWitness() {
+// removeStampFile leaves a node as it is under the systemd units, or after a rollback of its whole machine.
+func (s *site) removeStampFile() {
 	if err := os.Remove(s.data() + ".guests.stamp"); err != nil {
 		s.t.Fatal(err)
 	}
@@ -57,12 +57,12 @@ func (s *site) launchUntil(text string, times int) {
 	}
 	target := count() + times
 	s.launch()
-	await(s.t, patience, s.node()+" logs "+text, func() error { return unless(count() >= target, "%s", s.lastWords()) })
+	await(s.t, waitTimeout, s.node()+" logs "+text, func() error { return unless(count() >= target, "%s", s.lastWords()) })
 }
 
 func (c *cluster) flushBlock(among ...*site) {
 	c.t.Helper()
-	await(c.t, patience, "a block is flushed", func() error {
+	await(c.t, waitTimeout, "a block is flushed", func() error {
 		conn := c.owner(clusterImage, among...).dial(clusterImage)
 		defer hangUp(conn)
 		return conn.WriteAt(c.t.Context(), flushedBlock(), flushedAt, true)
@@ -88,7 +88,7 @@ func (c *cluster) demandBlock(then *site) {
 			c.t.Errorf("%s lacks the flushed block", n.node())
 		}
 	}
-	await(c.t, patience, "nothing needs attention", func() error { _, err := try[any](then, "status", "--check"); return err })
+	await(c.t, waitTimeout, "nothing needs attention", func() error { _, err := try[any](then, "status", "--check"); return err })
 	then.kill()
 	c.flushBlock(c.but(then)...)
 }
@@ -113,7 +113,7 @@ func loseMajority(t *testing.T, seen bool) (c *cluster, restore func()) {
 		c.start(n1)
 	}
 	c.flushBlock(n1, n2)
-	await(t, patience, "n2 has applied the block", func() error { return unless(n2.hasBlock(clusterImage), "not yet") })
+	await(t, waitTimeout, "n2 has applied the block", func() error { return unless(n2.hasBlock(clusterImage), "not yet") })
 	n2.kill()
 	n1.kill()
 	return c, restore
@@ -125,7 +125,7 @@ func TestOlderFolderElectsNoLeader(t *testing.T) {
 			c, restore := loseMajority(t, seen)
 			n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
 			if restore(); seen {
-				n1.dropWitness()
+				n1.removeStampFile()
 			}
 			n3.launch()
 			n1.launchUntil(notVoting, 1)
@@ -147,12 +147,12 @@ func TestEmptyDiskElectsNoLeader(t *testing.T) {
 	c.demandBlock(n2)
 }
 
-// Nobody can know that n1 is older, so the site goes on without the block. n2 keeps it, and is repaired.
+// Nothing shows that n1 is older, so the site continues without the block. n2 keeps it, and is repaired.
 func TestUnnoticedOlderFolderIsReported(t *testing.T) {
 	c, restore := loseMajority(t, false)
 	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
 	restore()
-	n1.dropWitness()
+	n1.removeStampFile()
 	c.start(n1, n3)
 	if c.owner(clusterImage, n1, n3).hasBlock(clusterImage) {
 		t.Fatal("the block was not lost")
@@ -160,7 +160,7 @@ func TestUnnoticedOlderFolderIsReported(t *testing.T) {
 	c.start(n2)
 	c.awaitWhole(clusterDirectory)
 	var export string
-	await(t, patience, "status names a conflict image and the store", func() error {
+	await(t, waitTimeout, "status names a conflict image and the store", func() error {
 		status := n3.must("status")
 		export = regexp.MustCompile(clusterImage + `\.conflict-[0-9.]+`).FindString(status)
 		return unless(export != "" && contains(status, "store-diverged"), "%s", status)

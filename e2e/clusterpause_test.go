@@ -19,7 +19,7 @@ func (c *cluster) pauseUntilFenced(node *site) {
 	}
 	node.pause()
 	for {
-		m, err := facts.NextMsg(patience)
+		m, err := facts.NextMsg(waitTimeout)
 		if err != nil {
 			c.t.Fatalf("%s is not fenced: %v", node.node(), err)
 		}
@@ -49,7 +49,7 @@ func TestSessionsSurviveAPause(t *testing.T) {
 		opened := owner.logged("directory is ready")
 		c.pauseUntilFenced(owner)
 		owner.resume()
-		await(t, patience, "the directory is opened again", func() error {
+		await(t, waitTimeout, "the directory is opened again", func() error {
 			again := owner.logged("directory is ready") > opened
 			for _, conn := range readers {
 				if err := conn.ReadAt(t.Context(), make([]byte, 4096), 0); err != nil {
@@ -71,7 +71,7 @@ func TestSessionsEndAfterATakeOver(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	c, _ := threeMasters(t)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	first := c.owner(clusterImage, c.nodes...)
 	reader, writer := first.dial(clusterImage), first.dial(clusterImage)

@@ -80,8 +80,8 @@ func TestGrownSiteOutlivesItsFirstNode(t *testing.T) {
 	l.demandComplete(fourth)
 }
 
-// TestTheOnlyCopyIsAwaited kills the node of a directory with one master, whose journal has let go of its beginning.
-// The operator is told to start that node, before any advice that gives its data up.
+// TestTheOnlyCopyIsAwaited kills the node of a directory with one master, whose journal has been trimmed. The first
+// hint must be to start that node, before any hint that gives its data up.
 func TestTheOnlyCopyIsAwaited(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -91,14 +91,14 @@ func TestTheOnlyCopyIsAwaited(t *testing.T) {
 	owner := c.owner(clusterImage, c.nodes...)
 	l := newLoad(t, 8<<20, clusterImage)
 	w := l.start(owner)
-	await(t, patience, "the journal is trimmed", func() error {
+	await(t, waitTimeout, "the journal is trimmed", func() error {
 		status, err := try[struct{ Minimum position }](owner, "journal", "status", clusterDirectory)
 		return unless(err == nil && status.Minimum.Entry > 0, "%+v, %v", status, err)
 	})
 	w.end()
 	owner.kill()
 	other := c.but(owner)[0]
-	await(t, patience, "status names the node that has the copy", func() error {
+	await(t, waitTimeout, "status names the node that has the copy", func() error {
 		r := other.run("status")
 		return unless(contains(r.String(), "its copy is at node "+owner.node()+": start that"), "%s", r)
 	})

@@ -35,7 +35,7 @@ func TestFirstCommand(t *testing.T) {
 	}
 }
 
-// TestNouns takes pools, directories and images through their lives.
+// TestNouns takes pools, directories and images from creation to removal.
 func TestNouns(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -101,7 +101,7 @@ func TestImageInUse(t *testing.T) {
 	s.createImage("vms/disk", "8MiB")
 	conn := s.dial("vms/disk")
 	s.refused(5, "busy", "image", "remove", "vms/disk")
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := conn.WriteAt(ctx, make([]byte, 4096), 0, true); err != nil {
 		t.Errorf("the client lost its image: %v", err)
@@ -109,7 +109,7 @@ func TestImageInUse(t *testing.T) {
 	if err := conn.Close(ctx); err != nil {
 		t.Fatal(err)
 	}
-	await(t, patience, "the image can be removed", func() error {
+	await(t, waitTimeout, "the image can be removed", func() error {
 		r := s.run("image", "remove", "vms/disk")
 		return unless(r.code == 0, "%s", r)
 	})
@@ -277,7 +277,7 @@ func TestUnknownExports(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, "east")
 	s.createImage("vms/disk", "8MiB")
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	for _, name := range []string{"vms", "vms/none", "vms/disk@none", "vms/../vms/disk", "*", ">", strings.Repeat("n", 4096), "vms/di\x00sk"} {
 		if conn, err := nbdclient.Dial(ctx, "unix", s.socket, name); err == nil {

@@ -12,9 +12,8 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// TestConnectionsUsedUp lets strangers take every connection that a site's NATS may have: its
-// clients write as before, a restart would not help and is not asked for, and who is refused
-// is told why.
+// TestConnectionsUsedUp lets strangers take every connection that a site's NATS may have. Its clients write as before,
+// a restart would not help and is not requested, and a refused caller gets the reason.
 func TestConnectionsUsedUp(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -30,7 +29,7 @@ func TestConnectionsUsedUp(t *testing.T) {
 	strangers := takeConnections(t, s)
 
 	const writes = 100
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	second := s.dial(images[1]) // whose journal has no connection of its own yet
 	defer hangUp(second)
@@ -58,7 +57,7 @@ func TestConnectionsUsedUp(t *testing.T) {
 	for _, nc := range strangers[:10] {
 		nc.Close()
 	}
-	await(t, patience, "status gets in, and warns", func() error {
+	await(t, waitTimeout, "status gets in, and warns", func() error {
 		r := s.run("status")
 		return unless(r.code == 0 && strings.Contains(r.stdout, "connections that NATS may have are in use"), "%s", r)
 	})
@@ -71,7 +70,7 @@ func TestConnectionsUsedUp(t *testing.T) {
 func takeConnections(t *testing.T, s *site) (all []*nats.Conn) {
 	t.Helper()
 	for {
-		nc, err := nats.Connect(s.url(), nats.NoReconnect(), nats.Timeout(patience))
+		nc, err := nats.Connect(s.url(), nats.NoReconnect(), nats.Timeout(waitTimeout))
 		if err != nil {
 			t.Logf("%d strangers came in; the next: %v", len(all), err)
 			return all

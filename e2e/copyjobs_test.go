@@ -28,7 +28,7 @@ func TestResyncTakesTheVerbsOfJobs(t *testing.T) {
 		return j
 	}
 	await := func(state events.JobState) {
-		awaitEvery(t, 50*time.Millisecond, patience, "the resync is "+string(state), func() error {
+		awaitEvery(t, 50*time.Millisecond, waitTimeout, "the resync is "+string(state), func() error {
 			j := job("info", "vms/a")
 			return unless(j.Type == events.JobResync && j.State == state, "%+v", j)
 		})

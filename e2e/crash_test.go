@@ -21,7 +21,7 @@ func TestCrashAfterFlush(t *testing.T) {
 		w.awaitWrites(20)
 		w.end()
 		other := s.dial("vms/disk")
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 		begun := l.work.BeginFlush()
 		if err := other.Flush(ctx); err != nil {
 			t.Fatal(err)

@@ -70,7 +70,7 @@ func TestCrowdNumbers(t *testing.T) {
 	for _, p := range sites[0].processes {
 		p.pause()
 	}
-	await(t, patience, "west notices", func() error { return unless(!allLevel(west), "it does not") })
+	await(t, waitTimeout, "west notices", func() error { return unless(!allLevel(west), "it does not") })
 	for _, p := range sites[0].processes {
 		p.resume()
 	}
@@ -133,7 +133,7 @@ func startCrowded(t *testing.T, name string, directories int) crowded {
 		t.Fatal(err)
 	}
 	all := []*process{startProcess(t, name+"/nats", filepath.Join(s.dir, "nats.log"), program, "-c", config)}
-	await(t, patience, "NATS answers", func() error {
+	await(t, waitTimeout, "NATS answers", func() error {
 		nc, err := nats.Connect(s.url())
 		if err == nil {
 			nc.Close()

@@ -90,7 +90,7 @@ func (i *installation) foreign(image string) map[string][]string {
 	return all
 }
 
-// visitor is a connection of a user by hand, as somebody has it who stole the user's seed.
+// visitor is a hand-made connection of a user, such as a thief of the user's seed could make.
 type visitor struct {
 	t       *testing.T
 	nc      *nats.Conn
@@ -110,7 +110,7 @@ func (i *installation) visit(t *testing.T, key *keys.Key) *visitor {
 	return v
 }
 
-// demandRefused tries to publish to each subject, and to subscribe to those behind "subscribe".
+// demandRefused tries to publish to each subject, and to subscribe to those after "subscribe".
 func (v *visitor) demandRefused(subjects []string) {
 	v.t.Helper()
 	what := "Publish"
@@ -121,7 +121,7 @@ func (v *visitor) demandRefused(subjects []string) {
 			what = "Subscription"
 			continue
 		case what == "Publish":
-			// Were it taken, somebody would answer: JetStream, or a service.
+			// If it were accepted, JetStream or a service would answer.
 			err = v.nc.PublishRequest(subject, v.nc.NewInbox(), []byte("{}"))
 		default:
 			_, err = v.nc.SubscribeSync(subject)

@@ -16,9 +16,9 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// TestDeployedPeers runs two sites as deploy/ installs them. West comes in at east with a key of
-// its own, which east's gate lets in for the pool that is shared; it follows, takes over and
-// hands back. Then west, and the bearer of a token, try what is not theirs.
+// TestDeployedPeers runs two sites as deploy/ installs them. West connects to east with a key of its own, which east
+// admits for the shared pool. It follows, takes over and hands back. Then west, and the bearer of a token, try subjects
+// that they have no right to.
 func TestDeployedPeers(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -37,7 +37,7 @@ func TestDeployedPeers(t *testing.T) {
 	t.Run("peer", func(t *testing.T) { east.visit(t, key).demandRefused(east.notForPeers()) })
 	t.Run("token", func(t *testing.T) {
 		bearer := bearerOf(t, east.must("mirror", "peer", "create-token", "vms"))
-		east.awaitLetIn(bearer)
+		east.awaitAdmitted(bearer)
 		east.visit(t, bearer).demandRefused(append([]string{events.EntriesSubject("east", east.directory("vms/prod"))}, east.notForPeers()...))
 	})
 	east.must("mirror", "peer", "remove", "vms", "west")
@@ -73,14 +73,14 @@ func failOverAndBack(t *testing.T, l *load, east, west *installation) {
 	w.abandon()
 	east.must("mirror", "promote", "--force", "vms/prod")
 	east.socket = east.primaries
-	verdict := l.judge(east.site)
-	if err := verdict.Prefix(); err != nil {
+	result := l.checkImages(east.site)
+	if err := result.Prefix(); err != nil {
 		t.Errorf("east: %v", err)
 	}
 	west.startAll()
 	west.must("mirror", "demote", "vms/prod")
 	west.socket = west.replicas
-	await(t, patience, "west finds out whether it lacks nothing", func() error { // it may hold what nobody was told of
+	await(t, waitTimeout, "west finds out whether it lacks nothing", func() error { // it may hold writes that were never acknowledged
 		m, err := west.mirrorNow("vms/prod")
 		if err == nil && m.State == "split_brain" {
 			west.must("mirror", "resync", "vms/prod")
@@ -100,8 +100,8 @@ func (i *installation) directory(name string) events.DirectoryID {
 	}](i.site, "dir", "info", name).ID
 }
 
-// notForPeers lists what is not for who shares pool vms: the other pool's directory, and all that
-// only the site itself says. What stands behind "subscribe" is heard, not said.
+// notForPeers lists the subjects that a peer of pool vms must not use: the other pool's directory, and all that only
+// the site itself publishes. The subjects after "subscribe" are subscribed to, not published to.
 func (i *installation) notForPeers() []string {
 	i.t.Helper()
 	name := events.DirectoryName{Pool: "private", Path: "/hr"}
@@ -147,10 +147,10 @@ func bearerOf(t *testing.T, token string) *keys.Key {
 	return key
 }
 
-// awaitLetIn waits until the NATS server lets a key in: its gate takes a moment.
-func (i *installation) awaitLetIn(key *keys.Key) {
+// awaitAdmitted waits until the NATS server lets a key in: its gate takes a moment.
+func (i *installation) awaitAdmitted(key *keys.Key) {
 	i.t.Helper()
-	await(i.t, patience, "a key is let in at "+i.name, func() error {
+	await(i.t, waitTimeout, "a key is let in at "+i.name, func() error {
 		nc, err := nats.Connect(i.url(), slices.Concat(key.Options(), i.trust())...)
 		if err == nil {
 			nc.Close()
@@ -162,7 +162,7 @@ func (i *installation) awaitLetIn(key *keys.Key) {
 // awaitShutOut waits until it does not any more.
 func (i *installation) awaitShutOut(key *keys.Key) {
 	i.t.Helper()
-	await(i.t, patience, "a key is shut out at "+i.name, func() error {
+	await(i.t, waitTimeout, "a key is shut out at "+i.name, func() error {
 		nc, err := nats.Connect(i.url(), slices.Concat(key.Options(), i.trust())...)
 		if err == nil {
 			nc.Close()

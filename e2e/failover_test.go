@@ -7,8 +7,8 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// TestPromoteRefused checks that a directory is not taken from a primary that is there,
-// unless by force. It fails without life.mayClaim's check of the last tag.
+// TestPromoteRefused checks that a directory is not taken from a reachable primary, unless by force. It fails without
+// the journal service's check of the last tag (mayClaim).
 func TestPromoteRefused(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
@@ -46,18 +46,18 @@ func TestDisaster(t *testing.T) {
 	for _, image := range images {
 		refuseWrites(t, west, image)
 	}
-	// West falls behind for certain before east is lost.
+	// Make sure that west lags before east is lost.
 	wire.Stall()
 	w.awaitWrites(100)
 	east.kill()
 	wire.Cut()
 	w.abandon()
 	west.must("mirror", "promote", "--force", "vms/prod")
-	verdict := l.judge(west)
-	if err := verdict.Prefix(); err != nil {
+	result := l.checkImages(west)
+	if err := result.Prefix(); err != nil {
 		t.Errorf("west: %v", err)
 	}
-	t.Logf("west holds %d of %d acknowledged writes", verdict.Present, verdict.Acknowledged)
+	t.Logf("west holds %d of %d acknowledged writes", result.Present, result.Acknowledged)
 	at := west.mirror("vms/prod")
 	if at.Role != "master" || at.Primary != "west" {
 		t.Errorf("west after its promotion: %+v", at)
@@ -71,7 +71,7 @@ func TestDisaster(t *testing.T) {
 	east.start()
 	wire.Heal()
 	l.demandComplete(east)
-	splitBrain(t, l, east, west, verdict.Missing > 0)
+	splitBrain(t, l, east, west, result.Missing > 0)
 	after.demandComplete(west)
 }
 
@@ -120,10 +120,10 @@ func TestSplitBrainIsNotPromoted(t *testing.T) {
 	l.demandComplete(east)
 }
 
-// awaitMirrored waits until a replica follows, however far behind it is.
+// awaitMirrored waits until a replica follows, however far it lags.
 func awaitMirrored(t *testing.T, s *site, dir string) {
 	t.Helper()
-	await(t, patience, s.name+" follows", func() error {
+	await(t, waitTimeout, s.name+" follows", func() error {
 		m, err := s.mirrorNow(dir)
 		if err != nil {
 			return err
@@ -176,8 +176,8 @@ func awaitPromoted(t *testing.T, s *site) {
 	}
 }
 
-// TestDemotedTakesNothing checks that clients of a demoted primary are told, and that
-// nobody can be promoted twice.
+// TestDemotedTakesNothing checks that clients of a demoted primary get an error, and that no site can be promoted
+// twice.
 func TestDemotedTakesNothing(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -197,7 +197,7 @@ func TestDemotedTakesNothing(t *testing.T) {
 	l.demandComplete(west)
 	// At once: the other's tag may still be on its way to east, which has to ask.
 	east.refused(5, "busy", "mirror", "promote", "vms/prod")
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	conn := west.dial("vms/prod/a")
 	if err := conn.WriteAt(ctx, make([]byte, 4096), 0, true); err != nil {

@@ -29,13 +29,13 @@ func fencedSite(t *testing.T) (s *site, owner *process) {
 	return s, owner
 }
 
-// claimNextTag claims the tag after the last one of a journal, as another writer would
-// that took the directory over, and returns the claim's sequence. What the stopped owner had
-// sent may just be arriving: it is the owner's, and the claim is made behind it.
+// claimNextTag claims the tag after the last one of a journal, as a writer would that takes the directory over, and
+// returns the claim's sequence. Entries that the stopped owner had sent may just be arriving. They are valid, and the
+// claim is made after them.
 func claimNextTag(t *testing.T, s *site, stream string) (seq uint64) {
 	t.Helper()
 	js := s.jetStream()
-	await(t, patience, "claim the next tag of "+stream, func() (err error) {
+	await(t, waitTimeout, "claim the next tag of "+stream, func() (err error) {
 		seq, err = tryClaim(t, js, stream)
 		return err
 	})
@@ -44,7 +44,7 @@ func claimNextTag(t *testing.T, s *site, stream string) (seq uint64) {
 
 func tryClaim(t *testing.T, js jetstream.JetStream, stream string) (seq uint64, err error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	handle, err := js.Stream(ctx, stream) // which asks how far it reaches
 	if err != nil {
@@ -86,12 +86,9 @@ func journalOf(s *site, dir string) string {
 	}](s, "dir", "info", dir).Holder.Stream
 }
 
-// TestPausedOwner stops the owner of a directory under writers, lets another writer claim the next
-// tag, and lets the owner go on: the log refuses it, its clients are told and its sessions closed,
-// and nothing of the old tag stands behind the claim.
-//
-// It fails when the writer appends without an expected last sequence
-// (internal/stream/bus/log.go).
+// TestPausedOwner stops the owner of a directory under writers, lets another writer claim the next tag, and resumes the
+// owner. The log refuses it, its clients get errors and its sessions are closed, and no entry of the old tag comes
+// after the claim. It fails if the writer appends without an expected last sequence (package bus).
 func TestPausedOwner(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
@@ -112,19 +109,18 @@ func TestPausedOwner(t *testing.T) {
 	if more := w.acked.Load() - acked; more > 2*writersPerImage {
 		t.Errorf("a fenced owner acknowledged %d writes", more)
 	}
-	nothingBehind(t, s, stream, seq)
-	await(t, patience, "the directory says that it is fenced", func() error {
+	nothingAfter(t, s, stream, seq)
+	await(t, waitTimeout, "the directory says that it is fenced", func() error {
 		r := s.run("dir", "info", "vms/prod", "-o", "json")
 		m := s.run("mirror", "status", "vms/prod", "-o", "json")
 		return unless(strings.Contains(r.stdout+m.stdout, "fenced"), "%s%s", r, m)
 	})
 }
 
-// TestReplacedOwner stops the owner of a directory under writers. A process on a copy of its data
-// folder, as a machine restored elsewhere would be, takes the directory over and is written to;
-// then the old owner goes on. Its clients get errors for writes and flushes, nothing of it stands
-// behind the new owner's tag, and no replica, here or at a site that follows, holds anything of
-// it.
+// TestReplacedOwner stops the owner of a directory under writers. A process on a copy of its data folder, like a
+// machine restored elsewhere, takes the directory over and is written to. Then the old owner resumes. Its clients get
+// errors for writes and flushes, none of its entries comes after the new owner's claim, and no replica, here or at a
+// site that follows, holds any of them.
 func TestReplacedOwner(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -172,7 +168,7 @@ func awaitToldOff(t *testing.T, w *writing) {
 	go func() { w.working.Wait(); close(ended) }()
 	select {
 	case <-ended:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		t.Fatal("the fenced owner keeps its clients waiting")
 	}
 	if w.failure() == nil {
@@ -183,7 +179,7 @@ func awaitToldOff(t *testing.T, w *writing) {
 // demandToldOff demands that a session of a fenced owner is refused a write, and a flush.
 func demandToldOff(t *testing.T, idle *nbdclient.Conn) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := idle.WriteAt(ctx, make([]byte, 4096), 0, false); err == nil {
 		t.Error("a fenced owner took a write")
@@ -224,7 +220,7 @@ func lastClaim(t *testing.T, s *site, stream string) uint64 {
 	return last
 }
 
-// nothingOfTag fails the test if behind a claim stand entries of an earlier tag.
+// nothingOfTag fails the test if entries of an earlier tag come after a claim.
 func nothingOfTag(t *testing.T, s *site, stream string, claim uint64) {
 	t.Helper()
 	batches := 0
@@ -246,8 +242,8 @@ func nothingOfTag(t *testing.T, s *site, stream string, claim uint64) {
 	}
 }
 
-// nothingBehind fails the test if a journal holds entries behind a claim.
-func nothingBehind(t *testing.T, s *site, stream string, claim uint64) {
+// nothingAfter fails the test if a journal holds entries after a claim.
+func nothingAfter(t *testing.T, s *site, stream string, claim uint64) {
 	t.Helper()
 	for line := range strings.Lines(s.must("events", "--stream", stream)) {
 		if m := decodeLine(t, line); m.Sequence > claim && m.Kind == "batch" {

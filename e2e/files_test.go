@@ -23,7 +23,7 @@ func TestTooFewFiles(t *testing.T) {
 			break
 		}
 	}
-	await(t, patience, "status names the limit", func() error {
+	await(t, waitTimeout, "status names the limit", func() error {
 		status, err := try[struct {
 			Attention []struct{ What, Message, Do string }
 		}](s, "status")

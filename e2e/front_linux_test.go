@@ -37,12 +37,12 @@ func TestRealPowerCut(t *testing.T) {
 		w.abandon()
 		m.start()
 		v := l.look(m.site)
-		verdict := v.Verdict()
-		if err := verdict.Durable(); err != nil {
+		result := v.Verdict()
+		if err := result.Durable(); err != nil {
 			t.Fatalf("after %d power cuts: %v", cuts+1, err)
 		}
 		l.work.Continue(v)
-		lost += verdict.Missing
+		lost += result.Missing
 	}
 	m.terminate()
 	t.Logf("%d cuts lost %d writes, none of them flushed; after %d the front log had what the journal lacked", cuts, lost, m.rescues())

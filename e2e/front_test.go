@@ -29,7 +29,7 @@ func shallow(l *load) *load {
 // awaitFront waits, while clients write, until the front log of a directory has answered all that its mode is for.
 func (s *site) awaitFront(dir string) {
 	s.t.Helper()
-	awaitEvery(s.t, fastPoll, patience, "the front log of "+dir+" answers", func() error {
+	awaitEvery(s.t, fastPoll, waitTimeout, "the front log of "+dir+" answers", func() error {
 		info, err := try[struct {
 			FrontLog struct {
 				Mode    frontlog.Mode `json:"mode"`
@@ -54,7 +54,7 @@ func (s *site) ringsOf(folder string) []string {
 // rescues counts the starts at which a front log had messages that its journal lacked.
 func (s *site) rescues() (n int) {
 	for _, log := range s.logs {
-		text, _ := os.ReadFile(log) // judgeLog tells
+		text, _ := os.ReadFile(log) // checkLog tells
 		n += strings.Count(string(text), `"appended":`) - strings.Count(string(text), `"appended":0`)
 	}
 	return n
@@ -148,7 +148,7 @@ func TestFrontLogIsNotPassedOver(t *testing.T) {
 	startWith(nil)
 	awaitLost(t, s, "vms/prod")
 	s.must("journal", "reset", "vms/prod")
-	if err := l.judge(s).Prefix(); err != nil {
+	if err := l.checkImages(s).Prefix(); err != nil {
 		t.Error(err)
 	}
 }
@@ -164,7 +164,7 @@ func TestReleasedVersionStopsAtAFrontLog(t *testing.T) {
 	killInFront(s, l, "vms/prod")
 	s.binary, s.flags = old, nil
 	s.start()
-	await(t, patience, "the released version says why it does not open the directory", func() error {
+	await(t, waitTimeout, "the released version says why it does not open the directory", func() error {
 		return unless(contains(s.lastWords(), "has version 3"), "%s", s.lastWords())
 	})
 	refuseOpen(t, s, "vms/prod/a")

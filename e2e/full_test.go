@@ -60,11 +60,11 @@ func fullPair(t *testing.T) (east, west *site, reader *nbdclient.Conn) {
 	reader = east.dial("vms/prod/a")
 	refused := make(chan error, 1)
 	go func() { refused <- fillJournal(t, writer) }()
-	await(t, patience, "the status says that the journal is full", func() error {
+	await(t, waitTimeout, "the status says that the journal is full", func() error {
 		r := east.run("status")
 		return unless(contains(r.stdout, "full"), "%s", r)
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := reader.ReadAt(ctx, make([]byte, 4096), 0); err != nil {
 		t.Errorf("read while the journal is full: %v", err)
@@ -72,8 +72,8 @@ func fullPair(t *testing.T) (east, west *site, reader *nbdclient.Conn) {
 	if err := <-refused; !errors.Is(err, wire.ENOSPC) {
 		t.Errorf("a full journal is told as %v, want ENOSPC", err)
 	}
-	await(t, patience, "the image can be read after a write was refused", func() error {
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+	await(t, waitTimeout, "the image can be read after a write was refused", func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 		defer cancel()
 		conn := east.dial("vms/prod/a")
 		defer hangUp(conn)
@@ -85,7 +85,7 @@ func fullPair(t *testing.T) (east, west *site, reader *nbdclient.Conn) {
 // fillToTheBrim goes on with small writes, so that there is no room for a tag either.
 func fillToTheBrim(t *testing.T, s *site) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
 	const tries, shortest = 50, time.Second
 	refusedAtOnce := 0
@@ -108,7 +108,7 @@ func fillToTheBrim(t *testing.T, s *site) {
 			return
 		}
 	}
-	// The large writes may have ended at the brim already. Nobody waits again then.
+	// The large writes may already have filled the space exactly. Then no write waits again.
 	if refusedAtOnce < tries {
 		t.Error("the journal does not get full")
 	}
@@ -117,7 +117,7 @@ func fillToTheBrim(t *testing.T, s *site) {
 // demandWritable waits until an image takes writes again.
 func demandWritable(t *testing.T, s *site, image string) {
 	t.Helper()
-	await(t, patience, image+" takes writes", func() error {
+	await(t, waitTimeout, image+" takes writes", func() error {
 		ctx, cancel := context.WithTimeout(context.Background(), fullBound)
 		defer cancel()
 		conn, err := nbdclient.Dial(ctx, "unix", s.socket, image)
@@ -136,7 +136,7 @@ func TestFullJournalFollowerReturns(t *testing.T) {
 	t.Parallel()
 	sitetest.SetTimeouts(t, soonFull)
 	east, west, reader := fullPair(t)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := reader.ReadAt(ctx, make([]byte, 4096), 0); err != nil {
 		t.Errorf("a reader lost its session because a writer's request was refused: %v", err)
@@ -173,9 +173,8 @@ func TestFullJournalFollowerRemoved(t *testing.T) {
 	demandWritable(t, east, "vms/prod/a")
 }
 
-// TestImageLargerThanItsJournal writes an image of three times the bound of its journal from
-// end to end, with nobody who follows and with a follower that keeps up: the journal is
-// trimmed meanwhile, and every byte is there.
+// TestImageLargerThanItsJournal writes an image of three times the limit of its journal from end to end, without a
+// follower and with one that keeps up. The journal is trimmed meanwhile, and every byte is there.
 func TestImageLargerThanItsJournal(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -213,7 +212,7 @@ func writeLong(t *testing.T, s *site, image string) [sha256.Size]byte {
 	t.Helper()
 	conn := s.dial(image)
 	defer hangUp(conn)
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*waitTimeout)
 	defer cancel()
 	noise := rand.NewChaCha8([32]byte{1})
 	digest, data := sha256.New(), make([]byte, 1<<20)
@@ -227,9 +226,9 @@ func writeLong(t *testing.T, s *site, image string) [sha256.Size]byte {
 	return [sha256.Size]byte(digest.Sum(nil))
 }
 
-// TestLaggyFollower writes three times the bound of a journal whose follower is away, and may be
-// left behind: it is disconnected, which is said, and the journal is trimmed without it. When it
-// comes back it says why it does not follow, and serves what it has as what it is.
+// TestLaggyFollower writes three times the limit of a journal whose follower is away and may be disconnected. The
+// disconnection is reported, and the journal is trimmed without the follower. When that returns, it reports why it does
+// not follow, and serves its old data, marked as such.
 func TestLaggyFollower(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -240,11 +239,11 @@ func TestLaggyFollower(t *testing.T) {
 	awaitLevel(t, east, west, "vms/prod")
 	west.kill()
 	writeLong(t, east, "vms/prod/a")
-	await(t, patience, "listeners are told that the follower was disconnected", func() error {
+	await(t, waitTimeout, "listeners are told that the follower was disconnected", func() error {
 		return unless(len(east.lifecycle("disconnected")) > 0, "they are not")
 	})
 	west.start()
-	await(t, patience, "the follower says that it was disconnected", func() error {
+	await(t, waitTimeout, "the follower says that it was disconnected", func() error {
 		m, err := west.mirrorNow("vms/prod")
 		if err != nil {
 			return err
@@ -273,7 +272,7 @@ func TestSmallJournal(t *testing.T) {
 			}
 			s.createImage("vms/a", "8MiB")
 			conn := s.dial("vms/a")
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 			defer cancel()
 			for n := range 48 {
 				if err := conn.WriteAt(ctx, make([]byte, 1<<20), uint64(n%8)<<20, false); err != nil {

@@ -42,7 +42,7 @@ func block(n int) []byte { return bytes.Repeat([]byte{byte(n%250 + 1)}, 1<<20) }
 // many were acknowledged.
 func fill(t *testing.T, conn *nbdclient.Conn) int {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*waitTimeout)
 	defer cancel()
 	for n := range 1024 {
 		switch err := conn.WriteAt(ctx, block(n), uint64(n)<<20, true); {
@@ -60,7 +60,7 @@ func fill(t *testing.T, conn *nbdclient.Conn) int {
 // from, which were discarded.
 func demandFilled(t *testing.T, conn *nbdclient.Conn, from, to int) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	got := make([]byte, 1<<20)
 	for n := range to {
@@ -104,7 +104,7 @@ func TestFullDisk(t *testing.T) {
 	conn := s.dial("vms/prod/a")
 	demandFilled(t, conn, 0, written)
 
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
 	const discarded = 16 // MiB, in pieces as a file system's trim may ask for them
 	for n := range uint64(discarded << 20 / 4096) {
@@ -116,7 +116,7 @@ func TestFullDisk(t *testing.T) {
 	s.must("image", "remove", "vms/prod/unused")
 	s.must("dir", "remove", "vms/empty")
 	s.must("journal", "reset", "vms/prod")
-	await(t, patience, "there is room for a write", func() error {
+	await(t, waitTimeout, "there is room for a write", func() error {
 		return conn.WriteAt(ctx, block(written), uint64(written)<<20, true)
 	})
 	s.kill()
@@ -135,7 +135,7 @@ func TestDiskFilledBySomethingElse(t *testing.T) {
 	s.start()
 	s.createImage("vms/prod/a", "1GiB")
 	conn := s.dial("vms/prod/a")
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
 	if err := conn.WriteAt(ctx, block(0), 0, true); err != nil {
 		t.Fatal(err)
@@ -151,7 +151,7 @@ func TestDiskFilledBySomethingElse(t *testing.T) {
 	if err := os.Remove(hog); err != nil {
 		t.Fatal(err)
 	}
-	await(t, patience, "there is room for a write", func() error { return conn.WriteAt(ctx, block(1), 1<<20, true) })
+	await(t, waitTimeout, "there is room for a write", func() error { return conn.WriteAt(ctx, block(1), 1<<20, true) })
 	demandFilled(t, conn, 0, 2)
 }
 
@@ -165,8 +165,8 @@ func (s *site) fillDisk() string {
 	return hog
 }
 
-// TestStartOnAFullDisk starts a site that finds no byte free: whoever asks for anything is told
-// which disk is full, nobody else is blamed, and all goes on by itself when there is room.
+// TestStartOnAFullDisk starts a site that has no byte free. Every request fails with an error that names the full disk
+// and blames nothing else, and the site recovers by itself when there is space.
 func TestStartOnAFullDisk(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -174,7 +174,7 @@ func TestStartOnAFullDisk(t *testing.T) {
 	s.onDisk("200")
 	s.start()
 	s.createImage("vms/prod/a", "64MiB")
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
 	if err := s.dial("vms/prod/a").WriteAt(ctx, block(0), 0, true); err != nil {
 		t.Fatal(err)
@@ -191,7 +191,7 @@ func TestStartOnAFullDisk(t *testing.T) {
 	if err := os.Remove(hog); err != nil {
 		t.Fatal(err)
 	}
-	await(t, patience, "all is well", func() error {
+	await(t, waitTimeout, "all is well", func() error {
 		if r := s.run("status", "--check"); r.code != 0 {
 			return errors.New(r.String())
 		}

@@ -34,7 +34,7 @@ func (g *gateway) logged(text string) int {
 
 func (g *gateway) awaitLogged(text string, times int) {
 	g.t.Helper()
-	awaitEvery(g.t, 4*fastPoll, patience, "the gateway logs "+text, func() error { return unless(g.logged(text) >= times, "it has not") })
+	awaitEvery(g.t, 4*fastPoll, waitTimeout, "the gateway logs "+text, func() error { return unless(g.logged(text) >= times, "it has not") })
 }
 
 // remote is a gateway called "remote" that reaches a site over a link.
@@ -61,15 +61,15 @@ func newRemote(t *testing.T, flags ...string) *remote {
 func textBlock(text string) []byte { return append([]byte(text), make([]byte, 4096-len(text))...) }
 
 func (r *remote) write(block uint64, text string, fua bool) error {
-	ctx, cancel := context.WithTimeout(r.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(r.t.Context(), waitTimeout)
 	defer cancel()
 	return r.conn.WriteAt(ctx, textBlock(text), block*4096, fua)
 }
 
-// awaitWrite writes to the owner, which a gateway of little patience may have to be asked for again.
+// awaitWrite writes to the owner. It retries, because a gateway with a short timeout may give up first.
 func (r *remote) awaitWrite(block uint64, text string) {
 	r.t.Helper()
-	await(r.t, patience, "a write is answered", func() error { return r.write(block, text, true) })
+	await(r.t, waitTimeout, "a write is answered", func() error { return r.write(block, text, true) })
 }
 
 // cutOff returns when the gateway knows that it has no owner.
@@ -121,7 +121,7 @@ func TestGatewayComesBackToAnotherWriter(t *testing.T) {
 	other.exports().put(guestImage, 0, slices.Concat(textBlock("other 0"), textBlock("other 1")))
 	r.wire.Heal()
 
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	for _, err := range []error{r.conn.Flush(ctx), r.write(0, "later", false), r.conn.ReadAt(ctx, make([]byte, 4096), 0)} {
 		if !errors.Is(err, wire.EIO) {
@@ -138,7 +138,7 @@ func TestGatewayComesBackToAnotherWriter(t *testing.T) {
 		t.Errorf("client list: %+v", c)
 	}
 	for what, says := range map[events.Lifecycle]string{events.Evicted: "another writer", events.WritesKept: kept[0].Image} {
-		await(t, patience, "an event "+string(what), func() error {
+		await(t, waitTimeout, "an event "+string(what), func() error {
 			all := s.lifecycle(string(what))
 			return unless(contains(strings.Join(all, "\n"), says), "none of %q says %q", all, says)
 		})
@@ -158,7 +158,7 @@ func TestGatewayDeliversWhatItAnswered(t *testing.T) {
 	r.wire.Heal()
 	r.site.demandHolds(guestImage, "old", "")
 	r.start()
-	await(t, patience, "the writes are delivered", func() error { return r.site.holds(guestImage, "new 0", "new 1") })
+	await(t, waitTimeout, "the writes are delivered", func() error { return r.site.holds(guestImage, "new 0", "new 1") })
 }
 
 // TestGatewayDropsWhatItNeverAnswered ends the session of a write that waits for the owner. Nothing could refuse
@@ -178,7 +178,7 @@ func TestGatewayDropsWhatItNeverAnswered(t *testing.T) {
 			r := newRemote(t)
 			end(r, r.strandWrite("never answered"))
 			r.wire.Heal()
-			r.exports().put(guestImage, 4096, textBlock("next")) // it would be behind that write
+			r.exports().put(guestImage, 4096, textBlock("next")) // it would come after that write
 			r.site.demandHolds(guestImage, "old", "next")
 		})
 	}
@@ -187,7 +187,7 @@ func TestGatewayDropsWhatItNeverAnswered(t *testing.T) {
 // strandWrite cuts the gateway off, and returns a session of which it has taken a write to the first block.
 func (r *remote) strandWrite(text string) *net.UnixConn {
 	r.t.Helper()
-	const greetingAndTerms, simpleReply = 18 + 10, 16
+	const handshakeBytes, simpleReply = 18 + 10, 16
 	session, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: r.socket})
 	if err != nil {
 		r.t.Fatal(err)
@@ -202,8 +202,8 @@ func (r *remote) strandWrite(text string) *net.UnixConn {
 		}
 		return heard
 	}
-	_ = session.SetDeadline(time.Now().Add(patience)) // the exchange tells of a connection that is gone
-	exchange(wire.AppendOption([]byte{0, 0, 0, 3}, wire.OptExportName, []byte(guestImage)), greetingAndTerms)
+	_ = session.SetDeadline(time.Now().Add(waitTimeout)) // the exchange tells of a connection that is gone
+	exchange(wire.AppendOption([]byte{0, 0, 0, 3}, wire.OptExportName, []byte(guestImage)), handshakeBytes)
 	r.cutOff()
 	write := wire.Request{Command: wire.CmdWrite, Length: 4096, Cookie: 1}
 	beyond := wire.Request{Command: wire.CmdRead, Offset: 1 << 40, Length: 4096, Cookie: 2} // which the gateway refuses by itself
@@ -213,8 +213,8 @@ func (r *remote) strandWrite(text string) *net.UnixConn {
 	return session
 }
 
-// TestGatewayLosesPatience keeps the owner away for longer than --patience. The session outlasts that.
-func TestGatewayLosesPatience(t *testing.T) {
+// TestGatewayRequestTimesOut keeps the owner away for longer than `--patience`. The session survives that.
+func TestGatewayRequestTimesOut(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	r := newRemote(t, "--patience", "1s")

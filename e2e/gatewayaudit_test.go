@@ -36,7 +36,7 @@ func newAudit(t *testing.T) *audit {
 func (a *audit) follow(s *site) {
 	a.t.Helper()
 	var batches []*events.Batch
-	await(a.t, patience, "read the journal at "+s.name, func() (err error) {
+	await(a.t, waitTimeout, "read the journal at "+s.name, func() (err error) {
 		batches, err = s.batchesAfter(a.read)
 		return err
 	})
@@ -75,8 +75,8 @@ func (a *audit) take(e events.Entry) {
 	}
 }
 
-// demand fails the test unless each answered write to an image is in the journal: behind all that were answered
-// before it was asked for, or in one of the conflict images, if the image's guests were told.
+// demand fails the test unless each answered write to an image is in the journal: after all writes that were answered
+// before it was submitted, or in one of the conflict images, if the image's guests got an error.
 func (a *audit) demand(w *watchedImage, conflicts []events.ImageID) (answered, refused int) {
 	a.t.Helper()
 	placed := map[events.Position]porcupine.Operation{}
@@ -106,9 +106,9 @@ func (a *audit) demand(w *watchedImage, conflicts []events.ImageID) (answered, r
 	return len(placed), refused
 }
 
-// batchesAfter returns the messages of the site's one journal that end behind a position.
+// batchesAfter returns the messages of the site's one journal that end after a position.
 func (s *site) batchesAfter(p events.Position) (batches []*events.Batch, err error) {
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience/4)
+	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout/4)
 	defer cancel()
 	js := s.jetStream()
 	defer js.Conn().Close()

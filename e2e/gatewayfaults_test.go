@@ -204,14 +204,15 @@ func (o *ordeal) powerCuts() faults {
 // betweenSharedWrites has the owner lose entries when each write to the shared image is answered: all can be replayed.
 func (o *ordeal) betweenSharedWrites(lose func()) { o.still(lose, o.shared) }
 
-// amidSharedWrites has it lose them at any time. A write that nobody was answered is a gap for those who came after.
+// amidSharedWrites has it lose them at any time. A lost write that was never answered is a gap for the clients that
+// wrote after it.
 func (o *ordeal) amidSharedWrites(lose func()) {
 	o.shared.mayFail.Store(true)
 	lose()
 }
 
-// storm strikes again before anybody has recovered. The first host is spared, so that no other is ever alone with the
-// shared image: it would get a lease, and lose that if it stayed away.
+// storm strikes again before any client has recovered. The first host is spared, so that no other is ever alone with
+// the shared image: it would get a lease, and lose that if it stayed away.
 func (o *ordeal) storm(atOwner func()) {
 	for range 12 {
 		h := o.hosts[1+o.random.IntN(len(o.hosts)-1)]

@@ -48,7 +48,7 @@ func TestGatewayFioThroughRestarts(t *testing.T) {
 	began, tag := time.Now(), uint32(0)
 	for n := 0; n < restarts && !t.Failed(); n++ {
 		var m mirrorState
-		await(t, patience, "fio writes", func() (err error) { // each start claims a tag, whose entries count from 1
+		await(t, waitTimeout, "fio writes", func() (err error) { // each start claims a tag, whose entries count from 1
 			m, err = s.mirrorNow(guestDirectory)
 			return unless(m.Position.Tag > tag && m.Position.Entry > 50 || t.Failed(), "%+v, %v", m, err)
 		})
@@ -64,7 +64,7 @@ func TestGatewayFioThroughRestarts(t *testing.T) {
 
 // fioPass writes each block and then reads all. The pattern is the pass's own, so that a lost write shows.
 func fioPass(t *testing.T, dir, uri string, pass int) {
-	ctx, cancel := context.WithTimeout(t.Context(), 4*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 4*waitTimeout)
 	defer cancel()
 	path, _ := toolPath("fio") // it was needed
 	args := strings.Fields("--name=verify --ioengine=nbd --rw=randwrite --bs=4k --size=4M --iodepth=8 --rate_iops=,150 --fsync=64 " +

@@ -20,7 +20,7 @@ const (
 	guestPace      = 25 * time.Millisecond
 )
 
-// watchedImage is an image of registers, with the history of its guests since it was last judged.
+// watchedImage is an image of registers, with the history of its guests since it was last verified.
 type watchedImage struct {
 	name    string
 	gate    sync.RWMutex // held for reading by each access, so that its holder has none under way
@@ -37,13 +37,14 @@ func newWatchedImage(s *site, name string, number int) *watchedImage {
 	return w
 }
 
-// judge checks the history, ended by what the owner holds, and begins the next with that. The gate is held.
-func (w *watchedImage) judge(t *testing.T, owner *site) {
+// verifyHistory checks the history, ended by the owner's content, and begins the next history with that content. The
+// gate is held.
+func (w *watchedImage) verifyHistory(t *testing.T, owner *site) {
 	t.Helper()
 	h := w.history
 	readAll(t, owner, w.name, h)
 	if !w.failed.Swap(false) { // else writes were refused, or what was read is lost, and the guests were told
-		if result, info := porcupine.CheckOperationsVerbose(registers(), h.done, checkTime); result != porcupine.Ok {
+		if result, info := porcupine.CheckOperationsVerbose(registers(), h.done, checkTimeout); result != porcupine.Ok {
 			at := t.ArtifactDir() + "/history.html"
 			t.Fatalf("%s, %d accesses: %s (drawn in %s: %v)", w.name, len(h.done), result, at, porcupine.VisualizePath(registers(), info, at))
 		}
@@ -111,7 +112,7 @@ func (g *tenant) access(ctx context.Context, conn *nbdclient.Conn) (err error) {
 	g.image.gate.RLock()
 	defer g.image.gate.RUnlock()
 	defer func() { g.check(err) }()
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	h := g.image.history
 	if g.random.IntN(4) > 0 {
@@ -136,7 +137,7 @@ func awaitServed(t *testing.T, hosts ...*host) {
 		}
 	}
 	for g, target := range targets {
-		awaitEvery(t, fastPoll, patience, g.String()+" is served", func() error {
+		awaitEvery(t, fastPoll, waitTimeout, g.String()+" is served", func() error {
 			if t.Failed() {
 				t.FailNow()
 			}

@@ -95,7 +95,7 @@ func TestQemuIsToldOfALoss(t *testing.T) {
 		t.Fatalf("qemu-io: %s", &q.out)
 	}
 	q.send("quit")
-	await(t, patience, "the loss ends with qemu", func() error {
+	await(t, waitTimeout, "the loss ends with qemu", func() error {
 		_, err := os.Stat(filepath.Join(r.data(), "losses.json"))
 		return unless(errors.Is(err, os.ErrNotExist), "it is stored: %v", err)
 	})

@@ -114,7 +114,7 @@ func (o *ordeal) run(all faults) {
 		o.awaitServed()
 		all[name]()
 		o.awaitServed()
-		answered, refused := o.judge()
+		answered, refused := o.verifyHistories()
 		o.t.Logf("%d answered writes are in order and %d refused, after %s; %d replays so far", answered, refused, seconds(struck), o.replays())
 	}
 }
@@ -124,15 +124,15 @@ func (o *ordeal) awaitServed() {
 	awaitServed(o.t, o.hosts...)
 }
 
-// judge holds the guests still, and checks all since the last time. Their sessions go on.
-func (o *ordeal) judge() (answered, refused int) {
+// verifyHistories pauses the guests, and checks everything since the last call. Their sessions stay open.
+func (o *ordeal) verifyHistories() (answered, refused int) {
 	for _, w := range o.images {
 		w.gate.Lock()
 		defer w.gate.Unlock()
 		w.mayFail.Store(false)
 		w.history.crashed()
 	}
-	ctx, cancel := context.WithTimeout(o.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(o.t.Context(), waitTimeout)
 	defer cancel()
 	for _, h := range o.hosts {
 		h.struck.Store(false)
@@ -147,7 +147,7 @@ func (o *ordeal) judge() (answered, refused int) {
 	for _, w := range o.images {
 		a, r := o.audit.demand(w, conflicts)
 		answered, refused = answered+a, refused+r
-		w.judge(o.t, o.owner)
+		w.verifyHistory(o.t, o.owner)
 	}
 	for _, image := range kept { // a long course would fill the directory
 		o.owner.must("image", "remove", image.Name)
@@ -173,7 +173,7 @@ func (s *site) knownClient(directory, name string) (api.KnownClient, error) {
 // awaitClient waits until a client is in a state.
 func (s *site) awaitClient(directory, name, state string) (c api.KnownClient) {
 	s.t.Helper()
-	await(s.t, patience, "client "+name+" is "+state, func() (err error) {
+	await(s.t, waitTimeout, "client "+name+" is "+state, func() (err error) {
 		c, err = s.knownClient(directory, name)
 		return unless(c.State == state, "%+v, %v", c, err)
 	})

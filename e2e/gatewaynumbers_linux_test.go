@@ -57,7 +57,7 @@ func TestGatewayPauseNumbers(t *testing.T) {
 // longestWait returns the longest that a guest waits for a write around a fault, and how long that took, in seconds.
 func (g *gateway) longestWait(fault func()) (longest, took float64) {
 	g.t.Helper()
-	ctx, cancel := context.WithTimeout(g.t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(g.t.Context(), 2*waitTimeout)
 	defer cancel()
 	conn := g.dial(guestImage)
 	defer hangUp(conn)

@@ -14,7 +14,7 @@ func (g *gateway) demandRefusal(image, reason string) {
 		hangUp(conn)
 		g.t.Fatalf("the gateway serves %s", image)
 	}
-	await(g.t, patience, "the reason in the gateway's log", func() error {
+	await(g.t, waitTimeout, "the reason in the gateway's log", func() error {
 		return unless(contains(g.lastWords(), reason), "no %q in %s", reason, g.lastWords())
 	})
 }

@@ -45,7 +45,7 @@ func TestLiveMigration(t *testing.T) {
 			source, destination := startMonitor(t, from.socket), startMonitor(t, to.socket, "-incoming", address)
 			source.run(asGuest + `"write -P 97 0 1"`)
 			source.run("migrate " + address)
-			await(t, patience, "the guest has arrived", func() error {
+			await(t, waitTimeout, "the guest has arrived", func() error {
 				destination.run("info migrate")
 				return unless(contains(destination.out.String(), "completed"), "it has not")
 			})

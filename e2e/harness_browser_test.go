@@ -36,7 +36,7 @@ func startBrowser(t *testing.T) *browser {
 	if err != nil {
 		t.Fatal(err)
 	}
-	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.NoSandbox, chromedp.WSURLReadTimeout(patience), chromedp.WindowSize(1280, 900))
+	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.NoSandbox, chromedp.WSURLReadTimeout(waitTimeout), chromedp.WindowSize(1280, 900))
 	ctx, cancel := chromedp.NewExecAllocator(context.WithoutCancel(t.Context()), options...)
 	t.Cleanup(cancel)
 	ctx, cancel = chromedp.NewContext(ctx)
@@ -88,7 +88,7 @@ func (b *browser) forgive() {
 // run runs an action in the page.
 func run[T any](b *browser, action chromedp.Action[T]) T {
 	b.t.Helper()
-	ctx, cancel := context.WithTimeout(b.ctx, patience)
+	ctx, cancel := context.WithTimeout(b.ctx, waitTimeout)
 	defer cancel()
 	result, err := chromedp.Run(ctx, action)
 	if err != nil {
@@ -118,7 +118,7 @@ func (b *browser) text(selector string) string {
 // awaitText waits until an element shows a text.
 func (b *browser) awaitText(selector, part string) {
 	b.t.Helper()
-	await(b.t, patience, fmt.Sprintf("%s shows %q", selector, part), func() error {
+	await(b.t, waitTimeout, fmt.Sprintf("%s shows %q", selector, part), func() error {
 		shown := b.text(selector)
 		return unless(strings.Contains(shown, part), "it shows %q", shown)
 	})

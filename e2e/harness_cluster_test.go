@@ -68,7 +68,7 @@ func (s *site) awaitKnown() {
 		Node     string
 		Services []string
 	}
-	await(s.t, patience, "the site knows "+s.node(), func() error {
+	await(s.t, waitTimeout, "the site knows "+s.node(), func() error {
 		all, err := try[[]daemon](s, "mirror", "daemons")
 		known := slices.ContainsFunc(all, func(d daemon) bool {
 			return d.Node == s.node() && slices.Contains(d.Services, "journal") && slices.Contains(d.Services, "replayer")
@@ -101,10 +101,10 @@ func (c *cluster) keepThrice(directory string) {
 	c.awaitSynced(directory)
 }
 
-// awaitSynced waits until three masters of a directory that nobody writes to hold the same.
+// awaitSynced waits until the three masters of an idle directory are equal.
 func (c *cluster) awaitSynced(directory string) {
 	c.t.Helper()
-	await(c.t, patience, "three masters of "+directory+" hold the same", func() error {
+	await(c.t, waitTimeout, "three masters of "+directory+" hold the same", func() error {
 		status, err := try[clusterStatus](c.nodes[len(c.nodes)-1], "cluster", "status", directory)
 		masters := 0
 		for _, n := range status.Nodes {
@@ -120,10 +120,10 @@ func (c *cluster) awaitSynced(directory string) {
 func (c *cluster) awaitWhole(directory string) {
 	c.t.Helper()
 	c.awaitSynced(directory)
-	await(c.t, patience, "all streams have three current replicas", func() error {
+	await(c.t, waitTimeout, "all streams have three current replicas", func() error {
 		all, err := try[api.Servers](c.nodes[0], "cluster", "nodes")
-		behind := slices.ContainsFunc(all.Servers, func(s api.Server) bool { return !s.Current })
-		return unless(err == nil && !behind && all.Short+all.Leaderless == 0, "%+v, %v", all, err)
+		lagging := slices.ContainsFunc(all.Servers, func(s api.Server) bool { return !s.Current })
+		return unless(err == nil && !lagging && all.Short+all.Leaderless == 0, "%+v, %v", all, err)
 	})
 }
 
@@ -140,7 +140,7 @@ func (s *site) writable(ctx context.Context, image string) (*nbdclient.Conn, err
 // owner waits until one of some nodes serves an image for writing.
 func (c *cluster) owner(image string, among ...*site) (owner *site) {
 	c.t.Helper()
-	awaitEvery(c.t, 20*time.Millisecond, patience, "a node owns "+image, func() (err error) {
+	awaitEvery(c.t, 20*time.Millisecond, waitTimeout, "a node owns "+image, func() (err error) {
 		for _, owner = range among {
 			ctx, cancel := context.WithTimeout(context.Background(), 250*time.Millisecond)
 			var conn *nbdclient.Conn

@@ -226,7 +226,7 @@ func installWithTLS(t *testing.T, name string) *installation {
 // certificate is the file of the NATS server's certificate and key.
 func (i *installation) certificate() string { return filepath.Join(i.etc, "nats/server.pem") }
 
-// trustEachOther has sites, and those who say commands there, trust all their certificates.
+// trustEachOther makes the sites, and the commands that are run there, trust all their certificates.
 func trustEachOther(all ...*installation) {
 	var certificates []byte
 	for _, i := range all {
@@ -281,7 +281,7 @@ func writeCertificate(t *testing.T, file string) {
 func (i *installation) startNATS() {
 	i.t.Helper()
 	i.server = i.runUnit("tidemark-nats.service")
-	await(i.t, patience, "the NATS server of "+i.name, func() error {
+	await(i.t, waitTimeout, "the NATS server of "+i.name, func() error {
 		response, err := http.Get("http://" + i.monitor + "/healthz")
 		if err != nil {
 			return err

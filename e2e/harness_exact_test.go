@@ -60,7 +60,7 @@ func (e *exact) start(s *site) *sync.WaitGroup {
 // change makes one random change. It begins and ends anywhere, on no block's boundary.
 func (r *region) change(conn *nbdclient.Conn) error {
 	const largestWrite, largestZero = 96 << 10, 3 << 20
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	r.next = bytes.Clone(r.now)
 	at := r.random.IntN(r.length)

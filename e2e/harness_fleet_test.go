@@ -94,7 +94,7 @@ func (s *site) stable(dir string) mirrorState {
 	s.t.Helper()
 	var last mirrorState
 	seen := 0
-	await(s.t, patience, dir+" at "+s.name+" stands still", func() error {
+	await(s.t, waitTimeout, dir+" at "+s.name+" stands still", func() error {
 		m, err := s.mirrorNow(dir)
 		if err != nil {
 			return err
@@ -130,7 +130,7 @@ func (f *fleet) awaitFollowing(source, follower int, dir string) {
 	from, to := f.sites[source], f.sites[follower]
 	began := time.Now()
 	var end mirrorState
-	await(f.t, patience, from.name+" is primary", func() (err error) {
+	await(f.t, waitTimeout, from.name+" is primary", func() (err error) {
 		end, err = from.mirrorNow(dir)
 		if err != nil {
 			return err
@@ -138,7 +138,7 @@ func (f *fleet) awaitFollowing(source, follower int, dir string) {
 		// One that is just being opened does not know yet how far it has come.
 		return unless(end.Role == "master" && end.Position != (position{}), "it is %s at %v: %s", end.Role, end.Position, end.Error)
 	})
-	await(f.t, patience, to.name+" is level with "+from.name, func() error {
+	await(f.t, waitTimeout, to.name+" is level with "+from.name, func() error {
 		m, err := to.mirrorNow(dir)
 		if err != nil {
 			return err

@@ -34,7 +34,7 @@ func newGateway(t testing.TB, urls []string, flags ...string) *gateway {
 	}
 	t.Cleanup(func() {
 		if g.process != nil {
-			judgeLog(t, "gateway", g.log)
+			checkLog(t, "gateway", g.log)
 		}
 	})
 	return g

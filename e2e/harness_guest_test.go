@@ -92,7 +92,7 @@ func bootGuest(t *testing.T, socket string) *vm {
 		"-serial", "unix:" + filepath.Join(dir, "console"),
 		"-chardev", "socket,id=port,path=" + filepath.Join(dir, "port"), "-device", "virtio-serial-pci", "-device", "virtserialport,chardev=port",
 	}, recipe(t, "qemu-system-x86_64", socket)...)...)
-	_ = console.SetDeadline(time.Now().Add(patience)) // or Accept fails
+	_ = console.SetDeadline(time.Now().Add(waitTimeout)) // or Accept fails
 	var err error
 	if g.console, err = console.Accept(); err != nil {
 		t.Fatalf("qemu does not start: %v\n%s", err, g.qemu.lastWords())
@@ -133,7 +133,7 @@ func (g *vm) ask(order string) string {
 // has seen fails the test too.
 func (g *vm) hear(word string) string {
 	g.t.Helper()
-	_ = g.console.SetReadDeadline(time.Now().Add(2 * patience)) // or the read fails
+	_ = g.console.SetReadDeadline(time.Now().Add(2 * waitTimeout)) // or the read fails
 	var heard []string
 	for g.lines.Scan() {
 		line := g.lines.Text()
@@ -229,7 +229,7 @@ func (q *qemuShell) run(command string) {
 
 func (q *qemuShell) awaitPrompt() {
 	q.t.Helper()
-	awaitEvery(q.t, time.Millisecond, patience, "qemu answers", func() error {
+	awaitEvery(q.t, time.Millisecond, waitTimeout, "qemu answers", func() error {
 		return unless(strings.Count(q.out.String(), q.prompt) > q.asked, "%s\n%s", &q.out, q.lastWords())
 	})
 }

@@ -67,7 +67,7 @@ type history struct {
 	began time.Time
 	mu    sync.Mutex
 	done  []porcupine.Operation
-	open  []porcupine.Operation // writes that nobody answered, before the crash was over
+	open  []porcupine.Operation // unanswered writes from before the end of the crash
 	next  uint64                // the next value to be written
 }
 

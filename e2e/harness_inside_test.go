@@ -143,16 +143,15 @@ func (in *inside) ringsLeft(next string, random *rand.Rand) error {
 	return in.crash.Image(filepath.Join(in.folder, rings), filepath.Join(next, rings), random)
 }
 
-// cutPower makes a folder of what the disks hold at this moment, calls then, and makes
-// the folder the site's own. Nothing becomes durable from then on, so that the site, which
-// goes on until it is stopped, tells nobody of anything that is not there.
+// cutPower makes a folder of the disks' current content, calls then, and makes the folder the site's own. Nothing
+// becomes durable from then on, so the site, which runs until it is stopped, acknowledges nothing that the folder
+// lacks.
 func (in *inside) cutPower(random *rand.Rand, then func()) {
 	in.t.Helper()
 	next, err := os.MkdirTemp(in.dir, "data")
 	in.must(err)
 	in.disk.gate.Lock()
-	// First the copies, then the log: nobody hears of a sync meanwhile, so the copies
-	// hold only what the log held before.
+	// First the copies, then the log. No sync is reported meanwhile, so the copies hold only what the log held before.
 	err = in.crash.Image(filepath.Join(in.folder, "replicas"), filepath.Join(next, "replicas"), random)
 	if err == nil {
 		err = os.Link(filepath.Join(in.folder, "node.id"), filepath.Join(next, "node.id"))

@@ -86,7 +86,8 @@ func sceneMoment(spoiled catalogue) catalogue {
 	return catalogue{}.plus("a", a, "").plus("b", slices.Concat(filled(3, 5000), make([]byte, operationUnit-5000)), "")
 }
 
-// spoiledSinceMoment makes a moment far behind its restore point, and then overwrites, removes and adds an image.
+// spoiledSinceMoment makes a point in time long after its restore point, and then overwrites, removes and adds an
+// image.
 func spoiledSinceMoment(s *site, dir string) {
 	size := len(contentOf(s, dir+"/a"))
 	s.must("history", "set", dir, "--keep", "1d")

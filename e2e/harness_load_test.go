@@ -21,7 +21,7 @@ const (
 	fuaOneIn        = 16
 )
 
-// load writes recognisable data to several images and judges what is left of it.
+// load writes recognisable data to several images, and verifies their content.
 type load struct {
 	t      testing.TB
 	images []string
@@ -164,7 +164,7 @@ func (l *load) flush(ctx context.Context, conn *nbdclient.Conn) error {
 func (w *writing) awaitWrites(n int64) {
 	w.load.t.Helper()
 	target := w.acked.Load() + n
-	awaitEvery(w.load.t, time.Millisecond, patience, fmt.Sprintf("%d more writes at %s", n, w.site.name), func() error {
+	awaitEvery(w.load.t, time.Millisecond, waitTimeout, fmt.Sprintf("%d more writes at %s", n, w.site.name), func() error {
 		if err := w.failure(); err != nil {
 			w.load.t.Fatal(err)
 		}
@@ -204,8 +204,8 @@ func (l *load) show(s *site, v *workload.Verifier) {
 	}
 }
 
-// judge reads all images at a site and says what they amount to.
-func (l *load) judge(s *site) workload.Verdict {
+// checkImages reads all images at a site, and returns the result of verifying them.
+func (l *load) checkImages(s *site) workload.Verdict {
 	l.t.Helper()
 	return l.look(s).Verdict()
 }
@@ -213,13 +213,12 @@ func (l *load) judge(s *site) workload.Verdict {
 // demandComplete fails the test unless a site holds everything that was acknowledged.
 func (l *load) demandComplete(s *site) {
 	l.t.Helper()
-	if err := l.judge(s).Complete(); err != nil {
+	if err := l.checkImages(s).Complete(); err != nil {
 		l.t.Fatalf("%s: %v", s.name, err)
 	}
 }
 
-// goOn is demandComplete after a crash: what is there of the writes that nobody
-// answered is there from now on, and the rest never will be.
+// goOn is demandComplete after a crash: from then on each unanswered write is either present or absent for good.
 func (l *load) goOn(s *site) {
 	l.t.Helper()
 	v := l.look(s)

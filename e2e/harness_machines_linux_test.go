@@ -93,7 +93,7 @@ func (m *machine) ip(args ...string) {
 	runTool(m.t, "", "ip", append([]string{"-n", m.space}, args...)...)
 }
 
-// mute has what the machine sends to another vanish: it goes to a hardware address that nobody has.
+// mute drops all that the machine sends to another, by directing it to an unused hardware address.
 func (m *machine) mute(to *machine) (heal func()) {
 	m.ip("neigh", "replace", to.address, "lladdr", "02:00:00:00:00:01", "dev", "eth0", "nud", "permanent")
 	return func() { m.ip("neigh", "del", to.address, "dev", "eth0") }
@@ -147,7 +147,7 @@ func cutPower(machines ...*machine) {
 	}
 	for _, m := range machines {
 		m.kill()
-		await(m.t, patience, "unmount the disk of "+m.node(), func() error { return syscall.Unmount(m.data(), 0) })
+		await(m.t, waitTimeout, "unmount the disk of "+m.node(), func() error { return syscall.Unmount(m.data(), 0) })
 		// Another mount namespace may keep the dead file system, and would lend it to a mount of the same file.
 		runTool(m.t, "", "cp", "--sparse=always", m.disk(), m.disk()+".left")
 		m.must(os.Rename(m.disk()+".left", m.disk()))
@@ -208,15 +208,15 @@ func (m *machine) stepClock(offset time.Duration) {
 	m.must(memory.Close())
 }
 
-// awaitClockBehind waits until the machine's log shows that its clock is wrong. A node may have nothing to
+// awaitClockSetBack waits until the machine's log shows that its clock is wrong. A node may have nothing to
 // say, so an NBD client with flags that do not exist gives it something.
-func (m *machine) awaitClockBehind(by time.Duration) {
+func (m *machine) awaitClockSetBack(by time.Duration) {
 	conn, err := new(net.Dialer).DialContext(m.t.Context(), "unix", m.socket)
 	m.must(err)
 	defer func() { _ = conn.Close() }() // the server has hung up
 	_, err = conn.Write([]byte{0xff, 0xff, 0xff, 0xff})
 	m.must(err)
-	await(m.t, patience, "the clock of "+m.node()+" is behind", func() error {
+	await(m.t, waitTimeout, "the clock of "+m.node()+" is behind", func() error {
 		lines := strings.Split(strings.TrimSpace(m.lastWords()), "\n")
 		var last struct{ Time time.Time }
 		err := json.Unmarshal([]byte(lines[len(lines)-1]), &last)

@@ -51,7 +51,7 @@ type mirrorState struct {
 	} `json:"nodes"`
 }
 
-// split is how the history of a site has parted from that of another one.
+// split describes how the history of a site has diverged from that of another one.
 type split struct {
 	Peer    string    `json:"peer"`
 	Common  position  `json:"common"` // the last one that both have
@@ -60,7 +60,7 @@ type split struct {
 	Resolve []string  `json:"resolve"` // command lines
 }
 
-// splitSide is one side's history behind the common position.
+// splitSide is one side's history after the common position.
 type splitSide struct {
 	Site    string `json:"site"`
 	Primary bool   `json:"primary"`
@@ -139,7 +139,7 @@ func linkedPair(t testing.TB) (east, west *site, wire *link) {
 func awaitLevel(t testing.TB, source, follower *site, dir string) position {
 	t.Helper()
 	var at position
-	await(t, patience, follower.name+" is level with "+source.name, func() error {
+	await(t, waitTimeout, follower.name+" is level with "+source.name, func() error {
 		from, err := source.mirrorNow(dir)
 		if err != nil {
 			return err
@@ -156,8 +156,8 @@ func awaitLevel(t testing.TB, source, follower *site, dir string) position {
 	return at
 }
 
-// copyAnew drops a site's copy of a directory and has it made again.
-func (s *site) copyAnew(dir string) {
+// recreateCopy drops a site's copy of a directory and has it made again.
+func (s *site) recreateCopy(dir string) {
 	s.t.Helper()
 	s.must("mirror", "remove", dir)
 	s.addAgain(dir)
@@ -180,7 +180,7 @@ func (s *site) promote(dir string) {
 func (s *site) awaitState(dir, state string) mirrorState {
 	s.t.Helper()
 	var m mirrorState
-	await(s.t, patience, dir+" at "+s.name+" is "+state, func() (err error) {
+	await(s.t, waitTimeout, dir+" at "+s.name+" is "+state, func() (err error) {
 		m, err = s.mirrorNow(dir)
 		if err != nil {
 			return err
@@ -196,7 +196,7 @@ const readBytes = 1 << 20
 func (s *site) contents(image string, each func(offset uint64, p []byte)) {
 	s.t.Helper()
 	offset := uint64(0)
-	await(s.t, 2*patience, "read "+image+" at "+s.name, func() error {
+	await(s.t, 2*waitTimeout, "read "+image+" at "+s.name, func() error {
 		conn := s.dial(image)
 		defer hangUp(conn)
 		return readFrom(conn, &offset, each)
@@ -206,7 +206,7 @@ func (s *site) contents(image string, each func(offset uint64, p []byte)) {
 // readFrom reads an image to its end and moves offset along, so that a reader whose
 // directory is being opened again goes on where it stood.
 func readFrom(conn *nbdclient.Conn, offset *uint64, each func(offset uint64, p []byte)) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*waitTimeout)
 	defer cancel()
 	buffer := make([]byte, readBytes)
 	for *offset < conn.Size() {
@@ -243,7 +243,7 @@ func (s *site) allocated(image string) uint64 {
 	s.t.Helper()
 	conn := s.dial(image)
 	defer hangUp(conn)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	extents, err := conn.Extents(ctx, 0, conn.Size())
 	if err != nil {

@@ -35,8 +35,8 @@ type weather struct {
 	rate  int // bytes per second; zero: no bound
 }
 
-// queueTime is how much a cable with a rate holds before it drops: its far end's router.
-const queueTime = 250 * time.Millisecond
+// queueDelay is how much a cable with a rate holds before it drops: its far end's router.
+const queueDelay = 250 * time.Millisecond
 
 // cabledPair starts two sites, each in a network namespace of its own, which reach each
 // other over a cable alone.
@@ -211,9 +211,9 @@ func (c *cable) pass(from, to *os.File, random *rand.Rand) {
 		if free.Before(now) {
 			free = now
 		}
-		if err != nil || w.hole || random.Float64() < w.loss || w.rate > 0 && free.Sub(now) > queueTime {
+		if err != nil || w.hole || random.Float64() < w.loss || w.rate > 0 && free.Sub(now) > queueDelay {
 			if err != nil {
-				<-time.After(pollTime)
+				<-time.After(pollInterval)
 			}
 			continue
 		}

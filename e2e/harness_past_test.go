@@ -32,13 +32,13 @@ func (s *site) begin(args ...string) *process {
 // inquire asks a site over NATS, which is far cheaper than a command, until it answers.
 func inquire[T any](s *site, subject string, body any) (reply T) {
 	s.t.Helper()
-	await(s.t, patience, subject+" at "+s.name, func() error {
-		nc, err := nats.Connect(s.url(), nats.Timeout(patience))
+	await(s.t, waitTimeout, subject+" at "+s.name, func() error {
+		nc, err := nats.Connect(s.url(), nats.Timeout(waitTimeout))
 		if err != nil {
 			return err
 		}
 		defer nc.Close()
-		ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+		ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 		defer cancel()
 		reply, err = rpc.Call[T](ctx, nc, subject, body)
 		return err
@@ -90,7 +90,7 @@ func (s *site) demandCatalogue(dir string, want catalogue) {
 func (s *site) awaitJob(dir, what string, ok func(api.Job) bool) api.Job {
 	s.t.Helper()
 	var jobs []api.Job
-	await(s.t, patience, "the job of "+dir+" at "+s.name+" "+what, func() error {
+	await(s.t, waitTimeout, "the job of "+dir+" at "+s.name+" "+what, func() error {
 		jobs = s.jobs(dir)
 		return unless(len(jobs) == 1 && ok(jobs[0]), "%+v", jobs)
 	})
@@ -124,7 +124,7 @@ func (s *site) jobEvents(dir string) (told []string) {
 func awaitJobEvents(dir string, want []string, sites ...*site) {
 	t := sites[0].t
 	t.Helper()
-	await(t, patience, "each event of the job in "+dir+" is told once", func() error {
+	await(t, waitTimeout, "each event of the job in "+dir+" is told once", func() error {
 		var told []string
 		for _, s := range sites {
 			told = append(told, s.jobEvents(dir)...)
@@ -137,7 +137,7 @@ func awaitJobEvents(dir string, want []string, sites ...*site) {
 func (s *site) awaitLayers(dir string, n int) {
 	s.t.Helper()
 	folder := filepath.Join(s.data(), "replicas", string(s.directoryID(dir)))
-	await(s.t, patience, fmt.Sprintf("%s at %s has %d layers", dir, s.name, n), func() error {
+	await(s.t, waitTimeout, fmt.Sprintf("%s at %s has %d layers", dir, s.name, n), func() error {
 		files, err := filepath.Glob(folder + "*/layers/*")
 		if err != nil {
 			return err

@@ -8,11 +8,10 @@ import (
 )
 
 const (
-	// patience is the bound of every wait that has none of its own: generous, because
-	// the machine may be busy.
-	patience = 90 * time.Second
-	pollTime = 100 * time.Millisecond
-	fastPoll = 5 * time.Millisecond
+	// waitTimeout bounds every wait that has no timeout of its own. It is generous, because the machine may be busy.
+	waitTimeout  = 90 * time.Second
+	pollInterval = 100 * time.Millisecond
+	fastPoll     = 5 * time.Millisecond
 	// longestPause is how many times the usual pause a wait may make after a slow look.
 	longestPause = 5
 )
@@ -21,7 +20,7 @@ const (
 // look took: most start a process, and on a busy machine they would take the processor from what they wait for.
 func await(t testing.TB, limit time.Duration, what string, ok func() error) {
 	t.Helper()
-	awaitEvery(t, pollTime, limit, what, ok)
+	awaitEvery(t, pollInterval, limit, what, ok)
 }
 
 func awaitEvery(t testing.TB, every, limit time.Duration, what string, ok func() error) {

@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	stopTime = 60 * time.Second
-	logShown = 6 << 10 // bytes of a log that a failed test prints
+	stopTimeout = 60 * time.Second
+	logShown    = 6 << 10 // bytes of a log that a failed test prints
 )
 
 // process is one child: `tidemark serve` as a rule.
@@ -127,7 +127,7 @@ func (r *readyLine) String() string {
 // awaitReady returns the ready line as its KEY=VALUE pairs.
 func (p *process) awaitReady(t testing.TB) map[string]string {
 	t.Helper()
-	limit := time.NewTimer(patience)
+	limit := time.NewTimer(waitTimeout)
 	defer limit.Stop()
 	select {
 	case line := <-p.out.found:
@@ -141,7 +141,7 @@ func (p *process) awaitReady(t testing.TB) map[string]string {
 	case <-p.ended:
 		t.Fatalf("%s ended before it was ready: %v\n%s", p.name, p.err, p.lastWords())
 	case <-limit.C:
-		t.Fatalf("%s is not ready within %s\n%s", p.name, patience, p.lastWords())
+		t.Fatalf("%s is not ready within %s\n%s", p.name, waitTimeout, p.lastWords())
 	}
 	return nil
 }
@@ -163,12 +163,12 @@ func (p *process) stop(t testing.TB) int {
 // exitCode waits for the end of the process.
 func (p *process) exitCode(t testing.TB) int {
 	t.Helper()
-	limit := time.NewTimer(stopTime)
+	limit := time.NewTimer(stopTimeout)
 	defer limit.Stop()
 	select {
 	case <-p.ended:
 	case <-limit.C:
-		t.Fatalf("%s does not end within %s\n%s", p.name, stopTime, p.lastWords())
+		t.Fatalf("%s does not end within %s\n%s", p.name, stopTimeout, p.lastWords())
 	}
 	return codeOf(t, p.err)
 }
@@ -205,9 +205,9 @@ func tailOf(file string) string {
 	return fmt.Sprintf("--- the end of %s\n%s", filepath.Base(file), text[max(0, len(text)-logShown):])
 }
 
-// judgeLog fails the test if a log says that the program is broken, and keeps the log
+// checkLog fails the test if a log says that the program is broken, and keeps the log
 // of a test that failed.
-func judgeLog(t testing.TB, name, file string) {
+func checkLog(t testing.TB, name, file string) {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		t.Error(err)
@@ -238,10 +238,9 @@ func keepLog(t testing.TB, name, file string) {
 	}
 }
 
-// refusedByNATS returns the lines of a log which say that somebody wanted what its user may not
-// do: a grant is too narrow, or somebody oversteps. Not the first requests of a peer about a
-// directory: it may come before the other site's gate has read that there is one, and asks
-// again. A grant that is too narrow for them would let nobody follow.
+// refusedByNATS returns the lines of a log that report a permission violation: a grant is too narrow, or a user exceeds
+// its rights. It ignores a peer's first requests about a directory, which may arrive before the other site has updated
+// its users, and are repeated. If a grant were too narrow for them, no site could follow.
 func refusedByNATS(log string) (lines []string) {
 	for line := range strings.Lines(log) {
 		first := func(request string) bool { return strings.Contains(line, "."+request+`\"`) }
@@ -255,8 +254,8 @@ func refusedByNATS(log string) (lines []string) {
 	return lines
 }
 
-// pause stops the process as SIGSTOP does: to everybody else it hangs. It returns when all of its threads
-// stand still, which takes a moment on a busy machine.
+// pause stops the process with SIGSTOP, so that it appears to hang. It returns when all of its threads have stopped,
+// which takes a moment on a busy machine.
 func (p *process) pause() {
 	_ = p.cmd.Process.Signal(syscall.SIGSTOP)
 	stopped := func() bool {
@@ -269,7 +268,7 @@ func (p *process) pause() {
 		}
 		return err == nil
 	}
-	for deadline := time.Now().Add(patience); !stopped() && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(waitTimeout); !stopped() && time.Now().Before(deadline); {
 		runtime.Gosched()
 	}
 }

@@ -23,7 +23,7 @@ func newLink(t testing.TB, target string, rate int) *link {
 	l := new(link)
 	// With a window of one packet, a new rate or a stall takes effect with the next packet.
 	config := faultlink.Config{Target: target, PacketBytes: 64 << 10, WindowPackets: 1, FastToTarget: true, Reject: l.isFromOtherSite}
-	await(t, patience, "a link listens", func() (err error) {
+	await(t, waitTimeout, "a link listens", func() (err error) {
 		config.Address = sitetest.FreeAddress(t)
 		l.Link, err = faultlink.ListenWith(config, faultlink.Line{Rate: rate})
 		return err
@@ -44,7 +44,7 @@ func (l *link) totalBytes() int64 {
 // interrupt is then still running when the test gets to it, even on a busy machine.
 func (l *link) slowDown(t testing.TB, bytes int64, rate int) {
 	t.Helper()
-	awaitEvery(t, fastPoll, patience, "the link carries something", func() error {
+	awaitEvery(t, fastPoll, waitTimeout, "the link carries something", func() error {
 		return unless(l.totalBytes() >= bytes, "%d bytes of %d", l.totalBytes(), bytes)
 	})
 	l.setRate(rate)

@@ -41,13 +41,13 @@ func startStorageDaemon(t *testing.T, size int, layers ...[2]string) *storageDae
 	startProcess(t, "qemu-storage-daemon", filepath.Join(q.dir, "log"), append(command,
 		"--nbd-server", "addr.type=unix,addr.path="+filepath.Join(q.dir, "nbd"), "--export", "type=nbd,id=e,node-name=top,name=top,writable=on",
 		"--chardev", "socket,id=qmp,server=on,wait=on,path="+filepath.Join(q.dir, "qmp"), "--monitor", "chardev=qmp")...)
-	awaitEvery(t, fastPoll, patience, "qemu-storage-daemon listens", func() (err error) {
+	awaitEvery(t, fastPoll, waitTimeout, "qemu-storage-daemon listens", func() (err error) {
 		q.conn, err = net.Dial("unix", filepath.Join(q.dir, "qmp"))
 		return err
 	})
 	t.Cleanup(func() { _ = q.conn.Close() }) // nothing is written at the end
 	q.in = json.NewDecoder(q.conn)
-	q.next() // the greeting
+	q.next() // QMP's banner
 	q.must("qmp_capabilities", "{}")
 	return q
 }
@@ -61,7 +61,7 @@ func (q *storageDaemon) next() (answers bool, refusal string) {
 		Return any
 		Error  struct{ Desc string }
 	}
-	_ = q.conn.SetDeadline(time.Now().Add(patience)) // or the read fails
+	_ = q.conn.SetDeadline(time.Now().Add(waitTimeout)) // or the read fails
 	if err := q.in.Decode(&m); err != nil {
 		q.t.Fatalf("QMP, after %q: %v\n%s", q.told, err, tailOf(filepath.Join(q.dir, "log")))
 	}

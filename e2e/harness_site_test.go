@@ -34,8 +34,8 @@ type site struct {
 	binary string // what its processes and commands are; empty: the program under test
 	logs   []string
 	within []string // what its processes are run by, if not directly
-	creds  string   // file that commands come in with; empty: everybody is let in
-	ca     string   // file with whom they trust; empty: whom the system trusts
+	creds  string   // credentials file for commands; empty: no authentication
+	ca     string   // file with the authorities that they trust; empty: the system's
 	*process
 }
 
@@ -46,7 +46,7 @@ func newSite(t testing.TB, name string, flags ...string) *site {
 	s.socket = filepath.Join(s.dir, "nbd")
 	t.Cleanup(func() {
 		for _, log := range s.logs {
-			judgeLog(t, s.node()+"-"+strings.TrimSuffix(filepath.Base(log), ".log"), log)
+			checkLog(t, s.node()+"-"+strings.TrimSuffix(filepath.Base(log), ".log"), log)
 		}
 	})
 	return s
@@ -153,7 +153,7 @@ func runCommand(t testing.TB, stdin []byte, args ...string) result {
 
 func runProgram(t testing.TB, binary string, stdin []byte, args ...string) result {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*waitTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Env = withTimeouts(t, false)
@@ -198,7 +198,7 @@ func (s *site) mustUnused(args ...string) {
 // mustUnless is must for a command that is refused as long as something is so.
 func (s *site) mustUnless(what string, args ...string) {
 	s.t.Helper()
-	await(s.t, patience, strings.Join(args, " ")+" at "+s.name+": refused while "+what, func() error {
+	await(s.t, waitTimeout, strings.Join(args, " ")+" at "+s.name+": refused while "+what, func() error {
 		r := s.run(args...)
 		if r.code != 0 && r.code != exitRefused {
 			s.t.Fatalf("at %s: %s", s.name, r)
@@ -270,13 +270,13 @@ func (s *site) createImage(name, size string, flags ...string) {
 	s.must(append([]string{"image", "create", name, "--size", size}, flags...)...)
 }
 
-// dial opens an image over NBD; it may just be on its way to a node. The connection ends
-// with the site, if nobody ends it before: a test that makes thousands keeps none of them.
+// dial opens an image over NBD; the image may just be moving to a node. The connection ends with the site unless the
+// test closes it earlier, so a test that makes thousands retains none of them.
 func (s *site) dial(image string) *nbdclient.Conn {
 	s.t.Helper()
 	var conn *nbdclient.Conn
-	awaitEvery(s.t, fastPoll, patience, "open "+image+" at "+s.name, func() error {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+	awaitEvery(s.t, fastPoll, waitTimeout, "open "+image+" at "+s.name, func() error {
+		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 		defer cancel()
 		var err error
 		conn, err = nbdclient.Dial(ctx, "unix", s.socket, image)

@@ -108,8 +108,7 @@ func unpack(archive, dir string) error {
 	}
 }
 
-// lockStores waits until nobody else serves a store, in whatever process, and holds the
-// others off until the test ends.
+// lockStores waits until no other test, in any process, serves a store, and blocks the others until the test ends.
 func lockStores(t *testing.T, lock string) {
 	t.Helper()
 	probe, err := net.Listen("tcp", "127.83.17.1:0")
@@ -122,7 +121,7 @@ func lockStores(t *testing.T, lock string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = file.Close() }) // which unlocks it
-	await(t, 2*patience, "another run ends", func() error {
+	await(t, 2*waitTimeout, "another run ends", func() error {
 		return syscall.Flock(int(file.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 	})
 }
@@ -157,19 +156,19 @@ func (c storedContent) check(at *site) error {
 		got := fmt.Sprintf("%x", at.digest(c.image))
 		return unless(got == c.sum, "%s at %s has another content than was stored", c.image, at.name)
 	}
-	held, behind := 0, false // blocks in a row, and whether anything lies behind them
+	held, dataFollows := 0, false // blocks in a row, and whether any data follows them
 	at.contents(c.image, func(offset uint64, p []byte) {
 		for ; len(p) > 0; p, offset = p[storedBlock:], offset+storedBlock {
 			number := int(offset / storedBlock)
 			if held == number && bytes.Equal(p[:storedBlock], bytes.Repeat([]byte{byte(number%251 + 1)}, storedBlock)) {
 				held++
 			} else if !bytes.Equal(p[:storedBlock], make([]byte, storedBlock)) {
-				behind = true
+				dataFollows = true
 			}
 		}
 	})
 	if held < c.blocks {
 		return fmt.Errorf("%s at %s holds %d blocks, %d were acknowledged", c.image, at.name, held, c.blocks)
 	}
-	return unless(!behind, "%s at %s has a hole at block %d, and data behind it", c.image, at.name, held)
+	return unless(!dataFollows, "%s at %s has a hole at block %d, and data behind it", c.image, at.name, held)
 }

@@ -26,8 +26,7 @@ func toolPackages() map[string]string {
 	}
 }
 
-// need skips the test if a program is missing; in CI that is a failure, because nobody
-// would notice.
+// need skips the test if a program is missing. In CI it fails the test, because a skip would go unnoticed.
 func need(t *testing.T, tools ...string) {
 	t.Helper()
 	for _, tool := range tools {
@@ -53,7 +52,7 @@ func tryTool(t *testing.T, dir, tool string, args ...string) (string, error) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, path, args...)
 	cmd.Dir = dir

@@ -57,7 +57,7 @@ func TestHistoryStaysWithinItsRoom(t *testing.T) {
 	began := query[api.Past](s, "history", "set", dir, "--keep", "1d", "--keep-bytes", strconv.Itoa(room)).Reaches.Position
 	written, past := 0, api.Past{}
 	writeUntil := func(what string, ok func() bool) {
-		awaitEvery(t, fastPoll, patience, what, func() error {
+		awaitEvery(t, fastPoll, waitTimeout, what, func() error {
 			if written > 4*room {
 				t.Fatalf("%s: not after %d MiB: %+v", what, written>>20, past)
 			}
@@ -68,7 +68,7 @@ func TestHistoryStaysWithinItsRoom(t *testing.T) {
 		})
 	}
 	writeUntil("four fifths of the room are taken", func() bool { return past.Bytes >= room/5*4 })
-	await(t, patience, "the alarm", func() error {
+	await(t, waitTimeout, "the alarm", func() error {
 		return unless(len(s.lifecycle("history_nearly_full")) > 0, "none at %+v", past)
 	})
 	s.must("clone", dir, "--at", began.String(), "vms/oldest")
@@ -76,7 +76,7 @@ func TestHistoryStaysWithinItsRoom(t *testing.T) {
 	s.mustUnused("dir", "remove", "vms/oldest", "--force")
 
 	writeUntil("the oldest moments go", func() bool { return written > room+limit && past.Reaches != nil && past.Reaches.Position > began })
-	await(t, patience, "the history is within its room, and the metrics say so", func() error {
+	await(t, waitTimeout, "the history is within its room, and the metrics say so", func() error {
 		bytes, _ := s.gauge(t, "tidemark_history_bytes")
 		reach, _ := s.gauge(t, "tidemark_history_reach_seconds")
 		ahead, _ := s.gauge(t, "tidemark_history_room_seconds")
@@ -95,7 +95,7 @@ func TestHistoryStaysWithinItsRoom(t *testing.T) {
 
 	with := s.diskBytes()
 	s.must("history", "set", dir, "--keep", "0")
-	await(t, patience, "the disk is free again", func() error {
+	await(t, waitTimeout, "the disk is free again", func() error {
 		now := s.diskBytes()
 		reach, _ := s.gauge(t, "tidemark_history_reach_seconds")
 		return unless(now < with-room/2 && reach == 0, "%d MiB are taken, of %d before; it reaches back %vs", now>>20, with>>20, reach)

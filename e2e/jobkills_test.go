@@ -23,7 +23,7 @@ func (s *site) killWhen(subject string, due func(*nats.Msg) bool, command ...str
 	}
 	asking := s.begin(command...)
 	for {
-		m, err := sub.NextMsg(patience)
+		m, err := sub.NextMsg(waitTimeout)
 		if err != nil {
 			s.t.Fatalf("%q: %v\n%s", command, err, asking.lastWords())
 		}

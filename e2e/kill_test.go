@@ -16,8 +16,8 @@ import (
 const (
 	killImageBytes = 8 << 20
 	killCycles     = 80
-	// killTime ends a run that is slower than it should be: the machine is busy.
-	killTime = 30 * time.Second
+	// killDuration ends a run that is slower than it should be: the machine is busy.
+	killDuration = 30 * time.Second
 )
 
 // sectors makes writes of 512 bytes to 4 MiB (sixteen journal entries), discards and zeroes.
@@ -63,8 +63,8 @@ func kills() []kill {
 // stays.
 //
 // It fails when a write is acknowledged as soon as it is queued instead
-// of when it is logged (services/journal/writer.go), when a discard is acknowledged and
-// not logged (services/journal/device.go), when a logged message is damaged, and when the
+// of when it is logged (by the journal's writer), when a discard is acknowledged and
+// not logged (by its NBD device), when a logged message is damaged, and when the
 // parts of a large write are entries by themselves.
 //
 // It does not show what a power cut does: a killed process loses nothing that the kernel
@@ -95,11 +95,11 @@ func newKiller(t *testing.T, writes workload.Config, flags ...string) *killer {
 
 // run kills so many times in a full run, and stops the site.
 func (k *killer) run(most int) {
-	began, limit, cycles := time.Now(), killTime, 0
+	began, limit, cycles := time.Now(), killDuration, 0
 	if long := courseTime(k.t); long > 0 {
 		limit = long
 	}
-	for time.Since(began) < limit && (cycles < sitetest.Rounds(most) || limit > killTime) {
+	for time.Since(began) < limit && (cycles < sitetest.Rounds(most) || limit > killDuration) {
 		k.cycle()
 		if cycles++; cycles%500 == 0 {
 			k.report(cycles, time.Since(began))
@@ -115,7 +115,7 @@ func (k *killer) report(cycles int, took time.Duration) {
 		cycles, took.Round(time.Second), float64(cycles)/took.Seconds(), k.count, writes, bytes>>20)
 }
 
-// cycle ends the process in one way, starts it again and judges what is there.
+// cycle ends the process in one way, starts it again and verifies the content.
 func (k *killer) cycle() {
 	k.t.Helper()
 	ways, total := kills(), 0
@@ -254,7 +254,7 @@ func (k *killer) hasSnapshot(name string) bool {
 	return false
 }
 
-// demandSnapshot judges the content of the snapshot of all images.
+// demandSnapshot verifies the content of the snapshot of all images.
 func (k *killer) demandSnapshot(begun, ended uint64) {
 	k.t.Helper()
 	v := k.load.work.Verify()

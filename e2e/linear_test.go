@@ -18,14 +18,13 @@ import (
 
 const (
 	linearClients = 6
-	checkTime     = 60 * time.Second
+	checkTimeout  = 60 * time.Second
 )
 
-// TestLinearizable lets several connections read, write, discard and zero the same few
-// registers at the same time, kills the site under them and goes on, and has the whole
-// history judged: every read of a register returns what was written last, in one order
-// that agrees with the times of all requests and answers; also over the kills, at each of
-// which a write that was not answered took effect or never will.
+// TestLinearizable lets several connections read, write, discard and zero the same few registers concurrently, kills
+// the site under them, continues, and checks the whole history. Every read of a register must return the last write, in
+// one order that agrees with the times of all requests and answers. That also holds across kills, at each of which an
+// unanswered write either took effect or never will.
 func TestLinearizable(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -43,7 +42,7 @@ func TestLinearizable(t *testing.T) {
 			h.crashed()
 		}
 		readAll(t, s, "vms/linear/a", h)
-		result, info := porcupine.CheckOperationsVerbose(registers(), h.done, checkTime)
+		result, info := porcupine.CheckOperationsVerbose(registers(), h.done, checkTimeout)
 		if result != porcupine.Ok {
 			at := t.ArtifactDir() + "/history.html"
 			t.Fatalf("round %d, %d accesses: %s (drawn in %s: %v)", rounds, len(h.done), result, at, porcupine.VisualizePath(registers(), info, at))
@@ -55,7 +54,7 @@ func TestLinearizable(t *testing.T) {
 // settleRegisters makes all registers zeroes before a history begins.
 func settleRegisters(t *testing.T, s *site, h *history) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	conn := s.dial("vms/linear/a")
 	defer hangUp(conn)
@@ -68,7 +67,7 @@ func settleRegisters(t *testing.T, s *site, h *history) {
 
 func readAll(t *testing.T, s *site, image string, h *history) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	conn := s.dial(image)
 	defer hangUp(conn)
@@ -89,7 +88,7 @@ func race(t *testing.T, s *site, h *history) {
 		conn, random := s.dial("vms/linear/a"), seeded.Fork(t)
 		working.Go(func() {
 			defer hangUp(conn)
-			ctx, cancel := context.WithTimeout(context.Background(), patience)
+			ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 			defer cancel()
 			for {
 				err := h.anything(ctx, random, client, conn)

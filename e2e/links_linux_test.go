@@ -18,7 +18,7 @@ func resumes(t *testing.T, west *site, dir string, heal func()) {
 	had := west.mirror(dir).Position
 	heal()
 	began := time.Now()
-	awaitEvery(t, fastPoll, patience, "west goes on", func() error {
+	awaitEvery(t, fastPoll, waitTimeout, "west goes on", func() error {
 		now, err := west.mirrorNow(dir)
 		if err == nil {
 			err = unless(had.before(now.Position), "west is at %v: %s %s", now.Position, now.State, now.Error)

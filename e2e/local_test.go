@@ -20,7 +20,7 @@ const (
 // awaitEmpty returns when an image has no data at a site.
 func (s *site) awaitEmpty(image string) {
 	s.t.Helper()
-	await(s.t, patience, image+" is empty at "+s.name, func() error {
+	await(s.t, waitTimeout, image+" is empty at "+s.name, func() error {
 		n := s.allocated(image)
 		return unless(n == 0, "it has %d bytes", n)
 	})
@@ -61,7 +61,7 @@ func TestLocalImage(t *testing.T) {
 	if r := east.run("snap", "create", localDir+"@night"); r.code != 0 || !contains(r.stderr, "left out: swap") || contains(r.stdout, "swap") {
 		t.Errorf("a snapshot of the directory: %v", r)
 	}
-	east.must("mirror", "demote", localDir) // and nobody else takes over
+	east.must("mirror", "demote", localDir) // and no other node takes over
 	east.promote(localDir)
 	l.demandComplete(east)
 
@@ -69,7 +69,7 @@ func TestLocalImage(t *testing.T) {
 	west.promote(localDir)
 	west.awaitEmpty(localSwap)
 	west.put(localSwap, 0, bytes.Repeat([]byte{0x3e}, 4096))
-	await(t, patience, "east gives the space back", func() error {
+	await(t, waitTimeout, "east gives the space back", func() error {
 		left, _ := filepath.Glob(filepath.Join(east.data(), "replicas", "*.local"))
 		return unless(len(left) == 0 && len(east.lifecycle("local_dropped")) == 1, "%v", left)
 	})
@@ -102,7 +102,7 @@ func TestLocalContentAtAnotherNode(t *testing.T) {
 	}
 	says := func(text string) {
 		t.Helper()
-		await(t, patience, "the map says "+text, func() error {
+		await(t, waitTimeout, "the map says "+text, func() error {
 			out := east.must("-o", "json", "mirror", "dirmap", localDir)
 			return unless(contains(out, text), "%s", out)
 		})
@@ -183,7 +183,7 @@ func TestLocalWithReleasedVersion(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	await(t, patience, "west speaks for its follower", func() error {
+	await(t, waitTimeout, "west speaks for its follower", func() error {
 		m, err := positions.GetLastMsgForSubject(t.Context(), chain)
 		if err != nil {
 			return err
@@ -195,7 +195,7 @@ func TestLocalWithReleasedVersion(t *testing.T) {
 	east.must("image", "feature", "enable", "vms/late/swap", "local")
 	awaitLevel(t, east, west, "vms/late")
 	north.must("mirror", "add", "vms/late")
-	await(t, patience, "the old site is told why it cannot follow", func() error {
+	await(t, waitTimeout, "the old site is told why it cannot follow", func() error {
 		state, _ := north.mirrorNow("vms/late")
 		return unless(contains(state.Error, "does not understand: update it"), "%+v", state)
 	})

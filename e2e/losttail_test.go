@@ -23,15 +23,15 @@ func storeKept(t *testing.T, s *site) (putBack func() (undo func())) {
 	if err := os.CopyFS(old, os.DirFS(store)); err != nil {
 		t.Fatal(err)
 	}
-	aside := filepath.Join(s.dir, "aside")
+	moved := filepath.Join(s.dir, "aside")
 	exchange := func(from, to string) {
 		if err := errors.Join(os.Rename(store, to), os.Rename(from, store)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	return func() func() {
-		exchange(old, aside)
-		return func() { exchange(aside, old) }
+		exchange(old, moved)
+		return func() { exchange(moved, old) }
 	}
 }
 
@@ -43,7 +43,7 @@ func writeSome(t *testing.T, l *load, s *site) {
 	w.end()
 	conn := s.dial(l.images[0])
 	defer hangUp(conn)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := l.flush(ctx, conn); err != nil {
 		t.Fatal(err)
@@ -64,7 +64,7 @@ func stoppedAfterWrites(t *testing.T) (*site, *load) {
 // awaitLost waits until a site has said of a directory that its journal lost messages.
 func awaitLost(t *testing.T, s *site, dir string) {
 	t.Helper()
-	await(t, patience, s.name+" says that its journal lost its tail", func() error {
+	await(t, waitTimeout, s.name+" says that its journal lost its tail", func() error {
 		m, err := s.mirrorNow(dir)
 		if err != nil {
 			return err
@@ -80,10 +80,10 @@ func awaitLost(t *testing.T, s *site, dir string) {
 	})
 }
 
-// TestLostTail puts an older NATS store under a site, as a restored backup would be: the journal
-// has lost writes that were acknowledged and flushed. The site starts, says what is lost and
-// where, and serves no image of the directory; another works. With the right store everything is
-// there again, once it is mended: it does not know what was made meanwhile.
+// TestLostTail puts an older NATS store under a site, like a restored backup: the journal has lost writes that were
+// acknowledged and flushed. The site starts, reports what is lost and where, and serves no image of the directory;
+// another directory works. With the right store everything is there again after a repair, which is needed because that
+// store lacks what was created meanwhile.
 func TestLostTail(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -143,7 +143,7 @@ func TestLostTailWithinACheckpoint(t *testing.T) {
 // refuseOpen fails the test if an image can be opened.
 func refuseOpen(t *testing.T, s *site, image string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	conn, err := nbdclient.Dial(ctx, "unix", s.socket, image)
 	if err == nil {
@@ -200,7 +200,7 @@ func TestDamagedLastMessage(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.start()
-	await(t, patience, "the status names what helps", func() error {
+	await(t, waitTimeout, "the status names what helps", func() error {
 		r := s.run("status")
 		return unless(strings.Contains(r.stdout, "journal reset"), "the status does not speak of it: %s", r)
 	})

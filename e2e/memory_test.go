@@ -31,7 +31,7 @@ func residentKiB(t *testing.T, p *process) (now, most int) {
 	return now, most
 }
 
-// TestIdleMemory measures a site with a hundred directories that nobody uses.
+// TestIdleMemory measures a site with a hundred idle directories.
 func TestIdleMemory(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -47,7 +47,7 @@ func TestIdleMemory(t *testing.T) {
 	}
 	t.Logf("%d directories made in %s", directories, seconds(began))
 	since := time.Now()
-	await(t, patience, "it has been idle", func() error {
+	await(t, waitTimeout, "it has been idle", func() error {
 		return unless(time.Since(since) > idle, "%s", seconds(since))
 	})
 	now, most := residentKiB(t, s.process)

@@ -54,7 +54,7 @@ func refuseWrites(t *testing.T, s *site, image string) {
 	t.Helper()
 	conn := s.dial(image)
 	defer hangUp(conn)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if !conn.ReadOnly() {
 		t.Errorf("%s at %s is not a read-only export", image, s.name)
@@ -140,7 +140,7 @@ func TestKillDuringFirstSync(t *testing.T) {
 func awaitCopied(t *testing.T, s *site, objects uint64) mirrorState {
 	t.Helper()
 	var m mirrorState
-	await(t, patience, fmt.Sprintf("%d objects are copied", objects), func() (err error) {
+	await(t, waitTimeout, fmt.Sprintf("%d objects are copied", objects), func() (err error) {
 		m, err = s.mirrorNow("vms/prod")
 		if err != nil {
 			return err
@@ -157,7 +157,7 @@ func awaitCopied(t *testing.T, s *site, objects uint64) mirrorState {
 func fillImage(t *testing.T, s *site, image string) {
 	t.Helper()
 	conn := s.dial(image)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	noise := rand.NewChaCha8([32]byte{1})
 	data := make([]byte, 1<<20)
@@ -214,8 +214,8 @@ func TestKillWhileFollowing(t *testing.T) {
 	t.Logf("%d rounds in %s", rounds, seconds(began))
 }
 
-// TestLink cuts and silences the link between sites. The follower says that it is behind, goes on
-// by itself soon after, and ends equal.
+// TestLink cuts and stalls the link between sites. The follower reports that it lags, resumes by itself soon after, and
+// ends equal.
 func TestLink(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -248,7 +248,7 @@ func awaitStale(t *testing.T, s *site, fault string) {
 	const bound = 30 * time.Second
 	began := time.Now()
 	deadline := began.Add(bound)
-	tick := time.NewTicker(pollTime)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
 		m := s.mirror("vms/prod")

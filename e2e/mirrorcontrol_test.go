@@ -54,7 +54,7 @@ func TestControlMatrix(t *testing.T) {
 	follows := func(what string) {
 		t.Helper()
 		awaitLevel(t, east, west, "vms/prod")
-		if err := l.judge(west).Complete(); err != nil {
+		if err := l.checkImages(west).Complete(); err != nil {
 			t.Fatalf("%s: %v", what, err)
 		}
 	}
@@ -101,9 +101,9 @@ func reaches(outer, stopped control) bool {
 	return true
 }
 
-// TestNothingIsLeftBehind ends a replica: its journal and its files are gone at its site, and the
-// primary waits for nobody any more.
-func TestNothingIsLeftBehind(t *testing.T) {
+// TestRemovedReplicaLeavesNothing removes a replica: its journal and its files are gone at its site, and the primary no
+// longer waits for it.
+func TestRemovedReplicaLeavesNothing(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	east, west := pair(t)
@@ -118,11 +118,11 @@ func TestNothingIsLeftBehind(t *testing.T) {
 		t.Fatal("nothing is found of a replica that is there")
 	}
 	west.must("mirror", "remove", "vms/prod")
-	await(t, patience, "everything is gone", func() error {
+	await(t, waitTimeout, "everything is gone", func() error {
 		left := leftovers(west)
 		return unless(len(left) == 0, "at west: %v", left)
 	})
-	await(t, patience, "east knows", func() error {
+	await(t, waitTimeout, "east knows", func() error {
 		status := query[struct {
 			Clients []struct {
 				ID string `json:"id"`
@@ -217,7 +217,7 @@ func TestLimitIsLive(t *testing.T) {
 	west.must("mirror", "add", "vms/prod")
 	awaitCopied(t, west, 2)
 	west.must("mirror", "set", "vms/prod", "--limit", "1MiB")
-	await(t, patience, "the limit holds", func() error {
+	await(t, waitTimeout, "the limit holds", func() error {
 		now := wire.rateNow()
 		return unless(now < 2*limit, "%.1f MB/s", now/1e6)
 	})
@@ -226,7 +226,7 @@ func TestLimitIsLive(t *testing.T) {
 	}
 	wire.setRate(fast)
 	west.must("mirror", "set", "vms/prod", "--limit", "0")
-	await(t, patience, "the limit is gone", func() error {
+	await(t, waitTimeout, "the limit is gone", func() error {
 		now := wire.rateNow()
 		return unless(now > 3*limit, "%.1f MB/s", now/1e6)
 	})

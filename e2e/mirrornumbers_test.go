@@ -73,7 +73,7 @@ func TestLagNumbers(t *testing.T) {
 // lagsOf takes samples until there are enough, or the load has ended.
 func lagsOf(t *testing.T, source, copied *nbdclient.Conn, samples int, ended <-chan struct{}) []time.Duration {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
 	var lags []time.Duration
 	mark, seen := make([]byte, numbersBlock), make([]byte, numbersBlock)
@@ -144,7 +144,7 @@ func writeBlocks(t *testing.T, s *site) {
 // awaitWritable promotes a site if it is not, and returns when it has taken a write.
 func awaitWritable(t *testing.T, s *site) {
 	t.Helper()
-	awaitEvery(t, fastPoll, patience, s.name+" takes a write", func() error {
+	awaitEvery(t, fastPoll, waitTimeout, s.name+" takes a write", func() error {
 		if r := s.run("mirror", "promote", numbersDir); r.code != 0 && r.code != 5 {
 			t.Fatal(r)
 		}
@@ -170,7 +170,7 @@ func TestResyncNumbers(t *testing.T) {
 	fioWrites(t, east, "--rw=write --bs=1M --iodepth=16 --size=4G")
 	began := time.Now()
 	west.must("mirror", "add", numbersDir)
-	awaitLevelWithin(t, east, west, 20*patience)
+	awaitLevelWithin(t, east, west, 20*waitTimeout)
 	took := time.Since(began)
 	t.Logf("first sync of %d MB: %s, %.0f MB/s", size/1000000, took.Round(10*time.Millisecond), size/1e6/took.Seconds())
 	f.around(1, (*link).Cut)
@@ -184,7 +184,7 @@ func TestResyncNumbers(t *testing.T) {
 	before := f.wires[[2]int{0, 1}].totalBytes()
 	began = time.Now()
 	east.must("mirror", "resync", numbersDir)
-	awaitLevelWithin(t, west, east, 20*patience)
+	awaitLevelWithin(t, west, east, 20*waitTimeout)
 	took = time.Since(began)
 	moved := f.wires[[2]int{0, 1}].totalBytes() - before
 	t.Logf("resync after 1%% of %d MB was changed at random in 64 KiB: %.1f MB travelled, %.2f %% of the image (wanted under 3 %%), in %s",
@@ -220,7 +220,7 @@ func TestStateNumbers(t *testing.T) {
 	} {
 		east, west := numbersPair(t, "4GiB")
 		fioWrites(t, east, c.flags+" --iodepth=32 --size=4G --io_size=1G")
-		awaitLevelWithin(t, east, west, 20*patience)
+		awaitLevelWithin(t, east, west, 20*waitTimeout)
 		west.terminate() // with a checkpoint
 		metadata := sizeOf(t, west.data(), func(name string) bool { return strings.HasSuffix(name, ".db") })
 		t.Logf("1 GiB written %s: %.0f KiB of metadata at the replica", c.name, float64(metadata)/1024)

@@ -29,7 +29,7 @@ func (m *misfortunes) failOver() {
 func (m *misfortunes) awaitServed(i int) {
 	m.t.Helper()
 	s := m.sites[i]
-	await(m.t, patience, s.name+" has a complete copy", func() error {
+	await(m.t, waitTimeout, s.name+" has a complete copy", func() error {
 		now, err := s.mirrorNow(misfortuneDir)
 		if err != nil {
 			return err
@@ -49,7 +49,7 @@ func (m *misfortunes) failOverByForce() {
 		m.awaitServed(i)
 	}
 	for _, i := range m.followers() {
-		m.awaitFollowing(m.primary, i, misfortuneDir) // the journal of one that was just copied anew has nothing older
+		m.awaitFollowing(m.primary, i, misfortuneDir) // the journal of a copy that was just recreated has nothing older
 	}
 	old := m.primary
 	m.lose(old, to)
@@ -74,15 +74,15 @@ func (m *misfortunes) promoteByForce(old, to int, ends map[int]position) {
 		} `json:"lost"`
 	}](s, "mirror", "promote", "--force", misfortuneDir).Lost
 	seen := m.load.look(s)
-	verdict := seen.Verdict()
-	if err := verdict.Prefix(); err != nil {
+	result := seen.Verdict()
+	if err := result.Prefix(); err != nil {
 		m.t.Fatalf("%s, promoted by force: %v", s.name, err)
 	}
-	m.t.Logf("%s, promoted by force, lacks %d of %d acknowledged writes; said to be lost: %+v", s.name, verdict.Missing, verdict.Acknowledged, said)
+	m.t.Logf("%s, promoted by force, lacks %d of %d acknowledged writes; said to be lost: %+v", s.name, result.Missing, result.Acknowledged, said)
 	there := *m.load
 	there.work = m.load.work.Fork(seen)
 	tag, common := s.lastTag(misfortuneDir)
-	m.apart[old] = &refused{load: &there, common: common, entries: verdict.MissingData, said: said.Entries}
+	m.apart[old] = &refused{load: &there, common: common, entries: result.MissingData, said: said.Entries}
 	m.primary, m.snaps = to, nil
 	for _, i := range m.followers() {
 		if common.before(ends[i]) || m.awaitBeyond(i, common).Tag < tag { // it has more of the old history than the new primary
@@ -92,13 +92,13 @@ func (m *misfortunes) promoteByForce(old, to int, ends map[int]position) {
 	}
 }
 
-// awaitBeyond returns where a follower's journal ends once that is behind a position: in the history of the new
-// primary, or in the old one. An earlier look would miss what is still being stored.
+// awaitBeyond returns where a follower's journal ends, once that is after a position: in the history of the new
+// primary, or in the old one. An earlier check would miss entries that are still being stored.
 func (m *misfortunes) awaitBeyond(i int, common position) position {
 	m.t.Helper()
 	s := m.sites[i]
 	var now mirrorState
-	await(m.t, patience, s.name+" goes on in one of the histories", func() (err error) {
+	await(m.t, waitTimeout, s.name+" goes on in one of the histories", func() (err error) {
 		if now, err = s.mirrorNow(misfortuneDir); err != nil {
 			return err
 		}
@@ -129,8 +129,7 @@ func (m *misfortunes) lose(old, to int) {
 		m.writing.awaitWrites(m.random.Int64N(60))
 		m.stopWriting()
 	}
-	// What waits in a silent link can still arrive when it breaks: it does so before anybody
-	// is promoted.
+	// Data that waits in a stalled link can still arrive when the link breaks. That happens before any site is promoted.
 	m.around(old, (*link).Cut)
 	for ends, wire := range m.wires {
 		if ends[0] != old && ends[1] != old {

@@ -83,9 +83,9 @@ func (m *misfortunes) snapshot() {
 	m.snaps = append(m.snaps, taken)
 }
 
-// judgeSnapshots compares the snapshots of all sites, and removes them. The primary's hold
+// verifySnapshots compares the snapshots of all sites, and removes them. The primary's hold
 // what they must, at one position.
-func (m *misfortunes) judgeSnapshots() {
+func (m *misfortunes) verifySnapshots() {
 	m.t.Helper()
 	source := m.sites[m.primary]
 	for _, snap := range m.snaps {
@@ -107,7 +107,7 @@ func (m *misfortunes) judgeSnapshots() {
 
 // serves reports whether an image can be opened now.
 func (s *site) serves(image string) bool {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	conn, err := nbdclient.Dial(ctx, "unix", s.socket, image)
 	if err == nil {
@@ -116,8 +116,8 @@ func (s *site) serves(image string) bool {
 	return err == nil
 }
 
-// lookAtFollower cuts a follower off, whatever it is doing, and judges what it holds: a
-// prefix of the history, at one position over all images.
+// lookAtFollower cuts a follower off, whatever it is doing, and verifies its content: a prefix of the history, at one
+// position over all images.
 func (m *misfortunes) lookAtFollower() {
 	i := m.follower()
 	s := m.sites[i]
@@ -131,17 +131,17 @@ func (m *misfortunes) lookAtFollower() {
 		return
 	}
 	s.stable(misfortuneDir)
-	if err := m.load.judge(s).Prefix(); err != nil {
+	if err := m.load.checkImages(s).Prefix(); err != nil {
 		m.t.Fatalf("%s, cut off: %v", s.name, err)
 	}
 }
 
-// copyAnew drops a follower's copy and has it made again, and kills either side in the
+// recreateCopy drops a follower's copy and has it made again, and kills either side in the
 // middle of that.
-func (m *misfortunes) copyAnew() {
+func (m *misfortunes) recreateCopy() {
 	m.mend()
 	s := m.sites[m.follower()]
-	s.copyAnew(misfortuneDir)
+	s.recreateCopy(misfortuneDir)
 	if m.random.IntN(2) == 0 {
 		m.killWithin(s.process, longestStart)
 		s.start()

@@ -7,39 +7,38 @@ import (
 	"strings"
 )
 
-// reunite brings the sites back whose history has parted: each keeps what it has, says so,
-// and gives it up when it is told to.
+// reunite brings back the sites whose history has diverged. Each keeps its data, reports the split, and gives the data
+// up on request.
 func (m *misfortunes) reunite() {
 	m.t.Helper()
-	parted := m.partedSites()
-	if len(parted) == 0 {
+	diverged := m.divergedSites()
+	if len(diverged) == 0 {
 		return
 	}
 	m.mend()
 	var histories []*refused
-	for _, i := range parted {
+	for _, i := range diverged {
 		m.giveUp(m.sites[i], m.apart[i])
 		histories = append(histories, m.apart[i])
 	}
 	clear(m.apart)
 	m.mend()
-	for n, i := range parted {
+	for n, i := range diverged {
 		m.awaitFollowing(m.primary, i, misfortuneDir)
 		if histories[n].kept {
-			m.judgeKept(m.sites[i], histories[n])
+			m.verifyKept(m.sites[i], histories[n])
 		}
 	}
-	m.excuse(append(parted, m.primary)...)
+	m.excuse(append(diverged, m.primary)...)
 }
 
-// giveUp demotes a site whose history has parted, if it is still a primary. Both sides say so
-// where anything is refused. It keeps all that it has, and follows when it is told to give it
-// up.
+// giveUp demotes a site whose history has diverged, if it is still a primary. Both sides report the split if any
+// entries are refused. The site keeps all its data, and follows once it is told to give that up.
 func (m *misfortunes) giveUp(s *site, r *refused) {
 	m.t.Helper()
 	if s.mirror(misfortuneDir).Role == "master" {
 		r.whole = true
-		m.judgeRefused(s, r)
+		m.verifyRefused(s, r)
 		if r.entries > 0 {
 			m.awaitSplit(s, r)
 			m.awaitSplit(m.sites[m.primary], r)
@@ -50,30 +49,30 @@ func (m *misfortunes) giveUp(s *site, r *refused) {
 		m.count["nothing to give up"]++
 		return
 	}
-	m.judgeRefused(s, r)
+	m.verifyRefused(s, r)
 	m.startOver(s, r)
 }
 
-// judgeRefused judges a history that was cut off, at its site: everything that a former
-// primary has acknowledged, or a prefix of it.
-func (m *misfortunes) judgeRefused(s *site, r *refused) {
+// verifyRefused verifies a history that was cut off, at its site: everything that a former primary has acknowledged, or
+// a prefix of it.
+func (m *misfortunes) verifyRefused(s *site, r *refused) {
 	m.t.Helper()
-	verdict := r.judge(s)
-	err := verdict.Prefix()
+	result := r.checkImages(s)
+	err := result.Prefix()
 	if r.whole {
-		err = verdict.Complete()
+		err = result.Complete()
 	}
 	if err != nil {
 		m.t.Fatalf("%s, which is apart: %v", s.name, err)
 	}
 }
 
-// awaitSplit waits until a site reports that its history and another one have parted, and
-// where; or, where nothing is refused, until it follows.
+// awaitSplit waits until a site reports that its history has diverged from another one, and where; or, if nothing is
+// refused, until it follows.
 func (m *misfortunes) awaitSplit(s *site, r *refused) mirrorState {
 	m.t.Helper()
 	var now mirrorState
-	await(m.t, patience, s.name+" reports a split brain", func() (err error) {
+	await(m.t, waitTimeout, s.name+" reports a split brain", func() (err error) {
 		now, err = s.mirrorNow(misfortuneDir)
 		switch {
 		case err != nil:
@@ -85,7 +84,7 @@ func (m *misfortunes) awaitSplit(s *site, r *refused) mirrorState {
 		}
 		r, refused := r, now.Split.Ours
 		if s == m.sites[m.primary] {
-			// Of several sites that have parted it shows one, and each has its own share of what is refused.
+			// It shows one of several diverged sites, and each has its own share of the refused entries.
 			shown := slices.IndexFunc(m.sites, func(other *site) bool { return other.name == now.Split.Peer })
 			r, refused = cmp.Or(m.apart[shown], r), now.Split.Theirs
 		}
@@ -96,12 +95,12 @@ func (m *misfortunes) awaitSplit(s *site, r *refused) mirrorState {
 	return now
 }
 
-// startOver has a site give up what it holds and follow the primary: by a resync, with either
-// side killed in the middle of it or not, or by making its copy anew.
+// startOver makes a site give up its data and follow the primary: by a resync, with or without a kill of either side in
+// the middle, or by recreating its copy.
 func (m *misfortunes) startOver(s *site, r *refused) {
 	m.t.Helper()
 	if m.random.IntN(4) == 0 {
-		s.copyAnew(misfortuneDir)
+		s.recreateCopy(misfortuneDir)
 		return
 	}
 	args := []string{"mirror", "resync", misfortuneDir}
@@ -123,9 +122,8 @@ func (m *misfortunes) startOver(s *site, r *refused) {
 	}
 }
 
-// judgeKept judges the images in which a site has kept what it was made to give up, and
-// removes them.
-func (m *misfortunes) judgeKept(s *site, r *refused) {
+// verifyKept verifies the images in which a site has saved the data that it had to give up, and removes them.
+func (m *misfortunes) verifyKept(s *site, r *refused) {
 	m.t.Helper()
 	kept := map[int]string{}
 	for _, shown := range query[[]shownImage](s, "image", "list", misfortuneDir) {
@@ -146,9 +144,9 @@ func (m *misfortunes) judgeKept(s *site, r *refused) {
 		for i, name := range kept {
 			s.contents(name, func(offset uint64, p []byte) { v.Observe(i, offset, p) })
 		}
-		verdict := v.Verdict()
-		if err := verdict.Prefix(); err != nil || r.whole && verdict.Missing > 0 {
-			m.t.Errorf("%s has kept what it gave up, without %d writes: %v", s.name, verdict.Missing, err)
+		result := v.Verdict()
+		if err := result.Prefix(); err != nil || r.whole && result.Missing > 0 {
+			m.t.Errorf("%s has kept what it gave up, without %d writes: %v", s.name, result.Missing, err)
 		}
 	}
 	for _, name := range kept {

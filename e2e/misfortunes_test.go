@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// misfortuneTime is how long each of the runs takes that are no long ones.
-	misfortuneTime = 14 * time.Second
+	// misfortuneDuration is how long each of the runs takes that are no long ones.
+	misfortuneDuration = 14 * time.Second
 	// seasonSteps is after how many misfortunes everything is put in order and compared.
 	seasonSteps = 5
 
@@ -33,9 +33,8 @@ type misfortunes struct {
 	random  *rand.Rand
 	load    *load
 	primary int
-	writing *writing // nil: nobody writes
-	// apart are the sites whose history has parted from the primary's by a promotion by
-	// force.
+	writing *writing // nil: no load is running
+	// apart are the sites whose history has diverged from the primary's by a forced promotion.
 	apart map[int]*refused
 	snaps []takenSnapshot
 	told  map[int]int // by site: how many split brains it had reported when all was well
@@ -72,7 +71,7 @@ func allMisfortunes() []misfortune {
 		{"site restarted in order", 2, (*misfortunes).restart},
 		{"snapshot", 3, (*misfortunes).snapshot},
 		{"follower looked at", 3, (*misfortunes).lookAtFollower},
-		{"copied anew", 2, (*misfortunes).copyAnew},
+		{"copied anew", 2, (*misfortunes).recreateCopy},
 		{"failed over in order", 4, (*misfortunes).failOver},
 		{"failed over by force", 4, (*misfortunes).failOverByForce},
 	}
@@ -83,14 +82,14 @@ func allMisfortunes() []misfortune {
 // of either side, links cut and silenced, orderly and forced fail-over, the return of the
 // old primary, first syncs that are killed, snapshots, restarts.
 //
-// What is there is judged by content after each step: no acknowledged write is lost by a kill or
-// by an orderly fail-over; a follower, and who is promoted by force, holds a prefix of the history
+// The content is verified after each step: no acknowledged write is lost by a kill or by an orderly
+// fail-over; a follower, and a site that is promoted by force, holds a prefix of the history
 // at one position over all three images, and lacks what was reported as lost; the refused side
 // keeps everything that it acknowledged; a follower whose history goes on in the primary's never
-// says otherwise, and one whose history does not always does. After every few steps all sites hold
+// reports otherwise, and one whose history does not always does. After every few steps all sites hold
 // the same images and snapshots, byte for byte.
 //
-// The order of things follows from the seed, their moments do not:
+// The order of things follows from the seed, their timing does not:
 //
 //	TIDEMARK_TEST_SEED=7 go test ./e2e -run TestMisfortunes -v
 //	TIDEMARK_E2E_LONG=30m go test ./e2e -run TestMisfortunes -timeout 2h -v
@@ -138,7 +137,7 @@ func newMisfortunes(t *testing.T, f *fleet) *misfortunes {
 
 func (m *misfortunes) run() {
 	m.t.Helper()
-	limit, began := misfortuneTime, time.Now()
+	limit, began := misfortuneDuration, time.Now()
 	if long := courseTime(m.t); long > 0 {
 		limit = long
 	}
@@ -242,7 +241,7 @@ func (m *misfortunes) settle() {
 	for _, i := range m.followers() {
 		sameContent(m.t, source, m.sites[i], m.load.images...)
 	}
-	m.judgeSnapshots()
+	m.verifySnapshots()
 	m.demandNoFalseAlarm()
 	m.load.goOn(source)
 	if m.t.Failed() {
@@ -277,8 +276,8 @@ func (m *misfortunes) mend() {
 	m.startAll()
 }
 
-// healLinks heals all links, but those over which a site whose history has parted would
-// reach any other than the primary: a third site that meets two primaries may follow either.
+// healLinks heals all links, except those over which a diverged site would reach any other than the primary: a third
+// site that meets two primaries may follow either.
 func (m *misfortunes) healLinks() {
 	for ends, wire := range m.wires {
 		a, b := ends[0], ends[1]
@@ -290,5 +289,5 @@ func (m *misfortunes) healLinks() {
 	}
 }
 
-// partedSites are the sites that are apart, in order.
-func (m *misfortunes) partedSites() []int { return slices.Sorted(maps.Keys(m.apart)) }
+// divergedSites are the sites that are apart, in order.
+func (m *misfortunes) divergedSites() []int { return slices.Sorted(maps.Keys(m.apart)) }

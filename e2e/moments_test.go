@@ -156,7 +156,7 @@ func (w *chronicler) fresh(prefix string) string {
 
 // burst makes several changes at once, so that they share messages. Only their order is taken from the journal.
 func (w *chronicler) burst(images ...string) {
-	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(w.t.Context(), waitTimeout)
 	defer cancel()
 	image := images[w.random.IntN(len(images))]
 	conn := w.site.dial(momentsDir + "/" + image)
@@ -185,7 +185,7 @@ func (w *chronicler) burst(images ...string) {
 	}
 	sending.Wait()
 	// The front log answers a write before JetStream has it.
-	awaitEvery(w.t, fastPoll, patience, "the journal has the changes of "+image, func() error {
+	awaitEvery(w.t, fastPoll, waitTimeout, "the journal has the changes of "+image, func() error {
 		w.news(func(position events.Position, e events.Event) {
 			if _, at, _, changes := events.Range(e); changes {
 				w.now = w.now.with(image, func(image *imageState) bool {

@@ -14,7 +14,7 @@ import (
 // awaitCheck returns when a monitoring plugin would see an exit code and a text.
 func (s *site) awaitCheck(code int, text string) {
 	s.t.Helper()
-	awaitEvery(s.t, 200*time.Millisecond, patience, s.name+" says "+text, func() error {
+	awaitEvery(s.t, 200*time.Millisecond, waitTimeout, s.name+" says "+text, func() error {
 		r := s.run("status", "--check=nagios")
 		return unless(r.code == code && contains(r.stdout, text) && r.stderr == "", "%v", r)
 	})
@@ -81,7 +81,7 @@ func TestReplicaTellsOfItsPrimary(t *testing.T) {
 	west.put("vms/b/disk", 0, []byte("taken over"))
 }
 
-// A replica that cannot keep up is behind at its primary; one that is delayed on purpose is not.
+// A replica that cannot keep up counts as lagging at its primary; one that is delayed on purpose does not.
 func TestPrimaryKnowsHowFarAReplicaMayLag(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -123,7 +123,7 @@ func TestIncompleteReplicaSaysSo(t *testing.T) {
 	}
 }
 
-func TestDemoteSaysWhomItAffects(t *testing.T) {
+func TestDemoteReportsAffectedClients(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	east, _ := pair(t)

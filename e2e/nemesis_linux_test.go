@@ -145,7 +145,7 @@ func (n *nemesis) faults() map[string]strike {
 			victim.pause() // a take-over by and from a node with a wrong clock
 			n.awaitWrites(n.cluster.but(victim.site)...)
 			victim.resume()
-			victim.awaitClockBehind(time.Hour / 2)
+			victim.awaitClockSetBack(time.Hour / 2)
 		},
 		"kill-two": func(victim *machine) {
 			for _, m := range others(victim) {
@@ -166,19 +166,19 @@ func (n *nemesis) comeBackOlder(victim *site) {
 	c := n.cluster
 	others := c.but(victim)
 	at := n.random.IntN(len(others))
-	behind, current := others[at], others[1-at]
+	lagging, current := others[at], others[1-at]
 	victim.kill()
 	restore := victim.backUp(n.t)
 	c.start(victim)
 	n.awaitWrites(c.nodes...)
-	behind.kill()
+	lagging.kill()
 	n.awaitWrites(victim, current)
 	victim.kill()
 	current.kill()
 	if restore(); n.random.IntN(2) == 0 {
-		victim.dropWitness()
+		victim.removeStampFile()
 	}
-	behind.launch()
+	lagging.launch()
 	victim.launchUntil(notVoting, 1)
 	c.start(current)
 	victim.awaitReady(n.t)
@@ -215,7 +215,7 @@ func (n *nemesis) round(number uint64, name string, fault strike, victim *machin
 	n.awaitWrites(c.nodes...)
 	end()
 
-	// Behind an acknowledged write, each that was not answered has taken effect or never will.
+	// After an acknowledged write, each earlier unanswered one has taken effect or never will.
 	n.atOwner(func(ctx context.Context, conn *nbdclient.Conn) error { return conn.WriteAt(ctx, []byte{1}, 0, true) })
 	h.crashed()
 	c.awaitSynced(nemesisDirectory)
@@ -224,7 +224,7 @@ func (n *nemesis) round(number uint64, name string, fault strike, victim *machin
 		n.load.demandComplete(node)
 	}
 	n.load.goOn(victim.site)
-	if result, info := porcupine.CheckOperationsVerbose(registers(), h.done, checkTime); result != porcupine.Ok {
+	if result, info := porcupine.CheckOperationsVerbose(registers(), h.done, checkTimeout); result != porcupine.Ok {
 		at := t.ArtifactDir() + "/history.html"
 		t.Fatalf("%d accesses: %s (drawn in %s: %v)", len(h.done), result, at, porcupine.VisualizePath(registers(), info, at))
 	}
@@ -241,8 +241,8 @@ func (n *nemesis) settle(h *history) {
 
 // atOwner does something with the registers, again if their owner changes just then.
 func (n *nemesis) atOwner(do func(context.Context, *nbdclient.Conn) error) {
-	await(n.t, patience, "the owner answers", func() error {
-		ctx, cancel := context.WithTimeout(n.t.Context(), patience)
+	await(n.t, waitTimeout, "the owner answers", func() error {
+		ctx, cancel := context.WithTimeout(n.t.Context(), waitTimeout)
 		defer cancel()
 		conn, err := n.cluster.owner(nemesisRegisters, n.cluster.nodes...).writable(ctx, nemesisRegisters)
 		if err != nil {
@@ -257,7 +257,7 @@ func (n *nemesis) atOwner(do func(context.Context, *nbdclient.Conn) error) {
 // there when a node that was replaced goes on.
 func (n *nemesis) client(node *site, image string, stop *atomic.Bool, work func(context.Context, *site, *nbdclient.Conn) error) {
 	for ; !stop.Load(); wait.Sleep(n.t.Context(), 10*nemesisPace) {
-		ctx, cancel := context.WithTimeout(n.t.Context(), 2*patience)
+		ctx, cancel := context.WithTimeout(n.t.Context(), 2*waitTimeout)
 		conn, err := node.writable(ctx, image)
 		for ; err == nil && !stop.Load(); wait.Sleep(ctx, nemesisPace) {
 			err = work(ctx, node, conn)
@@ -303,5 +303,5 @@ func (n *nemesis) awaitWrites(at ...*site) {
 		return sum
 	}
 	target := count() + nemesisAccesses
-	awaitEvery(n.t, fastPoll, patience, "writes go on", func() error { return unless(count() >= target, "%d to go", target-count()) })
+	awaitEvery(n.t, fastPoll, waitTimeout, "writes go on", func() error { return unless(count() >= target, "%d to go", target-count()) })
 }

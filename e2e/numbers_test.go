@@ -57,7 +57,7 @@ func processorTime(t *testing.T, pid int) time.Duration {
 	}
 	_, rest, _ := strings.Cut(string(text), ") ") // the name may hold blanks
 	fields := strings.Fields(rest)
-	const user, system = 11, 12 // counted from the state, the field behind the name
+	const user, system = 11, 12 // counted from the state, the field after the name
 	var ticks [2]int64
 	for i, field := range []int{user, system} {
 		if ticks[i], err = strconv.ParseInt(fields[field], 10, 64); err != nil {
@@ -67,8 +67,8 @@ func processorTime(t *testing.T, pid int) time.Duration {
 	return time.Duration(ticks[0]+ticks[1]) * tick
 }
 
-// recoveryTail is how much of the journal lies behind the last checkpoint, at least, when
-// TestRecoveryNumbers kills a site; recoveryWithin is how long replaying that may take.
+// recoveryTail is how much of the journal comes after the last checkpoint, at least, when TestRecoveryNumbers kills a
+// site. recoveryWithin is how long replaying that may take.
 const (
 	recoveryTail   = 1 << 30
 	recoveryWithin = 5 * time.Second
@@ -82,17 +82,17 @@ func TestRecoveryNumbers(t *testing.T) {
 	need(t, "fio")
 	s := startSite(t, "east", "--journal-checkpoint-bytes", "64GiB", "--journal-checkpoint-age", "10m")
 	s.createImage("vms/disk", "4GiB")
-	await(t, patience, "the checkpoint that follows an operation is taken", func() error {
-		behind := s.uncommitted("vms")
-		return unless(behind == 0, "%d bytes lie behind it", behind)
+	await(t, waitTimeout, "the checkpoint that follows an operation is taken", func() error {
+		tail := s.uncommitted("vms")
+		return unless(tail == 0, "%d bytes come after it", tail)
 	})
 	var took []time.Duration
 	for range rounds {
 		runTool(t, t.TempDir(), "fio", strings.Fields("--name=recovery --ioengine=nbd --rw=randwrite --bs=4k --iodepth=32 "+
 			"--size=4G --norandommap --randrepeat=0 --io_size=1056M --uri="+s.uri("vms/disk"))...)
-		behind := s.uncommitted("vms")
-		if behind < recoveryTail {
-			t.Fatalf("only %d bytes of the journal lie behind the checkpoint", behind)
+		tail := s.uncommitted("vms")
+		if tail < recoveryTail {
+			t.Fatalf("only %d bytes of the journal come after the checkpoint", tail)
 		}
 		s.kill()
 		begun := time.Now()
@@ -100,7 +100,7 @@ func TestRecoveryNumbers(t *testing.T) {
 		s.dial("vms/disk")
 		took = append(took, time.Since(begun))
 		t.Logf("ready for clients after %v, with a tail of %d MB: %.0f MB/s",
-			took[len(took)-1].Round(10*time.Millisecond), behind/1e6, float64(behind)/1e6/took[len(took)-1].Seconds())
+			took[len(took)-1].Round(10*time.Millisecond), tail/1e6, float64(tail)/1e6/took[len(took)-1].Seconds())
 		s.terminate() // with a checkpoint: the next tail begins here
 		s.start()
 	}
@@ -110,8 +110,7 @@ func TestRecoveryNumbers(t *testing.T) {
 	}
 }
 
-// uncommitted returns how many bytes of a directory's journal lie behind the last
-// checkpoint of the site's own copy.
+// uncommitted returns how many bytes of a directory's journal come after the last checkpoint of the site's own copy.
 func (s *site) uncommitted(dir string) (bytes uint64) {
 	s.t.Helper()
 	state := query[struct {

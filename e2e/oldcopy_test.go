@@ -30,7 +30,7 @@ func TestOldCopyIsDiscardedAsPrinted(t *testing.T) {
 	west.parts[first].awaitReady(t)
 	dirmap := func(why string, offered bool) (commands []string) {
 		t.Helper()
-		await(t, patience, why, func() error {
+		await(t, waitTimeout, why, func() error {
 			text := west.must("mirror", "dirmap", dir)
 			commands = named(text)
 			return unless(strings.Contains(text, "old copy") && (len(commands) == 1) == offered, "%s", text)

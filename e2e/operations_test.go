@@ -14,15 +14,15 @@ import (
 )
 
 const (
-	operationsDir   = "vms/ops"
-	operationCycles = 60
-	operationTime   = 30 * time.Second
-	operationsAlive = 4 // between two kills
-	operationImage  = 192 << 10
-	operationUnit   = 64 << 10
-	operationImages = 4
-	exitRefused     = 5 // the last of the exit codes that say that nothing was done
-	exitUnanswered  = 6
+	operationsDir     = "vms/ops"
+	operationCycles   = 60
+	operationDuration = 30 * time.Second
+	operationsAlive   = 4 // between two kills
+	operationImage    = 192 << 10
+	operationUnit     = 64 << 10
+	operationImages   = 4
+	exitRefused       = 5 // the last of the exit codes that say that nothing was done
+	exitUnanswered    = 6
 )
 
 // TestKillDuringOperations kills a site in the middle of operations on images, snapshots, clones
@@ -38,11 +38,11 @@ func TestKillDuringOperations(t *testing.T) {
 	s := startSite(t, "east")
 	s.createImage(operationsDir+"/i0", strconv.Itoa(operationImage), "--object-size", "64KiB")
 	o := &operator{t: t, site: s, now: catalogueOf(s, operationsDir), count: map[string]int{}}
-	began, limit, cycles := time.Now(), operationTime, 0
+	began, limit, cycles := time.Now(), operationDuration, 0
 	if long := courseTime(t); long > 0 {
 		limit = long
 	}
-	for ; time.Since(began) < limit && (cycles < sitetest.Rounds(operationCycles) || limit > operationTime); cycles++ {
+	for ; time.Since(began) < limit && (cycles < sitetest.Rounds(operationCycles) || limit > operationDuration); cycles++ {
 		o.cycle()
 	}
 	t.Logf("%d kills in %s; operations by what they said: %v", cycles, seconds(began), o.count)
@@ -108,7 +108,7 @@ func (o *operator) perform(op operation, kill bool) int {
 		began := time.Now()
 		r := o.site.run(args...)
 		o.took = (3*o.took + time.Since(began)) / 4
-		// Somebody may seem to have the image open: a session that we just ended.
+		// The image may still count as open, by a session that the test has just ended.
 		for tries := 0; r.code == exitRefused && op.effect(o.now) != nil && tries < 100; tries++ {
 			r = o.site.run(args...)
 		}
@@ -139,7 +139,7 @@ func (o *operator) writeSomewhere() {
 	name, ok := o.image()
 	id, _ := o.now.named(name)
 	if size := len(o.now[id].Content); ok && size > 0 {
-		ctx, cancel := context.WithTimeout(o.t.Context(), patience)
+		ctx, cancel := context.WithTimeout(o.t.Context(), waitTimeout)
 		defer cancel()
 		at := seeded.Rand(o.t).IntN(size)
 		data := bytes.Repeat([]byte{byte(1 + seeded.Rand(o.t).IntN(255))}, 1+seeded.Rand(o.t).IntN(size-at))

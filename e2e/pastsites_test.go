@@ -26,7 +26,7 @@ func TestFirstSyncBringsRestorePoints(t *testing.T) {
 	demandSame(east, west, g.dir, now)
 	west.must("clone", g.dir, "--at", "spoiled", "vms/drill")
 	west.demandCatalogue("vms/drill", g.before)
-	await(t, patience, "a restore point behind the first sync", func() error {
+	await(t, waitTimeout, "a restore point behind the first sync", func() error {
 		return unless(query[api.Past](west, "history", g.dir).Reaches != nil, "the history reaches nowhere")
 	})
 
@@ -59,7 +59,7 @@ func TestClonedDirectoryIsLikeAnyOther(t *testing.T) {
 	demandSame(east, west, dir, now)
 	write(east, 11)
 	demandSame(east, west, dir, now)
-	west.copyAnew(dir)
+	west.recreateCopy(dir)
 	demandSame(east, west, dir, now)
 
 	east.must("mirror", "demote", dir)
@@ -166,7 +166,7 @@ func TestJobsBesideReleasedVersion(t *testing.T) {
 
 	late := pastScene().stage(east, "vms/late", smallScene)
 	west.must("mirror", "add", late.dir)
-	await(t, patience, "the older site is told why it gets no copy", func() error {
+	await(t, waitTimeout, "the older site is told why it gets no copy", func() error {
 		m, err := west.mirrorNow(late.dir)
 		return unless(err == nil && contains(m.Error, "update it"), "it is %s: %s, %v", m.State, m.Error, err)
 	})

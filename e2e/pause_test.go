@@ -35,7 +35,7 @@ func (n *nodes) socketOf(node string) string { return filepath.Join(n.dir, node+
 // place is what dirmap says of a directory.
 type place struct {
 	State string `json:"state"`
-	Node  string `json:"node"` // empty while nobody has it
+	Node  string `json:"node"` // empty while it has no host
 	Epoch uint64 `json:"epoch"`
 }
 
@@ -43,7 +43,7 @@ type place struct {
 func (n *nodes) awaitAt(dir, not string) place {
 	n.t.Helper()
 	var p place
-	await(n.t, patience, dir+" is followed elsewhere than at "+not, func() (err error) {
+	await(n.t, waitTimeout, dir+" is followed elsewhere than at "+not, func() (err error) {
 		p, err = try[place](n.site, "mirror", "dirmap", dir)
 		if err != nil {
 			return err
@@ -93,7 +93,7 @@ func TestPausedNode(t *testing.T) {
 	west.awaitState("vms/prod", "replaying")
 	before := west.incarnations(first.Node)
 	west.parts[first.Node].resume()
-	await(t, patience, "the fenced node is back", func() error {
+	await(t, waitTimeout, "the fenced node is back", func() error {
 		now := west.incarnations(first.Node)
 		return unless(len(now) > len(before) && now[len(now)-1] != before[0], "%v, and before %v", now, before)
 	})

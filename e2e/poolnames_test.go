@@ -25,7 +25,7 @@ func (s *site) importing(pool string, from *site, flags ...string) []string {
 func demandFollowing(t *testing.T, source *site, from string, follower *site, to string) {
 	t.Helper()
 	source.put(from+"/a", 0, []byte(rand.Text()))
-	await(t, patience, to+" is level with "+from, func() error {
+	await(t, waitTimeout, to+" is level with "+from, func() error {
 		state, err := follower.mirrorNow(to)
 		level := state.State == "replaying" && state.Position == source.mirror(from).Position
 		return cmp.Or(err, unless(level && state.Unheard == 0 && state.Primary == source.name, "%+v", state))
@@ -38,7 +38,7 @@ func demandFollowing(t *testing.T, source *site, from string, follower *site, to
 // awaitWithout returns when what a command prints lacks a text.
 func (s *site) awaitWithout(text string, args ...string) {
 	s.t.Helper()
-	await(s.t, patience, "no "+text+" at "+s.name, func() error {
+	await(s.t, waitTimeout, "no "+text+" at "+s.name, func() error {
 		out := s.must(append([]string{"-o", "json"}, args...)...)
 		return unless(!contains(out, text), "%s", out)
 	})

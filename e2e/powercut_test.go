@@ -17,7 +17,7 @@ import (
 
 const (
 	cutCycles     = 60
-	cutTime       = 30 * time.Second
+	cutDuration   = 30 * time.Second
 	cutsPerSite   = 20 // the log grows, and is copied at each cut
 	cutsPerLook   = 5  // at the follower
 	cutImageBytes = "8388608"
@@ -48,12 +48,12 @@ type cutCourse struct {
 
 func cutPowerOften(t *testing.T, course cutCourse) {
 	random := rand.New(rand.NewPCG(seeded.Seed(t), 0))
-	began, limit := time.Now(), cutTime
+	began, limit := time.Now(), cutDuration
 	if long := courseTime(t); long > 0 {
 		limit = long
 	}
 	total := &cutReport{}
-	for n := 0; total.cuts < course.cuts && time.Since(began) < limit || limit > cutTime && time.Since(began) < limit; n++ {
+	for n := 0; total.cuts < course.cuts && time.Since(began) < limit || limit > cutDuration && time.Since(began) < limit; n++ {
 		// A test of its own gives the site's folders and memory back when it is over.
 		if !t.Run(fmt.Sprintf("site %d", n), func(t *testing.T) { cutOneSite(t, n, course, random, total, began.Add(limit)) }) {
 			return
@@ -89,7 +89,7 @@ func cutOneSite(t *testing.T, n int, course cutCourse, random *rand.Rand, total 
 	for cut, last := 0, false; !last; cut++ {
 		last = cut+1 == min(cutsPerSite, course.cuts) || time.Now().After(deadline)
 		promoted := last && course.front != "" && cut > 0
-		if promoted { // the judge knows only this round's writes, so the follower must have those before
+		if promoted { // the verifier has only this round's writes, so the follower must have the earlier ones
 			awaitLevel(t, east.site, west, "vms/cut")
 		}
 		snaps.change(random)
@@ -103,14 +103,14 @@ func cutOneSite(t *testing.T, n int, course cutCourse, random *rand.Rand, total 
 		w.abandon()
 		if promoted {
 			west.must("mirror", "promote", "vms/cut", "--force")
-			if err := l.judge(west).Prefix(); err != nil {
+			if err := l.checkImages(west).Prefix(); err != nil {
 				t.Fatalf("promoted by force: %v", err)
 			}
 		}
 		east.start()
 		l.show(east.site, v)
-		verdict := v.Verdict()
-		if err := verdict.Durable(); err != nil {
+		result := v.Verdict()
+		if err := result.Durable(); err != nil {
 			t.Fatalf("after %d power cuts: %v", total.cuts+1, err)
 		}
 		l.work.Continue(v)
@@ -118,8 +118,8 @@ func cutOneSite(t *testing.T, n int, course cutCourse, random *rand.Rand, total 
 			snaps.check(random)
 		}
 		total.cuts++
-		total.lost += verdict.Missing
-		total.acknowledged += verdict.Acknowledged
+		total.lost += result.Missing
+		total.acknowledged += result.Acknowledged
 		if cut%cutsPerLook == 0 && !promoted {
 			awaitLevel(t, east.site, west, "vms/cut")
 			sameContent(t, east.site, west, images...)

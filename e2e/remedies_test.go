@@ -55,7 +55,7 @@ func awaitOnePrimary(t *testing.T, dir string, primary *site, others ...*site) {
 	for _, s := range others {
 		awaitLevel(t, primary, s, dir)
 	}
-	await(t, patience, "nothing is left of it at "+primary.name, func() error {
+	await(t, waitTimeout, "nothing is left of it at "+primary.name, func() error {
 		m, err := primary.mirrorNow(dir)
 		if err != nil {
 			return err
@@ -75,8 +75,8 @@ func choice(t *testing.T, at *site, dir, keep string) string {
 	return m.Split.Resolve[i]
 }
 
-// TestSplitBrainIsResolvedAsPrinted runs what `mirror status` prints for a split brain, whoever is
-// primary, whichever side is to be kept, and wherever it is read.
+// TestSplitBrainIsResolvedAsPrinted runs the commands that `mirror status` prints for a split brain, for either
+// primary, either side to keep, and either site at which it is read.
 func TestSplitBrainIsResolvedAsPrinted(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -159,7 +159,7 @@ func named(text string) (commands []string) {
 // advised returns the command that ends what `status` advises for the first thing of a name.
 func advised(t *testing.T, s *site, what string) (command string) {
 	t.Helper()
-	await(t, patience, "status advises about "+what, func() error {
+	await(t, waitTimeout, "status advises about "+what, func() error {
 		status, err := try[struct {
 			Attention []struct{ What, Message, Do string }
 		}](s, "status")
@@ -181,7 +181,7 @@ func advised(t *testing.T, s *site, what string) (command string) {
 func printed(t *testing.T, s *site, dir, what string) []string {
 	t.Helper()
 	var commands []string
-	await(t, patience, s.name+" says of "+dir+" that it is "+what, func() error {
+	await(t, waitTimeout, s.name+" says of "+dir+" that it is "+what, func() error {
 		m, err := s.mirrorNow(dir)
 		if err != nil {
 			return err
@@ -215,8 +215,8 @@ func (s *site) idOf(dir string) string {
 	}](s, "mirror", "dirmap", dir).ID
 }
 
-// TestFailuresAreMendedAsPrinted runs the commands that errors of directories name.
-func TestFailuresAreMendedAsPrinted(t *testing.T) {
+// TestFailuresAreRepairedAsPrinted runs the commands that errors of directories name.
+func TestFailuresAreRepairedAsPrinted(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	const before, after = 0x11, 0x22
@@ -227,7 +227,7 @@ func TestFailuresAreMendedAsPrinted(t *testing.T) {
 		west.must("mirror", "add", dir)
 		awaitLevel(t, east, west, dir)
 	}
-	judge := func(dir string, primary, other *site, want byte) {
+	verify := func(dir string, primary, other *site, want byte) {
 		t.Helper()
 		awaitOnePrimary(t, dir, primary, other)
 		for _, s := range []*site{east, west} {
@@ -258,7 +258,7 @@ func TestFailuresAreMendedAsPrinted(t *testing.T) {
 			obey(t, named(refusal)[0])
 		}
 		obey(t, line)
-		judge(dir, east, west, after)
+		verify(dir, east, west, after)
 	}
 	// Metadata that cannot be read, at a replica and at the primary.
 	for _, s := range []*site{west, east} {
@@ -270,16 +270,16 @@ func TestFailuresAreMendedAsPrinted(t *testing.T) {
 		s.start()
 		obey(t, printed(t, s, dir, "metadata")[0])
 		if s == east {
-			judge(dir, west, east, before)
+			verify(dir, west, east, before)
 		} else {
-			judge(dir, east, west, before)
+			verify(dir, east, west, before)
 		}
 	}
 }
 
-// TestLostFilesAreMendedAsPrinted takes the metadata of copies away, of a directory that has a primary
+// TestLostFilesAreRepairedAsPrinted takes the metadata of copies away, of a directory that has a primary
 // and of one that was demoted, and the end of a replica's journal, and damages a block of a replica.
-func TestLostFilesAreMendedAsPrinted(t *testing.T) {
+func TestLostFilesAreRepairedAsPrinted(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	const before, after = 0x11, 0x22
@@ -312,7 +312,7 @@ func TestLostFilesAreMendedAsPrinted(t *testing.T) {
 		}
 		if l.demoted {
 			east.must("mirror", "demote", l.dir)
-			await(t, patience, "west has the demotion", func() error {
+			await(t, waitTimeout, "west has the demotion", func() error {
 				m, err := west.mirrorNow(l.dir)
 				return errors.Join(err, unless(end.before(m.Position), "it is at %v", m.Position))
 			})
@@ -405,9 +405,9 @@ func (s *site) damage(copyOf string) {
 	}
 }
 
-// TestLostTailIsMendedAsPrinted puts an older log under a site: whichever of the printed commands is
+// TestLostTailIsRepairedAsPrinted puts an older log under a site: whichever of the printed commands is
 // run, there is one primary afterwards, and it can be written to.
-func TestLostTailIsMendedAsPrinted(t *testing.T) {
+func TestLostTailIsRepairedAsPrinted(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	const before, after = 0x11, 0x22
@@ -474,7 +474,7 @@ func TestSplitBrainOfThreeSites(t *testing.T) {
 					want = atWest
 				}
 				var line string
-				await(t, patience, "west knows all three", func() error {
+				await(t, waitTimeout, "west knows all three", func() error {
 					line = choice(t, west, dir, kept.name)
 					return unless(strings.Count(line, "mirror resync") == 2, "%s", line)
 				})

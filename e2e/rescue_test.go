@@ -29,7 +29,7 @@ func (s *site) rescue() rescuePlan {
 // awaitHolds waits until a site is an image's primary, and checks its first blocks.
 func (s *site) awaitHolds(image string, texts ...string) {
 	s.t.Helper()
-	await(s.t, patience, s.node()+" owns "+image, func() error {
+	await(s.t, waitTimeout, s.node()+" owns "+image, func() error {
 		conn, err := s.writable(s.t.Context(), image)
 		if err == nil {
 			hangUp(conn)
@@ -49,7 +49,7 @@ func (s *site) demandRefused() {
 
 func (s *site) awaitLog(text string) {
 	s.t.Helper()
-	await(s.t, patience, s.node()+" logs "+text, func() error {
+	await(s.t, waitTimeout, s.node()+" logs "+text, func() error {
 		log, err := os.ReadFile(s.log)
 		return unless(contains(string(log), text), "%v", err)
 	})
@@ -123,7 +123,7 @@ func TestRescue(t *testing.T) {
 	for _, n := range fresh {
 		n.kill()
 	}
-	lost[0].demandRefused() // it remembers, though nobody answers
+	lost[0].demandRefused() // from its stored state: the source does not answer
 }
 
 // TestRescueOfALaggingNode rescues a node that missed a take-over and its writes. A replica and a gateway saw them.
@@ -166,9 +166,9 @@ func TestRescueOfALaggingNode(t *testing.T) {
 	west.demandHolds(guestImage, "1", "2")
 }
 
-// TestRescueWithAJournalBehindTheCopy rescues a node whose NATS server lagged behind its copy, which read from the
-// other servers. The node also follows a directory of another site.
-func TestRescueWithAJournalBehindTheCopy(t *testing.T) {
+// TestRescueWithALaggingJournal rescues a node whose NATS server lagged its copy, which read from the other servers.
+// The node also follows a directory of another site.
+func TestRescueWithALaggingJournal(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	const followed = "vms/west"

@@ -11,10 +11,10 @@ import (
 // rounds is how often a directory is moved to the other site and back.
 const rounds = 20
 
-// TestTwentyRounds moves a directory to the other site and back twenty times, by demotion and
-// promotion: unmodified, with writes before each move, and with either by chance where now and
-// then the site that was left is killed. After each move both sites hold the same content, nothing
-// that was acknowledged is missing, and no site ever says that the histories have parted.
+// TestTwentyRounds moves a directory to the other site and back twenty times, by demotion and promotion: unmodified,
+// with writes before each move, and with either at random plus occasional kills of the former primary. After each move
+// both sites hold the same content, nothing that was acknowledged is missing, and no site ever reports that the
+// histories have diverged.
 func TestTwentyRounds(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()

@@ -70,14 +70,14 @@ func TestShortagesOtherThanBytes(t *testing.T) {
 			s.start()
 			s.createImage("vms/prod/a", "1GiB")
 			conn := s.dial("vms/prod/a")
-			ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+			ctx, cancel := context.WithTimeout(t.Context(), 3*waitTimeout)
 			defer cancel()
 			if err := errors.Join(conn.WriteAt(ctx, block(0), 0, true), conn.WriteAt(ctx, block(0), 900<<20, true)); err != nil {
 				t.Fatal(err)
 			}
 			s.must("snap", "create", "vms/prod/a@applied")
 			end := c.begin(s)
-			await(t, patience, "the cause is named", func() error {
+			await(t, waitTimeout, "the cause is named", func() error {
 				if r := s.run("status"); !strings.Contains(r.stdout, c.says) {
 					return errors.New(r.String())
 				}
@@ -88,7 +88,7 @@ func TestShortagesOtherThanBytes(t *testing.T) {
 			}
 			demandFilled(t, conn, 0, 1)
 			end()
-			await(t, patience, "there is room for a write", func() error { return conn.WriteAt(ctx, block(1), 1<<20, true) })
+			await(t, waitTimeout, "there is room for a write", func() error { return conn.WriteAt(ctx, block(1), 1<<20, true) })
 			demandFilled(t, conn, 0, 2)
 		})
 	}
@@ -104,7 +104,7 @@ func TestFlattenThatDoesNotFit(t *testing.T) {
 	s.start()
 	s.createImage("vms/prod/a", "1GiB")
 	s.createImage("vms/other/b", "1GiB")
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*waitTimeout)
 	defer cancel()
 	write := func(image string, mebibytes int) {
 		conn := s.dial(image)

@@ -48,9 +48,8 @@ func fresh(t testing.TB, n int) []byte {
 	return data
 }
 
-// TestManyDirectoriesShareASlowLink: what many directories have to catch up arrives over one slow
-// link, nearly all of whose bytes are new ones, over few connections; one that is removed in the
-// middle interrupts nobody.
+// TestManyDirectoriesShareASlowLink: many directories catch up over one slow link, with few connections and almost no
+// repeated bytes. Removing one of them in the middle interrupts no other.
 func TestManyDirectoriesShareASlowLink(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -81,7 +80,7 @@ func TestManyDirectoriesShareASlowLink(t *testing.T) {
 	carried := func() int64 { _, now := line.Carried(); return now - before }
 	began := time.Now()
 	west.start()
-	await(t, patience, "a part of it arrives", func() error {
+	await(t, waitTimeout, "a part of it arrives", func() error {
 		return unless(carried() > directories*backlog/8, "%d bytes came", carried())
 	})
 	west.must("mirror", "remove", dir(directories)) // while it is on its way

@@ -15,7 +15,7 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// TestSoftMaster writes at a node that is alone. What nobody has contradicted reaches the owner; the rest is kept.
+// TestSoftMaster writes at an isolated node. The writes without a conflict reach the owner; the rest are saved.
 func TestSoftMaster(t *testing.T) {
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
@@ -39,7 +39,7 @@ func TestSoftMaster(t *testing.T) {
 		len(status.SoftLogs) != 1 || status.SoftLogs[0].Writes != 2 {
 		t.Errorf("alone: %+v", status)
 	}
-	await(t, patience, "status tells of the writes", func() error {
+	await(t, waitTimeout, "status tells of the writes", func() error {
 		all, err := try[struct{ Attention []overview.Attention }](soft, "status")
 		return unless(slices.ContainsFunc(all.Attention, func(a overview.Attention) bool {
 			return a.What == clusterDirectory && strings.Contains(a.Message, "cannot deliver")
@@ -71,7 +71,7 @@ func TestSoftMaster(t *testing.T) {
 	defer hangUp(reconnected)
 	demandEIO(t, reconnected)
 	owner.must("client", "clear", clusterImage)
-	await(t, patience, "the clear reaches the soft master", func() error {
+	await(t, waitTimeout, "the clear reaches the soft master", func() error {
 		conn := soft.dial(clusterImage)
 		defer hangUp(conn)
 		return conn.Flush(t.Context())
@@ -91,7 +91,7 @@ func TestSoftMaster(t *testing.T) {
 
 func awaitDelivered(soft *site, refused uint64) {
 	soft.t.Helper()
-	await(soft.t, patience, "the soft master has delivered", func() error {
+	await(soft.t, waitTimeout, "the soft master has delivered", func() error {
 		status, err := try[api.Cluster](soft, "cluster", "status", clusterDirectory)
 		return unless(err == nil && status.Whole() && len(status.SoftLogs) == 1 && !status.SoftLogs[0].Unknown &&
 			status.SoftLogs[0].Writes == 0 && status.SoftLogs[0].Refused == refused && status.SoftLogs[0].Error == "", "%+v, %v", status, err)
@@ -100,7 +100,7 @@ func awaitDelivered(soft *site, refused uint64) {
 
 func writeText(t testing.TB, conn *nbdclient.Conn, offset uint64, text string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := conn.WriteAt(ctx, []byte(text), offset, true); err != nil {
 		t.Fatalf("write %q: %v", text, err)
@@ -110,7 +110,7 @@ func writeText(t testing.TB, conn *nbdclient.Conn, offset uint64, text string) {
 func demandText(t testing.TB, conn *nbdclient.Conn, offset uint64, want string) {
 	t.Helper()
 	got := make([]byte, len(want))
-	await(t, patience, "it reads "+want, func() error {
+	await(t, waitTimeout, "it reads "+want, func() error {
 		err := conn.ReadAt(t.Context(), got, offset)
 		return unless(err == nil && string(got) == want, "%q, %v", got, err)
 	})

@@ -41,7 +41,7 @@ func (q *quartet) killAt(nc *nats.Conn, s step, part string, command ...string) 
 		defer close(ended)
 		_, _ = try[any](q.site, command...) // it may be told of the death
 	}()
-	if _, err := sub.NextMsg(patience); err != nil {
+	if _, err := sub.NextMsg(waitTimeout); err != nil {
 		q.t.Fatalf("%s: %v", s.name, err)
 	}
 	q.parts[part].kill()
@@ -72,7 +72,7 @@ func TestKilledAtEachStepOfAnAcquire(t *testing.T) {
 			dir := fmt.Sprintf("vms/d%d", n)
 			east.createImage(dir+"/a", "4MiB")
 			west.killAt(nc, s, part, "mirror", "add", dir)
-			await(t, patience, fmt.Sprintf("%s is followed, %s killed when it was %s", dir, part, s.name), func() error {
+			await(t, waitTimeout, fmt.Sprintf("%s is followed, %s killed when it was %s", dir, part, s.name), func() error {
 				m, err := west.mirrorNow(dir)
 				if err != nil {
 					_ = west.run("mirror", "add", dir) // if it died before the fact was durable
@@ -86,7 +86,7 @@ func TestKilledAtEachStepOfAnAcquire(t *testing.T) {
 		n++
 		image := fmt.Sprintf("own/d%d/a", n)
 		west.killAt(nc, s, "journal", "image", "create", image, "--size", "4MiB")
-		await(t, patience, fmt.Sprintf("%s is there, journal killed when it was %s", image, s.name), func() error {
+		await(t, waitTimeout, fmt.Sprintf("%s is there, journal killed when it was %s", image, s.name), func() error {
 			if r := west.run("image", "create", image, "--size", "4MiB"); r.code != 0 && r.code != 4 {
 				return fmt.Errorf("%s", r)
 			}

@@ -136,7 +136,7 @@ func checkCatalogue(t *testing.T, at *site) {
 	}
 }
 
-// checkSettings checks what else operators and programs left behind.
+// checkSettings checks the other state that operators and programs had stored.
 func (s *stored) checkSettings(t *testing.T) {
 	t.Helper()
 	for _, at := range []*site{s.east, s.west} {
@@ -211,7 +211,7 @@ func (s *stored) goOn(t *testing.T) {
 func (s *site) put(image string, offset uint64, data []byte) {
 	s.t.Helper()
 	conn := s.dial(image)
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 	defer cancel()
 	if err := errors.Join(conn.WriteAt(ctx, data, offset, true), conn.Close(ctx)); err != nil {
 		s.t.Fatalf("write to %s at %s: %v", image, s.name, err)

@@ -55,12 +55,12 @@ func openStoredSites(t *testing.T) {
 	}
 	committed := east.digest("vms/gold/next")
 	east.mustUnused("job", "pivot", "vms/gold/next")
-	await(t, patience, "the pivot arrives at west", func() error {
+	await(t, waitTimeout, "the pivot arrives at west", func() error {
 		return unless(west.digest("vms/gold/base") == committed, "the base has another content")
 	})
 
 	g.exports().put("vms/guest/disk", 0, textBlock("new"))
-	await(t, patience, "a new write arrives at west", func() error { return west.holds("vms/guest/disk", "new") })
+	await(t, waitTimeout, "a new write arrives at west", func() error { return west.holds("vms/guest/disk", "new") })
 }
 
 func openStoredCluster(t *testing.T) {
@@ -80,7 +80,7 @@ func openStoredCluster(t *testing.T) {
 	c.awaitSynced("vms/db")
 	c.owner(image, c.nodes...).put(image, 0, textBlock("new"))
 	for name, n := range nodes {
-		await(t, patience, "a new write arrives at "+name, func() error { return n.holds(image, "new") })
+		await(t, waitTimeout, "a new write arrives at "+name, func() error { return n.holds(image, "new") })
 	}
 }
 
@@ -115,6 +115,6 @@ func (m storeManifest) awaitContents(t *testing.T, sites map[string]*site) {
 		all = append(all, storedContent{site: row[0].(string), image: row[1].(string), blocks: int(row[2].(float64))})
 	}
 	for _, c := range all {
-		await(t, patience, c.image+" at "+c.site+" is whole", func() error { return c.check(sites[c.site]) })
+		await(t, waitTimeout, c.image+" at "+c.site+" is whole", func() error { return c.check(sites[c.site]) })
 	}
 }

@@ -56,7 +56,7 @@ const probeStream = "TIDEMARK_PROBE"
 // streams names all streams that hold facts of the site.
 func (s *site) streams() []string {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	list := s.jetStream().StreamNames(ctx)
 	var names []string
@@ -84,7 +84,7 @@ func TestEveryPayloadDecodes(t *testing.T) {
 	w.awaitWrites(50)
 	w.end()
 	conn := east.dial("vms/prod/disk0")
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := conn.Trim(ctx, 0, 1<<20, true); err != nil {
 		t.Fatal(err)
@@ -133,7 +133,7 @@ func checkStream(t *testing.T, s *site, stream string, kinds map[string]bool) {
 	for kind, seq := range first {
 		chosen[seq], chosen[last[kind]] = kind, kind
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	handle, err := s.jetStream().Stream(ctx, stream)
 	if err != nil {

@@ -20,7 +20,7 @@ type synchrony struct {
 // awaitSynchrony waits until vms/prod is in a state, for a reason.
 func awaitSynchrony(s *site, state, why string) {
 	s.t.Helper()
-	await(s.t, patience, s.name+" is "+state, func() error {
+	await(s.t, waitTimeout, s.name+" is "+state, func() error {
 		all, err := try[[]struct{ Synchronous synchrony }](s, "mirror", "status", "vms/prod")
 		if err != nil {
 			return err
@@ -74,11 +74,11 @@ func TestSynchronousDisaster(t *testing.T) {
 	w.abandon()
 	west.start()
 	west.must("mirror", "promote", "--force", "vms/prod")
-	verdict := l.judge(west)
-	if err := verdict.Durable(); err != nil {
+	result := l.checkImages(west)
+	if err := result.Durable(); err != nil {
 		t.Errorf("west: %v", err)
 	}
-	t.Logf("west holds %d of %d acknowledged writes", verdict.Present, verdict.Acknowledged)
+	t.Logf("west holds %d of %d acknowledged writes", result.Present, result.Acknowledged)
 	if snapshots := west.must("snap", "list", "vms/prod/a"); !contains(snapshots, "before") {
 		t.Errorf("west's snapshots: %s", snapshots)
 	}
@@ -112,7 +112,7 @@ func TestSynchronousWhenAway(t *testing.T) {
 			if (err != nil) != fails {
 				t.Fatalf("answer: %v", err)
 			}
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Fatal("no answer")
 		}
 	}
@@ -126,7 +126,7 @@ func TestSynchronousWhenAway(t *testing.T) {
 	east.must("mirror", "set", "vms/prod", "--when-away", "degrade")
 	answered(answer, false)
 	awaitSynchrony(east, "degraded", "")
-	await(t, patience, "the alarm", func() error { return unless(len(east.lifecycle("synchronous_degraded")) == 1, "none") })
+	await(t, waitTimeout, "the alarm", func() error { return unless(len(east.lifecycle("synchronous_degraded")) == 1, "none") })
 	east.kill()
 	east.start()
 	awaitSynchrony(east, "degraded", "")
@@ -143,7 +143,7 @@ func TestSynchronousWhenAway(t *testing.T) {
 	east.must("mirror", "demote", "vms/prod")
 	answered(answer, true)
 	for what, want := range map[string]int{"synchronous_waiting": 3, "synchronous_resumed": 3, "synchronous_degraded": 1, "synchronous_restored": 1} {
-		await(t, patience, what, func() error {
+		await(t, waitTimeout, what, func() error {
 			got := east.lifecycle(what)
 			return unless(len(got) == want, "noted %d times, want %d: %v", len(got), want, got)
 		})

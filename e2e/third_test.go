@@ -28,7 +28,7 @@ func TestFollowersOfEachOther(t *testing.T) {
 	east.kill()
 	w.abandon()
 	for _, s := range f.sites[1:] {
-		await(t, patience, s.name+" follows the other one", func() error {
+		await(t, waitTimeout, s.name+" follows the other one", func() error {
 			m, err := s.mirrorNow("vms/prod")
 			if err != nil {
 				return err

@@ -22,8 +22,8 @@ const (
 	whileReady, afterEnd = 6 << 20, 7 << 20
 )
 
-// heardAs translates what qemu has told into the events of a site, which tells no states in between, and names the
-// ending that qemu leaves to be guessed from who asked for what.
+// heardAs translates qemu's events into those of a site. A site reports no intermediate states, and names the ending,
+// which with qemu must be inferred from the requests.
 func heardAs(told []string, ending events.JobEnding) (ours []string) {
 	for _, event := range told {
 		switch event {

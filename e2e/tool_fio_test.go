@@ -37,8 +37,8 @@ func TestFio(t *testing.T) {
 	}
 }
 
-// TestFioBesideBadClients lets clients send malformed bytes while another one runs fio
-// with verification: nobody but they themselves notices.
+// TestFioBesideBadClients lets clients send malformed bytes while another one runs fio with verification. Only the bad
+// clients are affected.
 func TestFioBesideBadClients(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -78,8 +78,8 @@ func TestFioBesideBadClients(t *testing.T) {
 	s.terminate()
 }
 
-// misbehave is one session of a client that is broken or hostile: noise instead of a
-// greeting, options with lying lengths, requests with lying lengths, an end in the middle.
+// misbehave is one session of a broken or hostile client: noise instead of its flags, options and requests with false
+// lengths, an end in the middle.
 func misbehave(random *rand.Rand, socket, export string) {
 	conn, err := net.Dial("unix", socket)
 	if err != nil {
@@ -91,23 +91,23 @@ func misbehave(random *rand.Rand, socket, export string) {
 	for i := range noise {
 		noise[i] = byte(random.Uint32())
 	}
-	greeting := []byte{0, 0, 0, 3}
+	clientFlags := []byte{0, 0, 0, 3}
 	var say []byte
 	switch random.IntN(6) {
 	case 0:
 		say = noise
 	case 1:
-		say = append(greeting, noise...)
+		say = append(clientFlags, noise...)
 	case 2:
-		say = append(greeting, wire.AppendOption(nil, wire.OptGo, noise)...)
+		say = append(clientFlags, wire.AppendOption(nil, wire.OptGo, noise)...)
 	case 3:
 		long := wire.AppendOption(nil, wire.OptGo, nil)
 		copy(long[len(long)-4:], "\xff\xff\xff\xff")
-		say = append(append(greeting, long...), noise...)
+		say = append(append(clientFlags, long...), noise...)
 	case 4:
-		say = append(enterExport(greeting, export), noise...)
+		say = append(enterExport(clientFlags, export), noise...)
 	default: // a write that never comes to its end, and one that lies about its length
-		say = enterExport(greeting, export)
+		say = enterExport(clientFlags, export)
 		r := wire.Request{Command: wire.CmdWrite, Offset: random.Uint64(), Length: random.Uint32(), Cookie: 1}
 		if random.IntN(2) == 0 {
 			r.Offset, r.Length = 0, 1<<20

@@ -31,11 +31,11 @@ func TestLibvirtDisk(t *testing.T) {
 	dir := shortDir(t)
 	virsh := []string{"-i", "PATH=" + os.Getenv("PATH"), "HOME=" + dir, "virsh", "--connect", "qemu:///embed?root=" + dir + "/libvirt"}
 	if os.Getuid() == 0 { // for root the driver wants the users of a whole installation
-		const nobody = 65534
-		if err := os.Chown(dir, nobody, nobody); err != nil {
+		const unprivileged = 65534
+		if err := os.Chown(dir, unprivileged, unprivileged); err != nil {
 			t.Fatal(err)
 		}
-		virsh = append([]string{"setpriv", fmt.Sprint("--reuid=", nobody), fmt.Sprint("--regid=", nobody), "--clear-groups", "env"}, virsh...)
+		virsh = append([]string{"setpriv", fmt.Sprint("--reuid=", unprivileged), fmt.Sprint("--regid=", unprivileged), "--clear-groups", "env"}, virsh...)
 	}
 	define := func(disk string) (string, error) {
 		domain := "<domain type='qemu'><name>db</name><memory>262144</memory><os><type arch='x86_64'>hvm</type></os><devices>" + disk + "</devices></domain>"

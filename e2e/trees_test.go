@@ -7,8 +7,8 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// TestTreeOfReleasedVersion follows all that a site of the released version has, and what is created there later: it
-// knows nothing of trees, and lets in only who has a key.
+// TestTreeOfReleasedVersion follows all directories of a site of the released version, including those created later.
+// That version does not support trees, and admits only peers with a key.
 func TestTreeOfReleasedVersion(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()

@@ -47,7 +47,7 @@ func newHook(t *testing.T, secret []byte, answer func(e cloudEvent) int) *hook {
 func (h *hook) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
-		return // who posts was killed
+		return // the sender was killed
 	}
 	mac := hmac.New(sha256.New, h.secret)
 	mac.Write([]byte(r.Header.Get("webhook-id") + "." + r.Header.Get("webhook-timestamp") + "." + string(body)))
@@ -132,12 +132,12 @@ func TestWebhooks(t *testing.T) {
 	s.must("mirror", "demote", "vms/db")
 	// It is killed before it has answered, or after.
 	r := s.run("mirror", "promote", "vms/db", "--timeout", "5s")
-	await(t, patience, "the site is killed", func() error {
+	await(t, waitTimeout, "the site is killed", func() error {
 		return unless(!s.running(), "it runs; %s", r)
 	})
 	s.start()
 	const promoted = "tidemark.directory.promoted"
-	await(t, patience, "told again after the kill", func() error {
+	await(t, waitTimeout, "told again after the kill", func() error {
 		return unless(len(killing.got(promoted)) >= 2, "%d posts", len(killing.got(promoted)))
 	})
 	for _, e := range killing.got(promoted) {
@@ -148,7 +148,7 @@ func TestWebhooks(t *testing.T) {
 
 	const demoted = "tidemark.directory.demoted"
 	var letters []deadLetter
-	await(t, patience, "a letter is dead", func() error {
+	await(t, waitTimeout, "a letter is dead", func() error {
 		letters = query[[]deadLetter](s, "webhook", "dead", "list")
 		return unless(len(letters) > 0, "there is none")
 	})
@@ -166,11 +166,11 @@ func TestWebhooks(t *testing.T) {
 	refused = false
 	refuses.Unlock()
 	obey(t, advised(t, s, "webhook "))
-	await(t, patience, "sent again", func() error {
+	await(t, waitTimeout, "sent again", func() error {
 		n := len(refusing.got(demoted))
 		return unless(n > before, "%d posts, as before", n)
 	})
-	await(t, patience, "both webhooks work", func() error {
+	await(t, waitTimeout, "both webhooks work", func() error {
 		text := s.must("webhook", "list")
 		return unless(strings.Count(text, "working") == 2, "webhooks:\n%s", text)
 	})
@@ -183,7 +183,7 @@ func TestWebhooks(t *testing.T) {
 	}
 }
 
-// TestWebhookFlags: what would tell nobody, or too many, is refused at the start.
+// TestWebhookFlags: flags that would notify no receiver, or too many, are refused at the start.
 func TestWebhookFlags(t *testing.T) {
 	t.Parallel()
 	dir := shortDir(t)

@@ -189,7 +189,7 @@ func TestEntriesRoundTrip(t *testing.T) {
 
 // TestEveryByteCounts proves that no byte of a journal message can change unnoticed.
 func TestEveryByteCounts(t *testing.T) {
-	claim, _ := sampleClaim().Encode(sampleTime)
+	claim, _ := sampleClaim().Encode(sampleInstant)
 	for name, msg := range map[string][]byte{
 		"batch": sampleBatch(sampleEntry(ImageRemoved{1}), sampleEntry(Written{1, 2, []byte("abc")})),
 		"tag":   claim,

@@ -36,7 +36,7 @@ func TestWhatIsSaidOfClientsComesBack(t *testing.T) {
 }
 
 // An older version reads the fields that it knows, and skips as many as the entry says that there are besides.
-func TestWhatIsSaidOfClientsStandsBehindTheKnownFields(t *testing.T) {
+func TestClientFieldsFollowTheKnownFields(t *testing.T) {
 	for _, e := range clientEntries() {
 		plain := EncodeEntry(Entry{Version: e.Version, Before: e.Before, Event: e.Event})
 		r := &reader{b: EncodeEntry(e)}

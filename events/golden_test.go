@@ -26,8 +26,8 @@ import (
 var update = flag.Bool("update", false, "create missing golden files")
 
 const (
-	sampleTime = Instant(1_795_132_800_123_456_789)
-	sampleID   = DirectoryID("0123456789abcdef")
+	sampleInstant = Instant(1_795_132_800_123_456_789)
+	sampleID      = DirectoryID("0123456789abcdef")
 )
 
 // fixture is a frozen message with what it means.
@@ -66,58 +66,58 @@ func fixtures() []fixture {
 	part.Part = Part{Index: 1, Count: 128}
 	all = append(all, batchFixture("part", []Entry{part}))
 	claim := sampleClaim()
-	msg, mark := claim.Encode(sampleTime)
+	msg, mark := claim.Encode(sampleInstant)
 	claim.Mark, claim.Predecessor.Time = mark, 0 // the predecessor's time is not on the wire
 	object, layered, same := samplePart(), sampleLayerPart(), sampleLayerPart()
 	same.Same = []byte{1, 0, 0, 0, 0, 0, 0, 0}
 	resync := AcquireRequested{
-		Assignment: sampleAssignment(), Pool: "vms", Path: "/prod/db", Resync: 300, KeepRefused: true, At: sampleTime,
+		Assignment: sampleAssignment(), Pool: "vms", Path: "/prod/db", Resync: 300, KeepRefused: true, At: sampleInstant,
 	}
 	resync.Role = Slave
 	ofCopy := sampleAssignment()
 	ofCopy.Copy = true
 	turn := sampleTurn()
-	source := &Source{Directory: "fedcba9876543210", Name: "vms/prod", Position: At(0x2007, 41), Time: sampleTime - 1000, Node: "n1", Drill: true}
+	source := &Source{Directory: "fedcba9876543210", Name: "vms/prod", Position: At(0x2007, 41), Time: sampleInstant - 1000, Node: "n1", Drill: true}
 	return append(all,
-		factFixture("directory_created_clone", &DirectoryCreated{Directory: sampleID, Pool: "vms", Path: "/drill", At: sampleTime, ClonedFrom: source}),
-		factFixture("acquire_clone", &AcquireRequested{Assignment: sampleAssignment(), Pool: "vms", Path: "/drill", At: sampleTime, ClonedFrom: source}),
-		factFixture("acquire_copy", &AcquireRequested{Assignment: ofCopy, Pool: "vms", Path: "/prod/db", At: sampleTime}),
-		factFixture("positions_fenced_copy", &PositionsFenced{Directory: sampleID, Node: "n2", Epoch: 301, At: sampleTime}),
+		factFixture("directory_created_clone", &DirectoryCreated{Directory: sampleID, Pool: "vms", Path: "/drill", At: sampleInstant, ClonedFrom: source}),
+		factFixture("acquire_clone", &AcquireRequested{Assignment: sampleAssignment(), Pool: "vms", Path: "/drill", At: sampleInstant, ClonedFrom: source}),
+		factFixture("acquire_copy", &AcquireRequested{Assignment: ofCopy, Pool: "vms", Path: "/prod/db", At: sampleInstant}),
+		factFixture("positions_fenced_copy", &PositionsFenced{Directory: sampleID, Node: "n2", Epoch: 301, At: sampleInstant}),
 		factFixture("lifecycle_derived", &turn),
 		factFixture("acquire_resync", &resync),
 		factFixture("token_created_key", &TokenCreated{
-			Pool: "vms", Token: "t1", SecretHash: []byte{0, 1, 0xfe, 0xff}, Expires: sampleTime + 1, At: sampleTime, Key: "UABC",
+			Pool: "vms", Token: "t1", SecretHash: []byte{0, 1, 0xfe, 0xff}, Expires: sampleInstant + 1, At: sampleInstant, Key: "UABC",
 		}),
 		factFixture("peer_added_key", &PeerAdded{
 			Pool: "vms", Peer: "00ff", Site: "west", URL: "tls://west:4222", Direction: ReceiveAndSend,
-			Number: 4095, Token: "t1", At: sampleTime, Key: "UDEF", Auth: true,
+			Number: 4095, Token: "t1", At: sampleInstant, Key: "UDEF", Auth: true,
 		}),
 		factFixture("acquire_requested_elsewhere", &AcquireRequested{
-			Assignment: sampleAssignment(), Pool: "vms", Path: "/prod/db", At: sampleTime, Elsewhere: true,
+			Assignment: sampleAssignment(), Pool: "vms", Path: "/prod/db", At: sampleInstant, Elsewhere: true,
 		}),
 		factFixture("release_requested_discard", &ReleaseRequested{
-			Assignment: sampleAssignment(), Pool: "vms", Path: "/prod/db", At: sampleTime, Discard: true,
+			Assignment: sampleAssignment(), Pool: "vms", Path: "/prod/db", At: sampleInstant, Discard: true,
 		}),
 		factFixture("directory_measured_unheard", &DirectoryMeasured{
-			Directory: sampleID, Client: "west.n1", Node: "n1", Bytes: 1 << 33, Complete: true, Unheard: true, Applied: At(0x2007, 40), Aside: 2, At: sampleTime,
+			Directory: sampleID, Client: "west.n1", Node: "n1", Bytes: 1 << 33, Complete: true, Unheard: true, Applied: At(0x2007, 40), Aside: 2, At: sampleInstant,
 		}),
 		factFixture("head_heard_source", &HeadHeard{
-			Directory: sampleID, Client: "west.n1", Source: "east", Head: sampleMark(), At: sampleTime,
+			Directory: sampleID, Client: "west.n1", Source: "east", Head: sampleMark(), At: sampleInstant,
 		}),
 		factFixture("head_passed_on", &HeadAdvanced{
-			Directory: sampleID, Logged: sampleMark(), Safe: sampleMark(), At: sampleTime,
-			Origin: &Origin{Logged: sampleMark(), At: sampleTime, Age: 1500 * time.Millisecond},
+			Directory: sampleID, Logged: sampleMark(), Safe: sampleMark(), At: sampleInstant,
+			Origin: &Origin{Logged: sampleMark(), At: sampleInstant, Age: 1500 * time.Millisecond},
 		}),
 		factFixture("head_passed_on_site", &HeadAdvanced{
-			Directory: sampleID, Logged: sampleMark(), Safe: sampleMark(), At: sampleTime,
-			Origin: &Origin{Logged: sampleMark(), At: sampleTime, Age: 1500 * time.Millisecond, Site: "east"},
+			Directory: sampleID, Logged: sampleMark(), Safe: sampleMark(), At: sampleInstant,
+			Origin: &Origin{Logged: sampleMark(), At: sampleInstant, Age: 1500 * time.Millisecond, Site: "east"},
 		}),
 		factFixture("position_held", &PositionCommitted{
-			Directory: sampleID, Client: "west.n1", Role: Slave, State: ClientConnected, Mark: sampleMark(), At: sampleTime,
+			Directory: sampleID, Client: "west.n1", Role: Slave, State: ClientConnected, Mark: sampleMark(), At: sampleInstant,
 			Incarnation: "cafe", Epoch: 300,
 		}),
 		factFixture("position_idle", &PositionCommitted{
-			Directory: sampleID, Client: "west.n1", Role: Slave, State: ClientConnected, Mark: sampleMark(), At: sampleTime,
+			Directory: sampleID, Client: "west.n1", Role: Slave, State: ClientConnected, Mark: sampleMark(), At: sampleInstant,
 			Idle: 5 * time.Hour,
 		}),
 		fixture{"tag", func(*testing.T) []byte { return msg }, decodeJournal, &claim},
@@ -152,7 +152,7 @@ func batchFixture(name string, entries []Entry) fixture {
 	for _, e := range entries {
 		b.Append(e)
 	}
-	msg, end := b.Seal(0x2007, sampleMark(), At(0x2007, 39), sampleTime)
+	msg, end := b.Seal(0x2007, sampleMark(), At(0x2007, 39), sampleInstant)
 	want := &Batch{
 		Tag: 0x2007, First: 42, Before: sampleMark().Chain, Safe: At(0x2007, 39), Entries: entries, End: end,
 	}
@@ -318,7 +318,7 @@ func receiversOf(t *testing.T, method string) []string {
 
 func TestGoldenPeerRemovalTold(t *testing.T) {
 	const name = "peer_removal_told"
-	want := &PeerRemovalTold{Pool: "vms", Peer: "00ff", At: sampleTime}
+	want := &PeerRemovalTold{Pool: "vms", Peer: "00ff", At: sampleInstant}
 	msg, err := Marshal(want)
 	if err != nil {
 		t.Fatal(err)
@@ -338,7 +338,7 @@ func TestGoldenPeerRemovalTold(t *testing.T) {
 
 // Settings of journals are read by all nodes of a site, of other versions too.
 func TestJournalSettingsAreStored(t *testing.T) {
-	f := &JournalConfigured{Directory: sampleID, Pool: "vms", At: sampleTime, JournalSettings: JournalSettings{
+	f := &JournalConfigured{Directory: sampleID, Pool: "vms", At: sampleInstant, JournalSettings: JournalSettings{
 		LimitBytes: 1 << 36, LagBytes: -1, LagAge: 48 * time.Hour, FlushBytes: 4096, FlushEntries: 64, FlushAge: 5 * time.Millisecond,
 		WritethroughUntilFlush: -1, NeverDisconnect: map[string]string{"00ff": "west"},
 	}}
@@ -354,8 +354,8 @@ func TestJournalSettingsAreStored(t *testing.T) {
 // What is said in the line of first syncs is read by all nodes of a site, of other versions too.
 func TestSyncLineIsStored(t *testing.T) {
 	for _, f := range []Fact{
-		&SyncQueued{Directory: sampleID, Node: "n1", Epoch: 300, Standing: SyncClaims, At: sampleTime},
-		&FirstSyncsBounded{Most: 7, At: sampleTime},
+		&SyncQueued{Directory: sampleID, Node: "n1", Epoch: 300, Standing: SyncClaims, At: sampleInstant},
+		&FirstSyncsBounded{Most: 7, At: sampleInstant},
 	} {
 		if *update {
 			createGolden(t, f.Kind(), factFixture("", f).encode(t))

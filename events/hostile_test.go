@@ -114,7 +114,7 @@ func TestRefusedJournalMessages(t *testing.T) {
 		copy(body[at:], with)
 		return sealed(body)
 	}
-	claim, _ := sampleClaim().Encode(sampleTime)
+	claim, _ := sampleClaim().Encode(sampleInstant)
 	newer := unsealed(claim)
 	newer[1] = 2
 	unknown := sealed(append([]byte{0x93, FormatVersion, 0xa8}, "snapshot"...))

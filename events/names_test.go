@@ -147,8 +147,7 @@ func TestParseImage(t *testing.T) {
 	}
 }
 
-// drawName draws a valid name: often a short one, often of characters that mean
-// something to somebody.
+// drawName draws a valid name: often a short one, and often with characters that are special in some context.
 func drawName() *rapid.Generator[string] {
 	return rapid.OneOf(
 		rapid.StringOfN(rapid.SampledFrom([]rune("aA0-_. =%é数😀:~")), 1, 255, 255),

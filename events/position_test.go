@@ -72,7 +72,7 @@ func TestJSONRoundTrips(t *testing.T) {
 }
 
 func TestJSONForms(t *testing.T) {
-	got, err := json.Marshal(Mark{Position: At(4103, 7), Chain: 0xbeef, Entries: 7, Bytes: 9, Time: sampleTime})
+	got, err := json.Marshal(Mark{Position: At(4103, 7), Chain: 0xbeef, Entries: 7, Bytes: 9, Time: sampleInstant})
 	want := `{"position":{"tag":4103,"entry":7},"chain":"000000000000beef","entries":7,"bytes":9,"time":"2026-11-20T00:00:00.123456789Z"}`
 	if err != nil || string(got) != want {
 		t.Errorf("got  %s\nwant %s, %v", got, want, err)

@@ -8,7 +8,7 @@ import (
 )
 
 func sampleMark() Mark {
-	return Mark{Position: At(0x2007, 41), Chain: 0xfeedfacecafebeef, Entries: 141, Bytes: 70_000, Time: sampleTime - 1000}
+	return Mark{Position: At(0x2007, 41), Chain: 0xfeedfacecafebeef, Entries: 141, Bytes: 70_000, Time: sampleInstant - 1000}
 }
 
 func sampleAssignment() Assignment {
@@ -20,98 +20,98 @@ func sampleAssignment() Assignment {
 // sampleFacts has one fact of each kind, with every field set.
 func sampleFacts() []Fact {
 	return []Fact{
-		&PoolCreated{Pool: "vms", At: sampleTime},
-		&PoolRemoved{Pool: "vms", At: sampleTime},
-		&MirrorEnabled{Pool: "vms", At: sampleTime},
-		&MirrorDisabled{Pool: "vms", At: sampleTime},
-		&TokenCreated{Pool: "vms", Token: "t1", SecretHash: []byte{0, 1, 0xfe, 0xff}, Expires: sampleTime + 1, At: sampleTime},
+		&PoolCreated{Pool: "vms", At: sampleInstant},
+		&PoolRemoved{Pool: "vms", At: sampleInstant},
+		&MirrorEnabled{Pool: "vms", At: sampleInstant},
+		&MirrorDisabled{Pool: "vms", At: sampleInstant},
+		&TokenCreated{Pool: "vms", Token: "t1", SecretHash: []byte{0, 1, 0xfe, 0xff}, Expires: sampleInstant + 1, At: sampleInstant},
 		&PeerAdded{
 			Pool: "vms", Peer: "00ff", Site: "west", URL: "nats://west:4222", Direction: ReceiveOnly,
-			Number: 4095, Token: "t1", At: sampleTime,
+			Number: 4095, Token: "t1", At: sampleInstant,
 		},
-		&PeerRemoved{Pool: "vms", Peer: "00ff", At: sampleTime},
-		&SiteNumbered{Site: "00ee", Name: "east", Number: 7, At: sampleTime},
-		&DirectoryCreated{Directory: sampleID, Pool: "vms", Path: "/prod/db", At: sampleTime},
-		&DirectoryTracked{Directory: sampleID, Pool: "vms", Path: "/prod/db", At: sampleTime},
-		&DirectoryRemoved{Directory: sampleID, Pool: "vms", At: sampleTime},
-		&TreeTracked{Pool: "vms", Path: "/prod", Peer: "00ff", At: sampleTime},
-		&TreeDropped{Pool: "vms", Path: "/prod", At: sampleTime},
-		&DirectoryMapped{Directory: sampleID, Pool: "vms", Node: "n1", Role: Slave, Epoch: 1 << 40, At: sampleTime},
+		&PeerRemoved{Pool: "vms", Peer: "00ff", At: sampleInstant},
+		&SiteNumbered{Site: "00ee", Name: "east", Number: 7, At: sampleInstant},
+		&DirectoryCreated{Directory: sampleID, Pool: "vms", Path: "/prod/db", At: sampleInstant},
+		&DirectoryTracked{Directory: sampleID, Pool: "vms", Path: "/prod/db", At: sampleInstant},
+		&DirectoryRemoved{Directory: sampleID, Pool: "vms", At: sampleInstant},
+		&TreeTracked{Pool: "vms", Path: "/prod", Peer: "00ff", At: sampleInstant},
+		&TreeDropped{Pool: "vms", Path: "/prod", At: sampleInstant},
+		&DirectoryMapped{Directory: sampleID, Pool: "vms", Node: "n1", Role: Slave, Epoch: 1 << 40, At: sampleInstant},
 		&DirectoryFenced{
-			Directory: sampleID, Pool: "vms", Node: "n1", Service: "replayer", Incarnation: "cafe", Epoch: 300, At: sampleTime,
+			Directory: sampleID, Pool: "vms", Node: "n1", Service: "replayer", Incarnation: "cafe", Epoch: 300, At: sampleInstant,
 		},
-		&PositionsFenced{Directory: sampleID, Epoch: 300, At: sampleTime},
-		&CopyMapped{Directory: sampleID, Pool: "vms", Node: "n2", Role: Slave, Epoch: 301, At: sampleTime},
-		&CopyUnmapped{Directory: sampleID, Pool: "vms", Node: "n2", At: sampleTime},
-		&CopyFenced{Directory: sampleID, Pool: "vms", Node: "n2", Service: "replayer", Incarnation: "cafe", Epoch: 301, At: sampleTime},
-		&ClusterConfigured{Directory: sampleID, Pool: "vms", Masters: 3, Slaves: 1, SoftSlave: "n5", At: sampleTime},
-		&CopyReported{Directory: sampleID, Client: "east.n2", Node: "n2", Condition: CopyFaulty, Error: "its disk is full", At: sampleTime},
-		&QuorumChanged{Directory: sampleID, Pool: "vms", Outcome: OutcomeNoQuorum, Reason: "n2 and n3 are silent", At: sampleTime},
-		&NodeRetired{Node: "n2", At: sampleTime},
-		&DirectoryRescued{Directory: sampleID, Pool: "vms", Above: 0x201001, Reset: true, At: sampleTime},
-		&RemovalRefused{Directory: sampleID, Pool: "vms", Operation: "op1", Code: "busy", Message: "2 images", At: sampleTime},
-		&PromotionProposed{Directory: sampleID, Pool: "vms", At: sampleTime},
-		&PromotionWithdrawn{Directory: sampleID, Pool: "vms", At: sampleTime},
-		&PromotionRequested{Directory: sampleID, Pool: "vms", Force: true, At: sampleTime},
-		&DemotionRequested{Directory: sampleID, Pool: "vms", At: sampleTime},
+		&PositionsFenced{Directory: sampleID, Epoch: 300, At: sampleInstant},
+		&CopyMapped{Directory: sampleID, Pool: "vms", Node: "n2", Role: Slave, Epoch: 301, At: sampleInstant},
+		&CopyUnmapped{Directory: sampleID, Pool: "vms", Node: "n2", At: sampleInstant},
+		&CopyFenced{Directory: sampleID, Pool: "vms", Node: "n2", Service: "replayer", Incarnation: "cafe", Epoch: 301, At: sampleInstant},
+		&ClusterConfigured{Directory: sampleID, Pool: "vms", Masters: 3, Slaves: 1, SoftSlave: "n5", At: sampleInstant},
+		&CopyReported{Directory: sampleID, Client: "east.n2", Node: "n2", Condition: CopyFaulty, Error: "its disk is full", At: sampleInstant},
+		&QuorumChanged{Directory: sampleID, Pool: "vms", Outcome: OutcomeNoQuorum, Reason: "n2 and n3 are silent", At: sampleInstant},
+		&NodeRetired{Node: "n2", At: sampleInstant},
+		&DirectoryRescued{Directory: sampleID, Pool: "vms", Above: 0x201001, Reset: true, At: sampleInstant},
+		&RemovalRefused{Directory: sampleID, Pool: "vms", Operation: "op1", Code: "busy", Message: "2 images", At: sampleInstant},
+		&PromotionProposed{Directory: sampleID, Pool: "vms", At: sampleInstant},
+		&PromotionWithdrawn{Directory: sampleID, Pool: "vms", At: sampleInstant},
+		&PromotionRequested{Directory: sampleID, Pool: "vms", Force: true, At: sampleInstant},
+		&DemotionRequested{Directory: sampleID, Pool: "vms", At: sampleInstant},
 		&RoleChangeRefused{
 			Directory: sampleID, Pool: "vms", Role: Slave, Operation: "op1", Code: "split_brain",
-			Message: "no: ä", At: sampleTime,
+			Message: "no: ä", At: sampleInstant,
 		},
-		&DirectoryForgotten{Directory: sampleID, Pool: "vms", At: sampleTime},
+		&DirectoryForgotten{Directory: sampleID, Pool: "vms", At: sampleInstant},
 		&DirectoryConfigured{
-			Directory: sampleID, Pool: "vms", Delay: 10 * time.Minute, TargetRPO: 30 * time.Second, SyncRate: 10 << 20, At: sampleTime,
+			Directory: sampleID, Pool: "vms", Delay: 10 * time.Minute, TargetRPO: 30 * time.Second, SyncRate: 10 << 20, At: sampleInstant,
 		},
-		&ResyncRequested{Directory: sampleID, Pool: "vms", Number: 300, KeepRefused: true, At: sampleTime},
-		&InstanceAdded{Node: "n1", Service: "journal", Incarnation: "cafe", At: sampleTime},
-		&InstanceRemoved{Node: "n1", Service: "journal", Incarnation: "cafe", Reason: "silent", At: sampleTime},
-		&Heartbeat{Node: "n1", Service: "replayer", Incarnation: "cafe", Leaving: true, At: sampleTime},
-		&LeaseRenewed{Node: "n1", Service: "journal", Incarnation: "cafe", Attempt: 7, At: sampleTime},
-		&LeaseEnded{Node: "n1", Service: "journal", Incarnation: "cafe", RevokedBy: "n2", At: sampleTime},
-		&AcquireRequested{Assignment: sampleAssignment(), Pool: "vms", Path: "/prod/db", Promote: TagForced, At: sampleTime},
+		&ResyncRequested{Directory: sampleID, Pool: "vms", Number: 300, KeepRefused: true, At: sampleInstant},
+		&InstanceAdded{Node: "n1", Service: "journal", Incarnation: "cafe", At: sampleInstant},
+		&InstanceRemoved{Node: "n1", Service: "journal", Incarnation: "cafe", Reason: "silent", At: sampleInstant},
+		&Heartbeat{Node: "n1", Service: "replayer", Incarnation: "cafe", Leaving: true, At: sampleInstant},
+		&LeaseRenewed{Node: "n1", Service: "journal", Incarnation: "cafe", Attempt: 7, At: sampleInstant},
+		&LeaseEnded{Node: "n1", Service: "journal", Incarnation: "cafe", RevokedBy: "n2", At: sampleInstant},
+		&AcquireRequested{Assignment: sampleAssignment(), Pool: "vms", Path: "/prod/db", Promote: TagForced, At: sampleInstant},
 		&ReleaseRequested{
-			Assignment: sampleAssignment(), Pool: "vms", Path: "/prod/db", Demote: true, Remove: true, At: sampleTime,
+			Assignment: sampleAssignment(), Pool: "vms", Path: "/prod/db", Demote: true, Remove: true, At: sampleInstant,
 		},
 		&AcquireAcknowledged{
-			Assignment: sampleAssignment(), Code: "busy", Message: "in use", Mark: sampleMark(), At: sampleTime,
+			Assignment: sampleAssignment(), Code: "busy", Message: "in use", Mark: sampleMark(), At: sampleInstant,
 		},
 		&ReleaseAcknowledged{
-			Assignment: sampleAssignment(), Code: "busy", Message: "in use", Quiesced: true, Mark: sampleMark(), At: sampleTime,
+			Assignment: sampleAssignment(), Code: "busy", Message: "in use", Quiesced: true, Mark: sampleMark(), At: sampleInstant,
 		},
 		&PositionCommitted{
-			Directory: sampleID, Client: "west.n1", Role: Slave, State: ClientConnected, Mark: sampleMark(), At: sampleTime,
+			Directory: sampleID, Client: "west.n1", Role: Slave, State: ClientConnected, Mark: sampleMark(), At: sampleInstant,
 		},
-		&HeadAdvanced{Directory: sampleID, Logged: sampleMark(), Safe: Mark{Position: At(0x2007, 40)}, At: sampleTime},
-		&HeadHeard{Directory: sampleID, Client: "west.n1", Head: sampleMark(), At: sampleTime},
+		&HeadAdvanced{Directory: sampleID, Logged: sampleMark(), Safe: Mark{Position: At(0x2007, 40)}, At: sampleInstant},
+		&HeadHeard{Directory: sampleID, Client: "west.n1", Head: sampleMark(), At: sampleInstant},
 		&CopyJobsRecorded{
-			Directory: sampleID, CancelledRequest: 2, CancelledAt: At(0x2007, 40), At: sampleTime,
+			Directory: sampleID, CancelledRequest: 2, CancelledAt: At(0x2007, 40), At: sampleInstant,
 			Jobs: []CopyJob{
-				{Number: 1, Type: JobVerify, Created: sampleTime, Ending: JobFailed, Ended: sampleTime, Bytes: 1 << 33, Error: "it differs", Code: "corrupt"},
-				{Number: 2, Type: JobResync, Created: sampleTime, LacksPoint: true, Decided: true},
+				{Number: 1, Type: JobVerify, Created: sampleInstant, Ending: JobFailed, Ended: sampleInstant, Bytes: 1 << 33, Error: "it differs", Code: "corrupt"},
+				{Number: 2, Type: JobResync, Created: sampleInstant, LacksPoint: true, Decided: true},
 			},
 		},
-		&PlacementConfigured{Throttle: 300_000_000_000, By: BalanceSize, At: sampleTime},
-		&DirectoryMeasured{Directory: sampleID, Client: "west.n1", Node: "n1", Bytes: 1 << 33, Rate: 70_000, Complete: true, At: sampleTime},
+		&PlacementConfigured{Throttle: 300_000_000_000, By: BalanceSize, At: sampleInstant},
+		&DirectoryMeasured{Directory: sampleID, Client: "west.n1", Node: "n1", Bytes: 1 << 33, Rate: 70_000, Complete: true, At: sampleInstant},
 		&LifecycleNoted{
 			Directory: sampleID, Pool: "vms", Path: "/", Node: "n1", What: Diverged, Mark: sampleMark(),
-			Detail: "two histories", At: sampleTime,
+			Detail: "two histories", At: sampleInstant,
 		},
-		&TurnDerived{Cause: Cause{Stream: StreamInstances, Sequence: 300, Part: 1}, Note: 70_000, At: sampleTime},
+		&TurnDerived{Cause: Cause{Stream: StreamInstances, Sequence: 300, Part: 1}, Note: 70_000, At: sampleInstant},
 		&LetterDied{
 			Webhook: "0123456789abcdef", Host: "hooks.example.com", Sequence: 70_000, Turn: sampleTurn(), Tries: 12,
-			Error: "503 Service Unavailable", At: sampleTime,
+			Error: "503 Service Unavailable", At: sampleInstant,
 		},
 		&LetterResent{
-			Webhook: "0123456789abcdef", Host: "hooks.example.com", Sequence: 70_000, Turn: sampleTurn(), At: sampleTime,
+			Webhook: "0123456789abcdef", Host: "hooks.example.com", Sequence: 70_000, Turn: sampleTurn(), At: sampleInstant,
 		},
-		&LetterDiscarded{Webhook: "0123456789abcdef", Sequence: 70_000, At: sampleTime},
+		&LetterDiscarded{Webhook: "0123456789abcdef", Sequence: 70_000, At: sampleInstant},
 	}
 }
 
 func sampleTurn() LifecycleNoted {
 	return LifecycleNoted{
 		Directory: sampleID, Pool: "vms", Path: "/", Node: "n1", What: Lagging, With: "west.n1", Mark: sampleMark(),
-		Detail: "far behind", Cause: &Cause{Stream: StreamDirectories, Sequence: 3}, At: sampleTime,
+		Detail: "far behind", Cause: &Cause{Stream: StreamDirectories, Sequence: 3}, At: sampleInstant,
 	}
 }
 
@@ -169,7 +169,7 @@ func sampleBatch(entries ...Entry) []byte {
 	for _, e := range entries {
 		b.Append(e)
 	}
-	msg, _ := b.Seal(0x2007, sampleMark(), At(0x2007, 39), sampleTime)
+	msg, _ := b.Seal(0x2007, sampleMark(), At(0x2007, 39), sampleInstant)
 	return msg
 }
 

@@ -46,7 +46,7 @@ func TestHandshakesBeyondTheLimitEvictTheOldest(t *testing.T) {
 	}
 }
 
-func TestSilentConnectionsShutOutNobody(t *testing.T) {
+func TestSilentConnectionsShutOutNoClient(t *testing.T) {
 	s := serve(t, nbd.Limits{HandshakeTime: time.Hour}, newDisk())
 	stays := s.simple(t)
 	for range 2 {
@@ -58,8 +58,8 @@ func TestSilentConnectionsShutOutNobody(t *testing.T) {
 	stays.alive()
 }
 
-// TestEvictionAtTheEndOfAHandshake lets connections come and be evicted in every state:
-// whoever is told that it is through stays.
+// TestEvictionAtTheEndOfAHandshake evicts connections in every state of the handshake. A client whose handshake has
+// succeeded must stay connected.
 func TestEvictionAtTheEndOfAHandshake(t *testing.T) {
 	d := newDisk()
 	s := serve(t, nbd.Limits{Handshakes: 1}, d)
@@ -76,7 +76,7 @@ func TestEvictionAtTheEndOfAHandshake(t *testing.T) {
 					t.Error(err)
 					return
 				}
-				_ = conn.SetDeadline(time.Now().Add(patience))
+				_ = conn.SetDeadline(time.Now().Add(waitTimeout))
 				_, _ = conn.Write(hello)
 				b := make([]byte, want)
 				if n, err := io.ReadFull(conn, b); n > 18 && err != nil {
@@ -99,7 +99,7 @@ func TestEvictionAtTheEndOfAHandshake(t *testing.T) {
 func TestConnectionsBeyondTheLimitAreToldSo(t *testing.T) {
 	d := newDisk()
 	s := serve(t, nbd.Limits{Connections: 2, HandshakeTime: time.Hour}, d)
-	silent, first, second := s.dial(t), s.simple(t), s.simple(t) // who is silent takes no place
+	silent, first, second := s.dial(t), s.simple(t), s.simple(t) // a silent connection does not count as a session
 	silent.recv(18)
 	third := s.dial(t).hello()
 	third.expect(wire.RepAck, wire.OptInfo, export("disk"))
@@ -112,7 +112,7 @@ func TestConnectionsBeyondTheLimitAreToldSo(t *testing.T) {
 	first.alive()
 	second.send(wire.Request{Command: wire.CmdDisconnect}.Append(nil))
 	second.gone()
-	for deadline := time.Now().Add(patience); ; { // the place is free a moment after the connection is
+	for deadline := time.Now().Add(waitTimeout); ; { // the place is free a moment after the connection is
 		if told := third.option(wire.OptGo, export("disk")); told[0].kind == wire.RepInfo {
 			break
 		}

@@ -169,7 +169,7 @@ func TestVanishedClientDoesNotWaitForTheBudget(t *testing.T) {
 		_, _ = c.conn.Write(append(write(1, 2<<20).Append(nil), make([]byte, more)...))
 		_ = c.conn.Close()
 	}
-	deadline := time.After(patience)
+	deadline := time.After(waitTimeout)
 	for closed := 0; closed < 3; {
 		select {
 		case <-deadline:
@@ -186,11 +186,11 @@ func TestAbandonedRequestsGiveTheirBytesBack(t *testing.T) {
 	l := tight()
 	l.StallTimeout = 500 * time.Millisecond
 	s := serve(t, l, d)
-	for range 3 { // replies that nobody takes, data that does not come
+	for range 3 { // replies that are never read, data that never arrives
 		s.simple(t).request(read(1, 32<<20), nil)
 		s.simple(t).request(write(1, 32<<20), make([]byte, 1000))
 	}
-	deadline := time.After(patience)
+	deadline := time.After(waitTimeout)
 	for closed := 0; closed < 6; {
 		select {
 		case <-deadline:

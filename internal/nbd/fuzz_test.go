@@ -67,7 +67,7 @@ func feed(t *testing.T, input []byte) {
 	for _, c := range []chan struct{}{ended, drained} {
 		select {
 		case <-c:
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Fatal("the server hangs")
 		}
 	}

@@ -21,7 +21,7 @@ func named(name string) *nbdtest.Disk {
 func TestUnknownClientFlagsDropTheConnection(t *testing.T) {
 	s := serve(t, nbd.Limits{}, newDisk())
 	for _, flags := range []uint32{1 << 2, 1<<31 | 3, 7, 0, 2} {
-		s.dial(t).greet(flags).gone()
+		s.dial(t).exchangeFlags(flags).gone()
 	}
 }
 
@@ -110,7 +110,7 @@ func TestExportNamePadding(t *testing.T) {
 		flags   uint32
 		padding int
 	}{{wire.HandshakeFixedNewstyle, 124}, {wire.HandshakeFixedNewstyle | wire.HandshakeNoZeroes, 0}} {
-		c := s.dial(t).greet(test.flags)
+		c := s.dial(t).exchangeFlags(test.flags)
 		c.send(wire.AppendOption(nil, wire.OptExportName, []byte("disk")))
 		b := c.recv(10 + test.padding)
 		if binary.BigEndian.Uint64(b) != diskSize || !bytes.Equal(b[10:], make([]byte, test.padding)) {
@@ -121,7 +121,7 @@ func TestExportNamePadding(t *testing.T) {
 }
 
 func TestGoHasNoPaddingEvenWithoutNoZeroes(t *testing.T) {
-	c := serve(t, nbd.Limits{}, newDisk()).dial(t).greet(wire.HandshakeFixedNewstyle)
+	c := serve(t, nbd.Limits{}, newDisk()).dial(t).exchangeFlags(wire.HandshakeFixedNewstyle)
 	c.expect(wire.RepAck, wire.OptGo, export("disk"))
 	c.alive()
 }

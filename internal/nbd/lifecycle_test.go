@@ -17,7 +17,7 @@ func arrived(t *testing.T, d *nbdtest.Disk, n int) {
 	for range n {
 		select {
 		case <-d.Arrived():
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Fatal("a request does not reach the disk")
 		}
 	}
@@ -90,12 +90,12 @@ func TestDeviceIsToldOfAClientThatVanishesAtItsLimit(t *testing.T) {
 	}
 	select {
 	case <-told.Done():
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		t.Error("the device goes on with the requests of a client that has gone")
 	}
 }
 
-func TestVanishedClientLeavesNothingBehind(t *testing.T) {
+func TestVanishedClientLeaksNothing(t *testing.T) {
 	for name, vanish := range map[string]func(c *raw){
 		"between requests": func(*raw) {},
 		"within a header":  func(c *raw) { c.send(write(1, 4).Append(nil)[:5]) },
@@ -189,13 +189,13 @@ func TestShutdownAnswersWhatIsInFlightAndRefusesTheRest(t *testing.T) {
 func TestShutdownDoesNotWaitForHalfARequest(t *testing.T) {
 	d := newDisk()
 	s := serve(t, nbd.Limits{DrainTime: time.Hour, StallTimeout: time.Hour}, d)
-	small, large, header, greeting := s.simple(t), s.simple(t), s.simple(t), s.dial(t)
+	small, large, header, inHandshake := s.simple(t), s.simple(t), s.simple(t), s.dial(t)
 	small.request(write(1, 4), []byte("dat"))
 	large.request(write(1, 200<<10), make([]byte, 1000))
 	header.send(write(1, 4).Append(nil)[:9])
-	greeting.hello()
+	inHandshake.hello()
 	s.stop()
-	for _, c := range []*raw{small, large, header, greeting} {
+	for _, c := range []*raw{small, large, header, inHandshake} {
 		c.gone()
 	}
 	s.wait(t)
@@ -260,7 +260,7 @@ func TestHalfARequestMustGoOn(t *testing.T) {
 	idle.alive() // has been idle for longer than that
 }
 
-func TestUntakenRepliesDropTheConnectionAndHarmNobody(t *testing.T) {
+func TestUnreadRepliesDropOnlyTheirConnection(t *testing.T) {
 	d := newDisk()
 	s := serve(t, nbd.Limits{StallTimeout: 500 * time.Millisecond}, d)
 	lazy, other := s.simple(t), s.simple(t)
@@ -268,7 +268,7 @@ func TestUntakenRepliesDropTheConnectionAndHarmNobody(t *testing.T) {
 		lazy.request(wire.Request{Command: wire.CmdRead, Length: diskSize}, nil)
 	}
 	other.alive()
-	deadline := time.After(patience)
+	deadline := time.After(waitTimeout)
 	for closed := 0; closed == 0; {
 		other.alive()
 		select {

@@ -6,6 +6,5 @@ import (
 	"go.uber.org/goleak"
 )
 
-// TestMain fails when a test leaves a goroutine behind: whatever a client did, its
-// session must have ended.
+// TestMain fails if a test leaks a goroutine: whatever a client did, its session must have ended.
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -17,8 +17,8 @@ import (
 	"tidemark/internal/nbd/wire"
 )
 
-// patience is how long a test waits for what must come; it is never waited out.
-const patience = 2 * time.Minute
+// waitTimeout is how long a test waits for something that must happen. It expires only if there is a defect.
+const waitTimeout = 2 * time.Minute
 
 const diskSize = 1 << 20
 
@@ -71,8 +71,8 @@ func (r *running) wait(t *testing.T) {
 		if err != nil {
 			t.Errorf("Serve: %v", err)
 		}
-		r.ended <- nil // for the next who waits
-	case <-time.After(patience):
+		r.ended <- nil // for the next waiter
+	case <-time.After(waitTimeout):
 		t.Fatal("Serve does not return")
 	}
 }
@@ -90,7 +90,7 @@ func (r *running) dial(t *testing.T) *raw {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close() })
-	if err := conn.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(waitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	return &raw{t: t, conn: conn}
@@ -122,8 +122,8 @@ func (c *raw) gone() {
 	}
 }
 
-// greet exchanges greetings.
-func (c *raw) greet(flags uint32) *raw {
+// exchangeFlags reads the server's magic and flags, and sends the client's.
+func (c *raw) exchangeFlags(flags uint32) *raw {
 	c.t.Helper()
 	b := c.recv(18)
 	if binary.BigEndian.Uint64(b) != wire.MagicInit || binary.BigEndian.Uint64(b[8:]) != wire.MagicOption || b[17] != 3 {
@@ -133,10 +133,10 @@ func (c *raw) greet(flags uint32) *raw {
 	return c
 }
 
-// hello greets as modern clients do.
+// hello sends the flags that modern clients send.
 func (c *raw) hello() *raw {
 	c.t.Helper()
-	return c.greet(wire.HandshakeFixedNewstyle | wire.HandshakeNoZeroes)
+	return c.exchangeFlags(wire.HandshakeFixedNewstyle | wire.HandshakeNoZeroes)
 }
 
 // answer is one answer of the handshake.

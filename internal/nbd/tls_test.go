@@ -100,7 +100,7 @@ func dialPlain(t *testing.T, network, address string) *raw {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close() })
-	if err := conn.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(waitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	return (&raw{t: t, conn: conn}).hello()
@@ -183,7 +183,7 @@ func TestNoTLSWithoutCertificate(t *testing.T) {
 	c.alive()
 }
 
-// What was agreed in the clear does not count behind TLS.
+// STARTTLS discards the options that were agreed in plaintext.
 func TestTLSForgetsWhatWasSaidBefore(t *testing.T) {
 	id := newIdentity(t)
 	c := dialPlain(t, "unix", serveTLS(t, "unix", id.server()))
@@ -220,7 +220,7 @@ func TestClientNeedsItsCertificate(t *testing.T) {
 		client.Certificates = certificates
 		secure := tls.Client(c.conn, client)
 		err := secure.Handshake()
-		if err == nil { // TLS 1.3: the server's verdict comes behind the handshake
+		if err == nil { // TLS 1.3: the server's rejection arrives after the handshake
 			_, err = secure.Read(make([]byte, 1))
 		}
 		if err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
@@ -251,7 +251,7 @@ func TestNbdinfoOverTLS(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "ca-cert.pem"), authority, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, tool, "nbds://localhost:"+port+"/disk?tls-certificates="+dir).CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "with TLS") || !strings.Contains(string(out), "export-size: 1048576") {

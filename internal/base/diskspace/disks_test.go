@@ -12,8 +12,8 @@ import (
 
 const mib = 1 << 20
 
-// TestWhoMayStillWrite is the table of the package comment.
-func TestWhoMayStillWrite(t *testing.T) {
+// TestWhichUsesAreAdmitted is the table of the package comment.
+func TestWhichUsesAreAdmitted(t *testing.T) {
 	const reserve = 80
 	uses := []Use{Again, Data, Release, Placed, Recovery}
 	for _, c := range []struct {
@@ -78,8 +78,8 @@ func newFake(folders ...string) *fakeDisks {
 	return f
 }
 
-// What was let in since the last look counts at once, whether it is written or not; what was
-// written is not counted twice once it shows.
+// Bytes admitted since the last measurement count at once, whether they are written or not. Written bytes are not
+// counted twice once a measurement includes them.
 func TestUnderwayCounts(t *testing.T) {
 	f := newFake("disk")
 	f.bytes["disk"] = 148 * mib

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// A socket that nobody reads takes some replies whole, one perhaps in part, and then none. No byte is lost or repeated.
+// An unread socket accepts some replies whole, one perhaps in part, and then none. No byte is lost or repeated.
 func TestShortcutNeverWaits(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "s"))

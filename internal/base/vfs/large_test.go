@@ -140,7 +140,7 @@ func TestLargerThanAll(t *testing.T) {
 	}
 }
 
-// An image whose file is too large for good is set aside. A limit that was lowered must not lead to that.
+// An image whose file is permanently too large is quarantined. A limit that was lowered must not lead to that.
 func TestLoweredFileSizeLimitIsAFullDisk(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ written, limit int64 }{

@@ -41,7 +41,7 @@ func TestSleepEndsWithItsContext(t *testing.T) {
 	})
 }
 
-// Looks that find everything settled are followed by none until the bell rings, be it during one of them.
+// After a check that finds everything settled, the next one waits for the signal, which may also fire during the check.
 func TestLooksRest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var signal Signal

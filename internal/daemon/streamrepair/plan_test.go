@@ -9,8 +9,8 @@ import (
 	"tidemark/internal/cluster/site"
 )
 
-// DIRECTORIES are made anew from copies and journals: in the role of the last tag alone, and above
-// every epoch that anybody names. What was forgotten stays so.
+// DIRECTORIES is rebuilt from copies and journals: the role follows from the last tag alone, and the epoch is above
+// every epoch found. A forgotten directory stays forgotten.
 func TestDirectoriesFromWhatIsLeft(t *testing.T) {
 	t.Parallel()
 	const us, them = "us", "them"
@@ -86,8 +86,8 @@ func TestADrillStaysOne(t *testing.T) {
 	}
 }
 
-// Without a word of who the site was nothing is made up.
-func TestNobodyKnowsTheSite(t *testing.T) {
+// Without any record of the site's identity, the repair invents none.
+func TestUnknownSiteIdentity(t *testing.T) {
 	t.Parallel()
 	s := &survey{streams: map[string]remnant{}, evidence: map[events.DirectoryID]*evidence{}}
 	if _, err := s.plan(nil, 1); err == nil || !strings.Contains(err.Error(), "which site") {

@@ -42,8 +42,8 @@ func leftWith(t *testing.T, name string, first uint64, facts ...events.Fact) rem
 	return l
 }
 
-// A stream that is made anew has each message in its place, one that says nothing in that of
-// each which cannot be read, and what is said again behind them.
+// In a rebuilt stream each message keeps its sequence, a filler replaces each unreadable one, and the repeated facts
+// follow at the end.
 func TestRefillKeepsPlaces(t *testing.T) {
 	t.Parallel()
 	a, b := &events.PoolCreated{Pool: "a"}, &events.PoolCreated{Pool: "b"}
@@ -115,8 +115,8 @@ func say(t *testing.T, r rebuiltStream) (facts []events.Fact) {
 	return facts
 }
 
-// Of a directory whose last acquire cannot be read, somebody who is gone holds it in the epoch
-// of its mapping: it is fenced before it is given on. Fences and clients' words come back too.
+// A directory whose last acquire is unreadable counts as hosted, in the epoch of its mapping, by an instance that is
+// gone. So it is fenced before it is reassigned. Fences and clients' commit positions are restored too.
 func TestWhatMustNotBeForgotten(t *testing.T) {
 	t.Parallel()
 	directories := leftWith(t, events.StreamDirectories, 1,

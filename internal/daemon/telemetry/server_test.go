@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// A page that a browser loaded from elsewhere must not read this one by having its own name mean
-// this host; people and scrapers who ask by address go on.
+// A page that a browser loaded from elsewhere must not read this one by pointing its own name at this host. Users and
+// scrapers that connect by address still work.
 func TestForeignNamesAreRefused(t *testing.T) {
 	pages := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusOK) })
 	for _, c := range []struct {

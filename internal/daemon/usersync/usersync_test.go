@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// door remembers who is let in.
+// door records the admitted users.
 type door struct {
 	mu   sync.Mutex
 	told int

@@ -20,11 +20,11 @@ func TestEveryPrefixWithZeroesPasses(t *testing.T) {
 	seeded.Check(t, func(t *rapid.T) {
 		h := drawHistory(t)
 		cut := rapid.IntRange(0, len(h.log)).Draw(t, "cut")
-		verdict := h.judge(h.contents(cut, nil))
-		if err := verdict.Prefix(); err != nil {
+		result := h.verify(h.contents(cut, nil))
+		if err := result.Prefix(); err != nil {
 			t.Fatalf("prefix of %d of %d entries: %v", cut, len(h.log), err)
 		}
-		if err := h.judge(h.contents(len(h.log), nil)).Complete(); err != nil {
+		if err := h.verify(h.contents(len(h.log), nil)).Complete(); err != nil {
 			t.Fatalf("the whole log: %v", err)
 		}
 	})
@@ -50,7 +50,7 @@ func TestPartOfAWriteIsFound(t *testing.T) {
 			continue
 		}
 		copy(first, old[last.Offset():])
-		if h.judge(images).Prefix() == nil {
+		if h.verify(images).Prefix() == nil {
 			t.Fatalf("seed %d: a part of write %d is missing, and nobody noticed", seed, last.Number)
 		}
 		found++
@@ -78,19 +78,19 @@ func TestSnapshotHoldsTheRightWrites(t *testing.T) {
 		load.Data(w, image[w.Offset():w.Offset()+uint64(w.Bytes())])
 		load.Acknowledge(w, 0)
 	}
-	judge := func(content []byte, begun, ended uint64) error {
+	verify := func(content []byte, begun, ended uint64) error {
 		v := load.Verify()
 		v.Observe(0, 0, content)
 		return v.Between(begun, ended).Prefix()
 	}
 	for i := 1; i < 19; i++ {
-		if err := judge(contents[i], ticks[i], ticks[i]); err != nil {
+		if err := verify(contents[i], ticks[i], ticks[i]); err != nil {
 			t.Errorf("a snapshot at %d: %v", i, err)
 		}
-		if judge(contents[i-1], ticks[i], math.MaxUint64) == nil {
+		if verify(contents[i-1], ticks[i], math.MaxUint64) == nil {
 			t.Errorf("a snapshot at %d without the write before it passes", i)
 		}
-		if judge(contents[i+1], ticks[i-1], ticks[i]) == nil {
+		if verify(contents[i+1], ticks[i-1], ticks[i]) == nil {
 			t.Errorf("a snapshot at %d with the write after it passes", i)
 		}
 	}
@@ -110,10 +110,10 @@ func TestContinue(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.load.Continue(v)
-	if err := h.judge(kept).Complete(); err != nil {
+	if err := h.verify(kept).Complete(); err != nil {
 		t.Errorf("nothing changed since: %v", err)
 	}
-	mustFail(t, h.judge(lost), "foreign")
+	mustFail(t, h.verify(lost), "foreign")
 	for range 20 {
 		w, ok := h.load.Begin(seeded.Rand(t).IntN(testImages))
 		if !ok {
@@ -122,7 +122,7 @@ func TestContinue(t *testing.T) {
 		h.load.Data(w, kept[w.Image][w.Offset():w.Offset()+uint64(w.Bytes())])
 		h.load.Acknowledge(w, 0)
 	}
-	if err := h.judge(kept).Complete(); err != nil {
+	if err := h.verify(kept).Complete(); err != nil {
 		t.Errorf("after more writes: %v", err)
 	}
 }
@@ -137,18 +137,18 @@ func TestForcedUnitAccess(t *testing.T) {
 	load.AcknowledgeSafe(two, 0)
 	three, _ := load.Begin(0)
 	load.Acknowledge(three, 0)
-	judge := func() workload.Verdict {
+	verify := func() workload.Verdict {
 		v := load.Verify()
 		v.Observe(0, 0, image)
 		return v.Verdict()
 	}
-	if v := judge(); v.Durable() == nil || v.MissingFlushed != 2 || v.Missing != 3 {
+	if v := verify(); v.Durable() == nil || v.MissingFlushed != 2 || v.Missing != 3 {
 		t.Errorf("nothing is there: %+v", v)
 	}
 	for _, w := range []workload.Write{one, two} {
 		load.Data(w, image[w.Offset():w.Offset()+uint64(w.Bytes())])
 	}
-	if v := judge(); v.Durable() != nil || v.Complete() == nil {
+	if v := verify(); v.Durable() != nil || v.Complete() == nil {
 		t.Errorf("only the unflushed one is missing: %+v", v)
 	}
 }

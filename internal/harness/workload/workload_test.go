@@ -91,7 +91,7 @@ func (h *history) contents(cut int, skip func(workload.Write) bool) [][]byte {
 	return images
 }
 
-func (h *history) judge(images [][]byte) workload.Verdict {
+func (h *history) verify(images [][]byte) workload.Verdict {
 	v := h.load.Verify()
 	for i, image := range images {
 		half := uint64(len(image) / 2)
@@ -105,14 +105,14 @@ func TestEveryPrefixOfTheLogPasses(t *testing.T) {
 	seeded.Check(t, func(t *rapid.T) {
 		h := play(rapid.Uint64().Draw(t, "seed"), rapid.IntRange(1, 200).Draw(t, "writes"))
 		cut := rapid.IntRange(0, len(h.log)).Draw(t, "cut")
-		verdict := h.judge(h.contents(cut, nil))
-		if err := verdict.Prefix(); err != nil {
+		result := h.verify(h.contents(cut, nil))
+		if err := result.Prefix(); err != nil {
 			t.Fatalf("prefix of %d of %d entries: %v", cut, len(h.log), err)
 		}
-		if verdict.Present != cut {
-			t.Fatalf("%d writes present, the prefix has %d", verdict.Present, cut)
+		if result.Present != cut {
+			t.Fatalf("%d writes present, the prefix has %d", result.Present, cut)
 		}
-		complete := h.judge(h.contents(len(h.log), nil))
+		complete := h.verify(h.contents(len(h.log), nil))
 		if err := complete.Complete(); err != nil {
 			t.Fatalf("the whole log: %v", err)
 		}
@@ -143,8 +143,8 @@ func TestAnOrderThatNoLogCouldHaveIsFound(t *testing.T) {
 				isHole = true
 			}
 		}
-		verdict := h.judge(h.contents(len(h.log), func(w workload.Write) bool { return w.Number == out.Number }))
-		err := verdict.Prefix()
+		result := h.verify(h.contents(len(h.log), func(w workload.Write) bool { return w.Number == out.Number }))
+		err := result.Prefix()
 		if isHole && h.certain(out) && err == nil {
 			t.Fatalf("write %d is missing before others, and nobody noticed", out.Number)
 		}
@@ -183,7 +183,7 @@ func TestImagesAtDifferentPositions(t *testing.T) {
 	h, cut := settled()
 	images := h.contents(cut, nil)
 	images[1] = h.contents(len(h.log), nil)[1]
-	mustFail(t, h.judge(images), "a hole")
+	mustFail(t, h.verify(images), "a hole")
 }
 
 func TestHole(t *testing.T) {
@@ -191,7 +191,7 @@ func TestHole(t *testing.T) {
 	images := h.contents(cut, nil)
 	last := h.log[len(h.log)-1] // and nothing between
 	h.load.Data(last, images[last.Image][last.Offset():last.Offset()+uint64(last.Bytes())])
-	mustFail(t, h.judge(images), "a hole")
+	mustFail(t, h.verify(images), "a hole")
 }
 
 func TestTornBlock(t *testing.T) {
@@ -199,7 +199,7 @@ func TestTornBlock(t *testing.T) {
 	images := h.contents(cut, nil)
 	w := h.log[cut-1]
 	clear(images[w.Image][w.Offset()+workload.BlockSize/2 : w.Offset()+workload.BlockSize])
-	mustFail(t, h.judge(images), "torn")
+	mustFail(t, h.verify(images), "torn")
 }
 
 func TestWriteOfWhichOnlyAPartIsThere(t *testing.T) {
@@ -211,7 +211,7 @@ func TestWriteOfWhichOnlyAPartIsThere(t *testing.T) {
 	images := h.contents(cut, nil)
 	before := h.contents(cut-1, nil)[w.Image]
 	copy(images[w.Image][w.Offset():w.Offset()+workload.BlockSize], before[w.Offset():])
-	mustFail(t, h.judge(images), "of its blocks are there")
+	mustFail(t, h.verify(images), "of its blocks are there")
 }
 
 func TestForeignData(t *testing.T) {
@@ -221,7 +221,7 @@ func TestForeignData(t *testing.T) {
 		images := h.contents(cut, nil)
 		w := other.log[0]
 		other.load.Data(w, images[w.Image][w.Offset():w.Offset()+uint64(w.Bytes())])
-		mustFail(t, h.judge(images), "foreign")
+		mustFail(t, h.verify(images), "foreign")
 	})
 	t.Run("at the wrong place", func(t *testing.T) {
 		images := h.contents(cut, nil)
@@ -229,23 +229,23 @@ func TestForeignData(t *testing.T) {
 		block := images[w.Image][w.Offset() : w.Offset()+workload.BlockSize]
 		to := (w.Offset() + 32*workload.BlockSize) % uint64(len(images[0]))
 		copy(images[w.Image][to:], block)
-		mustFail(t, h.judge(images), "foreign")
+		mustFail(t, h.verify(images), "foreign")
 	})
 	t.Run("in the wrong image", func(t *testing.T) {
 		images := h.contents(cut, nil)
 		images[0], images[1] = images[1], images[0]
-		mustFail(t, h.judge(images), "foreign")
+		mustFail(t, h.verify(images), "foreign")
 	})
 	t.Run("noise", func(t *testing.T) {
 		images := h.contents(cut, nil)
 		copy(images[0][3*workload.BlockSize:], bytes.Repeat([]byte{0xa5}, workload.BlockSize))
-		mustFail(t, h.judge(images), "no write produced")
+		mustFail(t, h.verify(images), "no write produced")
 	})
 }
 
 func TestLostAcknowledgedWrites(t *testing.T) {
 	h, cut := settled()
-	v := h.judge(h.contents(cut, nil))
+	v := h.verify(h.contents(cut, nil))
 	if err := v.Prefix(); err != nil {
 		t.Fatalf("a prefix: %v", err)
 	}
@@ -256,7 +256,7 @@ func TestLostAcknowledgedWrites(t *testing.T) {
 		t.Errorf("nothing was flushed, the verdict says %d", v.MissingFlushed)
 	}
 	h.load.EndFlush(h.load.BeginFlush())
-	if v := h.judge(h.contents(cut, nil)); v.MissingFlushed != v.Missing {
+	if v := h.verify(h.contents(cut, nil)); v.MissingFlushed != v.Missing {
 		t.Errorf("%d of %d missing writes count as flushed; all were", v.MissingFlushed, v.Missing)
 	}
 }
@@ -314,7 +314,7 @@ func observe(load *workload.Workload, images [][]byte) *workload.Verifier {
 // it was written to, and never that of the other.
 func TestFork(t *testing.T) {
 	h, cut := settled()
-	lost := h.judge(h.contents(cut, nil))
+	lost := h.verify(h.contents(cut, nil))
 	if lost.Missing == 0 {
 		t.Fatal("the prefix holds everything: this test shows nothing")
 	}

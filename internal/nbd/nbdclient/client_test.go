@@ -271,8 +271,8 @@ func hostile(t testing.TB, replies []byte) (path string) {
 		defer func() { _ = conn.Close() }()
 		_ = conn.SetDeadline(time.Now().Add(20 * time.Second))
 		_, _ = conn.Write(b)
-		greeting := 4 + 3*wire.OptionSize + 4 + 4 + 4 + len(wire.BaseAllocation) + 4 + 2 + 2
-		if _, err := io.ReadFull(conn, make([]byte, greeting+wire.RequestSize)); err != nil {
+		handshakeBytes := 4 + 3*wire.OptionSize + 4 + 4 + 4 + len(wire.BaseAllocation) + 4 + 2 + 2
+		if _, err := io.ReadFull(conn, make([]byte, handshakeBytes+wire.RequestSize)); err != nil {
 			return
 		}
 		_, _ = conn.Write(replies)
