@@ -19,11 +19,11 @@ var ErrFull = errors.New("the disk is full")
 // FullError describes the disk or other store that has no space for a use.
 type FullError struct {
 	Where string // for users, such as "the disk of /data"
-	// Free, Underway and Kept are the bytes that are free, the part of them that admitted writes will need, and the bytes
-	// that must stay free.
+	// Free, InFlight and Reserved are the bytes that are free, the part of them that admitted writes will need, and the
+	// bytes that must stay free.
 	Free, Underway, Kept uint64
-	// Says, if set, follows Where in the message. It is used if the bytes are unknown or another limit was reached. Kept
-	// is then how many bytes of history would have to be dropped.
+	// Says, if set, follows Where in the message. It is used if the bytes are unknown or another limit was reached.
+	// Reserved is then how many bytes of history would have to be dropped.
 	Says string
 }
 

@@ -175,7 +175,7 @@ func (c *Crash) RemoveAll(dir string) error {
 
 func isBelow(name, dir string) bool { return strings.HasPrefix(name, dir+string(filepath.Separator)) }
 
-// Rename implements [FS]. Both names must lie in one folder.
+// Rename implements [FS]. Both names must be in one folder.
 func (c *Crash) Rename(from, to string) error {
 	c.announce(OpRename, from)
 	if err := c.FS.Rename(from, to); err != nil {

@@ -60,7 +60,7 @@ func traitsOf(magic uint32) Traits {
 	return Traits{Type: fmt.Sprintf("%#x", magic)}
 }
 
-// CopiesOnWrite reports whether a folder is known to lie on a file system that never overwrites a block in place.
+// CopiesOnWrite reports whether a folder is known to be on a file system that never overwrites a block in place.
 func CopiesOnWrite(dir string) bool {
 	t, err := identify(dir)
 	return err == nil && t.CopyOnWrite

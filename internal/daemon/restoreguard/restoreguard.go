@@ -40,7 +40,7 @@ import (
 type Config struct {
 	Bus *bus.Bus
 	Log *slog.Logger
-	// File is the path of the guestbook. Otherwise is the path to use if File is not writable.
+	// File is the path of the guestbook. Fallback is the path to use if File is not writable.
 	File, Otherwise string
 	Site, Name      string            // the site's UUID and name
 	Node            string            // this node's name
@@ -65,80 +65,80 @@ type Guard struct {
 
 // New loads the guestbook.
 func New(cfg Config) (*Guard, error) {
-	k := &Guard{cfg: cfg, file: cfg.File, users: grants.NewGuests(cfg.Name)}
+	g := &Guard{cfg: cfg, file: cfg.File, users: grants.NewGuests(cfg.Name)}
 	var err error
-	if k.book, err = load(k.file); err == nil && k.book.Site == "" {
-		k.book, err = load(cfg.Otherwise)
+	if g.book, err = load(g.file); err == nil && g.book.Site == "" {
+		g.book, err = load(cfg.Otherwise)
 	}
-	if k.book.Site != cfg.Site {
-		k.book = guestbook{} // it belongs to an earlier site in this folder
+	if g.book.Site != cfg.Site {
+		g.book = guestbook{} // it belongs to an earlier site in this folder
 	}
-	return k, err
+	return g, err
 }
 
 // Run follows the site's log until ctx ends. A failure is only logged, because nothing else depends on the guestbook.
-func (k *Guard) Run(ctx context.Context) error {
-	if err := k.follow(ctx); err != nil && ctx.Err() == nil {
-		k.cfg.Log.Warn("the admitted users are no longer recorded: a restored backup may not be noticed", "error", err)
+func (g *Guard) Run(ctx context.Context) error {
+	if err := g.follow(ctx); err != nil && ctx.Err() == nil {
+		g.cfg.Log.Warn("the admitted users are no longer recorded: a restored backup may not be noticed", "error", err)
 	}
 	<-ctx.Done()
 	return nil
 }
 
-func (k *Guard) follow(ctx context.Context) error {
-	state, err := k.cfg.Bus.State(ctx, events.StreamPools)
+func (g *Guard) follow(ctx context.Context) error {
+	state, err := g.cfg.Bus.State(ctx, events.StreamPools)
 	if err != nil {
 		return err
 	}
 	if state.Last < state.First {
-		k.onCaughtUp()
+		g.onCaughtUp()
 	}
-	return k.cfg.Bus.Follow(ctx, events.StreamPools, max(state.First, 1), func(m bus.Message) error {
-		k.apply(m)
+	return g.cfg.Bus.Follow(ctx, events.StreamPools, max(state.First, 1), func(m bus.Message) error {
+		g.apply(m)
 		if m.Sequence >= state.Last {
-			k.onCaughtUp()
+			g.onCaughtUp()
 		}
 		return nil
 	})
 }
 
 // apply folds one message of POOLS.
-func (k *Guard) apply(m bus.Message) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.read, k.chain = m.Sequence, sha256.Sum256(append(k.chain[:], m.Data...))
+func (g *Guard) apply(m bus.Message) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.read, g.chain = m.Sequence, sha256.Sum256(append(g.chain[:], m.Data...))
 	if fact, err := events.Unmarshal(m.Data); err == nil { // the services report malformed messages
-		k.users.Evolve(fact)
+		g.users.Evolve(fact)
 	}
-	if m.Sequence == k.book.Read && k.book.Chain != hex.EncodeToString(k.chain[:]) {
-		k.restored = true
+	if m.Sequence == g.book.Read && g.book.Chain != hex.EncodeToString(g.chain[:]) {
+		g.restored = true
 	}
 }
 
 // onCaughtUp compares the log with the guestbook the first time that it is called. Unless that reveals a restore, every
 // call updates the file.
-func (k *Guard) onCaughtUp() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if !k.known {
-		k.known = true
-		back := slices.ContainsFunc(k.book.Replaced, func(key string) bool { return slices.Contains(slices.Collect(maps.Values(k.cfg.Own)), key) })
-		k.restored = k.restored || k.read < k.book.Read || back
-		if k.restored {
-			k.cfg.Log.Error("the site is older than it was: was a backup restored? Peers and users that were removed since may be admitted again: see `tidemark access compare`",
-				"changes", len(k.changes()))
+func (g *Guard) onCaughtUp() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !g.known {
+		g.known = true
+		back := slices.ContainsFunc(g.book.Replaced, func(key string) bool { return slices.Contains(slices.Collect(maps.Values(g.cfg.Own)), key) })
+		g.restored = g.restored || g.read < g.book.Read || back
+		if g.restored {
+			g.cfg.Log.Error("the site is older than it was: was a backup restored? Peers and users that were removed since may be admitted again: see `tidemark access compare`",
+				"changes", len(g.changes()))
 		}
 	}
-	if !k.restored {
-		k.write()
+	if !g.restored {
+		g.write()
 	}
 }
 
 // admitted lists the users that the site currently admits. The caller holds mu.
-func (k *Guard) admitted() []api.Guest {
-	all := k.users.List(events.InstantOf(time.Now()))
-	for _, name := range slices.Sorted(maps.Keys(k.cfg.Own)) {
-		all = append(all, api.Guest{Kind: api.KindOwnUser, Name: name, Key: k.cfg.Own[name]})
+func (g *Guard) admitted() []api.Guest {
+	all := g.users.List(events.InstantOf(time.Now()))
+	for _, name := range slices.Sorted(maps.Keys(g.cfg.Own)) {
+		all = append(all, api.Guest{Kind: api.KindOwnUser, Name: name, Key: g.cfg.Own[name]})
 	}
 	return all
 }
@@ -146,49 +146,49 @@ func (k *Guard) admitted() []api.Guest {
 // changes returns the differences between the guestbook and the admitted users. It omits an own key that is not among
 // the replaced ones: that is a fresh key, such as an operator must create after a restore, and no outsider has it. The
 // caller holds mu.
-func (k *Guard) changes() []api.GuestChange {
-	return slices.DeleteFunc(Compare(k.book.Guests, k.admitted()), func(c api.GuestChange) bool {
-		return c.Kind == api.KindOwnUser && c.Change == api.GuestRekeyed && !slices.Contains(k.book.Replaced, c.Key)
+func (g *Guard) changes() []api.GuestChange {
+	return slices.DeleteFunc(Compare(g.book.Guests, g.admitted()), func(c api.GuestChange) bool {
+		return c.Kind == api.KindOwnUser && c.Change == api.GuestRekeyed && !slices.Contains(g.book.Replaced, c.Key)
 	})
 }
 
 // write updates the guestbook. The caller holds mu.
-func (k *Guard) write() {
-	next := guestbook{Site: k.cfg.Site, Read: k.read, Chain: hex.EncodeToString(k.chain[:]), Guests: k.admitted(), Replaced: k.book.Replaced}
-	for _, was := range k.book.Guests {
-		if key := k.cfg.Own[was.Name]; was.Kind == api.KindOwnUser && key != "" && key != was.Key {
+func (g *Guard) write() {
+	next := guestbook{Site: g.cfg.Site, Read: g.read, Chain: hex.EncodeToString(g.chain[:]), Guests: g.admitted(), Replaced: g.book.Replaced}
+	for _, was := range g.book.Guests {
+		if key := g.cfg.Own[was.Name]; was.Kind == api.KindOwnUser && key != "" && key != was.Key {
 			next.Replaced = append(next.Replaced, was.Key)
 		}
 	}
-	next.Replaced = slices.DeleteFunc(next.Replaced, func(key string) bool { return slices.Contains(slices.Collect(maps.Values(k.cfg.Own)), key) })
-	err := next.store(k.file)
-	if k.file != k.cfg.Otherwise && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
-		k.cfg.Log.Info("the admitted users are recorded inside the data folder, so a restore of the whole folder is not noticed; name a file outside with --guestbook", "error", err)
-		k.file = k.cfg.Otherwise
-		err = next.store(k.file)
+	next.Replaced = slices.DeleteFunc(next.Replaced, func(key string) bool { return slices.Contains(slices.Collect(maps.Values(g.cfg.Own)), key) })
+	err := next.store(g.file)
+	if g.file != g.cfg.Otherwise && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
+		g.cfg.Log.Info("the admitted users are recorded inside the data folder, so a restore of the whole folder is not noticed; name a file outside with --guestbook", "error", err)
+		g.file = g.cfg.Otherwise
+		err = next.store(g.file)
 	}
 	if err != nil {
-		k.cfg.Log.Warn("the admitted users were not recorded: a restored backup may not be noticed", "error", err)
+		g.cfg.Log.Warn("the admitted users were not recorded: a restored backup may not be noticed", "error", err)
 		return
 	}
-	k.book, k.restored = next, false
+	g.book, g.restored = next, false
 }
 
 // Handlers answer the requests to compare and to accept.
-func (k *Guard) Handlers() []rpc.Handler {
-	return []rpc.Handler{k.handler(api.GuestsCompare), k.handler(api.GuestsAccept)}
+func (g *Guard) Handlers() []rpc.Handler {
+	return []rpc.Handler{g.handler(api.GuestsCompare), g.handler(api.GuestsAccept)}
 }
 
-func (k *Guard) handler(subject string) rpc.Handler {
+func (g *Guard) handler(subject string) rpc.Handler {
 	return rpc.OnEach(subject, func(context.Context, api.Nothing) (api.Guests, error) {
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		if subject == api.GuestsAccept && k.known {
-			k.write()
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		if subject == api.GuestsAccept && g.known {
+			g.write()
 		}
-		reply := api.Guests{Node: k.cfg.Node, Restored: k.restored, Changes: []api.GuestChange{}}
+		reply := api.Guests{Node: g.cfg.Node, Restored: g.restored, Changes: []api.GuestChange{}}
 		if reply.Restored {
-			reply.Changes = k.changes()
+			reply.Changes = g.changes()
 		}
 		return reply, nil
 	})

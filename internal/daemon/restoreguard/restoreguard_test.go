@@ -31,7 +31,7 @@ func (l log) messages(t *testing.T) []bus.Message {
 // start reads a log as a process does that starts, and returns what has changed.
 func start(t *testing.T, file string, l log, own string) (*Guard, []string) {
 	t.Helper()
-	k, err := New(Config{
+	g, err := New(Config{
 		Log: slog.New(slog.DiscardHandler), File: file, Otherwise: file + ".inside",
 		Site: "uuid", Name: "east", Own: map[string]string{"operator": own},
 	})
@@ -39,17 +39,17 @@ func start(t *testing.T, file string, l log, own string) (*Guard, []string) {
 		t.Fatal(err)
 	}
 	for _, m := range l.messages(t) {
-		k.apply(m)
+		g.apply(m)
 	}
-	k.onCaughtUp()
-	if !k.restored {
-		return k, nil
+	g.onCaughtUp()
+	if !g.restored {
+		return g, nil
 	}
 	changes := []string{"restored"}
-	for _, c := range k.changes() {
+	for _, c := range g.changes() {
 		changes = append(changes, c.Kind+" "+c.Name+" "+c.Change)
 	}
-	return k, changes
+	return g, changes
 }
 
 func TestARestoredBackupIsNoticed(t *testing.T) {
@@ -61,19 +61,19 @@ func TestARestoredBackupIsNoticed(t *testing.T) {
 	full := append(slices.Clone(backup), &events.PeerRemoved{Pool: "vms", Peer: "w"}, peer("n", "K2"), peer("s", "K1"))
 	expect := func(when string, l log, own string, want ...string) *Guard {
 		t.Helper()
-		k, got := start(t, file, l, own)
+		g, got := start(t, file, l, own)
 		if !slices.Equal(got, want) {
 			t.Errorf("%s: %q, want %q", when, got, want)
 		}
-		return k
+		return g
 	}
 	expect("a new site", backup, "O1")
 	expect("later", full, "O1")
 	differ := []string{"restored", "peer site-n rekeyed", "peer site-s missing", "peer site-w added"}
 	expect("the backup", backup, "O1", differ...)
 	grown := append(slices.Clone(backup), peer("x", "K1"), peer("y", "K1"), peer("z", "K1"), peer("z", "K1"))
-	k := expect("the backup, gone on with", grown, "O1", append(differ, "peer site-x added", "peer site-y added", "peer site-z added")...)
-	k.write() // accepted
+	g := expect("the backup, gone on with", grown, "O1", append(differ, "peer site-x added", "peer site-y added", "peer site-z added")...)
+	g.write() // accepted
 	expect("after it was accepted", grown, "O1")
 	expect("a key was replaced", grown, "O2")
 	expect("the old key is added", grown, "O1", "restored", "user operator rekeyed")

@@ -69,7 +69,7 @@ func (d *directory) seats() []*seat {
 }
 
 // directories folds the facts of DIRECTORIES that matter to a repair.
-func (l remnant) directories() map[events.DirectoryID]*directory {
+func (rem remnant) directories() map[events.DirectoryID]*directory {
 	all := map[events.DirectoryID]*directory{}
 	add := func(id events.DirectoryID, pool, path string, role events.Role) {
 		if d := all[id]; d == nil || d.forgotten {
@@ -84,7 +84,7 @@ func (l remnant) directories() map[events.DirectoryID]*directory {
 			change(d)
 		}
 	}
-	l.facts(func(fact events.Fact) {
+	rem.facts(func(fact events.Fact) {
 		switch f := fact.(type) {
 		case *events.DirectoryCreated:
 			add(f.Directory, f.Pool, f.Path, events.Master)

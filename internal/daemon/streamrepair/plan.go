@@ -58,12 +58,12 @@ func Restless(ctx context.Context, cfg natsd.Config, damaged []string) error {
 	var plan *Plan
 	err := withPrivateServer(cfg, func(b *bus.Bus) error {
 		for _, stream := range events.SiteStreams() {
-			l, err := readRemnant(ctx, b, stream)
+			rem, err := readRemnant(ctx, b, stream)
 			if err != nil {
 				return err
 			}
-			l.absent = false // a missing stream is created at startup as usual
-			s.streams[stream.Name] = l
+			rem.absent = false // a missing stream is created at startup as usual
+			s.streams[stream.Name] = rem
 		}
 		var err error
 		plan, err = s.planAutomatic(&Plan{}, s.directories(), func(d *directory) (events.Mark, error) { return journalBegin(ctx, b, d) }, now())
@@ -136,9 +136,9 @@ func (s *survey) plan(begin func(*directory) (events.Mark, error), now events.In
 	p := &Plan{}
 	s.planCopies(p)
 	var unlogged []string
-	for _, w := range s.known() {
-		if w.unlogged {
-			unlogged = append(unlogged, w.name.String())
+	for _, e := range s.known() {
+		if e.unlogged {
+			unlogged = append(unlogged, e.name.String())
 		}
 	}
 	if len(unlogged) > 0 {
@@ -150,14 +150,14 @@ func (s *survey) plan(begin func(*directory) (events.Mark, error), now events.In
 		return nil, fault.New(fault.NotFound, "nothing here says which site this was: neither site.json in the data folder nor the stream %s", events.StreamPools)
 	}
 	if s.directoriesNeedRepair() {
-		l := s.streams[events.StreamDirectories]
-		r, err := l.refill(s.directoryFacts(p, self.UUID, now)...)
+		rem := s.streams[events.StreamDirectories]
+		r, err := rem.refill(s.directoryFacts(p, self.UUID, now)...)
 		if err != nil {
 			return nil, err
 		}
 		p.refills = append(p.refills, r)
-		l.messages = r.messages // as they will be after the repair
-		directories = l.directories()
+		rem.messages = r.messages // as they will be after the repair
+		directories = rem.directories()
 	}
 	if s.poolsNeedRepair() {
 		p.addRestored("site %s (%s), number %d", self.Name, self.UUID, self.Number)
@@ -178,13 +178,13 @@ const movedSuffix = ".aside-"
 func (s *survey) planCopies(p *Plan) {
 	self := s.identity().UUID
 	for _, c := range s.broken {
-		w := s.evidenceFor(c.id)
+		e := s.evidenceFor(c.id)
 		switch {
-		case w.name.Path != "" && w.role(self) == events.Master && c.whole:
+		case e.name.Path != "" && e.role(self) == events.Master && c.whole:
 			p.moveAway = append(p.moveAway, c.folder)
-			p.addRestored("the copy of %s, from its journal, when the site starts; the old one is kept in %s%sTIME", w.name, c.folder, movedSuffix)
-		case w.name.Path != "" && w.role(self) == events.Slave:
-			p.addLost("the copy of %s: `%s` rebuilds it when the site runs", w.name, hints.Command("mirror", "resync", w.name.String()))
+			p.addRestored("the copy of %s, from its journal, when the site starts; the old one is kept in %s%sTIME", e.name, c.folder, movedSuffix)
+		case e.name.Path != "" && e.role(self) == events.Slave:
+			p.addLost("the copy of %s: `%s` rebuilds it when the site runs", e.name, hints.Command("mirror", "resync", e.name.String()))
 		default:
 			p.addLost("a copy that only a backup of its metadata or a replica at another site can bring back: %v", c.cause)
 		}
@@ -193,18 +193,18 @@ func (s *survey) planCopies(p *Plan) {
 
 // directoriesNeedRepair reports whether DIRECTORIES must be rebuilt.
 func (s *survey) directoriesNeedRepair() bool {
-	l := s.streams[events.StreamDirectories]
-	return l.damaged || l.absent || len(l.messages) == 0 && len(s.known()) > 0
+	rem := s.streams[events.StreamDirectories]
+	return rem.damaged || rem.absent || len(rem.messages) == 0 && len(s.known()) > 0
 }
 
 // poolsNeedRepair reports whether POOLS must be rebuilt.
 func (s *survey) poolsNeedRepair() bool {
-	l, named := s.streams[events.StreamPools], false
-	l.facts(func(fact events.Fact) {
+	rem, named := s.streams[events.StreamPools], false
+	rem.facts(func(fact events.Fact) {
 		_, ok := fact.(*events.SiteNumbered)
 		named = named || ok
 	})
-	return l.damaged || l.absent || !named
+	return rem.damaged || rem.absent || !named
 }
 
 func (p *Plan) addRestored(format string, args ...any) {
@@ -218,26 +218,26 @@ func (p *Plan) addLost(format string, args ...any) {
 // planAutomatic plans the repair of the streams that need no operator's decision.
 func (s *survey) planAutomatic(p *Plan, directories map[events.DirectoryID]*directory, begin func(*directory) (events.Mark, error), now events.Instant) (*Plan, error) {
 	for _, stream := range events.SiteStreams() {
-		l := s.streams[stream.Name]
-		if !l.damaged && !l.absent || len(Lasting([]string{l.Name})) > 0 {
+		rem := s.streams[stream.Name]
+		if !rem.damaged && !rem.absent || len(Lasting([]string{rem.Name})) > 0 {
 			continue
 		}
 		var r rebuiltStream
 		var err error
-		switch l.Name {
+		switch rem.Name {
 		case events.StreamNotifications:
-			r, err = refillNotifications(l, directories, now)
+			r, err = refillNotifications(rem, directories, now)
 		case events.StreamPositions:
-			r, err = refillPositions(l, directories, s.peers(), begin, now)
+			r, err = refillPositions(rem, directories, s.peers(), begin, now)
 		default:
-			r, err = l.refill()
+			r, err = rem.refill()
 		}
 		if err != nil {
 			return nil, err
 		}
 		p.refills = append(p.refills, r)
-		if l.damaged {
-			p.addRestored("stream %s, but for %d messages that cannot be read", l.Name, l.missing())
+		if rem.damaged {
+			p.addRestored("stream %s, but for %d messages that cannot be read", rem.Name, rem.missing())
 		}
 	}
 	return p, nil
@@ -257,69 +257,69 @@ func (s *survey) peers() map[string]string {
 // directoryFacts returns the facts to append to the readable part of DIRECTORIES. They map each directory that has a
 // copy or a journal, in the role of its last tag and above every known epoch.
 func (s *survey) directoryFacts(p *Plan, site string, now events.Instant) []events.Fact {
-	l := s.streams[events.StreamDirectories]
-	p.addLost("%s of stream %s: settings of replicas (delay, target RPO, limit) and of copies (cluster set), resyncs and removals that were asked for", l.describeLoss(), l.Name)
+	rem := s.streams[events.StreamDirectories]
+	p.addLost("%s of stream %s: settings of replicas (delay, target RPO, limit) and of copies (cluster set), resyncs and removals that were asked for", rem.describeLoss(), rem.Name)
 	directories := s.directories()
 	taken := map[events.DirectoryName]bool{}
 	for _, d := range existing(directories) {
 		taken[d.name] = true
 	}
 	var facts []events.Fact
-	for _, w := range s.known() {
-		role, id, pool, path := w.role(site), w.id, w.name.Pool, w.name.Path
+	for _, e := range s.known() {
+		role, id, pool, path := e.role(site), e.id, e.name.Pool, e.name.Path
 		d := directories[id]
 		switch {
 		case d != nil && d.forgotten:
 			continue
-		case d == nil && (w.tag == nil && !w.owned || taken[w.name]):
-			p.addLost("directory %s (%s): nothing but its name is left, or another one has that", w.name, id)
+		case d == nil && (e.tag == nil && !e.owned || taken[e.name]):
+			p.addLost("directory %s (%s): nothing but its name is left, or another one has that", e.name, id)
 			continue
 		case d == nil && role == events.Master:
-			facts = append(facts, &events.DirectoryCreated{Directory: id, Pool: pool, Path: path, At: now, ClonedFrom: w.clonedFrom})
+			facts = append(facts, &events.DirectoryCreated{Directory: id, Pool: pool, Path: path, At: now, ClonedFrom: e.clonedFrom})
 		case d == nil:
-			facts = append(facts, &events.DirectoryTracked{Directory: id, Pool: pool, Path: path, History: w.history, At: now})
-		case d.role != role && w.tag != nil:
+			facts = append(facts, &events.DirectoryTracked{Directory: id, Pool: pool, Path: path, History: e.history, At: now})
+		case d.role != role && e.tag != nil:
 			facts = append(facts, &events.RoleChangeRefused{
 				Directory: id, Pool: pool, Role: role, Operation: placeholder, Code: string(fault.Corrupt), Message: "the role is that of the last tag: what was asked for is lost", At: now,
 			})
 		default:
 			role = d.role
 		}
-		taken[w.name] = true
-		facts = append(facts, &events.DirectoryMapped{Directory: id, Pool: pool, Node: s.nodeOf(w, site), Role: role, Epoch: w.epoch + 1, At: now})
-		p.addRestored("directory %s as a %s", w.name, overview.RoleName(role))
+		taken[e.name] = true
+		facts = append(facts, &events.DirectoryMapped{Directory: id, Pool: pool, Node: s.nodeOf(e, site), Role: role, Epoch: e.epoch + 1, At: now})
+		p.addRestored("directory %s as a %s", e.name, overview.RoleName(role))
 	}
 	return facts
 }
 
 // nodeOf returns the node with the newest copy of a directory. If that is unknown it returns "", and policy places the
 // directory.
-func (s *survey) nodeOf(w *evidence, site string) string {
-	if w.node == "" && w.tag != nil && w.tag.Site == site {
-		return w.tag.Node
+func (s *survey) nodeOf(e *evidence, site string) string {
+	if e.node == "" && e.tag != nil && e.tag.Site == site {
+		return e.tag.Node
 	}
-	return w.node
+	return e.node
 }
 
 // describeLoss describes how much of a stream is gone.
-func (l remnant) describeLoss() string {
+func (rem remnant) describeLoss() string {
 	switch {
-	case l.last < l.first:
+	case rem.last < rem.first:
 		return "all"
-	case l.missing() == 0:
+	case rem.missing() == 0:
 		return "the end"
 	}
-	return fmt.Sprintf("%d of %d messages", l.missing(), l.last+1-l.first)
+	return fmt.Sprintf("%d of %d messages", rem.missing(), rem.last+1-rem.first)
 }
 
 // poolFacts returns the facts to append to the readable part of POOLS: the site's identity, and each pool that has a
 // directory. If a pool's creation is lost, its surviving facts are repeated after the new one.
 func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instant) []events.Fact {
-	l := s.streams[events.StreamPools]
-	p.addLost("%s of stream %s: peers, tokens, mirroring and placement that were set there, and whether peers or tokens were taken back", l.describeLoss(), l.Name)
+	rem := s.streams[events.StreamPools]
+	p.addLost("%s of stream %s: peers, tokens, mirroring and placement that were set there, and whether peers or tokens were taken back", rem.describeLoss(), rem.Name)
 	facts := []events.Fact{self}
 	there, surviving := map[string]bool{}, map[string][]events.Fact{}
-	l.facts(func(fact events.Fact) {
+	rem.facts(func(fact events.Fact) {
 		switch f := fact.(type) {
 		case *events.PoolCreated:
 			there[f.Pool] = true
@@ -332,8 +332,8 @@ func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instan
 		}
 	})
 	var pools []string
-	for _, w := range s.known() {
-		pools = append(pools, w.name.Pool)
+	for _, e := range s.known() {
+		pools = append(pools, e.name.Pool)
 	}
 	slices.Sort(pools)
 	for _, pool := range slices.Compact(pools) {

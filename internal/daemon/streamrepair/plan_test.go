@@ -27,7 +27,7 @@ func TestDirectoriesFromWhatIsLeft(t *testing.T) {
 		&events.DirectoryCreated{Directory: "gone", Pool: "vms", Path: "/gone"},
 		&events.DirectoryForgotten{Directory: "gone", Pool: "vms"},
 		&events.DirectoryCreated{Directory: "new", Pool: "vms", Path: "/new"})
-	for id, w := range map[events.DirectoryID]*evidence{
+	for id, e := range map[events.DirectoryID]*evidence{
 		"ours":    {epoch: 9, tag: tag(us, events.TagOpened)},
 		"theirs":  {epoch: 2, tag: tag(them, events.TagForced), node: "n2"},
 		"demoted": {epoch: 3, tag: tag(us, events.TagDemoted)},
@@ -36,8 +36,8 @@ func TestDirectoriesFromWhatIsLeft(t *testing.T) {
 		"fresh":   {owned: true},
 		"rumour":  {epoch: 1},
 	} {
-		w.id, w.name = id, name("/"+string(id))
-		s.evidence[id] = w
+		e.id, e.name = id, name("/"+string(id))
+		s.evidence[id] = e
 	}
 	p, err := s.plan(func(*directory) (events.Mark, error) { return events.Mark{}, nil }, 1)
 	if err != nil {

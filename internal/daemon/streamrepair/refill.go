@@ -13,10 +13,10 @@ import (
 // refillNotifications appends, for each seat, the last acquire that NOTIFICATIONS may have lost. The seat counts as
 // acquired as it is mapped, by an unknown incarnation. That incarnation counts as gone, so it is fenced before the seat
 // is reassigned. Nothing is appended for a seat whose acquire is still readable.
-func refillNotifications(l remnant, directories map[events.DirectoryID]*directory, now events.Instant) (rebuiltStream, error) {
+func refillNotifications(rem remnant, directories map[events.DirectoryID]*directory, now events.Instant) (rebuiltStream, error) {
 	requested := map[events.Assignment]bool{}
 	held := map[events.SeatID]uint64{} // the newest epoch that was requested and acknowledged
-	l.facts(func(fact events.Fact) {
+	rem.facts(func(fact events.Fact) {
 		switch f := fact.(type) {
 		case *events.AcquireRequested:
 			requested[f.Assignment] = true
@@ -41,14 +41,14 @@ func refillNotifications(l remnant, directories map[events.DirectoryID]*director
 				&events.AcquireAcknowledged{Assignment: a, At: now})
 		}
 	}
-	return l.refill(facts...)
+	return rem.refill(facts...)
 }
 
 // refillPositions restores the fences. It puts each client whose commit position is lost at the start of its journal,
 // so that nothing is trimmed. begin returns where a directory's journal starts.
-func refillPositions(l remnant, directories map[events.DirectoryID]*directory, peers map[string]string, begin func(*directory) (events.Mark, error), now events.Instant) (rebuiltStream, error) {
+func refillPositions(rem remnant, directories map[events.DirectoryID]*directory, peers map[string]string, begin func(*directory) (events.Mark, error), now events.Instant) (rebuiltStream, error) {
 	fences := map[events.SeatID]uint64{}
-	l.facts(func(fact events.Fact) {
+	rem.facts(func(fact events.Fact) {
 		if f, ok := fact.(*events.PositionsFenced); ok {
 			fences[f.Seat()] = f.Epoch
 		}
@@ -61,7 +61,7 @@ func refillPositions(l remnant, directories map[events.DirectoryID]*directory, p
 			}
 		}
 	}
-	for _, subject := range l.lost {
+	for _, subject := range rem.lost {
 		id, client, ok := clientOf(subject)
 		d := directories[id]
 		if !ok || d == nil || d.forgotten {
@@ -76,7 +76,7 @@ func refillPositions(l remnant, directories map[events.DirectoryID]*directory, p
 			Directory: id, Client: client, Site: peers[site], Role: events.Slave, State: events.ClientConnected, Mark: mark, At: now,
 		})
 	}
-	return l.refill(facts...)
+	return rem.refill(facts...)
 }
 
 // clientOf returns the directory and the client whose commit position a subject holds.
@@ -132,7 +132,7 @@ func firstOfJournal(ctx context.Context, b *bus.Bus, name events.DirectoryName, 
 	}
 	first, err := events.DecodeJournal(m.Data)
 	if err != nil {
-		return nil, nil //nolint:nilerr,nilnil // whoever opens the journal says so
+		return nil, nil //nolint:nilerr,nilnil // the host reports that when it opens the journal
 	}
 	return first, nil
 }

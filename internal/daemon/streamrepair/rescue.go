@@ -81,13 +81,13 @@ func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
 	}
 	facts := c.retireLostNodes(at)
 	for _, d := range existing(s.directories()) {
-		h, err := inspect(ctx, b, d, site.Node{Data: data}.ReplicaDir(d.id))
+		local, err := inspect(ctx, b, d, site.Node{Data: data}.ReplicaDir(d.id))
 		if err != nil {
 			return fmt.Errorf("directory %s: %w", d.name, err)
 		}
-		rescued := c.decide(d, s.evidenceFor(d.id), h)
+		rescued := c.decide(d, s.evidenceFor(d.id), local)
 		if rescued.moveCopyAway {
-			r.moveAway = append(r.moveAway, h.folder)
+			r.moveAway = append(r.moveAway, local.folder)
 		}
 		r.Directories = append(r.Directories, rescued)
 		facts[events.StreamDirectories] = append(facts[events.StreamDirectories], c.takeOver(d, s.evidenceFor(d.id), rescued, at)...)
@@ -103,65 +103,65 @@ func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
 }
 
 // inspect reads a directory's copy, and its journal from the copy's checkpoint on, as its next owner will.
-func inspect(ctx context.Context, b *bus.Bus, d *directory, folder string) (h localData, err error) {
-	h.folder = folder
+func inspect(ctx context.Context, b *bus.Bus, d *directory, folder string) (local localData, err error) {
+	local.folder = folder
 	copied, err := store.Summarize(vfs.OS(), folder)
 	switch {
 	case errors.Is(err, store.ErrNotFound):
 	case fault.CodeOf(err) == fault.Corrupt, err == nil && copied.Syncing:
-		h.unusable = true
+		local.unusable = true
 	case err != nil:
-		return h, err
+		return local, err
 	default:
-		h.copy = copied
+		local.copy = copied
 	}
 	if _, err := b.State(ctx, events.LocalStream(d.name, d.id)); ignoreMissing(err) != nil {
-		return h, err
+		return local, err
 	} else if err == nil {
-		h.local = true
+		local.hasLocalJournal = true
 	}
-	if err := h.scanJournal(ctx, b, d); err != nil || h.end.Position >= h.copy.Reach {
-		return h, err
+	if err := local.scanJournal(ctx, b, d); err != nil || local.end.Position >= local.copy.Reach {
+		return local, err
 	}
-	h = localData{folder: folder, local: h.local, unusable: true} // its first sync has not become consistent
-	return h, h.scanJournal(ctx, b, d)
+	local = localData{folder: folder, hasLocalJournal: local.hasLocalJournal, unusable: true} // its first sync has not become consistent
+	return local, local.scanJournal(ctx, b, d)
 }
 
 var errBreak = errors.New("the journal does not continue")
 
 // scanJournal finds how far the journal continues the copy.
-func (h *localData) scanJournal(ctx context.Context, b *bus.Bus, d *directory) error {
-	h.end, h.tags = h.copy.Committed, h.copy.Tags
+func (local *localData) scanJournal(ctx context.Context, b *bus.Bus, d *directory) error {
+	local.end, local.tags = local.copy.Committed, local.copy.Tags
 	log, err := b.ExistingLog(ctx, events.JournalStream(d.name, d.id))
 	if err != nil {
-		h.broken = h.end.Position > 0
+		local.broken = local.end.Position > 0
 		return ignoreMissing(err)
 	}
 	state, err := log.State(ctx)
 	if err != nil {
 		return err
 	}
-	from := h.copy.Sequence + 1
-	h.broken = state.Last < max(h.copy.Sequence, h.copy.SafeSequence) || state.First > from
-	if state.First > from || state.Last < h.copy.Sequence {
+	from := local.copy.Sequence + 1
+	local.broken = state.Last < max(local.copy.Sequence, local.copy.SafeSequence) || state.First > from
+	if state.First > from || state.Last < local.copy.Sequence {
 		return nil
 	}
-	err = log.ReadTo(ctx, max(h.copy.Sequence, state.First, 1), state.Last, func(m bus.Message) error {
+	err = log.ReadTo(ctx, max(local.copy.Sequence, state.First, 1), state.Last, func(m bus.Message) error {
 		message, err := events.DecodeJournal(m.Data)
 		switch {
 		case errors.Is(err, events.ErrFormat):
 			return fmt.Errorf("%w; a newer version of Tidemark has written it: rescue with that one", err)
-		case err != nil, m.Sequence < from && !message.Ends().Same(h.end), m.Sequence >= from && !message.Follows(h.end):
+		case err != nil, m.Sequence < from && !message.Ends().Same(local.end), m.Sequence >= from && !message.Follows(local.end):
 			return errBreak
 		}
 		if claim, ok := message.(*events.TagClaimed); ok && m.Sequence >= from {
-			h.tags = append(h.tags, *claim)
+			local.tags = append(local.tags, *claim)
 		}
-		h.end = message.Ends()
+		local.end = message.Ends()
 		return nil
 	})
 	if errors.Is(err, errBreak) || errors.Is(err, bus.ErrGap) {
-		h.broken, err = true, nil
+		local.broken, err = true, nil
 	}
 	return err
 }

@@ -48,23 +48,23 @@ type RescuedDirectory struct {
 
 // localData is the data that the node has of a directory.
 type localData struct {
-	folder   string
-	copy     store.Summary // zero if there is none, or it is unusable
-	unusable bool          // the folder holds a copy that is damaged or incomplete
-	local    bool          // there is a journal of local images
+	folder          string
+	copy            store.Summary // zero if there is none, or it is unusable
+	unusable        bool          // the folder holds a copy that is damaged or incomplete
+	hasLocalJournal bool          // there is a journal of local images
 	// end and tags are those of the copy after replaying all of the journal that continues it.
 	end    events.Mark
 	tags   []events.TagClaimed
 	broken bool // the journal lacks entries, or has another history
 }
 
-func (h localData) source() Source {
-	switch copied := h.copy.Committed.Position > 0; {
-	case copied && h.broken:
+func (local localData) source() Source {
+	switch copied := local.copy.Committed.Position > 0; {
+	case copied && local.broken:
 		return FromCheckpoint
 	case copied:
 		return FromCopy
-	case h.end.Position > 0 && !h.broken:
+	case local.end.Position > 0 && !local.broken:
 		return FromJournal
 	}
 	return FromNothing
@@ -88,8 +88,8 @@ func (s *survey) cluster(node string) *cluster {
 		clients: map[events.DirectoryID][]*events.PositionCommitted{}, settings: map[events.DirectoryID]*events.ClusterConfigured{},
 		tags: map[events.DirectoryID]events.Tag{},
 	}
-	for _, l := range s.streams {
-		l.facts(c.apply)
+	for _, rem := range s.streams {
+		rem.facts(c.apply)
 	}
 	return c
 }
@@ -145,20 +145,20 @@ func (c *cluster) retireLostNodes(at events.Instant) map[string][]events.Fact {
 }
 
 // decide returns the outcome for a directory.
-func (c *cluster) decide(d *directory, w *evidence, h localData) RescuedDirectory {
-	r := RescuedDirectory{Name: d.name.String(), Role: d.role, Source: h.source(), Notes: []string{}}
-	highest := max(c.tags[d.id], h.end.Position.Tag(), h.copy.Safe.Position.Tag())
-	if w.tag != nil {
-		highest = max(highest, w.tag.Tag)
+func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDirectory {
+	r := RescuedDirectory{Name: d.name.String(), Role: d.role, Source: local.source(), Notes: []string{}}
+	highest := max(c.tags[d.id], local.end.Position.Tag(), local.copy.Safe.Position.Tag())
+	if e.tag != nil {
+		highest = max(highest, e.tag.Tag)
 	}
 	r.above = highest + c.lead()
-	c.decideRole(&r, h, highest > 0)
+	c.decideRole(&r, local, highest > 0)
 	if r.Source != FromNothing {
-		r.Position, r.Time = h.end.Position, h.end.Time
+		r.Position, r.Time = local.end.Position, local.end.Time
 	}
-	r.moveCopyAway = h.unusable && (r.Source == FromJournal || r.Source == FromNothing)
+	r.moveCopyAway = local.unusable && (r.Source == FromJournal || r.Source == FromNothing)
 	for _, f := range c.clients[d.id] {
-		if d.role != events.Master || f.State == events.ClientRemoved || f.Mark.Position <= r.Position || r.Source != FromNothing && f.Mark.Entries <= h.end.Entries {
+		if d.role != events.Master || f.State == events.ClientRemoved || f.Mark.Position <= r.Position || r.Source != FromNothing && f.Mark.Entries <= local.end.Entries {
 			continue
 		}
 		switch r.Missing = true; {
@@ -170,8 +170,8 @@ func (c *cluster) decide(d *directory, w *evidence, h localData) RescuedDirector
 			r.addNote("replica %s has it up to %v: to keep that, promote it there with --force, and resync here", f.Client, f.Mark.Position)
 		}
 	}
-	if last := len(h.tags) - 1; h.local && last >= 0 && r.Role == events.Master && h.tags[last].Node != c.node {
-		r.addNote("its local images were at node %s, and are empty unless their journal still holds all their content", h.tags[last].Node)
+	if last := len(local.tags) - 1; local.hasLocalJournal && last >= 0 && r.Role == events.Master && local.tags[last].Node != c.node {
+		r.addNote("its local images were at node %s, and are empty unless their journal still holds all their content", local.tags[last].Node)
 	}
 	if s := c.settings[d.id]; s != nil && s.SoftMaster != "" && s.SoftMaster != c.node {
 		r.addNote("writes that the soft master %s had not delivered are lost", s.SoftMaster)
@@ -197,9 +197,9 @@ func (c *cluster) lead() events.Tag {
 
 // decideRole keeps a directory primary only if the node has its content, and its history does not end with a demotion
 // or another site's tag: the node's streams may have lagged by different amounts.
-func (c *cluster) decideRole(r *RescuedDirectory, h localData, opened bool) {
+func (c *cluster) decideRole(r *RescuedDirectory, local localData, opened bool) {
 	primary := r.Role == events.Master
-	if len(h.tags) > 0 && !c.owns(h.tags[len(h.tags)-1]) {
+	if len(local.tags) > 0 && !c.owns(local.tags[len(local.tags)-1]) {
 		r.Role = events.Slave
 	}
 	if r.Role == events.Slave && r.Source == FromJournal { // only a primary builds its copy from the journal
@@ -217,7 +217,7 @@ func (c *cluster) decideRole(r *RescuedDirectory, h localData, opened bool) {
 	case primary && r.Role == events.Slave:
 		r.addNote("its history here ends while this site was not primary, so it is a replica: `%s` makes it writable", hints.Command("mirror", "promote", "--force", r.Name))
 	case primary && r.Source == FromCheckpoint:
-		r.addNote("the journal here does not continue this node's copy, and is given up: all after %v is lost, though the images may hold parts of it", h.end.Position)
+		r.addNote("the journal here does not continue this node's copy, and is given up: all after %v is lost, though the images may hold parts of it", local.end.Position)
 	}
 }
 
@@ -230,7 +230,7 @@ func (r *RescuedDirectory) addNote(format string, args ...any) {
 }
 
 // takeOver returns the facts that make the surviving node a directory's only host.
-func (c *cluster) takeOver(d *directory, w *evidence, r RescuedDirectory, at events.Instant) []events.Fact {
+func (c *cluster) takeOver(d *directory, e *evidence, r RescuedDirectory, at events.Instant) []events.Fact {
 	id, pool := d.id, d.name.Pool
 	facts := []events.Fact{&events.DirectoryRescued{Directory: id, Pool: pool, Above: r.above, Reset: r.Source == FromCheckpoint, At: at}}
 	if r.Role != d.role {
@@ -248,5 +248,5 @@ func (c *cluster) takeOver(d *directory, w *evidence, r RescuedDirectory, at eve
 			facts = append(facts, &events.CopyUnmapped{Directory: id, Pool: pool, Node: node, At: at})
 		}
 	}
-	return append(facts, &events.DirectoryMapped{Directory: id, Pool: pool, Node: c.node, Role: r.Role, Epoch: w.epoch + 1, At: at})
+	return append(facts, &events.DirectoryMapped{Directory: id, Pool: pool, Node: c.node, Role: r.Role, Epoch: e.epoch + 1, At: at})
 }

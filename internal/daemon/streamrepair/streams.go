@@ -28,45 +28,45 @@ type remnant struct {
 
 // readRemnant reads the readable messages of a stream.
 func readRemnant(ctx context.Context, b *bus.Bus, s events.Stream) (remnant, error) {
-	l := remnant{Stream: s, first: 1}
+	rem := remnant{Stream: s, first: 1}
 	state, err := b.State(ctx, s.Name)
 	if errors.Is(err, bus.ErrNotFound) {
-		l.absent = true
-		return l, nil
+		rem.absent = true
+		return rem, nil
 	}
 	if err != nil {
-		return l, err
+		return rem, err
 	}
-	l.first, l.last = state.First, state.Last
-	l.damaged, err = b.Readable(ctx, s.Name, 0, l.add)
-	if err != nil || !l.damaged || !s.LastPerSubject {
-		return l, err
+	rem.first, rem.last = state.First, state.Last
+	rem.damaged, err = b.Readable(ctx, s.Name, 0, rem.add)
+	if err != nil || !rem.damaged || !s.LastPerSubject {
+		return rem, err
 	}
 	subjects, err := b.Subjects(ctx, s.Name)
 	if err != nil {
-		return l, err
+		return rem, err
 	}
-	for _, m := range l.messages {
+	for _, m := range rem.messages {
 		if i, ok := slices.BinarySearch(subjects, m.Subject); ok {
 			subjects = slices.Delete(subjects, i, i+1)
 		}
 	}
-	l.lost = subjects
-	return l, nil
+	rem.lost = subjects
+	return rem, nil
 }
 
-func (l *remnant) add(m bus.Message) error {
+func (rem *remnant) add(m bus.Message) error {
 	m.Data = slices.Clone(m.Data)
-	l.messages = append(l.messages, m)
+	rem.messages = append(rem.messages, m)
 	return nil
 }
 
 // missing returns how many messages cannot be read.
-func (l remnant) missing() int {
-	if l.LastPerSubject {
-		return len(l.lost)
+func (rem remnant) missing() int {
+	if rem.LastPerSubject {
+		return len(rem.lost)
 	}
-	return int(l.last+1-l.first) - len(l.messages)
+	return int(rem.last+1-rem.first) - len(rem.messages)
 }
 
 // rebuiltStream is the content of a stream after its repair.
@@ -78,21 +78,21 @@ type rebuiltStream struct {
 
 // refill replaces each unreadable message by a filler, and appends facts. In a stream that keeps only the last message
 // of each subject, sequences do not matter, so all its messages are renumbered after its old end.
-func (l remnant) refill(facts ...events.Fact) (rebuiltStream, error) {
-	r := rebuiltStream{Stream: l.Stream, first: max(l.first, 1)}
-	if l.LastPerSubject {
-		r.first, r.messages = l.last+1, l.messages
-	} else if l.last >= l.first {
-		next := l.first
-		for _, m := range append(slices.Clip(l.messages), bus.Message{Sequence: l.last + 1}) {
+func (rem remnant) refill(facts ...events.Fact) (rebuiltStream, error) {
+	r := rebuiltStream{Stream: rem.Stream, first: max(rem.first, 1)}
+	if rem.LastPerSubject {
+		r.first, r.messages = rem.last+1, rem.messages
+	} else if rem.last >= rem.first {
+		next := rem.first
+		for _, m := range append(slices.Clip(rem.messages), bus.Message{Sequence: rem.last + 1}) {
 			for ; next < m.Sequence; next++ {
-				filler, err := message(fillerFact(l.Name))
+				filler, err := message(fillerFact(rem.Name))
 				if err != nil {
 					return r, err
 				}
 				r.messages = append(r.messages, filler)
 			}
-			if m.Sequence <= l.last {
+			if m.Sequence <= rem.last {
 				r.messages = append(r.messages, m)
 			}
 			next = m.Sequence + 1
@@ -132,8 +132,8 @@ func fillerFact(stream string) events.Fact {
 }
 
 // facts calls f for each readable fact of the stream.
-func (l remnant) facts(f func(events.Fact)) {
-	for _, m := range l.messages {
+func (rem remnant) facts(f func(events.Fact)) {
+	for _, m := range rem.messages {
 		if fact, err := events.Unmarshal(m.Data); err == nil {
 			f(fact)
 		}
@@ -190,9 +190,9 @@ func Damaged(ctx context.Context, s *natsd.Server, data string, log *slog.Logger
 }
 
 // lacksPool reports whether a directory is in a pool that POOLS does not record.
-func (l remnant) lacksPool(directories map[events.DirectoryID]*directory) bool {
+func (rem remnant) lacksPool(directories map[events.DirectoryID]*directory) bool {
 	created := map[string]bool{}
-	l.facts(func(fact events.Fact) {
+	rem.facts(func(fact events.Fact) {
 		if f, ok := fact.(*events.PoolCreated); ok {
 			created[f.Pool] = true
 		}

@@ -26,10 +26,10 @@ func streamOf(name string) events.Stream {
 // ones cannot be read.
 func leftWith(t *testing.T, name string, first uint64, facts ...events.Fact) remnant {
 	t.Helper()
-	l := remnant{Stream: streamOf(name), first: first, last: first + uint64(len(facts)) - 1}
+	rem := remnant{Stream: streamOf(name), first: first, last: first + uint64(len(facts)) - 1}
 	for i, f := range facts {
 		if f == nil {
-			l.damaged = true
+			rem.damaged = true
 			continue
 		}
 		m, err := message(f)
@@ -37,9 +37,9 @@ func leftWith(t *testing.T, name string, first uint64, facts ...events.Fact) rem
 			t.Fatal(err)
 		}
 		m.Sequence = first + uint64(i)
-		l.messages = append(l.messages, m)
+		rem.messages = append(rem.messages, m)
 	}
-	return l
+	return rem
 }
 
 // In a rebuilt stream each message keeps its sequence, a filler replaces each unreadable one, and the repeated facts

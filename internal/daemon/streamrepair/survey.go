@@ -49,12 +49,12 @@ type brokenCopy struct {
 }
 
 func (s *survey) evidenceFor(id events.DirectoryID) *evidence {
-	w := s.evidence[id]
-	if w == nil {
-		w = &evidence{id: id}
-		s.evidence[id] = w
+	e := s.evidence[id]
+	if e == nil {
+		e = &evidence{id: id}
+		s.evidence[id] = e
 	}
-	return w
+	return e
 }
 
 // takeSurvey reads everything that is left of a site. It changes nothing.
@@ -74,15 +74,15 @@ func takeSurvey(ctx context.Context, b *bus.Bus, data string) (*survey, error) {
 	if err := s.scanCopies(data); err != nil {
 		return nil, err
 	}
-	if l := s.streams[events.StreamDirectories]; !l.damaged && !l.absent {
-		if l.damaged, err = hasUnknownCopy(data, l.directories()); err != nil {
+	if rem := s.streams[events.StreamDirectories]; !rem.damaged && !rem.absent {
+		if rem.damaged, err = hasUnknownCopy(data, rem.directories()); err != nil {
 			return nil, err
 		}
-		s.streams[l.Name] = l
+		s.streams[rem.Name] = rem
 	}
-	if l := s.streams[events.StreamPools]; !l.absent {
-		l.damaged = l.damaged || l.lacksPool(s.directories())
-		s.streams[l.Name] = l
+	if rem := s.streams[events.StreamPools]; !rem.absent {
+		rem.damaged = rem.damaged || rem.lacksPool(s.directories())
+		s.streams[rem.Name] = rem
 	}
 	if err := s.scanJournals(ctx, b); err != nil {
 		return nil, err
@@ -94,8 +94,8 @@ func takeSurvey(ctx context.Context, b *bus.Bus, data string) (*survey, error) {
 // restoreEnds moves the end of a truncated stream up to the highest sequence that other streams refer to.
 func (s *survey) restoreEnds() {
 	referenced := map[string]uint64{}
-	for _, l := range s.streams {
-		l.facts(func(fact events.Fact) {
+	for _, rem := range s.streams {
+		rem.facts(func(fact events.Fact) {
 			switch f := fact.(type) {
 			case *events.TurnDerived:
 				referenced[f.Cause.Stream] = max(referenced[f.Cause.Stream], f.Cause.Sequence)
@@ -106,13 +106,13 @@ func (s *survey) restoreEnds() {
 			}
 		})
 	}
-	for name, l := range s.streams {
-		if l.last < referenced[name] {
-			if l.last < l.first {
-				l.first = referenced[name] + 1
+	for name, rem := range s.streams {
+		if rem.last < referenced[name] {
+			if rem.last < rem.first {
+				rem.first = referenced[name] + 1
 			}
-			l.last = referenced[name]
-			s.streams[name] = l
+			rem.last = referenced[name]
+			s.streams[name] = rem
 		}
 	}
 }
@@ -120,16 +120,16 @@ func (s *survey) restoreEnds() {
 // scanStreams collects the evidence about directories from the streams.
 func (s *survey) scanStreams() {
 	held := func(a events.Assignment) {
-		w := s.evidenceFor(a.Directory)
-		w.epoch = max(w.epoch, a.Epoch)
+		e := s.evidenceFor(a.Directory)
+		e.epoch = max(e.epoch, a.Epoch)
 	}
 	named := func(id events.DirectoryID, pool, path string) {
 		if id != "" && path != "" {
 			s.evidenceFor(id).name = events.DirectoryName{Pool: pool, Path: path}
 		}
 	}
-	for _, l := range s.streams {
-		l.facts(func(fact events.Fact) {
+	for _, rem := range s.streams {
+		rem.facts(func(fact events.Fact) {
 			switch f := fact.(type) {
 			case *events.AcquireRequested:
 				held(f.Assignment)
@@ -149,10 +149,10 @@ func (s *survey) scanStreams() {
 		})
 	}
 	for id, d := range s.directories() {
-		w := s.evidenceFor(id)
-		w.name, w.node = d.name, cmp.Or(d.owner.node, w.node)
+		e := s.evidenceFor(id)
+		e.name, e.node = d.name, cmp.Or(d.owner.node, e.node)
 		for _, seat := range d.seats() {
-			w.epoch = max(w.epoch, seat.epoch, seat.fenced)
+			e.epoch = max(e.epoch, seat.epoch, seat.fenced)
 		}
 	}
 }
@@ -179,33 +179,33 @@ func (s *survey) scanCopies(data string) error {
 			s.broken = append(s.broken, brokenCopy{id: id, folder: dir, cause: err})
 			continue
 		}
-		w := s.evidenceFor(id)
-		w.name, w.owned, w.copied = identity.Name, identity.History == string(id), true
-		w.history = identity.History
+		e := s.evidenceFor(id)
+		e.name, e.owned, e.copied = identity.Name, identity.History == string(id), true
+		e.history = identity.History
 		for _, t := range tags {
-			w.addClaim(&t)
+			e.addClaim(&t)
 		}
 	}
 	return nil
 }
 
 // addClaim records a claim, if its tag is the newest one.
-func (w *evidence) addClaim(t *events.TagClaimed) {
-	if w.tag == nil || w.tag.Tag < t.Tag {
-		w.tag = t
+func (e *evidence) addClaim(t *events.TagClaimed) {
+	if e.tag == nil || e.tag.Tag < t.Tag {
+		e.tag = t
 	}
 }
 
 // scanJournals collects the last tag of each directory that has a local journal.
 func (s *survey) scanJournals(ctx context.Context, b *bus.Bus) error {
 	self := s.identity()
-	for id, w := range s.evidence {
-		if w.name.Path == "" {
+	for id, e := range s.evidence {
+		if e.name.Path == "" {
 			continue
 		}
-		journal := events.JournalStream(w.name, id)
+		journal := events.JournalStream(e.name, id)
 		if _, err := b.State(ctx, journal); errors.Is(err, bus.ErrNotFound) {
-			w.unlogged = w.copied && w.tag != nil
+			e.unlogged = e.copied && e.tag != nil
 			continue
 		}
 		m, err := b.Last(ctx, journal, events.TagSubject(self.Name, id))
@@ -216,7 +216,7 @@ func (s *survey) scanJournals(ctx context.Context, b *bus.Bus) error {
 			continue // the journal starts after the claim
 		}
 		if t, err := events.DecodeTagClaimed(m.Data); err == nil {
-			w.addClaim(t)
+			e.addClaim(t)
 		}
 	}
 	for i := range s.broken {
@@ -259,8 +259,8 @@ func (s *survey) identity() site.Site {
 }
 
 // role returns the role of this site's copy of a directory, according to the last tag found.
-func (w *evidence) role(site string) events.Role {
-	if w.tag == nil && w.owned || w.tag != nil && w.tag.Site == site && w.tag.Reason != events.TagDemoted && !w.second {
+func (e *evidence) role(site string) events.Role {
+	if e.tag == nil && e.owned || e.tag != nil && e.tag.Site == site && e.tag.Reason != events.TagDemoted && !e.second {
 		return events.Master
 	}
 	return events.Slave
@@ -269,9 +269,9 @@ func (w *evidence) role(site string) events.Role {
 // known returns the evidence of the directories whose name is known, sorted by name.
 func (s *survey) known() []*evidence {
 	var all []*evidence
-	for _, w := range s.evidence {
-		if w.name.Path != "" {
-			all = append(all, w)
+	for _, e := range s.evidence {
+		if e.name.Path != "" {
+			all = append(all, e)
 		}
 	}
 	slices.SortFunc(all, func(a, b *evidence) int {
@@ -293,20 +293,20 @@ func (s *survey) findSecondCopies() {
 		}
 	})
 	byPath := map[string][]*evidence{}
-	for _, w := range s.known() {
-		if !copies[w.name.Pool] {
-			byPath[w.name.Path] = append(byPath[w.name.Path], w)
+	for _, e := range s.known() {
+		if !copies[e.name.Pool] {
+			byPath[e.name.Path] = append(byPath[e.name.Path], e)
 		}
 	}
 	directories := s.directories()
-	for _, w := range s.known() {
-		original := w.owned || directories[w.id] != nil && directories[w.id].role == events.Master
-		w.second = !original && (copies[w.name.Pool] || slices.ContainsFunc(byPath[w.name.Path], w.isTwin))
+	for _, e := range s.known() {
+		original := e.owned || directories[e.id] != nil && directories[e.id].role == events.Master
+		e.second = !original && (copies[e.name.Pool] || slices.ContainsFunc(byPath[e.name.Path], e.isTwin))
 	}
 }
 
 // isTwin reports whether other, a directory of the same path, is in another pool and has the same history.
-func (w *evidence) isTwin(other *evidence) bool {
-	sameTag := w.tag != nil && other.tag != nil && w.tag.Mark.Same(other.tag.Mark)
-	return w.name.Pool != other.name.Pool && (sameTag || w.history != "" && w.history == cmp.Or(other.history, string(other.id)))
+func (e *evidence) isTwin(other *evidence) bool {
+	sameTag := e.tag != nil && other.tag != nil && e.tag.Mark.Same(other.tag.Mark)
+	return e.name.Pool != other.name.Pool && (sameTag || e.history != "" && e.history == cmp.Or(other.history, string(other.id)))
 }

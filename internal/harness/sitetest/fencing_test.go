@@ -8,8 +8,8 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// TestHolderFaults shows that the check which other tests rely on finds what it is for.
-func TestHolderFaults(t *testing.T) {
+// TestFencingViolations shows that the check which other tests rely on finds what it is for.
+func TestFencingViolations(t *testing.T) {
 	at := func(node, incarnation, operation string, epoch uint64) events.Assignment {
 		return events.Assignment{Operation: operation, Directory: "d", Node: node, Incarnation: incarnation, Role: events.Slave, Epoch: epoch}
 	}

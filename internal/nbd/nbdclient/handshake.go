@@ -74,7 +74,7 @@ func dial(ctx context.Context, network, address string) (*handshake, func() erro
 func (h *handshake) exchangeFlags() error {
 	var b [18]byte
 	if _, err := io.ReadFull(h.r, b[:]); err != nil {
-		return fmt.Errorf("read the NBD greeting: %w", err)
+		return fmt.Errorf("read the NBD handshake: %w", err)
 	}
 	if binary.BigEndian.Uint64(b[:]) != wire.MagicInit || binary.BigEndian.Uint64(b[8:]) != wire.MagicOption {
 		return errors.New("this is not an NBD server of the newstyle")

@@ -232,7 +232,7 @@ func AppendString(b []byte, s string) []byte {
 // Errno is an error number of the protocol. Zero is success.
 type Errno uint32
 
-// The error numbers that the protocol knows.
+// The error numbers that the protocol defines.
 const (
 	EPERM     Errno = 1
 	EIO       Errno = 5
