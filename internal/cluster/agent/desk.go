@@ -11,9 +11,9 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// take starts one delivery of a request. It never blocks: NATS delivers one message of a
-// subscription at a time.
-func (d *desk) take(ctx context.Context, m *nats.Msg) {
+// handle starts to process one delivery of a request. It never blocks, because NATS delivers a subscription's messages
+// one at a time.
+func (d *dispatcher) handle(ctx context.Context, m *nats.Msg) {
 	fact, err := events.Unmarshal(m.Data)
 	if err != nil {
 		d.refuse(m, nil, fault.New(fault.Usage, "control request: %w", err))
@@ -49,8 +49,8 @@ func (d *desk) take(ctx context.Context, m *nats.Msg) {
 	})
 }
 
-// check says what a fact asks for, and why it cannot be done here.
-func (d *desk) check(fact events.Fact) (*request, error) {
+// check returns the request in a fact, and an error if it cannot be run here.
+func (d *dispatcher) check(fact events.Fact) (*request, error) {
 	r := newRequest(fact)
 	if r == nil {
 		return nil, fault.New(fault.Usage, "control request: a %s asks for nothing", fact.Kind())
@@ -69,7 +69,7 @@ func (d *desk) check(fact events.Fact) (*request, error) {
 	return r, nil
 }
 
-func (d *desk) refuse(m *nats.Msg, r *request, err error) {
+func (d *dispatcher) refuse(m *nats.Msg, r *request, err error) {
 	d.mu.Lock()
 	d.refused++
 	count := d.refused
@@ -81,7 +81,7 @@ func (d *desk) refuse(m *nats.Msg, r *request, err error) {
 	d.respond(m, r.acknowledge(events.Mark{}, false, err))
 }
 
-func (d *desk) respond(m *nats.Msg, answer []byte) {
+func (d *dispatcher) respond(m *nats.Msg, answer []byte) {
 	if m.Reply == "" {
 		return
 	}
@@ -90,8 +90,8 @@ func (d *desk) respond(m *nats.Msg, answer []byte) {
 	}
 }
 
-// run carries one operation out behind the one before it.
-func (d *desk) run(ctx context.Context, r *request, c *call, before *call) {
+// run executes one operation, after the previous one of its directory.
+func (d *dispatcher) run(ctx context.Context, r *request, c *call, before *call) {
 	defer d.finish(r, c)
 	if before != nil {
 		<-before.done
@@ -107,13 +107,13 @@ func (d *desk) run(ctx context.Context, r *request, c *call, before *call) {
 	}
 	log := d.log.With("directory", r.assignment.Directory, "operation", r.assignment.Operation, "epoch", r.assignment.Epoch)
 	log.Debug("control request", "kind", r.kind)
-	d.begins(r)
-	mark, quiesced, err := r.perform(ctx, d.holder)
+	d.markAcquiring(r)
+	mark, quiesced, err := r.perform(ctx, d.host)
 	if r.release != nil && err == nil {
-		d.isFree(r.assignment.Directory)
+		d.markReleased(r.assignment.Directory)
 	}
 	if ctx.Err() != nil {
-		return // the outcome says nothing about the directory: the agent ended
+		return // the agent has ended, so the outcome is meaningless
 	}
 	if err != nil {
 		log.Warn("control request failed", "kind", r.kind, "error", err)
@@ -121,35 +121,35 @@ func (d *desk) run(ctx context.Context, r *request, c *call, before *call) {
 	c.answer = r.acknowledge(mark, quiesced, err)
 }
 
-// begins notes that a request is about to be carried out.
-func (d *desk) begins(r *request) {
+// markAcquiring records, before an acquire runs, that its directory may be open.
+func (d *dispatcher) markAcquiring(r *request) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if r.acquire != nil {
-		d.held[r.assignment.Directory] = r.acquire
+		d.acquired[r.assignment.Directory] = r.acquire
 	}
 }
 
-// isFree notes that a directory was let go of.
-func (d *desk) isFree(id events.DirectoryID) {
+// markReleased records that a directory was released.
+func (d *dispatcher) markReleased(id events.DirectoryID) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	delete(d.held, id)
+	delete(d.acquired, id)
 }
 
-// heldDirectories returns what may be held, in no order.
-func (d *desk) heldDirectories() []*events.AcquireRequested {
+// acquiredDirectories returns the directories that may be open, in no order.
+func (d *dispatcher) acquiredDirectories() []*events.AcquireRequested {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	all := make([]*events.AcquireRequested, 0, len(d.held))
-	for _, r := range d.held {
+	all := make([]*events.AcquireRequested, 0, len(d.acquired))
+	for _, r := range d.acquired {
 		all = append(all, r)
 	}
 	return all
 }
 
-// finish makes the answer public, and forgets the oldest one.
-func (d *desk) finish(r *request, c *call) {
+// finish publishes a call's answer, and evicts the oldest answer if there are too many.
+func (d *dispatcher) finish(r *request, c *call) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	close(c.done)

@@ -48,8 +48,8 @@ func listen(ctx context.Context, url, name string, notes int) error {
 		if err != nil {
 			return err
 		}
-		if turn, ok := fact.(*events.LifecycleNoted); ok {
-			fmt.Printf("%s%s %s %s\n", turn.Pool, turn.Path, turn.What, turn.With)
+		if event, ok := fact.(*events.LifecycleNoted); ok {
+			fmt.Printf("%s%s %s %s\n", event.Pool, event.Path, event.What, event.With)
 		}
 		if err := m.DoubleAck(ctx); err != nil {
 			return err
@@ -92,11 +92,11 @@ func site(ctx context.Context) (url string, stop func()) {
 	if err := b.EnsureStreams(ctx, events.SiteStreams()); err != nil {
 		log.Fatal(err)
 	}
-	for _, turn := range []events.LifecycleNoted{
+	for _, event := range []events.LifecycleNoted{
 		{What: events.Diverged, With: "west"}, {What: events.Demoted}, {What: events.Promoted},
 	} {
-		turn.Directory, turn.Pool, turn.Path = "00000000000000aa", "vms", "/db"
-		if _, err := b.Publish(ctx, events.StreamLifecycle, &turn); err != nil {
+		event.Directory, event.Pool, event.Path = "00000000000000aa", "vms", "/db"
+		if _, err := b.Publish(ctx, events.StreamLifecycle, &event); err != nil {
 			log.Fatal(err)
 		}
 	}

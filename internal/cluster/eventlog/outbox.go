@@ -1,14 +1,13 @@
-// Package eventlog notes in stream LIFECYCLE what only the process knows that notes it: that
-// it opens or closes a directory, that a copy is late, that histories have parted. What
-// other streams hold as facts the notifier notes from those.
+// Package eventlog publishes to the stream LIFECYCLE the events that only this process observes: that it opens or
+// closes a directory, that a copy is late, that histories have diverged. The notifier derives the other events from the
+// facts in other streams.
 //
-// Nothing waits for a note: they stand in line in memory, and each is tried until it is
-// stored. What is still in line when the process dies, or when more than 32768 are, is lost.
+// Publishing blocks nothing: events are queued in memory, and each is retried until it is stored. Queued events are
+// lost when the process dies, and the oldest when there are more than 32768.
 //
-// A turn that lasts (see [events.Lifecycle.EndedBy]) is noted when it begins and when it
-// ends, and not once more by a process that starts in between, or by the next node: the
-// newest note of the two in LIFECYCLE says how it stands. A directory that fails is tried
-// again for as long as it takes: that it fails for the same reason is noted once an hour.
+// An ongoing condition (see [events.Lifecycle.EndedBy]) gets one event when it begins and one when it ends. A process
+// that starts in between, or the next node, does not repeat them: the newer of the two in LIFECYCLE shows the state. A
+// failing directory is retried indefinitely, so a failure for the same reason is published once an hour.
 package eventlog
 
 import (
@@ -26,29 +25,29 @@ import (
 
 const (
 	queueMax = 1 << 15 // all directories of a large site, at once
-	// drainTime is how long a process that ends tries to store what is in line.
-	drainTime  = 2 * time.Second
-	retryFirst = 250 * time.Millisecond
-	retryLast  = 5 * time.Second
-	// failsAgain is after how long a failure that stays is noted again.
-	failsAgain = time.Hour
+	// drainTimeout is how long an exiting process tries to store the queued events.
+	drainTimeout  = 2 * time.Second
+	retryDelayMin = 250 * time.Millisecond
+	retryDelayMax = 5 * time.Second
+	// repeatInterval is how often a persistent failure is published again.
+	repeatInterval = time.Hour
 )
 
-// Outbox holds the notes of a process that are not stored yet, and stores them in order.
+// Outbox queues the events of a process, and stores them in order.
 type Outbox struct {
 	bus  *bus.Bus
 	log  *slog.Logger
-	wake chan struct{} // holds a token while there may be something in line
+	wake chan struct{} // holds a token while the queue may be non-empty
 
 	mu    sync.Mutex
 	queue []queued
 }
 
 type queued struct {
-	turn   events.LifecycleNoted // without What: nothing is stored
-	still  func() bool           // whether it is still so; nil: it is
-	once   bool                  // see NoteOnce
-	stored chan struct{}         // closed when it is not in line any more
+	event  events.LifecycleNoted // without What: a flush, which stores nothing
+	still  func() bool           // whether the event still applies; nil: it does
+	once   bool                  // see RecordOnce
+	stored chan struct{}         // closed when it has left the queue
 }
 
 // NewOutbox returns an outbox that stores nothing before Start.
@@ -56,24 +55,24 @@ func NewOutbox(b *bus.Bus, log *slog.Logger) *Outbox {
 	return &Outbox{bus: b, log: log, wake: make(chan struct{}, 1)}
 }
 
-// Note puts a note in line. The channel is closed when it is stored, or was given up.
-func (o *Outbox) Note(turn events.LifecycleNoted) (stored <-chan struct{}) {
-	return o.NoteWhile(turn, nil)
+// Record queues an event. The channel is closed when the event is stored or dropped.
+func (o *Outbox) Note(event events.LifecycleNoted) (stored <-chan struct{}) {
+	return o.NoteWhile(event, nil)
 }
 
-// NoteWhile is Note for what may be over before its turn comes: then it is not stored, or its end,
-// which another process has noted, would stand before it.
-func (o *Outbox) NoteWhile(turn events.LifecycleNoted, still func() bool) (stored <-chan struct{}) {
-	return o.enqueue(queued{turn: turn, still: still, stored: make(chan struct{})})
+// RecordWhile is Record for a condition that may end while its event is queued. The event is then not stored, because
+// it would follow the ending event that another process has published.
+func (o *Outbox) NoteWhile(event events.LifecycleNoted, still func() bool) (stored <-chan struct{}) {
+	return o.enqueue(queued{event: event, still: still, stored: make(chan struct{})})
 }
 
-// NoteOnce is Note for a turn that is known from something durable, and has the time of that. It is not stored
-// if the newest note of its subject is as new, so whoever learns of it after a restart notes it again.
-func (o *Outbox) NoteOnce(turn events.LifecycleNoted) (stored <-chan struct{}) {
-	return o.enqueue(queued{turn: turn, once: true, stored: make(chan struct{})})
+// RecordOnce is Record for an event that is derived from durable state, and has the time of that state. It is not
+// stored if its subject has an event that is as new, so a restarted process can safely record it again.
+func (o *Outbox) NoteOnce(event events.LifecycleNoted) (stored <-chan struct{}) {
+	return o.enqueue(queued{event: event, once: true, stored: make(chan struct{})})
 }
 
-// Flush returns a channel that is closed when nothing is in line that is now.
+// Flush returns a channel that is closed when all currently queued events have left the queue.
 func (o *Outbox) Flush() (stored <-chan struct{}) {
 	return o.enqueue(queued{stored: make(chan struct{})})
 }
@@ -87,7 +86,7 @@ func (o *Outbox) enqueue(q queued) (stored <-chan struct{}) {
 	}
 	o.mu.Unlock()
 	for _, l := range lost {
-		o.giveUp(l, errors.New("too many are in line"))
+		o.drop(l, errors.New("too many are in line"))
 	}
 	select {
 	case o.wake <- struct{}{}:
@@ -96,12 +95,12 @@ func (o *Outbox) enqueue(q queued) (stored <-chan struct{}) {
 	return q.stored
 }
 
-func (o *Outbox) giveUp(q queued, why error) {
-	o.log.Warn("turn not noted", "what", string(q.turn.What), "directory", q.turn.Pool+q.turn.Path, "error", why)
+func (o *Outbox) drop(q queued, why error) {
+	o.log.Warn("turn not noted", "what", string(q.event.What), "directory", q.event.Pool+q.event.Path, "error", why)
 	close(q.stored)
 }
 
-// Start stores notes until stop is called, which waits for what is in line, for a while.
+// Start stores events until stop is called. stop waits at most drainTimeout for the queue to drain.
 func (o *Outbox) Start(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	ending, ended := make(chan struct{}), make(chan struct{})
@@ -111,20 +110,20 @@ func (o *Outbox) Start(ctx context.Context) (stop func()) {
 	}()
 	return func() {
 		close(ending)
-		late := time.AfterFunc(drainTime, func() { cancel(errors.New("the process ends")) })
+		late := time.AfterFunc(drainTimeout, func() { cancel(errors.New("the process ends")) })
 		<-ended
 		late.Stop()
 		cancel(nil)
 	}
 }
 
-// run stores what is in line until ctx ends, or nothing is when ending is closed.
+// run stores queued events, and returns when ending is closed and the queue is empty. After ctx ends it drops them.
 func (o *Outbox) run(ctx context.Context, ending <-chan struct{}) {
 	for {
 		for q, ok := o.next(); ok; q, ok = o.next() {
-			if q.turn.What != "" {
+			if q.event.What != "" {
 				if err := o.store(ctx, q); err != nil {
-					o.giveUp(q, err)
+					o.drop(q, err)
 					continue
 				}
 			}
@@ -154,9 +153,9 @@ func (o *Outbox) next() (queued, bool) {
 	return q, true
 }
 
-// store tries until a note is stored, or ctx ends.
+// store retries until an event is stored, or ctx ends.
 func (o *Outbox) store(ctx context.Context, q queued) error {
-	for delay := retryFirst; ; delay = min(2*delay, retryLast) {
+	for delay := retryDelayMin; ; delay = min(2*delay, retryDelayMax) {
 		err := o.tryStore(ctx, q)
 		switch {
 		case err == nil:
@@ -166,96 +165,96 @@ func (o *Outbox) store(ctx context.Context, q queued) error {
 		case errors.Is(err, bus.ErrOvertaken):
 			continue
 		}
-		o.log.Debug("a turn is noted again", "what", string(q.turn.What), "error", err)
+		o.log.Debug("a turn is noted again", "what", string(q.event.What), "error", err)
 		wait.Sleep(ctx, delay)
 	}
 }
 
-// tryStore stores a note unless it is there, or says nothing new.
+// tryStore stores an event unless it is already there, or adds nothing new.
 func (o *Outbox) tryStore(ctx context.Context, q queued) error {
-	turn := q.turn
-	same, err := last(ctx, o.bus, turn)
+	event := q.event
+	same, err := last(ctx, o.bus, event)
 	if err != nil {
 		return err
 	}
-	if same.turn.At == turn.At && same.turn.Node == turn.Node && same.sequence > 0 {
+	if same.event.At == event.At && same.event.Node == event.Node && same.sequence > 0 {
 		return nil // its acknowledgement was lost
 	}
-	if q.once && same.turn.At >= turn.At {
+	if q.once && same.event.At >= event.At {
 		return nil
 	}
-	if other, paired := counterpart(turn); paired {
+	if other, paired := counterpart(event); paired {
 		opposite, err := last(ctx, o.bus, other)
 		if err != nil || same.sequence > opposite.sequence {
 			return err
 		}
 	}
-	if again, err := o.again(ctx, turn, same); again || err != nil {
+	if repeat, err := o.isRepeat(ctx, event, same); repeat || err != nil {
 		return err
 	}
 	if q.still != nil && !q.still() {
 		return nil
 	}
-	_, err = o.bus.PublishOver(ctx, events.StreamLifecycle, same.sequence, &turn)
+	_, err = o.bus.PublishOver(ctx, events.StreamLifecycle, same.sequence, &event)
 	return err
 }
 
-// again reports whether a turn only says once more what was noted: that a directory, which
-// was not opened in between, failed on this node for that reason.
-func (o *Outbox) again(ctx context.Context, turn events.LifecycleNoted, before noted) (bool, error) {
-	tried := turn.What == events.Failed || turn.What == events.LostTail
-	if !tried || before.sequence == 0 || before.turn.Node != turn.Node || before.turn.Detail != turn.Detail ||
-		turn.At.Sub(before.turn.At).Abs() >= failsAgain {
+// isRepeat reports whether an event repeats a recent failure of a directory, on the same node and for the same reason,
+// with no opening in between.
+func (o *Outbox) isRepeat(ctx context.Context, event events.LifecycleNoted, before storedEvent) (bool, error) {
+	tried := event.What == events.Failed || event.What == events.LostTail
+	if !tried || before.sequence == 0 || before.event.Node != event.Node || before.event.Detail != event.Detail ||
+		event.At.Sub(before.event.At).Abs() >= repeatInterval {
 		return false, nil
 	}
-	opened := turn
+	opened := event
 	opened.What = events.Opened
 	since, err := last(ctx, o.bus, opened)
 	return err == nil && since.sequence < before.sequence, err
 }
 
-// counterpart returns the turn that ends this one, or that this one ends.
-func counterpart(turn events.LifecycleNoted) (other events.LifecycleNoted, paired bool) {
-	other = turn
-	if other.What, paired = turn.What.EndedBy(); !paired {
-		other.What, paired = turn.What.Ends()
+// counterpart returns the event that ends this one, or that this one ends.
+func counterpart(event events.LifecycleNoted) (other events.LifecycleNoted, paired bool) {
+	other = event
+	if other.What, paired = event.What.EndedBy(); !paired {
+		other.What, paired = event.What.Ends()
 	}
 	return other, paired
 }
 
-// noted is a note and where it stands; zero for none.
-type noted struct {
+// storedEvent is an event with its sequence; zero for none.
+type storedEvent struct {
 	sequence uint64
-	turn     events.LifecycleNoted
+	event    events.LifecycleNoted
 }
 
-// last returns the newest note on the subject of a turn.
-func last(ctx context.Context, b *bus.Bus, turn events.LifecycleNoted) (noted, error) {
-	m, err := b.Last(ctx, events.StreamLifecycle, turn.Subject())
+// last returns the newest stored event with the same subject.
+func last(ctx context.Context, b *bus.Bus, event events.LifecycleNoted) (storedEvent, error) {
+	m, err := b.Last(ctx, events.StreamLifecycle, event.Subject())
 	if errors.Is(err, bus.ErrNotFound) {
-		return noted{}, nil
+		return storedEvent{}, nil
 	}
 	if err != nil {
-		return noted{}, err
+		return storedEvent{}, err
 	}
-	n := noted{sequence: m.Sequence}
+	n := storedEvent{sequence: m.Sequence}
 	if fact, err := events.Unmarshal(m.Data); err == nil {
 		if f, ok := fact.(*events.LifecycleNoted); ok {
-			n.turn = *f
+			n.event = *f
 		}
 	}
 	return n, nil
 }
 
-// Lasts reports whether a turn of a directory that lasts was noted and has not ended.
-func Lasts(ctx context.Context, b *bus.Bus, turn events.LifecycleNoted) (bool, error) {
-	begun, err := last(ctx, b, turn)
+// Ongoing reports whether the condition that an event begins was published and has not ended.
+func Lasts(ctx context.Context, b *bus.Bus, event events.LifecycleNoted) (bool, error) {
+	begun, err := last(ctx, b, event)
 	if err != nil || begun.sequence == 0 {
 		return false, err
 	}
-	other, paired := counterpart(turn)
+	other, paired := counterpart(event)
 	if !paired {
-		return false, fmt.Errorf("%s does not last", turn.What)
+		return false, fmt.Errorf("%s does not last", event.What)
 	}
 	ended, err := last(ctx, b, other)
 	return begun.sequence > ended.sequence, err

@@ -104,8 +104,8 @@ func TestAFailureThatStaysIsNotedSeldom(t *testing.T) {
 		return f
 	}
 	for _, c := range []struct {
-		turn events.LifecycleNoted
-		kept bool
+		event events.LifecycleNoted
+		kept  bool
 	}{
 		{failed(1, "n", "disk full"), true},
 		{failed(2, "n", "disk full"), false},
@@ -119,10 +119,10 @@ func TestAFailureThatStaysIsNotedSeldom(t *testing.T) {
 		before := len(stored(t, s))
 		o := eventlog.NewOutbox(s.Bus, s.Log) // whichever process says it
 		stop := o.Start(t.Context())
-		note(o, c.turn)
+		note(o, c.event)
 		stop()
 		if kept := len(stored(t, s)) > before; kept != c.kept {
-			t.Errorf("%s at %s of %s, %s: kept %v", c.turn.What, c.turn.At.Time(), c.turn.Node, c.turn.Detail, kept)
+			t.Errorf("%s at %s of %s, %s: kept %v", c.event.What, c.event.At.Time(), c.event.Node, c.event.Detail, kept)
 		}
 	}
 }

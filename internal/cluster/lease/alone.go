@@ -10,28 +10,28 @@ import (
 	"tidemark/events"
 )
 
-// Servers is the site's NATS servers, as the one in this process knows them.
+// Servers is the site's NATS servers, as seen by the one in this process.
 type Servers interface {
-	// Route returns where this one listens for the others; empty if that is not known.
+	// Route returns where this server listens for the others; empty if that is not known.
 	Route(ctx context.Context) string
-	// OthersDown reports whether each other one was found not to run. route says where one listens, by its name.
+	// OthersDown reports whether every other server was found not to run. route maps a server's name to its address.
 	OthersDown(ctx context.Context, route func(name string) string) bool
 }
 
-// others learns from heartbeats where the servers of the other nodes listen. The list that this node was started
-// with would not do: it lacks those that joined later.
-type others struct {
+// otherRoutes collects the route addresses of the other nodes from their heartbeats. This node's configured list is not
+// enough: it lacks the nodes that joined later.
+type otherRoutes struct {
 	routes sync.Map // by node
 	stop   func()
 }
 
-func watchOthers(cfg Config) *others {
-	o := &others{stop: func() {}}
+func watchOthers(cfg Config) *otherRoutes {
+	o := &otherRoutes{stop: func() {}}
 	if cfg.Servers == nil {
 		return o
 	}
 	sub, err := cfg.Bus.Conn().Subscribe(events.HeartbeatSubjects(cfg.Service), func(m *nats.Msg) {
-		fact, _ := events.Unmarshal(m.Data) // the notifier counts what makes no sense
+		fact, _ := events.Unmarshal(m.Data) // the notifier counts invalid heartbeats
 		if h, ok := fact.(*events.Heartbeat); ok && h.Lease != nil {
 			o.routes.Store(h.Node, h.Lease.Route)
 		}
@@ -44,15 +44,16 @@ func watchOthers(cfg Config) *others {
 	return o
 }
 
-func (o *others) route(node string) string {
+func (o *otherRoutes) route(node string) string {
 	known, _ := o.routes.Load(node)
 	route, _ := known.(string)
 	return route
 }
 
-// extendAlone extends the lease if no other server runs. Then no revocation can be stored, and a notifier at one
-// of them waits afresh when it is back. Those at this server have been waiting all along, so they are told first.
-func (k *Keeper) extendAlone(ctx context.Context, others *others, heartbeat func() (sent bool)) {
+// extendAlone extends the lease if no other server runs. Then no revocation can be stored, and a notifier on another
+// server restarts its wait when that is back. The notifiers on this server have been waiting all along, so they get a
+// heartbeat first.
+func (k *Keeper) extendAlone(ctx context.Context, others *otherRoutes, heartbeat func() (sent bool)) {
 	if k.cfg.Servers == nil || !k.lease.Good() {
 		return
 	}
@@ -63,9 +64,9 @@ func (k *Keeper) extendAlone(ctx context.Context, others *others, heartbeat func
 		return
 	}
 	k.change(func(s *events.LeaseState) { s.Alone = true })
-	told := heartbeat()
+	sent := heartbeat()
 	k.change(func(s *events.LeaseState) { s.Alone = false })
-	if told && k.cfg.Bus.Conn().FlushWithContext(ctx) == nil {
+	if sent && k.cfg.Bus.Conn().FlushWithContext(ctx) == nil {
 		k.lease.Alone(from, time.Now())
 	}
 }

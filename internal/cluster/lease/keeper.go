@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	renewEvery = 500 * time.Millisecond
-	// retryEvery is short because a dead node's lease is revoked only when those of the living are renewed again.
-	retryEvery = 100 * time.Millisecond
+	renewInterval = 500 * time.Millisecond
+	// retryInterval is short because a dead node's lease is revoked only when the running nodes renew theirs again.
+	retryInterval = 100 * time.Millisecond
 )
 
-// Config says whose lease is kept.
+// Config identifies the incarnation that holds a lease.
 type Config struct {
 	Bus                        *bus.Bus
 	Node, Service, Incarnation string
@@ -31,33 +31,34 @@ type Config struct {
 	FailureTimeout events.FailureTimeout
 }
 
-// Keeper takes the lease of one incarnation, renews it, and gives it back.
+// Renewer takes the lease of one incarnation, renews it, and gives it back.
 type Keeper struct {
 	cfg     Config
 	lease   *Lease
 	sent    map[uint64]time.Time // by attempt, while its term lasts
-	answers chan answer
+	results chan result
 
-	mu    sync.Mutex // over state, which only one goroutine changes
+	mu    sync.Mutex // protects state, which only one goroutine changes
 	state events.LeaseState
 }
 
-// Take returns once the incarnation has the lease, or with ctx's error. That of another incarnation is waited out,
-// even if it used the same data folder: a folder can be copied. While it is renewed, rival is called, once.
+// Take returns once the incarnation has the lease, or with ctx's error. It waits for another incarnation's lease to
+// expire, even if that used the same data folder, because a folder can be copied. It calls rival once if that lease is
+// being renewed.
 func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Keeper, error) {
-	k := &Keeper{cfg: cfg, lease: New(), sent: map[uint64]time.Time{}, answers: make(chan answer)}
+	k := &Keeper{cfg: cfg, lease: New(), sent: map[uint64]time.Time{}, results: make(chan result)}
 	k.lease.timeout = cfg.FailureTimeout
 	if cfg.Servers != nil {
 		k.state.Route = cfg.Servers.Route(ctx)
 	}
 	var seen Record
-	since, told := time.Now(), false
+	since, reported := time.Now(), false
 	for {
 		record, err := Look(ctx, cfg.Bus, cfg.Node, cfg.Service)
 		vacant := record.Sequence == 0 || record.Ended || record.Incarnation == cfg.Incarnation || cfg.Former != "" && record.Incarnation == cfg.Former
 		if err == nil && record != seen {
-			if !vacant && !told && record.Incarnation == seen.Incarnation {
-				told = true
+			if !vacant && !reported && record.Incarnation == seen.Incarnation {
+				reported = true
 				rival(record.Incarnation)
 			}
 			seen, since = record, time.Now()
@@ -66,13 +67,13 @@ func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Kee
 			k.state.Taken = k.state.Stored
 			return k, nil
 		}
-		if !wait.Sleep(ctx, retryEvery) {
+		if !wait.Sleep(ctx, retryInterval) {
 			return nil, ctx.Err()
 		}
 	}
 }
 
-// Lease returns the lease; nil for a nil keeper.
+// Lease returns the lease; nil for a nil Renewer.
 func (k *Keeper) Lease() *Lease {
 	if k == nil {
 		return nil
@@ -80,7 +81,7 @@ func (k *Keeper) Lease() *Lease {
 	return k.lease
 }
 
-// State returns what heartbeats are to say; nil for a nil keeper.
+// State returns the lease state for heartbeats; nil for a nil Renewer.
 func (k *Keeper) State() *events.LeaseState {
 	if k == nil {
 		return nil
@@ -97,8 +98,8 @@ func (k *Keeper) change(f func(*events.LeaseState)) {
 	f(&k.state)
 }
 
-// Keep renews the lease until stop is called, which ends it, or until it is found revoked. heartbeat sends one
-// with [Keeper.State].
+// Keep renews the lease until stop is called, which ends the lease, or until it is found revoked. heartbeat sends a
+// heartbeat with [Renewer.State].
 func (k *Keeper) Keep(ctx context.Context, heartbeat func() (sent bool)) (stop func()) {
 	if k == nil {
 		return func() {}
@@ -116,22 +117,22 @@ func (k *Keeper) Keep(ctx context.Context, heartbeat func() (sent bool)) (stop f
 func (k *Keeper) keep(ctx context.Context, heartbeat func() (sent bool)) {
 	others := watchOthers(k.cfg)
 	defer others.stop()
-	for pause, lapsed := renewEvery, false; wait.Sleep(ctx, pause); {
-		begun := time.Now()
+	for pause, lapsed := renewInterval, false; wait.Sleep(ctx, pause); {
+		start := time.Now()
 		err := k.renew(ctx, k.state.Stored, func() { heartbeat() })
 		if errors.Is(err, bus.ErrOvertaken) && !k.catchUp(ctx) {
 			k.cfg.Log.Warn("the lease was revoked")
 			k.lease.End()
 			return
 		}
-		every := renewEvery
+		interval := renewInterval
 		if err == nil {
-			heartbeat() // notifiers learn from it that the log takes writes
+			heartbeat() // it shows notifiers that the log accepts writes
 		} else {
-			every = retryEvery
+			interval = retryInterval
 			k.extendAlone(ctx, others, heartbeat)
 		}
-		pause = every - time.Since(begun)
+		pause = interval - time.Since(start)
 		switch good := k.lease.Good(); {
 		case good && lapsed:
 			k.cfg.Log.Info("the lease is good again")
@@ -143,8 +144,8 @@ func (k *Keeper) keep(ctx context.Context, heartbeat func() (sent bool)) {
 	}
 }
 
-// renew makes one attempt. announce comes between the beginning of the term and the publish: who hears it knows when
-// that term ends at the latest, even if it cannot read the log just then.
+// renew makes one attempt. It calls announce between the start of the term and the publish, so that a notifier that
+// receives the heartbeat has an upper bound for the term's end, even if it cannot read the log just then.
 func (k *Keeper) renew(ctx context.Context, over uint64, announce func()) error {
 	now := time.Now()
 	maps.DeleteFunc(k.sent, func(_ uint64, sent time.Time) bool { return now.Sub(sent) > events.LeaseTerm })
@@ -157,7 +158,7 @@ func (k *Keeper) renew(ctx context.Context, over uint64, announce func()) error 
 	})
 	for due := time.After(AskTime); ; {
 		select {
-		case a := <-k.answers:
+		case a := <-k.results:
 			if a.err == nil && (a.attempt == attempt || a.sequence > k.state.Stored) {
 				k.stored(a.sequence, a.attempt)
 				return nil
@@ -173,19 +174,20 @@ func (k *Keeper) renew(ctx context.Context, over uint64, announce func()) error 
 	}
 }
 
-// answer is that of the log to a renewal.
-type answer struct {
+// result is the log's reply to a renewal.
+type result struct {
 	attempt, sequence uint64
 	err               error
 }
 
-// publish waits for as long as the renewal can be of use, beside later attempts: over a busy link every answer is late.
+// publish waits for as long as the renewal can be of use, concurrently with later attempts: over a busy link every
+// reply is late.
 func (k *Keeper) publish(ctx context.Context, over uint64, f *events.LeaseRenewed) {
 	ctx, cancel := context.WithTimeout(ctx, events.LeaseTerm)
 	defer cancel()
 	sequence, err := k.cfg.Bus.PublishOver(ctx, events.StreamPositions, over, f)
 	select {
-	case k.answers <- answer{f.Attempt, sequence, err}:
+	case k.results <- result{f.Attempt, sequence, err}:
 	case <-ctx.Done():
 	}
 }
@@ -197,8 +199,8 @@ func (k *Keeper) stored(sequence, attempt uint64) {
 	}
 }
 
-// catchUp learns what a renewal was refused for: most often an earlier one whose answer was lost. It reports false
-// if the lease is over.
+// catchUp reads why a renewal was refused: most often because of an earlier one whose reply was lost. It returns false
+// if the lease has ended.
 func (k *Keeper) catchUp(ctx context.Context) bool {
 	record, err := Look(ctx, k.cfg.Bus, k.cfg.Node, k.cfg.Service)
 	switch {
@@ -211,7 +213,7 @@ func (k *Keeper) catchUp(ctx context.Context) bool {
 	return true
 }
 
-// GiveBack says in the log that a lease which was stopped has ended, so that the next incarnation need not wait.
+// GiveBack records in the log that a stopped lease has ended, so that the next incarnation need not wait.
 func (k *Keeper) GiveBack(ctx context.Context) {
 	if k == nil {
 		return
@@ -219,7 +221,7 @@ func (k *Keeper) GiveBack(ctx context.Context) {
 	ctx = context.WithoutCancel(ctx)
 	ended := &events.LeaseEnded{Node: k.cfg.Node, Service: k.cfg.Service, Incarnation: k.cfg.Incarnation, At: events.InstantOf(time.Now())}
 	_, err := Replace(ctx, k.cfg.Bus, k.state.Stored, ended)
-	if errors.Is(err, bus.ErrOvertaken) && k.catchUp(ctx) { // the stop cut a renewal short
+	if errors.Is(err, bus.ErrOvertaken) && k.catchUp(ctx) { // the stop interrupted a renewal
 		_, err = Replace(ctx, k.cfg.Bus, k.state.Stored, ended)
 	}
 	if err != nil {

@@ -1,7 +1,7 @@
-// Package lease lets an incarnation know, without asking anybody, that what it holds was not given on.
+// Package lease lets an incarnation determine, without a request, that its directories were not given to another.
 //
-// On a site whose log is replicated, each service that holds directories has one subject in POSITIONS. Whoever
-// publishes there names the message that it follows, so all agree on the order of renewals and revocations.
+// On a site whose log is replicated, each service that hosts directories has one subject in POSITIONS. Every publish
+// there names the message that it follows, so all nodes agree on the order of renewals and revocations.
 //
 //	         the subject is vacant,            no renewal for a term
 //	         or its renewal has run out       ───────────────────────►
@@ -13,14 +13,14 @@
 //
 // Invariants:
 //
-//   - A term is counted from before its renewal was sent. Others count from when they learn of that renewal, and
-//     for longer ([events.LeaseWait]).
-//   - Nobody replaces a renewal whose term may last. So a later message that is not the incarnation's own renewal
-//     proves that its lease is over, however old the news is.
-//   - A lease that is good again was never revoked: what was read while it had lapsed was not stale.
+//   - A term is counted from before its renewal was sent. Other nodes count from when they see that renewal, and for
+//     longer ([events.LeaseWait]).
+//   - No node replaces a renewal whose term may still last. So a later message that is not the incarnation's own
+//     renewal proves that its lease has ended, however stale that read is.
+//   - A lease that is good again was never revoked: data read while it had lapsed was not stale.
 //   - Without the log a lease is extended only while it is good, and only by the proof that no other server runs.
 //
-// When a notifier revokes is told in its package; the reasons are in docs/adr/0012-leases.md.
+// The notifier's package describes when it revokes a lease; the reasons are in docs/adr/0012-leases.md.
 package lease
 
 import (
@@ -33,16 +33,16 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// patience is how long a lapsed lease is waited for: several elections, and less than clients wait for a disk.
-const patience = 15 * time.Second
+// lapseTimeout is how long Await waits for a lapsed lease: several elections, and less than clients wait for a disk.
+const lapseTimeout = 15 * time.Second
 
-// Lease is that of one incarnation. Nil stands for a site that has no leases: it is always good, and never ends.
+// Lease is the lease of one incarnation. Nil stands for a site without leases: it is always good, and never ends.
 type Lease struct {
-	begun   atomic.Pointer[time.Time] // of the newest term; nil before the first, and after the end
+	start   atomic.Pointer[time.Time] // start of the newest term; nil before the first, and after the end
 	ended   chan struct{}
 	timeout events.FailureTimeout
 
-	mu      sync.Mutex // over changes of begun, and what follows
+	mu      sync.Mutex // protects changes of start, and what follows
 	over    bool
 	changed chan struct{} // closed and replaced with each term
 }
@@ -50,43 +50,43 @@ type Lease struct {
 // New returns a lease that is not good before its first renewal.
 func New() *Lease { return &Lease{ended: make(chan struct{}), changed: make(chan struct{})} }
 
-// Good reports whether nobody else can have been given what the incarnation holds.
+// Good reports whether it is certain that the incarnation's directories were not given to another.
 func (l *Lease) Good() bool { return l == nil || l.GoodAt(time.Now()) }
 
-// GoodAt is Good at a time. The monotonic clock stands while a machine is suspended, and the wall clock can be set
-// back, so the term must last by both.
+// GoodAt is Good at a time. The monotonic clock stops while a machine is suspended, and the wall clock can be set back,
+// so the term must last by both.
 func (l *Lease) GoodAt(now time.Time) bool {
-	begun := l.begun.Load()
-	return begun != nil && max(now.Sub(*begun), now.Round(0).Sub(begun.Round(0))) < events.LeaseTerm
+	start := l.start.Load()
+	return start != nil && max(now.Sub(*start), now.Round(0).Sub(start.Round(0))) < events.LeaseTerm
 }
 
-// Renewed takes note that the log holds a renewal that was sent at a time.
+// Renewed records that the log holds a renewal that was sent at a time.
 func (l *Lease) Renewed(sent time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if begun := l.begun.Load(); l.over || begun != nil && sent.Before(*begun) {
+	if start := l.start.Load(); l.over || start != nil && sent.Before(*start) {
 		return
 	}
-	l.begun.Store(&sent)
+	l.start.Store(&sent)
 	close(l.changed)
 	l.changed = make(chan struct{})
 }
 
-// Alone takes note that each other server was found not to run, at some moment between two times. That extends
-// only a lease that is still good: before they ended, the others may have revoked one that had lapsed.
+// Alone records that each other server was found not to run, at some point between two times. That extends only a lease
+// that is still good: before they stopped, the others may have revoked a lapsed one.
 func (l *Lease) Alone(from, to time.Time) {
 	if l.GoodAt(to) {
 		l.Renewed(from)
 	}
 }
 
-// End ends the lease for good.
+// End ends the lease permanently.
 func (l *Lease) End() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.over {
 		l.over = true
-		l.begun.Store(nil)
+		l.start.Store(nil)
 		close(l.ended)
 	}
 }
@@ -105,7 +105,7 @@ func (l *Lease) Await(ctx context.Context) error {
 	if l.Good() {
 		return nil
 	}
-	timeout := time.NewTimer(l.timeout.Scale(patience))
+	timeout := time.NewTimer(l.timeout.Scale(lapseTimeout))
 	defer timeout.Stop()
 	for {
 		l.mu.Lock()

@@ -9,8 +9,8 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// AskTime is how long an answer of the log about a lease is waited for. A question to a leader that has died is
-// never answered, and asking again is harmless.
+// RequestTimeout bounds a request to the log about a lease. A request to a dead leader is never answered, and a retry
+// is harmless.
 const AskTime = 400 * time.Millisecond
 
 // Record is the message that the subject of a lease holds; zero if there is none.
@@ -21,7 +21,7 @@ type Record struct {
 	Ended       bool
 }
 
-// Supersedes reports whether the record proves that the lease is over which an incarnation held at a sequence.
+// Supersedes reports whether the record proves the end of the lease that an incarnation held at a sequence.
 func (r Record) Supersedes(incarnation string, held uint64) bool {
 	if r.Incarnation == incarnation {
 		return r.Ended
@@ -29,7 +29,7 @@ func (r Record) Supersedes(incarnation string, held uint64) bool {
 	return r.Sequence > held
 }
 
-// Look reads the subject of a lease. A leader that was cut off answers with an old record.
+// Read reads the subject of a lease. A partitioned leader may return a stale record.
 func Look(ctx context.Context, b *bus.Bus, node, service string) (Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*AskTime) // two requests
 	defer cancel()
@@ -40,7 +40,7 @@ func Look(ctx context.Context, b *bus.Bus, node, service string) (Record, error)
 	if err != nil {
 		return Record{}, err
 	}
-	fact, _ := events.Unmarshal(m.Data) // what cannot be read is waited out like a stranger's renewal
+	fact, _ := events.Unmarshal(m.Data) // an unreadable record must expire like another incarnation's renewal
 	switch f := fact.(type) {
 	case *events.LeaseRenewed:
 		return Record{Sequence: m.Sequence, Incarnation: f.Incarnation, Attempt: f.Attempt}, nil

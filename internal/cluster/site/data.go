@@ -17,9 +17,8 @@ const (
 	dataIDBytesMax = 64
 )
 
-// DataID returns the random id of a data folder, and gives it one if it has none. Two
-// processes on one folder have the same; two nodes by one name have not, however alike
-// their folders look: that is how they are told apart.
+// DataID returns the random id of a data folder, and creates it if there is none. Two processes on one folder have the
+// same id. Two nodes with one name do not, however alike their folders are, and that distinguishes them.
 func DataID(dir string) (string, error) {
 	name := filepath.Join(dir, dataIDFile)
 	id, err := readDataID(name)
@@ -44,8 +43,7 @@ func readDataID(name string) (string, error) {
 	return id, nil
 }
 
-// createDataID makes the file appear whole or not at all, and leaves alone one that
-// another process of the node was faster to make.
+// createDataID creates the file atomically, and keeps one that another process of the node created first.
 func createDataID(dir, name string) (err error) {
 	id, err := NewID()
 	if err != nil {

@@ -13,26 +13,25 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// What a data folder keeps in mind. Each is durable before there is anything that could be
-// missed.
+// The markers in a data folder. Each is durable before the data exists whose loss it would reveal.
 const (
-	homeFile     = "site.json" // of which site the folder is
+	homeFile     = "site.json" // the site that the folder belongs to
 	copiesFolder = "replicas"
-	copiesMark   = ".node.id" // in the folder of the copies: it tells that from the mount point below it
+	copiesMarker = ".node.id" // in the folder of the copies, to distinguish it from an empty mount point
 )
 
-// Home is what a data folder knows by itself of the site that it belongs to: that there was
-// one, and which. The site's NATS knows better while it knows anything.
+// Home is a data folder's own record of the site that it belongs to. The site's NATS is authoritative as long as it has
+// an identity.
 type Home struct {
 	Site   string `json:"site"` // UUID; empty: the folder has not been part of a site
 	Name   string `json:"name"`
 	Number uint16 `json:"number"`
-	// Copies: the folder of the copies has its mark.
+	// Copies is set if the folder of the copies has its marker.
 	Copies bool `json:"copies"`
 }
 
-// ReadHome returns what a data folder knows of its site; nothing of a new one, and of one that
-// only the first release has used. A damaged note is [fault.Corrupt].
+// ReadHome returns a data folder's record of its site. It is zero for a new folder, and for one that only release 0.1.0
+// has used. A damaged record is [fault.Corrupt].
 func ReadHome(dir string) (Home, error) {
 	text, err := os.ReadFile(filepath.Join(dir, homeFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -48,8 +47,8 @@ func ReadHome(dir string) (Home, error) {
 	return h, nil
 }
 
-// Remember notes, durably, of which site a data folder is; copies says that it is to hold
-// copies, whose folder is marked first. What is noted already is left alone.
+// Remember durably records which site a data folder belongs to. With copies it first marks the folder of the copies. An
+// unchanged record is not rewritten.
 func Remember(dir string, s Site, copies bool) error {
 	known, err := ReadHome(dir)
 	if err != nil {
@@ -83,16 +82,16 @@ func markCopies(dir string) error {
 	if err := os.MkdirAll(copies, 0o750); err != nil {
 		return err
 	}
-	return writeWhole(copies, copiesMark, []byte(id+"\n"))
+	return writeWhole(copies, copiesMarker, []byte(id+"\n"))
 }
 
-// writeWhole makes a file hold a text, durably: it has the old or the new one at any time.
+// writeWhole replaces a file atomically and durably.
 func writeWhole(dir, name string, text []byte) (err error) {
 	f, err := os.CreateTemp(dir, name+".*") // 0600
 	if err != nil {
 		return err
 	}
-	defer func() { _ = os.Remove(f.Name()) }() // it has its own name by then
+	defer func() { _ = os.Remove(f.Name()) }() // fails after the rename
 	_, err = f.Write(text)
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
@@ -114,7 +113,7 @@ func CopiesIn(dir string) ([]events.DirectoryID, error) {
 	}
 	var ids []events.DirectoryID
 	for _, e := range entries {
-		// What is beside a copy has a dot.
+		// The staging and other folders next to a copy have a dot in their names.
 		if e.IsDir() && !strings.Contains(e.Name(), ".") && e.Name() != lostAndFound {
 			ids = append(ids, events.DirectoryID(e.Name()))
 		}

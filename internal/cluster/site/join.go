@@ -15,16 +15,15 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Evidence is what a data folder says, by itself, of the site that it belongs to: whether one
-// is to be found, and not founded.
+// Evidence is what a data folder alone shows about its site: whether a site must exist already, or may be created.
 type Evidence struct {
 	Dir    string // the data folder
 	Home   Home
 	Copies int // directories that the folder has copies of
 }
 
-// Examine collects the evidence in a data folder. It changes nothing. A folder of copies that
-// is not the one in which they were made is refused.
+// Examine collects the evidence in a data folder, and changes nothing. It refuses a folder of copies that has lost its
+// marker.
 func Examine(dir string) (Evidence, error) {
 	home, err := ReadHome(dir)
 	if err != nil {
@@ -39,10 +38,10 @@ func Examine(dir string) (Evidence, error) {
 		return e, nil
 	}
 	folder := filepath.Join(dir, copiesFolder)
-	_, err = os.Lstat(filepath.Join(folder, copiesMark))
+	_, err = os.Lstat(filepath.Join(folder, copiesMarker))
 	if errors.Is(err, fs.ErrNotExist) {
 		return e, fault.New(fault.NotReady, "%s is not the folder that the copies of %s were in, it has no %s: is a volume not mounted? If the copies are gone for good, remove %s, and they are made anew where that is possible",
-			folder, e.site(), copiesMark, filepath.Join(dir, homeFile))
+			folder, e.site(), copiesMarker, filepath.Join(dir, homeFile))
 	}
 	return e, err
 }
@@ -50,7 +49,7 @@ func Examine(dir string) (Evidence, error) {
 // Founded reports whether the folder was part of a site.
 func (e Evidence) Founded() bool { return e.Home.Site != "" || e.Copies > 0 }
 
-// site names the site for people.
+// site names the site in messages.
 func (e Evidence) site() string {
 	if e.Home.Name != "" {
 		return "site " + e.Home.Name
@@ -58,12 +57,11 @@ func (e Evidence) site() string {
 	return fmt.Sprintf("the site with copies of %d directories in %s", e.Copies, e.Dir)
 }
 
-// Demand refuses to go on where a site was and its streams are not, or not all of them: they
-// would be made anew, empty, and nobody would be told. store is where they are, for people; has
-// says which of them are there.
+// Demand returns an error if a site existed and some of its streams are missing: they would silently be recreated,
+// empty. store names their location in messages, and has reports whether a stream exists.
 func (e Evidence) Demand(store string, has func(stream string) (bool, error)) error {
-	// A first start that was cut short leaves neither evidence nor a stream that is made later. That one is
-	// looked for first: another process may make them all just now.
+	// An interrupted first start leaves neither evidence nor a stream that is created later. That stream is checked first,
+	// because another process may be creating them all just now.
 	later, err := has(events.StreamInstances)
 	if err != nil {
 		return err
@@ -84,7 +82,7 @@ func (e Evidence) Demand(store string, has func(stream string) (bool, error)) er
 	return e.lost("%s lacks the streams of %s (%s)", store, e.site(), strings.Join(missing, ", "))
 }
 
-// lost is the error about a site that was there.
+// lost returns the error for a site that has lost data.
 func (e Evidence) lost(format string, args ...any) error {
 	return fault.New(fault.NotReady, "%s: is a volume not mounted, or a backup half restored? Nothing was changed: bring back what is missing, or see what `%s` can make anew, or begin a new site with another --data",
 		fmt.Sprintf(format, args...), hints.Command("mend", "--data", e.Dir))
@@ -101,24 +99,23 @@ func HeldBy(ctx context.Context, b *bus.Bus) func(stream string) (bool, error) {
 	}
 }
 
-// Join returns the identity of the site that a NATS holds, and founds one there only if the
-// data folder shows that there was none: else it is refused, as is another site than the
-// folder's. The streams that are missing are made; one of which the server has lost only the
-// description keeps its messages. store names the NATS for people.
+// Join returns the identity of the site in a NATS. It creates a site there only if the data folder shows that there was
+// none, and refuses a site other than the folder's. It creates missing streams; a stream of which the server has lost
+// only the configuration keeps its messages. store names the NATS in messages.
 func (e Evidence) Join(ctx context.Context, b *bus.Bus, store, name string) (Site, error) {
 	if err := b.EnsureStreams(ctx, events.SiteStreams()); err != nil {
 		return Site{}, err
 	}
 	if e.Founded() {
-		if err := e.recognise(ctx, b, store); err != nil {
+		if err := e.checkSite(ctx, b, store); err != nil {
 			return Site{}, err
 		}
 	}
 	return Identify(ctx, b, name)
 }
 
-// recognise refuses a NATS that has forgotten the folder's site, or knows another.
-func (e Evidence) recognise(ctx context.Context, b *bus.Bus, store string) error {
+// checkSite refuses a NATS that has lost the folder's site, or holds another.
+func (e Evidence) checkSite(ctx context.Context, b *bus.Bus, store string) error {
 	known, err := Current(ctx, b)
 	switch {
 	case errors.Is(err, bus.ErrNotFound):

@@ -1,5 +1,5 @@
-// Package site says who we are: the site, whose identity is a fact of its own NATS, and
-// the node, which is this process's place in it.
+// Package site provides the identities of a process: the site, whose identity is a fact in its own NATS, and the node,
+// which is this process's place in the site.
 package site
 
 import (
@@ -37,13 +37,13 @@ type Node struct {
 	FailureTimeout events.FailureTimeout
 	// Incarnation is new at each start.
 	Incarnation string
-	// Data is the folder that holds the node's replicas.
+	// Data is the node's data folder, which holds its copies.
 	Data string
-	// DataID tells that folder from every other; see [DataID].
+	// DataID distinguishes that folder from every other; see [DataID].
 	DataID string
 	// URL is where other sites reach this site's NATS.
 	URL string
-	// Auth: that NATS lets only users in.
+	// Auth is set if that NATS requires authentication.
 	Auth bool
 }
 
@@ -52,8 +52,8 @@ func (n Node) ReplicaDir(id events.DirectoryID) string {
 	return filepath.Join(n.Data, "replicas", string(id))
 }
 
-// SoftDir returns the folder of what the node has taken as the soft master of a directory. It is no part of the
-// copy, which can be made anew.
+// SoftDir returns the folder of the writes that the node has accepted as a directory's soft master. It is not part of
+// the copy, which can be rebuilt.
 func (n Node) SoftDir(id events.DirectoryID) string { return filepath.Join(n.Data, "soft", string(id)) }
 
 // NATSDir returns the folder of the NATS server that the node embeds, or has embedded.
@@ -61,10 +61,9 @@ func (n Node) NATSDir() string { return filepath.Join(n.Data, "nats") }
 
 const claimTries = 16
 
-// Identify returns the site's identity, and founds the site if its NATS knows none yet,
-// under a name or, if that is empty, one that is made up. A site that is called otherwise
-// is refused: its name is in subjects and with its peers, and whoever gives another has
-// most likely reached the wrong NATS.
+// Identify returns the site's identity. If its NATS has none yet, it creates the site under name, or under a generated
+// name if that is empty. It refuses a site with another name: the name is in subjects and known to peers, and a caller
+// that gives another has most likely reached the wrong NATS.
 func Identify(ctx context.Context, b *bus.Bus, name string) (Site, error) {
 	if name != "" {
 		if err := events.CheckName(name); err != nil {
@@ -72,8 +71,8 @@ func Identify(ctx context.Context, b *bus.Bus, name string) (Site, error) {
 		}
 	}
 	for range claimTries {
-		// The end of the stream is read before the identity in it: who founds the site in
-		// between is noticed when the fact is published.
+		// Read the end of the stream before the identity, so that the publish fails if another process creates the site in
+		// between.
 		state, err := b.State(ctx, events.StreamPools)
 		if err != nil {
 			return Site{}, err
@@ -87,7 +86,7 @@ func Identify(ctx context.Context, b *bus.Bus, name string) (Site, error) {
 		case !errors.Is(err, bus.ErrNotFound):
 			return Site{}, err
 		}
-		founded, err := found(name)
+		founded, err := newSite(name)
 		if err != nil {
 			return Site{}, err
 		}
@@ -99,7 +98,7 @@ func Identify(ctx context.Context, b *bus.Bus, name string) (Site, error) {
 	return Site{}, fault.New(fault.Busy, "identify site: %w", bus.ErrOvertaken)
 }
 
-func found(name string) (Site, error) {
+func newSite(name string) (Site, error) {
 	number, err := RandomNumber(nil)
 	if err != nil {
 		return Site{}, err
@@ -111,9 +110,8 @@ func found(name string) (Site, error) {
 	return Site{UUID: id, Name: cmp.Or(name, "site-"+id[:6]), Number: number}, nil
 }
 
-// Current returns the site's identity as its NATS has it; [bus.ErrNotFound] if none. A
-// message that is no identity is passed over, as in every fold: who may publish one must
-// not be able to keep the site from starting.
+// Current returns the site's identity from its NATS; [bus.ErrNotFound] if there is none. It skips a message that is no
+// identity, as every fold does: a user with the right to publish must not be able to keep the site from starting.
 func Current(ctx context.Context, b *bus.Bus) (Site, error) {
 	m, err := b.Last(ctx, events.StreamPools, (&events.SiteNumbered{}).Subject())
 	var who Site
@@ -125,7 +123,7 @@ func Current(ctx context.Context, b *bus.Bus) (Site, error) {
 		}
 	case !errors.Is(err, bus.ErrNotFound) || b.Replicas() == 1:
 		return Site{}, err
-	} // else a replica that is behind may have answered, and a second site would be founded
+	} // otherwise a lagging replica may have answered, and a second site would be created
 	state, err := b.State(ctx, events.StreamPools)
 	if err != nil {
 		return Site{}, err
@@ -146,7 +144,7 @@ func Current(ctx context.Context, b *bus.Bus) (Site, error) {
 	return who, nil
 }
 
-// identity decodes a message that says who the site is.
+// identity decodes a message with the site's identity.
 func identity(msg []byte) (Site, error) {
 	fact, err := events.Unmarshal(msg)
 	if err != nil {

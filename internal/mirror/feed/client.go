@@ -20,65 +20,64 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// ErrLost says that nothing more comes of a feed, because the link or the source is gone.
+// ErrLost means that a feed has ended because the link or the source is gone.
 var ErrLost = errors.New("the link to the source is lost")
 
-// Client takes feeds that come over one connection. It ends with the connection, or by Close.
+// Client receives the feeds of one connection. It ends with the connection, or by Close.
 type Client struct {
 	nc     *nats.Conn
 	log    *slog.Logger
 	window *Window
 	sub    *nats.Subscription
-	// listens is closed when the other side knows that this one listens: what came before that
-	// would be lost.
-	listens chan struct{}
-	done    chan struct{}
-	ended   sync.Once
-	unpack  *unpacker // of take alone
-	saying  sync.Mutex
-	// waiting counts the feeds of which messages wait to be taken.
+	// subscribed is closed when the other side has the subscription: earlier frames would be lost.
+	subscribed chan struct{}
+	done       chan struct{}
+	ended      sync.Once
+	unpack     *unpacker // used only by receive
+	pacing     sync.Mutex
+	// waiting counts the feeds that have buffered messages.
 	waiting atomic.Int32
 
-	mu    sync.Mutex
-	feeds map[uint32]*Feed
-	last  uint32               // number that was given to a feed
-	from  map[string]*incoming // by where to say how far it is
+	mu      sync.Mutex
+	feeds   map[uint32]*Feed
+	last    uint32                  // the last feed id that was assigned
+	sources map[string]*sourceState // by pace subject
 }
 
-// incoming is what comes from one process that holds directories.
-type incoming struct {
+// sourceState is the state of one process that sends frames.
+type sourceState struct {
 	pace string
-	// taken is how many bytes it had sent with the last frame that came, told what of that was
-	// said to it, and window how much it was let have under way then.
-	taken, told, window int64
-	heard               time.Time // when a frame came last; zero: none has
-	since               time.Time // when something was asked of it first
-	saidAt              time.Time
+	// received is how many bytes it had sent with the last frame that arrived, acked how many of those were acknowledged,
+	// and window the window that it was granted then.
+	received, acked, window int64
+	lastSeen                time.Time // when the last frame arrived; zero: none has
+	since                   time.Time // when it was first sent a request
+	ackedAt                 time.Time
 }
 
-// NewClient returns a client that shares a window with whatever else is asked over the link.
+// NewClient returns a client that shares a window with the other requests over the link.
 func NewClient(nc *nats.Conn, window *Window, log *slog.Logger) (*Client, error) {
 	unpack, err := newUnpacker()
 	if err != nil {
 		return nil, err
 	}
 	c := &Client{
-		nc: nc, log: log, window: window, unpack: unpack, listens: make(chan struct{}), done: make(chan struct{}),
-		feeds: map[uint32]*Feed{}, from: map[string]*incoming{},
+		nc: nc, log: log, window: window, unpack: unpack, subscribed: make(chan struct{}), done: make(chan struct{}),
+		feeds: map[uint32]*Feed{}, sources: map[string]*sourceState{},
 	}
-	if c.sub, err = nc.Subscribe(nc.NewInbox(), c.take); err != nil {
+	if c.sub, err = nc.Subscribe(nc.NewInbox(), c.receive); err != nil {
 		return nil, err
 	}
 	if err = c.sub.SetPendingLimits(-1, -1); err != nil { // the window bounds it
 		return nil, errors.Join(err, c.sub.Unsubscribe())
 	}
 	go func() {
-		defer close(c.listens)
-		ctx, cancel := context.WithTimeout(context.Background(), time.Hour) // which nats.go demands
+		defer close(c.subscribed)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Hour) // nats.go requires a deadline
 		defer cancel()
 		_ = nc.FlushWithContext(ctx) // fails only with the connection
 	}()
-	go c.keep()
+	go c.keepAlive()
 	return c, nil
 }
 
@@ -89,7 +88,7 @@ func (c *Client) Close() {
 		_ = c.sub.Unsubscribe() // fails only with the connection
 		c.mu.Lock()
 		feeds := c.feeds
-		c.feeds, c.from = map[uint32]*Feed{}, map[string]*incoming{}
+		c.feeds, c.sources = map[uint32]*Feed{}, map[string]*sourceState{}
 		c.mu.Unlock()
 		for _, f := range feeds {
 			f.end(ErrLost)
@@ -97,32 +96,32 @@ func (c *Client) Close() {
 	})
 }
 
-// Open asks for a feed. ask puts the request, in which only who asks and what for is to be set,
-// to the directory's holder. A relation other than [api.FeedGoesOn] comes without a feed.
-func (c *Client) Open(ctx context.Context, r api.FeedRequest, begun Part,
-	ask func(context.Context, api.FeedRequest) (api.FeedReply, error),
+// Open requests a feed. send sends the request to the directory's host; the caller sets only the fields that name the
+// follower and what it wants. A relation other than [api.FeedGoesOn] comes without a feed.
+func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
+	send func(context.Context, api.FeedRequest) (api.FeedReply, error),
 ) (*Feed, api.FeedReply, error) {
 	select {
-	case <-c.listens:
+	case <-c.subscribed:
 	case <-ctx.Done():
 		return nil, api.FeedReply{}, ctx.Err()
 	}
-	begun.Data = slices.Clip(begun.Data) // the caller may give it to another feed too
-	f := &Feed{client: c, part: begun, ready: make(chan struct{}, 1), room: roomMax}
+	part.Data = slices.Clip(part.Data) // the caller may give it to another feed too
+	f := &Feed{client: c, part: part, ready: make(chan struct{}, 1), bufferLimit: bufferMax}
 	c.mu.Lock()
 	c.last++
 	f.id = c.last
 	c.feeds[f.id] = f
 	c.mu.Unlock()
 	r.To, r.Feed, r.Window = c.sub.Subject, f.id, c.window.Left()
-	r.Sequence, r.Offset = begun.Sequence, uint32(len(begun.Data))
-	reply, err := ask(ctx, r)
+	r.Sequence, r.Offset = part.Sequence, uint32(len(part.Data))
+	reply, err := send(ctx, r)
 	if err == nil && reply.Relation == api.FeedGoesOn {
 		c.mu.Lock()
-		f.from = c.incoming(reply.Pace)
+		f.source = c.source(reply.Pace)
 		c.mu.Unlock()
-		if f.isHeld() { // which could not be told
-			c.tell(f)
+		if f.isPaused() { // it was paused before its source was known
+			c.sendState(f)
 		}
 		return f, reply, nil
 	}
@@ -132,33 +131,33 @@ func (c *Client) Open(ctx context.Context, r api.FeedRequest, begun Part,
 	return nil, reply, err
 }
 
-// incoming is called under the lock.
-func (c *Client) incoming(pace string) *incoming {
-	in := c.from[pace]
+// source returns the state for a pace subject. It is called under the lock.
+func (c *Client) source(pace string) *sourceState {
+	in := c.sources[pace]
 	if in == nil {
-		in = &incoming{pace: pace, since: time.Now(), saidAt: time.Now()}
-		c.from[pace] = in
+		in = &sourceState{pace: pace, since: time.Now(), ackedAt: time.Now()}
+		c.sources[pace] = in
 	}
 	return in
 }
 
-// take takes one frame.
-func (c *Client) take(msg *nats.Msg) {
+// receive handles one frame.
+func (c *Client) receive(msg *nats.Msg) {
 	frame, err := events.DecodeFeedFrame(msg.Data)
 	if err != nil || msg.Reply == "" {
 		c.log.Warn("a frame of a feed cannot be read", "error", err)
 		return
 	}
 	c.mu.Lock()
-	in := c.incoming(msg.Reply)
-	lost := !in.heard.IsZero() && int64(frame.At) != in.taken
-	in.heard, in.taken = time.Now(), int64(frame.At)+int64(len(msg.Data))
+	in := c.source(msg.Reply)
+	lost := !in.lastSeen.IsZero() && int64(frame.At) != in.received
+	in.lastSeen, in.received = time.Now(), int64(frame.At)+int64(len(msg.Data))
 	c.mu.Unlock()
 	if frame.Waited {
-		c.window.used()
+		c.window.markFull()
 	}
 	if lost {
-		c.lose(msg.Reply, fmt.Errorf("a part of what was sent did not arrive: %w", ErrLost))
+		c.dropSource(msg.Reply, fmt.Errorf("a part of what was sent did not arrive: %w", ErrLost))
 		return
 	}
 	var strays []uint32
@@ -173,7 +172,7 @@ func (c *Client) take(msg *nats.Msg) {
 		})
 	}
 	if err != nil {
-		c.lose(msg.Reply, err)
+		c.dropSource(msg.Reply, err)
 		return
 	}
 	if len(strays) == 0 {
@@ -182,11 +181,11 @@ func (c *Client) take(msg *nats.Msg) {
 	}
 	slices.Sort(strays)
 	strays = slices.Compact(strays)
-	c.pace(in, func(said *api.FeedPace) { said.End = strays })
+	c.pace(in, func(pace *api.FeedPace) { pace.End = strays })
 }
 
-// deliver gives an item to its feed, if there is one: it may have been ended meanwhile, or who asked
-// for it was gone before the answer came, and could not say so.
+// deliver passes an item to its feed, if that exists. The feed may have ended meanwhile, or its caller may have given
+// up before the reply came, and so could not end it.
 func (c *Client) deliver(i events.FeedItem) (known bool, err error) {
 	c.mu.Lock()
 	f := c.feeds[i.Feed]
@@ -194,17 +193,17 @@ func (c *Client) deliver(i events.FeedItem) (known bool, err error) {
 	if f == nil {
 		return false, nil
 	}
-	return true, c.give(f, i)
+	return true, c.handleItem(f, i)
 }
 
-func (c *Client) give(f *Feed, i events.FeedItem) error {
+func (c *Client) handleItem(f *Feed, i events.FeedItem) error {
 	switch i.Kind {
 	case events.FeedPiece:
-		if err := f.piece(i); err != nil {
+		if err := f.addPiece(i); err != nil {
 			return err
 		}
-		if f.crowded() {
-			c.tell(f)
+		if f.pauseIfFull() {
+			c.sendState(f)
 		}
 	case events.FeedHead:
 		fact, err := events.Unmarshal(i.Data)
@@ -212,7 +211,7 @@ func (c *Client) give(f *Feed, i events.FeedItem) error {
 			return fmt.Errorf("head of the source: %w", err)
 		}
 		if head, ok := fact.(*events.HeadAdvanced); ok {
-			f.told(Head{head, i.Sequence, time.Now()})
+			f.setHead(Head{head, i.Sequence, time.Now()})
 		}
 	case events.FeedEnd:
 		var why rpc.Refusal
@@ -225,13 +224,13 @@ func (c *Client) give(f *Feed, i events.FeedItem) error {
 	return nil
 }
 
-// lose ends the feeds that come from one process.
-func (c *Client) lose(pace string, why error) {
+// dropSource ends the feeds that come from one process.
+func (c *Client) dropSource(pace string, why error) {
 	c.mu.Lock()
-	delete(c.from, pace)
+	delete(c.sources, pace)
 	var lost []*Feed
 	for id, f := range c.feeds {
-		if f.from != nil && f.from.pace == pace {
+		if f.source != nil && f.source.pace == pace {
 			lost = append(lost, f)
 			delete(c.feeds, id)
 		}
@@ -249,57 +248,57 @@ func (c *Client) drop(f *Feed) {
 	delete(c.feeds, f.id)
 }
 
-// pace says how far this process is, if that is news, or there is something to say of feeds.
-func (c *Client) pace(in *incoming, ofFeeds func(*api.FeedPace)) {
-	c.saying.Lock() // what is said last of a feed is how it is
-	defer c.saying.Unlock()
+// pace acknowledges the received bytes if enough have arrived, if it is due, or if ofFeeds has something to add.
+func (c *Client) pace(in *sourceState, ofFeeds func(*api.FeedPace)) {
+	c.pacing.Lock() // so that the last message about a feed has its current state
+	defer c.pacing.Unlock()
 	left := c.window.Left()
 	c.mu.Lock()
-	if ofFeeds == nil && in.taken-in.told < min(left, in.window)/4 && time.Since(in.saidAt) < paceAge {
+	if ofFeeds == nil && in.received-in.acked < min(left, in.window)/4 && time.Since(in.ackedAt) < paceInterval {
 		c.mu.Unlock()
 		return
 	}
-	said := api.FeedPace{Taken: in.taken, Window: left / int64(max(c.busy(), 1)), Rate: int64(c.window.Rate())}
-	in.told, in.window, in.saidAt = in.taken, said.Window, time.Now()
+	pace := api.FeedPace{Taken: in.received, Window: left / int64(max(c.busy(), 1)), Rate: int64(c.window.Rate())}
+	in.acked, in.window, in.ackedAt = in.received, pace.Window, time.Now()
 	c.mu.Unlock()
 	if ofFeeds != nil {
-		ofFeeds(&said)
+		ofFeeds(&pace)
 	}
-	data, _ := json.Marshal(said)   // numbers always encode
+	data, _ := json.Marshal(pace)   // numbers always encode
 	_ = c.nc.Publish(in.pace, data) // fails only with the connection
 }
 
-// busy counts the processes from which much comes just now. It is called under the lock.
+// busy counts the sources that are currently sending data. It is called under the lock.
 func (c *Client) busy() (n int) {
-	for _, in := range c.from {
-		if time.Since(in.heard) < paceAge && in.taken > in.told {
+	for _, in := range c.sources {
+		if time.Since(in.lastSeen) < paceInterval && in.received > in.acked {
 			n++
 		}
 	}
 	return n
 }
 
-// silence is how long a process that feeds may say nothing, which says every second that it is there.
-// What it said may be long on its way: only what had come by then counts.
-const silence = 3500 * time.Millisecond
+// sourceTimeout is how long a source, which sends a frame every second, may be silent. Frames may be in flight for
+// long, so the silence is measured only up to [Window.DeliveredUntil].
+const sourceTimeout = 3500 * time.Millisecond
 
-// keep says now and then that this process is there, and notices who is not any more.
-func (c *Client) keep() {
+// keepAlive periodically sends a pace message to each source, and drops the silent ones.
+func (c *Client) keepAlive() {
 	for {
 		select {
-		case <-wait.Tick(paceAge / 2):
+		case <-wait.Tick(paceInterval / 2):
 		case <-c.done:
 			return
 		}
-		var all []*incoming
+		var all []*sourceState
 		var silent []string
-		came := c.window.Came()
+		delivered := c.window.Came()
 		c.mu.Lock()
-		for _, in := range c.from {
-			if time.Since(in.heard) > 2*pulseAge {
-				c.stir(in)
+		for _, in := range c.sources {
+			if time.Since(in.lastSeen) > 2*heartbeatInterval {
+				c.notifyQuiet(in)
 			}
-			if came.Sub(later(in.heard, in.since)) > silence {
+			if delivered.Sub(later(in.lastSeen, in.since)) > sourceTimeout {
 				silent = append(silent, in.pace)
 			} else {
 				all = append(all, in)
@@ -307,7 +306,7 @@ func (c *Client) keep() {
 		}
 		c.mu.Unlock()
 		for _, pace := range silent {
-			c.lose(pace, fmt.Errorf("nothing was heard from there for %s: %w", silence, ErrLost))
+			c.dropSource(pace, fmt.Errorf("nothing was heard from there for %s: %w", sourceTimeout, ErrLost))
 		}
 		for _, in := range all {
 			c.pace(in, nil)
@@ -315,19 +314,19 @@ func (c *Client) keep() {
 	}
 }
 
-// stir rings for the feeds that come from one process. It is called under the lock.
-func (c *Client) stir(in *incoming) {
+// notifyQuiet notifies the feeds of a source that has gone quiet. It is called under the lock.
+func (c *Client) notifyQuiet(in *sourceState) {
 	for _, f := range c.feeds {
-		if f.from == in {
-			f.stir.Notify()
+		if f.source == in {
+			f.quiet.Notify()
 		}
 	}
 }
 
-// tell tells who feeds f how f is now.
-func (c *Client) tell(f *Feed) {
+// sendState sends the state of f to its source.
+func (c *Client) sendState(f *Feed) {
 	c.mu.Lock()
-	in := f.from
+	in := f.source
 	c.mu.Unlock()
 	if in != nil {
 		c.pace(in, f.state)
@@ -341,12 +340,12 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// heard returns when anything came last from the process that feeds f.
-func (c *Client) heard(f *Feed) time.Time {
+// lastSeen returns when the last frame arrived from the source of f.
+func (c *Client) lastSeen(f *Feed) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if f.from == nil {
+	if f.source == nil {
 		return time.Time{}
 	}
-	return f.from.heard
+	return f.source.lastSeen
 }

@@ -10,17 +10,17 @@ import (
 )
 
 const (
-	// compressMin is how long items must be that are worth trying.
+	// compressMin is the smallest size of items that is worth compressing.
 	compressMin = 256
 	// gainMin is the part of the time that compression must save.
 	gainMin = 0.1
-	// triedAgain is how many frames are sent as they are before compression is tried again.
-	triedAgain = 64
+	// skipFrames is how many frames are sent uncompressed before compression is tried again.
+	skipFrames = 64
 )
 
-// pays decides whether compression makes a link carry more: ratio is what it leaves of the bytes,
-// speed how many it takes in a second, and rate how many the link carries; zero: not known, so that each
-// byte less is a gain.
+// pays reports whether compression increases a link's throughput. ratio is compressed size over original size, speed
+// the compressor's bytes per second, and rate the link's. A rate of zero is unknown, so that every saved byte is a
+// gain.
 func pays(ratio, speed, rate float64) bool {
 	cost := ratio
 	if rate > 0 {
@@ -33,8 +33,8 @@ func pays(ratio, speed, rate float64) bool {
 type packer struct {
 	encoder *zstd.Encoder
 	out     []byte
-	// ratio and speed are what the last frames have shown; off counts the frames that are still
-	// to be sent as they are.
+	// ratio and speed are moving averages over the last frames. off counts the frames that are still to be sent
+	// uncompressed.
 	ratio, speed float64
 	off          int
 }
@@ -58,9 +58,9 @@ func (p *packer) pack(items []byte, rate float64) events.FeedFrame {
 	began := time.Now()
 	p.out = p.encoder.EncodeAll(items, p.out[:0])
 	took := max(time.Since(began), time.Microsecond)
-	p.learn(float64(len(p.out))/float64(len(items)), float64(len(items))/took.Seconds())
+	p.observe(float64(len(p.out))/float64(len(items)), float64(len(items))/took.Seconds())
 	if !pays(p.ratio, p.speed, rate) {
-		p.off = triedAgain
+		p.off = skipFrames
 	}
 	if len(p.out) >= len(items) {
 		return plain
@@ -68,8 +68,8 @@ func (p *packer) pack(items []byte, rate float64) events.FeedFrame {
 	return events.FeedFrame{Size: uint32(len(items)), Items: p.out}
 }
 
-// learn takes a measurement into the means.
-func (p *packer) learn(ratio, speed float64) {
+// observe adds a measurement to the averages.
+func (p *packer) observe(ratio, speed float64) {
 	if p.speed == 0 {
 		p.ratio, p.speed = ratio, speed
 		return

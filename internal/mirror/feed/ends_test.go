@@ -46,7 +46,7 @@ func TestFeedsEndWithTheirHolder(t *testing.T) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.closed {
-		t.Errorf("that was told %s later", closeTime)
+		t.Errorf("that was told %s later", closeGrace)
 	}
 }
 
@@ -74,12 +74,12 @@ func TestFeedEndsBesideABacklog(t *testing.T) {
 	t.Parallel()
 	for ended, told := range map[uint32]bool{1: false, 2: true} {
 		one := &feed{id: 1}
-		l := &line{ends: []ending{{one, nil}}}
+		l := &sender{ends: []ending{{one, nil}}}
 		if ended != 1 {
 			l.ends[0].feed = &feed{id: ended}
 		}
 		l.out.rest = piece{feed: one}
-		if got := len(l.news(nil, frameMin)) > 0; got != told {
+		if got := len(l.appendControl(nil, frameMin)) > 0; got != told {
 			t.Errorf("feed %d has ended inside a message of feed 1: it is told: %t", ended, got)
 		}
 	}
@@ -95,7 +95,7 @@ func TestLostFrame(t *testing.T) {
 	f := j.mustFollow(c, events.Mark{}, Part{})
 	j.demand(f, 0)
 	c.mu.Lock()
-	f.from.taken -= 10 // as if one more had been sent before
+	f.source.received -= 10 // as if one more had been sent before
 	c.mu.Unlock()
 	j.write([]byte("behind it"))
 	if m, err := f.Next(within(t)); !errors.Is(err, ErrLost) {
@@ -142,8 +142,8 @@ func TestSilentSource(t *testing.T) {
 	f := j.mustFollow(c, events.Mark{}, Part{})
 	j.demand(f, 0)
 	c.mu.Lock()
-	f.from.heard, f.from.since = time.Time{}, time.Now().Add(-2*silence)
-	c.from = map[string]*incoming{"silent": f.from} // which nobody sends by
+	f.source.lastSeen, f.source.since = time.Time{}, time.Now().Add(-2*sourceTimeout)
+	c.sources = map[string]*sourceState{"silent": f.source} // which nobody sends by
 	c.mu.Unlock()
 	window.Fit(Sample{})
 	if _, err := f.Next(within(t)); !errors.Is(err, ErrLost) {

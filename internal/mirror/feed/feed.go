@@ -12,50 +12,49 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// roomMax is how many bytes of a journal may wait for its follower, before its source is told to
-// hold them; room for more is wanted again when half of it is taken. All journals of a connection of
-// which something waits share waitingMax.
+// bufferMax is how many bytes of a journal may wait for its follower before the feed is paused. It resumes when half of
+// them are consumed. All feeds of a connection with buffered messages share waitingMax.
 const (
-	roomMax    = 8 << 20
+	bufferMax  = 8 << 20
 	waitingMax = 128 << 20
 )
 
-// Feed is what comes of one directory.
+// Feed is the receiving end of one directory's feed.
 type Feed struct {
 	client *Client
 	id     uint32
-	from   *incoming    // who feeds it, also when that was lost; set once, under the client's lock
-	stir   *wait.Signal // see StirWhenQuiet; under the client's lock
+	source *sourceState // its source, even after that was lost; set once, under the client's lock
+	quiet  *wait.Signal // see NotifyWhenQuiet; under the client's lock
 
-	mu       sync.Mutex
-	messages []bus.Message
-	bytes    int // in messages
-	room     int
-	held     bool
-	closed   bool // nothing of it is wanted any more
-	part     Part
-	head     Head
-	news     bool // the head was not taken yet
-	err      error
-	last     uint64        // the sequence of the last message that has come whole
-	ready    chan struct{} // something of this has changed
+	mu          sync.Mutex
+	messages    []bus.Message
+	bytes       int // in messages
+	bufferLimit int
+	paused      bool
+	closed      bool // by the follower
+	part        Part
+	head        Head
+	newHead     bool // NextHead has not returned this head yet
+	err         error
+	last        uint64        // the sequence of the last complete message
+	ready       chan struct{} // signalled when the fields above change
 }
 
-// Part is the beginning of a message of which the rest has not come.
+// Part is the beginning of a message whose rest has not arrived.
 type Part struct {
 	Sequence uint64
 	Data     []byte
 }
 
-// Head says how far a source's journal reaches.
+// Head reports how far a source's journal reaches.
 type Head struct {
 	*events.HeadAdvanced
 	Last uint64    // the sequence of the last message that it held
-	At   time.Time // when that was heard
+	At   time.Time // when the head arrived
 }
 
-// piece takes a part of a message. One that was sent anew begins at its beginning.
-func (f *Feed) piece(i events.FeedItem) error {
+// addPiece adds a part of a message. A message that is resent starts again at offset zero.
+func (f *Feed) addPiece(i events.FeedItem) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.closed {
@@ -75,14 +74,14 @@ func (f *Feed) piece(i events.FeedItem) error {
 		return nil
 	}
 	f.messages = append(f.messages, bus.Message{Sequence: i.Sequence, Data: f.part.Data})
-	f.weigh(len(f.part.Data))
+	f.addBytes(len(f.part.Data))
 	f.last, f.part = i.Sequence, Part{}
 	f.signal()
 	return nil
 }
 
-// weigh notes that more bytes wait, or fewer. It is called under the lock.
-func (f *Feed) weigh(more int) {
+// addBytes changes the count of buffered bytes. It is called under the lock.
+func (f *Feed) addBytes(more int) {
 	switch was := f.bytes; {
 	case was == 0 && more > 0:
 		f.client.waiting.Add(1)
@@ -93,46 +92,48 @@ func (f *Feed) weigh(more int) {
 }
 
 // limit is how many bytes may wait. It is called under the lock.
-func (f *Feed) limit() int { return min(f.room, waitingMax/int(max(f.client.waiting.Load(), 1))) }
-
-// crowded holds the feed if too much waits, and reports whether that is news.
-func (f *Feed) crowded() bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	news := f.bytes > f.limit() && !f.held
-	f.held = f.held || news
-	return news
+func (f *Feed) limit() int {
+	return min(f.bufferLimit, waitingMax/int(max(f.client.waiting.Load(), 1)))
 }
 
-func (f *Feed) isHeld() bool {
+// pauseIfFull pauses the feed if too much is buffered, and reports whether it was running before.
+func (f *Feed) pauseIfFull() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.held
+	changed := f.bytes > f.limit() && !f.paused
+	f.paused = f.paused || changed
+	return changed
 }
 
-// state says what of the feed is wanted now.
-func (f *Feed) state(said *api.FeedPace) {
+func (f *Feed) isPaused() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.paused
+}
+
+// state adds the feed's state to a pace message.
+func (f *Feed) state(pace *api.FeedPace) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch ids := []uint32{f.id}; {
 	case f.closed:
-		said.End = ids
-	case f.held:
-		said.Hold = ids
+		pace.End = ids
+	case f.paused:
+		pace.Hold = ids
 	default:
-		said.Resume = ids
+		pace.Resume = ids
 	}
 }
 
-// told takes a head: only the newest counts.
-func (f *Feed) told(h Head) {
+// setHead stores a head; only the newest is kept.
+func (f *Feed) setHead(h Head) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.head, f.news = h, true
+	f.head, f.newHead = h, true
 	f.signal()
 }
 
-// end has Next return an error, once everything was taken that came before.
+// end makes Next return an error, after the buffered messages.
 func (f *Feed) end(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -149,15 +150,15 @@ func (f *Feed) signal() {
 	}
 }
 
-// SetRoom bounds how many bytes of the journal may wait.
+// SetBufferLimit bounds how many bytes of the journal may be buffered.
 func (f *Feed) SetRoom(bytes int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.room = min(max(bytes, 1), roomMax)
+	f.bufferLimit = min(max(bytes, 1), bufferMax)
 }
 
-// Next returns the next message of a journal. [ErrLost] ends a feed whose source is gone; what
-// else ends it, the source has said.
+// Next returns the next message of a journal. It returns [ErrLost] if the source is gone; any other end of the feed has
+// the source's error.
 func (f *Feed) Next(ctx context.Context) (bus.Message, error) {
 	for {
 		f.mu.Lock()
@@ -165,14 +166,14 @@ func (f *Feed) Next(ctx context.Context) (bus.Message, error) {
 			m := f.messages[0]
 			f.messages[0] = bus.Message{}
 			f.messages = f.messages[1:]
-			f.weigh(-len(m.Data))
-			resume := f.held && f.bytes <= f.limit()/2
+			f.addBytes(-len(m.Data))
+			resume := f.paused && f.bytes <= f.limit()/2
 			if resume {
-				f.held = false
+				f.paused = false
 			}
 			f.mu.Unlock()
 			if resume {
-				f.client.tell(f)
+				f.client.sendState(f)
 			}
 			return m, nil
 		}
@@ -187,15 +188,15 @@ func (f *Feed) Next(ctx context.Context) (bus.Message, error) {
 	}
 }
 
-// NextHead waits for a head that is news, and returns the newest.
+// NextHead waits for a new head, and returns the newest.
 func (f *Feed) NextHead(ctx context.Context) (Head, error) {
 	for {
 		f.mu.Lock()
-		head, news, err := f.head, f.news, f.err
-		f.news = false
+		head, changed, err := f.head, f.newHead, f.err
+		f.newHead = false
 		f.mu.Unlock()
 		switch {
-		case news:
+		case changed:
 			return head, nil
 		case err != nil:
 			return head, err
@@ -215,41 +216,40 @@ func (f *Feed) wait(ctx context.Context) error {
 	}
 }
 
-// Heard returns when the source was heard last. Until then nothing of the directory has changed
-// but what was told.
-func (f *Feed) Heard() time.Time { return f.client.heard(f) }
+// LastSeen returns when the source was last seen. Up to then the directory has had no changes but those received.
+func (f *Feed) Heard() time.Time { return f.client.lastSeen(f) }
 
-// StirWhenQuiet has a bell rung every second while the source misses its pulse, so that nobody has to watch [Feed.Heard].
-func (f *Feed) StirWhenQuiet(stir *wait.Signal) {
+// NotifyWhenQuiet has s notified every second while the source misses its heartbeats, so that the caller need not poll
+// [Feed.LastSeen].
+func (f *Feed) StirWhenQuiet(s *wait.Signal) {
 	f.client.mu.Lock()
 	defer f.client.mu.Unlock()
-	f.stir = stir
+	f.quiet = s
 }
 
-// Last returns the sequence of the last message that has come.
+// Last returns the sequence of the last message that has arrived.
 func (f *Feed) Last() uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.last
 }
 
-// Waiting returns how many bytes of the journal have come that were not taken, also of a message that is
-// not whole.
+// Waiting returns how many bytes of the journal are buffered, including those of an incomplete message.
 func (f *Feed) Waiting() uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return uint64(f.bytes + len(f.part.Data))
 }
 
-// Close ends the feed, and returns what has come of a message that is not whole.
+// Close ends the feed, and returns the received part of an incomplete message.
 func (f *Feed) Close() Part {
 	f.mu.Lock()
 	f.closed = true
 	f.messages = nil
-	f.weigh(-f.bytes)
+	f.addBytes(-f.bytes)
 	part := f.part
 	f.mu.Unlock()
-	f.client.tell(f)
+	f.client.sendState(f)
 	f.client.drop(f)
 	f.end(ErrLost)
 	return part

@@ -278,7 +278,7 @@ func TestFeedFullBeforeItsAnswer(t *testing.T) {
 		c.mu.Unlock()
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		return f.bytes, f.held
+		return f.bytes, f.paused
 	}
 	f, _, err := c.Open(t.Context(), api.FeedRequest{Client: "west.node", Site: "w", Journal: true}, Part{},
 		func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
@@ -290,7 +290,7 @@ func TestFeedFullBeforeItsAnswer(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-time.After(time.Second)
-	if bytes, _ := waiting(); bytes > roomMax+windowMax {
+	if bytes, _ := waiting(); bytes > bufferMax+windowMax {
 		t.Errorf("%d bytes wait for one who takes none", bytes)
 	}
 	j.demand(f, 0)
@@ -361,7 +361,7 @@ func TestLinkBecomesSlow(t *testing.T) {
 	t.Cleanup(line.Close)
 	window := NewWindow()
 	for window.Limit() < 4<<20 {
-		window.used()
+		window.markFull()
 		window.Fit(Sample{})
 	}
 	j := s.journal("slower")

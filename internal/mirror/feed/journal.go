@@ -21,46 +21,47 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Server feeds the followers of all directories that a service holds.
+// Server feeds the followers of all directories that a service hosts.
 type Server struct {
 	nc  *nats.Conn
 	log *slog.Logger
-	// Admissions is rung when it may have changed who may follow. Without one that is asked all the time.
+	// Admissions is notified when the set of admitted followers may have changed. If it is nil, admission is checked all
+	// the time.
 	Admissions *wait.Signal
 
 	mu       sync.Mutex
-	lines    map[string]*line    // by where their frames go
+	senders  map[string]*sender  // by the subject that their frames go to
 	journals map[string]*Journal // by the name of their streams
 }
 
-// NewServer returns a server that feeds nobody yet.
+// NewServer returns a server without followers.
 func NewServer(nc *nats.Conn, log *slog.Logger) *Server {
-	return &Server{nc: nc, log: log, lines: map[string]*line{}, journals: map[string]*Journal{}}
+	return &Server{nc: nc, log: log, senders: map[string]*sender{}, journals: map[string]*Journal{}}
 }
 
-// Journal is a directory's journal while its holder has it open, and a little longer: a follower gets
-// what is logged last, such as a demotion, and one that is opened again goes on to be fed.
+// Journal serves a directory's journal while its host has it open, and a little longer: a follower gets the last
+// entries, such as a demotion, and the feeds of a reopened journal continue.
 type Journal struct {
 	server *Server
 	log    *bus.Log
 	// admit returns an error if a site may not follow the directory now.
-	admit func(site string) error
-	stir  *wait.Signal // is rung when a feed has ended
+	admit     func(site string) error
+	feedEnded *wait.Signal // notified when a feed has ended
 
-	mu     sync.Mutex
-	feeds  map[*feed]bool
-	parted map[string]time.Time // when clients were heard last whose feeds have ended
-	said   events.HeadAdvanced  // the newest head
-	saidAt time.Time            // when it was so; zero: there is none yet
-	head   []byte               // the same, encoded
-	last   uint64               // the sequence that the journal reached then
-	users  int                  // who have it open
-	left   bool                 // see LetGo
-	closed bool
+	mu        sync.Mutex
+	feeds     map[*feed]bool
+	departed  map[string]time.Time // when the clients of ended feeds were last seen
+	current   events.HeadAdvanced  // the newest head
+	currentAt time.Time            // when it was current; zero: there is none yet
+	head      []byte               // the same, encoded
+	last      uint64               // the sequence that the journal reached then
+	users     int                  // how many have it open
+	released  bool                 // see Server.Release
+	closed    bool
 }
 
-// Open returns a journal that can be followed. It is to be closed.
-func (s *Server) Open(log *bus.Log, stir *wait.Signal, admit func(site string) error) *Journal {
+// Open returns a journal that can be followed. The caller must close it.
+func (s *Server) Open(log *bus.Log, feedEnded *wait.Signal, admit func(site string) error) *Journal {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	made, _ := log.Opened()
@@ -70,7 +71,7 @@ func (s *Server) Open(log *bus.Log, stir *wait.Signal, admit func(site string) e
 		}
 		go j.end() // it has expired, or its stream is gone
 	}
-	j := &Journal{server: s, log: log, admit: admit, stir: stir, feeds: map[*feed]bool{}, parted: map[string]time.Time{}, users: 1}
+	j := &Journal{server: s, log: log, admit: admit, feedEnded: feedEnded, feeds: map[*feed]bool{}, departed: map[string]time.Time{}, users: 1}
 	s.journals[log.Name()] = j
 	return j
 }
@@ -78,31 +79,31 @@ func (s *Server) Open(log *bus.Log, stir *wait.Signal, admit func(site string) e
 func (j *Journal) reopen() bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.users, j.left = j.users+1, false
+	j.users, j.released = j.users+1, false
 	return !j.closed
 }
 
-// feed is what one follower is given of one directory.
+// feed is the sending end of one directory's feed to one follower.
 type feed struct {
-	line    *line
+	sender  *sender
 	journal *Journal
 	id      uint32
 	client  string // SITE.NODE
 	site    string // its UUID
-	pieces  bool   // of the journal; else it is given heads
+	pieces  bool   // it carries the journal's messages; otherwise heads
 
-	mu      sync.Mutex
-	next    uint64 // the sequence that is read next
-	offset  uint32 // what the follower has of that message
-	reading bool
-	told    bool // its head is in line to be told
-	held    bool // the follower has enough for now
-	ended   bool
-	// unwanted: the follower has ended it. What ends in any other way, ends behind what was read.
+	mu         sync.Mutex
+	next       uint64 // the sequence that is read next
+	offset     uint32 // how much of that message the follower has
+	reading    bool
+	headQueued bool // its head is queued to be sent
+	paused     bool // the follower's buffer is full
+	ended      bool
+	// unwanted is set if the follower has ended the feed. Any other end is sent after the data that was read.
 	unwanted bool
 }
 
-// Start begins to feed a follower: see [api.FeedRequest]. applied is where the holder's replica stands.
+// Start begins to feed a follower: see [api.FeedRequest]. applied is the mark of the host's copy.
 func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.Mark) (api.FeedReply, error) {
 	if err := events.CheckName(r.Client); err != nil {
 		return api.FeedReply{}, fault.New(fault.Usage, "client: %w", err)
@@ -120,12 +121,12 @@ func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.M
 			return reply, err
 		}
 	}
-	l, err := j.server.line(r)
+	l, err := j.server.sender(r)
 	if err != nil {
 		return api.FeedReply{}, err
 	}
-	reply.Pace = l.asks.Subject
-	f := &feed{line: l, journal: j, id: r.Feed, client: r.Client, site: r.Site, pieces: r.Journal, next: reply.Sequence}
+	reply.Pace = l.paceSub.Subject
+	f := &feed{sender: l, journal: j, id: r.Feed, client: r.Client, site: r.Site, pieces: r.Journal, next: reply.Sequence}
 	if r.Sequence == reply.Sequence {
 		f.offset = r.Offset
 	}
@@ -139,16 +140,16 @@ func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.M
 		j.forget(f)
 		return api.FeedReply{}, fault.New(fault.NotReady, "the journal is being closed")
 	}
-	f.moved(j.reached())
+	f.advanced(j.reached())
 	return reply, nil
 }
 
-// find says how the journal stands to a mark.
+// find sets the journal's relation to a mark in reply.
 func (j *Journal) find(ctx context.Context, mark, applied events.Mark, reply *api.FeedReply) (err error) {
 	reply.Sequence, err = applier.Find(ctx, j.log, mark)
 	switch {
 	case err == nil && applied.Position < mark.Position:
-		// Find accepts any mark in an empty journal, so End tells the follower that it is ahead. The relation is not
+		// Find accepts any mark in an empty journal, so End shows the follower that it is ahead. The relation is not
 		// FeedShorter: a follower of release 0.2.0 that resumes its feed would report that as a split brain.
 		state, err := j.log.State(ctx)
 		if err == nil && state.Last < state.First {
@@ -181,7 +182,7 @@ func (j *Journal) find(ctx context.Context, mark, applied events.Mark, reply *ap
 	return err
 }
 
-// Head tells all followers how far the journal reaches; last is the sequence of its last message.
+// Head sends all followers how far the journal reaches; last is the sequence of its last message.
 func (j *Journal) Head(head *events.HeadAdvanced, last uint64) {
 	data, err := events.Marshal(head)
 	if err != nil {
@@ -189,24 +190,25 @@ func (j *Journal) Head(head *events.HeadAdvanced, last uint64) {
 		return
 	}
 	j.mu.Lock()
-	j.said, j.saidAt, j.head, j.last = *head, time.Now(), data, last
+	j.current, j.currentAt, j.head, j.last = *head, time.Now(), data, last
 	feeds := slices.Collect(maps.Keys(j.feeds))
 	j.mu.Unlock()
 	for _, f := range feeds {
-		f.moved(last)
+		f.advanced(last)
 	}
 }
 
-// newest returns the newest head as it would be said now, because nothing has changed since: who is told
-// it late would take what it lacks for newer than it is. nil: there is none yet.
+// newest returns the newest head, with its times advanced to now because nothing has changed since. Otherwise a
+// follower that receives it late would underestimate the age of the entries that it lacks. It returns nil if there is
+// none yet.
 func (j *Journal) newest() (head []byte, last uint64) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	age := time.Since(j.saidAt)
-	if j.saidAt.IsZero() || age < pulseAge {
+	age := time.Since(j.currentAt)
+	if j.currentAt.IsZero() || age < heartbeatInterval {
 		return j.head, j.last
 	}
-	now := j.said
+	now := j.current
 	now.At += events.Instant(age)
 	if now.Origin != nil && now.Origin.At != 0 {
 		origin := *now.Origin
@@ -214,30 +216,30 @@ func (j *Journal) newest() (head []byte, last uint64) {
 		now.Origin = &origin
 	}
 	if data, err := events.Marshal(&now); err == nil { // it was encoded before
-		j.said, j.saidAt, j.head = now, j.saidAt.Add(age), data
+		j.current, j.currentAt, j.head = now, j.currentAt.Add(age), data
 	}
 	return j.head, j.last
 }
 
-// Feeds reports whether a client is told of heads in this way.
+// Feeds reports whether a client has a feed of heads.
 func (j *Journal) Feeds(client string) bool {
 	return j.any(func(f *feed) bool { return !f.pieces && f.client == client })
 }
 
-// Heard returns when a client has last said that it is there; zero if it was not fed lately.
-func (j *Journal) Heard(client string) (heard time.Time) {
+// LastSeen returns when a client was last seen; zero if it had no feed recently.
+func (j *Journal) Heard(client string) (seen time.Time) {
 	j.mu.Lock()
-	feeds, heard := slices.Collect(maps.Keys(j.feeds)), j.parted[client]
+	feeds, seen := slices.Collect(maps.Keys(j.feeds)), j.departed[client]
 	j.mu.Unlock()
 	for _, f := range feeds {
 		if f.client == client {
-			heard = later(heard, f.line.lastHeard())
+			seen = later(seen, f.sender.lastSeen())
 		}
 	}
-	return heard
+	return seen
 }
 
-// Followed reports whether anybody is fed.
+// Followed reports whether the journal has any feed.
 func (j *Journal) Followed() bool { return j.any(func(*feed) bool { return true }) }
 
 // FeedsSite reports whether a site follows the journal just now.
@@ -256,38 +258,38 @@ func (j *Journal) any(is func(*feed) bool) bool {
 	return false
 }
 
-// reached returns the sequence that the journal reached when it was heard of last.
+// reached returns the journal's last sequence, as of the newest head.
 func (j *Journal) reached() uint64 {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.last
 }
 
-// partedTime is how long it is kept at least when a client was heard whose feed has ended: whoever the
-// stir wakes has read it by then.
-const partedTime = 10 * paceSilence
+// departedRetention is how long, at least, the last contact of an ended feed's client is kept. The goroutine that
+// feedEnded wakes has read it by then.
+const departedRetention = 10 * paceTimeout
 
 func (j *Journal) forget(f *feed) {
-	heard := f.line.lastHeard()
+	seen := f.sender.lastSeen()
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	delete(j.feeds, f)
-	maps.DeleteFunc(j.parted, func(_ string, at time.Time) bool { return time.Since(at) > partedTime })
-	j.parted[f.client] = later(j.parted[f.client], heard)
-	j.stir.Notify()
+	maps.DeleteFunc(j.departed, func(_ string, at time.Time) bool { return time.Since(at) > departedRetention })
+	j.departed[f.client] = later(j.departed[f.client], seen)
+	j.feedEnded.Notify()
 }
 
-// closeTime is how long a journal that was closed goes on to be fed.
-const closeTime = 5 * time.Second
+// closeGrace is how long the feeds of a closed journal continue.
+const closeGrace = 5 * time.Second
 
-// Close says that the journal is no longer open. It may be opened again, and is fed on meanwhile.
+// Close closes the journal. Its feeds continue for closeGrace, in case it is opened again.
 func (j *Journal) Close() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.users--; j.users > 0 {
 		return
 	}
-	time.AfterFunc(closeTime, func() {
+	time.AfterFunc(closeGrace, func() {
 		j.mu.Lock()
 		unused := j.users == 0
 		j.closed = j.closed || unused // under the same lock, or Open could take it before it ends
@@ -310,7 +312,7 @@ func (j *Journal) end() {
 	feeds := slices.Collect(maps.Keys(j.feeds))
 	j.mu.Unlock()
 	for _, f := range feeds {
-		f.line.end(f, errClosed())
+		f.sender.end(f, errClosed())
 	}
 }
 
@@ -318,8 +320,8 @@ func errClosed() *fault.Error {
 	return fault.New(fault.NotReady, "who fed the journal has let go of it")
 }
 
-// LetGo says that the directory of a journal, which was closed, may be another process's now, which logs
-// more. So a follower must not take itself for level any longer, and is told as soon as it has all.
+// Release reports that the directory of a closed journal may now belong to another process, which appends more. A
+// follower must then no longer consider itself caught up, so its feed ends as soon as it has everything.
 func (s *Server) LetGo(stream string) {
 	s.mu.Lock()
 	j := s.journals[stream]
@@ -328,37 +330,37 @@ func (s *Server) LetGo(stream string) {
 		return
 	}
 	j.mu.Lock()
-	j.left = j.users == 0
+	j.released = j.users == 0
 	feeds := slices.Collect(maps.Keys(j.feeds))
 	j.mu.Unlock()
 	for _, f := range feeds {
 		if f.done() {
-			f.line.end(f, errClosed())
+			f.sender.end(f, errClosed())
 		}
 	}
 }
 
-// done reports whether a feed of a journal that was let go of has brought all that this held.
+// done reports whether a feed of a released journal has read all of it.
 func (f *feed) done() bool {
 	f.journal.mu.Lock()
-	left, last := f.journal.left, f.journal.last
+	released, last := f.journal.released, f.journal.last
 	f.journal.mu.Unlock()
-	return left && (!f.pieces || f.from() > last)
+	return released && (!f.pieces || f.from() > last)
 }
 
-// moved says that the journal reaches a sequence, or that there is a head to be told.
-func (f *feed) moved(last uint64) {
+// advanced handles a new head, with which the journal reaches last: it queues the head, or starts a reader.
+func (f *feed) advanced(last uint64) {
 	if !f.pieces {
-		f.line.tellHead(f)
+		f.sender.queueHead(f)
 		return
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.reading || f.held || f.ended || last < f.next || f.line.ctx.Err() != nil {
+	if f.reading || f.paused || f.ended || last < f.next || f.sender.ctx.Err() != nil {
 		return
 	}
 	f.reading = true
-	f.line.running.Go(func() { f.read(f.line.ctx) })
+	f.sender.running.Go(func() { f.read(f.sender.ctx) })
 }
 
 // String names a feed in logs.

@@ -17,69 +17,68 @@ import (
 )
 
 const (
-	// pulseAge is how often a line says at least that it is there, and that nothing else is new.
-	pulseAge = time.Second
-	// paceAge is how often a follower says at least how far it is, and paceSilence after which time
-	// it is gone.
-	paceAge     = 2 * time.Second
-	paceSilence = 30 * time.Second
-	// admitAge is how often it is looked whether followers may still follow.
-	admitAge = 3 * time.Second
+	// heartbeatInterval is the longest time between two frames of a sender. An empty frame means that nothing is new.
+	heartbeatInterval = time.Second
+	// paceInterval is the longest time between two pace messages of a follower. After paceTimeout without one it is gone.
+	paceInterval = 2 * time.Second
+	paceTimeout  = 30 * time.Second
+	// admitInterval is how often followers are checked for whether they are still admitted.
+	admitInterval = 3 * time.Second
 )
 
-// line is the way to one process of another site.
-type line struct {
+// sender sends all feeds to one process of another site.
+type sender struct {
 	server  *Server
 	to      string
-	asks    *nats.Subscription // where the follower says how far it is
+	paceSub *nats.Subscription // receives the follower's pace messages
 	ctx     context.Context    //nolint:containedctx // the life of the line, which its requests outlive
 	cancel  context.CancelFunc
 	readers readers
 	running sync.WaitGroup
-	out     outbox // of run alone
+	out     outbox // used only by run
 
 	mu      sync.Mutex
 	feeds   map[uint32]*feed
-	joined  bool     // a feed was added since they were admitted last
-	heads   []*feed  // whose head is to be told, in turn
-	ends    []ending // to be told
+	joined  bool     // a feed was added since the last admission check
+	heads   []*feed  // feeds whose head is to be sent, in order
+	ends    []ending // to be sent
 	sent    int64    // bytes, of all frames
-	allowed int64    // that may have been sent
+	allowed int64    // the limit for sent
 	window  int64
 	rate    float64
-	heard   time.Time     // when the follower said anything last
-	wake    chan struct{} // something of this has changed
+	seenAt  time.Time     // when the follower's last pace message arrived
+	wake    chan struct{} // signalled when the fields above change
 }
 
-// line returns the way to where a follower wants its frames, which begins with the first request.
-func (s *Server) line(r api.FeedRequest) (*line, error) {
+// sender returns the sender for a follower's subject, and starts it at the first request.
+func (s *Server) sender(r api.FeedRequest) (*sender, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if l := s.lines[r.To]; l != nil && l.ctx.Err() == nil {
+	if l := s.senders[r.To]; l != nil && l.ctx.Err() == nil {
 		return l, nil
 	}
 	packer, err := newPacker()
 	if err != nil {
 		return nil, err
 	}
-	l := &line{
+	l := &sender{
 		server: s, to: r.To, out: outbox{packer: packer}, readers: newReaders(),
 		feeds: map[uint32]*feed{}, window: max(r.Window, 1), allowed: max(r.Window, 1),
-		heard: time.Now(), wake: make(chan struct{}, 1),
+		seenAt: time.Now(), wake: make(chan struct{}, 1),
 	}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
-	if l.asks, err = s.nc.Subscribe(rpc.PaceSubject(), l.hear); err != nil {
+	if l.paceSub, err = s.nc.Subscribe(rpc.PaceSubject(), l.onPace); err != nil {
 		l.cancel()
 		return nil, err
 	}
-	s.lines[r.To] = l
+	s.senders[r.To] = l
 	l.running.Go(l.run)
 	l.running.Go(l.watch)
 	return l, nil
 }
 
-// add reports false if the line has ended.
-func (l *line) add(f *feed) bool {
+// add returns false if the sender has ended.
+func (l *sender) add(f *feed) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.ctx.Err() != nil {
@@ -89,20 +88,20 @@ func (l *line) add(f *feed) bool {
 	return true
 }
 
-func (l *line) lastHeard() time.Time {
+func (l *sender) lastSeen() time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.heard
+	return l.seenAt
 }
 
-// ending is a feed whose end is to be told, and why it ends.
+// ending is a feed whose end is to be sent, with the reason.
 type ending struct {
 	feed *feed
 	why  []byte
 }
 
-// end tells the follower of a feed why it ends, unless it did before.
-func (l *line) end(f *feed, why *fault.Error) {
+// end ends a feed, and sends its follower the reason, once. why is nil if the follower ended the feed.
+func (l *sender) end(f *feed, why *fault.Error) {
 	f.journal.forget(f)
 	f.mu.Lock()
 	was := f.ended
@@ -126,33 +125,33 @@ func refusal(why *fault.Error) []byte {
 	return data
 }
 
-func (l *line) signal() {
+func (l *sender) signal() {
 	select {
 	case l.wake <- struct{}{}:
 	default:
 	}
 }
 
-// hear takes what the follower says.
-func (l *line) hear(msg *nats.Msg) {
-	var said api.FeedPace
-	if len(msg.Data) == 0 { // the server's word that nobody listens any more
+// onPace handles a pace message of the follower.
+func (l *sender) onPace(msg *nats.Msg) {
+	var pace api.FeedPace
+	if len(msg.Data) == 0 { // the server's notice that there are no responders
 		l.cancel()
 		return
 	}
-	if err := json.Unmarshal(msg.Data, &said); err != nil {
+	if err := json.Unmarshal(msg.Data, &pace); err != nil {
 		l.server.log.Debug("a follower says what is not understood", "error", err)
 		return
 	}
 	l.mu.Lock()
-	l.heard = time.Now()
-	l.window, l.rate = max(said.Window, 1), float64(said.Rate)
-	l.allowed = max(l.allowed, said.Taken+l.window)
-	var resumed, held, ended []*feed
+	l.seenAt = time.Now()
+	l.window, l.rate = max(pace.Window, 1), float64(pace.Rate)
+	l.allowed = max(l.allowed, pace.Taken+l.window)
+	var resumed, paused, ended []*feed
 	for _, list := range []struct {
 		ids   []uint32
 		feeds *[]*feed
-	}{{said.Resume, &resumed}, {said.Hold, &held}, {said.End, &ended}} {
+	}{{pace.Resume, &resumed}, {pace.Hold, &paused}, {pace.End, &ended}} {
 		for _, id := range list.ids {
 			if f := l.feeds[id]; f != nil {
 				*list.feeds = append(*list.feeds, f)
@@ -160,12 +159,12 @@ func (l *line) hear(msg *nats.Msg) {
 		}
 	}
 	l.mu.Unlock()
-	for _, f := range held {
+	for _, f := range paused {
 		f.setPaused(true)
 	}
 	for _, f := range resumed {
 		f.setPaused(false)
-		f.moved(f.journal.reached())
+		f.advanced(f.journal.reached())
 	}
 	for _, f := range ended {
 		l.end(f, nil)
@@ -176,19 +175,19 @@ func (l *line) hear(msg *nats.Msg) {
 func (f *feed) setPaused(on bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.held = on
+	f.paused = on
 }
 
-// watch ends the line when its follower is gone, and feeds that are not allowed any more.
-func (l *line) watch() {
+// watch ends the sender when its follower is gone, and ends the feeds that are no longer admitted.
+func (l *sender) watch() {
 	for changed := l.server.Admissions.Watch(); ; {
 		select {
-		case <-wait.Tick(admitAge):
+		case <-wait.Tick(admitInterval):
 		case <-l.ctx.Done():
 			return
 		}
 		l.mu.Lock()
-		gone := time.Since(l.heard) > paceSilence
+		gone := time.Since(l.seenAt) > paceTimeout
 		var feeds []*feed
 		if l.joined || wait.Fired(changed) {
 			feeds, changed, l.joined = slices.Collect(maps.Values(l.feeds)), l.server.Admissions.Watch(), false

@@ -11,46 +11,46 @@ import (
 )
 
 const (
-	// readersMax bounds the journals that are read at a time for one line, and readBytes how much is
-	// read ahead of each: so much memory they take.
+	// readersMax bounds the journals that one sender reads at a time, and readBytes the read-ahead of each. Together they
+	// bound the memory.
 	readersMax = 64
 	readBytes  = 2 << 20
-	// readIdle is how long a reader waits for more, which comes sooner through it than through a new
-	// one; readHurry is how long while others wait for their turn, and readQuantum how much it may hand on then.
-	readIdle    = 1500 * time.Millisecond
-	readHurry   = 20 * time.Millisecond
-	readQuantum = 1 << 20
+	// readIdleTimeout is how long a reader waits for more, which arrives sooner through it than through a new reader.
+	// While other readers wait for a slot, it waits only readBusyTimeout, and passes on at most readQuantum bytes.
+	readIdleTimeout = 1500 * time.Millisecond
+	readBusyTimeout = 20 * time.Millisecond
+	readQuantum     = 1 << 20
 )
 
-// readers read journals for one line, each in its turn.
+// readers limits the journal readers of one sender.
 type readers struct {
-	turns   chan struct{}
+	slots   chan struct{}
 	waiting *atomic.Int32
-	// pieces takes their messages one by one: who waits longest is served first.
+	// pieces takes their messages one by one, from the reader that has waited longest.
 	pieces chan piece
 }
 
 func newReaders() readers {
-	return readers{turns: make(chan struct{}, readersMax), waiting: new(atomic.Int32), pieces: make(chan piece)}
+	return readers{slots: make(chan struct{}, readersMax), waiting: new(atomic.Int32), pieces: make(chan piece)}
 }
 
-// piece is what is left to be sent of a message.
+// piece is the unsent rest of a message.
 type piece struct {
 	feed    *feed
 	message bus.Message
 	offset  int
 }
 
-// errEnough ends a reader that goes on later.
+// errEnough ends a reader that resumes later.
 var errEnough = errors.New("read enough for now")
 
-// withSlot calls read when it is a reader's turn.
+// withSlot calls read once a slot is free.
 func (r readers) withSlot(ctx context.Context, read func() error) error {
 	r.waiting.Add(1)
 	select {
-	case r.turns <- struct{}{}:
+	case r.slots <- struct{}{}:
 		r.waiting.Add(-1)
-		defer func() { <-r.turns }()
+		defer func() { <-r.slots }()
 		return read()
 	case <-ctx.Done():
 		r.waiting.Add(-1)
@@ -58,45 +58,45 @@ func (r readers) withSlot(ctx context.Context, read func() error) error {
 	}
 }
 
-// patience is how long a reader waits for more.
-func (r readers) patience() time.Duration {
+// idleTimeout is how long a reader waits for more.
+func (r readers) idleTimeout() time.Duration {
 	if r.waiting.Load() > 0 {
-		return readHurry
+		return readBusyTimeout
 	}
-	return readIdle
+	return readIdleTimeout
 }
 
-// read hands the line what the journal holds, until nothing more has come for a while, the follower
-// has enough, or it is another's turn.
+// read passes the journal's messages to the sender, until the journal is idle, the feed is paused, or another reader
+// needs the slot.
 func (f *feed) read(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	all := f.line.readers
+	all := f.sender.readers
 	err := all.withSlot(ctx, func() error {
-		idle := time.AfterFunc(all.patience(), cancel)
+		idle := time.AfterFunc(all.idleTimeout(), cancel)
 		defer idle.Stop()
 		handed := 0
 		return f.journal.log.FollowBy(ctx, f.from(), readBytes, func(m bus.Message) error {
 			idle.Stop()
-			defer func() { idle.Reset(all.patience()) }()
+			defer func() { idle.Reset(all.idleTimeout()) }()
 			if handed += len(m.Data); handed > readQuantum && all.waiting.Load() > 0 {
 				return errEnough
 			}
-			return f.hand(f.line.ctx, m)
+			return f.handOver(f.sender.ctx, m)
 		})
 	})
 	f.mu.Lock()
 	f.reading = false
 	f.mu.Unlock()
 	if err != nil && ctx.Err() == nil && !errors.Is(err, errEnough) {
-		f.line.end(f, fault.New(fault.NotReady, "the journal cannot be read on: %w", err))
+		f.sender.end(f, fault.New(fault.NotReady, "the journal cannot be read on: %w", err))
 		return
 	}
 	if f.done() {
-		f.line.end(f, errClosed())
+		f.sender.end(f, errClosed())
 		return
 	}
-	f.moved(f.journal.reached()) // perhaps while the reader ended
+	f.advanced(f.journal.reached()) // the journal may have advanced while the reader ended
 }
 
 func (f *feed) from() uint64 {
@@ -105,19 +105,19 @@ func (f *feed) from() uint64 {
 	return f.next
 }
 
-// hand gives a message to the line, and waits until that takes it.
-func (f *feed) hand(ctx context.Context, m bus.Message) error {
+// handOver passes a message to the sender, and waits until that takes it.
+func (f *feed) handOver(ctx context.Context, m bus.Message) error {
 	f.mu.Lock()
-	enough, offset := f.held || f.ended, int(f.offset)
+	enough, offset := f.paused || f.ended, int(f.offset)
 	f.mu.Unlock()
 	if enough {
 		return errEnough
 	}
-	if offset >= len(m.Data) { // what the follower has is of another message
+	if offset >= len(m.Data) { // the follower's part belongs to another message
 		offset = 0
 	}
 	select {
-	case f.line.readers.pieces <- piece{f, m, offset}:
+	case f.sender.readers.pieces <- piece{f, m, offset}:
 		f.mu.Lock()
 		f.next, f.offset = m.Sequence+1, 0
 		f.mu.Unlock()

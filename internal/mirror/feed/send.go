@@ -11,33 +11,31 @@ import (
 )
 
 const (
-	// frameMin and frameMax bound the items of a frame, which else are an eighth of what may be
-	// under way.
+	// frameMin and frameMax bound the size of a frame's items, which is otherwise an eighth of the window.
 	frameMin = 4 << 10
 	frameMax = events.FeedBytesMax - 64<<10
-	// headShare is the part that heads may take, one in so many bytes, of a line that has all the data
-	// that it can carry.
+	// Heads may use 1/headShare of the bytes of a saturated sender.
 	headShare = 32
-	// pieceMin is how much room a frame must have for one more piece.
+	// pieceMin is how much space a frame must have for one more piece.
 	pieceMin = 512
 )
 
-// outbox is what a line is sending.
+// outbox is a sender's state between frames.
 type outbox struct {
 	packer *packer
 	rest   piece // of a message that is larger than a frame; without a feed: none
-	// busy: the last frame had to wait; headRoom is how many bytes of heads may go beside data then.
-	busy     bool
-	headRoom int
+	// busy is set if the last frame had to wait. headBudget is how many bytes of heads may then accompany the data.
+	busy       bool
+	headBudget int
 }
 
-// run sends frames until the line ends.
-func (l *line) run() {
+// run sends frames until the sender ends.
+func (l *sender) run() {
 	defer l.close()
 	buf := make([]byte, 0, events.FeedBytesMax)
 	for l.ctx.Err() == nil {
 		items := l.gather(buf[:0])
-		waited := len(items) > 0 && l.awaitRoom()
+		waited := len(items) > 0 && l.awaitWindow()
 		if l.ctx.Err() != nil {
 			return
 		}
@@ -47,25 +45,25 @@ func (l *line) run() {
 		frame := l.out.packer.pack(items, rate)
 		frame.At, frame.Waited = uint64(sent), waited
 		data := frame.Encode()
-		if err := l.server.nc.PublishMsg(&nats.Msg{Subject: l.to, Reply: l.asks.Subject, Data: data}); err != nil {
+		if err := l.server.nc.PublishMsg(&nats.Msg{Subject: l.to, Reply: l.paceSub.Subject, Data: data}); err != nil {
 			l.server.log.Debug("a feed ends", "error", err)
 			return
 		}
 		l.out.busy = waited
-		l.out.headRoom = min(l.out.headRoom+len(data)/headShare, frameMin)
+		l.out.headBudget = min(l.out.headBudget+len(data)/headShare, frameMin)
 		l.mu.Lock()
 		l.sent += int64(len(data))
 		l.mu.Unlock()
 	}
 }
 
-// close ends the line and all its feeds, of which the follower hears nothing more.
-func (l *line) close() {
+// close ends the sender and all its feeds, without a message to the follower.
+func (l *sender) close() {
 	l.cancel()
-	_ = l.asks.Unsubscribe() // fails only with the connection
+	_ = l.paceSub.Unsubscribe() // fails only with the connection
 	l.server.mu.Lock()
-	if l.server.lines[l.to] == l {
-		delete(l.server.lines, l.to)
+	if l.server.senders[l.to] == l {
+		delete(l.server.senders, l.to)
 	}
 	l.server.mu.Unlock()
 	l.mu.Lock()
@@ -77,11 +75,10 @@ func (l *line) close() {
 	}
 }
 
-// gather returns the items of the next frame: as many as there are, none when nothing has come until
-// a pulse is due.
-func (l *line) gather(b []byte) []byte {
-	size, pulse := l.frameSize(), wait.Tick(pulseAge)
-	b = l.news(b, size)
+// gather returns the items of the next frame: as many as there are, or none if a heartbeat is due first.
+func (l *sender) gather(b []byte) []byte {
+	size, heartbeat := l.frameSize(), wait.Tick(heartbeatInterval)
+	b = l.appendControl(b, size)
 	for l.ctx.Err() == nil && size-len(b) > pieceMin {
 		if l.out.rest.feed != nil {
 			b = l.out.cut(b, size)
@@ -96,14 +93,14 @@ func (l *line) gather(b []byte) []byte {
 			return b
 		}
 		l.out.busy = false
-		if b = l.news(b, size); len(b) > 0 {
+		if b = l.appendControl(b, size); len(b) > 0 {
 			return b
 		}
 		select {
 		case l.out.rest = <-l.readers.pieces:
 		case <-l.wake:
-			b = l.news(b, size)
-		case <-pulse:
+			b = l.appendControl(b, size)
+		case <-heartbeat:
 			return b
 		case <-l.ctx.Done():
 		}
@@ -111,13 +108,13 @@ func (l *line) gather(b []byte) []byte {
 	return b
 }
 
-func (l *line) frameSize() int {
+func (l *sender) frameSize() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return int(min(max(l.window/8, frameMin), frameMax))
 }
 
-// cut appends as much of the rest as the frame takes.
+// cut appends as much of o.rest as fits into the frame.
 func (o *outbox) cut(b []byte, size int) []byte {
 	p := &o.rest
 	p.feed.mu.Lock()
@@ -139,22 +136,22 @@ func (o *outbox) cut(b []byte, size int) []byte {
 	return b
 }
 
-// news appends heads, as many as may go beside data, and says which feeds have ended.
-func (l *line) news(b []byte, size int) []byte {
+// appendControl appends the ends of feeds, and as many heads as the budget allows.
+func (l *sender) appendControl(b []byte, size int) []byte {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for len(l.ends) > 0 && len(b) < size {
 		end := l.ends[0]
-		if l.out.rest.feed == end.feed || end.feed.isTold() {
-			break // first the rest of its message, or its last head
+		if l.out.rest.feed == end.feed || end.feed.isHeadQueued() {
+			break // first send the rest of its message, or its last head
 		}
 		b, l.ends = events.FeedItem{Feed: end.feed.id, Kind: events.FeedEnd, Data: end.why}.Append(b), l.ends[1:]
 	}
-	for len(l.heads) > 0 && len(b) < size && (!l.out.busy || l.out.headRoom > 0) {
+	for len(l.heads) > 0 && len(b) < size && (!l.out.busy || l.out.headBudget > 0) {
 		f := l.heads[0]
 		l.heads = l.heads[1:]
 		f.mu.Lock()
-		f.told = false
+		f.headQueued = false
 		unwanted := f.unwanted
 		f.mu.Unlock()
 		head, last := f.journal.newest()
@@ -163,25 +160,25 @@ func (l *line) news(b []byte, size int) []byte {
 		}
 		before := len(b)
 		b = events.FeedItem{Feed: f.id, Kind: events.FeedHead, Sequence: last, Data: head}.Append(b)
-		l.out.headRoom -= len(b) - before
+		l.out.headBudget -= len(b) - before
 	}
 	return b
 }
 
-// isTold reports whether a feed's head is in line to be told.
-func (f *feed) isTold() bool {
+// isHeadQueued reports whether a feed's head is queued to be sent.
+func (f *feed) isHeadQueued() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.told
+	return f.headQueued
 }
 
-// tellHead puts a feed in line for its head to be told.
-func (l *line) tellHead(f *feed) {
+// queueHead queues a feed's head to be sent.
+func (l *sender) queueHead(f *feed) {
 	f.mu.Lock()
-	told := f.told || f.ended
-	f.told = f.told || !f.ended
+	skip := f.headQueued || f.ended
+	f.headQueued = f.headQueued || !f.ended
 	f.mu.Unlock()
-	if told {
+	if skip {
 		return
 	}
 	l.mu.Lock()
@@ -190,13 +187,13 @@ func (l *line) tellHead(f *feed) {
 	l.signal()
 }
 
-// awaitRoom waits until more may be under way, and reports whether it had to.
-func (l *line) awaitRoom() (waited bool) {
+// awaitWindow waits until the window allows another frame, and reports whether it had to wait.
+func (l *sender) awaitWindow() (waited bool) {
 	for l.ctx.Err() == nil {
 		l.mu.Lock()
-		room := l.sent < l.allowed
+		open := l.sent < l.allowed
 		l.mu.Unlock()
-		if room {
+		if open {
 			return waited
 		}
 		waited = true
@@ -208,23 +205,23 @@ func (l *line) awaitRoom() (waited bool) {
 	return waited
 }
 
-// Close ends all lines, and says so to who is fed.
+// Close ends all senders, and notifies their followers.
 func (s *Server) Close() {
 	s.mu.Lock()
-	lines := slices.Collect(maps.Values(s.lines))
+	senders := slices.Collect(maps.Values(s.senders))
 	s.mu.Unlock()
-	for _, l := range lines {
+	for _, l := range senders {
 		l.mu.Lock()
 		feeds := slices.Collect(maps.Values(l.feeds))
 		l.mu.Unlock()
 		l.cancel()
 		l.running.Wait()
-		l.farewell(feeds)
+		l.sendEnds(feeds)
 	}
 }
 
-// farewell sends one more frame, behind the last one that run has sent.
-func (l *line) farewell(feeds []*feed) {
+// sendEnds sends a final frame that ends the feeds, after the last one that run has sent.
+func (l *sender) sendEnds(feeds []*feed) {
 	why, items := refusal(errClosed()), []byte(nil)
 	for _, f := range feeds {
 		if item := (events.FeedItem{Feed: f.id, Kind: events.FeedEnd, Data: why}); len(items) < frameMax {
@@ -232,5 +229,5 @@ func (l *line) farewell(feeds []*feed) {
 		}
 	}
 	frame := events.FeedFrame{At: uint64(l.sent), Items: items}
-	_ = l.server.nc.PublishMsg(&nats.Msg{Subject: l.to, Reply: l.asks.Subject, Data: frame.Encode()}) // else the follower hears nothing more, and notices that
+	_ = l.server.nc.PublishMsg(&nats.Msg{Subject: l.to, Reply: l.paceSub.Subject, Data: frame.Encode()}) // otherwise the follower times out
 }

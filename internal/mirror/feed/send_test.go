@@ -11,7 +11,7 @@ import (
 type sluggish struct{ context.Context } //nolint:containedctx // it is one
 
 func (s sluggish) Err() error {
-	<-time.After(pulseAge * 6 / 10)
+	<-time.After(heartbeatInterval * 6 / 10)
 	return s.Context.Err()
 }
 
@@ -19,10 +19,10 @@ func (s sluggish) Err() error {
 // the pulse out, which would make the follower wake all its directories.
 func TestPulseOfALineThatIsWoken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &line{ctx: sluggish{t.Context()}, wake: make(chan struct{}, 1)}
+		l := &sender{ctx: sluggish{t.Context()}, wake: make(chan struct{}, 1)}
 		l.signal()
 		began := time.Now()
-		if items := l.gather(nil); len(items) > 0 || time.Since(began) >= 2*pulseAge {
+		if items := l.gather(nil); len(items) > 0 || time.Since(began) >= 2*heartbeatInterval {
 			t.Errorf("%d bytes after %s", len(items), time.Since(began))
 		}
 	})

@@ -9,111 +9,109 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// Bounds of what may be under way over a link, in bytes. The least keeps a link of 256 kbit/s busy
-// for a second; the most is what a fast link with a long round trip needs, and far below what makes a NATS
-// server give a connection up.
+// Bounds of the bytes in flight over a link. The minimum keeps a link of 256 kbit/s busy for a second. The maximum is
+// what a fast link with a long round trip needs, and far below what makes a NATS server drop a connection.
 const (
-	windowMin   = 32 << 10
-	windowBegin = 128 << 10
-	windowMax   = 16 << 20
+	windowMin     = 32 << 10
+	windowInitial = 128 << 10
+	windowMax     = 16 << 20
 )
 
-// queueTime is how long what is sent may wait in front of a link: more makes nothing faster, and
-// every question slower.
-const queueTime = 150 * time.Millisecond
+// targetQueueDelay is how long data may queue in front of a link: more makes nothing faster, and every request slower.
+const targetQueueDelay = 150 * time.Millisecond
 
-// leastAge is how long the shortest trip counts, because a link may become another. While much is under
-// way all the time, none is as short as it could be: then one is measured behind a lullPart-th of it.
+// minTripRetention is how long the shortest round trip counts, because a link's path may change. Under constant load no
+// trip is as short as it could be, so one is then measured with 1/lullPart of the window.
 const (
-	leastAge = time.Minute
-	lullPart = 4
+	minTripRetention = time.Minute
+	lullPart         = 4
 )
 
-// Sample is what was seen of a link between two looks.
+// Sample is the measurement of a link between two probes.
 type Sample struct {
-	Trip  time.Duration // of a question and its answer, behind all that was under way
-	Least time.Duration // the shortest lately, which the window knows
-	Bytes int64         // that came
+	Trip  time.Duration // round trip of a probe, queued after all data in flight
+	Least time.Duration // the shortest recent trip; set by the window
+	Bytes int64         // received
 	Over  time.Duration
-	Full  bool // more would have been sent, had it been allowed
+	Full  bool // the window limited the sending
 }
 
-// rate is what came in a second.
+// rate is the received bytes per second.
 func (s Sample) rate() float64 { return float64(s.Bytes) / max(s.Over, time.Millisecond).Seconds() }
 
-// fit decides how much may be under way from now on. It doubles as long as what is sent waits
-// for no one, and returns to what the link carries when it waits for long.
+// fit returns the next size of the window. It doubles as long as data hardly queues, and falls back to the link's
+// capacity when data queues for long.
 func fit(limit int64, s Sample) int64 {
 	queue := s.Trip - s.Least
-	bearable := queueTime + s.Least/2
+	tolerated := targetQueueDelay + s.Least/2
 	switch {
-	case s.Full && queue < bearable:
+	case s.Full && queue < tolerated:
 		limit *= 2
-	case queue > 2*bearable:
-		limit = max(limit/2, int64(s.rate()*(s.Least+bearable).Seconds()))
+	case queue > 2*tolerated:
+		limit = max(limit/2, int64(s.rate()*(s.Least+tolerated).Seconds()))
 	}
 	return min(max(limit, windowMin), windowMax)
 }
 
-// Window bounds the bytes that are under way over a link, for all that is asked over it.
+// Window bounds the bytes in flight over a link, for all requests and feeds together.
 type Window struct {
-	mu    sync.Mutex
-	limit int64
-	most  int64       // that limit may become
-	taken int64       // by what is asked for piece by piece
-	full  bool        // since the last sample
-	fills wait.Signal // is rung when it becomes full
-	rate  float64
-	trip  time.Duration // of the last sample
-	came  time.Time     // what was sent over the link before this has come
-	least time.Duration // the shortest trip, and for how long it has been that
-	age   time.Duration
-	lull  int             // how many trips are left that say nothing of the limit: less is, or was, under way
-	line  []chan struct{} // who waits for room; the first is told when there may be some
+	mu             sync.Mutex
+	limit          int64
+	most           int64       // upper bound of limit
+	taken          int64       // by Take and TryTake
+	full           bool        // since the last sample
+	fills          wait.Signal // notified when it becomes full
+	rate           float64
+	trip           time.Duration // of the last sample
+	deliveredUntil time.Time     // all that was sent over the link before this time has arrived
+	least          time.Duration // the shortest trip; age is for how long it has been that
+	age            time.Duration
+	lull           int             // how many more samples do not adjust the limit, because the window is or was reduced
+	waiters        []chan struct{} // the waiters; the first is signalled when there may be capacity
 }
 
 // NewWindow returns a window for a link of which nothing is known.
 func NewWindow() *Window { return NewWindowUpTo(windowMax) }
 
 // NewWindowUpTo returns a window that grows to so many bytes at most.
-func NewWindowUpTo(most int64) *Window { return &Window{limit: windowBegin, most: most} }
+func NewWindowUpTo(most int64) *Window { return &Window{limit: windowInitial, most: most} }
 
 // Fit adapts the window to a link.
 func (w *Window) Fit(s Sample) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s.Full, w.full = w.full, false
-	w.trip, w.came = s.Trip, time.Now().Add(-s.Trip)
-	defer w.announce()
+	w.trip, w.deliveredUntil = s.Trip, time.Now().Add(-s.Trip)
+	defer w.wakeFirst()
 	w.age += s.Over
 	if w.lull > 0 {
-		if w.lull--; w.lull == 1 { // the one before came behind what was sent earlier, the next sees too little
+		if w.lull--; w.lull == 1 { // the previous probe queued after earlier data, and the next sees too little traffic
 			w.least, w.age = s.Trip, 0
 		}
 		return
 	}
-	if s.Full { // else what came says nothing of what could have
+	if s.Full { // otherwise the received bytes do not show the link's capacity
 		w.rate = s.rate()
 	}
 	if w.least == 0 || s.Trip < w.least {
 		w.least, w.age = s.Trip, 0
 	}
-	if w.age > leastAge {
+	if w.age > minTripRetention {
 		w.lull = 3
 	}
 	s.Least = w.least
 	w.limit = min(fit(w.limit, s), w.most)
 }
 
-// room is how much may be under way now. It is called under the lock.
-func (w *Window) room() int64 {
+// capacity is how many bytes may be in flight now. It is called under the lock.
+func (w *Window) capacity() int64 {
 	if w.lull > 1 {
 		return w.limit / lullPart
 	}
 	return w.limit
 }
 
-// Filled returns what is closed once the window is full: more would have been sent since the last sample, had it been allowed.
+// Filled returns a channel that is closed once the window has limited the sending since the last sample.
 func (w *Window) Filled() <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -130,55 +128,55 @@ func (w *Window) fill() {
 	w.fills.Notify()
 }
 
-// Rate is what the link carries in bytes per second; zero: more than was tried.
+// Rate is the link's capacity in bytes per second; zero: it was never saturated.
 func (w *Window) Rate() float64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.rate
 }
 
-// Limit returns how much may be under way.
+// Limit returns how many bytes may be in flight.
 func (w *Window) Limit() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.limit
 }
 
-// Trip is how long a question and its answer took last.
+// Trip returns the last round-trip time.
 func (w *Window) Trip() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.trip
 }
 
-// Came returns a moment up to which all has come that was sent over the link; zero: none is known.
+// DeliveredUntil returns a time before which all that was sent over the link has arrived; zero: none is known.
 func (w *Window) Came() time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.came
+	return w.deliveredUntil
 }
 
-// Left returns what may be under way besides what was taken.
+// Left returns how many bytes may be in flight besides those taken.
 func (w *Window) Left() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return max(w.room()-w.taken, windowMin/2)
+	return max(w.capacity()-w.taken, windowMin/2)
 }
 
-// Take waits until n more bytes may be under way; they are until Give. What is larger than the
-// window goes alone. Who came first is served first: else those who ask for piece after piece would
-// take all that they give back, and a question would hardly ever have its turn.
+// Take waits until n more bytes may be in flight, and reserves them until Give. A request larger than the window goes
+// alone. Waiters are served in order: otherwise callers that fetch piece after piece would retake all that they give
+// back, and starve the small requests.
 func (w *Window) Take(ctx context.Context, n int64) error {
 	me := make(chan struct{}, 1)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.line = append(w.line, me)
+	w.waiters = append(w.waiters, me)
 	defer func() {
-		w.line = slices.DeleteFunc(w.line, func(c chan struct{}) bool { return c == me })
-		w.announce()
+		w.waiters = slices.DeleteFunc(w.waiters, func(c chan struct{}) bool { return c == me })
+		w.wakeFirst()
 	}()
 	for ctx.Err() == nil {
-		if w.line[0] == me && w.hasRoom(n) {
+		if w.waiters[0] == me && w.fits(n) {
 			w.taken += n
 			return nil
 		}
@@ -193,11 +191,11 @@ func (w *Window) Take(ctx context.Context, n int64) error {
 	return ctx.Err()
 }
 
-// TryTake is Take for what can wait: false says that there is no room now, or that others wait for it.
+// TryTake is Take without waiting. It returns false if there is no capacity now, or others wait for it.
 func (w *Window) TryTake(n int64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if len(w.line) > 0 || !w.hasRoom(n) {
+	if len(w.waiters) > 0 || !w.fits(n) {
 		w.fill()
 		return false
 	}
@@ -205,31 +203,31 @@ func (w *Window) TryTake(n int64) bool {
 	return true
 }
 
-// hasRoom is called under the lock.
-func (w *Window) hasRoom(n int64) bool { return w.taken == 0 || w.taken+n <= w.room() }
+// fits is called under the lock.
+func (w *Window) fits(n int64) bool { return w.taken == 0 || w.taken+n <= w.capacity() }
 
-// Give says that n bytes have come, or never will.
+// Give releases n bytes that have arrived, or never will.
 func (w *Window) Give(n int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.taken -= n
-	w.announce()
+	w.wakeFirst()
 }
 
-// used says that all that was allowed was sent.
-func (w *Window) used() {
+// markFull records that a source has used up its window.
+func (w *Window) markFull() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.fill()
 }
 
-// announce has the first who waits look for room. It is called under the lock.
-func (w *Window) announce() {
-	if len(w.line) == 0 {
+// wakeFirst wakes the first waiter. It is called under the lock.
+func (w *Window) wakeFirst() {
+	if len(w.waiters) == 0 {
 		return
 	}
 	select {
-	case w.line[0] <- struct{}{}:
+	case w.waiters[0] <- struct{}{}:
 	default:
 	}
 }

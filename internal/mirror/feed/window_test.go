@@ -22,7 +22,7 @@ func TestWindowFitsTheLink(t *testing.T) {
 		{"100 Mbit/s, far", 12.5e6, 200 * time.Millisecond},
 		{"10 Gbit/s, near", 1.25e9, 200 * time.Microsecond},
 	} {
-		for _, begin := range []int64{windowMin, windowBegin, windowMax} {
+		for _, begin := range []int64{windowMin, windowInitial, windowMax} {
 			limit := begin
 			needed := link.rate * link.delay.Seconds()
 			var trip time.Duration
@@ -35,7 +35,7 @@ func TestWindowFitsTheLink(t *testing.T) {
 			if float64(limit) < min(needed, windowMax) {
 				t.Errorf("%s, from %d: %d bytes are under way, %.0f keep it busy", link.name, begin, limit, needed)
 			}
-			if queue := trip - link.delay; queue > 2*(queueTime+link.delay/2) && limit > windowMin {
+			if queue := trip - link.delay; queue > 2*(targetQueueDelay+link.delay/2) && limit > windowMin {
 				t.Errorf("%s, from %d: what is sent waits for %s with %d bytes under way", link.name, begin, queue, limit)
 			}
 		}
@@ -57,10 +57,10 @@ func TestWindowStaysFitted(t *testing.T) {
 			trip := delay + queue
 			over := trip + 20*time.Millisecond
 			under = float64(w.Left())
-			w.used()
+			w.markFull()
 			w.Fit(Sample{Trip: trip, Bytes: int64(min(under/trip.Seconds(), rate) * over.Seconds()), Over: over})
 			busy += over
-			if bearable := 4*(queueTime+delay) + time.Duration(windowMin/rate*float64(time.Second)); busy%time.Hour > 10*time.Minute && queue > bearable {
+			if bearable := 4*(targetQueueDelay+delay) + time.Duration(windowMin/rate*float64(time.Second)); busy%time.Hour > 10*time.Minute && queue > bearable {
 				t.Fatalf("%.0f bytes per second: after %s what is sent waits for %s", rate, busy.Round(time.Second), queue)
 			}
 		}
@@ -73,10 +73,10 @@ func TestWindowStaysFitted(t *testing.T) {
 func TestWindowIsSharedAndGivenBack(t *testing.T) {
 	t.Parallel()
 	w := NewWindow()
-	if err := w.Take(t.Context(), windowBegin/2); err != nil {
+	if err := w.Take(t.Context(), windowInitial/2); err != nil {
 		t.Fatal(err)
 	}
-	if !w.TryTake(windowBegin/2) || w.TryTake(1) {
+	if !w.TryTake(windowInitial/2) || w.TryTake(1) {
 		t.Error("not just what the window has")
 	}
 	if left := w.Left(); left != windowMin/2 {
@@ -84,13 +84,13 @@ func TestWindowIsSharedAndGivenBack(t *testing.T) {
 	}
 	took := make(chan error, 1)
 	go func() { took <- w.Take(context.Background(), 2*windowMax) }() // goes alone
-	w.Give(windowBegin / 2)
+	w.Give(windowInitial / 2)
 	select {
 	case <-took:
 		t.Error("more than the window has is let go beside others")
 	default:
 	}
-	w.Give(windowBegin / 2)
+	w.Give(windowInitial / 2)
 	if err := <-took; err != nil {
 		t.Error(err)
 	}
@@ -106,14 +106,14 @@ func TestWindowServesWhoWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := NewWindow()
 		for range 100 {
-			if err := w.Take(t.Context(), windowBegin); err != nil {
+			if err := w.Take(t.Context(), windowInitial); err != nil {
 				t.Fatal(err)
 			}
 			took := make(chan error, 1)
 			go func() { took <- w.Take(context.Background(), 1) }()
 			synctest.Wait()
-			w.Give(windowBegin)
-			if w.TryTake(windowBegin) {
+			w.Give(windowInitial)
+			if w.TryTake(windowInitial) {
 				t.Fatal("the next piece is let go first")
 			}
 			if err := <-took; err != nil {

@@ -19,81 +19,80 @@ import (
 )
 
 const (
-	// dialTime bounds one try to connect: with TLS it takes five round trips, and a slow link is
-	// perhaps busy.
-	dialTime = 15 * time.Second
-	// dialGap is the longest time after which another try begins beside those that are under way.
-	dialGap = 500 * time.Millisecond
-	// pullBytes is how much of a journal a server of the first release sends at a time over a link:
-	// it drops who does not take within ten seconds what it was sent.
+	// dialTimeout bounds one attempt to connect: with TLS it takes five round trips, and a slow link may be busy.
+	dialTimeout = 15 * time.Second
+	// dialInterval is the longest time before another attempt starts, concurrently with the earlier ones.
+	dialInterval = 500 * time.Millisecond
+	// pullBytes is how much of a journal a server of release 0.1.0 sends at a time over a link: it drops a client that
+	// does not receive that within ten seconds.
 	pullBytes = 4 << 20
 )
 
-// Wire is a connection to another site's NATS that is never mended.
+// Wire is a connection to another site's NATS that never reconnects.
 type Wire struct {
 	*bus.Bus
 	traffic *traffic
-	// Ended ends with the connection: so does what waits for an answer.
+	// Ended ends with the connection, and so do the requests that wait for a reply.
 	Ended context.Context //nolint:containedctx // see above
 }
 
-// traffic is what has come over a connection.
+// traffic counts the bytes received over a connection.
 type traffic struct {
-	since time.Time    // by whose clock heard is, which nobody can set
-	heard atomic.Int64 // when bytes came last, in nanoseconds since then
-	bytes atomic.Int64
+	since    time.Time    // the monotonic origin of lastSeen
+	lastSeen atomic.Int64 // when bytes last arrived, in nanoseconds since then
+	bytes    atomic.Int64
 }
 
 func newTraffic() *traffic { return &traffic{since: time.Now()} }
 
-// came notes that n bytes have come just now.
-func (t *traffic) came(n int) {
+// received records that n bytes have just arrived.
+func (t *traffic) received(n int) {
 	t.bytes.Add(int64(n))
-	t.heard.Store(int64(time.Since(t.since)))
+	t.lastSeen.Store(int64(time.Since(t.since)))
 }
 
-// silent returns for how long nothing has come.
+// silent returns for how long nothing has arrived.
 func (t *traffic) silent(now time.Time) time.Duration {
-	return now.Sub(t.since) - time.Duration(t.heard.Load())
+	return now.Sub(t.since) - time.Duration(t.lastSeen.Load())
 }
 
 // address is where and how a connection is made.
 type address struct {
-	name    string
-	urls    []string // of the site's nodes, in the order in which they are tried
-	guest   bool     // the server lets only users in
-	log     *slog.Logger
-	options []nats.Option
+	name     string
+	urls     []string // of the site's nodes, in the order in which they are tried
+	peerUser bool     // the server requires authentication
+	log      *slog.Logger
+	options  []nats.Option
 }
 
-// dial connects to an address. Tries go to its nodes in turn, and the first that succeeds is the one. Errors leave it to
-// the caller to name the address.
+// dial connects to an address. The attempts rotate through its nodes, and the first that succeeds wins. Errors leave it
+// to the caller to name the address.
 func dial(ctx context.Context, to address) (*Wire, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTime)
-	tries := &tries{ctx: ctx, to: to, won: make(chan *Wire), failed: make(chan error)}
-	defer tries.running.Wait()
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	attempts := &attempts{ctx: ctx, to: to, won: make(chan *Wire), failed: make(chan error)}
+	defer attempts.running.Wait()
 	defer cancel()
-	tries.begin()
+	attempts.begin()
 	underway := 1
 	var failure error
-	next := time.NewTimer(jittered(dialGap))
+	next := time.NewTimer(jittered(dialInterval))
 	defer next.Stop()
 	for {
 		select {
-		case won := <-tries.won:
+		case won := <-attempts.won:
 			return won, nil
-		case err := <-tries.failed:
-			if failure = peers.Telling(failure, err); tries.begun < len(to.urls) {
-				tries.begin()
-			} else if underway--; underway == 0 { // it was refused: the caller waits
+		case err := <-attempts.failed:
+			if failure = peers.Telling(failure, err); attempts.started < len(to.urls) {
+				attempts.begin()
+			} else if underway--; underway == 0 { // all were refused: the caller waits before it retries
 				return nil, peers.Refused(failure, "the key of this site")
 			}
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		case <-next.C:
-			tries.begin()
+			attempts.begin()
 			underway++
-			next.Reset(jittered(dialGap))
+			next.Reset(jittered(dialInterval))
 		}
 	}
 }
@@ -102,19 +101,19 @@ func dial(ctx context.Context, to address) (*Wire, error) {
 // link do not all come at once.
 func jittered(d time.Duration) time.Duration { return d/2 + rand.N(d/2+1) }
 
-// tries are several tries to connect that are under way.
-type tries struct {
+// attempts are the concurrent attempts of one dial.
+type attempts struct {
 	ctx     context.Context //nolint:containedctx // of one call of dial
 	to      address
 	won     chan *Wire
 	failed  chan error
 	running sync.WaitGroup
-	begun   int
+	started int
 }
 
-func (t *tries) begin() {
-	url := t.to.urls[t.begun%len(t.to.urls)]
-	t.begun++
+func (t *attempts) begin() {
+	url := t.to.urls[t.started%len(t.to.urls)]
+	t.started++
 	t.running.Go(func() {
 		w, err := connect(t.ctx, t.to, url)
 		if err != nil {
@@ -137,10 +136,10 @@ func connect(ctx context.Context, to address, url string) (*Wire, error) {
 	ended, end := context.WithCancel(context.Background())
 	d := &dialer{ctx: ctx, traffic: newTraffic()}
 	b, err := bus.Connect(bus.Config{
-		Name: to.name, URL: url, Log: to.log, PullBytes: pullBytes, Guest: to.guest,
+		Name: to.name, URL: url, Log: to.log, PullBytes: pullBytes, Guest: to.peerUser,
 		Options: slices.Concat(to.options, []nats.Option{
-			nats.NoReconnect(), nats.Timeout(dialTime), d.install,
-			nats.PingInterval(time.Hour), // the link asks by itself
+			nats.NoReconnect(), nats.Timeout(dialTimeout), d.install,
+			nats.PingInterval(time.Hour), // the link sends its own probes
 			nats.ClosedHandler(func(*nats.Conn) { end() }),
 		}),
 	})
@@ -160,23 +159,23 @@ func connect(ctx context.Context, to address, url string) (*Wire, error) {
 
 // dialer makes connections that end with ctx until they are kept.
 type dialer struct {
-	ctx     context.Context //nolint:containedctx // nats.go has none to give
-	traffic *traffic
-	stop    []func() bool
-	err     error                      // of the last dial: nats.go says only that there is no server
-	inside  nats.InProcessConnProvider // of a server in this process
+	ctx       context.Context //nolint:containedctx // nats.go has none to give
+	traffic   *traffic
+	stop      []func() bool
+	err       error                      // of the last dial: nats.go reports only that there is no server
+	inProcess nats.InProcessConnProvider // of a server in this process
 }
 
 // install is an option that has the dialer make the connections, also those to a server in this process.
 func (d *dialer) install(o *nats.Options) error {
 	if o.CustomDialer = d; o.InProcessServer != nil {
-		d.inside, o.InProcessServer = o.InProcessServer, d
+		d.inProcess, o.InProcessServer = o.InProcessServer, d
 	}
 	return nil
 }
 
 // InProcessConn implements [nats.InProcessConnProvider].
-func (d *dialer) InProcessConn() (net.Conn, error) { return d.watch(d.inside.InProcessConn()) }
+func (d *dialer) InProcessConn() (net.Conn, error) { return d.watch(d.inProcess.InProcessConn()) }
 
 // Dial implements [nats.CustomDialer].
 func (d *dialer) Dial(network, address string) (net.Conn, error) {
@@ -188,11 +187,11 @@ func (d *dialer) watch(conn net.Conn, err error) (net.Conn, error) {
 		return nil, err
 	}
 	d.stop = append(d.stop, context.AfterFunc(d.ctx, func() { _ = conn.Close() }))
-	d.traffic.came(0)
+	d.traffic.received(0)
 	return countedConn{conn, d.traffic}, nil
 }
 
-// keep lets connections outlive ctx; false says that it has ended them already.
+// keep lets the connections outlive ctx. It returns false if ctx has closed them already.
 func (d *dialer) keep() bool {
 	kept := true
 	for _, stop := range d.stop {
@@ -201,7 +200,7 @@ func (d *dialer) keep() bool {
 	return kept
 }
 
-// countedConn notes what comes, and when.
+// countedConn records how many bytes arrive, and when.
 type countedConn struct {
 	net.Conn
 	traffic *traffic
@@ -211,7 +210,7 @@ type countedConn struct {
 func (c countedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if n > 0 {
-		c.traffic.came(n)
+		c.traffic.received(n)
 	}
 	return n, err
 }

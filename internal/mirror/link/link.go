@@ -17,13 +17,13 @@ import (
 
 // Links are the links of one service to its peers.
 type Links struct {
-	name   string // of the connections, for people who look at the server
+	name   string // of the connections, as the server's monitoring shows it
 	dialer peers.Dialer
 	log    *slog.Logger
 
-	ctx    context.Context //nolint:containedctx // of all links
-	cancel context.CancelFunc
-	alive  sync.WaitGroup
+	ctx     context.Context //nolint:containedctx // of all links
+	cancel  context.CancelFunc
+	running sync.WaitGroup
 
 	mu    sync.Mutex
 	links map[key]*pending
@@ -36,7 +36,7 @@ func New(name string, dialer peers.Dialer, log *slog.Logger) *Links {
 	return l
 }
 
-// key tells links apart: a peer that has moved is reached by another.
+// key identifies a link: a peer that has moved gets another.
 type key struct {
 	peer, url string
 	auth      bool
@@ -49,65 +49,64 @@ type pending struct {
 	err  error
 }
 
-// Link is one that is up.
+// Link is an established link.
 type Link struct {
-	// Talk carries questions, Bulk journals and objects.
+	// Talk carries requests, Bulk journals and objects.
 	Talk, Bulk *Wire
 	Window     *feed.Window
 	Feeds      *feed.Client
-	questions  chan struct{} // a slot for each that is under way
+	requests   chan struct{} // a slot for each request in flight
 	// Ended ends with the link.
 	Ended context.Context //nolint:containedctx // see above
 
-	end   context.CancelFunc
-	users int // under the lock of the links
-	rest  *time.Timer
+	end       context.CancelFunc
+	users     int // under the lock of the links
+	idleTimer *time.Timer
 }
 
-// Over returns a link over two wires that are there already.
+// Over returns a link over two existing wires.
 func Over(talk, bulk *Wire) *Link {
-	return &Link{Talk: talk, Bulk: bulk, Window: feed.NewWindow(), questions: make(chan struct{}, questionsMax)}
+	return &Link{Talk: talk, Bulk: bulk, Window: feed.NewWindow(), requests: make(chan struct{}, requestsMax)}
 }
 
-// questionsMax is how many questions are under way over a link. When it was lost, each directory that
-// was followed over it has some: all at once they would wait for each other until none is answered in time.
-const questionsMax = 64
+// requestsMax is how many requests may be in flight over a link. After a link was lost, each of its directories has
+// some: sent all at once, they would delay each other until all time out.
+const requestsMax = 64
 
-// answerTime is how long a question has its slot, beyond what the link takes: what is not answered then waits
-// for whoever is asked, and not for the link. Else a node that stands still would keep all who ask for other
-// directories waiting.
-const answerTime = time.Second
+// slotTimeout is how long a request keeps its slot, beyond the link's round trips. By then it waits for its receiver,
+// not for the link. Otherwise a hanging node would block the requests for all other directories.
+const slotTimeout = time.Second
 
-// questionBytes is about what a question and its answer take of what may be under way.
-const questionBytes = 4 << 10
+// requestBytes is about how much of the window a request and its reply use.
+const requestBytes = 4 << 10
 
-// asking marks the context of a question over a link.
-type asking struct{}
+// slotKey marks a context that holds a request slot of a link.
+type slotKey struct{}
 
-// Ask waits for the slot of a question, or of several that are asked one after the other with the context
-// that it returns; done ends them. Only ctx ends the waiting: a question's time begins with its slot.
+// AcquireSlot waits for a slot for one request, or for several that are sent one after the other with the returned
+// context; done releases it. Only ctx ends the wait: a request's timeout starts when it has its slot.
 func (k *Link) Ask(ctx context.Context) (slot context.Context, done func(), err error) {
-	if ctx.Value(asking{}) == k {
+	if ctx.Value(slotKey{}) == k {
 		return ctx, func() {}, nil
 	}
 	select {
-	case k.questions <- struct{}{}:
+	case k.requests <- struct{}{}:
 	case <-ctx.Done():
 		return ctx, func() {}, ctx.Err()
 	}
-	if err := k.Window.Take(ctx, questionBytes); err != nil {
-		<-k.questions
+	if err := k.Window.Take(ctx, requestBytes); err != nil {
+		<-k.requests
 		return ctx, func() {}, err
 	}
-	end := sync.OnceFunc(func() { k.Window.Give(questionBytes); <-k.questions })
-	late := time.AfterFunc(answerTime+2*k.Window.Trip(), end)
-	return context.WithValue(ctx, asking{}, k), func() { late.Stop(); end() }, nil
+	end := sync.OnceFunc(func() { k.Window.Give(requestBytes); <-k.requests })
+	late := time.AfterFunc(slotTimeout+2*k.Window.Trip(), end)
+	return context.WithValue(ctx, slotKey{}, k), func() { late.Stop(); end() }, nil
 }
 
-// restTime is how long a link is kept that nobody uses.
-const restTime = 5 * time.Second
+// idleTimeout is how long an unused link is kept.
+const idleTimeout = 5 * time.Second
 
-// Join returns a link to a peer, and connects if there is none. It is to be left.
+// Join returns a link to a peer, and connects if there is none. The caller must call Leave.
 func (l *Links) Join(ctx context.Context, peer events.PeerAdded) (*Link, error) {
 	at := key{peer.Peer, peer.URL, peer.Auth}
 	for {
@@ -126,7 +125,7 @@ func (l *Links) Join(ctx context.Context, peer events.PeerAdded) (*Link, error) 
 			l.mu.Unlock()
 			return p.link, nil
 		}
-		l.mu.Unlock() // it has just ended, and is dialled anew
+		l.mu.Unlock() // it has just ended, and is dialled again
 	}
 }
 
@@ -144,20 +143,20 @@ func (l *Links) pending(at key, peer events.PeerAdded) *pending {
 		return p
 	}
 	l.links[at] = p
-	l.alive.Go(func() {
+	l.running.Go(func() {
 		link, err := l.connect(peer)
 		l.mu.Lock()
 		if link != nil {
-			link.users = 1 // until all who waited know of it
+			link.users = 1 // until all waiters are woken
 		}
 		p.link, p.err = link, err
 		if err != nil && l.links[at] == p {
-			delete(l.links, at) // who comes next tries again
+			delete(l.links, at) // the next caller dials again
 		}
 		l.mu.Unlock()
 		close(p.done)
 		if link != nil {
-			l.Leave(link) // all who wanted it may have gone
+			l.Leave(link) // all waiters may have given up
 			link.run()
 		}
 	})
@@ -208,17 +207,17 @@ func (k *Link) close() {
 	}
 }
 
-// Leave says that a link is not used any more by one who has joined it.
+// Leave releases a link that Join returned.
 func (l *Links) Leave(link *Link) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if link.users--; link.users > 0 {
 		return
 	}
-	if link.rest != nil {
-		link.rest.Stop()
+	if link.idleTimer != nil {
+		link.idleTimer.Stop()
 	}
-	link.rest = time.AfterFunc(restTime, func() {
+	link.idleTimer = time.AfterFunc(idleTimeout, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		if link.users == 0 {
@@ -230,37 +229,35 @@ func (l *Links) Leave(link *Link) {
 // Close ends all links.
 func (l *Links) Close() {
 	l.mu.Lock()
-	l.cancel() // none is begun from here on
+	l.cancel() // no dial starts after this
 	l.mu.Unlock()
-	l.alive.Wait()
+	l.running.Wait()
 }
 
-// Limits of looking at a link.
+// Timing of a link's probes.
 const (
-	// lookAge is how often an answer is asked for, and busyAge how often while more would be sent,
-	// were it allowed.
-	lookAge = time.Second
-	busyAge = 20 * time.Millisecond
-	// silence is how long no byte may come that is awaited, beyond two round trips.
-	silence = 3 * time.Second
+	// probeInterval is how often a link is probed, and busyProbeInterval how often while its window is full.
+	probeInterval     = time.Second
+	busyProbeInterval = 20 * time.Millisecond
+	// silenceTimeout is how long, beyond two round trips, no byte may arrive while a reply is due.
+	silenceTimeout = 3 * time.Second
 )
 
-// run looks at the link until it ends.
+// run probes the link until it ends.
 func (k *Link) run() {
 	defer k.close()
 	defer k.end()
 	group, ctx := errgroup.WithContext(k.Ended)
 	for _, w := range []*Wire{k.Talk, k.Bulk} {
-		group.Go(func() error { return w.look(ctx, k.Window, w == k.Bulk) })
+		group.Go(func() error { return w.probe(ctx, k.Window, w == k.Bulk) })
 	}
-	_ = group.Wait() // why a link has ended, its users find out
+	_ = group.Wait() // the link's users get their own errors
 }
 
-// look asks for answers until the wire ends, or is silent. What the answers say of the link, the
-// window is told if that is wanted.
-func (w *Wire) look(ctx context.Context, window *feed.Window, tell bool) error {
+// probe measures round trips until the wire ends, or is silent. With adapt it passes the samples to the window.
+func (w *Wire) probe(ctx context.Context, window *feed.Window, adapt bool) error {
 	var least time.Duration
-	came, since := w.traffic.bytes.Load(), time.Now()
+	before, since := w.traffic.bytes.Load(), time.Now()
 	for {
 		trip, err := w.trip(ctx, least)
 		if err != nil {
@@ -269,28 +266,28 @@ func (w *Wire) look(ctx context.Context, window *feed.Window, tell bool) error {
 		if least == 0 || trip < least {
 			least = trip
 		}
-		least += least / 256 // a link may become another
+		least += least / 256 // a link's path may change
 		now, bytes := time.Now(), w.traffic.bytes.Load()
-		if tell {
-			window.Fit(feed.Sample{Trip: trip, Bytes: bytes - came, Over: now.Sub(since)})
+		if adapt {
+			window.Fit(feed.Sample{Trip: trip, Bytes: bytes - before, Over: now.Sub(since)})
 		}
-		came, since = bytes, now
-		if err := w.rest(ctx, window, tell, trip); err != nil {
+		before, since = bytes, now
+		if err := w.awaitNextProbe(ctx, window, adapt, trip); err != nil {
 			return err
 		}
 	}
 }
 
-// rest waits until it is time to ask again, after an answer that has taken a trip.
-func (w *Wire) rest(ctx context.Context, window *feed.Window, hurry bool, trip time.Duration) error {
-	began, age := time.Now(), lookAge
-	if trip < busyAge { // else the rest could be much shorter than the trip
-		age = max(wait.UntilTick(lookAge), busyAge)
+// awaitNextProbe waits until the next probe is due, after one whose round trip took trip.
+func (w *Wire) awaitNextProbe(ctx context.Context, window *feed.Window, adapt bool, trip time.Duration) error {
+	began, interval := time.Now(), probeInterval
+	if trip < busyProbeInterval { // otherwise the pause could be much shorter than the trip
+		interval = max(wait.UntilTick(probeInterval), busyProbeInterval)
 	}
-	due := time.NewTimer(age)
+	due := time.NewTimer(interval)
 	defer due.Stop()
 	var filled <-chan struct{}
-	if hurry {
+	if adapt {
 		filled = window.Filled()
 	}
 	for {
@@ -299,7 +296,7 @@ func (w *Wire) rest(ctx context.Context, window *feed.Window, hurry bool, trip t
 			return nil
 		case <-filled:
 			filled = nil
-			due.Reset(untilBusyLook(time.Since(began), age))
+			due.Reset(untilBusyProbe(time.Since(began), interval))
 		case <-w.Ended.Done():
 			return fmt.Errorf("the connection was closed: %w", feed.ErrLost)
 		case <-ctx.Done():
@@ -308,34 +305,34 @@ func (w *Wire) rest(ctx context.Context, window *feed.Window, hurry bool, trip t
 	}
 }
 
-// untilBusyLook returns what is left of a rest of some age, when the window has filled after a part of it. Unless that
-// was at once, more has to come before a sample says what the link carries.
-func untilBusyLook(rested, age time.Duration) time.Duration {
-	const step = lookAge / 8
-	if rested <= busyAge {
-		return busyAge - rested
+// untilBusyProbe returns the rest of a pause of length interval, if the window has filled after elapsed. Unless it
+// filled at once, more data must arrive before a sample shows the link's capacity.
+func untilBusyProbe(elapsed, interval time.Duration) time.Duration {
+	const step = probeInterval / 8
+	if elapsed <= busyProbeInterval {
+		return busyProbeInterval - elapsed
 	}
-	return min(age-rested, step-(rested-busyAge)%step)
+	return min(interval-elapsed, step-(elapsed-busyProbeInterval)%step)
 }
 
-// trip returns how long an answer takes, which comes behind all that was sent before. It returns an
-// error when the wire has ended, or no byte has come for too long.
+// trip measures one round trip, whose reply queues after all that was sent before. It returns an error if the wire has
+// ended, or no byte has arrived for too long.
 func (w *Wire) trip(ctx context.Context, least time.Duration) (time.Duration, error) {
-	var asking sync.WaitGroup
-	defer asking.Wait()
-	ctx, cancel := context.WithTimeout(ctx, time.Hour) // which nats.go demands
+	var probing sync.WaitGroup
+	defer probing.Wait()
+	ctx, cancel := context.WithTimeout(ctx, time.Hour) // nats.go requires a deadline
 	defer cancel()
 	began := time.Now()
-	tick := time.NewTicker(silence / 12)
+	tick := time.NewTicker(silenceTimeout / 12)
 	defer tick.Stop()
 	answered := make(chan error, 1)
-	asking.Go(func() { answered <- w.Conn().FlushWithContext(ctx) })
+	probing.Go(func() { answered <- w.Conn().FlushWithContext(ctx) })
 	for {
 		select {
 		case err := <-answered:
 			return time.Since(began), err
 		case now := <-tick.C:
-			if quiet := min(now.Sub(began), w.traffic.silent(now)); quiet > silence+2*least {
+			if quiet := min(now.Sub(began), w.traffic.silent(now)); quiet > silenceTimeout+2*least {
 				return 0, fmt.Errorf("no byte has come for %s: %w", quiet.Round(time.Second/10), feed.ErrLost)
 			}
 		}

@@ -14,10 +14,10 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// headStart is how long an address of a site has to itself, before the next is tried beside it.
+// headStart is how long one address of a site is tried alone, before the next is tried concurrently.
 const headStart = 300 * time.Millisecond
 
-// Addresses returns the URLs of a list with commas: where a site is reached, at one for each of its nodes.
+// Addresses splits a site's comma-separated list of URLs, one for each of its nodes.
 func Addresses(list string) []string {
 	all := strings.Split(list, ",")
 	for i, one := range all {
@@ -26,7 +26,7 @@ func Addresses(list string) []string {
 	return all
 }
 
-// Shuffled returns the addresses of a list in any order, so that not all who come choose one node.
+// Shuffled returns the addresses of a list in random order, so that not all clients choose one node.
 func Shuffled(list string) []string {
 	all := Addresses(list)
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
@@ -44,8 +44,8 @@ func List(addresses []string, bytesMax int) string {
 		all = all[:len(all)-1]
 	}
 	list := strings.Join(all, ",")
-	// The first release checks a list as if it were one URL. That passes, but after an IPv6 address only if the
-	// rest looks like a path.
+	// Release 0.1.0 checks a list as if it were one URL. That passes, but after an IPv6 address only if the rest looks
+	// like a path.
 	if _, err := url.Parse(list); err != nil {
 		return strings.Replace(list, ",", "/,", 1)
 	}
@@ -101,7 +101,8 @@ func Reach(list string, options ...nats.Option) (*nats.Conn, error) {
 	return nil, failure
 }
 
-// Telling returns the error of two addresses that says more: a refusal rather than silence. before may be nil.
+// MoreInformative returns the more informative of two connection errors: a refusal rather than a timeout. before may be
+// nil.
 func Telling(before, now error) error {
 	if before != nil && Refused(before, "").Code != fault.Timeout {
 		return before
@@ -109,8 +110,8 @@ func Telling(before, now error) error {
 	return now
 }
 
-// Roaming returns what a lasting connection to a site of several nodes needs to leave one that stands still: it
-// asks so often, and goes to the next after two questions without an answer.
+// Roaming returns the options with which a long-lived connection to a site of several nodes leaves a hanging node: it
+// pings at the given interval, and moves to the next node after two unanswered pings.
 func Roaming(list string, every time.Duration) []nats.Option {
 	if len(Addresses(list)) == 1 {
 		return nil

@@ -17,27 +17,27 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// errDenied ends a question that the other site's NATS does not let through.
+// errDenied ends a request that the other site's NATS does not permit.
 var errDenied = errors.New("its NATS does not let this question through")
 
-// Denied reports whether a question was not let through: the first release does not know it, or this site is
-// no peer there any more.
+// Denied reports whether a request was not permitted: release 0.1.0 does not support it, or this site is no longer a
+// peer there.
 func Denied(ctx context.Context) bool { return errors.Is(context.Cause(ctx), errDenied) }
 
-// greetingTime is how long another site's NATS may be silent while it lets this one in.
-const greetingTime = 5 * time.Second
+// connectTimeout is how long another site's NATS may be silent while this site connects.
+const connectTimeout = 5 * time.Second
 
-// Visit connects to another site for a few questions, which end with the context that it returns: also when
-// one of them is denied. leave ends the connection, as does ctx.
-func (d Dialer) Visit(ctx context.Context, peer events.PeerAdded, from string) (nc *nats.Conn, asking context.Context, leave func(), err error) {
+// Visit connects to another site for a few requests. They end with the returned context, which also ends when one of
+// them is denied. leave closes the connection, as does the end of ctx.
+func (d Dialer) Visit(ctx context.Context, peer events.PeerAdded, from string) (nc *nats.Conn, visit context.Context, leave func(), err error) {
 	options, err := d.Options(peer)
 	if err != nil {
 		return nil, ctx, nil, err
 	}
-	asking, end := context.WithCancelCause(ctx)
-	dialler := &visitDialer{ctx: asking}
-	// One that is for no directory that there is has a small grant; see [grants.ConnectionFor].
-	options = append(options, nats.Name(grants.ConnectionFor("tidemark greeting", from)), nats.Timeout(greetingTime),
+	visit, end := context.WithCancelCause(ctx)
+	dialler := &visitDialer{ctx: visit}
+	// A connection that is for no existing directory has a small grant; see [grants.ConnectionFor].
+	options = append(options, nats.Name(grants.ConnectionFor("tidemark greeting", from)), nats.Timeout(connectTimeout),
 		nats.NoReconnect(), nats.SetCustomDialer(dialler),
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 			if errors.Is(err, nats.ErrPermissionViolation) {
@@ -50,11 +50,11 @@ func (d Dialer) Visit(ctx context.Context, peer events.PeerAdded, from string) (
 	if nc, err = Reach(peer.URL, options...); err != nil {
 		end(nil)
 		if failed := dialler.err.Load(); failed != nil && *failed != nil && Refused(err, "").Code == fault.Timeout {
-			err = *failed // nats.go says only that there is no server
+			err = *failed // nats.go reports only that there is no server
 		}
 		return nil, ctx, nil, Refused(err, "the key of this site")
 	}
-	return nc, asking, func() { nc.Close(); end(nil) }, nil
+	return nc, visit, func() { nc.Close(); end(nil) }, nil
 }
 
 // visitDialer makes connections that end with ctx.
@@ -73,7 +73,7 @@ func (d *visitDialer) Dial(network, address string) (net.Conn, error) {
 	return conn, nil
 }
 
-// Cause says in a few words why a site is silent, without the address and the steps that led there.
+// Cause returns in a few words why a site does not reply, without the address and the wrapping errors.
 func Cause(err error) string {
 	if errno, ok := errors.AsType[syscall.Errno](err); ok && errors.As(err, new(*net.OpError)) {
 		return errno.Error()

@@ -13,8 +13,8 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Dialer is how a site comes in at others. The zero value has no key, and trusts the
-// certificates that the system trusts.
+// Dialer holds the credentials with which a site connects to others. The zero value has no key, and trusts the system's
+// certificates.
 type Dialer struct {
 	// Key is the site's own, the same for all its nodes; nil: it has none.
 	Key *keys.Key
@@ -33,7 +33,7 @@ func (d Dialer) Public() string {
 	return d.Key.Public()
 }
 
-// Route returns where a peer is connected to, and with what.
+// Route returns the URL and options for a connection to a peer.
 func (d Dialer) Route(peer events.PeerAdded) (url string, options []nats.Option, err error) {
 	if peer.SameSite {
 		return d.Home.Entrance()
@@ -53,7 +53,7 @@ func (d Dialer) Options(peer events.PeerAdded) ([]nats.Option, error) {
 	return d.With(d.Key), nil
 }
 
-// With returns what a connection to another site needs that comes in with a key; nil is none.
+// With returns the options for a connection to another site that authenticates with a key; nil is none.
 func (d Dialer) With(key *keys.Key) []nats.Option {
 	options := key.Options()
 	if d.Trust != nil {
@@ -62,8 +62,8 @@ func (d Dialer) With(key *keys.Key) []nats.Option {
 	return options
 }
 
-// Refused says why another site's NATS was not reached, by what an operator does about it;
-// whose names the credentials that were shown.
+// Refused classifies a failure to reach another site's NATS by what an operator must do about it. whose names the
+// credentials that were used.
 func Refused(err error, whose string) *fault.Error {
 	var authority *tls.CertificateVerificationError
 	var record tls.RecordHeaderError

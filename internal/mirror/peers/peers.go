@@ -1,5 +1,5 @@
-// Package peers knows which sites share each pool: a fold of the stream POOLS that
-// services keep which talk to other sites.
+// Package peers tracks which sites share each pool, as a fold of the stream POOLS, and connects and signs requests to
+// them.
 package peers
 
 import (
@@ -22,7 +22,7 @@ func New() *Peers {
 	return &Peers{of: map[string]map[string]events.PeerAdded{}, enabled: map[string]bool{}, copyOf: map[string]string{}}
 }
 
-// Evolve takes one fact of the stream.
+// Evolve applies one fact of the stream.
 func (p *Peers) Evolve(_ uint64, fact events.Fact) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -83,7 +83,7 @@ func (p *Peers) Enabled(pool string) bool {
 	return p.enabled[pool]
 }
 
-// Find returns what is known of the site of that UUID as a peer of a pool.
+// Find returns the record of the site of that UUID as a peer of a pool.
 func (p *Peers) Find(pool, site string) (peer events.PeerAdded, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -97,8 +97,8 @@ func (p *Peers) Has(pool, site string) bool {
 	return ok
 }
 
-// Succeeded reports whether another pool is paired now with the one that a former peer has: that site knows
-// the followers of both by the same names.
+// Succeeded reports whether another local pool is now paired with the remote pool of a former peer. That site uses the
+// same names for the followers of both.
 func (p *Peers) Succeeded(former events.PeerAdded) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

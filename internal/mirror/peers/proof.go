@@ -9,17 +9,17 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// A request from site to site is signed with the key that its site comes in with. A grant says that some
-// peer of the pool may ask; the signature says which.
+// signedBytes returns the bytes that are signed for a request from site to site, with the key that the site connects
+// with. A grant proves that some peer of the pool sent the request; the signature proves which.
 //
-// The same key answers the challenges of every NATS server that the site connects to, and such a server may
-// choose what it has signed. A challenge is text, which is never other than UTF-8, so what is signed here
-// begins with a byte that no text has. The subject is part of it: it names the request and the pool.
-func proven(subject string, body []byte) []byte {
+// The same key signs the nonces of every NATS server that the site connects to, and such a server may choose its nonce.
+// A nonce is always UTF-8 text, so these bytes begin with a byte that no text has. They include the subject, which
+// names the request and the pool.
+func signedBytes(subject string, body []byte) []byte {
 	return append([]byte("\xff"+subject+"\n"), body...)
 }
 
-// Sign makes a request about a pool that others know to come from this site. Without a key it is not signed.
+// Sign builds a request about a pool that other sites can attribute to this site. Without a key it is not signed.
 func (d Dialer) Sign(subject, pool string, body any) (api.Signed, error) {
 	text, err := json.Marshal(body)
 	if err != nil {
@@ -27,15 +27,15 @@ func (d Dialer) Sign(subject, pool string, body any) (api.Signed, error) {
 	}
 	signed := api.Signed{Pool: pool, Body: text}
 	if d.Key != nil {
-		if signed.Signature, err = d.Key.Sign(proven(subject, text)); err != nil {
+		if signed.Signature, err = d.Key.Sign(signedBytes(subject, text)); err != nil {
 			return api.Signed{}, fault.New(fault.Internal, "sign request: %w", err)
 		}
 	}
 	return signed, nil
 }
 
-// Proves reports whether a request comes from who has a key.
+// Proves reports whether a request was signed with a key.
 func Proves(r api.Signed, subject, key string) bool {
 	public, err := nkeys.FromPublicKey(key)
-	return err == nil && public.Verify(proven(subject, r.Body), r.Signature) == nil
+	return err == nil && public.Verify(signedBytes(subject, r.Body), r.Signature) == nil
 }

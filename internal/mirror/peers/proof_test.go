@@ -31,7 +31,7 @@ func TestProof(t *testing.T) {
 	if unsigned, err := (Dialer{}).Sign("a.greet", "vms", 1); err != nil || Proves(unsigned, "a.greet", d[0].Public()) {
 		t.Errorf("without a signature: %v", err)
 	}
-	if utf8.Valid(proven("a.greet", r.Body)) {
+	if utf8.Valid(signedBytes("a.greet", r.Body)) {
 		t.Error("a NATS server could have it signed as its challenge")
 	}
 }

@@ -17,29 +17,30 @@ import (
 	"tidemark/events"
 )
 
-// Writing to a cluster. An acknowledgement is always true. Silence says nothing: the message may be stored, or come
-// later. A refusal says little: it may be of a leader that was replaced, or because of a message that is never
-// agreed on. So the same message is sent until it is acknowledged, or the stream holds what rules it out.
+// Writing to a cluster. An acknowledgement is always true. A missing reply proves nothing: the message may be stored,
+// now or later. A refusal proves little: it may come from a leader that was replaced, or be caused by a message that is
+// never committed. So the same message is resent until it is acknowledged, or the stream holds a message that rules it
+// out.
 
-// electionTime is how long an append may go unanswered because a leader is elected.
-const electionTime = 4 * time.Second
+// electionTimeout is how long a leader election may leave an append unanswered.
+const electionTimeout = 4 * time.Second
 
-// appendAgreed is [Log.Append] in a cluster.
-func (l *Log) appendAgreed(ctx context.Context, subject string, data []byte, last uint64) error {
+// appendReplicated is [Log.Append] in a cluster.
+func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte, last uint64) error {
 	defer l.waiting.Store(nil)
 	began, doubt := time.Now(), false
 	l.waiting.Store(&began)
-	err := l.bus.cluster.insist(ctx, l.name, func(ctx context.Context) error {
+	err := l.bus.cluster.retryUntilSettled(ctx, l.name, func(ctx context.Context) error {
 		err := l.appendOnce(ctx, subject, data, last)
 		switch {
-		case unheard(err):
-			err = l.bus.cluster.whyUnheard(ctx, l.name)
+		case noResponders(err):
+			err = l.bus.cluster.explainNoResponders(ctx, l.name)
 		case unsettled(err):
 		case errors.Is(err, ErrOvertaken):
-			err = l.whyRefused(ctx, data, last)
+			err = l.checkRefusal(ctx, data, last)
 		case errors.Is(err, ErrFull) && doubt:
-			if stored, lookErr := l.stores(ctx, last+1, data); stored || lookErr != nil {
-				err = lookErr
+			if stored, lookupErr := l.isStored(ctx, last+1, data); stored || lookupErr != nil {
+				err = lookupErr
 			}
 		}
 		doubt = true
@@ -51,26 +52,26 @@ func (l *Log) appendAgreed(ctx context.Context, subject string, data []byte, las
 	return err
 }
 
-// whyUnheard tells a stream that was deleted from one that is between two leaders.
-func (c *cluster) whyUnheard(ctx context.Context, stream string) error {
+// explainNoResponders distinguishes a deleted stream from one that is between two leaders.
+func (c *cluster) explainNoResponders(ctx context.Context, stream string) error {
 	if _, err := c.bus.State(ctx, stream); err != nil {
 		return err
 	}
 	return errUnsettled
 }
 
-// whyRefused returns nil if an append behind last was refused because an earlier try of it is stored.
-func (l *Log) whyRefused(ctx context.Context, data []byte, last uint64) error {
-	m, err := l.bus.cluster.behind(ctx, l.name, last)
+// checkRefusal returns nil if an append after last was refused because an earlier attempt at it is stored.
+func (l *Log) checkRefusal(ctx context.Context, data []byte, last uint64) error {
+	m, err := l.bus.cluster.messageAfter(ctx, l.name, last)
 	if err == nil && !bytes.Equal(m.Data, data) {
 		return ErrOvertaken
 	}
 	return err
 }
 
-// behind returns the message because of which a stream has refused one that was to follow last: errUnsettled if
-// there is none yet, [ErrOvertaken] if there is none any more, [ErrRolledBack] if not even last is there.
-func (c *cluster) behind(ctx context.Context, stream string, last uint64) (*jetstream.RawStreamMsg, error) {
+// messageAfter returns the message that made a stream refuse an append after last. It returns errUnsettled if that
+// message is not there yet, [ErrOvertaken] if it is gone, and [ErrRolledBack] if even last is missing.
+func (c *cluster) messageAfter(ctx context.Context, stream string, last uint64) (*jetstream.RawStreamMsg, error) {
 	s, err := c.bus.js.Stream(ctx, stream)
 	if err != nil {
 		return nil, streamError(err)
@@ -88,20 +89,20 @@ func (c *cluster) behind(ctx context.Context, stream string, last uint64) (*jets
 	return m, streamError(err)
 }
 
-// condition is what a stream must end with for a message to be stored.
+// condition is the last sequence that a stream or subject must have for a message to be stored.
 type condition struct {
-	subject string // whose last message counts; empty: the stream's
+	subject string // the subject that last refers to; empty: the whole stream
 	last    uint64
 }
 
-// plain returns what stores data in a stream.
-func plain(stream, subject string, data []byte) *nats.Msg {
+// streamMsg returns a message that stores data in a stream.
+func streamMsg(stream, subject string, data []byte) *nats.Msg {
 	return &nats.Msg{Subject: subject, Data: data, Header: nats.Header{jetstream.ExpectedStreamHeader: {stream}}}
 }
 
-// message is plain on the condition, unless that is nil.
+// message is streamMsg with the headers of the condition, which may be nil.
 func (c *condition) message(stream, subject string, data []byte) *nats.Msg {
-	m := plain(stream, subject, data)
+	m := streamMsg(stream, subject, data)
 	switch {
 	case c == nil:
 	case c.subject == "":
@@ -115,10 +116,10 @@ func (c *condition) message(stream, subject string, data []byte) *nats.Msg {
 	return m
 }
 
-// breaker returns the message that breaks a condition, with the errors of [cluster.behind].
-func (c *cluster) breaker(ctx context.Context, stream string, cond *condition) (*jetstream.RawStreamMsg, error) {
+// conflictingMessage returns the message that violates a condition, with the errors of [Bus.messageAfter].
+func (c *cluster) conflictingMessage(ctx context.Context, stream string, cond *condition) (*jetstream.RawStreamMsg, error) {
 	if cond.subject == "" {
-		return c.behind(ctx, stream, cond.last)
+		return c.messageAfter(ctx, stream, cond.last)
 	}
 	s, err := c.bus.js.Stream(ctx, stream)
 	if err != nil {
@@ -134,23 +135,24 @@ func (c *cluster) breaker(ctx context.Context, stream string, cond *condition) (
 	return m, streamError(err)
 }
 
-// store stores messages in a cluster, all or none and once, and returns the sequence of the first, which carries
-// the condition. That one gets an id, by which the stream knows it when it comes again, however many have followed.
-func (c *cluster) store(ctx context.Context, stream string, cond *condition, messages ...*nats.Msg) (seq uint64, err error) {
+// storeReplicated stores messages in a cluster, atomically and once, and returns the sequence of the first, which
+// carries the condition. That message gets an id, by which the stream detects a duplicate however many messages have
+// followed.
+func (c *cluster) storeReplicated(ctx context.Context, stream string, cond *condition, messages ...*nats.Msg) (seq uint64, err error) {
 	id := nuid.Next()
 	messages[0].Header.Set(jetstream.MsgIDHeader, id)
-	err = c.patiently(ctx, stream, func(ctx context.Context) error {
-		ack, err := c.sendAtOnce(ctx, messages)
+	err = c.retryBounded(ctx, stream, func(ctx context.Context) error {
+		ack, err := c.sendAtomic(ctx, messages)
 		switch code := codeOf(err); {
 		case err == nil:
 			seq = ack.Sequence + 1 - uint64(len(messages))
 			return nil
-		case unheard(err):
-			return c.whyUnheard(ctx, stream)
+		case noResponders(err):
+			return c.explainNoResponders(ctx, stream)
 		case cond == nil || code != codeWrongLastSequence && code != codeSameIDInBatch:
 			return err
 		}
-		m, err := c.breaker(ctx, stream, cond)
+		m, err := c.conflictingMessage(ctx, stream, cond)
 		switch {
 		case errors.Is(err, ErrRolledBack), err == nil && m.Header.Get(jetstream.MsgIDHeader) != id:
 			return ErrOvertaken
@@ -169,8 +171,8 @@ const (
 	batchCommitHeader = "Nats-Batch-Commit"
 )
 
-// sendAtOnce sends one message, or several as an atomic batch, and returns the answer to the last.
-func (c *cluster) sendAtOnce(ctx context.Context, messages []*nats.Msg) (*jetstream.PubAck, error) {
+// sendAtomic sends one message, or several as an atomic batch, and returns the acknowledgement of the last.
+func (c *cluster) sendAtomic(ctx context.Context, messages []*nats.Msg) (*jetstream.PubAck, error) {
 	final := messages[len(messages)-1]
 	if len(messages) > 1 {
 		batch := nuid.Next()
@@ -189,13 +191,13 @@ func (c *cluster) sendAtOnce(ctx context.Context, messages []*nats.Msg) (*jetstr
 	return c.bus.js.PublishMsg(ctx, final, jetstream.WithRetryAttempts(0))
 }
 
-// batchMax is how many messages go into one atomic batch. The server takes a thousand.
+// batchMax is how many messages go into one atomic batch. The server accepts a thousand.
 const batchMax = 500
 
-// publishAll is [Bus.PublishAll] in a cluster. There no message may name the id of the one before it: a
-// replicated stream that has once refused such a message never answers again. So the facts go in atomic batches,
-// or one by one where the stream takes none.
-func (c *cluster) publishAll(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
+// publishBatches is [Bus.PublishAll] in a cluster. There no message may name the id of its predecessor: a replicated
+// stream that has once refused such a message never replies again. So the facts go in atomic batches, or one by one if
+// the stream does not allow batches.
+func (c *cluster) publishBatches(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
 	var cfg jetstream.StreamConfig
 	if len(facts) > 1 {
 		s, err := c.bus.js.Stream(ctx, stream)
@@ -210,7 +212,7 @@ func (c *cluster) publishAll(ctx context.Context, stream string, last uint64, fa
 		if err != nil {
 			return stored, err
 		}
-		if _, err := c.store(ctx, stream, after, messages...); err != nil {
+		if _, err := c.storeReplicated(ctx, stream, after, messages...); err != nil {
 			return stored, fmt.Errorf("publish %s: %w", facts[stored].Kind(), err)
 		}
 		stored += len(messages)
@@ -218,8 +220,8 @@ func (c *cluster) publishAll(ctx context.Context, stream string, last uint64, fa
 	return stored, nil
 }
 
-// batchOf returns the messages of the first facts, as many as a stream can be sent at once. A fact that it is not sure
-// to take goes alone: a batch of which a part is missing looks like one that met an election.
+// batchOf returns the messages of as many leading facts as can go in one batch. A fact that the stream might not accept
+// goes alone, because a batch with a missing part looks like a batch that an election interrupted.
 func batchOf(stream string, cfg jetstream.StreamConfig, after *condition, facts []events.Fact) ([]*nats.Msg, error) {
 	data, err := events.Marshal(facts[0])
 	if err != nil {
@@ -240,7 +242,7 @@ func batchOf(stream string, cfg jetstream.StreamConfig, after *condition, facts 
 		if err != nil || !fits(f) {
 			break // it is the first of the next batch
 		}
-		messages = append(messages, plain(stream, f.Subject(), data))
+		messages = append(messages, streamMsg(stream, f.Subject(), data))
 	}
 	return messages, nil //nolint:nilerr // see above
 }

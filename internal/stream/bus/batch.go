@@ -11,14 +11,13 @@ import (
 	"tidemark/events"
 )
 
-// PublishAll stores facts one behind the other, the first on the condition that the stream's
-// last sequence is last, and returns how many of them are durable: always the first ones.
-// Where that are not all, the error is that of the first one that is not, as PublishAfter
-// would return it. They are under way at the same time and synced once.
+// PublishAll stores facts consecutively, on the condition that the stream's last sequence is last, and returns how many
+// are durable. These are always a prefix of facts. If that is not all of them, the error belongs to the next fact, as
+// PublishAfter would return it. The facts are in flight together and are synced once.
 func (b *Bus) PublishAll(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
 	publish := b.publishChained
-	if b.cluster.known() {
-		publish = b.cluster.publishAll
+	if b.cluster.clustered() {
+		publish = b.cluster.publishBatches
 	}
 	stored, err = publish(ctx, stream, last, facts)
 	if stored == 0 {
@@ -30,23 +29,22 @@ func (b *Bus) PublishAll(ctx context.Context, stream string, last uint64, facts 
 	return stored, err
 }
 
-// publishChained is for a single server only, see [cluster.publishAll].
+// publishChained is for a single server only, see [Bus.publishBatches].
 func (b *Bus) publishChained(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
-	answers, err := b.send(stream, last, facts)
+	answers, err := b.sendChained(stream, last, facts)
 	for i, answer := range answers {
-		if refused := settled(ctx, answer); refused != nil {
+		if refused := awaitAck(ctx, answer); refused != nil {
 			return i, fmt.Errorf("publish %s: %w", facts[i].Kind(), b.publishError(refused))
 		}
 	}
 	return len(answers), err
 }
 
-// send sends facts without waiting for the answers. The error is of the first that was not sent.
+// sendChained sends facts without waiting for acknowledgements. The error belongs to the first fact that was not sent.
 //
-// That each names the sequence which it expects to follow is not enough: where another writer
-// is faster by one message, the second fact finds the sequence that it expects. So each has an
-// id, and names that of the one before it, which nobody else's message has.
-func (b *Bus) send(stream string, last uint64, facts []events.Fact) ([]jetstream.PubAckFuture, error) {
+// An expected sequence on each fact is not enough: if another writer gets one message in first, the second fact finds
+// the sequence that it expects. So each fact also has a unique id, and names the id of its predecessor.
+func (b *Bus) sendChained(stream string, last uint64, facts []events.Fact) ([]jetstream.PubAckFuture, error) {
 	answers := make([]jetstream.PubAckFuture, 0, len(facts))
 	before, batch := "", nuid.Next()
 	for i, f := range facts {
@@ -72,8 +70,8 @@ func (b *Bus) send(stream string, last uint64, facts []events.Fact) ([]jetstream
 	return answers, nil
 }
 
-// settled waits for the answer to one message, at most [requestTime].
-func settled(ctx context.Context, answer jetstream.PubAckFuture) error {
+// awaitAck waits for the acknowledgement of one message, for at most [requestTimeout].
+func awaitAck(ctx context.Context, answer jetstream.PubAckFuture) error {
 	select {
 	case <-answer.Ok():
 		return nil

@@ -293,7 +293,7 @@ func TestLeaderIsCutOff(t *testing.T) {
 func believesNothing(t *testing.T, b *bus.Bus, l *bus.Log, subject string, end uint64) {
 	t.Helper()
 	var asking sync.WaitGroup
-	for what, ask := range map[string]func(context.Context) error{
+	for what, request := range map[string]func(context.Context) error{
 		"state": func(ctx context.Context) error { _, err := l.State(ctx); return err },
 		"get":   func(ctx context.Context) error { _, err := l.Get(ctx, end); return err },
 		"next":  func(ctx context.Context) error { _, err := l.Next(ctx, end, subject); return err },
@@ -309,7 +309,7 @@ func believesNothing(t *testing.T, b *bus.Bus, l *bus.Log, subject string, end u
 		asking.Go(func() {
 			ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 			defer cancel()
-			if err := ask(ctx); fault.CodeOf(err) != fault.NoQuorum {
+			if err := request(ctx); fault.CodeOf(err) != fault.NoQuorum {
 				t.Errorf("%s without a quorum: %v", what, err)
 			}
 		})

@@ -8,10 +8,10 @@ import (
 	"tidemark/events"
 )
 
-// Commit publishes the fact that decide makes of the state, on the condition that the state is the
-// stream's newest, and returns its sequence when it is folded: whoever is answered then sees it.
-// It decides again when another writer was faster. decide runs under the lock; a nil fact publishes
-// nothing and has the sequence 0. Errors are those of decide and of [Bus.Publish].
+// Commit publishes the fact that decide derives from the state, on the condition that the state is current. It returns
+// the fact's sequence once the fact is folded, so later reads of the state see it. It calls decide again if another
+// writer was faster. decide runs under the lock; a nil fact publishes nothing and has the sequence 0. Errors are those
+// of decide and of [Bus.Publish].
 func (f *Fold) Commit(ctx context.Context, stream string, decide func() (events.Fact, error)) (uint64, error) {
 	if err := f.beginCommit(ctx); err != nil {
 		return 0, err
@@ -51,7 +51,7 @@ func (f *Fold) commit(ctx context.Context, stream string, decide func() (events.
 		case !f.overtaken(err):
 			return 0, err
 		}
-		// The message behind last is this fact, or that of the faster writer.
+		// The message after last is this fact, or that of the faster writer.
 		if err := f.readBack(ctx, stream, last+1); err != nil {
 			return 0, err
 		}
@@ -61,21 +61,21 @@ func (f *Fold) commit(ctx context.Context, stream string, decide func() (events.
 	}
 }
 
-// Batch is facts for one stream that are under way together and synced once.
+// Batch is a list of facts for one stream that are in flight together and synced once.
 type Batch struct {
 	Stream string
 	Facts  []events.Fact
-	// Done is told, without the lock, how many of the facts are durable: always the first ones.
-	// err says why the next one is not, [ErrOvertaken] if another writer was faster.
-	// It is not called for a batch that was not sent, or under way when the context ended.
+	// Done is called, without the lock, with the number of leading facts that are durable. err belongs to the next fact,
+	// and is [ErrOvertaken] if another writer was faster. Done is not called for a batch that was not sent, or was in
+	// flight when the context ended.
 	Done func(stored int, err error)
 }
 
-// CommitAll publishes the batches that decide makes of the state, at most one for a stream, each on
-// the condition that the state is its stream's newest. decide runs once, under the lock. What a batch
-// stored, and the message that overtook it, is folded before the next batch is sent and before
-// CommitAll returns, so the caller can decide again at once. A batch that fails tells only its Done.
-// When CommitAll returns an error, a batch whose Done was not called may be stored, in part or whole.
+// CommitAll publishes the batches that decide derives from the state, at most one per stream, each on the condition
+// that the state is current for its stream. decide runs once, under the lock. A batch's stored facts, and the message
+// that overtook it, are folded before the next batch is sent and before CommitAll returns, so the caller can decide
+// again at once. A batch's failure is reported only to its Done. When CommitAll returns an error, a batch whose Done
+// was not called may be stored, in part or whole.
 func (f *Fold) CommitAll(ctx context.Context, decide func() ([]Batch, error)) error {
 	if err := f.beginCommit(ctx); err != nil {
 		return err
@@ -120,8 +120,8 @@ func (f *Fold) beginCommit(ctx context.Context) error {
 
 func (f *Fold) endCommit() { <-f.committing }
 
-// readBack waits until a sequence is folded that the answer to a publish implies. A stream that was
-// rolled back refuses like one that is ahead: only asking for its end tells them apart.
+// readBack waits until the fold reaches a sequence that the reply to a publish implies. A stream that was rolled back
+// refuses a publish like a stream that is ahead: only reading its end distinguishes them.
 func (f *Fold) readBack(ctx context.Context, stream string, seq uint64) error {
 	if f.cfg.Recovery == Abort {
 		return f.CatchUp(ctx, stream)
@@ -135,7 +135,7 @@ func (f *Fold) published(seq uint64, fact events.Fact) {
 	}
 }
 
-// overtaken reports whether another writer was faster, and tells the hook if so.
+// overtaken reports whether another writer was faster, and calls the hook if so.
 func (f *Fold) overtaken(err error) bool {
 	is := errors.Is(err, ErrOvertaken)
 	if is && f.cfg.OnOvertaken != nil {

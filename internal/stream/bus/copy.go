@@ -11,22 +11,22 @@ import (
 	"tidemark/events"
 )
 
-// copiesMax is how many messages may be on their way into a copy at a time.
+// copiesMax is how many messages Copy has in flight at a time.
 const copiesMax = 64
 
-// Copy stores what can be read of a stream, from the sequence next on, behind the end of another stream,
-// under a subject of that one, and makes it safe. It returns where to go on for what comes later.
+// Copy appends the readable messages of a stream, from the sequence next on, to another stream under the given subject,
+// and syncs them. It returns the sequence at which a later Copy continues.
 func (b *Bus) Copy(ctx context.Context, stream string, next uint64, to events.Stream, subject string) (uint64, error) {
 	if err := b.EnsureStreams(ctx, []events.Stream{to}); err != nil {
 		return next, err
 	}
 	var underway []jetstream.PubAckFuture
 	_, err := b.Readable(ctx, stream, next, func(m Message) error {
-		if err := b.logRoom(); err != nil {
+		if err := b.checkLogSpace(); err != nil {
 			return err
 		}
-		if b.cluster.known() { // one at a time: an election would take some out of the middle
-			_, err := b.cluster.store(ctx, to.Name, nil, plain(to.Name, subject, m.Data))
+		if b.cluster.clustered() { // one at a time: an election could drop some from the middle
+			_, err := b.cluster.storeReplicated(ctx, to.Name, nil, streamMsg(to.Name, subject, m.Data))
 			if err == nil {
 				b.Wrote(len(m.Data))
 				next = m.Sequence + 1
@@ -40,12 +40,12 @@ func (b *Bus) Copy(ctx context.Context, stream string, next uint64, to events.St
 		b.Wrote(len(m.Data))
 		next, underway = m.Sequence+1, append(underway, ack)
 		if len(underway) > copiesMax {
-			err, underway = b.stored(ctx, underway[0]), underway[1:]
+			err, underway = b.awaitStored(ctx, underway[0]), underway[1:]
 		}
 		return err
 	})
 	for _, ack := range underway {
-		err = errors.Join(err, b.stored(ctx, ack))
+		err = errors.Join(err, b.awaitStored(ctx, ack))
 	}
 	if err == nil {
 		err = b.syncer.Sync(ctx, to.Name)
@@ -56,8 +56,8 @@ func (b *Bus) Copy(ctx context.Context, stream string, next uint64, to events.St
 	return next, nil
 }
 
-// stored waits until a message is stored.
-func (b *Bus) stored(ctx context.Context, ack jetstream.PubAckFuture) error {
+// awaitStored waits until a message is stored.
+func (b *Bus) awaitStored(ctx context.Context, ack jetstream.PubAckFuture) error {
 	select {
 	case <-ack.Ok():
 		return nil
@@ -68,8 +68,8 @@ func (b *Bus) stored(ctx context.Context, ack jetstream.PubAckFuture) error {
 	}
 }
 
-// Drop deletes what a stream holds under a subject, and the stream if that was all that can be read of it:
-// what is damaged cannot be deleted alone.
+// Drop deletes the messages of a subject, and the whole stream if no readable message remains: damaged messages cannot
+// be deleted on their own.
 func (b *Bus) Drop(ctx context.Context, stream, subject string) error {
 	s, err := b.js.Stream(ctx, stream)
 	if err == nil {

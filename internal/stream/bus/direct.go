@@ -22,61 +22,61 @@ import (
 )
 
 const (
-	// directGap is how soon an append must follow another to be worth such a connection.
+	// directGap is how soon an append must follow another to be worth a dedicated connection.
 	directGap = 100 * time.Millisecond
-	// directIdle is how long one is kept without an append. Nobody reads from it then, so
-	// it must end before the server gives up writing a PING (10 s).
-	directIdle = 2 * time.Second
-	// directRetry is how long one that could not be opened is done without: the server may
-	// have as many as it takes.
-	directRetry = time.Second
-	// answerBytes bounds a line of the server's.
-	answerBytes = 32 << 10
+	// directIdleTimeout is how long the connection stays open without an append. Nothing reads from it then, so it must
+	// close before the server gives up writing a PING (10 s).
+	directIdleTimeout = 2 * time.Second
+	// directRetryDelay is the wait after a failure to connect: the server may be at its connection limit.
+	directRetryDelay = time.Second
+	// replyBytes bounds a protocol line from the server.
+	replyBytes = 32 << 10
 )
 
-// errDirect says that a connection of a log's own was lost or is not understood; whether
-// the message was stored is not known.
+// errDirect means that a log's dedicated connection was lost or sent an unexpected reply. The message may or may not be
+// stored.
 var errDirect = errors.New("the log's own connection was lost")
 
-// errUnopened says that a log got no connection of its own: nothing was sent.
-var errUnopened = errors.New("the log gets no connection of its own")
+// errNotConnected means that a log got no dedicated connection, and nothing was sent.
+var errNotConnected = errors.New("the log gets no connection of its own")
 
-// direct appends to one stream over a connection to the server of this process, on which
-// the appending goroutine itself speaks NATS' protocol. The client library hands each
-// message to three goroutines of its own, which is half of what a small append costs.
+// direct appends to one stream over a dedicated connection to the in-process server. The appending goroutine speaks the
+// NATS protocol itself, because the client library passes each message through three goroutines, which is half the cost
+// of a small append.
 type direct struct {
 	dial   func() (net.Conn, error) // nil: there is no such server
 	stream string
-	key    *keys.Key // nil: everybody is let in
-	// newInbox returns a subject that the user may listen to.
+	key    *keys.Key // nil: no authentication
+	// newInbox returns a subject that the user may subscribe to.
 	newInbox func() string
 
-	mu     sync.Mutex // held for a whole append
-	last   time.Time  // the end of the last append, by whatever way
-	denied time.Time  // when no connection could be opened
-	conn   net.Conn   // nil: none is open
-	answer *bufio.Reader
-	inbox  string
-	out    []byte
-	watch  *time.Timer // cuts a connection that does not answer
-	rest   *time.Timer // ends one that is idle
+	mu         sync.Mutex // held for a whole append
+	last       time.Time  // the end of the last append, over either connection
+	dialFailed time.Time  // when connecting last failed
+	conn       net.Conn   // nil: none is open
+	reader     *bufio.Reader
+	inbox      string
+	out        []byte
+	replyTimer *time.Timer // closes a connection that does not reply
+	idleTimer  *time.Timer // closes an idle connection
 }
 
-// suits reports whether a message of n bytes is to go this way, and notes the append.
-func (d *direct) suits(n int) bool {
+// shouldUse reports whether a message of n bytes should use the dedicated connection, and records the time of the
+// append.
+func (d *direct) shouldUse(n int) bool {
 	if d.dial == nil {
 		return false
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	now := time.Now()
-	busy := now.Sub(d.last) < directGap && now.Sub(d.denied) >= directRetry
+	busy := now.Sub(d.last) < directGap && now.Sub(d.dialFailed) >= directRetryDelay
 	d.last = now
 	return busy && n <= events.MessageBytesMax
 }
 
-// append stores a message behind the one with sequence last. Every error but one of the
-// server's ([jetstream.APIError]) leaves it open whether the message was stored.
+// append stores a message after sequence last. After any error but a [jetstream.APIError] from the server, the message
+// may or may not be stored.
 func (d *direct) append(ctx context.Context, subject string, data []byte, last uint64) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -85,14 +85,14 @@ func (d *direct) append(ctx context.Context, subject string, data []byte, last u
 	defer d.mu.Unlock()
 	if d.conn == nil {
 		if err := d.open(); err != nil {
-			d.denied = time.Now()
-			return fmt.Errorf("%w: %w", errUnopened, err)
+			d.dialFailed = time.Now()
+			return fmt.Errorf("%w: %w", errNotConnected, err)
 		}
 	}
-	d.watch.Reset(appendTime)
-	stop := context.AfterFunc(ctx, d.cutter())
+	d.replyTimer.Reset(appendTimeout)
+	stop := context.AfterFunc(ctx, d.closer())
 	err := d.exchange(subject, data, last)
-	whole := stop() && d.watch.Stop() // else it was cut
+	whole := stop() && d.replyTimer.Stop() // otherwise the connection was closed
 	d.last = time.Now()
 	var refused *jetstream.APIError
 	lost := err != nil && !errors.As(err, &refused)
@@ -105,7 +105,7 @@ func (d *direct) append(ctx context.Context, subject string, data []byte, last u
 	return err
 }
 
-// exchange sends a message and takes the answer.
+// exchange sends a message and reads the reply.
 func (d *direct) exchange(subject string, data []byte, last uint64) error {
 	b := append(d.out[:0], "HPUB "...)
 	b = append(b, subject...)
@@ -125,18 +125,18 @@ func (d *direct) exchange(subject string, data []byte, last uint64) error {
 	if err := d.send(data); err != nil {
 		return err
 	}
-	payload, err := d.await()
+	payload, err := d.readReply()
 	if err != nil {
 		return err
 	}
-	return d.acknowledged(payload, last+1)
+	return d.checkAck(payload, last+1)
 }
 
 // readBytes is how much the server reads at a time once it has seen long messages.
 const readBytes = 64 << 10
 
-// send writes what is in out, data and the end of a message. The middle of a long one is
-// not copied; the pieces fill the server's reads, else it would make them smaller.
+// send writes d.out, data and the message terminator. The middle of a long message is not copied. The pieces fill the
+// server's reads, because it would otherwise shrink them.
 func (d *direct) send(data []byte) error {
 	if len(data) >= 3*readBytes {
 		n := readBytes - len(d.out)
@@ -161,8 +161,8 @@ const (
 	headerEnd    = "\r\n\r\n"
 )
 
-// acknowledged returns nil if an answer says that the message was stored under seq.
-func (d *direct) acknowledged(payload []byte, seq uint64) error {
+// checkAck returns nil if a reply confirms that the message was stored at seq.
+func (d *direct) checkAck(payload []byte, seq uint64) error {
 	want := append(d.out[:0], `{"stream":"`...) // out was sent
 	want = append(want, d.stream...)
 	want = append(want, `","seq":`...)
@@ -187,25 +187,25 @@ func (d *direct) acknowledged(payload []byte, seq uint64) error {
 	return nil
 }
 
-// await returns the payload of the next message; it is valid until the next call. What
-// the server says besides is answered or passed over.
-func (d *direct) await() ([]byte, error) {
+// readReply returns the payload of the next message, which is valid until the next call. It answers or skips other
+// protocol lines.
+func (d *direct) readReply() ([]byte, error) {
 	for {
-		line, err := d.answer.ReadSlice('\n')
+		line, err := d.reader.ReadSlice('\n')
 		if err != nil {
 			return nil, err
 		}
 		switch {
 		case bytes.HasPrefix(line, []byte("MSG ")):
 			size, err := strconv.Atoi(string(bytes.TrimSpace(line[bytes.LastIndexByte(line, ' '):])))
-			if err != nil || size < 0 || size > answerBytes/2 {
+			if err != nil || size < 0 || size > replyBytes/2 {
 				return nil, fmt.Errorf("answer %q", line)
 			}
-			payload, err := d.answer.Peek(size + len("\r\n"))
+			payload, err := d.reader.Peek(size + len("\r\n"))
 			if err != nil {
 				return nil, err
 			}
-			_, err = d.answer.Discard(len(payload))
+			_, err = d.reader.Discard(len(payload))
 			return payload[:size], err
 		case bytes.HasPrefix(line, []byte("PING")):
 			if _, err := io.WriteString(d.conn, "PONG\r\n"); err != nil {
@@ -214,31 +214,31 @@ func (d *direct) await() ([]byte, error) {
 		case bytes.HasPrefix(line, []byte("PONG")):
 			return nil, nil
 		case bytes.HasPrefix(line, []byte("INFO")), bytes.HasPrefix(line, []byte("+OK")):
-		default: // an error, or a message with a header: nobody listens to the subject
+		default: // an error, or a message with a header, which means no responders
 			return nil, fmt.Errorf("answer %q", line)
 		}
 	}
 }
 
-// open connects, and subscribes to the answers.
+// open connects, and subscribes to the replies.
 func (d *direct) open() error {
 	conn, err := d.dial()
 	if err != nil {
 		return err
 	}
-	d.conn, d.answer, d.inbox = conn, bufio.NewReaderSize(conn, answerBytes), d.newInbox()
-	d.watch = time.AfterFunc(appendTime, d.cutter())
-	defer d.watch.Stop()
-	if err := d.greet(); err != nil {
+	d.conn, d.reader, d.inbox = conn, bufio.NewReaderSize(conn, replyBytes), d.newInbox()
+	d.replyTimer = time.AfterFunc(appendTimeout, d.closer())
+	defer d.replyTimer.Stop()
+	if err := d.handshake(); err != nil {
 		d.close()
 		return err
 	}
-	d.rest = time.AfterFunc(directIdle, d.endIdle)
+	d.idleTimer = time.AfterFunc(directIdleTimeout, d.closeIfIdle)
 	return nil
 }
 
-func (d *direct) greet() error {
-	line, err := d.answer.ReadSlice('\n') // the server's INFO
+func (d *direct) handshake() error {
+	line, err := d.reader.ReadSlice('\n') // the server's INFO
 	if err != nil {
 		return err
 	}
@@ -251,11 +251,11 @@ func (d *direct) greet() error {
 		nats.Version, "log "+d.stream, signed, d.inbox); err != nil {
 		return err
 	}
-	_, err = d.await()
+	_, err = d.readReply()
 	return err
 }
 
-// sign answers the challenge in a server's INFO: the members of CONNECT that it needs.
+// sign signs the nonce in a server's INFO, and returns the fields to add to CONNECT.
 func (d *direct) sign(info []byte) (string, error) {
 	if d.key == nil {
 		return "", nil
@@ -273,21 +273,21 @@ func (d *direct) sign(info []byte) (string, error) {
 	return fmt.Sprintf(`,"nkey":%q,"sig":%q`, d.key.Public(), base64.RawURLEncoding.EncodeToString(signature)), nil
 }
 
-// cutter returns what makes the open connection fail.
-func (d *direct) cutter() func() {
+// closer returns a function that closes the current connection.
+func (d *direct) closer() func() {
 	conn := d.conn
-	return func() { _ = conn.Close() } // a pipe's: it cannot fail
+	return func() { _ = conn.Close() } // closing an in-process connection cannot fail
 }
 
-// endIdle closes the connection if no append came for a while.
-func (d *direct) endIdle() {
+// closeIfIdle closes the connection if there was no append for directIdleTimeout.
+func (d *direct) closeIfIdle() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.conn == nil {
 		return
 	}
-	if left := directIdle - time.Since(d.last); left > 0 {
-		d.rest.Reset(left)
+	if left := directIdleTimeout - time.Since(d.last); left > 0 {
+		d.idleTimer.Reset(left)
 		return
 	}
 	d.close()
@@ -295,10 +295,10 @@ func (d *direct) endIdle() {
 
 // close is called under the lock.
 func (d *direct) close() {
-	_ = d.conn.Close() // a pipe's: it cannot fail
+	_ = d.conn.Close() // closing an in-process connection cannot fail
 	d.conn = nil
-	d.watch.Stop()
-	if d.rest != nil {
-		d.rest.Stop()
+	d.replyTimer.Stop()
+	if d.idleTimer != nil {
+		d.idleTimer.Stop()
 	}
 }

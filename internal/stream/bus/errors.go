@@ -15,20 +15,19 @@ var (
 	// ErrOvertaken is returned when a stream's last message is not the expected one:
 	// another writer was faster, or owns the log.
 	ErrOvertaken = errors.New("another writer was faster")
-	// ErrUnverified comes with [ErrOvertaken] when the log could not be looked at: the message that it ends with may be
-	// this one, or an earlier one.
+	// ErrUnverified comes with [ErrOvertaken] when the log could not be read: its last message may be this one, or an
+	// earlier one.
 	ErrUnverified = errors.New("the log could not be looked at")
 	// ErrRolledBack is returned when a stream ends before the expected message: it lost
 	// messages that it had acknowledged.
 	ErrRolledBack = errors.New("the log has lost messages that it had acknowledged")
-	// ErrFull is returned when a stream, or the server's store, has no room.
+	// ErrFull is returned when a stream, or the server's store, has no space.
 	ErrFull = errors.New("the log is full")
-	// ErrBound is returned with [ErrFull] when it is the stream's own limit that is reached.
+	// ErrBound is returned with [ErrFull] when the stream has reached its own limit.
 	ErrBound = errors.New("the journal has reached its bound")
 	// ErrNotFound is returned for a stream or message that is not there.
 	ErrNotFound = errors.New("not in the log")
-	// ErrUndecided is returned when no answer came and the message could not be looked
-	// up: it may or may not have been stored.
+	// ErrUndecided is returned when no reply came and the message could not be looked up: it may or may not be stored.
 	ErrUndecided = errors.New("it is undecided whether the log holds the message")
 	// ErrNoQuorum is returned when too few of the servers that keep a stream answer.
 	ErrNoQuorum error = fault.New(fault.NoQuorum, "no quorum: a majority of the site's NATS servers does not answer")
@@ -36,7 +35,7 @@ var (
 	ErrGap = errors.New("messages are missing in the log")
 )
 
-// GapError says that a stream lacks messages between two that it holds.
+// GapError reports that messages are missing in the middle of a stream.
 type GapError struct {
 	Stream    string
 	Want, Got uint64 // sequences
@@ -50,7 +49,7 @@ func (e *GapError) Error() string {
 // Is matches [ErrGap].
 func (e *GapError) Is(target error) bool { return target == ErrGap }
 
-// Codes of the server that nats.go has no name for, or that mean the same to us.
+// Error codes of the server that nats.go has no name for, or that mean the same here.
 const (
 	codeWrongLastSequence     = 10071
 	codeWrongLastSequenceBusy = 10164 // replicated streams
@@ -68,7 +67,7 @@ const (
 	codeNoLeader        = 10008
 	codeNotLeader       = 10009
 	codeStreamOffline   = 10118
-	codeSameIDBusy      = 10158 // a message with this id is not agreed on yet
+	codeSameIDBusy      = 10158 // a message with this id is not committed yet
 	codeBatchIncomplete = 10176 // a part of it went to another leader
 	codeSameIDInBatch   = 10201
 	codeBatchesBusy     = 10210
@@ -83,7 +82,7 @@ func codeOf(err error) jetstream.ErrorCode {
 	return api.ErrorCode
 }
 
-// publishError says what the server's refusal means.
+// publishError translates the server's refusal into this package's errors.
 func (b *Bus) publishError(err error) error {
 	var api *jetstream.APIError
 	if !errors.As(err, &api) {
@@ -100,14 +99,14 @@ func (b *Bus) publishError(err error) error {
 	return err
 }
 
-// boundError says why a stream could not be given its limit. A server of its own (not the
-// embedded one) sets the limits of all its streams aside, and refuses what is more than it has.
-func (b *Bus) boundError(what string, s events.Stream, err error) error {
+// limitError explains why a stream could not get its byte limit. An external server reserves the limits of all its
+// streams, and refuses to reserve more than it has.
+func (b *Bus) limitError(what string, s events.Stream, err error) error {
 	if full := b.publishError(err); errors.Is(full, ErrFull) {
 		return fault.New(fault.NoSpace, "%s stream %s: the NATS server has no room left for its %d MiB: raise max_file_store in its configuration, or lower --journal-max-bytes: %w",
 			what, s.Name, s.MaxBytes>>20, full)
 	}
-	if codeOf(err) == codeNoPlacement && b.Replicas() > 1 { // one that is away will do, if the cluster's leader has met it
+	if codeOf(err) == codeNoPlacement && b.Replicas() > 1 { // an offline node counts, if the cluster's leader has seen it
 		return fmt.Errorf("%s stream %s: it needs %d nodes with room that have run since the others were started: start the one that is away, or a new one: %w", what, s.Name, b.Replicas(), err)
 	}
 	return fmt.Errorf("%s stream %s: %w", what, s.Name, err)

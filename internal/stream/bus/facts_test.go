@@ -30,7 +30,7 @@ func control(t *testing.T, b *bus.Bus) {
 	}
 }
 
-// publishAll: in order, and nothing behind one that was refused.
+// publishBatches: in order, and nothing behind one that was refused.
 func publishAll(t *testing.T, b *bus.Bus) {
 	control(t, b)
 	ctx := within(t)

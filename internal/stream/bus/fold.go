@@ -16,16 +16,16 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// Fold keeps a state up to date with streams, and publishes what is decided on that state on the
-// condition that it is still the newest.
+// Fold keeps a state up to date with streams, and publishes decisions on the condition that the state that they rest on
+// is still current.
 //
 //	streams ─► Follow ─► Evolve ─► state ─► Known, CatchUp, Await, Changed
 //	   ▲                             │
 //	   └─── Commit ◄─── decide ◄─────┘
 //
-// The state and its lock belong to the caller, as with a [sync.Cond]. The methods take the lock
-// themselves, and never hold it during I/O. Each stream has its own reader, so the state may hold
-// an effect before its cause in another stream, until [Fold.CatchUp] returns.
+// The state and its lock belong to the caller, as with a [sync.Cond]. The methods take the lock themselves, and never
+// hold it during I/O. Each stream has its own reader, so the state may hold an effect before its cause in another
+// stream, until [Fold.CatchUp] returns.
 type Fold struct {
 	bus      *Bus
 	cfg      FoldConfig
@@ -37,16 +37,16 @@ type Fold struct {
 
 	mu      sync.Locker              // protects the state and what follows
 	folded  map[string]uint64        // the last sequence, by stream
-	changed map[string]chan struct{} // closed at the next change, by stream; only those asked for
+	changed map[string]chan struct{} // closed at the next change, by stream; only those with waiters
 }
 
-// FoldConfig says how a fold deals with failures, and whom it tells. All of it is optional.
+// FoldConfig sets how a fold handles failures, and its hooks. All fields are optional.
 type FoldConfig struct {
 	Recovery Recovery
 	Pause    time.Duration // before a reader that failed starts again; zero is 250 ms
 	Log      *slog.Logger  // nil is that of the bus
-	// Quiet keeps messages that do not decode out of the log, except with [Source.Newest]. They are
-	// passed over either way: whoever may publish one must not be able to stop a service for good.
+	// Quiet suppresses the logging of undecodable messages, except with [Source.Newest]. They are skipped either way: a
+	// user with the right to publish must not be able to stop a service permanently.
 	Quiet bool
 
 	// The hooks are called without the lock.
@@ -59,16 +59,15 @@ type FoldConfig struct {
 type Recovery int
 
 const (
-	// Resume reads on where the reader stopped. Only a gap ends the fold, or a stream whose
-	// start cannot be looked up.
+	// Resume continues where the reader stopped. The fold ends only at a gap, or if the start of a stream cannot be looked
+	// up.
 	Resume Recovery = iota
-	// Skip never ends the fold, and is for a state that nothing depends on. It reads on where the
-	// reader stopped, or where the source starts by then if that is later, which it never is with
-	// From. So it stays at a hole until the start has passed it, and leaves out the messages of a
-	// stream that was created again, up to the sequence that it had reached.
+	// Skip never ends the fold, and is for a state that nothing depends on. It continues where the reader stopped, or at
+	// the source's current start if that is later (never with From). So it stays at a gap until the start has passed it,
+	// and skips the messages of a recreated stream up to the sequence that it had reached.
 	Skip
-	// Abort ends the fold, for a caller that starts over with a new state. Such a caller is also
-	// told of a stream that has lost what was folded: CatchUp and commits return [ErrRolledBack].
+	// Abort ends the fold, for a caller that starts over with a new state. If a stream has lost folded messages, CatchUp
+	// and commits return [ErrRolledBack].
 	Abort
 )
 
@@ -118,8 +117,8 @@ func (f *Fold) Follow(ctx context.Context, sources ...Source) error {
 	return nil
 }
 
-// Known returns when the state holds what the sources held as Follow began, or with ctx's error.
-// It does not wait for a source that has From set.
+// Known returns when the state includes all that the sources held when Follow began, or with ctx's error. It does not
+// wait for a source that has From set.
 func (f *Fold) Known(ctx context.Context) error {
 	select {
 	case <-f.known:
@@ -171,16 +170,15 @@ func (f *Fold) Await(ctx context.Context, stream string, condition func() bool) 
 	}
 }
 
-// Changed returns a channel that is closed at the next message of a stream, or of [AnyStream].
-// A caller that takes it before it looks at the state misses no change.
+// Changed returns a channel that is closed at the next message of a stream, or of [AnyStream]. A caller that gets it
+// before reading the state misses no change.
 func (f *Fold) Changed(stream string) <-chan struct{} {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.nextChange(stream)
 }
 
-// Update runs change under the lock, for what no stream says, and wakes those who wait for
-// [AnyStream].
+// Update runs change under the lock, for changes that come from no stream, and wakes the waiters on [AnyStream].
 func (f *Fold) Update(change func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -221,10 +219,10 @@ type foldReader struct {
 	log      *slog.Logger
 	caughtUp func()
 	next     uint64 // zero until it is known where to start
-	held     uint64 // the stream's last sequence at that time
+	end      uint64 // the stream's last sequence at that time
 }
 
-// run reads until ctx ends or a failure is final, and returns which.
+// run reads until ctx ends or a failure is final, and returns that error.
 func (r *foldReader) run(ctx context.Context) error {
 	for {
 		err := r.read(ctx)
@@ -232,7 +230,7 @@ func (r *foldReader) run(ctx context.Context) error {
 			return err
 		}
 		r.log.Warn("reading a stream again", "stream", r.source.Stream, "from", r.next, "error", err)
-		if !wait.Sleep(ctx, cmp.Or(r.fold.cfg.Pause, brokenWait)) {
+		if !wait.Sleep(ctx, cmp.Or(r.fold.cfg.Pause, readRetryDelay)) {
 			return ctx.Err()
 		}
 	}
@@ -258,7 +256,7 @@ func (r *foldReader) read(ctx context.Context) error {
 			return err
 		}
 	}
-	return f.bus.follow(ctx, reading{stream: source.Stream, held: r.held}, r.next, func(m Message) error {
+	return f.bus.follow(ctx, readSpec{stream: source.Stream, last: r.end}, r.next, func(m Message) error {
 		r.advance(m.Sequence, r.decode(m))
 		return nil
 	})
@@ -272,7 +270,7 @@ func (r *foldReader) seek(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		from, r.held = state.First, state.Last
+		from, r.end = state.First, state.Last
 		if tail := r.source.Tail; tail > 0 && state.Last > tail {
 			from = max(from, state.Last-tail+1)
 		}
@@ -284,7 +282,7 @@ func (r *foldReader) seek(ctx context.Context) error {
 func (r *foldReader) advance(seq uint64, fact events.Fact) {
 	r.fold.advance(r.source, seq, fact)
 	r.next = seq + 1
-	if seq >= r.held {
+	if seq >= r.end {
 		r.caughtUp()
 	}
 }

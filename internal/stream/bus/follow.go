@@ -13,8 +13,8 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// pullBytes is how much a reader asks for at a time if nothing else is said. pullMessages bounds it for small messages; the
-// client keeps a slot for each, for every reader, which the garbage collector looks at.
+// pullBytes is how much a reader requests at a time by default. pullMessages bounds that for small messages: the client
+// keeps a slot for each, in every reader, and the garbage collector scans them.
 const (
 	pullBytes    = 16 << 20
 	pullMessages = 4096
@@ -27,32 +27,31 @@ type Message struct {
 	Data     []byte
 }
 
-// Follow gives f every message of a stream from sequence from on, in order and without
-// gaps, and goes on with new ones until ctx ends or f returns an error, which it
-// returns. A server that goes away is waited for. Where the stream begins later than from,
-// or lacks a message, a [*GapError] is returned; [ErrNotFound] where it is gone.
+// Follow calls f with every message of a stream from sequence from on, in order and without gaps, and continues with
+// new messages until ctx ends or f returns an error, which it returns. It waits for a server that is unavailable. It
+// returns a [*GapError] if the stream begins after from or lacks a message, and [ErrNotFound] if the stream is gone.
 func (b *Bus) Follow(ctx context.Context, stream string, from uint64, f func(Message) error) error {
-	return b.follow(ctx, reading{stream: stream}, max(from, 1), f)
+	return b.follow(ctx, readSpec{stream: stream}, max(from, 1), f)
 }
 
-// reading is what a reader knows of its stream.
-type reading struct {
-	stream string
-	held   uint64    // it holds all messages up to here: one of them that does not come is missing
-	made   time.Time // when it was created; zero: not known
-	ahead  int       // how many bytes are asked for at a time; zero: the connection's usual number
+// readSpec identifies the stream that a reader reads, and how.
+type readSpec struct {
+	stream  string
+	last    uint64    // the stream holds all messages up to here: one that does not arrive is missing
+	created time.Time // when it was created; zero: not known
+	ahead   int       // bytes requested at a time; zero: the connection's default
 }
 
-func (b *Bus) follow(ctx context.Context, r reading, from uint64, f func(Message) error) error {
+func (b *Bus) follow(ctx context.Context, r readSpec, from uint64, f func(Message) error) error {
 	next := from
 	for again := false; ; again = true {
 		err := b.read(ctx, r, &next, again, f)
 		var broken *brokenError
 		switch {
-		case errors.Is(err, errTaken):
+		case errors.Is(err, errWindowUsed):
 			err = nil
 		case errors.Is(err, errSilent):
-			err = outlast(ctx, func() error { return b.checkHeld(ctx, r.stream, next) })
+			err = retryWithoutQuorum(ctx, func() error { return b.checkStored(ctx, r.stream, next) })
 		case errors.As(err, &broken):
 			err = b.awaitStream(ctx, r, broken.cause)
 		default:
@@ -64,22 +63,21 @@ func (b *Bus) follow(ctx context.Context, r reading, from uint64, f func(Message
 	}
 }
 
-// brokenError is a reader that was ended by the server or by the link, after it had begun.
+// brokenError means that the server or the link interrupted a running reader.
 type brokenError struct{ cause error }
 
 func (e *brokenError) Error() string { return e.cause.Error() }
 
-// brokenWait is how long a reader waits that was broken off, before it is begun again.
-const brokenWait = 250 * time.Millisecond
+// readRetryDelay is the wait before an interrupted reader restarts.
+const readRetryDelay = 250 * time.Millisecond
 
-// awaitStream returns nil as soon as a stream can be read again from which a reader was
-// broken off. The client library would do so by itself, but for as long as it takes,
-// whatever its caller wants meanwhile, and even where the stream was deleted. One that was
-// deleted and created again is another stream: its sequences are others.
-func (b *Bus) awaitStream(ctx context.Context, r reading, cause error) error {
+// awaitStream returns nil as soon as the stream of an interrupted reader can be read again. The client library would
+// wait by itself, but indefinitely, ignoring cancellation, and even for a deleted stream. A stream that was deleted and
+// created again is another stream, with other sequences.
+func (b *Bus) awaitStream(ctx context.Context, r readSpec, cause error) error {
 	stream := r.stream
 	for {
-		if !wait.Sleep(ctx, brokenWait) {
+		if !wait.Sleep(ctx, readRetryDelay) {
 			return ctx.Err()
 		}
 		_, err := b.sameStream(ctx, r)
@@ -95,30 +93,29 @@ func (b *Bus) awaitStream(ctx context.Context, r reading, cause error) error {
 	}
 }
 
-// sameStream looks whether the stream is there that is read: [ErrNotFound] if it was deleted,
-// or deleted and created again.
-func (b *Bus) sameStream(ctx context.Context, r reading) (*jetstream.StreamInfo, error) {
+// sameStream checks that the stream being read still exists. It returns [ErrNotFound] if it was deleted, or deleted and
+// created again.
+func (b *Bus) sameStream(ctx context.Context, r readSpec) (*jetstream.StreamInfo, error) {
 	found, err := b.js.Stream(ctx, r.stream)
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("read stream %s: %w", r.stream, streamError(err))
-	case !r.made.IsZero() && !found.CachedInfo().Created.Equal(r.made):
+	case !r.created.IsZero() && !found.CachedInfo().Created.Equal(r.created):
 		return nil, fmt.Errorf("read stream %s: it was deleted and created again: %w", r.stream, ErrNotFound)
 	}
 	return found.CachedInfo(), nil
 }
 
-// silence is how long a reader waits for a message that the stream is known to hold,
-// before it looks for the message itself: JetStream passes over what it cannot read and
-// says nothing when that was the last one. Where nothing is known to be missing, it is how
-// often a reader looks whether the stream is still the one that it reads: the client
-// library goes on with one of the same name, and waits for a sequence that may never come.
-const silence = 2 * time.Second
+// silenceTimeout is how long a reader waits for a message that the stream is known to hold, before it requests the
+// message directly: JetStream skips unreadable messages, and reports nothing if that was the last one. When no message
+// is due, it is how often a reader checks that its stream was not recreated: the client library would continue on the
+// new stream, and wait for a sequence that may never come.
+const silenceTimeout = 2 * time.Second
 
 var errSilent = errors.New("nothing came")
 
-// checkHeld returns a [*GapError] if the stream has no message at a sequence.
-func (b *Bus) checkHeld(ctx context.Context, stream string, seq uint64) error {
+// checkStored returns a [*GapError] if the stream has no message at a sequence.
+func (b *Bus) checkStored(ctx context.Context, stream string, seq uint64) error {
 	s, err := b.js.Stream(ctx, stream)
 	if err != nil {
 		return fmt.Errorf("read stream %s: %w", stream, streamError(err))
@@ -136,10 +133,10 @@ func (b *Bus) checkHeld(ctx context.Context, stream string, seq uint64) error {
 	return nil
 }
 
-// read gives f the messages from *next on, and moves it. It returns errSilent when a
-// message up to held does not come, errTaken when it is to be called again, and a *brokenError when the reader was broken off, or
-// could not be begun again.
-func (b *Bus) read(ctx context.Context, r reading, next *uint64, again bool, f func(Message) error) error {
+// read calls f with the messages from *next on, and advances *next. It returns errSilent when a message up to r.last
+// does not arrive, errWindowUsed when it should be called again, and a *brokenError when the reader was interrupted or
+// could not be restarted.
+func (b *Bus) read(ctx context.Context, r readSpec, next *uint64, again bool, f func(Message) error) error {
 	stream := r.stream
 	in, stop, err := b.incoming(ctx, r, *next)
 	switch {
@@ -154,7 +151,7 @@ func (b *Bus) read(ctx context.Context, r reading, next *uint64, again bool, f f
 		msg, err := b.nextMessage(ctx, in, r, *next)
 		switch {
 		case err == nil:
-		case errors.Is(err, errSilent), errors.Is(err, errTaken):
+		case errors.Is(err, errSilent), errors.Is(err, errWindowUsed):
 			return err
 		case ctx.Err() != nil:
 			return ctx.Err()
@@ -170,27 +167,25 @@ func (b *Bus) read(ctx context.Context, r reading, next *uint64, again bool, f f
 	}
 }
 
-// consumerAge is how long the server keeps a reader's consumer that nobody deleted,
-// because its process or its link died.
-const consumerAge = 30 * time.Second
+// consumerRetention is how long the server keeps a consumer that was not deleted because its reader's process or link
+// died.
+const consumerRetention = 30 * time.Second
 
-// A server in this process neither dies nor is cut off without its reader, so their timers, which would
-// wake an idle process several times a second, can be slow. A consumer that is gone all the same is noticed later,
-// so it is kept longer.
+// An in-process server cannot die or be cut off without its reader. So these timers, which would wake an idle process
+// several times a second, can be slow. A consumer that disappears anyway is noticed later, so it is retained longer.
 const (
-	insideHeartbeat   = 30 * time.Second
-	insidePullTime    = 10 * time.Minute
-	insideConsumerAge = time.Hour
+	inProcessHeartbeatInterval = 30 * time.Second
+	inProcessPullTimeout       = 10 * time.Minute
+	inProcessConsumerRetention = time.Hour
 )
 
-// consume starts a reader of what is pending now and of what comes; stop ends it and its
-// consumer at the server.
+// consume starts a reader of pending and future messages. stop ends it and deletes its consumer.
 func (b *Bus) consume(ctx context.Context, stream string, ahead int, cfg jetstream.OrderedConsumerConfig) (it jetstream.MessagesContext, pending uint64, stop func(), err error) {
-	cfg.InactiveThreshold = consumerAge
+	cfg.InactiveThreshold = consumerRetention
 	pulling := []jetstream.PullMessagesOpt{jetstream.PullMaxMessagesWithBytesLimit(pullMessages, cmp.Or(ahead, b.pullBytes))}
 	if b.dial != nil {
-		cfg.InactiveThreshold = insideConsumerAge
-		pulling = append(pulling, jetstream.PullHeartbeat(insideHeartbeat), jetstream.PullExpiry(insidePullTime))
+		cfg.InactiveThreshold = inProcessConsumerRetention
+		pulling = append(pulling, jetstream.PullHeartbeat(inProcessHeartbeatInterval), jetstream.PullExpiry(inProcessPullTimeout))
 	}
 	cons, err := b.js.OrderedConsumer(ctx, stream, cfg)
 	if err != nil {
@@ -204,12 +199,12 @@ func (b *Bus) consume(ctx context.Context, stream string, ahead int, cfg jetstre
 	}
 	return it, pending, func() {
 		it.Stop()
-		b.forget(ctx, stream, cons.CachedInfo())
+		b.deleteConsumer(ctx, stream, cons.CachedInfo())
 	}, nil
 }
 
-// forget deletes a reader's consumer. What cannot be deleted now ends by its age.
-func (b *Bus) forget(ctx context.Context, stream string, info *jetstream.ConsumerInfo) {
+// deleteConsumer deletes a reader's consumer. If that fails, the consumer expires.
+func (b *Bus) deleteConsumer(ctx context.Context, stream string, info *jetstream.ConsumerInfo) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
 	if info == nil || !b.nc.IsConnected() {
@@ -220,14 +215,13 @@ func (b *Bus) forget(ctx context.Context, stream string, info *jetstream.Consume
 	}
 }
 
-// nextMessage waits for the message with a sequence: until ctx ends, errSilent if it is known
-// to be there and does not come, or [ErrNotFound] when the stream is not the one that is read
-// any more.
-func (b *Bus) nextMessage(ctx context.Context, in incoming, r reading, sequence uint64) (delivered, error) {
-	held := sequence <= r.held
-	_, told := in.(*roaming) // of what becomes of its stream
-	for held || !r.made.IsZero() && !told {
-		bounded, cancel := context.WithTimeout(ctx, silence)
+// nextMessage waits for the message with a sequence until ctx ends. It returns errSilent if the message is known to
+// exist and does not arrive, and [ErrNotFound] if the stream was deleted or recreated.
+func (b *Bus) nextMessage(ctx context.Context, in incoming, r readSpec, sequence uint64) (delivered, error) {
+	stored := sequence <= r.last
+	_, notified := in.(*roaming) // is notified when its stream is deleted
+	for stored || !r.created.IsZero() && !notified {
+		bounded, cancel := context.WithTimeout(ctx, silenceTimeout)
 		msg, err := in.next(bounded)
 		silent := err != nil && ctx.Err() == nil && bounded.Err() != nil
 		cancel()
@@ -239,16 +233,16 @@ func (b *Bus) nextMessage(ctx context.Context, in incoming, r reading, sequence 
 			return delivered{}, err
 		case more:
 			continue
-		case held:
+		case stored:
 			return delivered{}, errSilent
 		}
-		// Whatever else keeps the question from being answered is the reader's to find out.
+		// Other errors of this check are left for the reader to detect.
 		switch info, err := b.sameStream(ctx, r); {
 		case errors.Is(err, ErrNotFound):
 			return delivered{}, err
 		case err == nil:
-			// The consumer may be gone. The client library would not notice: each wait is shorter than its patience.
-			held = sequence <= info.State.LastSeq
+			// The consumer may be gone. The client library would not notice: each wait is shorter than its heartbeat timeout.
+			stored = sequence <= info.State.LastSeq
 		}
 	}
 	return in.next(ctx)
@@ -256,21 +250,21 @@ func (b *Bus) nextMessage(ctx context.Context, in incoming, r reading, sequence 
 
 var errReadEnough = errors.New("read enough")
 
-// ReadTo gives f every message from sequence from to sequence to, both included, which
-// the stream holds: one that does not come is a gap.
+// ReadTo calls f with every message from sequence from to sequence to, inclusive. The stream must hold them all: a
+// message that does not arrive is a gap.
 func (b *Bus) ReadTo(ctx context.Context, stream string, from, to uint64, f func(Message) error) error {
-	return b.readTo(ctx, reading{stream: stream, held: to}, from, f)
+	return b.readTo(ctx, readSpec{stream: stream, last: to}, from, f)
 }
 
-func (b *Bus) readTo(ctx context.Context, r reading, from uint64, f func(Message) error) error {
-	if from > r.held {
+func (b *Bus) readTo(ctx context.Context, r readSpec, from uint64, f func(Message) error) error {
+	if from > r.last {
 		return nil
 	}
 	err := b.follow(ctx, r, max(from, 1), func(m Message) error {
 		if err := f(m); err != nil {
 			return err
 		}
-		if m.Sequence == r.held {
+		if m.Sequence == r.last {
 			return errReadEnough
 		}
 		return nil
@@ -281,11 +275,10 @@ func (b *Bus) readTo(ctx context.Context, r reading, from uint64, f func(Message
 	return err
 }
 
-// FollowFacts gives f every fact of a stream from its first message on and goes on until ctx
-// ends, with the errors of [Bus.Follow]. caughtUp is called once, when f has seen all that the
-// stream held at the start. A message that does not decode is passed over and logged: who
-// may publish one must not be able to stop a service for good. A state that is waited for, or
-// published on, takes a [Fold].
+// FollowFacts calls f with every fact of a stream from its first message on, until ctx ends, with the errors of
+// [Bus.Follow]. caughtUp is called once, when f has seen all that the stream held at the start. An undecodable message
+// is logged and skipped: a user with the right to publish must not be able to stop a service permanently. Use a [Fold]
+// to wait for a state or to publish on it.
 func (b *Bus) FollowFacts(ctx context.Context, stream string, caughtUp func(), f func(seq uint64, fact events.Fact) error) error {
 	state, err := b.cluster.awaitState(ctx, stream)
 	if err != nil {
@@ -294,7 +287,7 @@ func (b *Bus) FollowFacts(ctx context.Context, stream string, caughtUp func(), f
 	if state.Last < state.First {
 		caughtUp()
 	}
-	return b.follow(ctx, reading{stream: stream, held: state.Last}, state.First, func(m Message) error {
+	return b.follow(ctx, readSpec{stream: stream, last: state.Last}, state.First, func(m Message) error {
 		fact, err := events.Unmarshal(m.Data)
 		if err != nil {
 			b.log.Error("message passed over: it cannot be read", "stream", stream, "sequence", m.Sequence, "error", err)
@@ -308,7 +301,7 @@ func (b *Bus) FollowFacts(ctx context.Context, stream string, caughtUp func(), f
 	})
 }
 
-// State is what a stream holds.
+// State describes a stream's contents.
 type State struct {
 	First, Last     uint64 // sequences; Last < First when it is empty
 	Bytes, MaxBytes uint64
@@ -316,7 +309,7 @@ type State struct {
 	granted         uint64    // how much of MaxBytes is for history
 }
 
-// State asks for a stream's state.
+// State requests a stream's state.
 func (b *Bus) State(ctx context.Context, stream string) (State, error) {
 	s, err := b.js.Stream(ctx, stream)
 	if err != nil {
@@ -327,7 +320,7 @@ func (b *Bus) State(ctx context.Context, stream string) (State, error) {
 
 func stateOf(info *jetstream.StreamInfo) State {
 	state := State{
-		First: max(info.State.FirstSeq, 1), // a stream that never held anything says 0
+		First: max(info.State.FirstSeq, 1), // a stream that never held anything reports 0
 		Last:  info.State.LastSeq, Bytes: info.State.Bytes, MaxBytes: uint64(max(info.Config.MaxBytes, 0)),
 		granted: grantedIn(info.Config),
 	}
@@ -352,7 +345,7 @@ func (b *Bus) Last(ctx context.Context, stream, subject string) (Message, error)
 
 // Streams returns the names of all streams, in no order.
 func (b *Bus) Streams(ctx context.Context) ([]string, error) {
-	return taken(ctx, b, "", func(ctx context.Context) ([]string, error) {
+	return retried(ctx, b, "", func(ctx context.Context) ([]string, error) {
 		names := b.js.StreamNames(ctx)
 		var all []string
 		for name := range names.Name() {
@@ -369,9 +362,9 @@ func streamError(err error) error {
 	return err
 }
 
-// Newest gives f the newest fact of each subject that matches filter, and returns.
+// Newest calls f with the newest fact of each subject that matches filter, and returns.
 func (b *Bus) Newest(ctx context.Context, stream, filter string, f func(events.Fact)) error {
-	if b.cluster.known() { // a watch would wait for a quorum, and this is a question
+	if b.cluster.clustered() { // a watch would wait indefinitely for a quorum
 		if _, err := b.State(ctx, stream); err != nil {
 			return err
 		}
@@ -388,10 +381,9 @@ func (b *Bus) Newest(ctx context.Context, stream, filter string, f func(events.F
 	return ctx.Err()
 }
 
-// Watch gives f the newest fact of each subject that matches filter, with its sequence,
-// and then every new one, until ctx ends. caughtUp is called once, when f has seen all that was there at the
-// start. It is for streams that keep the last message of a subject, whose sequences are
-// not consecutive.
+// Watch calls f with the newest fact of each subject that matches filter, and then with every new one, until ctx ends.
+// caughtUp is called once, when f has seen all that was there at the start. It is for streams that keep the last
+// message of each subject, whose sequences are not consecutive.
 func (b *Bus) Watch(ctx context.Context, stream, filter string, caughtUp func(), f func(seq uint64, fact events.Fact) error) error {
 	take := func(m delivered) error {
 		fact, err := events.Unmarshal(m.data)
@@ -401,8 +393,8 @@ func (b *Bus) Watch(ctx context.Context, stream, filter string, caughtUp func(),
 		}
 		return f(m.sequence, fact)
 	}
-	if b.cluster.known() {
-		return b.cluster.watch(ctx, stream, filter, caughtUp, take)
+	if b.cluster.clustered() {
+		return b.cluster.watchRoaming(ctx, stream, filter, caughtUp, take)
 	}
 	it, pending, stop, err := b.consume(ctx, stream, 0, jetstream.OrderedConsumerConfig{
 		DeliverPolicy:  jetstream.DeliverLastPerSubjectPolicy,

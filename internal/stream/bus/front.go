@@ -11,10 +11,10 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// Fronted is a [Syncer] whose journals may have a front log (package frontlog): messages that were answered, and are
-// still on their way to the stream.
+// Fronted is a [Syncer] whose journals may have a front log (package frontlog), which holds messages that were answered
+// and are not in the stream yet.
 type Fronted interface {
-	// CloseFront has the front log of a stream take nothing more, and returns when the stream has all that it held.
+	// CloseFront stops a stream's front log from accepting messages, and returns when the stream has all that it held.
 	CloseFront(ctx context.Context, stream string) error
 }
 
@@ -23,22 +23,22 @@ func closeFront(ctx context.Context, s Syncer, stream string) error {
 	if !ok {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, remoteSyncTime)
+	ctx, cancel := context.WithTimeout(ctx, remoteSyncTimeout)
 	defer cancel()
 	return f.CloseFront(ctx, stream)
 }
 
-// CloseFront is called between reading the log's end and claiming a tag behind it. To open a log, and to remove one,
-// begins so too.
+// CloseFront is called between reading the log's end and claiming a tag after it. Opening and removing a log also begin
+// with it.
 func (l *Log) CloseFront(ctx context.Context) error { return closeFront(ctx, l.bus.syncer, l.name) }
 
 // CloseFront implements [Fronted].
 func (r *RemoteSyncer) CloseFront(ctx context.Context, stream string) error {
-	return unlessUnknown(r.ask(ctx, api.LogSyncRequest{Stream: stream, CloseFront: true}))
+	return ignoreUnsupported(r.request(ctx, api.LogSyncRequest{Stream: stream, CloseFront: true}))
 }
 
-// RelaxedSyncer is the [Syncer] of a node that wants nothing synced, at a server that another Tidemark process may embed.
-// That one may have answered writes all the same.
+// RelaxedSyncer is the [Syncer] of a node that wants nothing synced, at a server that another Tidemark process may
+// embed. That process may still have answered writes from a front log.
 type RelaxedSyncer struct {
 	Unsynced
 	Conn *nats.Conn
@@ -50,18 +50,19 @@ func (c RelaxedSyncer) CloseFront(ctx context.Context, stream string) error {
 	if rpc.Nobody(err) {
 		return nil
 	}
-	return unlessUnknown(err)
+	return ignoreUnsupported(err)
 }
 
-// unlessUnknown passes over the answer of a version that knows no front logs.
-func unlessUnknown(err error) error {
+// ignoreUnsupported ignores the refusal of a release without front logs.
+func ignoreUnsupported(err error) error {
 	if fault.CodeOf(err) == fault.Usage {
 		return nil
 	}
 	return err
 }
 
-// Widen lets the stream take a little more than it holds, whatever its limit is: for messages that were answered.
+// Widen lets the stream accept a little more than it holds, regardless of its limit. It is for messages that were
+// already answered.
 func (l *Log) Widen(ctx context.Context) error {
 	if _, err := l.State(ctx); err != nil {
 		return err
@@ -70,8 +71,8 @@ func (l *Log) Widen(ctx context.Context) error {
 	defer l.resizing.Unlock()
 	b := l.bounds(l.limit.Load(), l.granted.Load(), l.stretched.Load())
 	b.least += events.MessageBytesMax
-	if err := l.give(ctx, b); err != nil {
+	if err := l.setBounds(ctx, b); err != nil {
 		return err
 	}
-	return l.Sync(ctx) // the server has written the stream's description anew
+	return l.Sync(ctx) // the server has rewritten the stream's configuration
 }

@@ -19,44 +19,42 @@ import (
 )
 
 const (
-	// appendTime bounds the wait for one acknowledgement before the log is asked
-	// whether it holds the message.
-	appendTime = 5 * time.Second
-	lookTime   = 5 * time.Second
+	// appendTimeout bounds the wait for one acknowledgement, after which the message is looked up in the log.
+	appendTimeout = 5 * time.Second
+	lookupTimeout = 5 * time.Second
 )
 
 // Log is one journal stream, written by one writer at a time.
 type Log struct {
-	bus    *Bus
-	name   string
-	stream jetstream.Stream
-	made   time.Time // when the stream was created that was opened
-	direct direct
-	// held and limit are the stream's bytes and their limit as last known: asked for, and
-	// counted on with what was appended since.
+	bus     *Bus
+	name    string
+	stream  jetstream.Stream
+	created time.Time // when the opened stream was created
+	direct  direct
+	// held and limit are the stream's size and byte limit: as last reported by the server, plus the appends since.
 	held, limit atomic.Uint64
-	// stretched says that the stream may hold stretchBytes more than its limit for now.
+	// stretched is set while the stream may exceed its limit by stretchBytes.
 	stretched atomic.Bool
-	rigid     atomic.Bool  // the server does not let it
+	rigid     atomic.Bool  // the server has refused to stretch it
 	since     atomic.Int64 // when its first message was stored, in Unix nanoseconds; zero: it is empty
 	frozen    atomic.Bool  // see Frozen
-	// waiting is since when an append to a cluster is undecided; nil: none is.
+	// waiting is when the pending append to a cluster began; nil: there is none.
 	waiting atomic.Pointer[time.Time]
 
-	// kept is how much of held only history needs, keptBelow the sequence where that ends, and granted
-	// how much the stream may hold for it beside its limit; see history.go.
+	// kept is how much of held only history needs, keptBelow the sequence where that ends, and granted the space for it
+	// beyond the limit; see history.go.
 	kept, keptBelow, granted atomic.Uint64
 
-	// resizing is held while the stream is given another limit.
+	// resizing is held while the stream's limit is changed.
 	resizing sync.Mutex
-	// sizing is over what is known of the limit; it is never held during I/O.
+	// sizing protects the cached limit and the fields below. It is never held during I/O.
 	sizing sync.Mutex
-	// sized changes whenever the limit is set, and is odd until it is known how that ended: what the
-	// server said of the limit before is not noted any more.
-	sized uint64
-	// given is the limit that the server was given: it may be more than the one that holds here.
-	given uint64
-	// trims counts them: what the server said before one is not noted behind it.
+	// limitVersion changes whenever the limit is set, and is odd until the outcome is known. A limit that the server
+	// reported under an earlier version is ignored.
+	limitVersion uint64
+	// serverLimit is the limit set at the server. It may exceed the limit enforced here.
+	serverLimit uint64
+	// trims counts the trims. A state that was requested before a trim is ignored after it.
 	trims uint64
 }
 
@@ -64,8 +62,8 @@ type Log struct {
 // headers that an append carries without the stream's name.
 const storedBytes = 30 + 74
 
-// Size returns how many bytes the stream holds and may hold beside what is [Log.Kept], as last known: it
-// asks nobody, and is off by little more than what others have appended since [Log.State]. Zero is no limit.
+// Size returns the stream's cached size and limit, without the bytes that are [Log.Kept]. It makes no request, and is
+// off by little more than what other writers have appended since [Log.State]. Zero is no limit.
 func (l *Log) Size() (bytes, limit uint64) {
 	held := l.held.Load()
 	return held - min(held, l.kept.Load()), l.limit.Load()
@@ -75,17 +73,16 @@ func (l *Log) Size() (bytes, limit uint64) {
 // for none.
 func (l *Log) Since() events.Instant { return events.Instant(l.since.Load()) }
 
-// note remembers the state that the stream was in a moment ago, when sized was what is given. It is
-// called under sizing.
-func (l *Log) note(s State, sized uint64) {
+// cacheState records a state that was requested when limitVersion had the given value. It is called under sizing.
+func (l *Log) cacheState(s State, version uint64) {
 	l.held.Store(s.Bytes)
-	if !l.stretched.Load() && sized == l.sized && sized%2 == 0 && s.MaxBytes != l.given { // an operator has changed it
+	if !l.stretched.Load() && version == l.limitVersion && version%2 == 0 && s.MaxBytes != l.serverLimit { // an operator has changed it
 		if s.granted >= s.MaxBytes {
 			s.granted = 0
 		}
 		l.limit.Store(s.MaxBytes - s.granted)
 		l.granted.Store(s.granted)
-		l.given = s.MaxBytes
+		l.serverLimit = s.MaxBytes
 	}
 	l.since.Store(0)
 	if !s.Since.IsZero() {
@@ -93,8 +90,8 @@ func (l *Log) note(s State, sized uint64) {
 	}
 }
 
-// OpenLog opens a journal stream, and creates it if it is missing. An existing one gets
-// the byte limit of s, beside the room that it had for history; it is refused if it has too few replicas.
+// OpenLog opens a journal stream, and creates it if it is missing. An existing stream gets the byte limit of s, plus
+// its previous grant for history. It is refused if it has too few replicas.
 func (b *Bus) OpenLog(ctx context.Context, s events.Stream) (*Log, error) {
 	if err := closeFront(ctx, b.syncer, s.Name); err != nil {
 		return nil, err
@@ -109,21 +106,21 @@ func (b *Bus) OpenLog(ctx context.Context, s events.Stream) (*Log, error) {
 	if have := max(l.stream.CachedInfo().Config.Replicas, 1); have < b.Replicas() {
 		return nil, fault.New(fault.NotReady, "stream %s has %d of the %d replicas that --durability quorum promises: raise it with `nats stream edit %[1]s --replicas %[3]d`", s.Name, have, b.Replicas())
 	}
-	return l, l.bound(ctx, s)
+	return l, l.applyLimit(ctx, s)
 }
 
-// bound gives the stream the byte limit that it should have. Nothing is dropped when it
-// holds more already: it is full until it was trimmed.
-func (l *Log) bound(ctx context.Context, s events.Stream) error {
+// applyLimit gives the stream its configured byte limit. A stream that already holds more drops nothing, and is full
+// until it is trimmed.
+func (l *Log) applyLimit(ctx context.Context, s events.Stream) error {
 	have := l.stream.CachedInfo().Config
 	b := bounds{limit: uint64(max(s.MaxBytes, 0)), granted: grantedIn(have)}
 	l.granted.Store(b.granted)
 	l.limit.Store(b.limit)
-	if b.total() == l.given {
+	if b.total() == l.serverLimit {
 		return nil
 	}
-	if err := l.giveBeforeHistory(ctx, b); err != nil {
-		return l.bus.boundError("set the limit of", s, err)
+	if err := l.setBoundsOverHistory(ctx, b); err != nil {
+		return l.bus.limitError("set the limit of", s, err)
 	}
 	return nil
 }
@@ -136,19 +133,18 @@ func (b *Bus) ExistingLog(ctx context.Context, name string) (*Log, error) {
 	}
 	info := stream.CachedInfo()
 	l := &Log{
-		bus: b, name: name, stream: stream, made: info.Created,
+		bus: b, name: name, stream: stream, created: info.Created,
 		direct: direct{dial: b.dial, key: b.key, newInbox: b.nc.NewInbox, stream: name},
 	}
 	state := stateOf(info)
-	l.note(state, 0)
+	l.cacheState(state, 0)
 	l.kept.Store(min(state.Bytes, state.granted))
 	return l, nil
 }
 
-// Opened returns when the stream was created that was opened, and the sequence of the last
-// message that it held then.
+// Opened returns the creation time of the opened stream, and its last sequence at the opening.
 func (l *Log) Opened() (made time.Time, last uint64) {
-	return l.made, stateOf(l.stream.CachedInfo()).Last
+	return l.created, stateOf(l.stream.CachedInfo()).Last
 }
 
 // RemoveLog deletes a journal stream; a missing one is no error.
@@ -156,14 +152,15 @@ func (b *Bus) RemoveLog(ctx context.Context, name string) error {
 	return b.RemoveLogWhile(ctx, name, func(context.Context) error { return nil })
 }
 
-// RemoveLogWhile is RemoveLog unless allowed returns an error. JetStream deletes on no condition, so allowed is asked
-// just before each request: in a cluster one may be sent again when much has changed.
+// RemoveLogWhile is RemoveLog unless allowed returns an error. JetStream has no conditional delete, so allowed is
+// called just before each request: in a cluster a request may be resent much later.
 func (b *Bus) RemoveLogWhile(ctx context.Context, name string, allowed func(context.Context) error) error {
 	if err := closeFront(ctx, b.syncer, name); err != nil {
 		return err
 	}
-	// Not woken by the stream: the news of its deletion comes just before the answer.
-	err := done(ctx, b, "", func(ctx context.Context) error {
+	// No stream is named for the retry: the notice of its deletion comes just before the reply, and would cancel the
+	// request.
+	err := retry(ctx, b, "", func(ctx context.Context) error {
 		if err := allowed(ctx); err != nil {
 			return err
 		}
@@ -178,9 +175,8 @@ func (b *Bus) RemoveLogWhile(ctx context.Context, name string, allowed func(cont
 // Name returns the stream's name.
 func (l *Log) Name() string { return l.name }
 
-// Room returns [ErrFull] while nothing should be appended for a use, because a disk or the
-// log itself is nearly full. coming is how many bytes were let in and are not in the log yet,
-// with those that are asked for.
+// CheckSpace returns [ErrFull] while nothing should be appended for a use, because a disk or the log itself is nearly
+// full. coming is how many bytes were admitted and are not in the log yet, including this request.
 func (l *Log) Room(u diskspace.Use, coming int) error {
 	if err := l.bus.Room(u); err != nil {
 		return fmt.Errorf("append to %s: %w", l.name, err)
@@ -199,13 +195,12 @@ func (l *Log) Room(u diskspace.Use, coming int) error {
 	return nil
 }
 
-// stretchBytes is by how much a log may grow beyond its limit: as much as a fast disk takes
-// while it is decided whether the log waits for somebody.
+// stretchBytes is how far a log may grow beyond its limit: as much as a fast disk writes while it is decided whether
+// the log waits for a lagging copy.
 const stretchBytes = 4 << 30
 
-// Stretch lets the log grow beyond its limit, or ends that: what it holds stays. A server that
-// has no room for that leaves the limit as it is. It is called by one goroutine, the same as
-// [Log.Limit].
+// Stretch allows or stops growth beyond the log's limit, and drops nothing. If the server has no space for that, the
+// limit stays as it is. Only the goroutine that calls [Log.Limit] may call it.
 func (l *Log) Stretch(ctx context.Context, on bool) error {
 	limit := l.limit.Load()
 	if on == l.stretched.Load() || limit == 0 || on && l.rigid.Load() {
@@ -219,11 +214,11 @@ func (l *Log) Stretch(ctx context.Context, on bool) error {
 	return err
 }
 
-// Limit gives the log another limit in bytes; zero is none. What it holds stays: if that is more, it is
-// full until it was trimmed, and takes only what [Log.Room] always lets in, tags for one. [ErrFull]: the
-// server has no room for that, and the limit is as it was.
+// Limit sets the log's byte limit; zero is none. A log that holds more drops nothing. It is full until it is trimmed,
+// and accepts only the uses that [Log.CheckSpace] always admits, such as claims. After [ErrFull] the server has no
+// space for the limit, which is unchanged.
 func (l *Log) Limit(ctx context.Context, limit uint64) error {
-	err := l.resize(ctx, limit, false) // whoever still needs more has it stretched again
+	err := l.resize(ctx, limit, false) // a caller that still needs more stretches it again
 	if err == nil {
 		l.rigid.Store(false)
 	}
@@ -233,18 +228,17 @@ func (l *Log) Limit(ctx context.Context, limit uint64) error {
 func (l *Log) resize(ctx context.Context, limit uint64, stretched bool) error {
 	l.resizing.Lock()
 	defer l.resizing.Unlock()
-	if err := l.giveBeforeHistory(ctx, l.bounds(limit, l.granted.Load(), stretched)); err != nil {
+	if err := l.setBoundsOverHistory(ctx, l.bounds(limit, l.granted.Load(), stretched)); err != nil {
 		return fmt.Errorf("set the limit of %s: %w", l.name, l.bus.publishError(err))
 	}
 	return nil
 }
 
-// Frozen returns an [ErrFull] while the server leaves an append without an answer, and says when
-// it is asked that it has not stored it: so does JetStream after its disk was full, until it is
-// started anew. In a cluster it returns [ErrNoQuorum] while an append is undecided for longer than an
-// election takes.
+// Frozen returns [ErrFull] while the server leaves an append unanswered, and a lookup shows that it is not stored.
+// JetStream does that after its disk was full, until it restarts. In a cluster Frozen returns [ErrNoQuorum] while an
+// append is pending for longer than an election takes.
 func (l *Log) Frozen() error {
-	if since := l.waiting.Load(); since != nil && time.Since(*since) > electionTime {
+	if since := l.waiting.Load(); since != nil && time.Since(*since) > electionTimeout {
 		return fmt.Errorf("append to %s: %w", l.name, ErrNoQuorum)
 	}
 	if !l.frozen.Load() {
@@ -255,24 +249,23 @@ func (l *Log) Frozen() error {
 	})
 }
 
-// Account returns where it is said what is under way from the log to its images.
+// Account returns an account for the bytes in flight from the log to its images.
 func (l *Log) Account() *diskspace.Account { return l.bus.space.Account() }
 
-// Append stores a message behind the message with sequence last, and returns its own
-// sequence once it is logged: it survives the death of this process, and is safe after
-// the next Sync.
+// Append stores a message after sequence last, and returns the new sequence once the message is logged: it survives the
+// death of this process, and is safe after the next Sync. If an acknowledgement is lost, Append looks the message up in
+// the log, so it is never stored twice and never given up while it is there.
 //
-// [ErrOvertaken]: the log goes on otherwise; this writer is fenced. [ErrRolledBack]: the
-// log ends before last: it lost what it had acknowledged. [ErrFull]: nothing
-// was stored, the same append may be tried again. [ErrUndecided]: ctx ended before the
-// log could be asked, with [ErrNoQuorum] in a cluster. When an answer is lost the log itself is looked at, so a message
-// is never stored twice and never given up while it is there.
+//   - [ErrOvertaken]: another writer has continued the log, and this one is fenced.
+//   - [ErrRolledBack]: the log ends before last, so it has lost acknowledged messages.
+//   - [ErrFull]: nothing was stored, and the same append may be retried.
+//   - [ErrUndecided], with [ErrNoQuorum] in a cluster: ctx ended before the lookup succeeded.
 func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint64) (uint64, error) {
-	if err := l.bus.logRoom(); err != nil {
+	if err := l.bus.checkLogSpace(); err != nil {
 		return 0, fmt.Errorf("append to %s: %w", l.name, err)
 	}
-	if l.bus.cluster.known() {
-		if err := l.appendAgreed(ctx, subject, data, last); err != nil {
+	if l.bus.cluster.clustered() {
+		if err := l.appendReplicated(ctx, subject, data, last); err != nil {
 			return 0, fmt.Errorf("append to %s behind message %d: %w", l.name, last, err)
 		}
 		l.count(subject, data)
@@ -288,33 +281,33 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 		case errors.Is(err, nats.ErrMaxPayload), try == 0 && errors.Is(err, ErrFull):
 			return 0, fmt.Errorf("append to %s: %w", l.name, err)
 		}
-		stored, lookErr := l.stores(ctx, last+1, data)
+		stored, lookupErr := l.isStored(ctx, last+1, data)
 		switch {
 		case stored:
 			return last + 1, nil
-		case lookErr != nil && ctx.Err() != nil:
+		case lookupErr != nil && ctx.Err() != nil:
 			return 0, l.undecided(err)
-		case errors.Is(err, ErrOvertaken) && lookErr == nil:
+		case errors.Is(err, ErrOvertaken) && lookupErr == nil:
 			return 0, fmt.Errorf("append to %s behind message %d: %w", l.name, last, l.whyOvertaken(ctx, last))
-		case errors.Is(lookErr, ErrOvertaken):
+		case errors.Is(lookupErr, ErrOvertaken):
 			return 0, fmt.Errorf("append to %s: %w", l.name, ErrOvertaken)
 		case errors.Is(err, ErrOvertaken):
 			return 0, fmt.Errorf("append to %s: %w: %w", l.name, ErrOvertaken, ErrUnverified)
-		case lookErr == nil && errors.Is(err, ErrFull):
+		case lookupErr == nil && errors.Is(err, ErrFull):
 			return 0, fmt.Errorf("append to %s: %w", l.name, err)
 		}
 		if err := l.exists(ctx); err != nil {
 			return 0, fmt.Errorf("append to %s: %w", l.name, err)
 		}
-		l.frozen.Store(lookErr == nil && errors.Is(err, context.DeadlineExceeded))
+		l.frozen.Store(lookupErr == nil && errors.Is(err, context.DeadlineExceeded))
 		l.bus.log.Warn("append is tried again", "stream", l.name, "sequence", last+1, "error", err)
-		if !wait.Sleep(ctx, reconnectWait) {
+		if !wait.Sleep(ctx, reconnectDelay) {
 			return 0, l.undecided(ctx.Err())
 		}
 	}
 }
 
-// count adds a message that was appended to what the log is known to hold.
+// count adds an appended message to the cached size.
 func (l *Log) count(subject string, data []byte) {
 	l.held.Add(uint64(storedBytes + len(l.name) + len(subject) + len(data)))
 	if l.since.Load() == 0 {
@@ -322,8 +315,8 @@ func (l *Log) count(subject string, data []byte) {
 	}
 }
 
-// undecided is returned when the time is up. A frozen log is not known to be full: the message
-// may be stored yet.
+// undecided returns the error of an append that has timed out. For a frozen log that is not [ErrFull], because the
+// message may still be stored.
 func (l *Log) undecided(err error) error {
 	if frozen := l.Frozen(); frozen != nil {
 		err = errors.New(diskspace.FullDisk(frozen))
@@ -331,10 +324,10 @@ func (l *Log) undecided(err error) error {
 	return fmt.Errorf("append to %s: %w: %w", l.name, ErrUndecided, err)
 }
 
-// whyOvertaken tells a log that ends before the expected message, because it lost what it
-// had acknowledged, from one that another writer went on with.
+// whyOvertaken distinguishes a log that has lost acknowledged messages, and ends before last, from a log that another
+// writer has continued.
 func (l *Log) whyOvertaken(ctx context.Context, last uint64) error {
-	ctx, cancel := context.WithTimeout(ctx, lookTime)
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	switch state, err := l.State(ctx); {
 	case err != nil:
@@ -346,13 +339,13 @@ func (l *Log) whyOvertaken(ctx context.Context, last uint64) error {
 }
 
 func (l *Log) appendOnce(ctx context.Context, subject string, data []byte, last uint64) error {
-	if !l.bus.nc.IsClosed() && l.direct.suits(len(data)) {
+	if !l.bus.nc.IsClosed() && l.direct.shouldUse(len(data)) {
 		err := l.direct.append(ctx, subject, data, last)
-		if !errors.Is(err, errUnopened) {
+		if !errors.Is(err, errNotConnected) {
 			return l.bus.publishError(err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, appendTime)
+	ctx, cancel := context.WithTimeout(ctx, appendTimeout)
 	defer cancel()
 	_, err := l.bus.js.PublishMsg(ctx, &nats.Msg{Subject: subject, Data: data},
 		jetstream.WithExpectStream(l.name),
@@ -366,7 +359,7 @@ func (l *Log) appendOnce(ctx context.Context, subject string, data []byte, last 
 
 // exists returns [ErrNotFound] if the stream was deleted, and nil while that is unknown.
 func (l *Log) exists(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, lookTime)
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	if _, err := l.State(ctx); errors.Is(err, ErrNotFound) {
 		return err
@@ -374,10 +367,9 @@ func (l *Log) exists(ctx context.Context) error {
 	return nil
 }
 
-// stores reports whether the message at a sequence is data: [ErrOvertaken] if it is
-// another.
-func (l *Log) stores(ctx context.Context, seq uint64, data []byte) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, lookTime)
+// isStored reports whether the message at a sequence is data. It returns [ErrOvertaken] if another message is there.
+func (l *Log) isStored(ctx context.Context, seq uint64, data []byte) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	m, err := l.stream.GetMsg(ctx, seq)
 	switch {
@@ -409,40 +401,40 @@ func (l *Log) Next(ctx context.Context, seq uint64, subject string) (Message, er
 	return Message{m.Sequence, m.Subject, m.Data}, nil
 }
 
-// State asks for the stream's state.
+// State requests the stream's state.
 func (l *Log) State(ctx context.Context) (State, error) {
 	l.sizing.Lock()
-	sized, trims := l.sized, l.trims
+	version, trims := l.limitVersion, l.trims
 	l.sizing.Unlock()
 	state, err := l.bus.State(ctx, l.name)
 	l.sizing.Lock()
 	defer l.sizing.Unlock()
 	if err == nil && trims == l.trims {
-		l.note(state, sized)
+		l.cacheState(state, version)
 	}
 	return state, err
 }
 
 // Follow is [Bus.Follow] on the log.
 func (l *Log) Follow(ctx context.Context, from uint64, f func(Message) error) error {
-	return l.bus.follow(ctx, reading{stream: l.name, made: l.made}, max(from, 1), f)
+	return l.bus.follow(ctx, readSpec{stream: l.name, created: l.created}, max(from, 1), f)
 }
 
 // FollowBy is Follow for one of many readers, each of which may read only so many bytes ahead.
 func (l *Log) FollowBy(ctx context.Context, from uint64, ahead int, f func(Message) error) error {
-	return l.bus.follow(ctx, reading{stream: l.name, made: l.made, ahead: ahead}, max(from, 1), f)
+	return l.bus.follow(ctx, readSpec{stream: l.name, created: l.created, ahead: ahead}, max(from, 1), f)
 }
 
 // ReadTo is [Bus.ReadTo] on the log.
 func (l *Log) ReadTo(ctx context.Context, from, to uint64, f func(Message) error) error {
-	return l.bus.readTo(ctx, reading{stream: l.name, held: to, made: l.made}, from, f)
+	return l.bus.readTo(ctx, readSpec{stream: l.name, last: to, created: l.created}, from, f)
 }
 
 // Sync returns when every message acknowledged before the call is safe.
 func (l *Log) Sync(ctx context.Context) error { return l.bus.syncer.Sync(ctx, l.name) }
 
-// Trim drops all messages below a sequence. The caller has checked that no consumer
-// needs them, and that what it drops lies far enough behind its own checkpoint.
+// Trim drops all messages below a sequence. The caller has checked that no consumer needs them, and that they lie far
+// enough before its own checkpoint.
 func (l *Log) Trim(ctx context.Context, below uint64) error {
 	held := l.held.Load()
 	if err := l.stream.Purge(ctx, jetstream.WithPurgeSequence(below)); err != nil {

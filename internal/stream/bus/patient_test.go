@@ -30,7 +30,7 @@ func TestVouched(t *testing.T) {
 		for other, active := range c.others {
 			info.Cluster.Replicas = append(info.Cluster.Replicas, &jetstream.PeerInfo{Name: other, Active: active})
 		}
-		if got := vouched(info); got != c.want {
+		if got := fromCurrentLeader(info); got != c.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
@@ -49,7 +49,7 @@ func TestRoomOfAnAccount(t *testing.T) {
 		"three replicas": {jetstream.AccountInfo{Tier: limited}, 3, 200},
 		"their own tier": {jetstream.AccountInfo{Tiers: map[string]jetstream.Tier{"R3": limited}}, 3, 800},
 	} {
-		if free, _ := roomOf(&c.account, c.replicas); free != c.free {
+		if free, _ := accountSpace(&c.account, c.replicas); free != c.free {
 			t.Errorf("%s: %d free, want %d", name, free, c.free)
 		}
 	}

@@ -11,24 +11,22 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// A guest is delivered what it reads: it may not pull (package grants says why). A delivery is
-// made once, to whoever listens then; what is lost on the way shows by its number, and is read
-// anew.
+// A peer user reads through a push consumer, because it may not pull (package grants explains why). Each message is
+// delivered once, to the subscriber of the moment. A lost message shows as a gap in the consumer sequence, and is read
+// again.
 const (
-	// heartbeat is how often the server says that there is nothing new. When three of them do not come
-	// the delivery has ended, or the link is slow: what the server says next comes behind all that
-	// it has sent, and so tells which.
-	heartbeat = 2 * time.Second
-	beatsLost = 3
-	// windowBegin is how much the server sends before it is told that it was taken, and
-	// windowMax how much it is let send: it doubles each time, to far more than a slow link
-	// carries before the server gives the connection up. So a delivery ends when windowMax is
-	// used up, and another one begins.
-	windowBegin = 2 << 20
-	windowMax   = 4 << 20
+	// heartbeatInterval is how often the server reports that there is nothing new. After three missed heartbeats the
+	// delivery has ended, or the link is slow. The server's next reply follows all that it has sent, and so shows which.
+	heartbeatInterval = 2 * time.Second
+	heartbeatsLost    = 3
+	// windowInitial is how much the server sends before the first flow control reply, and windowMax the most that it is
+	// allowed. The server doubles its window with each reply, to far more than a slow link carries before the server drops
+	// the connection. So a delivery ends when windowMax is used up, and another begins.
+	windowInitial = 2 << 20
+	windowMax     = 4 << 20
 )
 
-// Headers of what the server says besides messages.
+// Headers of the server's control messages.
 const (
 	statusHeader       = "Status"
 	statusControl      = "100"
@@ -36,29 +34,29 @@ const (
 	stalledHeader      = "Nats-Consumer-Stalled"
 )
 
-// errTaken ends a delivery of which everything has arrived.
-var errTaken = errors.New("all that was to be delivered has arrived")
+// errWindowUsed ends a delivery that has used up its window, and of which everything has arrived.
+var errWindowUsed = errors.New("all that was to be delivered has arrived")
 
 // errMissed ends a delivery of which a part was lost.
 var errMissed = errors.New("a part of what was delivered did not arrive")
 
-// incoming is what a reader is given.
+// incoming is a reader's source of messages.
 type incoming interface {
 	// next waits until ctx ends.
 	next(ctx context.Context) (delivered, error)
-	// more waits, where a link may be slow, until all is here that was sent up to now, and reports
-	// whether that was anything.
+	// more waits, on a link that may be slow, until all messages sent so far have arrived, and reports whether there were
+	// any.
 	more(ctx context.Context) (bool, error)
 }
 
-// delivered is a message with its place in the stream.
+// delivered is a message with its stream sequence.
 type delivered struct {
 	sequence uint64
 	subject  string
 	data     []byte
 }
 
-// pulled are messages that are asked for.
+// pulled reads from a pull consumer.
 type pulled struct{ it jetstream.MessagesContext }
 
 func (p pulled) next(ctx context.Context) (delivered, error) {
@@ -81,27 +79,26 @@ type subscription interface {
 	Pending() (messages, bytes int, err error)
 }
 
-// pushed are messages that come by themselves. The server sends on as it is told that they
-// were taken (flow control).
+// pushed reads from a push consumer. The server sends more when the reader answers its flow control requests.
 type pushed struct {
 	nc   *nats.Conn
 	sub  subscription
 	to   string // its subject
-	seen uint64 // the number of the last one among those of this delivery
-	// window is how much the server may send beyond what it was last told of, taken what of
-	// it has come, and ahead how far it may grow.
-	window, taken, ahead int
-	heard                time.Time // when anything came last
+	seen uint64 // the consumer sequence of the last message
+	// window is how much the server may send since the last flow control reply, received how much of that has arrived, and
+	// ahead how far window may grow.
+	window, received, ahead int
+	lastSeen                time.Time // when anything last arrived
 }
 
 func newPushed(nc *nats.Conn, sub subscription, to string, ahead int) *pushed {
-	return &pushed{nc: nc, sub: sub, to: to, window: windowBegin, ahead: ahead, heard: time.Now()}
+	return &pushed{nc: nc, sub: sub, to: to, window: windowInitial, ahead: ahead, lastSeen: time.Now()}
 }
 
 func (p *pushed) next(ctx context.Context) (delivered, error) {
 	for {
-		if p.taken > p.window {
-			return delivered{}, errTaken // nothing more comes
+		if p.received > p.window {
+			return delivered{}, errWindowUsed // nothing more comes
 		}
 		msg, err := p.wait(ctx)
 		if err != nil {
@@ -123,19 +120,19 @@ func (p *pushed) next(ctx context.Context) (delivered, error) {
 			return delivered{}, errMissed
 		}
 		p.seen++
-		p.taken += len(p.to) + msg.Size() - len(msg.Subject) // as the server counts
+		p.received += len(p.to) + msg.Size() - len(msg.Subject) // as the server counts
 		return delivered{meta.Sequence.Stream, msg.Subject, msg.Data}, nil
 	}
 }
 
 func (p *pushed) wait(ctx context.Context) (*nats.Msg, error) {
 	for {
-		bounded, cancel := context.WithDeadline(ctx, p.heard.Add(beatsLost*heartbeat))
+		bounded, cancel := context.WithDeadline(ctx, p.lastSeen.Add(heartbeatsLost*heartbeatInterval))
 		msg, err := p.sub.NextMsgWithContext(bounded)
 		silent := err != nil && ctx.Err() == nil && bounded.Err() != nil
 		cancel()
 		if err == nil {
-			p.heard = time.Now()
+			p.lastSeen = time.Now()
 		}
 		if !silent {
 			return msg, err
@@ -148,33 +145,32 @@ func (p *pushed) wait(ctx context.Context) (*nats.Msg, error) {
 
 // more implements [incoming]. On a link that is lost it ends with the connection, or ctx.
 func (p *pushed) more(ctx context.Context) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Hour) // which nats.go demands
+	ctx, cancel := context.WithTimeout(ctx, time.Hour) // nats.go requires a deadline
 	defer cancel()
 	if err := p.nc.FlushWithContext(ctx); err != nil {
 		return false, err
 	}
 	waiting, _, err := p.sub.Pending()
 	if waiting > 0 {
-		p.heard = time.Now()
+		p.lastSeen = time.Now()
 	}
 	return waiting > 0, err
 }
 
-// control answers the server's question how far this reader is, and hears whether all came
-// that was sent.
+// control answers a flow control request, or checks by a heartbeat that all sent messages have arrived.
 func (p *pushed) control(msg *nats.Msg) error {
 	if msg.Reply != "" {
 		if p.window*2 > p.ahead {
 			return nil
 		}
-		p.window, p.taken = p.window*2, 0
+		p.window, p.received = p.window*2, 0
 		return p.nc.Publish(msg.Reply, nil)
 	}
 	if last, err := strconv.ParseUint(msg.Header.Get(lastConsumerHeader), 10, 64); err == nil && last != p.seen {
 		return errMissed
 	}
 	if msg.Header.Get(stalledHeader) != "" {
-		return errTaken
+		return errWindowUsed
 	}
 	return nil
 }
@@ -183,21 +179,21 @@ func deliveryConfig(to string, from uint64) jetstream.ConsumerConfig {
 	return jetstream.ConsumerConfig{
 		DeliverPolicy: jetstream.DeliverByStartSequencePolicy, OptStartSeq: from,
 		AckPolicy: jetstream.AckNonePolicy, MaxDeliver: 1, MemoryStorage: true, Replicas: 1,
-		DeliverSubject: to, FlowControl: true, IdleHeartbeat: heartbeat, InactiveThreshold: consumerAge,
+		DeliverSubject: to, FlowControl: true, IdleHeartbeat: heartbeatInterval, InactiveThreshold: consumerRetention,
 	}
 }
 
-// deliver has the server deliver a stream from a sequence on; stop ends that.
+// deliver starts a push consumer at a sequence; stop ends it.
 func (b *Bus) deliver(ctx context.Context, stream string, from uint64) (in incoming, stop func(), err error) {
 	sub, err := b.nc.SubscribeSync(b.nc.NewInbox())
 	if err != nil {
 		return nil, nil, err
 	}
-	// Flow control bounds what is under way.
+	// Flow control bounds the bytes in flight.
 	if err := sub.SetPendingLimits(-1, -1); err != nil {
 		return nil, nil, errors.Join(err, sub.Unsubscribe())
 	}
-	cons, err := taken(ctx, b, stream, func(ctx context.Context) (jetstream.PushConsumer, error) {
+	cons, err := retried(ctx, b, stream, func(ctx context.Context) (jetstream.PushConsumer, error) {
 		return b.js.CreatePushConsumer(ctx, stream, deliveryConfig(sub.Subject, from))
 	})
 	if err != nil {
@@ -205,20 +201,20 @@ func (b *Bus) deliver(ctx context.Context, stream string, from uint64) (in incom
 	}
 	return newPushed(b.nc, sub, sub.Subject, windowMax), func() {
 		_ = sub.Unsubscribe() // the connection may have ended
-		b.forget(ctx, stream, cons.CachedInfo())
+		b.deleteConsumer(ctx, stream, cons.CachedInfo())
 	}, nil
 }
 
 // incoming starts a reader of a stream from a sequence on; stop ends it.
-func (b *Bus) incoming(ctx context.Context, r reading, from uint64) (in incoming, stop func(), err error) {
-	if b.cluster.known() {
+func (b *Bus) incoming(ctx context.Context, r readSpec, from uint64) (in incoming, stop func(), err error) {
+	if b.cluster.clustered() {
 		in, err := b.cluster.roam(ctx, r, "", from)
 		if err != nil {
 			return nil, nil, err
 		}
 		return in, in.stop, nil
 	}
-	if b.guest {
+	if b.peerUser {
 		return b.deliver(ctx, r.stream, from)
 	}
 	it, _, stop, err := b.consume(ctx, r.stream, r.ahead, jetstream.OrderedConsumerConfig{

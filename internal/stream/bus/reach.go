@@ -9,17 +9,17 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// A server that reads its list of users anew refuses who comes at that moment, whoever it is, or ends the
-// connection: so one that does is tried reachTries times.
+// A server that is reloading its users refuses any client at that moment, or closes the connection. So such a failure
+// gets connectAttempts attempts.
 const (
-	reachTries = 4
-	reachRest  = 100 * time.Millisecond
+	connectAttempts = 4
+	connectDelay    = 100 * time.Millisecond
 )
 
-// Reach connects to a server, again if that is just reading its users.
+// Reach connects to a server, and retries if the server may be reloading its users.
 func Reach(url string, options ...nats.Option) (nc *nats.Conn, err error) {
-	for try := range reachTries {
-		time.Sleep(time.Duration(try) * reachRest)
+	for try := range connectAttempts {
+		time.Sleep(time.Duration(try) * connectDelay)
 		if nc, err = nats.Connect(url, options...); err == nil || !errors.Is(err, nats.ErrAuthorization) && !Hangup(err) {
 			break
 		}
@@ -27,7 +27,7 @@ func Reach(url string, options ...nats.Option) (nc *nats.Conn, err error) {
 	return nc, err
 }
 
-// Hangup reports whether a server that is there ended a connection at once.
+// Hangup reports whether a server accepted a connection and closed it at once.
 func Hangup(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }

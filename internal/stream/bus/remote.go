@@ -16,13 +16,12 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// RemoteSyncer is the [Syncer] for a server that another Tidemark process embeds: that
-// process syncs the files on request.
+// RemoteSyncer is the [Syncer] for a server that another Tidemark process embeds: that process syncs the files on
+// request.
 //
-// A server that was started anew may have lost what it had acknowledged and not synced;
-// to sync it then would call safe what is gone. So the first sync of a journal after the
-// server has changed fails with [ErrRestarted]: its user looks at the log before it goes
-// on.
+// A restarted server may have lost messages that it had acknowledged and not synced, and a sync would then report them
+// as safe. So the first sync of a journal after a restart fails with [ErrRestarted], and the caller checks the log
+// before it continues.
 type RemoteSyncer struct {
 	nc *nats.Conn
 
@@ -32,25 +31,24 @@ type RemoteSyncer struct {
 	server map[string]string
 }
 
-// ErrRestarted is returned by a sync after the server was started anew.
+// ErrRestarted is returned by the first sync after the server has restarted.
 var ErrRestarted = errors.New("the NATS server was started anew since the last sync")
 
-// NewRemoteSyncer returns a syncer that asks over nc.
+// NewRemoteSyncer returns a syncer that sends its requests over nc.
 func NewRemoteSyncer(nc *nats.Conn) *RemoteSyncer {
 	return &RemoteSyncer{nc: nc, server: map[string]string{"": nc.ConnectedServerId()}}
 }
 
-// Bounds of a sync by another process.
+// Timeouts of a sync by another process.
 const (
-	remoteSyncTime = 30 * time.Second
-	// remoteAnswerTime is how long one request is waited for: when the process died that
-	// it was sent to, no answer ever comes.
-	remoteAnswerTime = 10 * time.Second
+	remoteSyncTimeout = 30 * time.Second
+	// remoteReplyTimeout bounds one request: if the receiving process dies, no reply ever comes.
+	remoteReplyTimeout = 10 * time.Second
 )
 
 // Sync implements [Syncer].
 func (r *RemoteSyncer) Sync(ctx context.Context, stream string) error {
-	if err := r.ask(ctx, api.LogSyncRequest{Stream: stream}); err != nil {
+	if err := r.request(ctx, api.LogSyncRequest{Stream: stream}); err != nil {
 		return err
 	}
 	if events.TakesWrites(stream) && r.restarted(stream) {
@@ -59,8 +57,7 @@ func (r *RemoteSyncer) Sync(ctx context.Context, stream string) error {
 	return nil
 }
 
-// restarted reports whether the server is another than the one that the stream was last
-// synced at.
+// restarted reports whether the server has changed since the stream's last sync.
 func (r *RemoteSyncer) restarted(stream string) bool {
 	now := r.nc.ConnectedServerId()
 	r.mu.Lock()
@@ -75,28 +72,28 @@ func (r *RemoteSyncer) restarted(stream string) bool {
 
 // Trimmed implements [Syncer].
 func (r *RemoteSyncer) Trimmed(ctx context.Context, stream string) error {
-	return r.ask(ctx, api.LogSyncRequest{Stream: stream, Trimmed: true})
+	return r.request(ctx, api.LogSyncRequest{Stream: stream, Trimmed: true})
 }
 
-// ask asks again while nobody answers, or who does is just stopping: a sync may be repeated.
-// One that was tried and failed may not, and its error is returned.
-func (r *RemoteSyncer) ask(ctx context.Context, request api.LogSyncRequest) error {
-	ctx, cancel := context.WithTimeout(ctx, remoteSyncTime)
+// request retries while there is no reply or the receiver is stopping, because such a sync may be repeated. A sync that
+// ran and failed may not, so its error is returned.
+func (r *RemoteSyncer) request(ctx context.Context, request api.LogSyncRequest) error {
+	ctx, cancel := context.WithTimeout(ctx, remoteSyncTimeout)
 	defer cancel()
 	for {
-		err := r.askOnce(ctx, request)
+		err := r.requestOnce(ctx, request)
 		code := fault.CodeOf(err)
 		if err == nil || ctx.Err() != nil || code != fault.Timeout && code != fault.NotReady {
 			return err
 		}
-		if !wait.Sleep(ctx, reconnectWait) {
+		if !wait.Sleep(ctx, reconnectDelay) {
 			return err
 		}
 	}
 }
 
-func (r *RemoteSyncer) askOnce(ctx context.Context, request api.LogSyncRequest) error {
-	ctx, cancel := context.WithTimeout(ctx, remoteAnswerTime)
+func (r *RemoteSyncer) requestOnce(ctx context.Context, request api.LogSyncRequest) error {
+	ctx, cancel := context.WithTimeout(ctx, remoteReplyTimeout)
 	defer cancel()
 	_, err := rpc.Call[api.Nothing](ctx, r.nc, api.LogSync, request)
 	return err

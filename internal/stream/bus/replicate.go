@@ -10,7 +10,7 @@ import (
 	"tidemark/events"
 )
 
-// replicated returns the configuration of a stream that so many servers keep, wherever they are.
+// replicated returns a stream's configuration with so many replicas, on any servers.
 func replicated(cfg jetstream.StreamConfig, replicas int) jetstream.StreamConfig {
 	cfg.Replicas, cfg.Placement = replicas, nil
 	// Only facts are published in batches.
@@ -18,8 +18,8 @@ func replicated(cfg jetstream.StreamConfig, replicas int) jetstream.StreamConfig
 	return cfg
 }
 
-// Replicate makes a stream of a cluster like one that this bus would create: kept by [Bus.Replicas] servers, and bound
-// to none of them. It does not wait until they have it all. Writers and readers go on.
+// Replicate reconfigures a stream as this bus would create it: with [Bus.Replicas] replicas, and no placement. It does
+// not wait until the replicas have caught up. Writers and readers continue.
 func (b *Bus) Replicate(ctx context.Context, stream string) error {
 	s, err := b.js.Stream(ctx, stream)
 	if err == nil {

@@ -15,34 +15,35 @@ import (
 	"tidemark/events"
 )
 
-// roamingAge is how long a leader keeps a consumer that nobody listens to. No request deletes one of this kind.
-const roamingAge = 5 * time.Second
+// roamingRetention is how long a leader keeps a consumer without a subscriber. No request can delete a direct consumer.
+const roamingRetention = 5 * time.Second
 
 // errElected ends a delivery when its stream has another leader.
 var errElected = errors.New("the stream has a new leader")
 
-// roaming is a reader in a cluster: it has the stream's leader deliver, and goes with each election to the next one.
+// roaming is a reader in a cluster. The stream's leader delivers to it, and it moves to the new leader after each
+// election.
 //
-// An ordinary consumer would be placed at any server, a dead one too, by the leader of the whole cluster, who may be
-// dead as well, at the price of a synced entry at all servers. So this is a direct one, as NATS makes them for its own
-// mirrors: the stream's leader alone knows of it.
+// An ordinary consumer would be placed on any server, even a dead one, by the meta leader, which may be dead too, and
+// at the cost of a synced entry on all servers. So this is a direct consumer, as NATS uses for its own mirrors: it
+// exists only on the stream's leader.
 type roaming struct {
 	bus    *Bus
-	stream reading
+	stream readSpec
 	filter string // empty: every message
 	from   uint64 // the next sequence; zero: the newest message of each subject
-	// owed is how many messages have yet to come of those that the stream held when the delivery began.
-	owed     uint64
+	// pending is how many of the messages that the stream held at the start of the delivery have not arrived.
+	pending  uint64
 	delivery *pushed // nil: none is open
 	inbox    *inbox
-	elected  *nats.Subscription // a guest's
+	elected  *nats.Subscription // only for a peer user
 }
 
-// roam begins to read, and waits for a quorum to do so. The reader must be stopped.
-func (c *cluster) roam(ctx context.Context, stream reading, filter string, from uint64) (r *roaming, err error) {
+// roam starts a reader, and waits for a quorum to do so. The caller must stop the reader.
+func (c *cluster) roam(ctx context.Context, stream readSpec, filter string, from uint64) (r *roaming, err error) {
 	r = &roaming{bus: c.bus, stream: stream, filter: filter, from: from}
-	if c.bus.guest {
-		if r.elected, err = c.bus.nc.Subscribe(events.ElectedSubject(stream.stream), c.elections.heard); err != nil {
+	if c.bus.peerUser {
+		if r.elected, err = c.bus.nc.Subscribe(events.ElectedSubject(stream.stream), c.elections.onAdvisory); err != nil {
 			return nil, err
 		}
 	}
@@ -67,30 +68,30 @@ func (r *roaming) close() {
 	r.delivery, r.inbox = nil, nil
 }
 
-// open begins a delivery; [ErrNotFound] if the stream is not the one that was read.
+// open begins a delivery. It returns [ErrNotFound] if the stream was deleted or recreated.
 func (r *roaming) open(ctx context.Context) error {
 	b, name := r.bus, r.stream.stream
-	return b.cluster.insist(ctx, name, func(ctx context.Context) error {
+	return b.cluster.retryUntilSettled(ctx, name, func(ctx context.Context) error {
 		r.close()
 		term := b.cluster.term(name)
 		info, err := b.sameStream(ctx, r.stream)
 		if err != nil {
 			return err
 		}
-		r.stream.made = info.Created
-		// Nothing is delivered before somebody listens, so the answer is not held up by it.
+		r.stream.created = info.Created
+		// Nothing is delivered before there is a subscriber, so messages do not delay the reply.
 		to := b.nc.NewInbox()
-		if r.owed, err = r.order(ctx, to); err != nil {
+		if r.pending, err = r.createConsumer(ctx, to); err != nil {
 			return err
 		}
 		if r.inbox, err = listen(b.nc, to, term.Done()); err != nil {
 			return err
 		}
-		if r.from == 0 && r.owed == 0 {
+		if r.from == 0 && r.pending == 0 {
 			r.from = info.State.LastSeq + 1
 		}
-		ahead := min(cmp.Or(r.stream.ahead, b.pullBytes), windowMax) // the pings of a route wait behind it
-		if b.guest {
+		ahead := min(cmp.Or(r.stream.ahead, b.pullBytes), windowMax) // a route's pings queue after this data
+		if b.peerUser {
 			ahead = windowMax
 		}
 		r.delivery = newPushed(b.nc, r.inbox, to, ahead)
@@ -98,15 +99,15 @@ func (r *roaming) open(ctx context.Context) error {
 	})
 }
 
-// order has the leader deliver to a subject, and returns how many messages it has for that now. The client
-// library knows no direct consumers.
-func (r *roaming) order(ctx context.Context, to string) (pending uint64, err error) {
+// createConsumer has the leader deliver to a subject, and returns how many messages are pending. The client library
+// does not support direct consumers.
+func (r *roaming) createConsumer(ctx context.Context, to string) (pending uint64, err error) {
 	type direct struct {
 		jetstream.ConsumerConfig
 		Direct bool `json:"direct"`
 	}
 	cfg := direct{deliveryConfig(to, r.from), true}
-	cfg.Name, cfg.FilterSubject, cfg.InactiveThreshold = nuid.Next(), r.filter, roamingAge
+	cfg.Name, cfg.FilterSubject, cfg.InactiveThreshold = nuid.Next(), r.filter, roamingRetention
 	if r.from == 0 {
 		cfg.DeliverPolicy = jetstream.DeliverLastPerSubjectPolicy
 	}
@@ -139,7 +140,7 @@ func (r *roaming) step(ctx context.Context) (m delivered, ok bool, err error) {
 	m, err = r.delivery.next(ctx)
 	switch {
 	case err == nil:
-		r.owed -= min(r.owed, 1)
+		r.pending -= min(r.pending, 1)
 		if m.sequence < r.from { // a delivery that is to begin beyond the end begins at the end
 			return m, false, nil
 		}
@@ -169,16 +170,16 @@ func (r *roaming) more(ctx context.Context) (bool, error) {
 	return r.delivery.more(ctx)
 }
 
-// watch is [Bus.Watch] in a cluster.
-func (c *cluster) watch(ctx context.Context, stream, filter string, caughtUp func(), f func(delivered) error) error {
-	r, err := c.roam(ctx, reading{stream: stream}, filter, 0)
+// watchRoaming is [Bus.Watch] in a cluster.
+func (c *cluster) watchRoaming(ctx context.Context, stream, filter string, caughtUp func(), f func(delivered) error) error {
+	r, err := c.roam(ctx, readSpec{stream: stream}, filter, 0)
 	if err != nil {
 		return fmt.Errorf("watch %s: %w", filter, streamError(err))
 	}
 	defer r.stop()
-	for behind := true; ; {
-		if behind && r.owed == 0 {
-			behind = false
+	for catchingUp := true; ; {
+		if catchingUp && r.pending == 0 {
+			catchingUp = false
 			caughtUp()
 		}
 		switch m, ok, err := r.step(ctx); {
@@ -194,8 +195,8 @@ func (c *cluster) watch(ctx context.Context, stream, filter string, caughtUp fun
 	}
 }
 
-// inbox takes a delivery until the term of its leader is over. A synchronous subscription would not notice that,
-// and sets half a megabyte aside, for each of thousands of readers.
+// inbox receives a delivery until its leader's term ends. A synchronous subscription would not notice that, and
+// allocates half a megabyte for each of thousands of readers.
 type inbox struct {
 	*nats.Subscription
 	messages chan *nats.Msg
@@ -216,7 +217,7 @@ func listen(nc *nats.Conn, subject string, over <-chan struct{}) (*inbox, error)
 	}
 	in.Subscription = sub
 	sub.SetClosedHandler(func(string) { close(in.messages) })
-	// Flow control bounds what is under way.
+	// Flow control bounds the bytes in flight.
 	if err := sub.SetPendingLimits(-1, -1); err != nil {
 		in.close()
 		return nil, err

@@ -17,9 +17,9 @@ func TestFormerLimitIsNotNoted(t *testing.T) {
 		{"it has begun to be set", 2, 3, 64, 64},
 		{"the server has more than holds here", 2, 2, 100, 64},
 	} {
-		l := &Log{sized: c.sized, given: c.given}
+		l := &Log{limitVersion: c.sized, serverLimit: c.given}
 		l.limit.Store(64)
-		l.note(State{MaxBytes: 100}, c.asked)
+		l.cacheState(State{MaxBytes: 100}, c.asked)
 		if _, got := l.Size(); got != c.want {
 			t.Errorf("%s: the limit is %d, want %d", c.name, got, c.want)
 		}

@@ -15,62 +15,62 @@ import (
 )
 
 const (
-	// storeTime bounds the question how much room a server has: who asks waits for it.
-	storeTime = 500 * time.Millisecond
-	// storePause is for how long a server that did not answer is not asked again.
-	storePause = 5 * time.Second
-	// storeSilence is the same for one that never has: its users may not ask, perhaps.
-	storeSilence = 10 * time.Minute
+	// spaceQueryTimeout bounds the request for a server's free space, which blocks the caller.
+	spaceQueryTimeout = 500 * time.Millisecond
+	// spaceRetryDelay is the wait after a server did not reply.
+	spaceRetryDelay = 5 * time.Second
+	// spaceDeniedDelay is the wait if the server has never replied: the user may lack the permission.
+	spaceDeniedDelay = 10 * time.Minute
 )
 
-// WatchStore adds the storage of a server to disks that another process runs. A Tidemark
-// process tells how much its disk has free. Any other server tells what the account may store,
-// and no more: of its disk, or of a limit for all accounts, nothing is known before it refuses.
+// WatchStore adds the storage of a server in another process to disks. A Tidemark process reports its disk's free
+// space. Any other server reports only the account's limit: its disk, or a limit for all accounts, is unknown until it
+// refuses a write.
 func (b *Bus) WatchStore(disks *diskspace.Disks) {
-	s := &store{bus: b}
-	disks.AddLog(b.storeName(), s.look)
+	s := &serverSpace{bus: b}
+	disks.AddLog(b.storeName(), s.poll)
 }
 
-// serverName names the server for a person.
+// serverName names the server in messages.
 func (b *Bus) serverName() string { return "the NATS server at " + b.nc.ConnectedUrlRedacted() }
 
 // storeName names the place where the server keeps streams.
 func (b *Bus) storeName() string { return "the storage of " + b.serverName() }
 
-// store is what is known of a server's room. It is used by one at a time.
-type store struct {
+// serverSpace caches a server's free space. It is not safe for concurrent use.
+type serverSpace struct {
 	bus      *Bus
-	limits   []diskspace.Limit // as last told
+	limits   []diskspace.Limit // as last reported
 	answered bool
-	next     time.Time // when it may be asked
+	next     time.Time // earliest time of the next request
 }
 
-// look never fails: whoever cannot tell is found out by an append.
-func (s *store) look() ([]diskspace.Limit, error) {
+// poll never fails: if a server does not report that it is full, an append detects it.
+func (s *serverSpace) poll() ([]diskspace.Limit, error) {
 	if now := time.Now(); !now.Before(s.next) {
-		ctx, cancel := context.WithTimeout(context.Background(), storeTime)
+		ctx, cancel := context.WithTimeout(context.Background(), spaceQueryTimeout)
 		defer cancel()
-		limits, err := s.ask(ctx)
+		limits, err := s.query(ctx)
 		switch {
 		case err == nil:
 			s.limits, s.answered = limits, true
 		case s.answered || !errors.Is(err, context.DeadlineExceeded):
-			s.next = now.Add(storePause)
+			s.next = now.Add(spaceRetryDelay)
 		default:
-			s.next = now.Add(storeSilence)
+			s.next = now.Add(spaceDeniedDelay)
 		}
 	}
 	return s.limits, nil
 }
 
-func (s *store) ask(ctx context.Context) ([]diskspace.Limit, error) {
+func (s *serverSpace) query(ctx context.Context) ([]diskspace.Limit, error) {
 	info, err := rpc.Call[api.LogInfoReply](ctx, s.bus.nc, api.LogInfo, api.Nothing{})
 	switch {
 	case err == nil && len(info.Limits) > 0:
 		return info.Limits, nil
-	case err == nil && info.DiskBytes > 0: // the second release reports only bytes
+	case err == nil && info.DiskBytes > 0: // release 0.2.0 reports only bytes
 		return []diskspace.Limit{{Unit: diskspace.Bytes, Free: info.DiskFree, Total: info.DiskBytes}}, nil
-	case err == nil: // the first release does not report its disk
+	case err == nil: // release 0.1.0 does not report its disk
 		return nil, nil
 	case !rpc.Nobody(err):
 		return nil, err
@@ -79,13 +79,13 @@ func (s *store) ask(ctx context.Context) ([]diskspace.Limit, error) {
 	if err != nil {
 		return nil, err
 	}
-	free, total := roomOf(account, s.bus.Replicas())
+	free, total := accountSpace(account, s.bus.Replicas())
 	return []diskspace.Limit{{Unit: diskspace.Bytes, Free: free, Total: total}}, nil
 }
 
-// roomOf returns how much an account may store in streams of so many replicas. What it has used counts every replica,
-// and so does its limit, unless it has one for each number of replicas (a tier).
-func roomOf(account *jetstream.AccountInfo, replicas int) (free, total uint64) {
+// accountSpace returns how much an account may store in streams of so many replicas. Its usage counts every replica,
+// and so does its limit, unless it has a limit for each number of replicas (a tier).
+func accountSpace(account *jetstream.AccountInfo, replicas int) (free, total uint64) {
 	used, limit := account.Store, account.Limits.MaxStore/int64(replicas)
 	if tier, ok := account.Tiers["R"+strconv.Itoa(replicas)]; ok {
 		used, limit = tier.Store, tier.Limits.MaxStore

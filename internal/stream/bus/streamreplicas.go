@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// StreamReplicas returns how many servers are to keep a stream that exists; [ErrNotFound] for another.
+// StreamReplicas returns the configured number of replicas of a stream, or [ErrNotFound].
 func (b *Bus) StreamReplicas(ctx context.Context, stream string) (int, error) {
 	s, err := b.js.Stream(ctx, stream)
 	if err != nil {

@@ -11,52 +11,51 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// takenTime is how long a request to JetStream is sent again while nobody takes it, takenWait
-// what is waited in between. A server whose users change takes the account's way to
-// JetStream away for a moment, and gives it back.
+// A JetStream request without responders is resent every responderDelay, for responderTimeout. A server whose users
+// change briefly disconnects the account from JetStream.
 const (
-	takenTime = 2 * time.Second
-	takenWait = 10 * time.Millisecond
+	responderTimeout = 2 * time.Second
+	responderDelay   = 10 * time.Millisecond
 )
 
-// taken asks about a stream until somebody takes the request: one that nobody took changed nothing, and may be
-// sent again. A cluster is asked until it answers, so the request must bear being repeated.
-func taken[T any](ctx context.Context, b *Bus, stream string, ask func(context.Context) (T, error)) (answer T, err error) {
-	if b.cluster.known() {
-		err = b.cluster.patiently(ctx, stream, func(ctx context.Context) error {
-			answer, err = ask(ctx)
+// retried sends a request about a stream until it finds a responder: a request without one changed nothing, and may be
+// resent. In a cluster it is resent until there is a reply, so it must be idempotent.
+func retried[T any](ctx context.Context, b *Bus, stream string, request func(context.Context) (T, error)) (answer T, err error) {
+	if b.cluster.clustered() {
+		err = b.cluster.retryBounded(ctx, stream, func(ctx context.Context) error {
+			answer, err = request(ctx)
 			return err
 		})
 		return answer, err
 	}
-	deadline := time.Now().Add(takenTime)
+	deadline := time.Now().Add(responderTimeout)
 	for {
-		answer, err = ask(ctx)
-		if !errors.Is(err, nats.ErrNoResponders) || time.Now().After(deadline) || !wait.Sleep(ctx, takenWait) {
+		answer, err = request(ctx)
+		if !errors.Is(err, nats.ErrNoResponders) || time.Now().After(deadline) || !wait.Sleep(ctx, responderDelay) {
 			return answer, err
 		}
 	}
 }
 
-// done is taken for a request whose answer says nothing.
-func done(ctx context.Context, b *Bus, stream string, ask func(context.Context) error) error {
-	_, err := taken(ctx, b, stream, func(ctx context.Context) (struct{}, error) { return struct{}{}, ask(ctx) })
+// retry is [retried] for a request without a result.
+func retry(ctx context.Context, b *Bus, stream string, request func(context.Context) error) error {
+	_, err := retried(ctx, b, stream, func(ctx context.Context) (struct{}, error) { return struct{}{}, request(ctx) })
 	return err
 }
 
-// takenBy is JetStream of which each request that a bus makes is sent until somebody takes it.
-// What a stream is published to goes another way, and needs none of it.
-type takenBy struct {
+// retryingJS wraps JetStream so that each request of a bus is [retried]. Publishes take another path, and do not need
+// that.
+type retryingJS struct {
 	jetstream.JetStream
 	bus *Bus
 }
 
-// Stream implements [jetstream.JetStream]. The state that comes with it is [vouched] for.
-func (t takenBy) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
-	known := t.bus.cluster.known()
-	s, err := taken(ctx, t.bus, name, func(ctx context.Context) (jetstream.Stream, error) {
+// Stream implements [jetstream.JetStream]. The stream's cached state is [fromCurrentLeader].
+func (t retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
+	known := t.bus.cluster.clustered()
+	s, err := retried(ctx, t.bus, name, func(ctx context.Context) (jetstream.Stream, error) {
 		s, err := t.JetStream.Stream(ctx, name)
-		if err == nil && known && !vouched(s.CachedInfo()) {
+		if err == nil && known && !fromCurrentLeader(s.CachedInfo()) {
 			return nil, errUnsettled
 		}
 		return s, err
@@ -68,75 +67,75 @@ func (t takenBy) Stream(ctx context.Context, name string) (jetstream.Stream, err
 		t.bus.cluster.replicates.Store(true)
 		return t.Stream(ctx, name)
 	}
-	// Messages are asked for by the API: a direct get is answered by any replica, with an empty message
-	// where there is none, and may be granted to nobody (package grants).
+	// Get messages through the API. A direct get is answered by any replica, with an empty message if there is none, and
+	// cannot be granted to any user (package grants).
 	s.CachedInfo().Config.AllowDirect = false
-	return takenStream{s, t.bus, name}, nil
+	return retryingStream{s, t.bus, name}, nil
 }
 
 // CreateStream implements [jetstream.JetStream].
-func (t takenBy) CreateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
-	// The first election of the stream comes just before the answer, and is no reason to ask again.
-	return taken(ctx, t.bus, "", func(ctx context.Context) (jetstream.Stream, error) { return t.JetStream.CreateStream(ctx, cfg) })
+func (t retryingJS) CreateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
+	// The stream's first election comes just before the reply, and is no reason to retry.
+	return retried(ctx, t.bus, "", func(ctx context.Context) (jetstream.Stream, error) { return t.JetStream.CreateStream(ctx, cfg) })
 }
 
 // UpdateStream implements [jetstream.JetStream].
-func (t takenBy) UpdateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
-	s, err := taken(ctx, t.bus, cfg.Name, func(ctx context.Context) (jetstream.Stream, error) { return t.JetStream.UpdateStream(ctx, cfg) })
+func (t retryingJS) UpdateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
+	s, err := retried(ctx, t.bus, cfg.Name, func(ctx context.Context) (jetstream.Stream, error) { return t.JetStream.UpdateStream(ctx, cfg) })
 	if err != nil {
 		return nil, err
 	}
-	return takenStream{s, t.bus, cfg.Name}, nil
+	return retryingStream{s, t.bus, cfg.Name}, nil
 }
 
 // OrderedConsumer implements [jetstream.JetStream].
-func (t takenBy) OrderedConsumer(ctx context.Context, stream string, cfg jetstream.OrderedConsumerConfig) (jetstream.Consumer, error) {
-	return taken(ctx, t.bus, stream, func(ctx context.Context) (jetstream.Consumer, error) {
+func (t retryingJS) OrderedConsumer(ctx context.Context, stream string, cfg jetstream.OrderedConsumerConfig) (jetstream.Consumer, error) {
+	return retried(ctx, t.bus, stream, func(ctx context.Context) (jetstream.Consumer, error) {
 		return t.JetStream.OrderedConsumer(ctx, stream, cfg)
 	})
 }
 
 // CreateOrUpdateConsumer implements [jetstream.JetStream].
-func (t takenBy) CreateOrUpdateConsumer(ctx context.Context, stream string, cfg jetstream.ConsumerConfig) (jetstream.Consumer, error) {
-	return taken(ctx, t.bus, stream, func(ctx context.Context) (jetstream.Consumer, error) {
+func (t retryingJS) CreateOrUpdateConsumer(ctx context.Context, stream string, cfg jetstream.ConsumerConfig) (jetstream.Consumer, error) {
+	return retried(ctx, t.bus, stream, func(ctx context.Context) (jetstream.Consumer, error) {
 		return t.JetStream.CreateOrUpdateConsumer(ctx, stream, cfg)
 	})
 }
 
-// takenStream is a stream of which each request that a bus makes is sent until somebody takes it.
-type takenStream struct {
+// retryingStream wraps a stream so that each request of a bus is [retried].
+type retryingStream struct {
 	jetstream.Stream
 	bus  *Bus
 	name string
 }
 
-// GetMsg implements [jetstream.Stream]. A message is the same at every server that has it. That there is none
-// counts only when it is said after a leader was [vouched] for.
-func (t takenStream) GetMsg(ctx context.Context, seq uint64, opts ...jetstream.GetMsgOpt) (*jetstream.RawStreamMsg, error) {
+// GetMsg implements [jetstream.Stream]. A message is the same on every server that has it. Its absence counts only if
+// it is reported after a check for [fromCurrentLeader].
+func (t retryingStream) GetMsg(ctx context.Context, seq uint64, opts ...jetstream.GetMsgOpt) (*jetstream.RawStreamMsg, error) {
 	get := func(ctx context.Context) (*jetstream.RawStreamMsg, error) { return t.Stream.GetMsg(ctx, seq, opts...) }
-	m, err := taken(ctx, t.bus, t.name, get)
-	if !errors.Is(err, jetstream.ErrMsgNotFound) || !t.bus.cluster.known() {
+	m, err := retried(ctx, t.bus, t.name, get)
+	if !errors.Is(err, jetstream.ErrMsgNotFound) || !t.bus.cluster.clustered() {
 		return m, err
 	}
 	if _, err := t.bus.js.Stream(ctx, t.name); err != nil {
 		return nil, err
 	}
-	return taken(ctx, t.bus, t.name, get)
+	return retried(ctx, t.bus, t.name, get)
 }
 
 // GetLastMsgForSubject implements [jetstream.Stream]. It is as new as the state that came with the stream, or newer.
-func (t takenStream) GetLastMsgForSubject(ctx context.Context, subject string) (*jetstream.RawStreamMsg, error) {
-	return taken(ctx, t.bus, t.name, func(ctx context.Context) (*jetstream.RawStreamMsg, error) {
+func (t retryingStream) GetLastMsgForSubject(ctx context.Context, subject string) (*jetstream.RawStreamMsg, error) {
+	return retried(ctx, t.bus, t.name, func(ctx context.Context) (*jetstream.RawStreamMsg, error) {
 		return t.Stream.GetLastMsgForSubject(ctx, subject)
 	})
 }
 
-// Purge implements [jetstream.Stream]. In a cluster it may be sent long after it was decided, so not to a stream that
-// was created again meanwhile, whose sequences are others.
-func (t takenStream) Purge(ctx context.Context, opts ...jetstream.StreamPurgeOpt) error {
-	return done(ctx, t.bus, t.name, func(ctx context.Context) error {
-		if t.bus.cluster.known() {
-			if _, err := t.bus.sameStream(ctx, reading{stream: t.name, made: t.CachedInfo().Created}); err != nil {
+// Purge implements [jetstream.Stream]. In a cluster it may be sent long after it was decided, so it checks that the
+// stream was not recreated, with other sequences.
+func (t retryingStream) Purge(ctx context.Context, opts ...jetstream.StreamPurgeOpt) error {
+	return retry(ctx, t.bus, t.name, func(ctx context.Context) error {
+		if t.bus.cluster.clustered() {
+			if _, err := t.bus.sameStream(ctx, readSpec{stream: t.name, created: t.CachedInfo().Created}); err != nil {
 				return err
 			}
 		}

@@ -1,33 +1,33 @@
-// Package frontlog is the front log: a small file beside a directory's journal that answers flushes, and on request
+// Package frontlog is the front log: a small file next to a directory's journal that answers flushes, and optionally
 // writes, without waiting for JetStream. It holds the same sealed messages as the journal, each in a frame (package
-// ring), and belongs to the process that embeds NATS, which carries frames into their journals before it lets
-// anybody in.
+// ring). It belongs to the process that embeds NATS, which replays the frames into their journals before it accepts
+// clients.
 //
-// # The ways of a message
+// # The routes of a message
 //
-//	past          append, answer          large messages, claims, operations; all while there is no ring, or it is full
+//	bypass        append, answer          large messages, claims, operations; all while there is no ring, or it is full
 //	journalFirst  append, frame, answer   while clients flush
 //	frameFirst    frame, answer, append   in the mode [Answers], while clients wait for single writes
 //
-// The choice is in way.go. A message is flushed when it survives power loss: the ring is synced past it, and the
-// journal past all that went by the ring before it. Safe stays what it was, synced in the journal. Only that is
-// applied, and told to followers.
+// route.go makes the choice. A message is flushed when it survives power loss: the ring is synced past it, and the
+// journal past all earlier messages that bypassed the ring. Safe still means synced in the journal. Only safe messages
+// are applied, and reported to followers.
 //
 // # Invariants
 //
-//   - Messages reach the journal in order. One that is not in line waits until the line is empty, and is logged
+//   - Messages reach the journal in order. A message that is not queued waits until the queue is empty, and is logged
 //     before a later one is framed.
-//   - An answered message is not given up. A full journal is tried until it takes it, beyond its limit. The line
-//     outlives its directory, and the ring outlives the process.
-//   - Nobody claims a tag behind frames. Whoever opens or removes a journal, at any node, has its front log closed
-//     first, and again between reading the journal's end and claiming behind it.
-//   - A ring takes frames only while the replica's metadata name it. They cease to when the journal has them all,
-//     synced, or at the next opening for the receipt that says so.
+//   - An answered message is never dropped. The append to a full journal is retried, beyond its limit, until it
+//     succeeds. The queue outlives its directory, and the ring outlives the process.
+//   - No tag is claimed while frames are pending. Any node that opens or removes a journal closes its front log first,
+//     and again between reading the journal's end and claiming after it.
+//   - A ring accepts frames only while the store's metadata name it. The name is cleared when the journal has all
+//     frames, synced, or at the next opening, against the receipt that proves this.
 //
 // # When a step fails
 //
-//   - The ring cannot be made, written or synced: it is closed, and the journal's sync serves all flushes.
-//   - The ring cannot be closed, as when the journal cannot be synced: nobody opens the journal until it can. When the
-//     process ends first, the ring stays for the next start.
-//   - The journal refuses an answered message for good: the ring is refused and kept, and the writer fails.
+//   - The ring cannot be created, written or synced: it is closed, and the journal's sync serves all flushes.
+//   - The ring cannot be closed, as when the journal cannot be synced: the journal cannot be opened until it can. If
+//     the process ends first, the ring stays for the next start.
+//   - The journal refuses an answered message permanently: the ring is refused and kept, and the writer fails.
 package frontlog

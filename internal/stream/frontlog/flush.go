@@ -1,7 +1,7 @@
 package frontlog
 
-// WhenFlushed calls done once everything up to a sequence survives power loss: by a sync of the ring where that has
-// all that is not safe, else by one of the journal.
+// WhenFlushed calls done once everything up to a sequence survives power loss. It syncs the ring if that has all the
+// messages that are not safe, and otherwise the journal.
 func (l *Log) WhenFlushed(sequence uint64, done func(error)) {
 	l.mu.Lock()
 	l.demand.flush()
@@ -11,7 +11,7 @@ func (l *Log) WhenFlushed(sequence uint64, done func(error)) {
 		done(nil)
 	case sequence <= l.cover.covered && l.state == open && refusalOf(l.stuck) == "":
 		l.waiters = append(l.waiters, done)
-		if len(l.line) > 0 {
+		if len(l.queue) > 0 {
 			signal(l.wake)
 		}
 		if !l.syncing {
@@ -25,7 +25,8 @@ func (l *Log) WhenFlushed(sequence uint64, done func(error)) {
 	}
 }
 
-// ExpectFlush follows an answer. If the client flushes after each write, the disk works while that flush is on its way.
+// ExpectFlush is called after a write is answered. If the client flushes after each write, it starts writeback while
+// that flush is in transit.
 func (l *Log) ExpectFlush() {
 	l.mu.Lock()
 	r, expected := l.ring, l.state == open && !l.syncing && l.demand.flushesEach()
@@ -39,8 +40,8 @@ func (l *Log) ExpectFlush() {
 	}
 }
 
-// flush syncs the ring while anybody waits for that. One sync serves all who came before it. None follows one that
-// has failed: it would not tell of the pages that the kernel has dropped.
+// flush syncs the ring while there are waiters. One sync serves all that arrived before it. No sync follows a failed
+// one: it would not report the pages that the kernel has dropped.
 func (l *Log) flush() {
 	var err error
 	for {
@@ -53,7 +54,7 @@ func (l *Log) flush() {
 		}
 		if err == nil && cover.flushed < cover.covered {
 			if err = r.Sync(); err != nil {
-				l.broke(err)
+				l.fail(err)
 			}
 		}
 		if err != nil {

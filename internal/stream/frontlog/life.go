@@ -12,32 +12,32 @@ import (
 	"tidemark/internal/stream/frontlog/ring"
 )
 
-// state is where a front log stands. The ring's goroutine runs from making to the end of giving back or closing.
+// state is the state of a front log. The ring's goroutine runs from creating to the end of releasing or closing.
 type state string
 
 const (
-	closed     state = "closed"      // everything goes past, and no ring will be made
-	resting    state = "resting"     // the same, until messages want one
-	making     state = "making"      // the ring is being written and named
-	open       state = "open"        // it takes frames
-	givingBack state = "giving back" // it was idle: it is being closed, and another may follow
-	closing    state = "closing"     // it is being closed for good
+	closed    state = "closed"      // all messages bypass it, and no ring will be created
+	idle      state = "resting"     // the same, until there is demand for a ring
+	creating  state = "making"      // the ring is being written, and recorded in the store
+	open      state = "open"        // the ring accepts frames
+	releasing state = "giving back" // the ring was idle and is being closed; another may follow
+	closing   state = "closing"     // the ring is being closed permanently
 )
 
 var transitions = map[state][]state{
-	closed:     {resting},
-	resting:    {making, closed},
-	making:     {open, givingBack, closing},
-	open:       {givingBack, closing},
-	givingBack: {resting, closing, closed},
-	closing:    {closed},
+	closed:    {idle},
+	idle:      {creating, closed},
+	creating:  {open, releasing, closing},
+	open:      {releasing, closing},
+	releasing: {idle, closing, closed},
+	closing:   {closed},
 }
 
 const (
-	// idleTime is how long a ring stays that gets fewer frames than it was made for.
-	idleTime = time.Minute
-	// settleRetryTime is the pause before a ring is closed again that a disk has kept from it.
-	settleRetryTime = time.Second
+	// idleTimeout is how long a ring stays open with fewer frames than would justify a new one.
+	idleTimeout = time.Minute
+	// closeRetryDelay is the pause before another attempt to close a ring, after a disk error.
+	closeRetryDelay = time.Second
 )
 
 // enter changes the state if the table allows it. It is called under the lock.
@@ -45,10 +45,10 @@ func (l *Log) enter(to state) bool {
 	if !slices.Contains(transitions[l.state], to) {
 		return false
 	}
-	if l.state = to; to == closed && l.unsettled == nil {
+	if l.state = to; to == closed && l.closeErr == nil {
 		l.cfg.Site.rings.Release(l.cfg.Journal.Name(), l)
 	}
-	l.announce()
+	l.broadcast()
 	signal(l.wake)
 	return true
 }
@@ -59,54 +59,54 @@ func (l *Log) change(to state) bool {
 	return l.enter(to)
 }
 
-// Begin lets the front log have a ring. It comes before each attempt at the writer's first claim: whoever has it
-// closed from then on either finds that claim in the journal, or is there first and refuses it.
+// Begin allows the front log to have a ring. It is called before each attempt at the writer's first claim: a node that
+// closes the front log from then on either finds that claim in the journal, or claims first and so makes it fail.
 func (l *Log) Begin() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.cfg.Site != nil && l.state == closed && l.cfg.Site.rings.Use(l.cfg.Journal.Name(), l) {
-		l.enter(resting)
+		l.enter(idle)
 	}
 }
 
-// Close implements [ring.User]. It goes on when ctx ends.
+// Close implements [ring.User]. The closing continues after ctx ends.
 func (l *Log) Close(ctx context.Context) error {
 	l.mu.Lock()
-	if l.state == resting {
+	if l.state == idle {
 		l.enter(closed)
 	}
 	l.enter(closing)
 	l.mu.Unlock()
-	return l.await(ctx, func() (bool, error) { return l.state == closed, l.unsettled })
+	return l.await(ctx, func() (bool, error) { return l.state == closed, l.closeErr })
 }
 
-// broke gives the ring up for this life.
-func (l *Log) broke(err error) {
+// fail gives up the ring until the directory is opened again.
+func (l *Log) fail(err error) {
 	l.cfg.Logger.Error("the front log has failed; flushes wait for the journal until the directory is opened again", "error", err)
 	l.change(closing)
 }
 
-// live is the whole life of one ring.
-func (l *Log) live() {
+// runRing creates, serves and closes one ring.
+func (l *Log) runRing() {
 	site := l.cfg.Site
 	defer site.release()
-	var unsettled error
+	var closeErr error
 	if r := l.makeRing(); r != nil {
-		unsettled = l.settle(site.ctx, r, l.serve(site.ctx, r))
+		closeErr = l.closeRing(site.ctx, r, l.serve(site.ctx, r))
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.ring, l.demand.framed = nil, 0
-	if unsettled != nil || !l.enter(resting) {
+	if closeErr != nil || !l.enter(idle) {
 		l.enter(closed)
 	}
 }
 
-// makeRing returns nil, in a state that ends, if there is to be none.
+// makeRing returns nil, in the state releasing or closing, if no ring can be created.
 func (l *Log) makeRing() *ring.Ring {
 	site, journal := l.cfg.Site, l.cfg.Journal
-	if !site.hasRoom() {
-		l.change(givingBack)
+	if !site.takeSpace() {
+		l.change(releasing)
 		return nil
 	}
 	created, _ := journal.Opened()
@@ -115,26 +115,27 @@ func (l *Log) makeRing() *ring.Ring {
 		err = l.cfg.Name(r.Number())
 	}
 	if err != nil {
-		l.broke(err)
+		l.fail(err)
 	}
 	return r
 }
 
-// serve takes frames until the state says otherwise, and returns when the journal has them all, or why not.
+// serve accepts frames while the state is open. It returns when the journal has them all, or with the error that
+// prevents that.
 func (l *Log) serve(ctx context.Context, r *ring.Ring) (err error) {
 	l.mu.Lock()
 	l.ring, l.demand.framed = r, 0
 	l.cover = cover{safe: l.cover.safe, flushed: l.cover.flushed}
 	serving := l.enter(open)
 	l.mu.Unlock()
-	idle := time.NewTicker(idleTime)
-	defer idle.Stop()
+	idleCheck := time.NewTicker(idleTimeout)
+	defer idleCheck.Stop()
 	for serving {
 		due := false
 		select {
 		case <-l.wake:
-			err = l.carry(ctx)
-		case <-idle.C:
+			err = l.appendQueued(ctx)
+		case <-idleCheck.C:
 			due = true
 		case <-ctx.Done():
 		}
@@ -142,8 +143,8 @@ func (l *Log) serve(ctx context.Context, r *ring.Ring) (err error) {
 		switch {
 		case err != nil || ctx.Err() != nil:
 			l.enter(closing)
-		case due && !l.demand.wantsRing():
-			l.enter(givingBack)
+		case due && !l.demand.needsRing():
+			l.enter(releasing)
 		case due:
 			l.demand.framed = 0
 		}
@@ -154,36 +155,36 @@ func (l *Log) serve(ctx context.Context, r *ring.Ring) (err error) {
 	if err != nil {
 		return err
 	}
-	return l.carry(ctx)
+	return l.appendQueued(ctx)
 }
 
-// awaitFrame returns when a frame that was begun is in line.
+// awaitFrame returns when a frame that is being written is queued.
 func (l *Log) awaitFrame() {
 	l.framing.Lock()
 	defer l.framing.Unlock()
 }
 
-// settle closes a ring whose line has ended with an error or nil. It tries until ctx ends, and then returns why the
-// ring is left to the next start.
-func (l *Log) settle(ctx context.Context, r *ring.Ring, failure error) error {
+// closeRing closes a ring whose queue has drained, or failed. It retries until ctx ends, and then returns why the ring
+// is left to the next start.
+func (l *Log) closeRing(ctx context.Context, r *ring.Ring, failure error) error {
 	l.flushing.Wait()
 	if failure != nil {
-		_ = r.Sync() // it may be all that is left of them, and nothing else could be done
+		_ = r.Sync() // it may hold the only copy of the messages, and an error leaves nothing to do
 	}
-	_ = r.Close() // all that counts was synced
+	_ = r.Close() // everything that matters was synced
 	for {
 		err := l.dispose(ctx, r, failure)
 		l.mu.Lock()
-		l.failure, l.unsettled = failure, err
-		l.announce()
+		l.failure, l.closeErr = failure, err
+		l.broadcast()
 		l.mu.Unlock()
-		if err == nil || !wait.Sleep(ctx, settleRetryTime) {
+		if err == nil || !wait.Sleep(ctx, closeRetryDelay) {
 			return err
 		}
 	}
 }
 
-// dispose is one attempt of settle.
+// dispose is one attempt of closeRing.
 func (l *Log) dispose(ctx context.Context, r *ring.Ring, err error) error {
 	if err == nil {
 		err = l.cfg.Journal.Sync(ctx)
@@ -193,7 +194,7 @@ func (l *Log) dispose(ctx context.Context, r *ring.Ring, err error) error {
 		err = r.Refuse(why)
 	case err != nil:
 		return err
-	case l.cfg.Name(0) != nil: // the copy is closed by now, or has failed: it asks for the receipt when it is opened
+	case l.cfg.Name(0) != nil: // the copy is closed by now, or has failed: its next opening checks the receipt
 		l.change(closing) // no other ring is to take its place
 		err = r.LeaveReceipt()
 	default:
@@ -201,13 +202,13 @@ func (l *Log) dispose(ctx context.Context, r *ring.Ring, err error) error {
 			l.cfg.Logger.Warn("a front log that is not needed any more stays until the next start", "error", err)
 		}
 	}
-	if errors.Is(err, fs.ErrNotExist) { // somebody has removed it: who opens the copy is told
+	if errors.Is(err, fs.ErrNotExist) { // the file was removed: the next opening of the copy reports that
 		return nil
 	}
 	return err
 }
 
-// refusalOf returns what it means for a ring that its journal has failed so; nothing if that may pass.
+// refusalOf returns the refusal of a ring that a journal's error implies; empty if the error may be temporary.
 func refusalOf(err error) ring.Refusal {
 	switch {
 	case errors.Is(err, bus.ErrUnverified):

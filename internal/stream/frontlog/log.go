@@ -11,7 +11,7 @@ import (
 	"tidemark/internal/stream/frontlog/ring"
 )
 
-// Journal is the log that a front log stands before: a [*bus.Log].
+// Journal is the log that a front log precedes: a [*bus.Log].
 type Journal interface {
 	Name() string
 	Opened() (made time.Time, last uint64)
@@ -21,72 +21,72 @@ type Journal interface {
 	Sync(ctx context.Context) error
 }
 
-// Config says what a front log connects.
+// Config holds the dependencies of a front log.
 type Config struct {
 	Site    *Site
 	Journal Journal
 	Logger  *slog.Logger
-	// Name notes durably which ring is in use; zero: none.
+	// Name durably records which ring is in use; zero: none.
 	Name func(number uint64) error
 	// WhenSafe calls done once the journal is synced past everything that was stored.
 	WhenSafe func(done func(error))
 }
 
-// Log is the front log of one writer's life. It begins closed.
+// Log is the front log of one writer. It starts in the state closed.
 type Log struct {
 	cfg Config
-	// framing is held while a frame is written and put in line, and taken before mu.
+	// framing is held while a frame is written and queued. It is taken before mu.
 	framing sync.Mutex
-	// flushing counts those who sync the ring.
+	// flushing counts the goroutines that sync the ring.
 	flushing sync.WaitGroup
 
 	mu     sync.Mutex
 	state  state
 	ring   *ring.Ring // in the state open
 	demand demand
-	// counting is since when demand has counted frames for a ring that is not there.
+	// counting is when demand began to count frames, while there is no ring.
 	counting time.Time
 	cover    cover
 	counts   Counts
-	// waiters are the flushes that the next sync of the ring answers; syncing says that somebody sees to it.
+	// waiters are the flushes that the next sync of the ring answers. syncing is set while a goroutine serves them.
 	waiters []func(error)
 	syncing bool
-	// line holds the messages that were answered and are not in the journal, oldest first, and stuck why the first
-	// does not get there for now.
-	line  []message
+	// queue holds the messages that were answered and are not in the journal, oldest first. stuck is the last error in
+	// appending the first of them.
+	queue []message
 	stuck error
-	// failure is why they never will; unsettled why the ring could not be closed so far.
-	failure, unsettled error
-	// changed is closed when state or line change; nil while nobody waits for that.
+	// failure is why they will never reach the journal; closeErr is why the ring could not be closed so far.
+	failure, closeErr error
+	// changed is closed when state or queue change; nil while there is no waiter.
 	changed chan struct{}
-	wake    chan struct{} // of the ring's goroutine
+	wake    chan struct{} // wakes the ring's goroutine
 }
 
-// Counts is what a front log has done.
+// Counts are the statistics of a front log.
 type Counts struct {
 	Frames, Early, Flushes uint64
 }
 
-// New returns a front log that lets everything go past it until [Log.Begin].
+// New returns a front log that all messages bypass until [Log.Begin].
 func New(cfg Config) *Log { return &Log{cfg: cfg, state: closed, wake: make(chan struct{}, 1)} }
 
-// Counts returns what it has done so far, and whether it has a ring now.
+// Counts returns the statistics, and whether a ring is open.
 func (l *Log) Counts() (_ Counts, inUse bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.counts, l.state == open
 }
 
-// Append is [Journal.Append] for a message of so many entries, all of them changes of clients. It is called by one
-// at a time. Who appends to the journal itself calls [Log.Drain] first.
+// Append is [Journal.Append] for a message of so many entries, all of them changes by clients. Calls must not be
+// concurrent. A caller that appends to the journal directly must call [Log.Drain] first.
 func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint64, entries int) (uint64, error) {
 	m := message{subject, data, last + 1}
-	way := l.choose(len(data), entries)
-	if way == frameFirst {
-		if err := l.awaitLine(ctx, func() bool { return len(l.line) < lineMax }); err != nil {
+	route := l.choose(len(data), entries)
+	if route == frameFirst {
+		if err := l.awaitQueue(ctx, func() bool { return len(l.queue) < queueMax }); err != nil {
 			return 0, err
 		}
-		if l.answer(m) {
+		if l.frameAndQueue(m) {
 			return m.sequence, nil
 		}
 	}
@@ -94,7 +94,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 		return 0, err
 	}
 	sequence, err := l.cfg.Journal.Append(ctx, subject, data, last)
-	if err == nil && way == journalFirst {
+	if err == nil && route == journalFirst {
 		l.frame(m, false)
 	}
 	return sequence, err
@@ -105,41 +105,42 @@ func (l *Log) AnswersAtOnce(bytes int) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	demand := l.demand
-	return l.state == open && len(l.line) < lineMax && demand.next(l.cfg.Site.mode, bytes, 1) == frameFirst
+	return l.state == open && len(l.queue) < queueMax && demand.next(l.cfg.Site.mode, bytes, 1) == frameFirst
 }
 
-// Answer is Append that does not wait for the journal, or does nothing. It follows [Log.AnswersAtOnce].
+// Answer is Append without waiting for the journal; if that is not possible, it does nothing. It follows
+// [Log.AnswersAtOnce].
 func (l *Log) Answer(subject string, data []byte, last uint64, entries int) (stored bool) {
-	return l.choose(len(data), entries) == frameFirst && l.answer(message{subject, data, last + 1})
+	return l.choose(len(data), entries) == frameFirst && l.frameAndQueue(message{subject, data, last + 1})
 }
 
-// answer puts a message into the ring and in line, if the journal is certain to have room for it.
-func (l *Log) answer(m message) bool {
-	return l.cfg.Journal.Room(diskspace.Data, (lineMax+1)*frameMax) == nil && l.frame(m, true)
+// frameAndQueue puts a message into the ring and the queue, if the journal is certain to have space for it.
+func (l *Log) frameAndQueue(m message) bool {
+	return l.cfg.Journal.Room(diskspace.Data, (queueMax+1)*frameMax) == nil && l.frame(m, true)
 }
 
-// choose returns the way of a message, and has a ring made when enough of them have wanted one.
-func (l *Log) choose(bytes, entries int) way {
+// choose returns the route of a message, and starts to create a ring when enough messages would have used one.
+func (l *Log) choose(bytes, entries int) route {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.state == resting && time.Since(l.counting) > worthTime {
+	if l.state == idle && time.Since(l.counting) > demandWindow {
 		l.demand.framed, l.counting = 0, time.Now()
 	}
-	way := l.demand.next(l.cfg.Site.Mode(), bytes, entries)
-	if l.state == resting && l.demand.wantsRing() {
+	route := l.demand.next(l.cfg.Site.Mode(), bytes, entries)
+	if l.state == idle && l.demand.needsRing() {
 		l.demand.framed = 0
 		if l.cfg.Site.reserve() {
-			l.enter(making)
-			go l.live()
+			l.enter(creating)
+			go l.runRing()
 		}
 	}
 	if l.state != open {
-		return past
+		return bypass
 	}
-	return way
+	return route
 }
 
-// frame writes a message into the ring, puts it in line if it is early, and reports whether that was done.
+// frame writes a message into the ring, queues it if it is answered early, and reports whether it succeeded.
 func (l *Log) frame(m message, early bool) bool {
 	l.framing.Lock()
 	defer l.framing.Unlock()
@@ -152,7 +153,7 @@ func (l *Log) frame(m message, early bool) bool {
 	err := r.Put(ring.Frame{Sequence: m.sequence, Safe: cover.safe, Flushed: cover.durable(), Subject: m.subject, Message: m.data})
 	if err != nil {
 		if !errors.Is(err, ring.ErrFull) {
-			l.broke(err)
+			l.fail(err)
 		}
 		return false
 	}
@@ -162,9 +163,9 @@ func (l *Log) frame(m message, early bool) bool {
 	l.counts.Frames++
 	if early {
 		l.counts.Early++
-		l.line = append(l.line, m)
-		// A flush that is about to come leaves the processors idle. Without one the journal's sync asks for the message.
-		if !l.demand.flushesEach() || len(l.line) > 1 {
+		l.queue = append(l.queue, m)
+		// An imminent flush leaves the processors idle, and wakes the goroutine then. If none comes, the journal's sync does.
+		if !l.demand.flushesEach() || len(l.queue) > 1 {
 			signal(l.wake)
 		}
 	}
@@ -185,7 +186,7 @@ func (l *Log) Sync(ctx context.Context, sequence uint64) error {
 	return nil
 }
 
-// await returns when done, which is called under the lock, is true or has an error.
+// await returns when done, which is called under the lock, returns true or an error.
 func (l *Log) await(ctx context.Context, done func() (bool, error)) error {
 	for {
 		l.mu.Lock()
@@ -207,8 +208,8 @@ func (l *Log) await(ctx context.Context, done func() (bool, error)) error {
 	}
 }
 
-// announce is called under the lock.
-func (l *Log) announce() {
+// broadcast wakes the callers of await. It is called under the lock.
+func (l *Log) broadcast() {
 	if l.changed != nil {
 		close(l.changed)
 		l.changed = nil

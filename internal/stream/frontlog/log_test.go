@@ -173,7 +173,7 @@ func (r *rig) flushByRing() bool {
 
 // warm writes and flushes until there would be a ring that has all that is not safe, and reports whether there is.
 func (r *rig) warm() bool {
-	for range worthRing + 2 {
+	for range demandMin + 2 {
 		r.write()
 		r.flushByRing()
 		synctest.Wait()
@@ -225,11 +225,11 @@ func TestFlushWaitsForWhatWentPast(t *testing.T) {
 
 func TestNoRingUnlessItPays(t *testing.T) {
 	inRig(t, Flushes, func(r *rig) {
-		for range 4 * worthRing {
+		for range 4 * demandMin {
 			r.write()
 		}
 		r.demandClosed()
-		for range 4 * worthRing {
+		for range 4 * demandMin {
 			r.write()
 			r.flushByRing()
 			time.Sleep(time.Hour)
@@ -239,7 +239,7 @@ func TestNoRingUnlessItPays(t *testing.T) {
 		r.demand(!r.warm(), "a ring on a disk that is nearly full")
 		r.with(func() { r.noSpace = nil })
 		r.demand(r.warm(), "no ring although there is room again")
-		time.Sleep(2 * idleTime)
+		time.Sleep(2 * idleTimeout)
 		r.demandClosed()
 		r.demand(r.warm(), "no ring after a rest")
 	})
@@ -264,7 +264,7 @@ func TestAnswersRunAheadByALine(t *testing.T) {
 	inRig(t, Answers, func(r *rig) {
 		r.warm()
 		release := r.hold()
-		for range lineMax {
+		for range queueMax {
 			r.write()
 		}
 		r.demand(r.flushByRing(), "a flush waits for the journal")
@@ -292,7 +292,7 @@ func TestAnswerNeverWaits(t *testing.T) {
 			r.demand(r.Answer("entries", make([]byte, 4096), r.next, 1), "it does not answer")
 			r.ExpectFlush()
 		}
-		r.with(func() { r.demand(r.next == r.logged+lineMax, "the line has another length") })
+		r.with(func() { r.demand(r.next == r.logged+queueMax, "the line has another length") })
 	})
 }
 
@@ -377,14 +377,14 @@ func TestWays(t *testing.T) {
 		mode           Mode
 		demand         demand
 		bytes, entries int
-		want           way
+		want           route
 	}{
-		{Flushes, demand{}, 4096, 1, past},
+		{Flushes, demand{}, 4096, 1, bypass},
 		{Flushes, demand{flushed: 1}, 4096, 1, journalFirst},
-		{Flushes, demand{flushed: 1}, frameMax + 1, 1, past},
-		{Answers, demand{}, 4096, shallow, frameFirst},
-		{Answers, demand{}, frameMax + 1, 1, past},
-		{Answers, demand{}, 4096, shallow + 1, past},
+		{Flushes, demand{flushed: 1}, frameMax + 1, 1, bypass},
+		{Answers, demand{}, 4096, shallowMax, frameFirst},
+		{Answers, demand{}, frameMax + 1, 1, bypass},
+		{Answers, demand{}, 4096, shallowMax + 1, bypass},
 		{Answers, demand{deep: 1, flushed: 1}, 4096, 1, journalFirst},
 	} {
 		if d := c.demand; d.next(c.mode, c.bytes, c.entries) != c.want {

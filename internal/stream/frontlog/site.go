@@ -11,7 +11,7 @@ import (
 	"tidemark/internal/stream/frontlog/ring"
 )
 
-// Mode says what front logs are used for.
+// Mode selects what front logs are used for.
 type Mode string
 
 // The modes; each does all that the one before does.
@@ -21,7 +21,7 @@ const (
 	Answers Mode = "answers"
 )
 
-// ParseMode reads a mode as a person types it.
+// ParseMode parses a mode from user input.
 func ParseMode(text string) (Mode, error) {
 	switch m := Mode(strings.ToLower(strings.TrimSpace(text))); m {
 	case Off, Flushes, Answers:
@@ -33,7 +33,7 @@ func ParseMode(text string) (Mode, error) {
 // ringsMax bounds the rings of a process, and with them what they take of the disk and of the page cache: 1 GiB.
 const ringsMax = 64
 
-// Disks says whether there is room for a ring, and is told of it: a [*bus.Bus].
+// Disks checks that there is space for a ring, and accounts for it: a [*bus.Bus].
 type Disks interface {
 	Fits(bytes uint64) error
 	Wrote(bytes int)
@@ -46,10 +46,10 @@ type Site struct {
 	disks Disks
 	slots *semaphore.Weighted
 
-	// ctx ends when answered messages are left to the next start. A ring may outlive its directory until then.
-	ctx    context.Context //nolint:containedctx // it is the life of goroutines that no call outlasts
-	stop   context.CancelFunc
-	living sync.WaitGroup
+	// ctx ends at Stop, which leaves answered messages to the next start. Until then a ring may outlive its directory.
+	ctx     context.Context //nolint:containedctx // it is the life of goroutines that no call outlasts
+	stop    context.CancelFunc
+	running sync.WaitGroup
 }
 
 // NewSite returns the front logs in a folder, nil where there are to be none.
@@ -70,30 +70,30 @@ func (s *Site) Mode() Mode {
 	return s.mode
 }
 
-// Stop leaves the rings that are not closed yet to the next start. Every writer has ended.
+// Stop leaves the rings that are not closed yet to the next start. All writers must have ended.
 func (s *Site) Stop() {
 	if s != nil {
 		s.stop()
-		s.living.Wait()
+		s.running.Wait()
 	}
 }
 
-// reserve reports whether there may be one more ring, until release.
+// reserve takes the slot of one ring, until release, and reports whether one was free.
 func (s *Site) reserve() bool {
 	if !s.slots.TryAcquire(1) {
 		return false
 	}
-	s.living.Add(1)
+	s.running.Add(1)
 	return true
 }
 
 func (s *Site) release() {
 	s.slots.Release(1)
-	s.living.Done()
+	s.running.Done()
 }
 
-// hasRoom reports whether a ring takes little of what is left for data, and counts it as written if so.
-func (s *Site) hasRoom() bool {
+// takeSpace reports whether a ring needs only a small part of the space left for data, and counts it as written if so.
+func (s *Site) takeSpace() bool {
 	const timesOver = 16
 	if s.disks.Fits(timesOver*ring.Bytes) != nil {
 		return false

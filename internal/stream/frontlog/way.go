@@ -2,57 +2,57 @@ package frontlog
 
 import "time"
 
-// way is how a message is stored.
-type way int
+// route is the order in which a message is appended, framed and answered.
+type route int
 
 const (
-	past         way = iota // append, answer
-	journalFirst            // append, frame, answer
-	frameFirst              // frame, answer, append
+	bypass       route = iota // append, answer
+	journalFirst              // append, frame, answer
+	frameFirst                // frame, answer, append
 )
 
 const (
 	// frameMax bounds the messages that are framed, in bytes: a larger one is written twice for a sync that takes
 	// about as long either way.
 	frameMax = 64 << 10
-	// flushReach is how many messages behind a flush are framed for the next one.
+	// flushReach is how many messages after a flush are framed, in expectation of the next flush.
 	flushReach = 64
-	// shallow is the most entries in a message of clients that wait for each answer. With more, JetStream's time is
-	// shared by many, and early answers would only make messages smaller. deepReach messages after such a one go the
-	// same way.
-	shallow   = 4
-	deepReach = 64
-	// worthRing is how many messages have to want a frame within worthTime before a ring is made: a directory that is
-	// written now and then does without the 16 MiB.
-	worthRing = 16
-	worthTime = 10 * time.Second
+	// shallowMax is the most entries in a message from clients that wait for each answer. With more, many entries share
+	// JetStream's latency, and early answers would only make messages smaller. The deepReach messages after such a message
+	// are treated alike.
+	shallowMax = 4
+	deepReach  = 64
+	// A ring is created once demandMin messages would have been framed within demandWindow: a directory that is rarely
+	// written does without the 16 MiB.
+	demandMin    = 16
+	demandWindow = 10 * time.Second
 )
 
-// demand is what the last messages and flushes say about the next ones.
+// demand predicts the next messages from the recent messages and flushes.
 type demand struct {
-	flushed int  // messages that a flush is still expected behind
+	flushed int  // for how many more messages a flush is expected
 	each    bool // no more than one message lay between the last two flushes
-	deep    int  // messages that are still taken for those of a deep queue
-	framed  int  // messages that have wanted a frame since this was reset
+	deep    int  // for how many more messages a deep queue is assumed
+	framed  int  // messages that qualified for a frame since the last reset
 }
 
 func (d *demand) flush() { d.flushed, d.each = flushReach, d.flushed >= flushReach-1 }
 
-// flushesEach reports whether the last message was the first behind a flush, as was the one before.
+// flushesEach reports whether the last message was the first after a flush, as was the one before.
 func (d *demand) flushesEach() bool { return d.each && d.flushed == flushReach-1 }
 
-func (d *demand) wantsRing() bool { return d.framed >= worthRing }
+func (d *demand) needsRing() bool { return d.framed >= demandMin }
 
-// next returns the way that a message would take if there were a ring.
-func (d *demand) next(mode Mode, bytes, entries int) way {
-	flushed, deep := d.flushed > 0, d.deep > 0 || entries > shallow
+// next returns the route that a message would take if there were a ring.
+func (d *demand) next(mode Mode, bytes, entries int) route {
+	flushed, deep := d.flushed > 0, d.deep > 0 || entries > shallowMax
 	d.flushed, d.deep = max(d.flushed-1, 0), max(d.deep-1, 0)
-	if entries > shallow {
+	if entries > shallowMax {
 		d.deep = deepReach
 	}
 	switch {
 	case bytes > frameMax:
-		return past
+		return bypass
 	case mode == Answers && !deep:
 		d.framed++
 		return frameFirst
@@ -60,21 +60,21 @@ func (d *demand) next(mode Mode, bytes, entries int) way {
 		d.framed++
 		return journalFirst
 	}
-	return past
+	return bypass
 }
 
-// cover says, by sequences, what a sync of the ring is good for.
+// cover tracks which sequences a sync of the ring makes durable.
 type cover struct {
 	safe        uint64 // the journal is synced up to here
-	first, last uint64 // the newest frames that follow each other; what is before them went past
-	// covered: up to here all is durable once the ring is synced. flushed: it is.
+	first, last uint64 // the newest run of consecutive frames; the message before it bypassed the ring
+	// All messages up to covered are durable once the ring is synced. Those up to flushed already are.
 	covered, flushed uint64
 }
 
 func (c cover) durable() uint64 { return max(c.safe, c.flushed) }
 
-// add takes a frame that was written when the journal was synced up to safe. What has become safe since does not
-// count: the frame does not say so, and a recovery that misses it would take the frame for one that was not flushed.
+// add records a frame that was written when the journal was synced up to safe. Messages that have become safe since do
+// not count: the frame does not record them, and a recovery that misses them would treat the frame as not flushed.
 func (c *cover) add(sequence, safe uint64) {
 	if sequence != c.last+1 {
 		c.first = sequence

@@ -30,15 +30,15 @@ const (
 	compressedMagic = "cmp\x01"
 )
 
-// keyedHash returns the server's checksum for the files that a name stands for.
+// keyedHash returns the checksum that the server uses for the files with a given name.
 func keyedHash(name string) hash.Hash {
 	key := sha256.Sum256([]byte(name))
 	h, _ := highwayhash.New64(key[:]) // it fails only for a key of another length
 	return h
 }
 
-// soundBytes returns the length of the valid records at the start of a stream's block. The server cuts off the rest.
-func soundBytes(stream string, number uint64, block []byte) int {
+// validBytes returns the length of the valid records at the start of a stream's block. The server cuts off the rest.
+func validBytes(stream string, number uint64, block []byte) int {
 	if bytes.HasPrefix(block, []byte(compressedMagic)) {
 		return len(block)
 	}
@@ -55,7 +55,7 @@ func soundBytes(stream string, number uint64, block []byte) int {
 		}
 		h.Reset()
 		for _, part := range [][]byte{rest[4:20], rest[recordHeader:subjectEnd], rest[content:end]} {
-			_, _ = h.Write(part) // a hash takes everything
+			_, _ = h.Write(part) // writing to a hash cannot fail
 		}
 		if !bytes.Equal(h.Sum(nil), rest[end:length]) {
 			break
@@ -103,7 +103,7 @@ func decodeIndex(stream string, file []byte) (index blockIndex, ok bool) {
 		return index, false
 	}
 	h, end := keyedHash(stream), len(file)-checksumBytes
-	_, _ = h.Write(file[:end]) // a hash takes everything
+	_, _ = h.Write(file[:end]) // writing to a hash cannot fail
 	if !bytes.Equal(h.Sum(nil), file[end:]) {
 		return index, false
 	}

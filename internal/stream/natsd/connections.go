@@ -17,18 +17,17 @@ const (
 	// connectionsMax is far above what a site needs: some for each peer, and one for each of
 	// its processes, commands and programs.
 	connectionsMax = 16 << 10
-	// A connectionsPart-th of the files that the process may open can be taken by connections;
-	// the others are for images, journals and clients of NBD.
+	// Connections may use 1/connectionsPart of the process's file descriptors. The rest are for images, journals and NBD
+	// clients.
 	connectionsPart = 4
-	// roomMade is how many connections are ended at a time when the site's own needs one:
-	// who was ended comes again, perhaps before it.
-	roomMade = 16
-	// limitToldEvery is how often the log says that a limit is reached.
-	limitToldEvery = time.Minute
+	// evictionBatch is how many connections are closed when the site itself needs one: evicted clients reconnect, perhaps
+	// first.
+	evictionBatch = 16
+	// limitLogInterval is how often a reached limit is logged.
+	limitLogInterval = time.Minute
 )
 
-// connectionsFor returns how many connections a server takes in a process that may open so
-// many files.
+// connectionsFor returns the connection limit of a server in a process that may open so many files.
 func connectionsFor(files uint64) int { return int(min(files/connectionsPart, connectionsMax)) }
 
 // filesMax is how many files this process may open. Go has raised it as far as it can be.
@@ -40,55 +39,55 @@ func filesMax() uint64 {
 	return limit.Cur
 }
 
-// Connections returns how many there are, and how many there may be.
+// Connections returns the number of open connections, and their limit.
 func (s *Server) Connections() (open, limit int) { return s.srv().NumClients(), s.limit }
 
-// insider connects the site's own services, however many others there are.
-type insider struct{ *Server }
+// inProcessProvider connects the site's own services, even at the connection limit.
+type inProcessProvider struct{ *Server }
 
 // InProcessConn implements [nats.InProcessConnProvider].
-func (s insider) InProcessConn() (net.Conn, error) {
+func (s inProcessProvider) InProcessConn() (net.Conn, error) {
 	if open, limit := s.Connections(); open >= limit {
-		s.makeRoom()
+		s.evictConnections()
 	}
 	return s.srv().InProcessConn()
 }
 
-// makeRoom ends the connections over a socket that came last. Those of peers and of the site's
-// other processes have been there for longer than what a flood consists of.
-func (s *Server) makeRoom() {
+// evictConnections closes the newest socket connections. Those of peers and of the site's other processes are older
+// than those of a flood.
+func (s *Server) evictConnections() {
 	all, err := s.srv().Connz(&server.ConnzOptions{Limit: s.limit, Sort: server.ByCid})
 	if err != nil {
-		return // the server refuses, and is asked again
+		return // the server refuses the connection, and the client retries
 	}
 	ended := 0
 	for _, c := range slices.Backward(all.Conns) {
 		if overSocket := c.Port != 0; !overSocket {
 			continue
 		}
-		if s.srv().DisconnectClientByID(c.Cid) == nil { // else it has just ended
+		if s.srv().DisconnectClientByID(c.Cid) == nil { // otherwise it has just closed
 			ended++
 		}
-		if ended == roomMade {
+		if ended == evictionBatch {
 			break
 		}
 	}
 	s.cfg.Log.Warn("NATS connections were ended to make room for the site's own", "ended", ended, "limit", s.limit)
 }
 
-// limits tells of the server's limits in words that say what helps. The server logs each
-// connection that it refuses.
-type limits struct {
+// limitLog replaces the server's log lines about limits, one for each refused connection, by a rate-limited line with a
+// hint.
+type limitLog struct {
 	log         *slog.Logger
 	connections int
 
-	mu   sync.Mutex
-	told map[string]time.Time
+	mu     sync.Mutex
+	logged map[string]time.Time
 }
 
-// tell reports whether a line of the server's log is about a limit that is reached, which then
-// was told, now or a moment ago.
-func (l *limits) tell(detail string) bool {
+// reportLimit reports whether a line of the server's log is about a reached limit, and logs that unless it was logged
+// recently.
+func (l *limitLog) reportLimit(detail string) bool {
 	var why string
 	switch {
 	case strings.Contains(detail, server.ErrTooManyConnections.Error()):
@@ -104,8 +103,8 @@ func (l *limits) tell(detail string) bool {
 	return true
 }
 
-// tellOfRoute is tell for routes that do not come about, each of which is tried again every second.
-func (l *limits) tellOfRoute(detail string) bool {
+// reportRoute is reportLimit for failed routes, each of which is retried every second.
+func (l *limitLog) reportRoute(detail string) bool {
 	var why string
 	switch has := func(s string) bool { return strings.Contains(detail, s) }; {
 	case has("trying to connect to route"):
@@ -115,7 +114,7 @@ func (l *limits) tellOfRoute(detail string) bool {
 	case has("TLS route handshake error"):
 		why = "a node broke off the handshake"
 	case has("Waiting for routing"):
-		return true // [Member.Awaited] says for whom
+		return true // [Member.Awaited] names the missing nodes
 	case has("cluster name") && (has("does not match") || has("conflicts")):
 		why = "a node is of another site: give all nodes the same --site"
 	case has("has a duplicate name"):
@@ -129,13 +128,13 @@ func (l *limits) tellOfRoute(detail string) bool {
 	return true
 }
 
-// due reports whether something is to be told now.
-func (l *limits) due(why string) bool {
+// due reports whether a reason should be logged now.
+func (l *limitLog) due(why string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	due := time.Since(l.told[why]) >= limitToldEvery
+	due := time.Since(l.logged[why]) >= limitLogInterval
 	if due {
-		l.told[why] = time.Now()
+		l.logged[why] = time.Now()
 	}
 	return due
 }

@@ -10,19 +10,19 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// damagedFolder is in Config.Dir. It has a folder for each stream or Raft log of which blocks were copied aside.
+// damagedFolder is in Config.Dir. It has a folder for each stream or Raft log with saved copies of damaged blocks.
 const damagedFolder = "damaged"
 
 // badBlock is a block of which the server will keep only the start.
 type badBlock struct {
 	stream string
 	number uint64
-	sound  int  // the length of that start
+	valid  int  // the length of that start
 	torn   bool // a crash explains it, so it raises no alarm
 }
 
-// keep copies the block aside, durably. The copy is named after its content, so repeated starts make only one.
-func (b badBlock) keep(cfg Config, content []byte) error {
+// save makes a durable copy of the block. The copy is named after its content, so repeated starts make only one.
+func (b badBlock) save(cfg Config, content []byte) error {
 	folder := filepath.Join(cfg.Dir, damagedFolder)
 	if b.torn {
 		folder = filepath.Join(cfg.Dir, tornFolder)
@@ -42,14 +42,14 @@ func (b badBlock) keep(cfg Config, content []byte) error {
 		_, _ = os.Remove(file+".new"), os.Remove(filepath.Dir(file)) // gives the space back; a folder with other copies stays
 	}
 	switch {
-	case b.torn && noRoom(err): // a full disk tears writes, and must not keep the site down
-		cfg.Log.Warn("a NATS block ends in an incomplete write, and there is no room for a copy", "stream", b.stream, "block", b.number, "offset", b.sound)
+	case b.torn && noSpace(err): // a full disk tears writes, and must not keep the site down
+		cfg.Log.Warn("a NATS block ends in an incomplete write, and there is no room for a copy", "stream", b.stream, "block", b.number, "offset", b.valid)
 	case err != nil:
-		return fmt.Errorf("block %d of %s is invalid from byte %d on, and cannot be copied aside: %w", b.number, b.stream, b.sound, err)
+		return fmt.Errorf("block %d of %s is invalid from byte %d on, and cannot be copied aside: %w", b.number, b.stream, b.valid, err)
 	case b.torn:
-		cfg.Log.Warn("a NATS block ends in an incomplete write, and was copied aside", "stream", b.stream, "offset", b.sound, "file", file)
+		cfg.Log.Warn("a NATS block ends in an incomplete write, and was copied aside", "stream", b.stream, "offset", b.valid, "file", file)
 	default:
-		cfg.Log.Error("a NATS block is damaged, and was copied aside", "stream", b.stream, "offset", b.sound, "file", file)
+		cfg.Log.Error("a NATS block is damaged, and was copied aside", "stream", b.stream, "offset", b.valid, "file", file)
 	}
 	return nil
 }

@@ -8,23 +8,23 @@ import (
 	"strings"
 )
 
-// DivergedStores reads the stores that a member has moved aside because the site went on without some of what they
-// hold. It is the [Config].Dir of that member.
+// DivergedStores reads the stores that a member has quarantined because the site continued without some of their
+// messages. It is the [Config].Dir of that member.
 type DivergedStores string
 
 func isDiverged(folder string) bool {
-	return strings.HasPrefix(filepath.Base(folder), storeAsidePrefix+string(diverged))
+	return strings.HasPrefix(filepath.Base(folder), quarantinedStorePrefix+string(diverged))
 }
 
 // holding returns the stores that have a stream, oldest first.
 func (dir DivergedStores) holding(stream string) []string {
-	return slices.DeleteFunc(storesAside(string(dir)), func(store string) bool {
-		there, _ := exists(filepath.Join(streamsFolder(store), stream)) // one that cannot be read stays as it is
+	return slices.DeleteFunc(quarantinedStores(string(dir)), func(store string) bool {
+		there, _ := exists(filepath.Join(streamsFolder(store), stream)) // an unreadable store is skipped
 		return !isDiverged(store) || !there
 	})
 }
 
-// Has reports whether one of them has a stream.
+// Has reports whether one of the stores has a stream.
 func (dir DivergedStores) Has(stream string) bool { return len(dir.holding(stream)) > 0 }
 
 // Read calls f with the messages of a stream from a sequence on, store after store. So a sequence may come again.
@@ -61,7 +61,7 @@ func readBlocks(store, stream string, from uint64, f func(sequence uint64, data 
 		if err != nil {
 			return err
 		}
-		if err := readRecords(block[:soundBytes(stream, n, block)], from, f); err != nil {
+		if err := readRecords(block[:validBytes(stream, n, block)], from, f); err != nil {
 			return err
 		}
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// Route returns the address at which the other servers of the cluster reach this one; empty if it is alone, or listens
-// at all addresses and none of its routes names one of them.
+// Route returns the address at which the other servers of the cluster reach this one. It is empty for a single server,
+// or if the server listens on all addresses and none of its routes names one of them.
 func (s *Server) Route(ctx context.Context) string {
 	bound := s.srv().ClusterAddr()
 	if bound == nil {
@@ -24,7 +24,7 @@ func (s *Server) Route(ctx context.Context) string {
 	own, _ := net.InterfaceAddrs() // without them nothing matches
 	for _, route := range s.cfg.Cluster.Routes {
 		host, _, _ := net.SplitHostPort(route)
-		addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host) // one that is unknown is another's
+		addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host) // a name that does not resolve is another node's
 		for _, address := range addresses {
 			address = address.Unmap()
 			isOwn := func(a net.Addr) bool {
@@ -39,9 +39,8 @@ func (s *Server) Route(ctx context.Context) string {
 	return ""
 }
 
-// OthersDown reports whether every other member of the cluster refuses connections at its route, which a server that
-// is frozen or cut off does not. Nobody is dialled while one of them is connected, so a server that runs is hardly
-// ever troubled.
+// OthersDown reports whether every other member refuses connections at its route, which a frozen or partitioned server
+// does not. It dials only while no route is connected, so it hardly ever disturbs a running server.
 func (s *Server) OthersDown(ctx context.Context, route func(name string) string) bool {
 	if s.srv().NumRoutes() > 0 {
 		return false

@@ -7,7 +7,7 @@ import (
 	"tidemark/events"
 )
 
-// The server has no option for how long a group of replicas waits for its leader. These are its own variables.
+// The server has no option for its election timeouts, so this links to its variables.
 //
 //nolint:gochecknoglobals // they are not ours
 var (
@@ -23,13 +23,13 @@ var (
 	lostQuorumCheck time.Duration
 )
 
-// electionsShortened is settled before any server can run, which reads the variables without a lock. One that is
-// alone elects nobody.
+// electionsShortened is set before any server can run, because servers read the variables without a lock. A single
+// server holds no elections.
 var electionsShortened = shortenElections() //nolint:gochecknoglobals // set once, before main
 
-// shortenElections has a dead leader replaced after about 2 s instead of 5, and one that is cut off, which answers
-// with the past, give up after 5 s instead of 20. It reports false, and changes nothing,
-// if the variables do not hold what this version of the server is known to deliver: then they are not the server's.
+// shortenElections has a dead leader replaced after about 2 s instead of 5, and a partitioned leader, which serves
+// stale data, step down after 5 s instead of 20. It changes nothing and returns false if the variables do not hold this
+// server version's known defaults, because they are then not the server's.
 func shortenElections() bool {
 	if minElectionTimeout != 4*time.Second || maxElectionTimeout != 9*time.Second || leaderHeartbeat != time.Second ||
 		lostQuorumInterval != 10*time.Second || lostQuorumCheck != 10*time.Second {
@@ -44,8 +44,8 @@ func setElections(f events.FailureTimeout) {
 	minElectionTimeout, maxElectionTimeout, lostQuorumInterval = f.Duration()/2, f.Duration(), f.Scale(4*time.Second)
 }
 
-// TimeElections fits elections to a failure timeout. They are those of the whole process, so no server may be running
-// when the timeout changes.
+// TimeElections adapts the election timeouts to a failure timeout. They are global to the process, so no server may be
+// running when the timeout changes.
 func TimeElections(f events.FailureTimeout) {
 	if electionsShortened && maxElectionTimeout != f.Duration() {
 		setElections(f)

@@ -15,7 +15,7 @@ import (
 	"tidemark/internal/stream/frontlog/ring"
 )
 
-// Rings returns where this server's journals may have front logs; nil where those gain nothing, or promise too much.
+// Rings returns the folder of this server's front logs; nil if they would gain nothing, or weaken the durability.
 func (s *Server) Rings() *ring.Folder {
 	if s.sync != SyncFiles || s.cfg.Cluster != nil || !s.cfg.rings.Pays() {
 		return nil
@@ -23,14 +23,14 @@ func (s *Server) Rings() *ring.Folder {
 	return s.cfg.rings
 }
 
-// CloseFront has the front log of a stream take nothing more, and returns when the stream has all that it held.
+// CloseFront stops a stream's front log from accepting messages, and returns when the stream has all that it held.
 func (s *Server) CloseFront(ctx context.Context, stream string) error {
 	return s.cfg.rings.Close(ctx, stream)
 }
 
-// recoverRings carries the front logs that a crash has left into their journals. The server runs without a listener
-// for that, so that nobody reads a journal's end, or writes behind it, too early. A ring that cannot be recovered
-// keeps only its own directory down.
+// recoverRings replays the front logs that a crash has left into their journals. The server runs without a listener
+// meanwhile, so that no client reads a journal's end or appends too early. A ring that cannot be recovered keeps only
+// its own directory down.
 func recoverRings(ctx context.Context, cfg Config) error {
 	streams, err := cfg.rings.Unsettled(func(stream string) bool {
 		there, err := HasStream(cfg.Dir, stream)
@@ -43,13 +43,13 @@ func recoverRings(ctx context.Context, cfg Config) error {
 		return nil
 	}
 	for _, stream := range streams {
-		forgetCached(cfg, stream)
+		dropCached(cfg, stream)
 	}
-	cfg.unheard, cfg.Sync = true, SyncFiles // as it was when they were written, whatever it is to be now
-	// Without the probe: a disk that fails it must not lead to a mode in which no block is synced or mended.
+	cfg.noListener, cfg.Sync = true, SyncFiles // the mode in which the rings were written, whatever is configured now
+	// Skip the probe: a disk that fails it must not lead to a mode in which no block is synced or repaired.
 	s, err := run(ctx, cfg)
 	if err == nil {
-		s, err = mendTorn(ctx, s, cfg)
+		s, err = repairTorn(ctx, s, cfg)
 	}
 	if err != nil {
 		return err
@@ -60,7 +60,7 @@ func recoverRings(ctx context.Context, cfg Config) error {
 		return fmt.Errorf("connect: %w", err)
 	}
 	defer nc.Close()
-	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(scarceTime))
+	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(shortageTimeout))
 	if err != nil {
 		return err
 	}
@@ -73,14 +73,14 @@ func recoverRings(ctx context.Context, cfg Config) error {
 	return ctx.Err()
 }
 
-// forgetCached has the blocks of a journal that may not be synced read from the disk again. After an fsync has failed,
-// the page cache shows messages that the disk has not, and no later fsync writes them.
-func forgetCached(cfg Config, stream string) {
-	b := newStreamFiles(streamsFolder(cfg.Dir), filepath.Join(cfg.Dir, promisedFolder)).stream(stream)
-	promised, _ := b.promises.read() // without a note any may be
-	blocks, _ := b.list()            // the recovery meets that too
+// dropCached evicts a journal's possibly unsynced blocks from the page cache. After a failed fsync the cache shows
+// messages that are not on the disk, and no later fsync writes them.
+func dropCached(cfg Config, stream string) {
+	b := newStreamFiles(streamsFolder(cfg.Dir), filepath.Join(cfg.Dir, markerFolder)).stream(stream)
+	synced, _ := b.marker.read() // without a marker any block may be unsynced
+	blocks, _ := b.list()        // the recovery reports the error
 	for _, n := range blocks {
-		if n < promised {
+		if n < synced {
 			continue
 		}
 		if f, err := os.Open(b.path(n)); err == nil {
@@ -96,7 +96,7 @@ type recovering struct {
 	server *Server
 	js     jetstream.JetStream
 	name   string
-	stream jetstream.Stream // known after State
+	stream jetstream.Stream // set by State
 }
 
 func (r *recovering) State(ctx context.Context) (_ ring.State, err error) {
@@ -120,7 +120,8 @@ func (r *recovering) Message(ctx context.Context, sequence uint64) ([]byte, erro
 	return m.Data, nil
 }
 
-// Append makes room for all that a ring can hold where the limit leaves less. Whoever opens the journal sets that anew.
+// Append raises the stream's limit if that leaves less space than a ring can hold. The next opening of the journal
+// resets it.
 func (r *recovering) Append(ctx context.Context, frames []ring.Frame) error {
 	info := r.stream.CachedInfo()
 	cfg, needed := info.Config, int64(info.State.Bytes)+2*ring.Bytes

@@ -11,23 +11,22 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// A single server's store grows into a cluster by [Grow], and in no other way: a clustered server
-// deletes the streams on its disk that the cluster does not know, and a stream that is made with
-// three replicas at once may be led by an empty one, which empties the others. So the server joins
-// without its streams, has each of them placed on itself, empty, and only then is given their files.
-// No clock runs against that, and nobody is served before the end: up to then the store that was
-// set aside is the whole truth, and a start without a cluster goes back to it.
+// [Grow] is the only safe way to bring a single server's store into a cluster. A clustered server deletes the streams
+// on its disk that the cluster does not know. A stream that is created with three replicas at once may be led by an
+// empty replica, which then empties the others. So the server joins without its streams, has each placed on itself,
+// empty, and only then gets their files. No step races against a timer, and no client is served before the end: until
+// then the store that was moved away is authoritative, and a start without a cluster reverts to it.
 
-// stage is how far a growth has come. It is stored after a step; each step can be done again.
+// stage is the progress of a growth. It is stored after each step, and each step can be repeated.
 type stage string
 
 const (
 	stageSingle    stage = ""          // no growth has begun
-	stageListed    stage = "listed"    // the store is synced, and what it holds is noted
-	stagePlaced    stage = "placed"    // it is aside; the cluster has its streams, with one replica here
-	stageAdopted   stage = "adopted"   // they hold what was noted
+	stageListed    stage = "listed"    // the store is synced, and its contents are recorded
+	stagePlaced    stage = "placed"    // the store is moved away; the cluster has its streams, with one replica here
+	stageAdopted   stage = "adopted"   // the streams hold the recorded contents
 	stageRaised    stage = "raised"    // on three servers: there is no way back
-	stageReturning stage = "returning" // the growth is given up
+	stageReverting stage = "returning" // the growth is being aborted
 )
 
 // growthStep leads from one stage to the next.
@@ -42,32 +41,32 @@ func growthSteps() map[stage]growthStep {
 		stageListed:    {(*grower).place, stagePlaced},
 		stagePlaced:    {(*grower).adopt, stageAdopted},
 		stageAdopted:   {(*grower).raise, stageRaised},
-		stageReturning: {(*grower).goBack, stageSingle},
+		stageReverting: {(*grower).revert, stageSingle},
 	}
 }
 
 const (
-	// growthTries is how often one start begins anew with streams that are not what was set aside.
+	// growthTries is how often one start adopts the streams, if they differ from the single server's.
 	growthTries = 3
-	// privateAddress keeps clients and peers from a server whose streams are not the site's yet.
-	privateAddress = "127.0.0.1:0"
-	growthRest     = 200 * time.Millisecond // before what has failed is tried again
-	growthPatience = 2 * time.Second        // before a wait is spoken of
-	growthReminder = 15 * time.Second       // and before it is spoken of again
+	// privateAddress keeps clients and peers away from a server whose streams are not the site's yet.
+	privateAddress    = "127.0.0.1:0"
+	growthRetryDelay  = 200 * time.Millisecond // before a failed step is retried
+	growthLogDelay    = 2 * time.Second        // before a wait is logged
+	growthLogInterval = 15 * time.Second       // and between further log lines
 )
 
-// errDiffers says that a stream in the cluster is not what was set aside.
+// errDiffers means that a stream in the cluster differs from the single server's.
 var errDiffers = errors.New("it is not what was set aside")
 
-// GrowthMeans are what a growth needs of the packages that use this one.
+// GrowthDeps are the functions that a growth needs from the packages above this one.
 type GrowthMeans struct {
-	// StartAlone starts a single server as an ordinary start does, which mends what a crash has left.
+	// StartAlone starts a single server as an ordinary start does, which repairs the effects of a crash.
 	StartAlone func(context.Context, Config) (*Server, error)
-	// Connect returns who knows how a replicated stream is made.
+	// Connect returns a Replicator for a server.
 	Connect func(*Server) (Replicator, error)
 }
 
-// Replicator has [Replicas] servers keep a stream, wherever they are. It does not wait until they have it.
+// Replicator raises a stream to [Replicas] replicas, on any servers. It does not wait until they have caught up.
 type Replicator interface {
 	Replicate(ctx context.Context, stream string) error
 	Close()
@@ -77,14 +76,14 @@ type Replicator interface {
 type grower struct {
 	growth
 	cfg     Config
-	means   GrowthMeans
-	cluster *local // nil while no clustered server runs
+	deps    GrowthMeans
+	cluster *localClient // nil while no clustered server runs
 }
 
-// Grow makes a store fit for [Start] with cfg. A single server's store is brought into
-// cfg.Cluster, for which it waits as long as ctx lasts; a growth that was cut short goes on, or
-// is given up if cfg has no cluster. Any other store is left alone. No server may run on the folder.
-func Grow(ctx context.Context, cfg Config, means GrowthMeans) error {
+// Grow prepares a store for [Start] with cfg. It brings a single server's store into cfg.Cluster, and waits for that
+// until ctx ends. An interrupted growth is resumed, or aborted if cfg has no cluster. Any other store is left alone. No
+// server may run on the folder.
+func Grow(ctx context.Context, cfg Config, deps GrowthMeans) error {
 	state, err := readGrowth(cfg.Dir)
 	if err != nil {
 		return err
@@ -93,20 +92,20 @@ func Grow(ctx context.Context, cfg Config, means GrowthMeans) error {
 		return err
 	}
 	cfg.Listen = privateAddress
-	g := &grower{growth: state, cfg: cfg, means: means}
+	g := &grower{growth: state, cfg: cfg, deps: deps}
 	defer g.stop()
 	switch {
 	case g.Stage == stageRaised:
-		return dropAside(cfg.Dir)
+		return removeSingleStore(cfg.Dir)
 	case cfg.Cluster == nil && g.Stage == stageSingle:
 		return nil
 	case cfg.Cluster == nil:
-		return g.giveUp(ctx)
+		return g.abort(ctx)
 	case g.Stage == stageSingle:
-		if brings, err := singleStore(cfg.Dir); err != nil || !brings {
+		if brings, err := hasSingleStore(cfg.Dir); err != nil || !brings {
 			return err
 		}
-	case g.Stage != stageReturning && g.Node != cfg.Name:
+	case g.Stage != stageReverting && g.Node != cfg.Name:
 		return fault.New(fault.Usage, "%s began to grow into a cluster as node %q: go on with --node %s", cfg.Dir, g.Node, g.Node)
 	}
 	if cfg.Sync != SyncAlways {
@@ -131,7 +130,7 @@ func (g *grower) run(ctx context.Context) error {
 		}
 		g.cfg.Log.Info("growing into a cluster", "stage", g.Stage, "streams", len(g.Streams))
 	}
-	return dropAside(g.cfg.Dir)
+	return removeSingleStore(g.cfg.Dir)
 }
 
 func (g *grower) reach(s stage) error {
@@ -139,27 +138,27 @@ func (g *grower) reach(s stage) error {
 	return g.write(g.cfg)
 }
 
-func (g *grower) giveUp(ctx context.Context) error {
-	if err := g.reach(stageReturning); err != nil {
+func (g *grower) abort(ctx context.Context) error {
+	if err := g.reach(stageReverting); err != nil {
 		return err
 	}
-	if err := g.goBack(ctx); err != nil {
+	if err := g.revert(ctx); err != nil {
 		return err
 	}
 	g.cfg.Log.Warn("the growth into a cluster is given up, and this node runs alone with all that it had: empty the data folders of the new nodes before another try")
 	return g.reach(stageSingle)
 }
 
-func (g *grower) goBack(context.Context) error { return bringBack(g.cfg) }
+func (g *grower) revert(context.Context) error { return restoreSingleStore(g.cfg) }
 
-// list notes what the store holds, once the other nodes are known to be there and empty.
+// list records the store's contents, once the other nodes are known to be present and empty.
 func (g *grower) list(ctx context.Context) error {
-	if err := scout(ctx, g.cfg); err != nil {
+	if err := awaitEmptyNodes(ctx, g.cfg); err != nil {
 		return err
 	}
 	alone := g.cfg
 	alone.Cluster, alone.Sync = nil, SyncFiles
-	s, err := g.means.StartAlone(ctx, alone)
+	s, err := g.deps.StartAlone(ctx, alone)
 	if err != nil {
 		return err
 	}
@@ -177,7 +176,7 @@ func (g *grower) list(ctx context.Context) error {
 
 // place joins the cluster without the streams, and has it expect each of them here.
 func (g *grower) place(ctx context.Context) error {
-	if err := setAside(g.cfg); err != nil {
+	if err := moveSingleStore(g.cfg); err != nil {
 		return err
 	}
 	if err := g.join(ctx); err != nil {
@@ -198,7 +197,7 @@ func (g *grower) adopt(ctx context.Context) error {
 	return g.each(ctx, "checking the adopted streams", g.cluster.check)
 }
 
-// raise has three servers hold each stream, synced, and checks once more what they serve.
+// raise has three servers hold each stream, synced, and checks their contents once more.
 func (g *grower) raise(ctx context.Context) error {
 	if err := g.join(ctx); err != nil {
 		return err
@@ -206,33 +205,33 @@ func (g *grower) raise(ctx context.Context) error {
 	if err := g.replicate(ctx); err != nil {
 		return err
 	}
-	if err := g.each(ctx, "copying the streams to the other nodes", g.cluster.current); err != nil {
+	if err := g.each(ctx, "copying the streams to the other nodes", g.cluster.caughtUp); err != nil {
 		return err
 	}
 	if err := g.each(ctx, "checking the replicated streams", g.cluster.check); err != nil {
 		return err
 	}
-	return persist(ctx, g.cfg, "waiting until three nodes have synced each stream", func() error { return g.cluster.secured(ctx, g.Streams) })
+	return retryLogged(ctx, g.cfg, "waiting until three nodes have synced each stream", func() error { return g.cluster.checkSynced(ctx, g.Streams) })
 }
 
 func (g *grower) replicate(ctx context.Context) error {
-	r, err := g.means.Connect(g.cluster.server)
+	r, err := g.deps.Connect(g.cluster.server)
 	if err != nil {
 		return err
 	}
 	defer r.Close()
-	return g.each(ctx, "raising the streams to three replicas, which needs three nodes", func(ctx context.Context, a adoptee) error {
-		if _, err := g.cluster.led(ctx, a); err != nil {
+	return g.each(ctx, "raising the streams to three replicas, which needs three nodes", func(ctx context.Context, a adoptedStream) error {
+		if _, err := g.cluster.fromLeader(ctx, a); err != nil {
 			return err
 		}
 		if err := r.Replicate(ctx, a.Config.Name); err != nil {
-			return errors.New(err.Error()) // whatever its code, it passes when the nodes are back
+			return errors.New(err.Error()) // drop the code: the error ends when the nodes are back
 		}
 		return nil
 	})
 }
 
-// join has the clustered server run, in a cluster that is kept for this growth.
+// join starts the clustered server, and reserves the cluster for this growth.
 func (g *grower) join(ctx context.Context) error {
 	if g.cluster != nil {
 		return nil
@@ -242,16 +241,16 @@ func (g *grower) join(ctx context.Context) error {
 		return err
 	}
 	if g.cluster, err = connectLocal(s); err == nil {
-		err = g.cluster.answer(func() offer { return offersSite })
+		err = g.cluster.serveOffers(func() offer { return offersSite })
 	}
 	if err != nil {
 		s.Stop()
 		return err
 	}
-	return persist(ctx, g.cfg, "waiting for the other nodes to elect a leader", func() error { return g.cluster.claim(ctx, g.ID) })
+	return retryLogged(ctx, g.cfg, "waiting for the other nodes to elect a leader", func() error { return g.cluster.claim(ctx, g.ID) })
 }
 
-// runRouted runs a clustered server that is no [Member] yet: it leaves no mark on the folder.
+// runRouted runs a clustered server that is not a [Member] yet, and so does not mark the folder as clustered.
 func runRouted(ctx context.Context, cfg Config) (*Server, error) {
 	if err := awaitAddress(ctx, cfg.Cluster.Listen); err != nil {
 		return nil, err
@@ -266,27 +265,27 @@ func (g *grower) stop() {
 	}
 }
 
-// persist repeats what fails while nodes are away or elect, and says now and then what it waits for.
-// A [fault.Error] and errDiffers end it: they would not pass.
-func persist(ctx context.Context, cfg Config, what string, try func() error) error {
-	for tell := time.Now().Add(growthPatience); ; {
+// retryLogged retries what fails while nodes are down or electing, and periodically logs the reason. A [fault.Error]
+// and errDiffers are permanent, and end it.
+func retryLogged(ctx context.Context, cfg Config, what string, try func() error) error {
+	for nextLog := time.Now().Add(growthLogDelay); ; {
 		err := try()
-		var lasting *fault.Error
-		if err == nil || errors.Is(err, errDiffers) || errors.As(err, &lasting) {
+		var permanent *fault.Error
+		if err == nil || errors.Is(err, errDiffers) || errors.As(err, &permanent) {
 			return err
 		}
-		if ctx.Err() == nil && time.Now().After(tell) {
+		if ctx.Err() == nil && time.Now().After(nextLog) {
 			cfg.Log.Info(what, "detail", err) //nolint:sloglint // each caller gives a literal
-			tell = time.Now().Add(growthReminder)
+			nextLog = time.Now().Add(growthLogInterval)
 		}
-		if !wait.Sleep(ctx, growthRest) {
+		if !wait.Sleep(ctx, growthRetryDelay) {
 			return ctx.Err()
 		}
 	}
 }
 
-// admit refuses a store that a server with cfg would harm, or take for less than it is.
-func admit(cfg Config) error {
+// checkStartable refuses a store that a server with cfg would damage, or open only in part.
+func checkStartable(cfg Config) error {
 	if err := checkStore(cfg); err != nil {
 		return err
 	}
@@ -304,7 +303,7 @@ func admit(cfg Config) error {
 	if cfg.Cluster == nil {
 		return refuseClustered(cfg.Dir)
 	}
-	single, err := singleStore(cfg.Dir)
+	single, err := hasSingleStore(cfg.Dir)
 	if single {
 		return fault.New(fault.NotReady, "%s holds the streams of a single node, which a clustered server would delete: they have to grow into the cluster first", cfg.Dir)
 	}

@@ -41,7 +41,7 @@ func means() GrowthMeans {
 
 // singleSite makes a single server's store, and returns what it holds: a trimmed journal of several blocks, a
 // stream with holes and a listener in their middle, and an empty one.
-func singleSite(t *testing.T, dir string) []adoptee {
+func singleSite(t *testing.T, dir string) []adoptedStream {
 	t.Helper()
 	ctx, s := t.Context(), start(t, config(dir))
 	defer s.Stop()
@@ -66,13 +66,13 @@ func singleSite(t *testing.T, dir string) []adoptee {
 	}
 	must(l.js.CreateStream(ctx, jetstream.StreamConfig{Name: "EMPTY"}))(t)
 	all := must(l.inventory(ctx))(t)
-	if c := all[1].Content; !c.End.Same(end) || c.Breaks != 0 || c.Extent != (extent{4, 60, 57}) || all[2].Consumers[0].Behind != 4 {
+	if c := all[1].Content; !c.End.Same(end) || c.Breaks != 0 || c.Extent != (extent{4, 60, 57}) || all[2].Consumers[0].Pending != 4 {
 		t.Fatalf("the store is taken for %+v", all)
 	}
 	return all
 }
 
-func mustHold(t *testing.T, s *Server, want []adoptee) {
+func mustHold(t *testing.T, s *Server, want []adoptedStream) {
 	t.Helper()
 	g := grower{growth: growth{Streams: want}, cfg: s.cfg}
 	if err := g.each(t.Context(), "checking", must(connectLocal(s))(t).check); err != nil {
@@ -81,7 +81,7 @@ func mustHold(t *testing.T, s *Server, want []adoptee) {
 }
 
 // mustGoBack starts a copy of a store without a cluster.
-func mustGoBack(t *testing.T, dir string, want []adoptee) {
+func mustGoBack(t *testing.T, dir string, want []adoptedStream) {
 	t.Helper()
 	cfg := config(t.TempDir())
 	copyTree(t, cfg.Dir, dir)
@@ -187,7 +187,7 @@ func TestGrowthIsCutShortAtEachStep(t *testing.T) {
 	if err := errors.Join(<-first, <-second, <-third); err != nil {
 		t.Fatal(err)
 	}
-	if must(exists(asideStore(dir)))(t) || must(exists(filepath.Join(dir, growthFile)))(t) {
+	if must(exists(singleStoreDir(dir)))(t) || must(exists(filepath.Join(dir, growthFile)))(t) {
 		t.Error("something is left of the growth")
 	}
 	n1.Stop()
@@ -200,7 +200,7 @@ func TestGrowthIsCutShortAtEachStep(t *testing.T) {
 	}
 	mustGoBack(t, other, own)
 	l := must(connectLocal(n2))(t)
-	if err := persist(t.Context(), cfg, "", func() error { return l.claim(t.Context(), "late") }); fault.CodeOf(err) != fault.Exists {
+	if err := retryLogged(t.Context(), cfg, "", func() error { return l.claim(t.Context(), "late") }); fault.CodeOf(err) != fault.Exists {
 		t.Fatalf("the claim of a cluster with streams: %v", err)
 	}
 }
@@ -239,11 +239,11 @@ func TestWhatTheServerWritesInPlaceIsNotLinked(t *testing.T) {
 	t.Parallel()
 	cfg := config(t.TempDir())
 	want := singleSite(t, cfg.Dir)
-	if err := errors.Join(setAside(cfg), linkStreams(cfg, want)); err != nil {
+	if err := errors.Join(moveSingleStore(cfg), linkStreams(cfg, want)); err != nil {
 		t.Fatal(err)
 	}
 	block := filepath.Join(grownJournal, "msgs", "1.blk")
-	if !os.SameFile(must(os.Stat(filepath.Join(streamsFolder(cfg.Dir), block)))(t), must(os.Stat(filepath.Join(streamsFolder(asideStore(cfg.Dir)), block)))(t)) {
+	if !os.SameFile(must(os.Stat(filepath.Join(streamsFolder(cfg.Dir), block)))(t), must(os.Stat(filepath.Join(streamsFolder(singleStoreDir(cfg.Dir)), block)))(t)) {
 		t.Error("a closed block was copied")
 	}
 	s := must(run(t.Context(), cfg))(t)
@@ -291,7 +291,7 @@ func TestWhoMayFoundAndWhoMayGrow(t *testing.T) {
 		for i, o := range c.others {
 			r[fmt.Sprint(i)] = reply{Offer: o}
 		}
-		found := outcome(r.mayFound(3))
+		found := outcome(r.mayCreateSite(3))
 		r["self"] = reply{Offer: offersStore}
 		if grow := outcome(r.mayGrow("self", 3)); found != c.found || grow != c.grow {
 			t.Errorf("beside %v: founding %s, growing %s; want %s, %s", c.others, found, grow, c.found, c.grow)

@@ -19,51 +19,51 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Nodes agree on where a new cluster's site comes from by asking each other what they offer, over
-// core NATS. A site is founded only when all have said that they bring none, and a store is set aside
-// only when all others have. From then to its end a growth has a stream in the cluster, which keeps
-// out a second one and has the new nodes wait, also while the old one is dead.
+// The nodes of a new cluster agree on the origin of its site by exchanging offers over core NATS. A site is created
+// only when all nodes have replied that they bring none, and a store is moved away only when all others have. From then
+// until its end a growth has a stream in the cluster, which excludes a second growth and makes the new nodes wait, even
+// while the old node is down.
 const (
 	offerSubject  = "_TIDEMARK.growth.offer"
-	secureSubject = "_TIDEMARK.growth.secure" // has each server sync its streams, and say what they hold
+	syncSubject   = "_TIDEMARK.growth.secure" // has each server sync its streams, and report their extents
 	growthSubject = "_TIDEMARK.growth.claim"  // of growthStream, which stays empty
 	growthStream  = "TIDEMARK_GROWTH"
 
-	offerTime  = 300 * time.Millisecond // that answers are waited for
-	secureTime = 30 * time.Second
-	leaderTime = time.Second // a question before an election is lost
+	offerTimeout  = 300 * time.Millisecond // how long replies are collected
+	syncTimeout   = 30 * time.Second
+	leaderTimeout = time.Second // a request before an election is lost
 
 	onlyEmptyNodes = "a site grows only onto nodes that were started with empty data folders"
 )
 
-// offer is what a node has for a cluster.
+// offer is what a node brings to a cluster.
 type offer string
 
 const (
 	offersNothing offer = "nothing"
-	offersStore   offer = "store" // of a single server, and has not joined
+	offersStore   offer = "store" // it has a single server's store, and has not joined
 	offersSite    offer = "site"  // it has streams, or has seen a site or a growth in the cluster
-	// offersFounding: it has heard that nobody brings a site. Others may found it too, should it fail.
+	// offersFounding: the node has found that no node brings a site, and creates one. Others may too, in case it fails.
 	offersFounding offer = "founding"
 )
 
-// reply is a node's answer.
+// reply is a node's reply in the handshake.
 type reply struct {
 	Node    string            `json:"node"`
 	Offer   offer             `json:"offer"`
 	Streams map[string]extent `json:"streams,omitempty"`
 }
 
-// replies are the answers of the nodes, by name.
+// replies are the replies by node name.
 type replies map[string]reply
 
-// offering returns the nodes that offer something.
+// offering returns the nodes that make an offer.
 func (r replies) offering(o offer) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(r)), func(node string) bool { return r[node].Offer != o })
 }
 
-// mayFound returns nil if so many nodes have answered and none brings a site; else what is waited for.
-func (r replies) mayFound(nodes int) error {
+// mayCreateSite returns nil if so many nodes have replied and none brings a site, and otherwise the reason to wait.
+func (r replies) mayCreateSite(nodes int) error {
 	if brings := slices.Concat(r.offering(offersStore), r.offering(offersSite)); len(brings) > 0 {
 		return fmt.Errorf("node %s brings the site", brings[0])
 	}
@@ -73,8 +73,8 @@ func (r replies) mayFound(nodes int) error {
 	return nil
 }
 
-// mayGrow returns nil if so many nodes have answered, and only self brings a site. A [fault.Error]
-// is a refusal; any other says what is waited for.
+// mayGrow returns nil if so many nodes have replied, and only self brings a site. A [fault.Error] is a refusal; any
+// other error is a reason to wait.
 func (r replies) mayGrow(self string, nodes int) error {
 	if sites := slices.Concat(r.offering(offersSite), r.offering(offersFounding)); len(sites) > 0 {
 		return fault.New(fault.Exists, "node %s has a site already, or what is left of a growth that was given up: %s", sites[0], onlyEmptyNodes)
@@ -88,23 +88,23 @@ func (r replies) mayGrow(self string, nodes int) error {
 	return nil
 }
 
-// answer has this node answer the others for as long as its server runs.
-func (l *local) answer(offers func() offer) error {
+// serveOffers answers the other nodes' handshake requests for as long as the server runs.
+func (l *localClient) serveOffers(offers func() offer) error {
 	respond := func(msg *nats.Msg) {
 		r := reply{Node: l.server.cfg.Name, Offer: offers()}
 		var err error
-		if msg.Subject == secureSubject {
-			r.Streams, err = l.server.secure()
+		if msg.Subject == syncSubject {
+			r.Streams, err = l.server.syncStreams()
 		}
 		data, encoding := json.Marshal(r)
 		if err = errors.Join(err, encoding); err == nil {
 			err = msg.Respond(data)
 		}
-		if err != nil { // who asks, asks again
+		if err != nil { // the sender retries
 			l.server.cfg.Log.Warn("another node was not answered", "subject", msg.Subject, "error", err)
 		}
 	}
-	for _, subject := range []string{offerSubject, secureSubject} {
+	for _, subject := range []string{offerSubject, syncSubject} {
 		if _, err := l.nc.Subscribe(subject, respond); err != nil {
 			return err
 		}
@@ -112,9 +112,9 @@ func (l *local) answer(offers func() offer) error {
 	return nil
 }
 
-// secure returns what the server's streams hold, after syncing it: what a replica has caught up with
-// is in no log of its group, and is not synced as it comes.
-func (s *Server) secure() (map[string]extent, error) {
+// syncStreams syncs the server's streams and returns their extents. Messages that a replica received by catch-up are in
+// no Raft log, and are not synced on arrival.
+func (s *Server) syncStreams() (map[string]extent, error) {
 	info, err := s.srv().Jsz(&server.JSzOptions{Account: account, Accounts: true, Streams: true})
 	if err != nil {
 		return nil, err
@@ -131,8 +131,8 @@ func (s *Server) secure() (map[string]extent, error) {
 	return held, syncTree(streamsFolder(s.cfg.Dir), s.cfg.fsync())
 }
 
-// ask collects answers for a while, or until they are enough.
-func (l *local) ask(ctx context.Context, subject string, patience time.Duration, enough func(replies) bool) (replies, error) {
+// collect sends a request, and collects replies until the timeout or until they are enough.
+func (l *localClient) collect(ctx context.Context, subject string, timeout time.Duration, enough func(replies) bool) (replies, error) {
 	sub, err := l.nc.SubscribeSync(l.nc.NewInbox())
 	if err != nil {
 		return nil, err
@@ -141,7 +141,7 @@ func (l *local) ask(ctx context.Context, subject string, patience time.Duration,
 	if err := l.nc.PublishRequest(subject, sub.Subject, nil); err != nil {
 		return nil, err
 	}
-	listening, cancel := context.WithTimeout(ctx, patience)
+	listening, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	answers := replies{}
 	for !enough(answers) {
@@ -157,18 +157,18 @@ func (l *local) ask(ctx context.Context, subject string, patience time.Duration,
 	return answers, ctx.Err()
 }
 
-// offers listens for the whole time: a node that is not listed may bring a site.
-func (l *local) offers(ctx context.Context) (replies, error) {
-	return l.ask(ctx, offerSubject, offerTime, func(replies) bool { return false })
+// offers waits for the whole timeout: a node that is not listed may bring a site.
+func (l *localClient) offers(ctx context.Context) (replies, error) {
+	return l.collect(ctx, offerSubject, offerTimeout, func(replies) bool { return false })
 }
 
-// secured returns nil if three servers say themselves that they have each stream whole and synced.
-func (l *local) secured(ctx context.Context, streams []adoptee) error {
+// checkSynced returns nil if three servers themselves report each stream complete and synced.
+func (l *localClient) checkSynced(ctx context.Context, streams []adoptedStream) error {
 	present, err := l.offers(ctx)
 	if err != nil {
 		return err
 	}
-	answers, err := l.ask(ctx, secureSubject, secureTime, func(r replies) bool { return len(r) >= len(present) })
+	answers, err := l.collect(ctx, syncSubject, syncTimeout, func(r replies) bool { return len(r) >= len(present) })
 	if err != nil {
 		return err
 	}
@@ -186,10 +186,10 @@ func (l *local) secured(ctx context.Context, streams []adoptee) error {
 	return nil
 }
 
-// scout waits until the other nodes are there and have no site. Its server has no JetStream: it does
-// not open the store, and a cluster that it refuses does not count it as a member afterwards.
-func scout(ctx context.Context, cfg Config) error {
-	cfg.scouting = true
+// awaitEmptyNodes waits until the other nodes are present and have no site. Its server has no JetStream, so it does not
+// open the store, and a cluster that it refuses does not count it as a member afterwards.
+func awaitEmptyNodes(ctx context.Context, cfg Config) error {
+	cfg.noJetStream = true
 	s, err := runRouted(ctx, cfg)
 	if err != nil {
 		return err
@@ -199,10 +199,10 @@ func scout(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	if err := l.answer(func() offer { return offersStore }); err != nil {
+	if err := l.serveOffers(func() offer { return offersStore }); err != nil {
 		return err
 	}
-	return persist(ctx, cfg, "waiting for the nodes onto which this site is to grow", func() error {
+	return retryLogged(ctx, cfg, "waiting for the nodes onto which this site is to grow", func() error {
 		answers, err := l.offers(ctx)
 		if err != nil {
 			return err
@@ -212,13 +212,13 @@ func scout(ctx context.Context, cfg Config) error {
 			return waits
 		}
 		neighbours, err := cfg.Cluster.neighbours(ctx, cfg.Name)
-		return cmp.Or(err, misfit(neighbours, cfg.Name, s.srv().ID()), fmt.Errorf("%w %q", waits, absent(neighbours)))
+		return cmp.Or(err, checkNeighbours(neighbours, cfg.Name, s.srv().ID()), fmt.Errorf("%w %q", waits, unreachable(neighbours)))
 	})
 }
 
-// has reports whether a stream takes a subject. The cluster's leader answers, wherever the stream is.
-func (l *local) has(ctx context.Context, subject string) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, leaderTime)
+// hasStreamFor reports whether a stream covers a subject. The meta leader replies, wherever the stream is.
+func (l *localClient) hasStreamFor(ctx context.Context, subject string) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
 	_, err := l.js.StreamNameBySubject(ctx, subject)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
@@ -230,9 +230,8 @@ func (l *local) has(ctx context.Context, subject string) (bool, error) {
 	return true, nil
 }
 
-// AwaitSite returns when the server's cluster has a site that may be used, or when one may be
-// founded there, because no node brings one. It ends a growth that this server has made.
-// A server that is alone waits for nothing.
+// AwaitSite returns when the server's cluster has a usable site, or when one may be created because no node brings one.
+// It completes this server's growth, if there is one. A single server does not wait.
 func (s *Server) AwaitSite(ctx context.Context) error {
 	if s.cfg.Cluster == nil {
 		return nil
@@ -254,7 +253,7 @@ func (s *Server) AwaitSite(ctx context.Context) error {
 	if len(held) > 0 {
 		mine.Store(offersSite)
 	}
-	if err := l.answer(func() offer { o, _ := mine.Load().(offer); return o }); err != nil {
+	if err := l.serveOffers(func() offer { o, _ := mine.Load().(offer); return o }); err != nil {
 		return err
 	}
 	if g.Stage == stageRaised {
@@ -263,14 +262,14 @@ func (s *Server) AwaitSite(ctx context.Context) error {
 		}
 	}
 	nodes := max(Replicas, len(s.cfg.Cluster.Routes))
-	return persist(ctx, s.cfg, "waiting for the site", func() error { return l.siteReady(ctx, nodes, func(o offer) { mine.Store(o) }) })
+	return retryLogged(ctx, s.cfg, "waiting for the site", func() error { return l.siteReady(ctx, nodes, func(o offer) { mine.Store(o) }) })
 }
 
 // release ends a growth: the other nodes may use the site.
-func (l *local) release(ctx context.Context) error {
+func (l *localClient) release(ctx context.Context) error {
 	cfg := l.server.cfg
-	err := persist(ctx, cfg, "waiting for the other nodes to elect a leader", func() error {
-		growing, err := l.has(ctx, growthSubject)
+	err := retryLogged(ctx, cfg, "waiting for the other nodes to elect a leader", func() error {
+		growing, err := l.hasStreamFor(ctx, growthSubject)
 		if err != nil || !growing {
 			return err
 		}
@@ -283,15 +282,15 @@ func (l *local) release(ctx context.Context) error {
 	return growth{}.write(cfg)
 }
 
-// siteReady returns nil if the site may be used or founded, else what is waited for. It tells
-// offers what this node has from now on.
-func (l *local) siteReady(ctx context.Context, nodes int, offers func(offer)) error {
-	// A growth's stream is made before the site's and removed after they are whole: so it is looked for second.
-	founded, err := l.has(ctx, events.PoolsSubject)
+// siteReady returns nil if the site may be used or created, and otherwise the reason to wait. It calls offers with this
+// node's new offer.
+func (l *localClient) siteReady(ctx context.Context, nodes int, offers func(offer)) error {
+	// A growth's stream is created before the site's streams and removed after they are complete, so it is checked second.
+	founded, err := l.hasStreamFor(ctx, events.PoolsSubject)
 	if err != nil {
 		return err
 	}
-	growing, err := l.has(ctx, growthSubject)
+	growing, err := l.hasStreamFor(ctx, growthSubject)
 	switch {
 	case err != nil:
 		return err
@@ -304,7 +303,7 @@ func (l *local) siteReady(ctx context.Context, nodes int, offers func(offer)) er
 	}
 	answers, err := l.offers(ctx)
 	if err == nil {
-		err = answers.mayFound(nodes)
+		err = answers.mayCreateSite(nodes)
 	}
 	if err == nil {
 		offers(offersFounding)

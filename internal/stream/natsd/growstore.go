@@ -19,15 +19,15 @@ import (
 
 const (
 	growthFile   = "growth.json" // in Config.Dir
-	singleFolder = "single"      // in Config.Dir: the store that was set aside, laid out as Config.Dir is
+	singleFolder = "single"      // in Config.Dir: the single server's store during a growth, laid out like Config.Dir
 )
 
-// growth is what is stored of a growth under way.
+// growth is the stored state of a growth in progress.
 type growth struct {
-	Stage   stage     `json:"stage"`
-	ID      string    `json:"id"`   // by which the cluster tells it from another
-	Node    string    `json:"node"` // on which the streams are placed
-	Streams []adoptee `json:"streams"`
+	Stage   stage           `json:"stage"`
+	ID      string          `json:"id"`   // distinguishes it from other growths in the cluster
+	Node    string          `json:"node"` // on which the streams are placed
+	Streams []adoptedStream `json:"streams"`
 }
 
 func readGrowth(dir string) (growth, error) {
@@ -35,8 +35,8 @@ func readGrowth(dir string) (growth, error) {
 	name := filepath.Join(dir, growthFile)
 	text, err := os.ReadFile(name)
 	if errors.Is(err, fs.ErrNotExist) {
-		var aside bool
-		if aside, err = exists(storeFolder(asideStore(dir))); err == nil && !aside {
+		var moved bool
+		if moved, err = exists(storeFolder(singleStoreDir(dir))); err == nil && !moved {
 			return g, nil
 		}
 	}
@@ -46,7 +46,7 @@ func readGrowth(dir string) (growth, error) {
 	err = json.Unmarshal(text, &g)
 	if _, known := growthSteps()[g.Stage]; err != nil || g.Stage == stageSingle || !known && g.Stage != stageRaised {
 		return g, fault.New(fault.Corrupt, "%s does not say how far the growth into a cluster has come: remove it; if there is %s, that is the single node's whole store: move it to the place of %s",
-			name, storeFolder(asideStore(dir)), storeFolder(dir))
+			name, storeFolder(singleStoreDir(dir)), storeFolder(dir))
 	}
 	return g, nil
 }
@@ -60,7 +60,7 @@ func (g growth) write(cfg Config) error {
 	if err != nil {
 		return err
 	}
-	return keepFile(cfg, growthFile, text)
+	return writeDurably(cfg, growthFile, text)
 }
 
 // move renames durably.
@@ -71,8 +71,8 @@ func move(cfg Config, from, to string) error {
 	return errors.Join(syncName(cfg.fsync(), filepath.Dir(to)), syncName(cfg.fsync(), filepath.Dir(from)))
 }
 
-func storeFolder(dir string) string { return filepath.Join(dir, server.JetStreamStoreDir) }
-func asideStore(dir string) string  { return filepath.Join(dir, singleFolder) }
+func storeFolder(dir string) string    { return filepath.Join(dir, server.JetStreamStoreDir) }
+func singleStoreDir(dir string) string { return filepath.Join(dir, singleFolder) }
 
 // storedStreams returns the streams that a folder holds, without the probe and those that are being deleted.
 func storedStreams(dir string) ([]string, error) {
@@ -89,8 +89,8 @@ func storedStreams(dir string) ([]string, error) {
 	return names, nil
 }
 
-// singleStore reports whether a folder holds streams that no cluster knows.
-func singleStore(dir string) (bool, error) {
+// hasSingleStore reports whether a folder holds streams that belong to no cluster.
+func hasSingleStore(dir string) (bool, error) {
 	if clustered, err := Clustered(dir); clustered || err != nil {
 		return false, err
 	}
@@ -98,22 +98,22 @@ func singleStore(dir string) (bool, error) {
 	return len(names) > 0, err
 }
 
-// setAside moves the single server's store out of the clustered one's sight, unless it is there.
-func setAside(cfg Config) error {
-	aside := asideStore(cfg.Dir)
-	if there, err := exists(storeFolder(aside)); err != nil || there {
+// moveSingleStore moves the single server's store out of the clustered server's sight, unless that is done.
+func moveSingleStore(cfg Config) error {
+	moved := singleStoreDir(cfg.Dir)
+	if there, err := exists(storeFolder(moved)); err != nil || there {
 		return err
 	}
-	if err := errors.Join(os.MkdirAll(aside, 0o700), syncName(cfg.fsync(), cfg.Dir)); err != nil {
+	if err := errors.Join(os.MkdirAll(moved, 0o700), syncName(cfg.fsync(), cfg.Dir)); err != nil {
 		return err
 	}
-	return move(cfg, storeFolder(cfg.Dir), storeFolder(aside))
+	return move(cfg, storeFolder(cfg.Dir), storeFolder(moved))
 }
 
-// bringBack puts the store that was set aside, if one was, in the place of the clustered server's.
-func bringBack(cfg Config) error {
-	aside := storeFolder(asideStore(cfg.Dir))
-	there, err := exists(aside)
+// restoreSingleStore replaces the clustered server's store by the single server's, if that was moved away.
+func restoreSingleStore(cfg Config) error {
+	moved := storeFolder(singleStoreDir(cfg.Dir))
+	there, err := exists(moved)
 	if err != nil {
 		return err
 	}
@@ -121,20 +121,20 @@ func bringBack(cfg Config) error {
 		if err := os.RemoveAll(storeFolder(cfg.Dir)); err != nil {
 			return err
 		}
-		if err := move(cfg, aside, storeFolder(cfg.Dir)); err != nil {
+		if err := move(cfg, moved, storeFolder(cfg.Dir)); err != nil {
 			return err
 		}
 	}
-	return dropAside(cfg.Dir)
+	return removeSingleStore(cfg.Dir)
 }
 
-func dropAside(dir string) error { return os.RemoveAll(asideStore(dir)) }
+func removeSingleStore(dir string) error { return os.RemoveAll(singleStoreDir(dir)) }
 
-// linkStreams makes the streams of the clustered server, which must not run, those that were set aside.
-func linkStreams(cfg Config, streams []adoptee) error {
+// linkStreams replaces the streams of the clustered server, which must not run, by the single server's.
+func linkStreams(cfg Config, streams []adoptedStream) error {
 	for _, s := range streams {
 		name := s.Config.Name
-		from, to := filepath.Join(streamsFolder(asideStore(cfg.Dir)), name), filepath.Join(streamsFolder(cfg.Dir), name)
+		from, to := filepath.Join(streamsFolder(singleStoreDir(cfg.Dir)), name), filepath.Join(streamsFolder(cfg.Dir), name)
 		if err := os.RemoveAll(to); err != nil {
 			return err
 		}
@@ -145,9 +145,9 @@ func linkStreams(cfg Config, streams []adoptee) error {
 	return syncTree(streamsFolder(cfg.Dir), cfg.fsync())
 }
 
-// linkStream gives a stream's files a second name where that is a snapshot, and copies the others.
-// The server writes in place to the newest block and to its summary. An older block of a journal it
-// only unlinks, or replaces by a new file; it would cut one that is torn, which the start before has done.
+// linkStream hard-links those files of a stream that never change in place, and copies the others. The server writes in
+// place to the newest block and to its index. It only unlinks or replaces an older block of a journal. It would
+// truncate a torn one, but the previous start has done that.
 func linkStream(from, to string, journal bool) error {
 	source := blockFiles{dir: filepath.Join(from, "msgs")}
 	blocks, err := source.list()

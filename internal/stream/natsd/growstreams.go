@@ -19,33 +19,35 @@ import (
 
 const (
 	streamsAtOnce = 8
-	readBytes     = 4 * maxPayload   // that are asked for at once
-	readTime      = 10 * time.Second // for one message
-	// askAgainTime cuts that wait into pieces. An iterator skips a request while it is busy with
-	// the last one, and makes up for it only when it is called again.
-	askAgainTime = 250 * time.Millisecond
+	readBytes     = 4 * maxPayload   // requested at once
+	readTimeout   = 10 * time.Second // for one message
+	// readPollInterval splits that wait. An iterator skips a request while it is busy with the last one, and makes up for
+	// it only when it is called again.
+	readPollInterval = 250 * time.Millisecond
 	// readerName is the consumer by which a stream is read. One that a crash has left is replaced.
 	readerName = "growth"
 )
 
-// adoptee is a stream of the single server: how it is made, and what it has to hold.
-type adoptee struct {
+// adoptedStream is a stream of the single server: its configuration and its expected contents.
+type adoptedStream struct {
 	Config    jetstream.StreamConfig `json:"config"`
 	Content   content                `json:"content"`
 	Consumers []keptConsumer         `json:"consumers,omitempty"`
 }
 
-// keptConsumer is a durable consumer, and its place by how many messages are not done.
+// keptConsumer is a durable consumer, with its position as the number of pending messages.
 type keptConsumer struct {
-	Config jetstream.ConsumerConfig `json:"config"`
-	Behind uint64                   `json:"behind"`
+	Config  jetstream.ConsumerConfig `json:"config"`
+	Pending uint64                   `json:"behind"`
 }
 
-func behind(c *jetstream.ConsumerInfo) uint64 { return c.NumPending + uint64(max(c.NumAckPending, 0)) }
+func pendingMessages(c *jetstream.ConsumerInfo) uint64 {
+	return c.NumPending + uint64(max(c.NumAckPending, 0))
+}
 
-// extent is which messages a stream has.
+// extent is the range and number of a stream's messages.
 type extent struct {
-	First    uint64 `json:"first"` // zero without messages, for which servers name different ones
+	First    uint64 `json:"first"` // zero without messages, because servers then report different values
 	Last     uint64 `json:"last"`
 	Messages uint64 `json:"messages"`
 }
@@ -57,7 +59,7 @@ func extentOf(first, last, messages uint64) extent {
 	return extent{first, last, messages}
 }
 
-// content stands for all that a stream holds.
+// content is a fingerprint of all messages of a stream.
 type content struct {
 	Extent extent `json:"extent"`
 	Digest string `json:"digest"` // of each message's sequence, time, subject, headers and data
@@ -66,7 +68,7 @@ type content struct {
 	Breaks int         `json:"breaks,omitempty"`
 }
 
-// chain takes the next message of a journal.
+// chain adds the next message of a journal.
 func (c *content) chain(data []byte) {
 	m, err := events.DecodeJournal(data)
 	if err != nil || c.End != (events.Mark{}) && !m.Follows(c.End) {
@@ -77,30 +79,30 @@ func (c *content) chain(data []byte) {
 	}
 }
 
-// local is a connection to the process's own server, which ends with that.
-type local struct {
+// localClient is a connection to the process's own server, and ends when that stops.
+type localClient struct {
 	server *Server
 	nc     *nats.Conn
 	js     jetstream.JetStream
 }
 
-func connectLocal(s *Server) (*local, error) {
-	quiet := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}) // about the end of the server; all else fails a request
+func connectLocal(s *Server) (*localClient, error) {
+	quiet := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}) // these errors come when the server stops; all others fail a request
 	nc, err := nats.Connect("", s.InProcess(), nats.NoReconnect(), nats.Name("tidemark growth"), quiet)
 	if err != nil {
 		return nil, fmt.Errorf("connect: %w", err)
 	}
 	js, err := jetstream.New(nc)
-	return &local{s, nc, js}, err
+	return &localClient{s, nc, js}, err
 }
 
-// each does something with all streams, until it has succeeded with each.
-func (g *grower) each(ctx context.Context, what string, do func(context.Context, adoptee) error) error {
+// each calls do for every stream, and retries until all have succeeded.
+func (g *grower) each(ctx context.Context, what string, do func(context.Context, adoptedStream) error) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(streamsAtOnce)
 	for _, a := range g.Streams {
 		group.Go(func() error {
-			return persist(ctx, g.cfg, what, func() error {
+			return retryLogged(ctx, g.cfg, what, func() error {
 				if err := do(ctx, a); err != nil {
 					return fmt.Errorf("stream %s: %w", a.Config.Name, err)
 				}
@@ -111,15 +113,15 @@ func (g *grower) each(ctx context.Context, what string, do func(context.Context,
 	return group.Wait()
 }
 
-// inventory reads all streams in a single server's folder. One that it could not open is refused: it
-// would be dropped with what was set aside.
-func (l *local) inventory(ctx context.Context) ([]adoptee, error) {
+// inventory reads all streams in a single server's folder. It fails on a stream that the server could not open, which
+// would be deleted with the single server's store.
+func (l *localClient) inventory(ctx context.Context) ([]adoptedStream, error) {
 	dir := l.server.cfg.Dir
 	names, err := storedStreams(dir)
 	if err != nil {
 		return nil, err
 	}
-	all := make([]adoptee, len(names))
+	all := make([]adoptedStream, len(names))
 	for i, name := range names {
 		if all[i], err = l.describe(ctx, name); err != nil {
 			return nil, fmt.Errorf("read stream %s (mend it, or move it out of %s): %w", name, streamsFolder(dir), err)
@@ -131,16 +133,16 @@ func (l *local) inventory(ctx context.Context) ([]adoptee, error) {
 	return all, nil
 }
 
-func (l *local) describe(ctx context.Context, name string) (adoptee, error) {
+func (l *localClient) describe(ctx context.Context, name string) (adoptedStream, error) {
 	s, err := l.js.Stream(ctx, name)
 	if err != nil {
-		return adoptee{}, err
+		return adoptedStream{}, err
 	}
-	a := adoptee{Config: s.CachedInfo().Config}
+	a := adoptedStream{Config: s.CachedInfo().Config}
 	list := s.ListConsumers(ctx)
 	for c := range list.Info() {
 		if c.Config.Durable != "" {
-			a.Consumers = append(a.Consumers, keptConsumer{c.Config, behind(c)})
+			a.Consumers = append(a.Consumers, keptConsumer{c.Config, pendingMessages(c)})
 		}
 	}
 	if err := list.Err(); err != nil {
@@ -150,7 +152,7 @@ func (l *local) describe(ctx context.Context, name string) (adoptee, error) {
 	return a, err
 }
 
-// readContent reads a stream that nobody writes to from end to end.
+// readContent reads a whole stream, which must have no writer.
 func readContent(ctx context.Context, s jetstream.Stream) (content, error) {
 	info := s.CachedInfo()
 	c := content{Extent: extentOf(info.State.FirstSeq, info.State.LastSeq, info.State.Msgs)}
@@ -179,7 +181,7 @@ func readContent(ctx context.Context, s jetstream.Stream) (content, error) {
 		if err != nil {
 			return c, err
 		}
-		_, _ = fmt.Fprintln(digest, at.Sequence.Stream, at.Timestamp.UnixNano(), msg.Subject(), msg.Headers(), len(msg.Data())) // a hash takes all
+		_, _ = fmt.Fprintln(digest, at.Sequence.Stream, at.Timestamp.UnixNano(), msg.Subject(), msg.Headers(), len(msg.Data())) // writing to a hash cannot fail
 		digest.Write(msg.Data())
 		if events.IsJournal(info.Config.Name) {
 			c.chain(msg.Data())
@@ -191,10 +193,10 @@ func readContent(ctx context.Context, s jetstream.Stream) (content, error) {
 
 // nextMessage returns what a consumer delivers as its n-th message.
 func nextMessage(ctx context.Context, messages jetstream.MessagesContext, n uint64) (jetstream.Msg, *jetstream.MsgMetadata, error) {
-	ctx, cancel := context.WithTimeout(ctx, readTime)
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	for ctx.Err() == nil {
-		msg, err := messages.Next(jetstream.NextMaxWait(askAgainTime))
+		msg, err := messages.Next(jetstream.NextMaxWait(readPollInterval))
 		if errors.Is(err, nats.ErrTimeout) {
 			continue
 		} else if err != nil {
@@ -210,14 +212,14 @@ func nextMessage(ctx context.Context, messages jetstream.MessagesContext, n uint
 }
 
 // onlyHere returns a stream's configuration with one replica, at this server.
-func (l *local) onlyHere(cfg jetstream.StreamConfig) jetstream.StreamConfig {
+func (l *localClient) onlyHere(cfg jetstream.StreamConfig) jetstream.StreamConfig {
 	cfg.Replicas, cfg.Placement = 1, &jetstream.Placement{Tags: []string{nodeTag(l.server.cfg.Name)}}
 	return cfg
 }
 
-// place makes a stream and its consumers at this server. The cluster is kept for this growth, so
-// another stream of the name is what an earlier try has left.
-func (l *local) place(ctx context.Context, a adoptee) error {
+// place creates a stream and its consumers on this server. The cluster is reserved for this growth, so an existing
+// stream of that name is left from an earlier attempt.
+func (l *localClient) place(ctx context.Context, a adoptedStream) error {
 	s, err := l.js.CreateStream(ctx, l.onlyHere(a.Config))
 	if errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
 		if err = l.js.DeleteStream(ctx, a.Config.Name); err == nil {
@@ -235,8 +237,8 @@ func (l *local) place(ctx context.Context, a adoptee) error {
 	return nil
 }
 
-// led returns a stream as its leader knows it; errDiffers if it is gone or has other messages.
-func (l *local) led(ctx context.Context, a adoptee) (jetstream.Stream, error) {
+// fromLeader returns a stream as its leader reports it; errDiffers if it is gone or has another extent.
+func (l *localClient) fromLeader(ctx context.Context, a adoptedStream) (jetstream.Stream, error) {
 	s, err := l.js.Stream(ctx, a.Config.Name)
 	if err != nil {
 		return nil, differsIfGone(err)
@@ -259,8 +261,8 @@ func differsIfGone(err error) error {
 }
 
 // check compares a stream and its consumers with what the single server had.
-func (l *local) check(ctx context.Context, a adoptee) error {
-	s, err := l.led(ctx, a)
+func (l *localClient) check(ctx context.Context, a adoptedStream) error {
+	s, err := l.fromLeader(ctx, a)
 	if err != nil {
 		return err
 	}
@@ -276,16 +278,16 @@ func (l *local) check(ctx context.Context, a adoptee) error {
 		if err != nil {
 			return differsIfGone(err)
 		}
-		if is := behind(c.CachedInfo()); is != kept.Behind {
-			return fmt.Errorf("%w: its consumer %s is %d behind, not %d", errDiffers, kept.Config.Durable, is, kept.Behind)
+		if is := pendingMessages(c.CachedInfo()); is != kept.Pending {
+			return fmt.Errorf("%w: its consumer %s is %d behind, not %d", errDiffers, kept.Config.Durable, is, kept.Pending)
 		}
 	}
 	return nil
 }
 
-// current returns nil once the followers of a stream and of its consumers are level with their leaders.
-func (l *local) current(ctx context.Context, a adoptee) error {
-	s, err := l.led(ctx, a)
+// caughtUp returns nil once the followers of a stream and of its consumers have caught up with their leaders.
+func (l *localClient) caughtUp(ctx context.Context, a adoptedStream) error {
+	s, err := l.fromLeader(ctx, a)
 	if err != nil {
 		return err
 	}
@@ -308,9 +310,9 @@ func (l *local) current(ctx context.Context, a adoptee) error {
 	return nil
 }
 
-// claim keeps the cluster for one growth, unless it has streams or is kept for another.
-func (l *local) claim(ctx context.Context, id string) error {
-	growing, err := l.has(ctx, growthSubject)
+// claim reserves the cluster for one growth, unless it has streams or is reserved for another.
+func (l *localClient) claim(ctx context.Context, id string) error {
+	growing, err := l.hasStreamFor(ctx, growthSubject)
 	if err != nil {
 		return err
 	}
@@ -324,7 +326,7 @@ func (l *local) claim(ctx context.Context, id string) error {
 			return taken
 		}
 	}
-	// The same configuration is no error, and of two that differ one is refused.
+	// Creating a stream again with the same configuration succeeds; with another it fails.
 	_, err = l.js.CreateStream(ctx, l.onlyHere(jetstream.StreamConfig{Name: growthStream, Subjects: []string{growthSubject}, Description: id}))
 	if errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
 		return taken

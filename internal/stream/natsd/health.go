@@ -6,9 +6,9 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// Healthy returns nil unless a restart helps: the server does not take connections, JetStream
-// has given up, or a stream met an I/O error, after which it stays frozen. A stream that could
-// not be recovered when the server started is none of these: it would not be the next time.
+// Healthy returns an error only if a restart would help: the server does not accept connections, JetStream has shut
+// down, or a stream is frozen after an I/O error. A stream that could not be recovered at the start does not count,
+// because the next start would not recover it either.
 func (s *Server) Healthy() error {
 	if m := s.Member(); m != nil {
 		return m.storeFault()

@@ -9,35 +9,33 @@ import (
 	"time"
 )
 
-// What Linux tells of a page that it could not write, and has perhaps dropped: fsync returns
-// the error once by each file that was open when it happened. One that is opened later hears
-// of it only if nobody has by then (errseq_t, Documentation/core-api/errseq.rst). The server
-// syncs its blocks too, by a timer, so a block that is opened anew for each sync might never
-// tell us. Therefore the newest block of a stream, which alone grows, stays open from one sync
-// to the next, and is closed only after it was synced: when there is a newer one, or when the
-// stream has been idle as long as after which the server closes it. What was written between
-// two syncs to a block that is not open yet was told to somebody else only if the server's
-// timer ran out in these milliseconds; the server takes nothing more for the stream then.
+// How Linux reports a page that it could not write, and may have dropped: fsync returns the error once for each file
+// that was open at the time. A file that is opened later gets the error only if no other has by then (errseq_t,
+// Documentation/core-api/errseq.rst). The server also syncs its blocks, on a timer, so a block that is reopened for
+// each sync might never report the error to us. Therefore the newest block of a stream, the only one that grows, stays
+// open from one sync to the next. It is closed only after a sync: when there is a newer block, or when the stream has
+// been idle for as long as the server waits before it closes the block. For data written between two syncs to a block
+// that is not open yet, the error goes to the server instead only if its timer fired in those milliseconds, and the
+// server then accepts nothing more for the stream.
 //
-// A folder's names are in the file system's journal, of which a failure lasts until the file
-// system is mounted again: it is opened when it is synced.
+// A folder's names are in the file system's journal, whose failure lasts until the next mount. So a folder is opened
+// only for its sync.
 
-// heldTime is how long a stream's newest block stays open without a sync.
-const heldTime = 30 * time.Second
+// idleFileTimeout is how long a stream's newest block stays open without a sync.
+const idleFileTimeout = 30 * time.Second
 
-// held are open files of a stream, with the means to sync them.
-type held struct {
+// openFiles keeps files of a stream open between syncs.
+type openFiles struct {
 	fsync func(*os.File) error
 	files map[string]*os.File
-	// failed is the first error of an fsync. It stays: what the kernel could not write it
-	// may have dropped, and a second fsync would succeed without it. Only a restart, which
-	// reads back what is on the disk, tells what is there.
+	// failed is the first error of an fsync. It is permanent: the kernel may have dropped the pages that it could not
+	// write, and a second fsync would succeed without them. Only a restart, which reads back the disk, shows what is
+	// stored.
 	failed error
 }
 
-// open returns the file that has a name now: the one that was opened before, unless another
-// has taken its place, which replaced says.
-func (h *held) open(name string) (file *os.File, replaced bool, err error) {
+// open returns the file that currently has a name. That is the one already open, unless another has replaced it.
+func (h *openFiles) open(name string) (file *os.File, replaced bool, err error) {
 	if file = h.files[name]; file != nil {
 		now, err := os.Lstat(name)
 		if err != nil {
@@ -64,7 +62,7 @@ func (h *held) open(name string) (file *os.File, replaced bool, err error) {
 }
 
 // sync syncs an open file.
-func (h *held) sync(file *os.File) error {
+func (h *openFiles) sync(file *os.File) error {
 	if h.failed == nil {
 		if err := h.fsync(file); err != nil {
 			h.failed = fmt.Errorf("sync %s: %w", filepath.Base(file.Name()), err)
@@ -74,7 +72,7 @@ func (h *held) sync(file *os.File) error {
 }
 
 // syncName syncs a file or folder that need not stay open.
-func (h *held) syncName(name string) error { return syncName(h.sync, name) }
+func (h *openFiles) syncName(name string) error { return syncName(h.sync, name) }
 
 func syncName(fsync func(*os.File) error, name string) error {
 	file, err := os.Open(name)
@@ -84,15 +82,15 @@ func syncName(fsync func(*os.File) error, name string) error {
 	return errors.Join(fsync(file), file.Close())
 }
 
-// close closes a file that was synced, or is nobody's any more.
-func (h *held) close(name string) {
+// close closes a file that was synced or unlinked.
+func (h *openFiles) close(name string) {
 	if file := h.files[name]; file != nil {
-		_ = file.Close() // it was opened to be read
+		_ = file.Close() // it was opened read-only
 		delete(h.files, name)
 	}
 }
 
-// exists reports whether there is a file: an error is no answer.
+// exists reports whether a file exists, or an error if that cannot be determined.
 func exists(name string) (bool, error) {
 	_, err := os.Lstat(name)
 	if errors.Is(err, fs.ErrNotExist) {

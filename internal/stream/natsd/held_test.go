@@ -45,13 +45,13 @@ func TestFilesThatStayOpen(t *testing.T) {
 		if err := s.Sync(t.Context(), testStream); err != nil {
 			t.Fatal(err)
 		}
-		if len(b.held.files) != 1 || b.held.files[b.path(b.newest)] == nil {
-			t.Errorf("open at block %d: %v", b.newest, b.held.files)
+		if len(b.handles.files) != 1 || b.handles.files[b.path(b.newest)] == nil {
+			t.Errorf("open at block %d: %v", b.newest, b.handles.files)
 		}
 	}
-	s.files.closeIdle(time.Now().Add(heldTime))
-	if len(b.held.files) != 0 {
-		t.Errorf("%d files of an idle stream are open", len(b.held.files))
+	s.files.closeIdle(time.Now().Add(idleFileTimeout))
+	if len(b.handles.files) != 0 {
+		t.Errorf("%d files of an idle stream are open", len(b.handles.files))
 	}
 	c.publish(last + 1)
 	if err := s.Sync(t.Context(), testStream); err != nil {
@@ -85,7 +85,7 @@ func TestTooManyOpenFiles(t *testing.T) {
 		t.Errorf("it lasts: %v", err)
 	}
 	tries := 0
-	err = patiently(t.Context(), func() error {
+	err = retryOnShortage(t.Context(), func() error {
 		if tries++; tries < 3 {
 			return &os.PathError{Op: "open", Path: "x", Err: syscall.EMFILE}
 		}

@@ -10,23 +10,24 @@ import (
 
 const keyringSubject = "tidemark.member.keyring"
 
-// Keyring is the keys that are to be the same at all nodes of a site.
+// Keyring holds the keys that must be the same on all nodes of a site.
 type Keyring struct {
 	Node  string            `json:"node"`
 	Seeds map[string]string `json:"seeds"` // by the key's name
-	// InUse: others may know these keys, so they stay. Those of a node that has never joined are only drawn.
+	// InUse is set if others may know these keys, so they must stay. A node that has never joined has only generated its
+	// keys.
 	InUse bool `json:"in_use"`
-	// Given: one of them was named by whoever started the node.
+	// Given is set if the operator specified one of the keys.
 	Given bool `json:"given,omitempty"`
 }
 
-// Offer has the other members told of this node's keys when they ask.
+// Offer sets the keys that this node offers to the other members.
 func (m *Member) Offer(own Keyring) { m.offered.Store(&own) }
 
 func (m *Member) keyring(struct{}) *Keyring { return m.offered.Load() }
 
-// SiteKeyring returns the keys that count. Each server that is there must have offered its own: nodes that
-// begin together choose among the same.
+// SiteKeyring returns the site's keys. Each running server must have offered its own, so that nodes that start together
+// choose from the same offers.
 func (m *Member) SiteKeyring(ctx context.Context) (Keyring, error) {
 	offers, all, err := gather[*Keyring](ctx, m, keyringSubject, struct{}{})
 	if err != nil {
@@ -39,8 +40,8 @@ func (m *Member) SiteKeyring(ctx context.Context) (Keyring, error) {
 	return chosen, nil
 }
 
-// chooseKeyring takes keys that are in use; if none are, those of the first node by name that was given one, or else of
-// the first of all, provided that the offers are complete. A nil offer is a node's that has made none yet.
+// chooseKeyring prefers keys that are in use. Otherwise, if the offers are complete, it takes those of the first node
+// by name that was given a key, or else of the first node. A nil offer comes from a node that has made none yet.
 func chooseKeyring(offers []*Keyring, complete bool) (Keyring, bool) {
 	complete = complete && !slices.Contains(offers, nil)
 	offers = slices.DeleteFunc(offers, func(k *Keyring) bool { return k == nil })

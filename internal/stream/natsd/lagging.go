@@ -13,20 +13,20 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// stuckAfter is how long a follower that lacks committed entries may store none before it is reported.
-const stuckAfter = 15 * time.Second
+// stuckTimeout is how long a follower that lacks committed entries may store none before it is reported.
+const stuckTimeout = 15 * time.Second
 
 // follower is one server in one Raft group.
 type follower struct{ group, peer string }
 
-// stall says since when a follower that lacks committed entries has been at an index.
+// stall records since when a follower that lacks committed entries has been at an index.
 type stall struct {
 	index uint64
 	since time.Time
 }
 
-// stalls are those of the groups that a server leads. Only the leader can tell: a follower whose catch-up fails again
-// and again has applied all that it knows to be committed, and calls itself healthy.
+// stalls are the stalls in the groups that a server leads. Only the leader can detect them: a follower whose catch-up
+// keeps failing has applied all that it knows to be committed, and reports itself healthy.
 type stalls map[follower]stall
 
 // next adds a sample.
@@ -52,17 +52,17 @@ func (before stalls) next(groups map[string]server.RaftzGroup, now time.Time) st
 func (before stalls) stuck(now time.Time) map[string]int {
 	counts := map[string]int{}
 	for f, s := range before {
-		if now.Sub(s.since) >= stuckAfter {
+		if now.Sub(s.since) >= stuckTimeout {
 			counts[f.peer]++
 		}
 	}
 	return counts
 }
 
-// watchFollowers keeps what the member reports of stuck followers current, until ctx ends.
+// watchFollowers updates the member's counts of stuck followers, until ctx ends.
 func (m *Member) watchFollowers(ctx context.Context) {
 	var stalled stalls
-	for wait.Sleep(ctx, storeLookEvery) {
+	for wait.Sleep(ctx, storeCheckInterval) {
 		groups := map[string]server.RaftzGroup{}
 		for _, name := range []string{systemAccount, account} {
 			if found := m.server.Raftz(&server.RaftzOptions{AccountFilter: name}); found != nil {
@@ -75,7 +75,7 @@ func (m *Member) watchFollowers(ctx context.Context) {
 	}
 }
 
-// Troubles returns what the last roll call has shown to be wrong with the servers that run. It asks nobody.
+// Troubles returns the problems of the running servers, as of the last roll call. It makes no request.
 func (m *Member) Troubles() []api.ServerTrouble {
 	m.voter.mu.Lock()
 	all := slices.Clone(m.voter.roll)
@@ -97,14 +97,14 @@ func (all roll) troubles() (found []api.ServerTrouble) {
 				t.Stuck += leader.Stuck[peerID(r.Node)]
 			}
 		}
-		for _, folder := range r.Aside {
+		for _, folder := range r.Quarantined {
 			if isDiverged(folder) {
 				t.Diverged = append(t.Diverged, folder)
 			} else {
 				t.Older = append(t.Older, folder)
 			}
 		}
-		if t.Withheld != "" || t.Stuck+len(r.Aside) > 0 {
+		if t.Withheld != "" || t.Stuck+len(r.Quarantined) > 0 {
 			found = append(found, t)
 		}
 	}

@@ -15,18 +15,16 @@ import (
 )
 
 const (
-	// addressTime is how long a start waits for an address that is taken, which may be so
-	// for a moment only. A process that is just ending holds it, and so does a child that is
-	// being started: it has a copy of the last server's listener until it has become another
-	// program.
-	addressTime = 5 * time.Second
-	addressPoll = 20 * time.Millisecond
-	// listenTries: the address may be taken between the look at it and the server's own.
+	// addressTimeout is how long a start waits for an address that is in use, perhaps only briefly. A process that is
+	// exiting holds it, and so does a forked child, which has a copy of the last server's listener until its exec.
+	addressTimeout      = 5 * time.Second
+	addressPollInterval = 20 * time.Millisecond
+	// listenTries is above one because the address may be taken between the check and the server's own listen.
 	listenTries = 3
 )
 
-// listen starts a server that takes connections.
-func listen(ctx context.Context, cfg Config, own *keys.Key, door *door) (*server.Server, error) {
+// listen starts a server that accepts connections.
+func listen(ctx context.Context, cfg Config, own *keys.Key, auth *authenticator) (*server.Server, error) {
 	for try := 1; ; try++ {
 		opts, err := options(cfg, own)
 		if err != nil {
@@ -36,18 +34,18 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, door *door) (*server
 			return nil, err
 		}
 		if cfg.Auth {
-			opts.CustomClientAuthentication = door
+			opts.CustomClientAuthentication = auth
 		}
 		srv, err := server.NewServer(opts)
 		if err != nil {
 			return nil, fmt.Errorf("set up NATS server: %w", err)
 		}
-		door.open(srv)
+		auth.attach(srv)
 		if err := openPinned(srv, cfg, func() { startWithheld(cfg, opts, srv.Start) }); err != nil { // has tried to listen when it returns
 			shutDown(srv)
 			return nil, err
 		}
-		if srv.Addr() != nil || cfg.unheard && srv.ReadyForConnections(addressTime) {
+		if srv.Addr() != nil || cfg.noListener && srv.ReadyForConnections(addressTimeout) {
 			return srv, nil
 		}
 		shutDown(srv)
@@ -57,9 +55,9 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, door *door) (*server
 	}
 }
 
-// awaitAddress waits, but not for ever, until nobody listens on an address.
+// awaitAddress waits until an address is free, for at most addressTimeout.
 func awaitAddress(ctx context.Context, address string) error {
-	ctx, cancel := context.WithTimeout(ctx, addressTime)
+	ctx, cancel := context.WithTimeout(ctx, addressTimeout)
 	defer cancel()
 	for {
 		l, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
@@ -70,7 +68,7 @@ func awaitAddress(ctx context.Context, address string) error {
 		if !errors.Is(err, syscall.EADDRINUSE) {
 			return err
 		}
-		if !wait.Sleep(ctx, addressPoll) {
+		if !wait.Sleep(ctx, addressPollInterval) {
 			return err
 		}
 	}

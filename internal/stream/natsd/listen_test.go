@@ -24,14 +24,14 @@ func taken(t *testing.T) (Config, net.Listener) {
 
 func TestStartWaitsForItsAddress(t *testing.T) {
 	cfg, l := taken(t)
-	leaving := time.AfterFunc(5*addressPoll, func() { _ = l.Close() })
+	leaving := time.AfterFunc(5*addressPollInterval, func() { _ = l.Close() })
 	defer leaving.Stop()
 	start(t, cfg)
 }
 
 func TestTakenAddressIsRefusedInTime(t *testing.T) {
 	cfg, _ := taken(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 50*addressPoll) // a busy machine has looked by then
+	ctx, cancel := context.WithTimeout(t.Context(), 50*addressPollInterval) // a busy machine has looked by then
 	defer cancel()
 	if _, err := Start(ctx, cfg); !errors.Is(err, syscall.EADDRINUSE) {
 		t.Errorf("Start: %v", err)

@@ -12,16 +12,16 @@ const clusteredFile = "clustered"
 // Clustered reports whether a server's folder ([Config].Dir) has been used in a cluster.
 func Clustered(dir string) (bool, error) { return exists(filepath.Join(dir, clusteredFile)) }
 
-// markClustered notes durably that a store is that of a clustered server.
+// markClustered durably records that a store belongs to a clustered server.
 func markClustered(cfg Config) error {
 	if marked, err := Clustered(cfg.Dir); marked || err != nil {
 		return err
 	}
-	return keepFile(cfg, clusteredFile, nil)
+	return writeDurably(cfg, clusteredFile, nil)
 }
 
-// refuseClustered keeps a server that is alone from a member's folder: it would not open the replicated streams,
-// and what it wrote the others would not have.
+// refuseClustered keeps a single server from a member's folder: it would not open the replicated streams, and the other
+// members would lack its writes.
 func refuseClustered(dir string) error {
 	clustered, err := Clustered(dir)
 	if clustered {

@@ -22,14 +22,14 @@ import (
 const (
 	systemAccount = "SYS"
 	metaGroup     = "_meta_"
-	// answerTime is how long a server to which there is a route may take to answer.
-	answerTime = 3 * time.Second
-	tendEvery  = time.Second
-	rollEvery  = 2 * time.Second
+	// replyTimeout is how long a server with a route may take to reply.
+	replyTimeout = 3 * time.Second
+	pollInterval = time.Second
+	rollInterval = 2 * time.Second
 )
 
-// Member is a server's part in its cluster. The members speak with each other in the system account, which only
-// they reach: from inside their processes.
+// Member is a server's role in its cluster. The members communicate in the system account, which only they can reach,
+// from inside their processes.
 type Member struct {
 	*membership
 	key     *keys.Key // of the system account's one user
@@ -39,34 +39,34 @@ type Member struct {
 	stop    func()
 	voter   *voter
 	stuck   atomic.Pointer[map[string]int] // see [report].Stuck
-	// removalAsked is when a member last took a step of a removal.
-	removalAsked atomic.Pointer[time.Time]
+	// lastRemovalStep is when any member last took a step of a removal.
+	lastRemovalStep atomic.Pointer[time.Time]
 }
 
-// Member returns nil for a server that is alone.
+// Member returns nil for a single server.
 func (s *Server) Member() *Member { return s.cfg.member }
 
 // startMember is [Start] for a server of a cluster. It does not wait for the others: see [Member.Awaited].
 func startMember(ctx context.Context, cfg Config) (s *Server, err error) {
-	if cfg.member, err = enrol(ctx, cfg); err != nil {
+	if cfg.member, err = newMember(ctx, cfg); err != nil {
 		return nil, err
 	}
-	if s, err = runUnnoted(ctx, cfg); err != nil {
+	if s, err = runWithoutMarkers(ctx, cfg); err != nil {
 		return nil, err
 	}
-	if err := cfg.member.attend(ctx, s); err != nil {
+	if err := cfg.member.start(ctx, s); err != nil {
 		s.Stop()
 		return nil, err
 	}
 	return s, nil
 }
 
-// enrol makes sure, before a server runs, that it may with its folder and among its neighbours.
-func enrol(ctx context.Context, cfg Config) (*Member, error) {
+// newMember checks, before a server runs, that its folder and its neighbours allow it to join.
+func newMember(ctx context.Context, cfg Config) (*Member, error) {
 	if cfg.Sync != SyncAlways {
 		return nil, fmt.Errorf("a server of a cluster cannot sync by %q: what a replicated stream has acknowledged may be in no block file", cfg.Sync)
 	}
-	noted, err := readMembership(cfg)
+	recorded, err := readMembership(cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -77,55 +77,55 @@ func enrol(ctx context.Context, cfg Config) (*Member, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(followEra(cfg, neighbours), misfit(neighbours, cfg.Name, "")); err != nil {
+	if err := cmp.Or(followEra(cfg, neighbours), checkNeighbours(neighbours, cfg.Name, "")); err != nil {
 		return nil, err
 	}
 	key, err := keys.New()
 	if err != nil {
 		return nil, err
 	}
-	if err := noted.begin(); err != nil {
+	if err := recorded.begin(); err != nil {
 		return nil, err
 	}
 	voter, err := newVoter(cfg)
-	return &Member{membership: noted, key: key, stop: func() {}, voter: voter}, err
+	return &Member{membership: recorded, key: key, stop: func() {}, voter: voter}, err
 }
 
-// attend answers the other members, and looks after a server that runs, until stop is called.
-func (m *Member) attend(ctx context.Context, s *Server) (err error) {
+// start answers the other members, and monitors the running server, until stop is called.
+func (m *Member) start(ctx context.Context, s *Server) (err error) {
 	m.server = s.srv()
-	if !m.server.ReadyForConnections(2 * addressTime) { // its routes begin in the background
+	if !m.server.ReadyForConnections(2 * addressTimeout) { // its routes begin in the background
 		return fmt.Errorf("NATS server does not listen for other nodes on %s: its log says why", m.cfg.Cluster.Listen)
 	}
-	options := append(m.key.Options(), nats.InProcessServer(insider{s}), nats.Name("tidemark member"), nats.MaxReconnects(-1), nats.Timeout(tlsTime))
+	options := append(m.key.Options(), nats.InProcessServer(inProcessProvider{s}), nats.Name("tidemark member"), nats.MaxReconnects(-1), nats.Timeout(tlsTimeout))
 	if m.system, err = nats.Connect("", options...); err != nil {
 		return fmt.Errorf("enter the system account: %w", err)
 	}
-	life, end := context.WithCancel(context.WithoutCancel(ctx))
-	var tending sync.WaitGroup
+	background, end := context.WithCancel(context.WithoutCancel(ctx))
+	var running sync.WaitGroup
 	m.stop = func() {
 		end()
-		tending.Wait()
+		running.Wait()
 		m.system.Close()
 	}
-	tending.Go(func() {
-		for wait.Sleep(life, tendEvery) {
-			m.expel(life)
+	running.Go(func() {
+		for wait.Sleep(background, pollInterval) {
+			m.expel(background)
 		}
 	})
-	tending.Go(func() { m.keepVoting(life) })
-	tending.Go(func() { m.watchFollowers(life) })
-	tending.Go(func() {
-		for wait.Sleep(life, spreadEvery) {
-			m.spread(life)
+	running.Go(func() { m.keepVoting(background) })
+	running.Go(func() { m.watchFollowers(background) })
+	running.Go(func() {
+		for wait.Sleep(background, spreadInterval) {
+			m.spread(background)
 		}
 	})
-	tending.Go(func() { m.keepStoring(life) })
-	tending.Go(func() { m.resignOnHang(life, m.cfg.Cluster.FailureTimeout.Scale(hangTime)) })
+	running.Go(func() { m.reviveOnFault(background) })
+	running.Go(func() { m.resignOnHang(background, m.cfg.Cluster.FailureTimeout.Scale(hangTimeout)) })
 	return errors.Join(answer(m, rollSubject, m.report), answer(m, keyringSubject, m.keyring))
 }
 
-// answer has a member answer what [gather] asks.
+// answer has a member reply to the requests of [gather].
 func answer[Question, Answer any](m *Member, subject string, f func(Question) Answer) error {
 	_, err := m.system.Subscribe(subject, func(msg *nats.Msg) {
 		var question Question
@@ -133,13 +133,13 @@ func answer[Question, Answer any](m *Member, subject string, f func(Question) An
 			return
 		}
 		if data, err := json.Marshal(f(question)); err == nil {
-			_ = msg.Respond(data) // who asked takes this server for absent
+			_ = msg.Respond(data) // the sender then counts this server as absent
 		}
 	})
 	return err
 }
 
-// gather asks all servers to which there is a route, and this one. all is false if some did not answer in time.
+// gather sends a request to this server and to all that it has a route to. all is false if some did not reply in time.
 func gather[Answer any](ctx context.Context, m *Member, subject string, question any) (answers []Answer, all bool, err error) {
 	data, err := json.Marshal(question)
 	if err != nil {
@@ -153,7 +153,7 @@ func gather[Answer any](ctx context.Context, m *Member, subject string, question
 	if err := m.system.PublishRequest(subject, sub.Subject, data); err != nil {
 		return nil, false, err
 	}
-	waiting, cancel := context.WithTimeout(ctx, answerTime)
+	waiting, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
 	for len(answers) <= m.server.NumRemotes() {
 		msg, err := sub.NextMsgWithContext(waiting)
@@ -169,7 +169,7 @@ func gather[Answer any](ctx context.Context, m *Member, subject string, question
 	return answers, true, nil
 }
 
-// meta is the group of all servers, which decides where streams are kept, as this one knows it.
+// meta returns this server's view of the meta group: the Raft group of all servers, which places the streams.
 func (m *Member) meta() server.RaftzGroup {
 	groups := m.server.Raftz(&server.RaftzOptions{GroupFilter: metaGroup})
 	if groups == nil {
@@ -178,7 +178,7 @@ func (m *Member) meta() server.RaftzGroup {
 	return (*groups)[systemAccount][metaGroup]
 }
 
-// Removed is closed when this server has learnt that it was removed from its cluster.
+// Removed is closed when this server finds that it was removed from its cluster.
 func (m *Member) Removed() <-chan struct{} { return m.gone }
 
 // Majority returns an error while this server reaches too few of the others for anything to be written.
@@ -189,10 +189,10 @@ func (m *Member) Majority() error {
 	return nil
 }
 
-// Awaited says what this server waits for before it can use the site's streams; nothing if it can. An error is
-// what waiting does not cure.
+// Awaited lists what this server waits for before it can use the site's streams; nothing if it can. An error means that
+// waiting will not help.
 func (m *Member) Awaited(ctx context.Context) ([]string, error) {
-	// A server that was removed follows the leader too, and calls itself healthy: a majority must have had its say.
+	// A removed server also follows the leader and reports itself healthy, so a majority must have answered the roll call.
 	admitted := false
 	withheld, stamped, err := m.voter.waiting()
 	if err != nil {
@@ -215,13 +215,13 @@ func (m *Member) Awaited(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(followEra(m.cfg, neighbours), misfit(neighbours, m.cfg.Name, m.server.ID())); err != nil {
+	if err := cmp.Or(followEra(m.cfg, neighbours), checkNeighbours(neighbours, m.cfg.Name, m.server.ID())); err != nil {
 		return nil, err
 	}
 	if withheld != "" {
-		return append([]string{withheld}, absent(neighbours)...), nil
+		return append([]string{withheld}, unreachable(neighbours)...), nil
 	}
-	if lines := absent(neighbours); len(lines) > 0 {
+	if lines := unreachable(neighbours); len(lines) > 0 {
 		return lines, nil
 	}
 	return []string{"the nodes elect a leader"}, nil

@@ -116,7 +116,7 @@ func TestNextRemovalStep(t *testing.T) {
 func until(t *testing.T, what string, try func(context.Context) error) {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); ; {
-		ctx, cancel := context.WithTimeout(t.Context(), 2*answerTime)
+		ctx, cancel := context.WithTimeout(t.Context(), 2*replyTimeout)
 		err := try(ctx)
 		cancel()
 		if err == nil {

@@ -1,55 +1,54 @@
-// Package natsd runs a NATS server with JetStream inside the process, and makes what
-// its streams have acknowledged survive power loss.
+// Package natsd runs a NATS server with JetStream inside the process, and makes the messages that its streams have
+// acknowledged survive power loss.
 //
 // # How the log is synced
 //
-// JetStream has no call that syncs a stream. Two ways are open, and both are here:
+// JetStream has no call that syncs a stream. There are two ways, and both are here:
 //
-//   - [SyncFiles] (the default): the server runs with its ordinary lazy sync, under
-//     which every acknowledged message has been written to a block file, and
-//     [Server.Sync] fsyncs the block files that changed since the last call. A write
-//     that nobody flushes pays no fsync; one fsync pays for all writes before it.
+//   - [SyncFiles] (the default): the server runs with its ordinary lazy sync, under which every acknowledged message
+//     has been written to a block file, and [Server.Sync] fsyncs the block files that changed since the last call. A
+//     write that is not flushed costs no fsync, and one fsync covers all writes before it.
 //   - [SyncAlways]: the server fsyncs each message before it acknowledges it.
 //
-// Measured with `tidemark bench append` on a disk with a cheap fsync, the first way
-// appends unflushed batches about three times as fast and is equal for flushed ones; on
-// a disk with an expensive fsync the difference grows. It rests on how this server
-// version stores a stream, so [Start] proves it with a probe message and falls back to
-// SyncAlways when the probe is not found in a block file. Trimming is part of the
-// contract: the server may rewrite the oldest block without syncing it, see [Server.Trimmed].
-// After a power cut a journal may have a hole where one unsynced block ends and the next
-// begins; [Start] mends it, see torn.go. Then it carries front logs into their journals, see front.go.
-// A server that is alone restarts by itself when a shortage has frozen a stream and is over, see restart.go.
+// Measured with `tidemark bench append` on a disk with a cheap fsync, the first way appends unflushed batches about
+// three times as fast and is equal for flushed ones; with an expensive fsync the difference grows. It depends on how
+// this server version stores a stream, so [Start] verifies it with a probe message, and falls back to SyncAlways if the
+// probe is not found in a block file. Trimming is part of the contract: the server may rewrite the oldest block without
+// syncing it, see [Server.Trimmed].
+//
+// After a power cut a journal may have a hole where one unsynced block ends and the next begins. [Start] repairs it
+// (torn.go), and then replays front logs into their journals (front.go). A single server restarts itself when a full
+// disk has frozen a stream and has space again (restart.go).
 //
 // # What the server would destroy
 //
-// The server deletes or truncates what it cannot read. Before it runs, storecheck.go refuses a store with errors of
-// the system, and finds invalid records (blockformat.go), whose blocks are copied aside (damaged.go). While it opens
-// the streams, hard links protect their files (pins.go). Only its log tells of errors (storewatch.go).
+// The server deletes or truncates what it cannot read. Before it runs, storecheck.go refuses a store with system
+// errors, and saves copies of the blocks with invalid records (storeformat.go). While the server opens the streams,
+// hard links protect their files. It reports errors only in its log (log.go). replace.go replaces damaged streams.
 //
 // # A cluster
 //
-// With [Config].Cluster the server is a [Member], and always syncs each message: a replicated
-// stream acknowledges what is in no block file yet. Its routes are secured by what all members
-// derive from one secret (secret.go). Before it runs, its folder (membership.go) and the
-// addresses of its neighbours (neighbours.go) must agree with its name and its site. The members
-// tell each other, in the system account, how they stand (roll.go), who has left (removal.go)
-// and which keys the site has (keyring.go). One whose disk has failed returns by itself (revive.go).
-// One with an older copy of its folder does not vote (stamp.go, voting.go, voter.go), and one that does not catch up is
-// reported (lagging.go).
-// Where there are more servers than replicas, those of a stream are moved to different zones (zones.go).
+// With [Config].Cluster the server is a [Member], and always syncs each message, because a replicated stream
+// acknowledges messages that are in no block file yet. All members derive the keys for their routes from one secret.
+// Before a member runs, its folder and its neighbours must agree with its name and its site.
+//
+//	cluster.go    configuration, elections, routes, neighbours
+//	member.go     start, the record of removed nodes, the site's keys
+//	roll.go       the members' status reports; followers that do not catch up
+//	placement.go  removing a server; spreading replicas over zones
+//	voting.go     a member with an older copy of its folder does not vote
+//	restart.go    a member recovers from a failed disk, and resigns if its disk hangs
 //
 // # From one server to a cluster
 //
-// [Start] refuses to open a single server's store clustered. [Grow] brings it into a cluster of
-// empty servers, whose nodes wait for that in [Server.AwaitSite]: grow.go has the stages,
-// growstore.go the files, growstreams.go the streams and their checks, growmeet.go the handshake.
+// [Start] refuses to open a single server's store in a cluster. [Grow] brings it into a cluster of empty servers, which
+// wait for that in [Server.AwaitSite]. grow.go has the stages and files, growstreams.go the streams and their checks,
+// and growhandshake.go the agreement between the nodes.
 //
 // # From a cluster to one server
 //
-// [BeginRescue] makes a single server's store of one member's (rescue.go), with what only its Raft
-// logs hold (raftlog.go). The lost members are kept out of the cluster that grows from it (era.go),
-// and are refused while it runs alone (standin.go).
+// [BeginRescue] turns one member's store into a single server's, including the messages that only its Raft logs hold.
+// The lost members are refused while it runs alone, and are kept out of the cluster that grows from it (rescue.go).
 package natsd
 
 import (
@@ -77,7 +76,7 @@ import (
 	"tidemark/internal/stream/frontlog/ring"
 )
 
-// SyncMode says how acknowledged messages become safe.
+// SyncMode selects how acknowledged messages become safe.
 type SyncMode string
 
 // The sync modes; see the package comment.
@@ -88,17 +87,17 @@ const (
 	SyncNever SyncMode = "never"
 )
 
-// account is the account that everything of Tidemark lives in.
+// account is the NATS account of all of Tidemark's streams and users.
 const account = "TIDEMARK"
 
 const (
 	// The server's own timer syncs a file even of an idle stream. Only under [SyncNever] does safety rest on it;
 	// otherwise it closes idle files and compacts small blocks.
-	lazySync, relaxedSync = time.Hour, 2 * time.Minute
+	lazySyncInterval, relaxedSyncInterval = time.Hour, 2 * time.Minute
 
 	maxPayload = 2 << 20         // bytes; twice events.MessageBytesMax
 	maxPending = 128 << 20       // bytes queued to one slow connection before it is cut
-	tlsTime    = 5 * time.Second // for a handshake
+	tlsTimeout = 5 * time.Second // for a handshake
 	// storeUnlimited lets the streams' byte limits add up to more than the disk: they
 	// are bounds for each journal, not reservations. The space guard of the journal
 	// service watches the disk itself.
@@ -106,32 +105,32 @@ const (
 	memoryMax      = 64 << 20 // bytes of streams and consumers that are kept in memory
 )
 
-// Config says what to run.
+// Config describes the server to run.
 type Config struct {
 	Name   string // of the server, unique among linked servers
 	Dir    string // the folder that holds the streams
 	Listen string // HOST:PORT; port 0 takes a free one
 	Sync   SyncMode
 	Log    *slog.Logger
-	// Auth lets only Users in; else whoever reaches the address may do everything.
+	// Auth admits only Users. Without it any client that reaches the address may do everything.
 	Auth  bool
 	Users []grants.User
-	// TLS is what the listener speaks; nil is plain text.
+	// TLS configures the listener; nil is plain text.
 	TLS *tls.Config
-	// Fsync syncs an open file or folder; nil asks the operating system.
+	// Fsync syncs an open file or folder; nil uses the operating system's.
 	Fsync func(*os.File) error
 	// FS holds the front logs; nil is the operating system's.
 	FS vfs.FS
-	// Connections is how many there may be; zero: as many as suit the process.
+	// Connections is the connection limit; zero derives it from the process's file limit.
 	Connections int
-	// Cluster is nil for a server that is alone.
+	// Cluster is nil for a single server.
 	Cluster *Cluster
 
-	member   *Member       // of Cluster, once it is enrolled
-	scouting bool          // it runs without JetStream: see scout
-	unheard  bool          // it runs without a listener: see recoverRings
-	rings    *ring.Folder  // set when it starts
-	frozen   chan struct{} // signalled when a shortage freezes a stream; nil: nobody waits for that
+	member      *Member       // of Cluster, set by startMember
+	noJetStream bool          // see awaitEmptyNodes
+	noListener  bool          // see recoverRings
+	rings       *ring.Folder  // set when it starts
+	frozen      chan struct{} // signalled when lack of space freezes a stream; nil: there is no receiver
 }
 
 func (cfg Config) connections() int { return cmp.Or(cfg.Connections, connectionsFor(filesMax())) }
@@ -155,7 +154,7 @@ type Server struct {
 	server atomic.Pointer[server.Server] // replaced by a restart: see restart.go
 	cfg    Config
 	own    *keys.Key // of this process's connections
-	door   *door
+	auth   *authenticator
 	sync   SyncMode
 	files  *streamFiles
 	limit  int             // of connections
@@ -166,14 +165,14 @@ type Server struct {
 
 func (s *Server) srv() *server.Server { return s.server.Load() }
 
-// Start runs a server and returns once it takes connections and its way of syncing
-// was proven. An address that stays taken is a [syscall.EADDRINUSE].
+// Start runs a server, and returns once it accepts connections and its sync mode is verified. If the address stays in
+// use, the error is [syscall.EADDRINUSE].
 func Start(ctx context.Context, cfg Config) (*Server, error) {
 	cfg, err := cfg.withEra()
 	if err != nil {
 		return nil, err
 	}
-	if err := admit(cfg); err != nil {
+	if err := checkStartable(cfg); err != nil {
 		return nil, err
 	}
 	if cfg.Cluster != nil {
@@ -194,7 +193,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 // startWith is Start; prepare is called before the probe.
 func startWith(ctx context.Context, cfg Config, prepare func(*Server)) (*Server, error) {
 	if cfg.Sync != SyncFiles {
-		return runUnnoted(ctx, cfg)
+		return runWithoutMarkers(ctx, cfg)
 	}
 	s, err := run(ctx, cfg)
 	if err != nil {
@@ -209,19 +208,19 @@ func startWith(ctx context.Context, cfg Config, prepare func(*Server)) (*Server,
 		cfg.Log.Warn("the store of this NATS server is not as expected; syncing every message instead", "error", err)
 		s.Stop()
 		cfg.Sync = SyncAlways
-		return runUnnoted(ctx, cfg)
+		return runWithoutMarkers(ctx, cfg)
 	}
-	mended, err := mendTorn(ctx, s, cfg)
+	repaired, err := repairTorn(ctx, s, cfg)
 	if err != nil {
 		s.Stop()
 		return nil, err
 	}
-	return mended, nil
+	return repaired, nil
 }
 
-// runUnnoted runs a server in a mode that keeps no notes of what it has promised.
-func runUnnoted(ctx context.Context, cfg Config) (*Server, error) {
-	if err := dropPromises(cfg); err != nil {
+// runWithoutMarkers runs a server in a mode that keeps no sync markers.
+func runWithoutMarkers(ctx context.Context, cfg Config) (*Server, error) {
+	if err := dropSyncMarkers(cfg); err != nil {
 		return nil, err
 	}
 	return run(ctx, cfg)
@@ -232,18 +231,18 @@ func run(ctx context.Context, cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	door := newDoor(cfg, own)
-	srv, err := listen(ctx, cfg, own, door)
+	auth := newAuthenticator(cfg, own)
+	srv, err := listen(ctx, cfg, own, auth)
 	if err != nil {
 		return nil, err
 	}
-	return running(srv, cfg, own, door), nil
+	return running(srv, cfg, own, auth), nil
 }
 
-func running(srv *server.Server, cfg Config, own *keys.Key, door *door) *Server {
-	files := newStreamFiles(streamsFolder(cfg.Dir), filepath.Join(cfg.Dir, promisedFolder))
+func running(srv *server.Server, cfg Config, own *keys.Key, auth *authenticator) *Server {
+	files := newStreamFiles(streamsFolder(cfg.Dir), filepath.Join(cfg.Dir, markerFolder))
 	files.fsync = cfg.fsync()
-	s := &Server{cfg: cfg.withRings(), own: own, door: door, sync: cfg.Sync, files: files, limit: cfg.connections()}
+	s := &Server{cfg: cfg.withRings(), own: own, auth: auth, sync: cfg.Sync, files: files, limit: cfg.connections()}
 	s.server.Store(srv)
 	s.lost = s.lostStreams()
 	return s
@@ -257,7 +256,7 @@ func streamsFolder(dir string) string {
 func HasStream(dir, stream string) (bool, error) {
 	_, err := os.Stat(filepath.Join(streamsFolder(dir), stream))
 	if errors.Is(err, fs.ErrNotExist) {
-		return exists(filepath.Join(streamsFolder(asideStore(dir)), stream)) // while it grows into a cluster
+		return exists(filepath.Join(streamsFolder(singleStoreDir(dir)), stream)) // while it grows into a cluster
 	}
 	return err == nil, err
 }
@@ -282,16 +281,16 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	if number == 0 {
 		opts.Port = server.RANDOM_PORT
 	}
-	opts.JetStream, opts.StoreDir = !cfg.scouting, cfg.Dir
+	opts.JetStream, opts.StoreDir = !cfg.noJetStream, cfg.Dir
 	opts.JetStreamMaxStore, opts.JetStreamMaxMemory = storeUnlimited, memoryMax
 	opts.MaxPayload, opts.MaxPending, opts.MaxConn = maxPayload, maxPending, cfg.connections()
-	opts.SyncInterval, opts.SyncAlways = lazySync, cfg.Sync == SyncAlways
+	opts.SyncInterval, opts.SyncAlways = lazySyncInterval, cfg.Sync == SyncAlways
 	if cfg.Sync == SyncNever {
-		opts.SyncInterval = relaxedSync
+		opts.SyncInterval = relaxedSyncInterval
 	}
-	opts.TLSConfig, opts.TLS, opts.TLSTimeout = cfg.TLS.Clone(), cfg.TLS != nil, tlsTime.Seconds()
+	opts.TLSConfig, opts.TLS, opts.TLSTimeout = cfg.TLS.Clone(), cfg.TLS != nil, tlsTimeout.Seconds()
 	opts.AlwaysEnableNonce = cfg.Auth
-	opts.NoSigs, opts.DontListen = true, cfg.unheard
+	opts.NoSigs, opts.DontListen = true, cfg.noListener
 	opts.NoLog = false
 	if cfg.Cluster == nil {
 		return opts, nil
@@ -312,7 +311,7 @@ func (s *Server) URL() string { return s.srv().ClientURL() }
 // user, who may do everything.
 func (s *Server) InProcess() nats.Option {
 	return func(o *nats.Options) error {
-		for _, option := range append(s.Key().Options(), nats.InProcessServer(insider{s})) {
+		for _, option := range append(s.Key().Options(), nats.InProcessServer(inProcessProvider{s})) {
 			if err := option(o); err != nil {
 				return err
 			}
@@ -321,7 +320,7 @@ func (s *Server) InProcess() nats.Option {
 	}
 }
 
-// Key returns the key of the process's own user; nil where everybody is let in.
+// Key returns the key of the process's own user; nil without authentication.
 func (s *Server) Key() *keys.Key {
 	if !s.cfg.Auth {
 		return nil
@@ -329,7 +328,7 @@ func (s *Server) Key() *keys.Key {
 	return s.own
 }
 
-// Dial connects somebody who speaks NATS' protocol without a socket, and comes in with Key.
+// Dial opens an in-process connection for a caller that speaks the NATS protocol and authenticates with Key.
 func (s *Server) Dial() (net.Conn, error) { return s.srv().InProcessConn() }
 
 // Stop shuts the server down and waits until its files are closed. A member first hands the groups that it leads to
@@ -344,23 +343,23 @@ func (s *Server) Stop() {
 	shutDown(s.srv())
 }
 
-// shutDown also takes the log away: the server does not wait for all its goroutines, and its health check would
-// still warn that it is not running.
+// shutDown also removes the logger: the server does not wait for all its goroutines, and its health check would still
+// warn that it is not running.
 func shutDown(srv *server.Server) {
 	srv.Shutdown()
 	srv.WaitForShutdown()
 	srv.SetLoggerV2(nil, false, false, false)
 }
 
-// serverLog passes the server's log on. Its notices are details here.
+// serverLog forwards the server's log. Its notices become debug lines.
 type serverLog struct {
 	log    *slog.Logger
-	limits *limits
+	limits *limitLog
 	frozen chan<- struct{}
 }
 
 func newServerLog(cfg Config) serverLog {
-	return serverLog{cfg.Log, &limits{log: cfg.Log, connections: cfg.connections(), told: map[string]time.Time{}}, cfg.frozen}
+	return serverLog{cfg.Log, &limitLog{log: cfg.Log, connections: cfg.connections(), logged: map[string]time.Time{}}, cfg.frozen}
 }
 
 func (l serverLog) Noticef(format string, v ...any) {
@@ -368,7 +367,7 @@ func (l serverLog) Noticef(format string, v ...any) {
 }
 
 func (l serverLog) Warnf(format string, v ...any) {
-	if detail := fmt.Sprintf(format, v...); !l.limits.tellOfRoute(detail) {
+	if detail := fmt.Sprintf(format, v...); !l.limits.reportRoute(detail) {
 		l.log.Warn("nats server", "detail", detail)
 	}
 }
@@ -381,11 +380,11 @@ func (l serverLog) Errorf(format string, v ...any) {
 		default:
 		}
 	}
-	if l.limits.tell(detail) || l.limits.tellOfRoute(detail) {
+	if l.limits.reportLimit(detail) || l.limits.reportRoute(detail) {
 		return
 	}
 	if strings.Contains(detail, "authentication error") || strings.Contains(detail, "TLS handshake error") {
-		l.log.Warn("nats server refused a connection", "detail", detail) // a stranger is no failure of ours
+		l.log.Warn("nats server refused a connection", "detail", detail) // an unknown client is not a failure of this site
 		return
 	}
 	l.log.Error("nats server", "detail", detail)

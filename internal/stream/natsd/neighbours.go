@@ -19,20 +19,20 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// greetingTime bounds the look at one address.
-const greetingTime = time.Second
+// infoTimeout bounds the check of one address.
+const infoTimeout = time.Second
 
-// neighbour is who listens at an address of [Cluster].Routes. The server says of a route that does not come about
-// neither to whom nor why, and would let two servers of one name vote as one: so the addresses are looked at.
+// neighbour is the server at an address of [Cluster].Routes. NATS reports neither the address nor the cause of a failed
+// route, and would let two servers of one name vote as one. So the addresses are checked here.
 type neighbour struct {
 	address  string
-	id, name string // of its server; empty if it did not greet
-	trouble  string // why there can be no route to it; empty if there can
+	id, name string // of its server; empty if it sent no INFO
+	problem  string // why there can be no route to it; empty if there can
 	foreign  bool   // it is set up for another cluster: waiting does not help
-	era      era    // of one of this site
+	era      era    // set for a neighbour of this site in another era
 }
 
-// neighbours reads the greeting at each listed address.
+// neighbours reads the INFO at each listed address.
 func (c *Cluster) neighbours(ctx context.Context, node string) ([]neighbour, error) {
 	var secure *tls.Config
 	if c.Secret != "" {
@@ -45,7 +45,7 @@ func (c *Cluster) neighbours(ctx context.Context, node string) ([]neighbour, err
 	var asking sync.WaitGroup
 	for i, address := range c.Routes {
 		asking.Go(func() {
-			info, err := greeting(ctx, address, secure)
+			info, err := readInfo(ctx, address, secure)
 			all[i] = c.neighbourOf(address, info, err)
 		})
 	}
@@ -58,14 +58,14 @@ var (
 	errNoRoute = errors.New("is not the --cluster-listen address of a node")
 )
 
-// greeting returns what a server says first on a route.
-func greeting(ctx context.Context, address string, secure *tls.Config) (info server.Info, err error) {
-	conn, err := (&net.Dialer{Timeout: greetingTime}).DialContext(ctx, "tcp", address)
+// readInfo returns the INFO that a server sends first on a route.
+func readInfo(ctx context.Context, address string, secure *tls.Config) (info server.Info, err error) {
+	conn, err := (&net.Dialer{Timeout: infoTimeout}).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return info, err
 	}
 	defer func() { _ = conn.Close() }() // only read
-	if err := conn.SetDeadline(time.Now().Add(greetingTime)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(infoTimeout)); err != nil {
 		return info, err
 	}
 	if secure != nil {
@@ -77,7 +77,7 @@ func greeting(ctx context.Context, address string, secure *tls.Config) (info ser
 	} else if err != nil {
 		return info, err
 	}
-	// Only clients are told their number.
+	// Only the client port sends a client id.
 	if text, ok := strings.CutPrefix(string(line), "INFO "); !ok || json.Unmarshal([]byte(text), &info) != nil || info.CID != 0 {
 		return server.Info{}, errNoRoute
 	}
@@ -89,29 +89,29 @@ func (c *Cluster) neighbourOf(address string, info server.Info, err error) neigh
 	cluster, era := splitEra(info.Cluster)
 	switch {
 	case errors.As(err, new(*tls.CertificateVerificationError)):
-		n.trouble = "has another secret: give all nodes the same --cluster-secret-file"
+		n.problem = "has another secret: give all nodes the same --cluster-secret-file"
 	case errors.As(err, new(tls.RecordHeaderError)):
-		n.trouble = "has no secret: give all nodes the same --cluster-secret-file"
+		n.problem = "has no secret: give all nodes the same --cluster-secret-file"
 	case errors.Is(err, errNoRoute):
-		n.trouble = err.Error()
+		n.problem = err.Error()
 	case errors.Is(err, errSilent) && c.Secret == "":
-		n.trouble, n.foreign = err.Error()+": it hangs, or has a --cluster-secret-file and this node has none", false
+		n.problem, n.foreign = err.Error()+": it hangs, or has a --cluster-secret-file and this node has none", false
 	case err != nil:
-		n.trouble, n.foreign = "does not answer", false
+		n.problem, n.foreign = "does not answer", false
 	case cluster != clusterName(c.Name):
 		site, _ := url.PathUnescape(strings.TrimPrefix(cluster, events.EmbeddedCluster)) // only shown
-		n.trouble = fmt.Sprintf("is of site %q, not of %q: give all nodes the same --site", site, c.Name)
+		n.problem = fmt.Sprintf("is of site %q, not of %q: give all nodes the same --site", site, c.Name)
 	case era != c.era:
-		n.trouble, n.foreign, n.era = "has no part in the same rescue of the site: it joins only with an empty --data", false, era
+		n.problem, n.foreign, n.era = "has no part in the same rescue of the site: it joins only with an empty --data", false, era
 	default:
 		n.id, n.name, n.foreign = info.ID, info.Name, false
 	}
 	return n
 }
 
-// misfit returns why a server cannot be one of its neighbours' cluster. Where few of them are foreign, the
+// checkNeighbours returns why a server cannot join its neighbours' cluster. If only a minority of them is foreign, the
 // mistake is theirs. id is empty for a server that does not run yet.
-func misfit(all []neighbour, name, id string) error {
+func checkNeighbours(all []neighbour, name, id string) error {
 	var foreign []neighbour
 	for _, n := range all {
 		if n.name == name && n.id != id {
@@ -122,17 +122,17 @@ func misfit(all []neighbour, name, id string) error {
 		}
 	}
 	if 2*len(foreign) > len(all) {
-		return fault.New(fault.Usage, "--cluster-join: %s %s", foreign[0].address, foreign[0].trouble)
+		return fault.New(fault.Usage, "--cluster-join: %s %s", foreign[0].address, foreign[0].problem)
 	}
 	return nil
 }
 
-// absent says, for each neighbour to which there can be no route, why.
-func absent(all []neighbour) []string {
+// unreachable returns a line for each neighbour to which there can be no route, with the reason.
+func unreachable(all []neighbour) []string {
 	var lines []string
 	for _, n := range all {
-		if n.trouble != "" {
-			lines = append(lines, n.address+" "+n.trouble)
+		if n.problem != "" {
+			lines = append(lines, n.address+" "+n.problem)
 		}
 	}
 	return lines

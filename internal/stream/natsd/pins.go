@@ -19,15 +19,15 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// The server deletes a stream that it fails to open, whatever the error, and no check can rule out that files or
-// memory run short a moment later. So each file of a stream has a second name, its pin, while the server opens the
-// streams. If it fails, or the process dies meanwhile, the files that are gone get their names back.
+// The server deletes a stream that it fails to open, whatever the error, and no check can rule out that files or memory
+// run short a moment later. So each file of a stream has a hard link, its pin, while the server opens the streams. If
+// that fails, or the process dies meanwhile, the deleted files are restored from their pins.
 //
-// All pins lie in one folder beside the streams, named DIGEST-PATH: a digest of the stream's name, which may be as
-// long as a file's, and the escaped path within the stream. The folder is renamed instead of removed, so that it
-// still has its blocks when the disk is full.
+// All pins lie in one folder next to the streams, named DIGEST-PATH: a digest of the stream's name, which may be as
+// long as a file's, and the escaped path within the stream. The folder is renamed instead of removed, so that it still
+// has its blocks when the disk is full.
 const (
-	pinnedFolder   = "pinned"   // the pins count
+	pinnedFolder   = "pinned"   // the pins are valid
 	unpinnedFolder = "unpinned" // they are being made or removed
 )
 
@@ -73,20 +73,21 @@ func openPinned(srv *server.Server, cfg Config, open func()) error {
 	return refuseStore(failure)
 }
 
-// mayOpenUnpinned lets a full disk start, and a file system without hard links. Any other cause would fail the server too.
+// mayOpenUnpinned allows a start on a full disk, or on a file system without hard links. Any other cause would fail the
+// server too.
 func mayOpenUnpinned(dir string, cause error) error {
 	for _, harmless := range []error{errors.ErrUnsupported, syscall.EPERM, syscall.EXDEV, syscall.ENAMETOOLONG} {
 		if errors.Is(cause, harmless) {
 			return nil
 		}
 	}
-	if noRoom(cause) {
+	if noSpace(cause) {
 		return tryCreate(streamsFolder(dir)) // on tmpfs the pins have taken inodes
 	}
 	return cause
 }
 
-// pin links the files of all streams. The pins that it could make count also after an error.
+// pin links the files of all streams. The pins that it made are valid even after an error.
 func pin(dir string) error {
 	streams, err := storedStreams(dir)
 	if err != nil || len(streams) == 0 {
@@ -117,7 +118,7 @@ func pinStream(folder, prefix string) error {
 	})
 }
 
-// unpin voids the pins durably, because the server may now delete files on purpose, and then removes them.
+// unpin invalidates the pins durably, because the server may now delete files on purpose, and then removes them.
 func unpin(dir string) error {
 	pinned, unpinned := pinFolders(dir)
 	err := os.Rename(pinned, unpinned)

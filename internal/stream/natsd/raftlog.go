@@ -77,11 +77,11 @@ func readRaftLog(folder string, f func(proposal) error) error {
 		if err != nil {
 			return err
 		}
-		sound := soundBytes(filepath.Base(folder), n, block)
-		if err := r.records(block[:sound]); err != nil {
+		valid := validBytes(filepath.Base(folder), n, block)
+		if err := r.records(block[:valid]); err != nil {
 			return err
 		}
-		if sound < len(block) {
+		if valid < len(block) {
 			return errRaftLog
 		}
 	}

@@ -11,14 +11,14 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// removalStep is what is next in the removal of a server. It follows from how the cluster stands, so a removal that
-// was interrupted goes on wherever it is asked for again.
+// removalStep is the next step in the removal of a server. It follows from the cluster's state, so any node can resume
+// an interrupted removal.
 type removalStep int
 
 const (
-	awaitRemoval removalStep = iota // NATS is at work
+	awaitRemoval removalStep = iota // NATS is still working
 	evacuate                        // its streams are to move while it still serves them
-	dismiss                         // all are to note that it is gone; the leader then expels it
+	dismiss                         // all members are to record its removal; the leader then expels it
 	removalDone
 )
 
@@ -59,7 +59,7 @@ func nextRemovalStep(all api.Servers, node string) (removalStep, api.Removing, e
 	return awaitRemoval, left, nil
 }
 
-// Remove takes the next step of a server's removal, and says what is left.
+// Remove takes the next step of a server's removal, and returns what is left to do.
 func (m *Member) Remove(ctx context.Context, r api.ServerRemoval) (api.Removing, error) {
 	all, err := m.servers(ctx, rollCall{Streams: true, Removing: true})
 	if err != nil {
@@ -69,42 +69,42 @@ func (m *Member) Remove(ctx context.Context, r api.ServerRemoval) (api.Removing,
 	switch {
 	case err != nil || r.Check:
 	case step == evacuate:
-		err = m.letGo(ctx, server.JSApiEvacuateServer, r.Node)
+		err = m.requestRemoval(ctx, server.JSApiEvacuateServer, r.Node)
 	case step == dismiss:
 		_, err = m.callRoll(ctx, rollCall{Removed: []string{r.Node}})
 	}
-	return left, m.unlessStopping(err) // as it does when it is the one that was dismissed
+	return left, m.unlessStopping(err) // this server stops if it is the one that was dismissed
 }
 
-// expel has the leader take removed servers out of the meta group, also one that has come back into it. NATS gives
-// the streams that they kept to others. A leader is not among its own peers: one that was removed has to stop (see
+// expel has the leader take removed servers out of the meta group, including one that has rejoined it. NATS moves their
+// streams to other servers. A leader is not among its own peers, so a removed leader has to stop (see
 // [Member.Removed]), and its successor expels it.
 func (m *Member) expel(ctx context.Context) {
 	for _, node := range m.removed() {
 		if _, member := m.meta().Peers[peerID(node)]; !member || !m.server.JetStreamIsLeader() {
 			continue
 		}
-		if err := m.letGo(ctx, server.JSApiRemoveServer, node); err != nil {
+		if err := m.requestRemoval(ctx, server.JSApiRemoveServer, node); err != nil {
 			m.cfg.Log.Debug("a removed node is still a member", "node", node, "error", err)
 		}
 	}
 }
 
-// letGo asks the leader of the meta group to evacuate or to remove a server.
-func (m *Member) letGo(ctx context.Context, subject, node string) error {
-	if err := m.askLeader(ctx, subject, map[string]string{"peer_id": peerID(node)}); err != nil {
+// requestRemoval has the meta leader evacuate or remove a server.
+func (m *Member) requestRemoval(ctx context.Context, subject, node string) error {
+	if err := m.requestLeader(ctx, subject, map[string]string{"peer_id": peerID(node)}); err != nil {
 		return fault.New(fault.Timeout, "the leader of the site's nodes has not let %s go: %w", node, err)
 	}
 	return nil
 }
 
-// askLeader sends a request to the leader of the meta group.
-func (m *Member) askLeader(ctx context.Context, subject string, request any) error {
+// requestLeader sends a request to the meta leader.
+func (m *Member) requestLeader(ctx context.Context, subject string, request any) error {
 	data, err := json.Marshal(request)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, answerTime)
+	ctx, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
 	msg, err := m.system.RequestWithContext(ctx, subject, data)
 	if err != nil {

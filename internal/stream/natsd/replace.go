@@ -15,19 +15,18 @@ import (
 	"tidemark/internal/auth/keys"
 )
 
-// Streams that are damaged are replaced while no server runs: the new ones are made in a store
-// of their own ([Config].Dir/mended), which is complete before it gets the name that says that
-// it counts. What it replaces is kept.
+// Damaged streams are replaced while no server runs. The new streams are built in a separate store, which is renamed
+// once it is complete; only then is it valid. The old streams are kept.
 const (
-	mendedFolder  = "mended"  // being made: void
-	decidedFolder = "decided" // complete: its streams take the places of the old ones
-	asideFolder   = "aside"   // NAME-TIME: what was replaced
+	replacementFolder = "mended"  // being built: not valid
+	committedFolder   = "decided" // complete: its streams replace the old ones
+	quarantineFolder  = "aside"   // NAME-TIME: what was replaced
 )
 
 // Alone runs a server on a folder that only this process reaches, through [Server.InProcess].
 func Alone(cfg Config) (*Server, error) {
 	cfg.Listen, cfg.Auth, cfg.TLS, cfg.Sync = "127.0.0.1:0", false, nil, SyncFiles
-	if err := admit(cfg); err != nil {
+	if err := checkStartable(cfg); err != nil {
 		return nil, err
 	}
 	own, err := keys.New()
@@ -47,19 +46,19 @@ func Alone(cfg Config) (*Server, error) {
 		shutDown(srv)
 		return nil, err
 	}
-	if !srv.ReadyForConnections(probeTime) || !srv.JetStreamEnabled() {
+	if !srv.ReadyForConnections(probeTimeout) || !srv.JetStreamEnabled() {
 		shutDown(srv)
 		return nil, fmt.Errorf("NATS server with store %s did not start: its log says why", cfg.Dir)
 	}
-	return running(srv, cfg, own, newDoor(cfg, own)), nil
+	return running(srv, cfg, own, newAuthenticator(cfg, own)), nil
 }
 
-// Replace has streams of a store replaced, durably, by those that fill makes in an empty one. No
-// server may run on the folder. A crash leaves the old streams, or what [Settle] goes on with.
+// Replace durably replaces streams of a store by those that fill creates in an empty one. No server may run on the
+// folder. A crash leaves the old streams, or a state that [Settle] completes.
 func Replace(ctx context.Context, cfg Config, fill func(context.Context, *Server) error) error {
 	draft := cfg
-	draft.Dir = filepath.Join(cfg.Dir, mendedFolder)
-	if err := os.RemoveAll(draft.Dir); err != nil { // of an attempt that was cut short
+	draft.Dir = filepath.Join(cfg.Dir, replacementFolder)
+	if err := os.RemoveAll(draft.Dir); err != nil { // left by an interrupted attempt
 		return err
 	}
 	s, err := Alone(draft)
@@ -77,13 +76,13 @@ func Replace(ctx context.Context, cfg Config, fill func(context.Context, *Server
 	if err := syncTree(draft.Dir, cfg.fsync()); err != nil {
 		return err
 	}
-	if err := os.Rename(draft.Dir, filepath.Join(cfg.Dir, decidedFolder)); err != nil { // the commit point
+	if err := os.Rename(draft.Dir, filepath.Join(cfg.Dir, committedFolder)); err != nil { // the commit point
 		return err
 	}
 	return errors.Join(syncName(cfg.fsync(), cfg.Dir), Settle(cfg))
 }
 
-// keepConsumers copies what listeners have read of streams that are replaced.
+// keepConsumers copies the consumers' positions to the streams that replace theirs.
 func keepConsumers(from, to string) error {
 	streams, err := os.ReadDir(to)
 	if err != nil {
@@ -95,7 +94,7 @@ func keepConsumers(from, to string) error {
 			continue
 		}
 		fresh := filepath.Join(to, s.Name(), "obs")
-		if err := errors.Join(os.RemoveAll(fresh), os.CopyFS(fresh, os.DirFS(old))); err != nil { // fresh is ours, and empty
+		if err := errors.Join(os.RemoveAll(fresh), os.CopyFS(fresh, os.DirFS(old))); err != nil { // fresh belongs to the draft, and is empty
 			return err
 		}
 	}
@@ -111,8 +110,8 @@ func syncTree(dir string, fsync func(*os.File) error) error {
 	})
 }
 
-// Settle goes on with a rescue or a replacement of streams that was decided, and cut short, and puts back what the
-// server deleted during a start that was cut short. Nothing to do is no error. No server may run on the folder.
+// Settle completes a rescue or a replacement of streams that was committed and then interrupted, and restores the files
+// that the server deleted during an interrupted start. Nothing to do is no error. No server may run on the folder.
 func Settle(cfg Config) error {
 	if err := finishRescue(cfg); err != nil {
 		return fmt.Errorf("complete the rescue: %w", err)
@@ -120,7 +119,7 @@ func Settle(cfg Config) error {
 	if err := restorePins(cfg); err != nil {
 		return refuseStore(err)
 	}
-	decided := filepath.Join(cfg.Dir, decidedFolder)
+	decided := filepath.Join(cfg.Dir, committedFolder)
 	from, to := streamsFolder(decided), streamsFolder(cfg.Dir)
 	streams, err := os.ReadDir(from)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -129,13 +128,13 @@ func Settle(cfg Config) error {
 	if err != nil {
 		return err
 	}
-	aside := filepath.Join(cfg.Dir, asideFolder)
-	if err := errors.Join(os.MkdirAll(aside, 0o700), os.MkdirAll(to, 0o700)); err != nil {
+	moved := filepath.Join(cfg.Dir, quarantineFolder)
+	if err := errors.Join(os.MkdirAll(moved, 0o700), os.MkdirAll(to, 0o700)); err != nil {
 		return err
 	}
 	for _, s := range streams {
 		old := filepath.Join(to, s.Name())
-		kept := filepath.Join(aside, s.Name()+"-"+strconv.FormatInt(time.Now().UnixNano(), 10))
+		kept := filepath.Join(moved, s.Name()+"-"+strconv.FormatInt(time.Now().UnixNano(), 10))
 		if err := os.Rename(old, kept); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -144,12 +143,12 @@ func Settle(cfg Config) error {
 		}
 		cfg.Log.Warn("a damaged stream was replaced by what could be read of it; the old one is kept", "stream", s.Name(), "kept", kept)
 	}
-	for _, dir := range []string{aside, to, cfg.Dir} {
+	for _, dir := range []string{moved, to, cfg.Dir} {
 		if err := syncName(cfg.fsync(), dir); err != nil {
 			return err
 		}
 	}
-	if err := os.RemoveAll(decided); err != nil { // empty folders are left of it
+	if err := os.RemoveAll(decided); err != nil { // only empty folders are left
 		return err
 	}
 	return syncName(cfg.fsync(), cfg.Dir)

@@ -87,7 +87,7 @@ func TestReplaceIsCutShort(t *testing.T) {
 		if s, err = Alone(cfg); err != nil {
 			t.Fatal(err)
 		}
-		kept, _ := filepath.Glob(filepath.Join(cfg.Dir, asideFolder, "A-*", "msgs", "*.blk"))
+		kept, _ := filepath.Glob(filepath.Join(cfg.Dir, quarantineFolder, "A-*", "msgs", "*.blk"))
 		switch got := store(t, s, "A", ""); {
 		case got == "old" && len(kept) == 0:
 			old++
@@ -100,7 +100,7 @@ func TestReplaceIsCutShort(t *testing.T) {
 			t.Errorf("step %d: the other stream holds %q", step, got)
 		}
 		s.Stop()
-		if _, err := os.Stat(filepath.Join(cfg.Dir, decidedFolder)); !errors.Is(err, os.ErrNotExist) {
+		if _, err := os.Stat(filepath.Join(cfg.Dir, committedFolder)); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("step %d: something is left to do: %v", step, err)
 		}
 	}

@@ -23,7 +23,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// draftFolder is in [Config].Dir, and laid out like it. It is void unless the [rescueNote] is pending.
+// draftFolder is in [Config].Dir, and laid out like it. It is valid only while the [rescueRecord] is pending.
 const draftFolder = "rescue"
 
 // Rescue turns the store of one member of a cluster into that of a single server. It works on a draft, which
@@ -31,25 +31,25 @@ const draftFolder = "rescue"
 type Rescue struct {
 	Node  string // the member's name
 	Draft Config // of the new store, for [Alone]
-	// Aside is where the member's store is kept after the commit.
+	// OldStore is where the member's store is kept after the commit.
 	Aside string
 	// Incomplete names the streams whose Raft log could not be replayed to its end.
 	Incomplete []string
 
-	cfg  Config
-	note rescueNote
+	cfg    Config
+	record rescueRecord
 }
 
 // Rescued returns the node whose store was rescued in a server's folder; "" if it is clustered, or never was.
 func Rescued(dir string) (node string, err error) {
-	note, err := readRescue(dir)
+	record, err := readRescue(dir)
 	if err != nil {
 		return "", err
 	}
 	if clustered, err := Clustered(dir); clustered || err != nil {
 		return "", err
 	}
-	return note.Node, nil
+	return record.Node, nil
 }
 
 // BeginRescue makes the draft from a member's store, which it leaves as it is. No server may run on the folder.
@@ -63,11 +63,11 @@ func BeginRescue(ctx context.Context, cfg Config) (*Rescue, error) {
 		return nil, err
 	}
 	r := &Rescue{Node: member.Node, Draft: cfg, cfg: cfg}
-	r.note = rescueNote{
+	r.record = rescueRecord{
 		Era: era{before.Era.Number + 1, rand.Text()[:eraIDBytes]}, Node: member.Node, Removed: slices.Concat(before.Removed, member.Removed),
 		Pending: "cluster-" + time.Now().UTC().Format("20060102T150405Z"),
 	}
-	r.Draft.Dir, r.Aside = filepath.Join(cfg.Dir, draftFolder), filepath.Join(cfg.Dir, asideFolder, r.note.Pending)
+	r.Draft.Dir, r.Aside = filepath.Join(cfg.Dir, draftFolder), filepath.Join(cfg.Dir, quarantineFolder, r.record.Pending)
 	if err := r.Discard(); err != nil { // the draft of an interrupted run
 		return nil, err
 	}
@@ -78,7 +78,7 @@ func BeginRescue(ctx context.Context, cfg Config) (*Rescue, error) {
 }
 
 // rescuable returns which member a folder belongs to, or why it cannot be rescued.
-func rescuable(cfg Config) (member membershipNote, err error) {
+func rescuable(cfg Config) (member membershipRecord, err error) {
 	if clustered, err := Clustered(cfg.Dir); err != nil {
 		return member, err
 	} else if !clustered {
@@ -151,7 +151,7 @@ func unshareInvalid(folder string) error {
 	blocks, err := files.list()
 	for _, n := range blocks {
 		block, err := os.ReadFile(files.path(n))
-		if err == nil && soundBytes(filepath.Base(folder), n, block) < len(block) {
+		if err == nil && validBytes(filepath.Base(folder), n, block) < len(block) {
 			if err = os.Remove(files.path(n)); err == nil {
 				err = os.WriteFile(files.path(n), block, 0o600)
 			}
@@ -179,14 +179,14 @@ func makeSingle(folder string) error {
 		return err
 	}
 	h := keyedHash(filepath.Base(folder))
-	_, _ = h.Write(text) // a hash takes everything
+	_, _ = h.Write(text) // writing to a hash cannot fail
 	sum := hex.EncodeToString(h.Sum(nil))
 	return errors.Join(os.WriteFile(file, text, 0o600), os.WriteFile(filepath.Join(folder, server.JetStreamMetaFileSum), []byte(sum), 0o600))
 }
 
-// replay appends to a stream what its Raft log holds beyond its end. That includes entries which no majority had
-// yet: the survivor cannot tell them from those that were acknowledged.
-func (l *local) replay(ctx context.Context, name, log string) error {
+// replay appends the messages that a stream's Raft log holds beyond the stream's end. That includes entries which no
+// majority had yet: the survivor cannot distinguish them from acknowledged ones.
+func (l *localClient) replay(ctx context.Context, name, log string) error {
 	s, err := l.js.Stream(ctx, name)
 	if err != nil {
 		return err
@@ -199,7 +199,7 @@ func (l *local) replay(ctx context.Context, name, log string) error {
 		case p.after > last || p.subject == "":
 			return errRaftLog
 		}
-		// The purges that made room for this message may be missing too.
+		// The purges that made space for this message may be missing too.
 		if held += int64(recordHeader + checksumBytes + 4 + len(p.subject) + len(p.header) + len(p.data)); cfg.MaxBytes > 0 && held >= cfg.MaxBytes && events.TakesWrites(name) {
 			cfg.MaxBytes = held + maxPayload
 			if _, err := l.js.UpdateStream(ctx, cfg); err != nil {
@@ -222,14 +222,14 @@ func (l *local) replay(ctx context.Context, name, log string) error {
 // Discard removes the draft. It must not follow [Rescue.Commit].
 func (r *Rescue) Discard() error { return os.RemoveAll(r.Draft.Dir) }
 
-// Commit puts the draft in the place of the member's store, and notes the lost nodes as removed. After a crash the
-// folder is still the member's, or [Settle] completes the change.
+// Commit replaces the member's store by the draft, and records the lost nodes as removed. After a crash the folder is
+// still the member's, or [Settle] completes the change.
 func (r *Rescue) Commit(lost []string) error {
 	if err := syncTree(r.Draft.Dir, r.cfg.fsync()); err != nil {
 		return err
 	}
-	r.note.Removed = slices.Compact(slices.Sorted(slices.Values(append(r.note.Removed, lost...))))
-	if err := r.note.write(r.cfg); err != nil { // the commit point
+	r.record.Removed = slices.Compact(slices.Sorted(slices.Values(append(r.record.Removed, lost...))))
+	if err := r.record.write(r.cfg); err != nil { // the commit point
 		return err
 	}
 	return finishRescue(r.cfg)
@@ -237,12 +237,12 @@ func (r *Rescue) Commit(lost []string) error {
 
 // finishRescue completes a rescue that was committed, if there is one. Each step can be repeated.
 func finishRescue(cfg Config) error {
-	note, err := readRescue(cfg.Dir)
-	if err != nil || note.Pending == "" {
+	record, err := readRescue(cfg.Dir)
+	if err != nil || record.Pending == "" {
 		return err
 	}
-	draft, aside := filepath.Join(cfg.Dir, draftFolder), filepath.Join(cfg.Dir, asideFolder, note.Pending)
-	if err := errors.Join(os.MkdirAll(aside, 0o700), syncName(cfg.fsync(), filepath.Dir(aside)), syncName(cfg.fsync(), cfg.Dir)); err != nil {
+	draft, moved := filepath.Join(cfg.Dir, draftFolder), filepath.Join(cfg.Dir, quarantineFolder, record.Pending)
+	if err := errors.Join(os.MkdirAll(moved, 0o700), syncName(cfg.fsync(), filepath.Dir(moved)), syncName(cfg.fsync(), cfg.Dir)); err != nil {
 		return err
 	}
 	drafted, err := exists(storeFolder(draft))
@@ -251,7 +251,7 @@ func finishRescue(cfg Config) error {
 	}
 	if drafted {
 		for _, name := range []string{server.JetStreamStoreDir, membershipFile, growthFile, singleFolder, supersededFile, clusteredFile} {
-			if err := move(cfg, filepath.Join(cfg.Dir, name), filepath.Join(aside, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			if err := move(cfg, filepath.Join(cfg.Dir, name), filepath.Join(moved, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
 		}
@@ -262,6 +262,6 @@ func finishRescue(cfg Config) error {
 	if err := os.RemoveAll(draft); err != nil {
 		return err
 	}
-	note.Pending = ""
-	return note.write(cfg)
+	record.Pending = ""
+	return record.write(cfg)
 }

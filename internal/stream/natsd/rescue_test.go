@@ -81,7 +81,7 @@ func demandRescued(t *testing.T, cfg Config) {
 	if !slices.EqualFunc(held, rescuedMessages(), bytes.Equal) {
 		t.Fatalf("the stream holds %.20q", held)
 	}
-	if kept := must(filepath.Glob(filepath.Join(cfg.Dir, asideFolder, "*", "jetstream", systemAccount)))(t); len(kept) != 1 {
+	if kept := must(filepath.Glob(filepath.Join(cfg.Dir, quarantineFolder, "*", "jetstream", systemAccount)))(t); len(kept) != 1 {
 		t.Errorf("the member's store is kept in %v", kept)
 	}
 }
@@ -130,7 +130,7 @@ func TestErasHaveClustersOfDifferentNames(t *testing.T) {
 	at, dir := clusterAddresses(t, Replicas), t.TempDir()
 	cfg, want := clustered(dir, "n1", at[0], at), era{2, "ID"}
 	cfg.Cluster.Name = "a/1-site"
-	if err := (rescueNote{Era: want}).write(cfg); err != nil {
+	if err := (rescueRecord{Era: want}).write(cfg); err != nil {
 		t.Fatal(err)
 	}
 	if name, got := splitEra(start(t, cfg).srv().ClusterName()); name != clusterName(cfg.Cluster.Name) || got != want {
@@ -144,8 +144,8 @@ func TestRescuedFolderFromBeforeItsGrowthDoesNotRunAlone(t *testing.T) {
 	at := clusterAddresses(t, Replicas)
 	cfg := clustered(t.TempDir(), "n1", at[0], at)
 	cfg.Cluster.Witness = filepath.Join(t.TempDir(), "stamp")
-	note := rescueNote{Era: era{1, "ID"}, Node: "n1"}
-	if err := errors.Join(note.write(cfg), writeWitness(must(cfg.withEra())(t), 100)); err != nil {
+	record := rescueRecord{Era: era{1, "ID"}, Node: "n1"}
+	if err := errors.Join(record.write(cfg), writeExternalStamp(must(cfg.withEra())(t), 100)); err != nil {
 		t.Fatal(err)
 	}
 	s, err := StandIn(t.Context(), cfg)

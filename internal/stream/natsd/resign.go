@@ -14,21 +14,22 @@ import (
 )
 
 const (
-	pulseFile  = "pulse"
-	pulseEvery = time.Second
-	// hangTime is longer than an election: a disk that is only slow for a moment would cost less than that.
-	hangTime = 4 * time.Second
+	diskProbeFile     = "pulse"
+	diskProbeInterval = time.Second
+	// hangTimeout is longer than an election: waiting for a briefly slow disk costs less than one.
+	hangTimeout = 4 * time.Second
 )
 
-// raftGroup returns the server's member of a group, or nil. What the server exports waits for the stream's lock.
+// raftGroup returns the server's member of a group, or nil. The server's exported methods would wait for the stream's
+// lock.
 //
 //go:linkname raftGroup github.com/nats-io/nats-server/v2/server.(*Server).lookupRaftNode
 func raftGroup(s *server.Server, name string) server.RaftNode
 
 // resignOnHang gives up all leadership whenever the disk hangs, until ctx ends. A leader whose stream waits for the
-// disk answers nobody, yet its heartbeats go on and hold off an election for as long as that lasts.
+// disk answers no request, yet its heartbeats continue and prevent an election.
 func (m *Member) resignOnHang(ctx context.Context, limit time.Duration) {
-	for wait.Sleep(ctx, pulseEvery) {
+	for wait.Sleep(ctx, diskProbeInterval) {
 		hang := time.AfterFunc(limit, func() {
 			m.cfg.Log.Error("the disk of this node hangs: others are to lead its streams", "for", limit.String())
 			m.resign()
@@ -36,7 +37,7 @@ func (m *Member) resignOnHang(ctx context.Context, limit time.Duration) {
 		back := make(chan struct{})
 		go func() { // a stop does not wait for the disk
 			defer close(back)
-			_ = m.pulse() // a disk that fails does not hang
+			_ = m.probeDisk() // a disk that fails does not hang
 		}()
 		select {
 		case <-back:
@@ -46,9 +47,9 @@ func (m *Member) resignOnHang(ctx context.Context, limit time.Duration) {
 	}
 }
 
-// pulse has the disk store a byte.
-func (m *Member) pulse() error {
-	f, err := os.OpenFile(filepath.Join(m.cfg.Dir, pulseFile), os.O_WRONLY|os.O_CREATE, 0o600)
+// probeDisk writes and syncs one byte.
+func (m *Member) probeDisk() error {
+	f, err := os.OpenFile(filepath.Join(m.cfg.Dir, diskProbeFile), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
 	}
@@ -61,7 +62,7 @@ func (m *Member) resign() {
 	groups, _ := os.ReadDir(filepath.Join(m.cfg.Dir, server.JetStreamStoreDir, "SYS", "_js_")) // none before the first start
 	for _, name := range groups {
 		if group := raftGroup(m.server, name.Name()); group != nil {
-			go func() { _ = group.StepDown() }() // it fails where another leads
+			go func() { _ = group.StepDown() }() // it fails if another server leads
 		}
 	}
 }

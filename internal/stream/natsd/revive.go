@@ -13,16 +13,16 @@ import (
 )
 
 const (
-	storeLookEvery = 5 * time.Second
-	// reviveRest is the time between two revivals: a disk that fails for good is not to keep the others electing.
-	reviveRest = 30 * time.Second
+	storeCheckInterval = 5 * time.Second
+	// reviveDelay is the time between two revivals, so that a permanently failing disk does not cause constant elections.
+	reviveDelay = 30 * time.Second
 )
 
-// storeFault returns why this server has stopped to store. When its disk is full it shuts JetStream down; after
-// another failed write the group concerned stands still. Neither ends by itself. That it has no leader or is behind
-// is no fault: the others cure that.
+// storeFault returns why this server has stopped storing. When its disk is full it shuts JetStream down; after another
+// failed write the affected group stalls. Neither ends by itself. Having no leader or lagging is no fault, because the
+// other servers resolve that.
 func (m *Member) storeFault() error {
-	if m.voter.now().Withheld {
+	if m.voter.currentStatus().Withheld {
 		return nil
 	}
 	if !m.server.JetStreamEnabled() {
@@ -38,19 +38,19 @@ func (m *Member) storeFault() error {
 	return nil
 }
 
-// keepStoring starts JetStream anew after a fault, once the disk has room. It then reads back what the disk holds
-// and gets the rest from the others. The server's clients stay connected, and are served by those meanwhile.
-func (m *Member) keepStoring(ctx context.Context) {
-	told := false
-	for wait.Sleep(ctx, storeLookEvery) {
+// reviveOnFault restarts JetStream after a fault, once the disk has space. JetStream then reads back the disk and gets
+// the rest from the other servers. The server's clients stay connected, and the others serve them meanwhile.
+func (m *Member) reviveOnFault(ctx context.Context) {
+	logged := false
+	for wait.Sleep(ctx, storeCheckInterval) {
 		cause := m.storeFault()
 		if cause == nil {
-			told = false
+			logged = false
 			continue
 		}
-		if !told {
+		if !logged {
 			m.cfg.Log.Error("this node stores no streams until its disk has room and works", "error", cause)
-			told = true
+			logged = true
 		}
 		if diskspace.Watch(m.cfg.Dir).CheckLog(diskspace.Recovery) != nil {
 			continue
@@ -60,48 +60,48 @@ func (m *Member) keepStoring(ctx context.Context) {
 		} else {
 			m.cfg.Log.Info("this node stores streams again")
 		}
-		wait.Sleep(ctx, reviveRest) // the loop looks whether ctx has ended
+		wait.Sleep(ctx, reviveDelay) // the loop condition checks ctx
 	}
 }
 
 func (m *Member) revive(ctx context.Context) error {
 	m.voter.switching.Lock()
 	defer m.voter.switching.Unlock()
-	if m.voter.now().Withheld {
+	if m.voter.currentStatus().Withheld {
 		return errors.New("this node does not vote now")
 	}
-	if err := m.stopStoring(ctx); err != nil {
+	if err := m.stopJetStream(ctx); err != nil {
 		return err
 	}
-	return m.startStoring()
+	return m.startJetStream()
 }
 
-func (m *Member) stopStoring(ctx context.Context) error {
+func (m *Member) stopJetStream(ctx context.Context) error {
 	if err := m.server.ShutdownJetStream(); err != nil {
 		return err
 	}
-	// A shutdown that the server began by itself may still be under way. Its groups are the last that it stops.
+	// A shutdown that the server began by itself may still be in progress. It stops its Raft groups last.
 	for over := false; !over; {
 		over = m.server.JetStreamConfig() == nil && m.meta().ID == ""
-		if !wait.Sleep(ctx, tendEvery) {
+		if !wait.Sleep(ctx, pollInterval) {
 			return ctx.Err()
 		}
 	}
 	return nil
 }
 
-func (m *Member) startStoring() error {
+func (m *Member) startJetStream() error {
 	if err := checkStore(m.cfg); err != nil {
 		return err
 	}
 	var enabling error
 	err := openPinned(m.server, m.cfg, func() {
 		enabling = m.server.EnableJetStream(&server.JetStreamConfig{
-			StoreDir: m.cfg.Dir, MaxStore: storeUnlimited, MaxMemory: memoryMax, SyncInterval: lazySync, SyncAlways: true, Strict: true,
+			StoreDir: m.cfg.Dir, MaxStore: storeUnlimited, MaxMemory: memoryMax, SyncInterval: lazySyncInterval, SyncAlways: true, Strict: true,
 		})
 	})
 	if err = errors.Join(err, enabling); err != nil {
-		return errors.Join(err, m.server.ShutdownJetStream()) // of what was started
+		return errors.Join(err, m.server.ShutdownJetStream()) // stops the parts that did start
 	}
 	return nil
 }

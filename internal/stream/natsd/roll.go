@@ -17,24 +17,24 @@ import (
 
 const (
 	rollSubject = "tidemark.member.roll"
-	// A replica is current while its leader has heard of it within heardWithin, and it lacks at most lagMax entries:
-	// under writes the slower of two followers always lacks some.
-	heardWithin = 3 * time.Second
-	lagMax      = 64
+	// A replica is current while its leader has had contact with it within contactTimeout, and it lacks at most lagMax
+	// entries: under writes the slower of two followers always lacks some.
+	contactTimeout = 3 * time.Second
+	lagMax         = 64
 )
 
-// rollCall is what a member says when it calls the others.
+// rollCall is a member's request for the status of all members.
 type rollCall struct {
 	Removed []string `json:"removed,omitempty"`
-	// Streams asks for an account of them, which takes a while where there are thousands.
+	// Streams requests counts of the streams, which takes a while if there are thousands.
 	Streams bool `json:"streams,omitempty"`
-	// Removing says that the caller takes a step of a removal.
+	// Removing is set if the caller takes a step of a removal.
 	Removing bool `json:"removing,omitempty"`
-	// Stamped says that the caller has stamped its store for the first time since its start.
+	// Stamped is set if the caller has stamped its store for the first time since its start.
 	Stamped bool `json:"stamped,omitempty"`
 }
 
-// report is a member's answer. Only the leader of a group knows how its followers stand.
+// report is a member's reply to a roll call. Only the leader of a group has the state of its followers.
 type report struct {
 	Node    string   `json:"node"`
 	Zone    string   `json:"zone,omitempty"`
@@ -43,14 +43,14 @@ type report struct {
 	Current bool     `json:"current,omitempty"`
 	// Peers are the other servers of the meta group: names, which may be empty, by [peerID].
 	Peers map[string]string `json:"peers,omitempty"`
-	// Led is about the streams that it leads, by the [peerID] of each server that keeps them; Leaderless counts those
-	// that it keeps and nobody leads.
+	// Led counts the streams that it leads, by the [peerID] of each server with a replica. Leaderless counts its streams
+	// that have no leader.
 	Led        map[string]tally `json:"led,omitempty"`
 	Short      int              `json:"short,omitempty"`
 	Leaderless int              `json:"leaderless,omitempty"`
 	// Stuck counts, by [peerID], the groups that it leads in which a server does not catch up.
 	Stuck map[string]int `json:"stuck,omitempty"`
-	standing
+	storeStatus
 }
 
 // tally counts the streams that one server keeps.
@@ -60,7 +60,8 @@ type tally struct {
 	Moving  int `json:"moving"` // on their way to other servers
 }
 
-// peerID is what NATS calls a server in its groups. It knows the name only of one that it has met since its start.
+// peerID is a server's id in NATS' Raft groups. A server has the names only of the peers that it has seen since its
+// start.
 func peerID(name string) string {
 	const digits = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 	sum := sha256.Sum256([]byte(name))
@@ -71,32 +72,32 @@ func peerID(name string) string {
 	return string(id)
 }
 
-// callRoll returns the reports of those who answer. Both sides learn who was removed.
+// callRoll returns the reports of the members that reply. Both sides exchange their lists of removed servers.
 func (m *Member) callRoll(ctx context.Context, r rollCall) ([]report, error) {
 	r.Removed = append(r.Removed, m.removed()...)
 	reports, _, err := gather[report](ctx, m, rollSubject, r)
 	for _, answered := range reports {
-		m.learn(answered.Removed)
+		m.addRemoved(answered.Removed)
 	}
 	return reports, err
 }
 
-func (m *Member) report(asked rollCall) report {
-	m.learn(asked.Removed)
-	if now := time.Now(); asked.Removing {
-		m.removalAsked.Store(&now)
+func (m *Member) report(request rollCall) report {
+	m.addRemoved(request.Removed)
+	if now := time.Now(); request.Removing {
+		m.lastRemovalStep.Store(&now)
 	}
-	r := report{Node: m.cfg.Name, Zone: m.cfg.Cluster.Zone, Removed: m.removed(), standing: m.voter.now()}
+	r := report{Node: m.cfg.Name, Zone: m.cfg.Cluster.Zone, Removed: m.removed(), storeStatus: m.voter.currentStatus()}
 	if stuck := m.stuck.Load(); stuck != nil {
 		r.Stuck = *stuck
 	}
-	if asked.Stamped {
+	if request.Stamped {
 		select {
 		case m.voter.wake <- struct{}{}:
 		default:
 		}
 	}
-	if !asked.Streams {
+	if !request.Streams {
 		return r
 	}
 	r.Leader, r.Peers, r.Led = m.server.JetStreamIsLeader(), map[string]string{}, map[string]tally{}
@@ -129,16 +130,16 @@ func (r *report) count(group *server.ClusterInfo) {
 	if group.Leader != r.Node {
 		return
 	}
-	keepers, current := []string{peerID(r.Node)}, 1
+	replicas, current := []string{peerID(r.Node)}, 1
 	for _, p := range group.Replicas {
-		keepers = append(keepers, p.Peer)
-		if !p.Offline && !p.Pending && p.Active > 0 && p.Active < heardWithin && p.Lag <= lagMax {
+		replicas = append(replicas, p.Peer)
+		if !p.Offline && !p.Pending && p.Active > 0 && p.Active < contactTimeout && p.Lag <= lagMax {
 			current++
 		}
 	}
 	short := one(current < Replicas)
 	r.Short += short
-	for _, id := range keepers {
+	for _, id := range replicas {
 		t := r.Led[id]
 		r.Led[id] = tally{t.Streams + 1, t.Short + short, t.Moving + one(group.Desired != nil)}
 	}
@@ -161,7 +162,7 @@ func (m *Member) servers(ctx context.Context, r rollCall) (api.Servers, error) {
 	return serversOf(reports), m.unlessStopping(err)
 }
 
-// unlessStopping has whoever asked try again, at another server, if this one has stopped meanwhile.
+// unlessStopping returns an error that makes the client retry at another server, if this one has stopped meanwhile.
 func (m *Member) unlessStopping(err error) error {
 	if errors.Is(err, context.Canceled) {
 		return fault.New(fault.NotReady, "node %s is stopping: ask again", m.cfg.Name)
@@ -169,7 +170,8 @@ func (m *Member) unlessStopping(err error) error {
 	return err
 }
 
-// serversOf puts reports together. The leader says who is a member; without one, whoever anybody knows is.
+// serversOf merges reports. The leader's report defines the members; without a leader, every server in any report is
+// one.
 func serversOf(reports []report) api.Servers {
 	all := api.Servers{Servers: []api.Server{}}
 	names, known := map[string]string{}, map[string]string{}

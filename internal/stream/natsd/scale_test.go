@@ -52,7 +52,7 @@ func BenchmarkAnotherDirectory(b *testing.B) {
 		share(another(n))
 	}
 	b.ReportMetric(float64(time.Since(begun).Milliseconds())/float64(b.N), "ms/change")
-	if got := len(s.door.in); got != connections {
+	if got := len(s.auth.conns); got != connections {
 		b.Errorf("%d connections are left", got)
 	}
 }

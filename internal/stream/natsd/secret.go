@@ -13,11 +13,11 @@ import (
 	"time"
 )
 
-// routeHost is the name in the certificate of each server. A certificate shows that its server knows the secret,
-// not where that runs.
+// routeHost is the name in each server's certificate. A certificate proves that its server has the secret, not where it
+// runs.
 const routeHost = "node.tidemark.invalid"
 
-// derive returns 32 bytes of a secret, others for each purpose. Servers of all versions must agree on them.
+// derive derives 32 bytes from a secret, different for each purpose. Servers of all versions must agree on them.
 func derive(secret, purpose string) []byte {
 	key, _ := hkdf.Key(sha256.New, []byte(secret), []byte("tidemark cluster"), purpose, ed25519.SeedSize) // fails only for a longer key
 	return key
@@ -25,8 +25,8 @@ func derive(secret, purpose string) []byte {
 
 func routePassword(secret string) string { return hex.EncodeToString(derive(secret, "route password")) }
 
-// routeTLS is mutual TLS under an authority that each server derives from the secret, and by which it signs a new
-// certificate for itself at each start. No clock is asked: it is always the same instant.
+// routeTLS is mutual TLS under an authority that each server derives from the secret, and with which it signs a new
+// certificate for itself at each start. Validity is checked at a fixed instant, so clocks do not matter.
 func routeTLS(secret, node string) (*tls.Config, error) {
 	instant := time.Date(2001, time.January, 1, 0, 0, 0, 0, time.UTC)
 	signer := ed25519.NewKeyFromSeed(derive(secret, "route authority"))

@@ -10,8 +10,8 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// Handlers answer processes that use this server over the network, need its log synced, and are to
-// have the site's key, whose public half they are told.
+// Handlers serve processes that use this server over the network and need its log synced. They also report siteKey, the
+// public half of the site's key, which those processes must have.
 func (s *Server) Handlers(siteKey string) []rpc.Handler {
 	handlers := []rpc.Handler{
 		rpc.On(api.LogSync, func(ctx context.Context, r api.LogSyncRequest) (api.Nothing, error) {
@@ -31,7 +31,7 @@ func (s *Server) Handlers(siteKey string) []rpc.Handler {
 		}),
 		rpc.On(api.LogInfo, func(context.Context, api.Nothing) (api.LogInfoReply, error) {
 			open, limit := s.Connections()
-			free, total, _ := diskspace.Free(s.cfg.Dir) // zero says that it is not known
+			free, total, _ := diskspace.Free(s.cfg.Dir) // zero means unknown
 			return api.LogInfoReply{
 				Sync: string(s.sync), Connections: open, ConnectionsMax: limit, SiteKey: siteKey, DiskBytes: total, DiskFree: free,
 				Limits:   diskspace.Limits(s.cfg.Dir),

@@ -12,12 +12,13 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Raft assumes that a server never forgets what it has acknowledged. One that starts from an older copy of its folder
-// has, and its vote can elect a leader that lacks acknowledged writes. So each member stamps its store while it follows
-// a leader, and two kinds of witnesses remember the newest stamp: the other members, and a file outside the data
-// folder. A stamp is durable in the store before any witness learns it, so only an older folder is ever behind them.
+// Raft assumes that a server never forgets what it has acknowledged. A server that starts from an older copy of its
+// folder has, and its vote can elect a leader that lacks acknowledged writes. So each member stamps its store while it
+// follows a leader, and the newest stamp is also kept in two other places: by the other members, and in a file outside
+// the data folder. A stamp is durable in the store before either gets it, so only an older folder ever has an earlier
+// stamp.
 const (
-	stampFile   = "stamp.json" // in Config.Dir: a stampNote
+	stampFile   = "stamp.json" // in Config.Dir: a stampRecord
 	restartsMax = 16
 )
 
@@ -32,8 +33,8 @@ type restart struct {
 	To   stamp `json:"to"`
 }
 
-// stampNote is what a store knows of its own age and of that of the others.
-type stampNote struct {
+// stampRecord holds a store's own stamps, and those that it has seen of the other members.
+type stampRecord struct {
 	Stamp    stamp            `json:"stamp"`
 	Restarts []restart        `json:"restarts,omitempty"`
 	Seen     map[string]stamp `json:"seen,omitempty"`    // by node
@@ -41,55 +42,55 @@ type stampNote struct {
 }
 
 // skips reports whether the store is an older copy of one that had a stamp.
-func (n stampNote) skips(s stamp) bool {
+func (n stampRecord) skips(s stamp) bool {
 	return slices.ContainsFunc(n.Restarts, func(r restart) bool { return r.From < s && s < r.To })
 }
 
-// readStamp returns the zero note for the store of an earlier release.
-func readStamp(cfg Config) (note stampNote, err error) {
+// readStamp returns the zero record for the store of releases up to 0.2.0.
+func readStamp(cfg Config) (record stampRecord, err error) {
 	file := filepath.Join(cfg.Dir, stampFile)
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
-		return note, nil
+		return record, nil
 	}
-	if err == nil && json.Unmarshal(text, &note) != nil {
-		return note, fault.New(fault.Corrupt, "%s is damaged: remove it, and this node copies the streams from the others", file)
+	if err == nil && json.Unmarshal(text, &record) != nil {
+		return record, fault.New(fault.Corrupt, "%s is damaged: remove it, and this node copies the streams from the others", file)
 	}
-	return note, err
+	return record, err
 }
 
-func (n stampNote) write(cfg Config) error {
+func (n stampRecord) write(cfg Config) error {
 	text, err := json.Marshal(n)
 	if err != nil {
 		return err
 	}
-	return keepFile(cfg, stampFile, append(text, '\n'))
+	return writeDurably(cfg, stampFile, append(text, '\n'))
 }
 
-// witnessNote is the content of [Cluster].Witness.
-type witnessNote struct {
+// externalStamp is the content of [Cluster].ExternalStamp.
+type externalStamp struct {
 	Site  string `json:"site"`
 	Node  string `json:"node"`
 	Stamp stamp  `json:"stamp"`
 	Era   era    `json:"era,omitzero"` // in which the node was a member
 }
 
-// readWitness returns zero if the file says nothing about this node. It is optional, so that is no error.
-func readWitness(cfg Config) witnessNote {
-	var note witnessNote
+// readExternalStamp returns zero if the file has no stamp of this node. It is optional, so that is no error.
+func readExternalStamp(cfg Config) externalStamp {
+	var record externalStamp
 	text, err := os.ReadFile(cfg.Cluster.Witness)
-	if err != nil || json.Unmarshal(text, &note) != nil || note.Site != cfg.Cluster.Name || note.Node != cfg.Name {
-		return witnessNote{}
+	if err != nil || json.Unmarshal(text, &record) != nil || record.Site != cfg.Cluster.Name || record.Node != cfg.Name {
+		return externalStamp{}
 	}
-	return note
+	return record
 }
 
 // grownSince reports whether a node has been a member of a cluster since the rescue that began an era.
-func grownSince(cfg Config, e era) bool { return readWitness(cfg).Era == e }
+func grownSince(cfg Config, e era) bool { return readExternalStamp(cfg).Era == e }
 
-// writeWitness does not sync: a file that is older or torn after a power cut only knows less.
-func writeWitness(cfg Config, s stamp) error {
-	text, err := json.Marshal(witnessNote{Site: cfg.Cluster.Name, Node: cfg.Name, Stamp: s, Era: cfg.Cluster.era})
+// writeExternalStamp does not sync: a file that is older or torn after a power cut only detects less.
+func writeExternalStamp(cfg Config, s stamp) error {
+	text, err := json.Marshal(externalStamp{Site: cfg.Cluster.Name, Node: cfg.Name, Stamp: s, Era: cfg.Cluster.era})
 	if err != nil || cfg.Cluster.Witness == "" {
 		return err
 	}

@@ -10,35 +10,35 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// arrivalTime is how long a rescued node waits at its start for the nodes onto which it could grow.
-const arrivalTime = 5 * time.Second
+// arrivalTimeout is how long a rescued node waits at its start for the nodes onto which it could grow.
+const arrivalTimeout = 5 * time.Second
 
-// StandIn lets a rescued node run alone although its configuration names a cluster. It answers at the cluster's
-// address with a server without JetStream, from which lost nodes learn that they are refused, and empty ones which
-// era to join. It returns nil if the folder is not that of a rescued node, or if the node is to grow because all
-// other nodes are waiting.
+// StandIn lets a rescued node run alone although its configuration names a cluster. It runs a server without JetStream
+// at the cluster's address, from which lost nodes find that they are refused, and empty nodes which era to join. It
+// returns nil if the folder is not that of a rescued node, or if the node should grow because all other nodes are
+// waiting.
 func StandIn(ctx context.Context, cfg Config) (*Server, error) {
 	if alone, err := rescuedAlone(cfg.Dir); err != nil || !alone {
 		return nil, err
 	}
-	note, err := readRescue(cfg.Dir)
+	record, err := readRescue(cfg.Dir)
 	if err != nil {
 		return nil, err
 	}
-	if grownSince(cfg, note.Era) {
+	if grownSince(cfg, record.Era) {
 		return nil, fault.New(fault.Fenced, "%s is an older copy, from before node %s grew into a cluster again, and would run as a second site: "+
 			"to join the other nodes, start with an empty --data; if they are lost for good, remove %s", filepath.Dir(cfg.Dir), cfg.Name, cfg.Cluster.Witness)
 	}
 	cluster := *cfg.Cluster
-	cluster.era = note.Era
-	cfg.Cluster, cfg.Listen, cfg.Auth, cfg.scouting = &cluster, privateAddress, true, true
+	cluster.era = record.Era
+	cfg.Cluster, cfg.Listen, cfg.Auth, cfg.noJetStream = &cluster, privateAddress, true, true
 	s, err := runRouted(ctx, cfg)
 	if err != nil {
 		return nil, err
 	}
 	l, err := connectLocal(s)
 	if err == nil {
-		err = l.answer(func() offer { return offersStore }) // so that the empty nodes create no site of their own
+		err = l.serveOffers(func() offer { return offersStore }) // so that the empty nodes create no site of their own
 	}
 	grows := false
 	if err == nil {
@@ -53,7 +53,7 @@ func StandIn(ctx context.Context, cfg Config) (*Server, error) {
 
 // rescuedAlone reports whether a store was rescued, and has not begun to grow since.
 func rescuedAlone(dir string) (bool, error) {
-	if note, err := readRescue(dir); err != nil || note.Pending != "" {
+	if record, err := readRescue(dir); err != nil || record.Pending != "" {
 		return err == nil, err
 	}
 	if node, err := Rescued(dir); err != nil || node == "" {
@@ -63,14 +63,14 @@ func rescuedAlone(dir string) (bool, error) {
 	return !growing, err
 }
 
-// othersArrive reports whether all listed nodes answer, in this node's era, within arrivalTime.
+// othersArrive reports whether all listed nodes answer, in this node's era, within arrivalTimeout.
 func othersArrive(ctx context.Context, cfg Config) (bool, error) {
-	for until := time.Now().Add(arrivalTime); ; wait.Sleep(ctx, growthRest) {
+	for until := time.Now().Add(arrivalTimeout); ; wait.Sleep(ctx, growthRetryDelay) {
 		neighbours, err := cfg.Cluster.neighbours(ctx, cfg.Name)
 		if err != nil {
 			return false, err
 		}
-		if !slices.ContainsFunc(neighbours, func(n neighbour) bool { return n.trouble != "" }) {
+		if !slices.ContainsFunc(neighbours, func(n neighbour) bool { return n.problem != "" }) {
 			return true, nil
 		}
 		if time.Now().After(until) {

@@ -21,12 +21,12 @@ import (
 
 // checkStore runs before the server sees its store, because the server destroys what it cannot use:
 //
-//   - After any error in opening a stream it deletes the whole stream. See also pins.go.
+//   - After any error in opening a stream it deletes the whole stream. See also [openPinned].
 //   - It cuts a block off at the first invalid record, and a Raft log at the first entry that it cannot read.
 //   - It forgets its vote if it cannot read it, and skips a stream whose configuration it cannot read.
 //
-// So an error of the system refuses the store, and blocks with invalid records are copied aside (damaged.go). The
-// check reads what a start reads anyway, and so only the last block of a journal that was closed in order.
+// So checkStore refuses the store after a system error, and saves copies of the blocks with invalid records. It reads
+// only what a start reads anyway: of a journal that was closed cleanly, that is the last block.
 func checkStore(cfg Config) error {
 	err := restorePins(cfg)
 	if err == nil {
@@ -48,13 +48,13 @@ func refuseStore(err error) error {
 		hint = fmt.Sprintf("; if another user has run this site, give its data folder back with chown -R %d", os.Geteuid())
 	case errors.Is(err, syscall.EIO):
 		hint = "; if the disk cannot be repaired, replace the file by what `dd conv=noerror,sync` can read of it"
-	case noRoom(err):
+	case noSpace(err):
 		hint = "; free some space or inodes on that disk"
 	}
 	return fault.New(fault.NotReady, "the NATS store cannot be used, and was left unchanged: %w%s", vfs.Scarce(err), hint)
 }
 
-func noRoom(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
+func noSpace(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
 
 // tryCreate makes an empty file, as the server does to test each stream's folder. That needs an inode, but no space.
 func tryCreate(dir string) error {
@@ -140,7 +140,7 @@ func fileEnd(path string) ([]byte, error) {
 // blocks verifies the blocks of one stream or Raft log.
 func (c *storeCheck) blocks(dir string) error {
 	name := filepath.Base(filepath.Dir(dir))
-	files := &blockFiles{dir: dir, promises: promises{file: filepath.Join(c.cfg.Dir, promisedFolder, name)}}
+	files := &blockFiles{dir: dir, marker: syncMarker{file: filepath.Join(c.cfg.Dir, markerFolder, name)}}
 	numbers, err := files.list()
 	if err != nil || len(numbers) == 0 {
 		return err
@@ -154,8 +154,8 @@ func (c *storeCheck) blocks(dir string) error {
 		}
 	}
 	unsynced := numbers[len(numbers)-1]
-	if promised, err := files.promises.read(); err == nil {
-		unsynced = min(unsynced, promised)
+	if synced, err := files.marker.read(); err == nil {
+		unsynced = min(unsynced, synced)
 	}
 	isRaftLog := filepath.Dir(filepath.Dir(dir)) != streamsFolder(c.cfg.Dir)
 	var cut *badBlock // of a Raft log, which loses its later blocks too
@@ -167,12 +167,12 @@ func (c *storeCheck) blocks(dir string) error {
 		bad := badBlock{stream: name, number: n}
 		if cut != nil {
 			bad.torn = cut.torn
-		} else if bad.sound = soundBytes(name, n, content); bad.sound == len(content) {
+		} else if bad.valid = validBytes(name, n, content); bad.valid == len(content) {
 			continue
 		} else {
-			bad.torn = n >= unsynced && looksTorn(content, bad.sound)
+			bad.torn = n >= unsynced && looksTorn(content, bad.valid)
 		}
-		if err := bad.keep(c.cfg, content); err != nil {
+		if err := bad.save(c.cfg, content); err != nil {
 			return err
 		}
 		if isRaftLog {

@@ -98,8 +98,8 @@ func TestInvalidBlockIsCopiedAside(t *testing.T) {
 		if reported := len(damagedCopies(dir)) > 0; reported != (c.folder == "damaged") {
 			t.Errorf("%s: reported: %t", name, reported)
 		}
-		if left, _ := os.ReadFile(block); len(left) != soundBytes(testStream, 1, content) {
-			t.Errorf("%s: the server keeps %d bytes, not %d", name, len(left), soundBytes(testStream, 1, content))
+		if left, _ := os.ReadFile(block); len(left) != validBytes(testStream, 1, content) {
+			t.Errorf("%s: the server keeps %d bytes, not %d", name, len(left), validBytes(testStream, 1, content))
 		}
 	}
 }

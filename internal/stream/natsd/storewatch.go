@@ -13,7 +13,7 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// storeWatch is the server's log, which is the only place where it tells of errors in opening and reading its store.
+// storeWatch watches the server's log, the only place where it reports errors in opening and reading its store.
 type storeWatch struct {
 	serverLog
 	server *server.Server
@@ -24,7 +24,8 @@ type storeWatch struct {
 	readFailure error
 }
 
-// Warnf shuts JetStream down at the first stream that fails to open. A clustered server would create it anew, empty.
+// Warnf shuts JetStream down at the first stream that fails to open. A clustered server would recreate the stream,
+// empty.
 func (w *storeWatch) Warnf(format string, v ...any) {
 	w.serverLog.Warnf(format, v...)
 	if len(v) == 0 {
@@ -60,8 +61,8 @@ func (w *storeWatch) end() error {
 	return w.openFailure
 }
 
-// ReadFailure returns the last error of the system that the running server has met in reading a block. Its clients
-// are told only that a message is missing, so after such an error a missing message proves no damage.
+// ReadFailure returns the last system error that the running server has met in reading a block. Its clients only see a
+// missing message, so after such an error a missing message proves no damage.
 func (s *Server) ReadFailure() error {
 	w, ok := s.srv().Logger().(*storeWatch)
 	if !ok {

@@ -23,42 +23,41 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// Sync returns when every message that the stream acknowledged before the call
-// survives power loss. It costs one fsync of the newest block file as a rule.
+// Sync returns when every message that the stream acknowledged before the call survives power loss. It normally costs
+// one fsync of the newest block file.
 func (s *Server) Sync(ctx context.Context, stream string) error {
 	if s.sync != SyncFiles {
 		return ctx.Err()
 	}
 	s.files.closeIdle(time.Now())
-	return patiently(ctx, s.files.stream(stream).sync)
+	return retryOnShortage(ctx, s.files.stream(stream).sync)
 }
 
-// Trimmed must be called after messages were purged from the head of a stream: the
-// server may have rewritten the block that they ended in, without syncing it. Callers
-// purge only what lies [TrimSlack] behind their own checkpoint, so that nothing in that
-// block is needed to recover this site if the power fails in between.
+// Trimmed must be called after messages were purged from the head of a stream: the server may have rewritten the block
+// that they ended in, without syncing it. Callers purge only messages that lie [TrimSlack] before their own checkpoint,
+// so that this site's recovery needs nothing in that block if the power fails in between.
 func (s *Server) Trimmed(ctx context.Context, stream string) error {
 	if s.sync != SyncFiles {
 		return ctx.Err()
 	}
-	return patiently(ctx, s.files.stream(stream).syncOldest)
+	return retryOnShortage(ctx, s.files.stream(stream).syncOldest)
 }
 
 const (
-	scarceTime = 20 * time.Second // how long a sync waits for what the process has too little of
-	scarceRest = 20 * time.Millisecond
+	shortageTimeout    = 20 * time.Second // how long a sync waits for file descriptors or memory
+	shortageRetryDelay = 20 * time.Millisecond
 )
 
-// patiently repeats what fails because too many files are open, or memory is short, at the
-// moment: nothing was lost by it, and whoever waits for a sync would fail for good.
-func patiently(ctx context.Context, sync func() error) error {
+// retryOnShortage retries a sync that fails for a temporary lack of file descriptors or memory. Such a failure loses
+// nothing, but would be permanent for the callers that wait for the sync.
+func retryOnShortage(ctx context.Context, sync func() error) error {
 	for began := time.Now(); ; {
 		err := sync()
 		scarce := errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOMEM)
-		if !scarce || time.Since(began) > scarceTime {
+		if !scarce || time.Since(began) > shortageTimeout {
 			return err
 		}
-		if !wait.Sleep(ctx, scarceRest) {
+		if !wait.Sleep(ctx, shortageRetryDelay) {
 			return errors.Join(ctx.Err(), err)
 		}
 	}
@@ -69,29 +68,29 @@ const TrimSlack = 16 << 20
 
 // streamFiles finds the block files of each stream.
 type streamFiles struct {
-	root     string
-	promised string // folder of the notes; see [promises]
-	// fsync syncs an open file or folder; tests look on.
-	fsync  func(*os.File) error
-	mu     sync.Mutex
-	open   map[string]*blockFiles
-	looked time.Time // for idle ones
+	root    string
+	markers string // folder of the [syncMarker] files
+	// fsync syncs an open file or folder; tests replace it.
+	fsync         func(*os.File) error
+	mu            sync.Mutex
+	open          map[string]*blockFiles
+	lastIdleCheck time.Time // when closeIdle last ran
 }
 
-func newStreamFiles(root, promised string) *streamFiles {
-	return &streamFiles{root: root, promised: promised, fsync: (*os.File).Sync, open: map[string]*blockFiles{}}
+func newStreamFiles(root, synced string) *streamFiles {
+	return &streamFiles{root: root, markers: synced, fsync: (*os.File).Sync, open: map[string]*blockFiles{}}
 }
 
-// closeIdle closes, now and then, the files of streams that nobody has synced for a while.
+// closeIdle periodically closes the files of streams that were not synced for a while.
 func (f *streamFiles) closeIdle(now time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if now.Sub(f.looked) < heldTime/2 {
+	if now.Sub(f.lastIdleCheck) < idleFileTimeout/2 {
 		return
 	}
-	f.looked = now
+	f.lastIdleCheck = now
 	for _, b := range f.open {
-		if b.mu.TryLock() { // else it is not idle
+		if b.mu.TryLock() { // otherwise it is not idle
 			b.closeIdle(now)
 			b.mu.Unlock()
 		}
@@ -105,11 +104,11 @@ func (f *streamFiles) stream(name string) *blockFiles {
 	if b == nil {
 		b = &blockFiles{
 			dir:       filepath.Join(f.root, name, "msgs"),
-			held:      held{fsync: func(file *os.File) error { return f.fsync(file) }},
+			handles:   openFiles{fsync: func(file *os.File) error { return f.fsync(file) }},
 			rewritten: name == events.StreamPositions,
 		}
 		if events.TakesWrites(name) {
-			b.promises = promises{file: filepath.Join(f.promised, name), fsync: b.held.sync}
+			b.marker = syncMarker{file: filepath.Join(f.markers, name), fsync: b.handles.sync}
 		}
 		if _, err := os.Stat(b.dir); err == nil { // only streams that exist take memory
 			f.open[name] = b
@@ -126,25 +125,25 @@ type blockFiles struct {
 	// server drops messages from the middle of its blocks, so all of them may change. It
 	// stays small.
 	rewritten bool
-	promises  promises // of a journal
+	marker    syncMarker // of a journal
 	mu        sync.Mutex
-	held      held      // the newest block; of a stream that is rewritten, all
-	synced    time.Time // zero: what is held may have to be synced
-	// meta is the description of the stream as it was when the stream was last synced whole.
-	// A stream that was made anew under its name, or changed, has another.
+	handles   openFiles // the newest block; of a stream that is rewritten, all
+	synced    time.Time // zero: the open files may need a sync
+	// meta describes the stream's configuration file at the last full sync. A recreated or updated stream has another
+	// file.
 	meta os.FileInfo
 	// newest is the block that the last sync ended with. All older ones are synced and
 	// so are the names of all up to it. Zero: none yet.
 	newest uint64
 }
 
-// sync makes what the stream has acknowledged survive power loss. Only the error of an fsync
-// lasts: after any other the next call does what this one did not.
+// sync makes the stream's acknowledged messages survive power loss. Only the error of an fsync is permanent: after any
+// other error the next call completes the work.
 func (b *blockFiles) sync() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.held.failed != nil {
-		return b.held.failed
+	if b.handles.failed != nil {
+		return b.handles.failed
 	}
 	b.synced = time.Time{}
 	if err := b.syncNew(); err != nil {
@@ -159,9 +158,9 @@ func (b *blockFiles) syncNew() error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	// A stream that was only given another limit still has the block that is held open. Its older ones, which a
-	// history makes thousands, are not synced again while flushes wait.
-	_, held := b.held.files[b.path(b.newest)]
+	// A stream that only got another limit still has the block that is open. Its older blocks, thousands with a history,
+	// are not synced again while flushes wait.
+	_, held := b.handles.files[b.path(b.newest)]
 	updated := !sameContent(b.meta, meta)
 	if b.newest == 0 || b.rewritten || updated && !held {
 		return b.syncAll(meta)
@@ -194,44 +193,44 @@ func (b *blockFiles) syncNew() error {
 	if newest == b.newest {
 		return nil
 	}
-	if err := b.held.syncName(b.dir); err != nil {
+	if err := b.handles.syncName(b.dir); err != nil {
 		return err
 	}
 	return b.reached(newest)
 }
 
-// syncBlock syncs a block, and says whether another file has taken its place since it was opened.
+// syncBlock syncs a block, and reports whether another file has replaced it since it was opened.
 func (b *blockFiles) syncBlock(n uint64) (replaced bool, err error) {
-	file, replaced, err := b.held.open(b.path(n))
+	file, replaced, err := b.handles.open(b.path(n))
 	if err != nil {
 		return replaced, err
 	}
-	return replaced, b.held.sync(file)
+	return replaced, b.handles.sync(file)
 }
 
-// reached notes the block that a sync ended with.
+// reached records the block that a sync ended with.
 func (b *blockFiles) reached(newest uint64) error {
-	if b.promises.file != "" {
-		if err := b.promises.note(newest); err != nil {
+	if b.marker.file != "" {
+		if err := b.marker.write(newest); err != nil {
 			return fmt.Errorf("note block %d: %w", newest, err)
 		}
 	}
 	b.newest = newest
-	for name := range b.held.files {
+	for name := range b.handles.files {
 		if there, err := exists(name); err == nil && !there || !b.rewritten && name != b.path(newest) {
-			b.held.close(name)
+			b.handles.close(name)
 		}
 	}
 	return nil
 }
 
-// closeIdle closes the files if nobody has synced them for a while. b.mu is held.
+// closeIdle closes the files if they were not synced for a while. b.mu is held.
 func (b *blockFiles) closeIdle(now time.Time) {
-	if b.synced.IsZero() || now.Sub(b.synced) < heldTime {
+	if b.synced.IsZero() || now.Sub(b.synced) < idleFileTimeout {
 		return
 	}
-	for name := range b.held.files {
-		b.held.close(name)
+	for name := range b.handles.files {
+		b.handles.close(name)
 	}
 }
 
@@ -242,8 +241,8 @@ func sameContent(a, b os.FileInfo) bool {
 	return a != nil && b != nil && os.SameFile(a, b) && a.ModTime().Equal(b.ModTime())
 }
 
-// syncAll syncs every block, and the folders up to the stream's own name. meta is the stream's
-// description as it was before.
+// syncAll syncs every block, and the folders up to the stream's own name. meta describes the configuration file before
+// the sync.
 func (b *blockFiles) syncAll(meta os.FileInfo) error {
 	blocks, err := b.list()
 	if err != nil {
@@ -256,7 +255,7 @@ func (b *blockFiles) syncAll(meta os.FileInfo) error {
 		}
 		newest = max(newest, n)
 		if !b.rewritten && newest != n {
-			b.held.close(b.path(n))
+			b.handles.close(b.path(n))
 		}
 	}
 	return b.syncStream(meta, newest)
@@ -266,12 +265,12 @@ func (b *blockFiles) syncAll(meta os.FileInfo) error {
 func (b *blockFiles) syncStream(meta os.FileInfo, newest uint64) error {
 	stream := filepath.Dir(b.dir)
 	for _, file := range []string{b.metaFile(), filepath.Join(stream, "meta.sum")} {
-		if err := b.held.syncName(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := b.handles.syncName(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
 	for _, dir := range []string{b.dir, stream, filepath.Dir(stream)} {
-		if err := b.held.syncName(dir); err != nil {
+		if err := b.handles.syncName(dir); err != nil {
 			return err
 		}
 	}
@@ -290,10 +289,10 @@ func (b *blockFiles) syncOldest() error {
 		return err
 	}
 	oldest := slices.Min(blocks)
-	if err := b.held.syncName(b.path(oldest)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := b.handles.syncName(b.path(oldest)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return b.held.syncName(b.dir)
+	return b.handles.syncName(b.dir)
 }
 
 func (b *blockFiles) path(n uint64) string {
@@ -317,16 +316,16 @@ func (b *blockFiles) list() ([]uint64, error) {
 }
 
 const (
-	probeStream = "TIDEMARK_PROBE"
-	probeTime   = 10 * time.Second
+	probeStream  = "TIDEMARK_PROBE"
+	probeTimeout = 10 * time.Second
 	// storeDepth is how far Config.Dir's parent lies above the streams.
 	storeDepth = 4
 )
 
-// probe proves the contract of SyncFiles: an acknowledged message stands, byte for
-// byte, in a block file where Sync looks for it.
+// probe verifies the contract of SyncFiles: an acknowledged message is, byte for byte, in a block file where Sync
+// expects it.
 func (s *Server) probe(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, probeTime)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	nc, err := nats.Connect("", s.InProcess())
 	if err != nil {
@@ -356,7 +355,7 @@ func (s *Server) probe(ctx context.Context) error {
 	if err := s.Sync(ctx, probeStream); err != nil {
 		return err
 	}
-	// The names of the folders down to the streams are made once, by the first start.
+	// The folders down to the streams are created once, by the first start.
 	for dir, levels := s.files.root, 0; levels <= storeDepth; dir, levels = filepath.Dir(dir), levels+1 {
 		if err := syncName(s.files.fsync, dir); err != nil {
 			return err

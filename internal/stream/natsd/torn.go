@@ -19,42 +19,41 @@ import (
 	"tidemark/events"
 )
 
-// A power cut may leave a hole between two blocks of a journal: the kernel writes files
-// back in any order, so the end of an unsynced block can be missing while a later block is
-// there. The server then goes on behind the hole, and nobody could read over it. So each
-// Sync that reaches a new block first notes its number durably: nothing in a later block
-// was ever promised to anybody. When a journal has a hole after a start, the blocks that
-// nobody was promised are put aside, and the journal ends where the hole began. A hole
-// among the others is damage, and stays for its readers to refuse. So is every hole of a
-// journal without a note: nobody knows what was promised. Only [SyncFiles] keeps notes, so
-// a start in another mode drops them: they would call unpromised what that mode syncs.
+// A power cut may leave a hole between two blocks of a journal: the kernel writes files back in any order, so the end
+// of an unsynced block can be missing while a later block is there. The server then continues after the hole, and no
+// reader could get past it. So each Sync that reaches a new block first records the block's number durably, in a
+// marker: nothing in a later block was ever reported as safe. If a journal has a hole after a start, the blocks after
+// the marker are moved away, and the journal ends where the hole began. A hole among the earlier blocks is damage, and
+// stays for its readers to refuse. So does every hole in a journal without a marker, because it is unknown what was
+// safe. Only [SyncFiles] keeps markers, so a start in another mode drops them: they would declare blocks unsynced that
+// this mode syncs.
 const (
-	promisedFolder = "promised" // in Config.Dir: a file for each journal
-	tornFolder     = "torn"     // in Config.Dir: blocks that were put aside
-	promisedBytes  = 12
+	markerFolder = "promised" // in Config.Dir: a file for each journal
+	tornFolder   = "torn"     // in Config.Dir: blocks that were moved away
+	markerBytes  = 12
 )
 
-// promises notes the newest block of a journal that a Sync has reached.
-type promises struct {
+// syncMarker is the file that records the newest block of a journal that a Sync has reached.
+type syncMarker struct {
 	file  string
 	fsync func(*os.File) error
 }
 
-// read returns the noted block; [fs.ErrNotExist] if none is known.
-func (p promises) read() (uint64, error) {
+// read returns the recorded block; [fs.ErrNotExist] if there is none.
+func (p syncMarker) read() (uint64, error) {
 	b, err := os.ReadFile(p.file)
 	if err != nil {
 		return 0, err
 	}
-	if len(b) != promisedBytes || binary.BigEndian.Uint32(b[8:]) != crc32.ChecksumIEEE(b[:8]) {
+	if len(b) != markerBytes || binary.BigEndian.Uint32(b[8:]) != crc32.ChecksumIEEE(b[:8]) {
 		return 0, fmt.Errorf("%s is damaged", p.file)
 	}
 	return binary.BigEndian.Uint64(b), nil
 }
 
-// note makes a block's number durable. The note lies in one sector of the disk, so it is
-// the old or the new one whenever the power fails.
-func (p promises) note(block uint64) error {
+// write records a block's number durably. The marker lies in one disk sector, so a power loss leaves the old or the new
+// one.
+func (p syncMarker) write(block uint64) error {
 	b := binary.BigEndian.AppendUint64(nil, block)
 	b = binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))
 	_, err := os.Stat(p.file)
@@ -85,9 +84,9 @@ func (p promises) note(block uint64) error {
 	return err
 }
 
-// dropPromises forgets the notes of all journals, durably.
-func dropPromises(cfg Config) error {
-	err := os.RemoveAll(filepath.Join(cfg.Dir, promisedFolder))
+// dropSyncMarkers removes the markers of all journals, durably.
+func dropSyncMarkers(cfg Config) error {
+	err := os.RemoveAll(filepath.Join(cfg.Dir, markerFolder))
 	if err == nil {
 		err = syncName(cfg.fsync(), cfg.Dir)
 	}
@@ -97,24 +96,23 @@ func dropPromises(cfg Config) error {
 	return nil
 }
 
-// dropOrphans removes the notes of journals that are gone. One that a power cut brings back
-// is removed by the next start.
+// dropOrphans removes the markers of deleted journals. If a power cut brings one back, the next start removes it.
 func (f *streamFiles) dropOrphans() error {
-	notes, err := os.ReadDir(f.promised)
+	markers, err := os.ReadDir(f.markers)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	for _, note := range notes {
-		if _, gone := os.Stat(filepath.Join(f.root, note.Name())); errors.Is(gone, fs.ErrNotExist) {
-			err = errors.Join(err, os.Remove(filepath.Join(f.promised, note.Name())))
+	for _, marker := range markers {
+		if _, gone := os.Stat(filepath.Join(f.root, marker.Name())); errors.Is(gone, fs.ErrNotExist) {
+			err = errors.Join(err, os.Remove(filepath.Join(f.markers, marker.Name())))
 		}
 	}
 	return err
 }
 
-// torn returns the journals that have a hole, and blocks that nobody was promised.
+// torn returns the journals that have a hole, and blocks after their marker.
 func (s *Server) torn(ctx context.Context) ([]string, error) {
-	ctx, cancel := context.WithTimeout(ctx, probeTime)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	nc, err := nats.Connect("", s.InProcess())
 	if err != nil {
@@ -131,7 +129,7 @@ func (s *Server) torn(ctx context.Context) ([]string, error) {
 		if !events.TakesWrites(info.Config.Name) || info.State.NumDeleted == 0 {
 			continue
 		}
-		blocks, err := s.files.stream(info.Config.Name).unpromised()
+		blocks, err := s.files.stream(info.Config.Name).unsynced()
 		if err != nil {
 			return nil, err
 		}
@@ -145,9 +143,9 @@ func (s *Server) torn(ctx context.Context) ([]string, error) {
 	return names, nil
 }
 
-// unpromised returns the blocks behind the one that was noted: none without a note.
-func (b *blockFiles) unpromised() ([]uint64, error) {
-	promised, err := b.promises.read()
+// unsynced returns the blocks after the marker; none without a marker.
+func (b *blockFiles) unsynced() ([]uint64, error) {
+	synced, err := b.marker.read()
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
@@ -155,13 +153,12 @@ func (b *blockFiles) unpromised() ([]uint64, error) {
 		return nil, err
 	}
 	blocks, err := b.list()
-	return slices.DeleteFunc(blocks, func(n uint64) bool { return n <= promised }), err
+	return slices.DeleteFunc(blocks, func(n uint64) bool { return n <= synced }), err
 }
 
-// putAside moves the blocks of a journal that nobody was promised into a folder. The
-// server must not run.
-func (b *blockFiles) putAside(folder string) error {
-	blocks, err := b.unpromised()
+// moveUnsynced moves a journal's blocks after the marker into a folder. The server must not run.
+func (b *blockFiles) moveUnsynced(folder string) error {
+	blocks, err := b.unsynced()
 	if err != nil {
 		return err
 	}
@@ -173,21 +170,21 @@ func (b *blockFiles) putAside(folder string) error {
 			return err
 		}
 	}
-	// The server's own summary speaks of the blocks that are gone.
+	// The server's index still lists the moved blocks.
 	if err := os.Remove(filepath.Join(b.dir, indexFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return b.held.syncName(b.dir)
+	return b.handles.syncName(b.dir)
 }
 
-// mendTorn stops the server if some of its journals have a hole that a power cut made, and
-// starts it again without what lies behind.
-func mendTorn(ctx context.Context, s *Server, cfg Config) (*Server, error) {
+// repairTorn stops the server if a power cut has left holes in its journals, and restarts it without the unsynced
+// blocks.
+func repairTorn(ctx context.Context, s *Server, cfg Config) (*Server, error) {
 	if err := s.files.dropOrphans(); err != nil {
 		cfg.Log.Warn("notes of journals that are gone stay", "error", err)
 	}
 	names, err := s.torn(ctx)
-	if err != nil { // a hole that is not mended is refused by whoever reads the journal
+	if err != nil { // the journal's readers refuse a hole that is not repaired
 		cfg.Log.Warn("looking for torn journals", "error", err)
 	}
 	if len(names) == 0 {
@@ -197,7 +194,7 @@ func mendTorn(ctx context.Context, s *Server, cfg Config) (*Server, error) {
 	for _, name := range names {
 		folder := filepath.Join(cfg.Dir, tornFolder, name+"-"+strconv.FormatInt(time.Now().UnixNano(), 10))
 		cfg.Log.Warn("the end of a journal that was not synced has a hole; what lies behind it is put aside", "stream", name, "folder", folder)
-		if err := s.files.stream(name).putAside(folder); err != nil {
+		if err := s.files.stream(name).moveUnsynced(folder); err != nil {
 			return nil, fmt.Errorf("put the torn end of %s aside: %w", name, err)
 		}
 	}

@@ -65,8 +65,8 @@ func TestTornTail(t *testing.T) {
 	}
 	c.mustHold(1, last-1)
 	c.publishBytes(last, 10<<20)
-	if aside, err := filepath.Glob(filepath.Join(dir, tornFolder, "*", "*.blk")); err != nil || len(aside) == 0 {
-		t.Errorf("%d blocks were put aside, %v", len(aside), err)
+	if moved, err := filepath.Glob(filepath.Join(dir, tornFolder, "*", "*.blk")); err != nil || len(moved) == 0 {
+		t.Errorf("%d blocks were put aside, %v", len(moved), err)
 	}
 }
 
@@ -149,14 +149,14 @@ func TestHoleInWhatAnotherModeSynced(t *testing.T) {
 func TestNotesAreDroppedDurably(t *testing.T) {
 	t.Parallel()
 	cfg := config(t.TempDir())
-	note := filepath.Join(cfg.Dir, promisedFolder, testStream)
-	if err := (promises{file: note, fsync: (*os.File).Sync}).note(1); err != nil {
+	record := filepath.Join(cfg.Dir, markerFolder, testStream)
+	if err := (syncMarker{file: record, fsync: (*os.File).Sync}).write(1); err != nil {
 		t.Fatal(err)
 	}
 	broken := errors.New("broken disk")
 	cfg.Sync = SyncNever
 	cfg.Fsync = func(file *os.File) error {
-		if _, err := os.Stat(note); file.Name() != cfg.Dir || err == nil {
+		if _, err := os.Stat(record); file.Name() != cfg.Dir || err == nil {
 			t.Errorf("%s was synced; the note: %v", file.Name(), err)
 		}
 		return broken
@@ -181,8 +181,8 @@ func TestNotesOfRemovedJournals(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Stop()
-	notes := filepath.Join(cfg.Dir, promisedFolder)
-	if err := (promises{file: filepath.Join(notes, "JOURNAL_gone"), fsync: (*os.File).Sync}).note(1); err != nil {
+	notes := filepath.Join(cfg.Dir, markerFolder)
+	if err := (syncMarker{file: filepath.Join(notes, "JOURNAL_gone"), fsync: (*os.File).Sync}).write(1); err != nil {
 		t.Fatal(err)
 	}
 	start(t, cfg)

@@ -17,8 +17,8 @@ import (
 	"tidemark/internal/auth/keys"
 )
 
-// accounts is the part of the server's configuration that says who may come in. Nobody may
-// into the system account but the [Member] itself. Where users are demanded, [door] is asked.
+// accounts is the part of the server's configuration that defines its users. Only the [Member] may use the system
+// account. With Config.Auth, the [authenticator] decides instead.
 func accounts(cfg Config, own *keys.Key) string {
 	const form = `
 accounts {
@@ -35,27 +35,27 @@ system_account: SYS
 	if cfg.member != nil {
 		system = only(cfg.member.key)
 	}
-	// Nobody has the key: who reaches the address comes in without credentials.
+	// No client has this key: any client that reaches the address is admitted without credentials.
 	return fmt.Sprintf(form+"no_auth_user: %s\n", account, only(own), system, own.Public())
 }
 
-// door decides who comes in, and knows who is in. The server's own list of users can be changed
-// while it runs too ([server.Server.ReloadOptions]), but whatever is changed so, JetStream's
-// requests find nobody for a moment: a service that just starts would fail.
-type door struct {
+// authenticator admits clients, and tracks their connections. The server's own list of users can also be changed at run
+// time ([server.Server.ReloadOptions]), but after any such change JetStream's requests briefly find no responder, and a
+// service that is just starting would fail.
+type authenticator struct {
 	own    string // the public key of the process itself, which may do everything
-	member string // that of the [Member], in the system account; empty for a server that is alone
+	member string // that of the [Member], in the system account; empty for a single server
 
 	mu     sync.Mutex
 	server *server.Server // nil until it runs
 	users  map[string]grants.User
-	in     map[uint64]server.ClientAuthentication // by connection
-	// changing is held while users change: that takes a while, in which others come in.
+	conns  map[uint64]server.ClientAuthentication // by connection id
+	// changing is held while the users change. That takes a while, and other clients connect meanwhile.
 	changing sync.Mutex
 }
 
-func newDoor(cfg Config, own *keys.Key) *door {
-	d := &door{own: own.Public(), in: map[uint64]server.ClientAuthentication{}}
+func newAuthenticator(cfg Config, own *keys.Key) *authenticator {
+	d := &authenticator{own: own.Public(), conns: map[uint64]server.ClientAuthentication{}}
 	d.users = byKey(cfg.Users)
 	if cfg.member != nil {
 		d.member = cfg.member.key.Public()
@@ -63,14 +63,14 @@ func newDoor(cfg Config, own *keys.Key) *door {
 	return d
 }
 
-// open has the door ask a server who is in.
-func (d *door) open(s *server.Server) {
+// attach binds the authenticator to a new server.
+func (d *authenticator) attach(s *server.Server) {
 	d.changing.Lock()
 	defer d.changing.Unlock()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.server = s
-	clear(d.in) // after a restart the numbers of connections begin again
+	clear(d.conns) // connection ids start over after a restart
 }
 
 func byKey(users []grants.User) map[string]grants.User {
@@ -81,9 +81,8 @@ func byKey(users []grants.User) map[string]grants.User {
 	return all
 }
 
-// Check implements [server.Authentication]: whether a connection shows that it has the key of
-// a user, who it then is.
-func (d *door) Check(c server.ClientAuthentication) bool {
+// Check implements [server.Authentication]. It admits a connection that proves that it has a user's key, as that user.
+func (d *authenticator) Check(c server.ClientAuthentication) bool {
 	opts := c.GetOpts()
 	if c.Kind() != server.CLIENT || !signed(opts.Nkey, opts.Sig, c.GetNonce()) {
 		return false
@@ -107,25 +106,25 @@ func (d *door) Check(c server.ClientAuthentication) bool {
 		return true
 	}
 	c.RegisterUser(&server.User{Account: in, Permissions: permissions(u.Of(opts.Name))})
-	d.forgetGone()
-	d.in[c.GetID()] = c
+	d.pruneClosed()
+	d.conns[c.GetID()] = c
 	return true
 }
 
-// forgetGone is called under the lock. There is no word of a connection that ends; in the
-// mean each is looked at a few times.
-func (d *door) forgetGone() {
-	if len(d.in) <= 2*d.server.NumClients() {
+// pruneClosed is called under the lock. The server does not report closed connections; this checks each one a few times
+// on average.
+func (d *authenticator) pruneClosed() {
+	if len(d.conns) <= 2*d.server.NumClients() {
 		return
 	}
-	for id := range d.in {
+	for id := range d.conns {
 		if d.server.GetClient(id) == nil {
-			delete(d.in, id)
+			delete(d.conns, id)
 		}
 	}
 }
 
-// signed reports whether a signature answers a server's challenge by a key.
+// signed reports whether a signature is that of a server's nonce by a key.
 func signed(key, signature string, nonce []byte) bool {
 	public, err := nkeys.FromPublicKey(key)
 	if err != nil || len(nonce) == 0 {
@@ -138,8 +137,7 @@ func signed(key, signature string, nonce []byte) bool {
 	return err == nil && public.Verify(nonce, raw) == nil
 }
 
-// permissions is a grant as the server has it, for which an empty list of what is allowed
-// allows everything.
+// permissions converts a grant to the server's form, in which an empty allow list would allow everything.
 func permissions(g grants.Grant) *server.Permissions {
 	p := &server.Permissions{
 		Publish:   &server.SubjectPermission{Allow: slices.Clone(g.Publish), Deny: slices.Clone(g.DenyPublish)},
@@ -153,40 +151,39 @@ func permissions(g grants.Grant) *server.Permissions {
 	return p
 }
 
-// SetUsers makes these the users that are let in, besides the process's own. Connections of
-// users that stay go on, with what is granted to them now; those of users that are gone are
-// closed at once. So are those that listen to what they may not any more: that would go on. They
-// come in again by themselves.
+// SetUsers sets the users that are admitted, besides the process's own. Connections of remaining users continue with
+// their new grants; those of removed users are closed at once. So are connections with a subscription that is no longer
+// granted, because it would keep receiving. Their clients reconnect by themselves.
 func (s *Server) SetUsers(users []grants.User) error {
 	if !s.cfg.Auth {
 		return nil
 	}
-	return s.door.set(byKey(users))
+	return s.auth.set(byKey(users))
 }
 
-func (d *door) set(users map[string]grants.User) error {
+func (d *authenticator) set(users map[string]grants.User) error {
 	d.changing.Lock()
 	defer d.changing.Unlock()
 	d.mu.Lock()
-	before, in := d.users, maps.Clone(d.in) // who comes in from now on is one of users
+	before, in := d.users, maps.Clone(d.conns) // later connections are checked against users
 	d.users = users
 	d.mu.Unlock()
-	fates := map[connection]fate{}
+	actions := map[connection]action{}
 	var failed error
 	for id, c := range in {
 		as := connection{c.GetOpts().Nkey, c.GetOpts().Name}
-		next, known := fates[as]
+		next, known := actions[as]
 		if !known {
-			next = as.fate(before, users)
-			fates[as] = next
+			next = as.action(before, users)
+			actions[as] = next
 		}
-		if next == narrows {
-			next = d.fateOf(id, users[as.key].Of(as.name))
+		if next == narrowed {
+			next = d.actionOnNarrowed(id, users[as.key].Of(as.name))
 		}
 		switch next {
-		case stays:
-		case changes:
-			c.RegisterUser(&server.User{Permissions: permissions(users[as.key].Of(as.name))}) // of the account that it is in
+		case unchanged:
+		case updateGrant:
+			c.RegisterUser(&server.User{Permissions: permissions(users[as.key].Of(as.name))}) // it stays in its account
 		default:
 			if err := d.server.DisconnectClientByID(id); err != nil && d.server.GetClient(id) != nil {
 				failed = errors.Join(failed, fmt.Errorf("close a connection of %s: %w", as.key, err))
@@ -196,51 +193,51 @@ func (d *door) set(users map[string]grants.User) error {
 	return failed
 }
 
-// connection is as whom, and what for, somebody came in.
+// connection is the key and the connection name with which a client connected.
 type connection struct{ key, name string }
 
-// fate is what becomes of a user's connections.
-type fate int
+// action is what a change of users does to a connection.
+type action int
 
 const (
-	goes fate = iota
-	stays
-	changes // its grant does
-	narrows // it may not listen any more to all that it could: what it listens to decides
+	disconnect action = iota
+	unchanged
+	updateGrant // its grant changes
+	narrowed    // it may subscribe to less than before: its subscriptions decide
 )
 
-// fate decides about a connection.
-func (c connection) fate(before, after map[string]grants.User) fate {
+// action returns the action for a connection.
+func (c connection) action(before, after map[string]grants.User) action {
 	user, known := after[c.key]
 	was, is := before[c.key].Of(c.name), user.Of(c.name)
 	switch {
 	case !known:
-		return goes
+		return disconnect
 	case reflect.DeepEqual(was, is):
-		return stays
+		return unchanged
 	case includes(is.Subscribe, was.Subscribe):
-		return changes
+		return updateGrant
 	}
-	return narrows
+	return narrowed
 }
 
-// fateOf decides about a connection whose grant narrows. One that has subscribed to what it is
-// not granted any more goes, because that would outlive the change; a peer that follows a thousand
-// directories is not cut off because one of them is removed.
-func (d *door) fateOf(id uint64, is grants.Grant) fate {
+// actionOnNarrowed returns the action for a connection whose grant narrows. It is closed if it has a subscription that
+// is no longer granted, which would outlive the change. Otherwise it stays, so that a peer that follows a thousand
+// directories is not disconnected because one of them is removed.
+func (d *authenticator) actionOnNarrowed(id uint64, is grants.Grant) action {
 	found, err := d.server.Connz(&server.ConnzOptions{CID: id, Subscriptions: true})
 	if err != nil || len(found.Conns) != 1 {
-		return goes
+		return disconnect
 	}
 	for _, subject := range found.Conns[0].Subs {
 		if !slices.ContainsFunc(is.Subscribe, func(granted string) bool { return covers(granted, subject) }) {
-			return goes
+			return disconnect
 		}
 	}
-	return changes
+	return updateGrant
 }
 
-// covers reports whether a granted subject stands for another, as far as that is plain.
+// covers reports whether a granted subject includes another. It handles only equality and a final ">".
 func covers(granted, subject string) bool {
 	below, wild := strings.CutSuffix(granted, ">")
 	return granted == subject || wild && strings.HasPrefix(subject, below)

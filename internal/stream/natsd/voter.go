@@ -17,37 +17,37 @@ import (
 )
 
 const (
-	// A member that starts calls the roll every startRollEvery. A call that crosses a new route may be lost, so it waits
-	// only startRollTime for the answers.
-	startRollEvery = 50 * time.Millisecond
-	startRollTime  = 500 * time.Millisecond
-	// degradedRollEvery is how often stores are stamped while a member is away, and a write depends on each of the others.
-	// A copy of a folder that is younger than that is not recognized.
-	degradedRollEvery = 500 * time.Millisecond
-	// storeAsidePrefix begins the name of a whole store in asideFolder. The doubt and the time follow.
-	storeAsidePrefix = "store-"
+	// A starting member calls the roll every startRollInterval. A call that crosses a new route may be lost, so it waits
+	// only startRollTimeout for the replies.
+	startRollInterval = 50 * time.Millisecond
+	startRollTimeout  = 500 * time.Millisecond
+	// degradedRollInterval is how often stores are stamped while a member is down, and a write depends on each of the
+	// others. A copy of a folder that is more recent than that is not detected.
+	degradedRollInterval = 500 * time.Millisecond
+	// quarantinedStorePrefix begins the name of a whole store in quarantineFolder. The doubt and the time follow.
+	quarantinedStorePrefix = "store-"
 )
 
-// voter lets a member's JetStream run only while its store may vote: see stamp.go, and voting.go for the rules.
+// voter lets a member's JetStream run only while its store may vote. [roll.decide] has the rules.
 type voter struct {
 	cfg  Config
 	wake chan struct{} // another member has stamped its store for the first time
 	// switching is held while JetStream is started or stopped.
 	switching sync.Mutex
-	warned    bool // of a stamp that could not be written
+	warned    bool // about a stamp that could not be written
 
 	mu       sync.Mutex
-	standing standing // its maps and slices are replaced, never changed
-	verdict  verdict
+	status   storeStatus // its maps and slices are replaced, never changed
+	decision decision
 	roll     roll  // the last one
-	admitted bool  // it has followed a leader, and the others have been told its stamp
+	admitted bool  // it has followed a leader, and has sent its stamp to the others
 	failure  error // why JetStream could not be started
 }
 
-// newVoter reads the stamps. A store without Raft logs has no past to lose, and nor has one that has just grown.
+// newVoter reads the stamps. A store without Raft logs has no history to lose, and nor has one that has just grown.
 func newVoter(cfg Config) (*voter, error) {
 	v := &voter{cfg: cfg, wake: make(chan struct{}, 1)}
-	v.standing = standing{Witnessed: readWitness(cfg).Stamp, Unproven: true, Aside: storesAside(cfg.Dir)}
+	v.status = storeStatus{External: readExternalStamp(cfg).Stamp, Unproven: true, Quarantined: quarantinedStores(cfg.Dir)}
 	voted, err := exists(filepath.Join(storeFolder(cfg.Dir), systemAccount, "_js_"))
 	if err != nil {
 		return nil, err
@@ -60,38 +60,39 @@ func newVoter(cfg Config) (*voter, error) {
 		v.beginEmpty()
 		return v, nil
 	}
-	v.standing.Withheld = true
-	v.standing.stampNote, err = readStamp(cfg)
+	v.status.Withheld = true
+	v.status.stampRecord, err = readStamp(cfg)
 	return v, err
 }
 
-func (v *voter) now() standing {
+func (v *voter) currentStatus() storeStatus {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.standing
+	return v.status
 }
 
-func (v *voter) change(f func(*standing)) {
+func (v *voter) change(f func(*storeStatus)) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	f(&v.standing)
+	f(&v.status)
 }
 
 // beginEmpty gives a new store its first stamp, so that a restart does not take it for an older one.
 func (v *voter) beginEmpty() {
-	was := v.now()
-	note := stampNote{Stamp: max(stamp(time.Now().UnixMilli()), was.Witnessed+1, was.Stamp+1)}
-	if !v.write(note) {
-		note.Stamp = 0
+	was := v.currentStatus()
+	record := stampRecord{Stamp: max(stamp(time.Now().UnixMilli()), was.External+1, was.Stamp+1)}
+	if !v.write(record) {
+		record.Stamp = 0
 	}
-	v.change(func(s *standing) { s.stampNote, s.Empty, s.Unproven, s.Restored = note, true, true, nil })
+	v.change(func(s *storeStatus) { s.stampRecord, s.Empty, s.Unproven, s.Restored = record, true, true, nil })
 }
 
-// write stores a note, and then tells the witness. A full disk must not keep a node from starting, so it only logs.
-func (v *voter) write(note stampNote) (durable bool) {
-	err := note.write(v.cfg)
+// write stores a record, and then the external stamp. A full disk must not keep a node from starting, so errors are
+// only logged.
+func (v *voter) write(record stampRecord) (durable bool) {
+	err := record.write(v.cfg)
 	if durable = err == nil; durable {
-		err = writeWitness(v.cfg, note.Stamp)
+		err = writeExternalStamp(v.cfg, record.Stamp)
 	}
 	if err != nil && !v.warned {
 		v.warned = true
@@ -102,59 +103,60 @@ func (v *voter) write(note stampNote) (durable bool) {
 
 // advance stamps the store of a member that follows a leader, and records the stamps of the others.
 func (v *voter) advance(all roll, members []string) {
-	was := v.now()
-	note := stampNote{Restarts: was.Restarts, Seen: map[string]stamp{}, Members: members}
-	note.Stamp = max(stamp(time.Now().UnixMilli()), was.Stamp+1, was.Witnessed+1, all.seen(v.cfg.Name)+1)
+	was := v.currentStatus()
+	record := stampRecord{Restarts: was.Restarts, Seen: map[string]stamp{}, Members: members}
+	record.Stamp = max(stamp(time.Now().UnixMilli()), was.Stamp+1, was.External+1, all.seen(v.cfg.Name)+1)
 	if was.Unproven && !was.Empty {
-		note.Restarts = append(slices.Clone(was.Restarts[max(0, len(was.Restarts)+1-restartsMax):]), restart{was.Stamp, note.Stamp})
+		record.Restarts = append(slices.Clone(was.Restarts[max(0, len(was.Restarts)+1-restartsMax):]), restart{was.Stamp, record.Stamp})
 	}
-	maps.Copy(note.Seen, was.Seen)
+	maps.Copy(record.Seen, was.Seen)
 	restored := maps.Clone(was.Restored)
 	for _, r := range all {
 		if r.Node != v.cfg.Name && r.Stamp != 0 {
-			note.Seen[r.Node] = max(note.Seen[r.Node], r.Stamp)
+			record.Seen[r.Node] = max(record.Seen[r.Node], r.Stamp)
 		}
 		if restored[r.Node] != r.Stamp { // if it comes back with that folder again, it is older
 			delete(restored, r.Node)
 		}
 	}
-	if v.write(note) {
-		v.change(func(s *standing) { s.stampNote, s.Unproven, s.Empty, s.Restored = note, false, false, restored })
+	if v.write(record) {
+		v.change(func(s *storeStatus) { s.stampRecord, s.Unproven, s.Empty, s.Restored = record, false, false, restored })
 	}
 }
 
-// waiting says why the member does not count as started: nothing if it does. An error is final.
+// waiting returns why the member does not count as started; empty if it does. An error is final.
 func (v *voter) waiting() (reason string, admitted bool, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.verdict.doubt != noDoubt && v.verdict.step == withhold {
-		reason = "this node does not vote: " + v.verdict.reason
+	if v.decision.doubt != noDoubt && v.decision.step == withhold {
+		reason = "this node does not vote: " + v.decision.reason
 	}
-	return reason, v.admitted && !v.standing.Withheld, v.failure
+	return reason, v.admitted && !v.status.Withheld, v.failure
 }
 
-// storesAside lists the stores that a member has moved aside.
-func storesAside(dir string) (folders []string) {
-	entries, _ := os.ReadDir(filepath.Join(dir, asideFolder)) // mostly there is none
+// quarantinedStores lists the stores that a member has quarantined.
+func quarantinedStores(dir string) (folders []string) {
+	entries, _ := os.ReadDir(filepath.Join(dir, quarantineFolder)) // mostly there is none
 	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), storeAsidePrefix) {
-			folders = append(folders, filepath.Join(dir, asideFolder, e.Name()))
+		if strings.HasPrefix(e.Name(), quarantinedStorePrefix) {
+			folders = append(folders, filepath.Join(dir, quarantineFolder, e.Name()))
 		}
 	}
 	return folders
 }
 
-// startWithheld starts a server, without JetStream if its member withholds that. The option is cleared only meanwhile:
-// with it the server tells the others that it is one of them, and checks the health of its streams.
+// startWithheld starts a server, without JetStream if its member withholds that. The option is cleared only during the
+// start: with it the server announces itself to the others as a JetStream peer, and checks the health of its streams.
 func startWithheld(cfg Config, opts *server.Options, start func()) {
-	if cfg.member != nil && cfg.member.voter.now().Withheld {
+	if cfg.member != nil && cfg.member.voter.currentStatus().Withheld {
 		opts.JetStream = false
 		defer func() { opts.JetStream = true }()
 	}
 	start()
 }
 
-// keepVoting calls the roll and acts on it until ctx ends. The call also tells a member that was cut off of removals.
+// keepVoting calls the roll and acts on the result until ctx ends. The call also brings removals to a member that was
+// partitioned.
 func (m *Member) keepVoting(ctx context.Context) {
 	for ctx.Err() == nil {
 		wait := m.reviewVote(ctx)
@@ -170,23 +172,23 @@ func (m *Member) keepVoting(ctx context.Context) {
 func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	v := m.voter
 	reason, admitted, _ := v.waiting()
-	meta, limit := m.meta(), answerTime
+	meta, limit := m.meta(), replyTimeout
 	if meta.Leader == "" && !admitted && reason == "" {
-		limit = startRollTime
+		limit = startRollTimeout
 	}
 	asking, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	reports, _ := m.callRoll(asking, rollCall{Streams: reason != ""}) // those who have answered count
-	self := report{Node: m.cfg.Name, standing: v.now()}
+	reports, _ := m.callRoll(asking, rollCall{Streams: reason != ""}) // the replies that did arrive count
+	self := report{Node: m.cfg.Name, storeStatus: v.currentStatus()}
 	all := append(slices.DeleteFunc(roll(reports), func(r report) bool { return r.Node == self.Node }), self)
 	if ctx.Err() != nil || slices.Contains(m.removed(), self.Node) {
-		return rollEvery
+		return rollInterval
 	}
-	verdict := all.judge(self)
-	err := m.carryOut(ctx, verdict)
-	aside := storesAside(m.cfg.Dir)
+	decision := all.decide(self)
+	err := m.carryOut(ctx, decision)
+	moved := quarantinedStores(m.cfg.Dir)
 	v.mu.Lock()
-	v.roll, v.verdict, v.failure, v.standing.Aside = all, verdict, err, aside
+	v.roll, v.decision, v.failure, v.status.Quarantined = all, decision, err, moved
 	started := v.admitted
 	v.mu.Unlock()
 	switch {
@@ -194,73 +196,73 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 		if started && ctx.Err() == nil { // before that, the start fails with it
 			m.cfg.Log.Error("this node cannot store streams yet", "error", err)
 		}
-		return storeLookEvery
-	case verdict.doubt != noDoubt:
-		return startRollTime
-	case verdict.step == vote && meta.Leader != "":
+		return storeCheckInterval
+	case decision.doubt != noDoubt:
+		return startRollTimeout
+	case decision.step == vote && meta.Leader != "":
 		v.advance(all, slices.Sorted(maps.Keys(meta.Peers)))
 		if !admitted {
-			_, _ = m.callRoll(ctx, rollCall{Stamped: true}) // who misses it calls the roll soon
+			_, _ = m.callRoll(ctx, rollCall{Stamped: true}) // a member that misses this calls the roll soon
 			v.mu.Lock()
 			v.admitted = true
 			v.mu.Unlock()
 		}
 		if len(all) <= len(meta.Peers) {
-			return degradedRollEvery
+			return degradedRollInterval
 		}
 	case !admitted:
-		return startRollEvery
+		return startRollInterval
 	}
-	return rollEvery
+	return rollInterval
 }
 
-// carryOut stops or starts JetStream as a verdict says.
-func (m *Member) carryOut(ctx context.Context, verdict verdict) error {
+// carryOut stops or starts JetStream according to a decision.
+func (m *Member) carryOut(ctx context.Context, decision decision) error {
 	v := m.voter
-	if verdict.step == vote && !v.now().Withheld {
+	if decision.step == vote && !v.currentStatus().Withheld {
 		return nil
 	}
 	v.switching.Lock()
 	defer v.switching.Unlock()
-	if !v.now().Withheld && verdict.step != restore {
-		m.cfg.Log.Error("this node stops voting", "reason", verdict.reason)
-		v.change(func(s *standing) { s.Withheld = true })
-		if err := m.stopStoring(ctx); err != nil {
+	if !v.currentStatus().Withheld && decision.step != restore {
+		m.cfg.Log.Error("this node stops voting", "reason", decision.reason)
+		v.change(func(s *storeStatus) { s.Withheld = true })
+		if err := m.stopJetStream(ctx); err != nil {
 			return err
 		}
 	}
-	switch verdict.step {
+	switch decision.step {
 	case withhold:
 		return nil
 	case renew:
-		if err := m.moveStoreAside(verdict); err != nil {
+		if err := m.quarantineStore(decision); err != nil {
 			return fmt.Errorf("move the NATS store aside: %w", err)
 		}
 		v.beginEmpty()
 	case restore:
-		m.cfg.Log.Warn("all nodes run, and no majority of them has a current store: they go on from what they have", "reason", verdict.reason)
-		v.change(func(s *standing) { s.Restored = verdict.doubted })
+		m.cfg.Log.Warn("all nodes run, and no majority of them has a current store: they go on from what they have", "reason", decision.reason)
+		v.change(func(s *storeStatus) { s.Restored = decision.doubted })
 	case vote:
 	}
-	if v.now().Withheld {
-		if err := m.startStoring(); err != nil {
+	if v.currentStatus().Withheld {
+		if err := m.startJetStream(); err != nil {
 			return err
 		}
 	}
-	v.change(func(s *standing) { s.Withheld = false })
+	v.change(func(s *storeStatus) { s.Withheld = false })
 	return nil
 }
 
-// moveStoreAside is one rename: after a crash the store is still in doubt, or the node starts empty.
-func (m *Member) moveStoreAside(verdict verdict) error {
-	name := storeAsidePrefix + string(verdict.doubt) + time.Now().UTC().Format("-20060102T150405.000Z")
-	kept := filepath.Join(m.cfg.Dir, asideFolder, name)
+// quarantineStore is one rename: after a crash the store is still in doubt, or the node starts empty.
+func (m *Member) quarantineStore(decision decision) error {
+	name := quarantinedStorePrefix + string(decision.doubt) + time.Now().UTC().Format("-20060102T150405.000Z")
+	kept := filepath.Join(m.cfg.Dir, quarantineFolder, name)
 	if err := errors.Join(os.MkdirAll(kept, 0o700), syncName(m.cfg.fsync(), filepath.Dir(kept)), syncName(m.cfg.fsync(), m.cfg.Dir)); err != nil {
 		return err
 	}
 	if err := move(m.cfg, storeFolder(m.cfg.Dir), storeFolder(kept)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	m.cfg.Log.Warn("this node has moved its NATS store aside, and copies the streams from the others", "reason", verdict.reason, "kept", kept)
+	m.cfg.Log.Warn("this node has moved its NATS store aside, and copies the streams from the others", "reason", decision.reason, "kept", kept)
 	return nil
 }

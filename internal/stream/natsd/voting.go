@@ -6,21 +6,21 @@ import (
 	"slices"
 )
 
-// standing is what a member tells the others of its store. Releases up to 0.2.0 tell nothing.
-type standing struct {
-	stampNote
-	// Witnessed is the stamp that the file outside the data folder had at the start.
-	Witnessed stamp `json:"witnessed,omitempty"`
-	// Withheld says that the server runs without JetStream, and so neither votes nor stores.
+// storeStatus is a member's report on its store. Releases up to 0.2.0 send none.
+type storeStatus struct {
+	stampRecord
+	// External is the stamp that the file outside the data folder had at the start.
+	External stamp `json:"witnessed,omitempty"`
+	// Withheld is set while the server runs without JetStream, and so neither votes nor stores.
 	Withheld bool `json:"withheld,omitempty"`
-	// Unproven says that it has not stamped its store since its start.
+	// Unproven is set until it has stamped its store after its start.
 	Unproven bool `json:"unproven,omitempty"`
-	// Empty says that it began without streams, and has not followed a leader yet.
+	// Empty is set if it began without streams, and has not followed a leader yet.
 	Empty bool `json:"empty,omitempty"`
 	// Restored are the nodes with which it was restored together, itself included, and the stamps that they had.
 	Restored map[string]stamp `json:"restored,omitempty"`
-	// Aside are the stores that it has moved aside.
-	Aside []string `json:"aside,omitempty"`
+	// Quarantined are the stores that it has quarantined.
+	Quarantined []string `json:"aside,omitempty"`
 }
 
 // doubt is why a store must not vote.
@@ -30,20 +30,20 @@ const (
 	noDoubt doubt = ""
 	// older: the node has run since its folder was copied.
 	older doubt = "older"
-	// diverged: another node has voted with an older folder meanwhile, so this store may hold entries that it takes for
-	// committed and the others lack. NATS never repairs that: the server stays behind, or serves them.
+	// diverged: another node has voted with an older folder meanwhile, so this store may hold entries that it considers
+	// committed and the others lack. NATS never repairs that: the server lags forever, or serves them.
 	diverged doubt = "diverged"
 )
 
 // roll is the reports of all members that answer.
 type roll []report
 
-// doubt judges the store of one of them, and says why.
+// doubt checks the store of one member, and returns the reason for any doubt.
 func (all roll) doubt(r report) (doubt, string) {
 	if r.Empty || slices.ContainsFunc(all, func(o report) bool { s, ok := o.Restored[r.Node]; return ok && s == r.Stamp }) {
 		return noDoubt, ""
 	}
-	if later := max(r.Witnessed, all.seen(r.Node)); later > r.Stamp && r.Unproven {
+	if later := max(r.External, all.seen(r.Node)); later > r.Stamp && r.Unproven {
 		return older, fmt.Sprintf("its data folder is an older copy: the node has run until %v", later)
 	}
 	for _, o := range all {
@@ -68,34 +68,34 @@ type step int
 const (
 	withhold step = iota // it runs without JetStream
 	vote
-	renew   // it moves the store aside and starts empty: NATS counts an empty server's vote only if all have voted
+	renew   // it quarantines the store and starts empty: NATS counts an empty server's vote only if all have voted
 	restore // it votes although it is in doubt, because no better majority exists
 )
 
-// verdict is a step with its reasons.
-type verdict struct {
+// decision is a step with its reasons.
+type decision struct {
 	step    step
 	doubt   doubt
 	reason  string
 	doubted map[string]stamp
 }
 
-// judge decides for one member.
-func (all roll) judge(self report) verdict {
-	var v verdict
+// decide returns the decision for one member.
+func (all roll) decide(self report) decision {
+	var v decision
 	if v.doubt, v.reason = all.doubt(self); v.doubt == noDoubt {
-		if self.Withheld && !self.Empty && len(all) < 2 { // nobody could have told it
+		if self.Withheld && !self.Empty && len(all) < 2 { // no other member has replied that could reveal an older copy
 			return v
 		}
-		return verdict{step: vote}
+		return decision{step: vote}
 	}
 	v.doubted = map[string]stamp{}
-	sound, storing, led, size := 0, 0, false, max(Replicas, len(self.Members)+1)
+	healthy, storing, led, size := 0, 0, false, max(Replicas, len(self.Members)+1)
 	for _, r := range all {
 		if d, _ := all.doubt(r); d != noDoubt {
 			v.doubted[r.Node] = r.Stamp
-		} else if r.Stamp == 0 || len(r.Members) > 0 { // else it has never followed a leader, and its vote does not count
-			sound, storing = sound+1, storing+one(!r.Withheld)
+		} else if r.Stamp == 0 || len(r.Members) > 0 { // otherwise it has never followed a leader, and its vote does not count
+			healthy, storing = healthy+1, storing+one(!r.Withheld)
 			if r.Leader {
 				led, size = true, len(r.Peers)+1
 			}
@@ -104,7 +104,7 @@ func (all roll) judge(self report) verdict {
 	switch quorum, outdated := size/2+1, all.outdated(); {
 	case led && storing >= quorum:
 		v.step = renew
-	case sound >= quorum:
+	case healthy >= quorum:
 		v.reason += "; it votes again when the other nodes have elected a leader"
 	case !all.complete(self):
 		v.reason += "; it votes again when a majority of the other nodes runs without it, or all nodes run"
@@ -117,8 +117,8 @@ func (all roll) judge(self report) verdict {
 	return v
 }
 
-// outdated returns the older nodes that another one saw later, and so has a newer store, even if that was restored too.
-// It returns none if a stream could lose all its replicas with them.
+// outdated returns the older nodes of which another node has seen a later stamp. That node has a newer store, even if
+// it was restored too. It returns none if a stream could lose all its replicas with them.
 func (all roll) outdated() (nodes []string) {
 	for _, r := range all {
 		if d, _ := all.doubt(r); d == older && all.seen(r.Node) > r.Stamp {

@@ -10,7 +10,7 @@ import (
 func TestJudge(t *testing.T) {
 	// node is one that has stopped at stamp 100, as the others have, and starts.
 	node := func(name string, changes ...func(*report)) report {
-		r := report{Node: name, standing: standing{Withheld: true, Unproven: true, Witnessed: 100, stampNote: stampNote{Stamp: 100, Seen: map[string]stamp{}}}}
+		r := report{Node: name, storeStatus: storeStatus{Withheld: true, Unproven: true, External: 100, stampRecord: stampRecord{Stamp: 100, Seen: map[string]stamp{}}}}
 		for _, other := range []string{"n1", "n2", "n3"} {
 			if other != name {
 				r.Seen[other], r.Members = 100, append(r.Members, peerID(other))
@@ -21,13 +21,15 @@ func TestJudge(t *testing.T) {
 		}
 		return r
 	}
-	witnessed := func(r *report) { r.Witnessed = 200 }
+	witnessed := func(r *report) { r.External = 200 }
 	sawLater := func(r *report) { r.Seen["n1"], r.Seen["n2"] = 200, 200 }
 	sawN1Later := func(r *report) { r.Seen["n1"] = 200 }
 	votes := func(r *report) { r.Withheld = false }
 	leads := func(r *report) { r.Withheld, r.Leader, r.Peers = false, true, map[string]string{"a": "", "b": ""} }
-	empty := func(r *report) { r.standing = standing{Empty: true, Unproven: true, stampNote: stampNote{Stamp: 300}} }
-	released := func(r *report) { r.standing = standing{} }
+	empty := func(r *report) {
+		r.storeStatus = storeStatus{Empty: true, Unproven: true, stampRecord: stampRecord{Stamp: 300}}
+	}
+	released := func(r *report) { r.storeStatus = storeStatus{} }
 	wentBack := func(r *report) { r.Stamp, r.Unproven, r.Restarts = 300, false, []restart{{50, 300}} }
 	restarted := func(r *report) { r.Stamp, r.Unproven, r.Restarts = 300, false, []restart{{100, 300}} }
 	restored := func(r *report) { r.Restored = map[string]stamp{"n1": 100} }
@@ -58,7 +60,7 @@ func TestJudge(t *testing.T) {
 		"another went back":           {roll{node("n1"), node("n2", wentBack, votes)}, withhold, diverged},
 		"and has elected a leader":    {roll{node("n1"), node("n2", wentBack, votes), node("n3", leads, func(r *report) { r.Seen["n2"] = 300 })}, renew, diverged},
 	} {
-		if v := c.all.judge(c.all[0]); v.step != c.step || v.doubt != c.doubt {
+		if v := c.all.decide(c.all[0]); v.step != c.step || v.doubt != c.doubt {
 			t.Errorf("%s: %+v", name, v)
 		}
 	}
@@ -68,7 +70,7 @@ func TestStuckFollowerIsReported(t *testing.T) {
 	var stalled stalls
 	var now time.Time
 	for i := range uint64(5) {
-		now = now.Add(stuckAfter / 4)
+		now = now.Add(stuckTimeout / 4)
 		peers := map[string]server.RaftzGroupPeer{
 			peerID("stuck"): {LastReplicatedIndex: 9}, peerID("slow"): {LastReplicatedIndex: i}, peerID("idle"): {LastReplicatedIndex: 10}, peerID("dead"): {},
 		}
@@ -91,18 +93,18 @@ func TestNewestOfRestoredStoresGoesOn(t *testing.T) {
 	var all roll
 	for i, name := range []string{"n1", "n2", "n3"} {
 		at := stamp(100 * (i + 1))
-		note := stampNote{Stamp: at, Seen: map[string]stamp{"n1": at, "n2": at, "n3": at}}
-		delete(note.Seen, name)
-		all = append(all, report{Node: name, standing: standing{Withheld: true, Unproven: true, Witnessed: 900, stampNote: note}})
+		record := stampRecord{Stamp: at, Seen: map[string]stamp{"n1": at, "n2": at, "n3": at}}
+		delete(record.Seen, name)
+		all = append(all, report{Node: name, storeStatus: storeStatus{Withheld: true, Unproven: true, External: 900, stampRecord: record}})
 	}
-	newest := all.judge(all[2])
+	newest := all.decide(all[2])
 	if newest.step != restore {
 		t.Fatalf("n3: %+v", newest)
 	}
 	for _, restored := range []map[string]stamp{nil, newest.doubted} { // before and after n3 has decided
 		all[2].Restored = restored
 		for _, r := range all[:2] {
-			if v := all.judge(r); v.step != renew {
+			if v := all.decide(r); v.step != renew {
 				t.Errorf("%s, after %v were restored: %+v", r.Node, restored, v)
 			}
 		}

@@ -10,34 +10,35 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// NATS can demand that the replicas of a stream lie in different zones (JetStreamUniqueTag), but then makes no stream
-// where there are too few zones, which no node knows when it starts. So it places streams as it likes, and the leader
-// of each moves what shares a zone. A replica is given up only when its successor has caught up.
+// NATS can require that the replicas of a stream lie in different zones (JetStreamUniqueTag), but then creates no
+// stream if there are too few zones, which no node knows when it starts. So NATS places streams freely, and each
+// stream's leader moves the replicas that share a zone. A replica is dropped only when its successor has caught up.
 const (
-	spreadEvery = 10 * time.Second
-	// movesMax is how many of the streams that one server leads are on their way at a time.
+	spreadInterval = 10 * time.Second
+	// movesMax is how many of the streams that one server leads move at a time.
 	movesMax = 8
-	// removalQuiet is how long nothing is spread after a step of a removal: it would go back to the server that leaves.
-	removalQuiet = 30 * time.Second
+	// removalGrace is how long nothing is spread after a step of a removal: replicas would move back to the leaving
+	// server.
+	removalGrace = 30 * time.Second
 )
 
 func zoneTag(zone string) string { return "zone:" + zone }
 
-// crowded returns the first keeper of a stream that shares its zone with another, and a zone that has none. zones
-// are those of the servers that run, by name: nothing is moved while a keeper is away.
-func crowded(keepers []string, zones map[string]string) (node, free string, found bool) {
+// crowded returns the first server of a stream that shares its zone with another, and a zone without a replica. zones
+// are those of the running servers, by name: nothing is moved while one of the stream's servers is down.
+func crowded(replicas []string, zones map[string]string) (node, free string, found bool) {
 	held := map[string]int{}
-	for _, keeper := range keepers {
-		zone, runs := zones[keeper]
+	for _, name := range replicas {
+		zone, runs := zones[name]
 		if !runs {
 			return "", "", false
 		}
 		held[zone]++
 	}
-	i := slices.IndexFunc(keepers, func(keeper string) bool { return zones[keeper] != "" && held[zones[keeper]] > 1 })
-	for zone := range maps.Values(zones) { // in no order, so that the streams go to all that are free
+	i := slices.IndexFunc(replicas, func(name string) bool { return zones[name] != "" && held[zones[name]] > 1 })
+	for zone := range maps.Values(zones) { // in random order, to spread the streams over all free zones
 		if i >= 0 && zone != "" && held[zone] == 0 {
-			return keepers[i], zone, true
+			return replicas[i], zone, true
 		}
 	}
 	return "", "", false
@@ -49,7 +50,7 @@ func (m *Member) spread(ctx context.Context) {
 		return
 	}
 	reports, err := m.callRoll(ctx, rollCall{})
-	if asked := m.removalAsked.Load(); err != nil || asked != nil && time.Since(*asked) < removalQuiet {
+	if request := m.lastRemovalStep.Load(); err != nil || request != nil && time.Since(*request) < removalGrace {
 		return
 	}
 	zones := map[string]string{}
@@ -64,17 +65,17 @@ func (m *Member) spread(ctx context.Context) {
 		moves += one(s.Cluster.Desired != nil)
 	}
 	for _, s := range led {
-		var keepers []string
+		var replicas []string
 		for _, p := range s.Cluster.Replicas {
-			keepers = append(keepers, p.Name)
+			replicas = append(replicas, p.Name)
 		}
-		node, zone, found := crowded(append(keepers, m.cfg.Name), zones) // a follower goes: that needs no election
+		node, zone, found := crowded(append(replicas, m.cfg.Name), zones) // prefer to move a follower: that needs no election
 		if !found || s.Cluster.Desired != nil || moves >= movesMax {
 			continue
 		}
 		moves++
 		move := server.JSApiMetaServerStreamMoveRequest{Server: node, Tags: []string{zoneTag(zone)}}
-		if err := m.askLeader(ctx, fmt.Sprintf(server.JSApiServerStreamMoveT, account, s.Name), move); err != nil {
+		if err := m.requestLeader(ctx, fmt.Sprintf(server.JSApiServerStreamMoveT, account, s.Name), move); err != nil {
 			m.cfg.Log.Warn("two replicas of a stream stay in one zone for now", "stream", s.Name, "zone", zones[node], "error", err)
 			return
 		}

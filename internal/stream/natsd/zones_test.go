@@ -17,14 +17,14 @@ import (
 
 func TestCrowded(t *testing.T) {
 	zones := map[string]string{"a1": "a", "a2": "a", "b1": "b", "c1": "c", "x": "", "y": ""}
-	for keepers, want := range map[string]string{
+	for replicas, want := range map[string]string{
 		"a1 b1 c1":   "",
 		"b1 a2 a1":   "a2c",
 		"a1 a2 away": "",
 		"x y a1":     "",
 	} {
-		if node, free, found := crowded(strings.Fields(keepers), zones); node+free != want || found != (want != "") {
-			t.Errorf("%s: %q to %q", keepers, node, free)
+		if node, free, found := crowded(strings.Fields(replicas), zones); node+free != want || found != (want != "") {
+			t.Errorf("%s: %q to %q", replicas, node, free)
 		}
 	}
 	delete(zones, "c1")
@@ -40,7 +40,7 @@ func TestReplicasGoToDifferentZones(t *testing.T) {
 	cfg := jetstream.StreamConfig{Name: "S", Replicas: Replicas, Placement: &jetstream.Placement{Tags: []string{"!" + nodeTag("n4")}}}
 	var made time.Time
 	until(t, "the stream is made without the third zone", func(ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(ctx, leaderTime)
+		ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 		defer cancel()
 		s, err := js.CreateStream(ctx, cfg)
 		if err == nil {
@@ -57,15 +57,15 @@ func TestReplicasGoToDifferentZones(t *testing.T) {
 		return err
 	})
 	until(t, "it is in three zones", func(ctx context.Context) error {
-		var keepers []string
+		var replicas []string
 		for _, s := range servers {
 			s.Member().spread(ctx)
 			if held := s.Member().streams(); len(held) == 1 && held[0].State.Msgs == 1 && held[0].Created.Equal(made) {
-				keepers = append(keepers, s.cfg.Cluster.Zone)
+				replicas = append(replicas, s.cfg.Cluster.Zone)
 			}
 		}
-		if !slices.Equal(keepers, []string{"Left", "Middle", "Right"}) {
-			return fmt.Errorf("it is kept in %v", keepers)
+		if !slices.Equal(replicas, []string{"Left", "Middle", "Right"}) {
+			return fmt.Errorf("it is kept in %v", replicas)
 		}
 		return nil
 	})
@@ -75,7 +75,7 @@ func TestReplicasGoToDifferentZones(t *testing.T) {
 			return nil
 		}
 		to := server.JSApiLeaderStepdownRequest{Placement: &server.Placement{Preferred: "n4"}}
-		return errors.Join(errors.New("another leads"), leaver.Member().askLeader(ctx, server.JSApiLeaderStepDown, to))
+		return errors.Join(errors.New("another leads"), leaver.Member().requestLeader(ctx, server.JSApiLeaderStepDown, to))
 	})
 	until(t, "the only server of a zone can leave", func(ctx context.Context) error {
 		left, err := servers[0].Member().Remove(ctx, api.ServerRemoval{Node: "n4"})

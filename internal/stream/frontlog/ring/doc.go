@@ -10,8 +10,8 @@
 //	frames    ring number (8), sequence (8), safe (8), flushed (8), lengths of subject (2) and
 //	          message (4), subject, message, CRC-32C
 //
-// Numbers are big endian. A frame begins on a page of 4 KiB, and one that would pass the end of the file begins on
-// page 1 instead. It is overwritten only once the journal is synced past it.
+// Numbers are big endian. A frame begins on a page of 4 KiB, and one that would pass the end of the file begins on page
+// 1 instead. It is overwritten only once the journal is synced past it.
 //
 // # Recovery
 //
@@ -19,9 +19,9 @@
 //	killed between frame and append  appended
 //	power lost, ring ahead           the frames that continue the journal are appended
 //	power lost, journal ahead        nothing to do
-//	both torn                        the journal ends at its hole, frames continue it; what lacks was not flushed
+//	both torn                        the journal ends at its hole, frames continue it; the rest was not flushed
 //	anything else                    refused and kept; see [Refusal]
 //
-// A replica names its ring while that is in use, and is opened only with the receipt. So a ring that is missing or was
-// replaced is noticed. One that is restored to an earlier moment of its own life is not.
+// A store records its ring's number while the ring is in use, and then opens only with the receipt. So a missing or
+// replaced ring is detected. A ring that is restored to an earlier state of itself is not.
 package ring

@@ -18,7 +18,8 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// Folders in that of the NATS server, and the ending of a file that is being made. No stream has a dot in its name.
+// Subfolders of the NATS server's folder, and the suffix of a file that is being created. No stream has a dot in its
+// name.
 const (
 	frontFolder   = "front"
 	refusedFolder = "refused"
@@ -29,10 +30,10 @@ const (
 // of which every later frame in it has to walk.
 const zeroBytes = 16 << 10
 
-// ErrLost is returned when a ring that was in use has not been carried into its journal.
+// ErrLost is returned when a ring that was in use has not been replayed into its journal.
 var ErrLost = errors.New("the front log is lost, and with it perhaps the last writes that were flushed")
 
-// Folder holds the rings of one NATS server, one for each stream at most, and knows who writes to them.
+// Folder holds the rings of one NATS server, at most one per stream, and tracks their users.
 type Folder struct {
 	fs  vfs.FS
 	dir string // the server's
@@ -42,9 +43,9 @@ type Folder struct {
 	users map[string]User // by stream
 }
 
-// User is who may put frames into the ring of a stream.
+// User is the writer of a stream's ring.
 type User interface {
-	// Close has it put no more, and returns nil when all of them are in the journal, synced.
+	// Close stops it from putting frames, and returns nil when all its frames are in the journal, synced.
 	Close(ctx context.Context) error
 }
 
@@ -55,7 +56,7 @@ func In(fsys vfs.FS, dir string, log *slog.Logger) *Folder {
 
 func (f *Folder) path(name string) string { return filepath.Join(f.dir, frontFolder, name) }
 
-// Pays reports whether a ring is synced faster than a journal here: not where every write takes a new block.
+// Pays reports whether a ring syncs faster than a journal here. On a copy-on-write file system it does not.
 func (f *Folder) Pays() bool { return !vfs.CopiesOnWrite(f.dir) }
 
 // Make makes the ring of a stream, durably. All its blocks are written, so that no sync of a frame has to wait for
@@ -75,7 +76,7 @@ func newNumber() uint64 {
 	return order.Uint64(random[:]) | 1
 }
 
-// leaveReceipt closes the header of a ring in place, which a full disk allows too, and then gives the rest back.
+// leaveReceipt marks the header of a ring closed in place, which works on a full disk too, and then truncates the file.
 func (f *Folder) leaveReceipt(h Header) error {
 	file, err := f.fs.Open(f.path(h.Stream))
 	if err != nil {
@@ -91,7 +92,7 @@ func (f *Folder) leaveReceipt(h Header) error {
 	return errors.Join(err, file.Close())
 }
 
-// replace gives a stream a file of a header and zeroes, whole or not at all, and returns it open.
+// replace atomically gives a stream a file of a header and zeroes, and returns it open.
 func (f *Folder) replace(h Header, size int64) (_ vfs.File, err error) {
 	name := f.path(h.Stream)
 	if err := f.makeFolder(frontFolder); err != nil {
@@ -171,7 +172,7 @@ func (f *Folder) Settled(stream string, number uint64) error {
 	return nil
 }
 
-// DropReceipt removes the receipt of a stream, which nobody will ask for any more.
+// DropReceipt removes a stream's receipt once it is no longer needed.
 func (f *Folder) DropReceipt(stream string) error {
 	if h, err := f.header(stream); err != nil || !h.Closed {
 		return nil //nolint:nilerr // what is no receipt stays
@@ -179,7 +180,7 @@ func (f *Folder) DropReceipt(stream string) error {
 	return f.remove(stream)
 }
 
-// refuse keeps a ring whose frames are not applied, and says so.
+// refuse keeps a ring whose frames are not applied, and logs that.
 func (f *Folder) refuse(stream string, h Header, why Refusal) error {
 	kept := filepath.Join(f.dir, refusedFolder, fmt.Sprintf("%s-%016x", stream, cmp.Or(h.Number, newNumber())))
 	f.log.Error("a front log is refused: its writes are not applied, and it is kept", "stream", stream, "why", why, "file", kept)
@@ -203,7 +204,7 @@ func (f *Folder) refuse(stream string, h Header, why Refusal) error {
 	return receipt.Close()
 }
 
-// Refused returns the files of the rings that were refused, until a person removes them.
+// Refused returns the files of the refused rings, until an operator removes them.
 func (f *Folder) Refused() []string {
 	dir := filepath.Join(f.dir, refusedFolder)
 	names, _ := f.fs.ReadDir(dir) // as a rule there is no such folder
@@ -213,8 +214,8 @@ func (f *Folder) Refused() []string {
 	return names
 }
 
-// Unsettled returns the streams that have a ring which was not closed. It removes what was left half made, and the
-// receipts of streams that exist no more. Nobody uses the folder yet.
+// Unsettled returns the streams whose ring was not closed. It removes unfinished files, and the receipts of deleted
+// streams. The folder must not be in use yet.
 func (f *Folder) Unsettled(exists func(stream string) bool) (streams []string, err error) {
 	names, err := f.fs.ReadDir(f.path(""))
 	if errors.Is(err, fs.ErrNotExist) {

@@ -14,11 +14,12 @@ import (
 
 // Sizes, in bytes.
 const (
-	// Bytes is the size of a ring. Frames leave it within a sync of the journal, so it holds far more than it has to.
+	// Bytes is the size of a ring. A frame is needed only until the journal's next sync, so this is far more than
+	// necessary.
 	Bytes = 16 << 20
 	// pageBytes is what frames are aligned to: a write that a power cut tears harms no frame before it.
 	pageBytes = 4 << 10
-	// lapBytes is the room for frames: all behind the header's page.
+	// lapBytes is the space for frames: everything after the header's page.
 	lapBytes = Bytes - pageBytes
 
 	headerBytes = len(magic) + 1 + 1 + 8 + 8 + 2
@@ -34,23 +35,22 @@ const (
 // ErrDamaged is returned for a file that cannot be read as a ring.
 var ErrDamaged = errors.New("the front log is damaged")
 
-// Header says whose a ring is. It lies in one sector of the disk, so it is the old or the new one whenever the
-// power fails.
+// Header identifies a ring and its stream. It lies in one disk sector, so a power loss leaves the old or the new one.
 type Header struct {
 	// Number is random, and never zero. Each frame repeats it, so data of a guest cannot pass for a frame.
 	Number uint64
 	Stream string
-	// Created tells the stream from an earlier or later one of its name.
+	// Created distinguishes the stream from an earlier or later one of the same name.
 	Created events.Instant
-	// Closed says that the journal has all that the ring held, synced. What is left is a receipt.
+	// Closed is set when the journal has all frames, synced. The file is then a receipt.
 	Closed bool
 }
 
 // Frame is one message of a journal.
 type Frame struct {
 	Sequence uint64
-	// Safe is the sequence up to which the journal was synced when the frame was written, and Flushed that up to which
-	// all messages were durable, there or here. They tell damage from what a power cut may take.
+	// Safe is the sequence up to which the journal was synced when the frame was written, and Flushed that up to which all
+	// messages were durable, there or here. They distinguish damage from the normal losses of a power cut.
 	Safe, Flushed uint64
 	Subject       string
 	Message       []byte
@@ -71,7 +71,7 @@ func sealPages(b []byte) []byte {
 
 func wholePages(n int) int { return (n + pageBytes - 1) / pageBytes * pageBytes }
 
-// sealed reports whether b has a checksum behind its first n bytes, and that fits.
+// sealed reports whether the first n bytes of b are followed by their checksum.
 func sealed(b []byte, n uint64) bool {
 	return n+crcBytes <= uint64(len(b)) && order.Uint32(b[n:]) == checksum(b[:n])
 }
@@ -135,8 +135,8 @@ func decodeFrame(pages []byte, ring uint64) (Frame, int) {
 	}, wholePages(int(end) + crcBytes)
 }
 
-// Decode reads a whole file: no pointer says where frames are, so none can lie. The frames, of all laps, come by
-// sequence and alias file.
+// Decode scans a whole file: there is no pointer to the frames, so none can be stale. It returns the frames of all
+// laps, sorted by sequence. They alias file.
 func Decode(file []byte) (Header, []Frame, error) {
 	h, err := decodeHeader(file)
 	if err != nil || h.Closed {

@@ -9,10 +9,10 @@ import (
 	"tidemark/events"
 )
 
-// Refusal says why the frames of a ring are not applied.
+// Refusal is the reason why the frames of a ring are not applied.
 type Refusal string
 
-// After Overtaken the journal is whole, and its directory goes on. After the others it may lack what was flushed.
+// After Overtaken the journal is intact, and its directory continues. After the others it may lack flushed writes.
 const (
 	Overtaken Refusal = "the journal holds other messages in the place of its frames"
 	Gap       Refusal = "the journal lacks messages that cannot be put back in their place"
@@ -20,7 +20,7 @@ const (
 	Damaged   Refusal = "the file is damaged"
 )
 
-// Journal is the stream of a ring while nobody else can reach it.
+// Journal is the stream of a ring, with exclusive access.
 type Journal interface {
 	// State returns the zero state if there is no such stream.
 	State(ctx context.Context) (State, error)
@@ -37,8 +37,8 @@ type State struct {
 	First, Last uint64
 }
 
-// Recover carries the ring of a stream into its journal and leaves a receipt, or refuses it. It may be repeated after
-// a crash at any point.
+// Recover replays the ring of a stream into its journal and leaves a receipt, or refuses the ring. It may be repeated
+// after a crash at any point.
 func (f *Folder) Recover(ctx context.Context, stream string, j Journal) error {
 	file, err := f.read(stream, Bytes+1)
 	if err != nil {
@@ -65,7 +65,7 @@ func (f *Folder) Recover(ctx context.Context, stream string, j Journal) error {
 	if err == nil && why == "" {
 		err = j.Append(ctx, missing)
 	}
-	if err := errors.Join(err, j.Sync(ctx)); err != nil { // after a kill, what the journal held is not synced either
+	if err := errors.Join(err, j.Sync(ctx)); err != nil { // after a kill, the journal's earlier messages are not synced either
 		return err
 	}
 	if why != "" {
@@ -75,8 +75,8 @@ func (f *Folder) Recover(ctx context.Context, stream string, j Journal) error {
 	return f.leaveReceipt(h)
 }
 
-// divide returns the frames up to the end of a journal, and those that continue it. Frames behind a hole were never
-// flushed, like the message that is missing, unless one of them says that this was durable: that is a gap.
+// divide returns the frames up to the end of a journal, and those that continue it. Frames after a hole were never
+// flushed, like the missing message, unless one of them records that message as durable: that is a gap.
 func divide(frames []Frame, last uint64) (held, missing []Frame, gap bool) {
 	begin := 0
 	for begin < len(frames) && frames[begin].Sequence <= last {
@@ -89,8 +89,8 @@ func divide(frames []Frame, last uint64) (held, missing []Frame, gap bool) {
 	return frames[:begin], frames[begin:end], slices.ContainsFunc(frames[end:], func(f Frame) bool { return f.Flushed > last })
 }
 
-// inDoubt returns the frames that a journal which begins at a sequence has to show: all that are not known to be safe.
-// What was trimmed was committed.
+// inDoubt returns the frames to compare with a journal that begins at first: all that are not known to be safe. Trimmed
+// messages were committed.
 func inDoubt(held []Frame, first uint64) []Frame {
 	if len(held) == 0 {
 		return nil
@@ -99,8 +99,8 @@ func inDoubt(held []Frame, first uint64) []Frame {
 	return slices.DeleteFunc(slices.Clone(held), func(f Frame) bool { return f.Sequence <= safe || f.Sequence < first })
 }
 
-// compare returns why a journal does not fit frames that it should hold, and others that should continue it; nothing if
-// it does.
+// compare returns why a journal does not match the frames that it should hold, or those that should continue it; empty
+// if it matches.
 func compare(ctx context.Context, j Journal, held, missing []Frame) (Refusal, error) {
 	for _, f := range held {
 		switch stored, err := j.Message(ctx, f.Sequence); {

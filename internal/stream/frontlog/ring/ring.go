@@ -11,7 +11,8 @@ import (
 // ErrFull is returned for a frame that would overwrite one whose message is not safe in the journal yet.
 var ErrFull = errors.New("the front log is full")
 
-// Ring is an open ring. Put is called by one at a time, the syncs beside it, and the others when neither is.
+// Ring is an open ring. Calls of Put must not be concurrent, but the syncs may run concurrently with Put. The other
+// methods need exclusive access.
 type Ring struct {
 	folder *Folder
 	header Header
@@ -19,18 +20,18 @@ type Ring struct {
 	// next is where the next frame goes, counted over all laps; needed are the frames that may not be overwritten,
 	// oldest first.
 	next   uint64
-	needed []place
+	needed []frameOffset
 	pages  []byte
 }
 
-type place struct{ sequence, at uint64 }
+type frameOffset struct{ sequence, at uint64 }
 
-// Number returns what tells the ring from all others.
+// Number returns the ring's unique number.
 func (r *Ring) Number() uint64 { return r.header.Number }
 
 // Put writes a frame: it survives the death of the process. After any error but [ErrFull] it may be there or not.
 func (r *Ring) Put(f Frame) error {
-	free := slices.IndexFunc(r.needed, func(p place) bool { return p.sequence > f.Safe })
+	free := slices.IndexFunc(r.needed, func(p frameOffset) bool { return p.sequence > f.Safe })
 	if free < 0 {
 		free = len(r.needed)
 	}
@@ -46,11 +47,11 @@ func (r *Ring) Put(f Frame) error {
 	if _, err := r.file.WriteAt(r.pages, int64(pageBytes+at%lapBytes)); err != nil {
 		return fmt.Errorf("write to the front log: %w", err)
 	}
-	r.next, r.needed = at+size, append(r.needed, place{f.Sequence, at})
+	r.next, r.needed = at+size, append(r.needed, frameOffset{f.Sequence, at})
 	return nil
 }
 
-// Sync makes the frames that were put survive power loss. After an error none is known to.
+// Sync makes the frames that were put survive power loss. After an error none is known to be durable.
 func (r *Ring) Sync() error {
 	if err := vfs.SyncData(r.file); err != nil {
 		return fmt.Errorf("sync the front log: %w", err)
@@ -58,20 +59,19 @@ func (r *Ring) Sync() error {
 	return nil
 }
 
-// StartSync has the disk begin with what the next Sync would find. It promises nothing.
+// StartSync starts writeback, to shorten the next Sync. It guarantees nothing.
 func (r *Ring) StartSync() { r.file.StartWriteback(0, Bytes) }
 
-// Close lets go of the file. Unless one of the methods below follows, the next start carries its frames into the
-// journal.
+// Close closes the file. Unless one of the methods below follows, the next start replays its frames into the journal.
 func (r *Ring) Close() error { return r.file.Close() }
 
-// LeaveReceipt says that the journal has every frame, and is synced.
+// LeaveReceipt records that the journal has every frame, and is synced.
 func (r *Ring) LeaveReceipt() error { return r.folder.leaveReceipt(r.header) }
 
-// Remove is LeaveReceipt where nobody will ask for one.
+// Remove replaces LeaveReceipt where no receipt is needed.
 func (r *Ring) Remove() error {
 	return errors.Join(r.folder.remove(r.header.Stream), r.folder.fs.SyncDir(r.folder.path("")))
 }
 
-// Refuse keeps the file for a person, because the journal does not take its frames.
+// Refuse keeps the file for an operator, because the journal does not accept its frames.
 func (r *Ring) Refuse(why Refusal) error { return r.folder.refuse(r.header.Stream, r.header, why) }

@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// Use makes somebody the user of a stream's ring, until [Folder.Release]. It reports whether there was no other.
+// Use registers u as the user of a stream's ring, until [Folder.Release]. It returns false if there is another user.
 func (f *Folder) Use(stream string, u User) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -16,7 +16,7 @@ func (f *Folder) Use(stream string, u User) bool {
 	return true
 }
 
-// Release says that a user has nothing left that the journal lacks.
+// Release unregisters a user, all of whose frames are in the journal.
 func (f *Folder) Release(stream string, u User) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -39,7 +39,7 @@ func (f *Folder) Close(ctx context.Context, stream string) error {
 	return nil
 }
 
-// Block keeps everybody from a stream whose ring could not be recovered: a claim would take the place of its frames.
+// Block prevents any use of a stream whose ring could not be recovered: a claim would take the place of its frames.
 func (f *Folder) Block(stream string, why error) {
 	f.Use(stream, &blocked{fmt.Errorf("%w; mend that and restart, or move %s away to give its writes up", why, f.path(stream))})
 }
