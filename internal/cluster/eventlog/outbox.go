@@ -155,7 +155,7 @@ func (o *Outbox) next() (queued, bool) {
 
 // store retries until an event is stored, or ctx ends.
 func (o *Outbox) store(ctx context.Context, q queued) error {
-	for delay := retryDelayMin; ; delay = min(2*delay, retryDelayMax) {
+	for attempt := 0; ; attempt++ {
 		err := o.tryStore(ctx, q)
 		switch {
 		case err == nil:
@@ -166,7 +166,7 @@ func (o *Outbox) store(ctx context.Context, q queued) error {
 			continue
 		}
 		o.log.Debug("a turn is noted again", "what", string(q.event.What), "error", err)
-		wait.Sleep(ctx, delay)
+		wait.Sleep(ctx, wait.Delay(retryDelayMin, retryDelayMax, attempt))
 	}
 }
 

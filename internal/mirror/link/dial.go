@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"slices"
 	"sync"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"tidemark/internal/base/wait"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/stream/bus"
 )
@@ -75,7 +75,7 @@ func dial(ctx context.Context, to address) (*Wire, error) {
 	attempts.begin()
 	underway := 1
 	var failure error
-	next := time.NewTimer(jittered(dialInterval))
+	next := time.NewTimer(wait.Jitter(dialInterval))
 	defer next.Stop()
 	for {
 		select {
@@ -92,14 +92,10 @@ func dial(ctx context.Context, to address) (*Wire, error) {
 		case <-next.C:
 			attempts.begin()
 			underway++
-			next.Reset(jittered(dialInterval))
+			next.Reset(wait.Jitter(dialInterval))
 		}
 	}
 }
-
-// jittered returns a duration between half of d and d, so that many who wait for the same
-// link do not all come at once.
-func jittered(d time.Duration) time.Duration { return d/2 + rand.N(d/2+1) }
 
 // attempts are the concurrent attempts of one dial.
 type attempts struct {

@@ -30,11 +30,11 @@ func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte,
 	defer l.waiting.Store(nil)
 	began, doubt := time.Now(), false
 	l.waiting.Store(&began)
-	err := l.bus.cluster.retryUntilSettled(ctx, l.name, func(ctx context.Context) error {
+	err := l.bus.retryUntilSettled(ctx, l.name, func(ctx context.Context) error {
 		err := l.appendOnce(ctx, subject, data, last)
 		switch {
 		case noResponders(err):
-			err = l.bus.cluster.explainNoResponders(ctx, l.name)
+			err = l.bus.explainNoResponders(ctx, l.name)
 		case unsettled(err):
 		case errors.Is(err, ErrOvertaken):
 			err = l.checkRefusal(ctx, data, last)
@@ -53,8 +53,8 @@ func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte,
 }
 
 // explainNoResponders distinguishes a deleted stream from one that is between two leaders.
-func (c *cluster) explainNoResponders(ctx context.Context, stream string) error {
-	if _, err := c.bus.State(ctx, stream); err != nil {
+func (b *Bus) explainNoResponders(ctx context.Context, stream string) error {
+	if _, err := b.State(ctx, stream); err != nil {
 		return err
 	}
 	return errUnsettled
@@ -62,7 +62,7 @@ func (c *cluster) explainNoResponders(ctx context.Context, stream string) error 
 
 // checkRefusal returns nil if an append after last was refused because an earlier attempt at it is stored.
 func (l *Log) checkRefusal(ctx context.Context, data []byte, last uint64) error {
-	m, err := l.bus.cluster.messageAfter(ctx, l.name, last)
+	m, err := l.bus.messageAfter(ctx, l.name, last)
 	if err == nil && !bytes.Equal(m.Data, data) {
 		return ErrOvertaken
 	}
@@ -71,8 +71,8 @@ func (l *Log) checkRefusal(ctx context.Context, data []byte, last uint64) error 
 
 // messageAfter returns the message that made a stream refuse an append after last. It returns errUnsettled if that
 // message is not there yet, [ErrOvertaken] if it is gone, and [ErrRolledBack] if even last is missing.
-func (c *cluster) messageAfter(ctx context.Context, stream string, last uint64) (*jetstream.RawStreamMsg, error) {
-	s, err := c.bus.js.Stream(ctx, stream)
+func (b *Bus) messageAfter(ctx context.Context, stream string, last uint64) (*jetstream.RawStreamMsg, error) {
+	s, err := b.js.Stream(ctx, stream)
 	if err != nil {
 		return nil, streamError(err)
 	}
@@ -117,11 +117,11 @@ func (c *condition) message(stream, subject string, data []byte) *nats.Msg {
 }
 
 // conflictingMessage returns the message that violates a condition, with the errors of [Bus.messageAfter].
-func (c *cluster) conflictingMessage(ctx context.Context, stream string, cond *condition) (*jetstream.RawStreamMsg, error) {
+func (b *Bus) conflictingMessage(ctx context.Context, stream string, cond *condition) (*jetstream.RawStreamMsg, error) {
 	if cond.subject == "" {
-		return c.messageAfter(ctx, stream, cond.last)
+		return b.messageAfter(ctx, stream, cond.last)
 	}
-	s, err := c.bus.js.Stream(ctx, stream)
+	s, err := b.js.Stream(ctx, stream)
 	if err != nil {
 		return nil, streamError(err)
 	}
@@ -138,21 +138,21 @@ func (c *cluster) conflictingMessage(ctx context.Context, stream string, cond *c
 // storeReplicated stores messages in a cluster, atomically and once, and returns the sequence of the first, which
 // carries the condition. That message gets an id, by which the stream detects a duplicate however many messages have
 // followed.
-func (c *cluster) storeReplicated(ctx context.Context, stream string, cond *condition, messages ...*nats.Msg) (seq uint64, err error) {
+func (b *Bus) storeReplicated(ctx context.Context, stream string, cond *condition, messages ...*nats.Msg) (seq uint64, err error) {
 	id := nuid.Next()
 	messages[0].Header.Set(jetstream.MsgIDHeader, id)
-	err = c.retryBounded(ctx, stream, func(ctx context.Context) error {
-		ack, err := c.sendAtomic(ctx, messages)
+	err = b.retryBounded(ctx, stream, func(ctx context.Context) error {
+		ack, err := b.sendAtomic(ctx, messages)
 		switch code := codeOf(err); {
 		case err == nil:
 			seq = ack.Sequence + 1 - uint64(len(messages))
 			return nil
 		case noResponders(err):
-			return c.explainNoResponders(ctx, stream)
+			return b.explainNoResponders(ctx, stream)
 		case cond == nil || code != codeWrongLastSequence && code != codeSameIDInBatch:
 			return err
 		}
-		m, err := c.conflictingMessage(ctx, stream, cond)
+		m, err := b.conflictingMessage(ctx, stream, cond)
 		switch {
 		case errors.Is(err, ErrRolledBack), err == nil && m.Header.Get(jetstream.MsgIDHeader) != id:
 			return ErrOvertaken
@@ -161,7 +161,7 @@ func (c *cluster) storeReplicated(ctx context.Context, stream string, cond *cond
 		}
 		return err
 	})
-	return seq, c.bus.publishError(err)
+	return seq, b.publishError(err)
 }
 
 // The headers of an atomic batch.
@@ -172,7 +172,7 @@ const (
 )
 
 // sendAtomic sends one message, or several as an atomic batch, and returns the acknowledgement of the last.
-func (c *cluster) sendAtomic(ctx context.Context, messages []*nats.Msg) (*jetstream.PubAck, error) {
+func (b *Bus) sendAtomic(ctx context.Context, messages []*nats.Msg) (*jetstream.PubAck, error) {
 	final := messages[len(messages)-1]
 	if len(messages) > 1 {
 		batch := nuid.Next()
@@ -183,12 +183,12 @@ func (c *cluster) sendAtomic(ctx context.Context, messages []*nats.Msg) (*jetstr
 			if m == final {
 				break
 			}
-			if err := c.bus.nc.PublishMsg(m); err != nil {
+			if err := b.nc.PublishMsg(m); err != nil {
 				return nil, err
 			}
 		}
 	}
-	return c.bus.js.PublishMsg(ctx, final, jetstream.WithRetryAttempts(0))
+	return b.js.PublishMsg(ctx, final, jetstream.WithRetryAttempts(0))
 }
 
 // batchMax is how many messages go into one atomic batch. The server accepts a thousand.
@@ -197,10 +197,10 @@ const batchMax = 500
 // publishBatches is [Bus.PublishAll] in a cluster. There no message may name the id of its predecessor: a replicated
 // stream that has once refused such a message never replies again. So the facts go in atomic batches, or one by one if
 // the stream does not allow batches.
-func (c *cluster) publishBatches(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
+func (b *Bus) publishBatches(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
 	var cfg jetstream.StreamConfig
 	if len(facts) > 1 {
-		s, err := c.bus.js.Stream(ctx, stream)
+		s, err := b.js.Stream(ctx, stream)
 		if err != nil {
 			return 0, fmt.Errorf("publish %s: %w", facts[0].Kind(), streamError(err))
 		}
@@ -212,7 +212,7 @@ func (c *cluster) publishBatches(ctx context.Context, stream string, last uint64
 		if err != nil {
 			return stored, err
 		}
-		if _, err := c.storeReplicated(ctx, stream, after, messages...); err != nil {
+		if _, err := b.storeReplicated(ctx, stream, after, messages...); err != nil {
 			return stored, fmt.Errorf("publish %s: %w", facts[stored].Kind(), err)
 		}
 		stored += len(messages)

@@ -16,8 +16,8 @@ import (
 // PublishAfter would return it. The facts are in flight together and are synced once.
 func (b *Bus) PublishAll(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
 	publish := b.publishChained
-	if b.cluster.clustered() {
-		publish = b.cluster.publishBatches
+	if b.clustered() {
+		publish = b.publishBatches
 	}
 	stored, err = publish(ctx, stream, last, facts)
 	if stored == 0 {

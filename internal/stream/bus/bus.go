@@ -34,6 +34,7 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -134,10 +135,11 @@ type Bus struct {
 	log    *slog.Logger
 	// pullBytes is how much a reader requests at a time: the server closes a connection that has more than 64 MiB
 	// outstanding.
-	pullBytes int
-	peerUser  bool
-	cfg       Config // see ConnectOptions
-	cluster   cluster
+	pullBytes  int
+	peerUser   bool
+	cfg        Config      // see ConnectOptions
+	replicates atomic.Bool // see clustered
+	elections  elections
 }
 
 // ConnectError is a failure to reach a server.
@@ -169,8 +171,8 @@ func Connect(cfg Config) (*Bus, error) {
 		return nil, fmt.Errorf("set up JetStream: %w", err)
 	}
 	b := &Bus{nc: nc, syncer: cfg.Syncer, space: cfg.Space, dial: cfg.Dial, key: cfg.Key, log: cfg.Log, pullBytes: pullBytes, peerUser: cfg.Guest, cfg: cfg}
-	b.js, b.cluster.bus = retryingJS{js, b}, b
-	b.cluster.clustered() // check now, while the connection is up
+	b.js = retryingJS{js, b}
+	b.clustered() // check now, while the connection is up
 	if b.syncer == nil {
 		b.syncer = Unsynced{}
 	}
@@ -375,8 +377,8 @@ func (b *Bus) publish(ctx context.Context, stream string, f events.Fact, c *cond
 }
 
 func (b *Bus) storeOne(ctx context.Context, stream string, c *condition, m *nats.Msg) (uint64, error) {
-	if b.cluster.clustered() {
-		return b.cluster.storeReplicated(ctx, stream, c, m)
+	if b.clustered() {
+		return b.storeReplicated(ctx, stream, c, m)
 	}
 	ack, err := b.js.PublishMsg(ctx, m, jetstream.WithRetryAttempts(0))
 	if err != nil {

@@ -25,8 +25,8 @@ func (b *Bus) Copy(ctx context.Context, stream string, next uint64, to events.St
 		if err := b.checkLogSpace(); err != nil {
 			return err
 		}
-		if b.cluster.clustered() { // one at a time: an election could drop some from the middle
-			_, err := b.cluster.storeReplicated(ctx, to.Name, nil, streamMsg(to.Name, subject, m.Data))
+		if b.clustered() { // one at a time: an election could drop some from the middle
+			_, err := b.storeReplicated(ctx, to.Name, nil, streamMsg(to.Name, subject, m.Data))
 			if err == nil {
 				b.Wrote(len(m.Data))
 				next = m.Sequence + 1

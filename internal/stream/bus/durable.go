@@ -99,7 +99,7 @@ func (d *Durable) Next(ctx context.Context) (Delivery, error) {
 // an iterator repeats its request after a reconnect.
 func (d *Durable) pull(ctx context.Context) (jetstream.Msg, error) {
 	pulling := []jetstream.PullMessagesOpt{jetstream.PullMaxMessages(1)}
-	if d.bus.cluster.clustered() { // a request is lost with the consumer's leader, and repeated when its heartbeats stop
+	if d.bus.clustered() { // a request is lost with the consumer's leader, and repeated when its heartbeats stop
 		pulling = append(pulling, jetstream.PullHeartbeat(attemptTimeout/2), jetstream.WithMessagesErrOnMissingHeartbeat(false))
 	}
 	it, err := d.consumer.Messages(pulling...)
@@ -129,7 +129,7 @@ func (d *Durable) Behind(ctx context.Context) (uint64, error) {
 
 // Done acknowledges the message, and returns once the server has confirmed that.
 func (m *Delivery) Done(ctx context.Context) error {
-	if err := retry(ctx, m.durable.bus, m.durable.stream, m.msg.DoubleAck); err != nil {
+	if err := m.durable.bus.retry(ctx, m.durable.stream, m.msg.DoubleAck); err != nil {
 		return fmt.Errorf("message %d is done: %w", m.Sequence, err)
 	}
 	return nil

@@ -4,30 +4,23 @@ import (
 	"context"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
 )
 
-type cluster struct {
-	bus        *Bus
-	replicates atomic.Bool
-	elections  elections
-}
-
 // clustered reports whether the site is known to replicate its streams: its servers are an embedded cluster, or this
 // bus creates replicated streams, or it has seen one. An external cluster with streams of one replica is treated as a
 // single server, which needs fewer permissions.
-func (c *cluster) clustered() bool {
-	if !c.replicates.Load() {
-		name := c.bus.nc.ConnectedClusterName() // empty while the connection is lost
-		if strings.HasPrefix(name, events.EmbeddedCluster) || name != "" && c.bus.Replicas() > 1 {
-			c.replicates.Store(true)
+func (b *Bus) clustered() bool {
+	if !b.replicates.Load() {
+		name := b.nc.ConnectedClusterName() // empty while the connection is lost
+		if strings.HasPrefix(name, events.EmbeddedCluster) || name != "" && b.Replicas() > 1 {
+			b.replicates.Store(true)
 		}
 	}
-	return c.replicates.Load()
+	return b.replicates.Load()
 }
 
 // elections tracks the leader changes of streams, so that requests need not poll, or wait for a leader that is gone. It
@@ -46,16 +39,16 @@ type term struct {
 
 // term returns a context that ends when a stream has a new leader or is deleted, or when such an event may have been
 // missed.
-func (c *cluster) term(stream string) context.Context {
-	e := &c.elections
+func (b *Bus) term(stream string) context.Context {
+	e := &b.elections
 	e.listen.Do(func() {
-		go e.endOnReconnect(c.bus.nc, c.bus.nc.StatusChanged(nats.CONNECTED, nats.CLOSED))
-		if c.bus.peerUser { // it may subscribe only for the streams that it reads
+		go e.endOnReconnect(b.nc, b.nc.StatusChanged(nats.CONNECTED, nats.CLOSED))
+		if b.peerUser { // it may subscribe only for the streams that it reads
 			return
 		}
 		for _, subject := range []string{events.ElectedSubject("*"), events.DeletedSubject("*")} {
-			if _, err := c.bus.nc.Subscribe(subject, e.onAdvisory); err != nil {
-				c.bus.log.Debug("elections are not heard of", "error", err)
+			if _, err := b.nc.Subscribe(subject, e.onAdvisory); err != nil {
+				b.log.Debug("elections are not heard of", "error", err)
 			}
 		}
 	})

@@ -266,7 +266,7 @@ func (r *foldReader) read(ctx context.Context) error {
 func (r *foldReader) seek(ctx context.Context) error {
 	from := r.source.From
 	if from == 0 {
-		state, err := r.fold.bus.cluster.awaitState(ctx, r.source.Stream)
+		state, err := r.fold.bus.awaitState(ctx, r.source.Stream)
 		if err != nil {
 			return err
 		}

@@ -280,7 +280,7 @@ func (b *Bus) readTo(ctx context.Context, r readSpec, from uint64, f func(Messag
 // is logged and skipped: a user with the right to publish must not be able to stop a service permanently. Use a [Fold]
 // to wait for a state or to publish on it.
 func (b *Bus) FollowFacts(ctx context.Context, stream string, caughtUp func(), f func(seq uint64, fact events.Fact) error) error {
-	state, err := b.cluster.awaitState(ctx, stream)
+	state, err := b.awaitState(ctx, stream)
 	if err != nil {
 		return err
 	}
@@ -364,7 +364,7 @@ func streamError(err error) error {
 
 // Newest calls f with the newest fact of each subject that matches filter, and returns.
 func (b *Bus) Newest(ctx context.Context, stream, filter string, f func(events.Fact)) error {
-	if b.cluster.clustered() { // a watch would wait indefinitely for a quorum
+	if b.clustered() { // a watch would wait indefinitely for a quorum
 		if _, err := b.State(ctx, stream); err != nil {
 			return err
 		}
@@ -393,8 +393,8 @@ func (b *Bus) Watch(ctx context.Context, stream, filter string, caughtUp func(),
 		}
 		return f(m.sequence, fact)
 	}
-	if b.cluster.clustered() {
-		return b.cluster.watchRoaming(ctx, stream, filter, caughtUp, take)
+	if b.clustered() {
+		return b.watchRoaming(ctx, stream, filter, caughtUp, take)
 	}
 	it, pending, stop, err := b.consume(ctx, stream, 0, jetstream.OrderedConsumerConfig{
 		DeliverPolicy:  jetstream.DeliverLastPerSubjectPolicy,

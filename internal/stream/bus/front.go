@@ -18,8 +18,8 @@ type Fronted interface {
 	CloseFront(ctx context.Context, stream string) error
 }
 
-func closeFront(ctx context.Context, s Syncer, stream string) error {
-	f, ok := s.(Fronted)
+func (b *Bus) closeFront(ctx context.Context, stream string) error {
+	f, ok := b.syncer.(Fronted)
 	if !ok {
 		return nil
 	}
@@ -30,7 +30,7 @@ func closeFront(ctx context.Context, s Syncer, stream string) error {
 
 // CloseFront is called between reading the log's end and claiming a tag after it. Opening and removing a log also begin
 // with it.
-func (l *Log) CloseFront(ctx context.Context) error { return closeFront(ctx, l.bus.syncer, l.name) }
+func (l *Log) CloseFront(ctx context.Context) error { return l.bus.closeFront(ctx, l.name) }
 
 // CloseFront implements [Fronted].
 func (r *RemoteSyncer) CloseFront(ctx context.Context, stream string) error {

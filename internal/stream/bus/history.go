@@ -143,7 +143,7 @@ func (l *Log) setBoundsOverHistory(ctx context.Context, b bounds) error {
 // resizing.
 func (l *Log) setBounds(ctx context.Context, b bounds) error {
 	cfg := l.stream.CachedInfo().Config
-	if l.bus.cluster.clustered() { // the stream may have gained replicas since, which an update would remove
+	if l.bus.clustered() { // the stream may have gained replicas since, which an update would remove
 		now, err := l.bus.js.Stream(ctx, l.name)
 		if err != nil {
 			return err

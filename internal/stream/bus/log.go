@@ -93,7 +93,7 @@ func (l *Log) cacheState(s State, version uint64) {
 // OpenLog opens a journal stream, and creates it if it is missing. An existing stream gets the byte limit of s, plus
 // its previous grant for history. It is refused if it has too few replicas.
 func (b *Bus) OpenLog(ctx context.Context, s events.Stream) (*Log, error) {
-	if err := closeFront(ctx, b.syncer, s.Name); err != nil {
+	if err := b.closeFront(ctx, s.Name); err != nil {
 		return nil, err
 	}
 	if err := b.EnsureStreams(ctx, []events.Stream{s}); err != nil {
@@ -155,12 +155,12 @@ func (b *Bus) RemoveLog(ctx context.Context, name string) error {
 // RemoveLogWhile is RemoveLog unless allowed returns an error. JetStream has no conditional delete, so allowed is
 // called just before each request: in a cluster a request may be resent much later.
 func (b *Bus) RemoveLogWhile(ctx context.Context, name string, allowed func(context.Context) error) error {
-	if err := closeFront(ctx, b.syncer, name); err != nil {
+	if err := b.closeFront(ctx, name); err != nil {
 		return err
 	}
 	// No stream is named for the retry: the notice of its deletion comes just before the reply, and would cancel the
 	// request.
-	err := retry(ctx, b, "", func(ctx context.Context) error {
+	err := b.retry(ctx, "", func(ctx context.Context) error {
 		if err := allowed(ctx); err != nil {
 			return err
 		}
@@ -264,7 +264,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 	if err := l.bus.checkLogSpace(); err != nil {
 		return 0, fmt.Errorf("append to %s: %w", l.name, err)
 	}
-	if l.bus.cluster.clustered() {
+	if l.bus.clustered() {
 		if err := l.appendReplicated(ctx, subject, data, last); err != nil {
 			return 0, fmt.Errorf("append to %s behind message %d: %w", l.name, last, err)
 		}

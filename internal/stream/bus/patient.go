@@ -55,13 +55,13 @@ func noResponders(err error) bool {
 // retryUntilSettled repeats try until the outcome is settled or ctx ends, immediately when the stream has a new leader.
 // try must be idempotent. Timeouts and pauses grow with the elapsed time, so that retries do not keep slow servers
 // overloaded.
-func (c *cluster) retryUntilSettled(ctx context.Context, stream string, try func(context.Context) error) error {
+func (b *Bus) retryUntilSettled(ctx context.Context, stream string, try func(context.Context) error) error {
 	began, limit := time.Now(), attemptTimeout
 	for failed := false; ; failed = true {
-		term := c.term(stream)
+		term := b.term(stream)
 		during, cancel := context.WithCancel(ctx)
 		stop := context.AfterFunc(term, cancel)
-		if c.bus.peerUser { // its link may be slow
+		if b.peerUser { // its link may be slow
 			limit = max(time.Since(began), requestTimeout)
 		}
 		bounded, done := context.WithTimeout(during, limit)
@@ -92,13 +92,13 @@ func (c *cluster) retryUntilSettled(ctx context.Context, stream string, try func
 }
 
 // retryBounded is retryUntilSettled for at most [quorumTimeout], unless ctx has a deadline.
-func (c *cluster) retryBounded(ctx context.Context, stream string, try func(context.Context) error) error {
+func (b *Bus) retryBounded(ctx context.Context, stream string, try func(context.Context) error) error {
 	if _, bounded := ctx.Deadline(); !bounded {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, quorumTimeout)
 		defer cancel()
 	}
-	return c.retryUntilSettled(ctx, stream, try)
+	return b.retryUntilSettled(ctx, stream, try)
 }
 
 // retryWithoutQuorum repeats f for as long as it returns [ErrNoQuorum]. It is for readers, which wait indefinitely.
@@ -111,9 +111,9 @@ func retryWithoutQuorum(ctx context.Context, f func() error) error {
 }
 
 // awaitState is [Bus.State] for a reader.
-func (c *cluster) awaitState(ctx context.Context, stream string) (state State, err error) {
+func (b *Bus) awaitState(ctx context.Context, stream string) (state State, err error) {
 	err = retryWithoutQuorum(ctx, func() error {
-		state, err = c.bus.State(ctx, stream)
+		state, err = b.State(ctx, stream)
 		return err
 	})
 	return state, err

@@ -207,8 +207,8 @@ func (b *Bus) deliver(ctx context.Context, stream string, from uint64) (in incom
 
 // incoming starts a reader of a stream from a sequence on; stop ends it.
 func (b *Bus) incoming(ctx context.Context, r readSpec, from uint64) (in incoming, stop func(), err error) {
-	if b.cluster.clustered() {
-		in, err := b.cluster.roam(ctx, r, "", from)
+	if b.clustered() {
+		in, err := b.roam(ctx, r, "", from)
 		if err != nil {
 			return nil, nil, err
 		}

@@ -40,10 +40,10 @@ type roaming struct {
 }
 
 // roam starts a reader, and waits for a quorum to do so. The caller must stop the reader.
-func (c *cluster) roam(ctx context.Context, stream readSpec, filter string, from uint64) (r *roaming, err error) {
-	r = &roaming{bus: c.bus, stream: stream, filter: filter, from: from}
-	if c.bus.peerUser {
-		if r.elected, err = c.bus.nc.Subscribe(events.ElectedSubject(stream.stream), c.elections.onAdvisory); err != nil {
+func (b *Bus) roam(ctx context.Context, stream readSpec, filter string, from uint64) (r *roaming, err error) {
+	r = &roaming{bus: b, stream: stream, filter: filter, from: from}
+	if b.peerUser {
+		if r.elected, err = b.nc.Subscribe(events.ElectedSubject(stream.stream), b.elections.onAdvisory); err != nil {
 			return nil, err
 		}
 	}
@@ -71,9 +71,9 @@ func (r *roaming) close() {
 // open begins a delivery. It returns [ErrNotFound] if the stream was deleted or recreated.
 func (r *roaming) open(ctx context.Context) error {
 	b, name := r.bus, r.stream.stream
-	return b.cluster.retryUntilSettled(ctx, name, func(ctx context.Context) error {
+	return b.retryUntilSettled(ctx, name, func(ctx context.Context) error {
 		r.close()
-		term := b.cluster.term(name)
+		term := b.term(name)
 		info, err := b.sameStream(ctx, r.stream)
 		if err != nil {
 			return err
@@ -171,8 +171,8 @@ func (r *roaming) more(ctx context.Context) (bool, error) {
 }
 
 // watchRoaming is [Bus.Watch] in a cluster.
-func (c *cluster) watchRoaming(ctx context.Context, stream, filter string, caughtUp func(), f func(delivered) error) error {
-	r, err := c.roam(ctx, readSpec{stream: stream}, filter, 0)
+func (b *Bus) watchRoaming(ctx context.Context, stream, filter string, caughtUp func(), f func(delivered) error) error {
+	r, err := b.roam(ctx, readSpec{stream: stream}, filter, 0)
 	if err != nil {
 		return fmt.Errorf("watch %s: %w", filter, streamError(err))
 	}

@@ -21,8 +21,8 @@ const (
 // retried sends a request about a stream until it finds a responder: a request without one changed nothing, and may be
 // resent. In a cluster it is resent until there is a reply, so it must be idempotent.
 func retried[T any](ctx context.Context, b *Bus, stream string, request func(context.Context) (T, error)) (answer T, err error) {
-	if b.cluster.clustered() {
-		err = b.cluster.retryBounded(ctx, stream, func(ctx context.Context) error {
+	if b.clustered() {
+		err = b.retryBounded(ctx, stream, func(ctx context.Context) error {
 			answer, err = request(ctx)
 			return err
 		})
@@ -38,7 +38,7 @@ func retried[T any](ctx context.Context, b *Bus, stream string, request func(con
 }
 
 // retry is [retried] for a request without a result.
-func retry(ctx context.Context, b *Bus, stream string, request func(context.Context) error) error {
+func (b *Bus) retry(ctx context.Context, stream string, request func(context.Context) error) error {
 	_, err := retried(ctx, b, stream, func(ctx context.Context) (struct{}, error) { return struct{}{}, request(ctx) })
 	return err
 }
@@ -52,7 +52,7 @@ type retryingJS struct {
 
 // Stream implements [jetstream.JetStream]. The stream's cached state is [fromCurrentLeader].
 func (t retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
-	known := t.bus.cluster.clustered()
+	known := t.bus.clustered()
 	s, err := retried(ctx, t.bus, name, func(ctx context.Context) (jetstream.Stream, error) {
 		s, err := t.JetStream.Stream(ctx, name)
 		if err == nil && known && !fromCurrentLeader(s.CachedInfo()) {
@@ -64,7 +64,7 @@ func (t retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, 
 		return nil, err
 	}
 	if !known && s.CachedInfo().Config.Replicas > 1 {
-		t.bus.cluster.replicates.Store(true)
+		t.bus.replicates.Store(true)
 		return t.Stream(ctx, name)
 	}
 	// Get messages through the API. A direct get is answered by any replica, with an empty message if there is none, and
@@ -114,7 +114,7 @@ type retryingStream struct {
 func (t retryingStream) GetMsg(ctx context.Context, seq uint64, opts ...jetstream.GetMsgOpt) (*jetstream.RawStreamMsg, error) {
 	get := func(ctx context.Context) (*jetstream.RawStreamMsg, error) { return t.Stream.GetMsg(ctx, seq, opts...) }
 	m, err := retried(ctx, t.bus, t.name, get)
-	if !errors.Is(err, jetstream.ErrMsgNotFound) || !t.bus.cluster.clustered() {
+	if !errors.Is(err, jetstream.ErrMsgNotFound) || !t.bus.clustered() {
 		return m, err
 	}
 	if _, err := t.bus.js.Stream(ctx, t.name); err != nil {
@@ -133,8 +133,8 @@ func (t retryingStream) GetLastMsgForSubject(ctx context.Context, subject string
 // Purge implements [jetstream.Stream]. In a cluster it may be sent long after it was decided, so it checks that the
 // stream was not recreated, with other sequences.
 func (t retryingStream) Purge(ctx context.Context, opts ...jetstream.StreamPurgeOpt) error {
-	return retry(ctx, t.bus, t.name, func(ctx context.Context) error {
-		if t.bus.cluster.clustered() {
+	return t.bus.retry(ctx, t.name, func(ctx context.Context) error {
+		if t.bus.clustered() {
 			if _, err := t.bus.sameStream(ctx, readSpec{stream: t.name, created: t.CachedInfo().Created}); err != nil {
 				return err
 			}
