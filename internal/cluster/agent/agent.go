@@ -1,3 +1,38 @@
+// Package agent is the agent of a service that hosts directories: it sends the service's heartbeats, and runs and
+// answers the notifier's acquire and release requests.
+//
+//	roll call ───► heartbeat ───────────────► notifier
+//	control   ───► decode ─► queue of the directory ─► Host ─► answer
+//
+// Invariants:
+//
+//   - An operation runs at most once in one run of the agent, however often it is delivered. A duplicate waits for the
+//     answer, or gets the stored one.
+//   - The operations of one directory run one at a time, in order of arrival. Those of different directories run
+//     concurrently.
+//   - A request for another incarnation is never run. It is answered with fenced, and with the agent's own incarnation
+//     in the assignment, so that it is not mistaken for the addressee's answer.
+//   - A request that the end of the agent interrupts is not answered: the notifier answers for an instance that is
+//     gone.
+//   - An incarnation that is gone never returns. If INSTANCES shows that it was declared dead or replaced, or a
+//     directory finds that it was fenced, the agent releases everything. Only then does it announce the service again,
+//     as a new incarnation.
+//
+// # An incarnation
+//
+//	           registered               gone by the log, or fenced
+//	announced ───────────► serving ───────────────────────────────► releasing
+//	    ▲                                                               │ all is released
+//	    │ no other process has the name                                 ▼
+//	    └──────────── a new incarnation ◄──────────────────────────── waiting
+//
+// A process that was stopped (SIGSTOP, a partition) for longer than the notifier's timeout finds its removal in
+// INSTANCES as soon as it continues. If a notifier was wrong, or two disagree, the only cost is that it releases
+// everything and starts over; no directory is open twice. Of two processes with one name the newer has it, and the
+// older waits until that is gone. Otherwise each would end the other forever.
+//
+// Where the log is replicated, an incarnation takes a lease (package lease) before it is announced, and is also gone
+// when it finds the lease revoked. There the older of two processes keeps the name, for as long as it renews.
 package agent
 
 import (
@@ -16,6 +51,38 @@ import (
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/stream/bus"
+)
+
+// Host opens and closes directories. The agent never calls it concurrently for one directory.
+//
+// Both methods are repeated after an uncertain outcome, so both are idempotent. Acquiring a directory that is already
+// open in the same role returns its mark. Releasing one that is not open succeeds, quiesced. With Demote the ownership
+// is first ended in the journal, whether the directory is open or not. A failed Acquire leaves nothing open. After a
+// failed Release the state is uncertain, and the directory is acquired again if it is to stay. A promotion that took
+// effect and whose answer was lost is repeated. Errors are answered by their [fault.Code]; ctx ends with the agent.
+type Host interface {
+	// Acquire opens a directory, and returns the mark at which it starts.
+	Acquire(ctx context.Context, r *events.AcquireRequested) (events.Mark, error)
+	// Release closes a directory, and returns its last mark. quiesced means that nothing of the directory is in progress
+	// any more.
+	Release(ctx context.Context, r *events.ReleaseRequested) (mark events.Mark, quiesced bool, err error)
+}
+
+// Fenceable is a [Host] that detects by itself that the log refuses its writes.
+type Fenceable interface {
+	// Fenced delivers the incarnation that was fenced.
+	Fenced() <-chan string
+}
+
+// Closing is a [Host] whose directories close when the agent ends.
+type Closing interface {
+	// AwaitClosed returns when no directory is open any more, or at once if the directories are not closing.
+	AwaitClosed()
+}
+
+const (
+	waitingMax = 4096 // requests that wait or run
+	answersMax = 8192 // kept for duplicates from a notifier that lags by a whole take-over
 )
 
 const (
@@ -218,4 +285,61 @@ func (a *agent) address() string {
 		return ""
 	}
 	return redact.URL(a.node.URL)
+}
+
+// Leasing is a [Host] that serves its directories only while its incarnation's lease is good.
+type Leasing interface {
+	// Servers returns nil where the process embeds no NATS server.
+	Servers() lease.Servers
+	// Leased is called with the lease of each incarnation, before that acquires anything.
+	Leased(*lease.Lease)
+}
+
+// takeLease returns once the incarnation has its lease, or with ctx's error. A log on a single server has no leases,
+// and the renewer is nil.
+func (a *agent) takeLease(ctx context.Context, log *slog.Logger) (renewer *lease.Keeper, err error) {
+	if a.bus.Replicas() == 1 {
+		return nil, nil //nolint:nilnil // a nil keeper does nothing
+	}
+	cfg := lease.Config{Bus: a.bus, Node: a.node.Name, Service: a.service, Incarnation: a.node.Incarnation, Former: a.former, Log: log}
+	cfg.FailureTimeout = a.node.FailureTimeout
+	host, leasing := a.host.(Leasing)
+	if leasing {
+		cfg.Servers = host.Servers()
+	}
+	renewer, err = lease.Take(ctx, cfg, func(rival string) {
+		a.reportRival(ctx, log, rival, "the one that was there first")
+	})
+	if err != nil {
+		return nil, fmt.Errorf("take the lease of %s at %s: %w", a.service, a.node.Name, err)
+	}
+	if leasing {
+		host.Leased(renewer.Lease())
+	}
+	return renewer, nil
+}
+
+// awaitAlone returns when no other process runs under this node's name, or with ctx's error. It reports such a process:
+// most likely the node's data folder was copied, and both copies run.
+func (a *agent) awaitAlone(ctx context.Context, log *slog.Logger) error {
+	if rival := a.registration.rival(a.node.Incarnation); rival != "" {
+		a.reportRival(ctx, log, rival, "the newer one")
+	}
+	return a.registration.awaitVacant(ctx, a.node.Incarnation)
+}
+
+// eventTimeout bounds the attempt to publish a lifecycle event, on which nothing depends.
+const eventTimeout = 5 * time.Second
+
+// reportRival logs and publishes that another process has this node's name. winner describes which process keeps it.
+func (a *agent) reportRival(ctx context.Context, log *slog.Logger, rival, winner string) {
+	detail := fmt.Sprintf("two processes run as node %s: %s has its directories, and this one waits until that is gone. "+
+		"Stop one of them, or start it with another --node and an empty data folder", a.node.Name, winner)
+	log.Error("another process has this node's name", "its_incarnation", rival, "detail", detail)
+	ctx, cancel := context.WithTimeout(ctx, eventTimeout)
+	defer cancel()
+	event := &events.LifecycleNoted{Node: a.node.Name, What: events.InstanceDuplicated, With: a.service, Detail: detail, At: events.InstantOf(time.Now())}
+	if _, err := a.bus.Publish(ctx, events.StreamLifecycle, event); err != nil {
+		log.Warn("listeners were not told", "error", err)
+	}
 }

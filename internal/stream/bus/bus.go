@@ -31,10 +31,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"slices"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -45,53 +47,6 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/redact"
 )
-
-// Relaxed is the durability level at which a power loss may lose writes that were reported as safe.
-const Relaxed = "relaxed"
-
-// Syncer makes the messages that a stream has acknowledged survive power loss.
-type Syncer interface {
-	// Sync returns when every message acknowledged before the call is safe.
-	Sync(ctx context.Context, stream string) error
-	// Trimmed must follow each purge of a stream's head.
-	Trimmed(ctx context.Context, stream string) error
-}
-
-// Unsynced is the Syncer of a log that syncs itself (sync_always, a quorum), or that the operator wants unsynced.
-type Unsynced struct{}
-
-// Sync implements [Syncer].
-func (Unsynced) Sync(ctx context.Context, _ string) error { return ctx.Err() }
-
-// Trimmed implements [Syncer].
-func (Unsynced) Trimmed(ctx context.Context, _ string) error { return ctx.Err() }
-
-// Space is the disks that journals and images are written to: a [*diskspace.Disks].
-type Space interface {
-	// Check returns an error while there is no space for a use.
-	Check(u diskspace.Use) error
-	// CheckLog is Check for data that is written only to a log.
-	CheckLog(u diskspace.Use) error
-	// Fits returns an error if so many more bytes in logs would leave too little space for data.
-	Fits(bytes uint64) error
-	// Account returns an account for one directory's bytes in flight; it may be nil.
-	Account() *diskspace.Account
-	// Wrote counts bytes that were written without being in an account.
-	Wrote(bytes int)
-	Sparing
-}
-
-// Sparing reports the spare disk space that a journal's history and background work may use.
-type Sparing interface {
-	// Spare returns how many more bytes history may use.
-	Spare() uint64
-	// SpareBackground returns how many bytes background work could still add to images.
-	SpareBackground() uint64
-	// FitsBackground returns an error unless background work may add so many bytes.
-	FitsBackground(bytes uint64) error
-	// Freed reports that space was freed.
-	Freed()
-}
 
 const (
 	reconnectDelay = 250 * time.Millisecond
@@ -252,38 +207,6 @@ func (b *Bus) Conn() *nats.Conn { return b.nc }
 // Replicas returns how many servers keep each new stream.
 func (b *Bus) Replicas() int { return max(b.cfg.Replicas, 1) }
 
-// CheckSpace returns [ErrFull] while the disks that this process watches lack space for a use.
-func (b *Bus) Room(u diskspace.Use) error { return full(b.space.Check(u)) }
-
-// Spare returns how many more bytes history may use on the fullest disk; [math.MaxUint64] if that is not known.
-func (b *Bus) Spare() uint64 { return b.space.Spare() }
-
-// SpareBackground returns how many bytes background work could still add to images; [math.MaxUint64] if that is
-// not known.
-func (b *Bus) SpareBackground() uint64 { return b.space.SpareBackground() }
-
-// FitsBackground returns [ErrFull] unless background work may add so many bytes to images.
-func (b *Bus) FitsBackground(bytes uint64) error { return full(b.space.FitsBackground(bytes)) }
-
-// Account returns an account for one directory's bytes in flight to the disks of this process.
-func (b *Bus) Account() *diskspace.Account { return b.space.Account() }
-
-// checkLogSpace is CheckSpace for data that is written only to a log. It keeps a full disk from freezing streams.
-func (b *Bus) checkLogSpace() error { return full(b.space.CheckLog(diskspace.Recovery)) }
-
-// Fits returns [ErrFull] if so many more bytes in a log would leave too little space for data.
-func (b *Bus) Fits(bytes uint64) error { return full(b.space.Fits(bytes)) }
-
-func full(err error) error {
-	if err != nil {
-		return fmt.Errorf("%w: %w", ErrFull, err)
-	}
-	return nil
-}
-
-// Wrote counts written bytes that are in no [Log.Account].
-func (b *Bus) Wrote(bytes int) { b.space.Wrote(bytes) }
-
 // Close closes the connection. Unacknowledged publishes may or may not be stored.
 func (b *Bus) Close() { b.nc.Close() }
 
@@ -332,69 +255,25 @@ func streamConfig(s events.Stream) jetstream.StreamConfig {
 	return cfg
 }
 
-// Publish stores a fact and returns its sequence once it is durable. It waits at most [requestTimeout] for the
-// acknowledgement, or [quorumTimeout] in a cluster. After [ErrFull] nothing was stored. After any other error,
-// including that of ctx, the fact may or may not be stored.
-func (b *Bus) Publish(ctx context.Context, stream string, f events.Fact) (uint64, error) {
-	return b.publish(ctx, stream, f, nil)
+// A server that is reloading its users refuses any client at that moment, or closes the connection. So such a failure
+// gets connectAttempts attempts.
+const (
+	connectAttempts = 4
+	connectDelay    = 100 * time.Millisecond
+)
+
+// Reach connects to a server, and retries if the server may be reloading its users.
+func Reach(url string, options ...nats.Option) (nc *nats.Conn, err error) {
+	for try := range connectAttempts {
+		time.Sleep(time.Duration(try) * connectDelay)
+		if nc, err = nats.Connect(url, options...); err == nil || !errors.Is(err, nats.ErrAuthorization) && !Hangup(err) {
+			break
+		}
+	}
+	return nc, err
 }
 
-// PublishAfter is Publish on the condition that the stream's last sequence is last, 0 for an empty stream. After
-// [ErrOvertaken] another writer has published meanwhile, and nothing was stored.
-func (b *Bus) PublishAfter(ctx context.Context, stream string, last uint64, f events.Fact) (uint64, error) {
-	return b.publish(ctx, stream, f, &condition{last: last})
-}
-
-// PublishOver is Publish on the condition that the last message of the fact's subject has the sequence last, 0 for
-// none. Otherwise it returns [ErrOvertaken].
-func (b *Bus) PublishOver(ctx context.Context, stream string, last uint64, f events.Fact) (uint64, error) {
-	return b.publish(ctx, stream, f, &condition{f.Subject(), last})
-}
-
-// PublishWhile is Publish on the condition that the last message of the given subject has the sequence last, 0 for
-// none. Otherwise it returns [ErrOvertaken].
-func (b *Bus) PublishWhile(ctx context.Context, stream, subject string, last uint64, f events.Fact) (uint64, error) {
-	return b.publish(ctx, stream, f, &condition{subject, last})
-}
-
-func (b *Bus) publish(ctx context.Context, stream string, f events.Fact, c *condition) (uint64, error) {
-	data, err := events.Marshal(f)
-	if err != nil {
-		return 0, err
-	}
-	// If other servers store the fact too, a node with a full disk must be able to report that.
-	if err := b.checkLogSpace(); err != nil && b.Replicas() == 1 {
-		return 0, fmt.Errorf("publish %s: %w", f.Kind(), err)
-	}
-	seq, err := b.storeOne(ctx, stream, c, c.message(stream, f.Subject(), data))
-	if err != nil {
-		return 0, fmt.Errorf("publish %s: %w", f.Kind(), err)
-	}
-	if err := b.syncer.Sync(ctx, stream); err != nil {
-		return 0, fmt.Errorf("publish %s: %w", f.Kind(), err)
-	}
-	return seq, nil
-}
-
-func (b *Bus) storeOne(ctx context.Context, stream string, c *condition, m *nats.Msg) (uint64, error) {
-	if b.clustered() {
-		return b.storeReplicated(ctx, stream, c, m)
-	}
-	ack, err := b.js.PublishMsg(ctx, m, jetstream.WithRetryAttempts(0))
-	if err != nil {
-		return 0, b.publishError(err)
-	}
-	return ack.Sequence, nil
-}
-
-// Send publishes a fact that is not stored, such as a heartbeat or a head. Nil does not mean that it was received.
-func (b *Bus) Send(f events.Fact) error {
-	data, err := events.Marshal(f)
-	if err != nil {
-		return err
-	}
-	if err := b.nc.Publish(f.Subject(), data); err != nil {
-		return fmt.Errorf("send %s: %w", f.Kind(), err)
-	}
-	return nil
+// Hangup reports whether a server accepted a connection and closed it at once.
+func Hangup(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 )
 
@@ -182,4 +183,20 @@ func (l *Log) setBounds(ctx context.Context, b bounds) error {
 // limitTooHigh reports whether the server has refused a limit because it is too high.
 func (l *Log) limitTooHigh(err error) bool {
 	return errors.Is(l.bus.publishError(err), ErrFull) || codeOf(err) == codeStreamTooLarge
+}
+
+// Widen lets the stream accept a little more than it holds, regardless of its limit. It is for messages that were
+// already answered.
+func (l *Log) Widen(ctx context.Context) error {
+	if _, err := l.State(ctx); err != nil {
+		return err
+	}
+	l.resizing.Lock()
+	defer l.resizing.Unlock()
+	b := l.bounds(l.limit.Load(), l.granted.Load(), l.stretched.Load())
+	b.least += events.MessageBytesMax
+	if err := l.setBounds(ctx, b); err != nil {
+		return err
+	}
+	return l.Sync(ctx) // the server has rewritten the stream's configuration
 }

@@ -1,16 +1,34 @@
 package natsd
 
 import (
+	"bufio"
+	"context"
+	"crypto/ed25519"
+	"crypto/hkdf"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"syscall"
 	"time"
+	_ "unsafe" // for go:linkname
 
 	"github.com/nats-io/nats-server/v2/server"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 )
 
 // Replicas is how many servers of a cluster keep each stream.
@@ -92,4 +110,288 @@ func (c *Cluster) configure(opts *server.Options) error {
 		opts.Tags.Add(zoneTag(c.Zone))
 	}
 	return nil
+}
+
+// The server has no option for its election timeouts, so this links to its variables.
+//
+//nolint:gochecknoglobals // they are not ours
+var (
+	//go:linkname minElectionTimeout github.com/nats-io/nats-server/v2/server.minElectionTimeout
+	minElectionTimeout time.Duration
+	//go:linkname maxElectionTimeout github.com/nats-io/nats-server/v2/server.maxElectionTimeout
+	maxElectionTimeout time.Duration
+	//go:linkname leaderHeartbeat github.com/nats-io/nats-server/v2/server.hbInterval
+	leaderHeartbeat time.Duration
+	//go:linkname lostQuorumInterval github.com/nats-io/nats-server/v2/server.lostQuorumInterval
+	lostQuorumInterval time.Duration
+	//go:linkname lostQuorumCheck github.com/nats-io/nats-server/v2/server.lostQuorumCheck
+	lostQuorumCheck time.Duration
+)
+
+// electionsShortened is set before any server can run, because servers read the variables without a lock. A single
+// server holds no elections.
+var electionsShortened = shortenElections() //nolint:gochecknoglobals // set once, before main
+
+// shortenElections has a dead leader replaced after about 2 s instead of 5, and a partitioned leader, which serves
+// stale data, step down after 5 s instead of 20. It changes nothing and returns false if the variables do not hold this
+// server version's known defaults, because they are then not the server's.
+func shortenElections() bool {
+	if minElectionTimeout != 4*time.Second || maxElectionTimeout != 9*time.Second || leaderHeartbeat != time.Second ||
+		lostQuorumInterval != 10*time.Second || lostQuorumCheck != 10*time.Second {
+		return false
+	}
+	leaderHeartbeat, lostQuorumCheck = 500*time.Millisecond, time.Second
+	setElections(0)
+	return true
+}
+
+func setElections(f events.FailureTimeout) {
+	minElectionTimeout, maxElectionTimeout, lostQuorumInterval = f.Duration()/2, f.Duration(), f.Scale(4*time.Second)
+}
+
+// TimeElections adapts the election timeouts to a failure timeout. They are global to the process, so no server may be
+// running when the timeout changes.
+func TimeElections(f events.FailureTimeout) {
+	if electionsShortened && maxElectionTimeout != f.Duration() {
+		setElections(f)
+	}
+}
+
+// routeHost is the name in each server's certificate. A certificate proves that its server has the secret, not where it
+// runs.
+const routeHost = "node.tidemark.invalid"
+
+// derive derives 32 bytes from a secret, different for each purpose. Servers of all versions must agree on them.
+func derive(secret, purpose string) []byte {
+	key, _ := hkdf.Key(sha256.New, []byte(secret), []byte("tidemark cluster"), purpose, ed25519.SeedSize) // fails only for a longer key
+	return key
+}
+
+func routePassword(secret string) string { return hex.EncodeToString(derive(secret, "route password")) }
+
+// routeTLS is mutual TLS under an authority that each server derives from the secret, and with which it signs a new
+// certificate for itself at each start. Validity is checked at a fixed instant, so clocks do not matter.
+func routeTLS(secret, node string) (*tls.Config, error) {
+	instant := time.Date(2001, time.January, 1, 0, 0, 0, 0, time.UTC)
+	signer := ed25519.NewKeyFromSeed(derive(secret, "route authority"))
+	sign := func(c, by *x509.Certificate, key any) (*x509.Certificate, error) {
+		c.NotBefore, c.NotAfter = instant.Add(-time.Hour), instant.Add(time.Hour)
+		der, err := x509.CreateCertificate(rand.Reader, c, by, key, signer)
+		if err != nil {
+			return nil, fmt.Errorf("make a certificate for the cluster: %w", err)
+		}
+		return x509.ParseCertificate(der)
+	}
+	root := &x509.Certificate{
+		Subject: pkix.Name{Organization: []string{"Tidemark cluster"}}, IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+	}
+	authority, err := sign(root, root, signer.Public())
+	if err != nil {
+		return nil, err
+	}
+	public, private, err := ed25519.GenerateKey(nil)
+	if err != nil {
+		return nil, err
+	}
+	own, err := sign(&x509.Certificate{
+		Subject: pkix.Name{CommonName: node}, DNSNames: []string{routeHost}, KeyUsage: x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+	}, authority, public)
+	if err != nil {
+		return nil, err
+	}
+	trusted := x509.NewCertPool()
+	trusted.AddCert(authority)
+	return &tls.Config{
+		MinVersion: tls.VersionTLS13, ServerName: routeHost, Time: func() time.Time { return instant },
+		Certificates: []tls.Certificate{{Certificate: [][]byte{own.Raw}, PrivateKey: private, Leaf: own}},
+		RootCAs:      trusted, ClientCAs: trusted, ClientAuth: tls.RequireAndVerifyClientCert,
+	}, nil
+}
+
+// infoTimeout bounds the check of one address.
+const infoTimeout = time.Second
+
+// neighbour is the server at an address of [Cluster].Routes. NATS reports neither the address nor the cause of a failed
+// route, and would let two servers of one name vote as one. So the addresses are checked here.
+type neighbour struct {
+	address  string
+	id, name string // of its server; empty if it sent no INFO
+	problem  string // why there can be no route to it; empty if there can
+	foreign  bool   // it is set up for another cluster: waiting does not help
+	era      era    // set for a neighbour of this site in another era
+}
+
+// neighbours reads the INFO at each listed address.
+func (c *Cluster) neighbours(ctx context.Context, node string) ([]neighbour, error) {
+	var secure *tls.Config
+	if c.Secret != "" {
+		var err error
+		if secure, err = routeTLS(c.Secret, node); err != nil {
+			return nil, err
+		}
+	}
+	all := make([]neighbour, len(c.Routes))
+	var asking sync.WaitGroup
+	for i, address := range c.Routes {
+		asking.Go(func() {
+			info, err := readInfo(ctx, address, secure)
+			all[i] = c.neighbourOf(address, info, err)
+		})
+	}
+	asking.Wait()
+	return all, ctx.Err()
+}
+
+var (
+	errSilent  = errors.New("takes the connection and says nothing")
+	errNoRoute = errors.New("is not the --cluster-listen address of a node")
+)
+
+// readInfo returns the INFO that a server sends first on a route.
+func readInfo(ctx context.Context, address string, secure *tls.Config) (info server.Info, err error) {
+	conn, err := (&net.Dialer{Timeout: infoTimeout}).DialContext(ctx, "tcp", address)
+	if err != nil {
+		return info, err
+	}
+	defer func() { _ = conn.Close() }() // only read
+	if err := conn.SetDeadline(time.Now().Add(infoTimeout)); err != nil {
+		return info, err
+	}
+	if secure != nil {
+		conn = tls.Client(conn, secure)
+	}
+	line, err := bufio.NewReader(conn).ReadSlice('\n')
+	if timeout := net.Error(nil); errors.As(err, &timeout) && timeout.Timeout() {
+		return info, errSilent
+	} else if err != nil {
+		return info, err
+	}
+	// Only the client port sends a client id.
+	if text, ok := strings.CutPrefix(string(line), "INFO "); !ok || json.Unmarshal([]byte(text), &info) != nil || info.CID != 0 {
+		return server.Info{}, errNoRoute
+	}
+	return info, nil
+}
+
+func (c *Cluster) neighbourOf(address string, info server.Info, err error) neighbour {
+	n := neighbour{address: address, foreign: true}
+	cluster, era := splitEra(info.Cluster)
+	switch {
+	case errors.As(err, new(*tls.CertificateVerificationError)):
+		n.problem = "has another secret: give all nodes the same --cluster-secret-file"
+	case errors.As(err, new(tls.RecordHeaderError)):
+		n.problem = "has no secret: give all nodes the same --cluster-secret-file"
+	case errors.Is(err, errNoRoute):
+		n.problem = err.Error()
+	case errors.Is(err, errSilent) && c.Secret == "":
+		n.problem, n.foreign = err.Error()+": it hangs, or has a --cluster-secret-file and this node has none", false
+	case err != nil:
+		n.problem, n.foreign = "does not answer", false
+	case cluster != clusterName(c.Name):
+		site, _ := url.PathUnescape(strings.TrimPrefix(cluster, events.EmbeddedCluster)) // only shown
+		n.problem = fmt.Sprintf("is of site %q, not of %q: give all nodes the same --site", site, c.Name)
+	case era != c.era:
+		n.problem, n.foreign, n.era = "has no part in the same rescue of the site: it joins only with an empty --data", false, era
+	default:
+		n.id, n.name, n.foreign = info.ID, info.Name, false
+	}
+	return n
+}
+
+// checkNeighbours returns why a server cannot join its neighbours' cluster. If only a minority of them is foreign, the
+// mistake is theirs. id is empty for a server that does not run yet.
+func checkNeighbours(all []neighbour, name, id string) error {
+	var foreign []neighbour
+	for _, n := range all {
+		if n.name == name && n.id != id {
+			return fault.New(fault.Busy, "the node at %s is called %q too: give each node its own name with --node", n.address, name)
+		}
+		if n.foreign {
+			foreign = append(foreign, n)
+		}
+	}
+	if 2*len(foreign) > len(all) {
+		return fault.New(fault.Usage, "--cluster-join: %s %s", foreign[0].address, foreign[0].problem)
+	}
+	return nil
+}
+
+// unreachable returns a line for each neighbour to which there can be no route, with the reason.
+func unreachable(all []neighbour) []string {
+	var lines []string
+	for _, n := range all {
+		if n.problem != "" {
+			lines = append(lines, n.address+" "+n.problem)
+		}
+	}
+	return lines
+}
+
+// Route returns the address at which the other servers of the cluster reach this one. It is empty for a single server,
+// or if the server listens on all addresses and none of its routes names one of them.
+func (s *Server) Route(ctx context.Context) string {
+	bound := s.srv().ClusterAddr()
+	if bound == nil {
+		return ""
+	}
+	if !bound.IP.IsUnspecified() {
+		return bound.String()
+	}
+	own, _ := net.InterfaceAddrs() // without them nothing matches
+	for _, route := range s.cfg.Cluster.Routes {
+		host, _, _ := net.SplitHostPort(route)
+		addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host) // a name that does not resolve is another node's
+		for _, address := range addresses {
+			address = address.Unmap()
+			isOwn := func(a net.Addr) bool {
+				prefix, err := netip.ParsePrefix(a.String())
+				return err == nil && prefix.Addr() == address
+			}
+			if !address.IsLoopback() && slices.ContainsFunc(own, isOwn) {
+				return netip.AddrPortFrom(address, bound.AddrPort().Port()).String()
+			}
+		}
+	}
+	return ""
+}
+
+// OthersDown reports whether every other member refuses connections at its route, which a frozen or partitioned server
+// does not. It dials only while no route is connected, so it hardly ever disturbs a running server.
+func (s *Server) OthersDown(ctx context.Context, route func(name string) string) bool {
+	if s.srv().NumRoutes() > 0 {
+		return false
+	}
+	names, known := s.otherMembers()
+	return known && !slices.ContainsFunc(names, func(name string) bool { return !refuses(ctx, route(name)) })
+}
+
+// otherMembers names the other servers that have a vote in the cluster, connected or not.
+func (s *Server) otherMembers() (names []string, all bool) {
+	const metaGroup = "_meta_"
+	accounts := s.srv().Raftz(&server.RaftzOptions{GroupFilter: metaGroup})
+	if accounts == nil {
+		return nil, false
+	}
+	for _, groups := range *accounts {
+		meta := groups[metaGroup]
+		for id, peer := range meta.Peers {
+			if id != meta.ID {
+				names = append(names, peer.Name)
+			}
+		}
+		return names, len(names) > 0 && len(names) >= meta.Size-1
+	}
+	return nil, false
+}
+
+func refuses(ctx context.Context, address string) bool {
+	if address == "" {
+		return false
+	}
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	if err == nil {
+		_ = conn.Close() // nothing was sent
+	}
+	return errors.Is(err, syscall.ECONNREFUSED)
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"syscall"
 	"time"
 
@@ -72,4 +73,66 @@ func awaitAddress(ctx context.Context, address string) error {
 			return err
 		}
 	}
+}
+
+const (
+	// connectionsMax is far above what a site needs: some for each peer, and one for each of
+	// its processes, commands and programs.
+	connectionsMax = 16 << 10
+	// Connections may use 1/connectionsPart of the process's file descriptors. The rest are for images, journals and NBD
+	// clients.
+	connectionsPart = 4
+	// evictionBatch is how many connections are closed when the site itself needs one: evicted clients reconnect, perhaps
+	// first.
+	evictionBatch = 16
+	// limitLogInterval is how often a reached limit is logged.
+	limitLogInterval = time.Minute
+)
+
+// connectionsFor returns the connection limit of a server in a process that may open so many files.
+func connectionsFor(files uint64) int { return int(min(files/connectionsPart, connectionsMax)) }
+
+// filesMax is how many files this process may open. Go has raised it as far as it can be.
+func filesMax() uint64 {
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		return connectionsPart * connectionsMax // unknown: no bound of ours
+	}
+	return limit.Cur
+}
+
+// Connections returns the number of open connections, and their limit.
+func (s *Server) Connections() (open, limit int) { return s.srv().NumClients(), s.limit }
+
+// inProcessProvider connects the site's own services, even at the connection limit.
+type inProcessProvider struct{ *Server }
+
+// InProcessConn implements [nats.InProcessConnProvider].
+func (s inProcessProvider) InProcessConn() (net.Conn, error) {
+	if open, limit := s.Connections(); open >= limit {
+		s.evictConnections()
+	}
+	return s.srv().InProcessConn()
+}
+
+// evictConnections closes the newest socket connections. Those of peers and of the site's other processes are older
+// than those of a flood.
+func (s *Server) evictConnections() {
+	all, err := s.srv().Connz(&server.ConnzOptions{Limit: s.limit, Sort: server.ByCid})
+	if err != nil {
+		return // the server refuses the connection, and the client retries
+	}
+	ended := 0
+	for _, c := range slices.Backward(all.Conns) {
+		if overSocket := c.Port != 0; !overSocket {
+			continue
+		}
+		if s.srv().DisconnectClientByID(c.Cid) == nil { // otherwise it has just closed
+			ended++
+		}
+		if ended == evictionBatch {
+			break
+		}
+	}
+	s.cfg.Log.Warn("NATS connections were ended to make room for the site's own", "ended", ended, "limit", s.limit)
 }

@@ -6,6 +6,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -225,4 +228,170 @@ func (m *Member) Awaited(ctx context.Context) ([]string, error) {
 		return lines, nil
 	}
 	return []string{"the nodes elect a leader"}, nil
+}
+
+// membershipFile is in the [Config].Dir of a member, and holds a [membershipRecord].
+const membershipFile = "member.json"
+
+type membershipRecord struct {
+	// Node is the server's name. Its id in each Raft group is a hash of that.
+	Node string `json:"node"`
+	// Removed are the servers that have left permanently. NATS forgets them after five minutes, and would readmit them
+	// with whatever they hold. The members exchange this list at every roll call.
+	Removed []string `json:"removed,omitempty"`
+}
+
+// membership maintains a member's membershipRecord.
+type membership struct {
+	cfg  Config
+	gone chan struct{} // closed when this server is among the removed
+
+	mu     sync.Mutex
+	record membershipRecord
+}
+
+// readMembership refuses a server that has changed its name, or was removed.
+func readMembership(cfg Config) (*membership, error) {
+	m := &membership{cfg: cfg, gone: make(chan struct{}), record: membershipRecord{Node: cfg.Name}}
+	file := filepath.Join(cfg.Dir, membershipFile)
+	text, err := os.ReadFile(file)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		m.record.Removed = slices.Clone(cfg.Cluster.lost)
+		return m, nil
+	case err != nil:
+		return nil, err
+	case json.Unmarshal(text, &m.record) != nil:
+		return nil, fault.New(fault.Corrupt, "%s does not say which node this is: remove it, and it is made anew", file)
+	case slices.Contains(m.record.Removed, m.record.Node):
+		return nil, removedError(m.record.Node)
+	case m.record.Node != cfg.Name:
+		return nil, fault.New(fault.Usage, "--node %s: %s is the store of node %q, and a node of a cluster keeps its name: give that name, or an empty --data", cfg.Name, cfg.Dir, m.record.Node)
+	}
+	return m, nil
+}
+
+func removedError(node string) error {
+	return fault.New(fault.Fenced, "node %q was removed from its site for good: to have this machine join again, give it another --node and an empty --data", node)
+}
+
+// begin records, before the server first runs, that the folder is a member's.
+func (m *membership) begin() error {
+	if recorded, err := exists(filepath.Join(m.cfg.Dir, membershipFile)); err != nil {
+		return err
+	} else if !recorded {
+		if err := m.write(); err != nil {
+			return err
+		}
+	}
+	return markClustered(m.cfg) // [checkStartable] has refused the store of a single server
+}
+
+func (m *membership) write() error {
+	text, err := json.Marshal(m.record)
+	if err == nil {
+		err = writeDurably(m.cfg, membershipFile, append(text, '\n'))
+	}
+	if err != nil {
+		return fmt.Errorf("note the members of the cluster: %w", err)
+	}
+	return nil
+}
+
+// removed returns the servers that are known to have left.
+func (m *membership) removed() []string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Clone(m.record.Removed)
+}
+
+// addRemoved records removed servers. If the record cannot be written it still applies, and the next start gets it from
+// the other members.
+func (m *membership) addRemoved(removed []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, node := range removed {
+		if slices.Contains(m.record.Removed, node) {
+			continue
+		}
+		m.record.Removed = append(m.record.Removed, node)
+		if err := m.write(); err != nil {
+			m.cfg.Log.Warn("a removed node is not noted", "node", node, "error", err)
+		}
+		if node == m.record.Node {
+			close(m.gone)
+		}
+	}
+}
+
+// clusteredFile is in the [Config].Dir of a store that a clustered server has used.
+const clusteredFile = "clustered"
+
+// Clustered reports whether a server's folder ([Config].Dir) has been used in a cluster.
+func Clustered(dir string) (bool, error) { return exists(filepath.Join(dir, clusteredFile)) }
+
+// markClustered durably records that a store belongs to a clustered server.
+func markClustered(cfg Config) error {
+	if marked, err := Clustered(cfg.Dir); marked || err != nil {
+		return err
+	}
+	return writeDurably(cfg, clusteredFile, nil)
+}
+
+// refuseClustered keeps a single server from a member's folder: it would not open the replicated streams, and the other
+// members would lack its writes.
+func refuseClustered(dir string) error {
+	clustered, err := Clustered(dir)
+	if clustered {
+		return fault.New(fault.Usage, "%s is the store of a node of a cluster, and cannot be used alone: start it with its --cluster-listen and --cluster-join; "+
+			"if most nodes are lost for good, see `tidemark cluster rescue --help`", dir)
+	}
+	return err
+}
+
+const keyringSubject = "tidemark.member.keyring"
+
+// Keyring holds the keys that must be the same on all nodes of a site.
+type Keyring struct {
+	Node  string            `json:"node"`
+	Seeds map[string]string `json:"seeds"` // by the key's name
+	// InUse is set if others may know these keys, so they must stay. A node that has never joined has only generated its
+	// keys.
+	InUse bool `json:"in_use"`
+	// Given is set if the operator specified one of the keys.
+	Given bool `json:"given,omitempty"`
+}
+
+// Offer sets the keys that this node offers to the other members.
+func (m *Member) Offer(own Keyring) { m.offered.Store(&own) }
+
+func (m *Member) keyring(struct{}) *Keyring { return m.offered.Load() }
+
+// SiteKeyring returns the site's keys. Each running server must have offered its own, so that nodes that start together
+// choose from the same offers.
+func (m *Member) SiteKeyring(ctx context.Context) (Keyring, error) {
+	offers, all, err := gather[*Keyring](ctx, m, keyringSubject, struct{}{})
+	if err != nil {
+		return Keyring{}, err
+	}
+	chosen, ok := chooseKeyring(offers, all && len(offers) >= m.meta().Size)
+	if !ok {
+		return Keyring{}, fault.New(fault.Timeout, "not all nodes have said which keys they have")
+	}
+	return chosen, nil
+}
+
+// chooseKeyring prefers keys that are in use. Otherwise, if the offers are complete, it takes those of the first node
+// by name that was given a key, or else of the first node. A nil offer comes from a node that has made none yet.
+func chooseKeyring(offers []*Keyring, complete bool) (Keyring, bool) {
+	complete = complete && !slices.Contains(offers, nil)
+	offers = slices.DeleteFunc(offers, func(k *Keyring) bool { return k == nil })
+	slices.SortFunc(offers, func(a, b *Keyring) int { return cmp.Compare(a.Node, b.Node) })
+	if i := slices.IndexFunc(offers, func(k *Keyring) bool { return k.InUse }); i >= 0 {
+		return *offers[i], true
+	}
+	if !complete || len(offers) == 0 {
+		return Keyring{}, false
+	}
+	return *offers[max(slices.IndexFunc(offers, func(k *Keyring) bool { return k.Given }), 0)], true
 }

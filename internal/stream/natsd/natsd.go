@@ -57,22 +57,25 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
+	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/frontlog/ring"
 )
 
@@ -248,19 +251,6 @@ func running(srv *server.Server, cfg Config, own *keys.Key, auth *authenticator)
 	return s
 }
 
-func streamsFolder(dir string) string {
-	return filepath.Join(dir, server.JetStreamStoreDir, account, "streams")
-}
-
-// HasStream reports whether a server's folder ([Config].Dir) has a stream. The server need not run.
-func HasStream(dir, stream string) (bool, error) {
-	_, err := os.Stat(filepath.Join(streamsFolder(dir), stream))
-	if errors.Is(err, fs.ErrNotExist) {
-		return exists(filepath.Join(streamsFolder(singleStoreDir(dir)), stream)) // while it grows into a cluster
-	}
-	return err == nil, err
-}
-
 // options goes through the server's own configuration language, because accounts that
 // are built by hand miss JetStream when the server restarts.
 func options(cfg Config, own *keys.Key) (*server.Options, error) {
@@ -351,43 +341,71 @@ func shutDown(srv *server.Server) {
 	srv.SetLoggerV2(nil, false, false, false)
 }
 
-// serverLog forwards the server's log. Its notices become debug lines.
-type serverLog struct {
-	log    *slog.Logger
-	limits *limitLog
-	frozen chan<- struct{}
-}
-
-func newServerLog(cfg Config) serverLog {
-	return serverLog{cfg.Log, &limitLog{log: cfg.Log, connections: cfg.connections(), logged: map[string]time.Time{}}, cfg.frozen}
-}
-
-func (l serverLog) Noticef(format string, v ...any) {
-	l.log.Debug("nats server", "detail", fmt.Sprintf(format, v...))
-}
-
-func (l serverLog) Warnf(format string, v ...any) {
-	if detail := fmt.Sprintf(format, v...); !l.limits.reportRoute(detail) {
-		l.log.Warn("nats server", "detail", detail)
+// Healthy returns an error only if a restart would help: the server does not accept connections, JetStream has shut
+// down, or a stream is frozen after an I/O error. A stream that could not be recovered at the start does not count,
+// because the next start would not recover it either.
+func (s *Server) Healthy() error {
+	if m := s.Member(); m != nil {
+		return m.storeFault()
 	}
-}
-func (l serverLog) Fatalf(format string, v ...any) { l.Errorf(format, v...) }
-func (l serverLog) Errorf(format string, v ...any) {
-	detail := fmt.Sprintf(format, v...)
-	if frozenByShortage(detail) {
-		select {
-		case l.frozen <- struct{}{}:
-		default:
+	for _, e := range s.faults() {
+		if e.Stream == "" || !s.lost[e.Stream] {
+			return errors.New(e.Error)
 		}
 	}
-	if l.limits.reportLimit(detail) || l.limits.reportRoute(detail) {
-		return
-	}
-	if strings.Contains(detail, "authentication error") || strings.Contains(detail, "TLS handshake error") {
-		l.log.Warn("nats server refused a connection", "detail", detail) // an unknown client is not a failure of this site
-		return
-	}
-	l.log.Error("nats server", "detail", detail)
+	return nil
 }
-func (l serverLog) Debugf(string, ...any) {}
-func (l serverLog) Tracef(string, ...any) {}
+
+func (s *Server) faults() []server.HealthzError {
+	return s.srv().Healthz(&server.HealthzOptions{Details: true}).Errors
+}
+
+// lostStreams returns the streams that a server which has just started could not recover.
+func (s *Server) lostStreams() map[string]bool {
+	lost := map[string]bool{}
+	for _, e := range s.faults() {
+		lost[e.Stream] = true
+	}
+	return lost
+}
+
+// Handlers serve processes that use this server over the network and need its log synced. They also report siteKey, the
+// public half of the site's key, which those processes must have.
+func (s *Server) Handlers(siteKey string) []rpc.Handler {
+	handlers := []rpc.Handler{
+		rpc.On(api.LogSync, func(ctx context.Context, r api.LogSyncRequest) (api.Nothing, error) {
+			if err := events.CheckName(r.Stream); err != nil {
+				return api.Nothing{}, fault.New(fault.Usage, "stream: %w", err)
+			}
+			if r.CloseFront {
+				return api.Nothing{}, s.CloseFront(ctx, r.Stream)
+			}
+			if r.Trimmed {
+				return api.Nothing{}, s.Trimmed(ctx, r.Stream)
+			}
+			return api.Nothing{}, s.Sync(ctx, r.Stream)
+		}),
+		rpc.OnEach(api.LogDamaged, func(context.Context, api.Nothing) (api.DamagedBlocks, error) {
+			return api.DamagedBlocks{Node: s.cfg.Name, Folders: damagedCopies(s.cfg.Dir)}, nil
+		}),
+		rpc.On(api.LogInfo, func(context.Context, api.Nothing) (api.LogInfoReply, error) {
+			open, limit := s.Connections()
+			free, total, _ := diskspace.Free(s.cfg.Dir) // zero means unknown
+			return api.LogInfoReply{
+				Sync: string(s.sync), Connections: open, ConnectionsMax: limit, SiteKey: siteKey, DiskBytes: total, DiskFree: free,
+				Limits:   diskspace.Limits(s.cfg.Dir),
+				FullDisk: diskspace.FullDisk(diskspace.Watch(s.cfg.Dir).CheckLog(diskspace.Recovery)), RefusedFrontLogs: s.cfg.rings.Refused(),
+			}, nil
+		}),
+	}
+	if m := s.Member(); m != nil {
+		handlers = append(handlers, rpc.On(api.ServerRemove, m.Remove),
+			rpc.On(api.ServerList, func(ctx context.Context, r api.ServerListRequest) (api.Servers, error) {
+				if r.Troubles {
+					return api.Servers{Troubles: m.Troubles()}, nil
+				}
+				return m.Servers(ctx)
+			}))
+	}
+	return handlers
+}

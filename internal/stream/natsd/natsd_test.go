@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +15,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"tidemark/events"
+	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -259,5 +263,78 @@ func TestStoppedServerLogsNothingMore(t *testing.T) {
 	s.srv().Warnf("too late")
 	if said := log.String(); !strings.Contains(said, "in time") || strings.Contains(said, "too late") {
 		t.Errorf("the log says:\n%s", said)
+	}
+}
+
+// TestHealthOfLostStream: a stream that could not be recovered would not be after another
+// restart either, which would only take the others away for a while.
+func TestHealthOfLostStream(t *testing.T) {
+	t.Parallel()
+	cfg := config(t.TempDir())
+	s := start(t, cfg)
+	connect(t, s).publish(1)
+	s.Stop()
+	if err := os.WriteFile(filepath.Join(s.files.root, testStream, "meta.inf"), []byte("damaged"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	again := start(t, cfg)
+	if err := again.Healthy(); err != nil {
+		t.Errorf("it wants to be restarted: %v", err)
+	}
+	if !again.lost[testStream] {
+		t.Error("the stream was recovered: this test shows nothing")
+	}
+	// What is lost from now on a restart may bring back.
+	if err := os.Mkdir(filepath.Join(s.files.root, "LATER"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if again.Healthy() == nil {
+		t.Error("a stream was lost while the server ran, and it calls itself healthy")
+	}
+}
+
+// BenchmarkAnotherDirectory shares one more of many directories with a peer that has a
+// connection for each of some.
+func BenchmarkAnotherDirectory(b *testing.B) {
+	const directories, connections = 1000, 50
+	cfg := config(b.TempDir())
+	cfg.Auth = true
+	s := start(b, cfg)
+	key := newKey(b)
+	guests := grants.NewGuests("east")
+	share := func(facts ...events.Fact) {
+		for _, f := range facts {
+			guests.Evolve(f)
+		}
+		users, _ := guests.Users(1)
+		if err := s.SetUsers(users); err != nil {
+			b.Fatal(err)
+		}
+	}
+	another := func(i int) events.Fact {
+		return &events.DirectoryCreated{Directory: events.DirectoryID(fmt.Sprintf("%016x", i)), Pool: "vms", Path: fmt.Sprintf("/d%d", i)}
+	}
+	facts := []events.Fact{
+		&events.PoolCreated{Pool: "vms"}, &events.MirrorEnabled{Pool: "vms"},
+		&events.PeerAdded{Pool: "vms", Peer: "w", Key: key.Public(), Direction: events.ReceiveAndSend},
+	}
+	for i := range directories {
+		facts = append(facts, another(i))
+	}
+	share(facts...)
+	for range connections {
+		if _, err := visit(b, s, key, nats.Name(grants.ConnectionFor("replayer", "vms/d1"))); err != nil {
+			b.Fatal(err)
+		}
+	}
+	begun := time.Now()
+	n := directories
+	for b.Loop() { // one more each time
+		n++
+		share(another(n))
+	}
+	b.ReportMetric(float64(time.Since(begun).Milliseconds())/float64(b.N), "ms/change")
+	if got := len(s.auth.conns); got != connections {
+		b.Errorf("%d connections are left", got)
 	}
 }

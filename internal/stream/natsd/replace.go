@@ -101,15 +101,6 @@ func keepConsumers(from, to string) error {
 	return nil
 }
 
-func syncTree(dir string, fsync func(*os.File) error) error {
-	return filepath.WalkDir(dir, func(name string, _ fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		return syncName(fsync, name)
-	})
-}
-
 // Settle completes a rescue or a replacement of streams that was committed and then interrupted, and restores the files
 // that the server deleted during an interrupted start. Nothing to do is no error. No server may run on the folder.
 func Settle(cfg Config) error {

@@ -10,6 +10,9 @@ import (
 	"strings"
 	"syscall"
 	"time"
+	_ "unsafe" // for go:linkname
+
+	"github.com/nats-io/nats-server/v2/server"
 
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/wait"
@@ -99,4 +102,152 @@ func probeSpace(dir string) error {
 		err = file.Sync()
 	}
 	return errors.Join(err, file.Close(), os.Remove(name))
+}
+
+const (
+	storeCheckInterval = 5 * time.Second
+	// reviveDelay is the time between two revivals, so that a permanently failing disk does not cause constant elections.
+	reviveDelay = 30 * time.Second
+)
+
+// storeFault returns why this server has stopped storing. When its disk is full it shuts JetStream down; after another
+// failed write the affected group stalls. Neither ends by itself. Having no leader or lagging is no fault, because the
+// other servers resolve that.
+func (m *Member) storeFault() error {
+	if m.voter.currentStatus().Withheld {
+		return nil
+	}
+	if !m.server.JetStreamEnabled() {
+		return errors.New("JetStream has shut down, as it does when its disk is full")
+	}
+	for _, e := range m.server.Healthz(&server.HealthzOptions{Details: true}).Errors {
+		for _, sign := range []string{"write error", "apply error"} {
+			if strings.Contains(e.Error, sign) {
+				return errors.New(e.Error)
+			}
+		}
+	}
+	return nil
+}
+
+// reviveOnFault restarts JetStream after a fault, once the disk has space. JetStream then reads back the disk and gets
+// the rest from the other servers. The server's clients stay connected, and the others serve them meanwhile.
+func (m *Member) reviveOnFault(ctx context.Context) {
+	logged := false
+	for wait.Sleep(ctx, storeCheckInterval) {
+		cause := m.storeFault()
+		if cause == nil {
+			logged = false
+			continue
+		}
+		if !logged {
+			m.cfg.Log.Error("this node stores no streams until its disk has room and works", "error", cause)
+			logged = true
+		}
+		if diskspace.Watch(m.cfg.Dir).CheckLog(diskspace.Recovery) != nil {
+			continue
+		}
+		if err := m.revive(ctx); err != nil {
+			m.cfg.Log.Error("this node cannot store streams yet", "error", err)
+		} else {
+			m.cfg.Log.Info("this node stores streams again")
+		}
+		wait.Sleep(ctx, reviveDelay) // the loop condition checks ctx
+	}
+}
+
+func (m *Member) revive(ctx context.Context) error {
+	m.voter.switching.Lock()
+	defer m.voter.switching.Unlock()
+	if m.voter.currentStatus().Withheld {
+		return errors.New("this node does not vote now")
+	}
+	if err := m.stopJetStream(ctx); err != nil {
+		return err
+	}
+	return m.startJetStream()
+}
+
+func (m *Member) stopJetStream(ctx context.Context) error {
+	if err := m.server.ShutdownJetStream(); err != nil {
+		return err
+	}
+	// A shutdown that the server began by itself may still be in progress. It stops its Raft groups last.
+	for over := false; !over; {
+		over = m.server.JetStreamConfig() == nil && m.meta().ID == ""
+		if !wait.Sleep(ctx, pollInterval) {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+func (m *Member) startJetStream() error {
+	if err := checkStore(m.cfg); err != nil {
+		return err
+	}
+	var enabling error
+	err := openPinned(m.server, m.cfg, func() {
+		enabling = m.server.EnableJetStream(&server.JetStreamConfig{
+			StoreDir: m.cfg.Dir, MaxStore: storeUnlimited, MaxMemory: memoryMax, SyncInterval: lazySyncInterval, SyncAlways: true, Strict: true,
+		})
+	})
+	if err = errors.Join(err, enabling); err != nil {
+		return errors.Join(err, m.server.ShutdownJetStream()) // stops the parts that did start
+	}
+	return nil
+}
+
+const (
+	diskProbeFile     = "pulse"
+	diskProbeInterval = time.Second
+	// hangTimeout is longer than an election: waiting for a briefly slow disk costs less than one.
+	hangTimeout = 4 * time.Second
+)
+
+// raftGroup returns the server's member of a group, or nil. The server's exported methods would wait for the stream's
+// lock.
+//
+//go:linkname raftGroup github.com/nats-io/nats-server/v2/server.(*Server).lookupRaftNode
+func raftGroup(s *server.Server, name string) server.RaftNode
+
+// resignOnHang gives up all leadership whenever the disk hangs, until ctx ends. A leader whose stream waits for the
+// disk answers no request, yet its heartbeats continue and prevent an election.
+func (m *Member) resignOnHang(ctx context.Context, limit time.Duration) {
+	for wait.Sleep(ctx, diskProbeInterval) {
+		hang := time.AfterFunc(limit, func() {
+			m.cfg.Log.Error("the disk of this node hangs: others are to lead its streams", "for", limit.String())
+			m.resign()
+		})
+		back := make(chan struct{})
+		go func() { // a stop does not wait for the disk
+			defer close(back)
+			_ = m.probeDisk() // a disk that fails does not hang
+		}()
+		select {
+		case <-back:
+		case <-ctx.Done():
+		}
+		hang.Stop()
+	}
+}
+
+// probeDisk writes and syncs one byte.
+func (m *Member) probeDisk() error {
+	f, err := os.OpenFile(filepath.Join(m.cfg.Dir, diskProbeFile), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write([]byte{0})
+	return errors.Join(err, m.cfg.fsync()(f), f.Close())
+}
+
+// resign steps down in every group. Where that waits for the disk too, it holds the lock that heartbeats need.
+func (m *Member) resign() {
+	groups, _ := os.ReadDir(filepath.Join(m.cfg.Dir, server.JetStreamStoreDir, "SYS", "_js_")) // none before the first start
+	for _, name := range groups {
+		if group := raftGroup(m.server, name.Name()); group != nil {
+			go func() { _ = group.StepDown() }() // it fails if another server leads
+		}
+	}
 }

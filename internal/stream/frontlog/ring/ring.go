@@ -1,10 +1,15 @@
 package ring
 
 import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"slices"
 
+	"tidemark/events"
 	"tidemark/internal/base/vfs"
 )
 
@@ -75,3 +80,148 @@ func (r *Ring) Remove() error {
 
 // Refuse keeps the file for an operator, because the journal does not accept its frames.
 func (r *Ring) Refuse(why Refusal) error { return r.folder.refuse(r.header.Stream, r.header, why) }
+
+// Sizes, in bytes.
+const (
+	// Bytes is the size of a ring. A frame is needed only until the journal's next sync, so this is far more than
+	// necessary.
+	Bytes = 16 << 20
+	// pageBytes is what frames are aligned to: a write that a power cut tears harms no frame before it.
+	pageBytes = 4 << 10
+	// lapBytes is the space for frames: everything after the header's page.
+	lapBytes = Bytes - pageBytes
+
+	headerBytes = len(magic) + 1 + 1 + 8 + 8 + 2
+	frameBytes  = 8 + 8 + 8 + 8 + 2 + 4
+	crcBytes    = 4
+)
+
+const (
+	magic  = "tidemark front log\n"
+	format = 1
+)
+
+// ErrDamaged is returned for a file that cannot be read as a ring.
+var ErrDamaged = errors.New("the front log is damaged")
+
+// Header identifies a ring and its stream. It lies in one disk sector, so a power loss leaves the old or the new one.
+type Header struct {
+	// Number is random, and never zero. Each frame repeats it, so data of a guest cannot pass for a frame.
+	Number uint64
+	Stream string
+	// Created distinguishes the stream from an earlier or later one of the same name.
+	Created events.Instant
+	// Closed is set when the journal has all frames, synced. The file is then a receipt.
+	Closed bool
+}
+
+// Frame is one message of a journal.
+type Frame struct {
+	Sequence uint64
+	// Safe is the sequence up to which the journal was synced when the frame was written, and Flushed that up to which all
+	// messages were durable, there or here. They distinguish damage from the normal losses of a power cut.
+	Safe, Flushed uint64
+	Subject       string
+	Message       []byte
+}
+
+var order = binary.BigEndian //nolint:gochecknoglobals // it has no state
+
+func checksum(b []byte) uint32 {
+	return crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)) // made once by the library
+}
+
+// sealPages appends the checksum of b, and zeroes up to the end of a page: the kernel need not read a page that is
+// written whole.
+func sealPages(b []byte) []byte {
+	b = order.AppendUint32(b, checksum(b))
+	return append(b, make([]byte, wholePages(len(b))-len(b))...)
+}
+
+func wholePages(n int) int { return (n + pageBytes - 1) / pageBytes * pageBytes }
+
+// sealed reports whether the first n bytes of b are followed by their checksum.
+func sealed(b []byte, n uint64) bool {
+	return n+crcBytes <= uint64(len(b)) && order.Uint32(b[n:]) == checksum(b[:n])
+}
+
+func (h Header) encode() []byte {
+	b := append([]byte(magic), format, 0)
+	if h.Closed {
+		b[len(b)-1] = 1
+	}
+	b = order.AppendUint64(b, h.Number)
+	b = order.AppendUint64(b, uint64(h.Created))
+	b = order.AppendUint16(b, uint16(len(h.Stream)))
+	return sealPages(append(b, h.Stream...))
+}
+
+// Is reports whether a file begins like a ring.
+func Is(beginning []byte) bool { return bytes.HasPrefix(beginning, []byte(magic)) }
+
+func decodeHeader(file []byte) (Header, error) {
+	if len(file) < pageBytes || !Is(file) {
+		return Header{}, fmt.Errorf("%w: it has no header", ErrDamaged)
+	}
+	fields := file[len(magic):]
+	end := uint64(headerBytes) + uint64(order.Uint16(fields[18:]))
+	switch {
+	case !sealed(file[:pageBytes], end):
+		return Header{}, fmt.Errorf("%w: the checksum of its header is wrong", ErrDamaged)
+	case fields[0] != format:
+		return Header{}, fmt.Errorf("front log of format %d: %w", fields[0], events.ErrFormat)
+	}
+	return Header{
+		Closed: fields[1] != 0, Number: order.Uint64(fields[2:]), Created: events.Instant(order.Uint64(fields[10:])),
+		Stream: string(file[headerBytes:end]),
+	}, nil
+}
+
+// encode returns the pages of a frame in b's memory.
+func (f Frame) encode(b []byte, ring uint64) []byte {
+	b = order.AppendUint64(b[:0], ring)
+	b = order.AppendUint64(b, f.Sequence)
+	b = order.AppendUint64(b, f.Safe)
+	b = order.AppendUint64(b, f.Flushed)
+	b = order.AppendUint16(b, uint16(len(f.Subject)))
+	b = order.AppendUint32(b, uint32(len(f.Message)))
+	return sealPages(append(append(b, f.Subject...), f.Message...))
+}
+
+// decodeFrame returns the frame that pages begin with, and how many bytes it takes; zero if there is no whole one.
+func decodeFrame(pages []byte, ring uint64) (Frame, int) {
+	if len(pages) < frameBytes || order.Uint64(pages) != ring {
+		return Frame{}, 0
+	}
+	message := frameBytes + uint64(order.Uint16(pages[32:]))
+	end := message + uint64(order.Uint32(pages[34:]))
+	if end-message > events.MessageBytesMax || !sealed(pages, end) {
+		return Frame{}, 0
+	}
+	return Frame{
+		Sequence: order.Uint64(pages[8:]), Safe: order.Uint64(pages[16:]), Flushed: order.Uint64(pages[24:]),
+		Subject: string(pages[frameBytes:message]), Message: pages[message:end:end],
+	}, wholePages(int(end) + crcBytes)
+}
+
+// Decode scans a whole file: there is no pointer to the frames, so none can be stale. It returns the frames of all
+// laps, sorted by sequence. They alias file.
+func Decode(file []byte) (Header, []Frame, error) {
+	h, err := decodeHeader(file)
+	if err != nil || h.Closed {
+		return h, nil, err
+	}
+	var frames []Frame
+	for at := pageBytes; at < len(file); {
+		f, n := decodeFrame(file[at:], h.Number)
+		if n > 0 {
+			frames = append(frames, f)
+		}
+		at += max(n, pageBytes)
+	}
+	slices.SortFunc(frames, func(a, b Frame) int { return cmp.Compare(a.Sequence, b.Sequence) })
+	if len(file) != Bytes {
+		err = fmt.Errorf("%w: it has %d bytes, not %d", ErrDamaged, len(file), Bytes)
+	}
+	return h, frames, err
+}

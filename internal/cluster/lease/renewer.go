@@ -1,0 +1,293 @@
+package lease
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
+)
+
+const (
+	renewInterval = 500 * time.Millisecond
+	// retryInterval is short because a dead node's lease is revoked only when the running nodes renew theirs again.
+	retryInterval = 100 * time.Millisecond
+)
+
+// Config identifies the incarnation that holds a lease.
+type Config struct {
+	Bus                        *bus.Bus
+	Node, Service, Incarnation string
+	// Former is the incarnation that this process had before, if any: its lease has ended here.
+	Former  string
+	Servers Servers // nil where this process embeds no server
+	Log     *slog.Logger
+	// FailureTimeout lengthens the wait for a lease that has lapsed.
+	FailureTimeout events.FailureTimeout
+}
+
+// Renewer takes the lease of one incarnation, renews it, and gives it back.
+type Keeper struct {
+	cfg     Config
+	lease   *Lease
+	sent    map[uint64]time.Time // by attempt, while its term lasts
+	results chan result
+
+	mu    sync.Mutex // protects state, which only one goroutine changes
+	state events.LeaseState
+}
+
+// Take returns once the incarnation has the lease, or with ctx's error. It waits for another incarnation's lease to
+// expire, even if that used the same data folder, because a folder can be copied. It calls rival once if that lease is
+// being renewed.
+func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Keeper, error) {
+	k := &Keeper{cfg: cfg, lease: New(), sent: map[uint64]time.Time{}, results: make(chan result)}
+	k.lease.timeout = cfg.FailureTimeout
+	if cfg.Servers != nil {
+		k.state.Route = cfg.Servers.Route(ctx)
+	}
+	var seen Record
+	since, reported := time.Now(), false
+	for {
+		record, err := Look(ctx, cfg.Bus, cfg.Node, cfg.Service)
+		vacant := record.Sequence == 0 || record.Ended || record.Incarnation == cfg.Incarnation || cfg.Former != "" && record.Incarnation == cfg.Former
+		if err == nil && record != seen {
+			if !vacant && !reported && record.Incarnation == seen.Incarnation {
+				reported = true
+				rival(record.Incarnation)
+			}
+			seen, since = record, time.Now()
+		}
+		if err == nil && (vacant || time.Since(since) >= events.LeaseWait) && k.renew(ctx, record.Sequence, func() {}) == nil {
+			k.state.Taken = k.state.Stored
+			return k, nil
+		}
+		if !wait.Sleep(ctx, retryInterval) {
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// Lease returns the lease; nil for a nil Renewer.
+func (k *Keeper) Lease() *Lease {
+	if k == nil {
+		return nil
+	}
+	return k.lease
+}
+
+// State returns the lease state for heartbeats; nil for a nil Renewer.
+func (k *Keeper) State() *events.LeaseState {
+	if k == nil {
+		return nil
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	state := k.state
+	return &state
+}
+
+func (k *Keeper) change(f func(*events.LeaseState)) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	f(&k.state)
+}
+
+// Keep renews the lease until stop is called, which ends the lease, or until it is found revoked. heartbeat sends a
+// heartbeat with [Renewer.State].
+func (k *Keeper) Keep(ctx context.Context, heartbeat func() (sent bool)) (stop func()) {
+	if k == nil {
+		return func() {}
+	}
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // it is needed while directories close
+	var running sync.WaitGroup
+	running.Go(func() { k.keep(ctx, heartbeat) })
+	return func() {
+		k.lease.End()
+		cancel()
+		running.Wait()
+	}
+}
+
+func (k *Keeper) keep(ctx context.Context, heartbeat func() (sent bool)) {
+	others := watchOthers(k.cfg)
+	defer others.stop()
+	for pause, lapsed := renewInterval, false; wait.Sleep(ctx, pause); {
+		start := time.Now()
+		err := k.renew(ctx, k.state.Stored, func() { heartbeat() })
+		if errors.Is(err, bus.ErrOvertaken) && !k.catchUp(ctx) {
+			k.cfg.Log.Warn("the lease was revoked")
+			k.lease.End()
+			return
+		}
+		interval := renewInterval
+		if err == nil {
+			heartbeat() // it shows notifiers that the log accepts writes
+		} else {
+			interval = retryInterval
+			k.extendAlone(ctx, others, heartbeat)
+		}
+		pause = interval - time.Since(start)
+		switch good := k.lease.Good(); {
+		case good && lapsed:
+			k.cfg.Log.Info("the lease is good again")
+			lapsed = false
+		case !good && !lapsed && ctx.Err() == nil:
+			k.cfg.Log.Warn("the lease has lapsed: reads of images that this service owns wait", "error", err)
+			lapsed = true
+		}
+	}
+}
+
+// renew makes one attempt. It calls announce between the start of the term and the publish, so that a notifier that
+// receives the heartbeat has an upper bound for the term's end, even if it cannot read the log just then.
+func (k *Keeper) renew(ctx context.Context, over uint64, announce func()) error {
+	now := time.Now()
+	maps.DeleteFunc(k.sent, func(_ uint64, sent time.Time) bool { return now.Sub(sent) > events.LeaseTerm })
+	k.change(func(s *events.LeaseState) { s.Attempt++ })
+	attempt := k.state.Attempt
+	k.sent[attempt] = now
+	announce()
+	go k.publish(ctx, over, &events.LeaseRenewed{
+		Node: k.cfg.Node, Service: k.cfg.Service, Incarnation: k.cfg.Incarnation, Attempt: attempt, At: events.InstantOf(now),
+	})
+	for due := time.After(AskTime); ; {
+		select {
+		case a := <-k.results:
+			if a.err == nil && (a.attempt == attempt || a.sequence > k.state.Stored) {
+				k.stored(a.sequence, a.attempt)
+				return nil
+			}
+			if a.attempt == attempt {
+				return a.err
+			}
+		case <-due:
+			return bus.ErrNoQuorum
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// result is the log's reply to a renewal.
+type result struct {
+	attempt, sequence uint64
+	err               error
+}
+
+// publish waits for as long as the renewal can be of use, concurrently with later attempts: over a busy link every
+// reply is late.
+func (k *Keeper) publish(ctx context.Context, over uint64, f *events.LeaseRenewed) {
+	ctx, cancel := context.WithTimeout(ctx, events.LeaseTerm)
+	defer cancel()
+	sequence, err := k.cfg.Bus.PublishOver(ctx, events.StreamPositions, over, f)
+	select {
+	case k.results <- result{f.Attempt, sequence, err}:
+	case <-ctx.Done():
+	}
+}
+
+func (k *Keeper) stored(sequence, attempt uint64) {
+	k.change(func(s *events.LeaseState) { s.Stored = sequence })
+	if sent, lasts := k.sent[attempt]; lasts {
+		k.lease.Renewed(sent)
+	}
+}
+
+// catchUp reads why a renewal was refused: most often because of an earlier one whose reply was lost. It returns false
+// if the lease has ended.
+func (k *Keeper) catchUp(ctx context.Context) bool {
+	record, err := Look(ctx, k.cfg.Bus, k.cfg.Node, k.cfg.Service)
+	switch {
+	case err != nil:
+	case record.Supersedes(k.cfg.Incarnation, k.state.Stored):
+		return false
+	case record.Sequence > k.state.Stored:
+		k.stored(record.Sequence, record.Attempt)
+	}
+	return true
+}
+
+// GiveBack records in the log that a stopped lease has ended, so that the next incarnation need not wait.
+func (k *Keeper) GiveBack(ctx context.Context) {
+	if k == nil {
+		return
+	}
+	ctx = context.WithoutCancel(ctx)
+	ended := &events.LeaseEnded{Node: k.cfg.Node, Service: k.cfg.Service, Incarnation: k.cfg.Incarnation, At: events.InstantOf(time.Now())}
+	_, err := Replace(ctx, k.cfg.Bus, k.state.Stored, ended)
+	if errors.Is(err, bus.ErrOvertaken) && k.catchUp(ctx) { // the stop interrupted a renewal
+		_, err = Replace(ctx, k.cfg.Bus, k.state.Stored, ended)
+	}
+	if err != nil {
+		k.cfg.Log.Info("the lease was not given back, and runs out", "error", err)
+	}
+}
+
+// Servers is the site's NATS servers, as seen by the one in this process.
+type Servers interface {
+	// Route returns where this server listens for the others; empty if that is not known.
+	Route(ctx context.Context) string
+	// OthersDown reports whether every other server was found not to run. route maps a server's name to its address.
+	OthersDown(ctx context.Context, route func(name string) string) bool
+}
+
+// otherRoutes collects the route addresses of the other nodes from their heartbeats. This node's configured list is not
+// enough: it lacks the nodes that joined later.
+type otherRoutes struct {
+	routes sync.Map // by node
+	stop   func()
+}
+
+func watchOthers(cfg Config) *otherRoutes {
+	o := &otherRoutes{stop: func() {}}
+	if cfg.Servers == nil {
+		return o
+	}
+	sub, err := cfg.Bus.Conn().Subscribe(events.HeartbeatSubjects(cfg.Service), func(m *nats.Msg) {
+		fact, _ := events.Unmarshal(m.Data) // the notifier counts invalid heartbeats
+		if h, ok := fact.(*events.Heartbeat); ok && h.Lease != nil {
+			o.routes.Store(h.Node, h.Lease.Route)
+		}
+	})
+	if err != nil {
+		cfg.Log.Warn("the other servers are not known: reads will wait while they are down", "error", err)
+		return o
+	}
+	o.stop = func() { _ = sub.Unsubscribe() } // fails only with the connection
+	return o
+}
+
+func (o *otherRoutes) route(node string) string {
+	known, _ := o.routes.Load(node)
+	route, _ := known.(string)
+	return route
+}
+
+// extendAlone extends the lease if no other server runs. Then no revocation can be stored, and a notifier on another
+// server restarts its wait when that is back. The notifiers on this server have been waiting all along, so they get a
+// heartbeat first.
+func (k *Keeper) extendAlone(ctx context.Context, others *otherRoutes, heartbeat func() (sent bool)) {
+	if k.cfg.Servers == nil || !k.lease.Good() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, AskTime)
+	defer cancel()
+	from := time.Now()
+	if !k.cfg.Servers.OthersDown(ctx, others.route) {
+		return
+	}
+	k.change(func(s *events.LeaseState) { s.Alone = true })
+	sent := heartbeat()
+	k.change(func(s *events.LeaseState) { s.Alone = false })
+	if sent && k.cfg.Bus.Conn().FlushWithContext(ctx) == nil {
+		k.lease.Alone(from, time.Now())
+	}
+}

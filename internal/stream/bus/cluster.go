@@ -1,0 +1,125 @@
+package bus
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/events"
+)
+
+// clustered reports whether the site is known to replicate its streams: its servers are an embedded cluster, or this
+// bus creates replicated streams, or it has seen one. An external cluster with streams of one replica is treated as a
+// single server, which needs fewer permissions.
+func (b *Bus) clustered() bool {
+	if !b.replicates.Load() {
+		name := b.nc.ConnectedClusterName() // empty while the connection is lost
+		if strings.HasPrefix(name, events.EmbeddedCluster) || name != "" && b.Replicas() > 1 {
+			b.replicates.Store(true)
+		}
+	}
+	return b.replicates.Load()
+}
+
+// elections tracks the leader changes of streams, so that requests need not poll, or wait for a leader that is gone. It
+// only saves time: a missed election shows as a timeout.
+type elections struct {
+	listen sync.Once
+	mu     sync.Mutex
+	terms  map[string]term // by stream; only those in use
+}
+
+// term is the period in which a stream keeps its leader.
+type term struct {
+	ctx context.Context //nolint:containedctx // it is a time span, and no call's
+	end context.CancelFunc
+}
+
+// term returns a context that ends when a stream has a new leader or is deleted, or when such an event may have been
+// missed.
+func (b *Bus) term(stream string) context.Context {
+	e := &b.elections
+	e.listen.Do(func() {
+		go e.endOnReconnect(b.nc, b.nc.StatusChanged(nats.CONNECTED, nats.CLOSED))
+		if b.peerUser { // it may subscribe only for the streams that it reads
+			return
+		}
+		for _, subject := range []string{events.ElectedSubject("*"), events.DeletedSubject("*")} {
+			if _, err := b.nc.Subscribe(subject, e.onAdvisory); err != nil {
+				b.log.Debug("elections are not heard of", "error", err)
+			}
+		}
+	})
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	t, known := e.terms[stream]
+	if !known {
+		if e.terms == nil {
+			e.terms = map[string]term{}
+		}
+		t.ctx, t.end = context.WithCancel(context.Background())
+		e.terms[stream] = t
+	}
+	return t.ctx
+}
+
+// endOnReconnect ends all terms at each reconnect, until the connection is closed: a server that stops disconnects its
+// clients, which then miss the announcements of its successors.
+func (e *elections) endOnReconnect(nc *nats.Conn, changes <-chan nats.Status) {
+	for !nc.IsClosed() {
+		<-changes
+		e.mu.Lock()
+		for _, t := range e.terms {
+			t.end()
+		}
+		clear(e.terms)
+		e.mu.Unlock()
+	}
+}
+
+func (e *elections) onAdvisory(m *nats.Msg) {
+	stream := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if t, known := e.terms[stream]; known {
+		t.end()
+		delete(e.terms, stream)
+	}
+}
+
+// replicated returns a stream's configuration with so many replicas, on any servers.
+func replicated(cfg jetstream.StreamConfig, replicas int) jetstream.StreamConfig {
+	cfg.Replicas, cfg.Placement = replicas, nil
+	// Only facts are published in batches.
+	cfg.AllowAtomicPublish = replicas > 1 && slices.ContainsFunc(events.SiteStreams(), func(s events.Stream) bool { return s.Name == cfg.Name })
+	return cfg
+}
+
+// Replicate reconfigures a stream as this bus would create it: with [Bus.Replicas] replicas, and no placement. It does
+// not wait until the replicas have caught up. Writers and readers continue.
+func (b *Bus) Replicate(ctx context.Context, stream string) error {
+	s, err := b.js.Stream(ctx, stream)
+	if err == nil {
+		cfg := replicated(s.CachedInfo().Config, b.Replicas())
+		cfg.AllowDirect = true
+		_, err = b.js.UpdateStream(ctx, cfg)
+	}
+	if err != nil {
+		return fmt.Errorf("give stream %s %d replicas: %w", stream, b.Replicas(), streamError(err))
+	}
+	return nil
+}
+
+// StreamReplicas returns the configured number of replicas of a stream, or [ErrNotFound].
+func (b *Bus) StreamReplicas(ctx context.Context, stream string) (int, error) {
+	s, err := b.js.Stream(ctx, stream)
+	if err != nil {
+		return 0, fmt.Errorf("look at stream %s: %w", stream, streamError(err))
+	}
+	return max(s.CachedInfo().Config.Replicas, 1), nil
+}

@@ -1,0 +1,140 @@
+package bus
+
+import (
+	"bufio"
+	"io"
+	"log/slog"
+	"math"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/stream/natsd"
+)
+
+func TestVouched(t *testing.T) {
+	t.Parallel()
+	const lately, long, never = time.Millisecond, 2 * time.Second, 0
+	for name, c := range map[string]struct {
+		replicas int
+		leader   string
+		others   map[string]time.Duration
+		want     bool
+	}{
+		"one replica":            {1, "n1", nil, true},
+		"all follow":             {3, "n1", map[string]time.Duration{"n2": lately, "n3": lately}, true},
+		"one is away":            {3, "n1", map[string]time.Duration{"n2": long, "n3": lately}, true},
+		"a dead one is replaced": {3, "n1", map[string]time.Duration{"n2": long, "n3": lately, "n4": never}, true},
+		"cut off":                {3, "n1", map[string]time.Duration{"n2": long, "n3": long}, false},
+		"never heard of them":    {3, "n1", map[string]time.Duration{"n2": never, "n3": never}, false},
+		"no leader":              {3, "", map[string]time.Duration{"n2": lately, "n3": lately}, false},
+		"a follower answers":     {3, "n2", map[string]time.Duration{"n2": lately, "n3": lately}, false},
+	} {
+		info := &jetstream.StreamInfo{Config: jetstream.StreamConfig{Replicas: c.replicas}, Cluster: &jetstream.ClusterInfo{Leader: c.leader}}
+		for other, active := range c.others {
+			info.Cluster.Replicas = append(info.Cluster.Replicas, &jetstream.PeerInfo{Name: other, Active: active})
+		}
+		if got := fromCurrentLeader(info); got != c.want {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}
+
+func TestRoomOfAnAccount(t *testing.T) {
+	t.Parallel()
+	limited := jetstream.Tier{Store: 300, Limits: jetstream.AccountLimits{MaxStore: 900}}
+	for name, c := range map[string]struct {
+		account  jetstream.AccountInfo
+		replicas int
+		free     uint64
+	}{
+		"no limit":       {jetstream.AccountInfo{Tier: jetstream.Tier{Limits: jetstream.AccountLimits{MaxStore: -1}}}, 3, math.MaxInt64},
+		"one replica":    {jetstream.AccountInfo{Tier: limited}, 1, 600},
+		"three replicas": {jetstream.AccountInfo{Tier: limited}, 3, 200},
+		"their own tier": {jetstream.AccountInfo{Tiers: map[string]jetstream.Tier{"R3": limited}}, 3, 800},
+	} {
+		if free, _ := accountSpace(&c.account, c.replicas); free != c.free {
+			t.Errorf("%s: %d free, want %d", name, free, c.free)
+		}
+	}
+}
+
+// TestReachWhileUsersAreRead: a server that refuses somebody once, or hangs up, as it does while it reads
+// its list of users anew, is reached all the same.
+func TestReachWhileUsersAreRead(t *testing.T) {
+	t.Parallel()
+	s, err := natsd.Start(t.Context(), natsd.Config{Dir: t.TempDir(), Listen: "127.0.0.1:0", Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Stop()
+	for how, words := range map[string]string{"refused": "-ERR 'Authorization Violation'\r\n", "hung up": ""} {
+		t.Run(how, func(t *testing.T) {
+			door := firstTurnedAway(t, strings.TrimPrefix(s.URL(), "nats://"), words)
+			b, err := Connect(Config{Name: "late", URL: "nats://" + door, Log: slog.New(slog.DiscardHandler)})
+			if err != nil {
+				t.Fatal(err)
+			}
+			b.Close()
+		})
+	}
+}
+
+// firstTurnedAway leads to a server, but for the first who comes: that one hears only these words.
+func firstTurnedAway(t *testing.T, address, words string) string {
+	t.Helper()
+	door, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = door.Close() })
+	go func() {
+		for first := true; ; first = false {
+			c, err := door.Accept()
+			if err != nil {
+				return
+			}
+			if first {
+				_, _ = io.WriteString(c, "INFO {\"max_payload\":1048576}\r\n")
+				_, _ = bufio.NewReader(c).ReadString('\n')
+				_, _ = io.WriteString(c, words)
+				_ = c.Close()
+				continue
+			}
+			server, err := net.Dial("tcp", address)
+			if err != nil {
+				return
+			}
+			go func() { _, _ = io.Copy(server, c) }()
+			go func() { _, _ = io.Copy(c, server) }()
+		}
+	}()
+	return door.Addr().String()
+}
+
+// What the server has said before a limit was set, or while that was under way, does not bring the former
+// one back.
+func TestFormerLimitIsNotNoted(t *testing.T) {
+	for _, c := range []struct {
+		name         string
+		asked, sized uint64 // when the server was asked, and when it has answered
+		given        uint64
+		want         uint64
+	}{
+		{"nothing was set", 2, 2, 64, 100},
+		{"it was set meanwhile", 0, 2, 64, 64},
+		{"it is being set", 3, 3, 64, 64},
+		{"it has begun to be set", 2, 3, 64, 64},
+		{"the server has more than holds here", 2, 2, 100, 64},
+	} {
+		l := &Log{limitVersion: c.sized, serverLimit: c.given}
+		l.limit.Store(64)
+		l.cacheState(State{MaxBytes: 100}, c.asked)
+		if _, got := l.Size(); got != c.want {
+			t.Errorf("%s: the limit is %d, want %d", c.name, got, c.want)
+		}
+	}
+}

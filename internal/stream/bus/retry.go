@@ -1,0 +1,272 @@
+package bus
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/base/wait"
+)
+
+const (
+	// quorumTimeout is how long a request without a deadline is retried in a cluster: longer than an election takes with
+	// NATS' default timers.
+	quorumTimeout = 12 * time.Second
+	// attemptTimeout is the initial wait for a reply. A change of leader drops requests.
+	attemptTimeout = time.Second
+	// A leader is announced shortly before it listens, so the first attempt at it comes after electedDelay, and gets only
+	// electedAttemptTimeout.
+	electedDelay          = 10 * time.Millisecond
+	electedAttemptTimeout = 300 * time.Millisecond
+	// The pause after a failed attempt lies between these two.
+	pauseMin = 2 * time.Millisecond
+	pauseMax = 500 * time.Millisecond
+	// contactTimeout is how recently a leader must have had contact with a majority to be trusted: more than its heartbeat
+	// interval, and less than the others' election timeout.
+	contactTimeout = 1400 * time.Millisecond
+)
+
+// errUnsettled is a reply that proves nothing: it comes from a server that may not be the leader, or concerns a message
+// that a majority may never hold.
+var errUnsettled = errors.New("no leader vouches for the answer")
+
+// unsettled reports whether a retry in a cluster may have another result.
+func unsettled(err error) bool {
+	switch codeOf(err) {
+	case codeNoLeader, codeNotLeader, codeStreamOffline, codeWrongLastSequenceBusy, codeSameIDBusy, codeBatchIncomplete, codeBatchesBusy:
+		return true
+	}
+	return noResponders(err) || slices.ContainsFunc([]error{
+		errUnsettled, errDirect, ErrNoQuorum, context.DeadlineExceeded, context.Canceled,
+		nats.ErrTimeout, nats.ErrReconnectBufExceeded, nats.ErrConnectionReconnecting, nats.ErrDisconnected,
+	}, func(target error) bool { return errors.Is(err, target) })
+}
+
+// noResponders reports whether a request found no subscriber.
+func noResponders(err error) bool {
+	return errors.Is(err, nats.ErrNoResponders) || errors.Is(err, jetstream.ErrNoStreamResponse)
+}
+
+// retryUntilSettled repeats try until the outcome is settled or ctx ends, immediately when the stream has a new leader.
+// try must be idempotent. Timeouts and pauses grow with the elapsed time, so that retries do not keep slow servers
+// overloaded.
+func (b *Bus) retryUntilSettled(ctx context.Context, stream string, try func(context.Context) error) error {
+	began, limit := time.Now(), attemptTimeout
+	for failed := false; ; failed = true {
+		term := b.term(stream)
+		during, cancel := context.WithCancel(ctx)
+		stop := context.AfterFunc(term, cancel)
+		if b.peerUser { // its link may be slow
+			limit = max(time.Since(began), requestTimeout)
+		}
+		bounded, done := context.WithTimeout(during, limit)
+		err := try(bounded)
+		again := err != nil && unsettled(err)
+		if again && bounded.Err() == nil {
+			wait.Sleep(during, min(max(time.Since(began)/2, pauseMin), pauseMax))
+		}
+		done()
+		stop()
+		cancel()
+		if !again {
+			return err
+		}
+		limit = min(max(time.Since(began)/2, attemptTimeout), requestTimeout)
+		if term.Err() != nil {
+			wait.Sleep(ctx, electedDelay)
+			began, limit = time.Now(), electedAttemptTimeout
+		}
+		switch {
+		case ctx.Err() == nil:
+		case !failed && errors.Is(ctx.Err(), context.Canceled):
+			return ctx.Err()
+		default:
+			return fmt.Errorf("%w: %w", ErrNoQuorum, ctx.Err())
+		}
+	}
+}
+
+// retryBounded is retryUntilSettled for at most [quorumTimeout], unless ctx has a deadline.
+func (b *Bus) retryBounded(ctx context.Context, stream string, try func(context.Context) error) error {
+	if _, bounded := ctx.Deadline(); !bounded {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, quorumTimeout)
+		defer cancel()
+	}
+	return b.retryUntilSettled(ctx, stream, try)
+}
+
+// retryWithoutQuorum repeats f for as long as it returns [ErrNoQuorum]. It is for readers, which wait indefinitely.
+func retryWithoutQuorum(ctx context.Context, f func() error) error {
+	for {
+		if err := f(); !errors.Is(err, ErrNoQuorum) || ctx.Err() != nil {
+			return err
+		}
+	}
+}
+
+// awaitState is [Bus.State] for a reader.
+func (b *Bus) awaitState(ctx context.Context, stream string) (state State, err error) {
+	err = retryWithoutQuorum(ctx, func() error {
+		state, err = b.State(ctx, stream)
+		return err
+	})
+	return state, err
+}
+
+// fromCurrentLeader reports whether a stream's state comes from a leader that a majority follows. A member without a
+// leader replies too, as does a follower while its group is new, and a leader that is cut off claims to lead for up to
+// 20 s.
+func fromCurrentLeader(info *jetstream.StreamInfo) bool {
+	group := info.Cluster
+	if group == nil {
+		return true
+	}
+	inContact := 1
+	for _, other := range group.Replicas { // all but the server that replies
+		if other.Name == group.Leader {
+			return false
+		}
+		if other.Active > 0 && other.Active < contactTimeout { // zero: never
+			inContact++
+		}
+	}
+	return group.Leader != "" && 2*inContact > min(info.Config.Replicas, len(group.Replicas)+1)
+}
+
+// A JetStream request without responders is resent every responderDelay, for responderTimeout. A server whose users
+// change briefly disconnects the account from JetStream.
+const (
+	responderTimeout = 2 * time.Second
+	responderDelay   = 10 * time.Millisecond
+)
+
+// retried sends a request about a stream until it finds a responder: a request without one changed nothing, and may be
+// resent. In a cluster it is resent until there is a reply, so it must be idempotent.
+func retried[T any](ctx context.Context, b *Bus, stream string, request func(context.Context) (T, error)) (answer T, err error) {
+	if b.clustered() {
+		err = b.retryBounded(ctx, stream, func(ctx context.Context) error {
+			answer, err = request(ctx)
+			return err
+		})
+		return answer, err
+	}
+	deadline := time.Now().Add(responderTimeout)
+	for {
+		answer, err = request(ctx)
+		if !errors.Is(err, nats.ErrNoResponders) || time.Now().After(deadline) || !wait.Sleep(ctx, responderDelay) {
+			return answer, err
+		}
+	}
+}
+
+// retry is [retried] for a request without a result.
+func (b *Bus) retry(ctx context.Context, stream string, request func(context.Context) error) error {
+	_, err := retried(ctx, b, stream, func(ctx context.Context) (struct{}, error) { return struct{}{}, request(ctx) })
+	return err
+}
+
+// retryingJS wraps JetStream so that each request of a bus is [retried]. Publishes take another path, and do not need
+// that.
+type retryingJS struct {
+	jetstream.JetStream
+	bus *Bus
+}
+
+// Stream implements [jetstream.JetStream]. The stream's cached state is [fromCurrentLeader].
+func (t retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
+	known := t.bus.clustered()
+	s, err := retried(ctx, t.bus, name, func(ctx context.Context) (jetstream.Stream, error) {
+		s, err := t.JetStream.Stream(ctx, name)
+		if err == nil && known && !fromCurrentLeader(s.CachedInfo()) {
+			return nil, errUnsettled
+		}
+		return s, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if !known && s.CachedInfo().Config.Replicas > 1 {
+		t.bus.replicates.Store(true)
+		return t.Stream(ctx, name)
+	}
+	// Get messages through the API. A direct get is answered by any replica, with an empty message if there is none, and
+	// cannot be granted to any user (package grants).
+	s.CachedInfo().Config.AllowDirect = false
+	return retryingStream{s, t.bus, name}, nil
+}
+
+// CreateStream implements [jetstream.JetStream].
+func (t retryingJS) CreateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
+	// The stream's first election comes just before the reply, and is no reason to retry.
+	return retried(ctx, t.bus, "", func(ctx context.Context) (jetstream.Stream, error) { return t.JetStream.CreateStream(ctx, cfg) })
+}
+
+// UpdateStream implements [jetstream.JetStream].
+func (t retryingJS) UpdateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
+	s, err := retried(ctx, t.bus, cfg.Name, func(ctx context.Context) (jetstream.Stream, error) { return t.JetStream.UpdateStream(ctx, cfg) })
+	if err != nil {
+		return nil, err
+	}
+	return retryingStream{s, t.bus, cfg.Name}, nil
+}
+
+// OrderedConsumer implements [jetstream.JetStream].
+func (t retryingJS) OrderedConsumer(ctx context.Context, stream string, cfg jetstream.OrderedConsumerConfig) (jetstream.Consumer, error) {
+	return retried(ctx, t.bus, stream, func(ctx context.Context) (jetstream.Consumer, error) {
+		return t.JetStream.OrderedConsumer(ctx, stream, cfg)
+	})
+}
+
+// CreateOrUpdateConsumer implements [jetstream.JetStream].
+func (t retryingJS) CreateOrUpdateConsumer(ctx context.Context, stream string, cfg jetstream.ConsumerConfig) (jetstream.Consumer, error) {
+	return retried(ctx, t.bus, stream, func(ctx context.Context) (jetstream.Consumer, error) {
+		return t.JetStream.CreateOrUpdateConsumer(ctx, stream, cfg)
+	})
+}
+
+// retryingStream wraps a stream so that each request of a bus is [retried].
+type retryingStream struct {
+	jetstream.Stream
+	bus  *Bus
+	name string
+}
+
+// GetMsg implements [jetstream.Stream]. A message is the same on every server that has it. Its absence counts only if
+// it is reported after a check for [fromCurrentLeader].
+func (t retryingStream) GetMsg(ctx context.Context, seq uint64, opts ...jetstream.GetMsgOpt) (*jetstream.RawStreamMsg, error) {
+	get := func(ctx context.Context) (*jetstream.RawStreamMsg, error) { return t.Stream.GetMsg(ctx, seq, opts...) }
+	m, err := retried(ctx, t.bus, t.name, get)
+	if !errors.Is(err, jetstream.ErrMsgNotFound) || !t.bus.clustered() {
+		return m, err
+	}
+	if _, err := t.bus.js.Stream(ctx, t.name); err != nil {
+		return nil, err
+	}
+	return retried(ctx, t.bus, t.name, get)
+}
+
+// GetLastMsgForSubject implements [jetstream.Stream]. It is as new as the state that came with the stream, or newer.
+func (t retryingStream) GetLastMsgForSubject(ctx context.Context, subject string) (*jetstream.RawStreamMsg, error) {
+	return retried(ctx, t.bus, t.name, func(ctx context.Context) (*jetstream.RawStreamMsg, error) {
+		return t.Stream.GetLastMsgForSubject(ctx, subject)
+	})
+}
+
+// Purge implements [jetstream.Stream]. In a cluster it may be sent long after it was decided, so it checks that the
+// stream was not recreated, with other sequences.
+func (t retryingStream) Purge(ctx context.Context, opts ...jetstream.StreamPurgeOpt) error {
+	return t.bus.retry(ctx, t.name, func(ctx context.Context) error {
+		if t.bus.clustered() {
+			if _, err := t.bus.sameStream(ctx, readSpec{stream: t.name, created: t.CachedInfo().Created}); err != nil {
+				return err
+			}
+		}
+		return t.Stream.Purge(ctx, opts...)
+	})
+}

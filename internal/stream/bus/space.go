@@ -1,0 +1,157 @@
+package bus
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"strconv"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+)
+
+// Space is the disks that journals and images are written to: a [*diskspace.Disks].
+type Space interface {
+	// Check returns an error while there is no space for a use.
+	Check(u diskspace.Use) error
+	// CheckLog is Check for data that is written only to a log.
+	CheckLog(u diskspace.Use) error
+	// Fits returns an error if so many more bytes in logs would leave too little space for data.
+	Fits(bytes uint64) error
+	// Account returns an account for one directory's bytes in flight; it may be nil.
+	Account() *diskspace.Account
+	// Wrote counts bytes that were written without being in an account.
+	Wrote(bytes int)
+	Sparing
+}
+
+// Sparing reports the spare disk space that a journal's history and background work may use.
+type Sparing interface {
+	// Spare returns how many more bytes history may use.
+	Spare() uint64
+	// SpareBackground returns how many bytes background work could still add to images.
+	SpareBackground() uint64
+	// FitsBackground returns an error unless background work may add so many bytes.
+	FitsBackground(bytes uint64) error
+	// Freed reports that space was freed.
+	Freed()
+}
+
+// CheckSpace returns [ErrFull] while the disks that this process watches lack space for a use.
+func (b *Bus) Room(u diskspace.Use) error { return full(b.space.Check(u)) }
+
+// Spare returns how many more bytes history may use on the fullest disk; [math.MaxUint64] if that is not known.
+func (b *Bus) Spare() uint64 { return b.space.Spare() }
+
+// SpareBackground returns how many bytes background work could still add to images; [math.MaxUint64] if that is
+// not known.
+func (b *Bus) SpareBackground() uint64 { return b.space.SpareBackground() }
+
+// FitsBackground returns [ErrFull] unless background work may add so many bytes to images.
+func (b *Bus) FitsBackground(bytes uint64) error { return full(b.space.FitsBackground(bytes)) }
+
+// Account returns an account for one directory's bytes in flight to the disks of this process.
+func (b *Bus) Account() *diskspace.Account { return b.space.Account() }
+
+// checkLogSpace is CheckSpace for data that is written only to a log. It keeps a full disk from freezing streams.
+func (b *Bus) checkLogSpace() error { return full(b.space.CheckLog(diskspace.Recovery)) }
+
+// Fits returns [ErrFull] if so many more bytes in a log would leave too little space for data.
+func (b *Bus) Fits(bytes uint64) error { return full(b.space.Fits(bytes)) }
+
+func full(err error) error {
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrFull, err)
+	}
+	return nil
+}
+
+// Wrote counts written bytes that are in no [Log.Account].
+func (b *Bus) Wrote(bytes int) { b.space.Wrote(bytes) }
+
+const (
+	// spaceQueryTimeout bounds the request for a server's free space, which blocks the caller.
+	spaceQueryTimeout = 500 * time.Millisecond
+	// spaceRetryDelay is the wait after a server did not reply.
+	spaceRetryDelay = 5 * time.Second
+	// spaceDeniedDelay is the wait if the server has never replied: the user may lack the permission.
+	spaceDeniedDelay = 10 * time.Minute
+)
+
+// WatchStore adds the storage of a server in another process to disks. A Tidemark process reports its disk's free
+// space. Any other server reports only the account's limit: its disk, or a limit for all accounts, is unknown until it
+// refuses a write.
+func (b *Bus) WatchStore(disks *diskspace.Disks) {
+	s := &serverSpace{bus: b}
+	disks.AddLog(b.storeName(), s.poll)
+}
+
+// serverName names the server in messages.
+func (b *Bus) serverName() string { return "the NATS server at " + b.nc.ConnectedUrlRedacted() }
+
+// storeName names the place where the server keeps streams.
+func (b *Bus) storeName() string { return "the storage of " + b.serverName() }
+
+// serverSpace caches a server's free space. It is not safe for concurrent use.
+type serverSpace struct {
+	bus      *Bus
+	limits   []diskspace.Limit // as last reported
+	answered bool
+	next     time.Time // earliest time of the next request
+}
+
+// poll never fails: if a server does not report that it is full, an append detects it.
+func (s *serverSpace) poll() ([]diskspace.Limit, error) {
+	if now := time.Now(); !now.Before(s.next) {
+		ctx, cancel := context.WithTimeout(context.Background(), spaceQueryTimeout)
+		defer cancel()
+		limits, err := s.query(ctx)
+		switch {
+		case err == nil:
+			s.limits, s.answered = limits, true
+		case s.answered || !errors.Is(err, context.DeadlineExceeded):
+			s.next = now.Add(spaceRetryDelay)
+		default:
+			s.next = now.Add(spaceDeniedDelay)
+		}
+	}
+	return s.limits, nil
+}
+
+func (s *serverSpace) query(ctx context.Context) ([]diskspace.Limit, error) {
+	info, err := rpc.Call[api.LogInfoReply](ctx, s.bus.nc, api.LogInfo, api.Nothing{})
+	switch {
+	case err == nil && len(info.Limits) > 0:
+		return info.Limits, nil
+	case err == nil && info.DiskBytes > 0: // release 0.2.0 reports only bytes
+		return []diskspace.Limit{{Unit: diskspace.Bytes, Free: info.DiskFree, Total: info.DiskBytes}}, nil
+	case err == nil: // release 0.1.0 does not report its disk
+		return nil, nil
+	case !rpc.Nobody(err):
+		return nil, err
+	}
+	account, err := s.bus.js.AccountInfo(ctx)
+	if err != nil {
+		return nil, err
+	}
+	free, total := accountSpace(account, s.bus.Replicas())
+	return []diskspace.Limit{{Unit: diskspace.Bytes, Free: free, Total: total}}, nil
+}
+
+// accountSpace returns how much an account may store in streams of so many replicas. Its usage counts every replica,
+// and so does its limit, unless it has a limit for each number of replicas (a tier).
+func accountSpace(account *jetstream.AccountInfo, replicas int) (free, total uint64) {
+	used, limit := account.Store, account.Limits.MaxStore/int64(replicas)
+	if tier, ok := account.Tiers["R"+strconv.Itoa(replicas)]; ok {
+		used, limit = tier.Store, tier.Limits.MaxStore
+	}
+	if limit <= 0 {
+		return math.MaxInt64, 0
+	}
+	return uint64(limit) - min(used/uint64(replicas), uint64(limit)), uint64(limit)
+}

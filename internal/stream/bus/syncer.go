@@ -1,0 +1,173 @@
+package bus
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+)
+
+// Relaxed is the durability level at which a power loss may lose writes that were reported as safe.
+const Relaxed = "relaxed"
+
+// Syncer makes the messages that a stream has acknowledged survive power loss.
+type Syncer interface {
+	// Sync returns when every message acknowledged before the call is safe.
+	Sync(ctx context.Context, stream string) error
+	// Trimmed must follow each purge of a stream's head.
+	Trimmed(ctx context.Context, stream string) error
+}
+
+// Unsynced is the Syncer of a log that syncs itself (sync_always, a quorum), or that the operator wants unsynced.
+type Unsynced struct{}
+
+// Sync implements [Syncer].
+func (Unsynced) Sync(ctx context.Context, _ string) error { return ctx.Err() }
+
+// Trimmed implements [Syncer].
+func (Unsynced) Trimmed(ctx context.Context, _ string) error { return ctx.Err() }
+
+// RemoteSyncer is the [Syncer] for a server that another Tidemark process embeds: that process syncs the files on
+// request.
+//
+// A restarted server may have lost messages that it had acknowledged and not synced, and a sync would then report them
+// as safe. So the first sync of a journal after a restart fails with [ErrRestarted], and the caller checks the log
+// before it continues.
+type RemoteSyncer struct {
+	nc *nats.Conn
+
+	mu sync.Mutex
+	// server is the id of the server that each journal was last synced at: an id is new
+	// at each start. The empty name is for journals that were never synced.
+	server map[string]string
+}
+
+// ErrRestarted is returned by the first sync after the server has restarted.
+var ErrRestarted = errors.New("the NATS server was started anew since the last sync")
+
+// NewRemoteSyncer returns a syncer that sends its requests over nc.
+func NewRemoteSyncer(nc *nats.Conn) *RemoteSyncer {
+	return &RemoteSyncer{nc: nc, server: map[string]string{"": nc.ConnectedServerId()}}
+}
+
+// Timeouts of a sync by another process.
+const (
+	remoteSyncTimeout = 30 * time.Second
+	// remoteReplyTimeout bounds one request: if the receiving process dies, no reply ever comes.
+	remoteReplyTimeout = 10 * time.Second
+)
+
+// Sync implements [Syncer].
+func (r *RemoteSyncer) Sync(ctx context.Context, stream string) error {
+	if err := r.request(ctx, api.LogSyncRequest{Stream: stream}); err != nil {
+		return err
+	}
+	if events.TakesWrites(stream) && r.restarted(stream) {
+		return fmt.Errorf("sync %s: %w", stream, ErrRestarted)
+	}
+	return nil
+}
+
+// restarted reports whether the server has changed since the stream's last sync.
+func (r *RemoteSyncer) restarted(stream string) bool {
+	now := r.nc.ConnectedServerId()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	before, known := r.server[stream]
+	if !known {
+		before = r.server[""]
+	}
+	r.server[stream] = now
+	return before != now
+}
+
+// Trimmed implements [Syncer].
+func (r *RemoteSyncer) Trimmed(ctx context.Context, stream string) error {
+	return r.request(ctx, api.LogSyncRequest{Stream: stream, Trimmed: true})
+}
+
+// request retries while there is no reply or the receiver is stopping, because such a sync may be repeated. A sync that
+// ran and failed may not, so its error is returned.
+func (r *RemoteSyncer) request(ctx context.Context, request api.LogSyncRequest) error {
+	ctx, cancel := context.WithTimeout(ctx, remoteSyncTimeout)
+	defer cancel()
+	for {
+		err := r.requestOnce(ctx, request)
+		code := fault.CodeOf(err)
+		if err == nil || ctx.Err() != nil || code != fault.Timeout && code != fault.NotReady {
+			return err
+		}
+		if !wait.Sleep(ctx, reconnectDelay) {
+			return err
+		}
+	}
+}
+
+func (r *RemoteSyncer) requestOnce(ctx context.Context, request api.LogSyncRequest) error {
+	ctx, cancel := context.WithTimeout(ctx, remoteReplyTimeout)
+	defer cancel()
+	_, err := rpc.Call[api.Nothing](ctx, r.nc, api.LogSync, request)
+	return err
+}
+
+// SetSyncer replaces the connection's syncer. It is called once, before the bus is used.
+func (b *Bus) SetSyncer(s Syncer) { b.syncer = s }
+
+// Fronted is a [Syncer] whose journals may have a front log (package frontlog), which holds messages that were answered
+// and are not in the stream yet.
+type Fronted interface {
+	// CloseFront stops a stream's front log from accepting messages, and returns when the stream has all that it held.
+	CloseFront(ctx context.Context, stream string) error
+}
+
+func (b *Bus) closeFront(ctx context.Context, stream string) error {
+	f, ok := b.syncer.(Fronted)
+	if !ok {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, remoteSyncTimeout)
+	defer cancel()
+	return f.CloseFront(ctx, stream)
+}
+
+// CloseFront is called between reading the log's end and claiming a tag after it. Opening and removing a log also begin
+// with it.
+func (l *Log) CloseFront(ctx context.Context) error { return l.bus.closeFront(ctx, l.name) }
+
+// CloseFront implements [Fronted].
+func (r *RemoteSyncer) CloseFront(ctx context.Context, stream string) error {
+	return ignoreUnsupported(r.request(ctx, api.LogSyncRequest{Stream: stream, CloseFront: true}))
+}
+
+// RelaxedSyncer is the [Syncer] of a node that wants nothing synced, at a server that another Tidemark process may
+// embed. That process may still have answered writes from a front log.
+type RelaxedSyncer struct {
+	Unsynced
+	Conn *nats.Conn
+}
+
+// CloseFront implements [Fronted].
+func (c RelaxedSyncer) CloseFront(ctx context.Context, stream string) error {
+	_, err := rpc.Call[api.Nothing](ctx, c.Conn, api.LogSync, api.LogSyncRequest{Stream: stream, CloseFront: true})
+	if rpc.Nobody(err) {
+		return nil
+	}
+	return ignoreUnsupported(err)
+}
+
+// ignoreUnsupported ignores the refusal of a release without front logs.
+func ignoreUnsupported(err error) error {
+	if fault.CodeOf(err) == fault.Usage {
+		return nil
+	}
+	return err
+}

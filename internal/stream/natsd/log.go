@@ -1,0 +1,189 @@
+package natsd
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+)
+
+// serverLog forwards the server's log. Its notices become debug lines.
+type serverLog struct {
+	log    *slog.Logger
+	limits *limitLog
+	frozen chan<- struct{}
+}
+
+func newServerLog(cfg Config) serverLog {
+	return serverLog{cfg.Log, &limitLog{log: cfg.Log, connections: cfg.connections(), logged: map[string]time.Time{}}, cfg.frozen}
+}
+
+func (l serverLog) Noticef(format string, v ...any) {
+	l.log.Debug("nats server", "detail", fmt.Sprintf(format, v...))
+}
+
+func (l serverLog) Warnf(format string, v ...any) {
+	if detail := fmt.Sprintf(format, v...); !l.limits.reportRoute(detail) {
+		l.log.Warn("nats server", "detail", detail)
+	}
+}
+
+func (l serverLog) Fatalf(format string, v ...any) { l.Errorf(format, v...) }
+
+func (l serverLog) Errorf(format string, v ...any) {
+	detail := fmt.Sprintf(format, v...)
+	if frozenByShortage(detail) {
+		select {
+		case l.frozen <- struct{}{}:
+		default:
+		}
+	}
+	if l.limits.reportLimit(detail) || l.limits.reportRoute(detail) {
+		return
+	}
+	if strings.Contains(detail, "authentication error") || strings.Contains(detail, "TLS handshake error") {
+		l.log.Warn("nats server refused a connection", "detail", detail) // an unknown client is not a failure of this site
+		return
+	}
+	l.log.Error("nats server", "detail", detail)
+}
+
+func (l serverLog) Debugf(string, ...any) {}
+
+func (l serverLog) Tracef(string, ...any) {}
+
+// limitLog replaces the server's log lines about limits, one for each refused connection, by a rate-limited line with a
+// hint.
+type limitLog struct {
+	log         *slog.Logger
+	connections int
+
+	mu     sync.Mutex
+	logged map[string]time.Time
+}
+
+// reportLimit reports whether a line of the server's log is about a reached limit, and logs that unless it was logged
+// recently.
+func (l *limitLog) reportLimit(detail string) bool {
+	var why string
+	switch {
+	case strings.Contains(detail, server.ErrTooManyConnections.Error()):
+		why = fmt.Sprintf("all %d connections that NATS may have here are in use: end some, or let the process open more files", l.connections)
+	case strings.Contains(detail, syscall.EMFILE.Error()), strings.Contains(detail, syscall.ENFILE.Error()):
+		why = "no more files can be opened: let the process open more (LimitNOFILE, ulimit -n)"
+	default:
+		return false
+	}
+	if l.due(why) {
+		l.log.Error("NATS connections are refused", "why", why)
+	}
+	return true
+}
+
+// reportRoute is reportLimit for failed routes, each of which is retried every second.
+func (l *limitLog) reportRoute(detail string) bool {
+	var why string
+	switch has := func(s string) bool { return strings.Contains(detail, s) }; {
+	case has("trying to connect to route"):
+		why = "a node does not answer"
+	case has("TLS route handshake error") && (has("certificate") || has("does not look like")):
+		why = "a node has another secret, or none: give all nodes the same --cluster-secret-file"
+	case has("TLS route handshake error"):
+		why = "a node broke off the handshake"
+	case has("Waiting for routing"):
+		return true // [Member.Awaited] names the missing nodes
+	case has("cluster name") && (has("does not match") || has("conflicts")):
+		why = "a node is of another site: give all nodes the same --site"
+	case has("has a duplicate name"):
+		why = "two nodes have one name: give each its own with --node"
+	default:
+		return false
+	}
+	if l.due(why) {
+		l.log.Warn("no route to another node", "why", why, "detail", detail)
+	}
+	return true
+}
+
+// due reports whether a reason should be logged now.
+func (l *limitLog) due(why string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	due := time.Since(l.logged[why]) >= limitLogInterval
+	if due {
+		l.logged[why] = time.Now()
+	}
+	return due
+}
+
+// storeWatch watches the server's log, the only place where it reports errors in opening and reading its store.
+type storeWatch struct {
+	serverLog
+	server *server.Server
+
+	mu          sync.Mutex
+	opened      bool // the server is past opening its streams
+	openFailure error
+	readFailure error
+}
+
+// Warnf shuts JetStream down at the first stream that fails to open. A clustered server would recreate the stream,
+// empty.
+func (w *storeWatch) Warnf(format string, v ...any) {
+	w.serverLog.Warnf(format, v...)
+	if len(v) == 0 {
+		return
+	}
+	err, _ := v[len(v)-1].(error)
+	switch {
+	case strings.Contains(format, "Error recreating stream") && server.IsNatsErr(err, server.JSStreamStoreFailedF):
+		if w.failOpening(fmt.Errorf("open stream %v: %w", v[0], err)) {
+			_ = w.server.ShutdownJetStream() // it returns no error
+		}
+	case strings.Contains(format, "loadBlock error") && errors.As(err, new(*fs.PathError)):
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.readFailure = err
+	}
+}
+
+func (w *storeWatch) failOpening(err error) (first bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if first = !w.opened && w.openFailure == nil; first {
+		w.openFailure = err
+	}
+	return first
+}
+
+// end returns the first failure to open a stream.
+func (w *storeWatch) end() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.opened = true
+	return w.openFailure
+}
+
+// ReadFailure returns the last system error that the running server has met in reading a block. Its clients only see a
+// missing message, so after such an error a missing message proves no damage.
+func (s *Server) ReadFailure() error {
+	w, ok := s.srv().Logger().(*storeWatch)
+	if !ok {
+		return nil
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.readFailure == nil {
+		return nil
+	}
+	return fault.New(fault.NotReady, "NATS cannot read its store, which was left unchanged: %w", vfs.Scarce(w.readFailure))
+}
