@@ -141,7 +141,7 @@ func (a *agent) incarnations(ctx context.Context) error {
 			return err
 		}
 		started = true
-		log.Warn("this incarnation was taken for dead; everything is let go of", "directories", len(acquired))
+		log.Warn("this incarnation was declared dead; releasing all directories", "directories", len(acquired))
 		a.releaseAll(ctx, acquired, log)
 		if err := a.awaitAlone(ctx, log); err != nil {
 			return nil //nolint:nilerr // ctx has ended
@@ -270,7 +270,7 @@ func (a *agent) releaseAll(ctx context.Context, acquired []*events.AcquireReques
 		group.Go(func() error {
 			_, _, err := a.host.Release(ctx, &events.ReleaseRequested{Assignment: r.Assignment, Pool: r.Pool, Path: r.Path})
 			if err != nil && ctx.Err() == nil {
-				log.Warn("a directory was not let go of in order", "directory", r.Directory, "error", err)
+				log.Warn("a directory was not released cleanly", "directory", r.Directory, "error", err)
 			}
 			return nil
 		})
@@ -340,6 +340,6 @@ func (a *agent) reportRival(ctx context.Context, log *slog.Logger, rival, winner
 	defer cancel()
 	event := &events.LifecycleNoted{Node: a.node.Name, What: events.InstanceDuplicated, With: a.service, Detail: detail, At: events.InstantOf(time.Now())}
 	if _, err := a.bus.Publish(ctx, events.StreamLifecycle, event); err != nil {
-		log.Warn("listeners were not told", "error", err)
+		log.Warn("lifecycle event not published", "error", err)
 	}
 }

@@ -106,7 +106,7 @@ func TestOrder(t *testing.T) {
 	f.eventually(func() bool { h.mu.Lock(); defer h.mu.Unlock(); return h.running >= 32 })
 	close(release)
 	for range 112 {
-		if _, err := inbox.NextMsg(patience); err != nil {
+		if _, err := inbox.NextMsg(waitTimeout); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -232,8 +232,8 @@ func (c closing) AwaitClosed() {
 	<-c.closed
 }
 
-// Who closes its directories has not left: it beats until that is done, and is fenced by
-// nobody in the middle of it.
+// A service that is closing its directories has not left: it sends heartbeats until that is done, so it is not fenced
+// meanwhile.
 func TestLeavesWhenAllIsClosed(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()

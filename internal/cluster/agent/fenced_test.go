@@ -38,11 +38,11 @@ func (f *fixture) beatOf(other string) *events.Heartbeat {
 	}
 }
 
-// An incarnation that was taken for dead lets go of all that it may hold, whatever it is in the
-// middle of, answers nothing, and comes back under another name, and only after that.
+// An incarnation that was declared dead releases all directories that may be open, whatever is in progress, and answers
+// nothing. Only then does the service return, as another incarnation.
 func TestTakenForDead(t *testing.T) {
 	t.Parallel()
-	begun, letGo := make(chan string, 8), make(chan struct{})
+	begun, proceed := make(chan string, 8), make(chan struct{})
 	h := &holder{during: func(ctx context.Context, operation string) error {
 		if operation == "slow" {
 			begun <- operation
@@ -71,12 +71,12 @@ func TestTakenForDead(t *testing.T) {
 	<-begun
 	h.mu.Lock()
 	h.order = nil
-	h.during = func(context.Context, string) error { <-letGo; return nil }
+	h.during = func(context.Context, string) error { <-proceed; return nil }
 	h.mu.Unlock()
 
 	f.say(&events.InstanceRemoved{Node: "b", Service: events.ServiceJournal, Incarnation: "1", Reason: "silent"}) // another's
 	f.say(removed("1", "silent"))
-	// Released are d and g, which may be held; e was let go of.
+	// d and g may be open, and are released; e was released before.
 	f.eventually(func() bool { return len(h.ran()) == 2 })
 	for m, err := f.beats.NextMsg(1500 * time.Millisecond); err == nil; m, err = f.beats.NextMsg(1500 * time.Millisecond) {
 		fact, _ := events.Unmarshal(m.Data)
@@ -84,7 +84,7 @@ func TestTakenForDead(t *testing.T) {
 			t.Errorf("announced before all was let go of: %+v", b)
 		}
 	}
-	close(letGo)
+	close(proceed)
 	again := f.beatOf("1")
 	if again.Incarnation == "" || again.Leaving || again.Data != "d1" {
 		t.Errorf("it comes back with %+v", again)
@@ -103,8 +103,8 @@ func TestTakenForDead(t *testing.T) {
 	}
 }
 
-// Two processes by one name: the older lets go, and waits until the newer is gone; they do not
-// end each other in turn.
+// Of two processes with one name, the older releases its directories and waits until the newer is gone. They do not end
+// each other in turn.
 func TestTwin(t *testing.T) {
 	t.Parallel()
 	h := &holder{}
@@ -169,8 +169,8 @@ func TestToldByADirectory(t *testing.T) {
 	}
 }
 
-// A stop while it lets go ends it; it says no goodbye for an incarnation that is gone.
-func TestEndWhileLettingGo(t *testing.T) {
+// A stop during the release ends the agent, which sends no leave for an incarnation that is gone.
+func TestEndWhileReleasing(t *testing.T) {
 	h := &holder{}
 	f := start(t, h)
 	f.say(added("1"))

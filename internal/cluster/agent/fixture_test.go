@@ -18,7 +18,7 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-const patience = sitetest.Patience
+const waitTimeout = sitetest.Patience
 
 // holder runs what it is told to, and remembers the order.
 type holder struct {
@@ -106,7 +106,7 @@ func start(t *testing.T, h agent.Host) *fixture {
 				if err != nil {
 					t.Error(err)
 				}
-			case <-time.After(patience):
+			case <-time.After(waitTimeout):
 				t.Error("the agent does not end")
 			}
 		})
@@ -119,7 +119,7 @@ func start(t *testing.T, h agent.Host) *fixture {
 // beat returns the next heartbeat.
 func (f *fixture) beat() *events.Heartbeat {
 	f.t.Helper()
-	m, err := f.beats.NextMsg(patience)
+	m, err := f.beats.NextMsg(waitTimeout)
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -132,7 +132,7 @@ func (f *fixture) beat() *events.Heartbeat {
 
 func (f *fixture) send(body []byte) events.Fact {
 	f.t.Helper()
-	m, err := f.bus.Conn().Request(events.ControlSubject("a", events.ServiceJournal), body, patience)
+	m, err := f.bus.Conn().Request(events.ControlSubject("a", events.ServiceJournal), body, waitTimeout)
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -160,7 +160,7 @@ func acquire(operation, directory string) *events.AcquireRequested {
 
 func (f *fixture) eventually(condition func() bool) {
 	f.t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(waitTimeout)
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	for !condition() {

@@ -46,7 +46,7 @@ type Outbox struct {
 type queued struct {
 	event  events.LifecycleNoted // without What: a flush, which stores nothing
 	still  func() bool           // whether the event still applies; nil: it does
-	once   bool                  // see RecordOnce
+	once   bool                  // see EmitOnce
 	stored chan struct{}         // closed when it has left the queue
 }
 
@@ -55,19 +55,19 @@ func NewOutbox(b *bus.Bus, log *slog.Logger) *Outbox {
 	return &Outbox{bus: b, log: log, wake: make(chan struct{}, 1)}
 }
 
-// Record queues an event. The channel is closed when the event is stored or dropped.
+// Emit queues an event. The channel is closed when the event is stored or dropped.
 func (o *Outbox) Note(event events.LifecycleNoted) (stored <-chan struct{}) {
 	return o.NoteWhile(event, nil)
 }
 
-// RecordWhile is Record for a condition that may end while its event is queued. The event is then not stored, because
+// EmitWhile is Emit for a condition that may end while its event is queued. The event is then not stored, because
 // it would follow the ending event that another process has published.
 func (o *Outbox) NoteWhile(event events.LifecycleNoted, still func() bool) (stored <-chan struct{}) {
 	return o.enqueue(queued{event: event, still: still, stored: make(chan struct{})})
 }
 
-// RecordOnce is Record for an event that is derived from durable state, and has the time of that state. It is not
-// stored if its subject has an event that is as new, so a restarted process can safely record it again.
+// EmitOnce is Emit for an event that is derived from durable state, and has the time of that state. It is not
+// stored if its subject has an event that is as new, so a restarted process can safely emit it again.
 func (o *Outbox) NoteOnce(event events.LifecycleNoted) (stored <-chan struct{}) {
 	return o.enqueue(queued{event: event, once: true, stored: make(chan struct{})})
 }
@@ -86,7 +86,7 @@ func (o *Outbox) enqueue(q queued) (stored <-chan struct{}) {
 	}
 	o.mu.Unlock()
 	for _, l := range lost {
-		o.drop(l, errors.New("too many are in line"))
+		o.drop(l, errors.New("too many are queued"))
 	}
 	select {
 	case o.wake <- struct{}{}:
@@ -96,7 +96,7 @@ func (o *Outbox) enqueue(q queued) (stored <-chan struct{}) {
 }
 
 func (o *Outbox) drop(q queued, why error) {
-	o.log.Warn("turn not noted", "what", string(q.event.What), "directory", q.event.Pool+q.event.Path, "error", why)
+	o.log.Warn("lifecycle event dropped", "what", string(q.event.What), "directory", q.event.Pool+q.event.Path, "error", why)
 	close(q.stored)
 }
 
@@ -165,7 +165,7 @@ func (o *Outbox) store(ctx context.Context, q queued) error {
 		case errors.Is(err, bus.ErrOvertaken):
 			continue
 		}
-		o.log.Debug("a turn is noted again", "what", string(q.event.What), "error", err)
+		o.log.Debug("retrying a lifecycle event", "what", string(q.event.What), "error", err)
 		wait.Sleep(ctx, wait.Delay(retryDelayMin, retryDelayMax, attempt))
 	}
 }

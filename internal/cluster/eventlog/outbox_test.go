@@ -45,8 +45,8 @@ func note(o *eventlog.Outbox, all ...events.LifecycleNoted) {
 	}
 }
 
-// TestOutbox: a turn that lasts is noted once as it begins and once as it ends, whoever
-// finds it so again; others each time.
+// TestOutbox: an ongoing condition is stored once when it begins and once when it ends, however often it is recorded.
+// Other events are stored each time.
 func TestOutbox(t *testing.T) {
 	s := sitetest.Start(t, "east")
 	o := eventlog.NewOutbox(s.Bus, s.Log)
@@ -82,7 +82,7 @@ func TestOutbox(t *testing.T) {
 	}
 }
 
-// What is over before it is stored is not noted behind its end.
+// An event whose condition ends while it is queued is not stored after that end.
 func TestTurnThatIsOver(t *testing.T) {
 	s := sitetest.Start(t, "east")
 	o := eventlog.NewOutbox(s.Bus, s.Log)
@@ -94,8 +94,8 @@ func TestTurnThatIsOver(t *testing.T) {
 	}
 }
 
-// A directory that nobody can open for a week must not push everything else out of the
-// stream: the same failure is noted again after an hour, or after an opening.
+// A directory that fails to open for a week must not push everything else out of the stream: the same failure is stored
+// again only after an hour, or after an opening.
 func TestAFailureThatStaysIsNotedSeldom(t *testing.T) {
 	s := sitetest.Start(t, "east")
 	failed := func(minute int, node, why string) events.LifecycleNoted {
@@ -127,8 +127,8 @@ func TestAFailureThatStaysIsNotedSeldom(t *testing.T) {
 	}
 }
 
-// TestOutboxOutlastsTheLog: what cannot be stored now is stored later, in order, and holds
-// up nobody; a process that ends does not wait for ever.
+// TestOutboxOutlastsTheLog: events that cannot be stored now are stored later, in order, and block no caller. An
+// exiting process does not wait forever.
 func TestOutboxOutlastsTheLog(t *testing.T) {
 	sitetest.Medium(t)
 	s := sitetest.Start(t, "east")

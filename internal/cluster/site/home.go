@@ -42,7 +42,7 @@ func ReadHome(dir string) (Home, error) {
 	}
 	var h Home
 	if err := json.Unmarshal(text, &h); err != nil || h.Site == "" {
-		return Home{}, fault.New(fault.Corrupt, "%s does not say which site the data folder belongs to: remove it, and it is made anew", filepath.Join(dir, homeFile))
+		return Home{}, fault.New(fault.Corrupt, "%s does not say which site the data folder belongs to: remove it, and it is recreated", filepath.Join(dir, homeFile))
 	}
 	return h, nil
 }

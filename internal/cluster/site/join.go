@@ -40,7 +40,7 @@ func Examine(dir string) (Evidence, error) {
 	folder := filepath.Join(dir, copiesFolder)
 	_, err = os.Lstat(filepath.Join(folder, copiesMarker))
 	if errors.Is(err, fs.ErrNotExist) {
-		return e, fault.New(fault.NotReady, "%s is not the folder that the copies of %s were in, it has no %s: is a volume not mounted? If the copies are gone for good, remove %s, and they are made anew where that is possible",
+		return e, fault.New(fault.NotReady, "%s is not the folder that the copies of %s were in, it has no %s: is a volume not mounted? If the copies are gone for good, remove %s, and they are rebuilt where that is possible",
 			folder, e.site(), copiesMarker, filepath.Join(dir, homeFile))
 	}
 	return e, err
@@ -84,7 +84,7 @@ func (e Evidence) Demand(store string, has func(stream string) (bool, error)) er
 
 // lost returns the error for a site that has lost data.
 func (e Evidence) lost(format string, args ...any) error {
-	return fault.New(fault.NotReady, "%s: is a volume not mounted, or a backup half restored? Nothing was changed: bring back what is missing, or see what `%s` can make anew, or begin a new site with another --data",
+	return fault.New(fault.NotReady, "%s: is a volume not mounted, or a backup half restored? Nothing was changed: bring back what is missing, or see what `%s` can rebuild, or begin a new site with another --data",
 		fmt.Sprintf(format, args...), hints.Command("mend", "--data", e.Dir))
 }
 

@@ -57,16 +57,16 @@ func TestJoin(t *testing.T) {
 		}
 		return e.Join(t.Context(), b, "the server", "")
 	}
-	who, err := join()
+	current, err := join()
 	if err != nil {
 		t.Fatal(err)
 	}
 	for range 2 {
-		if err := site.Remember(dir, who, true); err != nil {
+		if err := site.Remember(dir, current, true); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if again, err := join(); err != nil || again != who {
+	if again, err := join(); err != nil || again != current {
 		t.Errorf("%+v, %v", again, err)
 	}
 	if err := os.Mkdir(filepath.Join(dir, "replicas", "0123456789abcdef"), 0o700); err != nil {
@@ -78,7 +78,7 @@ func TestJoin(t *testing.T) {
 
 	other := server(t)
 	b = process(t, other, other)
-	if _, err := join(); fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), who.Name) {
+	if _, err := join(); fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), current.Name) {
 		t.Errorf("at a NATS without a site: %v", err)
 	}
 	if founded, err := site.Identify(t.Context(), b, "west"); err != nil || founded.Name != "west" {

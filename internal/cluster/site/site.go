@@ -114,12 +114,12 @@ func newSite(name string) (Site, error) {
 // identity, as every fold does: a user with the right to publish must not be able to keep the site from starting.
 func Current(ctx context.Context, b *bus.Bus) (Site, error) {
 	m, err := b.Last(ctx, events.StreamPools, (&events.SiteNumbered{}).Subject())
-	var who Site
+	var current Site
 	cause := err
 	switch {
 	case err == nil:
-		if who, cause = identity(m.Data); cause == nil {
-			return who, nil
+		if current, cause = identity(m.Data); cause == nil {
+			return current, nil
 		}
 	case !errors.Is(err, bus.ErrNotFound) || b.Replicas() == 1:
 		return Site{}, err
@@ -131,7 +131,7 @@ func Current(ctx context.Context, b *bus.Bus) (Site, error) {
 	known := false
 	err = b.ReadTo(ctx, events.StreamPools, state.First, state.Last, func(m bus.Message) error {
 		if newer, err := identity(m.Data); err == nil {
-			who, known = newer, true
+			current, known = newer, true
 		}
 		return nil
 	})
@@ -141,7 +141,7 @@ func Current(ctx context.Context, b *bus.Bus) (Site, error) {
 	case !known:
 		return Site{}, fmt.Errorf("identity of the site: message %d of stream %s: %w", m.Sequence, events.StreamPools, cause)
 	}
-	return who, nil
+	return current, nil
 }
 
 // identity decodes a message with the site's identity.

@@ -18,7 +18,7 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// server runs a NATS server with the streams of a site that nobody has founded.
+// server runs a NATS server with the streams of a site that has no identity yet.
 func server(t *testing.T) *natsd.Server {
 	t.Helper()
 	s, err := natsd.Start(t.Context(), natsd.Config{
@@ -65,8 +65,8 @@ func TestFounding(t *testing.T) {
 		}
 		close(begin)
 		all.Wait()
-		for _, who := range got {
-			if who != got[0] || who.UUID == "" || who.Name == "" || who.Number == 0 || who.Number > events.MaxSiteNumber {
+		for _, current := range got {
+			if current != got[0] || current.UUID == "" || current.Name == "" || current.Number == 0 || current.Number > events.MaxSiteNumber {
 				t.Fatalf("round %d: %+v", round, got)
 			}
 		}
@@ -127,15 +127,15 @@ func TestUnreadableIdentity(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// Alone, it is an error that says where it lies: nobody knows what the site was.
+	// With no valid identity next to it, the error names the message: the site is unknown.
 	spoil([]byte("garbage"))
 	_, err = site.Identify(t.Context(), b, "east")
 	if err == nil || errors.Is(err, bus.ErrNotFound) || !strings.Contains(err.Error(), "message 1 of stream POOLS") {
 		t.Errorf("nothing but garbage: %v", err)
 	}
 	want := site.Site{UUID: "feed", Name: "east", Number: 7}
-	for _, who := range []site.Site{{UUID: "feed", Name: "east", Number: 3}, want} {
-		fact := &events.SiteNumbered{Site: who.UUID, Name: who.Name, Number: who.Number}
+	for _, current := range []site.Site{{UUID: "feed", Name: "east", Number: 3}, want} {
+		fact := &events.SiteNumbered{Site: current.UUID, Name: current.Name, Number: current.Number}
 		if _, err := b.Publish(t.Context(), events.StreamPools, fact); err != nil {
 			t.Fatal(err)
 		}

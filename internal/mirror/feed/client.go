@@ -306,7 +306,7 @@ func (c *Client) keepAlive() {
 		}
 		c.mu.Unlock()
 		for _, pace := range silent {
-			c.dropSource(pace, fmt.Errorf("nothing was heard from there for %s: %w", sourceTimeout, ErrLost))
+			c.dropSource(pace, fmt.Errorf("nothing was received from there for %s: %w", sourceTimeout, ErrLost))
 		}
 		for _, in := range all {
 			c.pace(in, nil)

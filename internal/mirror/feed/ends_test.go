@@ -12,8 +12,8 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// TestFeedsEndWithTheirHolder: who has all that a process held is told at once that it has let go of the
-// directory, behind the last head. Another one may hold it then, whose journal is longer.
+// TestFeedsEndWithTheirHolder: when a process releases a directory, the feed of a follower that has everything ends at
+// once, after the last head. Another process may then host it, with a longer journal.
 func TestFeedsEndWithTheirHolder(t *testing.T) {
 	t.Parallel()
 	s := newSource(t)
@@ -50,7 +50,7 @@ func TestFeedsEndWithTheirHolder(t *testing.T) {
 	}
 }
 
-// TestFeedEnds: whoever is fed hears why that ends, behind all that was written before.
+// TestFeedEnds: a follower receives the reason why its feed ends, after all that was written before.
 func TestFeedEnds(t *testing.T) {
 	t.Parallel()
 	s := newSource(t)
@@ -68,8 +68,8 @@ func TestFeedEnds(t *testing.T) {
 	}
 }
 
-// TestFeedEndsBesideABacklog: that a directory is let go of is told while there is always more of another's
-// journal to be sent, but never before the rest of its own message.
+// TestFeedEndsBesideABacklog: the end of a released directory's feed is sent even while another journal has a backlog,
+// but never before the rest of its own message.
 func TestFeedEndsBesideABacklog(t *testing.T) {
 	t.Parallel()
 	for ended, told := range map[uint32]bool{1: false, 2: true} {
@@ -85,8 +85,8 @@ func TestFeedEndsBesideABacklog(t *testing.T) {
 	}
 }
 
-// TestLostFrame: a frame that did not come ends the feeds, whose follower then asks anew; nothing is
-// put together of what is left.
+// TestLostFrame: a lost frame ends the feeds, which the follower then reopens. No message is assembled from the
+// remaining pieces.
 func TestLostFrame(t *testing.T) {
 	t.Parallel()
 	s := newSource(t)
@@ -111,8 +111,8 @@ func TestLostFrame(t *testing.T) {
 	}
 }
 
-// TestFeedThatNobodyHas: who asked was gone when the answer came. The journal is not sent to nobody.
-func TestFeedThatNobodyHas(t *testing.T) {
+// TestFeedWithoutReceiver: the caller had given up when the reply came. The source stops sending the journal.
+func TestFeedWithoutReceiver(t *testing.T) {
 	t.Parallel()
 	s := newSource(t)
 	c := client(t, s.site.Server.URL(), NewWindow())
@@ -143,7 +143,7 @@ func TestSilentSource(t *testing.T) {
 	j.demand(f, 0)
 	c.mu.Lock()
 	f.source.lastSeen, f.source.since = time.Time{}, time.Now().Add(-2*sourceTimeout)
-	c.sources = map[string]*sourceState{"silent": f.source} // which nobody sends by
+	c.sources = map[string]*sourceState{"silent": f.source} // not a subject of any sender
 	c.mu.Unlock()
 	window.Fit(Sample{})
 	if _, err := f.Next(within(t)); !errors.Is(err, ErrLost) {
@@ -151,7 +151,7 @@ func TestSilentSource(t *testing.T) {
 	}
 }
 
-// A journal that is opened just when its closed predecessor expires must not be that one: nobody could follow it.
+// A journal that is opened just when its closed predecessor expires must be a new one: the old one cannot be followed.
 func TestExpiringJournalIsNotReopened(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()

@@ -230,8 +230,8 @@ func (j *journal) demandOne(f *Feed, i int) {
 	}
 }
 
-// TestSlowDirectoryHoldsNoOther: nobody takes what one feed brings, and many others go on, over the
-// same connection. Then it is taken, and complete.
+// TestSlowDirectoryHoldsNoOther: one feed is not read, and many others continue over the same connection. Then it is
+// read, and is complete.
 func TestSlowDirectoryHoldsNoOther(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -261,8 +261,8 @@ func TestSlowDirectoryHoldsNoOther(t *testing.T) {
 	slow.demand(still, 0)
 }
 
-// TestFeedFullBeforeItsAnswer: more has come than may wait when it is known who feeds. That is told
-// then, and nothing more comes until something is taken.
+// TestFeedFullBeforeItsAnswer: the buffer is full before the feed's source is known. The pause is sent then, and
+// nothing more arrives until messages are consumed.
 func TestFeedFullBeforeItsAnswer(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -315,8 +315,8 @@ func TestHeadThatIsToldLate(t *testing.T) {
 	}
 }
 
-// TestFeedRelations: a journal is fed only to who holds its beginning, and says otherwise how it
-// stands to it.
+// TestFeedRelations: a journal is fed only to a follower that has a prefix of it. Any other gets its relation to the
+// journal.
 func TestFeedRelations(t *testing.T) {
 	t.Parallel()
 	s := newSource(t)

@@ -317,7 +317,7 @@ func (j *Journal) end() {
 }
 
 func errClosed() *fault.Error {
-	return fault.New(fault.NotReady, "who fed the journal has let go of it")
+	return fault.New(fault.NotReady, "the source has closed the journal")
 }
 
 // Release reports that the directory of a closed journal may now belong to another process, which appends more. A

@@ -32,7 +32,7 @@ type sender struct {
 	server  *Server
 	to      string
 	paceSub *nats.Subscription // receives the follower's pace messages
-	ctx     context.Context    //nolint:containedctx // the life of the line, which its requests outlive
+	ctx     context.Context    //nolint:containedctx // the lifetime of the sender, which spans requests
 	cancel  context.CancelFunc
 	readers readers
 	running sync.WaitGroup
@@ -141,7 +141,7 @@ func (l *sender) onPace(msg *nats.Msg) {
 		return
 	}
 	if err := json.Unmarshal(msg.Data, &pace); err != nil {
-		l.server.log.Debug("a follower says what is not understood", "error", err)
+		l.server.log.Debug("invalid pace message from a follower", "error", err)
 		return
 	}
 	l.mu.Lock()

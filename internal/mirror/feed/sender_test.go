@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// sluggish makes whoever asks it take a good part of a pulse's age.
+// sluggish makes each call of it take a good part of a heartbeat interval.
 type sluggish struct{ context.Context } //nolint:containedctx // it is one
 
 func (s sluggish) Err() error {

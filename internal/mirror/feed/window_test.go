@@ -101,8 +101,8 @@ func TestWindowIsSharedAndGivenBack(t *testing.T) {
 	}
 }
 
-// Who asks for piece after piece takes nothing that somebody has waited for.
-func TestWindowServesWhoWaits(t *testing.T) {
+// A caller that fetches piece after piece takes no capacity that another has waited for.
+func TestWindowServesWaitersInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := NewWindow()
 		for range 100 {

@@ -14,8 +14,8 @@ import (
 	"tidemark/internal/mirror/peers"
 )
 
-// TestLinkThatNobodyWaitedFor: a link that is up only when all who wanted it have gone is not kept.
-func TestLinkThatNobodyWaitedFor(t *testing.T) {
+// TestLinkWithoutWaiters: a link that is established only after all its callers have given up is not kept.
+func TestLinkWithoutWaiters(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	site := sitetest.Start(t, "east")
@@ -35,8 +35,8 @@ func TestLinkThatNobodyWaitedFor(t *testing.T) {
 	sitetest.Eventually(t, "no connection is left", func() bool { now, _ := line.Connections(); return now == 0 })
 }
 
-// TestUnansweredQuestions: hundreds of questions that nobody answers, as when the node stands still that
-// holds the directories, keep another one from its turn for seconds at most.
+// TestUnansweredQuestions: hundreds of unanswered requests, as when the node that hosts the directories hangs, delay
+// another request for seconds at most.
 func TestUnansweredQuestions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := Over(nil, nil)

@@ -86,7 +86,7 @@ func Refused(err error, whose string) *fault.Error {
 		errors.Is(err, nats.ErrNkeysNotSupported):
 		return fault.New(fault.Denied, "its NATS refuses %s: %w", whose, err)
 	case errors.As(err, &authority):
-		return fault.New(fault.Denied, "TLS: its certificate is not trusted here (--nats-ca names who is): %w", err)
+		return fault.New(fault.Denied, "TLS: its certificate is not trusted here (--nats-ca names the trusted authorities): %w", err)
 	case errors.As(err, &record), errors.Is(err, nats.ErrSecureConnWanted), errors.Is(err, nats.ErrSecureConnRequired):
 		return fault.New(fault.Denied, "TLS: %w", err)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, fs.ErrPermission):
@@ -96,7 +96,7 @@ func Refused(err error, whose string) *fault.Error {
 }
 
 // errDenied ends a request that the other site's NATS does not permit.
-var errDenied = errors.New("its NATS does not let this question through")
+var errDenied = errors.New("its NATS does not permit this request")
 
 // Denied reports whether a request was not permitted: release 0.1.0 does not support it, or this site is no longer a
 // peer there.

@@ -51,7 +51,7 @@ func (b *Bus) term(stream string) context.Context {
 		}
 		for _, subject := range []string{events.ElectedSubject("*"), events.DeletedSubject("*")} {
 			if _, err := b.nc.Subscribe(subject, e.onAdvisory); err != nil {
-				b.log.Debug("elections are not heard of", "error", err)
+				b.log.Debug("cannot subscribe to leader elections", "error", err)
 			}
 		}
 	})

@@ -204,7 +204,7 @@ func startTraffic(t *testing.T, b *bus.Bus, l *bus.Log, subject string) *traffic
 			tr.folded.Store(seq)
 		}})
 	})
-	run("commit", func() (refused error) { // nobody else writes, so all is stored, and once
+	run("commit", func() (refused error) { // there is no other writer, so everything is stored, and once
 		facts := []events.Fact{directoryFact(fmt.Sprint(decided + 1)), directoryFact(fmt.Sprint(decided + 2))}
 		decided += 2
 		err := fold.CommitAll(ctx, func() ([]bus.Batch, error) {
@@ -263,7 +263,7 @@ func TestLeaderIsCutOff(t *testing.T) {
 	tr.stop()
 	end := tr.appended.Load()
 	sitetest.Eventually(t, "NATS denies an acknowledged message in a direct get", func() bool {
-		_, err := direct.GetMsg(briefly(t), end) // which may be sent to a server behind the cut
+		_, err := direct.GetMsg(briefly(t), end) // which may be sent to a server on the other side of the partition
 		return errors.Is(err, jetstream.ErrMsgNotFound)
 	})
 	sitetest.Eventually(t, "NATS names an old end at the server that is alone", func() bool {
@@ -291,7 +291,7 @@ func TestLeaderIsCutOff(t *testing.T) {
 	}
 }
 
-// believesNothing demands that a server which is cut off makes nobody take its past for the present.
+// believesNothing checks that no client accepts the stale state of a partitioned server as current.
 func believesNothing(t *testing.T, b *bus.Bus, l *bus.Log, subject string, end uint64) {
 	t.Helper()
 	var asking sync.WaitGroup
@@ -344,8 +344,7 @@ func TestClusterLosesAServer(t *testing.T) {
 	}
 }
 
-// twoOutsideServers returns the URL of a cluster that somebody else runs. Its user may do only what streams of one
-// replica need.
+// twoOutsideServers returns the URL of an external cluster. Its user may do only what streams of one replica need.
 func twoOutsideServers(t *testing.T) (url string) {
 	t.Helper()
 	var routes []string

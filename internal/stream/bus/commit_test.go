@@ -89,7 +89,7 @@ func TestCommitsOfTwoFolds(t *testing.T) {
 	}
 }
 
-func TestReconcileLetsNobodyBetween(t *testing.T) {
+func TestReconcileExcludesOtherCommits(t *testing.T) {
 	t.Parallel()
 	b, ctx := foldSite(t, ""), within(t)
 	var n *names
@@ -136,7 +136,7 @@ func TestCommitAllIsOvertaken(t *testing.T) {
 	}
 }
 
-// TestCommitsWaitForTheFold: nobody reads here, so only the end of its context ends a commit.
+// TestCommitsWaitForTheFold: the fold has no reader, so only the end of its context ends a commit.
 func TestCommitsWaitForTheFold(t *testing.T) {
 	t.Parallel()
 	for name, held := range map[string]string{"stored": "", "overtaken": "faster"} {

@@ -264,7 +264,7 @@ func (d *direct) sign(info []byte) (string, error) {
 		Nonce string `json:"nonce"`
 	}
 	if err := json.Unmarshal(bytes.TrimPrefix(info, []byte("INFO ")), &challenge); err != nil {
-		return "", fmt.Errorf("greeting of the server: %w", err)
+		return "", fmt.Errorf("INFO of the server: %w", err)
 	}
 	signature, err := d.key.Sign([]byte(challenge.Nonce))
 	if err != nil {

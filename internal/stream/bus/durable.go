@@ -58,10 +58,10 @@ func (b *Bus) OpenDurable(ctx context.Context, stream string, cfg DurableConfig)
 		InactiveThreshold: cfg.Idle,
 	})
 	if err != nil {
-		return nil, fmt.Errorf("open place %s in stream %s: %w", cfg.Name, stream, streamError(err))
+		return nil, fmt.Errorf("open consumer %s in stream %s: %w", cfg.Name, stream, streamError(err))
 	}
 	if err := b.resetAckWait(stream, consumer.CachedInfo()); err != nil {
-		return nil, fmt.Errorf("open place %s in stream %s: %w", cfg.Name, stream, err)
+		return nil, fmt.Errorf("open consumer %s in stream %s: %w", cfg.Name, stream, err)
 	}
 	return &Durable{consumer, stream, b}, nil
 }
@@ -122,7 +122,7 @@ func (d *Durable) pull(ctx context.Context) (jetstream.Msg, error) {
 func (d *Durable) Behind(ctx context.Context) (uint64, error) {
 	info, err := retried(ctx, d.bus, d.stream, d.consumer.Info)
 	if err != nil {
-		return 0, fmt.Errorf("look at a place in stream %s: %w", d.stream, streamError(err))
+		return 0, fmt.Errorf("read a consumer of stream %s: %w", d.stream, streamError(err))
 	}
 	return info.NumPending + uint64(max(info.NumAckPending, 0)), nil
 }

@@ -13,8 +13,8 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// TestDurable: a place outlives whoever reads at it; one message is out at a time, and
-// comes again when it was given back, or when its reader says nothing.
+// TestDurable: a consumer outlives its readers. One message is outstanding at a time, and is redelivered when it was
+// returned, or when its reader is silent.
 func TestDurable(t *testing.T) {
 	t.Parallel()
 	s := start(t, t.TempDir(), "127.0.0.1:0")
@@ -77,9 +77,8 @@ func TestDurable(t *testing.T) {
 	}
 }
 
-// TestDurableAfterTheClockWasSetBack: a message that its reader kept, and that the server would
-// give out again only in an hour, by a clock that was an hour ahead, comes soon to who opens the
-// place anew.
+// TestDurableAfterTheClockWasSetBack: the clock was an hour ahead, so the server would redeliver an outstanding message
+// only in an hour. A reader that reopens the consumer gets it soon.
 func TestDurableAfterTheClockWasSetBack(t *testing.T) {
 	t.Parallel()
 	s := start(t, t.TempDir(), "127.0.0.1:0")

@@ -17,7 +17,7 @@ var (
 	ErrOvertaken = errors.New("another writer was faster")
 	// ErrUnverified comes with [ErrOvertaken] when the log could not be read: its last message may be this one, or an
 	// earlier one.
-	ErrUnverified = errors.New("the log could not be looked at")
+	ErrUnverified = errors.New("the log could not be read")
 	// ErrRolledBack is returned when a stream ends before the expected message: it lost
 	// messages that it had acknowledged.
 	ErrRolledBack = errors.New("the log has lost messages that it had acknowledged")

@@ -30,7 +30,7 @@ func control(t *testing.T, b *bus.Bus) {
 	}
 }
 
-// publishBatches: in order, and nothing behind one that was refused.
+// publishBatches: facts are stored in order, and none after one that was refused.
 func publishAll(t *testing.T, b *bus.Bus) {
 	control(t, b)
 	ctx := within(t)

@@ -298,7 +298,7 @@ func (r *foldReader) decode(m Message) events.Fact {
 		count()
 	}
 	if !r.fold.cfg.Quiet {
-		r.log.Error("message passed over: it cannot be read", "stream", r.source.Stream, "sequence", m.Sequence, "error", err)
+		r.log.Error("skipping an unreadable message", "stream", r.source.Stream, "sequence", m.Sequence, "error", err)
 	}
 	return nil
 }

@@ -165,7 +165,7 @@ func TestFoldStarts(t *testing.T) {
 	}
 }
 
-// TestFoldPassesOverWhatIsUnreadable also holds the reader at the last message, to see who waits for it.
+// TestFoldPassesOverWhatIsUnreadable also blocks the reader at the last message, to see which calls wait for it.
 func TestFoldPassesOverWhatIsUnreadable(t *testing.T) {
 	t.Parallel()
 	b, ctx := foldSite(t, "a ? b ?"), within(t)

@@ -89,7 +89,7 @@ func (b *Bus) awaitStream(ctx context.Context, r readSpec, cause error) error {
 		case b.nc.IsClosed():
 			return fmt.Errorf("read stream %s: %w", stream, cause)
 		}
-		b.log.Debug("stream is waited for", "stream", stream, "cause", cause, "error", err)
+		b.log.Debug("waiting for a stream", "stream", stream, "cause", cause, "error", err)
 	}
 }
 
@@ -129,7 +129,7 @@ func (b *Bus) checkStored(ctx context.Context, stream string, seq uint64) error 
 	case ctx.Err() != nil:
 		return ctx.Err()
 	}
-	b.log.Warn("message is looked for again", "stream", stream, "sequence", seq, "error", err)
+	b.log.Warn("retrying the lookup of a message", "stream", stream, "sequence", seq, "error", err)
 	return nil
 }
 
@@ -290,7 +290,7 @@ func (b *Bus) FollowFacts(ctx context.Context, stream string, caughtUp func(), f
 	return b.follow(ctx, readSpec{stream: stream, last: state.Last}, state.First, func(m Message) error {
 		fact, err := events.Unmarshal(m.Data)
 		if err != nil {
-			b.log.Error("message passed over: it cannot be read", "stream", stream, "sequence", m.Sequence, "error", err)
+			b.log.Error("skipping an unreadable message", "stream", stream, "sequence", m.Sequence, "error", err)
 		} else if err := f(m.Sequence, fact); err != nil {
 			return err
 		}
@@ -388,7 +388,7 @@ func (b *Bus) Watch(ctx context.Context, stream, filter string, caughtUp func(),
 	take := func(m delivered) error {
 		fact, err := events.Unmarshal(m.data)
 		if err != nil {
-			b.log.Error("message passed over: it cannot be read", "stream", stream, "subject", m.subject, "error", err)
+			b.log.Error("skipping an unreadable message", "stream", stream, "subject", m.subject, "error", err)
 			return nil
 		}
 		return f(m.sequence, fact)

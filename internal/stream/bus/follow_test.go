@@ -198,9 +198,9 @@ func TestReaderOutlivesItsConsumer(t *testing.T) {
 	}
 }
 
-// TestReadersLeaveNothingBehind: a reader that has ended has no consumer at the server,
+// TestReadersLeaveNoConsumers: a reader that has ended has no consumer at the server,
 // which allows only so many.
-func TestReadersLeaveNothingBehind(t *testing.T) {
+func TestReadersLeaveNoConsumers(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	if _, err := at.Bus.Publish(t.Context(), events.StreamPools, &events.PoolCreated{Pool: "vms"}); err != nil {

@@ -62,8 +62,8 @@ func TestRoomOfAnAccount(t *testing.T) {
 	}
 }
 
-// TestReachWhileUsersAreRead: a server that refuses somebody once, or hangs up, as it does while it reads
-// its list of users anew, is reached all the same.
+// TestReachWhileUsersAreRead: Reach succeeds if a server refuses or closes one connection, as it does while it reloads
+// its users.
 func TestReachWhileUsersAreRead(t *testing.T) {
 	t.Parallel()
 	s, err := natsd.Start(t.Context(), natsd.Config{Dir: t.TempDir(), Listen: "127.0.0.1:0", Log: slog.New(slog.DiscardHandler)})
@@ -83,7 +83,7 @@ func TestReachWhileUsersAreRead(t *testing.T) {
 	}
 }
 
-// firstTurnedAway leads to a server, but for the first who comes: that one hears only these words.
+// firstTurnedAway is a proxy to a server, except that the first client receives only the given text.
 func firstTurnedAway(t *testing.T, address, words string) string {
 	t.Helper()
 	door, err := net.Listen("tcp", "127.0.0.1:0")

@@ -245,7 +245,7 @@ func (l *Log) Frozen() error {
 		return nil
 	}
 	return fmt.Errorf("append to %s: %w: %w", l.name, ErrFull, &diskspace.FullError{
-		Where: l.bus.serverName(), Says: "answers, and stores nothing: its disk is full, or fails, as its log says; restart it when that is mended, unless it is embedded and only lacked room",
+		Where: l.bus.serverName(), Says: "answers, and stores nothing: its disk is full, or fails, as its log says; restart it when that is repaired, unless it is embedded and only lacked space",
 	})
 }
 
@@ -266,7 +266,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 	}
 	if l.bus.clustered() {
 		if err := l.appendReplicated(ctx, subject, data, last); err != nil {
-			return 0, fmt.Errorf("append to %s behind message %d: %w", l.name, last, err)
+			return 0, fmt.Errorf("append to %s after message %d: %w", l.name, last, err)
 		}
 		l.count(subject, data)
 		return last + 1, nil
@@ -288,7 +288,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 		case lookupErr != nil && ctx.Err() != nil:
 			return 0, l.undecided(err)
 		case errors.Is(err, ErrOvertaken) && lookupErr == nil:
-			return 0, fmt.Errorf("append to %s behind message %d: %w", l.name, last, l.whyOvertaken(ctx, last))
+			return 0, fmt.Errorf("append to %s after message %d: %w", l.name, last, l.whyOvertaken(ctx, last))
 		case errors.Is(lookupErr, ErrOvertaken):
 			return 0, fmt.Errorf("append to %s: %w", l.name, ErrOvertaken)
 		case errors.Is(err, ErrOvertaken):
@@ -300,7 +300,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 			return 0, fmt.Errorf("append to %s: %w", l.name, err)
 		}
 		l.frozen.Store(lookupErr == nil && errors.Is(err, context.DeadlineExceeded))
-		l.bus.log.Warn("append is tried again", "stream", l.name, "sequence", last+1, "error", err)
+		l.bus.log.Warn("retrying an append", "stream", l.name, "sequence", last+1, "error", err)
 		if !wait.Sleep(ctx, reconnectDelay) {
 			return 0, l.undecided(ctx.Err())
 		}

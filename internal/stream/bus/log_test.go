@@ -220,8 +220,7 @@ func bareStream(t *testing.T, b *bus.Bus, name string) (jetstream.JetStream, jet
 	return js, stream
 }
 
-// A server of its own sets aside what each stream may hold: history gets what is left, and gives it back
-// for a higher limit.
+// An external server reserves each stream's limit: history gets the rest, and gives it back for a higher limit.
 func TestHistoryOnASmallServer(t *testing.T) {
 	t.Parallel()
 	s, err := server.NewServer(&server.Options{DontListen: true, NoSigs: true, JetStream: true, StoreDir: t.TempDir(), JetStreamMaxStore: 16 << 20})

@@ -35,7 +35,7 @@ const (
 )
 
 // errWindowUsed ends a delivery that has used up its window, and of which everything has arrived.
-var errWindowUsed = errors.New("all that was to be delivered has arrived")
+var errWindowUsed = errors.New("the delivery has used up its window")
 
 // errMissed ends a delivery of which a part was lost.
 var errMissed = errors.New("a part of what was delivered did not arrive")

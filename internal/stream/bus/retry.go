@@ -33,7 +33,7 @@ const (
 
 // errUnsettled is a reply that proves nothing: it comes from a server that may not be the leader, or concerns a message
 // that a majority may never hold.
-var errUnsettled = errors.New("no leader vouches for the answer")
+var errUnsettled = errors.New("the reply does not come from a current leader")
 
 // unsettled reports whether a retry in a cluster may have another result.
 func unsettled(err error) bool {

@@ -149,7 +149,7 @@ func (r *roaming) step(ctx context.Context) (m delivered, ok bool, err error) {
 	case ctx.Err() != nil:
 		return m, false, ctx.Err()
 	}
-	r.bus.log.Debug("a delivery is begun anew", "stream", r.stream.stream, "from", r.from, "cause", err)
+	r.bus.log.Debug("restarting a delivery", "stream", r.stream.stream, "from", r.from, "cause", err)
 	return m, false, r.open(ctx)
 }
 

@@ -52,7 +52,7 @@ type RemoteSyncer struct {
 }
 
 // ErrRestarted is returned by the first sync after the server has restarted.
-var ErrRestarted = errors.New("the NATS server was started anew since the last sync")
+var ErrRestarted = errors.New("the NATS server was restarted since the last sync")
 
 // NewRemoteSyncer returns a syncer that sends its requests over nc.
 func NewRemoteSyncer(nc *nats.Conn) *RemoteSyncer {

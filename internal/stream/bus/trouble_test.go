@@ -191,9 +191,9 @@ func rot(t *testing.T, dir, stream string, data []byte, index bool) {
 	}
 }
 
-// TestNobodySyncs: a remote syncer whose server's process is away does not call
+// TestSyncWithoutResponder: a remote syncer whose server's process is away does not call
 // anything safe; when the process is back, it is asked again.
-func TestNobodySyncs(t *testing.T) {
+func TestSyncWithoutResponder(t *testing.T) {
 	t.Parallel()
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	b := connect(t, bus.Config{Options: []nats.Option{s.InProcess()}})

@@ -21,8 +21,8 @@ import (
 
 const stream = "JOURNAL_vms_prod_0011"
 
-// rig is a front log before a journal in memory, on a real ring. Its tests run in a bubble: time passes only when
-// everybody waits.
+// rig is a front log before a journal in memory, on a real ring. Its tests run in a bubble: time passes only when all
+// goroutines wait.
 type rig struct {
 	*Log
 	t     *testing.T

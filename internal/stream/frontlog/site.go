@@ -47,7 +47,7 @@ type Site struct {
 	slots *semaphore.Weighted
 
 	// ctx ends at Stop, which leaves answered messages to the next start. Until then a ring may outlive its directory.
-	ctx     context.Context //nolint:containedctx // it is the life of goroutines that no call outlasts
+	ctx     context.Context //nolint:containedctx // it is the lifetime of goroutines that outlive any call
 	stop    context.CancelFunc
 	running sync.WaitGroup
 }

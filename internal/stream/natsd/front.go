@@ -66,7 +66,7 @@ func recoverRings(ctx context.Context, cfg Config) error {
 	}
 	for _, stream := range streams {
 		if err := cfg.rings.Recover(ctx, stream, &recovering{server: s, js: js, name: stream}); err != nil && ctx.Err() == nil {
-			cfg.Log.Error("a front log cannot be carried into its journal; its directory stays down", "stream", stream, "error", err)
+			cfg.Log.Error("a front log cannot be replayed into its journal; its directory stays down", "stream", stream, "error", err)
 			cfg.rings.Block(stream, err)
 		}
 	}

@@ -74,7 +74,7 @@ func TestRingIsRecoveredAndSynced(t *testing.T) {
 	}
 }
 
-func TestUnrecoveredRingKeepsEverybodyOut(t *testing.T) {
+func TestUnrecoveredRingBlocksItsStream(t *testing.T) {
 	t.Parallel()
 	dir, number, _ := flushedInRing(t)
 	cfg := config(dir)

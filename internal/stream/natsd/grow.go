@@ -61,7 +61,7 @@ const (
 )
 
 // errDiffers means that a stream in the cluster differs from the single server's.
-var errDiffers = errors.New("it is not what was set aside")
+var errDiffers = errors.New("it differs from the single node's stream")
 
 // GrowthDeps are the functions that a growth needs from the packages above this one.
 type GrowthMeans struct {
@@ -124,7 +124,7 @@ func (g *grower) run(ctx context.Context) error {
 		step := growthSteps()[g.Stage]
 		err := step.do(g, ctx)
 		if errors.Is(err, errDiffers) && tries < growthTries {
-			g.cfg.Log.Warn("the streams are adopted anew from what was set aside", "error", err)
+			g.cfg.Log.Warn("adopting the single node's streams again", "error", err)
 			tries, step.next, err = tries+1, stageListed, nil
 		}
 		if err == nil {

@@ -141,8 +141,8 @@ func growUntil(t *testing.T, cfg Config, last stage) (log string) {
 	return log
 }
 
-// One growth meets everything: it is cut short behind each step, each is done twice as after a
-// crash before its note, and the cluster loses a stream.
+// One growth meets every failure: it is interrupted after each step, each step runs twice as after a crash before its
+// record, and the cluster loses a stream.
 func TestGrowthIsCutShortAtEachStep(t *testing.T) {
 	t.Parallel()
 	at, dir := clusterAddresses(t, 4), t.TempDir()
@@ -174,7 +174,7 @@ func TestGrowthIsCutShortAtEachStep(t *testing.T) {
 	if err := os.RemoveAll(filepath.Join(streamsFolder(dir), grownJournal)); err != nil {
 		t.Fatal(err)
 	}
-	if log := growUntil(t, cfg, stageRaised); !strings.Contains(log, "adopted anew") {
+	if log := growUntil(t, cfg, stageRaised); !strings.Contains(log, "adopting the single node") {
 		t.Errorf("the loss was not noticed:\n%s", log)
 	}
 	if len(second)+len(third) > 0 {
@@ -263,7 +263,7 @@ func TestWhatTheServerWritesInPlaceIsNotLinked(t *testing.T) {
 	mustGoBack(t, cfg.Dir, want)
 }
 
-func TestWhoMayFoundAndWhoMayGrow(t *testing.T) {
+func TestMayCreateSiteAndMayGrow(t *testing.T) {
 	t.Parallel()
 	const yes, waits, refused = "yes", "waits", "refused"
 	outcome := func(err error) string {

@@ -124,7 +124,7 @@ func (l *localClient) inventory(ctx context.Context) ([]adoptedStream, error) {
 	all := make([]adoptedStream, len(names))
 	for i, name := range names {
 		if all[i], err = l.describe(ctx, name); err != nil {
-			return nil, fmt.Errorf("read stream %s (mend it, or move it out of %s): %w", name, streamsFolder(dir), err)
+			return nil, fmt.Errorf("read stream %s (repair it, or move it out of %s): %w", name, streamsFolder(dir), err)
 		}
 		if breaks := all[i].Content.Breaks; breaks > 0 {
 			l.server.cfg.Log.Warn("a journal's chain is broken; it is adopted as it is", "stream", name, "breaks", breaks)
@@ -279,7 +279,7 @@ func (l *localClient) check(ctx context.Context, a adoptedStream) error {
 			return differsIfGone(err)
 		}
 		if is := pendingMessages(c.CachedInfo()); is != kept.Pending {
-			return fmt.Errorf("%w: its consumer %s is %d behind, not %d", errDiffers, kept.Config.Durable, is, kept.Pending)
+			return fmt.Errorf("%w: its consumer %s has %d pending messages, not %d", errDiffers, kept.Config.Durable, is, kept.Pending)
 		}
 	}
 	return nil

@@ -14,7 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// taken returns a configuration whose address somebody else listens on.
+// taken returns a configuration whose address is in use.
 func taken(t *testing.T) (Config, net.Listener) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -68,8 +68,8 @@ func flood(t *testing.T, s *Server) *nats.Conn {
 	}
 }
 
-// TestStrangersTakeAllConnections: the site's own services come in, and go on; the limit is
-// told, not a line for each who is refused; and a restart would not help, so the server is well.
+// TestStrangersTakeAllConnections: the site's own services still connect and work. The limit is logged once, not for
+// each refused client. A restart would not help, so the server is healthy.
 func TestStrangersTakeAllConnections(t *testing.T) {
 	t.Parallel()
 	var log bytes.Buffer

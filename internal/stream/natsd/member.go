@@ -262,7 +262,7 @@ func readMembership(cfg Config) (*membership, error) {
 	case err != nil:
 		return nil, err
 	case json.Unmarshal(text, &m.record) != nil:
-		return nil, fault.New(fault.Corrupt, "%s does not say which node this is: remove it, and it is made anew", file)
+		return nil, fault.New(fault.Corrupt, "%s does not say which node this is: remove it, and it is recreated", file)
 	case slices.Contains(m.record.Removed, m.record.Node):
 		return nil, removedError(m.record.Node)
 	case m.record.Node != cfg.Name:
@@ -316,7 +316,7 @@ func (m *membership) addRemoved(removed []string) {
 		}
 		m.record.Removed = append(m.record.Removed, node)
 		if err := m.write(); err != nil {
-			m.cfg.Log.Warn("a removed node is not noted", "node", node, "error", err)
+			m.cfg.Log.Warn("a removed node was not recorded", "node", node, "error", err)
 		}
 		if node == m.record.Node {
 			close(m.gone)

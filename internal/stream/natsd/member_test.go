@@ -141,7 +141,7 @@ func members(t *testing.T, zones ...string) (servers []*Server) {
 }
 
 // A server that is asked to remove itself stops before it has answered.
-func TestStoppingMemberHasTheAskerTryAgain(t *testing.T) {
+func TestStoppingMemberHasTheCallerTryAgain(t *testing.T) {
 	t.Parallel()
 	at := clusterAddresses(t, Replicas)
 	m := start(t, clustered(t.TempDir(), "n1", at[0], at)).Member()

@@ -297,8 +297,8 @@ func (s *Server) SyncMode() SyncMode { return s.sync }
 // URL returns where clients reach the server.
 func (s *Server) URL() string { return s.srv().ClientURL() }
 
-// InProcess returns an option that connects a client without a socket, as the process's own
-// user, who may do everything.
+// InProcess returns an option that connects a client without a socket, as the process's own user, which has all
+// permissions.
 func (s *Server) InProcess() nats.Option {
 	return func(o *nats.Options) error {
 		for _, option := range append(s.Key().Options(), nats.InProcessServer(inProcessProvider{s})) {

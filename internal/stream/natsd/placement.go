@@ -96,7 +96,7 @@ func (m *Member) expel(ctx context.Context) {
 // requestRemoval has the meta leader evacuate or remove a server.
 func (m *Member) requestRemoval(ctx context.Context, subject, node string) error {
 	if err := m.requestLeader(ctx, subject, map[string]string{"peer_id": peerID(node)}); err != nil {
-		return fault.New(fault.Timeout, "the leader of the site's nodes has not let %s go: %w", node, err)
+		return fault.New(fault.Timeout, "the leader of the site's nodes has not released %s: %w", node, err)
 	}
 	return nil
 }

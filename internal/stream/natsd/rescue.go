@@ -88,7 +88,7 @@ func rescuable(cfg Config) (member membershipRecord, err error) {
 	}
 	var stat unix.Stat_t
 	if err := unix.Stat(cfg.Dir, &stat); err == nil && int(stat.Uid) != os.Geteuid() {
-		return member, fault.New(fault.Denied, "%s belongs to user %d, who could not use files that another user creates: run the rescue as that user", cfg.Dir, stat.Uid)
+		return member, fault.New(fault.Denied, "%s belongs to user %d, and files that another user creates would be unusable: run the rescue as that user", cfg.Dir, stat.Uid)
 	}
 	file := filepath.Join(cfg.Dir, membershipFile)
 	text, err := os.ReadFile(file)
@@ -375,7 +375,7 @@ func followEra(cfg Config, neighbours []neighbour) error {
 	}
 	if cfg.Cluster.Joined || len(streams) > 0 {
 		if err := writeDurably(cfg, supersededFile, []byte(neighbours[i].address+"\n")); err != nil {
-			cfg.Log.Warn("this node could not note that its site was rescued", "error", err)
+			cfg.Log.Warn("this node could not record that its site was rescued", "error", err)
 		}
 		return supersededError(cfg)
 	}

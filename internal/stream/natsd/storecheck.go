@@ -238,11 +238,11 @@ func (b badBlock) save(cfg Config, content []byte) error {
 	case b.torn && noSpace(err): // a full disk tears writes, and must not keep the site down
 		cfg.Log.Warn("a NATS block ends in an incomplete write, and there is no room for a copy", "stream", b.stream, "block", b.number, "offset", b.valid)
 	case err != nil:
-		return fmt.Errorf("block %d of %s is invalid from byte %d on, and cannot be copied aside: %w", b.number, b.stream, b.valid, err)
+		return fmt.Errorf("block %d of %s is invalid from byte %d on, and no copy can be saved: %w", b.number, b.stream, b.valid, err)
 	case b.torn:
-		cfg.Log.Warn("a NATS block ends in an incomplete write, and was copied aside", "stream", b.stream, "offset", b.valid, "file", file)
+		cfg.Log.Warn("a NATS block ends in an incomplete write, and a copy was saved", "stream", b.stream, "offset", b.valid, "file", file)
 	default:
-		cfg.Log.Error("a NATS block is damaged, and was copied aside", "stream", b.stream, "offset", b.valid, "file", file)
+		cfg.Log.Error("a NATS block is damaged, and a copy was saved", "stream", b.stream, "offset", b.valid, "file", file)
 	}
 	return nil
 }

@@ -73,7 +73,7 @@ func mustRefuse(t *testing.T, cfg Config, text string) {
 	}
 }
 
-func TestInvalidBlockIsCopiedAside(t *testing.T) {
+func TestInvalidBlockIsSaved(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		folder string

@@ -185,8 +185,8 @@ func TestBlockFilledDuringSync(t *testing.T) {
 	c.mustHold(1, last)
 }
 
-// TestTrimmed proves that the block in which a purge ended is synced, that syncing goes
-// on behind it, and that a power cut brings back no hole.
+// TestTrimmed proves that the block in which a purge ended is synced, that syncing continues after it, and that a power
+// cut brings back no hole.
 func TestTrimmed(t *testing.T) {
 	t.Parallel()
 	s := start(t, config(t.TempDir()))
@@ -491,9 +491,9 @@ func TestTooManyOpenFiles(t *testing.T) {
 	}
 }
 
-// TestStreamMadeAnew: a journal that takes the name of one that was removed is synced whole,
+// TestRecreatedStream: a journal that takes the name of one that was removed is synced whole,
 // with its description and its folders.
-func TestStreamMadeAnew(t *testing.T) {
+func TestRecreatedStream(t *testing.T) {
 	s := start(t, config(t.TempDir()))
 	d := watch(t, s)
 	c := connect(t, s)

@@ -91,7 +91,7 @@ func dropSyncMarkers(cfg Config) error {
 		err = syncName(cfg.fsync(), cfg.Dir)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("drop the notes of what was promised: %w", err)
+		return fmt.Errorf("remove the sync markers: %w", err)
 	}
 	return nil
 }
@@ -181,7 +181,7 @@ func (b *blockFiles) moveUnsynced(folder string) error {
 // blocks.
 func repairTorn(ctx context.Context, s *Server, cfg Config) (*Server, error) {
 	if err := s.files.dropOrphans(); err != nil {
-		cfg.Log.Warn("notes of journals that are gone stay", "error", err)
+		cfg.Log.Warn("sync markers of deleted journals were not removed", "error", err)
 	}
 	names, err := s.torn(ctx)
 	if err != nil { // the journal's readers refuse a hole that is not repaired
@@ -193,9 +193,9 @@ func repairTorn(ctx context.Context, s *Server, cfg Config) (*Server, error) {
 	s.Stop()
 	for _, name := range names {
 		folder := filepath.Join(cfg.Dir, tornFolder, name+"-"+strconv.FormatInt(time.Now().UnixNano(), 10))
-		cfg.Log.Warn("the end of a journal that was not synced has a hole; what lies behind it is put aside", "stream", name, "folder", folder)
+		cfg.Log.Warn("the end of a journal that was not synced has a hole; the blocks after it are moved away", "stream", name, "folder", folder)
 		if err := s.files.stream(name).moveUnsynced(folder); err != nil {
-			return nil, fmt.Errorf("put the torn end of %s aside: %w", name, err)
+			return nil, fmt.Errorf("move the torn end of %s away: %w", name, err)
 		}
 	}
 	return run(ctx, cfg)

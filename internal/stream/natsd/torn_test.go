@@ -53,8 +53,8 @@ func tear(t *testing.T, s *Server) (last uint64) {
 	return last
 }
 
-// TestTornTail loses the end of an unsynced block under a later one: the journal ends
-// there, goes on there, and what lay behind is put aside.
+// TestTornTail loses the end of an unsynced block that a later one follows: the journal ends and continues there, and
+// the later blocks are moved away.
 func TestTornTail(t *testing.T) {
 	t.Parallel()
 	dir, last := tornStore(t, nil)
@@ -70,8 +70,8 @@ func TestTornTail(t *testing.T) {
 	}
 }
 
-// TestHoleInWhatWasPromised has the same hole in a journal that had been synced to its
-// end: it is damage, and nothing is put aside for it.
+// TestHoleInWhatWasPromised has the same hole in a journal that had been synced to its end: it is damage, and nothing
+// is moved away.
 func TestHoleInWhatWasPromised(t *testing.T) {
 	t.Parallel()
 	dir, last := tornStore(t, func(s *Server, _ *client) {
@@ -82,7 +82,7 @@ func TestHoleInWhatWasPromised(t *testing.T) {
 	mustStayDamaged(t, dir, last)
 }
 
-// mustStayDamaged demands that nothing is put aside for the hole at message last.
+// mustStayDamaged checks that nothing is moved away for the hole at message last.
 func mustStayDamaged(t *testing.T, dir string, last uint64) {
 	t.Helper()
 	s := start(t, config(dir))

@@ -52,11 +52,11 @@ func visit(t testing.TB, s *Server, key *keys.Key, more ...nats.Option) (*visito
 	return v, nil
 }
 
-// patience bounds the wait for what must come.
-const patience = 2 * time.Minute
+// waitTimeout bounds the wait for an expected event.
+const waitTimeout = 2 * time.Minute
 
-// allowed reports whether a publish passes. Refusals come in order, so what was not refused
-// before a subject that nobody may publish to was not refused.
+// allowed reports whether a publish is permitted. Refusals arrive in order, so it was if no refusal precedes that of a
+// subject that is always forbidden.
 func (v *visitor) allowed(subject string) bool {
 	v.t.Helper()
 	const last = "the.end"
@@ -72,7 +72,7 @@ func (v *visitor) allowed(subject string) bool {
 			if strings.Contains(err.Error(), last) {
 				return passes
 			}
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			v.t.Fatalf("the server does not refuse %s", last)
 		}
 	}
@@ -116,7 +116,7 @@ func TestUsersChangeWhileOthersStay(t *testing.T) {
 	}
 	select {
 	case <-gone.closed:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		t.Error("the connection of a user that is gone goes on")
 	}
 	if _, err := visit(t, s, goes); !errors.Is(err, nats.ErrAuthorization) {
@@ -131,7 +131,7 @@ func TestUsersChangeWhileOthersStay(t *testing.T) {
 	if err := c.nc.Publish("one", nil); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := inbox.NextMsg(patience); err != nil {
+	if _, err := inbox.NextMsg(waitTimeout); err != nil {
 		t.Errorf("a subscription did not outlive the change: %v", err)
 	}
 	select {
@@ -207,7 +207,7 @@ func TestConnectionForOneDirectory(t *testing.T) {
 	if !all.allowed(asks("d3")) || !one.allowed(asks("d1")) || one.allowed(asks("d3")) {
 		t.Error("a further directory is not shared as it should be")
 	}
-	// Only who listens to what is gone is cut off: not who follows a thousand others as well.
+	// Only a connection that subscribes to the removed directory is closed, not one that just follows a thousand others.
 	if _, err := one.nc.SubscribeSync(events.HeadSubject("d1")); err != nil || one.nc.Flush() != nil {
 		t.Fatal(err)
 	}
@@ -217,7 +217,7 @@ func TestConnectionForOneDirectory(t *testing.T) {
 	share(&events.DirectoryForgotten{Directory: "d1", Pool: "vms"})
 	select {
 	case <-one.closed:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		t.Error("the connection that listens to a directory that is gone goes on")
 	}
 	if all.allowed(asks("d1")) || !all.allowed(asks("d2")) {
@@ -225,9 +225,9 @@ func TestConnectionForOneDirectory(t *testing.T) {
 	}
 }
 
-// TestChangesOfUsersDisturbNobody: requests to JetStream are answered all the while. The
-// server's own way to change users takes them from everybody for a moment.
-func TestChangesOfUsersDisturbNobody(t *testing.T) {
+// TestChangesOfUsersDisturbNoRequest: requests to JetStream are answered throughout. The server's own reload of users
+// briefly fails them for all clients.
+func TestChangesOfUsersDisturbNoRequest(t *testing.T) {
 	t.Parallel()
 	cfg := config(t.TempDir())
 	cfg.Auth = true

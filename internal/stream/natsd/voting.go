@@ -466,7 +466,7 @@ func (m *Member) carryOut(ctx context.Context, decision decision) error {
 		return nil
 	case renew:
 		if err := m.quarantineStore(decision); err != nil {
-			return fmt.Errorf("move the NATS store aside: %w", err)
+			return fmt.Errorf("quarantine the NATS store: %w", err)
 		}
 		v.beginEmpty()
 	case restore:
@@ -493,7 +493,7 @@ func (m *Member) quarantineStore(decision decision) error {
 	if err := move(m.cfg, storeFolder(m.cfg.Dir), storeFolder(kept)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	m.cfg.Log.Warn("this node has moved its NATS store aside, and copies the streams from the others", "reason", decision.reason, "kept", kept)
+	m.cfg.Log.Warn("this node has quarantined its NATS store, and copies the streams from the others", "reason", decision.reason, "kept", kept)
 	return nil
 }
 

@@ -7,7 +7,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-func TestJudge(t *testing.T) {
+func TestDecideOnVoting(t *testing.T) {
 	// node is one that has stopped at stamp 100, as the others have, and starts.
 	node := func(name string, changes ...func(*report)) report {
 		r := report{Node: name, storeStatus: storeStatus{Withheld: true, Unproven: true, External: 100, stampRecord: stampRecord{Stamp: 100, Seen: map[string]stamp{}}}}

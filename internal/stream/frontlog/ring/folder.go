@@ -269,7 +269,7 @@ func (f *Folder) Close(ctx context.Context, stream string) error {
 
 // Block prevents any use of a stream whose ring could not be recovered: a claim would take the place of its frames.
 func (f *Folder) Block(stream string, why error) {
-	f.Use(stream, &blocked{fmt.Errorf("%w; mend that and restart, or move %s away to give its writes up", why, f.path(stream))})
+	f.Use(stream, &blocked{fmt.Errorf("%w; repair that and restart, or move %s away to give its writes up", why, f.path(stream))})
 }
 
 type blocked struct{ why error }

@@ -71,7 +71,7 @@ func (f *Folder) Recover(ctx context.Context, stream string, j Journal) error {
 	if why != "" {
 		return f.refuse(stream, h, why)
 	}
-	f.log.Info("a front log was carried into its journal", "stream", stream, "appended", len(missing))
+	f.log.Info("a front log was replayed into its journal", "stream", stream, "appended", len(missing))
 	return f.leaveReceipt(h)
 }
 
