@@ -22,64 +22,64 @@ type registration struct {
 }
 
 func newRegistration(b *bus.Bus, node, service string, log *slog.Logger) *registration {
-	s := &registration{node: node, service: service, ended: map[string]bool{}}
-	s.fold = bus.NewFold(b, &s.mu, bus.FoldConfig{Log: log})
-	return s
+	r := &registration{node: node, service: service, ended: map[string]bool{}}
+	r.fold = bus.NewFold(b, &r.mu, bus.FoldConfig{Log: log})
+	return r
 }
 
 // follow folds INSTANCES from a sequence on until ctx ends. Only a gap in the log is an error.
-func (s *registration) follow(ctx context.Context, from uint64) error {
-	return s.fold.Follow(ctx, bus.Source{Stream: events.StreamInstances, From: from, Evolve: s.evolve})
+func (r *registration) follow(ctx context.Context, from uint64) error {
+	return r.fold.Follow(ctx, bus.Source{Stream: events.StreamInstances, From: from, Evolve: r.evolve})
 }
 
 // evolve runs under the lock.
-func (s *registration) evolve(_ uint64, fact events.Fact) {
+func (r *registration) evolve(_ uint64, fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.InstanceAdded:
-		if f.Node == s.node && f.Service == s.service {
-			if s.alive != "" && s.alive != f.Incarnation {
-				s.ended[s.alive] = true
+		if f.Node == r.node && f.Service == r.service {
+			if r.alive != "" && r.alive != f.Incarnation {
+				r.ended[r.alive] = true
 			}
-			s.alive = f.Incarnation
+			r.alive = f.Incarnation
 		}
 	case *events.InstanceRemoved:
-		if f.Node == s.node && f.Service == s.service {
-			s.ended[f.Incarnation] = true
-			if s.alive == f.Incarnation {
-				s.alive = ""
+		if f.Node == r.node && f.Service == r.service {
+			r.ended[f.Incarnation] = true
+			if r.alive == f.Incarnation {
+				r.alive = ""
 			}
 		}
 	}
 }
 
 // gone reports whether the log shows that an incarnation has ended. changed is closed when that may have changed.
-func (s *registration) gone(incarnation string) (gone bool, changed <-chan struct{}) {
-	changed = s.fold.Changed(events.StreamInstances)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.ended[incarnation], changed
+func (r *registration) gone(incarnation string) (gone bool, changed <-chan struct{}) {
+	changed = r.fold.Changed(events.StreamInstances)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.ended[incarnation], changed
 }
 
 // awaitVacant catches up with the log, and returns when no incarnation but former is alive under the name, or with
 // ctx's error.
-func (s *registration) awaitVacant(ctx context.Context, former string) error {
-	for s.fold.CatchUp(ctx, events.StreamInstances) != nil {
+func (r *registration) awaitVacant(ctx context.Context, former string) error {
+	for r.fold.CatchUp(ctx, events.StreamInstances) != nil {
 		if !wait.Sleep(ctx, retryDelay) {
 			return ctx.Err()
 		}
 	}
-	return s.fold.Await(ctx, events.StreamInstances, func() bool { return s.alive == "" || s.alive == former })
+	return r.fold.Await(ctx, events.StreamInstances, func() bool { return r.alive == "" || r.alive == former })
 }
 
 // retryDelay is the pause between attempts to read INSTANCES, or to announce the service.
 const retryDelay = 250 * time.Millisecond
 
 // rival returns the incarnation that the log shows as alive, unless it is the given one.
-func (s *registration) rival(incarnation string) string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.alive == incarnation {
+func (r *registration) rival(incarnation string) string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.alive == incarnation {
 		return ""
 	}
-	return s.alive
+	return r.alive
 }

@@ -48,10 +48,10 @@ type Keeper struct {
 // expire, even if that used the same data folder, because a folder can be copied. It calls rival once if that lease is
 // being renewed.
 func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Keeper, error) {
-	k := &Keeper{cfg: cfg, lease: New(), sent: map[uint64]time.Time{}, results: make(chan result)}
-	k.lease.timeout = cfg.FailureTimeout
+	r := &Keeper{cfg: cfg, lease: New(), sent: map[uint64]time.Time{}, results: make(chan result)}
+	r.lease.timeout = cfg.FailureTimeout
 	if cfg.Servers != nil {
-		k.state.Route = cfg.Servers.Route(ctx)
+		r.state.Route = cfg.Servers.Route(ctx)
 	}
 	var seen Record
 	since, reported := time.Now(), false
@@ -65,9 +65,9 @@ func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Kee
 			}
 			seen, since = record, time.Now()
 		}
-		if err == nil && (vacant || time.Since(since) >= events.LeaseWait) && k.renew(ctx, record.Sequence, func() {}) == nil {
-			k.state.Taken = k.state.Stored
-			return k, nil
+		if err == nil && (vacant || time.Since(since) >= events.LeaseWait) && r.renew(ctx, record.Sequence, func() {}) == nil {
+			r.state.Taken = r.state.Stored
+			return r, nil
 		}
 		if !wait.Sleep(ctx, retryInterval) {
 			return nil, ctx.Err()
@@ -76,55 +76,55 @@ func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Kee
 }
 
 // Lease returns the lease; nil for a nil Renewer.
-func (k *Keeper) Lease() *Lease {
-	if k == nil {
+func (r *Keeper) Lease() *Lease {
+	if r == nil {
 		return nil
 	}
-	return k.lease
+	return r.lease
 }
 
 // State returns the lease state for heartbeats; nil for a nil Renewer.
-func (k *Keeper) State() *events.LeaseState {
-	if k == nil {
+func (r *Keeper) State() *events.LeaseState {
+	if r == nil {
 		return nil
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	state := k.state
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	state := r.state
 	return &state
 }
 
-func (k *Keeper) change(f func(*events.LeaseState)) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	f(&k.state)
+func (r *Keeper) change(f func(*events.LeaseState)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	f(&r.state)
 }
 
 // Keep renews the lease until stop is called, which ends the lease, or until it is found revoked. heartbeat sends a
 // heartbeat with [Renewer.State].
-func (k *Keeper) Keep(ctx context.Context, heartbeat func() (sent bool)) (stop func()) {
-	if k == nil {
+func (r *Keeper) Keep(ctx context.Context, heartbeat func() (sent bool)) (stop func()) {
+	if r == nil {
 		return func() {}
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // it is needed while directories close
 	var running sync.WaitGroup
-	running.Go(func() { k.keep(ctx, heartbeat) })
+	running.Go(func() { r.keep(ctx, heartbeat) })
 	return func() {
-		k.lease.End()
+		r.lease.End()
 		cancel()
 		running.Wait()
 	}
 }
 
-func (k *Keeper) keep(ctx context.Context, heartbeat func() (sent bool)) {
-	others := watchOthers(k.cfg)
+func (r *Keeper) keep(ctx context.Context, heartbeat func() (sent bool)) {
+	others := watchOthers(r.cfg)
 	defer others.stop()
 	for pause, lapsed := renewInterval, false; wait.Sleep(ctx, pause); {
 		start := time.Now()
-		err := k.renew(ctx, k.state.Stored, func() { heartbeat() })
-		if errors.Is(err, bus.ErrOvertaken) && !k.catchUp(ctx) {
-			k.cfg.Log.Warn("the lease was revoked")
-			k.lease.End()
+		err := r.renew(ctx, r.state.Stored, func() { heartbeat() })
+		if errors.Is(err, bus.ErrOvertaken) && !r.catchUp(ctx) {
+			r.cfg.Log.Warn("the lease was revoked")
+			r.lease.End()
 			return
 		}
 		interval := renewInterval
@@ -132,15 +132,15 @@ func (k *Keeper) keep(ctx context.Context, heartbeat func() (sent bool)) {
 			heartbeat() // it shows notifiers that the log accepts writes
 		} else {
 			interval = retryInterval
-			k.extendAlone(ctx, others, heartbeat)
+			r.extendAlone(ctx, others, heartbeat)
 		}
 		pause = interval - time.Since(start)
-		switch good := k.lease.Good(); {
+		switch good := r.lease.Good(); {
 		case good && lapsed:
-			k.cfg.Log.Info("the lease is good again")
+			r.cfg.Log.Info("the lease is good again")
 			lapsed = false
 		case !good && !lapsed && ctx.Err() == nil:
-			k.cfg.Log.Warn("the lease has lapsed: reads of images that this service owns wait", "error", err)
+			r.cfg.Log.Warn("the lease has lapsed: reads of images that this service owns wait", "error", err)
 			lapsed = true
 		}
 	}
@@ -148,21 +148,21 @@ func (k *Keeper) keep(ctx context.Context, heartbeat func() (sent bool)) {
 
 // renew makes one attempt. It calls announce between the start of the term and the publish, so that a notifier that
 // receives the heartbeat has an upper bound for the term's end, even if it cannot read the log just then.
-func (k *Keeper) renew(ctx context.Context, over uint64, announce func()) error {
+func (r *Keeper) renew(ctx context.Context, over uint64, announce func()) error {
 	now := time.Now()
-	maps.DeleteFunc(k.sent, func(_ uint64, sent time.Time) bool { return now.Sub(sent) > events.LeaseTerm })
-	k.change(func(s *events.LeaseState) { s.Attempt++ })
-	attempt := k.state.Attempt
-	k.sent[attempt] = now
+	maps.DeleteFunc(r.sent, func(_ uint64, sent time.Time) bool { return now.Sub(sent) > events.LeaseTerm })
+	r.change(func(s *events.LeaseState) { s.Attempt++ })
+	attempt := r.state.Attempt
+	r.sent[attempt] = now
 	announce()
-	go k.publish(ctx, over, &events.LeaseRenewed{
-		Node: k.cfg.Node, Service: k.cfg.Service, Incarnation: k.cfg.Incarnation, Attempt: attempt, At: events.InstantOf(now),
+	go r.publish(ctx, over, &events.LeaseRenewed{
+		Node: r.cfg.Node, Service: r.cfg.Service, Incarnation: r.cfg.Incarnation, Attempt: attempt, At: events.InstantOf(now),
 	})
 	for due := time.After(AskTime); ; {
 		select {
-		case a := <-k.results:
-			if a.err == nil && (a.attempt == attempt || a.sequence > k.state.Stored) {
-				k.stored(a.sequence, a.attempt)
+		case a := <-r.results:
+			if a.err == nil && (a.attempt == attempt || a.sequence > r.state.Stored) {
+				r.stored(a.sequence, a.attempt)
 				return nil
 			}
 			if a.attempt == attempt {
@@ -184,50 +184,50 @@ type result struct {
 
 // publish waits for as long as the renewal can be of use, concurrently with later attempts: over a busy link every
 // reply is late.
-func (k *Keeper) publish(ctx context.Context, over uint64, f *events.LeaseRenewed) {
+func (r *Keeper) publish(ctx context.Context, over uint64, f *events.LeaseRenewed) {
 	ctx, cancel := context.WithTimeout(ctx, events.LeaseTerm)
 	defer cancel()
-	sequence, err := k.cfg.Bus.PublishOver(ctx, events.StreamPositions, over, f)
+	sequence, err := r.cfg.Bus.PublishOver(ctx, events.StreamPositions, over, f)
 	select {
-	case k.results <- result{f.Attempt, sequence, err}:
+	case r.results <- result{f.Attempt, sequence, err}:
 	case <-ctx.Done():
 	}
 }
 
-func (k *Keeper) stored(sequence, attempt uint64) {
-	k.change(func(s *events.LeaseState) { s.Stored = sequence })
-	if sent, lasts := k.sent[attempt]; lasts {
-		k.lease.Renewed(sent)
+func (r *Keeper) stored(sequence, attempt uint64) {
+	r.change(func(s *events.LeaseState) { s.Stored = sequence })
+	if sent, lasts := r.sent[attempt]; lasts {
+		r.lease.Renewed(sent)
 	}
 }
 
 // catchUp reads why a renewal was refused: most often because of an earlier one whose reply was lost. It returns false
 // if the lease has ended.
-func (k *Keeper) catchUp(ctx context.Context) bool {
-	record, err := Look(ctx, k.cfg.Bus, k.cfg.Node, k.cfg.Service)
+func (r *Keeper) catchUp(ctx context.Context) bool {
+	record, err := Look(ctx, r.cfg.Bus, r.cfg.Node, r.cfg.Service)
 	switch {
 	case err != nil:
-	case record.Supersedes(k.cfg.Incarnation, k.state.Stored):
+	case record.Supersedes(r.cfg.Incarnation, r.state.Stored):
 		return false
-	case record.Sequence > k.state.Stored:
-		k.stored(record.Sequence, record.Attempt)
+	case record.Sequence > r.state.Stored:
+		r.stored(record.Sequence, record.Attempt)
 	}
 	return true
 }
 
 // GiveBack records in the log that a stopped lease has ended, so that the next incarnation need not wait.
-func (k *Keeper) GiveBack(ctx context.Context) {
-	if k == nil {
+func (r *Keeper) GiveBack(ctx context.Context) {
+	if r == nil {
 		return
 	}
 	ctx = context.WithoutCancel(ctx)
-	ended := &events.LeaseEnded{Node: k.cfg.Node, Service: k.cfg.Service, Incarnation: k.cfg.Incarnation, At: events.InstantOf(time.Now())}
-	_, err := Replace(ctx, k.cfg.Bus, k.state.Stored, ended)
-	if errors.Is(err, bus.ErrOvertaken) && k.catchUp(ctx) { // the stop interrupted a renewal
-		_, err = Replace(ctx, k.cfg.Bus, k.state.Stored, ended)
+	ended := &events.LeaseEnded{Node: r.cfg.Node, Service: r.cfg.Service, Incarnation: r.cfg.Incarnation, At: events.InstantOf(time.Now())}
+	_, err := Replace(ctx, r.cfg.Bus, r.state.Stored, ended)
+	if errors.Is(err, bus.ErrOvertaken) && r.catchUp(ctx) { // the stop interrupted a renewal
+		_, err = Replace(ctx, r.cfg.Bus, r.state.Stored, ended)
 	}
 	if err != nil {
-		k.cfg.Log.Info("the lease was not given back, and runs out", "error", err)
+		r.cfg.Log.Info("the lease was not given back, and runs out", "error", err)
 	}
 }
 
@@ -274,20 +274,20 @@ func (o *otherRoutes) route(node string) string {
 // extendAlone extends the lease if no other server runs. Then no revocation can be stored, and a notifier on another
 // server restarts its wait when that is back. The notifiers on this server have been waiting all along, so they get a
 // heartbeat first.
-func (k *Keeper) extendAlone(ctx context.Context, others *otherRoutes, heartbeat func() (sent bool)) {
-	if k.cfg.Servers == nil || !k.lease.Good() {
+func (r *Keeper) extendAlone(ctx context.Context, others *otherRoutes, heartbeat func() (sent bool)) {
+	if r.cfg.Servers == nil || !r.lease.Good() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, AskTime)
 	defer cancel()
 	from := time.Now()
-	if !k.cfg.Servers.OthersDown(ctx, others.route) {
+	if !r.cfg.Servers.OthersDown(ctx, others.route) {
 		return
 	}
-	k.change(func(s *events.LeaseState) { s.Alone = true })
+	r.change(func(s *events.LeaseState) { s.Alone = true })
 	sent := heartbeat()
-	k.change(func(s *events.LeaseState) { s.Alone = false })
-	if sent && k.cfg.Bus.Conn().FlushWithContext(ctx) == nil {
-		k.lease.Alone(from, time.Now())
+	r.change(func(s *events.LeaseState) { s.Alone = false })
+	if sent && r.cfg.Bus.Conn().FlushWithContext(ctx) == nil {
+		r.lease.Alone(from, time.Now())
 	}
 }

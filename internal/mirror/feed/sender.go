@@ -79,20 +79,20 @@ func (s *Server) sender(r api.FeedRequest) (*sender, error) {
 }
 
 // add returns false if the sender has ended.
-func (l *sender) add(f *feed) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.ctx.Err() != nil {
+func (s *sender) add(f *feed) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ctx.Err() != nil {
 		return false
 	}
-	l.feeds[f.id], l.joined = f, true
+	s.feeds[f.id], s.joined = f, true
 	return true
 }
 
-func (l *sender) lastSeen() time.Time {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.seenAt
+func (s *sender) lastSeen() time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.seenAt
 }
 
 // ending is a feed whose end is to be sent, with the reason.
@@ -102,22 +102,22 @@ type ending struct {
 }
 
 // end ends a feed, and sends its follower the reason, once. why is nil if the follower ended the feed.
-func (l *sender) end(f *feed, why *fault.Error) {
+func (s *sender) end(f *feed, why *fault.Error) {
 	f.journal.forget(f)
 	f.mu.Lock()
 	was := f.ended
 	f.ended, f.unwanted = true, why == nil
 	f.mu.Unlock()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.feeds[f.id] == f {
-		delete(l.feeds, f.id)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.feeds[f.id] == f {
+		delete(s.feeds, f.id)
 	}
 	if was || why == nil {
 		return
 	}
-	l.ends = append(l.ends, ending{f, refusal(why)})
-	l.signal()
+	s.ends = append(s.ends, ending{f, refusal(why)})
+	s.signal()
 }
 
 // refusal is an error as it is sent.
@@ -126,40 +126,40 @@ func refusal(why *fault.Error) []byte {
 	return data
 }
 
-func (l *sender) signal() {
+func (s *sender) signal() {
 	select {
-	case l.wake <- struct{}{}:
+	case s.wake <- struct{}{}:
 	default:
 	}
 }
 
 // onPace handles a pace message of the follower.
-func (l *sender) onPace(msg *nats.Msg) {
+func (s *sender) onPace(msg *nats.Msg) {
 	var pace api.FeedPace
 	if len(msg.Data) == 0 { // the server's notice that there are no responders
-		l.cancel()
+		s.cancel()
 		return
 	}
 	if err := json.Unmarshal(msg.Data, &pace); err != nil {
-		l.server.log.Debug("invalid pace message from a follower", "error", err)
+		s.server.log.Debug("invalid pace message from a follower", "error", err)
 		return
 	}
-	l.mu.Lock()
-	l.seenAt = time.Now()
-	l.window, l.rate = max(pace.Window, 1), float64(pace.Rate)
-	l.allowed = max(l.allowed, pace.Taken+l.window)
+	s.mu.Lock()
+	s.seenAt = time.Now()
+	s.window, s.rate = max(pace.Window, 1), float64(pace.Rate)
+	s.allowed = max(s.allowed, pace.Taken+s.window)
 	var resumed, paused, ended []*feed
 	for _, list := range []struct {
 		ids   []uint32
 		feeds *[]*feed
 	}{{pace.Resume, &resumed}, {pace.Hold, &paused}, {pace.End, &ended}} {
 		for _, id := range list.ids {
-			if f := l.feeds[id]; f != nil {
+			if f := s.feeds[id]; f != nil {
 				*list.feeds = append(*list.feeds, f)
 			}
 		}
 	}
-	l.mu.Unlock()
+	s.mu.Unlock()
 	for _, f := range paused {
 		f.setPaused(true)
 	}
@@ -168,9 +168,9 @@ func (l *sender) onPace(msg *nats.Msg) {
 		f.advanced(f.journal.reached())
 	}
 	for _, f := range ended {
-		l.end(f, nil)
+		s.end(f, nil)
 	}
-	l.signal()
+	s.signal()
 }
 
 func (f *feed) setPaused(on bool) {
@@ -180,27 +180,27 @@ func (f *feed) setPaused(on bool) {
 }
 
 // watch ends the sender when its follower is gone, and ends the feeds that are no longer admitted.
-func (l *sender) watch() {
-	for changed := l.server.Admissions.Watch(); ; {
+func (s *sender) watch() {
+	for changed := s.server.Admissions.Watch(); ; {
 		select {
 		case <-wait.Tick(admitInterval):
-		case <-l.ctx.Done():
+		case <-s.ctx.Done():
 			return
 		}
-		l.mu.Lock()
-		gone := time.Since(l.seenAt) > paceTimeout
+		s.mu.Lock()
+		gone := time.Since(s.seenAt) > paceTimeout
 		var feeds []*feed
-		if l.joined || wait.Fired(changed) {
-			feeds, changed, l.joined = slices.Collect(maps.Values(l.feeds)), l.server.Admissions.Watch(), false
+		if s.joined || wait.Fired(changed) {
+			feeds, changed, s.joined = slices.Collect(maps.Values(s.feeds)), s.server.Admissions.Watch(), false
 		}
-		l.mu.Unlock()
+		s.mu.Unlock()
 		if gone {
-			l.cancel()
+			s.cancel()
 			return
 		}
 		for _, f := range feeds {
 			if err := f.journal.admit(f.site); err != nil {
-				l.end(f, fault.New(fault.CodeOf(err), "%w", err))
+				s.end(f, fault.New(fault.CodeOf(err), "%w", err))
 			}
 		}
 	}
@@ -226,88 +226,88 @@ type outbox struct {
 }
 
 // run sends frames until the sender ends.
-func (l *sender) run() {
-	defer l.close()
+func (s *sender) run() {
+	defer s.close()
 	buf := make([]byte, 0, events.FeedBytesMax)
-	for l.ctx.Err() == nil {
-		items := l.gather(buf[:0])
-		waited := len(items) > 0 && l.awaitWindow()
-		if l.ctx.Err() != nil {
+	for s.ctx.Err() == nil {
+		items := s.gather(buf[:0])
+		waited := len(items) > 0 && s.awaitWindow()
+		if s.ctx.Err() != nil {
 			return
 		}
-		l.mu.Lock()
-		rate, sent := l.rate, l.sent
-		l.mu.Unlock()
-		frame := l.out.packer.pack(items, rate)
+		s.mu.Lock()
+		rate, sent := s.rate, s.sent
+		s.mu.Unlock()
+		frame := s.out.packer.pack(items, rate)
 		frame.At, frame.Waited = uint64(sent), waited
 		data := frame.Encode()
-		if err := l.server.nc.PublishMsg(&nats.Msg{Subject: l.to, Reply: l.paceSub.Subject, Data: data}); err != nil {
-			l.server.log.Debug("a feed ends", "error", err)
+		if err := s.server.nc.PublishMsg(&nats.Msg{Subject: s.to, Reply: s.paceSub.Subject, Data: data}); err != nil {
+			s.server.log.Debug("a feed ends", "error", err)
 			return
 		}
-		l.out.busy = waited
-		l.out.headBudget = min(l.out.headBudget+len(data)/headShare, frameMin)
-		l.mu.Lock()
-		l.sent += int64(len(data))
-		l.mu.Unlock()
+		s.out.busy = waited
+		s.out.headBudget = min(s.out.headBudget+len(data)/headShare, frameMin)
+		s.mu.Lock()
+		s.sent += int64(len(data))
+		s.mu.Unlock()
 	}
 }
 
 // close ends the sender and all its feeds, without a message to the follower.
-func (l *sender) close() {
-	l.cancel()
-	_ = l.paceSub.Unsubscribe() // fails only with the connection
-	l.server.mu.Lock()
-	if l.server.senders[l.to] == l {
-		delete(l.server.senders, l.to)
+func (s *sender) close() {
+	s.cancel()
+	_ = s.paceSub.Unsubscribe() // fails only with the connection
+	s.server.mu.Lock()
+	if s.server.senders[s.to] == s {
+		delete(s.server.senders, s.to)
 	}
-	l.server.mu.Unlock()
-	l.mu.Lock()
-	feeds := l.feeds
-	l.feeds = map[uint32]*feed{}
-	l.mu.Unlock()
+	s.server.mu.Unlock()
+	s.mu.Lock()
+	feeds := s.feeds
+	s.feeds = map[uint32]*feed{}
+	s.mu.Unlock()
 	for _, f := range feeds {
 		f.journal.forget(f)
 	}
 }
 
 // gather returns the items of the next frame: as many as there are, or none if a heartbeat is due first.
-func (l *sender) gather(b []byte) []byte {
-	size, heartbeat := l.frameSize(), wait.Tick(heartbeatInterval)
-	b = l.appendControl(b, size)
-	for l.ctx.Err() == nil && size-len(b) > pieceMin {
-		if l.out.rest.feed != nil {
-			b = l.out.cut(b, size)
+func (s *sender) gather(b []byte) []byte {
+	size, heartbeat := s.frameSize(), wait.Tick(heartbeatInterval)
+	b = s.appendControl(b, size)
+	for s.ctx.Err() == nil && size-len(b) > pieceMin {
+		if s.out.rest.feed != nil {
+			b = s.out.cut(b, size)
 			continue
 		}
 		select {
-		case l.out.rest = <-l.readers.pieces:
+		case s.out.rest = <-s.readers.pieces:
 			continue
 		default:
 		}
 		if len(b) > 0 {
 			return b
 		}
-		l.out.busy = false
-		if b = l.appendControl(b, size); len(b) > 0 {
+		s.out.busy = false
+		if b = s.appendControl(b, size); len(b) > 0 {
 			return b
 		}
 		select {
-		case l.out.rest = <-l.readers.pieces:
-		case <-l.wake:
-			b = l.appendControl(b, size)
+		case s.out.rest = <-s.readers.pieces:
+		case <-s.wake:
+			b = s.appendControl(b, size)
 		case <-heartbeat:
 			return b
-		case <-l.ctx.Done():
+		case <-s.ctx.Done():
 		}
 	}
 	return b
 }
 
-func (l *sender) frameSize() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return int(min(max(l.window/8, frameMin), frameMax))
+func (s *sender) frameSize() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return int(min(max(s.window/8, frameMin), frameMax))
 }
 
 // cut appends as much of o.rest as fits into the frame.
@@ -333,19 +333,19 @@ func (o *outbox) cut(b []byte, size int) []byte {
 }
 
 // appendControl appends the ends of feeds, and as many heads as the budget allows.
-func (l *sender) appendControl(b []byte, size int) []byte {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for len(l.ends) > 0 && len(b) < size {
-		end := l.ends[0]
-		if l.out.rest.feed == end.feed || end.feed.isHeadQueued() {
+func (s *sender) appendControl(b []byte, size int) []byte {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for len(s.ends) > 0 && len(b) < size {
+		end := s.ends[0]
+		if s.out.rest.feed == end.feed || end.feed.isHeadQueued() {
 			break // first send the rest of its message, or its last head
 		}
-		b, l.ends = events.FeedItem{Feed: end.feed.id, Kind: events.FeedEnd, Data: end.why}.Append(b), l.ends[1:]
+		b, s.ends = events.FeedItem{Feed: end.feed.id, Kind: events.FeedEnd, Data: end.why}.Append(b), s.ends[1:]
 	}
-	for len(l.heads) > 0 && len(b) < size && (!l.out.busy || l.out.headBudget > 0) {
-		f := l.heads[0]
-		l.heads = l.heads[1:]
+	for len(s.heads) > 0 && len(b) < size && (!s.out.busy || s.out.headBudget > 0) {
+		f := s.heads[0]
+		s.heads = s.heads[1:]
 		f.mu.Lock()
 		f.headQueued = false
 		unwanted := f.unwanted
@@ -356,7 +356,7 @@ func (l *sender) appendControl(b []byte, size int) []byte {
 		}
 		before := len(b)
 		b = events.FeedItem{Feed: f.id, Kind: events.FeedHead, Sequence: last, Data: head}.Append(b)
-		l.out.headBudget -= len(b) - before
+		s.out.headBudget -= len(b) - before
 	}
 	return b
 }
@@ -369,7 +369,7 @@ func (f *feed) isHeadQueued() bool {
 }
 
 // queueHead queues a feed's head to be sent.
-func (l *sender) queueHead(f *feed) {
+func (s *sender) queueHead(f *feed) {
 	f.mu.Lock()
 	skip := f.headQueued || f.ended
 	f.headQueued = f.headQueued || !f.ended
@@ -377,25 +377,25 @@ func (l *sender) queueHead(f *feed) {
 	if skip {
 		return
 	}
-	l.mu.Lock()
-	l.heads = append(l.heads, f)
-	l.mu.Unlock()
-	l.signal()
+	s.mu.Lock()
+	s.heads = append(s.heads, f)
+	s.mu.Unlock()
+	s.signal()
 }
 
 // awaitWindow waits until the window allows another frame, and reports whether it had to wait.
-func (l *sender) awaitWindow() (waited bool) {
-	for l.ctx.Err() == nil {
-		l.mu.Lock()
-		open := l.sent < l.allowed
-		l.mu.Unlock()
+func (s *sender) awaitWindow() (waited bool) {
+	for s.ctx.Err() == nil {
+		s.mu.Lock()
+		open := s.sent < s.allowed
+		s.mu.Unlock()
 		if open {
 			return waited
 		}
 		waited = true
 		select {
-		case <-l.wake:
-		case <-l.ctx.Done():
+		case <-s.wake:
+		case <-s.ctx.Done():
 		}
 	}
 	return waited
@@ -417,13 +417,13 @@ func (s *Server) Close() {
 }
 
 // sendEnds sends a final frame that ends the feeds, after the last one that run has sent.
-func (l *sender) sendEnds(feeds []*feed) {
+func (s *sender) sendEnds(feeds []*feed) {
 	why, items := refusal(errClosed()), []byte(nil)
 	for _, f := range feeds {
 		if item := (events.FeedItem{Feed: f.id, Kind: events.FeedEnd, Data: why}); len(items) < frameMax {
 			items = item.Append(items)
 		}
 	}
-	frame := events.FeedFrame{At: uint64(l.sent), Items: items}
-	_ = l.server.nc.PublishMsg(&nats.Msg{Subject: l.to, Reply: l.paceSub.Subject, Data: frame.Encode()}) // otherwise the follower times out
+	frame := events.FeedFrame{At: uint64(s.sent), Items: items}
+	_ = s.server.nc.PublishMsg(&nats.Msg{Subject: s.to, Reply: s.paceSub.Subject, Data: frame.Encode()}) // otherwise the follower times out
 }

@@ -107,21 +107,21 @@ type attempts struct {
 	started int
 }
 
-func (t *attempts) begin() {
-	url := t.to.urls[t.started%len(t.to.urls)]
-	t.started++
-	t.running.Go(func() {
-		w, err := connect(t.ctx, t.to, url)
+func (a *attempts) begin() {
+	url := a.to.urls[a.started%len(a.to.urls)]
+	a.started++
+	a.running.Go(func() {
+		w, err := connect(a.ctx, a.to, url)
 		if err != nil {
 			select {
-			case t.failed <- err:
-			case <-t.ctx.Done():
+			case a.failed <- err:
+			case <-a.ctx.Done():
 			}
 			return
 		}
 		select {
-		case t.won <- w:
-		case <-t.ctx.Done():
+		case a.won <- w:
+		case <-a.ctx.Done():
 			w.Close()
 		}
 	})

@@ -179,10 +179,10 @@ type retryingJS struct {
 }
 
 // Stream implements [jetstream.JetStream]. The stream's cached state is [fromCurrentLeader].
-func (t retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
-	known := t.bus.clustered()
-	s, err := retried(ctx, t.bus, name, func(ctx context.Context) (jetstream.Stream, error) {
-		s, err := t.JetStream.Stream(ctx, name)
+func (r retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
+	known := r.bus.clustered()
+	s, err := retried(ctx, r.bus, name, func(ctx context.Context) (jetstream.Stream, error) {
+		s, err := r.JetStream.Stream(ctx, name)
 		if err == nil && known && !fromCurrentLeader(s.CachedInfo()) {
 			return nil, errUnsettled
 		}
@@ -192,41 +192,41 @@ func (t retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, 
 		return nil, err
 	}
 	if !known && s.CachedInfo().Config.Replicas > 1 {
-		t.bus.replicates.Store(true)
-		return t.Stream(ctx, name)
+		r.bus.replicates.Store(true)
+		return r.Stream(ctx, name)
 	}
 	// Get messages through the API. A direct get is answered by any replica, with an empty message if there is none, and
 	// cannot be granted to any user (package grants).
 	s.CachedInfo().Config.AllowDirect = false
-	return retryingStream{s, t.bus, name}, nil
+	return retryingStream{s, r.bus, name}, nil
 }
 
 // CreateStream implements [jetstream.JetStream].
-func (t retryingJS) CreateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
+func (r retryingJS) CreateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
 	// The stream's first election comes just before the reply, and is no reason to retry.
-	return retried(ctx, t.bus, "", func(ctx context.Context) (jetstream.Stream, error) { return t.JetStream.CreateStream(ctx, cfg) })
+	return retried(ctx, r.bus, "", func(ctx context.Context) (jetstream.Stream, error) { return r.JetStream.CreateStream(ctx, cfg) })
 }
 
 // UpdateStream implements [jetstream.JetStream].
-func (t retryingJS) UpdateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
-	s, err := retried(ctx, t.bus, cfg.Name, func(ctx context.Context) (jetstream.Stream, error) { return t.JetStream.UpdateStream(ctx, cfg) })
+func (r retryingJS) UpdateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
+	s, err := retried(ctx, r.bus, cfg.Name, func(ctx context.Context) (jetstream.Stream, error) { return r.JetStream.UpdateStream(ctx, cfg) })
 	if err != nil {
 		return nil, err
 	}
-	return retryingStream{s, t.bus, cfg.Name}, nil
+	return retryingStream{s, r.bus, cfg.Name}, nil
 }
 
 // OrderedConsumer implements [jetstream.JetStream].
-func (t retryingJS) OrderedConsumer(ctx context.Context, stream string, cfg jetstream.OrderedConsumerConfig) (jetstream.Consumer, error) {
-	return retried(ctx, t.bus, stream, func(ctx context.Context) (jetstream.Consumer, error) {
-		return t.JetStream.OrderedConsumer(ctx, stream, cfg)
+func (r retryingJS) OrderedConsumer(ctx context.Context, stream string, cfg jetstream.OrderedConsumerConfig) (jetstream.Consumer, error) {
+	return retried(ctx, r.bus, stream, func(ctx context.Context) (jetstream.Consumer, error) {
+		return r.JetStream.OrderedConsumer(ctx, stream, cfg)
 	})
 }
 
 // CreateOrUpdateConsumer implements [jetstream.JetStream].
-func (t retryingJS) CreateOrUpdateConsumer(ctx context.Context, stream string, cfg jetstream.ConsumerConfig) (jetstream.Consumer, error) {
-	return retried(ctx, t.bus, stream, func(ctx context.Context) (jetstream.Consumer, error) {
-		return t.JetStream.CreateOrUpdateConsumer(ctx, stream, cfg)
+func (r retryingJS) CreateOrUpdateConsumer(ctx context.Context, stream string, cfg jetstream.ConsumerConfig) (jetstream.Consumer, error) {
+	return retried(ctx, r.bus, stream, func(ctx context.Context) (jetstream.Consumer, error) {
+		return r.JetStream.CreateOrUpdateConsumer(ctx, stream, cfg)
 	})
 }
 
@@ -239,34 +239,34 @@ type retryingStream struct {
 
 // GetMsg implements [jetstream.Stream]. A message is the same on every server that has it. Its absence counts only if
 // it is reported after a check for [fromCurrentLeader].
-func (t retryingStream) GetMsg(ctx context.Context, seq uint64, opts ...jetstream.GetMsgOpt) (*jetstream.RawStreamMsg, error) {
-	get := func(ctx context.Context) (*jetstream.RawStreamMsg, error) { return t.Stream.GetMsg(ctx, seq, opts...) }
-	m, err := retried(ctx, t.bus, t.name, get)
-	if !errors.Is(err, jetstream.ErrMsgNotFound) || !t.bus.clustered() {
+func (r retryingStream) GetMsg(ctx context.Context, seq uint64, opts ...jetstream.GetMsgOpt) (*jetstream.RawStreamMsg, error) {
+	get := func(ctx context.Context) (*jetstream.RawStreamMsg, error) { return r.Stream.GetMsg(ctx, seq, opts...) }
+	m, err := retried(ctx, r.bus, r.name, get)
+	if !errors.Is(err, jetstream.ErrMsgNotFound) || !r.bus.clustered() {
 		return m, err
 	}
-	if _, err := t.bus.js.Stream(ctx, t.name); err != nil {
+	if _, err := r.bus.js.Stream(ctx, r.name); err != nil {
 		return nil, err
 	}
-	return retried(ctx, t.bus, t.name, get)
+	return retried(ctx, r.bus, r.name, get)
 }
 
 // GetLastMsgForSubject implements [jetstream.Stream]. It is as new as the state that came with the stream, or newer.
-func (t retryingStream) GetLastMsgForSubject(ctx context.Context, subject string) (*jetstream.RawStreamMsg, error) {
-	return retried(ctx, t.bus, t.name, func(ctx context.Context) (*jetstream.RawStreamMsg, error) {
-		return t.Stream.GetLastMsgForSubject(ctx, subject)
+func (r retryingStream) GetLastMsgForSubject(ctx context.Context, subject string) (*jetstream.RawStreamMsg, error) {
+	return retried(ctx, r.bus, r.name, func(ctx context.Context) (*jetstream.RawStreamMsg, error) {
+		return r.Stream.GetLastMsgForSubject(ctx, subject)
 	})
 }
 
 // Purge implements [jetstream.Stream]. In a cluster it may be sent long after it was decided, so it checks that the
 // stream was not recreated, with other sequences.
-func (t retryingStream) Purge(ctx context.Context, opts ...jetstream.StreamPurgeOpt) error {
-	return t.bus.retry(ctx, t.name, func(ctx context.Context) error {
-		if t.bus.clustered() {
-			if _, err := t.bus.sameStream(ctx, readSpec{stream: t.name, created: t.CachedInfo().Created}); err != nil {
+func (r retryingStream) Purge(ctx context.Context, opts ...jetstream.StreamPurgeOpt) error {
+	return r.bus.retry(ctx, r.name, func(ctx context.Context) error {
+		if r.bus.clustered() {
+			if _, err := r.bus.sameStream(ctx, readSpec{stream: r.name, created: r.CachedInfo().Created}); err != nil {
 				return err
 			}
 		}
-		return t.Stream.Purge(ctx, opts...)
+		return r.Stream.Purge(ctx, opts...)
 	})
 }

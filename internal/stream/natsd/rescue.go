@@ -327,8 +327,8 @@ func readRescue(dir string) (record rescueRecord, err error) {
 	return record, err
 }
 
-func (n rescueRecord) write(cfg Config) error {
-	text, err := json.Marshal(n)
+func (rec rescueRecord) write(cfg Config) error {
+	text, err := json.Marshal(rec)
 	if err != nil {
 		return err
 	}

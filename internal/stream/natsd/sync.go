@@ -406,8 +406,8 @@ type openFiles struct {
 }
 
 // open returns the file that currently has a name. That is the one already open, unless another has replaced it.
-func (h *openFiles) open(name string) (file *os.File, replaced bool, err error) {
-	if file = h.files[name]; file != nil {
+func (o *openFiles) open(name string) (file *os.File, replaced bool, err error) {
+	if file = o.files[name]; file != nil {
 		now, err := os.Lstat(name)
 		if err != nil {
 			return nil, false, err
@@ -419,36 +419,36 @@ func (h *openFiles) open(name string) (file *os.File, replaced bool, err error) 
 		if os.SameFile(before, now) {
 			return file, false, nil
 		}
-		h.close(name)
+		o.close(name)
 		replaced = true
 	}
 	if file, err = os.Open(name); err != nil {
 		return nil, replaced, fmt.Errorf("open to sync: %w", err)
 	}
-	if h.files == nil {
-		h.files = map[string]*os.File{}
+	if o.files == nil {
+		o.files = map[string]*os.File{}
 	}
-	h.files[name] = file
+	o.files[name] = file
 	return file, replaced, nil
 }
 
 // sync syncs an open file.
-func (h *openFiles) sync(file *os.File) error {
-	if h.failed == nil {
-		if err := h.fsync(file); err != nil {
-			h.failed = fmt.Errorf("sync %s: %w", filepath.Base(file.Name()), err)
+func (o *openFiles) sync(file *os.File) error {
+	if o.failed == nil {
+		if err := o.fsync(file); err != nil {
+			o.failed = fmt.Errorf("sync %s: %w", filepath.Base(file.Name()), err)
 		}
 	}
-	return h.failed
+	return o.failed
 }
 
 // syncName syncs a file or folder that need not stay open.
-func (h *openFiles) syncName(name string) error { return syncName(h.sync, name) }
+func (o *openFiles) syncName(name string) error { return syncName(o.sync, name) }
 
 // close closes a file that was synced or unlinked.
-func (h *openFiles) close(name string) {
-	if file := h.files[name]; file != nil {
+func (o *openFiles) close(name string) {
+	if file := o.files[name]; file != nil {
 		_ = file.Close() // it was opened read-only
-		delete(h.files, name)
+		delete(o.files, name)
 	}
 }

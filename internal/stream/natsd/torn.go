@@ -40,46 +40,46 @@ type syncMarker struct {
 }
 
 // read returns the recorded block; [fs.ErrNotExist] if there is none.
-func (p syncMarker) read() (uint64, error) {
-	b, err := os.ReadFile(p.file)
+func (m syncMarker) read() (uint64, error) {
+	b, err := os.ReadFile(m.file)
 	if err != nil {
 		return 0, err
 	}
 	if len(b) != markerBytes || binary.BigEndian.Uint32(b[8:]) != crc32.ChecksumIEEE(b[:8]) {
-		return 0, fmt.Errorf("%s is damaged", p.file)
+		return 0, fmt.Errorf("%s is damaged", m.file)
 	}
 	return binary.BigEndian.Uint64(b), nil
 }
 
 // write records a block's number durably. The marker lies in one disk sector, so a power loss leaves the old or the new
 // one.
-func (p syncMarker) write(block uint64) error {
+func (m syncMarker) write(block uint64) error {
 	b := binary.BigEndian.AppendUint64(nil, block)
 	b = binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))
-	_, err := os.Stat(p.file)
+	_, err := os.Stat(m.file)
 	isNew := errors.Is(err, fs.ErrNotExist)
 	if isNew {
-		if err := os.MkdirAll(filepath.Dir(p.file), 0o700); err != nil {
+		if err := os.MkdirAll(filepath.Dir(m.file), 0o700); err != nil {
 			return err
 		}
 	}
-	f, err := os.OpenFile(p.file, os.O_WRONLY|os.O_CREATE, 0o600)
+	f, err := os.OpenFile(m.file, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
 	}
 	if _, err = f.Write(b); err == nil {
-		err = p.fsync(f)
+		err = m.fsync(f)
 	}
 	err = errors.Join(err, f.Close())
 	if !isNew {
 		return err
 	}
-	dir := filepath.Dir(p.file)
+	dir := filepath.Dir(m.file)
 	if err == nil {
-		err = errors.Join(syncName(p.fsync, dir), syncName(p.fsync, filepath.Dir(dir)))
+		err = errors.Join(syncName(m.fsync, dir), syncName(m.fsync, filepath.Dir(dir)))
 	}
 	if err != nil { // the next attempt has to sync the names too
-		err = errors.Join(err, os.Remove(p.file))
+		err = errors.Join(err, os.Remove(m.file))
 	}
 	return err
 }

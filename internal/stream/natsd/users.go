@@ -55,22 +55,22 @@ type authenticator struct {
 }
 
 func newAuthenticator(cfg Config, own *keys.Key) *authenticator {
-	d := &authenticator{own: own.Public(), conns: map[uint64]server.ClientAuthentication{}}
-	d.users = byKey(cfg.Users)
+	a := &authenticator{own: own.Public(), conns: map[uint64]server.ClientAuthentication{}}
+	a.users = byKey(cfg.Users)
 	if cfg.member != nil {
-		d.member = cfg.member.key.Public()
+		a.member = cfg.member.key.Public()
 	}
-	return d
+	return a
 }
 
 // attach binds the authenticator to a new server.
-func (d *authenticator) attach(s *server.Server) {
-	d.changing.Lock()
-	defer d.changing.Unlock()
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.server = s
-	clear(d.conns) // connection ids start over after a restart
+func (a *authenticator) attach(s *server.Server) {
+	a.changing.Lock()
+	defer a.changing.Unlock()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.server = s
+	clear(a.conns) // connection ids start over after a restart
 }
 
 func byKey(users []grants.User) map[string]grants.User {
@@ -82,44 +82,44 @@ func byKey(users []grants.User) map[string]grants.User {
 }
 
 // Check implements [server.Authentication]. It admits a connection that proves that it has a user's key, as that user.
-func (d *authenticator) Check(c server.ClientAuthentication) bool {
+func (a *authenticator) Check(c server.ClientAuthentication) bool {
 	opts := c.GetOpts()
 	if c.Kind() != server.CLIENT || !signed(opts.Nkey, opts.Sig, c.GetNonce()) {
 		return false
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.server != nil && opts.Nkey == d.member {
-		c.RegisterUser(&server.User{Account: d.server.SystemAccount()})
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.server != nil && opts.Nkey == a.member {
+		c.RegisterUser(&server.User{Account: a.server.SystemAccount()})
 		return true
 	}
-	u, known := d.users[opts.Nkey]
-	if d.server == nil || !known && opts.Nkey != d.own {
+	u, known := a.users[opts.Nkey]
+	if a.server == nil || !known && opts.Nkey != a.own {
 		return false
 	}
-	in, err := d.server.LookupAccount(account)
+	in, err := a.server.LookupAccount(account)
 	if err != nil {
 		return false
 	}
-	if opts.Nkey == d.own {
+	if opts.Nkey == a.own {
 		c.RegisterUser(&server.User{Account: in})
 		return true
 	}
 	c.RegisterUser(&server.User{Account: in, Permissions: permissions(u.Of(opts.Name))})
-	d.pruneClosed()
-	d.conns[c.GetID()] = c
+	a.pruneClosed()
+	a.conns[c.GetID()] = c
 	return true
 }
 
 // pruneClosed is called under the lock. The server does not report closed connections; this checks each one a few times
 // on average.
-func (d *authenticator) pruneClosed() {
-	if len(d.conns) <= 2*d.server.NumClients() {
+func (a *authenticator) pruneClosed() {
+	if len(a.conns) <= 2*a.server.NumClients() {
 		return
 	}
-	for id := range d.conns {
-		if d.server.GetClient(id) == nil {
-			delete(d.conns, id)
+	for id := range a.conns {
+		if a.server.GetClient(id) == nil {
+			delete(a.conns, id)
 		}
 	}
 }
@@ -161,13 +161,13 @@ func (s *Server) SetUsers(users []grants.User) error {
 	return s.auth.set(byKey(users))
 }
 
-func (d *authenticator) set(users map[string]grants.User) error {
-	d.changing.Lock()
-	defer d.changing.Unlock()
-	d.mu.Lock()
-	before, in := d.users, maps.Clone(d.conns) // later connections are checked against users
-	d.users = users
-	d.mu.Unlock()
+func (a *authenticator) set(users map[string]grants.User) error {
+	a.changing.Lock()
+	defer a.changing.Unlock()
+	a.mu.Lock()
+	before, in := a.users, maps.Clone(a.conns) // later connections are checked against users
+	a.users = users
+	a.mu.Unlock()
 	actions := map[connection]action{}
 	var failed error
 	for id, c := range in {
@@ -178,14 +178,14 @@ func (d *authenticator) set(users map[string]grants.User) error {
 			actions[as] = next
 		}
 		if next == narrowed {
-			next = d.actionOnNarrowed(id, users[as.key].Of(as.name))
+			next = a.actionOnNarrowed(id, users[as.key].Of(as.name))
 		}
 		switch next {
 		case unchanged:
 		case updateGrant:
 			c.RegisterUser(&server.User{Permissions: permissions(users[as.key].Of(as.name))}) // it stays in its account
 		default:
-			if err := d.server.DisconnectClientByID(id); err != nil && d.server.GetClient(id) != nil {
+			if err := a.server.DisconnectClientByID(id); err != nil && a.server.GetClient(id) != nil {
 				failed = errors.Join(failed, fmt.Errorf("close a connection of %s: %w", as.key, err))
 			}
 		}
@@ -224,8 +224,8 @@ func (c connection) action(before, after map[string]grants.User) action {
 // actionOnNarrowed returns the action for a connection whose grant narrows. It is closed if it has a subscription that
 // is no longer granted, which would outlive the change. Otherwise it stays, so that a peer that follows a thousand
 // directories is not disconnected because one of them is removed.
-func (d *authenticator) actionOnNarrowed(id uint64, is grants.Grant) action {
-	found, err := d.server.Connz(&server.ConnzOptions{CID: id, Subscriptions: true})
+func (a *authenticator) actionOnNarrowed(id uint64, is grants.Grant) action {
+	found, err := a.server.Connz(&server.ConnzOptions{CID: id, Subscriptions: true})
 	if err != nil || len(found.Conns) != 1 {
 		return disconnect
 	}

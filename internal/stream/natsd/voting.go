@@ -50,8 +50,8 @@ type stampRecord struct {
 }
 
 // skips reports whether the store is an older copy of one that had a stamp.
-func (n stampRecord) skips(s stamp) bool {
-	return slices.ContainsFunc(n.Restarts, func(r restart) bool { return r.From < s && s < r.To })
+func (rec stampRecord) skips(s stamp) bool {
+	return slices.ContainsFunc(rec.Restarts, func(r restart) bool { return r.From < s && s < r.To })
 }
 
 // readStamp returns the zero record for the store of releases up to 0.2.0.
@@ -67,8 +67,8 @@ func readStamp(cfg Config) (record stampRecord, err error) {
 	return record, err
 }
 
-func (n stampRecord) write(cfg Config) error {
-	text, err := json.Marshal(n)
+func (rec stampRecord) write(cfg Config) error {
+	text, err := json.Marshal(rec)
 	if err != nil {
 		return err
 	}
