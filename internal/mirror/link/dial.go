@@ -23,9 +23,6 @@ const (
 	dialTimeout = 15 * time.Second
 	// dialInterval is the longest time before another attempt starts, concurrently with the earlier ones.
 	dialInterval = 500 * time.Millisecond
-	// pullBytes is how much of a journal a server of release 0.1.0 sends at a time over a link: it drops a client that
-	// does not receive that within ten seconds.
-	pullBytes = 4 << 20
 )
 
 // Wire is a connection to another site's NATS that never reconnects.

@@ -43,13 +43,7 @@ func List(addresses []string, bytesMax int) string {
 	for len(all) > 1 && len(strings.Join(all, ",")) >= bytesMax {
 		all = all[:len(all)-1]
 	}
-	list := strings.Join(all, ",")
-	// Release 0.1.0 checks a list as if it were one URL. That passes, but after an IPv6 address only if the rest looks
-	// like a path.
-	if _, err := url.Parse(list); err != nil {
-		return strings.Replace(list, ",", "/,", 1)
-	}
-	return list
+	return parsableAsOneURL(strings.Join(all, ","))
 }
 
 func isLoopback(address string) bool {

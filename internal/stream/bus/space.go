@@ -128,10 +128,8 @@ func (s *serverSpace) query(ctx context.Context) ([]diskspace.Limit, error) {
 	switch {
 	case err == nil && len(info.Limits) > 0:
 		return info.Limits, nil
-	case err == nil && info.DiskBytes > 0: // release 0.2.0 reports only bytes
-		return []diskspace.Limit{{Unit: diskspace.Bytes, Free: info.DiskFree, Total: info.DiskBytes}}, nil
-	case err == nil: // release 0.1.0 does not report its disk
-		return nil, nil
+	case err == nil:
+		return legacyLimits(info), nil
 	case !rpc.Nobody(err):
 		return nil, err
 	}

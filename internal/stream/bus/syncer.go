@@ -163,11 +163,3 @@ func (c RelaxedSyncer) CloseFront(ctx context.Context, stream string) error {
 	}
 	return ignoreUnsupported(err)
 }
-
-// ignoreUnsupported ignores the refusal of a release without front logs.
-func ignoreUnsupported(err error) error {
-	if fault.CodeOf(err) == fault.Usage {
-		return nil
-	}
-	return err
-}
