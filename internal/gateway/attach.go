@@ -20,28 +20,28 @@ import (
 )
 
 const (
-	// attachTime bounds an attach that an owner has taken up: it may have to wait for its journal.
+	// attachTimeout bounds an attach that an owner has taken up. The owner may have to wait for its journal.
 	attachTime = 10 * time.Second
-	// A line that gets nowhere tries again after a part of the time that this has lasted, within these bounds.
+	// During an outage a link retries after a fraction of the outage's duration, within these bounds.
 	retryMin, retryMax = 10 * time.Millisecond, 200 * time.Millisecond
-	// patienceLook is how often it is looked whose patience is used up.
+	// expireInterval is how often waiting requests are checked for a timeout.
 	patienceLook = 500 * time.Millisecond
 
 	lockFile                = "client.lock"
 	linesFolder, keptFolder = "lines", "refused"
 )
 
-// route is where a line has found its directory last.
+// route is where a link last found its directory.
 type route struct {
 	site int
 	id   events.DirectoryID
-	// chosen is set once the line has been attached. From then on its standing keeps it from a replaced primary.
+	// chosen is set once the link has attached. From then on its state prevents it from using a replaced primary.
 	chosen bool
-	// kept is that of the site's [candidate], for the first attach.
+	// kept is [candidate.kept] of the site, for the first attach.
 	kept events.Position
 }
 
-// run keeps the line attached until ctx ends, or the directory is no more.
+// run keeps the link attached until ctx ends or the directory is gone.
 func (l *line) run(ctx context.Context) {
 	defer close(l.ended)
 	go func() {
@@ -55,14 +55,14 @@ func (l *line) run(ctx context.Context) {
 	l.end(context.Cause(ctx))
 }
 
-// converse is the life of one pipe.
+// runConn opens one connection to the owner, and serves it until it breaks.
 func (l *line) converse(ctx context.Context) error {
 	conn, reply, cut, err := l.find(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	go func() { // a socket beside NATS is only a quicker way: it ends with that
+	go func() { // a unix socket is only a faster path, so it ends with the NATS connection
 		select {
 		case <-cut:
 			_ = conn.Break(errors.New("the connection to NATS was lost"))
@@ -81,7 +81,7 @@ func (l *line) converse(ctx context.Context) error {
 	return err
 }
 
-// find attaches to the first site that has an owner. It stops the line if all say that there never will be one.
+// find attaches to the first site that has an owner. It stops the link if all sites fail permanently.
 func (l *line) find(ctx context.Context) (conn *transport.Conn, reply api.AttachReply, cut <-chan struct{}, err error) {
 	l.mu.Lock()
 	req := l.hello
@@ -95,7 +95,7 @@ func (l *line) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 	candidates := make([]candidate, len(l.sites))
 	if !l.route.chosen {
 		if candidates, err = l.choose(ctx, name, req, known); err != nil {
-			if !known && final(err, known) { // a log waits for the operator
+			if !known && final(err, known) { // a link with a log waits for the operator
 				l.stop(err)
 			}
 			return nil, reply, nil, err
@@ -120,7 +120,7 @@ func (l *line) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 		switch hopeless = hopeless && final(why, known); {
 		case err == nil:
 			err = why
-		case !known && fault.CodeOf(why) == fault.SplitBrain: // a new code is logged, and this needs an operator
+		case !known && fault.CodeOf(why) == fault.SplitBrain: // a change of code is logged, and this error needs an operator
 			err = fault.New(fault.SplitBrain, "%w; %w", why, err)
 		default:
 			err = fault.New(fault.CodeOf(err), "%w; %w", err, why)
@@ -132,8 +132,8 @@ func (l *line) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 	return nil, reply, nil, err
 }
 
-// final reports whether it is of no use to ask a site again. A line that an owner has known gives up only for a
-// directory that is gone, or is another.
+// isPermanent reports whether retrying a site is pointless. A link that has been attached gives up only if the
+// directory is gone or has a different history.
 func final(err error, known bool) bool {
 	switch fault.CodeOf(err) {
 	case fault.NotFound, fault.SplitBrain:
@@ -145,8 +145,8 @@ func final(err error, known bool) bool {
 	}
 }
 
-// attach asks one site. Policy is asked only when the directory is not where it was: it may be away itself.
-// A probe gets no pipe.
+// attach sends the request to one site. It queries policy, which may itself be down, only if the directory is not at
+// its last known id. A probe gets no connection.
 func (l *line) attach(ctx context.Context, at *route, name events.DirectoryName, req api.AttachRequest) (conn *transport.Conn, reply api.AttachReply, err error) {
 	s := l.sites[at.site]
 	cut := s.cut.Watch()
@@ -188,7 +188,7 @@ func (l *line) attach(ctx context.Context, at *route, name events.DirectoryName,
 	return conn, reply, err
 }
 
-// reconcile stores the standing that an owner has given, and the losses that no replay can repair.
+// reconcile stores the state that an owner has returned, and records the losses that no replay can repair.
 func (l *line) reconcile(reply api.AttachReply) error {
 	kept := cmp.Or(l.route.kept, ongoing)
 	if reply.Common < l.standing.Seen {
@@ -205,14 +205,14 @@ func (l *line) reconcile(reply api.AttachReply) error {
 	}
 	err := l.remember(l.standing.Directory, reply.Standing, drop)
 	if err != nil && reply.Standing.Reign == l.standing.Reign {
-		// A gateway whose disk is full still follows restarts and take-overs, which lose nothing that was flushed.
+		// A gateway with a full disk still follows restarts and take-overs, which lose no flushed write.
 		l.logger.Warn("the directory is served without a record of its new tag", "error", err)
 		return nil
 	}
 	return err
 }
 
-// resume takes what the journal has of the line, and begins to send what it lacks.
+// resume completes the requests that the journal already has, and starts to send the others.
 func (l *line) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 	l.mu.Lock()
 	defer l.unlock()
@@ -238,7 +238,7 @@ func (l *line) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 		if r.over || r.number() > reply.Last {
 			continue
 		}
-		o := clienttable.Outcome{Refused: !r.replay} // an owner that knows none has not carried it out
+		o := clienttable.Outcome{Refused: !r.replay} // without an outcome, the owner has not executed it
 		if i := slices.IndexFunc(reply.Outcomes, func(o clienttable.Outcome) bool { return o.Number == r.number() }); i >= 0 {
 			o = reply.Outcomes[i]
 		}
@@ -250,7 +250,8 @@ func (l *line) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 	return nil
 }
 
-// loadReplays puts the log's requests before those of the queue, from the first on whose outcome may be news.
+// loadReplays puts the log's requests at the front of the queue, starting at the first whose outcome may be new to the
+// client.
 func (l *line) loadReplays(reply api.AttachReply) error {
 	l.trim()
 	after, before := reply.Last, l.next
@@ -283,7 +284,7 @@ func (l *line) loadReplays(reply api.AttachReply) error {
 	return nil
 }
 
-// broke notes that there is no pipe, and returns how long to wait for the next try.
+// disconnected resets the link after its connection has ended, and returns the delay before the next attempt.
 func (l *line) broke(err error) time.Duration {
 	l.mu.Lock()
 	defer l.unlock()
@@ -312,7 +313,7 @@ func (l *line) broke(err error) time.Duration {
 	return min(max(time.Since(l.outage.since)/20, retryMin), retryMax)
 }
 
-// end fails all that waits. A log that no owner will take is put aside.
+// end fails all waiting requests and calls. A log that no owner will accept is moved away.
 func (l *line) end(why error) {
 	l.mu.Lock()
 	defer l.unlock()
@@ -337,7 +338,7 @@ func (l *line) end(why error) {
 	}
 }
 
-// putAside keeps a log for a person.
+// moveAway moves a log to the folder "refused", for an operator to inspect.
 func (c *identity) putAside(dir string, why error) error {
 	kept := filepath.Join(c.data, keptFolder, filepath.Base(dir))
 	c.logger.Error("a front log cannot be delivered, and is kept", "folder", kept, "error", why)

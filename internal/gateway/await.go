@@ -9,14 +9,14 @@ import (
 	"tidemark/internal/proto/clientproto"
 )
 
-// await has begin make w wait, under the lock, and returns its answer. It gives w up when ctx ends.
+// await calls begin under the lock to queue w, and returns w's result. It cancels w when ctx ends.
 func (l *line) await(ctx context.Context, w *waiter, h *hold, begin func()) error {
 	answered := make(chan error, 1)
 	l.start(w, h, func(err error) { answered <- err }, begin)
 	return l.wait(ctx, answered, func(other *waiter) bool { return other == w })
 }
 
-// wait returns an answer, and gives up those who wait for it when ctx ends.
+// wait returns the result from answered. If ctx ends first, it cancels the waiters that match.
 func (l *line) wait(ctx context.Context, answered <-chan error, waits func(*waiter) bool) error {
 	select {
 	case err := <-answered:
@@ -33,7 +33,7 @@ func (l *line) wait(ctx context.Context, answered <-chan error, waits func(*wait
 	return <-answered
 }
 
-// start is await that calls back.
+// start is the asynchronous form of await.
 func (l *line) start(w *waiter, h *hold, done func(error), begin func()) {
 	w.done, w.since = done, time.Now()
 	l.mu.Lock()
@@ -61,7 +61,7 @@ func (l *line) dispatch(c *call) {
 	l.pump()
 }
 
-// ask makes a call that speaks JSON.
+// callJSON makes a call whose request and reply are JSON.
 func ask[Reply any](ctx context.Context, l *line, c *call, body any) (reply Reply, err error) {
 	c.Body = asJSON(body)(nil)
 	c.take = func(a clientproto.Answer) error { return json.Unmarshal(a.Body, &reply) }

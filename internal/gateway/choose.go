@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// otherSitesTimeout is how long a new line waits for the other sites after one has answered as the primary.
+// otherSitesTimeout is how long a new link waits for the other sites after one has answered as the primary.
 const otherSitesTimeout = 3 * time.Second
 
 // candidate is a site's answer to a probe.
@@ -24,16 +24,17 @@ type candidate struct {
 	standing   api.ClientStanding
 	promotions []events.Tag // nil from version 0.2.0
 	served     bool         // the client has served this history before
-	// kept is the last position that the site has of what the client has seen; zero if it has all.
+	// kept is the last position that both the site and the client have, or zero if the site has all that the client has
+	// seen.
 	kept events.Position
 }
 
-// replaced reports whether the candidate was promoted over the primary that gave a standing.
+// replaced reports whether the candidate was promoted over the primary that other came from.
 func (c candidate) replaced(other api.ClientStanding) bool {
 	if c.standing.History != other.History || c.standing.Promotion <= other.Promotion {
 		return false
 	}
-	// A copy does not know the tags from before its first one.
+	// A copy has no tags from before its first one.
 	return len(c.promotions) == 0 || other.Promotion < c.promotions[0] || slices.Contains(c.promotions, other.Promotion)
 }
 
@@ -66,13 +67,13 @@ func elect(all []candidate, name events.DirectoryName) error {
 	return nil
 }
 
-// choose returns for each site whether a line that has not been attached yet may use it.
+// choose returns, for each site, whether a link that has not attached yet may use it.
 func (l *line) choose(ctx context.Context, name events.DirectoryName, req api.AttachRequest, hasLog bool) ([]candidate, error) {
 	served, err := l.served(name)
 	if err != nil {
 		return nil, err
 	}
-	// The owner checks a log's standing, unless a power cut has set that back.
+	// The owner validates a log's state, unless a power cut has rolled that state back.
 	logIsCurrent := hasLog && served[req.Standing.History].Promotion <= req.Standing.Promotion
 	if len(l.sites) == 1 && (logIsCurrent || len(served) == 0) {
 		return make([]candidate, 1), nil
@@ -115,7 +116,7 @@ func (l *line) probeAll(ctx context.Context, probe func(ctx context.Context, sit
 	}
 }
 
-// probe asks a site for its history, and whether that continues the one that the client has served.
+// probe fetches a site's history, and checks whether it continues the one that the client has served.
 func (l *line) probe(ctx context.Context, site int, name events.DirectoryName, req api.AttachRequest, served histories) candidate {
 	at := route{site: site}
 	ask := func(s api.ClientStanding) (api.AttachReply, error) {
@@ -123,7 +124,7 @@ func (l *line) probe(ctx context.Context, site int, name events.DirectoryName, r
 		if fault.CodeOf(err) != fault.Usage {
 			return reply, err
 		}
-		// Version 0.2.0 tells its history only to a client that attaches.
+		// Release 0.2.0 returns its history only to a client that attaches.
 		s.Line, s.Joined = req.Standing.Line, req.Standing.Joined
 		req.Standing = s
 		conn, reply, err := l.attach(ctx, &at, name, req)
@@ -154,8 +155,8 @@ func (l *line) probe(ctx context.Context, site int, name events.DirectoryName, r
 	return c
 }
 
-// newestKept finds the newest written position that a site has, if that cannot say where its history has parted from
-// the client's.
+// newestKept finds the newest written position that a site has, for a site that cannot determine where its history
+// diverged from the client's.
 func newestKept(last history, ask func(api.ClientStanding) (api.AttachReply, error)) (events.Position, error) {
 	for _, last.Seen = range slices.Backward(slices.Sorted(maps.Values(last.Written))) {
 		if reply, err := ask(last.ClientStanding); fault.CodeOf(err) != fault.SplitBrain {

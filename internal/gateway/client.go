@@ -28,30 +28,30 @@ import (
 	"tidemark/internal/store/loss"
 )
 
-// PatienceDefault is how long a request waits for an owner if nothing else is said.
+// TimeoutDefault is the default for how long a request waits for an owner.
 const PatienceDefault = 5 * time.Minute
 
-// nameMax bounds what a client calls itself, in bytes.
+// nameMax bounds a client's name, in bytes.
 const nameMax = 255
 
 var errClosed = fault.New(fault.NotReady, "the client is closed")
 
-// Config is what a client needs.
+// Config configures a [Client].
 type Config struct {
-	// Data is its folder:
+	// Data is the client's folder:
 	//
-	//	client.lock    held while it runs
+	//	client.lock    locked while the client runs
 	//	client         its id
-	//	histories/     for each directory that it has served, how far
-	//	losses.json    the losses that guests have yet to be told of
-	//	lines/LINE/    the front log of each directory that it uses or owes to
-	//	refused/LINE/  one whose directory is gone, or which cannot be read
+	//	histories/     the last position served of each directory
+	//	losses.json    the losses that are not yet reported to guests
+	//	lines/ID/      the front log of each link that is in use or has undelivered writes
+	//	refused/ID/    a front log that is unreadable, or whose directory is gone
 	Data      string
-	Name      string // for people; empty: the host's and the folder
+	Name      string // for display; the default is the host name and the folder
 	Sites     []Site
-	Patience  time.Duration // zero: [PatienceDefault]
-	Writeback bool          // it asks for leases
-	// Gateway says that it serves [Client.Exports] to guests, which outlive their connections and this process.
+	Patience  time.Duration // how long a request waits for an owner; zero: [TimeoutDefault]
+	Writeback bool          // request leases
+	// Gateway is set if the client serves [Client.Exports] to guests, which outlive their connections and this process.
 	Gateway bool
 	Log     *slog.Logger
 	FS      vfs.FS // nil: the operating system's
@@ -69,7 +69,7 @@ type Client struct {
 	lines map[events.DirectoryName]*line
 }
 
-// Open starts a client, which at once begins to deliver what it owes. No site has to answer.
+// Open starts a client, which at once begins to deliver its pending writes. No site has to be reachable.
 func Open(cfg Config) (_ *Client, err error) {
 	c := &Client{lines: map[events.DirectoryName]*line{}}
 	if c.identity, err = cfg.identity(); err != nil {
@@ -120,7 +120,7 @@ func (cfg Config) identity() (c identity, err error) {
 		}
 		c.sites = append(c.sites, &site{Site: s})
 	}
-	host, _ := os.Hostname() // the folder says enough without it
+	host, _ := os.Hostname() // the folder is enough without it
 	c.data, err = filepath.Abs(cfg.Data)
 	c.hello.Name = cmp.Or(cfg.Name, host+":"+c.data)
 	c.hello.Name = strings.ToValidUTF8(c.hello.Name[:min(len(c.hello.Name), nameMax)], "")
@@ -146,7 +146,7 @@ func (c *Client) identify() error {
 	return err
 }
 
-// reopen begins the lines whose logs are there.
+// reopen starts a link for each existing front log.
 func (c *Client) reopen() error {
 	names, err := c.fs.ReadDir(filepath.Join(c.data, linesFolder))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -172,7 +172,7 @@ func (c *Client) reopen() error {
 	return err
 }
 
-// begin runs a line. mu is held.
+// startLink creates and runs a link. The caller holds mu.
 func (c *Client) begin(s standing, prepare func(*line)) *line {
 	l := &line{identity: &c.identity, ended: make(chan struct{}), standing: s, holds: map[clienttable.Subject]*hold{}}
 	l.next, l.reserved = 1, map[events.ImageID]*reservation{}
@@ -197,10 +197,10 @@ func (c *Client) begin(s standing, prepare func(*line)) *line {
 	return l
 }
 
-// ID returns what directories know the client by.
+// ID returns the client's id at the directories.
 func (c *Client) ID() events.ClientID { return c.hello.Client }
 
-// Directory returns a use of a directory, which is to be closed. It does not wait for an owner.
+// Directory returns a handle on a directory, which the caller must close. It does not wait for an owner.
 func (c *Client) Directory(ctx context.Context, name events.DirectoryName) (*Directory, error) {
 	for {
 		c.mu.Lock()
@@ -236,8 +236,8 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// Close waits until ctx ends for the lines that are not used to deliver what they owe. It returns an error if one has
-// not; its log is taken up by the next [Open].
+// Close waits, until ctx ends, for unused links to deliver their pending writes. It returns an error if a link has not
+// finished. The next [Open] resumes that link's log.
 func (c *Client) Close(ctx context.Context) error {
 	c.mu.Lock()
 	lines := slices.Collect(maps.Values(c.lines))

@@ -7,12 +7,12 @@ import (
 	"tidemark/events"
 )
 
-// IsLog reports whether a file that begins so is one of a front log.
+// IsLog reports whether a file with this beginning belongs to a front log.
 func IsLog(beginning []byte) bool {
 	return len(beginning) > frameHead && beginning[frameHead-1] == frameHeader && bytes.HasPrefix(beginning[frameHead:], []byte(`{"format":`))
 }
 
-// LogFile describes one file of a front log, for people.
+// LogFile describes one file of a front log, for display.
 type LogFile struct {
 	// Generation is higher in the newer of the two files.
 	Generation uint64 `json:"generation"`
@@ -22,7 +22,8 @@ type LogFile struct {
 	standing
 }
 
-// DecodeLog reads one file of a front log as far as a client would. With an error it returns what came before that.
+// DecodeLog reads one file of a front log as far as a client would. On an error it also returns what it has read so
+// far.
 func DecodeLog(file []byte) (LogFile, []events.Entry, error) {
 	s, err := decodeSegment(file)
 	if err == nil && s.Generation == 0 {

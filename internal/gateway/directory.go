@@ -9,13 +9,13 @@ import (
 	"tidemark/internal/proto/clientproto"
 )
 
-// Directory is one use of a line. Its methods may be called concurrently.
+// Directory is a handle on a link. Its methods may be called concurrently.
 type Directory struct {
 	line   *line
 	closed sync.Once
 }
 
-// use counts a user in, unless the line is at its end.
+// addUser adds a user, unless the link is ending.
 func (l *line) use() bool {
 	l.mu.Lock()
 	defer l.unlock()
@@ -45,7 +45,7 @@ func (l *line) owes() (events.DirectoryName, bool) {
 	return l.standing.Directory, l.log != nil
 }
 
-// untoldEviction returns the one that no user was told of; zero if there is none, or no line.
+// unreportedEviction returns the eviction that no user has received, or zero. l may be nil.
 func (l *line) untoldEviction() eviction {
 	if l == nil {
 		return eviction{}
@@ -58,10 +58,10 @@ func (l *line) untoldEviction() eviction {
 	return l.eviction
 }
 
-// Close ends the use. Images that were opened by it stay open.
+// Close releases the handle. Images opened through it stay open.
 func (d *Directory) Close() { d.closed.Do(d.line.unuse) }
 
-// Lookup describes an image, or with a second name its snapshot.
+// Lookup describes an image or, if snapshot is not empty, that snapshot of it.
 func (d *Directory) Lookup(ctx context.Context, image, snapshot string) (clientproto.Description, error) {
 	if err := events.CheckName(image); err != nil {
 		return clientproto.Description{}, fault.New(fault.Usage, "%w", err)
@@ -69,8 +69,8 @@ func (d *Directory) Lookup(ctx context.Context, image, snapshot string) (clientp
 	return ask[clientproto.Description](ctx, d.line, &call{Call: clientproto.Call{Verb: clientproto.Lookup}}, clientproto.Name{Image: image, Snapshot: snapshot})
 }
 
-// Check returns when an owner serves the directory, and all that was answered before is in its journal. It returns an
-// error once if the client was evicted instead.
+// Check blocks until an owner serves the directory and its journal has all writes acknowledged so far. If the client
+// was evicted, Check returns an error, once.
 func (d *Directory) Check(ctx context.Context) error {
 	l := d.line
 	_, err := ask[clientproto.Description](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}}, clientproto.Name{})
@@ -83,11 +83,11 @@ func (d *Directory) Check(ctx context.Context) error {
 	return err
 }
 
-// Operate has an operation carried out, once, and returns when that is safe. The owner gives numbers to what is new.
-// [events.ImageUnlinked] of an image's last name removes it. [events.ImageResized] shrinks an image only if that has
-// the version which is given, if one is.
+// Operate executes an operation exactly once, and returns when it is safe. The owner assigns the ids of new images and
+// snapshots. [events.ImageUnlinked] of an image's last name removes the image. If a version is given,
+// [events.ImageResized] shrinks an image only if it has that version.
 func (d *Directory) Operate(ctx context.Context, intent events.Event, version ...events.Position) error {
-	if err := d.Check(ctx); err != nil { // the first one has also told which numbers are free
+	if err := d.Check(ctx); err != nil { // the first attach also returns which request numbers are free
 		return err
 	}
 	r := &request{entry: events.Entry{Event: intent, Before: version}}

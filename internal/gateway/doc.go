@@ -1,37 +1,32 @@
-// Package gateway is the client's side of version-based recovery: what the gateway and the client library have in
-// common. A client has one line to each directory that it uses. The line finds the owner, numbers the requests, keeps
-// those that were answered, and finds the owner again. Package clientproto has what the two say.
+// Package gateway is the client side of version-based recovery, shared by the gateway and the client library. A client
+// has one link to each directory that it uses. The link finds the owner, numbers the requests, logs those that were
+// acknowledged, and reconnects. Package clientproto defines the messages.
 //
 // # A request
 //
-//	               submit ──► queue ──► owner ──► outcome ──► log ──► answer
-//	with a lease   submit ──► log ──► answer, and queue ──► owner
+//	               submit ──► queue ──► owner ──► outcome ──► log ──► acknowledge
+//	with a lease   submit ──► log ──► acknowledge, and queue ──► owner
 //
-// # A line
+// # A link
 //
-//	finding ──► replaying ──► judged ──► serving ──► leaving
-//	   ▲────────────┴────────────┴──────────┘ the pipe breaks
+//	finding ──► replaying ──► confirming ──► serving ──► leaving
+//	   ▲────────────┴─────────────┴─────────────┘ the connection breaks
 //
-//	finding    each site is asked in turn, the last one first; a new line first probes all of them
-//	replaying  the log's records behind the journal's last are sent, with the versions that they had
-//	judged     the owner says which images are still open, when the others have replayed too
-//	serving    the queue and the calls are sent
-//	leaving    nobody uses it and nothing is owed: the log goes, and the owner forgets the client
+//	finding     tries each site, the last used one first; a new link first probes all of them
+//	replaying   sends the logged requests that the journal lacks, with their original versions
+//	confirming  waits for the owner to return the remaining holds, after the other clients have replayed
+//	serving     sends the queue and the calls
+//	leaving     has no users and nothing pending: the log is deleted, and the owner forgets the client
 //
 // # Invariants
 //
-//   - What was answered is in the log, or safe and counted in the spare file. The log is not synced: only the owner answers a flush.
-//   - What was not answered is in memory alone. It is sent again while its session lasts, and never after.
-//   - Requests are sent in the order of their numbers. One that the journal has is not sent again.
-//   - A promotion is on disk before anything is answered under it, and the primary that it replaced is not served again.
-//   - An image that has lost an answered write stays in error until it is opened anew. At a gateway package loss
-//     says when that is possible.
-//   - A gateway keeps the right to write for a guest whose connection has broken, also through its own restart.
-//
-// # Files
-//
-//	for users   client.go exports.go directory.go image.go decode.go
-//	the line    attach.go choose.go histories.go receive.go send.go line.go
-//	            await.go right.go guests.go
-//	its parts   site.go log.go spare.go standing.go
+//   - An acknowledged write is in the log, or is safe and counted in the spare file. The log is not synced, so only the
+//     owner acknowledges a flush.
+//   - An unacknowledged request is only in memory. It is resent while its session lasts, and never afterwards.
+//   - Requests are sent in the order of their numbers. A request that the journal has is not resent.
+//   - A promotion is on disk before anything is acknowledged under it, and the primary that it replaced is never served
+//     again.
+//   - An image that has lost an acknowledged write stays in error until it is reopened. At a gateway, package loss
+//     decides when that is possible.
+//   - A gateway reserves the right to write for a guest whose connection has broken, even across its own restart.
 package gateway

@@ -50,7 +50,7 @@ func (e exports) Open(ctx context.Context, export string) (nbd.Device, error) {
 	return image.guarded(), nil
 }
 
-// guarded returns the session as a guest gets it.
+// guarded wraps the session for a guest, so that it reports recorded losses.
 func (i *Image) guarded() nbd.Device {
 	l, h := i.line, i.hold
 	l.mu.Lock()

@@ -13,7 +13,7 @@ import (
 	"tidemark/internal/store/loss"
 )
 
-// reservation keeps a hold for a guest whose connection has broken, and which may come back and go on writing.
+// reservation preserves a hold for a guest whose connection has broken, and which may reconnect and continue to write.
 type reservation struct {
 	hold  *hold
 	since time.Time
@@ -40,7 +40,7 @@ func (l *line) reserve(h *hold) {
 	l.reserved[h.Image] = &reservation{h, time.Now(), l.standing.Seen}
 }
 
-// endReservation leaves the right to write with the sessions that are open: one of them may be the guest.
+// endReservation ends a reservation. Open sessions keep the right to write, because one of them may be the guest.
 func (l *line) endReservation(image events.ImageID) {
 	if r := l.reserved[image]; r != nil {
 		delete(l.reserved, image)
@@ -48,7 +48,8 @@ func (l *line) endReservation(image events.ImageID) {
 	}
 }
 
-// expireReservations counts only time in which a guest could have opened its image.
+// expireReservations ends the reservations that have timed out. It counts only time in which a guest could have opened
+// its image.
 func (l *line) expireReservations(now time.Time) {
 	for image, r := range l.reserved {
 		if l.stage != serving {
@@ -60,7 +61,7 @@ func (l *line) expireReservations(now time.Time) {
 	}
 }
 
-// restoreReservations reserves what the guests of an earlier process were writing to.
+// restoreReservations reserves the images that the guests of an earlier process were writing to.
 func (l *line) restoreReservations() {
 	if l.losses == nil {
 		return
@@ -72,7 +73,7 @@ func (l *line) restoreReservations() {
 	}
 }
 
-// noteWriting keeps in the standing whether a hold's image would be reserved after a restart.
+// recordWriting records in the link's state whether a hold's image must be reserved after a restart.
 func (l *line) noteWriting(h *hold) {
 	if l.losses == nil || l.log == nil || h.Snapshot != 0 {
 		return
@@ -95,7 +96,7 @@ func (l *line) noteWriting(h *hold) {
 	}
 }
 
-// recordLoss makes a gateway's sessions of an image fail until a guest has been told.
+// recordLoss makes a gateway's sessions on an image fail until the loss has been reported to a guest.
 func (l *line) recordLoss(image events.ImageID, at events.Position, why string) {
 	if l.losses == nil {
 		return
@@ -105,15 +106,16 @@ func (l *line) recordLoss(image events.ImageID, at events.Position, why string) 
 	}
 }
 
-// dropLost takes the images out of written whose last change lies after the end of what a history has kept, and
-// records their loss.
+// dropLost records a loss for each image in written whose last change is after kept, the last position that the history
+// still has. It removes those images from written.
 func (l *line) dropLost(now api.ClientStanding, written positions, kept events.Position) error {
 	for image, last := range written {
 		if last <= kept || l.losses == nil {
 			continue
 		}
 		why := fmt.Sprintf("the primary of %s lacks writes up to position %v that were answered here", l.standing.Directory, last)
-		// Only a later clear may end the loss. kept would not do: it is too early where the owner cannot tell it.
+		// Only a later clear may end the loss. kept cannot serve as the bound: it is too early if the owner cannot determine
+		// it.
 		if err := l.losses.Record(loss.Image{History: now.History, ID: image}, min(last, now.Seen), why); err != nil {
 			return err
 		}
@@ -125,7 +127,8 @@ func (l *line) dropLost(now api.ClientStanding, written positions, kept events.P
 	return nil
 }
 
-// writeOff stores what guests depend on in a log that no site takes: the directory may be served again without it.
+// abandonLog stores what guests depend on from a log that no site accepts, because the directory may be served again
+// without that log.
 func (l *line) writeOff() error {
 	kept, _, logErr := readLog(l.fs, l.log.dir)
 	for _, e := range kept.records {
@@ -134,7 +137,7 @@ func (l *line) writeOff() error {
 		}
 	}
 	served, err := l.served(l.standing.Directory)
-	if err == nil && served[l.standing.History].Seen <= l.standing.Seen { // else a power cut has set the log back
+	if err == nil && served[l.standing.History].Seen <= l.standing.Seen { // otherwise a power cut has rolled the log back
 		err = l.rememberEnd()
 	}
 	return errors.Join(logErr, err)

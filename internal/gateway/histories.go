@@ -18,13 +18,13 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// histories has the last standing that a client had in each history of one directory name, by the history's id: a
-// directory that was created again is another one. Unlike the front log it is synced, and outlasts the line.
+// histories maps the id of each history of one directory name to the client's last state in it. A recreated directory
+// has a new history. Unlike the front log, this record is synced and outlasts the link.
 type histories map[string]history
 
 type history struct {
 	api.ClientStanding
-	// Written is that of the lines that have ended. No log can replay those writes.
+	// Written has the positions written by links that have ended. No log can replay those writes.
 	Written positions `json:"written,omitempty"`
 }
 
@@ -50,7 +50,7 @@ func (c *identity) served(name events.DirectoryName) (histories, error) {
 	return all, err
 }
 
-// rememberEnd stores how far a line has come, before its log goes.
+// rememberEnd stores a link's last positions, before its log is deleted.
 func (l *line) rememberEnd() error {
 	return l.remember(l.standing.Directory, l.standing.ClientStanding, func(written positions) error {
 		for image, last := range l.standing.Written {
@@ -60,7 +60,7 @@ func (l *line) rememberEnd() error {
 	})
 }
 
-// remember stores a standing durably, with what update makes of the positions.
+// remember stores a state durably. update may change the written positions.
 func (c *identity) remember(name events.DirectoryName, s api.ClientStanding, update func(positions) error) error {
 	all, err := c.served(name)
 	if err != nil {
@@ -85,8 +85,8 @@ func (c *identity) remember(name events.DirectoryName, s api.ClientStanding, upd
 	return nil
 }
 
-// Forget lets the client with a data folder serve any history of a directory again. A front log belongs to the
-// forgotten history, so it is moved aside, for which the client must be stopped.
+// Forget allows the client with a data folder to serve any history of a directory again. An existing front log belongs
+// to the forgotten history and is moved away, which requires the client to be stopped.
 func Forget(data string, name events.DirectoryName, log *slog.Logger) error {
 	c := &identity{fs: vfs.OS(), data: data, logger: log}
 	if _, err := os.Stat(filepath.Join(data, lockFile)); errors.Is(err, fs.ErrNotExist) {

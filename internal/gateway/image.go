@@ -15,7 +15,7 @@ import (
 
 var errAbandoned = fault.New(fault.NotReady, "the session has ended")
 
-// Image is one session on an image or a snapshot, and an [nbd.Device]. No change waits in the caller's goroutine.
+// Image is one session on an image or a snapshot, and an [nbd.Device]. Changes never block the caller's goroutine.
 type Image struct {
 	line    *line
 	hold    *hold
@@ -23,14 +23,15 @@ type Image struct {
 	session token
 	cleared events.Position // the image's last clear when the session began
 
-	// These are guarded by the line's lock.
-	writer bool // it has asked for the right to write
+	// These are guarded by the link's lock.
+	writer bool // it has requested the right to write
 	wrote  bool
 	closed bool
 	broken bool // its connection has ended without NBD_CMD_DISC
 }
 
-// Open opens an image, or with a second name its snapshot. One that cannot be written is opened for reading.
+// Open opens an image or, if snapshot is not empty, that snapshot of it. An image that cannot be written is opened
+// read-only.
 func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly bool) (*Image, error) {
 	l := d.line
 	found, err := d.Lookup(ctx, image, snapshot)
@@ -54,11 +55,11 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 			l.answer(&r.waiter, nil)
 			return
 		}
-		h.asked = max(h.asked, mode) // it may pass that of another session, and must not ask for less
+		h.asked = max(h.asked, mode) // this request may overtake another session's, so it must not request less
 		l.submit(h.request(r, h.asked))()
 	})
 	var opened clientproto.Opened
-	if err == nil { // from here on it cannot shrink
+	if err == nil { // from here on the image cannot shrink
 		opened, err = ask[clientproto.Opened](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}, hold: i.hold}, clientproto.Name{})
 	}
 	if err != nil {
@@ -75,13 +76,13 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 	return i, nil
 }
 
-// Take asks for the right to write, which else the first write does.
+// Take acquires the right to write. Otherwise the first write acquires it.
 func (i *Image) Take(ctx context.Context) error {
 	r := &request{hold: i.hold, waiter: waiter{session: &i.session}}
 	return i.line.await(ctx, &r.waiter, i.hold, func() { i.change(r) })
 }
 
-// change is that of the line, for this session.
+// change submits a change for this session; see [link.change].
 func (i *Image) change(r *request) {
 	if !i.writer {
 		i.hold.writers++
@@ -114,8 +115,8 @@ func (i *Image) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
 	})
 }
 
-// changeRange makes requests of a range, each of at most step bytes. part prepares one; what it returns is called
-// under the lock.
+// changeRange splits a range into requests of at most step bytes. part prepares one request, and the function that it
+// returns is called under the lock.
 func (i *Image) changeRange(ctx context.Context, off, length, step uint64, fua bool, done func(error),
 	part func(r *request, at, n uint64) func(events.ImageID) events.Event,
 ) {
@@ -147,7 +148,8 @@ func (i *Image) waiter(ctx context.Context) waiter {
 	return waiter{session: &i.session, errand: e}
 }
 
-// Await calls a method that calls back, and returns its answer. When ctx ends first, what it has begun is given up.
+// Await calls an asynchronous method and returns its result. If ctx ends first, the requests that it started are
+// canceled.
 func (i *Image) Await(ctx context.Context, begin func(ctx context.Context, done func(error))) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -157,7 +159,7 @@ func (i *Image) Await(ctx context.Context, begin func(ctx context.Context, done 
 	return i.line.wait(ctx, answered, func(w *waiter) bool { return w.errand == e })
 }
 
-// start is that of the line, while the session lasts.
+// start is [link.start], but fails once the session is closed.
 func (i *Image) start(w *waiter, done func(error), begin func()) {
 	i.line.start(w, i.hold, done, func() {
 		if i.closed {
@@ -168,7 +170,7 @@ func (i *Image) start(w *waiter, done func(error), begin func()) {
 	})
 }
 
-// joined returns what is to be called n times for done to be called once, with one of the errors.
+// joined returns a callback that calls done once, after n calls, with one of their errors.
 func joined(n uint64, done func(error)) func(error) {
 	if n == 1 {
 		return done
@@ -186,7 +188,7 @@ func joined(n uint64, done func(error)) func(error) {
 	}
 }
 
-// Flush implements [nbd.Device]. The owner answers it, when it has all that was answered here.
+// Flush implements [nbd.Device]. The owner acknowledges it after receiving all writes acknowledged here.
 func (i *Image) Flush(ctx context.Context, done func(error)) {
 	c := &call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: i.hold, waiter: i.waiter(ctx)}
 	i.start(&c.waiter, done, func() {
@@ -224,7 +226,7 @@ func (i *Image) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, 
 	extents, err := i.extents(ctx, "", off, length)
 	i.line.mu.Lock()
 	defer i.line.unlock()
-	if i.hold.yielded != 0 { // only a read finds out whether another has written
+	if i.hold.yielded != 0 { // only a read detects another client's writes
 		extents = []nbd.Extent{{Length: length}}
 	}
 	return extents, err
@@ -237,7 +239,7 @@ func (i *Image) extents(ctx context.Context, bitmap string, off, length uint64) 
 
 // Bitmaps implements [nbd.Device].
 func (i *Image) Bitmaps(ctx context.Context) (all []nbd.Bitmap) {
-	names, _ := ask[[]string](ctx, i.line, &call{Call: clientproto.Call{Verb: clientproto.Bitmaps}, hold: i.hold}, true) // it has none then
+	names, _ := ask[[]string](ctx, i.line, &call{Call: clientproto.Call{Verb: clientproto.Bitmaps}, hold: i.hold}, true) // an error yields no bitmaps
 	for _, name := range names {
 		name, id, _ := strings.Cut(name, "@")
 		all = append(all, nbd.Bitmap{Name: name, ID: id, Extents: func(ctx context.Context, off, length uint64, _ int) ([]nbd.Extent, error) {
@@ -247,14 +249,14 @@ func (i *Image) Bitmaps(ctx context.Context) (all []nbd.Bitmap) {
 	return all
 }
 
-// Ended implements [nbd.Device]. A session on an image that is in error is not ended: its client would connect
-// again, and go on as if it had lost nothing.
+// Ended implements [nbd.Device]. A session on an image in error is not ended, because its NBD client would reconnect
+// and continue as if it had lost nothing.
 func (*Image) Ended() <-chan struct{} { return nil }
 
-// Abandon implements [nbd.Abandoner]: what was not answered is not sent again.
+// Abandon implements [nbd.Abandoner]. Unacknowledged requests are not resent.
 func (i *Image) Abandon() { i.end(true) }
 
-// end takes no more requests of the session, and reports whether it has written.
+// end closes the session to new requests, and reports whether it has written.
 func (i *Image) end(broken bool) (wrote bool) {
 	l, h := i.line, i.hold
 	l.mu.Lock()
@@ -262,7 +264,7 @@ func (i *Image) end(broken bool) (wrote bool) {
 	if !i.closed {
 		i.closed, i.broken = true, broken
 		switch {
-		case broken && (i.wrote || h.writers == 0): // without a writer, this may be a guest that has come back
+		case broken && (i.wrote || h.writers == 0): // without a writer, this may be a guest that has reconnected
 			l.reserve(h)
 		case i.wrote && l.isReserved(h):
 			l.endReservation(h.Image)
@@ -272,7 +274,7 @@ func (i *Image) end(broken bool) (wrote bool) {
 	return i.wrote
 }
 
-// Close implements [nbd.Device]. When ctx ends first, the line goes on delivering what was answered.
+// Close implements [nbd.Device]. If ctx ends first, the link continues to deliver the acknowledged writes.
 func (i *Image) Close(ctx context.Context) (err error) {
 	if c := (&call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: i.hold}); i.end(false) {
 		err = i.line.await(ctx, &c.waiter, i.hold, func() {
@@ -290,7 +292,7 @@ func (i *Image) Close(ctx context.Context) (err error) {
 	}
 }
 
-// release counts the session out.
+// release removes the session from its hold.
 func (i *Image) release(done func(error)) {
 	l, h := i.line, i.hold
 	l.mu.Lock()
@@ -301,7 +303,7 @@ func (i *Image) release(done func(error)) {
 	keep := events.Caching
 	switch {
 	case h.writers > 0:
-	case l.isReserved(h): // a lease would keep snapshots from being taken while this gateway is stopped
+	case l.isReserved(h): // a lease would block snapshots while this gateway is stopped
 		keep = events.Writing
 	case i.writer && !i.broken:
 		keep, h.yielded = events.Reserving, 0

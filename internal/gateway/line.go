@@ -17,7 +17,7 @@ import (
 	"tidemark/internal/store/loss"
 )
 
-// stage is how far a line is on its pipe; see the package's comment.
+// stage is a link's progress on its current connection. See the package comment.
 type stage uint8
 
 const (
@@ -28,9 +28,9 @@ const (
 	leaving
 )
 
-// identity is what the lines of a client have in common.
+// clientEnv is the configuration and resources that all links of a client share.
 type identity struct {
-	hello     api.AttachRequest // what each of theirs begins as
+	hello     api.AttachRequest // the template of each attach request
 	sites     []*site
 	patience  time.Duration
 	writeback bool
@@ -40,17 +40,17 @@ type identity struct {
 	losses    *loss.Ledger // nil unless it is a gateway
 }
 
-// line is a client's way to one directory.
+// link is a client's attachment to one directory. It outlasts connections and owners.
 type line struct {
 	*identity
 	ended chan struct{}
 	stop  context.CancelCauseFunc
-	route route // the finder's
+	route route // used only by the goroutine of run
 
 	mu       sync.Mutex
-	due      []func() // callbacks, for when the lock is given up
+	due      []func() // run by unlock
 	standing standing
-	log      *frontLog // nil until an owner has let it in
+	log      *frontLog // nil until an owner has admitted the link
 	stage    stage
 	conn     *transport.Conn
 	users    int
@@ -61,16 +61,16 @@ type line struct {
 	reserved map[events.ImageID]*reservation
 	cache    cache
 	outage   outage
-	// common is up to where what it has read is sure to be in the history; zero: all of it.
+	// common is the position up to which the data read is certainly in the history. Zero means that all of it is.
 	common   events.Position
 	eviction eviction
 }
 
-// outage is since when a line has got nowhere, and why; zero while it does.
+// outage records since when and why a link has made no progress. It is zero while the link makes progress.
 type outage struct {
 	since time.Time
 	why   error
-	// logged is set once a request that failed at once is in the log.
+	// logged is set once the immediate failure of a request has been logged.
 	logged bool
 }
 
@@ -81,14 +81,14 @@ func (o outage) outlasts(patience time.Duration, now time.Time) bool {
 // queue is the numbered requests that have no outcome yet.
 type queue struct {
 	requests []*request // by number
-	sent     int        // how many of them the pipe is through with
+	sent     int        // how many of them were sent or skipped on this connection
 	next     uint64
 	flying   load // sent, and without an outcome
 	barriers int  // among the requests
-	barred   bool // one is flying
-	// finished have their outcome, and are answered after the next write of the log.
+	barred   bool // a barrier is in flight
+	// finished have their outcome, and are acknowledged after the next write of the log.
 	finished []*request
-	// unsafe has those with an outcome that are not known to be safe, and committed the number before.
+	// unsafe lists the requests with an outcome that are not known to be safe. All requests up to committed are safe.
 	unsafe    []placed
 	committed uint64
 }
@@ -102,20 +102,20 @@ type placed struct {
 	position events.Position
 }
 
-// cache is a line's leases, and the writes that it has answered under them and the owner has not.
+// cache tracks a link's leases, and the writes acknowledged under them that the owner has not yet acknowledged.
 type cache struct {
 	leases []events.ImageID
 	owed   load
-	last   uint64  // the number of the newest, of any image: a flush covers the whole directory
-	recall *uint64 // that waits for them
-	// rests is until when no request is sent, since the owner had no room for one of them. Calls are served meanwhile.
+	last   uint64  // the number of the newest cached write to any image: a flush covers the whole directory
+	recall *uint64 // the recall that waits for the pending writes
+	// pausedUntil suspends requests after the owner had no space for a cached write. Calls are still served.
 	rests time.Time
-	// lingering is those that wait for others to be sent with.
+	// lingering counts the cached writes that wait to be sent in one batch.
 	lingering load
 	timer     *time.Timer
 }
 
-// eviction is the last one that the owner has told of. One that no user was told of outlasts its line.
+// eviction is the last eviction that the owner reported. It outlasts its link until a user has received it.
 type eviction struct {
 	reason string
 	told   bool
@@ -123,18 +123,18 @@ type eviction struct {
 
 func (e eviction) untold() bool { return e.reason != "" && !e.told }
 
-// waiter is somebody who waits for an answer.
+// waiter is a caller that waits for a result.
 type waiter struct {
-	done  func(error) // nil once it has one
+	done  func(error) // nil once it has been answered
 	since time.Time
-	// It is given up with its session, and with the call that it is part of. Both may be nil.
+	// The waiter is canceled with its session, and with the [Image.Await] that it is part of. Both may be nil.
 	session, errand *token
 }
 
-// token tells some waiters from all others by its address, for which it needs a size.
+// token identifies a group of waiters by its address. It must have a size for addresses to be distinct.
 type token struct{ _ byte }
 
-// request is a numbered one.
+// request is a numbered request: a change, an operation or a change of a hold.
 type request struct {
 	waiter
 	entry  events.Entry
@@ -145,7 +145,7 @@ type request struct {
 	replay    bool // it was read from the log
 	cached    bool
 	lowers    bool // it gives up the lease or the right to write
-	abandoned bool // nobody waits for it, and it is not sent again
+	abandoned bool // it has no waiter, and is not resent
 	flying    bool
 	over      bool
 }
@@ -157,20 +157,20 @@ func (r *request) isBarrier() bool {
 	return !changes
 }
 
-// closes reports whether it ends a hold. That is sent although nobody waits for it any more.
+// closes reports whether the request ends a hold. Such a request is sent even without a waiter.
 func (r *request) closes() bool { return r.entry.Notice != nil && r.entry.Notice.Mode == events.Unheld }
 
-// calls is those that have no answer yet.
+// calls is the set of unanswered calls.
 type calls struct {
 	all    []*call
 	flying int
 	lastID uint64
-	// starved says that some may be first.
+	// starved is set if some calls may have priority.
 	starved bool
 }
 
-// putFirst has the calls that wait go before further requests, but for those that lead to more of them. Each change
-// that finds no room ends its pipe, and with it the calls that were sent behind it.
+// prioritize gives the waiting calls priority over further requests, except calls that lead to more requests. Each
+// change that fails for lack of space ends the connection, and with it the calls sent after the change.
 func (cs *calls) putFirst() {
 	for _, c := range cs.all {
 		c.first, c.yields = c.Verb <= clientproto.Lookup && c.Verb != clientproto.Claim, time.Now().Add(restTime)
@@ -178,13 +178,13 @@ func (cs *calls) putFirst() {
 	cs.starved = true
 }
 
-// before reports whether a call that is first can be answered without the requests from a number on.
+// before reports whether a priority call can be answered without the requests from number on.
 func (cs *calls) before(number uint64) bool {
 	cs.starved = cs.starved && slices.ContainsFunc(cs.all, func(c *call) bool {
 		switch {
 		case !c.first || c.after >= number || c.hold != nil && c.hold.dead != nil:
 			return false
-		case c.ID == 0: // without a place on the pipe it is no sooner than those that have one
+		case c.ID == 0: // waiting helps an unsent call only if it can get a slot
 			return cs.flying < clientproto.CallsMax
 		}
 		return c.Verb < clientproto.Flush || time.Now().Before(c.yields)
@@ -197,37 +197,38 @@ type call struct {
 	clientproto.Call // ID is zero while it is not sent
 	hold             *hold
 	after            uint64 // it is sent when the requests up to this one have their outcome
-	first            bool   // see [calls.putFirst]
-	// yields is when a flush or a lookup that is first and sent stops holding requests back: it can wait for others without end.
+	first            bool   // see [calls.prioritize]
+	// yields is when a sent priority flush or lookup stops blocking requests, because it can wait for other clients
+	// indefinitely.
 	yields time.Time
-	// take is given the answer under the line's lock, unless nobody waits for it.
+	// onAnswer is called with the answer under the link's lock, unless the call was canceled.
 	take func(clientproto.Answer) error
 }
 
-// hold is an image or a snapshot that the line has open, for any number of sessions.
+// hold is an image or a snapshot that the link has open, for any number of sessions.
 type hold struct {
 	clientproto.Description
 	mode    events.HoldMode // that the owner has granted
-	asked   events.HoldMode // to be opened in
+	asked   events.HoldMode // the highest mode requested by Open
 	since   events.Position
 	images  int // sessions, and a reservation
 	writers int // sessions that have written
 	shared  bool
 	// lowering counts the requests that lower its mode and have no outcome yet.
 	lowering int
-	// restored says that an earlier process took the right to write. This one asks again, for a new base: after a
-	// power cut the log may lack writes that the image has.
+	// restored is set if an earlier process acquired the right to write. This process requests it again to get a new base,
+	// because after a power cut the log may lack writes that the image has.
 	restored bool
 	// yielded is the position at which the right to write was handed over, or zero.
 	yielded events.Position
 	dead    error
-	// parked are the writes that wait for the right to write, while that is asked for.
+	// parked are the writes that wait while the right to write is being acquired.
 	parked []*request
 	taking bool
-	seen   map[uint64]events.Position // by object
+	seen   map[uint64]events.Position // the newest version read, by object
 }
 
-// unlock gives the lock up, and then calls back who has an answer.
+// unlock releases the lock, and then runs the callbacks of the answered waiters.
 func (l *line) unlock() {
 	due := l.due
 	l.due = nil
@@ -243,7 +244,7 @@ func (l *line) answer(w *waiter, err error) {
 	}
 }
 
-// giveUp answers with an error those that wait and are chosen.
+// cancel fails the chosen waiters with err.
 func (l *line) giveUp(err error, chosen func(*waiter) bool) {
 	drop := func(w *waiter) bool {
 		if w.done == nil || !chosen(w) {
@@ -261,7 +262,7 @@ func (l *line) giveUp(err error, chosen func(*waiter) bool) {
 	l.calls.all = slices.DeleteFunc(l.calls.all, func(c *call) bool { return drop(&c.waiter) && c.ID == 0 })
 }
 
-// refusal returns why nothing new is taken now, about a hold if there is one.
+// refusal returns why new requests are currently rejected, or nil. h may be nil.
 func (l *line) refusal(h *hold, now time.Time) error {
 	switch {
 	case l.err != nil:
@@ -281,7 +282,7 @@ func (l *line) impatience() error {
 	return fault.New(fault.Timeout, "no owner has served %s within %v: %w", l.standing.Directory, l.patience, l.outage.why)
 }
 
-// expire ends the waiting of those whose patience is used up.
+// expire fails the waiters that have timed out.
 func (l *line) expire(now time.Time) {
 	l.mu.Lock()
 	defer l.unlock()
@@ -297,5 +298,5 @@ func (l *line) logImpatience() {
 	l.logger.Error("requests fail", "directory", l.standing.Directory.String(), "error", l.impatience())
 }
 
-// save has the standing stored with the next write of the log.
+// save queues the link's state for the next write of the log.
 func (l *line) save() { l.log.addStanding(l.standing) }

@@ -92,7 +92,7 @@ func TestCachedWriteWithoutRoomLetsReadsGoFirst(t *testing.T) {
 	}
 }
 
-// A guest that was idle until the patience was used up has no request that waits.
+// A guest that was idle until the timeout has no waiting request.
 func TestFirstRequestThatFailsAtOnceIsLogged(t *testing.T) {
 	t.Parallel()
 	var log strings.Builder

@@ -18,21 +18,21 @@ import (
 	"tidemark/internal/proto/clienttable"
 )
 
-// A line's front log is two files, 0 and 1, that are written in turn, each from its beginning:
+// A link's front log is two files, 0 and 1, that are written alternately, each from its beginning:
 //
-//	frame   length (4), CRC-32C (4), kind (1), and so many bytes: a header or a standing in JSON, or an entry
+//	frame   length (4), CRC-32C (4), kind (1), and the body: a header or a state in JSON, or an entry
 //
 // The record of a cached write has no versions. They follow in an outcome, an entry that has nothing else.
 //
-// The first frame is the header. The checksums of the others begin with its salt, so that neither what the file held
-// before nor a guest's data pass for a frame. A file is read up to the first frame that does not check out, and the
-// older one counts only if it is as long as the newer one says. So after a power loss what is left has no hole.
+// The first frame is the header. The checksums of the others are seeded with its salt, so that neither the file's old
+// content nor a guest's data can pass for a frame. A file is read up to the first invalid frame, and the older file
+// counts only if it has the length recorded in the newer one. So what is left after a power loss has no hole.
 //
-// A file is begun anew only when all that it holds is safe, and as late as possible: another site that is promoted by
-// force lacks more than what was not safe.
+// A file is reused only when all its records are safe, and as late as possible: a site that is promoted by force may
+// lack even safe writes.
 const (
 	logFormat = 1
-	// segmentBytes is how long a file gets, unless the other one is still needed.
+	// segmentBytes is the size at which the log switches files, unless the other file is still needed.
 	segmentBytes = 32 << 20
 	frameHead    = 9
 
@@ -46,15 +46,15 @@ var errNoLog = errors.New("neither file of the front log has a header")
 
 type header struct {
 	Format     int    `json:"format"`
-	Generation uint64 `json:"generation"` // counts the files that were begun
+	Generation uint64 `json:"generation"` // counts the files that were started
 	Salt       uint32 `json:"salt"`
-	// Floor is the highest number in all files before this one, and Before how long the last of them was.
+	// Floor is the highest request number in all earlier files, and Before the length of the previous file.
 	Floor    uint64   `json:"floor"`
 	Before   int64    `json:"before"`
 	Standing standing `json:"standing"`
 }
 
-// frontLog keeps the requests of one line that were answered.
+// frontLog stores the acknowledged requests of one link.
 type frontLog struct {
 	fs    vfs.FS
 	dir   string
@@ -64,8 +64,8 @@ type frontLog struct {
 	// highest is the highest number that was recorded. Up to floor records may be missing.
 	highest, floor uint64
 	limit          int64  // [segmentBytes]
-	reopened       bool   // it may lack outcomes that an earlier process did not live to hear
-	failing        bool   // the last write has
+	reopened       bool   // it may lack outcomes that an earlier process never received
+	failing        bool   // the last write failed
 	pending        []byte // frames that are not written yet
 	spareSerial    uint64 // of the last [spareRecord]
 }
@@ -87,7 +87,7 @@ func asJSON(v any) func([]byte) []byte {
 	return func(b []byte) []byte { return append(b, data...) }
 }
 
-// cutFrame returns the frame that b begins with; kind zero if there is none.
+// cutFrame returns the first frame of b. kind is zero if there is no valid frame.
 func cutFrame(b []byte, salt uint32) (kind byte, body, rest []byte) {
 	if len(b) < frameHead {
 		return 0, nil, b
@@ -99,14 +99,14 @@ func cutFrame(b []byte, salt uint32) (kind byte, body, rest []byte) {
 	return b[8], b[frameHead:end], b[end:]
 }
 
-// segment is what one file holds. Its header has the last standing.
+// segment is the content of one file. Its header has the last state.
 type segment struct {
 	header
 	records, outcomes []events.Entry
 	bytes             int64
 }
 
-// decodeSegment returns one of generation zero for a file without a header.
+// decodeSegment decodes a file. One without a header yields generation zero.
 func decodeSegment(file []byte) (s segment, err error) {
 	kind, body, rest := cutFrame(file, 0)
 	if kind != frameHeader || json.Unmarshal(body, &s.header) != nil {
@@ -179,8 +179,8 @@ func (l *frontLog) openFiles() (err error) {
 
 func (l *frontLog) file() vfs.File { return l.files[l.head.Generation%2] }
 
-// createLog makes a log whose standing survives a power loss: else nobody would tell the owner that the client's
-// holds are void.
+// createLog creates a log whose state survives a power loss. Without it the restarted client could not report to the
+// owner that its holds are void.
 func createLog(fsys vfs.FS, dir string, s standing) (*frontLog, error) {
 	l := &frontLog{fs: fsys, dir: dir, limit: segmentBytes}
 	err := fsys.MkdirAll(dir)
@@ -196,7 +196,7 @@ func createLog(fsys vfs.FS, dir string, s standing) (*frontLog, error) {
 	return l, nil
 }
 
-// openLog returns a log that is there, its standing, and the number up to which its requests were known to be safe.
+// openLog returns an existing log, its state, and the number up to which its requests were known to be safe.
 func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ standing, committed uint64, err error) {
 	s, floor, err := readLog(fsys, dir)
 	if err != nil {
@@ -221,13 +221,13 @@ func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ standing, committed uint64
 	if err := l.openFiles(); err != nil {
 		return nil, standing{}, 0, err
 	}
-	if err := l.file().Truncate(l.end); err != nil { // frames behind a torn one must not come to light again
+	if err := l.file().Truncate(l.end); err != nil { // frames after a torn one must not become readable again
 		return nil, standing{}, 0, errors.Join(err, l.close())
 	}
 	return l, s.Standing, committed, nil
 }
 
-// turn begins the other file.
+// rotate switches to the other file.
 func (l *frontLog) turn(s standing) error {
 	next := header{logFormat, l.head.Generation + 1, rand.Uint32() | 1, l.highest, l.end, s} //nolint:gosec // a guest cannot see it
 	frame := appendFrame(nil, 0, frameHeader, asJSON(next))
@@ -255,9 +255,9 @@ func (l *frontLog) addStanding(s standing) {
 	l.pending = appendFrame(l.pending, l.head.Salt, frameStanding, asJSON(s))
 }
 
-// write makes what was added survive the death of the process. After an error it is not in the log.
+// write makes the added frames survive the death of the process. After an error they are not in the log.
 func (l *frontLog) write(s *standing, committed uint64) error {
-	if l.failing && len(l.pending) > 0 { // the frames that were dropped have changed it
+	if l.failing && len(l.pending) > 0 { // the dropped frames may have changed the state
 		l.addStanding(*s)
 	}
 	frames := l.pending
@@ -269,7 +269,7 @@ func (l *frontLog) write(s *standing, committed uint64) error {
 		return errors.Join(fmt.Errorf("write to the front log: %w", err), l.file().Truncate(l.end))
 	}
 	if l.end += int64(len(frames)); l.end >= l.limit && l.head.Floor <= committed {
-		_ = l.turn(*s) // this file goes on, and the next write tries again
+		_ = l.turn(*s) // this file continues, and the next write retries
 	}
 	return nil
 }

@@ -36,7 +36,7 @@ func written(t testing.TB, records, lag uint64) *frontLog {
 	return l
 }
 
-// span demands that a log holds the records behind its floor without a hole, and returns the floor and the last.
+// span checks that a log has the records after its floor without a hole, and returns the floor and the last number.
 func span(t *testing.T, dir string) (floor, last uint64) {
 	t.Helper()
 	s, floor, err := readLog(vfs.OS(), dir)

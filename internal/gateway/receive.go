@@ -15,7 +15,7 @@ import (
 
 var errLeft = errors.New("the line has left the directory")
 
-// receive takes what the owner says until the pipe breaks.
+// receive handles the owner's frames until the connection breaks.
 func (l *line) receive(conn *transport.Conn) error {
 	for {
 		frame, err := conn.Next()
@@ -42,7 +42,6 @@ func (l *line) receive(conn *transport.Conn) error {
 	}
 }
 
-// take takes one frame.
 func (l *line) take(frame []byte) error {
 	switch kind, body := frame[0], frame[1:]; kind {
 	case clientproto.KindDone:
@@ -83,7 +82,7 @@ func (l *line) progress() {
 	l.outage = outage{}
 }
 
-// placed notes where a request stands, and how far the journal is safe.
+// recordPosition records a request's position, and how far the journal is safe.
 func (l *line) placed(d clientproto.Done) {
 	l.progress()
 	l.standing.Seen, l.cache.rests = max(l.standing.Seen, d.Position), time.Time{}
@@ -92,7 +91,7 @@ func (l *line) placed(d clientproto.Done) {
 	}
 }
 
-// finish takes the outcome of a request. Who waits for it is answered by [line.conclude].
+// finish handles the outcome of a request. [link.commit] answers its waiter.
 func (l *line) finish(r *request, o clienttable.Outcome, position events.Position) {
 	e := r.entry
 	if !o.Refused {
@@ -123,8 +122,8 @@ func (l *line) finish(r *request, o clienttable.Outcome, position events.Positio
 	l.finished = append(l.finished, r)
 }
 
-// refused deals with a request that the owner has kept instead of carrying it out. Of one that is replayed the
-// verdict says what follows.
+// handleRefused handles a request that the owner stored in a conflict image instead of executing it. For a replayed
+// request, the recovery result determines the consequences.
 func (l *line) refused(r *request) {
 	const why = "a write was refused, and is kept in a conflict image"
 	if image, _, _, changes := events.Range(r.entry.Event); changes && (r.replay || r.cached) {
@@ -136,7 +135,7 @@ func (l *line) refused(r *request) {
 	}
 }
 
-// conclude writes the log, and answers the finished requests.
+// commit writes the log, and acknowledges the finished requests.
 func (l *line) conclude() {
 	if l.log == nil { // it is leaving, and has no requests
 		return
@@ -155,8 +154,9 @@ func (l *line) conclude() {
 	l.finished = l.finished[:0]
 }
 
-// concludeUnlogged has changes that the log could not take answered when they are safe. They cannot be replayed, so
-// the spare file must say that they exist: else a restart and a fail-over would lose them in silence.
+// commitUnlogged delays the acknowledgement of changes that could not be logged until they are safe. They cannot be
+// replayed, so the spare file must record that they exist. Otherwise a restart and a fail-over would lose them
+// silently.
 func (l *line) concludeUnlogged(requests []*request) {
 	for _, r := range requests {
 		if !r.cached && !r.replay {
@@ -176,7 +176,8 @@ func (l *line) concludeUnlogged(requests []*request) {
 	}
 }
 
-// failed takes the failure of a request. What has been answered here is not given up, whatever the owner says.
+// handleFailed handles the failure of a request. A write that was acknowledged here is never dropped, whatever the
+// error.
 func (l *line) failed(f clientproto.Failed, err error) error {
 	r := l.flyingRequest(f.Number)
 	switch {
@@ -221,7 +222,7 @@ func (l *line) called(a clientproto.Answer, err error) error {
 	return nil
 }
 
-// saw notes the versions of what was read.
+// recordRead records the versions of the objects that were read.
 func (l *line) saw(h *hold, offset uint64, versions []events.Position) {
 	first := offset / h.ObjectSize
 	for i, version := range versions {
@@ -234,7 +235,7 @@ func (l *line) saw(h *hold, offset uint64, versions []events.Position) {
 	}
 }
 
-// sentenced takes the verdict on some holds.
+// applyRecovery applies the owner's recovery result to the given holds.
 func (l *line) sentenced(holds []*hold, verdict clientproto.Verdict) {
 	if verdict.Reason != l.eviction.reason && (verdict.Reason != "" || !l.eviction.untold()) {
 		if l.eviction = (eviction{reason: verdict.Reason}); verdict.Reason != "" {
@@ -251,11 +252,12 @@ func (l *line) sentenced(holds []*hold, verdict clientproto.Verdict) {
 			l.endReservation(h.Image)
 		}
 	}
-	l.save() // with the positions that replays have got
+	l.save() // with the positions that the replays were given
 	l.stage, l.common = serving, 0
 }
 
-// kill has every further use of a hold fail. What is in the queue is still sent, to be refused and kept.
+// kill makes every further use of a hold fail. Queued requests are still sent, so that the owner refuses and preserves
+// them.
 func (l *line) kill(h *hold, why string) {
 	if h.dead != nil {
 		return

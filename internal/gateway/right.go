@@ -15,7 +15,7 @@ import (
 
 const overtaken = "another writer has changed it after it was handed over"
 
-// writeMode is the mode that the client asks for to write.
+// writeMode returns the mode that the client requests for writing.
 func (c *identity) writeMode() events.HoldMode {
 	if c.writeback {
 		return events.Caching
@@ -23,12 +23,12 @@ func (c *identity) writeMode() events.HoldMode {
 	return events.Writing
 }
 
-// ready reports whether the hold has a mode, and keeps it behind the requests in the queue.
+// ready reports whether the hold has a mode, and still will after the queued requests.
 func (h *hold) ready(mode events.HoldMode) bool {
 	return h.mode >= mode && h.lowering == 0 && !h.restored
 }
 
-// change takes a write, or a request without an event that only waits for the right.
+// change submits a write, or a request without an event that only waits for the right to write.
 func (l *line) change(r *request) {
 	h := r.hold
 	switch {
@@ -44,8 +44,8 @@ func (l *line) change(r *request) {
 	}
 }
 
-// acquire tries once to get the right to write, and takes what has waited for it up again. The waiting for other
-// writers is a call, so that the line's other images are served meanwhile.
+// acquire tries once to get the right to write, and then resubmits the parked requests. It waits for other writers in a
+// call, so that the link's other images are still served.
 func (l *line) acquire(h *hold) {
 	l.mu.Lock()
 	ctx, claim := context.Background(), clientproto.ClaimRequest{Patient: l.losses != nil, Yielded: h.yielded}
@@ -85,10 +85,10 @@ func (l *line) acquire(h *hold) {
 	}
 }
 
-// held takes the outcome of a request for a mode.
+// setMode handles the outcome of a request for a mode.
 func (l *line) held(r *request, version events.Position) {
 	h, mode := r.hold, r.entry.Notice.Mode
-	if min(h.mode, mode) < events.Writing { // else the right is the same, with a lease or without
+	if min(h.mode, mode) < events.Writing { // otherwise the right is the same, with or without a lease
 		h.since = version
 	}
 	if h.mode = mode; mode >= events.Writing && !r.lowers {
@@ -100,7 +100,7 @@ func (l *line) held(r *request, version events.Position) {
 	l.noteWriting(h)
 }
 
-// confirm takes what a verdict says of a hold that is kept.
+// confirm updates a surviving hold from the recovery result.
 func (l *line) confirm(h *hold, kept clienttable.Hold) {
 	switch h.since = kept.Since; {
 	case h.mode >= events.Writing && kept.Mode < events.Writing:
@@ -111,7 +111,7 @@ func (l *line) confirm(h *hold, kept clienttable.Hold) {
 	}
 }
 
-// repark makes the unanswered writes of a hold that was handed over wait for the right again.
+// repark parks the unacknowledged writes of a hold that was handed over, until it has the right to write again.
 func (l *line) repark(h *hold) {
 	later := h.parked
 	h.parked = nil
@@ -129,7 +129,8 @@ func (l *line) repark(h *hold) {
 	h.parked = append(h.parked, later...)
 }
 
-// release counts a session or a reservation out. The last one ends the hold; others lower it to a mode.
+// release removes a session or a reservation from a hold. The last one ends the hold, and others lower it to the mode
+// keep.
 func (l *line) release(h *hold, keep events.HoldMode, done func(error)) {
 	r := &request{waiter: waiter{done: done, since: time.Now()}}
 	h.images, l.users = h.images-1, l.users-1
@@ -148,7 +149,7 @@ func (l *line) release(h *hold, keep events.HoldMode, done func(error)) {
 	l.conclude()
 }
 
-// request makes r the request to hold it in a mode.
+// request makes r the request for a mode of the hold.
 func (h *hold) request(r *request, mode events.HoldMode) *request {
 	r.hold, r.entry = h, events.Notice{What: events.ImageHeld, Image: h.Image, Snapshot: h.Snapshot, Mode: mode}.Entry()
 	return r

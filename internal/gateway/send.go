@@ -13,19 +13,20 @@ import (
 )
 
 const (
-	// flyingBytesMax bounds the data on their way to the owner.
+	// inFlightBytesMax bounds the data in flight to the owner.
 	flyingBytesMax = 4 << 20
-	// The cache holds so many writes or bytes that the owner has not; further ones wait for it.
+	// These bound the cached writes that the owner has not acknowledged. Further writes wait for the owner.
 	owedMax, owedBytesMax = 4096, 32 << 20
-	// Cached writes are sent when so many or so much have gathered, or after lingerTime: the owner's cost is mostly
-	// by the message.
+	// Cached writes are sent when this many writes or bytes have gathered, or after lingerDelay. The owner's cost is
+	// mostly per message.
 	lingerMax, lingerBytesMax = 32, 128 << 10
 	lingerTime                = time.Millisecond
-	// restTime is how long they wait when the owner had no room, and how long requests wait for a flush or lookup then.
+	// noSpaceDelay is how long cached writes wait after the owner had no space, and how long requests then wait for a
+	// flush or a lookup.
 	restTime = time.Second
 )
 
-// buffers holds memory for the data of writes, by the power of two that it has.
+// buffers pools the data buffers of writes, indexed by the log2 of their size.
 var buffers [bits.UintSize]sync.Pool //nolint:gochecknoglobals // memory that belongs to nobody
 
 // keepData gives a request a copy of its data.
@@ -52,8 +53,8 @@ func (l *line) enqueue(r *request) {
 	l.count(r)
 }
 
-// count puts a request on the books. One without data weighs by the objects that it may touch: their versions have to
-// fit into the answer to an attach.
+// count sets a request's weight, or counts it as a barrier. A change without data is weighed by the objects that it may
+// touch, because their versions must fit into the reply to an attach.
 func (l *line) count(r *request) {
 	const objectMin, objectWeight = 4 << 10, 256 // bytes
 	_, _, length, changes := events.Range(r.entry.Event)
@@ -67,11 +68,11 @@ func (l *line) count(r *request) {
 	}
 }
 
-// write takes a change of an image that the line may write to.
+// write submits a change of an image that the link has the right to write.
 func (l *line) write(r *request) {
 	l.enqueue(r)
 	h, c := r.hold, &l.cache
-	// Behind a barrier nothing is cached: the barrier may be waiting for just that to be delivered.
+	// Nothing is cached after a barrier, because the barrier may be waiting for the cached writes to be delivered.
 	if l.barriers > 0 || !slices.Contains(c.leases, h.Image) || c.owed.count >= owedMax || c.owed.bytes >= owedBytesMax {
 		l.pump()
 		return
@@ -93,7 +94,7 @@ func (l *line) write(r *request) {
 	}
 }
 
-// pump sends what can be sent.
+// pump sends all requests and calls that can be sent.
 func (l *line) pump() {
 	if l.conn == nil {
 		return
@@ -196,7 +197,7 @@ func (l *line) sendCalls() {
 	}
 }
 
-// advance goes on to the next stage when one is through.
+// advance moves to the next stage when the current one is complete.
 func (l *line) advance() {
 	switch {
 	case l.stage == replaying && (len(l.requests) == 0 || !l.requests[0].replay):
@@ -210,7 +211,7 @@ func (l *line) advance() {
 			l.cache.timer.Reset(restTime)
 			return
 		}
-		// The log goes first: with it a restart would find the client cleared.
+		// Delete the log first. A restart that still found it would treat the client as cleared.
 		if err := l.log.remove(); err != nil {
 			l.logger.Warn("a front log that is not needed any more stays", "error", err)
 		}
@@ -219,7 +220,7 @@ func (l *line) advance() {
 	}
 }
 
-// seenMax bounds the objects that one question names. With more the client counts as having read what is lost.
+// seenMax bounds the objects listed in one recovery call. With more, the client is assumed to have read lost data.
 const seenMax = 50_000
 
 func (l *line) askVerdict() {
@@ -290,8 +291,8 @@ func (l *line) renumber(granted []*hold, renumber func(events.ImageID) events.Im
 	l.save()
 }
 
-// overlapping returns the number of the last write to a range that was answered here and not by the owner, or zero.
-// A read waits for it, which takes a round trip and spares the cache an index.
+// overlapping returns the number of the last cached write to a range that the owner has not acknowledged, or zero. A
+// read waits for that write, which costs a round trip but spares the cache an index.
 func (l *line) overlapping(h *hold, off, length uint64) uint64 {
 	if l.cache.owed.count == 0 {
 		return 0

@@ -19,24 +19,24 @@ import (
 )
 
 const (
-	// connectWait is how often a site that is away is tried. A guest waits meanwhile.
+	// connectDelay is the delay between attempts to reach a site. It is short because a guest is waiting.
 	connectWait = 50 * time.Millisecond
-	// askTime bounds a question that is answered from memory.
+	// queryTimeout bounds a request that is served from memory.
 	askTime = time.Second
 )
 
-// Site says how to reach a site: the fields of [bus.Config].
+// Site has the fields of [bus.Config] that are needed to reach a site.
 type Site struct{ URL, Creds, CA string }
 
-// site is the connection to one.
+// site is the NATS connection to one site.
 type site struct {
 	Site
 	conn    atomic.Pointer[nats.Conn]
-	trouble atomic.Pointer[error] // why there is none
-	cut     wait.Signal           // rung when it is lost
+	trouble atomic.Pointer[error] // why there is no connection
+	cut     wait.Signal           // notified when the connection is lost
 }
 
-// keep keeps the site connected until ctx ends.
+// maintain keeps the site connected until ctx ends.
 func (s *site) keep(ctx context.Context, name string, log *slog.Logger) {
 	for delay := connectWait; ctx.Err() == nil; delay = min(2*delay, 5*connectWait) {
 		closed := make(chan struct{})
@@ -60,7 +60,7 @@ func (s *site) keep(ctx context.Context, name string, log *slog.Logger) {
 	}
 }
 
-// reach returns the connection while it stands.
+// connection returns the NATS connection, or an error while it is down.
 func (s *site) reach() (*nats.Conn, error) {
 	if nc := s.conn.Load(); nc != nil && nc.IsConnected() {
 		return nc, nil
@@ -84,14 +84,14 @@ func (s *site) down() bool {
 	return err != nil
 }
 
-// doubt leaves a server that has fallen silent for another one, sooner than the connection would by itself.
+// reconnectIfSilent switches from an unresponsive server to another, sooner than the NATS client would.
 func (s *site) doubt() {
 	if nc, err := s.reach(); err == nil && nc.FlushTimeout(askTime/2) != nil {
-		_ = nc.ForceReconnect() // it fails only for one that is closed
+		_ = nc.ForceReconnect() // fails only for a closed connection
 	}
 }
 
-// resolve returns a directory that is primary at the site.
+// resolve returns the id of a directory, if it is primary at the site.
 func (s *site) resolve(ctx context.Context, nc *nats.Conn, name events.DirectoryName) (events.DirectoryID, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
@@ -102,7 +102,7 @@ func (s *site) resolve(ctx context.Context, nc *nats.Conn, name events.Directory
 	return d.ID, err
 }
 
-// images names the images of the site's primaries, as far as they answer.
+// images lists the images of those primaries of the site that reply.
 func (s *site) images(ctx context.Context) (names []string, err error) {
 	nc, err := s.reach()
 	if err != nil {

@@ -10,9 +10,9 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// The spare file stores a line's standing while its log cannot grow. It is written in full when the log is opened,
-// because a full disk still lets a file be overwritten, unless it is copy-on-write. Its two halves are used in turn,
-// each for one frame, so a kill in the middle of a write leaves the one before.
+// The spare file stores a link's state while its log cannot grow. It is written in full when the log is opened, because
+// a full disk still allows overwrites, unless it is copy-on-write. Its two halves are used alternately, one frame each,
+// so a kill during a write leaves the previous frame intact.
 const (
 	spareFile      = "spare"
 	spareHalfBytes = 64 << 10
@@ -22,13 +22,13 @@ const (
 type spareRecord struct {
 	Serial uint64 `json:"serial"`
 	Floor  uint64 `json:"floor"`
-	// Generation and End say where the log ended. If it has grown since, it has a later standing.
+	// Generation and End are where the log ended. If the log has grown since, it has a later state.
 	Generation uint64   `json:"generation"`
 	End        int64    `json:"end"`
 	Standing   standing `json:"standing"`
 }
 
-// allocateSpare gives the spare file its size, and keeps what it holds.
+// allocateSpare extends the spare file to its full size, and preserves its content.
 func (l *frontLog) allocateSpare() error {
 	file, err := l.fs.Create(filepath.Join(l.dir, spareFile))
 	if err != nil {
@@ -41,7 +41,7 @@ func (l *frontLog) allocateSpare() error {
 	return errors.Join(err, file.Close())
 }
 
-// writeSpare makes a standing and the log's floor survive the death of the process.
+// writeSpare makes a state and the log's floor survive the death of the process.
 func (l *frontLog) writeSpare(s standing) error {
 	s.Images = nil // only records need them, and the log has those of its records
 	record := spareRecord{l.spareSerial + 1, l.floor, l.head.Generation, l.end, s}
@@ -62,7 +62,7 @@ func (l *frontLog) writeSpare(s standing) error {
 // readSpare returns the newer record of the spare file, or a zero one.
 func readSpare(fsys vfs.FS, dir string) (newer spareRecord, err error) {
 	file, err := vfs.ReadWhole(fsys, filepath.Join(dir, spareFile))
-	if errors.Is(err, fs.ErrNotExist) { // a log of version 0.2.0
+	if errors.Is(err, fs.ErrNotExist) { // a log of release 0.2.0
 		return newer, nil
 	}
 	for _, half := range [][]byte{file, file[min(len(file), spareHalfBytes):]} {

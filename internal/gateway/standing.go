@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/proto/clientproto"
 )
 
-// standing is what a line knows besides its requests, and stores with them.
+// linkState is the state that a link stores in its log, along with the requests.
 type standing struct {
 	Directory events.DirectoryName `json:"directory"`
 	api.ClientStanding
@@ -22,7 +22,7 @@ type standing struct {
 // positions has the position of a gateway's last change to each image that is not shared.
 type positions map[events.ImageID]events.Position
 
-// note counts a request in that stands at a position.
+// record updates the position of the image that a request changes, if that image is tracked.
 func (p positions) note(e events.Entry, at events.Position) {
 	if image, _, _, changes := events.Range(e.Event); changes {
 		if last, tracked := p[image]; tracked {
@@ -31,19 +31,19 @@ func (p positions) note(e events.Entry, at events.Position) {
 	}
 }
 
-// alias says that the requests with some numbers mean another image than they name. Who replays a creation late
-// finds its number given out, and gets another.
+// alias redirects a range of requests from one image id to another. A creation that is replayed late may find its id
+// taken, and then gets another.
 type alias struct {
 	From  events.ImageID `json:"from"`
 	To    events.ImageID `json:"to"`
-	By    uint64         `json:"by"` // the request that has made the image
+	By    uint64         `json:"by"` // the request that created the image
 	First uint64         `json:"first"`
 	Last  uint64         `json:"last"` // [ongoing] until the recovery has ended
 }
 
 const ongoing = math.MaxUint64
 
-// meant returns the image that a request means.
+// resolve returns the image that a request refers to.
 func (s *standing) meant(named events.ImageID, number uint64) events.ImageID {
 	for _, a := range slices.Backward(s.Aliases) {
 		if a.From == named && a.First <= number && number <= a.Last {
@@ -53,7 +53,7 @@ func (s *standing) meant(named events.ImageID, number uint64) events.ImageID {
 	return named
 }
 
-// translate returns a request as the owner is to see it.
+// translate returns a request with its aliases resolved, for the owner.
 func (s *standing) translate(e events.Entry) events.Entry {
 	if len(s.Aliases) == 0 {
 		return e
@@ -66,7 +66,7 @@ func (s *standing) translate(e events.Entry) events.Entry {
 	return e
 }
 
-// made notes which image the replay of a creation has made. It reports whether that is news.
+// recordCreated records which image a replayed creation has made. It reports whether the aliases changed.
 func (s *standing) made(named, made events.ImageID, number uint64) bool {
 	was := s.meant(named, number)
 	if was == made {
@@ -84,8 +84,8 @@ func (s *standing) made(named, made events.ImageID, number uint64) bool {
 	return true
 }
 
-// settle ends the aliases of a recovery with the last request so far. It returns what later ones are to name
-// instead of an image, nil if nothing changes.
+// closeAliases ends the aliases of a recovery at the last request so far. It returns the mapping of image ids for later
+// requests, or nil if no id changes.
 func (s *standing) settle(last uint64) func(events.ImageID) events.ImageID {
 	before := standing{Aliases: slices.Clone(s.Aliases)}
 	if !slices.ContainsFunc(s.Aliases, func(a alias) bool { return a.Last == ongoing }) {
@@ -101,9 +101,9 @@ func (s *standing) settle(last uint64) func(events.ImageID) events.ImageID {
 	return renumber
 }
 
-// describe notes an image that is about to be written to.
+// addImage records an image that is about to be written to.
 func (s *standing) describe(d clientproto.Description) {
-	const most = 1024 // the owner knows the others, unless they are gone
+	const most = 1024 // the owner has the others, unless they were removed
 	s.Images = slices.DeleteFunc(s.Images, func(other clientproto.Description) bool { return other.Subject == d.Subject })
 	s.Images = append(s.Images[max(0, len(s.Images)+1-most):], d)
 }

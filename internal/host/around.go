@@ -18,13 +18,13 @@ import (
 )
 
 const (
-	// aroundSpanMax bounds how far before and after a time the journal is read.
+	// activitySpanMax bounds how far before and after a time the journal is read.
 	aroundSpanMax = 24 * time.Hour
-	// happenedMax bounds the operations in an answer.
+	// operationsMax bounds the operations in one reply.
 	happenedMax = 10_000
 )
 
-// around answers [api.PastAround].
+// activity serves [api.PastAround].
 func (p *Past) around(ctx context.Context, r api.AroundRequest, tell func(rpc.Progress)) (api.Around, error) {
 	if r.Span <= 0 || r.Span > aroundSpanMax {
 		return api.Around{}, fault.New(fault.Usage, "the journal is read up to %v before and after a time, not %v", aroundSpanMax, r.Span)
@@ -56,7 +56,7 @@ func (p *Past) around(ctx context.Context, r api.AroundRequest, tell func(rpc.Pr
 	return c.Around, err
 }
 
-// chronicle sums up the messages of a journal for a person.
+// activitySummary summarizes journal messages for an operator.
 type chronicle struct {
 	api.Around
 	images    map[events.ImageID]string
@@ -65,7 +65,7 @@ type chronicle struct {
 	started   map[events.Position]events.Event
 }
 
-// newChronicle knows the names that a copy has or had at a restore point or in a job, the newest of each.
+// newActivitySummary collects names from the store's jobs, restore points and current state. The newest name wins.
 func newChronicle(r *store.Store) *chronicle {
 	c := &chronicle{
 		Around: api.Around{Minutes: []api.Minute{}, Operations: []api.Happened{}},
@@ -98,7 +98,7 @@ func newChronicle(r *store.Store) *chronicle {
 	return c
 }
 
-// add takes the next message. One that does not count may begin an operation.
+// add processes the next batch. A batch before the span does not count, but may start an operation.
 func (c *chronicle) add(b *events.Batch, counts bool) {
 	for i, entry := range b.Entries {
 		switch e := entry.Event.(type) {
@@ -138,7 +138,8 @@ func (c *chronicle) count(e events.Event, position events.Position, at events.In
 	}
 }
 
-// tell says what an operation has done, and learns the names that it gave; empty for bookkeeping.
+// describe returns a description of an operation and records the names that it assigned. It returns "" for bookkeeping
+// operations.
 func (c *chronicle) tell(intent events.Event, position events.Position) string {
 	image := ""
 	if ids := store.ImagesOf(intent); len(ids) > 0 {

@@ -13,26 +13,26 @@ import (
 	"tidemark/internal/store"
 )
 
-// Catalog describes the images and snapshots of a copy to those who ask.
+// Catalog serves queries about the images and snapshots of a copy.
 type Catalog struct {
 	ID       events.DirectoryID
 	Name     events.DirectoryName
 	Replica  *store.Store
 	ReadOnly bool // the images cannot be written here
-	// Settled returns when the copy shows everything that was answered before. It may be
-	// nil: it does always.
+	// Settled blocks until the store shows every change that was acknowledged before. It is nil if the store always does.
 	Settled func(ctx context.Context) error
-	// CallIn has the journal hold what clients have answered by themselves, until release. It is nil but at an owner.
+	// RecallLeases makes clients deliver their cached writes to the journal, and grants no lease until release is called.
+	// It is set only at an owner.
 	CallIn func(ctx context.Context) (release func(), err error)
-	// Conflicts are shown beside the copy's images. It may be nil: there are none.
+	// Conflicts are listed together with the copy's images. It may be nil.
 	Conflicts *Conflicts
-	// Journal describes the journal that the copy is filled from. Nil: it is not asked.
+	// Journal describes the journal that feeds the copy. If it is nil, journal queries are not served.
 	Journal *Journal
 	// Local finds the content of a local image. It is nil where the site is not primary: there they are empty.
 	Local func(events.ImageID) (*store.Image, bool)
 }
 
-// Handlers answer what can be asked about a copy without changing it.
+// Handlers returns the handlers of the read-only requests about a copy.
 func (c Catalog) Handlers() []rpc.Handler {
 	handlers := []rpc.Handler{
 		on(c, api.ImageList, func(api.Nothing) ([]api.Image, error) { return c.Images(), nil }),
@@ -52,7 +52,7 @@ func (c Catalog) Handlers() []rpc.Handler {
 	return handlers
 }
 
-// on makes a handler of a function that looks at the settled copy.
+// on returns a handler that calls f once the copy has settled.
 func on[Request, Reply any](c Catalog, request string, f func(Request) (Reply, error)) rpc.Handler {
 	return rpc.On(api.HostSubject(c.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		if err := c.settle(ctx); err != nil {
@@ -78,7 +78,7 @@ func (c Catalog) lookup(name string) (*store.Image, error) {
 	return image, nil
 }
 
-// NameOf returns the name by which an image was found; its oldest if it was found by its UUID.
+// NameOf returns the name by which an image was looked up, or its oldest name if it was looked up by UUID.
 func NameOf(image *store.Image, asked string) string {
 	if slices.Contains(image.Names(), asked) {
 		return asked
@@ -97,8 +97,7 @@ func (c Catalog) Images() []api.Image {
 	return append(images, c.Conflicts.describe(c)...)
 }
 
-// Image describes one image, under the name that it was asked by; [fault.NotFound] if
-// there is none of that name.
+// Image describes one image under the requested name. It returns [fault.NotFound] if there is no such image.
 func (c Catalog) Image(name string) (api.Image, error) {
 	image, err := c.lookup(name)
 	if err != nil {
@@ -123,7 +122,7 @@ func (c Catalog) describe(i store.ImageInfo) api.Image {
 	}
 	limit := i.SnapshotLimit
 	if limit == events.SnapshotsMax {
-		limit = 0 // none of its own
+		limit = 0 // the image has no limit of its own
 	}
 	image := api.Image{
 		ID: i.ID, Name: c.Name.Join(i.Name), Image: i.Name, Size: i.Size, ObjectSize: i.ObjectSize,
@@ -142,7 +141,7 @@ func (c Catalog) describe(i store.ImageInfo) api.Image {
 	return image
 }
 
-// parentName names the snapshot that a clone stands on.
+// parentName returns the name of the snapshot that a clone is based on.
 func (c Catalog) parentName(id events.ImageID, snapshot events.SnapshotID) string {
 	parent, ok := c.Replica.Image(id)
 	if !ok {
@@ -182,7 +181,7 @@ func (c Catalog) appendSnapshots(all []api.Snapshot, image *store.Image, name st
 	return all
 }
 
-// DescribeSnapshot describes a snapshot of the image of a name.
+// DescribeSnapshot describes a snapshot of the named image.
 func (c Catalog) DescribeSnapshot(image string, s store.SnapshotInfo) api.Snapshot {
 	return api.Snapshot{
 		ID: s.ID, Name: c.Name.Join(image) + "@" + s.Name, Image: image, Snapshot: s.Name, Size: s.Size,
@@ -191,8 +190,8 @@ func (c Catalog) DescribeSnapshot(image string, s store.SnapshotInfo) api.Snapsh
 	}
 }
 
-// Refusals answer the requests that only a primary can serve. What is this node's alone can
-// be removed here all the same.
+// Refusals returns handlers that reject the requests that only a primary can serve. Conflict images belong to this node
+// alone, so they can still be removed.
 func (c Catalog) Refusals() []rpc.Handler {
 	refuse := func() error {
 		return fault.New(fault.NotPrimary, "directory %s is not primary at this site; change it at its primary, or promote it first", c.Name)
@@ -203,7 +202,7 @@ func (c Catalog) Refusals() []rpc.Handler {
 				return api.Nothing{}, c.Conflicts.Remove(r.Image)
 			}
 			if _, err := c.lookup(r.Image); err != nil && strings.Contains(r.Image, conflictInfix) {
-				return api.Nothing{}, err // it was removed before
+				return api.Nothing{}, err // the conflict image is already removed
 			}
 			return api.Nothing{}, refuse()
 		}),

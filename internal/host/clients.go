@@ -19,25 +19,25 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Clients knows who follows this site's journals and how far each has come: which
-// follower is let in, and what may be trimmed.
+// Clients tracks the followers of this site's journals and their positions. It decides which followers are admitted and
+// what may be trimmed.
 type Clients struct {
 	Peers      *peers.Peers
 	positions  *applier.Positions
 	node       site.Node
 	poolsRead  chan struct{}
-	admissions wait.Signal // is rung when Peers has changed
+	admissions wait.Signal // notified when Peers changes
 }
 
-// NewClients returns a fold that knows nobody yet.
+// NewClients returns an empty fold.
 func NewClients(node site.Node) *Clients {
 	return &Clients{Peers: peers.New(), positions: applier.NewPositions(), node: node, poolsRead: make(chan struct{})}
 }
 
-// Self is the name under which this node's own replicas keep their commit positions.
+// Self returns the client name under which this node's copies publish their commit positions.
 func (c *Clients) Self() string { return clientName(c.node.Site.Name, c.node.Name) }
 
-// As returns the client's name and the site's UUID by which this node is known to a peer that it follows.
+// IdentityAt returns the client name and site UUID that this node uses when it follows a peer.
 func (c *Clients) As(peer events.PeerAdded) (client, site string) {
 	site, name := c.node.Site.UUID, c.node.Site.Name
 	if peer.SameSite {
@@ -62,7 +62,7 @@ func (c *Clients) Follow(ctx context.Context, b *bus.Bus) error {
 	return group.Wait()
 }
 
-// Known returns when everything that was said before is in the folds.
+// AwaitLoaded blocks until the folds contain all previously published facts.
 func (c *Clients) Known(ctx context.Context) error {
 	for _, read := range []<-chan struct{}{c.poolsRead, c.positions.Known()} {
 		select {
@@ -82,21 +82,20 @@ func (c *Clients) Admit(pool, site string) error {
 	return c.Peers.Check(pool, site)
 }
 
-// Needed returns the position below which nobody needs a directory's journal. A site that
-// is no peer of the pool any more holds nothing, nor does the one that is primary: what it
-// committed here is from before.
+// Needed returns the position below which no client needs a directory's journal. It ignores sites that are no longer
+// peers of the pool, and the primary site, whose commit positions here predate its promotion.
 func (c *Clients) Needed(id events.DirectoryID, pool, primary string) events.Position {
 	return c.positions.Needed(id, c.Self(), func(f events.PositionCommitted) bool {
 		return f.Site == c.node.Site.UUID || f.Site != primary && c.Peers.Has(pool, f.Site)
 	})
 }
 
-// Of returns what is known of a directory's clients, by name.
+// Of returns the records of a directory's clients, sorted by name.
 func (c *Clients) Of(id events.DirectoryID) []events.PositionCommitted {
 	return c.positions.Clients(id)
 }
 
-// Others returns the clients of a directory but this node's own copy, by name.
+// Others is [Clients.Of] without this node's own copy.
 func (c *Clients) Others(id events.DirectoryID) []events.PositionCommitted {
 	return slices.DeleteFunc(c.Of(id), func(f events.PositionCommitted) bool { return f.Client == c.Self() })
 }
@@ -106,23 +105,22 @@ func (c *Clients) Copies(id events.DirectoryID) []events.PositionCommitted {
 	return slices.DeleteFunc(c.Others(id), func(f events.PositionCommitted) bool { return f.Site != c.node.Site.UUID })
 }
 
-// Own returns the last word on this node's own copy; false if it is no client.
+// Own returns the latest record of this node's own copy, and false if that copy is not a client.
 func (c *Clients) Own(id events.DirectoryID) (events.PositionCommitted, bool) {
 	f, sequence := c.positions.Last(id, c.Self())
 	return f, sequence > 0 && f.State != events.ClientRemoved
 }
 
-// Stranger reports whether a client is of a site that is no peer of the pool any more.
+// IsFormerPeer reports whether a client belongs to a site that is no longer a peer of the pool.
 func (c *Clients) Stranger(pool string, f events.PositionCommitted) bool {
 	return f.Site != c.node.Site.UUID && !c.Peers.Has(pool, f.Site)
 }
 
-// Disconnected names the clients that a directory's journal does not wait for any more.
+// Disconnected returns the clients for which a directory's journal no longer retains entries.
 func (c *Clients) Disconnected(id events.DirectoryID) []string { return c.positions.Disconnected(id) }
 
-// Register makes a client of a directory's journal known before anything that it needs
-// can be trimmed. [fault.Denied]: it calls itself this node's own copy, of which nobody else
-// may speak.
+// Register records a client of a directory's journal before anything that it needs can be trimmed. It returns
+// [fault.Denied] if the client uses the name of this node's own copy.
 func (c *Clients) Register(ctx context.Context, b *bus.Bus, f events.PositionCommitted) error {
 	if f.Client == c.Self() {
 		return fault.New(fault.Denied, "client %q is this node's own copy", f.Client)
@@ -135,7 +133,7 @@ func (c *Clients) Register(ctx context.Context, b *bus.Bus, f events.PositionCom
 	}
 	last, _ := c.positions.Last(f.Directory, f.Client)
 	f.Starts = last.Starts
-	if f.Site != c.node.Site.UUID { // a copy here announces by itself, and its tenure rules out a twin
+	if f.Site != c.node.Site.UUID { // a copy at this site publishes its own position, and its fencing token rules out duplicates
 		c.positions.Said(f.Directory, f.Client, rpc.Caller(ctx), f.Mark)
 	}
 	if err := c.publish(ctx, b, f, events.ClientConnected); err != nil {
@@ -144,10 +142,9 @@ func (c *Clients) Register(ctx context.Context, b *bus.Bus, f events.PositionCom
 	return c.returned(ctx, b, f)
 }
 
-// Disconnect makes the journal of a directory stop waiting for a client, or for all but
-// this node's own copy if name is empty, and returns whom that concerned: those that
-// were disconnected already are left out. [fault.NotFound]: there is no such client.
-// [fault.Usage]: it is this node's own copy.
+// Disconnect stops retaining a directory's journal for a client or, if name is empty, for all clients except this
+// node's own copy. It returns the clients that were not already disconnected. The error is [fault.NotFound] for an
+// unknown client, and [fault.Usage] for this node's own copy.
 func (c *Clients) Disconnect(ctx context.Context, b *bus.Bus, id events.DirectoryID, name string) ([]events.PositionCommitted, error) {
 	if name == c.Self() {
 		return nil, fault.New(fault.Usage, "client %q is the primary's own copy: its journal cannot do without it", name)
@@ -170,8 +167,7 @@ func (c *Clients) Disconnect(ctx context.Context, b *bus.Bus, id events.Director
 	return done, nil
 }
 
-// Unregister makes a client one no more, until it is let in again. [fault.NotFound]:
-// there is no such client.
+// Unregister removes a client until it is admitted again. It returns [fault.NotFound] for an unknown client.
 func (c *Clients) Unregister(ctx context.Context, b *bus.Bus, id events.DirectoryID, name string) error {
 	found, err := c.find(id, name)
 	if err != nil {
@@ -192,9 +188,9 @@ func (c *Clients) Dismiss(ctx context.Context, b *bus.Bus, id events.DirectoryID
 	return c.forget(ctx, b, id, func(f events.PositionCommitted) bool { return f.Client == name })
 }
 
-// Overrule says again that clients are not connected which call themselves so: the
-// stream keeps only the last word on each, and whoever reads it from the start must
-// not find theirs. One that was let in meanwhile stays.
+// Overrule republishes the state of disconnected clients that have since reported themselves as connected. The stream
+// retains only the latest record of each client, so a new reader would otherwise see their report. A client that was
+// admitted again in the meantime is not affected.
 func (c *Clients) Overrule(ctx context.Context, b *bus.Bus, id events.DirectoryID) error {
 	for _, f := range c.positions.Overruled(id) {
 		again := f
@@ -206,21 +202,21 @@ func (c *Clients) Overrule(ctx context.Context, b *bus.Bus, id events.DirectoryI
 	return nil
 }
 
-// KeepIdle keeps for how long a client has committed nothing since it said f, so that whoever
-// owns the directory next goes on counting. If it has said something newer, that stands.
+// RecordIdle records how long a client has committed nothing since it reported f, so that the directory's next owner
+// continues the count. A newer report of the client takes precedence.
 func (c *Clients) KeepIdle(ctx context.Context, b *bus.Bus, f events.PositionCommitted, idle time.Duration) error {
 	idled := f
 	idled.Idle = idle
 	return c.restate(ctx, b, f, idled)
 }
 
-// restate replaces what is known of a client, unless something newer was said of it.
+// restate replaces a client's record with f, unless there is a newer record than known.
 func (c *Clients) restate(ctx context.Context, b *bus.Bus, known, f events.PositionCommitted) error {
 	last, seq := c.positions.Last(f.Directory, f.Client)
 	if last != known {
 		return nil
 	}
-	f.Incarnation, f.Epoch = "", 0 // it is not the client who says so
+	f.Incarnation, f.Epoch = "", 0 // the record does not come from the client itself
 	seq, err := b.PublishOver(ctx, events.StreamPositions, seq, &f)
 	if errors.Is(err, bus.ErrOvertaken) {
 		return nil
@@ -232,7 +228,7 @@ func (c *Clients) restate(ctx context.Context, b *bus.Bus, known, f events.Posit
 	return nil
 }
 
-// find returns the client of that name, or all others if it is empty.
+// find returns the named client or, if name is empty, all clients except this node's own copy.
 func (c *Clients) find(id events.DirectoryID, name string) ([]events.PositionCommitted, error) {
 	others := c.Others(id)
 	if name == "" {
@@ -249,10 +245,10 @@ func (c *Clients) find(id events.DirectoryID, name string) ([]events.PositionCom
 	return nil, fault.New(fault.NotFound, "the journal has no client %q", name)
 }
 
-// publish says in which state a client is now.
+// publish records a client's new state.
 func (c *Clients) publish(ctx context.Context, b *bus.Bus, f events.PositionCommitted, state events.ClientState) error {
 	f.State, f.At = state, events.InstantOf(time.Now())
-	f.Incarnation, f.Epoch = "", 0 // it is not the client who says so
+	f.Incarnation, f.Epoch = "", 0 // the record does not come from the client itself
 	seq, err := b.Publish(ctx, events.StreamPositions, &f)
 	if err != nil {
 		return fmt.Errorf("client %s: %w", f.Client, err)
@@ -261,15 +257,14 @@ func (c *Clients) publish(ctx context.Context, b *bus.Bus, f events.PositionComm
 	return nil
 }
 
-// Gate is where followers of a directory are let in, whose journal is behind a tail.
+// Admission admits the followers of one directory, in step with the applier that trims its journal.
 type Gate struct {
 	*Service
 	Tail *applier.Applier
 }
 
-// Register makes a follower known at a mark that the journal still continues, and no
-// trim comes between. [applier.ErrTrimmed]: the journal does not reach back that far; the
-// follower is not waited for.
+// Register records a follower at a mark that the journal still continues, with no trim in between. If the journal does
+// not reach back that far, it returns [applier.ErrTrimmed] and retains nothing for the follower.
 func (g Gate) Register(ctx context.Context, f events.PositionCommitted) error {
 	return g.Tail.BetweenTrims(ctx, func(begins events.Position) error {
 		if begins > f.Mark.Position {

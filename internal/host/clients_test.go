@@ -30,7 +30,7 @@ func foldClients(t *testing.T) (at *sitetest.Site, clients *host.Clients, report
 	return at, clients, report, stopFold
 }
 
-// POSITIONS keeps one message of a client, so a report can replace a disconnect before anybody has read that.
+// POSITIONS retains one message for each client, so a report can replace a disconnect before any reader has seen it.
 func TestDisconnectOutlastsConcurrentReport(t *testing.T) {
 	t.Parallel()
 	at, clients, report, _ := foldClients(t)

@@ -13,47 +13,44 @@ import (
 )
 
 const (
-	// compactionAge is how long after a copy had nothing to give back it is looked at again, at
-	// first, and compactionAgeMax in the end.
+	// compactionDelayMin and compactionDelayMax bound the backoff between checks while there is nothing to reclaim.
 	compactionAge    = time.Second
 	compactionAgeMax = 8 * time.Second
-	// compactionRest is how much longer than a step lasted the next one waits: the disk
-	// belongs to the writers.
+	// compactionPauseFactor is the ratio of the pause after a step to the step's duration. Writers have priority on the
+	// disk.
 	compactionRest = 3
-	// compactionRestMax bounds that: a step that seemed to last for hours was this process
-	// standing still.
+	// compactionPauseMax bounds that pause. A step that seems to take hours means that the process was suspended.
 	compactionRestMax = time.Minute
-	// holdAge is how long a follower that copies objects may ask for nothing before
-	// compaction goes on without it.
+	// pinTimeout is how long a follower that copies objects may send no request before compaction resumes.
 	holdAge = 60 * time.Second
 )
 
-// Compactable is a [*store.Compactor], as far as [Compaction] needs it.
+// Compactable is the part of [*store.Compactor] that [Compaction] needs.
 type Compactable interface {
 	Compact(ctx context.Context) (more bool, err error)
 	Idle() bool
 	PinLayers() (release func())
 }
 
-// Compaction gives back the space that a copy needs no more, step by step, but not while a
-// follower copies its layers: that would have to begin again.
+// Compaction reclaims a copy's unused space, step by step. It merges no layers while a follower copies them, because
+// the follower would have to start over.
 type Compaction struct {
 	copy  Compactable
 	ready func() bool
 	stir  *wait.Signal
 
 	mu      sync.Mutex
-	holds   map[uint64]time.Time // those in force, by name, and until when
-	release func()               // of the copy's own hold, while there are any
+	holds   map[uint64]time.Time // the expiry of each active pin, by id
+	release func()               // unpins the store's layers; valid while there are pins
 }
 
-// NewCompaction returns the compaction of a copy, which does nothing until it runs, and
-// while the copy is not ready: not before it has replayed what it had applied.
+// NewCompaction returns the compaction of a copy. It takes steps only while ready reports true, which must not be
+// before the copy has replayed all that it had applied.
 func NewCompaction(c Compactable, ready func() bool) *Compaction {
 	return &Compaction{copy: c, ready: ready, holds: map[uint64]time.Time{}}
 }
 
-// Run takes steps until ctx ends or one fails.
+// Run compacts until ctx ends or a step fails.
 func (c *Compaction) Run(ctx context.Context) error {
 	defer c.end(func(uint64, time.Time) bool { return true })
 	for looks, idle := c.stir.Poller(), compactionAge; ctx.Err() == nil; {
@@ -66,7 +63,7 @@ func (c *Compaction) Run(ctx context.Context) error {
 			return fmt.Errorf("compact: %w", err)
 		case more:
 			idle = compactionAge
-			c.stir.Notify() // the copy amounts to less
+			c.stir.Notify() // the copy's size has changed
 			wait.Sleep(ctx, min(compactionRest*time.Since(started), compactionRestMax))
 		default:
 			looks.Next(ctx, idle, settled)
@@ -85,21 +82,21 @@ func (c *Compaction) step(ctx context.Context) (more, settled bool, err error) {
 	return more, err == nil && !more && c.copy.Idle(), err
 }
 
-// Pin keeps layers from being merged, and names what keeps them so, until that is let go or
-// nobody has renewed it for holdAge.
+// Pin prevents layers from being merged and returns the pin's id. The pin lasts until it is released, or is not renewed
+// for pinTimeout.
 func (c *Compaction) Pin() uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.holds) == 0 {
 		c.release = c.copy.PinLayers()
 	}
-	c.stir.Notify() // the hold has to run out
+	c.stir.Notify() // Run must wake up to expire the pin
 	hold := rand.Uint64() | 1
 	c.holds[hold] = time.Now().Add(holdAge)
 	return hold
 }
 
-// Renew prolongs a hold. One that has ended cannot be: [fault.NotReady].
+// Renew extends a pin. It returns [fault.NotReady] if the pin has ended.
 func (c *Compaction) Renew(hold uint64) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -110,12 +107,12 @@ func (c *Compaction) Renew(hold uint64) error {
 	return nil
 }
 
-// LetGo ends a hold; one that has ended stays so.
+// Unpin releases a pin. It is idempotent.
 func (c *Compaction) LetGo(hold uint64) {
 	c.end(func(name uint64, _ time.Time) bool { return name == hold })
 }
 
-// end ends the holds that which selects.
+// end releases the pins that match.
 func (c *Compaction) end(which func(name uint64, until time.Time) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -8,14 +8,14 @@ import (
 	"tidemark/events"
 )
 
-// reported is what a directory's holder has said last of its copy.
+// reportedCondition is the condition that the host last published for its copy.
 type reported struct {
-	mu        sync.Mutex // held while it is published, so that the newest in the log is the newest here
+	mu        sync.Mutex // held while publishing, so that the log and this field agree on the newest condition
 	condition events.Condition
 }
 
-// Report says under the tenure in which condition this node's copy is, unless that was said last. cause is why it
-// is not sound. After an error the next call publishes whatever it is given: the log may hold either.
+// Report publishes the condition of this node's copy under the fencing token, unless it is unchanged. cause is why the
+// copy is unhealthy. After an error the next call always publishes, because the log may have either condition.
 func (d *Directory) Report(ctx context.Context, condition events.Condition, cause error) error {
 	d.reported.mu.Lock()
 	defer d.reported.mu.Unlock()

@@ -19,34 +19,33 @@ import (
 	"tidemark/internal/store"
 )
 
-// refusedNote is the file, in the folder of a copy that was given up, that says what is
-// shown of it.
+// conflictMarkerFile lists, in the folder of a replaced copy, which of its images are shown.
 const refusedNote = "refused.json"
 
-// conflictInfix stands between an image's name and where its copy ended.
+// conflictInfix separates an image's name from the position at which its copy ended.
 const conflictInfix = ".conflict-"
 
-// The metadata of an image that keeps a client's refused writes: the name of the image that was meant, and the client.
+// Metadata keys of an image that stores a client's refused writes: the name of the intended image, and the client.
 const (
 	ConflictOfKey     = "conflict-of"
 	ConflictClientKey = "conflict-client"
 )
 
-// ConflictName returns the name under which what was refused of an image at a position is kept.
+// ConflictName returns the name of the conflict image for the writes to an image that were refused at a position.
 func ConflictName(image string, at events.Position) string {
 	return events.DeriveName(image, conflictInfix+at.String())
 }
 
-// refusal is what is shown of a copy that was given up.
+// conflictMarker is the content of conflictMarkerFile.
 type refusal struct {
 	Ended  events.Position  `json:"ended"` // where its history ended
 	Images []events.ImageID `json:"images"`
-	// Diverged is set if a repair has replaced the copy, and nil if an operator gave it up.
+	// Diverged is set if a repair replaced the copy, and nil if an operator discarded it.
 	Diverged *divergence `json:"diverged,omitempty"`
 }
 
-// NoteRefused notes, durably, what is to be shown of the copy in dir once it is given up. As
-// long as it is not, the note means nothing.
+// MarkRefused durably records which images of the copy in dir are shown once the copy is replaced. Until then the
+// marker has no effect.
 func NoteRefused(fsys vfs.FS, dir string, ended events.Position, images []events.ImageID) error {
 	return writeRefusal(fsys, dir, refusal{Ended: ended, Images: images})
 }
@@ -67,32 +66,30 @@ func readRefusal(fsys vfs.FS, dir string) (r refusal, err error) {
 	return r, json.Unmarshal(data, &r)
 }
 
-// Conflicts are the images of those copies of a directory that a resync gave up and that
-// were to be kept: read-only, under the name of each with where its history ended. They are
-// of this node alone, and of no history: they stay, whatever becomes of the directory here,
-// until each is removed. A nil one has none.
+// Conflicts are the images of the copies of a directory that a resync replaced and preserved. They are read-only, and
+// each name ends with the position at which the copy's history ended. They belong to this node alone and to no history,
+// so they stay until each is removed, whatever happens to the directory here. A nil Conflicts is empty.
 //
-// Images that were removed at the primary and are kept for a while ([Trash]) are found here in the same
-// way, but are not listed.
+// Images in the [Trash] are looked up here in the same way, but are not listed.
 type Conflicts struct {
 	fs   vfs.FS
 	dir  string // of the node's copy
 	log  *slog.Logger
 	mu   sync.Mutex
 	kept []*refused
-	own  *store.Store // the node's copy, for its trash; nil: that is not shown
+	own  *store.Store // the node's copy, for its trash; nil if that trash is not shown
 }
 
-// refused is one copy that was given up.
+// replacedCopy is one preserved copy.
 type refused struct {
 	folder  string
 	shown   refusal
 	replica *store.Store
-	gone    map[events.ImageID]chan struct{} // each closed when its image is shown no more
+	gone    map[events.ImageID]chan struct{} // each is closed when its image is no longer shown
 }
 
-// OpenConflicts opens what was kept beside the copy in dir. What cannot be opened is logged,
-// and stays as it is: it must not keep the directory from being served.
+// OpenConflicts opens the preserved copies next to the copy in dir. One that cannot be opened is logged and left
+// untouched, because it must not prevent the directory from being served.
 func OpenConflicts(fsys vfs.FS, dir string, log *slog.Logger) *Conflicts {
 	c := &Conflicts{fs: fsys, dir: dir, log: log}
 	folders, err := store.RefusedFolders(fsys, dir)
@@ -108,7 +105,7 @@ func OpenConflicts(fsys vfs.FS, dir string, log *slog.Logger) *Conflicts {
 			log.Error("conflict images cannot be shown", "folder", folder, "error", err)
 			continue
 		}
-		if kept.spent() { // the removal of the last one was interrupted
+		if kept.spent() { // the removal of its last image was interrupted
 			if err := errors.Join(kept.replica.Close(), store.Destroy(fsys, folder)); err != nil {
 				log.Error("a copy of which nothing is shown cannot be removed", "folder", folder, "error", err)
 			}
@@ -126,7 +123,7 @@ func openRefused(fsys vfs.FS, folder string) (*refused, error) {
 	}
 	shown, err := readRefusal(fsys, folder)
 	if errors.Is(err, fs.ErrNotExist) && len(r.Images()) == 0 {
-		err = nil // it is kept for its trash alone
+		err = nil // the copy is preserved only for its trash
 	}
 	if err != nil {
 		return nil, errors.Join(err, r.Close())
@@ -156,7 +153,7 @@ func (c *Conflicts) Close() error {
 	return errors.Join(errs...)
 }
 
-// conflict is one image that is shown of a copy that was given up.
+// conflict is one shown image of a replaced copy.
 type conflict struct {
 	of    *refused
 	image *store.Image
@@ -164,7 +161,7 @@ type conflict struct {
 
 func (k conflict) name() string { return ConflictName(k.image.Name(), k.of.shown.Ended) }
 
-// all returns the conflict images, by name. It is called under the lock.
+// all returns the conflict images, sorted by name. The caller holds mu.
 func (c *Conflicts) all() []conflict {
 	var all []conflict
 	for _, k := range c.kept {
@@ -178,7 +175,7 @@ func (c *Conflicts) all() []conflict {
 	return all
 }
 
-// find returns the conflict image of a name. It is called under the lock.
+// find returns the named conflict image. The caller holds mu.
 func (c *Conflicts) find(name string) (conflict, bool) {
 	if !strings.Contains(name, conflictInfix) {
 		return conflict{}, false
@@ -205,7 +202,7 @@ func (c *Conflicts) Names() []string {
 	return names
 }
 
-// Has reports whether there is a conflict image of a name.
+// Has reports whether the name belongs to a conflict image or to an image in the trash.
 func (c *Conflicts) Has(name string) bool {
 	if c == nil {
 		return false
@@ -219,8 +216,7 @@ func (c *Conflicts) Has(name string) bool {
 	return err == nil
 }
 
-// Export opens a conflict image, or a snapshot of it, for reading; [fault.NotFound] if there
-// is none of that name.
+// Export opens a conflict image, or a snapshot of it, for reading. It returns [fault.NotFound] if there is none.
 func (c *Conflicts) Export(name events.ImageName) (nbd.Device, error) {
 	if c == nil {
 		return nil, fault.New(fault.NotFound, "there is no image %q", name)
@@ -241,7 +237,7 @@ func (c *Conflicts) Export(name events.ImageName) (nbd.Device, error) {
 	return e, nil
 }
 
-// Remove stops showing a conflict image, for good, and removes its copy with the last one.
+// Remove permanently removes a conflict image. Its copy is deleted with its last image.
 func (c *Conflicts) Remove(name string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -278,7 +274,7 @@ func (c *Conflicts) describe(directory Catalog) []api.Image {
 	for _, k := range c.all() {
 		from := Catalog{ID: directory.ID, Name: directory.Name, Replica: k.of.replica, ReadOnly: true}
 		image := from.describe(k.image.Info())
-		image.ConflictOf, image.UUID = image.Image, "" // which would find the image that has taken its place
+		image.ConflictOf, image.UUID = image.Image, "" // the UUID would resolve to the image that replaced it
 		image.Image, image.Name, image.Names = k.name(), directory.Name.Join(k.name()), []string{k.name()}
 		images = append(images, image)
 	}

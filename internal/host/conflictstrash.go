@@ -12,10 +12,10 @@ import (
 	"tidemark/internal/store"
 )
 
-// removedInfix stands between an image's name and the entry that removed it.
+// removedInfix separates an image's name from the position of the entry that removed it.
 const removedInfix = ".removed-"
 
-// trashed is an image that was removed and is kept: in the node's copy, or in one whose place was taken.
+// trashed is a removed image that is retained, in the node's copy or in a replaced one.
 type trashed struct {
 	store.Trashed
 	in *store.Store
@@ -25,15 +25,14 @@ func (t trashed) name() string {
 	return events.DeriveName(t.Image.Name, removedInfix+t.At.String())
 }
 
-// showTrash has the images found, too, that are kept in the node's own copy.
+// showTrash includes the trash of the node's own copy in lookups.
 func (c *Conflicts) showTrash(own *store.Store) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.own = own
 }
 
-// trash returns the images that were removed and are kept, those of the oldest copies first. It is
-// called under the lock.
+// trash returns the retained images, those of the oldest copies first. The caller holds mu.
 func (c *Conflicts) trash() []trashed {
 	var all []trashed
 	add := func(in *store.Store) {
@@ -50,10 +49,9 @@ func (c *Conflicts) trash() []trashed {
 	return all
 }
 
-// findTrash returns the image that is kept under a name; [fault.NotFound] if there is none. It is
-// called under the lock.
+// findTrash returns the retained image with a name, or [fault.NotFound]. The caller holds mu.
 func (c *Conflicts) findTrash(name string) (trashed, error) {
-	if strings.Contains(name, removedInfix) { // else nobody needs to wait for the applier
+	if strings.Contains(name, removedInfix) { // other lookups need not wait for the applier
 		for _, t := range c.trash() {
 			if t.name() == name {
 				return t, nil
@@ -63,7 +61,7 @@ func (c *Conflicts) findTrash(name string) (trashed, error) {
 	return trashed{}, fault.New(fault.NotFound, "no removed image is kept as %q", name)
 }
 
-// exportTrash opens an image that was removed for reading. It is called under the lock.
+// exportTrash opens a retained image for reading. The caller holds mu.
 func (c *Conflicts) exportTrash(name events.ImageName) (nbd.Device, error) {
 	t, err := c.findTrash(name.Image)
 	if err != nil || name.Snapshot != "" {
@@ -75,7 +73,7 @@ func (c *Conflicts) exportTrash(name events.ImageName) (nbd.Device, error) {
 	}, nil
 }
 
-// removeTrash gives up the image that is kept under a name. It is called under the lock.
+// removeTrash deletes the retained image with a name. The caller holds mu.
 func (c *Conflicts) removeTrash(name string) error {
 	t, err := c.findTrash(name)
 	if err != nil {
@@ -88,7 +86,7 @@ func (c *Conflicts) removeTrash(name string) error {
 	return nil
 }
 
-// removeSpent removes the copies of which nothing is shown any more. It is called under the lock.
+// removeEmpty deletes the replaced copies that have nothing left to show. The caller holds mu.
 func (c *Conflicts) removeSpent() error {
 	var errs []error
 	c.kept = slices.DeleteFunc(c.kept, func(k *refused) bool {

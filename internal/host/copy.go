@@ -15,40 +15,40 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Copy is one opening of a copy of a directory: a replica, the journal that feeds it, and the tail between
-// the two. It is used inside [applier.Applier.While], and closed after that.
+// Copy is one opening of a directory's copy: a store, the journal that feeds it, and the applier between the two. It is
+// used inside [applier.Applier.While] and closed afterwards.
 type Copy struct {
 	Dir     *Directory
 	Replica *store.Store
 	Journal *bus.Log
 	Tail    *applier.Applier
-	// Heads and Past are nil unless [Open] has made the copy: nobody follows the others. Nor is one compacted that
-	// is only prepared.
+	// Heads and History are set only by [Open], because other copies have no followers. Compaction is nil for a staging
+	// copy.
 	Heads      *Heads
 	Compaction *Compaction
 	Past       *Past
 	Conflicts  *Conflicts // nil before [Copy.OpenConflicts]
 
 	borrowed bool
-	prepared bool // it is being filled beside the node's copy, which is background work
+	prepared bool // it is being filled next to the node's copy, as background work
 	ended    chan struct{}
 }
 
-// Opening is what differs by role in how the node's copy is opened.
+// OpenOptions are the parts of [Open] that differ by role.
 type Opening struct {
 	Replica func(context.Context) (*store.Store, error)
 	Journal func(context.Context, *store.Store) (*bus.Log, error)
-	// Tail is completed as [NewCopy] says, and trims what no client of the journal needs.
+	// Applier is completed as described at [NewCopy], and set to trim what no client of the journal needs.
 	Tail applier.Config
-	// Primary returns the UUID of the other site that is primary, if one is known: the journal keeps nothing
-	// for it. It may be nil.
+	// Primary returns the UUID of the other site that is primary, if one is known. The journal retains nothing for that
+	// site. It may be nil.
 	Primary func() string
-	// Compactable reports whether layers may be merged. It may be nil: as soon as the copy is tended.
+	// Compactable reports whether layers may be merged. If it is nil, they may be as soon as [Copy.Maintain] runs.
 	Compactable func() bool
 }
 
-// Open opens the node's copy of a directory with this site's journal, which others may follow. A copy that a
-// resync has prepared takes its place first, if that was decided.
+// Open opens the node's copy of a directory with this site's journal, which other copies may follow. If a resync has
+// committed to its staging copy, that first replaces the node's copy.
 func Open(ctx context.Context, d *Directory, o Opening) (*Copy, error) {
 	s := d.Service
 	if err := s.Replace(d.ID, d.Name); err != nil {
@@ -59,7 +59,7 @@ func Open(ctx context.Context, d *Directory, o Opening) (*Copy, error) {
 		return nil, err
 	}
 	var journal *bus.Log
-	if err = store.DropFork(s.FS, d.Folder()); err == nil { // what a restore left would keep files shared
+	if err = store.DropFork(s.FS, d.Folder()); err == nil { // a fork left by a restore would keep files shared
 		journal, err = o.Journal(ctx, r)
 	}
 	if err != nil {
@@ -81,24 +81,25 @@ func Open(ctx context.Context, d *Directory, o Opening) (*Copy, error) {
 	return c, nil
 }
 
-// NewCopy returns the copy of a replica with a journal of its own. It sets Replica, Log, Logger, Stir and NoteSafe
-// of cfg.
+// NewCopy returns a copy that has its own journal. It fills in the store, journal, logger and wake-up signal of cfg,
+// and whether the safe mark is recorded.
 func NewCopy(d *Directory, r *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
 	cfg.NoteSafe = d.Service.Durability != bus.Relaxed
 	return assemble(d, r, journal, cfg)
 }
 
-// Borrow returns a copy that is fed from the journal of another, at this site or at any. It never appends to
-// that journal and never trims it. After a crash it replays from there, so the journal's holder has to know it
-// as a client: committed is called after each checkpoint, to say what the copy needs no more.
+// Borrow returns a staging copy that is fed from another copy's journal, at any site. It never appends to that journal
+// or trims it. It replays from there after a crash, so it must be a client of the journal. committed is called after
+// each checkpoint, to report what the copy no longer needs.
 func Borrow(d *Directory, r *store.Store, journal *bus.Log, committed func(context.Context, events.Mark) error) *Copy {
 	c := assemble(d, r, journal, applier.Config{Account: d.Service.Bus.Account(), OnCommit: committed})
 	c.borrowed, c.prepared = true, true
 	return c
 }
 
-// BorrowAsSeated is [Borrow] for the node's own copy in the seat of a copy, which stays: it is compacted, and
-// notes what an owner would who opens the files next. cfg is completed as [NewCopy] says.
+// BorrowAsSeated is [Borrow] for the node's own, permanent copy in a standby's seat. That copy is compacted, and
+// records the safe mark as an owner does, because an owner may open its files next. cfg is completed as described at
+// [NewCopy].
 func BorrowAsSeated(d *Directory, r *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
 	cfg.Gathered = true
 	c := NewCopy(d, r, journal, cfg)
@@ -118,12 +119,12 @@ func assemble(d *Directory, r *store.Store, journal *bus.Log, cfg applier.Config
 // Borrowed reports whether the journal is another copy's.
 func (c *Copy) Borrowed() bool { return c.borrowed }
 
-// OpenConflicts opens what resyncs have given up and kept beside the copy.
+// OpenConflicts opens the copies that resyncs have replaced and preserved.
 func (c *Copy) OpenConflicts() {
 	c.Conflicts = OpenConflicts(c.Dir.Service.FS, c.Dir.Folder(), c.Dir.Log)
 }
 
-// CatchUp carries the journal into the replica, up to its present end.
+// CatchUp applies the journal to the store, up to its current end.
 func (c *Copy) CatchUp(ctx context.Context) error {
 	if err := c.Tail.Replay(ctx); err != nil {
 		return err
@@ -131,10 +132,10 @@ func (c *Copy) CatchUp(ctx context.Context) error {
 	return c.Tail.Drain(ctx)
 }
 
-// AmendHead adds to a head what only the holder in one role knows.
+// AmendHead adds role-specific fields to a head.
 type AmendHead func(head *events.HeadAdvanced, now time.Time)
 
-// Tend has a group announce heads, give space back and tell of damage, until ctx ends.
+// Maintain starts goroutines in group that publish heads, compact and report damage, until ctx ends.
 func (c *Copy) Tend(ctx context.Context, group *errgroup.Group, amend AmendHead) {
 	group.Go(func() error {
 		return c.Tail.Heads(ctx, func(marks applier.Marks, moved bool) time.Duration { return c.sendHead(marks, moved, amend) })
@@ -143,11 +144,11 @@ func (c *Copy) Tend(ctx context.Context, group *errgroup.Group, amend AmendHead)
 	group.Go(func() error { return c.Dir.Damage().Run(ctx, c.Replica) })
 }
 
-// SendHead announces the head once, for a copy that is not tended.
+// SendHead publishes the head once, for a copy on which [Copy.Maintain] does not run.
 func (c *Copy) SendHead(amend AmendHead) { c.sendHead(c.Tail.Marks(), true, amend) }
 
-// sendHead tells followers how far the journal is logged and safe. That includes what the copy holds back: a
-// delay is of this site alone.
+// sendHead publishes how far the journal is logged and safe. That includes entries that a delayed copy has not applied,
+// because the delay is local to this site.
 func (c *Copy) sendHead(marks applier.Marks, moved bool, amend AmendHead) (again time.Duration) {
 	again, err := c.Heads.tell(c.Tail.LastSequence(), moved, func() *events.HeadAdvanced {
 		now := time.Now()
@@ -166,7 +167,7 @@ func (c *Copy) Catalog() Catalog {
 	return Catalog{ID: c.Dir.ID, Name: c.Dir.Name, Replica: c.Replica, Conflicts: c.Conflicts}
 }
 
-// Source lets followers copy and follow the copy; see [SyncSource] for complete.
+// Source returns the [SyncSource] that serves the copy's followers. See there for complete.
 func (c *Copy) Source(complete func() bool) SyncSource {
 	s := c.Dir.Service
 	return SyncSource{
@@ -176,7 +177,7 @@ func (c *Copy) Source(complete func() bool) SyncSource {
 	}
 }
 
-// Reports takes what the copy's followers say of themselves.
+// Reports returns the receiver of the followers' position reports.
 func (c *Copy) Reports() Reports {
 	s := c.Dir.Service
 	return Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Clients: s.Clients, Started: c.Past.started.Notify}
@@ -195,13 +196,13 @@ func (c *Copy) Describe(s *api.Status) {
 	}
 }
 
-// End tells the copy's clients that it serves them no longer. It is called at most once.
+// End signals to the copy's clients that it no longer serves them. It is called at most once.
 func (c *Copy) End() { close(c.ended) }
 
 // Ended is closed by [Copy.End].
 func (c *Copy) Ended() <-chan struct{} { return c.ended }
 
-// Close lets go of the replica. The journal stays open to those who follow it for a little longer.
+// Close closes the store. Followers can read the journal for a little longer.
 func (c *Copy) Close() error {
 	if c.Heads != nil {
 		c.Heads.Journal().Close()

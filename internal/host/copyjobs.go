@@ -12,8 +12,8 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// CopyJobs lists the first syncs, resyncs and verifications of this site, oldest first, for the directory's
-// primary. None goes on there, so one that the promotion has cut off is ended first.
+// CopyJobs lists this site's first syncs, resyncs and verifications, oldest first, for the directory's primary. None
+// runs at a primary, so it first ends a job that the promotion interrupted.
 func (d *Directory) CopyJobs(ctx context.Context) ([]api.Job, error) {
 	d.copyJobs.Lock()
 	defer d.copyJobs.Unlock()
@@ -34,7 +34,7 @@ func (d *Directory) CopyJobs(ctx context.Context) ([]api.Job, error) {
 	return d.DescribeCopyJobs(record), nil
 }
 
-// RecallCopyJobs returns what is recorded of the jobs of this site's copy.
+// LoadCopyJobs returns the stored job record of this site's copy.
 func (d *Directory) RecallCopyJobs(ctx context.Context) (*events.CopyJobsRecorded, error) {
 	m, err := d.Service.Bus.Last(ctx, events.StreamPositions, events.CopyJobsSubject(d.ID))
 	if errors.Is(err, bus.ErrNotFound) {
@@ -45,14 +45,14 @@ func (d *Directory) RecallCopyJobs(ctx context.Context) (*events.CopyJobsRecorde
 	}
 	fact, err := events.Unmarshal(m.Data)
 	record, ok := fact.(*events.CopyJobsRecorded)
-	if !ok { // that must not keep a copy from following
+	if !ok { // an unreadable record must not stop the copy from following
 		d.Log.Warn("the jobs of this site's copy cannot be read, and are forgotten", "error", err)
 		return &events.CopyJobsRecorded{Directory: d.ID}, nil
 	}
 	return record, nil
 }
 
-// RecordCopyJobs stores the jobs of this site's copy, and tells listeners what is new.
+// RecordCopyJobs stores the job record of this site's copy, and emits its new lifecycle events.
 func (d *Directory) RecordCopyJobs(ctx context.Context, record *events.CopyJobsRecorded) error {
 	if err := d.Tenure.Publish(ctx, record); err != nil {
 		return fmt.Errorf("record the jobs of %s: %w", d.Name, err)
@@ -61,8 +61,8 @@ func (d *Directory) RecordCopyJobs(ctx context.Context, record *events.CopyJobsR
 	return nil
 }
 
-// NoteCopyJobs notes the turns of the newest jobs unless they were noted: whoever recorded them may have died
-// before that. One record ends at most one job and begins another.
+// EmitCopyJobEvents emits the missing lifecycle events of the newest jobs: the process that stored the record may have
+// died before emitting them. One record ends at most one job and begins another.
 func (d *Directory) NoteCopyJobs(record *events.CopyJobsRecorded) {
 	jobs := record.Listed(events.InstantOf(time.Now()))
 	for _, job := range jobs[max(0, len(jobs)-2):] {
@@ -78,7 +78,7 @@ func (d *Directory) NoteCopyJobs(record *events.CopyJobsRecorded) {
 	}
 }
 
-// DescribeCopyJobs describes the jobs that are listed. Only its worker knows more of one that goes on.
+// DescribeCopyJobs describes the listed jobs. Only the worker of a running job has its progress.
 func (d *Directory) DescribeCopyJobs(record *events.CopyJobsRecorded) []api.Job {
 	var all []api.Job
 	for _, job := range record.Listed(events.InstantOf(time.Now())) {

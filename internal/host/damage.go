@@ -14,13 +14,13 @@ import (
 )
 
 const (
-	// damageAge is how often a copy is looked at for damage that nobody was told of.
+	// damageCheckInterval is how often a copy is checked for unreported damage.
 	damageAge = 2 * time.Second
-	// readAgainEvery says at which of these moments what could not be read is tried again.
+	// rereadChecks is the number of checks between retries of unreadable ranges.
 	readAgainEvery = 5
 )
 
-// DamageOf describes what the files of a copy cannot take or give.
+// DamageOf describes a store's quarantined images, unreadable ranges and stray files.
 func DamageOf(r *store.Store) api.Damage {
 	d := api.Damage{ReadErrors: r.Reader().ReadErrors(), StrayFiles: r.Strays()}
 	for _, a := range r.AsideImages() {
@@ -36,16 +36,16 @@ func asideOf(name string, a store.Aside) api.Aside {
 	return api.Aside{Image: name, From: a.From, Since: a.Since, Cause: a.Cause, Absent: a.Absent}
 }
 
-// DamageWatch tells of damage: once for each image, not for each entry or read.
+// DamageWatch reports damage once for each image, not for each entry or read.
 type DamageWatch struct {
 	Log *slog.Logger
-	// Note has a turn noted that is about an image.
+	// Emit emits a lifecycle event about an image.
 	Note func(image string, what events.Lifecycle, detail string)
-	// Stir is the directory's. It may be nil.
+	// Wakeup is [Directory.Wakeup]. It may be nil.
 	Stir *wait.Signal
 }
 
-// Run looks after an open copy until ctx ends.
+// Run monitors an open store until ctx ends.
 func (w DamageWatch) Run(ctx context.Context, r *store.Store) error {
 	if strays := r.Strays(); len(strays) > 0 {
 		w.Log.Warn("files of layers are kept that the metadata do not know", "files", strays)
@@ -53,7 +53,7 @@ func (w DamageWatch) Run(ctx context.Context, r *store.Store) error {
 	var aside []store.AsideImage
 	unreadable := map[string]bool{}
 	for looks, looked := w.Stir.Poller(), 1; ; looked++ {
-		whole := r.Consistent() // a first sync sets images aside without an entry
+		whole := r.Consistent() // a first sync quarantines images without an entry
 		now := r.AsideImages()
 		w.setAside(aside, now)
 		w.Restored(aside, now)
@@ -68,7 +68,7 @@ func (w DamageWatch) Run(ctx context.Context, r *store.Store) error {
 	}
 }
 
-// setAside tells of images that are set aside now and were not before.
+// reportQuarantined reports the newly quarantined images.
 func (w DamageWatch) setAside(before, now []store.AsideImage) {
 	for _, a := range without(now, before) {
 		w.Log.Error("an image was set aside", "image", a.Name, "from", a.From.String(), "cause", a.Cause)
@@ -76,7 +76,7 @@ func (w DamageWatch) setAside(before, now []store.AsideImage) {
 	}
 }
 
-// Restored tells of images that were set aside before and are not now.
+// Restored reports the images that have left quarantine.
 func (w DamageWatch) Restored(before, now []store.AsideImage) {
 	for _, a := range without(before, now) {
 		w.Log.Info("an image is set aside no more", "image", a.Name)
@@ -84,7 +84,7 @@ func (w DamageWatch) Restored(before, now []store.AsideImage) {
 	}
 }
 
-// without returns those of some images that are not among others.
+// without returns the images in some that are not in others.
 func without(some, others []store.AsideImage) []store.AsideImage {
 	known := make(map[events.ImageID]bool, len(others))
 	for _, o := range others {
@@ -99,8 +99,8 @@ func without(some, others []store.AsideImage) []store.AsideImage {
 	return left
 }
 
-// unreadable tells of images with places that cannot be read, or that all can be again, and
-// returns those with any.
+// reportUnreadable reports the images that have become unreadable or fully readable again. It returns the images that
+// still have unreadable ranges.
 func (w DamageWatch) unreadable(before map[string]bool, places []store.Unreadable) (now map[string]bool) {
 	now = map[string]bool{}
 	for _, p := range places {

@@ -10,15 +10,15 @@ import (
 	"tidemark/events"
 )
 
-// Runner holds one directory in the role of its service.
+// Runner hosts one directory in the role of its service.
 type Runner interface {
 	comparable
 	Directory() *Directory
-	// Run holds the directory until ctx ends.
+	// Run hosts the directory until ctx ends.
 	Run(ctx context.Context)
 }
 
-// Directories are those that a service holds, each run by a goroutine of its own.
+// Directories is the set of directories that a service hosts. Each runs in its own goroutine.
 type Directories[R Runner] struct {
 	mu      sync.Mutex
 	ctx     context.Context //nolint:containedctx // of the service: a directory outlives the request that acquires it
@@ -26,7 +26,7 @@ type Directories[R Runner] struct {
 	running sync.WaitGroup
 }
 
-// Begin lets directories be started. They end with ctx, and wait returns when all have.
+// Begin allows directories to be started. They stop when ctx ends, and wait blocks until all have stopped.
 func (s *Directories[R]) Begin(ctx context.Context) (wait func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -34,7 +34,7 @@ func (s *Directories[R]) Begin(ctx context.Context) (wait func()) {
 	return s.running.Wait
 }
 
-// Context returns what Begin was given.
+// Context returns the context passed to Begin.
 func (s *Directories[R]) Context() context.Context {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -51,7 +51,7 @@ func (s *Directories[R]) AwaitClosed() {
 	}
 }
 
-// Start runs what create returns. A directory that is held already goes on under the new assignment.
+// Start runs the runner that create returns. A directory that is already hosted continues under the new assignment.
 func (s *Directories[R]) Start(a events.Assignment, create func() R) R {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -71,7 +71,7 @@ func (s *Directories[R]) Start(a events.Assignment, create func() R) R {
 	return r
 }
 
-// Stop ends a runner, waits for it, and forgets it. One that has taken its place stays.
+// Stop cancels a runner, waits for it, and removes it. A runner that has replaced it is not affected.
 func (s *Directories[R]) Stop(r R) {
 	d := r.Directory()
 	d.Cancel()
@@ -79,9 +79,9 @@ func (s *Directories[R]) Stop(r R) {
 	s.forget(r)
 }
 
-// StopWithin is Stop for a runner that may hang in its disk. One that has not ended in time is left behind: it answers
-// nothing any more, its tenure is over, and its files stay locked until it ends. The caller sees to it that it takes
-// nothing either.
+// StopWithin is Stop for a runner that may hang on disk I/O. A runner that does not end in time is abandoned: it serves
+// no more requests, its fencing token is revoked, and its files stay locked until it ends. The caller must ensure that
+// it receives no more input.
 func (s *Directories[R]) StopWithin(r R, wait time.Duration) (ended bool) {
 	d := r.Directory()
 	d.Cancel()
@@ -106,7 +106,7 @@ func (s *Directories[R]) forget(r R) {
 	}
 }
 
-// Get returns the runner of a directory, the zero value if it is not held.
+// Get returns the runner of a directory, or the zero value if the directory is not hosted.
 func (s *Directories[R]) Get(id events.DirectoryID) R {
 	s.mu.Lock()
 	defer s.mu.Unlock()

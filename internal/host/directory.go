@@ -17,34 +17,34 @@ import (
 	"tidemark/internal/stream/frontlog/ring"
 )
 
-// Directory is a directory that this node was told to hold, in any role. It outlives the openings of
-// its [Copy].
+// Directory is a directory that is assigned to this node, in any role. It outlives the openings of its [Copy].
 type Directory struct {
 	Service *Service
 	ID      events.DirectoryID // at this site
 	Name    events.DirectoryName
 	Log     *slog.Logger
 	Tenure  *Tenure
-	// Mark returns the mark of the turns that are noted without one. It may be nil: they have none.
+	// Mark returns the mark for lifecycle events that are emitted without one. It may be nil.
 	Mark func() events.Mark
-	// Cancel tells the directory's [Runner] to end. [Directories.Start] sets it.
+	// Cancel stops the directory's [Runner]. [Directories.Start] sets it.
 	Cancel context.CancelFunc
 	// Drill is set for the clone of a replica.
 	Drill bool
-	// Stir is rung by whatever may give those who look after the directory something to do; see the package's comment.
+	// Wakeup is notified whenever the directory's background tasks may have work. See the package comment.
 	Stir *wait.Signal
 
 	seat  events.SeatID
 	ended chan struct{}
-	// left ends, by leave, when the directory is held no more although it has not ended; see [Directories.StopWithin].
+	// abandoned is canceled, by abandon, when the service gives up a runner that has not ended. See
+	// [Directories.StopWithin].
 	left  context.Context //nolint:containedctx // a signal that functions can be hung on
 	leave context.CancelFunc
 
-	copyJobs sync.Mutex // so that only one of two who ask ends a job that was cut off
+	copyJobs sync.Mutex // ensures that only one of two concurrent callers ends an interrupted job
 	reported reported
 }
 
-// NewDirectory returns the directory that a service is asked to acquire.
+// NewDirectory returns the directory for an acquire request.
 func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
 	left, leave := context.WithCancel(context.Background())
@@ -58,10 +58,10 @@ func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 // Ended is closed when the directory's [Runner] has returned.
 func (d *Directory) Ended() <-chan struct{} { return d.ended }
 
-// Left reports whether the [Runner] was left behind. The node's next seat speaks for its files then.
+// Abandoned reports whether the [Runner] was abandoned. The node's next seat is then responsible for its files.
 func (d *Directory) Left() bool { return d.left.Err() != nil }
 
-// AlsoWhenLeft returns stop, which is also called if the [Runner] is left behind first.
+// AlsoWhenAbandoned wraps stop so that it runs once: when it is called, or when the [Runner] is abandoned.
 func (d *Directory) AlsoWhenLeft(stop func()) func() {
 	stop = sync.OnceFunc(stop)
 	forget := context.AfterFunc(d.left, stop)
@@ -71,10 +71,10 @@ func (d *Directory) AlsoWhenLeft(stop func()) func() {
 	}
 }
 
-// Folder is where this node's copy is.
+// Folder returns the folder of this node's copy.
 func (d *Directory) Folder() string { return d.Service.Node.ReplicaDir(d.ID) }
 
-// Stream describes this site's journal of the directory; zero bytes is no bound.
+// Stream describes this site's journal of the directory. A maxBytes of zero means no limit.
 func (d *Directory) Stream(maxBytes int64) events.Stream {
 	return events.Stream{
 		Name:     events.JournalStream(d.Name, d.ID),
@@ -83,7 +83,7 @@ func (d *Directory) Stream(maxBytes int64) events.Stream {
 	}
 }
 
-// Position is what this node's copy says of itself to those that keep a journal for it.
+// Position returns the record with which this node's copy reports its commit position.
 func (d *Directory) Position(role events.Role, committed events.Mark) events.PositionCommitted {
 	return events.PositionCommitted{
 		Directory: d.ID, Client: d.Service.Clients.Self(), Site: d.Service.Node.Site.UUID, Role: role,
@@ -91,15 +91,15 @@ func (d *Directory) Position(role events.Role, committed events.Mark) events.Pos
 	}
 }
 
-// Status returns what is known of the directory without an open copy; see [Copy.Describe].
+// Status returns the part of the directory's status that needs no open copy. See [Copy.Describe].
 func (d *Directory) Status(role events.Role) api.Status {
 	return api.Status{
 		ID: d.ID, Name: d.Name.String(), Node: d.Service.Node.Name, Role: role, Durability: d.Service.Durability, Clients: []api.Client{},
 	}
 }
 
-// Serve answers requests about the directory until stop is called, at the subjects of its seat. All of its
-// handlers are served here, so those of a [Runner] that was left behind do not answer in its successor's place.
+// Serve serves requests about the directory, at the subjects of its seat, until stop is called. All handlers must be
+// served through it, so that an abandoned [Runner] does not reply in place of its successor.
 func (d *Directory) Serve(ctx context.Context, handlers ...rpc.Handler) (stop func(), err error) {
 	stop, err = d.Service.Requests.Serve(ctx, d.Log, d.Stir.Notify, api.AtSeat(d.seat, handlers)...)
 	if err != nil {
@@ -108,17 +108,17 @@ func (d *Directory) Serve(ctx context.Context, handlers ...rpc.Handler) (stop fu
 	return d.AlsoWhenLeft(stop), nil
 }
 
-// ServeStatus answers for the directory's state, whatever it is, until stop is called.
+// ServeStatus serves the directory's status, in any state, until stop is called.
 func (d *Directory) ServeStatus(ctx context.Context, status func(context.Context) (api.Status, error)) (stop func(), err error) {
 	return d.Serve(ctx, rpc.On(api.HostSubject(d.ID, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) {
 		return status(ctx)
 	}))
 }
 
-// Note has a turn in the directory's life noted, see [eventlog.Outbox]. Nothing depends on it.
+// Emit emits a lifecycle event of the directory; see [eventlog.Outbox]. Nothing depends on its delivery.
 func (d *Directory) Note(what events.Lifecycle, detail string) { d.NoteWith("", what, detail) }
 
-// NoteWith is Note of a turn that is about an image, a client of the journal, or another site.
+// EmitAbout is Emit for an event about an image, a client of the journal, or another site.
 func (d *Directory) NoteWith(with string, what events.Lifecycle, detail string) {
 	var mark events.Mark
 	if d.Mark != nil {
@@ -127,12 +127,12 @@ func (d *Directory) NoteWith(with string, what events.Lifecycle, detail string) 
 	d.NoteAt(with, what, mark, detail)
 }
 
-// NoteAt is NoteWith of a turn at a mark. stored is closed when the note is stored, or was given up.
+// EmitAt is EmitAbout with an explicit mark. stored is closed when the event is stored or dropped.
 func (d *Directory) NoteAt(with string, what events.Lifecycle, mark events.Mark, detail string) (stored <-chan struct{}) {
 	return d.Service.Notes.Note(d.turn(with, what, mark, events.InstantOf(time.Now()), detail))
 }
 
-// NoteOnce is NoteAt of a turn that happened at a time, and may have been noted before: see [eventlog.Outbox.NoteOnce].
+// EmitOnce is EmitAt for an event at a given time that may have been emitted before. See [eventlog.Outbox.NoteOnce].
 func (d *Directory) NoteOnce(with string, what events.Lifecycle, mark events.Mark, at events.Instant, detail string) {
 	d.Service.Notes.NoteOnce(d.turn(with, what, mark, at, detail))
 }
@@ -144,13 +144,13 @@ func (d *Directory) turn(with string, what events.Lifecycle, mark events.Mark, a
 	}
 }
 
-// NoteFenced tells the log and listeners that another node may have the directory.
+// EmitFenced logs and emits that another node may have taken over the directory.
 func (d *Directory) NoteFenced(err error) {
 	d.Log.Error("fenced", "error", err)
 	d.Note(events.Fenced, err.Error())
 }
 
-// NoteFailed tells listeners that the copy has failed, and whether its journal has lost something.
+// EmitFailed emits that the copy has failed, and a second event if its journal has lost entries.
 func (d *Directory) NoteFailed(err error) {
 	d.Note(events.Failed, err.Error())
 	if errors.Is(err, applier.ErrLostTail) || errors.Is(err, bus.ErrRolledBack) || errors.Is(err, ring.ErrLost) {
@@ -158,8 +158,8 @@ func (d *Directory) NoteFailed(err error) {
 	}
 }
 
-// Lasts reports whether a turn was noted at this site, perhaps by an earlier holder, and has not ended.
-// It is not known to last while the log cannot be asked.
+// Ongoing reports whether an event was emitted at this site, perhaps by an earlier host, and has not been ended. It
+// reports false if the log cannot be read.
 func (d *Directory) Lasts(ctx context.Context, with string, what events.Lifecycle) bool {
 	lasts, err := eventlog.Lasts(ctx, d.Service.Bus, events.LifecycleNoted{Directory: d.ID, What: what, With: with})
 	if err != nil && ctx.Err() == nil {
@@ -168,7 +168,7 @@ func (d *Directory) Lasts(ctx context.Context, with string, what events.Lifecycl
 	return lasts
 }
 
-// Damage tells of what the files of the directory's copy cannot take or give.
+// Damage returns the watch that reports damage to the directory's copy.
 func (d *Directory) Damage() DamageWatch {
 	return DamageWatch{Log: d.Log, Note: d.NoteWith, Stir: d.Stir}
 }

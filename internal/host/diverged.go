@@ -13,8 +13,8 @@ import (
 	"tidemark/internal/store"
 )
 
-// divergence is in the note of a copy that a repair has replaced, although no operator gave it up. It holds all that
-// an alarm says, so that the alarm needs neither the directory nor an open copy.
+// divergence is part of the marker of a copy that a repair replaced without an operator's decision. It has everything
+// that the alarm reports, so the alarm needs neither the directory nor an open copy.
 type divergence struct {
 	Directory events.DirectoryName      `json:"directory"`
 	Common    events.Position           `json:"common"`
@@ -22,9 +22,9 @@ type divergence struct {
 	Partial   bool                      `json:"partial,omitempty"`
 }
 
-// NoteDiverged prepares the node's copy for being kept, because it has writes after common that the directory's history
-// lacks. It returns the name under which to keep it, which is empty if no image has changed. Where the copy has applied
-// more than its last checkpoint, up to applied, any image may have changed.
+// MarkDiverged marks the node's copy to be preserved, because it has writes after common that the directory's history
+// lacks. It returns the name under which to preserve the copy, or "" if no image has changed. If applied is later than
+// the last checkpoint, any image may have changed.
 func (d *Directory) NoteDiverged(r *store.Store, common, applied events.Position) (name string, err error) {
 	ended := r.Applied().Position
 	note := refusal{Images: r.ImagesChangedSince(common), Diverged: &divergence{
@@ -40,7 +40,7 @@ func (d *Directory) NoteDiverged(r *store.Store, common, applied events.Position
 	if len(note.Images) == 0 {
 		return "", nil
 	}
-	// A site that has lost its past uses positions again, so an earlier copy may have ended at the same one.
+	// A site that has lost history reuses positions, so an earlier copy may have ended at the same one.
 	for note.Ended = max(ended, applied); ; note.Ended++ {
 		folder := store.Refused(d.Folder(), note.Ended.String())
 		taken, err := d.Service.FS.Exists(folder)
@@ -59,7 +59,7 @@ func (d *Directory) NoteDiverged(r *store.Store, common, applied events.Position
 	}
 }
 
-// divergedIn describes the kept copy in a folder. ok is false if an operator gave it up, or has removed its images.
+// divergedIn describes the preserved copy in a folder. ok is false if an operator discarded it or removed its images.
 func divergedIn(fsys vfs.FS, folder string) (c api.DivergedCopy, ok bool, err error) {
 	note, err := readRefusal(fsys, folder)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -75,7 +75,7 @@ func divergedIn(fsys vfs.FS, folder string) (c api.DivergedCopy, ok bool, err er
 	return c, len(c.Images) > 0, nil
 }
 
-// reportDiverged adds the diverged copies that the node keeps, also of directories in which it has no seat.
+// reportDiverged adds the node's diverged copies to a report, including those of directories in which it has no seat.
 func (s Service) reportDiverged(to *api.Report) {
 	if s.Name != events.ServiceReplayer { // a node's services share the folder
 		return
@@ -96,8 +96,8 @@ func (s Service) reportDiverged(to *api.Report) {
 	}
 }
 
-// RemoveSpare deletes this node's copy of a directory that lives on at other nodes. A copy that has a name from
-// [Directory.NoteDiverged] is kept instead, and so are the conflict images that the node has already.
+// RemoveSpare deletes this node's copy of a directory that still exists at other nodes. If keep is a name from
+// [Directory.MarkDiverged], the copy is preserved instead. Existing conflict images are always preserved.
 func (d *Directory) RemoveSpare(keep string) error {
 	if err := store.Retire(d.Service.FS, d.Folder(), keep); err != nil {
 		return fmt.Errorf("remove %s: %w", d.Name, err)

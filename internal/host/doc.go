@@ -1,33 +1,33 @@
-// Package host is what the services that hold directories have in common, whether they
-// own them (journal) or follow them (replayer). [Service] is where to begin.
+// Package host has the code common to the two services that host directories: journal, which owns them, and replayer,
+// which follows them. Start reading at [Service].
 //
-//	what is held  Directories, Directory     each runs by itself, and outlives the openings of its copy
-//	              Copy                       one opening: replica, journal (its own or borrowed) and tail
-//	answers       Catalog, Journal, Conflicts  what images, snapshots and journal there are
-//	              Exports, ReadOnlyExport    images over NBD
-//	              SyncSource                 what a follower copies, compares and registers for
-//	              Reporting, Metrics         how all directories of the service are
-//	the right     Tenure                     to hold a directory: it ends when policy fences it
-//	the journal   OpenJournal, Clients       its stream, and who still needs what of it
-//	the history   HistoryOf, Holding, Parting  ours and a peer's, and where they parted
-//	jobs          Jobs                       those of the journal and of this copy, as one list
-//	the past      Past                       restore points within age and room; moments, and forks of them
-//	space         Compaction                 gives back what a copy needs no more
+//	hosting       Directories, Directory       each runs on its own, and outlives the openings of its copy
+//	              Copy                         one opening: store, journal (its own or borrowed) and applier
+//	              FencingToken                 the right to host a directory, until policy fences it
+//	requests      Catalog, Journal, Conflicts  queries about images, snapshots and the journal
+//	              Exports, ReadOnlyExport      images over NBD
+//	              SyncSource                   lets followers register, copy and verify
+//	              Reporting, Metrics           the status of all directories of the service
+//	followers     Clients, Reports, Heads      their positions, which limit trimming, and the journal's head
+//	lineage       RemoteCopy, SplitBrain       a peer's history, and where it diverged from ours
+//	jobs          Jobs                         those of the journal and of this copy, as one list
+//	history       HistoryManager               restore points within age and space limits; forks of points in time
+//	space         Compaction, Trash            reclaim what a copy no longer needs
 //
 // # Idle directories
 //
-// Those who look after a directory do so every few seconds only while time alone can change what they find: a
-// client lacks something, an image or a restore point is kept, a place cannot be read. Otherwise they wait for [Directory.Stir]. So
-// whatever changes their findings has to ring it: a mark of the tail, a word about a client or a peer, any request, a
-// feed that ends or falls silent, a head that comes, a read that fails, a full journal, a new limit.
+// A directory's background tasks poll every few seconds only while time alone can change the result: a client lags, an
+// image or a restore point is retained, a range is unreadable. Otherwise they wait for [Directory.Wakeup]. Everything
+// else that affects them must therefore notify it: a new mark of the applier, a fact about a client or a peer, any
+// request, a feed that ends or times out, a received head, a failed read, a full journal, a new limit.
 //
 // # Invariants
 //
-//   - What is published in POSITIONS under a [Tenure] is refused by the log once policy has
-//     stored a later fence; the holder then stops, whatever it believes of itself.
-//   - A client of a journal is registered, durably, before anything that it needs can be cut
-//     ([Service.Register], [Clients.Needed]).
+//   - The log rejects a publish to POSITIONS under a [FencingToken] once policy has stored a later fence. The host then
+//     stops, regardless of its local state.
+//   - A client of a journal is registered durably before anything that it needs can be trimmed ([Service.Register],
+//     [Clients.Needed]).
 //   - Layers are not merged while a follower copies them ([Compaction.Pin]).
-//   - Whoever asks about images or snapshots is answered from the settled copy: it sees what
-//     was answered to anybody before.
+//   - Queries about images and snapshots are served from the settled copy, so they see every change that was
+//     acknowledged before.
 package host

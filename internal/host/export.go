@@ -11,14 +11,14 @@ import (
 	"tidemark/internal/store"
 )
 
-// Block sizes that NBD clients are told.
+// Block sizes advertised to NBD clients.
 const (
 	blockMin       = 1
 	blockPreferred = 4 << 10
 	blockMax       = 32 << 20
 )
 
-// Content is what an export shows: a [*store.Image] or a [*store.Snapshot].
+// Content is the data of an export: a [*store.Image] or a [*store.Snapshot].
 type Content interface {
 	Size() uint64
 	ReadAt(p []byte, off int64) (int, error)
@@ -27,15 +27,15 @@ type Content interface {
 	Changed(since *store.Snapshot, offset, length uint64, most int) ([]store.Stretch, error)
 }
 
-// View is what every session on an export has: its description and its content.
+// View is the part common to all sessions on an export: its description and its content.
 type View struct {
 	Name     string // of the export
 	Content  Content
 	ReadOnly bool
 	Gone     <-chan struct{} // closed when the export ends
-	// Settled returns when the copy has the snapshots that commands have been answered about; nil: it always has.
+	// Settled blocks until the store has all acknowledged snapshots. It is nil if the store always has them.
 	Settled func(context.Context) error
-	// Recovered returns when clients have put back what the content had lost; nil: it has lost nothing.
+	// Recovered blocks until clients have replayed the writes that the content lost. It is nil if nothing was lost.
 	Recovered func(context.Context) error
 }
 
@@ -63,8 +63,8 @@ func (v View) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	return outside(err)
 }
 
-// outside says of a range beyond an image's end that it is the request that is wrong: the client
-// took the size from when it came, and the image has shrunk since.
+// rangeError reports a range beyond the image's end as a usage error: the image has shrunk since the client read its
+// size.
 func outside(err error) error {
 	if errors.Is(err, store.ErrRange) {
 		return fault.New(fault.Usage, "%w", err)
@@ -88,7 +88,7 @@ func (v View) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, er
 	return extents, nil
 }
 
-// Bitmaps implements [nbd.Device]: each snapshot of the image gives its name to what has changed since.
+// Bitmaps implements [nbd.Device]. Each snapshot of the image names a bitmap of the changes since that snapshot.
 func (v View) Bitmaps(ctx context.Context) []nbd.Bitmap {
 	if v.Settled != nil && v.Settled(ctx) != nil {
 		return nil
@@ -114,7 +114,7 @@ func (v View) Bitmaps(ctx context.Context) []nbd.Bitmap {
 // Ended implements [nbd.Device].
 func (v View) Ended() <-chan struct{} { return v.Gone }
 
-// ReadOnlyExport is a session on what cannot be written here.
+// ReadOnlyExport is a session on content that cannot be written here.
 type ReadOnlyExport struct {
 	View
 	close func()
@@ -150,8 +150,8 @@ func OpenReadOnly(r *store.Store, name events.ImageName, gone <-chan struct{}, c
 	return e, nil
 }
 
-// first returns a channel that is closed when the first of two is, until stop is called,
-// which waits for the goroutine in between.
+// firstClosed returns a channel that is closed as soon as a or b is. stop ends the goroutine that watches them, and
+// waits for it.
 func first(a, b <-chan struct{}) (either <-chan struct{}, stop func()) {
 	closed, stopped := make(chan struct{}), make(chan struct{})
 	var watching sync.WaitGroup

@@ -11,7 +11,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// change applies facts to a copy behind what it holds.
+// change applies facts to a store, after its last position.
 func change(t *testing.T, c host.Catalog, facts ...events.Event) {
 	t.Helper()
 	for _, fact := range facts {

@@ -10,18 +10,18 @@ import (
 	"tidemark/internal/store"
 )
 
-// Held is a directory that a service of this node holds, as NBD clients see it.
+// Hosted is a directory that a service of this node hosts, as NBD clients see it.
 type Held interface {
 	Directory() *Directory
-	// Served returns the copy whose images are exported now; an error while none is.
+	// Served returns the store whose images are currently exported, or an error if there is none.
 	Served() (*store.Store, error)
-	// Kept returns the conflict images that are exported too; nil if there are none.
+	// Kept returns the conflict images, which are exported too, or nil.
 	Kept() *Conflicts
-	// Export opens an image or a snapshot of the directory, and waits for one that is just being opened.
+	// Export opens an image or a snapshot. It waits if the directory is being opened.
 	Export(ctx context.Context, name events.ImageName) (nbd.Device, error)
 }
 
-// Exports are the images of the directories that a service holds.
+// Exports are the images of the directories that a service hosts.
 type Exports[D Held] struct {
 	Held func() []D
 }
@@ -78,7 +78,7 @@ func (e Exports[D]) Open(ctx context.Context, name string) (nbd.Device, error) {
 	return nil, fault.New(fault.NotFound, "this node serves no export %q", name)
 }
 
-// serves reports whether a directory's copy has an image of a name.
+// serves reports whether a directory's copy has the named image.
 func serves(d Held, image string) bool {
 	served, err := d.Served()
 	if err != nil {

@@ -10,16 +10,16 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Heads tells who follows a directory how far its journal reaches. Feeds are told what is new.
-// Who listens to the directory's own subject is told as well, and, as long as there is a follower of the
-// first release, which no feed tells, once a second even if nothing is new.
+// Heads publishes to a directory's followers how far its journal reaches. Changes go to the feeds and to the
+// directory's head subject. A follower of release 0.1.0 has no feed, so while there is one, the head is also sent to
+// the subject once a second without a change.
 type Heads struct {
 	service *Service
 	id      events.DirectoryID
 	journal *feed.Journal
 
 	mu   sync.Mutex
-	last *events.HeadAdvanced // that feeds were told
+	last *events.HeadAdvanced // the last head sent to the feeds
 }
 
 // openHeads opens a journal to the followers of a directory.
@@ -28,22 +28,22 @@ func openHeads(d *Directory, log *bus.Log) *Heads {
 	return &Heads{service: s, id: d.ID, journal: s.Feeds.Open(log, d.Stir, func(site string) error { return s.Admit(pool, site) })}
 }
 
-// Journal is where followers get the directory's journal.
+// Journal returns the source of the followers' feeds.
 func (h *Heads) Journal() *feed.Journal { return h.journal }
 
 const (
-	// headAge is how often a follower that no feed tells is sent a head, and headCalm how often it is
-	// looked for something else that is news.
+	// headInterval is how often a follower without a feed is sent a head. headIdleInterval is how often a head is checked
+	// for other changes.
 	headAge  = time.Second
 	headCalm = 2 * time.Second
 )
 
-// tell says how far the journal reaches; last is the sequence of its last message, and moved says
-// whether it has moved since the last time. make makes the head, if anybody follows. tell returns when
-// it is to be called again; zero: when the directory stirs.
+// publish sends the head if it is due. last is the sequence of the journal's last message, and moved is whether the
+// journal has advanced since the previous call. build builds the head; it is skipped for an idle journal without
+// followers. publish returns the delay before the next call, or zero to wait for [Directory.Wakeup].
 func (h *Heads) tell(last uint64, moved bool, make func() *events.HeadAdvanced) (again time.Duration, err error) {
 	others := h.othersFollow()
-	if !moved && !h.journal.Followed() && len(h.service.Clients.Others(h.id)) == 0 { // else a feed could begin with an old head
+	if !moved && !h.journal.Followed() && len(h.service.Clients.Others(h.id)) == 0 { // otherwise a feed could start with a stale head
 		return 0, nil
 	}
 	head := make()
@@ -56,7 +56,7 @@ func (h *Heads) tell(last uint64, moved bool, make func() *events.HeadAdvanced) 
 	switch {
 	case news:
 		h.journal.Head(head, last)
-	case !others && head.Origin == nil && !head.Pressed: // those two change with time
+	case !others && head.Origin == nil && !head.Pressed: // those two fields change with time alone
 		return 0, nil
 	case !others:
 		return headCalm, nil
@@ -67,12 +67,11 @@ func (h *Heads) tell(last uint64, moved bool, make func() *events.HeadAdvanced) 
 	return again, h.service.Bus.Send(head)
 }
 
-// originAge is how long ago an origin may have been heard that counts as heard all the time: it is
-// every second.
+// originTimeout is the age up to which an origin counts as continuously in contact. It sends every second.
 const originAge = 2500 * time.Millisecond
 
-// isNews reports whether a head says something besides the marks that the last one did not. An
-// origin that is not heard is news all the time: what is not told is taken for being as it was.
+// headChanged reports whether a head differs from the last one in more than its marks. A head with a silent origin
+// always counts as changed, because followers assume that nothing has changed unless they receive a head.
 func isNews(last, head *events.HeadAdvanced) bool {
 	if last == nil || last.Pressed != head.Pressed || !slices.Equal(last.Disconnected, head.Disconnected) || (last.Origin == nil) != (head.Origin == nil) {
 		return true
@@ -84,13 +83,13 @@ func isNews(last, head *events.HeadAdvanced) bool {
 	return was.Site != is.Site || !slices.Equal(was.Through, is.Through) || was.Logged != is.Logged || max(was.Age, is.Age) > originAge
 }
 
-// othersFollow reports whether there is a follower that no feed tells of heads.
+// hasLegacyFollower reports whether a follower of release 0.1.0, which has no feed, depends on the head subject.
 func (h *Heads) othersFollow() bool {
 	return slices.ContainsFunc(h.service.Clients.Others(h.id), func(c events.PositionCommitted) bool {
-		if c.Site == h.service.Node.Site.UUID { // a copy here needs only what is news
+		if c.Site == h.service.Node.Site.UUID { // a copy at this site needs only changes
 			return false
 		}
-		if c.Reads > 0 { // who says what it reads asks for a feed, and listens to nothing while it has none
+		if c.Reads > 0 { // a follower that reports its revision uses a feed, and never subscribes to the subject
 			return false
 		}
 		return c.State != events.ClientRemoved && !h.service.Clients.Awaited(c) && !h.journal.Feeds(c.Client)

@@ -14,13 +14,13 @@ import (
 )
 
 const (
-	// tagsPerPage bounds the tags of one answer: each takes less than 1 KiB.
+	// tagsPerPage bounds the tags of one reply. Each takes less than 1 KiB.
 	tagsPerPage = 256
-	// tagPagesMax bounds how far back another site's tags are asked for.
+	// tagPagesMax bounds how many pages of another site's tags are requested.
 	tagPagesMax = 64
 )
 
-// history answers HistoryRead.
+// history serves [api.HistoryRead].
 func (s SyncSource) history(_ context.Context, r api.HistoryRequest) (api.History, error) {
 	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
 		return api.History{}, err
@@ -42,7 +42,7 @@ func (s SyncSource) history(_ context.Context, r api.HistoryRequest) (api.Histor
 	return reply, nil
 }
 
-// since leaves out the tags before a claim, if it is one of them.
+// tagsSince drops the tags before the claim at known, if that is among them.
 func since(tags []events.TagClaimed, known events.Mark) []events.TagClaimed {
 	for i, t := range tags {
 		if t.Mark.Same(known) {
@@ -52,13 +52,13 @@ func since(tags []events.TagClaimed, known events.Mark) []events.TagClaimed {
 	return tags
 }
 
-// HistoryOf returns what a copy knows of its history.
+// HistoryOf returns the history of a store.
 func HistoryOf(r *store.Store) lineage.History {
 	id, tags, end := r.History()
 	return lineage.History{ID: id, Tags: tags, End: end}
 }
 
-// TipOf returns where a copy's history ends; nil for one that holds no tag.
+// TipOf returns the end of a store's history, or nil if it has no tag.
 func TipOf(r *store.Store) *api.Tip {
 	id, tags, end := r.History()
 	if len(tags) == 0 {
@@ -67,28 +67,26 @@ func TipOf(r *store.Store) *api.Tip {
 	return &api.Tip{History: id, Claim: tags[len(tags)-1], End: end}
 }
 
-// leadsThrough reports whether a history is known to lead through the end of another.
+// leadsThrough reports whether a history is known to contain the end of another.
 func leadsThrough(h lineage.History, tip api.Tip) bool {
 	return h.Covers(lineage.History{ID: tip.History, Tags: []events.TagClaimed{tip.Claim}, End: tip.End})
 }
 
-// Holding is a directory at another site.
+// RemoteCopy is a directory's copy at another site.
 type Holding struct {
 	Conn      *nats.Conn
-	Directory events.DirectoryID // there
+	Directory events.DirectoryID // its id at that site
 	Peer      events.PeerAdded
-	Self      string // UUID of the site that asks
+	Self      string // UUID of the calling site
 }
 
-// History asks for the directory's history there: as much of it as a comparison with ours
-// needs.
+// History fetches as much of the remote history as a comparison with ours needs.
 func (h Holding) History(ctx context.Context, ours lineage.History) (lineage.History, error) {
 	theirs, _, err := h.HistoryAndDisk(ctx, ours)
 	return theirs, err
 }
 
-// HistoryAndDisk is History, and says which disk there has no room for what is followed; empty
-// for none.
+// HistoryAndDisk is History, and also returns which remote disk is too full to follow, or "".
 func (h Holding) HistoryAndDisk(ctx context.Context, ours lineage.History) (theirs lineage.History, fullDisk string, err error) {
 	request := api.HistoryRequest{Site: h.Self}
 	if n := len(ours.Tags); n > 0 {
@@ -111,21 +109,21 @@ func (h Holding) HistoryAndDisk(ctx context.Context, ours lineage.History) (thei
 	return theirs, fullDisk, nil
 }
 
-// Identity asks which directory it is: sites may have several of one name. Empty: the copy there is not
-// one of any yet.
+// Identity fetches the id of the remote history, because sites may have different directories of one name. It returns
+// "" if the remote copy has no history yet.
 func (h Holding) Identity(ctx context.Context) (history string, err error) {
 	reply, err := h.read(ctx, api.HistoryRequest{Site: h.Self, Below: 1})
 	return reply.History, err
 }
 
-// meets reports whether one of tags is ours too: what lies before it is common.
+// sharesTag reports whether one of tags is in our history too. Everything before such a tag is common.
 func meets(tags []events.TagClaimed, ours lineage.History) bool {
 	return slices.ContainsFunc(tags, func(t events.TagClaimed) bool {
 		return slices.ContainsFunc(ours.Tags, func(own events.TagClaimed) bool { return own.Mark.Same(t.Mark) })
 	})
 }
 
-// changed asks how many objects have changed there behind a position.
+// changed fetches how many remote objects have changed after a position.
 func (h Holding) changed(ctx context.Context, position events.Position) (uint64, error) {
 	reply, err := h.read(ctx, api.HistoryRequest{Site: h.Self, Below: 1, Changed: true, Since: position})
 	return reply.Objects, err

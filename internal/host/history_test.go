@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/store/lineage"
 )
 
-// allowing lets everybody but one site in.
+// allowing admits all sites but one.
 type allowing struct{ refused string }
 
 func (a allowing) Admit(_, site string) error {

@@ -160,7 +160,7 @@ func TestSyncSource(t *testing.T) {
 	}
 }
 
-// followers is who may follow.
+// followers is a stub that admits and tracks followers.
 type followers struct {
 	marks map[string]events.Mark
 	gone  map[string]bool
@@ -183,8 +183,7 @@ func (f *followers) Register(_ context.Context, p events.PositionCommitted) erro
 	return nil
 }
 
-// checkDisconnected has a client disconnected: it is told so when it asks, and is not let
-// in before it is empty.
+// checkDisconnected disconnects a client. Its requests report that, and it is not admitted until it is empty.
 func checkDisconnected(t *testing.T, site *sitetest.Site, known *followers) {
 	t.Helper()
 	check := api.SyncCheckRequest{Client: "west.n"}

@@ -16,7 +16,7 @@ import (
 
 const keptTime = 10 * time.Minute
 
-// looksCounted counts how often those who tend a copy look at it.
+// looksCounted counts how often the background tasks check a copy.
 type looksCounted struct{ heads, made, compaction, trash atomic.Int64 }
 
 // after lets time pass, and returns the looks that were taken meanwhile.
@@ -26,7 +26,7 @@ func (n *looksCounted) after(d time.Duration) [3]int64 {
 	return [3]int64{n.heads.Swap(0), n.compaction.Swap(0), n.trash.Swap(0)}
 }
 
-// tendCounted tends a copy from which an image was removed, in a bubble of time, while f runs.
+// maintainCounted maintains a copy from which an image was removed, in a synctest bubble, while f runs.
 func tendCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCounted)) {
 	t.Helper()
 	at := sitetest.Start(t, "east")
@@ -59,7 +59,7 @@ func tendCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCounte
 	})
 }
 
-// A feed begins with the last head that was made. That must not be one from before its follower was let in again.
+// A feed begins with the last head that was built. That head must not predate the follower's readmission.
 func TestHeadIsMadeAnewForWhoIsNotFedYet(t *testing.T) {
 	tendCounted(t, func(t *testing.T, d *Directory, n *looksCounted) {
 		before := n.made.Load()
@@ -70,9 +70,8 @@ func TestHeadIsMadeAnewForWhoIsNotFedYet(t *testing.T) {
 	})
 }
 
-// Once time has nothing left to change nobody looks at a copy, but once after it has stirred, and once more
-// after a head that was news.
-// Only a follower of the first release is sent heads.
+// Once time alone can change nothing, a copy is checked only once after a wake-up, and once more after a changed head.
+// Only a follower of release 0.1.0 is sent heads.
 func TestIdleCopyIsLeftAlone(t *testing.T) {
 	tendCounted(t, func(t *testing.T, d *Directory, n *looksCounted) {
 		if looks := n.after(time.Minute); looks[1] == 0 || looks[2] == 0 {

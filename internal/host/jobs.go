@@ -15,27 +15,27 @@ import (
 )
 
 const (
-	// waitAge is how often a job that is waited for is looked at, beside when an entry changes it.
+	// jobPollInterval is how often an awaited job is polled, in addition to when an entry changes it.
 	waitAge = 250 * time.Millisecond
-	// tellAge is how often its progress is announced.
+	// jobProgressInterval is how often its progress is reported.
 	tellAge = time.Second
 )
 
-// Jobs answers for all jobs of a directory, whatever their type: those of its journal, and those of this copy.
+// Jobs serves requests about all jobs of a directory: those in its journal, and those of this copy.
 type Jobs struct {
-	Catalog Catalog // its Replica may be nil: no copy is open
-	// Current returns what stands for Catalog at the moment, where the handlers outlive the copy. It may be nil.
+	Catalog Catalog // its Store is nil while no copy is open
+	// Current returns the current catalog, for handlers that outlive the copy. It may be nil.
 	Current func() Catalog
 	// Others returns the jobs that are not in the journal. It may be nil.
 	Others func(ctx context.Context) ([]api.Job, error)
-	// Say carries out a verb that the job takes in its state.
+	// Control executes a verb that is valid in the job's state.
 	Say func(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error)
-	// Progress returns how many bytes of a job in the journal are done and left; ok is false before its work has
-	// begun. It is nil where this site is not the one that works.
+	// Progress returns how many bytes of a job in the journal are done and left. ok is false before its work has begun.
+	// Progress is nil unless this site runs the jobs.
 	Progress func(id events.Position) (done, left uint64, ok bool)
 }
 
-// Handlers answer JobList, JobInfo, JobWait and JobSay.
+// Handlers returns the handlers of JobList, JobInfo, JobWait and JobControl.
 func (j Jobs) Handlers() []rpc.Handler {
 	id := j.Catalog.ID
 	return []rpc.Handler{
@@ -72,7 +72,7 @@ func (j Jobs) logged(match func(store.Job) bool) (described []api.Job) {
 	return described
 }
 
-// list returns the jobs of an image, by a name that it has or had, or all.
+// list returns the jobs of an image, given by a current or former name, or all jobs.
 func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
 	if j.Current != nil {
 		j.Catalog = j.Current()
@@ -103,7 +103,8 @@ func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
 	return []api.Job{}, err
 }
 
-// Find returns the job that a request means: of several, the newest that is not concluded, else the newest.
+// Find returns the job that a request refers to. If several match, it returns the newest that is not concluded, or else
+// the newest.
 func (j Jobs) Find(ctx context.Context, r api.JobRequest) (api.Job, error) {
 	image := r.Image
 	if r.ID != "" {
@@ -131,7 +132,7 @@ func (j Jobs) Find(ctx context.Context, r api.JobRequest) (api.Job, error) {
 	return all[len(all)-1], nil
 }
 
-// Wait returns a job once it does not go on by itself.
+// Wait blocks until a job is concluded or needs a command to continue.
 func (j Jobs) Wait(ctx context.Context, r api.JobRequest, tell func(rpc.Progress)) (api.Job, error) {
 	for told := (time.Time{}); ; {
 		var changed <-chan struct{}
@@ -179,7 +180,7 @@ func (j Jobs) Describe(job store.Job) api.Job {
 			out.State = events.JobIsCreated
 		}
 	}
-	out.Cur, out.End = done, done+max(left, 1) // nobody is to take it for ready
+	out.Cur, out.End = done, done+max(left, 1) // Cur == End would suggest that the job is ready
 	if out.Ready || !job.Open() && job.Ending != events.JobCancelled && job.Ending != events.JobFailed {
 		out.End = max(done, job.Intent.Bytes)
 		out.Cur = out.End

@@ -11,20 +11,19 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// trimsMax is how many trims of a log may come between looking where it begins and reading
-// what stands there.
+// trimRetriesMax bounds the retries when a log is trimmed between reading its state and reading its first message.
 const trimsMax = 5
 
-// Journal is what a copy's journal is asked about.
+// Journal serves queries about a copy's journal.
 type Journal struct {
-	// Info holds what the copy itself does not know: settings and limits.
+	// Info has the settings and limits, which are not in the store.
 	Info api.Journal
 	Log  *bus.Log
-	// Condition says what changes from moment to moment.
+	// Condition returns the journal's current state.
 	Condition func() Condition
 }
 
-// Condition is what a journal is in.
+// JournalCondition is the changing part of a journal's description.
 type Condition struct {
 	State   string                     // of the directory
 	Cause   error                      // of the state, if there is one
@@ -32,7 +31,7 @@ type Condition struct {
 	Clients []events.PositionCommitted // that consume it
 }
 
-// handlers answer JournalInfo, JournalStatus and JournalTags.
+// handlers returns the handlers of JournalInfo, JournalStatus and JournalTags.
 func (j *Journal) handlers(c Catalog) []rpc.Handler {
 	return []rpc.Handler{
 		rpc.On(api.HostSubject(c.ID, api.JournalInfo), func(context.Context, api.Nothing) (api.Journal, error) {
@@ -70,8 +69,8 @@ func (j *Journal) status(ctx context.Context) (api.JournalState, error) {
 	return s, err
 }
 
-// minimum returns the first position that the log still holds; zero for an empty one. The
-// log may be trimmed since it had the state.
+// minimum returns the first position in the log, or zero if the log is empty. The log may have been trimmed since state
+// was read.
 func (j *Journal) minimum(ctx context.Context, state bus.State) (events.Position, error) {
 	for try := 0; ; try++ {
 		if state.First > state.Last {

@@ -14,22 +14,22 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Keeping copies a journal that is about to be reset to where the directory's former journals are. It is
-// begun anew after a crash, under another name: what the first one left can be deleted like the others.
+// JournalArchiver copies a journal that is about to be reset to the directory's stream of kept journals. After a crash
+// the copying restarts under another name. The partial copy can be deleted like any kept journal.
 type Keeping struct {
 	bus    *bus.Bus
 	log    *bus.Log
-	stream events.Stream // of the former journals
+	stream events.Stream // of the kept journals
 	site   string
 	id     events.DirectoryID
-	last   uint64 // of the journal, when it was begun
-	next   uint64 // what comes from this sequence on is not copied yet
+	last   uint64 // the journal's last sequence when archiving began
+	next   uint64 // the first sequence that is not copied yet
 	reply  api.JournalResetReply
-	err    error // why it is not kept
+	err    error // why the journal is not archived
 }
 
-// Keep begins to keep a journal. With discard nothing is kept. Nor is its history, where it is known how far
-// that reaches: the images have all of it, and it may take most of the disk.
+// ArchiveJournal starts to archive a journal. With discard it archives nothing. It skips the part that is retained only
+// as history, if its extent is known: the images contain all of it, and it may take most of the disk.
 func (s Service) Keep(ctx context.Context, name events.DirectoryName, id events.DirectoryID, log *bus.Log, discard bool) (*Keeping, error) {
 	site := s.Node.Site.Name
 	k := &Keeping{bus: s.Bus, log: log, site: site, id: id}
@@ -51,10 +51,10 @@ func (s Service) Keep(ctx context.Context, name events.DirectoryName, id events.
 	return k, k.CatchUp(ctx)
 }
 
-// Refused returns why the journal is not kept, nil if it is, or need not be.
+// Refused returns why the journal is not archived, or nil if it is or need not be.
 func (k *Keeping) Refused() error { return k.err }
 
-// Reply says what was kept.
+// Reply describes what was archived.
 func (k *Keeping) Reply() api.JournalResetReply {
 	if k.err != nil {
 		k.reply.NotKept = k.err.Error()
@@ -62,8 +62,8 @@ func (k *Keeping) Reply() api.JournalResetReply {
 	return k.reply
 }
 
-// CatchUp copies what the journal holds and was not copied yet, as far as it can be read. That there is no
-// room ends the keeping; after any other error the journal must stay.
+// CatchUp copies the remaining messages of the journal, as far as they can be read. Lack of space ends the archiving
+// without an error. After any other error the journal must not be dropped.
 func (k *Keeping) CatchUp(ctx context.Context) error {
 	if k.reply.Kept == "" {
 		return nil
@@ -80,7 +80,7 @@ func (k *Keeping) CatchUp(ctx context.Context) error {
 	return k.drop(ctx)
 }
 
-// Abandon is called when a reset has failed: what the journal still holds is not kept.
+// Abandon is called after a failed reset. It drops the archive if the journal still has the messages.
 func (k *Keeping) Abandon(ctx context.Context) error {
 	if state, err := k.log.State(context.WithoutCancel(ctx)); err != nil || state.First > k.last || k.reply.Kept == "" {
 		return err
@@ -97,7 +97,7 @@ func (k *Keeping) drop(ctx context.Context) error {
 	return nil
 }
 
-// discardJournal deletes a former journal.
+// discardJournal deletes a kept journal.
 func (s Service) discardJournal(ctx context.Context, r api.JournalDiscardRequest) (api.Nothing, error) {
 	if events.Token(r.Kept) != r.Kept || events.Token(string(r.Directory)) != string(r.Directory) || r.Kept == "" || r.Directory == "" {
 		return api.Nothing{}, fault.New(fault.Usage, "%q is no name of a kept journal", r.Kept)
@@ -114,7 +114,7 @@ func (s Service) discardJournal(ctx context.Context, r api.JournalDiscardRequest
 	return api.Nothing{}, err
 }
 
-// removeKept deletes all former journals of a directory.
+// removeKept deletes all kept journals of a directory.
 func (s Service) removeKept(ctx context.Context, name events.DirectoryName, id events.DirectoryID) error {
 	if err := s.Bus.RemoveLog(ctx, events.KeptStream(name, id)); err != nil {
 		return fmt.Errorf("remove the kept journals of %s: %w", name, err)

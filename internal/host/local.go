@@ -10,23 +10,24 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Local is where a site keeps the content of a directory's local images: a journal, and a replica at one node.
+// Local is where a site stores the content of a directory's local images: a journal, and a store at one node.
 type Local struct {
-	Folder string // of the replica
+	Folder string // of the store
 	Stream string
 
 	dir *Directory
 }
 
-// Local returns the place of the directory's local images.
+// Local returns the location of the directory's local images.
 func (d *Directory) Local() Local {
 	return Local{Folder: store.Local(d.Folder()), Stream: events.LocalStream(d.Name, d.ID), dir: d}
 }
 
-// Exists reports whether this node has anything of it.
+// Exists reports whether this node has the folder.
 func (l Local) Exists() (bool, error) { return l.dir.Service.FS.Exists(l.Folder) }
 
-// Drop deletes it; what is not there is no error. The folder goes last: after a crash it shows that something is left.
+// Drop deletes the journal and the store, if they exist. The folder is deleted last, so that after a crash it shows
+// that something is left.
 func (l Local) Drop(ctx context.Context) error {
 	if err := l.dir.Tenure.Check(ctx); err != nil {
 		return err
@@ -40,7 +41,7 @@ func (l Local) Drop(ctx context.Context) error {
 // AnotherPrimary is why local images are emptied at a fail-over.
 const AnotherPrimary = "another site has become primary"
 
-// GiveUp is Drop for content that somebody may miss: listeners are told, if there was any.
+// Discard is Drop for content that users may miss. It logs and emits an event if there was any.
 func (l Local) GiveUp(ctx context.Context, why string) error {
 	there, err := l.Exists()
 	_, noLog := l.dir.Service.Bus.State(ctx, l.Stream)

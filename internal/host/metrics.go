@@ -11,9 +11,8 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// Metrics are what is told of every directory that a service holds, whatever its role. They
-// are read when they are asked for, from what is known here, so a directory that is let go
-// is told of no more.
+// Metrics exports the metrics of every directory that a service hosts, in any role. They are computed from local state
+// at each scrape, so those of a released directory disappear.
 type Metrics struct {
 	states    []string
 	standings func() []api.Standing
@@ -30,7 +29,7 @@ type Metrics struct {
 // failedReads counts reads that have failed, over all openings of a copy.
 type failedReads struct{ total, seen uint64 }
 
-// next adds what has failed since; a copy that was opened anew counts from zero.
+// next adds the failures since the last reading. A reopened copy counts from zero.
 func (f failedReads) next(now uint64) failedReads {
 	if now < f.seen {
 		f.seen = 0
@@ -38,11 +37,10 @@ func (f failedReads) next(now uint64) failedReads {
 	return failedReads{f.total + now - f.seen, now}
 }
 
-// directoryLabels are the labels of everything about a directory. Its name includes the pool,
-// as commands take it.
+// directoryLabels returns the labels of every directory metric. The directory's name includes the pool, as in commands.
 func directoryLabels() []string { return []string{"pool", "directory"} }
 
-// Desc describes a metric of a directory; labels follow those that all of them have.
+// Desc describes a metric of a directory. labels follow the common labels.
 func Desc(name, help string, role events.Role, labels ...string) *prometheus.Desc {
 	return prometheus.NewDesc(name, help, append(directoryLabels(), labels...), prometheus.Labels{"role": string(role)})
 }
@@ -52,7 +50,7 @@ func Labels(name events.DirectoryName, more ...string) []string {
 	return append([]string{name.Pool, name.String()}, more...)
 }
 
-// NewMetrics describes the directories that are held in one role, in one of the states given.
+// NewMetrics returns the collector for the directories hosted in one role. states lists their possible states.
 func NewMetrics(role events.Role, states []string, standings func() []api.Standing) *Metrics {
 	return &Metrics{
 		states: states, standings: standings, now: time.Now, replicas: newReplicaMetrics(role), failed: map[events.DirectoryID]failedReads{},
@@ -88,13 +86,13 @@ func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
 		failed[s.ID] = m.failed[s.ID].next(s.ReadErrors)
 		m.collect(ch, s, now, failed[s.ID].total)
 	}
-	m.failed = failed // no more is kept of one that is held no more
+	m.failed = failed // drops the counts of released directories
 }
 
 func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.Standing, now events.Instant, readErrors uint64) {
 	name, err := events.ParseDirectory(s.Name)
 	if err != nil {
-		return // nothing is held under such a name
+		return // no hosted directory has such a name
 	}
 	gauge := func(d *prometheus.Desc, v float64, more ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, Labels(name, more...)...)

@@ -18,10 +18,10 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// clockSlack is by how much a time may lie in the future and still mean the present: the asker has its own clock.
+// clockSkewMax is how far in the future a time may be and still mean the present. The caller has its own clock.
 const clockSlack = 5 * time.Second
 
-// Find says which position a moment is, if the copy can show it. c describes the same copy.
+// Find resolves a point in time to a position, if the copy can reach it. c describes the same copy.
 func (p *Past) Find(ctx context.Context, c Catalog, m api.Moment) (api.Reached, error) {
 	if m == (api.Moment{}) && c.CallIn != nil {
 		release, err := c.CallIn(ctx)
@@ -60,7 +60,7 @@ func (p *Past) positionOf(ctx context.Context, c Catalog, m api.Moment) (events.
 	case m.Time == 0:
 		return p.copy.Tail.Marks().Logged.Position, nil
 	}
-	if err := p.copy.Tail.Sync(ctx); err != nil { // what a front log has answered may not be in the stream yet
+	if err := p.copy.Tail.Sync(ctx); err != nil { // writes acknowledged from a front log may not be in the stream yet
 		return 0, err
 	}
 	sequence, err := applier.LocateTime(ctx, p.copy.Journal, m.Time)
@@ -82,13 +82,13 @@ func (p *Past) message(ctx context.Context, sequence uint64) (events.JournalMess
 	return events.DecodeJournal(m.Data)
 }
 
-// way leads to a position: a restore point, and the messages from the one that holds it to the one that holds
-// the position. There are none if the two are the same.
+// replayPath leads to a position. It is a restore point, and the messages from the one that contains the restore point
+// to the one that contains the position. There are no messages if the two positions are equal.
 type way struct {
 	point       *store.RestorePoint
 	first, last uint64
 	time        events.Instant // of the position
-	bytes       uint64         // of the messages, about
+	bytes       uint64         // approximate size of the messages
 }
 
 func (p *Past) wayTo(ctx context.Context, position events.Position) (w way, err error) {
@@ -107,7 +107,7 @@ func (p *Past) wayTo(ctx context.Context, position events.Position) (w way, err 
 		}
 		return w, fault.New(fault.NotFound, "at %v %s was being restored; %v is the last moment before that", position, c.Dir.Name, job.ID())
 	}
-	if err := c.Tail.Sync(ctx); err != nil { // what may still be lost is no moment
+	if err := c.Tail.Sync(ctx); err != nil { // a position that may still be lost must not be offered
 		return w, err
 	}
 	if position > c.Tail.Marks().Safe.Position {
@@ -116,7 +116,7 @@ func (p *Past) wayTo(ctx context.Context, position events.Position) (w way, err 
 	if w.first, err = applier.Locate(ctx, c.Journal, w.point.Position); err == nil {
 		w.last, err = applier.Locate(ctx, c.Journal, position)
 	}
-	if errors.Is(err, applier.ErrAhead) { // the copy has come so far, and its journal is empty
+	if errors.Is(err, applier.ErrAhead) { // the copy has reached the position, but its journal is empty
 		err = applier.ErrTrimmed
 	}
 	if err != nil {
@@ -129,7 +129,7 @@ func (p *Past) wayTo(ctx context.Context, position events.Position) (w way, err 
 	return w, err
 }
 
-// unreached says why a moment was not found in the journal, and what can be.
+// unreachable returns an error that explains why a point in time is not in the journal, and which ones are.
 func (p *Past) unreached(ctx context.Context, why error) error {
 	name := p.copy.Dir.Name
 	switch {
@@ -155,7 +155,7 @@ func (p *Past) unreached(ctx context.Context, why error) error {
 		name, hints.Command("history", "set", name.String(), "--keep", "48h"))
 }
 
-// Fork returns the directory as it was at a position, for the replica in a folder. The caller discards it.
+// Fork returns the directory as it was at a position, for a new store in folder. The caller must discard the fork.
 func (p *Past) Fork(ctx context.Context, position events.Position, folder string, id store.Identity, tell func(rpc.Progress)) (*store.Fork, events.Instant, error) {
 	w, err := p.wayTo(ctx, position)
 	if err != nil {
@@ -186,7 +186,7 @@ func (p *Past) Fork(ctx context.Context, position events.Position, folder string
 	return fork, w.time, nil
 }
 
-// admitFork keeps the replay of a fork above the disk's reserve. A fork that is refused is discarded.
+// admitFork prevents the replay of a fork from using the disk's reserve. A fork that is refused is discarded.
 func (p *Past) admitFork(bytes uint64) error {
 	disks := p.copy.Dir.Service.Bus
 	if err := disks.FitsBackground(bytes); err != nil {
@@ -196,7 +196,7 @@ func (p *Past) admitFork(bytes uint64) error {
 	return nil
 }
 
-// read calls each with the messages of the journal from one sequence to another, if they continue each other.
+// read calls each for the journal's messages from first to last, and checks that each continues the previous one.
 func (p *Past) read(ctx context.Context, first, last uint64, each func(events.JournalMessage) error) error {
 	var previous events.Mark
 	next := first
@@ -215,7 +215,7 @@ func (p *Past) read(ctx context.Context, first, last uint64, each func(events.Jo
 	})
 }
 
-// clone answers [api.PastClone]. A clone that is there is left as it is: the answer may have been lost.
+// clone serves [api.PastClone]. An existing clone is left as it is, because the reply may have been lost.
 func (p *Past) clone(ctx context.Context, r api.PastCloneRequest, tell func(rpc.Progress)) (api.Nothing, error) {
 	d := p.copy.Dir
 	if ok, _ := regexp.MatchString(`^[0-9a-f]{16}$`, string(r.Into)); !ok { // it names a folder
@@ -228,7 +228,7 @@ func (p *Past) clone(ctx context.Context, r api.PastCloneRequest, tell func(rpc.
 	if there, err := d.Service.FS.Exists(folder); there || err != nil {
 		return api.Nothing{}, err
 	}
-	if err := d.Service.Bus.Room(diskspace.Data); err != nil { // it takes files even if nothing is replayed
+	if err := d.Service.Bus.Room(diskspace.Data); err != nil { // a clone needs files even if nothing is replayed
 		return api.Nothing{}, fault.New(fault.NoSpace, "there is no room for a clone of %s: %w", d.Name, err)
 	}
 	fork, at, err := p.Fork(ctx, r.Position, folder, store.Identity{Directory: r.Into, Name: r.Name, History: string(r.Into)}, tell)

@@ -8,9 +8,8 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// OpenJournal opens the journal of a copy that is held under a tenure, after replacing it by
-// an empty one if the copy was rewound, or took another's place, and that was not done yet.
-// Doing it again after a crash changes nothing.
+// OpenJournal opens the journal of the copy that is hosted under the token. If the copy was rewound or has replaced
+// another, it first replaces the journal with an empty one, once. It is safe to repeat after a crash.
 func (t *Tenure) OpenJournal(ctx context.Context, r *store.Store, s events.Stream) (*bus.Log, error) {
 	if !r.NewJournal() {
 		return t.bus.OpenLog(ctx, s)
@@ -22,13 +21,11 @@ func (t *Tenure) OpenJournal(ctx context.Context, r *store.Store, s events.Strea
 	return log, err
 }
 
-// ReplaceJournal drops the journal of a directory that is held under the tenure, and opens an
-// empty one; [applier.ErrFenced], and nothing is dropped, if the tenure has ended: a successor may
-// write to the journal by now.
+// ReplaceJournal drops the directory's journal and opens an empty one. If the token is revoked, it drops nothing and
+// returns [applier.ErrFenced], because a successor may be writing to the journal.
 //
-// JetStream has no deletion on a condition, so the tenure is looked at last: a process that is
-// stopped for longer than its node's silence exactly between the answer to that and its next
-// request still drops what its successor has.
+// JetStream has no conditional delete, so the token is checked last. A race remains: a process that is suspended for
+// longer than the failure timeout, exactly between that check and its next request, drops its successor's journal.
 func (t *Tenure) ReplaceJournal(ctx context.Context, s events.Stream) (*bus.Log, error) {
 	if err := t.bus.RemoveLogWhile(ctx, s.Name, t.Check); err != nil {
 		return nil, err

@@ -17,36 +17,39 @@ import (
 )
 
 const (
-	// pastAge is how often a history is looked after while its directory is written, pastCalm otherwise.
+	// historyCheckInterval is how often a history is maintained while its directory is written, and historyIdleInterval
+	// how often otherwise.
 	pastAge  = time.Second
 	pastCalm = 8 * time.Second
 )
 
-// Record logs a fact about a directory's past, and returns when it is applied.
+// Record logs a fact about a directory's history, and returns when it is applied.
 type Record func(ctx context.Context, fact events.Event) error
 
-// Past keeps the history of a copy within its age and its room, and finds and shows its moments (moment.go).
+// HistoryManager keeps a copy's history within its age and space limits, and resolves and forks points in time
+// (pointintime.go).
 type Past struct {
 	copy  *Copy
-	known atomic.Pointer[api.Past] // as of the last look; nil: nothing is kept
+	known atomic.Pointer[api.Past] // as of the last check; nil if no history is retained
 	ends  atomic.Pointer[ends]
-	// copied is the position at which a follower last ended copying the layers. It stands in for the start of one
+	// copied is the position at which a follower last finished copying the layers. It serves as the start of a follower
 	// that reports none.
 	copied  atomic.Uint64
-	started wait.Signal // rung when the starts of followers have changed
+	started wait.Signal // notified when the followers' starts change
 
-	looking  sync.Mutex // over what follows
+	looking  sync.Mutex // guards the fields below
 	alarmed  bool
-	recalled bool // what listeners were told before this opening
+	recalled bool // alarmed was loaded from the events emitted before this opening
 }
 
-// ends says where a journal began when it reached to head, and its first message was stored at since.
+// journalBounds caches where the journal begins. It is valid while head and since, the time of its first message, are
+// unchanged.
 type ends struct {
 	begins, head events.Position
 	since        events.Instant
 }
 
-// Handlers answer what can be asked about the past without changing it. c describes the same copy.
+// Handlers returns the handlers of the read-only requests about the history. c describes the same copy.
 func (p *Past) Handlers(c Catalog) []rpc.Handler {
 	return []rpc.Handler{
 		rpc.On(api.HostSubject(c.ID, api.PastInfo), func(ctx context.Context, _ api.Nothing) (api.Past, error) {
@@ -63,7 +66,7 @@ func (p *Past) Handlers(c Catalog) []rpc.Handler {
 	}
 }
 
-// Info describes the history as it is now.
+// Info describes the current history.
 func (p *Past) Info(ctx context.Context) (api.Past, error) {
 	r, err := p.retention(ctx)
 	return p.describe(r), err
@@ -71,14 +74,14 @@ func (p *Past) Info(ctx context.Context) (api.Past, error) {
 
 func (p *Past) retention(ctx context.Context) (r retention, err error) {
 	c := p.copy
-	copying := !c.Replica.Complete() // first: a sync may end meanwhile
+	copying := !c.Replica.Complete() // read first, because a sync may end in the meantime
 	keep, points, _ := c.Replica.Past().Points()
 	r = retention{
 		copying: copying, keep: keep, points: unnamed(points), head: c.Tail.Marks().Logged, now: events.InstantOf(time.Now()),
 		layers: c.Replica.Past().Bytes(), spare: c.Dir.Service.Bus.Spare(), followers: p.followerStarts(""),
 	}
 	r.outlived = len(r.points) > 0 && c.Replica.Past().Outlived(r.points[len(r.points)-1])
-	// The log is asked only when it has changed at either end: there may be thousands of idle ones.
+	// Query the log only if either end has changed, because there may be thousands of idle logs.
 	now := ends{head: r.head.Position, since: c.Journal.Since()}
 	if known := p.ends.Load(); known != nil && known.head == now.head && known.since == now.since {
 		r.begins = known.begins
@@ -107,7 +110,7 @@ func (p *Past) describe(r retention) api.Past {
 		return out
 	}
 	out.Reaches = &api.Reached{Time: oldest.Time, Position: oldest.Position}
-	// The rate is that of the last day, or of all there is.
+	// The rate is measured over the last day, or over the whole history if that is shorter.
 	from := r.points[max(0, slices.IndexFunc(r.points, func(p *store.RestorePoint) bool { return r.now.Sub(p.Time) < 24*time.Hour }))]
 	if age := r.now.Sub(from.Time).Seconds(); age > 0 && r.since(from) > bookkeepingBytes {
 		out.Rate = float64(r.bytes()) / float64(max(r.since(oldest), 1)) * float64(r.since(from)) / age
@@ -121,8 +124,8 @@ func MarkOf(point *store.RestorePoint) api.NamedMoment {
 	return api.NamedMoment{Name: point.Name, Reached: api.Reached{Time: point.Time, Position: point.Position}}
 }
 
-// Run looks after the history until ctx ends. The owner records which restore points come and go. Without record
-// the copy follows that, and gives some up earlier only when its own disk has no room.
+// Run maintains the history until ctx ends. The owner passes record, to log which restore points are set and dropped.
+// With a nil record the copy follows the log, and drops restore points early only when its own disk is full.
 func (p *Past) Run(ctx context.Context, record Record) error {
 	c := p.copy
 	for ctx.Err() == nil {
@@ -152,18 +155,19 @@ func (p *Past) Run(ctx context.Context, record Record) error {
 	return nil
 }
 
-// followerCopied notes that a follower has ended its first sync.
+// followerCopied records that a follower has finished its first sync.
 func (p *Past) followerCopied() {
 	p.copied.Store(uint64(p.copy.Tail.Marks().Logged.Position))
 	p.started.Notify()
 }
 
-// StartedOr returns what is closed when the starts of followers change or other is closed, until stop is called.
+// StartedOr returns a channel that is closed when the followers' starts change or other is closed, until stop is
+// called.
 func (p *Past) StartedOr(other <-chan struct{}) (either <-chan struct{}, stop func()) {
 	return first(p.started.Watch(), other)
 }
 
-// followerStarts returns those of the copy's followers, except at one site.
+// followerStarts returns the starts of the copy's followers, except those at one site.
 func (p *Past) followerStarts(except string) []events.Position {
 	all := p.copy.Dir.Service.Clients.positions.Starts(p.copy.Dir.ID, except)
 	if copied := p.copied.Load(); copied != 0 {
@@ -172,8 +176,8 @@ func (p *Past) followerStarts(except string) []events.Position {
 	return all
 }
 
-// Starts returns what a replica reports to the site that it follows, for the primary to set and keep the restore
-// points that it and its own followers begin with. Without a history there is nothing to report.
+// Starts returns the starts that a replica reports to its source. The primary sets and retains a restore point for
+// each, so that the replica and its followers have one to begin with. Without a history there are none.
 func (p *Past) Starts(ctx context.Context, followed string) (events.HistoryStarts, error) {
 	if keep, _, _ := p.copy.Replica.Past().Points(); keep.Keep == 0 {
 		return "", nil
@@ -185,7 +189,7 @@ func (p *Past) Starts(ctx context.Context, followed string) (events.HistoryStart
 	return events.HistoryStartsOf(append(p.followerStarts(followed), r.start())), nil
 }
 
-// Look gives an alarm, and sets and drops restore points, as is due.
+// Check raises or clears the space alarm, and sets and drops the restore points that are due.
 func (p *Past) Look(ctx context.Context, record Record) error {
 	p.looking.Lock()
 	defer p.looking.Unlock()
@@ -209,7 +213,7 @@ func (p *Past) Look(ctx context.Context, record Record) error {
 		if r.keep.KeepBytes = 0; r.forRoom() == 0 {
 			return nil
 		}
-		defer c.Dir.Stir.Notify() // compaction gives their layers back
+		defer c.Dir.Stir.Notify() // compaction reclaims their layers
 		return c.Replica.Past().Drop(r.spent()[:r.forRoom()])
 	}
 	if going := r.spent(); len(going) > 0 {

@@ -17,18 +17,17 @@ import (
 )
 
 const (
-	// contentTime bounds the wait for the next part of what another site was asked for.
+	// partTimeout bounds the wait for the next part of an object from another site.
 	contentTime = 20 * time.Second
-	// repairTries is how often a block is asked for whose object is being written to, or has not
-	// come as far at the other site, and repairPause lies between two tries.
+	// repairTries bounds the requests for a block whose object is being written, or lags at the other site.
+	// repairRetryDelay is the pause between two tries.
 	repairTries = 50
 	repairPause = 100 * time.Millisecond
 )
 
-// ExactVersions says which versions stand for one content in two copies: those behind the first
-// position and up to the second. Behind what the histories have in common the same tags may be
-// given out again; up to a place where a lost journal was given up images hold parts of what was
-// lost, and tags that were forgotten may have been such places.
+// ExactVersions returns the range (after, upTo] of versions that identify the same content in two copies. After the
+// common part of the histories, the same tags may have been assigned twice. Up to a tag that gave up a lost journal,
+// images may contain parts of the lost writes, and any forgotten tag may have been such a tag.
 func ExactVersions(ours, theirs lineage.History) (after, upTo events.Position) {
 	for _, tags := range [][]events.TagClaimed{ours.Tags, theirs.Tags} {
 		for i, t := range tags {
@@ -40,17 +39,17 @@ func ExactVersions(ours, theirs lineage.History) (after, upTo events.Position) {
 	return after, lineage.Compare(ours, theirs).Common.Position
 }
 
-// Repair puts content from other sites where a primary's own files cannot be read: only into an
-// object that has exactly the version of which the content is.
+// Repair replaces unreadable blocks of a primary with content from other sites. It writes only into an object that has
+// exactly the version of that content.
 type Repair struct {
 	Replica *store.Store
 	Others  []Holding // copies of the directory
-	// Unreached says why others could not be asked; nil: all could.
+	// Unreached is why some sites could not be contacted, or nil.
 	Unreached error
 }
 
-// Image reads all of an image and its snapshots, and repairs what cannot be read. Snapshots go
-// first: what an image shares with them is theirs.
+// Image reads all of an image and its snapshots, and repairs what cannot be read. Snapshots come first, because they
+// own the blocks that they share with the image.
 func (r Repair) Image(ctx context.Context, image *store.Image, tell func(rpc.Progress)) (api.Repaired, error) {
 	out := api.Repaired{Left: []api.Unreadable{}}
 	views := []store.View{}
@@ -61,7 +60,7 @@ func (r Repair) Image(ctx context.Context, image *store.Image, tell func(rpc.Pro
 		for from := uint64(0); ; {
 			index, ok, err := r.Replica.Reader().NextObject(view, from)
 			if errors.Is(err, store.ErrNotFound) || err == nil && !ok {
-				break // it went, or that was the last one
+				break // the view was removed, or has no more objects
 			}
 			if err == nil {
 				err = r.object(ctx, image, view, index, &out)
@@ -78,7 +77,7 @@ func (r Repair) Image(ctx context.Context, image *store.Image, tell func(rpc.Pro
 	return out, nil
 }
 
-// object repairs one object of a view, if need be, and notes what is left.
+// object repairs one object of a view if necessary, and adds what stays unreadable to out.
 func (r Repair) object(ctx context.Context, image *store.Image, view store.View, index uint64, out *api.Repaired) error {
 	before, err := r.Replica.Reader().Digest(view, index)
 	if err != nil || before.Failure == nil {
@@ -104,7 +103,7 @@ func (r Repair) object(ctx context.Context, image *store.Image, view store.View,
 	return ctx.Err()
 }
 
-// ignoreGone returns nil for the error of a view that went meanwhile.
+// ignoreGone returns nil for the error of a view that was removed in the meantime.
 func ignoreGone(err error) error {
 	if errors.Is(err, store.ErrNotFound) {
 		return nil
@@ -112,8 +111,7 @@ func ignoreGone(err error) error {
 	return err
 }
 
-// mend fetches what an object lacks from the first site that has it in the version that it has
-// here, and returns why that is none.
+// fetch repairs an object from the first site that has it in the local version, or returns why no site has.
 func (r Repair) mend(ctx context.Context, view store.View, index uint64) error {
 	why := r.Unreached
 	if why == nil {
@@ -147,8 +145,8 @@ func (r Repair) mend(ctx context.Context, view store.View, index uint64) error {
 	return fault.New(fault.Busy, "no other site had it in the version that it had here; try again while less is written to it")
 }
 
-// from takes an object's unreadable blocks from another site. Without an error and not done, the
-// other copy had another version than this one.
+// fetchFrom repairs an object's unreadable blocks from one site. It returns false and no error if the versions
+// differed.
 func (r Repair) from(ctx context.Context, other Holding, view store.View, index uint64, now store.ObjectDigest) (done bool, err error) {
 	ours := HistoryOf(r.Replica)
 	theirs, err := other.History(ctx, ours)
@@ -179,12 +177,12 @@ func (r Repair) from(ctx context.Context, other Holding, view store.View, index 
 	select {
 	case <-w.Done():
 		return true, w.Err()
-	default: // it was written to meanwhile
+	default: // the object was written in the meantime
 		return false, nil
 	}
 }
 
-// content asks for blocks of an object, and puts their parts together.
+// content fetches blocks of an object, and joins their parts.
 func (h Holding) content(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
 	var object store.ObjectCopy
 	parts, err := rpc.CallSeries(h.Conn, api.HostSubject(h.Directory, api.VerifyContent), r)

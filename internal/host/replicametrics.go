@@ -7,7 +7,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// replicaMetrics are what a primary tells of its replicas.
+// replicaMetrics are a primary's metrics about its replicas.
 type replicaMetrics struct{ missing, state, unheard, seconds, bytes, synchronous *prometheus.Desc }
 
 func newReplicaMetrics(role events.Role) replicaMetrics {

@@ -12,19 +12,18 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Reports keeps in POSITIONS what followers at other sites say of themselves. They publish
-// nothing there on their own, so a follower can speak for clients of its own site alone, and
-// what the log holds was written by this site.
+// Reports stores the position reports of followers at other sites in POSITIONS. Followers cannot publish there
+// themselves. A follower can therefore report only for clients of its own site, and this site is the log's only writer.
 type Reports struct {
 	Bus       *bus.Bus
 	Site      string // this site's UUID
 	Directory events.DirectoryID
-	Clients   *Clients // that this site knows of
-	// Started is told when a follower has reported other [events.HistoryStarts]; it may be nil.
+	Clients   *Clients // this site's record of its clients
+	// Started is called when a follower reports different [events.HistoryStarts]. It may be nil.
 	Started func()
 }
 
-// Handlers answer PositionReport and PositionLast.
+// Handlers returns the handlers of PositionReport and PositionLast.
 func (r Reports) Handlers() []rpc.Handler {
 	return []rpc.Handler{
 		rpc.On(api.HostSubject(r.Directory, api.PositionReport), r.report),
@@ -49,10 +48,10 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 	default:
 		return reply, fault.New(fault.Usage, "client %s: state %.20q", f.Client, string(f.State))
 	}
-	f.Starts = cmp.Or(rpc.HistoryStarts(ctx), known.starts) // one that has just opened does not know them yet
+	f.Starts = cmp.Or(rpc.HistoryStarts(ctx), known.starts) // a follower that has just opened has none yet
 	reply.Twice, err = r.Clients.heard(ctx, r.Bus, &f)
 	if err != nil || reply.Twice && f.State != events.ClientConnected {
-		return reply, err // another copy needs the journal: that one of them leaves is no end
+		return reply, err // one duplicate leaves, but the other still needs the journal
 	}
 	if request.Over == 0 {
 		sequence, err := r.Bus.Publish(ctx, events.StreamPositions, &f)
@@ -74,14 +73,14 @@ func (r Reports) last(ctx context.Context, request api.PositionLastRequest) (api
 	return api.PositionLastReply{Sequence: known.sequence}, err
 }
 
-// word is the newest that is known of a client.
+// clientRecord is the latest stored record of a client.
 type word struct {
 	site     string
 	sequence uint64
 	starts   events.HistoryStarts
 }
 
-// known returns the last word on a client; [fault.NotFound] if there is none.
+// lastRecord returns a client's latest record, or [fault.NotFound].
 func (r Reports) known(ctx context.Context, client string) (word, error) {
 	if err := events.CheckName(client); err != nil {
 		return word{}, fault.New(fault.Usage, "client: %w", err)

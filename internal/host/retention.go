@@ -9,32 +9,32 @@ import (
 )
 
 const (
-	// pointBytes of the journal are replayed in about a second: a restore point follows after so many.
+	// pointBytes is the journal size between restore points. It is replayed in about a second.
 	pointBytes = 128 << 20
-	// pointAgeMin is how long a layer is written to at least: each is merged with others later.
+	// pointIntervalMin is the minimum time between restore points. Each adds a layer that must be merged later.
 	pointAgeMin = 5 * time.Second
-	// pointParts is into how many parts restore points divide the age and the room of a history at least: it
-	// loses one part at a time.
+	// pointParts is the minimum number of parts into which restore points divide a history's age and space limits. The
+	// history loses one part at a time.
 	pointParts = 16
-	// bookkeepingBytes of the journal are no reason for a restore point: dropping some takes entries, too.
+	// bookkeepingBytes is the journal growth that does not justify a restore point: dropping points logs entries too.
 	bookkeepingBytes = 512
-	// thinning is by how much less lies between two restore points than was written since, once there are more
-	// than that needs. So their number grows with the logarithm of the history's size.
+	// thinning controls how older restore points are thinned out: the gap between two may grow to 1/thinning of what was
+	// written since. Their number therefore grows with the logarithm of the history's size.
 	thinning = 8
 )
 
-// retention is what decides which restore points a history has.
+// retention is the input for deciding which restore points a history has.
 type retention struct {
 	keep   events.HistoryConfigured
 	points []*store.RestorePoint // those without a name, oldest first
 	head   events.Mark
-	begins events.Position // the journal holds all behind it
+	begins events.Position // the journal has every entry after it
 	now    events.Instant
 	layers uint64 // bytes that the points hold
-	spare  uint64 // bytes that the disk can still give
-	// outlived says that the newest point keeps what was removed or rolled back since.
+	spare  uint64 // bytes that the disk can still spare
+	// outlived is set if the newest point retains data that was removed or rolled back since.
 	outlived bool
-	// copying says that a sync is under way: the copy has its source's points, and no journal that leads from them.
+	// copying is set during a sync. The copy then has its source's points, but no journal to replay from them.
 	copying bool
 	// followers are the [retention.start] of the copies at other sites, each of which has a journal of its own.
 	followers []events.Position
@@ -67,12 +67,12 @@ func (r retention) startsIn(from, to events.Position) bool {
 	return within(r.start()) || slices.ContainsFunc(r.followers, within)
 }
 
-// since returns how many bytes the journal has taken since a restore point.
+// since returns how many bytes were logged after a restore point.
 func (r retention) since(p *store.RestorePoint) uint64 {
 	return r.head.Bytes - min(p.Bytes, r.head.Bytes)
 }
 
-// bytes returns what the history takes.
+// bytes returns the size of the history.
 func (r retention) bytes() uint64 {
 	if p := r.reach(); p != nil {
 		return r.since(p) + r.layers
@@ -80,7 +80,7 @@ func (r retention) bytes() uint64 {
 	return r.layers
 }
 
-// room returns how many bytes the history may take.
+// capacity returns how many bytes the history may take.
 func (r retention) room() uint64 {
 	disk := r.bytes() + min(r.spare, 1<<62)
 	if r.keep.KeepBytes == 0 {
@@ -89,8 +89,8 @@ func (r retention) room() uint64 {
 	return min(r.keep.KeepBytes, disk)
 }
 
-// filling reports whether the history is to give an alarm: from four fifths of its room on, and until it is below
-// half of it, so that what goes for room does not end it.
+// filling reports whether the space alarm is on. It starts at four fifths of the capacity and ends below half, so that
+// dropping points for space does not clear it.
 func (r retention) filling(was bool) bool {
 	if was {
 		return len(r.points) > 0 && r.bytes() >= r.room()/2
@@ -112,15 +112,15 @@ func (r retention) due() bool {
 	case last.Position <= r.begins, r.startsIn(last.Position, r.head.Position+1):
 		return true
 	case r.outlived && (age >= r.keep.Keep/pointParts || age >= pointAgeMin && r.bytes() >= r.room()):
-		return true // the newest never goes, and no write may come
+		return true // the newest point is never dropped, and there may be no further write
 	case bytes <= bookkeepingBytes:
 		return false
 	}
 	return bytes >= max(r.room()/pointParts, 1<<20) || age >= r.keep.Keep/pointParts || age >= pointAgeMin && bytes >= pointBytes
 }
 
-// forRoom returns how many of the oldest restore points have to go for room. Layers are taken to shrink as the
-// journal does.
+// overCapacity returns how many of the oldest restore points must be dropped for space. It assumes that layers shrink
+// in proportion to the journal.
 func (r retention) forRoom() (n int) {
 	bytes, room := float64(r.bytes()), float64(r.room())
 	if len(r.points) == 0 || bytes < room {
@@ -133,8 +133,8 @@ func (r retention) forRoom() (n int) {
 	return min(n, len(r.points)-1)
 }
 
-// spent returns the restore points that are to go: for room, for their age, and where they lie closer than their
-// age needs and every copy can replay from the one before.
+// obsolete returns the restore points to drop: for space, for age, and where they are denser than their age requires
+// and every copy can replay from the previous one.
 func (r retention) spent() (going []events.Position) {
 	old := r.forRoom()
 	for old+1 < len(r.points) && r.now.Sub(r.points[old+1].Time) >= r.keep.Keep {
@@ -159,8 +159,8 @@ func (r retention) spent() (going []events.Position) {
 	return going
 }
 
-// keptFrom says what the journal of a copy is to keep for its history: see [applier.Config]. A restore has all that
-// it needs kept.
+// keptFrom returns what a copy's journal must retain for its history; see [applier.Config]. Everything that a running
+// restore needs is retained, without a limit.
 func keptFrom(r *store.Store) (from events.Position, room uint64) {
 	keep, points, _ := r.Past().Points()
 	if i := slices.IndexFunc(points, func(p *store.RestorePoint) bool { return p.Name == "" }); i >= 0 {

@@ -8,9 +8,9 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// AwaitReturn has the journal of a directory that is promoted here keep what follows mark for the copy
-// that was primary before, whose tag is last: when it comes back, it follows from there. Like any client
-// it is waited for only up to the journal's limits.
+// AwaitReturn makes the journal of a directory that is promoted here retain the entries after mark for the former
+// primary, which claimed the tag last. That copy follows from there when it returns. As for any client, entries are
+// retained only up to the journal's limits.
 func (c *Clients) AwaitReturn(ctx context.Context, b *bus.Bus, id events.DirectoryID, pool string, last *events.TagClaimed, mark events.Mark, reads events.Revision) error {
 	if last == nil || last.Site == c.node.Site.UUID {
 		return nil
@@ -24,21 +24,20 @@ func (c *Clients) AwaitReturn(ctx context.Context, b *bus.Bus, id events.Directo
 	}, events.ClientConnected)
 }
 
-// wasPrimary is the role of a client that was primary before, until it follows.
+// wasPrimary is the role of a former primary among the clients, until it follows.
 const wasPrimary = events.Master
 
-// Awaited reports whether a client of this site's journal was primary before, and has not come back.
+// Awaited reports whether a client of this site's journal is a former primary that has not returned.
 func (c *Clients) Awaited(f events.PositionCommitted) bool {
 	return f.Role == wasPrimary && f.Site != c.node.Site.UUID
 }
 
-// AwaitNobody ends what [Clients.AwaitReturn] began: this site is not primary any more.
+// StopAwaiting undoes [Clients.AwaitReturn] when this site is no longer primary.
 func (c *Clients) AwaitNobody(ctx context.Context, b *bus.Bus, id events.DirectoryID) error {
 	return c.forget(ctx, b, id, c.Awaited)
 }
 
-// returned forgets that a site's former primary is awaited, once another node of that site has come in
-// its place.
+// returned stops awaiting a site's former primary once another node of that site has registered in its place.
 func (c *Clients) returned(ctx context.Context, b *bus.Bus, f events.PositionCommitted) error {
 	return c.forget(ctx, b, f.Directory, func(other events.PositionCommitted) bool {
 		return c.Awaited(other) && other.Site == f.Site && other.Client != f.Client

@@ -9,9 +9,9 @@ import (
 	"tidemark/internal/store"
 )
 
-// Oldest returns the client of a directory's journal that reads the least; one without a name if all read what this
-// program does. Clients of the site that is followed from here do not count, nor does one that was disconnected:
-// it reads nothing before it is let in again.
+// Oldest returns the client of a directory's journal that supports the lowest revision, or a record without a name if
+// all support this program's. It ignores clients of the followed site, and disconnected clients, which read nothing
+// until they are admitted again.
 func (c *Clients) Oldest(id events.DirectoryID, followed string) events.PositionCommitted {
 	oldest := events.PositionCommitted{Reads: events.RevisionNewest}
 	for _, f := range c.Others(id) {
@@ -22,8 +22,8 @@ func (c *Clients) Oldest(id events.DirectoryID, followed string) events.Position
 	return oldest
 }
 
-// Understood returns an error, which names the copy to update, while one that is known would stop at what a
-// revision has brought.
+// RequireRevision returns an error if a known copy cannot read the entries of a revision. The error names the copy to
+// update.
 func (d *Directory) Understood(revision events.Revision, what string) error {
 	oldest := d.Service.Clients.Oldest(d.ID, "")
 	if oldest.Reads >= revision {
@@ -34,14 +34,14 @@ func (d *Directory) Understood(revision events.Revision, what string) error {
 		oldest.Client, what, hints.Command("journal", "disconnect", d.Name.String(), "--client", oldest.Client))
 }
 
-// logsJobs reports whether entries of [events.RevisionJobs] are to come without another command.
+// logsJobs reports whether entries of [events.RevisionJobs] will be logged without a further command.
 func logsJobs(r *store.Store) bool {
 	keep, points, _ := r.Past().Points()
 	_, working := r.Jobs().Find(store.Job.Open)
 	return working || len(points) > 0 || keep.Keep > 0
 }
 
-// Applied returns a revision that whoever was the owner of a copy's history last is known to read.
+// AppliedRevision returns a revision that the last owner of a store's history is known to support.
 func Applied(r *store.Store) events.Revision {
 	if slices.ContainsFunc(r.Images(), func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureShared) }) {
 		return events.RevisionShared
@@ -52,7 +52,7 @@ func Applied(r *store.Store) events.Revision {
 	return 0
 }
 
-// readable refuses a follower that would take the directory for a damaged one.
+// checkRevision rejects a follower that is too old for the directory's entries, and would treat them as damage.
 func (s SyncSource) readable(reads events.Revision) error {
 	if reads < events.RevisionJobs && logsJobs(s.Replica) {
 		return fault.New(fault.NotReady, "%s keeps a history or has a job, which this site's version of Tidemark does not understand: update it", s.Name)

@@ -22,32 +22,31 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Service is what the services that hold directories have in common.
+// Service is the common part of the services that host directories.
 type Service struct {
 	Name    string // of the service, as instances are listed
 	Bus     *bus.Bus
 	Node    site.Node
 	Log     *slog.Logger
-	FS      vfs.FS // holds the node's copies
+	FS      vfs.FS // contains the node's copies
 	Clients *Clients
 	Notes   *eventlog.Outbox
 	Feeds   *feed.Server
-	// Requests answers for the directories.
+	// Requests serves the requests about the directories.
 	Requests *rpc.Switchboard
 	// Durability is that of the journals: "sync", "quorum" or "relaxed".
 	Durability string
-	// Standings describes what is held now, without asking anybody.
+	// Statuses describes the hosted directories, from local state only.
 	Standings func() []api.Standing
-	// Needed returns why an old copy stays, nil if it may be deleted; nil where there are none.
+	// Needed returns why an old copy must stay, or nil if it may be deleted. It is nil in a service without old copies.
 	Needed func(ctx context.Context, r api.OldCopyRequest) error
-	// SoftLogs describes the logs of soft masters, without asking anybody; nil where there are none.
+	// SoftLogs describes the logs of soft masters, from local state only. It is nil in a service without them.
 	SoftLogs func() []api.SoftLog
-	// Ended is told the incarnation whose tenure of a directory was found to have ended; nil
-	// tells nobody. It has room for one.
+	// Ended receives the incarnation whose fencing token was found revoked. It has a buffer of one, and may be nil.
 	Ended chan string
 }
 
-// NewService returns the common part of a service that holds nothing yet.
+// NewService returns the common part of a service that hosts nothing yet.
 func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.Logger) *Service {
 	s := &Service{
 		Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
@@ -58,9 +57,8 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 	return s
 }
 
-// Run has h told what to acquire and release until ctx ends. ready is called once it is
-// known who follows, so that nothing which a follower needs can be trimmed. more is answered
-// meanwhile.
+// Run delivers acquire and release requests to h, and serves the handlers in more, until ctx ends. It calls ready once
+// the followers are loaded, so that nothing that a follower needs can be trimmed.
 func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rpc.Handler) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return s.Clients.Follow(inner, s.Bus) })
@@ -83,8 +81,8 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 	return nil
 }
 
-// Reporting answers for a report of what a service of a node holds, or what of it is unusual; and
-// whether an old copy is needed, see [Service].
+// Reporting returns the handler that reports the directories of a node's service: all, or only the unusual ones. It
+// also reports whether an old copy is needed; see [Service].
 func Reporting(node, service string, standings func() []api.Standing, needed func(context.Context, api.OldCopyRequest) error,
 	softLogs func() []api.SoftLog, more ...func(*api.Report),
 ) rpc.Handler {
@@ -114,9 +112,8 @@ func Reporting(node, service string, standings func() []api.Standing, needed fun
 	})
 }
 
-// Replace has the copy that a resync prepared take the place of the node's own, if that was
-// decided; see [store.Replace]. Whoever holds the directory calls it before the copy is
-// opened.
+// Replace replaces the node's copy with a resync's staging copy, if the resync has committed to it; see
+// [store.Replace]. The host calls it before opening the copy.
 func (s Service) Replace(id events.DirectoryID, name events.DirectoryName) error {
 	done, err := store.Replace(s.FS, s.Node.ReplicaDir(id))
 	if done {
@@ -125,8 +122,7 @@ func (s Service) Replace(id events.DirectoryID, name events.DirectoryName) error
 	return err
 }
 
-// Remove deletes this node's copy of a directory and its journal; what is not there is
-// no error.
+// Remove deletes this node's copy of a directory and its journal, if they exist.
 func (s Service) Remove(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
 	if err := s.removeFiles(id, name); err != nil {
 		return err
@@ -153,7 +149,7 @@ func (s Service) removeFiles(id events.DirectoryID, name events.DirectoryName) e
 // Admit returns an error if a site may not follow the directories of a pool now.
 func (s Service) Admit(pool, site string) error { return s.Clients.Admit(pool, site) }
 
-// Disconnected reports whether a directory's journal no longer waits for a client.
+// Disconnected reports whether a directory's journal no longer retains entries for a client.
 func (s Service) Disconnected(id events.DirectoryID, client string) bool {
 	for _, f := range s.Clients.Of(id) {
 		if f.Client == client {
@@ -163,13 +159,12 @@ func (s Service) Disconnected(id events.DirectoryID, client string) bool {
 	return false
 }
 
-// Register makes a client of a directory's journal known before anything that it needs can
-// be trimmed.
+// Register records a client of a directory's journal before anything that it needs can be trimmed.
 func (s Service) Register(ctx context.Context, f events.PositionCommitted) error {
 	return s.Clients.Register(ctx, s.Bus, f)
 }
 
-// LetGo says that this process holds a directory no longer: followers are to look for who does.
+// Release notifies followers that this process no longer hosts a directory, so that they find its new host.
 func (s Service) LetGo(id events.DirectoryID, name events.DirectoryName) {
 	s.Feeds.LetGo(events.JournalStream(name, id))
 }

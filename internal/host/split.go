@@ -17,24 +17,23 @@ import (
 // splitTags bounds the tags that a description of a split brain names for each side.
 const splitTags = 8
 
-// Parting is what there is to describe a split brain from.
+// SplitBrain has the inputs for describing a split brain.
 type Parting struct {
 	Self    site.Node
 	Name    events.DirectoryName
 	Replica *store.Store
 	Journal *bus.Log // ours
-	Primary bool     // we are
+	Primary bool     // this site is primary
 	Ours    lineage.History
 	Theirs  lineage.History
-	// TheirsPrimary: so are they.
+	// TheirsPrimary is set if the other site is primary.
 	TheirsPrimary bool
 	Relation      lineage.Relation
 	// Others are further sites that have a copy, as far as they are known.
 	Others []events.PeerAdded
 }
 
-// Describe says how two histories have parted, and what resolves it. What cannot be found
-// out is left out.
+// Describe reports how the two histories have diverged, and how to resolve it. It omits what it cannot determine.
 func (p Parting) Describe(ctx context.Context, at Holding) *api.Split {
 	common := p.Relation.Common
 	s := &api.Split{
@@ -51,7 +50,7 @@ func (p Parting) Describe(ctx context.Context, at Holding) *api.Split {
 	return s
 }
 
-// choices are the command lines of which one resolves a split brain with a peer.
+// choices returns the alternative command lines that resolve a split brain with a peer.
 func (p Parting) choices(peer events.PeerAdded) []string {
 	ours := hints.Place{Site: p.Self.Site.Name, URL: p.Self.URL, Primary: p.Primary}
 	if peer.SameSite { // such a copy is never promoted
@@ -92,8 +91,7 @@ func (p Parting) side(name string, primary bool, end events.Mark, rest lineage.R
 	return side
 }
 
-// commonTime looks in our journal when the common position was written; zero if that is
-// not known any more.
+// commonTime returns when the common position was written, or zero if our journal no longer has it.
 func (p Parting) commonTime(ctx context.Context) events.Instant {
 	common := p.Relation.Common
 	for _, t := range p.Ours.Tags {
@@ -108,13 +106,13 @@ func (p Parting) commonTime(ctx context.Context) events.Instant {
 	return m.Ends().Time
 }
 
-// Summary is one line about a split brain.
+// SplitSummary describes a split brain in one line.
 func Summary(s *api.Split) string {
 	return fmt.Sprintf("the histories of %s and %s have parted at %v: since then %d entries (%d bytes) here and %d entries (%d bytes) there",
 		s.Ours.Site, s.Theirs.Site, s.Common, s.Ours.Entries, s.Ours.Bytes, s.Theirs.Entries, s.Theirs.Bytes)
 }
 
-// Owns reports whether the site of a UUID is the one that owns a history's last tag.
+// Owns reports whether the site with a UUID owns a history's last tag.
 func Owns(h lineage.History, site string) bool {
 	n := len(h.Tags)
 	return n > 0 && h.Tags[n-1].Site == site && h.Tags[n-1].Reason != events.TagDemoted

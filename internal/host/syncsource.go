@@ -21,28 +21,26 @@ const (
 	tagsSent = 256
 	// objectsListed bounds one page of a list of objects.
 	objectsListed = 8192
-	// partBytesMin is the least that a part of an object has, but for the last: it bounds their number.
+	// partBytesMin is the minimum size of an object's parts, except the last. It bounds their number.
 	partBytesMin = 4 << 10
 	// copiesMax bounds the objects that one source reads at a time.
 	copiesMax = 16
 )
 
-// SyncBeginReply tells a follower where to start. From then on nothing that it needs is
-// trimmed.
+// SyncBeginReply gives a follower its starting point. From then on nothing that it needs is trimmed.
 type SyncBeginReply struct {
 	Site   string `json:"site"`
 	Stream string `json:"stream"` // the directory's journal
-	// Disconnected tells a follower that the journal no longer waits for it, and does not
-	// let it in: it must sync again. Nothing else is said then.
+	// Disconnected means that the journal no longer retains entries for the follower. It is not admitted and must sync
+	// again. The fields below are then unset.
 	Disconnected bool `json:"disconnected,omitempty"`
-	// Linked tells a follower that said where its history ends that the one here leads through
-	// there. Else its tip was for nothing, and it may not have been made known.
+	// Linked is set if the follower sent a tip that this history contains. If it sent one and Linked is unset, the
+	// follower may not have been registered.
 	Linked bool `json:"linked,omitempty"`
-	// Hold names what keeps the source's layers together while the follower copies them;
-	// zero for one that does not.
+	// Hold is the pin that prevents the source's layers from being merged while the follower copies them. It is zero if
+	// the follower does not copy.
 	Hold uint64 `json:"hold,omitempty"`
-	// Feeds: the journal and its heads can be had by [api.SyncFeed], and requests may have the
-	// fields that came with it.
+	// Feeds is set if the source serves [api.SyncFeed], and accepts the request fields that were added with it.
 	Feeds bool `json:"feeds,omitempty"`
 }
 
@@ -52,34 +50,32 @@ type SyncSource struct {
 	Site   string
 	Home   string // its UUID
 	Stream string
-	// Complete reports whether the copy holds what its versions say. After a crash its
-	// files may be ahead of them until it has replayed what it had applied before.
+	// Complete reports whether the copy's content matches its versions. After a crash its files may be ahead of them until
+	// it has replayed what it had applied before.
 	Complete   func() bool
 	Followers  Followers
 	Compaction *Compaction
-	// Heard is told of each client that asks whether it may follow; it may be nil.
+	// OnContact is called for each client that registers or checks whether it may follow. It may be nil.
 	Heard func(client string)
-	// Copied is told when a follower has copied all layers; it may be nil.
+	// OnCopied is called when a follower has copied all layers. It may be nil.
 	Copied func()
-	// FullDisk names a disk here that has no room for what the copy follows; it may be nil.
+	// FullDisk names a local disk that is too full for the copy to follow. It may be nil.
 	FullDisk func() string
-	Feed     *feed.Journal // nil: followers read the journal by themselves, as those of the first release do
+	Feed     *feed.Journal // if nil, followers read the journal directly, as in release 0.1.0
 }
 
-// Followers knows who may follow a site's directories, and who does.
+// Followers admits and tracks the followers of a site's directories.
 type Followers interface {
 	// Admit returns an error if a site may not follow the directories of a pool.
 	Admit(pool, site string) error
-	// Disconnected reports whether a directory's journal no longer waits for a client:
-	// what it needs may be gone.
+	// Disconnected reports whether a directory's journal no longer retains entries for a client.
 	Disconnected(id events.DirectoryID, client string) bool
-	// Register makes a follower known before anything that it needs can be trimmed;
-	// [applier.ErrTrimmed] if it was trimmed already.
+	// Register records a follower before anything that it needs can be trimmed. It returns [applier.ErrTrimmed] if that
+	// has already happened.
 	Register(ctx context.Context, f events.PositionCommitted) error
 }
 
-// Handlers answer HistoryRead, SyncBegin, SyncCheck, SyncStart, SyncObjects, SyncObject and SyncEnd,
-// and those who compare their copies.
+// Handlers returns the handlers of HistoryRead, the sync requests and the verify requests.
 func (s SyncSource) Handlers() []rpc.Handler {
 	copying := copies{source: s, slots: make(chan struct{}, copiesMax)}
 	handlers := []rpc.Handler{
@@ -125,8 +121,7 @@ func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBegi
 	if !s.Complete() {
 		return SyncBeginReply{}, fault.New(fault.NotReady, "the copy of %s at site %s is not complete yet", s.Name, s.Site)
 	}
-	// The start below is at or after what this replica has committed, so it is still in
-	// the journal when the follower asks for it.
+	// The start is at or after this store's commit position, so it is still in the journal when the follower requests it.
 	mark := r.Mark
 	if mark == (events.Mark{}) {
 		mark, _ = s.Replica.Committed()
@@ -150,8 +145,8 @@ func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBegi
 	return reply, nil
 }
 
-// start sends where the source's replica stands: a follower that is empty copies the objects
-// of its layers and replays from its mark.
+// start sends the state of the source's store. An empty follower copies the objects of its layers, and replays from its
+// mark.
 func (s SyncSource) start(_ context.Context, r api.SyncStartRequest, send func([]byte) error) error {
 	if err := s.Compaction.Renew(r.Hold); err != nil {
 		return err
@@ -212,7 +207,7 @@ func (s SyncSource) objects(_ context.Context, r api.SyncObjectsRequest) (api.Sy
 	return reply, err
 }
 
-// imprint adds imprints to a list of objects.
+// imprint adds each object's version and bitmap digests to a list of objects.
 func (s SyncSource) imprint(layer store.LayerID, reply *api.SyncObjectsReply) error {
 	for _, index := range reply.Objects {
 		o, err := s.Replica.Reader().ImprintObject(layer, index)
@@ -225,8 +220,7 @@ func (s SyncSource) imprint(layer store.LayerID, reply *api.SyncObjectsReply) er
 	return nil
 }
 
-// copies sends objects, a bounded number at a time, each read into a buffer that is used
-// again.
+// objectSender sends objects, a bounded number at a time, from reused buffers.
 type copies struct {
 	source SyncSource
 	slots  chan struct{}
@@ -260,7 +254,7 @@ func (c *copies) send(ctx context.Context, r api.SyncObjectRequest, send func([]
 		object.LeaveOut(wordsOf(r.Have), r.Digests)
 	}
 	return sendParts(r, object, func(part []byte) error {
-		_ = c.source.Compaction.Renew(r.Hold) // parts may be far between; the next request is told
+		_ = c.source.Compaction.Renew(r.Hold) // parts may be far apart; the next request gets the error
 		return send(part)
 	})
 }

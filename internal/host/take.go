@@ -20,9 +20,9 @@ type Message struct {
 // WhileFull calls store again for as long as that returns [bus.ErrFull], or until ctx ends.
 type WhileFull func(ctx context.Context, store func() error) error
 
-// Take stores a message that continues the copy's history in its journal, and hands it to the tail. This is the
-// commit point of following: from here on the message survives the death of this process. A copy that borrows its
-// journal has it there already.
+// Accept appends a message that continues the copy's history to its journal, and passes it to the applier. This is the
+// commit point of following: from here on the message survives the death of this process. A borrowed journal already
+// has the message.
 func (c *Copy) Take(ctx context.Context, m Message, whileFull WhileFull) error {
 	if err := c.Tail.Room(ctx, len(m.Data)); err != nil {
 		return err
@@ -33,14 +33,14 @@ func (c *Copy) Take(ctx context.Context, m Message, whileFull WhileFull) error {
 		c.Tail.Grow(grows)
 		defer c.Tail.Grow(-grows)
 	}
-	if err := c.store(ctx, m); !errors.Is(err, bus.ErrFull) { // no closure is allocated while there is room
+	if err := c.store(ctx, m); !errors.Is(err, bus.ErrFull) { // allocates no closure while there is space
 		return err
 	}
 	return whileFull(ctx, func() error { return c.store(ctx, m) })
 }
 
-// RoomToFill returns [bus.ErrFull] while a copy that is prepared beside another has to wait for room. The tail's
-// account counts what it was handed.
+// CheckStagingSpace returns [bus.ErrFull] while a staging copy must wait for space. The applier's account already
+// includes the messages passed to it.
 func (c *Copy) RoomToFill() error {
 	if !c.prepared {
 		return nil
@@ -48,13 +48,13 @@ func (c *Copy) RoomToFill() error {
 	return c.Dir.Service.Bus.FitsBackground(0)
 }
 
-// store is one try of Take.
+// tryAccept is one attempt of Accept.
 func (c *Copy) store(ctx context.Context, m Message) (err error) {
 	sequence := m.Sequence
 	switch {
 	case c.prepared && useOf(m.Decoded) == diskspace.Release:
 		err = c.RoomToFill()
-	case c.borrowed: // the images need room all the same
+	case c.borrowed: // the images need space even without an append
 		err = c.Dir.Service.Bus.Room(useOf(m.Decoded))
 	default:
 		sequence, err = c.append(ctx, m)
@@ -76,9 +76,8 @@ func (c *Copy) append(ctx context.Context, m Message) (sequence uint64, err erro
 	return c.Journal.Append(ctx, subject(c.Dir.Service.Node.Site.Name, c.Dir.ID), m.Data, c.Tail.LastSequence())
 }
 
-// useOf says what room a message of a history wants. It goes deeper into the reserve than its
-// owner let it: of two disks of one size the replica's may be the fuller one, and what makes
-// room again lies behind it.
+// useOf returns the space class of a replicated message. It may use more of the reserve than it could at its owner: of
+// two equal disks the replica's may be fuller, and the entries that free space come after this message.
 func useOf(m events.JournalMessage) diskspace.Use {
 	batch, ok := m.(*events.Batch)
 	if ok && slices.ContainsFunc(batch.Entries, carriesData) {

@@ -12,30 +12,28 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Tenure is an assignment under which this node holds a seat of a directory, for as long as the log
-// goes along with it. Policy ends it by a fence of that seat ([events.PositionsFenced]) with the epoch of
-// the assignment or a later one.
+// FencingToken is this node's right to a seat of a directory, under one assignment. Policy revokes it with a fence of
+// that seat ([events.PositionsFenced]) whose epoch is the assignment's or later.
 //
-// What is published under a tenure names the newest fence that it knows, and is refused by
-// the log if there is a newer one, whatever this process believes, and however long it was
-// stopped in between.
+// Each publish under the token names the newest known fence, and the log rejects it if there is a newer one. That holds
+// regardless of this process's state, and however long it was suspended.
 type Tenure struct {
 	bus   *bus.Bus
-	ended chan<- string // the incarnation whose tenure ended; may be nil
+	ended chan<- string // receives the incarnation when the token is fenced; may be nil
 
-	mu         sync.Mutex // over what follows
+	mu         sync.Mutex // guards the fields below
 	assignment events.Assignment
 	known      bool
-	fence      uint64 // sequence of the newest fence, 0 if there is none; if known
-	over       error  // applier.ErrFenced once it ended
+	fence      uint64 // sequence of the newest fence, 0 if there is none; valid if known
+	over       error  // wraps applier.ErrFenced once the token is revoked
 }
 
-// Tenure returns the tenure of an assignment of this node.
+// FencingToken returns the token for an assignment of this node.
 func (s Service) Tenure(a events.Assignment) *Tenure {
 	return &Tenure{bus: s.Bus, ended: s.Ended, assignment: a}
 }
 
-// Renew goes on with the same seat under a later assignment.
+// Renew continues in the same seat under a later assignment.
 func (t *Tenure) Renew(a events.Assignment) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -44,14 +42,14 @@ func (t *Tenure) Renew(a events.Assignment) {
 	}
 }
 
-// Over reports whether the tenure was found to have ended.
+// Revoked reports whether the token is known to be revoked.
 func (t *Tenure) Over() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.over != nil
 }
 
-// resign ends the tenure in this process. The log would go on taking its word: a node that lives is not fenced.
+// revoke revokes the token in this process. The log would still accept it, because policy does not fence a live node.
 func (t *Tenure) resign() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -60,8 +58,8 @@ func (t *Tenure) resign() {
 	}
 }
 
-// Check looks whether the tenure lasts: [applier.ErrFenced] if it has ended. It may end in the
-// next moment: only what is published under it is sure.
+// Check returns [applier.ErrFenced] if the token is revoked. The result may be stale at once. Only a publish under the
+// token is atomic with the check.
 func (t *Tenure) Check(ctx context.Context) error {
 	t.mu.Lock()
 	a, over := t.assignment, t.over
@@ -88,7 +86,7 @@ func (t *Tenure) Check(ctx context.Context) error {
 	return t.note(fence.Epoch, newest.Sequence)
 }
 
-// note takes the newest fence over.
+// recordFence records the newest fence, and revokes the token if the fence covers its epoch.
 func (t *Tenure) note(epoch, sequence uint64) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -100,13 +98,13 @@ func (t *Tenure) note(epoch, sequence uint64) error {
 		t.assignment.Directory, epoch, applier.ErrFenced)
 	select {
 	case t.ended <- t.assignment.Incarnation:
-	default: // it was told, or nobody wants to know
+	default: // already notified, or there is no receiver
 	}
 	return t.over
 }
 
-// Announce publishes this node's commit position under the tenure; [applier.ErrFenced] if that
-// has ended.
+// Announce publishes this node's commit position under the token. It returns [applier.ErrFenced] if the token is
+// revoked.
 func (t *Tenure) Announce(ctx context.Context, f events.PositionCommitted) error {
 	t.mu.Lock()
 	f.Incarnation, f.Epoch = t.assignment.Incarnation, t.assignment.Epoch
@@ -115,7 +113,7 @@ func (t *Tenure) Announce(ctx context.Context, f events.PositionCommitted) error
 	return t.Publish(ctx, &f)
 }
 
-// Publish stores a fact in POSITIONS under the tenure; [applier.ErrFenced] if that has ended.
+// Publish stores a fact in POSITIONS under the token. It returns [applier.ErrFenced] if the token is revoked.
 func (t *Tenure) Publish(ctx context.Context, f events.Fact) error {
 	f = t.signed(f)
 	for {
@@ -137,7 +135,7 @@ func (t *Tenure) Publish(ctx context.Context, f events.Fact) error {
 	}
 }
 
-// signed returns a fact with what policy must know of the assignment under which it is said.
+// stamped returns the fact with the details of the assignment that policy needs.
 func (t *Tenure) signed(fact events.Fact) events.Fact {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -17,40 +17,38 @@ import (
 )
 
 const (
-	// trashAge is how often it is looked whether an image that is kept goes.
+	// trashCheckInterval is how often retained images are checked for expiry.
 	trashAge = 2 * time.Second
-	// trashPatience is how long a disk is nearly full before an image goes that was removed just now.
-	// One that has been kept for most of its time goes after as small a part of that: so the oldest go
-	// first, whichever directories they are of.
+	// trashPressureGrace is how long a disk must be nearly full before a just-removed image is deleted. The grace shrinks
+	// in proportion to an image's remaining retention, so the oldest images go first, across all directories.
 	trashPatience = 20 * time.Second
-	// trashRead is how long an image stays, whatever else, after something of it was read: it is being
-	// restored.
+	// trashReadGrace is how long an image is never deleted after a read, because it is being restored.
 	trashRead = time.Minute
-	// trashPieceBytes is the most content that an answer has, and trashLookBytes how far it looks for any.
+	// trashPieceBytes bounds the data in one reply, and trashScanBytes how far one request scans for data.
 	trashPieceBytes = 512 << 10
 	trashLookBytes  = 32 << 20
 )
 
-// Trash is what this node keeps of the images that were removed from a directory: for a while, and as long
-// as there is room. It is in the node's copy, and in those whose place was taken by a resync.
+// Trash retains the images that were removed from a directory, for a limited time and while there is space. They are in
+// the node's copy, and in copies that a resync replaced.
 type Trash struct {
 	Catalog Catalog // with its conflicts
 	Log     *slog.Logger
-	// Note has a turn noted that is about an image, or about none.
+	// Emit emits a lifecycle event, optionally about an image.
 	Note func(image string, what events.Lifecycle, detail string)
-	// Keep returns how long images are to be kept that are removed, and a channel that is closed when that
-	// may have changed. Nil: it is this site that removes them now, and gets their space back at once.
+	// Keep returns the retention of removed images, and a channel that is closed when that may have changed. It is nil at
+	// the primary, which frees the space of removed images at once.
 	Keep func() (time.Duration, <-chan struct{})
 	// Free returns the free and the total bytes of the disk with the images.
 	Free func() (free, total uint64, err error)
 	stir *wait.Signal
 
 	mu      sync.Mutex
-	read    map[string]time.Time // when something of an image was read last, by its name
+	read    map[string]time.Time // the last read of each image, by name
 	pressed time.Time            // since when the disk is nearly full; only Run uses it
 }
 
-// Handlers answer for what is kept.
+// Handlers returns the handlers of the trash requests.
 func (t *Trash) Handlers() []rpc.Handler {
 	return []rpc.Handler{
 		on(t.Catalog, api.TrashList, func(api.Nothing) (api.Trash, error) { return t.list(), nil }),
@@ -64,7 +62,7 @@ func (t *Trash) Handlers() []rpc.Handler {
 	}
 }
 
-// all returns what is kept, oldest first.
+// all returns the retained images, oldest first.
 func (t *Trash) all() []trashed {
 	t.Catalog.Conflicts.mu.Lock()
 	defer t.Catalog.Conflicts.mu.Unlock()
@@ -95,7 +93,7 @@ func (t *Trash) find(name string) (trashed, error) {
 	return t.Catalog.Conflicts.findTrash(name)
 }
 
-// Info describes the image that is kept under a name.
+// Info describes the retained image with a name.
 func (t *Trash) Info(name string) (api.RemovedImage, error) {
 	one, err := t.find(name)
 	if err != nil {
@@ -107,7 +105,7 @@ func (t *Trash) Info(name string) (api.RemovedImage, error) {
 	return out, nil
 }
 
-// Read returns the next content of an image that is kept, if there is any near the offset and before the end.
+// Read returns the next data of a retained image, if there is any near the offset and before the end.
 func (t *Trash) Read(r api.TrashReadRequest) (api.TrashPiece, error) {
 	one, err := t.find(r.Image)
 	if err != nil {
@@ -144,7 +142,7 @@ func (t *Trash) reading(name string) {
 	t.read[name] = time.Now()
 }
 
-// isRead reports whether something of an image was read a moment ago.
+// isRead reports whether an image was read within trashReadGrace.
 func (t *Trash) isRead(name string, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -155,8 +153,7 @@ func (t *Trash) isRead(name string, now time.Time) bool {
 	return false
 }
 
-// Run gives back what is not to be kept any longer, until ctx ends. What fails there is no matter of the
-// directory's.
+// Run deletes expired images until ctx ends. Its failures do not affect the directory.
 func (t *Trash) Run(ctx context.Context) {
 	said := ""
 	for looks := t.stir.Poller(); ; {
@@ -166,7 +163,7 @@ func (t *Trash) Run(ctx context.Context) {
 		}
 		if err != nil && err.Error() != said {
 			said = err.Error()
-			t.stir.Notify() // the copy may have failed, which its compaction notices
+			t.stir.Notify() // the store may have failed, which its compaction detects
 			t.Log.Warn("images that were removed and are kept cannot be looked after", "error", err)
 		}
 		if !looks.NextOr(ctx, trashAge, err == nil && len(t.all()) == 0, changed) {
@@ -175,7 +172,7 @@ func (t *Trash) Run(ctx context.Context) {
 	}
 }
 
-// heed has the copy keep what it is to; changed is closed when that may be something else.
+// applyRetention passes the current retention to the store. changed is closed when the retention may have changed.
 func (t *Trash) heed() (changed <-chan struct{}, err error) {
 	if t.Keep == nil {
 		return nil, t.Catalog.Replica.Trash().KeepNoMore()
@@ -184,7 +181,7 @@ func (t *Trash) heed() (changed <-chan struct{}, err error) {
 	return changed, t.Catalog.Replica.Trash().KeepRemoved(keep)
 }
 
-// tidy gives up the images whose time is over, and others while there is no room.
+// expire deletes the images whose retention is over, and further ones while the disk is nearly full.
 func (t *Trash) tidy(now time.Time) error {
 	keep := t.Catalog.Replica.Trash().KeepsRemoved()
 	kept := t.all()
@@ -215,8 +212,8 @@ func (t *Trash) tidy(now time.Time) error {
 	return nil
 }
 
-// goes decides whether an image goes that was to be kept a while longer. pressed is since when there has
-// been too little room; zero: there is enough.
+// shouldDelete decides whether to delete an image whose remaining retention is left. pressed is since when the disk has
+// been nearly full, or zero.
 func goes(left, keep time.Duration, pressed, now time.Time) bool {
 	if left <= 0 {
 		return true
@@ -231,14 +228,14 @@ func (t *Trash) drop(one trashed) error {
 	return t.Catalog.Conflicts.removeTrash(one.name())
 }
 
-// nearlyFull reports whether writes would soon be refused for want of room.
+// nearlyFull reports whether writes would soon be refused for lack of space.
 func (t *Trash) nearlyFull() (bool, error) {
 	free, total, err := t.Free()
 	reserve := diskspace.DiskReserve(total)
 	return err == nil && free < reserve+reserve/4, err
 }
 
-// NewTrash returns the trash of an open copy in a folder, which is found among its conflicts from now on.
+// NewTrash returns the trash of an open copy in a folder, and includes it in the lookups of the copy's conflicts.
 func NewTrash(c Catalog, folder string, w DamageWatch) *Trash {
 	c.Conflicts.showTrash(c.Replica)
 	return &Trash{Catalog: c, Log: w.Log, Note: w.Note, stir: w.Stir, Free: func() (uint64, uint64, error) { return diskspace.Free(folder) }}

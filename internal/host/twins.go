@@ -12,13 +12,13 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// A data folder that is copied, with its keys and names, makes two copies that follow under one
-// client's name. While both speak, the client stands for the one that is further, and a second
-// client for the one that is behind ([applier.SecondOf]): so the journal is kept for both, either can
-// be disconnected for its own lag, and whoever reads POSITIONS next knows of both.
+// Copying a data folder, with its keys and names, makes two copies that follow under one client name. While both
+// report, the client's record has the more advanced position, and a second record has the lagging one
+// ([applier.SecondOf]). So the journal is retained for both, either can be disconnected for its own lag, and the next
+// reader of POSITIONS sees both.
 
-// heard notes what a client says of itself over a connection. twice: another copy speaks in its
-// name, too; f is then what is to be said of the client.
+// observe records a client's report and the connection that it came on. twice is set if another copy reports under the
+// same name. f is then changed to the record to publish for the client.
 func (c *Clients) heard(ctx context.Context, b *bus.Bus, f *events.PositionCommitted) (twice bool, err error) {
 	connection := rpc.Caller(ctx)
 	if connection == "" {
@@ -35,7 +35,7 @@ func (c *Clients) heard(ctx context.Context, b *bus.Bus, f *events.PositionCommi
 	return true, c.keepSecond(ctx, b, *f, twins.Least)
 }
 
-// keepSecond says how far the copy is that is behind. One that was disconnected stays so.
+// recordSecond publishes the position of the lagging duplicate. A disconnected one stays disconnected.
 func (c *Clients) keepSecond(ctx context.Context, b *bus.Bus, f events.PositionCommitted, least events.Mark) error {
 	f.Client, f.Mark, f.Registered = applier.SecondOf(f.Client), least, true
 	last, seq := c.positions.Last(f.Directory, f.Client)
@@ -44,7 +44,7 @@ func (c *Clients) keepSecond(ctx context.Context, b *bus.Bus, f events.PositionC
 	}
 	seq, err := b.PublishOver(ctx, events.StreamPositions, seq, &f)
 	if errors.Is(err, bus.ErrOvertaken) {
-		return nil // the next word is said soon
+		return nil // the next report follows soon
 	}
 	if err != nil {
 		return fmt.Errorf("client %s: %w", f.Client, err)
@@ -53,13 +53,13 @@ func (c *Clients) keepSecond(ctx context.Context, b *bus.Bus, f events.PositionC
 	return nil
 }
 
-// Duplicated says what to do about a client of which two copies run.
+// DuplicateError returns the error, with the remedy, for a client of which two copies run.
 func Duplicated(client string) error {
 	return fault.New(fault.Busy, "two running copies call themselves %s: a data folder was copied. Stop one of them; if both are to stay, "+
 		"that one begins anew as a site of its own, with an empty folder", client)
 }
 
-// Twice reports whether two copies speak in a client's name.
+// IsDuplicated reports whether two copies report under a client's name.
 func (c *Clients) Twice(id events.DirectoryID, client string) bool {
 	return c.positions.Twice(id, client)
 }

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// digestsAtOnce bounds the comparisons that one source reads for at a time.
+	// digestsAtOnce bounds the verify requests that one source serves at a time.
 	digestsAtOnce = 4
 	// digestedMax and digestedBytesMax bound one page of digests, by objects and by the
 	// bytes that were read for it.
@@ -21,8 +21,8 @@ const (
 	digestedBytesMax = 32 << 20
 )
 
-// VerifyObjectsReply lists objects in ascending order, without the digests of their blocks.
-// Next is where to ask on; zero when the list is complete.
+// VerifyObjectsReply lists objects in ascending order, without the digests of their blocks. Next is the start of the
+// next page, or zero if the list is complete.
 type VerifyObjectsReply struct {
 	Objects []VerifiedObject `json:"objects"`
 	Next    uint64           `json:"next"`
@@ -34,13 +34,13 @@ type VerifiedObject struct {
 	store.ObjectDigest
 }
 
-// verifier answers followers that compare their copies with this one.
+// verifier serves followers that compare their copies with this one.
 type verifier struct {
 	source SyncSource
 	slots  chan struct{}
 }
 
-// verifyHandlers answer VerifyOutline, VerifyObjects, VerifyObject and VerifyContent.
+// verifyHandlers returns the handlers of VerifyOutline, VerifyObjects, VerifyObject and VerifyContent.
 func (s SyncSource) verifyHandlers() []rpc.Handler {
 	v := verifier{source: s, slots: make(chan struct{}, digestsAtOnce)}
 	return []rpc.Handler{
@@ -51,7 +51,7 @@ func (s SyncSource) verifyHandlers() []rpc.Handler {
 	}
 }
 
-// admit lets a follower in that may follow, in its turn.
+// admit checks that the site may follow, and waits for a free slot.
 func (v verifier) admit(ctx context.Context, site string) (leave func(), err error) {
 	s := v.source
 	if err := s.Followers.Admit(s.Name.Pool, site); err != nil {
@@ -68,7 +68,7 @@ func (v verifier) admit(ctx context.Context, site string) (leave func(), err err
 	}
 }
 
-// whole refuses an image that was set aside here: nothing is compared with it, or taken from it.
+// checkQuarantine rejects an image that is quarantined here. It must not serve as a reference or a source.
 func (v verifier) whole(id events.ImageID) error {
 	if image, ok := v.source.Replica.Image(id); ok && image.Aside() != nil {
 		return fault.New(fault.ReadOnly, "site %s has set the image aside: %s", v.source.Site, image.Aside().Cause)
@@ -76,8 +76,8 @@ func (v verifier) whole(id events.ImageID) error {
 	return nil
 }
 
-// cutShort says why an answer has no end; nil while it may go on. Who asks a source that is
-// stopping asks the one that follows it.
+// interrupted returns why a reply cannot be completed, or nil while it can continue. A stopping source returns
+// [fault.NotReady], so that the caller retries with its successor.
 func (v verifier) cutShort(ctx context.Context) error {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return fault.New(fault.NotReady, "site %s stops serving the copy of %s: %w", v.source.Site, v.source.Name, ctx.Err())
@@ -171,7 +171,7 @@ func (v verifier) content(ctx context.Context, r api.VerifyContentRequest, send 
 	return sendParts(api.SyncObjectRequest{}, object, send)
 }
 
-// gone gives the error of a view that is not there the code that says so.
+// codeNotFound adds [fault.NotFound] to the error of a missing view.
 func gone(err error) error {
 	if errors.Is(err, store.ErrNotFound) {
 		return fault.New(fault.NotFound, "%w", err)
@@ -179,7 +179,7 @@ func gone(err error) error {
 	return err
 }
 
-// RefuseVerify refuses to compare the copy of a directory that is primary here.
+// RefuseVerify returns a handler that rejects the verification of a directory that is primary here.
 func RefuseVerify(id events.DirectoryID, name events.DirectoryName) rpc.Handler {
 	return rpc.On(api.HostSubject(id, api.MirrorVerify), func(context.Context, api.VerifyRequest) (api.Verified, error) {
 		return api.Verified{}, fault.New(fault.Busy,

@@ -8,13 +8,13 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// A comparison that meets the end of its source is told that it is not ready, and asks whoever
-// serves the copy next; one that takes too long is told that.
+// A comparison whose source stops gets not_ready, and retries with the copy's next host. One that takes too long gets a
+// timeout.
 func TestAnswerThatIsCutShort(t *testing.T) {
 	v := verifier{source: SyncSource{
 		Catalog:   Catalog{Name: events.DirectoryName{Pool: "vms", Path: "/prod"}},
 		Followers: allowing{}, Complete: func() bool { return true },
-	}} // without a slot: everybody waits
+	}} // without a slot, every request waits
 	stopped, stop := context.WithCancel(t.Context())
 	stop()
 	late, done := context.WithTimeout(t.Context(), 0)

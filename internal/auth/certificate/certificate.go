@@ -1,5 +1,5 @@
-// Package certificate keeps what a listener shows over TLS as its files have it: a certificate is
-// renewed while the process serves. It says when one expires, and when that is to be told.
+// Package certificate loads a listener's TLS certificate, and reloads it when its files change, so that it can be
+// renewed while the process serves. It also warns before a certificate expires.
 package certificate
 
 import (
@@ -15,25 +15,25 @@ import (
 	"tidemark/internal/base/textfile"
 )
 
-// fileBytesMax bounds a file in PEM: some hold all authorities that a system trusts.
+// fileBytesMax bounds a PEM file. Some contain all authorities that a system trusts.
 const fileBytesMax = 4 << 20
 
-// Files name what a listener needs, in PEM.
+// Files names a listener's PEM files.
 type Files struct {
 	Certificate, Key string
-	// ClientAuthorities are those one of which must have signed a client's certificate; empty:
-	// clients need none.
+	// ClientAuthorities has the authorities, one of which must have signed a client's certificate. If it is empty, clients
+	// need no certificate.
 	ClientAuthorities string
 }
 
-// Certificate is that of a listener.
+// Certificate is the reloadable certificate of a listener.
 type Certificate struct {
 	Listener string // nats, nbd or http
 	files    Files
 	now      atomic.Pointer[content]
 }
 
-// content is what the files held when they were read last.
+// content is the result of the last successful read of the files.
 type content struct {
 	config *tls.Config
 	life   Life
@@ -47,8 +47,8 @@ func Open(listener string, files Files) (*Certificate, error) {
 	return c, err
 }
 
-// Config returns what the listener speaks: each connection gets what the files held last. Without
-// a certificate that is plain text, nil.
+// Config returns the listener's TLS configuration. Each connection gets the most recently loaded certificate. A nil
+// Certificate yields nil, for plain text.
 func (c *Certificate) Config() *tls.Config {
 	if c == nil {
 		return nil
@@ -58,11 +58,10 @@ func (c *Certificate) Config() *tls.Config {
 	return config
 }
 
-// Life returns from when until when the certificate is valid.
+// Validity returns the certificate's validity period.
 func (c *Certificate) Life() Life { return c.now.Load().life }
 
-// Reload reads the files again, and reports whether they had changed. After an error what was
-// read before stays.
+// Reload reads the files again, and reports whether they had changed. After an error the previous content stays in use.
 func (c *Certificate) Reload() (changed bool, err error) {
 	var texts [3][]byte
 	digest := sha256.New()
@@ -73,7 +72,7 @@ func (c *Certificate) Reload() (changed bool, err error) {
 		if texts[i], err = readPEM(file); err != nil {
 			return false, err
 		}
-		_, _ = fmt.Fprintf(digest, "%d %s", len(texts[i]), texts[i]) // a hash takes everything
+		_, _ = fmt.Fprintf(digest, "%d %s", len(texts[i]), texts[i]) // writes to a hash never fail
 	}
 	next := &content{digest: [sha256.Size]byte(digest.Sum(nil))}
 	if before := c.now.Load(); before != nil && before.digest == next.digest {
@@ -112,8 +111,7 @@ func pool(file string, text []byte) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// readPEM reads a file in PEM. What stands beside the blocks is not looked at, and may be in any
-// encoding.
+// readPEM reads a PEM file. Text outside the blocks is ignored, and may be in any encoding.
 func readPEM(file string) ([]byte, error) {
 	f, err := os.Open(file)
 	if err != nil {
@@ -130,18 +128,17 @@ func readPEM(file string) ([]byte, error) {
 	return text, nil
 }
 
-// Life is the time in which a certificate is valid.
+// Validity is the period in which a certificate is valid.
 type Life struct{ From, Until time.Time }
 
-// notice is how long before its end a certificate is told of.
+// renewalNotice is how long before its expiry a certificate is due for renewal.
 const notice = 30 * 24 * time.Hour
 
-// Due returns from when on it is to be renewed: a month before its end, or in the last third of
-// a life that is short.
+// Due returns when the certificate should be renewed: a month before it expires, or in the last third of a short
+// validity.
 func (l Life) Due() time.Time { return l.Until.Add(-min(notice, l.Until.Sub(l.From)/3)) }
 
-// Ails says what is wrong with a certificate at a moment, and whether clients refuse it; empty:
-// nothing.
+// Problem returns what is wrong with the certificate at a time, or "", and whether clients reject it.
 func (l Life) Ails(at time.Time) (what string, refused bool) {
 	switch {
 	case !at.Before(l.Until):

@@ -74,7 +74,7 @@ func shown(t *testing.T, config *tls.Config) int64 {
 	defer here.Close()
 	server := tls.Server(there, config)
 	defer there.Close()
-	go func() { _ = server.HandshakeContext(t.Context()) }() // the client judges
+	go func() { _ = server.HandshakeContext(t.Context()) }() // the client validates it
 	client := tls.Client(here, &tls.Config{InsecureSkipVerify: true})
 	if err := client.HandshakeContext(t.Context()); err != nil {
 		t.Fatal(err)
@@ -82,8 +82,8 @@ func shown(t *testing.T, config *tls.Config) int64 {
 	return client.ConnectionState().PeerCertificates[0].SerialNumber.Int64()
 }
 
-// TestRenewal: who connects after the files were replaced is shown what they hold, and what
-// cannot be used replaces nothing.
+// TestRenewal: a client that connects after the files were replaced gets the new certificate, and unusable files
+// replace nothing.
 func TestRenewal(t *testing.T) {
 	dir := t.TempDir()
 	files := Files{Certificate: filepath.Join(dir, "cert"), Key: filepath.Join(dir, "key")}

@@ -10,20 +10,20 @@ import (
 
 const (
 	lookEvery = 10 * time.Second
-	tellEvery = 24 * time.Hour // of one that is to be renewed
+	tellEvery = 24 * time.Hour // between repeats of the same warning
 )
 
-// keeper looks after one certificate.
+// reloader reloads and monitors one certificate.
 type keeper struct {
 	*Certificate
 	log      *slog.Logger
-	told     string // what ails it, as it was said last
+	told     string // the problem that was logged last
 	toldAt   time.Time
-	failures int // to read the files, one after the other; no more than 2 are counted
+	failures int // consecutive failed reloads, counted up to 2
 }
 
-// Keep reads certificates again whenever their files change, and says what ails them, until ctx
-// ends. It has said so once before it waits for the first time.
+// Watch reloads certificates whenever their files change, and logs their problems, until ctx ends. The first check runs
+// at once.
 func Keep(ctx context.Context, log *slog.Logger, all []*Certificate) error {
 	keepers := make([]*keeper, len(all))
 	for i, c := range all {
@@ -43,8 +43,8 @@ func Keep(ctx context.Context, log *slog.Logger, all []*Certificate) error {
 	}
 }
 
-// look takes over what the files hold now. They may be caught while they are replaced: what is
-// wrong with them is said when it still is at the next look.
+// check reloads the files. They may be read while they are being replaced, so an error is logged only if it persists at
+// the next check.
 func (k *keeper) look(now time.Time) {
 	changed, err := k.Reload()
 	switch {
@@ -71,7 +71,7 @@ func (k *keeper) look(now time.Time) {
 	k.log.Warn("the certificate is to be renewed: replace its files, they are read again at once", "reason", ails)
 }
 
-// Register shows when certificates expire, and from when on they are to be renewed.
+// Register exports metrics of when the certificates expire, and when they are due for renewal.
 func Register(r prometheus.Registerer, all []*Certificate) {
 	for _, c := range all {
 		labels := prometheus.Labels{"listener": c.Listener}

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// Configuration writes users as the value of "users" in a NATS server's configuration: a
-// list in brackets. It holds public keys only.
+// Configuration formats users as the value of "users" in a NATS server's configuration: a list in brackets. It contains
+// public keys only.
 func Configuration(users ...User) string {
 	var b strings.Builder
 	b.WriteString("[\n")
@@ -23,7 +23,7 @@ func Configuration(users ...User) string {
 	return b.String()
 }
 
-// comment keeps a name on the line of its comment.
+// comment replaces control characters, so that a name cannot break out of its comment.
 func comment(name string) string {
 	return strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f {
@@ -48,5 +48,5 @@ func list(subjects []string) string {
 	return b.String()
 }
 
-// unescape gives back what JSON escapes for HTML and a configuration does not know.
+// unescape undoes JSON's HTML escaping, which the configuration format does not support.
 func unescape(s string) string { return strings.ReplaceAll(s, `\u003e`, ">") }

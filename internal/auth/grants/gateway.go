@@ -5,8 +5,8 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// Gateway is who serves images beside their guests, or a program with the client library: it finds the owner of a
-// directory and has a pipe to it. The owner's end of a pipe is a subject that nobody else is told.
+// Gateway returns the grant of a gateway, or of a program with the client library. It may find the owner of a directory
+// and connect to it. The owner's end of a connection is a subject that only this client receives.
 func Gateway(string) Grant {
 	return Grant{
 		Name: "gateway",

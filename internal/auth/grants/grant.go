@@ -7,23 +7,22 @@ import (
 
 // Grant is what a user may do. Subjects may hold wildcards.
 type Grant struct {
-	Name string // for people who look at the configuration
-	// Publish lists where the user may publish, DenyPublish what of it is refused all the same.
+	Name string // for readers of the configuration
+	// Publish lists the subjects to which the user may publish, and DenyPublish the exceptions.
 	Publish, DenyPublish []string
 	Subscribe            []string
 }
 
-// User is a grant that was given to the holder of a key.
+// User is a grant bound to a key.
 type User struct {
 	Grant
 	Key string // the public nkey
-	// Parts are what a connection may that says by its name ([ConnectionFor]) that it is for one
-	// directory: less, so that a site which follows thousands is not given all of them thousands
-	// of times.
+	// Parts are narrower grants for connections whose name ([ConnectionFor]) says that they are for one directory. Without
+	// them a site that follows thousands of directories would get all permissions thousands of times.
 	Parts map[string]Grant
 }
 
-// connectionFor stands in a connection's name before the directory that it is for.
+// connectionFor precedes the directory in a connection's name.
 const connectionFor = " for "
 
 // ConnectionFor names a connection that is for one directory (POOL/PATH) alone.
@@ -32,7 +31,7 @@ func ConnectionFor(name, directory string) string { return name + connectionFor 
 // anyPart is the part for a directory that the user may not reach, or not yet.
 const anyPart = ""
 
-// Of returns what a connection of the user may, by the connection's name.
+// Of returns the grant for a connection of the user, by the connection's name.
 func (u User) Of(connection string) Grant {
 	i := strings.LastIndex(connection, connectionFor)
 	if i < 0 || u.Parts == nil {
@@ -47,21 +46,20 @@ func (u User) Of(connection string) Grant {
 // inboxes is the first token of every inbox.
 const inboxes = "_INBOX"
 
-// Inbox returns the prefix of the subjects at which the holder of a public key takes answers.
+// Inbox returns the prefix of the reply subjects of the user with a public key.
 func Inbox(key string) string { return inboxes + "." + key }
 
-// GreetingInbox returns the prefix of the subjects at which a site takes answers that greets another one.
-// Who is no peer any more listens there and nowhere else, so that nothing else still comes to it.
+// HelloInbox returns the prefix of the reply subjects for a site's hello requests. A former peer may subscribe only
+// there, so that it receives nothing else.
 func GreetingInbox(key string) string { return Inbox(key) + ".greeting" }
 
-// User gives a grant to the holder of a public key, whose inbox it then is.
+// User binds a grant to a public key, and adds that key's inbox.
 func (g Grant) User(key string) User {
 	g.Subscribe = tidy(append(slices.Clone(g.Subscribe), Inbox(key)+".>"))
 	return User{Grant: g, Key: key}
 }
 
-// Join returns a grant of everything that the others grant. What one of them denies and
-// another allows is allowed.
+// Join returns the union of grants. A subject that one denies and another allows is allowed.
 func Join(name string, grants ...Grant) Grant {
 	all := Grant{Name: name}
 	for _, g := range grants {

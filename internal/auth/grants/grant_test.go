@@ -212,8 +212,8 @@ func (v *visitor) hears(subject string) bool {
 	return !refused
 }
 
-// isRefused waits for the server's word. Refusals come in order, so what was not refused
-// before a subject that nobody may publish to was not refused.
+// isRefused waits for the server's response. Refusals come in order, so a subject was allowed if no refusal of it
+// precedes that of a subject that is forbidden to all users.
 func (v *visitor) isRefused(err error) bool {
 	v.t.Helper()
 	const last = "the.end"
@@ -235,7 +235,7 @@ func (v *visitor) isRefused(err error) bool {
 	}
 }
 
-// TestJoinedGrants: what one part denies and another one needs is allowed to who is both.
+// TestJoinedGrants: a subject that one part denies and another needs is allowed to a user that has both.
 func TestJoinedGrants(t *testing.T) {
 	a := grants.Grant{Publish: []string{"a.*"}, DenyPublish: []string{"a.x", "a.y"}, Subscribe: []string{"s"}}
 	b := grants.Grant{Publish: []string{"a.x", "b"}, Subscribe: []string{"s", "t"}}

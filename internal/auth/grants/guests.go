@@ -12,17 +12,17 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// joinedTime is how long the user of a token outlives its use: the answer that says so goes
-// over its connection, and may be lost and asked for again. What it may do meanwhile is no more
-// than that: the token lets no other site in.
+// joinGrace is how long a token's user outlives the token's use. The reply to the join goes over that user's
+// connection, and may be lost and requested again. The user can do nothing else meanwhile, because the token admits no
+// other site.
 const joinedTime = 10 * time.Second
 
-// partingTime is how long a former peer may ask whether it still is one, which only received and so cannot be
-// told. One that ended it itself goes once the answer is out.
+// formerPeerRetention is how long a former peer may still ask whether it is a peer. It applies to a peer that only
+// received, and so cannot be notified. A peer that ended the peering itself is removed once the reply is sent.
 const partingTime = 30 * 24 * time.Hour
 
-// Guests is who may come in from outside: peers and the bearers of open tokens. It is a fold of
-// the streams POOLS and DIRECTORIES, which may interleave in any way.
+// PeerUsers are the users admitted from outside: peers and the bearers of open tokens. It is a fold of the streams
+// POOLS and DIRECTORIES, which may interleave in any way.
 type Guests struct {
 	site        string
 	pools       map[string]*guestPool
@@ -30,14 +30,14 @@ type Guests struct {
 }
 
 type guestPool struct {
-	removed bool // it has former peers alone
+	removed bool // it has only former peers
 	shared  bool // its mirroring is on
 	tokens  map[string]guestToken
 	peers   map[string]events.PeerAdded
 	former  map[string]formerPeer
 }
 
-// newGuestPool returns a pool that has nothing but the former peers of the one before it, if there was one.
+// newPoolUsers returns an empty pool that inherits the former peers of its predecessor, if there was one.
 func newGuestPool(before *guestPool) *guestPool {
 	p := &guestPool{tokens: map[string]guestToken{}, peers: map[string]events.PeerAdded{}, former: map[string]formerPeer{}}
 	if before != nil {
@@ -46,7 +46,7 @@ func newGuestPool(before *guestPool) *guestPool {
 	return p
 }
 
-// formerPeer is a site that may still hear that it is no peer any more.
+// formerPeer is a site that may still connect to find out that it is no longer a peer.
 type formerPeer struct {
 	key   string
 	until events.Instant
@@ -60,12 +60,12 @@ type guestToken struct {
 	void    bool
 }
 
-// NewGuests returns the fold of empty streams.
+// NewPeerUsers returns the fold of empty streams.
 func NewGuests(site string) *Guests {
 	return &Guests{site: site, pools: map[string]*guestPool{}, directories: map[events.DirectoryID]events.DirectoryName{}}
 }
 
-// Evolve adds one fact. Those that make no sense, or name no valid key, change nothing.
+// Evolve applies one fact. A fact that is inconsistent, or names no valid key, changes nothing.
 func (g *Guests) Evolve(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.PoolCreated:
@@ -141,14 +141,14 @@ func (p *guestPool) parted(f *events.PeerRemoved) {
 	}
 }
 
-// told lets a former peer stay only until the answer is out by which it knows that it is one.
+// removalReported shortens a former peer's access to the time needed to deliver the reply that reports its removal.
 func (p *guestPool) told(f *events.PeerRemovalTold) {
 	if was, ok := p.former[f.Peer]; ok {
 		p.former[f.Peer] = formerPeer{was.key, min(was.until, f.At+events.Instant(joinedTime))}
 	}
 }
 
-// until returns when the token's user goes; zero: it is gone for good.
+// until returns when the token's user expires, or zero if it is permanently gone.
 func (t guestToken) until() events.Instant {
 	switch {
 	case t.void || !nkeys.IsValidPublicUserKey(t.key):
@@ -159,7 +159,7 @@ func (t guestToken) until() events.Instant {
 	return t.expires
 }
 
-// guest is what is granted to the holder of a key.
+// keyGrants collects the grants of one key.
 type guest struct {
 	grants    []Grant // as a peer, or the bearer of a token
 	greetings []Grant // as a peer, or a former one
@@ -182,8 +182,7 @@ func (g *guest) user(key string) User {
 	return u
 }
 
-// Users returns who is let in at a moment, by key, and the next moment at which that changes by
-// itself; zero: it does not.
+// Users returns the users admitted at a time, sorted by key. next is when that set changes by expiry, or zero.
 func (g *Guests) Users(now events.Instant) (users []User, next events.Instant) {
 	in := map[string]*guest{}
 	of := func(key string) *guest {
@@ -225,8 +224,7 @@ func (g *Guests) Users(now events.Instant) (users []User, next events.Instant) {
 	return users, next
 }
 
-// List names the peers, and the tokens that are open at a moment, whether they come in with a key
-// or not.
+// List returns the peers and the tokens that are open at a time, with or without a key.
 func (g *Guests) List(now events.Instant) []api.Guest {
 	var all []api.Guest
 	for _, name := range slices.Sorted(maps.Keys(g.pools)) {
@@ -243,7 +241,7 @@ func (g *Guests) List(now events.Instant) []api.Guest {
 	return all
 }
 
-// parts adds what a peer of a pool may do with each directory alone.
+// parts adds a peer's grant for each single directory of a pool.
 func (g *Guests) parts(parts map[string]Grant, key, pool string, p *guestPool) map[string]Grant {
 	if parts == nil {
 		parts = map[string]Grant{}
@@ -257,7 +255,7 @@ func (g *Guests) parts(parts map[string]Grant, key, pool string, p *guestPool) m
 	return parts
 }
 
-// peer is the grant of a pool's peers.
+// peer returns the grant of a pool's peers.
 func (g *Guests) peer(pool string, p *guestPool) Grant {
 	var directories []Directory
 	for id, name := range g.directories {
@@ -268,8 +266,8 @@ func (g *Guests) peer(pool string, p *guestPool) Grant {
 	return g.share(pool, p, directories)
 }
 
-// share is what a pool's peers may do with directories. While the pool is not mirrored they may
-// ask, and are told so, but copy and read nothing.
+// share returns the grant of a pool's peers for some directories. While the pool is not mirrored they may send queries,
+// whose replies report that, but may copy and read nothing.
 func (g *Guests) share(pool string, p *guestPool, directories []Directory) Grant {
 	if !p.shared {
 		return asking(pool, directories)

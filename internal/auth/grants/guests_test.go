@@ -43,7 +43,7 @@ func (s *stage) say(facts ...events.Fact) {
 	}
 }
 
-// in names who is let in at a moment, and returns when that changes by itself.
+// in returns the users admitted at a time, and when that set changes by expiry.
 func (s *stage) in(now events.Instant) (names []string, next events.Instant) {
 	users, next := s.guests.Users(now)
 	for _, u := range users {
@@ -88,7 +88,7 @@ func TestTokensComeAndGo(t *testing.T) {
 	s.say(&events.PeerAdded{Pool: "vms", Peer: "w", Token: "b", Key: s.key("west"), Direction: events.ReceiveAndSend, At: noon})
 	s.demand("while the answer is under way", noon+1, "a", "b", "west")
 	s.demand("when that was long ago", noon+events.Instant(time.Minute), "a", "west")
-	// Who says again that it was used does not give it more time.
+	// A repeated fact about its use does not extend the token.
 	s.say(&events.PeerAdded{Pool: "vms", Peer: "x", Token: "b", Key: s.key("north"), Direction: events.ReceiveAndSend, At: noon + hour/2})
 	s.demand("when another says that it used it", noon+hour/2, "a", "north", "west")
 	s.say(&events.PeerRemoved{Pool: "vms", Peer: "w"})

@@ -12,13 +12,11 @@ type Directory struct {
 	Name events.DirectoryName
 }
 
-// Peer is what another site does with which a pool is shared: it asks for the pool's
-// directories, copies them, follows their journals and hears their heads. A peer of several
-// pools has the grants of all of them; see [Join].
+// Peer returns the grant of a site that shares a pool. It may look up the pool's directories, copy them, follow their
+// journals and receive their heads. A peer of several pools has the grants of all of them; see [Join].
 //
-// It publishes into no stream: how far it has come it says to the holder of the directory. So
-// what it has the server deliver to a subject of its choice, as a reply or to a consumer, is
-// always something that a service of this site wrote for another purpose.
+// It publishes into no stream, and reports its position to the directory's host. So whatever it has the server deliver
+// to a subject of its choice, as a reply or to a consumer, was written by a service of this site for another purpose.
 func Peer(_, pool string, directories ...Directory) Grant {
 	g := asking(pool, directories)
 	for _, d := range directories {
@@ -32,8 +30,8 @@ func Peer(_, pool string, directories ...Directory) Grant {
 	return g
 }
 
-// asking is what a peer does before it copies anything: it asks how directories stand, and is
-// told what it is refused.
+// peerQueries returns the grant for the queries that a peer sends before it copies anything. Their replies explain a
+// refusal.
 func asking(pool string, directories []Directory) Grant {
 	g := Grant{Name: "peer of pool " + pool, Publish: []string{api.SharedResolve(pool), api.SharedList(pool)}}
 	for _, d := range directories {
@@ -45,20 +43,20 @@ func asking(pool string, directories []Directory) Grant {
 	return g
 }
 
-// greeting is what sites that share a pool, or did, tell each other of themselves. Which of them it is, the
-// request proves itself: see package peers.
+// hello returns the grant for the messages between sites that share a pool, or once did. Each request proves its
+// sender; see package peers.
 func greeting(pool string) Grant {
 	return Grant{Name: "peer of pool " + pool, Publish: []string{api.SharedGreet(pool), api.SharedLeave(pool)}}
 }
 
-// copyRequests are the requests about a directory that its followers make, besides asking.
-// There are as few of them as may be: a peer's connections each hold all of its grant.
+// copyRequests returns the requests about a directory that its followers send, besides the queries. The list is
+// minimal, because each connection of a peer carries its whole grant.
 func copyRequests() []string {
 	return []string{api.PositionReport, api.PositionLast, api.SyncRequests, api.VerifyRequests}
 }
 
-// Joining is what the bearer of a token does: it asks to be let in. Which pool the token is
-// for, its secret decides.
+// Joining returns the grant of a token's bearer, which may only request to join. The token's secret determines the
+// pool.
 func Joining(_, pool string) Grant {
 	return Grant{Name: "token of pool " + pool, Publish: []string{api.PeerJoin}}
 }

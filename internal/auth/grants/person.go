@@ -8,8 +8,8 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// Operator is who may say every command: all requests, and reading of every stream. What
-// happens is written by the services, so it publishes no fact.
+// Operator returns the grant for all commands: every request, and reading every stream. Only the services record
+// changes, so an operator publishes no fact.
 func Operator(string) Grant {
 	return Grant{
 		Name: "operator",
@@ -22,8 +22,8 @@ func Operator(string) Grant {
 	}
 }
 
-// Monitor is who looks on: it asks the services what changes nothing. It asks JetStream for
-// nothing: what that answers could be sent to a journal, whose writer would stop.
+// Monitor returns the grant for read-only requests to the services. It includes no JetStream request, because the reply
+// could be directed to a journal, whose writer would then stop.
 func Monitor(string) Grant {
 	return Grant{
 		Name:      "monitor",
@@ -32,8 +32,8 @@ func Monitor(string) Grant {
 	}
 }
 
-// Gate is who keeps the users of an outside NATS server up to date with the site's log (package
-// gate): it reads which pools are shared with whom, and says nothing.
+// UserSync returns the grant of the process that keeps the users of an external NATS server up to date (package
+// usersync). It reads the peers of each pool, and publishes no fact.
 func Gate(string) Grant {
 	return Grant{
 		Name: "gate", Publish: each(heed, events.StreamPools, events.StreamDirectories),

@@ -20,8 +20,8 @@ const (
 // Services names the services that have a user each.
 func Services() []string { return []string{Journal, Replayer, Policy, Notifier} }
 
-// Service is what one service of a site does; nothing for a service that there is not.
-// [Node] is all of them.
+// Service returns the grant of one service of a site, which is empty for an unknown service. [Node] has the grants of
+// all services.
 func Service(site, service string) Grant {
 	switch service {
 	case Journal:
@@ -42,8 +42,8 @@ func Service(site, service string) Grant {
 	return Grant{Name: service}
 }
 
-// process is what every process of a site does: it makes sure that the site's streams are
-// there, which alters none, learns who the site is or founds it, and has the log synced.
+// process returns the grant of every process of a site. It creates the site's streams if they are missing, without
+// altering any, reads or founds the site's identity, and has the log synced.
 func process() Grant {
 	return Grant{
 		Publish: slices.Concat(
@@ -60,7 +60,7 @@ func process() Grant {
 	}
 }
 
-// holder is what a service does that holds directories.
+// hosting returns the grant of a service that hosts directories.
 func holder(site, service string) Grant {
 	closed := []string{events.StreamNotifications, events.StreamDeliveries}
 	return Grant{
@@ -78,13 +78,13 @@ func holder(site, service string) Grant {
 				api.HostSubject("*", api.TrashInfo), api.HostSubject("*", api.TrashRead),
 			},
 		),
-		// Who holds a directory fences nobody.
+		// A host never publishes a fence.
 		DenyPublish: slices.Concat(each(alter, siteStreams()...), each(readOnly, closed...),
-			// The newest note of a turn says whether it was told; nobody here follows them.
+			// A host reads only the newest message of an event, to check whether it was emitted.
 			follow(events.StreamLifecycle),
 			[]string{events.FenceSubject("*")}),
 		Subscribe: []string{
-			events.HeartbeatSubjects("*"), // a node that starts listens for its twin
+			events.HeartbeatSubjects("*"), // a starting node listens for a duplicate of itself
 			events.RollCallSubject,
 			events.ControlSubjects(service),
 			api.HolderSubjects, api.ReportSubjects(service),
@@ -93,10 +93,10 @@ func holder(site, service string) Grant {
 	}
 }
 
-// cloning is what the journal service asks that opens the clone of a directory for the first time.
+// cloning returns the grant that the journal service needs to open a clone for the first time.
 func cloning() Grant { return Grant{Publish: []string{api.HostSubject("*", api.PastClone)}} }
 
-// copying is what a replayer asks and hears that follows a pool of its own site, or keeps a copy beside the owner.
+// copying returns the grant that a replayer needs to follow a pool of its own site, or to maintain a standby.
 func copying() Grant {
 	g := Grant{Publish: []string{api.SharedResolves}, Subscribe: []string{events.HeadsSubject}}
 	g.Publish = append(g.Publish, api.HostSubject("*", api.ClientAttach), api.HostSubject("*", api.ClientPipe+"*")) // a soft master
@@ -106,8 +106,7 @@ func copying() Grant {
 	return g
 }
 
-// readOnly is what [read] grants beyond a look at how the stream stands, which everybody needs
-// who makes sure that it is there.
+// readBeyondInfo is [read] without the stream's info, which every process needs to check that the stream exists.
 func readOnly(stream string) []string {
 	return slices.DeleteFunc(read(stream), func(s string) bool { return s == jsAPI+"STREAM.INFO."+stream })
 }
@@ -146,7 +145,7 @@ func notifier() Grant {
 	}
 }
 
-// reports are the requests that change nothing.
+// readOnlyRequests returns the requests that change nothing.
 func reports() []string {
 	all := []string{
 		api.SiteInfo, api.PoolList, api.PeerList, api.PeerContacts, api.DirectoryList, api.DirectoryResolve, api.DirectorySummary,

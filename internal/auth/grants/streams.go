@@ -4,7 +4,7 @@ import "tidemark/events"
 
 const jsAPI = "$JS.API."
 
-// anyStream stands for every stream: a journal's name cannot be told by its beginning.
+// anyStream matches every stream. A wildcard cannot match journals by the prefix of their names.
 const anyStream = "*"
 
 // read lets a user read a stream from any position, and follow it.
@@ -20,44 +20,43 @@ func follow(stream string) []string {
 		jsAPI + "CONSUMER.MSG.NEXT." + stream + ".*",
 		jsAPI + "CONSUMER.DELETE." + stream + ".*",
 		"$JS.ACK." + stream + ".>",
-		// The form that a later server uses: with its domain and the account.
+		// The form that a later server uses, with its domain and the account.
 		"$JS.ACK.*.*." + stream + ".>",
-		// In a cluster everybody is delivered what it reads, and says that it keeps up.
+		// In a cluster every reader uses push delivery, and answers flow control.
 		"$JS.FC." + stream + ".>",
 		"$JS.FC.*.*." + stream + ".>",
 	}
 }
 
-// look lets a user ask how a stream stands, and for single messages.
+// inspect lets a user request a stream's info and single messages.
 func look(stream string) []string {
 	return []string{
 		jsAPI + "STREAM.INFO." + stream,
-		// Not DIRECT.GET: its answer may be empty, see heed.
+		// Not DIRECT.GET, whose reply may be empty; see restrictedRead.
 		jsAPI + "STREAM.MSG.GET." + stream,
 	}
 }
 
-// heed lets whoever is not trusted with the streams have one delivered to its inbox, and say that it keeps up. It may
-// neither pull nor acknowledge: the server answers both with empty messages, wherever the
-// user says that the reply is to go, and an empty message at the right subject is what
-// deletes a stream. All that it answers to these is JSON. What it delivers goes only where
-// somebody listens to just that subject, which the server does at none of its commands.
+// restrictedRead lets an untrusted user have a stream pushed to its inbox, and answer flow control. It may neither pull
+// nor acknowledge. The server answers both with empty messages, to any reply subject that the user names, and an empty
+// message at the right subject deletes a stream. All replies to the requests granted here are JSON. A push delivery
+// goes only to a subject with a subscriber to exactly that subject, which no command of the server has.
 func heed(stream string) []string {
 	return append(look(stream),
 		jsAPI+"CONSUMER.CREATE."+stream+".>",
 		jsAPI+"CONSUMER.INFO."+stream+".*",
 		jsAPI+"CONSUMER.DELETE."+stream+".*",
 		"$JS.FC."+stream+".>",
-		"$JS.FC.*.*."+stream+".>", // with its domain and the account, as of a later server
+		"$JS.FC.*.*."+stream+".>", // with the domain and the account, for a later server
 	)
 }
 
-// elections are where a user that may read every stream hears that one has a new leader, or is gone.
+// elections returns the subjects that announce a new leader or the deletion of any stream.
 func elections() []string {
 	return []string{events.ElectedSubject(anyStream), events.DeletedSubject(anyStream)}
 }
 
-// change lets a user make, alter, trim and delete a stream.
+// change lets a user create, alter, trim and delete a stream.
 func change(stream string) []string {
 	return append(alter(stream), jsAPI+"STREAM.CREATE."+stream)
 }
@@ -79,7 +78,7 @@ func siteStreams() []string {
 	return names
 }
 
-// each joins what f returns for each of some streams.
+// each concatenates the results of f for the streams.
 func each(f func(string) []string, streams ...string) []string {
 	var all []string
 	for _, s := range streams {

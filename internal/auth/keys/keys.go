@@ -1,6 +1,5 @@
-// Package keys keeps nkeys: whoever has the seed is let in at a NATS server that knows the
-// public half. A seed stands in a file that only its owner can read. It never crosses the
-// wire, and nothing here prints it.
+// Package keys manages nkeys. A NATS server that has a key's public half admits any client with its seed. A seed is
+// stored in a file that only its owner can read. It never crosses the wire, and nothing here prints it.
 package keys
 
 import (
@@ -30,7 +29,7 @@ type Key struct {
 	public string
 }
 
-// New draws a key.
+// New generates a key.
 func New() (*Key, error) {
 	pair, err := nkeys.CreateUser()
 	if err != nil {
@@ -39,8 +38,7 @@ func New() (*Key, error) {
 	return of(pair)
 }
 
-// Parse reads the seed of a user, bare or as a NATS .creds file holds it. Its errors do not
-// show it.
+// Parse reads a user's seed, bare or in the format of a NATS .creds file. Its errors never contain the seed.
 func Parse(text []byte) (*Key, error) {
 	text = bytes.TrimSpace(text)
 	pair, err := nkeys.ParseDecoratedUserNKey(text)
@@ -71,8 +69,8 @@ func Load(file string) (*Key, error) {
 	return key, nil
 }
 
-// Keep reads a key from a file, and draws one and keeps it there if the file is missing.
-// Processes that do so at a time end up with the same one.
+// LoadOrCreate reads a key from a file, or generates and stores one if the file is missing. Concurrent processes end up
+// with the same key.
 func Keep(file string) (*Key, error) {
 	key, err := Load(file)
 	if !errors.Is(err, fs.ErrNotExist) {
@@ -89,7 +87,7 @@ func Keep(file string) (*Key, error) {
 	return key, nil
 }
 
-// store writes the seed under a name that nobody has yet: it is there as a whole, or not.
+// store writes the seed to a new file, atomically. It fails if the file exists.
 func (k *Key) store(file string) error {
 	seed, err := k.Seed()
 	if err != nil {
@@ -99,7 +97,7 @@ func (k *Key) store(file string) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = os.Remove(draft.Name()) }() // it has its own name by then
+	defer func() { _ = os.Remove(draft.Name()) }() // by then the file is linked under its final name
 	_, err = draft.WriteString(seed + "\n")
 	if err := errors.Join(err, draft.Sync(), draft.Close()); err != nil {
 		return err
@@ -122,14 +120,14 @@ func (k *Key) Sign(nonce []byte) ([]byte, error) { return k.pair.Sign(nonce) }
 // IsPublic reports whether s is the public half of a user's key.
 func IsPublic(s string) bool { return nkeys.IsValidPublicUserKey(s) }
 
-// String shows the public half; the seed is not to be printed.
+// String returns the public half, so that the seed is never printed.
 func (k *Key) String() string { return k.public }
 
 // GoString is String.
 func (k *Key) GoString() string { return k.public }
 
-// Options make a connection that comes in with the key, and takes its answers where nobody
-// else may listen. Without a key there are none.
+// Options returns the options of a connection that authenticates with the key and has a private inbox. A nil key has
+// none.
 func (k *Key) Options() []nats.Option {
 	if k == nil {
 		return nil
@@ -137,8 +135,8 @@ func (k *Key) Options() []nats.Option {
 	return []nats.Option{nats.Nkey(k.public, k.Sign), nats.CustomInboxPrefix(grants.Inbox(k.public))}
 }
 
-// Credentials returns the options of a connection that comes in with a file: a user's seed,
-// or a .creds file of an account with JWTs.
+// Credentials returns the options of a connection that authenticates with a file: a user's seed, or a .creds file of an
+// account with JWTs.
 func Credentials(file string) ([]nats.Option, error) {
 	text, err := textfile.File(file, fileBytesMax)
 	if err != nil {
@@ -154,8 +152,7 @@ func Credentials(file string) ([]nats.Option, error) {
 	return []nats.Option{nats.UserJWT(jwtOf(file), signerOf(file)), nats.CustomInboxPrefix(grants.Inbox(key.public))}, nil
 }
 
-// jwtOf reads a .creds file's JWT each time that the server asks for it: the file may have been
-// renewed.
+// jwtOf reads a .creds file's JWT at each connect, because the file may have been renewed.
 func jwtOf(file string) nats.UserJWTHandler {
 	return func() (string, error) {
 		text, err := textfile.File(file, fileBytesMax)
@@ -166,7 +163,7 @@ func jwtOf(file string) nats.UserJWTHandler {
 	}
 }
 
-// signerOf answers a server's challenge with the key that a file holds at that moment.
+// signerOf signs a server's challenge with the key that is currently in a file.
 func signerOf(file string) nats.SignatureHandler {
 	return func(nonce []byte) ([]byte, error) {
 		key, err := Load(file)
@@ -177,17 +174,17 @@ func signerOf(file string) nats.SignatureHandler {
 	}
 }
 
-// FileError says that a file holds no credentials.
+// FileError reports that a file has no usable credentials.
 type FileError struct{ err error }
 
 // Error implements error.
 func (e *FileError) Error() string { return "credentials file: " + e.err.Error() }
 
-// Unwrap returns why.
+// Unwrap returns the cause.
 func (e *FileError) Unwrap() error { return e.err }
 
-// Trust returns what a client checks a server's certificate with: the authorities in a file
-// in PEM instead of the system's.
+// Trust returns a TLS configuration that verifies a server's certificate against the authorities in a PEM file instead
+// of the system's.
 func Trust(file string) (*tls.Config, error) {
 	pool, err := certificate.Authorities(file)
 	if err != nil {
@@ -196,7 +193,7 @@ func Trust(file string) (*tls.Config, error) {
 	return &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}, nil
 }
 
-// Trusting checks the certificate of a server that shows one.
+// Trusting returns the option that verifies a server's certificate with trust, if the server presents one.
 func Trusting(trust *tls.Config) nats.Option {
 	return func(o *nats.Options) error {
 		o.TLSConfig = trust.Clone()
@@ -204,6 +201,6 @@ func Trusting(trust *tls.Config) nats.Option {
 	}
 }
 
-// isJWT reports whether a file of credentials has a part that is marked as a JWT: a bare seed
-// would be read as one.
+// isJWT reports whether a credentials file has a part that is marked as a JWT. A bare seed would otherwise be parsed as
+// one.
 func isJWT(text string) bool { return strings.Contains(text, "USER JWT") }

@@ -2,16 +2,16 @@ package api
 
 import "tidemark/events"
 
-// Certificates asks each process for those that it shows. Nothing -> []Certificate
+// Certificates asks each process for the certificates that it presents. Nothing -> []Certificate
 const Certificates = "tidemark.api.certificates"
 
-// Certificate is what a listener shows its clients.
+// Certificate is the TLS certificate of a listener.
 type Certificate struct {
 	Node     string         `json:"node"`
 	Listener string         `json:"listener"` // nats, nbd or http
 	Expires  events.Instant `json:"expires"`
-	// Reason says what is wrong with it; empty: nothing.
+	// Reason is what is wrong with the certificate, or empty.
 	Reason string `json:"reason,omitempty"`
-	// Refused is set when clients refuse it for that.
+	// Refused is set if clients reject the certificate for that reason.
 	Refused bool `json:"refused,omitempty"`
 }

@@ -9,20 +9,20 @@ import (
 	"tidemark/internal/proto/transport"
 )
 
-// Requests about the clients of a directory, which its owner answers at a primary.
+// Requests about the clients of a directory, served by its owner at a primary.
 const (
 	ClientAttach     = "client.attach"     // AttachRequest -> AttachReply
 	ClientList       = "client.list"       // Nothing -> []KnownClient
-	ClientEvict      = "client.evict"      // ClientRequest -> []KnownClient: those that it was done to
+	ClientEvict      = "client.evict"      // ClientRequest -> []KnownClient: the affected clients
 	ClientClear      = "client.clear"      // the same
 	ClientSet        = "client.set"        // ClientSetRequest -> ClientSettings
 	ClientHandOver   = "client.handover"   // ImageRequest -> HandOver
 	ClientClearImage = "client.clearimage" // ImageRequest -> Nothing
-	// ClientPipe and one more token is where the owner's end of a pipe listens.
+	// ClientConn, followed by one more token, is the subject of the owner's end of a connection.
 	ClientPipe = "client.pipe."
 )
 
-// AttachRequest asks for a pipe to the owner. It ends the client's pipe before.
+// AttachRequest requests a connection to the owner. It ends the client's previous connection.
 type AttachRequest struct {
 	Protocol    int             `json:"protocol"`
 	Client      events.ClientID `json:"client"`
@@ -30,49 +30,50 @@ type AttachRequest struct {
 	Incarnation string          `json:"incarnation"`
 	Inbox       string          `json:"inbox"`
 	Standing    ClientStanding  `json:"standing"`
-	// Committed is the number up to which its requests were safe. Those up to Floor it cannot replay.
+	// Committed is the number up to which the client's requests were safe. It cannot replay those up to Floor.
 	Committed uint64 `json:"committed"`
 	Floor     uint64 `json:"floor"`
-	// Probe asks only for the reply's Standing, Common and Promotions, and changes nothing. A probe names no client, so
-	// version 0.2.0 refuses it as a wrong request.
+	// Probe requests only the reply's State, Common and Promotions, and changes nothing. A probe names no client, so
+	// release 0.2.0 rejects it as invalid.
 	Probe bool `json:"probe,omitempty"`
 }
 
-// ClientStanding is what a client remembers of a directory.
+// AttachState is the state that a client stores about a directory, and presents when it attaches.
 type ClientStanding struct {
 	Line    uint64          `json:"line"`
 	History string          `json:"history,omitempty"`
 	Joined  events.Position `json:"joined,omitzero"`
-	// Promotion is the rank of the tag by which the site of its last owner became primary. Reign is the same, or the
-	// later tag by which that site went on after a loss. Seen is the newest position that it knows of.
+	// Promotion is the rank of the tag with which the last owner's site became primary. Reign is the same, or the later
+	// tag with which that site continued after a loss. Seen is the newest position that the client has seen.
 	Promotion events.Tag      `json:"promotion,omitempty"`
 	Reign     events.Tag      `json:"reign,omitempty"`
 	Seen      events.Position `json:"seen,omitzero"`
-	// Images are those that it has written to. Refused writes are kept even of one that is gone.
+	// Images are the images that the client has written to, so that refused writes can be preserved even if the image was
+	// removed.
 	Images []clientproto.Description `json:"images,omitempty"`
 }
 
-// AttachReply says what the journal has of a client. All of that is safe.
+// AttachReply reports which requests of a client the journal has. All of them are safe.
 type AttachReply struct {
 	Offer    transport.Offer       `json:"offer"`
 	Standing ClientStanding        `json:"standing"` // without images
 	Last     uint64                `json:"last"`
 	Outcomes []clienttable.Outcome `json:"outcomes"`
-	// Common is up to where the history that the client has seen is this one.
+	// Common is the position up to which the history that the client has seen matches this one.
 	Common events.Position `json:"common"`
-	// Promotions are the values that Standing.Promotion has had in this history, oldest first. Only a probe gets them.
+	// Promotions are the values that State.Promotion has had in this history, oldest first. Only a probe gets them.
 	Promotions []events.Tag `json:"promotions,omitempty"`
 }
 
-// ClientRequest names a client by its id or its name; empty: all that are away.
+// ClientRequest names a client by its id or its name. An empty name selects all absent clients.
 type ClientRequest struct {
 	Client string `json:"client"`
 }
 
-// HandOver says who has given up the right to write to an image.
+// HandOver names the client that has given up the right to write to an image.
 type HandOver struct {
 	Image string `json:"image"`
-	From  string `json:"from"` // empty if nobody had it
+	From  string `json:"from"` // empty if no client had it
 }
 
 // The states of a [KnownClient].
@@ -80,16 +81,16 @@ const (
 	ClientConnected  = "connected"
 	ClientRecovering = "recovering" // it replays, or a recovery waits for it
 	ClientDelayed    = "delayed"    // it is away, and may recover later
-	ClientEvicted    = "evicted"    // what it sends of before is refused and kept
-	ClientStale      = "stale"      // it has been away for too long, and goes when another client comes
+	ClientEvicted    = "evicted"    // its earlier writes are refused and preserved
+	ClientStale      = "stale"      // it has been away too long, and is dropped when another client joins
 )
 
-// KnownClient is a gateway or a program that a directory knows.
+// KnownClient is a gateway or a program in a directory's client table.
 type KnownClient struct {
 	ID    events.ClientID `json:"id"`
 	Name  string          `json:"name"`
 	State string          `json:"state"`
-	// LastCommitted is the position of its newest request that is safe, and LastRequest that one's number.
+	// LastCommitted and LastRequest are the position and the number of its newest safe request.
 	LastCommitted events.Position `json:"last_committed"`
 	LastRequest   uint64          `json:"last_request"`
 	Gap           *Gap            `json:"gap"`
@@ -99,35 +100,37 @@ type KnownClient struct {
 	Reason        string          `json:"reason,omitempty"`
 }
 
-// Gap is what the journal may lack of a client: its requests from a number on, which stood behind a position.
+// Gap describes the requests of a client that the journal may lack: those from FromRequest on, which came after a
+// position.
 type Gap struct {
 	After       events.Position `json:"after"`
 	FromRequest uint64          `json:"from_request"`
 }
 
-// OpenImage is what a client has open. Mode is read, open, write or lease.
+// OpenImage is an image that a client has open. Mode is read, open, write or lease.
 type OpenImage struct {
 	Image string `json:"image"`
 	Mode  string `json:"mode"`
 }
 
-// Recovery is a directory's wait for its clients.
+// Recovery describes a directory that waits for its clients to replay.
 type Recovery struct {
 	After      events.Position `json:"after"` // where the journal ended
 	WaitingFor []KnownClient   `json:"waiting_for"`
-	// SecondsLeft is how long those that are away are still waited for, and SecondsAtMost when it ends at the latest.
+	// SecondsLeft is the remaining wait for absent clients, and SecondsAtMost the time until the recovery ends at the
+	// latest.
 	SecondsLeft   float64 `json:"seconds_left"`
 	SecondsAtMost float64 `json:"seconds_at_most"`
 }
 
-// Attendance is what the status of a primary says of its clients.
+// ClientsStatus is the part of a primary's status that describes its clients.
 type Attendance struct {
 	Recovery *Recovery `json:"recovery,omitempty"`
-	// AbsentClients are those that are delayed, stale or evicted.
+	// AbsentClients are the delayed, stale and evicted clients.
 	AbsentClients []KnownClient `json:"absent_clients,omitempty"`
 }
 
-// ClientSetRequest changes those settings that it has.
+// ClientSetRequest changes the settings that are not nil.
 type ClientSetRequest struct {
 	Lenient         *bool          `json:"lenient,omitempty"`
 	CommitOnSharing *bool          `json:"commit_on_sharing,omitempty"`

@@ -7,14 +7,14 @@ import (
 	"tidemark/internal/base/quorum"
 )
 
-// Requests about the copies of a directory at the site's nodes, which the policy service answers.
+// Requests about the copies of a directory at the site's nodes, served by the policy service.
 const (
 	ClusterSet = "tidemark.api.directory.cluster-set" // ClusterSettings -> ClusterSetReply
-	// ClusterStatus asks every holder where it stands. It is answered also while the log has no quorum.
+	// ClusterStatus queries every host for its position. It is served even while the log has no quorum.
 	ClusterStatus = "tidemark.api.directory.cluster-status" // DirectoryName -> Cluster
 )
 
-// ClusterSettings changes which copies a directory is to have. What is nil stays as it is.
+// ClusterSettings changes which copies a directory should have. Nil fields stay unchanged.
 type ClusterSettings struct {
 	events.DirectoryName
 	Masters    *int    `json:"masters,omitempty"`
@@ -23,16 +23,16 @@ type ClusterSettings struct {
 	SoftMaster *string `json:"soft_master,omitempty"` // likewise
 }
 
-// ClusterSetReply says what is in force, and what the operator should know about it.
+// ClusterSetReply has the settings in force, and warnings for the operator.
 type ClusterSetReply struct {
 	Cluster
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// Cluster is the copies of a directory at the site's nodes, and what they agree on.
+// Cluster describes the copies of a directory at the site's nodes, and their quorum.
 type Cluster struct {
 	Directory string `json:"directory"` // POOL/DIR
-	// Masters, Slaves, SoftSlave and SoftMaster are what it is to have.
+	// Masters, Slaves, SoftSlave and SoftMaster are the configured copies.
 	Masters    int    `json:"masters"`
 	Slaves     int    `json:"slaves"`
 	SoftSlave  string `json:"soft_slave,omitempty"`
@@ -42,22 +42,22 @@ type Cluster struct {
 	Outcome events.Outcome `json:"outcome"`
 	Reason  string         `json:"reason,omitempty"` // why it is not agreed
 	Quorum  int            `json:"quorum"`           // how many votes it takes
-	// Position is the highest that a quorum holds, and Focus the first node that votes for just that; both are nil
-	// unless the outcome is agreed.
+	// Position is the highest position that a quorum has, and Focus the first node that votes for exactly that. Both are
+	// nil unless the outcome is agreed.
 	Position *events.Position `json:"quorum_position"`
 	Focus    *string          `json:"focus"`
 	Flags    []quorum.Flag    `json:"flags"`
-	// SoftFocus is the node whose soft copy is read, or written, whatever the outcome; empty: there is none.
+	// SoftFocus is the node whose soft copy is read or written regardless of the outcome, or empty.
 	SoftFocus string `json:"soft_focus,omitempty"`
-	// SoftLogs are, in the answer to [ClusterStatus], those of the soft master and of former ones that still deliver.
+	// SoftLogs are the logs of the soft master and of former ones that still deliver. Only [ClusterStatus] sets them.
 	SoftLogs []SoftLog `json:"soft_logs,omitempty"`
 
 	Nodes []Member `json:"nodes"` // by name
-	// Pending says how the copies still differ from what they are to be; empty: in nothing.
+	// Pending describes how the copies still differ from the configuration, or is empty.
 	Pending string `json:"pending,omitempty"`
 }
 
-// Whole reports whether the directory has the copies that it is to have, and all are sound.
+// Healthy reports whether the directory has all its configured copies, and all are healthy.
 func (c *Cluster) Whole() bool {
 	return c.Outcome == events.OutcomeAgreed && c.Pending == "" &&
 		!slices.ContainsFunc(c.Nodes, func(m Member) bool { return m.State != MemberSound })
@@ -69,19 +69,20 @@ type Member struct {
 	Client string      `json:"client"` // its name among the clients of the journal
 	Zone   string      `json:"zone,omitempty"`
 	Role   events.Role `json:"role"` // the owner is a master, also at a site that mirrors the directory
-	// Position is its last commit position. In the answer to [ClusterStatus] it is what its images show, if it answered.
+	// Position is its last commit position. In the reply to [ClusterStatus] it is the applied position, if the node
+	// replied.
 	Position events.Position `json:"position"`
 	State    MemberState     `json:"state"`
 	Error    string          `json:"error"`
-	// Leaving is set if its copy is given up once another has taken its place.
+	// Leaving is set if its copy will be removed once another has replaced it.
 	Leaving bool `json:"leaving,omitempty"`
-	// Age is, of a soft copy that answered, by how many seconds what it shows is behind.
+	// Age is the lag of a soft copy in seconds, if the node replied.
 	Age *float64 `json:"age_seconds,omitempty"`
 }
 
-// SoftLog is what was written at a soft master and has not reached the owner.
+// SoftLog describes the writes at a soft master that have not reached the owner.
 type SoftLog struct {
-	Directory events.DirectoryID `json:"id"`                  // empty, behind all others: the node cannot list its logs
+	Directory events.DirectoryID `json:"id"`                  // empty, in the last element, if the node cannot list its logs
 	Name      string             `json:"directory,omitempty"` // POOL/DIR, if the node has a copy of it
 	Folder    string             `json:"folder,omitempty"`    // at the node
 	Node      string             `json:"node"`
@@ -89,7 +90,7 @@ type SoftLog struct {
 	Bytes     uint64             `json:"undelivered_bytes"` // of data
 	// Unknown is set while the log is not open, and so not counted.
 	Unknown bool `json:"unknown,omitempty"`
-	// Refused counts the writes that the owner has kept in conflict images since the node was started.
+	// Refused counts the writes that the owner has stored in conflict images since the node started.
 	Refused uint64 `json:"refused_writes"`
 	Error   string `json:"error,omitempty"` // why they are not delivered
 }
@@ -97,11 +98,11 @@ type SoftLog struct {
 // MemberState is the condition of a copy, or why none is known.
 type MemberState string
 
-// The states.
+// The states of a member.
 const (
 	MemberSound               = MemberState(events.CopySound)
 	MemberAbsent              = MemberState(events.CopyAbsent)
 	MemberFaulty              = MemberState(events.CopyFaulty)
-	MemberPending MemberState = "pending" // its node lives, and has not taken the seat or not answered yet
+	MemberPending MemberState = "pending" // its node is alive, but has not taken the seat or not replied yet
 	MemberGone    MemberState = "gone"
 )

@@ -2,19 +2,18 @@ package api
 
 import "tidemark/events"
 
-// Aside is an image that a copy has set aside, because an entry about it can never be applied
-// there.
+// Quarantine describes an image that a copy has quarantined, because an entry for it can never be applied there.
 type Aside struct {
 	Image string `json:"image"`
-	// From is the first entry that the image lacks there: it shows what was before that.
+	// From is the first entry that the image lacks there. The image shows the state before that entry.
 	From  events.Position `json:"from"`
 	Since events.Instant  `json:"since"` // when that entry was published
 	Cause string          `json:"cause"`
-	// Absent: nothing of the image is there that could be shown.
+	// Absent is set if the copy has nothing of the image to show.
 	Absent bool `json:"absent,omitempty"`
 }
 
-// Unreadable is a place of an image that could not be read from a copy's files.
+// Unreadable is a range of an image that could not be read from a copy's files.
 type Unreadable struct {
 	Image  string `json:"image"`
 	Offset uint64 `json:"offset"` // bytes
@@ -22,25 +21,25 @@ type Unreadable struct {
 	Cause  string `json:"cause"`
 }
 
-// Damage is what a copy's files cannot take or give.
+// Damage lists what cannot be written to or read from a copy's files.
 type Damage struct {
 	Aside []Aside `json:"images_aside,omitempty"`
-	// Unreadable are places that could not be read when that was last tried: the first ones.
+	// Unreadable are the first ranges that could not be read at the last attempt.
 	Unreadable []Unreadable `json:"unreadable,omitempty"`
 	// ReadErrors counts reads of the copy's files that have failed since it was opened.
 	ReadErrors uint64 `json:"read_errors,omitempty"`
-	// StrayFiles are names in the copy's folder layers, of files that its metadata do not know
-	// and that may yet hold data of images.
+	// StrayFiles names the files in the copy's folder "layers" that its metadata do not list. They may still contain image
+	// data.
 	StrayFiles []string `json:"stray_files,omitempty"`
 }
 
-// ImageRepair is answered when all of an image was read: see [OnLong].
+// ImageRepair is answered after the whole image was read; see [rpc.OnLong].
 const ImageRepair = "image.repair" // ImageRequest -> Repaired
 
-// Repaired is what a repair of an image found, its snapshots included. Blocks have 4 KiB.
+// Repaired is the result of repairing an image and its snapshots. Blocks have 4 KiB.
 type Repaired struct {
 	Objects  uint64       `json:"objects"`  // read
 	Damaged  uint64       `json:"damaged"`  // blocks that could not be read
-	Repaired uint64       `json:"repaired"` // of those, how many can be now
+	Repaired uint64       `json:"repaired"` // damaged blocks that are readable again
 	Left     []Unreadable `json:"left"`     // where blocks still cannot be read
 }

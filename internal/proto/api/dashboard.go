@@ -1,6 +1,6 @@
 package api
 
-// Dashboard asks who serves the dashboard. Nothing -> DashboardPlace
+// Dashboard asks which node serves the dashboard. Nothing -> DashboardAddress
 const Dashboard = "tidemark.api.dashboard"
 
 // DashboardPlace is where the dashboard is served.

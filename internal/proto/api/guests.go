@@ -1,22 +1,22 @@
 package api
 
-// GuestsCompare asks each process that runs the policy service to compare whom the site lets in with
-// whom it did. Nothing -> Guests
+// AccessCompare asks each process that runs the policy service to compare the users that the site admits with those
+// that it admitted before. Nothing -> AccessReport
 const GuestsCompare = "tidemark.api.site.guests"
 
-// GuestsAccept confirms whom the site lets in now, which ends the warning. It has a subject of its own, so
-// that a key which may only look cannot send it. Nothing -> Guests
+// AccessAccept confirms the users that the site admits now, which ends the warning. It has its own subject, so that a
+// read-only key cannot send it. Nothing -> AccessReport
 const GuestsAccept = "tidemark.api.site.accept-guests"
 
-// Guests says whether a site is older than it was, as after a backup was restored, and what that
-// changes in whom it lets in.
+// AccessReport reports whether a site's state has gone back in time, as after a restore from backup, and how that
+// changes the users that it admits.
 type Guests struct {
 	Node     string        `json:"node"`
 	Restored bool          `json:"restored"`
 	Changes  []GuestChange `json:"changes"`
 }
 
-// Guest is who may come in: a peer, the bearer of a token, or a user of the site's own.
+// Principal is a user that the site admits: a peer, the bearer of a token, or one of the site's own users.
 type Guest struct {
 	Kind string `json:"kind"` // peer, token or user
 	Pool string `json:"pool,omitempty"`
@@ -25,17 +25,17 @@ type Guest struct {
 	Key  string `json:"key,omitempty"` // the public half
 }
 
-// What became of a guest.
+// The changes and the kinds of a [Principal].
 const (
-	GuestAdded   = "added"   // is let in, and was not
-	GuestMissing = "missing" // is not let in, and was
-	GuestRekeyed = "rekeyed" // comes in with another key than before
+	GuestAdded   = "added"   // is admitted, and was not
+	GuestMissing = "missing" // is not admitted, and was
+	GuestRekeyed = "rekeyed" // has a different key than before
 	KindPeer     = "peer"    // another site
-	KindToken    = "token"   // whoever has it
+	KindToken    = "token"   // the bearer of a token
 	KindOwnUser  = "user"    // a service or person of the site
 )
 
-// GuestChange is what a restored backup changed, and what is to be done where it is not wanted.
+// AccessChange is one change that a restored backup has caused, and how to undo it.
 type GuestChange struct {
 	Guest
 	Change string `json:"change"` // added, missing or rekeyed

@@ -2,63 +2,58 @@ package api
 
 import "tidemark/events"
 
-// HistoryRead asks a holder for what tells one history from another.
+// HistoryRead asks a host for the tags and the end of its history.
 const HistoryRead = "history" // HistoryRequest -> History
 
-// HistoryRequest is asked by another site.
+// HistoryRequest is sent by another site.
 type HistoryRequest struct {
-	Site string `json:"site"` // UUID of the site that asks, a peer of the pool
-	// Known is the newest claim that the asker has: if it is one of this history, tags
-	// before it are left out.
+	Site string `json:"site"` // UUID of the calling site, a peer of the pool
+	// Known is the caller's newest claim. If this history contains it, earlier tags are omitted.
 	Known events.Mark `json:"known"`
-	// Below leaves out the tags from that one on; zero: none. A long list is asked for
-	// from its end.
+	// Below omits the tags from that one on, unless it is zero. A long list is fetched from its end.
 	Below events.Tag `json:"below"`
-	// Changed asks how many objects have changed behind Since.
+	// Changed requests the number of objects that have changed after Since.
 	Changed bool            `json:"changed"`
 	Since   events.Position `json:"since"`
 }
 
-// History is what a holder knows of its copy's history, between two messages.
+// History is the history of a host's copy, taken between two messages.
 type History struct {
-	History string              `json:"history"` // whose life of the directory it is
+	History string              `json:"history"` // tells this directory from others of its name
 	Tags    []events.TagClaimed `json:"tags"`    // oldest first; a part, if More
-	More    bool                `json:"more"`    // there are tags before those
+	More    bool                `json:"more"`    // there are earlier tags
 	End     events.Mark         `json:"end"`
-	Objects uint64              `json:"objects"` // that changed behind Since
-	// FullDisk is that of [Status].
+	Objects uint64              `json:"objects"` // that changed after Since
+	// FullDisk is as in [Status].
 	FullDisk string `json:"full_disk,omitempty"`
 }
 
-// Split says how the histories of two sites have parted. Each side tells it from its own
-// point of view.
+// Split describes how the histories of two sites have diverged, from one side's point of view.
 type Split struct {
 	Peer string `json:"peer"` // the other site
-	// Common is the last position that both histories hold. If it is not exact, because
-	// too many tags are forgotten, they have parted there or later.
+	// Common is the last position that both histories have. It is not exact if too many tags are forgotten. The histories
+	// have then diverged there or later.
 	Common      events.Position `json:"common"`
 	CommonExact bool            `json:"common_exact"`
 	CommonTime  events.Instant  `json:"common_time"` // null: not known any more
 	Ours        SplitSide       `json:"ours"`
 	Theirs      SplitSide       `json:"theirs"`
-	// Resolve is what can be said to resolve it: the choices, each a command line with the
-	// site where it is said.
+	// Resolve lists the alternative command lines that resolve the split. Each names the site that it addresses.
 	Resolve []string `json:"resolve"`
 }
 
-// Ahead is what the source had, when it was last heard, and this copy has not received. It
-// may have gone on since.
+// Ahead is what the source had at the last contact and this copy has not received. The source may have advanced since.
 type Ahead struct {
 	Entries uint64  `json:"entries"`
 	Bytes   uint64  `json:"bytes"`
-	Seconds float64 `json:"seconds"`        // from the last entry received to the last one lacked
+	Seconds float64 `json:"seconds"`        // from the last entry received to the last one missing
 	Site    string  `json:"site,omitempty"` // the source
-	// Heard is when the source was heard last; Known is false if that is not known.
+	// LastSeen is the time of the last contact with the source. Known is false if that is not known.
 	Heard events.Instant `json:"heard"`
 	Known bool           `json:"known"`
 }
 
-// SplitSide is one side's history behind the common position.
+// SplitSide is one side's history after the common position.
 type SplitSide struct {
 	Site    string          `json:"site"`
 	Primary bool            `json:"primary"`

@@ -5,12 +5,12 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Requests about jobs, answered by the holder of their directory. A request without an image is about the job of
-// the directory itself: a restore, a first sync, a resync, a verification.
+// Requests about jobs, served by the host of their directory. A request without an image refers to the job of the
+// directory itself: a restore, a first sync, a resync or a verification.
 const (
 	JobList = "job.list" // ImageRequest -> []Job, oldest first; all of the directory without an image
 	JobInfo = "job.info" // JobRequest -> Job
-	// JobWait answers when a job is ready, paused or concluded, and tells its progress meanwhile: see [OnLong].
+	// JobWait is answered when a job is ready, paused or concluded, and reports progress until then; see [rpc.OnLong].
 	JobWait     = "job.wait"     // JobRequest -> Job
 	JobSay      = "job.say"      // JobVerbRequest -> Job
 	ImageCommit = "image.commit" // CommitRequest -> Job
@@ -20,7 +20,7 @@ const (
 
 // Job describes a job of any type.
 type Job struct {
-	// ID is unique within the directory. That of a job in the journal is the position of its creation.
+	// ID is unique within the directory. For a job in the journal it is the position of its creation.
 	ID        string           `json:"id"`
 	Name      string           `json:"name"`  // POOL/DIR/IMAGE, or POOL/DIR
 	Image     string           `json:"image"` // empty: it is about the directory
@@ -32,26 +32,26 @@ type Job struct {
 	Ready     bool             `json:"ready"`
 	ReadyAt   *events.Position `json:"ready_at"`  // null: it never was
 	Bandwidth uint64           `json:"bandwidth"` // bytes per second; 0: no limit
-	// Error has paused it or made it fail. Code tells want of space from other errors.
+	// Error is what paused the job or made it fail. Code distinguishes lack of space from other errors.
 	Error   string             `json:"error"`
 	Code    fault.Code         `json:"code,omitempty"`
 	OnError events.ErrorPolicy `json:"on_error,omitempty"`
 	// Base is the snapshot or the parent that a commit merges into, Top the snapshot that it merges from.
 	Base string `json:"base,omitempty"`
 	Top  string `json:"top,omitempty"`
-	// Kept is the snapshot that holds what the parent had before it was ready.
+	// Kept is the snapshot that preserves the parent's content from before the job was ready.
 	Kept    string          `json:"kept,omitempty"`
 	Moment  events.Position `json:"moment,omitzero"` // that a restore goes back to
 	Created events.Instant  `json:"created"`
 	Ended   events.Instant  `json:"ended,omitzero"`
 }
 
-// Troubled reports whether an error has paused the job.
+// PausedByError reports whether an error has paused the job.
 func (j Job) Troubled() bool {
 	return j.Error != "" && (j.State == events.JobIsPaused || j.State == events.JobIsStandby)
 }
 
-// Take returns the one refusal that there is for a verb which a job does not take in its state; nil if it does.
+// CheckVerb returns an error if the job does not accept a verb in its state.
 func (j Job) Take(verb events.JobVerb) error {
 	if j.State.Takes(verb) {
 		return nil
@@ -59,7 +59,7 @@ func (j Job) Take(verb events.JobVerb) error {
 	return j.Refuse(string(verb))
 }
 
-// Refuse says that a job is in the way of a verb or a command.
+// Refuse returns the error for a verb or a command that the job's state does not allow.
 func (j Job) Refuse(what string) error {
 	return fault.New(fault.Busy, "job %s of %s in state %s cannot take %s", j.Type, j.Name, j.State, what)
 }
@@ -71,7 +71,7 @@ type JobRequest struct {
 	ID    string `json:"id,omitempty"`
 }
 
-// JobVerbRequest says something to a job. It is answered when that is recorded.
+// JobVerbRequest sends a verb to a job. It is answered when the verb is recorded.
 type JobVerbRequest struct {
 	JobRequest
 	Verb      events.JobVerb `json:"verb"`
@@ -79,7 +79,7 @@ type JobVerbRequest struct {
 	Bandwidth uint64         `json:"bandwidth,omitempty"` // of limit
 }
 
-// Pacing says how a new job works.
+// Pacing sets a new job's bandwidth and error policy.
 type Pacing struct {
 	Bandwidth uint64             `json:"bandwidth,omitempty"` // bytes per second; 0: no limit
 	OnError   events.ErrorPolicy `json:"on_error,omitempty"`  // empty: report
@@ -98,9 +98,9 @@ type CommitRequest struct {
 	Base    string `json:"base,omitempty"` // empty: the image's lowest layer, or the parent of a clone
 	Shallow bool   `json:"shallow,omitempty"`
 	Active  bool   `json:"active,omitempty"`
-	// Delete agrees that the snapshots between the merged layers go. It includes Agreed.
+	// Delete consents to deleting the snapshots between the merged layers. It implies Agreed.
 	Delete bool `json:"delete,omitempty"`
-	// Agreed agrees that what was written to the parent since the clone's snapshot stays only as a snapshot.
+	// Agreed consents that writes to the parent since the clone's snapshot survive only as a snapshot.
 	Agreed bool `json:"agreed,omitempty"`
 	Pacing
 }

@@ -5,7 +5,7 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// Journal describes a directory's journal: what does not change while it is written.
+// Journal describes the properties of a directory's journal that writes do not change.
 type Journal struct {
 	Directory  events.DirectoryID `json:"directory"`
 	Name       string             `json:"name"`
@@ -18,28 +18,28 @@ type Journal struct {
 	FlushBytes   uint64  `json:"flush_bytes"`
 	FlushEntries uint64  `json:"flush_entries"` // 0: no such bound
 	FlushSeconds float64 `json:"flush_age_seconds"`
-	// Writethrough: nothing is held back before a client has flushed for the first time.
+	// Writethrough is set if no write is delayed before a client's first flush.
 	Writethrough bool   `json:"writethrough_until_flush"`
 	InFlight     int    `json:"max_in_flight_appends"`
 	PayloadBytes uint64 `json:"max_payload_bytes"`
-	// A client further behind is disconnected.
+	// A client that lags by more is disconnected.
 	LagBytes   uint64  `json:"lag_bytes"`
 	LagSeconds float64 `json:"lag_age_seconds"`
 	// FrontLog is missing at a replica.
 	FrontLog *FrontLog `json:"front_log,omitempty"`
-	// Set are those of the settings above that were made for this directory alone.
+	// Set has those of the settings above that were made for this directory alone.
 	Set *JournalSettings `json:"set,omitempty"`
-	// Settling: what was set is not in force yet.
+	// Settling is set while a changed setting is not yet in force.
 	Settling bool `json:"settling,omitempty"`
 	// LimitRefused is why the journal does not have the limit that was set.
 	LimitRefused string `json:"limit_refused,omitempty"`
 }
 
-// JournalState says how far a journal and its clients have come.
+// JournalState has the positions of a journal and of its clients.
 type JournalState struct {
 	State   string          `json:"state"` // of the directory
 	Error   string          `json:"error,omitempty"`
-	Minimum events.Position `json:"minimum"` // the first position that is still held
+	Minimum events.Position `json:"minimum"` // the first position that is still stored
 	Tag     events.Tag      `json:"tag"`
 	Entry   uint32          `json:"entry"`   // the last one logged in the tag
 	Entries uint64          `json:"entries"` // in the whole history
@@ -55,7 +55,7 @@ type JournalClient struct {
 	Entries uint64             `json:"entries_behind"`
 	Bytes   uint64             `json:"bytes_behind"`
 	Seen    events.Instant     `json:"seen"`
-	// NeverDisconnect: the journal waits for it however far it is behind.
+	// NeverDisconnect is set if the journal retains entries for the client at any lag.
 	NeverDisconnect bool `json:"never_disconnect,omitempty"`
 }
 
@@ -106,16 +106,15 @@ type JournalImportRequest struct {
 	Entries []ImportEntry `json:"entries"` // about 512 KiB of them in one request
 }
 
-// ImportEntry is one event of an import: a change of data, or a fact of package events
-// that an operation made true. The two entries that log an operation are one event here,
-// the fact, and operations that failed are left out; so are void runs, and the parts of
-// the others are events of their own.
+// ImportEntry is one event of an import: a change of data, or a fact of package events that an operation made true. The
+// two entries that log an operation become one event, the fact. Failed operations and void runs are omitted, and each
+// part of another run is an event of its own.
 type ImportEntry struct {
-	// Image is the name that the event's image has before the event: of ImageCreated the
-	// one that it will have, of ImageCloned the parent's, of SnapshotsCreated empty.
+	// Image is the name of the event's image before the event. For ImageCreated it is the new name, for ImageCloned the
+	// parent's, and for SnapshotsCreated empty.
 	Image string `json:"image,omitempty"`
-	// Snapshot is the name before the event of the snapshot that the event names by its
-	// number; of SnapshotsCreated, which holds it, empty.
+	// Snapshot is the name, before the event, of the snapshot that the event refers to by number. It is empty for
+	// SnapshotsCreated, which contains the name.
 	Snapshot string `json:"snapshot,omitempty"`
 	// Images are the names of the images of SnapshotsCreated, in its order.
 	Images []string `json:"images,omitempty"`
@@ -124,17 +123,17 @@ type ImportEntry struct {
 	Entry []byte `json:"entry"`
 }
 
-// JournalImportReply says how many events were executed, and how many had no effect because
-// what they make true was so already.
+// JournalImportReply counts the events that were executed, and those that were ignored because their effect was already
+// present.
 type JournalImportReply struct {
 	Executed uint64 `json:"executed"`
 	Ignored  uint64 `json:"ignored"`
-	// Refused says why the entry behind those was not executed, nor any behind it; absent
-	// when all were. Its index in the request is Executed + Ignored.
+	// Refused is why the next entry, and all after it, were not executed. It is absent if all were. That entry's index in
+	// the request is Executed + Ignored.
 	Refused *rpc.Refusal `json:"refused,omitempty"`
 }
 
-// FrontLog says what a directory's front log is used for, and what it has done since the directory was opened.
+// FrontLog describes the use of a directory's front log, and its activity since the directory was opened.
 type FrontLog struct {
 	Mode    string `json:"mode"`   // "off" also where it does not apply
 	InUse   bool   `json:"in_use"` // it has a ring now

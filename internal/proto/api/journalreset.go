@@ -2,16 +2,16 @@ package api
 
 import "tidemark/events"
 
-// JournalDiscard deletes a journal that was kept at a reset. Any service that holds directories does it.
+// JournalDiscard deletes a journal that was kept at a reset. Any service that hosts directories serves it.
 const JournalDiscard = "tidemark.api.holder.any.journal.discard" // JournalDiscardRequest -> Nothing
 
-// LocalAbandon lets a directory be opened without the content of its local images, which is at a node that is gone.
-// Each journal service answers whether it has failed for want of that.
+// LocalAbandon allows a directory to be opened without the content of its local images, which is at a node that is
+// gone. Each journal service replies whether it had failed for that reason.
 const LocalAbandon = "tidemark.api.holder.any.local.abandon" // DirectoryID -> bool
 
-// JournalLost is what a reset of a journal gives up.
+// JournalLost describes what a reset of a journal loses.
 type JournalLost struct {
-	// Lost: of what was written behind After, up to Until at least, the images may lack something.
+	// Lost is set if the images may lack writes after After, up to at least Until.
 	Lost  bool            `json:"lost"`
 	After events.Position `json:"after"`
 	Until events.Position `json:"until"`
@@ -19,22 +19,22 @@ type JournalLost struct {
 	Messages uint64         `json:"messages"`
 	Bytes    uint64         `json:"bytes"`
 	Since    events.Instant `json:"since"`
-	// Clients have to be copied anew.
+	// Clients must be copied again.
 	Clients []string `json:"clients"`
 }
 
-// JournalResetRequest asks for a journal to begin anew.
+// JournalResetRequest asks for a journal to be replaced with an empty one.
 type JournalResetRequest struct {
-	// Discard deletes what it holds instead of keeping it aside. It is always said: a service of the first
-	// release, which keeps nothing, refuses the request for that.
+	// Discard deletes the old journal instead of keeping it. The field is always sent, so that a service of release 0.1.0,
+	// which keeps nothing, rejects the request.
 	Discard bool `json:"discard"`
 }
 
-// JournalResetReply says where the former journal is.
+// JournalResetReply names the kept journal.
 type JournalResetReply struct {
 	Kept  string `json:"kept,omitempty"` // its name; empty: it was not kept
 	Bytes uint64 `json:"bytes,omitempty"`
-	// NotKept says why it was not kept, unless that was asked for or it held nothing.
+	// NotKept is why the journal was not kept, unless it was empty or discarded on request.
 	NotKept string `json:"not_kept,omitempty"`
 }
 

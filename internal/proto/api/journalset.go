@@ -9,20 +9,21 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// JournalSet changes how the journal of a directory is kept; the policy service answers it.
+// JournalSet changes the settings of a directory's journal. The policy service serves it.
 const JournalSet = "tidemark.api.directory.journal" // JournalSetRequest -> JournalSettings
 
-// Bounds of what can be set.
+// Bounds of the settings.
 const (
-	// JournalBytesMin is below what a journal can be trimmed to: whole blocks, behind the checkpoint.
+	// JournalBytesMin is the smallest limit. A journal cannot be trimmed to less: it retains whole blocks, and all after
+	// the checkpoint.
 	JournalBytesMin = 64 << 20
 	journalBytesMax = 1 << 60
 	FlushAgeMax     = time.Minute
 )
 
-// JournalSetRequest changes settings of one directory's journal. What is nil stays as it is; zero gives
-// a setting back to what the node was started with, and a negative value is none: see
-// [events.JournalSettings]. With nothing set, it only asks.
+// JournalSetRequest changes settings of one directory's journal. Nil leaves a setting unchanged, zero restores the
+// node's default, and a negative value disables it; see [events.JournalSettings]. With nothing set, the request is a
+// query.
 type JournalSetRequest struct {
 	events.DirectoryName
 	LimitBytes             *int64         `json:"limit_bytes,omitempty"`
@@ -32,9 +33,9 @@ type JournalSetRequest struct {
 	FlushEntries           *int64         `json:"flush_entries,omitempty"`
 	FlushAge               *time.Duration `json:"flush_age,omitempty"` // nanoseconds
 	WritethroughUntilFlush *int           `json:"writethrough_until_flush,omitempty"`
-	// NeverDisconnect are names of sites, instead of those that were named before.
+	// NeverDisconnect replaces the list of site names.
 	NeverDisconnect *[]string `json:"never_disconnect,omitempty"`
-	// Synchronous turns that on or off. WhenAway is empty to stay as it is, which at first is to wait.
+	// Synchronous turns synchronous mirroring on or off. An empty WhenAway stays unchanged. Its default is to wait.
 	Synchronous *bool           `json:"synchronous,omitempty"`
 	WhenAway    events.WhenAway `json:"when_away,omitempty"`
 }
@@ -64,11 +65,11 @@ func (r JournalSetRequest) Check() error {
 	return r.checkSynchronous()
 }
 
-// JournalSettings are the settings that were made for one directory's journal at this site. What is
-// absent is as the node was started with; 0 is none, as in [Journal].
+// JournalSettings are the settings made for one directory's journal at this site. An absent one has the node's default,
+// and 0 means disabled, as in [Journal].
 type JournalSettings struct {
 	Directory       events.DirectoryID `json:"directory,omitempty"`
-	Role            events.Role        `json:"role,omitempty"` // of the copy here: they count while it is the master
+	Role            events.Role        `json:"role,omitempty"` // of the copy here; the settings apply while it is the master
 	LimitBytes      *int64             `json:"limit_bytes,omitempty"`
 	LagBytes        *int64             `json:"lag_bytes,omitempty"`
 	LagSeconds      *float64           `json:"lag_age_seconds,omitempty"`
@@ -98,7 +99,7 @@ func JournalSettingsOf(f events.JournalConfigured) JournalSettings {
 	return s
 }
 
-// set returns a setting that was made, 0 for none, and nil for one that was not.
+// setting returns a setting's value: nil if it is unset, and 0 if it is disabled.
 func set(v int64) *int64 {
 	if v == 0 {
 		return nil

@@ -2,7 +2,7 @@ package api
 
 import "tidemark/internal/base/diskspace"
 
-// Requests that the process answers which embeds the site's NATS server.
+// Requests served by the process that embeds the site's NATS server.
 const (
 	LogSync = "tidemark.api.log.sync" // LogSyncRequest -> Nothing
 	LogInfo = "tidemark.api.log.info" // Nothing -> LogInfoReply
@@ -16,30 +16,29 @@ type DamagedBlocks struct {
 	Folders []string `json:"folders,omitempty"`
 }
 
-// LogSyncRequest asks for a stream to be synced, or (Trimmed) for what a purge rewrote, or (CloseFront) for its
-// front log to be closed.
+// LogSyncRequest asks for a stream to be synced. With Trimmed it syncs the files that a purge rewrote, and with
+// CloseFront it closes the stream's front log.
 type LogSyncRequest struct {
 	Stream     string `json:"stream"`
 	Trimmed    bool   `json:"trimmed"`
 	CloseFront bool   `json:"close_front,omitempty"`
 }
 
-// LogInfoReply tells how the log is made safe ("files", "always" or "never"), and how many
-// connections the server has and takes; zero from the first release.
+// LogInfoReply reports how the log is synced ("files", "always" or "never"), and the server's current and maximum
+// connections. Release 0.1.0 sends zero for those.
 type LogInfoReply struct {
 	Sync           string `json:"sync"`
 	Connections    int    `json:"connections,omitempty"`
 	ConnectionsMax int    `json:"connections_max,omitempty"`
-	// SiteKey is the public half of the key with which the site comes in at others; empty from the
-	// first release.
+	// SiteKey is the public key with which the site connects to other sites. Release 0.1.0 sends none.
 	SiteKey string `json:"site_key,omitempty"`
-	// DiskBytes and DiskFree are those of the disk that the log lies on; zero from the first release.
+	// DiskBytes and DiskFree describe the log's disk. Release 0.1.0 sends zero.
 	DiskBytes uint64 `json:"disk_bytes,omitempty"`
 	DiskFree  uint64 `json:"disk_free,omitempty"`
-	// Limits are all that can run out there: inodes and quotas too. The first two releases send none.
+	// Limits are all resources that can run out there, including inodes and quotas. Releases 0.1.0 and 0.2.0 send none.
 	Limits []diskspace.Limit `json:"limits,omitempty"`
-	// FullDisk says that this disk has no room for anything any more: nothing starts at the site.
+	// FullDisk is set if this disk is completely full. Nothing can then start at the site.
 	FullDisk string `json:"full_disk,omitempty"`
-	// RefusedFrontLogs are files with writes that were answered and could not be applied.
+	// RefusedFrontLogs are files with acknowledged writes that could not be applied.
 	RefusedFrontLogs []string `json:"refused_front_logs,omitempty"`
 }

@@ -1,28 +1,28 @@
 package api
 
-// NodeRetire has policy move everything off a node that leaves the site for good. It answers at once, and is asked
-// again until nothing is left.
+// NodeRetire makes policy move everything off a node that leaves the site permanently. It is answered at once, and
+// repeated until nothing is left.
 const NodeRetire = "tidemark.api.site.retire" // Retirement -> Retiring
 
 // Retirement names a node that leaves.
 type Retirement struct {
 	Node string `json:"node"`
-	// Force goes on though directories are left with fewer copies than they are to have, or none.
+	// Force proceeds even if directories are left with fewer copies than configured, or none.
 	Force bool `json:"force,omitempty"`
 }
 
-// Retiring says what a node that leaves still holds.
+// Retiring reports what a leaving node still hosts.
 type Retiring struct {
 	Node        string `json:"node"`
 	Directories int    `json:"directories"`
-	// Waiting is what the first of them waits for, if that is not its turn.
+	// Waiting is what the first of the directories waits for, unless it is merely queued.
 	Waiting string `json:"waiting,omitempty"`
 }
 
-// Requests that each process answers which embeds a server of the site's cluster.
+// Requests served by each process that embeds a server of the site's cluster.
 const (
 	ServerList = "tidemark.api.server.list" // ServerListRequest -> Servers
-	// ServerRemove takes one step, and is asked again until the removal is done.
+	// ServerRemove takes one step, and is repeated until the removal is done.
 	ServerRemove = "tidemark.api.server.remove" // ServerRemoval -> Removing
 )
 
@@ -32,58 +32,58 @@ type Servers struct {
 	// Short counts the streams with fewer than three current replicas, besides those that are Leaderless.
 	Short      int `json:"under_replicated"`
 	Leaderless int `json:"leaderless"`
-	// Removed are the nodes that have left for good.
+	// Removed are the nodes that have left permanently.
 	Removed []string `json:"removed,omitempty"`
-	// Troubles answer a request for them.
+	// Troubles is set if the request asked for them.
 	Troubles []ServerTrouble `json:"troubles,omitempty"`
 }
 
 // ServerListRequest asks for [Servers].
 type ServerListRequest struct {
-	// Troubles asks for those alone, which takes no time. Release 0.2.0 ignores it.
+	// Troubles requests only [Servers.Troubles], which is fast. Release 0.2.0 ignores it.
 	Troubles bool `json:"troubles,omitempty"`
 }
 
-// ServerTrouble is what is wrong with a server that runs.
+// ServerTrouble describes the problems of a running server.
 type ServerTrouble struct {
 	Node string `json:"node"`
-	// Withheld says why it does not vote.
+	// Withheld is why the server does not vote.
 	Withheld string `json:"withheld,omitempty"`
 	// Stuck counts the Raft groups in which it lags and makes no progress.
 	Stuck int `json:"stuck,omitempty"`
-	// Older and Diverged are the folders of stores that it has moved aside, by the reason.
+	// Older and Diverged are the folders of the stores that it has moved away, by reason.
 	Older    []string `json:"older,omitempty"`
 	Diverged []string `json:"diverged,omitempty"`
 }
 
-// Server is one of them.
+// Server is one NATS server of the site.
 type Server struct {
-	// Node is empty for one that none of the others has met since it started. ID is a hash of it.
+	// Node is empty for a server that no other has seen since it started. ID is a hash of the name.
 	Node   string `json:"node"`
 	ID     string `json:"id"`
 	Zone   string `json:"zone"`
 	Online bool   `json:"online"`
-	// Current: it has caught up with all streams that it keeps.
+	// Current is set if the server has caught up with all its streams.
 	Current bool `json:"current"`
-	// Leader: it decides where streams are kept.
+	// Leader is set for the server that places streams.
 	Leader bool `json:"leader"`
-	// Streams counts those that it keeps. Of these, Short have fewer than three current replicas, and Moving are on
-	// their way from one server to another.
+	// Streams counts the server's streams. Of these, Short have fewer than three current replicas, and Moving are being
+	// moved to another server.
 	Streams int `json:"streams"`
 	Short   int `json:"under_replicated"`
 	Moving  int `json:"moving"`
 }
 
-// ServerRemoval names a server that leaves for good.
+// ServerRemoval names a server that leaves permanently.
 type ServerRemoval struct {
 	Node string `json:"node"`
-	// Check only asks whether it may.
+	// Check only tests whether the removal is allowed.
 	Check bool `json:"check,omitempty"`
 }
 
-// Removing says what a removal waits for.
+// Removing reports what a removal waits for.
 type Removing struct {
-	Streams int  `json:"streams"`          // that the server still keeps
+	Streams int  `json:"streams"`          // that the server still stores
 	Short   int  `json:"under_replicated"` // streams that are not yet current at three of the others
 	Done    bool `json:"done"`
 }

@@ -6,58 +6,58 @@ import (
 	"tidemark/events"
 )
 
-// Requests about the past of a directory, answered by its holder. Those that change something need the primary.
+// Requests about the retained history of a directory, served by its host. Those that change something need the primary.
 const (
 	PastInfo = "past.info" // Nothing -> Past
 	PastSet  = "past.set"  // PastSetRequest -> Past
-	// PastFind says which position a moment is, if this copy can reach it.
+	// PastFind resolves a point in time to a position, if this copy can reach it.
 	PastFind = "past.find" // Moment -> Reached
-	// PastAround, and PastClone, read the journal: see [OnLong].
+	// PastAround and PastClone read the journal; see [rpc.OnLong].
 	PastAround = "past.around" // AroundRequest -> Around
-	// PastClone is asked by the journal service that opens a clone for the first time.
+	// PastClone is sent by the journal service that opens a clone for the first time.
 	PastClone   = "past.clone"   // PastCloneRequest -> Nothing
 	PastRestore = "past.restore" // RestoreRequest -> Job
 	MarkSet     = "mark.set"     // MarkRequest -> NamedMoment
 	MarkRemove  = "mark.remove"  // MarkRequest -> Nothing
 )
 
-// Moment names a moment of a directory by one of its fields. With none it is the present.
+// PointInTime names a point in a directory's history by one of its fields. The zero value is the present.
 type Moment struct {
 	Time     events.Instant  `json:"time,omitzero"`
 	Position events.Position `json:"position,omitzero"`
 	Mark     string          `json:"mark,omitempty"`
 }
 
-// Reached is a moment that a copy can show.
+// ResolvedPoint is a point in time that a copy can show.
 type Reached struct {
 	Time     events.Instant  `json:"time"`
 	Position events.Position `json:"position"`
 }
 
-// NamedMoment is a mark.
+// NamedPoint is a mark: a restore point with a name.
 type NamedMoment struct {
 	Name string `json:"name"`
 	Reached
 }
 
-// Past says what a copy keeps of a directory's past.
+// RetainedHistory describes the history that a copy retains.
 type Past struct {
 	Name        string  `json:"name"`         // POOL/DIR
-	KeepSeconds float64 `json:"keep_seconds"` // 0: no history is kept
+	KeepSeconds float64 `json:"keep_seconds"` // 0: no history is retained
 	KeepBytes   uint64  `json:"keep_bytes"`   // 0: as much as the disk can spare
-	// Reaches is the oldest moment from which on every position can be shown; null: there is none.
+	// Reaches is the oldest point from which every position can be shown, or null.
 	Reaches *Reached `json:"reaches"`
-	// Bytes is about what the history takes: its journal, and blocks that only restore points hold.
+	// Bytes is the approximate size of the history: its journal, and the blocks that only restore points use.
 	Bytes  uint64 `json:"bytes"`
 	Points int    `json:"restore_points"`
-	// Rate is by how many bytes it grows in a second, and RoomSeconds how far back its room reaches at that rate;
-	// 0 while nothing is written.
+	// Rate is the history's growth in bytes per second, and CapacitySeconds how much time fits into its space at that
+	// rate. Both are 0 while nothing is written.
 	Rate        float64       `json:"bytes_per_second"`
 	RoomSeconds float64       `json:"room_seconds"`
 	Marks       []NamedMoment `json:"marks"`
 }
 
-// PastSetRequest changes what is not nil.
+// PastSetRequest changes the settings that are not nil.
 type PastSetRequest struct {
 	Keep      *time.Duration `json:"keep,omitempty"` // nanoseconds; 0: no history
 	KeepBytes *uint64        `json:"keep_bytes,omitempty"`
@@ -68,13 +68,13 @@ type MarkRequest struct {
 	Name string `json:"name"`
 }
 
-// AroundRequest asks what happened within Span before and after a time.
+// ActivityRequest asks what happened within Span before and after a time.
 type AroundRequest struct {
 	Time events.Instant `json:"time"`
 	Span time.Duration  `json:"span"` // nanoseconds
 }
 
-// Around is what happened in a time, oldest first.
+// Activity lists what happened in a span of time, oldest first.
 type Around struct {
 	Minutes    []Minute   `json:"minutes"` // those without writes are left out
 	Operations []Happened `json:"operations"`
@@ -89,15 +89,15 @@ type Minute struct {
 	Discarded uint64          `json:"discarded_bytes"` // or zeroed
 }
 
-// Happened is an operation that was finished.
+// Operation is a finished operation.
 type Happened struct {
 	Reached
 	Before events.Position `json:"before"` // the last position without it
 	What   string          `json:"what"`
 }
 
-// PastCloneRequest has the holder put a directory as it was at a position into the folder of another one, of the
-// same node.
+// PastCloneRequest asks the host to write a directory, as it was at a position, into the folder of another directory at
+// the same node.
 type PastCloneRequest struct {
 	Position events.Position      `json:"position"`
 	Into     events.DirectoryID   `json:"into"`

@@ -18,7 +18,7 @@ type PeerTokenRequest struct {
 type PeerTokenReply struct {
 	Token   string         `json:"token"`
 	Expires events.Instant `json:"expires"`
-	// Enabled is set when mirroring of the pool was off and the token turned it on.
+	// Enabled is set if the pool's mirroring was off and creating the token turned it on.
 	Enabled bool `json:"enabled"`
 }
 
@@ -31,7 +31,7 @@ type PeerImportRequest struct {
 	RemotePool string `json:"remote_pool,omitempty"`
 }
 
-// JoinRequest is what an importing site says to the token's site.
+// JoinRequest is sent by an importing site to the site that issued the token.
 type JoinRequest struct {
 	Pool      string           `json:"pool"`
 	Token     string           `json:"token"` // the token's public id
@@ -42,25 +42,25 @@ type JoinRequest struct {
 	Direction events.Direction `json:"direction"`
 	// Number is the importing site's number; zero is not checked.
 	Number uint16 `json:"number"`
-	// Key is the public half of the importing site's key, with which it will come in.
+	// Key is the public key with which the importing site will connect.
 	Key string `json:"key,omitempty"`
-	// Auth: the NATS at URL lets only users in.
+	// Auth is set if the NATS at URL requires authentication.
 	Auth bool `json:"auth,omitempty"`
-	// RemotePool is the pool's name at the importing site, if that is another. The first release refuses it.
+	// RemotePool is the pool's name at the importing site, if that differs. Release 0.1.0 rejects the field.
 	RemotePool string `json:"remote_pool,omitempty"`
 }
 
-// JoinReply tells the importing site whom it joined, and which site numbers are taken.
+// JoinReply identifies the joined site, and lists the site numbers that are taken.
 type JoinReply struct {
 	Site    string   `json:"site"`
 	UUID    string   `json:"uuid"`
 	Numbers []uint16 `json:"numbers"`
 	// Number is the answering site's own.
 	Number uint16 `json:"number"`
-	// Taken is set when the importing site's number is among Numbers: it has not been
-	// let in, and asks again under another.
+	// Taken is set if the importing site's number is among Numbers. That site was not admitted, and retries with another
+	// number.
 	Taken bool `json:"taken"`
-	// Key is the public half of the answering site's key, with which it will come in.
+	// Key is the public key with which the answering site will connect.
 	Key string `json:"key,omitempty"`
 }
 
@@ -71,9 +71,9 @@ type Peer struct {
 	URL       string           `json:"url"`
 	Direction events.Direction `json:"direction"`
 	Since     events.Instant   `json:"since"`
-	// RemotePool is the pool's name there, if that is another.
+	// RemotePool is the pool's name there, if that differs.
 	RemotePool string `json:"remote_pool,omitempty"`
-	// SameSite: that pool is of this site.
+	// SameSite is set if that pool belongs to this site.
 	SameSite bool `json:"same_site,omitempty"`
 }
 
@@ -86,25 +86,25 @@ type PeerRemoveRequest struct {
 // PeerContacts asks how this site and its peers reach each other: Nothing -> Contacts.
 const PeerContacts = "tidemark.api.peer.contacts"
 
-// ContactState says whether a site is reached.
+// ContactState is whether a site is reachable.
 type ContactState string
 
 // The states of a contact.
 const (
-	ContactUnknown ContactState = "unknown" // it is just being tried, or nobody keeps count
+	ContactUnknown ContactState = "unknown" // it is just being tried, or is not monitored
 	Reachable      ContactState = "reachable"
 	Unreachable    ContactState = "unreachable"
-	ReceivesOnly   ContactState = "receives_only" // it comes here, and gave no address
+	ReceivesOnly   ContactState = "receives_only" // it connects to this site, and gave no address
 )
 
-// Contacts are how a site and others reach each other.
+// Contacts describes the reachability between a site and its peers.
 type Contacts struct {
 	Peers []Contact `json:"peers"`
-	// Ended are former peers that have ended it themselves.
+	// Ended are the former peers that ended the peering themselves.
 	Ended []EndedPeer `json:"ended"`
 }
 
-// Of returns what is about one pool.
+// Of returns the contacts of one pool.
 func (c Contacts) Of(pool string) Contacts {
 	return Contacts{
 		Peers: slices.DeleteFunc(slices.Clone(c.Peers), func(p Contact) bool { return !slices.Contains(p.Pools, pool) }),
@@ -117,12 +117,12 @@ type Contact struct {
 	Peer string `json:"peer"` // its UUID
 	Site string `json:"site"`
 	URL  string `json:"url"` // where it is reached
-	// Pools are those that it shares.
+	// Pools are the pools that the peer shares.
 	Pools []string `json:"pools"`
 	Reach
 }
 
-// Reach is what is counted of a contact.
+// Reach is the state and the counters of a contact.
 type Reach struct {
 	State ContactState `json:"state"`
 	// StateSince is when the state began.
@@ -131,12 +131,12 @@ type Reach struct {
 	Recoveries uint64         `json:"recoveries"` // how often it came back
 	// Error is why the peer is not reached.
 	Error string `json:"error,omitempty"`
-	// BackError is why the peer does not reach this site, by its own word, and BackURL where it tried.
+	// BackError is why the peer, by its own report, cannot reach this site. BackURL is the address that it tried.
 	BackError string `json:"back_error,omitempty"`
 	BackURL   string `json:"back_url,omitempty"`
 }
 
-// EndedPeer is a site that was a peer of a pool until it ended that.
+// EndedPeer is a site that has ended its peering for a pool.
 type EndedPeer struct {
 	Pool string         `json:"pool"`
 	Peer string         `json:"peer"`
@@ -144,15 +144,15 @@ type EndedPeer struct {
 	At   events.Instant `json:"at"`
 }
 
-// Signed is a request from one site to another, with what proves who sent it; see package peers.
-// Unknown fields of its body are skipped.
+// Signed is a request from one site to another, with the sender's signature; see package peers. Unknown fields of its
+// body are skipped.
 type Signed struct {
 	Pool      string          `json:"pool"`
 	Body      json.RawMessage `json:"body"`
 	Signature []byte          `json:"signature,omitempty"`
 }
 
-// Correspondents are the UUIDs of the site that a request comes from and of the one that it is meant for.
+// Correspondents are the UUIDs of the sending and the receiving site of a request.
 type Correspondents struct {
 	From string `json:"from"`
 	To   string `json:"to"`
@@ -160,36 +160,36 @@ type Correspondents struct {
 
 // Address is where a site's NATS is reached by others.
 type Address struct {
-	Node string `json:"node"` // which of its nodes says so
+	Node string `json:"node"` // the node that reports it
 	URL  string `json:"url,omitempty"`
-	Auth bool   `json:"auth,omitempty"` // it lets only users in
+	Auth bool   `json:"auth,omitempty"` // it requires authentication
 }
 
-// Greeting is the body of [SharedGreet]: a site says that it is there, and where.
+// Hello is the body of [SharedHello]. With it a site announces its presence and its address.
 type Greeting struct {
 	Correspondents
 	Address          // without a URL if it only receives
-	Pools   []string `json:"pools"` // that it shares with the other site, as far as it knows, by their names there
-	// Answering: it is made to answer another greeting, and is answered from what is known.
+	Pools   []string `json:"pools"` // that the sender believes it shares with the other site, by their names there
+	// Answering is set if this hello is sent while answering another. The receiver replies from its current state.
 	Answering bool `json:"answering,omitempty"`
 }
 
-// GreetingReply answers a greeting.
+// HelloReply is the reply to a [Hello].
 type GreetingReply struct {
-	Site string `json:"site"` // the UUID of who answers
+	Site string `json:"site"` // the UUID of the replying site
 	Address
-	// Back is whether that site reaches the one that greets it, and BackURL where it tried.
+	// Back is whether the replying site reaches the sender, and BackURL the address that it tried.
 	Back      ContactState `json:"back,omitempty"`
 	BackURL   string       `json:"back_url,omitempty"`
 	BackError string       `json:"back_error,omitempty"`
-	// Ended are those of the pools that were shared and are not any more.
+	// Ended are those of the pools that are no longer shared.
 	Ended []Ending `json:"ended,omitempty"`
 }
 
-// Ending names a relation of two sites that is over. The pool is called as at the site that is asked.
+// Ending names a peering of two sites that has ended. The pool has its name at the receiving site.
 type Ending struct {
 	Pool  string `json:"pool"`
-	Token string `json:"token,omitempty"` // that brought them together
+	Token string `json:"token,omitempty"` // that established the peering
 }
 
 // Leave is the body of [SharedLeave].

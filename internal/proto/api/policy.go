@@ -12,7 +12,7 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// Requests that the policy service answers.
+// Requests that the policy service serves.
 const (
 	SiteInfo         = "tidemark.api.site.info"         // Nothing -> Site
 	PoolCreate       = "tidemark.api.pool.create"       // Pool -> Pool
@@ -36,13 +36,13 @@ const (
 	MirrorPlacement  = "tidemark.api.mirror.placement"  // PlacementSettings -> Placement
 	PeerToken        = "tidemark.api.peer.token"        // PeerTokenRequest -> PeerTokenReply
 	PeerImport       = "tidemark.api.peer.import"       // PeerImportRequest -> Peer
-	PeerJoin         = "tidemark.api.peer.join"         // JoinRequest -> JoinReply; asked by the other site
+	PeerJoin         = "tidemark.api.peer.join"         // JoinRequest -> JoinReply; sent by the other site
 	PeerList         = "tidemark.api.peer.list"         // Pool -> []Peer
 	PeerRemove       = "tidemark.api.peer.remove"       // PeerRemoveRequest -> Nothing
 )
 
-// Requests of a pool's peers to the policy service. The pool stands in the subject too, so
-// that a peer can be let ask for the pools that it shares and for no other.
+// Requests of a pool's peers to the policy service. The pool is also part of the subject, so that a peer's permissions
+// can be limited to the pools that it shares.
 const (
 	sharedResolve = "resolve" // DirectoryName -> Directory
 	sharedList    = "list"    // PoolFilter -> []Directory
@@ -52,25 +52,25 @@ const (
 
 func shared(pool, request string) string { return "tidemark.api.shared." + pool + "." + request }
 
-// SharedResolve is where a peer asks for a directory of a pool: [DirectoryResolve].
+// SharedResolve returns the subject of a peer's [DirectoryResolve] for a pool.
 func SharedResolve(pool string) string { return shared(events.Token(pool), sharedResolve) }
 
-// ResolveAt asks a peer for its copy of a directory, which is named as it is here.
+// ResolveAt asks a peer for its copy of a directory. name is the directory's name at this site.
 func ResolveAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, name events.DirectoryName) (Directory, error) {
 	there := peer.There(name)
 	return rpc.Call[Directory](ctx, nc, SharedResolve(there.Pool), there)
 }
 
-// SharedList is where a peer asks for the directories of a pool: [DirectoryList].
+// SharedList returns the subject of a peer's [DirectoryList] for a pool.
 func SharedList(pool string) string { return shared(events.Token(pool), sharedList) }
 
-// SharedGreet is where a peer tells where it is reached now.
+// SharedHello returns the subject at which a peer announces its current address.
 func SharedGreet(pool string) string { return shared(events.Token(pool), sharedGreet) }
 
-// SharedLeave is where a site says that it is no peer of a pool any more.
+// SharedLeave returns the subject at which a site announces that it is no longer a peer of a pool.
 func SharedLeave(pool string) string { return shared(events.Token(pool), sharedLeave) }
 
-// Where the policy service listens for the requests of peers of all pools.
+// Wildcards at which the policy service listens for the requests of peers of all pools.
 const (
 	SharedResolves = "tidemark.api.shared.*." + sharedResolve
 	SharedLists    = "tidemark.api.shared.*." + sharedList
@@ -81,7 +81,7 @@ const (
 // Requests matches every request.
 const Requests = "tidemark.api.>"
 
-// PolicySubjects matches what the policy service answers.
+// PolicySubjects returns the wildcards of all requests that the policy service serves.
 func PolicySubjects() []string {
 	return []string{
 		"tidemark.api.site.*", "tidemark.api.pool.*", "tidemark.api.directory.*",
@@ -98,9 +98,9 @@ type Site struct {
 	UUID      string     `json:"uuid"`
 	Number    uint16     `json:"number"`
 	Instances []Instance `json:"instances"`
-	// Silent are those that fell silent and were not heard since; Since is when that was.
+	// Silent are the instances that fell silent and have not returned. Their Since is when they fell silent.
 	Silent []Instance `json:"silent,omitempty"`
-	// NoQuorum is set while the site's log has none: this is what one node knew last.
+	// NoQuorum is set while the site's log has no quorum. The reply is then one node's last known state.
 	NoQuorum bool `json:"no_quorum,omitempty"`
 }
 
@@ -110,7 +110,7 @@ type Instance struct {
 	Service     string         `json:"service"`
 	Incarnation string         `json:"incarnation"`
 	Since       events.Instant `json:"since"`
-	// FailureTimeout is that of [events.Traits].
+	// FailureTimeout is as in [events.Traits].
 	FailureTimeout events.FailureTimeout `json:"failure_timeout,omitempty"` // nanoseconds
 }
 
@@ -127,29 +127,28 @@ type PoolFilter struct {
 	Pool string `json:"pool"`
 }
 
-// Directory is a directory as the map knows it.
+// Directory is a directory's entry in policy's map.
 type Directory struct {
 	ID    events.DirectoryID `json:"id"`
 	Pool  string             `json:"pool"`
 	Path  string             `json:"path"`
 	Name  string             `json:"name"` // POOL/DIR
-	Role  events.Role        `json:"role"` // what this site's copy is
-	Node  string             `json:"node"` // who holds it, empty while nobody does
+	Role  events.Role        `json:"role"` // of this site's copy
+	Node  string             `json:"node"` // its host, or empty
 	Epoch uint64             `json:"epoch"`
-	// State is the map's: stalled, mapping, resolving, mapped, shuffling, unmapping, or fencing
-	// while the node that had it is gone and could still say something.
+	// State is the map's: stalled, mapping, resolving, mapped, shuffling, unmapping or fencing. It is fencing while its
+	// former node is gone but could still publish.
 	State string `json:"state"`
 	// Reason is why it is stalled.
 	Reason string `json:"reason,omitempty"`
-	// MappedTo is the node that the map names, whether it holds the directory or not; empty
-	// while none was ever chosen. InstanceID is that node's incarnation: of a directory that
-	// is stalled, or on its way to its first node, it is empty.
+	// MappedTo is the node that the map names, whether or not it hosts the directory. It is empty until a node is chosen.
+	// InstanceID is that node's incarnation. It is empty while the directory is stalled or on its way to its first node.
 	MappedTo   string `json:"mapped_to"`
 	InstanceID string `json:"instance_id"`
 	// LastShuffled is when the map named that node; zero while there is no InstanceID.
 	LastShuffled UnixTime `json:"last_shuffled"`
-	// Promoting is set while the site is about to own the directory: it asks its peers
-	// for their consent, or has it and takes the directory over.
+	// Promoting is set while the site is about to own the directory: it is requesting its peers' consent, or has it and is
+	// taking over.
 	Promoting bool `json:"promoting,omitempty"`
 	// Error is the last failed acquire or release of the directory, if the next one
 	// has not succeeded yet.
@@ -157,19 +156,20 @@ type Directory struct {
 	Following
 	// WhenAway is set for a directory that is synchronous while it is primary here.
 	WhenAway events.WhenAway `json:"when_away,omitempty"`
-	// OldCopies are those that nodes kept when the directory left them.
+	// OldCopies are the copies that nodes retained when the directory left them.
 	OldCopies []OldCopy `json:"old_copies,omitempty"`
-	// ClonedFrom is the moment that a clone began with, and DrillSince when it was made, if that was of a replica.
+	// ClonedFrom is the point in time at which a clone began. DrillSince is when it was made, if it is the clone of a
+	// replica.
 	ClonedFrom *events.Source `json:"cloned_from,omitempty"`
 	DrillSince events.Instant `json:"drill_since,omitzero"`
-	// Cluster is set where it was said which copies the directory is to have. Peers are not told.
+	// Cluster is set if the directory's copies were configured. It is not sent to peers.
 	Cluster *Cluster `json:"cluster,omitempty"`
-	// NoQuorum is that of [Site].
+	// NoQuorum is as in [Site].
 	NoQuorum bool `json:"no_quorum,omitempty"`
 }
 
-// Clone asks for a new directory that begins as a moment of another one. The reply does not wait until it is
-// built: then it is mapped, or has an error.
+// Clone asks for a new directory that begins at a point in time of another. The reply does not wait for the clone to be
+// built. Once built, it is mapped or has an error.
 type Clone struct {
 	events.DirectoryName
 	Source events.DirectoryID `json:"source"`
@@ -179,21 +179,22 @@ type Clone struct {
 // Removal asks for a directory to be removed. It must hold no images, unless it is a drill.
 type Removal struct {
 	events.DirectoryName
-	// Force removes any clone with all that it holds.
+	// Force removes any clone with all its content.
 	Force bool `json:"force,omitempty"`
-	// AbandonUndelivered goes on although a soft master may have writes to deliver. It alone counts for [MirrorRemove].
+	// AbandonUndelivered proceeds even if a soft master may have writes to deliver. It is the only option of
+	// [MirrorRemove].
 	AbandonUndelivered bool `json:"abandon_undelivered,omitempty"`
 }
 
-// OldCopy is a copy of a directory at a node that does not hold it any more.
+// OldCopy is a copy of a directory at a node that no longer hosts it.
 type OldCopy struct {
 	Node  string `json:"node"`
-	Lives bool   `json:"lives"` // the node does
-	// Bytes are about what it takes, as its node told last; zero: it never did.
+	Lives bool   `json:"lives"` // the node is alive
+	// Bytes is its approximate size as last reported by its node, or zero if never reported.
 	Bytes uint64 `json:"bytes"`
 	// Since is when the map named the node that the directory is at now.
 	Since UnixTime `json:"since"`
-	// Needed says why it is not to be deleted now; empty: its node may be asked.
+	// Needed is why it must not be deleted now. If it is empty, its node may be asked to delete it.
 	Needed string `json:"needed,omitempty"`
 }
 
@@ -214,13 +215,13 @@ func (t UnixTime) MarshalJSON() ([]byte, error) {
 	return strconv.AppendFloat(nil, float64(t), 'f', 3, 64), nil
 }
 
-// Following is how this site's copy of a directory follows while it is a replica. Zero
-// is no delay, any lag, no bound.
+// Following has the settings with which this site's copy of a directory follows while it is a replica. Zero means no
+// delay, no target and no limit.
 type Following struct {
 	Delay     float64 `json:"delay_seconds"`
 	TargetRPO float64 `json:"target_rpo_seconds"`
 	Limit     uint64  `json:"limit"` // bytes per second, of a first sync or resync
-	// Paused: it stands still. AutoResync: it is resynced by itself when its source has cut off what it needs.
+	// Paused stops following. AutoResync resyncs automatically when the source has trimmed entries that the copy needs.
 	Paused     bool `json:"paused"`
 	AutoResync bool `json:"auto_resync"`
 	// KeepRemoved is how long images that were removed at the primary can be restored here.
@@ -233,46 +234,45 @@ type Promote struct {
 	Force bool `json:"force"`
 }
 
-// PeerCopy is what another site of the pool says of its copy of a directory.
+// PeerCopy is another site's report of its copy of a directory.
 type PeerCopy struct {
 	Site string      `json:"site"`
 	URL  string      `json:"url,omitempty"` // where its NATS is reached
-	Role events.Role `json:"role"`          // empty: it has no copy, or cannot be asked
-	// RemotePool is the pool's name there, if that is another.
+	Role events.Role `json:"role"`          // empty: it has no copy, or is unreachable
+	// RemotePool is the pool's name there, if that differs.
 	RemotePool string `json:"remote_pool,omitempty"`
-	// Other: it is another directory of the name, and has nothing to do with the one here.
+	// Other is set if it is an unrelated directory of the same name.
 	Other bool `json:"other,omitempty"`
 	// Promoting is set while it is about to own the directory.
 	Promoting bool `json:"promoting"`
 	// Position is how far its journal of the directory reaches; of a replica only.
 	Position events.Mark `json:"position"`
-	// Error is why it cannot be asked, or cannot say how far its journal reaches.
+	// Error is why the site is unreachable, or cannot report its position.
 	Error string `json:"error,omitempty"`
 }
 
 // Track asks for a peer's directory to be followed.
 type Track struct {
 	events.DirectoryName
-	// From is the site whose directory is meant where several have one of the name; empty: there is
-	// only one.
+	// From selects the site if several have a directory of that name. It is empty if only one has.
 	From string `json:"from,omitempty"`
 }
 
-// Resync asks for what this site's copy has, and the primary has not, to be given up.
+// Resync asks for this site's copy to discard the changes that the primary does not have.
 type Resync struct {
 	events.DirectoryName
-	// KeepRefused: it is kept beside, as a conflict image.
+	// KeepRefused preserves those changes as conflict images.
 	KeepRefused bool `json:"keep_refused"`
-	// From is the site whose directory is followed from now on, though it may be another one of the
-	// name; empty: the same as before.
+	// From is the site to follow from now on, even if its directory is a different one of that name. Empty keeps the
+	// source.
 	From string `json:"from,omitempty"`
 }
 
 // SettingMax is the largest delay and target RPO of a directory.
 const SettingMax = 365 * 24 * time.Hour
 
-// MirrorSettings changes how this site's copy of a directory follows. What is nil stays
-// as it is; at least one is given.
+// MirrorSettings changes how this site's copy of a directory follows. Nil fields stay unchanged, and at least one must
+// be set.
 type MirrorSettings struct {
 	events.DirectoryName
 	Delay     *time.Duration `json:"delay,omitempty"`      // nanoseconds, 0 to [SettingMax]
@@ -284,8 +284,8 @@ type MirrorSettings struct {
 	KeepRemoved *time.Duration `json:"keep_removed,omitempty"` // nanoseconds, 0 to [SettingMax]
 }
 
-// PlacementSettings changes how the site spreads replicas over its nodes. What is nil stays
-// as it is; with nothing set, it only asks.
+// PlacementSettings changes how the site spreads replicas over its nodes. Nil fields stay unchanged. With nothing set,
+// the request is a query.
 type PlacementSettings struct {
 	Throttle *time.Duration  `json:"throttle,omitempty"` // nanoseconds, at most [SettingMax]; 0 is none
 	By       *events.Balance `json:"by,omitempty"`
@@ -293,20 +293,19 @@ type PlacementSettings struct {
 	FirstSyncs *int `json:"first_syncs,omitempty"`
 }
 
-// FirstSyncsMax is the largest bound of first syncs: as good as none.
+// FirstSyncsMax is the largest limit on first syncs, and in effect no limit.
 const FirstSyncsMax = 100_000
 
 // Placement is how the site spreads replicas over its nodes.
 type Placement struct {
 	Throttle float64        `json:"throttle_seconds"` // 0 is none
 	By       events.Balance `json:"by"`
-	// FirstSyncs is how many first syncs and resyncs may be under way in the site at a time; 0 from the
-	// first release, which has no bound.
+	// FirstSyncs is how many first syncs and resyncs may run in the site at a time. Release 0.1.0, which has no limit,
+	// sends 0.
 	FirstSyncs int `json:"first_syncs"`
 }
 
-// InLine is what a holder says, where errors are told, of a copy that waits until others are copied; the next
-// one has place 1.
+// QueuedText returns the text that a host reports as the error of a copy that is queued for a sync. Places start at 1.
 func InLine(place int) string {
 	return fmt.Sprintf("waits for its turn to be copied: place %d in the line", place)
 }

@@ -8,11 +8,11 @@ type ReplicaState string
 // The states of a replica at its primary.
 const (
 	ReplicaFollowing    ReplicaState = "following"
-	ReplicaBehind       ReplicaState = "behind"       // by more than it may be
+	ReplicaBehind       ReplicaState = "behind"       // by more than is allowed
 	ReplicaSyncing      ReplicaState = "syncing"      // its first sync or resync has not ended
 	ReplicaAwaited      ReplicaState = "awaited"      // the primary has just opened the directory
 	ReplicaUnheard      ReplicaState = "unheard"      // it is down, cut off or paused
-	ReplicaDisconnected ReplicaState = "disconnected" // the journal no longer waits for it
+	ReplicaDisconnected ReplicaState = "disconnected" // the journal no longer retains entries for it
 )
 
 // ReplicaStates lists the states, the best first.
@@ -26,15 +26,15 @@ type Replica struct {
 	State ReplicaState `json:"state"`
 	// SameSite is set for a second copy at the primary's site, which cannot take over.
 	SameSite bool `json:"same_site,omitempty"`
-	// NeverHeard says that its silence counts from when the primary opened the directory, and may be longer.
+	// NeverSeen is set if its silence is counted from when the primary opened the directory, and may be longer.
 	NeverHeard bool `json:"never_heard,omitempty"`
 	// Lag counts up to the replica's last checkpoint: it may have received more.
 	Lag
 }
 
-// Replication is what a primary knows of its replicas.
+// Replication is a primary's view of its replicas.
 type Replication struct {
-	// Mirrored says that the pool is mirrored, so the directory should have a replica; never of a drill.
+	// Mirrored is set if the pool is mirrored, so that the directory should have a replica. It is never set for a drill.
 	Mirrored bool      `json:"mirrored,omitempty"`
 	Replicas []Replica `json:"replicas,omitempty"` // by site
 	// Synchronous is nil unless flushes are to wait for another site.
@@ -49,8 +49,8 @@ type Outage struct {
 	// Site is the primary, or a site on the way to it; empty if it is not known.
 	Site  string         `json:"site"`
 	Since events.Instant `json:"since"`
-	Cause string         `json:"cause,omitempty"` // of the last try to reach it
-	// Relay is set if Site is heard only through that one, which may itself have stopped following.
+	Cause string         `json:"cause,omitempty"` // of the last attempt to reach it
+	// Relay is set if Site is seen only through this other site, which may itself have stopped following.
 	Relay string `json:"relay,omitempty"`
 }
 
@@ -58,6 +58,6 @@ type Outage struct {
 type Session struct {
 	Image  string `json:"image"`
 	Client string `json:"client"` // its address, or the name of a gateway
-	// Gateway is set for a gateway or a program: it waits for the next owner.
+	// Gateway is set for a gateway or a program, which waits for the next owner.
 	Gateway bool `json:"gateway,omitempty"`
 }

@@ -2,19 +2,19 @@ package api
 
 import "tidemark/events"
 
-// DirectorySummary asks policy for what is not where it should be. Nothing -> Summary
+// DirectorySummary asks policy for the directories that are not properly mapped. Nothing -> Summary
 const DirectorySummary = "tidemark.api.directory.summary"
 
-// Summary is the map without the directories that are where they should be.
+// Summary is the map without the directories that are properly mapped.
 type Summary struct {
 	// Unusual are the directories that are not mapped, or whose last acquire or release
 	// failed, by name.
 	Unusual []Directory `json:"unusual"`
-	// Held says how many of the others each holder has, by node and service.
+	// Held counts the other directories of each host, by node and service.
 	Held []Held `json:"held"`
 }
 
-// Held counts the directories that a service of a node holds.
+// Held counts the directories that a service of a node hosts.
 type Held struct {
 	Node        string `json:"node"`
 	Service     string `json:"service"`
@@ -29,17 +29,17 @@ func ReportSubjects(service string) string { return reportPrefix + "*." + events
 
 const reportPrefix = "tidemark.api.report."
 
-// ReportSubject is where a service that holds directories reports on all of them.
-// ReportRequest -> Report
+// ReportSubject returns the subject at which a service reports on all directories that it hosts. ReportRequest ->
+// Report
 func ReportSubject(node, service string) string {
 	return reportPrefix + events.Token(node) + "." + events.Token(service)
 }
 
-// ReportRequest asks a holder for what it holds.
+// ReportRequest asks a host about its directories.
 type ReportRequest struct {
-	// Unusual leaves out what needs no attention and has no job.
+	// Unusual omits the directories that need no attention and have no job.
 	Unusual bool `json:"unusual"`
-	// OldCopy asks a replayer, instead, whether it would delete the copy that its node kept.
+	// OldCopy instead asks a replayer whether it would delete the old copy at its node.
 	OldCopy *OldCopyRequest `json:"old_copy,omitempty"`
 }
 
@@ -49,35 +49,35 @@ type OldCopyRequest struct {
 	events.DirectoryName
 }
 
-// Report is what a holder says of all that it holds.
+// Report describes all directories of a host.
 type Report struct {
 	Node        string     `json:"node"`
 	Service     string     `json:"service"`
-	Held        int        `json:"held"`        // those that are well included
+	Held        int        `json:"held"`        // including the healthy ones
 	Directories []Standing `json:"directories"` // in no order
-	// WorstLag is the greatest lag of a replica, in seconds; those that are well included.
+	// WorstLag is the greatest lag of a replica in seconds, including the healthy ones.
 	WorstLag float64 `json:"worst_lag_seconds,omitempty"`
-	// SoftLogs are those that a replayer keeps, also of directories that it does not hold.
+	// SoftLogs are a replayer's soft logs, including those of directories that it does not host.
 	SoftLogs []SoftLog `json:"soft_logs,omitempty"`
-	// Diverged are the copies that a replayer keeps because only they have some writes.
+	// Diverged are the copies that a replayer preserves because they alone have some writes.
 	Diverged []DivergedCopy `json:"diverged,omitempty"`
-	// Needed says why the old copy that was asked about stays; empty: it may go.
+	// Needed is why the old copy in the request must stay. It is empty if the copy may be deleted.
 	Needed string `json:"needed,omitempty"`
 }
 
-// DivergedCopy is a copy that a repair has replaced, and that is kept for the writes which its directory has lost.
+// DivergedCopy is a copy that a repair has replaced. It is preserved for the writes that its directory has lost.
 type DivergedCopy struct {
 	Name   string          `json:"name"` // of the directory
 	Node   string          `json:"node"`
 	Folder string          `json:"folder"`
 	Common events.Position `json:"common"` // the last position that both histories have
 	Images []string        `json:"images"` // the names of its conflict images
-	// Partial says that it had applied writes after its last checkpoint, which it may not show.
+	// Partial is set if it had applied writes after its last checkpoint, which it may not show.
 	Partial bool `json:"partial,omitempty"`
 }
 
-// Standing is a directory as its holder sees it, and how it is to follow. The journal's
-// bytes in it are as last known, not asked for.
+// ReportedStatus is a directory's status together with its settings for following. The journal's size in it is the last
+// known value, not a fresh one.
 type Standing struct {
 	Status
 	Following

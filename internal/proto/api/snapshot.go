@@ -30,8 +30,8 @@ type ImageFillRequest struct {
 	Pattern []byte `json:"pattern"`
 }
 
-// ImageCompareRequest asks for data to be written where other data is found, and for
-// nothing where it is not: then the answer is a refusal with the code version_mismatch.
+// ImageCompareRequest is a compare-and-write. If the image does not contain Compare, nothing is written and the request
+// fails with version_mismatch.
 type ImageCompareRequest struct {
 	Image   string `json:"image"`
 	Offset  uint64 `json:"offset"` // bytes
@@ -49,17 +49,17 @@ type MetadataRequest struct {
 // Snapshot describes a snapshot of an image.
 type Snapshot struct {
 	ID        events.SnapshotID `json:"id"`
-	UUID      string            `json:"uuid,omitempty"` // the same at every site; stands for the name
+	UUID      string            `json:"uuid,omitempty"` // the same at every site; accepted in place of the name
 	Name      string            `json:"name"`           // POOL/DIR/IMAGE@SNAPSHOT
 	Image     string            `json:"image"`          // the last component
-	Snapshot  string            `json:"snapshot"`       // behind the @
+	Snapshot  string            `json:"snapshot"`       // the part after the @
 	Size      uint64            `json:"size"`           // bytes, of the image at that time
 	Position  events.Position   `json:"position"`       // at which it was made
 	Created   events.Instant    `json:"created"`
 	Protected bool              `json:"protected"`
 	Group     bool              `json:"group"`      // made of the whole directory
-	Children  int               `json:"children"`   // clones that stand on it
-	UsedBytes uint64            `json:"used_bytes"` // held by this copy for it alone
+	Children  int               `json:"children"`   // clones that are based on it
+	UsedBytes uint64            `json:"used_bytes"` // that this copy stores only for the snapshot
 }
 
 // SnapRequest names a snapshot; without an image, of every image of the directory.
@@ -75,7 +75,7 @@ type SnapRenameRequest struct {
 	NewName  string `json:"new_name"`
 }
 
-// SnapLimitRequest says how many snapshots an image may have; zero lifts the limit.
+// SnapLimitRequest sets how many snapshots an image may have. Zero lifts the limit.
 type SnapLimitRequest struct {
 	Image string `json:"image"`
 	Limit uint32 `json:"limit"`

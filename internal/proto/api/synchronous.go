@@ -5,54 +5,54 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// SyncConfirm tells a primary how far a follower's own journal is safe. It is sent only while
-// [events.HeadAdvanced.Confirm] asks for it, so never to a version that does not know it.
+// SyncConfirm reports to a primary how far a follower's own journal is safe. It is sent only while
+// [events.HeadAdvanced.Confirm] requests it, so never to a release that lacks it.
 const SyncConfirm = "sync.confirm" // Confirmation -> Nothing
 
-// Confirmation is a follower's word that a forced promotion at its site would keep everything up to a mark, also
+// Confirmation is a follower's promise that a forced promotion at its site would preserve everything up to a mark, even
 // after a power cut there.
 type Confirmation struct {
 	Client string      `json:"client"` // SITE.NODE
 	Site   string      `json:"site"`   // its UUID
 	Safe   events.Mark `json:"safe"`
-	// Unfit says why it cannot promise that; Safe is zero then.
+	// Unfit is why the follower cannot promise that. Safe is then zero.
 	Unfit Unfitness `json:"unfit,omitempty"`
 }
 
 // Unfitness is why a follower confirms nothing.
 type Unfitness string
 
-// The reasons.
+// The reasons for confirming nothing.
 const (
 	UnfitRelaxed    Unfitness = "relaxed"    // its site does not sync its journals
 	UnfitIncomplete Unfitness = "incomplete" // its first sync has not ended
-	UnfitAside      Unfitness = "aside"      // it has set an image aside
+	UnfitAside      Unfitness = "aside"      // it has quarantined an image
 	UnfitRestoring  Unfitness = "restoring"  // it has not applied a restore yet, and may lack the restore point
 )
 
-// SynchronyState says whether another site has what was flushed.
+// SynchronyState is whether another site has the flushed writes.
 type SynchronyState string
 
 // The states of a synchronous directory.
 const (
 	Synchronous SynchronyState = "synchronous" // another site has everything that was flushed
-	Waiting     SynchronyState = "waiting"     // flushes wait for one
-	Degraded    SynchronyState = "degraded"    // flushes were answered that no other site is known to have
+	Waiting     SynchronyState = "waiting"     // flushes wait for another site
+	Degraded    SynchronyState = "degraded"    // flushes were acknowledged that no other site is known to have
 )
 
 // SynchronyStates lists the states.
 func SynchronyStates() []SynchronyState { return []SynchronyState{Synchronous, Waiting, Degraded} }
 
-// Synchrony is how a synchronous directory stands at its primary.
+// Synchrony is the status of a synchronous directory at its primary.
 type Synchrony struct {
 	State    SynchronyState  `json:"state"`
 	WhenAway events.WhenAway `json:"when_away"`
 	Since    events.Instant  `json:"since"`
 	Why      string          `json:"why,omitempty"` // it is not synchronous
-	// Starting is set for the first seconds of waiting after the directory was opened or made synchronous:
-	// that is no alarm.
+	// Starting is set for the first seconds of waiting after the directory was opened or made synchronous. That raises no
+	// alarm.
 	Starting bool `json:"starting,omitempty"`
-	// Confirmed is how far another site has the journal safe, and By the replica that said so.
+	// Confirmed is how far the journal is safe at another site, and By the replica that confirmed it.
 	Confirmed events.Position `json:"confirmed,omitzero"`
 	By        string          `json:"confirmed_by,omitempty"`
 }

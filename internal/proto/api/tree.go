@@ -6,14 +6,14 @@ import (
 	"tidemark/events"
 )
 
-// Requests about what is followed whole, and about what other sites have, that the policy service answers.
+// Requests about followed trees and about the directories of other sites, served by the policy service.
 const (
 	MirrorFollow    = "tidemark.api.mirror.follow"    // Track -> Tree; the path, and what lies below it
 	MirrorUnfollow  = "tidemark.api.mirror.unfollow"  // DirectoryName -> Tree
 	MirrorAvailable = "tidemark.api.mirror.available" // PoolFilter -> Available
 )
 
-// treeEnding stands behind a directory's name for everything there and below.
+// treeSuffix follows a directory's name to denote it and everything below it.
 const treeEnding = "/..."
 
 // TreeName names the tree at a path.
@@ -21,11 +21,11 @@ func TreeName(at events.DirectoryName) string {
 	return strings.TrimSuffix(at.String(), "/") + treeEnding
 }
 
-// CutTree takes the ending of a tree off what a person wrote, if it names one. A directory whose own name
-// is "..." is written with a slash behind it.
+// CutTree removes the tree suffix from user input, and reports whether it was there. A directory that is itself named
+// "..." is written with a trailing slash.
 func CutTree(text string) (at string, tree bool) { return strings.CutSuffix(text, treeEnding) }
 
-// Tree is a path of which this site follows every directory of its peers, there and below.
+// Tree is a path at and below which this site follows every directory of its peers.
 type Tree struct {
 	Tree     string `json:"tree"` // POOL/DIR/...
 	Followed bool   `json:"followed"`
@@ -33,44 +33,44 @@ type Tree struct {
 	From string `json:"from,omitempty"`
 	// Copies is how many directories there this site follows now.
 	Copies int `json:"copies"`
-	// Troubled is how many cannot be followed, and Silent which sites could not be asked.
+	// Troubled counts the directories that cannot be followed. Silent lists the unreachable sites.
 	Troubled int      `json:"troubled"`
 	Silent   []string `json:"silent,omitempty"`
 }
 
-// Available is what the other sites of a pool have.
+// Available lists the directories at the other sites of a pool.
 type Available struct {
 	Directories []AvailableDirectory `json:"directories"`
 	Trees       []Tree               `json:"trees"` // that are followed
 }
 
-// AvailableDirectory is a directory of another site, or a site that cannot be asked.
+// AvailableDirectory is a directory of another site, or an unreachable site.
 type AvailableDirectory struct {
-	Directory string `json:"directory"` // POOL/DIR; empty: Error says why those of the site are not listed
-	Site      string `json:"site"`      // where it is primary; empty: at none that could be asked
+	Directory string `json:"directory"` // POOL/DIR; if empty, Error is why the site's directories are not listed
+	Site      string `json:"site"`      // where it is primary; empty: at no reachable site
 	Followed  bool   `json:"followed"`  // here
-	// Reason is why it is not.
+	// Reason is why it is not followed.
 	Reason string `json:"reason,omitempty"`
-	// Followers are the sites that follow it, as far as those that were asked know.
+	// Followers are the sites that follow it, according to the reachable sites.
 	Followers []string `json:"followers"`
-	// Tree is what it lies in that is followed whole here.
+	// Tree is the followed tree that contains it.
 	Tree  string `json:"tree,omitempty"`
 	Error string `json:"error,omitempty"`
 }
 
-// SharedFilter is a [PoolFilter] of which a site of this version understands more. Others refuse what they do not
-// know, so nothing else is set for them.
+// SharedFilter is a [PoolFilter] with further fields. Older releases reject unknown fields, so only Pool is set for
+// them.
 type SharedFilter struct {
 	Pool string `json:"pool"`
-	// Followers asks who follows each directory.
+	// Followers requests the followers of each directory.
 	Followers bool `json:"followers,omitempty"`
 }
 
-// SharedDirectory is a directory as a peer is told of it.
+// SharedDirectory is a directory as it is described to a peer.
 type SharedDirectory struct {
 	Directory
-	// History tells which directory of the name it is; empty: it is not known, or not told.
+	// History distinguishes the directory from others of its name. It is empty if it is unknown or not sent.
 	History string `json:"history,omitempty"`
-	// Followers are the sites that follow it there; nil: nobody asked, or it is not told.
+	// Followers are the sites that follow it there. It is nil if it was not requested or not sent.
 	Followers []string `json:"followers,omitempty"`
 }

@@ -2,11 +2,11 @@ package api
 
 import "tidemark/events"
 
-// Requests that compare a follower's copy with what it follows. The first is the command's,
-// the others are a follower's to its source, which answers with its own content.
+// Requests that compare a follower's copy with its source. The command line sends the first. A follower sends the
+// others to its source, which replies with its own content.
 const (
-	// MirrorVerify is answered when everything was compared: see [OnLong]. It is refused
-	// with usage where the directory is primary.
+	// MirrorVerify is answered when everything was compared; see [rpc.OnLong]. It is rejected where the directory is
+	// primary.
 	MirrorVerify = "mirror.verify" // VerifyRequest -> Verified
 
 	VerifyObjects = "verify.objects" // VerifyObjectsRequest -> host.VerifyObjectsReply
@@ -18,13 +18,13 @@ const (
 
 // VerifyRequest asks a follower to compare its copy with its source.
 type VerifyRequest struct {
-	// Repair: what differs is overwritten with the source's content.
+	// Repair overwrites differences with the source's content.
 	Repair bool `json:"repair"`
 }
 
-// Verified is what a comparison found. Everything was compared at Position or behind it:
-// an object that no later entry changed as it was at Position, any other as one of the
-// later entries left it; each at the same entry on both sides.
+// Verified is the result of a comparison. Everything was compared at Position or after it. An object that no later
+// entry changed was compared as of Position, and any other as of one of the later entries, always the same entry on
+// both sides.
 type Verified struct {
 	Position   events.Position `json:"position"`
 	Images     int             `json:"images"`
@@ -32,27 +32,27 @@ type Verified struct {
 	Objects    uint64          `json:"objects"` // compared
 	Bytes      uint64          `json:"bytes"`   // of those objects
 	Mismatches []Mismatch      `json:"mismatches"`
-	// MismatchesTotal counts those too for which there was no room in Mismatches.
+	// MismatchesTotal includes the mismatches that did not fit into Mismatches.
 	MismatchesTotal uint64  `json:"mismatches_total"`
-	Repaired        uint64  `json:"repaired"` // mismatches that are no more
+	Repaired        uint64  `json:"repaired"` // mismatches that were repaired
 	Seconds         float64 `json:"seconds"`
 }
 
-// Mismatch is one object, or one thing that is not data, in which a copy differs.
+// Mismatch is one object, or one item of metadata, in which a copy differs.
 type Mismatch struct {
 	Image    string `json:"image"`
-	Snapshot string `json:"snapshot"` // empty: what the image holds now
+	Snapshot string `json:"snapshot"` // empty: the image's current content
 	Object   uint64 `json:"object"`
-	Offset   uint64 `json:"offset"` // bytes of the image: where the first block lies that differs
+	Offset   uint64 `json:"offset"` // bytes: the start of the first block that differs
 	Length   uint64 `json:"length"` // bytes up to the end of the last one
-	Blocks   uint64 `json:"blocks"` // how many differ; 0: something that is not data does
+	Blocks   uint64 `json:"blocks"` // how many differ; 0: metadata differ
 	Bytes    uint64 `json:"bytes"`  // in those blocks
 	Repaired bool   `json:"repaired"`
-	// Detail says what differs that is not data, or why it could not be repaired.
+	// Detail is which metadata differ, or why the mismatch could not be repaired.
 	Detail string `json:"detail,omitempty"`
 }
 
-// VerifyOutlineRequest asks for everything but data.
+// VerifyOutlineRequest asks for all metadata.
 type VerifyOutlineRequest struct {
 	Site string `json:"site"` // UUID of the follower's site
 }
@@ -62,7 +62,7 @@ type VerifyOutlineRequest struct {
 type VerifyObjectsRequest struct {
 	Site     string            `json:"site"` // UUID of the follower's site
 	Image    events.ImageID    `json:"image"`
-	Snapshot events.SnapshotID `json:"snapshot"` // 0: what the image holds now
+	Snapshot events.SnapshotID `json:"snapshot"` // 0: the image's current content
 	From     uint64            `json:"from"`
 }
 

@@ -2,19 +2,20 @@ package clientproto
 
 import "tidemark/events"
 
-// Soft is a change of data that a soft master has answered. It needs no hold. It is carried out, with a new
-// version, only where its objects have exactly the versions that it names, and else refused and kept. It is done
-// when it survives power loss, and it is sent only after [Recovered] is answered.
+// Soft is a change of data that a soft master has acknowledged. It needs no hold. The owner executes it, with a new
+// version, only if its objects have exactly the versions that it names. Otherwise the owner refuses and preserves it.
+// It is done when it survives power loss, and is sent only after [Recovered] is answered.
 type Soft struct {
-	// The image is described as the soft master knew it.
+	// These describe the image as the soft master had it.
 	Name             string
 	Size, ObjectSize uint64 // bytes
 	ImageVersion     events.Position
 	Request          []byte // an encoded [events.Entry]
 }
 
-// Back stands, among the versions of a [Soft], for that of the request so many before it. That one has come by the
-// same pipe, and is above Answered. No history has tag 0.
+// Back returns a placeholder, among the versions of a [Soft], for the version of the request that many requests
+// earlier. That request came on the same connection, and is above Answered. The placeholder uses tag 0, which no
+// history has.
 func Back(requests uint64) events.Position { return events.At(0, uint32(requests)) }
 
 // Append appends the frame.
@@ -23,7 +24,7 @@ func (s Soft) Append(b []byte) []byte {
 	return append(append(b, s.Name...), s.Request...)
 }
 
-// DecodeSoft reads a [Soft], whose request is the frame's memory.
+// DecodeSoft decodes a [Soft], whose request aliases the frame.
 func DecodeSoft(frame []byte) (s Soft, err error) {
 	r := reader{b: frame}
 	s.Size, s.ObjectSize, s.ImageVersion, s.Name = r.number(), r.number(), events.Position(r.number()), r.text()

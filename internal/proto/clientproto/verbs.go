@@ -5,21 +5,21 @@ import (
 	"tidemark/internal/proto/clienttable"
 )
 
-// Verb says what a [Call] asks for.
+// Verb is the operation of a [Call].
 type Verb uint8
 
-// The verbs, with the JSON in the bodies of call and answer. Those up to Claim are about what the client holds.
+// The verbs, with the JSON in the bodies of call and answer. Those up to Claim need a hold.
 const (
 	Read    Verb = iota + 1 // the answer's body is the data
 	Extents                 // the name of a bitmap, or "" -> []nbd.Extent
-	Bitmaps                 // -> []string: NAME, or NAME@UUID if the body is true and the owner knows of that
-	Flush                   // what is answered is safe
-	Claim                   // ClaimRequest -> ClaimReply: wait until other writers have gone, or end the right of those who are away
+	Bitmaps                 // -> []string: NAME, or NAME@UUID if the body is true and the owner supports it
+	Flush                   // makes acknowledged writes safe
+	Claim                   // ClaimRequest -> ClaimReply: waits for other writers to leave, or revokes the right of absent ones
 
 	Lookup    // Name, or the call's subject -> Description, or Opened
-	Recovered // Recovery -> Verdict; it ends the replay on each new pipe, and nothing else is called before
+	Recovered // Recovery -> RecoveryResult; ends the replay on each new connection, and precedes all other calls
 	Returned  // the call's id is the recall of [Leases]; it has no answer
-	Leave     // the client holds nothing, and is to be forgotten
+	Leave     // the client has no holds, and the owner may forget it
 )
 
 // Bounds of calls.
@@ -34,7 +34,7 @@ type Name struct {
 	Snapshot string `json:"snapshot,omitempty"`
 }
 
-// Description is what a client knows of an image or a snapshot.
+// Description describes an image or a snapshot to a client.
 type Description struct {
 	clienttable.Subject
 	Name       string          `json:"name"`
@@ -44,33 +44,34 @@ type Description struct {
 	Version    events.Position `json:"version,omitzero"` // of the image
 }
 
-// Opened describes what a client has just opened. Clients send a [Description] back to owners, and older ones refuse
-// fields that they do not know.
+// Opened describes what a client has just opened. Its fields are not in [Description] because clients send that back,
+// and older owners reject unknown fields.
 type Opened struct {
 	Description
 	Shared  bool            `json:"shared,omitempty"`
 	Cleared events.Position `json:"cleared,omitzero"` // see [clienttable.Table]
 }
 
-// ClaimRequest says how a client waits for other writers.
+// ClaimRequest specifies how a client waits for other writers.
 type ClaimRequest struct {
-	Patient bool `json:"patient,omitempty"` // it waits on while the writer is idle and flushed
-	// Yielded is where it has handed the image over. If another has written since, it waits for nobody.
+	Patient bool `json:"patient,omitempty"` // keep waiting while the writer is idle and flushed
+	// Yielded is the position at which the client handed the image over. If another client has written since, it does not
+	// wait.
 	Yielded events.Position `json:"yielded,omitzero"`
 }
 
-// ClaimReply tells a patient client to ask again, because an idle writer still has the right.
+// ClaimReply directs a patient client to retry, because an idle writer still has the right.
 type ClaimReply struct {
 	Again bool `json:"again,omitempty"`
 }
 
-// Recovery is what a client says when it has replayed all that it had.
+// Recovery is sent by a client that has replayed all its requests.
 type Recovery struct {
-	// Open is what it still uses. Its other holds end.
+	// Open lists the holds that it still uses. Its other holds end.
 	Open []clienttable.Subject `json:"open"`
-	// Read is what it has read of the part of a history that is lost.
+	// Read lists what it has read from the lost part of a history.
 	Read []Seen `json:"read,omitempty"`
-	// Yields says that it understands a hand-over. Version 0.2.0 would read on after another has written.
+	// Yields is set if it supports hand-overs. Release 0.2.0 would continue to read after another client has written.
 	Yields bool `json:"yields,omitempty"`
 }
 
@@ -81,10 +82,10 @@ type Seen struct {
 	Version uint64         `json:"v"` // a position; there may be very many
 }
 
-// Verdict is what is left to a client after its recovery.
+// RecoveryResult lists the holds that a client still has after its recovery.
 type Verdict struct {
 	Holds  []clienttable.Hold `json:"holds"`
-	Reason string             `json:"reason,omitempty"` // why others are gone
-	// Cleared is that of [clienttable.Table], for the images that the client uses.
+	Reason string             `json:"reason,omitempty"` // why the other holds are gone
+	// Cleared is as in [clienttable.Table], for the images that the client uses.
 	Cleared map[events.ImageID]events.Position `json:"cleared,omitempty"`
 }

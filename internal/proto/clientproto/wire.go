@@ -1,4 +1,4 @@
-// Package clientproto is what a client and the owner of a directory say through their pipe.
+// Package clientproto defines the messages on the connection between a client and the owner of a directory.
 //
 //	client                       owner
 //	KindRequest  numbered  ──►
@@ -8,19 +8,19 @@
 //	                       ◄──   KindAnswer
 //	                       ◄──   KindLeases
 //
-// A request is an [events.Entry] as the client would like it logged. Version and Before say which kind it is:
+// A request is an [events.Entry] as the client wants it logged. Its Version and Before determine its kind:
 //
-//	fresh     neither                      nobody has been told that it is done
-//	cached    Before: the lease's position the client has answered it itself
-//	replayed  those of its outcome         an owner has answered it, and the journal has lost it
+//	fresh     neither is set                it has not been acknowledged
+//	cached    Before: the lease's position  the client has acknowledged it itself
+//	replayed  those of its outcome          an owner has acknowledged it, and the journal has lost it
 //
-// The outcome of a request for the right to write has two versions in Before: the image's, and the base, which is that
-// of its content. A fresh request after a hand-over has the hand-over's position there.
+// The outcome of a request for the right to write has two versions in Before: the image's, and the base, which is the
+// version of its content. A fresh request after a hand-over has the hand-over's position there.
 //
-// Requests are carried out in the order of their numbers. Changes of data may follow each other at once, and after
-// one has failed the owner ends the pipe, so that no later one passes it. Any other request is a barrier: it is
-// sent when all before it are answered, and nothing numbered follows until it is. Calls change nothing that a
-// second one would not, so they are simply made again on a new pipe.
+// Requests are executed in the order of their numbers. Changes of data may be pipelined. After one fails, the owner
+// ends the connection, so that no later one overtakes it. Any other request is a barrier: it is sent when all earlier
+// requests are answered, and no request follows until it is answered. Calls are idempotent, so they are simply repeated
+// on a new connection.
 //
 // A frame begins with its kind. Numbers are unsigned varints, and a list begins with its count.
 package clientproto
@@ -34,7 +34,7 @@ import (
 	"tidemark/internal/proto/clienttable"
 )
 
-// Protocol numbers what this package says. An owner refuses a client of another.
+// Protocol is the version of this protocol. An owner rejects a client with another version.
 const Protocol = 1
 
 // The kinds of frames.
@@ -48,7 +48,7 @@ const (
 	KindSoft
 )
 
-// ErrMalformed is returned for a frame that cannot be.
+// ErrMalformed is returned for an invalid frame.
 var ErrMalformed = errors.New("a malformed frame")
 
 // AppendRequest appends the frame of a request; [events.DecodeEntry] reads what follows its kind.
@@ -56,7 +56,7 @@ func AppendRequest(b []byte, e events.Entry) []byte {
 	return events.AppendEntry(append(b, KindRequest), e)
 }
 
-// Done says that a request is logged, or was refused and kept.
+// Done reports that a request is logged, or was refused and preserved.
 type Done struct {
 	clienttable.Outcome
 	Position events.Position // of its entry
@@ -73,7 +73,7 @@ func (d *Done) Append(b []byte) []byte {
 	return appendList(b, d.Before)
 }
 
-// DecodeDone reads what follows the kind, as do the other decoders.
+// DecodeDone decodes a [Done]. Like the other decoders, it takes the bytes after the kind.
 func DecodeDone(frame []byte) (d Done, err error) {
 	r := reader{b: frame}
 	d.Number, d.Version, d.Refused, d.Made = r.number(), events.Position(r.number()), r.number() != 0, events.ImageID(r.number())
@@ -81,7 +81,7 @@ func DecodeDone(frame []byte) (d Done, err error) {
 	return d, r.err
 }
 
-// Failed says that a request has changed nothing.
+// Failed reports that a request has failed and changed nothing.
 type Failed struct {
 	Number uint64
 	Err    error
@@ -92,7 +92,7 @@ func (f Failed) Append(b []byte) []byte {
 	return appendError(appendNumbers(append(b, KindFailed), f.Number), f.Err)
 }
 
-// DecodeFailed reads a [Failed].
+// DecodeFailed decodes a [Failed].
 func DecodeFailed(frame []byte) (Failed, error) {
 	r := reader{b: frame}
 	f := Failed{r.number(), r.error()}
@@ -102,7 +102,7 @@ func DecodeFailed(frame []byte) (Failed, error) {
 	return f, r.err
 }
 
-// Call asks for what is no change.
+// Call is an unnumbered, idempotent message, such as a read or a flush.
 type Call struct {
 	ID   uint64
 	Verb Verb
@@ -116,7 +116,7 @@ func (c *Call) Append(b []byte) []byte {
 	return append(appendNumbers(append(b, KindCall), c.ID, uint64(c.Verb), uint64(c.Image), uint64(c.Snapshot), c.Offset, c.Length), c.Body...)
 }
 
-// DecodeCall reads a [Call], whose body is the frame's memory.
+// DecodeCall decodes a [Call], whose body aliases the frame.
 func DecodeCall(frame []byte) (c Call, err error) {
 	r := reader{b: frame}
 	c.ID, c.Verb, c.Image, c.Snapshot = r.number(), Verb(r.number()), events.ImageID(r.number()), events.SnapshotID(r.number())
@@ -138,7 +138,7 @@ func (a *Answer) Append(b []byte) []byte {
 	return append(appendList(appendError(appendNumbers(append(b, KindAnswer), a.ID), a.Err), a.Versions), a.Body...)
 }
 
-// DecodeAnswer reads an [Answer], whose body is the frame's memory.
+// DecodeAnswer decodes an [Answer], whose body aliases the frame.
 func DecodeAnswer(frame []byte) (a Answer, err error) {
 	r := reader{b: frame}
 	a.ID, a.Err, a.Versions = r.number(), r.error(), list[events.Position](&r)
@@ -146,8 +146,8 @@ func DecodeAnswer(frame []byte) (a Answer, err error) {
 	return a, r.err
 }
 
-// Leases says to which images the client may answer writes by itself from now on. If that is none, it says
-// [Returned] as soon as the owner has all that it has answered.
+// Leases lists the images for which the client may acknowledge writes itself from now on. An empty list is a recall:
+// the client calls [Returned] as soon as the owner has all writes that the client has acknowledged.
 type Leases struct {
 	Recall uint64
 	Images []events.ImageID
@@ -158,14 +158,14 @@ func (l Leases) Append(b []byte) []byte {
 	return appendList(appendNumbers(append(b, KindLeases), l.Recall), l.Images)
 }
 
-// DecodeLeases reads [Leases].
+// DecodeLeases decodes [Leases].
 func DecodeLeases(frame []byte) (Leases, error) {
 	r := reader{b: frame}
 	l := Leases{r.number(), list[events.ImageID](&r)}
 	return l, r.err
 }
 
-// Passing reports whether an error is about the owner's state, not about what was asked: that is asked again.
+// IsTransient reports whether an error is caused by the owner's state, not by the request. Such a request is retried.
 func Passing(err error) bool {
 	switch fault.CodeOf(err) {
 	case fault.NotReady, fault.NotPrimary, fault.Fenced, fault.NoQuorum, fault.Timeout:
@@ -190,7 +190,7 @@ func appendList[N ~uint32 | ~uint64](b []byte, all []N) []byte {
 	return b
 }
 
-// appendError appends code and message, each behind its length; no code alone for nil.
+// appendError appends code and message, each prefixed with its length. For nil it appends only an empty code.
 func appendError(b []byte, err error) []byte {
 	if err == nil {
 		return append(b, 0)
@@ -201,7 +201,7 @@ func appendError(b []byte, err error) []byte {
 	return b
 }
 
-// reader takes a frame apart. Its first error sticks.
+// reader decodes a frame. Its first error is sticky.
 type reader struct {
 	b   []byte
 	err error
@@ -217,7 +217,7 @@ func (r *reader) number() uint64 {
 	return n
 }
 
-// count reads how many things follow, of which each takes a byte at least.
+// count reads the number of elements that follow, each of which takes at least one byte.
 func (r *reader) count() int {
 	n := r.number()
 	if n > uint64(len(r.b)) {

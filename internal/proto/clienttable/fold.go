@@ -14,8 +14,8 @@ func Concerns(e *events.Entry) bool {
 	return finish || e.Request.Client != 0 || e.Notice != nil
 }
 
-// Fold takes the entry at a position. What it says of a client that is not known changes nothing: a copy that an
-// older version has kept for a while has missed who joined.
+// Fold applies the entry at a position. An entry about an unknown client is ignored, because a copy that an older
+// release maintained for a while has missed the joins.
 func (t *Table) Fold(e *events.Entry, position events.Position) {
 	c, version := t.Clients[e.Request.Client], cmp.Or(e.Version, position)
 	switch event := e.Event.(type) {
@@ -68,14 +68,14 @@ func (c *Client) carriedOut(request events.Request, position events.Position, o 
 	for heard < len(c.Outcomes) && c.Outcomes[heard].Number <= request.Answered {
 		heard++
 	}
-	o.Number, o.Refused, o.Before = request.Number, request.Refused, slices.Clone(o.Before) // they are the message's
+	o.Number, o.Refused, o.Before = request.Number, request.Refused, slices.Clone(o.Before) // Before aliases the message
 	c.Last, c.Position, c.Outcomes = request.Number, position, append(c.Outcomes[heard:], o)
 	if request.Refused {
 		c.Refused++
 	}
 }
 
-// notice takes a notice. asked says that it is a client's request.
+// notice applies a notice. requested is set if it is a client's request.
 func (t *Table) notice(n *events.Notice, version events.Position, asked bool) {
 	switch n.What {
 	case events.RecoveryBegan, events.RecoveryEnded:
@@ -130,14 +130,14 @@ func (c *Client) hold(h Hold) {
 	case h.Mode == events.Unheld:
 	case i < 0:
 		c.Holds = append(c.Holds, h)
-	case min(c.Holds[i].Mode, h.Mode) >= events.Writing: // the right is the same, with a lease or without
+	case min(c.Holds[i].Mode, h.Mode) >= events.Writing: // the right is the same, with or without a lease
 		c.Holds[i].Mode = h.Mode
 	default:
 		c.Holds[i] = h
 	}
 }
 
-// Replay notes that the entry at a position has given images an older version.
+// Replay records that the entry at a position has given images an older version.
 func (t *Table) Replay(position events.Position, images ...events.ImageID) {
 	if t.Replayed == nil {
 		t.Replayed = map[events.ImageID]events.Position{}
@@ -147,7 +147,7 @@ func (t *Table) Replay(position events.Position, images ...events.ImageID) {
 	}
 }
 
-// Prune forgets what it says of images that are no more.
+// Prune drops the records of images that no longer exist.
 func (t *Table) Prune(exists func(events.ImageID) bool) {
 	t.Orphans = slices.DeleteFunc(t.Orphans, func(id events.ImageID) bool { return !exists(id) })
 	gone := func(id events.ImageID, _ events.Position) bool { return !exists(id) }

@@ -1,7 +1,7 @@
-// Package clienttable is what a directory knows of its clients, the gateways and programs whose requests are
-// numbered: how far each has come, what became of its last requests, and what it has open. It is Lustre's
-// last_rcvd, and a pure fold over the journal. Every replica keeps it, so whoever opens the directory next, at any
-// node or site, knows which requests it has.
+// Package clienttable is a directory's record of its clients, the gateways and programs whose requests are numbered.
+// For each it has the last request, the recent outcomes and the open images. It corresponds to Lustre's last_rcvd, and
+// is a pure fold over the journal. Every copy maintains it, so the next owner, at any node or site, can tell which
+// requests it already has.
 package clienttable
 
 import (
@@ -13,16 +13,16 @@ import (
 	"tidemark/events"
 )
 
-// OutcomesMax is the most requests that a client may have sent without an answer.
+// OutcomesMax bounds a client's unanswered requests.
 const OutcomesMax = 256
 
-// Table is the clients of one directory. The zero value has none.
+// Table has the clients of one directory. The zero value is empty.
 type Table struct {
 	Clients map[events.ClientID]*Client `json:"clients,omitempty"`
 	Policy  events.ClientPolicy         `json:"policy,omitzero"`
-	// Recovering is set from the beginning of a recovery to its end, so that one which is cut off is taken up.
+	// Recovering is set for the duration of a recovery, so that an interrupted one is resumed.
 	Recovering bool `json:"recovering,omitempty"`
-	// Replayed has the position of the last replay to each image. Its versions do not show that it has changed there.
+	// Replayed has the position of the last replay to each image, because the image's versions do not show that change.
 	Replayed map[events.ImageID]events.Position `json:"replayed,omitempty"`
 	Orphans  []events.ImageID                   `json:"orphans,omitempty"`
 	// Cleared has the position of the last [events.ImageCleared] of each image.
@@ -35,24 +35,25 @@ type Client struct {
 	Name   string          `json:"name"`
 	Line   uint64          `json:"line"`
 	Joined events.Position `json:"joined"`
-	// Last is the number of its newest request in the journal, and Position where that stands.
+	// Last and Position are the number and the position of its newest request in the journal.
 	Last     uint64          `json:"last"`
 	Position events.Position `json:"position"`
-	Outcomes []Outcome       `json:"outcomes,omitempty"` // that it may not have heard, oldest first
+	Outcomes []Outcome       `json:"outcomes,omitempty"` // that it may not have received, oldest first
 	Holds    []Hold          `json:"holds,omitempty"`
 	Begun    *Operation      `json:"begun,omitempty"`
-	// Gap is set once a recovery has gone on without it: no later one waits for it.
+	// Gap is set once a recovery has proceeded without the client. Later recoveries do not wait for it.
 	Gap events.Position `json:"gap,omitzero"`
-	// Spoiled is that of [Hold], for an operation.
+	// Spoiled is as in [Hold], for an operation.
 	Spoiled bool `json:"spoiled,omitempty"`
-	// Evicted lasts until it opens something anew, or asks for an operation. Reason is that of the last refusal or eviction.
+	// Evicted lasts until the client opens something again or requests an operation. Reason explains the last refusal or
+	// eviction.
 	Evicted   bool            `json:"evicted,omitempty"`
 	EvictedAt events.Position `json:"evicted_at,omitzero"`
 	Reason    string          `json:"reason,omitempty"`
 	Refused   uint64          `json:"refused,omitempty"` // requests
 }
 
-// Outcome is what became of a request: what a replay of it has to name.
+// Outcome is the result of a request, with the versions that a replay must name.
 type Outcome struct {
 	Number  uint64            `json:"number"`
 	Version events.Position   `json:"version"`
@@ -67,19 +68,20 @@ type Subject struct {
 	Snapshot events.SnapshotID `json:"snapshot,omitempty"`
 }
 
-// Hold is something that a client has open.
+// Hold is an image or a snapshot that a client has open.
 type Hold struct {
 	Subject
 	Mode events.HoldMode `json:"mode"`
 	// Since is the version of the entry that gave it the right to write, or else opened it.
 	Since events.Position `json:"since"`
-	// Spoiled says that a write was refused: the hold ends with the client's recovery.
+	// Spoiled is set if a write was refused. The hold then ends with the client's recovery.
 	Spoiled bool `json:"spoiled,omitempty"`
-	// HandedOver says that the owner has ended its right to write.
+	// HandedOver is set if the owner has revoked its right to write.
 	HandedOver bool `json:"handed_over,omitempty"`
 }
 
-// Operation is a request whose start is in the journal. Whoever finishes it, it counts as the client's then.
+// Operation is a request whose start is in the journal. It counts as the client's request when it finishes, under any
+// owner.
 type Operation struct {
 	Started events.Position `json:"started"`
 	Version events.Position `json:"version,omitzero"` // of a replay
@@ -88,18 +90,18 @@ type Operation struct {
 	Orphan  events.ImageID  `json:"orphan,omitempty"`
 }
 
-// Effective returns a policy with its defaults.
+// Effective returns a policy with its defaults filled in.
 func Effective(p events.ClientPolicy) events.ClientPolicy {
 	p.Window, p.KeepFor, p.KeepMost = cmp.Or(p.Window, 15*time.Second), cmp.Or(p.KeepFor, 7*24*time.Hour), cmp.Or(p.KeepMost, 1024)
 	return p
 }
 
-// Empty reports whether the table says nothing.
+// Empty reports whether the table has no content.
 func (t *Table) Empty() bool {
 	return len(t.Clients) == 0 && len(t.Orphans)+len(t.Replayed)+len(t.Cleared) == 0 && !t.Recovering && t.Policy == events.ClientPolicy{}
 }
 
-// Clone returns a table that shares nothing with this one that a fold changes.
+// Clone returns a copy of the table that later folds do not affect.
 func (t *Table) Clone() Table {
 	clone := *t
 	clone.Clients, clone.Orphans = maps.Clone(t.Clients), slices.Clone(t.Orphans)
@@ -110,7 +112,7 @@ func (t *Table) Clone() Table {
 	return clone
 }
 
-// Clone is that of [Table]. It returns nil for nil.
+// Clone is like [Table.Clone]. It returns nil for nil.
 func (c *Client) Clone() *Client {
 	if c == nil {
 		return nil
@@ -120,7 +122,7 @@ func (c *Client) Clone() *Client {
 	return &clone
 }
 
-// Sound reports whether a table that comes from outside can be folded on.
+// Valid reports whether a table from an untrusted source is safe to fold on.
 func (t *Table) Sound() bool {
 	for id, c := range t.Clients {
 		if c == nil || c.ID != id || len(c.Outcomes) > OutcomesMax {
@@ -130,14 +132,14 @@ func (t *Table) Sound() bool {
 	return true
 }
 
-// Holder is a hold with its client.
+// ClientHold is a hold with its client.
 type Holder struct {
 	Hold
 	Client events.ClientID
 	Name   string
 }
 
-// Holders returns the holds that are asked for, by client.
+// Holds returns the holds that match, sorted by client.
 func (t *Table) Holders(of func(Hold) bool) (all []Holder) {
 	for _, c := range t.Clients {
 		for _, h := range c.Holds {

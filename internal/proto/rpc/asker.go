@@ -5,18 +5,17 @@ import (
 	"strings"
 )
 
-// askerKey is under what a request's context holds its [Caller].
+// callerKey is the context key of [Caller].
 type askerKey struct{}
 
-// Caller names the connection that a request came by, to tell it from every other: nats.go has
-// the answers to all requests of a connection sent below one random subject, whatever the
-// program behind it says of itself. It is empty outside of a handler.
+// Caller returns an id of the connection that a request came on. nats.go puts the reply subjects of a connection below
+// one random prefix, whatever the program claims about itself. Caller returns "" outside of a handler.
 func Caller(ctx context.Context) string {
 	asker, _ := ctx.Value(askerKey{}).(string)
 	return asker
 }
 
-// withAsker returns the context of a request whose answer is to go to a subject.
+// withCaller returns the context of a request with a reply subject.
 func withAsker(ctx context.Context, reply string) context.Context {
 	return context.WithValue(ctx, askerKey{}, reply[:max(0, strings.LastIndexByte(reply, '.'))])
 }

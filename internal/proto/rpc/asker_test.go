@@ -11,13 +11,12 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// Requests of one connection have one asker, and no other connection has it, with or without an inbox
-// of its user's own.
+// Requests of one connection have one caller id, which no other connection has, with or without a custom inbox prefix.
 func TestAskerTellsConnectionsApart(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	serve(t, at.Bus.Conn(), rpc.On("test.who", func(ctx context.Context, _ api.Nothing) (string, error) { return rpc.Caller(ctx), nil }))
-	known := map[string]bool{rpc.Caller(t.Context()): true} // nobody
+	known := map[string]bool{rpc.Caller(t.Context()): true} // no caller
 	for _, options := range [][]nats.Option{nil, nil, {nats.CustomInboxPrefix("_INBOX.KEY")}, {nats.CustomInboxPrefix("_INBOX.KEY")}} {
 		nc, err := nats.Connect(at.Server.URL(), options...)
 		if err != nil {

@@ -14,20 +14,20 @@ import (
 	"tidemark/internal/base/redact"
 )
 
-// quietTime is how long nothing may come behind an answer before there is taken to be no other.
+// quietTimeout is how long [CallEach] waits for a further reply.
 const quietTime = 100 * time.Millisecond
 
-// ErrTaken is in the error of [CallTaken] when a member was told to carry the request out and
-// did not answer in time: it may have done so all the same. Without it nothing was done.
+// ErrTaken is wrapped in the error of [CallTaken] if a member got the go-ahead but did not reply in time. It may still
+// have executed the request. Without ErrTaken nothing was executed.
 var ErrTaken = errors.New("it was taken up, and may have been carried out all the same")
 
-// Call sends a request and waits for its reply until ctx ends. It returns the
-// [*fault.Error] that the service answered with; [fault.Timeout] when nobody did.
+// Call sends a request and waits for its reply until ctx ends. It returns the service's [*fault.Error], or
+// [fault.Timeout] if there was no reply.
 func Call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
 	return call[Reply](ctx, nc, subject, request, callOptions{})
 }
 
-// CallReading is [Call] for a follower, which says what it reads.
+// CallReading is [Call] for a follower. It adds the revision that the follower can read.
 func CallReading[Reply any](ctx context.Context, nc *nats.Conn, subject string, reads events.Revision, request any) (Reply, error) {
 	return call[Reply](ctx, nc, subject, request, callOptions{header: followerHeader(ctx, reads)})
 }
@@ -42,18 +42,18 @@ func CallParts[Reply any](ctx context.Context, nc *nats.Conn, subject string, re
 	return call[Reply](ctx, nc, subject, request, callOptions{terms: terms{termTake, termParts}})
 }
 
-// CallLong is [Call] for a request of [OnLong]: it waits as long as the service goes on
-// telling, which tell is given. [fault.Timeout] is returned after silence.
+// CallLong is [Call] for a request of [OnLong]. It waits as long as the service sends progress, which it passes to
+// onProgress. It returns [fault.Timeout] if no frame arrives within silence.
 func CallLong[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, silence time.Duration, tell func(Progress)) (Reply, error) {
 	return call[Reply](ctx, nc, subject, request, callOptions{terms: terms{termProgress}, silence: silence, tell: tell})
 }
 
-// callOptions are what the calls differ in.
+// callOptions are the differences between the kinds of call.
 type callOptions struct {
 	terms   terms
 	header  nats.Header // of a plain request
 	command bool        // the request may change something: see [ErrTaken]
-	// With termProgress, silence bounds the wait for each frame, and tell is given the progress.
+	// With optionProgress, silence bounds the wait for each frame, and onProgress receives the progress.
 	silence time.Duration
 	tell    func(Progress)
 }
@@ -73,7 +73,7 @@ func call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request
 	return decodeAnswer[Reply](subject, answer)
 }
 
-// ask sends a request and returns the whole answer.
+// roundTrip sends a request and returns the whole answer.
 func ask(ctx context.Context, nc *nats.Conn, subject string, body []byte, o callOptions) ([]byte, error) {
 	if len(o.terms) == 0 {
 		// One message comes back, so the connection's shared inbox will do. That saves a
@@ -123,8 +123,8 @@ func collect(ctx context.Context, x *exchange, o callOptions) (answer []byte, er
 	}
 }
 
-// CallEach sends a request to all who serve a subject, and returns what came until ctx ended or
-// nothing came for a moment. That nobody serves it is no error.
+// CallEach sends a request to all servers of a subject. It returns the replies that arrive until ctx ends or none has
+// come for quietTimeout. A subject without a server is not an error.
 func CallEach[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) ([]Reply, error) {
 	ctx, release := untilDenied(ctx, subject)
 	defer release()
@@ -152,7 +152,7 @@ func CallEach[Reply any](ctx context.Context, nc *nats.Conn, subject string, req
 	return all, nil
 }
 
-// unanswered says why a request got no answer.
+// unanswered returns the error for a request that got no answer.
 func unanswered(ctx context.Context, nc *nats.Conn, subject string, body []byte, err error) error {
 	switch {
 	case fault.CodeOf(err) == fault.Corrupt:
@@ -167,6 +167,6 @@ func unanswered(ctx context.Context, nc *nats.Conn, subject string, body []byte,
 	return fault.New(fault.Timeout, "waiting for an answer to %s: %w", subject, err)
 }
 
-// Nobody reports whether an error of [Call] says that no service listens for the
-// request: it was not delivered, and may be sent again.
+// IsNoResponder reports whether an error of [Call] means that no service listens for the request. The request was then
+// not delivered, and may be sent again.
 func Nobody(err error) bool { return errors.Is(err, nats.ErrNoResponders) }

@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Refusal is an error as an answer holds it.
+// Refusal is the encoding of an error in an answer.
 type Refusal struct {
 	Code    fault.Code `json:"code"`
 	Message string     `json:"message"`
@@ -17,7 +17,7 @@ type Refusal struct {
 
 func (r *Refusal) err() error { return &fault.Error{Code: r.Code, Message: r.Message} }
 
-// refused is the answer to a request that failed.
+// errorAnswer is the answer to a request that failed.
 type refused struct {
 	Error *Refusal `json:"error"`
 }
@@ -43,7 +43,7 @@ func decodeRequest[Request any](subject string, body []byte) (Request, error) {
 	return request, nil
 }
 
-// encodeAnswer encodes a reply, or an error. A reply may be large: it is encoded once.
+// encodeAnswer encodes a reply or an error. A reply may be large, so it is encoded only once.
 func encodeAnswer(reply any, err error) []byte {
 	if err == nil {
 		var out []byte
@@ -58,7 +58,7 @@ func encodeAnswer(reply any, err error) []byte {
 	return out
 }
 
-// decodeAnswer returns what an answer holds: a reply, or an error. A reply may be large: it is decoded once.
+// decodeAnswer returns the reply or the error in an answer. A reply may be large, so it is decoded only once.
 func decodeAnswer[Reply any](subject string, data []byte) (Reply, error) {
 	var none Reply
 	var reply *Reply
@@ -83,8 +83,7 @@ func malformed(subject string, err error) error {
 	return fault.New(fault.Corrupt, "answer to %s: %w", subject, err)
 }
 
-// AnsweredError returns the error that a message of a series stands for, or nil if it is
-// none.
+// AnsweredError returns the error that a message of a series encodes, or nil if the message is not an error.
 func AnsweredError(msg []byte) error {
 	var answer refused
 	if len(msg) == 0 || msg[0] != '{' || json.Unmarshal(msg, &answer) != nil || answer.Error == nil {

@@ -7,7 +7,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// An answer is what it is for who reads it: a reply, also an empty one, or an error, and never both.
+// An answer decodes to a reply, even an empty one, or to an error, and never to both.
 func TestEncode(t *testing.T) {
 	type pool struct {
 		Name string `json:"pool"`

@@ -8,21 +8,21 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// remindInterval is how long an asker waits in silence before it repeats a request that nobody has taken,
-// or tells the sender of a series that it is still there. Senders of the first release wait 5 s for that.
+// remindInterval is how long a caller waits in silence before it repeats an untaken request, or sends a keep-alive to
+// the sender of a series. Senders of release 0.1.0 wait 5 s for that.
 const remindInterval = time.Second
 
-// exchange is the asker's end of one request: it receives the frames and says the words.
+// exchange is the caller's end of one request. It receives the frames and sends the control messages.
 type exchange struct {
 	nc      *nats.Conn
 	request *nats.Msg
 	terms   terms
 	inbox   *nats.Subscription
-	begun   bool   // a member was told to execute the request, or has done so untold
-	pace    string // where that member waits for a word; empty if it waits for none
+	begun   bool   // a member got the go-ahead, or has executed the request without one
+	pace    string // where that member waits for control messages; empty if it does not
 }
 
-// openExchange sends a request. It states the terms in both forms, since a member of any version may get it.
+// openExchange sends a request. It states the options in both formats, since a member of any release may get it.
 func openExchange(nc *nats.Conn, subject string, body []byte, t terms) (*exchange, error) {
 	inbox, err := nc.SubscribeSync(nc.NewInbox())
 	if err != nil {
@@ -44,7 +44,7 @@ func (x *exchange) close() { _ = x.inbox.Unsubscribe() } // fails only with the 
 // untaken reports whether the request still needs a member.
 func (x *exchange) untaken() bool { return x.terms.has(termTake) && !x.begun }
 
-// next returns the next progress, part or end. On the way it tells one member, and never two, to go.
+// next returns the next progress, part or end frame. On the way it gives the go-ahead to one member, never to two.
 func (x *exchange) next(ctx context.Context) (frame, error) {
 	for {
 		msg, err := x.receive(ctx)
@@ -83,7 +83,7 @@ func (x *exchange) nextWithin(ctx context.Context, timeout time.Duration) (frame
 	return x.next(ctx)
 }
 
-// receive waits for a message, and reminds the service meanwhile where the terms call for it.
+// receive waits for a message. Meanwhile it sends the reminders that the options require.
 func (x *exchange) receive(ctx context.Context) (*nats.Msg, error) {
 	for x.untaken() || x.terms.has(termPaced) {
 		msg, err := receiveWithin(ctx, x.inbox, remindInterval)
@@ -111,7 +111,8 @@ func (x *exchange) say(word string) error {
 	return x.nc.Publish(x.pace, []byte(word))
 }
 
-// receiveWithin waits for a message. The server's notice that nobody listens comes as [nats.ErrNoResponders].
+// receiveWithin waits for a message. It returns [nats.ErrNoResponders] if the server reports that there is no
+// subscriber.
 func receiveWithin(ctx context.Context, sub *nats.Subscription, timeout time.Duration) (*nats.Msg, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -8,36 +8,36 @@ import (
 	"github.com/nats-io/nuid"
 )
 
-// A request announces the exchange by listing its [terms] in exchangeHeader. Each message of the
-// response then names its [frameKind] in frameHeader.
+// A request announces the exchange by listing its [options] in exchangeHeader. Each message of the response then names
+// its [frameKind] in frameHeader.
 const (
 	exchangeHeader = "Tidemark-Exchange"
 	frameHeader    = "Tidemark-Frame"
 )
 
-// A term is something that an asker wants beside one answer.
+// An option is a feature that a caller requests beyond a single answer.
 type term string
 
 const (
-	termTake     term = "take"     // execute the request only after wordGo
+	termTake     term = "take"     // execute the request only after controlGo
 	termProgress term = "progress" // report on long work
 	termParts    term = "parts"    // split an answer that is large
-	termPaced    term = "paced"    // send each part of a series but the first only after wordNext
+	termPaced    term = "paced"    // send each part of a series but the first only after controlNext
 )
 
-// terms are those of one request. A plain request has none. A service ignores those that it does not know.
+// options are the options of one request. A plain request has none. A service ignores unknown ones.
 type terms []term
 
 func (t terms) has(one term) bool { return slices.Contains(t, one) }
 
-// announce lists the terms in a request's header.
+// announce lists the options in a request's header.
 func (t terms) announce(header nats.Header) {
 	for _, one := range t {
 		header.Add(exchangeHeader, string(one))
 	}
 }
 
-// announcedTerms returns what [terms.announce] has listed.
+// announcedOptions reverses [options.announce].
 func announcedTerms(header nats.Header) (t terms) {
 	for _, one := range header.Values(exchangeHeader) {
 		t = append(t, term(one))
@@ -48,17 +48,17 @@ func announcedTerms(header nats.Header) (t terms) {
 type frameKind string
 
 const (
-	frameTaken    frameKind = "taken"    // a member has the request, and waits for wordGo
+	frameTaken    frameKind = "taken"    // a member has the request, and waits for controlGo
 	frameReturned frameKind = "returned" // it stopped before that came; the data is its pace subject
 	frameProgress frameKind = "progress" // the data is a [Progress]
 	framePart     frameKind = "part"     // a piece of the answer, or a message of a series
 	frameEnd      frameKind = "end"      // the answer, or its last piece
 )
 
-// A frame is one message from a service to an asker.
+// A frame is one message from a service to a caller.
 type frame struct {
 	kind frameKind
-	pace string // where the service waits for the asker's word, if it does
+	pace string // where the service waits for a control message, if it does
 	data []byte
 }
 
@@ -72,27 +72,26 @@ func frameOf(msg *nats.Msg) (frame, bool) {
 	return frame{kind: kind, pace: msg.Reply, data: msg.Data}, kind != ""
 }
 
-// What an asker says to a frame's pace subject.
+// The control messages that a caller sends to a frame's pace subject.
 const (
 	wordGo   = ""     // execute the request
 	wordNext = "next" // send one more part
-	wordHold = "hold" // the asker is still there, and wants nothing yet
+	wordHold = "hold" // keep-alive: the caller wants no part yet
 )
 
-// PaceSubjects matches where a service waits for an asker's word. They lie outside the
-// service's inbox, so that an asker can be allowed to say its word and to answer nothing else.
+// PaceSubjects matches the subjects at which a service waits for control messages. They lie outside the service's
+// inbox, so that a caller can be permitted to send control messages and nothing else.
 const PaceSubjects = "tidemark.pace.*"
 
-// PaceSubject returns a new one of [PaceSubjects].
+// PaceSubject returns a new subject that matches [PaceSubjects].
 func PaceSubject() string { return strings.TrimSuffix(PaceSubjects, "*") + nuid.Next() }
 
-// Progress tells how far a sync has come.
+// Progress is the progress of a sync or of another long request.
 type Progress struct {
 	Objects      uint64 `json:"objects"`
 	ObjectsTotal uint64 `json:"objects_total"`
 	Bytes        uint64 `json:"bytes"`
-	// BytesTotal is how many bytes there were to copy when the copying began or went on;
-	// zero if that is not known.
+	// BytesTotal is how many bytes were left to copy when the copying began or resumed, or zero if unknown.
 	BytesTotal uint64 `json:"bytes_total,omitempty"`
 	// Rate is in bytes per second, over the last few seconds.
 	Rate float64 `json:"rate,omitempty"`

@@ -21,7 +21,7 @@ type Handler struct {
 	handle  func(context.Context, *response) (reply any, err error)
 }
 
-// On makes a handler of a function. Its errors are answered by their code.
+// On returns a handler that calls f. Errors are answered with their code.
 func On[Request, Reply any](subject string, f func(context.Context, Request) (Reply, error)) Handler {
 	return Handler{Subject: subject, handle: func(ctx context.Context, r *response) (any, error) {
 		request, err := decodeRequest[Request](subject, r.request.Data)
@@ -32,15 +32,15 @@ func On[Request, Reply any](subject string, f func(context.Context, Request) (Re
 	}}
 }
 
-// OnEach is [On] for what each process knows of itself: all who serve the subject answer.
+// OnEach is [On] for a request about each process: all servers of the subject reply.
 func OnEach[Request, Reply any](subject string, f func(context.Context, Request) (Reply, error)) Handler {
 	h := On(subject, f)
 	h.each = true
 	return h
 }
 
-// OnShared is [On] for requests whose subject names a pool, as [SharedResolve] does: one that
-// asks for another pool is refused, because its sender was let ask for that one alone.
+// OnShared is [On] for requests whose subject names a pool, such as api.SharedResolve. It rejects a request whose body
+// names another pool, because the sender's permission covers only the subject's.
 func OnShared[Request, Reply any](subjects string, pool func(Request) string, f func(context.Context, Request) (Reply, error)) Handler {
 	return Handler{Subject: subjects, handle: func(ctx context.Context, r *response) (any, error) {
 		subject := r.request.Subject
@@ -55,8 +55,8 @@ func OnShared[Request, Reply any](subjects string, pool func(Request) string, f 
 	}}
 }
 
-// OnLong makes a handler of a function whose work may take hours: nothing bounds it but
-// the end of serving, and its sender hears every second what the function told last.
+// OnLong returns a handler for work that may take hours. Only the end of serving bounds it. Every second the caller
+// receives the progress that f last reported.
 func OnLong[Request, Reply any](subject string, f func(ctx context.Context, r Request, tell func(Progress)) (Reply, error)) Handler {
 	return Handler{Subject: subject, long: true, handle: func(ctx context.Context, r *response) (any, error) {
 		request, err := decodeRequest[Request](subject, r.request.Data)
@@ -69,8 +69,8 @@ func OnLong[Request, Reply any](subject string, f func(ctx context.Context, r Re
 	}}
 }
 
-// OnSeries makes a handler of a function that answers with several messages of its own
-// form. Its error is answered in the form of this package; see [AnsweredError].
+// OnSeries returns a handler that replies with several messages in its own format. Its error is sent in the format of
+// this package; see [AnsweredError].
 func OnSeries[Request any](subject string, f func(ctx context.Context, r Request, send func([]byte) error) error) Handler {
 	return Handler{Subject: subject, series: true, handle: func(ctx context.Context, r *response) (any, error) {
 		request, err := decodeRequest[Request](subject, r.request.Data)
@@ -81,8 +81,8 @@ func OnSeries[Request any](subject string, f func(ctx context.Context, r Request
 	}}
 }
 
-// Amended returns handlers of which the one for a subject has its reply changed before that is sent: by
-// who knows more of what is described than the one that describes it.
+// Amended changes the handler for a subject so that amend edits its reply before it is sent. It lets a service add
+// details that the original handler does not have.
 func Amended[Reply any](handlers []Handler, subject string, amend func(*Reply)) []Handler {
 	i := slices.IndexFunc(handlers, func(h Handler) bool { return h.Subject == subject })
 	answer := handlers[i].handle
@@ -97,7 +97,7 @@ func Amended[Reply any](handlers []Handler, subject string, amend func(*Reply)) 
 	return handlers
 }
 
-// respond leads a request from its taking to its end.
+// respond handles a request from its taking to its last frame.
 func (h Handler) respond(ctx context.Context, r *response) error {
 	defer r.close()
 	if !r.take(ctx) {
@@ -105,7 +105,7 @@ func (h Handler) respond(ctx context.Context, r *response) error {
 	}
 	reply, err := h.handle(withReads(withAsker(ctx, r.request.Reply), r.request.Header), r)
 	if h.series && err == nil {
-		return nil // its parts say which is the last
+		return nil // the parts themselves mark the last one
 	}
 	err = r.end(encodeAnswer(reply, err))
 	if errors.Is(err, nats.ErrMaxPayload) {

@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// A service of the first release drops a journal that is reset. It refuses who expects that it is kept.
+// A service of release 0.1.0 drops a journal that is reset. It rejects a request that expects the journal to be kept.
 func TestResetIsRefusedWhereNothingIsKept(t *testing.T) {
 	asked, err := json.Marshal(api.JournalResetRequest{})
 	if err != nil {

@@ -7,16 +7,16 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// The first release has the same frames in another form. A request has a header for each term,
-// and the kind of a message follows from those terms and from its shape:
+// This file supports release 0.1.0, which has the same frames in another format. A request has a header for each
+// option, and the kind of a message follows from those options and from its shape:
 //
 //	taken     an empty message with a reply subject
 //	returned  the pace subject in legacyTakeHeader
 //	progress  {"progress":…}
-//	part      the data; with termParts, behind legacyMore
-//	end       the data; with termParts, behind legacyLast
+//	part      the data; with optionParts, after legacyMore
+//	end       the data; with optionParts, after legacyLast
 //
-// Without terms that leaves the bare answer, which is what a plain NATS request expects.
+// Without options that leaves the bare answer, which is what a plain NATS request expects.
 const (
 	legacyTakeHeader = "Tidemark-Take"
 	legacyMore       = 'm'
@@ -37,7 +37,7 @@ func legacyHeaders() [4]legacyHeader {
 	}
 }
 
-// setLegacyTerms states terms in a request's header.
+// setLegacyOptions sets a header for each option.
 func setLegacyTerms(header nats.Header, t terms) {
 	for _, h := range legacyHeaders() {
 		if t.has(h.term) {
@@ -56,7 +56,7 @@ func legacyTerms(header nats.Header) (t terms) {
 	return t
 }
 
-// legacyMessage translates a frame for an asker that has not announced the exchange.
+// legacyMessage translates a frame for a caller that has not announced the exchange.
 func legacyMessage(f frame, t terms) nats.Msg {
 	data := f.data
 	switch {
@@ -72,7 +72,8 @@ func legacyMessage(f frame, t terms) nats.Msg {
 	return nats.Msg{Reply: f.pace, Data: data}
 }
 
-// legacyFrame reverses [legacyMessage]. A service that ignores the terms sends the bare answer, which is an end.
+// legacyFrame reverses [legacyMessage]. A service that ignores the options sends the bare answer, which is an end
+// frame.
 func legacyFrame(msg *nats.Msg, t terms) frame {
 	data := msg.Data
 	switch {

@@ -11,8 +11,8 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// TestLong: who asks for it hears how the work goes on, for longer than it would bear
-// silence; who does not gets the answer alone.
+// TestLong: a caller that requests progress receives it for longer than its silence timeout. Other callers get only the
+// answer.
 func TestLong(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()

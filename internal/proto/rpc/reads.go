@@ -10,11 +10,11 @@ import (
 	"tidemark/events"
 )
 
-// readsHeader says which revision of a journal the sender of a request reads. It is no field, because a source of
-// the first release refuses fields that it does not know, and passes over headers.
+// readsHeader carries the journal revision that the sender of a request can read. It is not a field, because a source
+// of release 0.1.0 rejects unknown fields but ignores headers.
 const readsHeader = "Tidemark-Reads"
 
-// readsKey is under what a request's context holds its [Reads].
+// readsKey is the context key of [Reads].
 type readsKey struct{}
 
 // followerHeader returns the header of a request of [CallReading].
@@ -29,7 +29,7 @@ func followerHeader(ctx context.Context, reads events.Revision) nats.Header {
 	return header
 }
 
-// Reads returns what the sender of a request has said that it reads.
+// Reads returns the revision that the sender of a request can read.
 func Reads(ctx context.Context) events.Revision {
 	reads, _ := ctx.Value(readsKey{}).(events.Revision)
 	return reads
@@ -49,33 +49,33 @@ func withReads(ctx context.Context, header nats.Header) context.Context {
 	return context.WithValue(ctx, readsKey{}, events.Revision(reads))
 }
 
-// lagAllowedHeader carries [events.PositionCommitted.LagAllowed]; see readsHeader for why it is no field.
+// lagAllowedHeader carries [events.PositionCommitted.LagAllowed]. See readsHeader for why it is not a field.
 const lagAllowedHeader = "Tidemark-Lag-Allowed"
 
 type lagAllowedKey struct{}
 
-// WithLagAllowed makes [CallReading] say how far the sender may be behind.
+// WithLagAllowed makes [CallReading] send how far the sender may lag.
 func WithLagAllowed(ctx context.Context, lag time.Duration) context.Context {
 	return context.WithValue(ctx, lagAllowedKey{}, lag)
 }
 
-// LagAllowed returns how far the sender of a request may be behind; zero if it does not say.
+// LagAllowed returns how far the sender of a request may lag, or zero if it sent no value.
 func LagAllowed(ctx context.Context) time.Duration {
 	lag, _ := ctx.Value(lagAllowedKey{}).(time.Duration)
 	return lag
 }
 
-// historyStartsHeader carries [events.PositionCommitted.Starts]; see readsHeader for why it is no field.
+// historyStartsHeader carries [events.PositionCommitted.Starts]. See readsHeader for why it is not a field.
 const historyStartsHeader = "Tidemark-History-Starts"
 
 type historyStartsKey struct{}
 
-// WithHistoryStarts makes [CallReading] say where the histories of the sender and its followers start.
+// WithHistoryStarts makes [CallReading] send where the histories of the sender and its followers start.
 func WithHistoryStarts(ctx context.Context, starts events.HistoryStarts) context.Context {
 	return context.WithValue(ctx, historyStartsKey{}, starts)
 }
 
-// HistoryStarts returns those of a request's sender; none if it does not say.
+// HistoryStarts returns the starts that the sender of a request has sent, if any.
 func HistoryStarts(ctx context.Context) events.HistoryStarts {
 	starts, _ := ctx.Value(historyStartsKey{}).(events.HistoryStarts)
 	return starts

@@ -13,26 +13,26 @@ import (
 )
 
 const (
-	// goTime is how long a member that has taken a request waits for wordGo.
+	// goTimeout is how long a member that has taken a request waits for controlGo.
 	goTime = 5 * time.Second
-	// paceSilence is how long the sender of a series waits for any word: an asker that is gone holds up
-	// nothing for longer. The first word comes when the first part has arrived, which a slow link delays.
+	// paceTimeout is how long the sender of a series waits for any control message, so that a vanished caller blocks
+	// nothing for longer. The first one comes after the first part has arrived, which a slow link delays.
 	paceSilence = 30 * time.Second
-	// progressInterval is how often the asker of a long request hears of it, so that silence
-	// means that nobody works on it any more.
+	// progressInterval is how often the caller of a long request receives progress, so that silence means that the work
+	// has stopped.
 	progressInterval = time.Second
 	// partBytes bounds the pieces of an answer, well below what any server allows in a message.
 	partBytes = 512 << 10
 )
 
-// response is the service's end of one request: it sends the frames and hears the words.
+// response is the service's end of one request. It sends the frames and receives the control messages.
 type response struct {
 	nc      *nats.Conn
 	request *nats.Msg
 	terms   terms
-	legacy  bool               // the asker has not announced the exchange
+	legacy  bool               // the caller has not announced the exchange
 	pace    *nats.Subscription // of a paced series, from its first part on
-	silence time.Duration      // see paceSilence
+	silence time.Duration      // see paceTimeout
 }
 
 func newResponse(nc *nats.Conn, request *nats.Msg) *response {
@@ -59,8 +59,8 @@ func (r *response) send(f frame) error {
 	return r.request.RespondMsg(&msg)
 }
 
-// take reports whether the request is to be executed: its asker is there, and has not turned to
-// another member. It returns the request to the asker if ctx ends before that is known.
+// take reports whether to execute the request: its caller is still waiting, and has not chosen another member. If ctx
+// ends before that is known, it returns the request to the caller.
 func (r *response) take(ctx context.Context) bool {
 	if !r.terms.has(termTake) {
 		return true
@@ -80,7 +80,7 @@ func (r *response) take(ctx context.Context) bool {
 	return err == nil
 }
 
-// progress sends what tell was given last, every progressInterval. Nothing is sent once stop has returned.
+// progress sends the last value passed to report, every progressInterval. Nothing is sent once stop has returned.
 func (r *response) progress(ctx context.Context) (tell func(Progress), stop func()) {
 	if !r.terms.has(termProgress) {
 		return func(Progress) {}, func() {}
@@ -99,7 +99,7 @@ func (r *response) progress(ctx context.Context) (tell func(Progress), stop func
 			case <-tick.C:
 				data, _ := json.Marshal(newest.Load()) // numbers always encode
 				if r.send(frame{kind: frameProgress, data: data}) != nil {
-					return // the end will meet the same error, and report it
+					return // the end frame will get the same error, and report it
 				}
 			}
 		}
@@ -107,7 +107,7 @@ func (r *response) progress(ctx context.Context) (tell func(Progress), stop func
 	return func(p Progress) { newest.Store(&p) }, func() { cancel(); sending.Wait() }
 }
 
-// part sends a message of a series, when the asker wants it.
+// part sends a message of a series, once the caller has requested it.
 func (r *response) part(ctx context.Context, data []byte) (err error) {
 	switch {
 	case !r.terms.has(termPaced):
@@ -135,7 +135,8 @@ func (r *response) awaitNext(ctx context.Context) error {
 	}
 }
 
-// end sends the answer. Its pieces are not paced: a list is small beside what a connection may have under way.
+// end sends the answer. Its pieces are not paced, because a list is small compared with what a connection may have in
+// flight.
 func (r *response) end(answer []byte) error {
 	for ; r.terms.has(termParts) && len(answer) > partBytes; answer = answer[partBytes:] {
 		if err := r.send(frame{kind: framePart, data: answer[:partBytes]}); err != nil {

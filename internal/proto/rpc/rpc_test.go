@@ -290,9 +290,8 @@ func TestShared(t *testing.T) {
 	}
 }
 
-// TestServingBeginsAnew: requests that arrive while their server ends and begins again are
-// answered or refused as not ready at once, or find nobody. None stays without an answer, also
-// of those that are to be taken first.
+// TestServingRestarts: requests that arrive while their server stops and restarts are answered, rejected as not ready
+// at once, or find no responder. None stays unanswered, including those that must be taken first.
 func TestServingBeginsAnew(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -344,8 +343,8 @@ func beginAnew(t *testing.T, call func(context.Context, *nats.Conn, string, any)
 	t.Logf("%d answered, %d refused as not ready, %d found nobody", counts[0].Load(), counts[1].Load(), counts[2].Load())
 }
 
-// TestServingEndsWithoutALink: what is no longer served when a lost connection comes back is
-// nobody's, and gets no share of the requests once it is served anew.
+// TestServingEndsWithoutALink: a subscription that ended while the connection was lost is not restored, and gets no
+// share of the requests once the subject is served again.
 func TestServingEndsWithoutALink(t *testing.T) {
 	t.Parallel()
 	site := sitetest.Start(t, "east")

@@ -8,11 +8,11 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// Series is the answer to a request of [OnSeries]. Its receiver asks for every message after the
-// first, so that what is large neither fills a slow link for long nor comes faster than it is wanted.
+// Series is the answer to a request of [OnSeries]. The receiver requests every message after the first, so that a large
+// transfer neither occupies a slow link for long nor arrives faster than it is consumed.
 type Series struct {
 	exchange *exchange
-	asked    int // how many messages are on their way
+	asked    int // messages requested and not yet received
 }
 
 // CallSeries sends a request that is answered with a series.
@@ -25,20 +25,20 @@ func CallSeries(nc *nats.Conn, subject string, request any) (*Series, error) {
 	if err != nil {
 		return nil, fmt.Errorf("ask for %s: %w", subject, err)
 	}
-	return &Series{exchange: x, asked: 1}, nil // the first comes by itself
+	return &Series{exchange: x, asked: 1}, nil // the first is sent without a request
 }
 
-// Ask asks for one more message, beside those that are on their way.
+// Request requests one more message, in addition to the pending ones.
 func (s *Series) Ask() error {
 	s.asked++
 	return s.exchange.say(wordNext)
 }
 
-// Asked returns how many messages are on their way.
+// Pending returns how many messages are requested and not yet received.
 func (s *Series) Asked() int { return s.asked }
 
-// Next returns the next message of the series, for which it waits until ctx ends; it asks for it
-// if none is on its way. The error that the series ended with is returned as [AnsweredError] has it.
+// Next waits, until ctx ends, for the next message of the series. It requests one if none is pending. If the series has
+// failed, it returns the error as decoded by [AnsweredError].
 func (s *Series) Next(ctx context.Context) ([]byte, error) {
 	if s.asked == 0 {
 		if err := s.Ask(); err != nil {
@@ -53,8 +53,7 @@ func (s *Series) Next(ctx context.Context) ([]byte, error) {
 	return f.data, err
 }
 
-// KeepAlive calls f, which may take its time, while the sender is told that the receiver is
-// still there.
+// KeepAlive calls f, which may be slow, and meanwhile sends keep-alives to the sender.
 func (s *Series) KeepAlive(f func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- f() }()
@@ -65,11 +64,10 @@ func (s *Series) KeepAlive(f func() error) error {
 		case err := <-done:
 			return err
 		case <-tick.C:
-			_ = s.exchange.remind() // the connection is gone: Next will say so
+			_ = s.exchange.remind() // the connection is gone, which Next will report
 		}
 	}
 }
 
-// Close ends the receiving. A sender that has more is told by the server that nobody
-// listens.
+// Close stops receiving. If the sender has more, the server reports to it that there is no subscriber.
 func (s *Series) Close() { s.exchange.close() }

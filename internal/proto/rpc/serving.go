@@ -17,8 +17,8 @@ import (
 // in the subscription.
 const requestsMax = 64
 
-// requestTime bounds the handling of one request: a client that waits longer has a
-// timeout of its own, and nobody holds a handler for ever.
+// requestTimeout bounds the handling of one request, so that no request occupies a handler forever. A caller that waits
+// longer has its own timeout.
 const requestTime = 60 * time.Second
 
 // Serve answers requests until the returned function is called, which waits for the
@@ -36,12 +36,12 @@ func Serve(ctx context.Context, nc *nats.Conn, log *slog.Logger, handlers ...Han
 	return s.stop, nil
 }
 
-// subscribe returns when the server knows of a subscription for each handler.
+// subscribe returns when the server has a subscription for each handler.
 func (s *serving) subscribe(handlers []Handler, one func(h Handler, queue string) (*nats.Subscription, error)) error {
 	for _, h := range handlers {
 		queue := "tidemark"
 		if h.each {
-			queue = nuid.Next() // shared with nobody
+			queue = nuid.Next() // a queue group of its own
 		}
 		sub, err := one(h, queue)
 		if err != nil {
@@ -63,7 +63,7 @@ type serving struct {
 	longSlots     chan struct{} // of requests that may go on for hours
 	answered      func()        // is called after each request; it may be nil
 
-	// mu makes sure that no handler starts once stop waits for those that run.
+	// mu ensures that no handler starts once stop waits for the running ones.
 	mu      sync.Mutex
 	stopped bool
 	running sync.WaitGroup
@@ -110,8 +110,8 @@ func (s *serving) answer(h Handler, msg *nats.Msg) {
 	})
 }
 
-// bounded returns the context of a request. Its cancel is to be called, or it stays until
-// serving ends. The asker of a paced series decides how long that takes.
+// bounded returns the context of a request. The caller must cancel it, or it leaks until serving ends. A paced series
+// has no timeout, because its receiver determines how long it takes.
 func (s *serving) bounded(h Handler, r *response) (context.Context, context.CancelFunc) {
 	if h.long || h.series && r.terms.has(termPaced) {
 		return context.WithCancel(s.ctx)
@@ -119,8 +119,8 @@ func (s *serving) bounded(h Handler, r *response) (context.Context, context.Canc
 	return context.WithTimeout(s.ctx, requestTime)
 }
 
-// refuseLate answers a request that arrived while serving ended: its sender would wait for
-// an answer that nobody gives. Who waits for its request to be taken asks again by itself.
+// refuseLate rejects a request that arrived while serving was ending, so that its caller does not wait in vain. A
+// caller that waits for its request to be taken retries on its own.
 func (s *serving) refuseLate(h Handler, r *response) {
 	if r.terms.has(termTake) {
 		return
@@ -131,24 +131,22 @@ func (s *serving) refuseLate(h Handler, r *response) {
 	}
 }
 
-// Answerable reports whether an answer may go to a subject: not where facts, requests or the
-// server's own commands are. The server lets a user name any subject for the reply, also one
-// that the user may not publish to, and the service may.
+// Answerable reports whether an answer may be sent to a subject. It excludes the subjects of facts, requests and server
+// commands. The server lets a user name any reply subject, even one to which only the service may publish.
 func Answerable(reply string) bool {
 	return !strings.HasPrefix(reply, "tidemark.") && !strings.HasPrefix(reply, "$")
 }
 
-// stop ends the subscriptions and waits for the handlers that run. What the server has
-// sent before it hears of that still arrives, and is refused; nobody waits for it.
+// stop ends the subscriptions and waits for the running handlers. Requests that the server sent before it processed the
+// unsubscribe still arrive and are rejected. stop does not wait for those.
 func (s *serving) stop() {
 	for _, sub := range s.subscriptions {
 		end := sub.Drain
 		if !s.nc.IsConnected() {
-			// Nothing can arrive; and what is being drained would be subscribed to anew at the
-			// server when the connection is back, for nobody.
+			// Nothing can arrive. A draining subscription would also be restored on reconnect, with no handler.
 			end = sub.Unsubscribe
 		}
-		_ = end() // the connection is gone: so is the subscription
+		_ = end() // fails only if the connection, and so the subscription, is gone
 	}
 	s.cancel()
 	s.mu.Lock()

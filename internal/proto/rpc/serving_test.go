@@ -40,8 +40,7 @@ func (w *watched) AfterFunc(func()) (stop func() bool) {
 	return func() bool { w.waiting.Add(-1); return true }
 }
 
-// TestRequestLeavesNothingBehind: who serves for months holds nothing of a request that was
-// answered.
+// TestRequestLeaksNothing: a server that runs for months retains nothing of an answered request.
 func TestRequestLeavesNothingBehind(t *testing.T) {
 	s := newServing(t.Context(), nil, slog.New(slog.DiscardHandler))
 	life := &watched{Context: s.ctx}

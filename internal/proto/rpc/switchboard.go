@@ -8,9 +8,9 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// Switchboard serves like [Serve], for a service that has tens of subjects for each of thousands of directories.
-// nats.go keeps a goroutine for each subscription with a callback, whose stack takes memory and is scanned by every
-// collection. Here all subscriptions deliver to one channel, and a subject has a goroutine only while requests wait.
+// Mux serves like [Serve], for a service that has tens of subjects for each of thousands of directories. nats.go runs a
+// goroutine for each subscription with a callback, whose stack takes memory and is scanned by every garbage collection.
+// Here all subscriptions deliver to one channel, and a subject has a goroutine only while requests wait.
 type Switchboard struct {
 	nc    *nats.Conn
 	log   *slog.Logger
@@ -21,16 +21,16 @@ type Switchboard struct {
 	lines map[*nats.Subscription]*line
 }
 
-// line is one subscription, and its requests that wait for their turn, in order. The first is being handed over.
+// requestQueue has the waiting requests of one subscription, in order. The first is being passed to its handler.
 type line struct {
 	serving  *serving
 	handler  Handler
 	waiting  []*nats.Msg
 	bytes    int
-	dropping bool // requests, since it was last empty
+	dropping bool // it has dropped requests since it was last empty
 }
 
-// NewSwitchboard returns one that ends with the connection.
+// NewMux returns a Mux that stops when the connection closes.
 func NewSwitchboard(nc *nats.Conn, log *slog.Logger) *Switchboard {
 	return &Switchboard{nc: nc, log: log, lines: map[*nats.Subscription]*line{}}
 }
@@ -52,7 +52,7 @@ func (b *Switchboard) Serve(ctx context.Context, log *slog.Logger, answered func
 		}
 	}
 	err = s.subscribe(handlers, func(h Handler, queue string) (*nats.Subscription, error) {
-		b.mu.Lock() // or the first request might find no line
+		b.mu.Lock() // otherwise the first request might find no queue
 		defer b.mu.Unlock()
 		sub, err := b.nc.ChanQueueSubscribe(h.Subject, queue, b.calls)
 		if err == nil {
@@ -67,7 +67,7 @@ func (b *Switchboard) Serve(ctx context.Context, log *slog.Logger, answered func
 	return stop, nil
 }
 
-// operate waits for no handler, so that one directory holds up no other.
+// dispatch routes requests to their queues. It waits for no handler, so that one directory cannot block another.
 func (b *Switchboard) operate(closed <-chan nats.Status) {
 	if b.nc.IsClosed() {
 		return
@@ -86,7 +86,7 @@ func (b *Switchboard) operate(closed <-chan nats.Status) {
 	}
 }
 
-// connect puts a request in its line, which has the bounds of a subscription. It reports false if there is none any more.
+// enqueue adds a request to its queue, which has the limits of a subscription. It reports false if the queue is gone.
 func (b *Switchboard) connect(msg *nats.Msg) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -108,7 +108,7 @@ func (b *Switchboard) connect(msg *nats.Msg) bool {
 	return true
 }
 
-// handOver starts the handlers of a line's requests, from the first on, until none waits.
+// drain starts the handlers of a queue's requests, in order, until the queue is empty.
 func (b *Switchboard) handOver(l *line, msg *nats.Msg) {
 	for msg != nil {
 		l.serving.answer(l.handler, msg)

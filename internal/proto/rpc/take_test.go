@@ -74,7 +74,7 @@ func TestHungMember(t *testing.T) {
 	}
 }
 
-// TestTaken: who gets no answer in time is told whether the request was taken up.
+// TestTaken: a caller that times out can tell whether the request was taken up.
 func TestTaken(t *testing.T) {
 	t.Parallel()
 	nc := conn(t)
@@ -90,7 +90,7 @@ func TestTaken(t *testing.T) {
 	}
 	for subject, taken := range map[string]bool{"test.work": true, "test.hang": false, "test.nobody": false} {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		if taken { // who waits gives up as soon as it is, however long that takes
+		if taken { // the caller gives up as soon as it is, however long that takes
 			cancel()
 			ctx, cancel = context.WithCancel(within(t))
 			go func() { <-begun; cancel() }()

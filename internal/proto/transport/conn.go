@@ -1,11 +1,11 @@
-// Package transport carries frames between a client and the owner of a directory: in order, each once, or the pipe
-// breaks and both ends notice.
+// Package transport carries frames between a client and the owner of a directory. Frames arrive in order and exactly
+// once, or the connection breaks and both ends notice.
 //
-// The owner makes an [Offer] in its answer to a NATS request, so a pipe is open to whoever NATS lets ask. It runs
-// over NATS (nats.go). A client that has come straight to the owner's NATS server on the same machine gets a unix
-// socket instead (socket.go), which spares each request two trips through that server.
+// The owner makes an [Offer] in its reply to a NATS request, so NATS permissions decide which clients can connect. A
+// connection runs over NATS (nats.go). A client that is connected directly to the owner's NATS server on the same
+// machine gets a unix socket instead (offer.go), which spares each request two trips through that server.
 //
-// On either, a frame is its length in 4 bytes and then its bytes. An empty one is a sign of life.
+// On both, a frame is its length in 4 bytes and then its bytes. An empty frame is a heartbeat.
 package transport
 
 import (
@@ -27,42 +27,43 @@ const (
 	// FrameMax bounds a frame, in bytes.
 	FrameMax    = 4 << 20
 	lengthBytes = 4
-	// unsentMax bounds what waits for a peer that does not read. Clients ask for far less at a time.
+	// unsentMax bounds the buffer for a peer that does not read. Clients request far less at a time.
 	unsentMax = 64 << 20
-	// A buffer for reading begins small and grows with the load: most pipes are idle.
+	// A read buffer starts small and grows with the load, because most connections are idle.
 	readMin, readMax = 16 << 10, 512 << 10
 
-	// A pipe is given up when nothing came for so many pulses. They are counted, not timed, so an end that was
-	// stopped itself does not blame the other.
+	// A connection is broken after missedHeartbeatsMax intervals without input. The intervals are counted, not timed, so
+	// an end that was itself suspended does not blame the other.
 	pulse        = 500 * time.Millisecond
 	silentPulses = 5
-	// SilenceTime is how long that takes at least.
+	// SilenceTimeout is the minimum time that this takes.
 	SilenceTime = silentPulses * pulse
 )
 
-// Why a pipe has broken.
+// The reasons why a connection breaks.
 var (
 	ErrSilent  = errors.New("the other end has fallen silent")
 	errClosed  = errors.New("the pipe was closed")
 	errClogged = errors.New("the other end takes nothing")
 )
 
-// Conn is one end of a pipe. One goroutine reads; any may send, and none of those waits for the other end.
+// Conn is one end of a connection. One goroutine reads. Any goroutine may send, and sending never waits for the other
+// end.
 type Conn struct {
 	stream   io.ReadWriteCloser
 	shortcut *sockwrite.Writer
 
-	in         []byte // in[from:to] has come and was not taken
+	in         []byte // in[from:to] is received and not yet consumed
 	from, to   int
-	waits      atomic.Bool  // for the stream
-	quiet      atomic.Int32 // pulses of that
+	waits      atomic.Bool  // a read of the stream is blocked
+	quiet      atomic.Int32 // heartbeat intervals without input
 	kick, done chan struct{}
 
 	mu      sync.Mutex
 	out     []byte
-	writing bool // what was out before is on its way
-	spoke   bool // since the last pulse
-	last    bool // the pipe ends when out is written
+	writing bool // the previous out is being written
+	spoke   bool // since the last heartbeat interval
+	last    bool // the connection ends when out is written
 	err     error
 }
 
@@ -88,8 +89,8 @@ func (c *Conn) Put(build func([]byte) []byte) {
 	}
 }
 
-// Flush has what was put sent. With alone the caller does that itself if it takes no waiting, which is quickest when
-// nothing follows. Otherwise frames gather while the writer wakes.
+// Flush sends the buffered frames. With alone, the caller writes them itself if that does not block, which is fastest
+// when nothing follows. Otherwise frames accumulate while the writer goroutine wakes.
 func (c *Conn) Flush(alone bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -132,7 +133,7 @@ func (c *Conn) write() {
 			_, err = c.stream.Write(out)
 		}
 		c.mu.Lock()
-		// What the other end has sent before it closed its socket is still to be read.
+		// Data that the other end sent before it closed its socket must still be read.
 		hungUp := errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET)
 		if c.writing, c.last = false, c.last || hungUp; !hungUp && (err != nil || last) {
 			c.breakLocked(cmp.Or(err, errClosed))
@@ -144,7 +145,7 @@ func (c *Conn) write() {
 	}
 }
 
-// watch gives signs of life, and looks for the other end's.
+// watch sends heartbeats, and checks for those of the other end.
 func (c *Conn) watch() {
 	for {
 		select {
@@ -166,7 +167,7 @@ func (c *Conn) watch() {
 	}
 }
 
-// Next returns the next frame, which is valid until the next call, or why the pipe has broken.
+// Next returns the next frame, which is valid until the next call, or why the connection has broken.
 func (c *Conn) Next() ([]byte, error) {
 	for {
 		need, whole := c.front()
@@ -197,7 +198,7 @@ func (c *Conn) More() bool {
 	}
 }
 
-// front returns how many bytes the first frame takes as far as is known, and whether they are there.
+// front returns the size of the first frame as far as it is known, and whether the frame is complete.
 func (c *Conn) front() (need int, whole bool) {
 	if need = lengthBytes; c.to-c.from >= need {
 		need += int(binary.BigEndian.Uint32(c.in[c.from:]))
@@ -219,7 +220,7 @@ func (c *Conn) fill(need int) error {
 	return err
 }
 
-// Finish ends the pipe once what was put is sent.
+// Finish ends the connection once the buffered frames are sent.
 func (c *Conn) Finish() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -227,10 +228,10 @@ func (c *Conn) Finish() {
 	c.wake()
 }
 
-// Close ends the pipe at once.
+// Close ends the connection at once.
 func (c *Conn) Close() { _ = c.Break(errClosed) }
 
-// Break ends the pipe for a reason, and returns the first that there was.
+// Break ends the connection with an error, and returns the first error that ended it.
 func (c *Conn) Break(why error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -242,9 +243,9 @@ func (c *Conn) breakLocked(why error) {
 	if c.err == nil {
 		c.err, c.out = why, nil
 		close(c.done)
-		go c.stream.Close() // it may wait for a link that is dead, and nothing depends on it
+		go c.stream.Close() // it may block on a dead link, and nothing depends on it
 	}
 }
 
-// Done is closed when the pipe has ended.
+// Done is closed when the connection has ended.
 func (c *Conn) Done() <-chan struct{} { return c.done }

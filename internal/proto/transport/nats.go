@@ -14,13 +14,14 @@ import (
 const (
 	numberBytes = 8
 	chunkMax    = 256 << 10
-	// chunksWaiting is above what a client's requests in flight make. More are dropped, which breaks the pipe.
+	// chunksWaiting exceeds the messages that a client's requests in flight can produce. Further ones are dropped, which
+	// breaks the connection.
 	chunksWaiting = 1024
 )
 
 var errGap = errors.New("NATS has dropped a message")
 
-// messages is a stream of bytes over NATS.
+// natsStream is a stream of bytes over NATS.
 type messages struct {
 	nc     *nats.Conn
 	to     string
@@ -29,8 +30,8 @@ type messages struct {
 	closed chan struct{}
 	once   sync.Once
 
-	rest        []byte // of the last message that came
-	err         error  // of the next Read: what came before it is whole
+	rest        []byte // the unread part of the last message
+	err         error  // for the next Read; the data before it is intact
 	heard, sent uint64
 	out         []byte
 }
@@ -42,7 +43,7 @@ func subscribe(nc *nats.Conn, subject, to string) (*messages, error) {
 	return m, err
 }
 
-// take makes a message the one that is read.
+// load checks a message's number, and makes it the current message.
 func (m *messages) take(msg *nats.Msg) error {
 	m.heard++
 	switch {
@@ -55,7 +56,7 @@ func (m *messages) take(msg *nats.Msg) error {
 	return nil
 }
 
-// Read takes what has come, and waits only while that is nothing.
+// Read returns the data that has arrived, and blocks only if there is none.
 func (m *messages) Read(p []byte) (n int, err error) {
 	if m.err != nil {
 		return 0, m.err
@@ -93,10 +94,10 @@ func (m *messages) Close() error {
 	return m.nc.Publish(m.to, nil)
 }
 
-// abandon is Close of a stream that the other end does not use.
+// abandon is Close for a stream that the other end does not use.
 func (m *messages) abandon() {
 	m.once.Do(func() {
 		close(m.closed)
-		_ = m.sub.Unsubscribe() // the connection is gone: so is the subscription
+		_ = m.sub.Unsubscribe() // fails only if the connection, and so the subscription, is gone
 	})
 }

@@ -8,21 +8,21 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// Offer is how a client reaches the owner's end of one pipe.
+// Offer describes how a client reaches the owner's end of one connection.
 type Offer struct {
 	Subject string  `json:"subject"`
 	Socket  *Socket `json:"socket,omitempty"`
 }
 
-// Offered is the owner's end before the client has come.
+// Offered is the owner's end before the client has connected.
 type Offered struct {
 	Offer
 	messages *messages
 	listener net.Listener // nil: there is no socket
 }
 
-// Make offers a pipe at a subject below a prefix, to a client that listens at inbox. via is the URL at which the
-// owner's NATS server takes connections, or those of several with commas. [Offered.Accept] must follow.
+// Make offers a connection, at a subject below prefix, to a client that listens at inbox. via is the URL of the owner's
+// NATS server, or several separated by commas. The caller must then call [Offered.Accept].
 func Make(ctx context.Context, nc *nats.Conn, prefix, inbox, via string) (*Offered, error) {
 	o := &Offered{Offer: Offer{Subject: prefix + rand.Text()}}
 	var err error
@@ -33,7 +33,7 @@ func Make(ctx context.Context, nc *nats.Conn, prefix, inbox, via string) (*Offer
 	return o, nil
 }
 
-// Accept waits for the client to come either way, until ctx ends.
+// Accept waits for the client to connect over NATS or the socket, until ctx ends.
 func (o *Offered) Accept(ctx context.Context) (*Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -57,7 +57,7 @@ func (o *Offered) Accept(ctx context.Context) (*Conn, error) {
 	return nil, err
 }
 
-// Dial asks for a pipe: ask tells the owner the inbox, and returns its offer.
+// Dial opens a connection. request sends the inbox to the owner, and returns the owner's offer.
 func Dial(ctx context.Context, nc *nats.Conn, ask func(inbox string) (Offer, error)) (*Conn, error) {
 	m, err := subscribe(nc, nc.NewInbox(), "")
 	if err != nil {
@@ -74,6 +74,6 @@ func Dial(ctx context.Context, nc *nats.Conn, ask func(inbox string) (Offer, err
 	}
 	m.to = offer.Subject
 	c := newConn(m)
-	c.Send(false, func(b []byte) []byte { return b }) // which tells the owner the way
+	c.Send(false, func(b []byte) []byte { return b }) // shows the owner that the client chose NATS
 	return c, nil
 }

@@ -93,7 +93,7 @@ func TestFramesArriveInOrderEitherWay(t *testing.T) {
 					t.Fatalf("frame %d has %d bytes, not %d: %v", i, len(got), size, err)
 				}
 			}
-			// A socket that is closed with a sign of life unread is reset, behind what it has sent.
+			// A socket that is closed with an unread heartbeat is reset, after the data that it has sent.
 			if _, err := owner.Next(); !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) {
 				t.Errorf("at the end: %v", err)
 			}

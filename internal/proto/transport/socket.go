@@ -13,21 +13,21 @@ import (
 	"time"
 )
 
-// knockTime bounds the exchange of secrets.
+// handshakeTimeout bounds the exchange of secrets.
 const knockTime = time.Second
 
-// Socket is an abstract unix socket for one connection. Any process of the machine may find it, so each end shows
-// the other a secret that has come through NATS.
+// Socket is an abstract unix socket for one connection. Any process on the machine can find it, so each end presents a
+// secret that was passed through NATS.
 type Socket struct {
 	Name   string `json:"name"`
 	Knock  string `json:"knock"`
 	Answer string `json:"answer"`
-	// Ports are those of the owner's NATS servers. A client that is connected to another was sent through a tunnel or
-	// a proxy, and keeps to that.
+	// Ports are the ports of the owner's NATS servers. A client that is connected to another port goes through a tunnel or
+	// a proxy, and must not bypass it.
 	Ports []string `json:"ports"`
 }
 
-// listen returns nil where there can be no such socket.
+// listen opens the socket. It returns nil if that is not possible.
 func listen(ctx context.Context, via string) (*Socket, net.Listener) {
 	s := &Socket{Name: "@tidemark-" + rand.Text(), Knock: rand.Text(), Answer: rand.Text()}
 	for one := range strings.SplitSeq(via, ",") {
@@ -45,7 +45,7 @@ func listen(ctx context.Context, via string) (*Socket, net.Listener) {
 	return s, l
 }
 
-// accept hands over the first connection that knows the secret, and closes the listener when ctx ends.
+// accept delivers the first connection that presents the secret, and closes the listener when ctx ends.
 func (s *Socket) accept(ctx context.Context, l net.Listener, accepted chan<- net.Conn) {
 	context.AfterFunc(ctx, func() { _ = l.Close() })
 	for {
@@ -64,7 +64,8 @@ func (s *Socket) accept(ctx context.Context, l net.Listener, accepted chan<- net
 	}
 }
 
-// dial returns nil if the socket is not for a client that is connected to a NATS server at an address.
+// dial connects to the socket. It returns nil if that fails, or if a client of the NATS server at that address must not
+// use it.
 func (s *Socket) dial(ctx context.Context, server string) net.Conn {
 	_, port, _ := net.SplitHostPort(server)
 	if s == nil || !slices.Contains(s.Ports, port) || !strings.HasPrefix(s.Name, "@") {
@@ -88,7 +89,7 @@ func says(conn net.Conn, secret string) bool {
 
 func hears(conn net.Conn, secret string) bool {
 	heard := make([]byte, len(secret))
-	_ = conn.SetReadDeadline(time.Now().Add(knockTime)) // the read tells of a connection that is gone
+	_ = conn.SetReadDeadline(time.Now().Add(knockTime)) // the read reports a closed connection
 	_, err := io.ReadFull(conn, heard)
 	return err == nil && subtle.ConstantTimeCompare(heard, []byte(secret)) == 1 && conn.SetReadDeadline(time.Time{}) == nil
 }

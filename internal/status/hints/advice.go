@@ -1,7 +1,6 @@
-// Package hints words the commands that mend a directory, as they are typed into a shell. Who
-// follows one is in trouble, and may be at any of the sites. So each command names the site that it
-// is said to, and is refused at every other; what it gives up is kept; and the last one leaves one
-// primary, which all others follow.
+// Package hints builds the shell commands that repair a directory. The operator who runs them is under pressure, and
+// may be at any of the sites. So each command names the site that it addresses, and any other site rejects it. Data
+// that a command discards is preserved. After the last command there is one primary, which all other sites follow.
 package hints
 
 import (
@@ -17,22 +16,22 @@ import (
 type Place struct {
 	Site string
 	URL  string // where its NATS is reached; empty: not known
-	// Pool is what the directory's pool is called there; empty: as here.
+	// Pool is the name of the directory's pool there, or empty if it is the same.
 	Pool string
-	// Primary: it is, as far as is known.
+	// Primary is set if the site is known to be primary.
 	Primary bool
-	// Broken: its copy cannot be opened, so nothing of it can be kept. Lost: only its journal has lost
-	// its end, which has to be given up before anything else is done there.
+	// Broken is set if its copy cannot be opened, so that nothing of it can be preserved. Lost is set if only its journal
+	// has lost its end. That journal must be reset before any other step there.
 	Broken, Lost bool
 }
 
-// PlaceOf returns a peer.
+// PlaceOf returns the place of a peer.
 func PlaceOf(p events.PeerAdded) Place { return Place{Site: p.Site, URL: p.URL, Pool: p.RemotePool} }
 
-// Calls returns what a directory is called at the site.
+// NameOf returns a directory's name at the site.
 func (p Place) Calls(name events.DirectoryName) string { return cmp.Or(p.Pool, name.Pool) + name.Path }
 
-// Keep returns the commands after which the content of one site is everywhere, in one line.
+// Keep returns, in one line, the commands that replace the content of all other sites with that of keep.
 func Keep(name events.DirectoryName, keep Place, others ...Place) string {
 	var steps []string
 	switch {
@@ -54,11 +53,11 @@ func (p Place) reset(name events.DirectoryName) string {
 	return p.Says("journal", "reset", "--keep", p.Site, p.Calls(name))
 }
 
-// Resync returns the command with which a site gives its own changes up for those of another, and
-// keeps them as conflict images. keep is empty where nobody knows who is primary.
+// Resync returns the command with which a site replaces its own changes with another site's, and preserves them as
+// conflict images. keep is empty if the primary is not known.
 func Resync(name events.DirectoryName, at Place, keep string) string {
 	words := []string{"mirror", "resync"}
-	if keep != "" && keep != at.Site { // a copy in the site of its primary would refuse that
+	if keep != "" && keep != at.Site { // a copy at its primary's site would reject the flag
 		words = append(words, "--keep", keep)
 	}
 	if !at.Broken {
@@ -67,19 +66,19 @@ func Resync(name events.DirectoryName, at Place, keep string) string {
 	return at.Says(append(words, at.Calls(name))...)
 }
 
-// ResetLocal returns the command that gives up a directory's local journal.
+// ResetLocal returns the command that discards a directory's local journal.
 func ResetLocal(name events.DirectoryName) string {
 	return Command("journal", "reset", "--local", name.String())
 }
 
-// Command returns a command that is said to whichever site it is printed at; see [SaidTo].
+// Command returns a command that names no site. See [WithSite].
 func Command(words ...string) string { return Place{}.Says(words...) }
 
-// said matches commands that are said to a site, and do not name it.
+// siteCommand matches the commands that address a site without naming it.
 var said = regexp.MustCompile(`\btidemark (access compare|clone|cluster(?: rescue)?|dir|events|history|image|job|journal|mark|mirror|pool|restore|snap|status|webhook)\b`)
 
-// SaidTo names, in a text, the site that its commands are said to: whoever runs one may have
-// another in TIDEMARK_NATS_URL. An address with a password is not shown.
+// WithSite adds the site's URL to the commands in a text, because the operator may have another in TIDEMARK_NATS_URL. A
+// URL with a password is not added.
 func SaidTo(url, text string) string {
 	if url == "" || redact.URL(url) != url {
 		return text
@@ -92,7 +91,7 @@ func SaidTo(url, text string) string {
 	})
 }
 
-// Says returns a command that is said to the site.
+// Command returns a command that addresses the site.
 func (p Place) Says(words ...string) string {
 	line := "tidemark"
 	if p.URL != "" {
@@ -104,7 +103,7 @@ func (p Place) Says(words ...string) string {
 	return line
 }
 
-// quoted writes a word so that a shell takes it for one.
+// quoted quotes a word for a shell, if necessary.
 func quoted(word string) string {
 	plain := func(r rune) bool {
 		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("_@%+=:,./-", r)

@@ -12,10 +12,10 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// ClientName names a client for people.
+// ClientName formats a client's id and name.
 func ClientName(c api.KnownClient) string { return fmt.Sprintf("%v (%s)", c.ID, c.Name) }
 
-// Lacking says which requests of a client the journal may lack; "" if none.
+// GapText describes which requests of a client the journal may lack, or returns "".
 func Lacking(gap *api.Gap) string {
 	if gap == nil {
 		return ""
@@ -23,7 +23,7 @@ func Lacking(gap *api.Gap) string {
 	return fmt.Sprintf("requests from %d after %v", gap.FromRequest, gap.After)
 }
 
-// Opened says what a client has open.
+// OpenImagesText lists the images that a client has open.
 func Opened(open []api.OpenImage) string {
 	names := make([]string, len(open))
 	for i, o := range open {
@@ -32,11 +32,11 @@ func Opened(open []api.OpenImage) string {
 	return strings.Join(names, ",")
 }
 
-// clientsNamed bounds how many clients a worry names.
+// clientsNamed bounds how many clients a warning names.
 const clientsNamed = 5
 
-// clientWorries tells of a recovery, and of the clients that are not served: one line for all that are alike.
-// None of it is critical: a recovery ends by itself, and what a client holds is not lost.
+// clientWarnings reports a recovery and the clients that are not served, with one warning for each group of similar
+// clients. None is critical: a recovery ends on its own, and a client's cached writes are not lost.
 func (d Line) clientWorries() (found []Warning) {
 	if r := d.Recovery; r != nil {
 		found = append(found, d.worry(Busy, "wait"+Or+"go on without those that are away: "+hints.Command("client", "evict", d.Directory),
@@ -55,7 +55,7 @@ func (d Line) clientWorries() (found []Warning) {
 	for _, a := range order {
 		clients := alike[a]
 		who, command := "client", hints.Command("client", a.verb, d.Directory, clients[0].ID.String())
-		if len(clients) > 1 { // without a client the command would take others too
+		if len(clients) > 1 { // without a client the command would affect others too
 			who, command = fmt.Sprint(len(clients), " clients"), hints.Command("client", a.verb, d.Directory, "CLIENT")
 		}
 		found = append(found, d.worry(a.rank, a.first+command, "%s %s: %s", who, a.what, describeClients(clients)))
@@ -63,7 +63,7 @@ func (d Line) clientWorries() (found []Warning) {
 	return found
 }
 
-// absence is what is to be said of a client that is not served: first stands before the command with verb.
+// absence is the warning for a client that is not served. Its hint is first, followed by the command for verb.
 type absence struct {
 	rank              Rank
 	what, first, verb string

@@ -9,14 +9,14 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// withMembers adds the copies at this site's nodes that the directory's holder does not list.
+// withMembers adds the copies at this site's nodes that the directory's host does not list.
 func withMembers(known []Copy, c *api.Cluster) []Copy {
 	if c == nil {
 		return known
 	}
 	for _, m := range c.Nodes {
 		if i := slices.IndexFunc(known, func(k Copy) bool { return k.Node == m.Client || k.Node == m.Node }); i >= 0 {
-			if m.Node != c.Owner { // to the journal a copy is a follower, or what it was as the owner
+			if m.Node != c.Owner { // the journal lists a copy as a follower, or with its former role as the owner
 				known[i].Role = m.Role
 			}
 			continue
@@ -34,12 +34,12 @@ func withMembers(known []Copy, c *api.Cluster) []Copy {
 	return known
 }
 
-// ShownQuorum is the outcome, and how many of the masters vote; "-" for a directory without copies.
+// ShownQuorum returns the outcome and how many of the masters vote, or "-" for a directory without copies.
 func (m Mirror) ShownQuorum() string {
 	if m.Cluster == nil {
 		return "-"
 	}
-	if m.Cluster.Outcome == events.OutcomeNoQuorum && m.Cluster.Reason == "" { // it is the log's: who votes is not known
+	if m.Cluster.Outcome == events.OutcomeNoQuorum && m.Cluster.Reason == "" { // the log itself has no quorum, so the voters are unknown
 		return string(m.Cluster.Outcome)
 	}
 	voters := 0
@@ -56,8 +56,8 @@ func (d Line) lacksMasters() bool {
 	return d.Cluster != nil && d.Cluster.Reason != "" && len(d.Cluster.Nodes) > 1
 }
 
-// clusterWorries tells of the directory's quorum and copies. What is said of a node that is gone is the same for
-// all its directories, so it is said once.
+// clusterWarnings reports problems with the directory's quorum and copies. The warning about a lost node is identical
+// for all its directories, so that it is shown once.
 func (d Line) clusterWorries() (found []Warning) {
 	c := d.Cluster
 	if c == nil {

@@ -8,7 +8,7 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// damage lists what the files of a directory's copy cannot take or give.
+// damageWarnings reports the quarantined images, unreadable ranges and stray files of a directory's copy.
 func (d Line) damage() []Warning {
 	var found []Warning
 	for _, a := range d.Aside {
@@ -33,7 +33,7 @@ func (d Line) damage() []Warning {
 	return found
 }
 
-// whole is what makes an image whole again that was set aside.
+// quarantineHint returns the steps that restore a quarantined image.
 func (d Line) whole() string {
 	if d.Role == events.Slave {
 		return "mend the cause, then: " + hints.Command("mirror", "resync", d.Directory)
@@ -42,7 +42,7 @@ func (d Line) whole() string {
 		hints.Command("mirror", "resync", d.Directory)
 }
 
-// readable is what mends a place that cannot be read.
+// unreadableHint returns the command that repairs an unreadable range.
 func (d Line) readable(u api.Unreadable) string {
 	if d.Role == events.Slave {
 		return hints.Command("mirror", "verify", "--repair", d.Directory)

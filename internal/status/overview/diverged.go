@@ -6,7 +6,7 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// divergedWorries reports each image with acknowledged writes that only a replaced copy has.
+// divergedWarnings reports each image with acknowledged writes that only a replaced copy has.
 func (r Reports) divergedWorries() (found []Warning) {
 	for _, c := range r.Diverged {
 		has := "has"

@@ -1,19 +1,18 @@
-// Package overview puts together what the services of a site say of it, and says what of
-// that is unusual: the one judgement that the command line, the dashboard and the holders of
-// directories share.
+// Package overview combines the reports of a site's services, and decides what in them needs attention. The command
+// line, the dashboard and the hosts of directories share this one classification.
 //
-//	policy     api.SiteInfo, PoolList, PeerList ──► Map ──────┐
-//	           api.DirectorySummary: what is not where it     ├──► Worries
-//	           should be, and how many each holder has        │
-//	holders    api.Report: how many they have, and which of   │
-//	           them are unusual ──────────────────────────────┘
+//	policy   api.SiteInfo, PoolList, PeerList ──► Map ───────────┐
+//	         api.DirectorySummary: the directories that are not  ├──► warnings
+//	         properly mapped, and how many each host has         │
+//	hosts    api.Report: how many directories they have, and     │
+//	         which of them are unusual ──────────────────────────┘
 //
-// A [Brief] costs what is unusual, not what there is: a holder judges its own
-// directories with [Line.Well] and leaves out those that are well. The whole site is one
-// list of the map and one report of each holder, in parts; no directory is asked for alone.
+// The cost of a [Brief] depends on the unusual directories, not on their total: a host classifies its own with
+// [Row.Healthy], and omits the healthy ones. The whole site takes one listing of the map and one report from each host,
+// in parts. No directory is queried individually.
 //
-// One cause is one line: [SharedWorries] tells of a silent site, or of a pool without replicas, once for
-// all directories that depend on it.
+// One cause yields one warning: [SharedWarnings] reports a silent site, or a pool without replicas, once for all
+// directories that depend on it.
 //
-// Everything but the asking is a function of its arguments.
+// Apart from the Fetch functions, everything here is a pure function.
 package overview

@@ -14,10 +14,10 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// reportTime is how long a holder may take to report: one that hangs must not hide the others.
+// reportTimeout is how long a host may take to report. A host that hangs must not hide the others.
 const reportTime = 2 * time.Second
 
-// askedAtOnce bounds the questions that wait for an answer.
+// requestsMax bounds the concurrent requests.
 const askedAtOnce = 32
 
 // PoolPeer is a site that shares a pool.
@@ -26,7 +26,7 @@ type PoolPeer struct {
 	api.Peer
 }
 
-// Map is what policy knows of a site.
+// Map is policy's view of a site.
 type Map struct {
 	Site        api.Site
 	Pools       []api.Pool
@@ -35,7 +35,7 @@ type Map struct {
 	Webhooks    []api.Webhook // as the notifier has them
 }
 
-// AskOutline asks for the map without its directories.
+// FetchOutline fetches the map without its directories.
 func AskOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 	if m.Site, err = rpc.CallParts[api.Site](ctx, nc, api.SiteInfo, api.Nothing{}); err != nil {
 		return m, err
@@ -62,7 +62,7 @@ func AskOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 	return m, nil
 }
 
-// AskMap asks policy for everything that it knows.
+// FetchMap fetches the whole map from policy.
 func AskMap(ctx context.Context, nc *nats.Conn) (Map, error) {
 	m, err := AskOutline(ctx, nc)
 	if err == nil {
@@ -71,12 +71,12 @@ func AskMap(ctx context.Context, nc *nats.Conn) (Map, error) {
 	return m, err
 }
 
-// AskDirectories asks for what [AskOutline] leaves out.
+// FetchDirectories fetches the directories, which [FetchOutline] omits.
 func AskDirectories(ctx context.Context, nc *nats.Conn) ([]api.Directory, error) {
 	return rpc.CallParts[[]api.Directory](ctx, nc, api.DirectoryList, api.PoolFilter{})
 }
 
-// DirectoryCount returns how many directories the site has, which an outline knows too.
+// DirectoryCount returns how many directories the site has. It also works on an outline.
 func (m Map) DirectoryCount() (n int) {
 	for _, p := range m.Pools {
 		n += p.Directories
@@ -84,7 +84,7 @@ func (m Map) DirectoryCount() (n int) {
 	return n
 }
 
-// PeersOf says of which pool peers are.
+// PeersOf pairs each peer with its pool.
 func PeersOf(pool string, peers []api.Peer) []PoolPeer {
 	all := make([]PoolPeer, len(peers))
 	for i, p := range peers {
@@ -93,7 +93,7 @@ func PeersOf(pool string, peers []api.Peer) []PoolPeer {
 	return all
 }
 
-// Reports are what the holders of a site say, and who of them said nothing.
+// Reports has the combined reports of a site's hosts, and lists the hosts that did not reply.
 type Reports struct {
 	Standings map[events.DirectoryID]api.Standing
 	Held      map[[2]string]int // how many each has in all, by node and service
@@ -103,13 +103,13 @@ type Reports struct {
 	Diverged  []api.DivergedCopy
 }
 
-// Silence is a holder that gave no report, and why.
+// Silence is a host that gave no report, and why.
 type Silence struct {
 	api.Instance
 	Err error
 }
 
-// AskHolders asks every holder for its report; unusual leaves out what is well.
+// FetchReports fetches every host's report. unusual omits the healthy directories.
 func AskHolders(ctx context.Context, nc *nats.Conn, instances []api.Instance, unusual bool) Reports {
 	holders := slices.DeleteFunc(slices.Clone(instances), func(i api.Instance) bool {
 		return i.Service != events.ServiceJournal && i.Service != events.ServiceReplayer
@@ -138,14 +138,14 @@ func AskHolders(ctx context.Context, nc *nats.Conn, instances []api.Instance, un
 	return all
 }
 
-// add keeps the later word on a directory that two holders name while it moves.
+// add records a directory's status. If two hosts report it while it moves, the later position wins.
 func (r *Reports) add(d api.Standing) {
 	if known, twice := r.Standings[d.ID]; !twice || known.Position.Position <= d.Position.Position {
 		r.Standings[d.ID] = d
 	}
 }
 
-// Lines puts the map and the reports together, in the order of the map.
+// Rows combines the map and the reports, in the order of the map.
 func (r Reports) Lines(directories []api.Directory) []Line {
 	lines := make([]Line, len(directories))
 	for i, d := range directories {
@@ -158,7 +158,7 @@ func (r Reports) Lines(directories []api.Directory) []Line {
 	return lines
 }
 
-// Worries tells of the holders that gave no report, and of their soft masters.
+// Warnings reports diverged copies, stuck soft masters, and the hosts that gave no report.
 func (r Reports) Worries() []Warning {
 	found := append(r.divergedWorries(), r.softWorries()...)
 	for _, s := range r.Silent {
@@ -171,14 +171,14 @@ func (r Reports) Worries() []Warning {
 	return found
 }
 
-// Brief tells of the directories of a site, without those that are well.
+// Brief describes the directories of a site, without the healthy ones.
 type Brief struct {
 	Reports Reports
-	Lines   []Line // of what is unusual, by name
+	Lines   []Line // the unusual directories, by name
 }
 
-// AskBrief asks for what is unusual. complete is false when the holders do not have what the
-// map says that they have: then only the whole site tells which directories that is about.
+// FetchBrief fetches the unusual directories. complete is false if the hosts have fewer directories than the map
+// assigns to them. Only the full listing then shows which are missing.
 func AskBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b Brief, complete bool, err error) {
 	reported := make(chan Reports, 1)
 	go func() { reported <- AskHolders(ctx, nc, instances, true) }()
@@ -201,9 +201,9 @@ func AskBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b B
 	return b, b.Reports.cover(summary), nil
 }
 
-// cover reports whether the holders that reported have at least what the map says that they
-// have, and those that did not are still there. Where only a copy is amiss, the owner is well
-// and has left the directory out: then the reports do not say enough either.
+// cover reports whether the hosts that replied have at least as many directories as the map assigns to them, and the
+// others are still running. It is also false if a directory is unusual only because of a copy, since its healthy owner
+// omits it.
 func (r Reports) cover(s api.Summary) bool {
 	leftOut := slices.ContainsFunc(s.Unusual, func(d api.Directory) bool {
 		_, named := r.Standings[d.ID]
@@ -214,7 +214,7 @@ func (r Reports) cover(s api.Summary) bool {
 	})
 }
 
-// Hangs reports whether a holder took the question and did not answer in time.
+// Hangs reports whether a host received the request and did not reply in time.
 func (r Reports) Hangs(node, service string) bool {
 	return slices.ContainsFunc(r.Silent, func(s Silence) bool {
 		return s.Node == node && s.Service == service && !rpc.Nobody(s.Err)

@@ -11,8 +11,8 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// A short status is believed only if the holders have what the map says that they have; one
-// that hangs is told of, and hides nobody else.
+// A brief status is trusted only if the hosts have what the map assigns to them. A host that hangs is reported, and
+// hides no other.
 func TestReportsCoverTheMap(t *testing.T) {
 	held := []api.Held{{Node: "n1", Service: "replayer", Directories: 3}, {Node: "n2", Service: "replayer", Directories: 2}}
 	n1, n2 := [2]string{"n1", "replayer"}, [2]string{"n2", "replayer"}
@@ -25,7 +25,7 @@ func TestReportsCoverTheMap(t *testing.T) {
 		worries int
 	}{
 		"as many":       {Reports{Held: map[[2]string]int{n1: 3, n2: 2}}, true, 0},
-		"more":          {Reports{Held: map[[2]string]int{n1: 4, n2: 2}}, true, 0}, // it lets go of one
+		"more":          {Reports{Held: map[[2]string]int{n1: 4, n2: 2}}, true, 0}, // it releases one
 		"one is missed": {Reports{Held: map[[2]string]int{n1: 3, n2: 1}}, false, 0},
 		"one hangs":     {Reports{Held: map[[2]string]int{n1: 3}, Silent: silent(context.DeadlineExceeded)}, true, 1},
 		"one is gone":   {Reports{Held: map[[2]string]int{n1: 3}, Silent: silent(fmt.Errorf("asked: %w", nats.ErrNoResponders))}, false, 0},

@@ -13,22 +13,21 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// Line is one directory as `status` shows it. Its keys are part of the interface.
+// Row is one directory as `status` shows it. Its keys are part of the interface.
 type Line struct {
 	Mirror
 	Mapping    string `json:"mapping"`
 	Durability string `json:"durability"`
 	Bytes      uint64 `json:"journal_bytes"`
 	BytesLimit uint64 `json:"journal_limit_bytes"`
-	// Jobs are those that are not concluded. `status` lists them for the whole site.
+	// Jobs are the jobs that are not concluded. `status` lists them for the whole site.
 	Jobs []api.Job `json:"-"`
 }
 
-// errNobody is why nothing is known of a directory that no report names.
+// errNoHost is the error of a directory that no report names.
 var errNobody = errors.New("nobody holds it: is the journal or replayer service of a node running?")
 
-// LineOf puts together what the map and the directory's holder say; status is nil where no
-// holder says anything.
+// RowOf combines a directory's entry in the map with its host's status. status is nil if no host reported it.
 func LineOf(d api.Directory, status *api.Status) Line {
 	if status == nil {
 		why := errNobody
@@ -43,25 +42,23 @@ func LineOf(d api.Directory, status *api.Status) Line {
 	}
 }
 
-// LineOfStanding is the line of a directory that is where it should be, as its holder alone
-// knows it.
+// RowOfStatus returns the row of a properly mapped directory, from its host's report alone.
 func LineOfStanding(s api.Standing) Line {
 	return LineOf(api.Directory{
 		ID: s.ID, Name: s.Name, Role: s.Role, Node: s.Node, State: Mapped, Following: s.Following,
 	}, &s.Status)
 }
 
-// Pool is the pool that the directory lies in.
+// Pool returns the directory's pool.
 func (m Mirror) Pool() string {
 	pool, _, _ := strings.Cut(m.Directory, "/")
 	return pool
 }
 
-// DefaultRPO is how far a replica without a target RPO may be behind, beyond its delay, before it
-// needs attention.
+// DefaultRPO is how far a replica without a target RPO may lag, beyond its delay, before it needs attention.
 const DefaultRPO = 10 * time.Second
 
-// Worst returns the rank of the worst thing about a directory; wrong is false for one that is well.
+// Worst returns the rank of a directory's worst problem. wrong is false for a healthy directory.
 func (d Line) Worst() (rank Rank, wrong bool) {
 	var ranks []Rank
 	for _, w := range d.Worries() {
@@ -76,13 +73,13 @@ func (d Line) Worst() (rank Rank, wrong bool) {
 	return slices.Min(ranks), true
 }
 
-// Well reports whether nothing about a directory needs attention.
+// Healthy reports whether nothing about a directory needs attention.
 func (d Line) Well() bool {
 	_, wrong := d.Worst()
 	return !wrong
 }
 
-// Worries lists what needs attention of this directory alone; [SharedWorries] has the rest.
+// Warnings returns the warnings specific to this directory. [SharedWarnings] has the rest.
 func (d Line) Worries() []Warning {
 	var found []Warning
 	if w, wrong := d.wrong(); wrong {
@@ -108,7 +105,7 @@ func (d Line) Worries() []Warning {
 	return found
 }
 
-// troubledJobs tells of the jobs that an error has paused, where they can be resumed.
+// jobWarnings reports the jobs that an error has paused, at the site where they can be resumed.
 func (d Line) troubledJobs() []Warning {
 	var found []Warning
 	for _, j := range d.Jobs {
@@ -127,17 +124,17 @@ func (d Line) troubledJobs() []Warning {
 	return found
 }
 
-// What helps a full disk: a replica cannot be discarded from.
+// Hints for a full disk. Nothing can be discarded at a replica.
 const (
 	makeRoom        = "discard or remove what is not needed, or enlarge the disk"
 	makeRoomReplica = "make room on that disk, or enlarge it"
 )
 
-// wrong is what is wrong with a directory's state, if anything is.
+// stateWarning returns the warning for a directory's state, if there is one.
 func (d Line) wrong() (Warning, bool) {
 	switch {
-	case d.Outage != nil: // one line tells of it for all directories
-	case string(d.State) == string(events.OutcomeNoQuorum) && d.lacksMasters(): // clusterWorries says so, and what to do
+	case d.Outage != nil: // SharedWarnings reports it once for all directories
+	case string(d.State) == string(events.OutcomeNoQuorum) && d.lacksMasters(): // clusterWarnings reports it
 	case d.State == SplitBrain:
 		return d.worry(Grave, d.resolution(), "split_brain: %s", d.Error), true
 	case d.FullDisk != "" && (d.Role == events.Slave || d.State == Errored):
@@ -150,7 +147,7 @@ func (d Line) wrong() (Warning, bool) {
 		return d.worry(Broken, cmp.Or(remedy(d.Error), hints.Command("mirror", "resync", d.Directory)), "disconnected: %s", d.Error), true
 	case d.State == Stalled && d.Primary != "":
 		return d.worry(Broken, "look at site "+d.Primary+" and the link to it", "stalled: %s", d.Error), true
-	case d.State == Stalled && d.Ahead != nil: // a follower answers, which knows its neighbours only
+	case d.State == Stalled && d.Ahead != nil: // reported by a follower, which sees only its neighbors
 		return d.worry(Broken, "look at each site up to the primary, and the links between them", "stalled: %s", d.Error), true
 	case d.State == Stalled && strings.HasPrefix(d.Error, "directory "+d.Directory): // a node has it, and cannot open it
 		return d.worry(Broken, cmp.Or(remedy(d.Error), "it is tried again by itself; if it stays, look at what it names and the log of its node"), "stalled: %s", d.Error), true
@@ -181,7 +178,7 @@ func remedy(message string) string {
 	return strings.Join(commands, Or)
 }
 
-// retried says what becomes of an error by itself, and where to look if it stays.
+// retryHint describes how an error is retried, and what to check if it persists.
 func (d Line) retried() string {
 	switch d.Role {
 	case events.Slave, events.SoftSlave, events.SoftMaster:
@@ -192,7 +189,7 @@ func (d Line) retried() string {
 	return ""
 }
 
-// resolution is what resolves a split brain.
+// splitHint returns the commands that resolve a split brain.
 func (d Line) resolution() string {
 	if d.Split != nil && len(d.Split.Resolve) > 0 {
 		return strings.Join(d.Split.Resolve, Or)
@@ -204,12 +201,12 @@ func (d Line) worry(rank Rank, do, format string, args ...any) Warning {
 	return Warning{rank, Attention{d.Directory, fmt.Sprintf(format, args...), do}}
 }
 
-// LagAllowed is in seconds. What is held back on purpose is no lag.
+// LagAllowed returns the acceptable lag in seconds. A configured delay does not count as lag.
 func (d Line) LagAllowed() float64 {
 	return d.Delay + cmp.Or(d.TargetRPO, DefaultRPO.Seconds())
 }
 
-// sortLines sorts by name.
+// sortRows sorts by name.
 func sortLines(lines []Line) {
 	slices.SortFunc(lines, func(a, b Line) int { return strings.Compare(a.Directory, b.Directory) })
 }

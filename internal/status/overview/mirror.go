@@ -15,19 +15,19 @@ type Mirror struct {
 	Directory string      `json:"directory"`
 	Role      events.Role `json:"role"`
 	Primary   string      `json:"primary"`
-	// State is syncing, replaying, stopped, error, split_brain, resync or stalled. The
-	// copy of the primary itself follows nobody: stopped.
+	// State is syncing, replaying, stopped, error, split_brain, resync or stalled. The primary's own copy has no source,
+	// and is stopped.
 	State       string `json:"state"`
 	Description string `json:"description,omitempty"`
-	// Place is set while the copy waits until others are copied: 1 is the next one.
+	// Place is the copy's place in the queue for syncs, starting at 1, or zero if it is not queued.
 	Place int    `json:"place_in_line,omitempty"`
 	Error string `json:"error,omitempty"`
-	// FullDisk is that of [api.Status].
+	// FullDisk is as in [api.Status].
 	FullDisk string `json:"full_disk,omitempty"`
-	// Tag and Owner are of the ownership in force: who gave the tag out.
+	// Tag is the current tag, and Owner the site that claimed it.
 	Tag   events.Tag `json:"tag"`
 	Owner string     `json:"owner"`
-	// Position is how far this site's copy has come: what its images show.
+	// Position is the applied position of this site's copy, which its images show.
 	Position events.Position `json:"position"`
 	// Received is how far its journal reaches.
 	Received events.Position `json:"received"`
@@ -36,16 +36,16 @@ type Mirror struct {
 	Progress *rpc.Progress `json:"progress,omitempty"`
 	Node     string        `json:"node"`
 	Nodes    []Copy        `json:"nodes"`
-	// Cluster is set for a directory that is to have copies at several nodes of this site.
+	// Cluster is set for a directory that is configured with copies at several nodes of this site.
 	Cluster *api.Cluster `json:"cluster,omitempty"`
-	// Failures and Recoveries are those of [api.Status].
+	// Failures and Recoveries are as in [api.Status].
 	Failures   uint64 `json:"failure_count"`
 	Recoveries uint64 `json:"recovery_count"`
-	// Split is set in a split brain: how the histories parted, and what resolves it.
+	// Split is set in a split brain. It describes how the histories diverged, and how to resolve it.
 	Split *api.Split `json:"split,omitempty"`
-	// Ahead is, of a replica, what a forced promotion would lose as far as it is known.
+	// Ahead is, at a replica, what a forced promotion would lose as far as it is known.
 	Ahead *api.Ahead `json:"ahead,omitempty"`
-	// Demoted, Outage and Unpromotable are those of [api.Status].
+	// Demoted, Outage and Unpromotable are as in [api.Status].
 	Demoted      bool        `json:"demoted,omitempty"`
 	Outage       *api.Outage `json:"outage,omitempty"`
 	Unpromotable bool        `json:"unpromotable,omitempty"`
@@ -54,7 +54,7 @@ type Mirror struct {
 	api.Attendance
 }
 
-// Copy is one copy that the directory's holder knows of.
+// Copy is one copy that the directory's host lists.
 type Copy struct {
 	Node     string             `json:"node"` // SITE.NODE
 	Role     events.Role        `json:"role"`
@@ -63,23 +63,23 @@ type Copy struct {
 	Entries  uint64             `json:"entries_behind"`
 	Bytes    uint64             `json:"bytes_behind"`
 	Seen     events.Instant     `json:"seen"`
-	FullDisk string             `json:"full_disk,omitempty"` // that of [api.Client]
+	FullDisk string             `json:"full_disk,omitempty"` // as in [api.Client]
 }
 
-// The states that are told apart here.
+// The states that this package distinguishes.
 const (
 	Stopped      = "stopped"
 	Replaying    = "replaying"
 	Errored      = "error"
-	Stalled      = "stalled" // of the map too
+	Stalled      = "stalled" // also a state of the map
 	SplitBrain   = "split_brain"
 	Disconnected = "disconnected"
 	Resync       = "resync"
-	Mapped       = "mapped" // of the map: the directory is where it should be
+	Mapped       = "mapped" // a state of the map: the directory is at its assigned node
 )
 
-// Unheld is a directory that its holder says nothing of, and why. nobody: no service took
-// the question.
+// Unreported returns the status of a directory whose host gave no report. noResponder is set if no service received the
+// request.
 func Unheld(d api.Directory, why error, nobody bool) Mirror {
 	state := Stopped
 	switch {
@@ -98,7 +98,7 @@ func untilResumed(directory string) string {
 	return "it stands still until `" + hints.Command("mirror", "resume", directory) + "`"
 }
 
-// Wishes says what an operator wants of the copy of a directory here, besides its figures; empty: nothing.
+// SettingsText describes the operator's non-numeric settings for a directory's copy here, or returns "".
 func Wishes(d api.Directory) string {
 	var all []string
 	if d.Paused && d.Role == events.Slave {
@@ -113,14 +113,14 @@ func Wishes(d api.Directory) string {
 	return strings.Join(all, "; ")
 }
 
-// isPaused reports whether it is a copy that stands still because an operator wants it to.
+// isPaused reports whether the copy is stopped because an operator paused it.
 func (m Mirror) isPaused() bool { return m.Role == events.Slave && m.Paused && m.State == Stopped }
 
-// primaryIs stands before a primary's own state in its description.
+// primaryPrefix precedes a primary's own state in its description.
 const primaryIs = "local copy is primary: "
 
-// ShownState is the state as people read it, in every table. In JSON a primary, a paused replica and one
-// that waits to be copied are all stopped.
+// ShownState returns the state as tables display it. In JSON a primary, a paused replica and a replica that is queued
+// for a sync are all stopped.
 func (m Mirror) ShownState() string {
 	state, primary := strings.CutPrefix(m.Description, primaryIs)
 	switch {
@@ -136,7 +136,7 @@ func (m Mirror) ShownState() string {
 	return m.State
 }
 
-// Mirrored puts the map's and the holder's view together.
+// MirrorOf combines a directory's entry in the map with its host's status.
 func Mirrored(d api.Directory, s api.Status) Mirror {
 	m := Mirror{
 		Directory: d.Name, Role: s.Role, Primary: cmp.Or(s.Primary, s.LastPrimary), State: s.State, Error: s.Error, FullDisk: s.FullDisk,
@@ -166,7 +166,7 @@ func Mirrored(d api.Directory, s api.Status) Mirror {
 	for _, c := range s.Clients {
 		m.Nodes = append(m.Nodes, Copy{c.ID, c.Role, c.State, c.Position, c.Entries, c.Bytes, c.Seen, c.FullDisk})
 	}
-	if s.Role == events.Slave && len(m.Nodes) == 0 { // a follower knows of its own copy only
+	if s.Role == events.Slave && len(m.Nodes) == 0 { // a follower lists only its own copy
 		m.Nodes = append(m.Nodes, Copy{
 			Node: s.Node, Role: s.Role, State: events.ClientConnected, Position: s.Committed.Position,
 			Entries: s.Lag.Entries, Bytes: s.Lag.Bytes,

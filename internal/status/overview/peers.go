@@ -9,8 +9,8 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// PeerWorries tells of peers that are not reached, or do not reach this site: a fail-over or the way back would
-// find out too late. Of one that ended the mirroring it tells for as long as of a service that fell silent.
+// PeerWarnings reports peers that are unreachable or cannot reach this site, which a fail-over or fail-back would
+// reveal too late. A peer that ended the mirroring is reported for [SilenceRetention].
 func PeerWorries(c api.Contacts, now time.Time) []Warning {
 	var found []Warning
 	for _, p := range c.Peers {

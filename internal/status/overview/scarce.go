@@ -5,8 +5,8 @@ import (
 	"syscall"
 )
 
-// scarce turns a worry about what could not be opened because of too many open files into one about
-// that: it is the same for every directory. Any other worry is returned as it is.
+// mergeFileLimit replaces a warning caused by too many open files with one about that limit, which is identical for
+// every directory. It returns any other warning unchanged.
 func scarce(w Warning) Warning {
 	_, limit, found := strings.Cut(w.Message, syscall.EMFILE.Error())
 	if !found {

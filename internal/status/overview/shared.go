@@ -15,14 +15,14 @@ import (
 // namesShown bounds the names and the commands in one line.
 const namesShown = 3
 
-// The troubles of a pool, beside the states of a replica.
+// The problems of a pool, in addition to the states of a replica.
 const (
 	missing  api.ReplicaState = "missing"  // a primary has no replica
 	orphaned api.ReplicaState = "orphaned" // a replica has no primary
 )
 
-// trouble is a cause that many directories have in common. A silent primary counts as unheard, so that
-// a site which is primary of some directories and replica of others is one trouble.
+// sharedCause is a problem that many directories have in common. A silent primary counts as a silent replica, so that a
+// site that is primary of some directories and replica of others is one cause.
 type trouble struct {
 	state api.ReplicaState
 	of    string // a site, or a pool
@@ -60,8 +60,8 @@ func (m Mirror) troubles() (all []trouble) {
 	return all
 }
 
-// SharedWorries tells once of each site and pool what is wrong with it, and which directories depend on it.
-// lines may leave out the directories that are well.
+// SharedWarnings reports each site and pool with a problem once, with the directories that depend on it. rows may omit
+// the healthy directories.
 func SharedWorries(lines []Line, pools []api.Pool, contacts api.Contacts, now time.Time) []Warning {
 	affected := map[trouble][]Line{}
 	var troubles []trouble
@@ -112,7 +112,7 @@ func (t trouble) attention(lines []Line, pools []api.Pool, now time.Time) Attent
 	}
 }
 
-// silence tells of a site that is not heard.
+// silence describes a silent site.
 func silence(site string, lines []Line, pools []api.Pool, now time.Time) Attention {
 	var stalled, unreplicated []Line
 	var outage api.Outage
@@ -148,8 +148,8 @@ func silence(site string, lines []Line, pools []api.Pool, now time.Time) Attenti
 	return a
 }
 
-// lastHeard returns the latest word of a site, of which one came at heard, or zero. If there was none it
-// returns since when one is awaited, which is not exact.
+// lastContact returns the time of the latest contact with a site, given one contact at seen, which may be zero. If
+// there was none, it returns since when contact has been awaited, and exact is false.
 func lastHeard(heard events.Instant, replicas []api.Replica, now time.Time) (_ events.Instant, exact bool) {
 	awaited := events.InstantOf(now)
 	for _, r := range replicas {
@@ -162,8 +162,8 @@ func lastHeard(heard events.Instant, replicas []api.Replica, now time.Time) (_ e
 	return cmp.Or(heard, awaited), heard != 0
 }
 
-// takeOver returns the commands that promote the replicas of a silent primary. It names a whole pool only
-// if all its directories depend on that site: the command would also promote replicas of a site that lives.
+// takeOver returns the commands that promote the replicas of a silent primary. It names a whole pool only if all its
+// directories depend on that site, because the command would also promote the replicas of a live site.
 func takeOver(site string, lines []Line, pools []api.Pool) string {
 	replicas, covered := map[string][]string{}, map[string]int{}
 	for _, d := range lines {
@@ -213,7 +213,7 @@ func WorstLag(worst api.Lag, replicas []api.Replica) api.Lag {
 	return worst
 }
 
-// ReplicaRemark says in a few words what is wrong with a primary's replicas; empty if nothing is.
+// ReplicaRemark briefly describes the problems of a primary's replicas, or returns "".
 func (m Mirror) ReplicaRemark() string {
 	var all []string
 	for _, t := range m.troubles() {
@@ -225,7 +225,7 @@ func (m Mirror) ReplicaRemark() string {
 	return strings.Join(all, ", ")
 }
 
-// OutageText says which site is silent, since when, and why.
+// OutageText describes which site is silent, since when, and why.
 func OutageText(o api.Outage, now time.Time) string { return siteName(o.Site) + " " + notHeard(o, now) }
 
 func notHeard(o api.Outage, now time.Time) string {

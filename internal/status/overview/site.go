@@ -14,11 +14,10 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// SilenceTold is for how long a service that fell silent is told of: one that is gone for
-// good is no news for ever.
+// SilenceRetention is how long a silent service is reported, so that one that is gone for good is not reported forever.
 const SilenceTold = 7 * 24 * time.Hour
 
-// Worries tells of a log without a quorum, of services that fell silent, and of notes that no webhook took.
+// Warnings reports a log without a quorum, silent services, and events that no webhook accepted.
 func (m Map) Worries(now time.Time) []Warning {
 	var found []Warning
 	if m.Site.NoQuorum {
@@ -35,8 +34,8 @@ func (m Map) Worries(now time.Time) []Warning {
 	return slices.Concat(found, unequalTimeouts(m.Site.Instances), m.DeadLetters())
 }
 
-// unequalTimeouts tells of nodes that disagree on the failure timeout. They are not refused, so that it can be changed
-// node by node.
+// unequalTimeouts reports nodes that disagree on the failure timeout. Such nodes are not rejected, so that the timeout
+// can be changed node by node.
 func unequalTimeouts(instances []api.Instance) []Warning {
 	var each []string
 	differ := false
@@ -53,14 +52,14 @@ func unequalTimeouts(instances []api.Instance) []Warning {
 	}}}
 }
 
-// FellSilent tells of a service of a node.
+// FellSilent returns the warning for a silent service of a node.
 func FellSilent(node, service string) Warning {
 	return Warning{Broken, Attention{
 		node, "its " + service + " service fell silent", "look at the host; when it is back it rejoins by itself",
 	}}
 }
 
-// DeadLetters tells of webhooks that did not take their notes.
+// DeadLetters reports the webhooks with undelivered events.
 func (m Map) DeadLetters() []Warning {
 	var found []Warning
 	for _, h := range m.Webhooks {
@@ -82,8 +81,8 @@ func (m Map) DeadLetters() []Warning {
 	return found
 }
 
-// askWebhooks returns what the notifier says of webhooks. One that says nothing has none:
-// nodes are told of by themselves, and what is known must not wait for it.
+// fetchWebhooks returns the notifier's webhooks, or none if it does not reply. Silent nodes are reported separately,
+// and the rest of the status must not wait for the notifier.
 func askWebhooks(ctx context.Context, nc *nats.Conn) []api.Webhook {
 	within, cancel := context.WithTimeout(ctx, reportTime)
 	defer cancel()

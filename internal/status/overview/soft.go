@@ -5,7 +5,8 @@ import (
 	"fmt"
 )
 
-// softWorries tells of answered writes that are stuck at a soft master. Those that are merely on their way are no news.
+// softWarnings reports acknowledged writes that are stuck at a soft master. Writes that are merely in transit are not
+// reported.
 func (r Reports) softWorries() (found []Warning) {
 	for _, l := range r.SoftLogs {
 		what, away := cmp.Or(l.Name, l.Node), "stop node "+l.Node+", and move "+l.Folder+" away"

@@ -8,7 +8,8 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// SynchronyRemark says since when and why a synchronous directory is not so; empty if it is, or is not to be.
+// SynchronyRemark describes since when and why a synchronous directory is not synchronous. It returns "" if it is, or
+// is not configured to be.
 func (m Mirror) SynchronyRemark() string {
 	s := m.Synchronous
 	if s == nil || s.State == api.Synchronous {
@@ -21,7 +22,7 @@ func (m Mirror) SynchronyRemark() string {
 	return what + " since " + s.Since.Time().Format(time.RFC3339) + ": " + s.Why
 }
 
-// synchronyWorries tells of a synchronous directory whose flushes no other site confirms.
+// synchronyWarnings reports a synchronous directory whose flushes no other site confirms.
 func (d Line) synchronyWorries() []Warning {
 	remark := d.SynchronyRemark()
 	if remark == "" || d.Synchronous.Starting {
@@ -34,7 +35,7 @@ func (d Line) synchronyWorries() []Warning {
 	return []Warning{d.worry(Broken, do, "%s: %s", d.Synchronous.State, remark)}
 }
 
-// withSynchrony adds to the state of a primary how it stands with the other sites, if it is to be synchronous.
+// withSynchrony appends the synchronous state, if there is one, to the state of a primary.
 func (m Mirror) withSynchrony(state string) string {
 	if m.Synchronous == nil {
 		return state
@@ -42,7 +43,7 @@ func (m Mirror) withSynchrony(state string) string {
 	return state + ", " + string(m.Synchronous.State)
 }
 
-// synchronyWish says that a directory is set to be synchronous.
+// synchronySetting describes a directory's synchronous setting.
 func synchronyWish(d api.Directory) string {
 	wish := "synchronous (when away: " + string(d.WhenAway) + ")"
 	if d.Role != events.Master {

@@ -14,7 +14,7 @@ import (
 // SizeUnits are the units of a size above the byte, each 1024 times the one before.
 const SizeUnits = "KMGTPE"
 
-// Size writes a number of bytes for people, whole units without a fraction.
+// Size formats a number of bytes. Whole units have no fraction.
 func Size(n uint64) string {
 	shift, unit := 0, "B"
 	for i := range len(SizeUnits) {
@@ -29,12 +29,12 @@ func Size(n uint64) string {
 	return strconv.FormatFloat(float64(n)/float64(uint64(1)<<shift), 'f', 1, 64) + unit
 }
 
-// Seconds writes a duration in seconds for people.
+// Seconds formats a duration given in seconds.
 func Seconds(s float64) string {
 	return time.Duration(s * float64(time.Second)).Round(100 * time.Millisecond).String()
 }
 
-// Behind writes how far a copy is behind.
+// LagText formats a copy's lag.
 func Behind(l api.Lag) string {
 	if l.Entries == 0 {
 		return "0"
@@ -46,7 +46,7 @@ func Behind(l api.Lag) string {
 	return line
 }
 
-// pace tells how fast something goes, and how long the rest takes.
+// pace formats a rate and the remaining time.
 func pace(rate, left float64) (text string) {
 	if rate >= 1 {
 		text = ", " + Size(uint64(rate)) + "/s"
@@ -57,7 +57,7 @@ func pace(rate, left float64) (text string) {
 	return text
 }
 
-// Copied tells in one line how far a first sync or a resync has come.
+// ProgressText formats the progress of a first sync or a resync.
 func Copied(p *rpc.Progress) string {
 	if p == nil {
 		return "not begun"
@@ -69,7 +69,7 @@ func Copied(p *rpc.Progress) string {
 	return line + pace(p.Rate, p.SecondsLeft)
 }
 
-// PartedAt says where two histories parted.
+// DivergedAt formats where two histories diverged.
 func PartedAt(s *api.Split) string {
 	at := "at " + s.Common.String()
 	if !s.CommonExact {
@@ -81,7 +81,7 @@ func PartedAt(s *api.Split) string {
 	return at
 }
 
-// splitError says in one line that a primary is in a split brain.
+// splitError describes a primary's split brain in one line.
 func splitError(s *api.Split) string {
 	return fmt.Sprintf("split brain with site %s, parted %s: %d entries since then here, %d there",
 		s.Peer, PartedAt(s), s.Ours.Entries, s.Theirs.Entries)
@@ -89,7 +89,7 @@ func splitError(s *api.Split) string {
 
 func oneLine(s string) string { return strings.Join(strings.Fields(s), " ") }
 
-// RoleName is a role as people read it. JSON and metric labels have the role's own value.
+// RoleName returns a role's display name. JSON and metric labels have the role's own value.
 func RoleName(r events.Role) string {
 	switch r {
 	case events.Master:

@@ -5,41 +5,40 @@ import (
 	"slices"
 )
 
-// Or stands between the things of which one is to be done.
+// Or separates alternative hints.
 const Or = ", or "
 
 // Attention is something that an operator should look at.
 type Attention struct {
 	What    string `json:"what"`
 	Message string `json:"message"`
-	Do      string `json:"do,omitempty"` // what helps, where that is known
+	Do      string `json:"do,omitempty"` // the remedy, if one is known
 }
 
-// Rank says how bad something is: the least is shown first.
+// Rank is the severity of a warning. The lowest value is the worst, and is shown first.
 type Rank int
 
 // The ranks.
 const (
-	Grave       Rank = iota // parted histories, errors, nobody there
-	Broken                  // not followed, not held
-	Busy                    // goes on by itself, and is not safe meanwhile
-	Moving                  // on its way
+	Grave       Rank = iota // diverged histories, errors, no quorum
+	Broken                  // not followed, not hosted
+	Busy                    // resolves on its own, but the data is not safe meanwhile
+	Moving                  // being moved
 	Lagging                 // lag, missing replicas, and journals that fill
-	Undelivered             // what listeners were not told
+	Undelivered             // events that were not delivered
 	Noted                   // nothing is at risk: it is shown, and no check counts it
 )
 
-// Warning is an attention with its rank.
+// Warning is an [Attention] with its rank.
 type Warning struct {
 	Rank Rank
 	Attention
 }
 
-// Critical reports whether data is unprotected or not served until somebody acts; the other ranks are warnings.
+// Critical reports whether data is unprotected or not served until an operator acts.
 func (r Rank) Critical() bool { return r <= Broken }
 
-// Sum puts the worst first, leaves the others in order, and tells of a thing once that several
-// directories worry about.
+// Merge removes duplicate warnings, which several directories may yield, and stably sorts the worst first.
 func Sum(all []Warning) []Warning {
 	told := make(map[Warning]bool, len(all))
 	once := slices.DeleteFunc(all, func(w Warning) bool {
