@@ -57,7 +57,7 @@ func (c *copyOf) PinLayers() func() {
 }
 
 // A hold lasts for a minute after it was asked for last, and one that has ended stays so.
-func TestHoldEndsWhenNobodyAsks(t *testing.T) {
+func TestPinExpiresWithoutRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		own := &copyOf{}
 		c := host.NewCompaction(own, func() bool { return true })

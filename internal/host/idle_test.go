@@ -60,7 +60,7 @@ func tendCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCounte
 }
 
 // A feed begins with the last head that was built. That head must not predate the follower's readmission.
-func TestHeadIsMadeAnewForWhoIsNotFedYet(t *testing.T) {
+func TestHeadIsRebuiltForFollowerWithoutFeed(t *testing.T) {
 	tendCounted(t, func(t *testing.T, d *Directory, n *looksCounted) {
 		before := n.made.Load()
 		d.Service.Clients.positions.Note(1, events.PositionCommitted{Client: "west.n", Site: "west", State: events.ClientConnected, Reads: events.RevisionNewest})

@@ -44,7 +44,7 @@ func lastWord(t *testing.T, at *sitetest.Site) *events.PositionCommitted {
 // between, and takes what its successor does.
 //
 // It fails when a position is published without a condition.
-func TestTenureEndsAtTheFence(t *testing.T) {
+func TestFenceRevokesToken(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	ended := make(chan string, 1)
@@ -81,7 +81,7 @@ func TestTenureEndsAtTheFence(t *testing.T) {
 }
 
 // A later assignment of the same holder is not covered by the fence of the one before.
-func TestTenureIsRenewed(t *testing.T) {
+func TestTokenIsRenewed(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	held := tenureOf(at, "1", 3, nil)

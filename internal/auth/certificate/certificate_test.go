@@ -20,7 +20,7 @@ import (
 
 const testDay = 24 * time.Hour
 
-func TestLife(t *testing.T) {
+func TestValidity(t *testing.T) {
 	from := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	long, short := Life{from, from.Add(365 * testDay)}, Life{from, from.Add(6 * testDay)}
 	for _, c := range []struct {

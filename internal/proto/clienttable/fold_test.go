@@ -56,7 +56,7 @@ func TestOutcomesStayUntilTheClientHasHeardThem(t *testing.T) {
 	}
 }
 
-func TestOperationCountsWhenItIsFinishedByAnybody(t *testing.T) {
+func TestOperationCountsWhenAnyOwnerFinishesIt(t *testing.T) {
 	for failure, last := range map[string]uint64{"": 1, "no_space": 0} {
 		j := joined()
 		started := j.log(events.Entry{Event: events.OperationStarted{Intent: events.ImageCreated{Image: 5}}, Request: events.Request{Client: me, Number: 1}})

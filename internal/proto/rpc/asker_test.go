@@ -12,7 +12,7 @@ import (
 )
 
 // Requests of one connection have one caller id, which no other connection has, with or without a custom inbox prefix.
-func TestAskerTellsConnectionsApart(t *testing.T) {
+func TestCallerDistinguishesConnections(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	serve(t, at.Bus.Conn(), rpc.On("test.who", func(ctx context.Context, _ api.Nothing) (string, error) { return rpc.Caller(ctx), nil }))

@@ -135,7 +135,7 @@ func TestAnswerTooLarge(t *testing.T) {
 	}
 }
 
-func TestNobodyAnswers(t *testing.T) {
+func TestNoResponder(t *testing.T) {
 	t.Parallel()
 	nc := conn(t)
 	_, err := rpc.Call[answer](within(t), nc, "test.none", question{})
@@ -292,7 +292,7 @@ func TestShared(t *testing.T) {
 
 // TestServingRestarts: requests that arrive while their server stops and restarts are answered, rejected as not ready
 // at once, or find no responder. None stays unanswered, including those that must be taken first.
-func TestServingBeginsAnew(t *testing.T) {
+func TestServingRestarts(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	for name, call := range map[string]func(context.Context, *nats.Conn, string, any) (answer, error){

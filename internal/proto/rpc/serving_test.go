@@ -10,7 +10,7 @@ import (
 )
 
 // TestLateRequest: a request that its subscription hands over while stop goes on starts
-// no handler, and is refused: TestServingBeginsAnew.
+// no handler, and is refused: TestServingRestarts.
 func TestLateRequest(t *testing.T) {
 	s := newServing(t.Context(), nil, slog.New(slog.DiscardHandler))
 	var ran atomic.Int64
@@ -41,7 +41,7 @@ func (w *watched) AfterFunc(func()) (stop func() bool) {
 }
 
 // TestRequestLeaksNothing: a server that runs for months retains nothing of an answered request.
-func TestRequestLeavesNothingBehind(t *testing.T) {
+func TestRequestLeaksNothing(t *testing.T) {
 	s := newServing(t.Context(), nil, slog.New(slog.DiscardHandler))
 	life := &watched{Context: s.ctx}
 	s.ctx = life

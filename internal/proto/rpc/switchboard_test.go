@@ -14,7 +14,7 @@ import (
 )
 
 // More requests than one directory handles at a time wait for their turn, and hold up no other directory.
-func TestSwitchboardHoldsUpNobody(t *testing.T) {
+func TestMuxBlocksNoOtherSubject(t *testing.T) {
 	t.Parallel()
 	const requests, handled = 200, 64
 	nc, log := conn(t), slog.New(slog.DiscardHandler)
@@ -46,8 +46,8 @@ func TestSwitchboardHoldsUpNobody(t *testing.T) {
 	sitetest.Eventually(t, "each is told of", func() bool { return answered.Load() == requests+1 })
 }
 
-// TestSwitchboardBeginsAnew is TestServingBeginsAnew.
-func TestSwitchboardBeginsAnew(t *testing.T) {
+// TestMuxRestarts is TestServingRestarts.
+func TestMuxRestarts(t *testing.T) {
 	var board *rpc.Switchboard
 	beginAnew(t, rpc.Call[answer], func(t testing.TB, nc *nats.Conn, handlers ...rpc.Handler) func() {
 		log := slog.New(slog.DiscardHandler)

@@ -12,7 +12,7 @@ func attended(a api.Attendance) Line {
 	return LineOfStanding(api.Standing{Status: api.Status{Name: "vms/a", Role: events.Master, State: "ready", Attendance: a}})
 }
 
-func TestRecoverySaysWhomItWaitsFor(t *testing.T) {
+func TestRecoveryNamesAwaitedClients(t *testing.T) {
 	gap := &api.Gap{After: 9, FromRequest: 42}
 	line := attended(api.Attendance{Recovery: &api.Recovery{
 		SecondsLeft: 12, SecondsAtMost: 42, WaitingFor: []api.KnownClient{{ID: 7, Name: "host7", State: api.ClientRecovering, Gap: gap}},

@@ -11,7 +11,7 @@ import (
 
 // What is wrong between sites is told with the site, the address and the reason; what is well, or comes here only,
 // is not told of.
-func TestPeerWorries(t *testing.T) {
+func TestPeerWarnings(t *testing.T) {
 	now := time.Date(2026, 11, 20, 12, 0, 0, 0, time.UTC)
 	contact := func(site string, r api.Reach) api.Contact {
 		return api.Contact{Peer: "id-" + site, Site: site, URL: "nats://" + site, Reach: r}

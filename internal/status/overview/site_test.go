@@ -10,7 +10,7 @@ import (
 )
 
 // A service that fell silent is told of for a week, and dead letters for as long as they are there.
-func TestWorriesOfASite(t *testing.T) {
+func TestSiteWarnings(t *testing.T) {
 	now := time.Date(2026, 11, 20, 12, 0, 0, 0, time.UTC)
 	ago := func(d time.Duration) events.Instant { return events.InstantOf(now.Add(-d)) }
 	m := Map{
