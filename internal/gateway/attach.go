@@ -21,14 +21,14 @@ import (
 
 const (
 	// attachTimeout bounds an attach that an owner has taken up. The owner may have to wait for its journal.
-	attachTime = 10 * time.Second
+	attachTimeout = 10 * time.Second
 	// During an outage a link retries after a fraction of the outage's duration, within these bounds.
 	retryMin, retryMax = 10 * time.Millisecond, 200 * time.Millisecond
 	// expireInterval is how often waiting requests are checked for a timeout.
-	patienceLook = 500 * time.Millisecond
+	expireInterval = 500 * time.Millisecond
 
-	lockFile                = "client.lock"
-	linesFolder, keptFolder = "lines", "refused"
+	lockFile                   = "client.lock"
+	linksFolder, refusedFolder = "lines", "refused"
 )
 
 // route is where a link last found its directory.
@@ -42,29 +42,29 @@ type route struct {
 }
 
 // run keeps the link attached until ctx ends or the directory is gone.
-func (l *line) run(ctx context.Context) {
+func (l *link) run(ctx context.Context) {
 	defer close(l.ended)
 	go func() {
-		for wait.Sleep(ctx, min(patienceLook, l.patience)) {
+		for wait.Sleep(ctx, min(expireInterval, l.timeout)) {
 			l.expire(time.Now())
 		}
 	}()
 	for ctx.Err() == nil {
-		wait.Sleep(ctx, l.broke(l.converse(ctx)))
+		wait.Sleep(ctx, l.disconnected(l.runConn(ctx)))
 	}
 	l.end(context.Cause(ctx))
 }
 
 // runConn opens one connection to the owner, and serves it until it breaks.
-func (l *line) converse(ctx context.Context) error {
-	conn, reply, cut, err := l.find(ctx)
+func (l *link) runConn(ctx context.Context) error {
+	conn, reply, lost, err := l.find(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	go func() { // a unix socket is only a faster path, so it ends with the NATS connection
 		select {
-		case <-cut:
+		case <-lost:
 			_ = conn.Break(errors.New("the connection to NATS was lost"))
 		case <-ctx.Done():
 			conn.Close()
@@ -76,18 +76,18 @@ func (l *line) converse(ctx context.Context) error {
 	}
 	l.route.chosen = true
 	if err = l.receive(conn); errors.Is(err, transport.ErrSilent) {
-		l.sites[l.route.site].doubt()
+		l.sites[l.route.site].reconnectIfSilent()
 	}
 	return err
 }
 
 // find attaches to the first site that has an owner. It stops the link if all sites fail permanently.
-func (l *line) find(ctx context.Context) (conn *transport.Conn, reply api.AttachReply, cut <-chan struct{}, err error) {
+func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.AttachReply, lost <-chan struct{}, err error) {
 	l.mu.Lock()
 	req := l.hello
-	req.Standing, req.Committed = l.standing.ClientStanding, l.committed
+	req.Standing, req.Committed = l.state.ClientStanding, l.committed
 	req.Standing.Images = slices.Clone(req.Standing.Images)
-	name, known := l.standing.Directory, l.log != nil
+	name, known := l.state.Directory, l.log != nil
 	if known {
 		req.Floor = l.log.floor
 	}
@@ -95,19 +95,19 @@ func (l *line) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 	candidates := make([]candidate, len(l.sites))
 	if !l.route.chosen {
 		if candidates, err = l.choose(ctx, name, req, known); err != nil {
-			if !known && final(err, known) { // a link with a log waits for the operator
+			if !known && isPermanent(err, known) { // a link with a log waits for the operator
 				l.stop(err)
 			}
 			return nil, reply, nil, err
 		}
 	}
-	hopeless := true
+	permanent := true
 	for i := range l.sites {
 		at := route{site: (l.route.site + i) % len(l.sites), chosen: l.route.chosen}
 		if i == 0 {
 			at.id = l.route.id
 		}
-		cut = l.sites[at.site].cut.Watch()
+		lost = l.sites[at.site].lost.Watch()
 		at.kept = candidates[at.site].kept
 		why := candidates[at.site].err
 		if why == nil {
@@ -115,9 +115,9 @@ func (l *line) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 		}
 		if why == nil {
 			l.route = at
-			return conn, reply, cut, nil
+			return conn, reply, lost, nil
 		}
-		switch hopeless = hopeless && final(why, known); {
+		switch permanent = permanent && isPermanent(why, known); {
 		case err == nil:
 			err = why
 		case !known && fault.CodeOf(why) == fault.SplitBrain: // a change of code is logged, and this error needs an operator
@@ -126,7 +126,7 @@ func (l *line) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 			err = fault.New(fault.CodeOf(err), "%w; %w", err, why)
 		}
 	}
-	if hopeless {
+	if permanent {
 		l.stop(err)
 	}
 	return nil, reply, nil, err
@@ -134,7 +134,7 @@ func (l *line) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 
 // isPermanent reports whether retrying a site is pointless. A link that has been attached gives up only if the
 // directory is gone or has a different history.
-func final(err error, known bool) bool {
+func isPermanent(err error, known bool) bool {
 	switch fault.CodeOf(err) {
 	case fault.NotFound, fault.SplitBrain:
 		return true
@@ -147,18 +147,18 @@ func final(err error, known bool) bool {
 
 // attach sends the request to one site. It queries policy, which may itself be down, only if the directory is not at
 // its last known id. A probe gets no connection.
-func (l *line) attach(ctx context.Context, at *route, name events.DirectoryName, req api.AttachRequest) (conn *transport.Conn, reply api.AttachReply, err error) {
+func (l *link) attach(ctx context.Context, at *route, name events.DirectoryName, req api.AttachRequest) (conn *transport.Conn, reply api.AttachReply, err error) {
 	s := l.sites[at.site]
-	cut := s.cut.Watch()
-	nc, err := s.reach()
+	lost := s.lost.Watch()
+	nc, err := s.connection()
 	if err != nil {
 		return nil, reply, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, attachTime)
+	ctx, cancel := context.WithTimeout(ctx, attachTimeout)
 	defer cancel()
 	go func() {
 		select {
-		case <-cut:
+		case <-lost:
 			cancel()
 		case <-ctx.Done():
 		}
@@ -189,22 +189,22 @@ func (l *line) attach(ctx context.Context, at *route, name events.DirectoryName,
 }
 
 // reconcile stores the state that an owner has returned, and records the losses that no replay can repair.
-func (l *line) reconcile(reply api.AttachReply) error {
+func (l *link) reconcile(reply api.AttachReply) error {
 	kept := cmp.Or(l.route.kept, ongoing)
-	if reply.Common < l.standing.Seen {
+	if reply.Common < l.state.Seen {
 		kept = reply.Common
 	}
 	drop := func(written positions) error { return l.dropLost(reply.Standing, written, kept) }
 	if l.log != nil && reply.Last < l.log.floor {
-		if err := drop(l.standing.Written); err != nil {
+		if err := drop(l.state.Written); err != nil {
 			return err
 		}
 	}
-	for image, last := range l.standing.Written { // replays give them new positions
-		l.standing.Written[image] = min(last, kept)
+	for image, last := range l.state.Written { // replays give them new positions
+		l.state.Written[image] = min(last, kept)
 	}
-	err := l.remember(l.standing.Directory, reply.Standing, drop)
-	if err != nil && reply.Standing.Reign == l.standing.Reign {
+	err := l.remember(l.state.Directory, reply.Standing, drop)
+	if err != nil && reply.Standing.Reign == l.state.Reign {
 		// A gateway with a full disk still follows restarts and take-overs, which lose no flushed write.
 		l.logger.Warn("the directory is served without a record of its new tag", "error", err)
 		return nil
@@ -213,19 +213,19 @@ func (l *line) reconcile(reply api.AttachReply) error {
 }
 
 // resume completes the requests that the journal already has, and starts to send the others.
-func (l *line) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
+func (l *link) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 	l.mu.Lock()
 	defer l.unlock()
 	if err := l.reconcile(reply); err != nil {
 		return err
 	}
-	if reply.Common < l.standing.Seen {
+	if reply.Common < l.state.Seen {
 		l.common = min(reply.Common, cmp.Or(l.common, reply.Common))
 	}
-	reply.Standing.Images = l.standing.Images
-	l.standing.ClientStanding = reply.Standing
+	reply.Standing.Images = l.state.Images
+	l.state.ClientStanding = reply.Standing
 	if l.log == nil {
-		if l.log, err = createLog(l.fs, filepath.Join(l.data, linesFolder, fmt.Sprintf("%016x", l.standing.Line)), l.standing); err != nil {
+		if l.log, err = createLog(l.fs, filepath.Join(l.data, linksFolder, fmt.Sprintf("%016x", l.state.Line)), l.state); err != nil {
 			return err
 		}
 	}
@@ -235,7 +235,7 @@ func (l *line) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 	}
 	l.committed, l.unsafe, l.next = reply.Last, nil, max(l.next, reply.Last+1)
 	for _, r := range l.requests {
-		if r.over || r.number() > reply.Last {
+		if r.retired || r.number() > reply.Last {
 			continue
 		}
 		o := clienttable.Outcome{Refused: !r.replay} // without an outcome, the owner has not executed it
@@ -244,7 +244,7 @@ func (l *line) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 		}
 		l.finish(r, o, o.Version)
 	}
-	l.conclude()
+	l.commit()
 	l.conn, l.stage = conn, replaying
 	l.pump()
 	return nil
@@ -252,7 +252,7 @@ func (l *line) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 
 // loadReplays puts the log's requests at the front of the queue, starting at the first whose outcome may be new to the
 // client.
-func (l *line) loadReplays(reply api.AttachReply) error {
+func (l *link) loadReplays(reply api.AttachReply) error {
 	l.trim()
 	after, before := reply.Last, l.next
 	if len(l.requests) > 0 {
@@ -278,14 +278,14 @@ func (l *line) loadReplays(reply api.AttachReply) error {
 		}
 	}
 	if n := len(replays); n > 0 && replays[n-1].number() > reply.Last {
-		l.logger.Warn("requests that were answered are replayed", "directory", l.standing.Directory.String(), "from", reply.Last+1, "to", replays[n-1].number())
+		l.logger.Warn("requests that were answered are replayed", "directory", l.state.Directory.String(), "from", reply.Last+1, "to", replays[n-1].number())
 	}
 	l.requests = append(replays, l.requests...)
 	return nil
 }
 
 // disconnected resets the link after its connection has ended, and returns the delay before the next attempt.
-func (l *line) broke(err error) time.Duration {
+func (l *link) disconnected(err error) time.Duration {
 	l.mu.Lock()
 	defer l.unlock()
 	if l.stage == leaving || l.log == nil && l.users == 0 {
@@ -294,9 +294,9 @@ func (l *line) broke(err error) time.Duration {
 		return 0
 	}
 	l.conn, l.stage, l.cache.recall = nil, finding, nil
-	l.sent, l.flying, l.barred, l.calls.flying = 0, load{}, false, 0
+	l.sent, l.inFlight, l.barrierInFlight, l.calls.inFlight = 0, load{}, false, 0
 	for _, r := range l.requests {
-		r.flying = false
+		r.inFlight = false
 	}
 	l.calls.all = slices.DeleteFunc(l.calls.all, func(c *call) bool {
 		c.ID = 0
@@ -307,31 +307,31 @@ func (l *line) broke(err error) time.Duration {
 		return 0
 	}
 	if l.outage.why == nil || fault.CodeOf(l.outage.why) != fault.CodeOf(err) {
-		l.logger.Warn("requests wait for the directory's owner", "directory", l.standing.Directory.String(), "error", err)
+		l.logger.Warn("requests wait for the directory's owner", "directory", l.state.Directory.String(), "error", err)
 	}
 	l.outage.why = err
 	return min(max(time.Since(l.outage.since)/20, retryMin), retryMax)
 }
 
 // end fails all waiting requests and calls. A log that no owner will accept is moved away.
-func (l *line) end(why error) {
+func (l *link) end(why error) {
 	l.mu.Lock()
 	defer l.unlock()
 	l.err, l.conn = why, nil
 	l.cache.timer.Stop()
-	l.giveUp(why, func(*waiter) bool { return true })
+	l.cancel(why, func(*waiter) bool { return true })
 	if l.log == nil {
 		if fault.CodeOf(why) == fault.SplitBrain {
-			l.logger.Error("the directory is not served", "directory", l.standing.Directory.String(), "error", why)
+			l.logger.Error("the directory is not served", "directory", l.state.Directory.String(), "error", why)
 		}
 		return
 	}
 	err := l.log.close()
 	if fault.CodeOf(why) == fault.SplitBrain {
-		err = errors.Join(err, l.writeOff())
+		err = errors.Join(err, l.abandonLog())
 	}
-	if final(why, true) {
-		err = errors.Join(err, l.putAside(l.log.dir, why))
+	if isPermanent(why, true) {
+		err = errors.Join(err, l.moveAway(l.log.dir, why))
 	}
 	if l.log = nil; err != nil {
 		l.logger.Error("a front log cannot be closed", "error", err)
@@ -339,8 +339,8 @@ func (l *line) end(why error) {
 }
 
 // moveAway moves a log to the folder "refused", for an operator to inspect.
-func (c *identity) putAside(dir string, why error) error {
-	kept := filepath.Join(c.data, keptFolder, filepath.Base(dir))
+func (c *clientEnv) moveAway(dir string, why error) error {
+	kept := filepath.Join(c.data, refusedFolder, filepath.Base(dir))
 	c.logger.Error("a front log cannot be delivered, and is kept", "folder", kept, "error", why)
 	return errors.Join(c.fs.MkdirAll(filepath.Dir(kept)), c.fs.Rename(dir, kept))
 }

@@ -10,14 +10,14 @@ import (
 )
 
 // await calls begin under the lock to queue w, and returns w's result. It cancels w when ctx ends.
-func (l *line) await(ctx context.Context, w *waiter, h *hold, begin func()) error {
+func (l *link) await(ctx context.Context, w *waiter, h *hold, begin func()) error {
 	answered := make(chan error, 1)
 	l.start(w, h, func(err error) { answered <- err }, begin)
 	return l.wait(ctx, answered, func(other *waiter) bool { return other == w })
 }
 
 // wait returns the result from answered. If ctx ends first, it cancels the waiters that match.
-func (l *line) wait(ctx context.Context, answered <-chan error, waits func(*waiter) bool) error {
+func (l *link) wait(ctx context.Context, answered <-chan error, waits func(*waiter) bool) error {
 	select {
 	case err := <-answered:
 		return err
@@ -28,20 +28,20 @@ func (l *line) wait(ctx context.Context, answered <-chan error, waits func(*wait
 	if l.outage.why != nil {
 		err = fault.New(fault.CodeOf(l.outage.why), "%w: %w", err, l.outage.why)
 	}
-	l.giveUp(err, waits)
+	l.cancel(err, waits)
 	l.unlock()
 	return <-answered
 }
 
 // start is the asynchronous form of await.
-func (l *line) start(w *waiter, h *hold, done func(error), begin func()) {
+func (l *link) start(w *waiter, h *hold, done func(error), begin func()) {
 	w.done, w.since = done, time.Now()
 	l.mu.Lock()
 	defer l.unlock()
 	if err := l.refusal(h, w.since); err != nil {
-		if !l.outage.logged && l.outage.outlasts(l.patience, w.since) {
+		if !l.outage.logged && l.outage.outlasts(l.timeout, w.since) {
 			l.outage.logged = true
-			l.logImpatience()
+			l.logTimeout()
 		}
 		l.answer(w, err)
 		return
@@ -49,24 +49,24 @@ func (l *line) start(w *waiter, h *hold, done func(error), begin func()) {
 	begin()
 }
 
-func (l *line) submit(r *request) func() {
+func (l *link) submit(r *request) func() {
 	return func() {
 		l.enqueue(r)
 		l.pump()
 	}
 }
 
-func (l *line) dispatch(c *call) {
+func (l *link) dispatch(c *call) {
 	l.calls.all = append(l.calls.all, c)
 	l.pump()
 }
 
 // callJSON makes a call whose request and reply are JSON.
-func ask[Reply any](ctx context.Context, l *line, c *call, body any) (reply Reply, err error) {
+func callJSON[Reply any](ctx context.Context, l *link, c *call, body any) (reply Reply, err error) {
 	c.Body = asJSON(body)(nil)
-	c.take = func(a clientproto.Answer) error { return json.Unmarshal(a.Body, &reply) }
+	c.onAnswer = func(a clientproto.Answer) error { return json.Unmarshal(a.Body, &reply) }
 	err = l.await(ctx, &c.waiter, c.hold, func() {
-		if c.after = l.overlapping(c.hold, c.Offset, c.Length); c.hold == nil && l.cache.owed.count > 0 {
+		if c.after = l.overlapping(c.hold, c.Offset, c.Length); c.hold == nil && l.cache.pending.count > 0 {
 			c.after = l.next - 1
 		}
 		l.dispatch(c)

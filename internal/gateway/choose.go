@@ -21,7 +21,7 @@ const otherSitesTimeout = 3 * time.Second
 type candidate struct {
 	url        string
 	err        error // why the site cannot be served
-	standing   api.ClientStanding
+	state      api.ClientStanding
 	promotions []events.Tag // nil from version 0.2.0
 	served     bool         // the client has served this history before
 	// kept is the last position that both the site and the client have, or zero if the site has all that the client has
@@ -31,7 +31,7 @@ type candidate struct {
 
 // replaced reports whether the candidate was promoted over the primary that other came from.
 func (c candidate) replaced(other api.ClientStanding) bool {
-	if c.standing.History != other.History || c.standing.Promotion <= other.Promotion {
+	if c.state.History != other.History || c.state.Promotion <= other.Promotion {
 		return false
 	}
 	// A copy has no tags from before its first one.
@@ -40,10 +40,10 @@ func (c candidate) replaced(other api.ClientStanding) bool {
 
 // beats reports whether the candidate may be served although another one is primary too.
 func (c candidate) beats(other candidate) bool {
-	if c.standing.History != other.standing.History {
+	if c.state.History != other.state.History {
 		return c.served && !other.served
 	}
-	return c.standing.Promotion == other.standing.Promotion || c.replaced(other.standing)
+	return c.state.Promotion == other.state.Promotion || c.replaced(other.state)
 }
 
 // elect excludes all primaries but the one that replaced the others. It fails if there is no such one.
@@ -68,7 +68,7 @@ func elect(all []candidate, name events.DirectoryName) error {
 }
 
 // choose returns, for each site, whether a link that has not attached yet may use it.
-func (l *line) choose(ctx context.Context, name events.DirectoryName, req api.AttachRequest, hasLog bool) ([]candidate, error) {
+func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.AttachRequest, hasLog bool) ([]candidate, error) {
 	served, err := l.served(name)
 	if err != nil {
 		return nil, err
@@ -81,7 +81,7 @@ func (l *line) choose(ctx context.Context, name events.DirectoryName, req api.At
 	all := l.probeAll(ctx, func(ctx context.Context, site int) candidate {
 		c := l.probe(ctx, site, name, req, served)
 		if hasLog {
-			c.served = c.standing.History == req.Standing.History
+			c.served = c.state.History == req.Standing.History
 		}
 		return c
 	})
@@ -89,7 +89,7 @@ func (l *line) choose(ctx context.Context, name events.DirectoryName, req api.At
 }
 
 // probeAll probes all sites at once. If one is primary, it waits a while for those that may be too, but are not ready.
-func (l *line) probeAll(ctx context.Context, probe func(ctx context.Context, site int) candidate) []candidate {
+func (l *link) probeAll(ctx context.Context, probe func(ctx context.Context, site int) candidate) []candidate {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	startTimeout := sync.OnceFunc(func() { time.AfterFunc(otherSitesTimeout, cancel) })
@@ -105,21 +105,21 @@ func (l *line) probeAll(ctx context.Context, probe func(ctx context.Context, sit
 				if c.err == nil {
 					startTimeout()
 				}
-				all[i], decided[i] = c, c.err == nil || final(c.err, false) || fault.CodeOf(c.err) == fault.NotPrimary || s.down()
+				all[i], decided[i] = c, c.err == nil || isPermanent(c.err, false) || fault.CodeOf(c.err) == fault.NotPrimary || s.down()
 			})
 		}
 		probing.Wait()
 		found := slices.ContainsFunc(all, func(c candidate) bool { return c.err == nil })
-		if !found || !slices.Contains(decided, false) || !wait.Sleep(ctx, connectWait) {
+		if !found || !slices.Contains(decided, false) || !wait.Sleep(ctx, connectDelay) {
 			return all
 		}
 	}
 }
 
 // probe fetches a site's history, and checks whether it continues the one that the client has served.
-func (l *line) probe(ctx context.Context, site int, name events.DirectoryName, req api.AttachRequest, served histories) candidate {
+func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, req api.AttachRequest, served histories) candidate {
 	at := route{site: site}
-	ask := func(s api.ClientStanding) (api.AttachReply, error) {
+	query := func(s api.ClientStanding) (api.AttachReply, error) {
 		_, reply, err := l.attach(ctx, &at, name, api.AttachRequest{Probe: true, Standing: s})
 		if fault.CodeOf(err) != fault.Usage {
 			return reply, err
@@ -133,13 +133,13 @@ func (l *line) probe(ctx context.Context, site int, name events.DirectoryName, r
 		}
 		return reply, err
 	}
-	reply, err := ask(api.ClientStanding{})
-	c := candidate{url: redact.URL(l.sites[site].URL), err: err, standing: reply.Standing, promotions: reply.Promotions}
-	last, ok := served[c.standing.History]
+	reply, err := query(api.ClientStanding{})
+	c := candidate{url: redact.URL(l.sites[site].URL), err: err, state: reply.Standing, promotions: reply.Promotions}
+	last, ok := served[c.state.History]
 	if err != nil || !ok {
 		return c
 	}
-	reply, err = ask(last.ClientStanding)
+	reply, err = query(last.ClientStanding)
 	if c.served = true; reply.Common < last.Seen {
 		c.kept = reply.Common
 	}
@@ -150,16 +150,16 @@ func (l *line) probe(ctx context.Context, site int, name events.DirectoryName, r
 		c.err = fault.New(fault.SplitBrain, "%s at %s is older than what this client has served (position %v), as after a fail-over or a restored backup; to serve it anyway, run `%s`",
 			name, c.url, last.Seen, l.forgetCommand(name))
 	default:
-		c.kept, c.err = newestKept(last, ask)
+		c.kept, c.err = newestKept(last, query)
 	}
 	return c
 }
 
 // newestKept finds the newest written position that a site has, for a site that cannot determine where its history
 // diverged from the client's.
-func newestKept(last history, ask func(api.ClientStanding) (api.AttachReply, error)) (events.Position, error) {
+func newestKept(last history, query func(api.ClientStanding) (api.AttachReply, error)) (events.Position, error) {
 	for _, last.Seen = range slices.Backward(slices.Sorted(maps.Values(last.Written))) {
-		if reply, err := ask(last.ClientStanding); fault.CodeOf(err) != fault.SplitBrain {
+		if reply, err := query(last.ClientStanding); fault.CodeOf(err) != fault.SplitBrain {
 			return max(1, reply.Common), err
 		}
 	}

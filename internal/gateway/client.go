@@ -59,20 +59,20 @@ type Config struct {
 
 // Client is a writer with an identity that survives restarts.
 type Client struct {
-	identity
+	clientEnv
 	ctx     context.Context //nolint:containedctx // of its lines, which outlast those who begin them
 	stop    context.CancelCauseFunc
 	lock    io.Closer
 	running sync.WaitGroup
 
 	mu    sync.Mutex
-	lines map[events.DirectoryName]*line
+	links map[events.DirectoryName]*link
 }
 
 // Open starts a client, which at once begins to deliver its pending writes. No site has to be reachable.
 func Open(cfg Config) (_ *Client, err error) {
-	c := &Client{lines: map[events.DirectoryName]*line{}}
-	if c.identity, err = cfg.identity(); err != nil {
+	c := &Client{links: map[events.DirectoryName]*link{}}
+	if c.clientEnv, err = cfg.env(); err != nil {
 		return nil, err
 	}
 	if err := os.MkdirAll(c.data, 0o700); err != nil {
@@ -94,15 +94,15 @@ func Open(cfg Config) (_ *Client, err error) {
 		return nil, errors.Join(err, c.halt())
 	}
 	for _, s := range c.sites {
-		c.running.Go(func() { s.keep(c.ctx, c.hello.Name, c.logger) })
+		c.running.Go(func() { s.maintain(c.ctx, c.hello.Name, c.logger) })
 	}
 	return c, nil
 }
 
-func (cfg Config) identity() (c identity, err error) {
-	c = identity{
-		hello:    api.AttachRequest{Protocol: clientproto.Protocol, Incarnation: rand.Text()},
-		patience: cmp.Or(cfg.Patience, PatienceDefault), writeback: cfg.Writeback,
+func (cfg Config) env() (c clientEnv, err error) {
+	c = clientEnv{
+		hello:   api.AttachRequest{Protocol: clientproto.Protocol, Incarnation: rand.Text()},
+		timeout: cmp.Or(cfg.Patience, PatienceDefault), writeback: cfg.Writeback,
 		fs: cmp.Or(cfg.FS, vfs.OS()), logger: cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)),
 	}
 	if cfg.Data == "" || len(cfg.Sites) == 0 || cfg.Patience < 0 || len(cfg.Name) > nameMax {
@@ -148,22 +148,22 @@ func (c *Client) identify() error {
 
 // reopen starts a link for each existing front log.
 func (c *Client) reopen() error {
-	names, err := c.fs.ReadDir(filepath.Join(c.data, linesFolder))
+	names, err := c.fs.ReadDir(filepath.Join(c.data, linksFolder))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, name := range names {
-		dir := filepath.Join(c.data, linesFolder, name)
+		dir := filepath.Join(c.data, linksFolder, name)
 		log, s, committed, err := openLog(c.fs, dir)
 		switch {
 		case errors.Is(err, errNoLog):
-			err = c.putAside(dir, err)
-		case err == nil && c.lines[s.Directory] != nil:
-			err = errors.Join(log.close(), c.putAside(dir, fmt.Errorf("there is another for %s", s.Directory)))
+			err = c.moveAway(dir, err)
+		case err == nil && c.links[s.Directory] != nil:
+			err = errors.Join(log.close(), c.moveAway(dir, fmt.Errorf("there is another for %s", s.Directory)))
 		case err == nil:
-			c.begin(s, func(l *line) { l.log, l.committed, l.next = log, committed, log.highest+1 })
+			c.startLink(s, func(l *link) { l.log, l.committed, l.next = log, committed, log.highest+1 })
 		}
 		if err != nil {
 			return fmt.Errorf("open the front log in %s: %w", dir, err)
@@ -173,8 +173,8 @@ func (c *Client) reopen() error {
 }
 
 // startLink creates and runs a link. The caller holds mu.
-func (c *Client) begin(s standing, prepare func(*line)) *line {
-	l := &line{identity: &c.identity, ended: make(chan struct{}), standing: s, holds: map[clienttable.Subject]*hold{}}
+func (c *Client) startLink(s linkState, prepare func(*link)) *link {
+	l := &link{clientEnv: &c.clientEnv, ended: make(chan struct{}), state: s, holds: map[clienttable.Subject]*hold{}}
 	l.next, l.reserved = 1, map[events.ImageID]*reservation{}
 	l.cache.timer = time.AfterFunc(time.Hour, func() {
 		l.mu.Lock()
@@ -185,13 +185,13 @@ func (c *Client) begin(s standing, prepare func(*line)) *line {
 	l.restoreReservations()
 	var ctx context.Context
 	ctx, l.stop = context.WithCancelCause(c.ctx)
-	c.lines[s.Directory] = l
+	c.links[s.Directory] = l
 	c.running.Go(func() {
 		l.run(ctx)
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if c.lines[s.Directory] == l && !l.untoldEviction().untold() {
-			delete(c.lines, s.Directory)
+		if c.links[s.Directory] == l && !l.unreportedEviction().unreported() {
+			delete(c.links, s.Directory)
 		}
 	})
 	return l
@@ -204,20 +204,20 @@ func (c *Client) ID() events.ClientID { return c.hello.Client }
 func (c *Client) Directory(ctx context.Context, name events.DirectoryName) (*Directory, error) {
 	for {
 		c.mu.Lock()
-		l := c.lines[name]
+		l := c.links[name]
 		switch {
 		case c.ctx.Err() != nil:
 			c.mu.Unlock()
 			return nil, errClosed
 		case l == nil || isClosed(l.ended):
-			untold := l.untoldEviction()
-			l = c.begin(standing{Directory: name, ClientStanding: api.ClientStanding{Line: randomNumber()}}, func(l *line) { l.users, l.eviction = 1, untold })
+			unreported := l.unreportedEviction()
+			l = c.startLink(linkState{Directory: name, ClientStanding: api.ClientStanding{Line: randomNumber()}}, func(l *link) { l.users, l.eviction = 1, unreported })
 			c.mu.Unlock()
-			return &Directory{line: l}, nil
+			return &Directory{link: l}, nil
 		}
 		c.mu.Unlock()
-		if l.use() {
-			return &Directory{line: l}, nil
+		if l.addUser() {
+			return &Directory{link: l}, nil
 		}
 		select {
 		case <-l.ended:
@@ -240,23 +240,23 @@ func isClosed(c <-chan struct{}) bool {
 // finished. The next [Open] resumes that link's log.
 func (c *Client) Close(ctx context.Context) error {
 	c.mu.Lock()
-	lines := slices.Collect(maps.Values(c.lines))
+	links := slices.Collect(maps.Values(c.links))
 	c.mu.Unlock()
-	var owing []string
-	for _, l := range lines {
-		if !l.used() {
+	var pending []string
+	for _, l := range links {
+		if !l.hasUsers() {
 			select {
 			case <-l.ended:
 			case <-ctx.Done():
 			}
 		}
-		if name, owes := l.owes(); owes {
-			owing = append(owing, name.String())
+		if name, hasLog := l.hasLog(); hasLog {
+			pending = append(pending, name.String())
 		}
 	}
 	err := c.halt()
-	if slices.Sort(owing); len(owing) > 0 {
-		return errors.Join(err, fault.New(fault.Timeout, "the front log of %s stays in %s, and is delivered after the next start", strings.Join(owing, ", "), c.data))
+	if slices.Sort(pending); len(pending) > 0 {
+		return errors.Join(err, fault.New(fault.Timeout, "the front log of %s stays in %s, and is delivered after the next start", strings.Join(pending, ", "), c.data))
 	}
 	return err
 }

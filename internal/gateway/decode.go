@@ -19,7 +19,7 @@ type LogFile struct {
 	// Floor is the highest number of a request in the files before it.
 	Floor    uint64 `json:"floor"`
 	Requests int    `json:"requests"`
-	standing
+	linkState
 }
 
 // DecodeLog reads one file of a front log as far as a client would. On an error it also returns what it has read so
@@ -32,5 +32,5 @@ func DecodeLog(file []byte) (LogFile, []events.Entry, error) {
 	if n := len(s.records); err != nil && n > 0 && s.records[n-1].Event == nil {
 		s.records = s.records[:n-1]
 	}
-	return LogFile{s.Generation, s.Floor, len(s.records), s.Standing}, s.records, err
+	return LogFile{s.Generation, s.Floor, len(s.records), s.State}, s.records, err
 }

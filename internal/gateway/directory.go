@@ -11,12 +11,12 @@ import (
 
 // Directory is a handle on a link. Its methods may be called concurrently.
 type Directory struct {
-	line   *line
+	link   *link
 	closed sync.Once
 }
 
 // addUser adds a user, unless the link is ending.
-func (l *line) use() bool {
+func (l *link) addUser() bool {
 	l.mu.Lock()
 	defer l.unlock()
 	if l.stage == leaving || l.err != nil {
@@ -26,59 +26,59 @@ func (l *line) use() bool {
 	return true
 }
 
-func (l *line) unuse() {
+func (l *link) removeUser() {
 	l.mu.Lock()
 	defer l.unlock()
 	l.users--
 	l.pump()
 }
 
-func (l *line) used() bool {
+func (l *link) hasUsers() bool {
 	l.mu.Lock()
 	defer l.unlock()
 	return l.users > 0
 }
 
-func (l *line) owes() (events.DirectoryName, bool) {
+func (l *link) hasLog() (events.DirectoryName, bool) {
 	l.mu.Lock()
 	defer l.unlock()
-	return l.standing.Directory, l.log != nil
+	return l.state.Directory, l.log != nil
 }
 
 // unreportedEviction returns the eviction that no user has received, or zero. l may be nil.
-func (l *line) untoldEviction() eviction {
+func (l *link) unreportedEviction() eviction {
 	if l == nil {
 		return eviction{}
 	}
 	l.mu.Lock()
 	defer l.unlock()
-	if !l.eviction.untold() {
+	if !l.eviction.unreported() {
 		return eviction{}
 	}
 	return l.eviction
 }
 
 // Close releases the handle. Images opened through it stay open.
-func (d *Directory) Close() { d.closed.Do(d.line.unuse) }
+func (d *Directory) Close() { d.closed.Do(d.link.removeUser) }
 
 // Lookup describes an image or, if snapshot is not empty, that snapshot of it.
 func (d *Directory) Lookup(ctx context.Context, image, snapshot string) (clientproto.Description, error) {
 	if err := events.CheckName(image); err != nil {
 		return clientproto.Description{}, fault.New(fault.Usage, "%w", err)
 	}
-	return ask[clientproto.Description](ctx, d.line, &call{Call: clientproto.Call{Verb: clientproto.Lookup}}, clientproto.Name{Image: image, Snapshot: snapshot})
+	return callJSON[clientproto.Description](ctx, d.link, &call{Call: clientproto.Call{Verb: clientproto.Lookup}}, clientproto.Name{Image: image, Snapshot: snapshot})
 }
 
 // Check blocks until an owner serves the directory and its journal has all writes acknowledged so far. If the client
 // was evicted, Check returns an error, once.
 func (d *Directory) Check(ctx context.Context) error {
-	l := d.line
-	_, err := ask[clientproto.Description](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}}, clientproto.Name{})
+	l := d.link
+	_, err := callJSON[clientproto.Description](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}}, clientproto.Name{})
 	l.mu.Lock()
 	defer l.unlock()
-	if e := &l.eviction; err == nil && e.untold() {
-		e.told = true
-		return fault.New(fault.VersionMismatch, "the client was evicted from %s: %s", l.standing.Directory, e.reason)
+	if e := &l.eviction; err == nil && e.unreported() {
+		e.reported = true
+		return fault.New(fault.VersionMismatch, "the client was evicted from %s: %s", l.state.Directory, e.reason)
 	}
 	return err
 }
@@ -91,5 +91,5 @@ func (d *Directory) Operate(ctx context.Context, intent events.Event, version ..
 		return err
 	}
 	r := &request{entry: events.Entry{Event: intent, Before: version}}
-	return d.line.await(ctx, &r.waiter, nil, d.line.submit(r))
+	return d.link.await(ctx, &r.waiter, nil, d.link.submit(r))
 }

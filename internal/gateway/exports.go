@@ -52,7 +52,7 @@ func (e exports) Open(ctx context.Context, export string) (nbd.Device, error) {
 
 // guarded wraps the session for a guest, so that it reports recorded losses.
 func (i *Image) guarded() nbd.Device {
-	l, h := i.line, i.hold
+	l, h := i.link, i.hold
 	l.mu.Lock()
 	defer l.unlock()
 	if h.Snapshot != 0 {
@@ -63,5 +63,5 @@ func (i *Image) guarded() nbd.Device {
 		l.endReservation(h.Image)
 		l.pump()
 	}
-	return l.losses.Guard(i, loss.Image{History: l.standing.History, ID: h.Image}, i.cleared)
+	return l.losses.Guard(i, loss.Image{History: l.state.History, ID: h.Image}, i.cleared)
 }

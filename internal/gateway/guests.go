@@ -25,23 +25,23 @@ func (h *hold) hasGuest() bool {
 	return h != nil && !h.shared && (h.mode >= events.Writing || h.yielded != 0)
 }
 
-func (l *line) isReserved(h *hold) bool {
+func (l *link) isReserved(h *hold) bool {
 	r := l.reserved[h.Image]
 	return r != nil && r.hold == h
 }
 
 // reserve begins or renews a reservation, if the hold needs one.
-func (l *line) reserve(h *hold) {
+func (l *link) reserve(h *hold) {
 	if l.losses == nil || h.dead != nil || !h.hasGuest() {
 		return
 	}
 	h.images, l.users = h.images+1, l.users+1
 	l.endReservation(h.Image)
-	l.reserved[h.Image] = &reservation{h, time.Now(), l.standing.Seen}
+	l.reserved[h.Image] = &reservation{h, time.Now(), l.state.Seen}
 }
 
 // endReservation ends a reservation. Open sessions keep the right to write, because one of them may be the guest.
-func (l *line) endReservation(image events.ImageID) {
+func (l *link) endReservation(image events.ImageID) {
 	if r := l.reserved[image]; r != nil {
 		delete(l.reserved, image)
 		l.release(r.hold, events.Caching, nil)
@@ -50,11 +50,11 @@ func (l *line) endReservation(image events.ImageID) {
 
 // expireReservations ends the reservations that have timed out. It counts only time in which a guest could have opened
 // its image.
-func (l *line) expireReservations(now time.Time) {
+func (l *link) expireReservations(now time.Time) {
 	for image, r := range l.reserved {
 		if l.stage != serving {
 			r.since = now
-		} else if now.Sub(r.since) > l.patience {
+		} else if now.Sub(r.since) > l.timeout {
 			l.endReservation(image)
 			l.pump()
 		}
@@ -62,11 +62,11 @@ func (l *line) expireReservations(now time.Time) {
 }
 
 // restoreReservations reserves the images that the guests of an earlier process were writing to.
-func (l *line) restoreReservations() {
+func (l *link) restoreReservations() {
 	if l.losses == nil {
 		return
 	}
-	for _, d := range l.standing.Writing {
+	for _, d := range l.state.Writing {
 		h := &hold{Description: d, mode: events.Writing, restored: true, seen: map[uint64]events.Position{}}
 		l.holds[d.Subject] = h
 		l.reserve(h)
@@ -74,11 +74,11 @@ func (l *line) restoreReservations() {
 }
 
 // recordWriting records in the link's state whether a hold's image must be reserved after a restart.
-func (l *line) noteWriting(h *hold) {
+func (l *link) recordWriting(h *hold) {
 	if l.losses == nil || l.log == nil || h.Snapshot != 0 {
 		return
 	}
-	s := &l.standing
+	s := &l.state
 	i := slices.IndexFunc(s.Writing, func(d clientproto.Description) bool { return d.Image == h.Image })
 	switch writing := l.holds[h.Subject].hasGuest() || l.reserved[h.Image] != nil; {
 	case writing && i < 0:
@@ -97,23 +97,23 @@ func (l *line) noteWriting(h *hold) {
 }
 
 // recordLoss makes a gateway's sessions on an image fail until the loss has been reported to a guest.
-func (l *line) recordLoss(image events.ImageID, at events.Position, why string) {
+func (l *link) recordLoss(image events.ImageID, at events.Position, why string) {
 	if l.losses == nil {
 		return
 	}
-	if err := l.losses.Record(loss.Image{History: l.standing.History, ID: image}, at, why); err != nil {
-		l.logger.Error("a restart would forget a loss", "directory", l.standing.Directory.String(), "error", err)
+	if err := l.losses.Record(loss.Image{History: l.state.History, ID: image}, at, why); err != nil {
+		l.logger.Error("a restart would forget a loss", "directory", l.state.Directory.String(), "error", err)
 	}
 }
 
 // dropLost records a loss for each image in written whose last change is after kept, the last position that the history
 // still has. It removes those images from written.
-func (l *line) dropLost(now api.ClientStanding, written positions, kept events.Position) error {
+func (l *link) dropLost(now api.ClientStanding, written positions, kept events.Position) error {
 	for image, last := range written {
 		if last <= kept || l.losses == nil {
 			continue
 		}
-		why := fmt.Sprintf("the primary of %s lacks writes up to position %v that were answered here", l.standing.Directory, last)
+		why := fmt.Sprintf("the primary of %s lacks writes up to position %v that were answered here", l.state.Directory, last)
 		// Only a later clear may end the loss. kept cannot serve as the bound: it is too early if the owner cannot determine
 		// it.
 		if err := l.losses.Record(loss.Image{History: now.History, ID: image}, min(last, now.Seen), why); err != nil {
@@ -129,15 +129,15 @@ func (l *line) dropLost(now api.ClientStanding, written positions, kept events.P
 
 // abandonLog stores what guests depend on from a log that no site accepts, because the directory may be served again
 // without that log.
-func (l *line) writeOff() error {
+func (l *link) abandonLog() error {
 	kept, _, logErr := readLog(l.fs, l.log.dir)
 	for _, e := range kept.records {
 		if image, _, _, changes := events.Range(e.Event); changes && e.Version == 0 {
-			l.recordLoss(image, l.standing.Seen, "no site has taken its cached writes")
+			l.recordLoss(image, l.state.Seen, "no site has taken its cached writes")
 		}
 	}
-	served, err := l.served(l.standing.Directory)
-	if err == nil && served[l.standing.History].Seen <= l.standing.Seen { // otherwise a power cut has rolled the log back
+	served, err := l.served(l.state.Directory)
+	if err == nil && served[l.state.History].Seen <= l.state.Seen { // otherwise a power cut has rolled the log back
 		err = l.rememberEnd()
 	}
 	return errors.Join(logErr, err)

@@ -29,16 +29,16 @@ type history struct {
 }
 
 // historiesFile is named by a hash, because a directory's name can be longer than a file's.
-func (c *identity) historiesFile(name events.DirectoryName) string {
+func (c *clientEnv) historiesFile(name events.DirectoryName) string {
 	return filepath.Join(c.data, "histories", fmt.Sprintf("%x.json", sha256.Sum256([]byte(name.String()))))
 }
 
-func (c *identity) forgetCommand(name events.DirectoryName) string {
+func (c *clientEnv) forgetCommand(name events.DirectoryName) string {
 	return hints.Command("gateway", "forget", name.String(), "--data", c.data)
 }
 
 // served reads the file each time, so that [Forget] takes effect in a running gateway.
-func (c *identity) served(name events.DirectoryName) (histories, error) {
+func (c *clientEnv) served(name events.DirectoryName) (histories, error) {
 	all, file := histories{}, c.historiesFile(name)
 	text, err := vfs.ReadWhole(c.fs, file)
 	switch {
@@ -51,9 +51,9 @@ func (c *identity) served(name events.DirectoryName) (histories, error) {
 }
 
 // rememberEnd stores a link's last positions, before its log is deleted.
-func (l *line) rememberEnd() error {
-	return l.remember(l.standing.Directory, l.standing.ClientStanding, func(written positions) error {
-		for image, last := range l.standing.Written {
+func (l *link) rememberEnd() error {
+	return l.remember(l.state.Directory, l.state.ClientStanding, func(written positions) error {
+		for image, last := range l.state.Written {
 			written[image] = max(written[image], last)
 		}
 		return nil
@@ -61,7 +61,7 @@ func (l *line) rememberEnd() error {
 }
 
 // remember stores a state durably. update may change the written positions.
-func (c *identity) remember(name events.DirectoryName, s api.ClientStanding, update func(positions) error) error {
+func (c *clientEnv) remember(name events.DirectoryName, s api.ClientStanding, update func(positions) error) error {
 	all, err := c.served(name)
 	if err != nil {
 		return err
@@ -88,7 +88,7 @@ func (c *identity) remember(name events.DirectoryName, s api.ClientStanding, upd
 // Forget allows the client with a data folder to serve any history of a directory again. An existing front log belongs
 // to the forgotten history and is moved away, which requires the client to be stopped.
 func Forget(data string, name events.DirectoryName, log *slog.Logger) error {
-	c := &identity{fs: vfs.OS(), data: data, logger: log}
+	c := &clientEnv{fs: vfs.OS(), data: data, logger: log}
 	if _, err := os.Stat(filepath.Join(data, lockFile)); errors.Is(err, fs.ErrNotExist) {
 		return fault.New(fault.NotFound, "%s is not the data folder of a gateway", data)
 	}
@@ -105,7 +105,7 @@ func Forget(data string, name events.DirectoryName, log *slog.Logger) error {
 	case dir != "" && lockErr != nil:
 		return fault.New(fault.Busy, "the gateway has %s open, or writes to deliver to it: stop the gateway first", name)
 	case dir != "":
-		if err := c.putAside(dir, errors.New("its history is forgotten")); err != nil {
+		if err := c.moveAway(dir, errors.New("its history is forgotten")); err != nil {
 			return err
 		}
 	}
@@ -119,18 +119,18 @@ func Forget(data string, name events.DirectoryName, log *slog.Logger) error {
 }
 
 // logOf returns the folder of a directory's front log, or "" if it has none.
-func (c *identity) logOf(name events.DirectoryName) (string, error) {
-	lines, err := c.fs.ReadDir(filepath.Join(c.data, linesFolder))
+func (c *clientEnv) logOf(name events.DirectoryName) (string, error) {
+	links, err := c.fs.ReadDir(filepath.Join(c.data, linksFolder))
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	}
-	for _, line := range lines {
-		dir := filepath.Join(c.data, linesFolder, line)
+	for _, link := range links {
+		dir := filepath.Join(c.data, linksFolder, link)
 		switch kept, _, err := readLog(c.fs, dir); {
 		case errors.Is(err, errNoLog):
 		case err != nil:
 			return "", err
-		case kept.Standing.Directory == name:
+		case kept.State.Directory == name:
 			return dir, nil
 		}
 	}

@@ -17,7 +17,7 @@ var errAbandoned = fault.New(fault.NotReady, "the session has ended")
 
 // Image is one session on an image or a snapshot, and an [nbd.Device]. Changes never block the caller's goroutine.
 type Image struct {
-	line    *line
+	link    *link
 	hold    *hold
 	info    nbd.Info
 	session token
@@ -33,7 +33,7 @@ type Image struct {
 // Open opens an image or, if snapshot is not empty, that snapshot of it. An image that cannot be written is opened
 // read-only.
 func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly bool) (*Image, error) {
-	l := d.line
+	l := d.link
 	found, err := d.Lookup(ctx, image, snapshot)
 	if err != nil {
 		return nil, err
@@ -42,7 +42,7 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 	if readOnly = readOnly || found.ReadOnly; readOnly {
 		mode = events.Reading
 	}
-	i := &Image{line: l}
+	i := &Image{link: l}
 	r := &request{}
 	err = l.await(ctx, &r.waiter, nil, func() {
 		h := l.holds[found.Subject]
@@ -55,12 +55,12 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 			l.answer(&r.waiter, nil)
 			return
 		}
-		h.asked = max(h.asked, mode) // this request may overtake another session's, so it must not request less
-		l.submit(h.request(r, h.asked))()
+		h.requested = max(h.requested, mode) // this request may overtake another session's, so it must not request less
+		l.submit(h.request(r, h.requested))()
 	})
 	var opened clientproto.Opened
 	if err == nil { // from here on the image cannot shrink
-		opened, err = ask[clientproto.Opened](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}, hold: i.hold}, clientproto.Name{})
+		opened, err = callJSON[clientproto.Opened](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}, hold: i.hold}, clientproto.Name{})
 	}
 	if err != nil {
 		if i.hold != nil {
@@ -71,7 +71,7 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 	l.mu.Lock()
 	defer l.unlock()
 	i.hold.Size, i.hold.shared, i.cleared = opened.Size, opened.Shared, opened.Cleared
-	name := events.ImageName{DirectoryName: l.standing.Directory, Image: image, Snapshot: snapshot}.String()
+	name := events.ImageName{DirectoryName: l.state.Directory, Image: image, Snapshot: snapshot}.String()
 	i.info = nbd.Info{Name: name, Description: "Tidemark image " + name, Size: opened.Size, ReadOnly: readOnly}
 	return i, nil
 }
@@ -79,7 +79,7 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 // Take acquires the right to write. Otherwise the first write acquires it.
 func (i *Image) Take(ctx context.Context) error {
 	r := &request{hold: i.hold, waiter: waiter{session: &i.session}}
-	return i.line.await(ctx, &r.waiter, i.hold, func() { i.change(r) })
+	return i.link.await(ctx, &r.waiter, i.hold, func() { i.change(r) })
 }
 
 // change submits a change for this session; see [link.change].
@@ -88,7 +88,7 @@ func (i *Image) change(r *request) {
 		i.hold.writers++
 	}
 	i.writer, i.wrote = true, i.wrote || r.entry.Event != nil
-	i.line.change(r)
+	i.link.change(r)
 }
 
 // Info implements [nbd.Device].
@@ -141,11 +141,11 @@ func (i *Image) changeRange(ctx context.Context, off, length, step uint64, fua b
 	}
 }
 
-type errandKey struct{}
+type groupKey struct{}
 
 func (i *Image) waiter(ctx context.Context) waiter {
-	e, _ := ctx.Value(errandKey{}).(*token)
-	return waiter{session: &i.session, errand: e}
+	e, _ := ctx.Value(groupKey{}).(*token)
+	return waiter{session: &i.session, group: e}
 }
 
 // Await calls an asynchronous method and returns its result. If ctx ends first, the requests that it started are
@@ -155,15 +155,15 @@ func (i *Image) Await(ctx context.Context, begin func(ctx context.Context, done 
 		return err
 	}
 	e, answered := new(token), make(chan error, 1)
-	begin(context.WithValue(ctx, errandKey{}, e), func(err error) { answered <- err })
-	return i.line.wait(ctx, answered, func(w *waiter) bool { return w.errand == e })
+	begin(context.WithValue(ctx, groupKey{}, e), func(err error) { answered <- err })
+	return i.link.wait(ctx, answered, func(w *waiter) bool { return w.group == e })
 }
 
 // start is [link.start], but fails once the session is closed.
 func (i *Image) start(w *waiter, done func(error), begin func()) {
-	i.line.start(w, i.hold, done, func() {
+	i.link.start(w, i.hold, done, func() {
 		if i.closed {
-			i.line.answer(w, errAbandoned)
+			i.link.answer(w, errAbandoned)
 			return
 		}
 		begin()
@@ -192,21 +192,21 @@ func joined(n uint64, done func(error)) func(error) {
 func (i *Image) Flush(ctx context.Context, done func(error)) {
 	c := &call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: i.hold, waiter: i.waiter(ctx)}
 	i.start(&c.waiter, done, func() {
-		c.after = i.line.cache.last
-		i.line.dispatch(c)
+		c.after = i.link.cache.last
+		i.link.dispatch(c)
 	})
 }
 
 // ReadAt implements [nbd.Device].
 func (i *Image) ReadAt(ctx context.Context, p []byte, off uint64) error {
-	l := i.line
+	l := i.link
 	for piece := range slices.Chunk(p, clientproto.ReadMax) {
 		c := &call{Call: clientproto.Call{Verb: clientproto.Read, Offset: off, Length: uint64(len(piece))}, hold: i.hold, waiter: waiter{session: &i.session}}
-		c.take = func(a clientproto.Answer) error {
+		c.onAnswer = func(a clientproto.Answer) error {
 			if copy(piece, a.Body) != len(piece) {
 				return clientproto.ErrMalformed
 			}
-			l.saw(i.hold, c.Offset, a.Versions)
+			l.recordRead(i.hold, c.Offset, a.Versions)
 			return i.hold.dead
 		}
 		err := l.await(ctx, &c.waiter, i.hold, func() {
@@ -224,8 +224,8 @@ func (i *Image) ReadAt(ctx context.Context, p []byte, off uint64) error {
 // Extents implements [nbd.Device].
 func (i *Image) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, error) {
 	extents, err := i.extents(ctx, "", off, length)
-	i.line.mu.Lock()
-	defer i.line.unlock()
+	i.link.mu.Lock()
+	defer i.link.unlock()
 	if i.hold.yielded != 0 { // only a read detects another client's writes
 		extents = []nbd.Extent{{Length: length}}
 	}
@@ -234,12 +234,12 @@ func (i *Image) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, 
 
 func (i *Image) extents(ctx context.Context, bitmap string, off, length uint64) ([]nbd.Extent, error) {
 	c := &call{Call: clientproto.Call{Verb: clientproto.Extents, Offset: off, Length: length}, hold: i.hold, waiter: waiter{session: &i.session}}
-	return ask[[]nbd.Extent](ctx, i.line, c, bitmap)
+	return callJSON[[]nbd.Extent](ctx, i.link, c, bitmap)
 }
 
 // Bitmaps implements [nbd.Device].
 func (i *Image) Bitmaps(ctx context.Context) (all []nbd.Bitmap) {
-	names, _ := ask[[]string](ctx, i.line, &call{Call: clientproto.Call{Verb: clientproto.Bitmaps}, hold: i.hold}, true) // an error yields no bitmaps
+	names, _ := callJSON[[]string](ctx, i.link, &call{Call: clientproto.Call{Verb: clientproto.Bitmaps}, hold: i.hold}, true) // an error yields no bitmaps
 	for _, name := range names {
 		name, id, _ := strings.Cut(name, "@")
 		all = append(all, nbd.Bitmap{Name: name, ID: id, Extents: func(ctx context.Context, off, length uint64, _ int) ([]nbd.Extent, error) {
@@ -258,7 +258,7 @@ func (i *Image) Abandon() { i.end(true) }
 
 // end closes the session to new requests, and reports whether it has written.
 func (i *Image) end(broken bool) (wrote bool) {
-	l, h := i.line, i.hold
+	l, h := i.link, i.hold
 	l.mu.Lock()
 	defer l.unlock()
 	if !i.closed {
@@ -270,16 +270,16 @@ func (i *Image) end(broken bool) (wrote bool) {
 			l.endReservation(h.Image)
 		}
 	}
-	l.giveUp(errAbandoned, func(w *waiter) bool { return w.session == &i.session })
+	l.cancel(errAbandoned, func(w *waiter) bool { return w.session == &i.session })
 	return i.wrote
 }
 
 // Close implements [nbd.Device]. If ctx ends first, the link continues to deliver the acknowledged writes.
 func (i *Image) Close(ctx context.Context) (err error) {
 	if c := (&call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: i.hold}); i.end(false) {
-		err = i.line.await(ctx, &c.waiter, i.hold, func() {
-			c.after = i.line.cache.last
-			i.line.dispatch(c)
+		err = i.link.await(ctx, &c.waiter, i.hold, func() {
+			c.after = i.link.cache.last
+			i.link.dispatch(c)
 		})
 	}
 	released := make(chan error, 1)
@@ -294,7 +294,7 @@ func (i *Image) Close(ctx context.Context) (err error) {
 
 // release removes the session from its hold.
 func (i *Image) release(done func(error)) {
-	l, h := i.line, i.hold
+	l, h := i.link, i.hold
 	l.mu.Lock()
 	defer l.unlock()
 	if i.writer {

@@ -23,16 +23,16 @@ type stage uint8
 const (
 	finding stage = iota
 	replaying
-	judged
+	confirming
 	serving
 	leaving
 )
 
 // clientEnv is the configuration and resources that all links of a client share.
-type identity struct {
+type clientEnv struct {
 	hello     api.AttachRequest // the template of each attach request
 	sites     []*site
-	patience  time.Duration
+	timeout   time.Duration
 	writeback bool
 	fs        vfs.FS
 	data      string
@@ -41,20 +41,20 @@ type identity struct {
 }
 
 // link is a client's attachment to one directory. It outlasts connections and owners.
-type line struct {
-	*identity
+type link struct {
+	*clientEnv
 	ended chan struct{}
 	stop  context.CancelCauseFunc
 	route route // used only by the goroutine of run
 
-	mu       sync.Mutex
-	due      []func() // run by unlock
-	standing standing
-	log      *frontLog // nil until an owner has admitted the link
-	stage    stage
-	conn     *transport.Conn
-	users    int
-	err      error // why it has ended
+	mu        sync.Mutex
+	callbacks []func() // run by unlock
+	state     linkState
+	log       *frontLog // nil until an owner has admitted the link
+	stage     stage
+	conn      *transport.Conn
+	users     int
+	err       error // why it has ended
 	queue
 	calls    calls
 	holds    map[clienttable.Subject]*hold
@@ -74,22 +74,22 @@ type outage struct {
 	logged bool
 }
 
-func (o outage) outlasts(patience time.Duration, now time.Time) bool {
-	return !o.since.IsZero() && now.Sub(o.since) > patience
+func (o outage) outlasts(timeout time.Duration, now time.Time) bool {
+	return !o.since.IsZero() && now.Sub(o.since) > timeout
 }
 
 // queue is the numbered requests that have no outcome yet.
 type queue struct {
-	requests []*request // by number
-	sent     int        // how many of them were sent or skipped on this connection
-	next     uint64
-	flying   load // sent, and without an outcome
-	barriers int  // among the requests
-	barred   bool // a barrier is in flight
+	requests        []*request // by number
+	sent            int        // how many of them were sent or skipped on this connection
+	next            uint64
+	inFlight        load // sent, and without an outcome
+	barriers        int  // among the requests
+	barrierInFlight bool // a barrier is in flight
 	// finished have their outcome, and are acknowledged after the next write of the log.
 	finished []*request
 	// unsafe lists the requests with an outcome that are not known to be safe. All requests up to committed are safe.
-	unsafe    []placed
+	unsafe    []requestPosition
 	committed uint64
 }
 
@@ -97,19 +97,19 @@ type load struct{ count, bytes int }
 
 func (l *load) add(r *request, sign int) { l.count, l.bytes = l.count+sign, l.bytes+sign*r.bytes }
 
-type placed struct {
+type requestPosition struct {
 	number   uint64
 	position events.Position
 }
 
 // cache tracks a link's leases, and the writes acknowledged under them that the owner has not yet acknowledged.
 type cache struct {
-	leases []events.ImageID
-	owed   load
-	last   uint64  // the number of the newest cached write to any image: a flush covers the whole directory
-	recall *uint64 // the recall that waits for the pending writes
+	leases  []events.ImageID
+	pending load
+	last    uint64  // the number of the newest cached write to any image: a flush covers the whole directory
+	recall  *uint64 // the recall that waits for the pending writes
 	// pausedUntil suspends requests after the owner had no space for a cached write. Calls are still served.
-	rests time.Time
+	pausedUntil time.Time
 	// lingering counts the cached writes that wait to be sent in one batch.
 	lingering load
 	timer     *time.Timer
@@ -117,18 +117,18 @@ type cache struct {
 
 // eviction is the last eviction that the owner reported. It outlasts its link until a user has received it.
 type eviction struct {
-	reason string
-	told   bool
+	reason   string
+	reported bool
 }
 
-func (e eviction) untold() bool { return e.reason != "" && !e.told }
+func (e eviction) unreported() bool { return e.reason != "" && !e.reported }
 
 // waiter is a caller that waits for a result.
 type waiter struct {
 	done  func(error) // nil once it has been answered
 	since time.Time
 	// The waiter is canceled with its session, and with the [Image.Await] that it is part of. Both may be nil.
-	session, errand *token
+	session, group *token
 }
 
 // token identifies a group of waiters by its address. It must have a size for addresses to be distinct.
@@ -146,8 +146,8 @@ type request struct {
 	cached    bool
 	lowers    bool // it gives up the lease or the right to write
 	abandoned bool // it has no waiter, and is not resent
-	flying    bool
-	over      bool
+	inFlight  bool
+	retired   bool
 }
 
 func (r *request) number() uint64 { return r.entry.Request.Number }
@@ -162,18 +162,18 @@ func (r *request) closes() bool { return r.entry.Notice != nil && r.entry.Notice
 
 // calls is the set of unanswered calls.
 type calls struct {
-	all    []*call
-	flying int
-	lastID uint64
+	all      []*call
+	inFlight int
+	lastID   uint64
 	// starved is set if some calls may have priority.
 	starved bool
 }
 
 // prioritize gives the waiting calls priority over further requests, except calls that lead to more requests. Each
 // change that fails for lack of space ends the connection, and with it the calls sent after the change.
-func (cs *calls) putFirst() {
+func (cs *calls) prioritize() {
 	for _, c := range cs.all {
-		c.first, c.yields = c.Verb <= clientproto.Lookup && c.Verb != clientproto.Claim, time.Now().Add(restTime)
+		c.priority, c.yields = c.Verb <= clientproto.Lookup && c.Verb != clientproto.Claim, time.Now().Add(noSpaceDelay)
 	}
 	cs.starved = true
 }
@@ -182,10 +182,10 @@ func (cs *calls) putFirst() {
 func (cs *calls) before(number uint64) bool {
 	cs.starved = cs.starved && slices.ContainsFunc(cs.all, func(c *call) bool {
 		switch {
-		case !c.first || c.after >= number || c.hold != nil && c.hold.dead != nil:
+		case !c.priority || c.after >= number || c.hold != nil && c.hold.dead != nil:
 			return false
 		case c.ID == 0: // waiting helps an unsent call only if it can get a slot
-			return cs.flying < clientproto.CallsMax
+			return cs.inFlight < clientproto.CallsMax
 		}
 		return c.Verb < clientproto.Flush || time.Now().Before(c.yields)
 	})
@@ -197,23 +197,23 @@ type call struct {
 	clientproto.Call // ID is zero while it is not sent
 	hold             *hold
 	after            uint64 // it is sent when the requests up to this one have their outcome
-	first            bool   // see [calls.prioritize]
+	priority         bool   // see [calls.prioritize]
 	// yields is when a sent priority flush or lookup stops blocking requests, because it can wait for other clients
 	// indefinitely.
 	yields time.Time
 	// onAnswer is called with the answer under the link's lock, unless the call was canceled.
-	take func(clientproto.Answer) error
+	onAnswer func(clientproto.Answer) error
 }
 
 // hold is an image or a snapshot that the link has open, for any number of sessions.
 type hold struct {
 	clientproto.Description
-	mode    events.HoldMode // that the owner has granted
-	asked   events.HoldMode // the highest mode requested by Open
-	since   events.Position
-	images  int // sessions, and a reservation
-	writers int // sessions that have written
-	shared  bool
+	mode      events.HoldMode // that the owner has granted
+	requested events.HoldMode // the highest mode requested by Open
+	since     events.Position
+	images    int // sessions, and a reservation
+	writers   int // sessions that have written
+	shared    bool
 	// lowering counts the requests that lower its mode and have no outcome yet.
 	lowering int
 	// restored is set if an earlier process acquired the right to write. This process requests it again to get a new base,
@@ -223,29 +223,29 @@ type hold struct {
 	yielded events.Position
 	dead    error
 	// parked are the writes that wait while the right to write is being acquired.
-	parked []*request
-	taking bool
-	seen   map[uint64]events.Position // the newest version read, by object
+	parked    []*request
+	acquiring bool
+	seen      map[uint64]events.Position // the newest version read, by object
 }
 
 // unlock releases the lock, and then runs the callbacks of the answered waiters.
-func (l *line) unlock() {
-	due := l.due
-	l.due = nil
+func (l *link) unlock() {
+	callbacks := l.callbacks
+	l.callbacks = nil
 	l.mu.Unlock()
-	for _, f := range due {
+	for _, f := range callbacks {
 		f()
 	}
 }
 
-func (l *line) answer(w *waiter, err error) {
+func (l *link) answer(w *waiter, err error) {
 	if done := w.done; done != nil {
-		w.done, l.due = nil, append(l.due, func() { done(err) })
+		w.done, l.callbacks = nil, append(l.callbacks, func() { done(err) })
 	}
 }
 
 // cancel fails the chosen waiters with err.
-func (l *line) giveUp(err error, chosen func(*waiter) bool) {
+func (l *link) cancel(err error, chosen func(*waiter) bool) {
 	drop := func(w *waiter) bool {
 		if w.done == nil || !chosen(w) {
 			return false
@@ -263,40 +263,40 @@ func (l *line) giveUp(err error, chosen func(*waiter) bool) {
 }
 
 // refusal returns why new requests are currently rejected, or nil. h may be nil.
-func (l *line) refusal(h *hold, now time.Time) error {
+func (l *link) refusal(h *hold, now time.Time) error {
 	switch {
 	case l.err != nil:
 		return l.err
 	case h != nil && h.dead != nil:
 		return h.dead
-	case l.outage.outlasts(l.patience, now):
-		return l.impatience()
+	case l.outage.outlasts(l.timeout, now):
+		return l.timeoutError()
 	}
 	return nil
 }
 
-func (l *line) impatience() error {
+func (l *link) timeoutError() error {
 	if l.outage.why == nil {
-		return fault.New(fault.Timeout, "the owner of %s has not answered within %v", l.standing.Directory, l.patience)
+		return fault.New(fault.Timeout, "the owner of %s has not answered within %v", l.state.Directory, l.timeout)
 	}
-	return fault.New(fault.Timeout, "no owner has served %s within %v: %w", l.standing.Directory, l.patience, l.outage.why)
+	return fault.New(fault.Timeout, "no owner has served %s within %v: %w", l.state.Directory, l.timeout, l.outage.why)
 }
 
 // expire fails the waiters that have timed out.
-func (l *line) expire(now time.Time) {
+func (l *link) expire(now time.Time) {
 	l.mu.Lock()
 	defer l.unlock()
 	l.expireReservations(now)
-	before, out := len(l.due), l.refusal(nil, now) != nil
-	l.giveUp(l.impatience(), func(w *waiter) bool { return !w.since.IsZero() && (out || now.Sub(w.since) > l.patience) })
-	if len(l.due) > before {
-		l.logImpatience()
+	before, out := len(l.callbacks), l.refusal(nil, now) != nil
+	l.cancel(l.timeoutError(), func(w *waiter) bool { return !w.since.IsZero() && (out || now.Sub(w.since) > l.timeout) })
+	if len(l.callbacks) > before {
+		l.logTimeout()
 	}
 }
 
-func (l *line) logImpatience() {
-	l.logger.Error("requests fail", "directory", l.standing.Directory.String(), "error", l.impatience())
+func (l *link) logTimeout() {
+	l.logger.Error("requests fail", "directory", l.state.Directory.String(), "error", l.timeoutError())
 }
 
 // save queues the link's state for the next write of the log.
-func (l *line) save() { l.log.addStanding(l.standing) }
+func (l *link) save() { l.log.addState(l.state) }

@@ -31,7 +31,7 @@ func TestRequestsWaitOnlyForStarvedCallsThatWillBeAnswered(t *testing.T) {
 		"a claim, which is for a write": {call{Call: clientproto.Call{Verb: clientproto.Claim}, hold: &hold{}}, false},
 	} {
 		waiting := calls{all: []*call{&c.call}}
-		if waiting.putFirst(); waiting.before(number) != c.waits {
+		if waiting.prioritize(); waiting.before(number) != c.waits {
 			t.Errorf("%s: want %t", name, c.waits)
 		}
 	}
@@ -50,14 +50,14 @@ func TestRequestsWaitForStarvedFlushesOnlyBriefly(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				l := &line{stage: serving, conn: new(transport.Conn), users: 1}
+				l := &link{stage: serving, conn: new(transport.Conn), users: 1}
 				for range c.flushes {
 					l.calls.all = append(l.calls.all, &call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: &hold{}, waiter: waiter{done: func(error) {}}})
 				}
 				l.sendCalls()
 				time.Sleep(time.Hour)
-				if l.calls.putFirst(); c.pipeEnds {
-					l.broke(errors.New("no room"))
+				if l.calls.prioritize(); c.pipeEnds {
+					l.disconnected(errors.New("no room"))
 					time.Sleep(time.Hour)
 					l.stage, l.conn = serving, new(transport.Conn)
 				}
@@ -65,7 +65,7 @@ func TestRequestsWaitForStarvedFlushesOnlyBriefly(t *testing.T) {
 					t.Error("the time counts before they had their turn")
 				}
 				l.sendCalls()
-				if time.Sleep(restTime); l.calls.before(1) {
+				if time.Sleep(noSpaceDelay); l.calls.before(1) {
 					t.Error("requests still wait")
 				}
 			})
@@ -76,15 +76,15 @@ func TestRequestsWaitForStarvedFlushesOnlyBriefly(t *testing.T) {
 // The next pipe may take longer than the rest of the cache, and the read would never have its turn.
 func TestCachedWriteWithoutRoomLetsReadsGoFirst(t *testing.T) {
 	t.Parallel()
-	cached := &request{cached: true, flying: true}
+	cached := &request{cached: true, inFlight: true}
 	cached.entry.Request.Number = 7
-	l := &line{
-		identity: &identity{patience: time.Minute, logger: slog.New(slog.DiscardHandler)},
-		queue:    queue{requests: []*request{cached}, sent: 1},
-		calls:    calls{all: []*call{{Call: clientproto.Call{Verb: clientproto.Read}, hold: &hold{}}}},
-		outage:   outage{since: time.Now().Add(-time.Hour)},
+	l := &link{
+		clientEnv: &clientEnv{timeout: time.Minute, logger: slog.New(slog.DiscardHandler)},
+		queue:     queue{requests: []*request{cached}, sent: 1},
+		calls:     calls{all: []*call{{Call: clientproto.Call{Verb: clientproto.Read}, hold: &hold{}}}},
+		outage:    outage{since: time.Now().Add(-time.Hour)},
 	}
-	if l.failed(clientproto.Failed{Number: 7, Err: fault.New(fault.NoSpace, "full")}, nil) == nil || cached.over {
+	if l.handleFailed(clientproto.Failed{Number: 7, Err: fault.New(fault.NoSpace, "full")}, nil) == nil || cached.retired {
 		t.Error("the write is given up")
 	}
 	if err := l.refusal(nil, time.Now()); err != nil || !l.calls.before(7) {
@@ -96,9 +96,9 @@ func TestCachedWriteWithoutRoomLetsReadsGoFirst(t *testing.T) {
 func TestFirstRequestThatFailsAtOnceIsLogged(t *testing.T) {
 	t.Parallel()
 	var log strings.Builder
-	l := &line{
-		identity: &identity{patience: time.Minute, logger: slog.New(slog.NewTextHandler(&log, nil))},
-		outage:   outage{since: time.Now().Add(-time.Hour), why: errors.New("no connection")},
+	l := &link{
+		clientEnv: &clientEnv{timeout: time.Minute, logger: slog.New(slog.NewTextHandler(&log, nil))},
+		outage:    outage{since: time.Now().Add(-time.Hour), why: errors.New("no connection")},
 	}
 	failed := 0
 	for range 3 {
@@ -111,19 +111,19 @@ func TestFirstRequestThatFailsAtOnceIsLogged(t *testing.T) {
 
 func TestFlushWaitsForTheCachedWritesOfOtherImages(t *testing.T) {
 	t.Parallel()
-	log, err := createLog(vfs.OS(), t.TempDir(), standing{})
+	log, err := createLog(vfs.OS(), t.TempDir(), linkState{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = log.close() }() // ends the test
 	written := &hold{mode: events.Caching}
-	l := &line{
-		identity: &identity{patience: time.Minute}, log: log, queue: queue{next: 7},
+	l := &link{
+		clientEnv: &clientEnv{timeout: time.Minute}, log: log, queue: queue{next: 7},
 		cache: cache{leases: []events.ImageID{written.Image}, timer: time.NewTimer(time.Hour)},
 	}
 	answered := false
-	(&Image{line: l, hold: written}).Write(t.Context(), []byte("a"), 0, false, func(err error) { answered = err == nil })
-	(&Image{line: l, hold: &hold{}}).Flush(t.Context(), func(error) {})
+	(&Image{link: l, hold: written}).Write(t.Context(), []byte("a"), 0, false, func(err error) { answered = err == nil })
+	(&Image{link: l, hold: &hold{}}).Flush(t.Context(), func(error) {})
 	if after := l.calls.all[0].after; !answered || after != 7 {
 		t.Errorf("the write was answered: %t; the flush waits for request %d, want 7", answered, after)
 	}

@@ -36,10 +36,10 @@ const (
 	segmentBytes = 32 << 20
 	frameHead    = 9
 
-	frameHeader   = 'h'
-	frameStanding = 's'
-	frameRecord   = 'r'
-	frameOutcome  = 'o'
+	frameHeader  = 'h'
+	frameState   = 's'
+	frameRecord  = 'r'
+	frameOutcome = 'o'
 )
 
 var errNoLog = errors.New("neither file of the front log has a header")
@@ -49,9 +49,9 @@ type header struct {
 	Generation uint64 `json:"generation"` // counts the files that were started
 	Salt       uint32 `json:"salt"`
 	// Floor is the highest request number in all earlier files, and Before the length of the previous file.
-	Floor    uint64   `json:"floor"`
-	Before   int64    `json:"before"`
-	Standing standing `json:"standing"`
+	Floor  uint64    `json:"floor"`
+	Before int64     `json:"before"`
+	State  linkState `json:"standing"`
 }
 
 // frontLog stores the acknowledged requests of one link.
@@ -118,9 +118,9 @@ func decodeSegment(file []byte) (s segment, err error) {
 	for err == nil && kind != 0 {
 		s.bytes = int64(len(file) - len(rest))
 		switch kind, body, rest = cutFrame(rest, s.Salt); kind {
-		case frameStanding:
-			s.Standing = standing{}
-			err = json.Unmarshal(body, &s.Standing)
+		case frameState:
+			s.State = linkState{}
+			err = json.Unmarshal(body, &s.State)
 		case frameRecord:
 			s.records, err = appendEntry(s.records, body)
 		case frameOutcome:
@@ -181,14 +181,14 @@ func (l *frontLog) file() vfs.File { return l.files[l.head.Generation%2] }
 
 // createLog creates a log whose state survives a power loss. Without it the restarted client could not report to the
 // owner that its holds are void.
-func createLog(fsys vfs.FS, dir string, s standing) (*frontLog, error) {
+func createLog(fsys vfs.FS, dir string, s linkState) (*frontLog, error) {
 	l := &frontLog{fs: fsys, dir: dir, limit: segmentBytes}
 	err := fsys.MkdirAll(dir)
 	if err == nil {
 		err = l.openFiles()
 	}
 	if err == nil {
-		err = errors.Join(l.turn(s), l.allocateSpare(), l.files[1].Sync(), fsys.SyncDir(dir), fsys.SyncDir(filepath.Dir(dir)))
+		err = errors.Join(l.rotate(s), l.allocateSpare(), l.files[1].Sync(), fsys.SyncDir(dir), fsys.SyncDir(filepath.Dir(dir)))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("make a front log: %w", errors.Join(err, l.remove()))
@@ -197,38 +197,38 @@ func createLog(fsys vfs.FS, dir string, s standing) (*frontLog, error) {
 }
 
 // openLog returns an existing log, its state, and the number up to which its requests were known to be safe.
-func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ standing, committed uint64, err error) {
+func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ linkState, committed uint64, err error) {
 	s, floor, err := readLog(fsys, dir)
 	if err != nil {
-		return nil, standing{}, 0, err
+		return nil, linkState{}, 0, err
 	}
 	spare, err := readSpare(fsys, dir)
 	if err != nil {
-		return nil, standing{}, 0, err
+		return nil, linkState{}, 0, err
 	}
 	l := &frontLog{fs: fsys, dir: dir, limit: segmentBytes, head: s.header, end: s.bytes, reopened: true, spareSerial: spare.Serial}
 	l.highest, l.floor = max(s.Floor, spare.Floor), max(floor, spare.Floor)
 	if spare.Generation == s.Generation && spare.End == s.bytes {
-		spare.Standing.Images = s.Standing.Images
-		s.Standing = spare.Standing
+		spare.State.Images = s.State.Images
+		s.State = spare.State
 	}
 	_ = l.allocateSpare() // a full disk must not keep the log from being delivered
 	for _, e := range s.records {
 		l.highest, committed = max(l.highest, e.Request.Number), max(committed, e.Request.Answered)
-		s.Standing.Seen = max(s.Standing.Seen, e.Version)
-		s.Standing.Written.note(e, e.Version)
+		s.State.Seen = max(s.State.Seen, e.Version)
+		s.State.Written.record(e, e.Version)
 	}
 	if err := l.openFiles(); err != nil {
-		return nil, standing{}, 0, err
+		return nil, linkState{}, 0, err
 	}
 	if err := l.file().Truncate(l.end); err != nil { // frames after a torn one must not become readable again
-		return nil, standing{}, 0, errors.Join(err, l.close())
+		return nil, linkState{}, 0, errors.Join(err, l.close())
 	}
-	return l, s.Standing, committed, nil
+	return l, s.State, committed, nil
 }
 
 // rotate switches to the other file.
-func (l *frontLog) turn(s standing) error {
+func (l *frontLog) rotate(s linkState) error {
 	next := header{logFormat, l.head.Generation + 1, rand.Uint32() | 1, l.highest, l.end, s} //nolint:gosec // a guest cannot see it
 	frame := appendFrame(nil, 0, frameHeader, asJSON(next))
 	l.floor = max(l.floor, l.head.Floor)
@@ -251,14 +251,14 @@ func (l *frontLog) addOutcome(o clienttable.Outcome) {
 	l.pending = appendFrame(l.pending, l.head.Salt, frameOutcome, func(b []byte) []byte { return events.AppendEntry(b, e) })
 }
 
-func (l *frontLog) addStanding(s standing) {
-	l.pending = appendFrame(l.pending, l.head.Salt, frameStanding, asJSON(s))
+func (l *frontLog) addState(s linkState) {
+	l.pending = appendFrame(l.pending, l.head.Salt, frameState, asJSON(s))
 }
 
 // write makes the added frames survive the death of the process. After an error they are not in the log.
-func (l *frontLog) write(s *standing, committed uint64) error {
+func (l *frontLog) write(s *linkState, committed uint64) error {
 	if l.failing && len(l.pending) > 0 { // the dropped frames may have changed the state
-		l.addStanding(*s)
+		l.addState(*s)
 	}
 	frames := l.pending
 	if l.pending = frames[:0]; len(frames) == 0 {
@@ -269,7 +269,7 @@ func (l *frontLog) write(s *standing, committed uint64) error {
 		return errors.Join(fmt.Errorf("write to the front log: %w", err), l.file().Truncate(l.end))
 	}
 	if l.end += int64(len(frames)); l.end >= l.limit && l.head.Floor <= committed {
-		_ = l.turn(*s) // this file continues, and the next write retries
+		_ = l.rotate(*s) // this file continues, and the next write retries
 	}
 	return nil
 }

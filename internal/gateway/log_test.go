@@ -21,7 +21,7 @@ func numbered(number uint64) events.Entry {
 // written returns a log of small files with so many records. lag of them are not safe at any time.
 func written(t testing.TB, records, lag uint64) *frontLog {
 	t.Helper()
-	l, err := createLog(vfs.OS(), filepath.Join(t.TempDir(), "line"), standing{})
+	l, err := createLog(vfs.OS(), filepath.Join(t.TempDir(), "line"), linkState{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +29,7 @@ func written(t testing.TB, records, lag uint64) *frontLog {
 	l.limit = 2000
 	for n := uint64(1); n <= records; n++ {
 		committed := n - min(n, lag)
-		if l.add(numbered(n), committed); l.write(&standing{}, committed) != nil {
+		if l.add(numbered(n), committed); l.write(&linkState{}, committed) != nil {
 			t.Fatal("not written")
 		}
 	}
@@ -83,7 +83,7 @@ func TestTornLogHasNoHoleAndGoesOn(t *testing.T) {
 		}
 		_, last := span(t, l.dir)
 		reopened.add(numbered(last+1), 0)
-		if err := errors.Join(reopened.write(&standing{}, 0), reopened.close()); err != nil {
+		if err := errors.Join(reopened.write(&linkState{}, 0), reopened.close()); err != nil {
 			t.Fatal(err)
 		}
 		if _, now := span(t, l.dir); now != last+1 {
@@ -107,19 +107,19 @@ func FuzzSegment(f *testing.F) {
 
 func TestAliasesHoldForTheirRequestsAlone(t *testing.T) {
 	t.Parallel()
-	var s standing
-	if s.made(4, 4, 9) || !s.made(5, 6, 10) || !s.made(6, 7, 11) || s.made(5, 6, 10) {
+	var s linkState
+	if s.recordCreated(4, 4, 9) || !s.recordCreated(5, 6, 10) || !s.recordCreated(6, 7, 11) || s.recordCreated(5, 6, 10) {
 		t.Fatalf("only a number that differs is news, once: %+v", s.Aliases)
 	}
-	if renumber := s.settle(20); renumber(5) != 6 || renumber(6) != 7 || renumber(4) != 4 || s.settle(30) != nil {
+	if renumber := s.closeAliases(20); renumber(5) != 6 || renumber(6) != 7 || renumber(4) != 4 || s.closeAliases(30) != nil {
 		t.Fatalf("what is open is renumbered at once, and once: %+v", s.Aliases)
 	}
-	s.made(5, 9, 10) // lost again, with ten more requests
+	s.recordCreated(5, 9, 10) // lost again, with ten more requests
 	for _, c := range []struct {
 		named, meant events.ImageID
 		number       uint64
 	}{{5, 5, 9}, {5, 9, 15}, {6, 7, 15}, {6, 9, 25}, {5, 5, 25}} {
-		if got := s.meant(c.named, c.number); got != c.meant {
+		if got := s.resolve(c.named, c.number); got != c.meant {
 			t.Errorf("image %d in request %d is %d, not %d", c.named, c.number, got, c.meant)
 		}
 	}

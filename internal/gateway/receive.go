@@ -16,7 +16,7 @@ import (
 var errLeft = errors.New("the line has left the directory")
 
 // receive handles the owner's frames until the connection breaks.
-func (l *line) receive(conn *transport.Conn) error {
+func (l *link) receive(conn *transport.Conn) error {
 	for {
 		frame, err := conn.Next()
 		if err != nil {
@@ -24,14 +24,14 @@ func (l *line) receive(conn *transport.Conn) error {
 		}
 		l.mu.Lock()
 		for {
-			if err = l.take(frame); err != nil || !conn.More() {
+			if err = l.handleFrame(frame); err != nil || !conn.More() {
 				break
 			}
 			if frame, err = conn.Next(); err != nil {
 				break
 			}
 		}
-		l.conclude()
+		l.commit()
 		if err == nil {
 			l.pump()
 		}
@@ -42,21 +42,21 @@ func (l *line) receive(conn *transport.Conn) error {
 	}
 }
 
-func (l *line) take(frame []byte) error {
+func (l *link) handleFrame(frame []byte) error {
 	switch kind, body := frame[0], frame[1:]; kind {
 	case clientproto.KindDone:
 		d, err := clientproto.DecodeDone(body)
-		r := l.flyingRequest(d.Number)
+		r := l.inFlightRequest(d.Number)
 		if err != nil || r == nil {
 			return clientproto.ErrMalformed
 		}
-		l.placed(d)
+		l.recordPosition(d)
 		l.finish(r, d.Outcome, d.Position)
 		return nil
 	case clientproto.KindFailed:
-		return l.failed(clientproto.DecodeFailed(body))
+		return l.handleFailed(clientproto.DecodeFailed(body))
 	case clientproto.KindAnswer:
-		return l.called(clientproto.DecodeAnswer(body))
+		return l.handleAnswer(clientproto.DecodeAnswer(body))
 	case clientproto.KindLeases:
 		leases, err := clientproto.DecodeLeases(body)
 		if l.cache.leases, l.cache.recall = leases.Images, nil; len(leases.Images) == 0 {
@@ -67,41 +67,41 @@ func (l *line) take(frame []byte) error {
 	return clientproto.ErrMalformed
 }
 
-func (l *line) flyingRequest(number uint64) *request {
+func (l *link) inFlightRequest(number uint64) *request {
 	l.trim()
-	if i := slices.IndexFunc(l.requests[:l.sent], func(r *request) bool { return r.number() == number && r.flying }); i >= 0 {
+	if i := slices.IndexFunc(l.requests[:l.sent], func(r *request) bool { return r.number() == number && r.inFlight }); i >= 0 {
 		return l.requests[i]
 	}
 	return nil
 }
 
-func (l *line) progress() {
+func (l *link) endOutage() {
 	if !l.outage.since.IsZero() && l.outage.why != nil {
-		l.logger.Info("the directory is served again", "directory", l.standing.Directory.String(), "pause", time.Since(l.outage.since).Round(time.Millisecond).String())
+		l.logger.Info("the directory is served again", "directory", l.state.Directory.String(), "pause", time.Since(l.outage.since).Round(time.Millisecond).String())
 	}
 	l.outage = outage{}
 }
 
 // recordPosition records a request's position, and how far the journal is safe.
-func (l *line) placed(d clientproto.Done) {
-	l.progress()
-	l.standing.Seen, l.cache.rests = max(l.standing.Seen, d.Position), time.Time{}
-	for l.unsafe = append(l.unsafe, placed{d.Number, d.Position}); len(l.unsafe) > 0 && l.unsafe[0].position <= d.Safe; {
+func (l *link) recordPosition(d clientproto.Done) {
+	l.endOutage()
+	l.state.Seen, l.cache.pausedUntil = max(l.state.Seen, d.Position), time.Time{}
+	for l.unsafe = append(l.unsafe, requestPosition{d.Number, d.Position}); len(l.unsafe) > 0 && l.unsafe[0].position <= d.Safe; {
 		l.committed, l.unsafe = l.unsafe[0].number, l.unsafe[1:]
 	}
 }
 
 // finish handles the outcome of a request. [link.commit] answers its waiter.
-func (l *line) finish(r *request, o clienttable.Outcome, position events.Position) {
+func (l *link) finish(r *request, o clienttable.Outcome, position events.Position) {
 	e := r.entry
 	if !o.Refused {
-		l.standing.Written.note(e, position)
+		l.state.Written.record(e, position)
 	}
 	created, creates := e.Event.(events.ImageCreated)
 	switch {
 	case o.Refused:
-		l.refused(r)
-	case r.replay && creates && l.standing.made(created.Image, o.Made, r.number()):
+		l.handleRefused(r)
+	case r.replay && creates && l.state.recordCreated(created.Image, o.Made, r.number()):
 		l.save()
 	case r.cached || r.replay && e.Version == 0 && o.Version != 0: // later requests may name that version
 		l.log.addOutcome(o)
@@ -112,11 +112,11 @@ func (l *line) finish(r *request, o clienttable.Outcome, position events.Positio
 		}
 		l.log.add(e, l.committed)
 	}
-	if l.eviction.told && !r.replay && r.isBarrier() && !r.closes() { // the owner forgets it too
+	if l.eviction.reported && !r.replay && r.isBarrier() && !r.closes() { // the owner forgets it too
 		l.eviction = eviction{}
 	}
 	if r.hold != nil && e.Notice != nil {
-		l.held(r, o.Version)
+		l.setMode(r, o.Version)
 	}
 	l.retire(r)
 	l.finished = append(l.finished, r)
@@ -124,10 +124,10 @@ func (l *line) finish(r *request, o clienttable.Outcome, position events.Positio
 
 // handleRefused handles a request that the owner stored in a conflict image instead of executing it. For a replayed
 // request, the recovery result determines the consequences.
-func (l *line) refused(r *request) {
+func (l *link) handleRefused(r *request) {
 	const why = "a write was refused, and is kept in a conflict image"
 	if image, _, _, changes := events.Range(r.entry.Event); changes && (r.replay || r.cached) {
-		l.recordLoss(image, l.standing.Seen, why)
+		l.recordLoss(image, l.state.Seen, why)
 	}
 	if h := r.hold; h != nil {
 		l.kill(h, why)
@@ -136,16 +136,16 @@ func (l *line) refused(r *request) {
 }
 
 // commit writes the log, and acknowledges the finished requests.
-func (l *line) conclude() {
+func (l *link) commit() {
 	if l.log == nil { // it is leaving, and has no requests
 		return
 	}
 	failed := l.log.failing
-	if err := l.log.write(&l.standing, l.committed); err != nil {
+	if err := l.log.write(&l.state, l.committed); err != nil {
 		if !failed {
-			l.logger.Error("writes are answered only when they are safe", "directory", l.standing.Directory.String(), "error", err)
+			l.logger.Error("writes are answered only when they are safe", "directory", l.state.Directory.String(), "error", err)
 		}
-		l.concludeUnlogged(l.finished)
+		l.commitUnlogged(l.finished)
 	}
 	for _, r := range l.finished {
 		l.answer(&r.waiter, nil)
@@ -157,13 +157,13 @@ func (l *line) conclude() {
 // commitUnlogged delays the acknowledgement of changes that could not be logged until they are safe. They cannot be
 // replayed, so the spare file must record that they exist. Otherwise a restart and a fail-over would lose them
 // silently.
-func (l *line) concludeUnlogged(requests []*request) {
+func (l *link) commitUnlogged(requests []*request) {
 	for _, r := range requests {
 		if !r.cached && !r.replay {
 			l.log.floor = max(l.log.floor, r.number())
 		}
 	}
-	err := l.log.writeSpare(l.standing)
+	err := l.log.writeSpare(l.state)
 	for _, r := range requests {
 		switch {
 		case r.done == nil || r.isBarrier():
@@ -178,56 +178,56 @@ func (l *line) concludeUnlogged(requests []*request) {
 
 // handleFailed handles the failure of a request. A write that was acknowledged here is never dropped, whatever the
 // error.
-func (l *line) failed(f clientproto.Failed, err error) error {
-	r := l.flyingRequest(f.Number)
+func (l *link) handleFailed(f clientproto.Failed, err error) error {
+	r := l.inFlightRequest(f.Number)
 	switch {
 	case err != nil || r == nil:
 		return clientproto.ErrMalformed
 	case r.cached && fault.CodeOf(f.Err) == fault.NoSpace:
-		if l.cache.rests.IsZero() {
-			l.logger.Error("cached writes wait for room at the owner", "directory", l.standing.Directory.String(), "error", f.Err)
+		if l.cache.pausedUntil.IsZero() {
+			l.logger.Error("cached writes wait for room at the owner", "directory", l.state.Directory.String(), "error", f.Err)
 		}
-		l.cache.rests = time.Now().Add(restTime)
-		l.calls.putFirst()
-		l.progress()
+		l.cache.pausedUntil = time.Now().Add(noSpaceDelay)
+		l.calls.prioritize()
+		l.endOutage()
 		return f.Err
 	case clientproto.Passing(f.Err) || r.cached || r.replay:
 		return f.Err
 	case fault.CodeOf(f.Err) == fault.NoSpace:
-		l.calls.putFirst()
+		l.calls.prioritize()
 	}
-	l.progress()
+	l.endOutage()
 	l.answer(&r.waiter, f.Err)
 	l.retire(r)
 	return nil
 }
 
-func (l *line) called(a clientproto.Answer, err error) error {
+func (l *link) handleAnswer(a clientproto.Answer, err error) error {
 	i := slices.IndexFunc(l.calls.all, func(c *call) bool { return c.ID == a.ID })
 	if err != nil || i < 0 || a.ID == 0 {
 		return clientproto.ErrMalformed
 	}
 	c := l.calls.all[i]
-	if a.Err == nil && c.done != nil && c.take != nil {
-		a.Err = c.take(a)
+	if a.Err == nil && c.done != nil && c.onAnswer != nil {
+		a.Err = c.onAnswer(a)
 	}
 	if clientproto.Passing(a.Err) || a.Err != nil && c.Verb == clientproto.Recovered {
 		return a.Err
 	}
-	if c.Verb != clientproto.Recovered && len(l.requests) == 0 || l.cache.resting() {
-		l.progress()
+	if c.Verb != clientproto.Recovered && len(l.requests) == 0 || l.cache.paused() {
+		l.endOutage()
 	}
-	l.calls.all, l.calls.flying = slices.Delete(l.calls.all, i, i+1), l.calls.flying-1
+	l.calls.all, l.calls.inFlight = slices.Delete(l.calls.all, i, i+1), l.calls.inFlight-1
 	l.answer(&c.waiter, a.Err)
 	return nil
 }
 
 // recordRead records the versions of the objects that were read.
-func (l *line) saw(h *hold, offset uint64, versions []events.Position) {
+func (l *link) recordRead(h *hold, offset uint64, versions []events.Position) {
 	first := offset / h.ObjectSize
 	for i, version := range versions {
 		if version > h.seen[first+uint64(i)] {
-			h.seen[first+uint64(i)], l.standing.Seen = version, max(l.standing.Seen, version)
+			h.seen[first+uint64(i)], l.state.Seen = version, max(l.state.Seen, version)
 		}
 		if h.yielded != 0 && version > h.yielded {
 			l.kill(h, overtaken)
@@ -236,19 +236,19 @@ func (l *line) saw(h *hold, offset uint64, versions []events.Position) {
 }
 
 // applyRecovery applies the owner's recovery result to the given holds.
-func (l *line) sentenced(holds []*hold, verdict clientproto.Verdict) {
-	if verdict.Reason != l.eviction.reason && (verdict.Reason != "" || !l.eviction.untold()) {
-		if l.eviction = (eviction{reason: verdict.Reason}); verdict.Reason != "" {
-			l.logger.Error("the client was evicted", "directory", l.standing.Directory.String(), "why", verdict.Reason)
+func (l *link) applyRecovery(holds []*hold, result clientproto.Verdict) {
+	if result.Reason != l.eviction.reason && (result.Reason != "" || !l.eviction.unreported()) {
+		if l.eviction = (eviction{reason: result.Reason}); result.Reason != "" {
+			l.logger.Error("the client was evicted", "directory", l.state.Directory.String(), "why", result.Reason)
 		}
 	}
 	for _, h := range holds {
-		if i := slices.IndexFunc(verdict.Holds, func(kept clienttable.Hold) bool { return kept.Subject == h.Subject }); i >= 0 {
-			l.confirm(h, verdict.Holds[i])
+		if i := slices.IndexFunc(result.Holds, func(kept clienttable.Hold) bool { return kept.Subject == h.Subject }); i >= 0 {
+			l.confirm(h, result.Holds[i])
 		} else {
-			l.kill(h, cmp.Or(verdict.Reason, "the directory does not have it open for this client any more"))
+			l.kill(h, cmp.Or(result.Reason, "the directory does not have it open for this client any more"))
 		}
-		if l.isReserved(h) && verdict.Cleared[h.Image] > l.reserved[h.Image].at {
+		if l.isReserved(h) && result.Cleared[h.Image] > l.reserved[h.Image].at {
 			l.endReservation(h.Image)
 		}
 	}
@@ -258,15 +258,15 @@ func (l *line) sentenced(holds []*hold, verdict clientproto.Verdict) {
 
 // kill makes every further use of a hold fail. Queued requests are still sent, so that the owner refuses and preserves
 // them.
-func (l *line) kill(h *hold, why string) {
+func (l *link) kill(h *hold, why string) {
 	if h.dead != nil {
 		return
 	}
-	h.dead = fault.New(fault.VersionMismatch, "image %s must be opened anew: %s", l.standing.Directory.Join(h.Name), why)
+	h.dead = fault.New(fault.VersionMismatch, "image %s must be opened anew: %s", l.state.Directory.Join(h.Name), why)
 	l.logger.Error("an image is in error", "error", h.dead)
 	// A reservation alone is no loss: its guest may be gone for good.
 	if hasSessions := h.images > 1 || h.images == 1 && !l.isReserved(h); hasSessions && h.Snapshot == 0 {
-		l.recordLoss(h.Image, l.standing.Seen, why)
+		l.recordLoss(h.Image, l.state.Seen, why)
 		if l.isReserved(h) {
 			l.endReservation(h.Image)
 		}
@@ -278,5 +278,5 @@ func (l *line) kill(h *hold, why string) {
 		l.answer(&r.waiter, h.dead)
 	}
 	h.parked = nil
-	l.noteWriting(h)
+	l.recordWriting(h)
 }

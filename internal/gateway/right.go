@@ -16,7 +16,7 @@ import (
 const overtaken = "another writer has changed it after it was handed over"
 
 // writeMode returns the mode that the client requests for writing.
-func (c *identity) writeMode() events.HoldMode {
+func (c *clientEnv) writeMode() events.HoldMode {
 	if c.writeback {
 		return events.Caching
 	}
@@ -29,12 +29,12 @@ func (h *hold) ready(mode events.HoldMode) bool {
 }
 
 // change submits a write, or a request without an event that only waits for the right to write.
-func (l *line) change(r *request) {
+func (l *link) change(r *request) {
 	h := r.hold
 	switch {
-	case h.taking || !h.ready(l.writeMode()):
-		if h.parked = append(h.parked, r); !h.taking {
-			h.taking = true
+	case h.acquiring || !h.ready(l.writeMode()):
+		if h.parked = append(h.parked, r); !h.acquiring {
+			h.acquiring = true
 			go l.acquire(h)
 		}
 	case r.entry.Event == nil:
@@ -46,18 +46,18 @@ func (l *line) change(r *request) {
 
 // acquire tries once to get the right to write, and then resubmits the parked requests. It waits for other writers in a
 // call, so that the link's other images are still served.
-func (l *line) acquire(h *hold) {
+func (l *link) acquire(h *hold) {
 	l.mu.Lock()
 	ctx, claim := context.Background(), clientproto.ClaimRequest{Patient: l.losses != nil, Yielded: h.yielded}
 	l.unlock()
-	reply, err := ask[clientproto.ClaimReply](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Claim}, hold: h}, claim)
+	reply, err := callJSON[clientproto.ClaimReply](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Claim}, hold: h}, claim)
 	if r := new(request); err == nil && !reply.Again {
 		err = l.await(ctx, &r.waiter, h, func() {
 			if len(h.parked) == 0 || h.ready(l.writeMode()) {
 				l.answer(&r.waiter, nil)
 				return
 			}
-			l.standing.describe(h.Description)
+			l.state.addImage(h.Description)
 			l.save()
 			l.submit(h.request(r, l.writeMode()))()
 		})
@@ -67,8 +67,8 @@ func (l *line) acquire(h *hold) {
 	if h.yielded != 0 && fault.CodeOf(err) == fault.VersionMismatch {
 		l.kill(h, overtaken)
 	}
-	parked, name := h.parked, l.standing.Directory.Join(h.Name)
-	h.parked, h.taking = nil, false
+	parked, name := h.parked, l.state.Directory.Join(h.Name)
+	h.parked, h.acquiring = nil, false
 	switch err = cmp.Or(err, l.refusal(h, time.Now())); {
 	case len(parked) == 0:
 	case err != nil:
@@ -86,7 +86,7 @@ func (l *line) acquire(h *hold) {
 }
 
 // setMode handles the outcome of a request for a mode.
-func (l *line) held(r *request, version events.Position) {
+func (l *link) setMode(r *request, version events.Position) {
 	h, mode := r.hold, r.entry.Notice.Mode
 	if min(h.mode, mode) < events.Writing { // otherwise the right is the same, with or without a lease
 		h.since = version
@@ -97,11 +97,11 @@ func (l *line) held(r *request, version events.Position) {
 	if mode < events.Caching && h.Snapshot == 0 {
 		l.cache.leases = slices.DeleteFunc(l.cache.leases, func(id events.ImageID) bool { return id == h.Image })
 	}
-	l.noteWriting(h)
+	l.recordWriting(h)
 }
 
 // confirm updates a surviving hold from the recovery result.
-func (l *line) confirm(h *hold, kept clienttable.Hold) {
+func (l *link) confirm(h *hold, kept clienttable.Hold) {
 	switch h.since = kept.Since; {
 	case h.mode >= events.Writing && kept.Mode < events.Writing:
 		h.mode, h.yielded = kept.Mode, kept.Since
@@ -112,12 +112,12 @@ func (l *line) confirm(h *hold, kept clienttable.Hold) {
 }
 
 // repark parks the unacknowledged writes of a hold that was handed over, until it has the right to write again.
-func (l *line) repark(h *hold) {
+func (l *link) repark(h *hold) {
 	later := h.parked
 	h.parked = nil
 	for _, r := range l.requests {
 		switch {
-		case r.hold != h || r.over || r.cached || r.abandoned:
+		case r.hold != h || r.retired || r.cached || r.abandoned:
 		case r.lowers:
 			r.abandoned = true
 			l.answer(&r.waiter, nil)
@@ -131,7 +131,7 @@ func (l *line) repark(h *hold) {
 
 // release removes a session or a reservation from a hold. The last one ends the hold, and others lower it to the mode
 // keep.
-func (l *line) release(h *hold, keep events.HoldMode, done func(error)) {
+func (l *link) release(h *hold, keep events.HoldMode, done func(error)) {
 	r := &request{waiter: waiter{done: done, since: time.Now()}}
 	h.images, l.users = h.images-1, l.users-1
 	switch current := l.holds[h.Subject]; {
@@ -145,8 +145,8 @@ func (l *line) release(h *hold, keep events.HoldMode, done func(error)) {
 		delete(l.holds, h.Subject)
 		l.enqueue(h.request(r, events.Unheld))
 	}
-	l.noteWriting(h)
-	l.conclude()
+	l.recordWriting(h)
+	l.commit()
 }
 
 // request makes r the request for a mode of the hold.

@@ -14,16 +14,16 @@ import (
 
 const (
 	// inFlightBytesMax bounds the data in flight to the owner.
-	flyingBytesMax = 4 << 20
+	inFlightBytesMax = 4 << 20
 	// These bound the cached writes that the owner has not acknowledged. Further writes wait for the owner.
-	owedMax, owedBytesMax = 4096, 32 << 20
+	pendingMax, pendingBytesMax = 4096, 32 << 20
 	// Cached writes are sent when this many writes or bytes have gathered, or after lingerDelay. The owner's cost is
 	// mostly per message.
 	lingerMax, lingerBytesMax = 32, 128 << 10
-	lingerTime                = time.Millisecond
+	lingerDelay               = time.Millisecond
 	// noSpaceDelay is how long cached writes wait after the owner had no space, and how long requests then wait for a
 	// flush or a lookup.
-	restTime = time.Second
+	noSpaceDelay = time.Second
 )
 
 // buffers pools the data buffers of writes, indexed by the log2 of their size.
@@ -46,7 +46,7 @@ func (r *request) dropData() {
 }
 
 // enqueue gives a request its number.
-func (l *line) enqueue(r *request) {
+func (l *link) enqueue(r *request) {
 	r.entry.Request.Number = l.next
 	l.next++
 	l.requests = append(l.requests, r)
@@ -55,7 +55,7 @@ func (l *line) enqueue(r *request) {
 
 // count sets a request's weight, or counts it as a barrier. A change without data is weighed by the objects that it may
 // touch, because their versions must fit into the reply to an attach.
-func (l *line) count(r *request) {
+func (l *link) count(r *request) {
 	const objectMin, objectWeight = 4 << 10, 256 // bytes
 	_, _, length, changes := events.Range(r.entry.Event)
 	switch _, written := r.entry.Event.(events.Written); {
@@ -69,40 +69,40 @@ func (l *line) count(r *request) {
 }
 
 // write submits a change of an image that the link has the right to write.
-func (l *line) write(r *request) {
+func (l *link) write(r *request) {
 	l.enqueue(r)
 	h, c := r.hold, &l.cache
 	// Nothing is cached after a barrier, because the barrier may be waiting for the cached writes to be delivered.
-	if l.barriers > 0 || !slices.Contains(c.leases, h.Image) || c.owed.count >= owedMax || c.owed.bytes >= owedBytesMax {
+	if l.barriers > 0 || !slices.Contains(c.leases, h.Image) || c.pending.count >= pendingMax || c.pending.bytes >= pendingBytesMax {
 		l.pump()
 		return
 	}
 	r.entry.Before = []events.Position{h.since}
-	if l.log.add(r.entry, l.committed); l.log.write(&l.standing, l.committed) != nil {
+	if l.log.add(r.entry, l.committed); l.log.write(&l.state, l.committed) != nil {
 		r.entry.Before = nil
 		l.pump()
 		return
 	}
 	r.cached, c.last = true, r.number()
-	c.owed.add(r, 1)
+	c.pending.add(r, 1)
 	l.answer(&r.waiter, nil)
 	switch c.lingering.add(r, 1); {
 	case c.lingering.count >= lingerMax || c.lingering.bytes >= lingerBytesMax:
 		l.pump()
 	case c.lingering.count == 1:
-		c.timer.Reset(lingerTime)
+		c.timer.Reset(lingerDelay)
 	}
 }
 
 // pump sends all requests and calls that can be sent.
-func (l *line) pump() {
+func (l *link) pump() {
 	if l.conn == nil {
 		return
 	}
-	alone := l.flying.count+l.calls.flying == 0
+	alone := l.inFlight.count+l.calls.inFlight == 0
 	l.cache.lingering = load{}
 	l.sendRequests()
-	if recall := l.cache.recall; recall != nil && l.cache.owed.count == 0 {
+	if recall := l.cache.recall; recall != nil && l.cache.pending.count == 0 {
 		l.conn.Put((&clientproto.Call{ID: *recall, Verb: clientproto.Returned}).Append)
 		l.cache.recall = nil
 	}
@@ -111,46 +111,46 @@ func (l *line) pump() {
 	l.conn.Flush(alone)
 }
 
-func (l *line) sendRequests() {
+func (l *link) sendRequests() {
 	for l.trim(); l.sent < len(l.requests); l.trim() {
 		r := l.requests[l.sent]
 		switch {
-		case r.over:
+		case r.retired:
 		case r.abandoned:
 			l.retire(r)
-		case !r.replay && l.stage != serving, l.barred, r.isBarrier() && l.flying.count > 0,
-			l.flying.count >= clienttable.OutcomesMax || l.flying.bytes >= flyingBytesMax:
+		case !r.replay && l.stage != serving, l.barrierInFlight, r.isBarrier() && l.inFlight.count > 0,
+			l.inFlight.count >= clienttable.OutcomesMax || l.inFlight.bytes >= inFlightBytesMax:
 			return
-		case !r.replay && l.cache.resting():
-			l.cache.timer.Reset(time.Until(l.cache.rests))
+		case !r.replay && l.cache.paused():
+			l.cache.timer.Reset(time.Until(l.cache.pausedUntil))
 			return
 		case !r.replay && l.calls.before(l.requests[0].number()):
-			l.cache.timer.Reset(restTime)
+			l.cache.timer.Reset(noSpaceDelay)
 			return
 		default:
-			e := l.standing.translate(r.entry)
+			e := l.state.translate(r.entry)
 			e.Request.Answered = l.requests[0].number() - 1
 			if h := r.hold; e.Notice != nil && h != nil && h.yielded != 0 {
 				e.Before = []events.Position{h.yielded}
 			}
 			l.conn.Put(func(b []byte) []byte { return clientproto.AppendRequest(b, e) })
-			r.flying, l.barred = true, r.isBarrier()
-			l.flying.add(r, 1)
+			r.inFlight, l.barrierInFlight = true, r.isBarrier()
+			l.inFlight.add(r, 1)
 		}
 		l.sent++
 	}
 }
 
-func (c *cache) resting() bool { return !c.rests.IsZero() && time.Now().Before(c.rests) }
+func (c *cache) paused() bool { return !c.pausedUntil.IsZero() && time.Now().Before(c.pausedUntil) }
 
 // retire takes a request out of the queue.
-func (l *line) retire(r *request) {
-	if r.flying {
-		l.flying.add(r, -1)
-		l.barred = false
+func (l *link) retire(r *request) {
+	if r.inFlight {
+		l.inFlight.add(r, -1)
+		l.barrierInFlight = false
 	}
 	if r.cached {
-		l.cache.owed.add(r, -1)
+		l.cache.pending.add(r, -1)
 	}
 	if r.isBarrier() {
 		l.barriers--
@@ -158,24 +158,24 @@ func (l *line) retire(r *request) {
 	if r.lowers {
 		r.hold.lowering--
 	}
-	r.over, r.flying = true, false
+	r.retired, r.inFlight = true, false
 	r.dropData()
 }
 
-func (l *line) trim() {
-	for len(l.requests) > 0 && l.requests[0].over {
+func (l *link) trim() {
+	for len(l.requests) > 0 && l.requests[0].retired {
 		l.requests[0], l.requests, l.sent = nil, l.requests[1:], max(0, l.sent-1)
 	}
 }
 
-func (l *line) sendCalls() {
+func (l *link) sendCalls() {
 	dead := false
 	for _, c := range l.calls.all {
 		switch {
 		case c.ID != 0:
 			continue
 		case l.stage != serving && c.Verb < clientproto.Recovered, len(l.requests) > 0 && l.requests[0].number() <= c.after,
-			l.calls.flying >= clientproto.CallsMax:
+			l.calls.inFlight >= clientproto.CallsMax:
 			continue
 		case c.hold != nil && c.hold.dead != nil:
 			l.answer(&c.waiter, c.hold.dead)
@@ -184,12 +184,12 @@ func (l *line) sendCalls() {
 		case c.hold != nil:
 			c.Subject = c.hold.Subject
 		}
-		if c.first {
-			c.yields = time.Now().Add(restTime)
+		if c.priority {
+			c.yields = time.Now().Add(noSpaceDelay)
 		}
 		l.calls.lastID++
 		c.ID = l.calls.lastID
-		l.calls.flying++
+		l.calls.inFlight++
 		l.conn.Put(c.Append)
 	}
 	if dead {
@@ -198,17 +198,17 @@ func (l *line) sendCalls() {
 }
 
 // advance moves to the next stage when the current one is complete.
-func (l *line) advance() {
+func (l *link) advance() {
 	switch {
 	case l.stage == replaying && (len(l.requests) == 0 || !l.requests[0].replay):
-		l.stage = judged
-		l.askVerdict()
+		l.stage = confirming
+		l.sendRecovered()
 	case l.stage == serving && len(l.requests) == 0 && len(l.calls.all) == 0:
-		if l.progress(); l.users > 0 {
+		if l.endOutage(); l.users > 0 {
 			return
 		}
-		if l.rememberEnd() != nil && len(l.standing.Written) > 0 { // until then the log is the only record of those writes
-			l.cache.timer.Reset(restTime)
+		if l.rememberEnd() != nil && len(l.state.Written) > 0 { // until then the log is the only record of those writes
+			l.cache.timer.Reset(noSpaceDelay)
 			return
 		}
 		// Delete the log first. A restart that still found it would treat the client as cleared.
@@ -223,39 +223,39 @@ func (l *line) advance() {
 // seenMax bounds the objects listed in one recovery call. With more, the client is assumed to have read lost data.
 const seenMax = 50_000
 
-func (l *line) askVerdict() {
+func (l *link) sendRecovered() {
 	holds := l.granted()
-	if renumber := l.standing.settle(l.next - 1); renumber != nil {
+	if renumber := l.state.closeAliases(l.next - 1); renumber != nil {
 		l.renumber(holds, renumber)
 	}
-	said := clientproto.Recovery{Yields: true}
+	recovery := clientproto.Recovery{Yields: true}
 	for _, h := range holds {
-		said.Open = append(said.Open, h.Subject)
+		recovery.Open = append(recovery.Open, h.Subject)
 		for object, version := range h.seen {
 			if l.common == 0 || version <= l.common {
 				continue
 			}
-			if len(said.Read) >= seenMax {
-				said.Read = append(said.Read, clientproto.Seen{Image: h.Image, Version: ongoing})
+			if len(recovery.Read) >= seenMax {
+				recovery.Read = append(recovery.Read, clientproto.Seen{Image: h.Image, Version: ongoing})
 				break
 			}
-			said.Read = append(said.Read, clientproto.Seen{Image: h.Image, Object: object, Version: uint64(version)})
+			recovery.Read = append(recovery.Read, clientproto.Seen{Image: h.Image, Object: object, Version: uint64(version)})
 		}
 	}
-	c := &call{Call: clientproto.Call{Verb: clientproto.Recovered, Body: asJSON(said)(nil)}, waiter: waiter{done: func(error) {}}}
-	c.take = func(a clientproto.Answer) error {
-		var verdict clientproto.Verdict
-		if err := json.Unmarshal(a.Body, &verdict); err != nil {
+	c := &call{Call: clientproto.Call{Verb: clientproto.Recovered, Body: asJSON(recovery)(nil)}, waiter: waiter{done: func(error) {}}}
+	c.onAnswer = func(a clientproto.Answer) error {
+		var result clientproto.Verdict
+		if err := json.Unmarshal(a.Body, &result); err != nil {
 			return err
 		}
-		l.sentenced(holds, verdict)
+		l.applyRecovery(holds, result)
 		return nil
 	}
 	l.calls.all = append(l.calls.all, c)
 }
 
 // granted returns the holds that the owner has granted and that are still needed, also by requests in the queue.
-func (l *line) granted() (all []*hold) {
+func (l *link) granted() (all []*hold) {
 	add := func(h *hold) {
 		if h != nil && h.mode != events.Unheld && h.dead == nil && !slices.Contains(all, h) {
 			all = append(all, h)
@@ -270,7 +270,7 @@ func (l *line) granted() (all []*hold) {
 	return all
 }
 
-func (l *line) renumber(granted []*hold, renumber func(events.ImageID) events.ImageID) {
+func (l *link) renumber(granted []*hold, renumber func(events.ImageID) events.ImageID) {
 	all := l.holds
 	l.holds = map[clienttable.Subject]*hold{}
 	for _, h := range all {
@@ -293,12 +293,12 @@ func (l *line) renumber(granted []*hold, renumber func(events.ImageID) events.Im
 
 // overlapping returns the number of the last cached write to a range that the owner has not acknowledged, or zero. A
 // read waits for that write, which costs a round trip but spares the cache an index.
-func (l *line) overlapping(h *hold, off, length uint64) uint64 {
-	if l.cache.owed.count == 0 {
+func (l *link) overlapping(h *hold, off, length uint64) uint64 {
+	if l.cache.pending.count == 0 {
 		return 0
 	}
 	for _, r := range slices.Backward(l.requests) {
-		if _, at, n, _ := events.Range(r.entry.Event); r.cached && !r.over && r.hold == h && at < off+length && off < at+n {
+		if _, at, n, _ := events.Range(r.entry.Event); r.cached && !r.retired && r.hold == h && at < off+length && off < at+n {
 			return r.number()
 		}
 	}

@@ -20,9 +20,9 @@ import (
 
 const (
 	// connectDelay is the delay between attempts to reach a site. It is short because a guest is waiting.
-	connectWait = 50 * time.Millisecond
+	connectDelay = 50 * time.Millisecond
 	// queryTimeout bounds a request that is served from memory.
-	askTime = time.Second
+	queryTimeout = time.Second
 )
 
 // Site has the fields of [bus.Config] that are needed to reach a site.
@@ -32,26 +32,26 @@ type Site struct{ URL, Creds, CA string }
 type site struct {
 	Site
 	conn    atomic.Pointer[nats.Conn]
-	trouble atomic.Pointer[error] // why there is no connection
-	cut     wait.Signal           // notified when the connection is lost
+	lastErr atomic.Pointer[error] // why there is no connection
+	lost    wait.Signal           // notified when the connection is lost
 }
 
 // maintain keeps the site connected until ctx ends.
-func (s *site) keep(ctx context.Context, name string, log *slog.Logger) {
-	for delay := connectWait; ctx.Err() == nil; delay = min(2*delay, 5*connectWait) {
+func (s *site) maintain(ctx context.Context, name string, log *slog.Logger) {
+	for delay := connectDelay; ctx.Err() == nil; delay = min(2*delay, 5*connectDelay) {
 		closed := make(chan struct{})
 		b, err := bus.Connect(bus.Config{Name: "tidemark client " + name, URL: s.URL, Creds: s.Creds, CA: s.CA, Log: log, Options: []nats.Option{
-			nats.ReconnectWait(connectWait), nats.ReconnectJitter(connectWait, connectWait),
-			nats.DisconnectErrHandler(func(*nats.Conn, error) { s.cut.Notify() }),
+			nats.ReconnectWait(connectDelay), nats.ReconnectJitter(connectDelay, connectDelay),
+			nats.DisconnectErrHandler(func(*nats.Conn, error) { s.lost.Notify() }),
 			nats.ClosedHandler(func(*nats.Conn) { close(closed) }),
 		}})
 		if err != nil {
-			s.trouble.Store(&err)
+			s.lastErr.Store(&err)
 			wait.Sleep(ctx, delay)
 			continue
 		}
 		s.conn.Store(b.Conn())
-		s.trouble.Store(&err)
+		s.lastErr.Store(&err)
 		select {
 		case <-closed: // the server has refused it for good
 		case <-ctx.Done():
@@ -61,39 +61,39 @@ func (s *site) keep(ctx context.Context, name string, log *slog.Logger) {
 }
 
 // connection returns the NATS connection, or an error while it is down.
-func (s *site) reach() (*nats.Conn, error) {
+func (s *site) connection() (*nats.Conn, error) {
 	if nc := s.conn.Load(); nc != nil && nc.IsConnected() {
 		return nc, nil
 	}
-	trouble := s.trouble.Load()
+	lastErr := s.lastErr.Load()
 	switch {
-	case trouble == nil || *trouble == nil:
+	case lastErr == nil || *lastErr == nil:
 		return nil, fault.New(fault.Timeout, "no connection to NATS at %s", redact.URL(s.URL))
-	case errors.Is(*trouble, nats.ErrAuthorization):
-		return nil, fault.New(fault.Denied, "%w: give other credentials with --creds", *trouble)
+	case errors.Is(*lastErr, nats.ErrAuthorization):
+		return nil, fault.New(fault.Denied, "%w: give other credentials with --creds", *lastErr)
 	}
-	return nil, fault.New(fault.Timeout, "%w", *trouble)
+	return nil, fault.New(fault.Timeout, "%w", *lastErr)
 }
 
 // down reports whether the site was tried, and has no connection.
 func (s *site) down() bool {
-	if s.trouble.Load() == nil {
+	if s.lastErr.Load() == nil {
 		return false
 	}
-	_, err := s.reach()
+	_, err := s.connection()
 	return err != nil
 }
 
 // reconnectIfSilent switches from an unresponsive server to another, sooner than the NATS client would.
-func (s *site) doubt() {
-	if nc, err := s.reach(); err == nil && nc.FlushTimeout(askTime/2) != nil {
+func (s *site) reconnectIfSilent() {
+	if nc, err := s.connection(); err == nil && nc.FlushTimeout(queryTimeout/2) != nil {
 		_ = nc.ForceReconnect() // fails only for a closed connection
 	}
 }
 
 // resolve returns the id of a directory, if it is primary at the site.
 func (s *site) resolve(ctx context.Context, nc *nats.Conn, name events.DirectoryName) (events.DirectoryID, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	d, err := rpc.Call[api.Directory](ctx, nc, api.DirectoryResolve, name)
 	if err == nil && d.Role != events.Master {
@@ -104,7 +104,7 @@ func (s *site) resolve(ctx context.Context, nc *nats.Conn, name events.Directory
 
 // images lists the images of those primaries of the site that reply.
 func (s *site) images(ctx context.Context) (names []string, err error) {
-	nc, err := s.reach()
+	nc, err := s.connection()
 	if err != nil {
 		return nil, err
 	}

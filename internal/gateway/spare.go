@@ -23,9 +23,9 @@ type spareRecord struct {
 	Serial uint64 `json:"serial"`
 	Floor  uint64 `json:"floor"`
 	// Generation and End are where the log ended. If the log has grown since, it has a later state.
-	Generation uint64   `json:"generation"`
-	End        int64    `json:"end"`
-	Standing   standing `json:"standing"`
+	Generation uint64    `json:"generation"`
+	End        int64     `json:"end"`
+	State      linkState `json:"standing"`
 }
 
 // allocateSpare extends the spare file to its full size, and preserves its content.
@@ -42,10 +42,10 @@ func (l *frontLog) allocateSpare() error {
 }
 
 // writeSpare makes a state and the log's floor survive the death of the process.
-func (l *frontLog) writeSpare(s standing) error {
+func (l *frontLog) writeSpare(s linkState) error {
 	s.Images = nil // only records need them, and the log has those of its records
 	record := spareRecord{l.spareSerial + 1, l.floor, l.head.Generation, l.end, s}
-	frame := appendFrame(nil, 0, frameStanding, asJSON(record))
+	frame := appendFrame(nil, 0, frameState, asJSON(record))
 	if len(frame) > spareHalfBytes {
 		return fmt.Errorf("the state of %d images does not fit into the spare file", len(s.Written))
 	}
@@ -68,7 +68,7 @@ func readSpare(fsys vfs.FS, dir string) (newer spareRecord, err error) {
 	for _, half := range [][]byte{file, file[min(len(file), spareHalfBytes):]} {
 		var record spareRecord
 		kind, body, _ := cutFrame(half, 0)
-		if kind == frameStanding && json.Unmarshal(body, &record) == nil && record.Serial > newer.Serial {
+		if kind == frameState && json.Unmarshal(body, &record) == nil && record.Serial > newer.Serial {
 			newer = record
 		}
 	}

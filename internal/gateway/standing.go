@@ -10,7 +10,7 @@ import (
 )
 
 // linkState is the state that a link stores in its log, along with the requests.
-type standing struct {
+type linkState struct {
 	Directory events.DirectoryName `json:"directory"`
 	api.ClientStanding
 	Aliases []alias `json:"aliases,omitempty"`
@@ -23,7 +23,7 @@ type standing struct {
 type positions map[events.ImageID]events.Position
 
 // record updates the position of the image that a request changes, if that image is tracked.
-func (p positions) note(e events.Entry, at events.Position) {
+func (p positions) record(e events.Entry, at events.Position) {
 	if image, _, _, changes := events.Range(e.Event); changes {
 		if last, tracked := p[image]; tracked {
 			p[image] = max(last, at)
@@ -44,7 +44,7 @@ type alias struct {
 const ongoing = math.MaxUint64
 
 // resolve returns the image that a request refers to.
-func (s *standing) meant(named events.ImageID, number uint64) events.ImageID {
+func (s *linkState) resolve(named events.ImageID, number uint64) events.ImageID {
 	for _, a := range slices.Backward(s.Aliases) {
 		if a.From == named && a.First <= number && number <= a.Last {
 			return a.To
@@ -54,21 +54,21 @@ func (s *standing) meant(named events.ImageID, number uint64) events.ImageID {
 }
 
 // translate returns a request with its aliases resolved, for the owner.
-func (s *standing) translate(e events.Entry) events.Entry {
+func (s *linkState) translate(e events.Entry) events.Entry {
 	if len(s.Aliases) == 0 {
 		return e
 	}
-	meant := func(id events.ImageID) events.ImageID { return s.meant(id, e.Request.Number) }
-	if e.Event = events.About(e.Event, meant); e.Notice != nil {
+	resolve := func(id events.ImageID) events.ImageID { return s.resolve(id, e.Request.Number) }
+	if e.Event = events.About(e.Event, resolve); e.Notice != nil {
 		e.Notice = new(*e.Notice)
-		e.Notice.Image = meant(e.Notice.Image)
+		e.Notice.Image = resolve(e.Notice.Image)
 	}
 	return e
 }
 
 // recordCreated records which image a replayed creation has made. It reports whether the aliases changed.
-func (s *standing) made(named, made events.ImageID, number uint64) bool {
-	was := s.meant(named, number)
+func (s *linkState) recordCreated(named, made events.ImageID, number uint64) bool {
+	was := s.resolve(named, number)
 	if was == made {
 		return false
 	}
@@ -86,15 +86,15 @@ func (s *standing) made(named, made events.ImageID, number uint64) bool {
 
 // closeAliases ends the aliases of a recovery at the last request so far. It returns the mapping of image ids for later
 // requests, or nil if no id changes.
-func (s *standing) settle(last uint64) func(events.ImageID) events.ImageID {
-	before := standing{Aliases: slices.Clone(s.Aliases)}
+func (s *linkState) closeAliases(last uint64) func(events.ImageID) events.ImageID {
+	before := linkState{Aliases: slices.Clone(s.Aliases)}
 	if !slices.ContainsFunc(s.Aliases, func(a alias) bool { return a.Last == ongoing }) {
 		return nil
 	}
 	for i := range s.Aliases {
 		s.Aliases[i].Last = min(s.Aliases[i].Last, last)
 	}
-	renumber := func(id events.ImageID) events.ImageID { return before.meant(id, ongoing) }
+	renumber := func(id events.ImageID) events.ImageID { return before.resolve(id, ongoing) }
 	for i := range s.Images {
 		s.Images[i].Image = renumber(s.Images[i].Image)
 	}
@@ -102,7 +102,7 @@ func (s *standing) settle(last uint64) func(events.ImageID) events.ImageID {
 }
 
 // addImage records an image that is about to be written to.
-func (s *standing) describe(d clientproto.Description) {
+func (s *linkState) addImage(d clientproto.Description) {
 	const most = 1024 // the owner has the others, unless they were removed
 	s.Images = slices.DeleteFunc(s.Images, func(other clientproto.Description) bool { return other.Subject == d.Subject })
 	s.Images = append(s.Images[max(0, len(s.Images)+1-most):], d)

@@ -19,20 +19,20 @@ import (
 
 const (
 	// activitySpanMax bounds how far before and after a time the journal is read.
-	aroundSpanMax = 24 * time.Hour
+	activitySpanMax = 24 * time.Hour
 	// operationsMax bounds the operations in one reply.
-	happenedMax = 10_000
+	operationsMax = 10_000
 )
 
 // activity serves [api.PastAround].
-func (p *Past) around(ctx context.Context, r api.AroundRequest, tell func(rpc.Progress)) (api.Around, error) {
-	if r.Span <= 0 || r.Span > aroundSpanMax {
-		return api.Around{}, fault.New(fault.Usage, "the journal is read up to %v before and after a time, not %v", aroundSpanMax, r.Span)
+func (p *Past) activity(ctx context.Context, r api.AroundRequest, onProgress func(rpc.Progress)) (api.Around, error) {
+	if r.Span <= 0 || r.Span > activitySpanMax {
+		return api.Around{}, fault.New(fault.Usage, "the journal is read up to %v before and after a time, not %v", activitySpanMax, r.Span)
 	}
 	from, log := r.Time-events.Instant(r.Span), p.copy.Journal
 	last, err := applier.LocateTime(ctx, log, r.Time+events.Instant(r.Span))
 	if err != nil {
-		return api.Around{}, p.unreached(ctx, err)
+		return api.Around{}, p.unreachable(ctx, err)
 	}
 	first, err := applier.LocateTime(ctx, log, from)
 	if errors.Is(err, applier.ErrTrimmed) {
@@ -42,14 +42,14 @@ func (p *Past) around(ctx context.Context, r api.AroundRequest, tell func(rpc.Pr
 	if err != nil {
 		return api.Around{}, err
 	}
-	c := newChronicle(p.copy.Replica)
+	c := newActivitySummary(p.copy.Replica)
 	err = p.read(ctx, first, last, func(m events.JournalMessage) error {
-		tell(rpc.Progress{})
+		onProgress(rpc.Progress{})
 		if b, ok := m.(*events.Batch); ok {
 			c.add(b, b.End.Time >= from)
 		}
-		if len(c.Operations) > happenedMax {
-			return fault.New(fault.Usage, "more than %d operations happened then: ask for a shorter span", happenedMax)
+		if len(c.Operations) > operationsMax {
+			return fault.New(fault.Usage, "more than %d operations happened then: ask for a shorter span", operationsMax)
 		}
 		return nil
 	})
@@ -57,7 +57,7 @@ func (p *Past) around(ctx context.Context, r api.AroundRequest, tell func(rpc.Pr
 }
 
 // activitySummary summarizes journal messages for an operator.
-type chronicle struct {
+type activitySummary struct {
 	api.Around
 	images    map[events.ImageID]string
 	snapshots map[events.SnapshotID]string
@@ -66,13 +66,13 @@ type chronicle struct {
 }
 
 // newActivitySummary collects names from the store's jobs, restore points and current state. The newest name wins.
-func newChronicle(r *store.Store) *chronicle {
-	c := &chronicle{
+func newActivitySummary(r *store.Store) *activitySummary {
+	c := &activitySummary{
 		Around: api.Around{Minutes: []api.Minute{}, Operations: []api.Happened{}},
 		images: map[events.ImageID]string{}, snapshots: map[events.SnapshotID]string{},
 		jobs: map[events.Position]string{}, started: map[events.Position]events.Event{},
 	}
-	learn := func(images []store.ImageRecord, snapshots []store.SnapshotRecord) {
+	collect := func(images []store.ImageRecord, snapshots []store.SnapshotRecord) {
 		for _, image := range images {
 			c.images[image.ID] = image.Name
 		}
@@ -90,16 +90,16 @@ func newChronicle(r *store.Store) *chronicle {
 	}
 	_, points, _ := r.Past().Points()
 	for _, point := range points {
-		learn(point.Images, point.Snapshots)
+		collect(point.Images, point.Snapshots)
 	}
 	if now, err := r.Outline(); err == nil {
-		learn(now.Images, now.Snapshots)
+		collect(now.Images, now.Snapshots)
 	}
 	return c
 }
 
 // add processes the next batch. A batch before the span does not count, but may start an operation.
-func (c *chronicle) add(b *events.Batch, counts bool) {
+func (c *activitySummary) add(b *events.Batch, counts bool) {
 	for i, entry := range b.Entries {
 		switch e := entry.Event.(type) {
 		case events.OperationStarted:
@@ -107,7 +107,7 @@ func (c *chronicle) add(b *events.Batch, counts bool) {
 		case events.OperationFinished:
 			intent := c.started[e.Started]
 			delete(c.started, e.Started)
-			if what := c.tell(intent, b.Position(i)); what != "" && e.Failure == "" && counts {
+			if what := c.describe(intent, b.Position(i)); what != "" && e.Failure == "" && counts {
 				at := api.Reached{Time: b.End.Time, Position: b.Position(i)}
 				c.Operations = append(c.Operations, api.Happened{Reached: at, Before: at.Position - 1, What: what})
 			}
@@ -119,7 +119,7 @@ func (c *chronicle) add(b *events.Batch, counts bool) {
 	}
 }
 
-func (c *chronicle) count(e events.Event, position events.Position, at events.Instant) {
+func (c *activitySummary) count(e events.Event, position events.Position, at events.Instant) {
 	_, _, length, changes := events.Range(e)
 	if !changes {
 		return
@@ -140,7 +140,7 @@ func (c *chronicle) count(e events.Event, position events.Position, at events.In
 
 // describe returns a description of an operation and records the names that it assigned. It returns "" for bookkeeping
 // operations.
-func (c *chronicle) tell(intent events.Event, position events.Position) string {
+func (c *activitySummary) describe(intent events.Event, position events.Position) string {
 	image := ""
 	if ids := store.ImagesOf(intent); len(ids) > 0 {
 		image = cmp.Or(c.images[ids[0]], fmt.Sprint("#", ids[0]))

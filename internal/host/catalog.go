@@ -79,9 +79,9 @@ func (c Catalog) lookup(name string) (*store.Image, error) {
 }
 
 // NameOf returns the name by which an image was looked up, or its oldest name if it was looked up by UUID.
-func NameOf(image *store.Image, asked string) string {
-	if slices.Contains(image.Names(), asked) {
-		return asked
+func NameOf(image *store.Image, requested string) string {
+	if slices.Contains(image.Names(), requested) {
+		return requested
 	}
 	return image.Name()
 }
@@ -116,8 +116,8 @@ func (c Catalog) Image(name string) (api.Image, error) {
 func (c Catalog) describe(i store.ImageInfo) api.Image {
 	if i.Local() && c.Local != nil {
 		if content, ok := c.Local(i.ID); ok {
-			held := content.Info()
-			i.Objects, i.UsedBytes, i.Aside = held.Objects, held.UsedBytes, held.Aside
+			local := content.Info()
+			i.Objects, i.UsedBytes, i.Aside = local.Objects, local.UsedBytes, local.Aside
 		}
 	}
 	limit := i.SnapshotLimit
@@ -135,8 +135,8 @@ func (c Catalog) describe(i store.ImageInfo) api.Image {
 		image.ConflictOf = kept.Metadata()[ConflictOfKey]
 	}
 	if i.Aside != nil {
-		aside := asideOf(i.Name, *i.Aside)
-		image.ReadOnly, image.Aside = true, &aside
+		quarantine := quarantineOf(i.Name, *i.Aside)
+		image.ReadOnly, image.Aside = true, &quarantine
 	}
 	return image
 }

@@ -63,7 +63,7 @@ func (c *Clients) Follow(ctx context.Context, b *bus.Bus) error {
 }
 
 // AwaitLoaded blocks until the folds contain all previously published facts.
-func (c *Clients) Known(ctx context.Context) error {
+func (c *Clients) AwaitLoaded(ctx context.Context) error {
 	for _, read := range []<-chan struct{}{c.poolsRead, c.positions.Known()} {
 		select {
 		case <-read:
@@ -185,7 +185,7 @@ func (c *Clients) Unregister(ctx context.Context, b *bus.Bus, id events.Director
 // Dismiss is [Clients.Unregister] for the copy at another node of this site, if that is a client.
 func (c *Clients) Dismiss(ctx context.Context, b *bus.Bus, id events.DirectoryID, node string) error {
 	name := clientName(c.node.Site.Name, node)
-	return c.forget(ctx, b, id, func(f events.PositionCommitted) bool { return f.Client == name })
+	return c.unregisterAll(ctx, b, id, func(f events.PositionCommitted) bool { return f.Client == name })
 }
 
 // Overrule republishes the state of disconnected clients that have since reported themselves as connected. The stream

@@ -24,7 +24,7 @@ func foldClients(t *testing.T) (at *sitetest.Site, clients *host.Clients, report
 	report = events.PositionCommitted{
 		Directory: "00112233aabbccdd", Client: "west.node", Site: at.Node.Site.UUID, Role: events.Slave, State: events.ClientConnected,
 	}
-	if err := clients.Known(t.Context()); err != nil {
+	if err := clients.AwaitLoaded(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	return at, clients, report, stopFold

@@ -14,15 +14,15 @@ import (
 
 const (
 	// compactionDelayMin and compactionDelayMax bound the backoff between checks while there is nothing to reclaim.
-	compactionAge    = time.Second
-	compactionAgeMax = 8 * time.Second
+	compactionDelayMin = time.Second
+	compactionDelayMax = 8 * time.Second
 	// compactionPauseFactor is the ratio of the pause after a step to the step's duration. Writers have priority on the
 	// disk.
-	compactionRest = 3
+	compactionPauseFactor = 3
 	// compactionPauseMax bounds that pause. A step that seems to take hours means that the process was suspended.
-	compactionRestMax = time.Minute
+	compactionPauseMax = time.Minute
 	// pinTimeout is how long a follower that copies objects may send no request before compaction resumes.
-	holdAge = 60 * time.Second
+	pinTimeout = 60 * time.Second
 )
 
 // Compactable is the part of [*store.Compactor] that [Compaction] needs.
@@ -35,25 +35,25 @@ type Compactable interface {
 // Compaction reclaims a copy's unused space, step by step. It merges no layers while a follower copies them, because
 // the follower would have to start over.
 type Compaction struct {
-	copy  Compactable
-	ready func() bool
-	stir  *wait.Signal
+	copy   Compactable
+	ready  func() bool
+	wakeup *wait.Signal
 
 	mu      sync.Mutex
-	holds   map[uint64]time.Time // the expiry of each active pin, by id
+	pins    map[uint64]time.Time // the expiry of each active pin, by id
 	release func()               // unpins the store's layers; valid while there are pins
 }
 
 // NewCompaction returns the compaction of a copy. It takes steps only while ready reports true, which must not be
 // before the copy has replayed all that it had applied.
 func NewCompaction(c Compactable, ready func() bool) *Compaction {
-	return &Compaction{copy: c, ready: ready, holds: map[uint64]time.Time{}}
+	return &Compaction{copy: c, ready: ready, pins: map[uint64]time.Time{}}
 }
 
 // Run compacts until ctx ends or a step fails.
 func (c *Compaction) Run(ctx context.Context) error {
 	defer c.end(func(uint64, time.Time) bool { return true })
-	for looks, idle := c.stir.Poller(), compactionAge; ctx.Err() == nil; {
+	for poller, idle := c.wakeup.Poller(), compactionDelayMin; ctx.Err() == nil; {
 		started := time.Now()
 		c.end(func(_ uint64, until time.Time) bool { return started.After(until) })
 		more, settled, err := c.step(ctx)
@@ -62,12 +62,12 @@ func (c *Compaction) Run(ctx context.Context) error {
 		case err != nil:
 			return fmt.Errorf("compact: %w", err)
 		case more:
-			idle = compactionAge
-			c.stir.Notify() // the copy's size has changed
-			wait.Sleep(ctx, min(compactionRest*time.Since(started), compactionRestMax))
+			idle = compactionDelayMin
+			c.wakeup.Notify() // the copy's size has changed
+			wait.Sleep(ctx, min(compactionPauseFactor*time.Since(started), compactionPauseMax))
 		default:
-			looks.Next(ctx, idle, settled)
-			idle = min(2*idle, compactionAgeMax)
+			poller.Next(ctx, idle, settled)
+			idle = min(2*idle, compactionDelayMax)
 		}
 	}
 	return nil
@@ -87,38 +87,38 @@ func (c *Compaction) step(ctx context.Context) (more, settled bool, err error) {
 func (c *Compaction) Pin() uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.holds) == 0 {
+	if len(c.pins) == 0 {
 		c.release = c.copy.PinLayers()
 	}
-	c.stir.Notify() // Run must wake up to expire the pin
-	hold := rand.Uint64() | 1
-	c.holds[hold] = time.Now().Add(holdAge)
-	return hold
+	c.wakeup.Notify() // Run must wake up to expire the pin
+	pin := rand.Uint64() | 1
+	c.pins[pin] = time.Now().Add(pinTimeout)
+	return pin
 }
 
 // Renew extends a pin. It returns [fault.NotReady] if the pin has ended.
-func (c *Compaction) Renew(hold uint64) error {
+func (c *Compaction) Renew(pin uint64) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if _, held := c.holds[hold]; !held {
+	if _, active := c.pins[pin]; !active {
 		return fault.New(fault.NotReady, "the layers may have changed since the copying began; begin it again")
 	}
-	c.holds[hold] = time.Now().Add(holdAge)
+	c.pins[pin] = time.Now().Add(pinTimeout)
 	return nil
 }
 
 // Unpin releases a pin. It is idempotent.
-func (c *Compaction) LetGo(hold uint64) {
-	c.end(func(name uint64, _ time.Time) bool { return name == hold })
+func (c *Compaction) Unpin(pin uint64) {
+	c.end(func(name uint64, _ time.Time) bool { return name == pin })
 }
 
 // end releases the pins that match.
 func (c *Compaction) end(which func(name uint64, until time.Time) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	before := len(c.holds)
-	maps.DeleteFunc(c.holds, which)
-	if before > 0 && len(c.holds) == 0 {
+	before := len(c.pins)
+	maps.DeleteFunc(c.pins, which)
+	if before > 0 && len(c.pins) == 0 {
 		c.release()
 	}
 }

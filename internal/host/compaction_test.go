@@ -68,7 +68,7 @@ func TestPinExpiresWithoutRequests(t *testing.T) {
 		if other == hold || other == 0 || own.holds != 1 {
 			t.Errorf("two followers hold %d and %d, %d times", hold, other, own.holds)
 		}
-		c.LetGo(other)
+		c.Unpin(other)
 		if err := c.Renew(other); fault.CodeOf(err) != fault.NotReady {
 			t.Errorf("a hold that was let go is renewed: %v", err)
 		}
@@ -84,7 +84,7 @@ func TestPinExpiresWithoutRequests(t *testing.T) {
 		if err := c.Renew(hold); fault.CodeOf(err) != fault.NotReady || own.holds != 0 {
 			t.Errorf("after a minute: %v, held %d times", err, own.holds)
 		}
-		c.LetGo(c.Pin())
+		c.Unpin(c.Pin())
 		if own.holds != 0 {
 			t.Error("held when everybody has let go")
 		}

@@ -9,7 +9,7 @@ import (
 )
 
 // reportedCondition is the condition that the host last published for its copy.
-type reported struct {
+type reportedCondition struct {
 	mu        sync.Mutex // held while publishing, so that the log and this field agree on the newest condition
 	condition events.Condition
 }

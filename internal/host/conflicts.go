@@ -20,7 +20,7 @@ import (
 )
 
 // conflictMarkerFile lists, in the folder of a replaced copy, which of its images are shown.
-const refusedNote = "refused.json"
+const conflictMarkerFile = "refused.json"
 
 // conflictInfix separates an image's name from the position at which its copy ended.
 const conflictInfix = ".conflict-"
@@ -37,7 +37,7 @@ func ConflictName(image string, at events.Position) string {
 }
 
 // conflictMarker is the content of conflictMarkerFile.
-type refusal struct {
+type conflictMarker struct {
 	Ended  events.Position  `json:"ended"` // where its history ended
 	Images []events.ImageID `json:"images"`
 	// Diverged is set if a repair replaced the copy, and nil if an operator discarded it.
@@ -47,19 +47,19 @@ type refusal struct {
 // MarkRefused durably records which images of the copy in dir are shown once the copy is replaced. Until then the
 // marker has no effect.
 func NoteRefused(fsys vfs.FS, dir string, ended events.Position, images []events.ImageID) error {
-	return writeRefusal(fsys, dir, refusal{Ended: ended, Images: images})
+	return writeMarker(fsys, dir, conflictMarker{Ended: ended, Images: images})
 }
 
-func writeRefusal(fsys vfs.FS, dir string, r refusal) error {
+func writeMarker(fsys vfs.FS, dir string, r conflictMarker) error {
 	data, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}
-	return vfs.WriteWhole(fsys, filepath.Join(dir, refusedNote), data)
+	return vfs.WriteWhole(fsys, filepath.Join(dir, conflictMarkerFile), data)
 }
 
-func readRefusal(fsys vfs.FS, dir string) (r refusal, err error) {
-	data, err := vfs.ReadWhole(fsys, filepath.Join(dir, refusedNote))
+func readMarker(fsys vfs.FS, dir string) (r conflictMarker, err error) {
+	data, err := vfs.ReadWhole(fsys, filepath.Join(dir, conflictMarkerFile))
 	if err != nil {
 		return r, err
 	}
@@ -76,16 +76,16 @@ type Conflicts struct {
 	dir  string // of the node's copy
 	log  *slog.Logger
 	mu   sync.Mutex
-	kept []*refused
+	kept []*replacedCopy
 	own  *store.Store // the node's copy, for its trash; nil if that trash is not shown
 }
 
 // replacedCopy is one preserved copy.
-type refused struct {
-	folder  string
-	shown   refusal
-	replica *store.Store
-	gone    map[events.ImageID]chan struct{} // each is closed when its image is no longer shown
+type replacedCopy struct {
+	folder string
+	shown  conflictMarker
+	store  *store.Store
+	gone   map[events.ImageID]chan struct{} // each is closed when its image is no longer shown
 }
 
 // OpenConflicts opens the preserved copies next to the copy in dir. One that cannot be opened is logged and left
@@ -97,7 +97,7 @@ func OpenConflicts(fsys vfs.FS, dir string, log *slog.Logger) *Conflicts {
 		log.Error("conflict images cannot be listed", "error", err)
 	}
 	for _, folder := range folders {
-		kept, err := openRefused(fsys, folder)
+		kept, err := openReplaced(fsys, folder)
 		if errors.Is(err, store.ErrNotFound) { // its removal was interrupted
 			err = fsys.RemoveAll(folder)
 		}
@@ -105,8 +105,8 @@ func OpenConflicts(fsys vfs.FS, dir string, log *slog.Logger) *Conflicts {
 			log.Error("conflict images cannot be shown", "folder", folder, "error", err)
 			continue
 		}
-		if kept.spent() { // the removal of its last image was interrupted
-			if err := errors.Join(kept.replica.Close(), store.Destroy(fsys, folder)); err != nil {
+		if kept.isEmpty() { // the removal of its last image was interrupted
+			if err := errors.Join(kept.store.Close(), store.Destroy(fsys, folder)); err != nil {
 				log.Error("a copy of which nothing is shown cannot be removed", "folder", folder, "error", err)
 			}
 			continue
@@ -116,19 +116,19 @@ func OpenConflicts(fsys vfs.FS, dir string, log *slog.Logger) *Conflicts {
 	return c
 }
 
-func openRefused(fsys vfs.FS, folder string) (*refused, error) {
+func openReplaced(fsys vfs.FS, folder string) (*replacedCopy, error) {
 	r, err := store.Open(fsys, folder)
 	if err != nil {
 		return nil, err
 	}
-	shown, err := readRefusal(fsys, folder)
+	shown, err := readMarker(fsys, folder)
 	if errors.Is(err, fs.ErrNotExist) && len(r.Images()) == 0 {
 		err = nil // the copy is preserved only for its trash
 	}
 	if err != nil {
 		return nil, errors.Join(err, r.Close())
 	}
-	k := &refused{folder: folder, shown: shown, replica: r, gone: map[events.ImageID]chan struct{}{}}
+	k := &replacedCopy{folder: folder, shown: shown, store: r, gone: map[events.ImageID]chan struct{}{}}
 	for _, id := range shown.Images {
 		k.gone[id] = make(chan struct{})
 	}
@@ -147,7 +147,7 @@ func (c *Conflicts) Close() error {
 		for _, id := range k.shown.Images {
 			close(k.gone[id])
 		}
-		errs = append(errs, k.replica.Close())
+		errs = append(errs, k.store.Close())
 	}
 	c.kept, c.own = nil, nil
 	return errors.Join(errs...)
@@ -155,7 +155,7 @@ func (c *Conflicts) Close() error {
 
 // conflict is one shown image of a replaced copy.
 type conflict struct {
-	of    *refused
+	of    *replacedCopy
 	image *store.Image
 }
 
@@ -166,7 +166,7 @@ func (c *Conflicts) all() []conflict {
 	var all []conflict
 	for _, k := range c.kept {
 		for _, id := range k.shown.Images {
-			if image, ok := k.replica.Image(id); ok {
+			if image, ok := k.store.Image(id); ok {
 				all = append(all, conflict{k, image})
 			}
 		}
@@ -229,7 +229,7 @@ func (c *Conflicts) Export(name events.ImageName) (nbd.Device, error) {
 	}
 	original := name
 	original.Image = k.image.Name()
-	e, err := OpenReadOnly(k.of.replica, original, k.of.gone[k.image.ID()], func() {})
+	e, err := OpenReadOnly(k.of.store, original, k.of.gone[k.image.ID()], func() {})
 	if err != nil {
 		return nil, err
 	}
@@ -248,7 +248,7 @@ func (c *Conflicts) Remove(name string) error {
 	id, of := k.image.ID(), k.of
 	left := of.shown
 	left.Images = slices.DeleteFunc(slices.Clone(left.Images), func(i events.ImageID) bool { return i == id })
-	if err := writeRefusal(c.fs, of.folder, left); err != nil {
+	if err := writeMarker(c.fs, of.folder, left); err != nil {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
 	of.shown = left
@@ -256,8 +256,8 @@ func (c *Conflicts) Remove(name string) error {
 	if len(left.Images) > 0 {
 		return nil
 	}
-	_, err := of.replica.KeepOnlyTrash()
-	if err = errors.Join(err, c.removeSpent()); err != nil {
+	_, err := of.store.KeepOnlyTrash()
+	if err = errors.Join(err, c.removeEmpty()); err != nil {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
 	return nil
@@ -272,7 +272,7 @@ func (c *Conflicts) describe(directory Catalog) []api.Image {
 	defer c.mu.Unlock()
 	var images []api.Image
 	for _, k := range c.all() {
-		from := Catalog{ID: directory.ID, Name: directory.Name, Replica: k.of.replica, ReadOnly: true}
+		from := Catalog{ID: directory.ID, Name: directory.Name, Replica: k.of.store, ReadOnly: true}
 		image := from.describe(k.image.Info())
 		image.ConflictOf, image.UUID = image.Image, "" // the UUID would resolve to the image that replaced it
 		image.Image, image.Name, image.Names = k.name(), directory.Name.Join(k.name()), []string{k.name()}

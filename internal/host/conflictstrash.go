@@ -41,7 +41,7 @@ func (c *Conflicts) trash() []trashed {
 		}
 	}
 	for _, k := range c.kept {
-		add(k.replica)
+		add(k.store)
 	}
 	if c.own != nil {
 		add(c.own)
@@ -80,23 +80,23 @@ func (c *Conflicts) removeTrash(name string) error {
 		return err
 	}
 	err = t.in.Trash().Drop(func(o *store.Trashed) bool { return o.Content == t.Content })
-	if err = errors.Join(err, c.removeSpent()); err != nil {
+	if err = errors.Join(err, c.removeEmpty()); err != nil {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
 	return nil
 }
 
 // removeEmpty deletes the replaced copies that have nothing left to show. The caller holds mu.
-func (c *Conflicts) removeSpent() error {
+func (c *Conflicts) removeEmpty() error {
 	var errs []error
-	c.kept = slices.DeleteFunc(c.kept, func(k *refused) bool {
-		if !k.spent() {
+	c.kept = slices.DeleteFunc(c.kept, func(k *replacedCopy) bool {
+		if !k.isEmpty() {
 			return false
 		}
-		errs = append(errs, k.replica.Close(), store.Destroy(c.fs, k.folder))
+		errs = append(errs, k.store.Close(), store.Destroy(c.fs, k.folder))
 		return true
 	})
 	return errors.Join(errs...)
 }
 
-func (k *refused) spent() bool { return len(k.shown.Images) == 0 && !k.replica.Trash().Any() }
+func (k *replacedCopy) isEmpty() bool { return len(k.shown.Images) == 0 && !k.store.Trash().Any() }

@@ -30,7 +30,7 @@ type Copy struct {
 	Conflicts  *Conflicts // nil before [Copy.OpenConflicts]
 
 	borrowed bool
-	prepared bool // it is being filled next to the node's copy, as background work
+	staging  bool // it is being filled next to the node's copy, as background work
 	ended    chan struct{}
 }
 
@@ -77,7 +77,7 @@ func Open(ctx context.Context, d *Directory, o Opening) (*Copy, error) {
 	c.Past = &Past{copy: c}
 	c.Heads = openHeads(d, journal)
 	c.Compaction = NewCompaction(r.Compactor(), func() bool { return (compactable == nil || compactable()) && s.Bus.Room(diskspace.Recovery) == nil })
-	c.Compaction.stir = d.Stir
+	c.Compaction.wakeup = d.Stir
 	return c, nil
 }
 
@@ -93,7 +93,7 @@ func NewCopy(d *Directory, r *store.Store, journal *bus.Log, cfg applier.Config)
 // each checkpoint, to report what the copy no longer needs.
 func Borrow(d *Directory, r *store.Store, journal *bus.Log, committed func(context.Context, events.Mark) error) *Copy {
 	c := assemble(d, r, journal, applier.Config{Account: d.Service.Bus.Account(), OnCommit: committed})
-	c.borrowed, c.prepared = true, true
+	c.borrowed, c.staging = true, true
 	return c
 }
 
@@ -105,7 +105,7 @@ func BorrowAsSeated(d *Directory, r *store.Store, journal *bus.Log, cfg applier.
 	c := NewCopy(d, r, journal, cfg)
 	c.borrowed = true
 	c.Compaction = NewCompaction(r.Compactor(), func() bool { return d.Service.Bus.Room(diskspace.Recovery) == nil })
-	c.Compaction.stir = d.Stir
+	c.Compaction.wakeup = d.Stir
 	return c
 }
 
@@ -150,7 +150,7 @@ func (c *Copy) SendHead(amend AmendHead) { c.sendHead(c.Tail.Marks(), true, amen
 // sendHead publishes how far the journal is logged and safe. That includes entries that a delayed copy has not applied,
 // because the delay is local to this site.
 func (c *Copy) sendHead(marks applier.Marks, moved bool, amend AmendHead) (again time.Duration) {
-	again, err := c.Heads.tell(c.Tail.LastSequence(), moved, func() *events.HeadAdvanced {
+	again, err := c.Heads.publish(c.Tail.LastSequence(), moved, func() *events.HeadAdvanced {
 		now := time.Now()
 		head := &events.HeadAdvanced{Directory: c.Dir.ID, Logged: marks.Logged, Safe: marks.Safe, At: events.InstantOf(now)}
 		amend(head, now)
@@ -171,9 +171,9 @@ func (c *Copy) Catalog() Catalog {
 func (c *Copy) Source(complete func() bool) SyncSource {
 	s := c.Dir.Service
 	return SyncSource{
-		Catalog: c.Catalog(), Site: s.Node.Site.Name, Home: s.Node.Site.UUID, Stream: c.Journal.Name(), Complete: complete,
+		Catalog: c.Catalog(), Site: s.Node.Site.Name, SiteUUID: s.Node.Site.UUID, Stream: c.Journal.Name(), Complete: complete,
 		Followers: Gate{Service: s, Tail: c.Tail}, Compaction: c.Compaction, Feed: c.Heads.Journal(),
-		Copied: c.Past.followerCopied,
+		OnCopied: c.Past.followerCopied,
 	}
 }
 
@@ -192,7 +192,7 @@ func (c *Copy) Describe(s *api.Status) {
 	s.Since = c.Journal.Since()
 	s.Damage = DamageOf(c.Replica)
 	if c.Past != nil {
-		s.Past = c.Past.known.Load()
+		s.Retained = c.Past.latest.Load()
 	}
 }
 

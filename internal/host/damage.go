@@ -15,16 +15,16 @@ import (
 
 const (
 	// damageCheckInterval is how often a copy is checked for unreported damage.
-	damageAge = 2 * time.Second
+	damageCheckInterval = 2 * time.Second
 	// rereadChecks is the number of checks between retries of unreadable ranges.
-	readAgainEvery = 5
+	rereadChecks = 5
 )
 
 // DamageOf describes a store's quarantined images, unreadable ranges and stray files.
 func DamageOf(r *store.Store) api.Damage {
 	d := api.Damage{ReadErrors: r.Reader().ReadErrors(), StrayFiles: r.Strays()}
 	for _, a := range r.AsideImages() {
-		d.Aside = append(d.Aside, asideOf(a.Name, a.Aside))
+		d.Aside = append(d.Aside, quarantineOf(a.Name, a.Aside))
 	}
 	for _, u := range r.Reader().Unreadable() {
 		d.Unreadable = append(d.Unreadable, api.Unreadable(u))
@@ -32,8 +32,8 @@ func DamageOf(r *store.Store) api.Damage {
 	return d
 }
 
-func asideOf(name string, a store.Aside) api.Aside {
-	return api.Aside{Image: name, From: a.From, Since: a.Since, Cause: a.Cause, Absent: a.Absent}
+func quarantineOf(name string, a store.Aside) api.Quarantine {
+	return api.Quarantine{Image: name, From: a.From, Since: a.Since, Cause: a.Cause, Absent: a.Absent}
 }
 
 // DamageWatch reports damage once for each image, not for each entry or read.
@@ -50,26 +50,26 @@ func (w DamageWatch) Run(ctx context.Context, r *store.Store) error {
 	if strays := r.Strays(); len(strays) > 0 {
 		w.Log.Warn("files of layers are kept that the metadata do not know", "files", strays)
 	}
-	var aside []store.AsideImage
+	var quarantined []store.AsideImage
 	unreadable := map[string]bool{}
-	for looks, looked := w.Stir.Poller(), 1; ; looked++ {
-		whole := r.Consistent() // a first sync quarantines images without an entry
+	for poller, checks := w.Stir.Poller(), 1; ; checks++ {
+		consistent := r.Consistent() // a first sync quarantines images without an entry
 		now := r.AsideImages()
-		w.setAside(aside, now)
-		w.Restored(aside, now)
-		aside = now
-		unreadable = w.unreadable(unreadable, r.Reader().Unreadable())
-		if !looks.Next(ctx, damageAge, whole && len(aside)+len(unreadable) == 0) {
+		w.reportQuarantined(quarantined, now)
+		w.Restored(quarantined, now)
+		quarantined = now
+		unreadable = w.reportUnreadable(unreadable, r.Reader().Unreadable())
+		if !poller.Next(ctx, damageCheckInterval, consistent && len(quarantined)+len(unreadable) == 0) {
 			return nil
 		}
-		if looked%readAgainEvery == 0 {
+		if checks%rereadChecks == 0 {
 			r.Reader().ReadAgain()
 		}
 	}
 }
 
 // reportQuarantined reports the newly quarantined images.
-func (w DamageWatch) setAside(before, now []store.AsideImage) {
+func (w DamageWatch) reportQuarantined(before, now []store.AsideImage) {
 	for _, a := range without(now, before) {
 		w.Log.Error("an image was set aside", "image", a.Name, "from", a.From.String(), "cause", a.Cause)
 		w.Note(a.Name, events.ImageAside, fmt.Sprintf("it lacks everything from %v on: %s", a.From, a.Cause))
@@ -101,7 +101,7 @@ func without(some, others []store.AsideImage) []store.AsideImage {
 
 // reportUnreadable reports the images that have become unreadable or fully readable again. It returns the images that
 // still have unreadable ranges.
-func (w DamageWatch) unreadable(before map[string]bool, places []store.Unreadable) (now map[string]bool) {
+func (w DamageWatch) reportUnreadable(before map[string]bool, places []store.Unreadable) (now map[string]bool) {
 	now = map[string]bool{}
 	for _, p := range places {
 		if !now[p.Image] && !before[p.Image] {

@@ -22,7 +22,7 @@ type Runner interface {
 type Directories[R Runner] struct {
 	mu      sync.Mutex
 	ctx     context.Context //nolint:containedctx // of the service: a directory outlives the request that acquires it
-	held    map[events.DirectoryID]R
+	runners map[events.DirectoryID]R
 	running sync.WaitGroup
 }
 
@@ -30,7 +30,7 @@ type Directories[R Runner] struct {
 func (s *Directories[R]) Begin(ctx context.Context) (wait func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.ctx, s.held = ctx, map[events.DirectoryID]R{}
+	s.ctx, s.runners = ctx, map[events.DirectoryID]R{}
 	return s.running.Wait
 }
 
@@ -55,7 +55,7 @@ func (s *Directories[R]) AwaitClosed() {
 func (s *Directories[R]) Start(a events.Assignment, create func() R) R {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if r, held := s.held[a.Directory]; held {
+	if r, held := s.runners[a.Directory]; held {
 		r.Directory().Tenure.Renew(a)
 		return r
 	}
@@ -63,7 +63,7 @@ func (s *Directories[R]) Start(a events.Assignment, create func() R) R {
 	d := r.Directory()
 	var ctx context.Context
 	ctx, d.Cancel = context.WithCancel(s.ctx)
-	s.held[d.ID] = r
+	s.runners[d.ID] = r
 	s.running.Go(func() {
 		defer close(d.ended)
 		r.Run(ctx)
@@ -76,33 +76,33 @@ func (s *Directories[R]) Stop(r R) {
 	d := r.Directory()
 	d.Cancel()
 	<-d.ended
-	s.forget(r)
+	s.remove(r)
 }
 
 // StopWithin is Stop for a runner that may hang on disk I/O. A runner that does not end in time is abandoned: it serves
 // no more requests, its fencing token is revoked, and its files stay locked until it ends. The caller must ensure that
 // it receives no more input.
-func (s *Directories[R]) StopWithin(r R, wait time.Duration) (ended bool) {
+func (s *Directories[R]) StopWithin(r R, timeout time.Duration) (ended bool) {
 	d := r.Directory()
 	d.Cancel()
-	defer s.forget(r)
+	defer s.remove(r)
 	select {
 	case <-d.ended:
 		return true
-	case <-time.After(wait):
+	case <-time.After(timeout):
 		d.Log.Error("the copy here does not close, and is left behind; the journal has all that was acknowledged")
-		d.leave()
-		d.Tenure.resign()
+		d.abandon()
+		d.Tenure.revoke()
 		return false
 	}
 }
 
-func (s *Directories[R]) forget(r R) {
+func (s *Directories[R]) remove(r R) {
 	d := r.Directory()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.held[d.ID] == r {
-		delete(s.held, d.ID)
+	if s.runners[d.ID] == r {
+		delete(s.runners, d.ID)
 	}
 }
 
@@ -110,12 +110,12 @@ func (s *Directories[R]) forget(r R) {
 func (s *Directories[R]) Get(id events.DirectoryID) R {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.held[id]
+	return s.runners[id]
 }
 
 // All returns the runners, in no order.
 func (s *Directories[R]) All() []R {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.AppendSeq(make([]R, 0, len(s.held)), maps.Values(s.held))
+	return slices.AppendSeq(make([]R, 0, len(s.runners)), maps.Values(s.runners))
 }

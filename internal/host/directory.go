@@ -23,7 +23,7 @@ type Directory struct {
 	ID      events.DirectoryID // at this site
 	Name    events.DirectoryName
 	Log     *slog.Logger
-	Tenure  *Tenure
+	Tenure  *FencingToken
 	// Mark returns the mark for lifecycle events that are emitted without one. It may be nil.
 	Mark func() events.Mark
 	// Cancel stops the directory's [Runner]. [Directories.Start] sets it.
@@ -37,20 +37,20 @@ type Directory struct {
 	ended chan struct{}
 	// abandoned is canceled, by abandon, when the service gives up a runner that has not ended. See
 	// [Directories.StopWithin].
-	left  context.Context //nolint:containedctx // a signal that functions can be hung on
-	leave context.CancelFunc
+	abandoned context.Context //nolint:containedctx // a signal that functions can be hung on
+	abandon   context.CancelFunc
 
 	copyJobs sync.Mutex // ensures that only one of two concurrent callers ends an interrupted job
-	reported reported
+	reported reportedCondition
 }
 
 // NewDirectory returns the directory for an acquire request.
 func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
-	left, leave := context.WithCancel(context.Background())
+	abandoned, abandon := context.WithCancel(context.Background())
 	return &Directory{
 		Service: s, ID: r.Directory, Name: name, Log: s.Log.With("directory", name.String()),
-		Tenure: s.Tenure(r.Assignment), seat: r.Seat(), ended: make(chan struct{}), left: left, leave: leave,
+		Tenure: s.FencingToken(r.Assignment), seat: r.Seat(), ended: make(chan struct{}), abandoned: abandoned, abandon: abandon,
 		Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill, Stir: s.Clients.positions.Stir(r.Directory),
 	}
 }
@@ -59,12 +59,12 @@ func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 func (d *Directory) Ended() <-chan struct{} { return d.ended }
 
 // Abandoned reports whether the [Runner] was abandoned. The node's next seat is then responsible for its files.
-func (d *Directory) Left() bool { return d.left.Err() != nil }
+func (d *Directory) Left() bool { return d.abandoned.Err() != nil }
 
 // AlsoWhenAbandoned wraps stop so that it runs once: when it is called, or when the [Runner] is abandoned.
 func (d *Directory) AlsoWhenLeft(stop func()) func() {
 	stop = sync.OnceFunc(stop)
-	forget := context.AfterFunc(d.left, stop)
+	forget := context.AfterFunc(d.abandoned, stop)
 	return func() {
 		forget()
 		stop()
@@ -129,15 +129,15 @@ func (d *Directory) NoteWith(with string, what events.Lifecycle, detail string) 
 
 // EmitAt is EmitAbout with an explicit mark. stored is closed when the event is stored or dropped.
 func (d *Directory) NoteAt(with string, what events.Lifecycle, mark events.Mark, detail string) (stored <-chan struct{}) {
-	return d.Service.Notes.Note(d.turn(with, what, mark, events.InstantOf(time.Now()), detail))
+	return d.Service.Notes.Note(d.event(with, what, mark, events.InstantOf(time.Now()), detail))
 }
 
 // EmitOnce is EmitAt for an event at a given time that may have been emitted before. See [eventlog.Outbox.NoteOnce].
 func (d *Directory) NoteOnce(with string, what events.Lifecycle, mark events.Mark, at events.Instant, detail string) {
-	d.Service.Notes.NoteOnce(d.turn(with, what, mark, at, detail))
+	d.Service.Notes.NoteOnce(d.event(with, what, mark, at, detail))
 }
 
-func (d *Directory) turn(with string, what events.Lifecycle, mark events.Mark, at events.Instant, detail string) events.LifecycleNoted {
+func (d *Directory) event(with string, what events.Lifecycle, mark events.Mark, at events.Instant, detail string) events.LifecycleNoted {
 	return events.LifecycleNoted{
 		Directory: d.ID, Pool: d.Name.Pool, Path: d.Name.Path, What: what, With: with, Mark: mark, Detail: detail,
 		Node: d.Service.Node.Name, At: at,
@@ -161,11 +161,11 @@ func (d *Directory) NoteFailed(err error) {
 // Ongoing reports whether an event was emitted at this site, perhaps by an earlier host, and has not been ended. It
 // reports false if the log cannot be read.
 func (d *Directory) Lasts(ctx context.Context, with string, what events.Lifecycle) bool {
-	lasts, err := eventlog.Lasts(ctx, d.Service.Bus, events.LifecycleNoted{Directory: d.ID, What: what, With: with})
+	ongoing, err := eventlog.Lasts(ctx, d.Service.Bus, events.LifecycleNoted{Directory: d.ID, What: what, With: with})
 	if err != nil && ctx.Err() == nil {
 		d.Service.Log.Warn("whether a turn lasts is not known", "what", string(what), "error", err)
 	}
-	return lasts
+	return ongoing
 }
 
 // Damage returns the watch that reports damage to the directory's copy.

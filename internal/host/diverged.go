@@ -27,50 +27,50 @@ type divergence struct {
 // the last checkpoint, any image may have changed.
 func (d *Directory) NoteDiverged(r *store.Store, common, applied events.Position) (name string, err error) {
 	ended := r.Applied().Position
-	note := refusal{Images: r.ImagesChangedSince(common), Diverged: &divergence{
+	marker := conflictMarker{Images: r.ImagesChangedSince(common), Diverged: &divergence{
 		Directory: d.Name, Common: common, Names: map[events.ImageID]string{}, Partial: applied > ended,
 	}}
 	for _, image := range r.Images() {
-		if slices.Contains(note.Images, image.ID) {
-			note.Diverged.Names[image.ID] = image.Name
-		} else if note.Diverged.Partial {
-			note.Diverged.Names[image.ID], note.Images = image.Name, append(note.Images, image.ID)
+		if slices.Contains(marker.Images, image.ID) {
+			marker.Diverged.Names[image.ID] = image.Name
+		} else if marker.Diverged.Partial {
+			marker.Diverged.Names[image.ID], marker.Images = image.Name, append(marker.Images, image.ID)
 		}
 	}
-	if len(note.Images) == 0 {
+	if len(marker.Images) == 0 {
 		return "", nil
 	}
 	// A site that has lost history reuses positions, so an earlier copy may have ended at the same one.
-	for note.Ended = max(ended, applied); ; note.Ended++ {
-		folder := store.Refused(d.Folder(), note.Ended.String())
+	for marker.Ended = max(ended, applied); ; marker.Ended++ {
+		folder := store.Refused(d.Folder(), marker.Ended.String())
 		taken, err := d.Service.FS.Exists(folder)
 		if taken {
 			continue
 		}
 		if err == nil {
-			err = writeRefusal(d.Service.FS, d.Folder(), note)
+			err = writeMarker(d.Service.FS, d.Folder(), marker)
 		}
 		if err != nil {
 			return "", fmt.Errorf("keep the diverged copy: %w", err)
 		}
 		d.Log.Error("this node's copy has writes that the directory has lost, and is kept as conflict images: see `tidemark status`",
 			"after", common.String(), "folder", folder)
-		return note.Ended.String(), nil
+		return marker.Ended.String(), nil
 	}
 }
 
 // divergedIn describes the preserved copy in a folder. ok is false if an operator discarded it or removed its images.
 func divergedIn(fsys vfs.FS, folder string) (c api.DivergedCopy, ok bool, err error) {
-	note, err := readRefusal(fsys, folder)
+	marker, err := readMarker(fsys, folder)
 	if errors.Is(err, fs.ErrNotExist) {
 		return c, false, nil
 	}
-	if err != nil || note.Diverged == nil {
+	if err != nil || marker.Diverged == nil {
 		return c, false, err
 	}
-	c = api.DivergedCopy{Name: note.Diverged.Directory.String(), Folder: folder, Common: note.Diverged.Common, Partial: note.Diverged.Partial}
-	for _, id := range note.Images {
-		c.Images = append(c.Images, ConflictName(note.Diverged.Names[id], note.Ended))
+	c = api.DivergedCopy{Name: marker.Diverged.Directory.String(), Folder: folder, Common: marker.Diverged.Common, Partial: marker.Diverged.Partial}
+	for _, id := range marker.Images {
+		c.Images = append(c.Images, ConflictName(marker.Diverged.Names[id], marker.Ended))
 	}
 	return c, len(c.Images) > 0, nil
 }
@@ -104,8 +104,8 @@ func (d *Directory) RemoveSpare(keep string) error {
 	}
 	folders, err := store.RefusedFolders(d.Service.FS, d.Folder())
 	for _, folder := range folders {
-		note, unread := readRefusal(d.Service.FS, folder)
-		if errors.Is(unread, fs.ErrNotExist) || unread == nil && len(note.Images) == 0 { // only trash, which other copies have too
+		marker, unread := readMarker(d.Service.FS, folder)
+		if errors.Is(unread, fs.ErrNotExist) || unread == nil && len(marker.Images) == 0 { // only trash, which other copies have too
 			err = errors.Join(err, d.Service.FS.RemoveAll(folder))
 		}
 	}

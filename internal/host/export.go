@@ -60,12 +60,12 @@ func (v View) ReadAt(ctx context.Context, p []byte, off uint64) error {
 		return err
 	}
 	_, err := v.Content.ReadAt(p, int64(off))
-	return outside(err)
+	return rangeError(err)
 }
 
 // rangeError reports a range beyond the image's end as a usage error: the image has shrunk since the client read its
 // size.
-func outside(err error) error {
+func rangeError(err error) error {
 	if errors.Is(err, store.ErrRange) {
 		return fault.New(fault.Usage, "%w", err)
 	}
@@ -79,7 +79,7 @@ func (v View) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, er
 	}
 	found, err := v.Content.Extents(off, length)
 	if err != nil {
-		return nil, outside(err)
+		return nil, rangeError(err)
 	}
 	extents := make([]nbd.Extent, len(found))
 	for i, e := range found {
@@ -104,7 +104,7 @@ func (v View) Bitmaps(ctx context.Context) []nbd.Bitmap {
 			for i, s := range found {
 				extents[i] = nbd.Extent{Length: s.Length, Dirty: s.Changed}
 			}
-			return extents, outside(err)
+			return extents, rangeError(err)
 		}
 		all = append(all, nbd.Bitmap{Name: since.Name(), ID: since.UUID(), Extents: changed})
 	}
@@ -145,14 +145,14 @@ func OpenReadOnly(r *store.Store, name events.ImageName, gone <-chan struct{}, c
 		return ReadOnlyExport{}, err
 	}
 	e.Content = snapshot
-	either, stop := first(gone, snapshot.Removed())
+	either, stop := firstClosed(gone, snapshot.Removed())
 	e.Gone, e.close = either, func() { stop(); closed() }
 	return e, nil
 }
 
 // firstClosed returns a channel that is closed as soon as a or b is. stop ends the goroutine that watches them, and
 // waits for it.
-func first(a, b <-chan struct{}) (either <-chan struct{}, stop func()) {
+func firstClosed(a, b <-chan struct{}) (either <-chan struct{}, stop func()) {
 	closed, stopped := make(chan struct{}), make(chan struct{})
 	var watching sync.WaitGroup
 	watching.Go(func() {

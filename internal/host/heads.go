@@ -34,45 +34,45 @@ func (h *Heads) Journal() *feed.Journal { return h.journal }
 const (
 	// headInterval is how often a follower without a feed is sent a head. headIdleInterval is how often a head is checked
 	// for other changes.
-	headAge  = time.Second
-	headCalm = 2 * time.Second
+	headInterval     = time.Second
+	headIdleInterval = 2 * time.Second
 )
 
 // publish sends the head if it is due. last is the sequence of the journal's last message, and moved is whether the
 // journal has advanced since the previous call. build builds the head; it is skipped for an idle journal without
 // followers. publish returns the delay before the next call, or zero to wait for [Directory.Wakeup].
-func (h *Heads) tell(last uint64, moved bool, make func() *events.HeadAdvanced) (again time.Duration, err error) {
-	others := h.othersFollow()
+func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanced) (again time.Duration, err error) {
+	legacy := h.hasLegacyFollower()
 	if !moved && !h.journal.Followed() && len(h.service.Clients.Others(h.id)) == 0 { // otherwise a feed could start with a stale head
 		return 0, nil
 	}
-	head := make()
+	head := build()
 	h.mu.Lock()
-	news := moved || isNews(h.last, head)
-	if news {
+	changed := moved || headChanged(h.last, head)
+	if changed {
 		h.last = head
 	}
 	h.mu.Unlock()
 	switch {
-	case news:
+	case changed:
 		h.journal.Head(head, last)
-	case !others && head.Origin == nil && !head.Pressed: // those two fields change with time alone
+	case !legacy && head.Origin == nil && !head.Pressed: // those two fields change with time alone
 		return 0, nil
-	case !others:
-		return headCalm, nil
+	case !legacy:
+		return headIdleInterval, nil
 	}
-	if again = headAge; !others && head.Origin == nil {
-		again = headCalm
+	if again = headInterval; !legacy && head.Origin == nil {
+		again = headIdleInterval
 	}
 	return again, h.service.Bus.Send(head)
 }
 
 // originTimeout is the age up to which an origin counts as continuously in contact. It sends every second.
-const originAge = 2500 * time.Millisecond
+const originTimeout = 2500 * time.Millisecond
 
 // headChanged reports whether a head differs from the last one in more than its marks. A head with a silent origin
 // always counts as changed, because followers assume that nothing has changed unless they receive a head.
-func isNews(last, head *events.HeadAdvanced) bool {
+func headChanged(last, head *events.HeadAdvanced) bool {
 	if last == nil || last.Pressed != head.Pressed || !slices.Equal(last.Disconnected, head.Disconnected) || (last.Origin == nil) != (head.Origin == nil) {
 		return true
 	}
@@ -80,11 +80,11 @@ func isNews(last, head *events.HeadAdvanced) bool {
 		return false
 	}
 	was, is := last.Origin, head.Origin
-	return was.Site != is.Site || !slices.Equal(was.Through, is.Through) || was.Logged != is.Logged || max(was.Age, is.Age) > originAge
+	return was.Site != is.Site || !slices.Equal(was.Through, is.Through) || was.Logged != is.Logged || max(was.Age, is.Age) > originTimeout
 }
 
 // hasLegacyFollower reports whether a follower of release 0.1.0, which has no feed, depends on the head subject.
-func (h *Heads) othersFollow() bool {
+func (h *Heads) hasLegacyFollower() bool {
 	return slices.ContainsFunc(h.service.Clients.Others(h.id), func(c events.PositionCommitted) bool {
 		if c.Site == h.service.Node.Site.UUID { // a copy at this site needs only changes
 			return false

@@ -30,7 +30,7 @@ func (s SyncSource) history(_ context.Context, r api.HistoryRequest) (api.Histor
 	if s.FullDisk != nil {
 		reply.FullDisk = s.FullDisk()
 	}
-	tags = since(tags, r.Known)
+	tags = tagsSince(tags, r.Known)
 	if r.Below > 0 {
 		tags = slices.DeleteFunc(tags, func(t events.TagClaimed) bool { return t.Tag >= r.Below })
 	}
@@ -43,7 +43,7 @@ func (s SyncSource) history(_ context.Context, r api.HistoryRequest) (api.Histor
 }
 
 // tagsSince drops the tags before the claim at known, if that is among them.
-func since(tags []events.TagClaimed, known events.Mark) []events.TagClaimed {
+func tagsSince(tags []events.TagClaimed, known events.Mark) []events.TagClaimed {
 	for i, t := range tags {
 		if t.Mark.Same(known) {
 			return tags[i:]
@@ -101,7 +101,7 @@ func (h Holding) HistoryAndDisk(ctx context.Context, ours lineage.History) (thei
 			theirs.ID, theirs.End, fullDisk = reply.History, reply.End, reply.FullDisk
 		}
 		theirs.Tags = append(reply.Tags, theirs.Tags...)
-		if !reply.More || len(reply.Tags) == 0 || meets(reply.Tags, ours) {
+		if !reply.More || len(reply.Tags) == 0 || sharesTag(reply.Tags, ours) {
 			return theirs, fullDisk, nil
 		}
 		request.Below = reply.Tags[0].Tag
@@ -117,7 +117,7 @@ func (h Holding) Identity(ctx context.Context) (history string, err error) {
 }
 
 // sharesTag reports whether one of tags is in our history too. Everything before such a tag is common.
-func meets(tags []events.TagClaimed, ours lineage.History) bool {
+func sharesTag(tags []events.TagClaimed, ours lineage.History) bool {
 	return slices.ContainsFunc(tags, func(t events.TagClaimed) bool {
 		return slices.ContainsFunc(ours.Tags, func(own events.TagClaimed) bool { return own.Mark.Same(t.Mark) })
 	})

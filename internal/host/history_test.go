@@ -71,9 +71,9 @@ func TestHistoryOfAnotherSite(t *testing.T) {
 	defer stop()
 	old := claims(t, theirs, 10, 1)
 	whole := claims(t, theirs, 3*tagsPerPage, 1)
-	parted := newCopy(t)
+	diverged := newCopy(t)
 	for _, claim := range old.Tags {
-		if err := parted.Apply(&claim, 1); err != nil {
+		if err := diverged.Apply(&claim, 1); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -88,7 +88,7 @@ func TestHistoryOfAnotherSite(t *testing.T) {
 	}{
 		{"level", whole, 1, lineage.Same},
 		{"long behind", old, 3*tagsPerPage + 1, lineage.Behind},
-		{"long parted", claims(t, parted, 2, 2), 3*tagsPerPage + 10, lineage.Diverged},
+		{"long parted", claims(t, diverged, 2, 2), 3*tagsPerPage + 10, lineage.Diverged},
 		{"empty", lineage.History{}, 3*tagsPerPage + 10, lineage.Behind},
 	} {
 		got, err := h.History(ctx, c.ours)

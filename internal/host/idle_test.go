@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/store/applier"
 )
 
-const keptTime = 10 * time.Minute
+const keptRetention = 10 * time.Minute
 
 // looksCounted counts how often the background tasks check a copy.
 type looksCounted struct{ heads, made, compaction, trash atomic.Int64 }
@@ -27,7 +27,7 @@ func (n *looksCounted) after(d time.Duration) [3]int64 {
 }
 
 // maintainCounted maintains a copy from which an image was removed, in a synctest bubble, while f runs.
-func tendCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCounted)) {
+func maintainCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCounted)) {
 	t.Helper()
 	at := sitetest.Start(t, "east")
 	journal, err := at.Bus.OpenLog(t.Context(), events.Stream{Name: "JOURNAL_idle", Subjects: []string{"idle.>"}})
@@ -40,15 +40,15 @@ func tendCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCounte
 		c := NewCopy(d, trash.Catalog.Replica, journal, applier.Config{})
 		c.Heads = openHeads(d, journal)
 		c.Compaction = NewCompaction(c.Replica.Compactor(), func() bool { return n.compaction.Add(1) > 0 })
-		trash.Keep = func() (time.Duration, <-chan struct{}) { n.trash.Add(1); return keptTime, nil }
-		c.Compaction.stir, trash.stir = d.Stir, d.Stir
+		trash.Keep = func() (time.Duration, <-chan struct{}) { n.trash.Add(1); return keptRetention, nil }
+		c.Compaction.wakeup, trash.wakeup = d.Stir, d.Stir
 		ctx, cancel := context.WithCancel(t.Context())
-		var tending sync.WaitGroup
-		defer tending.Wait()
+		var maintaining sync.WaitGroup
+		defer maintaining.Wait()
 		defer cancel()
-		tending.Go(func() { trash.Run(ctx) })
-		tending.Go(func() { _ = c.Compaction.Run(ctx) })
-		tending.Go(func() {
+		maintaining.Go(func() { trash.Run(ctx) })
+		maintaining.Go(func() { _ = c.Compaction.Run(ctx) })
+		maintaining.Go(func() {
 			_ = c.Tail.Heads(ctx, func(marks applier.Marks, moved bool) time.Duration {
 				n.heads.Add(1)
 				return c.sendHead(marks, moved, func(*events.HeadAdvanced, time.Time) { n.made.Add(1) })
@@ -61,7 +61,7 @@ func tendCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCounte
 
 // A feed begins with the last head that was built. That head must not predate the follower's readmission.
 func TestHeadIsRebuiltForFollowerWithoutFeed(t *testing.T) {
-	tendCounted(t, func(t *testing.T, d *Directory, n *looksCounted) {
+	maintainCounted(t, func(t *testing.T, d *Directory, n *looksCounted) {
 		before := n.made.Load()
 		d.Service.Clients.positions.Note(1, events.PositionCommitted{Client: "west.n", Site: "west", State: events.ClientConnected, Reads: events.RevisionNewest})
 		if n.after(time.Minute); n.made.Load() == before {
@@ -73,24 +73,24 @@ func TestHeadIsRebuiltForFollowerWithoutFeed(t *testing.T) {
 // Once time alone can change nothing, a copy is checked only once after a wake-up, and once more after a changed head.
 // Only a follower of release 0.1.0 is sent heads.
 func TestIdleCopyIsLeftAlone(t *testing.T) {
-	tendCounted(t, func(t *testing.T, d *Directory, n *looksCounted) {
-		if looks := n.after(time.Minute); looks[1] == 0 || looks[2] == 0 {
-			t.Errorf("in a minute with an image that is kept: %v looks", looks)
+	maintainCounted(t, func(t *testing.T, d *Directory, n *looksCounted) {
+		if poller := n.after(time.Minute); poller[1] == 0 || poller[2] == 0 {
+			t.Errorf("in a minute with an image that is kept: %v looks", poller)
 		}
-		n.after(keptTime)
-		if looks := n.after(time.Hour); looks != [3]int64{} {
-			t.Errorf("in an idle hour: %v looks", looks)
+		n.after(keptRetention)
+		if poller := n.after(time.Hour); poller != [3]int64{} {
+			t.Errorf("in an idle hour: %v looks", poller)
 		}
 		follower := events.PositionCommitted{Client: "west.n", Site: "west", Role: events.Slave, State: events.ClientConnected, Reads: events.RevisionNewest}
 		d.Service.Clients.positions.Note(1, follower)
-		if looks := n.after(time.Hour); looks != [3]int64{2, 1, 1} {
-			t.Errorf("in the hour after a follower has come: %v looks", looks)
+		if poller := n.after(time.Hour); poller != [3]int64{2, 1, 1} {
+			t.Errorf("in the hour after a follower has come: %v looks", poller)
 		}
 		follower.Reads = 0
 		d.Service.Clients.positions.Note(2, follower)
 		n.after(time.Minute)
-		if looks := n.after(time.Minute); looks != [3]int64{60, 0, 0} {
-			t.Errorf("in a minute with a follower of the first release: %v looks", looks)
+		if poller := n.after(time.Minute); poller != [3]int64{60, 0, 0} {
+			t.Errorf("in a minute with a follower of the first release: %v looks", poller)
 		}
 	})
 }

@@ -16,9 +16,9 @@ import (
 
 const (
 	// jobPollInterval is how often an awaited job is polled, in addition to when an entry changes it.
-	waitAge = 250 * time.Millisecond
+	jobPollInterval = 250 * time.Millisecond
 	// jobProgressInterval is how often its progress is reported.
-	tellAge = time.Second
+	jobProgressInterval = time.Second
 )
 
 // Jobs serves requests about all jobs of a directory: those in its journal, and those of this copy.
@@ -133,8 +133,8 @@ func (j Jobs) Find(ctx context.Context, r api.JobRequest) (api.Job, error) {
 }
 
 // Wait blocks until a job is concluded or needs a command to continue.
-func (j Jobs) Wait(ctx context.Context, r api.JobRequest, tell func(rpc.Progress)) (api.Job, error) {
-	for told := (time.Time{}); ; {
+func (j Jobs) Wait(ctx context.Context, r api.JobRequest, onProgress func(rpc.Progress)) (api.Job, error) {
+	for reported := (time.Time{}); ; {
 		var changed <-chan struct{}
 		if j.Catalog.Replica != nil {
 			_, changed = j.Catalog.Replica.Jobs().All()
@@ -143,13 +143,13 @@ func (j Jobs) Wait(ctx context.Context, r api.JobRequest, tell func(rpc.Progress
 		if err != nil || job.State == events.JobIsConcluded || job.State.Takes(events.JobPivot) || job.State.Takes(events.JobResume) {
 			return job, err
 		}
-		if r.ID = job.ID; time.Since(told) >= tellAge {
-			told = time.Now()
-			tell(rpc.Progress{Bytes: job.Cur, BytesTotal: job.End})
+		if r.ID = job.ID; time.Since(reported) >= jobProgressInterval {
+			reported = time.Now()
+			onProgress(rpc.Progress{Bytes: job.Cur, BytesTotal: job.End})
 		}
 		select {
 		case <-changed:
-		case <-wait.After(waitAge):
+		case <-wait.After(jobPollInterval):
 		case <-ctx.Done():
 			return job, fault.New(fault.NotReady, "the job is not waited for any more: %w", ctx.Err())
 		}

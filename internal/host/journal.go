@@ -12,7 +12,7 @@ import (
 )
 
 // trimRetriesMax bounds the retries when a log is trimmed between reading its state and reading its first message.
-const trimsMax = 5
+const trimRetriesMax = 5
 
 // Journal serves queries about a copy's journal.
 type Journal struct {
@@ -82,7 +82,7 @@ func (j *Journal) minimum(ctx context.Context, state bus.State) (events.Position
 			return firstPosition(m)
 		case !errors.Is(err, bus.ErrNotFound):
 			return 0, err
-		case try == trimsMax:
+		case try == trimRetriesMax:
 			return 0, fault.New(fault.NotReady, "the journal is being trimmed all the time; ask again: %w", err)
 		}
 		if state, err = j.Log.State(ctx); err != nil {

@@ -14,13 +14,13 @@ import (
 // Metrics exports the metrics of every directory that a service hosts, in any role. They are computed from local state
 // at each scrape, so those of a released directory disappear.
 type Metrics struct {
-	states    []string
-	standings func() []api.Standing
-	now       func() time.Time
-	replicas  replicaMetrics
+	states   []string
+	statuses func() []api.Standing
+	now      func() time.Time
+	replicas replicaMetrics
 
-	state, split, applied, bytes, limit, history, aside, readErrors *prometheus.Desc
-	pastBytes, pastReach, pastRoom                                  *prometheus.Desc
+	state, split, applied, bytes, limit, journalSpan, quarantined, readErrors *prometheus.Desc
+	historyBytes, historyReach, historyCapacity                               *prometheus.Desc
 
 	mu     sync.Mutex
 	failed map[events.DirectoryID]failedReads
@@ -51,27 +51,27 @@ func Labels(name events.DirectoryName, more ...string) []string {
 }
 
 // NewMetrics returns the collector for the directories hosted in one role. states lists their possible states.
-func NewMetrics(role events.Role, states []string, standings func() []api.Standing) *Metrics {
+func NewMetrics(role events.Role, states []string, statuses func() []api.Standing) *Metrics {
 	return &Metrics{
-		states: states, standings: standings, now: time.Now, replicas: newReplicaMetrics(role), failed: map[events.DirectoryID]failedReads{},
+		states: states, statuses: statuses, now: time.Now, replicas: newReplicaMetrics(role), failed: map[events.DirectoryID]failedReads{},
 		state: Desc("tidemark_directory_state", "1 for the state that the directory is in at this node, 0 for the others that it could be in.", role, "state"),
 		split: Desc("tidemark_split_brain", "1 while the history here and another site's have parted, or both are primary.", role),
 		applied: Desc("tidemark_last_applied_timestamp_seconds",
 			"When the newest entry that this copy has applied was written at its primary.", role),
-		bytes:      Desc("tidemark_journal_bytes", "Bytes that the directory's journal takes at this site.", role),
-		limit:      Desc("tidemark_journal_limit_bytes", "Bytes that the directory's journal may take; 0: there is no limit.", role),
-		history:    Desc("tidemark_history_seconds", "How far back the directory's journal reaches at this site.", role),
-		pastBytes:  Desc("tidemark_history_bytes", "About how many bytes the kept history of the directory takes at this node.", role),
-		pastReach:  Desc("tidemark_history_reach_seconds", "How far back any moment of the directory can be reached at this node.", role),
-		pastRoom:   Desc("tidemark_history_room_seconds", "How far back the room of the history reaches at the present rate; 0: nothing is written.", role),
-		aside:      Desc("tidemark_images_aside", "Images of the directory that were set aside at this node, because an entry can never be applied to them here.", role),
-		readErrors: Desc("tidemark_read_errors_total", "Reads of the files of this node's copy that have failed.", role),
+		bytes:           Desc("tidemark_journal_bytes", "Bytes that the directory's journal takes at this site.", role),
+		limit:           Desc("tidemark_journal_limit_bytes", "Bytes that the directory's journal may take; 0: there is no limit.", role),
+		journalSpan:     Desc("tidemark_history_seconds", "How far back the directory's journal reaches at this site.", role),
+		historyBytes:    Desc("tidemark_history_bytes", "About how many bytes the kept history of the directory takes at this node.", role),
+		historyReach:    Desc("tidemark_history_reach_seconds", "How far back any moment of the directory can be reached at this node.", role),
+		historyCapacity: Desc("tidemark_history_room_seconds", "How far back the room of the history reaches at the present rate; 0: nothing is written.", role),
+		quarantined:     Desc("tidemark_images_aside", "Images of the directory that were set aside at this node, because an entry can never be applied to them here.", role),
+		readErrors:      Desc("tidemark_read_errors_total", "Reads of the files of this node's copy that have failed.", role),
 	}
 }
 
 // Describe implements [prometheus.Collector].
 func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range append(m.replicas.descs(), m.state, m.split, m.applied, m.bytes, m.limit, m.history, m.aside, m.readErrors, m.pastBytes, m.pastReach, m.pastRoom) {
+	for _, d := range append(m.replicas.descs(), m.state, m.split, m.applied, m.bytes, m.limit, m.journalSpan, m.quarantined, m.readErrors, m.historyBytes, m.historyReach, m.historyCapacity) {
 		ch <- d
 	}
 }
@@ -82,7 +82,7 @@ func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	failed := map[events.DirectoryID]failedReads{}
-	for _, s := range m.standings() {
+	for _, s := range m.statuses() {
 		failed[s.ID] = m.failed[s.ID].next(s.ReadErrors)
 		m.collect(ch, s, now, failed[s.ID].total)
 	}
@@ -98,12 +98,12 @@ func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.Standing, now event
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, Labels(name, more...)...)
 	}
 	for _, state := range m.states {
-		gauge(m.state, one(state == s.State), state)
+		gauge(m.state, gaugeOf(state == s.State), state)
 	}
 	if s.Role == events.Master {
 		m.replicas.collect(s.Replication, gauge)
 	}
-	gauge(m.split, one(s.Split != nil || s.State == "split_brain"))
+	gauge(m.split, gaugeOf(s.Split != nil || s.State == "split_brain"))
 	gauge(m.applied, float64(s.Applied.Time)/float64(time.Second))
 	gauge(m.bytes, float64(s.Bytes))
 	gauge(m.limit, float64(s.BytesLimit))
@@ -111,19 +111,19 @@ func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.Standing, now event
 	if s.Since != 0 {
 		history = max(0, now.Sub(s.Since).Seconds())
 	}
-	gauge(m.history, history)
-	past, reach := cmp.Or(s.Past, &api.Past{}), 0.0
+	gauge(m.journalSpan, history)
+	past, reach := cmp.Or(s.Retained, &api.Past{}), 0.0
 	if past.Reaches != nil {
 		reach = max(0, now.Sub(past.Reaches.Time).Seconds())
 	}
-	gauge(m.pastBytes, float64(past.Bytes))
-	gauge(m.pastReach, reach)
-	gauge(m.pastRoom, past.RoomSeconds)
-	gauge(m.aside, float64(len(s.Aside)))
+	gauge(m.historyBytes, float64(past.Bytes))
+	gauge(m.historyReach, reach)
+	gauge(m.historyCapacity, past.RoomSeconds)
+	gauge(m.quarantined, float64(len(s.Aside)))
 	ch <- prometheus.MustNewConstMetric(m.readErrors, prometheus.CounterValue, float64(readErrors), Labels(name)...)
 }
 
-func one(b bool) float64 {
+func gaugeOf(b bool) float64 {
 	if b {
 		return 1
 	}

@@ -19,7 +19,7 @@ import (
 )
 
 // clockSkewMax is how far in the future a time may be and still mean the present. The caller has its own clock.
-const clockSlack = 5 * time.Second
+const clockSkewMax = 5 * time.Second
 
 // Find resolves a point in time to a position, if the copy can reach it. c describes the same copy.
 func (p *Past) Find(ctx context.Context, c Catalog, m api.Moment) (api.Reached, error) {
@@ -40,8 +40,8 @@ func (p *Past) Find(ctx context.Context, c Catalog, m api.Moment) (api.Reached, 
 	if err != nil {
 		return api.Reached{}, err
 	}
-	way, err := p.wayTo(ctx, position)
-	return api.Reached{Time: way.time, Position: position}, err
+	path, err := p.pathTo(ctx, position)
+	return api.Reached{Time: path.time, Position: position}, err
 }
 
 func (p *Past) positionOf(ctx context.Context, c Catalog, m api.Moment) (events.Position, error) {
@@ -53,7 +53,7 @@ func (p *Past) positionOf(ctx context.Context, c Catalog, m api.Moment) (events.
 		return 0, fault.New(fault.NotFound, "%s has no mark %.100q", c.Name, m.Mark)
 	case m.Position != 0:
 		return m.Position, nil
-	case time.Until(m.Time.Time()) > clockSlack:
+	case time.Until(m.Time.Time()) > clockSkewMax:
 		return 0, fault.New(fault.Usage, "%s lies in the future", m.Time.Time().UTC().Format(time.RFC3339))
 	case m.Time == 0 && c.ReadOnly: // a delayed replica has logged more than it shows
 		return c.Replica.Applied().Position, nil
@@ -65,7 +65,7 @@ func (p *Past) positionOf(ctx context.Context, c Catalog, m api.Moment) (events.
 	}
 	sequence, err := applier.LocateTime(ctx, p.copy.Journal, m.Time)
 	if err != nil {
-		return 0, p.unreached(ctx, err)
+		return 0, p.unreachable(ctx, err)
 	}
 	message, err := p.message(ctx, sequence)
 	if err != nil {
@@ -84,17 +84,17 @@ func (p *Past) message(ctx context.Context, sequence uint64) (events.JournalMess
 
 // replayPath leads to a position. It is a restore point, and the messages from the one that contains the restore point
 // to the one that contains the position. There are no messages if the two positions are equal.
-type way struct {
+type replayPath struct {
 	point       *store.RestorePoint
 	first, last uint64
 	time        events.Instant // of the position
 	bytes       uint64         // approximate size of the messages
 }
 
-func (p *Past) wayTo(ctx context.Context, position events.Position) (w way, err error) {
+func (p *Past) pathTo(ctx context.Context, position events.Position) (w replayPath, err error) {
 	c := p.copy
 	if w.point = pointBefore(c.Replica, position); w.point == nil {
-		return w, p.unreached(ctx, applier.ErrTrimmed)
+		return w, p.unreachable(ctx, applier.ErrTrimmed)
 	}
 	if w.time = w.point.Time; w.point.Position == position {
 		return w, nil
@@ -103,7 +103,7 @@ func (p *Past) wayTo(ctx context.Context, position events.Position) (w way, err 
 		return j.Intent.Type == events.JobRestore && j.ID() < position && (j.Open() || w.point.Position < j.Concluded.Position)
 	}); ok {
 		if !job.Open() && job.Concluded.Position <= position { // the restore point at its end is gone
-			return w, p.unreached(ctx, applier.ErrTrimmed)
+			return w, p.unreachable(ctx, applier.ErrTrimmed)
 		}
 		return w, fault.New(fault.NotFound, "at %v %s was being restored; %v is the last moment before that", position, c.Dir.Name, job.ID())
 	}
@@ -111,7 +111,7 @@ func (p *Past) wayTo(ctx context.Context, position events.Position) (w way, err 
 		return w, err
 	}
 	if position > c.Tail.Marks().Safe.Position {
-		return w, p.unreached(ctx, applier.ErrAhead)
+		return w, p.unreachable(ctx, applier.ErrAhead)
 	}
 	if w.first, err = applier.Locate(ctx, c.Journal, w.point.Position); err == nil {
 		w.last, err = applier.Locate(ctx, c.Journal, position)
@@ -120,7 +120,7 @@ func (p *Past) wayTo(ctx context.Context, position events.Position) (w way, err 
 		err = applier.ErrTrimmed
 	}
 	if err != nil {
-		return w, p.unreached(ctx, err)
+		return w, p.unreachable(ctx, err)
 	}
 	last, err := p.message(ctx, w.last)
 	if err == nil {
@@ -130,7 +130,7 @@ func (p *Past) wayTo(ctx context.Context, position events.Position) (w way, err 
 }
 
 // unreachable returns an error that explains why a point in time is not in the journal, and which ones are.
-func (p *Past) unreached(ctx context.Context, why error) error {
+func (p *Past) unreachable(ctx context.Context, why error) error {
 	name := p.copy.Dir.Name
 	switch {
 	case errors.Is(why, applier.ErrAhead):
@@ -156,8 +156,8 @@ func (p *Past) unreached(ctx context.Context, why error) error {
 }
 
 // Fork returns the directory as it was at a position, for a new store in folder. The caller must discard the fork.
-func (p *Past) Fork(ctx context.Context, position events.Position, folder string, id store.Identity, tell func(rpc.Progress)) (*store.Fork, events.Instant, error) {
-	w, err := p.wayTo(ctx, position)
+func (p *Past) Fork(ctx context.Context, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress)) (*store.Fork, events.Instant, error) {
+	w, err := p.pathTo(ctx, position)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -170,7 +170,7 @@ func (p *Past) Fork(ctx context.Context, position events.Position, folder string
 		var reached events.Position
 		err = p.read(ctx, w.first, w.last, func(m events.JournalMessage) error {
 			reached = m.Ends().Position
-			tell(rpc.Progress{Bytes: m.Ends().Bytes - w.point.Bytes, BytesTotal: w.bytes})
+			onProgress(rpc.Progress{Bytes: m.Ends().Bytes - w.point.Bytes, BytesTotal: w.bytes})
 			return fork.Replay(m)
 		})
 		if err == nil && reached < position {
@@ -216,7 +216,7 @@ func (p *Past) read(ctx context.Context, first, last uint64, each func(events.Jo
 }
 
 // clone serves [api.PastClone]. An existing clone is left as it is, because the reply may have been lost.
-func (p *Past) clone(ctx context.Context, r api.PastCloneRequest, tell func(rpc.Progress)) (api.Nothing, error) {
+func (p *Past) clone(ctx context.Context, r api.PastCloneRequest, onProgress func(rpc.Progress)) (api.Nothing, error) {
 	d := p.copy.Dir
 	if ok, _ := regexp.MatchString(`^[0-9a-f]{16}$`, string(r.Into)); !ok { // it names a folder
 		return api.Nothing{}, fault.New(fault.Usage, "%.40q is no id of a directory", r.Into)
@@ -231,7 +231,7 @@ func (p *Past) clone(ctx context.Context, r api.PastCloneRequest, tell func(rpc.
 	if err := d.Service.Bus.Room(diskspace.Data); err != nil { // a clone needs files even if nothing is replayed
 		return api.Nothing{}, fault.New(fault.NoSpace, "there is no room for a clone of %s: %w", d.Name, err)
 	}
-	fork, at, err := p.Fork(ctx, r.Position, folder, store.Identity{Directory: r.Into, Name: r.Name, History: string(r.Into)}, tell)
+	fork, at, err := p.Fork(ctx, r.Position, folder, store.Identity{Directory: r.Into, Name: r.Name, History: string(r.Into)}, onProgress)
 	if err != nil {
 		return api.Nothing{}, err
 	}

@@ -33,7 +33,7 @@ func TestFencedNodeDropsNoJournal(t *testing.T) {
 	if err := copied.TakePlace(1, ""); err != nil {
 		t.Fatal(err)
 	}
-	held, next := tenureOf(at, "1", 3, nil), tenureOf(at, "2", 4, nil)
+	held, next := tokenOf(at, "1", 3, nil), tokenOf(at, "2", 4, nil)
 	if err := held.Check(t.Context()); err != nil {
 		t.Fatal(err)
 	}

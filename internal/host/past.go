@@ -19,8 +19,8 @@ import (
 const (
 	// historyCheckInterval is how often a history is maintained while its directory is written, and historyIdleInterval
 	// how often otherwise.
-	pastAge  = time.Second
-	pastCalm = 8 * time.Second
+	historyCheckInterval = time.Second
+	historyIdleInterval  = 8 * time.Second
 )
 
 // Record logs a fact about a directory's history, and returns when it is applied.
@@ -29,22 +29,22 @@ type Record func(ctx context.Context, fact events.Event) error
 // HistoryManager keeps a copy's history within its age and space limits, and resolves and forks points in time
 // (pointintime.go).
 type Past struct {
-	copy  *Copy
-	known atomic.Pointer[api.Past] // as of the last check; nil if no history is retained
-	ends  atomic.Pointer[ends]
+	copy   *Copy
+	latest atomic.Pointer[api.Past] // as of the last check; nil if no history is retained
+	bounds atomic.Pointer[journalBounds]
 	// copied is the position at which a follower last finished copying the layers. It serves as the start of a follower
 	// that reports none.
 	copied  atomic.Uint64
 	started wait.Signal // notified when the followers' starts change
 
-	looking  sync.Mutex // guards the fields below
-	alarmed  bool
-	recalled bool // alarmed was loaded from the events emitted before this opening
+	checkMu     sync.Mutex // guards the fields below
+	alarmed     bool
+	alarmLoaded bool // alarmed was loaded from the events emitted before this opening
 }
 
 // journalBounds caches where the journal begins. It is valid while head and since, the time of its first message, are
 // unchanged.
-type ends struct {
+type journalBounds struct {
 	begins, head events.Position
 	since        events.Instant
 }
@@ -61,7 +61,7 @@ func (p *Past) Handlers(c Catalog) []rpc.Handler {
 		rpc.On(api.HostSubject(c.ID, api.PastFind), func(ctx context.Context, m api.Moment) (api.Reached, error) {
 			return p.Find(ctx, c, m)
 		}),
-		rpc.OnLong(api.HostSubject(c.ID, api.PastAround), p.around),
+		rpc.OnLong(api.HostSubject(c.ID, api.PastAround), p.activity),
 		rpc.OnLong(api.HostSubject(c.ID, api.PastClone), p.clone),
 	}
 }
@@ -82,14 +82,14 @@ func (p *Past) retention(ctx context.Context) (r retention, err error) {
 	}
 	r.outlived = len(r.points) > 0 && c.Replica.Past().Outlived(r.points[len(r.points)-1])
 	// Query the log only if either end has changed, because there may be thousands of idle logs.
-	now := ends{head: r.head.Position, since: c.Journal.Since()}
-	if known := p.ends.Load(); known != nil && known.head == now.head && known.since == now.since {
+	now := journalBounds{head: r.head.Position, since: c.Journal.Since()}
+	if known := p.bounds.Load(); known != nil && known.head == now.head && known.since == now.since {
 		r.begins = known.begins
 		return r, nil
 	}
 	if r.begins, err = c.Tail.Begins(ctx); err == nil {
 		now.begins = r.begins
-		p.ends.Store(&now)
+		p.bounds.Store(&now)
 	}
 	return r, err
 }
@@ -114,7 +114,7 @@ func (p *Past) describe(r retention) api.Past {
 	from := r.points[max(0, slices.IndexFunc(r.points, func(p *store.RestorePoint) bool { return r.now.Sub(p.Time) < 24*time.Hour }))]
 	if age := r.now.Sub(from.Time).Seconds(); age > 0 && r.since(from) > bookkeepingBytes {
 		out.Rate = float64(r.bytes()) / float64(max(r.since(oldest), 1)) * float64(r.since(from)) / age
-		out.RoomSeconds = float64(r.room()) / max(out.Rate, 1)
+		out.RoomSeconds = float64(r.capacity()) / max(out.Rate, 1)
 	}
 	return out
 }
@@ -132,9 +132,9 @@ func (p *Past) Run(ctx context.Context, record Record) error {
 		keep, points, changed := c.Replica.Past().Points()
 		started := p.started.Watch()
 		var written <-chan struct{}
-		var calm <-chan time.Time
-		if keep.Keep > 0 || len(unnamed(points)) > 0 || p.known.Load() != nil {
-			written, calm = c.Tail.Changed(), wait.After(pastCalm)
+		var idle <-chan time.Time
+		if keep.Keep > 0 || len(unnamed(points)) > 0 || p.latest.Load() != nil {
+			written, idle = c.Tail.Changed(), wait.After(historyIdleInterval)
 			if err := p.Look(ctx, record); err != nil && ctx.Err() == nil {
 				c.Dir.Log.Warn("the history was not looked after", "error", err)
 			}
@@ -142,13 +142,13 @@ func (p *Past) Run(ctx context.Context, record Record) error {
 		select {
 		case <-written:
 			select {
-			case <-time.After(pastAge):
+			case <-time.After(historyCheckInterval):
 			case <-started:
 			case <-ctx.Done():
 			}
 		case <-started:
 		case <-changed:
-		case <-calm:
+		case <-idle:
 		case <-ctx.Done():
 		}
 	}
@@ -164,7 +164,7 @@ func (p *Past) followerCopied() {
 // StartedOr returns a channel that is closed when the followers' starts change or other is closed, until stop is
 // called.
 func (p *Past) StartedOr(other <-chan struct{}) (either <-chan struct{}, stop func()) {
-	return first(p.started.Watch(), other)
+	return firstClosed(p.started.Watch(), other)
 }
 
 // followerStarts returns the starts of the copy's followers, except those at one site.
@@ -191,33 +191,33 @@ func (p *Past) Starts(ctx context.Context, followed string) (events.HistoryStart
 
 // Check raises or clears the space alarm, and sets and drops the restore points that are due.
 func (p *Past) Look(ctx context.Context, record Record) error {
-	p.looking.Lock()
-	defer p.looking.Unlock()
+	p.checkMu.Lock()
+	defer p.checkMu.Unlock()
 	c := p.copy
-	if !p.recalled {
-		p.alarmed, p.recalled = c.Dir.Lasts(ctx, "", events.HistoryFilling), true
+	if !p.alarmLoaded {
+		p.alarmed, p.alarmLoaded = c.Dir.Lasts(ctx, "", events.HistoryFilling), true
 	}
 	r, err := p.retention(ctx)
 	if err != nil {
 		return err
 	}
 	known := p.describe(r)
-	if p.known.Store(&known); len(r.points) == 0 && r.keep.Keep == 0 {
-		p.known.Store(nil)
+	if p.latest.Store(&known); len(r.points) == 0 && r.keep.Keep == 0 {
+		p.latest.Store(nil)
 	}
 	p.alarm(r)
 	if _, restoring := c.Replica.Jobs().Find(store.Job.Restores); restoring || !c.Replica.Consistent() {
 		return nil
 	}
 	if record == nil {
-		if r.keep.KeepBytes = 0; r.forRoom() == 0 {
+		if r.keep.KeepBytes = 0; r.overCapacity() == 0 {
 			return nil
 		}
 		defer c.Dir.Stir.Notify() // compaction reclaims their layers
-		return c.Replica.Past().Drop(r.spent()[:r.forRoom()])
+		return c.Replica.Past().Drop(r.obsolete()[:r.overCapacity()])
 	}
-	if going := r.spent(); len(going) > 0 {
-		if err := record(ctx, events.RestorePointsDropped{Points: going[:min(len(going), events.ObjectsPerEntryMax)]}); err != nil {
+	if drop := r.obsolete(); len(drop) > 0 {
+		if err := record(ctx, events.RestorePointsDropped{Points: drop[:min(len(drop), events.ObjectsPerEntryMax)]}); err != nil {
 			return err
 		}
 	}
@@ -230,10 +230,10 @@ func (p *Past) Look(ctx context.Context, record Record) error {
 func (p *Past) alarm(r retention) {
 	was, d := p.alarmed, p.copy.Dir
 	p.alarmed = r.filling(was)
-	detail := fmt.Sprintf("the history takes %s of %s", overview.Size(r.bytes()), overview.Size(r.room()))
+	detail := fmt.Sprintf("the history takes %s of %s", overview.Size(r.bytes()), overview.Size(r.capacity()))
 	switch {
 	case p.alarmed && !was:
-		d.Log.Warn("the oldest moments of the history will go for room", "bytes", r.bytes(), "room", r.room())
+		d.Log.Warn("the oldest moments of the history will go for room", "bytes", r.bytes(), "room", r.capacity())
 		d.NoteAt("", events.HistoryFilling, r.head, detail+": its oldest moments will go before their time")
 	case was && !p.alarmed:
 		d.NoteAt("", events.HistoryRoom, r.head, detail)

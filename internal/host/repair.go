@@ -18,11 +18,11 @@ import (
 
 const (
 	// partTimeout bounds the wait for the next part of an object from another site.
-	contentTime = 20 * time.Second
+	partTimeout = 20 * time.Second
 	// repairTries bounds the requests for a block whose object is being written, or lags at the other site.
 	// repairRetryDelay is the pause between two tries.
-	repairTries = 50
-	repairPause = 100 * time.Millisecond
+	repairTries      = 50
+	repairRetryDelay = 100 * time.Millisecond
 )
 
 // ExactVersions returns the range (after, upTo] of versions that identify the same content in two copies. After the
@@ -50,7 +50,7 @@ type Repair struct {
 
 // Image reads all of an image and its snapshots, and repairs what cannot be read. Snapshots come first, because they
 // own the blocks that they share with the image.
-func (r Repair) Image(ctx context.Context, image *store.Image, tell func(rpc.Progress)) (api.Repaired, error) {
+func (r Repair) Image(ctx context.Context, image *store.Image, onProgress func(rpc.Progress)) (api.Repaired, error) {
 	out := api.Repaired{Left: []api.Unreadable{}}
 	views := []store.View{}
 	for _, s := range image.Snapshots() {
@@ -70,7 +70,7 @@ func (r Repair) Image(ctx context.Context, image *store.Image, tell func(rpc.Pro
 			}
 			from = index + 1
 			out.Objects++
-			tell(rpc.Progress{Objects: out.Objects, ObjectsTotal: max(out.Objects, image.Info().Objects)})
+			onProgress(rpc.Progress{Objects: out.Objects, ObjectsTotal: max(out.Objects, image.Info().Objects)})
 		}
 	}
 	r.Replica.Reader().ReadAgain()
@@ -84,7 +84,7 @@ func (r Repair) object(ctx context.Context, image *store.Image, view store.View,
 		return ignoreGone(err)
 	}
 	out.Damaged += uint64(len(before.Unread()))
-	why := r.mend(ctx, view, index)
+	why := r.fetch(ctx, view, index)
 	after, err := r.Replica.Reader().Digest(view, index)
 	if err != nil {
 		return ignoreGone(err)
@@ -112,14 +112,14 @@ func ignoreGone(err error) error {
 }
 
 // fetch repairs an object from the first site that has it in the local version, or returns why no site has.
-func (r Repair) mend(ctx context.Context, view store.View, index uint64) error {
+func (r Repair) fetch(ctx context.Context, view store.View, index uint64) error {
 	why := r.Unreached
 	if why == nil {
 		why = fault.New(fault.NotFound, "no other site mirrors it")
 	}
 	for try := range repairTries {
 		if try > 0 {
-			if !wait.Sleep(ctx, repairPause) {
+			if !wait.Sleep(ctx, repairRetryDelay) {
 				return ctx.Err()
 			}
 		}
@@ -129,7 +129,7 @@ func (r Repair) mend(ctx context.Context, view store.View, index uint64) error {
 		}
 		again := false
 		for _, other := range r.Others {
-			done, err := r.from(ctx, other, view, index, now)
+			done, err := r.fetchFrom(ctx, other, view, index, now)
 			if done {
 				return err
 			}
@@ -147,7 +147,7 @@ func (r Repair) mend(ctx context.Context, view store.View, index uint64) error {
 
 // fetchFrom repairs an object's unreadable blocks from one site. It returns false and no error if the versions
 // differed.
-func (r Repair) from(ctx context.Context, other Holding, view store.View, index uint64, now store.ObjectDigest) (done bool, err error) {
+func (r Repair) fetchFrom(ctx context.Context, other Holding, view store.View, index uint64, now store.ObjectDigest) (done bool, err error) {
 	ours := HistoryOf(r.Replica)
 	theirs, err := other.History(ctx, ours)
 	if err != nil {
@@ -209,7 +209,7 @@ func (h Holding) content(ctx context.Context, r api.VerifyContentRequest) (store
 }
 
 func nextPart(ctx context.Context, parts *rpc.Series) (*events.ObjectPart, error) {
-	ctx, cancel := context.WithTimeout(ctx, contentTime)
+	ctx, cancel := context.WithTimeout(ctx, partTimeout)
 	defer cancel()
 	data, err := parts.Next(ctx)
 	if err != nil {

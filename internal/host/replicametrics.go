@@ -8,13 +8,13 @@ import (
 )
 
 // replicaMetrics are a primary's metrics about its replicas.
-type replicaMetrics struct{ missing, state, unheard, seconds, bytes, synchronous *prometheus.Desc }
+type replicaMetrics struct{ missing, state, silent, seconds, bytes, synchronous *prometheus.Desc }
 
 func newReplicaMetrics(role events.Role) replicaMetrics {
 	return replicaMetrics{
 		missing: Desc("tidemark_replica_missing", "1 while the directory's pool is mirrored and no site follows the directory.", role),
 		state:   Desc("tidemark_replica_state", "1 for the state in which the primary sees a replica, 0 for the others.", role, "replica", "state"),
-		unheard: Desc("tidemark_replica_unheard_seconds", "How long the primary has not heard a replica; 0 while it does.", role, "replica"),
+		silent:  Desc("tidemark_replica_unheard_seconds", "How long the primary has not heard a replica; 0 while it does.", role, "replica"),
 		seconds: Desc("tidemark_replica_lag_seconds", "Age of the oldest entry that a replica has not committed.", role, "replica"),
 		bytes:   Desc("tidemark_replica_lag_bytes", "Bytes of entries that a replica has not committed.", role, "replica"),
 
@@ -23,21 +23,21 @@ func newReplicaMetrics(role events.Role) replicaMetrics {
 }
 
 func (m replicaMetrics) descs() []*prometheus.Desc {
-	return []*prometheus.Desc{m.missing, m.state, m.unheard, m.seconds, m.bytes, m.synchronous}
+	return []*prometheus.Desc{m.missing, m.state, m.silent, m.seconds, m.bytes, m.synchronous}
 }
 
 func (m replicaMetrics) collect(of api.Replication, gauge func(*prometheus.Desc, float64, ...string)) {
-	gauge(m.missing, one(of.Missing()))
+	gauge(m.missing, gaugeOf(of.Missing()))
 	if of.Synchronous != nil {
 		for _, state := range api.SynchronyStates() {
-			gauge(m.synchronous, one(state == of.Synchronous.State), string(state))
+			gauge(m.synchronous, gaugeOf(state == of.Synchronous.State), string(state))
 		}
 	}
 	for _, r := range of.Replicas {
 		for _, state := range api.ReplicaStates() {
-			gauge(m.state, one(state == r.State), r.Site, string(state))
+			gauge(m.state, gaugeOf(state == r.State), r.Site, string(state))
 		}
-		gauge(m.unheard, r.Unheard, r.Site)
+		gauge(m.silent, r.Unheard, r.Site)
 		gauge(m.seconds, r.Seconds, r.Site)
 		gauge(m.bytes, float64(r.Bytes), r.Site)
 	}

@@ -36,7 +36,7 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 	f := request.Position
 	f.Directory, f.Registered, f.Role, f.Reads = r.Directory, false, events.Slave, rpc.Reads(ctx)
 	f.Copying, f.LagAllowed = false, rpc.LagAllowed(ctx)
-	known, err := r.known(ctx, f.Client)
+	known, err := r.lastRecord(ctx, f.Client)
 	switch {
 	case err != nil:
 		return reply, err
@@ -49,7 +49,7 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 		return reply, fault.New(fault.Usage, "client %s: state %.20q", f.Client, string(f.State))
 	}
 	f.Starts = cmp.Or(rpc.HistoryStarts(ctx), known.starts) // a follower that has just opened has none yet
-	reply.Twice, err = r.Clients.heard(ctx, r.Bus, &f)
+	reply.Twice, err = r.Clients.observe(ctx, r.Bus, &f)
 	if err != nil || reply.Twice && f.State != events.ClientConnected {
 		return reply, err // one duplicate leaves, but the other still needs the journal
 	}
@@ -69,33 +69,33 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 }
 
 func (r Reports) last(ctx context.Context, request api.PositionLastRequest) (api.PositionLastReply, error) {
-	known, err := r.known(ctx, request.Client)
+	known, err := r.lastRecord(ctx, request.Client)
 	return api.PositionLastReply{Sequence: known.sequence}, err
 }
 
 // clientRecord is the latest stored record of a client.
-type word struct {
+type clientRecord struct {
 	site     string
 	sequence uint64
 	starts   events.HistoryStarts
 }
 
 // lastRecord returns a client's latest record, or [fault.NotFound].
-func (r Reports) known(ctx context.Context, client string) (word, error) {
+func (r Reports) lastRecord(ctx context.Context, client string) (clientRecord, error) {
 	if err := events.CheckName(client); err != nil {
-		return word{}, fault.New(fault.Usage, "client: %w", err)
+		return clientRecord{}, fault.New(fault.Usage, "client: %w", err)
 	}
 	m, err := r.Bus.Last(ctx, events.StreamPositions, events.PositionSubject(r.Directory, client))
 	if errors.Is(err, bus.ErrNotFound) {
-		return word{}, fault.New(fault.NotFound, "the journal has no client %q", client)
+		return clientRecord{}, fault.New(fault.NotFound, "the journal has no client %q", client)
 	}
 	if err != nil {
-		return word{}, err
+		return clientRecord{}, err
 	}
 	fact, err := events.Unmarshal(m.Data)
 	f, ok := fact.(*events.PositionCommitted)
 	if err != nil || !ok {
-		return word{}, fault.New(fault.Corrupt, "what is known of client %q cannot be read", client)
+		return clientRecord{}, fault.New(fault.Corrupt, "what is known of client %q cannot be read", client)
 	}
-	return word{f.Site, m.Sequence, f.Starts}, nil
+	return clientRecord{f.Site, m.Sequence, f.Starts}, nil
 }

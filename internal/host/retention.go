@@ -12,7 +12,7 @@ const (
 	// pointBytes is the journal size between restore points. It is replayed in about a second.
 	pointBytes = 128 << 20
 	// pointIntervalMin is the minimum time between restore points. Each adds a layer that must be merged later.
-	pointAgeMin = 5 * time.Second
+	pointIntervalMin = 5 * time.Second
 	// pointParts is the minimum number of parts into which restore points divide a history's age and space limits. The
 	// history loses one part at a time.
 	pointParts = 16
@@ -81,7 +81,7 @@ func (r retention) bytes() uint64 {
 }
 
 // capacity returns how many bytes the history may take.
-func (r retention) room() uint64 {
+func (r retention) capacity() uint64 {
 	disk := r.bytes() + min(r.spare, 1<<62)
 	if r.keep.KeepBytes == 0 {
 		return disk
@@ -93,9 +93,9 @@ func (r retention) room() uint64 {
 // dropping points for space does not clear it.
 func (r retention) filling(was bool) bool {
 	if was {
-		return len(r.points) > 0 && r.bytes() >= r.room()/2
+		return len(r.points) > 0 && r.bytes() >= r.capacity()/2
 	}
-	return len(r.points) > 0 && r.bytes() >= r.room()/5*4
+	return len(r.points) > 0 && r.bytes() >= r.capacity()/5*4
 }
 
 // due reports whether a restore point is to be set now.
@@ -111,23 +111,23 @@ func (r retention) due() bool {
 	switch {
 	case last.Position <= r.begins, r.startsIn(last.Position, r.head.Position+1):
 		return true
-	case r.outlived && (age >= r.keep.Keep/pointParts || age >= pointAgeMin && r.bytes() >= r.room()):
+	case r.outlived && (age >= r.keep.Keep/pointParts || age >= pointIntervalMin && r.bytes() >= r.capacity()):
 		return true // the newest point is never dropped, and there may be no further write
 	case bytes <= bookkeepingBytes:
 		return false
 	}
-	return bytes >= max(r.room()/pointParts, 1<<20) || age >= r.keep.Keep/pointParts || age >= pointAgeMin && bytes >= pointBytes
+	return bytes >= max(r.capacity()/pointParts, 1<<20) || age >= r.keep.Keep/pointParts || age >= pointIntervalMin && bytes >= pointBytes
 }
 
 // overCapacity returns how many of the oldest restore points must be dropped for space. It assumes that layers shrink
 // in proportion to the journal.
-func (r retention) forRoom() (n int) {
-	bytes, room := float64(r.bytes()), float64(r.room())
-	if len(r.points) == 0 || bytes < room {
+func (r retention) overCapacity() (n int) {
+	bytes, capacity := float64(r.bytes()), float64(r.capacity())
+	if len(r.points) == 0 || bytes < capacity {
 		return 0
 	}
 	all := float64(r.since(r.points[0]) + 1)
-	for n = 1; n < len(r.points)-1 && bytes*float64(r.since(r.points[n]))/all >= room; {
+	for n = 1; n < len(r.points)-1 && bytes*float64(r.since(r.points[n]))/all >= capacity; {
 		n++
 	}
 	return min(n, len(r.points)-1)
@@ -135,8 +135,8 @@ func (r retention) forRoom() (n int) {
 
 // obsolete returns the restore points to drop: for space, for age, and where they are denser than their age requires
 // and every copy can replay from the previous one.
-func (r retention) spent() (going []events.Position) {
-	old := r.forRoom()
+func (r retention) obsolete() (drop []events.Position) {
+	old := r.overCapacity()
 	for old+1 < len(r.points) && r.now.Sub(r.points[old+1].Time) >= r.keep.Keep {
 		old++
 	}
@@ -144,24 +144,24 @@ func (r retention) spent() (going []events.Position) {
 		old = len(r.points)
 	}
 	for _, p := range r.points[:old] {
-		going = append(going, p.Position)
+		drop = append(drop, p.Position)
 	}
 	for before, i := old, old+1; i+1 < len(r.points); i++ {
 		older, newer := r.points[before], r.points[i+1]
 		gap := newer.Bytes - min(older.Bytes, newer.Bytes)
 		needed := r.points[i].Restored || r.startsIn(r.points[i-1].Position, r.points[i].Position)
-		if needed || gap > min(r.since(newer), r.room())/thinning || newer.Time.Sub(older.Time) > r.keep.Keep/thinning {
+		if needed || gap > min(r.since(newer), r.capacity())/thinning || newer.Time.Sub(older.Time) > r.keep.Keep/thinning {
 			before = i
 			continue
 		}
-		going = append(going, r.points[i].Position)
+		drop = append(drop, r.points[i].Position)
 	}
-	return going
+	return drop
 }
 
 // keptFrom returns what a copy's journal must retain for its history; see [applier.Config]. Everything that a running
 // restore needs is retained, without a limit.
-func keptFrom(r *store.Store) (from events.Position, room uint64) {
+func keptFrom(r *store.Store) (from events.Position, bytesMax uint64) {
 	keep, points, _ := r.Past().Points()
 	if i := slices.IndexFunc(points, func(p *store.RestorePoint) bool { return p.Name == "" }); i >= 0 {
 		from = points[i].Position

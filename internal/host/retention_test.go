@@ -60,7 +60,7 @@ func TestRestorePointIsDue(t *testing.T) {
 		"idle for long":                  {retained(day, 0, ago{30 * day, bookkeepingBytes}), false},
 		"a little, lately":               {retained(day, 0, ago{time.Hour, 4096}), false},
 		"a little, a part of the age":    {retained(day, 0, ago{day / pointParts, 4096}), true},
-		"a second of replay":             {retained(day, 0, ago{pointAgeMin, pointBytes}), true},
+		"a second of replay":             {retained(day, 0, ago{pointIntervalMin, pointBytes}), true},
 		"the same, in a young layer":     {retained(day, 0, ago{time.Second, pointBytes}), false},
 		"a part of the room, at once":    {retained(day, 160*mebibyte, ago{0, 10 * mebibyte}), true},
 		"a part of a disk that is full":  {retained(day, 0, ago{0, 4096}).but(func(r *retention) { r.spare = 0 }), false},
@@ -84,8 +84,8 @@ func TestWhatWasRemovedDoesNotStayForWantOfWrites(t *testing.T) {
 	}{
 		"lately":            {removed(0, time.Minute), false},
 		"a part of the age": {removed(0, day/pointParts), true},
-		"beyond the room":   {removed(16*mebibyte, pointAgeMin), true},
-		"on a full disk":    {removed(0, pointAgeMin).but(func(r *retention) { r.spare = 0 }), true},
+		"beyond the room":   {removed(16*mebibyte, pointIntervalMin), true},
+		"on a full disk":    {removed(0, pointIntervalMin).but(func(r *retention) { r.spare = 0 }), true},
 	} {
 		if got := c.due(); got != c.want {
 			t.Errorf("%s: due is %v", name, got)
@@ -117,7 +117,7 @@ func TestSpentRestorePoints(t *testing.T) {
 		"not the last for room":         {retained(day, 100, ago{2, 900}, ago{1, 800}), []int{1}},
 	} {
 		var got []int
-		for _, position := range c.spent() {
+		for _, position := range c.obsolete() {
 			got = append(got, int(position.Entry()))
 		}
 		if !slices.Equal(got, c.want) {
@@ -140,8 +140,8 @@ func TestMarksAreNotRetentionsToDrop(t *testing.T) {
 	r := retained(0, 0, ago{9 * day, 900}, ago{8 * day, 800})
 	r.points[0].Name = "before-upgrade"
 	r.points = unnamed(r.points)
-	if going := r.spent(); !slices.Equal(going, []events.Position{entry(2)}) {
-		t.Errorf("%v go", going)
+	if drop := r.obsolete(); !slices.Equal(drop, []events.Position{entry(2)}) {
+		t.Errorf("%v go", drop)
 	}
 }
 
@@ -152,9 +152,9 @@ func (r *retention) pass(d time.Duration, bytes uint64) (logged int) {
 	log := func() {
 		r.head.Position, r.head.Bytes, logged = r.head.Position+1, r.head.Bytes+entryBytes, logged+1
 	}
-	going, due := r.spent(), r.due()
-	if len(going) > 0 {
-		r.points = slices.DeleteFunc(r.points, func(p *store.RestorePoint) bool { return slices.Contains(going, p.Position) })
+	drop, due := r.obsolete(), r.due()
+	if len(drop) > 0 {
+		r.points = slices.DeleteFunc(r.points, func(p *store.RestorePoint) bool { return slices.Contains(drop, p.Position) })
 		log()
 	}
 	if due {

@@ -34,17 +34,17 @@ func (c *Clients) Awaited(f events.PositionCommitted) bool {
 
 // StopAwaiting undoes [Clients.AwaitReturn] when this site is no longer primary.
 func (c *Clients) AwaitNobody(ctx context.Context, b *bus.Bus, id events.DirectoryID) error {
-	return c.forget(ctx, b, id, c.Awaited)
+	return c.unregisterAll(ctx, b, id, c.Awaited)
 }
 
 // returned stops awaiting a site's former primary once another node of that site has registered in its place.
 func (c *Clients) returned(ctx context.Context, b *bus.Bus, f events.PositionCommitted) error {
-	return c.forget(ctx, b, f.Directory, func(other events.PositionCommitted) bool {
+	return c.unregisterAll(ctx, b, f.Directory, func(other events.PositionCommitted) bool {
 		return c.Awaited(other) && other.Site == f.Site && other.Client != f.Client
 	})
 }
 
-func (c *Clients) forget(ctx context.Context, b *bus.Bus, id events.DirectoryID, which func(events.PositionCommitted) bool) error {
+func (c *Clients) unregisterAll(ctx context.Context, b *bus.Bus, id events.DirectoryID, which func(events.PositionCommitted) bool) error {
 	for _, f := range c.Others(id) {
 		if !which(f) {
 			continue

@@ -53,7 +53,7 @@ func Applied(r *store.Store) events.Revision {
 }
 
 // checkRevision rejects a follower that is too old for the directory's entries, and would treat them as damage.
-func (s SyncSource) readable(reads events.Revision) error {
+func (s SyncSource) checkRevision(reads events.Revision) error {
 	if reads < events.RevisionJobs && logsJobs(s.Replica) {
 		return fault.New(fault.NotReady, "%s keeps a history or has a job, which this site's version of Tidemark does not understand: update it", s.Name)
 	}

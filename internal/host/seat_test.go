@@ -31,7 +31,7 @@ func TestFenceEndsOneSeat(t *testing.T) {
 		all := seated(at)
 		announce := func(wantFenced events.SeatID) {
 			for seat, d := range all {
-				if err := d.Tenure.Announce(t.Context(), word()); errors.Is(err, applier.ErrFenced) != (seat == wantFenced) || err != nil && seat != wantFenced {
+				if err := d.Tenure.Announce(t.Context(), clientRecord()); errors.Is(err, applier.ErrFenced) != (seat == wantFenced) || err != nil && seat != wantFenced {
 					t.Errorf("%q is fenced, and %s was told %v", wantFenced.Token(), seat.Token(), err)
 				}
 			}

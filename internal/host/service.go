@@ -33,7 +33,7 @@ type Service struct {
 	Notes   *eventlog.Outbox
 	Feeds   *feed.Server
 	// Requests serves the requests about the directories.
-	Requests *rpc.Switchboard
+	Requests *rpc.Mux
 	// Durability is that of the journals: "sync", "quorum" or "relaxed".
 	Durability string
 	// Statuses describes the hosted directories, from local state only.
@@ -51,7 +51,7 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 	s := &Service{
 		Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
 		Notes: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
-		Requests: rpc.NewSwitchboard(b.Conn(), log),
+		Requests: rpc.NewMux(b.Conn(), log),
 	}
 	s.Feeds.Admissions = &s.Clients.admissions
 	return s
@@ -63,7 +63,7 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return s.Clients.Follow(inner, s.Bus) })
 	group.Go(func() error {
-		if err := s.Clients.Known(inner); err != nil {
+		if err := s.Clients.AwaitLoaded(inner); err != nil {
 			return err
 		}
 		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Standings, s.Needed, s.SoftLogs, s.reportDiverged),
@@ -83,7 +83,7 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 
 // Reporting returns the handler that reports the directories of a node's service: all, or only the unusual ones. It
 // also reports whether an old copy is needed; see [Service].
-func Reporting(node, service string, standings func() []api.Standing, needed func(context.Context, api.OldCopyRequest) error,
+func Reporting(node, service string, statuses func() []api.Standing, needed func(context.Context, api.OldCopyRequest) error,
 	softLogs func() []api.SoftLog, more ...func(*api.Report),
 ) rpc.Handler {
 	return rpc.On(api.ReportSubject(node, service), func(ctx context.Context, r api.ReportRequest) (api.Report, error) {
@@ -94,7 +94,7 @@ func Reporting(node, service string, standings func() []api.Standing, needed fun
 			}
 			return out, nil
 		}
-		all := standings()
+		all := statuses()
 		out := api.Report{Node: node, Service: service, Held: len(all), Directories: all}
 		for _, d := range all {
 			out.WorstLag = max(out.WorstLag, overview.WorstLag(d.Lag, d.Replicas).Seconds)
@@ -106,7 +106,7 @@ func Reporting(node, service string, standings func() []api.Standing, needed fun
 			add(&out)
 		}
 		if r.Unusual {
-			out.Directories = slices.DeleteFunc(all, func(d api.Standing) bool { return len(d.Jobs) == 0 && overview.LineOfStanding(d).Well() })
+			out.Directories = slices.DeleteFunc(all, func(d api.Standing) bool { return len(d.Jobs) == 0 && overview.RowOfStatus(d).Well() })
 		}
 		return out, nil
 	})

@@ -47,9 +47,9 @@ type SyncBeginReply struct {
 // SyncSource lets followers copy a directory's objects.
 type SyncSource struct {
 	Catalog
-	Site   string
-	Home   string // its UUID
-	Stream string
+	Site     string
+	SiteUUID string // its UUID
+	Stream   string
 	// Complete reports whether the copy's content matches its versions. After a crash its files may be ahead of them until
 	// it has replayed what it had applied before.
 	Complete   func() bool
@@ -58,7 +58,7 @@ type SyncSource struct {
 	// OnContact is called for each client that registers or checks whether it may follow. It may be nil.
 	Heard func(client string)
 	// OnCopied is called when a follower has copied all layers. It may be nil.
-	Copied func()
+	OnCopied func()
 	// FullDisk names a local disk that is too full for the copy to follow. It may be nil.
 	FullDisk func() string
 	Feed     *feed.Journal // if nil, followers read the journal directly, as in release 0.1.0
@@ -77,14 +77,14 @@ type Followers interface {
 
 // Handlers returns the handlers of HistoryRead, the sync requests and the verify requests.
 func (s SyncSource) Handlers() []rpc.Handler {
-	copying := copies{source: s, slots: make(chan struct{}, copiesMax)}
+	copying := objectSender{source: s, slots: make(chan struct{}, copiesMax)}
 	handlers := []rpc.Handler{
 		rpc.On(api.HostSubject(s.ID, api.SyncBegin), s.begin),
 		rpc.On(api.HostSubject(s.ID, api.SyncCheck), s.check),
 		rpc.On(api.HostSubject(s.ID, api.HistoryRead), s.history),
 		rpc.On(api.HostSubject(s.ID, api.SyncEnd), func(_ context.Context, r api.SyncEndRequest) (api.Nothing, error) {
-			if s.Compaction.LetGo(r.Hold); s.Copied != nil {
-				s.Copied()
+			if s.Compaction.Unpin(r.Hold); s.OnCopied != nil {
+				s.OnCopied()
 			}
 			return api.Nothing{}, nil
 		}),
@@ -109,7 +109,7 @@ func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBegi
 	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
 		return SyncBeginReply{}, err
 	}
-	if err := s.readable(rpc.Reads(ctx)); err != nil {
+	if err := s.checkRevision(rpc.Reads(ctx)); err != nil {
 		return SyncBeginReply{}, err
 	}
 	if r.Tip != nil && !leadsThrough(HistoryOf(s.Replica), *r.Tip) {
@@ -171,7 +171,7 @@ func (s SyncSource) check(_ context.Context, r api.SyncCheckRequest) (api.SyncCh
 		s.Heard(r.Client)
 	}
 	reply := api.SyncCheckReply{Disconnected: s.Followers.Disconnected(s.ID, r.Client)}
-	if r.Site == s.Home {
+	if r.Site == s.SiteUUID {
 		reply.Resynced = s.Replica.Resynced()
 	}
 	return reply, nil
@@ -221,13 +221,13 @@ func (s SyncSource) imprint(layer store.LayerID, reply *api.SyncObjectsReply) er
 }
 
 // objectSender sends objects, a bounded number at a time, from reused buffers.
-type copies struct {
-	source SyncSource
-	slots  chan struct{}
-	spare  sync.Pool
+type objectSender struct {
+	source  SyncSource
+	slots   chan struct{}
+	buffers sync.Pool
 }
 
-func (c *copies) send(ctx context.Context, r api.SyncObjectRequest, send func([]byte) error) error {
+func (c *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send func([]byte) error) error {
 	select {
 	case c.slots <- struct{}{}:
 		defer func() { <-c.slots }()
@@ -237,11 +237,11 @@ func (c *copies) send(ctx context.Context, r api.SyncObjectRequest, send func([]
 	if err := c.source.Compaction.Renew(r.Hold); err != nil {
 		return err
 	}
-	buf, ok := c.spare.Get().(*[]byte)
+	buf, ok := c.buffers.Get().(*[]byte)
 	if !ok {
 		buf = new([]byte)
 	}
-	defer c.spare.Put(buf)
+	defer c.buffers.Put(buf)
 	object, err := c.source.Replica.Reader().CopyObject(store.LayerID(r.Layer), r.Index, *buf)
 	if errors.Is(err, store.ErrNotFound) {
 		return fault.New(fault.NotFound, "%w", err)

@@ -33,26 +33,26 @@ func (c *Copy) Take(ctx context.Context, m Message, whileFull WhileFull) error {
 		c.Tail.Grow(grows)
 		defer c.Tail.Grow(-grows)
 	}
-	if err := c.store(ctx, m); !errors.Is(err, bus.ErrFull) { // allocates no closure while there is space
+	if err := c.tryAccept(ctx, m); !errors.Is(err, bus.ErrFull) { // allocates no closure while there is space
 		return err
 	}
-	return whileFull(ctx, func() error { return c.store(ctx, m) })
+	return whileFull(ctx, func() error { return c.tryAccept(ctx, m) })
 }
 
 // CheckStagingSpace returns [bus.ErrFull] while a staging copy must wait for space. The applier's account already
 // includes the messages passed to it.
 func (c *Copy) RoomToFill() error {
-	if !c.prepared {
+	if !c.staging {
 		return nil
 	}
 	return c.Dir.Service.Bus.FitsBackground(0)
 }
 
 // tryAccept is one attempt of Accept.
-func (c *Copy) store(ctx context.Context, m Message) (err error) {
+func (c *Copy) tryAccept(ctx context.Context, m Message) (err error) {
 	sequence := m.Sequence
 	switch {
-	case c.prepared && useOf(m.Decoded) == diskspace.Release:
+	case c.staging && useOf(m.Decoded) == diskspace.Release:
 		err = c.RoomToFill()
 	case c.borrowed: // the images need space even without an append
 		err = c.Dir.Service.Bus.Room(useOf(m.Decoded))

@@ -17,7 +17,7 @@ import (
 //
 // Each publish under the token names the newest known fence, and the log rejects it if there is a newer one. That holds
 // regardless of this process's state, and however long it was suspended.
-type Tenure struct {
+type FencingToken struct {
 	bus   *bus.Bus
 	ended chan<- string // receives the incarnation when the token is fenced; may be nil
 
@@ -25,16 +25,16 @@ type Tenure struct {
 	assignment events.Assignment
 	known      bool
 	fence      uint64 // sequence of the newest fence, 0 if there is none; valid if known
-	over       error  // wraps applier.ErrFenced once the token is revoked
+	revoked    error  // wraps applier.ErrFenced once the token is revoked
 }
 
 // FencingToken returns the token for an assignment of this node.
-func (s Service) Tenure(a events.Assignment) *Tenure {
-	return &Tenure{bus: s.Bus, ended: s.Ended, assignment: a}
+func (s Service) FencingToken(a events.Assignment) *FencingToken {
+	return &FencingToken{bus: s.Bus, ended: s.Ended, assignment: a}
 }
 
 // Renew continues in the same seat under a later assignment.
-func (t *Tenure) Renew(a events.Assignment) {
+func (t *FencingToken) Renew(a events.Assignment) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if a.Epoch >= t.assignment.Epoch {
@@ -43,29 +43,29 @@ func (t *Tenure) Renew(a events.Assignment) {
 }
 
 // Revoked reports whether the token is known to be revoked.
-func (t *Tenure) Over() bool {
+func (t *FencingToken) Over() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.over != nil
+	return t.revoked != nil
 }
 
 // revoke revokes the token in this process. The log would still accept it, because policy does not fence a live node.
-func (t *Tenure) resign() {
+func (t *FencingToken) revoke() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.over == nil {
-		t.over = fault.New(fault.Fenced, "this node has let go of directory %s: %w", t.assignment.Directory, applier.ErrFenced)
+	if t.revoked == nil {
+		t.revoked = fault.New(fault.Fenced, "this node has let go of directory %s: %w", t.assignment.Directory, applier.ErrFenced)
 	}
 }
 
 // Check returns [applier.ErrFenced] if the token is revoked. The result may be stale at once. Only a publish under the
 // token is atomic with the check.
-func (t *Tenure) Check(ctx context.Context) error {
+func (t *FencingToken) Check(ctx context.Context) error {
 	t.mu.Lock()
-	a, over := t.assignment, t.over
+	a, revoked := t.assignment, t.revoked
 	t.mu.Unlock()
-	if over != nil {
-		return over
+	if revoked != nil {
+		return revoked
 	}
 	newest, err := t.bus.Last(ctx, events.StreamPositions, a.Seat().FenceSubject())
 	if errors.Is(err, bus.ErrNotFound) {
@@ -83,29 +83,29 @@ func (t *Tenure) Check(ctx context.Context) error {
 			return fmt.Errorf("look for fences of directory %s: message %d is none: %w", a.Directory, newest.Sequence, err)
 		}
 	}
-	return t.note(fence.Epoch, newest.Sequence)
+	return t.recordFence(fence.Epoch, newest.Sequence)
 }
 
 // recordFence records the newest fence, and revokes the token if the fence covers its epoch.
-func (t *Tenure) note(epoch, sequence uint64) error {
+func (t *FencingToken) recordFence(epoch, sequence uint64) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.known, t.fence = true, sequence
-	if epoch < t.assignment.Epoch || sequence == 0 || t.over != nil {
-		return t.over
+	if epoch < t.assignment.Epoch || sequence == 0 || t.revoked != nil {
+		return t.revoked
 	}
-	t.over = fault.New(fault.Fenced, "this node was taken for dead, and directory %s given on: epoch %d is fenced: %w",
+	t.revoked = fault.New(fault.Fenced, "this node was taken for dead, and directory %s given on: epoch %d is fenced: %w",
 		t.assignment.Directory, epoch, applier.ErrFenced)
 	select {
 	case t.ended <- t.assignment.Incarnation:
 	default: // already notified, or there is no receiver
 	}
-	return t.over
+	return t.revoked
 }
 
 // Announce publishes this node's commit position under the token. It returns [applier.ErrFenced] if the token is
 // revoked.
-func (t *Tenure) Announce(ctx context.Context, f events.PositionCommitted) error {
+func (t *FencingToken) Announce(ctx context.Context, f events.PositionCommitted) error {
 	t.mu.Lock()
 	f.Incarnation, f.Epoch = t.assignment.Incarnation, t.assignment.Epoch
 	t.mu.Unlock()
@@ -114,14 +114,14 @@ func (t *Tenure) Announce(ctx context.Context, f events.PositionCommitted) error
 }
 
 // Publish stores a fact in POSITIONS under the token. It returns [applier.ErrFenced] if the token is revoked.
-func (t *Tenure) Publish(ctx context.Context, f events.Fact) error {
-	f = t.signed(f)
+func (t *FencingToken) Publish(ctx context.Context, f events.Fact) error {
+	f = t.stamped(f)
 	for {
 		t.mu.Lock()
-		known, fence, over, seat := t.known, t.fence, t.over, t.assignment.Seat()
+		known, fence, revoked, seat := t.known, t.fence, t.revoked, t.assignment.Seat()
 		t.mu.Unlock()
-		if over != nil {
-			return over
+		if revoked != nil {
+			return revoked
 		}
 		if known {
 			_, err := t.bus.PublishWhile(ctx, events.StreamPositions, seat.FenceSubject(), fence, f)
@@ -136,7 +136,7 @@ func (t *Tenure) Publish(ctx context.Context, f events.Fact) error {
 }
 
 // stamped returns the fact with the details of the assignment that policy needs.
-func (t *Tenure) signed(fact events.Fact) events.Fact {
+func (t *FencingToken) stamped(fact events.Fact) events.Fact {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch f := fact.(type) {

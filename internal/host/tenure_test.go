@@ -14,12 +14,12 @@ import (
 
 const fencedID events.DirectoryID = "00112233aabbccdd"
 
-func tenureOf(at *sitetest.Site, incarnation string, epoch uint64, ended chan string) *host.Tenure {
+func tokenOf(at *sitetest.Site, incarnation string, epoch uint64, ended chan string) *host.FencingToken {
 	s := host.Service{Bus: at.Bus, Node: at.Node, Log: at.Log, Ended: ended}
-	return s.Tenure(events.Assignment{Operation: "1", Directory: fencedID, Node: "node", Incarnation: incarnation, Role: events.Slave, Epoch: epoch})
+	return s.FencingToken(events.Assignment{Operation: "1", Directory: fencedID, Node: "node", Incarnation: incarnation, Role: events.Slave, Epoch: epoch})
 }
 
-func word() events.PositionCommitted {
+func clientRecord() events.PositionCommitted {
 	return events.PositionCommitted{Directory: fencedID, Client: "east.node", Role: events.Slave, State: events.ClientConnected}
 }
 
@@ -48,29 +48,29 @@ func TestFenceRevokesToken(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	ended := make(chan string, 1)
-	old := tenureOf(at, "1", 3, ended)
-	if err := old.Announce(t.Context(), word()); err != nil {
+	old := tokenOf(at, "1", 3, ended)
+	if err := old.Announce(t.Context(), clientRecord()); err != nil {
 		t.Fatal(err)
 	}
 	if said := lastWord(t, at); said.Incarnation != "1" || said.Epoch != 3 {
 		t.Errorf("said %+v", said)
 	}
 	at.Fence(t, fencedID, 2) // of its predecessor, late
-	if err := old.Announce(t.Context(), word()); err != nil || old.Over() {
+	if err := old.Announce(t.Context(), clientRecord()); err != nil || old.Over() {
 		t.Fatalf("a fence of an earlier epoch ended it: %v", err)
 	}
 	at.Fence(t, fencedID, 3)
-	if err := old.Announce(t.Context(), word()); !errors.Is(err, applier.ErrFenced) || fault.CodeOf(err) != fault.Fenced {
+	if err := old.Announce(t.Context(), clientRecord()); !errors.Is(err, applier.ErrFenced) || fault.CodeOf(err) != fault.Fenced {
 		t.Fatalf("a fenced holder was told %v", err)
 	}
-	if who := <-ended; who != "1" || !old.Over() {
-		t.Errorf("told of %q, over %v", who, old.Over())
+	if name := <-ended; name != "1" || !old.Over() {
+		t.Errorf("told of %q, over %v", name, old.Over())
 	}
-	next := tenureOf(at, "2", 4, ended)
-	if err := next.Announce(t.Context(), word()); err != nil {
+	next := tokenOf(at, "2", 4, ended)
+	if err := next.Announce(t.Context(), clientRecord()); err != nil {
 		t.Fatal(err)
 	}
-	for _, err := range []error{old.Announce(t.Context(), word()), old.Check(t.Context()), tenureOf(at, "1", 3, ended).Check(t.Context())} {
+	for _, err := range []error{old.Announce(t.Context(), clientRecord()), old.Check(t.Context()), tokenOf(at, "1", 3, ended).Check(t.Context())} {
 		if !errors.Is(err, applier.ErrFenced) {
 			t.Errorf("a fenced holder was told %v", err)
 		}
@@ -84,14 +84,14 @@ func TestFenceRevokesToken(t *testing.T) {
 func TestTokenIsRenewed(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
-	held := tenureOf(at, "1", 3, nil)
+	held := tokenOf(at, "1", 3, nil)
 	if err := held.Check(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	held.Renew(events.Assignment{Directory: fencedID, Incarnation: "1", Epoch: 4})
 	held.Renew(events.Assignment{Directory: fencedID, Incarnation: "1", Epoch: 2}) // late
 	at.Fence(t, fencedID, 3)
-	if err := held.Announce(t.Context(), word()); err != nil {
+	if err := held.Announce(t.Context(), clientRecord()); err != nil {
 		t.Fatal(err)
 	}
 	if said := lastWord(t, at); said.Epoch != 4 {

@@ -18,15 +18,15 @@ import (
 
 const (
 	// trashCheckInterval is how often retained images are checked for expiry.
-	trashAge = 2 * time.Second
+	trashCheckInterval = 2 * time.Second
 	// trashPressureGrace is how long a disk must be nearly full before a just-removed image is deleted. The grace shrinks
 	// in proportion to an image's remaining retention, so the oldest images go first, across all directories.
-	trashPatience = 20 * time.Second
+	trashPressureGrace = 20 * time.Second
 	// trashReadGrace is how long an image is never deleted after a read, because it is being restored.
-	trashRead = time.Minute
+	trashReadGrace = time.Minute
 	// trashPieceBytes bounds the data in one reply, and trashScanBytes how far one request scans for data.
 	trashPieceBytes = 512 << 10
-	trashLookBytes  = 32 << 20
+	trashScanBytes  = 32 << 20
 )
 
 // Trash retains the images that were removed from a directory, for a limited time and while there is space. They are in
@@ -35,13 +35,13 @@ type Trash struct {
 	Catalog Catalog // with its conflicts
 	Log     *slog.Logger
 	// Emit emits a lifecycle event, optionally about an image.
-	Note func(image string, what events.Lifecycle, detail string)
+	Emit func(image string, what events.Lifecycle, detail string)
 	// Keep returns the retention of removed images, and a channel that is closed when that may have changed. It is nil at
 	// the primary, which frees the space of removed images at once.
 	Keep func() (time.Duration, <-chan struct{})
 	// Free returns the free and the total bytes of the disk with the images.
-	Free func() (free, total uint64, err error)
-	stir *wait.Signal
+	Free   func() (free, total uint64, err error)
+	wakeup *wait.Signal
 
 	mu      sync.Mutex
 	read    map[string]time.Time // the last read of each image, by name
@@ -99,7 +99,7 @@ func (t *Trash) Info(name string) (api.RemovedImage, error) {
 	if err != nil {
 		return api.RemovedImage{}, err
 	}
-	t.reading(name)
+	t.recordRead(name)
 	out := t.describe(one, t.Catalog.Replica.Trash().KeepsRemoved())
 	out.Metadata = one.Image.Metadata
 	return out, nil
@@ -111,11 +111,11 @@ func (t *Trash) Read(r api.TrashReadRequest) (api.TrashPiece, error) {
 	if err != nil {
 		return api.TrashPiece{}, err
 	}
-	t.reading(r.Image)
+	t.recordRead(r.Image)
 	if size := one.Content.Size(); r.Offset >= r.End || r.End > size {
 		return api.TrashPiece{}, fault.New(fault.Usage, "bytes %d to %d of image %s, which has %d", r.Offset, r.End, r.Image, size)
 	}
-	end := r.Offset + min(r.End-r.Offset, trashLookBytes)
+	end := r.Offset + min(r.End-r.Offset, trashScanBytes)
 	extents, err := one.Content.Extents(r.Offset, end-r.Offset)
 	if err != nil {
 		return api.TrashPiece{}, err
@@ -133,7 +133,7 @@ func (t *Trash) Read(r api.TrashReadRequest) (api.TrashPiece, error) {
 	return api.TrashPiece{Offset: end, Next: end}, nil
 }
 
-func (t *Trash) reading(name string) {
+func (t *Trash) recordRead(name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.read == nil {
@@ -146,7 +146,7 @@ func (t *Trash) reading(name string) {
 func (t *Trash) isRead(name string, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if now.Sub(t.read[name]) < trashRead {
+	if now.Sub(t.read[name]) < trashReadGrace {
 		return true
 	}
 	delete(t.read, name)
@@ -155,25 +155,25 @@ func (t *Trash) isRead(name string, now time.Time) bool {
 
 // Run deletes expired images until ctx ends. Its failures do not affect the directory.
 func (t *Trash) Run(ctx context.Context) {
-	said := ""
-	for looks := t.stir.Poller(); ; {
-		changed, err := t.heed()
+	logged := ""
+	for poller := t.wakeup.Poller(); ; {
+		changed, err := t.applyRetention()
 		if err == nil {
-			err = t.tidy(time.Now())
+			err = t.expire(time.Now())
 		}
-		if err != nil && err.Error() != said {
-			said = err.Error()
-			t.stir.Notify() // the store may have failed, which its compaction detects
+		if err != nil && err.Error() != logged {
+			logged = err.Error()
+			t.wakeup.Notify() // the store may have failed, which its compaction detects
 			t.Log.Warn("images that were removed and are kept cannot be looked after", "error", err)
 		}
-		if !looks.NextOr(ctx, trashAge, err == nil && len(t.all()) == 0, changed) {
+		if !poller.NextOr(ctx, trashCheckInterval, err == nil && len(t.all()) == 0, changed) {
 			return
 		}
 	}
 }
 
 // applyRetention passes the current retention to the store. changed is closed when the retention may have changed.
-func (t *Trash) heed() (changed <-chan struct{}, err error) {
+func (t *Trash) applyRetention() (changed <-chan struct{}, err error) {
 	if t.Keep == nil {
 		return nil, t.Catalog.Replica.Trash().KeepNoMore()
 	}
@@ -182,7 +182,7 @@ func (t *Trash) heed() (changed <-chan struct{}, err error) {
 }
 
 // expire deletes the images whose retention is over, and further ones while the disk is nearly full.
-func (t *Trash) tidy(now time.Time) error {
+func (t *Trash) expire(now time.Time) error {
 	keep := t.Catalog.Replica.Trash().KeepsRemoved()
 	kept := t.all()
 	kept = slices.DeleteFunc(kept, func(one trashed) bool { return t.isRead(one.name(), now) })
@@ -198,10 +198,10 @@ func (t *Trash) tidy(now time.Time) error {
 			t.pressed = now
 			const why = "the disk is nearly full: images that were removed and are kept go before their time, the oldest first"
 			t.Log.Warn(why, "images", len(kept))
-			t.Note("", events.TrashShrinks, why)
+			t.Emit("", events.TrashShrinks, why)
 		}
 		one := kept[0]
-		if !goes(keep-now.Sub(one.Since.Time()), keep, t.pressed, now) {
+		if !shouldDelete(keep-now.Sub(one.Since.Time()), keep, t.pressed, now) {
 			return nil
 		}
 		if err := t.drop(one); err != nil {
@@ -214,11 +214,11 @@ func (t *Trash) tidy(now time.Time) error {
 
 // shouldDelete decides whether to delete an image whose remaining retention is left. pressed is since when the disk has
 // been nearly full, or zero.
-func goes(left, keep time.Duration, pressed, now time.Time) bool {
+func shouldDelete(left, keep time.Duration, pressed, now time.Time) bool {
 	if left <= 0 {
 		return true
 	}
-	return !pressed.IsZero() && now.Sub(pressed).Seconds() > trashPatience.Seconds()*left.Seconds()/keep.Seconds()
+	return !pressed.IsZero() && now.Sub(pressed).Seconds() > trashPressureGrace.Seconds()*left.Seconds()/keep.Seconds()
 }
 
 func (t *Trash) drop(one trashed) error {
@@ -238,5 +238,5 @@ func (t *Trash) nearlyFull() (bool, error) {
 // NewTrash returns the trash of an open copy in a folder, and includes it in the lookups of the copy's conflicts.
 func NewTrash(c Catalog, folder string, w DamageWatch) *Trash {
 	c.Conflicts.showTrash(c.Replica)
-	return &Trash{Catalog: c, Log: w.Log, Note: w.Note, stir: w.Stir, Free: func() (uint64, uint64, error) { return diskspace.Free(folder) }}
+	return &Trash{Catalog: c, Log: w.Log, Emit: w.Note, wakeup: w.Stir, Free: func() (uint64, uint64, error) { return diskspace.Free(folder) }}
 }

@@ -27,16 +27,16 @@ func TestOldestGoFirst(t *testing.T) {
 		{"its time is over", 0, 0, true},
 		{"a minute is left, and there is room", time.Minute, 0, false},
 		{"a minute is left, and there is no room", time.Minute, time.Second, true},
-		{"half is left, and there is no room", 30 * time.Minute, trashPatience/2 - time.Second, false},
-		{"half is left, and there has been no room for long", 30 * time.Minute, trashPatience/2 + time.Second, true},
-		{"it was just removed", time.Hour, trashPatience - time.Second, false},
-		{"it was just removed, and nothing else helps", time.Hour, trashPatience + time.Second, true},
+		{"half is left, and there is no room", 30 * time.Minute, trashPressureGrace/2 - time.Second, false},
+		{"half is left, and there has been no room for long", 30 * time.Minute, trashPressureGrace/2 + time.Second, true},
+		{"it was just removed", time.Hour, trashPressureGrace - time.Second, false},
+		{"it was just removed, and nothing else helps", time.Hour, trashPressureGrace + time.Second, true},
 	} {
 		pressed := time.Time{}
 		if c.full > 0 {
 			pressed = now.Add(-c.full)
 		}
-		if got := goes(c.left, time.Hour, pressed, now); got != c.want {
+		if got := shouldDelete(c.left, time.Hour, pressed, now); got != c.want {
 			t.Errorf("%s: it goes: %v", c.what, got)
 		}
 	}
@@ -93,7 +93,7 @@ func (t *Trash) names() (names []string) {
 func TestTrashGoes(t *testing.T) {
 	trash := trashOf(t, "a", "b", "c")
 	now, full, alarms := time.Now(), true, 0
-	trash.Note = func(string, events.Lifecycle, string) { alarms++ }
+	trash.Emit = func(string, events.Lifecycle, string) { alarms++ }
 	trash.Free = func() (uint64, uint64, error) {
 		if full {
 			return 1 << 30, 1 << 40, nil
@@ -102,7 +102,7 @@ func TestTrashGoes(t *testing.T) {
 	}
 	want := func(what string, names ...string) {
 		t.Helper()
-		if err := trash.tidy(now); err != nil {
+		if err := trash.expire(now); err != nil {
 			t.Fatal(err)
 		}
 		if got := trash.names(); !slices.Equal(got, names) {
@@ -113,13 +113,13 @@ func TestTrashGoes(t *testing.T) {
 	if _, err := trash.Read(api.TrashReadRequest{Image: trash.list().Images[1].Image, End: 1}); err != nil {
 		t.Fatal(err)
 	}
-	now = now.Add(trashPatience + time.Second)
+	now = now.Add(trashPressureGrace + time.Second)
 	want("it stays full", "vms/prod/b")
 	if alarms != 1 {
 		t.Errorf("%d alarms", alarms)
 	}
 	full = false
-	now = now.Add(trashRead)
+	now = now.Add(trashReadGrace)
 	want("there is room", "vms/prod/b")
 	now = now.Add(time.Hour)
 	want("its time is over")

@@ -19,7 +19,7 @@ import (
 
 // observe records a client's report and the connection that it came on. twice is set if another copy reports under the
 // same name. f is then changed to the record to publish for the client.
-func (c *Clients) heard(ctx context.Context, b *bus.Bus, f *events.PositionCommitted) (twice bool, err error) {
+func (c *Clients) observe(ctx context.Context, b *bus.Bus, f *events.PositionCommitted) (twice bool, err error) {
 	connection := rpc.Caller(ctx)
 	if connection == "" {
 		return false, nil
@@ -32,11 +32,11 @@ func (c *Clients) heard(ctx context.Context, b *bus.Bus, f *events.PositionCommi
 		return false, nil
 	}
 	f.Mark = twins.Most
-	return true, c.keepSecond(ctx, b, *f, twins.Least)
+	return true, c.recordSecond(ctx, b, *f, twins.Least)
 }
 
 // recordSecond publishes the position of the lagging duplicate. A disconnected one stays disconnected.
-func (c *Clients) keepSecond(ctx context.Context, b *bus.Bus, f events.PositionCommitted, least events.Mark) error {
+func (c *Clients) recordSecond(ctx context.Context, b *bus.Bus, f events.PositionCommitted, least events.Mark) error {
 	f.Client, f.Mark, f.Registered = applier.SecondOf(f.Client), least, true
 	last, seq := c.positions.Last(f.Directory, f.Client)
 	if last.State == events.ClientDisconnected || last.State == f.State && last.Mark == least {

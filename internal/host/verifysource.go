@@ -52,7 +52,7 @@ func (s SyncSource) verifyHandlers() []rpc.Handler {
 }
 
 // admit checks that the site may follow, and waits for a free slot.
-func (v verifier) admit(ctx context.Context, site string) (leave func(), err error) {
+func (v verifier) admit(ctx context.Context, site string) (release func(), err error) {
 	s := v.source
 	if err := s.Followers.Admit(s.Name.Pool, site); err != nil {
 		return nil, err
@@ -64,12 +64,12 @@ func (v verifier) admit(ctx context.Context, site string) (leave func(), err err
 	case v.slots <- struct{}{}:
 		return func() { <-v.slots }, nil
 	case <-ctx.Done():
-		return nil, v.cutShort(ctx)
+		return nil, v.interrupted(ctx)
 	}
 }
 
 // checkQuarantine rejects an image that is quarantined here. It must not serve as a reference or a source.
-func (v verifier) whole(id events.ImageID) error {
+func (v verifier) checkQuarantine(id events.ImageID) error {
 	if image, ok := v.source.Replica.Image(id); ok && image.Aside() != nil {
 		return fault.New(fault.ReadOnly, "site %s has set the image aside: %s", v.source.Site, image.Aside().Cause)
 	}
@@ -78,7 +78,7 @@ func (v verifier) whole(id events.ImageID) error {
 
 // interrupted returns why a reply cannot be completed, or nil while it can continue. A stopping source returns
 // [fault.NotReady], so that the caller retries with its successor.
-func (v verifier) cutShort(ctx context.Context) error {
+func (v verifier) interrupted(ctx context.Context) error {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return fault.New(fault.NotReady, "site %s stops serving the copy of %s: %w", v.source.Site, v.source.Name, ctx.Err())
 	}
@@ -86,11 +86,11 @@ func (v verifier) cutShort(ctx context.Context) error {
 }
 
 func (v verifier) outline(ctx context.Context, r api.VerifyOutlineRequest, send func([]byte) error) error {
-	leave, err := v.admit(ctx, r.Site)
+	release, err := v.admit(ctx, r.Site)
 	if err != nil {
 		return err
 	}
-	defer leave()
+	defer release()
 	outline, err := v.source.Replica.Outline()
 	if err != nil {
 		return err
@@ -104,25 +104,25 @@ func (v verifier) outline(ctx context.Context, r api.VerifyOutlineRequest, send 
 
 func (v verifier) objects(ctx context.Context, r api.VerifyObjectsRequest) (VerifyObjectsReply, error) {
 	reply := VerifyObjectsReply{Objects: []VerifiedObject{}}
-	leave, err := v.admit(ctx, r.Site)
+	release, err := v.admit(ctx, r.Site)
 	if err != nil {
 		return reply, err
 	}
-	defer leave()
+	defer release()
 	view := store.View{Image: r.Image, Snapshot: r.Snapshot}
-	if err := v.whole(r.Image); err != nil {
+	if err := v.checkQuarantine(r.Image); err != nil {
 		return reply, err
 	}
 	for from, read := r.From, 0; ; {
 		index, ok, err := v.source.Replica.Reader().NextObject(view, from)
 		switch {
 		case err != nil:
-			return reply, gone(err)
+			return reply, codeNotFound(err)
 		case !ok:
 			return reply, nil
 		case len(reply.Objects) == digestedMax || read >= digestedBytesMax || ctx.Err() != nil:
 			reply.Next = index
-			return reply, v.cutShort(ctx)
+			return reply, v.interrupted(ctx)
 		}
 		object, err := v.digest(view, index)
 		if err != nil {
@@ -138,11 +138,11 @@ func (v verifier) objects(ctx context.Context, r api.VerifyObjectsRequest) (Veri
 }
 
 func (v verifier) object(ctx context.Context, r api.VerifyObjectRequest) (store.ObjectDigest, error) {
-	leave, err := v.admit(ctx, r.Site)
+	release, err := v.admit(ctx, r.Site)
 	if err != nil {
 		return store.ObjectDigest{}, err
 	}
-	defer leave()
+	defer release()
 	return v.digest(store.View{Image: r.Image, Snapshot: r.Snapshot}, r.Index)
 }
 
@@ -152,27 +152,27 @@ func (v verifier) digest(view store.View, index uint64) (store.ObjectDigest, err
 	if err == nil && object.Failure != nil {
 		err = fault.New(fault.Internal, "site %s cannot read object %d of %v: %w", v.source.Site, index, view, object.Failure)
 	}
-	return object, gone(err)
+	return object, codeNotFound(err)
 }
 
 func (v verifier) content(ctx context.Context, r api.VerifyContentRequest, send func([]byte) error) error {
-	leave, err := v.admit(ctx, r.Site)
+	release, err := v.admit(ctx, r.Site)
 	if err != nil {
 		return err
 	}
-	defer leave()
-	if err := v.whole(r.Image); err != nil {
+	defer release()
+	if err := v.checkQuarantine(r.Image); err != nil {
 		return err
 	}
 	object, err := v.source.Replica.Reader().ReadBlocks(store.View{Image: r.Image, Snapshot: r.Snapshot}, r.Index, r.Blocks)
 	if err != nil {
-		return gone(err)
+		return codeNotFound(err)
 	}
 	return sendParts(api.SyncObjectRequest{}, object, send)
 }
 
 // codeNotFound adds [fault.NotFound] to the error of a missing view.
-func gone(err error) error {
+func codeNotFound(err error) error {
 	if errors.Is(err, store.ErrNotFound) {
 		return fault.New(fault.NotFound, "%w", err)
 	}

@@ -30,14 +30,14 @@ type Files struct {
 type Certificate struct {
 	Listener string // nats, nbd or http
 	files    Files
-	now      atomic.Pointer[content]
+	current  atomic.Pointer[content]
 }
 
 // content is the result of the last successful read of the files.
 type content struct {
-	config *tls.Config
-	life   Life
-	digest [sha256.Size]byte
+	config   *tls.Config
+	validity Validity
+	digest   [sha256.Size]byte
 }
 
 // Open reads the certificate of a listener.
@@ -53,13 +53,13 @@ func (c *Certificate) Config() *tls.Config {
 	if c == nil {
 		return nil
 	}
-	config := c.now.Load().config.Clone()
-	config.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return c.now.Load().config, nil }
+	config := c.current.Load().config.Clone()
+	config.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return c.current.Load().config, nil }
 	return config
 }
 
 // Validity returns the certificate's validity period.
-func (c *Certificate) Life() Life { return c.now.Load().life }
+func (c *Certificate) Life() Validity { return c.current.Load().validity }
 
 // Reload reads the files again, and reports whether they had changed. After an error the previous content stays in use.
 func (c *Certificate) Reload() (changed bool, err error) {
@@ -75,14 +75,14 @@ func (c *Certificate) Reload() (changed bool, err error) {
 		_, _ = fmt.Fprintf(digest, "%d %s", len(texts[i]), texts[i]) // writes to a hash never fail
 	}
 	next := &content{digest: [sha256.Size]byte(digest.Sum(nil))}
-	if before := c.now.Load(); before != nil && before.digest == next.digest {
+	if before := c.current.Load(); before != nil && before.digest == next.digest {
 		return false, nil
 	}
 	pair, err := tls.X509KeyPair(texts[0], texts[1])
 	if err != nil {
 		return false, fmt.Errorf("%s and %s: %w", c.files.Certificate, c.files.Key, err)
 	}
-	next.life = Life{pair.Leaf.NotBefore, pair.Leaf.NotAfter}
+	next.validity = Validity{pair.Leaf.NotBefore, pair.Leaf.NotAfter}
 	next.config = &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12}
 	if file := c.files.ClientAuthorities; file != "" {
 		next.config.ClientAuth = tls.RequireAndVerifyClientCert
@@ -90,7 +90,7 @@ func (c *Certificate) Reload() (changed bool, err error) {
 			return false, err
 		}
 	}
-	c.now.Store(next)
+	c.current.Store(next)
 	return true, nil
 }
 
@@ -129,17 +129,17 @@ func readPEM(file string) ([]byte, error) {
 }
 
 // Validity is the period in which a certificate is valid.
-type Life struct{ From, Until time.Time }
+type Validity struct{ From, Until time.Time }
 
 // renewalNotice is how long before its expiry a certificate is due for renewal.
-const notice = 30 * 24 * time.Hour
+const renewalNotice = 30 * 24 * time.Hour
 
 // Due returns when the certificate should be renewed: a month before it expires, or in the last third of a short
 // validity.
-func (l Life) Due() time.Time { return l.Until.Add(-min(notice, l.Until.Sub(l.From)/3)) }
+func (l Validity) Due() time.Time { return l.Until.Add(-min(renewalNotice, l.Until.Sub(l.From)/3)) }
 
 // Problem returns what is wrong with the certificate at a time, or "", and whether clients reject it.
-func (l Life) Ails(at time.Time) (what string, refused bool) {
+func (l Validity) Ails(at time.Time) (what string, refused bool) {
 	switch {
 	case !at.Before(l.Until):
 		return "it expired on " + day(l.Until), true

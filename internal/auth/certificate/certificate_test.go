@@ -22,9 +22,9 @@ const testDay = 24 * time.Hour
 
 func TestValidity(t *testing.T) {
 	from := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-	long, short := Life{from, from.Add(365 * testDay)}, Life{from, from.Add(6 * testDay)}
+	long, short := Validity{from, from.Add(365 * testDay)}, Validity{from, from.Add(6 * testDay)}
 	for _, c := range []struct {
-		life    Life
+		life    Validity
 		after   time.Duration
 		ails    string
 		refused bool
@@ -37,20 +37,20 @@ func TestValidity(t *testing.T) {
 		{short, 3 * testDay, "", false},
 		{short, 4 * testDay, "it expires on 2026-01-07", false},
 	} {
-		if ails, refused := c.life.Ails(from.Add(c.after)); ails != c.ails || refused != c.refused {
-			t.Errorf("after %s of %v: %q, refused %t", c.after, c.life, ails, refused)
+		if problem, refused := c.life.Ails(from.Add(c.after)); problem != c.ails || refused != c.refused {
+			t.Errorf("after %s of %v: %q, refused %t", c.after, c.life, problem, refused)
 		}
 	}
 }
 
 // issue writes a certificate with a serial number, and its key.
-func issue(t *testing.T, files Files, serial int64, life Life) {
+func issue(t *testing.T, files Files, serial int64, validity Validity) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
-	template := &x509.Certificate{SerialNumber: big.NewInt(serial), NotBefore: life.From, NotAfter: life.Until}
+	template := &x509.Certificate{SerialNumber: big.NewInt(serial), NotBefore: validity.From, NotAfter: validity.Until}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &private.PublicKey, private)
 	if err != nil {
 		t.Fatal(err)
@@ -88,13 +88,13 @@ func TestRenewal(t *testing.T) {
 	dir := t.TempDir()
 	files := Files{Certificate: filepath.Join(dir, "cert"), Key: filepath.Join(dir, "key")}
 	now := time.Now()
-	issue(t, files, 1, Life{now.Add(-2 * time.Hour), now.Add(-time.Hour)})
+	issue(t, files, 1, Validity{now.Add(-2 * time.Hour), now.Add(-time.Hour)})
 	c, err := Open("nats", files)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var said bytes.Buffer
-	k := &keeper{Certificate: c, log: slog.New(slog.NewTextHandler(&said, nil))}
+	k := &reloader{Certificate: c, log: slog.New(slog.NewTextHandler(&said, nil))}
 	expect := func(serial int64, words string) {
 		t.Helper()
 		if got := shown(t, c.Config()); got != serial {
@@ -106,12 +106,12 @@ func TestRenewal(t *testing.T) {
 		said.Reset()
 	}
 	config := c.Config()
-	k.look(now)
+	k.check(now)
 	expect(1, "clients refuse the certificate")
-	k.look(now.Add(time.Hour))
+	k.check(now.Add(time.Hour))
 	expect(1, "") // it was said today
-	issue(t, files, 2, Life{now, now.Add(365 * testDay)})
-	k.look(now)
+	issue(t, files, 2, Validity{now, now.Add(365 * testDay)})
+	k.check(now)
 	expect(2, "was renewed")
 	if got := shown(t, config); got != 2 {
 		t.Errorf("a listener from before shows certificate %d", got)
@@ -119,12 +119,12 @@ func TestRenewal(t *testing.T) {
 	if err := os.WriteFile(files.Key, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	k.look(now)
+	k.check(now)
 	expect(2, "") // it may be in the middle of a replacement
-	k.look(now)
+	k.check(now)
 	expect(2, "cannot be used")
-	k.look(now)
+	k.check(now)
 	expect(2, "")
-	k.look(now.Add(340 * testDay))
+	k.check(now.Add(340 * testDay))
 	expect(2, "is to be renewed")
 }

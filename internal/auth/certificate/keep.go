@@ -9,31 +9,31 @@ import (
 )
 
 const (
-	lookEvery = 10 * time.Second
-	tellEvery = 24 * time.Hour // between repeats of the same warning
+	checkInterval = 10 * time.Second
+	warnInterval  = 24 * time.Hour // between repeats of the same warning
 )
 
 // reloader reloads and monitors one certificate.
-type keeper struct {
+type reloader struct {
 	*Certificate
 	log      *slog.Logger
-	told     string // the problem that was logged last
-	toldAt   time.Time
+	logged   string // the problem that was logged last
+	loggedAt time.Time
 	failures int // consecutive failed reloads, counted up to 2
 }
 
 // Watch reloads certificates whenever their files change, and logs their problems, until ctx ends. The first check runs
 // at once.
 func Keep(ctx context.Context, log *slog.Logger, all []*Certificate) error {
-	keepers := make([]*keeper, len(all))
+	reloaders := make([]*reloader, len(all))
 	for i, c := range all {
-		keepers[i] = &keeper{Certificate: c, log: log.With("listener", c.Listener)}
+		reloaders[i] = &reloader{Certificate: c, log: log.With("listener", c.Listener)}
 	}
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(checkInterval)
 	defer tick.Stop()
 	for {
-		for _, k := range keepers {
-			k.look(time.Now())
+		for _, r := range reloaders {
+			r.check(time.Now())
 		}
 		select {
 		case <-tick.C:
@@ -45,30 +45,30 @@ func Keep(ctx context.Context, log *slog.Logger, all []*Certificate) error {
 
 // check reloads the files. They may be read while they are being replaced, so an error is logged only if it persists at
 // the next check.
-func (k *keeper) look(now time.Time) {
-	changed, err := k.Reload()
+func (r *reloader) check(now time.Time) {
+	changed, err := r.Reload()
 	switch {
 	case err == nil:
-		k.failures = 0
-	case k.failures < 2:
-		if k.failures++; k.failures == 2 {
-			k.log.Error("the certificate's files changed and cannot be used: the one before is shown on", "error", err)
+		r.failures = 0
+	case r.failures < 2:
+		if r.failures++; r.failures == 2 {
+			r.log.Error("the certificate's files changed and cannot be used: the one before is shown on", "error", err)
 		}
 	}
 	if changed {
-		k.told = ""
-		k.log.Info("the certificate was renewed", "expires", k.Life().Until)
+		r.logged = ""
+		r.log.Info("the certificate was renewed", "expires", r.Life().Until)
 	}
-	ails, refused := k.Life().Ails(now)
-	if ails == "" || ails == k.told && now.Sub(k.toldAt) < tellEvery {
+	problem, refused := r.Life().Ails(now)
+	if problem == "" || problem == r.logged && now.Sub(r.loggedAt) < warnInterval {
 		return
 	}
-	k.told, k.toldAt = ails, now
+	r.logged, r.loggedAt = problem, now
 	if refused {
-		k.log.Error("clients refuse the certificate: replace its files, they are read again at once", "reason", ails)
+		r.log.Error("clients refuse the certificate: replace its files, they are read again at once", "reason", problem)
 		return
 	}
-	k.log.Warn("the certificate is to be renewed: replace its files, they are read again at once", "reason", ails)
+	r.log.Warn("the certificate is to be renewed: replace its files, they are read again at once", "reason", problem)
 }
 
 // Register exports metrics of when the certificates expire, and when they are due for renewal.

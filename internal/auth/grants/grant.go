@@ -55,7 +55,7 @@ func GreetingInbox(key string) string { return Inbox(key) + ".greeting" }
 
 // User binds a grant to a public key, and adds that key's inbox.
 func (g Grant) User(key string) User {
-	g.Subscribe = tidy(append(slices.Clone(g.Subscribe), Inbox(key)+".>"))
+	g.Subscribe = sortedSet(append(slices.Clone(g.Subscribe), Inbox(key)+".>"))
 	return User{Grant: g, Key: key}
 }
 
@@ -73,7 +73,7 @@ func Join(name string, grants ...Grant) Grant {
 			}
 		}
 	}
-	all.Publish, all.DenyPublish, all.Subscribe = tidy(all.Publish), tidy(all.DenyPublish), tidy(all.Subscribe)
+	all.Publish, all.DenyPublish, all.Subscribe = sortedSet(all.Publish), sortedSet(all.DenyPublish), sortedSet(all.Subscribe)
 	return all
 }
 
@@ -82,7 +82,7 @@ func (g Grant) allows(subject string) bool {
 	return slices.Contains(g.Publish, subject) && !slices.Contains(g.DenyPublish, subject)
 }
 
-func tidy(subjects []string) []string {
+func sortedSet(subjects []string) []string {
 	slices.Sort(subjects)
 	return slices.Compact(subjects)
 }

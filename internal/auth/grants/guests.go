@@ -15,31 +15,31 @@ import (
 // joinGrace is how long a token's user outlives the token's use. The reply to the join goes over that user's
 // connection, and may be lost and requested again. The user can do nothing else meanwhile, because the token admits no
 // other site.
-const joinedTime = 10 * time.Second
+const joinGrace = 10 * time.Second
 
 // formerPeerRetention is how long a former peer may still ask whether it is a peer. It applies to a peer that only
 // received, and so cannot be notified. A peer that ended the peering itself is removed once the reply is sent.
-const partingTime = 30 * 24 * time.Hour
+const formerPeerRetention = 30 * 24 * time.Hour
 
 // PeerUsers are the users admitted from outside: peers and the bearers of open tokens. It is a fold of the streams
 // POOLS and DIRECTORIES, which may interleave in any way.
 type Guests struct {
 	site        string
-	pools       map[string]*guestPool
+	pools       map[string]*poolUsers
 	directories map[events.DirectoryID]events.DirectoryName
 }
 
-type guestPool struct {
+type poolUsers struct {
 	removed bool // it has only former peers
 	shared  bool // its mirroring is on
-	tokens  map[string]guestToken
+	tokens  map[string]tokenUser
 	peers   map[string]events.PeerAdded
 	former  map[string]formerPeer
 }
 
 // newPoolUsers returns an empty pool that inherits the former peers of its predecessor, if there was one.
-func newGuestPool(before *guestPool) *guestPool {
-	p := &guestPool{tokens: map[string]guestToken{}, peers: map[string]events.PeerAdded{}, former: map[string]formerPeer{}}
+func newPoolUsers(before *poolUsers) *poolUsers {
+	p := &poolUsers{tokens: map[string]tokenUser{}, peers: map[string]events.PeerAdded{}, former: map[string]formerPeer{}}
 	if before != nil {
 		p.former = before.former
 	}
@@ -52,7 +52,7 @@ type formerPeer struct {
 	until events.Instant
 }
 
-type guestToken struct {
+type tokenUser struct {
 	key     string
 	expires events.Instant
 	bearer  string
@@ -62,7 +62,7 @@ type guestToken struct {
 
 // NewPeerUsers returns the fold of empty streams.
 func NewGuests(site string) *Guests {
-	return &Guests{site: site, pools: map[string]*guestPool{}, directories: map[events.DirectoryID]events.DirectoryName{}}
+	return &Guests{site: site, pools: map[string]*poolUsers{}, directories: map[events.DirectoryID]events.DirectoryName{}}
 }
 
 // Evolve applies one fact. A fact that is inconsistent, or names no valid key, changes nothing.
@@ -70,14 +70,14 @@ func (g *Guests) Evolve(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.PoolCreated:
 		if was := g.pools[f.Pool]; events.CheckName(f.Pool) == nil && (was == nil || was.removed) {
-			g.pools[f.Pool] = newGuestPool(was)
+			g.pools[f.Pool] = newPoolUsers(was)
 		}
 	case *events.PoolRemoved:
 		if was := g.pools[f.Pool]; was != nil {
 			for peer := range was.peers {
-				was.parted(&events.PeerRemoved{Pool: f.Pool, Peer: peer, At: f.At})
+				was.removePeer(&events.PeerRemoved{Pool: f.Pool, Peer: peer, At: f.At})
 			}
-			g.pools[f.Pool] = newGuestPool(was)
+			g.pools[f.Pool] = newPoolUsers(was)
 			g.pools[f.Pool].removed = true
 		}
 	case *events.DirectoryCreated:
@@ -92,30 +92,30 @@ func (g *Guests) Evolve(fact events.Fact) {
 }
 
 func (g *Guests) evolvePeers(fact events.Fact) {
-	change := func(pool string, f func(*guestPool)) {
+	change := func(pool string, f func(*poolUsers)) {
 		if p := g.pools[pool]; p != nil && !p.removed {
 			f(p)
 		}
 	}
 	switch f := fact.(type) {
 	case *events.MirrorEnabled:
-		change(f.Pool, func(p *guestPool) { p.shared = true })
+		change(f.Pool, func(p *poolUsers) { p.shared = true })
 	case *events.MirrorDisabled:
-		change(f.Pool, func(p *guestPool) { p.shared = false })
+		change(f.Pool, func(p *poolUsers) { p.shared = false })
 	case *events.TokenCreated:
-		change(f.Pool, func(p *guestPool) { p.tokens[f.Token] = guestToken{key: f.Key, expires: f.Expires} })
+		change(f.Pool, func(p *poolUsers) { p.tokens[f.Token] = tokenUser{key: f.Key, expires: f.Expires} })
 	case *events.PeerAdded:
-		change(f.Pool, func(p *guestPool) { p.added(f) })
+		change(f.Pool, func(p *poolUsers) { p.addPeer(f) })
 	case *events.PeerRemoved:
-		change(f.Pool, func(p *guestPool) { p.parted(f) })
+		change(f.Pool, func(p *poolUsers) { p.removePeer(f) })
 	case *events.PeerRemovalTold:
 		if p := g.pools[f.Pool]; p != nil {
-			p.told(f)
+			p.removalReported(f)
 		}
 	}
 }
 
-func (p *guestPool) added(f *events.PeerAdded) {
+func (p *poolUsers) addPeer(f *events.PeerAdded) {
 	p.peers[f.Peer] = *f
 	delete(p.former, f.Peer)
 	if t, ok := p.tokens[f.Token]; ok && t.bearer == "" {
@@ -124,13 +124,13 @@ func (p *guestPool) added(f *events.PeerAdded) {
 	}
 }
 
-func (p *guestPool) parted(f *events.PeerRemoved) {
+func (p *poolUsers) removePeer(f *events.PeerRemoved) {
 	switch was := p.peers[f.Peer]; {
 	case !nkeys.IsValidPublicUserKey(was.Key):
 	case f.ByPeer:
-		p.former[f.Peer] = formerPeer{was.Key, f.At + events.Instant(joinedTime)}
+		p.former[f.Peer] = formerPeer{was.Key, f.At + events.Instant(joinGrace)}
 	case was.Direction == events.SendOnly:
-		p.former[f.Peer] = formerPeer{was.Key, f.At + events.Instant(partingTime)}
+		p.former[f.Peer] = formerPeer{was.Key, f.At + events.Instant(formerPeerRetention)}
 	}
 	delete(p.peers, f.Peer)
 	for id, t := range p.tokens {
@@ -142,33 +142,33 @@ func (p *guestPool) parted(f *events.PeerRemoved) {
 }
 
 // removalReported shortens a former peer's access to the time needed to deliver the reply that reports its removal.
-func (p *guestPool) told(f *events.PeerRemovalTold) {
+func (p *poolUsers) removalReported(f *events.PeerRemovalTold) {
 	if was, ok := p.former[f.Peer]; ok {
-		p.former[f.Peer] = formerPeer{was.key, min(was.until, f.At+events.Instant(joinedTime))}
+		p.former[f.Peer] = formerPeer{was.key, min(was.until, f.At+events.Instant(joinGrace))}
 	}
 }
 
 // until returns when the token's user expires, or zero if it is permanently gone.
-func (t guestToken) until() events.Instant {
+func (t tokenUser) until() events.Instant {
 	switch {
 	case t.void || !nkeys.IsValidPublicUserKey(t.key):
 		return 0
 	case t.bearer != "":
-		return min(t.expires, t.used+events.Instant(joinedTime))
+		return min(t.expires, t.used+events.Instant(joinGrace))
 	}
 	return t.expires
 }
 
 // keyGrants collects the grants of one key.
-type guest struct {
-	grants    []Grant // as a peer, or the bearer of a token
-	greetings []Grant // as a peer, or a former one
-	parts     map[string]Grant
+type keyGrants struct {
+	grants []Grant // as a peer, or the bearer of a token
+	hellos []Grant // as a peer, or a former one
+	parts  map[string]Grant
 }
 
 // user joins the grants.
-func (g *guest) user(key string) User {
-	all := slices.Concat(g.grants, g.greetings)
+func (g *keyGrants) user(key string) User {
+	all := slices.Concat(g.grants, g.hellos)
 	slices.SortFunc(all, func(a, b Grant) int { return cmp.Compare(a.Name, b.Name) })
 	joined := Join(all[0].Name, all...)
 	if len(g.grants) == 0 {
@@ -177,21 +177,21 @@ func (g *guest) user(key string) User {
 	}
 	u := joined.User(key)
 	if u.Parts = g.parts; u.Parts != nil {
-		u.Parts[anyPart] = Join(u.Parts[anyPart].Name, append(slices.Clone(g.greetings), u.Parts[anyPart])...)
+		u.Parts[anyPart] = Join(u.Parts[anyPart].Name, append(slices.Clone(g.hellos), u.Parts[anyPart])...)
 	}
 	return u
 }
 
 // Users returns the users admitted at a time, sorted by key. next is when that set changes by expiry, or zero.
 func (g *Guests) Users(now events.Instant) (users []User, next events.Instant) {
-	in := map[string]*guest{}
-	of := func(key string) *guest {
+	in := map[string]*keyGrants{}
+	of := func(key string) *keyGrants {
 		if in[key] == nil {
-			in[key] = &guest{}
+			in[key] = &keyGrants{}
 		}
 		return in[key]
 	}
-	lets := func(until events.Instant) bool {
+	admits := func(until events.Instant) bool {
 		if until > now && (next == 0 || until < next) {
 			next = until
 		}
@@ -200,21 +200,21 @@ func (g *Guests) Users(now events.Instant) (users []User, next events.Instant) {
 	for name, p := range g.pools {
 		for _, peer := range p.peers {
 			if nkeys.IsValidPublicUserKey(peer.Key) && peer.Direction != events.ReceiveOnly {
-				who := of(peer.Key)
-				who.grants, who.greetings = append(who.grants, g.peer(name, p)), append(who.greetings, greeting(name))
-				who.parts = g.parts(who.parts, peer.Key, name, p)
+				user := of(peer.Key)
+				user.grants, user.hellos = append(user.grants, g.peer(name, p)), append(user.hellos, hello(name))
+				user.parts = g.parts(user.parts, peer.Key, name, p)
 			}
 		}
 		for _, t := range p.tokens {
-			if lets(t.until()) {
-				who := of(t.key)
-				who.grants = append(who.grants, Joining(g.site, name))
+			if admits(t.until()) {
+				user := of(t.key)
+				user.grants = append(user.grants, Joining(g.site, name))
 			}
 		}
 		for _, f := range p.former {
-			if lets(f.until) {
-				who := of(f.key)
-				who.greetings = append(who.greetings, greeting(name))
+			if admits(f.until) {
+				user := of(f.key)
+				user.hellos = append(user.hellos, hello(name))
 			}
 		}
 	}
@@ -242,7 +242,7 @@ func (g *Guests) List(now events.Instant) []api.Guest {
 }
 
 // parts adds a peer's grant for each single directory of a pool.
-func (g *Guests) parts(parts map[string]Grant, key, pool string, p *guestPool) map[string]Grant {
+func (g *Guests) parts(parts map[string]Grant, key, pool string, p *poolUsers) map[string]Grant {
 	if parts == nil {
 		parts = map[string]Grant{}
 	}
@@ -256,7 +256,7 @@ func (g *Guests) parts(parts map[string]Grant, key, pool string, p *guestPool) m
 }
 
 // peer returns the grant of a pool's peers.
-func (g *Guests) peer(pool string, p *guestPool) Grant {
+func (g *Guests) peer(pool string, p *poolUsers) Grant {
 	var directories []Directory
 	for id, name := range g.directories {
 		if name.Pool == pool {
@@ -268,9 +268,9 @@ func (g *Guests) peer(pool string, p *guestPool) Grant {
 
 // share returns the grant of a pool's peers for some directories. While the pool is not mirrored they may send queries,
 // whose replies report that, but may copy and read nothing.
-func (g *Guests) share(pool string, p *guestPool, directories []Directory) Grant {
+func (g *Guests) share(pool string, p *poolUsers, directories []Directory) Grant {
 	if !p.shared {
-		return asking(pool, directories)
+		return peerQueries(pool, directories)
 	}
 	return Peer(g.site, pool, directories...)
 }

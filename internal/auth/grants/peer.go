@@ -18,34 +18,34 @@ type Directory struct {
 // It publishes into no stream, and reports its position to the directory's host. So whatever it has the server deliver
 // to a subject of its choice, as a reply or to a consumer, was written by a service of this site for another purpose.
 func Peer(_, pool string, directories ...Directory) Grant {
-	g := asking(pool, directories)
+	g := peerQueries(pool, directories)
 	for _, d := range directories {
-		g.Publish = append(g.Publish, heed(events.JournalStream(d.Name, d.ID))...)
+		g.Publish = append(g.Publish, restrictedRead(events.JournalStream(d.Name, d.ID))...)
 		for _, request := range copyRequests() {
 			g.Publish = append(g.Publish, api.HostSubject(d.ID, request))
 		}
 		g.Subscribe = append(g.Subscribe, events.HeadSubject(d.ID), events.ElectedSubject(events.JournalStream(d.Name, d.ID)))
 	}
-	g.Publish, g.Subscribe = tidy(append(g.Publish, rpc.PaceSubjects)), tidy(g.Subscribe)
+	g.Publish, g.Subscribe = sortedSet(append(g.Publish, rpc.PaceSubjects)), sortedSet(g.Subscribe)
 	return g
 }
 
 // peerQueries returns the grant for the queries that a peer sends before it copies anything. Their replies explain a
 // refusal.
-func asking(pool string, directories []Directory) Grant {
+func peerQueries(pool string, directories []Directory) Grant {
 	g := Grant{Name: "peer of pool " + pool, Publish: []string{api.SharedResolve(pool), api.SharedList(pool)}}
 	for _, d := range directories {
 		for _, request := range []string{api.DirectoryStatus, api.HistoryRead, api.SyncBegin, api.SyncCheck} {
 			g.Publish = append(g.Publish, api.HostSubject(d.ID, request))
 		}
 	}
-	g.Publish = tidy(g.Publish)
+	g.Publish = sortedSet(g.Publish)
 	return g
 }
 
 // hello returns the grant for the messages between sites that share a pool, or once did. Each request proves its
 // sender; see package peers.
-func greeting(pool string) Grant {
+func hello(pool string) Grant {
 	return Grant{Name: "peer of pool " + pool, Publish: []string{api.SharedGreet(pool), api.SharedLeave(pool)}}
 }
 

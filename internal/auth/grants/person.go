@@ -27,7 +27,7 @@ func Operator(string) Grant {
 func Monitor(string) Grant {
 	return Grant{
 		Name:      "monitor",
-		Publish:   append(reports(), rpc.PaceSubjects),
+		Publish:   append(readOnlyRequests(), rpc.PaceSubjects),
 		Subscribe: []string{events.HeadsSubject, events.HeartbeatSubjects("*"), events.LifecyclesSubject},
 	}
 }
@@ -36,7 +36,7 @@ func Monitor(string) Grant {
 // usersync). It reads the peers of each pool, and publishes no fact.
 func Gate(string) Grant {
 	return Grant{
-		Name: "gate", Publish: each(heed, events.StreamPools, events.StreamDirectories),
+		Name: "gate", Publish: each(restrictedRead, events.StreamPools, events.StreamDirectories),
 		Subscribe: []string{events.ElectedSubject(events.StreamPools), events.ElectedSubject(events.StreamDirectories)},
 	}
 }

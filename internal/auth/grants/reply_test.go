@@ -26,7 +26,7 @@ var besides = []string{
 func TestNoReplyIsACommand(t *testing.T) {
 	t.Parallel()
 	journal := "JOURNAL_vms_prod_" + mine
-	for _, who := range []struct {
+	for _, user := range []struct {
 		grant  grants.Grant
 		stream string
 	}{
@@ -34,7 +34,7 @@ func TestNoReplyIsACommand(t *testing.T) {
 		{grants.Monitor("east"), "POOLS"},
 		{grants.Gate("east"), "DIRECTORIES"},
 	} {
-		t.Run(who.grant.Name, func(t *testing.T) {
+		t.Run(user.grant.Name, func(t *testing.T) {
 			t.Parallel()
 			key, err := keys.New()
 			if err != nil {
@@ -42,7 +42,7 @@ func TestNoReplyIsACommand(t *testing.T) {
 			}
 			s, err := natsd.Start(t.Context(), natsd.Config{
 				Name: "east", Dir: t.TempDir(), Listen: "127.0.0.1:0", Sync: natsd.SyncNever, Auth: true,
-				Users: []grants.User{who.grant.User(key.Public())}, Log: slog.New(slog.DiscardHandler),
+				Users: []grants.User{user.grant.User(key.Public())}, Log: slog.New(slog.DiscardHandler),
 			})
 			if err != nil {
 				t.Fatal(err)
@@ -51,7 +51,7 @@ func TestNoReplyIsACommand(t *testing.T) {
 			js := filled(t, s, journal, "POOLS", "DIRECTORIES")
 			v := visit(t, s.URL(), key)
 			for _, reply := range besides {
-				hostile(v, who.grant, who.stream, key, reply)
+				hostile(v, user.grant, user.stream, key, reply)
 			}
 			// Deliveries and their heartbeats go on after what was sent is done.
 			for until := time.Now().Add(time.Second); !t.Failed() && time.Now().Before(until); {

@@ -25,9 +25,9 @@ func Services() []string { return []string{Journal, Replayer, Policy, Notifier} 
 func Service(site, service string) Grant {
 	switch service {
 	case Journal:
-		return Join(service, process(), holder(site, service), cloning())
+		return Join(service, process(), hosting(site, service), cloning())
 	case Replayer:
-		return Join(service, process(), holder(site, service), copying())
+		return Join(service, process(), hosting(site, service), copying())
 	case Policy:
 		return Join(service, process(), policy())
 	case Notifier:
@@ -61,7 +61,7 @@ func process() Grant {
 }
 
 // hosting returns the grant of a service that hosts directories.
-func holder(site, service string) Grant {
+func hosting(site, service string) Grant {
 	closed := []string{events.StreamNotifications, events.StreamDeliveries}
 	return Grant{
 		Publish: slices.Concat(
@@ -79,7 +79,7 @@ func holder(site, service string) Grant {
 			},
 		),
 		// A host never publishes a fence.
-		DenyPublish: slices.Concat(each(alter, siteStreams()...), each(readOnly, closed...),
+		DenyPublish: slices.Concat(each(alter, siteStreams()...), each(readBeyondInfo, closed...),
 			// A host reads only the newest message of an event, to check whether it was emitted.
 			follow(events.StreamLifecycle),
 			[]string{events.FenceSubject("*")}),
@@ -87,7 +87,7 @@ func holder(site, service string) Grant {
 			events.HeartbeatSubjects("*"), // a starting node listens for a duplicate of itself
 			events.RollCallSubject,
 			events.ControlSubjects(service),
-			api.HolderSubjects, api.ReportSubjects(service),
+			api.HostSubjects, api.ReportSubjects(service),
 			rpc.PaceSubjects,
 		},
 	}
@@ -107,7 +107,7 @@ func copying() Grant {
 }
 
 // readBeyondInfo is [read] without the stream's info, which every process needs to check that the stream exists.
-func readOnly(stream string) []string {
+func readBeyondInfo(stream string) []string {
 	return slices.DeleteFunc(read(stream), func(s string) bool { return s == jsAPI+"STREAM.INFO."+stream })
 }
 
@@ -115,7 +115,7 @@ func policy() Grant {
 	return Grant{
 		Publish: slices.Concat(
 			each(read, events.StreamPools, events.StreamDirectories, events.StreamInstances, events.StreamNotifications, events.StreamPositions),
-			look(events.StreamLifecycle),
+			inspect(events.StreamLifecycle),
 			[]string{
 				events.PoolsSubject, events.DirectoriesSubject, events.NotifySubject, events.LifecyclesSubject,
 				api.HostSubject("*", api.DirectoryStatus), api.ReportSubjects(events.ServiceReplayer),
@@ -133,7 +133,7 @@ func notifier() Grant {
 	return Grant{
 		Publish: slices.Concat(
 			each(read, siteStreams()...),
-			reports(),
+			readOnlyRequests(),
 			[]string{
 				events.InstancesSubject, events.AckSubject, events.LifecyclesSubject, events.DeliveriesSubject,
 				events.ControlSubjects("*"), events.LeasesSubject,
@@ -146,7 +146,7 @@ func notifier() Grant {
 }
 
 // readOnlyRequests returns the requests that change nothing.
-func reports() []string {
+func readOnlyRequests() []string {
 	all := []string{
 		api.SiteInfo, api.PoolList, api.PeerList, api.PeerContacts, api.DirectoryList, api.DirectoryResolve, api.DirectorySummary,
 		api.ServerList, api.MirrorPeers, api.MirrorAvailable, api.ReportSubjectsAll, api.Certificates, api.GuestsCompare, api.WebhookList, api.WebhookDead,

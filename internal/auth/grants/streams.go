@@ -9,7 +9,7 @@ const anyStream = "*"
 
 // read lets a user read a stream from any position, and follow it.
 func read(stream string) []string {
-	return append(look(stream), follow(stream)...)
+	return append(inspect(stream), follow(stream)...)
 }
 
 // follow lets a user have the server deliver a stream.
@@ -29,7 +29,7 @@ func follow(stream string) []string {
 }
 
 // inspect lets a user request a stream's info and single messages.
-func look(stream string) []string {
+func inspect(stream string) []string {
 	return []string{
 		jsAPI + "STREAM.INFO." + stream,
 		// Not DIRECT.GET, whose reply may be empty; see restrictedRead.
@@ -41,8 +41,8 @@ func look(stream string) []string {
 // nor acknowledge. The server answers both with empty messages, to any reply subject that the user names, and an empty
 // message at the right subject deletes a stream. All replies to the requests granted here are JSON. A push delivery
 // goes only to a subject with a subscriber to exactly that subject, which no command of the server has.
-func heed(stream string) []string {
-	return append(look(stream),
+func restrictedRead(stream string) []string {
+	return append(inspect(stream),
 		jsAPI+"CONSUMER.CREATE."+stream+".>",
 		jsAPI+"CONSUMER.INFO."+stream+".*",
 		jsAPI+"CONSUMER.DELETE."+stream+".*",

@@ -3,7 +3,7 @@ package api
 import "tidemark/events"
 
 // Quarantine describes an image that a copy has quarantined, because an entry for it can never be applied there.
-type Aside struct {
+type Quarantine struct {
 	Image string `json:"image"`
 	// From is the first entry that the image lacks there. The image shows the state before that entry.
 	From  events.Position `json:"from"`
@@ -23,7 +23,7 @@ type Unreadable struct {
 
 // Damage lists what cannot be written to or read from a copy's files.
 type Damage struct {
-	Aside []Aside `json:"images_aside,omitempty"`
+	Aside []Quarantine `json:"images_aside,omitempty"`
 	// Unreadable are the first ranges that could not be read at the last attempt.
 	Unreadable []Unreadable `json:"unreadable,omitempty"`
 	// ReadErrors counts reads of the copy's files that have failed since it was opened.

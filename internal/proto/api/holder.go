@@ -70,7 +70,7 @@ const (
 )
 
 // HostSubjects matches every request about a directory.
-const HolderSubjects = "tidemark.api.holder.>"
+const HostSubjects = "tidemark.api.holder.>"
 
 // SeatSubject returns the subject of a request to the host of one seat. Hosts that shared a subject would get each
 // other's requests.
@@ -117,7 +117,7 @@ type Image struct {
 	// ConflictOf is the original name of a conflict image: one from a copy that a resync replaced, or with refused writes.
 	ConflictOf string `json:"conflict_of,omitempty"`
 	// Quarantine is set for an image that is quarantined here.
-	Aside *Aside `json:"aside,omitempty"`
+	Aside *Quarantine `json:"aside,omitempty"`
 }
 
 // ImageRequest names an image of the directory.
@@ -177,7 +177,7 @@ type Status struct {
 	Durability string        `json:"durability"`
 	Progress   *rpc.Progress `json:"progress,omitempty"` // of a first sync or resync
 	Jobs       []Job         `json:"jobs,omitempty"`     // that are not concluded
-	Past       *Past         `json:"past,omitempty"`     // as of the last check; nil if no history is retained
+	Retained   *Past         `json:"past,omitempty"`     // as of the last check; nil if no history is retained
 	// Split is set while this history and another site's have diverged, or the other site is primary too.
 	Split *Split `json:"split,omitempty"`
 	// Failures and Recoveries count, at a follower, how often following failed permanently and how often it resumed, since

@@ -85,7 +85,7 @@ type JournalSettings struct {
 func JournalSettingsOf(f events.JournalConfigured) JournalSettings {
 	s := JournalSettings{
 		Directory: f.Directory, At: f.At,
-		LimitBytes: set(f.LimitBytes), LagBytes: set(f.LagBytes), FlushBytes: set(f.FlushBytes), FlushEntries: set(f.FlushEntries),
+		LimitBytes: setting(f.LimitBytes), LagBytes: setting(f.LagBytes), FlushBytes: setting(f.FlushBytes), FlushEntries: setting(f.FlushEntries),
 		LagSeconds: seconds(f.LagAge), FlushSeconds: seconds(f.FlushAge),
 	}
 	if f.WritethroughUntilFlush != 0 {
@@ -100,7 +100,7 @@ func JournalSettingsOf(f events.JournalConfigured) JournalSettings {
 }
 
 // setting returns a setting's value: nil if it is unset, and 0 if it is disabled.
-func set(v int64) *int64 {
+func setting(v int64) *int64 {
 	if v == 0 {
 		return nil
 	}
@@ -109,7 +109,7 @@ func set(v int64) *int64 {
 }
 
 func seconds(d time.Duration) *float64 {
-	v := set(int64(d))
+	v := setting(int64(d))
 	if v == nil {
 		return nil
 	}

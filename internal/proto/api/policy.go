@@ -46,7 +46,7 @@ const (
 const (
 	sharedResolve = "resolve" // DirectoryName -> Directory
 	sharedList    = "list"    // PoolFilter -> []Directory
-	sharedGreet   = "greet"   // Greeting -> GreetingReply
+	sharedHello   = "greet"   // Greeting -> GreetingReply
 	sharedLeave   = "leave"   // Leave -> Nothing
 )
 
@@ -65,7 +65,7 @@ func ResolveAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, name e
 func SharedList(pool string) string { return shared(events.Token(pool), sharedList) }
 
 // SharedHello returns the subject at which a peer announces its current address.
-func SharedGreet(pool string) string { return shared(events.Token(pool), sharedGreet) }
+func SharedGreet(pool string) string { return shared(events.Token(pool), sharedHello) }
 
 // SharedLeave returns the subject at which a site announces that it is no longer a peer of a pool.
 func SharedLeave(pool string) string { return shared(events.Token(pool), sharedLeave) }
@@ -74,7 +74,7 @@ func SharedLeave(pool string) string { return shared(events.Token(pool), sharedL
 const (
 	SharedResolves = "tidemark.api.shared.*." + sharedResolve
 	SharedLists    = "tidemark.api.shared.*." + sharedList
-	SharedGreets   = "tidemark.api.shared.*." + sharedGreet
+	SharedGreets   = "tidemark.api.shared.*." + sharedHello
 	SharedLeaves   = "tidemark.api.shared.*." + sharedLeave
 )
 

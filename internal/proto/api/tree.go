@@ -14,16 +14,16 @@ const (
 )
 
 // treeSuffix follows a directory's name to denote it and everything below it.
-const treeEnding = "/..."
+const treeSuffix = "/..."
 
 // TreeName names the tree at a path.
 func TreeName(at events.DirectoryName) string {
-	return strings.TrimSuffix(at.String(), "/") + treeEnding
+	return strings.TrimSuffix(at.String(), "/") + treeSuffix
 }
 
 // CutTree removes the tree suffix from user input, and reports whether it was there. A directory that is itself named
 // "..." is written with a trailing slash.
-func CutTree(text string) (at string, tree bool) { return strings.CutSuffix(text, treeEnding) }
+func CutTree(text string) (at string, tree bool) { return strings.CutSuffix(text, treeSuffix) }
 
 // Tree is a path at and below which this site follows every directory of its peers.
 type Tree struct {

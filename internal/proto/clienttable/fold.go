@@ -21,13 +21,13 @@ func (t *Table) Fold(e *events.Entry, position events.Position) {
 	switch event := e.Event.(type) {
 	case events.OperationStarted:
 		if c != nil {
-			c.Begun = begun(e, event.Intent, position)
+			c.Begun = startedOperation(e, event.Intent, position)
 		}
 	case events.OperationFinished:
 		t.finish(event, position, Outcome{Version: version, Before: e.Before})
 	default:
 		if c != nil {
-			c.carriedOut(e.Request, position, Outcome{Version: version, Before: e.Before})
+			c.executed(e.Request, position, Outcome{Version: version, Before: e.Before})
 		}
 		if e.Notice != nil {
 			t.notice(e.Notice, version, e.Request.Client != 0)
@@ -35,7 +35,7 @@ func (t *Table) Fold(e *events.Entry, position events.Position) {
 	}
 }
 
-func begun(e *events.Entry, intent events.Event, position events.Position) *Operation {
+func startedOperation(e *events.Entry, intent events.Event, position events.Position) *Operation {
 	o := &Operation{Started: position, Version: e.Version, Request: e.Request}
 	if created, ok := intent.(events.ImageCreated); ok {
 		o.Made = created.Image
@@ -56,27 +56,27 @@ func (t *Table) finish(e events.OperationFinished, position events.Position, out
 			return
 		}
 		outcome.Made, c.Evicted = o.Made, c.Evicted && outcome.Version < c.EvictedAt
-		c.carriedOut(o.Request, position, outcome)
+		c.executed(o.Request, position, outcome)
 		if o.Orphan != 0 {
 			t.Orphans = append(t.Orphans, o.Orphan)
 		}
 	}
 }
 
-func (c *Client) carriedOut(request events.Request, position events.Position, o Outcome) {
-	heard := max(0, len(c.Outcomes)+1-OutcomesMax)
-	for heard < len(c.Outcomes) && c.Outcomes[heard].Number <= request.Answered {
-		heard++
+func (c *Client) executed(request events.Request, position events.Position, o Outcome) {
+	received := max(0, len(c.Outcomes)+1-OutcomesMax)
+	for received < len(c.Outcomes) && c.Outcomes[received].Number <= request.Answered {
+		received++
 	}
 	o.Number, o.Refused, o.Before = request.Number, request.Refused, slices.Clone(o.Before) // Before aliases the message
-	c.Last, c.Position, c.Outcomes = request.Number, position, append(c.Outcomes[heard:], o)
+	c.Last, c.Position, c.Outcomes = request.Number, position, append(c.Outcomes[received:], o)
 	if request.Refused {
 		c.Refused++
 	}
 }
 
 // notice applies a notice. requested is set if it is a client's request.
-func (t *Table) notice(n *events.Notice, version events.Position, asked bool) {
+func (t *Table) notice(n *events.Notice, version events.Position, requested bool) {
 	switch n.What {
 	case events.RecoveryBegan, events.RecoveryEnded:
 		t.Recovering = n.What == events.RecoveryBegan
@@ -96,12 +96,12 @@ func (t *Table) notice(n *events.Notice, version events.Position, asked bool) {
 		delete(t.Clients, n.Client)
 	default:
 		if c := t.Clients[n.Client]; c != nil {
-			c.notice(n, version, asked)
+			c.notice(n, version, requested)
 		}
 	}
 }
 
-func (c *Client) notice(n *events.Notice, version events.Position, asked bool) {
+func (c *Client) notice(n *events.Notice, version events.Position, requested bool) {
 	switch n.What {
 	case events.ClientMissed:
 		c.Gap = n.Gap
@@ -116,8 +116,8 @@ func (c *Client) notice(n *events.Notice, version events.Position, asked bool) {
 			c.Holds[i].Spoiled = c.Holds[i].Spoiled || c.Holds[i].Subject == Subject{n.Image, n.Snapshot}
 		}
 	case events.ImageHeld:
-		c.hold(Hold{Subject: Subject{n.Image, n.Snapshot}, Mode: n.Mode, Since: version, HandedOver: !asked && n.Mode == events.Reserving})
-		c.Evicted = c.Evicted && (!asked || version < c.EvictedAt || n.Mode == events.Unheld)
+		c.hold(Hold{Subject: Subject{n.Image, n.Snapshot}, Mode: n.Mode, Since: version, HandedOver: !requested && n.Mode == events.Reserving})
+		c.Evicted = c.Evicted && (!requested || version < c.EvictedAt || n.Mode == events.Unheld)
 	default:
 	}
 }

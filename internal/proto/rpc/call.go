@@ -15,7 +15,7 @@ import (
 )
 
 // quietTimeout is how long [CallEach] waits for a further reply.
-const quietTime = 100 * time.Millisecond
+const quietTimeout = 100 * time.Millisecond
 
 // ErrTaken is wrapped in the error of [CallTaken] if a member got the go-ahead but did not reply in time. It may still
 // have executed the request. Without ErrTaken nothing was executed.
@@ -34,28 +34,28 @@ func CallReading[Reply any](ctx context.Context, nc *nats.Conn, subject string, 
 
 // CallTaken is [Call] for a request that several members may serve, of which some may hang.
 func CallTaken[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
-	return call[Reply](ctx, nc, subject, request, callOptions{terms: terms{termTake}, command: true})
+	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionTake}, command: true})
 }
 
 // CallParts is [CallTaken] for a query whose answer may be larger than a message.
 func CallParts[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
-	return call[Reply](ctx, nc, subject, request, callOptions{terms: terms{termTake, termParts}})
+	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionTake, optionParts}})
 }
 
 // CallLong is [Call] for a request of [OnLong]. It waits as long as the service sends progress, which it passes to
 // onProgress. It returns [fault.Timeout] if no frame arrives within silence.
-func CallLong[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, silence time.Duration, tell func(Progress)) (Reply, error) {
-	return call[Reply](ctx, nc, subject, request, callOptions{terms: terms{termProgress}, silence: silence, tell: tell})
+func CallLong[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, silence time.Duration, onProgress func(Progress)) (Reply, error) {
+	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionProgress}, silence: silence, onProgress: onProgress})
 }
 
 // callOptions are the differences between the kinds of call.
 type callOptions struct {
-	terms   terms
+	options options
 	header  nats.Header // of a plain request
 	command bool        // the request may change something: see [ErrTaken]
 	// With optionProgress, silence bounds the wait for each frame, and onProgress receives the progress.
-	silence time.Duration
-	tell    func(Progress)
+	silence    time.Duration
+	onProgress func(Progress)
 }
 
 func call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, o callOptions) (Reply, error) {
@@ -66,7 +66,7 @@ func call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request
 	if err != nil {
 		return none, err
 	}
-	answer, err := ask(ctx, nc, subject, body, o)
+	answer, err := roundTrip(ctx, nc, subject, body, o)
 	if err != nil {
 		return none, unanswered(ctx, nc, subject, body, err)
 	}
@@ -74,8 +74,8 @@ func call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request
 }
 
 // roundTrip sends a request and returns the whole answer.
-func ask(ctx context.Context, nc *nats.Conn, subject string, body []byte, o callOptions) ([]byte, error) {
-	if len(o.terms) == 0 {
+func roundTrip(ctx context.Context, nc *nats.Conn, subject string, body []byte, o callOptions) ([]byte, error) {
+	if len(o.options) == 0 {
 		// One message comes back, so the connection's shared inbox will do. That saves a
 		// subscription, and [Caller] depends on it.
 		msg, err := nc.RequestMsgWithContext(ctx, &nats.Msg{Subject: subject, Header: o.header, Data: body})
@@ -84,7 +84,7 @@ func ask(ctx context.Context, nc *nats.Conn, subject string, body []byte, o call
 		}
 		return msg.Data, nil
 	}
-	x, err := openExchange(nc, subject, body, o.terms)
+	x, err := openExchange(nc, subject, body, o.options)
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +98,7 @@ func ask(ctx context.Context, nc *nats.Conn, subject string, body []byte, o call
 
 // collect reads an exchange to its end and joins the pieces of the answer.
 func collect(ctx context.Context, x *exchange, o callOptions) (answer []byte, err error) {
-	long := o.terms.has(termProgress)
+	long := o.options.has(optionProgress)
 	for {
 		var f frame
 		if long {
@@ -114,7 +114,7 @@ func collect(ctx context.Context, x *exchange, o callOptions) (answer []byte, er
 			if err := json.Unmarshal(f.data, &p); err != nil {
 				return nil, malformed(x.request.Subject, err)
 			}
-			o.tell(p)
+			o.onProgress(p)
 		case f.kind == framePart:
 			answer = append(answer, f.data...)
 		case f.kind == frameEnd:
@@ -142,7 +142,7 @@ func CallEach[Reply any](ctx context.Context, nc *nats.Conn, subject string, req
 		return nil, unanswered(ctx, nc, subject, body, err)
 	}
 	var all []Reply
-	for ; err == nil; end, err = x.nextWithin(ctx, quietTime) {
+	for ; err == nil; end, err = x.nextWithin(ctx, quietTimeout) {
 		reply, err := decodeAnswer[Reply](subject, end.data)
 		if err != nil {
 			return all, err

@@ -18,7 +18,7 @@ type Refusal struct {
 func (r *Refusal) err() error { return &fault.Error{Code: r.Code, Message: r.Message} }
 
 // errorAnswer is the answer to a request that failed.
-type refused struct {
+type errorAnswer struct {
 	Error *Refusal `json:"error"`
 }
 
@@ -54,7 +54,7 @@ func encodeAnswer(reply any, err error) []byte {
 			return out
 		}
 	}
-	out, _ := json.Marshal(refused{&Refusal{fault.CodeOf(err), err.Error()}}) // strings always encode
+	out, _ := json.Marshal(errorAnswer{&Refusal{fault.CodeOf(err), err.Error()}}) // strings always encode
 	return out
 }
 
@@ -85,7 +85,7 @@ func malformed(subject string, err error) error {
 
 // AnsweredError returns the error that a message of a series encodes, or nil if the message is not an error.
 func AnsweredError(msg []byte) error {
-	var answer refused
+	var answer errorAnswer
 	if len(msg) == 0 || msg[0] != '{' || json.Unmarshal(msg, &answer) != nil || answer.Error == nil {
 		return nil //nolint:nilerr // what does not decode is no error message
 	}

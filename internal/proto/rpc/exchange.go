@@ -16,22 +16,22 @@ const remindInterval = time.Second
 type exchange struct {
 	nc      *nats.Conn
 	request *nats.Msg
-	terms   terms
+	options options
 	inbox   *nats.Subscription
 	begun   bool   // a member got the go-ahead, or has executed the request without one
 	pace    string // where that member waits for control messages; empty if it does not
 }
 
 // openExchange sends a request. It states the options in both formats, since a member of any release may get it.
-func openExchange(nc *nats.Conn, subject string, body []byte, t terms) (*exchange, error) {
+func openExchange(nc *nats.Conn, subject string, body []byte, t options) (*exchange, error) {
 	inbox, err := nc.SubscribeSync(nc.NewInbox())
 	if err != nil {
 		return nil, err
 	}
 	request := &nats.Msg{Subject: subject, Reply: inbox.Subject, Header: nats.Header{}, Data: body}
 	t.announce(request.Header)
-	setLegacyTerms(request.Header, t)
-	x := &exchange{nc: nc, request: request, terms: t, inbox: inbox}
+	setLegacyOptions(request.Header, t)
+	x := &exchange{nc: nc, request: request, options: t, inbox: inbox}
 	if err := nc.PublishMsg(request); err != nil {
 		x.close()
 		return nil, err
@@ -42,7 +42,7 @@ func openExchange(nc *nats.Conn, subject string, body []byte, t terms) (*exchang
 func (x *exchange) close() { _ = x.inbox.Unsubscribe() } // fails only with the connection
 
 // untaken reports whether the request still needs a member.
-func (x *exchange) untaken() bool { return x.terms.has(termTake) && !x.begun }
+func (x *exchange) untaken() bool { return x.options.has(optionTake) && !x.begun }
 
 // next returns the next progress, part or end frame. On the way it gives the go-ahead to one member, never to two.
 func (x *exchange) next(ctx context.Context) (frame, error) {
@@ -53,13 +53,13 @@ func (x *exchange) next(ctx context.Context) (frame, error) {
 		}
 		f, ok := frameOf(msg)
 		if !ok {
-			f = legacyFrame(msg, x.terms)
+			f = legacyFrame(msg, x.options)
 		}
 		switch f.kind {
 		case frameTaken:
 			if x.untaken() {
 				x.begun, x.pace = true, f.pace
-				err = x.say(wordGo)
+				err = x.sendControl(controlGo)
 			}
 		case frameReturned:
 			if x.pace != "" && x.pace == string(f.data) {
@@ -85,7 +85,7 @@ func (x *exchange) nextWithin(ctx context.Context, timeout time.Duration) (frame
 
 // receive waits for a message. Meanwhile it sends the reminders that the options require.
 func (x *exchange) receive(ctx context.Context) (*nats.Msg, error) {
-	for x.untaken() || x.terms.has(termPaced) {
+	for x.untaken() || x.options.has(optionPaced) {
 		msg, err := receiveWithin(ctx, x.inbox, remindInterval)
 		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return msg, err
@@ -101,14 +101,14 @@ func (x *exchange) remind() error {
 	if x.untaken() {
 		return x.nc.PublishMsg(x.request)
 	}
-	return x.say(wordHold)
+	return x.sendControl(controlHold)
 }
 
-func (x *exchange) say(word string) error {
+func (x *exchange) sendControl(control string) error {
 	if x.pace == "" {
 		return nil
 	}
-	return x.nc.Publish(x.pace, []byte(word))
+	return x.nc.Publish(x.pace, []byte(control))
 }
 
 // receiveWithin waits for a message. It returns [nats.ErrNoResponders] if the server reports that there is no

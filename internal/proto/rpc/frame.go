@@ -16,31 +16,31 @@ const (
 )
 
 // An option is a feature that a caller requests beyond a single answer.
-type term string
+type option string
 
 const (
-	termTake     term = "take"     // execute the request only after controlGo
-	termProgress term = "progress" // report on long work
-	termParts    term = "parts"    // split an answer that is large
-	termPaced    term = "paced"    // send each part of a series but the first only after controlNext
+	optionTake     option = "take"     // execute the request only after controlGo
+	optionProgress option = "progress" // report on long work
+	optionParts    option = "parts"    // split an answer that is large
+	optionPaced    option = "paced"    // send each part of a series but the first only after controlNext
 )
 
 // options are the options of one request. A plain request has none. A service ignores unknown ones.
-type terms []term
+type options []option
 
-func (t terms) has(one term) bool { return slices.Contains(t, one) }
+func (t options) has(one option) bool { return slices.Contains(t, one) }
 
 // announce lists the options in a request's header.
-func (t terms) announce(header nats.Header) {
+func (t options) announce(header nats.Header) {
 	for _, one := range t {
 		header.Add(exchangeHeader, string(one))
 	}
 }
 
 // announcedOptions reverses [options.announce].
-func announcedTerms(header nats.Header) (t terms) {
+func announcedOptions(header nats.Header) (t options) {
 	for _, one := range header.Values(exchangeHeader) {
-		t = append(t, term(one))
+		t = append(t, option(one))
 	}
 	return t
 }
@@ -74,9 +74,9 @@ func frameOf(msg *nats.Msg) (frame, bool) {
 
 // The control messages that a caller sends to a frame's pace subject.
 const (
-	wordGo   = ""     // execute the request
-	wordNext = "next" // send one more part
-	wordHold = "hold" // keep-alive: the caller wants no part yet
+	controlGo   = ""     // execute the request
+	controlNext = "next" // send one more part
+	controlHold = "hold" // keep-alive: the caller wants no part yet
 )
 
 // PaceSubjects matches the subjects at which a service waits for control messages. They lie outside the service's

@@ -57,15 +57,15 @@ func OnShared[Request, Reply any](subjects string, pool func(Request) string, f 
 
 // OnLong returns a handler for work that may take hours. Only the end of serving bounds it. Every second the caller
 // receives the progress that f last reported.
-func OnLong[Request, Reply any](subject string, f func(ctx context.Context, r Request, tell func(Progress)) (Reply, error)) Handler {
+func OnLong[Request, Reply any](subject string, f func(ctx context.Context, r Request, onProgress func(Progress)) (Reply, error)) Handler {
 	return Handler{Subject: subject, long: true, handle: func(ctx context.Context, r *response) (any, error) {
 		request, err := decodeRequest[Request](subject, r.request.Data)
 		if err != nil {
 			return nil, err
 		}
-		tell, stop := r.progress(ctx)
+		onProgress, stop := r.progress(ctx)
 		defer stop()
-		return f(ctx, request, tell)
+		return f(ctx, request, onProgress)
 	}}
 }
 
@@ -103,7 +103,7 @@ func (h Handler) respond(ctx context.Context, r *response) error {
 	if !r.take(ctx) {
 		return nil
 	}
-	reply, err := h.handle(withReads(withAsker(ctx, r.request.Reply), r.request.Header), r)
+	reply, err := h.handle(withReads(withCaller(ctx, r.request.Reply), r.request.Header), r)
 	if h.series && err == nil {
 		return nil // the parts themselves mark the last one
 	}

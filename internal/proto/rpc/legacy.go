@@ -24,49 +24,49 @@ const (
 )
 
 type legacyHeader struct {
-	term term
-	name string
+	option option
+	name   string
 }
 
 func legacyHeaders() [4]legacyHeader {
 	return [...]legacyHeader{
-		{termTake, legacyTakeHeader},
-		{termProgress, "Tidemark-Progress"},
-		{termParts, "Tidemark-Parts"},
-		{termPaced, "Tidemark-Paced"},
+		{optionTake, legacyTakeHeader},
+		{optionProgress, "Tidemark-Progress"},
+		{optionParts, "Tidemark-Parts"},
+		{optionPaced, "Tidemark-Paced"},
 	}
 }
 
 // setLegacyOptions sets a header for each option.
-func setLegacyTerms(header nats.Header, t terms) {
+func setLegacyOptions(header nats.Header, t options) {
 	for _, h := range legacyHeaders() {
-		if t.has(h.term) {
+		if t.has(h.option) {
 			header.Set(h.name, "yes")
 		}
 	}
 }
 
-// legacyTerms reverses [setLegacyTerms].
-func legacyTerms(header nats.Header) (t terms) {
+// legacyOptions reverses [setLegacyOptions].
+func legacyOptions(header nats.Header) (t options) {
 	for _, h := range legacyHeaders() {
 		if header.Get(h.name) != "" {
-			t = append(t, h.term)
+			t = append(t, h.option)
 		}
 	}
 	return t
 }
 
 // legacyMessage translates a frame for a caller that has not announced the exchange.
-func legacyMessage(f frame, t terms) nats.Msg {
+func legacyMessage(f frame, t options) nats.Msg {
 	data := f.data
 	switch {
 	case f.kind == frameReturned:
 		return nats.Msg{Header: nats.Header{legacyTakeHeader: {string(data)}}}
 	case f.kind == frameProgress:
 		data = slices.Concat([]byte(`{"progress":`), data, []byte(`}`))
-	case f.kind == framePart && t.has(termParts):
+	case f.kind == framePart && t.has(optionParts):
 		data = append([]byte{legacyMore}, data...)
-	case f.kind == frameEnd && t.has(termParts):
+	case f.kind == frameEnd && t.has(optionParts):
 		data = append([]byte{legacyLast}, data...)
 	}
 	return nats.Msg{Reply: f.pace, Data: data}
@@ -74,20 +74,20 @@ func legacyMessage(f frame, t terms) nats.Msg {
 
 // legacyFrame reverses [legacyMessage]. A service that ignores the options sends the bare answer, which is an end
 // frame.
-func legacyFrame(msg *nats.Msg, t terms) frame {
+func legacyFrame(msg *nats.Msg, t options) frame {
 	data := msg.Data
 	switch {
-	case t.has(termTake) && msg.Header.Get(legacyTakeHeader) != "":
+	case t.has(optionTake) && msg.Header.Get(legacyTakeHeader) != "":
 		return frame{kind: frameReturned, data: []byte(msg.Header.Get(legacyTakeHeader))}
-	case t.has(termTake) && msg.Reply != "":
+	case t.has(optionTake) && msg.Reply != "":
 		return frame{kind: frameTaken, pace: msg.Reply}
-	case t.has(termParts) && len(data) > 0 && data[0] == legacyMore:
+	case t.has(optionParts) && len(data) > 0 && data[0] == legacyMore:
 		return frame{kind: framePart, data: data[1:]}
-	case t.has(termParts) && len(data) > 0 && data[0] == legacyLast:
+	case t.has(optionParts) && len(data) > 0 && data[0] == legacyLast:
 		return frame{kind: frameEnd, data: data[1:]}
-	case t.has(termPaced) && AnsweredError(data) == nil:
+	case t.has(optionPaced) && AnsweredError(data) == nil:
 		return frame{kind: framePart, pace: msg.Reply, data: data}
-	case t.has(termProgress):
+	case t.has(optionProgress):
 		var news struct {
 			Progress *json.RawMessage `json:"progress"`
 		}

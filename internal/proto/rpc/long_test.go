@@ -19,7 +19,7 @@ func TestLong(t *testing.T) {
 	nc := conn(t)
 	var asked atomic.Int64
 	release := make(chan struct{})
-	serve(t, nc, rpc.OnLong("test.copy", func(ctx context.Context, q question, tell func(rpc.Progress)) (answer, error) {
+	serve(t, nc, rpc.OnLong("test.copy", func(ctx context.Context, q question, onProgress func(rpc.Progress)) (answer, error) {
 		if _, bounded := ctx.Deadline(); bounded {
 			t.Error("a long request has a deadline")
 		}
@@ -27,12 +27,12 @@ func TestLong(t *testing.T) {
 			return answer{}, fault.New(fault.Busy, "nothing to copy")
 		}
 		asked.Add(1)
-		tell(rpc.Progress{Objects: 3, ObjectsTotal: 5})
+		onProgress(rpc.Progress{Objects: 3, ObjectsTotal: 5})
 		<-release
 		return answer{"copied " + q.Name}, nil
 	}))
-	tell := func(rpc.Progress) { t.Error("progress of what failed at once") }
-	if _, err := rpc.CallLong[answer](within(t), nc, "test.copy", question{}, time.Minute, tell); fault.CodeOf(err) != fault.Busy {
+	onProgress := func(rpc.Progress) { t.Error("progress of what failed at once") }
+	if _, err := rpc.CallLong[answer](within(t), nc, "test.copy", question{}, time.Minute, onProgress); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("a refusal: %v", err)
 	}
 	news := 0
@@ -55,21 +55,21 @@ func TestLong(t *testing.T) {
 func TestLongUnanswered(t *testing.T) {
 	t.Parallel()
 	nc := conn(t)
-	tell := func(rpc.Progress) {}
-	_, err := rpc.CallLong[answer](within(t), nc, "test.none", question{}, time.Minute, tell)
+	onProgress := func(rpc.Progress) {}
+	_, err := rpc.CallLong[answer](within(t), nc, "test.none", question{}, time.Minute, onProgress)
 	if fault.CodeOf(err) != fault.Timeout || !rpc.Nobody(err) {
 		t.Errorf("no responder: %v", err)
 	}
 	if _, err := nc.SubscribeSync("test.silent"); err != nil {
 		t.Fatal(err)
 	}
-	_, err = rpc.CallLong[answer](within(t), nc, "test.silent", question{}, 20*time.Millisecond, tell)
+	_, err = rpc.CallLong[answer](within(t), nc, "test.silent", question{}, 20*time.Millisecond, onProgress)
 	if fault.CodeOf(err) != fault.Timeout || rpc.Nobody(err) {
 		t.Errorf("silence: %v", err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err = rpc.CallLong[answer](ctx, nc, "test.silent", question{}, time.Minute, tell); err == nil {
+	if _, err = rpc.CallLong[answer](ctx, nc, "test.silent", question{}, time.Minute, onProgress); err == nil {
 		t.Error("a call that was given up has an answer")
 	}
 }

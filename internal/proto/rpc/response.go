@@ -14,10 +14,10 @@ import (
 
 const (
 	// goTimeout is how long a member that has taken a request waits for controlGo.
-	goTime = 5 * time.Second
+	goTimeout = 5 * time.Second
 	// paceTimeout is how long the sender of a series waits for any control message, so that a vanished caller blocks
 	// nothing for longer. The first one comes after the first part has arrived, which a slow link delays.
-	paceSilence = 30 * time.Second
+	paceTimeout = 30 * time.Second
 	// progressInterval is how often the caller of a long request receives progress, so that silence means that the work
 	// has stopped.
 	progressInterval = time.Second
@@ -29,16 +29,16 @@ const (
 type response struct {
 	nc      *nats.Conn
 	request *nats.Msg
-	terms   terms
+	options options
 	legacy  bool               // the caller has not announced the exchange
 	pace    *nats.Subscription // of a paced series, from its first part on
 	silence time.Duration      // see paceTimeout
 }
 
 func newResponse(nc *nats.Conn, request *nats.Msg) *response {
-	r := &response{nc: nc, request: request, silence: paceSilence, terms: announcedTerms(request.Header)}
-	if len(r.terms) == 0 {
-		r.terms, r.legacy = legacyTerms(request.Header), true
+	r := &response{nc: nc, request: request, silence: paceTimeout, options: announcedOptions(request.Header)}
+	if len(r.options) == 0 {
+		r.options, r.legacy = legacyOptions(request.Header), true
 	}
 	return r
 }
@@ -52,7 +52,7 @@ func (r *response) close() {
 func (r *response) send(f frame) error {
 	var msg nats.Msg
 	if r.legacy {
-		msg = legacyMessage(f, r.terms)
+		msg = legacyMessage(f, r.options)
 	} else {
 		msg = f.message()
 	}
@@ -62,7 +62,7 @@ func (r *response) send(f frame) error {
 // take reports whether to execute the request: its caller is still waiting, and has not chosen another member. If ctx
 // ends before that is known, it returns the request to the caller.
 func (r *response) take(ctx context.Context) bool {
-	if !r.terms.has(termTake) {
+	if !r.options.has(optionTake) {
 		return true
 	}
 	pace, err := r.nc.SubscribeSync(PaceSubject())
@@ -73,7 +73,7 @@ func (r *response) take(ctx context.Context) bool {
 	if err := r.send(frame{kind: frameTaken, pace: pace.Subject}); err != nil {
 		return false
 	}
-	_, err = receiveWithin(ctx, pace, goTime)
+	_, err = receiveWithin(ctx, pace, goTimeout)
 	if err != nil && ctx.Err() != nil {
 		_ = r.send(frame{kind: frameReturned, data: []byte(pace.Subject)}) // fails only with the connection
 	}
@@ -81,8 +81,8 @@ func (r *response) take(ctx context.Context) bool {
 }
 
 // progress sends the last value passed to report, every progressInterval. Nothing is sent once stop has returned.
-func (r *response) progress(ctx context.Context) (tell func(Progress), stop func()) {
-	if !r.terms.has(termProgress) {
+func (r *response) progress(ctx context.Context) (onProgress func(Progress), stop func()) {
+	if !r.options.has(optionProgress) {
 		return func(Progress) {}, func() {}
 	}
 	var newest atomic.Pointer[Progress]
@@ -110,7 +110,7 @@ func (r *response) progress(ctx context.Context) (tell func(Progress), stop func
 // part sends a message of a series, once the caller has requested it.
 func (r *response) part(ctx context.Context, data []byte) (err error) {
 	switch {
-	case !r.terms.has(termPaced):
+	case !r.options.has(optionPaced):
 		return r.send(frame{kind: framePart, data: data})
 	case r.pace == nil:
 		r.pace, err = r.nc.SubscribeSync(PaceSubject())
@@ -125,11 +125,11 @@ func (r *response) part(ctx context.Context, data []byte) (err error) {
 
 func (r *response) awaitNext(ctx context.Context) error {
 	for {
-		word, err := receiveWithin(ctx, r.pace, r.silence)
+		control, err := receiveWithin(ctx, r.pace, r.silence)
 		if err != nil {
 			return fault.New(fault.Timeout, "wait for the receiver of %s: %w", r.request.Subject, err)
 		}
-		if string(word.Data) == wordNext {
+		if string(control.Data) == controlNext {
 			return nil
 		}
 	}
@@ -138,7 +138,7 @@ func (r *response) awaitNext(ctx context.Context) error {
 // end sends the answer. Its pieces are not paced, because a list is small compared with what a connection may have in
 // flight.
 func (r *response) end(answer []byte) error {
-	for ; r.terms.has(termParts) && len(answer) > partBytes; answer = answer[partBytes:] {
+	for ; r.options.has(optionParts) && len(answer) > partBytes; answer = answer[partBytes:] {
 		if err := r.send(frame{kind: framePart, data: answer[:partBytes]}); err != nil {
 			return err
 		}

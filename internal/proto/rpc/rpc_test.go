@@ -298,11 +298,11 @@ func TestServingRestarts(t *testing.T) {
 	for name, call := range map[string]func(context.Context, *nats.Conn, string, any) (answer, error){
 		"asked": rpc.Call[answer], "taken": rpc.CallTaken[answer],
 	} {
-		t.Run(name, func(t *testing.T) { beginAnew(t, call, serve) })
+		t.Run(name, func(t *testing.T) { restart(t, call, serve) })
 	}
 }
 
-func beginAnew(t *testing.T, call func(context.Context, *nats.Conn, string, any) (answer, error),
+func restart(t *testing.T, call func(context.Context, *nats.Conn, string, any) (answer, error),
 	serve func(testing.TB, *nats.Conn, ...rpc.Handler) func(),
 ) {
 	t.Helper()

@@ -12,7 +12,7 @@ import (
 // transfer neither occupies a slow link for long nor arrives faster than it is consumed.
 type Series struct {
 	exchange *exchange
-	asked    int // messages requested and not yet received
+	pending  int // messages requested and not yet received
 }
 
 // CallSeries sends a request that is answered with a series.
@@ -21,32 +21,32 @@ func CallSeries(nc *nats.Conn, subject string, request any) (*Series, error) {
 	if err != nil {
 		return nil, err
 	}
-	x, err := openExchange(nc, subject, body, terms{termPaced})
+	x, err := openExchange(nc, subject, body, options{optionPaced})
 	if err != nil {
 		return nil, fmt.Errorf("ask for %s: %w", subject, err)
 	}
-	return &Series{exchange: x, asked: 1}, nil // the first is sent without a request
+	return &Series{exchange: x, pending: 1}, nil // the first is sent without a request
 }
 
 // Request requests one more message, in addition to the pending ones.
 func (s *Series) Ask() error {
-	s.asked++
-	return s.exchange.say(wordNext)
+	s.pending++
+	return s.exchange.sendControl(controlNext)
 }
 
 // Pending returns how many messages are requested and not yet received.
-func (s *Series) Asked() int { return s.asked }
+func (s *Series) Asked() int { return s.pending }
 
 // Next waits, until ctx ends, for the next message of the series. It requests one if none is pending. If the series has
 // failed, it returns the error as decoded by [AnsweredError].
 func (s *Series) Next(ctx context.Context) ([]byte, error) {
-	if s.asked == 0 {
+	if s.pending == 0 {
 		if err := s.Ask(); err != nil {
 			return nil, err
 		}
 	}
 	f, err := s.exchange.next(ctx)
-	s.asked--
+	s.pending--
 	if f.kind == frameEnd {
 		err = AnsweredError(f.data)
 	}

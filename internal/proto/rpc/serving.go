@@ -19,7 +19,7 @@ const requestsMax = 64
 
 // requestTimeout bounds the handling of one request, so that no request occupies a handler forever. A caller that waits
 // longer has its own timeout.
-const requestTime = 60 * time.Second
+const requestTimeout = 60 * time.Second
 
 // Serve answers requests until the returned function is called, which waits for the
 // handlers that run. Each request has a goroutine of its own; instances that serve the
@@ -113,16 +113,16 @@ func (s *serving) answer(h Handler, msg *nats.Msg) {
 // bounded returns the context of a request. The caller must cancel it, or it leaks until serving ends. A paced series
 // has no timeout, because its receiver determines how long it takes.
 func (s *serving) bounded(h Handler, r *response) (context.Context, context.CancelFunc) {
-	if h.long || h.series && r.terms.has(termPaced) {
+	if h.long || h.series && r.options.has(optionPaced) {
 		return context.WithCancel(s.ctx)
 	}
-	return context.WithTimeout(s.ctx, requestTime)
+	return context.WithTimeout(s.ctx, requestTimeout)
 }
 
 // refuseLate rejects a request that arrived while serving was ending, so that its caller does not wait in vain. A
 // caller that waits for its request to be taken retries on its own.
 func (s *serving) refuseLate(h Handler, r *response) {
-	if r.terms.has(termTake) {
+	if r.options.has(optionTake) {
 		return
 	}
 	err := fault.New(fault.NotReady, "who answers %s is stopping, or begins anew", h.Subject)

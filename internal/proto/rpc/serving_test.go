@@ -43,8 +43,8 @@ func (w *watched) AfterFunc(func()) (stop func() bool) {
 // TestRequestLeaksNothing: a server that runs for months retains nothing of an answered request.
 func TestRequestLeaksNothing(t *testing.T) {
 	s := newServing(t.Context(), nil, slog.New(slog.DiscardHandler))
-	life := &watched{Context: s.ctx}
-	s.ctx = life
+	ctx := &watched{Context: s.ctx}
+	s.ctx = ctx
 	short := On("test", func(context.Context, struct{}) (struct{}, error) { return struct{}{}, nil })
 	long := OnLong("test", func(context.Context, struct{}, func(Progress)) (struct{}, error) { return struct{}{}, nil })
 	for range requestsMax {
@@ -52,7 +52,7 @@ func TestRequestLeaksNothing(t *testing.T) {
 		s.answer(long, &nats.Msg{Data: []byte("{}")})
 	}
 	s.running.Wait()
-	if n := life.waiting.Load(); n != 0 {
+	if n := ctx.waiting.Load(); n != 0 {
 		t.Errorf("%d of %d requests are held", n, 2*requestsMax)
 	}
 	s.stop()

@@ -11,18 +11,18 @@ import (
 // Mux serves like [Serve], for a service that has tens of subjects for each of thousands of directories. nats.go runs a
 // goroutine for each subscription with a callback, whose stack takes memory and is scanned by every garbage collection.
 // Here all subscriptions deliver to one channel, and a subject has a goroutine only while requests wait.
-type Switchboard struct {
+type Mux struct {
 	nc    *nats.Conn
 	log   *slog.Logger
-	begin sync.Once
-	calls chan *nats.Msg
+	start sync.Once
+	inbox chan *nats.Msg
 
-	mu    sync.Mutex
-	lines map[*nats.Subscription]*line
+	mu     sync.Mutex
+	queues map[*nats.Subscription]*requestQueue
 }
 
 // requestQueue has the waiting requests of one subscription, in order. The first is being passed to its handler.
-type line struct {
+type requestQueue struct {
 	serving  *serving
 	handler  Handler
 	waiting  []*nats.Msg
@@ -31,32 +31,32 @@ type line struct {
 }
 
 // NewMux returns a Mux that stops when the connection closes.
-func NewSwitchboard(nc *nats.Conn, log *slog.Logger) *Switchboard {
-	return &Switchboard{nc: nc, log: log, lines: map[*nats.Subscription]*line{}}
+func NewMux(nc *nats.Conn, log *slog.Logger) *Mux {
+	return &Mux{nc: nc, log: log, queues: map[*nats.Subscription]*requestQueue{}}
 }
 
 // Serve is [Serve]. answered is called after each request.
-func (b *Switchboard) Serve(ctx context.Context, log *slog.Logger, answered func(), handlers ...Handler) (stop func(), err error) {
-	b.begin.Do(func() {
-		b.calls = make(chan *nats.Msg, nats.DefaultMaxChanLen)
-		go b.operate(b.nc.StatusChanged(nats.CLOSED))
+func (m *Mux) Serve(ctx context.Context, log *slog.Logger, answered func(), handlers ...Handler) (stop func(), err error) {
+	m.start.Do(func() {
+		m.inbox = make(chan *nats.Msg, nats.DefaultMaxChanLen)
+		go m.dispatch(m.nc.StatusChanged(nats.CLOSED))
 	})
-	s := newServing(ctx, b.nc, log)
+	s := newServing(ctx, m.nc, log)
 	s.answered = answered
 	stop = func() {
 		s.stop()
-		b.mu.Lock()
-		defer b.mu.Unlock()
+		m.mu.Lock()
+		defer m.mu.Unlock()
 		for _, sub := range s.subscriptions {
-			delete(b.lines, sub)
+			delete(m.queues, sub)
 		}
 	}
 	err = s.subscribe(handlers, func(h Handler, queue string) (*nats.Subscription, error) {
-		b.mu.Lock() // otherwise the first request might find no queue
-		defer b.mu.Unlock()
-		sub, err := b.nc.ChanQueueSubscribe(h.Subject, queue, b.calls)
+		m.mu.Lock() // otherwise the first request might find no queue
+		defer m.mu.Unlock()
+		sub, err := m.nc.ChanQueueSubscribe(h.Subject, queue, m.inbox)
 		if err == nil {
-			b.lines[sub] = &line{serving: s, handler: h}
+			m.queues[sub] = &requestQueue{serving: s, handler: h}
 		}
 		return sub, err
 	})
@@ -68,16 +68,16 @@ func (b *Switchboard) Serve(ctx context.Context, log *slog.Logger, answered func
 }
 
 // dispatch routes requests to their queues. It waits for no handler, so that one directory cannot block another.
-func (b *Switchboard) operate(closed <-chan nats.Status) {
-	if b.nc.IsClosed() {
+func (m *Mux) dispatch(closed <-chan nats.Status) {
+	if m.nc.IsClosed() {
 		return
 	}
-	stopped := newServing(context.Background(), b.nc, b.log)
+	stopped := newServing(context.Background(), m.nc, m.log)
 	stopped.stop()
 	for {
 		select {
-		case msg := <-b.calls:
-			if !b.connect(msg) {
+		case msg := <-m.inbox:
+			if !m.enqueue(msg) {
 				stopped.answer(Handler{Subject: msg.Subject}, msg) // which refuses it
 			}
 		case <-closed:
@@ -87,37 +87,37 @@ func (b *Switchboard) operate(closed <-chan nats.Status) {
 }
 
 // enqueue adds a request to its queue, which has the limits of a subscription. It reports false if the queue is gone.
-func (b *Switchboard) connect(msg *nats.Msg) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	l := b.lines[msg.Sub]
+func (m *Mux) enqueue(msg *nats.Msg) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	q := m.queues[msg.Sub]
 	switch {
-	case l == nil:
+	case q == nil:
 		return false
-	case len(l.waiting) >= nats.DefaultSubPendingMsgsLimit || l.bytes+len(msg.Data) > nats.DefaultSubPendingBytesLimit:
-		if !l.dropping {
-			b.log.Warn("requests are dropped: too many wait", "subject", msg.Subject)
+	case len(q.waiting) >= nats.DefaultSubPendingMsgsLimit || q.bytes+len(msg.Data) > nats.DefaultSubPendingBytesLimit:
+		if !q.dropping {
+			m.log.Warn("requests are dropped: too many wait", "subject", msg.Subject)
 		}
-		l.dropping = true
+		q.dropping = true
 		return true
-	case len(l.waiting) == 0:
-		l.dropping = false
-		go b.handOver(l, msg)
+	case len(q.waiting) == 0:
+		q.dropping = false
+		go m.drain(q, msg)
 	}
-	l.waiting, l.bytes = append(l.waiting, msg), l.bytes+len(msg.Data)
+	q.waiting, q.bytes = append(q.waiting, msg), q.bytes+len(msg.Data)
 	return true
 }
 
 // drain starts the handlers of a queue's requests, in order, until the queue is empty.
-func (b *Switchboard) handOver(l *line, msg *nats.Msg) {
+func (m *Mux) drain(q *requestQueue, msg *nats.Msg) {
 	for msg != nil {
-		l.serving.answer(l.handler, msg)
-		b.mu.Lock()
-		l.bytes -= len(msg.Data)
-		l.waiting[0], msg = nil, nil
-		if l.waiting = l.waiting[1:]; len(l.waiting) > 0 {
-			msg = l.waiting[0]
+		q.serving.answer(q.handler, msg)
+		m.mu.Lock()
+		q.bytes -= len(msg.Data)
+		q.waiting[0], msg = nil, nil
+		if q.waiting = q.waiting[1:]; len(q.waiting) > 0 {
+			msg = q.waiting[0]
 		}
-		b.mu.Unlock()
+		m.mu.Unlock()
 	}
 }

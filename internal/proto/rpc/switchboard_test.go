@@ -18,7 +18,7 @@ func TestMuxBlocksNoOtherSubject(t *testing.T) {
 	t.Parallel()
 	const requests, handled = 200, 64
 	nc, log := conn(t), slog.New(slog.DiscardHandler)
-	board, goOn := rpc.NewSwitchboard(nc, log), make(chan struct{})
+	board, goOn := rpc.NewMux(nc, log), make(chan struct{})
 	var begun, answered atomic.Int64
 	for _, h := range []rpc.Handler{
 		rpc.On("test.slow", func(context.Context, question) (answer, error) { begun.Add(1); <-goOn; return answer{}, nil }),
@@ -48,11 +48,11 @@ func TestMuxBlocksNoOtherSubject(t *testing.T) {
 
 // TestMuxRestarts is TestServingRestarts.
 func TestMuxRestarts(t *testing.T) {
-	var board *rpc.Switchboard
-	beginAnew(t, rpc.Call[answer], func(t testing.TB, nc *nats.Conn, handlers ...rpc.Handler) func() {
+	var board *rpc.Mux
+	restart(t, rpc.Call[answer], func(t testing.TB, nc *nats.Conn, handlers ...rpc.Handler) func() {
 		log := slog.New(slog.DiscardHandler)
 		if board == nil {
-			board = rpc.NewSwitchboard(nc, log)
+			board = rpc.NewMux(nc, log)
 		}
 		stop, err := board.Serve(t.Context(), log, nil, handlers...)
 		if err != nil {

@@ -28,7 +28,7 @@ func TestHungMember(t *testing.T) {
 	}
 	t.Cleanup(hung.Close)
 	nc := site.Bus.Conn()
-	const patience = 30 * time.Second
+	const timeout = 30 * time.Second
 	var done [2]atomic.Int64
 	for i, member := range []*nats.Conn{hung, nc} {
 		serve(t, member, rpc.On("test.work", func(context.Context, question) (answer, error) {
@@ -64,7 +64,7 @@ func TestHungMember(t *testing.T) {
 	if n := done0 + done[1].Load(); n != 100 {
 		t.Errorf("one hangs, and %d were carried out of 100", n)
 	}
-	if err := hung.FlushTimeout(patience); err != nil { // all that was sent to it has come
+	if err := hung.FlushTimeout(timeout); err != nil { // all that was sent to it has come
 		t.Fatal(err)
 	}
 	link.Slow(0, 0)

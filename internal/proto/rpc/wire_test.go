@@ -77,7 +77,7 @@ func play(t *testing.T, nc *nats.Conn, subject string) player {
 	return player{t, nc, sub}
 }
 
-func playAsker(t *testing.T, nc *nats.Conn, subject string, header nats.Header) player {
+func playCaller(t *testing.T, nc *nats.Conn, subject string, header nats.Header) player {
 	p := play(t, nc, nc.NewInbox())
 	p.request(subject, &nats.Msg{Header: header, Data: []byte("{}")})
 	return p
@@ -161,8 +161,8 @@ const (
 func TestWireOfPlainRequests(t *testing.T) {
 	nc := conn(t)
 	serve(t, nc, rpc.On("test.served", func(context.Context, api.Nothing) (string, error) { return "done", nil }))
-	playAsker(t, nc, "test.served", nil).expect(word(doneAnswer))
-	playAsker(t, nc, "test.served", announced.header("unknown")).expect(announced.frame("end", doneAnswer, ""))
+	playCaller(t, nc, "test.served", nil).expect(word(doneAnswer))
+	playCaller(t, nc, "test.served", announced.header("unknown")).expect(announced.frame("end", doneAnswer, ""))
 
 	service := play(t, nc, "test.played")
 	wait := calling(t, func(ctx context.Context) (string, error) {
@@ -185,14 +185,14 @@ func TestWireServesParts(t *testing.T) {
 		text := strings.Repeat("m", partBytes)
 		whole := `{"reply":"` + text + `"}`
 		serve(t, nc, rpc.On(subject, func(context.Context, api.Nothing) (string, error) { return text, nil }))
-		asker := playAsker(t, nc, subject, f.header("take", "parts"))
-		asker.send(asker.expect(f.frame("taken", "", "")), word(""))
-		if pace := asker.expect(f.frame("part", whole[:partBytes], "m*")) + asker.expect(f.frame("end", whole[partBytes:], "e*")); pace != "" {
+		caller := playCaller(t, nc, subject, f.header("take", "parts"))
+		caller.send(caller.expect(f.frame("taken", "", "")), word(""))
+		if pace := caller.expect(f.frame("part", whole[:partBytes], "m*")) + caller.expect(f.frame("end", whole[partBytes:], "e*")); pace != "" {
 			t.Errorf("the answer has a reply subject: %s", pace)
 		}
-		asker = playAsker(t, nc, subject, f.header("take"))
-		asker.send(asker.expect(f.frame("taken", "", "")), word(""))
-		asker.expect(f.frame("end", whole, "*"))
+		caller = playCaller(t, nc, subject, f.header("take"))
+		caller.send(caller.expect(f.frame("taken", "", "")), word(""))
+		caller.expect(f.frame("end", whole, "*"))
 	})
 }
 
@@ -203,29 +203,29 @@ func TestWireServesNothingWithoutGo(t *testing.T) {
 			return "", nil
 		}))
 		player{t: t, nc: nc}.send(subject, &nats.Msg{Reply: "_INBOX.gone", Header: f.header("take"), Data: []byte("{}")})
-		asker := playAsker(t, nc, subject, f.header("take"))
-		pace := asker.expect(f.frame("taken", "", ""))
+		caller := playCaller(t, nc, subject, f.header("take"))
+		pace := caller.expect(f.frame("taken", "", ""))
 		if !strings.HasPrefix(pace, "tidemark.pace.") {
 			t.Errorf("no user may publish to %q", pace)
 		}
 		stop()
-		asker.expect(f.frame("returned", pace, ""))
-		asker.expectNothing()
+		caller.expect(f.frame("returned", pace, ""))
+		caller.expectNothing()
 	})
 }
 
 func TestWireServesProgress(t *testing.T) {
 	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
-		stop := serve(t, nc, rpc.OnLong(subject, func(ctx context.Context, _ api.Nothing, tell func(rpc.Progress)) (string, error) {
-			tell(rpc.Progress{Objects: 2, ObjectsTotal: 5})
+		stop := serve(t, nc, rpc.OnLong(subject, func(ctx context.Context, _ api.Nothing, onProgress func(rpc.Progress)) (string, error) {
+			onProgress(rpc.Progress{Objects: 2, ObjectsTotal: 5})
 			<-ctx.Done()
 			return "done", nil
 		}))
-		asker := playAsker(t, nc, subject, f.header("progress"))
+		caller := playCaller(t, nc, subject, f.header("progress"))
 		progress := f.frame("progress", twoOfFive, `{"progress":*}`)
-		asker.expect(progress)
+		caller.expect(progress)
 		stop()
-		asker.expect(f.frame("end", doneAnswer, "*"), progress)
+		caller.expect(f.frame("end", doneAnswer, "*"), progress)
 	})
 }
 
@@ -242,18 +242,18 @@ func TestWireServesSeries(t *testing.T) {
 		}))
 		series := func(err error) player {
 			outcome <- err
-			asker := playAsker(t, nc, subject, f.header("paced"))
-			pace := asker.expect(f.frame("part", "one", "*"))
-			asker.send(pace, word("hold"))
-			asker.expectNothing()
-			asker.send(pace, word("next"))
-			asker.expect(f.frame("part", "two", "*"))
-			return asker
+			caller := playCaller(t, nc, subject, f.header("paced"))
+			pace := caller.expect(f.frame("part", "one", "*"))
+			caller.send(pace, word("hold"))
+			caller.expectNothing()
+			caller.send(pace, word("next"))
+			caller.expect(f.frame("part", "two", "*"))
+			return caller
 		}
 		series(fault.New(fault.Busy, "no")).expect(f.frame("end", busyAnswer, "*"))
-		asker := series(nil)
+		caller := series(nil)
 		stop()
-		asker.expectNothing()
+		caller.expectNothing()
 	})
 }
 

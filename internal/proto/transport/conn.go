@@ -34,41 +34,41 @@ const (
 
 	// A connection is broken after missedHeartbeatsMax intervals without input. The intervals are counted, not timed, so
 	// an end that was itself suspended does not blame the other.
-	pulse        = 500 * time.Millisecond
-	silentPulses = 5
+	heartbeatInterval   = 500 * time.Millisecond
+	missedHeartbeatsMax = 5
 	// SilenceTimeout is the minimum time that this takes.
-	SilenceTime = silentPulses * pulse
+	SilenceTime = missedHeartbeatsMax * heartbeatInterval
 )
 
 // The reasons why a connection breaks.
 var (
 	ErrSilent  = errors.New("the other end has fallen silent")
 	errClosed  = errors.New("the pipe was closed")
-	errClogged = errors.New("the other end takes nothing")
+	errBacklog = errors.New("the other end takes nothing")
 )
 
 // Conn is one end of a connection. One goroutine reads. Any goroutine may send, and sending never waits for the other
 // end.
 type Conn struct {
-	stream   io.ReadWriteCloser
-	shortcut *sockwrite.Writer
+	stream io.ReadWriteCloser
+	direct *sockwrite.Writer
 
 	in         []byte // in[from:to] is received and not yet consumed
 	from, to   int
-	waits      atomic.Bool  // a read of the stream is blocked
+	reading    atomic.Bool  // a read of the stream is blocked
 	quiet      atomic.Int32 // heartbeat intervals without input
 	kick, done chan struct{}
 
 	mu      sync.Mutex
 	out     []byte
 	writing bool // the previous out is being written
-	spoke   bool // since the last heartbeat interval
+	sent    bool // since the last heartbeat interval
 	last    bool // the connection ends when out is written
 	err     error
 }
 
 func newConn(stream io.ReadWriteCloser) *Conn {
-	c := &Conn{stream: stream, shortcut: sockwrite.To(stream), in: make([]byte, readMin), kick: make(chan struct{}, 1), done: make(chan struct{})}
+	c := &Conn{stream: stream, direct: sockwrite.To(stream), in: make([]byte, readMin), kick: make(chan struct{}, 1), done: make(chan struct{})}
 	go c.write()
 	go c.watch()
 	return c
@@ -85,7 +85,7 @@ func (c *Conn) Put(build func([]byte) []byte) {
 	c.out = build(append(c.out, 0, 0, 0, 0))
 	binary.BigEndian.PutUint32(c.out[at:], uint32(len(c.out)-at-lengthBytes))
 	if len(c.out) > unsentMax {
-		c.breakLocked(errClogged)
+		c.breakLocked(errBacklog)
 	}
 }
 
@@ -95,7 +95,7 @@ func (c *Conn) Flush(alone bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if alone && !c.writing && len(c.out) > 0 {
-		c.out, c.spoke = c.out[:copy(c.out, c.shortcut.Send(c.out))], true
+		c.out, c.sent = c.out[:copy(c.out, c.direct.Send(c.out))], true
 	}
 	if len(c.out) > 0 {
 		c.wake()
@@ -125,7 +125,7 @@ func (c *Conn) write() {
 		}
 		c.mu.Lock()
 		out, c.out = c.out, out[:0]
-		c.writing, c.spoke = true, true
+		c.writing, c.sent = true, true
 		last := c.last
 		c.mu.Unlock()
 		var err error
@@ -149,18 +149,18 @@ func (c *Conn) write() {
 func (c *Conn) watch() {
 	for {
 		select {
-		case <-wait.Tick(pulse):
+		case <-wait.Tick(heartbeatInterval):
 		case <-c.done:
 			return
 		}
 		c.mu.Lock()
-		if (c.waits.Load() || c.last) && c.quiet.Add(1) > silentPulses {
+		if (c.reading.Load() || c.last) && c.quiet.Add(1) > missedHeartbeatsMax {
 			c.breakLocked(ErrSilent)
 		}
-		if !c.spoke && len(c.out) == 0 {
+		if !c.sent && len(c.out) == 0 {
 			c.out = append(c.out, 0, 0, 0, 0)
 		}
-		if c.spoke = false; len(c.out) > 0 {
+		if c.sent = false; len(c.out) > 0 {
 			c.wake()
 		}
 		c.mu.Unlock()
@@ -212,9 +212,9 @@ func (c *Conn) fill(need int) error {
 		c.in = make([]byte, max(need, min(2*len(c.in), readMax)))
 	}
 	c.from, c.to = 0, copy(c.in, rest)
-	c.waits.Store(true)
+	c.reading.Store(true)
 	n, err := c.stream.Read(c.in[c.to:])
-	c.waits.Store(false)
+	c.reading.Store(false)
 	c.quiet.Store(0)
 	c.to += n
 	return err

@@ -22,7 +22,7 @@ const (
 var errGap = errors.New("NATS has dropped a message")
 
 // natsStream is a stream of bytes over NATS.
-type messages struct {
+type natsStream struct {
 	nc     *nats.Conn
 	to     string
 	sub    *nats.Subscription
@@ -30,26 +30,26 @@ type messages struct {
 	closed chan struct{}
 	once   sync.Once
 
-	rest        []byte // the unread part of the last message
-	err         error  // for the next Read; the data before it is intact
-	heard, sent uint64
-	out         []byte
+	rest           []byte // the unread part of the last message
+	err            error  // for the next Read; the data before it is intact
+	received, sent uint64
+	out            []byte
 }
 
-func subscribe(nc *nats.Conn, subject, to string) (*messages, error) {
-	m := &messages{nc: nc, to: to, in: make(chan *nats.Msg, chunksWaiting), closed: make(chan struct{})}
+func subscribe(nc *nats.Conn, subject, to string) (*natsStream, error) {
+	m := &natsStream{nc: nc, to: to, in: make(chan *nats.Msg, chunksWaiting), closed: make(chan struct{})}
 	var err error
 	m.sub, err = nc.ChanSubscribe(subject, m.in)
 	return m, err
 }
 
 // load checks a message's number, and makes it the current message.
-func (m *messages) take(msg *nats.Msg) error {
-	m.heard++
+func (m *natsStream) load(msg *nats.Msg) error {
+	m.received++
 	switch {
 	case len(msg.Data) < numberBytes:
 		return io.EOF
-	case binary.BigEndian.Uint64(msg.Data) != m.heard:
+	case binary.BigEndian.Uint64(msg.Data) != m.received:
 		return errGap
 	}
 	m.rest = msg.Data[numberBytes:]
@@ -57,7 +57,7 @@ func (m *messages) take(msg *nats.Msg) error {
 }
 
 // Read returns the data that has arrived, and blocks only if there is none.
-func (m *messages) Read(p []byte) (n int, err error) {
+func (m *natsStream) Read(p []byte) (n int, err error) {
 	if m.err != nil {
 		return 0, m.err
 	}
@@ -69,7 +69,7 @@ func (m *messages) Read(p []byte) (n int, err error) {
 		}
 		select {
 		case msg := <-m.in:
-			m.err = m.take(msg)
+			m.err = m.load(msg)
 		case <-m.closed:
 			m.err = io.ErrClosedPipe
 		}
@@ -79,7 +79,7 @@ func (m *messages) Read(p []byte) (n int, err error) {
 	}
 }
 
-func (m *messages) Write(p []byte) (n int, err error) {
+func (m *natsStream) Write(p []byte) (n int, err error) {
 	for n < len(p) && err == nil {
 		chunk := p[n:min(len(p), n+chunkMax)]
 		m.sent++
@@ -89,13 +89,13 @@ func (m *messages) Write(p []byte) (n int, err error) {
 	return n, err
 }
 
-func (m *messages) Close() error {
+func (m *natsStream) Close() error {
 	m.abandon()
 	return m.nc.Publish(m.to, nil)
 }
 
 // abandon is Close for a stream that the other end does not use.
-func (m *messages) abandon() {
+func (m *natsStream) abandon() {
 	m.once.Do(func() {
 		close(m.closed)
 		_ = m.sub.Unsubscribe() // fails only if the connection, and so the subscription, is gone

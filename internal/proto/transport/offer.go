@@ -17,7 +17,7 @@ type Offer struct {
 // Offered is the owner's end before the client has connected.
 type Offered struct {
 	Offer
-	messages *messages
+	stream   *natsStream
 	listener net.Listener // nil: there is no socket
 }
 
@@ -26,7 +26,7 @@ type Offered struct {
 func Make(ctx context.Context, nc *nats.Conn, prefix, inbox, via string) (*Offered, error) {
 	o := &Offered{Offer: Offer{Subject: prefix + rand.Text()}}
 	var err error
-	if o.messages, err = subscribe(nc, o.Subject, inbox); err != nil {
+	if o.stream, err = subscribe(nc, o.Subject, inbox); err != nil {
 		return nil, err
 	}
 	o.Socket, o.listener = listen(ctx, via)
@@ -44,26 +44,26 @@ func (o *Offered) Accept(ctx context.Context) (*Conn, error) {
 	var err error
 	select {
 	case socket := <-sockets:
-		o.messages.abandon()
+		o.stream.abandon()
 		return newConn(socket), nil
-	case first := <-o.messages.in:
-		if err = o.messages.take(first); err == nil {
-			return newConn(o.messages), nil
+	case first := <-o.stream.in:
+		if err = o.stream.load(first); err == nil {
+			return newConn(o.stream), nil
 		}
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
-	o.messages.abandon()
+	o.stream.abandon()
 	return nil, err
 }
 
 // Dial opens a connection. request sends the inbox to the owner, and returns the owner's offer.
-func Dial(ctx context.Context, nc *nats.Conn, ask func(inbox string) (Offer, error)) (*Conn, error) {
+func Dial(ctx context.Context, nc *nats.Conn, request func(inbox string) (Offer, error)) (*Conn, error) {
 	m, err := subscribe(nc, nc.NewInbox(), "")
 	if err != nil {
 		return nil, err
 	}
-	offer, err := ask(m.sub.Subject)
+	offer, err := request(m.sub.Subject)
 	if err != nil {
 		m.abandon()
 		return nil, err

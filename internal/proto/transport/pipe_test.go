@@ -103,7 +103,7 @@ func TestFramesArriveInOrderEitherWay(t *testing.T) {
 
 func TestDroppedMessageBreaksThePipe(t *testing.T) {
 	t.Parallel()
-	m := &messages{in: make(chan *nats.Msg, 2)}
+	m := &natsStream{in: make(chan *nats.Msg, 2)}
 	m.in <- &nats.Msg{Data: []byte("\x00\x00\x00\x00\x00\x00\x00\x01one")}
 	m.in <- &nats.Msg{Data: []byte("\x00\x00\x00\x00\x00\x00\x00\x03three")}
 	if got, err := io.ReadAll(m); string(got) != "one" || !errors.Is(err, errGap) {
@@ -125,7 +125,7 @@ func TestIdlePipeLastsAndSilentOneBreaks(t *testing.T) {
 		here, there = net.Pipe()
 		go func() { _, _ = io.Copy(io.Discard, there) }()
 		began := time.Now()
-		if _, err := newConn(here).Next(); !errors.Is(err, ErrSilent) || time.Since(began) > SilenceTime+pulse {
+		if _, err := newConn(here).Next(); !errors.Is(err, ErrSilent) || time.Since(began) > SilenceTime+heartbeatInterval {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
 	})

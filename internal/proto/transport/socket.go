@@ -14,7 +14,7 @@ import (
 )
 
 // handshakeTimeout bounds the exchange of secrets.
-const knockTime = time.Second
+const handshakeTimeout = time.Second
 
 // Socket is an abstract unix socket for one connection. Any process on the machine can find it, so each end presents a
 // secret that was passed through NATS.
@@ -53,7 +53,7 @@ func (s *Socket) accept(ctx context.Context, l net.Listener, accepted chan<- net
 		if err != nil {
 			return
 		}
-		if hears(conn, s.Knock) && says(conn, s.Answer) {
+		if receiveSecret(conn, s.Knock) && sendSecret(conn, s.Answer) {
 			select {
 			case accepted <- conn:
 				return
@@ -75,21 +75,21 @@ func (s *Socket) dial(ctx context.Context, server string) net.Conn {
 	if err != nil {
 		return nil
 	}
-	if !says(conn, s.Knock) || !hears(conn, s.Answer) {
+	if !sendSecret(conn, s.Knock) || !receiveSecret(conn, s.Answer) {
 		_ = conn.Close()
 		return nil
 	}
 	return conn
 }
 
-func says(conn net.Conn, secret string) bool {
+func sendSecret(conn net.Conn, secret string) bool {
 	_, err := io.WriteString(conn, secret)
 	return err == nil
 }
 
-func hears(conn net.Conn, secret string) bool {
-	heard := make([]byte, len(secret))
-	_ = conn.SetReadDeadline(time.Now().Add(knockTime)) // the read reports a closed connection
-	_, err := io.ReadFull(conn, heard)
-	return err == nil && subtle.ConstantTimeCompare(heard, []byte(secret)) == 1 && conn.SetReadDeadline(time.Time{}) == nil
+func receiveSecret(conn net.Conn, secret string) bool {
+	received := make([]byte, len(secret))
+	_ = conn.SetReadDeadline(time.Now().Add(handshakeTimeout)) // the read reports a closed connection
+	_, err := io.ReadFull(conn, received)
+	return err == nil && subtle.ConstantTimeCompare(received, []byte(secret)) == 1 && conn.SetReadDeadline(time.Time{}) == nil
 }

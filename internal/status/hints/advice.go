@@ -75,7 +75,7 @@ func ResetLocal(name events.DirectoryName) string {
 func Command(words ...string) string { return Place{}.Says(words...) }
 
 // siteCommand matches the commands that address a site without naming it.
-var said = regexp.MustCompile(`\btidemark (access compare|clone|cluster(?: rescue)?|dir|events|history|image|job|journal|mark|mirror|pool|restore|snap|status|webhook)\b`)
+var siteCommand = regexp.MustCompile(`\btidemark (access compare|clone|cluster(?: rescue)?|dir|events|history|image|job|journal|mark|mirror|pool|restore|snap|status|webhook)\b`)
 
 // WithSite adds the site's URL to the commands in a text, because the operator may have another in TIDEMARK_NATS_URL. A
 // URL with a password is not added.
@@ -83,7 +83,7 @@ func SaidTo(url, text string) string {
 	if url == "" || redact.URL(url) != url {
 		return text
 	}
-	return said.ReplaceAllStringFunc(text, func(command string) string {
+	return siteCommand.ReplaceAllStringFunc(text, func(command string) string {
 		if strings.HasSuffix(command, " rescue") { // it works on a folder
 			return command
 		}

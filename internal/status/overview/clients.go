@@ -37,9 +37,9 @@ const clientsNamed = 5
 
 // clientWarnings reports a recovery and the clients that are not served, with one warning for each group of similar
 // clients. None is critical: a recovery ends on its own, and a client's cached writes are not lost.
-func (d Line) clientWorries() (found []Warning) {
+func (d Line) clientWarnings() (found []Warning) {
 	if r := d.Recovery; r != nil {
-		found = append(found, d.worry(Busy, "wait"+Or+"go on without those that are away: "+hints.Command("client", "evict", d.Directory),
+		found = append(found, d.warning(Busy, "wait"+Or+"go on without those that are away: "+hints.Command("client", "evict", d.Directory),
 			"recovery: requests wait for clients, %s more for those that are away and %s at most: %s",
 			Seconds(r.SecondsLeft), Seconds(r.SecondsAtMost), cmp.Or(describeClients(r.WaitingFor), "all have replayed")))
 	}
@@ -54,11 +54,11 @@ func (d Line) clientWorries() (found []Warning) {
 	}
 	for _, a := range order {
 		clients := alike[a]
-		who, command := "client", hints.Command("client", a.verb, d.Directory, clients[0].ID.String())
+		subject, command := "client", hints.Command("client", a.verb, d.Directory, clients[0].ID.String())
 		if len(clients) > 1 { // without a client the command would affect others too
-			who, command = fmt.Sprint(len(clients), " clients"), hints.Command("client", a.verb, d.Directory, "CLIENT")
+			subject, command = fmt.Sprint(len(clients), " clients"), hints.Command("client", a.verb, d.Directory, "CLIENT")
 		}
-		found = append(found, d.worry(a.rank, a.first+command, "%s %s: %s", who, a.what, describeClients(clients)))
+		found = append(found, d.warning(a.rank, a.first+command, "%s %s: %s", subject, a.what, describeClients(clients)))
 	}
 	return found
 }
@@ -71,7 +71,7 @@ type absence struct {
 
 func absenceOf(c api.KnownClient) absence {
 	const start = "start it" + Or + "if it is gone for good: "
-	owes := c.Gap != nil || slices.ContainsFunc(c.Open, func(o api.OpenImage) bool { return o.Mode == events.Caching.String() })
+	hasWrites := c.Gap != nil || slices.ContainsFunc(c.Open, func(o api.OpenImage) bool { return o.Mode == events.Caching.String() })
 	switch {
 	case c.State == api.ClientEvicted && c.Refused > 0:
 		return absence{Lagging, "evicted, with refused writes", "look at the conflict image, then: ", "clear"}
@@ -79,7 +79,7 @@ func absenceOf(c api.KnownClient) absence {
 		return absence{Lagging, "evicted, and still running", "have its guests open their images anew" + Or, "clear"}
 	case c.State == api.ClientEvicted:
 		return absence{Noted, "evicted", "if it is gone for good: ", "clear"}
-	case owes:
+	case hasWrites:
 		return absence{Lagging, c.State + ", and may hold answered writes", start, "evict"}
 	case c.State == api.ClientStale:
 		return absence{Noted, c.State, start, "clear"}

@@ -9,7 +9,7 @@ import (
 )
 
 func attended(a api.Attendance) Line {
-	return LineOfStanding(api.Standing{Status: api.Status{Name: "vms/a", Role: events.Master, State: "ready", Attendance: a}})
+	return RowOfStatus(api.Standing{Status: api.Status{Name: "vms/a", Role: events.Master, State: "ready", Attendance: a}})
 }
 
 func TestRecoveryNamesAwaitedClients(t *testing.T) {

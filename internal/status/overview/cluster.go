@@ -58,7 +58,7 @@ func (d Line) lacksMasters() bool {
 
 // clusterWarnings reports problems with the directory's quorum and copies. The warning about a lost node is identical
 // for all its directories, so that it is shown once.
-func (d Line) clusterWorries() (found []Warning) {
+func (d Line) clusterWarnings() (found []Warning) {
 	c := d.Cluster
 	if c == nil {
 		return nil
@@ -69,20 +69,20 @@ func (d Line) clusterWorries() (found []Warning) {
 		if c.Masters == 1 {
 			do = "bring node " + c.Owner + " back" + Or + "if it is lost for good, have a slave take its place: " + hints.Command("cluster", "remove", c.Owner)
 		}
-		found = append(found, d.worry(Grave, do, "%s, so nothing is written: %s", c.Outcome, c.Reason))
+		found = append(found, d.warning(Grave, do, "%s, so nothing is written: %s", c.Outcome, c.Reason))
 	}
 	for _, m := range c.Nodes {
 		switch {
 		case m.State == api.MemberGone:
 			found = append(found, Warning{Broken, Attention{m.Node, "it is gone, and its copies fall behind", "start it" + Or + "remove it from the site"}})
 		case m.State == api.MemberFaulty:
-			found = append(found, d.worry(Broken, "look at node "+m.Node+": the copy is mended by itself once it can be", "its copy at node %s is faulty: %s", m.Node, m.Error))
+			found = append(found, d.warning(Broken, "look at node "+m.Node+": the copy is mended by itself once it can be", "its copy at node %s is faulty: %s", m.Node, m.Error))
 		case m.State == api.MemberAbsent && m.Node != c.Owner:
-			found = append(found, d.worry(Busy, look, "its copy at node %s is being made", m.Node))
+			found = append(found, d.warning(Busy, look, "its copy at node %s is being made", m.Node))
 		}
 	}
 	if len(found) == 0 && c.Pending != "" {
-		found = append(found, d.worry(Moving, look, "%s", c.Pending))
+		found = append(found, d.warning(Moving, look, "%s", c.Pending))
 	}
 	return found
 }

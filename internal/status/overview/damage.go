@@ -9,32 +9,32 @@ import (
 )
 
 // damageWarnings reports the quarantined images, unreadable ranges and stray files of a directory's copy.
-func (d Line) damage() []Warning {
+func (d Line) damageWarnings() []Warning {
 	var found []Warning
 	for _, a := range d.Aside {
 		shows := "it shows what was before that"
 		if a.Absent {
 			shows = "nothing of it is here"
 		}
-		found = append(found, d.worry(Grave, d.whole(), "image %s was set aside: it lacks everything from %v on, and %s: %s", a.Image, a.From, shows, a.Cause))
+		found = append(found, d.warning(Grave, d.quarantineHint(), "image %s was set aside: it lacks everything from %v on, and %s: %s", a.Image, a.From, shows, a.Cause))
 	}
 	if len(d.Unreadable) > 0 {
 		first, more := d.Unreadable[0], ""
 		if n := len(d.Unreadable); n > 1 {
 			more = ", one of " + strconv.Itoa(n) + " places"
 		}
-		found = append(found, d.worry(Grave, d.readable(first), "image %s cannot be read at %d (%s)%s: %s",
+		found = append(found, d.warning(Grave, d.unreadableHint(first), "image %s cannot be read at %d (%s)%s: %s",
 			first.Image, first.Offset, Size(first.Length), more, first.Cause))
 	}
 	if n := len(d.StrayFiles); n > 0 {
-		found = append(found, d.worry(Undelivered, "put the newer meta.db back if there is one; delete them if all images are as they should be",
+		found = append(found, d.warning(Undelivered, "put the newer meta.db back if there is one; delete them if all images are as they should be",
 			"its copy at node %s has %d files that its metadata do not know: %s", d.Node, n, d.StrayFiles[0]))
 	}
 	return found
 }
 
 // quarantineHint returns the steps that restore a quarantined image.
-func (d Line) whole() string {
+func (d Line) quarantineHint() string {
 	if d.Role == events.Slave {
 		return "mend the cause, then: " + hints.Command("mirror", "resync", d.Directory)
 	}
@@ -43,7 +43,7 @@ func (d Line) whole() string {
 }
 
 // unreadableHint returns the command that repairs an unreadable range.
-func (d Line) readable(u api.Unreadable) string {
+func (d Line) unreadableHint(u api.Unreadable) string {
 	if d.Role == events.Slave {
 		return hints.Command("mirror", "verify", "--repair", d.Directory)
 	}

@@ -7,7 +7,7 @@ import (
 )
 
 // divergedWarnings reports each image with acknowledged writes that only a replaced copy has.
-func (r Reports) divergedWorries() (found []Warning) {
+func (r Reports) divergedWarnings() (found []Warning) {
 	for _, c := range r.Diverged {
 		has := "has"
 		if c.Partial {

@@ -15,10 +15,10 @@ import (
 )
 
 // reportTimeout is how long a host may take to report. A host that hangs must not hide the others.
-const reportTime = 2 * time.Second
+const reportTimeout = 2 * time.Second
 
 // requestsMax bounds the concurrent requests.
-const askedAtOnce = 32
+const requestsMax = 32
 
 // PoolPeer is a site that shares a pool.
 type PoolPeer struct {
@@ -44,7 +44,7 @@ func AskOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 		return m, err
 	}
 	hooks := make(chan []api.Webhook, 1)
-	go func() { hooks <- askWebhooks(ctx, nc) }()
+	go func() { hooks <- fetchWebhooks(ctx, nc) }()
 	defer func() { m.Webhooks = <-hooks }()
 	lists := make([][]api.Peer, len(m.Pools))
 	failures := make([]error, len(m.Pools))
@@ -111,26 +111,26 @@ type Silence struct {
 
 // FetchReports fetches every host's report. unusual omits the healthy directories.
 func AskHolders(ctx context.Context, nc *nats.Conn, instances []api.Instance, unusual bool) Reports {
-	holders := slices.DeleteFunc(slices.Clone(instances), func(i api.Instance) bool {
+	hosts := slices.DeleteFunc(slices.Clone(instances), func(i api.Instance) bool {
 		return i.Service != events.ServiceJournal && i.Service != events.ServiceReplayer
 	})
-	reports := make([]api.Report, len(holders))
-	failures := make([]error, len(holders))
-	inParallel(len(holders), func(i int) {
-		within, cancel := context.WithTimeout(ctx, reportTime)
+	reports := make([]api.Report, len(hosts))
+	failures := make([]error, len(hosts))
+	inParallel(len(hosts), func(i int) {
+		within, cancel := context.WithTimeout(ctx, reportTimeout)
 		defer cancel()
-		subject := api.ReportSubject(holders[i].Node, holders[i].Service)
+		subject := api.ReportSubject(hosts[i].Node, hosts[i].Service)
 		reports[i], failures[i] = rpc.CallParts[api.Report](within, nc, subject, api.ReportRequest{Unusual: unusual})
 	})
 	all := Reports{Standings: map[events.DirectoryID]api.Standing{}, Held: map[[2]string]int{}}
 	for i, r := range reports {
 		if failures[i] != nil {
-			all.Silent = append(all.Silent, Silence{holders[i], failures[i]})
+			all.Silent = append(all.Silent, Silence{hosts[i], failures[i]})
 			continue
 		}
 		all.WorstLag, all.SoftLogs = max(all.WorstLag, r.WorstLag), append(all.SoftLogs, r.SoftLogs...)
 		all.Diverged = append(all.Diverged, r.Diverged...)
-		all.Held[[2]string{holders[i].Node, holders[i].Service}] = r.Held
+		all.Held[[2]string{hosts[i].Node, hosts[i].Service}] = r.Held
 		for _, d := range r.Directories {
 			all.add(d)
 		}
@@ -147,20 +147,20 @@ func (r *Reports) add(d api.Standing) {
 
 // Rows combines the map and the reports, in the order of the map.
 func (r Reports) Lines(directories []api.Directory) []Line {
-	lines := make([]Line, len(directories))
+	rows := make([]Line, len(directories))
 	for i, d := range directories {
-		if s, heard := r.Standings[d.ID]; heard {
-			lines[i] = LineOf(d, &s.Status)
+		if s, reported := r.Standings[d.ID]; reported {
+			rows[i] = LineOf(d, &s.Status)
 		} else {
-			lines[i] = LineOf(d, nil)
+			rows[i] = LineOf(d, nil)
 		}
 	}
-	return lines
+	return rows
 }
 
 // Warnings reports diverged copies, stuck soft masters, and the hosts that gave no report.
 func (r Reports) Worries() []Warning {
-	found := append(r.divergedWorries(), r.softWorries()...)
+	found := append(r.divergedWarnings(), r.softWarnings()...)
 	for _, s := range r.Silent {
 		if !rpc.Nobody(s.Err) {
 			found = append(found, Warning{Broken, Attention{
@@ -194,10 +194,10 @@ func AskBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b B
 	}
 	for id, s := range b.Reports.Standings {
 		if !named[id] {
-			b.Lines = append(b.Lines, LineOfStanding(s))
+			b.Lines = append(b.Lines, RowOfStatus(s))
 		}
 	}
-	sortLines(b.Lines)
+	sortRows(b.Lines)
 	return b, b.Reports.cover(summary), nil
 }
 
@@ -222,7 +222,7 @@ func (r Reports) Hangs(node, service string) bool {
 }
 
 func inParallel(n int, f func(i int)) {
-	slots := make(chan struct{}, askedAtOnce)
+	slots := make(chan struct{}, requestsMax)
 	var running sync.WaitGroup
 	for i := range n {
 		slots <- struct{}{}

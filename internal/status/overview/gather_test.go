@@ -43,10 +43,10 @@ func TestReportsCoverTheMap(t *testing.T) {
 
 // While a directory moves two holders may name it: the one that is further counts.
 func TestTheFurtherHolderCounts(t *testing.T) {
-	standing := func(node string, entry uint32) api.Standing {
+	status := func(node string, entry uint32) api.Standing {
 		return api.Standing{Status: api.Status{ID: "d", Node: node, Position: events.Mark{Position: events.At(1, entry)}}}
 	}
-	for _, order := range [][]api.Standing{{standing("old", 3), standing("new", 5)}, {standing("new", 5), standing("old", 3)}} {
+	for _, order := range [][]api.Standing{{status("old", 3), status("new", 5)}, {status("new", 5), status("old", 3)}} {
 		r := Reports{Standings: map[events.DirectoryID]api.Standing{}}
 		for _, s := range order {
 			r.add(s)

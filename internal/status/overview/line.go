@@ -25,12 +25,12 @@ type Line struct {
 }
 
 // errNoHost is the error of a directory that no report names.
-var errNobody = errors.New("nobody holds it: is the journal or replayer service of a node running?")
+var errNoHost = errors.New("nobody holds it: is the journal or replayer service of a node running?")
 
 // RowOf combines a directory's entry in the map with its host's status. status is nil if no host reported it.
 func LineOf(d api.Directory, status *api.Status) Line {
 	if status == nil {
-		why := errNobody
+		why := errNoHost
 		if d.Error != "" {
 			why = errors.New(d.Error)
 		}
@@ -43,7 +43,7 @@ func LineOf(d api.Directory, status *api.Status) Line {
 }
 
 // RowOfStatus returns the row of a properly mapped directory, from its host's report alone.
-func LineOfStanding(s api.Standing) Line {
+func RowOfStatus(s api.Standing) Line {
 	return LineOf(api.Directory{
 		ID: s.ID, Name: s.Name, Role: s.Role, Node: s.Node, State: Mapped, Following: s.Following,
 	}, &s.Status)
@@ -64,7 +64,7 @@ func (d Line) Worst() (rank Rank, wrong bool) {
 	for _, w := range d.Worries() {
 		ranks = append(ranks, w.Rank)
 	}
-	for _, t := range d.troubles() {
+	for _, t := range d.sharedCauses() {
 		ranks = append(ranks, t.rank())
 	}
 	if len(ranks) == 0 {
@@ -82,31 +82,31 @@ func (d Line) Well() bool {
 // Warnings returns the warnings specific to this directory. [SharedWarnings] has the rest.
 func (d Line) Worries() []Warning {
 	var found []Warning
-	if w, wrong := d.wrong(); wrong {
+	if w, wrong := d.stateWarning(); wrong {
 		found = append(found, w)
 	}
-	found = slices.Concat(found, d.damage(), d.troubledJobs(), d.synchronyWorries(), d.clusterWorries(), d.clientWorries())
+	found = slices.Concat(found, d.damageWarnings(), d.jobWarnings(), d.synchronyWarnings(), d.clusterWarnings(), d.clientWarnings())
 	for _, c := range d.Nodes {
 		if c.FullDisk != "" {
-			found = append(found, d.worry(Broken, makeRoomReplica, "at %s %s", c.Node, c.FullDisk))
+			found = append(found, d.warning(Broken, freeSpaceReplicaHint, "at %s %s", c.Node, c.FullDisk))
 		}
 	}
 	if d.Lag.Seconds > d.LagAllowed() && d.Lag.Unheard == 0 && d.Outage == nil && d.FullDisk == "" && d.Place == 0 && !d.isPaused() {
-		found = append(found, d.worry(Lagging, hints.Command("mirror", "status", d.Directory),
+		found = append(found, d.warning(Lagging, hints.Command("mirror", "status", d.Directory),
 			"lagging: %s behind its primary (%s)", Seconds(d.Lag.Seconds), Behind(d.Lag)))
 	}
 	if d.BytesLimit > 0 && d.Bytes > d.BytesLimit/10*9 {
-		found = append(found, d.worry(Lagging, "see whom it waits for: "+hints.Command("journal", "status", d.Directory),
+		found = append(found, d.warning(Lagging, "see whom it waits for: "+hints.Command("journal", "status", d.Directory),
 			"its journal is almost full: %s of %s", Size(d.Bytes), Size(d.BytesLimit)))
 	}
 	for i, w := range found {
-		found[i] = scarce(w)
+		found[i] = mergeFileLimit(w)
 	}
 	return found
 }
 
 // jobWarnings reports the jobs that an error has paused, at the site where they can be resumed.
-func (d Line) troubledJobs() []Warning {
+func (d Line) jobWarnings() []Warning {
 	var found []Warning
 	for _, j := range d.Jobs {
 		if !j.Troubled() || d.Role != events.Master {
@@ -126,43 +126,43 @@ func (d Line) troubledJobs() []Warning {
 
 // Hints for a full disk. Nothing can be discarded at a replica.
 const (
-	makeRoom        = "discard or remove what is not needed, or enlarge the disk"
-	makeRoomReplica = "make room on that disk, or enlarge it"
+	freeSpaceHint        = "discard or remove what is not needed, or enlarge the disk"
+	freeSpaceReplicaHint = "make room on that disk, or enlarge it"
 )
 
 // stateWarning returns the warning for a directory's state, if there is one.
-func (d Line) wrong() (Warning, bool) {
+func (d Line) stateWarning() (Warning, bool) {
 	switch {
 	case d.Outage != nil: // SharedWarnings reports it once for all directories
 	case string(d.State) == string(events.OutcomeNoQuorum) && d.lacksMasters(): // clusterWarnings reports it
 	case d.State == SplitBrain:
-		return d.worry(Grave, d.resolution(), "split_brain: %s", d.Error), true
+		return d.warning(Grave, d.splitHint(), "split_brain: %s", d.Error), true
 	case d.FullDisk != "" && (d.Role == events.Slave || d.State == Errored):
-		return d.worry(Broken, makeRoomReplica, "%s", d.FullDisk), true
+		return d.warning(Broken, freeSpaceReplicaHint, "%s", d.FullDisk), true
 	case d.FullDisk != "":
-		return d.worry(Broken, makeRoom, "%s", d.FullDisk), true
+		return d.warning(Broken, freeSpaceHint, "%s", d.FullDisk), true
 	case d.State == Errored:
-		return d.worry(Grave, cmp.Or(remedy(d.Error), d.retried()), "error: %s", d.Error), true
+		return d.warning(Grave, cmp.Or(remedy(d.Error), d.retryHint()), "error: %s", d.Error), true
 	case d.State == Disconnected:
-		return d.worry(Broken, cmp.Or(remedy(d.Error), hints.Command("mirror", "resync", d.Directory)), "disconnected: %s", d.Error), true
+		return d.warning(Broken, cmp.Or(remedy(d.Error), hints.Command("mirror", "resync", d.Directory)), "disconnected: %s", d.Error), true
 	case d.State == Stalled && d.Primary != "":
-		return d.worry(Broken, "look at site "+d.Primary+" and the link to it", "stalled: %s", d.Error), true
+		return d.warning(Broken, "look at site "+d.Primary+" and the link to it", "stalled: %s", d.Error), true
 	case d.State == Stalled && d.Ahead != nil: // reported by a follower, which sees only its neighbors
-		return d.worry(Broken, "look at each site up to the primary, and the links between them", "stalled: %s", d.Error), true
+		return d.warning(Broken, "look at each site up to the primary, and the links between them", "stalled: %s", d.Error), true
 	case d.State == Stalled && strings.HasPrefix(d.Error, "directory "+d.Directory): // a node has it, and cannot open it
-		return d.worry(Broken, cmp.Or(remedy(d.Error), "it is tried again by itself; if it stays, look at what it names and the log of its node"), "stalled: %s", d.Error), true
+		return d.warning(Broken, cmp.Or(remedy(d.Error), "it is tried again by itself; if it stays, look at what it names and the log of its node"), "stalled: %s", d.Error), true
 	case d.State == Stalled:
-		return d.worry(Broken, cmp.Or(remedy(d.Error), "start a node with its copy"), "stalled: %s", cmp.Or(d.Error, "no node holds it")), true
+		return d.warning(Broken, cmp.Or(remedy(d.Error), "start a node with its copy"), "stalled: %s", cmp.Or(d.Error, "no node holds it")), true
 	case d.State == Resync && d.Place > 0:
-		return d.worry(Busy, "nothing: it goes on by itself", "resync: %s", d.Description), true
+		return d.warning(Busy, "nothing: it goes on by itself", "resync: %s", d.Description), true
 	case d.State == Resync && d.Error != "":
-		return d.worry(Broken, "look at the link to its primary"+Or+"promote it at the site that has what is wanted", "resync: %s", d.Error), true
+		return d.warning(Broken, "look at the link to its primary"+Or+"promote it at the site that has what is wanted", "resync: %s", d.Error), true
 	case d.State == Resync:
-		return d.worry(Busy, "nothing: it goes on by itself", "resync: %s", Copied(d.Progress)), true
+		return d.warning(Busy, "nothing: it goes on by itself", "resync: %s", Copied(d.Progress)), true
 	case d.Error != "":
-		return d.worry(Broken, remedy(d.Error), "%s: %s", d.ShownState(), d.Error), true
+		return d.warning(Broken, remedy(d.Error), "%s: %s", d.ShownState(), d.Error), true
 	case d.Mapping != Mapped:
-		return d.worry(Moving, "", "it is not where it should be yet: %s", d.Mapping), true
+		return d.warning(Moving, "", "it is not where it should be yet: %s", d.Mapping), true
 	}
 	return Warning{}, false
 }
@@ -179,7 +179,7 @@ func remedy(message string) string {
 }
 
 // retryHint describes how an error is retried, and what to check if it persists.
-func (d Line) retried() string {
+func (d Line) retryHint() string {
 	switch d.Role {
 	case events.Slave, events.SoftSlave, events.SoftMaster:
 		return "it is tried again by itself; if it stays, look at what it names and the link"
@@ -190,14 +190,14 @@ func (d Line) retried() string {
 }
 
 // splitHint returns the commands that resolve a split brain.
-func (d Line) resolution() string {
+func (d Line) splitHint() string {
 	if d.Split != nil && len(d.Split.Resolve) > 0 {
 		return strings.Join(d.Split.Resolve, Or)
 	}
 	return "see how: " + hints.Command("mirror", "status", d.Directory)
 }
 
-func (d Line) worry(rank Rank, do, format string, args ...any) Warning {
+func (d Line) warning(rank Rank, do, format string, args ...any) Warning {
 	return Warning{rank, Attention{d.Directory, fmt.Sprintf(format, args...), do}}
 }
 
@@ -207,6 +207,6 @@ func (d Line) LagAllowed() float64 {
 }
 
 // sortRows sorts by name.
-func sortLines(lines []Line) {
-	slices.SortFunc(lines, func(a, b Line) int { return strings.Compare(a.Directory, b.Directory) })
+func sortRows(rows []Line) {
+	slices.SortFunc(rows, func(a, b Line) int { return strings.Compare(a.Directory, b.Directory) })
 }

@@ -92,13 +92,13 @@ func TestAttention(t *testing.T) {
 			with(line("stalled", "5 entries behind, and nothing is applied"), func(l *Line) {
 				l.FullDisk, l.Lag = "the disk of /data is full", api.Lag{Entries: 5, Seconds: 100}
 			}),
-			[]want{{1, "the disk of /data is full", makeRoom}},
+			[]want{{1, "the disk of /data is full", freeSpaceHint}},
 		},
 		"a full disk at a replica's site": {
 			with(line("stopped", ""), func(l *Line) {
 				l.Nodes = []Copy{{Node: "west.w1", FullDisk: "the disk of /data is full"}, {Node: "north.n1"}}
 			}),
-			[]want{{1, "at west.w1 the disk of /data is full", makeRoomReplica}},
+			[]want{{1, "at west.w1 the disk of /data is full", freeSpaceReplicaHint}},
 		},
 		"paused": {
 			with(line("stopped", ""), func(l *Line) { l.Role, l.Paused, l.Lag.Seconds = events.Slave, true, 600 }), nil,
@@ -141,7 +141,7 @@ func TestOnlyAJobThatAnErrorHasPausedNeedsAttention(t *testing.T) {
 	want := Warning{Moving, Attention{
 		"vms/a/stuck", "job commit is paused by an error: no room", "tidemark job resume vms/a/stuck, or tidemark job cancel vms/a/stuck",
 	}}
-	if got := LineOfStanding(api.Standing{Status: status}).Worries(); len(got) != 1 || got[0] != want {
+	if got := RowOfStatus(api.Standing{Status: status}).Worries(); len(got) != 1 || got[0] != want {
 		t.Errorf("%+v, want %+v", got, want)
 	}
 }

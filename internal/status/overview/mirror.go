@@ -80,12 +80,12 @@ const (
 
 // Unreported returns the status of a directory whose host gave no report. noResponder is set if no service received the
 // request.
-func Unheld(d api.Directory, why error, nobody bool) Mirror {
+func Unheld(d api.Directory, why error, noResponder bool) Mirror {
 	state := Stopped
 	switch {
 	case d.State == Stalled || d.Node == "":
 		state = Stalled
-	case !nobody:
+	case !noResponder:
 		state = Errored
 	}
 	return Mirror{
@@ -108,7 +108,7 @@ func Wishes(d api.Directory) string {
 		all = append(all, "resyncs by itself")
 	}
 	if d.WhenAway != "" {
-		all = append(all, synchronyWish(d))
+		all = append(all, synchronySetting(d))
 	}
 	return strings.Join(all, "; ")
 }
@@ -117,12 +117,12 @@ func Wishes(d api.Directory) string {
 func (m Mirror) isPaused() bool { return m.Role == events.Slave && m.Paused && m.State == Stopped }
 
 // primaryPrefix precedes a primary's own state in its description.
-const primaryIs = "local copy is primary: "
+const primaryPrefix = "local copy is primary: "
 
 // ShownState returns the state as tables display it. In JSON a primary, a paused replica and a replica that is queued
 // for a sync are all stopped.
 func (m Mirror) ShownState() string {
-	state, primary := strings.CutPrefix(m.Description, primaryIs)
+	state, primary := strings.CutPrefix(m.Description, primaryPrefix)
 	switch {
 	case primary && m.State != SplitBrain && m.Recovery != nil:
 		return m.withSynchrony(state + ", recovering")
@@ -146,7 +146,7 @@ func Mirrored(d api.Directory, s api.Status) Mirror {
 		Demoted: s.Demoted, Outage: s.Outage, Unpromotable: s.Unpromotable, Replication: s.Replication, Attendance: s.Attendance,
 	}
 	if s.Role == events.Master {
-		m.Description = primaryIs + s.State
+		m.Description = primaryPrefix + s.State
 		m.State, m.Position = Stopped, s.Position.Position
 		if s.State == Errored {
 			m.State = Errored

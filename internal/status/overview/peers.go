@@ -14,21 +14,21 @@ import (
 func PeerWorries(c api.Contacts, now time.Time) []Warning {
 	var found []Warning
 	for _, p := range c.Peers {
-		worry := func(do, format string, args ...any) {
+		warn := func(do, format string, args ...any) {
 			found = append(found, Warning{Broken, Attention{"site " + p.Site, fmt.Sprintf(format, args...), do}})
 		}
 		const way = "the network between the sites, and the address that %s gives with serve --advertise"
 		switch {
 		case p.State == api.Unreachable:
-			worry("look whether it runs, at "+fmt.Sprintf(way, "it"), "this site cannot reach it at %s: %s", p.URL, p.Error)
+			warn("look whether it runs, at "+fmt.Sprintf(way, "it"), "this site cannot reach it at %s: %s", p.URL, p.Error)
 		case p.State == api.Reachable && p.Error != "":
-			worry("look at "+fmt.Sprintf(way, "it"), "%s", p.Error)
+			warn("look at "+fmt.Sprintf(way, "it"), "%s", p.Error)
 		}
 		switch {
 		case p.BackError != "" && p.BackURL != "":
-			worry("look at "+fmt.Sprintf(way, "this one"), "it cannot reach this site at %s, so it could not follow it after a fail-over: %s", p.BackURL, p.BackError)
+			warn("look at "+fmt.Sprintf(way, "this one"), "it cannot reach this site at %s, so it could not follow it after a fail-over: %s", p.BackURL, p.BackError)
 		case p.BackError != "":
-			worry("remove the peer at both sites, and import a new token", "it does not take this site for a peer: %s", p.BackError)
+			warn("remove the peer at both sites, and import a new token", "it does not take this site for a peer: %s", p.BackError)
 		}
 	}
 	for _, e := range c.Ended {

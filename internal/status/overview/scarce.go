@@ -7,7 +7,7 @@ import (
 
 // mergeFileLimit replaces a warning caused by too many open files with one about that limit, which is identical for
 // every directory. It returns any other warning unchanged.
-func scarce(w Warning) Warning {
+func mergeFileLimit(w Warning) Warning {
 	_, limit, found := strings.Cut(w.Message, syscall.EMFILE.Error())
 	if !found {
 		return w

@@ -23,12 +23,12 @@ const (
 
 // sharedCause is a problem that many directories have in common. A silent primary counts as a silent replica, so that a
 // site that is primary of some directories and replica of others is one cause.
-type trouble struct {
+type sharedCause struct {
 	state api.ReplicaState
 	of    string // a site, or a pool
 }
 
-func (t trouble) rank() Rank {
+func (t sharedCause) rank() Rank {
 	switch t.state {
 	case api.ReplicaUnheard, api.ReplicaDisconnected:
 		return Broken
@@ -39,22 +39,22 @@ func (t trouble) rank() Rank {
 	}
 }
 
-func (m Mirror) troubles() (all []trouble) {
+func (m Mirror) sharedCauses() (all []sharedCause) {
 	if m.State == SplitBrain { // that explains why the other site does not follow
 		return nil
 	}
 	if m.Outage != nil {
-		all = append(all, trouble{api.ReplicaUnheard, m.Outage.Site})
+		all = append(all, sharedCause{api.ReplicaUnheard, m.Outage.Site})
 	}
 	if m.Demoted && m.State == Replaying {
-		all = append(all, trouble{orphaned, m.Pool()})
+		all = append(all, sharedCause{orphaned, m.Pool()})
 	}
 	if m.Missing() {
-		all = append(all, trouble{missing, m.Pool()})
+		all = append(all, sharedCause{missing, m.Pool()})
 	}
 	for _, r := range m.Replicas {
 		if r.State != api.ReplicaFollowing {
-			all = append(all, trouble{r.State, r.Site})
+			all = append(all, sharedCause{r.State, r.Site})
 		}
 	}
 	return all
@@ -62,61 +62,61 @@ func (m Mirror) troubles() (all []trouble) {
 
 // SharedWarnings reports each site and pool with a problem once, with the directories that depend on it. rows may omit
 // the healthy directories.
-func SharedWorries(lines []Line, pools []api.Pool, contacts api.Contacts, now time.Time) []Warning {
-	affected := map[trouble][]Line{}
-	var troubles []trouble
-	for _, d := range lines {
-		for _, t := range d.troubles() {
+func SharedWorries(rows []Line, pools []api.Pool, contacts api.Contacts, now time.Time) []Warning {
+	affected := map[sharedCause][]Line{}
+	var causes []sharedCause
+	for _, d := range rows {
+		for _, t := range d.sharedCauses() {
 			if affected[t] = append(affected[t], d); len(affected[t]) == 1 {
-				troubles = append(troubles, t)
+				causes = append(causes, t)
 			}
 		}
 	}
 	var found []Warning
-	for _, t := range troubles {
+	for _, t := range causes {
 		found = append(found, Warning{t.rank(), t.attention(affected[t], pools, now)})
 	}
 	contacts.Peers = slices.DeleteFunc(slices.Clone(contacts.Peers), func(p api.Contact) bool {
-		return affected[trouble{api.ReplicaUnheard, p.Site}] != nil && p.BackError == ""
+		return affected[sharedCause{api.ReplicaUnheard, p.Site}] != nil && p.BackError == ""
 	})
 	return append(found, PeerWorries(contacts, now)...)
 }
 
-func (t trouble) attention(lines []Line, pools []api.Pool, now time.Time) Attention {
-	site, first := siteName(t.of), lines[0]
+func (t sharedCause) attention(rows []Line, pools []api.Pool, now time.Time) Attention {
+	site, first := siteName(t.of), rows[0]
 	switch t.state {
 	case api.ReplicaUnheard:
-		return silence(t.of, lines, pools, now)
+		return silence(t.of, rows, pools, now)
 	case api.ReplicaDisconnected:
 		return Attention{
-			site, "disconnected from " + directories(lines) + ": the journal no longer keeps what its replica needs",
+			site, "disconnected from " + directories(rows) + ": the journal no longer keeps what its replica needs",
 			"run `mirror resync` at " + site + Or + "give the site up: " + hints.Command("mirror", "peer", "remove", first.Pool(), t.of),
 		}
 	case api.ReplicaSyncing:
-		return Attention{site, "still copying " + directories(lines) + ": it cannot take over yet", "nothing: it goes on by itself"}
+		return Attention{site, "still copying " + directories(rows) + ": it cannot take over yet", "nothing: it goes on by itself"}
 	case api.ReplicaAwaited:
-		return Attention{site, "has not connected yet for " + directories(lines), "wait a few seconds"}
+		return Attention{site, "has not connected yet for " + directories(rows), "wait a few seconds"}
 	case orphaned:
-		return Attention{"pool " + t.of, "no site is primary of " + directories(lines), "run `mirror promote` at the site that is to take writes"}
+		return Attention{"pool " + t.of, "no site is primary of " + directories(rows), "run `mirror promote` at the site that is to take writes"}
 	case api.ReplicaBehind:
-		worst := WorstLag(api.Lag{}, replicasAt(t.of, lines))
+		worst := WorstLag(api.Lag{}, replicasAt(t.of, rows))
 		return Attention{
-			site, fmt.Sprintf("too far behind on %s: up to %s (%s)", directories(lines), Seconds(worst.Seconds), Behind(worst)),
+			site, fmt.Sprintf("too far behind on %s: up to %s (%s)", directories(rows), Seconds(worst.Seconds), Behind(worst)),
 			"check the link to " + site + ", and its disk",
 		}
 	default:
 		return Attention{
-			"pool " + t.of, "mirrored, but no replica follows " + directories(lines),
+			"pool " + t.of, "mirrored, but no replica follows " + directories(rows),
 			"run `mirror add` at the site that is to keep the replica, unless it is queued there",
 		}
 	}
 }
 
 // silence describes a silent site.
-func silence(site string, lines []Line, pools []api.Pool, now time.Time) Attention {
+func silence(site string, rows []Line, pools []api.Pool, now time.Time) Attention {
 	var stalled, unreplicated []Line
 	var outage api.Outage
-	for _, d := range lines {
+	for _, d := range rows {
 		if d.Outage == nil {
 			unreplicated = append(unreplicated, d)
 			continue
@@ -125,9 +125,9 @@ func silence(site string, lines []Line, pools []api.Pool, now time.Time) Attenti
 		outage.Since, outage.Cause = max(outage.Since, d.Outage.Since), cmp.Or(outage.Cause, d.Outage.Cause)
 		outage.Relay = cmp.Or(outage.Relay, d.Outage.Relay)
 	}
-	since, exact := lastHeard(outage.Since, replicasAt(site, lines), now)
+	since, exact := lastContact(outage.Since, replicasAt(site, rows), now)
 	outage.Since = since
-	a := Attention{siteName(site), notHeard(outage, now), "check the site and the link to it"}
+	a := Attention{siteName(site), silenceText(outage, now), "check the site and the link to it"}
 	if !exact {
 		a.Message += " or longer"
 	}
@@ -142,7 +142,7 @@ func silence(site string, lines []Line, pools []api.Pool, now time.Time) Attenti
 		return a
 	}
 	a.Message += "; stalled here: " + directories(stalled)
-	if commands := takeOver(site, lines, pools); commands != "" {
+	if commands := takeOver(site, rows, pools); commands != "" {
 		a.Do += Or + "take over if it is gone for good: " + commands
 	}
 	return a
@@ -150,23 +150,23 @@ func silence(site string, lines []Line, pools []api.Pool, now time.Time) Attenti
 
 // lastContact returns the time of the latest contact with a site, given one contact at seen, which may be zero. If
 // there was none, it returns since when contact has been awaited, and exact is false.
-func lastHeard(heard events.Instant, replicas []api.Replica, now time.Time) (_ events.Instant, exact bool) {
+func lastContact(seen events.Instant, replicas []api.Replica, now time.Time) (_ events.Instant, exact bool) {
 	awaited := events.InstantOf(now)
 	for _, r := range replicas {
 		if at := events.InstantOf(now.Add(-time.Duration(r.Unheard * float64(time.Second)))); r.NeverHeard {
 			awaited = min(awaited, at)
 		} else {
-			heard = max(heard, at)
+			seen = max(seen, at)
 		}
 	}
-	return cmp.Or(heard, awaited), heard != 0
+	return cmp.Or(seen, awaited), seen != 0
 }
 
 // takeOver returns the commands that promote the replicas of a silent primary. It names a whole pool only if all its
 // directories depend on that site, because the command would also promote the replicas of a live site.
-func takeOver(site string, lines []Line, pools []api.Pool) string {
+func takeOver(site string, rows []Line, pools []api.Pool) string {
 	replicas, covered := map[string][]string{}, map[string]int{}
-	for _, d := range lines {
+	for _, d := range rows {
 		if d.Outage != nil && (site == "" || d.Primary != site && !d.Demoted || d.Outage.Relay != "" || d.Unpromotable) {
 			continue
 		}
@@ -192,8 +192,8 @@ func takeOver(site string, lines []Line, pools []api.Pool) string {
 	return strings.Join(commands, " && ")
 }
 
-func replicasAt(site string, lines []Line) (all []api.Replica) {
-	for _, d := range lines {
+func replicasAt(site string, rows []Line) (all []api.Replica) {
+	for _, d := range rows {
 		for _, r := range d.Replicas {
 			if r.Site == site {
 				all = append(all, r)
@@ -216,7 +216,7 @@ func WorstLag(worst api.Lag, replicas []api.Replica) api.Lag {
 // ReplicaRemark briefly describes the problems of a primary's replicas, or returns "".
 func (m Mirror) ReplicaRemark() string {
 	var all []string
-	for _, t := range m.troubles() {
+	for _, t := range m.sharedCauses() {
 		if t.state == missing {
 			return "no replica"
 		}
@@ -226,9 +226,11 @@ func (m Mirror) ReplicaRemark() string {
 }
 
 // OutageText describes which site is silent, since when, and why.
-func OutageText(o api.Outage, now time.Time) string { return siteName(o.Site) + " " + notHeard(o, now) }
+func OutageText(o api.Outage, now time.Time) string {
+	return siteName(o.Site) + " " + silenceText(o, now)
+}
 
-func notHeard(o api.Outage, now time.Time) string {
+func silenceText(o api.Outage, now time.Time) string {
 	since := o.Since.Time()
 	text := fmt.Sprintf("has not been heard for %s, since %s", max(0, now.Sub(since)).Round(time.Second), since.Format(time.RFC3339))
 	if o.Relay != "" {
@@ -247,9 +249,9 @@ func siteName(site string) string {
 	return "site " + site
 }
 
-func directories(lines []Line) string {
-	names := make([]string, len(lines))
-	for i, d := range lines {
+func directories(rows []Line) string {
+	names := make([]string, len(rows))
+	for i, d := range rows {
 		names[i] = d.Directory
 	}
 	return Some(names, namesShown)

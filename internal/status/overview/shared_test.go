@@ -11,27 +11,27 @@ import (
 )
 
 func stalledBy(site, directory string, since time.Time) Line {
-	return LineOfStanding(api.Standing{Status: api.Status{
+	return RowOfStatus(api.Standing{Status: api.Status{
 		Name: directory, Role: events.Slave, State: Stalled, Error: "silent", LastPrimary: "east",
 		Lag: api.Lag{Seconds: 60, Unheard: 60}, Outage: &api.Outage{Site: site, Since: events.InstantOf(since)},
 	}})
 }
 
 func primaryWith(directory string, replicas ...api.Replica) Line {
-	return LineOfStanding(api.Standing{Status: api.Status{
+	return RowOfStatus(api.Standing{Status: api.Status{
 		Name: directory, Role: events.Master, State: "ready", Replication: api.Replication{Mirrored: true, Replicas: replicas},
 	}})
 }
 
 func TestDeadSiteIsOneLine(t *testing.T) {
 	now := time.Date(2026, 11, 20, 12, 1, 0, 0, time.UTC)
-	lines := []Line{primaryWith("vms/own", api.Replica{Site: "east", State: api.ReplicaUnheard, Lag: api.Lag{Unheard: 62}})}
+	rows := []Line{primaryWith("vms/own", api.Replica{Site: "east", State: api.ReplicaUnheard, Lag: api.Lag{Unheard: 62}})}
 	for i := range 5 {
-		lines = append(lines, stalledBy("east", fmt.Sprint("vms/d", i), now.Add(-time.Minute)))
+		rows = append(rows, stalledBy("east", fmt.Sprint("vms/d", i), now.Add(-time.Minute)))
 	}
 	contacts := api.Contacts{Peers: []api.Contact{{Site: "east", Reach: api.Reach{State: api.Unreachable}}}}
-	got := SharedWorries(lines, []api.Pool{{Pool: "vms", Directories: 6}}, contacts, now)
-	for _, d := range lines {
+	got := SharedWorries(rows, []api.Pool{{Pool: "vms", Directories: 6}}, contacts, now)
+	for _, d := range rows {
 		if got = append(got, d.Worries()...); d.Well() {
 			t.Errorf("%s is well", d.Directory)
 		}

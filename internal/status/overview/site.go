@@ -83,8 +83,8 @@ func (m Map) DeadLetters() []Warning {
 
 // fetchWebhooks returns the notifier's webhooks, or none if it does not reply. Silent nodes are reported separately,
 // and the rest of the status must not wait for the notifier.
-func askWebhooks(ctx context.Context, nc *nats.Conn) []api.Webhook {
-	within, cancel := context.WithTimeout(ctx, reportTime)
+func fetchWebhooks(ctx context.Context, nc *nats.Conn) []api.Webhook {
+	within, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	hooks, err := rpc.CallParts[[]api.Webhook](within, nc, api.WebhookList, api.Nothing{})
 	if err != nil {

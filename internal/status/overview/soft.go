@@ -7,7 +7,7 @@ import (
 
 // softWarnings reports acknowledged writes that are stuck at a soft master. Writes that are merely in transit are not
 // reported.
-func (r Reports) softWorries() (found []Warning) {
+func (r Reports) softWarnings() (found []Warning) {
 	for _, l := range r.SoftLogs {
 		what, away := cmp.Or(l.Name, l.Node), "stop node "+l.Node+", and move "+l.Folder+" away"
 		switch {

@@ -23,7 +23,7 @@ func (m Mirror) SynchronyRemark() string {
 }
 
 // synchronyWarnings reports a synchronous directory whose flushes no other site confirms.
-func (d Line) synchronyWorries() []Warning {
+func (d Line) synchronyWarnings() []Warning {
 	remark := d.SynchronyRemark()
 	if remark == "" || d.Synchronous.Starting {
 		return nil
@@ -32,7 +32,7 @@ func (d Line) synchronyWorries() []Warning {
 	if d.Synchronous.State == api.Waiting {
 		do = "bring a replica back" + Or + hints.Command("mirror", "set", d.Directory, "--when-away", string(events.AwayDegrade))
 	}
-	return []Warning{d.worry(Broken, do, "%s: %s", d.Synchronous.State, remark)}
+	return []Warning{d.warning(Broken, do, "%s: %s", d.Synchronous.State, remark)}
 }
 
 // withSynchrony appends the synchronous state, if there is one, to the state of a primary.
@@ -44,10 +44,10 @@ func (m Mirror) withSynchrony(state string) string {
 }
 
 // synchronySetting describes a directory's synchronous setting.
-func synchronyWish(d api.Directory) string {
-	wish := "synchronous (when away: " + string(d.WhenAway) + ")"
+func synchronySetting(d api.Directory) string {
+	text := "synchronous (when away: " + string(d.WhenAway) + ")"
 	if d.Role != events.Master {
-		wish += " once it is primary here"
+		text += " once it is primary here"
 	}
-	return wish
+	return text
 }

@@ -40,10 +40,10 @@ func (r Rank) Critical() bool { return r <= Broken }
 
 // Merge removes duplicate warnings, which several directories may yield, and stably sorts the worst first.
 func Sum(all []Warning) []Warning {
-	told := make(map[Warning]bool, len(all))
+	seen := make(map[Warning]bool, len(all))
 	once := slices.DeleteFunc(all, func(w Warning) bool {
-		known := told[w]
-		told[w] = true
+		known := seen[w]
+		seen[w] = true
 		return known
 	})
 	slices.SortStableFunc(once, func(x, y Warning) int { return cmp.Compare(x.Rank, y.Rank) })
