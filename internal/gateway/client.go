@@ -106,7 +106,7 @@ func (cfg Config) env() (c clientEnv, err error) {
 		fs: cmp.Or(cfg.FS, vfs.OS()), logger: cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)),
 	}
 	if cfg.Data == "" || len(cfg.Sites) == 0 || cfg.Patience < 0 || len(cfg.Name) > nameMax {
-		return c, fault.New(fault.Usage, "a client has a data folder, a site, a patience above zero, and a name of at most %d bytes", nameMax)
+		return c, fault.New(fault.Usage, "a client needs a data folder, a site, a timeout above zero, and a name of at most %d bytes", nameMax)
 	}
 	for _, s := range cfg.Sites {
 		if s.Creds != "" {

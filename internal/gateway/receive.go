@@ -13,7 +13,7 @@ import (
 	"tidemark/internal/proto/transport"
 )
 
-var errLeft = errors.New("the line has left the directory")
+var errLeft = errors.New("the client has left the directory")
 
 // receive handles the owner's frames until the connection breaks.
 func (l *link) receive(conn *transport.Conn) error {
@@ -185,7 +185,7 @@ func (l *link) handleFailed(f clientproto.Failed, err error) error {
 		return clientproto.ErrMalformed
 	case r.cached && fault.CodeOf(f.Err) == fault.NoSpace:
 		if l.cache.pausedUntil.IsZero() {
-			l.logger.Error("cached writes wait for room at the owner", "directory", l.state.Directory.String(), "error", f.Err)
+			l.logger.Error("cached writes wait for space at the owner", "directory", l.state.Directory.String(), "error", f.Err)
 		}
 		l.cache.pausedUntil = time.Now().Add(noSpaceDelay)
 		l.calls.prioritize()
@@ -262,7 +262,7 @@ func (l *link) kill(h *hold, why string) {
 	if h.dead != nil {
 		return
 	}
-	h.dead = fault.New(fault.VersionMismatch, "image %s must be opened anew: %s", l.state.Directory.Join(h.Name), why)
+	h.dead = fault.New(fault.VersionMismatch, "image %s must be reopened: %s", l.state.Directory.Join(h.Name), why)
 	l.logger.Error("an image is in error", "error", h.dead)
 	// A reservation alone is no loss: its guest may be gone for good.
 	if hasSessions := h.images > 1 || h.images == 1 && !l.isReserved(h); hasSessions && h.Snapshot == 0 {

@@ -107,7 +107,7 @@ func OpenConflicts(fsys vfs.FS, dir string, log *slog.Logger) *Conflicts {
 		}
 		if kept.isEmpty() { // the removal of its last image was interrupted
 			if err := errors.Join(kept.store.Close(), store.Destroy(fsys, folder)); err != nil {
-				log.Error("a copy of which nothing is shown cannot be removed", "folder", folder, "error", err)
+				log.Error("a replaced copy without conflict images cannot be removed", "folder", folder, "error", err)
 			}
 			continue
 		}

@@ -48,7 +48,7 @@ type DamageWatch struct {
 // Run monitors an open store until ctx ends.
 func (w DamageWatch) Run(ctx context.Context, r *store.Store) error {
 	if strays := r.Strays(); len(strays) > 0 {
-		w.Log.Warn("files of layers are kept that the metadata do not know", "files", strays)
+		w.Log.Warn("layer files that the metadata do not list are preserved", "files", strays)
 	}
 	var quarantined []store.AsideImage
 	unreadable := map[string]bool{}
@@ -71,7 +71,7 @@ func (w DamageWatch) Run(ctx context.Context, r *store.Store) error {
 // reportQuarantined reports the newly quarantined images.
 func (w DamageWatch) reportQuarantined(before, now []store.AsideImage) {
 	for _, a := range without(now, before) {
-		w.Log.Error("an image was set aside", "image", a.Name, "from", a.From.String(), "cause", a.Cause)
+		w.Log.Error("an image was quarantined", "image", a.Name, "from", a.From.String(), "cause", a.Cause)
 		w.Note(a.Name, events.ImageAside, fmt.Sprintf("it lacks everything from %v on: %s", a.From, a.Cause))
 	}
 }
@@ -79,7 +79,7 @@ func (w DamageWatch) reportQuarantined(before, now []store.AsideImage) {
 // Restored reports the images that have left quarantine.
 func (w DamageWatch) Restored(before, now []store.AsideImage) {
 	for _, a := range without(before, now) {
-		w.Log.Info("an image is set aside no more", "image", a.Name)
+		w.Log.Info("an image is no longer quarantined", "image", a.Name)
 		w.Note(a.Name, events.ImageWhole, "")
 	}
 }

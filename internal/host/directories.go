@@ -90,7 +90,7 @@ func (s *Directories[R]) StopWithin(r R, timeout time.Duration) (ended bool) {
 	case <-d.ended:
 		return true
 	case <-time.After(timeout):
-		d.Log.Error("the copy here does not close, and is left behind; the journal has all that was acknowledged")
+		d.Log.Error("the copy here does not close, and is abandoned; the journal has all that was acknowledged")
 		d.abandon()
 		d.Tenure.revoke()
 		return false

@@ -163,7 +163,7 @@ func (d *Directory) NoteFailed(err error) {
 func (d *Directory) Lasts(ctx context.Context, with string, what events.Lifecycle) bool {
 	ongoing, err := eventlog.Lasts(ctx, d.Service.Bus, events.LifecycleNoted{Directory: d.ID, What: what, With: with})
 	if err != nil && ctx.Err() == nil {
-		d.Service.Log.Warn("whether a turn lasts is not known", "what", string(what), "error", err)
+		d.Service.Log.Warn("cannot determine whether an event is ongoing", "what", string(what), "error", err)
 	}
 	return ongoing
 }

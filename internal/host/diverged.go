@@ -88,7 +88,7 @@ func (s Service) reportDiverged(to *api.Report) {
 	for _, name := range slices.DeleteFunc(names, func(name string) bool { return !store.IsRefused(name) }) {
 		c, ok, err := divergedIn(s.FS, filepath.Join(parent, name))
 		if err != nil {
-			s.Log.Warn("the note of a kept copy cannot be read", "folder", name, "error", err)
+			s.Log.Warn("the marker of a kept copy cannot be read", "folder", name, "error", err)
 		} else if ok {
 			c.Node = s.Node.Name
 			to.Diverged = append(to.Diverged, c)

@@ -44,7 +44,7 @@ func (j Jobs) Handlers() []rpc.Handler {
 		rpc.OnLong(api.HostSubject(id, api.JobWait), j.Wait),
 		rpc.On(api.HostSubject(id, api.JobSay), func(ctx context.Context, r api.JobVerbRequest) (api.Job, error) {
 			if !slices.Contains(events.JobVerbs(), r.Verb) {
-				return api.Job{}, fault.New(fault.Usage, "jobs know no verb %.40q", r.Verb)
+				return api.Job{}, fault.New(fault.Usage, "unknown job verb %.40q", r.Verb)
 			}
 			job, err := j.Find(ctx, r.JobRequest)
 			if err = cmp.Or(err, job.Take(r.Verb)); err != nil {
@@ -151,7 +151,7 @@ func (j Jobs) Wait(ctx context.Context, r api.JobRequest, onProgress func(rpc.Pr
 		case <-changed:
 		case <-wait.After(jobPollInterval):
 		case <-ctx.Done():
-			return job, fault.New(fault.NotReady, "the job is not waited for any more: %w", ctx.Err())
+			return job, fault.New(fault.NotReady, "stopped waiting for the job: %w", ctx.Err())
 		}
 	}
 }

@@ -55,16 +55,16 @@ func NewMetrics(role events.Role, states []string, statuses func() []api.Standin
 	return &Metrics{
 		states: states, statuses: statuses, now: time.Now, replicas: newReplicaMetrics(role), failed: map[events.DirectoryID]failedReads{},
 		state: Desc("tidemark_directory_state", "1 for the state that the directory is in at this node, 0 for the others that it could be in.", role, "state"),
-		split: Desc("tidemark_split_brain", "1 while the history here and another site's have parted, or both are primary.", role),
+		split: Desc("tidemark_split_brain", "1 while the history here and another site's have diverged, or both are primary.", role),
 		applied: Desc("tidemark_last_applied_timestamp_seconds",
 			"When the newest entry that this copy has applied was written at its primary.", role),
 		bytes:           Desc("tidemark_journal_bytes", "Bytes that the directory's journal takes at this site.", role),
 		limit:           Desc("tidemark_journal_limit_bytes", "Bytes that the directory's journal may take; 0: there is no limit.", role),
 		journalSpan:     Desc("tidemark_history_seconds", "How far back the directory's journal reaches at this site.", role),
 		historyBytes:    Desc("tidemark_history_bytes", "About how many bytes the kept history of the directory takes at this node.", role),
-		historyReach:    Desc("tidemark_history_reach_seconds", "How far back any moment of the directory can be reached at this node.", role),
-		historyCapacity: Desc("tidemark_history_room_seconds", "How far back the room of the history reaches at the present rate; 0: nothing is written.", role),
-		quarantined:     Desc("tidemark_images_aside", "Images of the directory that were set aside at this node, because an entry can never be applied to them here.", role),
+		historyReach:    Desc("tidemark_history_reach_seconds", "How far back any point in time of the directory can be reached at this node.", role),
+		historyCapacity: Desc("tidemark_history_room_seconds", "How much history fits into its space at the present rate; 0: nothing is written.", role),
+		quarantined:     Desc("tidemark_images_aside", "Images of the directory that are quarantined at this node, because an entry can never be applied to them here.", role),
 		readErrors:      Desc("tidemark_read_errors_total", "Reads of the files of this node's copy that have failed.", role),
 	}
 }

@@ -136,7 +136,7 @@ func (p *Past) Run(ctx context.Context, record Record) error {
 		if keep.Keep > 0 || len(unnamed(points)) > 0 || p.latest.Load() != nil {
 			written, idle = c.Tail.Changed(), wait.After(historyIdleInterval)
 			if err := p.Look(ctx, record); err != nil && ctx.Err() == nil {
-				c.Dir.Log.Warn("the history was not looked after", "error", err)
+				c.Dir.Log.Warn("history maintenance failed", "error", err)
 			}
 		}
 		select {
@@ -233,8 +233,8 @@ func (p *Past) alarm(r retention) {
 	detail := fmt.Sprintf("the history takes %s of %s", overview.Size(r.bytes()), overview.Size(r.capacity()))
 	switch {
 	case p.alarmed && !was:
-		d.Log.Warn("the oldest moments of the history will go for room", "bytes", r.bytes(), "room", r.capacity())
-		d.NoteAt("", events.HistoryFilling, r.head, detail+": its oldest moments will go before their time")
+		d.Log.Warn("the oldest part of the history will be dropped for lack of space", "bytes", r.bytes(), "room", r.capacity())
+		d.NoteAt("", events.HistoryFilling, r.head, detail+": its oldest part will be dropped early")
 	case was && !p.alarmed:
 		d.NoteAt("", events.HistoryRoom, r.head, detail)
 	}

@@ -201,7 +201,7 @@ func (h Holding) content(ctx context.Context, r api.VerifyContentRequest) (store
 		object.Data = append(object.Data, part.Data...)
 		switch {
 		case part.Part != next || len(object.Data) > store.ObjectSizeMax || !slices.Equal(object.Blocks, r.Blocks):
-			return object, fault.New(fault.Corrupt, "it sent something else than it was asked for")
+			return object, fault.New(fault.Corrupt, "its reply does not match the request")
 		case next+1 == part.Parts:
 			return object, nil
 		}

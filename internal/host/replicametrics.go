@@ -14,7 +14,7 @@ func newReplicaMetrics(role events.Role) replicaMetrics {
 	return replicaMetrics{
 		missing: Desc("tidemark_replica_missing", "1 while the directory's pool is mirrored and no site follows the directory.", role),
 		state:   Desc("tidemark_replica_state", "1 for the state in which the primary sees a replica, 0 for the others.", role, "replica", "state"),
-		silent:  Desc("tidemark_replica_unheard_seconds", "How long the primary has not heard a replica; 0 while it does.", role, "replica"),
+		silent:  Desc("tidemark_replica_unheard_seconds", "How long the primary has had no contact with a replica; 0 while it has.", role, "replica"),
 		seconds: Desc("tidemark_replica_lag_seconds", "Age of the oldest entry that a replica has not committed.", role, "replica"),
 		bytes:   Desc("tidemark_replica_lag_bytes", "Bytes of entries that a replica has not committed.", role, "replica"),
 

@@ -69,7 +69,7 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Standings, s.Needed, s.SoftLogs, s.reportDiverged),
 			rpc.On(api.JournalDiscard, s.discardJournal))...)
 		if err != nil {
-			return fmt.Errorf("answer for a report: %w", err)
+			return fmt.Errorf("serve reports: %w", err)
 		}
 		defer stop()
 		ready()

@@ -108,7 +108,7 @@ func (p Parting) commonTime(ctx context.Context) events.Instant {
 
 // SplitSummary describes a split brain in one line.
 func Summary(s *api.Split) string {
-	return fmt.Sprintf("the histories of %s and %s have parted at %v: since then %d entries (%d bytes) here and %d entries (%d bytes) there",
+	return fmt.Sprintf("the histories of %s and %s have diverged at %v: since then %d entries (%d bytes) here and %d entries (%d bytes) there",
 		s.Ours.Site, s.Theirs.Site, s.Common, s.Ours.Entries, s.Ours.Bytes, s.Theirs.Entries, s.Theirs.Bytes)
 }
 

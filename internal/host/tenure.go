@@ -54,7 +54,7 @@ func (t *FencingToken) revoke() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.revoked == nil {
-		t.revoked = fault.New(fault.Fenced, "this node has let go of directory %s: %w", t.assignment.Directory, applier.ErrFenced)
+		t.revoked = fault.New(fault.Fenced, "this node has abandoned directory %s: %w", t.assignment.Directory, applier.ErrFenced)
 	}
 }
 
@@ -72,7 +72,7 @@ func (t *FencingToken) Check(ctx context.Context) error {
 		err = nil
 	}
 	if err != nil {
-		return fmt.Errorf("look for fences of directory %s: %w", a.Directory, err)
+		return fmt.Errorf("check the fences of directory %s: %w", a.Directory, err)
 	}
 	var fence events.PositionsFenced
 	if newest.Sequence > 0 {
@@ -80,7 +80,7 @@ func (t *FencingToken) Check(ctx context.Context) error {
 		if f, ok := fact.(*events.PositionsFenced); ok && err == nil {
 			fence = *f
 		} else {
-			return fmt.Errorf("look for fences of directory %s: message %d is none: %w", a.Directory, newest.Sequence, err)
+			return fmt.Errorf("check the fences of directory %s: message %d is not a fence: %w", a.Directory, newest.Sequence, err)
 		}
 	}
 	return t.recordFence(fence.Epoch, newest.Sequence)

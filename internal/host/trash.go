@@ -164,7 +164,7 @@ func (t *Trash) Run(ctx context.Context) {
 		if err != nil && err.Error() != logged {
 			logged = err.Error()
 			t.wakeup.Notify() // the store may have failed, which its compaction detects
-			t.Log.Warn("images that were removed and are kept cannot be looked after", "error", err)
+			t.Log.Warn("trash maintenance failed", "error", err)
 		}
 		if !poller.NextOr(ctx, trashCheckInterval, err == nil && len(t.all()) == 0, changed) {
 			return
@@ -196,7 +196,7 @@ func (t *Trash) expire(now time.Time) error {
 			t.pressed = time.Time{}
 		case t.pressed.IsZero():
 			t.pressed = now
-			const why = "the disk is nearly full: images that were removed and are kept go before their time, the oldest first"
+			const why = "the disk is nearly full: removed images are deleted from the trash early, the oldest first"
 			t.Log.Warn(why, "images", len(kept))
 			t.Emit("", events.TrashShrinks, why)
 		}
@@ -224,7 +224,7 @@ func shouldDelete(left, keep time.Duration, pressed, now time.Time) bool {
 func (t *Trash) drop(one trashed) error {
 	t.Catalog.Conflicts.mu.Lock()
 	defer t.Catalog.Conflicts.mu.Unlock()
-	t.Log.Info("an image that was removed is kept no longer", "image", one.name(), "removed", one.Removed.Time())
+	t.Log.Info("a removed image is deleted from the trash", "image", one.name(), "removed", one.Removed.Time())
 	return t.Catalog.Conflicts.removeTrash(one.name())
 }
 

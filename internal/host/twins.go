@@ -56,7 +56,7 @@ func (c *Clients) recordSecond(ctx context.Context, b *bus.Bus, f events.Positio
 // DuplicateError returns the error, with the remedy, for a client of which two copies run.
 func Duplicated(client string) error {
 	return fault.New(fault.Busy, "two running copies call themselves %s: a data folder was copied. Stop one of them; if both are to stay, "+
-		"that one begins anew as a site of its own, with an empty folder", client)
+		"set that one up again as a site of its own, with an empty folder", client)
 }
 
 // IsDuplicated reports whether two copies report under a client's name.

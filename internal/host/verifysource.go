@@ -71,7 +71,7 @@ func (v verifier) admit(ctx context.Context, site string) (release func(), err e
 // checkQuarantine rejects an image that is quarantined here. It must not serve as a reference or a source.
 func (v verifier) checkQuarantine(id events.ImageID) error {
 	if image, ok := v.source.Replica.Image(id); ok && image.Aside() != nil {
-		return fault.New(fault.ReadOnly, "site %s has set the image aside: %s", v.source.Site, image.Aside().Cause)
+		return fault.New(fault.ReadOnly, "site %s has quarantined the image: %s", v.source.Site, image.Aside().Cause)
 	}
 	return nil
 }

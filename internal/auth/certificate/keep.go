@@ -52,7 +52,7 @@ func (r *reloader) check(now time.Time) {
 		r.failures = 0
 	case r.failures < 2:
 		if r.failures++; r.failures == 2 {
-			r.log.Error("the certificate's files changed and cannot be used: the one before is shown on", "error", err)
+			r.log.Error("the certificate's files changed and cannot be used: the previous one stays in use", "error", err)
 		}
 	}
 	if changed {

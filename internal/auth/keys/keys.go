@@ -33,7 +33,7 @@ type Key struct {
 func New() (*Key, error) {
 	pair, err := nkeys.CreateUser()
 	if err != nil {
-		return nil, fmt.Errorf("draw a key: %w", err)
+		return nil, fmt.Errorf("generate a key: %w", err)
 	}
 	return of(pair)
 }
@@ -82,7 +82,7 @@ func Keep(file string) (*Key, error) {
 	if err := key.store(file); errors.Is(err, fs.ErrExist) {
 		return Load(file)
 	} else if err != nil {
-		return nil, fmt.Errorf("keep a key: %w", err)
+		return nil, fmt.Errorf("store a key: %w", err)
 	}
 	return key, nil
 }

@@ -49,7 +49,7 @@ func (r JournalSetRequest) Check() error {
 		none     bool
 	}{
 		{"the limit of a journal is from 64MiB, below which it could not be trimmed, to 1EiB", r.LimitBytes, JournalBytesMin, journalBytesMax, false},
-		{"a replica may be behind by 1 byte to 1EiB, or never be disconnected for that", r.LagBytes, 1, journalBytesMax, true},
+		{"a replica may lag by 1 byte to 1EiB, or never be disconnected for that", r.LagBytes, 1, journalBytesMax, true},
 		{"a replica may commit nothing for up to 365 days, or never be disconnected for that", (*int64)(r.LagAge), 1, int64(SettingMax), true},
 		{"a message of the journal is closed at 1 byte to 512KiB", r.FlushBytes, 1, events.BatchBytesMax, false},
 		{"a message of the journal is sent with 1 entry or more, or there is no such bound", r.FlushEntries, 1, math.MaxInt32, true},

@@ -46,7 +46,7 @@ const (
 const (
 	sharedResolve = "resolve" // DirectoryName -> Directory
 	sharedList    = "list"    // PoolFilter -> []Directory
-	sharedHello   = "greet"   // Greeting -> GreetingReply
+	sharedHello   = "greet"   // Hello -> HelloReply
 	sharedLeave   = "leave"   // Leave -> Nothing
 )
 

@@ -77,7 +77,7 @@ func newServing(ctx context.Context, nc *nats.Conn, log *slog.Logger) *serving {
 // answer starts a request's handler. The subscription's own goroutine waits for a slot.
 func (s *serving) answer(h Handler, msg *nats.Msg) {
 	if !Answerable(msg.Reply) {
-		s.log.Warn("request not answered: its reply would go to where facts are", "subject", h.Subject)
+		s.log.Warn("request not answered: its reply subject is reserved", "subject", h.Subject)
 		return
 	}
 	r := newResponse(s.nc, msg)
@@ -125,7 +125,7 @@ func (s *serving) refuseLate(h Handler, r *response) {
 	if r.options.has(optionTake) {
 		return
 	}
-	err := fault.New(fault.NotReady, "who answers %s is stopping, or begins anew", h.Subject)
+	err := fault.New(fault.NotReady, "the service for %s is stopping or restarting", h.Subject)
 	if err := r.end(encodeAnswer(nil, err)); err != nil {
 		s.log.Warn("refusal not sent", "subject", h.Subject, "error", err)
 	}

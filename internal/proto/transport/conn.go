@@ -43,8 +43,8 @@ const (
 // The reasons why a connection breaks.
 var (
 	ErrSilent  = errors.New("the other end has fallen silent")
-	errClosed  = errors.New("the pipe was closed")
-	errBacklog = errors.New("the other end takes nothing")
+	errClosed  = errors.New("the connection was closed")
+	errBacklog = errors.New("the other end does not read")
 )
 
 // Conn is one end of a connection. One goroutine reads. Any goroutine may send, and sending never waits for the other

@@ -1,4 +1,4 @@
-// Package hints builds the shell commands that repair a directory. The operator who runs them is under pressure, and
+// Package hints builds the shell commands that repair a directory. The operator running them is under pressure, and
 // may be at any of the sites. So each command names the site that it addresses, and any other site rejects it. Data
 // that a command discards is preserved. After the last command there is one primary, which all other sites follow.
 package hints

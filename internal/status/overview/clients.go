@@ -76,7 +76,7 @@ func absenceOf(c api.KnownClient) absence {
 	case c.State == api.ClientEvicted && c.Refused > 0:
 		return absence{Lagging, "evicted, with refused writes", "look at the conflict image, then: ", "clear"}
 	case c.State == api.ClientEvicted && c.SecondsAway == 0:
-		return absence{Lagging, "evicted, and still running", "have its guests open their images anew" + Or, "clear"}
+		return absence{Lagging, "evicted, and still running", "have its guests reopen their images" + Or, "clear"}
 	case c.State == api.ClientEvicted:
 		return absence{Noted, "evicted", "if it is gone for good: ", "clear"}
 	case hasWrites:

@@ -74,9 +74,9 @@ func (d Line) clusterWarnings() (found []Warning) {
 	for _, m := range c.Nodes {
 		switch {
 		case m.State == api.MemberGone:
-			found = append(found, Warning{Broken, Attention{m.Node, "it is gone, and its copies fall behind", "start it" + Or + "remove it from the site"}})
+			found = append(found, Warning{Broken, Attention{m.Node, "it is gone, and its copies are not updated", "start it" + Or + "remove it from the site"}})
 		case m.State == api.MemberFaulty:
-			found = append(found, d.warning(Broken, "look at node "+m.Node+": the copy is mended by itself once it can be", "its copy at node %s is faulty: %s", m.Node, m.Error))
+			found = append(found, d.warning(Broken, "look at node "+m.Node+": the copy is repaired automatically once that is possible", "its copy at node %s is faulty: %s", m.Node, m.Error))
 		case m.State == api.MemberAbsent && m.Node != c.Owner:
 			found = append(found, d.warning(Busy, look, "its copy at node %s is being made", m.Node))
 		}

@@ -31,7 +31,7 @@ func TestCopiesAreShown(t *testing.T) {
 	}
 	if want := []string{
 		"p/a: no_quorum, so nothing is written: too few", "p/b: no_quorum, so nothing is written: too few",
-		"p/a: its copy at node n2 is faulty: full", "n3: it is gone, and its copies fall behind", "p/b: its copy at node n2 is faulty: full",
+		"p/a: its copy at node n2 is faulty: full", "n3: it is gone, and its copies are not updated", "p/b: its copy at node n2 is faulty: full",
 	}; !reflect.DeepEqual(got, want) {
 		t.Errorf("%q", got)
 	}

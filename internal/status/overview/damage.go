@@ -16,7 +16,7 @@ func (d Line) damageWarnings() []Warning {
 		if a.Absent {
 			shows = "nothing of it is here"
 		}
-		found = append(found, d.warning(Grave, d.quarantineHint(), "image %s was set aside: it lacks everything from %v on, and %s: %s", a.Image, a.From, shows, a.Cause))
+		found = append(found, d.warning(Grave, d.quarantineHint(), "image %s was quarantined: it lacks everything from %v on, and %s: %s", a.Image, a.From, shows, a.Cause))
 	}
 	if len(d.Unreadable) > 0 {
 		first, more := d.Unreadable[0], ""
@@ -36,9 +36,9 @@ func (d Line) damageWarnings() []Warning {
 // quarantineHint returns the steps that restore a quarantined image.
 func (d Line) quarantineHint() string {
 	if d.Role == events.Slave {
-		return "mend the cause, then: " + hints.Command("mirror", "resync", d.Directory)
+		return "fix the cause, then: " + hints.Command("mirror", "resync", d.Directory)
 	}
-	return "mend the cause; demote it here (" + hints.Command("mirror", "demote", d.Directory) + "), promote it at the site of a replica, and make this copy anew: " +
+	return "fix the cause; demote it here (" + hints.Command("mirror", "demote", d.Directory) + "), promote it at the site of a replica, and rebuild this copy: " +
 		hints.Command("mirror", "resync", d.Directory)
 }
 

@@ -17,8 +17,8 @@ func TestDamageNeedsAttention(t *testing.T) {
 		damage        api.Damage
 		message, help string
 	}{
-		{events.Slave, quarantined, "image disk0 was set aside: it lacks everything from 4097.12 on, and it shows what was before that: too large", "tidemark mirror resync vms/a"},
-		{events.Master, quarantined, "image disk0 was set aside", "tidemark mirror demote vms/a"},
+		{events.Slave, quarantined, "image disk0 was quarantined: it lacks everything from 4097.12 on, and it shows what was before that: too large", "tidemark mirror resync vms/a"},
+		{events.Master, quarantined, "image disk0 was quarantined", "tidemark mirror demote vms/a"},
 		{events.Slave, unread, "image disk1 cannot be read at 4096 (8KiB), one of 2 places: I/O error", "tidemark mirror verify --repair vms/a"},
 		{events.Master, unread, "image disk1 cannot be read", "tidemark image repair vms/a/disk1"},
 		{events.Master, api.Damage{StrayFiles: []string{"2.img.stray", "3.img.stray"}}, "2 files that its metadata do not know: 2.img.stray", "meta.db"},

@@ -164,7 +164,7 @@ func (r Reports) Worries() []Warning {
 	for _, s := range r.Silent {
 		if !rpc.Nobody(s.Err) {
 			found = append(found, Warning{Broken, Attention{
-				s.Node, "its " + s.Service + " service does not say how its directories are", "look at node " + s.Node + " and its log",
+				s.Node, "its " + s.Service + " service does not report on its directories", "look at node " + s.Node + " and its log",
 			}})
 		}
 	}

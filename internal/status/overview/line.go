@@ -25,7 +25,7 @@ type Line struct {
 }
 
 // errNoHost is the error of a directory that no report names.
-var errNoHost = errors.New("nobody holds it: is the journal or replayer service of a node running?")
+var errNoHost = errors.New("no node hosts it: is the journal or replayer service of a node running?")
 
 // RowOf combines a directory's entry in the map with its host's status. status is nil if no host reported it.
 func LineOf(d api.Directory, status *api.Status) Line {
@@ -96,7 +96,7 @@ func (d Line) Worries() []Warning {
 			"lagging: %s behind its primary (%s)", Seconds(d.Lag.Seconds), Behind(d.Lag)))
 	}
 	if d.BytesLimit > 0 && d.Bytes > d.BytesLimit/10*9 {
-		found = append(found, d.warning(Lagging, "see whom it waits for: "+hints.Command("journal", "status", d.Directory),
+		found = append(found, d.warning(Lagging, "see which client it waits for: "+hints.Command("journal", "status", d.Directory),
 			"its journal is almost full: %s of %s", Size(d.Bytes), Size(d.BytesLimit)))
 	}
 	for i, w := range found {

@@ -35,7 +35,7 @@ func PeerWorries(c api.Contacts, now time.Time) []Warning {
 		if events.InstantOf(now).Sub(e.At) < SilenceTold {
 			found = append(found, Warning{Undelivered, Attention{
 				"pool " + e.Pool, fmt.Sprintf("site %s ended the mirroring with this site at %s", e.Site, e.At.Time().Format(time.RFC3339)),
-				"import a new token to begin anew" + Or + "take note: " + hints.Command("mirror", "peer", "remove", e.Pool, e.Site),
+				"import a new token to start again" + Or + "take note: " + hints.Command("mirror", "peer", "remove", e.Pool, e.Site),
 			}})
 		}
 	}

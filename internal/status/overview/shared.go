@@ -101,7 +101,7 @@ func (t sharedCause) attention(rows []Line, pools []api.Pool, now time.Time) Att
 	case api.ReplicaBehind:
 		worst := WorstLag(api.Lag{}, replicasAt(t.of, rows))
 		return Attention{
-			site, fmt.Sprintf("too far behind on %s: up to %s (%s)", directories(rows), Seconds(worst.Seconds), Behind(worst)),
+			site, fmt.Sprintf("lagging too far on %s: up to %s (%s)", directories(rows), Seconds(worst.Seconds), Behind(worst)),
 			"check the link to " + site + ", and its disk",
 		}
 	default:

@@ -23,7 +23,7 @@ func (m Map) Worries(now time.Time) []Warning {
 	if m.Site.NoQuorum {
 		found = append(found, Warning{Grave, Attention{
 			"site", "it has no quorum: a majority of its NATS servers does not answer, so nothing is written, and this is what one node knew last",
-			"start the other nodes, or mend the network between them",
+			"start the other nodes, or repair the network between them",
 		}})
 	}
 	for _, i := range m.Site.Silent {
@@ -66,7 +66,7 @@ func (m Map) DeadLetters() []Warning {
 		if h.Dead == 0 {
 			continue
 		}
-		do := "mend the receiver, then: tidemark webhook dead retry --all"
+		do := "fix the receiver, then: tidemark webhook dead retry --all"
 		if !h.Configured {
 			do = "name it again with serve --webhook, then: tidemark webhook dead retry --all" + Or + "tidemark webhook dead discard --all"
 		}

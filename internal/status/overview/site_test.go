@@ -28,7 +28,7 @@ func TestSiteWarnings(t *testing.T) {
 		{Broken, Attention{"n1", "its replayer service fell silent", "look at the host; when it is back it rejoins by itself"}},
 		{Undelivered, Attention{
 			"webhook a.example", "2 notes could not be delivered: tidemark webhook dead list",
-			"mend the receiver, then: tidemark webhook dead retry --all",
+			"fix the receiver, then: tidemark webhook dead retry --all",
 		}},
 		{Undelivered, Attention{
 			"webhook c.example", "1 note could not be delivered: tidemark webhook dead list",

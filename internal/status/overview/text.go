@@ -83,7 +83,7 @@ func PartedAt(s *api.Split) string {
 
 // splitError describes a primary's split brain in one line.
 func splitError(s *api.Split) string {
-	return fmt.Sprintf("split brain with site %s, parted %s: %d entries since then here, %d there",
+	return fmt.Sprintf("split brain with site %s, diverged %s: %d entries since then here, %d there",
 		s.Peer, PartedAt(s), s.Ours.Entries, s.Theirs.Entries)
 }
 
