@@ -3,15 +3,103 @@ package gateway
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/store/loss"
 )
+
+// Directory is a handle on a link. Its methods may be called concurrently.
+type Directory struct {
+	link   *link
+	closed sync.Once
+}
+
+// addUser adds a user, unless the link is ending.
+func (l *link) addUser() bool {
+	l.mu.Lock()
+	defer l.unlock()
+	if l.stage == leaving || l.err != nil {
+		return false
+	}
+	l.users++
+	return true
+}
+
+func (l *link) removeUser() {
+	l.mu.Lock()
+	defer l.unlock()
+	l.users--
+	l.pump()
+}
+
+func (l *link) hasUsers() bool {
+	l.mu.Lock()
+	defer l.unlock()
+	return l.users > 0
+}
+
+func (l *link) hasLog() (events.DirectoryName, bool) {
+	l.mu.Lock()
+	defer l.unlock()
+	return l.state.Directory, l.log != nil
+}
+
+// unreportedEviction returns the eviction that no user has received, or zero. l may be nil.
+func (l *link) unreportedEviction() eviction {
+	if l == nil {
+		return eviction{}
+	}
+	l.mu.Lock()
+	defer l.unlock()
+	if !l.eviction.unreported() {
+		return eviction{}
+	}
+	return l.eviction
+}
+
+// Close releases the handle. Images opened through it stay open.
+func (d *Directory) Close() { d.closed.Do(d.link.removeUser) }
+
+// Lookup describes an image or, if snapshot is not empty, that snapshot of it.
+func (d *Directory) Lookup(ctx context.Context, image, snapshot string) (clientproto.Description, error) {
+	if err := events.CheckName(image); err != nil {
+		return clientproto.Description{}, fault.New(fault.Usage, "%w", err)
+	}
+	return callJSON[clientproto.Description](ctx, d.link, &call{Call: clientproto.Call{Verb: clientproto.Lookup}}, clientproto.Name{Image: image, Snapshot: snapshot})
+}
+
+// Check blocks until an owner serves the directory and its journal has all writes acknowledged so far. If the client
+// was evicted, Check returns an error, once.
+func (d *Directory) Check(ctx context.Context) error {
+	l := d.link
+	_, err := callJSON[clientproto.Description](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}}, clientproto.Name{})
+	l.mu.Lock()
+	defer l.unlock()
+	if e := &l.eviction; err == nil && e.unreported() {
+		e.reported = true
+		return fault.New(fault.VersionMismatch, "the client was evicted from %s: %s", l.state.Directory, e.reason)
+	}
+	return err
+}
+
+// Operate executes an operation exactly once, and returns when it is safe. The owner assigns the ids of new images and
+// snapshots. [events.ImageUnlinked] of an image's last name removes the image. If a version is given,
+// [events.ImageResized] shrinks an image only if it has that version.
+func (d *Directory) Operate(ctx context.Context, intent events.Event, version ...events.Position) error {
+	if err := d.Check(ctx); err != nil { // the first attach also returns which request numbers are free
+		return err
+	}
+	r := &request{entry: events.Entry{Event: intent, Before: version}}
+	return d.link.await(ctx, &r.waiter, nil, d.link.submit(r))
+}
 
 var errAbandoned = fault.New(fault.NotReady, "the session has ended")
 
@@ -310,4 +398,59 @@ func (i *Image) release(done func(error)) {
 	}
 	l.release(h, keep, done)
 	l.pump()
+}
+
+// Exports returns the images of the client's sites, for an NBD server. It needs [Config.Gateway].
+func (c *Client) Exports() nbd.Exports { return exports{c} }
+
+type exports struct{ client *Client }
+
+// List implements [nbd.Exports]. It fails only if no site answers.
+func (e exports) List(ctx context.Context) (all []string, _ error) {
+	var errs []error
+	for _, s := range e.client.sites {
+		names, err := s.images(ctx)
+		if all = append(all, names...); err != nil {
+			errs = append(errs, err)
+		}
+	}
+	if len(errs) == len(e.client.sites) {
+		return nil, errors.Join(errs...)
+	}
+	slices.Sort(all)
+	return slices.Compact(all), nil
+}
+
+// Open implements [nbd.Exports].
+func (e exports) Open(ctx context.Context, export string) (nbd.Device, error) {
+	name, err := events.ParseImage(export)
+	if err != nil {
+		return nil, fault.New(fault.NotFound, "export: %w", err)
+	}
+	d, err := e.client.Directory(ctx, name.DirectoryName)
+	if err != nil {
+		return nil, err
+	}
+	defer d.Close()
+	image, err := d.Open(ctx, name.Image, name.Snapshot, false)
+	if err != nil {
+		return nil, err
+	}
+	return image.guarded(), nil
+}
+
+// guarded wraps the session for a guest, so that it reports recorded losses.
+func (i *Image) guarded() nbd.Device {
+	l, h := i.link, i.hold
+	l.mu.Lock()
+	defer l.unlock()
+	if h.Snapshot != 0 {
+		return i
+	}
+	if r := l.reserved[h.Image]; r != nil && r.hold.dead != nil { // this may be the guest that has lost its right
+		l.recordLoss(h.Image, r.at, r.hold.dead.Error())
+		l.endReservation(h.Image)
+		l.pump()
+	}
+	return l.losses.Guard(i, loss.Image{History: l.state.History, ID: h.Image}, i.cleared)
 }

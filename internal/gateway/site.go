@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -121,4 +124,156 @@ func (s *site) images(ctx context.Context) (names []string, err error) {
 		}
 	}
 	return names, err
+}
+
+// otherSitesTimeout is how long a new link waits for the other sites after one has answered as the primary.
+const otherSitesTimeout = 3 * time.Second
+
+// candidate is a site's answer to a probe.
+type candidate struct {
+	url        string
+	err        error // why the site cannot be served
+	state      api.ClientStanding
+	promotions []events.Tag // nil from version 0.2.0
+	served     bool         // the client has served this history before
+	// kept is the last position that both the site and the client have, or zero if the site has all that the client has
+	// seen.
+	kept events.Position
+}
+
+// replaced reports whether the candidate was promoted over the primary that other came from.
+func (c candidate) replaced(other api.ClientStanding) bool {
+	if c.state.History != other.History || c.state.Promotion <= other.Promotion {
+		return false
+	}
+	// A copy has no tags from before its first one.
+	return len(c.promotions) == 0 || other.Promotion < c.promotions[0] || slices.Contains(c.promotions, other.Promotion)
+}
+
+// beats reports whether the candidate may be served although another one is primary too.
+func (c candidate) beats(other candidate) bool {
+	if c.state.History != other.state.History {
+		return c.served && !other.served
+	}
+	return c.state.Promotion == other.state.Promotion || c.replaced(other.state)
+}
+
+// elect excludes all primaries but the one that replaced the others. It fails if there is no such one.
+func elect(all []candidate, name events.DirectoryName) error {
+	primaries := slices.DeleteFunc(slices.Clone(all), func(c candidate) bool { return c.err != nil })
+	if len(primaries) < 2 {
+		return nil
+	}
+	i := slices.IndexFunc(primaries, func(c candidate) bool {
+		return !slices.ContainsFunc(primaries, func(other candidate) bool { return !c.beats(other) })
+	})
+	if i < 0 {
+		return fault.New(fault.SplitBrain, "%s is primary at %d sites, and none was promoted over the others: demote all but one", name, len(primaries))
+	}
+	winner := primaries[i]
+	for i, c := range all {
+		if c.err == nil && !c.beats(winner) {
+			all[i].err = fault.New(fault.SplitBrain, "the primary of %s at %s gives way to that at %s", name, c.url, winner.url)
+		}
+	}
+	return nil
+}
+
+// choose returns, for each site, whether a link that has not attached yet may use it.
+func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.AttachRequest, hasLog bool) ([]candidate, error) {
+	served, err := l.served(name)
+	if err != nil {
+		return nil, err
+	}
+	// The owner validates a log's state, unless a power cut has rolled that state back.
+	logIsCurrent := hasLog && served[req.Standing.History].Promotion <= req.Standing.Promotion
+	if len(l.sites) == 1 && (logIsCurrent || len(served) == 0) {
+		return make([]candidate, 1), nil
+	}
+	all := l.probeAll(ctx, func(ctx context.Context, site int) candidate {
+		c := l.probe(ctx, site, name, req, served)
+		if hasLog {
+			c.served = c.state.History == req.Standing.History
+		}
+		return c
+	})
+	return all, elect(all, name)
+}
+
+// probeAll probes all sites at once. If one is primary, it waits a while for those that may be too, but are not ready.
+func (l *link) probeAll(ctx context.Context, probe func(ctx context.Context, site int) candidate) []candidate {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	startTimeout := sync.OnceFunc(func() { time.AfterFunc(otherSitesTimeout, cancel) })
+	all, decided := make([]candidate, len(l.sites)), make([]bool, len(l.sites))
+	for {
+		var probing sync.WaitGroup
+		for i, s := range l.sites {
+			if decided[i] {
+				continue
+			}
+			probing.Go(func() {
+				c := probe(ctx, i)
+				if c.err == nil {
+					startTimeout()
+				}
+				all[i], decided[i] = c, c.err == nil || isPermanent(c.err, false) || fault.CodeOf(c.err) == fault.NotPrimary || s.down()
+			})
+		}
+		probing.Wait()
+		found := slices.ContainsFunc(all, func(c candidate) bool { return c.err == nil })
+		if !found || !slices.Contains(decided, false) || !wait.Sleep(ctx, connectDelay) {
+			return all
+		}
+	}
+}
+
+// probe fetches a site's history, and checks whether it continues the one that the client has served.
+func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, req api.AttachRequest, served histories) candidate {
+	at := route{site: site}
+	query := func(s api.ClientStanding) (api.AttachReply, error) {
+		_, reply, err := l.attach(ctx, &at, name, api.AttachRequest{Probe: true, Standing: s})
+		if fault.CodeOf(err) != fault.Usage {
+			return reply, err
+		}
+		// Release 0.2.0 returns its history only to a client that attaches.
+		s.Line, s.Joined = req.Standing.Line, req.Standing.Joined
+		req.Standing = s
+		conn, reply, err := l.attach(ctx, &at, name, req)
+		if err == nil {
+			conn.Close()
+		}
+		return reply, err
+	}
+	reply, err := query(api.ClientStanding{})
+	c := candidate{url: redact.URL(l.sites[site].URL), err: err, state: reply.Standing, promotions: reply.Promotions}
+	last, ok := served[c.state.History]
+	if err != nil || !ok {
+		return c
+	}
+	reply, err = query(last.ClientStanding)
+	if c.served = true; reply.Common < last.Seen {
+		c.kept = reply.Common
+	}
+	switch {
+	case fault.CodeOf(err) != fault.SplitBrain:
+		c.err = err
+	case c.promotions == nil || !c.replaced(last.ClientStanding):
+		c.err = fault.New(fault.SplitBrain, "%s at %s is older than what this client has served (position %v), as after a fail-over or a restored backup; to serve it anyway, run `%s`",
+			name, c.url, last.Seen, l.forgetCommand(name))
+	default:
+		c.kept, c.err = newestKept(last, query)
+	}
+	return c
+}
+
+// newestKept finds the newest written position that a site has, for a site that cannot determine where its history
+// diverged from the client's.
+func newestKept(last history, query func(api.ClientStanding) (api.AttachReply, error)) (events.Position, error) {
+	for _, last.Seen = range slices.Backward(slices.Sorted(maps.Values(last.Written))) {
+		if reply, err := query(last.ClientStanding); fault.CodeOf(err) != fault.SplitBrain {
+			return max(1, reply.Common), err
+		}
+	}
+	return 1, nil // before all entries
 }

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,7 +15,10 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 )
@@ -272,4 +276,235 @@ func (g Gate) Register(ctx context.Context, f events.PositionCommitted) error {
 		}
 		return g.Service.Register(ctx, f)
 	})
+}
+
+// AwaitReturn makes the journal of a directory that is promoted here retain the entries after mark for the former
+// primary, which claimed the tag last. That copy follows from there when it returns. As for any client, entries are
+// retained only up to the journal's limits.
+func (c *Clients) AwaitReturn(ctx context.Context, b *bus.Bus, id events.DirectoryID, pool string, last *events.TagClaimed, mark events.Mark, reads events.Revision) error {
+	if last == nil || last.Site == c.node.Site.UUID {
+		return nil
+	}
+	peer, known := c.Peers.Find(pool, last.Site)
+	if !known || peer.Direction == events.ReceiveOnly {
+		return nil
+	}
+	return c.publish(ctx, b, events.PositionCommitted{
+		Directory: id, Client: clientName(peer.Site, last.Node), Site: last.Site, Mark: mark, Role: wasPrimary, Registered: true, Reads: reads,
+	}, events.ClientConnected)
+}
+
+// wasPrimary is the role of a former primary among the clients, until it follows.
+const wasPrimary = events.Master
+
+// Awaited reports whether a client of this site's journal is a former primary that has not returned.
+func (c *Clients) Awaited(f events.PositionCommitted) bool {
+	return f.Role == wasPrimary && f.Site != c.node.Site.UUID
+}
+
+// StopAwaiting undoes [Clients.AwaitReturn] when this site is no longer primary.
+func (c *Clients) AwaitNobody(ctx context.Context, b *bus.Bus, id events.DirectoryID) error {
+	return c.unregisterAll(ctx, b, id, c.Awaited)
+}
+
+// returned stops awaiting a site's former primary once another node of that site has registered in its place.
+func (c *Clients) returned(ctx context.Context, b *bus.Bus, f events.PositionCommitted) error {
+	return c.unregisterAll(ctx, b, f.Directory, func(other events.PositionCommitted) bool {
+		return c.Awaited(other) && other.Site == f.Site && other.Client != f.Client
+	})
+}
+
+func (c *Clients) unregisterAll(ctx context.Context, b *bus.Bus, id events.DirectoryID, which func(events.PositionCommitted) bool) error {
+	for _, f := range c.Others(id) {
+		if !which(f) {
+			continue
+		}
+		if err := c.Unregister(ctx, b, id, f.Client); err != nil && fault.CodeOf(err) != fault.NotFound {
+			return err
+		}
+	}
+	return nil
+}
+
+// Copying a data folder, with its keys and names, makes two copies that follow under one client name. While both
+// report, the client's record has the more advanced position, and a second record has the lagging one
+// ([applier.SecondOf]). So the journal is retained for both, either can be disconnected for its own lag, and the next
+// reader of POSITIONS sees both.
+
+// observe records a client's report and the connection that it came on. twice is set if another copy reports under the
+// same name. f is then changed to the record to publish for the client.
+func (c *Clients) observe(ctx context.Context, b *bus.Bus, f *events.PositionCommitted) (twice bool, err error) {
+	connection := rpc.Caller(ctx)
+	if connection == "" {
+		return false, nil
+	}
+	if f.State != events.ClientConnected {
+		return c.positions.Twice(f.Directory, f.Client), nil
+	}
+	twins := c.positions.Said(f.Directory, f.Client, connection, f.Mark)
+	if !twins.Twice {
+		return false, nil
+	}
+	f.Mark = twins.Most
+	return true, c.recordSecond(ctx, b, *f, twins.Least)
+}
+
+// recordSecond publishes the position of the lagging duplicate. A disconnected one stays disconnected.
+func (c *Clients) recordSecond(ctx context.Context, b *bus.Bus, f events.PositionCommitted, least events.Mark) error {
+	f.Client, f.Mark, f.Registered = applier.SecondOf(f.Client), least, true
+	last, seq := c.positions.Last(f.Directory, f.Client)
+	if last.State == events.ClientDisconnected || last.State == f.State && last.Mark == least {
+		return nil
+	}
+	seq, err := b.PublishOver(ctx, events.StreamPositions, seq, &f)
+	if errors.Is(err, bus.ErrOvertaken) {
+		return nil // the next report follows soon
+	}
+	if err != nil {
+		return fmt.Errorf("client %s: %w", f.Client, err)
+	}
+	c.positions.Note(seq, f)
+	return nil
+}
+
+// DuplicateError returns the error, with the remedy, for a client of which two copies run.
+func Duplicated(client string) error {
+	return fault.New(fault.Busy, "two running copies call themselves %s: a data folder was copied. Stop one of them; if both are to stay, "+
+		"set that one up again as a site of its own, with an empty folder", client)
+}
+
+// IsDuplicated reports whether two copies report under a client's name.
+func (c *Clients) Twice(id events.DirectoryID, client string) bool {
+	return c.positions.Twice(id, client)
+}
+
+// Oldest returns the client of a directory's journal that supports the lowest revision, or a record without a name if
+// all support this program's. It ignores clients of the followed site, and disconnected clients, which read nothing
+// until they are admitted again.
+func (c *Clients) Oldest(id events.DirectoryID, followed string) events.PositionCommitted {
+	oldest := events.PositionCommitted{Reads: events.RevisionNewest}
+	for _, f := range c.Others(id) {
+		if f.Reads < oldest.Reads && f.State != events.ClientDisconnected && f.Site != followed {
+			oldest = f
+		}
+	}
+	return oldest
+}
+
+// RequireRevision returns an error if a known copy cannot read the entries of a revision. The error names the copy to
+// update.
+func (d *Directory) Understood(revision events.Revision, what string) error {
+	oldest := d.Service.Clients.Oldest(d.ID, "")
+	if oldest.Reads >= revision {
+		return nil
+	}
+	return fault.New(fault.Busy,
+		"the copy %s, or one that follows it, has not said that it understands %s: let it connect with a version that does, or give that copy up (`%s`)",
+		oldest.Client, what, hints.Command("journal", "disconnect", d.Name.String(), "--client", oldest.Client))
+}
+
+// logsJobs reports whether entries of [events.RevisionJobs] will be logged without a further command.
+func logsJobs(r *store.Store) bool {
+	keep, points, _ := r.Past().Points()
+	_, working := r.Jobs().Find(store.Job.Open)
+	return working || len(points) > 0 || keep.Keep > 0
+}
+
+// AppliedRevision returns a revision that the last owner of a store's history is known to support.
+func Applied(r *store.Store) events.Revision {
+	if slices.ContainsFunc(r.Images(), func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureShared) }) {
+		return events.RevisionShared
+	}
+	if jobs, _ := r.Jobs().All(); len(jobs) > 0 || logsJobs(r) {
+		return events.RevisionJobs
+	}
+	return 0
+}
+
+// Reports stores the position reports of followers at other sites in POSITIONS. Followers cannot publish there
+// themselves. A follower can therefore report only for clients of its own site, and this site is the log's only writer.
+type Reports struct {
+	Bus       *bus.Bus
+	Site      string // this site's UUID
+	Directory events.DirectoryID
+	Clients   *Clients // this site's record of its clients
+	// Started is called when a follower reports different [events.HistoryStarts]. It may be nil.
+	Started func()
+}
+
+// Handlers returns the handlers of PositionReport and PositionLast.
+func (r Reports) Handlers() []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.HostSubject(r.Directory, api.PositionReport), r.report),
+		rpc.On(api.HostSubject(r.Directory, api.PositionLast), r.last),
+	}
+}
+
+func (r Reports) report(ctx context.Context, request api.PositionReportRequest) (api.PositionReportReply, error) {
+	var reply api.PositionReportReply
+	f := request.Position
+	f.Directory, f.Registered, f.Role, f.Reads = r.Directory, false, events.Slave, rpc.Reads(ctx)
+	f.Copying, f.LagAllowed = false, rpc.LagAllowed(ctx)
+	known, err := r.lastRecord(ctx, f.Client)
+	switch {
+	case err != nil:
+		return reply, err
+	case f.Site == r.Site || f.Site != known.site:
+		return reply, fault.New(fault.Denied, "client %s is not of the site that reports for it", f.Client)
+	}
+	switch f.State {
+	case events.ClientConnected, events.ClientDisconnected, events.ClientRemoved:
+	default:
+		return reply, fault.New(fault.Usage, "client %s: state %.20q", f.Client, string(f.State))
+	}
+	f.Starts = cmp.Or(rpc.HistoryStarts(ctx), known.starts) // a follower that has just opened has none yet
+	reply.Twice, err = r.Clients.observe(ctx, r.Bus, &f)
+	if err != nil || reply.Twice && f.State != events.ClientConnected {
+		return reply, err // one duplicate leaves, but the other still needs the journal
+	}
+	if request.Over == 0 {
+		sequence, err := r.Bus.Publish(ctx, events.StreamPositions, &f)
+		if err == nil && f.Starts != known.starts && r.Started != nil {
+			r.Clients.positions.Note(sequence, f) // the fold may not have it yet
+			r.Started()
+		}
+		return reply, err
+	}
+	_, err = r.Bus.PublishOver(ctx, events.StreamPositions, request.Over, &f)
+	if reply.Overtaken = errors.Is(err, bus.ErrOvertaken); reply.Overtaken {
+		err = nil
+	}
+	return reply, err
+}
+
+func (r Reports) last(ctx context.Context, request api.PositionLastRequest) (api.PositionLastReply, error) {
+	known, err := r.lastRecord(ctx, request.Client)
+	return api.PositionLastReply{Sequence: known.sequence}, err
+}
+
+// clientRecord is the latest stored record of a client.
+type clientRecord struct {
+	site     string
+	sequence uint64
+	starts   events.HistoryStarts
+}
+
+// lastRecord returns a client's latest record, or [fault.NotFound].
+func (r Reports) lastRecord(ctx context.Context, client string) (clientRecord, error) {
+	if err := events.CheckName(client); err != nil {
+		return clientRecord{}, fault.New(fault.Usage, "client: %w", err)
+	}
+	m, err := r.Bus.Last(ctx, events.StreamPositions, events.PositionSubject(r.Directory, client))
+	if errors.Is(err, bus.ErrNotFound) {
+		return clientRecord{}, fault.New(fault.NotFound, "the journal has no client %q", client)
+	}
+	if err != nil {
+		return clientRecord{}, err
+	}
+	fact, err := events.Unmarshal(m.Data)
+	f, ok := fact.(*events.PositionCommitted)
+	if err != nil || !ok {
+		return clientRecord{}, fault.New(fault.Corrupt, "what is known of client %q cannot be read", client)
+	}
+	return clientRecord{f.Site, m.Sequence, f.Starts}, nil
 }

@@ -3,12 +3,15 @@ package host
 import (
 	"context"
 	"errors"
+	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
+	"tidemark/internal/mirror/feed"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
@@ -208,4 +211,159 @@ func (c *Copy) Close() error {
 		c.Heads.Journal().Close()
 	}
 	return errors.Join(c.Conflicts.Close(), c.Replica.Close())
+}
+
+// Message is a message of another copy's journal.
+type Message struct {
+	Decoded  events.JournalMessage
+	Data     []byte
+	Sequence uint64 // in that journal
+}
+
+// WhileFull calls store again for as long as that returns [bus.ErrFull], or until ctx ends.
+type WhileFull func(ctx context.Context, store func() error) error
+
+// Accept appends a message that continues the copy's history to its journal, and passes it to the applier. This is the
+// commit point of following: from here on the message survives the death of this process. A borrowed journal already
+// has the message.
+func (c *Copy) Take(ctx context.Context, m Message, whileFull WhileFull) error {
+	if err := c.Tail.Room(ctx, len(m.Data)); err != nil {
+		return err
+	}
+	defer c.Tail.Return(len(m.Data))
+	if b, ok := m.Decoded.(*events.Batch); ok {
+		grows := c.Replica.Growth(b.Entries...)
+		c.Tail.Grow(grows)
+		defer c.Tail.Grow(-grows)
+	}
+	if err := c.tryAccept(ctx, m); !errors.Is(err, bus.ErrFull) { // allocates no closure while there is space
+		return err
+	}
+	return whileFull(ctx, func() error { return c.tryAccept(ctx, m) })
+}
+
+// CheckStagingSpace returns [bus.ErrFull] while a staging copy must wait for space. The applier's account already
+// includes the messages passed to it.
+func (c *Copy) RoomToFill() error {
+	if !c.staging {
+		return nil
+	}
+	return c.Dir.Service.Bus.FitsBackground(0)
+}
+
+// tryAccept is one attempt of Accept.
+func (c *Copy) tryAccept(ctx context.Context, m Message) (err error) {
+	sequence := m.Sequence
+	switch {
+	case c.staging && useOf(m.Decoded) == diskspace.Release:
+		err = c.RoomToFill()
+	case c.borrowed: // the images need space even without an append
+		err = c.Dir.Service.Bus.Room(useOf(m.Decoded))
+	default:
+		sequence, err = c.append(ctx, m)
+	}
+	if err == nil {
+		c.Tail.Logged(m.Decoded, sequence, len(m.Data))
+	}
+	return err
+}
+
+func (c *Copy) append(ctx context.Context, m Message) (sequence uint64, err error) {
+	if err := c.Journal.Room(useOf(m.Decoded), c.Tail.Promised()); err != nil {
+		return 0, err
+	}
+	subject := events.EntriesSubject
+	if _, isTag := m.Decoded.(*events.TagClaimed); isTag {
+		subject = events.TagSubject
+	}
+	return c.Journal.Append(ctx, subject(c.Dir.Service.Node.Site.Name, c.Dir.ID), m.Data, c.Tail.LastSequence())
+}
+
+// useOf returns the space class of a replicated message. It may use more of the reserve than it could at its owner: of
+// two equal disks the replica's may be fuller, and the entries that free space come after this message.
+func useOf(m events.JournalMessage) diskspace.Use {
+	batch, ok := m.(*events.Batch)
+	if ok && slices.ContainsFunc(batch.Entries, carriesData) {
+		return diskspace.Release
+	}
+	return diskspace.Placed
+}
+
+func carriesData(e events.Entry) bool {
+	_, frees := e.Event.(events.Discarded)
+	_, _, _, changes := events.Range(e.Event)
+	return changes && !frees
+}
+
+// Heads publishes to a directory's followers how far its journal reaches. Changes go to the feeds and to the
+// directory's head subject. A follower of release 0.1.0 has no feed, so while there is one, the head is also sent to
+// the subject once a second without a change.
+type Heads struct {
+	service *Service
+	id      events.DirectoryID
+	journal *feed.Journal
+
+	mu   sync.Mutex
+	last *events.HeadAdvanced // the last head sent to the feeds
+}
+
+// openHeads opens a journal to the followers of a directory.
+func openHeads(d *Directory, log *bus.Log) *Heads {
+	s, pool := d.Service, d.Name.Pool
+	return &Heads{service: s, id: d.ID, journal: s.Feeds.Open(log, d.Stir, func(site string) error { return s.Admit(pool, site) })}
+}
+
+// Journal returns the source of the followers' feeds.
+func (h *Heads) Journal() *feed.Journal { return h.journal }
+
+const (
+	// headInterval is how often a follower without a feed is sent a head. headIdleInterval is how often a head is checked
+	// for other changes.
+	headInterval     = time.Second
+	headIdleInterval = 2 * time.Second
+)
+
+// publish sends the head if it is due. last is the sequence of the journal's last message, and moved is whether the
+// journal has advanced since the previous call. build builds the head; it is skipped for an idle journal without
+// followers. publish returns the delay before the next call, or zero to wait for [Directory.Wakeup].
+func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanced) (again time.Duration, err error) {
+	legacy := h.hasLegacyFollower()
+	if !moved && !h.journal.Followed() && len(h.service.Clients.Others(h.id)) == 0 { // otherwise a feed could start with a stale head
+		return 0, nil
+	}
+	head := build()
+	h.mu.Lock()
+	changed := moved || headChanged(h.last, head)
+	if changed {
+		h.last = head
+	}
+	h.mu.Unlock()
+	switch {
+	case changed:
+		h.journal.Head(head, last)
+	case !legacy && head.Origin == nil && !head.Pressed: // those two fields change with time alone
+		return 0, nil
+	case !legacy:
+		return headIdleInterval, nil
+	}
+	if again = headInterval; !legacy && head.Origin == nil {
+		again = headIdleInterval
+	}
+	return again, h.service.Bus.Send(head)
+}
+
+// originTimeout is the age up to which an origin counts as continuously in contact. It sends every second.
+const originTimeout = 2500 * time.Millisecond
+
+// headChanged reports whether a head differs from the last one in more than its marks. A head with a silent origin
+// always counts as changed, because followers assume that nothing has changed unless they receive a head.
+func headChanged(last, head *events.HeadAdvanced) bool {
+	if last == nil || last.Pressed != head.Pressed || !slices.Equal(last.Disconnected, head.Disconnected) || (last.Origin == nil) != (head.Origin == nil) {
+		return true
+	}
+	if head.Origin == nil {
+		return false
+	}
+	was, is := last.Origin, head.Origin
+	return was.Site != is.Site || !slices.Equal(was.Through, is.Through) || was.Logged != is.Logged || max(was.Age, is.Age) > originTimeout
 }

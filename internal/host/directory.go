@@ -1,9 +1,12 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -12,6 +15,7 @@ import (
 	"tidemark/internal/cluster/eventlog"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/frontlog/ring"
@@ -171,4 +175,184 @@ func (d *Directory) Lasts(ctx context.Context, with string, what events.Lifecycl
 // Damage returns the watch that reports damage to the directory's copy.
 func (d *Directory) Damage() DamageWatch {
 	return DamageWatch{Log: d.Log, Note: d.NoteWith, Stir: d.Stir}
+}
+
+// reportedCondition is the condition that the host last published for its copy.
+type reportedCondition struct {
+	mu        sync.Mutex // held while publishing, so that the log and this field agree on the newest condition
+	condition events.Condition
+}
+
+// Report publishes the condition of this node's copy under the fencing token, unless it is unchanged. cause is why the
+// copy is unhealthy. After an error the next call always publishes, because the log may have either condition.
+func (d *Directory) Report(ctx context.Context, condition events.Condition, cause error) error {
+	d.reported.mu.Lock()
+	defer d.reported.mu.Unlock()
+	if d.reported.condition == condition {
+		return nil
+	}
+	d.reported.condition = ""
+	f := &events.CopyReported{
+		Directory: d.ID, Client: d.Service.Clients.Self(), Node: d.Service.Node.Name, Condition: condition, At: events.InstantOf(time.Now()),
+	}
+	if cause != nil {
+		f.Error = cause.Error()
+	}
+	if err := d.Tenure.Publish(ctx, f); err != nil {
+		return err
+	}
+	d.reported.condition = condition
+	return nil
+}
+
+// Runner hosts one directory in the role of its service.
+type Runner interface {
+	comparable
+	Directory() *Directory
+	// Run hosts the directory until ctx ends.
+	Run(ctx context.Context)
+}
+
+// Directories is the set of directories that a service hosts. Each runs in its own goroutine.
+type Directories[R Runner] struct {
+	mu      sync.Mutex
+	ctx     context.Context //nolint:containedctx // of the service: a directory outlives the request that acquires it
+	runners map[events.DirectoryID]R
+	running sync.WaitGroup
+}
+
+// Begin allows directories to be started. They stop when ctx ends, and wait blocks until all have stopped.
+func (s *Directories[R]) Begin(ctx context.Context) (wait func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.ctx, s.runners = ctx, map[events.DirectoryID]R{}
+	return s.running.Wait
+}
+
+// Context returns the context passed to Begin.
+func (s *Directories[R]) Context() context.Context {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.ctx
+}
+
+// Go runs work that may outlive its directory, and is waited for like one.
+func (s *Directories[R]) Go(work func()) { s.running.Go(work) }
+
+// AwaitClosed waits for the directories if the service is ending, and returns at once if it is not.
+func (s *Directories[R]) AwaitClosed() {
+	if s.Context().Err() != nil {
+		s.running.Wait()
+	}
+}
+
+// Start runs the runner that create returns. A directory that is already hosted continues under the new assignment.
+func (s *Directories[R]) Start(a events.Assignment, create func() R) R {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if r, held := s.runners[a.Directory]; held {
+		r.Directory().Tenure.Renew(a)
+		return r
+	}
+	r := create()
+	d := r.Directory()
+	var ctx context.Context
+	ctx, d.Cancel = context.WithCancel(s.ctx)
+	s.runners[d.ID] = r
+	s.running.Go(func() {
+		defer close(d.ended)
+		r.Run(ctx)
+	})
+	return r
+}
+
+// Stop cancels a runner, waits for it, and removes it. A runner that has replaced it is not affected.
+func (s *Directories[R]) Stop(r R) {
+	d := r.Directory()
+	d.Cancel()
+	<-d.ended
+	s.remove(r)
+}
+
+// StopWithin is Stop for a runner that may hang on disk I/O. A runner that does not end in time is abandoned: it serves
+// no more requests, its fencing token is revoked, and its files stay locked until it ends. The caller must ensure that
+// it receives no more input.
+func (s *Directories[R]) StopWithin(r R, timeout time.Duration) (ended bool) {
+	d := r.Directory()
+	d.Cancel()
+	defer s.remove(r)
+	select {
+	case <-d.ended:
+		return true
+	case <-time.After(timeout):
+		d.Log.Error("the copy here does not close, and is abandoned; the journal has all that was acknowledged")
+		d.abandon()
+		d.Tenure.revoke()
+		return false
+	}
+}
+
+func (s *Directories[R]) remove(r R) {
+	d := r.Directory()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.runners[d.ID] == r {
+		delete(s.runners, d.ID)
+	}
+}
+
+// Get returns the runner of a directory, or the zero value if the directory is not hosted.
+func (s *Directories[R]) Get(id events.DirectoryID) R {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.runners[id]
+}
+
+// All returns the runners, in no order.
+func (s *Directories[R]) All() []R {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.AppendSeq(make([]R, 0, len(s.runners)), maps.Values(s.runners))
+}
+
+// Local is where a site stores the content of a directory's local images: a journal, and a store at one node.
+type Local struct {
+	Folder string // of the store
+	Stream string
+
+	dir *Directory
+}
+
+// Local returns the location of the directory's local images.
+func (d *Directory) Local() Local {
+	return Local{Folder: store.Local(d.Folder()), Stream: events.LocalStream(d.Name, d.ID), dir: d}
+}
+
+// Exists reports whether this node has the folder.
+func (l Local) Exists() (bool, error) { return l.dir.Service.FS.Exists(l.Folder) }
+
+// Drop deletes the journal and the store, if they exist. The folder is deleted last, so that after a crash it shows
+// that something is left.
+func (l Local) Drop(ctx context.Context) error {
+	if err := l.dir.Tenure.Check(ctx); err != nil {
+		return err
+	}
+	if err := l.dir.Service.Bus.RemoveLog(ctx, l.Stream); err != nil {
+		return err
+	}
+	return store.DropLocal(l.dir.Service.FS, l.dir.Folder())
+}
+
+// AnotherPrimary is why local images are emptied at a fail-over.
+const AnotherPrimary = "another site has become primary"
+
+// Discard is Drop for content that users may miss. It logs and emits an event if there was any.
+func (l Local) GiveUp(ctx context.Context, why string) error {
+	there, err := l.Exists()
+	_, noLog := l.dir.Service.Bus.State(ctx, l.Stream)
+	if err = cmp.Or(err, l.Drop(ctx)); err == nil && (there || !errors.Is(noLog, bus.ErrNotFound)) {
+		l.dir.Log.Warn("the content of local images was dropped", "reason", why)
+		l.dir.NoteAt("", events.LocalDropped, events.Mark{}, why)
+	}
+	return err
 }

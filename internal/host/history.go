@@ -2,133 +2,411 @@ package host
 
 import (
 	"context"
+	"fmt"
 	"slices"
-
-	"github.com/nats-io/nats.go"
+	"sync"
+	"sync/atomic"
+	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
-	"tidemark/internal/store/lineage"
 )
 
 const (
-	// tagsPerPage bounds the tags of one reply. Each takes less than 1 KiB.
-	tagsPerPage = 256
-	// tagPagesMax bounds how many pages of another site's tags are requested.
-	tagPagesMax = 64
+	// historyCheckInterval is how often a history is maintained while its directory is written, and historyIdleInterval
+	// how often otherwise.
+	historyCheckInterval = time.Second
+	historyIdleInterval  = 8 * time.Second
 )
 
-// history serves [api.HistoryRead].
-func (s SyncSource) history(_ context.Context, r api.HistoryRequest) (api.History, error) {
-	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
-		return api.History{}, err
-	}
-	id, tags, end := s.Replica.History()
-	reply := api.History{History: id, End: end}
-	if s.FullDisk != nil {
-		reply.FullDisk = s.FullDisk()
-	}
-	tags = tagsSince(tags, r.Known)
-	if r.Below > 0 {
-		tags = slices.DeleteFunc(tags, func(t events.TagClaimed) bool { return t.Tag >= r.Below })
-	}
-	first := max(0, len(tags)-tagsPerPage)
-	reply.Tags, reply.More = tags[first:], first > 0
-	if r.Changed {
-		reply.Objects = s.Replica.ChangedSince(r.Since)
-	}
-	return reply, nil
+// Record logs a fact about a directory's history, and returns when it is applied.
+type Record func(ctx context.Context, fact events.Event) error
+
+// HistoryManager keeps a copy's history within its age and space limits, and resolves and forks points in time
+// (pointintime.go).
+type Past struct {
+	copy   *Copy
+	latest atomic.Pointer[api.Past] // as of the last check; nil if no history is retained
+	bounds atomic.Pointer[journalBounds]
+	// copied is the position at which a follower last finished copying the layers. It serves as the start of a follower
+	// that reports none.
+	copied  atomic.Uint64
+	started wait.Signal // notified when the followers' starts change
+
+	checkMu     sync.Mutex // guards the fields below
+	alarmed     bool
+	alarmLoaded bool // alarmed was loaded from the events emitted before this opening
 }
 
-// tagsSince drops the tags before the claim at known, if that is among them.
-func tagsSince(tags []events.TagClaimed, known events.Mark) []events.TagClaimed {
-	for i, t := range tags {
-		if t.Mark.Same(known) {
-			return tags[i:]
+// journalBounds caches where the journal begins. It is valid while head and since, the time of its first message, are
+// unchanged.
+type journalBounds struct {
+	begins, head events.Position
+	since        events.Instant
+}
+
+// Handlers returns the handlers of the read-only requests about the history. c describes the same copy.
+func (p *Past) Handlers(c Catalog) []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.HostSubject(c.ID, api.PastInfo), func(ctx context.Context, _ api.Nothing) (api.Past, error) {
+			if err := c.settle(ctx); err != nil {
+				return api.Past{}, err
+			}
+			return p.Info(ctx)
+		}),
+		rpc.On(api.HostSubject(c.ID, api.PastFind), func(ctx context.Context, m api.Moment) (api.Reached, error) {
+			return p.Find(ctx, c, m)
+		}),
+		rpc.OnLong(api.HostSubject(c.ID, api.PastAround), p.activity),
+		rpc.OnLong(api.HostSubject(c.ID, api.PastClone), p.clone),
+	}
+}
+
+// Info describes the current history.
+func (p *Past) Info(ctx context.Context) (api.Past, error) {
+	r, err := p.retention(ctx)
+	return p.describe(r), err
+}
+
+func (p *Past) retention(ctx context.Context) (r retention, err error) {
+	c := p.copy
+	copying := !c.Replica.Complete() // read first, because a sync may end in the meantime
+	keep, points, _ := c.Replica.Past().Points()
+	r = retention{
+		copying: copying, keep: keep, points: unnamed(points), head: c.Tail.Marks().Logged, now: events.InstantOf(time.Now()),
+		layers: c.Replica.Past().Bytes(), spare: c.Dir.Service.Bus.Spare(), followers: p.followerStarts(""),
+	}
+	r.outlived = len(r.points) > 0 && c.Replica.Past().Outlived(r.points[len(r.points)-1])
+	// Query the log only if either end has changed, because there may be thousands of idle logs.
+	now := journalBounds{head: r.head.Position, since: c.Journal.Since()}
+	if known := p.bounds.Load(); known != nil && known.head == now.head && known.since == now.since {
+		r.begins = known.begins
+		return r, nil
+	}
+	if r.begins, err = c.Tail.Begins(ctx); err == nil {
+		now.begins = r.begins
+		p.bounds.Store(&now)
+	}
+	return r, err
+}
+
+func (p *Past) describe(r retention) api.Past {
+	_, points, _ := p.copy.Replica.Past().Points()
+	out := api.Past{
+		Name: p.copy.Dir.Name.String(), KeepSeconds: r.keep.Keep.Seconds(), KeepBytes: r.keep.KeepBytes,
+		Bytes: r.bytes(), Points: len(points), Marks: []api.NamedMoment{},
+	}
+	for _, point := range points {
+		if point.Name != "" {
+			out.Marks = append(out.Marks, MarkOf(point))
 		}
 	}
-	return tags
+	oldest := r.reach()
+	if oldest == nil {
+		return out
+	}
+	out.Reaches = &api.Reached{Time: oldest.Time, Position: oldest.Position}
+	// The rate is measured over the last day, or over the whole history if that is shorter.
+	from := r.points[max(0, slices.IndexFunc(r.points, func(p *store.RestorePoint) bool { return r.now.Sub(p.Time) < 24*time.Hour }))]
+	if age := r.now.Sub(from.Time).Seconds(); age > 0 && r.since(from) > bookkeepingBytes {
+		out.Rate = float64(r.bytes()) / float64(max(r.since(oldest), 1)) * float64(r.since(from)) / age
+		out.RoomSeconds = float64(r.capacity()) / max(out.Rate, 1)
+	}
+	return out
 }
 
-// HistoryOf returns the history of a store.
-func HistoryOf(r *store.Store) lineage.History {
-	id, tags, end := r.History()
-	return lineage.History{ID: id, Tags: tags, End: end}
+// MarkOf describes a restore point that has a name.
+func MarkOf(point *store.RestorePoint) api.NamedMoment {
+	return api.NamedMoment{Name: point.Name, Reached: api.Reached{Time: point.Time, Position: point.Position}}
 }
 
-// TipOf returns the end of a store's history, or nil if it has no tag.
-func TipOf(r *store.Store) *api.Tip {
-	id, tags, end := r.History()
-	if len(tags) == 0 {
+// Run maintains the history until ctx ends. The owner passes record, to log which restore points are set and dropped.
+// With a nil record the copy follows the log, and drops restore points early only when its own disk is full.
+func (p *Past) Run(ctx context.Context, record Record) error {
+	c := p.copy
+	for ctx.Err() == nil {
+		keep, points, changed := c.Replica.Past().Points()
+		started := p.started.Watch()
+		var written <-chan struct{}
+		var idle <-chan time.Time
+		if keep.Keep > 0 || len(unnamed(points)) > 0 || p.latest.Load() != nil {
+			written, idle = c.Tail.Changed(), wait.After(historyIdleInterval)
+			if err := p.Look(ctx, record); err != nil && ctx.Err() == nil {
+				c.Dir.Log.Warn("history maintenance failed", "error", err)
+			}
+		}
+		select {
+		case <-written:
+			select {
+			case <-time.After(historyCheckInterval):
+			case <-started:
+			case <-ctx.Done():
+			}
+		case <-started:
+		case <-changed:
+		case <-idle:
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
+// followerCopied records that a follower has finished its first sync.
+func (p *Past) followerCopied() {
+	p.copied.Store(uint64(p.copy.Tail.Marks().Logged.Position))
+	p.started.Notify()
+}
+
+// StartedOr returns a channel that is closed when the followers' starts change or other is closed, until stop is
+// called.
+func (p *Past) StartedOr(other <-chan struct{}) (either <-chan struct{}, stop func()) {
+	return firstClosed(p.started.Watch(), other)
+}
+
+// followerStarts returns the starts of the copy's followers, except those at one site.
+func (p *Past) followerStarts(except string) []events.Position {
+	all := p.copy.Dir.Service.Clients.positions.Starts(p.copy.Dir.ID, except)
+	if copied := p.copied.Load(); copied != 0 {
+		all = append(all, events.Position(copied))
+	}
+	return all
+}
+
+// Starts returns the starts that a replica reports to its source. The primary sets and retains a restore point for
+// each, so that the replica and its followers have one to begin with. Without a history there are none.
+func (p *Past) Starts(ctx context.Context, followed string) (events.HistoryStarts, error) {
+	if keep, _, _ := p.copy.Replica.Past().Points(); keep.Keep == 0 {
+		return "", nil
+	}
+	r, err := p.retention(ctx)
+	if err != nil {
+		return "", err
+	}
+	return events.HistoryStartsOf(append(p.followerStarts(followed), r.start())), nil
+}
+
+// Check raises or clears the space alarm, and sets and drops the restore points that are due.
+func (p *Past) Look(ctx context.Context, record Record) error {
+	p.checkMu.Lock()
+	defer p.checkMu.Unlock()
+	c := p.copy
+	if !p.alarmLoaded {
+		p.alarmed, p.alarmLoaded = c.Dir.Lasts(ctx, "", events.HistoryFilling), true
+	}
+	r, err := p.retention(ctx)
+	if err != nil {
+		return err
+	}
+	known := p.describe(r)
+	if p.latest.Store(&known); len(r.points) == 0 && r.keep.Keep == 0 {
+		p.latest.Store(nil)
+	}
+	p.alarm(r)
+	if _, restoring := c.Replica.Jobs().Find(store.Job.Restores); restoring || !c.Replica.Consistent() {
 		return nil
 	}
-	return &api.Tip{History: id, Claim: tags[len(tags)-1], End: end}
-}
-
-// leadsThrough reports whether a history is known to contain the end of another.
-func leadsThrough(h lineage.History, tip api.Tip) bool {
-	return h.Covers(lineage.History{ID: tip.History, Tags: []events.TagClaimed{tip.Claim}, End: tip.End})
-}
-
-// RemoteCopy is a directory's copy at another site.
-type Holding struct {
-	Conn      *nats.Conn
-	Directory events.DirectoryID // its id at that site
-	Peer      events.PeerAdded
-	Self      string // UUID of the calling site
-}
-
-// History fetches as much of the remote history as a comparison with ours needs.
-func (h Holding) History(ctx context.Context, ours lineage.History) (lineage.History, error) {
-	theirs, _, err := h.HistoryAndDisk(ctx, ours)
-	return theirs, err
-}
-
-// HistoryAndDisk is History, and also returns which remote disk is too full to follow, or "".
-func (h Holding) HistoryAndDisk(ctx context.Context, ours lineage.History) (theirs lineage.History, fullDisk string, err error) {
-	request := api.HistoryRequest{Site: h.Self}
-	if n := len(ours.Tags); n > 0 {
-		request.Known = ours.Tags[n-1].Mark
+	if record == nil {
+		if r.keep.KeepBytes = 0; r.overCapacity() == 0 {
+			return nil
+		}
+		defer c.Dir.Stir.Notify() // compaction reclaims their layers
+		return c.Replica.Past().Drop(r.obsolete()[:r.overCapacity()])
 	}
-	for page := range tagPagesMax {
-		reply, err := h.read(ctx, request)
-		if err != nil {
-			return theirs, fullDisk, err
+	if drop := r.obsolete(); len(drop) > 0 {
+		if err := record(ctx, events.RestorePointsDropped{Points: drop[:min(len(drop), events.ObjectsPerEntryMax)]}); err != nil {
+			return err
 		}
-		if page == 0 {
-			theirs.ID, theirs.End, fullDisk = reply.History, reply.End, reply.FullDisk
-		}
-		theirs.Tags = append(reply.Tags, theirs.Tags...)
-		if !reply.More || len(reply.Tags) == 0 || sharesTag(reply.Tags, ours) {
-			return theirs, fullDisk, nil
-		}
-		request.Below = reply.Tags[0].Tag
 	}
-	return theirs, fullDisk, nil
+	if r.due() {
+		return record(ctx, events.RestorePointSet{})
+	}
+	return nil
 }
 
-// Identity fetches the id of the remote history, because sites may have different directories of one name. It returns
-// "" if the remote copy has no history yet.
-func (h Holding) Identity(ctx context.Context) (history string, err error) {
-	reply, err := h.read(ctx, api.HistoryRequest{Site: h.Self, Below: 1})
-	return reply.History, err
+func (p *Past) alarm(r retention) {
+	was, d := p.alarmed, p.copy.Dir
+	p.alarmed = r.filling(was)
+	detail := fmt.Sprintf("the history takes %s of %s", overview.Size(r.bytes()), overview.Size(r.capacity()))
+	switch {
+	case p.alarmed && !was:
+		d.Log.Warn("the oldest part of the history will be dropped for lack of space", "bytes", r.bytes(), "room", r.capacity())
+		d.NoteAt("", events.HistoryFilling, r.head, detail+": its oldest part will be dropped early")
+	case was && !p.alarmed:
+		d.NoteAt("", events.HistoryRoom, r.head, detail)
+	}
 }
 
-// sharesTag reports whether one of tags is in our history too. Everything before such a tag is common.
-func sharesTag(tags []events.TagClaimed, ours lineage.History) bool {
-	return slices.ContainsFunc(tags, func(t events.TagClaimed) bool {
-		return slices.ContainsFunc(ours.Tags, func(own events.TagClaimed) bool { return own.Mark.Same(t.Mark) })
-	})
+const (
+	// pointBytes is the journal size between restore points. It is replayed in about a second.
+	pointBytes = 128 << 20
+	// pointIntervalMin is the minimum time between restore points. Each adds a layer that must be merged later.
+	pointIntervalMin = 5 * time.Second
+	// pointParts is the minimum number of parts into which restore points divide a history's age and space limits. The
+	// history loses one part at a time.
+	pointParts = 16
+	// bookkeepingBytes is the journal growth that does not justify a restore point: dropping points logs entries too.
+	bookkeepingBytes = 512
+	// thinning controls how older restore points are thinned out: the gap between two may grow to 1/thinning of what was
+	// written since. Their number therefore grows with the logarithm of the history's size.
+	thinning = 8
+)
+
+// retention is the input for deciding which restore points a history has.
+type retention struct {
+	keep   events.HistoryConfigured
+	points []*store.RestorePoint // those without a name, oldest first
+	head   events.Mark
+	begins events.Position // the journal has every entry after it
+	now    events.Instant
+	layers uint64 // bytes that the points hold
+	spare  uint64 // bytes that the disk can still spare
+	// outlived is set if the newest point retains data that was removed or rolled back since.
+	outlived bool
+	// copying is set during a sync. The copy then has its source's points, but no journal to replay from them.
+	copying bool
+	// followers are the [retention.start] of the copies at other sites, each of which has a journal of its own.
+	followers []events.Position
 }
 
-// changed fetches how many remote objects have changed after a position.
-func (h Holding) changed(ctx context.Context, position events.Position) (uint64, error) {
-	reply, err := h.read(ctx, api.HistoryRequest{Site: h.Self, Below: 1, Changed: true, Since: position})
-	return reply.Objects, err
+func unnamed(points []*store.RestorePoint) []*store.RestorePoint {
+	return slices.DeleteFunc(slices.Clone(points), func(p *store.RestorePoint) bool { return p.Name != "" })
 }
 
-func (h Holding) read(ctx context.Context, r api.HistoryRequest) (api.History, error) {
-	return rpc.Call[api.History](ctx, h.Conn, api.HostSubject(h.Directory, api.HistoryRead), r)
+// reach returns the oldest restore point from which the journal leads to the present, nil if there is none.
+func (r retention) reach() *store.RestorePoint {
+	if i := slices.IndexFunc(r.points, func(p *store.RestorePoint) bool { return !p.Partial && p.Position > r.begins }); i >= 0 && !r.copying {
+		return r.points[i]
+	}
+	return nil
+}
+
+// start returns the position after which the copy's first usable restore point lies, or will.
+func (r retention) start() events.Position {
+	if i := slices.Index(r.points, r.reach()); i > 0 {
+		return max(r.begins, r.points[i-1].Position)
+	}
+	return r.begins
+}
+
+// startsIn reports whether some copy's start lies in [from, to): it can replay from a restore point at to, and not
+// from one at from.
+func (r retention) startsIn(from, to events.Position) bool {
+	within := func(start events.Position) bool { return from <= start && start < to }
+	return within(r.start()) || slices.ContainsFunc(r.followers, within)
+}
+
+// since returns how many bytes were logged after a restore point.
+func (r retention) since(p *store.RestorePoint) uint64 {
+	return r.head.Bytes - min(p.Bytes, r.head.Bytes)
+}
+
+// bytes returns the size of the history.
+func (r retention) bytes() uint64 {
+	if p := r.reach(); p != nil {
+		return r.since(p) + r.layers
+	}
+	return r.layers
+}
+
+// capacity returns how many bytes the history may take.
+func (r retention) capacity() uint64 {
+	disk := r.bytes() + min(r.spare, 1<<62)
+	if r.keep.KeepBytes == 0 {
+		return disk
+	}
+	return min(r.keep.KeepBytes, disk)
+}
+
+// filling reports whether the space alarm is on. It starts at four fifths of the capacity and ends below half, so that
+// dropping points for space does not clear it.
+func (r retention) filling(was bool) bool {
+	if was {
+		return len(r.points) > 0 && r.bytes() >= r.capacity()/2
+	}
+	return len(r.points) > 0 && r.bytes() >= r.capacity()/5*4
+}
+
+// due reports whether a restore point is to be set now.
+func (r retention) due() bool {
+	if r.keep.Keep == 0 {
+		return false
+	}
+	if len(r.points) == 0 {
+		return true
+	}
+	last := r.points[len(r.points)-1]
+	age, bytes := r.now.Sub(last.Time), r.since(last)
+	switch {
+	case last.Position <= r.begins, r.startsIn(last.Position, r.head.Position+1):
+		return true
+	case r.outlived && (age >= r.keep.Keep/pointParts || age >= pointIntervalMin && r.bytes() >= r.capacity()):
+		return true // the newest point is never dropped, and there may be no further write
+	case bytes <= bookkeepingBytes:
+		return false
+	}
+	return bytes >= max(r.capacity()/pointParts, 1<<20) || age >= r.keep.Keep/pointParts || age >= pointIntervalMin && bytes >= pointBytes
+}
+
+// overCapacity returns how many of the oldest restore points must be dropped for space. It assumes that layers shrink
+// in proportion to the journal.
+func (r retention) overCapacity() (n int) {
+	bytes, capacity := float64(r.bytes()), float64(r.capacity())
+	if len(r.points) == 0 || bytes < capacity {
+		return 0
+	}
+	all := float64(r.since(r.points[0]) + 1)
+	for n = 1; n < len(r.points)-1 && bytes*float64(r.since(r.points[n]))/all >= capacity; {
+		n++
+	}
+	return min(n, len(r.points)-1)
+}
+
+// obsolete returns the restore points to drop: for space, for age, and where they are denser than their age requires
+// and every copy can replay from the previous one.
+func (r retention) obsolete() (drop []events.Position) {
+	old := r.overCapacity()
+	for old+1 < len(r.points) && r.now.Sub(r.points[old+1].Time) >= r.keep.Keep {
+		old++
+	}
+	if r.keep.Keep == 0 {
+		old = len(r.points)
+	}
+	for _, p := range r.points[:old] {
+		drop = append(drop, p.Position)
+	}
+	for before, i := old, old+1; i+1 < len(r.points); i++ {
+		older, newer := r.points[before], r.points[i+1]
+		gap := newer.Bytes - min(older.Bytes, newer.Bytes)
+		needed := r.points[i].Restored || r.startsIn(r.points[i-1].Position, r.points[i].Position)
+		if needed || gap > min(r.since(newer), r.capacity())/thinning || newer.Time.Sub(older.Time) > r.keep.Keep/thinning {
+			before = i
+			continue
+		}
+		drop = append(drop, r.points[i].Position)
+	}
+	return drop
+}
+
+// keptFrom returns what a copy's journal must retain for its history; see [applier.Config]. Everything that a running
+// restore needs is retained, without a limit.
+func keptFrom(r *store.Store) (from events.Position, bytesMax uint64) {
+	keep, points, _ := r.Past().Points()
+	if i := slices.IndexFunc(points, func(p *store.RestorePoint) bool { return p.Name == "" }); i >= 0 {
+		from = points[i].Position
+	}
+	if job, ok := r.Jobs().Find(store.Job.Restores); ok {
+		if base := pointBefore(r, job.Intent.Moment); base != nil && base.Position < job.Intent.Moment {
+			return min(from, base.Position), 0
+		}
+	}
+	return from, keep.KeepBytes
+}
+
+// pointBefore returns the restore point from which a position is reached, nil if there is none.
+func pointBefore(r *store.Store, position events.Position) *store.RestorePoint {
+	return r.Past().Find(func(p *store.RestorePoint) bool { return p.Position <= position && !p.Partial })
 }

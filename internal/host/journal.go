@@ -3,6 +3,10 @@ package host
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -109,4 +113,112 @@ func describeTags(tags []events.TagClaimed) []api.Tag {
 		all[i] = api.TagOf(t)
 	}
 	return all
+}
+
+// JournalArchiver copies a journal that is about to be reset to the directory's stream of kept journals. After a crash
+// the copying restarts under another name. The partial copy can be deleted like any kept journal.
+type Keeping struct {
+	bus    *bus.Bus
+	log    *bus.Log
+	stream events.Stream // of the kept journals
+	site   string
+	id     events.DirectoryID
+	last   uint64 // the journal's last sequence when archiving began
+	next   uint64 // the first sequence that is not copied yet
+	reply  api.JournalResetReply
+	err    error // why the journal is not archived
+}
+
+// ArchiveJournal starts to archive a journal. With discard it archives nothing. It skips the part that is retained only
+// as history, if its extent is known: the images contain all of it, and it may take most of the disk.
+func (s Service) Keep(ctx context.Context, name events.DirectoryName, id events.DirectoryID, log *bus.Log, discard bool) (*Keeping, error) {
+	site := s.Node.Site.Name
+	k := &Keeping{bus: s.Bus, log: log, site: site, id: id}
+	k.stream = events.Stream{Name: events.KeptStream(name, id), Subjects: []string{events.KeptSubject(site, id, "*")}}
+	state, err := log.State(ctx)
+	k.last = state.Last
+	if err != nil || discard || state.Last < state.First {
+		return k, err
+	}
+	if below := log.KeptBelow(); below > state.First {
+		k.next, state.Bytes = below, state.Bytes-min(state.Bytes, log.Kept())
+	}
+	if err := s.Bus.Fits(state.Bytes); err != nil {
+		k.err = fault.New(fault.NoSpace, "there is no room to keep a journal of %d MiB: %w", state.Bytes>>20, err)
+		return k, nil
+	}
+	k.reply.Kept = strings.ReplaceAll(time.Now().UTC().Format("20060102-150405.000"), ".", "-")
+	k.reply.Bytes = state.Bytes
+	return k, k.CatchUp(ctx)
+}
+
+// Refused returns why the journal is not archived, or nil if it is or need not be.
+func (k *Keeping) Refused() error { return k.err }
+
+// Reply describes what was archived.
+func (k *Keeping) Reply() api.JournalResetReply {
+	if k.err != nil {
+		k.reply.NotKept = k.err.Error()
+	}
+	return k.reply
+}
+
+// CatchUp copies the remaining messages of the journal, as far as they can be read. Lack of space ends the archiving
+// without an error. After any other error the journal must not be dropped.
+func (k *Keeping) CatchUp(ctx context.Context) error {
+	if k.reply.Kept == "" {
+		return nil
+	}
+	subject := events.KeptSubject(k.site, k.id, k.reply.Kept)
+	var err error
+	switch k.next, err = k.bus.Copy(ctx, k.log.Name(), k.next, k.stream, subject); {
+	case err == nil:
+		return nil
+	case !errors.Is(err, bus.ErrFull):
+		return fmt.Errorf("the old journal is not dropped, because it could not be kept; with --discard it is: %w", err)
+	}
+	k.err = err
+	return k.drop(ctx)
+}
+
+// Abandon is called after a failed reset. It drops the archive if the journal still has the messages.
+func (k *Keeping) Abandon(ctx context.Context) error {
+	if state, err := k.log.State(context.WithoutCancel(ctx)); err != nil || state.First > k.last || k.reply.Kept == "" {
+		return err
+	}
+	return k.drop(ctx)
+}
+
+func (k *Keeping) drop(ctx context.Context) error {
+	subject := events.KeptSubject(k.site, k.id, k.reply.Kept)
+	k.reply = api.JournalResetReply{}
+	if err := k.bus.Drop(context.WithoutCancel(ctx), k.stream.Name, subject); !errors.Is(err, bus.ErrNotFound) {
+		return err
+	}
+	return nil
+}
+
+// discardJournal deletes a kept journal.
+func (s Service) discardJournal(ctx context.Context, r api.JournalDiscardRequest) (api.Nothing, error) {
+	if events.Token(r.Kept) != r.Kept || events.Token(string(r.Directory)) != string(r.Directory) || r.Kept == "" || r.Directory == "" {
+		return api.Nothing{}, fault.New(fault.Usage, "%q is no name of a kept journal", r.Kept)
+	}
+	stream, subject := events.KeptStream(r.DirectoryName, r.Directory), events.KeptSubject(s.Node.Site.Name, r.Directory, r.Kept)
+	subjects, err := s.Bus.Subjects(ctx, stream) // its messages may be damaged
+	there := slices.Contains(subjects, subject)
+	if there {
+		err = s.Bus.Drop(ctx, stream, subject)
+	}
+	if err == nil && !there || errors.Is(err, bus.ErrNotFound) {
+		return api.Nothing{}, fault.New(fault.NotFound, "no journal %q of %s is kept", r.Kept, r.DirectoryName)
+	}
+	return api.Nothing{}, err
+}
+
+// removeKept deletes all kept journals of a directory.
+func (s Service) removeKept(ctx context.Context, name events.DirectoryName, id events.DirectoryID) error {
+	if err := s.Bus.RemoveLog(ctx, events.KeptStream(name, id)); err != nil {
+		return fmt.Errorf("remove the kept journals of %s: %w", name, err)
+	}
+	return nil
 }

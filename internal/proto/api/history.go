@@ -1,73 +1,112 @@
 package api
 
-import "tidemark/events"
+import (
+	"time"
 
-// HistoryRead asks a host for the tags and the end of its history.
-const HistoryRead = "history" // HistoryRequest -> History
+	"tidemark/events"
+)
 
-// HistoryRequest is sent by another site.
-type HistoryRequest struct {
-	Site string `json:"site"` // UUID of the calling site, a peer of the pool
-	// Known is the caller's newest claim. If this history contains it, earlier tags are omitted.
-	Known events.Mark `json:"known"`
-	// Below omits the tags from that one on, unless it is zero. A long list is fetched from its end.
-	Below events.Tag `json:"below"`
-	// Changed requests the number of objects that have changed after Since.
-	Changed bool            `json:"changed"`
-	Since   events.Position `json:"since"`
+// Requests about the retained history of a directory, served by its host. Those that change something need the primary.
+const (
+	PastInfo = "past.info" // Nothing -> Past
+	PastSet  = "past.set"  // PastSetRequest -> Past
+	// PastFind resolves a point in time to a position, if this copy can reach it.
+	PastFind = "past.find" // Moment -> Reached
+	// PastAround and PastClone read the journal; see [rpc.OnLong].
+	PastAround = "past.around" // AroundRequest -> Around
+	// PastClone is sent by the journal service that opens a clone for the first time.
+	PastClone   = "past.clone"   // PastCloneRequest -> Nothing
+	PastRestore = "past.restore" // RestoreRequest -> Job
+	MarkSet     = "mark.set"     // MarkRequest -> NamedMoment
+	MarkRemove  = "mark.remove"  // MarkRequest -> Nothing
+)
+
+// PointInTime names a point in a directory's history by one of its fields. The zero value is the present.
+type Moment struct {
+	Time     events.Instant  `json:"time,omitzero"`
+	Position events.Position `json:"position,omitzero"`
+	Mark     string          `json:"mark,omitempty"`
 }
 
-// History is the history of a host's copy, taken between two messages.
-type History struct {
-	History string              `json:"history"` // tells this directory from others of its name
-	Tags    []events.TagClaimed `json:"tags"`    // oldest first; a part, if More
-	More    bool                `json:"more"`    // there are earlier tags
-	End     events.Mark         `json:"end"`
-	Objects uint64              `json:"objects"` // that changed after Since
-	// FullDisk is as in [Status].
-	FullDisk string `json:"full_disk,omitempty"`
+// ResolvedPoint is a point in time that a copy can show.
+type Reached struct {
+	Time     events.Instant  `json:"time"`
+	Position events.Position `json:"position"`
 }
 
-// Split describes how the histories of two sites have diverged, from one side's point of view.
-type Split struct {
-	Peer string `json:"peer"` // the other site
-	// Common is the last position that both histories have. It is not exact if too many tags are forgotten. The histories
-	// have then diverged there or later.
-	Common      events.Position `json:"common"`
-	CommonExact bool            `json:"common_exact"`
-	CommonTime  events.Instant  `json:"common_time"` // null: not known any more
-	Ours        SplitSide       `json:"ours"`
-	Theirs      SplitSide       `json:"theirs"`
-	// Resolve lists the alternative command lines that resolve the split. Each names the site that it addresses.
-	Resolve []string `json:"resolve"`
+// NamedPoint is a mark: a restore point with a name.
+type NamedMoment struct {
+	Name string `json:"name"`
+	Reached
 }
 
-// Ahead is what the source had at the last contact and this copy has not received. The source may have advanced since.
-type Ahead struct {
-	Entries uint64  `json:"entries"`
-	Bytes   uint64  `json:"bytes"`
-	Seconds float64 `json:"seconds"`        // from the last entry received to the last one missing
-	Site    string  `json:"site,omitempty"` // the source
-	// LastSeen is the time of the last contact with the source. Known is false if that is not known.
-	Heard events.Instant `json:"heard"`
-	Known bool           `json:"known"`
+// RetainedHistory describes the history that a copy retains.
+type Past struct {
+	Name        string  `json:"name"`         // POOL/DIR
+	KeepSeconds float64 `json:"keep_seconds"` // 0: no history is retained
+	KeepBytes   uint64  `json:"keep_bytes"`   // 0: as much as the disk can spare
+	// Reaches is the oldest point from which every position can be shown, or null.
+	Reaches *Reached `json:"reaches"`
+	// Bytes is the approximate size of the history: its journal, and the blocks that only restore points use.
+	Bytes  uint64 `json:"bytes"`
+	Points int    `json:"restore_points"`
+	// Rate is the history's growth in bytes per second, and CapacitySeconds how much time fits into its space at that
+	// rate. Both are 0 while nothing is written.
+	Rate        float64       `json:"bytes_per_second"`
+	RoomSeconds float64       `json:"room_seconds"`
+	Marks       []NamedMoment `json:"marks"`
 }
 
-// SplitSide is one side's history after the common position.
-type SplitSide struct {
-	Site    string          `json:"site"`
-	Primary bool            `json:"primary"`
-	End     events.Position `json:"end"`
-	Tags    []SplitTag      `json:"tags"` // the first ones, oldest first
-	Entries uint64          `json:"entries"`
-	Bytes   uint64          `json:"bytes"` // of the journal
-	Objects uint64          `json:"objects_changed"`
+// PastSetRequest changes the settings that are not nil.
+type PastSetRequest struct {
+	Keep      *time.Duration `json:"keep,omitempty"` // nanoseconds; 0: no history
+	KeepBytes *uint64        `json:"keep_bytes,omitempty"`
 }
 
-// SplitTag is one claim.
-type SplitTag struct {
-	Tag    events.Tag       `json:"tag"`
-	Reason events.TagReason `json:"reason"`
-	Site   string           `json:"site"`
-	At     events.Instant   `json:"at"`
+// MarkRequest names a mark.
+type MarkRequest struct {
+	Name string `json:"name"`
+}
+
+// ActivityRequest asks what happened within Span before and after a time.
+type AroundRequest struct {
+	Time events.Instant `json:"time"`
+	Span time.Duration  `json:"span"` // nanoseconds
+}
+
+// Activity lists what happened in a span of time, oldest first.
+type Around struct {
+	Minutes    []Minute   `json:"minutes"` // those without writes are left out
+	Operations []Happened `json:"operations"`
+}
+
+// Minute counts the changes of data in one minute.
+type Minute struct {
+	Time      events.Instant  `json:"time"`   // its beginning
+	Before    events.Position `json:"before"` // the last position before its first change
+	Writes    uint64          `json:"writes"`
+	Bytes     uint64          `json:"bytes"`
+	Discarded uint64          `json:"discarded_bytes"` // or zeroed
+}
+
+// Operation is a finished operation.
+type Happened struct {
+	Reached
+	Before events.Position `json:"before"` // the last position without it
+	What   string          `json:"what"`
+}
+
+// PastCloneRequest asks the host to write a directory, as it was at a position, into the folder of another directory at
+// the same node.
+type PastCloneRequest struct {
+	Position events.Position      `json:"position"`
+	Into     events.DirectoryID   `json:"into"`
+	Name     events.DirectoryName `json:"name"`
+	Node     string               `json:"node"`
+}
+
+// RestoreRequest starts a restore job.
+type RestoreRequest struct {
+	At Moment `json:"at"`
+	Pacing
 }

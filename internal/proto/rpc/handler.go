@@ -2,9 +2,13 @@ package rpc
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -112,4 +116,138 @@ func (h Handler) respond(ctx context.Context, r *response) error {
 		err = r.end(encodeAnswer(nil, fault.New(fault.Internal, "the answer to %s is too large: %w", h.Subject, err)))
 	}
 	return err
+}
+
+const (
+	// goTimeout is how long a member that has taken a request waits for controlGo.
+	goTimeout = 5 * time.Second
+	// paceTimeout is how long the sender of a series waits for any control message, so that a vanished caller blocks
+	// nothing for longer. The first one comes after the first part has arrived, which a slow link delays.
+	paceTimeout = 30 * time.Second
+	// progressInterval is how often the caller of a long request receives progress, so that silence means that the work
+	// has stopped.
+	progressInterval = time.Second
+	// partBytes bounds the pieces of an answer, well below what any server allows in a message.
+	partBytes = 512 << 10
+)
+
+// response is the service's end of one request. It sends the frames and receives the control messages.
+type response struct {
+	nc      *nats.Conn
+	request *nats.Msg
+	options options
+	legacy  bool               // the caller has not announced the exchange
+	pace    *nats.Subscription // of a paced series, from its first part on
+	silence time.Duration      // see paceTimeout
+}
+
+func newResponse(nc *nats.Conn, request *nats.Msg) *response {
+	r := &response{nc: nc, request: request, silence: paceTimeout, options: announcedOptions(request.Header)}
+	if len(r.options) == 0 {
+		r.options, r.legacy = legacyOptions(request.Header), true
+	}
+	return r
+}
+
+func (r *response) close() {
+	if r.pace != nil {
+		_ = r.pace.Unsubscribe() // fails only with the connection
+	}
+}
+
+func (r *response) send(f frame) error {
+	var msg nats.Msg
+	if r.legacy {
+		msg = legacyMessage(f, r.options)
+	} else {
+		msg = f.message()
+	}
+	return r.request.RespondMsg(&msg)
+}
+
+// take reports whether to execute the request: its caller is still waiting, and has not chosen another member. If ctx
+// ends before that is known, it returns the request to the caller.
+func (r *response) take(ctx context.Context) bool {
+	if !r.options.has(optionTake) {
+		return true
+	}
+	pace, err := r.nc.SubscribeSync(PaceSubject())
+	if err != nil {
+		return false
+	}
+	defer func() { _ = pace.Unsubscribe() }() // fails only with the connection
+	if err := r.send(frame{kind: frameTaken, pace: pace.Subject}); err != nil {
+		return false
+	}
+	_, err = receiveWithin(ctx, pace, goTimeout)
+	if err != nil && ctx.Err() != nil {
+		_ = r.send(frame{kind: frameReturned, data: []byte(pace.Subject)}) // fails only with the connection
+	}
+	return err == nil
+}
+
+// progress sends the last value passed to report, every progressInterval. Nothing is sent once stop has returned.
+func (r *response) progress(ctx context.Context) (onProgress func(Progress), stop func()) {
+	if !r.options.has(optionProgress) {
+		return func(Progress) {}, func() {}
+	}
+	var newest atomic.Pointer[Progress]
+	newest.Store(&Progress{})
+	ctx, cancel := context.WithCancel(ctx)
+	var sending sync.WaitGroup
+	sending.Go(func() {
+		tick := time.NewTicker(progressInterval)
+		defer tick.Stop()
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-tick.C:
+				data, _ := json.Marshal(newest.Load()) // numbers always encode
+				if r.send(frame{kind: frameProgress, data: data}) != nil {
+					return // the end frame will get the same error, and report it
+				}
+			}
+		}
+	})
+	return func(p Progress) { newest.Store(&p) }, func() { cancel(); sending.Wait() }
+}
+
+// part sends a message of a series, once the caller has requested it.
+func (r *response) part(ctx context.Context, data []byte) (err error) {
+	switch {
+	case !r.options.has(optionPaced):
+		return r.send(frame{kind: framePart, data: data})
+	case r.pace == nil:
+		r.pace, err = r.nc.SubscribeSync(PaceSubject())
+	default:
+		err = r.awaitNext(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	return r.send(frame{kind: framePart, pace: r.pace.Subject, data: data})
+}
+
+func (r *response) awaitNext(ctx context.Context) error {
+	for {
+		control, err := receiveWithin(ctx, r.pace, r.silence)
+		if err != nil {
+			return fault.New(fault.Timeout, "wait for the receiver of %s: %w", r.request.Subject, err)
+		}
+		if string(control.Data) == controlNext {
+			return nil
+		}
+	}
+}
+
+// end sends the answer. Its pieces are not paced, because a list is small compared with what a connection may have in
+// flight.
+func (r *response) end(answer []byte) error {
+	for ; r.options.has(optionParts) && len(answer) > partBytes; answer = answer[partBytes:] {
+		if err := r.send(frame{kind: framePart, data: answer[:partBytes]}); err != nil {
+			return err
+		}
+	}
+	return r.send(frame{kind: frameEnd, data: answer})
 }

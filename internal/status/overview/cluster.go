@@ -1,8 +1,11 @@
 package overview
 
 import (
+	"cmp"
 	"fmt"
+	"math"
 	"slices"
+	"strings"
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
@@ -85,4 +88,99 @@ func (d Line) clusterWarnings() (found []Warning) {
 		found = append(found, d.warning(Moving, look, "%s", c.Pending))
 	}
 	return found
+}
+
+// ClientName formats a client's id and name.
+func ClientName(c api.KnownClient) string { return fmt.Sprintf("%v (%s)", c.ID, c.Name) }
+
+// GapText describes which requests of a client the journal may lack, or returns "".
+func Lacking(gap *api.Gap) string {
+	if gap == nil {
+		return ""
+	}
+	return fmt.Sprintf("requests from %d after %v", gap.FromRequest, gap.After)
+}
+
+// OpenImagesText lists the images that a client has open.
+func Opened(open []api.OpenImage) string {
+	names := make([]string, len(open))
+	for i, o := range open {
+		names[i] = o.Image + ":" + o.Mode
+	}
+	return strings.Join(names, ",")
+}
+
+// clientsNamed bounds how many clients a warning names.
+const clientsNamed = 5
+
+// clientWarnings reports a recovery and the clients that are not served, with one warning for each group of similar
+// clients. None is critical: a recovery ends on its own, and a client's cached writes are not lost.
+func (d Line) clientWarnings() (found []Warning) {
+	if r := d.Recovery; r != nil {
+		found = append(found, d.warning(Busy, "wait"+Or+"go on without those that are away: "+hints.Command("client", "evict", d.Directory),
+			"recovery: requests wait for clients, %s more for those that are away and %s at most: %s",
+			Seconds(r.SecondsLeft), Seconds(r.SecondsAtMost), cmp.Or(describeClients(r.WaitingFor), "all have replayed")))
+	}
+	var order []absence
+	alike := map[absence][]api.KnownClient{}
+	for _, c := range d.AbsentClients {
+		a := absenceOf(c)
+		if alike[a] == nil {
+			order = append(order, a)
+		}
+		alike[a] = append(alike[a], c)
+	}
+	for _, a := range order {
+		clients := alike[a]
+		subject, command := "client", hints.Command("client", a.verb, d.Directory, clients[0].ID.String())
+		if len(clients) > 1 { // without a client the command would affect others too
+			subject, command = fmt.Sprint(len(clients), " clients"), hints.Command("client", a.verb, d.Directory, "CLIENT")
+		}
+		found = append(found, d.warning(a.rank, a.first+command, "%s %s: %s", subject, a.what, describeClients(clients)))
+	}
+	return found
+}
+
+// absence is the warning for a client that is not served. Its hint is first, followed by the command for verb.
+type absence struct {
+	rank              Rank
+	what, first, verb string
+}
+
+func absenceOf(c api.KnownClient) absence {
+	const start = "start it" + Or + "if it is gone for good: "
+	hasWrites := c.Gap != nil || slices.ContainsFunc(c.Open, func(o api.OpenImage) bool { return o.Mode == events.Caching.String() })
+	switch {
+	case c.State == api.ClientEvicted && c.Refused > 0:
+		return absence{Lagging, "evicted, with refused writes", "look at the conflict image, then: ", "clear"}
+	case c.State == api.ClientEvicted && c.SecondsAway == 0:
+		return absence{Lagging, "evicted, and still running", "have its guests reopen their images" + Or, "clear"}
+	case c.State == api.ClientEvicted:
+		return absence{Noted, "evicted", "if it is gone for good: ", "clear"}
+	case hasWrites:
+		return absence{Lagging, c.State + ", and may hold answered writes", start, "evict"}
+	case c.State == api.ClientStale:
+		return absence{Noted, c.State, start, "clear"}
+	}
+	return absence{Noted, c.State, start, "evict"}
+}
+
+func describeClients(clients []api.KnownClient) string {
+	texts := make([]string, len(clients))
+	for i, c := range clients {
+		var facts []string
+		if c.SecondsAway > 0 {
+			facts = append(facts, "away for "+Seconds(math.Ceil(c.SecondsAway)))
+		}
+		if c.Gap != nil {
+			facts = append(facts, "the journal may lack its "+Lacking(c.Gap))
+		}
+		if c.State == api.ClientEvicted && c.Reason != "" {
+			facts = append(facts, c.Reason)
+		}
+		if texts[i] = ClientName(c); facts != nil {
+			texts[i] += " [" + strings.Join(facts, "; ") + "]"
+		}
+	}
+	return Some(texts, clientsNamed)
 }

@@ -1,6 +1,7 @@
 package overview
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
 )
 
 // SilenceRetention is how long a silent service is reported, so that one that is gone for good is not reported forever.
@@ -91,4 +93,77 @@ func fetchWebhooks(ctx context.Context, nc *nats.Conn) []api.Webhook {
 		return nil
 	}
 	return hooks
+}
+
+// PeerWarnings reports peers that are unreachable or cannot reach this site, which a fail-over or fail-back would
+// reveal too late. A peer that ended the mirroring is reported for [SilenceRetention].
+func PeerWorries(c api.Contacts, now time.Time) []Warning {
+	var found []Warning
+	for _, p := range c.Peers {
+		warn := func(do, format string, args ...any) {
+			found = append(found, Warning{Broken, Attention{"site " + p.Site, fmt.Sprintf(format, args...), do}})
+		}
+		const way = "the network between the sites, and the address that %s gives with serve --advertise"
+		switch {
+		case p.State == api.Unreachable:
+			warn("look whether it runs, at "+fmt.Sprintf(way, "it"), "this site cannot reach it at %s: %s", p.URL, p.Error)
+		case p.State == api.Reachable && p.Error != "":
+			warn("look at "+fmt.Sprintf(way, "it"), "%s", p.Error)
+		}
+		switch {
+		case p.BackError != "" && p.BackURL != "":
+			warn("look at "+fmt.Sprintf(way, "this one"), "it cannot reach this site at %s, so it could not follow it after a fail-over: %s", p.BackURL, p.BackError)
+		case p.BackError != "":
+			warn("remove the peer at both sites, and import a new token", "it does not take this site for a peer: %s", p.BackError)
+		}
+	}
+	for _, e := range c.Ended {
+		if events.InstantOf(now).Sub(e.At) < SilenceTold {
+			found = append(found, Warning{Undelivered, Attention{
+				"pool " + e.Pool, fmt.Sprintf("site %s ended the mirroring with this site at %s", e.Site, e.At.Time().Format(time.RFC3339)),
+				"import a new token to start again" + Or + "take note: " + hints.Command("mirror", "peer", "remove", e.Pool, e.Site),
+			}})
+		}
+	}
+	return found
+}
+
+// divergedWarnings reports each image with acknowledged writes that only a replaced copy has.
+func (r Reports) divergedWarnings() (found []Warning) {
+	for _, c := range r.Diverged {
+		has := "has"
+		if c.Partial {
+			has = "may have some of the"
+		}
+		for _, image := range c.Images {
+			export := c.Name + "/" + image
+			found = append(found, Warning{Grave, Attention{
+				c.Name, fmt.Sprintf("its copy at node %s had diverged and was kept: %s %s writes after %v that the directory has lost", c.Node, export, has, c.Common),
+				fmt.Sprintf("copy what you need from the read-only NBD export %s at node %s, then: %s", export, c.Node, hints.Command("image", "remove", export)),
+			}})
+		}
+	}
+	return found
+}
+
+// softWarnings reports acknowledged writes that are stuck at a soft master. Writes that are merely in transit are not
+// reported.
+func (r Reports) softWarnings() (found []Warning) {
+	for _, l := range r.SoftLogs {
+		what, away := cmp.Or(l.Name, l.Node), "stop node "+l.Node+", and move "+l.Folder+" away"
+		switch {
+		case l.Error == "":
+		case l.Unknown:
+			found = append(found, Warning{Grave, Attention{
+				what, fmt.Sprintf("the soft master's log at node %s cannot be opened: %s", l.Node, l.Error),
+				"restore it" + Or + "to give its writes up: " + away,
+			}})
+		case l.Writes > 0:
+			found = append(found, Warning{Broken, Attention{
+				what, fmt.Sprintf("the soft master at node %s cannot deliver what only it has (%s, writes: %d): %s", l.Node, Size(l.Bytes), l.Writes, l.Error),
+				"have the directory open as a primary, within that node's reach" + Or + "to give them up: " + away,
+			}})
+		}
+	}
+	return found
 }

@@ -1,0 +1,263 @@
+package grants
+
+import (
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+)
+
+// Names of users.
+const (
+	Journal  = events.ServiceJournal
+	Replayer = events.ServiceReplayer
+	Policy   = "policy"
+	Notifier = "notifier"
+	Node     = "node"
+)
+
+// Services names the services that have a user each.
+func Services() []string { return []string{Journal, Replayer, Policy, Notifier} }
+
+// Service returns the grant of one service of a site, which is empty for an unknown service. [Node] has the grants of
+// all services.
+func Service(site, service string) Grant {
+	switch service {
+	case Journal:
+		return Join(service, process(), hosting(site, service), cloning())
+	case Replayer:
+		return Join(service, process(), hosting(site, service), copying())
+	case Policy:
+		return Join(service, process(), policy())
+	case Notifier:
+		return Join(service, process(), notifier())
+	case Node:
+		var all []Grant
+		for _, s := range Services() {
+			all = append(all, Service(site, s))
+		}
+		return Join(service, all...)
+	}
+	return Grant{Name: service}
+}
+
+// process returns the grant of every process of a site. It creates the site's streams if they are missing, without
+// altering any, reads or founds the site's identity, and has the log synced.
+func process() Grant {
+	return Grant{
+		Publish: slices.Concat(
+			each(func(s string) []string { return []string{jsAPI + "STREAM.CREATE." + s, jsAPI + "STREAM.INFO." + s} }, siteStreams()...),
+			read(events.StreamPools),
+			[]string{
+				(&events.SiteNumbered{}).Subject(),
+				api.LogSync, api.LogInfo, api.Dashboard,
+				jsAPI + "INFO", // how much may be stored
+				inboxes + ".>",
+			},
+		),
+		Subscribe: append(elections(), api.Certificates),
+	}
+}
+
+// hosting returns the grant of a service that hosts directories.
+func hosting(site, service string) Grant {
+	closed := []string{events.StreamNotifications, events.StreamDeliveries}
+	return Grant{
+		Publish: slices.Concat(
+			read(anyStream), change(anyStream),
+			[]string{
+				events.JournalsSubject(site),
+				events.PositionsSubject,
+				events.HeadsSubject,
+				events.LifecyclesSubject,
+				events.HeartbeatSubjects(service),
+				events.RollCallSubject,
+				api.DirectoryList, rpc.PaceSubjects,
+				api.HostSubject("*", api.DirectoryStatus), api.HostSubject("*", api.HistoryRead),
+				api.HostSubject("*", api.TrashInfo), api.HostSubject("*", api.TrashRead),
+			},
+		),
+		// A host never publishes a fence.
+		DenyPublish: slices.Concat(each(alter, siteStreams()...), each(readBeyondInfo, closed...),
+			// A host reads only the newest message of an event, to check whether it was emitted.
+			follow(events.StreamLifecycle),
+			[]string{events.FenceSubject("*")}),
+		Subscribe: []string{
+			events.HeartbeatSubjects("*"), // a starting node listens for a duplicate of itself
+			events.RollCallSubject,
+			events.ControlSubjects(service),
+			api.HostSubjects, api.ReportSubjects(service),
+			rpc.PaceSubjects,
+		},
+	}
+}
+
+// cloning returns the grant that the journal service needs to open a clone for the first time.
+func cloning() Grant { return Grant{Publish: []string{api.HostSubject("*", api.PastClone)}} }
+
+// copying returns the grant that a replayer needs to follow a pool of its own site, or to maintain a standby.
+func copying() Grant {
+	g := Grant{Publish: []string{api.SharedResolves}, Subscribe: []string{events.HeadsSubject}}
+	g.Publish = append(g.Publish, api.HostSubject("*", api.ClientAttach), api.HostSubject("*", api.ClientPipe+"*")) // a soft master
+	for _, request := range copyRequests() {
+		g.Publish = append(g.Publish, api.HostSubject("*", request))
+	}
+	return g
+}
+
+// readBeyondInfo is [read] without the stream's info, which every process needs to check that the stream exists.
+func readBeyondInfo(stream string) []string {
+	return slices.DeleteFunc(read(stream), func(s string) bool { return s == jsAPI+"STREAM.INFO."+stream })
+}
+
+func policy() Grant {
+	return Grant{
+		Publish: slices.Concat(
+			each(read, events.StreamPools, events.StreamDirectories, events.StreamInstances, events.StreamNotifications, events.StreamPositions),
+			inspect(events.StreamLifecycle),
+			[]string{
+				events.PoolsSubject, events.DirectoriesSubject, events.NotifySubject, events.LifecyclesSubject,
+				api.HostSubject("*", api.DirectoryStatus), api.ReportSubjects(events.ServiceReplayer),
+				api.HostSubject("*", api.ImageList), api.HostSubject("*", api.SessionList),
+				// A pool that follows another of the site asks here what it would ask a peer.
+				api.SharedResolves, api.SharedLists, api.HostSubject("*", api.HistoryRead), rpc.PaceSubjects,
+				events.FenceSubject("*"),
+			},
+		),
+		Subscribe: append(api.PolicySubjects(), rpc.PaceSubjects),
+	}
+}
+
+func notifier() Grant {
+	return Grant{
+		Publish: slices.Concat(
+			each(read, siteStreams()...),
+			readOnlyRequests(),
+			[]string{
+				events.InstancesSubject, events.AckSubject, events.LifecyclesSubject, events.DeliveriesSubject,
+				events.ControlSubjects("*"), events.LeasesSubject,
+				events.RollCallSubject,
+				rpc.PaceSubjects,
+			},
+		),
+		Subscribe: append(api.NotifierSubjects(), events.HeartbeatSubjects("*"), api.Dashboard, rpc.PaceSubjects),
+	}
+}
+
+// readOnlyRequests returns the requests that change nothing.
+func readOnlyRequests() []string {
+	all := []string{
+		api.SiteInfo, api.PoolList, api.PeerList, api.PeerContacts, api.DirectoryList, api.DirectoryResolve, api.DirectorySummary,
+		api.ServerList, api.MirrorPeers, api.MirrorAvailable, api.ReportSubjectsAll, api.Certificates, api.GuestsCompare, api.WebhookList, api.WebhookDead,
+		api.ClusterStatus, api.LogDamaged,
+	}
+	for _, request := range []string{
+		api.DirectoryStatus, api.ImageList, api.ImageInfo, api.MetadataList, api.SnapList, api.TrashList, api.ClientList,
+		api.JournalInfo, api.JournalStatus, api.JournalTags,
+		api.JobList, api.JobInfo, api.JobWait, api.PastInfo, api.PastFind, api.PastAround,
+	} {
+		all = append(all, api.HostSubject("*", request))
+	}
+	return all
+}
+
+// Operator returns the grant for all commands: every request, and reading every stream. Only the services record
+// changes, so an operator publishes no fact.
+func Operator(string) Grant {
+	return Grant{
+		Name: "operator",
+		Publish: slices.Concat(read(anyStream), []string{
+			jsAPI + "STREAM.NAMES", jsAPI + "STREAM.LIST", jsAPI + "INFO",
+			api.Requests, rpc.PaceSubjects,
+		}),
+		DenyPublish: []string{api.LogSync, api.PeerJoin},
+		Subscribe:   append(elections(), events.HeadsSubject, events.HeartbeatSubjects("*"), events.LifecyclesSubject),
+	}
+}
+
+// Monitor returns the grant for read-only requests to the services. It includes no JetStream request, because the reply
+// could be directed to a journal, whose writer would then stop.
+func Monitor(string) Grant {
+	return Grant{
+		Name:      "monitor",
+		Publish:   append(readOnlyRequests(), rpc.PaceSubjects),
+		Subscribe: []string{events.HeadsSubject, events.HeartbeatSubjects("*"), events.LifecyclesSubject},
+	}
+}
+
+// UserSync returns the grant of the process that keeps the users of an external NATS server up to date (package
+// usersync). It reads the peers of each pool, and publishes no fact.
+func Gate(string) Grant {
+	return Grant{
+		Name: "gate", Publish: each(restrictedRead, events.StreamPools, events.StreamDirectories),
+		Subscribe: []string{events.ElectedSubject(events.StreamPools), events.ElectedSubject(events.StreamDirectories)},
+	}
+}
+
+// Gateway returns the grant of a gateway, or of a program with the client library. It may find the owner of a directory
+// and connect to it. The owner's end of a connection is a subject that only this client receives.
+func Gateway(string) Grant {
+	return Grant{
+		Name: "gateway",
+		Publish: []string{
+			api.DirectoryResolve, api.DirectoryList, api.HostSubject("*", api.ImageList), rpc.PaceSubjects,
+			api.HostSubject("*", api.ClientAttach), api.HostSubject("*", api.ClientPipe+"*"),
+		},
+	}
+}
+
+// Directory is a directory that a peer may follow.
+type Directory struct {
+	ID   events.DirectoryID
+	Name events.DirectoryName
+}
+
+// Peer returns the grant of a site that shares a pool. It may look up the pool's directories, copy them, follow their
+// journals and receive their heads. A peer of several pools has the grants of all of them; see [Join].
+//
+// It publishes into no stream, and reports its position to the directory's host. So whatever it has the server deliver
+// to a subject of its choice, as a reply or to a consumer, was written by a service of this site for another purpose.
+func Peer(_, pool string, directories ...Directory) Grant {
+	g := peerQueries(pool, directories)
+	for _, d := range directories {
+		g.Publish = append(g.Publish, restrictedRead(events.JournalStream(d.Name, d.ID))...)
+		for _, request := range copyRequests() {
+			g.Publish = append(g.Publish, api.HostSubject(d.ID, request))
+		}
+		g.Subscribe = append(g.Subscribe, events.HeadSubject(d.ID), events.ElectedSubject(events.JournalStream(d.Name, d.ID)))
+	}
+	g.Publish, g.Subscribe = sortedSet(append(g.Publish, rpc.PaceSubjects)), sortedSet(g.Subscribe)
+	return g
+}
+
+// peerQueries returns the grant for the queries that a peer sends before it copies anything. Their replies explain a
+// refusal.
+func peerQueries(pool string, directories []Directory) Grant {
+	g := Grant{Name: "peer of pool " + pool, Publish: []string{api.SharedResolve(pool), api.SharedList(pool)}}
+	for _, d := range directories {
+		for _, request := range []string{api.DirectoryStatus, api.HistoryRead, api.SyncBegin, api.SyncCheck} {
+			g.Publish = append(g.Publish, api.HostSubject(d.ID, request))
+		}
+	}
+	g.Publish = sortedSet(g.Publish)
+	return g
+}
+
+// hello returns the grant for the messages between sites that share a pool, or once did. Each request proves its
+// sender; see package peers.
+func hello(pool string) Grant {
+	return Grant{Name: "peer of pool " + pool, Publish: []string{api.SharedGreet(pool), api.SharedLeave(pool)}}
+}
+
+// copyRequests returns the requests about a directory that its followers send, besides the queries. The list is
+// minimal, because each connection of a peer carries its whole grant.
+func copyRequests() []string {
+	return []string{api.PositionReport, api.PositionLast, api.SyncRequests, api.VerifyRequests}
+}
+
+// Joining returns the grant of a token's bearer, which may only request to join. The token's secret determines the
+// pool.
+func Joining(_, pool string) Grant {
+	return Grant{Name: "token of pool " + pool, Publish: []string{api.PeerJoin}}
+}

@@ -1,0 +1,290 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store/loss"
+)
+
+const overtaken = "another writer has changed it after it was handed over"
+
+// writeMode returns the mode that the client requests for writing.
+func (c *clientEnv) writeMode() events.HoldMode {
+	if c.writeback {
+		return events.Caching
+	}
+	return events.Writing
+}
+
+// ready reports whether the hold has a mode, and still will after the queued requests.
+func (h *hold) ready(mode events.HoldMode) bool {
+	return h.mode >= mode && h.lowering == 0 && !h.restored
+}
+
+// change submits a write, or a request without an event that only waits for the right to write.
+func (l *link) change(r *request) {
+	h := r.hold
+	switch {
+	case h.acquiring || !h.ready(l.writeMode()):
+		if h.parked = append(h.parked, r); !h.acquiring {
+			h.acquiring = true
+			go l.acquire(h)
+		}
+	case r.entry.Event == nil:
+		l.answer(&r.waiter, nil)
+	default:
+		l.write(r)
+	}
+}
+
+// acquire tries once to get the right to write, and then resubmits the parked requests. It waits for other writers in a
+// call, so that the link's other images are still served.
+func (l *link) acquire(h *hold) {
+	l.mu.Lock()
+	ctx, claim := context.Background(), clientproto.ClaimRequest{Patient: l.losses != nil, Yielded: h.yielded}
+	l.unlock()
+	reply, err := callJSON[clientproto.ClaimReply](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Claim}, hold: h}, claim)
+	if r := new(request); err == nil && !reply.Again {
+		err = l.await(ctx, &r.waiter, h, func() {
+			if len(h.parked) == 0 || h.ready(l.writeMode()) {
+				l.answer(&r.waiter, nil)
+				return
+			}
+			l.state.addImage(h.Description)
+			l.save()
+			l.submit(h.request(r, l.writeMode()))()
+		})
+	}
+	l.mu.Lock()
+	defer l.unlock()
+	if h.yielded != 0 && fault.CodeOf(err) == fault.VersionMismatch {
+		l.kill(h, overtaken)
+	}
+	parked, name := h.parked, l.state.Directory.Join(h.Name)
+	h.parked, h.acquiring = nil, false
+	switch err = cmp.Or(err, l.refusal(h, time.Now())); {
+	case len(parked) == 0:
+	case err != nil:
+		l.logger.Error("an image cannot be written", "image", name, "error", err)
+	case reply.Again:
+		l.logger.Warn("writes wait for an idle writer to close the image", "image", name, "advice", hints.Command("client", "hand-over", name))
+	}
+	for _, r := range parked {
+		if err != nil {
+			l.answer(&r.waiter, err)
+		} else {
+			l.change(r)
+		}
+	}
+}
+
+// setMode handles the outcome of a request for a mode.
+func (l *link) setMode(r *request, version events.Position) {
+	h, mode := r.hold, r.entry.Notice.Mode
+	if min(h.mode, mode) < events.Writing { // otherwise the right is the same, with or without a lease
+		h.since = version
+	}
+	if h.mode = mode; mode >= events.Writing && !r.lowers {
+		h.restored, h.yielded = false, 0
+	}
+	if mode < events.Caching && h.Snapshot == 0 {
+		l.cache.leases = slices.DeleteFunc(l.cache.leases, func(id events.ImageID) bool { return id == h.Image })
+	}
+	l.recordWriting(h)
+}
+
+// confirm updates a surviving hold from the recovery result.
+func (l *link) confirm(h *hold, kept clienttable.Hold) {
+	switch h.since = kept.Since; {
+	case h.mode >= events.Writing && kept.Mode < events.Writing:
+		h.mode, h.yielded = kept.Mode, kept.Since
+		l.repark(h)
+	case h.mode < events.Writing && kept.Mode >= events.Writing: // a fail-over has lost the hand-over
+		h.mode, h.yielded = kept.Mode, 0
+	}
+}
+
+// repark parks the unacknowledged writes of a hold that was handed over, until it has the right to write again.
+func (l *link) repark(h *hold) {
+	later := h.parked
+	h.parked = nil
+	for _, r := range l.requests {
+		switch {
+		case r.hold != h || r.retired || r.cached || r.abandoned:
+		case r.lowers:
+			r.abandoned = true
+			l.answer(&r.waiter, nil)
+		case !r.isBarrier():
+			l.change(&request{waiter: r.waiter, entry: events.Entry{Event: r.entry.Event}, buffer: r.buffer, hold: h})
+			r.done, r.buffer, r.abandoned = nil, nil, true
+		}
+	}
+	h.parked = append(h.parked, later...)
+}
+
+// release removes a session or a reservation from a hold. The last one ends the hold, and others lower it to the mode
+// keep.
+func (l *link) release(h *hold, keep events.HoldMode, done func(error)) {
+	r := &request{waiter: waiter{done: done, since: time.Now()}}
+	h.images, l.users = h.images-1, l.users-1
+	switch current := l.holds[h.Subject]; {
+	case l.err != nil, current != nil && current != h, h.images > 0 && (h.dead != nil || h.mode <= keep):
+		l.answer(&r.waiter, nil)
+	case h.images > 0:
+		r.lowers = true
+		h.lowering++
+		l.enqueue(h.request(r, keep))
+	default:
+		delete(l.holds, h.Subject)
+		l.enqueue(h.request(r, events.Unheld))
+	}
+	l.recordWriting(h)
+	l.commit()
+}
+
+// request makes r the request for a mode of the hold.
+func (h *hold) request(r *request, mode events.HoldMode) *request {
+	r.hold, r.entry = h, events.Notice{What: events.ImageHeld, Image: h.Image, Snapshot: h.Snapshot, Mode: mode}.Entry()
+	return r
+}
+
+// reservation preserves a hold for a guest whose connection has broken, and which may reconnect and continue to write.
+type reservation struct {
+	hold  *hold
+	since time.Time
+	at    events.Position // a clear after this position ends it
+}
+
+// hasGuest reports whether a guest relies on being the image's only writer.
+func (h *hold) hasGuest() bool {
+	return h != nil && !h.shared && (h.mode >= events.Writing || h.yielded != 0)
+}
+
+func (l *link) isReserved(h *hold) bool {
+	r := l.reserved[h.Image]
+	return r != nil && r.hold == h
+}
+
+// reserve begins or renews a reservation, if the hold needs one.
+func (l *link) reserve(h *hold) {
+	if l.losses == nil || h.dead != nil || !h.hasGuest() {
+		return
+	}
+	h.images, l.users = h.images+1, l.users+1
+	l.endReservation(h.Image)
+	l.reserved[h.Image] = &reservation{h, time.Now(), l.state.Seen}
+}
+
+// endReservation ends a reservation. Open sessions keep the right to write, because one of them may be the guest.
+func (l *link) endReservation(image events.ImageID) {
+	if r := l.reserved[image]; r != nil {
+		delete(l.reserved, image)
+		l.release(r.hold, events.Caching, nil)
+	}
+}
+
+// expireReservations ends the reservations that have timed out. It counts only time in which a guest could have opened
+// its image.
+func (l *link) expireReservations(now time.Time) {
+	for image, r := range l.reserved {
+		if l.stage != serving {
+			r.since = now
+		} else if now.Sub(r.since) > l.timeout {
+			l.endReservation(image)
+			l.pump()
+		}
+	}
+}
+
+// restoreReservations reserves the images that the guests of an earlier process were writing to.
+func (l *link) restoreReservations() {
+	if l.losses == nil {
+		return
+	}
+	for _, d := range l.state.Writing {
+		h := &hold{Description: d, mode: events.Writing, restored: true, seen: map[uint64]events.Position{}}
+		l.holds[d.Subject] = h
+		l.reserve(h)
+	}
+}
+
+// recordWriting records in the link's state whether a hold's image must be reserved after a restart.
+func (l *link) recordWriting(h *hold) {
+	if l.losses == nil || l.log == nil || h.Snapshot != 0 {
+		return
+	}
+	s := &l.state
+	i := slices.IndexFunc(s.Writing, func(d clientproto.Description) bool { return d.Image == h.Image })
+	switch writing := l.holds[h.Subject].hasGuest() || l.reserved[h.Image] != nil; {
+	case writing && i < 0:
+		if s.Written == nil {
+			s.Written = positions{}
+		}
+		s.Writing = append(s.Writing, h.Description)
+		if _, tracked := s.Written[h.Image]; !tracked {
+			s.Written[h.Image] = 0
+		}
+		l.save()
+	case !writing && i >= 0:
+		s.Writing = slices.Delete(s.Writing, i, i+1)
+		l.save()
+	}
+}
+
+// recordLoss makes a gateway's sessions on an image fail until the loss has been reported to a guest.
+func (l *link) recordLoss(image events.ImageID, at events.Position, why string) {
+	if l.losses == nil {
+		return
+	}
+	if err := l.losses.Record(loss.Image{History: l.state.History, ID: image}, at, why); err != nil {
+		l.logger.Error("a restart would forget a loss", "directory", l.state.Directory.String(), "error", err)
+	}
+}
+
+// dropLost records a loss for each image in written whose last change is after kept, the last position that the history
+// still has. It removes those images from written.
+func (l *link) dropLost(now api.ClientStanding, written positions, kept events.Position) error {
+	for image, last := range written {
+		if last <= kept || l.losses == nil {
+			continue
+		}
+		why := fmt.Sprintf("the primary of %s lacks writes up to position %v that were answered here", l.state.Directory, last)
+		// Only a later clear may end the loss. kept cannot serve as the bound: it is too early if the owner cannot determine
+		// it.
+		if err := l.losses.Record(loss.Image{History: now.History, ID: image}, min(last, now.Seen), why); err != nil {
+			return err
+		}
+		if h := l.holds[clienttable.Subject{Image: image}]; h != nil {
+			l.kill(h, why)
+		}
+		delete(written, image)
+	}
+	return nil
+}
+
+// abandonLog stores what guests depend on from a log that no site accepts, because the directory may be served again
+// without that log.
+func (l *link) abandonLog() error {
+	kept, _, logErr := readLog(l.fs, l.log.dir)
+	for _, e := range kept.records {
+		if image, _, _, changes := events.Range(e.Event); changes && e.Version == 0 {
+			l.recordLoss(image, l.state.Seen, "no site has taken its cached writes")
+		}
+	}
+	served, err := l.served(l.state.Directory)
+	if err == nil && served[l.state.History].Seen <= l.state.Seen { // otherwise a power cut has rolled the log back
+		err = l.rememberEnd()
+	}
+	return errors.Join(logErr, err)
+}

@@ -1,0 +1,211 @@
+package host
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/store/lineage"
+	"tidemark/internal/stream/bus"
+)
+
+const (
+	// tagsPerPage bounds the tags of one reply. Each takes less than 1 KiB.
+	tagsPerPage = 256
+	// tagPagesMax bounds how many pages of another site's tags are requested.
+	tagPagesMax = 64
+)
+
+// HistoryOf returns the history of a store.
+func HistoryOf(r *store.Store) lineage.History {
+	id, tags, end := r.History()
+	return lineage.History{ID: id, Tags: tags, End: end}
+}
+
+// TipOf returns the end of a store's history, or nil if it has no tag.
+func TipOf(r *store.Store) *api.Tip {
+	id, tags, end := r.History()
+	if len(tags) == 0 {
+		return nil
+	}
+	return &api.Tip{History: id, Claim: tags[len(tags)-1], End: end}
+}
+
+// leadsThrough reports whether a history is known to contain the end of another.
+func leadsThrough(h lineage.History, tip api.Tip) bool {
+	return h.Covers(lineage.History{ID: tip.History, Tags: []events.TagClaimed{tip.Claim}, End: tip.End})
+}
+
+// RemoteCopy is a directory's copy at another site.
+type Holding struct {
+	Conn      *nats.Conn
+	Directory events.DirectoryID // its id at that site
+	Peer      events.PeerAdded
+	Self      string // UUID of the calling site
+}
+
+// History fetches as much of the remote history as a comparison with ours needs.
+func (h Holding) History(ctx context.Context, ours lineage.History) (lineage.History, error) {
+	theirs, _, err := h.HistoryAndDisk(ctx, ours)
+	return theirs, err
+}
+
+// HistoryAndDisk is History, and also returns which remote disk is too full to follow, or "".
+func (h Holding) HistoryAndDisk(ctx context.Context, ours lineage.History) (theirs lineage.History, fullDisk string, err error) {
+	request := api.HistoryRequest{Site: h.Self}
+	if n := len(ours.Tags); n > 0 {
+		request.Known = ours.Tags[n-1].Mark
+	}
+	for page := range tagPagesMax {
+		reply, err := h.read(ctx, request)
+		if err != nil {
+			return theirs, fullDisk, err
+		}
+		if page == 0 {
+			theirs.ID, theirs.End, fullDisk = reply.History, reply.End, reply.FullDisk
+		}
+		theirs.Tags = append(reply.Tags, theirs.Tags...)
+		if !reply.More || len(reply.Tags) == 0 || sharesTag(reply.Tags, ours) {
+			return theirs, fullDisk, nil
+		}
+		request.Below = reply.Tags[0].Tag
+	}
+	return theirs, fullDisk, nil
+}
+
+// Identity fetches the id of the remote history, because sites may have different directories of one name. It returns
+// "" if the remote copy has no history yet.
+func (h Holding) Identity(ctx context.Context) (history string, err error) {
+	reply, err := h.read(ctx, api.HistoryRequest{Site: h.Self, Below: 1})
+	return reply.History, err
+}
+
+// sharesTag reports whether one of tags is in our history too. Everything before such a tag is common.
+func sharesTag(tags []events.TagClaimed, ours lineage.History) bool {
+	return slices.ContainsFunc(tags, func(t events.TagClaimed) bool {
+		return slices.ContainsFunc(ours.Tags, func(own events.TagClaimed) bool { return own.Mark.Same(t.Mark) })
+	})
+}
+
+// changed fetches how many remote objects have changed after a position.
+func (h Holding) changed(ctx context.Context, position events.Position) (uint64, error) {
+	reply, err := h.read(ctx, api.HistoryRequest{Site: h.Self, Below: 1, Changed: true, Since: position})
+	return reply.Objects, err
+}
+
+func (h Holding) read(ctx context.Context, r api.HistoryRequest) (api.History, error) {
+	return rpc.Call[api.History](ctx, h.Conn, api.HostSubject(h.Directory, api.HistoryRead), r)
+}
+
+// splitTags bounds the tags that a description of a split brain names for each side.
+const splitTags = 8
+
+// SplitBrain has the inputs for describing a split brain.
+type Parting struct {
+	Self    site.Node
+	Name    events.DirectoryName
+	Replica *store.Store
+	Journal *bus.Log // ours
+	Primary bool     // this site is primary
+	Ours    lineage.History
+	Theirs  lineage.History
+	// TheirsPrimary is set if the other site is primary.
+	TheirsPrimary bool
+	Relation      lineage.Relation
+	// Others are further sites that have a copy, as far as they are known.
+	Others []events.PeerAdded
+}
+
+// Describe reports how the two histories have diverged, and how to resolve it. It omits what it cannot determine.
+func (p Parting) Describe(ctx context.Context, at Holding) *api.Split {
+	common := p.Relation.Common
+	s := &api.Split{
+		Peer: at.Peer.Site, Common: common.Position, CommonExact: p.Relation.Exact, CommonTime: p.commonTime(ctx),
+		Ours:   p.side(p.Self.Site.Name, p.Primary, p.Ours.End, p.Relation.Ours, at.Peer),
+		Theirs: p.side(at.Peer.Site, p.TheirsPrimary, p.Theirs.End, p.Relation.Theirs, at.Peer),
+	}
+	if at.Peer.SameSite {
+		_, s.Ours.Site = events.CopyPeer(p.Self.Site.UUID, p.Self.Site.Name, p.Name.Pool)
+	}
+	s.Ours.Objects = p.Replica.ChangedSince(common.Position)
+	s.Theirs.Objects, _ = at.changed(ctx, common.Position)
+	s.Resolve = p.choices(at.Peer)
+	return s
+}
+
+// choices returns the alternative command lines that resolve a split brain with a peer.
+func (p Parting) choices(peer events.PeerAdded) []string {
+	ours := hints.Place{Site: p.Self.Site.Name, URL: p.Self.URL, Primary: p.Primary}
+	if peer.SameSite { // such a copy is never promoted
+		return []string{hints.Resync(p.Name, ours, "") + " # keeps the history of " + peer.There(p.Name).String()}
+	}
+	theirs := hints.PlaceOf(peer)
+	theirs.Primary = p.TheirsPrimary
+	var others []hints.Place
+	for _, o := range p.Others {
+		if o.Peer != peer.Peer && o.Peer != p.Self.Site.UUID {
+			others = append(others, hints.PlaceOf(o))
+		}
+	}
+	choice := func(keep, giveUp hints.Place) string {
+		line := fmt.Sprintf("%s # keeps the history of %s", hints.Keep(p.Name, keep, append([]hints.Place{giveUp}, others...)...), keep.Site)
+		if p.Replica != nil && p.Replica.HasLocal() {
+			line += ", and deletes the content of local images at " + giveUp.Site
+		}
+		return line
+	}
+	return []string{choice(theirs, ours), choice(ours, theirs)}
+}
+
+func (p Parting) side(name string, primary bool, end events.Mark, rest lineage.Rest, peer events.PeerAdded) api.SplitSide {
+	side := api.SplitSide{
+		Site: name, Primary: primary, End: end.Position, Tags: []api.SplitTag{}, Entries: rest.Entries, Bytes: rest.Bytes,
+	}
+	for _, t := range rest.Tags[:min(len(rest.Tags), splitTags)] {
+		owner := t.Site
+		switch owner {
+		case p.Self.Site.UUID:
+			owner = p.Self.Site.Name
+		case peer.Peer:
+			owner = peer.Site
+		}
+		side.Tags = append(side.Tags, api.SplitTag{Tag: t.Tag, Reason: t.Reason, Site: owner, At: t.Mark.Time})
+	}
+	return side
+}
+
+// commonTime returns when the common position was written, or zero if our journal no longer has it.
+func (p Parting) commonTime(ctx context.Context) events.Instant {
+	common := p.Relation.Common
+	for _, t := range p.Ours.Tags {
+		if t.Mark.Same(common) {
+			return t.Mark.Time
+		}
+	}
+	m, err := applier.Ending(ctx, p.Journal, common)
+	if err != nil || m == nil {
+		return 0
+	}
+	return m.Ends().Time
+}
+
+// SplitSummary describes a split brain in one line.
+func Summary(s *api.Split) string {
+	return fmt.Sprintf("the histories of %s and %s have diverged at %v: since then %d entries (%d bytes) here and %d entries (%d bytes) there",
+		s.Ours.Site, s.Theirs.Site, s.Common, s.Ours.Entries, s.Ours.Bytes, s.Theirs.Entries, s.Theirs.Bytes)
+}
+
+// Owns reports whether the site with a UUID owns a history's last tag.
+func Owns(h lineage.History, site string) bool {
+	n := len(h.Tags)
+	return n > 0 && h.Tags[n-1].Site == site && h.Tags[n-1].Reason != events.TagDemoted
+}

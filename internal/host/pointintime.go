@@ -1,0 +1,414 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
+)
+
+// clockSkewMax is how far in the future a time may be and still mean the present. The caller has its own clock.
+const clockSkewMax = 5 * time.Second
+
+// Find resolves a point in time to a position, if the copy can reach it. c describes the same copy.
+func (p *Past) Find(ctx context.Context, c Catalog, m api.Moment) (api.Reached, error) {
+	if m == (api.Moment{}) && c.CallIn != nil {
+		release, err := c.CallIn(ctx)
+		if err != nil {
+			return api.Reached{}, err
+		}
+		defer release()
+	}
+	if err := c.settle(ctx); err != nil {
+		return api.Reached{}, err
+	}
+	if !c.Replica.Complete() {
+		return api.Reached{}, fault.New(fault.NotReady, "the copy of %s here is not complete yet", c.Name)
+	}
+	position, err := p.positionOf(ctx, c, m)
+	if err != nil {
+		return api.Reached{}, err
+	}
+	path, err := p.pathTo(ctx, position)
+	return api.Reached{Time: path.time, Position: position}, err
+}
+
+func (p *Past) positionOf(ctx context.Context, c Catalog, m api.Moment) (events.Position, error) {
+	switch {
+	case m.Mark != "":
+		if mark := c.Replica.Past().Mark(m.Mark); mark != nil {
+			return mark.Position, nil
+		}
+		return 0, fault.New(fault.NotFound, "%s has no mark %.100q", c.Name, m.Mark)
+	case m.Position != 0:
+		return m.Position, nil
+	case time.Until(m.Time.Time()) > clockSkewMax:
+		return 0, fault.New(fault.Usage, "%s lies in the future", m.Time.Time().UTC().Format(time.RFC3339))
+	case m.Time == 0 && c.ReadOnly: // a delayed replica has logged more than it shows
+		return c.Replica.Applied().Position, nil
+	case m.Time == 0:
+		return p.copy.Tail.Marks().Logged.Position, nil
+	}
+	if err := p.copy.Tail.Sync(ctx); err != nil { // writes acknowledged from a front log may not be in the stream yet
+		return 0, err
+	}
+	sequence, err := applier.LocateTime(ctx, p.copy.Journal, m.Time)
+	if err != nil {
+		return 0, p.unreachable(ctx, err)
+	}
+	message, err := p.message(ctx, sequence)
+	if err != nil {
+		return 0, err
+	}
+	return message.Ends().Position, nil
+}
+
+func (p *Past) message(ctx context.Context, sequence uint64) (events.JournalMessage, error) {
+	m, err := p.copy.Journal.Get(ctx, sequence)
+	if err != nil {
+		return nil, err
+	}
+	return events.DecodeJournal(m.Data)
+}
+
+// replayPath leads to a position. It is a restore point, and the messages from the one that contains the restore point
+// to the one that contains the position. There are no messages if the two positions are equal.
+type replayPath struct {
+	point       *store.RestorePoint
+	first, last uint64
+	time        events.Instant // of the position
+	bytes       uint64         // approximate size of the messages
+}
+
+func (p *Past) pathTo(ctx context.Context, position events.Position) (w replayPath, err error) {
+	c := p.copy
+	if w.point = pointBefore(c.Replica, position); w.point == nil {
+		return w, p.unreachable(ctx, applier.ErrTrimmed)
+	}
+	if w.time = w.point.Time; w.point.Position == position {
+		return w, nil
+	}
+	if job, ok := c.Replica.Jobs().Find(func(j store.Job) bool {
+		return j.Intent.Type == events.JobRestore && j.ID() < position && (j.Open() || w.point.Position < j.Concluded.Position)
+	}); ok {
+		if !job.Open() && job.Concluded.Position <= position { // the restore point at its end is gone
+			return w, p.unreachable(ctx, applier.ErrTrimmed)
+		}
+		return w, fault.New(fault.NotFound, "at %v %s was being restored; %v is the last moment before that", position, c.Dir.Name, job.ID())
+	}
+	if err := c.Tail.Sync(ctx); err != nil { // a position that may still be lost must not be offered
+		return w, err
+	}
+	if position > c.Tail.Marks().Safe.Position {
+		return w, p.unreachable(ctx, applier.ErrAhead)
+	}
+	if w.first, err = applier.Locate(ctx, c.Journal, w.point.Position); err == nil {
+		w.last, err = applier.Locate(ctx, c.Journal, position)
+	}
+	if errors.Is(err, applier.ErrAhead) { // the copy has reached the position, but its journal is empty
+		err = applier.ErrTrimmed
+	}
+	if err != nil {
+		return w, p.unreachable(ctx, err)
+	}
+	last, err := p.message(ctx, w.last)
+	if err == nil {
+		w.time, w.bytes = last.Ends().Time, last.Ends().Bytes-w.point.Bytes
+	}
+	return w, err
+}
+
+// unreachable returns an error that explains why a point in time is not in the journal, and which ones are.
+func (p *Past) unreachable(ctx context.Context, why error) error {
+	name := p.copy.Dir.Name
+	switch {
+	case errors.Is(why, applier.ErrAhead):
+		return fault.New(fault.NotFound, "%s has not come so far here: it is at %v", name, p.copy.Tail.Marks().Logged.Position)
+	case errors.Is(why, applier.ErrDiverged):
+		return fault.New(fault.NotFound, "the history of %s has no such position", name)
+	case !errors.Is(why, applier.ErrTrimmed):
+		return why
+	}
+	past, err := p.Info(ctx)
+	switch {
+	case err != nil:
+		return err
+	case past.Reaches != nil:
+		return fault.New(fault.NotFound, "the history of %s reaches back to %s (%v) here; before that there are only marks",
+			name, past.Reaches.Time.Time().UTC().Format(time.RFC3339Nano), past.Reaches.Position)
+	case past.KeepSeconds > 0:
+		return fault.New(fault.NotFound, "the history of %s begins with the next restore point here; until then there are only marks, which `%s` sets at its primary",
+			name, hints.Command("mark", name.String(), "NAME"))
+	}
+	return fault.New(fault.NotFound, "%s keeps no history, so there are only marks; `%s` at its primary begins one",
+		name, hints.Command("history", "set", name.String(), "--keep", "48h"))
+}
+
+// Fork returns the directory as it was at a position, for a new store in folder. The caller must discard the fork.
+func (p *Past) Fork(ctx context.Context, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress)) (*store.Fork, events.Instant, error) {
+	w, err := p.pathTo(ctx, position)
+	if err != nil {
+		return nil, 0, err
+	}
+	fork, err := p.copy.Replica.Fork(folder, id, w.point.Position, position)
+	if err != nil {
+		return nil, 0, err
+	}
+	fork.Admit = p.admitFork
+	if w.last != 0 {
+		var reached events.Position
+		err = p.read(ctx, w.first, w.last, func(m events.JournalMessage) error {
+			reached = m.Ends().Position
+			onProgress(rpc.Progress{Bytes: m.Ends().Bytes - w.point.Bytes, BytesTotal: w.bytes})
+			return fork.Replay(m)
+		})
+		if err == nil && reached < position {
+			err = fmt.Errorf("the journal ends at %v: %w", reached, applier.ErrTrimmed)
+		}
+	}
+	if err == nil {
+		err = fork.Arrive()
+	}
+	if err != nil {
+		return nil, 0, errors.Join(err, fork.Discard())
+	}
+	return fork, w.time, nil
+}
+
+// admitFork prevents the replay of a fork from using the disk's reserve. A fork that is refused is discarded.
+func (p *Past) admitFork(bytes uint64) error {
+	disks := p.copy.Dir.Service.Bus
+	if err := disks.FitsBackground(bytes); err != nil {
+		return fault.New(fault.NoSpace, "there is no room to replay the history of %s: %w", p.copy.Dir.Name, err)
+	}
+	disks.Wrote(int(bytes))
+	return nil
+}
+
+// read calls each for the journal's messages from first to last, and checks that each continues the previous one.
+func (p *Past) read(ctx context.Context, first, last uint64, each func(events.JournalMessage) error) error {
+	var previous events.Mark
+	next := first
+	return p.copy.Journal.ReadTo(ctx, first, last, func(stored bus.Message) error {
+		m, err := events.DecodeJournal(stored.Data)
+		switch {
+		case err != nil:
+			return fmt.Errorf("message %d: %w", stored.Sequence, err)
+		case stored.Sequence != next:
+			return fault.New(fault.NotFound, "the journal was cut meanwhile: %w", applier.ErrTrimmed)
+		case next > first && !m.Follows(previous):
+			return fault.New(fault.Corrupt, "message %d of the journal does not continue %v", stored.Sequence, previous.Position)
+		}
+		previous, next = m.Ends(), next+1
+		return each(m)
+	})
+}
+
+// clone serves [api.PastClone]. An existing clone is left as it is, because the reply may have been lost.
+func (p *Past) clone(ctx context.Context, r api.PastCloneRequest, onProgress func(rpc.Progress)) (api.Nothing, error) {
+	d := p.copy.Dir
+	if ok, _ := regexp.MatchString(`^[0-9a-f]{16}$`, string(r.Into)); !ok { // it names a folder
+		return api.Nothing{}, fault.New(fault.Usage, "%.40q is no id of a directory", r.Into)
+	}
+	if r.Node != d.Service.Node.Name {
+		return api.Nothing{}, fault.New(fault.NotReady, "the files of %s are at node %s, not at %.100s", d.Name, d.Service.Node.Name, r.Node)
+	}
+	folder := d.Service.Node.ReplicaDir(r.Into)
+	if there, err := d.Service.FS.Exists(folder); there || err != nil {
+		return api.Nothing{}, err
+	}
+	if err := d.Service.Bus.Room(diskspace.Data); err != nil { // a clone needs files even if nothing is replayed
+		return api.Nothing{}, fault.New(fault.NoSpace, "there is no room for a clone of %s: %w", d.Name, err)
+	}
+	fork, at, err := p.Fork(ctx, r.Position, folder, store.Identity{Directory: r.Into, Name: r.Name, History: string(r.Into)}, onProgress)
+	if err != nil {
+		return api.Nothing{}, err
+	}
+	return api.Nothing{}, errors.Join(fork.Settle(ctx, at), fork.Discard())
+}
+
+const (
+	// activitySpanMax bounds how far before and after a time the journal is read.
+	activitySpanMax = 24 * time.Hour
+	// operationsMax bounds the operations in one reply.
+	operationsMax = 10_000
+)
+
+// activity serves [api.PastAround].
+func (p *Past) activity(ctx context.Context, r api.AroundRequest, onProgress func(rpc.Progress)) (api.Around, error) {
+	if r.Span <= 0 || r.Span > activitySpanMax {
+		return api.Around{}, fault.New(fault.Usage, "the journal is read up to %v before and after a time, not %v", activitySpanMax, r.Span)
+	}
+	from, log := r.Time-events.Instant(r.Span), p.copy.Journal
+	last, err := applier.LocateTime(ctx, log, r.Time+events.Instant(r.Span))
+	if err != nil {
+		return api.Around{}, p.unreachable(ctx, err)
+	}
+	first, err := applier.LocateTime(ctx, log, from)
+	if errors.Is(err, applier.ErrTrimmed) {
+		state, stateErr := log.State(ctx)
+		first, err = state.First, stateErr
+	}
+	if err != nil {
+		return api.Around{}, err
+	}
+	c := newActivitySummary(p.copy.Replica)
+	err = p.read(ctx, first, last, func(m events.JournalMessage) error {
+		onProgress(rpc.Progress{})
+		if b, ok := m.(*events.Batch); ok {
+			c.add(b, b.End.Time >= from)
+		}
+		if len(c.Operations) > operationsMax {
+			return fault.New(fault.Usage, "more than %d operations happened then: ask for a shorter span", operationsMax)
+		}
+		return nil
+	})
+	return c.Around, err
+}
+
+// activitySummary summarizes journal messages for an operator.
+type activitySummary struct {
+	api.Around
+	images    map[events.ImageID]string
+	snapshots map[events.SnapshotID]string
+	jobs      map[events.Position]string
+	started   map[events.Position]events.Event
+}
+
+// newActivitySummary collects names from the store's jobs, restore points and current state. The newest name wins.
+func newActivitySummary(r *store.Store) *activitySummary {
+	c := &activitySummary{
+		Around: api.Around{Minutes: []api.Minute{}, Operations: []api.Happened{}},
+		images: map[events.ImageID]string{}, snapshots: map[events.SnapshotID]string{},
+		jobs: map[events.Position]string{}, started: map[events.Position]events.Event{},
+	}
+	collect := func(images []store.ImageRecord, snapshots []store.SnapshotRecord) {
+		for _, image := range images {
+			c.images[image.ID] = image.Name
+		}
+		for _, s := range snapshots {
+			c.snapshots[s.ID] = s.Name
+		}
+	}
+	jobs, _ := r.Jobs().All()
+	for _, job := range jobs {
+		c.jobs[job.ID()] = strings.TrimSpace(string(job.Intent.Type) + " " + job.Name)
+		c.images[job.Intent.Image] = job.Name
+		if job.Parent != 0 {
+			c.images[job.Parent] = job.Base
+		}
+	}
+	_, points, _ := r.Past().Points()
+	for _, point := range points {
+		collect(point.Images, point.Snapshots)
+	}
+	if now, err := r.Outline(); err == nil {
+		collect(now.Images, now.Snapshots)
+	}
+	return c
+}
+
+// add processes the next batch. A batch before the span does not count, but may start an operation.
+func (c *activitySummary) add(b *events.Batch, counts bool) {
+	for i, entry := range b.Entries {
+		switch e := entry.Event.(type) {
+		case events.OperationStarted:
+			c.started[b.Position(i)] = e.Intent
+		case events.OperationFinished:
+			intent := c.started[e.Started]
+			delete(c.started, e.Started)
+			if what := c.describe(intent, b.Position(i)); what != "" && e.Failure == "" && counts {
+				at := api.Reached{Time: b.End.Time, Position: b.Position(i)}
+				c.Operations = append(c.Operations, api.Happened{Reached: at, Before: at.Position - 1, What: what})
+			}
+		default:
+			if counts {
+				c.count(e, b.Position(i), b.End.Time)
+			}
+		}
+	}
+}
+
+func (c *activitySummary) count(e events.Event, position events.Position, at events.Instant) {
+	_, _, length, changes := events.Range(e)
+	if !changes {
+		return
+	}
+	begins := at - at%events.Instant(time.Minute)
+	if n := len(c.Minutes); n == 0 || c.Minutes[n-1].Time != begins {
+		c.Minutes = append(c.Minutes, api.Minute{Time: begins, Before: position - 1})
+	}
+	minute := &c.Minutes[len(c.Minutes)-1]
+	minute.Writes++
+	switch e.(type) {
+	case events.Discarded, events.Zeroed:
+		minute.Discarded += length
+	default:
+		minute.Bytes += length
+	}
+}
+
+// describe returns a description of an operation and records the names that it assigned. It returns "" for bookkeeping
+// operations.
+func (c *activitySummary) describe(intent events.Event, position events.Position) string {
+	image := ""
+	if ids := store.ImagesOf(intent); len(ids) > 0 {
+		image = cmp.Or(c.images[ids[0]], fmt.Sprint("#", ids[0]))
+	}
+	switch e := intent.(type) {
+	case events.ImageCreated:
+		c.images[e.Image] = e.Name
+		return "image " + e.Name + " created"
+	case events.ImageCloned:
+		c.images[e.Image] = e.Name
+		return "image " + e.Name + " cloned from " + c.images[e.Parent] + "@" + c.snapshots[e.Snapshot]
+	case events.ImageRenamed:
+		c.images[e.Image] = e.To
+		return "image " + e.From + " renamed to " + e.To
+	case events.ImageResized:
+		return "image " + image + " resized to " + overview.Size(e.Size)
+	case events.ImageRemoved:
+		return "image " + image + " removed"
+	case events.SnapshotsCreated:
+		for i := range e.Images {
+			c.snapshots[e.First+events.SnapshotID(i)] = e.Name
+		}
+		if e.Group {
+			return "snapshot " + e.Name + " taken of all images"
+		}
+		return "snapshot " + image + "@" + e.Name + " taken"
+	case events.SnapshotRemoved:
+		return "snapshot " + image + "@" + c.snapshots[e.Snapshot] + " removed"
+	case events.SnapshotRolledBack:
+		return "image " + image + " rolled back to " + c.snapshots[e.Snapshot]
+	case events.RestorePointSet:
+		if e.Name != "" {
+			return "mark " + e.Name + " set"
+		}
+	case events.JobCreated:
+		c.jobs[position] = cmp.Or(c.jobs[position], strings.TrimSpace(string(e.Type)+" "+c.images[e.Image]))
+		return "job " + c.jobs[position] + " created"
+	case events.JobBecameReady:
+		return "job " + c.jobs[e.Job] + " ready"
+	case events.JobDecided:
+		return fmt.Sprintf("job %s %s", c.jobs[e.Job], e.Ending)
+	}
+	if image != "" {
+		return "names or settings of image " + image + " changed"
+	}
+	return ""
+}

@@ -1,0 +1,252 @@
+package api
+
+import (
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// ImageNameRequest asks for another, or a further, name of an image.
+type ImageNameRequest struct {
+	Image   string `json:"image"`
+	NewName string `json:"new_name"` // in the same directory
+}
+
+// ImageCloneRequest asks for a new image on a protected snapshot.
+type ImageCloneRequest struct {
+	Image    string `json:"image"`
+	Snapshot string `json:"snapshot"`
+	NewName  string `json:"new_name"` // in the same directory
+}
+
+// ImageFeatureRequest turns a feature of an image on or off.
+type ImageFeatureRequest struct {
+	Image   string `json:"image"`
+	Feature string `json:"feature"`
+	Enabled bool   `json:"enabled"`
+}
+
+// ImageFillRequest asks for a range to be filled with copies of a pattern.
+type ImageFillRequest struct {
+	Image   string `json:"image"`
+	Offset  uint64 `json:"offset"` // bytes
+	Length  uint64 `json:"length"` // bytes, a multiple of the pattern's
+	Pattern []byte `json:"pattern"`
+}
+
+// ImageCompareRequest is a compare-and-write. If the image does not contain Compare, nothing is written and the request
+// fails with version_mismatch.
+type ImageCompareRequest struct {
+	Image   string `json:"image"`
+	Offset  uint64 `json:"offset"` // bytes
+	Compare []byte `json:"compare"`
+	Data    []byte `json:"data"` // as long as Compare
+}
+
+// MetadataRequest names a key of an image's metadata. Value is ignored by MetadataUnset.
+type MetadataRequest struct {
+	Image string `json:"image"`
+	Key   string `json:"key"`
+	Value string `json:"value"`
+}
+
+// Snapshot describes a snapshot of an image.
+type Snapshot struct {
+	ID        events.SnapshotID `json:"id"`
+	UUID      string            `json:"uuid,omitempty"` // the same at every site; accepted in place of the name
+	Name      string            `json:"name"`           // POOL/DIR/IMAGE@SNAPSHOT
+	Image     string            `json:"image"`          // the last component
+	Snapshot  string            `json:"snapshot"`       // the part after the @
+	Size      uint64            `json:"size"`           // bytes, of the image at that time
+	Position  events.Position   `json:"position"`       // at which it was made
+	Created   events.Instant    `json:"created"`
+	Protected bool              `json:"protected"`
+	Group     bool              `json:"group"`      // made of the whole directory
+	Children  int               `json:"children"`   // clones that are based on it
+	UsedBytes uint64            `json:"used_bytes"` // that this copy stores only for the snapshot
+}
+
+// SnapRequest names a snapshot; without an image, of every image of the directory.
+type SnapRequest struct {
+	Image    string `json:"image"`
+	Snapshot string `json:"snapshot"`
+}
+
+// SnapRenameRequest asks for another name of a snapshot.
+type SnapRenameRequest struct {
+	Image    string `json:"image"`
+	Snapshot string `json:"snapshot"`
+	NewName  string `json:"new_name"`
+}
+
+// SnapLimitRequest sets how many snapshots an image may have. Zero lifts the limit.
+type SnapLimitRequest struct {
+	Image string `json:"image"`
+	Limit uint32 `json:"limit"`
+}
+
+// Quarantine describes an image that a copy has quarantined, because an entry for it can never be applied there.
+type Quarantine struct {
+	Image string `json:"image"`
+	// From is the first entry that the image lacks there. The image shows the state before that entry.
+	From  events.Position `json:"from"`
+	Since events.Instant  `json:"since"` // when that entry was published
+	Cause string          `json:"cause"`
+	// Absent is set if the copy has nothing of the image to show.
+	Absent bool `json:"absent,omitempty"`
+}
+
+// Unreadable is a range of an image that could not be read from a copy's files.
+type Unreadable struct {
+	Image  string `json:"image"`
+	Offset uint64 `json:"offset"` // bytes
+	Length uint64 `json:"length"` // bytes
+	Cause  string `json:"cause"`
+}
+
+// Damage lists what cannot be written to or read from a copy's files.
+type Damage struct {
+	Aside []Quarantine `json:"images_aside,omitempty"`
+	// Unreadable are the first ranges that could not be read at the last attempt.
+	Unreadable []Unreadable `json:"unreadable,omitempty"`
+	// ReadErrors counts reads of the copy's files that have failed since it was opened.
+	ReadErrors uint64 `json:"read_errors,omitempty"`
+	// StrayFiles names the files in the copy's folder "layers" that its metadata do not list. They may still contain image
+	// data.
+	StrayFiles []string `json:"stray_files,omitempty"`
+}
+
+// ImageRepair is answered after the whole image was read; see [rpc.OnLong].
+const ImageRepair = "image.repair" // ImageRequest -> Repaired
+
+// Repaired is the result of repairing an image and its snapshots. Blocks have 4 KiB.
+type Repaired struct {
+	Objects  uint64       `json:"objects"`  // read
+	Damaged  uint64       `json:"damaged"`  // blocks that could not be read
+	Repaired uint64       `json:"repaired"` // damaged blocks that are readable again
+	Left     []Unreadable `json:"left"`     // where blocks still cannot be read
+}
+
+// Requests about images that were removed at a directory's primary and are retained here, served by the directory's
+// host.
+const (
+	TrashList   = "trash.list"   // Nothing -> Trash
+	TrashInfo   = "trash.info"   // ImageRequest -> RemovedImage, with its metadata
+	TrashRead   = "trash.read"   // TrashReadRequest -> TrashPiece
+	TrashRemove = "trash.remove" // ImageRequest -> Nothing
+	// TrashRestore is served where the site is primary, and answered when the image is complete; see [rpc.OnLong].
+	TrashRestore = "trash.restore" // TrashRestoreRequest -> Image
+)
+
+// Trash lists the removed images of a directory that a node retains.
+type Trash struct {
+	Keep   float64        `json:"keep_removed_seconds"` // the retention; 0: no further images are retained
+	Images []RemovedImage `json:"images"`               // oldest first
+}
+
+// RemovedImage is a removed image that is retained.
+type RemovedImage struct {
+	Name string `json:"name"` // POOL/DIR/IMAGE, as it was called
+	// Image distinguishes it from other images of the same name: IMAGE.removed-POSITION. It can be read over NBD under
+	// this name.
+	Image      string            `json:"image"`
+	Size       uint64            `json:"size"`        // bytes
+	ObjectSize uint64            `json:"object_size"` // bytes
+	UsedBytes  uint64            `json:"used_bytes"`  // that deleting it frees
+	Removed    events.Instant    `json:"removed"`
+	KeptUntil  events.Instant    `json:"kept_until"`
+	Metadata   map[string]string `json:"metadata,omitempty"`
+}
+
+// Find looks up an image by its name in the trash, or by its former name if that is unambiguous.
+func (t Trash) Find(directory events.DirectoryName, name string) (RemovedImage, error) {
+	var found []RemovedImage
+	for _, i := range t.Images {
+		switch {
+		case i.Image == name:
+			return i, nil
+		case i.Name == directory.Join(name):
+			found = append(found, i)
+		}
+	}
+	switch len(found) {
+	case 0:
+		return RemovedImage{}, fault.New(fault.NotFound, "no removed image %s is kept here: `tidemark mirror trash list %s` shows what is", directory.Join(name), directory)
+	case 1:
+		return found[0], nil
+	}
+	names := make([]string, len(found))
+	for i, f := range found {
+		names[i] = f.Image
+	}
+	return RemovedImage{}, fault.New(fault.Usage, "%d removed images were called %s; say which: %s", len(found), directory.Join(name), strings.Join(names, ", "))
+}
+
+// TrashReadRequest asks for the next data of a retained image, within a range of bytes.
+type TrashReadRequest struct {
+	Image  string `json:"image"` // see RemovedImage.Image
+	Offset uint64 `json:"offset"`
+	End    uint64 `json:"end"`
+}
+
+// TrashPiece is a piece of an image's content. Between the requested offset and Next, everything outside Data reads as
+// zeroes.
+type TrashPiece struct {
+	Offset uint64 `json:"offset"` // of Data
+	Data   []byte `json:"data,omitempty"`
+	Next   uint64 `json:"next"` // the next offset to request; End if nothing is left
+}
+
+// TrashRestoreRequest asks for a new image with the content of a retained one.
+type TrashRestoreRequest struct {
+	From  events.DirectoryID `json:"from"`  // the directory that had the image
+	Image string             `json:"image"` // see RemovedImage.Image
+	// NewName is what the new image is called.
+	NewName string `json:"new_name"`
+}
+
+// Image describes an image.
+type Image struct {
+	ID         events.ImageID     `json:"id"`
+	UUID       string             `json:"uuid,omitempty"` // the same at every site; accepted in place of the name
+	Name       string             `json:"name"`           // POOL/DIR/IMAGE
+	Image      string             `json:"image"`          // the last component
+	Size       uint64             `json:"size"`           // bytes
+	ObjectSize uint64             `json:"object_size"`    // bytes
+	Objects    uint64             `json:"objects"`        // objects that hold data
+	UsedBytes  uint64             `json:"used_bytes"`     // allocated at this copy
+	ReadOnly   bool               `json:"read_only"`
+	Version    events.Position    `json:"version"`
+	Directory  events.DirectoryID `json:"directory"`
+	// Names are all names of the image, Image among them, in order.
+	Names    []string `json:"names"`
+	Features []string `json:"features"`
+	// Parent is the snapshot that a clone is based on, as IMAGE@SNAPSHOT. It is empty for other images.
+	Parent        string `json:"parent,omitempty"`
+	Snapshots     int    `json:"snapshots"`
+	SnapshotLimit uint32 `json:"snapshot_limit"` // zero: no limit of its own
+	// ConflictOf is the original name of a conflict image: one from a copy that a resync replaced, or with refused writes.
+	ConflictOf string `json:"conflict_of,omitempty"`
+	// Quarantine is set for an image that is quarantined here.
+	Aside *Quarantine `json:"aside,omitempty"`
+}
+
+// ImageRequest names an image of the directory.
+type ImageRequest struct {
+	Image string `json:"image"`
+}
+
+// ImageCreateRequest asks for a new image.
+type ImageCreateRequest struct {
+	Image      string `json:"image"`
+	Size       uint64 `json:"size"`        // bytes
+	ObjectSize uint64 `json:"object_size"` // bytes; zero: 4 MiB
+}
+
+// ImageResizeRequest asks for another size.
+type ImageResizeRequest struct {
+	Image       string `json:"image"`
+	Size        uint64 `json:"size"` // bytes
+	AllowShrink bool   `json:"allow_shrink"`
+}

@@ -1,0 +1,156 @@
+package api
+
+import (
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+)
+
+// Requests served by the process that embeds the site's NATS server.
+const (
+	LogSync = "tidemark.api.log.sync" // LogSyncRequest -> Nothing
+	LogInfo = "tidemark.api.log.info" // Nothing -> LogInfoReply
+	// LogDamaged is answered by each such process.
+	LogDamaged = "tidemark.api.log.damaged" // Nothing -> DamagedBlocks
+)
+
+// DamagedBlocks names the folders in which a node keeps copies of damaged blocks of its NATS store.
+type DamagedBlocks struct {
+	Node    string   `json:"node"`
+	Folders []string `json:"folders,omitempty"`
+}
+
+// LogSyncRequest asks for a stream to be synced. With Trimmed it syncs the files that a purge rewrote, and with
+// CloseFront it closes the stream's front log.
+type LogSyncRequest struct {
+	Stream     string `json:"stream"`
+	Trimmed    bool   `json:"trimmed"`
+	CloseFront bool   `json:"close_front,omitempty"`
+}
+
+// LogInfoReply reports how the log is synced ("files", "always" or "never"), and the server's current and maximum
+// connections. Release 0.1.0 sends zero for those.
+type LogInfoReply struct {
+	Sync           string `json:"sync"`
+	Connections    int    `json:"connections,omitempty"`
+	ConnectionsMax int    `json:"connections_max,omitempty"`
+	// SiteKey is the public key with which the site connects to other sites. Release 0.1.0 sends none.
+	SiteKey string `json:"site_key,omitempty"`
+	// DiskBytes and DiskFree describe the log's disk. Release 0.1.0 sends zero.
+	DiskBytes uint64 `json:"disk_bytes,omitempty"`
+	DiskFree  uint64 `json:"disk_free,omitempty"`
+	// Limits are all resources that can run out there, including inodes and quotas. Releases 0.1.0 and 0.2.0 send none.
+	Limits []diskspace.Limit `json:"limits,omitempty"`
+	// FullDisk is set if this disk is completely full. Nothing can then start at the site.
+	FullDisk string `json:"full_disk,omitempty"`
+	// RefusedFrontLogs are files with acknowledged writes that could not be applied.
+	RefusedFrontLogs []string `json:"refused_front_logs,omitempty"`
+}
+
+// Certificates asks each process for the certificates that it presents. Nothing -> []Certificate
+const Certificates = "tidemark.api.certificates"
+
+// Certificate is the TLS certificate of a listener.
+type Certificate struct {
+	Node     string         `json:"node"`
+	Listener string         `json:"listener"` // nats, nbd or http
+	Expires  events.Instant `json:"expires"`
+	// Reason is what is wrong with the certificate, or empty.
+	Reason string `json:"reason,omitempty"`
+	// Refused is set if clients reject the certificate for that reason.
+	Refused bool `json:"refused,omitempty"`
+}
+
+// Dashboard asks which node serves the dashboard. Nothing -> DashboardAddress
+const Dashboard = "tidemark.api.dashboard"
+
+// DashboardPlace is where the dashboard is served.
+type DashboardPlace struct {
+	Node string `json:"node"`
+	URL  string `json:"url"` // empty: that process serves no HTTP
+}
+
+// AccessCompare asks each process that runs the policy service to compare the users that the site admits with those
+// that it admitted before. Nothing -> AccessReport
+const GuestsCompare = "tidemark.api.site.guests"
+
+// AccessAccept confirms the users that the site admits now, which ends the warning. It has its own subject, so that a
+// read-only key cannot send it. Nothing -> AccessReport
+const GuestsAccept = "tidemark.api.site.accept-guests"
+
+// AccessReport reports whether a site's state has gone back in time, as after a restore from backup, and how that
+// changes the users that it admits.
+type Guests struct {
+	Node     string        `json:"node"`
+	Restored bool          `json:"restored"`
+	Changes  []GuestChange `json:"changes"`
+}
+
+// Principal is a user that the site admits: a peer, the bearer of a token, or one of the site's own users.
+type Guest struct {
+	Kind string `json:"kind"` // peer, token or user
+	Pool string `json:"pool,omitempty"`
+	Name string `json:"name"` // a site's, a token's public id, a user's
+	ID   string `json:"id,omitempty"`
+	Key  string `json:"key,omitempty"` // the public half
+}
+
+// The changes and the kinds of a [Principal].
+const (
+	GuestAdded   = "added"   // is admitted, and was not
+	GuestMissing = "missing" // is not admitted, and was
+	GuestRekeyed = "rekeyed" // has a different key than before
+	KindPeer     = "peer"    // another site
+	KindToken    = "token"   // the bearer of a token
+	KindOwnUser  = "user"    // a service or person of the site
+)
+
+// AccessChange is one change that a restored backup has caused, and how to undo it.
+type GuestChange struct {
+	Guest
+	Change string `json:"change"` // added, missing or rekeyed
+	Do     string `json:"do"`
+}
+
+// Requests that the notifier service serves.
+const (
+	WebhookList  = "tidemark.api.webhook.list"  // Nothing -> []Webhook
+	WebhookDead  = "tidemark.api.webhook.dead"  // Nothing -> []DeadLetter
+	WebhookRetry = "tidemark.api.webhook.retry" // Letters -> []DeadLetter, those sent again
+	// WebhookDiscard is Letters -> []DeadLetter, those that are dropped.
+	WebhookDiscard = "tidemark.api.webhook.discard"
+)
+
+// NotifierSubjects returns the subjects of all requests that the notifier service serves.
+func NotifierSubjects() []string {
+	return []string{WebhookList, WebhookDead, WebhookRetry, WebhookDiscard}
+}
+
+// Webhook is a URL to which the site delivers lifecycle events.
+type Webhook struct {
+	Webhook string `json:"webhook"` // a hash of the URL
+	Host    string `json:"host"`
+	// Configured is false for a former webhook that still has dead letters.
+	Configured bool `json:"configured"`
+	// Backlog counts the waiting events, including the one being delivered.
+	Backlog uint64 `json:"backlog"`
+	Dead    int    `json:"dead"` // letters
+	// Failing is why the last attempt failed, or empty.
+	Failing string `json:"failing,omitempty"`
+}
+
+// DeadLetter is an event that could not be delivered.
+type DeadLetter struct {
+	Webhook  string                `json:"webhook"`
+	Host     string                `json:"host"`
+	Sequence uint64                `json:"sequence"` // of the event in LIFECYCLE
+	Turn     events.LifecycleNoted `json:"turn"`
+	Tries    uint64                `json:"tries"`
+	Error    string                `json:"error"`
+	At       events.Instant        `json:"at"` // when it was given up
+}
+
+// Letters selects dead letters: all of a webhook, or one of them.
+type Letters struct {
+	Webhook  string `json:"webhook"`  // empty: all webhooks
+	Sequence uint64 `json:"sequence"` // zero: all of the webhook
+}

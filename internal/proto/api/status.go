@@ -1,0 +1,231 @@
+package api
+
+import (
+	"tidemark/events"
+	"tidemark/internal/proto/rpc"
+)
+
+// DirectorySummary asks policy for the directories that are not properly mapped. Nothing -> Summary
+const DirectorySummary = "tidemark.api.directory.summary"
+
+// Summary is the map without the directories that are properly mapped.
+type Summary struct {
+	// Unusual are the directories that are not mapped, or whose last acquire or release
+	// failed, by name.
+	Unusual []Directory `json:"unusual"`
+	// Held counts the other directories of each host, by node and service.
+	Held []Held `json:"held"`
+}
+
+// Held counts the directories that a service of a node hosts.
+type Held struct {
+	Node        string `json:"node"`
+	Service     string `json:"service"`
+	Directories int    `json:"directories"`
+}
+
+// ReportSubjectsAll matches all reports.
+const ReportSubjectsAll = reportPrefix + "*.*"
+
+// ReportSubjects matches the reports of a service of any node.
+func ReportSubjects(service string) string { return reportPrefix + "*." + events.Token(service) }
+
+const reportPrefix = "tidemark.api.report."
+
+// ReportSubject returns the subject at which a service reports on all directories that it hosts. ReportRequest ->
+// Report
+func ReportSubject(node, service string) string {
+	return reportPrefix + events.Token(node) + "." + events.Token(service)
+}
+
+// ReportRequest asks a host about its directories.
+type ReportRequest struct {
+	// Unusual omits the directories that need no attention and have no job.
+	Unusual bool `json:"unusual"`
+	// OldCopy instead asks a replayer whether it would delete the old copy at its node.
+	OldCopy *OldCopyRequest `json:"old_copy,omitempty"`
+}
+
+// OldCopyRequest names the directory of an old copy.
+type OldCopyRequest struct {
+	ID events.DirectoryID `json:"id"`
+	events.DirectoryName
+}
+
+// Report describes all directories of a host.
+type Report struct {
+	Node        string     `json:"node"`
+	Service     string     `json:"service"`
+	Held        int        `json:"held"`        // including the healthy ones
+	Directories []Standing `json:"directories"` // in no order
+	// WorstLag is the greatest lag of a replica in seconds, including the healthy ones.
+	WorstLag float64 `json:"worst_lag_seconds,omitempty"`
+	// SoftLogs are a replayer's soft logs, including those of directories that it does not host.
+	SoftLogs []SoftLog `json:"soft_logs,omitempty"`
+	// Diverged are the copies that a replayer preserves because they alone have some writes.
+	Diverged []DivergedCopy `json:"diverged,omitempty"`
+	// Needed is why the old copy in the request must stay. It is empty if the copy may be deleted.
+	Needed string `json:"needed,omitempty"`
+}
+
+// DivergedCopy is a copy that a repair has replaced. It is preserved for the writes that its directory has lost.
+type DivergedCopy struct {
+	Name   string          `json:"name"` // of the directory
+	Node   string          `json:"node"`
+	Folder string          `json:"folder"`
+	Common events.Position `json:"common"` // the last position that both histories have
+	Images []string        `json:"images"` // the names of its conflict images
+	// Partial is set if it had applied writes after its last checkpoint, which it may not show.
+	Partial bool `json:"partial,omitempty"`
+}
+
+// ReportedStatus is a directory's status together with its settings for following. The journal's size in it is the last
+// known value, not a fresh one.
+type Standing struct {
+	Status
+	Following
+}
+
+// ReplicaState is how a primary sees one of its replicas.
+type ReplicaState string
+
+// The states of a replica at its primary.
+const (
+	ReplicaFollowing    ReplicaState = "following"
+	ReplicaBehind       ReplicaState = "behind"       // by more than is allowed
+	ReplicaSyncing      ReplicaState = "syncing"      // its first sync or resync has not ended
+	ReplicaAwaited      ReplicaState = "awaited"      // the primary has just opened the directory
+	ReplicaUnheard      ReplicaState = "unheard"      // it is down, cut off or paused
+	ReplicaDisconnected ReplicaState = "disconnected" // the journal no longer retains entries for it
+)
+
+// ReplicaStates lists the states, the best first.
+func ReplicaStates() []ReplicaState {
+	return []ReplicaState{ReplicaFollowing, ReplicaBehind, ReplicaSyncing, ReplicaAwaited, ReplicaUnheard, ReplicaDisconnected}
+}
+
+// Replica is the best copy of a directory that one site has, as the primary sees it.
+type Replica struct {
+	Site  string       `json:"site"`
+	State ReplicaState `json:"state"`
+	// SameSite is set for a second copy at the primary's site, which cannot take over.
+	SameSite bool `json:"same_site,omitempty"`
+	// NeverSeen is set if its silence is counted from when the primary opened the directory, and may be longer.
+	NeverHeard bool `json:"never_heard,omitempty"`
+	// Lag counts up to the replica's last checkpoint: it may have received more.
+	Lag
+}
+
+// Replication is a primary's view of its replicas.
+type Replication struct {
+	// Mirrored is set if the pool is mirrored, so that the directory should have a replica. It is never set for a drill.
+	Mirrored bool      `json:"mirrored,omitempty"`
+	Replicas []Replica `json:"replicas,omitempty"` // by site
+	// Synchronous is nil unless flushes are to wait for another site.
+	Synchronous *Synchrony `json:"synchronous,omitempty"`
+}
+
+// Missing reports whether the directory should have a replica and has none.
+func (r Replication) Missing() bool { return r.Mirrored && len(r.Replicas) == 0 }
+
+// Outage is why a replica cannot follow: a site is silent.
+type Outage struct {
+	// Site is the primary, or a site on the way to it; empty if it is not known.
+	Site  string         `json:"site"`
+	Since events.Instant `json:"since"`
+	Cause string         `json:"cause,omitempty"` // of the last attempt to reach it
+	// Relay is set if Site is seen only through this other site, which may itself have stopped following.
+	Relay string `json:"relay,omitempty"`
+}
+
+// Session is a connection of an NBD client to an image.
+type Session struct {
+	Image  string `json:"image"`
+	Client string `json:"client"` // its address, or the name of a gateway
+	// Gateway is set for a gateway or a program, which waits for the next owner.
+	Gateway bool `json:"gateway,omitempty"`
+}
+
+// Status is a directory's status at its host.
+type Status struct {
+	ID   events.DirectoryID `json:"id"`
+	Name string             `json:"name"`
+	// History distinguishes the directory from others of its name, at all sites. It is empty while the copy is not open.
+	History string      `json:"history,omitempty"`
+	Node    string      `json:"node"`
+	Role    events.Role `json:"role"`
+	// Primary is the name of the site that owns the directory, as far as known here.
+	Primary string `json:"primary"`
+	// LastPrimary is set at a replica that currently has no source: the site that was primary when it last followed. It is
+	// a separate field because other sites choose their source by Primary.
+	LastPrimary string `json:"last_primary,omitempty"`
+	// Demoted is set at a replica whose history ends with a demotion, and that has found no primary since.
+	Demoted bool `json:"demoted,omitempty"`
+	// Outage is set at a replica that cannot follow because a site is silent.
+	Outage *Outage `json:"outage,omitempty"`
+	// Unpromotable is set at a replica that is not complete, or is a second copy at its primary's site.
+	Unpromotable bool `json:"unpromotable,omitempty"`
+	// State is, at the owner, a state of services/journal, or full in place of ready while writers wait for space. At a
+	// follower it is a state of services/replayer, or stalled.
+	State string `json:"state"`
+	Error string `json:"error,omitempty"`
+	// Place is the copy's place in the queue for syncs, starting at 1, or zero if it is not queued.
+	Place int `json:"place_in_line,omitempty"`
+	// FullDisk names the disk of the host's node that has no space for writes, or is empty.
+	FullDisk   string        `json:"full_disk,omitempty"`
+	Tag        events.Tag    `json:"tag"`
+	Owner      string        `json:"owner"`    // the site that claimed the tag
+	Position   events.Mark   `json:"position"` // how far the journal reaches here
+	Safe       events.Mark   `json:"safe"`
+	Applied    events.Mark   `json:"applied"`
+	Committed  events.Mark   `json:"committed"`
+	Lag        Lag           `json:"lag"` // at a follower: relative to the primary
+	Clients    []Client      `json:"clients"`
+	Durability string        `json:"durability"`
+	Progress   *rpc.Progress `json:"progress,omitempty"` // of a first sync or resync
+	Jobs       []Job         `json:"jobs,omitempty"`     // that are not concluded
+	Retained   *Past         `json:"past,omitempty"`     // as of the last check; nil if no history is retained
+	// Split is set while this history and another site's have diverged, or the other site is primary too.
+	Split *Split `json:"split,omitempty"`
+	// Failures and Recoveries count, at a follower, how often following failed permanently and how often it resumed, since
+	// this node acquired the directory.
+	Failures   uint64 `json:"failure_count"`
+	Recoveries uint64 `json:"recovery_count"`
+	// Ahead is, at a follower, what a forced promotion would lose as far as it is known.
+	Ahead      *Ahead `json:"ahead,omitempty"`
+	Stream     string `json:"stream"`
+	Bytes      uint64 `json:"journal_bytes"`
+	BytesLimit uint64 `json:"journal_limit_bytes"` // 0: none
+	// Since is when the oldest message of the journal was stored here; absent for none.
+	Since events.Instant `json:"journal_since,omitempty"`
+	Replication
+	Damage
+	Attendance
+}
+
+// Lag is the distance to the primary, from one reading.
+type Lag struct {
+	Entries uint64  `json:"entries_behind"`
+	Bytes   uint64  `json:"bytes_behind"`
+	Seconds float64 `json:"seconds_behind"`
+	// SilentFor is the time in seconds since the last contact with the primary, if that is unusually long. Entries and
+	// Bytes date from that contact, while Seconds keeps growing.
+	Unheard float64 `json:"seconds_unheard,omitempty"`
+	// Rate is how many bytes of the journal have been applied per second, over the last few
+	// seconds, and Left how many seconds the rest takes at that rate, while a copy catches up.
+	Rate float64 `json:"bytes_per_second,omitempty"`
+	Left float64 `json:"seconds_left,omitempty"`
+}
+
+// Client is a consumer of the directory's journal.
+type Client struct {
+	ID       string             `json:"id"`
+	Role     events.Role        `json:"role"`
+	State    events.ClientState `json:"state"`
+	Position events.Position    `json:"commit_position"`
+	Entries  uint64             `json:"entries_behind"`
+	Bytes    uint64             `json:"bytes_behind"`
+	Seen     events.Instant     `json:"seen"`
+	// FullDisk is [Status.FullDisk] of the client's site, if it is known here.
+	FullDisk string `json:"full_disk,omitempty"`
+}

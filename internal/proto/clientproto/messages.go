@@ -1,0 +1,121 @@
+package clientproto
+
+import (
+	"tidemark/events"
+	"tidemark/internal/proto/clienttable"
+)
+
+// Verb is the operation of a [Call].
+type Verb uint8
+
+// The verbs, with the JSON in the bodies of call and answer. Those up to Claim need a hold.
+const (
+	Read    Verb = iota + 1 // the answer's body is the data
+	Extents                 // the name of a bitmap, or "" -> []nbd.Extent
+	Bitmaps                 // -> []string: NAME, or NAME@UUID if the body is true and the owner supports it
+	Flush                   // makes acknowledged writes safe
+	Claim                   // ClaimRequest -> ClaimReply: waits for other writers to leave, or revokes the right of absent ones
+
+	Lookup    // Name, or the call's subject -> Description, or Opened
+	Recovered // Recovery -> RecoveryResult; ends the replay on each new connection, and precedes all other calls
+	Returned  // the call's id is the recall of [Leases]; it has no answer
+	Leave     // the client has no holds, and the owner may forget it
+)
+
+// Bounds of calls.
+const (
+	ReadMax  = 1 << 20 // bytes
+	CallsMax = 32      // without an answer
+)
+
+// Name is an image of the directory, or a snapshot of it.
+type Name struct {
+	Image    string `json:"image"`
+	Snapshot string `json:"snapshot,omitempty"`
+}
+
+// Description describes an image or a snapshot to a client.
+type Description struct {
+	clienttable.Subject
+	Name       string          `json:"name"`
+	Size       uint64          `json:"size"`        // bytes
+	ObjectSize uint64          `json:"object_size"` // bytes
+	ReadOnly   bool            `json:"read_only,omitempty"`
+	Version    events.Position `json:"version,omitzero"` // of the image
+}
+
+// Opened describes what a client has just opened. Its fields are not in [Description] because clients send that back,
+// and older owners reject unknown fields.
+type Opened struct {
+	Description
+	Shared  bool            `json:"shared,omitempty"`
+	Cleared events.Position `json:"cleared,omitzero"` // see [clienttable.Table]
+}
+
+// ClaimRequest specifies how a client waits for other writers.
+type ClaimRequest struct {
+	Patient bool `json:"patient,omitempty"` // keep waiting while the writer is idle and flushed
+	// Yielded is the position at which the client handed the image over. If another client has written since, it does not
+	// wait.
+	Yielded events.Position `json:"yielded,omitzero"`
+}
+
+// ClaimReply directs a patient client to retry, because an idle writer still has the right.
+type ClaimReply struct {
+	Again bool `json:"again,omitempty"`
+}
+
+// Recovery is sent by a client that has replayed all its requests.
+type Recovery struct {
+	// Open lists the holds that it still uses. Its other holds end.
+	Open []clienttable.Subject `json:"open"`
+	// Read lists what it has read from the lost part of a history.
+	Read []Seen `json:"read,omitempty"`
+	// Yields is set if it supports hand-overs. Release 0.2.0 would continue to read after another client has written.
+	Yields bool `json:"yields,omitempty"`
+}
+
+// Seen is the newest version of an object that a client has read.
+type Seen struct {
+	Image   events.ImageID `json:"i"`
+	Object  uint64         `json:"o"`
+	Version uint64         `json:"v"` // a position; there may be very many
+}
+
+// RecoveryResult lists the holds that a client still has after its recovery.
+type Verdict struct {
+	Holds  []clienttable.Hold `json:"holds"`
+	Reason string             `json:"reason,omitempty"` // why the other holds are gone
+	// Cleared is as in [clienttable.Table], for the images that the client uses.
+	Cleared map[events.ImageID]events.Position `json:"cleared,omitempty"`
+}
+
+// Soft is a change of data that a soft master has acknowledged. It needs no hold. The owner executes it, with a new
+// version, only if its objects have exactly the versions that it names. Otherwise the owner refuses and preserves it.
+// It is done when it survives power loss, and is sent only after [Recovered] is answered.
+type Soft struct {
+	// These describe the image as the soft master had it.
+	Name             string
+	Size, ObjectSize uint64 // bytes
+	ImageVersion     events.Position
+	Request          []byte // an encoded [events.Entry]
+}
+
+// Back returns a placeholder, among the versions of a [Soft], for the version of the request that many requests
+// earlier. That request came on the same connection, and is above Answered. The placeholder uses tag 0, which no
+// history has.
+func Back(requests uint64) events.Position { return events.At(0, uint32(requests)) }
+
+// Append appends the frame.
+func (s Soft) Append(b []byte) []byte {
+	b = appendNumbers(append(b, KindSoft), s.Size, s.ObjectSize, uint64(s.ImageVersion), uint64(len(s.Name)))
+	return append(append(b, s.Name...), s.Request...)
+}
+
+// DecodeSoft decodes a [Soft], whose request aliases the frame.
+func DecodeSoft(frame []byte) (s Soft, err error) {
+	r := reader{b: frame}
+	s.Size, s.ObjectSize, s.ImageVersion, s.Name = r.number(), r.number(), events.Position(r.number()), r.text()
+	s.Request = r.b
+	return s, r.err
+}

@@ -1,0 +1,98 @@
+package rpc
+
+import (
+	"context"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+)
+
+// callerKey is the context key of [Caller].
+type callerKey struct{}
+
+// Caller returns an id of the connection that a request came on. nats.go puts the reply subjects of a connection below
+// one random prefix, whatever the program claims about itself. Caller returns "" outside of a handler.
+func Caller(ctx context.Context) string {
+	caller, _ := ctx.Value(callerKey{}).(string)
+	return caller
+}
+
+// withCaller returns the context of a request with a reply subject.
+func withCaller(ctx context.Context, reply string) context.Context {
+	return context.WithValue(ctx, callerKey{}, reply[:max(0, strings.LastIndexByte(reply, '.'))])
+}
+
+// readsHeader carries the journal revision that the sender of a request can read. It is not a field, because a source
+// of release 0.1.0 rejects unknown fields but ignores headers.
+const readsHeader = "Tidemark-Reads"
+
+// readsKey is the context key of [Reads].
+type readsKey struct{}
+
+// followerHeader returns the header of a request of [CallReading].
+func followerHeader(ctx context.Context, reads events.Revision) nats.Header {
+	header := nats.Header{readsHeader: {strconv.Itoa(int(reads))}}
+	if lag := LagAllowed(ctx); lag > 0 {
+		header.Set(lagAllowedHeader, lag.String())
+	}
+	if starts := HistoryStarts(ctx); starts != "" {
+		header.Set(historyStartsHeader, string(starts))
+	}
+	return header
+}
+
+// Reads returns the revision that the sender of a request can read.
+func Reads(ctx context.Context) events.Revision {
+	reads, _ := ctx.Value(readsKey{}).(events.Revision)
+	return reads
+}
+
+func withReads(ctx context.Context, header nats.Header) context.Context {
+	if lag, err := time.ParseDuration(header.Get(lagAllowedHeader)); err == nil {
+		ctx = WithLagAllowed(ctx, max(lag, 0))
+	}
+	if starts := events.HistoryStarts(header.Get(historyStartsHeader)); starts != "" {
+		ctx = WithHistoryStarts(ctx, events.HistoryStartsOf(starts.Positions()))
+	}
+	reads, err := strconv.ParseUint(header.Get(readsHeader), 10, 16)
+	if err != nil {
+		return ctx
+	}
+	return context.WithValue(ctx, readsKey{}, events.Revision(reads))
+}
+
+// lagAllowedHeader carries [events.PositionCommitted.LagAllowed]. See readsHeader for why it is not a field.
+const lagAllowedHeader = "Tidemark-Lag-Allowed"
+
+type lagAllowedKey struct{}
+
+// WithLagAllowed makes [CallReading] send how far the sender may lag.
+func WithLagAllowed(ctx context.Context, lag time.Duration) context.Context {
+	return context.WithValue(ctx, lagAllowedKey{}, lag)
+}
+
+// LagAllowed returns how far the sender of a request may lag, or zero if it sent no value.
+func LagAllowed(ctx context.Context) time.Duration {
+	lag, _ := ctx.Value(lagAllowedKey{}).(time.Duration)
+	return lag
+}
+
+// historyStartsHeader carries [events.PositionCommitted.Starts]. See readsHeader for why it is not a field.
+const historyStartsHeader = "Tidemark-History-Starts"
+
+type historyStartsKey struct{}
+
+// WithHistoryStarts makes [CallReading] send where the histories of the sender and its followers start.
+func WithHistoryStarts(ctx context.Context, starts events.HistoryStarts) context.Context {
+	return context.WithValue(ctx, historyStartsKey{}, starts)
+}
+
+// HistoryStarts returns the starts that the sender of a request has sent, if any.
+func HistoryStarts(ctx context.Context) events.HistoryStarts {
+	starts, _ := ctx.Value(historyStartsKey{}).(events.HistoryStarts)
+	return starts
+}
