@@ -339,8 +339,8 @@ func (l *link) end(why error) {
 }
 
 // moveAway moves a log to the folder "refused", for an operator to inspect.
-func (c *clientEnv) moveAway(dir string, why error) error {
-	kept := filepath.Join(c.data, refusedFolder, filepath.Base(dir))
-	c.logger.Error("a front log cannot be delivered, and is kept", "folder", kept, "error", why)
-	return errors.Join(c.fs.MkdirAll(filepath.Dir(kept)), c.fs.Rename(dir, kept))
+func (env *clientEnv) moveAway(dir string, why error) error {
+	kept := filepath.Join(env.data, refusedFolder, filepath.Base(dir))
+	env.logger.Error("a front log cannot be delivered, and is kept", "folder", kept, "error", why)
+	return errors.Join(env.fs.MkdirAll(filepath.Dir(kept)), env.fs.Rename(dir, kept))
 }

@@ -60,7 +60,7 @@ type Config struct {
 // Client is a writer with an identity that survives restarts.
 type Client struct {
 	clientEnv
-	ctx     context.Context //nolint:containedctx // of its lines, which outlast those who begin them
+	ctx     context.Context //nolint:containedctx // of its links, which outlast the calls that start them
 	stop    context.CancelCauseFunc
 	lock    io.Closer
 	running sync.WaitGroup

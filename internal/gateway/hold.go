@@ -20,8 +20,8 @@ import (
 const overtaken = "another writer has changed it after it was handed over"
 
 // writeMode returns the mode that the client requests for writing.
-func (c *clientEnv) writeMode() events.HoldMode {
-	if c.writeback {
+func (env *clientEnv) writeMode() events.HoldMode {
+	if env.writeback {
 		return events.Caching
 	}
 	return events.Writing

@@ -111,7 +111,7 @@ type segment struct {
 func decodeSegment(file []byte) (s segment, err error) {
 	kind, body, rest := cutFrame(file, 0)
 	if kind != frameHeader || json.Unmarshal(body, &s.header) != nil {
-		return segment{}, nil //nolint:nilerr // it was just being begun
+		return segment{}, nil //nolint:nilerr // the file was just being started
 	}
 	if s.Format != logFormat {
 		return segment{}, fmt.Errorf("front log of format %d: %w", s.Format, events.ErrFormat)

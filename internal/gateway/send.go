@@ -27,7 +27,7 @@ const (
 )
 
 // buffers pools the data buffers of writes, indexed by the log2 of their size.
-var buffers [bits.UintSize]sync.Pool //nolint:gochecknoglobals // memory that belongs to nobody
+var buffers [bits.UintSize]sync.Pool //nolint:gochecknoglobals // a pool shared by all clients
 
 // keepData gives a request a copy of its data.
 func (r *request) keepData(p []byte) []byte {

@@ -41,8 +41,9 @@ type site struct {
 
 // maintain keeps the site connected until ctx ends.
 func (s *site) maintain(ctx context.Context, name string, log *slog.Logger) {
-	for delay := connectDelay; ctx.Err() == nil; delay = min(2*delay, 5*connectDelay) {
-		closed := make(chan struct{})
+	backoff := wait.Backoff{First: connectDelay, Max: 5 * connectDelay}
+	for ctx.Err() == nil {
+		delay, closed := backoff.Next(), make(chan struct{})
 		b, err := bus.Connect(bus.Config{Name: "tidemark client " + name, URL: s.URL, Creds: s.Creds, CA: s.CA, Log: log, Options: []nats.Option{
 			nats.ReconnectWait(connectDelay), nats.ReconnectJitter(connectDelay, connectDelay),
 			nats.DisconnectErrHandler(func(*nats.Conn, error) { s.lost.Notify() }),
@@ -236,14 +237,7 @@ func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, r
 		if fault.CodeOf(err) != fault.Usage {
 			return reply, err
 		}
-		// Release 0.2.0 returns its history only to a client that attaches.
-		s.Line, s.Joined = req.Standing.Line, req.Standing.Joined
-		req.Standing = s
-		conn, reply, err := l.attach(ctx, &at, name, req)
-		if err == nil {
-			conn.Close()
-		}
-		return reply, err
+		return l.probeByAttach(ctx, &at, name, req, s)
 	}
 	reply, err := query(api.ClientStanding{})
 	c := candidate{url: redact.URL(l.sites[site].URL), err: err, state: reply.Standing, promotions: reply.Promotions}

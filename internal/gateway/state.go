@@ -131,18 +131,18 @@ type history struct {
 }
 
 // historiesFile is named by a hash, because a directory's name can be longer than a file's.
-func (c *clientEnv) historiesFile(name events.DirectoryName) string {
-	return filepath.Join(c.data, "histories", fmt.Sprintf("%x.json", sha256.Sum256([]byte(name.String()))))
+func (env *clientEnv) historiesFile(name events.DirectoryName) string {
+	return filepath.Join(env.data, "histories", fmt.Sprintf("%x.json", sha256.Sum256([]byte(name.String()))))
 }
 
-func (c *clientEnv) forgetCommand(name events.DirectoryName) string {
-	return hints.Command("gateway", "forget", name.String(), "--data", c.data)
+func (env *clientEnv) forgetCommand(name events.DirectoryName) string {
+	return hints.Command("gateway", "forget", name.String(), "--data", env.data)
 }
 
 // served reads the file each time, so that [Forget] takes effect in a running gateway.
-func (c *clientEnv) served(name events.DirectoryName) (histories, error) {
-	all, file := histories{}, c.historiesFile(name)
-	text, err := vfs.ReadWhole(c.fs, file)
+func (env *clientEnv) served(name events.DirectoryName) (histories, error) {
+	all, file := histories{}, env.historiesFile(name)
+	text, err := vfs.ReadWhole(env.fs, file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return all, nil
@@ -163,12 +163,12 @@ func (l *link) rememberEnd() error {
 }
 
 // remember stores a state durably. update may change the written positions.
-func (c *clientEnv) remember(name events.DirectoryName, s api.ClientStanding, update func(positions) error) error {
-	all, err := c.served(name)
+func (env *clientEnv) remember(name events.DirectoryName, s api.ClientStanding, update func(positions) error) error {
+	all, err := env.served(name)
 	if err != nil {
 		return err
 	}
-	before, file := all[s.History], c.historiesFile(name)
+	before, file := all[s.History], env.historiesFile(name)
 	written := positions{}
 	maps.Copy(written, before.Written)
 	if err := update(written); err != nil || before.Seen == s.Seen && maps.Equal(written, before.Written) {
@@ -176,10 +176,10 @@ func (c *clientEnv) remember(name events.DirectoryName, s api.ClientStanding, up
 	}
 	all[s.History] = history{api.ClientStanding{History: s.History, Promotion: s.Promotion, Reign: s.Reign, Seen: s.Seen}, written}
 	if before.History == "" {
-		err = errors.Join(c.fs.MkdirAll(filepath.Dir(file)), c.fs.SyncDir(c.data))
+		err = errors.Join(env.fs.MkdirAll(filepath.Dir(file)), env.fs.SyncDir(env.data))
 	}
 	if err == nil {
-		err = vfs.WriteWhole(c.fs, file, asJSON(all)(nil))
+		err = vfs.WriteWhole(env.fs, file, asJSON(all)(nil))
 	}
 	if err != nil {
 		return fmt.Errorf("record the primary of %s: %w", name, err)
@@ -221,14 +221,14 @@ func Forget(data string, name events.DirectoryName, log *slog.Logger) error {
 }
 
 // logOf returns the folder of a directory's front log, or "" if it has none.
-func (c *clientEnv) logOf(name events.DirectoryName) (string, error) {
-	links, err := c.fs.ReadDir(filepath.Join(c.data, linksFolder))
+func (env *clientEnv) logOf(name events.DirectoryName) (string, error) {
+	links, err := env.fs.ReadDir(filepath.Join(env.data, linksFolder))
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	}
 	for _, link := range links {
-		dir := filepath.Join(c.data, linksFolder, link)
-		switch kept, _, err := readLog(c.fs, dir); {
+		dir := filepath.Join(env.data, linksFolder, link)
+		switch kept, _, err := readLog(env.fs, dir); {
 		case errors.Is(err, errNoLog):
 		case err != nil:
 			return "", err

@@ -269,12 +269,12 @@ type Gate struct {
 
 // Register records a follower at a mark that the journal still continues, with no trim in between. If the journal does
 // not reach back that far, it returns [applier.ErrTrimmed] and retains nothing for the follower.
-func (g Gate) Register(ctx context.Context, f events.PositionCommitted) error {
-	return g.Tail.BetweenTrims(ctx, func(begins events.Position) error {
+func (a Gate) Register(ctx context.Context, f events.PositionCommitted) error {
+	return a.Tail.BetweenTrims(ctx, func(begins events.Position) error {
 		if begins > f.Mark.Position {
 			return fault.New(fault.NotReady, "the journal begins at %v: %w: %v", begins, applier.ErrTrimmed, f.Mark.Position)
 		}
-		return g.Service.Register(ctx, f)
+		return a.Service.Register(ctx, f)
 	})
 }
 

@@ -53,7 +53,8 @@ func NewCompaction(c Compactable, ready func() bool) *Compaction {
 // Run compacts until ctx ends or a step fails.
 func (c *Compaction) Run(ctx context.Context) error {
 	defer c.end(func(uint64, time.Time) bool { return true })
-	for poller, idle := c.wakeup.Poller(), compactionDelayMin; ctx.Err() == nil; {
+	idle := wait.Backoff{First: compactionDelayMin, Max: compactionDelayMax}
+	for poller := c.wakeup.Poller(); ctx.Err() == nil; {
 		started := time.Now()
 		c.end(func(_ uint64, until time.Time) bool { return started.After(until) })
 		more, settled, err := c.step(ctx)
@@ -62,12 +63,11 @@ func (c *Compaction) Run(ctx context.Context) error {
 		case err != nil:
 			return fmt.Errorf("compact: %w", err)
 		case more:
-			idle = compactionDelayMin
+			idle.Reset()
 			c.wakeup.Notify() // the copy's size has changed
 			wait.Sleep(ctx, min(compactionPauseFactor*time.Since(started), compactionPauseMax))
 		default:
-			poller.Next(ctx, idle, settled)
-			idle = min(2*idle, compactionDelayMax)
+			poller.Next(ctx, idle.Next(), settled)
 		}
 	}
 	return nil

@@ -6,6 +6,8 @@ import (
 	"tidemark/events"
 )
 
+// This file supports followers of release 0.1.0.
+
 // hasLegacyFollower reports whether a follower of release 0.1.0, which has no feed, depends on the head subject.
 func (h *Heads) hasLegacyFollower() bool {
 	return slices.ContainsFunc(h.service.Clients.Others(h.id), func(c events.PositionCommitted) bool {

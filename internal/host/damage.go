@@ -291,9 +291,9 @@ func (r Repair) fetchFrom(ctx context.Context, other Holding, view store.View, i
 }
 
 // content fetches blocks of an object, and joins their parts.
-func (h Holding) content(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
+func (rc Holding) content(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
 	var object store.ObjectCopy
-	parts, err := rpc.CallSeries(h.Conn, api.HostSubject(h.Directory, api.VerifyContent), r)
+	parts, err := rpc.CallSeries(rc.Conn, api.HostSubject(rc.Directory, api.VerifyContent), r)
 	if err != nil {
 		return object, err
 	}

@@ -41,7 +41,7 @@ type Directory struct {
 	ended chan struct{}
 	// abandoned is canceled, by abandon, when the service gives up a runner that has not ended. See
 	// [Directories.StopWithin].
-	abandoned context.Context //nolint:containedctx // a signal that functions can be hung on
+	abandoned context.Context //nolint:containedctx // a signal for context.AfterFunc
 	abandon   context.CancelFunc
 
 	copyJobs sync.Mutex // ensures that only one of two concurrent callers ends an interrupted job

@@ -50,54 +50,54 @@ type journalBounds struct {
 }
 
 // Handlers returns the handlers of the read-only requests about the history. c describes the same copy.
-func (p *Past) Handlers(c Catalog) []rpc.Handler {
+func (hm *Past) Handlers(c Catalog) []rpc.Handler {
 	return []rpc.Handler{
 		rpc.On(api.HostSubject(c.ID, api.PastInfo), func(ctx context.Context, _ api.Nothing) (api.Past, error) {
 			if err := c.settle(ctx); err != nil {
 				return api.Past{}, err
 			}
-			return p.Info(ctx)
+			return hm.Info(ctx)
 		}),
 		rpc.On(api.HostSubject(c.ID, api.PastFind), func(ctx context.Context, m api.Moment) (api.Reached, error) {
-			return p.Find(ctx, c, m)
+			return hm.Find(ctx, c, m)
 		}),
-		rpc.OnLong(api.HostSubject(c.ID, api.PastAround), p.activity),
-		rpc.OnLong(api.HostSubject(c.ID, api.PastClone), p.clone),
+		rpc.OnLong(api.HostSubject(c.ID, api.PastAround), hm.activity),
+		rpc.OnLong(api.HostSubject(c.ID, api.PastClone), hm.clone),
 	}
 }
 
 // Info describes the current history.
-func (p *Past) Info(ctx context.Context) (api.Past, error) {
-	r, err := p.retention(ctx)
-	return p.describe(r), err
+func (hm *Past) Info(ctx context.Context) (api.Past, error) {
+	r, err := hm.retention(ctx)
+	return hm.describe(r), err
 }
 
-func (p *Past) retention(ctx context.Context) (r retention, err error) {
-	c := p.copy
+func (hm *Past) retention(ctx context.Context) (r retention, err error) {
+	c := hm.copy
 	copying := !c.Replica.Complete() // read first, because a sync may end in the meantime
 	keep, points, _ := c.Replica.Past().Points()
 	r = retention{
 		copying: copying, keep: keep, points: unnamed(points), head: c.Tail.Marks().Logged, now: events.InstantOf(time.Now()),
-		layers: c.Replica.Past().Bytes(), spare: c.Dir.Service.Bus.Spare(), followers: p.followerStarts(""),
+		layers: c.Replica.Past().Bytes(), spare: c.Dir.Service.Bus.Spare(), followers: hm.followerStarts(""),
 	}
 	r.outlived = len(r.points) > 0 && c.Replica.Past().Outlived(r.points[len(r.points)-1])
 	// Query the log only if either end has changed, because there may be thousands of idle logs.
 	now := journalBounds{head: r.head.Position, since: c.Journal.Since()}
-	if known := p.bounds.Load(); known != nil && known.head == now.head && known.since == now.since {
+	if known := hm.bounds.Load(); known != nil && known.head == now.head && known.since == now.since {
 		r.begins = known.begins
 		return r, nil
 	}
 	if r.begins, err = c.Tail.Begins(ctx); err == nil {
 		now.begins = r.begins
-		p.bounds.Store(&now)
+		hm.bounds.Store(&now)
 	}
 	return r, err
 }
 
-func (p *Past) describe(r retention) api.Past {
-	_, points, _ := p.copy.Replica.Past().Points()
+func (hm *Past) describe(r retention) api.Past {
+	_, points, _ := hm.copy.Replica.Past().Points()
 	out := api.Past{
-		Name: p.copy.Dir.Name.String(), KeepSeconds: r.keep.Keep.Seconds(), KeepBytes: r.keep.KeepBytes,
+		Name: hm.copy.Dir.Name.String(), KeepSeconds: r.keep.Keep.Seconds(), KeepBytes: r.keep.KeepBytes,
 		Bytes: r.bytes(), Points: len(points), Marks: []api.NamedMoment{},
 	}
 	for _, point := range points {
@@ -111,7 +111,7 @@ func (p *Past) describe(r retention) api.Past {
 	}
 	out.Reaches = &api.Reached{Time: oldest.Time, Position: oldest.Position}
 	// The rate is measured over the last day, or over the whole history if that is shorter.
-	from := r.points[max(0, slices.IndexFunc(r.points, func(p *store.RestorePoint) bool { return r.now.Sub(p.Time) < 24*time.Hour }))]
+	from := r.points[max(0, slices.IndexFunc(r.points, func(hm *store.RestorePoint) bool { return r.now.Sub(hm.Time) < 24*time.Hour }))]
 	if age := r.now.Sub(from.Time).Seconds(); age > 0 && r.since(from) > bookkeepingBytes {
 		out.Rate = float64(r.bytes()) / float64(max(r.since(oldest), 1)) * float64(r.since(from)) / age
 		out.RoomSeconds = float64(r.capacity()) / max(out.Rate, 1)
@@ -126,16 +126,16 @@ func MarkOf(point *store.RestorePoint) api.NamedMoment {
 
 // Run maintains the history until ctx ends. The owner passes record, to log which restore points are set and dropped.
 // With a nil record the copy follows the log, and drops restore points early only when its own disk is full.
-func (p *Past) Run(ctx context.Context, record Record) error {
-	c := p.copy
+func (hm *Past) Run(ctx context.Context, record Record) error {
+	c := hm.copy
 	for ctx.Err() == nil {
 		keep, points, changed := c.Replica.Past().Points()
-		started := p.started.Watch()
+		started := hm.started.Watch()
 		var written <-chan struct{}
 		var idle <-chan time.Time
-		if keep.Keep > 0 || len(unnamed(points)) > 0 || p.latest.Load() != nil {
+		if keep.Keep > 0 || len(unnamed(points)) > 0 || hm.latest.Load() != nil {
 			written, idle = c.Tail.Changed(), wait.After(historyIdleInterval)
-			if err := p.Look(ctx, record); err != nil && ctx.Err() == nil {
+			if err := hm.Look(ctx, record); err != nil && ctx.Err() == nil {
 				c.Dir.Log.Warn("history maintenance failed", "error", err)
 			}
 		}
@@ -156,21 +156,21 @@ func (p *Past) Run(ctx context.Context, record Record) error {
 }
 
 // followerCopied records that a follower has finished its first sync.
-func (p *Past) followerCopied() {
-	p.copied.Store(uint64(p.copy.Tail.Marks().Logged.Position))
-	p.started.Notify()
+func (hm *Past) followerCopied() {
+	hm.copied.Store(uint64(hm.copy.Tail.Marks().Logged.Position))
+	hm.started.Notify()
 }
 
 // StartedOr returns a channel that is closed when the followers' starts change or other is closed, until stop is
 // called.
-func (p *Past) StartedOr(other <-chan struct{}) (either <-chan struct{}, stop func()) {
-	return firstClosed(p.started.Watch(), other)
+func (hm *Past) StartedOr(other <-chan struct{}) (either <-chan struct{}, stop func()) {
+	return firstClosed(hm.started.Watch(), other)
 }
 
 // followerStarts returns the starts of the copy's followers, except those at one site.
-func (p *Past) followerStarts(except string) []events.Position {
-	all := p.copy.Dir.Service.Clients.positions.Starts(p.copy.Dir.ID, except)
-	if copied := p.copied.Load(); copied != 0 {
+func (hm *Past) followerStarts(except string) []events.Position {
+	all := hm.copy.Dir.Service.Clients.positions.Starts(hm.copy.Dir.ID, except)
+	if copied := hm.copied.Load(); copied != 0 {
 		all = append(all, events.Position(copied))
 	}
 	return all
@@ -178,34 +178,34 @@ func (p *Past) followerStarts(except string) []events.Position {
 
 // Starts returns the starts that a replica reports to its source. The primary sets and retains a restore point for
 // each, so that the replica and its followers have one to begin with. Without a history there are none.
-func (p *Past) Starts(ctx context.Context, followed string) (events.HistoryStarts, error) {
-	if keep, _, _ := p.copy.Replica.Past().Points(); keep.Keep == 0 {
+func (hm *Past) Starts(ctx context.Context, followed string) (events.HistoryStarts, error) {
+	if keep, _, _ := hm.copy.Replica.Past().Points(); keep.Keep == 0 {
 		return "", nil
 	}
-	r, err := p.retention(ctx)
+	r, err := hm.retention(ctx)
 	if err != nil {
 		return "", err
 	}
-	return events.HistoryStartsOf(append(p.followerStarts(followed), r.start())), nil
+	return events.HistoryStartsOf(append(hm.followerStarts(followed), r.start())), nil
 }
 
 // Check raises or clears the space alarm, and sets and drops the restore points that are due.
-func (p *Past) Look(ctx context.Context, record Record) error {
-	p.checkMu.Lock()
-	defer p.checkMu.Unlock()
-	c := p.copy
-	if !p.alarmLoaded {
-		p.alarmed, p.alarmLoaded = c.Dir.Lasts(ctx, "", events.HistoryFilling), true
+func (hm *Past) Look(ctx context.Context, record Record) error {
+	hm.checkMu.Lock()
+	defer hm.checkMu.Unlock()
+	c := hm.copy
+	if !hm.alarmLoaded {
+		hm.alarmed, hm.alarmLoaded = c.Dir.Lasts(ctx, "", events.HistoryFilling), true
 	}
-	r, err := p.retention(ctx)
+	r, err := hm.retention(ctx)
 	if err != nil {
 		return err
 	}
-	known := p.describe(r)
-	if p.latest.Store(&known); len(r.points) == 0 && r.keep.Keep == 0 {
-		p.latest.Store(nil)
+	known := hm.describe(r)
+	if hm.latest.Store(&known); len(r.points) == 0 && r.keep.Keep == 0 {
+		hm.latest.Store(nil)
 	}
-	p.alarm(r)
+	hm.alarm(r)
 	if _, restoring := c.Replica.Jobs().Find(store.Job.Restores); restoring || !c.Replica.Consistent() {
 		return nil
 	}
@@ -227,15 +227,15 @@ func (p *Past) Look(ctx context.Context, record Record) error {
 	return nil
 }
 
-func (p *Past) alarm(r retention) {
-	was, d := p.alarmed, p.copy.Dir
-	p.alarmed = r.filling(was)
+func (hm *Past) alarm(r retention) {
+	was, d := hm.alarmed, hm.copy.Dir
+	hm.alarmed = r.filling(was)
 	detail := fmt.Sprintf("the history takes %s of %s", overview.Size(r.bytes()), overview.Size(r.capacity()))
 	switch {
-	case p.alarmed && !was:
+	case hm.alarmed && !was:
 		d.Log.Warn("the oldest part of the history will be dropped for lack of space", "bytes", r.bytes(), "room", r.capacity())
 		d.NoteAt("", events.HistoryFilling, r.head, detail+": its oldest part will be dropped early")
-	case was && !p.alarmed:
+	case was && !hm.alarmed:
 		d.NoteAt("", events.HistoryRoom, r.head, detail)
 	}
 }

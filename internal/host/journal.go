@@ -153,46 +153,46 @@ func (s Service) Keep(ctx context.Context, name events.DirectoryName, id events.
 }
 
 // Refused returns why the journal is not archived, or nil if it is or need not be.
-func (k *Keeping) Refused() error { return k.err }
+func (a *Keeping) Refused() error { return a.err }
 
 // Reply describes what was archived.
-func (k *Keeping) Reply() api.JournalResetReply {
-	if k.err != nil {
-		k.reply.NotKept = k.err.Error()
+func (a *Keeping) Reply() api.JournalResetReply {
+	if a.err != nil {
+		a.reply.NotKept = a.err.Error()
 	}
-	return k.reply
+	return a.reply
 }
 
 // CatchUp copies the remaining messages of the journal, as far as they can be read. Lack of space ends the archiving
 // without an error. After any other error the journal must not be dropped.
-func (k *Keeping) CatchUp(ctx context.Context) error {
-	if k.reply.Kept == "" {
+func (a *Keeping) CatchUp(ctx context.Context) error {
+	if a.reply.Kept == "" {
 		return nil
 	}
-	subject := events.KeptSubject(k.site, k.id, k.reply.Kept)
+	subject := events.KeptSubject(a.site, a.id, a.reply.Kept)
 	var err error
-	switch k.next, err = k.bus.Copy(ctx, k.log.Name(), k.next, k.stream, subject); {
+	switch a.next, err = a.bus.Copy(ctx, a.log.Name(), a.next, a.stream, subject); {
 	case err == nil:
 		return nil
 	case !errors.Is(err, bus.ErrFull):
 		return fmt.Errorf("the old journal is not dropped, because it could not be kept; with --discard it is: %w", err)
 	}
-	k.err = err
-	return k.drop(ctx)
+	a.err = err
+	return a.drop(ctx)
 }
 
 // Abandon is called after a failed reset. It drops the archive if the journal still has the messages.
-func (k *Keeping) Abandon(ctx context.Context) error {
-	if state, err := k.log.State(context.WithoutCancel(ctx)); err != nil || state.First > k.last || k.reply.Kept == "" {
+func (a *Keeping) Abandon(ctx context.Context) error {
+	if state, err := a.log.State(context.WithoutCancel(ctx)); err != nil || state.First > a.last || a.reply.Kept == "" {
 		return err
 	}
-	return k.drop(ctx)
+	return a.drop(ctx)
 }
 
-func (k *Keeping) drop(ctx context.Context) error {
-	subject := events.KeptSubject(k.site, k.id, k.reply.Kept)
-	k.reply = api.JournalResetReply{}
-	if err := k.bus.Drop(context.WithoutCancel(ctx), k.stream.Name, subject); !errors.Is(err, bus.ErrNotFound) {
+func (a *Keeping) drop(ctx context.Context) error {
+	subject := events.KeptSubject(a.site, a.id, a.reply.Kept)
+	a.reply = api.JournalResetReply{}
+	if err := a.bus.Drop(context.WithoutCancel(ctx), a.stream.Name, subject); !errors.Is(err, bus.ErrNotFound) {
 		return err
 	}
 	return nil

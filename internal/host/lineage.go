@@ -54,19 +54,19 @@ type Holding struct {
 }
 
 // History fetches as much of the remote history as a comparison with ours needs.
-func (h Holding) History(ctx context.Context, ours lineage.History) (lineage.History, error) {
-	theirs, _, err := h.HistoryAndDisk(ctx, ours)
+func (rc Holding) History(ctx context.Context, ours lineage.History) (lineage.History, error) {
+	theirs, _, err := rc.HistoryAndDisk(ctx, ours)
 	return theirs, err
 }
 
 // HistoryAndDisk is History, and also returns which remote disk is too full to follow, or "".
-func (h Holding) HistoryAndDisk(ctx context.Context, ours lineage.History) (theirs lineage.History, fullDisk string, err error) {
-	request := api.HistoryRequest{Site: h.Self}
+func (rc Holding) HistoryAndDisk(ctx context.Context, ours lineage.History) (theirs lineage.History, fullDisk string, err error) {
+	request := api.HistoryRequest{Site: rc.Self}
 	if n := len(ours.Tags); n > 0 {
 		request.Known = ours.Tags[n-1].Mark
 	}
 	for page := range tagPagesMax {
-		reply, err := h.read(ctx, request)
+		reply, err := rc.read(ctx, request)
 		if err != nil {
 			return theirs, fullDisk, err
 		}
@@ -84,8 +84,8 @@ func (h Holding) HistoryAndDisk(ctx context.Context, ours lineage.History) (thei
 
 // Identity fetches the id of the remote history, because sites may have different directories of one name. It returns
 // "" if the remote copy has no history yet.
-func (h Holding) Identity(ctx context.Context) (history string, err error) {
-	reply, err := h.read(ctx, api.HistoryRequest{Site: h.Self, Below: 1})
+func (rc Holding) Identity(ctx context.Context) (history string, err error) {
+	reply, err := rc.read(ctx, api.HistoryRequest{Site: rc.Self, Below: 1})
 	return reply.History, err
 }
 
@@ -97,13 +97,13 @@ func sharesTag(tags []events.TagClaimed, ours lineage.History) bool {
 }
 
 // changed fetches how many remote objects have changed after a position.
-func (h Holding) changed(ctx context.Context, position events.Position) (uint64, error) {
-	reply, err := h.read(ctx, api.HistoryRequest{Site: h.Self, Below: 1, Changed: true, Since: position})
+func (rc Holding) changed(ctx context.Context, position events.Position) (uint64, error) {
+	reply, err := rc.read(ctx, api.HistoryRequest{Site: rc.Self, Below: 1, Changed: true, Since: position})
 	return reply.Objects, err
 }
 
-func (h Holding) read(ctx context.Context, r api.HistoryRequest) (api.History, error) {
-	return rpc.Call[api.History](ctx, h.Conn, api.HostSubject(h.Directory, api.HistoryRead), r)
+func (rc Holding) read(ctx context.Context, r api.HistoryRequest) (api.History, error) {
+	return rpc.Call[api.History](ctx, rc.Conn, api.HostSubject(rc.Directory, api.HistoryRead), r)
 }
 
 // splitTags bounds the tags that a description of a split brain names for each side.
@@ -126,39 +126,39 @@ type Parting struct {
 }
 
 // Describe reports how the two histories have diverged, and how to resolve it. It omits what it cannot determine.
-func (p Parting) Describe(ctx context.Context, at Holding) *api.Split {
-	common := p.Relation.Common
+func (b Parting) Describe(ctx context.Context, at Holding) *api.Split {
+	common := b.Relation.Common
 	s := &api.Split{
-		Peer: at.Peer.Site, Common: common.Position, CommonExact: p.Relation.Exact, CommonTime: p.commonTime(ctx),
-		Ours:   p.side(p.Self.Site.Name, p.Primary, p.Ours.End, p.Relation.Ours, at.Peer),
-		Theirs: p.side(at.Peer.Site, p.TheirsPrimary, p.Theirs.End, p.Relation.Theirs, at.Peer),
+		Peer: at.Peer.Site, Common: common.Position, CommonExact: b.Relation.Exact, CommonTime: b.commonTime(ctx),
+		Ours:   b.side(b.Self.Site.Name, b.Primary, b.Ours.End, b.Relation.Ours, at.Peer),
+		Theirs: b.side(at.Peer.Site, b.TheirsPrimary, b.Theirs.End, b.Relation.Theirs, at.Peer),
 	}
 	if at.Peer.SameSite {
-		_, s.Ours.Site = events.CopyPeer(p.Self.Site.UUID, p.Self.Site.Name, p.Name.Pool)
+		_, s.Ours.Site = events.CopyPeer(b.Self.Site.UUID, b.Self.Site.Name, b.Name.Pool)
 	}
-	s.Ours.Objects = p.Replica.ChangedSince(common.Position)
+	s.Ours.Objects = b.Replica.ChangedSince(common.Position)
 	s.Theirs.Objects, _ = at.changed(ctx, common.Position)
-	s.Resolve = p.choices(at.Peer)
+	s.Resolve = b.choices(at.Peer)
 	return s
 }
 
 // choices returns the alternative command lines that resolve a split brain with a peer.
-func (p Parting) choices(peer events.PeerAdded) []string {
-	ours := hints.Place{Site: p.Self.Site.Name, URL: p.Self.URL, Primary: p.Primary}
+func (b Parting) choices(peer events.PeerAdded) []string {
+	ours := hints.Place{Site: b.Self.Site.Name, URL: b.Self.URL, Primary: b.Primary}
 	if peer.SameSite { // such a copy is never promoted
-		return []string{hints.Resync(p.Name, ours, "") + " # keeps the history of " + peer.There(p.Name).String()}
+		return []string{hints.Resync(b.Name, ours, "") + " # keeps the history of " + peer.There(b.Name).String()}
 	}
 	theirs := hints.PlaceOf(peer)
-	theirs.Primary = p.TheirsPrimary
+	theirs.Primary = b.TheirsPrimary
 	var others []hints.Place
-	for _, o := range p.Others {
-		if o.Peer != peer.Peer && o.Peer != p.Self.Site.UUID {
+	for _, o := range b.Others {
+		if o.Peer != peer.Peer && o.Peer != b.Self.Site.UUID {
 			others = append(others, hints.PlaceOf(o))
 		}
 	}
 	choice := func(keep, giveUp hints.Place) string {
-		line := fmt.Sprintf("%s # keeps the history of %s", hints.Keep(p.Name, keep, append([]hints.Place{giveUp}, others...)...), keep.Site)
-		if p.Replica != nil && p.Replica.HasLocal() {
+		line := fmt.Sprintf("%s # keeps the history of %s", hints.Keep(b.Name, keep, append([]hints.Place{giveUp}, others...)...), keep.Site)
+		if b.Replica != nil && b.Replica.HasLocal() {
 			line += ", and deletes the content of local images at " + giveUp.Site
 		}
 		return line
@@ -166,15 +166,15 @@ func (p Parting) choices(peer events.PeerAdded) []string {
 	return []string{choice(theirs, ours), choice(ours, theirs)}
 }
 
-func (p Parting) side(name string, primary bool, end events.Mark, rest lineage.Rest, peer events.PeerAdded) api.SplitSide {
+func (b Parting) side(name string, primary bool, end events.Mark, rest lineage.Rest, peer events.PeerAdded) api.SplitSide {
 	side := api.SplitSide{
 		Site: name, Primary: primary, End: end.Position, Tags: []api.SplitTag{}, Entries: rest.Entries, Bytes: rest.Bytes,
 	}
 	for _, t := range rest.Tags[:min(len(rest.Tags), splitTags)] {
 		owner := t.Site
 		switch owner {
-		case p.Self.Site.UUID:
-			owner = p.Self.Site.Name
+		case b.Self.Site.UUID:
+			owner = b.Self.Site.Name
 		case peer.Peer:
 			owner = peer.Site
 		}
@@ -184,14 +184,14 @@ func (p Parting) side(name string, primary bool, end events.Mark, rest lineage.R
 }
 
 // commonTime returns when the common position was written, or zero if our journal no longer has it.
-func (p Parting) commonTime(ctx context.Context) events.Instant {
-	common := p.Relation.Common
-	for _, t := range p.Ours.Tags {
+func (b Parting) commonTime(ctx context.Context) events.Instant {
+	common := b.Relation.Common
+	for _, t := range b.Ours.Tags {
 		if t.Mark.Same(common) {
 			return t.Mark.Time
 		}
 	}
-	m, err := applier.Ending(ctx, p.Journal, common)
+	m, err := applier.Ending(ctx, b.Journal, common)
 	if err != nil || m == nil {
 		return 0
 	}

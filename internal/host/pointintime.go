@@ -25,7 +25,7 @@ import (
 const clockSkewMax = 5 * time.Second
 
 // Find resolves a point in time to a position, if the copy can reach it. c describes the same copy.
-func (p *Past) Find(ctx context.Context, c Catalog, m api.Moment) (api.Reached, error) {
+func (hm *Past) Find(ctx context.Context, c Catalog, m api.Moment) (api.Reached, error) {
 	if m == (api.Moment{}) && c.CallIn != nil {
 		release, err := c.CallIn(ctx)
 		if err != nil {
@@ -39,15 +39,15 @@ func (p *Past) Find(ctx context.Context, c Catalog, m api.Moment) (api.Reached, 
 	if !c.Replica.Complete() {
 		return api.Reached{}, fault.New(fault.NotReady, "the copy of %s here is not complete yet", c.Name)
 	}
-	position, err := p.positionOf(ctx, c, m)
+	position, err := hm.positionOf(ctx, c, m)
 	if err != nil {
 		return api.Reached{}, err
 	}
-	path, err := p.pathTo(ctx, position)
+	path, err := hm.pathTo(ctx, position)
 	return api.Reached{Time: path.time, Position: position}, err
 }
 
-func (p *Past) positionOf(ctx context.Context, c Catalog, m api.Moment) (events.Position, error) {
+func (hm *Past) positionOf(ctx context.Context, c Catalog, m api.Moment) (events.Position, error) {
 	switch {
 	case m.Mark != "":
 		if mark := c.Replica.Past().Mark(m.Mark); mark != nil {
@@ -61,24 +61,24 @@ func (p *Past) positionOf(ctx context.Context, c Catalog, m api.Moment) (events.
 	case m.Time == 0 && c.ReadOnly: // a delayed replica has logged more than it shows
 		return c.Replica.Applied().Position, nil
 	case m.Time == 0:
-		return p.copy.Tail.Marks().Logged.Position, nil
+		return hm.copy.Tail.Marks().Logged.Position, nil
 	}
-	if err := p.copy.Tail.Sync(ctx); err != nil { // writes acknowledged from a front log may not be in the stream yet
+	if err := hm.copy.Tail.Sync(ctx); err != nil { // writes acknowledged from a front log may not be in the stream yet
 		return 0, err
 	}
-	sequence, err := applier.LocateTime(ctx, p.copy.Journal, m.Time)
+	sequence, err := applier.LocateTime(ctx, hm.copy.Journal, m.Time)
 	if err != nil {
-		return 0, p.unreachable(ctx, err)
+		return 0, hm.unreachable(ctx, err)
 	}
-	message, err := p.message(ctx, sequence)
+	message, err := hm.message(ctx, sequence)
 	if err != nil {
 		return 0, err
 	}
 	return message.Ends().Position, nil
 }
 
-func (p *Past) message(ctx context.Context, sequence uint64) (events.JournalMessage, error) {
-	m, err := p.copy.Journal.Get(ctx, sequence)
+func (hm *Past) message(ctx context.Context, sequence uint64) (events.JournalMessage, error) {
+	m, err := hm.copy.Journal.Get(ctx, sequence)
 	if err != nil {
 		return nil, err
 	}
@@ -94,10 +94,10 @@ type replayPath struct {
 	bytes       uint64         // approximate size of the messages
 }
 
-func (p *Past) pathTo(ctx context.Context, position events.Position) (w replayPath, err error) {
-	c := p.copy
+func (hm *Past) pathTo(ctx context.Context, position events.Position) (w replayPath, err error) {
+	c := hm.copy
 	if w.point = pointBefore(c.Replica, position); w.point == nil {
-		return w, p.unreachable(ctx, applier.ErrTrimmed)
+		return w, hm.unreachable(ctx, applier.ErrTrimmed)
 	}
 	if w.time = w.point.Time; w.point.Position == position {
 		return w, nil
@@ -106,7 +106,7 @@ func (p *Past) pathTo(ctx context.Context, position events.Position) (w replayPa
 		return j.Intent.Type == events.JobRestore && j.ID() < position && (j.Open() || w.point.Position < j.Concluded.Position)
 	}); ok {
 		if !job.Open() && job.Concluded.Position <= position { // the restore point at its end is gone
-			return w, p.unreachable(ctx, applier.ErrTrimmed)
+			return w, hm.unreachable(ctx, applier.ErrTrimmed)
 		}
 		return w, fault.New(fault.NotFound, "at %v %s was being restored; %v is the last moment before that", position, c.Dir.Name, job.ID())
 	}
@@ -114,7 +114,7 @@ func (p *Past) pathTo(ctx context.Context, position events.Position) (w replayPa
 		return w, err
 	}
 	if position > c.Tail.Marks().Safe.Position {
-		return w, p.unreachable(ctx, applier.ErrAhead)
+		return w, hm.unreachable(ctx, applier.ErrAhead)
 	}
 	if w.first, err = applier.Locate(ctx, c.Journal, w.point.Position); err == nil {
 		w.last, err = applier.Locate(ctx, c.Journal, position)
@@ -123,9 +123,9 @@ func (p *Past) pathTo(ctx context.Context, position events.Position) (w replayPa
 		err = applier.ErrTrimmed
 	}
 	if err != nil {
-		return w, p.unreachable(ctx, err)
+		return w, hm.unreachable(ctx, err)
 	}
-	last, err := p.message(ctx, w.last)
+	last, err := hm.message(ctx, w.last)
 	if err == nil {
 		w.time, w.bytes = last.Ends().Time, last.Ends().Bytes-w.point.Bytes
 	}
@@ -133,17 +133,17 @@ func (p *Past) pathTo(ctx context.Context, position events.Position) (w replayPa
 }
 
 // unreachable returns an error that explains why a point in time is not in the journal, and which ones are.
-func (p *Past) unreachable(ctx context.Context, why error) error {
-	name := p.copy.Dir.Name
+func (hm *Past) unreachable(ctx context.Context, why error) error {
+	name := hm.copy.Dir.Name
 	switch {
 	case errors.Is(why, applier.ErrAhead):
-		return fault.New(fault.NotFound, "%s has not come so far here: it is at %v", name, p.copy.Tail.Marks().Logged.Position)
+		return fault.New(fault.NotFound, "%s has not come so far here: it is at %v", name, hm.copy.Tail.Marks().Logged.Position)
 	case errors.Is(why, applier.ErrDiverged):
 		return fault.New(fault.NotFound, "the history of %s has no such position", name)
 	case !errors.Is(why, applier.ErrTrimmed):
 		return why
 	}
-	past, err := p.Info(ctx)
+	past, err := hm.Info(ctx)
 	switch {
 	case err != nil:
 		return err
@@ -159,19 +159,19 @@ func (p *Past) unreachable(ctx context.Context, why error) error {
 }
 
 // Fork returns the directory as it was at a position, for a new store in folder. The caller must discard the fork.
-func (p *Past) Fork(ctx context.Context, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress)) (*store.Fork, events.Instant, error) {
-	w, err := p.pathTo(ctx, position)
+func (hm *Past) Fork(ctx context.Context, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress)) (*store.Fork, events.Instant, error) {
+	w, err := hm.pathTo(ctx, position)
 	if err != nil {
 		return nil, 0, err
 	}
-	fork, err := p.copy.Replica.Fork(folder, id, w.point.Position, position)
+	fork, err := hm.copy.Replica.Fork(folder, id, w.point.Position, position)
 	if err != nil {
 		return nil, 0, err
 	}
-	fork.Admit = p.admitFork
+	fork.Admit = hm.admitFork
 	if w.last != 0 {
 		var reached events.Position
-		err = p.read(ctx, w.first, w.last, func(m events.JournalMessage) error {
+		err = hm.read(ctx, w.first, w.last, func(m events.JournalMessage) error {
 			reached = m.Ends().Position
 			onProgress(rpc.Progress{Bytes: m.Ends().Bytes - w.point.Bytes, BytesTotal: w.bytes})
 			return fork.Replay(m)
@@ -190,20 +190,20 @@ func (p *Past) Fork(ctx context.Context, position events.Position, folder string
 }
 
 // admitFork prevents the replay of a fork from using the disk's reserve. A fork that is refused is discarded.
-func (p *Past) admitFork(bytes uint64) error {
-	disks := p.copy.Dir.Service.Bus
+func (hm *Past) admitFork(bytes uint64) error {
+	disks := hm.copy.Dir.Service.Bus
 	if err := disks.FitsBackground(bytes); err != nil {
-		return fault.New(fault.NoSpace, "there is no room to replay the history of %s: %w", p.copy.Dir.Name, err)
+		return fault.New(fault.NoSpace, "there is no room to replay the history of %s: %w", hm.copy.Dir.Name, err)
 	}
 	disks.Wrote(int(bytes))
 	return nil
 }
 
 // read calls each for the journal's messages from first to last, and checks that each continues the previous one.
-func (p *Past) read(ctx context.Context, first, last uint64, each func(events.JournalMessage) error) error {
+func (hm *Past) read(ctx context.Context, first, last uint64, each func(events.JournalMessage) error) error {
 	var previous events.Mark
 	next := first
-	return p.copy.Journal.ReadTo(ctx, first, last, func(stored bus.Message) error {
+	return hm.copy.Journal.ReadTo(ctx, first, last, func(stored bus.Message) error {
 		m, err := events.DecodeJournal(stored.Data)
 		switch {
 		case err != nil:
@@ -219,8 +219,8 @@ func (p *Past) read(ctx context.Context, first, last uint64, each func(events.Jo
 }
 
 // clone serves [api.PastClone]. An existing clone is left as it is, because the reply may have been lost.
-func (p *Past) clone(ctx context.Context, r api.PastCloneRequest, onProgress func(rpc.Progress)) (api.Nothing, error) {
-	d := p.copy.Dir
+func (hm *Past) clone(ctx context.Context, r api.PastCloneRequest, onProgress func(rpc.Progress)) (api.Nothing, error) {
+	d := hm.copy.Dir
 	if ok, _ := regexp.MatchString(`^[0-9a-f]{16}$`, string(r.Into)); !ok { // it names a folder
 		return api.Nothing{}, fault.New(fault.Usage, "%.40q is no id of a directory", r.Into)
 	}
@@ -234,7 +234,7 @@ func (p *Past) clone(ctx context.Context, r api.PastCloneRequest, onProgress fun
 	if err := d.Service.Bus.Room(diskspace.Data); err != nil { // a clone needs files even if nothing is replayed
 		return api.Nothing{}, fault.New(fault.NoSpace, "there is no room for a clone of %s: %w", d.Name, err)
 	}
-	fork, at, err := p.Fork(ctx, r.Position, folder, store.Identity{Directory: r.Into, Name: r.Name, History: string(r.Into)}, onProgress)
+	fork, at, err := hm.Fork(ctx, r.Position, folder, store.Identity{Directory: r.Into, Name: r.Name, History: string(r.Into)}, onProgress)
 	if err != nil {
 		return api.Nothing{}, err
 	}
@@ -249,14 +249,14 @@ const (
 )
 
 // activity serves [api.PastAround].
-func (p *Past) activity(ctx context.Context, r api.AroundRequest, onProgress func(rpc.Progress)) (api.Around, error) {
+func (hm *Past) activity(ctx context.Context, r api.AroundRequest, onProgress func(rpc.Progress)) (api.Around, error) {
 	if r.Span <= 0 || r.Span > activitySpanMax {
 		return api.Around{}, fault.New(fault.Usage, "the journal is read up to %v before and after a time, not %v", activitySpanMax, r.Span)
 	}
-	from, log := r.Time-events.Instant(r.Span), p.copy.Journal
+	from, log := r.Time-events.Instant(r.Span), hm.copy.Journal
 	last, err := applier.LocateTime(ctx, log, r.Time+events.Instant(r.Span))
 	if err != nil {
-		return api.Around{}, p.unreachable(ctx, err)
+		return api.Around{}, hm.unreachable(ctx, err)
 	}
 	first, err := applier.LocateTime(ctx, log, from)
 	if errors.Is(err, applier.ErrTrimmed) {
@@ -266,8 +266,8 @@ func (p *Past) activity(ctx context.Context, r api.AroundRequest, onProgress fun
 	if err != nil {
 		return api.Around{}, err
 	}
-	c := newActivitySummary(p.copy.Replica)
-	err = p.read(ctx, first, last, func(m events.JournalMessage) error {
+	c := newActivitySummary(hm.copy.Replica)
+	err = hm.read(ctx, first, last, func(m events.JournalMessage) error {
 		onProgress(rpc.Progress{})
 		if b, ok := m.(*events.Batch); ok {
 			c.add(b, b.End.Time >= from)
@@ -323,36 +323,36 @@ func newActivitySummary(r *store.Store) *activitySummary {
 }
 
 // add processes the next batch. A batch before the span does not count, but may start an operation.
-func (c *activitySummary) add(b *events.Batch, counts bool) {
+func (a *activitySummary) add(b *events.Batch, counts bool) {
 	for i, entry := range b.Entries {
 		switch e := entry.Event.(type) {
 		case events.OperationStarted:
-			c.started[b.Position(i)] = e.Intent
+			a.started[b.Position(i)] = e.Intent
 		case events.OperationFinished:
-			intent := c.started[e.Started]
-			delete(c.started, e.Started)
-			if what := c.describe(intent, b.Position(i)); what != "" && e.Failure == "" && counts {
+			intent := a.started[e.Started]
+			delete(a.started, e.Started)
+			if what := a.describe(intent, b.Position(i)); what != "" && e.Failure == "" && counts {
 				at := api.Reached{Time: b.End.Time, Position: b.Position(i)}
-				c.Operations = append(c.Operations, api.Happened{Reached: at, Before: at.Position - 1, What: what})
+				a.Operations = append(a.Operations, api.Happened{Reached: at, Before: at.Position - 1, What: what})
 			}
 		default:
 			if counts {
-				c.count(e, b.Position(i), b.End.Time)
+				a.count(e, b.Position(i), b.End.Time)
 			}
 		}
 	}
 }
 
-func (c *activitySummary) count(e events.Event, position events.Position, at events.Instant) {
+func (a *activitySummary) count(e events.Event, position events.Position, at events.Instant) {
 	_, _, length, changes := events.Range(e)
 	if !changes {
 		return
 	}
 	begins := at - at%events.Instant(time.Minute)
-	if n := len(c.Minutes); n == 0 || c.Minutes[n-1].Time != begins {
-		c.Minutes = append(c.Minutes, api.Minute{Time: begins, Before: position - 1})
+	if n := len(a.Minutes); n == 0 || a.Minutes[n-1].Time != begins {
+		a.Minutes = append(a.Minutes, api.Minute{Time: begins, Before: position - 1})
 	}
-	minute := &c.Minutes[len(c.Minutes)-1]
+	minute := &a.Minutes[len(a.Minutes)-1]
 	minute.Writes++
 	switch e.(type) {
 	case events.Discarded, events.Zeroed:
@@ -364,20 +364,20 @@ func (c *activitySummary) count(e events.Event, position events.Position, at eve
 
 // describe returns a description of an operation and records the names that it assigned. It returns "" for bookkeeping
 // operations.
-func (c *activitySummary) describe(intent events.Event, position events.Position) string {
+func (a *activitySummary) describe(intent events.Event, position events.Position) string {
 	image := ""
 	if ids := store.ImagesOf(intent); len(ids) > 0 {
-		image = cmp.Or(c.images[ids[0]], fmt.Sprint("#", ids[0]))
+		image = cmp.Or(a.images[ids[0]], fmt.Sprint("#", ids[0]))
 	}
 	switch e := intent.(type) {
 	case events.ImageCreated:
-		c.images[e.Image] = e.Name
+		a.images[e.Image] = e.Name
 		return "image " + e.Name + " created"
 	case events.ImageCloned:
-		c.images[e.Image] = e.Name
-		return "image " + e.Name + " cloned from " + c.images[e.Parent] + "@" + c.snapshots[e.Snapshot]
+		a.images[e.Image] = e.Name
+		return "image " + e.Name + " cloned from " + a.images[e.Parent] + "@" + a.snapshots[e.Snapshot]
 	case events.ImageRenamed:
-		c.images[e.Image] = e.To
+		a.images[e.Image] = e.To
 		return "image " + e.From + " renamed to " + e.To
 	case events.ImageResized:
 		return "image " + image + " resized to " + overview.Size(e.Size)
@@ -385,27 +385,27 @@ func (c *activitySummary) describe(intent events.Event, position events.Position
 		return "image " + image + " removed"
 	case events.SnapshotsCreated:
 		for i := range e.Images {
-			c.snapshots[e.First+events.SnapshotID(i)] = e.Name
+			a.snapshots[e.First+events.SnapshotID(i)] = e.Name
 		}
 		if e.Group {
 			return "snapshot " + e.Name + " taken of all images"
 		}
 		return "snapshot " + image + "@" + e.Name + " taken"
 	case events.SnapshotRemoved:
-		return "snapshot " + image + "@" + c.snapshots[e.Snapshot] + " removed"
+		return "snapshot " + image + "@" + a.snapshots[e.Snapshot] + " removed"
 	case events.SnapshotRolledBack:
-		return "image " + image + " rolled back to " + c.snapshots[e.Snapshot]
+		return "image " + image + " rolled back to " + a.snapshots[e.Snapshot]
 	case events.RestorePointSet:
 		if e.Name != "" {
 			return "mark " + e.Name + " set"
 		}
 	case events.JobCreated:
-		c.jobs[position] = cmp.Or(c.jobs[position], strings.TrimSpace(string(e.Type)+" "+c.images[e.Image]))
-		return "job " + c.jobs[position] + " created"
+		a.jobs[position] = cmp.Or(a.jobs[position], strings.TrimSpace(string(e.Type)+" "+a.images[e.Image]))
+		return "job " + a.jobs[position] + " created"
 	case events.JobBecameReady:
-		return "job " + c.jobs[e.Job] + " ready"
+		return "job " + a.jobs[e.Job] + " ready"
 	case events.JobDecided:
-		return fmt.Sprintf("job %s %s", c.jobs[e.Job], e.Ending)
+		return fmt.Sprintf("job %s %s", a.jobs[e.Job], e.Ending)
 	}
 	if image != "" {
 		return "names or settings of image " + image + " changed"

@@ -228,22 +228,22 @@ type objectSender struct {
 	buffers sync.Pool
 }
 
-func (c *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send func([]byte) error) error {
+func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send func([]byte) error) error {
 	select {
-	case c.slots <- struct{}{}:
-		defer func() { <-c.slots }()
+	case s.slots <- struct{}{}:
+		defer func() { <-s.slots }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if err := c.source.Compaction.Renew(r.Hold); err != nil {
+	if err := s.source.Compaction.Renew(r.Hold); err != nil {
 		return err
 	}
-	buf, ok := c.buffers.Get().(*[]byte)
+	buf, ok := s.buffers.Get().(*[]byte)
 	if !ok {
 		buf = new([]byte)
 	}
-	defer c.buffers.Put(buf)
-	object, err := c.source.Replica.Reader().CopyObject(store.LayerID(r.Layer), r.Index, *buf)
+	defer s.buffers.Put(buf)
+	object, err := s.source.Replica.Reader().CopyObject(store.LayerID(r.Layer), r.Index, *buf)
 	if errors.Is(err, store.ErrNotFound) {
 		return fault.New(fault.NotFound, "%w", err)
 	}
@@ -255,7 +255,7 @@ func (c *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 		object.LeaveOut(wordsOf(r.Have), r.Digests)
 	}
 	return sendParts(r, object, func(part []byte) error {
-		_ = c.source.Compaction.Renew(r.Hold) // parts may be far apart; the next request gets the error
+		_ = s.source.Compaction.Renew(r.Hold) // parts may be far apart; the next request gets the error
 		return send(part)
 	})
 }

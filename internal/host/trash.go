@@ -79,16 +79,16 @@ func (t *Trash) all() []trashed {
 func (t *Trash) list() api.Trash {
 	keep := t.Catalog.Replica.Trash().KeepsRemoved()
 	out := api.Trash{Keep: keep.Seconds(), Images: []api.RemovedImage{}}
-	for _, one := range t.all() {
-		out.Images = append(out.Images, t.describe(one, keep))
+	for _, image := range t.all() {
+		out.Images = append(out.Images, t.describe(image, keep))
 	}
 	return out
 }
 
-func (t *Trash) describe(one trashed, keep time.Duration) api.RemovedImage {
+func (t *Trash) describe(image trashed, keep time.Duration) api.RemovedImage {
 	return api.RemovedImage{
-		Name: t.Catalog.Name.Join(one.Image.Name), Image: one.name(), Size: one.Image.Size, ObjectSize: one.Image.ObjectSize,
-		UsedBytes: one.UsedBytes, Removed: one.Removed, KeptUntil: events.InstantOf(one.Since.Time().Add(keep)),
+		Name: t.Catalog.Name.Join(image.Image.Name), Image: image.name(), Size: image.Image.Size, ObjectSize: image.Image.ObjectSize,
+		UsedBytes: image.UsedBytes, Removed: image.Removed, KeptUntil: events.InstantOf(image.Since.Time().Add(keep)),
 	}
 }
 
@@ -100,28 +100,28 @@ func (t *Trash) find(name string) (trashed, error) {
 
 // Info describes the retained image with a name.
 func (t *Trash) Info(name string) (api.RemovedImage, error) {
-	one, err := t.find(name)
+	image, err := t.find(name)
 	if err != nil {
 		return api.RemovedImage{}, err
 	}
 	t.recordRead(name)
-	out := t.describe(one, t.Catalog.Replica.Trash().KeepsRemoved())
-	out.Metadata = one.Image.Metadata
+	out := t.describe(image, t.Catalog.Replica.Trash().KeepsRemoved())
+	out.Metadata = image.Image.Metadata
 	return out, nil
 }
 
 // Read returns the next data of a retained image, if there is any near the offset and before the end.
 func (t *Trash) Read(r api.TrashReadRequest) (api.TrashPiece, error) {
-	one, err := t.find(r.Image)
+	image, err := t.find(r.Image)
 	if err != nil {
 		return api.TrashPiece{}, err
 	}
 	t.recordRead(r.Image)
-	if size := one.Content.Size(); r.Offset >= r.End || r.End > size {
+	if size := image.Content.Size(); r.Offset >= r.End || r.End > size {
 		return api.TrashPiece{}, fault.New(fault.Usage, "bytes %d to %d of image %s, which has %d", r.Offset, r.End, r.Image, size)
 	}
 	end := r.Offset + min(r.End-r.Offset, trashScanBytes)
-	extents, err := one.Content.Extents(r.Offset, end-r.Offset)
+	extents, err := image.Content.Extents(r.Offset, end-r.Offset)
 	if err != nil {
 		return api.TrashPiece{}, err
 	}
@@ -132,7 +132,7 @@ func (t *Trash) Read(r api.TrashReadRequest) (api.TrashPiece, error) {
 			continue
 		}
 		data := make([]byte, min(e.Length, trashPieceBytes))
-		_, err := one.Content.ReadAt(data, int64(at))
+		_, err := image.Content.ReadAt(data, int64(at))
 		return api.TrashPiece{Offset: at, Data: data, Next: at + uint64(len(data))}, err
 	}
 	return api.TrashPiece{Offset: end, Next: end}, nil
@@ -190,7 +190,7 @@ func (t *Trash) applyRetention() (changed <-chan struct{}, err error) {
 func (t *Trash) expire(now time.Time) error {
 	keep := t.Catalog.Replica.Trash().KeepsRemoved()
 	kept := t.all()
-	kept = slices.DeleteFunc(kept, func(one trashed) bool { return t.isRead(one.name(), now) })
+	kept = slices.DeleteFunc(kept, func(image trashed) bool { return t.isRead(image.name(), now) })
 	for len(kept) > 0 {
 		full, err := t.nearlyFull()
 		if err != nil {
@@ -205,11 +205,11 @@ func (t *Trash) expire(now time.Time) error {
 			t.Log.Warn(why, "images", len(kept))
 			t.Emit("", events.TrashShrinks, why)
 		}
-		one := kept[0]
-		if !shouldDelete(keep-now.Sub(one.Since.Time()), keep, t.pressed, now) {
+		image := kept[0]
+		if !shouldDelete(keep-now.Sub(image.Since.Time()), keep, t.pressed, now) {
 			return nil
 		}
-		if err := t.drop(one); err != nil {
+		if err := t.drop(image); err != nil {
 			return err
 		}
 		kept = kept[1:]
@@ -226,11 +226,11 @@ func shouldDelete(left, keep time.Duration, pressed, now time.Time) bool {
 	return !pressed.IsZero() && now.Sub(pressed).Seconds() > trashPressureGrace.Seconds()*left.Seconds()/keep.Seconds()
 }
 
-func (t *Trash) drop(one trashed) error {
+func (t *Trash) drop(image trashed) error {
 	t.Catalog.Conflicts.mu.Lock()
 	defer t.Catalog.Conflicts.mu.Unlock()
-	t.Log.Info("a removed image is deleted from the trash", "image", one.name(), "removed", one.Removed.Time())
-	return t.Catalog.Conflicts.removeTrash(one.name())
+	t.Log.Info("a removed image is deleted from the trash", "image", image.name(), "removed", image.Removed.Time())
+	return t.Catalog.Conflicts.removeTrash(image.name())
 }
 
 // nearlyFull reports whether writes would soon be refused for lack of space.
@@ -333,4 +333,4 @@ func (c *Conflicts) removeEmpty() error {
 	return errors.Join(errs...)
 }
 
-func (k *replacedCopy) isEmpty() bool { return len(k.shown.Images) == 0 && !k.store.Trash().Any() }
+func (r *replacedCopy) isEmpty() bool { return len(r.shown.Images) == 0 && !r.store.Trash().Any() }

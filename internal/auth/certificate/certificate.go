@@ -140,17 +140,17 @@ const renewalNotice = 30 * 24 * time.Hour
 
 // Due returns when the certificate should be renewed: a month before it expires, or in the last third of a short
 // validity.
-func (l Validity) Due() time.Time { return l.Until.Add(-min(renewalNotice, l.Until.Sub(l.From)/3)) }
+func (v Validity) Due() time.Time { return v.Until.Add(-min(renewalNotice, v.Until.Sub(v.From)/3)) }
 
 // Problem returns what is wrong with the certificate at a time, or "", and whether clients reject it.
-func (l Validity) Ails(at time.Time) (what string, refused bool) {
+func (v Validity) Ails(at time.Time) (what string, refused bool) {
 	switch {
-	case !at.Before(l.Until):
-		return "it expired on " + day(l.Until), true
-	case at.Before(l.From):
-		return "it is not valid before " + l.From.Format(time.RFC3339) + ": is this host's clock right?", true
-	case !at.Before(l.Due()):
-		return "it expires on " + day(l.Until), false
+	case !at.Before(v.Until):
+		return "it expired on " + day(v.Until), true
+	case at.Before(v.From):
+		return "it is not valid before " + v.From.Format(time.RFC3339) + ": is this host's clock right?", true
+	case !at.Before(v.Due()):
+		return "it expires on " + day(v.Until), false
 	}
 	return "", false
 }

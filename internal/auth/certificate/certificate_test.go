@@ -24,10 +24,10 @@ func TestValidity(t *testing.T) {
 	from := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	long, short := Validity{from, from.Add(365 * testDay)}, Validity{from, from.Add(6 * testDay)}
 	for _, c := range []struct {
-		life    Validity
-		after   time.Duration
-		ails    string
-		refused bool
+		validity Validity
+		after    time.Duration
+		problem  string
+		refused  bool
 	}{
 		{long, 0, "", false},
 		{long, 334 * testDay, "", false},
@@ -37,8 +37,8 @@ func TestValidity(t *testing.T) {
 		{short, 3 * testDay, "", false},
 		{short, 4 * testDay, "it expires on 2026-01-07", false},
 	} {
-		if problem, refused := c.life.Ails(from.Add(c.after)); problem != c.ails || refused != c.refused {
-			t.Errorf("after %s of %v: %q, refused %t", c.after, c.life, problem, refused)
+		if problem, refused := c.validity.Ails(from.Add(c.after)); problem != c.problem || refused != c.refused {
+			t.Errorf("after %s of %v: %q, refused %t", c.after, c.validity, problem, refused)
 		}
 	}
 }

@@ -66,34 +66,34 @@ func NewGuests(site string) *Guests {
 }
 
 // Evolve applies one fact. A fact that is inconsistent, or names no valid key, changes nothing.
-func (g *Guests) Evolve(fact events.Fact) {
+func (u *Guests) Evolve(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.PoolCreated:
-		if was := g.pools[f.Pool]; events.CheckName(f.Pool) == nil && (was == nil || was.removed) {
-			g.pools[f.Pool] = newPoolUsers(was)
+		if was := u.pools[f.Pool]; events.CheckName(f.Pool) == nil && (was == nil || was.removed) {
+			u.pools[f.Pool] = newPoolUsers(was)
 		}
 	case *events.PoolRemoved:
-		if was := g.pools[f.Pool]; was != nil {
+		if was := u.pools[f.Pool]; was != nil {
 			for peer := range was.peers {
 				was.removePeer(&events.PeerRemoved{Pool: f.Pool, Peer: peer, At: f.At})
 			}
-			g.pools[f.Pool] = newPoolUsers(was)
-			g.pools[f.Pool].removed = true
+			u.pools[f.Pool] = newPoolUsers(was)
+			u.pools[f.Pool].removed = true
 		}
 	case *events.DirectoryCreated:
-		g.directories[f.Directory] = events.DirectoryName{Pool: f.Pool, Path: f.Path}
+		u.directories[f.Directory] = events.DirectoryName{Pool: f.Pool, Path: f.Path}
 	case *events.DirectoryTracked:
-		g.directories[f.Directory] = events.DirectoryName{Pool: f.Pool, Path: f.Path}
+		u.directories[f.Directory] = events.DirectoryName{Pool: f.Pool, Path: f.Path}
 	case *events.DirectoryForgotten:
-		delete(g.directories, f.Directory)
+		delete(u.directories, f.Directory)
 	default:
-		g.evolvePeers(fact)
+		u.evolvePeers(fact)
 	}
 }
 
-func (g *Guests) evolvePeers(fact events.Fact) {
+func (u *Guests) evolvePeers(fact events.Fact) {
 	change := func(pool string, f func(*poolUsers)) {
-		if p := g.pools[pool]; p != nil && !p.removed {
+		if p := u.pools[pool]; p != nil && !p.removed {
 			f(p)
 		}
 	}
@@ -109,7 +109,7 @@ func (g *Guests) evolvePeers(fact events.Fact) {
 	case *events.PeerRemoved:
 		change(f.Pool, func(p *poolUsers) { p.removePeer(f) })
 	case *events.PeerRemovalTold:
-		if p := g.pools[f.Pool]; p != nil {
+		if p := u.pools[f.Pool]; p != nil {
 			p.removalReported(f)
 		}
 	}
@@ -183,7 +183,7 @@ func (g *keyGrants) user(key string) User {
 }
 
 // Users returns the users admitted at a time, sorted by key. next is when that set changes by expiry, or zero.
-func (g *Guests) Users(now events.Instant) (users []User, next events.Instant) {
+func (u *Guests) Users(now events.Instant) (users []User, next events.Instant) {
 	in := map[string]*keyGrants{}
 	of := func(key string) *keyGrants {
 		if in[key] == nil {
@@ -197,18 +197,18 @@ func (g *Guests) Users(now events.Instant) (users []User, next events.Instant) {
 		}
 		return until > now
 	}
-	for name, p := range g.pools {
+	for name, p := range u.pools {
 		for _, peer := range p.peers {
 			if nkeys.IsValidPublicUserKey(peer.Key) && peer.Direction != events.ReceiveOnly {
 				user := of(peer.Key)
-				user.grants, user.hellos = append(user.grants, g.peer(name, p)), append(user.hellos, hello(name))
-				user.parts = g.parts(user.parts, peer.Key, name, p)
+				user.grants, user.hellos = append(user.grants, u.peer(name, p)), append(user.hellos, hello(name))
+				user.parts = u.parts(user.parts, peer.Key, name, p)
 			}
 		}
 		for _, t := range p.tokens {
 			if admits(t.until()) {
 				user := of(t.key)
-				user.grants = append(user.grants, Joining(g.site, name))
+				user.grants = append(user.grants, Joining(u.site, name))
 			}
 		}
 		for _, f := range p.former {
@@ -225,10 +225,10 @@ func (g *Guests) Users(now events.Instant) (users []User, next events.Instant) {
 }
 
 // List returns the peers and the tokens that are open at a time, with or without a key.
-func (g *Guests) List(now events.Instant) []api.Guest {
+func (u *Guests) List(now events.Instant) []api.Guest {
 	var all []api.Guest
-	for _, name := range slices.Sorted(maps.Keys(g.pools)) {
-		p := g.pools[name]
+	for _, name := range slices.Sorted(maps.Keys(u.pools)) {
+		p := u.pools[name]
 		for _, id := range slices.Sorted(maps.Keys(p.peers)) {
 			all = append(all, api.Guest{Kind: api.KindPeer, Pool: name, Name: p.peers[id].Site, ID: id, Key: p.peers[id].Key})
 		}
@@ -242,35 +242,35 @@ func (g *Guests) List(now events.Instant) []api.Guest {
 }
 
 // parts adds a peer's grant for each single directory of a pool.
-func (g *Guests) parts(parts map[string]Grant, key, pool string, p *poolUsers) map[string]Grant {
+func (u *Guests) parts(parts map[string]Grant, key, pool string, p *poolUsers) map[string]Grant {
 	if parts == nil {
 		parts = map[string]Grant{}
 	}
-	parts[anyPart] = Join(pool, parts[anyPart], g.share(pool, p, nil)).User(key).Grant
-	for id, name := range g.directories {
+	parts[anyPart] = Join(pool, parts[anyPart], u.share(pool, p, nil)).User(key).Grant
+	for id, name := range u.directories {
 		if name.Pool == pool {
-			parts[name.String()] = g.share(pool, p, []Directory{{id, name}}).User(key).Grant
+			parts[name.String()] = u.share(pool, p, []Directory{{id, name}}).User(key).Grant
 		}
 	}
 	return parts
 }
 
 // peer returns the grant of a pool's peers.
-func (g *Guests) peer(pool string, p *poolUsers) Grant {
+func (u *Guests) peer(pool string, p *poolUsers) Grant {
 	var directories []Directory
-	for id, name := range g.directories {
+	for id, name := range u.directories {
 		if name.Pool == pool {
 			directories = append(directories, Directory{id, name})
 		}
 	}
-	return g.share(pool, p, directories)
+	return u.share(pool, p, directories)
 }
 
 // share returns the grant of a pool's peers for some directories. While the pool is not mirrored they may send queries,
 // whose replies report that, but may copy and read nothing.
-func (g *Guests) share(pool string, p *poolUsers, directories []Directory) Grant {
+func (u *Guests) share(pool string, p *poolUsers, directories []Directory) Grant {
 	if !p.shared {
 		return peerQueries(pool, directories)
 	}
-	return Peer(g.site, pool, directories...)
+	return Peer(u.site, pool, directories...)
 }

@@ -34,11 +34,11 @@ const (
 // options are the options of one request. A plain request has none. A service ignores unknown ones.
 type options []option
 
-func (t options) has(one option) bool { return slices.Contains(t, one) }
+func (o options) has(one option) bool { return slices.Contains(o, one) }
 
 // announce lists the options in a request's header.
-func (t options) announce(header nats.Header) {
-	for _, one := range t {
+func (o options) announce(header nats.Header) {
+	for _, one := range o {
 		header.Add(exchangeHeader, string(one))
 	}
 }
@@ -183,7 +183,7 @@ func malformed(subject string, err error) error {
 func AnsweredError(msg []byte) error {
 	var answer errorAnswer
 	if len(msg) == 0 || msg[0] != '{' || json.Unmarshal(msg, &answer) != nil || answer.Error == nil {
-		return nil //nolint:nilerr // what does not decode is no error message
+		return nil //nolint:nilerr // a message that does not decode is not an error
 	}
 	return answer.Error.err()
 }

@@ -54,7 +54,7 @@ func (s *serving) subscribe(handlers []Handler, one func(h Handler, queue string
 
 // serving is one call of Serve: its subscriptions and the requests under way.
 type serving struct {
-	ctx           context.Context //nolint:containedctx // the life of the subscriptions, which outlive the call
+	ctx           context.Context //nolint:containedctx // the lifetime of the subscriptions, which outlive the call
 	cancel        context.CancelFunc
 	nc            *nats.Conn
 	log           *slog.Logger

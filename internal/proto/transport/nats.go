@@ -44,60 +44,60 @@ func subscribe(nc *nats.Conn, subject, to string) (*natsStream, error) {
 }
 
 // load checks a message's number, and makes it the current message.
-func (m *natsStream) load(msg *nats.Msg) error {
-	m.received++
+func (s *natsStream) load(msg *nats.Msg) error {
+	s.received++
 	switch {
 	case len(msg.Data) < numberBytes:
 		return io.EOF
-	case binary.BigEndian.Uint64(msg.Data) != m.received:
+	case binary.BigEndian.Uint64(msg.Data) != s.received:
 		return errGap
 	}
-	m.rest = msg.Data[numberBytes:]
+	s.rest = msg.Data[numberBytes:]
 	return nil
 }
 
 // Read returns the data that has arrived, and blocks only if there is none.
-func (m *natsStream) Read(p []byte) (n int, err error) {
-	if m.err != nil {
-		return 0, m.err
+func (s *natsStream) Read(p []byte) (n int, err error) {
+	if s.err != nil {
+		return 0, s.err
 	}
 	for {
-		copied := copy(p[n:], m.rest)
-		n, m.rest = n+copied, m.rest[copied:]
-		if n == len(p) || n > 0 && len(m.in) == 0 {
+		copied := copy(p[n:], s.rest)
+		n, s.rest = n+copied, s.rest[copied:]
+		if n == len(p) || n > 0 && len(s.in) == 0 {
 			return n, nil
 		}
 		select {
-		case msg := <-m.in:
-			m.err = m.load(msg)
-		case <-m.closed:
-			m.err = io.ErrClosedPipe
+		case msg := <-s.in:
+			s.err = s.load(msg)
+		case <-s.closed:
+			s.err = io.ErrClosedPipe
 		}
-		if m.err != nil {
+		if s.err != nil {
 			return n, nil //nolint:nilerr // the next call returns it
 		}
 	}
 }
 
-func (m *natsStream) Write(p []byte) (n int, err error) {
+func (s *natsStream) Write(p []byte) (n int, err error) {
 	for n < len(p) && err == nil {
 		chunk := p[n:min(len(p), n+chunkMax)]
-		m.sent++
-		m.out = append(binary.BigEndian.AppendUint64(m.out[:0], m.sent), chunk...)
-		n, err = n+len(chunk), m.nc.Publish(m.to, m.out)
+		s.sent++
+		s.out = append(binary.BigEndian.AppendUint64(s.out[:0], s.sent), chunk...)
+		n, err = n+len(chunk), s.nc.Publish(s.to, s.out)
 	}
 	return n, err
 }
 
-func (m *natsStream) Close() error {
-	m.abandon()
-	return m.nc.Publish(m.to, nil)
+func (s *natsStream) Close() error {
+	s.abandon()
+	return s.nc.Publish(s.to, nil)
 }
 
 // abandon is Close for a stream that the other end does not use.
-func (m *natsStream) abandon() {
-	m.once.Do(func() {
-		close(m.closed)
-		_ = m.sub.Unsubscribe() // fails only if the connection, and so the subscription, is gone
+func (s *natsStream) abandon() {
+	s.once.Do(func() {
+		close(s.closed)
+		_ = s.sub.Unsubscribe() // fails only if the connection, and so the subscription, is gone
 	})
 }

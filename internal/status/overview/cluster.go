@@ -55,37 +55,37 @@ func (m Mirror) ShownQuorum() string {
 }
 
 // lacksMasters reports whether a directory with copies has too few that vote.
-func (d Line) lacksMasters() bool {
-	return d.Cluster != nil && d.Cluster.Reason != "" && len(d.Cluster.Nodes) > 1
+func (row Line) lacksMasters() bool {
+	return row.Cluster != nil && row.Cluster.Reason != "" && len(row.Cluster.Nodes) > 1
 }
 
 // clusterWarnings reports problems with the directory's quorum and copies. The warning about a lost node is identical
 // for all its directories, so that it is shown once.
-func (d Line) clusterWarnings() (found []Warning) {
-	c := d.Cluster
+func (row Line) clusterWarnings() (found []Warning) {
+	c := row.Cluster
 	if c == nil {
 		return nil
 	}
-	look := hints.Command("cluster", "status", d.Directory)
-	if d.lacksMasters() {
-		do := "bring the masters back" + Or + "ask for fewer: " + hints.Command("cluster", "set", d.Directory, "--masters", "1")
+	look := hints.Command("cluster", "status", row.Directory)
+	if row.lacksMasters() {
+		do := "bring the masters back" + Or + "ask for fewer: " + hints.Command("cluster", "set", row.Directory, "--masters", "1")
 		if c.Masters == 1 {
 			do = "bring node " + c.Owner + " back" + Or + "if it is lost for good, have a slave take its place: " + hints.Command("cluster", "remove", c.Owner)
 		}
-		found = append(found, d.warning(Grave, do, "%s, so nothing is written: %s", c.Outcome, c.Reason))
+		found = append(found, row.warning(Grave, do, "%s, so nothing is written: %s", c.Outcome, c.Reason))
 	}
 	for _, m := range c.Nodes {
 		switch {
 		case m.State == api.MemberGone:
 			found = append(found, Warning{Broken, Attention{m.Node, "it is gone, and its copies are not updated", "start it" + Or + "remove it from the site"}})
 		case m.State == api.MemberFaulty:
-			found = append(found, d.warning(Broken, "look at node "+m.Node+": the copy is repaired automatically once that is possible", "its copy at node %s is faulty: %s", m.Node, m.Error))
+			found = append(found, row.warning(Broken, "look at node "+m.Node+": the copy is repaired automatically once that is possible", "its copy at node %s is faulty: %s", m.Node, m.Error))
 		case m.State == api.MemberAbsent && m.Node != c.Owner:
-			found = append(found, d.warning(Busy, look, "its copy at node %s is being made", m.Node))
+			found = append(found, row.warning(Busy, look, "its copy at node %s is being made", m.Node))
 		}
 	}
 	if len(found) == 0 && c.Pending != "" {
-		found = append(found, d.warning(Moving, look, "%s", c.Pending))
+		found = append(found, row.warning(Moving, look, "%s", c.Pending))
 	}
 	return found
 }
@@ -115,15 +115,15 @@ const clientsNamed = 5
 
 // clientWarnings reports a recovery and the clients that are not served, with one warning for each group of similar
 // clients. None is critical: a recovery ends on its own, and a client's cached writes are not lost.
-func (d Line) clientWarnings() (found []Warning) {
-	if r := d.Recovery; r != nil {
-		found = append(found, d.warning(Busy, "wait"+Or+"go on without those that are away: "+hints.Command("client", "evict", d.Directory),
+func (row Line) clientWarnings() (found []Warning) {
+	if r := row.Recovery; r != nil {
+		found = append(found, row.warning(Busy, "wait"+Or+"go on without those that are away: "+hints.Command("client", "evict", row.Directory),
 			"recovery: requests wait for clients, %s more for those that are away and %s at most: %s",
 			Seconds(r.SecondsLeft), Seconds(r.SecondsAtMost), cmp.Or(describeClients(r.WaitingFor), "all have replayed")))
 	}
 	var order []absence
 	alike := map[absence][]api.KnownClient{}
-	for _, c := range d.AbsentClients {
+	for _, c := range row.AbsentClients {
 		a := absenceOf(c)
 		if alike[a] == nil {
 			order = append(order, a)
@@ -132,11 +132,11 @@ func (d Line) clientWarnings() (found []Warning) {
 	}
 	for _, a := range order {
 		clients := alike[a]
-		subject, command := "client", hints.Command("client", a.verb, d.Directory, clients[0].ID.String())
+		subject, command := "client", hints.Command("client", a.verb, row.Directory, clients[0].ID.String())
 		if len(clients) > 1 { // without a client the command would affect others too
-			subject, command = fmt.Sprint(len(clients), " clients"), hints.Command("client", a.verb, d.Directory, "CLIENT")
+			subject, command = fmt.Sprint(len(clients), " clients"), hints.Command("client", a.verb, row.Directory, "CLIENT")
 		}
-		found = append(found, d.warning(a.rank, a.first+command, "%s %s: %s", subject, a.what, describeClients(clients)))
+		found = append(found, row.warning(a.rank, a.first+command, "%s %s: %s", subject, a.what, describeClients(clients)))
 	}
 	return found
 }

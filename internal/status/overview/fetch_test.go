@@ -20,9 +20,9 @@ func TestReportsCoverTheMap(t *testing.T) {
 		return []Silence{{api.Instance{Node: "n2", Service: "replayer"}, err}}
 	}
 	for name, c := range map[string]struct {
-		reports Reports
-		covers  bool
-		worries int
+		reports  Reports
+		covers   bool
+		warnings int
 	}{
 		"as many":       {Reports{Held: map[[2]string]int{n1: 3, n2: 2}}, true, 0},
 		"more":          {Reports{Held: map[[2]string]int{n1: 4, n2: 2}}, true, 0}, // it releases one
@@ -34,8 +34,8 @@ func TestReportsCoverTheMap(t *testing.T) {
 			if got := c.reports.cover(api.Summary{Held: held}); got != c.covers {
 				t.Errorf("covered: %v", got)
 			}
-			if got := c.reports.Worries(); len(got) != c.worries {
-				t.Errorf("worries %+v", got)
+			if got := c.reports.Worries(); len(got) != c.warnings {
+				t.Errorf("warnings %+v", got)
 			}
 		})
 	}

@@ -192,16 +192,16 @@ func (m Mirror) SynchronyRemark() string {
 }
 
 // synchronyWarnings reports a synchronous directory whose flushes no other site confirms.
-func (d Line) synchronyWarnings() []Warning {
-	remark := d.SynchronyRemark()
-	if remark == "" || d.Synchronous.Starting {
+func (row Line) synchronyWarnings() []Warning {
+	remark := row.SynchronyRemark()
+	if remark == "" || row.Synchronous.Starting {
 		return nil
 	}
 	do := "bring a replica back: it is synchronous again by itself"
-	if d.Synchronous.State == api.Waiting {
-		do = "bring a replica back" + Or + hints.Command("mirror", "set", d.Directory, "--when-away", string(events.AwayDegrade))
+	if row.Synchronous.State == api.Waiting {
+		do = "bring a replica back" + Or + hints.Command("mirror", "set", row.Directory, "--when-away", string(events.AwayDegrade))
 	}
-	return []Warning{d.warning(Broken, do, "%s: %s", d.Synchronous.State, remark)}
+	return []Warning{row.warning(Broken, do, "%s: %s", row.Synchronous.State, remark)}
 }
 
 // withSynchrony appends the synchronous state, if there is one, to the state of a primary.

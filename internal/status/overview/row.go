@@ -61,12 +61,12 @@ func (m Mirror) Pool() string {
 const DefaultRPO = 10 * time.Second
 
 // Worst returns the rank of a directory's worst problem. wrong is false for a healthy directory.
-func (d Line) Worst() (rank Rank, wrong bool) {
+func (row Line) Worst() (rank Rank, wrong bool) {
 	var ranks []Rank
-	for _, w := range d.Worries() {
+	for _, w := range row.Worries() {
 		ranks = append(ranks, w.Rank)
 	}
-	for _, t := range d.sharedCauses() {
+	for _, t := range row.sharedCauses() {
 		ranks = append(ranks, t.rank())
 	}
 	if len(ranks) == 0 {
@@ -76,30 +76,30 @@ func (d Line) Worst() (rank Rank, wrong bool) {
 }
 
 // Healthy reports whether nothing about a directory needs attention.
-func (d Line) Well() bool {
-	_, wrong := d.Worst()
+func (row Line) Well() bool {
+	_, wrong := row.Worst()
 	return !wrong
 }
 
 // Warnings returns the warnings specific to this directory. [SharedWarnings] has the rest.
-func (d Line) Worries() []Warning {
+func (row Line) Worries() []Warning {
 	var found []Warning
-	if w, wrong := d.stateWarning(); wrong {
+	if w, wrong := row.stateWarning(); wrong {
 		found = append(found, w)
 	}
-	found = slices.Concat(found, d.damageWarnings(), d.jobWarnings(), d.synchronyWarnings(), d.clusterWarnings(), d.clientWarnings())
-	for _, c := range d.Nodes {
+	found = slices.Concat(found, row.damageWarnings(), row.jobWarnings(), row.synchronyWarnings(), row.clusterWarnings(), row.clientWarnings())
+	for _, c := range row.Nodes {
 		if c.FullDisk != "" {
-			found = append(found, d.warning(Broken, freeSpaceReplicaHint, "at %s %s", c.Node, c.FullDisk))
+			found = append(found, row.warning(Broken, freeSpaceReplicaHint, "at %s %s", c.Node, c.FullDisk))
 		}
 	}
-	if d.Lag.Seconds > d.LagAllowed() && d.Lag.Unheard == 0 && d.Outage == nil && d.FullDisk == "" && d.Place == 0 && !d.isPaused() {
-		found = append(found, d.warning(Lagging, hints.Command("mirror", "status", d.Directory),
-			"lagging: %s behind its primary (%s)", Seconds(d.Lag.Seconds), Behind(d.Lag)))
+	if row.Lag.Seconds > row.LagAllowed() && row.Lag.Unheard == 0 && row.Outage == nil && row.FullDisk == "" && row.Place == 0 && !row.isPaused() {
+		found = append(found, row.warning(Lagging, hints.Command("mirror", "status", row.Directory),
+			"lagging: %s behind its primary (%s)", Seconds(row.Lag.Seconds), Behind(row.Lag)))
 	}
-	if d.BytesLimit > 0 && d.Bytes > d.BytesLimit/10*9 {
-		found = append(found, d.warning(Lagging, "see which client it waits for: "+hints.Command("journal", "status", d.Directory),
-			"its journal is almost full: %s of %s", Size(d.Bytes), Size(d.BytesLimit)))
+	if row.BytesLimit > 0 && row.Bytes > row.BytesLimit/10*9 {
+		found = append(found, row.warning(Lagging, "see which client it waits for: "+hints.Command("journal", "status", row.Directory),
+			"its journal is almost full: %s of %s", Size(row.Bytes), Size(row.BytesLimit)))
 	}
 	for i, w := range found {
 		found[i] = mergeFileLimit(w)
@@ -108,10 +108,10 @@ func (d Line) Worries() []Warning {
 }
 
 // jobWarnings reports the jobs that an error has paused, at the site where they can be resumed.
-func (d Line) jobWarnings() []Warning {
+func (row Line) jobWarnings() []Warning {
 	var found []Warning
-	for _, j := range d.Jobs {
-		if !j.Troubled() || d.Role != events.Master {
+	for _, j := range row.Jobs {
+		if !j.Troubled() || row.Role != events.Master {
 			continue
 		}
 		rank := Moving
@@ -133,38 +133,38 @@ const (
 )
 
 // stateWarning returns the warning for a directory's state, if there is one.
-func (d Line) stateWarning() (Warning, bool) {
+func (row Line) stateWarning() (Warning, bool) {
 	switch {
-	case d.Outage != nil: // SharedWarnings reports it once for all directories
-	case string(d.State) == string(events.OutcomeNoQuorum) && d.lacksMasters(): // clusterWarnings reports it
-	case d.State == SplitBrain:
-		return d.warning(Grave, d.splitHint(), "split_brain: %s", d.Error), true
-	case d.FullDisk != "" && (d.Role == events.Slave || d.State == Errored):
-		return d.warning(Broken, freeSpaceReplicaHint, "%s", d.FullDisk), true
-	case d.FullDisk != "":
-		return d.warning(Broken, freeSpaceHint, "%s", d.FullDisk), true
-	case d.State == Errored:
-		return d.warning(Grave, cmp.Or(remedy(d.Error), d.retryHint()), "error: %s", d.Error), true
-	case d.State == Disconnected:
-		return d.warning(Broken, cmp.Or(remedy(d.Error), hints.Command("mirror", "resync", d.Directory)), "disconnected: %s", d.Error), true
-	case d.State == Stalled && d.Primary != "":
-		return d.warning(Broken, "look at site "+d.Primary+" and the link to it", "stalled: %s", d.Error), true
-	case d.State == Stalled && d.Ahead != nil: // reported by a follower, which sees only its neighbors
-		return d.warning(Broken, "look at each site up to the primary, and the links between them", "stalled: %s", d.Error), true
-	case d.State == Stalled && strings.HasPrefix(d.Error, "directory "+d.Directory): // a node has it, and cannot open it
-		return d.warning(Broken, cmp.Or(remedy(d.Error), "it is tried again by itself; if it stays, look at what it names and the log of its node"), "stalled: %s", d.Error), true
-	case d.State == Stalled:
-		return d.warning(Broken, cmp.Or(remedy(d.Error), "start a node with its copy"), "stalled: %s", cmp.Or(d.Error, "no node holds it")), true
-	case d.State == Resync && d.Place > 0:
-		return d.warning(Busy, "nothing: it goes on by itself", "resync: %s", d.Description), true
-	case d.State == Resync && d.Error != "":
-		return d.warning(Broken, "look at the link to its primary"+Or+"promote it at the site that has what is wanted", "resync: %s", d.Error), true
-	case d.State == Resync:
-		return d.warning(Busy, "nothing: it goes on by itself", "resync: %s", Copied(d.Progress)), true
-	case d.Error != "":
-		return d.warning(Broken, remedy(d.Error), "%s: %s", d.ShownState(), d.Error), true
-	case d.Mapping != Mapped:
-		return d.warning(Moving, "", "it is not where it should be yet: %s", d.Mapping), true
+	case row.Outage != nil: // SharedWarnings reports it once for all directories
+	case string(row.State) == string(events.OutcomeNoQuorum) && row.lacksMasters(): // clusterWarnings reports it
+	case row.State == SplitBrain:
+		return row.warning(Grave, row.splitHint(), "split_brain: %s", row.Error), true
+	case row.FullDisk != "" && (row.Role == events.Slave || row.State == Errored):
+		return row.warning(Broken, freeSpaceReplicaHint, "%s", row.FullDisk), true
+	case row.FullDisk != "":
+		return row.warning(Broken, freeSpaceHint, "%s", row.FullDisk), true
+	case row.State == Errored:
+		return row.warning(Grave, cmp.Or(remedy(row.Error), row.retryHint()), "error: %s", row.Error), true
+	case row.State == Disconnected:
+		return row.warning(Broken, cmp.Or(remedy(row.Error), hints.Command("mirror", "resync", row.Directory)), "disconnected: %s", row.Error), true
+	case row.State == Stalled && row.Primary != "":
+		return row.warning(Broken, "look at site "+row.Primary+" and the link to it", "stalled: %s", row.Error), true
+	case row.State == Stalled && row.Ahead != nil: // reported by a follower, which sees only its neighbors
+		return row.warning(Broken, "look at each site up to the primary, and the links between them", "stalled: %s", row.Error), true
+	case row.State == Stalled && strings.HasPrefix(row.Error, "directory "+row.Directory): // a node has it, and cannot open it
+		return row.warning(Broken, cmp.Or(remedy(row.Error), "it is tried again by itself; if it stays, look at what it names and the log of its node"), "stalled: %s", row.Error), true
+	case row.State == Stalled:
+		return row.warning(Broken, cmp.Or(remedy(row.Error), "start a node with its copy"), "stalled: %s", cmp.Or(row.Error, "no node holds it")), true
+	case row.State == Resync && row.Place > 0:
+		return row.warning(Busy, "nothing: it goes on by itself", "resync: %s", row.Description), true
+	case row.State == Resync && row.Error != "":
+		return row.warning(Broken, "look at the link to its primary"+Or+"promote it at the site that has what is wanted", "resync: %s", row.Error), true
+	case row.State == Resync:
+		return row.warning(Busy, "nothing: it goes on by itself", "resync: %s", Copied(row.Progress)), true
+	case row.Error != "":
+		return row.warning(Broken, remedy(row.Error), "%s: %s", row.ShownState(), row.Error), true
+	case row.Mapping != Mapped:
+		return row.warning(Moving, "", "it is not where it should be yet: %s", row.Mapping), true
 	}
 	return Warning{}, false
 }
@@ -181,31 +181,31 @@ func remedy(message string) string {
 }
 
 // retryHint describes how an error is retried, and what to check if it persists.
-func (d Line) retryHint() string {
-	switch d.Role {
+func (row Line) retryHint() string {
+	switch row.Role {
 	case events.Slave, events.SoftSlave, events.SoftMaster:
 		return "it is tried again by itself; if it stays, look at what it names and the link"
 	case events.Master:
-		return "it is opened again by itself; if it stays, look at the disk and the log of node " + d.Node
+		return "it is opened again by itself; if it stays, look at the disk and the log of node " + row.Node
 	}
 	return ""
 }
 
 // splitHint returns the commands that resolve a split brain.
-func (d Line) splitHint() string {
-	if d.Split != nil && len(d.Split.Resolve) > 0 {
-		return strings.Join(d.Split.Resolve, Or)
+func (row Line) splitHint() string {
+	if row.Split != nil && len(row.Split.Resolve) > 0 {
+		return strings.Join(row.Split.Resolve, Or)
 	}
-	return "see how: " + hints.Command("mirror", "status", d.Directory)
+	return "see how: " + hints.Command("mirror", "status", row.Directory)
 }
 
-func (d Line) warning(rank Rank, do, format string, args ...any) Warning {
-	return Warning{rank, Attention{d.Directory, fmt.Sprintf(format, args...), do}}
+func (row Line) warning(rank Rank, do, format string, args ...any) Warning {
+	return Warning{rank, Attention{row.Directory, fmt.Sprintf(format, args...), do}}
 }
 
 // LagAllowed returns the acceptable lag in seconds. A configured delay does not count as lag.
-func (d Line) LagAllowed() float64 {
-	return d.Delay + cmp.Or(d.TargetRPO, DefaultRPO.Seconds())
+func (row Line) LagAllowed() float64 {
+	return row.Delay + cmp.Or(row.TargetRPO, DefaultRPO.Seconds())
 }
 
 // sortRows sorts by name.
@@ -214,45 +214,45 @@ func sortRows(rows []Line) {
 }
 
 // damageWarnings reports the quarantined images, unreadable ranges and stray files of a directory's copy.
-func (d Line) damageWarnings() []Warning {
+func (row Line) damageWarnings() []Warning {
 	var found []Warning
-	for _, a := range d.Aside {
+	for _, a := range row.Aside {
 		shows := "it shows what was before that"
 		if a.Absent {
 			shows = "nothing of it is here"
 		}
-		found = append(found, d.warning(Grave, d.quarantineHint(), "image %s was quarantined: it lacks everything from %v on, and %s: %s", a.Image, a.From, shows, a.Cause))
+		found = append(found, row.warning(Grave, row.quarantineHint(), "image %s was quarantined: it lacks everything from %v on, and %s: %s", a.Image, a.From, shows, a.Cause))
 	}
-	if len(d.Unreadable) > 0 {
-		first, more := d.Unreadable[0], ""
-		if n := len(d.Unreadable); n > 1 {
+	if len(row.Unreadable) > 0 {
+		first, more := row.Unreadable[0], ""
+		if n := len(row.Unreadable); n > 1 {
 			more = ", one of " + strconv.Itoa(n) + " places"
 		}
-		found = append(found, d.warning(Grave, d.unreadableHint(first), "image %s cannot be read at %d (%s)%s: %s",
+		found = append(found, row.warning(Grave, row.unreadableHint(first), "image %s cannot be read at %d (%s)%s: %s",
 			first.Image, first.Offset, Size(first.Length), more, first.Cause))
 	}
-	if n := len(d.StrayFiles); n > 0 {
-		found = append(found, d.warning(Undelivered, "put the newer meta.db back if there is one; delete them if all images are as they should be",
-			"its copy at node %s has %d files that its metadata do not know: %s", d.Node, n, d.StrayFiles[0]))
+	if n := len(row.StrayFiles); n > 0 {
+		found = append(found, row.warning(Undelivered, "put the newer meta.db back if there is one; delete them if all images are as they should be",
+			"its copy at node %s has %d files that its metadata do not know: %s", row.Node, n, row.StrayFiles[0]))
 	}
 	return found
 }
 
 // quarantineHint returns the steps that restore a quarantined image.
-func (d Line) quarantineHint() string {
-	if d.Role == events.Slave {
-		return "fix the cause, then: " + hints.Command("mirror", "resync", d.Directory)
+func (row Line) quarantineHint() string {
+	if row.Role == events.Slave {
+		return "fix the cause, then: " + hints.Command("mirror", "resync", row.Directory)
 	}
-	return "fix the cause; demote it here (" + hints.Command("mirror", "demote", d.Directory) + "), promote it at the site of a replica, and rebuild this copy: " +
-		hints.Command("mirror", "resync", d.Directory)
+	return "fix the cause; demote it here (" + hints.Command("mirror", "demote", row.Directory) + "), promote it at the site of a replica, and rebuild this copy: " +
+		hints.Command("mirror", "resync", row.Directory)
 }
 
 // unreadableHint returns the command that repairs an unreadable range.
-func (d Line) unreadableHint(u api.Unreadable) string {
-	if d.Role == events.Slave {
-		return hints.Command("mirror", "verify", "--repair", d.Directory)
+func (row Line) unreadableHint(u api.Unreadable) string {
+	if row.Role == events.Slave {
+		return hints.Command("mirror", "verify", "--repair", row.Directory)
 	}
-	return hints.Command("image", "repair", d.Directory+"/"+u.Image)
+	return hints.Command("image", "repair", row.Directory+"/"+u.Image)
 }
 
 // mergeFileLimit replaces a warning caused by too many open files with one about that limit, which is identical for

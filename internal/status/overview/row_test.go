@@ -126,7 +126,7 @@ func TestAttention(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			got := c.line.Worries()
 			if len(got) != len(c.want) {
-				t.Fatalf("worries %+v, want %+v", got, c.want)
+				t.Fatalf("warnings %+v, want %+v", got, c.want)
 			}
 			for i, w := range got {
 				if (want{w.Rank, w.Message, w.Do}) != c.want[i] || w.What != "vms/a" {

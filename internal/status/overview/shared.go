@@ -28,8 +28,8 @@ type sharedCause struct {
 	of    string // a site, or a pool
 }
 
-func (t sharedCause) rank() Rank {
-	switch t.state {
+func (c sharedCause) rank() Rank {
+	switch c.state {
 	case api.ReplicaUnheard, api.ReplicaDisconnected:
 		return Broken
 	case api.ReplicaSyncing, api.ReplicaAwaited:
@@ -82,31 +82,31 @@ func SharedWorries(rows []Line, pools []api.Pool, contacts api.Contacts, now tim
 	return append(found, PeerWorries(contacts, now)...)
 }
 
-func (t sharedCause) attention(rows []Line, pools []api.Pool, now time.Time) Attention {
-	site, first := siteName(t.of), rows[0]
-	switch t.state {
+func (c sharedCause) attention(rows []Line, pools []api.Pool, now time.Time) Attention {
+	site, first := siteName(c.of), rows[0]
+	switch c.state {
 	case api.ReplicaUnheard:
-		return silence(t.of, rows, pools, now)
+		return silence(c.of, rows, pools, now)
 	case api.ReplicaDisconnected:
 		return Attention{
 			site, "disconnected from " + directories(rows) + ": the journal no longer keeps what its replica needs",
-			"run `mirror resync` at " + site + Or + "give the site up: " + hints.Command("mirror", "peer", "remove", first.Pool(), t.of),
+			"run `mirror resync` at " + site + Or + "give the site up: " + hints.Command("mirror", "peer", "remove", first.Pool(), c.of),
 		}
 	case api.ReplicaSyncing:
 		return Attention{site, "still copying " + directories(rows) + ": it cannot take over yet", "nothing: it goes on by itself"}
 	case api.ReplicaAwaited:
 		return Attention{site, "has not connected yet for " + directories(rows), "wait a few seconds"}
 	case orphaned:
-		return Attention{"pool " + t.of, "no site is primary of " + directories(rows), "run `mirror promote` at the site that is to take writes"}
+		return Attention{"pool " + c.of, "no site is primary of " + directories(rows), "run `mirror promote` at the site that is to take writes"}
 	case api.ReplicaBehind:
-		worst := WorstLag(api.Lag{}, replicasAt(t.of, rows))
+		worst := WorstLag(api.Lag{}, replicasAt(c.of, rows))
 		return Attention{
 			site, fmt.Sprintf("lagging too far on %s: up to %s (%s)", directories(rows), Seconds(worst.Seconds), Behind(worst)),
 			"check the link to " + site + ", and its disk",
 		}
 	default:
 		return Attention{
-			"pool " + t.of, "mirrored, but no replica follows " + directories(rows),
+			"pool " + c.of, "mirrored, but no replica follows " + directories(rows),
 			"run `mirror add` at the site that is to keep the replica, unless it is queued there",
 		}
 	}
