@@ -18,7 +18,7 @@ const (
 	ClientSet        = "client.set"        // ClientSetRequest -> ClientSettings
 	ClientHandOver   = "client.handover"   // ImageRequest -> HandOver
 	ClientClearImage = "client.clearimage" // ImageRequest -> Nothing
-	// ClientConn, followed by one more token, is the subject of the owner's end of a connection.
+	// ClientConn and one more token form the subject of the owner's end of a connection.
 	ClientPipe = "client.pipe."
 )
 
