@@ -8,13 +8,13 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// arrangement is one row of the table by which a directory gets the seats that it is to have.
+// arrangement is one row of the table that brings a directory's seats to the configured set.
 type arrangement struct {
 	name string
-	step func(*clusterView) events.Fact // nil: the row does not hold
+	step func(*clusterView) events.Fact // returns nil if the row does not apply
 }
 
-// arrangements is the third table in the package comment.
+// arrangements returns the third table of the package comment.
 func arrangements() []arrangement {
 	return []arrangement{
 		{"make a master", (*clusterView).makeMaster},
@@ -38,18 +38,18 @@ func (c *clusterView) arrange() Decision {
 	return Decision{Wake: c.wake}
 }
 
-// isSoft reports whether a member is the soft copy that its node is to have.
+// isSoft reports whether a member is the soft copy that is configured for its node.
 func (c *clusterView) isSoft(m *member) bool { return m.role == c.want.softRole(m.node) }
 
-// hard returns the members that count as masters and slaves, of which all conditions hold.
+// regular returns the members that count as masters or slaves and satisfy all conditions.
 func (c *clusterView) hard(conditions ...func(*member) bool) []*member {
 	return those(slices.DeleteFunc(slices.Clone(c.members), c.isSoft), conditions...)
 }
 
-// copies is how many masters and slaves there are to be.
+// copiesWanted returns the wanted number of masters and slaves.
 func (c *clusterView) copies() int { return c.want.Masters + c.want.Slaves }
 
-// crowd is how many of some members, but for its own, share the zone of a node.
+// countInZone counts the given members, other than the node's own, that are in the node's zone.
 func (c *clusterView) crowd(node string, among []*member) int {
 	zone := c.nodes.zone(node)
 	if zone == "" {
@@ -62,7 +62,8 @@ func (c *clusterView) reseat(node string, role events.Role) events.Fact {
 	return c.v.copySeat(node).mapTo(node, role)
 }
 
-// makeMaster lets a sound copy vote where a master is lacking. It waits for one that is in a better zone.
+// makeMaster gives a healthy slave a vote if there are too few masters. If a slave in a better zone is not healthy yet,
+// it waits for that one.
 func (c *clusterView) makeMaster() events.Fact {
 	masters := c.hard((*member).isMaster, (*member).stays)
 	if len(masters) >= c.want.Masters {
@@ -79,7 +80,8 @@ func (c *clusterView) makeMaster() events.Fact {
 	return c.reseat(best.node, events.Master)
 }
 
-// worst returns the copy among some that is missed least; nil if there is none, or the owner is to leave first.
+// leastNeeded returns the copy that is cheapest to lose. It returns nil if there is none, or if the owner is leaving or
+// unhealthy and must be replaced first.
 func (c *clusterView) worst(among []*member) *member {
 	if c.owner.leaving || !c.owner.isSound() {
 		return nil
@@ -94,8 +96,8 @@ func (c *clusterView) worst(among []*member) *member {
 	})
 }
 
-// canSpare reports whether there are enough of some members without one of them. For one that is or may be sound,
-// enough others must be sound. One that is not keeps its place while another is still on its way to take it.
+// canSpare reports whether enough members remain without m. If m is or may be healthy, enough others must be healthy.
+// Otherwise enough others must exist, and a leaving m stays while its replacement is still syncing.
 func canSpare(m *member, among []*member, want int) bool {
 	others := those(among, func(other *member) bool { return other != m })
 	if len(those(others, (*member).isSound)) >= want {
@@ -105,7 +107,7 @@ func canSpare(m *member, among []*member, want int) bool {
 	return len(others) >= want && (m.isBroken() || m.state == api.MemberAbsent) && (m.stays() || len(coming) == 0)
 }
 
-// giveUp takes the seat from a copy that is one too many, or whose node is retired and gone.
+// dropCopy unmaps a surplus copy, or one whose node is retired and gone.
 func (c *clusterView) giveUp() events.Fact {
 	all := c.hard()
 	m := c.worst(all)
@@ -113,7 +115,7 @@ func (c *clusterView) giveUp() events.Fact {
 		return nil
 	}
 	never := c.v.s.Retired[m.node] && m.state == api.MemberGone
-	// A master that cannot vote is not missed as one. One that can is, until enough others do.
+	// A master that can vote stays until enough other masters can.
 	votes := m.isMaster() && !m.isBroken()
 	if !never && (!canSpare(m, all, c.copies()) || votes && !canSpare(m, c.hard((*member).isMaster), c.want.Masters)) {
 		return nil
@@ -124,7 +126,7 @@ func (c *clusterView) giveUp() events.Fact {
 	return &events.CopyUnmapped{Directory: c.v.d.ID, Pool: c.v.d.Name.Pool, Node: m.node, At: c.v.now}
 }
 
-// makeSlave takes the vote from a master that is one too many, and keeps a former soft copy that is needed.
+// makeSlave turns a surplus master into a slave, and likewise a former soft copy that is still needed.
 func (c *clusterView) makeSlave() events.Fact {
 	masters := c.hard((*member).isMaster)
 	if m := c.worst(masters); m != nil && canSpare(m, masters, c.want.Masters) {
@@ -138,7 +140,7 @@ func (c *clusterView) makeSlave() events.Fact {
 	return nil
 }
 
-// spare returns the best node for a copy beside some members; "" if none can have one.
+// bestFreeNode returns the best node for a copy in addition to the given members, or "" if no node can take one.
 func (c *clusterView) spare(beside []*member) (best string) {
 	original := c.v.placer.originalNode()
 	order := func(a, b string) int {
@@ -152,14 +154,14 @@ func (c *clusterView) spare(beside []*member) (best string) {
 	return best
 }
 
-// seatSlave gives a node a copy, as a slave: it has no vote before it is sound.
+// addSlave maps a new copy to a node. The copy starts as a slave because it must not vote before it is healthy.
 func (c *clusterView) seatSlave(node, replaces string) events.Fact {
 	f := c.v.copySeat(node).mapping(node, events.Slave)
 	f.Replaces = replaces
 	return (*events.CopyMapped)(f)
 }
 
-// add seats a copy where too few stay, if there is a sound one to fill it from.
+// addCopy maps a new copy if too few will remain and the owner, which fills it, is healthy.
 func (c *clusterView) add() events.Fact {
 	staying := c.hard((*member).stays)
 	if len(staying) >= c.copies() || !c.owner.isSound() {
@@ -186,7 +188,8 @@ func (c *clusterView) addSoft() events.Fact {
 	return nil
 }
 
-// move begins to replace a copy that is better off at another node, while all is well. An owner is not moved.
+// moveCopy starts to replace a copy if another node has a better zone or less load. It acts only while all copies are
+// healthy, and never moves the owner.
 func (c *clusterView) move() events.Fact {
 	all := c.hard()
 	if len(all) != c.copies() || len(c.hard((*member).isSound, (*member).stays)) != len(all) {
@@ -202,7 +205,7 @@ func (c *clusterView) move() events.Fact {
 		if m.isOwner() || to == "" || to == c.v.placer.originalNode() {
 			continue
 		}
-		// A surplus of one is none: the move would only turn it round.
+		// A difference of one seat does not count: the move would only reverse it.
 		better := cmp.Or(cmp.Compare(c.crowd(to, others), c.crowd(m.node, others)), cmp.Compare(c.nodes.load(to)+1, c.nodes.load(m.node))) < 0
 		if better && (m.seat.At > c.v.now+throttle || c.isPast(m.seat.At+throttle)) {
 			return c.seatSlave(to, m.node)
@@ -211,8 +214,8 @@ func (c *clusterView) move() events.Fact {
 	return nil
 }
 
-// isLeftOver reports whether a node that has no seat any more has files that nobody needs: the directory has all
-// its copies elsewhere.
+// hasObsoleteFiles reports whether a node without a seat still has files, although the directory has all its copies
+// elsewhere.
 func (v copySeat) isLeftOver() bool {
 	c := v.cluster
 	return c != nil && v.Vacated && v.Epoch > 0 && v.Node != v.owner.Node && !v.owner.occupies(v.Node) &&

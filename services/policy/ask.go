@@ -20,10 +20,10 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// askAge is how often a holder is asked whose answer is about to change.
+// PollInterval is how often a host is polled while its status is expected to change.
 const askAge = 10 * time.Millisecond
 
-// asker asks the peers of a pool about their directories. It changes nothing, here or there.
+// Client queries peers and hosts about their directories. It changes nothing at either site.
 type asker struct {
 	ledger *ledger
 	bus    *bus.Bus
@@ -31,14 +31,14 @@ type asker struct {
 	self   string // the UUID of this site
 }
 
-// askable returns the peers of a pool that have an address, by name.
+// addressablePeers returns the peers of a pool that have an address, sorted by name.
 func (a *asker) askable(pool string) []events.PeerAdded {
 	peers := slices.DeleteFunc(a.ledger.peersOf(pool), func(peer events.PeerAdded) bool { return peer.URL == "" })
 	slices.SortFunc(peers, func(a, b events.PeerAdded) int { return strings.Compare(a.Site, b.Site) })
 	return peers
 }
 
-// connect connects to a peer for a few questions.
+// connect opens a short-lived connection to a peer.
 func (a *asker) connect(peer events.PeerAdded, name string) (*nats.Conn, error) {
 	url, options, err := a.dialer.Route(peer)
 	if err != nil {
@@ -52,12 +52,12 @@ func (a *asker) connect(peer events.PeerAdded, name string) (*nats.Conn, error) 
 	return nc, nil
 }
 
-// askPeers asks the peers of a pool that have an address, all at a time. patience is how
-// long a copy that nobody holds, or that is not open, is waited for.
+// PeerCopies queries all addressable peers concurrently for their copies of a directory. openTimeout is how long to
+// wait for a copy that has no host or is not open.
 func (a *asker) askPeers(ctx context.Context, id events.DirectoryID, name events.DirectoryName, patience time.Duration) []api.PeerCopy {
 	peers := a.askable(name.Pool)
 	copies := make([]api.PeerCopy, len(peers))
-	here, _ := a.askHolder(ctx, a.bus.Conn(), id, 0) // else every copy counts as one of the directory
+	here, _ := a.askHolder(ctx, a.bus.Conn(), id, 0) // without a history, every copy of this name counts
 	ctx, cancel := context.WithTimeout(ctx, a.ledger.timeouts.Request)
 	defer cancel()
 	var asking sync.WaitGroup
@@ -70,7 +70,7 @@ func (a *asker) askPeers(ctx context.Context, id events.DirectoryID, name events
 	return copies
 }
 
-// copyAt asks a peer what it has of a directory with a history; an empty one is any.
+// copyAt queries a peer for its copy of the directory with the given history. An empty history matches any.
 func (a *asker) copyAt(ctx context.Context, peer events.PeerAdded, name events.DirectoryName, history string, patience time.Duration) api.PeerCopy {
 	c := api.PeerCopy{Site: peer.Site, URL: redact.URL(peer.URL), RemotePool: peer.RemotePool}
 	err := func() error {
@@ -107,9 +107,8 @@ func (a *asker) copyAt(ctx context.Context, peer events.PeerAdded, name events.D
 	return c
 }
 
-// askHolder asks whoever holds a directory, here or at another site, how far it has come.
-// One whose copy is not open does not know: it may just be opening it, or handing it over, so
-// it is asked again for as long as patience lasts.
+// HostStatus requests the status of a directory from its host, at this site or another. A host whose copy is not open
+// has no position. It may be opening the copy or handing it over, so the request is repeated for openTimeout.
 func (a *asker) askHolder(ctx context.Context, nc *nats.Conn, id events.DirectoryID, patience time.Duration) (api.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.ledger.timeouts.Request)
 	defer cancel()
@@ -125,8 +124,8 @@ func (a *asker) askHolder(ctx context.Context, nc *nats.Conn, id events.Director
 		case err == nil:
 			err = fault.New(fault.NotReady, "the copy is not open (%s): %s", status.State, cmp.Or(status.Error, "try again"))
 		case ctx.Err() != nil && before != nil:
-			return status, before // it says more
-		case !rpc.Nobody(err) && fault.CodeOf(err) != fault.NotReady: // else it ends or begins
+			return status, before // more informative than the timeout
+		case !rpc.Nobody(err) && fault.CodeOf(err) != fault.NotReady: // otherwise the host is starting or stopping
 			return status, err
 		}
 		if time.Now().After(deadline) {
@@ -141,8 +140,8 @@ func (a *asker) askHolder(ctx context.Context, nc *nats.Conn, id events.Director
 	}
 }
 
-// meant returns the history of the directory that is meant by a name; see which. Where there is one peer
-// alone, nobody is asked in vain.
+// ResolveHistory returns the history of the directory that a name refers to; see [state.ChooseHistory]. With a single
+// peer the name is unambiguous, so it sends no request.
 func (a *asker) meant(ctx context.Context, name events.DirectoryName, from string) (history string, err error) {
 	peers := a.askable(name.Pool)
 	if from == "" && len(peers) < 2 {
@@ -151,7 +150,7 @@ func (a *asker) meant(ctx context.Context, name events.DirectoryName, from strin
 	return which(name, from, a.namesakes(ctx, name, peers))
 }
 
-// namesakes asks peers, all at a time, which directory of a name they have.
+// namesakes queries peers concurrently for the history of their directory with the given name.
 func (a *asker) namesakes(ctx context.Context, name events.DirectoryName, peers []events.PeerAdded) []namesake {
 	found := make([]namesake, len(peers))
 	ctx, cancel := context.WithTimeout(ctx, a.ledger.timeouts.Request)
@@ -180,7 +179,7 @@ func (a *asker) identify(ctx context.Context, peer events.PeerAdded, name events
 	return a.historyAt(ctx, nc, peer, d.ID)
 }
 
-// historyAt asks which directory one at a peer is.
+// historyAt returns the history of a directory at a peer.
 func (a *asker) historyAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, id events.DirectoryID) (history string, err error) {
 	history, err = host.Holding{Conn: nc, Directory: id, Peer: peer, Self: a.self}.Identity(ctx)
 	if err == nil && history == "" {

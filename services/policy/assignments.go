@@ -5,61 +5,58 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Assignments is what NOTIFICATIONS says about one directory.
+// Assignments is the state of one directory as folded from NOTIFICATIONS.
 type Assignments struct {
-	// Tag is the highest that a master has acknowledged with.
+	// Tag is the highest tag in any acknowledgement of a master.
 	Tag events.Tag
-	// Owner is about the owner's seat, and Others about those of copies, by node. What follows is said
-	// by the owner's seat alone, but for Copies.
+	// Owner describes the owner's seat, and Others the seats of copies, by node. Except for Copies, the fields below
+	// depend only on the owner's seat.
 	Owner  Occupancy
 	Others map[string]*Occupancy
-	// Owned is set while the site owns the directory: from the first acquire as master
-	// to a release that demoted, or an acquire as slave.
+	// Owned is set while the site owns the directory: from the first acquire as master until a demoting release or an
+	// acquire as slave.
 	Owned bool
-	// Held is set once any acquire succeeded: there is a copy. Copies are the nodes that have
-	// acquired the directory and did not delete their copy since, ranked by the epoch in which they
-	// did so last as the owner; see [copyRank].
+	// EverAcquired is set once an acquire has succeeded, so that a copy exists. Copies maps the nodes that have acquired
+	// the directory, and not deleted their copy since, to a rank; see [copyRank].
 	Held   bool
 	Copies map[string]uint64
-	// Removed is set once a release that removes the copy, and the journal with it, succeeded.
+	// Removed is set once a release has deleted the owner's copy and the journal.
 	Removed bool
-	// Kept is the newest refusal to delete an old copy. It says nothing about who holds the
-	// directory, and is no Failure.
+	// DiscardFailure is the latest refusal to delete an old copy. It does not count as a failure of the seat.
 	Kept *Failure
 }
 
-// copyRank stands in Copies for a node that never was the owner. Its copy may be in its first sync, so
-// it counts as older than any that an owner left: that one's rank is this plus its epoch.
+// copyRank is the rank in Copies of a node that has never been the owner. Its copy may be in its first sync, so it
+// ranks below any former owner's copy, whose rank is copyRank plus the epoch of its last acquire.
 const copyRank = 1
 
-// Occupancy is what NOTIFICATIONS says about one seat. The zero value is that of a seat that nobody was
-// asked about.
+// Occupancy is the state of one seat as folded from NOTIFICATIONS. The zero value is a seat without any requests.
 type Occupancy struct {
-	// Holders are those that may hold the seat: they were asked to acquire it, and
-	// neither refused nor let go of it quiesced. One whose incarnation is gone counts
-	// for nothing; it stays here because an incarnation that was only silent returns.
+	// Hosts are the incarnations that may have the seat's copy open: they received an acquire, and have neither refused it
+	// nor released the seat quiesced. An incarnation that is gone stays listed, because it may only have been silent and
+	// may return.
 	Holders map[Occupant]Holder
 	Pending map[string]Request // not acknowledged, by operation
-	// Failure is the newest failed operation; nil once one succeeded.
+	// Failure is the latest failed operation, or nil if an operation has succeeded since.
 	Failure *Failure
-	// Retrying is the owner whose acquire failed, until it gets another request. It may go on trying to open the
-	// directory, so that an operator can reset the journal there.
+	// Retrying is the owner whose acquire failed, until it gets another request. It may keep trying to open the directory,
+	// so that an operator can reset the journal there.
 	Retrying events.Assignment
 }
 
 // Occupant is one incarnation of a service of a node.
 type Occupant struct{ Node, Service, Incarnation string }
 
-// Holder is who may hold a seat.
+// Host is an incarnation that may have a seat's copy open.
 type Holder struct {
 	Assignment events.Assignment
-	// Acquired is set when it said that it holds the directory; Doubtful when it was
-	// asked to let go since, whatever came of that.
+	// Acquired is set once the host has acknowledged the acquire. ReleaseRequested is set if a release was requested
+	// since, whatever its result.
 	Acquired, Doubtful bool
-	// Replaced is set when another was asked to acquire the seat since: what it
-	// said before says nothing about what it holds now.
+	// Replaced is set if another incarnation has received an acquire for the seat since. This host's earlier
+	// acknowledgement then proves nothing.
 	Replaced bool
-	// Resync is the number of the resync that it was asked for as it was asked to acquire.
+	// Resync is the resync number that the acquire carried.
 	Resync uint64
 }
 
@@ -67,9 +64,9 @@ type Holder struct {
 type Request struct {
 	Assignment              events.Assignment
 	Release, Demote, Remove bool
-	Discard                 bool   // a release of who does not hold it: only the old copy there is deleted
+	Discard                 bool   // the release goes to a node without the seat, and only deletes its old copy
 	Promote                 bool   // of an acquire
-	Resync                  uint64 // of an acquire: the number of the resync that it asks for
+	Resync                  uint64 // of an acquire: the number of the requested resync
 	At                      events.Instant
 }
 
@@ -79,12 +76,12 @@ type Failure struct {
 	Code    fault.Code
 	Message string
 	At      events.Instant
-	Count   int // failures in a row of the same request to the same instance
+	Count   int // consecutive failures of the same request at the same instance
 }
 
 func occupantOf(a events.Assignment) Occupant { return Occupant{a.Node, a.Service(), a.Incarnation} }
 
-// occupancy returns that of the seat which an assignment is for.
+// occupancy returns the occupancy of an assignment's seat, and creates it if necessary.
 func (a *Assignments) occupancy(of events.Assignment) *Occupancy {
 	if !of.Copy {
 		return &a.Owner
@@ -122,11 +119,11 @@ func (o *Occupancy) requested(r Request) {
 	}
 }
 
-// incarnationsMax is how many incarnations of one service of a node are remembered as holders.
+// incarnationsMax is how many incarnations of one instance are remembered as hosts.
 const incarnationsMax = 16
 
-// forgetOldest forgets the oldest incarnation of a service of a node where there are too many:
-// each start leaves one. Whoever is fenced for a later one is fenced for it too.
+// forgetOldest drops the oldest incarnation of an instance if there are too many, since each restart leaves one. This
+// is safe because the fence of a later incarnation also covers it.
 func (o *Occupancy) forgetOldest(of Occupant) {
 	count, oldest := 0, of
 	for who, h := range o.Holders {
@@ -143,8 +140,8 @@ func (o *Occupancy) forgetOldest(of Occupant) {
 	}
 }
 
-// take returns the request that an acknowledgement answers. One that does not repeat an
-// open request exactly changes nothing.
+// takeRequest removes and returns the pending request that an acknowledgement answers. An acknowledgement that does not
+// repeat a pending request exactly changes nothing.
 func (a *Assignments) take(ack events.Assignment, release bool, mark events.Mark) (Request, bool) {
 	o := a.occupancy(ack)
 	r, ok := o.Pending[ack.Operation]
@@ -167,8 +164,8 @@ func (a *Assignments) acquired(f *events.AcquireAcknowledged) {
 	current := o.Holders[who].Assignment == f.Assignment
 	if f.Code != "" {
 		o.fail(r, fault.Code(f.Code), f.Message, f.At)
-		// Fenced is what the notifier answers in the place of an instance that is gone:
-		// it may have acquired the directory, and may yet come back.
+		// The notifier answers Fenced on behalf of an instance that is gone. That instance may have acquired the directory,
+		// and may return.
 		if current && f.Code != string(fault.Fenced) {
 			delete(o.Holders, who)
 			if f.Role == events.Master && !f.Copy && !r.Promote {
@@ -205,11 +202,11 @@ func (a *Assignments) released(f *events.ReleaseAcknowledged) {
 		a.Kept = &Failure{Request: r, Code: code, Message: message, At: f.At, Count: 1}
 		return
 	case code == fault.NotFound:
-		// Nothing was held. That is no demotion: it is tried again after an acquire.
+		// The directory was not open. This is not a demotion, which is retried after an acquire.
 		delete(o.Holders, occupantOf(f.Assignment))
 		a.removed(r)
 		return
-	case !held && !r.Demote && !r.Remove: // a failed owner has stopped: its errors are not the directory's any more
+	case !held && !r.Demote && !r.Remove: // a failed owner has stopped: its errors no longer concern the directory
 		return
 	case code == "" && !f.Quiesced:
 		code, message = fault.Timeout, "the directory was let go, but is still in motion"
@@ -224,7 +221,7 @@ func (a *Assignments) released(f *events.ReleaseAcknowledged) {
 	a.removed(r)
 }
 
-// removed notes that a release deleted the copy, if it was to.
+// recordRemoval records that a release has deleted the copy, if the request included that.
 func (a *Assignments) removed(r Request) {
 	if r.Remove {
 		a.Removed = a.Removed || !r.Assignment.Copy
@@ -240,7 +237,7 @@ func (o *Occupancy) fail(r Request, code fault.Code, message string, at events.I
 	o.Failure = &Failure{r, code, message, at, count}
 }
 
-// sameTask reports whether two requests ask the same of the same instance.
+// sameTask reports whether two requests differ only in operation ID and time.
 func sameTask(a, b Request) bool {
 	a.Assignment.Operation, b.Assignment.Operation, a.At, b.At = "", "", 0, 0
 	return a == b

@@ -6,14 +6,13 @@ import (
 	"tidemark/events"
 )
 
-// Facts carry the time of the wall clock, for people. It may be set while this process runs, and
-// differ from node to node: so what must end after a while is not left to it.
+// Now returns the wall-clock time that facts carry for human readers. The clock may be stepped and may differ between
+// nodes, so expiry must not depend on it alone.
 
 func now() events.Instant { return events.InstantOf(time.Now()) }
 
-// endProposal has a proposal end by itself that is heard as it is made. Whoever proposed may have
-// died; how old one is that was found in the log at the start only its time can tell. It is called
-// under the lock.
+// ExpireProposal starts a timer that ends a proposal which has just been made, because its proposer may die. A proposal
+// found in the log at startup has no timer and expires by its timestamp. The caller must hold the lock.
 func (l *ledger) endProposal(seq uint64, f *events.PromotionProposed) {
 	d := l.state.Directories[f.Directory]
 	if d == nil || d.Proposal.Sequence != seq {

@@ -7,7 +7,7 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// sourceOf returns what a clone of a moment begins with, if it can be built now.
+// CloneSource returns the source of a point-in-time clone, or an error if the clone cannot be built now.
 func (s *State) sourceOf(id events.DirectoryID, at api.Reached) (*events.Source, error) {
 	v := newView(s, id, 0, "")
 	if v == nil || v.d.Removing {
@@ -25,7 +25,7 @@ func (s *State) sourceOf(id events.DirectoryID, at api.Reached) (*events.Source,
 	return source, nil
 }
 
-// builder returns the only node that can build a clone; "" while that cannot hold it.
+// cloneBuilder returns the only node that can build a clone, or "" while it runs no journal service.
 func (s *State) builder(source *events.Source) string {
 	if _, lives := s.Instances[Key{source.Node, events.ServiceJournal}]; lives {
 		return source.Node
@@ -37,7 +37,7 @@ func noBuilder(source *events.Source) string {
 	return "a clone shares the files of " + source.Name + " at node " + source.Node + ", where no journal service runs: start one there"
 }
 
-// unbuilt reports whether a directory is a clone that no node has said it opened.
+// isUnbuiltClone reports whether a directory is a clone that no node has acquired yet.
 func (s *State) unbuilt(d *Directory) bool {
 	a := s.Assignments[d.ID]
 	return d.ClonedFrom != nil && (a == nil || !a.Held)
@@ -46,7 +46,7 @@ func (s *State) unbuilt(d *Directory) bool {
 // isDrill reports whether a directory is the clone of a replica.
 func (d *Directory) isDrill() bool { return d.ClonedFrom != nil && d.ClonedFrom.Drill }
 
-// dispensable returns an error while a clone is still to be built from a directory.
+// CheckNoPendingClones returns an error while a clone has yet to be built from the directory.
 func (s *State) dispensable(source *Directory) error {
 	for _, d := range s.Directories {
 		if s.unbuilt(d) && !d.Removing && d.ClonedFrom.Directory == source.ID {

@@ -9,8 +9,8 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// directoryClone creates a directory that begins as a moment of another one. It does not wait long: the
-// journal service builds it when it is asked to acquire it.
+// directoryClone creates a directory from a point in time of another one. It does not wait for the build, which the
+// journal service does when it acquires the clone.
 func (c *directoryCommands) directoryClone(ctx context.Context, r api.Clone) (api.Directory, error) {
 	if r.Source == "" || r.At.Position == 0 {
 		return api.Directory{}, fault.New(fault.Usage, "a clone needs a source and a position")
@@ -18,8 +18,8 @@ func (c *directoryCommands) directoryClone(ctx context.Context, r api.Clone) (ap
 	return c.create(ctx, r.DirectoryName, func(state *State) (*events.Source, error) { return state.sourceOf(r.Source, r.At) })
 }
 
-// disposable reports whether a clone goes with all that it holds. Its holder is asked even if it is not known to be
-// built: it takes writes before the log says so.
+// isDisposableClone reports whether a directory is a clone that may be removed with its images. It queries the host
+// even if the clone is not known to be built, because the host accepts writes before its acknowledgement is in the log.
 func (c *directoryCommands) disposable(ctx context.Context, d Directory, held, force bool) (bool, error) {
 	agreed := force || d.isDrill()
 	switch {

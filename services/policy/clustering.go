@@ -15,7 +15,6 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// clusterCommands says which copies directories are to have, tells how those are, and retires nodes.
 type clusterCommands struct {
 	ledger *ledger
 	bus    *bus.Bus
@@ -71,7 +70,7 @@ func (c *clusterCommands) knowNodes(ctx context.Context) error {
 	return c.ledger.catchUp(ctx, c.ledger.timeouts.Quorum, events.StreamInstances)
 }
 
-// status asks each holder where it stands.
+// clusterStatus describes a directory's copies, with the current status from each host.
 func (c *clusterCommands) status(ctx context.Context, r events.DirectoryName) (api.Cluster, error) {
 	name, err := checkName(r)
 	if err != nil {
@@ -119,7 +118,8 @@ func (c *clusterCommands) status(ctx context.Context, r events.DirectoryName) (a
 	return *out, nil
 }
 
-// heard returns a member as its holder's answer shows it. Without the log nobody says that a node is gone.
+// withHostStatus updates a member from its host's reply. While the log is silent no node is recorded as gone, so a
+// missing reply counts as gone.
 func heard(m api.Member, owner bool, status api.Status, err error, logSilent bool) api.Member {
 	switch {
 	case err != nil && logSilent:
@@ -138,7 +138,7 @@ func heard(m api.Member, owner bool, status api.Status, err error, logSilent boo
 	return m
 }
 
-// hasDelivered says why a node that was a soft master is still needed.
+// checkNodeDelivered returns an error if a node may have undelivered writes from its time as a soft master.
 func (c *clusterCommands) hasDelivered(ctx context.Context, node string) error {
 	logs := look(c.ledger, func(state *State) []softLog { return roster{state}.softLogsAt(node) })
 	for _, l := range askSoftLogs(ctx, c.bus.Conn(), logs, c.ledger.timeouts.ClusterStatus) {
@@ -150,7 +150,7 @@ func (c *clusterCommands) hasDelivered(ctx context.Context, node string) error {
 	return nil
 }
 
-// retire records that a node leaves, and says what it still holds.
+// nodeRetire records that a node leaves the site, and reports the directories that it still has.
 func (c *clusterCommands) retire(ctx context.Context, r api.Retirement) (api.Retiring, error) {
 	if err := events.CheckName(r.Node); err != nil {
 		return api.Retiring{}, fault.New(fault.Usage, "node: %w", err)

@@ -13,9 +13,7 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// What an operator may ask of copies and nodes.
-
-// with returns the cluster after a change.
+// With returns the configuration with the requested changes.
 func (c Cluster) with(r api.ClusterSettings) Cluster {
 	c = c.orSingle()
 	take(&c.Masters, r.Masters)
@@ -31,7 +29,8 @@ func (c Cluster) configured(d *Directory, at events.Instant) events.Fact {
 	}
 }
 
-// warnings says what an operator may not expect of it, where the log is kept by so many servers.
+// Warnings lists properties of the configuration that may surprise an operator. replicas is the number of servers that
+// store the log.
 func (c Cluster) warnings(replicas int) (all []string) {
 	if c.Masters == 2 {
 		all = append(all, "with 2 masters both must vote: the death of either stops writes; 3 masters survive one")
@@ -42,7 +41,7 @@ func (c Cluster) warnings(replicas int) (all []string) {
 	return all
 }
 
-// allows says why the site cannot give a directory the copies.
+// CheckCluster returns an error if the site cannot provide the configured copies.
 func (r roster) allows(c Cluster) error {
 	nodes := r.staying()
 	switch {
@@ -58,17 +57,17 @@ func (r roster) allows(c Cluster) error {
 		return fault.New(fault.Usage, "node %s cannot have both the soft master and the soft slave: drop one, with --soft-slave '' or --soft-master ''", c.SoftMaster)
 	case c.nodes() == 1:
 		return nil
-	case max(c.Masters, c.Slaves, c.nodes()) > len(nodes): // each by itself too: the sum can overflow
+	case max(c.Masters, c.Slaves, c.nodes()) > len(nodes): // also check each count, because the sum can overflow
 		return fault.New(fault.Usage, "%s need a node each, and the site has %d (%s): ask for fewer, or add nodes", c, len(nodes), strings.Join(nodes, ", "))
 	}
-	// An older policy would take its seat away again, and an older replayer refuse it.
+	// An older policy would unmap the soft master again, and an older replayer would refuse it.
 	if node := r.outdated(func(t events.Traits) bool { return t.Soft }); node != "" && c.SoftMaster != "" {
 		return fault.New(fault.NotReady, "node %s runs a version that knows no soft master: upgrade all nodes first", node)
 	}
 	return r.understandSeats()
 }
 
-// String is for people.
+// String describes the configuration for messages.
 func (c Cluster) String() string {
 	parts := []string{plural(c.Masters, "master", "masters")}
 	if c.Slaves > 0 {
@@ -92,19 +91,19 @@ func (r roster) understandSeats() error {
 	return nil
 }
 
-// clusterOf is the view of any directory as a set of copies.
+// clusterOf returns the cluster view of any directory, even one without a configured cluster.
 func clusterOf(s *State, id events.DirectoryID, at events.Instant) *clusterView {
 	return newClusterView(newView(s, id, at, ""))
 }
 
-// byName returns the directories that stay.
+// activeDirectories returns the directories that are not being removed, sorted by name.
 func (r roster) byName() []*Directory {
 	all := slices.DeleteFunc(slices.Collect(maps.Values(r.s.Directories)), func(d *Directory) bool { return d.Removing })
 	slices.SortFunc(all, func(a, b *Directory) int { return strings.Compare(a.Name.String(), b.Name.String()) })
 	return all
 }
 
-// canLose says why a node is not to be retired without force.
+// CheckRetirable returns an error if retiring a node requires force.
 func (r roster) canLose(node string, at events.Instant) error {
 	left := len(slices.DeleteFunc(r.staying(), func(other string) bool { return other == node }))
 	for _, d := range r.byName() {
@@ -126,7 +125,8 @@ func (r roster) canLose(node string, at events.Instant) error {
 	return nil
 }
 
-// retiring says what a retired node still holds. With force, what is at a node that is gone is not waited for.
+// RetirementStatus reports the directories that a retired node still has. With force, it reports none for a node that
+// is gone.
 func (r roster) retiring(asked api.Retirement, at events.Instant) api.Retiring {
 	out := api.Retiring{Node: asked.Node}
 	if asked.Force && !r.lives(asked.Node) {
@@ -140,7 +140,7 @@ func (r roster) retiring(asked api.Retirement, at events.Instant) api.Retiring {
 		}
 		why := c.whyNeeded(asked.Node)
 		if why != "" && asked.Force && len(r.staying()) == 0 {
-			continue // there is nowhere to go
+			continue // no node is left to move to
 		}
 		if out.Directories++; out.Waiting == "" && why != "" && !left {
 			out.Waiting = fmt.Sprintf("%s: %s", d.Name, why)
@@ -149,7 +149,7 @@ func (r roster) retiring(asked api.Retirement, at events.Instant) api.Retiring {
 	return out
 }
 
-// whyNeeded says what the copy at a retired node waits for; "" if only for its turn.
+// whyNeeded returns what blocks the removal of a retired node's copy, or "" if it is only queued.
 func (c *clusterView) whyNeeded(node string) string {
 	others := those(c.members, func(m *member) bool { return m.node != node })
 	if c.owner != nil && !c.owner.isSound() && c.owner.state != api.MemberPending {

@@ -8,7 +8,7 @@ import (
 	"tidemark/events"
 )
 
-// Cluster is which copies a directory is to have; zero: nobody has said, and it has only its owner.
+// Cluster is the configured set of copies of a directory. The zero value means unconfigured: there is only the owner.
 type Cluster struct {
 	Masters, Slaves       int
 	SoftSlave, SoftMaster string
@@ -16,23 +16,23 @@ type Cluster struct {
 
 func (c Cluster) isSet() bool { return c.Masters > 0 }
 
-// orSingle returns what is in force.
+// OrSingle returns the effective configuration, which has at least one master.
 func (c Cluster) orSingle() Cluster {
 	c.Masters = max(c.Masters, 1)
 	return c
 }
 
-// nodes is how many it takes.
+// nodes returns the number of nodes that the configuration needs.
 func (c Cluster) nodes() int {
 	return c.Masters + c.Slaves + len(c.softNodes())
 }
 
-// softNodes returns the nodes that are to have a soft copy.
+// softNodes returns the nodes that are configured to have a soft copy.
 func (c Cluster) softNodes() []string {
 	return slices.DeleteFunc([]string{c.SoftMaster, c.SoftSlave}, func(node string) bool { return node == "" })
 }
 
-// softRole returns the role of the soft copy that a node is to have; "": none.
+// softRole returns the soft role that is configured for a node, or "".
 func (c Cluster) softRole(node string) events.Role {
 	switch node {
 	case "":
@@ -44,22 +44,22 @@ func (c Cluster) softRole(node string) events.Role {
 	return ""
 }
 
-// spoken is a role for people.
+// roleText formats a role for messages.
 func spoken(role events.Role) string { return strings.ReplaceAll(string(role), "_", " ") }
 
-// Verdict is what the masters of a directory amount to; see [events.QuorumChanged].
+// QuorumResult is the outcome of the quorum rule for a directory's masters; see [events.QuorumChanged].
 type Verdict struct {
 	Outcome events.Outcome
 	Reason  string
 }
 
-// Rescue is what a rescue of the site means for a directory; see [events.DirectoryRescued].
+// Rescue is the effect of a site rescue on a directory; see [events.DirectoryRescued].
 type Rescue struct {
 	Above events.Tag
 	Reset bool
 }
 
-// Report is what a node said last of its copy; see [events.CopyReported].
+// Report is a node's latest report on the condition of its copy; see [events.CopyReported].
 type Report struct {
 	Condition events.Condition
 	Error     string
@@ -67,7 +67,7 @@ type Report struct {
 	Epoch     uint64
 }
 
-// evolveCluster adds a fact about copies, or about the nodes that may have them.
+// evolveCluster applies a fact about copies or their nodes.
 func evolveCluster(s *State, fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.ClusterConfigured:
@@ -103,10 +103,9 @@ func keep[T any](all map[events.DirectoryID]map[string]T, id events.DirectoryID,
 
 func holdingServices() []string { return []string{events.ServiceJournal, events.ServiceReplayer} }
 
-// roster is what is known of the site's nodes.
 type roster struct{ s *State }
 
-// staying returns the nodes that were ever heard and are not retired, whether they live or not, by name.
+// ActiveNodes returns the sorted names of all nodes, alive or not, that have ever joined and are not retired.
 func (r roster) staying() []string {
 	nodes := map[string]bool{}
 	for k := range r.s.Traits {
@@ -126,12 +125,12 @@ func (r roster) lives(node string) bool {
 	return r.runs(node, events.ServiceJournal) || r.runs(node, events.ServiceReplayer)
 }
 
-// takesCopies reports whether a node can be given a copy now.
+// acceptsCopies reports whether a copy can be mapped to a node now.
 func (r roster) takesCopies(node string) bool {
 	return r.runs(node, events.ServiceReplayer) && r.s.Traits[Key{node, events.ServiceReplayer}].Seats && !r.s.Retired[node]
 }
 
-// outdated returns the first live node whose version lacks a trait; "" if there is none.
+// nodeLacking returns the first live node whose version lacks a trait, or "".
 func (r roster) outdated(has func(events.Traits) bool) (node string) {
 	for k := range r.s.Instances {
 		if !has(r.s.Traits[k]) && (node == "" || k.Node < node) {
@@ -148,10 +147,10 @@ func (r roster) zone(node string) string {
 	return r.s.Traits[Key{node, events.ServiceJournal}].Zone
 }
 
-// load is how many seats a node has, and keeps.
+// seatCount returns the number of a node's seats that are not being replaced.
 func (r roster) load(node string) int {
 	return r.s.Spreads[events.ServiceJournal].share(node).Directories + r.s.Spreads[events.ServiceReplayer].share(node).Directories - r.s.Replaced[node]
 }
 
-// client is a node's name among the clients of a journal.
+// clientName returns a node's name as a client of a journal.
 func (r roster) client(node string) string { return r.s.Site.Name + "." + node }

@@ -10,9 +10,8 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// propose makes it known that the site is about to own a directory, and returns the
-// sequence of that. Of two sites that do so at a time, each finds the proposal of the
-// other when it asks for consent, or one of them was answered before the other proposed.
+// propose records that the site intends to own a directory, and returns the sequence of that fact. If two sites propose
+// concurrently, at least one sees the other's proposal when it requests consent.
 func (c *roleCommands) propose(ctx context.Context, name events.DirectoryName) (id events.DirectoryID, seq uint64, err error) {
 	seq, err = c.ledger.change(ctx, "promote "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
 		d, err := state.findStaying(name)
@@ -32,7 +31,7 @@ func (c *roleCommands) propose(ctx context.Context, name events.DirectoryName) (
 	return id, seq, err
 }
 
-// withdraw ends a proposal, so that another site need not wait for its end.
+// withdraw ends a proposal, so that another site need not wait for it to expire.
 func (c *roleCommands) withdraw(ctx context.Context, id events.DirectoryID, seq uint64) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.ledger.timeouts.Request)
 	defer cancel()
@@ -48,9 +47,9 @@ func (c *roleCommands) withdraw(ctx context.Context, id events.DirectoryID, seq 
 	}
 }
 
-// consent returns nil if no other site of the pool is primary of a directory, or about to
-// be, and all that another one has of it is here. A site that cannot be asked may be
-// primary: only an operator can know better. Nothing is held while the sites are asked.
+// checkConsent returns nil if no other site of the pool is primary of a directory or being promoted, and this site has
+// every entry that another site has. An unreachable site may be primary, and only an operator can rule that out. No
+// lock is held during the requests.
 func (c *roleCommands) consent(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
 	var newest api.PeerCopy
 	for _, there := range c.asker.askPeers(ctx, id, name, c.ledger.timeouts.Request) {
@@ -76,8 +75,8 @@ func (c *roleCommands) consent(ctx context.Context, id events.DirectoryID, name 
 	return c.arrived(ctx, id, name, newest)
 }
 
-// arrived returns nil once this site's journal of a directory reaches as far as another
-// site's: only then is the demotion that it holds the last one.
+// awaitArrival returns nil once this site's journal of a directory has caught up with another site's. Only then is the
+// demotion in this journal known to be the last one.
 func (c *roleCommands) arrived(ctx context.Context, id events.DirectoryID, name events.DirectoryName, there api.PeerCopy) error {
 	deadline := time.Now().Add(c.ledger.timeouts.Arrival)
 	tick := time.NewTicker(askAge)
@@ -108,7 +107,7 @@ func (c *roleCommands) arrived(ctx context.Context, id events.DirectoryID, name 
 	}
 }
 
-// mirrorPeers says what the pool's other sites have of a directory.
+// mirrorPeers reports the copies of a directory at the pool's other sites.
 func (c *roleCommands) mirrorPeers(ctx context.Context, r events.DirectoryName) ([]api.PeerCopy, error) {
 	name, err := checkName(r)
 	if err != nil {

@@ -8,17 +8,16 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// copyView is what is known of the copies of a directory that lie at nodes, with a seat or without.
 type copyView struct {
 	s *State
 	d *Directory
 	a *Assignments
 }
 
-// copyIsReachable reports whether the mapped node lives and may still have a copy.
+// copyIsReachable reports whether the mapped node is alive and may still have a copy.
 func (v *view) copyIsReachable() bool { return !v.a.Removed && v.owner.targetLives() }
 
-// heldElsewhere reports whether another node has a copy too, or may have one.
+// hasCopyElsewhere reports whether any node but the given one may have a copy.
 func (v *copyView) heldElsewhere(node string) bool {
 	for other := range v.a.Copies {
 		if other != node {
@@ -28,9 +27,8 @@ func (v *copyView) heldElsewhere(node string) bool {
 	return false
 }
 
-// otherCopy is a live service of a node that has a copy and that nothing is mapped to: the
-// directory was there before. Of a directory that is removed if it is empty, it goes after
-// the copy that was looked at.
+// otherCopy returns a live instance at a node that has a copy but is not the owner's node. If the directory is removed
+// only if empty, it returns none until the owner's copy has passed that check and is deleted.
 func (v *copyView) otherCopy() (at Occupant, role events.Role, ok bool) {
 	if v.d.IfEmpty && !v.a.Removed {
 		return Occupant{}, "", false
@@ -48,16 +46,16 @@ func (v *copyView) otherCopy() (at Occupant, role events.Role, ok bool) {
 
 func (v *copyView) hasOtherCopy() bool { _, _, ok := v.otherCopy(); return ok }
 
-// keepsCopy reports whether the removal of an empty directory failed for good: it holds
-// images, or whether it does cannot be known.
+// removalFailed reports whether the removal of a supposedly empty directory has failed permanently, because it contains
+// images or that cannot be determined.
 func (v *view) keepsCopy() bool {
 	f := v.owner.failure()
 	return v.d.IfEmpty && f != nil && f.Remove && (!passing(f.Code) || f.Count >= refuseAfter)
 }
 
-// copyFor is the live node with the newest copy that could hold the directory in a role, ""
-// if there is none: a master's data lies there and, but for its journal, nowhere else. A copy
-// that is not complete is the last choice: it cannot be opened as a master.
+// bestCopyNode returns the live node with the newest copy that can host the directory in a role, or "". Apart from the
+// journal, a master's data exists only in such a copy. An incomplete copy is the last choice, because it cannot be
+// opened as a master.
 func (v *copyView) copyFor(role events.Role) string {
 	best := ""
 	for node := range v.a.Copies {
@@ -76,17 +74,17 @@ func (v *copyView) betterCopy(node, than string) bool {
 	return a > b || a == b && node < than
 }
 
-// unfinished reports whether a node's copy is known to be in its first sync, or nothing is
-// known of it while there is a complete one.
+// isIncompleteAt reports whether a node's copy is known to be in its first sync, or is unmeasured while another copy is
+// complete.
 func (v *copyView) unfinished(node string) bool {
 	told := v.s.Told[v.d.ID]
 	own, known := told[node]
 	return !own.Complete && (known || slices.ContainsFunc(slices.Collect(maps.Values(told)), func(m Measure) bool { return m.Complete }))
 }
 
-// copyLacksJournal reports whether a replica lies at a node that lives and cannot hold it as a
-// master: no journal service runs there. No promotion is asked for then, because any other
-// node has an older copy or none, which may not go with the journal.
+// copyLacksJournal reports whether a replica is at a live node that runs no journal service, and so cannot become a
+// master there. A promotion is then refused, because other nodes have no copy or an older one, which may not match the
+// journal.
 func (v *copyView) copyLacksJournal() bool {
 	m := v.d.Mapping.Owner
 	_, follows := v.s.Instances[Key{m.Node, events.ServiceReplayer}]
@@ -94,16 +92,15 @@ func (v *copyView) copyLacksJournal() bool {
 	return m.Role == events.Slave && follows && !writes && v.a.Copies[m.Node] > 0 && !v.unfinished(m.Node)
 }
 
-// savedElsewhere reports whether a promotion that nobody else is to consent to must leave the
-// mapped node: its copy was not complete yet when the primary was lost, and one that is lies
-// at another node that lives.
+// promotesElsewhere reports whether a forced promotion must leave the mapped node: its copy was incomplete when the
+// primary was lost, and another live node has a complete one.
 func (v *view) savedElsewhere() bool {
 	best := v.copies.copyFor(events.Master)
 	return v.d.Intent.Force && v.promotes() && v.copies.unfinished(v.owner.Node) && best != "" && !v.copies.unfinished(best)
 }
 
-// wholeTwin is another live node whose copy holds as much as the one that a forced promotion would
-// take, and shows all images where that one had some set aside; "" if there is none.
+// intactTwin returns another live node whose copy is at the same position as the one that a forced promotion would use,
+// but has no quarantined images where that one has some. It returns "" if there is none.
 func (v *view) wholeTwin() string {
 	taken, told := v.owner.Node, v.s.Told[v.d.ID]
 	if v.savedElsewhere() {
@@ -121,14 +118,14 @@ func (v *view) wholeTwin() string {
 	return ""
 }
 
-// nothingComplete reports whether a forced promotion failed at a node whose copy is not complete,
-// and no node that lives has one that is: it is no use to try again.
+// noCompleteCopy reports whether a forced promotion failed on an incomplete copy and no live node has a complete one,
+// so that a retry is useless.
 func (v *view) nothingComplete(f *Failure) bool {
 	return v.d.Intent.Force && !f.Release && f.Code == fault.NotReady && v.copies.unfinished(v.owner.Node) && !v.savedElsewhere()
 }
 
-// completeAtDead is the node with the newest complete copy of those that do not live; "" if none
-// has one.
+// deadNodeWithCompleteCopy returns the node with the newest complete copy among those without a live journal service,
+// or "".
 func (v *copyView) completeAtDead() (node string) {
 	for other, epoch := range v.a.Copies {
 		_, lives := v.s.Instances[Key{other, events.ServiceJournal}]
@@ -139,9 +136,8 @@ func (v *copyView) completeAtDead() (node string) {
 	return node
 }
 
-// belongsToACopy reports whether a master failed at a node that never had it, or has an old
-// copy, while one lives that has a newer one: it was away when the directory was mapped, or it
-// was not known yet that the copy there is not complete.
+// hasBetterCopy reports whether a master failed to open at a node with no copy or an old one, while a live node has a
+// newer one. That node was down when the directory was mapped, or the mapped copy was not yet known to be incomplete.
 func (v *view) belongsToACopy() bool {
 	f := v.owner.failure()
 	return v.owner.Role == events.Master && f != nil && !f.Release && !v.cluster.governs() &&

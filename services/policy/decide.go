@@ -9,7 +9,7 @@ import (
 // Status is the state of a directory in the map.
 type Status string
 
-// The states; the drawing is in the package comment.
+// The states; see the diagram in the package comment.
 const (
 	Unassociated   Status = "unassociated"
 	Associating    Status = "associating"
@@ -22,37 +22,36 @@ const (
 const (
 	retryFirst = time.Second
 	retryMax   = 30 * time.Second
-	// refuseAfter is how many failures in a row, of a kind that may pass, end a change
-	// of role: about 15 s.
+	// refuseAfter is the number of consecutive transient failures that ends a role change, after about 15 s.
 	refuseAfter = 5
-	// moveAfter is how many failed acquires in a row move a replica to another node.
+	// moveAfter is the number of consecutive failed acquires that moves a replica to another node.
 	moveAfter = 8
-	// proposalTime is how long a proposed promotion keeps other sites from theirs: whoever
-	// proposed it died, or has gone on to request or withdraw it within Timeouts.Consent.
+	// ProposalTimeout is how long a proposed promotion blocks promotions at other sites. Unless the proposer dies, it
+	// requests or withdraws the promotion within Timeouts.Consent.
 	proposalTime = 30 * time.Second
 )
 
-// Decision is what to do about a directory. Status and Stalled are those of the owner's seat.
+// Decision is the next step for a directory. Status and Stalled describe the owner's seat.
 type Decision struct {
 	Rule    string // the row of the table
 	Status  Status
-	Stalled bool        // no live node can hold it
-	Fact    events.Fact // to publish; nil is nothing
-	Stream  string      // where to
+	Stalled bool        // no live node can host the directory
+	Fact    events.Fact // to publish, or nil
+	Stream  string      // to publish it in
 	Wake    events.Instant
 }
 
-// Decide returns what to do about a directory now: a change of its quorum, else the next step of the first
-// seat that has one, the owner's before those of copies, else a change of its seats. now and operation, an id for the
-// request that may result, are data: the same arguments give the same decision. A
-// decision with neither fact nor Wake stands until a fact changes the state.
+// Decide returns the next step for a directory. In order of priority, that is a change of its quorum, a step of the
+// owner's seat, a step of a copy's seat, or a change of the set of seats. operation is the ID for a resulting request.
+//
+// Decide is deterministic. A decision with neither Fact nor Wake is valid until a fact changes the state.
 func Decide(s *State, id events.DirectoryID, now events.Instant, operation string) Decision {
 	v := newView(s, id, now, operation)
 	if v == nil {
 		return Decision{Rule: "unknown", Status: Unassociated}
 	}
 	d := v.decide()
-	if f := v.cluster.quorumChange(); f != nil { // first: a new owner must find it
+	if f := v.cluster.quorumChange(); f != nil { // first, so that a new owner finds it
 		d.Rule, d.Fact, d.Stream = "quorum", f, events.StreamDirectories
 	}
 	for _, seat := range v.copySeats() {
@@ -66,14 +65,14 @@ func Decide(s *State, id events.DirectoryID, now events.Instant, operation strin
 	return d
 }
 
-// orElse takes the step of another decision, or its time.
+// orElse adopts the step of another decision, if it has one, and the earlier wake time.
 func (d *Decision) orElse(next Decision) {
 	if d.Wake = earlier(d.Wake, next.Wake); next.Fact != nil {
 		d.Rule, d.Fact, d.Stream = next.Rule, next.Fact, next.Stream
 	}
 }
 
-// decide decides about the owner's seat.
+// decide returns the decision for the owner's seat.
 func (v *view) decide() Decision {
 	d := walk(transitions, v, &v.owner)
 	if d.Stream == "" { // the row waits
@@ -82,7 +81,7 @@ func (v *view) decide() Decision {
 	return d
 }
 
-// walk decides about a seat by the first row whose condition holds.
+// walk returns the decision of the first row whose condition is true.
 func walk[V any](table []rule[V], v V, seat *seatView) Decision {
 	for _, r := range table {
 		if !r.when(v) {
@@ -104,7 +103,7 @@ func walk[V any](table []rule[V], v V, seat *seatView) Decision {
 	return Decision{Rule: "none", Status: Unassociated}
 }
 
-// earlier returns the earlier of two times, of which zero is never.
+// Earlier returns the earlier of two times, where zero means never.
 func earlier(a, b events.Instant) events.Instant {
 	if a == 0 || b != 0 && b < a {
 		return b
@@ -115,16 +114,16 @@ func earlier(a, b events.Instant) events.Instant {
 // rule is one row of a transition table.
 type rule[V any] struct {
 	status  Status
-	name    string // what the row is about
+	name    string
 	when    func(V) bool
 	then    func(V) events.Fact // nil: wait for a fact
 	stalled bool
 }
 
-// The tables are made once: they are walked for each directory at each turn.
+// The tables are built once, because every decision walks them.
 var transitions, copyTransitions = table(), copyTable()
 
-// table is the transition table of the owner's seat. It is the first one in the package comment.
+// table returns the transition table of the owner's seat, the first table of the package comment.
 func table() []rule[*view] {
 	return []rule[*view]{
 		{Fencing, "fence", func(v *view) bool { return v.owner.mustFence() }, func(v *view) events.Fact { return v.owner.fence() }, false},
@@ -173,14 +172,14 @@ func table() []rule[*view] {
 	}
 }
 
-// copySeat is the seat of a copy, beside that of the owner.
+// copySeat is the seat of a copy, with the context that its rules need.
 type copySeat struct {
 	*seatView
 	owner   *seatView
 	cluster *clusterView
 }
 
-// copyTable is the transition table of a copy's seat. It is the second one in the package comment.
+// copyTable returns the transition table of a copy's seat, the second table of the package comment.
 func copyTable() []rule[copySeat] {
 	return []rule[copySeat]{
 		{Fencing, "fence", copySeat.mustFence, copySeat.fence, false},
@@ -198,7 +197,7 @@ func copyTable() []rule[copySeat] {
 	}
 }
 
-// ends reports whether nobody is to hold the seat.
+// isEnding reports whether the seat is vacated or its directory is being removed.
 func (v copySeat) ends() bool { return v.Vacated || v.d.Removing }
 
 func (v copySeat) letGo() events.Fact { return v.releaseOf(v.anyHolder()) }

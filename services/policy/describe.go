@@ -11,7 +11,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// SiteInfo describes the site as its log has it, and who lives in it.
+// SiteInfo describes the site and its instances as recorded in the log.
 func (s *State) SiteInfo() api.Site {
 	return api.Site{
 		Name: s.Site.Name, UUID: s.Site.UUID, Number: s.Site.Number,
@@ -46,7 +46,7 @@ func (s *State) PoolList() []api.Pool {
 	return out
 }
 
-// pool describes one pool; one that is not there has nothing.
+// DescribePool describes one pool. An unknown pool appears empty.
 func (s *State) pool(name string) api.Pool {
 	for _, p := range s.PoolList() {
 		if p.Pool == name {
@@ -56,8 +56,8 @@ func (s *State) pool(name string) api.Pool {
 	return api.Pool{Pool: name}
 }
 
-// DirectoryList describes the directories of a pool at a time, or of all pools where pool is
-// empty, by name. [fault.NotFound]: there is no such pool.
+// DirectoryList describes the directories of a pool, or of all pools if pool is empty, sorted by name. It returns
+// [fault.NotFound] if the pool does not exist.
 func (s *State) DirectoryList(pool string, now events.Instant) ([]api.Directory, error) {
 	if pool != "" && s.Pools[pool] == nil {
 		return nil, noPool(pool)
@@ -74,7 +74,7 @@ func (s *State) DirectoryList(pool string, now events.Instant) ([]api.Directory,
 	return out, nil
 }
 
-// PeerList describes the peers of a pool, by name. [fault.NotFound]: there is no such pool.
+// PeerList describes the peers of a pool, sorted by name. It returns [fault.NotFound] if the pool does not exist.
 func (s *State) PeerList(pool string) ([]api.Peer, error) {
 	p := s.Pools[pool]
 	if p == nil {
@@ -90,7 +90,7 @@ func (s *State) PeerList(pool string) ([]api.Peer, error) {
 	return out, nil
 }
 
-// describe reports a directory that is known.
+// Describe describes a directory, which must exist.
 func (s *State) describe(id events.DirectoryID, now events.Instant) api.Directory {
 	v := newView(s, id, now, "")
 	decision := v.decide()
@@ -119,8 +119,8 @@ func (s *State) describe(id events.DirectoryID, now events.Instant) api.Director
 	default:
 		out.InstanceID, out.LastShuffled = v.owner.instance(), api.UnixTime(float64(v.d.Mapping.Owner.At)/float64(time.Second))
 	}
-	// Other sites promote on this answer. Proposal, intent and mapping are facts of one stream, so
-	// they leave no gap between them, whatever is known of acknowledgements.
+	// Other sites promote based on this field. Proposal, intent and mapping are facts of one stream, so there is no gap
+	// between them, however far the acknowledgements lag.
 	out.Promoting = v.proposes() || v.d.Intent.Role == events.Master && (v.changesRole() || v.promotes())
 	if v.owner.holderAcquired() || decision.Status == Fencing {
 		out.Node = v.d.Mapping.Owner.Node
@@ -128,7 +128,7 @@ func (s *State) describe(id events.DirectoryID, now events.Instant) api.Director
 	if f := v.a.Owner.Failure; f != nil && (decision.Status != Associated || v.owner.failure() != nil) {
 		out.Error = f.Message
 		if node := v.copies.newestAtDead(); node != "" {
-			// The node that failed knows of no other copy here: a replica that it advises to go on with may have less.
+			// Drop the hint of the failed node. It is unaware of this copy, and the replica that it suggests may have less data.
 			why, _, _ := strings.Cut(f.Message, "; or `")
 			out.Error = why + "; the newest copy is at node " + node + ", which does not run its journal service: start it"
 		}
@@ -136,8 +136,8 @@ func (s *State) describe(id events.DirectoryID, now events.Instant) api.Director
 	return out
 }
 
-// newestAtDead is the node with the newest copy of a master that is mapped to another one, if it does
-// not run: what fails is an older copy then, or none, and nothing need be given up.
+// deadNodeWithNewestCopy returns the node with a master's newest copy, if that node is down and the master is mapped
+// elsewhere. The failure then concerns an older or missing copy, and no data need be given up.
 func (v *copyView) newestAtDead() string {
 	newest := v.d.Mapping.Owner.Node
 	for node, epoch := range v.a.Copies {
@@ -152,8 +152,8 @@ func (v *copyView) newestAtDead() string {
 	return newest
 }
 
-// shownState tells a directory that goes on where it was, after its node started again,
-// from one that goes to a node for the first time.
+// shownState returns the state for the API. It distinguishes a directory that resumes at a restarted node ("resolving")
+// from one that is new to its node ("mapping").
 func (v *view) shownState(d Decision) string {
 	if state := apiState(d); state != "mapping" || !v.owner.targetLives() || !v.owner.wasHeld() {
 		return state
@@ -161,7 +161,7 @@ func (v *view) shownState(d Decision) string {
 	return "resolving"
 }
 
-// wasHeld reports whether the node had the directory before, as whichever incarnation.
+// wasAcquired reports whether any incarnation of the mapped instance has acquired the seat before.
 func (v *seatView) wasHeld() bool {
 	for o, h := range v.occupancy.Holders {
 		if h.Acquired && (Key{o.Node, o.Service}) == v.key() {
@@ -171,8 +171,8 @@ func (v *seatView) wasHeld() bool {
 	return false
 }
 
-// instance is the incarnation that the directory is mapped to, or, if its node is gone, the
-// one that was asked for it last.
+// incarnation returns the incarnation that the seat is mapped to or, if its node is gone, the last one that received a
+// request for it.
 func (v *seatView) instance() string {
 	if target, lives := v.target(); lives {
 		return target.Incarnation
@@ -190,7 +190,7 @@ func (v *seatView) instance() string {
 	return ""
 }
 
-// whyStalled says what a directory waits for that no live node can hold.
+// whyStalled explains why no live node can host the directory.
 func (v *view) whyStalled() string {
 	if v.s.unbuilt(v.d) {
 		return noBuilder(v.d.ClonedFrom)
@@ -214,7 +214,7 @@ func (v *view) whyStalled() string {
 	return "no node runs the " + events.ServiceOf(role) + " service"
 }
 
-// apiState names a status as the interface does.
+// apiState returns the API's name for a decision's status.
 func apiState(d Decision) string {
 	switch {
 	case d.Stalled:

@@ -13,8 +13,6 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// directoryCommands adds, configures and removes directories and their copies. A command records
-// the intention; the steering carries it out.
 type directoryCommands struct {
 	ledger *ledger
 	bus    *bus.Bus
@@ -40,7 +38,7 @@ func (c *directoryCommands) directoryCreate(ctx context.Context, r events.Direct
 	return c.create(ctx, r, func(*State) (none *events.Source, _ error) { return none, nil })
 }
 
-// create adds a directory that is primary here, and waits a while until it is held.
+// createPrimary adds a directory that is primary here, and waits briefly for a node to acquire it.
 func (c *directoryCommands) create(ctx context.Context, r events.DirectoryName, from func(*State) (*events.Source, error)) (api.Directory, error) {
 	d, err := c.add(ctx, r, func(state *State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
 		if of := state.Pools[n.Pool].CopyOf; of != "" {
@@ -63,7 +61,7 @@ func (c *directoryCommands) create(ctx context.Context, r events.DirectoryName, 
 		return decision.Status == Associated || decision.Stalled || decision.Wake > 0
 	})
 	c.ledger.read(func(state *State) {
-		if state.Directories[d.ID] != nil { // else it was removed meanwhile
+		if state.Directories[d.ID] != nil { // unless it was removed meanwhile
 			d = state.describe(d.ID, now())
 		}
 	})
@@ -79,7 +77,7 @@ func (c *directoryCommands) mirrorAdd(ctx context.Context, r api.Track) (api.Dir
 		return api.Directory{}, err
 	}
 	var history string
-	if c.trackable(name) { // else nobody need be asked
+	if c.trackable(name) { // otherwise the command fails, and the peers need not be queried
 		if history, err = c.asker.meant(ctx, name, r.From); err != nil {
 			return api.Directory{}, err
 		}
@@ -92,7 +90,7 @@ func (c *directoryCommands) mirrorAdd(ctx context.Context, r api.Track) (api.Dir
 	})
 }
 
-// trackable reports whether a directory of a peer could be followed under a name.
+// trackable reports whether a peer's directory could be followed under a name.
 func (c *directoryCommands) trackable(name events.DirectoryName) bool {
 	return look(c.ledger, func(state *State) bool {
 		p := state.Pools[name.Pool]
@@ -100,7 +98,7 @@ func (c *directoryCommands) trackable(name events.DirectoryName) bool {
 	})
 }
 
-// add brings a directory into being under a free name.
+// addDirectory records a new directory under an unused name.
 func (c *directoryCommands) add(ctx context.Context, r events.DirectoryName,
 	fact func(*State, events.DirectoryID, events.DirectoryName) (events.Fact, error),
 ) (api.Directory, error) {
@@ -131,8 +129,8 @@ func (c *directoryCommands) add(ctx context.Context, r events.DirectoryName,
 	return c.describeIfKnown(directory, name)
 }
 
-// nameOwner says of a directory that exists already which site owns it, as far as its
-// holder knows; else it returns err.
+// explainExists returns an error that names the primary site of an existing directory, if its host reports one.
+// Otherwise it returns err.
 func (c *directoryCommands) nameOwner(ctx context.Context, name events.DirectoryName, err error) error {
 	var replica events.DirectoryID
 	c.ledger.read(func(state *State) {
@@ -149,13 +147,13 @@ func (c *directoryCommands) nameOwner(ctx context.Context, name events.Directory
 	return err
 }
 
-// directoryRemove gives up a directory that is primary here and holds no images, or a clone that is disposable.
+// directoryRemove removes a directory that is primary here and has no images, or a disposable clone.
 func (c *directoryCommands) directoryRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
 		return api.Nothing{}, err
 	}
-	if err := c.checkDelivered(ctx, r, name, findPrimary); err != nil { // first: what is delivered may become an image
+	if err := c.checkDelivered(ctx, r, name, findPrimary); err != nil { // first, because delivered writes may create an image
 		return api.Nothing{}, err
 	}
 	var found Directory
@@ -179,14 +177,14 @@ func (c *directoryCommands) directoryRemove(ctx context.Context, r api.Removal) 
 		return api.Nothing{}, err
 	}
 	return api.Nothing{}, c.remove(ctx, name, func(state *State, name events.DirectoryName) (*Directory, error) {
-		if id := state.Names[name]; whole && id != found.ID { // another one may have its name by now
+		if id := state.Names[name]; whole && id != found.ID { // another directory may have the name by now
 			return nil, fault.New(fault.NotFound, "the directory %s was removed meanwhile", name)
 		}
 		return findPrimary(state, name)
 	}, !whole)
 }
 
-// finder finds a directory that a command is for.
+// lookupFunc finds the directory that a command applies to.
 type finder func(*State, events.DirectoryName) (*Directory, error)
 
 // findPrimary finds a directory that is primary here.
@@ -207,7 +205,7 @@ func findReplica(state *State, name events.DirectoryName) (*Directory, error) {
 	return d, err
 }
 
-// checkEmpty asks the holder of a directory whether it holds images.
+// checkEmpty returns an error unless the directory's host reports that it has no images.
 func (c *directoryCommands) checkEmpty(ctx context.Context, d Directory) error {
 	id, name := d.ID, d.Name
 	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Holder)
@@ -227,7 +225,7 @@ func (c *directoryCommands) checkEmpty(ctx context.Context, d Directory) error {
 	return nil
 }
 
-// checkDelivered refuses to remove a directory while a soft master may have writes that nobody would take afterwards.
+// checkDelivered refuses to remove a directory while a soft master may have undelivered writes, which would be lost.
 func (c *directoryCommands) checkDelivered(ctx context.Context, r api.Removal, name events.DirectoryName, find finder) error {
 	if r.AbandonUndelivered {
 		return nil
@@ -255,7 +253,7 @@ func (c *directoryCommands) checkDelivered(ctx context.Context, r api.Removal, n
 	return err
 }
 
-// mirrorRemove gives up the copy of a directory that follows a peer.
+// mirrorRemove removes a replica.
 func (c *directoryCommands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
 	name, err := checkName(r.DirectoryName)
 	if err == nil {

@@ -10,10 +10,10 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// oldCopies describes the copies at nodes that the directory has left, by the nodes' names.
+// oldCopies describes the copies at nodes that no longer have a seat, sorted by node.
 func (v *view) oldCopies() (all []api.OldCopy) {
 	if len(v.a.Copies) == 1 && v.a.Copies[v.owner.Node] > 0 {
-		return nil // as most have it
+		return nil // the common case
 	}
 	for _, node := range slices.Sorted(maps.Keys(v.a.Copies)) {
 		if v.d.Mapping.seats(node) {
@@ -32,8 +32,8 @@ func (v *view) oldCopies() (all []api.OldCopy) {
 	return all
 }
 
-// discardable says why a node's copy must stay, as far as the map knows; nil if the node may be
-// asked. It has the last word: it asks the holder.
+// checkDiscard returns an error if the state shows that a node's copy must stay. Otherwise the node makes the final
+// decision, after it has queried the current host.
 func (v *view) discardable(node string) error {
 	name := v.d.Name
 	_, lives := v.s.Instances[Key{node, events.ServiceReplayer}]

@@ -15,36 +15,34 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// balanceEvery is how often it is looked at most how directories are spread.
+// balanceInterval is the minimum time between two checks of the balance between nodes.
 const balanceEvery = time.Second
 
-// steering brings each directory to where the log says that it should be: it publishes what [Decide]
-// says, step by step.
+// controller drives each directory to the state that the log prescribes, by publishing the decisions of [state.Decide]
+// step by step.
 type steering struct {
 	ledger *ledger
 	bus    *bus.Bus
 	log    *slog.Logger
 	notes  *eventlog.Outbox
-	// work wakes the steering: a directory must be looked at.
+	// work signals that a directory needs a decision.
 	work chan struct{}
 
-	// The ledger's lock protects what follows: a fact changes the state and makes its directory
-	// stale at one moment. See round.
+	// The state log's lock protects the fields below, so that a fact changes the state and marks its directory stale
+	// atomically. See round.
 
-	// stale holds the directories whose decision may have changed, and wakes those that
-	// must be looked at again at a time, in Unix nanoseconds.
+	// stale contains the directories whose decision may have changed. wakes contains those that need a new decision at a
+	// given time.
 	stale map[events.DirectoryID]bool
 	wakes map[events.DirectoryID]events.Instant
-	// uneven is set when directories may have to move for the sake of balance, and rebalance
-	// is when that must be looked at again; zero is never. It was looked at last when balanced
-	// says.
+	// uneven is set when directories may have to move for balance. rebalance is the time of the next balance check (zero
+	// means never), and balanced that of the last one.
 	uneven              bool
 	rebalance, balanced events.Instant
-	looked              events.Instant // when it was looked last what is due
-	// unassigned holds the directories of which listeners were told that no live node can
-	// hold them.
+	looked              events.Instant // the time of the last call to takeDue
+	// unassigned contains the directories for which an Unassigned event has been emitted.
 	unassigned map[events.DirectoryID]bool
-	// faulty holds the copies, by their nodes, that were reported faulty and not sound since.
+	// faulty contains the copies that were reported faulty and have not recovered since.
 	faulty map[events.SeatID]bool
 	rivals rivals
 }
@@ -61,7 +59,7 @@ func newSteering(l *ledger, b *bus.Bus, log *slog.Logger, notes *eventlog.Outbox
 	}
 }
 
-// steer carries decisions out until ctx ends.
+// run carries out decisions until ctx ends.
 func (s *steering) steer(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -89,12 +87,12 @@ func (s *steering) steer(ctx context.Context) {
 	}
 }
 
-// round takes the next step of the directories that are due.
+// round takes the next step for the directories that are due.
 //
-// Each stream has its own reader, so the state may hold an effect without its cause, such as a
-// release without the demotion that another policy carried out by it. Hence the streams are caught
-// up with first, and a directory that is stale again waits for the next round. Of the others the
-// state held all that the log did when they were taken.
+// Each stream has its own reader, so the state may contain an effect without its cause, such as a release without the
+// demotion for which another policy requested it. Therefore round first catches up with the streams, and defers any
+// directory that became stale again to the next round. For the others, the state contained everything that was in the
+// log when they were taken.
 func (s *steering) round(ctx context.Context, due []events.DirectoryID) {
 	reading, cancel := context.WithTimeout(ctx, s.ledger.timeouts.CatchUp)
 	defer cancel()
@@ -116,13 +114,13 @@ func (s *steering) round(ctx context.Context, due []events.DirectoryID) {
 	s.again(later)
 }
 
-// givesWay is for how long this policy still leaves the work to another.
+// yieldDelay returns how much longer this policy leaves the work to another one.
 func (s *steering) givesWay() time.Duration {
 	return look(s.ledger, func(state *State) time.Duration { return s.rivals.pause(state, time.Now()) })
 }
 
-// step looks at directories, and publishes what the table says of them. What it publishes
-// makes a directory stale again, so that the next step follows.
+// step decides on directories and publishes the resulting facts. Each fact marks its directory stale again, which
+// triggers the next step.
 func (s *steering) step(ctx context.Context, ids []events.DirectoryID) {
 	ids, fenced := s.fenceAll(ctx, ids)
 	err := s.ledger.commitAll(ctx, func(state *State) ([]bus.Batch, error) { return s.plan(state, ids, fenced) })
@@ -131,8 +129,7 @@ func (s *steering) step(ctx context.Context, ids []events.DirectoryID) {
 	}
 }
 
-// plan decides about directories, one after the other, on the newest state. fenced says which
-// fences stand.
+// plan decides on directories in order, on the latest state. fenced has the epochs up to which seats are fenced.
 func (s *steering) plan(state *State, ids []events.DirectoryID, fenced map[events.SeatID]uint64) ([]bus.Batch, error) {
 	var batches []bus.Batch
 	about := map[string][]events.DirectoryID{} // the directory of each fact, by stream
@@ -148,7 +145,7 @@ func (s *steering) plan(state *State, ids []events.DirectoryID, fenced map[event
 		}
 		d := Decide(planned, id, at, operation)
 		if f := fenceOf(d.Fact); f != nil && f.Epoch > fenced[f.Seat()] {
-			s.stale[id] = true // somebody else is gone since: another step
+			s.stale[id] = true // another host has gone since, and needs its own fence
 			continue
 		}
 		s.noteStalled(state, id, d.Stalled)
@@ -173,7 +170,7 @@ func (s *steering) plan(state *State, ids []events.DirectoryID, fenced map[event
 	return batches, nil
 }
 
-// unpublished looks again at the directories whose facts err kept out of the log.
+// requeueUnpublished schedules the directories whose facts were not stored because of err.
 func (s *steering) unpublished(ids []events.DirectoryID, err error) {
 	switch {
 	case errors.Is(err, bus.ErrOvertaken):
@@ -183,7 +180,7 @@ func (s *steering) unpublished(ids []events.DirectoryID, err error) {
 	}
 }
 
-// again looks at directories again at once: another writer was faster.
+// requeue schedules directories for an immediate new decision.
 func (s *steering) again(ids []events.DirectoryID) {
 	s.ledger.read(func(*State) {
 		for _, id := range ids {
@@ -192,8 +189,8 @@ func (s *steering) again(ids []events.DirectoryID) {
 	})
 }
 
-// retry looks at directories again soon: the log did not take the facts, or did and the
-// answer was lost; the next decision is made on what the log then holds.
+// retry schedules directories for a new decision after a delay. The log rejected their facts, or stored them and the
+// reply was lost; the next decision uses whatever the log then contains.
 func (s *steering) retry(ids []events.DirectoryID, err error) {
 	s.log.Warn("decisions not published", "directories", len(ids), "error", err)
 	s.ledger.read(func(*State) {
@@ -203,8 +200,8 @@ func (s *steering) retry(ids []events.DirectoryID, err error) {
 	})
 }
 
-// noteStalled tells listeners, once, that no live node can hold a directory, and why; that a node
-// has it again, the notifier tells them.
+// emitStalled emits one event when no live node can host a directory. The notifier emits the event for the next
+// assignment.
 func (s *steering) noteStalled(state *State, id events.DirectoryID, stalled bool) {
 	if s.unassigned[id] == stalled {
 		return
@@ -226,7 +223,7 @@ func (s *steering) noteStalled(state *State, id events.DirectoryID, stalled bool
 	})
 }
 
-// noteCondition tells listeners that a copy has become faulty, or sound again. It is called under the lock.
+// emitCondition emits an event when a copy becomes faulty or recovers. The caller must hold the lock.
 func (s *steering) noteCondition(state *State, f *events.CopyReported) {
 	seat, faulty := events.SeatID{Directory: f.Directory, Node: f.Node}, f.Condition == events.CopyFaulty
 	if f.Condition == events.CopyAbsent || s.faulty[seat] == faulty {

@@ -2,7 +2,7 @@ package policy
 
 import "tidemark/events"
 
-// What the rows of the owner's table publish.
+// The methods below build the facts that the rows of the owner's table publish.
 
 func (v *view) place() events.Fact { return v.placeAs(v.d.Intent.Role) }
 
@@ -65,9 +65,8 @@ func (v *view) demote() events.Fact {
 	return f
 }
 
-// demoteTarget demotes what nobody holds, because its holder died: perhaps after it had
-// demoted it and before it could say so. It is not acquired for that, because an owner
-// takes writes.
+// demoteTarget demotes a directory whose host died, possibly after demoting it but before acknowledging that. The
+// directory is not acquired first, because an owner would accept writes.
 func (v *view) demoteTarget() events.Fact {
 	target, _ := v.owner.target()
 	f := v.owner.release(target, events.Master)
@@ -88,7 +87,7 @@ func (v *view) removeCopy() events.Fact {
 	return f
 }
 
-// removeOtherCopy asks a node that had the directory before, and kept its copy, to delete it.
+// removeOtherCopy requests that a former host's node delete its copy.
 func (v *view) removeOtherCopy() events.Fact {
 	other, role, _ := v.copies.otherCopy()
 	f := v.owner.release(other, role)
@@ -108,7 +107,7 @@ func (v *view) refuseRemoval() events.Fact {
 	}
 }
 
-// refuse gives the directory back the role that it had.
+// refuseRoleChange restores the directory's previous role.
 func (v *view) refuse() events.Fact {
 	f := v.owner.failure()
 	role, message := events.Slave, f.Message
@@ -123,7 +122,7 @@ func (v *view) refuse() events.Fact {
 	}
 }
 
-// requestOf returns the request that a fact makes, if it makes one.
+// requestOf returns the request in a fact, if there is one.
 func requestOf(fact events.Fact) (Request, bool) {
 	switch f := fact.(type) {
 	case *events.AcquireRequested:

@@ -14,10 +14,10 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// fencesMax is how many directories are fenced at a time.
+// fencesMax limits how many fences are stored concurrently.
 const fencesMax = 64
 
-// dueFences returns the fences that must stand before the next step of directories.
+// DueFences returns the fences that must be stored before the next step of the given directories.
 func dueFences(state *State, ids []events.DirectoryID) (due []*events.PositionsFenced) {
 	at := now()
 	for _, id := range ids {
@@ -32,10 +32,10 @@ func dueFences(state *State, ids []events.DirectoryID) (due []*events.PositionsF
 	return due
 }
 
-// fenceAll fences what must be before the next step of each directory, and returns those whose
-// step can be taken, and the epochs up to which their seats are fenced.
+// fenceAll stores the fences that the next steps of the directories need. It returns the directories that can proceed,
+// and the epochs up to which their seats are fenced.
 //
-// The streams are caught up with first: who let go in order since is not fenced, because the
+// It first catches up with the streams. A host that has released its seat meanwhile must not be fenced, because the
 // fence would also hit its successor in the same epoch.
 func (s *steering) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]events.DirectoryID, map[events.SeatID]uint64) {
 	due := look(s.ledger, func(state *State) []*events.PositionsFenced { return dueFences(state, ids) })
@@ -63,15 +63,15 @@ func (s *steering) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]ev
 			return nil
 		})
 	}
-	_ = g.Wait() // what failed is tried again
+	_ = g.Wait() // failures are retried below
 	if again := slices.Sorted(maps.Keys(failed)); len(again) > 0 && ctx.Err() == nil {
 		s.retry(again, failed[again[0]])
 	}
 	return slices.DeleteFunc(slices.Clone(ids), func(id events.DirectoryID) bool { return failed[id] != nil }), fenced
 }
 
-// fence makes the log refuse what a gone instance still says of a directory, before the fact
-// that says so is published. It is needed no more if the instance has let go in order.
+// fence makes the log reject further updates from an instance that is gone. This must precede the fact that records the
+// fence. It does nothing if the instance has released the seat meanwhile.
 func (s *steering) fence(ctx context.Context, f *events.PositionsFenced) (stands bool, err error) {
 	if !s.stillUnfenced(f) {
 		return false, nil
@@ -94,8 +94,8 @@ func (s *steering) stillUnfenced(f *events.PositionsFenced) bool {
 	})
 }
 
-// fenceOnce stores the fence over the newest one, unless that covers it.
-// [bus.ErrOvertaken]: another policy stored one meanwhile.
+// fenceOnce replaces the latest fence with f, unless that already covers f's epoch. It returns [bus.ErrOvertaken] if
+// another policy stored a fence meanwhile.
 func fenceOnce(ctx context.Context, b *bus.Bus, f *events.PositionsFenced) error {
 	newest, err := b.Last(ctx, events.StreamPositions, f.Subject())
 	if err != nil && !errors.Is(err, bus.ErrNotFound) {

@@ -2,15 +2,14 @@ package policy
 
 import "tidemark/events"
 
-// lacksFence reports whether the log would still take the word of a holder that is gone. A directory that
-// was forgotten is given to nobody.
+// lacksFence reports whether a host is gone but the log would still accept its updates. A forgotten directory gets no
+// new host, and so needs no fence.
 func (v *seatView) lacksFence(h Holder) bool {
 	return !v.forgotten && !v.alive(occupantOf(h.Assignment)) && h.Assignment.Epoch > v.Fenced
 }
 
-// unfenced returns who may hold the seat though its incarnation is gone, until the log
-// refuses what it still says: of several, the one with the greatest epoch, because a fence
-// covers every epoch of its seat before its own.
+// unfenced returns the host that is gone and not fenced yet, or nil. Of several it returns the one with the highest
+// epoch, because a fence covers all earlier epochs of its seat.
 func (v *seatView) unfenced() *Holder {
 	var newest *Holder
 	for _, h := range v.occupancy.Holders {
@@ -23,7 +22,7 @@ func (v *seatView) unfenced() *Holder {
 
 func (v *seatView) mustFence() bool { return v.unfenced() != nil }
 
-// before orders holders by epoch, and those of one epoch in a fixed order.
+// before orders hosts by epoch, and deterministically within an epoch.
 func (h *Holder) before(o Holder) bool {
 	if h.Assignment.Epoch != o.Assignment.Epoch {
 		return h.Assignment.Epoch < o.Assignment.Epoch
@@ -43,7 +42,7 @@ func (v *seatView) fence() events.Fact {
 	return f
 }
 
-// fenceOf returns the fence that must stand in POSITIONS before a fact is published; nil if there is none.
+// FenceOf returns the fence that must be in POSITIONS before a fact is published, or nil.
 func fenceOf(fact events.Fact) *events.PositionsFenced {
 	switch f := fact.(type) {
 	case *events.DirectoryFenced:
@@ -54,8 +53,8 @@ func fenceOf(fact events.Fact) *events.PositionsFenced {
 	return nil
 }
 
-// mustMapAgain reports whether the seat's epoch was fenced and its node lives, as a new
-// incarnation: that keeps the seat, because it has the copy, with an epoch of its own.
+// mustMapAgain reports whether the seat's epoch is fenced and its node runs a new incarnation. The node keeps the seat,
+// because it has the copy, but needs a new epoch.
 func (v *seatView) mustMapAgain() bool { return v.targetLives() && v.Epoch <= v.Fenced && !v.forgotten }
 
 func (v *seatView) mapAgain() events.Fact { return v.mapTo(v.Node, v.Role) }

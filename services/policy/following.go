@@ -10,8 +10,8 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// mirrorResync makes it durable that this site's copy gives up what the primary has not.
-// Whoever holds the copy may be down: it is told when it is back.
+// mirrorResync records that this site's copy must discard whatever the primary does not have. If the host is down, it
+// receives the request when it returns.
 func (c *directoryCommands) mirrorResync(ctx context.Context, r api.Resync) (api.Directory, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
@@ -40,7 +40,7 @@ func (c *directoryCommands) mirrorResync(ctx context.Context, r api.Resync) (api
 	return c.describeIfKnown(id, name)
 }
 
-// resyncable finds a directory that can be resynced.
+// findResyncable finds a directory that can be resynced.
 func resyncable(state *State, name events.DirectoryName) (*Directory, error) {
 	d, err := state.findStaying(name)
 	if err != nil {
@@ -59,8 +59,8 @@ func resyncable(state *State, name events.DirectoryName) (*Directory, error) {
 	return d, nil
 }
 
-// toldToResync reports whether there is nothing to wait for: the holder was told, or there
-// is none that could be.
+// ResyncSettled reports whether a resync command can stop waiting: the host has received the request, or no host can
+// receive it now.
 func toldToResync(state *State, id events.DirectoryID, number uint64) bool {
 	v := newView(state, id, now(), "")
 	if v == nil || v.owner.forgotten {
@@ -73,7 +73,7 @@ func toldToResync(state *State, id events.DirectoryID, number uint64) bool {
 	return d.Stalled || d.Wake > 0
 }
 
-// describeIfKnown reports a directory; that it was removed meanwhile is an error.
+// describeIfKnown describes a directory, or returns an error if it was removed meanwhile.
 func (c *directoryCommands) describeIfKnown(id events.DirectoryID, name events.DirectoryName) (d api.Directory, err error) {
 	c.ledger.read(func(state *State) {
 		if state.Directories[id] == nil {
@@ -85,7 +85,7 @@ func (c *directoryCommands) describeIfKnown(id events.DirectoryID, name events.D
 	return d, err
 }
 
-// mirrorSet changes how a directory follows. A primary keeps it for when it is a replica.
+// mirrorSet changes the replication settings of a directory. A primary retains them for when it becomes a replica.
 func (c *directoryCommands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Directory, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {

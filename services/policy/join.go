@@ -22,16 +22,15 @@ import (
 )
 
 const (
-	// joinTries bounds the site numbers that are tried: each time all that the other
-	// site knows are avoided.
+	// joinTries limits how many site numbers a join tries. Each attempt avoids all numbers that the other site has
+	// reported.
 	joinTries  = 4
 	numbersMax = events.MaxSiteNumber
-	// newTokenWait is the pause before a refused token is tried again.
+	// tokenRetryDelay is the delay before a refused token is tried again.
 	newTokenWait = 250 * time.Millisecond
 )
 
-// peerImport brings this site to the site that created a token, as a peer of a pool.
-// Nothing is held while the other site is reached.
+// peerImport joins the site that created a token, as a peer of a pool. No lock is held during requests to that site.
 func (c *peerCommands) peerImport(ctx context.Context, r api.PeerImportRequest) (api.Peer, error) {
 	if r.Direction == "" {
 		r.Direction = events.ReceiveAndSend
@@ -47,7 +46,7 @@ func (c *peerCommands) peerImport(ctx context.Context, r api.PeerImportRequest) 
 		return c.joinWithin(ctx, r.Pool, token)
 	}
 	if c.receives(r.Pool, token.UUID) {
-		r.Direction = events.ReceiveAndSend // it follows us, and we are about to follow it
+		r.Direction = events.ReceiveAndSend // it already follows this site, which is about to follow it
 	}
 	join := api.JoinRequest{
 		Pool: token.Pool, Token: token.Token, Secret: string(token.Secret), UUID: c.node.Site.UUID, Direction: r.Direction,
@@ -63,8 +62,7 @@ func (c *peerCommands) peerImport(ctx context.Context, r api.PeerImportRequest) 
 	if err != nil {
 		return api.Peer{}, err
 	}
-	// The peer is added last: while it is unknown here, an import that was cut short can be
-	// made again with the same token.
+	// The peer is added last, so that an interrupted import can be repeated with the same token.
 	if _, err := c.pools.switchOn(ctx, r.Pool); err != nil {
 		return api.Peer{}, err
 	}
@@ -85,7 +83,7 @@ func (c *peerCommands) peerImport(ctx context.Context, r api.PeerImportRequest) 
 	return apiPeer(*added), nil
 }
 
-// checkImport checks everything that can be known before the other site is reached.
+// checkImport makes the checks that need no contact with the other site.
 func (c *peerCommands) checkImport(state *State, r api.PeerImportRequest) (bootstrap, error) {
 	p := state.Pools[r.Pool]
 	if p == nil {
@@ -110,7 +108,7 @@ func (c *peerCommands) checkImport(state *State, r api.PeerImportRequest) (boots
 	return token, c.checkNewPeer(state, r.Pool, p, token, token.Site)
 }
 
-// receives reports whether a site is a peer that came here to receive.
+// isReceiveOnly reports whether a site is a peer that only receives from this one.
 func (c *peerCommands) receives(pool, uuid string) bool {
 	return look(c.ledger, func(state *State) bool {
 		p := state.Pools[pool]
@@ -118,12 +116,11 @@ func (c *peerCommands) receives(pool, uuid string) bool {
 	})
 }
 
-// checkNewPeer says why a site cannot be added to those that a pool may follow: it is one
-// of them, or cannot be told from another.
+// checkNewPeer returns an error if a pool cannot follow a site, because it already does or the site is
+// indistinguishable from another.
 func (c *peerCommands) checkNewPeer(state *State, pool string, p *Pool, token bootstrap, name string) error {
 	uuid := token.UUID
-	// A peer without an address is one that came here to receive: its own token adds
-	// the other direction.
+	// A peer without an address only receives from this site. Importing its token adds the other direction.
 	if known, ok := p.Peers[uuid]; ok && known.URL != "" {
 		return fault.New(fault.Exists,
 			"site %s is a peer of the pool %q already: to change its address or direction, remove it first (%s)",
@@ -132,9 +129,8 @@ func (c *peerCommands) checkNewPeer(state *State, pool string, p *Pool, token bo
 	return cmp.Or(c.checkPeerName(state, pool, p, uuid, name), state.pairable(pool, uuid, token.Pool))
 }
 
-// checkPeerName refuses a site that is called like this one or like another peer of the
-// pool: nodes are known at other sites as SITE.NODE, and journals would take the followers
-// at both for one.
+// checkPeerName refuses a site with the same name as this site or another peer of the pool. Journals identify remote
+// nodes as SITE.NODE, and would confuse the followers of the two sites.
 func (c *peerCommands) checkPeerName(state *State, pool string, p *Pool, uuid, name string) error {
 	const tell = "a site keeps the name that it was founded with, so found one of them anew under another"
 	if who := state.identity(c.node.Site); who.UUID != uuid && who.Name == name {
@@ -149,7 +145,7 @@ func (c *peerCommands) checkPeerName(state *State, pool string, p *Pool, uuid, n
 	return nil
 }
 
-// join asks the token's site to be let in, under another number if ours is taken.
+// join requests admission from the token's site, and renumbers this site if its number is taken there.
 func (c *peerCommands) join(ctx context.Context, token bootstrap, r api.JoinRequest) (api.JoinReply, error) {
 	nc, err := c.reach(ctx, token)
 	if err != nil {
@@ -178,7 +174,7 @@ func (c *peerCommands) join(ctx context.Context, token bootstrap, r api.JoinRequ
 	return api.JoinReply{}, fault.New(fault.Busy, "import token: site %s at %s refused every site number", token.Site, redact.URL(token.URL))
 }
 
-// reach connects to a token's site as the bearer of the token.
+// dialWithToken connects to a token's site with the token's credentials.
 func (c *peerCommands) reach(ctx context.Context, token bootstrap) (*nats.Conn, error) {
 	key, err := token.key()
 	if err != nil {
@@ -208,7 +204,7 @@ func checkReply(token bootstrap, r api.JoinReply) error {
 	return nil
 }
 
-// renumber gives the site a number that nobody known here or there has.
+// renumber gives the site a number that no site known here or at the peer uses.
 func (c *peerCommands) renumber(ctx context.Context, taken []uint16) error {
 	_, err := c.ledger.change(ctx, "number the site", events.StreamPools, func(state *State) (events.Fact, error) {
 		who := state.identity(c.node.Site)
@@ -222,8 +218,8 @@ func (c *peerCommands) renumber(ctx context.Context, taken []uint16) error {
 	return err
 }
 
-// askToJoin asks a site to be let in. One of the first release knows no other name of a pool, and needs none for a
-// peer that it never asks anything.
+// requestJoin sends a join request. Release 0.1.0 rejects the field for another pool name. It does not need that name
+// for a receive-only peer, to which it sends no requests, so the request is then repeated without it.
 func askToJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinReply, error) {
 	reply, err := rpc.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
 	switch {
@@ -237,8 +233,8 @@ func askToJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinR
 	return rpc.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
 }
 
-// joinWithin has a pool follow the one that a token of this site is for. As in every import the pool that
-// follows learns of its peer last.
+// joinLocalPool makes a pool follow another pool of this site, for which the token was created. As in every import, the
+// following pool records its peer last.
 func (c *peerCommands) joinWithin(ctx context.Context, pool string, token bootstrap) (api.Peer, error) {
 	self := c.node.Site
 	uuid, name := events.CopyPeer(self.UUID, self.Name, pool)

@@ -12,7 +12,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// journalSet changes how the journal of a directory is kept. A replica keeps it for when it is primary.
+// journalSet changes the journal settings of a directory. A replica retains them for when it becomes primary.
 func (c *directoryCommands) journalSet(ctx context.Context, r api.JournalSetRequest) (api.JournalSettings, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
@@ -49,7 +49,7 @@ func (c *directoryCommands) journalSet(ctx context.Context, r api.JournalSetRequ
 	return reply, err
 }
 
-// journalWith returns the settings of a journal in the pool after a change.
+// JournalWith returns the settings of a journal in the pool with the requested changes.
 func (p *Pool) journalWith(s events.JournalSettings, r api.JournalSetRequest) (events.JournalSettings, error) {
 	take(&s.LimitBytes, r.LimitBytes)
 	take(&s.LagBytes, r.LagBytes)
@@ -75,7 +75,7 @@ func (p *Pool) journalWith(s events.JournalSettings, r api.JournalSetRequest) (e
 	return s, nil
 }
 
-// peerNamed returns the peer with the name of a site.
+// peerNamed returns the peer with the given site name.
 func (p *Pool) peerNamed(pool, site string) (events.PeerAdded, error) {
 	var names []string
 	for _, uuid := range slices.Sorted(maps.Keys(p.Peers)) {

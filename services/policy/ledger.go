@@ -14,12 +14,12 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// batchMax is how many directories are decided about at a time: what is decided is under way
-// to the log together, and a command waits for one batch at most.
+// batchMax is how many directories are decided in one batch. A batch's facts are published together, and a command
+// waits for at most one batch.
 const batchMax = 128
 
-// ledger is the state of the site as its streams have it, and the only way to add to them. It lends
-// the state to callbacks that run under its lock: a function that is handed the state holds the lock.
+// Log is the site's state as folded from its streams, and the only way to append to them. It passes the state to
+// callbacks that run under its lock, so any function that receives the state holds the lock.
 type ledger struct {
 	fold     *bus.Fold
 	silence  silence
@@ -38,13 +38,13 @@ func newLedger(b *bus.Bus, log *slog.Logger, m *metrics, timeouts Timeouts) *led
 	return l
 }
 
-// streams returns what the state is folded from.
+// streams returns the streams that the state is folded from.
 func streams() []string {
 	return []string{events.StreamPools, events.StreamDirectories, events.StreamInstances, events.StreamNotifications}
 }
 
-// follow folds the streams, and the newest measure and condition of each copy, until ctx ends. observe runs under
-// the lock, after the state has taken a fact.
+// Follow folds the streams, and the latest measure and condition of each copy, until ctx ends. observe runs under the
+// lock after each fact has been applied.
 func (l *ledger) follow(ctx context.Context, observe func(state *State, seq uint64, fact events.Fact)) error {
 	evolve := func(seq uint64, fact events.Fact) {
 		l.state.Evolve(seq, fact)
@@ -66,8 +66,8 @@ func (l *ledger) follow(ctx context.Context, observe func(state *State, seq uint
 	return l.fold.Follow(ctx, sources...)
 }
 
-// followCommits folds commit positions until ctx ends, from when on a directory is to have copies: no other site
-// pays for them. They have a fold of their own, so that none wakes the steering, or those who wait for the state.
+// FollowCommits folds commit positions until ctx ends. It starts only once a directory is configured with copies, so
+// other sites pay nothing. It uses a separate fold, so that a commit wakes neither the controller nor callers of Await.
 func (l *ledger) followCommits(ctx context.Context, b *bus.Bus) error {
 	if err := l.awaitIn(ctx, events.StreamDirectories, func(state *State) bool { return state.Clustered }); err != nil {
 		return err
@@ -82,20 +82,20 @@ func (l *ledger) followCommits(ctx context.Context, b *bus.Bus) error {
 	})
 }
 
-// read runs f under the lock.
+// View runs f under the lock.
 func (l *ledger) read(f func(*State)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	f(l.state)
 }
 
-// look returns what f makes of the state as far as it is folded.
+// Get returns the result of f on the state as folded so far.
 func look[T any](l *ledger, f func(*State) T) (out T) {
 	l.read(func(state *State) { out = f(state) })
 	return out
 }
 
-// query returns what f makes of the state once that is [ledger.current].
+// Query returns the result of f after [Log.Sync].
 func query[T any](ctx context.Context, l *ledger, f func(*State) (T, error)) (out T, err error) {
 	if err = l.current(ctx); err == nil {
 		l.read(func(state *State) { out, err = f(state) })
@@ -103,8 +103,8 @@ func query[T any](ctx context.Context, l *ledger, f func(*State) (T, error)) (ou
 	return out, err
 }
 
-// glance is query for what is only shown. While the log has no quorum f is given the state as it was folded last,
-// and is told so.
+// QueryOrStale is like [Query], for results that are only displayed. While the log has no quorum, it calls f with the
+// last folded state and noQuorum set.
 func glance[T any](ctx context.Context, l *ledger, f func(state *State, noQuorum bool) (T, error)) (out T, err error) {
 	err = l.catchUp(ctx, glanceTime, commandStreams()...)
 	noQuorum := errors.Is(err, bus.ErrNoQuorum)
@@ -118,28 +118,28 @@ func glance[T any](ctx context.Context, l *ledger, f func(state *State, noQuorum
 	return out, err
 }
 
-// await returns when condition holds, or with ctx's error.
+// Await returns when condition is true, or with ctx's error.
 func (l *ledger) await(ctx context.Context, condition func(*State) bool) error {
 	return l.awaitIn(ctx, bus.AnyStream, condition)
 }
 
-// awaitIn is await for a condition that only the facts of one stream can change.
+// AwaitIn is like Await, for a condition that only facts of one stream can change.
 func (l *ledger) awaitIn(ctx context.Context, stream string, condition func(*State) bool) error {
 	return l.fold.Await(ctx, stream, func() bool { return condition(l.state) })
 }
 
-// current returns when the state holds every command that was answered before the call,
-// by this service or by another, and the acknowledgements that it waited for.
+// Sync returns once the state includes every command that any policy service answered before the call, and the
+// acknowledgements that those commands waited for.
 func (l *ledger) current(ctx context.Context) error {
 	return l.catchUp(ctx, l.timeouts.Quorum, commandStreams()...)
 }
 
-// commandStreams returns where commands and their acknowledgements stand.
+// commandStreams returns the streams that contain commands and their acknowledgements.
 func commandStreams() []string {
 	return []string{events.StreamPools, events.StreamDirectories, events.StreamNotifications}
 }
 
-// catchUp is [bus.Fold.CatchUp] for a request; see [silence.bear].
+// CatchUp is [bus.Fold.CatchUp] for a request. It fails after timeout if the log has lost its quorum.
 func (l *ledger) catchUp(ctx context.Context, patience time.Duration, streams ...string) error {
 	err := l.silence.bear(ctx, patience, func(ctx context.Context) error { return l.fold.CatchUp(ctx, streams...) })
 	if err != nil {
@@ -148,7 +148,7 @@ func (l *ledger) catchUp(ctx context.Context, patience time.Duration, streams ..
 	return nil
 }
 
-// commit publishes the fact that decide makes of the newest state; see [bus.Fold.Commit].
+// Commit publishes the fact that decide derives from the latest state; see [bus.Fold.Commit].
 func (l *ledger) commit(ctx context.Context, stream string, decide func(*State) (events.Fact, error)) (seq uint64, err error) {
 	err = l.silence.bear(ctx, l.timeouts.Quorum, func(ctx context.Context) error {
 		seq, err = l.fold.Commit(ctx, stream, func() (events.Fact, error) { return decide(l.state) })
@@ -160,13 +160,13 @@ func (l *ledger) commit(ctx context.Context, stream string, decide func(*State) 
 	return seq, err
 }
 
-// commitAll publishes the batches that decide makes of the newest state; see [bus.Fold.CommitAll].
+// CommitAll publishes the batches that decide derives from the latest state; see [bus.Fold.CommitAll].
 func (l *ledger) commitAll(ctx context.Context, decide func(*State) ([]bus.Batch, error)) error {
 	return l.fold.CommitAll(ctx, func() ([]bus.Batch, error) { return decide(l.state) })
 }
 
-// change makes one command durable: check looks at the newest state and returns the fact
-// that says what was asked, or nil if that is so already.
+// Change makes one command durable. check validates it against the latest state and returns the fact to publish, or nil
+// if there is nothing to change.
 func (l *ledger) change(ctx context.Context, what, stream string, check func(*State) (events.Fact, error)) (uint64, error) {
 	if err := l.current(ctx); err != nil {
 		return 0, err
@@ -181,7 +181,7 @@ func (l *ledger) change(ctx context.Context, what, stream string, check func(*St
 	return seq, nil
 }
 
-// changePool is change for a pool that must exist.
+// ChangePool is like Change, for a pool that must exist.
 func (l *ledger) changePool(ctx context.Context, what, pool string, check func(*State, *Pool) (events.Fact, error)) error {
 	_, err := l.change(ctx, what+" "+pool, events.StreamPools, func(state *State) (events.Fact, error) {
 		p := state.Pools[pool]
@@ -193,14 +193,14 @@ func (l *ledger) changePool(ctx context.Context, what, pool string, check func(*
 	return err
 }
 
-// settle waits a while for a condition; in vain is no error.
+// Settle waits for a condition for at most Timeouts.Settle. Expiry is not an error.
 func (l *ledger) settle(ctx context.Context, condition func(*State) bool) {
 	ctx, cancel := context.WithTimeout(ctx, l.timeouts.Settle)
 	defer cancel()
 	_ = l.await(ctx, condition)
 }
 
-// peersOf returns the peers of a pool, also those that cannot be asked.
+// PeersOf returns the peers of a pool, including those without an address.
 func (l *ledger) peersOf(pool string) []events.PeerAdded {
 	var all []events.PeerAdded
 	l.read(func(state *State) {
@@ -211,7 +211,7 @@ func (l *ledger) peersOf(pool string) []events.PeerAdded {
 	return all
 }
 
-// codeOf is fault.CodeOf for errors of the bus.
+// CodeOf is [fault.CodeOf] extended to errors of the bus.
 func codeOf(err error) fault.Code {
 	switch {
 	case errors.Is(err, bus.ErrFull):

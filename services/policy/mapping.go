@@ -6,40 +6,40 @@ import (
 	"tidemark/events"
 )
 
-// Mapping says who is to hold a directory: a set of seats, at most one at a node.
+// Mapping is the set of seats of a directory, at most one for each node.
 type Mapping struct {
-	// Owner is the seat of who writes the site's journal; its epoch is zero before the first mapping.
+	// Owner is the seat whose host writes the site's journal. Its epoch is zero before the first mapping.
 	Owner Seat
-	// Copies are the other seats, by node. A vacated one stays, for its epoch and its fence.
+	// Copies are the other seats, by node. A vacated seat stays, to preserve its epoch and fence.
 	Copies map[string]Seat
-	// Faults is how many owners in a row gave way because they were faulty, each soon after it came.
+	// Faults counts consecutive owners that were replaced as faulty soon after they took over.
 	Faults int
 }
 
-// Seat is the place of one holder in a mapping.
+// Seat is the place of one host in a mapping.
 type Seat struct {
 	Node  string
 	Role  events.Role
 	Epoch uint64
-	At    events.Instant // when the node got the seat: mapped to it again, it keeps this
-	// Since is the epoch from which on what the node reports of its copy counts: not that of an incarnation before.
+	At    events.Instant // when the node got the seat; remapping to the same node preserves it
+	// Since is the first epoch whose copy reports count. It excludes those of earlier incarnations.
 	Since uint64
-	// Replaces is the node whose copy is given up once this one is sound.
+	// Replaces is the node whose copy is dropped once this one is healthy.
 	Replaces string
-	// Failed is set if the node was the owner before, and gave way because it was faulty.
+	// Failed is set if the node was the owner and was replaced as faulty.
 	Failed bool
-	// Fenced is the greatest epoch whose holders of this seat can say nothing any more; see fencing.go.
+	// Fenced is the highest epoch whose hosts are fenced off this seat; see "Fencing" in the package comment.
 	Fenced uint64
-	// Copy is set unless it is the owner's, and Vacated when a copy is wanted no longer.
+	// Copy is set on all seats but the owner's. Vacated is set when a copy is no longer wanted.
 	Copy, Vacated bool
 }
 
-// key names the service that is to hold the seat.
+// key returns the instance that should host the seat.
 func (s Seat) key() Key {
 	return Key{s.Node, events.Assignment{Role: s.Role, Copy: s.Copy}.Service()}
 }
 
-// wanted reports whether somebody is to hold the seat.
+// wanted reports whether the seat should have a host.
 func (s Seat) wanted() bool { return s.Epoch > 0 && !s.Vacated }
 
 // all returns the seats, in no order.
@@ -54,7 +54,7 @@ func (m Mapping) all() iter.Seq[Seat] {
 	}
 }
 
-// epoch is that of the newest mapping of any seat.
+// epoch returns the highest epoch of any seat.
 func (m Mapping) epoch() (newest uint64) {
 	for seat := range m.all() {
 		newest = max(newest, seat.Epoch)
@@ -62,7 +62,7 @@ func (m Mapping) epoch() (newest uint64) {
 	return newest
 }
 
-// copyAt returns the seat of the copy at a node, a vacated one if there never was any.
+// copyAt returns the seat of the copy at a node, or a vacated seat if the node never had one.
 func (m Mapping) copyAt(node string) Seat {
 	if seat, ok := m.Copies[node]; ok {
 		return seat
@@ -77,12 +77,12 @@ func (m *Mapping) setCopy(seat Seat) {
 	m.Copies[seat.Node] = seat
 }
 
-// seats reports whether a node has a seat.
+// hasSeat reports whether a node has a seat.
 func (m Mapping) seats(node string) bool {
 	return m.Owner.wanted() && m.Owner.Node == node || m.copyAt(node).wanted()
 }
 
-// hasCopies reports whether anybody but the owner has a seat.
+// hasCopies reports whether any node but the owner's has a seat.
 func (m Mapping) hasCopies() bool {
 	for _, seat := range m.Copies {
 		if seat.wanted() {
@@ -92,7 +92,7 @@ func (m Mapping) hasCopies() bool {
 	return false
 }
 
-// replaces reports whether a copy is to take the place of that at a node.
+// isBeingReplaced reports whether another copy is mapped to replace the one at a node.
 func (m Mapping) replaces(node string) bool {
 	for _, seat := range m.Copies {
 		if seat.wanted() && seat.Replaces == node {
@@ -102,7 +102,7 @@ func (m Mapping) replaces(node string) bool {
 	return false
 }
 
-// fences returns what outlives a directory, for one that takes its id: no seat, and all fences.
+// onlyFences returns the mapping for a new directory that reuses this one's ID: no seats, but all fences.
 func (m Mapping) fences() Mapping {
 	left := Mapping{Owner: Seat{Fenced: m.Owner.Fenced}}
 	for _, seat := range m.Copies {
@@ -112,7 +112,7 @@ func (m Mapping) fences() Mapping {
 	return left
 }
 
-// evolveMapping adds a fact about a seat.
+// evolveMapping applies a fact about a seat.
 func (s *State) evolveMapping(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.DirectoryMapped:
@@ -132,7 +132,7 @@ func (s *State) evolveMapping(fact events.Fact) {
 	}
 }
 
-// remapped returns the seat as a mapping leaves it.
+// remapped returns the seat after a mapping.
 func (s Seat) remapped(f *events.DirectoryMapped) Seat {
 	next := Seat{Node: f.Node, Role: f.Role, Epoch: f.Epoch, At: f.At, Since: f.Epoch, Replaces: f.Replaces, Fenced: s.Fenced, Copy: s.Copy}
 	if s.wanted() && s.Node == f.Node {
@@ -147,7 +147,7 @@ func (s Seat) remapped(f *events.DirectoryMapped) Seat {
 	return next
 }
 
-// mapOwner takes a mapping over if its epoch is newer. A copy at the owner's new node gives way.
+// mapOwner applies a mapping if its epoch is newer. It vacates a copy's seat at the owner's new node.
 func (s *State) mapOwner(d *Directory, f *events.DirectoryMapped) {
 	if f.Epoch <= d.Mapping.epoch() {
 		return
@@ -171,7 +171,7 @@ func (s *State) mapOwner(d *Directory, f *events.DirectoryMapped) {
 	s.Mapped[next.key()][d.ID] = true
 }
 
-// leftBy returns the seat that the owner's node keeps after a take-over.
+// formerOwnerSeat returns the copy's seat that the previous owner's node gets in a take-over.
 func (m Mapping) leftBy(f *events.DirectoryMapped) (Seat, bool) {
 	from := m.Owner
 	if f.TakeOver == nil || !from.wanted() || from.Node == "" || from.Node == f.Node {
@@ -201,7 +201,7 @@ func (s *State) unmap(d *Directory) {
 	}
 }
 
-// mapCopy takes a mapping over if its epoch is newer, and its node is not the owner's.
+// mapCopy applies a mapping if its epoch is newer and its node is not the owner's.
 func (s *State) mapCopy(d *Directory, f *events.CopyMapped) {
 	if f.Epoch <= d.Mapping.epoch() || f.Node == "" || f.Node == d.Mapping.Owner.Node {
 		return
@@ -210,7 +210,7 @@ func (s *State) mapCopy(d *Directory, f *events.CopyMapped) {
 	next := before.remapped((*events.DirectoryMapped)(f))
 	s.moveLoad(d, before, next)
 	d.Mapping.setCopy(next)
-	if next.Role.Soft() { // it is one more: it neither gives way nor takes a place
+	if next.Role.Soft() { // a soft copy is additional: it neither replaces nor is replaced
 		s.replaced(d, next.Node)
 		s.replaced(d, next.Replaces)
 	}
@@ -225,7 +225,7 @@ func (s *State) vacate(d *Directory, node string) {
 	s.replaced(d, node)
 }
 
-// replaced notes that nothing is left to replace at a node.
+// clearReplacement records that a node no longer has a copy to be replaced.
 func (s *State) replaced(d *Directory, node string) {
 	for _, seat := range d.Mapping.Copies {
 		if seat.Replaces == node && node != "" {

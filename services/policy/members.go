@@ -12,21 +12,21 @@ import (
 )
 
 const (
-	// replaceTime is how long a copy is gone or faulty before another node is given one in its place.
+	// replaceDelay is how long a copy must be gone or faulty before it is replaced at another node.
 	replaceTime = 10 * time.Minute
-	// faultyAfter is how many failed acquires in a row make a copy faulty, where the failure may pass.
+	// faultyAfter is the number of consecutive transient acquire failures that makes a copy faulty.
 	faultyAfter = 3
 )
 
-// member is a node that has a seat, the owner's too, and what its copy is good for.
+// member is a node with a seat, the owner's included, and the state of its copy.
 type member struct {
 	seat     *seatView
 	node     string
-	role     events.Role // the owner is a master, whatever the site is
+	role     events.Role // the owner counts as a master, even at a replica site
 	state    api.MemberState
 	err      string
-	position events.Position // that it has committed
-	// leaving is set if its copy is to be given up, once there are enough others.
+	position events.Position // its commit position
+	// leaving is set if the copy will be dropped once there are enough others.
 	leaving bool
 }
 
@@ -36,18 +36,18 @@ func (m *member) isSound() bool  { return m.state == api.MemberSound }
 func (m *member) stays() bool    { return !m.leaving }
 func (m *member) isVoter() bool  { return m.isMaster() && m.isSound() }
 
-// isBroken reports whether nothing is to be expected of the copy for now.
+// isBroken reports whether the copy is gone or faulty.
 func (m *member) isBroken() bool { return m.state == api.MemberGone || m.state == api.MemberFaulty }
 
-// clusterView is a directory as a set of copies. Methods that the owner's table uses may be called on nil.
+// clusterView is a directory seen as a set of copies. The methods that the owner's table uses accept a nil receiver.
 type clusterView struct {
 	v       *view
 	nodes   roster
 	members []*member // by node
 	owner   *member   // nil before the first mapping
-	// want is what the directory is to have, as far as the site has nodes for it.
+	// want is the configured set of copies, reduced to what the site has nodes for.
 	want Cluster
-	// wake is the next time at which something here changes by itself; zero is never.
+	// wake is the next time at which a decision changes without a new fact; zero means never.
 	wake events.Instant
 }
 
@@ -66,7 +66,7 @@ func newClusterView(v *view) *clusterView {
 		}
 	}
 	slices.SortFunc(c.members, func(a, b *member) int { return strings.Compare(a.node, b.node) })
-	if len(c.hard()) > c.copies() { // else one that was to be replaced is needed after all
+	if len(c.hard()) > c.copies() { // otherwise a copy that was to be replaced is still needed
 		for _, m := range c.members {
 			m.leaving = m.leaving || v.d.Mapping.replaces(m.node)
 		}
@@ -74,10 +74,10 @@ func newClusterView(v *view) *clusterView {
 	return c
 }
 
-// fitToNodes wants no more copies than there are nodes left: one was retired by force.
+// fitToNodes reduces the wanted copies to the nodes that remain after a forced retirement.
 func (c *clusterView) fitToNodes() {
 	nodes := c.nodes.staying()
-	for seat := range c.v.d.Mapping.all() { // INSTANCES may have been made anew
+	for seat := range c.v.d.Mapping.all() { // INSTANCES may have been recreated
 		if seat.wanted() && !c.v.s.Retired[seat.Node] && !slices.Contains(nodes, seat.Node) {
 			nodes = append(nodes, seat.Node)
 		}
@@ -100,14 +100,14 @@ func (c *clusterView) memberAt(seat *seatView) *member {
 	}
 	var since events.Instant
 	m.state, m.err, since = c.stateOf(seat)
-	// What seems to have begun only later is not lost: a clock was put back.
+	// A failure that begins in the future, because a clock was set back, does not count as lost.
 	lost := m.isBroken() && since != 0 && c.isPast(since+events.Instant(replaceTime))
 	displaced := c.want.softRole(m.node) != "" && !c.isSoft(m)
 	m.leaving = lost || displaced || s.Retired[m.node]
 	return m
 }
 
-// isPast reports whether a time has come. If not, the directory is looked at again then.
+// isDue reports whether time t has come. If not, it schedules a new decision for t.
 func (c *clusterView) isPast(t events.Instant) bool {
 	if t > c.v.now {
 		c.wake = earlier(c.wake, t)
@@ -115,7 +115,7 @@ func (c *clusterView) isPast(t events.Instant) bool {
 	return t <= c.v.now
 }
 
-// stateOf says what a seat's copy is good for, and since when that is nothing; zero: it is not known.
+// stateOf returns the state of a seat's copy, and since when the copy is gone or faulty (zero if unknown).
 func (c *clusterView) stateOf(seat *seatView) (state api.MemberState, err string, since events.Instant) {
 	s, id := c.v.s, c.v.d.ID
 	if !seat.targetLives() {
@@ -133,7 +133,7 @@ func (c *clusterView) stateOf(seat *seatView) (state api.MemberState, err string
 		return api.MemberState(r.Condition), r.Error, r.At
 	case seat.Copy:
 		return api.MemberPending, "", 0
-	// An owner reports only once it knows that the directory is to have copies.
+	// An owner sends reports only after it has seen the cluster configuration.
 	case seat.Role == events.Master || told.Complete:
 		return api.MemberSound, "", 0
 	case measured:
@@ -142,12 +142,12 @@ func (c *clusterView) stateOf(seat *seatView) (state api.MemberState, err string
 	return api.MemberPending, "", 0
 }
 
-// keepsFailing reports whether failed acquires say something about the node. That the log has no quorum does not.
+// keepsFailing reports whether failed acquires indicate a faulty node. A lost quorum of the log does not.
 func keepsFailing(f *Failure) bool {
 	return f.Code == fault.NoSpace || f.Code == fault.Corrupt || f.Count >= faultyAfter && f.Code != fault.NoQuorum
 }
 
-// those returns the members of which all conditions hold.
+// filter returns the members that satisfy all conditions.
 func those(members []*member, conditions ...func(*member) bool) (found []*member) {
 	for _, m := range members {
 		if !slices.ContainsFunc(conditions, func(holds func(*member) bool) bool { return !holds(m) }) {
@@ -157,7 +157,7 @@ func those(members []*member, conditions ...func(*member) bool) (found []*member
 	return found
 }
 
-// least returns the first of the members that an order puts lowest; nil if there are none.
+// least returns the first minimal member, or nil if there are none.
 func least(members []*member, order func(a, b *member) int) *member {
 	if len(members) == 0 {
 		return nil
@@ -165,7 +165,7 @@ func least(members []*member, order func(a, b *member) int) *member {
 	return slices.MinFunc(members, order)
 }
 
-// first orders true before false.
+// trueFirst orders true before false.
 func first(a, b bool) int { return cmp.Compare(number(b), number(a)) }
 
 func number(b bool) int {

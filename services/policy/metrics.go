@@ -21,8 +21,8 @@ func newMetrics() *metrics {
 	}
 }
 
-// counted is what is counted when it is asked for: a state follows from facts and from the
-// clock, so there is no moment at which it could be counted.
+// stateCollector computes its gauges at each scrape. A directory's state depends on the clock as well as on facts, so
+// there is no event at which a gauge could be updated.
 type counted struct {
 	states                       *prometheus.Desc
 	mirrored, directories, peers *prometheus.Desc

@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// checkName checks and normalises the name of a directory.
+// CheckName validates and normalises the name of a directory.
 func checkName(n events.DirectoryName) (events.DirectoryName, error) {
 	if err := events.CheckName(n.Pool); err != nil {
 		return n, fault.New(fault.Usage, "pool: %w", err)
@@ -24,7 +24,7 @@ func checkName(n events.DirectoryName) (events.DirectoryName, error) {
 	return events.DirectoryName{Pool: n.Pool, Path: path}, nil
 }
 
-// isID reports whether s can be an id that a site drew.
+// IsID reports whether s has the form of an ID that a site generates.
 func isID(s string) bool {
 	return s != "" && len(s) <= 64 && events.Token(s) == s
 }
@@ -43,7 +43,7 @@ func (s *State) find(name events.DirectoryName) (*Directory, error) {
 	return s.Directories[id], nil
 }
 
-// findStaying is find for a directory that is not being removed.
+// FindActive is like Find, but fails for a directory that is being removed.
 func (s *State) findStaying(name events.DirectoryName) (*Directory, error) {
 	d, err := s.find(name)
 	if err == nil && d.Removing {
@@ -52,7 +52,7 @@ func (s *State) findStaying(name events.DirectoryName) (*Directory, error) {
 	return d, err
 }
 
-// free says why a name cannot be given to a new directory.
+// CheckNameFree returns an error if a name is taken.
 func (s *State) free(name events.DirectoryName) error {
 	id, taken := s.Names[name]
 	if !taken {

@@ -10,23 +10,23 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// A directory's name does not say which one it is: each site may have one of its own. What tells them
-// apart, at all sites that have a copy, is their history.
+// A name does not identify a directory, because each site may create its own under that name. The history does, at
+// every site that has a copy.
 
-// namesake is a directory of one name at another site.
+// Namesake is another site's directory with a given name.
 type namesake struct {
 	site    string
-	history string // empty: it does not say, or has none yet
+	history string // empty if the site does not report one, or has none yet
 	err     error
 }
 
-// history returns that of the directory which a replica is to be of; empty while nobody knows it.
+// history returns the history that a replica must follow, or "" while that is unknown.
 func (v *view) history() string {
 	return cmp.Or(v.d.History, v.s.Measures[v.d.ID].History)
 }
 
-// which decides which directory of a name is meant by its copy at a site, or without one, among those
-// that other sites have. Empty: the first one that is heard of.
+// ChooseHistory picks one of the other sites' directories with a name: that of the site from or, if from is empty, the
+// only one. An empty result means the first directory that the replica finds.
 func which(name events.DirectoryName, from string, have []namesake) (history string, err error) {
 	if from != "" {
 		return at(name, from, have)
@@ -45,7 +45,7 @@ func which(name events.DirectoryName, from string, have []namesake) (history str
 		return "", fault.New(fault.Busy, "sites %s have different directories %s: say which one is meant (`%s`)",
 			strings.Join(sites, " and "), name, hints.Command("mirror", "add", "--from", sites[0], name.String()))
 	}
-	if len(known) < len(have) { // one that does not say now may have another
+	if len(known) < len(have) { // a site that did not reply may have a different directory
 		return "", nil
 	}
 	return known[0].history, nil

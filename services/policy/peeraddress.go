@@ -8,12 +8,12 @@ import (
 	"tidemark/internal/mirror/peers"
 )
 
-// addressKept is how long peers are still told the address of a node that is gone: a list that changed with every
-// restart would be recorded anew at every peer.
+// addressRetention is how long peers still receive the address of a node that is gone. Otherwise each restart would
+// change the list, and every peer would record it again.
 const addressKept = 24 * time.Hour
 
-// address returns where other sites reach this one, given where they reach this node: in a cluster, the
-// addresses of all nodes, the same whichever of them says it.
+// SiteAddress returns the address at which other sites reach this one, given this node's own. In a cluster it lists all
+// nodes, and is the same on each of them.
 func (s *State) address(own string, at events.Instant) string {
 	if len(s.Addresses) == 0 || checkURL(own) != nil {
 		return own
@@ -32,7 +32,7 @@ func (s *State) address(own string, at events.Instant) string {
 	return peers.List(all, urlBytesMax)
 }
 
-// address is [State.address] as of now.
+// SiteAddress is [state.State.SiteAddress] at the current time.
 func (l *ledger) address(own string) string {
 	return look(l, func(state *State) string { return state.address(own, now()) })
 }

@@ -19,32 +19,33 @@ import (
 )
 
 const (
-	// greetAge is about how often a peer is greeted that is reached.
+	// helloInterval is the approximate interval between hellos to a reachable peer.
 	greetAge = time.Minute
-	// backTime is how soon a peer is asked again that does not know yet whether it reaches this site.
+	// reverseCheckDelay is the delay before the next hello to a peer that has not yet determined whether it reaches this
+	// site.
 	backTime = 5 * time.Second
-	// deniedTime is for how long a site is not greeted that denies it, as the first release does: its NATS
-	// writes each try down.
+	// helloDeniedBackoff is how long no hello goes to a site that denies hellos, as release 0.1.0 does. Its NATS server
+	// logs every attempt.
 	deniedTime = time.Hour
 )
 
-// contact is what is known of the way to a peer and back.
+// contact is the known reachability of a peer, in both directions.
 type contact struct {
 	api.Reach
 	site    string    // its name
-	failing time.Time // since when tries fail; zero: the last one did not
-	tries   int       // that have failed since then
-	// When it denied a greeting, or a farewell; zero: it did not.
+	failing time.Time // start of the current run of failures; zero if the last attempt succeeded
+	tries   int       // failed attempts since then
+	// When the peer last denied a hello or a leave request; zero if it has not.
 	denied, deniedFarewell time.Time
-	unheard                int // greetings in a row that nobody took
+	unheard                int // consecutive hellos without a responder
 	back                   api.ContactState
-	// answering: a greeting of that site is being answered with a try of this one's own.
+	// answering is set while this site answers the peer's hello with a hello of its own.
 	answering bool
-	said      map[string]api.Address // where that site said last that it is reached, by its node
-	elsewhere string                 // why it is not reached where it says so now
+	said      map[string]api.Address // the address that each node of the peer last announced
+	elsewhere string                 // why the newly announced address is not used
 }
 
-// tried notes how a try ended, and returns after how long the next one is due.
+// recordAttempt records the result of an attempt to reach the peer, and returns the delay before the next one.
 //
 //	unknown ──reached──► reachable ──fails for Timeouts.ContactLost: a failure──► unreachable ──reached: a recovery──► reachable
 //	unknown ──fails for Timeouts.ContactLost: a failure──► unreachable
@@ -56,7 +57,7 @@ func (c *contact) tried(err error, at time.Time, lostAfter time.Duration) time.D
 		c.become(api.Reachable, at)
 		c.Error, c.failing, c.tries = "", time.Time{}, 0
 		switch {
-		case c.unheard > 0: // its policy service is away for a moment, or there is none that knows greetings
+		case c.unheard > 0: // its policy service is briefly down, or too old for hellos
 			return backOff(c.unheard, greetAge)
 		case c.back == api.ContactUnknown:
 			return backTime
@@ -75,7 +76,7 @@ func (c *contact) tried(err error, at time.Time, lostAfter time.Duration) time.D
 	return backOff(c.tries, greetAge)
 }
 
-// backOff returns after how long something is tried again that has failed some times.
+// retryDelay returns the delay after a number of failed attempts.
 func backOff(tries int, most time.Duration) time.Duration {
 	return min(retryFirst<<min(tries-1, 20), most)
 }
@@ -86,7 +87,7 @@ func (c *contact) become(state api.ContactState, at time.Time) {
 	}
 }
 
-// heardBack notes what a peer says of its way to this site.
+// recordReverse records whether the peer reports that it reaches this site.
 func (c *contact) heardBack(state api.ContactState, url, why string) {
 	c.back, c.BackURL, c.BackError = state, "", ""
 	if state == api.Unreachable {
@@ -94,7 +95,7 @@ func (c *contact) heardBack(state api.ContactState, url, why string) {
 	}
 }
 
-// printable makes one line of bounded length of what another site says.
+// printable turns text from another site into a single line of bounded length.
 func printable(text string) string {
 	const most = 500
 	line := strings.Join(strings.FieldsFunc(strings.ToValidUTF8(text, "?"), func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) }), " ")
@@ -104,10 +105,10 @@ func printable(text string) string {
 	return line
 }
 
-// contacts is what this process knows of the ways to all peers. It is no part of the state: another node
-// may reach them where this one does not.
+// contacts is the reachability of all peers from this process. It is not part of the state, because another node may
+// reach a peer that this one cannot.
 type contacts struct {
-	mu sync.Mutex          // protects what follows; never held during I/O
+	mu sync.Mutex          // protects the fields below; never held during I/O
 	of map[string]*contact // by UUID
 
 	reachable, failures, recoveries *prometheus.Desc
@@ -125,7 +126,7 @@ func newContacts() *contacts {
 	}
 }
 
-// change changes what is known of a peer, and returns what that is then.
+// update applies f to a peer's contact, and returns a copy of the result.
 func (c *contacts) change(peer events.PeerAdded, f func(*contact)) contact {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -140,10 +141,10 @@ func (c *contacts) change(peer events.PeerAdded, f func(*contact)) contact {
 	return seen
 }
 
-// look returns what is known of a peer.
+// get returns a copy of a peer's contact.
 func (c *contacts) look(peer events.PeerAdded) contact { return c.change(peer, func(*contact) {}) }
 
-// forget begins anew with a site that is no peer any more.
+// forget drops the contact of a site that is no longer a peer.
 func (c *contacts) forget(site string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -175,7 +176,7 @@ func (c *contacts) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// peerContacts says how this site and its peers reach each other.
+// peerContacts reports how this site and its peers reach each other.
 func (g *greeter) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts, error) {
 	out := api.Contacts{Peers: []api.Contact{}}
 	relations, err := glance(ctx, g.ledger, func(state *State, _ bool) (relations []relation, _ error) {
@@ -204,5 +205,5 @@ func (g *greeter) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts
 	return out, nil
 }
 
-// jittered returns about d, so that not all greet at a time.
+// jittered returns between 3/4 and 5/4 of d, so that sites do not all send hellos at once.
 func jittered(d time.Duration) time.Duration { return d*3/4 + rand.N(d/2+1) }

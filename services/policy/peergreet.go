@@ -15,7 +15,7 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// visitor is this site while it is connected to another one.
+// peerConn is a short-lived connection to another site.
 type visitor struct {
 	from *greeter
 	nc   *nats.Conn
@@ -26,11 +26,11 @@ func (v visitor) correspondents() api.Correspondents {
 	return api.Correspondents{From: v.from.node.Site.UUID, To: v.at.site}
 }
 
-// refusal is the error of a site that answers, and does not take this one for a peer.
+// notPeerError is the error of a site that replies but does not recognise this one as a peer.
 type refusal struct{ error }
 
-// greet says that this site is there, and where it is reached if the other one may follow it. It returns an
-// error unless just that site answers.
+// sendHello announces this site, with its address if the other site may follow it. It returns an error unless the
+// expected site replies.
 func (v visitor) greet(ctx context.Context, answering bool) (reply api.GreetingReply, err error) {
 	greeting := api.Greeting{Correspondents: v.correspondents(), Answering: answering}
 	for _, pool := range v.at.shared {
@@ -54,7 +54,7 @@ func (v visitor) greet(ctx context.Context, answering bool) (reply api.GreetingR
 	return reply, err
 }
 
-// address is where others reach this site.
+// ownAddress returns the address at which other sites reach this one.
 func (g *greeter) address() api.Address {
 	if checkURL(g.node.URL) != nil {
 		return api.Address{Node: g.node.Name}
@@ -62,7 +62,7 @@ func (g *greeter) address() api.Address {
 	return api.Address{Node: g.node.Name, URL: g.ledger.address(g.node.URL), Auth: g.node.Auth}
 }
 
-// greeted answers another site that says that it is there.
+// handleHello answers another site's hello.
 func (g *greeter) greeted(ctx context.Context, signed api.Signed) (reply api.GreetingReply, err error) {
 	var greeting api.Greeting
 	if err := json.Unmarshal(signed.Body, &greeting); err != nil {
@@ -70,7 +70,7 @@ func (g *greeter) greeted(ctx context.Context, signed api.Signed) (reply api.Gre
 	}
 	reply = api.GreetingReply{Site: g.node.Site.UUID}
 	if greeting.To != reply.Site {
-		return reply, nil // it has come to the wrong one, and finds out
+		return reply, nil // the sender reached the wrong site, which the reply shows
 	}
 	known, err := g.recognise(ctx, signed, api.SharedGreet(signed.Pool), greeting.From)
 	if err == nil && known.Peer == "" {
@@ -79,7 +79,7 @@ func (g *greeter) greeted(ctx context.Context, signed api.Signed) (reply api.Gre
 	if err != nil {
 		return reply, err
 	}
-	g.contacts.change(known, func(c *contact) { c.denied, c.deniedFarewell = time.Time{}, time.Time{} }) // it knows greetings
+	g.contacts.change(known, func(c *contact) { c.denied, c.deniedFarewell = time.Time{}, time.Time{} }) // it supports hellos
 	reply.Address = g.address()
 	r := g.relationTo(greeting.From)
 	for _, f := range r.former {
@@ -93,9 +93,9 @@ func (g *greeter) greeted(ctx context.Context, signed api.Signed) (reply api.Gre
 	return reply, nil
 }
 
-// recognise returns what this site knows of a peer of a pool, or a former one, that a request says it is from;
-// nothing if it is neither. Where the site's NATS lets only users in, the request must prove it. Where it lets
-// everybody in, who reaches it could as well write the log itself.
+// authenticate returns the record of the current or former peer that a request claims to be from, or the zero value if
+// there is none. If the site's NATS requires authentication, the request must be signed with the peer's key. Otherwise
+// any client could write the log directly, so a signature adds nothing.
 func (g *greeter) recognise(ctx context.Context, r api.Signed, subject, from string) (events.PeerAdded, error) {
 	return query(ctx, g.ledger, func(state *State) (known events.PeerAdded, err error) {
 		if p := state.poolOrFormer(r.Pool); p != nil {
@@ -111,8 +111,8 @@ func (g *greeter) recognise(ctx context.Context, r api.Signed, subject, from str
 	})
 }
 
-// back says whether this site reaches one that greets it, where it says that it is. If that is not known to be
-// so, it is tried first, by one try at a time.
+// checkReverse reports whether this site reaches the sender of a hello at its announced address. Unless the sender is
+// known to be reachable, it tries first, with at most one attempt at a time.
 func (g *greeter) back(ctx context.Context, r relation, greeting api.Greeting) (state api.ContactState, url, why string) {
 	known := g.contacts
 	if greeting.Answering {

@@ -14,7 +14,8 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// farewells tells a site that it is no peer of some pools any more. What it does not take is told again.
+// sendLeaves notifies a site of the pools in which it is no longer a peer. Failed requests are repeated on a later
+// visit.
 func (v visitor) farewells(ctx context.Context) {
 	if ctx.Err() != nil || time.Since(v.from.contacts.look(v.at.peer).deniedFarewell) < farewellAge {
 		return
@@ -44,7 +45,7 @@ func (v visitor) leave(ctx context.Context, f events.PeerAdded) error {
 	return err
 }
 
-// toldRemoval notes that a former peer knows that it is one, unless it has joined anew.
+// recordLeaveDelivered records that a former peer has received its removal, unless it has rejoined since.
 func (g *greeter) toldRemoval(ctx context.Context, f events.PeerAdded) {
 	_, err := g.ledger.change(ctx, "part from a peer of "+f.Pool, events.StreamPools, func(state *State) (events.Fact, error) {
 		if p := state.poolOrFormer(f.Pool); p == nil || p.Departed[f.Peer].At != f.At {
@@ -58,7 +59,7 @@ func (g *greeter) toldRemoval(ctx context.Context, f events.PeerAdded) {
 	}
 }
 
-// endings ends what the other site says that it has ended, and tells it so.
+// applyEndings removes the peerings that the other site reports as ended, and confirms each to it.
 func (v visitor) endings(ctx context.Context, ended []api.Ending) {
 	for _, e := range ended {
 		var shared bool
@@ -75,8 +76,9 @@ func (v visitor) endings(ctx context.Context, ended []api.Ending) {
 	}
 }
 
-// endedBy removes a peer that has ended it, and returns what it was; nothing if it was none, or has joined anew.
-// since is when it joined, as far as the ending was looked into; zero: that is not known.
+// RemoveEndedPeer removes a peer that has ended the peering, and returns its record. It returns the zero value if the
+// site is not a peer or has rejoined. since is the join time for which the caller verified the ending, or zero if
+// unknown.
 func (g *greeter) endedBy(ctx context.Context, site string, e api.Ending, since events.Instant) (was events.PeerAdded, err error) {
 	_, err = g.ledger.change(ctx, "part from a peer of "+e.Pool, events.StreamPools, func(state *State) (events.Fact, error) {
 		was = events.PeerAdded{}
@@ -91,7 +93,7 @@ func (g *greeter) endedBy(ctx context.Context, site string, e api.Ending, since 
 	return was, err
 }
 
-// left answers a site that says that it is no peer of a pool any more.
+// handleLeave answers a site that announces that it has left a pool.
 func (g *greeter) left(ctx context.Context, signed api.Signed) (api.Nothing, error) {
 	var l api.Leave
 	if err := json.Unmarshal(signed.Body, &l); err != nil {
@@ -101,7 +103,7 @@ func (g *greeter) left(ctx context.Context, signed api.Signed) (api.Nothing, err
 		return api.Nothing{}, fault.New(fault.Usage, "this farewell is for another site or pool")
 	}
 	known, err := g.recognise(ctx, signed, api.SharedLeave(signed.Pool), l.From)
-	if err != nil || known.Peer == "" { // it is none, as it says
+	if err != nil || known.Peer == "" { // already not a peer
 		return api.Nothing{}, err
 	}
 	if ends(l.Ending, known) && g.staysPeer(ctx, l) {
@@ -120,8 +122,8 @@ func (g *greeter) left(ctx context.Context, signed api.Signed) (api.Nothing, err
 	return api.Nothing{}, nil
 }
 
-// staysPeer reports whether the site that is reached as a peer knows nothing of a farewell. Whoever copies a site to
-// try something with it removes its peers there.
+// isStillPeer reports whether the site at the peer's known address is unaware of a leave request. The request then
+// comes from a copy of that site: an operator who copies a site for a test removes the copy's peers.
 func (g *greeter) staysPeer(ctx context.Context, l api.Leave) (stays bool) {
 	r := g.relationTo(l.From)
 	if !slices.Contains(r.shared, l.Pool) || r.peer.URL == "" {

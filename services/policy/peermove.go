@@ -11,9 +11,9 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// heard takes note of where a site says that it is reached. It is reached there from then on if it has moved
-// and answers there: a wrong address must not take the place of one that works. Several nodes of a site may
-// each have an address of their own: what one of them always said is no news while the known one works.
+// recordAddress handles the address that a site announces. The address is adopted only if the site has moved and
+// replies there, so that a wrong address cannot replace a working one. Each node of a site may have its own address, so
+// a node's unchanged address is ignored while the known one works.
 func (g *greeter) heard(ctx context.Context, r relation, a api.Address) (moved bool, err error) {
 	if a.URL == "" || r.peer.URL == "" {
 		return false, nil
@@ -23,7 +23,7 @@ func (g *greeter) heard(ctx context.Context, r relation, a api.Address) (moved b
 	switch {
 	case a.URL == r.peer.URL && a.Auth == r.peer.Auth:
 	case told && before == a && c.State == api.Reachable:
-	case a.URL != r.peer.URL && peers.Overlap(a.URL, r.peer.URL): // a node has come or gone
+	case a.URL != r.peer.URL && peers.Overlap(a.URL, r.peer.URL): // a node has joined or left
 		if _, err = g.answersAt(ctx, r, a); err == nil {
 			moved, err = true, g.move(ctx, r, a)
 		}
@@ -43,9 +43,9 @@ func (g *greeter) heard(ctx context.Context, r relation, a api.Address) (moved b
 	return moved && err == nil, err
 }
 
-// hasMoved reports whether a site is to be reached at another address from now on; news: one of its nodes has said
-// something else before. Both addresses are tried at a time: at the old one there may be no machine any more, and
-// nobody who says so.
+// hasMoved reports whether a site must be reached at a new address from now on. changed is set if the announcing node
+// previously announced another address. Both addresses are tried concurrently, because the old machine may be gone and
+// the attempt may only time out.
 func (g *greeter) hasMoved(ctx context.Context, r relation, a api.Address, news bool) (bool, error) {
 	type answer struct {
 		api.Address
@@ -60,7 +60,7 @@ func (g *greeter) hasMoved(ctx context.Context, r relation, a api.Address, news 
 	}()
 	_, err := g.answersAt(ctx, r, a)
 	known := <-old
-	if known.err != nil && err == nil && before.Err() == nil { // it may have been starting just then, and be there by now
+	if known.err != nil && err == nil && before.Err() == nil { // it may have been starting, and be up by now
 		known.Address, known.err = g.answersAt(before, r, api.Address{URL: r.peer.URL, Auth: r.peer.Auth})
 	}
 	switch {
@@ -74,7 +74,7 @@ func (g *greeter) hasMoved(ctx context.Context, r relation, a api.Address, news 
 	return err == nil, err
 }
 
-// answersAt returns where a site says that it is reached, if it answers at an address.
+// probeAddress sends a hello to an address, and returns the address that the site announces in its reply.
 func (g *greeter) answersAt(ctx context.Context, r relation, a api.Address) (said api.Address, err error) {
 	if err := checkURL(a.URL); err != nil {
 		return said, err
@@ -88,7 +88,7 @@ func (g *greeter) answersAt(ctx context.Context, r relation, a api.Address) (sai
 	return said, err
 }
 
-// move records the new address of a peer, in every pool in which it had one.
+// updateAddress records a peer's new address in every pool in which it has one.
 func (g *greeter) move(ctx context.Context, r relation, a api.Address) error {
 	for _, pool := range r.shared {
 		err := g.ledger.changePool(ctx, "note the address of a peer of", pool, func(_ *State, p *Pool) (events.Fact, error) {

@@ -23,14 +23,15 @@ const (
 	tokenLifeMax     = 30 * 24 * time.Hour
 )
 
-// peerCommands makes sites peers of a pool, by a token that one creates and the other imports, and removes them.
+// Pairing adds and removes the peers of a pool. Two sites become peers through a token that one creates and the other
+// imports.
 type peerCommands struct {
 	ledger  *ledger
 	pools   *poolCommands
 	node    site.Node
 	dialer  peers.Dialer
 	log     *slog.Logger
-	refused prometheus.Counter // sites that came with a token and were not let in
+	refused prometheus.Counter // joins that were denied
 }
 
 func (c *peerCommands) handlers() []rpc.Handler {
@@ -42,7 +43,7 @@ func (c *peerCommands) handlers() []rpc.Handler {
 	}
 }
 
-// peerToken hands out a token, and turns mirroring of the pool on if it was off.
+// peerToken issues a token, and enables mirroring of the pool if it is off.
 func (c *peerCommands) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.PeerTokenReply, error) {
 	life := r.Expires
 	if life == 0 {
@@ -89,7 +90,7 @@ func (c *peerCommands) peerToken(ctx context.Context, r api.PeerTokenRequest) (a
 	return api.PeerTokenReply{Token: token, Expires: expires, Enabled: enabled}, err
 }
 
-// peerJoin lets another site in that comes with a token of ours.
+// peerJoin admits a site that presents a token of this site.
 func (c *peerCommands) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinReply, error) {
 	if err := checkJoin(r); err != nil {
 		return api.JoinReply{}, err
@@ -124,7 +125,7 @@ func (c *peerCommands) peerJoin(ctx context.Context, r api.JoinRequest) (api.Joi
 		if known, ok := state.Pools[r.Pool].Peers[r.UUID]; ok {
 			known.At = added.At
 			if known == *added {
-				return nil, nil // it asks again: the answer was lost
+				return nil, nil // a repeated request, whose reply was lost
 			}
 		}
 		return added, nil
@@ -158,8 +159,8 @@ func badDirection(d events.Direction) error {
 	return fault.New(fault.Usage, "direction %.20q is neither %s nor %s", string(d), events.ReceiveAndSend, events.ReceiveOnly)
 }
 
-// admit checks a token. Whatever is wrong with it, the answer is the same: it must not
-// help to guess. Only who knows its secret is told that it expired or was used.
+// checkToken validates a token. It returns the same error for an unknown token and a wrong secret, so as not to help
+// guessing. Only a caller with the right secret gets to see that the token is expired or used.
 func (c *peerCommands) admit(state *State, r api.JoinRequest) error {
 	var token Token
 	if p := state.Pools[r.Pool]; p != nil {
@@ -184,8 +185,7 @@ func (c *peerCommands) admit(state *State, r api.JoinRequest) error {
 	return fault.New(fault.Denied, "%s", why)
 }
 
-// numbers returns the site numbers that are taken as far as known here: ours and our
-// peers', except that of one peer.
+// takenNumbers returns the site numbers of this site and its peers, except that of one peer.
 func (c *peerCommands) numbers(state *State, except string) []uint16 {
 	taken := []uint16{state.identity(c.node.Site).Number}
 	for _, p := range state.Pools {
@@ -199,8 +199,8 @@ func (c *peerCommands) numbers(state *State, except string) []uint16 {
 	return slices.Compact(taken)
 }
 
-// peerRemove forgets a peer, which is told as soon as it is reached: it may be gone for ever. One that has
-// ended it itself is forgotten for good.
+// peerRemove removes a peer at once, because it may be gone for good, and the [Monitor] notifies it when it is
+// reachable. For a peer that has ended the peering itself, peerRemove drops the remaining record.
 func (c *peerCommands) peerRemove(ctx context.Context, r api.PeerRemoveRequest) (api.Nothing, error) {
 	named := func(_ *State, f events.PeerAdded) bool { return f.Peer == r.Peer || f.Site == r.Peer }
 	if err := c.pools.partWithin(ctx, r.Pool, named); err != nil {
@@ -226,7 +226,7 @@ func (c *peerCommands) peerRemove(ctx context.Context, r api.PeerRemoveRequest) 
 	})
 }
 
-// called returns the UUID of the one site that a request names; empty: there is none.
+// findPeer returns the UUID of the single site that a request names, or "" if there is none.
 func called(r api.PeerRemoveRequest, sites map[string]events.PeerAdded) (found string, err error) {
 	if _, known := sites[r.Peer]; known {
 		return r.Peer, nil
@@ -243,7 +243,7 @@ func called(r api.PeerRemoveRequest, sites map[string]events.PeerAdded) (found s
 	return found, nil
 }
 
-// opposite is a direction as the other end of it says it.
+// opposite returns a direction as seen from the other site.
 func opposite(d events.Direction) events.Direction {
 	if d == events.ReceiveOnly {
 		return events.SendOnly

@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// farewellTime is how long a former peer is tried to be told that it is none any more.
+// departedRetention is how long a site keeps trying to notify a former peer of its removal.
 const farewellTime = 30 * 24 * time.Hour
 
 func (p *Pool) added(f *events.PeerAdded) {
@@ -29,7 +29,8 @@ func (p *Pool) added(f *events.PeerAdded) {
 	}
 }
 
-// removed keeps a former peer in mind, with the time at which it was removed, until both sites know that.
+// removePeer moves a peer to Departed, with the time of its removal. It stays there until both sites have recorded the
+// removal.
 func (p *Pool) removed(f *events.PeerRemoved) {
 	if was, known := p.Peers[f.Peer]; known && !was.SameSite {
 		was.At = f.At
@@ -47,7 +48,8 @@ func (p *Pool) removed(f *events.PeerRemoved) {
 	}
 }
 
-// poolCreated makes a pool. The peers of a former one of its name are told of the end of that all the same.
+// poolCreated adds a pool. It inherits the departed peers of a removed pool of the same name, which must still be
+// notified.
 func (s *State) poolCreated(name string) {
 	p := &Pool{Tokens: map[string]Token{}, Peers: map[string]events.PeerAdded{}, Departed: map[string]events.PeerAdded{}}
 	if former := s.Removed[name]; former != nil {
@@ -57,7 +59,7 @@ func (s *State) poolCreated(name string) {
 	s.Pools[name] = p
 }
 
-// poolRemoved removes a pool, and so all of its peers.
+// poolRemoved removes a pool and all its peers.
 func (s *State) poolRemoved(f *events.PoolRemoved) {
 	p := s.Pools[f.Pool]
 	if p == nil {
@@ -71,24 +73,25 @@ func (s *State) poolRemoved(f *events.PoolRemoved) {
 	s.Removed[f.Pool] = &Pool{Departed: p.Departed}
 }
 
-// poolOrFormer returns a pool, or what is left of a removed one; nil if there never was one of the name.
+// PoolOrFormer returns a pool or the remains of a removed one, or nil if the name was never used.
 func (s *State) poolOrFormer(name string) *Pool { return cmp.Or(s.Pools[name], s.Removed[name]) }
 
-// endedIt is the direction of a former peer that ended it itself: an operator here has to know, not that site.
+// EndedByPeer is the direction of a former peer that ended the peering itself. The local operator needs to be informed,
+// not that site.
 const endedIt events.Direction = ""
 
-// relation is what this site has to do with another one, in all pools.
+// Relation describes the peerings with one other site, across all pools.
 type relation struct {
 	site   string           // its UUID
-	peer   events.PeerAdded // as it joined last: where it is reached, and how
-	shared []string         // pools
-	about  string           // the one of them that a greeting is about
-	// former are the relations of pools that the other site may still believe in.
+	peer   events.PeerAdded // its latest record, with address and authentication
+	shared []string         // the pools that it shares
+	about  string           // the shared pool that a hello is addressed to
+	// Former are the removed peerings that the other site may still consider valid.
 	former []events.PeerAdded
-	there  map[string]string // what the other site calls each shared pool
+	there  map[string]string // the other site's name for each shared pool
 }
 
-// here returns which of the shared pools has a name at the other site.
+// LocalPool returns the shared pool that has the given name at the other site.
 func (r relation) here(there string) (pool string, ok bool) {
 	for pool, name := range r.there {
 		if name == there {
@@ -98,7 +101,7 @@ func (r relation) here(there string) (pool string, ok bool) {
 	return "", false
 }
 
-// relation returns what there is to do with a site; one without an address is not reached, it comes here.
+// Relation returns the relation to a site. A site without an address is never contacted; it connects to this one.
 func (s *State) relation(site string, now events.Instant) (r relation) {
 	r.site, r.there = site, map[string]string{}
 	newest := func(f events.PeerAdded) {
@@ -127,12 +130,12 @@ func (s *State) relation(site string, now events.Instant) (r relation) {
 	return r
 }
 
-// all returns the pools, and what is left of removed ones.
+// allPools returns the pools and the remains of removed ones.
 func (s *State) all() []*Pool {
 	return slices.AppendSeq(slices.Collect(maps.Values(s.Pools)), maps.Values(s.Removed))
 }
 
-// followed reports whether the other site may follow this one in a pool that they share, and is told where.
+// IsFollowedBy reports whether a site is a two-way peer in any pool, and so needs this site's address.
 func (s *State) followed(site string) bool {
 	for _, p := range s.Pools {
 		if p.Peers[site].Direction == events.ReceiveAndSend {
@@ -142,7 +145,7 @@ func (s *State) followed(site string) bool {
 	return false
 }
 
-// sites lists the UUIDs of all other sites that are peers, or were.
+// PeerSites returns the UUIDs of all other sites that are current or departed peers.
 func (s *State) sites() []string {
 	var all []string
 	for _, p := range s.all() {
@@ -159,7 +162,7 @@ func (s *State) sites() []string {
 	return slices.Compact(all)
 }
 
-// endedPeers lists who ended it themselves, the last one first.
+// EndedPeers lists the peers that ended the peering themselves, latest first.
 func (s *State) endedPeers() []api.EndedPeer {
 	all := []api.EndedPeer{}
 	for name, p := range s.Pools {
@@ -175,13 +178,13 @@ func (s *State) endedPeers() []api.EndedPeer {
 	return all
 }
 
-// ends reports whether an ending is that of a relation as this site knows it. An old one must not end what a
-// new token began; the first release does not keep the token of an import, so it names none.
+// endingMatches reports whether an ending refers to the current peering. An old ending must not end a peering that a
+// new token began. Release 0.1.0 does not store the token of an import, so an empty token matches any.
 func ends(e api.Ending, known events.PeerAdded) bool {
 	return e.Token == known.Token || e.Token == "" || known.Token == ""
 }
 
-// identity is the site as the log has it; the process may know an older name or number.
+// Identity returns the site's identity from the log. The process may have an outdated name or number.
 func (s *State) identity(known site.Site) SiteIdentity {
 	if s.Site.UUID == known.UUID {
 		return s.Site
@@ -189,7 +192,7 @@ func (s *State) identity(known site.Site) SiteIdentity {
 	return SiteIdentity{known.UUID, known.Name, known.Number}
 }
 
-// follows returns an error if no directory of a peer can be followed in the pool.
+// CheckCanFollow returns an error if the pool cannot follow any peer's directory.
 func (p *Pool) follows(name string) error {
 	switch {
 	case !p.Mirroring:
@@ -201,7 +204,7 @@ func (p *Pool) follows(name string) error {
 	return nil
 }
 
-// followable reports whether a pool has a peer that can be reached.
+// HasAddressablePeer reports whether any peer of the pool has an address.
 func (p *Pool) followable() bool {
 	for _, peer := range p.Peers {
 		if peer.URL != "" {
@@ -211,7 +214,7 @@ func (p *Pool) followable() bool {
 	return false
 }
 
-// noteAddress keeps where other sites reach a node of a cluster.
+// recordAddress records the address at which other sites reach a node of a cluster.
 func (s *State) noteAddress(f *events.InstanceAdded) {
 	if f.URL == "" {
 		delete(s.Addresses, f.Node)

@@ -17,13 +17,13 @@ import (
 )
 
 const (
-	// farewellAge is how often at most a former peer is tried that does not take its farewell.
+	// leaveBackoffMax is the longest delay between attempts to notify a former peer.
 	farewellAge = time.Hour
 	never       = 365 * 24 * time.Hour
 )
 
-// greeter keeps in contact with the sites that are peers, or were: it greets them, answers their
-// greetings and farewells, and records that one has moved or left.
+// Monitor maintains contact with current and former peers. It sends them hellos, answers their hellos and leave
+// requests, and records when a peer moves or leaves.
 type greeter struct {
 	ledger   *ledger
 	node     site.Node
@@ -41,8 +41,7 @@ func (g *greeter) handlers() []rpc.Handler {
 	}
 }
 
-// tendPeers tells peers what they have to know of this site, until ctx ends: over one connection to each,
-// however many pools they share.
+// Run monitors all peers until ctx ends, with one connection to each site however many pools it shares.
 func (g *greeter) tendPeers(ctx context.Context) {
 	var tending sync.WaitGroup
 	defer tending.Wait()
@@ -62,14 +61,14 @@ func (g *greeter) tendPeers(ctx context.Context) {
 	}
 }
 
-// tendPeer visits one site when that is due, and at once when something has changed.
+// monitorPeer visits one site periodically, and immediately when its relation changes.
 func (g *greeter) tendPeer(ctx context.Context, site string) {
 	farewells := 0
 	for ctx.Err() == nil {
 		r := g.relationTo(site)
 		wait := never
 		switch {
-		case r.peer.URL == "": // it comes here
+		case r.peer.URL == "": // it connects to this site
 			g.contacts.forget(site)
 		case len(r.shared) == 0:
 			if farewells++; farewells == 1 {
@@ -97,17 +96,17 @@ func (g *greeter) relationTo(site string) relation {
 	return look(g.ledger, func(state *State) relation { return state.relation(site, now()) })
 }
 
-// awaitNews returns when a relation is another than it was, or after a while.
+// awaitChange returns when a relation has changed, or after timeout.
 func (g *greeter) awaitNews(ctx context.Context, was relation, patience time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	_ = g.ledger.awaitIn(ctx, events.StreamPools, func(state *State) bool { // its end is as good as news
+	_ = g.ledger.awaitIn(ctx, events.StreamPools, func(state *State) bool { // a timeout also leads to a visit
 		return !reflect.DeepEqual(state.relation(was.site, now()), was)
 	})
 }
 
-// visit tells a site what it has to know, and returns an error if it is not reached. answering: it has just
-// asked, and does not ask back.
+// visit sends a site a hello and any pending leave requests, and returns an error if the site is unreachable. answering
+// is set if the visit answers that site's hello, so that it does not send another one back.
 func (g *greeter) visit(ctx context.Context, r relation, answering bool) error {
 	greets := time.Since(g.contacts.look(r.peer).denied) >= deniedTime
 	for _, pool := range r.shared {
@@ -134,11 +133,12 @@ func (g *greeter) visit(ctx context.Context, r relation, answering bool) error {
 	})
 }
 
-// errNotGreeted says that a site does not let a greeting about a pool through: it runs the first release, or does not
-// share that pool any more. Nothing else can be asked over the connection then.
+// errHelloDenied means that a site's NATS server denies a hello for a pool: the site runs release 0.1.0, or no longer
+// shares that pool. The connection is unusable afterwards.
 var errNotGreeted = errors.New("it does not let a greeting about this pool through")
 
-// exchange greets a peer, and heeds what it answers. The first release knows no greetings: that is no failure.
+// exchangeHello sends a hello and applies the reply. A missing responder is not a failure, because release 0.1.0 has no
+// hellos.
 func (v visitor) exchange(ctx context.Context, answering bool) error {
 	reply, err := v.greet(ctx, answering)
 	note := func(f func(*contact)) { v.from.contacts.change(v.at.peer, f) }
@@ -151,7 +151,7 @@ func (v visitor) exchange(ctx context.Context, answering bool) error {
 	case peers.Denied(ctx):
 		return errNotGreeted
 	case errors.As(err, new(refusal)):
-		if now().Sub(v.at.peer.At) > v.from.ledger.timeouts.Join { // else it is just being joined, and one of the two knows it first
+		if now().Sub(v.at.peer.At) > v.from.ledger.timeouts.Join { // during a join, one site records the peering before the other
 			note(func(c *contact) { c.heardBack(api.Unreachable, "", err.Error()) })
 		}
 		return nil
@@ -160,13 +160,13 @@ func (v visitor) exchange(ctx context.Context, answering bool) error {
 	}
 	note(func(c *contact) { c.heardBack(reply.Back, reply.BackURL, reply.BackError) })
 	if !answering {
-		_, _ = v.from.heard(ctx, v.at, reply.Address) // what came of it is noted with the contact
+		_, _ = v.from.heard(ctx, v.at, reply.Address) // the result is recorded in the contact
 	}
 	v.endings(ctx, reply.Ended)
 	return nil
 }
 
-// meet connects to a site for as long as f takes.
+// withConn connects to a site for the duration of f.
 func (g *greeter) meet(ctx context.Context, r relation, f func(context.Context, visitor) error) error {
 	ctx, cancel := context.WithTimeout(ctx, g.ledger.timeouts.Visit)
 	defer cancel()

@@ -8,13 +8,11 @@ import (
 	"tidemark/events"
 )
 
-// DefaultThrottle is how long a replica stays at a node before it may be moved to another
-// for the sake of balance.
+// DefaultThrottle is how long a replica stays at a node before it may be moved for balance.
 const DefaultThrottle = 300 * time.Second
 
-// Rebalance returns the replicas that are to move now, those first that have been longest
-// where they are, and when the next one may; zero is never, unless something happens. What
-// moves is decided by the row "rebalance" of the table, one after the other.
+// Rebalance returns the replicas that should move now, longest-placed first, and the time at which the next one may
+// move (zero if that needs a new fact). The table row "rebalance" decides each actual move.
 func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake events.Instant) {
 	candidates := s.candidates(s.Spreads[events.ServiceReplayer])
 	if len(candidates) == 0 {
@@ -38,23 +36,22 @@ func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake e
 	return move, wake
 }
 
-// mayMove reports whether a directory is one that balance may move: a replica that is held
-// and complete, not paused, and whose primary is heard. A master stays with its data, and what is in motion is left alone.
-// So is an owner with copies: it could take the place of one.
+// mayMove reports whether balancing may move a directory. It must be a settled, complete, unpaused replica whose
+// primary is reachable. A master stays with its data. An owner with copies stays too, because it could displace one of
+// them.
 func (v *view) mayMove() bool {
 	return v.owner.Role == events.Slave && v.d.Intent.Role == events.Slave && !v.d.Removing && !v.d.Settings.Paused &&
 		v.owner.settled() && !v.placer.incomplete() && !v.unheard() && !v.d.Mapping.hasCopies()
 }
 
-// incomplete reports whether the replica was said to be in its first sync or a resync: moved
-// now, it would begin again.
+// isSyncing reports whether the replica was last measured in its first sync or a resync, which a move would restart.
 func (v *placer) incomplete() bool {
 	m, known := v.s.Measures[v.d.ID]
 	return known && m.Node == v.d.Mapping.Owner.Node && !m.Complete
 }
 
-// movable is when the throttle of the directory ends. One that seems to begin only in a
-// throttle's time does not count: the clock was put back.
+// throttleEnd returns when the directory's throttle ends. A mapping more than a throttle in the future is ignored,
+// because the clock must have been set back.
 func (v *view) movable() events.Instant {
 	if v.s.Placement.Throttle <= 0 || v.owner.At > v.now+events.Instant(v.s.Placement.Throttle) {
 		return 0
@@ -73,26 +70,25 @@ func (v *view) mustMove() bool {
 	return v.mayMove() && v.movable() <= v.now && v.placer.isBetterElsewhere()
 }
 
-// rebalance maps a replica to the node that has the least. Whoever holds it lets go of it
-// then, quiesced, before the other node is asked to acquire it.
+// rebalance maps a replica to the least loaded node. The current host then releases it, quiesced, before the new node
+// gets an acquire.
 func (v *view) rebalance() events.Fact {
 	return v.owner.mapTo(v.placer.pick(events.Slave, v.owner.Node), events.Slave)
 }
 
-// placer finds nodes for a directory by what they have.
 type placer struct {
 	s *State
 	d *Directory
 }
 
-// pick returns the live node with the least, "" if there is none.
+// leastLoadedNode returns the least loaded live node other than except, or "".
 func (v *placer) pick(role events.Role, except string) string {
 	return v.least(events.ServiceOf(role), except).Node
 }
 
-// plan returns a state to decide several directories by, one after the other, before any of
-// it is in the log: what one decision maps, the next one sees as mapped. Everything else is
-// shared with s and not to be changed.
+// Plan returns a state for deciding on several directories before any of the facts is in the log. With
+// [State.Anticipate], later decisions see the load of earlier mappings. All other data is shared with s and must not be
+// modified.
 func (s *State) plan() *State {
 	plan := *s
 	plan.Pooled, plan.Replaced = maps.Clone(s.Pooled), maps.Clone(s.Replaced)
@@ -103,7 +99,7 @@ func (s *State) plan() *State {
 	return &plan
 }
 
-// anticipate notes a decision in a plan. Of a directory nothing but one decision is planned.
+// Anticipate applies a decision's load to a plan. A plan takes at most one decision for each directory.
 func (s *State) anticipate(fact events.Fact) {
 	id, _ := directoryOf(fact)
 	d := s.Directories[id]
@@ -112,7 +108,7 @@ func (s *State) anticipate(fact events.Fact) {
 	}
 	switch f := fact.(type) {
 	case *events.DirectoryMapped:
-		s.load(d, d.Mapping.copyAt(f.Node), -1) // it gives way, if there is one
+		s.load(d, d.Mapping.copyAt(f.Node), -1) // a copy's seat at that node is vacated
 		s.moveLoad(d, d.Mapping.Owner, d.Mapping.Owner.remapped(f))
 		if left, ok := d.Mapping.leftBy(f); ok {
 			s.load(d, left, 1)
@@ -121,13 +117,13 @@ func (s *State) anticipate(fact events.Fact) {
 		before := d.Mapping.copyAt(f.Node)
 		s.moveLoad(d, before, before.remapped((*events.DirectoryMapped)(f)))
 	case *events.CopyUnmapped:
-		if !d.Mapping.replaces(f.Node) { // else it is not counted any more
+		if !d.Mapping.replaces(f.Node) { // otherwise it is already discounted
 			s.load(d, d.Mapping.copyAt(f.Node), -1)
 		}
 	}
 }
 
-// placementOf reads a configuration; what it does not know is counted.
+// placementOf converts a configuration. An unknown criterion means balancing by count.
 func placementOf(f *events.PlacementConfigured) Placement {
 	p := Placement{f.Throttle, f.By}
 	if p.By != events.BalanceSize && p.By != events.BalanceWrites {

@@ -12,7 +12,7 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// mirrorPlacement changes how replicas are spread over the site's nodes, and says how they are.
+// mirrorPlacement changes how replicas are spread over the site's nodes, and returns the resulting settings.
 func (c *directoryCommands) mirrorPlacement(ctx context.Context, r api.PlacementSettings) (api.Placement, error) {
 	if err := checkPlacement(r); err != nil {
 		return api.Placement{}, err
@@ -35,8 +35,8 @@ func (c *directoryCommands) mirrorPlacement(ctx context.Context, r api.Placement
 	return api.Placement{Throttle: max(p.Throttle, 0).Seconds(), By: p.By, FirstSyncs: syncs}, nil
 }
 
-// boundFirstSyncs changes how many first syncs may be under way at a time, if that is wanted, and returns how
-// many may. Only those who sync heed it, so it is read from the log when it is asked for.
+// limitFirstSyncs sets the limit on concurrent first syncs if wanted is not nil, and returns the limit. Only replayers
+// use it, so it is read from the log on demand instead of being folded.
 func (c *directoryCommands) boundFirstSyncs(ctx context.Context, wanted *int) (int, error) {
 	most := events.FirstSyncsDefault
 	m, err := c.bus.Last(ctx, events.StreamPools, (&events.FirstSyncsBounded{}).Subject())
@@ -74,8 +74,8 @@ func checkPlacement(r api.PlacementSettings) error {
 	return fault.New(fault.Usage, "directories are spread by count, size or writes, not by %q", *r.By)
 }
 
-// mirrorDiscard has a node delete the copy that it kept when a replica left it. The request is
-// durable before the node gets it; it is not made again when the node dies or refuses.
+// mirrorDiscard requests that a node delete the copy that it retained when a replica moved away. The request is durable
+// before the node gets it, and is not repeated if the node dies or refuses.
 func (c *directoryCommands) mirrorDiscard(ctx context.Context, r api.Discard) (api.Directory, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
@@ -110,7 +110,7 @@ func (c *directoryCommands) mirrorDiscard(ctx context.Context, r api.Discard) (a
 	return c.awaitDiscarded(ctx, id, name, r.Node, operation)
 }
 
-// awaitDiscarded waits for a node's answer, or its end.
+// awaitDiscarded waits until the node has answered or is gone.
 func (c *directoryCommands) awaitDiscarded(ctx context.Context, id events.DirectoryID, name events.DirectoryName, node, operation string) (api.Directory, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Role)
 	defer cancel()

@@ -19,13 +19,13 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Deps is what the service needs from outside.
+// Deps are the dependencies of the service.
 type Deps struct {
 	Bus     *bus.Bus
 	Node    site.Node
 	Log     *slog.Logger
-	Metrics prometheus.Registerer // nil: metrics are kept, nobody collects them
-	Dialer  peers.Dialer          // how other sites are come in at
+	Metrics prometheus.Registerer // may be nil
+	Dialer  peers.Dialer          // connects to other sites
 	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
 	Timeouts Timeouts
 }
@@ -73,15 +73,15 @@ func New(d Deps) *Service {
 	return s
 }
 
-// Ready is closed once the streams are folded and requests are answered.
+// Ready is closed once the streams are folded and the service answers requests.
 func (s *Service) Ready() <-chan struct{} { return s.ready }
 
-// Run runs the service until ctx ends, which is no error.
+// Run runs the service until ctx ends, which is not an error.
 //
-//	POOLS ─────────┐                     ┌──► steer ─► Decide ─► DirectoryMapped, …  ─► DIRECTORIES
-//	DIRECTORIES ───┤                     │                       AcquireRequested, … ─► NOTIFICATIONS
-//	INSTANCES ─────┼─► follow ─► State ──┤
-//	NOTIFICATIONS ─┘                     └──► requests ─► check ─► the intention ─► POOLS, DIRECTORIES
+//	POOLS ─────────┐                     ┌──► controller ─► Decide ─► DirectoryMapped, …  ─► DIRECTORIES
+//	DIRECTORIES ───┤                     │                            AcquireRequested, … ─► NOTIFICATIONS
+//	INSTANCES ─────┼─► Follow ─► State ──┤
+//	NOTIFICATIONS ─┘                     └──► requests ─► check ─► the intent ─► POOLS, DIRECTORIES
 //	                                              │
 //	                                              └─► import: the other site
 func (s *Service) Run(ctx context.Context) error {
@@ -102,7 +102,7 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
-// serve answers requests and steers directories, once the state is the log's.
+// serve answers requests and runs the controller, once the state has caught up with the log.
 func (s *Service) serve(ctx context.Context) error {
 	if err := s.ledger.fold.Known(ctx); err != nil {
 		return err
@@ -118,7 +118,7 @@ func (s *Service) serve(ctx context.Context) error {
 	return nil
 }
 
-// whenReady runs a part once requests are answered, or returns ctx's error.
+// whenReady calls run once the service is ready, or returns ctx's error.
 func (s *Service) whenReady(ctx context.Context, run func(context.Context)) error {
 	select {
 	case <-s.ready:
@@ -129,7 +129,7 @@ func (s *Service) whenReady(ctx context.Context, run func(context.Context)) erro
 	}
 }
 
-// observe is told of each fact that the state has taken.
+// observe is called under the lock for each fact that has been applied to the state.
 func (s *Service) observe(state *State, seq uint64, fact events.Fact) {
 	select {
 	case <-s.ready:
@@ -137,7 +137,7 @@ func (s *Service) observe(state *State, seq uint64, fact events.Fact) {
 			s.ledger.endProposal(seq, f)
 		}
 		s.steering.rivals.observe(fact, time.Now())
-	default: // it was found in the log at the start
+	default: // the fact was already in the log at startup
 	}
 	s.steering.touch(state, fact)
 	if f, ok := fact.(*events.CopyReported); ok {
@@ -145,8 +145,8 @@ func (s *Service) observe(state *State, seq uint64, fact events.Fact) {
 	}
 }
 
-// Read folds the state of a site from its streams as they are now: what the service would
-// answer, for who cannot ask it. It changes nothing.
+// Read folds a site's state from the current contents of its streams, for callers that cannot reach the service. It
+// changes nothing.
 func Read(ctx context.Context, b *bus.Bus) (*State, error) {
 	state := NewState()
 	for _, stream := range streams() {

@@ -8,10 +8,10 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// A pool may have another name at a peer. Whoever asks uses the names of the site that is asked, so grants and
-// answers know nothing of that.
-
-// otherName returns a pool's name as [events.PeerAdded.RemotePool] has it: empty if it is the known one.
+// otherName returns a pool's name in the form of [events.PeerAdded.RemotePool]: empty if it equals the known name.
+//
+// A pool may have another name at a peer. A request always uses the names of the site that receives it, so grants and
+// replies need no translation.
 func otherName(name, known string) string {
 	if name == known {
 		return ""
@@ -19,12 +19,12 @@ func otherName(name, known string) string {
 	return name
 }
 
-// pairable says why a pool cannot be shared with one of another site. Two sites pair their pools one to one:
-// journals know a follower by its site and node.
+// CheckPairable returns an error if a pool cannot be paired with a pool of another site. Two sites pair their pools one
+// to one, because journals identify a follower by site and node.
 func (s *State) pairable(pool, site, there string) error {
 	for _, name := range slices.Sorted(maps.Keys(s.Pools)) {
 		peer, ok := s.Pools[name].Peers[site]
-		untold := peer.Direction == events.SendOnly && peer.RemotePool == "" // perhaps: see askToJoin. That site checks, too.
+		untold := peer.Direction == events.SendOnly && peer.RemotePool == "" // a peer may have omitted the name for release 0.1.0; it checks too
 		if ok && !untold && (name == pool) != (peer.PoolThere() == there) {
 			return fault.New(fault.Exists,
 				"the pool %q of site %s is shared with the pool %q of site %s already, and two sites pair their pools one to one: remove that peer first",

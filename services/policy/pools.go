@@ -11,7 +11,6 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// poolCommands creates and removes pools, and turns their mirroring on and off.
 type poolCommands struct {
 	ledger *ledger
 }
@@ -68,7 +67,7 @@ func (c *poolCommands) mirrorEnable(ctx context.Context, r api.Pool) (api.Pool, 
 	return c.describePool(r.Pool), nil
 }
 
-// switchOn turns mirroring of a pool on, and reports whether it was off.
+// EnableMirroring enables mirroring of a pool, and reports whether it was off.
 func (c *poolCommands) switchOn(ctx context.Context, pool string) (enabled bool, err error) {
 	err = c.ledger.changePool(ctx, "enable mirroring of", pool, func(_ *State, p *Pool) (events.Fact, error) {
 		enabled = !p.Mirroring
@@ -80,8 +79,8 @@ func (c *poolCommands) switchOn(ctx context.Context, pool string) (enabled bool,
 	return enabled, err
 }
 
-// mirrorDisable ends mirroring both ways: nobody follows the pool's directories, and those
-// that follow a peer stand still. Peers, map and copies stay, and go on when it is enabled.
+// mirrorDisable stops mirroring in both directions: peers stop following the pool's directories, and its replicas
+// pause. Peers, map and copies stay, and resume when mirroring is enabled again.
 func (c *poolCommands) mirrorDisable(ctx context.Context, r api.Pool) (api.Pool, error) {
 	err := c.ledger.changePool(ctx, "disable mirroring of", r.Pool, func(_ *State, p *Pool) (events.Fact, error) {
 		if !p.Mirroring {
@@ -95,8 +94,8 @@ func (c *poolCommands) mirrorDisable(ctx context.Context, r api.Pool) (api.Pool,
 	return c.describePool(r.Pool), nil
 }
 
-// partWithin tells the other pools of this site that they are no peers of a pool any more, before that forgets
-// them: a removal that was cut short can be asked for again.
+// UnpairLocalPools removes a pool from the peers of the selected other pools of this site. Callers do this before they
+// change the pool itself, so that an interrupted removal can be repeated.
 func (c *poolCommands) partWithin(ctx context.Context, pool string, which func(*State, events.PeerAdded) bool) error {
 	for told := true; told; {
 		err := c.ledger.changePool(ctx, "remove a peer of", pool, func(state *State, p *Pool) (events.Fact, error) {

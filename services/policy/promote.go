@@ -14,7 +14,6 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// roleCommands promotes and demotes directories, and gets the consent of the other sites.
 type roleCommands struct {
 	ledger *ledger
 	bus    *bus.Bus
@@ -30,8 +29,8 @@ func (c *roleCommands) handlers() []rpc.Handler {
 	}
 }
 
-// mirrorPromote makes a directory primary here. Unless it is forced, the pool's other
-// sites are asked first: what has arrived here may not be the newest turn.
+// mirrorPromote makes a directory primary here. Unless forced, it first gets the consent of the pool's other sites,
+// because this site may not have received the latest role change.
 func (c *roleCommands) mirrorPromote(ctx context.Context, r api.Promote) (api.Directory, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
@@ -45,7 +44,7 @@ func (c *roleCommands) mirrorPromote(ctx context.Context, r api.Promote) (api.Di
 	if err != nil {
 		return api.Directory{}, err
 	}
-	defer c.withdraw(ctx, id, proposal) // unless it was carried out
+	defer c.withdraw(ctx, id, proposal) // does nothing once the promotion is requested
 	if err := c.consent(ctx, id, name); err != nil {
 		return api.Directory{}, err
 	}
@@ -60,7 +59,7 @@ func (c *roleCommands) mirrorPromote(ctx context.Context, r api.Promote) (api.Di
 	})
 }
 
-// promoteForced asks nobody. An orderly promotion that is under way becomes a forced one.
+// promoteForced promotes without consent. It turns an orderly promotion in progress into a forced one.
 func (c *roleCommands) promoteForced(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
 	return c.changeRole(ctx, name, events.Master, func(state *State, d *Directory) (events.Fact, error) {
 		if d.Intent.Role == events.Master {
@@ -89,7 +88,7 @@ func (c *roleCommands) mirrorDemote(ctx context.Context, r events.DirectoryName)
 	})
 }
 
-// changeRole makes the wish durable and waits until it is fulfilled or refused.
+// changeRole records the intended role, and waits until the change is complete or refused.
 func (c *roleCommands) changeRole(ctx context.Context, r events.DirectoryName, role events.Role,
 	fact func(*State, *Directory) (events.Fact, error),
 ) (api.Directory, error) {

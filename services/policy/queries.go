@@ -12,8 +12,6 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// queries answers what operators and peers ask about the site. It changes nothing. Peers act on
-// what they are told, so only operators are answered while the log has no quorum.
 type queries struct {
 	ledger *ledger
 	bus    *bus.Bus
@@ -33,7 +31,7 @@ func (q *queries) handlers() []rpc.Handler {
 	}
 }
 
-// siteInfo describes the site and who lives in it.
+// siteInfo describes the site and its instances.
 func (q *queries) siteInfo(ctx context.Context, _ api.Nothing) (api.Site, error) {
 	return glance(ctx, q.ledger, func(state *State, noQuorum bool) (api.Site, error) {
 		out := state.SiteInfo()
@@ -70,7 +68,7 @@ func (q *queries) directoryResolve(ctx context.Context, r events.DirectoryName) 
 	})
 }
 
-// marked says of a directory that the log has no quorum, if so.
+// withQuorumState marks a directory's description if the log has no quorum.
 func marked(d api.Directory, noQuorum bool) api.Directory {
 	if d.NoQuorum = noQuorum; noQuorum && d.Cluster != nil {
 		withoutLog(d.Cluster)
@@ -98,7 +96,7 @@ func (q *queries) directorySummary(ctx context.Context, _ api.Nothing) (api.Summ
 	})
 }
 
-// sharedResolve tells a peer of a directory, but not what it was cloned from: that may lie in another pool.
+// sharedResolve describes a directory to a peer. It omits the clone source, which may be in another pool.
 func (q *queries) sharedResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
 	name, err := checkName(r)
 	if err != nil {
@@ -109,8 +107,8 @@ func (q *queries) sharedResolve(ctx context.Context, r events.DirectoryName) (ap
 	return d, err
 }
 
-// sharedList tells a peer which directories of a pool there are: more than [queries.directoryList] does, so that it
-// need not ask for each. Drills are left out, or a peer of any version that follows a whole tree would copy them.
+// SharedList lists a pool's directories for a peer, with their histories, so that the peer needs no request for each.
+// It omits drills, which a peer of any version that follows a whole tree would otherwise copy.
 func (q *queries) sharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
 	all, err := query(ctx, q.ledger, func(state *State) ([]api.Directory, error) { return state.DirectoryList(r.Pool, now()) })
 	if err != nil {
@@ -133,7 +131,7 @@ func (q *queries) sharedList(ctx context.Context, r api.SharedFilter) ([]api.Sha
 	return out, nil
 }
 
-// followers returns the names of the peers that are clients of the directories' journals.
+// followers returns, for each directory, the names of the peers that are clients of its journal.
 func (q *queries) followers(ctx context.Context, pool string) (map[events.DirectoryID][]string, error) {
 	names := map[string]string{}
 	for _, peer := range q.ledger.peersOf(pool) {
@@ -152,7 +150,6 @@ func (q *queries) followers(ctx context.Context, pool string) (map[events.Direct
 	return followers, err
 }
 
-// count does not catch up with the log: metrics are collected also while that is unreachable.
 func (q *queries) count() counts {
 	return look(q.ledger, func(state *State) counts { return state.count(now()) })
 }

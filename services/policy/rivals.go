@@ -7,23 +7,23 @@ import (
 )
 
 const (
-	// givingWay is for how long after another policy's last step one leaves the work to it, for each live node
-	// whose name comes before its own.
+	// yieldPerNode is how long a policy stays idle after another policy's last step, for each live node whose name sorts
+	// before its own.
 	givingWay = 500 * time.Millisecond
-	// givingWayLook is how often it looks meanwhile whether those nodes still live.
+	// yieldPollInterval is how often an idle policy checks whether those nodes are still alive.
 	givingWayLook = 50 * time.Millisecond
 )
 
-// rivals keeps the policies of several nodes from doing the same work at a time. Each would decide the same, and
-// all but one be overtaken. Nothing depends on it but speed, and nobody is elected: one that sees nobody else
-// work, works.
+// contention keeps the policies of several nodes from doing the same work at once. They would all decide the same, and
+// all but one would lose the conditional append. It is only an optimisation, and there is no election: a policy works
+// unless it sees another one working.
 type rivals struct {
 	node string
-	own  events.Instant // the time in the facts that this policy decided last
-	seen time.Time      // when a step of another was folded last
+	own  events.Instant // the timestamp of this policy's latest decisions
+	seen time.Time      // when another policy's step was last folded
 }
 
-// observe is told of each fact.
+// observe records whether a fact is another policy's step.
 func (r *rivals) observe(fact events.Fact, at time.Time) {
 	decided := r.own
 	switch f := fact.(type) {
@@ -47,7 +47,7 @@ func (r *rivals) observe(fact events.Fact, at time.Time) {
 	}
 }
 
-// pause is for how long the work is still left to another; not above zero: it is not.
+// delay returns how much longer to leave the work to another policy. Zero or less means not at all.
 func (r *rivals) pause(s *State, at time.Time) time.Duration {
 	before := 0
 	for _, h := range s.Spreads[events.ServiceReplayer] {
@@ -59,8 +59,8 @@ func (r *rivals) pause(s *State, at time.Time) time.Duration {
 	return time.Duration(before)*givingWay - at.Sub(r.seen)
 }
 
-// ownersFirst splits directories into those to look at now and later. Those with copies whose owner is in its place
-// serve their clients: only a batch of them comes between two steps of the others.
+// ownersFirst splits directories into those to decide now and later. A directory with copies whose owner is settled
+// already serves its clients, so at most one batch of these runs between two steps of the others.
 func ownersFirst(s *State, due []events.DirectoryID) (now, later []events.DirectoryID) {
 	for _, id := range due {
 		if d := s.Directories[id]; d != nil && len(d.Mapping.Copies) > 0 && newView(s, id, 0, "").owner.settled() {

@@ -7,7 +7,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// mayBecome returns an error if a directory cannot be given a role.
+// CheckRole returns an error if a directory cannot take a role.
 func (v *view) mayBecome(role events.Role) error {
 	if role == events.Slave && v.s.unbuilt(v.d) {
 		return fault.New(fault.NotReady, "the clone %s is not built yet", v.d.Name)
@@ -18,8 +18,7 @@ func (v *view) mayBecome(role events.Role) error {
 	return v.placeable(role)
 }
 
-// placeable returns an error if no node could hold a directory in a role, or none with its
-// newest copy.
+// checkPlaceable returns an error if no node can host the directory in a role, or the node with its newest copy cannot.
 func (v *view) placeable(role events.Role) error {
 	if role == events.Master && v.copies.copyLacksJournal() {
 		return fault.New(fault.NotReady, "the newest copy of %s is at node %s, where no journal service runs: start one there", v.d.Name, v.owner.Node)
@@ -30,8 +29,8 @@ func (v *view) placeable(role events.Role) error {
 	return fault.New(fault.NotReady, "no node runs the %s service, which would hold %s then", events.ServiceOf(role), v.d.Name)
 }
 
-// damaged reports whether the copy cannot be opened where the directory is mapped to. It is in its
-// role all the same, and says what it needs.
+// OwnerIsCorrupt reports whether a directory's copy cannot be opened at the owner's node. The directory has its role
+// nevertheless, and its status shows the needed repair.
 func (v *seatView) damaged() bool {
 	f := v.failure()
 	return f != nil && f.Code == fault.Corrupt

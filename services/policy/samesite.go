@@ -5,10 +5,10 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// A pool may follow another of its own site. The two are peers like any others, by one fact each, so that limits,
-// lists and removals need nothing of their own. Nobody is greeted, and nothing flows back.
+// A pool may follow another pool of its own site. The two are ordinary peers, with one fact each, so that limits, lists
+// and removals need no special case. They exchange no hellos, and data flows one way.
 
-// counterpart returns the same relation as the other pool knows it, if that is of this site.
+// Counterpart returns the other pool's record of a peering within this site.
 func (s *State) counterpart(peer events.PeerAdded) (events.PeerAdded, bool) {
 	if other := s.Pools[peer.RemotePool]; peer.SameSite && other != nil {
 		for _, back := range other.Peers {
@@ -20,8 +20,8 @@ func (s *State) counterpart(peer events.PeerAdded) (events.PeerAdded, bool) {
 	return events.PeerAdded{}, false
 }
 
-// mayCopy says why a pool cannot follow another of this site. It does nothing else, for as long as it is there:
-// so its name says of each replica in it that it must not be promoted.
+// CheckLocalCopy returns an error if a pool cannot follow another pool of this site. Such a pool does nothing else for
+// as long as it exists, so the pool alone marks each of its replicas as not promotable.
 func (s *State) mayCopy(pool, of string) error {
 	switch p := s.Pools[pool]; {
 	case p.CopyOf != "" && len(p.Peers) > 0:
@@ -32,8 +32,8 @@ func (s *State) mayCopy(pool, of string) error {
 	return nil
 }
 
-// hasOnlyCopies reports whether each directory of a pool is a replica of one in another: it is new, or the site has
-// lost what it knew of its pools.
+// hasOnlyCopies reports whether every directory of a pool is a replica of one in another pool. That is true of a new
+// pool, and after the site has lost its pool records.
 func (s *State) hasOnlyCopies(pool, of string) bool {
 	for path := range s.pathsIn(pool) {
 		id, original := s.Names[events.DirectoryName{Pool: pool, Path: path}], s.Names[events.DirectoryName{Pool: of, Path: path}]
@@ -44,7 +44,7 @@ func (s *State) hasOnlyCopies(pool, of string) bool {
 	return true
 }
 
-// shareable refuses further peers to a pool that follows another of this site.
+// CheckShareable refuses further peers for a pool that follows another pool of this site.
 func (p *Pool) shareable(name string) error {
 	if p.CopyOf == "" {
 		return nil
@@ -52,7 +52,7 @@ func (p *Pool) shareable(name string) error {
 	return fault.New(fault.Busy, "the pool %q is a copy of the pool %q at the same site, and has no other peers: share that one", name, p.CopyOf)
 }
 
-// original returns the name of the directory of this site that a replica is a copy of.
+// original returns the name of the local directory that a same-site replica copies.
 func (v *placer) original() (name events.DirectoryName, ok bool) {
 	p := v.s.Pools[v.d.Name.Pool]
 	if p == nil || p.CopyOf == "" {
@@ -61,7 +61,7 @@ func (v *placer) original() (name events.DirectoryName, ok bool) {
 	return events.DirectoryName{Pool: p.CopyOf, Path: v.d.Name.Path}, true
 }
 
-// originalNode returns the node that has the original of a replica; empty: there is none at this site.
+// originalNode returns the node of a same-site replica's original, or "" if there is none.
 func (v *placer) originalNode() string {
 	if name, ok := v.original(); ok {
 		if d := v.s.Directories[v.s.Names[name]]; d != nil {
@@ -71,13 +71,14 @@ func (v *placer) originalNode() string {
 	return ""
 }
 
-// besideOriginal reports whether a replica lies on the disk of its original, where it protects least.
+// sharesNodeWithOriginal reports whether a replica is on the same node as its original, where it protects least.
 func (v *placer) besideOriginal() bool {
 	return v.d.Mapping.Owner.Node != "" && v.d.Mapping.Owner.Node == v.originalNode()
 }
 
-// promotable refuses a second copy of a directory at this site, also one that came by way of other sites. A tag
-// carries the number of its site and nothing of a pool, so the two would give the same tag to different histories.
+// checkPromotable refuses to promote a second copy of a directory at this site, even one that arrived through other
+// sites. A tag carries the site number but not the pool, so the two copies would give the same tag to different
+// histories.
 func (v *view) promotable() error {
 	other, second := v.placer.original()
 	history := v.s.historyOf(v.d.ID)
@@ -95,8 +96,8 @@ func (v *view) promotable() error {
 		v.d.Name, other)
 }
 
-// forgottenTag returns the highest tag of the removed directories that may have been of the same history. Any of
-// the same path counts: a tag that is higher than it need be does no harm.
+// forgottenTag returns the highest tag of the removed directories that may share this one's history. Any with the same
+// path counts, because an unnecessarily high tag is harmless.
 func (v *view) forgottenTag() (tag events.Tag) {
 	for id, d := range v.s.Forgotten {
 		if a := v.s.Assignments[id]; a != nil && d.Name.Path == v.d.Name.Path {

@@ -8,8 +8,7 @@ import (
 	"tidemark/events"
 )
 
-// seatView is one seat of a directory in the light of everything else: what is the same for the owner's
-// and a copy's.
+// seatView is one seat of a directory with its context. It has the logic that the owner's and the copies' seats share.
 type seatView struct {
 	Seat
 	s         *State
@@ -25,10 +24,11 @@ func (v *seatView) alive(o Occupant) bool {
 	return ok && i.Incarnation == o.Incarnation
 }
 
-// asked reports whether a live instance has a request that it has not answered.
+// hasPending reports whether a live instance has an unacknowledged request.
 func (v *seatView) asked() bool { return v.askedTo(true) || v.askedTo(false) }
 
-// Who is asked to discard an old copy holds nothing: nobody waits for that.
+// hasPendingOf is hasPending for only releases or only acquires. A discard does not count, because its recipient does
+// not have the directory open.
 func (v *seatView) askedTo(release bool) bool {
 	for _, r := range v.occupancy.Pending {
 		if r.Release == release && !r.Discard && v.alive(occupantOf(r.Assignment)) {
@@ -38,7 +38,7 @@ func (v *seatView) askedTo(release bool) bool {
 	return false
 }
 
-// target is the live instance that the seat names.
+// target returns the live incarnation that the seat is mapped to.
 func (v *seatView) target() (Occupant, bool) {
 	k := v.key()
 	i, ok := v.s.Instances[k]
@@ -47,7 +47,7 @@ func (v *seatView) target() (Occupant, bool) {
 
 func (v *seatView) targetLives() bool { _, ok := v.target(); return ok }
 
-// holder is the holder at the target.
+// host returns the target's entry among the hosts, or nil.
 func (v *seatView) holder() *Holder {
 	target, lives := v.target()
 	if h, ok := v.occupancy.Holders[target]; ok && lives {
@@ -58,13 +58,14 @@ func (v *seatView) holder() *Holder {
 
 func (v *seatView) holderAcquired() bool { h := v.holder(); return h != nil && h.Acquired }
 
-// settled reports whether the seat is held where and as it should be.
+// settled reports whether the target has acquired the seat in its current epoch, and no release has been requested
+// since.
 func (v *seatView) settled() bool {
 	h := v.holder()
 	return h != nil && h.Acquired && !h.Doubtful && h.Assignment.Epoch == v.Epoch
 }
 
-// firstHolder returns the first of those that may hold the seat now, by a fixed order; nil if none counts.
+// firstHost returns the first live host, in a fixed order, for which counts is true, or nil.
 func (v *seatView) firstHolder(counts func(Occupant) bool) *Holder {
 	var live []Holder
 	for o, h := range v.occupancy.Holders {
@@ -83,15 +84,15 @@ func (v *seatView) firstHolder(counts func(Occupant) bool) *Holder {
 
 func (v *seatView) anyHolder() *Holder { return v.firstHolder(func(Occupant) bool { return true }) }
 
-// stray is a live holder of the seat other than the target: it was silent while the seat went
-// elsewhere. So is the target itself if another incarnation of it, or another node, was
-// asked to hold the seat meanwhile: it may be fenced without knowing.
+// strayHost returns a live host other than the target: one that was silent while the seat moved. It also returns the
+// target itself if another incarnation or node has received an acquire since, because the target may then be fenced
+// without having noticed.
 func (v *seatView) stray() *Holder {
 	target, lives := v.target()
 	return v.firstHolder(func(o Occupant) bool { return !lives || o != target || v.occupancy.Holders[o].Replaced })
 }
 
-// retriesElsewhere reports whether a former target, whose acquire failed, may still be trying to open the directory.
+// retriesElsewhere reports whether a former target whose acquire failed may still be trying to open the directory.
 func (v *seatView) retriesElsewhere() bool {
 	target, _ := v.target()
 	who := occupantOf(v.occupancy.Retrying)
@@ -102,8 +103,8 @@ func (v *seatView) releaseRetrying() events.Fact {
 	return v.release(occupantOf(v.occupancy.Retrying), events.Master)
 }
 
-// occupies reports whether a node's files may be in use for this seat: a node has one folder for a
-// directory, so its other seat must wait.
+// occupies reports whether this seat may be using a node's files. A node has one folder for a directory, so its other
+// seat must wait.
 func (v *seatView) occupies(node string) bool {
 	for _, r := range v.occupancy.Pending {
 		if r.Assignment.Node == node && v.alive(occupantOf(r.Assignment)) {
@@ -118,7 +119,7 @@ func (v *seatView) occupies(node string) bool {
 	return false
 }
 
-// failure is the newest failure, unless a refused change of role has answered it.
+// failure returns the latest failure in the seat's epoch, unless a refusal has already handled it.
 func (v *seatView) failure() *Failure {
 	f := v.occupancy.Failure
 	if f == nil || f.Assignment.Operation == v.d.Refusal.Operation || f.Assignment.Epoch != v.Epoch {
@@ -127,9 +128,8 @@ func (v *seatView) failure() *Failure {
 	return f
 }
 
-// notBefore is when a request that failed may be made again. Where the clock by which it
-// failed is ahead of this one, or this one was put back, it is counted from when it was made:
-// a wrong clock must not put a directory off for hours.
+// notBefore returns when a failed request may be repeated. If the failure's timestamp is in the future because of clock
+// skew, the delay counts from the request instead: a wrong clock must not stall a directory for hours.
 func (v *seatView) notBefore(r Request) events.Instant {
 	f := v.failure()
 	if f == nil || !sameTask(f.Request, r) {
@@ -145,7 +145,7 @@ func (v *seatView) notBefore(r Request) events.Instant {
 	return since + events.Instant(min(retryFirst<<min(f.Count-1, 10), retryMax))
 }
 
-// mapping names a node in the directory's next epoch.
+// mapping returns a mapping to a node in the directory's next epoch.
 func (v *seatView) mapping(node string, role events.Role) *events.DirectoryMapped {
 	epoch := max(v.d.Mapping.epoch(), v.s.Epochs[v.d.Name]) + 1
 	return &events.DirectoryMapped{Directory: v.d.ID, Pool: v.d.Name.Pool, Node: node, Role: role, Epoch: epoch, At: v.now}
@@ -160,7 +160,7 @@ func (v *seatView) mapTo(node string, role events.Role) events.Fact {
 	return f
 }
 
-// assign addresses a request to an instance. It names the seat's epoch in force.
+// assign addresses a request to an incarnation, in the seat's current epoch.
 func (v *seatView) assign(o Occupant, role events.Role) events.Assignment {
 	return events.Assignment{
 		Operation: v.operation, Directory: v.d.ID, Node: o.Node, Incarnation: o.Incarnation, Role: role, Epoch: v.Epoch, Copy: v.Copy,

@@ -7,7 +7,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// Settings is how a replica follows; the fields are those of [events.DirectoryConfigured].
+// Settings are the replication settings of a directory; see [events.DirectoryConfigured].
 type Settings struct {
 	Delay, TargetRPO time.Duration
 	SyncRate         uint64 // bytes per second
@@ -23,7 +23,7 @@ func settingsOf(f *events.DirectoryConfigured) Settings {
 	}
 }
 
-// with returns the settings after a change.
+// With returns the settings with the requested changes.
 func (s Settings) with(r api.MirrorSettings) Settings {
 	take(&s.Delay, r.Delay)
 	take(&s.TargetRPO, r.TargetRPO)
@@ -34,19 +34,19 @@ func (s Settings) with(r api.MirrorSettings) Settings {
 	return s
 }
 
-// JournalSettings is how the journal of a directory is kept, as it was said last.
+// JournalSettings are the latest journal settings of a directory.
 type JournalSettings events.JournalConfigured
 
 func journalSettingsOf(f *events.JournalConfigured) JournalSettings { return JournalSettings(*f) }
 
-// with returns the placement after a change.
+// With returns the placement with the requested changes.
 func (p Placement) with(r api.PlacementSettings) Placement {
 	take(&p.Throttle, r.Throttle)
 	take(&p.By, r.By)
 	return p
 }
 
-// take changes a setting if a request names it.
+// override changes a setting if the request has a value for it.
 func take[T any](setting, asked *T) {
 	if asked != nil {
 		*setting = *asked

@@ -11,20 +11,20 @@ import (
 )
 
 const (
-	// probeEvery is how often it is asked for a sign of life.
+	// probeInterval is how often a replicated log is probed.
 	probeEvery = time.Second
-	// glanceTime is how long a query waits for a log that has lost its quorum.
+	// staleQueryTimeout is how long a query waits for a log that has lost its quorum.
 	glanceTime = 200 * time.Millisecond
 )
 
-// silence knows for how long a replicated log has not answered, so that not each request has to find that out.
+// quorumProbe tracks how long a replicated log has not replied, so that each request need not find that out itself.
 type silence struct {
 	bus      *bus.Bus
 	election time.Duration             // Timeouts.Election
-	since    atomic.Pointer[time.Time] // when the probe that is under way began
+	since    atomic.Pointer[time.Time] // start of the probe in progress
 }
 
-// watch probes the log until ctx ends. One of a single server has no quorum to lose.
+// run probes the log until ctx ends. A single server has no quorum to lose, and is not probed.
 func (s *silence) watch(ctx context.Context) {
 	for s.bus.Replicas() > 1 && wait.Sleep(ctx, probeEvery) {
 		began := time.Now()
@@ -38,14 +38,14 @@ func (s *silence) watch(ctx context.Context) {
 	}
 }
 
-// lasts reports whether no election explains the silence any more.
+// quorumLost reports whether the log has been silent for longer than an election takes.
 func (s *silence) lasts() bool {
 	since := s.since.Load()
 	return since != nil && time.Since(*since) >= s.election
 }
 
-// bear runs what waits for the log, and ends it with [bus.ErrNoQuorum] once patience is over and the silence lasts.
-// A log that is only slow is waited for.
+// guard runs await, and cancels it with [bus.ErrNoQuorum] once timeout has passed and the quorum is lost. It keeps
+// waiting for a log that is only slow.
 func (s *silence) bear(ctx context.Context, patience time.Duration, await func(context.Context) error) error {
 	if s.bus.Replicas() == 1 {
 		return await(ctx)

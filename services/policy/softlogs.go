@@ -13,17 +13,17 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// softLog is a log that a node may keep as the soft master of a directory, and what the node has said of it.
+// SoftLog is a log that a node may have as a directory's soft master, with the node's report on it.
 type softLog struct {
 	api.SoftLog // empty if the node has none
 
 	name        events.DirectoryName
-	runs, heard bool // the node
+	runs, heard bool // whether the node runs, and has replied
 }
 
 func (l softLog) mayHoldWrites() bool { return l.Writes > 0 || l.Unknown }
 
-// softLogs returns those of a directory. What a retired node had is given up once it has stopped.
+// SoftLogs returns the possible soft logs of a directory. A retired node's log is abandoned once the node has stopped.
 func (r roster) softLogs(d *Directory) (all []softLog) {
 	for _, node := range d.SoftMasters {
 		if runs := r.runs(node, events.ServiceReplayer); runs || !r.s.Retired[node] {
@@ -33,7 +33,7 @@ func (r roster) softLogs(d *Directory) (all []softLog) {
 	return all
 }
 
-// softLogsAt returns those of a node.
+// SoftLogsAt returns the possible soft logs of a node.
 func (r roster) softLogsAt(node string) (all []softLog) {
 	for _, d := range r.byName() {
 		all = append(all, r.softLogs(d)...)
@@ -41,7 +41,7 @@ func (r roster) softLogsAt(node string) (all []softLog) {
 	return slices.DeleteFunc(all, func(l softLog) bool { return l.Node != node })
 }
 
-// askSoftLogs fills in what the nodes say.
+// querySoftLogs fills in the nodes' reports.
 func askSoftLogs(ctx context.Context, nc *nats.Conn, logs []softLog, timeout time.Duration) []softLog {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

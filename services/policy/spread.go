@@ -8,19 +8,19 @@ import (
 	"tidemark/events"
 )
 
-// Share is what a service of one node has of the directories.
+// Share is the load of one instance.
 type Share struct {
 	Node        string
-	Alive       bool // and not retired: it may be given more
+	Alive       bool // and not retired, so it may get more
 	Directories int
-	Weight      uint64 // of its directories; their number if they are not weighed
+	Weight      uint64 // of its directories; their number when balancing by count
 }
 
-// Spread is how the directories of one service lie over the nodes that live or have some,
-// by the nodes' names. It follows from the mappings, the instances and the weights.
+// Spread is the load of one service on each node that is alive or has seats, sorted by node. It is derived from the
+// mappings, instances and weights.
 type Spread []Share
 
-// changeShare changes what a node has; a node that is dead and has nothing is left out.
+// changeShare changes an instance's share, and drops it if the instance is dead and has no load.
 func (s *State) changeShare(k Key, change func(*Share)) {
 	p := s.Spreads[k.Service]
 	i, found := slices.BinarySearchFunc(p, k.Node, func(h Share, node string) int { return strings.Compare(h.Node, node) })
@@ -44,8 +44,8 @@ func (p Spread) share(node string) Share {
 	return p[i]
 }
 
-// least returns the live node with the least, "" if there is none; of equals the one with
-// fewer directories, then the one with fewer of the same pool, then the first by name.
+// least returns the share of the least loaded live node, or the zero value. Ties go to the node with fewer directories,
+// then fewer of the same pool, then the first name.
 func (p Spread) least(ofPool func(node string) int, except ...string) Share {
 	var best Share
 	for _, h := range p {
@@ -60,14 +60,14 @@ func (p Spread) least(ofPool func(node string) int, except ...string) Share {
 	return best
 }
 
-// poolShare names the directories of a pool that are mapped to a service of a node.
+// poolShare identifies the directories of one pool at one instance.
 type poolShare struct {
 	Key
 	Pool string
 }
 
-// least returns the live node with the least for the directory, besides one. The copy of a directory of this site
-// goes to the node of its original only if there is no other, and it never had another: a restart of that one must
+// leastLoaded returns the share of the best live node for the directory, other than except. A same-site replica goes to
+// its original's node only if there is no other node and it was never mapped elsewhere: restarting the other node must
 // not fill the original's disk.
 func (v *placer) least(service, except string) Share {
 	ofPool := func(node string) int { return v.s.Pooled[poolShare{Key{node, service}, v.d.Name.Pool}] }
@@ -78,7 +78,7 @@ func (v *placer) least(service, except string) Share {
 	return best
 }
 
-// live returns how many nodes live, and what they have together.
+// live returns the number of live nodes and their total weight.
 func (p Spread) live() (nodes int, weight uint64) {
 	for _, h := range p {
 		if h.Alive {
@@ -89,7 +89,7 @@ func (p Spread) live() (nodes int, weight uint64) {
 	return nodes, weight
 }
 
-// uneven reports whether two live nodes have so different parts that a move could be due.
+// uneven reports whether the loads of two live nodes differ enough for a move to be considered.
 func (p Spread) uneven() bool {
 	var least, most uint64
 	nodes := 0
@@ -105,10 +105,10 @@ func (p Spread) uneven() bool {
 	return most > least+1
 }
 
-// better reports whether a directory of a weight is better off at the node that has the least
-// than where it is. Where directories are only counted, that is a surplus. Where they are weighed, what the directory leaves must stay
-// heavier than what it goes to, by more than the weights may waver without being told anew:
-// each move lowers the sum of the squares of what the nodes have. So nothing bounces.
+// shouldMove reports whether a directory of the given weight should move to the least loaded node. When balancing by
+// count, the source must have a surplus. When balancing by weight, the source must stay heavier than the destination by
+// more than weights can drift without a new measurement. Each move then lowers the sum of the squared loads, so nothing
+// moves back.
 func (p Spread) better(from, to Share, weight uint64, by events.Balance) bool {
 	if by == events.BalanceCount {
 		return from.Directories >= to.Directories+2 && p.overfull(from.Directories)
@@ -117,8 +117,8 @@ func (p Spread) better(from, to Share, weight uint64, by events.Balance) bool {
 	return from.Weight*uint64(nodes) > total && from.Weight > to.Weight+2*weight+2*(total/uint64(nodes)/marginPart)
 }
 
-// overfull reports whether a node with so many directories has a surplus. With m of them over
-// n nodes, m mod n nodes have one more than the others; those that have it already keep it.
+// overfull reports whether a node with this many directories has a surplus. With m directories on n nodes, m mod n
+// nodes have one more than the others, and nodes that already have it keep it.
 func (p Spread) overfull(directories int) bool {
 	nodes, total, full := 0, 0, 0
 	for _, h := range p {
@@ -135,11 +135,11 @@ func (p Spread) overfull(directories int) bool {
 	return directories > part+1 || directories == part+1 && full > total%nodes
 }
 
-// marginPart is which part of a node's mean weight a move must win.
+// marginDivisor sets the minimum gain of a move, as a fraction of the mean weight of a node.
 const marginPart = 10
 
-// candidates returns the directories of the nodes that have more than their part, and the copies
-// that lie beside their originals.
+// moveCandidates returns the directories of nodes with more than the mean load, and the replicas that share a node with
+// their original.
 func (s *State) candidates(p Spread) []*Directory {
 	nodes, weight := p.live()
 	var of []*Directory
@@ -161,7 +161,7 @@ func (s *State) candidates(p Spread) []*Directory {
 	return of
 }
 
-// moveLoad carries what a directory weighs from one seat to the next.
+// moveLoad transfers a directory's weight from one seat to another.
 func (s *State) moveLoad(d *Directory, from, to Seat) {
 	s.load(d, from, -1)
 	s.load(d, to, 1)
@@ -197,14 +197,13 @@ func (s *State) load(d *Directory, seat Seat, sign int) {
 	})
 }
 
-// The weights of a directory of which nothing was measured, so that many new ones are not
-// taken for nothing.
+// The base weights of a directory, so that many new, unmeasured directories still count as load.
 const (
 	sizeBase = 64 << 20 // bytes
 	rateBase = 64 << 10 // bytes per second
 )
 
-// weight is what a directory counts for.
+// weight returns the load that a directory adds to its node.
 func (s *State) weight(id events.DirectoryID) uint64 {
 	m := s.Measures[id]
 	switch s.Placement.By {
@@ -217,10 +216,10 @@ func (s *State) weight(id events.DirectoryID) uint64 {
 	return 1
 }
 
-// weightMax keeps sums of weights far below what a number holds.
+// weightMax keeps sums of weights far from overflow.
 const weightMax = 1 << 50
 
-// weigh adds up anew what the nodes have, after what counts has changed.
+// reweigh recomputes all loads around a change of the balancing criterion.
 func (s *State) weigh(change func()) {
 	for _, d := range s.Directories {
 		s.loadAll(d, -1)
@@ -231,7 +230,7 @@ func (s *State) weigh(change func()) {
 	}
 }
 
-// measured takes over what a directory measures.
+// applyMeasure records a copy's measurement, and updates the loads.
 func (s *State) measured(f *events.DirectoryMeasured) {
 	d := s.Directories[f.Directory]
 	if d != nil {

@@ -6,7 +6,7 @@ import (
 	"tidemark/events"
 )
 
-// touch notes which decisions a fact may have changed.
+// markStale marks the directories whose decision a fact may have changed.
 func (s *steering) touch(state *State, fact events.Fact) {
 	id, about := directoryOf(fact)
 	switch fact.(type) {
@@ -34,12 +34,12 @@ func (s *steering) touch(state *State, fact events.Fact) {
 func (s *steering) wake() {
 	select {
 	case s.work <- struct{}{}:
-	default: // it is awake
+	default: // already signalled
 	}
 }
 
-// due takes the directories that must be looked at, in a fixed order, and says when the
-// next one must. How directories are spread is looked at when nothing else is to be done.
+// due removes and returns the directories that need a decision, in a fixed order, and the time at which the next one
+// does. It checks the balance only when nothing else is due.
 func (s *steering) due(at events.Instant) (due []events.DirectoryID, next events.Instant) {
 	s.ledger.read(func(state *State) { due, next = s.takeDue(state, at) })
 	return due, next
@@ -76,8 +76,8 @@ func (s *steering) takeDue(state *State, at events.Instant) (due []events.Direct
 	return due, earlier(next, s.rebalance)
 }
 
-// wasSetBack reports whether the clock was set back since it was asked last: what was to be looked
-// at by it is looked at now, or it would wait for as long again. It is called under the lock.
+// wasSetBack reports whether the clock has been set back since the last call. All timed decisions are then due at once,
+// or they would be late by the size of the step. The caller must hold the lock.
 func (s *steering) wasSetBack(at events.Instant) bool {
 	before := s.looked
 	s.looked = at

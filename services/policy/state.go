@@ -8,41 +8,38 @@ import (
 	"tidemark/events"
 )
 
-// State is the fold of the streams POOLS, DIRECTORIES, INSTANCES and NOTIFICATIONS. Each
-// fact changes only the part that belongs to its stream, so it does not matter how the
-// streams interleave: a restart folds to the same state.
+// State is the fold of the streams POOLS, DIRECTORIES, INSTANCES and NOTIFICATIONS. Each fact changes only the part
+// that belongs to its stream, so the interleaving of streams does not matter, and a restart folds to the same state.
 type State struct {
 	// POOLS
 	Site  SiteIdentity
 	Pools map[string]*Pool
-	// Removed are former pools, with the peers that do not know yet that they are none any more.
+	// Removed are former pools, with the peers that have yet to be notified.
 	Removed map[string]*Pool
 	// DIRECTORIES
 	Directories map[events.DirectoryID]*Directory
 	Names       map[events.DirectoryName]events.DirectoryID
-	// Mapped are the directories whose owner's seat is at each service of a node.
+	// Mapped are the directories whose owner's seat is at each instance.
 	Mapped map[Key]map[events.DirectoryID]bool
-	// Spreads is how seats lie over the nodes, by service, and Pooled how many there are
-	// of each pool.
+	// Spreads are the loads of the nodes, by service. Pooled counts their seats by pool.
 	Spreads map[string]Spread
 	Pooled  map[poolShare]int
-	// Replaced is how many seats of each node are about to be given up for another.
+	// Replaced counts each node's seats that are being replaced.
 	Replaced map[string]int
-	// Forgotten are the directories whose removal is complete. Whoever held one while it
-	// was taken for dead lets go of it, and deletes its copy, when it is back.
+	// Forgotten are the directories whose removal is complete. A host that was presumed dead during the removal releases
+	// and deletes its copy when it returns.
 	Forgotten map[events.DirectoryID]*Directory
-	// Epochs are the last ones of forgotten directories, by name: another directory of that
-	// name goes on from there.
+	// Epochs are the last epochs of forgotten directories, by name. A new directory of that name continues from there.
 	Epochs map[events.DirectoryName]uint64
-	// Clustered is set once any directory was to have copies.
+	// Clustered is set once any directory has been configured with copies.
 	Clustered bool
-	// Trees are followed whole.
+	// Trees are the paths that are followed as a whole.
 	Trees Trees
 	// POOLS
 	Placement Placement
-	// POSITIONS: what directories amount to, as their owners told last
+	// POSITIONS: the latest measurement of each directory by its owner
 	Measures map[events.DirectoryID]Measure
-	// Told is what each node told last of its copy.
+	// NodeMeasures are the latest measurements of each node's copy.
 	Told map[events.DirectoryID]map[string]Measure
 	// Reports are the conditions of copies, by node, and Commits the commit positions of the journals' clients.
 	Reports map[events.DirectoryID]map[string]Report
@@ -50,19 +47,19 @@ type State struct {
 	// POOLS: the nodes that leave the site for good
 	Retired map[string]bool
 	// INSTANCES
-	Traits    map[Key]events.Traits  // as told last, also of those that are gone
-	Instances map[Key]Instance       // those alive
-	Silent    map[Key]Instance       // those that fell silent and did not come back; Since is when
-	Gone      map[Key]events.Instant // since when those are gone that did not come back, for whatever reason
-	Addresses map[string]string      // by node; see peeraddress.go
+	Traits    map[Key]events.Traits  // the latest of each instance, alive or not
+	Instances map[Key]Instance       // the live instances
+	Silent    map[Key]Instance       // those that went silent and have not returned; Since is when
+	Gone      map[Key]events.Instant // since when each absent instance is gone, for any reason
+	Addresses map[string]string      // by node; see SiteAddress
 	// NOTIFICATIONS
 	Assignments map[events.DirectoryID]*Assignments
 }
 
-// Key names a service of a node.
+// Key identifies an instance: one service of one node.
 type Key struct{ Node, Service string }
 
-// SiteIdentity is the site as its log has it.
+// SiteIdentity is the site's identity as recorded in its log.
 type SiteIdentity struct {
 	UUID, Name string
 	Number     uint16
@@ -73,59 +70,58 @@ type Pool struct {
 	Mirroring bool
 	Tokens    map[string]Token            // by public id
 	Peers     map[string]events.PeerAdded // by UUID
-	// Departed are former peers that do not know yet that they are none any more; by UUID.
+	// Departed are former peers whose removal has not been confirmed yet, by UUID.
 	Departed map[string]events.PeerAdded
-	// CopyOf is the pool of this site that it follows, or did: its replicas stay what they are. See samesite.go.
+	// CopyOf is the pool of this site that this one follows or has followed. Its replicas can never be promoted; see
+	// [State.CheckLocalCopy].
 	CopyOf string
 }
 
-// Token is a bootstrap token that was handed out.
+// Token is a bootstrap token that this site has issued.
 type Token struct {
 	SecretHash []byte
 	Expires    events.Instant
-	// Bearer is the UUID of the first site that joined with it: it lets in no other.
+	// Bearer is the UUID of the first site that joined with the token, which admits no other site afterwards.
 	Bearer string
-	// Void is set when that site was removed: its token must not let it in again.
+	// Void is set when that site is removed, so that it cannot rejoin with the same token.
 	Void bool
 }
 
-// Instance is a service of a node that is alive.
+// Instance is a live service of a node.
 type Instance struct {
 	Incarnation    string
 	Since          events.Instant
-	FailureTimeout events.FailureTimeout // of one that lives
+	FailureTimeout events.FailureTimeout // set only for a live instance
 }
 
-// Directory is what the log says that a directory should be.
+// Directory is the desired state of a directory.
 type Directory struct {
 	ID       events.DirectoryID
 	Name     events.DirectoryName
 	Intent   Intent
 	Removing bool
-	// IfEmpty: it is removed only if it holds no images.
+	// IfEmpty makes the removal conditional on the directory having no images.
 	IfEmpty bool
 	Mapping Mapping
-	// Refusal is the newest refused change of role or removal.
+	// Refusal is the latest refused role change or removal.
 	Refusal Refusal
 	Resync  Resync
-	// Proposal is the orderly promotion that the other sites are asked about; zero: none.
+	// Proposal is the orderly promotion that awaits the consent of other sites, or zero.
 	Proposal Proposal
-	// Settings is how a replica follows.
 	Settings Settings
-	// Journal is how its journal is kept.
-	Journal JournalSettings
-	// Cluster is which copies it is to have, and Quorum what was said last of its masters.
+	Journal  JournalSettings
+	// Cluster is the configured set of copies, and Quorum the last published result for its masters.
 	Cluster Cluster
 	Quorum  Verdict
-	// Rescue is the site's last one; zero if there was none.
+	// Rescue is the site's last rescue, or zero.
 	Rescue Rescue
-	// SoftMasters are the nodes that are or were its soft master: any of them may have writes to deliver.
+	// SoftMasters are its current and former soft masters. Any of them may have writes to deliver.
 	SoftMasters []string
-	// History is that of the directory which is meant by the name; empty: that of the copies here.
+	// History identifies the directory that the name refers to. Empty means that of the copies here.
 	History string
-	// Owned is set once it was mapped as a master: it may have given out tags.
+	// Owned is set once the directory has been mapped as a master, and so may have issued tags.
 	Owned bool
-	// ClonedFrom is the moment that a clone began with, and Created when the directory was created here.
+	// ClonedFrom is the point in time that a clone starts from. Created is when the directory was created here.
 	ClonedFrom *events.Source
 	Created    events.Instant
 }
@@ -134,25 +130,25 @@ type Directory struct {
 type Proposal struct {
 	Sequence uint64
 	At       events.Instant
-	Heard    bool // it is in force until it is taken away, whatever the clock says
+	Heard    bool // a timer ends the proposal, so At is ignored
 }
 
-// Resync is what an operator asked to be given up.
+// Resync is an operator's request to discard a replica's own changes.
 type Resync struct {
-	Last uint64 // number of the newest request
-	// Wanted is Last while the request is in force. A promotion that is asked for after
-	// it ends it: what the copy has is then to be kept.
+	Last uint64 // number of the latest request
+	// Wanted equals Last while the request is in force. A later promotion cancels the request, because the copy's content
+	// must then be preserved.
 	Wanted      uint64
 	KeepRefused bool
-	// Rebinds: it asks for another directory of the name.
+	// Rebinds is set if the request switches to another directory of the same name.
 	Rebinds bool
 }
 
 // Intent is the role that the site wants a directory to have.
 type Intent struct {
 	Role events.Role
-	// Promoted is set when an operator asked for the role of a master, so that the
-	// first acquire in it is a promotion; Force when that needs no consent.
+	// Promoted is set when an operator has requested the master role, so that the first acquire in that role is a
+	// promotion. Force is set when that needs no consent.
 	Promoted, Force bool
 	Sequence        uint64 // of the fact in DIRECTORIES
 }
@@ -163,7 +159,7 @@ type Placement struct {
 	By       events.Balance
 }
 
-// Measure is what a copy of a directory amounts to; see [events.DirectoryMeasured].
+// Measure is the size and progress of a copy; see [events.DirectoryMeasured].
 type Measure struct {
 	Node        string
 	Bytes, Rate uint64
@@ -174,7 +170,7 @@ type Measure struct {
 	History     string
 }
 
-// Refusal says which change of role or removal was refused.
+// Refusal identifies a refused role change or removal.
 type Refusal struct {
 	Sequence      uint64
 	Operation     string
@@ -209,8 +205,8 @@ func NewState() *State {
 	}
 }
 
-// Evolve adds one fact. seq is its sequence in its stream. Facts that make no sense in
-// the state change nothing.
+// Evolve applies one fact, whose sequence in its stream is seq. Facts that are invalid in the current state change
+// nothing.
 func (s *State) Evolve(seq uint64, fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.InstanceAdded:
@@ -323,7 +319,7 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 	case *events.DemotionRequested:
 		s.changeDirectory(f.Directory, func(d *Directory) {
 			d.Intent = Intent{Role: events.Slave, Sequence: seq}
-			d.Settings.Paused = false // it follows its next primary
+			d.Settings.Paused = false // so that it follows its next primary
 		})
 	case *events.RoleChangeRefused:
 		s.changeDirectory(f.Directory, func(d *Directory) {

@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// Summary describes the directories that are not where they should be, and counts the others.
+// Summary describes the directories that need attention, and counts the others.
 func (s *State) Summary(now events.Instant) api.Summary {
 	out := api.Summary{Unusual: []api.Directory{}, Held: []api.Held{}}
 	held := map[Key]int{}
@@ -31,24 +31,22 @@ func (s *State) Summary(now events.Instant) api.Summary {
 	return out
 }
 
-// counts is what is counted of the map.
+// Counts are the figures of the map for metrics.
 type counts struct {
-	states map[string]int // directories in each state of the interface
+	states map[string]int // directories in each state of the API
 	pools  []api.Pool
 	old    map[string]oldCopies // by node
-	// Of the directories that are to have copies: how many have each outcome, and their seats in each state.
+	// For directories with a cluster: how many have each outcome, and how many seats are in each state.
 	outcomes, seats map[string]int
 }
 
-// oldCopies are the copies of directories that have left a node, and about how many bytes they
-// take.
+// OldCopies is the number and approximate size of the copies that a node retains without a seat.
 type oldCopies struct {
 	copies int
 	bytes  uint64
 }
 
-// count counts the directories in each state, those without any included, describes the pools,
-// and adds up what nodes keep of directories that have left them.
+// Count computes the figures for metrics. States without any directory are included as zero.
 func (s *State) count(at events.Instant) counts {
 	out := counts{
 		states:   map[string]int{"mapped": 0, "mapping": 0, "shuffling": 0, "unmapping": 0, "fencing": 0, "stalled": 0},
@@ -58,7 +56,7 @@ func (s *State) count(at events.Instant) counts {
 	}
 	for k := range s.Instances {
 		if k.Service == events.ServiceReplayer {
-			out.old[k.Node] = oldCopies{} // none is told too
+			out.old[k.Node] = oldCopies{} // report zero too
 		}
 	}
 	for id := range s.Directories {

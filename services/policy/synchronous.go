@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// synchronousWith returns whether a directory of the pool is synchronous after a change, and how.
+// SynchronousWith returns the synchronous mode of a directory of the pool after the requested change.
 func (p *Pool) synchronousWith(d *Directory, r api.JournalSetRequest) (events.WhenAway, error) {
 	was := d.Journal.Synchronous
 	switch {
@@ -25,7 +25,7 @@ func (p *Pool) synchronousWith(d *Directory, r api.JournalSetRequest) (events.Wh
 	return "", nil
 }
 
-// mayConfirm returns an error if no other site could confirm the flushes of a directory of the pool.
+// checkCanConfirm returns an error if no other site could confirm the flushes of a directory of the pool.
 func (p *Pool) mayConfirm(d *Directory) error {
 	pool := d.Name.Pool
 	if d.isDrill() {

@@ -10,31 +10,31 @@ import (
 )
 
 const (
-	// startTime is how long a node that has just started waits for an owner that went before: when a whole site
-	// starts, that one is about to come too.
+	// startupGrace is how long a newly started node waits for an owner that was already gone. When a whole site starts,
+	// that owner is about to return.
 	startTime = 5 * time.Second
-	// faultPause is how long an owner stays, faulty or not, after two in a row gave way for a fault. It doubles with
-	// each further one: a fault that follows the owner is not one of its node. Writes may stand still meanwhile, so
-	// it does not grow far.
+	// faultBackoff is how long a faulty owner stays after two consecutive owners were replaced as faulty. It doubles with
+	// each further one, because a fault that follows the owner is not the node's. The limit is low because writes may be
+	// blocked meanwhile.
 	faultPause    = 15 * time.Second
 	faultPauseMax = 30 * time.Second
 )
 
-// governs reports whether the masters decide where the owner goes, and not the rules for a single copy.
+// governs reports whether the cluster rules place the owner, instead of the rules for a single copy.
 func (c *clusterView) governs() bool {
 	return c != nil && c.owner != nil && len(c.members) > 1
 }
 
-// heirs returns the voters that could be the owner in a role.
+// candidates returns the voters that could become the owner in a role.
 func (c *clusterView) heirs(role events.Role) []*member {
 	return those(c.members, (*member).isVoter, func(m *member) bool { return !m.isOwner() && c.nodes.runs(m.node, events.ServiceOf(role)) })
 }
 
-// byClaim puts first who has least to replay; of equals, who has least to do. One that is to leave comes last.
+// takeOverOrder sorts candidates by least to replay, then by least load. Leaving members sort last.
 func (c *clusterView) byClaim(role events.Role) func(a, b *member) int {
 	spread := c.v.s.Spreads[events.ServiceOf(role)]
 	owns := func(m *member) int { return spread.share(m.node).Directories }
-	if role == events.Slave { // a copy that becomes the owner adds nothing to its replayer: the directory decides
+	if role == events.Slave { // a copy that becomes the owner adds no load to its replayer, so break ties by hash
 		owns = func(m *member) int { return lot(c.v.d.ID, m.node) }
 	}
 	return func(a, b *member) int {
@@ -42,20 +42,20 @@ func (c *clusterView) byClaim(role events.Role) func(a, b *member) int {
 	}
 }
 
-// lot is a number that is always the same for a directory and a node, and as if drawn.
+// tieBreak returns a stable pseudo-random number for a directory and a node.
 func lot(id events.DirectoryID, node string) int {
 	sum := sha256.Sum256([]byte(string(id) + "@" + node))
 	return int(sum[0])<<8 | int(sum[1])
 }
 
-// choose returns where the owner is to be in a role; "" if it must wait. It leaves that to the rules for a single
-// copy only when the owner's node is lost and no copy is of any use.
+// choose returns the node for the owner in a role, or "" if the owner must wait. It defers to the rules for a single
+// copy (decided is false) only if the owner's node is lost and no copy is usable.
 func (c *clusterView) choose(role events.Role) (node string, decided bool) {
 	if !c.governs() {
 		return "", false
 	}
 	heirs := c.heirs(role)
-	// A promotion does not stay with a copy that is not complete.
+	// A promotion moves away from an incomplete copy.
 	unfit := role == events.Master && c.v.promotes() && c.v.copies.unfinished(c.owner.node) && len(heirs) > 0
 	if c.nodes.runs(c.owner.node, events.ServiceOf(role)) && !unfit {
 		return c.owner.node, true
@@ -72,15 +72,14 @@ func (c *clusterView) choose(role events.Role) (node string, decided bool) {
 	return "", c.owner.stays() || len(hopes) > 0
 }
 
-// hasWaited reports whether a node saw the owner go, or has run for long enough since.
+// hasWaited reports whether a node was running when the owner went, or has run for startupGrace since.
 func (c *clusterView) hasWaited(m *member) bool {
 	started := c.v.s.Instances[m.seat.key()].Since
 	gone, known := c.v.s.Gone[c.owner.seat.key()]
 	return !known || started <= gone || started > c.v.now+events.Instant(startTime) || c.isPast(started+events.Instant(startTime))
 }
 
-// successor returns the node that a live owner is to give way to; "" if it stays. Where the focus is has no part
-// in that.
+// successor returns the node that should replace a live owner, or "". The quorum's focus plays no part in this.
 func (c *clusterView) successor() string {
 	if !c.governs() || c.owner.state == api.MemberGone || c.v.promotes() {
 		return ""
@@ -101,8 +100,8 @@ func (c *clusterView) successor() string {
 	return ""
 }
 
-// ownerFails reports whether another copy would serve better. An owner that holds nothing gives way only once: the
-// next one may hold nothing for the same reason, a resync, which must come to its end somewhere.
+// ownerFails reports whether another copy would serve better. An owner with an empty copy is replaced only once: its
+// successor may be empty because of the same resync, which must finish somewhere.
 func (c *clusterView) ownerFails() bool {
 	return c.owner.state == api.MemberFaulty || c.owner.state == api.MemberAbsent && c.v.d.Mapping.Faults == 0
 }
@@ -116,7 +115,7 @@ func (c *clusterView) pauseIsOver() bool {
 	return came > c.v.now+pause || c.isPast(came+pause)
 }
 
-// failedAt is when the node gave way as a faulty owner; zero if it did not.
+// failedAt returns when the node was replaced as a faulty owner, or zero.
 func (m *member) failedAt() events.Instant {
 	if m.seat.Failed {
 		return m.seat.At
@@ -126,10 +125,10 @@ func (m *member) failedAt() events.Instant {
 
 func (c *clusterView) handOver() events.Fact { return c.passTo(c.successor(), c.owner.seat.Role) }
 
-// passTo gives the owner's seat to another node, and the owner's node the seat of a master copy.
+// passTo gives the owner's seat to another node, and a master copy's seat to the owner's node.
 func (c *clusterView) passTo(node string, role events.Role) events.Fact {
 	f := c.v.owner.mapping(node, role)
-	f.Epoch++ // one is for that copy
+	f.Epoch++ // the skipped epoch is for that copy
 	f.TakeOver = &events.TakeOver{From: c.owner.node, Why: events.OwnerGone}
 	switch {
 	case c.ownerFails():
@@ -140,6 +139,6 @@ func (c *clusterView) passTo(node string, role events.Role) events.Fact {
 	return f
 }
 
-// mustLeave reports whether the only copy of a directory is at a retired node. It leaves as any other does, by way
-// of a second one, once the directory counts among those with copies.
+// mustLeave reports whether the only copy of a directory is at a retired node. Once the directory has a cluster
+// configuration, it leaves like any other, by way of a second copy.
 func (v *view) mustLeave() bool { return v.cluster == nil && v.s.Retired[v.owner.Node] }

@@ -6,9 +6,9 @@ import (
 	"tidemark/events"
 )
 
-// Timeouts are the time limits of the service. Only tests set other values than [DefaultTimeouts].
+// Timeouts are the time limits of the service. Only tests use other values than the defaults.
 //
-// The tag marks those that expire in normal operation: they pace work, or end the wait for a reply that was lost.
+// The tag marks those that expire in normal operation: they pace work, or end the wait for a lost reply.
 type Timeouts struct {
 	// Role is how long a command waits for a node to change a directory's role, or to discard a copy.
 	Role time.Duration
@@ -23,37 +23,36 @@ type Timeouts struct {
 	Settle time.Duration `expires:"normally"`
 	// Election is how long a replicated log may be silent without having lost its quorum.
 	Election time.Duration `expires:"normally"`
-	// CatchUp is how long a round waits for its streams before it logs that and tries again.
+	// CatchUp is how long a controller round waits for its streams before it logs a warning and retries.
 	CatchUp time.Duration `expires:"normally"`
 	// Request bounds the request to a site about its copy, the connection included.
 	Request time.Duration `expires:"normally"`
-	// Holder bounds the request to a directory's holder before a removal.
+	// Holder bounds the request to a directory's host before a removal.
 	Holder time.Duration `expires:"normally"`
-	// ClusterStatus is how long `cluster status` waits for the holders: longer than an owner waits for a silent log.
+	// ClusterStatus is how long `cluster status` waits for the hosts. It exceeds an owner's wait for a silent log.
 	ClusterStatus time.Duration `expires:"normally"`
-	// Arrival is how long a promotion waits for entries that only another site has: a demotion takes a moment to
-	// arrive.
+	// Arrival is how long a promotion waits for entries that only another site has, such as a recent demotion.
 	Arrival time.Duration `expires:"normally"`
 	// Dial bounds the connection to a peer.
 	Dial time.Duration `expires:"normally"`
 	// Join bounds the import of a token.
 	Join time.Duration `expires:"normally"`
-	// NewToken is how long a refused token is tried again: a site's NATS server learns of a new one up to 5 s late.
+	// NewToken is how long a refused token is retried: a site's NATS server may accept a new one up to 5 s late.
 	NewToken time.Duration `expires:"normally"`
-	// Visit bounds a greeting of another site: the connection, the request, and that site's greeting in return.
+	// Visit bounds a hello to another site: the connection, the request, and that site's hello in return.
 	Visit time.Duration `expires:"normally"`
-	// ReturnVisit bounds the greeting in return, for which the other site waits.
+	// ReturnVisit bounds the hello in return, for which the other site waits.
 	ReturnVisit time.Duration `expires:"normally"`
-	// ContactLost is how long greetings must fail until contact counts as lost: a site that restarts, or admits a new
-	// peer, takes a moment.
+	// ContactLost is how long hellos must fail before contact counts as lost. It allows for a site that restarts or admits
+	// a new peer.
 	ContactLost time.Duration `expires:"normally"`
 	// List bounds the request to a peer for all its directories of a pool.
 	List time.Duration `expires:"normally"`
-	// Survey is how long a command waits for the lists of all peers: less than people wait for an answer.
+	// Survey is how long a command waits for the lists of all peers. It is shorter than the caller's own timeout.
 	Survey time.Duration `expires:"normally"`
 }
 
-// DefaultTimeouts returns the timeouts of production.
+// DefaultTimeouts returns the production timeouts.
 func DefaultTimeouts() Timeouts {
 	return Timeouts{
 		Role:          30 * time.Second,

@@ -23,8 +23,8 @@ import (
 //
 //	tidemark1.BASE64URL(JSON of bootstrap)
 //
-// Whoever has it may make one site a peer of one pool until it expires. It carries a
-// secret, of which the site that made it keeps only the SHA-256.
+// Until it expires, its bearer may make one site a peer of one pool. It carries a secret, of which the issuing site
+// stores only the SHA-256.
 const (
 	tokenPrefix   = "tidemark1."
 	tokenVersion  = 1
@@ -43,8 +43,8 @@ type bootstrap struct {
 	Token   string         `json:"token"`
 	Secret  secret         `json:"secret"`
 	Expires events.Instant `json:"expires"`
-	// Seed is of the key with which the bearer comes in to join, where the site's NATS lets only
-	// users in. It is another secret than Secret, because that one crosses the wire.
+	// Seed is the seed of the key with which the bearer connects, if the site's NATS requires authentication. It is
+	// separate from Secret, because Secret is sent over the wire.
 	Seed secret `json:"seed,omitempty"`
 }
 
@@ -71,7 +71,7 @@ func hashSecret(text string) []byte {
 	return sum[:]
 }
 
-// opens reports whether a secret is the token's, in a time that does not depend on it.
+// Matches reports whether a secret is the token's, in constant time.
 func (t Token) opens(text string) bool {
 	return len(t.SecretHash) == sha256.Size && subtle.ConstantTimeCompare(t.SecretHash, hashSecret(text)) == 1
 }
@@ -84,7 +84,7 @@ func (b bootstrap) encode() (string, error) {
 	return tokenPrefix + base64.RawURLEncoding.EncodeToString(text), nil
 }
 
-// decodeToken reads a token. Its errors say what is wrong and never show the token.
+// decodeToken parses a token. Its errors never include the token.
 func decodeToken(text string) (bootstrap, error) {
 	text = strings.TrimSpace(text)
 	bad := func(what string) (bootstrap, error) {
@@ -125,7 +125,7 @@ func decodeToken(text string) (bootstrap, error) {
 	return b, nil
 }
 
-// key returns the key with which the bearer comes in; nil where everybody is let in.
+// key returns the key with which the bearer connects, or nil if the site needs no authentication.
 func (b bootstrap) key() (*keys.Key, error) {
 	if b.Seed == "" {
 		return nil, nil //nolint:nilnil // no key is a key for everybody
@@ -133,7 +133,7 @@ func (b bootstrap) key() (*keys.Key, error) {
 	return keys.Parse([]byte(b.Seed))
 }
 
-// newEntry draws the key of a token, where the site's NATS lets only users in.
+// newTokenKey generates a token's key, if the site's NATS requires authentication.
 func (c *peerCommands) newEntry() (public string, seed secret, err error) {
 	if !c.node.Auth {
 		return "", "", nil
@@ -149,11 +149,11 @@ func (c *peerCommands) newEntry() (public string, seed secret, err error) {
 	return key.Public(), secret(text), nil
 }
 
-// isKey reports whether s is the public half of a key, or empty: none.
+// isKey reports whether s is a public key or empty.
 func isKey(s string) bool { return s == "" || keys.IsPublic(s) }
 
-// checkURL checks where a site says that its NATS answers: one address, or a list. Credentials in it
-// are refused: it is stored in the log and shown.
+// CheckURL validates a site's NATS address, or list of addresses. It rejects credentials, because the address is stored
+// in the log and displayed.
 func checkURL(text string) error {
 	if text == "" || len(text) > urlBytesMax {
 		return errors.New("its address is missing or too long")

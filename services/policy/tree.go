@@ -10,31 +10,30 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// Trees are what is followed whole. All of it is folded from DIRECTORIES, except Ended.
+// Trees records which paths are followed as a whole. All but Ended is folded from DIRECTORIES.
 type Trees struct {
-	// Marks say of a path whether what lies there and below is followed. The nearest one above a directory
-	// counts.
+	// Marks record whether a path and everything below it is followed. The nearest mark above a directory applies.
 	Marks map[events.DirectoryName]Tree
-	// Left are the directories that were removed here though they lie in a followed tree: they stay out until
-	// somebody asks for them, or for the tree.
+	// Excluded are the directories in a followed tree that were removed here. They stay out until an operator adds them,
+	// or the tree, again.
 	Left map[events.DirectoryName]bool
-	// Here are the directories of this site: the fact of a removal does not name its directory.
+	// Local are the directories of this site. They are needed because a removal fact does not carry the path.
 	Here map[events.DirectoryID]Origin
-	// Ended is when a pool of each name was removed last. What was said before was said of that one.
+	// Ended is when a pool of each name was last removed. Earlier marks belong to the removed pool.
 	Ended map[string]events.Instant
 }
 
-// Tree is what was said last of a path.
+// Tree is the latest mark on a path.
 type Tree struct {
 	Followed bool
-	Peer     string // UUID of the site whose directories are meant; empty: any peer's
+	Peer     string // UUID of the site to follow; empty means any peer
 	At       events.Instant
 }
 
-// Origin is how a directory came to be here.
+// Origin records how a directory came to this site.
 type Origin struct {
 	Name    events.DirectoryName
-	Created bool // here; else it was a replica first
+	Created bool // created here, not added as a replica
 }
 
 func (t *Trees) evolve(fact events.Fact) {
@@ -71,15 +70,15 @@ func (t *Trees) came(id events.DirectoryID, o Origin) {
 	delete(t.Left, o.Name)
 }
 
-// tracked follows a tree. What was left out of it is followed again; a tree within it that follows one site
-// goes on to.
+// track follows a tree, including any parts that were excluded. A subtree that follows a specific site continues to do
+// so.
 func (t *Trees) tracked(at events.DirectoryName, tree Tree) {
 	maps.DeleteFunc(t.Marks, func(n events.DirectoryName, below Tree) bool { return !below.Followed && within(n, at) })
 	maps.DeleteFunc(t.Left, func(n events.DirectoryName, _ bool) bool { return within(n, at) })
 	t.Marks[at] = tree
 }
 
-// dropped ends the following of a tree, and of all within it. Within one that is followed it is left out.
+// drop stops following a tree and its subtrees. If it lies within a followed tree, it is marked as excluded.
 func (t *Trees) dropped(at events.DirectoryName, when events.Instant) {
 	maps.DeleteFunc(t.Marks, func(n events.DirectoryName, _ Tree) bool { return within(n, at) })
 	maps.DeleteFunc(t.Left, func(n events.DirectoryName, _ bool) bool { return within(n, at) })
@@ -88,12 +87,13 @@ func (t *Trees) dropped(at events.DirectoryName, when events.Instant) {
 	}
 }
 
-// of returns the tree that a directory lies in, and where that begins; one that is not followed: in none.
+// Containing returns the root and the mark of the tree that contains a directory. The mark is not Followed if there is
+// no such tree.
 func (t *Trees) of(name events.DirectoryName) (at events.DirectoryName, tree Tree) {
 	return t.nearest(name, t.Ended[name.Pool])
 }
 
-// nearest returns the nearest mark that was made after a moment.
+// nearest returns the nearest mark that was made after the given time.
 func (t *Trees) nearest(name events.DirectoryName, after events.Instant) (at events.DirectoryName, tree Tree) {
 	for at = name; ; at.Path = path.Dir(at.Path) {
 		if tree, marked := t.Marks[at]; marked && tree.since(after) {
@@ -105,13 +105,13 @@ func (t *Trees) nearest(name events.DirectoryName, after events.Instant) (at eve
 	}
 }
 
-// stamp returns the time for a fact about a pool's trees: behind the end of a former pool of the name, whatever the
-// clock says.
+// Stamp returns the timestamp for a fact about a pool's trees. It is after the removal of any former pool of that name,
+// even if the clock was set back.
 func (t *Trees) stamp(pool string, now events.Instant) events.Instant {
 	return max(now, t.Ended[pool]+1)
 }
 
-// end returns the time for the fact that a pool is removed: not before anything that was said of its trees.
+// RemovalStamp returns the timestamp for a pool's removal, which is not before any mark of its trees.
 func (t *Trees) end(pool string, now events.Instant) events.Instant {
 	last := t.stamp(pool, now)
 	for at, tree := range t.Marks {
@@ -122,10 +122,10 @@ func (t *Trees) end(pool string, now events.Instant) events.Instant {
 	return last
 }
 
-// since reports whether it was said after a moment; zero is before everything.
+// markedAfter reports whether the mark was made after a time. Zero is before every mark.
 func (t Tree) since(moment events.Instant) bool { return moment == 0 || t.At > moment }
 
-// followed returns where the trees of a pool begin that are followed, by path; an empty name is all pools.
+// FollowedRoots returns the sorted roots of the followed trees of a pool, or of all pools if pool is empty.
 func (t *Trees) followed(pool string) []events.DirectoryName {
 	var all []events.DirectoryName
 	for at, tree := range t.Marks {
@@ -137,12 +137,12 @@ func (t *Trees) followed(pool string) []events.DirectoryName {
 	return all
 }
 
-// within reports whether a directory is the one at a path, or lies below it.
+// Within reports whether a directory is at or below a path.
 func within(name, at events.DirectoryName) bool {
 	return name.Pool == at.Pool && (name.Path == at.Path || strings.HasPrefix(name.Path, strings.TrimSuffix(at.Path, "/")+"/"))
 }
 
-// wantedTrees returns the trees that something can be followed in.
+// WantedTrees returns the followed trees whose pool can currently follow a peer.
 func (s *State) wantedTrees() map[events.DirectoryName]Tree {
 	wanted := map[events.DirectoryName]Tree{}
 	for _, at := range s.Trees.followed("") {
@@ -153,7 +153,7 @@ func (s *State) wantedTrees() map[events.DirectoryName]Tree {
 	return wanted
 }
 
-// tree describes a path.
+// DescribeTree describes the tree at a path.
 func (s *State) tree(at events.DirectoryName) api.Tree {
 	_, mark := s.Trees.of(at)
 	out := api.Tree{Tree: api.TreeName(at), Followed: mark.Followed}

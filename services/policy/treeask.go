@@ -15,10 +15,10 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// identifyMax is how many directories a peer is asked about at a time.
+// identifyMax limits the concurrent history requests to one peer.
 const identifyMax = 16
 
-// survey asks all peers of a pool at a time what they have.
+// ListPool lists a pool at all its addressable peers concurrently.
 func (a *asker) survey(ctx context.Context, pool string, followers bool) []*answer {
 	var answers []*answer
 	var asking sync.WaitGroup
@@ -36,8 +36,8 @@ func (a *asker) survey(ctx context.Context, pool string, followers bool) []*answ
 }
 
 func (a *asker) askShared(ctx context.Context, peer events.PeerAdded, pool string, followers bool) ([]api.SharedDirectory, error) {
-	// By its name the connection is for one directory, and for none that there is: it gets the grant of a question
-	// like this one, and not those of thousands of directories each time.
+	// The connection's name restricts it to a single, nonexistent directory. It thus gets only the grant for listing, not
+	// the grants of thousands of directories each time.
 	nc, err := a.connect(peer, grants.ConnectionFor("tidemark trees", pool))
 	if err != nil {
 		return nil, err
@@ -46,7 +46,8 @@ func (a *asker) askShared(ctx context.Context, peer events.PeerAdded, pool strin
 	return a.listShared(ctx, nc, peer.PoolThere(), followers)
 }
 
-// listShared asks a peer for its directories of a pool. One of the first release does not tell who follows them.
+// listShared requests a peer's directories of a pool. Release 0.1.0 rejects a request for followers, which is then
+// repeated without them.
 func (a *asker) listShared(ctx context.Context, nc *nats.Conn, pool string, followers bool) ([]api.SharedDirectory, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.ledger.timeouts.List)
 	defer cancel()
@@ -56,14 +57,14 @@ func (a *asker) listShared(ctx context.Context, nc *nats.Conn, pool string, foll
 		filter.Followers = false
 		has, err = rpc.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
 	}
-	// Only who may follow something there may have an answer in parts: so it is not asked for at first.
+	// A reply in parts requires permission to follow a directory there, so it is only the fallback.
 	if fault.CodeOf(err) == fault.Internal {
 		return rpc.CallParts[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
 	}
 	return has, err
 }
 
-// identifyAll asks the peers which directories they mean, where that decides what is followed.
+// IdentifyOffers requests the histories that the offers lack from their peers.
 func (a *asker) identifyAll(ctx context.Context, offers []offer) {
 	unknown := map[string][]*offered{} // by peer
 	for _, o := range offers {
@@ -80,7 +81,7 @@ func (a *asker) identifyAll(ctx context.Context, offers []offer) {
 	asking.Wait()
 }
 
-// identifyAt asks one peer about its directories.
+// identifyAt requests the histories of directories from one peer.
 func (a *asker) identifyAt(ctx context.Context, peer events.PeerAdded, all []*offered) {
 	nc, err := a.connect(peer, "tidemark question")
 	if err != nil {
@@ -100,5 +101,5 @@ func (a *asker) identifyAt(ctx context.Context, peer events.PeerAdded, all []*of
 			return nil
 		})
 	}
-	_ = g.Wait() // each has its own error
+	_ = g.Wait() // each directory records its own error
 }

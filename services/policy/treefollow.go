@@ -17,27 +17,26 @@ import (
 )
 
 const (
-	// treeSoon is how long after a change peers are asked again what they have. While nothing changes that
-	// doubles up to treeIdle.
+	// treePollMin is the delay before peers are listed again after a change. While nothing changes, the delay doubles up
+	// to treePollIdle.
 	treeSoon = time.Second
 	treeIdle = 5 * time.Second
-	// treeShare is how many times as long as a peer took to answer it is left in peace, treeRare the most.
+	// The delay is at least treePollFactor times as long as the listing took, up to treePollMax.
 	treeShare = 20
 	treeRare  = 10 * time.Minute
-	// treePools is how many pools are looked at at a time: a peer that is away takes a while for each.
+	// treePoolsMax is how many pools are listed concurrently. An unreachable peer delays each of them.
 	treePools = 8
 )
 
-// treeFollower follows whole trees: it records which ones are wanted, and adds the directories that
-// peers have in them.
+// treeFollower follows whole trees. It records which trees are wanted, and adds the directories that peers have in
+// them.
 type treeFollower struct {
 	ledger *ledger
 	asker  *asker
 	log    *slog.Logger
 }
 
-// followTrees adds what peers have in a followed tree, until ctx ends. A change of what is followed is heeded at
-// once.
+// run adds the peers' directories in followed trees until ctx ends. It reacts at once when the set of trees changes.
 func (t *treeFollower) followTrees(ctx context.Context) {
 	said := complaints{}
 	wait := treeSoon
@@ -54,7 +53,7 @@ func (t *treeFollower) followTrees(ctx context.Context) {
 	}
 }
 
-// rest waits until it is time to look again, and reports whether that is because other trees are wanted.
+// awaitNextPoll waits for the delay or a change of the wanted trees, and reports whether they changed.
 func (t *treeFollower) rest(ctx context.Context, wait time.Duration, wanted map[events.DirectoryName]Tree) (changed bool) {
 	if len(wanted) > 0 {
 		var cancel context.CancelFunc
@@ -73,10 +72,10 @@ func poolsOf(trees map[events.DirectoryName]Tree) []string {
 	return slices.Compact(pools)
 }
 
-// round is what came of one look at the peers of a pool, or of several.
+// pollResult is the result of listing the peers of one or more pools.
 type round struct {
 	added      int
-	took       time.Duration // of the slowest peer that answered, for each pool
+	took       time.Duration // the time of the slowest peer that replied, summed over the pools
 	complaints complaints
 }
 
@@ -100,7 +99,7 @@ func (t *treeFollower) followPools(ctx context.Context, pools []string) round {
 	return all
 }
 
-// next returns how long to wait for the next round.
+// nextDelay returns the delay before the next poll.
 func (r *round) next(before time.Duration) time.Duration {
 	wait := min(2*before, treeIdle)
 	if r.added > 0 {
@@ -109,19 +108,20 @@ func (r *round) next(before time.Duration) time.Duration {
 	return max(wait, min(treeShare*r.took, treeRare))
 }
 
-// about is what something is said of: a directory, a peer and what it has of a pool, or without a path the pool.
+// problemKey identifies the subject of a problem: a directory, a peer's listing of a pool, or (without a path) the
+// pool.
 type about struct {
 	events.DirectoryName
 	site string
 }
 
-// complaints are why something is not followed that somebody asked for.
+// treeProblems are the reasons why wanted directories are not followed.
 type complaints map[about]string
 
-// saidMax is how many complaints of one look are logged each for itself.
+// problemsLoggedMax is how many new problems of one poll are logged individually.
 const saidMax = 20
 
-// say logs what was not said before, and forgets what is over.
+// logNew logs the problems that are not in c yet, and then replaces c's contents with the current ones.
 func (c complaints) say(log *slog.Logger, now complaints) {
 	fresh := 0
 	for of, why := range now {
@@ -145,7 +145,7 @@ func (c complaints) say(log *slog.Logger, now complaints) {
 	maps.Copy(c, now)
 }
 
-// followPool follows what the peers of a pool have in followed trees, and this site has not.
+// followPool adds the directories in followed trees that the pool's peers have and this site lacks.
 func (t *treeFollower) followPool(ctx context.Context, pool string) round {
 	r := round{complaints: complaints{}}
 	answers := t.asker.survey(ctx, pool, false)
@@ -157,7 +157,7 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) round {
 		r.took = max(r.took, a.took)
 	}
 	offers := offersOf(pool, answers)
-	// Where nobody says which directories are meant, that takes its time; others have their turn first the next time.
+	// Requesting histories one by one is slow and may time out. The shuffle lets other directories go first next time.
 	asking, cancel := context.WithTimeout(ctx, t.ledger.timeouts.Survey)
 	defer cancel()
 	wanted := t.those(offers, missing)
@@ -183,20 +183,19 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) round {
 	return r
 }
 
-// missing reports whether an offer is to be followed, as far as is known, and unclear whether its peers must say
-// first which directories they mean.
+// isMissing reports whether an offer may have to be followed. needsHistory reports whether its peers must first report
+// their histories.
 func missing(_ offer, v verdict) bool { return v.add || v.ask }
 func unclear(_ offer, v verdict) bool { return v.ask }
 
-// those returns the offers for which something holds now.
+// filter returns the offers that match in the current state.
 func (t *treeFollower) those(offers []offer, hold func(offer, verdict) bool) []offer {
 	return look(t.ledger, func(state *State) []offer {
 		return slices.DeleteFunc(slices.Clone(offers), func(o offer) bool { return !hold(o, state.judge(o)) })
 	})
 }
 
-// addOffers follows directories, each as `mirror add` does, all at a time. It decides again where another writer
-// was faster.
+// addOffers adds directories in one batch, each as `mirror add` would. It decides again if another writer was faster.
 func (t *treeFollower) addOffers(ctx context.Context, offers []offer) (added int, err error) {
 	for {
 		var facts []events.Fact
@@ -215,7 +214,7 @@ func (t *treeFollower) addOffers(ctx context.Context, offers []offer) (added int
 	}
 }
 
-// tracking returns the facts that follow those of some offers which are to be followed.
+// trackingFacts returns the facts that add the offers which should be followed.
 func tracking(state *State, offers []offer) (facts []events.Fact, err error) {
 	for _, o := range offers {
 		v := state.judge(o)

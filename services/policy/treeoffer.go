@@ -12,7 +12,7 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// answer is what a peer has of a pool.
+// Listing is one peer's reply to a request for the directories of a pool.
 type answer struct {
 	peer events.PeerAdded
 	has  []api.SharedDirectory
@@ -20,34 +20,34 @@ type answer struct {
 	took time.Duration
 }
 
-// offer is a directory's name, and the peers that have a directory of it.
+// Offer is a directory name, with the directories that peers have under it.
 type offer struct {
 	name events.DirectoryName
 	have []offered
 }
 
-// offered is what one peer has under a name.
+// OfferedCopy is one peer's directory in an offer.
 type offered struct {
 	api.SharedDirectory
 	peer events.PeerAdded
-	err  error // why nobody there says which directory it is
+	err  error // why its history is unknown
 }
 
-// verdict says how an offered directory stands here.
+// OfferDecision is what this site does about an offer.
 type verdict struct {
-	followed bool // here
-	own      bool // peers have replicas of what is primary here
-	// add: it is to be followed now, as one with a history; see [events.DirectoryTracked].
+	followed bool // already followed here
+	own      bool // the peers have replicas of a directory that is primary here
+	// Add is set if the directory should be followed now, with History; see [events.DirectoryTracked].
 	add     bool
 	history string
-	// ask: it would be, once its peers have said which directories they mean.
+	// NeedsHistory is set if the decision must wait for the peers to report their histories.
 	ask bool
-	// why it is not followed; troubled: somebody has asked for it, and has to do something about it.
+	// Reason explains why it is not followed. NeedsAction is set if it is wanted and an operator must intervene.
 	why      string
 	troubled bool
 }
 
-// judge decides about an offer. What it lets be followed, `mirror add` would let, too.
+// ClassifyOffer decides on an offer. It accepts only what `mirror add` would accept.
 func (s *State) judge(o offer) verdict {
 	if id, taken := s.Names[o.name]; taken {
 		return s.judgeTaken(s.Directories[id], o)
@@ -76,20 +76,20 @@ func (s *State) judge(o offer) verdict {
 	return chosen(o.name, have, tree.Peer != "" && len(pool.Peers) > 1)
 }
 
-// gaveUp reports whether all that peers have are replicas of a directory that this site has created and removed.
-// They stay until somebody removes them, too, and are nothing to follow.
+// isOrphaned reports whether the peers have only replicas of a directory that this site created and removed. Such
+// replicas stay until an operator removes them, and must not be followed.
 func (s *State) gaveUp(o offer) bool {
 	return !slices.ContainsFunc(o.have, func(d offered) bool {
 		return d.Role != events.Slave || s.Forgotten[events.DirectoryID(d.History)] == nil
 	})
 }
 
-// nameOf returns a peer's name, or its UUID if it is none any more.
+// nameOf returns a peer's name, or its UUID if it is no longer a peer.
 func (p *Pool) nameOf(peer string) string { return cmp.Or(p.Peers[peer].Site, peer) }
 
-// chosen decides which directory of a name is followed without anybody having been asked. A site that is
-// primary of one must say which it is, if there is another site that may have another; a replica that does not
-// know yet whose it is has no say. exactly: even a single one must say.
+// chooseAmong decides, without an operator, which of the directories with a name to follow. If several sites have one,
+// each primary must report its history; a replica whose history is not known yet is ignored. With exactly, even a
+// single site must report it.
 func chosen(name events.DirectoryName, have []offered, exactly bool) verdict {
 	if len(have) == 1 && !exactly {
 		return verdict{add: true, history: have[0].History}
@@ -112,7 +112,7 @@ func chosen(name events.DirectoryName, have []offered, exactly bool) verdict {
 	return verdict{add: true, history: history}
 }
 
-// judgeTaken is judge for a name that a directory here has.
+// classifyTaken is ClassifyOffer for a name that a local directory has.
 func (s *State) judgeTaken(d *Directory, o offer) verdict {
 	switch {
 	case d.Removing:
@@ -128,7 +128,7 @@ func (s *State) judgeTaken(d *Directory, o offer) verdict {
 	return verdict{why: "a directory of this name is primary here", troubled: tree.Followed}
 }
 
-// historyOf returns which directory one here is; empty: it is not known without asking who holds it.
+// HistoryOf returns the history of a local directory, or "" if only its host has that information.
 func (s *State) historyOf(id events.DirectoryID) string {
 	v := newView(s, id, 0, "")
 	if v == nil || v.owner.forgotten {
@@ -137,11 +137,11 @@ func (s *State) historyOf(id events.DirectoryID) string {
 	if h := v.history(); h != "" || !s.Trees.Here[id].Created {
 		return h
 	}
-	return string(id) // as the service that created it calls it
+	return string(id) // the journal service names a new directory's history after its ID
 }
 
-// available describes an offer: a line for each site that is primary of a directory of the name, or one if none
-// is. It has none of what is this site's own.
+// Available describes an offer, with one row for each site that is primary under the name, or a single row if none is.
+// It returns nothing for replicas of this site's own directories.
 func (s *State) available(o offer) []api.AvailableDirectory {
 	v := s.judge(o)
 	if v.own {
@@ -179,11 +179,11 @@ func (s *State) available(o offer) []api.AvailableDirectory {
 	return lines
 }
 
-// differ reports whether two histories are known not to be the same.
+// differ reports whether two histories are both known and different.
 func differ(a, b string) bool { return a != "" && b != "" && a != b }
 
-// followers returns the sites that have replicas of a directory with a history, as far as peers say; this site,
-// too, if it follows it.
+// followers returns the sites that, according to the peers, have replicas with the given history. It includes this site
+// if here is set.
 func (o offer) followers(history string, here bool, self string) []string {
 	sites := []string{}
 	if here {
@@ -202,7 +202,7 @@ func (o offer) followers(history string, here bool, self string) []string {
 	return slices.Compact(sites)
 }
 
-// disputed reports whether several sites are primary of a directory of the name.
+// Disputed reports whether several sites are primary under the name.
 func (o offer) disputed() bool {
 	primaries := 0
 	for _, d := range o.have {
@@ -213,8 +213,8 @@ func (o offer) disputed() bool {
 	return primaries > 1
 }
 
-// offersOf puts together what peers have, by name. What cannot be a directory of the pool is left out: a peer
-// can say anything.
+// OffersOf groups the peers' listings by name. Peers are not trusted, so it drops entries that are invalid for the
+// pool.
 func offersOf(pool string, answers []*answer) []offer {
 	found := map[string]int{}
 	var offers []offer
@@ -241,7 +241,7 @@ func offersOf(pool string, answers []*answer) []offer {
 	return offers
 }
 
-// unfollowable is the error of a tree that nothing is followed in.
+// errTreeNotFollowed returns the error for a path at or below which no tree is followed.
 func unfollowable(at events.DirectoryName) error {
 	return fault.New(fault.NotFound, "%s is not followed as a whole: `%s` lists what is", api.TreeName(at), hints.Command("mirror", "available", at.Pool))
 }

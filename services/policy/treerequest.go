@@ -18,7 +18,7 @@ func (t *treeFollower) handlers() []rpc.Handler {
 	}
 }
 
-// mirrorFollow follows a tree, and what is there already at once.
+// mirrorFollow follows a tree, and immediately adds the directories that already exist in it.
 func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree, error) {
 	at, err := checkName(r.DirectoryName)
 	if err != nil {
@@ -57,7 +57,7 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 	return tree, nil
 }
 
-// source returns the UUID of the peer whose directories are followed; none is any.
+// SourcePeer returns the UUID of the addressable peer with a site name. An empty name means any peer.
 func (p *Pool) source(pool, site string) (peer string, err error) {
 	if site == "" {
 		return "", nil
@@ -70,7 +70,7 @@ func (p *Pool) source(pool, site string) (peer string, err error) {
 	return "", fault.New(fault.NotFound, "the pool %q has no peer %q that can be followed", pool, site)
 }
 
-// mirrorUnfollow ends the following of a tree. What was followed in it stays, and is followed on.
+// mirrorUnfollow stops following a tree. Its existing replicas stay and keep replicating.
 func (t *treeFollower) mirrorUnfollow(ctx context.Context, r events.DirectoryName) (api.Tree, error) {
 	at, err := checkName(r)
 	if err != nil {
@@ -96,7 +96,7 @@ func (t *treeFollower) describeTree(at events.DirectoryName) api.Tree {
 	return look(t.ledger, func(state *State) api.Tree { return state.tree(at) })
 }
 
-// mirrorAvailable lists what the other sites of a pool have.
+// mirrorAvailable lists the directories of a pool at its other sites.
 func (t *treeFollower) mirrorAvailable(ctx context.Context, r api.PoolFilter) (api.Available, error) {
 	if err := events.CheckName(r.Pool); err != nil {
 		return api.Available{}, fault.New(fault.Usage, "pool: %w", err)
@@ -115,7 +115,7 @@ func (t *treeFollower) mirrorAvailable(ctx context.Context, r api.PoolFilter) (a
 	return look(t.ledger, func(state *State) api.Available { return availableIn(state, r.Pool, offers, answers) }), nil
 }
 
-// availableIn describes what the peers of a pool offer, the peers that did not answer, and the followed trees.
+// availableIn describes the offers of a pool's peers, the peers that did not reply, and the followed trees.
 func availableIn(state *State, pool string, offers []offer, answers []*answer) api.Available {
 	out := api.Available{Directories: []api.AvailableDirectory{}, Trees: []api.Tree{}}
 	for _, o := range offers {

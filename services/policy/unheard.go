@@ -6,21 +6,20 @@ import (
 	"tidemark/events"
 )
 
-// A replica that goes to another node begins a new first sync there. While its primary is not
-// heard it would never get one, so it stays with its copy.
+// A replica that moves to another node starts a new first sync there, which cannot finish while the primary is
+// unreachable. It therefore stays with its copy.
 
-// awayTime is how long such a replica waits for a node that is gone. One that was only started
-// again is back by then; later another node takes the replica, and listens for the primary.
+// replicaNodeGrace is how long such a replica waits for a node that is gone. A restarted node is back by then.
+// Afterwards another node takes the replica and waits for the primary.
 const awayTime = 15 * time.Minute
 
-// unheard reports whether whoever followed last said so: that it does not hear the primary. A node
-// that gets the replica back is left in peace until it has listened itself.
+// primaryUnreachable reports whether the replica's latest host reported that it cannot reach the primary. A node that
+// gets the replica back therefore keeps it until it has made its own report.
 func (v *view) unheard() bool {
 	return v.owner.Role == events.Slave && v.s.Measures[v.d.ID].Unheard
 }
 
-// completeFor is the live node with the newest complete copy that could hold the directory in a
-// role; "" if none is known.
+// completeCopyNode returns the live node with the newest complete copy that can host the directory in a role, or "".
 func (v *copyView) completeFor(role events.Role) string {
 	if node := v.copyFor(role); v.s.Told[v.d.ID][node].Complete {
 		return node
@@ -28,9 +27,8 @@ func (v *copyView) completeFor(role events.Role) string {
 	return ""
 }
 
-// awaitedUntil is until when a replica waits for its node, which is gone with the only complete
-// copy; zero: it does not. A node that seems to have gone only later does not count: the clock was
-// put back.
+// awaitedUntil returns until when a replica waits for its node, which is gone with the only complete copy, or zero if
+// it does not wait. A departure far in the future is ignored, because the clock must have been set back.
 func (v *view) awaitedUntil() events.Instant {
 	if v.owner.Role == events.Master {
 		return v.pausedUntil()
@@ -45,15 +43,16 @@ func (v *view) awaitedUntil() events.Instant {
 	return until
 }
 
-// pauseTime is how long a primary with one master waits for a node of a cluster that fell silent. If that was only
-// paused, its sessions go on. Another node would end them, and can open it only while the journal is whole.
+// primaryNodeGrace is how long a primary with one master waits for a silent node of a cluster. If the node was only
+// paused, its sessions continue. Another node would end them, and could open the directory only if the journal is
+// complete.
 const pauseTime = 30 * time.Second
 
 // pausedUntil is awaitedUntil for a primary.
 func (v *view) pausedUntil() events.Instant {
 	node := v.owner.key()
 	silent, known := v.s.Silent[node]
-	resumes := v.s.Traits[node].FailureTimeout != 0 // it is of a cluster, and of a release whose sessions can go on
+	resumes := v.s.Traits[node].FailureTimeout != 0 // the node is in a cluster, and its release can resume sessions
 	if !known || !resumes || v.cluster.governs() || v.d.Intent.Role != events.Master || !v.a.Owned || v.s.Retired[node.Node] ||
 		v.a.Copies[node.Node] == 0 || v.now.Sub(silent.Since).Abs() >= pauseTime {
 		return 0
@@ -61,8 +60,8 @@ func (v *view) pausedUntil() events.Instant {
 	return silent.Since + events.Instant(pauseTime)
 }
 
-// isStranded reports whether a replica is held by a node that has nothing of it and does not hear
-// the primary, while one lives that has a complete copy.
+// isStranded reports whether a replica's host has no data and cannot reach the primary, while a live node has a
+// complete copy.
 func (v *view) isStranded() bool {
 	m := v.s.Measures[v.d.ID]
 	return v.unheard() && m.Node == v.owner.Node && !m.Complete && m.Bytes == 0 && v.owner.settled() &&

@@ -10,7 +10,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// listed returns the members as the interface has them.
+// apiMembers returns the members in the form of the API.
 func (c *clusterView) listed() []api.Member {
 	all := make([]api.Member, len(c.members))
 	for i, m := range c.members {
@@ -22,7 +22,7 @@ func (c *clusterView) listed() []api.Member {
 	return all
 }
 
-// describe reports the copies by what the log says of them.
+// describe describes the copies as recorded in the log.
 func (c *clusterView) describe() *api.Cluster {
 	asked := c.v.d.Cluster.orSingle()
 	out := &api.Cluster{
@@ -33,10 +33,10 @@ func (c *clusterView) describe() *api.Cluster {
 	return out
 }
 
-// resolve applies the rule to the nodes of a cluster, and fills in what comes of it.
+// ResolveQuorum applies the quorum rule to the nodes of a cluster, and stores the result in c.
 //
-// Only seats that there are count as masters, so adding masters never costs the quorum. A master that cannot
-// vote is not visible to the rule, so one that is being replaced, or is too many, does not raise the quorum.
+// Only existing seats count as masters, so adding masters never costs the quorum. The rule does not see a master that
+// cannot vote, so a surplus master or one that is being replaced does not raise the quorum.
 func resolve(c *api.Cluster) {
 	nodes, seats := make([]quorum.Node, len(c.Nodes)), 0
 	var silent, empty []string
@@ -51,7 +51,7 @@ func resolve(c *api.Cluster) {
 			n.Role, silent = quorum.None, append(silent, m.Node+" is "+string(m.State))
 		case m.Role == events.Master && n.Absent:
 			empty = append(empty, m.Node)
-		case m.Role.Soft() && m.Role != (Cluster{SoftSlave: c.SoftSlave, SoftMaster: c.SoftMaster}).softRole(m.Node): // it was, and is about to be something else
+		case m.Role.Soft() && m.Role != (Cluster{SoftSlave: c.SoftSlave, SoftMaster: c.SoftMaster}).softRole(m.Node): // a former soft copy that is about to change its role
 			n.Role = quorum.None
 		}
 		nodes[i] = n
@@ -59,7 +59,7 @@ func resolve(c *api.Cluster) {
 	masters := min(c.Masters, seats)
 	r, _ := quorum.Resolve(masters, nodes) // only a super-root makes a set impossible
 	c.Outcome, c.Quorum, c.Flags = r.Outcome, r.Quorum, append([]quorum.Flag{}, r.Flags...)
-	if seats < c.Masters { // whoever waits for this flag is about to rely on all the masters that were asked for
+	if seats < c.Masters { // a client that waits for this flag relies on all configured masters
 		c.Flags = slices.DeleteFunc(c.Flags, func(f quorum.Flag) bool { return f == quorum.MastersSynced })
 	}
 	c.Reason, c.Position, c.Focus, c.SoftFocus = "", nil, nil, ""
@@ -69,7 +69,7 @@ func resolve(c *api.Cluster) {
 	switch {
 	case r.Outcome == events.OutcomeAgreed:
 		c.Position, c.Focus = &r.Position, &c.Nodes[r.Focus].Node
-	case seats == 0, seats == 1 && len(empty) == 1: // the first copy of all is being made
+	case seats == 0, seats == 1 && len(empty) == 1: // the very first copy is being created
 		c.Outcome, c.Flags = events.OutcomeWait, []quorum.Flag{}
 	case r.Outcome == events.OutcomeAbsent:
 		c.Reason = "a majority of the masters has no complete copy: there is none at " + strings.Join(empty, ", ")
@@ -78,7 +78,7 @@ func resolve(c *api.Cluster) {
 	}
 }
 
-// withoutLog says that only a soft master can be written, whatever the copies agree on.
+// MarkNoQuorum marks a cluster whose log has no quorum: only a soft master is writable, whatever the copies agree on.
 func withoutLog(c *api.Cluster) {
 	c.Outcome, c.Position, c.Focus = events.OutcomeNoQuorum, nil, nil
 	c.Flags = slices.DeleteFunc(c.Flags, func(f quorum.Flag) bool { return f != quorum.ReadSoft && f != quorum.WriteSoft })
@@ -90,8 +90,8 @@ func (c *clusterView) verdict() Verdict {
 	return Verdict{now.Outcome, now.Reason}
 }
 
-// quorumChange returns what the owner must be told; nil: nothing. A single master knows best itself whether it
-// can take writes.
+// quorumChange returns the fact that informs the owner of a changed quorum, or nil. A single master needs none, because
+// it determines itself whether it can accept writes.
 func (c *clusterView) quorumChange() events.Fact {
 	if c == nil {
 		return nil
@@ -106,7 +106,7 @@ func (c *clusterView) quorumChange() events.Fact {
 	return &events.QuorumChanged{Directory: d.ID, Pool: d.Name.Pool, Outcome: now.Outcome, Reason: now.Reason, At: c.v.now}
 }
 
-// pending says how the seats differ from what they are to be.
+// pending describes how the seats differ from the configuration.
 func (c *clusterView) pending() string {
 	asked := c.v.d.Cluster.orSingle()
 	has := func(role events.Role) int {

@@ -9,8 +9,8 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// view is one directory in the light of everything else. Its own methods are about the owner's seat:
-// its role, and the node that it goes to.
+// view is one directory with its context, at one point in time. Its methods decide the role and node of the owner's
+// seat.
 type view struct {
 	s   *State
 	d   *Directory
@@ -20,7 +20,7 @@ type view struct {
 	owner  seatView
 	copies copyView
 	placer placer
-	// cluster is nil unless it was said which copies the directory is to have.
+	// cluster is nil unless the directory has a cluster configuration.
 	cluster *clusterView
 }
 
@@ -50,11 +50,11 @@ func (v *view) copySeat(node string) *seatView {
 	return &seat
 }
 
-// copySeats returns the seats of copies that were ever mapped or asked about, by node. The one that the owner
-// waits for comes first.
+// copySeats returns the seats of all copies that ever had a mapping or request, sorted by node. The one at the owner's
+// node comes first, because the owner waits for it.
 func (v *view) copySeats() (seats []*seatView) {
 	if len(v.d.Mapping.Copies)+len(v.a.Others) == 0 {
-		return nil // as most have it
+		return nil // the common case
 	}
 	nodes := slices.AppendSeq(slices.Collect(maps.Keys(v.d.Mapping.Copies)), maps.Keys(v.a.Others))
 	slices.Sort(nodes)
@@ -68,7 +68,7 @@ func (v *view) copySeats() (seats []*seatView) {
 	return seats
 }
 
-// seat returns a seat by its name.
+// seat returns a seat by its ID.
 func (v *view) seat(id events.SeatID) *seatView {
 	if id.Node == "" {
 		return &v.owner
@@ -81,12 +81,12 @@ func (v *view) copiesOccupied() bool {
 	return slices.ContainsFunc(v.copySeats(), func(seat *seatView) bool { return seat.occupies(seat.Node) })
 }
 
-// awaitsCopySeat reports whether the owner's node has yet to let go of the directory as a copy.
+// awaitsCopySeat reports whether the owner's node has yet to release its seat as a copy.
 func (v *view) awaitsCopySeat() bool {
 	return v.a.Others[v.owner.Node] != nil && v.owner.targetLives() && v.copySeat(v.owner.Node).occupies(v.owner.Node)
 }
 
-// mustMapAgain is that of the seat, unless a change of role maps it anyway.
+// mustMapAgain is [seatView.mustMapAgain] for the owner, unless a role change remaps the seat anyway.
 func (v *view) mustMapAgain() bool {
 	return v.owner.mustMapAgain() && (!v.changesRole() || v.mustDemote())
 }
@@ -95,29 +95,28 @@ func (v *view) changesRole() bool {
 	return v.owner.Epoch > 0 && v.owner.Role != v.d.Intent.Role
 }
 
-// mustDemote reports whether the site owns the directory and should not: the ownership is
-// ended in the journal, by a master, before anyone follows.
+// mustDemote reports whether the site owns the directory but should not. A master must end the ownership in the journal
+// before the directory can follow a peer.
 func (v *view) mustDemote() bool {
 	return v.changesRole() && v.d.Intent.Role == events.Slave && v.a.Owned
 }
 
-// mustResync reports whether the target holds a replica, and was not told of the newest
-// resync as it was asked to acquire it.
+// mustResync reports whether the target hosts a replica that it acquired before the latest resync request.
 func (v *view) mustResync() bool {
 	h := v.owner.holder()
 	return h != nil && v.owner.Role == events.Slave && h.Resync < v.d.Resync.Wanted
 }
 
-// promotes reports whether an acquire as master takes the ownership over.
+// promotes reports whether an acquire as master would take over the ownership.
 func (v *view) promotes() bool { return v.d.Intent.Promoted && !v.a.Owned }
 
-// proposes reports whether the other sites are being asked for their consent.
+// proposes reports whether a proposed promotion is in force.
 func (v *view) proposes() bool {
 	p := v.d.Proposal
 	return p.Sequence > 0 && (p.Heard || v.now.Sub(p.At).Abs() < proposalTime)
 }
 
-// refused reports whether the change of role that is under way failed for good.
+// roleChangeFailed reports whether the role change in progress has failed permanently.
 func (v *view) refused() bool {
 	f := v.owner.failure()
 	if f == nil || passing(f.Code) && f.Count < refuseAfter && !v.nothingComplete(f) || v.d.Intent.Force && v.belongsToACopy() {
@@ -129,7 +128,7 @@ func (v *view) refused() bool {
 	return v.promotes() && (f.Release || f.Assignment.Role == events.Master)
 }
 
-// passing reports whether a failure may pass by itself.
+// isTransient reports whether a failure may clear by itself.
 func passing(c fault.Code) bool {
 	switch c {
 	case fault.Timeout, fault.Internal, fault.NoSpace, fault.Fenced, fault.NotReady, fault.NoQuorum:
@@ -138,14 +137,15 @@ func passing(c fault.Code) bool {
 	return false
 }
 
-// failsHere reports whether a replica is better off at another node.
+// failsHere reports whether a replica keeps failing at its node and another node is available.
 func (v *view) failsHere() bool {
 	f := v.owner.failure()
 	return v.d.Intent.Role == events.Slave && f != nil && !f.Release && f.Count >= moveAfter && !v.cluster.governs() &&
 		v.placer.pick(events.Slave, v.owner.Node) != ""
 }
 
-// choose keeps the present node if it lives: it has the copy, unless that is not complete.
+// choose returns the node for the owner in a role, or "". It prefers the current node, which has the copy, unless that
+// node is down or its copy is incomplete.
 func (v *view) choose(role events.Role) string {
 	if role == events.Master && v.s.unbuilt(v.d) {
 		return v.s.builder(v.d.ClonedFrom)
