@@ -51,11 +51,11 @@ func (c *clusterView) copies() int { return c.want.Masters + c.want.Slaves }
 
 // countInZone counts the given members, other than the node's own, that are in the node's zone.
 func (c *clusterView) crowd(node string, among []*member) int {
-	zone := c.nodes.zone(node)
+	zone := c.v.s.zone(node)
 	if zone == "" {
 		return 0
 	}
-	return len(those(among, func(m *member) bool { return m.node != node && c.nodes.zone(m.node) == zone }))
+	return len(those(among, func(m *member) bool { return m.node != node && c.v.s.zone(m.node) == zone }))
 }
 
 func (c *clusterView) reseat(node string, role events.Role) events.Fact {
@@ -91,7 +91,7 @@ func (c *clusterView) worst(among []*member) *member {
 		return cmp.Or(
 			first(a.leaving, b.leaving), first(a.isBroken(), b.isBroken()), first(!a.isSound(), !b.isSound()),
 			first(a.role.Soft(), b.role.Soft()), first(a.isMaster() == spareMaster, b.isMaster() == spareMaster),
-			cmp.Compare(c.crowd(b.node, among), c.crowd(a.node, among)), cmp.Compare(c.nodes.load(b.node), c.nodes.load(a.node)),
+			cmp.Compare(c.crowd(b.node, among), c.crowd(a.node, among)), cmp.Compare(c.v.s.seatCount(b.node), c.v.s.seatCount(a.node)),
 		)
 	})
 }
@@ -142,12 +142,12 @@ func (c *clusterView) makeSlave() events.Fact {
 
 // bestFreeNode returns the best node for a copy in addition to the given members, or "" if no node can take one.
 func (c *clusterView) spare(beside []*member) (best string) {
-	original := c.v.placer.originalNode()
+	original := c.v.originalNode()
 	order := func(a, b string) int {
-		return cmp.Or(first(a != original, b != original), cmp.Compare(c.crowd(a, beside), c.crowd(b, beside)), cmp.Compare(c.nodes.load(a), c.nodes.load(b)))
+		return cmp.Or(first(a != original, b != original), cmp.Compare(c.crowd(a, beside), c.crowd(b, beside)), cmp.Compare(c.v.s.seatCount(a), c.v.s.seatCount(b)))
 	}
 	for _, h := range c.v.s.Spreads[events.ServiceReplayer] {
-		if c.nodes.takesCopies(h.Node) && !c.v.d.Mapping.seats(h.Node) && c.want.softRole(h.Node) == "" && (best == "" || order(h.Node, best) < 0) {
+		if c.v.s.takesCopies(h.Node) && !c.v.d.Mapping.seats(h.Node) && c.want.softRole(h.Node) == "" && (best == "" || order(h.Node, best) < 0) {
 			best = h.Node
 		}
 	}
@@ -181,7 +181,7 @@ func (c *clusterView) add() events.Fact {
 
 func (c *clusterView) addSoft() events.Fact {
 	for _, node := range c.want.softNodes() {
-		if c.owner.isSound() && c.nodes.takesCopies(node) && !c.v.d.Mapping.seats(node) {
+		if c.owner.isSound() && c.v.s.takesCopies(node) && !c.v.d.Mapping.seats(node) {
 			return c.reseat(node, c.want.softRole(node))
 		}
 	}
@@ -196,17 +196,17 @@ func (c *clusterView) move() events.Fact {
 		return nil
 	}
 	slices.SortStableFunc(all, func(a, b *member) int {
-		return cmp.Or(cmp.Compare(c.crowd(b.node, c.members), c.crowd(a.node, c.members)), cmp.Compare(c.nodes.load(b.node), c.nodes.load(a.node)))
+		return cmp.Or(cmp.Compare(c.crowd(b.node, c.members), c.crowd(a.node, c.members)), cmp.Compare(c.v.s.seatCount(b.node), c.v.s.seatCount(a.node)))
 	})
 	throttle := events.Instant(max(c.v.s.Placement.Throttle, 0))
 	for _, m := range all {
 		others := those(all, func(other *member) bool { return other != m })
 		to := c.spare(others)
-		if m.isOwner() || to == "" || to == c.v.placer.originalNode() {
+		if m.isOwner() || to == "" || to == c.v.originalNode() {
 			continue
 		}
 		// A difference of one seat does not count: the move would only reverse it.
-		better := cmp.Or(cmp.Compare(c.crowd(to, others), c.crowd(m.node, others)), cmp.Compare(c.nodes.load(to)+1, c.nodes.load(m.node))) < 0
+		better := cmp.Or(cmp.Compare(c.crowd(to, others), c.crowd(m.node, others)), cmp.Compare(c.v.s.seatCount(to)+1, c.v.s.seatCount(m.node))) < 0
 		if better && (m.seat.At > c.v.now+throttle || c.isPast(m.seat.At+throttle)) {
 			return c.seatSlave(to, m.node)
 		}
@@ -219,7 +219,7 @@ func (c *clusterView) move() events.Fact {
 func (v copySeat) isLeftOver() bool {
 	c := v.cluster
 	return c != nil && v.Vacated && v.Epoch > 0 && v.Node != v.owner.Node && !v.owner.occupies(v.Node) &&
-		c.v.a.Copies[v.Node] > 0 && c.nodes.runs(v.Node, events.ServiceReplayer) &&
+		c.v.a.Copies[v.Node] > 0 && c.v.s.runs(v.Node, events.ServiceReplayer) &&
 		c.owner != nil && c.owner.isSound() && len(c.hard((*member).isSound)) >= c.copies()
 }
 

@@ -25,10 +25,16 @@ const askAge = 10 * time.Millisecond
 
 // Client queries peers and hosts about their directories. It changes nothing at either site.
 type asker struct {
-	ledger *ledger
-	bus    *bus.Bus
-	dialer peers.Dialer
-	self   string // the UUID of this site
+	ledger   *ledger
+	bus      *bus.Bus
+	dialer   peers.Dialer
+	self     string // the UUID of this site
+	timeouts Timeouts
+}
+
+// New returns a client for the site with the UUID self.
+func NewClient(l *ledger, b *bus.Bus, dialer peers.Dialer, self string, t Timeouts) *asker {
+	return &asker{l, b, dialer, self, t}
 }
 
 // addressablePeers returns the peers of a pool that have an address, sorted by name.
@@ -44,7 +50,7 @@ func (a *asker) connect(peer events.PeerAdded, name string) (*nats.Conn, error) 
 	if err != nil {
 		return nil, err
 	}
-	nc, err := peers.Reach(url, append(options, nats.Name(name), nats.Timeout(a.ledger.timeouts.Request), nats.NoReconnect())...)
+	nc, err := peers.Reach(url, append(options, nats.Name(name), nats.Timeout(a.timeouts.Request), nats.NoReconnect())...)
 	if err != nil {
 		refused := peers.Refused(err, "the key of this site")
 		return nil, fault.New(refused.Code, "%s: %s", redact.URL(peer.URL), peers.Cause(refused))
@@ -58,7 +64,7 @@ func (a *asker) askPeers(ctx context.Context, id events.DirectoryID, name events
 	peers := a.askable(name.Pool)
 	copies := make([]api.PeerCopy, len(peers))
 	here, _ := a.askHolder(ctx, a.bus.Conn(), id, 0) // without a history, every copy of this name counts
-	ctx, cancel := context.WithTimeout(ctx, a.ledger.timeouts.Request)
+	ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
 	defer cancel()
 	var asking sync.WaitGroup
 	for i, peer := range peers {
@@ -110,7 +116,7 @@ func (a *asker) copyAt(ctx context.Context, peer events.PeerAdded, name events.D
 // HostStatus requests the status of a directory from its host, at this site or another. A host whose copy is not open
 // has no position. It may be opening the copy or handing it over, so the request is repeated for openTimeout.
 func (a *asker) askHolder(ctx context.Context, nc *nats.Conn, id events.DirectoryID, patience time.Duration) (api.Status, error) {
-	ctx, cancel := context.WithTimeout(ctx, a.ledger.timeouts.Request)
+	ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
 	defer cancel()
 	tick := time.NewTicker(askAge)
 	defer tick.Stop()
@@ -153,7 +159,7 @@ func (a *asker) meant(ctx context.Context, name events.DirectoryName, from strin
 // namesakes queries peers concurrently for the history of their directory with the given name.
 func (a *asker) namesakes(ctx context.Context, name events.DirectoryName, peers []events.PeerAdded) []namesake {
 	found := make([]namesake, len(peers))
-	ctx, cancel := context.WithTimeout(ctx, a.ledger.timeouts.Request)
+	ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
 	defer cancel()
 	var asking sync.WaitGroup
 	for i, peer := range peers {

@@ -11,7 +11,7 @@ import (
 
 // directoryClone creates a directory from a point in time of another one. It does not wait for the build, which the
 // journal service does when it acquires the clone.
-func (c *directoryCommands) directoryClone(ctx context.Context, r api.Clone) (api.Directory, error) {
+func (c *Commands) directoryClone(ctx context.Context, r api.Clone) (api.Directory, error) {
 	if r.Source == "" || r.At.Position == 0 {
 		return api.Directory{}, fault.New(fault.Usage, "a clone needs a source and a position")
 	}
@@ -20,7 +20,7 @@ func (c *directoryCommands) directoryClone(ctx context.Context, r api.Clone) (ap
 
 // isDisposableClone reports whether a directory is a clone that may be removed with its images. It queries the host
 // even if the clone is not known to be built, because the host accepts writes before its acknowledgement is in the log.
-func (c *directoryCommands) disposable(ctx context.Context, d Directory, held, force bool) (bool, error) {
+func (c *Commands) disposable(ctx context.Context, d Directory, held, force bool) (bool, error) {
 	agreed := force || d.isDrill()
 	switch {
 	case d.ClonedFrom == nil && force:
@@ -28,7 +28,7 @@ func (c *directoryCommands) disposable(ctx context.Context, d Directory, held, f
 	case d.ClonedFrom == nil, held && !agreed:
 		return false, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Holder)
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Holder)
 	defer cancel()
 	sessions, err := rpc.Call[[]api.Session](ctx, c.bus.Conn(), api.HostSubject(d.ID, api.SessionList), api.Nothing{})
 	switch {

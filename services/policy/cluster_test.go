@@ -140,14 +140,14 @@ func TestTheSoftMasterNeitherVotesNorTakesOver(t *testing.T) {
 	s.kill("x")
 	s.settle()
 	s.demand("*x:master:gone y:soft_slave:sound z:soft_master:sound ")
-	shown := clusterOf(s.state, "d", s.now).describe()
+	shown := s.state.clusterOf("d", s.now).describe()
 	if shown.Outcome != events.OutcomeNoQuorum || shown.SoftFocus != "z" || !slices.Equal(shown.Flags, []quorum.Flag{quorum.WriteSoft, quorum.ReadSoft}) {
 		t.Errorf("%+v", shown)
 	}
 	s.start("x")
 	s.set(Cluster{Masters: 1})
 	s.demand("*x:master:sound ")
-	if logs := (roster{s.state}).softLogsAt("y"); len(logs) != 1 {
+	if logs := s.state.softLogsAt("y"); len(logs) != 1 {
 		t.Errorf("a former soft master is asked about %v", logs)
 	}
 }
@@ -182,7 +182,7 @@ func TestCopiesSpreadOverZonesAndNodes(t *testing.T) {
 		t.Errorf("%d moves, where one each puts all into three zones", moves)
 	}
 	for id := range s.state.Directories {
-		c := clusterOf(s.state, id, s.now)
+		c := s.state.clusterOf(id, s.now)
 		for _, m := range c.members {
 			if !c.describe().Whole() || c.crowd(m.node, c.members) > 0 {
 				t.Fatalf("%+v", c.describe())
@@ -207,7 +207,7 @@ func TestCopiesSpreadOverZonesAndNodes(t *testing.T) {
 
 func TestRetirement(t *testing.T) {
 	s := newCalm(t, 2, Cluster{}, "x", "y")
-	nodes := roster{s.state}
+	nodes := s.state
 	s.kill("x")
 	if err := nodes.canLose("x", s.now); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("the only copy: %v", err)
@@ -229,7 +229,7 @@ func TestRetirement(t *testing.T) {
 	}
 
 	s = threeMasters(t)
-	if err := (roster{s.state}).canLose("x", s.now); err == nil || !strings.Contains(err.Error(), "2 nodes would be left") {
+	if err := s.state.canLose("x", s.now); err == nil || !strings.Contains(err.Error(), "2 nodes would be left") {
 		t.Errorf("a third of three: %v", err)
 	}
 	s.fold(&events.NodeRetired{Node: "x"}) // by force
@@ -250,15 +250,15 @@ func TestWhatCannotBeSet(t *testing.T) {
 		{Masters: 3, SoftMaster: "z"}:                 "3 masters and a soft master need a node each",
 		{Masters: 1, SoftMaster: "z", SoftSlave: "z"}: "cannot have both",
 	} {
-		if err := (roster{s.state}).allows(c); err == nil || !strings.Contains(err.Error(), want) {
+		if err := s.state.allows(c); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
 	s.fold(up("old", "1")...)
-	if err := (roster{s.state}).allows(Cluster{Masters: 3}); err == nil || !strings.Contains(err.Error(), "node old runs a version") {
+	if err := s.state.allows(Cluster{Masters: 3}); err == nil || !strings.Contains(err.Error(), "node old runs a version") {
 		t.Errorf("with an old node: %v", err)
 	}
-	if err := (roster{s.state}).allows(Cluster{Masters: 1, SoftMaster: "z"}); err == nil || !strings.Contains(err.Error(), "knows no soft master") {
+	if err := s.state.allows(Cluster{Masters: 1, SoftMaster: "z"}); err == nil || !strings.Contains(err.Error(), "knows no soft master") {
 		t.Errorf("a soft master with an old node: %v", err)
 	}
 }

@@ -12,23 +12,9 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
-	"tidemark/internal/stream/bus"
 )
 
-type clusterCommands struct {
-	ledger *ledger
-	bus    *bus.Bus
-}
-
-func (c *clusterCommands) handlers() []rpc.Handler {
-	return []rpc.Handler{
-		rpc.On(api.ClusterSet, c.set),
-		rpc.On(api.ClusterStatus, c.status),
-		rpc.On(api.NodeRetire, c.retire),
-	}
-}
-
-func (c *clusterCommands) set(ctx context.Context, r api.ClusterSettings) (api.ClusterSetReply, error) {
+func (c *Commands) set(ctx context.Context, r api.ClusterSettings) (api.ClusterSetReply, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
 		return api.ClusterSetReply{}, err
@@ -44,7 +30,7 @@ func (c *clusterCommands) set(ctx context.Context, r api.ClusterSettings) (api.C
 		}
 		before = d.Cluster
 		next := before.with(r)
-		if err := (roster{state}).allows(next); err != nil || next == d.Cluster.orSingle() {
+		if err := state.allows(next); err != nil || next == d.Cluster.orSingle() {
 			return nil, err
 		}
 		return next.configured(d, now()), nil
@@ -56,7 +42,7 @@ func (c *clusterCommands) set(ctx context.Context, r api.ClusterSettings) (api.C
 	c.ledger.read(func(state *State) {
 		var d *Directory
 		if d, err = state.find(name); err == nil {
-			reply = api.ClusterSetReply{Cluster: *clusterOf(state, d.ID, now()).describe(), Warnings: d.Cluster.warnings(c.bus.Replicas())}
+			reply = api.ClusterSetReply{Cluster: *state.DescribeCluster(d.ID, now()), Warnings: d.Cluster.warnings(c.bus.Replicas())}
 			if was := before.SoftMaster; was != "" && was != d.Cluster.SoftMaster {
 				reply.Warnings = append(reply.Warnings, "node "+was+" goes on delivering what was written there, and takes writes until it hears of this: "+
 					"keep its data folder until it runs and `"+hints.Command("cluster", "status", name.String())+"` shows nothing undelivered")
@@ -66,12 +52,12 @@ func (c *clusterCommands) set(ctx context.Context, r api.ClusterSettings) (api.C
 	return reply, err
 }
 
-func (c *clusterCommands) knowNodes(ctx context.Context) error {
-	return c.ledger.catchUp(ctx, c.ledger.timeouts.Quorum, events.StreamInstances)
+func (c *Commands) knowNodes(ctx context.Context) error {
+	return c.ledger.catchUp(ctx, c.timeouts.Quorum, events.StreamInstances)
 }
 
 // clusterStatus describes a directory's copies, with the current status from each host.
-func (c *clusterCommands) status(ctx context.Context, r events.DirectoryName) (api.Cluster, error) {
+func (c *Commands) status(ctx context.Context, r events.DirectoryName) (api.Cluster, error) {
 	name, err := checkName(r)
 	if err != nil {
 		return api.Cluster{}, err
@@ -84,13 +70,13 @@ func (c *clusterCommands) status(ctx context.Context, r events.DirectoryName) (a
 		if err != nil {
 			return nil, err
 		}
-		id, logSilent, logs = d.ID, noQuorum, roster{state}.softLogs(d)
-		return clusterOf(state, id, now()).describe(), nil
+		id, logSilent, logs = d.ID, noQuorum, state.softLogs(d)
+		return state.DescribeCluster(id, now()), nil
 	})
 	if err != nil {
 		return api.Cluster{}, err
 	}
-	asking, cancel := context.WithTimeout(ctx, c.ledger.timeouts.ClusterStatus)
+	asking, cancel := context.WithTimeout(ctx, c.timeouts.ClusterStatus)
 	defer cancel()
 	var asked sync.WaitGroup
 	for i, m := range out.Nodes {
@@ -105,7 +91,7 @@ func (c *clusterCommands) status(ctx context.Context, r events.DirectoryName) (a
 			})
 		}
 	}
-	for _, l := range askSoftLogs(asking, c.bus.Conn(), logs, c.ledger.timeouts.ClusterStatus) {
+	for _, l := range askSoftLogs(asking, c.bus.Conn(), logs, c.timeouts.ClusterStatus) {
 		if l.heard && (l.Node == out.SoftMaster || l.mayHoldWrites()) {
 			out.SoftLogs = append(out.SoftLogs, l.SoftLog)
 		}
@@ -139,9 +125,9 @@ func heard(m api.Member, owner bool, status api.Status, err error, logSilent boo
 }
 
 // checkNodeDelivered returns an error if a node may have undelivered writes from its time as a soft master.
-func (c *clusterCommands) hasDelivered(ctx context.Context, node string) error {
-	logs := look(c.ledger, func(state *State) []softLog { return roster{state}.softLogsAt(node) })
-	for _, l := range askSoftLogs(ctx, c.bus.Conn(), logs, c.ledger.timeouts.ClusterStatus) {
+func (c *Commands) hasDelivered(ctx context.Context, node string) error {
+	logs := look(c.ledger, func(state *State) []softLog { return state.softLogsAt(node) })
+	for _, l := range askSoftLogs(ctx, c.bus.Conn(), logs, c.timeouts.ClusterStatus) {
 		if l.mayHoldWrites() || l.runs && !l.heard {
 			return fault.New(fault.Busy, "node %s may have writes to %s that it has not delivered: wait until `%s` shows none, or give them up with --force",
 				node, l.name, hints.Command("cluster", "status", l.name.String()))
@@ -151,7 +137,7 @@ func (c *clusterCommands) hasDelivered(ctx context.Context, node string) error {
 }
 
 // nodeRetire records that a node leaves the site, and reports the directories that it still has.
-func (c *clusterCommands) retire(ctx context.Context, r api.Retirement) (api.Retiring, error) {
+func (c *Commands) retire(ctx context.Context, r api.Retirement) (api.Retiring, error) {
 	if err := events.CheckName(r.Node); err != nil {
 		return api.Retiring{}, fault.New(fault.Usage, "node: %w", err)
 	}
@@ -164,17 +150,16 @@ func (c *clusterCommands) retire(ctx context.Context, r api.Retirement) (api.Ret
 		}
 	}
 	_, err := c.ledger.change(ctx, "retire node "+r.Node, events.StreamPools, func(state *State) (events.Fact, error) {
-		nodes := roster{state}
 		var refused error
 		switch {
 		case state.Retired[r.Node]:
 			return nil, nil
-		case !slices.Contains(nodes.staying(), r.Node):
-			refused = nodes.unknown(r.Node)
+		case !slices.Contains(state.staying(), r.Node):
+			refused = state.unknown(r.Node)
 		case r.Force:
-			refused = nodes.understandSeats()
+			refused = state.understandSeats()
 		default:
-			refused = cmp.Or(nodes.understandSeats(), nodes.canLose(r.Node, now()))
+			refused = cmp.Or(state.understandSeats(), state.canLose(r.Node, now()))
 		}
 		if refused != nil {
 			return nil, refused
@@ -184,5 +169,5 @@ func (c *clusterCommands) retire(ctx context.Context, r api.Retirement) (api.Ret
 	if err != nil {
 		return api.Retiring{}, err
 	}
-	return look(c.ledger, func(state *State) api.Retiring { return roster{state}.retiring(r, now()) }), nil
+	return look(c.ledger, func(state *State) api.Retiring { return state.retiring(r, now()) }), nil
 }

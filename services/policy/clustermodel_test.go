@@ -59,7 +59,7 @@ func (m *clusterModel) answer(i int, code fault.Code) {
 // held returns the assignments of those who hold a seat of a directory.
 func (m *clusterModel) held(id events.DirectoryID) (all []events.Assignment) {
 	if m.state.Directories[id] != nil {
-		for _, member := range clusterOf(m.state, id, m.now).members {
+		for _, member := range m.state.clusterOf(id, m.now).members {
 			if member.seat.settled() {
 				all = append(all, member.seat.holder().Assignment)
 			}
@@ -70,7 +70,7 @@ func (m *clusterModel) held(id events.DirectoryID) (all []events.Assignment) {
 
 // sound counts the seats of masters, and of masters and slaves, whose nodes live and have sound files.
 func (m *clusterModel) sound(d *Directory) (masters, copies int) {
-	want := clusterOf(m.state, d.ID, m.now).want // no soft copy where its node is retired, or needed for a master
+	want := m.state.clusterOf(d.ID, m.now).want // no soft copy where its node is retired, or needed for a master
 	for seat := range d.Mapping.all() {
 		soft := seat.Copy && seat.Role == want.softRole(seat.Node)
 		if seat.wanted() && !soft && m.alive[seat.key()] != "" && m.files[events.SeatID{Directory: d.ID, Node: seat.Node}] == events.CopySound {
@@ -87,7 +87,7 @@ func (m *clusterModel) decide(t *rapid.T, id events.DirectoryID) bool {
 	if d == nil || !d.Cluster.isSet() || d.Removing {
 		return m.model.decide(t, id)
 	}
-	c, step := clusterOf(m.state, id, m.now), Decide(m.state, id, m.now, "op")
+	c, step := m.state.clusterOf(id, m.now), Decide(m.state, id, m.now, "op")
 	masters, copies := m.sound(d)
 	m.checkStep(t, c, step)
 	stepped := m.model.decide(t, id)
@@ -169,7 +169,7 @@ func (m *clusterModel) actions() map[string]func(*rapid.T) {
 		"set": func(t *rapid.T) {
 			soft := rapid.SampledFrom([]string{"", "", "a", "e"})
 			c := Cluster{rapid.IntRange(1, 3).Draw(t, "masters"), rapid.IntRange(0, 1).Draw(t, "slaves"), soft.Draw(t, "soft slave"), soft.Draw(t, "soft master")}
-			if d := m.state.Directories[directory(t)]; d != nil && (roster{m.state}).allows(c) == nil {
+			if d := m.state.Directories[directory(t)]; d != nil && m.state.allows(c) == nil {
 				m.publish(events.StreamDirectories, c.configured(d, m.now))
 			}
 		},
@@ -201,7 +201,7 @@ func (m *clusterModel) actions() map[string]func(*rapid.T) {
 
 // checkWhole demands that a directory has what it is to have, and nothing else anywhere.
 func (m *clusterModel) checkWhole(t *rapid.T, d *Directory) {
-	c := clusterOf(m.state, d.ID, m.now)
+	c := m.state.clusterOf(d.ID, m.now)
 	shown := c.describe()
 	got := Cluster{Masters: len(c.hard((*member).isVoter)), Slaves: len(c.hard(func(m *member) bool { return m.role == events.Slave }))}
 	for _, soft := range those(c.members, c.isSoft) {
@@ -247,7 +247,7 @@ func TestAnyClusterHistory(t *testing.T) {
 				m.checkWhole(t, d)
 			}
 			for node := range m.state.Retired {
-				if left := (roster{m.state}).retiring(api.Retirement{Node: node}, m.now); left.Directories > 0 {
+				if left := m.state.retiring(api.Retirement{Node: node}, m.now); left.Directories > 0 {
 					t.Fatalf("%+v", left)
 				}
 			}
@@ -306,7 +306,7 @@ func (s *calm) settle() map[string]int {
 	for {
 		plan := s.state.plan()
 		var facts []events.Fact
-		for _, d := range (roster{s.state}).byName() {
+		for _, d := range s.state.byName() {
 			s.ops++
 			if step := Decide(plan, d.ID, s.now, fmt.Sprint("op", s.ops)); step.Fact != nil {
 				plan.anticipate(step.Fact)
@@ -333,7 +333,7 @@ func (s *calm) settle() map[string]int {
 func (s *calm) demand(want string) {
 	s.t.Helper()
 	got := ""
-	for _, m := range clusterOf(s.state, "d", s.now).members {
+	for _, m := range s.state.clusterOf("d", s.now).members {
 		got += fmt.Sprintf("%s%s:%s:%s ", map[bool]string{true: "*"}[m.isOwner()], m.node, m.role, m.state)
 	}
 	if got += string(s.state.Directories["d"].Quorum.Outcome); got != want {

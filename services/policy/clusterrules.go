@@ -42,17 +42,17 @@ func (c Cluster) warnings(replicas int) (all []string) {
 }
 
 // CheckCluster returns an error if the site cannot provide the configured copies.
-func (r roster) allows(c Cluster) error {
-	nodes := r.staying()
+func (s *State) allows(c Cluster) error {
+	nodes := s.staying()
 	switch {
 	case c.Masters < 1:
 		return fault.New(fault.Usage, "%d masters: a directory has at least 1", c.Masters)
 	case c.Slaves < 0:
 		return fault.New(fault.Usage, "%d slaves: it is 0 or more", c.Slaves)
 	case c.SoftSlave != "" && !slices.Contains(nodes, c.SoftSlave):
-		return r.unknown(c.SoftSlave)
+		return s.unknown(c.SoftSlave)
 	case c.SoftMaster != "" && !slices.Contains(nodes, c.SoftMaster):
-		return r.unknown(c.SoftMaster)
+		return s.unknown(c.SoftMaster)
 	case c.SoftMaster != "" && c.SoftMaster == c.SoftSlave:
 		return fault.New(fault.Usage, "node %s cannot have both the soft master and the soft slave: drop one, with --soft-slave '' or --soft-master ''", c.SoftMaster)
 	case c.nodes() == 1:
@@ -61,10 +61,10 @@ func (r roster) allows(c Cluster) error {
 		return fault.New(fault.Usage, "%s need a node each, and the site has %d (%s): ask for fewer, or add nodes", c, len(nodes), strings.Join(nodes, ", "))
 	}
 	// An older policy would unmap the soft master again, and an older replayer would refuse it.
-	if node := r.outdated(func(t events.Traits) bool { return t.Soft }); node != "" && c.SoftMaster != "" {
+	if node := s.outdated(func(t events.Traits) bool { return t.Soft }); node != "" && c.SoftMaster != "" {
 		return fault.New(fault.NotReady, "node %s runs a version that knows no soft master: upgrade all nodes first", node)
 	}
-	return r.understandSeats()
+	return s.understandSeats()
 }
 
 // String describes the configuration for messages.
@@ -80,34 +80,34 @@ func (c Cluster) String() string {
 	return strings.TrimPrefix(strings.Join(parts[:last], ", ")+" and "+parts[last], " and ")
 }
 
-func (r roster) unknown(node string) error {
-	return fault.New(fault.NotFound, "the site has no node %q: it has %s", node, cmp.Or(strings.Join(r.staying(), ", "), "none"))
+func (s *State) unknown(node string) error {
+	return fault.New(fault.NotFound, "the site has no node %q: it has %s", node, cmp.Or(strings.Join(s.staying(), ", "), "none"))
 }
 
-func (r roster) understandSeats() error {
-	if node := r.outdated(func(t events.Traits) bool { return t.Seats }); node != "" {
+func (s *State) understandSeats() error {
+	if node := s.outdated(func(t events.Traits) bool { return t.Seats }); node != "" {
 		return fault.New(fault.NotReady, "node %s runs a version that cannot keep copies: upgrade all nodes first", node)
 	}
 	return nil
 }
 
 // clusterOf returns the cluster view of any directory, even one without a configured cluster.
-func clusterOf(s *State, id events.DirectoryID, at events.Instant) *clusterView {
+func (s *State) clusterOf(id events.DirectoryID, at events.Instant) *clusterView {
 	return newClusterView(newView(s, id, at, ""))
 }
 
 // activeDirectories returns the directories that are not being removed, sorted by name.
-func (r roster) byName() []*Directory {
-	all := slices.DeleteFunc(slices.Collect(maps.Values(r.s.Directories)), func(d *Directory) bool { return d.Removing })
+func (s *State) byName() []*Directory {
+	all := slices.DeleteFunc(slices.Collect(maps.Values(s.Directories)), func(d *Directory) bool { return d.Removing })
 	slices.SortFunc(all, func(a, b *Directory) int { return strings.Compare(a.Name.String(), b.Name.String()) })
 	return all
 }
 
 // CheckRetirable returns an error if retiring a node requires force.
-func (r roster) canLose(node string, at events.Instant) error {
-	left := len(slices.DeleteFunc(r.staying(), func(other string) bool { return other == node }))
-	for _, d := range r.byName() {
-		want, c := d.Cluster.orSingle(), clusterOf(r.s, d.ID, at)
+func (s *State) canLose(node string, at events.Instant) error {
+	left := len(slices.DeleteFunc(s.staying(), func(other string) bool { return other == node }))
+	for _, d := range s.byName() {
+		want, c := d.Cluster.orSingle(), s.clusterOf(d.ID, at)
 		set := hints.Command("cluster", "set", d.Name.String())
 		elsewhere := those(c.members, func(m *member) bool {
 			return m.node != node && (m.isSound() || m.seat.Copy && m.state == api.MemberPending)
@@ -118,7 +118,7 @@ func (r roster) canLose(node string, at events.Instant) error {
 		case want.nodes() > left:
 			return fault.New(fault.Busy, "%s is to have %s, and %s would be left: add a node first, ask for fewer with `%s`, or use --force",
 				d.Name, want, plural(left, "node", "nodes"), set)
-		case !r.lives(node) && c.v.a.Copies[node] > 0 && len(elsewhere) == 0:
+		case !s.lives(node) && c.v.a.Copies[node] > 0 && len(elsewhere) == 0:
 			return fault.New(fault.Busy, "node %s is gone, and no other has a sound copy of %s: start it, or give that copy up with --force", node, d.Name)
 		}
 	}
@@ -127,19 +127,19 @@ func (r roster) canLose(node string, at events.Instant) error {
 
 // RetirementStatus reports the directories that a retired node still has. With force, it reports none for a node that
 // is gone.
-func (r roster) retiring(asked api.Retirement, at events.Instant) api.Retiring {
+func (s *State) retiring(asked api.Retirement, at events.Instant) api.Retiring {
 	out := api.Retiring{Node: asked.Node}
-	if asked.Force && !r.lives(asked.Node) {
+	if asked.Force && !s.lives(asked.Node) {
 		return out
 	}
-	for _, d := range r.byName() {
-		c := clusterOf(r.s, d.ID, at)
+	for _, d := range s.byName() {
+		c := s.clusterOf(d.ID, at)
 		left := !d.Mapping.seats(asked.Node)
 		if left && !c.v.copySeat(asked.Node).occupies(asked.Node) && !c.v.owner.occupies(asked.Node) {
 			continue
 		}
 		why := c.whyNeeded(asked.Node)
-		if why != "" && asked.Force && len(r.staying()) == 0 {
+		if why != "" && asked.Force && len(s.staying()) == 0 {
 			continue // no node is left to move to
 		}
 		if out.Directories++; out.Waiting == "" && why != "" && !left {

@@ -68,7 +68,7 @@ type Report struct {
 }
 
 // evolveCluster applies a fact about copies or their nodes.
-func evolveCluster(s *State, fact events.Fact) {
+func (s *State) evolveCluster(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.ClusterConfigured:
 		s.Clustered = true
@@ -103,54 +103,52 @@ func keep[T any](all map[events.DirectoryID]map[string]T, id events.DirectoryID,
 
 func holdingServices() []string { return []string{events.ServiceJournal, events.ServiceReplayer} }
 
-type roster struct{ s *State }
-
 // ActiveNodes returns the sorted names of all nodes, alive or not, that have ever joined and are not retired.
-func (r roster) staying() []string {
+func (s *State) staying() []string {
 	nodes := map[string]bool{}
-	for k := range r.s.Traits {
-		if !r.s.Retired[k.Node] {
+	for k := range s.Traits {
+		if !s.Retired[k.Node] {
 			nodes[k.Node] = true
 		}
 	}
 	return slices.Sorted(maps.Keys(nodes))
 }
 
-func (r roster) runs(node, service string) bool {
-	_, lives := r.s.Instances[Key{node, service}]
+func (s *State) runs(node, service string) bool {
+	_, lives := s.Instances[Key{node, service}]
 	return lives
 }
 
-func (r roster) lives(node string) bool {
-	return r.runs(node, events.ServiceJournal) || r.runs(node, events.ServiceReplayer)
+func (s *State) lives(node string) bool {
+	return s.runs(node, events.ServiceJournal) || s.runs(node, events.ServiceReplayer)
 }
 
 // acceptsCopies reports whether a copy can be mapped to a node now.
-func (r roster) takesCopies(node string) bool {
-	return r.runs(node, events.ServiceReplayer) && r.s.Traits[Key{node, events.ServiceReplayer}].Seats && !r.s.Retired[node]
+func (s *State) takesCopies(node string) bool {
+	return s.runs(node, events.ServiceReplayer) && s.Traits[Key{node, events.ServiceReplayer}].Seats && !s.Retired[node]
 }
 
 // nodeLacking returns the first live node whose version lacks a trait, or "".
-func (r roster) outdated(has func(events.Traits) bool) (node string) {
-	for k := range r.s.Instances {
-		if !has(r.s.Traits[k]) && (node == "" || k.Node < node) {
+func (s *State) outdated(has func(events.Traits) bool) (node string) {
+	for k := range s.Instances {
+		if !has(s.Traits[k]) && (node == "" || k.Node < node) {
 			node = k.Node
 		}
 	}
 	return node
 }
 
-func (r roster) zone(node string) string {
-	if t, known := r.s.Traits[Key{node, events.ServiceReplayer}]; known {
+func (s *State) zone(node string) string {
+	if t, known := s.Traits[Key{node, events.ServiceReplayer}]; known {
 		return t.Zone
 	}
-	return r.s.Traits[Key{node, events.ServiceJournal}].Zone
+	return s.Traits[Key{node, events.ServiceJournal}].Zone
 }
 
 // seatCount returns the number of a node's seats that are not being replaced.
-func (r roster) load(node string) int {
-	return r.s.Spreads[events.ServiceJournal].share(node).Directories + r.s.Spreads[events.ServiceReplayer].share(node).Directories - r.s.Replaced[node]
+func (s *State) seatCount(node string) int {
+	return s.Spreads[events.ServiceJournal].share(node).Directories + s.Spreads[events.ServiceReplayer].share(node).Directories - s.Replaced[node]
 }
 
 // clientName returns a node's name as a client of a journal.
-func (r roster) client(node string) string { return r.s.Site.Name + "." + node }
+func (s *State) client(node string) string { return s.Site.Name + "." + node }

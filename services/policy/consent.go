@@ -12,28 +12,28 @@ import (
 
 // propose records that the site intends to own a directory, and returns the sequence of that fact. If two sites propose
 // concurrently, at least one sees the other's proposal when it requests consent.
-func (c *roleCommands) propose(ctx context.Context, name events.DirectoryName) (id events.DirectoryID, seq uint64, err error) {
+func (c *Commands) propose(ctx context.Context, name events.DirectoryName) (id events.DirectoryID, seq uint64, err error) {
 	seq, err = c.ledger.change(ctx, "promote "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
 		d, err := state.findStaying(name)
 		if err != nil {
 			return nil, err
 		}
-		v := newView(state, d.ID, now(), "")
-		if d.Intent.Role == events.Master || v.proposes() {
-			return nil, alreadyIs(name, "primary", v.proposes() || v.promotes())
+		at := now()
+		if proposed := state.HasProposal(d.ID, at); d.Intent.Role == events.Master || proposed {
+			return nil, alreadyIs(name, "primary", proposed || state.IsPromoting(d.ID))
 		}
-		if err := v.mayBecome(events.Master); err != nil {
+		if err := state.CheckRole(d.ID, events.Master, at); err != nil {
 			return nil, err
 		}
 		id = d.ID
-		return &events.PromotionProposed{Directory: id, Pool: name.Pool, At: v.now}, nil
+		return &events.PromotionProposed{Directory: id, Pool: name.Pool, At: at}, nil
 	})
 	return id, seq, err
 }
 
 // withdraw ends a proposal, so that another site need not wait for it to expire.
-func (c *roleCommands) withdraw(ctx context.Context, id events.DirectoryID, seq uint64) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.ledger.timeouts.Request)
+func (c *Commands) withdraw(ctx context.Context, id events.DirectoryID, seq uint64) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.timeouts.Request)
 	defer cancel()
 	_, err := c.ledger.commit(ctx, events.StreamDirectories, func(state *State) (events.Fact, error) {
 		d := state.Directories[id]
@@ -50,9 +50,9 @@ func (c *roleCommands) withdraw(ctx context.Context, id events.DirectoryID, seq 
 // checkConsent returns nil if no other site of the pool is primary of a directory or being promoted, and this site has
 // every entry that another site has. An unreachable site may be primary, and only an operator can rule that out. No
 // lock is held during the requests.
-func (c *roleCommands) consent(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
+func (c *Commands) consent(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
 	var newest api.PeerCopy
-	for _, there := range c.asker.askPeers(ctx, id, name, c.ledger.timeouts.Request) {
+	for _, there := range c.asker.askPeers(ctx, id, name, c.timeouts.Request) {
 		switch {
 		case there.Other:
 		case there.Role == events.Master:
@@ -77,12 +77,12 @@ func (c *roleCommands) consent(ctx context.Context, id events.DirectoryID, name 
 
 // awaitArrival returns nil once this site's journal of a directory has caught up with another site's. Only then is the
 // demotion in this journal known to be the last one.
-func (c *roleCommands) arrived(ctx context.Context, id events.DirectoryID, name events.DirectoryName, there api.PeerCopy) error {
-	deadline := time.Now().Add(c.ledger.timeouts.Arrival)
+func (c *Commands) arrived(ctx context.Context, id events.DirectoryID, name events.DirectoryName, there api.PeerCopy) error {
+	deadline := time.Now().Add(c.timeouts.Arrival)
 	tick := time.NewTicker(askAge)
 	defer tick.Stop()
 	for {
-		here, err := c.asker.askHolder(ctx, c.bus.Conn(), id, c.ledger.timeouts.Request)
+		here, err := c.asker.askHolder(ctx, c.bus.Conn(), id, c.timeouts.Request)
 		switch {
 		case err != nil:
 			return fault.New(fault.NotReady, "promote %s: how far its copy here has come is unknown: %w", name, err)
@@ -108,7 +108,7 @@ func (c *roleCommands) arrived(ctx context.Context, id events.DirectoryID, name 
 }
 
 // mirrorPeers reports the copies of a directory at the pool's other sites.
-func (c *roleCommands) mirrorPeers(ctx context.Context, r events.DirectoryName) ([]api.PeerCopy, error) {
+func (c *Commands) mirrorPeers(ctx context.Context, r events.DirectoryName) ([]api.PeerCopy, error) {
 	name, err := checkName(r)
 	if err != nil {
 		return nil, err

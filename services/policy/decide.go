@@ -94,8 +94,8 @@ func walk[V any](table []rule[V], v V, seat *seatView) Decision {
 		d.Fact, d.Stream = r.then(v), events.StreamDirectories
 		if request, ok := requestOf(d.Fact); ok {
 			d.Stream = events.StreamNotifications
-			if wait := seat.notBefore(request); wait > seat.now {
-				d.Fact, d.Wake = nil, wait
+			if at := seat.notBefore(request); at > seat.now {
+				d.Fact, d.Wake = nil, at
 			}
 		}
 		return d
@@ -133,13 +133,13 @@ func table() []rule[*view] {
 		{Shuffling, "stop a failed owner", func(v *view) bool { return v.owner.retriesElsewhere() }, func(v *view) events.Fact { return v.owner.releaseRetrying() }, false},
 
 		{Unassociated, "forgotten", func(v *view) bool {
-			return v.owner.forgotten && (v.keepsCopy() || v.owner.anyHolder() == nil && !v.copyIsReachable() && !v.copies.hasOtherCopy())
+			return v.owner.forgotten && (v.keepsCopy() || v.owner.anyHolder() == nil && !v.copyIsReachable() && !v.hasOtherCopy())
 		}, nil, false},
 		{Disassociating, "removal refused", func(v *view) bool { return v.d.Removing && v.keepsCopy() }, (*view).refuseRemoval, false},
 		{Disassociating, "copies let go first", func(v *view) bool { return v.d.Removing && v.copiesOccupied() }, nil, false},
 		{Disassociating, "remove from holder", func(v *view) bool { return v.d.Removing && v.owner.anyHolder() != nil }, (*view).removeFromHolder, false},
 		{Disassociating, "remove copy", func(v *view) bool { return v.d.Removing && v.copyIsReachable() }, (*view).removeCopy, false},
-		{Disassociating, "remove other copy", func(v *view) bool { return v.d.Removing && v.copies.hasOtherCopy() }, (*view).removeOtherCopy, false},
+		{Disassociating, "remove other copy", func(v *view) bool { return v.d.Removing && v.hasOtherCopy() }, (*view).removeOtherCopy, false},
 		{Disassociating, "forget", func(v *view) bool { return v.d.Removing }, (*view).forget, false},
 
 		{Shuffling, "superseded holder", func(v *view) bool { return v.owner.stray() != nil }, func(v *view) events.Fact { return v.owner.releaseStray() }, false},

@@ -127,7 +127,7 @@ func (s *State) describe(id events.DirectoryID, now events.Instant) api.Director
 	}
 	if f := v.a.Owner.Failure; f != nil && (decision.Status != Associated || v.owner.failure() != nil) {
 		out.Error = f.Message
-		if node := v.copies.newestAtDead(); node != "" {
+		if node := v.newestAtDead(); node != "" {
 			// Drop the hint of the failed node. It is unaware of this copy, and the replica that it suggests may have less data.
 			why, _, _ := strings.Cut(f.Message, "; or `")
 			out.Error = why + "; the newest copy is at node " + node + ", which does not run its journal service: start it"
@@ -138,7 +138,7 @@ func (s *State) describe(id events.DirectoryID, now events.Instant) api.Director
 
 // deadNodeWithNewestCopy returns the node with a master's newest copy, if that node is down and the master is mapped
 // elsewhere. The failure then concerns an older or missing copy, and no data need be given up.
-func (v *copyView) newestAtDead() string {
+func (v *view) newestAtDead() string {
 	newest := v.d.Mapping.Owner.Node
 	for node, epoch := range v.a.Copies {
 		if epoch > v.a.Copies[newest] {
@@ -204,7 +204,7 @@ func (v *view) whyStalled() string {
 	if v.awaitedUntil() > 0 {
 		return "its primary is not heard, and its copy is at node " + v.owner.Node + ", which is gone: start it"
 	}
-	if _, lives := v.s.Instances[Key{v.placer.originalNode(), events.ServiceReplayer}]; lives {
+	if _, lives := v.s.Instances[Key{v.originalNode(), events.ServiceReplayer}]; lives {
 		return "its copy is at node " + v.owner.Node + ", which is gone, and the only other one has its original: start it, or remove this copy and add it again"
 	}
 	role := v.d.Intent.Role
@@ -233,4 +233,14 @@ func apiState(d Decision) string {
 
 func apiPeer(f events.PeerAdded) api.Peer {
 	return api.Peer{Peer: f.Peer, Site: f.Site, URL: redact.URL(f.URL), Direction: f.Direction, Since: f.At, RemotePool: f.RemotePool, SameSite: f.SameSite}
+}
+
+// StallReason explains why no live node can host a directory.
+func (s *State) StallReason(id events.DirectoryID, now events.Instant) string {
+	return newView(s, id, now, "").whyStalled()
+}
+
+// DescribeCluster describes the copies of a directory, which need not have a cluster configuration.
+func (s *State) DescribeCluster(id events.DirectoryID, now events.Instant) *api.Cluster {
+	return s.clusterOf(id, now).describe()
 }

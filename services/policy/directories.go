@@ -10,36 +10,14 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
-	"tidemark/internal/stream/bus"
 )
 
-type directoryCommands struct {
-	ledger *ledger
-	bus    *bus.Bus
-	asker  *asker
-}
-
-func (c *directoryCommands) handlers() []rpc.Handler {
-	return []rpc.Handler{
-		rpc.On(api.DirectoryCreate, c.directoryCreate),
-		rpc.On(api.DirectoryClone, c.directoryClone),
-		rpc.On(api.DirectoryRemove, c.directoryRemove),
-		rpc.On(api.JournalSet, c.journalSet),
-		rpc.On(api.MirrorAdd, c.mirrorAdd),
-		rpc.On(api.MirrorRemove, c.mirrorRemove),
-		rpc.On(api.MirrorResync, c.mirrorResync),
-		rpc.On(api.MirrorSet, c.mirrorSet),
-		rpc.On(api.MirrorPlacement, c.mirrorPlacement),
-		rpc.On(api.MirrorDiscard, c.mirrorDiscard),
-	}
-}
-
-func (c *directoryCommands) directoryCreate(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
+func (c *Commands) directoryCreate(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
 	return c.create(ctx, r, func(*State) (none *events.Source, _ error) { return none, nil })
 }
 
 // createPrimary adds a directory that is primary here, and waits briefly for a node to acquire it.
-func (c *directoryCommands) create(ctx context.Context, r events.DirectoryName, from func(*State) (*events.Source, error)) (api.Directory, error) {
+func (c *Commands) create(ctx context.Context, r events.DirectoryName, from func(*State) (*events.Source, error)) (api.Directory, error) {
 	d, err := c.add(ctx, r, func(state *State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
 		if of := state.Pools[n.Pool].CopyOf; of != "" {
 			return nil, fault.New(fault.Busy, "the pool %q holds only copies of the pool %q: create the directory there", n.Pool, of)
@@ -68,7 +46,7 @@ func (c *directoryCommands) create(ctx context.Context, r events.DirectoryName, 
 	return d, nil
 }
 
-func (c *directoryCommands) mirrorAdd(ctx context.Context, r api.Track) (api.Directory, error) {
+func (c *Commands) mirrorAdd(ctx context.Context, r api.Track) (api.Directory, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
 		return api.Directory{}, err
@@ -91,7 +69,7 @@ func (c *directoryCommands) mirrorAdd(ctx context.Context, r api.Track) (api.Dir
 }
 
 // trackable reports whether a peer's directory could be followed under a name.
-func (c *directoryCommands) trackable(name events.DirectoryName) bool {
+func (c *Commands) trackable(name events.DirectoryName) bool {
 	return look(c.ledger, func(state *State) bool {
 		p := state.Pools[name.Pool]
 		return p != nil && p.follows(name.Pool) == nil && state.free(name) == nil
@@ -99,7 +77,7 @@ func (c *directoryCommands) trackable(name events.DirectoryName) bool {
 }
 
 // addDirectory records a new directory under an unused name.
-func (c *directoryCommands) add(ctx context.Context, r events.DirectoryName,
+func (c *Commands) add(ctx context.Context, r events.DirectoryName,
 	fact func(*State, events.DirectoryID, events.DirectoryName) (events.Fact, error),
 ) (api.Directory, error) {
 	name, err := checkName(r)
@@ -131,7 +109,7 @@ func (c *directoryCommands) add(ctx context.Context, r events.DirectoryName,
 
 // explainExists returns an error that names the primary site of an existing directory, if its host reports one.
 // Otherwise it returns err.
-func (c *directoryCommands) nameOwner(ctx context.Context, name events.DirectoryName, err error) error {
+func (c *Commands) nameOwner(ctx context.Context, name events.DirectoryName, err error) error {
 	var replica events.DirectoryID
 	c.ledger.read(func(state *State) {
 		if d, gone := state.find(name); gone == nil && d.Intent.Role == events.Slave {
@@ -148,7 +126,7 @@ func (c *directoryCommands) nameOwner(ctx context.Context, name events.Directory
 }
 
 // directoryRemove removes a directory that is primary here and has no images, or a disposable clone.
-func (c *directoryCommands) directoryRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
+func (c *Commands) directoryRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
 		return api.Nothing{}, err
@@ -206,9 +184,9 @@ func findReplica(state *State, name events.DirectoryName) (*Directory, error) {
 }
 
 // checkEmpty returns an error unless the directory's host reports that it has no images.
-func (c *directoryCommands) checkEmpty(ctx context.Context, d Directory) error {
+func (c *Commands) checkEmpty(ctx context.Context, d Directory) error {
 	id, name := d.ID, d.Name
-	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Holder)
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Holder)
 	defer cancel()
 	images, err := rpc.Call[[]api.Image](ctx, c.bus.Conn(), api.HostSubject(id, api.ImageList), api.Nothing{})
 	switch {
@@ -226,7 +204,7 @@ func (c *directoryCommands) checkEmpty(ctx context.Context, d Directory) error {
 }
 
 // checkDelivered refuses to remove a directory while a soft master may have undelivered writes, which would be lost.
-func (c *directoryCommands) checkDelivered(ctx context.Context, r api.Removal, name events.DirectoryName, find finder) error {
+func (c *Commands) checkDelivered(ctx context.Context, r api.Removal, name events.DirectoryName, find finder) error {
 	if r.AbandonUndelivered {
 		return nil
 	}
@@ -239,9 +217,9 @@ func (c *directoryCommands) checkDelivered(ctx context.Context, r api.Removal, n
 		if d.Intent.Role == events.Slave {
 			first = "promote the directory, which alone has them delivered"
 		}
-		return roster{state}.softLogs(d), nil
+		return state.softLogs(d), nil
 	})
-	for _, l := range askSoftLogs(ctx, c.bus.Conn(), logs, c.ledger.timeouts.ClusterStatus) {
+	for _, l := range askSoftLogs(ctx, c.bus.Conn(), logs, c.timeouts.ClusterStatus) {
 		const anyway = "give them up with --abandon-undelivered"
 		switch {
 		case !l.heard:
@@ -254,7 +232,7 @@ func (c *directoryCommands) checkDelivered(ctx context.Context, r api.Removal, n
 }
 
 // mirrorRemove removes a replica.
-func (c *directoryCommands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
+func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
 	name, err := checkName(r.DirectoryName)
 	if err == nil {
 		err = c.checkDelivered(ctx, r, name, findReplica)
@@ -265,7 +243,7 @@ func (c *directoryCommands) mirrorRemove(ctx context.Context, r api.Removal) (ap
 	return api.Nothing{}, c.remove(ctx, name, findReplica, false)
 }
 
-func (c *directoryCommands) remove(ctx context.Context, name events.DirectoryName, find finder, ifEmpty bool) error {
+func (c *Commands) remove(ctx context.Context, name events.DirectoryName, find finder, ifEmpty bool) error {
 	var id events.DirectoryID
 	seq, err := c.ledger.change(ctx, "remove directory "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
 		d, err := find(state, name)

@@ -47,10 +47,22 @@ func (v *view) discardable(node string) error {
 		return fault.New(fault.Busy, "%s is primary here: its other copies stay", name)
 	case !v.owner.settled():
 		return fault.New(fault.NotReady, "%s is held by nobody, or on its way: the copy at node %s may be needed", name, node)
-	case v.copies.unfinished(v.owner.Node):
+	case v.unfinished(v.owner.Node):
 		return fault.New(fault.NotReady, "the copy of %s at node %s is not complete yet: the one at node %s may be needed", name, v.owner.Node, node)
 	case !lives:
 		return fault.New(fault.NotReady, "node %s does not run the replayer service: start it", node)
 	}
 	return nil
+}
+
+// DiscardRequest returns the release that deletes a node's old copy, or an error if the copy must stay.
+func (s *State) DiscardRequest(id events.DirectoryID, node string, now events.Instant, operation string) (events.Fact, error) {
+	v := newView(s, id, now, operation)
+	if err := v.discardable(node); err != nil {
+		return nil, err
+	}
+	k := Key{node, events.ServiceReplayer}
+	f := v.owner.release(Occupant{k.Node, k.Service, s.Instances[k].Incarnation}, events.Slave)
+	f.Discard = true
+	return f, nil
 }

@@ -18,13 +18,17 @@ import (
 // balanceInterval is the minimum time between two checks of the balance between nodes.
 const balanceEvery = time.Second
 
+// publishRetryDelay is the delay before a new decision after the log has rejected a fact.
+const publishRetryDelay = time.Second
+
 // controller drives each directory to the state that the log prescribes, by publishing the decisions of [state.Decide]
 // step by step.
 type steering struct {
-	ledger *ledger
-	bus    *bus.Bus
-	log    *slog.Logger
-	notes  *eventlog.Outbox
+	ledger   *ledger
+	bus      *bus.Bus
+	log      *slog.Logger
+	timeouts Timeouts
+	notes    *eventlog.Outbox
 	// work signals that a directory needs a decision.
 	work chan struct{}
 
@@ -47,9 +51,9 @@ type steering struct {
 	rivals rivals
 }
 
-func newSteering(l *ledger, b *bus.Bus, log *slog.Logger, notes *eventlog.Outbox, node string) *steering {
+func newSteering(l *ledger, b *bus.Bus, log *slog.Logger, notes *eventlog.Outbox, node string, t Timeouts) *steering {
 	return &steering{
-		ledger: l, bus: b, log: log, notes: notes,
+		ledger: l, bus: b, log: log, notes: notes, timeouts: t,
 		work:       make(chan struct{}, 1),
 		stale:      map[events.DirectoryID]bool{},
 		wakes:      map[events.DirectoryID]events.Instant{},
@@ -94,7 +98,7 @@ func (s *steering) steer(ctx context.Context) {
 // directory that became stale again to the next round. For the others, the state contained everything that was in the
 // log when they were taken.
 func (s *steering) round(ctx context.Context, due []events.DirectoryID) {
-	reading, cancel := context.WithTimeout(ctx, s.ledger.timeouts.CatchUp)
+	reading, cancel := context.WithTimeout(ctx, s.timeouts.CatchUp)
 	defer cancel()
 	if err := s.ledger.fold.CatchUp(reading, events.StreamInstances, events.StreamDirectories, events.StreamNotifications); err != nil {
 		if ctx.Err() == nil {
@@ -195,7 +199,7 @@ func (s *steering) retry(ids []events.DirectoryID, err error) {
 	s.log.Warn("decisions not published", "directories", len(ids), "error", err)
 	s.ledger.read(func(*State) {
 		for _, id := range ids {
-			s.wakes[id] = now() + events.Instant(retryFirst)
+			s.wakes[id] = now() + events.Instant(publishRetryDelay)
 		}
 	})
 }
@@ -217,7 +221,7 @@ func (s *steering) noteStalled(state *State, id events.DirectoryID, stalled bool
 	s.unassigned[id] = true
 	s.notes.NoteWhile(events.LifecycleNoted{
 		Directory: id, Pool: d.Name.Pool, Path: d.Name.Path, What: events.Unassigned, At: now(),
-		Detail: newView(state, id, now(), "").whyStalled(),
+		Detail: state.StallReason(id, now()),
 	}, func() bool {
 		return look(s.ledger, func(*State) bool { return s.unassigned[id] })
 	})

@@ -9,7 +9,7 @@ import (
 
 // SharedList is what a peer is answered.
 func (s *Service) SharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
-	return s.queries.sharedList(ctx, r)
+	return s.commands.sharedList(ctx, r)
 }
 
 // EndedBy ends what another site says that it has ended.
@@ -19,5 +19,5 @@ func (s *Service) EndedBy(ctx context.Context, site string, e api.Ending, since 
 
 // HasMoved looks whether a site is to be reached at another address, of which it has always spoken.
 func (s *Service) HasMoved(ctx context.Context, site, url string) (bool, error) {
-	return s.greeter.hasMoved(ctx, s.greeter.relationTo(site), api.Address{Node: "n", URL: url}, false)
+	return s.greeter.hasMoved(ctx, look(s.ledger, func(state *State) relation { return state.relation(site, now()) }), api.Address{Node: "n", URL: url}, false)
 }

@@ -17,15 +17,15 @@ func (v *view) placeAs(role events.Role) events.Fact {
 }
 
 func (v *view) placeAtCopy() events.Fact {
-	return v.owner.mapTo(v.copies.copyFor(events.Master), events.Master)
+	return v.owner.mapTo(v.copyFor(events.Master), events.Master)
 }
 
 func (v *view) placeAtComplete() events.Fact {
-	return v.owner.mapTo(v.copies.completeFor(events.Slave), events.Slave)
+	return v.owner.mapTo(v.completeFor(events.Slave), events.Slave)
 }
 
 func (v *view) placeElsewhere() events.Fact {
-	return v.owner.mapTo(v.placer.pick(events.Slave, v.owner.Node), events.Slave)
+	return v.owner.mapTo(v.pick(events.Slave, v.owner.Node), events.Slave)
 }
 
 func (v *view) acquire() events.Fact {
@@ -43,7 +43,7 @@ func (v *view) acquire() events.Fact {
 		f.Above, f.Rescued = max(f.Above, r.Above), f.Promote == ""
 		f.Reset = f.Rescued && r.Reset
 	}
-	f.Elsewhere = f.Role == events.Slave && v.copies.heldElsewhere(f.Node)
+	f.Elsewhere = f.Role == events.Slave && v.heldElsewhere(f.Node)
 	if f.Role == events.Slave {
 		f.History = v.history()
 	}
@@ -89,7 +89,7 @@ func (v *view) removeCopy() events.Fact {
 
 // removeOtherCopy requests that a former host's node delete its copy.
 func (v *view) removeOtherCopy() events.Fact {
-	other, role, _ := v.copies.otherCopy()
+	other, role, _ := v.otherCopy()
 	f := v.owner.release(other, role)
 	f.Remove = true
 	return f
@@ -113,7 +113,7 @@ func (v *view) refuse() events.Fact {
 	role, message := events.Slave, f.Message
 	if v.d.Intent.Role == events.Slave {
 		role = events.Master
-	} else if node := v.copies.completeAtDead(); node != "" && v.nothingComplete(f) {
+	} else if node := v.completeAtDead(); node != "" && v.nothingComplete(f) {
 		message += "; the complete one is at node " + node + ", which does not run its journal service: start it"
 	}
 	return &events.RoleChangeRefused{

@@ -18,14 +18,13 @@ import (
 const fencesMax = 64
 
 // DueFences returns the fences that must be stored before the next step of the given directories.
-func dueFences(state *State, ids []events.DirectoryID) (due []*events.PositionsFenced) {
-	at := now()
+func (s *State) dueFences(ids []events.DirectoryID, at events.Instant) (due []*events.PositionsFenced) {
 	for _, id := range ids {
-		v := newView(state, id, at, "")
+		v := newView(s, id, at, "")
 		if v == nil || !v.owner.mustFence() && !slices.ContainsFunc(v.copySeats(), (*seatView).mustFence) {
 			continue
 		}
-		if f := fenceOf(Decide(state, id, at, "").Fact); f != nil {
+		if f := fenceOf(Decide(s, id, at, "").Fact); f != nil {
 			due = append(due, f)
 		}
 	}
@@ -38,7 +37,7 @@ func dueFences(state *State, ids []events.DirectoryID) (due []*events.PositionsF
 // It first catches up with the streams. A host that has released its seat meanwhile must not be fenced, because the
 // fence would also hit its successor in the same epoch.
 func (s *steering) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]events.DirectoryID, map[events.SeatID]uint64) {
-	due := look(s.ledger, func(state *State) []*events.PositionsFenced { return dueFences(state, ids) })
+	due := look(s.ledger, func(state *State) []*events.PositionsFenced { return state.dueFences(ids, now()) })
 	if len(due) == 0 {
 		return ids, nil
 	}
@@ -73,7 +72,7 @@ func (s *steering) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]ev
 // fence makes the log reject further updates from an instance that is gone. This must precede the fact that records the
 // fence. It does nothing if the instance has released the seat meanwhile.
 func (s *steering) fence(ctx context.Context, f *events.PositionsFenced) (stands bool, err error) {
-	if !s.stillUnfenced(f) {
+	if !look(s.ledger, func(state *State) bool { return state.NeedsFence(f) }) {
 		return false, nil
 	}
 	for {
@@ -81,17 +80,6 @@ func (s *steering) fence(ctx context.Context, f *events.PositionsFenced) (stands
 			return err == nil, err
 		}
 	}
-}
-
-func (s *steering) stillUnfenced(f *events.PositionsFenced) bool {
-	return look(s.ledger, func(state *State) bool {
-		v := newView(state, f.Directory, f.At, "")
-		if v == nil {
-			return false
-		}
-		h := v.seat(f.Seat()).unfenced()
-		return h != nil && h.Assignment.Epoch == f.Epoch
-	})
 }
 
 // fenceOnce replaces the latest fence with f, unless that already covers f's epoch. It returns [bus.ErrOvertaken] if

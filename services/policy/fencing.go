@@ -58,3 +58,13 @@ func fenceOf(fact events.Fact) *events.PositionsFenced {
 func (v *seatView) mustMapAgain() bool { return v.targetLives() && v.Epoch <= v.Fenced && !v.forgotten }
 
 func (v *seatView) mapAgain() events.Fact { return v.mapTo(v.Node, v.Role) }
+
+// NeedsFence reports whether the host that f is meant for is still unfenced.
+func (s *State) NeedsFence(f *events.PositionsFenced) bool {
+	v := newView(s, f.Directory, f.At, "")
+	if v == nil {
+		return false
+	}
+	h := v.seat(f.Seat()).unfenced()
+	return h != nil && h.Assignment.Epoch == f.Epoch
+}

@@ -12,7 +12,7 @@ import (
 
 // mirrorResync records that this site's copy must discard whatever the primary does not have. If the host is down, it
 // receives the request when it returns.
-func (c *directoryCommands) mirrorResync(ctx context.Context, r api.Resync) (api.Directory, error) {
+func (c *Commands) mirrorResync(ctx context.Context, r api.Resync) (api.Directory, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
 		return api.Directory{}, err
@@ -36,7 +36,7 @@ func (c *directoryCommands) mirrorResync(ctx context.Context, r api.Resync) (api
 	if err != nil {
 		return api.Directory{}, err
 	}
-	c.ledger.settle(ctx, func(state *State) bool { return toldToResync(state, id, number) })
+	c.ledger.settle(ctx, func(state *State) bool { return state.toldToResync(id, number, now()) })
 	return c.describeIfKnown(id, name)
 }
 
@@ -61,8 +61,8 @@ func resyncable(state *State, name events.DirectoryName) (*Directory, error) {
 
 // ResyncSettled reports whether a resync command can stop waiting: the host has received the request, or no host can
 // receive it now.
-func toldToResync(state *State, id events.DirectoryID, number uint64) bool {
-	v := newView(state, id, now(), "")
+func (s *State) toldToResync(id events.DirectoryID, number uint64, now events.Instant) bool {
+	v := newView(s, id, now, "")
 	if v == nil || v.owner.forgotten {
 		return true
 	}
@@ -74,7 +74,7 @@ func toldToResync(state *State, id events.DirectoryID, number uint64) bool {
 }
 
 // describeIfKnown describes a directory, or returns an error if it was removed meanwhile.
-func (c *directoryCommands) describeIfKnown(id events.DirectoryID, name events.DirectoryName) (d api.Directory, err error) {
+func (c *Commands) describeIfKnown(id events.DirectoryID, name events.DirectoryName) (d api.Directory, err error) {
 	c.ledger.read(func(state *State) {
 		if state.Directories[id] == nil {
 			err = fault.New(fault.Busy, "the directory %s was removed meanwhile", name)
@@ -86,7 +86,7 @@ func (c *directoryCommands) describeIfKnown(id events.DirectoryID, name events.D
 }
 
 // mirrorSet changes the replication settings of a directory. A primary retains them for when it becomes a replica.
-func (c *directoryCommands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Directory, error) {
+func (c *Commands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Directory, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
 		return api.Directory{}, err

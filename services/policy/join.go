@@ -152,7 +152,7 @@ func (c *peerCommands) join(ctx context.Context, token bootstrap, r api.JoinRequ
 		return api.JoinReply{}, fault.New(fault.CodeOf(err), "import token: connect to site %s at %s: %w", token.Site, redact.URL(token.URL), err)
 	}
 	defer nc.Close()
-	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Join)
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Join)
 	defer cancel()
 	for range joinTries {
 		who := look(c.ledger, func(state *State) SiteIdentity { return state.identity(c.node.Site) })
@@ -180,9 +180,9 @@ func (c *peerCommands) reach(ctx context.Context, token bootstrap) (*nats.Conn, 
 	if err != nil {
 		return nil, fault.New(fault.Usage, "the token's key: %w", err)
 	}
-	options := append(c.dialer.With(key), nats.Name("tidemark join"), nats.Timeout(c.ledger.timeouts.Dial), nats.NoReconnect(), nats.RetryOnFailedConnect(false))
+	options := append(c.dialer.With(key), nats.Name("tidemark join"), nats.Timeout(c.timeouts.Dial), nats.NoReconnect(), nats.RetryOnFailedConnect(false))
 	nc, err := peers.Reach(token.URL, options...)
-	for began := time.Now(); errors.Is(err, nats.ErrAuthorization) && time.Since(began) < c.ledger.timeouts.NewToken; {
+	for began := time.Now(); errors.Is(err, nats.ErrAuthorization) && time.Since(began) < c.timeouts.NewToken; {
 		if !wait.Sleep(ctx, newTokenWait) {
 			return nil, ctx.Err()
 		}

@@ -13,7 +13,7 @@ import (
 )
 
 // journalSet changes the journal settings of a directory. A replica retains them for when it becomes primary.
-func (c *directoryCommands) journalSet(ctx context.Context, r api.JournalSetRequest) (api.JournalSettings, error) {
+func (c *Commands) journalSet(ctx context.Context, r api.JournalSetRequest) (api.JournalSettings, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
 		return api.JournalSettings{}, err

@@ -57,8 +57,12 @@ func TestPromotionIsShownByALaggingPolicy(t *testing.T) {
 
 // apply takes a fact as if a stream had brought it.
 func (s *Service) apply(seq uint64, fact events.Fact) {
-	s.ledger.state.Evolve(seq, fact)
-	s.observe(s.ledger.state, seq, fact)
+	s.ledger.read(func(state *State) { s.applyLocked(state, seq, fact) })
+}
+
+func (s *Service) applyLocked(state *State, seq uint64, fact events.Fact) {
+	state.Evolve(seq, fact)
+	s.observe(state, seq, fact)
 }
 
 // laggingPolicy stores facts and returns a policy that has folded them, but for those of one
@@ -77,13 +81,15 @@ func laggingPolicy(t *testing.T, facts []events.Fact, lagging string, from int) 
 			folded[streamOf(f)] = seq
 		}
 	}
+	state := look(p.ledger, func(state *State) *State { return state })
+	evolve := func(seq uint64, fact events.Fact) { p.applyLocked(state, seq, fact) } // the fold holds the lock
 	asked := overhear(t, site.Bus, "$JS.API.STREAM.INFO."+lagging)
 	for _, stream := range streams() {
 		sitetest.Run(t, func(ctx context.Context) error {
 			if stream == lagging {
 				_, _ = asked.NextMsgWithContext(ctx) // or the test has ended
 			}
-			return p.ledger.fold.Follow(ctx, bus.Source{Stream: stream, From: folded[stream] + 1, Evolve: p.apply})
+			return p.ledger.fold.Follow(ctx, bus.Source{Stream: stream, From: folded[stream] + 1, Evolve: evolve})
 		})
 	}
 	return p
@@ -143,7 +149,7 @@ func TestLaggingPolicyAnswersWithWhatWasAcknowledged(t *testing.T) {
 	if _, err := p.bus.Publish(t.Context(), events.StreamPools, &events.PoolCreated{Pool: "p"}); err != nil {
 		t.Fatal(err)
 	}
-	d, err := p.queries.directoryResolve(t.Context(), events.DirectoryName{Pool: "p", Path: "/d"})
+	d, err := p.commands.directoryResolve(t.Context(), events.DirectoryName{Pool: "p", Path: "/d"})
 	if err != nil || d.State != "mapped" {
 		t.Errorf("resolved: %+v, %v", d, err)
 	}
@@ -153,12 +159,12 @@ func TestLaggingPolicyAnswersWithWhatWasAcknowledged(t *testing.T) {
 func TestLaggingPolicyLeavesNewFactsToTheNextRound(t *testing.T) {
 	p := laggingPolicy(t, held(t, created()).facts, events.StreamNotifications, 0)
 	due, _ := p.steering.due(now())
-	p.ledger.mu.Lock()
-	p.apply(3, demote())
-	if plans, err := p.steering.plan(p.ledger.state, due, nil); err != nil || len(plans) > 0 {
-		t.Errorf("%d plans, %v", len(plans), err)
-	}
-	p.ledger.mu.Unlock()
+	p.ledger.read(func(state *State) {
+		p.applyLocked(state, 3, demote())
+		if plans, err := p.steering.plan(state, due, nil); err != nil || len(plans) > 0 {
+			t.Errorf("%d plans, %v", len(plans), err)
+		}
+	})
 	if due, _ = p.steering.due(now()); len(due) != 1 {
 		t.Errorf("due next: %v", due)
 	}
@@ -185,7 +191,7 @@ func TestRoundIsRepeatedWhenTheLogIsUnreachable(t *testing.T) {
 	p := New(Deps{Bus: site.Bus, Node: site.Node, Log: slog.New(slog.DiscardHandler), Timeouts: sitetest.Timeouts(t, DefaultTimeouts())})
 	site.Bus.Conn().Close()
 	p.steering.round(t.Context(), []events.DirectoryID{"d"})
-	if due, _ := p.steering.due(now() + events.Instant(retryMax)); len(due) != 1 {
+	if due, _ := p.steering.due(now() + events.Instant(publishRetryDelay)); len(due) != 1 {
 		t.Errorf("due later: %v", due)
 	}
 }

@@ -3,7 +3,6 @@ package policy
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -21,7 +20,9 @@ const batchMax = 128
 // Log is the site's state as folded from its streams, and the only way to append to them. It passes the state to
 // callbacks that run under its lock, so any function that receives the state holds the lock.
 type ledger struct {
-	fold     *bus.Fold
+	// Fold serves callers that wait for the streams without a quorum timeout. Its callbacks run under the lock.
+	fold *bus.Fold
+
 	silence  silence
 	timeouts Timeouts
 
@@ -29,12 +30,10 @@ type ledger struct {
 	state *State
 }
 
-func newLedger(b *bus.Bus, log *slog.Logger, m *metrics, timeouts Timeouts) *ledger {
-	l := &ledger{state: NewState(), silence: silence{bus: b, election: timeouts.Election}, timeouts: timeouts}
-	l.fold = bus.NewFold(b, &l.mu, bus.FoldConfig{
-		Log: log, OnUnreadable: m.unreadable.Inc, OnOvertaken: m.overtaken.Inc,
-		OnPublished: func(_ uint64, fact events.Fact) { m.published.WithLabelValues(fact.Kind()).Inc() },
-	})
+// New returns a log with an empty state, which [Log.Follow] fills.
+func newLedger(b *bus.Bus, c bus.FoldConfig, t Timeouts) *ledger {
+	l := &ledger{state: NewState(), silence: silence{bus: b, election: t.Election}, timeouts: t}
+	l.fold = bus.NewFold(b, &l.mu, c)
 	return l
 }
 

@@ -42,7 +42,6 @@ func (m *member) isBroken() bool { return m.state == api.MemberGone || m.state =
 // clusterView is a directory seen as a set of copies. The methods that the owner's table uses accept a nil receiver.
 type clusterView struct {
 	v       *view
-	nodes   roster
 	members []*member // by node
 	owner   *member   // nil before the first mapping
 	// want is the configured set of copies, reduced to what the site has nodes for.
@@ -52,7 +51,7 @@ type clusterView struct {
 }
 
 func newClusterView(v *view) *clusterView {
-	c := &clusterView{v: v, nodes: roster{v.s}, want: v.d.Cluster.orSingle()}
+	c := &clusterView{v: v, want: v.d.Cluster.orSingle()}
 	if len(v.s.Retired) > 0 {
 		c.fitToNodes()
 	}
@@ -76,7 +75,7 @@ func newClusterView(v *view) *clusterView {
 
 // fitToNodes reduces the wanted copies to the nodes that remain after a forced retirement.
 func (c *clusterView) fitToNodes() {
-	nodes := c.nodes.staying()
+	nodes := c.v.s.staying()
 	for seat := range c.v.d.Mapping.all() { // INSTANCES may have been recreated
 		if seat.wanted() && !c.v.s.Retired[seat.Node] && !slices.Contains(nodes, seat.Node) {
 			nodes = append(nodes, seat.Node)
@@ -94,7 +93,7 @@ func (c *clusterView) fitToNodes() {
 
 func (c *clusterView) memberAt(seat *seatView) *member {
 	s, id := c.v.s, c.v.d.ID
-	m := &member{seat: seat, node: seat.Node, role: seat.Role, position: s.Commits[id][c.nodes.client(seat.Node)]}
+	m := &member{seat: seat, node: seat.Node, role: seat.Role, position: s.Commits[id][c.v.s.client(seat.Node)]}
 	if !seat.Copy {
 		m.role = events.Master
 	}

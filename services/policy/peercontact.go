@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"maps"
-	"math/rand/v2"
 	"strings"
 	"sync"
 	"time"
@@ -14,6 +13,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
 )
@@ -78,7 +78,7 @@ func (c *contact) tried(err error, at time.Time, lostAfter time.Duration) time.D
 
 // retryDelay returns the delay after a number of failed attempts.
 func backOff(tries int, most time.Duration) time.Duration {
-	return min(retryFirst<<min(tries-1, 20), most)
+	return wait.Delay(time.Second, most, tries-1)
 }
 
 func (c *contact) become(state api.ContactState, at time.Time) {
@@ -206,4 +206,4 @@ func (g *greeter) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts
 }
 
 // jittered returns between 3/4 and 5/4 of d, so that sites do not all send hellos at once.
-func jittered(d time.Duration) time.Duration { return d*3/4 + rand.N(d/2+1) }
+func jittered(d time.Duration) time.Duration { return d/4 + wait.Jitter(d) }

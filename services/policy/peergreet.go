@@ -17,13 +17,8 @@ import (
 
 // peerConn is a short-lived connection to another site.
 type visitor struct {
-	from *greeter
-	nc   *nats.Conn
-	at   relation
-}
-
-func (v visitor) correspondents() api.Correspondents {
-	return api.Correspondents{From: v.from.node.Site.UUID, To: v.at.site}
+	nc *nats.Conn
+	at relation
 }
 
 // notPeerError is the error of a site that replies but does not recognise this one as a peer.
@@ -31,24 +26,24 @@ type refusal struct{ error }
 
 // sendHello announces this site, with its address if the other site may follow it. It returns an error unless the
 // expected site replies.
-func (v visitor) greet(ctx context.Context, answering bool) (reply api.GreetingReply, err error) {
-	greeting := api.Greeting{Correspondents: v.correspondents(), Answering: answering}
-	for _, pool := range v.at.shared {
-		greeting.Pools = append(greeting.Pools, v.at.there[pool])
+func (g *greeter) greet(ctx context.Context, conn visitor, answering bool) (reply api.GreetingReply, err error) {
+	greeting := api.Greeting{Correspondents: api.Correspondents{From: g.node.Site.UUID, To: conn.at.site}, Answering: answering}
+	for _, pool := range conn.at.shared {
+		greeting.Pools = append(greeting.Pools, conn.at.there[pool])
 	}
-	if look(v.from.ledger, func(state *State) bool { return state.followed(v.at.site) }) {
-		greeting.Address = v.from.address()
+	if look(g.ledger, func(state *State) bool { return state.followed(conn.at.site) }) {
+		greeting.Address = g.address()
 	}
-	pool := v.at.there[v.at.about]
-	request, err := v.from.dialer.Sign(api.SharedGreet(pool), pool, greeting)
+	pool := conn.at.there[conn.at.about]
+	request, err := g.dialer.Sign(api.SharedGreet(pool), pool, greeting)
 	if err != nil {
 		return reply, err
 	}
-	reply, err = rpc.Call[api.GreetingReply](ctx, v.nc, api.SharedGreet(pool), request)
+	reply, err = rpc.Call[api.GreetingReply](ctx, conn.nc, api.SharedGreet(pool), request)
 	switch {
 	case fault.CodeOf(err) == fault.Denied:
 		return reply, refusal{err}
-	case err == nil && reply.Site != v.at.site:
+	case err == nil && reply.Site != conn.at.site:
 		return reply, fault.New(fault.Denied, "another site (%.64q) answers at this address", reply.Site)
 	}
 	return reply, err
@@ -118,7 +113,7 @@ func (g *greeter) back(ctx context.Context, r relation, greeting api.Greeting) (
 	if greeting.Answering {
 		return known.look(r.peer).State, r.peer.URL, known.look(r.peer).Error
 	}
-	ctx, cancel := context.WithTimeout(ctx, g.ledger.timeouts.ReturnVisit)
+	ctx, cancel := context.WithTimeout(ctx, g.timeouts.ReturnVisit)
 	defer cancel()
 	moved, err := g.heard(ctx, r, greeting.Address)
 	switch {
@@ -134,7 +129,7 @@ func (g *greeter) back(ctx context.Context, r relation, greeting api.Greeting) (
 	})
 	if first {
 		err := g.visit(ctx, r, true)
-		c = known.change(r.peer, func(c *contact) { _, c.answering = c.tried(err, now().Time(), g.ledger.timeouts.ContactLost), false })
+		c = known.change(r.peer, func(c *contact) { _, c.answering = c.tried(err, now().Time(), g.timeouts.ContactLost), false })
 	}
 	return c.State, r.peer.URL, c.Error
 }

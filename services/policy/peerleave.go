@@ -16,32 +16,32 @@ import (
 
 // sendLeaves notifies a site of the pools in which it is no longer a peer. Failed requests are repeated on a later
 // visit.
-func (v visitor) farewells(ctx context.Context) {
-	if ctx.Err() != nil || time.Since(v.from.contacts.look(v.at.peer).deniedFarewell) < farewellAge {
+func (g *greeter) farewells(ctx context.Context, conn visitor) {
+	if ctx.Err() != nil || time.Since(g.contacts.look(conn.at.peer).deniedFarewell) < farewellAge {
 		return
 	}
-	for _, f := range v.at.former {
-		if err := v.leave(ctx, f); err != nil {
-			v.from.log.Debug("former peer not told", "pool", f.Pool, "site", f.Site, "error", err)
+	for _, f := range conn.at.former {
+		if err := g.leave(ctx, conn, f); err != nil {
+			g.log.Debug("former peer not told", "pool", f.Pool, "site", f.Site, "error", err)
 			if peers.Denied(ctx) {
-				v.from.contacts.change(v.at.peer, func(c *contact) { c.deniedFarewell = time.Now() })
+				g.contacts.change(conn.at.peer, func(c *contact) { c.deniedFarewell = time.Now() })
 				return
 			}
 			continue
 		}
-		v.from.toldRemoval(ctx, f)
+		g.toldRemoval(ctx, f)
 	}
 }
 
-func (v visitor) leave(ctx context.Context, f events.PeerAdded) error {
+func (g *greeter) leave(ctx context.Context, conn visitor, f events.PeerAdded) error {
 	pool := f.PoolThere()
-	request, err := v.from.dialer.Sign(api.SharedLeave(pool), pool, api.Leave{
-		Correspondents: v.correspondents(), Ending: api.Ending{Pool: pool, Token: f.Token},
+	request, err := g.dialer.Sign(api.SharedLeave(pool), pool, api.Leave{
+		Correspondents: api.Correspondents{From: g.node.Site.UUID, To: conn.at.site}, Ending: api.Ending{Pool: pool, Token: f.Token},
 	})
 	if err != nil {
 		return err
 	}
-	_, err = rpc.Call[api.Nothing](ctx, v.nc, api.SharedLeave(pool), request)
+	_, err = rpc.Call[api.Nothing](ctx, conn.nc, api.SharedLeave(pool), request)
 	return err
 }
 
@@ -60,18 +60,18 @@ func (g *greeter) toldRemoval(ctx context.Context, f events.PeerAdded) {
 }
 
 // applyEndings removes the peerings that the other site reports as ended, and confirms each to it.
-func (v visitor) endings(ctx context.Context, ended []api.Ending) {
+func (g *greeter) endings(ctx context.Context, conn visitor, ended []api.Ending) {
 	for _, e := range ended {
 		var shared bool
-		if e.Pool, shared = v.at.here(e.Pool); !shared {
+		if e.Pool, shared = conn.at.here(e.Pool); !shared {
 			continue
 		}
-		known, err := v.from.endedBy(ctx, v.at.site, e, 0)
+		known, err := g.endedBy(ctx, conn.at.site, e, 0)
 		if err == nil && known.Peer != "" {
-			err = v.leave(ctx, known)
+			err = g.leave(ctx, conn, known)
 		}
 		if err != nil {
-			v.from.log.Warn("a pool that a site has ended", "pool", e.Pool, "site", v.at.peer.Site, "error", err)
+			g.log.Warn("a pool that a site has ended", "pool", e.Pool, "site", conn.at.peer.Site, "error", err)
 		}
 	}
 }
@@ -130,10 +130,10 @@ func (g *greeter) staysPeer(ctx context.Context, l api.Leave) (stays bool) {
 		return false
 	}
 	r.shared, r.about = []string{l.Pool}, l.Pool
-	ctx, cancel := context.WithTimeout(ctx, g.ledger.timeouts.Dial)
+	ctx, cancel := context.WithTimeout(ctx, g.timeouts.Dial)
 	defer cancel()
-	err := g.meet(ctx, r, func(ctx context.Context, at visitor) error {
-		reply, err := at.greet(ctx, true)
+	err := g.meet(ctx, r, func(ctx context.Context, conn visitor) error {
+		reply, err := g.greet(ctx, conn, true)
 		stays = err == nil && !slices.ContainsFunc(reply.Ended, func(e api.Ending) bool { return e.Pool == r.there[l.Pool] })
 		return err
 	})

@@ -52,7 +52,7 @@ func (g *greeter) hasMoved(ctx context.Context, r relation, a api.Address, news 
 		err error
 	}
 	old := make(chan answer, 1)
-	before, cancel := context.WithTimeout(ctx, g.ledger.timeouts.Dial)
+	before, cancel := context.WithTimeout(ctx, g.timeouts.Dial)
 	defer cancel()
 	go func() {
 		there, err := g.answersAt(before, r, api.Address{URL: r.peer.URL, Auth: r.peer.Auth})
@@ -80,8 +80,8 @@ func (g *greeter) answersAt(ctx context.Context, r relation, a api.Address) (sai
 		return said, err
 	}
 	r.peer.URL, r.peer.Auth = a.URL, a.Auth
-	err = g.meet(ctx, r, func(ctx context.Context, at visitor) error {
-		reply, err := at.greet(ctx, true)
+	err = g.meet(ctx, r, func(ctx context.Context, conn visitor) error {
+		reply, err := g.greet(ctx, conn, true)
 		said = reply.Address
 		return err
 	})

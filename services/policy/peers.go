@@ -18,6 +18,15 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
+// Config is what [Pairing] and [Monitor] depend on.
+type PeeringConfig struct {
+	StateLog *ledger
+	Node     site.Node
+	Dialer   peers.Dialer
+	Log      *slog.Logger
+	Timeouts Timeouts
+}
+
 const (
 	tokenLifeDefault = 24 * time.Hour
 	tokenLifeMax     = 30 * 24 * time.Hour
@@ -26,15 +35,30 @@ const (
 // Pairing adds and removes the peers of a pool. Two sites become peers through a token that one creates and the other
 // imports.
 type peerCommands struct {
-	ledger  *ledger
-	pools   *poolCommands
-	node    site.Node
-	dialer  peers.Dialer
-	log     *slog.Logger
-	refused prometheus.Counter // joins that were denied
+	ledger   *ledger
+	pools    Pools
+	node     site.Node
+	dialer   peers.Dialer
+	log      *slog.Logger
+	timeouts Timeouts
+	refused  prometheus.Counter // joins that were denied
 }
 
-func (c *peerCommands) handlers() []rpc.Handler {
+// Pools changes a site's pools on behalf of [Pairing].
+type Pools interface {
+	// EnableMirroring enables mirroring of a pool, and reports whether it was off.
+	switchOn(ctx context.Context, pool string) (enabled bool, err error)
+	// UnpairLocalPools removes a pool from the peers of the selected other pools of this site.
+	partWithin(ctx context.Context, pool string, which func(*State, events.PeerAdded) bool) error
+}
+
+// NewPairing returns a Pairing that counts denied joins in refused.
+func NewPairing(c PeeringConfig, pools Pools, refused prometheus.Counter) *peerCommands {
+	return &peerCommands{c.StateLog, pools, c.Node, c.Dialer, c.Log, c.Timeouts, refused}
+}
+
+// Handlers returns the handlers for tokens, joins and removals.
+func (c *peerCommands) Handlers() []rpc.Handler {
 	return []rpc.Handler{
 		rpc.On(api.PeerToken, c.peerToken),
 		rpc.On(api.PeerImport, c.peerImport),

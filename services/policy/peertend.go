@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"tidemark/events"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/mirror/peers"
@@ -29,10 +31,20 @@ type greeter struct {
 	node     site.Node
 	dialer   peers.Dialer
 	log      *slog.Logger
+	timeouts Timeouts
 	contacts *contacts
 }
 
-func (g *greeter) handlers() []rpc.Handler {
+// NewMonitor returns a monitor that contacts no peer before Run.
+func NewMonitor(c PeeringConfig) *greeter {
+	return &greeter{c.StateLog, c.Node, c.Dialer, c.Log, c.Timeouts, newContacts()}
+}
+
+// Collector returns the metrics of the peers' reachability.
+func (g *greeter) Collector() prometheus.Collector { return g.contacts }
+
+// Handlers returns the handlers for hellos, leave requests and the list of contacts.
+func (g *greeter) Handlers() []rpc.Handler {
 	pool := func(r api.Signed) string { return r.Pool }
 	return []rpc.Handler{
 		rpc.On(api.PeerContacts, g.peerContacts),
@@ -66,7 +78,7 @@ func (g *greeter) tendPeer(ctx context.Context, site string) {
 	farewells := 0
 	for ctx.Err() == nil {
 		r := g.relationTo(site)
-		wait := never
+		delay := never
 		switch {
 		case r.peer.URL == "": // it connects to this site
 			g.contacts.forget(site)
@@ -75,14 +87,14 @@ func (g *greeter) tendPeer(ctx context.Context, site string) {
 				g.contacts.forget(site)
 			}
 			g.logVisit(r, g.visit(ctx, r, false))
-			wait = backOff(farewells, farewellAge)
+			delay = backOff(farewells, farewellAge)
 		default:
 			farewells = 0
 			err := g.visit(ctx, r, false)
 			g.logVisit(r, err)
-			g.contacts.change(r.peer, func(c *contact) { wait = c.tried(err, time.Now(), g.ledger.timeouts.ContactLost) })
+			g.contacts.change(r.peer, func(c *contact) { delay = c.tried(err, time.Now(), g.timeouts.ContactLost) })
 		}
-		g.awaitNews(ctx, r, jittered(wait))
+		g.awaitNews(ctx, r, jittered(delay))
 	}
 }
 
@@ -114,11 +126,11 @@ func (g *greeter) visit(ctx context.Context, r relation, answering bool) error {
 			break
 		}
 		r.about = pool
-		if err := g.meet(ctx, r, func(ctx context.Context, at visitor) error {
-			if err := at.exchange(ctx, answering); err != nil {
+		if err := g.meet(ctx, r, func(ctx context.Context, conn visitor) error {
+			if err := g.exchange(ctx, conn, answering); err != nil {
 				return err
 			}
-			at.farewells(ctx)
+			g.farewells(ctx, conn)
 			return nil
 		}); !errors.Is(err, errNotGreeted) {
 			return err
@@ -127,8 +139,8 @@ func (g *greeter) visit(ctx context.Context, r relation, answering bool) error {
 	if greets && len(r.shared) > 0 {
 		g.contacts.change(r.peer, func(c *contact) { c.denied = time.Now() })
 	}
-	return g.meet(ctx, r, func(ctx context.Context, at visitor) error {
-		at.farewells(ctx)
+	return g.meet(ctx, r, func(ctx context.Context, conn visitor) error {
+		g.farewells(ctx, conn)
 		return nil
 	})
 }
@@ -139,9 +151,9 @@ var errNotGreeted = errors.New("it does not let a greeting about this pool throu
 
 // exchangeHello sends a hello and applies the reply. A missing responder is not a failure, because release 0.1.0 has no
 // hellos.
-func (v visitor) exchange(ctx context.Context, answering bool) error {
-	reply, err := v.greet(ctx, answering)
-	note := func(f func(*contact)) { v.from.contacts.change(v.at.peer, f) }
+func (g *greeter) exchange(ctx context.Context, conn visitor, answering bool) error {
+	reply, err := g.greet(ctx, conn, answering)
+	note := func(f func(*contact)) { g.contacts.change(conn.at.peer, f) }
 	if rpc.Nobody(err) {
 		note(func(c *contact) { c.unheard++ })
 		return nil
@@ -151,7 +163,7 @@ func (v visitor) exchange(ctx context.Context, answering bool) error {
 	case peers.Denied(ctx):
 		return errNotGreeted
 	case errors.As(err, new(refusal)):
-		if now().Sub(v.at.peer.At) > v.from.ledger.timeouts.Join { // during a join, one site records the peering before the other
+		if now().Sub(conn.at.peer.At) > g.timeouts.Join { // during a join, one site records the peering before the other
 			note(func(c *contact) { c.heardBack(api.Unreachable, "", err.Error()) })
 		}
 		return nil
@@ -160,20 +172,20 @@ func (v visitor) exchange(ctx context.Context, answering bool) error {
 	}
 	note(func(c *contact) { c.heardBack(reply.Back, reply.BackURL, reply.BackError) })
 	if !answering {
-		_, _ = v.from.heard(ctx, v.at, reply.Address) // the result is recorded in the contact
+		_, _ = g.heard(ctx, conn.at, reply.Address) // the result is recorded in the contact
 	}
-	v.endings(ctx, reply.Ended)
+	g.endings(ctx, conn, reply.Ended)
 	return nil
 }
 
 // withConn connects to a site for the duration of f.
 func (g *greeter) meet(ctx context.Context, r relation, f func(context.Context, visitor) error) error {
-	ctx, cancel := context.WithTimeout(ctx, g.ledger.timeouts.Visit)
+	ctx, cancel := context.WithTimeout(ctx, g.timeouts.Visit)
 	defer cancel()
 	nc, asking, leave, err := g.dialer.Visit(ctx, r.peer, g.node.Site.Name)
 	if err != nil {
 		return err
 	}
 	defer leave()
-	return f(asking, visitor{g, nc, r})
+	return f(asking, visitor{nc, r})
 }

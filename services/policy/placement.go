@@ -21,7 +21,7 @@ func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake e
 	plan := s.plan()
 	for _, d := range candidates {
 		v := newView(plan, d.ID, now, "")
-		if !v.mayMove() || !v.placer.isBetterElsewhere() {
+		if !v.mayMove() || !v.isBetterElsewhere() {
 			continue
 		}
 		if until := v.movable(); until > now {
@@ -41,11 +41,11 @@ func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake e
 // them.
 func (v *view) mayMove() bool {
 	return v.owner.Role == events.Slave && v.d.Intent.Role == events.Slave && !v.d.Removing && !v.d.Settings.Paused &&
-		v.owner.settled() && !v.placer.incomplete() && !v.unheard() && !v.d.Mapping.hasCopies()
+		v.owner.settled() && !v.incomplete() && !v.unheard() && !v.d.Mapping.hasCopies()
 }
 
 // isSyncing reports whether the replica was last measured in its first sync or a resync, which a move would restart.
-func (v *placer) incomplete() bool {
+func (v *view) incomplete() bool {
 	m, known := v.s.Measures[v.d.ID]
 	return known && m.Node == v.d.Mapping.Owner.Node && !m.Complete
 }
@@ -59,7 +59,7 @@ func (v *view) movable() events.Instant {
 	return v.owner.At + events.Instant(v.s.Placement.Throttle)
 }
 
-func (v *placer) isBetterElsewhere() bool {
+func (v *view) isBetterElsewhere() bool {
 	p := v.s.Spreads[events.ServiceReplayer]
 	from, to := p.share(v.d.Mapping.Owner.Node), v.least(events.ServiceReplayer, v.d.Mapping.Owner.Node)
 	return from.Alive && to.Node != "" && (v.besideOriginal() || p.better(from, to, v.s.weight(v.d.ID), v.s.Placement.By))
@@ -67,22 +67,17 @@ func (v *placer) isBetterElsewhere() bool {
 
 // mustMove is the condition of the row "rebalance".
 func (v *view) mustMove() bool {
-	return v.mayMove() && v.movable() <= v.now && v.placer.isBetterElsewhere()
+	return v.mayMove() && v.movable() <= v.now && v.isBetterElsewhere()
 }
 
 // rebalance maps a replica to the least loaded node. The current host then releases it, quiesced, before the new node
 // gets an acquire.
 func (v *view) rebalance() events.Fact {
-	return v.owner.mapTo(v.placer.pick(events.Slave, v.owner.Node), events.Slave)
-}
-
-type placer struct {
-	s *State
-	d *Directory
+	return v.owner.mapTo(v.pick(events.Slave, v.owner.Node), events.Slave)
 }
 
 // leastLoadedNode returns the least loaded live node other than except, or "".
-func (v *placer) pick(role events.Role, except string) string {
+func (v *view) pick(role events.Role, except string) string {
 	return v.least(events.ServiceOf(role), except).Node
 }
 

@@ -13,7 +13,7 @@ import (
 )
 
 // mirrorPlacement changes how replicas are spread over the site's nodes, and returns the resulting settings.
-func (c *directoryCommands) mirrorPlacement(ctx context.Context, r api.PlacementSettings) (api.Placement, error) {
+func (c *Commands) mirrorPlacement(ctx context.Context, r api.PlacementSettings) (api.Placement, error) {
 	if err := checkPlacement(r); err != nil {
 		return api.Placement{}, err
 	}
@@ -37,7 +37,7 @@ func (c *directoryCommands) mirrorPlacement(ctx context.Context, r api.Placement
 
 // limitFirstSyncs sets the limit on concurrent first syncs if wanted is not nil, and returns the limit. Only replayers
 // use it, so it is read from the log on demand instead of being folded.
-func (c *directoryCommands) boundFirstSyncs(ctx context.Context, wanted *int) (int, error) {
+func (c *Commands) boundFirstSyncs(ctx context.Context, wanted *int) (int, error) {
 	most := events.FirstSyncsDefault
 	m, err := c.bus.Last(ctx, events.StreamPools, (&events.FirstSyncsBounded{}).Subject())
 	if err != nil && !errors.Is(err, bus.ErrNotFound) {
@@ -76,7 +76,7 @@ func checkPlacement(r api.PlacementSettings) error {
 
 // mirrorDiscard requests that a node delete the copy that it retained when a replica moved away. The request is durable
 // before the node gets it, and is not repeated if the node dies or refuses.
-func (c *directoryCommands) mirrorDiscard(ctx context.Context, r api.Discard) (api.Directory, error) {
+func (c *Commands) mirrorDiscard(ctx context.Context, r api.Discard) (api.Directory, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
 		return api.Directory{}, err
@@ -94,15 +94,8 @@ func (c *directoryCommands) mirrorDiscard(ctx context.Context, r api.Discard) (a
 		if err != nil {
 			return nil, err
 		}
-		v := newView(state, d.ID, now(), operation)
-		if err := v.discardable(r.Node); err != nil {
-			return nil, err
-		}
 		id = d.ID
-		k := Key{r.Node, events.ServiceReplayer}
-		f := v.owner.release(Occupant{k.Node, k.Service, state.Instances[k].Incarnation}, events.Slave)
-		f.Discard = true
-		return f, nil
+		return state.DiscardRequest(id, r.Node, now(), operation)
 	})
 	if err != nil {
 		return api.Directory{}, err
@@ -111,8 +104,8 @@ func (c *directoryCommands) mirrorDiscard(ctx context.Context, r api.Discard) (a
 }
 
 // awaitDiscarded waits until the node has answered or is gone.
-func (c *directoryCommands) awaitDiscarded(ctx context.Context, id events.DirectoryID, name events.DirectoryName, node, operation string) (api.Directory, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Role)
+func (c *Commands) awaitDiscarded(ctx context.Context, id events.DirectoryID, name events.DirectoryName, node, operation string) (api.Directory, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Role)
 	defer cancel()
 	var kept error
 	err := c.ledger.await(ctx, func(state *State) bool {

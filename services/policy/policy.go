@@ -41,7 +41,7 @@ type Service struct {
 	steering *steering
 	greeter  *greeter
 	trees    *treeFollower
-	queries  *queries
+	commands *Commands
 	handlers []rpc.Handler
 }
 
@@ -49,26 +49,26 @@ type Service struct {
 func New(d Deps) *Service {
 	d.Dialer.Home = d.Bus
 	log, m, notes := d.Log.With("service", "policy"), newMetrics(), eventlog.NewOutbox(d.Bus, d.Log)
-	l := newLedger(d.Bus, log, m, cmp.Or(d.Timeouts, DefaultTimeouts()).scaled(d.Node.FailureTimeout))
-	ask := &asker{ledger: l, bus: d.Bus, dialer: d.Dialer, self: d.Node.Site.UUID}
+	t := cmp.Or(d.Timeouts, DefaultTimeouts()).scaled(d.Node.FailureTimeout)
+	l := newLedger(d.Bus, bus.FoldConfig{
+		Log: log, OnUnreadable: m.unreadable.Inc, OnOvertaken: m.overtaken.Inc,
+		OnPublished: func(_ uint64, fact events.Fact) { m.published.WithLabelValues(fact.Kind()).Inc() },
+	}, t)
+	client := NewClient(l, d.Bus, d.Dialer, d.Node.Site.UUID, t)
+	peerConfig := PeeringConfig{StateLog: l, Node: d.Node, Dialer: d.Dialer, Log: log, Timeouts: t}
 	s := &Service{
 		bus: d.Bus, log: log, ready: make(chan struct{}), ledger: l, notes: notes,
-		steering: newSteering(l, d.Bus, log, notes, d.Node.Name),
-		greeter:  &greeter{ledger: l, node: d.Node, dialer: d.Dialer, log: log, contacts: newContacts()},
-		trees:    &treeFollower{ledger: l, asker: ask, log: log},
-		queries:  &queries{ledger: l, bus: d.Bus, node: d.Node},
+		steering: newSteering(l, d.Bus, log, notes, d.Node.Name, t),
+		greeter:  NewMonitor(peerConfig),
+		trees:    &treeFollower{ledger: l, asker: client, log: log, timeouts: t},
+		commands: NewCommands(CommandConfig{StateLog: l, Bus: d.Bus, Remote: client, Node: d.Node, Log: log, Timeouts: t}),
 	}
-	pools := &poolCommands{ledger: l}
-	peering := &peerCommands{ledger: l, pools: pools, node: d.Node, dialer: d.Dialer, log: log, refused: m.refused}
-	directories := &directoryCommands{ledger: l, bus: d.Bus, asker: ask}
-	roles := &roleCommands{ledger: l, bus: d.Bus, asker: ask, log: log}
-	clusters := &clusterCommands{ledger: l, bus: d.Bus}
-	s.handlers = slices.Concat(
-		s.trees.handlers(), s.greeter.handlers(), s.queries.handlers(),
-		pools.handlers(), directories.handlers(), roles.handlers(), peering.handlers(), clusters.handlers(),
-	)
+	pairing := NewPairing(peerConfig, s.commands, m.refused)
+	s.handlers = slices.Concat(s.trees.handlers(), s.greeter.Handlers(), s.commands.Handlers(), pairing.Handlers())
 	if d.Metrics != nil {
-		d.Metrics.MustRegister(m.published, m.overtaken, m.unreadable, m.refused, s.greeter.contacts, newCounted(s.queries.count))
+		// Counting does not catch up with the log, so that metrics are available while the log is unreachable.
+		count := func() counts { return look(l, func(state *State) counts { return state.count(now()) }) }
+		d.Metrics.MustRegister(m.published, m.overtaken, m.unreadable, m.refused, s.greeter.Collector(), newCounted(count))
 	}
 	return s
 }
@@ -93,7 +93,7 @@ func (s *Service) Run(ctx context.Context) error {
 	g.Go(func() error { return s.ledger.follow(gctx, s.observe) })
 	g.Go(func() error { return s.ledger.followCommits(gctx, s.bus) })
 	g.Go(func() error { return s.serve(gctx) })
-	g.Go(func() error { return s.whenReady(gctx, s.ledger.silence.watch) })
+	g.Go(func() error { return s.whenReady(gctx, s.ledger.ProbeQuorum) })
 	g.Go(func() error { return s.whenReady(gctx, s.trees.followTrees) })
 	g.Go(func() error { return s.whenReady(gctx, s.greeter.tendPeers) })
 	if err := g.Wait(); err != nil && ctx.Err() == nil {

@@ -8,27 +8,13 @@ import (
 	"tidemark/internal/base/confusable"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
-type poolCommands struct {
-	ledger *ledger
-}
-
-func (c *poolCommands) handlers() []rpc.Handler {
-	return []rpc.Handler{
-		rpc.On(api.PoolCreate, c.poolCreate),
-		rpc.On(api.PoolRemove, c.poolRemove),
-		rpc.On(api.MirrorEnable, c.mirrorEnable),
-		rpc.On(api.MirrorDisable, c.mirrorDisable),
-	}
-}
-
-func (c *poolCommands) describePool(name string) api.Pool {
+func (c *Commands) describePool(name string) api.Pool {
 	return look(c.ledger, func(state *State) api.Pool { return state.pool(name) })
 }
 
-func (c *poolCommands) poolCreate(ctx context.Context, r api.Pool) (api.Pool, error) {
+func (c *Commands) poolCreate(ctx context.Context, r api.Pool) (api.Pool, error) {
 	if err := events.CheckName(r.Pool); err != nil {
 		return api.Pool{}, fault.New(fault.Usage, "pool: %w", err)
 	}
@@ -47,7 +33,7 @@ func (c *poolCommands) poolCreate(ctx context.Context, r api.Pool) (api.Pool, er
 	return c.describePool(r.Pool), nil
 }
 
-func (c *poolCommands) poolRemove(ctx context.Context, r api.Pool) (api.Nothing, error) {
+func (c *Commands) poolRemove(ctx context.Context, r api.Pool) (api.Nothing, error) {
 	empty := func(state *State, _ events.PeerAdded) bool { return state.directoriesIn(r.Pool) == 0 }
 	if err := c.partWithin(ctx, r.Pool, empty); err != nil {
 		return api.Nothing{}, err
@@ -60,7 +46,7 @@ func (c *poolCommands) poolRemove(ctx context.Context, r api.Pool) (api.Nothing,
 	})
 }
 
-func (c *poolCommands) mirrorEnable(ctx context.Context, r api.Pool) (api.Pool, error) {
+func (c *Commands) mirrorEnable(ctx context.Context, r api.Pool) (api.Pool, error) {
 	if _, err := c.switchOn(ctx, r.Pool); err != nil {
 		return api.Pool{}, err
 	}
@@ -68,7 +54,7 @@ func (c *poolCommands) mirrorEnable(ctx context.Context, r api.Pool) (api.Pool, 
 }
 
 // EnableMirroring enables mirroring of a pool, and reports whether it was off.
-func (c *poolCommands) switchOn(ctx context.Context, pool string) (enabled bool, err error) {
+func (c *Commands) switchOn(ctx context.Context, pool string) (enabled bool, err error) {
 	err = c.ledger.changePool(ctx, "enable mirroring of", pool, func(_ *State, p *Pool) (events.Fact, error) {
 		enabled = !p.Mirroring
 		if p.Mirroring {
@@ -81,7 +67,7 @@ func (c *poolCommands) switchOn(ctx context.Context, pool string) (enabled bool,
 
 // mirrorDisable stops mirroring in both directions: peers stop following the pool's directories, and its replicas
 // pause. Peers, map and copies stay, and resume when mirroring is enabled again.
-func (c *poolCommands) mirrorDisable(ctx context.Context, r api.Pool) (api.Pool, error) {
+func (c *Commands) mirrorDisable(ctx context.Context, r api.Pool) (api.Pool, error) {
 	err := c.ledger.changePool(ctx, "disable mirroring of", r.Pool, func(_ *State, p *Pool) (events.Fact, error) {
 		if !p.Mirroring {
 			return nil, nil
@@ -96,7 +82,7 @@ func (c *poolCommands) mirrorDisable(ctx context.Context, r api.Pool) (api.Pool,
 
 // UnpairLocalPools removes a pool from the peers of the selected other pools of this site. Callers do this before they
 // change the pool itself, so that an interrupted removal can be repeated.
-func (c *poolCommands) partWithin(ctx context.Context, pool string, which func(*State, events.PeerAdded) bool) error {
+func (c *Commands) partWithin(ctx context.Context, pool string, which func(*State, events.PeerAdded) bool) error {
 	for told := true; told; {
 		err := c.ledger.changePool(ctx, "remove a peer of", pool, func(state *State, p *Pool) (events.Fact, error) {
 			for _, peer := range p.Peers {

@@ -3,35 +3,17 @@ package policy
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
-	"tidemark/internal/stream/bus"
 )
-
-type roleCommands struct {
-	ledger *ledger
-	bus    *bus.Bus
-	asker  *asker
-	log    *slog.Logger
-}
-
-func (c *roleCommands) handlers() []rpc.Handler {
-	return []rpc.Handler{
-		rpc.On(api.MirrorPromote, c.mirrorPromote),
-		rpc.On(api.MirrorDemote, c.mirrorDemote),
-		rpc.On(api.MirrorPeers, c.mirrorPeers),
-	}
-}
 
 // mirrorPromote makes a directory primary here. Unless forced, it first gets the consent of the pool's other sites,
 // because this site may not have received the latest role change.
-func (c *roleCommands) mirrorPromote(ctx context.Context, r api.Promote) (api.Directory, error) {
+func (c *Commands) mirrorPromote(ctx context.Context, r api.Promote) (api.Directory, error) {
 	name, err := checkName(r.DirectoryName)
 	if err != nil {
 		return api.Directory{}, err
@@ -50,9 +32,9 @@ func (c *roleCommands) mirrorPromote(ctx context.Context, r api.Promote) (api.Di
 	}
 	return c.changeRole(ctx, name, events.Master, func(state *State, d *Directory) (events.Fact, error) {
 		if d.Intent.Role == events.Master {
-			return nil, alreadyIs(d.Name, "primary", newView(state, d.ID, now(), "").promotes())
+			return nil, alreadyIs(d.Name, "primary", state.IsPromoting(d.ID))
 		}
-		if d.Proposal.Sequence != proposal || time.Since(proposed) > c.ledger.timeouts.Consent {
+		if d.Proposal.Sequence != proposal || time.Since(proposed) > c.timeouts.Consent {
 			return nil, fault.New(fault.Busy, "promote %s: the consent of the other sites is too old: try again", name)
 		}
 		return &events.PromotionRequested{Directory: d.ID, Pool: d.Name.Pool, At: now()}, nil
@@ -60,10 +42,10 @@ func (c *roleCommands) mirrorPromote(ctx context.Context, r api.Promote) (api.Di
 }
 
 // promoteForced promotes without consent. It turns an orderly promotion in progress into a forced one.
-func (c *roleCommands) promoteForced(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
+func (c *Commands) promoteForced(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
 	return c.changeRole(ctx, name, events.Master, func(state *State, d *Directory) (events.Fact, error) {
 		if d.Intent.Role == events.Master {
-			underWay := newView(state, d.ID, now(), "").promotes()
+			underWay := state.IsPromoting(d.ID)
 			if !underWay || d.Intent.Force {
 				return nil, alreadyIs(d.Name, "primary", underWay)
 			}
@@ -79,7 +61,7 @@ func alreadyIs(name events.DirectoryName, what string, underWay bool) error {
 	return fault.New(fault.Busy, "the directory %s is already %s", name, what)
 }
 
-func (c *roleCommands) mirrorDemote(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
+func (c *Commands) mirrorDemote(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
 	return c.changeRole(ctx, r, events.Slave, func(_ *State, d *Directory) (events.Fact, error) {
 		if d.Intent.Role == events.Slave {
 			return nil, fault.New(fault.NotPrimary, "the directory %s is not primary here", d.Name)
@@ -89,7 +71,7 @@ func (c *roleCommands) mirrorDemote(ctx context.Context, r events.DirectoryName)
 }
 
 // changeRole records the intended role, and waits until the change is complete or refused.
-func (c *roleCommands) changeRole(ctx context.Context, r events.DirectoryName, role events.Role,
+func (c *Commands) changeRole(ctx context.Context, r events.DirectoryName, role events.Role,
 	fact func(*State, *Directory) (events.Fact, error),
 ) (api.Directory, error) {
 	name, err := checkName(r)
@@ -106,7 +88,7 @@ func (c *roleCommands) changeRole(ctx context.Context, r events.DirectoryName, r
 		if err != nil {
 			return nil, err
 		}
-		if err := newView(state, d.ID, now(), "").mayBecome(role); err != nil {
+		if err := state.CheckRole(d.ID, role, now()); err != nil {
 			return nil, err
 		}
 		id = d.ID
@@ -118,8 +100,8 @@ func (c *roleCommands) changeRole(ctx context.Context, r events.DirectoryName, r
 	return c.awaitRole(ctx, id, name, role, seq)
 }
 
-func (c *roleCommands) awaitRole(ctx context.Context, id events.DirectoryID, name events.DirectoryName, role events.Role, seq uint64) (api.Directory, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.ledger.timeouts.Role)
+func (c *Commands) awaitRole(ctx context.Context, id events.DirectoryID, name events.DirectoryName, role events.Role, seq uint64) (api.Directory, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Role)
 	defer cancel()
 	var out api.Directory
 	var outcome error
@@ -134,7 +116,7 @@ func (c *roleCommands) awaitRole(ctx context.Context, id events.DirectoryID, nam
 			outcome = fault.New(fault.Busy, "another change of role of %s took the place of this one", name)
 		default:
 			out = state.describe(id, now())
-			return out.Role == role && (out.State == "mapped" || role == events.Slave && newView(state, id, now(), "").owner.damaged())
+			return out.Role == role && (out.State == "mapped" || role == events.Slave && state.OwnerIsCorrupt(id))
 		}
 		return true
 	})

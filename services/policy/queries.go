@@ -6,49 +6,27 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
-	"tidemark/internal/stream/bus"
 )
 
-type queries struct {
-	ledger *ledger
-	bus    *bus.Bus
-	node   site.Node
-}
-
-func (q *queries) handlers() []rpc.Handler {
-	return []rpc.Handler{
-		rpc.On(api.SiteInfo, q.siteInfo),
-		rpc.On(api.PoolList, q.poolList),
-		rpc.On(api.PeerList, q.peerList),
-		rpc.On(api.DirectoryList, q.directoryList),
-		rpc.On(api.DirectoryResolve, q.directoryResolve),
-		rpc.On(api.DirectorySummary, q.directorySummary),
-		rpc.OnShared(api.SharedResolves, func(r events.DirectoryName) string { return r.Pool }, q.sharedResolve),
-		rpc.OnShared(api.SharedLists, func(r api.SharedFilter) string { return r.Pool }, q.sharedList),
-	}
-}
-
 // siteInfo describes the site and its instances.
-func (q *queries) siteInfo(ctx context.Context, _ api.Nothing) (api.Site, error) {
-	return glance(ctx, q.ledger, func(state *State, noQuorum bool) (api.Site, error) {
+func (c *Commands) siteInfo(ctx context.Context, _ api.Nothing) (api.Site, error) {
+	return glance(ctx, c.ledger, func(state *State, noQuorum bool) (api.Site, error) {
 		out := state.SiteInfo()
-		id := state.identity(q.node.Site)
+		id := state.identity(c.node.Site)
 		out.Name, out.UUID, out.Number, out.NoQuorum = id.Name, id.UUID, id.Number, noQuorum
 		return out, nil
 	})
 }
 
-func (q *queries) poolList(ctx context.Context, _ api.Nothing) ([]api.Pool, error) {
-	return glance(ctx, q.ledger, func(state *State, _ bool) ([]api.Pool, error) {
+func (c *Commands) poolList(ctx context.Context, _ api.Nothing) ([]api.Pool, error) {
+	return glance(ctx, c.ledger, func(state *State, _ bool) ([]api.Pool, error) {
 		return state.PoolList(), nil
 	})
 }
 
-func (q *queries) directoryList(ctx context.Context, r api.PoolFilter) ([]api.Directory, error) {
-	return glance(ctx, q.ledger, func(state *State, noQuorum bool) ([]api.Directory, error) {
+func (c *Commands) directoryList(ctx context.Context, r api.PoolFilter) ([]api.Directory, error) {
+	return glance(ctx, c.ledger, func(state *State, noQuorum bool) ([]api.Directory, error) {
 		all, err := state.DirectoryList(r.Pool, now())
 		for i := range all {
 			all[i] = marked(all[i], noQuorum)
@@ -57,12 +35,12 @@ func (q *queries) directoryList(ctx context.Context, r api.PoolFilter) ([]api.Di
 	})
 }
 
-func (q *queries) directoryResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
+func (c *Commands) directoryResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
 	name, err := checkName(r)
 	if err != nil {
 		return api.Directory{}, err
 	}
-	return glance(ctx, q.ledger, func(state *State, noQuorum bool) (api.Directory, error) {
+	return glance(ctx, c.ledger, func(state *State, noQuorum bool) (api.Directory, error) {
 		d, err := describeByName(state, name)
 		return marked(d, noQuorum), err
 	})
@@ -84,45 +62,45 @@ func describeByName(state *State, name events.DirectoryName) (api.Directory, err
 	return state.describe(d.ID, now()), nil
 }
 
-func (q *queries) peerList(ctx context.Context, r api.Pool) ([]api.Peer, error) {
-	return glance(ctx, q.ledger, func(state *State, _ bool) ([]api.Peer, error) {
+func (c *Commands) peerList(ctx context.Context, r api.Pool) ([]api.Peer, error) {
+	return glance(ctx, c.ledger, func(state *State, _ bool) ([]api.Peer, error) {
 		return state.PeerList(r.Pool)
 	})
 }
 
-func (q *queries) directorySummary(ctx context.Context, _ api.Nothing) (api.Summary, error) {
-	return glance(ctx, q.ledger, func(state *State, _ bool) (api.Summary, error) {
+func (c *Commands) directorySummary(ctx context.Context, _ api.Nothing) (api.Summary, error) {
+	return glance(ctx, c.ledger, func(state *State, _ bool) (api.Summary, error) {
 		return state.Summary(now()), nil
 	})
 }
 
 // sharedResolve describes a directory to a peer. It omits the clone source, which may be in another pool.
-func (q *queries) sharedResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
+func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
 	name, err := checkName(r)
 	if err != nil {
 		return api.Directory{}, err
 	}
-	d, err := query(ctx, q.ledger, func(state *State) (api.Directory, error) { return describeByName(state, name) })
+	d, err := query(ctx, c.ledger, func(state *State) (api.Directory, error) { return describeByName(state, name) })
 	d.ClonedFrom, d.Cluster = nil, nil
 	return d, err
 }
 
 // SharedList lists a pool's directories for a peer, with their histories, so that the peer needs no request for each.
 // It omits drills, which a peer of any version that follows a whole tree would otherwise copy.
-func (q *queries) sharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
-	all, err := query(ctx, q.ledger, func(state *State) ([]api.Directory, error) { return state.DirectoryList(r.Pool, now()) })
+func (c *Commands) sharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
+	all, err := query(ctx, c.ledger, func(state *State) ([]api.Directory, error) { return state.DirectoryList(r.Pool, now()) })
 	if err != nil {
 		return nil, err
 	}
 	all = slices.DeleteFunc(all, func(d api.Directory) bool { return d.ClonedFrom != nil && d.ClonedFrom.Drill })
 	var followers map[events.DirectoryID][]string
 	if r.Followers {
-		if followers, err = q.followers(ctx, r.Pool); err != nil {
+		if followers, err = c.followers(ctx, r.Pool); err != nil {
 			return nil, fault.New(codeOf(err), "read who follows the directories of the pool %q: %w", r.Pool, err)
 		}
 	}
 	out := make([]api.SharedDirectory, len(all))
-	q.ledger.read(func(state *State) {
+	c.ledger.read(func(state *State) {
 		for i, d := range all {
 			d.ClonedFrom, d.Cluster = nil, nil // see sharedResolve
 			out[i] = api.SharedDirectory{Directory: d, History: state.historyOf(d.ID), Followers: followers[d.ID]}
@@ -132,13 +110,13 @@ func (q *queries) sharedList(ctx context.Context, r api.SharedFilter) ([]api.Sha
 }
 
 // followers returns, for each directory, the names of the peers that are clients of its journal.
-func (q *queries) followers(ctx context.Context, pool string) (map[events.DirectoryID][]string, error) {
+func (c *Commands) followers(ctx context.Context, pool string) (map[events.DirectoryID][]string, error) {
 	names := map[string]string{}
-	for _, peer := range q.ledger.peersOf(pool) {
+	for _, peer := range c.ledger.peersOf(pool) {
 		names[peer.Peer] = peer.Site
 	}
 	followers := map[events.DirectoryID][]string{}
-	err := q.bus.Newest(ctx, events.StreamPositions, events.ClientsSubject("*"), func(fact events.Fact) {
+	err := c.bus.Newest(ctx, events.StreamPositions, events.ClientsSubject("*"), func(fact events.Fact) {
 		f, ok := fact.(*events.PositionCommitted)
 		if !ok || f.Role == events.Master || f.State == events.ClientRemoved || f.State == events.ClientDisconnected {
 			return
@@ -148,8 +126,4 @@ func (q *queries) followers(ctx context.Context, pool string) (map[events.Direct
 		}
 	})
 	return followers, err
-}
-
-func (q *queries) count() counts {
-	return look(q.ledger, func(state *State) counts { return state.count(now()) })
 }

@@ -51,7 +51,9 @@ func (r *rivals) observe(fact events.Fact, at time.Time) {
 func (r *rivals) pause(s *State, at time.Time) time.Duration {
 	before := 0
 	for _, h := range s.Spreads[events.ServiceReplayer] {
-		before += number(h.Alive && h.Node < r.node)
+		if h.Alive && h.Node < r.node {
+			before++
+		}
 	}
 	if before == 0 || r.seen.IsZero() {
 		return 0
@@ -63,7 +65,7 @@ func (r *rivals) pause(s *State, at time.Time) time.Duration {
 // already serves its clients, so at most one batch of these runs between two steps of the others.
 func ownersFirst(s *State, due []events.DirectoryID) (now, later []events.DirectoryID) {
 	for _, id := range due {
-		if d := s.Directories[id]; d != nil && len(d.Mapping.Copies) > 0 && newView(s, id, 0, "").owner.settled() {
+		if d := s.Directories[id]; d != nil && len(d.Mapping.Copies) > 0 && s.OwnerIsSettled(id) {
 			later = append(later, id)
 		} else {
 			now = append(now, id)

@@ -8,7 +8,8 @@ import (
 )
 
 // CheckRole returns an error if a directory cannot take a role.
-func (v *view) mayBecome(role events.Role) error {
+func (s *State) CheckRole(id events.DirectoryID, role events.Role, now events.Instant) error {
+	v := newView(s, id, now, "")
 	if role == events.Slave && v.s.unbuilt(v.d) {
 		return fault.New(fault.NotReady, "the clone %s is not built yet", v.d.Name)
 	}
@@ -20,7 +21,7 @@ func (v *view) mayBecome(role events.Role) error {
 
 // checkPlaceable returns an error if no node can host the directory in a role, or the node with its newest copy cannot.
 func (v *view) placeable(role events.Role) error {
-	if role == events.Master && v.copies.copyLacksJournal() {
+	if role == events.Master && v.copyLacksJournal() {
 		return fault.New(fault.NotReady, "the newest copy of %s is at node %s, where no journal service runs: start one there", v.d.Name, v.owner.Node)
 	}
 	if v.canPlace(role) {
@@ -31,7 +32,20 @@ func (v *view) placeable(role events.Role) error {
 
 // OwnerIsCorrupt reports whether a directory's copy cannot be opened at the owner's node. The directory has its role
 // nevertheless, and its status shows the needed repair.
-func (v *seatView) damaged() bool {
-	f := v.failure()
+func (s *State) OwnerIsCorrupt(id events.DirectoryID) bool {
+	f := newView(s, id, 0, "").owner.failure()
 	return f != nil && f.Code == fault.Corrupt
+}
+
+// IsPromoting reports whether a directory's promotion is requested and not complete yet.
+func (s *State) IsPromoting(id events.DirectoryID) bool { return newView(s, id, 0, "").promotes() }
+
+// HasProposal reports whether a proposed promotion of a directory is in force.
+func (s *State) HasProposal(id events.DirectoryID, now events.Instant) bool {
+	return newView(s, id, now, "").proposes()
+}
+
+// OwnerIsSettled reports whether a directory's owner has acquired it where and as it is mapped.
+func (s *State) OwnerIsSettled(id events.DirectoryID) bool {
+	return newView(s, id, 0, "").owner.settled()
 }

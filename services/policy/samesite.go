@@ -53,7 +53,7 @@ func (p *Pool) shareable(name string) error {
 }
 
 // original returns the name of the local directory that a same-site replica copies.
-func (v *placer) original() (name events.DirectoryName, ok bool) {
+func (v *view) original() (name events.DirectoryName, ok bool) {
 	p := v.s.Pools[v.d.Name.Pool]
 	if p == nil || p.CopyOf == "" {
 		return name, false
@@ -62,7 +62,7 @@ func (v *placer) original() (name events.DirectoryName, ok bool) {
 }
 
 // originalNode returns the node of a same-site replica's original, or "" if there is none.
-func (v *placer) originalNode() string {
+func (v *view) originalNode() string {
 	if name, ok := v.original(); ok {
 		if d := v.s.Directories[v.s.Names[name]]; d != nil {
 			return d.Mapping.Owner.Node
@@ -72,7 +72,7 @@ func (v *placer) originalNode() string {
 }
 
 // sharesNodeWithOriginal reports whether a replica is on the same node as its original, where it protects least.
-func (v *placer) besideOriginal() bool {
+func (v *view) besideOriginal() bool {
 	return v.d.Mapping.Owner.Node != "" && v.d.Mapping.Owner.Node == v.originalNode()
 }
 
@@ -80,7 +80,7 @@ func (v *placer) besideOriginal() bool {
 // sites. A tag carries the site number but not the pool, so the two copies would give the same tag to different
 // histories.
 func (v *view) promotable() error {
-	other, second := v.placer.original()
+	other, second := v.original()
 	history := v.s.historyOf(v.d.ID)
 	for pool := range v.s.Pools {
 		d := v.s.Directories[v.s.Names[events.DirectoryName{Pool: pool, Path: v.d.Name.Path}]]

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 )
 
 // seatView is one seat of a directory with its context. It has the logic that the owner's and the copies' seats share.
@@ -142,7 +143,7 @@ func (v *seatView) notBefore(r Request) events.Instant {
 	if since > v.now {
 		return 0
 	}
-	return since + events.Instant(min(retryFirst<<min(f.Count-1, 10), retryMax))
+	return since + events.Instant(wait.Delay(retryFirst, retryMax, f.Count-1))
 }
 
 // mapping returns a mapping to a node in the directory's next epoch.

@@ -140,7 +140,7 @@ func TestResyncWaitsForTheOwnerAlone(t *testing.T) {
 	}
 	s.fold(&events.ResyncRequested{Directory: "d", Pool: "p", Number: 1})
 	s.step("let go to resync")
-	if toldToResync(s.state, "d", 1) {
+	if s.state.toldToResync("d", 1, s.now) {
 		t.Error("the owner counts as told before it has let go")
 	}
 }

@@ -37,8 +37,6 @@ func (s Settings) with(r api.MirrorSettings) Settings {
 // JournalSettings are the latest journal settings of a directory.
 type JournalSettings events.JournalConfigured
 
-func journalSettingsOf(f *events.JournalConfigured) JournalSettings { return JournalSettings(*f) }
-
 // With returns the placement with the requested changes.
 func (p Placement) with(r api.PlacementSettings) Placement {
 	take(&p.Throttle, r.Throttle)

@@ -24,8 +24,9 @@ type silence struct {
 	since    atomic.Pointer[time.Time] // start of the probe in progress
 }
 
-// run probes the log until ctx ends. A single server has no quorum to lose, and is not probed.
-func (s *silence) watch(ctx context.Context) {
+// ProbeQuorum probes the log until ctx ends. A single server has no quorum to lose, and is not probed.
+func (l *ledger) ProbeQuorum(ctx context.Context) {
+	s := &l.silence
 	for s.bus.Replicas() > 1 && wait.Sleep(ctx, probeEvery) {
 		began := time.Now()
 		s.since.Store(&began)

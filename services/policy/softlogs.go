@@ -24,9 +24,9 @@ type softLog struct {
 func (l softLog) mayHoldWrites() bool { return l.Writes > 0 || l.Unknown }
 
 // SoftLogs returns the possible soft logs of a directory. A retired node's log is abandoned once the node has stopped.
-func (r roster) softLogs(d *Directory) (all []softLog) {
+func (s *State) softLogs(d *Directory) (all []softLog) {
 	for _, node := range d.SoftMasters {
-		if runs := r.runs(node, events.ServiceReplayer); runs || !r.s.Retired[node] {
+		if runs := s.runs(node, events.ServiceReplayer); runs || !s.Retired[node] {
 			all = append(all, softLog{SoftLog: api.SoftLog{Directory: d.ID, Node: node}, name: d.Name, runs: runs})
 		}
 	}
@@ -34,9 +34,9 @@ func (r roster) softLogs(d *Directory) (all []softLog) {
 }
 
 // SoftLogsAt returns the possible soft logs of a node.
-func (r roster) softLogsAt(node string) (all []softLog) {
-	for _, d := range r.byName() {
-		all = append(all, r.softLogs(d)...)
+func (s *State) softLogsAt(node string) (all []softLog) {
+	for _, d := range s.byName() {
+		all = append(all, s.softLogs(d)...)
 	}
 	return slices.DeleteFunc(all, func(l softLog) bool { return l.Node != node })
 }

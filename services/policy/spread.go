@@ -69,7 +69,7 @@ type poolShare struct {
 // leastLoaded returns the share of the best live node for the directory, other than except. A same-site replica goes to
 // its original's node only if there is no other node and it was never mapped elsewhere: restarting the other node must
 // not fill the original's disk.
-func (v *placer) least(service, except string) Share {
+func (v *view) least(service, except string) Share {
 	ofPool := func(node string) int { return v.s.Pooled[poolShare{Key{node, service}, v.d.Name.Pool}] }
 	best := v.s.Spreads[service].least(ofPool, except, v.originalNode())
 	if best.Node == "" && (v.d.Mapping.Owner.Node == "" || v.besideOriginal()) {
@@ -150,7 +150,7 @@ func (s *State) candidates(p Spread) []*Directory {
 			continue
 		}
 		for id := range s.Mapped[Key{h.Node, events.ServiceReplayer}] {
-			if surplus || newView(s, id, 0, "").placer.besideOriginal() {
+			if surplus || newView(s, id, 0, "").besideOriginal() {
 				of = append(of, s.Directories[id])
 			}
 		}

@@ -240,7 +240,7 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 		s.evolveDirectory(seq, fact)
 		s.evolveMapping(fact)
 		s.Trees.evolve(fact)
-		evolveCluster(s, fact)
+		s.evolveCluster(fact)
 	}
 }
 
@@ -341,7 +341,7 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 	case *events.DirectoryConfigured:
 		s.changeDirectory(f.Directory, func(d *Directory) { d.Settings = settingsOf(f) })
 	case *events.JournalConfigured:
-		s.changeDirectory(f.Directory, func(d *Directory) { d.Journal = journalSettingsOf(f) })
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Journal = JournalSettings(*f) })
 	}
 }
 

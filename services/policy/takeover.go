@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 )
 
@@ -27,7 +28,7 @@ func (c *clusterView) governs() bool {
 
 // candidates returns the voters that could become the owner in a role.
 func (c *clusterView) heirs(role events.Role) []*member {
-	return those(c.members, (*member).isVoter, func(m *member) bool { return !m.isOwner() && c.nodes.runs(m.node, events.ServiceOf(role)) })
+	return those(c.members, (*member).isVoter, func(m *member) bool { return !m.isOwner() && c.v.s.runs(m.node, events.ServiceOf(role)) })
 }
 
 // takeOverOrder sorts candidates by least to replay, then by least load. Leaving members sort last.
@@ -56,8 +57,8 @@ func (c *clusterView) choose(role events.Role) (node string, decided bool) {
 	}
 	heirs := c.heirs(role)
 	// A promotion moves away from an incomplete copy.
-	unfit := role == events.Master && c.v.promotes() && c.v.copies.unfinished(c.owner.node) && len(heirs) > 0
-	if c.nodes.runs(c.owner.node, events.ServiceOf(role)) && !unfit {
+	unfit := role == events.Master && c.v.promotes() && c.v.unfinished(c.owner.node) && len(heirs) > 0
+	if c.v.s.runs(c.owner.node, events.ServiceOf(role)) && !unfit {
 		return c.owner.node, true
 	}
 	if heir := least(heirs, c.byClaim(role)); heir != nil {
@@ -67,7 +68,7 @@ func (c *clusterView) choose(role events.Role) (node string, decided bool) {
 		return heir.node, true
 	}
 	hopes := those(c.members, func(m *member) bool {
-		return (m.isSound() || m.state == api.MemberPending) && !m.role.Soft() && c.nodes.runs(m.node, events.ServiceOf(role))
+		return (m.isSound() || m.state == api.MemberPending) && !m.role.Soft() && c.v.s.runs(m.node, events.ServiceOf(role))
 	})
 	return "", c.owner.stays() || len(hopes) > 0
 }
@@ -111,7 +112,7 @@ func (c *clusterView) pauseIsOver() bool {
 	if faults < 2 {
 		return true
 	}
-	pause := events.Instant(min(faultPause<<min(faults-2, 10), faultPauseMax))
+	pause := events.Instant(wait.Delay(faultPause, faultPauseMax, faults-2))
 	return came > c.v.now+pause || c.isPast(came+pause)
 }
 

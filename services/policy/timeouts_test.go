@@ -11,7 +11,7 @@ import (
 func TestDefaultTimeouts(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
-	to := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log}).ledger.timeouts
+	to := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log}).steering.timeouts
 	const want = "{Role:30s Quorum:10s FirstRound:10s Consent:15s Settle:5s Election:5s CatchUp:5s Request:2s Holder:10s " +
 		"ClusterStatus:3s Arrival:2s Dial:5s Join:10s NewToken:6s Visit:15s ReturnVisit:8s ContactLost:5s List:15s " +
 		"Survey:20s}"

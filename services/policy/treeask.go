@@ -49,7 +49,7 @@ func (a *asker) askShared(ctx context.Context, peer events.PeerAdded, pool strin
 // listShared requests a peer's directories of a pool. Release 0.1.0 rejects a request for followers, which is then
 // repeated without them.
 func (a *asker) listShared(ctx context.Context, nc *nats.Conn, pool string, followers bool) ([]api.SharedDirectory, error) {
-	ctx, cancel := context.WithTimeout(ctx, a.ledger.timeouts.List)
+	ctx, cancel := context.WithTimeout(ctx, a.timeouts.List)
 	defer cancel()
 	filter := api.SharedFilter{Pool: pool, Followers: followers}
 	has, err := rpc.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
@@ -95,7 +95,7 @@ func (a *asker) identifyAt(ctx context.Context, peer events.PeerAdded, all []*of
 	g.SetLimit(identifyMax)
 	for _, d := range all {
 		g.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, a.ledger.timeouts.Request)
+			ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
 			defer cancel()
 			d.History, d.err = a.historyAt(ctx, nc, peer, d.ID)
 			return nil

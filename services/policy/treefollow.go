@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/stream/bus"
 )
@@ -31,33 +32,34 @@ const (
 // treeFollower follows whole trees. It records which trees are wanted, and adds the directories that peers have in
 // them.
 type treeFollower struct {
-	ledger *ledger
-	asker  *asker
-	log    *slog.Logger
+	ledger   *ledger
+	asker    *asker
+	log      *slog.Logger
+	timeouts Timeouts
 }
 
 // run adds the peers' directories in followed trees until ctx ends. It reacts at once when the set of trees changes.
 func (t *treeFollower) followTrees(ctx context.Context) {
 	said := complaints{}
-	wait := treeSoon
+	delay := treeSoon
 	for ctx.Err() == nil {
 		wanted := look(t.ledger, (*State).wantedTrees)
 		all := t.followPools(ctx, poolsOf(wanted))
 		if ctx.Err() == nil {
 			said.say(t.log, all.complaints)
 		}
-		wait = all.next(wait)
-		if t.rest(ctx, wait, wanted) {
-			wait = treeSoon
+		delay = all.next(delay)
+		if t.rest(ctx, delay, wanted) {
+			delay = treeSoon
 		}
 	}
 }
 
 // awaitNextPoll waits for the delay or a change of the wanted trees, and reports whether they changed.
-func (t *treeFollower) rest(ctx context.Context, wait time.Duration, wanted map[events.DirectoryName]Tree) (changed bool) {
+func (t *treeFollower) rest(ctx context.Context, delay time.Duration, wanted map[events.DirectoryName]Tree) (changed bool) {
 	if len(wanted) > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, wait)
+		ctx, cancel = context.WithTimeout(ctx, delay)
 		defer cancel()
 	}
 	return t.ledger.await(ctx, func(state *State) bool { return !maps.Equal(state.wantedTrees(), wanted) }) == nil
@@ -101,11 +103,11 @@ func (t *treeFollower) followPools(ctx context.Context, pools []string) round {
 
 // nextDelay returns the delay before the next poll.
 func (r *round) next(before time.Duration) time.Duration {
-	wait := min(2*before, treeIdle)
+	delay := wait.Delay(before, treeIdle, 1)
 	if r.added > 0 {
-		wait = treeSoon
+		delay = treeSoon
 	}
-	return max(wait, min(treeShare*r.took, treeRare))
+	return max(delay, min(treeShare*r.took, treeRare))
 }
 
 // problemKey identifies the subject of a problem: a directory, a peer's listing of a pool, or (without a path) the
@@ -158,7 +160,7 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) round {
 	}
 	offers := offersOf(pool, answers)
 	// Requesting histories one by one is slow and may time out. The shuffle lets other directories go first next time.
-	asking, cancel := context.WithTimeout(ctx, t.ledger.timeouts.Survey)
+	asking, cancel := context.WithTimeout(ctx, t.timeouts.Survey)
 	defer cancel()
 	wanted := t.those(offers, missing)
 	rand.Shuffle(len(wanted), func(i, j int) { wanted[i], wanted[j] = wanted[j], wanted[i] })

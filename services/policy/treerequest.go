@@ -41,7 +41,7 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 	if err != nil {
 		return api.Tree{}, err
 	}
-	first, cancel := context.WithTimeout(ctx, t.ledger.timeouts.FirstRound)
+	first, cancel := context.WithTimeout(ctx, t.timeouts.FirstRound)
 	defer cancel()
 	complaints := t.followPool(first, at.Pool).complaints
 	tree := t.describeTree(at)
@@ -107,27 +107,27 @@ func (t *treeFollower) mirrorAvailable(ctx context.Context, r api.PoolFilter) (a
 	if look(t.ledger, func(state *State) bool { return state.Pools[r.Pool] == nil }) {
 		return api.Available{}, noPool(r.Pool)
 	}
-	asking, cancel := context.WithTimeout(ctx, t.ledger.timeouts.Survey)
+	asking, cancel := context.WithTimeout(ctx, t.timeouts.Survey)
 	defer cancel()
 	answers := t.asker.survey(asking, r.Pool, true)
 	offers := offersOf(r.Pool, answers)
 	t.asker.identifyAll(asking, t.those(offers, func(o offer, v verdict) bool { return v.ask || o.disputed() }))
-	return look(t.ledger, func(state *State) api.Available { return availableIn(state, r.Pool, offers, answers) }), nil
+	return look(t.ledger, func(state *State) api.Available { return state.availableIn(r.Pool, offers, answers) }), nil
 }
 
 // availableIn describes the offers of a pool's peers, the peers that did not reply, and the followed trees.
-func availableIn(state *State, pool string, offers []offer, answers []*answer) api.Available {
+func (s *State) availableIn(pool string, offers []offer, answers []*answer) api.Available {
 	out := api.Available{Directories: []api.AvailableDirectory{}, Trees: []api.Tree{}}
 	for _, o := range offers {
-		out.Directories = append(out.Directories, state.available(o)...)
+		out.Directories = append(out.Directories, s.available(o)...)
 	}
 	for _, a := range answers {
 		if a.err != nil {
 			out.Directories = append(out.Directories, api.AvailableDirectory{Site: a.peer.Site, Followers: []string{}, Error: a.err.Error()})
 		}
 	}
-	for _, at := range state.Trees.followed(pool) {
-		out.Trees = append(out.Trees, state.tree(at))
+	for _, at := range s.Trees.followed(pool) {
+		out.Trees = append(out.Trees, s.tree(at))
 	}
 	return out
 }

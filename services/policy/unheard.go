@@ -20,7 +20,7 @@ func (v *view) unheard() bool {
 }
 
 // completeCopyNode returns the live node with the newest complete copy that can host the directory in a role, or "".
-func (v *copyView) completeFor(role events.Role) string {
+func (v *view) completeFor(role events.Role) string {
 	if node := v.copyFor(role); v.s.Told[v.d.ID][node].Complete {
 		return node
 	}
@@ -37,7 +37,7 @@ func (v *view) awaitedUntil() events.Instant {
 	gone, known := v.s.Gone[node]
 	until := gone + events.Instant(awayTime)
 	if !known || v.cluster.governs() || v.d.Intent.Role != events.Slave || !v.unheard() || !v.s.Told[v.d.ID][node.Node].Complete ||
-		v.copies.completeFor(events.Slave) != "" || until <= v.now || gone > v.now+events.Instant(awayTime) {
+		v.completeFor(events.Slave) != "" || until <= v.now || gone > v.now+events.Instant(awayTime) {
 		return 0
 	}
 	return until
@@ -65,5 +65,5 @@ func (v *view) pausedUntil() events.Instant {
 func (v *view) isStranded() bool {
 	m := v.s.Measures[v.d.ID]
 	return v.unheard() && m.Node == v.owner.Node && !m.Complete && m.Bytes == 0 && v.owner.settled() &&
-		!v.cluster.governs() && v.copies.completeFor(events.Slave) != ""
+		!v.cluster.governs() && v.completeFor(events.Slave) != ""
 }

@@ -15,7 +15,7 @@ func (c *clusterView) listed() []api.Member {
 	all := make([]api.Member, len(c.members))
 	for i, m := range c.members {
 		all[i] = api.Member{
-			Node: m.node, Client: c.nodes.client(m.node), Zone: c.nodes.zone(m.node), Role: m.role,
+			Node: m.node, Client: c.v.s.client(m.node), Zone: c.v.s.zone(m.node), Role: m.role,
 			Position: m.position, State: m.state, Error: m.err, Leaving: m.leaving,
 		}
 	}

@@ -17,9 +17,7 @@ type view struct {
 	a   *Assignments
 	now events.Instant
 
-	owner  seatView
-	copies copyView
-	placer placer
+	owner seatView
 	// cluster is nil unless the directory has a cluster configuration.
 	cluster *clusterView
 }
@@ -36,7 +34,7 @@ func newView(s *State, id events.DirectoryID, now events.Instant, operation stri
 	if a == nil {
 		a = &Assignments{}
 	}
-	v := &view{s, d, a, now, seatView{d.Mapping.Owner, s, d, &a.Owner, now, operation, !known}, copyView{s, d, a}, placer{s, d}, nil}
+	v := &view{s, d, a, now, seatView{d.Mapping.Owner, s, d, &a.Owner, now, operation, !known}, nil}
 	if d.Cluster.isSet() && !d.Removing {
 		v.cluster = newClusterView(v)
 	}
@@ -141,7 +139,7 @@ func passing(c fault.Code) bool {
 func (v *view) failsHere() bool {
 	f := v.owner.failure()
 	return v.d.Intent.Role == events.Slave && f != nil && !f.Release && f.Count >= moveAfter && !v.cluster.governs() &&
-		v.placer.pick(events.Slave, v.owner.Node) != ""
+		v.pick(events.Slave, v.owner.Node) != ""
 }
 
 // choose returns the node for the owner in a role, or "". It prefers the current node, which has the copy, unless that
@@ -162,11 +160,11 @@ func (v *view) choose(role events.Role) string {
 		}
 	}
 	if role == events.Master || v.unheard() {
-		if node := v.copies.copyFor(role); node != "" {
+		if node := v.copyFor(role); node != "" {
 			return node
 		}
 	}
-	return v.placer.pick(role, "")
+	return v.pick(role, "")
 }
 
 func (v *view) canPlace(role events.Role) bool { return v.choose(role) != "" }
