@@ -21,11 +21,11 @@ import (
 )
 
 // PollInterval is how often a host is polled while its status is expected to change.
-const askAge = 10 * time.Millisecond
+const PollInterval = 10 * time.Millisecond
 
 // Client queries peers and hosts about their directories. It changes nothing at either site.
-type asker struct {
-	ledger   *ledger
+type Client struct {
+	stateLog *Log
 	bus      *bus.Bus
 	dialer   peers.Dialer
 	self     string // the UUID of this site
@@ -33,19 +33,19 @@ type asker struct {
 }
 
 // New returns a client for the site with the UUID self.
-func NewClient(l *ledger, b *bus.Bus, dialer peers.Dialer, self string, t Timeouts) *asker {
-	return &asker{l, b, dialer, self, t}
+func NewClient(l *Log, b *bus.Bus, dialer peers.Dialer, self string, t Timeouts) *Client {
+	return &Client{l, b, dialer, self, t}
 }
 
 // addressablePeers returns the peers of a pool that have an address, sorted by name.
-func (a *asker) askable(pool string) []events.PeerAdded {
-	peers := slices.DeleteFunc(a.ledger.peersOf(pool), func(peer events.PeerAdded) bool { return peer.URL == "" })
-	slices.SortFunc(peers, func(a, b events.PeerAdded) int { return strings.Compare(a.Site, b.Site) })
-	return peers
+func (a *Client) addressablePeers(pool string) []events.PeerAdded {
+	addressable := slices.DeleteFunc(a.stateLog.PeersOf(pool), func(peer events.PeerAdded) bool { return peer.URL == "" })
+	slices.SortFunc(addressable, func(a, b events.PeerAdded) int { return strings.Compare(a.Site, b.Site) })
+	return addressable
 }
 
 // connect opens a short-lived connection to a peer.
-func (a *asker) connect(peer events.PeerAdded, name string) (*nats.Conn, error) {
+func (a *Client) connect(peer events.PeerAdded, name string) (*nats.Conn, error) {
 	url, options, err := a.dialer.Route(peer)
 	if err != nil {
 		return nil, err
@@ -60,24 +60,24 @@ func (a *asker) connect(peer events.PeerAdded, name string) (*nats.Conn, error) 
 
 // PeerCopies queries all addressable peers concurrently for their copies of a directory. openTimeout is how long to
 // wait for a copy that has no host or is not open.
-func (a *asker) askPeers(ctx context.Context, id events.DirectoryID, name events.DirectoryName, patience time.Duration) []api.PeerCopy {
-	peers := a.askable(name.Pool)
-	copies := make([]api.PeerCopy, len(peers))
-	here, _ := a.askHolder(ctx, a.bus.Conn(), id, 0) // without a history, every copy of this name counts
+func (a *Client) PeerCopies(ctx context.Context, id events.DirectoryID, name events.DirectoryName, openTimeout time.Duration) []api.PeerCopy {
+	addressable := a.addressablePeers(name.Pool)
+	copies := make([]api.PeerCopy, len(addressable))
+	here, _ := a.HostStatus(ctx, a.bus.Conn(), id, 0) // without a history, every copy of this name counts
 	ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
 	defer cancel()
-	var asking sync.WaitGroup
-	for i, peer := range peers {
-		asking.Go(func() {
-			copies[i] = a.copyAt(ctx, peer, name, here.History, patience)
+	var wg sync.WaitGroup
+	for i, peer := range addressable {
+		wg.Go(func() {
+			copies[i] = a.copyAt(ctx, peer, name, here.History, openTimeout)
 		})
 	}
-	asking.Wait()
+	wg.Wait()
 	return copies
 }
 
 // copyAt queries a peer for its copy of the directory with the given history. An empty history matches any.
-func (a *asker) copyAt(ctx context.Context, peer events.PeerAdded, name events.DirectoryName, history string, patience time.Duration) api.PeerCopy {
+func (a *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.DirectoryName, history string, openTimeout time.Duration) api.PeerCopy {
 	c := api.PeerCopy{Site: peer.Site, URL: redact.URL(peer.URL), RemotePool: peer.RemotePool}
 	err := func() error {
 		nc, err := a.connect(peer, "tidemark promote")
@@ -103,7 +103,7 @@ func (a *asker) copyAt(ctx context.Context, peer events.PeerAdded, name events.D
 		if d.Role == events.Master || d.Promoting {
 			return nil
 		}
-		status, err := a.askHolder(ctx, nc, d.ID, patience)
+		status, err := a.HostStatus(ctx, nc, d.ID, openTimeout)
 		c.Position = status.Position
 		return err
 	}()
@@ -115,12 +115,12 @@ func (a *asker) copyAt(ctx context.Context, peer events.PeerAdded, name events.D
 
 // HostStatus requests the status of a directory from its host, at this site or another. A host whose copy is not open
 // has no position. It may be opening the copy or handing it over, so the request is repeated for openTimeout.
-func (a *asker) askHolder(ctx context.Context, nc *nats.Conn, id events.DirectoryID, patience time.Duration) (api.Status, error) {
+func (a *Client) HostStatus(ctx context.Context, nc *nats.Conn, id events.DirectoryID, openTimeout time.Duration) (api.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
 	defer cancel()
-	tick := time.NewTicker(askAge)
+	tick := time.NewTicker(PollInterval)
 	defer tick.Stop()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(openTimeout)
 	var before error
 	for {
 		status, err := rpc.Call[api.Status](ctx, nc, api.HostSubject(id, api.DirectoryStatus), api.Nothing{})
@@ -148,31 +148,31 @@ func (a *asker) askHolder(ctx context.Context, nc *nats.Conn, id events.Director
 
 // ResolveHistory returns the history of the directory that a name refers to; see [state.ChooseHistory]. With a single
 // peer the name is unambiguous, so it sends no request.
-func (a *asker) meant(ctx context.Context, name events.DirectoryName, from string) (history string, err error) {
-	peers := a.askable(name.Pool)
-	if from == "" && len(peers) < 2 {
+func (a *Client) ResolveHistory(ctx context.Context, name events.DirectoryName, from string) (history string, err error) {
+	addressable := a.addressablePeers(name.Pool)
+	if from == "" && len(addressable) < 2 {
 		return "", nil
 	}
-	return which(name, from, a.namesakes(ctx, name, peers))
+	return ChooseHistory(name, from, a.namesakes(ctx, name, addressable))
 }
 
 // namesakes queries peers concurrently for the history of their directory with the given name.
-func (a *asker) namesakes(ctx context.Context, name events.DirectoryName, peers []events.PeerAdded) []namesake {
-	found := make([]namesake, len(peers))
+func (a *Client) namesakes(ctx context.Context, name events.DirectoryName, addressable []events.PeerAdded) []Namesake {
+	found := make([]Namesake, len(addressable))
 	ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
 	defer cancel()
-	var asking sync.WaitGroup
-	for i, peer := range peers {
-		asking.Go(func() {
+	var wg sync.WaitGroup
+	for i, peer := range addressable {
+		wg.Go(func() {
 			history, err := a.identify(ctx, peer, name)
-			found[i] = namesake{peer.Site, history, err}
+			found[i] = Namesake{peer.Site, history, err}
 		})
 	}
-	asking.Wait()
-	return slices.DeleteFunc(found, func(n namesake) bool { return fault.CodeOf(n.err) == fault.NotFound })
+	wg.Wait()
+	return slices.DeleteFunc(found, func(n Namesake) bool { return fault.CodeOf(n.err) == fault.NotFound })
 }
 
-func (a *asker) identify(ctx context.Context, peer events.PeerAdded, name events.DirectoryName) (history string, err error) {
+func (a *Client) identify(ctx context.Context, peer events.PeerAdded, name events.DirectoryName) (history string, err error) {
 	nc, err := a.connect(peer, "tidemark question")
 	if err != nil {
 		return "", err
@@ -186,7 +186,7 @@ func (a *asker) identify(ctx context.Context, peer events.PeerAdded, name events
 }
 
 // historyAt returns the history of a directory at a peer.
-func (a *asker) historyAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, id events.DirectoryID) (history string, err error) {
+func (a *Client) historyAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, id events.DirectoryID) (history string, err error) {
 	history, err = host.Holding{Conn: nc, Directory: id, Peer: peer, Self: a.self}.Identity(ctx)
 	if err == nil && history == "" {
 		err = fault.New(fault.NotReady, "its copy is empty")

@@ -18,12 +18,12 @@ type Assignments struct {
 	Owned bool
 	// EverAcquired is set once an acquire has succeeded, so that a copy exists. Copies maps the nodes that have acquired
 	// the directory, and not deleted their copy since, to a rank; see [copyRank].
-	Held   bool
-	Copies map[string]uint64
+	EverAcquired bool
+	Copies       map[string]uint64
 	// Removed is set once a release has deleted the owner's copy and the journal.
 	Removed bool
 	// DiscardFailure is the latest refusal to delete an old copy. It does not count as a failure of the seat.
-	Kept *Failure
+	DiscardFailure *Failure
 }
 
 // copyRank is the rank in Copies of a node that has never been the owner. Its copy may be in its first sync, so it
@@ -35,7 +35,7 @@ type Occupancy struct {
 	// Hosts are the incarnations that may have the seat's copy open: they received an acquire, and have neither refused it
 	// nor released the seat quiesced. An incarnation that is gone stays listed, because it may only have been silent and
 	// may return.
-	Holders map[Occupant]Holder
+	Hosts   map[Occupant]Host
 	Pending map[string]Request // not acknowledged, by operation
 	// Failure is the latest failed operation, or nil if an operation has succeeded since.
 	Failure *Failure
@@ -48,11 +48,11 @@ type Occupancy struct {
 type Occupant struct{ Node, Service, Incarnation string }
 
 // Host is an incarnation that may have a seat's copy open.
-type Holder struct {
+type Host struct {
 	Assignment events.Assignment
 	// Acquired is set once the host has acknowledged the acquire. ReleaseRequested is set if a release was requested
 	// since, whatever its result.
-	Acquired, Doubtful bool
+	Acquired, ReleaseRequested bool
 	// Replaced is set if another incarnation has received an acquire for the seat since. This host's earlier
 	// acknowledgement then proves nothing.
 	Replaced bool
@@ -97,25 +97,25 @@ func (a *Assignments) occupancy(of events.Assignment) *Occupancy {
 
 func (o *Occupancy) requested(r Request) {
 	if o.Pending == nil {
-		o.Pending, o.Holders = map[string]Request{}, map[Occupant]Holder{}
+		o.Pending, o.Hosts = map[string]Request{}, map[Occupant]Host{}
 	}
 	o.Pending[r.Assignment.Operation] = r
-	who := occupantOf(r.Assignment)
-	if who == occupantOf(o.Retrying) {
+	occupant := occupantOf(r.Assignment)
+	if occupant == occupantOf(o.Retrying) {
 		o.Retrying = events.Assignment{}
 	}
-	h, known := o.Holders[who]
+	h, known := o.Hosts[occupant]
 	switch {
 	case !r.Release:
-		for other, h := range o.Holders {
+		for other, h := range o.Hosts {
 			h.Replaced = true
-			o.Holders[other] = h
+			o.Hosts[other] = h
 		}
-		o.Holders[who] = Holder{Assignment: r.Assignment, Resync: r.Resync}
-		o.forgetOldest(who)
+		o.Hosts[occupant] = Host{Assignment: r.Assignment, Resync: r.Resync}
+		o.forgetOldest(occupant)
 	case known && !r.Discard:
-		h.Doubtful = true
-		o.Holders[who] = h
+		h.ReleaseRequested = true
+		o.Hosts[occupant] = h
 	}
 }
 
@@ -126,23 +126,23 @@ const incarnationsMax = 16
 // is safe because the fence of a later incarnation also covers it.
 func (o *Occupancy) forgetOldest(of Occupant) {
 	count, oldest := 0, of
-	for who, h := range o.Holders {
-		if who.Node != of.Node || who.Service != of.Service {
+	for occupant, h := range o.Hosts {
+		if occupant.Node != of.Node || occupant.Service != of.Service {
 			continue
 		}
 		count++
-		if h.before(o.Holders[oldest]) {
-			oldest = who
+		if h.before(o.Hosts[oldest]) {
+			oldest = occupant
 		}
 	}
 	if count > incarnationsMax && oldest != of {
-		delete(o.Holders, oldest)
+		delete(o.Hosts, oldest)
 	}
 }
 
 // takeRequest removes and returns the pending request that an acknowledgement answers. An acknowledgement that does not
 // repeat a pending request exactly changes nothing.
-func (a *Assignments) take(ack events.Assignment, release bool, mark events.Mark) (Request, bool) {
+func (a *Assignments) takeRequest(ack events.Assignment, release bool, mark events.Mark) (Request, bool) {
 	o := a.occupancy(ack)
 	r, ok := o.Pending[ack.Operation]
 	if !ok || r.Assignment != ack || r.Release != release {
@@ -156,18 +156,18 @@ func (a *Assignments) take(ack events.Assignment, release bool, mark events.Mark
 }
 
 func (a *Assignments) acquired(f *events.AcquireAcknowledged) {
-	r, ok := a.take(f.Assignment, false, f.Mark)
+	r, ok := a.takeRequest(f.Assignment, false, f.Mark)
 	if !ok {
 		return
 	}
-	o, who := a.occupancy(f.Assignment), occupantOf(f.Assignment)
-	current := o.Holders[who].Assignment == f.Assignment
+	o, occupant := a.occupancy(f.Assignment), occupantOf(f.Assignment)
+	current := o.Hosts[occupant].Assignment == f.Assignment
 	if f.Code != "" {
 		o.fail(r, fault.Code(f.Code), f.Message, f.At)
 		// The notifier answers Fenced on behalf of an instance that is gone. That instance may have acquired the directory,
 		// and may return.
 		if current && f.Code != string(fault.Fenced) {
-			delete(o.Holders, who)
+			delete(o.Hosts, occupant)
 			if f.Role == events.Master && !f.Copy && !r.Promote {
 				o.Retrying = f.Assignment
 			}
@@ -176,35 +176,35 @@ func (a *Assignments) acquired(f *events.AcquireAcknowledged) {
 	}
 	o.Failure = nil
 	if current {
-		o.Holders[who] = Holder{Assignment: f.Assignment, Acquired: true, Resync: r.Resync}
+		o.Hosts[occupant] = Host{Assignment: f.Assignment, Acquired: true, Resync: r.Resync}
 	}
 	if f.Copy {
 		a.Copies[f.Node] = max(a.Copies[f.Node], copyRank)
 		return
 	}
-	a.Held, a.Removed = true, false
+	a.EverAcquired, a.Removed = true, false
 	a.Copies[f.Node] = copyRank + f.Epoch
 	a.Owned = f.Role == events.Master
 }
 
 func (a *Assignments) released(f *events.ReleaseAcknowledged) {
-	r, ok := a.take(f.Assignment, true, f.Mark)
+	r, ok := a.takeRequest(f.Assignment, true, f.Mark)
 	if !ok {
 		return
 	}
 	o, code, message := a.occupancy(f.Assignment), fault.Code(f.Code), f.Message
-	_, held := o.Holders[occupantOf(f.Assignment)]
+	_, held := o.Hosts[occupantOf(f.Assignment)]
 	switch {
 	case r.Discard && code == "":
 		delete(a.Copies, f.Node)
 		return
 	case r.Discard:
-		a.Kept = &Failure{Request: r, Code: code, Message: message, At: f.At, Count: 1}
+		a.DiscardFailure = &Failure{Request: r, Code: code, Message: message, At: f.At, Count: 1}
 		return
 	case code == fault.NotFound:
 		// The directory was not open. This is not a demotion, which is retried after an acquire.
-		delete(o.Holders, occupantOf(f.Assignment))
-		a.removed(r)
+		delete(o.Hosts, occupantOf(f.Assignment))
+		a.recordRemoval(r)
 		return
 	case !held && !r.Demote && !r.Remove: // a failed owner has stopped: its errors no longer concern the directory
 		return
@@ -215,14 +215,14 @@ func (a *Assignments) released(f *events.ReleaseAcknowledged) {
 		o.fail(r, code, message, f.At)
 		return
 	}
-	delete(o.Holders, occupantOf(f.Assignment))
+	delete(o.Hosts, occupantOf(f.Assignment))
 	o.Failure = nil
 	a.Owned = a.Owned && !r.Demote
-	a.removed(r)
+	a.recordRemoval(r)
 }
 
 // recordRemoval records that a release has deleted the copy, if the request included that.
-func (a *Assignments) removed(r Request) {
+func (a *Assignments) recordRemoval(r Request) {
 	if r.Remove {
 		a.Removed = a.Removed || !r.Assignment.Copy
 		delete(a.Copies, r.Assignment.Node)

@@ -51,11 +51,11 @@ func TestADrillNeedsAJournalServiceBesideTheReplica(t *testing.T) {
 	s.fold(up("b", "1")...)
 	at := api.Reached{Position: events.At(1, 7), Time: 5}
 	want := events.Source{Directory: "d", Name: "p/d", Position: at.Position, Time: 5, Node: "a", Drill: true}
-	if got, err := s.state.sourceOf("d", at); err != nil || *got != want {
+	if got, err := s.state.CloneSource("d", at); err != nil || *got != want {
 		t.Errorf("%+v, %v", got, err)
 	}
 	s.fold(&events.InstanceRemoved{Node: "a", Service: events.ServiceJournal, Incarnation: "1"})
-	if _, err := s.state.sourceOf("d", at); fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), "node a, where no journal service runs") {
+	if _, err := s.state.CloneSource("d", at); fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), "node a, where no journal service runs") {
 		t.Error(err)
 	}
 }

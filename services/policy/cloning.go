@@ -15,12 +15,12 @@ func (c *Commands) directoryClone(ctx context.Context, r api.Clone) (api.Directo
 	if r.Source == "" || r.At.Position == 0 {
 		return api.Directory{}, fault.New(fault.Usage, "a clone needs a source and a position")
 	}
-	return c.create(ctx, r.DirectoryName, func(state *State) (*events.Source, error) { return state.sourceOf(r.Source, r.At) })
+	return c.createPrimary(ctx, r.DirectoryName, func(state *State) (*events.Source, error) { return state.CloneSource(r.Source, r.At) })
 }
 
 // isDisposableClone reports whether a directory is a clone that may be removed with its images. It queries the host
 // even if the clone is not known to be built, because the host accepts writes before its acknowledgement is in the log.
-func (c *Commands) disposable(ctx context.Context, d Directory, held, force bool) (bool, error) {
+func (c *Commands) isDisposableClone(ctx context.Context, d Directory, held, force bool) (bool, error) {
 	agreed := force || d.isDrill()
 	switch {
 	case d.ClonedFrom == nil && force:

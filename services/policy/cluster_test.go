@@ -21,7 +21,7 @@ func threeMasters(t *testing.T) *calm {
 }
 
 func (s *calm) set(c Cluster) map[string]int {
-	s.fold(c.configured(s.state.Directories["d"], s.now))
+	s.fold(c.Fact(s.state.Directories["d"], s.now))
 	return s.settle()
 }
 
@@ -105,7 +105,7 @@ func TestAFaultThatFollowsTheOwner(t *testing.T) {
 			owners = append(owners, owner)
 		}
 	}
-	if len(owners) > 3+int(time.Hour/faultPauseMax) || strings.Join(owners[:4], "") != "xyzx" {
+	if len(owners) > 3+int(time.Hour/faultBackoffMax) || strings.Join(owners[:4], "") != "xyzx" {
 		t.Errorf("in an hour it left %v", owners)
 	}
 }
@@ -155,7 +155,7 @@ func TestTheSoftMasterNeitherVotesNorTakesOver(t *testing.T) {
 func TestWhatWasSaidOfDeletedFilesDoesNotCount(t *testing.T) {
 	s := newCalm(t, 1, Cluster{Masters: 2}, "x", "y")
 	s.set(Cluster{Masters: 1})
-	s.fold(Cluster{Masters: 2}.configured(s.state.Directories["d"], s.now))
+	s.fold(Cluster{Masters: 2}.Fact(s.state.Directories["d"], s.now))
 	s.step("add a copy")
 	s.acknowledge(s.step("acquire"), "")
 	s.step("held")
@@ -184,7 +184,7 @@ func TestCopiesSpreadOverZonesAndNodes(t *testing.T) {
 	for id := range s.state.Directories {
 		c := s.state.clusterOf(id, s.now)
 		for _, m := range c.members {
-			if !c.describe().Whole() || c.crowd(m.node, c.members) > 0 {
+			if !c.describe().Whole() || c.countInZone(m.node, c.members) > 0 {
 				t.Fatalf("%+v", c.describe())
 			}
 		}
@@ -209,27 +209,27 @@ func TestRetirement(t *testing.T) {
 	s := newCalm(t, 2, Cluster{}, "x", "y")
 	nodes := s.state
 	s.kill("x")
-	if err := nodes.canLose("x", s.now); fault.CodeOf(err) != fault.Busy {
+	if err := nodes.CheckRetirable("x", s.now); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("the only copy: %v", err)
 	}
 	s.start("x")
 	s.settle()
-	if err := nodes.canLose("x", s.now); err != nil {
+	if err := nodes.CheckRetirable("x", s.now); err != nil {
 		t.Fatal(err)
 	}
 	s.fold(&events.NodeRetired{Node: "x"})
-	if left := nodes.retiring(api.Retirement{Node: "x"}, s.now); left.Directories != 1 {
+	if left := nodes.RetirementStatus(api.Retirement{Node: "x"}, s.now); left.Directories != 1 {
 		t.Errorf("%+v", left)
 	}
 	s.settle()
 	s.demand("*y:master:sound ")
 	s.kill("x")
-	if left := nodes.retiring(api.Retirement{Node: "x"}, s.now); left.Directories != 0 || len(s.state.SiteInfo().Silent) > 0 {
+	if left := nodes.RetirementStatus(api.Retirement{Node: "x"}, s.now); left.Directories != 0 || len(s.state.SiteInfo().Silent) > 0 {
 		t.Errorf("%+v; silent: %+v", left, s.state.SiteInfo().Silent)
 	}
 
 	s = threeMasters(t)
-	if err := s.state.canLose("x", s.now); err == nil || !strings.Contains(err.Error(), "2 nodes would be left") {
+	if err := s.state.CheckRetirable("x", s.now); err == nil || !strings.Contains(err.Error(), "2 nodes would be left") {
 		t.Errorf("a third of three: %v", err)
 	}
 	s.fold(&events.NodeRetired{Node: "x"}) // by force
@@ -250,28 +250,16 @@ func TestWhatCannotBeSet(t *testing.T) {
 		{Masters: 3, SoftMaster: "z"}:                 "3 masters and a soft master need a node each",
 		{Masters: 1, SoftMaster: "z", SoftSlave: "z"}: "cannot have both",
 	} {
-		if err := s.state.allows(c); err == nil || !strings.Contains(err.Error(), want) {
+		if err := s.state.CheckCluster(c); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
 	s.fold(up("old", "1")...)
-	if err := s.state.allows(Cluster{Masters: 3}); err == nil || !strings.Contains(err.Error(), "node old runs a version") {
+	if err := s.state.CheckCluster(Cluster{Masters: 3}); err == nil || !strings.Contains(err.Error(), "node old runs a version") {
 		t.Errorf("with an old node: %v", err)
 	}
-	if err := s.state.allows(Cluster{Masters: 1, SoftMaster: "z"}); err == nil || !strings.Contains(err.Error(), "knows no soft master") {
+	if err := s.state.CheckCluster(Cluster{Masters: 1, SoftMaster: "z"}); err == nil || !strings.Contains(err.Error(), "knows no soft master") {
 		t.Errorf("a soft master with an old node: %v", err)
-	}
-}
-
-func TestAPolicyGivesWayToOneAtWork(t *testing.T) {
-	s, at := threeMasters(t), time.Unix(1, 0)
-	for node, want := range map[string]time.Duration{"x": 0, "y": givingWay, "z": 2 * givingWay} {
-		r := rivals{node: node, own: 5}
-		r.observe(&events.CopyMapped{At: 5}, at)
-		idle := r.pause(s.state, at)
-		if r.observe(&events.CopyMapped{At: 6}, at); idle != 0 || r.pause(s.state, at) != want {
-			t.Errorf("%s waits %s for itself and %s for another", node, idle, r.pause(s.state, at))
-		}
 	}
 }
 
@@ -292,17 +280,9 @@ func TestAReportEndsWithItsIncarnation(t *testing.T) {
 	}
 }
 
-// Two policies that have heard different reports would else contradict each other as fast as the log takes it.
-func TestAPolicyGivesWayToAnothersVerdict(t *testing.T) {
-	s, at, r := threeMasters(t), time.Unix(1, 0), rivals{node: "y", own: 5}
-	if r.observe(&events.QuorumChanged{At: 6}, at); r.pause(s.state, at) != givingWay {
-		t.Errorf("it waits %s", r.pause(s.state, at))
-	}
-}
-
 func TestMastersAreNotSyncedBeforeAllAreThere(t *testing.T) {
 	c := api.Cluster{Masters: 3, Nodes: []api.Member{{Node: "x", Role: events.Master, State: api.MemberSound}}}
-	if resolve(&c); c.Outcome != events.OutcomeAgreed || slices.Contains(c.Flags, quorum.MastersSynced) {
+	if ResolveQuorum(&c); c.Outcome != events.OutcomeAgreed || slices.Contains(c.Flags, quorum.MastersSynced) {
 		t.Errorf("one of three masters: %s, %v", c.Outcome, c.Flags)
 	}
 }

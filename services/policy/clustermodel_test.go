@@ -61,7 +61,7 @@ func (m *clusterModel) held(id events.DirectoryID) (all []events.Assignment) {
 	if m.state.Directories[id] != nil {
 		for _, member := range m.state.clusterOf(id, m.now).members {
 			if member.seat.settled() {
-				all = append(all, member.seat.holder().Assignment)
+				all = append(all, member.seat.host().Assignment)
 			}
 		}
 	}
@@ -75,7 +75,7 @@ func (m *clusterModel) sound(d *Directory) (masters, copies int) {
 		soft := seat.Copy && seat.Role == want.softRole(seat.Node)
 		if seat.wanted() && !soft && m.alive[seat.key()] != "" && m.files[events.SeatID{Directory: d.ID, Node: seat.Node}] == events.CopySound {
 			copies++
-			masters += number(!seat.Copy || seat.Role == events.Master)
+			masters += boolToInt(!seat.Copy || seat.Role == events.Master)
 		}
 	}
 	return masters, copies
@@ -92,14 +92,14 @@ func (m *clusterModel) decide(t *rapid.T, id events.DirectoryID) bool {
 	m.checkStep(t, c, step)
 	stepped := m.model.decide(t, id)
 	if _, owner := step.Fact.(*events.DirectoryMapped); owner {
-		if c.governs() && !d.Mapping.seats(c.owner.node) {
+		if c.governs() && !d.Mapping.hasSeat(c.owner.node) {
 			t.Fatalf("%s has cost %s its place", step.Rule, c.owner.node)
 		}
 		return stepped
 	}
 	// Whose acquires fail may have sound files, and is of no use all the same.
-	failing := those(c.members, func(m *member) bool { return m.state == api.MemberFaulty && !m.seat.settled() })
-	if nowMasters, nowCopies := m.sound(d); len(failing) == 0 && (nowMasters < min(masters, c.want.Masters) || nowCopies < min(copies, c.copies())) {
+	failing := filter(c.members, func(m *member) bool { return m.state == api.MemberFaulty && !m.seat.settled() })
+	if nowMasters, nowCopies := m.sound(d); len(failing) == 0 && (nowMasters < min(masters, c.want.Masters) || nowCopies < min(copies, c.copiesWanted())) {
 		t.Fatalf("%s leaves %d masters and %d copies of %d and %d; wanted %+v", step.Rule, nowMasters, nowCopies, masters, copies, c.want)
 	}
 	return stepped
@@ -109,22 +109,22 @@ func (m *clusterModel) checkStep(t *rapid.T, c *clusterView, step Decision) {
 	d := c.v.d
 	switch f := step.Fact.(type) {
 	case *events.DirectoryMapped:
-		if f.TakeOver != nil && c.owner.isSound() && c.owner.stays() && f.Role == c.owner.seat.Role {
+		if f.TakeOver != nil && c.owner.isHealthy() && c.owner.stays() && f.Role == c.owner.seat.Role {
 			t.Fatalf("%s replaces a sound owner", step.Rule)
 		}
 		if has := m.files[events.SeatID{Directory: d.ID, Node: f.Node}]; f.TakeOver != nil && c.owner.stays() && has != events.CopySound {
 			t.Fatalf("%s gives it to %s, whose copy is %q", step.Rule, f.Node, has)
 		}
 	case *events.CopyMapped:
-		if !d.Mapping.seats(f.Node) && (f.Role == events.Master || m.state.Retired[f.Node]) {
+		if !d.Mapping.hasSeat(f.Node) && (f.Role == events.Master || m.state.Retired[f.Node]) {
 			t.Fatalf("%s seats %+v", step.Rule, f)
 		}
 	case *events.ReleaseRequested:
-		if _, copies := m.sound(d); f.Remove && (d.Mapping.seats(f.Node) || copies < c.copies()) {
+		if _, copies := m.sound(d); f.Remove && (d.Mapping.hasSeat(f.Node) || copies < c.copiesWanted()) {
 			t.Fatalf("%s deletes at %s, with %d sound copies", step.Rule, f.Node, copies)
 		}
 	case *events.QuorumChanged:
-		if f.Outcome == events.OutcomeWait || (Verdict{f.Outcome, f.Reason}) == d.Quorum {
+		if f.Outcome == events.OutcomeWait || (QuorumResult{f.Outcome, f.Reason}) == d.Quorum {
 			t.Fatalf("%+v says nothing", f)
 		}
 	}
@@ -154,7 +154,7 @@ func (m *clusterModel) goOn(t *rapid.T, mend bool) {
 }
 
 func (m *clusterModel) both(node string, do func(Key)) {
-	for _, service := range holdingServices() {
+	for _, service := range hostServices() {
 		do(Key{node, service})
 	}
 }
@@ -169,8 +169,8 @@ func (m *clusterModel) actions() map[string]func(*rapid.T) {
 		"set": func(t *rapid.T) {
 			soft := rapid.SampledFrom([]string{"", "", "a", "e"})
 			c := Cluster{rapid.IntRange(1, 3).Draw(t, "masters"), rapid.IntRange(0, 1).Draw(t, "slaves"), soft.Draw(t, "soft slave"), soft.Draw(t, "soft master")}
-			if d := m.state.Directories[directory(t)]; d != nil && m.state.allows(c) == nil {
-				m.publish(events.StreamDirectories, c.configured(d, m.now))
+			if d := m.state.Directories[directory(t)]; d != nil && m.state.CheckCluster(c) == nil {
+				m.publish(events.StreamDirectories, c.Fact(d, m.now))
 			}
 		},
 		"retire": func(t *rapid.T) {
@@ -194,7 +194,7 @@ func (m *clusterModel) actions() map[string]func(*rapid.T) {
 				m.answer(rapid.IntRange(0, len(m.open)-1).Draw(t, "request"), rapid.SampledFrom([]fault.Code{"", "", fault.NoSpace, fault.Internal}).Draw(t, "code"))
 			}
 		},
-		"wait":  func(*rapid.T) { m.now += events.Instant(replaceTime) },
+		"wait":  func(*rapid.T) { m.now += events.Instant(replaceDelay) },
 		"go on": func(t *rapid.T) { m.goOn(t, rapid.Bool().Draw(t, "mend")) },
 	}
 }
@@ -203,20 +203,20 @@ func (m *clusterModel) actions() map[string]func(*rapid.T) {
 func (m *clusterModel) checkWhole(t *rapid.T, d *Directory) {
 	c := m.state.clusterOf(d.ID, m.now)
 	shown := c.describe()
-	got := Cluster{Masters: len(c.hard((*member).isVoter)), Slaves: len(c.hard(func(m *member) bool { return m.role == events.Slave }))}
-	for _, soft := range those(c.members, c.isSoft) {
+	got := Cluster{Masters: len(c.regular((*member).isVoter)), Slaves: len(c.regular(func(m *member) bool { return m.role == events.Slave }))}
+	for _, soft := range filter(c.members, c.isSoft) {
 		if soft.role == events.SoftMaster {
 			got.SoftMaster = soft.node
 		} else {
 			got.SoftSlave = soft.node
 		}
 	}
-	if got != c.want || len(those(c.members, (*member).isSound, (*member).stays)) != c.want.nodes() || len(c.members) != c.want.nodes() ||
+	if got != c.want || len(filter(c.members, (*member).isHealthy, (*member).stays)) != c.want.nodes() || len(c.members) != c.want.nodes() ||
 		shown.Outcome != events.OutcomeAgreed || !slices.Contains([]events.Outcome{"", events.OutcomeAgreed}, d.Quorum.Outcome) {
 		t.Fatalf("it ends as %+v, %+v; wanted %+v", shown, d.Quorum, c.want)
 	}
 	for node, seat := range d.Mapping.Copies {
-		if !d.Mapping.seats(node) && seat.Epoch > 0 && d.Cluster.isSet() && c.v.a.Copies[node] > 0 {
+		if !d.Mapping.hasSeat(node) && seat.Epoch > 0 && d.Cluster.isSet() && c.v.a.Copies[node] > 0 {
 			t.Fatalf("%s keeps files of %s", node, d.ID)
 		}
 	}
@@ -233,7 +233,7 @@ func TestAnyClusterHistory(t *testing.T) {
 			}
 			for _, id := range directories()[:2] {
 				m.command(t, id)
-				m.publish(events.StreamDirectories, Cluster{Masters: 3}.configured(m.state.Directories[id], m.now))
+				m.publish(events.StreamDirectories, Cluster{Masters: 3}.Fact(m.state.Directories[id], m.now))
 			}
 			m.goOn(t, true)
 			t.Repeat(m.actions())
@@ -241,13 +241,13 @@ func TestAnyClusterHistory(t *testing.T) {
 				m.both(node, m.start)
 			}
 			m.goOn(t, true)
-			m.now += events.Instant(replaceTime)
+			m.now += events.Instant(replaceDelay)
 			m.goOn(t, true)
 			for _, d := range m.state.Directories {
 				m.checkWhole(t, d)
 			}
 			for node := range m.state.Retired {
-				if left := m.state.retiring(api.Retirement{Node: node}, m.now); left.Directories > 0 {
+				if left := m.state.RetirementStatus(api.Retirement{Node: node}, m.now); left.Directories > 0 {
 					t.Fatalf("%+v", left)
 				}
 			}
@@ -274,7 +274,7 @@ func newCalm(t *testing.T, directories int, c Cluster, nodes ...string) *calm {
 			id = events.DirectoryID(fmt.Sprint("d", i))
 		}
 		if s.fold(&events.DirectoryCreated{Directory: id, Pool: "p", Path: "/" + string(id)}); c.isSet() {
-			s.fold(c.configured(s.state.Directories[id], s.now))
+			s.fold(c.Fact(s.state.Directories[id], s.now))
 		}
 	}
 	s.settle()
@@ -283,13 +283,13 @@ func newCalm(t *testing.T, directories int, c Cluster, nodes ...string) *calm {
 
 func (s *calm) start(node string) {
 	s.ops++
-	for _, service := range holdingServices() {
+	for _, service := range hostServices() {
 		s.fold(&events.InstanceAdded{Node: node, Service: service, Incarnation: fmt.Sprint(s.ops), Traits: traitsOf(node), At: s.now})
 	}
 }
 
 func (s *calm) kill(node string) {
-	for _, service := range holdingServices() {
+	for _, service := range hostServices() {
 		s.fold(&events.InstanceRemoved{
 			Node: node, Service: service, Incarnation: s.state.Instances[Key{node, service}].Incarnation, Reason: events.ReasonSilent, At: s.now,
 		})
@@ -306,7 +306,7 @@ func (s *calm) settle() map[string]int {
 	for {
 		plan := s.state.plan()
 		var facts []events.Fact
-		for _, d := range s.state.byName() {
+		for _, d := range s.state.activeDirectories() {
 			s.ops++
 			if step := Decide(plan, d.ID, s.now, fmt.Sprint("op", s.ops)); step.Fact != nil {
 				plan.anticipate(step.Fact)

@@ -45,10 +45,10 @@ func (c Cluster) softRole(node string) events.Role {
 }
 
 // roleText formats a role for messages.
-func spoken(role events.Role) string { return strings.ReplaceAll(string(role), "_", " ") }
+func roleText(role events.Role) string { return strings.ReplaceAll(string(role), "_", " ") }
 
 // QuorumResult is the outcome of the quorum rule for a directory's masters; see [events.QuorumChanged].
-type Verdict struct {
+type QuorumResult struct {
 	Outcome events.Outcome
 	Reason  string
 }
@@ -79,32 +79,32 @@ func (s *State) evolveCluster(fact events.Fact) {
 			}
 		})
 	case *events.QuorumChanged:
-		s.changeDirectory(f.Directory, func(d *Directory) { d.Quorum = Verdict{f.Outcome, f.Reason} })
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Quorum = QuorumResult{f.Outcome, f.Reason} })
 	case *events.DirectoryRescued:
 		s.changeDirectory(f.Directory, func(d *Directory) { d.Rescue = Rescue{f.Above, f.Reset} })
 	case *events.CopyReported:
-		keep(s.Reports, f.Directory, f.Node, Report{f.Condition, f.Error, f.At, f.Epoch})
+		setNested(s.Reports, f.Directory, f.Node, Report{f.Condition, f.Error, f.At, f.Epoch})
 	case *events.PositionCommitted:
-		keep(s.Commits, f.Directory, f.Client, f.Mark.Position)
+		setNested(s.Commits, f.Directory, f.Client, f.Mark.Position)
 	case *events.NodeRetired:
 		s.Retired[f.Node] = true
-		for _, service := range holdingServices() {
+		for _, service := range hostServices() {
 			s.changeShare(Key{f.Node, service}, func(h *Share) { h.Alive = false })
 		}
 	}
 }
 
-func keep[T any](all map[events.DirectoryID]map[string]T, id events.DirectoryID, name string, said T) {
+func setNested[T any](all map[events.DirectoryID]map[string]T, id events.DirectoryID, name string, value T) {
 	if all[id] == nil {
 		all[id] = map[string]T{}
 	}
-	all[id][name] = said
+	all[id][name] = value
 }
 
-func holdingServices() []string { return []string{events.ServiceJournal, events.ServiceReplayer} }
+func hostServices() []string { return []string{events.ServiceJournal, events.ServiceReplayer} }
 
 // ActiveNodes returns the sorted names of all nodes, alive or not, that have ever joined and are not retired.
-func (s *State) staying() []string {
+func (s *State) ActiveNodes() []string {
 	nodes := map[string]bool{}
 	for k := range s.Traits {
 		if !s.Retired[k.Node] {
@@ -114,22 +114,22 @@ func (s *State) staying() []string {
 	return slices.Sorted(maps.Keys(nodes))
 }
 
-func (s *State) runs(node, service string) bool {
-	_, lives := s.Instances[Key{node, service}]
-	return lives
+func (s *State) serviceAlive(node, service string) bool {
+	_, alive := s.Instances[Key{node, service}]
+	return alive
 }
 
-func (s *State) lives(node string) bool {
-	return s.runs(node, events.ServiceJournal) || s.runs(node, events.ServiceReplayer)
+func (s *State) nodeAlive(node string) bool {
+	return s.serviceAlive(node, events.ServiceJournal) || s.serviceAlive(node, events.ServiceReplayer)
 }
 
 // acceptsCopies reports whether a copy can be mapped to a node now.
-func (s *State) takesCopies(node string) bool {
-	return s.runs(node, events.ServiceReplayer) && s.Traits[Key{node, events.ServiceReplayer}].Seats && !s.Retired[node]
+func (s *State) acceptsCopies(node string) bool {
+	return s.serviceAlive(node, events.ServiceReplayer) && s.Traits[Key{node, events.ServiceReplayer}].Seats && !s.Retired[node]
 }
 
 // nodeLacking returns the first live node whose version lacks a trait, or "".
-func (s *State) outdated(has func(events.Traits) bool) (node string) {
+func (s *State) nodeLacking(has func(events.Traits) bool) (node string) {
 	for k := range s.Instances {
 		if !has(s.Traits[k]) && (node == "" || k.Node < node) {
 			node = k.Node
@@ -151,4 +151,4 @@ func (s *State) seatCount(node string) int {
 }
 
 // clientName returns a node's name as a client of a journal.
-func (s *State) client(node string) string { return s.Site.Name + "." + node }
+func (s *State) clientName(node string) string { return s.Site.Name + "." + node }

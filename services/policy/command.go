@@ -12,9 +12,9 @@ import (
 
 // Config is what [Commands] depends on.
 type CommandConfig struct {
-	StateLog *ledger
+	StateLog *Log
 	Bus      *bus.Bus
-	Remote   *asker
+	Remote   *Client
 	Node     site.Node
 	Log      *slog.Logger
 	Timeouts Timeouts
@@ -22,9 +22,9 @@ type CommandConfig struct {
 
 // Commands answers the requests of operators, and the queries of peers.
 type Commands struct {
-	ledger   *ledger
+	stateLog *Log
 	bus      *bus.Bus
-	asker    *asker
+	remote   *Client
 	node     site.Node
 	log      *slog.Logger
 	timeouts Timeouts
@@ -45,7 +45,7 @@ func (c *Commands) Handlers() []rpc.Handler {
 		rpc.On(api.DirectoryResolve, c.directoryResolve),
 		rpc.On(api.DirectorySummary, c.directorySummary),
 		rpc.OnShared(api.SharedResolves, func(r events.DirectoryName) string { return r.Pool }, c.sharedResolve),
-		rpc.OnShared(api.SharedLists, func(r api.SharedFilter) string { return r.Pool }, c.sharedList),
+		rpc.OnShared(api.SharedLists, func(r api.SharedFilter) string { return r.Pool }, c.SharedList),
 
 		rpc.On(api.PoolCreate, c.poolCreate),
 		rpc.On(api.PoolRemove, c.poolRemove),
@@ -67,8 +67,8 @@ func (c *Commands) Handlers() []rpc.Handler {
 		rpc.On(api.MirrorDemote, c.mirrorDemote),
 		rpc.On(api.MirrorPeers, c.mirrorPeers),
 
-		rpc.On(api.ClusterSet, c.set),
-		rpc.On(api.ClusterStatus, c.status),
-		rpc.On(api.NodeRetire, c.retire),
+		rpc.On(api.ClusterSet, c.clusterSet),
+		rpc.On(api.ClusterStatus, c.clusterStatus),
+		rpc.On(api.NodeRetire, c.nodeRetire),
 	}
 }

@@ -13,12 +13,12 @@ import (
 // propose records that the site intends to own a directory, and returns the sequence of that fact. If two sites propose
 // concurrently, at least one sees the other's proposal when it requests consent.
 func (c *Commands) propose(ctx context.Context, name events.DirectoryName) (id events.DirectoryID, seq uint64, err error) {
-	seq, err = c.ledger.change(ctx, "promote "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
-		d, err := state.findStaying(name)
+	seq, err = c.stateLog.Change(ctx, "promote "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
+		d, err := state.FindActive(name)
 		if err != nil {
 			return nil, err
 		}
-		at := now()
+		at := Now()
 		if proposed := state.HasProposal(d.ID, at); d.Intent.Role == events.Master || proposed {
 			return nil, alreadyIs(name, "primary", proposed || state.IsPromoting(d.ID))
 		}
@@ -35,12 +35,12 @@ func (c *Commands) propose(ctx context.Context, name events.DirectoryName) (id e
 func (c *Commands) withdraw(ctx context.Context, id events.DirectoryID, seq uint64) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.timeouts.Request)
 	defer cancel()
-	_, err := c.ledger.commit(ctx, events.StreamDirectories, func(state *State) (events.Fact, error) {
+	_, err := c.stateLog.Commit(ctx, events.StreamDirectories, func(state *State) (events.Fact, error) {
 		d := state.Directories[id]
 		if d == nil || d.Proposal.Sequence != seq {
 			return nil, nil
 		}
-		return &events.PromotionWithdrawn{Directory: id, Pool: d.Name.Pool, At: now()}, nil
+		return &events.PromotionWithdrawn{Directory: id, Pool: d.Name.Pool, At: Now()}, nil
 	})
 	if err != nil {
 		c.log.Warn("proposed promotion not withdrawn: it ends by itself", "directory", id, "error", err)
@@ -50,9 +50,9 @@ func (c *Commands) withdraw(ctx context.Context, id events.DirectoryID, seq uint
 // checkConsent returns nil if no other site of the pool is primary of a directory or being promoted, and this site has
 // every entry that another site has. An unreachable site may be primary, and only an operator can rule that out. No
 // lock is held during the requests.
-func (c *Commands) consent(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
+func (c *Commands) checkConsent(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
 	var newest api.PeerCopy
-	for _, there := range c.asker.askPeers(ctx, id, name, c.timeouts.Request) {
+	for _, there := range c.remote.PeerCopies(ctx, id, name, c.timeouts.Request) {
 		switch {
 		case there.Other:
 		case there.Role == events.Master:
@@ -72,17 +72,17 @@ func (c *Commands) consent(ctx context.Context, id events.DirectoryID, name even
 	if newest.Site == "" {
 		return nil
 	}
-	return c.arrived(ctx, id, name, newest)
+	return c.awaitArrival(ctx, id, name, newest)
 }
 
 // awaitArrival returns nil once this site's journal of a directory has caught up with another site's. Only then is the
 // demotion in this journal known to be the last one.
-func (c *Commands) arrived(ctx context.Context, id events.DirectoryID, name events.DirectoryName, there api.PeerCopy) error {
+func (c *Commands) awaitArrival(ctx context.Context, id events.DirectoryID, name events.DirectoryName, there api.PeerCopy) error {
 	deadline := time.Now().Add(c.timeouts.Arrival)
-	tick := time.NewTicker(askAge)
+	tick := time.NewTicker(PollInterval)
 	defer tick.Stop()
 	for {
-		here, err := c.asker.askHolder(ctx, c.bus.Conn(), id, c.timeouts.Request)
+		here, err := c.remote.HostStatus(ctx, c.bus.Conn(), id, c.timeouts.Request)
 		switch {
 		case err != nil:
 			return fault.New(fault.NotReady, "promote %s: how far its copy here has come is unknown: %w", name, err)
@@ -113,9 +113,9 @@ func (c *Commands) mirrorPeers(ctx context.Context, r events.DirectoryName) ([]a
 	if err != nil {
 		return nil, err
 	}
-	d, err := query(ctx, c.ledger, func(state *State) (*Directory, error) { return state.find(name) })
+	d, err := Query(ctx, c.stateLog, func(state *State) (*Directory, error) { return state.find(name) })
 	if err != nil {
 		return nil, err
 	}
-	return c.asker.askPeers(ctx, d.ID, name, 0), nil
+	return c.remote.PeerCopies(ctx, d.ID, name, 0), nil
 }

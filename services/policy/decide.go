@@ -28,7 +28,7 @@ const (
 	moveAfter = 8
 	// ProposalTimeout is how long a proposed promotion blocks promotions at other sites. Unless the proposer dies, it
 	// requests or withdraws the promotion within Timeouts.Consent.
-	proposalTime = 30 * time.Second
+	ProposalTimeout = 30 * time.Second
 )
 
 // Decision is the next step for a directory. Status and Stalled describe the owner's seat.
@@ -127,46 +127,46 @@ var transitions, copyTransitions = table(), copyTable()
 func table() []rule[*view] {
 	return []rule[*view]{
 		{Fencing, "fence", func(v *view) bool { return v.owner.mustFence() }, func(v *view) events.Fact { return v.owner.fence() }, false},
-		{Disassociating, "removal asked", func(v *view) bool { return v.d.Removing && v.owner.asked() }, nil, false},
-		{Associating, "acquire asked", func(v *view) bool { return v.owner.askedTo(false) }, nil, false},
-		{Shuffling, "release asked", func(v *view) bool { return v.owner.askedTo(true) }, nil, false},
+		{Disassociating, "removal asked", func(v *view) bool { return v.d.Removing && v.owner.hasPending() }, nil, false},
+		{Associating, "acquire asked", func(v *view) bool { return v.owner.hasPendingOf(false) }, nil, false},
+		{Shuffling, "release asked", func(v *view) bool { return v.owner.hasPendingOf(true) }, nil, false},
 		{Shuffling, "stop a failed owner", func(v *view) bool { return v.owner.retriesElsewhere() }, func(v *view) events.Fact { return v.owner.releaseRetrying() }, false},
 
 		{Unassociated, "forgotten", func(v *view) bool {
-			return v.owner.forgotten && (v.keepsCopy() || v.owner.anyHolder() == nil && !v.copyIsReachable() && !v.hasOtherCopy())
+			return v.owner.forgotten && (v.removalFailed() || v.owner.anyHost() == nil && !v.copyIsReachable() && !v.hasOtherCopy())
 		}, nil, false},
-		{Disassociating, "removal refused", func(v *view) bool { return v.d.Removing && v.keepsCopy() }, (*view).refuseRemoval, false},
+		{Disassociating, "removal refused", func(v *view) bool { return v.d.Removing && v.removalFailed() }, (*view).refuseRemoval, false},
 		{Disassociating, "copies let go first", func(v *view) bool { return v.d.Removing && v.copiesOccupied() }, nil, false},
-		{Disassociating, "remove from holder", func(v *view) bool { return v.d.Removing && v.owner.anyHolder() != nil }, (*view).removeFromHolder, false},
+		{Disassociating, "remove from holder", func(v *view) bool { return v.d.Removing && v.owner.anyHost() != nil }, (*view).removeFromHost, false},
 		{Disassociating, "remove copy", func(v *view) bool { return v.d.Removing && v.copyIsReachable() }, (*view).removeCopy, false},
 		{Disassociating, "remove other copy", func(v *view) bool { return v.d.Removing && v.hasOtherCopy() }, (*view).removeOtherCopy, false},
 		{Disassociating, "forget", func(v *view) bool { return v.d.Removing }, (*view).forget, false},
 
-		{Shuffling, "superseded holder", func(v *view) bool { return v.owner.stray() != nil }, func(v *view) events.Fact { return v.owner.releaseStray() }, false},
-		{Shuffling, "change of role refused", (*view).refused, (*view).refuse, false},
+		{Shuffling, "superseded holder", func(v *view) bool { return v.owner.strayHost() != nil }, func(v *view) events.Fact { return v.owner.releaseStray() }, false},
+		{Shuffling, "change of role refused", (*view).roleChangeFailed, (*view).refuseRoleChange, false},
 
 		{Associating, "map again", (*view).mustMapAgain, func(v *view) events.Fact { return v.owner.mapAgain() }, false},
 		{Shuffling, "await the copy's seat", (*view).awaitsCopySeat, nil, false},
 
-		{Shuffling, "demote", func(v *view) bool { return v.mustDemote() && v.owner.holderAcquired() }, (*view).demote, false},
-		{Shuffling, "demote unheld", func(v *view) bool { return v.mustDemote() && v.owner.targetLives() }, (*view).demoteTarget, false},
+		{Shuffling, "demote", func(v *view) bool { return v.mustDemote() && v.owner.hostAcquired() }, (*view).demote, false},
+		{Shuffling, "demote unheld", func(v *view) bool { return v.mustDemote() && v.owner.targetAlive() }, (*view).demoteTarget, false},
 		{Shuffling, "place to demote", func(v *view) bool { return v.mustDemote() && v.canPlace(events.Master) }, (*view).placeMaster, false},
 		{Shuffling, "no node to demote", (*view).mustDemote, nil, true},
 
 		{Shuffling, "no node for the new role", func(v *view) bool { return v.changesRole() && !v.canPlace(v.d.Intent.Role) }, nil, true},
-		{Shuffling, "let go of the old role", func(v *view) bool { return v.changesRole() && v.owner.holder() != nil }, (*view).releaseHolder, false},
+		{Shuffling, "let go of the old role", func(v *view) bool { return v.changesRole() && v.owner.host() != nil }, (*view).releaseHost, false},
 		{Shuffling, "map in the new role", (*view).changesRole, (*view).place, false},
-		{Shuffling, "let go to resync", (*view).mustResync, (*view).releaseHolder, false},
+		{Shuffling, "let go to resync", (*view).mustResync, (*view).releaseHost, false},
 
 		{Shuffling, "hand over", func(v *view) bool { return v.cluster.successor() != "" }, func(v *view) events.Fact { return v.cluster.handOver() }, false},
 		{Unassociated, "await its node", func(v *view) bool { return v.awaitedUntil() > 0 }, nil, true},
-		{Unassociated, "no node", func(v *view) bool { return !v.owner.targetLives() && !v.canPlace(v.d.Intent.Role) }, nil, true},
-		{Unassociated, "map", func(v *view) bool { return !v.owner.targetLives() }, (*view).place, false},
+		{Unassociated, "no node", func(v *view) bool { return !v.owner.targetAlive() && !v.canPlace(v.d.Intent.Role) }, nil, true},
+		{Unassociated, "map", func(v *view) bool { return !v.owner.targetAlive() }, (*view).place, false},
 		{Shuffling, "rebalance", (*view).mustMove, (*view).rebalance, false},
 		{Shuffling, "return to a complete copy", (*view).isStranded, (*view).placeAtComplete, false},
-		{Shuffling, "prepare to leave", (*view).mustLeave, func(v *view) events.Fact { return v.d.Cluster.orSingle().configured(v.d, v.now) }, false},
+		{Shuffling, "prepare to leave", (*view).mustLeave, func(v *view) events.Fact { return v.d.Cluster.orSingle().Fact(v.d, v.now) }, false},
 		{Associated, "held", func(v *view) bool { return v.owner.settled() }, nil, false},
-		{Associating, "return to the copy", (*view).belongsToACopy, (*view).placeAtCopy, false},
+		{Associating, "return to the copy", (*view).hasBetterCopy, (*view).placeAtCopy, false},
 		{Associating, "move elsewhere", (*view).failsHere, (*view).placeElsewhere, false},
 		{Associating, "acquire", func(*view) bool { return true }, (*view).acquire, false},
 	}
@@ -183,13 +183,13 @@ type copySeat struct {
 func copyTable() []rule[copySeat] {
 	return []rule[copySeat]{
 		{Fencing, "fence", copySeat.mustFence, copySeat.fence, false},
-		{Associating, "acquire asked", func(v copySeat) bool { return v.askedTo(false) }, nil, false},
-		{Shuffling, "release asked", func(v copySeat) bool { return v.askedTo(true) }, nil, false},
-		{Disassociating, "let go", func(v copySeat) bool { return v.ends() && v.anyHolder() != nil }, copySeat.letGo, false},
-		{Disassociating, "delete", copySeat.isLeftOver, copySeat.deleteFiles, false},
-		{Unassociated, "vacant", copySeat.ends, nil, false},
-		{Shuffling, "superseded holder", func(v copySeat) bool { return v.stray() != nil }, copySeat.releaseStray, false},
-		{Unassociated, "await its node", func(v copySeat) bool { return !v.targetLives() }, nil, true},
+		{Associating, "acquire asked", func(v copySeat) bool { return v.hasPendingOf(false) }, nil, false},
+		{Shuffling, "release asked", func(v copySeat) bool { return v.hasPendingOf(true) }, nil, false},
+		{Disassociating, "let go", func(v copySeat) bool { return v.isEnding() && v.anyHost() != nil }, copySeat.releaseHost, false},
+		{Disassociating, "delete", copySeat.hasObsoleteFiles, copySeat.deleteFiles, false},
+		{Unassociated, "vacant", copySeat.isEnding, nil, false},
+		{Shuffling, "superseded holder", func(v copySeat) bool { return v.strayHost() != nil }, copySeat.releaseStray, false},
+		{Unassociated, "await its node", func(v copySeat) bool { return !v.targetAlive() }, nil, true},
 		{Associating, "map again", copySeat.mustMapAgain, copySeat.mapAgain, false},
 		{Associated, "held", copySeat.settled, nil, false},
 		{Shuffling, "await the owner's seat", func(v copySeat) bool { return v.owner.occupies(v.Node) }, nil, false},
@@ -198,6 +198,6 @@ func copyTable() []rule[copySeat] {
 }
 
 // isEnding reports whether the seat is vacated or its directory is being removed.
-func (v copySeat) ends() bool { return v.Vacated || v.d.Removing }
+func (v copySeat) isEnding() bool { return v.Vacated || v.d.Removing }
 
-func (v copySeat) letGo() events.Fact { return v.releaseOf(v.anyHolder()) }
+func (v copySeat) releaseHost() events.Fact { return v.releaseOf(v.anyHost()) }

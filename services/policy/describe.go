@@ -47,7 +47,7 @@ func (s *State) PoolList() []api.Pool {
 }
 
 // DescribePool describes one pool. An unknown pool appears empty.
-func (s *State) pool(name string) api.Pool {
+func (s *State) DescribePool(name string) api.Pool {
 	for _, p := range s.PoolList() {
 		if p.Pool == name {
 			return p
@@ -60,7 +60,7 @@ func (s *State) pool(name string) api.Pool {
 // [fault.NotFound] if the pool does not exist.
 func (s *State) DirectoryList(pool string, now events.Instant) ([]api.Directory, error) {
 	if pool != "" && s.Pools[pool] == nil {
-		return nil, noPool(pool)
+		return nil, NoPoolError(pool)
 	}
 	out := []api.Directory{}
 	for id, d := range s.Directories {
@@ -78,11 +78,11 @@ func (s *State) DirectoryList(pool string, now events.Instant) ([]api.Directory,
 func (s *State) PeerList(pool string) ([]api.Peer, error) {
 	p := s.Pools[pool]
 	if p == nil {
-		return nil, noPool(pool)
+		return nil, NoPoolError(pool)
 	}
 	out := []api.Peer{}
 	for _, f := range p.Peers {
-		out = append(out, apiPeer(f))
+		out = append(out, APIPeer(f))
 	}
 	slices.SortFunc(out, func(a, b api.Peer) int {
 		return cmp.Or(strings.Compare(a.Site, b.Site), strings.Compare(a.Peer, b.Peer))
@@ -117,17 +117,17 @@ func (s *State) describe(id events.DirectoryID, now events.Instant) api.Director
 		out.Reason = v.whyStalled()
 	case "mapping":
 	default:
-		out.InstanceID, out.LastShuffled = v.owner.instance(), api.UnixTime(float64(v.d.Mapping.Owner.At)/float64(time.Second))
+		out.InstanceID, out.LastShuffled = v.owner.incarnation(), api.UnixTime(float64(v.d.Mapping.Owner.At)/float64(time.Second))
 	}
 	// Other sites promote based on this field. Proposal, intent and mapping are facts of one stream, so there is no gap
 	// between them, however far the acknowledgements lag.
 	out.Promoting = v.proposes() || v.d.Intent.Role == events.Master && (v.changesRole() || v.promotes())
-	if v.owner.holderAcquired() || decision.Status == Fencing {
+	if v.owner.hostAcquired() || decision.Status == Fencing {
 		out.Node = v.d.Mapping.Owner.Node
 	}
 	if f := v.a.Owner.Failure; f != nil && (decision.Status != Associated || v.owner.failure() != nil) {
 		out.Error = f.Message
-		if node := v.newestAtDead(); node != "" {
+		if node := v.deadNodeWithNewestCopy(); node != "" {
 			// Drop the hint of the failed node. It is unaware of this copy, and the replica that it suggests may have less data.
 			why, _, _ := strings.Cut(f.Message, "; or `")
 			out.Error = why + "; the newest copy is at node " + node + ", which does not run its journal service: start it"
@@ -138,15 +138,15 @@ func (s *State) describe(id events.DirectoryID, now events.Instant) api.Director
 
 // deadNodeWithNewestCopy returns the node with a master's newest copy, if that node is down and the master is mapped
 // elsewhere. The failure then concerns an older or missing copy, and no data need be given up.
-func (v *view) newestAtDead() string {
+func (v *view) deadNodeWithNewestCopy() string {
 	newest := v.d.Mapping.Owner.Node
 	for node, epoch := range v.a.Copies {
 		if epoch > v.a.Copies[newest] {
 			newest = node
 		}
 	}
-	_, lives := v.s.Instances[Key{newest, events.ServiceJournal}]
-	if v.d.Mapping.Owner.Role != events.Master || newest == v.d.Mapping.Owner.Node || lives {
+	_, alive := v.s.Instances[Key{newest, events.ServiceJournal}]
+	if v.d.Mapping.Owner.Role != events.Master || newest == v.d.Mapping.Owner.Node || alive {
 		return ""
 	}
 	return newest
@@ -155,15 +155,15 @@ func (v *view) newestAtDead() string {
 // shownState returns the state for the API. It distinguishes a directory that resumes at a restarted node ("resolving")
 // from one that is new to its node ("mapping").
 func (v *view) shownState(d Decision) string {
-	if state := apiState(d); state != "mapping" || !v.owner.targetLives() || !v.owner.wasHeld() {
+	if state := apiState(d); state != "mapping" || !v.owner.targetAlive() || !v.owner.wasAcquired() {
 		return state
 	}
 	return "resolving"
 }
 
 // wasAcquired reports whether any incarnation of the mapped instance has acquired the seat before.
-func (v *seatView) wasHeld() bool {
-	for o, h := range v.occupancy.Holders {
+func (v *seatView) wasAcquired() bool {
+	for o, h := range v.occupancy.Hosts {
 		if h.Acquired && (Key{o.Node, o.Service}) == v.key() {
 			return true
 		}
@@ -173,8 +173,8 @@ func (v *seatView) wasHeld() bool {
 
 // incarnation returns the incarnation that the seat is mapped to or, if its node is gone, the last one that received a
 // request for it.
-func (v *seatView) instance() string {
-	if target, lives := v.target(); lives {
+func (v *seatView) incarnation() string {
+	if target, alive := v.target(); alive {
 		return target.Incarnation
 	}
 	for _, r := range v.occupancy.Pending {
@@ -182,7 +182,7 @@ func (v *seatView) instance() string {
 			return r.Assignment.Incarnation
 		}
 	}
-	for _, h := range v.occupancy.Holders {
+	for _, h := range v.occupancy.Hosts {
 		if h.Assignment.Epoch == v.Epoch {
 			return h.Assignment.Incarnation
 		}
@@ -192,8 +192,8 @@ func (v *seatView) instance() string {
 
 // whyStalled explains why no live node can host the directory.
 func (v *view) whyStalled() string {
-	if v.s.unbuilt(v.d) {
-		return noBuilder(v.d.ClonedFrom)
+	if v.s.isUnbuiltClone(v.d) {
+		return noBuilderReason(v.d.ClonedFrom)
 	}
 	if v.cluster.governs() {
 		return "its owner at node " + v.owner.Node + " is gone, and no other master has a sound copy yet: start one of their nodes"
@@ -204,7 +204,7 @@ func (v *view) whyStalled() string {
 	if v.awaitedUntil() > 0 {
 		return "its primary is not heard, and its copy is at node " + v.owner.Node + ", which is gone: start it"
 	}
-	if _, lives := v.s.Instances[Key{v.originalNode(), events.ServiceReplayer}]; lives {
+	if _, alive := v.s.Instances[Key{v.originalNode(), events.ServiceReplayer}]; alive {
 		return "its copy is at node " + v.owner.Node + ", which is gone, and the only other one has its original: start it, or remove this copy and add it again"
 	}
 	role := v.d.Intent.Role
@@ -231,7 +231,7 @@ func apiState(d Decision) string {
 	return "mapping"
 }
 
-func apiPeer(f events.PeerAdded) api.Peer {
+func APIPeer(f events.PeerAdded) api.Peer {
 	return api.Peer{Peer: f.Peer, Site: f.Site, URL: redact.URL(f.URL), Direction: f.Direction, Since: f.At, RemotePool: f.RemotePool, SameSite: f.SameSite}
 }
 

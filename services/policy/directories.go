@@ -13,12 +13,12 @@ import (
 )
 
 func (c *Commands) directoryCreate(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
-	return c.create(ctx, r, func(*State) (none *events.Source, _ error) { return none, nil })
+	return c.createPrimary(ctx, r, func(*State) (none *events.Source, _ error) { return none, nil })
 }
 
 // createPrimary adds a directory that is primary here, and waits briefly for a node to acquire it.
-func (c *Commands) create(ctx context.Context, r events.DirectoryName, from func(*State) (*events.Source, error)) (api.Directory, error) {
-	d, err := c.add(ctx, r, func(state *State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
+func (c *Commands) createPrimary(ctx context.Context, r events.DirectoryName, from func(*State) (*events.Source, error)) (api.Directory, error) {
+	d, err := c.addDirectory(ctx, r, func(state *State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
 		if of := state.Pools[n.Pool].CopyOf; of != "" {
 			return nil, fault.New(fault.Busy, "the pool %q holds only copies of the pool %q: create the directory there", n.Pool, of)
 		}
@@ -29,18 +29,18 @@ func (c *Commands) create(ctx context.Context, r events.DirectoryName, from func
 		if err != nil {
 			return nil, err
 		}
-		return &events.DirectoryCreated{Directory: id, Pool: n.Pool, Path: n.Path, At: now(), ClonedFrom: source}, nil
+		return &events.DirectoryCreated{Directory: id, Pool: n.Pool, Path: n.Path, At: Now(), ClonedFrom: source}, nil
 	})
 	if err != nil {
 		return api.Directory{}, err
 	}
-	c.ledger.settle(ctx, func(state *State) bool {
-		decision := Decide(state, d.ID, now(), "")
+	c.stateLog.Settle(ctx, func(state *State) bool {
+		decision := Decide(state, d.ID, Now(), "")
 		return decision.Status == Associated || decision.Stalled || decision.Wake > 0
 	})
-	c.ledger.read(func(state *State) {
+	c.stateLog.View(func(state *State) {
 		if state.Directories[d.ID] != nil { // unless it was removed meanwhile
-			d = state.describe(d.ID, now())
+			d = state.describe(d.ID, Now())
 		}
 	})
 	return d, nil
@@ -51,33 +51,33 @@ func (c *Commands) mirrorAdd(ctx context.Context, r api.Track) (api.Directory, e
 	if err != nil {
 		return api.Directory{}, err
 	}
-	if err := c.ledger.current(ctx); err != nil {
+	if err := c.stateLog.Sync(ctx); err != nil {
 		return api.Directory{}, err
 	}
 	var history string
 	if c.trackable(name) { // otherwise the command fails, and the peers need not be queried
-		if history, err = c.asker.meant(ctx, name, r.From); err != nil {
+		if history, err = c.remote.ResolveHistory(ctx, name, r.From); err != nil {
 			return api.Directory{}, err
 		}
 	}
-	return c.add(ctx, name, func(state *State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
-		if err := state.Pools[n.Pool].follows(n.Pool); err != nil {
+	return c.addDirectory(ctx, name, func(state *State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
+		if err := state.Pools[n.Pool].CheckCanFollow(n.Pool); err != nil {
 			return nil, err
 		}
-		return &events.DirectoryTracked{Directory: id, Pool: n.Pool, Path: n.Path, History: history, At: now()}, nil
+		return &events.DirectoryTracked{Directory: id, Pool: n.Pool, Path: n.Path, History: history, At: Now()}, nil
 	})
 }
 
 // trackable reports whether a peer's directory could be followed under a name.
 func (c *Commands) trackable(name events.DirectoryName) bool {
-	return look(c.ledger, func(state *State) bool {
+	return Get(c.stateLog, func(state *State) bool {
 		p := state.Pools[name.Pool]
-		return p != nil && p.follows(name.Pool) == nil && state.free(name) == nil
+		return p != nil && p.CheckCanFollow(name.Pool) == nil && state.CheckNameFree(name) == nil
 	})
 }
 
 // addDirectory records a new directory under an unused name.
-func (c *Commands) add(ctx context.Context, r events.DirectoryName,
+func (c *Commands) addDirectory(ctx context.Context, r events.DirectoryName,
 	fact func(*State, events.DirectoryID, events.DirectoryName) (events.Fact, error),
 ) (api.Directory, error) {
 	name, err := checkName(r)
@@ -89,17 +89,17 @@ func (c *Commands) add(ctx context.Context, r events.DirectoryName,
 		return api.Directory{}, err
 	}
 	directory := events.DirectoryID(id)
-	_, err = c.ledger.change(ctx, "add directory "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
+	_, err = c.stateLog.Change(ctx, "add directory "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
 		if state.Pools[name.Pool] == nil {
-			return nil, noPool(name.Pool)
+			return nil, NoPoolError(name.Pool)
 		}
-		if err := state.free(name); err != nil {
+		if err := state.CheckNameFree(name); err != nil {
 			return nil, err
 		}
 		return fact(state, directory, name)
 	})
 	if fault.CodeOf(err) == fault.Exists {
-		err = c.nameOwner(ctx, name, err)
+		err = c.explainExists(ctx, name, err)
 	}
 	if err != nil {
 		return api.Directory{}, err
@@ -109,9 +109,9 @@ func (c *Commands) add(ctx context.Context, r events.DirectoryName,
 
 // explainExists returns an error that names the primary site of an existing directory, if its host reports one.
 // Otherwise it returns err.
-func (c *Commands) nameOwner(ctx context.Context, name events.DirectoryName, err error) error {
+func (c *Commands) explainExists(ctx context.Context, name events.DirectoryName, err error) error {
 	var replica events.DirectoryID
-	c.ledger.read(func(state *State) {
+	c.stateLog.View(func(state *State) {
 		if d, gone := state.find(name); gone == nil && d.Intent.Role == events.Slave {
 			replica = d.ID
 		}
@@ -119,7 +119,7 @@ func (c *Commands) nameOwner(ctx context.Context, name events.DirectoryName, err
 	if replica == "" {
 		return err
 	}
-	if status, asked := c.asker.askHolder(ctx, c.bus.Conn(), replica, 0); asked == nil && status.Primary != "" {
+	if status, asked := c.remote.HostStatus(ctx, c.bus.Conn(), replica, 0); asked == nil && status.Primary != "" {
 		return fault.New(fault.Exists, "the directory %s exists already: it follows site %s, its primary", name, status.Primary)
 	}
 	return err
@@ -135,26 +135,26 @@ func (c *Commands) directoryRemove(ctx context.Context, r api.Removal) (api.Noth
 		return api.Nothing{}, err
 	}
 	var found Directory
-	held, err := query(ctx, c.ledger, func(state *State) (bool, error) {
+	held, err := Query(ctx, c.stateLog, func(state *State) (bool, error) {
 		d, err := findPrimary(state, name)
 		if err != nil {
 			return false, err
 		}
 		found = *d
 		a := state.Assignments[d.ID]
-		return a != nil && a.Held, nil
+		return a != nil && a.EverAcquired, nil
 	})
 	if err != nil {
 		return api.Nothing{}, err
 	}
-	whole, err := c.disposable(ctx, found, held, r.Force)
+	whole, err := c.isDisposableClone(ctx, found, held, r.Force)
 	if err == nil && held && !whole {
 		err = c.checkEmpty(ctx, found)
 	}
 	if err != nil {
 		return api.Nothing{}, err
 	}
-	return api.Nothing{}, c.remove(ctx, name, func(state *State, name events.DirectoryName) (*Directory, error) {
+	return api.Nothing{}, c.removeDirectory(ctx, name, func(state *State, name events.DirectoryName) (*Directory, error) {
 		if id := state.Names[name]; whole && id != found.ID { // another directory may have the name by now
 			return nil, fault.New(fault.NotFound, "the directory %s was removed meanwhile", name)
 		}
@@ -163,11 +163,11 @@ func (c *Commands) directoryRemove(ctx context.Context, r api.Removal) (api.Noth
 }
 
 // lookupFunc finds the directory that a command applies to.
-type finder func(*State, events.DirectoryName) (*Directory, error)
+type lookupFunc func(*State, events.DirectoryName) (*Directory, error)
 
 // findPrimary finds a directory that is primary here.
 func findPrimary(state *State, name events.DirectoryName) (*Directory, error) {
-	d, err := state.findStaying(name)
+	d, err := state.FindActive(name)
 	if err == nil && d.Intent.Role == events.Slave {
 		return nil, fault.New(fault.Busy, "the directory %s follows a peer: `%s` ends that", name, hints.Command("mirror", "remove", name.String()))
 	}
@@ -176,7 +176,7 @@ func findPrimary(state *State, name events.DirectoryName) (*Directory, error) {
 
 // findReplica finds a directory that follows a peer.
 func findReplica(state *State, name events.DirectoryName) (*Directory, error) {
-	d, err := state.findStaying(name)
+	d, err := state.FindActive(name)
 	if err == nil && d.Intent.Role == events.Master {
 		return nil, fault.New(fault.Busy, "the directory %s is not tracked: it is primary here (tidemark dir remove, or demote it first)", name)
 	}
@@ -204,12 +204,12 @@ func (c *Commands) checkEmpty(ctx context.Context, d Directory) error {
 }
 
 // checkDelivered refuses to remove a directory while a soft master may have undelivered writes, which would be lost.
-func (c *Commands) checkDelivered(ctx context.Context, r api.Removal, name events.DirectoryName, find finder) error {
+func (c *Commands) checkDelivered(ctx context.Context, r api.Removal, name events.DirectoryName, find lookupFunc) error {
 	if r.AbandonUndelivered {
 		return nil
 	}
 	first := "wait until `" + hints.Command("cluster", "status", name.String()) + "` shows nothing undelivered"
-	logs, err := query(ctx, c.ledger, func(state *State) ([]softLog, error) {
+	logs, err := Query(ctx, c.stateLog, func(state *State) ([]SoftLog, error) {
 		d, err := find(state, name)
 		if err != nil {
 			return nil, err
@@ -219,10 +219,10 @@ func (c *Commands) checkDelivered(ctx context.Context, r api.Removal, name event
 		}
 		return state.softLogs(d), nil
 	})
-	for _, l := range askSoftLogs(ctx, c.bus.Conn(), logs, c.timeouts.ClusterStatus) {
+	for _, l := range querySoftLogs(ctx, c.bus.Conn(), logs, c.timeouts.ClusterStatus) {
 		const anyway = "give them up with --abandon-undelivered"
 		switch {
-		case !l.heard:
+		case !l.Replied:
 			return fault.New(fault.Busy, "node %s may have undelivered writes to %s, as its soft master, and does not answer: start it, or %s", l.Node, name, anyway)
 		case l.mayHoldWrites():
 			return fault.New(fault.Busy, "node %s has a log of writes to %s that it has not delivered: %s, or %s", l.Node, name, first, anyway)
@@ -240,27 +240,27 @@ func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing
 	if err != nil {
 		return api.Nothing{}, err
 	}
-	return api.Nothing{}, c.remove(ctx, name, findReplica, false)
+	return api.Nothing{}, c.removeDirectory(ctx, name, findReplica, false)
 }
 
-func (c *Commands) remove(ctx context.Context, name events.DirectoryName, find finder, ifEmpty bool) error {
+func (c *Commands) removeDirectory(ctx context.Context, name events.DirectoryName, find lookupFunc, ifEmpty bool) error {
 	var id events.DirectoryID
-	seq, err := c.ledger.change(ctx, "remove directory "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
+	seq, err := c.stateLog.Change(ctx, "remove directory "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
 		d, err := find(state, name)
 		if err == nil {
-			err = state.dispensable(d)
+			err = state.CheckNoPendingClones(d)
 		}
 		if err != nil {
 			return nil, err
 		}
 		id = d.ID
-		return &events.DirectoryRemoved{Directory: d.ID, Pool: name.Pool, IfEmpty: ifEmpty, At: now()}, nil
+		return &events.DirectoryRemoved{Directory: d.ID, Pool: name.Pool, IfEmpty: ifEmpty, At: Now()}, nil
 	})
 	if err != nil {
 		return err
 	}
 	var refused error
-	c.ledger.settle(ctx, func(state *State) bool {
+	c.stateLog.Settle(ctx, func(state *State) bool {
 		d := state.Directories[id]
 		if d != nil && d.Refusal.Sequence > seq {
 			refused = fault.New(fault.Code(d.Refusal.Code), "the directory %s is not removed: %s", name, d.Refusal.Message)

@@ -10,21 +10,21 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// oldCopies describes the copies at nodes that no longer have a seat, sorted by node.
+// OldCopies describes the copies at nodes that no longer have a seat, sorted by node.
 func (v *view) oldCopies() (all []api.OldCopy) {
 	if len(v.a.Copies) == 1 && v.a.Copies[v.owner.Node] > 0 {
 		return nil // the common case
 	}
 	for _, node := range slices.Sorted(maps.Keys(v.a.Copies)) {
-		if v.d.Mapping.seats(node) {
+		if v.d.Mapping.hasSeat(node) {
 			continue
 		}
-		_, lives := v.s.Instances[Key{node, events.ServiceReplayer}]
+		_, alive := v.s.Instances[Key{node, events.ServiceReplayer}]
 		old := api.OldCopy{
-			Node: node, Lives: lives, Bytes: v.s.Told[v.d.ID][node].Bytes,
+			Node: node, Lives: alive, Bytes: v.s.NodeMeasures[v.d.ID][node].Bytes,
 			Since: api.UnixTime(float64(v.owner.At) / float64(time.Second)),
 		}
-		if err := v.discardable(node); err != nil {
+		if err := v.checkDiscard(node); err != nil {
 			old.Needed = err.Error()
 		}
 		all = append(all, old)
@@ -34,12 +34,12 @@ func (v *view) oldCopies() (all []api.OldCopy) {
 
 // checkDiscard returns an error if the state shows that a node's copy must stay. Otherwise the node makes the final
 // decision, after it has queried the current host.
-func (v *view) discardable(node string) error {
+func (v *view) checkDiscard(node string) error {
 	name := v.d.Name
-	_, lives := v.s.Instances[Key{node, events.ServiceReplayer}]
-	holds := v.owner.firstHolder(func(o Occupant) bool { return o.Node == node }) != nil || v.copySeat(node).occupies(node)
+	_, alive := v.s.Instances[Key{node, events.ServiceReplayer}]
+	holds := v.owner.firstHost(func(o Occupant) bool { return o.Node == node }) != nil || v.copySeat(node).occupies(node)
 	switch {
-	case v.d.Mapping.seats(node), holds:
+	case v.d.Mapping.hasSeat(node), holds:
 		return fault.New(fault.Busy, "the copy of %s at node %s is the one in use", name, node)
 	case v.a.Copies[node] == 0:
 		return fault.New(fault.NotFound, "no copy of %s is known at node %q", name, node)
@@ -47,9 +47,9 @@ func (v *view) discardable(node string) error {
 		return fault.New(fault.Busy, "%s is primary here: its other copies stay", name)
 	case !v.owner.settled():
 		return fault.New(fault.NotReady, "%s is held by nobody, or on its way: the copy at node %s may be needed", name, node)
-	case v.unfinished(v.owner.Node):
+	case v.isIncompleteAt(v.owner.Node):
 		return fault.New(fault.NotReady, "the copy of %s at node %s is not complete yet: the one at node %s may be needed", name, v.owner.Node, node)
-	case !lives:
+	case !alive:
 		return fault.New(fault.NotReady, "node %s does not run the replayer service: start it", node)
 	}
 	return nil
@@ -58,7 +58,7 @@ func (v *view) discardable(node string) error {
 // DiscardRequest returns the release that deletes a node's old copy, or an error if the copy must stay.
 func (s *State) DiscardRequest(id events.DirectoryID, node string, now events.Instant, operation string) (events.Fact, error) {
 	v := newView(s, id, now, operation)
-	if err := v.discardable(node); err != nil {
+	if err := v.checkDiscard(node); err != nil {
 		return nil, err
 	}
 	k := Key{node, events.ServiceReplayer}

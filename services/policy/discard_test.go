@@ -28,7 +28,7 @@ func TestOldCopies(t *testing.T) {
 	view := func() *view { return newView(s.state, "d", s.now, "op") }
 	check := func(why, node string, want fault.Code) {
 		t.Helper()
-		if err := view().discardable(node); want == "" && err != nil || want != "" && fault.CodeOf(err) != want {
+		if err := view().checkDiscard(node); want == "" && err != nil || want != "" && fault.CodeOf(err) != want {
 			t.Errorf("%s: %v", why, err)
 		}
 		for _, old := range view().oldCopies() {
@@ -84,8 +84,8 @@ func TestDiscardChangesNoAssignment(t *testing.T) {
 		if _, kept := a.Copies["a"]; kept != (code != "") || len(a.Owner.Pending) != 0 || a.Copies["b"] == 0 || a.Removed || a.Owner.Failure != nil {
 			t.Errorf("answered %q: %+v", code, a)
 		}
-		if (a.Kept != nil) != (code != "") || d.Error != "" || d.State != "mapped" || d.Node != "b" || len(d.OldCopies) == 0 != (code == "") {
-			t.Errorf("answered %q: %+v, %+v", code, a.Kept, d)
+		if (a.DiscardFailure != nil) != (code != "") || d.Error != "" || d.State != "mapped" || d.Node != "b" || len(d.OldCopies) == 0 != (code == "") {
+			t.Errorf("answered %q: %+v, %+v", code, a.DiscardFailure, d)
 		}
 		s.fold(removed())
 		s.acknowledge(s.step("remove from holder"), "")

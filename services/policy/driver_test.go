@@ -9,8 +9,8 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// about says which directory a fact of the machine is about, and what it says.
-func about(fact events.Fact) (events.DirectoryID, string) {
+// problemKey says which directory a fact of the machine is about, and what it says.
+func problemKey(fact events.Fact) (events.DirectoryID, string) {
 	switch f := fact.(type) {
 	case *events.DirectoryMapped:
 		return f.Directory, fmt.Sprintf("mapped %d", f.Epoch)
@@ -31,7 +31,7 @@ func (w *world) messages(id events.DirectoryID) []string {
 	w.t.Helper()
 	var all []string
 	for _, f := range append(w.facts(events.StreamDirectories), w.facts(events.StreamNotifications)...) {
-		if of, text := about(f); of == id {
+		if of, text := problemKey(f); of == id {
 			all = append(all, text)
 		}
 	}

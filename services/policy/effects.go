@@ -16,19 +16,19 @@ import (
 )
 
 // balanceInterval is the minimum time between two checks of the balance between nodes.
-const balanceEvery = time.Second
+const balanceInterval = time.Second
 
 // publishRetryDelay is the delay before a new decision after the log has rejected a fact.
 const publishRetryDelay = time.Second
 
 // controller drives each directory to the state that the log prescribes, by publishing the decisions of [state.Decide]
 // step by step.
-type steering struct {
-	ledger   *ledger
+type controller struct {
+	stateLog *Log
 	bus      *bus.Bus
 	log      *slog.Logger
 	timeouts Timeouts
-	notes    *eventlog.Outbox
+	outbox   *eventlog.Outbox
 	// work signals that a directory needs a decision.
 	work chan struct{}
 
@@ -43,38 +43,38 @@ type steering struct {
 	// means never), and balanced that of the last one.
 	uneven              bool
 	rebalance, balanced events.Instant
-	looked              events.Instant // the time of the last call to takeDue
+	lastPoll            events.Instant // the time of the last call to takeDue
 	// unassigned contains the directories for which an Unassigned event has been emitted.
 	unassigned map[events.DirectoryID]bool
 	// faulty contains the copies that were reported faulty and have not recovered since.
-	faulty map[events.SeatID]bool
-	rivals rivals
+	faulty     map[events.SeatID]bool
+	contention contention
 }
 
-func newSteering(l *ledger, b *bus.Bus, log *slog.Logger, notes *eventlog.Outbox, node string, t Timeouts) *steering {
-	return &steering{
-		ledger: l, bus: b, log: log, notes: notes, timeouts: t,
+func newController(l *Log, b *bus.Bus, log *slog.Logger, outbox *eventlog.Outbox, node string, t Timeouts) *controller {
+	return &controller{
+		stateLog: l, bus: b, log: log, outbox: outbox, timeouts: t,
 		work:       make(chan struct{}, 1),
 		stale:      map[events.DirectoryID]bool{},
 		wakes:      map[events.DirectoryID]events.Instant{},
 		unassigned: map[events.DirectoryID]bool{},
 		faulty:     map[events.SeatID]bool{},
-		rivals:     rivals{node: node},
+		contention: contention{node: node},
 	}
 }
 
 // run carries out decisions until ctx ends.
-func (s *steering) steer(ctx context.Context) {
+func (s *controller) run(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
-		if delay := s.givesWay(); delay > 0 {
-			if !wait.Sleep(ctx, min(delay, givingWayLook)) {
+		if delay := s.yieldDelay(); delay > 0 {
+			if !wait.Sleep(ctx, min(delay, yieldPollInterval)) {
 				return
 			}
 			continue
 		}
-		due, next := s.due(now())
+		due, next := s.due(Now())
 		if len(due) > 0 {
 			s.round(ctx, due)
 			continue
@@ -97,48 +97,48 @@ func (s *steering) steer(ctx context.Context) {
 // demotion for which another policy requested it. Therefore round first catches up with the streams, and defers any
 // directory that became stale again to the next round. For the others, the state contained everything that was in the
 // log when they were taken.
-func (s *steering) round(ctx context.Context, due []events.DirectoryID) {
+func (s *controller) round(ctx context.Context, due []events.DirectoryID) {
 	reading, cancel := context.WithTimeout(ctx, s.timeouts.CatchUp)
 	defer cancel()
-	if err := s.ledger.fold.CatchUp(reading, events.StreamInstances, events.StreamDirectories, events.StreamNotifications); err != nil {
+	if err := s.stateLog.Fold.CatchUp(reading, events.StreamInstances, events.StreamDirectories, events.StreamNotifications); err != nil {
 		if ctx.Err() == nil {
 			s.retry(due, fmt.Errorf("read the state of the site: %w", err))
 		}
 		return
 	}
 	var later []events.DirectoryID
-	s.ledger.read(func(state *State) { due, later = ownersFirst(state, due) })
+	s.stateLog.View(func(state *State) { due, later = ownersFirst(state, due) })
 	for batch := range slices.Chunk(due, batchMax) {
-		if s.givesWay() > 0 {
+		if s.yieldDelay() > 0 {
 			later = append(later, batch...)
 			continue
 		}
 		s.step(ctx, batch)
 	}
-	s.again(later)
+	s.requeue(later)
 }
 
 // yieldDelay returns how much longer this policy leaves the work to another one.
-func (s *steering) givesWay() time.Duration {
-	return look(s.ledger, func(state *State) time.Duration { return s.rivals.pause(state, time.Now()) })
+func (s *controller) yieldDelay() time.Duration {
+	return Get(s.stateLog, func(state *State) time.Duration { return s.contention.delay(state, time.Now()) })
 }
 
 // step decides on directories and publishes the resulting facts. Each fact marks its directory stale again, which
 // triggers the next step.
-func (s *steering) step(ctx context.Context, ids []events.DirectoryID) {
+func (s *controller) step(ctx context.Context, ids []events.DirectoryID) {
 	ids, fenced := s.fenceAll(ctx, ids)
-	err := s.ledger.commitAll(ctx, func(state *State) ([]bus.Batch, error) { return s.plan(state, ids, fenced) })
+	err := s.stateLog.CommitAll(ctx, func(state *State) ([]bus.Batch, error) { return s.plan(state, ids, fenced) })
 	if err != nil && ctx.Err() == nil {
 		s.retry(ids, err)
 	}
 }
 
 // plan decides on directories in order, on the latest state. fenced has the epochs up to which seats are fenced.
-func (s *steering) plan(state *State, ids []events.DirectoryID, fenced map[events.SeatID]uint64) ([]bus.Batch, error) {
+func (s *controller) plan(state *State, ids []events.DirectoryID, fenced map[events.SeatID]uint64) ([]bus.Batch, error) {
 	var batches []bus.Batch
 	about := map[string][]events.DirectoryID{} // the directory of each fact, by stream
-	planned, at := state.plan(), now()
-	s.rivals.own = at
+	planned, at := state.plan(), Now()
+	s.contention.own = at
 	for _, id := range ids {
 		if s.stale[id] {
 			continue // see round
@@ -152,7 +152,7 @@ func (s *steering) plan(state *State, ids []events.DirectoryID, fenced map[event
 			s.stale[id] = true // another host has gone since, and needs its own fence
 			continue
 		}
-		s.noteStalled(state, id, d.Stalled)
+		s.emitStalled(state, id, d.Stalled)
 		delete(s.wakes, id)
 		if d.Wake > 0 {
 			s.wakes[id] = d.Wake
@@ -166,7 +166,7 @@ func (s *steering) plan(state *State, ids []events.DirectoryID, fenced map[event
 		if i < 0 {
 			i = len(batches)
 			stream := d.Stream
-			batches = append(batches, bus.Batch{Stream: stream, Done: func(stored int, err error) { s.unpublished(about[stream][stored:], err) }})
+			batches = append(batches, bus.Batch{Stream: stream, Done: func(stored int, err error) { s.requeueUnpublished(about[stream][stored:], err) }})
 		}
 		about[d.Stream] = append(about[d.Stream], id)
 		batches[i].Facts = append(batches[i].Facts, d.Fact)
@@ -175,18 +175,18 @@ func (s *steering) plan(state *State, ids []events.DirectoryID, fenced map[event
 }
 
 // requeueUnpublished schedules the directories whose facts were not stored because of err.
-func (s *steering) unpublished(ids []events.DirectoryID, err error) {
+func (s *controller) requeueUnpublished(ids []events.DirectoryID, err error) {
 	switch {
 	case errors.Is(err, bus.ErrOvertaken):
-		s.again(ids)
+		s.requeue(ids)
 	case err != nil:
 		s.retry(ids, err)
 	}
 }
 
 // requeue schedules directories for an immediate new decision.
-func (s *steering) again(ids []events.DirectoryID) {
-	s.ledger.read(func(*State) {
+func (s *controller) requeue(ids []events.DirectoryID) {
+	s.stateLog.View(func(*State) {
 		for _, id := range ids {
 			s.stale[id] = true
 		}
@@ -195,18 +195,18 @@ func (s *steering) again(ids []events.DirectoryID) {
 
 // retry schedules directories for a new decision after a delay. The log rejected their facts, or stored them and the
 // reply was lost; the next decision uses whatever the log then contains.
-func (s *steering) retry(ids []events.DirectoryID, err error) {
+func (s *controller) retry(ids []events.DirectoryID, err error) {
 	s.log.Warn("decisions not published", "directories", len(ids), "error", err)
-	s.ledger.read(func(*State) {
+	s.stateLog.View(func(*State) {
 		for _, id := range ids {
-			s.wakes[id] = now() + events.Instant(publishRetryDelay)
+			s.wakes[id] = Now() + events.Instant(publishRetryDelay)
 		}
 	})
 }
 
 // emitStalled emits one event when no live node can host a directory. The notifier emits the event for the next
 // assignment.
-func (s *steering) noteStalled(state *State, id events.DirectoryID, stalled bool) {
+func (s *controller) emitStalled(state *State, id events.DirectoryID, stalled bool) {
 	if s.unassigned[id] == stalled {
 		return
 	}
@@ -219,16 +219,16 @@ func (s *steering) noteStalled(state *State, id events.DirectoryID, stalled bool
 		return
 	}
 	s.unassigned[id] = true
-	s.notes.NoteWhile(events.LifecycleNoted{
-		Directory: id, Pool: d.Name.Pool, Path: d.Name.Path, What: events.Unassigned, At: now(),
-		Detail: state.StallReason(id, now()),
+	s.outbox.NoteWhile(events.LifecycleNoted{
+		Directory: id, Pool: d.Name.Pool, Path: d.Name.Path, What: events.Unassigned, At: Now(),
+		Detail: state.StallReason(id, Now()),
 	}, func() bool {
-		return look(s.ledger, func(*State) bool { return s.unassigned[id] })
+		return Get(s.stateLog, func(*State) bool { return s.unassigned[id] })
 	})
 }
 
 // emitCondition emits an event when a copy becomes faulty or recovers. The caller must hold the lock.
-func (s *steering) noteCondition(state *State, f *events.CopyReported) {
+func (s *controller) emitCondition(state *State, f *events.CopyReported) {
 	seat, faulty := events.SeatID{Directory: f.Directory, Node: f.Node}, f.Condition == events.CopyFaulty
 	if f.Condition == events.CopyAbsent || s.faulty[seat] == faulty {
 		return
@@ -239,7 +239,7 @@ func (s *steering) noteCondition(state *State, f *events.CopyReported) {
 		delete(s.faulty, seat)
 	}
 	if d := state.Directories[f.Directory]; d != nil {
-		s.notes.NoteOnce(events.LifecycleNoted{
+		s.outbox.NoteOnce(events.LifecycleNoted{
 			Directory: d.ID, Pool: d.Name.Pool, Path: d.Name.Path, Node: f.Node, What: what, With: f.Node, Detail: f.Error, At: f.At,
 		})
 	}

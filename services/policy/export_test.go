@@ -9,15 +9,15 @@ import (
 
 // SharedList is what a peer is answered.
 func (s *Service) SharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
-	return s.commands.sharedList(ctx, r)
+	return s.commands.SharedList(ctx, r)
 }
 
 // EndedBy ends what another site says that it has ended.
 func (s *Service) EndedBy(ctx context.Context, site string, e api.Ending, since events.Instant) (events.PeerAdded, error) {
-	return s.greeter.endedBy(ctx, site, e, since)
+	return s.monitor.RemoveEndedPeer(ctx, site, e, since)
 }
 
 // HasMoved looks whether a site is to be reached at another address, of which it has always spoken.
 func (s *Service) HasMoved(ctx context.Context, site, url string) (bool, error) {
-	return s.greeter.hasMoved(ctx, look(s.ledger, func(state *State) relation { return state.relation(site, now()) }), api.Address{Node: "n", URL: url}, false)
+	return s.monitor.HasMoved(ctx, Get(s.stateLog, func(state *State) relation { return state.relation(site, Now()) }), api.Address{Node: "n", URL: url}, false)
 }

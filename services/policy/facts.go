@@ -17,15 +17,15 @@ func (v *view) placeAs(role events.Role) events.Fact {
 }
 
 func (v *view) placeAtCopy() events.Fact {
-	return v.owner.mapTo(v.copyFor(events.Master), events.Master)
+	return v.owner.mapTo(v.bestCopyNode(events.Master), events.Master)
 }
 
 func (v *view) placeAtComplete() events.Fact {
-	return v.owner.mapTo(v.completeFor(events.Slave), events.Slave)
+	return v.owner.mapTo(v.completeCopyNode(events.Slave), events.Slave)
 }
 
 func (v *view) placeElsewhere() events.Fact {
-	return v.owner.mapTo(v.pick(events.Slave, v.owner.Node), events.Slave)
+	return v.owner.mapTo(v.leastLoadedNode(events.Slave, v.owner.Node), events.Slave)
 }
 
 func (v *view) acquire() events.Fact {
@@ -43,7 +43,7 @@ func (v *view) acquire() events.Fact {
 		f.Above, f.Rescued = max(f.Above, r.Above), f.Promote == ""
 		f.Reset = f.Rescued && r.Reset
 	}
-	f.Elsewhere = f.Role == events.Slave && v.heldElsewhere(f.Node)
+	f.Elsewhere = f.Role == events.Slave && v.hasCopyElsewhere(f.Node)
 	if f.Role == events.Slave {
 		f.History = v.history()
 	}
@@ -53,14 +53,14 @@ func (v *view) acquire() events.Fact {
 	return f
 }
 
-func (v *view) releaseHolder() events.Fact {
-	f := v.owner.releaseOf(v.owner.holder())
+func (v *view) releaseHost() events.Fact {
+	f := v.owner.releaseOf(v.owner.host())
 	f.KeepAll = v.d.Intent.Role == events.Master && v.d.Intent.Force
 	return f
 }
 
 func (v *view) demote() events.Fact {
-	f := v.owner.releaseOf(v.owner.holder())
+	f := v.owner.releaseOf(v.owner.host())
 	f.Demote = true
 	return f
 }
@@ -74,8 +74,8 @@ func (v *view) demoteTarget() events.Fact {
 	return f
 }
 
-func (v *view) removeFromHolder() events.Fact {
-	f := v.owner.releaseOf(v.owner.anyHolder())
+func (v *view) removeFromHost() events.Fact {
+	f := v.owner.releaseOf(v.owner.anyHost())
 	f.Remove, f.IfEmpty = true, v.d.IfEmpty
 	return f
 }
@@ -108,12 +108,12 @@ func (v *view) refuseRemoval() events.Fact {
 }
 
 // refuseRoleChange restores the directory's previous role.
-func (v *view) refuse() events.Fact {
+func (v *view) refuseRoleChange() events.Fact {
 	f := v.owner.failure()
 	role, message := events.Slave, f.Message
 	if v.d.Intent.Role == events.Slave {
 		role = events.Master
-	} else if node := v.completeAtDead(); node != "" && v.nothingComplete(f) {
+	} else if node := v.deadNodeWithCompleteCopy(); node != "" && v.noCompleteCopy(f) {
 		message += "; the complete one is at node " + node + ", which does not run its journal service: start it"
 	}
 	return &events.RoleChangeRefused{

@@ -36,27 +36,27 @@ func (s *State) dueFences(ids []events.DirectoryID, at events.Instant) (due []*e
 //
 // It first catches up with the streams. A host that has released its seat meanwhile must not be fenced, because the
 // fence would also hit its successor in the same epoch.
-func (s *steering) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]events.DirectoryID, map[events.SeatID]uint64) {
-	due := look(s.ledger, func(state *State) []*events.PositionsFenced { return state.dueFences(ids, now()) })
+func (s *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]events.DirectoryID, map[events.SeatID]uint64) {
+	due := Get(s.stateLog, func(state *State) []*events.PositionsFenced { return state.dueFences(ids, Now()) })
 	if len(due) == 0 {
 		return ids, nil
 	}
-	unread := s.ledger.fold.CatchUp(ctx, events.StreamInstances, events.StreamNotifications)
+	catchUpErr := s.stateLog.Fold.CatchUp(ctx, events.StreamInstances, events.StreamNotifications)
 	var mu sync.Mutex // protects fenced and failed
 	fenced, failed := map[events.SeatID]uint64{}, map[events.DirectoryID]error{}
 	var g errgroup.Group
 	g.SetLimit(fencesMax)
 	for _, f := range due {
 		g.Go(func() error {
-			stands, err := false, unread
+			stored, err := false, catchUpErr
 			if err == nil {
-				stands, err = s.fence(ctx, f)
+				stored, err = s.fence(ctx, f)
 			}
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
 				failed[f.Directory] = fmt.Errorf("fence epoch %d of %s: %w", f.Epoch, f.Directory, err)
-			} else if stands {
+			} else if stored {
 				fenced[f.Seat()] = f.Epoch
 			}
 			return nil
@@ -71,8 +71,8 @@ func (s *steering) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]ev
 
 // fence makes the log reject further updates from an instance that is gone. This must precede the fact that records the
 // fence. It does nothing if the instance has released the seat meanwhile.
-func (s *steering) fence(ctx context.Context, f *events.PositionsFenced) (stands bool, err error) {
-	if !look(s.ledger, func(state *State) bool { return state.NeedsFence(f) }) {
+func (s *controller) fence(ctx context.Context, f *events.PositionsFenced) (stored bool, err error) {
+	if !Get(s.stateLog, func(state *State) bool { return state.NeedsFence(f) }) {
 		return false, nil
 	}
 	for {

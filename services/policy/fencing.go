@@ -4,15 +4,15 @@ import "tidemark/events"
 
 // lacksFence reports whether a host is gone but the log would still accept its updates. A forgotten directory gets no
 // new host, and so needs no fence.
-func (v *seatView) lacksFence(h Holder) bool {
+func (v *seatView) lacksFence(h Host) bool {
 	return !v.forgotten && !v.alive(occupantOf(h.Assignment)) && h.Assignment.Epoch > v.Fenced
 }
 
 // unfenced returns the host that is gone and not fenced yet, or nil. Of several it returns the one with the highest
 // epoch, because a fence covers all earlier epochs of its seat.
-func (v *seatView) unfenced() *Holder {
-	var newest *Holder
-	for _, h := range v.occupancy.Holders {
+func (v *seatView) unfenced() *Host {
+	var newest *Host
+	for _, h := range v.occupancy.Hosts {
 		if v.lacksFence(h) && (newest == nil || newest.before(h)) {
 			newest = &h
 		}
@@ -23,7 +23,7 @@ func (v *seatView) unfenced() *Holder {
 func (v *seatView) mustFence() bool { return v.unfenced() != nil }
 
 // before orders hosts by epoch, and deterministically within an epoch.
-func (h *Holder) before(o Holder) bool {
+func (h *Host) before(o Host) bool {
 	if h.Assignment.Epoch != o.Assignment.Epoch {
 		return h.Assignment.Epoch < o.Assignment.Epoch
 	}
@@ -55,7 +55,7 @@ func fenceOf(fact events.Fact) *events.PositionsFenced {
 
 // mustMapAgain reports whether the seat's epoch is fenced and its node runs a new incarnation. The node keeps the seat,
 // because it has the copy, but needs a new epoch.
-func (v *seatView) mustMapAgain() bool { return v.targetLives() && v.Epoch <= v.Fenced && !v.forgotten }
+func (v *seatView) mustMapAgain() bool { return v.targetAlive() && v.Epoch <= v.Fenced && !v.forgotten }
 
 func (v *seatView) mapAgain() events.Fact { return v.mapTo(v.Node, v.Role) }
 

@@ -113,7 +113,7 @@ func TestManyStarts(t *testing.T) {
 		s.acknowledge(s.step("acquire"), "")
 		s.step("held")
 	}
-	if n := len(s.state.Assignments["d"].Owner.Holders); n > incarnationsMax {
+	if n := len(s.state.Assignments["d"].Owner.Hosts); n > incarnationsMax {
 		t.Errorf("%d holders are remembered", n)
 	}
 }

@@ -186,7 +186,7 @@ func (f *fleet) counts(in func(*Directory) bool) []int {
 		byNode[n] = 0
 	}
 	for _, d := range f.state.Directories {
-		if _, lives := byNode[d.Mapping.Owner.Node]; lives && in(d) {
+		if _, alive := byNode[d.Mapping.Owner.Node]; alive && in(d) {
 			byNode[d.Mapping.Owner.Node]++
 		}
 	}

@@ -19,30 +19,30 @@ func (c *Commands) mirrorResync(ctx context.Context, r api.Resync) (api.Director
 	}
 	history := ""
 	if r.From != "" {
-		if history, err = c.asker.meant(ctx, name, r.From); err != nil {
+		if history, err = c.remote.ResolveHistory(ctx, name, r.From); err != nil {
 			return api.Directory{}, err
 		}
 	}
 	var id events.DirectoryID
 	var number uint64
-	_, err = c.ledger.change(ctx, "resync "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
-		d, err := resyncable(state, name)
+	_, err = c.stateLog.Change(ctx, "resync "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
+		d, err := findResyncable(state, name)
 		if err != nil {
 			return nil, err
 		}
 		id, number = d.ID, d.Resync.Last+1
-		return &events.ResyncRequested{Directory: id, Pool: name.Pool, Number: number, KeepRefused: r.KeepRefused, History: history, At: now()}, nil
+		return &events.ResyncRequested{Directory: id, Pool: name.Pool, Number: number, KeepRefused: r.KeepRefused, History: history, At: Now()}, nil
 	})
 	if err != nil {
 		return api.Directory{}, err
 	}
-	c.ledger.settle(ctx, func(state *State) bool { return state.toldToResync(id, number, now()) })
+	c.stateLog.Settle(ctx, func(state *State) bool { return state.ResyncSettled(id, number, Now()) })
 	return c.describeIfKnown(id, name)
 }
 
 // findResyncable finds a directory that can be resynced.
-func resyncable(state *State, name events.DirectoryName) (*Directory, error) {
-	d, err := state.findStaying(name)
+func findResyncable(state *State, name events.DirectoryName) (*Directory, error) {
+	d, err := state.FindActive(name)
 	if err != nil {
 		return nil, err
 	}
@@ -53,7 +53,7 @@ func resyncable(state *State, name events.DirectoryName) (*Directory, error) {
 	case d.Intent.Role == events.Master:
 		return nil, fault.New(fault.Busy,
 			"the directory %s is primary here: a resync gives its content up for that of another site, which --keep names (%s)", name, hints.Resync(name, hints.Place{}, "SITE"))
-	case !p.followable():
+	case !p.HasAddressablePeer():
 		return nil, fault.New(fault.NotReady, "the pool %q has no peer to follow", name.Pool)
 	}
 	return d, nil
@@ -61,12 +61,12 @@ func resyncable(state *State, name events.DirectoryName) (*Directory, error) {
 
 // ResyncSettled reports whether a resync command can stop waiting: the host has received the request, or no host can
 // receive it now.
-func (s *State) toldToResync(id events.DirectoryID, number uint64, now events.Instant) bool {
+func (s *State) ResyncSettled(id events.DirectoryID, number uint64, now events.Instant) bool {
 	v := newView(s, id, now, "")
 	if v == nil || v.owner.forgotten {
 		return true
 	}
-	if h := v.owner.holder(); v.owner.settled() && h.Resync >= number {
+	if h := v.owner.host(); v.owner.settled() && h.Resync >= number {
 		return true
 	}
 	d := v.decide()
@@ -75,12 +75,12 @@ func (s *State) toldToResync(id events.DirectoryID, number uint64, now events.In
 
 // describeIfKnown describes a directory, or returns an error if it was removed meanwhile.
 func (c *Commands) describeIfKnown(id events.DirectoryID, name events.DirectoryName) (d api.Directory, err error) {
-	c.ledger.read(func(state *State) {
+	c.stateLog.View(func(state *State) {
 		if state.Directories[id] == nil {
 			err = fault.New(fault.Busy, "the directory %s was removed meanwhile", name)
 			return
 		}
-		d = state.describe(id, now())
+		d = state.describe(id, Now())
 	})
 	return d, err
 }
@@ -95,8 +95,8 @@ func (c *Commands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Dir
 		return api.Directory{}, err
 	}
 	var id events.DirectoryID
-	_, err = c.ledger.change(ctx, "configure "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
-		d, err := state.findStaying(name)
+	_, err = c.stateLog.Change(ctx, "configure "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
+		d, err := state.FindActive(name)
 		if err != nil {
 			return nil, err
 		}
@@ -111,7 +111,7 @@ func (c *Commands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Dir
 		return &events.DirectoryConfigured{
 			Directory: id, Pool: name.Pool,
 			Delay: settings.Delay, TargetRPO: settings.TargetRPO, SyncRate: settings.SyncRate,
-			Paused: settings.Paused, AutoResync: settings.AutoResync, KeepRemoved: settings.KeepRemoved, At: now(),
+			Paused: settings.Paused, AutoResync: settings.AutoResync, KeepRemoved: settings.KeepRemoved, At: Now(),
 		}, nil
 	})
 	if err != nil {

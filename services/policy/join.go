@@ -27,25 +27,25 @@ const (
 	joinTries  = 4
 	numbersMax = events.MaxSiteNumber
 	// tokenRetryDelay is the delay before a refused token is tried again.
-	newTokenWait = 250 * time.Millisecond
+	tokenRetryDelay = 250 * time.Millisecond
 )
 
 // peerImport joins the site that created a token, as a peer of a pool. No lock is held during requests to that site.
-func (c *peerCommands) peerImport(ctx context.Context, r api.PeerImportRequest) (api.Peer, error) {
+func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.Peer, error) {
 	if r.Direction == "" {
 		r.Direction = events.ReceiveAndSend
 	}
 	if r.Direction != events.ReceiveAndSend && r.Direction != events.ReceiveOnly {
 		return api.Peer{}, badDirection(r.Direction)
 	}
-	token, err := query(ctx, c.ledger, func(state *State) (bootstrap, error) { return c.checkImport(state, r) })
+	token, err := Query(ctx, c.stateLog, func(state *State) (bootstrap, error) { return c.checkImport(state, r) })
 	if err != nil {
 		return api.Peer{}, err
 	}
 	if token.UUID == c.node.Site.UUID {
-		return c.joinWithin(ctx, r.Pool, token)
+		return c.joinLocalPool(ctx, r.Pool, token)
 	}
-	if c.receives(r.Pool, token.UUID) {
+	if c.isReceiveOnly(r.Pool, token.UUID) {
 		r.Direction = events.ReceiveAndSend // it already follows this site, which is about to follow it
 	}
 	join := api.JoinRequest{
@@ -53,26 +53,26 @@ func (c *peerCommands) peerImport(ctx context.Context, r api.PeerImportRequest) 
 		Key: c.dialer.Public(), RemotePool: otherName(r.Pool, token.Pool),
 	}
 	if r.Direction == events.ReceiveAndSend {
-		if err := checkURL(c.node.URL); err != nil {
+		if err := CheckURL(c.node.URL); err != nil {
 			return api.Peer{}, fault.New(fault.NotReady, "this site cannot be reached by a peer (--direction %s needs no address): %w", events.ReceiveOnly, err)
 		}
-		join.URL, join.Auth = c.ledger.address(c.node.URL), c.node.Auth
+		join.URL, join.Auth = c.stateLog.SiteAddress(c.node.URL), c.node.Auth
 	}
 	reply, err := c.join(ctx, token, join)
 	if err != nil {
 		return api.Peer{}, err
 	}
 	// The peer is added last, so that an interrupted import can be repeated with the same token.
-	if _, err := c.pools.switchOn(ctx, r.Pool); err != nil {
+	if _, err := c.pools.EnableMirroring(ctx, r.Pool); err != nil {
 		return api.Peer{}, err
 	}
 	var added *events.PeerAdded
-	err = c.ledger.changePool(ctx, "add a peer of", r.Pool, func(state *State, p *Pool) (events.Fact, error) {
+	err = c.stateLog.ChangePool(ctx, "add a peer of", r.Pool, func(state *State, p *Pool) (events.Fact, error) {
 		if err := c.checkNewPeer(state, r.Pool, p, token, reply.Site); err != nil {
 			return nil, err
 		}
 		added = &events.PeerAdded{
-			Pool: r.Pool, Peer: token.UUID, Site: reply.Site, URL: token.URL, Direction: r.Direction, Number: reply.Number, At: now(),
+			Pool: r.Pool, Peer: token.UUID, Site: reply.Site, URL: token.URL, Direction: r.Direction, Number: reply.Number, At: Now(),
 			Token: token.Token, Key: reply.Key, Auth: token.Seed != "", RemotePool: otherName(token.Pool, r.Pool),
 		}
 		return added, nil
@@ -80,11 +80,11 @@ func (c *peerCommands) peerImport(ctx context.Context, r api.PeerImportRequest) 
 	if err != nil {
 		return api.Peer{}, err
 	}
-	return apiPeer(*added), nil
+	return APIPeer(*added), nil
 }
 
 // checkImport makes the checks that need no contact with the other site.
-func (c *peerCommands) checkImport(state *State, r api.PeerImportRequest) (bootstrap, error) {
+func (c *Pairing) checkImport(state *State, r api.PeerImportRequest) (bootstrap, error) {
 	p := state.Pools[r.Pool]
 	if p == nil {
 		return bootstrap{}, fault.New(fault.NotFound, "there is no pool %q: create it first (%s)", r.Pool, hints.Command("pool", "create", r.Pool))
@@ -99,18 +99,18 @@ func (c *peerCommands) checkImport(state *State, r api.PeerImportRequest) (boots
 			token.Pool, cmp.Or(r.RemotePool, r.Pool))
 	case token.UUID == c.node.Site.UUID && token.Pool == r.Pool:
 		return token, fault.New(fault.Busy, "the token was created by this very site (%s): a site cannot be its own peer", token.Site)
-	case token.Expires <= now():
+	case token.Expires <= Now():
 		return token, fault.New(fault.Denied, "the token expired at %s: create a new one at site %s",
 			token.Expires.Time().Format(time.RFC3339), token.Site)
 	case token.UUID == c.node.Site.UUID:
-		return token, state.mayCopy(r.Pool, token.Pool)
+		return token, state.CheckLocalCopy(r.Pool, token.Pool)
 	}
 	return token, c.checkNewPeer(state, r.Pool, p, token, token.Site)
 }
 
 // isReceiveOnly reports whether a site is a peer that only receives from this one.
-func (c *peerCommands) receives(pool, uuid string) bool {
-	return look(c.ledger, func(state *State) bool {
+func (c *Pairing) isReceiveOnly(pool, uuid string) bool {
+	return Get(c.stateLog, func(state *State) bool {
 		p := state.Pools[pool]
 		return p != nil && p.Peers[uuid].Direction == events.SendOnly
 	})
@@ -118,7 +118,7 @@ func (c *peerCommands) receives(pool, uuid string) bool {
 
 // checkNewPeer returns an error if a pool cannot follow a site, because it already does or the site is
 // indistinguishable from another.
-func (c *peerCommands) checkNewPeer(state *State, pool string, p *Pool, token bootstrap, name string) error {
+func (c *Pairing) checkNewPeer(state *State, pool string, p *Pool, token bootstrap, name string) error {
 	uuid := token.UUID
 	// A peer without an address only receives from this site. Importing its token adds the other direction.
 	if known, ok := p.Peers[uuid]; ok && known.URL != "" {
@@ -126,28 +126,28 @@ func (c *peerCommands) checkNewPeer(state *State, pool string, p *Pool, token bo
 			"site %s is a peer of the pool %q already: to change its address or direction, remove it first (%s)",
 			known.Site, pool, hints.Command("mirror", "peer", "remove", pool, uuid))
 	}
-	return cmp.Or(c.checkPeerName(state, pool, p, uuid, name), state.pairable(pool, uuid, token.Pool))
+	return cmp.Or(c.checkPeerName(state, pool, p, uuid, name), state.CheckPairable(pool, uuid, token.Pool))
 }
 
 // checkPeerName refuses a site with the same name as this site or another peer of the pool. Journals identify remote
 // nodes as SITE.NODE, and would confuse the followers of the two sites.
-func (c *peerCommands) checkPeerName(state *State, pool string, p *Pool, uuid, name string) error {
-	const tell = "a site keeps the name that it was founded with, so found one of them anew under another"
-	if who := state.identity(c.node.Site); who.UUID != uuid && who.Name == name {
-		return fault.New(fault.Exists, "two sites are both called %q, and sites that share a pool are told apart by name: %s", name, tell)
+func (c *Pairing) checkPeerName(state *State, pool string, p *Pool, uuid, name string) error {
+	const hint = "a site keeps the name that it was founded with, so found one of them anew under another"
+	if self := state.identity(c.node.Site); self.UUID != uuid && self.Name == name {
+		return fault.New(fault.Exists, "two sites are both called %q, and sites that share a pool are told apart by name: %s", name, hint)
 	}
 	for _, known := range p.Peers {
 		if known.Peer != uuid && known.Site == name {
 			return fault.New(fault.Exists, "the pool %q has another peer that is called %q already (%s), and peers are told apart by name: %s",
-				pool, name, known.Peer, tell)
+				pool, name, known.Peer, hint)
 		}
 	}
 	return nil
 }
 
 // join requests admission from the token's site, and renumbers this site if its number is taken there.
-func (c *peerCommands) join(ctx context.Context, token bootstrap, r api.JoinRequest) (api.JoinReply, error) {
-	nc, err := c.reach(ctx, token)
+func (c *Pairing) join(ctx context.Context, token bootstrap, r api.JoinRequest) (api.JoinReply, error) {
+	nc, err := c.dialWithToken(ctx, token)
 	if err != nil {
 		return api.JoinReply{}, fault.New(fault.CodeOf(err), "import token: connect to site %s at %s: %w", token.Site, redact.URL(token.URL), err)
 	}
@@ -155,9 +155,9 @@ func (c *peerCommands) join(ctx context.Context, token bootstrap, r api.JoinRequ
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Join)
 	defer cancel()
 	for range joinTries {
-		who := look(c.ledger, func(state *State) SiteIdentity { return state.identity(c.node.Site) })
-		r.Site, r.Number = who.Name, who.Number
-		reply, err := askToJoin(ctx, nc, r)
+		self := Get(c.stateLog, func(state *State) SiteIdentity { return state.identity(c.node.Site) })
+		r.Site, r.Number = self.Name, self.Number
+		reply, err := requestJoin(ctx, nc, r)
 		if err != nil {
 			return reply, fault.New(fault.CodeOf(err), "import token: join site %s at %s: %w", token.Site, redact.URL(token.URL), err)
 		}
@@ -168,14 +168,14 @@ func (c *peerCommands) join(ctx context.Context, token bootstrap, r api.JoinRequ
 			return reply, nil
 		}
 		if err := c.renumber(ctx, reply.Numbers); err != nil {
-			return reply, fault.New(codeOf(err), "import token: choose another site number: %w", err)
+			return reply, fault.New(CodeOf(err), "import token: choose another site number: %w", err)
 		}
 	}
 	return api.JoinReply{}, fault.New(fault.Busy, "import token: site %s at %s refused every site number", token.Site, redact.URL(token.URL))
 }
 
 // dialWithToken connects to a token's site with the token's credentials.
-func (c *peerCommands) reach(ctx context.Context, token bootstrap) (*nats.Conn, error) {
+func (c *Pairing) dialWithToken(ctx context.Context, token bootstrap) (*nats.Conn, error) {
 	key, err := token.key()
 	if err != nil {
 		return nil, fault.New(fault.Usage, "the token's key: %w", err)
@@ -183,7 +183,7 @@ func (c *peerCommands) reach(ctx context.Context, token bootstrap) (*nats.Conn, 
 	options := append(c.dialer.With(key), nats.Name("tidemark join"), nats.Timeout(c.timeouts.Dial), nats.NoReconnect(), nats.RetryOnFailedConnect(false))
 	nc, err := peers.Reach(token.URL, options...)
 	for began := time.Now(); errors.Is(err, nats.ErrAuthorization) && time.Since(began) < c.timeouts.NewToken; {
-		if !wait.Sleep(ctx, newTokenWait) {
+		if !wait.Sleep(ctx, tokenRetryDelay) {
 			return nil, ctx.Err()
 		}
 		nc, err = peers.Reach(token.URL, options...)
@@ -205,22 +205,22 @@ func checkReply(token bootstrap, r api.JoinReply) error {
 }
 
 // renumber gives the site a number that no site known here or at the peer uses.
-func (c *peerCommands) renumber(ctx context.Context, taken []uint16) error {
-	_, err := c.ledger.change(ctx, "number the site", events.StreamPools, func(state *State) (events.Fact, error) {
-		who := state.identity(c.node.Site)
-		number, err := site.RandomNumber(append(c.numbers(state, ""), taken...))
+func (c *Pairing) renumber(ctx context.Context, taken []uint16) error {
+	_, err := c.stateLog.Change(ctx, "number the site", events.StreamPools, func(state *State) (events.Fact, error) {
+		self := state.identity(c.node.Site)
+		number, err := site.RandomNumber(append(c.takenNumbers(state, ""), taken...))
 		if err != nil {
 			return nil, err
 		}
-		c.log.Info("site number changed: a peer has the same", "former", who.Number, "number", number)
-		return &events.SiteNumbered{Site: who.UUID, Name: who.Name, Number: number, At: now()}, nil
+		c.log.Info("site number changed: a peer has the same", "former", self.Number, "number", number)
+		return &events.SiteNumbered{Site: self.UUID, Name: self.Name, Number: number, At: Now()}, nil
 	})
 	return err
 }
 
 // requestJoin sends a join request. Release 0.1.0 rejects the field for another pool name. It does not need that name
 // for a receive-only peer, to which it sends no requests, so the request is then repeated without it.
-func askToJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinReply, error) {
+func requestJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinReply, error) {
 	reply, err := rpc.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
 	switch {
 	case fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), `unknown field "remote_pool"`):
@@ -235,30 +235,30 @@ func askToJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinR
 
 // joinLocalPool makes a pool follow another pool of this site, for which the token was created. As in every import, the
 // following pool records its peer last.
-func (c *peerCommands) joinWithin(ctx context.Context, pool string, token bootstrap) (api.Peer, error) {
+func (c *Pairing) joinLocalPool(ctx context.Context, pool string, token bootstrap) (api.Peer, error) {
 	self := c.node.Site
 	uuid, name := events.CopyPeer(self.UUID, self.Name, pool)
-	err := c.ledger.changePool(ctx, "add a peer of", token.Pool, func(state *State, p *Pool) (events.Fact, error) {
+	err := c.stateLog.ChangePool(ctx, "add a peer of", token.Pool, func(state *State, p *Pool) (events.Fact, error) {
 		bearer := api.JoinRequest{Pool: token.Pool, Token: token.Token, Secret: string(token.Secret), UUID: uuid}
-		if err := cmp.Or(c.admit(state, bearer), p.shareable(token.Pool), c.checkPeerName(state, token.Pool, p, uuid, name)); err != nil {
+		if err := cmp.Or(c.checkToken(state, bearer), p.CheckShareable(token.Pool), c.checkPeerName(state, token.Pool, p, uuid, name)); err != nil {
 			return nil, err
 		}
 		return &events.PeerAdded{
-			Pool: token.Pool, Peer: uuid, Site: name, Direction: events.SendOnly, Token: token.Token, At: now(), RemotePool: pool, SameSite: true,
+			Pool: token.Pool, Peer: uuid, Site: name, Direction: events.SendOnly, Token: token.Token, At: Now(), RemotePool: pool, SameSite: true,
 		}, nil
 	})
 	if err != nil {
 		return api.Peer{}, err
 	}
-	if _, err := c.pools.switchOn(ctx, pool); err != nil {
+	if _, err := c.pools.EnableMirroring(ctx, pool); err != nil {
 		return api.Peer{}, err
 	}
 	added := events.PeerAdded{
-		Pool: pool, Peer: self.UUID, Site: self.Name, URL: token.URL, Direction: events.ReceiveOnly, Token: token.Token, At: now(),
+		Pool: pool, Peer: self.UUID, Site: self.Name, URL: token.URL, Direction: events.ReceiveOnly, Token: token.Token, At: Now(),
 		RemotePool: token.Pool, SameSite: true,
 	}
-	return apiPeer(added), c.ledger.changePool(ctx, "add a peer of", pool, func(state *State, _ *Pool) (events.Fact, error) {
-		if err := state.mayCopy(pool, token.Pool); err != nil {
+	return APIPeer(added), c.stateLog.ChangePool(ctx, "add a peer of", pool, func(state *State, _ *Pool) (events.Fact, error) {
+		if err := state.CheckLocalCopy(pool, token.Pool); err != nil {
 			return nil, err
 		}
 		return &added, nil

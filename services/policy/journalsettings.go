@@ -22,8 +22,8 @@ func (c *Commands) journalSet(ctx context.Context, r api.JournalSetRequest) (api
 		return api.JournalSettings{}, err
 	}
 	var reply api.JournalSettings
-	_, err = c.ledger.change(ctx, "configure the journal of "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
-		d, err := state.findStaying(name)
+	_, err = c.stateLog.Change(ctx, "configure the journal of "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
+		d, err := state.FindActive(name)
 		if err != nil {
 			return nil, err
 		}
@@ -37,7 +37,7 @@ func (c *Commands) journalSet(ctx context.Context, r api.JournalSetRequest) (api
 		}
 		changes := !reflect.DeepEqual(f.JournalSettings, d.Journal.JournalSettings)
 		if changes {
-			f.At = now()
+			f.At = Now()
 		}
 		reply = api.JournalSettingsOf(f)
 		reply.Role = d.Intent.Role
@@ -51,13 +51,13 @@ func (c *Commands) journalSet(ctx context.Context, r api.JournalSetRequest) (api
 
 // JournalWith returns the settings of a journal in the pool with the requested changes.
 func (p *Pool) journalWith(s events.JournalSettings, r api.JournalSetRequest) (events.JournalSettings, error) {
-	take(&s.LimitBytes, r.LimitBytes)
-	take(&s.LagBytes, r.LagBytes)
-	take(&s.LagAge, r.LagAge)
-	take(&s.FlushBytes, r.FlushBytes)
-	take(&s.FlushEntries, r.FlushEntries)
-	take(&s.FlushAge, r.FlushAge)
-	take(&s.WritethroughUntilFlush, r.WritethroughUntilFlush)
+	override(&s.LimitBytes, r.LimitBytes)
+	override(&s.LagBytes, r.LagBytes)
+	override(&s.LagAge, r.LagAge)
+	override(&s.FlushBytes, r.FlushBytes)
+	override(&s.FlushEntries, r.FlushEntries)
+	override(&s.FlushAge, r.FlushAge)
+	override(&s.WritethroughUntilFlush, r.WritethroughUntilFlush)
 	if r.NeverDisconnect == nil {
 		return s, nil
 	}

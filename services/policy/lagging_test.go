@@ -57,7 +57,7 @@ func TestPromotionIsShownByALaggingPolicy(t *testing.T) {
 
 // apply takes a fact as if a stream had brought it.
 func (s *Service) apply(seq uint64, fact events.Fact) {
-	s.ledger.read(func(state *State) { s.applyLocked(state, seq, fact) })
+	s.stateLog.View(func(state *State) { s.applyLocked(state, seq, fact) })
 }
 
 func (s *Service) applyLocked(state *State, seq uint64, fact events.Fact) {
@@ -81,7 +81,7 @@ func laggingPolicy(t *testing.T, facts []events.Fact, lagging string, from int) 
 			folded[streamOf(f)] = seq
 		}
 	}
-	state := look(p.ledger, func(state *State) *State { return state })
+	state := Get(p.stateLog, func(state *State) *State { return state })
 	evolve := func(seq uint64, fact events.Fact) { p.applyLocked(state, seq, fact) } // the fold holds the lock
 	asked := overhear(t, site.Bus, "$JS.API.STREAM.INFO."+lagging)
 	for _, stream := range streams() {
@@ -89,7 +89,7 @@ func laggingPolicy(t *testing.T, facts []events.Fact, lagging string, from int) 
 			if stream == lagging {
 				_, _ = asked.NextMsgWithContext(ctx) // or the test has ended
 			}
-			return p.ledger.fold.Follow(ctx, bus.Source{Stream: stream, From: folded[stream] + 1, Evolve: evolve})
+			return p.stateLog.Fold.Follow(ctx, bus.Source{Stream: stream, From: folded[stream] + 1, Evolve: evolve})
 		})
 	}
 	return p
@@ -106,7 +106,7 @@ func overhear(t *testing.T, b *bus.Bus, subject string) *nats.Subscription {
 // firstDecision lets a policy steer, and returns the first fact that it publishes.
 func firstDecision(t *testing.T, p *Service) events.Fact {
 	published := overhear(t, p.bus, "tidemark.>")
-	sitetest.Run(t, func(ctx context.Context) error { p.steering.steer(ctx); return nil })
+	sitetest.Run(t, func(ctx context.Context) error { p.controller.run(ctx); return nil })
 	m, err := published.NextMsg(sitetest.Patience)
 	if err != nil {
 		t.Fatal(err)
@@ -158,14 +158,14 @@ func TestLaggingPolicyAnswersWithWhatWasAcknowledged(t *testing.T) {
 // A fact that arrives within a round may be ahead of its cause too.
 func TestLaggingPolicyLeavesNewFactsToTheNextRound(t *testing.T) {
 	p := laggingPolicy(t, held(t, created()).facts, events.StreamNotifications, 0)
-	due, _ := p.steering.due(now())
-	p.ledger.read(func(state *State) {
+	due, _ := p.controller.due(Now())
+	p.stateLog.View(func(state *State) {
 		p.applyLocked(state, 3, demote())
-		if plans, err := p.steering.plan(state, due, nil); err != nil || len(plans) > 0 {
+		if plans, err := p.controller.plan(state, due, nil); err != nil || len(plans) > 0 {
 			t.Errorf("%d plans, %v", len(plans), err)
 		}
 	})
-	if due, _ = p.steering.due(now()); len(due) != 1 {
+	if due, _ = p.controller.due(Now()); len(due) != 1 {
 		t.Errorf("due next: %v", due)
 	}
 }
@@ -190,8 +190,8 @@ func TestRoundIsRepeatedWhenTheLogIsUnreachable(t *testing.T) {
 	site := sitetest.Start(t, "west")
 	p := New(Deps{Bus: site.Bus, Node: site.Node, Log: slog.New(slog.DiscardHandler), Timeouts: sitetest.Timeouts(t, DefaultTimeouts())})
 	site.Bus.Conn().Close()
-	p.steering.round(t.Context(), []events.DirectoryID{"d"})
-	if due, _ := p.steering.due(now() + events.Instant(publishRetryDelay)); len(due) != 1 {
+	p.controller.round(t.Context(), []events.DirectoryID{"d"})
+	if due, _ := p.controller.due(Now() + events.Instant(publishRetryDelay)); len(due) != 1 {
 		t.Errorf("due later: %v", due)
 	}
 }

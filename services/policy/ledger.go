@@ -19,11 +19,11 @@ const batchMax = 128
 
 // Log is the site's state as folded from its streams, and the only way to append to them. It passes the state to
 // callbacks that run under its lock, so any function that receives the state holds the lock.
-type ledger struct {
+type Log struct {
 	// Fold serves callers that wait for the streams without a quorum timeout. Its callbacks run under the lock.
-	fold *bus.Fold
+	Fold *bus.Fold
 
-	silence  silence
+	probe    quorumProbe
 	timeouts Timeouts
 
 	mu    sync.Mutex // never held during I/O
@@ -31,9 +31,9 @@ type ledger struct {
 }
 
 // New returns a log with an empty state, which [Log.Follow] fills.
-func newLedger(b *bus.Bus, c bus.FoldConfig, t Timeouts) *ledger {
-	l := &ledger{state: NewState(), silence: silence{bus: b, election: t.Election}, timeouts: t}
-	l.fold = bus.NewFold(b, &l.mu, c)
+func newLedger(b *bus.Bus, c bus.FoldConfig, t Timeouts) *Log {
+	l := &Log{state: NewState(), probe: quorumProbe{bus: b, election: t.Election}, timeouts: t}
+	l.Fold = bus.NewFold(b, &l.mu, c)
 	return l
 }
 
@@ -44,7 +44,7 @@ func streams() []string {
 
 // Follow folds the streams, and the latest measure and condition of each copy, until ctx ends. observe runs under the
 // lock after each fact has been applied.
-func (l *ledger) follow(ctx context.Context, observe func(state *State, seq uint64, fact events.Fact)) error {
+func (l *Log) Follow(ctx context.Context, observe func(state *State, seq uint64, fact events.Fact)) error {
 	evolve := func(seq uint64, fact events.Fact) {
 		l.state.Evolve(seq, fact)
 		observe(l.state, seq, fact)
@@ -62,13 +62,13 @@ func (l *ledger) follow(ctx context.Context, observe func(state *State, seq uint
 	for _, stream := range streams() {
 		sources = append(sources, bus.Source{Stream: stream, Evolve: evolve})
 	}
-	return l.fold.Follow(ctx, sources...)
+	return l.Fold.Follow(ctx, sources...)
 }
 
 // FollowCommits folds commit positions until ctx ends. It starts only once a directory is configured with copies, so
 // other sites pay nothing. It uses a separate fold, so that a commit wakes neither the controller nor callers of Await.
-func (l *ledger) followCommits(ctx context.Context, b *bus.Bus) error {
-	if err := l.awaitIn(ctx, events.StreamDirectories, func(state *State) bool { return state.Clustered }); err != nil {
+func (l *Log) FollowCommits(ctx context.Context, b *bus.Bus) error {
+	if err := l.AwaitIn(ctx, events.StreamDirectories, func(state *State) bool { return state.Clustered }); err != nil {
 		return err
 	}
 	return bus.NewFold(b, &l.mu, bus.FoldConfig{}).Follow(ctx, bus.Source{
@@ -82,35 +82,35 @@ func (l *ledger) followCommits(ctx context.Context, b *bus.Bus) error {
 }
 
 // View runs f under the lock.
-func (l *ledger) read(f func(*State)) {
+func (l *Log) View(f func(*State)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	f(l.state)
 }
 
 // Get returns the result of f on the state as folded so far.
-func look[T any](l *ledger, f func(*State) T) (out T) {
-	l.read(func(state *State) { out = f(state) })
+func Get[T any](l *Log, f func(*State) T) (out T) {
+	l.View(func(state *State) { out = f(state) })
 	return out
 }
 
 // Query returns the result of f after [Log.Sync].
-func query[T any](ctx context.Context, l *ledger, f func(*State) (T, error)) (out T, err error) {
-	if err = l.current(ctx); err == nil {
-		l.read(func(state *State) { out, err = f(state) })
+func Query[T any](ctx context.Context, l *Log, f func(*State) (T, error)) (out T, err error) {
+	if err = l.Sync(ctx); err == nil {
+		l.View(func(state *State) { out, err = f(state) })
 	}
 	return out, err
 }
 
 // QueryOrStale is like [Query], for results that are only displayed. While the log has no quorum, it calls f with the
 // last folded state and noQuorum set.
-func glance[T any](ctx context.Context, l *ledger, f func(state *State, noQuorum bool) (T, error)) (out T, err error) {
-	err = l.catchUp(ctx, glanceTime, commandStreams()...)
+func QueryOrStale[T any](ctx context.Context, l *Log, f func(state *State, noQuorum bool) (T, error)) (out T, err error) {
+	err = l.CatchUp(ctx, staleQueryTimeout, commandStreams()...)
 	noQuorum := errors.Is(err, bus.ErrNoQuorum)
 	if err != nil && !noQuorum {
 		return out, err
 	}
-	l.read(func(state *State) { out, err = f(state, noQuorum) })
+	l.View(func(state *State) { out, err = f(state, noQuorum) })
 	if err != nil && noQuorum {
 		err = fault.New(fault.CodeOf(err), "%w (as far as this node knows: the site has no quorum)", err)
 	}
@@ -118,19 +118,19 @@ func glance[T any](ctx context.Context, l *ledger, f func(state *State, noQuorum
 }
 
 // Await returns when condition is true, or with ctx's error.
-func (l *ledger) await(ctx context.Context, condition func(*State) bool) error {
-	return l.awaitIn(ctx, bus.AnyStream, condition)
+func (l *Log) Await(ctx context.Context, condition func(*State) bool) error {
+	return l.AwaitIn(ctx, bus.AnyStream, condition)
 }
 
 // AwaitIn is like Await, for a condition that only facts of one stream can change.
-func (l *ledger) awaitIn(ctx context.Context, stream string, condition func(*State) bool) error {
-	return l.fold.Await(ctx, stream, func() bool { return condition(l.state) })
+func (l *Log) AwaitIn(ctx context.Context, stream string, condition func(*State) bool) error {
+	return l.Fold.Await(ctx, stream, func() bool { return condition(l.state) })
 }
 
 // Sync returns once the state includes every command that any policy service answered before the call, and the
 // acknowledgements that those commands waited for.
-func (l *ledger) current(ctx context.Context) error {
-	return l.catchUp(ctx, l.timeouts.Quorum, commandStreams()...)
+func (l *Log) Sync(ctx context.Context) error {
+	return l.CatchUp(ctx, l.timeouts.Quorum, commandStreams()...)
 }
 
 // commandStreams returns the streams that contain commands and their acknowledgements.
@@ -139,18 +139,18 @@ func commandStreams() []string {
 }
 
 // CatchUp is [bus.Fold.CatchUp] for a request. It fails after timeout if the log has lost its quorum.
-func (l *ledger) catchUp(ctx context.Context, patience time.Duration, streams ...string) error {
-	err := l.silence.bear(ctx, patience, func(ctx context.Context) error { return l.fold.CatchUp(ctx, streams...) })
+func (l *Log) CatchUp(ctx context.Context, timeout time.Duration, streams ...string) error {
+	err := l.probe.guard(ctx, timeout, func(ctx context.Context) error { return l.Fold.CatchUp(ctx, streams...) })
 	if err != nil {
-		return fault.New(codeOf(err), "read the state of the site: %w", err)
+		return fault.New(CodeOf(err), "read the state of the site: %w", err)
 	}
 	return nil
 }
 
 // Commit publishes the fact that decide derives from the latest state; see [bus.Fold.Commit].
-func (l *ledger) commit(ctx context.Context, stream string, decide func(*State) (events.Fact, error)) (seq uint64, err error) {
-	err = l.silence.bear(ctx, l.timeouts.Quorum, func(ctx context.Context) error {
-		seq, err = l.fold.Commit(ctx, stream, func() (events.Fact, error) { return decide(l.state) })
+func (l *Log) Commit(ctx context.Context, stream string, decide func(*State) (events.Fact, error)) (seq uint64, err error) {
+	err = l.probe.guard(ctx, l.timeouts.Quorum, func(ctx context.Context) error {
+		seq, err = l.Fold.Commit(ctx, stream, func() (events.Fact, error) { return decide(l.state) })
 		return err
 	})
 	if errors.Is(err, bus.ErrNoQuorum) {
@@ -160,19 +160,19 @@ func (l *ledger) commit(ctx context.Context, stream string, decide func(*State) 
 }
 
 // CommitAll publishes the batches that decide derives from the latest state; see [bus.Fold.CommitAll].
-func (l *ledger) commitAll(ctx context.Context, decide func(*State) ([]bus.Batch, error)) error {
-	return l.fold.CommitAll(ctx, func() ([]bus.Batch, error) { return decide(l.state) })
+func (l *Log) CommitAll(ctx context.Context, decide func(*State) ([]bus.Batch, error)) error {
+	return l.Fold.CommitAll(ctx, func() ([]bus.Batch, error) { return decide(l.state) })
 }
 
 // Change makes one command durable. check validates it against the latest state and returns the fact to publish, or nil
 // if there is nothing to change.
-func (l *ledger) change(ctx context.Context, what, stream string, check func(*State) (events.Fact, error)) (uint64, error) {
-	if err := l.current(ctx); err != nil {
+func (l *Log) Change(ctx context.Context, what, stream string, check func(*State) (events.Fact, error)) (uint64, error) {
+	if err := l.Sync(ctx); err != nil {
 		return 0, err
 	}
-	seq, err := l.commit(ctx, stream, check)
+	seq, err := l.Commit(ctx, stream, check)
 	if err != nil {
-		if code := codeOf(err); code == fault.Internal || code == fault.NoSpace || code == fault.Timeout {
+		if code := CodeOf(err); code == fault.Internal || code == fault.NoSpace || code == fault.Timeout {
 			return 0, fault.New(code, "%s: %w", what, err)
 		}
 		return 0, err
@@ -181,11 +181,11 @@ func (l *ledger) change(ctx context.Context, what, stream string, check func(*St
 }
 
 // ChangePool is like Change, for a pool that must exist.
-func (l *ledger) changePool(ctx context.Context, what, pool string, check func(*State, *Pool) (events.Fact, error)) error {
-	_, err := l.change(ctx, what+" "+pool, events.StreamPools, func(state *State) (events.Fact, error) {
+func (l *Log) ChangePool(ctx context.Context, what, pool string, check func(*State, *Pool) (events.Fact, error)) error {
+	_, err := l.Change(ctx, what+" "+pool, events.StreamPools, func(state *State) (events.Fact, error) {
 		p := state.Pools[pool]
 		if p == nil {
-			return nil, noPool(pool)
+			return nil, NoPoolError(pool)
 		}
 		return check(state, p)
 	})
@@ -193,16 +193,16 @@ func (l *ledger) changePool(ctx context.Context, what, pool string, check func(*
 }
 
 // Settle waits for a condition for at most Timeouts.Settle. Expiry is not an error.
-func (l *ledger) settle(ctx context.Context, condition func(*State) bool) {
+func (l *Log) Settle(ctx context.Context, condition func(*State) bool) {
 	ctx, cancel := context.WithTimeout(ctx, l.timeouts.Settle)
 	defer cancel()
-	_ = l.await(ctx, condition)
+	_ = l.Await(ctx, condition)
 }
 
 // PeersOf returns the peers of a pool, including those without an address.
-func (l *ledger) peersOf(pool string) []events.PeerAdded {
+func (l *Log) PeersOf(pool string) []events.PeerAdded {
 	var all []events.PeerAdded
-	l.read(func(state *State) {
+	l.View(func(state *State) {
 		if p := state.Pools[pool]; p != nil {
 			all = slices.Collect(maps.Values(p.Peers))
 		}
@@ -211,7 +211,7 @@ func (l *ledger) peersOf(pool string) []events.PeerAdded {
 }
 
 // CodeOf is [fault.CodeOf] extended to errors of the bus.
-func codeOf(err error) fault.Code {
+func CodeOf(err error) fault.Code {
 	switch {
 	case errors.Is(err, bus.ErrFull):
 		return fault.NoSpace

@@ -78,7 +78,7 @@ func (m *Mapping) setCopy(seat Seat) {
 }
 
 // hasSeat reports whether a node has a seat.
-func (m Mapping) seats(node string) bool {
+func (m Mapping) hasSeat(node string) bool {
 	return m.Owner.wanted() && m.Owner.Node == node || m.copyAt(node).wanted()
 }
 
@@ -93,7 +93,7 @@ func (m Mapping) hasCopies() bool {
 }
 
 // isBeingReplaced reports whether another copy is mapped to replace the one at a node.
-func (m Mapping) replaces(node string) bool {
+func (m Mapping) isBeingReplaced(node string) bool {
 	for _, seat := range m.Copies {
 		if seat.wanted() && seat.Replaces == node {
 			return true
@@ -103,7 +103,7 @@ func (m Mapping) replaces(node string) bool {
 }
 
 // onlyFences returns the mapping for a new directory that reuses this one's ID: no seats, but all fences.
-func (m Mapping) fences() Mapping {
+func (m Mapping) onlyFences() Mapping {
 	left := Mapping{Owner: Seat{Fenced: m.Owner.Fenced}}
 	for _, seat := range m.Copies {
 		seat.Vacated = true
@@ -157,8 +157,8 @@ func (s *State) mapOwner(d *Directory, f *events.DirectoryMapped) {
 		next.Since = before.Since
 	}
 	s.vacate(d, f.Node)
-	if left, ok := d.Mapping.leftBy(f); ok {
-		s.load(d, left, 1)
+	if left, ok := d.Mapping.formerOwnerSeat(f); ok {
+		s.addLoad(d, left, 1)
 		d.Mapping.setCopy(left)
 		d.Mapping.countFault(f)
 	}
@@ -172,7 +172,7 @@ func (s *State) mapOwner(d *Directory, f *events.DirectoryMapped) {
 }
 
 // formerOwnerSeat returns the copy's seat that the previous owner's node gets in a take-over.
-func (m Mapping) leftBy(f *events.DirectoryMapped) (Seat, bool) {
+func (m Mapping) formerOwnerSeat(f *events.DirectoryMapped) (Seat, bool) {
 	from := m.Owner
 	if f.TakeOver == nil || !from.wanted() || from.Node == "" || from.Node == f.Node {
 		return Seat{}, false
@@ -187,7 +187,7 @@ func (m *Mapping) countFault(f *events.DirectoryMapped) {
 	switch {
 	case f.TakeOver.Why != events.OwnerFaulty:
 		m.Faults = 0
-	case f.At.Sub(m.Owner.At) > 2*replaceTime:
+	case f.At.Sub(m.Owner.At) > 2*replaceDelay:
 		m.Faults = 1
 	default:
 		m.Faults++
@@ -211,27 +211,27 @@ func (s *State) mapCopy(d *Directory, f *events.CopyMapped) {
 	s.moveLoad(d, before, next)
 	d.Mapping.setCopy(next)
 	if next.Role.Soft() { // a soft copy is additional: it neither replaces nor is replaced
-		s.replaced(d, next.Node)
-		s.replaced(d, next.Replaces)
+		s.clearReplacement(d, next.Node)
+		s.clearReplacement(d, next.Replaces)
 	}
 }
 
 func (s *State) vacate(d *Directory, node string) {
 	if seat := d.Mapping.copyAt(node); seat.wanted() {
-		s.load(d, seat, -1)
+		s.addLoad(d, seat, -1)
 		seat.Vacated = true
 		d.Mapping.setCopy(seat)
 	}
-	s.replaced(d, node)
+	s.clearReplacement(d, node)
 }
 
 // clearReplacement records that a node no longer has a copy to be replaced.
-func (s *State) replaced(d *Directory, node string) {
+func (s *State) clearReplacement(d *Directory, node string) {
 	for _, seat := range d.Mapping.Copies {
 		if seat.Replaces == node && node != "" {
-			s.load(d, seat, -1)
+			s.addLoad(d, seat, -1)
 			seat.Replaces = ""
-			s.load(d, seat, 1)
+			s.addLoad(d, seat, 1)
 			d.Mapping.setCopy(seat)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 
 const (
 	// replaceDelay is how long a copy must be gone or faulty before it is replaced at another node.
-	replaceTime = 10 * time.Minute
+	replaceDelay = 10 * time.Minute
 	// faultyAfter is the number of consecutive transient acquire failures that makes a copy faulty.
 	faultyAfter = 3
 )
@@ -30,11 +30,11 @@ type member struct {
 	leaving bool
 }
 
-func (m *member) isOwner() bool  { return !m.seat.Copy }
-func (m *member) isMaster() bool { return m.role == events.Master }
-func (m *member) isSound() bool  { return m.state == api.MemberSound }
-func (m *member) stays() bool    { return !m.leaving }
-func (m *member) isVoter() bool  { return m.isMaster() && m.isSound() }
+func (m *member) isOwner() bool   { return !m.seat.Copy }
+func (m *member) isMaster() bool  { return m.role == events.Master }
+func (m *member) isHealthy() bool { return m.state == api.MemberSound }
+func (m *member) stays() bool     { return !m.leaving }
+func (m *member) isVoter() bool   { return m.isMaster() && m.isHealthy() }
 
 // isBroken reports whether the copy is gone or faulty.
 func (m *member) isBroken() bool { return m.state == api.MemberGone || m.state == api.MemberFaulty }
@@ -65,9 +65,9 @@ func newClusterView(v *view) *clusterView {
 		}
 	}
 	slices.SortFunc(c.members, func(a, b *member) int { return strings.Compare(a.node, b.node) })
-	if len(c.hard()) > c.copies() { // otherwise a copy that was to be replaced is still needed
+	if len(c.regular()) > c.copiesWanted() { // otherwise a copy that was to be replaced is still needed
 		for _, m := range c.members {
-			m.leaving = m.leaving || v.d.Mapping.replaces(m.node)
+			m.leaving = m.leaving || v.d.Mapping.isBeingReplaced(m.node)
 		}
 	}
 	return c
@@ -75,7 +75,7 @@ func newClusterView(v *view) *clusterView {
 
 // fitToNodes reduces the wanted copies to the nodes that remain after a forced retirement.
 func (c *clusterView) fitToNodes() {
-	nodes := c.v.s.staying()
+	nodes := c.v.s.ActiveNodes()
 	for seat := range c.v.d.Mapping.all() { // INSTANCES may have been recreated
 		if seat.wanted() && !c.v.s.Retired[seat.Node] && !slices.Contains(nodes, seat.Node) {
 			nodes = append(nodes, seat.Node)
@@ -93,21 +93,21 @@ func (c *clusterView) fitToNodes() {
 
 func (c *clusterView) memberAt(seat *seatView) *member {
 	s, id := c.v.s, c.v.d.ID
-	m := &member{seat: seat, node: seat.Node, role: seat.Role, position: s.Commits[id][c.v.s.client(seat.Node)]}
+	m := &member{seat: seat, node: seat.Node, role: seat.Role, position: s.Commits[id][c.v.s.clientName(seat.Node)]}
 	if !seat.Copy {
 		m.role = events.Master
 	}
 	var since events.Instant
 	m.state, m.err, since = c.stateOf(seat)
 	// A failure that begins in the future, because a clock was set back, does not count as lost.
-	lost := m.isBroken() && since != 0 && c.isPast(since+events.Instant(replaceTime))
+	lost := m.isBroken() && since != 0 && c.isDue(since+events.Instant(replaceDelay))
 	displaced := c.want.softRole(m.node) != "" && !c.isSoft(m)
 	m.leaving = lost || displaced || s.Retired[m.node]
 	return m
 }
 
 // isDue reports whether time t has come. If not, it schedules a new decision for t.
-func (c *clusterView) isPast(t events.Instant) bool {
+func (c *clusterView) isDue(t events.Instant) bool {
 	if t > c.v.now {
 		c.wake = earlier(c.wake, t)
 	}
@@ -117,14 +117,14 @@ func (c *clusterView) isPast(t events.Instant) bool {
 // stateOf returns the state of a seat's copy, and since when the copy is gone or faulty (zero if unknown).
 func (c *clusterView) stateOf(seat *seatView) (state api.MemberState, err string, since events.Instant) {
 	s, id := c.v.s, c.v.d.ID
-	if !seat.targetLives() {
+	if !seat.targetAlive() {
 		return api.MemberGone, "its " + seat.key().Service + " service does not run", s.Gone[seat.key()]
 	}
 	if f := seat.failure(); f != nil && !f.Release && keepsFailing(f) {
 		return api.MemberFaulty, f.Message, f.At - events.Instant(retryMax)*events.Instant(f.Count-1)
 	}
 	r, reported := s.Reports[id][seat.Node]
-	told, measured := s.Told[id][seat.Node]
+	measure, measured := s.NodeMeasures[id][seat.Node]
 	switch {
 	case !seat.settled():
 		return api.MemberPending, "", 0
@@ -133,7 +133,7 @@ func (c *clusterView) stateOf(seat *seatView) (state api.MemberState, err string
 	case seat.Copy:
 		return api.MemberPending, "", 0
 	// An owner sends reports only after it has seen the cluster configuration.
-	case seat.Role == events.Master || told.Complete:
+	case seat.Role == events.Master || measure.Complete:
 		return api.MemberSound, "", 0
 	case measured:
 		return api.MemberAbsent, "", 0
@@ -147,7 +147,7 @@ func keepsFailing(f *Failure) bool {
 }
 
 // filter returns the members that satisfy all conditions.
-func those(members []*member, conditions ...func(*member) bool) (found []*member) {
+func filter(members []*member, conditions ...func(*member) bool) (found []*member) {
 	for _, m := range members {
 		if !slices.ContainsFunc(conditions, func(holds func(*member) bool) bool { return !holds(m) }) {
 			found = append(found, m)
@@ -165,9 +165,9 @@ func least(members []*member, order func(a, b *member) int) *member {
 }
 
 // trueFirst orders true before false.
-func first(a, b bool) int { return cmp.Compare(number(b), number(a)) }
+func trueFirst(a, b bool) int { return cmp.Compare(boolToInt(b), boolToInt(a)) }
 
-func number(b bool) int {
+func boolToInt(b bool) int {
 	if b {
 		return 1
 	}

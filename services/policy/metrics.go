@@ -23,7 +23,7 @@ func newMetrics() *metrics {
 
 // stateCollector computes its gauges at each scrape. A directory's state depends on the clock as well as on facts, so
 // there is no event at which a gauge could be updated.
-type counted struct {
+type stateCollector struct {
 	states                       *prometheus.Desc
 	mirrored, directories, peers *prometheus.Desc
 	copies, bytes                *prometheus.Desc
@@ -31,11 +31,11 @@ type counted struct {
 	count                        func() counts
 }
 
-func newCounted(count func() counts) counted {
+func newStateCollector(count func() counts) stateCollector {
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
 		return prometheus.NewDesc(prometheus.BuildFQName("tidemark", "policy", name), help, labels, nil)
 	}
-	return counted{
+	return stateCollector{
 		states:      desc("directories", "Directories in the map, by state.", "state"),
 		mirrored:    desc("pool_mirrored", "1 while the pool is mirrored, else 0.", "pool"),
 		directories: desc("pool_directories", "Directories in the pool.", "pool"),
@@ -49,14 +49,14 @@ func newCounted(count func() counts) counted {
 }
 
 // Describe implements [prometheus.Collector].
-func (c counted) Describe(out chan<- *prometheus.Desc) {
+func (c stateCollector) Describe(out chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{c.states, c.mirrored, c.directories, c.peers, c.copies, c.bytes, c.quorums, c.seats} {
 		out <- d
 	}
 }
 
 // Collect implements [prometheus.Collector].
-func (c counted) Collect(out chan<- prometheus.Metric) {
+func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	now := c.count()
 	gauge := func(d *prometheus.Desc, n int, label string) {
 		out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, float64(n), label)

@@ -25,16 +25,16 @@ func checkName(n events.DirectoryName) (events.DirectoryName, error) {
 }
 
 // IsID reports whether s has the form of an ID that a site generates.
-func isID(s string) bool {
+func IsID(s string) bool {
 	return s != "" && len(s) <= 64 && events.Token(s) == s
 }
 
-func noPool(pool string) error { return fault.New(fault.NotFound, "there is no pool %q", pool) }
+func NoPoolError(pool string) error { return fault.New(fault.NotFound, "there is no pool %q", pool) }
 
 // find returns a directory by name.
 func (s *State) find(name events.DirectoryName) (*Directory, error) {
 	if s.Pools[name.Pool] == nil {
-		return nil, noPool(name.Pool)
+		return nil, NoPoolError(name.Pool)
 	}
 	id, ok := s.Names[name]
 	if !ok {
@@ -44,7 +44,7 @@ func (s *State) find(name events.DirectoryName) (*Directory, error) {
 }
 
 // FindActive is like Find, but fails for a directory that is being removed.
-func (s *State) findStaying(name events.DirectoryName) (*Directory, error) {
+func (s *State) FindActive(name events.DirectoryName) (*Directory, error) {
 	d, err := s.find(name)
 	if err == nil && d.Removing {
 		return nil, fault.New(fault.Busy, "the directory %s is being removed", name)
@@ -53,7 +53,7 @@ func (s *State) findStaying(name events.DirectoryName) (*Directory, error) {
 }
 
 // CheckNameFree returns an error if a name is taken.
-func (s *State) free(name events.DirectoryName) error {
+func (s *State) CheckNameFree(name events.DirectoryName) error {
 	id, taken := s.Names[name]
 	if !taken {
 		return nil

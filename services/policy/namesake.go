@@ -14,7 +14,7 @@ import (
 // every site that has a copy.
 
 // Namesake is another site's directory with a given name.
-type namesake struct {
+type Namesake struct {
 	site    string
 	history string // empty if the site does not report one, or has none yet
 	err     error
@@ -27,11 +27,11 @@ func (v *view) history() string {
 
 // ChooseHistory picks one of the other sites' directories with a name: that of the site from or, if from is empty, the
 // only one. An empty result means the first directory that the replica finds.
-func which(name events.DirectoryName, from string, have []namesake) (history string, err error) {
+func ChooseHistory(name events.DirectoryName, from string, have []Namesake) (history string, err error) {
 	if from != "" {
-		return at(name, from, have)
+		return historyAtSite(name, from, have)
 	}
-	known := slices.DeleteFunc(slices.Clone(have), func(n namesake) bool { return n.history == "" })
+	known := slices.DeleteFunc(slices.Clone(have), func(n Namesake) bool { return n.history == "" })
 	if len(known) == 0 {
 		return "", nil
 	}
@@ -51,8 +51,8 @@ func which(name events.DirectoryName, from string, have []namesake) (history str
 	return known[0].history, nil
 }
 
-func at(name events.DirectoryName, site string, have []namesake) (history string, err error) {
-	i := slices.IndexFunc(have, func(n namesake) bool { return n.site == site })
+func historyAtSite(name events.DirectoryName, site string, have []Namesake) (history string, err error) {
+	i := slices.IndexFunc(have, func(n Namesake) bool { return n.site == site })
 	switch {
 	case i < 0:
 		return "", fault.New(fault.NotFound, "no site %q that can be followed has a directory %s", site, name)

@@ -10,12 +10,12 @@ import (
 
 // addressRetention is how long peers still receive the address of a node that is gone. Otherwise each restart would
 // change the list, and every peer would record it again.
-const addressKept = 24 * time.Hour
+const addressRetention = 24 * time.Hour
 
 // SiteAddress returns the address at which other sites reach this one, given this node's own. In a cluster it lists all
 // nodes, and is the same on each of them.
-func (s *State) address(own string, at events.Instant) string {
-	if len(s.Addresses) == 0 || checkURL(own) != nil {
+func (s *State) SiteAddress(own string, at events.Instant) string {
+	if len(s.Addresses) == 0 || CheckURL(own) != nil {
 		return own
 	}
 	all := peers.Addresses(own)
@@ -23,9 +23,9 @@ func (s *State) address(own string, at events.Instant) string {
 		recent := func(service string) bool {
 			_, alive := s.Instances[Key{node, service}]
 			gone, known := s.Gone[Key{node, service}]
-			return alive || known && at.Sub(gone) < addressKept
+			return alive || known && at.Sub(gone) < addressRetention
 		}
-		if checkURL(list) == nil && slices.ContainsFunc([]string{events.ServiceJournal, events.ServiceReplayer}, recent) {
+		if CheckURL(list) == nil && slices.ContainsFunc([]string{events.ServiceJournal, events.ServiceReplayer}, recent) {
 			all = append(all, peers.Addresses(list)...)
 		}
 	}
@@ -33,6 +33,6 @@ func (s *State) address(own string, at events.Instant) string {
 }
 
 // SiteAddress is [state.State.SiteAddress] at the current time.
-func (l *ledger) address(own string) string {
-	return look(l, func(state *State) string { return state.address(own, now()) })
+func (l *Log) SiteAddress(own string) string {
+	return Get(l, func(state *State) string { return state.SiteAddress(own, Now()) })
 }

@@ -11,8 +11,8 @@ func TestSiteTellsTheAddressesOfAllNodes(t *testing.T) {
 	state, at := NewState(), events.InstantOf(time.Unix(1e9, 0))
 	demand := func(own string, after time.Duration, want string) {
 		t.Helper()
-		if got := state.address(own, at+events.Instant(after)); got != want || checkURL(got) != nil {
-			t.Errorf("at %s after %s: %q (%v), want %q", own, after, got, checkURL(got), want)
+		if got := state.SiteAddress(own, at+events.Instant(after)); got != want || CheckURL(got) != nil {
+			t.Errorf("at %s after %s: %q (%v), want %q", own, after, got, CheckURL(got), want)
 		}
 	}
 	demand("nats://b:1", 0, "nats://b:1")
@@ -23,9 +23,9 @@ func TestSiteTellsTheAddressesOfAllNodes(t *testing.T) {
 	demand("nats://a:1", 0, all)
 	state.Evolve(2, &events.InstanceRemoved{Node: "c", Service: events.ServiceJournal, Incarnation: "1", At: at})
 	demand("nats://b:1", time.Hour, all)
-	demand("nats://b:1", addressKept, "nats://a:1,nats://b:1")
+	demand("nats://b:1", addressRetention, "nats://a:1,nats://b:1")
 	for _, bad := range []string{"nats://a:1,", "nats://a:1,nats://user:secret@b:1", "nats://a:1,http://b"} {
-		if checkURL(bad) == nil {
+		if CheckURL(bad) == nil {
 			t.Errorf("%q is taken", bad)
 		}
 	}

@@ -20,13 +20,13 @@ import (
 
 const (
 	// helloInterval is the approximate interval between hellos to a reachable peer.
-	greetAge = time.Minute
+	helloInterval = time.Minute
 	// reverseCheckDelay is the delay before the next hello to a peer that has not yet determined whether it reaches this
 	// site.
-	backTime = 5 * time.Second
+	reverseCheckDelay = 5 * time.Second
 	// helloDeniedBackoff is how long no hello goes to a site that denies hellos, as release 0.1.0 does. Its NATS server
 	// logs every attempt.
-	deniedTime = time.Hour
+	helloDeniedBackoff = time.Hour
 )
 
 // contact is the known reachability of a peer, in both directions.
@@ -36,60 +36,60 @@ type contact struct {
 	failing time.Time // start of the current run of failures; zero if the last attempt succeeded
 	tries   int       // failed attempts since then
 	// When the peer last denied a hello or a leave request; zero if it has not.
-	denied, deniedFarewell time.Time
-	unheard                int // consecutive hellos without a responder
-	back                   api.ContactState
+	helloDenied, leaveDenied time.Time
+	unanswered               int // consecutive hellos without a responder
+	reverse                  api.ContactState
 	// answering is set while this site answers the peer's hello with a hello of its own.
-	answering bool
-	said      map[string]api.Address // the address that each node of the peer last announced
-	elsewhere string                 // why the newly announced address is not used
+	answering    bool
+	announced    map[string]api.Address // the address that each node of the peer last announced
+	addressError string                 // why the newly announced address is not used
 }
 
 // recordAttempt records the result of an attempt to reach the peer, and returns the delay before the next one.
 //
 //	unknown ──reached──► reachable ──fails for Timeouts.ContactLost: a failure──► unreachable ──reached: a recovery──► reachable
 //	unknown ──fails for Timeouts.ContactLost: a failure──► unreachable
-func (c *contact) tried(err error, at time.Time, lostAfter time.Duration) time.Duration {
+func (c *contact) recordAttempt(err error, at time.Time, lostAfter time.Duration) time.Duration {
 	if err == nil {
 		if c.State == api.Unreachable {
 			c.Recoveries++
 		}
-		c.become(api.Reachable, at)
+		c.setState(api.Reachable, at)
 		c.Error, c.failing, c.tries = "", time.Time{}, 0
 		switch {
-		case c.unheard > 0: // its policy service is briefly down, or too old for hellos
-			return backOff(c.unheard, greetAge)
-		case c.back == api.ContactUnknown:
-			return backTime
+		case c.unanswered > 0: // its policy service is briefly down, or too old for hellos
+			return retryDelay(c.unanswered, helloInterval)
+		case c.reverse == api.ContactUnknown:
+			return reverseCheckDelay
 		}
-		return greetAge
+		return helloInterval
 	}
 	if c.failing.IsZero() {
 		c.failing = at
 	}
 	if c.State != api.Unreachable && at.Sub(c.failing) >= lostAfter {
 		c.Failures++
-		c.become(api.Unreachable, at)
+		c.setState(api.Unreachable, at)
 	}
 	c.Error = peers.Cause(err)
 	c.tries++
-	return backOff(c.tries, greetAge)
+	return retryDelay(c.tries, helloInterval)
 }
 
 // retryDelay returns the delay after a number of failed attempts.
-func backOff(tries int, most time.Duration) time.Duration {
+func retryDelay(tries int, most time.Duration) time.Duration {
 	return wait.Delay(time.Second, most, tries-1)
 }
 
-func (c *contact) become(state api.ContactState, at time.Time) {
+func (c *contact) setState(state api.ContactState, at time.Time) {
 	if c.State != state {
 		c.State, c.StateSince = state, events.InstantOf(at)
 	}
 }
 
 // recordReverse records whether the peer reports that it reaches this site.
-func (c *contact) heardBack(state api.ContactState, url, why string) {
-	c.back, c.BackURL, c.BackError = state, "", ""
+func (c *contact) recordReverse(state api.ContactState, url, why string) {
+	c.reverse, c.BackURL, c.BackError = state, "", ""
 	if state == api.Unreachable {
 		c.BackURL, c.BackError = url, printable(why)
 	}
@@ -108,8 +108,8 @@ func printable(text string) string {
 // contacts is the reachability of all peers from this process. It is not part of the state, because another node may
 // reach a peer that this one cannot.
 type contacts struct {
-	mu sync.Mutex          // protects the fields below; never held during I/O
-	of map[string]*contact // by UUID
+	mu     sync.Mutex          // protects the fields below; never held during I/O
+	byPeer map[string]*contact // by UUID
 
 	reachable, failures, recoveries *prometheus.Desc
 }
@@ -119,7 +119,7 @@ func newContacts() *contacts {
 		return prometheus.NewDesc(prometheus.BuildFQName("tidemark", "policy", name), help, []string{"peer", "site"}, nil)
 	}
 	return &contacts{
-		of:         map[string]*contact{},
+		byPeer:     map[string]*contact{},
 		reachable:  desc("peer_reachable", "1 while the peer is reached from here, else 0."),
 		failures:   desc("peer_failures_total", "How often contact with the peer was lost."),
 		recoveries: desc("peer_recoveries_total", "How often contact with the peer came back."),
@@ -127,28 +127,28 @@ func newContacts() *contacts {
 }
 
 // update applies f to a peer's contact, and returns a copy of the result.
-func (c *contacts) change(peer events.PeerAdded, f func(*contact)) contact {
+func (c *contacts) update(peer events.PeerAdded, f func(*contact)) contact {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	known := c.of[peer.Peer]
+	known := c.byPeer[peer.Peer]
 	if known == nil {
-		known = &contact{Reach: api.Reach{State: api.ContactUnknown}, site: peer.Site, said: map[string]api.Address{}}
-		c.of[peer.Peer] = known
+		known = &contact{Reach: api.Reach{State: api.ContactUnknown}, site: peer.Site, announced: map[string]api.Address{}}
+		c.byPeer[peer.Peer] = known
 	}
 	f(known)
 	seen := *known
-	seen.said = maps.Clone(known.said)
+	seen.announced = maps.Clone(known.announced)
 	return seen
 }
 
 // get returns a copy of a peer's contact.
-func (c *contacts) look(peer events.PeerAdded) contact { return c.change(peer, func(*contact) {}) }
+func (c *contacts) get(peer events.PeerAdded) contact { return c.update(peer, func(*contact) {}) }
 
 // forget drops the contact of a site that is no longer a peer.
 func (c *contacts) forget(site string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.of, site)
+	delete(c.byPeer, site)
 }
 
 // Describe implements [prometheus.Collector].
@@ -162,7 +162,7 @@ func (c *contacts) Describe(out chan<- *prometheus.Desc) {
 func (c *contacts) Collect(out chan<- prometheus.Metric) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for id, known := range c.of {
+	for id, known := range c.byPeer {
 		if known.State == api.ContactUnknown {
 			continue
 		}
@@ -177,12 +177,12 @@ func (c *contacts) Collect(out chan<- prometheus.Metric) {
 }
 
 // peerContacts reports how this site and its peers reach each other.
-func (g *greeter) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts, error) {
+func (g *Monitor) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts, error) {
 	out := api.Contacts{Peers: []api.Contact{}}
-	relations, err := glance(ctx, g.ledger, func(state *State, _ bool) (relations []relation, _ error) {
-		at := now()
+	relations, err := QueryOrStale(ctx, g.stateLog, func(state *State, _ bool) (relations []relation, _ error) {
+		at := Now()
 		out.Ended = state.endedPeers()
-		for _, site := range state.sites() {
+		for _, site := range state.PeerSites() {
 			if r := state.relation(site, at); len(r.shared) > 0 {
 				relations = append(relations, r)
 			}
@@ -196,9 +196,9 @@ func (g *greeter) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts
 		p := r.peer
 		c := api.Contact{Peer: p.Peer, Site: p.Site, URL: redact.URL(p.URL), Pools: r.shared, Reach: api.Reach{State: api.ReceivesOnly}}
 		if p.URL != "" {
-			known := g.contacts.look(p)
+			known := g.contacts.get(p)
 			c.Reach = known.Reach
-			c.Error, c.BackURL = cmp.Or(c.Error, known.elsewhere), redact.URL(c.BackURL)
+			c.Error, c.BackURL = cmp.Or(c.Error, known.addressError), redact.URL(c.BackURL)
 		}
 		out.Peers = append(out.Peers, c)
 	}

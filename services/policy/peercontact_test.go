@@ -26,16 +26,16 @@ func TestContactIsCounted(t *testing.T) {
 		next                 time.Duration
 	}{
 		{0, down, api.ContactUnknown, 0, 0, time.Second}, // as while a new peer is let in
-		{time.Second, nil, api.Reachable, 0, 0, greetAge},
+		{time.Second, nil, api.Reachable, 0, 0, helloInterval},
 		{time.Minute, down, api.Reachable, 0, 0, time.Second},
 		{DefaultTimeouts().ContactLost, down, api.Unreachable, 1, 0, 2 * time.Second},
 		{time.Minute, down, api.Unreachable, 1, 0, 4 * time.Second},
-		{time.Minute, nil, api.Reachable, 1, 1, greetAge},
-		{time.Minute, nil, api.Reachable, 1, 1, greetAge},
+		{time.Minute, nil, api.Reachable, 1, 1, helloInterval},
+		{time.Minute, nil, api.Reachable, 1, 1, helloInterval},
 	} {
 		at = at.Add(step.after)
-		c := known.change(peer, func(c *contact) {
-			if next := c.tried(step.err, at, DefaultTimeouts().ContactLost); next != step.next {
+		c := known.update(peer, func(c *contact) {
+			if next := c.recordAttempt(step.err, at, DefaultTimeouts().ContactLost); next != step.next {
 				t.Errorf("%+v: next after %s", step, next)
 			}
 		})

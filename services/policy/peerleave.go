@@ -16,27 +16,27 @@ import (
 
 // sendLeaves notifies a site of the pools in which it is no longer a peer. Failed requests are repeated on a later
 // visit.
-func (g *greeter) farewells(ctx context.Context, conn visitor) {
-	if ctx.Err() != nil || time.Since(g.contacts.look(conn.at.peer).deniedFarewell) < farewellAge {
+func (g *Monitor) sendLeaves(ctx context.Context, conn peerConn) {
+	if ctx.Err() != nil || time.Since(g.contacts.get(conn.relation.peer).leaveDenied) < leaveBackoffMax {
 		return
 	}
-	for _, f := range conn.at.former {
-		if err := g.leave(ctx, conn, f); err != nil {
+	for _, f := range conn.relation.former {
+		if err := g.sendLeave(ctx, conn, f); err != nil {
 			g.log.Debug("former peer not told", "pool", f.Pool, "site", f.Site, "error", err)
 			if peers.Denied(ctx) {
-				g.contacts.change(conn.at.peer, func(c *contact) { c.deniedFarewell = time.Now() })
+				g.contacts.update(conn.relation.peer, func(c *contact) { c.leaveDenied = time.Now() })
 				return
 			}
 			continue
 		}
-		g.toldRemoval(ctx, f)
+		g.recordLeaveDelivered(ctx, f)
 	}
 }
 
-func (g *greeter) leave(ctx context.Context, conn visitor, f events.PeerAdded) error {
+func (g *Monitor) sendLeave(ctx context.Context, conn peerConn, f events.PeerAdded) error {
 	pool := f.PoolThere()
 	request, err := g.dialer.Sign(api.SharedLeave(pool), pool, api.Leave{
-		Correspondents: api.Correspondents{From: g.node.Site.UUID, To: conn.at.site}, Ending: api.Ending{Pool: pool, Token: f.Token},
+		Correspondents: api.Correspondents{From: g.node.Site.UUID, To: conn.relation.site}, Ending: api.Ending{Pool: pool, Token: f.Token},
 	})
 	if err != nil {
 		return err
@@ -46,13 +46,13 @@ func (g *greeter) leave(ctx context.Context, conn visitor, f events.PeerAdded) e
 }
 
 // recordLeaveDelivered records that a former peer has received its removal, unless it has rejoined since.
-func (g *greeter) toldRemoval(ctx context.Context, f events.PeerAdded) {
-	_, err := g.ledger.change(ctx, "part from a peer of "+f.Pool, events.StreamPools, func(state *State) (events.Fact, error) {
+func (g *Monitor) recordLeaveDelivered(ctx context.Context, f events.PeerAdded) {
+	_, err := g.stateLog.Change(ctx, "part from a peer of "+f.Pool, events.StreamPools, func(state *State) (events.Fact, error) {
 		if p := state.poolOrFormer(f.Pool); p == nil || p.Departed[f.Peer].At != f.At {
 			return nil, nil
 		}
 		g.log.Info("a former peer knows that it is none any more", "pool", f.Pool, "site", f.Site)
-		return &events.PeerRemovalTold{Pool: f.Pool, Peer: f.Peer, At: now()}, nil
+		return &events.PeerRemovalTold{Pool: f.Pool, Peer: f.Peer, At: Now()}, nil
 	})
 	if err != nil {
 		g.log.Warn("a former peer is told again that it is none any more", "pool", f.Pool, "site", f.Site, "error", err)
@@ -60,18 +60,18 @@ func (g *greeter) toldRemoval(ctx context.Context, f events.PeerAdded) {
 }
 
 // applyEndings removes the peerings that the other site reports as ended, and confirms each to it.
-func (g *greeter) endings(ctx context.Context, conn visitor, ended []api.Ending) {
+func (g *Monitor) applyEndings(ctx context.Context, conn peerConn, ended []api.Ending) {
 	for _, e := range ended {
 		var shared bool
-		if e.Pool, shared = conn.at.here(e.Pool); !shared {
+		if e.Pool, shared = conn.relation.LocalPool(e.Pool); !shared {
 			continue
 		}
-		known, err := g.endedBy(ctx, conn.at.site, e, 0)
+		known, err := g.RemoveEndedPeer(ctx, conn.relation.site, e, 0)
 		if err == nil && known.Peer != "" {
-			err = g.leave(ctx, conn, known)
+			err = g.sendLeave(ctx, conn, known)
 		}
 		if err != nil {
-			g.log.Warn("a pool that a site has ended", "pool", e.Pool, "site", conn.at.peer.Site, "error", err)
+			g.log.Warn("a pool that a site has ended", "pool", e.Pool, "site", conn.relation.peer.Site, "error", err)
 		}
 	}
 }
@@ -79,22 +79,22 @@ func (g *greeter) endings(ctx context.Context, conn visitor, ended []api.Ending)
 // RemoveEndedPeer removes a peer that has ended the peering, and returns its record. It returns the zero value if the
 // site is not a peer or has rejoined. since is the join time for which the caller verified the ending, or zero if
 // unknown.
-func (g *greeter) endedBy(ctx context.Context, site string, e api.Ending, since events.Instant) (was events.PeerAdded, err error) {
-	_, err = g.ledger.change(ctx, "part from a peer of "+e.Pool, events.StreamPools, func(state *State) (events.Fact, error) {
+func (g *Monitor) RemoveEndedPeer(ctx context.Context, site string, e api.Ending, since events.Instant) (was events.PeerAdded, err error) {
+	_, err = g.stateLog.Change(ctx, "part from a peer of "+e.Pool, events.StreamPools, func(state *State) (events.Fact, error) {
 		was = events.PeerAdded{}
 		p := state.poolOrFormer(e.Pool)
-		if p == nil || p.Peers[site].Peer == "" || !ends(e, p.Peers[site]) || since != 0 && since != p.Peers[site].At {
+		if p == nil || p.Peers[site].Peer == "" || !endingMatches(e, p.Peers[site]) || since != 0 && since != p.Peers[site].At {
 			return nil, nil
 		}
 		was = p.Peers[site]
 		g.log.Info("a peer ended it", "pool", e.Pool, "site", was.Site)
-		return &events.PeerRemoved{Pool: e.Pool, Peer: site, At: now(), ByPeer: true}, nil
+		return &events.PeerRemoved{Pool: e.Pool, Peer: site, At: Now(), ByPeer: true}, nil
 	})
 	return was, err
 }
 
 // handleLeave answers a site that announces that it has left a pool.
-func (g *greeter) left(ctx context.Context, signed api.Signed) (api.Nothing, error) {
+func (g *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothing, error) {
 	var l api.Leave
 	if err := json.Unmarshal(signed.Body, &l); err != nil {
 		return api.Nothing{}, fault.New(fault.Usage, "farewell: %w", err)
@@ -102,21 +102,21 @@ func (g *greeter) left(ctx context.Context, signed api.Signed) (api.Nothing, err
 	if l.To != g.node.Site.UUID || l.Pool != signed.Pool {
 		return api.Nothing{}, fault.New(fault.Usage, "this farewell is for another site or pool")
 	}
-	known, err := g.recognise(ctx, signed, api.SharedLeave(signed.Pool), l.From)
+	known, err := g.authenticate(ctx, signed, api.SharedLeave(signed.Pool), l.From)
 	if err != nil || known.Peer == "" { // already not a peer
 		return api.Nothing{}, err
 	}
-	if ends(l.Ending, known) && g.staysPeer(ctx, l) {
+	if endingMatches(l.Ending, known) && g.isStillPeer(ctx, l) {
 		return api.Nothing{}, fault.New(fault.Denied,
 			"site %s is reached at %s, and there it still is a peer of the pool %q: who says that it is none runs from a copy of its data folder",
 			known.Site, redact.URL(known.URL), l.Pool)
 	}
-	if was, err := g.endedBy(ctx, l.From, l.Ending, known.At); err != nil || was.Peer != "" {
+	if was, err := g.RemoveEndedPeer(ctx, l.From, l.Ending, known.At); err != nil || was.Peer != "" {
 		return api.Nothing{}, err
 	}
 	for _, f := range g.relationTo(l.From).former {
 		if f.Pool == l.Pool {
-			g.toldRemoval(ctx, f)
+			g.recordLeaveDelivered(ctx, f)
 		}
 	}
 	return api.Nothing{}, nil
@@ -124,17 +124,17 @@ func (g *greeter) left(ctx context.Context, signed api.Signed) (api.Nothing, err
 
 // isStillPeer reports whether the site at the peer's known address is unaware of a leave request. The request then
 // comes from a copy of that site: an operator who copies a site for a test removes the copy's peers.
-func (g *greeter) staysPeer(ctx context.Context, l api.Leave) (stays bool) {
+func (g *Monitor) isStillPeer(ctx context.Context, l api.Leave) (stays bool) {
 	r := g.relationTo(l.From)
 	if !slices.Contains(r.shared, l.Pool) || r.peer.URL == "" {
 		return false
 	}
-	r.shared, r.about = []string{l.Pool}, l.Pool
+	r.shared, r.HelloPool = []string{l.Pool}, l.Pool
 	ctx, cancel := context.WithTimeout(ctx, g.timeouts.Dial)
 	defer cancel()
-	err := g.meet(ctx, r, func(ctx context.Context, conn visitor) error {
-		reply, err := g.greet(ctx, conn, true)
-		stays = err == nil && !slices.ContainsFunc(reply.Ended, func(e api.Ending) bool { return e.Pool == r.there[l.Pool] })
+	err := g.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
+		reply, err := g.sendHello(ctx, conn, true)
+		stays = err == nil && !slices.ContainsFunc(reply.Ended, func(e api.Ending) bool { return e.Pool == r.RemoteNames[l.Pool] })
 		return err
 	})
 	return stays && err == nil

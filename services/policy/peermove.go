@@ -14,39 +14,39 @@ import (
 // recordAddress handles the address that a site announces. The address is adopted only if the site has moved and
 // replies there, so that a wrong address cannot replace a working one. Each node of a site may have its own address, so
 // a node's unchanged address is ignored while the known one works.
-func (g *greeter) heard(ctx context.Context, r relation, a api.Address) (moved bool, err error) {
+func (g *Monitor) recordAddress(ctx context.Context, r relation, a api.Address) (moved bool, err error) {
 	if a.URL == "" || r.peer.URL == "" {
 		return false, nil
 	}
-	c := g.contacts.look(r.peer)
-	before, told := c.said[a.Node]
+	c := g.contacts.get(r.peer)
+	before, known := c.announced[a.Node]
 	switch {
 	case a.URL == r.peer.URL && a.Auth == r.peer.Auth:
-	case told && before == a && c.State == api.Reachable:
+	case known && before == a && c.State == api.Reachable:
 	case a.URL != r.peer.URL && peers.Overlap(a.URL, r.peer.URL): // a node has joined or left
-		if _, err = g.answersAt(ctx, r, a); err == nil {
-			moved, err = true, g.move(ctx, r, a)
+		if _, err = g.probeAddress(ctx, r, a); err == nil {
+			moved, err = true, g.updateAddress(ctx, r, a)
 		}
 	default:
-		if moved, err = g.hasMoved(ctx, r, a, told && before != a); moved {
-			err = g.move(ctx, r, a)
+		if moved, err = g.HasMoved(ctx, r, a, known && before != a); moved {
+			err = g.updateAddress(ctx, r, a)
 		}
 	}
-	g.contacts.change(r.peer, func(c *contact) {
-		c.elsewhere = ""
+	g.contacts.update(r.peer, func(c *contact) {
+		c.addressError = ""
 		if err != nil {
-			c.elsewhere = fmt.Sprintf("it says that it is reached at %s now, and is not taken to be: %s", redact.URL(a.URL), err)
+			c.addressError = fmt.Sprintf("it says that it is reached at %s now, and is not taken to be: %s", redact.URL(a.URL), err)
 			return
 		}
-		c.said[a.Node] = a
+		c.announced[a.Node] = a
 	})
 	return moved && err == nil, err
 }
 
-// hasMoved reports whether a site must be reached at a new address from now on. changed is set if the announcing node
+// HasMoved reports whether a site must be reached at a new address from now on. changed is set if the announcing node
 // previously announced another address. Both addresses are tried concurrently, because the old machine may be gone and
 // the attempt may only time out.
-func (g *greeter) hasMoved(ctx context.Context, r relation, a api.Address, news bool) (bool, error) {
+func (g *Monitor) HasMoved(ctx context.Context, r relation, a api.Address, changed bool) (bool, error) {
 	type answer struct {
 		api.Address
 		err error
@@ -55,43 +55,43 @@ func (g *greeter) hasMoved(ctx context.Context, r relation, a api.Address, news 
 	before, cancel := context.WithTimeout(ctx, g.timeouts.Dial)
 	defer cancel()
 	go func() {
-		there, err := g.answersAt(before, r, api.Address{URL: r.peer.URL, Auth: r.peer.Auth})
+		there, err := g.probeAddress(before, r, api.Address{URL: r.peer.URL, Auth: r.peer.Auth})
 		old <- answer{there, err}
 	}()
-	_, err := g.answersAt(ctx, r, a)
+	_, err := g.probeAddress(ctx, r, a)
 	known := <-old
 	if known.err != nil && err == nil && before.Err() == nil { // it may have been starting, and be up by now
-		known.Address, known.err = g.answersAt(before, r, api.Address{URL: r.peer.URL, Auth: r.peer.Auth})
+		known.Address, known.err = g.probeAddress(before, r, api.Address{URL: r.peer.URL, Auth: r.peer.Auth})
 	}
 	switch {
 	case known.err != nil:
 		return err == nil, err
 	case known.Node == a.Node && known.URL != a.URL:
 		return false, fault.New(fault.Busy, "the same node of that site runs at %s, too: one of the two is a copy of its data folder; stop that", redact.URL(r.peer.URL))
-	case !news:
+	case !changed:
 		return false, nil
 	}
 	return err == nil, err
 }
 
 // probeAddress sends a hello to an address, and returns the address that the site announces in its reply.
-func (g *greeter) answersAt(ctx context.Context, r relation, a api.Address) (said api.Address, err error) {
-	if err := checkURL(a.URL); err != nil {
-		return said, err
+func (g *Monitor) probeAddress(ctx context.Context, r relation, a api.Address) (announced api.Address, err error) {
+	if err := CheckURL(a.URL); err != nil {
+		return announced, err
 	}
 	r.peer.URL, r.peer.Auth = a.URL, a.Auth
-	err = g.meet(ctx, r, func(ctx context.Context, conn visitor) error {
-		reply, err := g.greet(ctx, conn, true)
-		said = reply.Address
+	err = g.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
+		reply, err := g.sendHello(ctx, conn, true)
+		announced = reply.Address
 		return err
 	})
-	return said, err
+	return announced, err
 }
 
 // updateAddress records a peer's new address in every pool in which it has one.
-func (g *greeter) move(ctx context.Context, r relation, a api.Address) error {
+func (g *Monitor) updateAddress(ctx context.Context, r relation, a api.Address) error {
 	for _, pool := range r.shared {
-		err := g.ledger.changePool(ctx, "note the address of a peer of", pool, func(_ *State, p *Pool) (events.Fact, error) {
+		err := g.stateLog.ChangePool(ctx, "note the address of a peer of", pool, func(_ *State, p *Pool) (events.Fact, error) {
 			peer, ok := p.Peers[r.site]
 			if !ok || peer.URL == "" || peer.URL == a.URL && peer.Auth == a.Auth {
 				return nil, nil

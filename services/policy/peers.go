@@ -20,7 +20,7 @@ import (
 
 // Config is what [Pairing] and [Monitor] depend on.
 type PeeringConfig struct {
-	StateLog *ledger
+	StateLog *Log
 	Node     site.Node
 	Dialer   peers.Dialer
 	Log      *slog.Logger
@@ -28,14 +28,14 @@ type PeeringConfig struct {
 }
 
 const (
-	tokenLifeDefault = 24 * time.Hour
-	tokenLifeMax     = 30 * 24 * time.Hour
+	tokenTTLDefault = 24 * time.Hour
+	tokenTTLMax     = 30 * 24 * time.Hour
 )
 
 // Pairing adds and removes the peers of a pool. Two sites become peers through a token that one creates and the other
 // imports.
-type peerCommands struct {
-	ledger   *ledger
+type Pairing struct {
+	stateLog *Log
 	pools    Pools
 	node     site.Node
 	dialer   peers.Dialer
@@ -47,18 +47,18 @@ type peerCommands struct {
 // Pools changes a site's pools on behalf of [Pairing].
 type Pools interface {
 	// EnableMirroring enables mirroring of a pool, and reports whether it was off.
-	switchOn(ctx context.Context, pool string) (enabled bool, err error)
+	EnableMirroring(ctx context.Context, pool string) (enabled bool, err error)
 	// UnpairLocalPools removes a pool from the peers of the selected other pools of this site.
-	partWithin(ctx context.Context, pool string, which func(*State, events.PeerAdded) bool) error
+	UnpairLocalPools(ctx context.Context, pool string, selected func(*State, events.PeerAdded) bool) error
 }
 
 // NewPairing returns a Pairing that counts denied joins in refused.
-func NewPairing(c PeeringConfig, pools Pools, refused prometheus.Counter) *peerCommands {
-	return &peerCommands{c.StateLog, pools, c.Node, c.Dialer, c.Log, c.Timeouts, refused}
+func NewPairing(c PeeringConfig, pools Pools, refused prometheus.Counter) *Pairing {
+	return &Pairing{c.StateLog, pools, c.Node, c.Dialer, c.Log, c.Timeouts, refused}
 }
 
 // Handlers returns the handlers for tokens, joins and removals.
-func (c *peerCommands) Handlers() []rpc.Handler {
+func (c *Pairing) Handlers() []rpc.Handler {
 	return []rpc.Handler{
 		rpc.On(api.PeerToken, c.peerToken),
 		rpc.On(api.PeerImport, c.peerImport),
@@ -68,15 +68,15 @@ func (c *peerCommands) Handlers() []rpc.Handler {
 }
 
 // peerToken issues a token, and enables mirroring of the pool if it is off.
-func (c *peerCommands) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.PeerTokenReply, error) {
-	life := r.Expires
-	if life == 0 {
-		life = tokenLifeDefault
+func (c *Pairing) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.PeerTokenReply, error) {
+	ttl := r.Expires
+	if ttl == 0 {
+		ttl = tokenTTLDefault
 	}
-	if life < 0 || life > tokenLifeMax {
-		return api.PeerTokenReply{}, fault.New(fault.Usage, "a token lives more than 0 and at most %s, not %s", tokenLifeMax, life)
+	if ttl < 0 || ttl > tokenTTLMax {
+		return api.PeerTokenReply{}, fault.New(fault.Usage, "a token lives more than 0 and at most %s, not %s", tokenTTLMax, ttl)
 	}
-	if err := checkURL(c.node.URL); err != nil {
+	if err := CheckURL(c.node.URL); err != nil {
 		return api.PeerTokenReply{}, fault.New(fault.NotReady, "this site cannot be reached by a peer: %w", err)
 	}
 	id, err := site.NewID()
@@ -87,56 +87,56 @@ func (c *peerCommands) peerToken(ctx context.Context, r api.PeerTokenRequest) (a
 	if err != nil {
 		return api.PeerTokenReply{}, err
 	}
-	public, seed, err := c.newEntry()
+	public, seed, err := c.newTokenKey()
 	if err != nil {
 		return api.PeerTokenReply{}, err
 	}
-	expires := events.InstantOf(time.Now().Add(life))
-	enabled, err := c.pools.switchOn(ctx, r.Pool)
+	expires := events.InstantOf(time.Now().Add(ttl))
+	enabled, err := c.pools.EnableMirroring(ctx, r.Pool)
 	if err != nil {
 		return api.PeerTokenReply{}, err
 	}
-	var who SiteIdentity
-	err = c.ledger.changePool(ctx, "create a token for", r.Pool, func(state *State, p *Pool) (events.Fact, error) {
-		if err := p.shareable(r.Pool); err != nil {
+	var self SiteIdentity
+	err = c.stateLog.ChangePool(ctx, "create a token for", r.Pool, func(state *State, p *Pool) (events.Fact, error) {
+		if err := p.CheckShareable(r.Pool); err != nil {
 			return nil, err
 		}
-		who = state.identity(c.node.Site)
-		return &events.TokenCreated{Pool: r.Pool, Token: id, SecretHash: hash, Expires: expires, At: now(), Key: public}, nil
+		self = state.identity(c.node.Site)
+		return &events.TokenCreated{Pool: r.Pool, Token: id, SecretHash: hash, Expires: expires, At: Now(), Key: public}, nil
 	})
 	if err != nil {
 		return api.PeerTokenReply{}, err
 	}
 	token, err := bootstrap{
-		Version: tokenVersion, Pool: r.Pool, Site: who.Name, UUID: who.UUID, URL: c.ledger.address(c.node.URL),
+		Version: tokenVersion, Pool: r.Pool, Site: self.Name, UUID: self.UUID, URL: c.stateLog.SiteAddress(c.node.URL),
 		Token: id, Secret: text, Expires: expires, Seed: seed,
 	}.encode()
 	return api.PeerTokenReply{Token: token, Expires: expires, Enabled: enabled}, err
 }
 
 // peerJoin admits a site that presents a token of this site.
-func (c *peerCommands) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinReply, error) {
+func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinReply, error) {
 	if err := checkJoin(r); err != nil {
 		return api.JoinReply{}, err
 	}
 	var reply api.JoinReply
-	_, err := c.ledger.change(ctx, "let site "+r.Site+" in", events.StreamPools, func(state *State) (events.Fact, error) {
-		if err := c.admit(state, r); err != nil {
+	_, err := c.stateLog.Change(ctx, "let site "+r.Site+" in", events.StreamPools, func(state *State) (events.Fact, error) {
+		if err := c.checkToken(state, r); err != nil {
 			return nil, err
 		}
 		if r.Key == "" && c.node.Auth {
 			return nil, fault.New(fault.Denied, "this site's NATS lets only users in, and the joining site has no key: start it with --site-key")
 		}
-		who := state.identity(c.node.Site)
-		if r.UUID == who.UUID {
+		self := state.identity(c.node.Site)
+		if r.UUID == self.UUID {
 			return nil, fault.New(fault.Busy, "a site cannot be its own peer")
 		}
-		if err := cmp.Or(c.checkPeerName(state, r.Pool, state.Pools[r.Pool], r.UUID, r.Site), state.pairable(r.Pool, r.UUID, cmp.Or(r.RemotePool, r.Pool))); err != nil {
+		if err := cmp.Or(c.checkPeerName(state, r.Pool, state.Pools[r.Pool], r.UUID, r.Site), state.CheckPairable(r.Pool, r.UUID, cmp.Or(r.RemotePool, r.Pool))); err != nil {
 			return nil, err
 		}
-		numbers := c.numbers(state, r.UUID)
+		numbers := c.takenNumbers(state, r.UUID)
 		reply = api.JoinReply{
-			Site: who.Name, UUID: who.UUID, Number: who.Number, Numbers: numbers,
+			Site: self.Name, UUID: self.UUID, Number: self.Number, Numbers: numbers,
 			Taken: r.Number != 0 && slices.Contains(numbers, r.Number), Key: c.dialer.Public(),
 		}
 		if reply.Taken {
@@ -144,7 +144,7 @@ func (c *peerCommands) peerJoin(ctx context.Context, r api.JoinRequest) (api.Joi
 		}
 		added := &events.PeerAdded{
 			Pool: r.Pool, Peer: r.UUID, Site: r.Site, URL: r.URL, Direction: opposite(r.Direction),
-			Number: r.Number, Token: r.Token, At: now(), Key: r.Key, Auth: r.Auth, RemotePool: otherName(r.RemotePool, r.Pool),
+			Number: r.Number, Token: r.Token, At: Now(), Key: r.Key, Auth: r.Auth, RemotePool: otherName(r.RemotePool, r.Pool),
 		}
 		if known, ok := state.Pools[r.Pool].Peers[r.UUID]; ok {
 			known.At = added.At
@@ -158,7 +158,7 @@ func (c *peerCommands) peerJoin(ctx context.Context, r api.JoinRequest) (api.Joi
 }
 
 func checkJoin(r api.JoinRequest) error {
-	if events.CheckName(r.Site) != nil || !isID(r.UUID) || r.Number > events.MaxSiteNumber || r.RemotePool != "" && events.CheckName(r.RemotePool) != nil {
+	if events.CheckName(r.Site) != nil || !IsID(r.UUID) || r.Number > events.MaxSiteNumber || r.RemotePool != "" && events.CheckName(r.RemotePool) != nil {
 		return fault.New(fault.Usage, "the joining site does not say who it is")
 	}
 	if !isKey(r.Key) {
@@ -170,7 +170,7 @@ func checkJoin(r api.JoinRequest) error {
 			return fault.New(fault.Usage, "a peer that only receives has no address")
 		}
 	case events.ReceiveAndSend:
-		if err := checkURL(r.URL); err != nil {
+		if err := CheckURL(r.URL); err != nil {
 			return fault.New(fault.Usage, "the joining site cannot be reached: %w", err)
 		}
 	default:
@@ -185,18 +185,18 @@ func badDirection(d events.Direction) error {
 
 // checkToken validates a token. It returns the same error for an unknown token and a wrong secret, so as not to help
 // guessing. Only a caller with the right secret gets to see that the token is expired or used.
-func (c *peerCommands) admit(state *State, r api.JoinRequest) error {
+func (c *Pairing) checkToken(state *State, r api.JoinRequest) error {
 	var token Token
 	if p := state.Pools[r.Pool]; p != nil {
 		token = p.Tokens[r.Token]
 	}
-	if !token.opens(r.Secret) {
+	if !token.Matches(r.Secret) {
 		c.refused.Inc()
 		return fault.New(fault.Denied, "the token is not valid for the pool %q", r.Pool)
 	}
 	var why string
 	switch {
-	case token.Expires <= now():
+	case token.Expires <= Now():
 		why = "the token has expired: create a new one"
 	case token.Bearer != "" && token.Bearer != r.UUID:
 		why = "the token was used by another site: create one for each site"
@@ -210,7 +210,7 @@ func (c *peerCommands) admit(state *State, r api.JoinRequest) error {
 }
 
 // takenNumbers returns the site numbers of this site and its peers, except that of one peer.
-func (c *peerCommands) numbers(state *State, except string) []uint16 {
+func (c *Pairing) takenNumbers(state *State, except string) []uint16 {
 	taken := []uint16{state.identity(c.node.Site).Number}
 	for _, p := range state.Pools {
 		for _, peer := range p.Peers {
@@ -225,33 +225,33 @@ func (c *peerCommands) numbers(state *State, except string) []uint16 {
 
 // peerRemove removes a peer at once, because it may be gone for good, and the [Monitor] notifies it when it is
 // reachable. For a peer that has ended the peering itself, peerRemove drops the remaining record.
-func (c *peerCommands) peerRemove(ctx context.Context, r api.PeerRemoveRequest) (api.Nothing, error) {
+func (c *Pairing) peerRemove(ctx context.Context, r api.PeerRemoveRequest) (api.Nothing, error) {
 	named := func(_ *State, f events.PeerAdded) bool { return f.Peer == r.Peer || f.Site == r.Peer }
-	if err := c.pools.partWithin(ctx, r.Pool, named); err != nil {
+	if err := c.pools.UnpairLocalPools(ctx, r.Pool, named); err != nil {
 		return api.Nothing{}, err
 	}
-	return api.Nothing{}, c.ledger.changePool(ctx, "remove a peer of", r.Pool, func(_ *State, p *Pool) (events.Fact, error) {
-		found, err := called(r, p.Peers)
+	return api.Nothing{}, c.stateLog.ChangePool(ctx, "remove a peer of", r.Pool, func(_ *State, p *Pool) (events.Fact, error) {
+		found, err := findPeer(r, p.Peers)
 		if err != nil {
 			return nil, err
 		}
 		if found != "" {
-			return &events.PeerRemoved{Pool: r.Pool, Peer: found, At: now()}, nil
+			return &events.PeerRemoved{Pool: r.Pool, Peer: found, At: Now()}, nil
 		}
 		ended := maps.Clone(p.Departed)
-		maps.DeleteFunc(ended, func(_ string, f events.PeerAdded) bool { return f.Direction != endedIt })
-		if found, err = called(r, ended); err != nil {
+		maps.DeleteFunc(ended, func(_ string, f events.PeerAdded) bool { return f.Direction != EndedByPeer })
+		if found, err = findPeer(r, ended); err != nil {
 			return nil, err
 		}
 		if found == "" {
 			return nil, fault.New(fault.NotFound, "the pool %q has no peer %q", r.Pool, r.Peer)
 		}
-		return &events.PeerRemovalTold{Pool: r.Pool, Peer: found, At: now()}, nil
+		return &events.PeerRemovalTold{Pool: r.Pool, Peer: found, At: Now()}, nil
 	})
 }
 
 // findPeer returns the UUID of the single site that a request names, or "" if there is none.
-func called(r api.PeerRemoveRequest, sites map[string]events.PeerAdded) (found string, err error) {
+func findPeer(r api.PeerRemoveRequest, sites map[string]events.PeerAdded) (found string, err error) {
 	if _, known := sites[r.Peer]; known {
 		return r.Peer, nil
 	}

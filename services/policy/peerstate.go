@@ -15,9 +15,9 @@ import (
 )
 
 // departedRetention is how long a site keeps trying to notify a former peer of its removal.
-const farewellTime = 30 * 24 * time.Hour
+const departedRetention = 30 * 24 * time.Hour
 
-func (p *Pool) added(f *events.PeerAdded) {
+func (p *Pool) addPeer(f *events.PeerAdded) {
 	p.Peers[f.Peer] = *f
 	if f.FollowsOwnSite() {
 		p.CopyOf = f.RemotePool
@@ -31,11 +31,11 @@ func (p *Pool) added(f *events.PeerAdded) {
 
 // removePeer moves a peer to Departed, with the time of its removal. It stays there until both sites have recorded the
 // removal.
-func (p *Pool) removed(f *events.PeerRemoved) {
+func (p *Pool) removePeer(f *events.PeerRemoved) {
 	if was, known := p.Peers[f.Peer]; known && !was.SameSite {
 		was.At = f.At
 		if f.ByPeer {
-			was.Direction = endedIt
+			was.Direction = EndedByPeer
 		}
 		p.Departed[f.Peer] = was
 	}
@@ -66,9 +66,9 @@ func (s *State) poolRemoved(f *events.PoolRemoved) {
 		return
 	}
 	for peer := range p.Peers {
-		p.removed(&events.PeerRemoved{Pool: f.Pool, Peer: peer, At: f.At})
+		p.removePeer(&events.PeerRemoved{Pool: f.Pool, Peer: peer, At: f.At})
 	}
-	maps.DeleteFunc(p.Departed, func(_ string, was events.PeerAdded) bool { return was.Direction == endedIt })
+	maps.DeleteFunc(p.Departed, func(_ string, was events.PeerAdded) bool { return was.Direction == EndedByPeer })
 	delete(s.Pools, f.Pool)
 	s.Removed[f.Pool] = &Pool{Departed: p.Departed}
 }
@@ -78,22 +78,22 @@ func (s *State) poolOrFormer(name string) *Pool { return cmp.Or(s.Pools[name], s
 
 // EndedByPeer is the direction of a former peer that ended the peering itself. The local operator needs to be informed,
 // not that site.
-const endedIt events.Direction = ""
+const EndedByPeer events.Direction = ""
 
 // Relation describes the peerings with one other site, across all pools.
 type relation struct {
-	site   string           // its UUID
-	peer   events.PeerAdded // its latest record, with address and authentication
-	shared []string         // the pools that it shares
-	about  string           // the shared pool that a hello is addressed to
+	site      string           // its UUID
+	peer      events.PeerAdded // its latest record, with address and authentication
+	shared    []string         // the pools that it shares
+	HelloPool string           // the shared pool that a hello is addressed to
 	// Former are the removed peerings that the other site may still consider valid.
-	former []events.PeerAdded
-	there  map[string]string // the other site's name for each shared pool
+	former      []events.PeerAdded
+	RemoteNames map[string]string // the other site's name for each shared pool
 }
 
 // LocalPool returns the shared pool that has the given name at the other site.
-func (r relation) here(there string) (pool string, ok bool) {
-	for pool, name := range r.there {
+func (r relation) LocalPool(there string) (pool string, ok bool) {
+	for pool, name := range r.RemoteNames {
 		if name == there {
 			return pool, true
 		}
@@ -103,7 +103,7 @@ func (r relation) here(there string) (pool string, ok bool) {
 
 // Relation returns the relation to a site. A site without an address is never contacted; it connects to this one.
 func (s *State) relation(site string, now events.Instant) (r relation) {
-	r.site, r.there = site, map[string]string{}
+	r.site, r.RemoteNames = site, map[string]string{}
 	newest := func(f events.PeerAdded) {
 		if r.peer.URL == "" || f.URL != "" && f.At > r.peer.At {
 			r.peer = f
@@ -111,12 +111,12 @@ func (s *State) relation(site string, now events.Instant) (r relation) {
 	}
 	for name, p := range s.Pools {
 		if f, ok := p.Peers[site]; ok {
-			r.shared, r.there[name] = append(r.shared, name), f.PoolThere()
+			r.shared, r.RemoteNames[name] = append(r.shared, name), f.PoolThere()
 			newest(f)
 		}
 	}
-	for _, p := range s.all() {
-		if f, ok := p.Departed[site]; ok && f.Direction != endedIt && now.Sub(f.At) < farewellTime {
+	for _, p := range s.allPools() {
+		if f, ok := p.Departed[site]; ok && f.Direction != EndedByPeer && now.Sub(f.At) < departedRetention {
 			r.former = append(r.former, f)
 			if len(r.shared) == 0 {
 				newest(f)
@@ -124,19 +124,19 @@ func (s *State) relation(site string, now events.Instant) (r relation) {
 		}
 	}
 	if slices.Sort(r.shared); len(r.shared) > 0 {
-		r.about = r.shared[0]
+		r.HelloPool = r.shared[0]
 	}
 	slices.SortFunc(r.former, func(a, b events.PeerAdded) int { return strings.Compare(a.Pool, b.Pool) })
 	return r
 }
 
 // allPools returns the pools and the remains of removed ones.
-func (s *State) all() []*Pool {
+func (s *State) allPools() []*Pool {
 	return slices.AppendSeq(slices.Collect(maps.Values(s.Pools)), maps.Values(s.Removed))
 }
 
 // IsFollowedBy reports whether a site is a two-way peer in any pool, and so needs this site's address.
-func (s *State) followed(site string) bool {
+func (s *State) IsFollowedBy(site string) bool {
 	for _, p := range s.Pools {
 		if p.Peers[site].Direction == events.ReceiveAndSend {
 			return true
@@ -146,9 +146,9 @@ func (s *State) followed(site string) bool {
 }
 
 // PeerSites returns the UUIDs of all other sites that are current or departed peers.
-func (s *State) sites() []string {
+func (s *State) PeerSites() []string {
 	var all []string
-	for _, p := range s.all() {
+	for _, p := range s.allPools() {
 		for site, peer := range p.Peers {
 			if !peer.SameSite {
 				all = append(all, site)
@@ -167,7 +167,7 @@ func (s *State) endedPeers() []api.EndedPeer {
 	all := []api.EndedPeer{}
 	for name, p := range s.Pools {
 		for _, f := range p.Departed {
-			if f.Direction == endedIt {
+			if f.Direction == EndedByPeer {
 				all = append(all, api.EndedPeer{Pool: name, Peer: f.Peer, Site: f.Site, At: f.At})
 			}
 		}
@@ -180,7 +180,7 @@ func (s *State) endedPeers() []api.EndedPeer {
 
 // endingMatches reports whether an ending refers to the current peering. An old ending must not end a peering that a
 // new token began. Release 0.1.0 does not store the token of an import, so an empty token matches any.
-func ends(e api.Ending, known events.PeerAdded) bool {
+func endingMatches(e api.Ending, known events.PeerAdded) bool {
 	return e.Token == known.Token || e.Token == "" || known.Token == ""
 }
 
@@ -193,11 +193,11 @@ func (s *State) identity(known site.Site) SiteIdentity {
 }
 
 // CheckCanFollow returns an error if the pool cannot follow any peer's directory.
-func (p *Pool) follows(name string) error {
+func (p *Pool) CheckCanFollow(name string) error {
 	switch {
 	case !p.Mirroring:
 		return fault.New(fault.NotReady, "mirroring of the pool %q is off: %s", name, hints.Command("mirror", "enable", name))
-	case !p.followable():
+	case !p.HasAddressablePeer():
 		return fault.New(fault.NotReady,
 			"the pool %q has no peer to follow: import a token that the other site created (%s)", name, hints.Command("mirror", "peer", "import-token", name))
 	}
@@ -205,7 +205,7 @@ func (p *Pool) follows(name string) error {
 }
 
 // HasAddressablePeer reports whether any peer of the pool has an address.
-func (p *Pool) followable() bool {
+func (p *Pool) HasAddressablePeer() bool {
 	for _, peer := range p.Peers {
 		if peer.URL != "" {
 			return true
@@ -215,7 +215,7 @@ func (p *Pool) followable() bool {
 }
 
 // recordAddress records the address at which other sites reach a node of a cluster.
-func (s *State) noteAddress(f *events.InstanceAdded) {
+func (s *State) recordAddress(f *events.InstanceAdded) {
 	if f.URL == "" {
 		delete(s.Addresses, f.Node)
 		return

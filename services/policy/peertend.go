@@ -20,14 +20,14 @@ import (
 
 const (
 	// leaveBackoffMax is the longest delay between attempts to notify a former peer.
-	farewellAge = time.Hour
-	never       = 365 * 24 * time.Hour
+	leaveBackoffMax = time.Hour
+	never           = 365 * 24 * time.Hour
 )
 
 // Monitor maintains contact with current and former peers. It sends them hellos, answers their hellos and leave
 // requests, and records when a peer moves or leaves.
-type greeter struct {
-	ledger   *ledger
+type Monitor struct {
+	stateLog *Log
 	node     site.Node
 	dialer   peers.Dialer
 	log      *slog.Logger
@@ -36,33 +36,33 @@ type greeter struct {
 }
 
 // NewMonitor returns a monitor that contacts no peer before Run.
-func NewMonitor(c PeeringConfig) *greeter {
-	return &greeter{c.StateLog, c.Node, c.Dialer, c.Log, c.Timeouts, newContacts()}
+func NewMonitor(c PeeringConfig) *Monitor {
+	return &Monitor{c.StateLog, c.Node, c.Dialer, c.Log, c.Timeouts, newContacts()}
 }
 
 // Collector returns the metrics of the peers' reachability.
-func (g *greeter) Collector() prometheus.Collector { return g.contacts }
+func (g *Monitor) Collector() prometheus.Collector { return g.contacts }
 
 // Handlers returns the handlers for hellos, leave requests and the list of contacts.
-func (g *greeter) Handlers() []rpc.Handler {
+func (g *Monitor) Handlers() []rpc.Handler {
 	pool := func(r api.Signed) string { return r.Pool }
 	return []rpc.Handler{
 		rpc.On(api.PeerContacts, g.peerContacts),
-		rpc.OnShared(api.SharedGreets, pool, g.greeted),
-		rpc.OnShared(api.SharedLeaves, pool, g.left),
+		rpc.OnShared(api.SharedGreets, pool, g.handleHello),
+		rpc.OnShared(api.SharedLeaves, pool, g.handleLeave),
 	}
 }
 
 // Run monitors all peers until ctx ends, with one connection to each site however many pools it shares.
-func (g *greeter) tendPeers(ctx context.Context) {
-	var tending sync.WaitGroup
-	defer tending.Wait()
-	for tended := []string{}; ; {
-		changed := g.ledger.fold.Changed(events.StreamPools)
-		for _, site := range look(g.ledger, (*State).sites) {
-			if !slices.Contains(tended, site) {
-				tended = append(tended, site)
-				tending.Go(func() { g.tendPeer(ctx, site) })
+func (g *Monitor) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for monitored := []string{}; ; {
+		changed := g.stateLog.Fold.Changed(events.StreamPools)
+		for _, site := range Get(g.stateLog, (*State).PeerSites) {
+			if !slices.Contains(monitored, site) {
+				monitored = append(monitored, site)
+				wg.Go(func() { g.monitorPeer(ctx, site) })
 			}
 		}
 		select {
@@ -74,8 +74,8 @@ func (g *greeter) tendPeers(ctx context.Context) {
 }
 
 // monitorPeer visits one site periodically, and immediately when its relation changes.
-func (g *greeter) tendPeer(ctx context.Context, site string) {
-	farewells := 0
+func (g *Monitor) monitorPeer(ctx context.Context, site string) {
+	leaveAttempts := 0
 	for ctx.Err() == nil {
 		r := g.relationTo(site)
 		delay := never
@@ -83,109 +83,109 @@ func (g *greeter) tendPeer(ctx context.Context, site string) {
 		case r.peer.URL == "": // it connects to this site
 			g.contacts.forget(site)
 		case len(r.shared) == 0:
-			if farewells++; farewells == 1 {
+			if leaveAttempts++; leaveAttempts == 1 {
 				g.contacts.forget(site)
 			}
 			g.logVisit(r, g.visit(ctx, r, false))
-			delay = backOff(farewells, farewellAge)
+			delay = retryDelay(leaveAttempts, leaveBackoffMax)
 		default:
-			farewells = 0
+			leaveAttempts = 0
 			err := g.visit(ctx, r, false)
 			g.logVisit(r, err)
-			g.contacts.change(r.peer, func(c *contact) { delay = c.tried(err, time.Now(), g.timeouts.ContactLost) })
+			g.contacts.update(r.peer, func(c *contact) { delay = c.recordAttempt(err, time.Now(), g.timeouts.ContactLost) })
 		}
-		g.awaitNews(ctx, r, jittered(delay))
+		g.awaitChange(ctx, r, jittered(delay))
 	}
 }
 
-func (g *greeter) logVisit(r relation, err error) {
+func (g *Monitor) logVisit(r relation, err error) {
 	if err != nil {
 		g.log.Debug("peer not greeted", "site", r.peer.Site, "error", err)
 	}
 }
 
-func (g *greeter) relationTo(site string) relation {
-	return look(g.ledger, func(state *State) relation { return state.relation(site, now()) })
+func (g *Monitor) relationTo(site string) relation {
+	return Get(g.stateLog, func(state *State) relation { return state.relation(site, Now()) })
 }
 
 // awaitChange returns when a relation has changed, or after timeout.
-func (g *greeter) awaitNews(ctx context.Context, was relation, patience time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func (g *Monitor) awaitChange(ctx context.Context, was relation, timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	_ = g.ledger.awaitIn(ctx, events.StreamPools, func(state *State) bool { // a timeout also leads to a visit
-		return !reflect.DeepEqual(state.relation(was.site, now()), was)
+	_ = g.stateLog.AwaitIn(ctx, events.StreamPools, func(state *State) bool { // a timeout also leads to a visit
+		return !reflect.DeepEqual(state.relation(was.site, Now()), was)
 	})
 }
 
 // visit sends a site a hello and any pending leave requests, and returns an error if the site is unreachable. answering
 // is set if the visit answers that site's hello, so that it does not send another one back.
-func (g *greeter) visit(ctx context.Context, r relation, answering bool) error {
-	greets := time.Since(g.contacts.look(r.peer).denied) >= deniedTime
+func (g *Monitor) visit(ctx context.Context, r relation, answering bool) error {
+	sendsHello := time.Since(g.contacts.get(r.peer).helloDenied) >= helloDeniedBackoff
 	for _, pool := range r.shared {
-		if !greets {
+		if !sendsHello {
 			break
 		}
-		r.about = pool
-		if err := g.meet(ctx, r, func(ctx context.Context, conn visitor) error {
-			if err := g.exchange(ctx, conn, answering); err != nil {
+		r.HelloPool = pool
+		if err := g.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
+			if err := g.exchangeHello(ctx, conn, answering); err != nil {
 				return err
 			}
-			g.farewells(ctx, conn)
+			g.sendLeaves(ctx, conn)
 			return nil
-		}); !errors.Is(err, errNotGreeted) {
+		}); !errors.Is(err, errHelloDenied) {
 			return err
 		}
 	}
-	if greets && len(r.shared) > 0 {
-		g.contacts.change(r.peer, func(c *contact) { c.denied = time.Now() })
+	if sendsHello && len(r.shared) > 0 {
+		g.contacts.update(r.peer, func(c *contact) { c.helloDenied = time.Now() })
 	}
-	return g.meet(ctx, r, func(ctx context.Context, conn visitor) error {
-		g.farewells(ctx, conn)
+	return g.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
+		g.sendLeaves(ctx, conn)
 		return nil
 	})
 }
 
 // errHelloDenied means that a site's NATS server denies a hello for a pool: the site runs release 0.1.0, or no longer
 // shares that pool. The connection is unusable afterwards.
-var errNotGreeted = errors.New("it does not let a greeting about this pool through")
+var errHelloDenied = errors.New("it does not let a greeting about this pool through")
 
 // exchangeHello sends a hello and applies the reply. A missing responder is not a failure, because release 0.1.0 has no
 // hellos.
-func (g *greeter) exchange(ctx context.Context, conn visitor, answering bool) error {
-	reply, err := g.greet(ctx, conn, answering)
-	note := func(f func(*contact)) { g.contacts.change(conn.at.peer, f) }
+func (g *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bool) error {
+	reply, err := g.sendHello(ctx, conn, answering)
+	update := func(f func(*contact)) { g.contacts.update(conn.relation.peer, f) }
 	if rpc.Nobody(err) {
-		note(func(c *contact) { c.unheard++ })
+		update(func(c *contact) { c.unanswered++ })
 		return nil
 	}
-	note(func(c *contact) { c.unheard = 0 })
+	update(func(c *contact) { c.unanswered = 0 })
 	switch {
 	case peers.Denied(ctx):
-		return errNotGreeted
-	case errors.As(err, new(refusal)):
-		if now().Sub(conn.at.peer.At) > g.timeouts.Join { // during a join, one site records the peering before the other
-			note(func(c *contact) { c.heardBack(api.Unreachable, "", err.Error()) })
+		return errHelloDenied
+	case errors.As(err, new(notPeerError)):
+		if Now().Sub(conn.relation.peer.At) > g.timeouts.Join { // during a join, one site records the peering before the other
+			update(func(c *contact) { c.recordReverse(api.Unreachable, "", err.Error()) })
 		}
 		return nil
 	case err != nil:
 		return err
 	}
-	note(func(c *contact) { c.heardBack(reply.Back, reply.BackURL, reply.BackError) })
+	update(func(c *contact) { c.recordReverse(reply.Back, reply.BackURL, reply.BackError) })
 	if !answering {
-		_, _ = g.heard(ctx, conn.at, reply.Address) // the result is recorded in the contact
+		_, _ = g.recordAddress(ctx, conn.relation, reply.Address) // the result is recorded in the contact
 	}
-	g.endings(ctx, conn, reply.Ended)
+	g.applyEndings(ctx, conn, reply.Ended)
 	return nil
 }
 
 // withConn connects to a site for the duration of f.
-func (g *greeter) meet(ctx context.Context, r relation, f func(context.Context, visitor) error) error {
+func (g *Monitor) withConn(ctx context.Context, r relation, f func(context.Context, peerConn) error) error {
 	ctx, cancel := context.WithTimeout(ctx, g.timeouts.Visit)
 	defer cancel()
-	nc, asking, leave, err := g.dialer.Visit(ctx, r.peer, g.node.Site.Name)
+	nc, connCtx, closeConn, err := g.dialer.Visit(ctx, r.peer, g.node.Site.Name)
 	if err != nil {
 		return err
 	}
-	defer leave()
-	return f(asking, visitor{nc, r})
+	defer closeConn()
+	return f(connCtx, peerConn{nc, r})
 }

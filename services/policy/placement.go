@@ -14,7 +14,7 @@ const DefaultThrottle = 300 * time.Second
 // Rebalance returns the replicas that should move now, longest-placed first, and the time at which the next one may
 // move (zero if that needs a new fact). The table row "rebalance" decides each actual move.
 func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake events.Instant) {
-	candidates := s.candidates(s.Spreads[events.ServiceReplayer])
+	candidates := s.moveCandidates(s.Spreads[events.ServiceReplayer])
 	if len(candidates) == 0 {
 		return nil, 0
 	}
@@ -24,7 +24,7 @@ func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake e
 		if !v.mayMove() || !v.isBetterElsewhere() {
 			continue
 		}
-		if until := v.movable(); until > now {
+		if until := v.throttleEnd(); until > now {
 			if wake == 0 || until < wake {
 				wake = until
 			}
@@ -41,18 +41,18 @@ func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake e
 // them.
 func (v *view) mayMove() bool {
 	return v.owner.Role == events.Slave && v.d.Intent.Role == events.Slave && !v.d.Removing && !v.d.Settings.Paused &&
-		v.owner.settled() && !v.incomplete() && !v.unheard() && !v.d.Mapping.hasCopies()
+		v.owner.settled() && !v.isSyncing() && !v.primaryUnreachable() && !v.d.Mapping.hasCopies()
 }
 
 // isSyncing reports whether the replica was last measured in its first sync or a resync, which a move would restart.
-func (v *view) incomplete() bool {
+func (v *view) isSyncing() bool {
 	m, known := v.s.Measures[v.d.ID]
 	return known && m.Node == v.d.Mapping.Owner.Node && !m.Complete
 }
 
 // throttleEnd returns when the directory's throttle ends. A mapping more than a throttle in the future is ignored,
 // because the clock must have been set back.
-func (v *view) movable() events.Instant {
+func (v *view) throttleEnd() events.Instant {
 	if v.s.Placement.Throttle <= 0 || v.owner.At > v.now+events.Instant(v.s.Placement.Throttle) {
 		return 0
 	}
@@ -61,24 +61,24 @@ func (v *view) movable() events.Instant {
 
 func (v *view) isBetterElsewhere() bool {
 	p := v.s.Spreads[events.ServiceReplayer]
-	from, to := p.share(v.d.Mapping.Owner.Node), v.least(events.ServiceReplayer, v.d.Mapping.Owner.Node)
-	return from.Alive && to.Node != "" && (v.besideOriginal() || p.better(from, to, v.s.weight(v.d.ID), v.s.Placement.By))
+	from, to := p.share(v.d.Mapping.Owner.Node), v.leastLoaded(events.ServiceReplayer, v.d.Mapping.Owner.Node)
+	return from.Alive && to.Node != "" && (v.sharesNodeWithOriginal() || p.shouldMove(from, to, v.s.weight(v.d.ID), v.s.Placement.By))
 }
 
 // mustMove is the condition of the row "rebalance".
 func (v *view) mustMove() bool {
-	return v.mayMove() && v.movable() <= v.now && v.isBetterElsewhere()
+	return v.mayMove() && v.throttleEnd() <= v.now && v.isBetterElsewhere()
 }
 
 // rebalance maps a replica to the least loaded node. The current host then releases it, quiesced, before the new node
 // gets an acquire.
 func (v *view) rebalance() events.Fact {
-	return v.owner.mapTo(v.pick(events.Slave, v.owner.Node), events.Slave)
+	return v.owner.mapTo(v.leastLoadedNode(events.Slave, v.owner.Node), events.Slave)
 }
 
 // leastLoadedNode returns the least loaded live node other than except, or "".
-func (v *view) pick(role events.Role, except string) string {
-	return v.least(events.ServiceOf(role), except).Node
+func (v *view) leastLoadedNode(role events.Role, except string) string {
+	return v.leastLoaded(events.ServiceOf(role), except).Node
 }
 
 // Plan returns a state for deciding on several directories before any of the facts is in the log. With
@@ -103,17 +103,17 @@ func (s *State) anticipate(fact events.Fact) {
 	}
 	switch f := fact.(type) {
 	case *events.DirectoryMapped:
-		s.load(d, d.Mapping.copyAt(f.Node), -1) // a copy's seat at that node is vacated
+		s.addLoad(d, d.Mapping.copyAt(f.Node), -1) // a copy's seat at that node is vacated
 		s.moveLoad(d, d.Mapping.Owner, d.Mapping.Owner.remapped(f))
-		if left, ok := d.Mapping.leftBy(f); ok {
-			s.load(d, left, 1)
+		if left, ok := d.Mapping.formerOwnerSeat(f); ok {
+			s.addLoad(d, left, 1)
 		}
 	case *events.CopyMapped:
 		before := d.Mapping.copyAt(f.Node)
 		s.moveLoad(d, before, before.remapped((*events.DirectoryMapped)(f)))
 	case *events.CopyUnmapped:
-		if !d.Mapping.replaces(f.Node) { // otherwise it is already discounted
-			s.load(d, d.Mapping.copyAt(f.Node), -1)
+		if !d.Mapping.isBeingReplaced(f.Node) { // otherwise it is already discounted
+			s.addLoad(d, d.Mapping.copyAt(f.Node), -1)
 		}
 	}
 }

@@ -17,42 +17,42 @@ func (c *Commands) mirrorPlacement(ctx context.Context, r api.PlacementSettings)
 	if err := checkPlacement(r); err != nil {
 		return api.Placement{}, err
 	}
-	_, err := c.ledger.change(ctx, "configure the placement of replicas", events.StreamPools, func(state *State) (events.Fact, error) {
+	_, err := c.stateLog.Change(ctx, "configure the placement of replicas", events.StreamPools, func(state *State) (events.Fact, error) {
 		next := state.Placement.with(r)
 		if next == state.Placement {
 			return nil, nil
 		}
-		return &events.PlacementConfigured{Throttle: next.Throttle, By: next.By, At: now()}, nil
+		return &events.PlacementConfigured{Throttle: next.Throttle, By: next.By, At: Now()}, nil
 	})
 	if err != nil {
 		return api.Placement{}, err
 	}
-	syncs, err := c.boundFirstSyncs(ctx, r.FirstSyncs)
+	syncs, err := c.limitFirstSyncs(ctx, r.FirstSyncs)
 	if err != nil {
 		return api.Placement{}, err
 	}
-	p := look(c.ledger, func(state *State) Placement { return state.Placement })
+	p := Get(c.stateLog, func(state *State) Placement { return state.Placement })
 	return api.Placement{Throttle: max(p.Throttle, 0).Seconds(), By: p.By, FirstSyncs: syncs}, nil
 }
 
 // limitFirstSyncs sets the limit on concurrent first syncs if wanted is not nil, and returns the limit. Only replayers
 // use it, so it is read from the log on demand instead of being folded.
-func (c *Commands) boundFirstSyncs(ctx context.Context, wanted *int) (int, error) {
-	most := events.FirstSyncsDefault
+func (c *Commands) limitFirstSyncs(ctx context.Context, wanted *int) (int, error) {
+	limit := events.FirstSyncsDefault
 	m, err := c.bus.Last(ctx, events.StreamPools, (&events.FirstSyncsBounded{}).Subject())
 	if err != nil && !errors.Is(err, bus.ErrNotFound) {
-		return 0, fault.New(codeOf(err), "read how many first syncs there may be at a time: %w", err)
+		return 0, fault.New(CodeOf(err), "read how many first syncs there may be at a time: %w", err)
 	}
 	if fact, err := events.Unmarshal(m.Data); err == nil {
 		if f, ok := fact.(*events.FirstSyncsBounded); ok {
-			most = f.Most
+			limit = f.Most
 		}
 	}
-	if wanted == nil || *wanted == most {
-		return most, nil
+	if wanted == nil || *wanted == limit {
+		return limit, nil
 	}
-	_, err = c.ledger.change(ctx, "bound first syncs", events.StreamPools, func(*State) (events.Fact, error) {
-		return &events.FirstSyncsBounded{Most: *wanted, At: now()}, nil
+	_, err = c.stateLog.Change(ctx, "bound first syncs", events.StreamPools, func(*State) (events.Fact, error) {
+		return &events.FirstSyncsBounded{Most: *wanted, At: Now()}, nil
 	})
 	return *wanted, err
 }
@@ -89,13 +89,13 @@ func (c *Commands) mirrorDiscard(ctx context.Context, r api.Discard) (api.Direct
 		return api.Directory{}, err
 	}
 	var id events.DirectoryID
-	_, err = c.ledger.change(ctx, "discard the copy of "+name.String()+" at node "+r.Node, events.StreamNotifications, func(state *State) (events.Fact, error) {
-		d, err := state.findStaying(name)
+	_, err = c.stateLog.Change(ctx, "discard the copy of "+name.String()+" at node "+r.Node, events.StreamNotifications, func(state *State) (events.Fact, error) {
+		d, err := state.FindActive(name)
 		if err != nil {
 			return nil, err
 		}
 		id = d.ID
-		return state.DiscardRequest(id, r.Node, now(), operation)
+		return state.DiscardRequest(id, r.Node, Now(), operation)
 	})
 	if err != nil {
 		return api.Directory{}, err
@@ -107,25 +107,25 @@ func (c *Commands) mirrorDiscard(ctx context.Context, r api.Discard) (api.Direct
 func (c *Commands) awaitDiscarded(ctx context.Context, id events.DirectoryID, name events.DirectoryName, node, operation string) (api.Directory, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Role)
 	defer cancel()
-	var kept error
-	err := c.ledger.await(ctx, func(state *State) bool {
+	var refused error
+	err := c.stateLog.Await(ctx, func(state *State) bool {
 		a := state.Assignments[id]
 		if a == nil {
 			return true
 		}
-		if a.Kept != nil && a.Kept.Assignment.Operation == operation {
-			kept = fault.New(a.Kept.Code, "the copy of %s at node %s stays: %s", name, node, a.Kept.Message)
+		if a.DiscardFailure != nil && a.DiscardFailure.Assignment.Operation == operation {
+			refused = fault.New(a.DiscardFailure.Code, "the copy of %s at node %s stays: %s", name, node, a.DiscardFailure.Message)
 		}
-		_, asked := a.Owner.Pending[operation]
-		return !asked
+		_, pending := a.Owner.Pending[operation]
+		return !pending
 	})
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
 		return api.Directory{}, fault.New(fault.Timeout, "node %s was asked to delete its copy of %s, and has not answered yet", node, name)
 	case err != nil:
 		return api.Directory{}, err
-	case kept != nil:
-		return api.Directory{}, kept
+	case refused != nil:
+		return api.Directory{}, refused
 	}
 	return c.describeIfKnown(id, name)
 }

@@ -36,19 +36,19 @@ type Service struct {
 	log   *slog.Logger
 	ready chan struct{}
 
-	ledger   *ledger
-	notes    *eventlog.Outbox
-	steering *steering
-	greeter  *greeter
-	trees    *treeFollower
-	commands *Commands
-	handlers []rpc.Handler
+	stateLog   *Log
+	outbox     *eventlog.Outbox
+	controller *controller
+	monitor    *Monitor
+	trees      *treeFollower
+	commands   *Commands
+	handlers   []rpc.Handler
 }
 
 // New returns a service that does nothing before Run.
 func New(d Deps) *Service {
 	d.Dialer.Home = d.Bus
-	log, m, notes := d.Log.With("service", "policy"), newMetrics(), eventlog.NewOutbox(d.Bus, d.Log)
+	log, m, outbox := d.Log.With("service", "policy"), newMetrics(), eventlog.NewOutbox(d.Bus, d.Log)
 	t := cmp.Or(d.Timeouts, DefaultTimeouts()).scaled(d.Node.FailureTimeout)
 	l := newLedger(d.Bus, bus.FoldConfig{
 		Log: log, OnUnreadable: m.unreadable.Inc, OnOvertaken: m.overtaken.Inc,
@@ -57,18 +57,18 @@ func New(d Deps) *Service {
 	client := NewClient(l, d.Bus, d.Dialer, d.Node.Site.UUID, t)
 	peerConfig := PeeringConfig{StateLog: l, Node: d.Node, Dialer: d.Dialer, Log: log, Timeouts: t}
 	s := &Service{
-		bus: d.Bus, log: log, ready: make(chan struct{}), ledger: l, notes: notes,
-		steering: newSteering(l, d.Bus, log, notes, d.Node.Name, t),
-		greeter:  NewMonitor(peerConfig),
-		trees:    &treeFollower{ledger: l, asker: client, log: log, timeouts: t},
-		commands: NewCommands(CommandConfig{StateLog: l, Bus: d.Bus, Remote: client, Node: d.Node, Log: log, Timeouts: t}),
+		bus: d.Bus, log: log, ready: make(chan struct{}), stateLog: l, outbox: outbox,
+		controller: newController(l, d.Bus, log, outbox, d.Node.Name, t),
+		monitor:    NewMonitor(peerConfig),
+		trees:      &treeFollower{stateLog: l, remote: client, log: log, timeouts: t},
+		commands:   NewCommands(CommandConfig{StateLog: l, Bus: d.Bus, Remote: client, Node: d.Node, Log: log, Timeouts: t}),
 	}
 	pairing := NewPairing(peerConfig, s.commands, m.refused)
-	s.handlers = slices.Concat(s.trees.handlers(), s.greeter.Handlers(), s.commands.Handlers(), pairing.Handlers())
+	s.handlers = slices.Concat(s.trees.handlers(), s.monitor.Handlers(), s.commands.Handlers(), pairing.Handlers())
 	if d.Metrics != nil {
 		// Counting does not catch up with the log, so that metrics are available while the log is unreachable.
-		count := func() counts { return look(l, func(state *State) counts { return state.count(now()) }) }
-		d.Metrics.MustRegister(m.published, m.overtaken, m.unreadable, m.refused, s.greeter.Collector(), newCounted(count))
+		count := func() counts { return Get(l, func(state *State) counts { return state.count(Now()) }) }
+		d.Metrics.MustRegister(m.published, m.overtaken, m.unreadable, m.refused, s.monitor.Collector(), newStateCollector(count))
 	}
 	return s
 }
@@ -85,17 +85,17 @@ func (s *Service) Ready() <-chan struct{} { return s.ready }
 //	                                              │
 //	                                              └─► import: the other site
 func (s *Service) Run(ctx context.Context) error {
-	defer s.notes.Start(ctx)()
+	defer s.outbox.Start(ctx)()
 	if err := s.bus.EnsureStreams(ctx, events.SiteStreams()); err != nil {
 		return fmt.Errorf("policy: %w", err)
 	}
 	g, gctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return s.ledger.follow(gctx, s.observe) })
-	g.Go(func() error { return s.ledger.followCommits(gctx, s.bus) })
+	g.Go(func() error { return s.stateLog.Follow(gctx, s.observe) })
+	g.Go(func() error { return s.stateLog.FollowCommits(gctx, s.bus) })
 	g.Go(func() error { return s.serve(gctx) })
-	g.Go(func() error { return s.whenReady(gctx, s.ledger.ProbeQuorum) })
-	g.Go(func() error { return s.whenReady(gctx, s.trees.followTrees) })
-	g.Go(func() error { return s.whenReady(gctx, s.greeter.tendPeers) })
+	g.Go(func() error { return s.whenReady(gctx, s.stateLog.ProbeQuorum) })
+	g.Go(func() error { return s.whenReady(gctx, s.trees.run) })
+	g.Go(func() error { return s.whenReady(gctx, s.monitor.Run) })
 	if err := g.Wait(); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("policy: %w", err)
 	}
@@ -104,7 +104,7 @@ func (s *Service) Run(ctx context.Context) error {
 
 // serve answers requests and runs the controller, once the state has caught up with the log.
 func (s *Service) serve(ctx context.Context) error {
-	if err := s.ledger.fold.Known(ctx); err != nil {
+	if err := s.stateLog.Fold.Known(ctx); err != nil {
 		return err
 	}
 	stop, err := rpc.Serve(ctx, s.bus.Conn(), s.log, s.handlers...)
@@ -114,7 +114,7 @@ func (s *Service) serve(ctx context.Context) error {
 	defer stop()
 	close(s.ready)
 	s.log.Info("policy serves")
-	s.steering.steer(ctx)
+	s.controller.run(ctx)
 	return nil
 }
 
@@ -134,14 +134,14 @@ func (s *Service) observe(state *State, seq uint64, fact events.Fact) {
 	select {
 	case <-s.ready:
 		if f, ok := fact.(*events.PromotionProposed); ok {
-			s.ledger.endProposal(seq, f)
+			s.stateLog.ExpireProposal(seq, f)
 		}
-		s.steering.rivals.observe(fact, time.Now())
+		s.controller.contention.observe(fact, time.Now())
 	default: // the fact was already in the log at startup
 	}
-	s.steering.touch(state, fact)
+	s.controller.markStale(state, fact)
 	if f, ok := fact.(*events.CopyReported); ok {
-		s.steering.noteCondition(state, f)
+		s.controller.emitCondition(state, f)
 	}
 }
 

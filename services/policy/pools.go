@@ -11,21 +11,21 @@ import (
 )
 
 func (c *Commands) describePool(name string) api.Pool {
-	return look(c.ledger, func(state *State) api.Pool { return state.pool(name) })
+	return Get(c.stateLog, func(state *State) api.Pool { return state.DescribePool(name) })
 }
 
 func (c *Commands) poolCreate(ctx context.Context, r api.Pool) (api.Pool, error) {
 	if err := events.CheckName(r.Pool); err != nil {
 		return api.Pool{}, fault.New(fault.Usage, "pool: %w", err)
 	}
-	_, err := c.ledger.change(ctx, "create pool "+r.Pool, events.StreamPools, func(state *State) (events.Fact, error) {
+	_, err := c.stateLog.Change(ctx, "create pool "+r.Pool, events.StreamPools, func(state *State) (events.Fact, error) {
 		if state.Pools[r.Pool] != nil {
 			return nil, fault.New(fault.Exists, "the pool %q exists already", r.Pool)
 		}
 		if err := confusable.Check(r.Pool, maps.Keys(state.Pools)); err != nil {
 			return nil, err
 		}
-		return &events.PoolCreated{Pool: r.Pool, At: now()}, nil
+		return &events.PoolCreated{Pool: r.Pool, At: Now()}, nil
 	})
 	if err != nil {
 		return api.Pool{}, err
@@ -35,32 +35,32 @@ func (c *Commands) poolCreate(ctx context.Context, r api.Pool) (api.Pool, error)
 
 func (c *Commands) poolRemove(ctx context.Context, r api.Pool) (api.Nothing, error) {
 	empty := func(state *State, _ events.PeerAdded) bool { return state.directoriesIn(r.Pool) == 0 }
-	if err := c.partWithin(ctx, r.Pool, empty); err != nil {
+	if err := c.UnpairLocalPools(ctx, r.Pool, empty); err != nil {
 		return api.Nothing{}, err
 	}
-	return api.Nothing{}, c.ledger.changePool(ctx, "remove pool", r.Pool, func(state *State, _ *Pool) (events.Fact, error) {
+	return api.Nothing{}, c.stateLog.ChangePool(ctx, "remove pool", r.Pool, func(state *State, _ *Pool) (events.Fact, error) {
 		if n := state.directoriesIn(r.Pool); n > 0 {
 			return nil, fault.New(fault.Busy, "the pool %q holds %s: remove them first", r.Pool, plural(n, "directory", "directories"))
 		}
-		return &events.PoolRemoved{Pool: r.Pool, At: state.Trees.end(r.Pool, now())}, nil
+		return &events.PoolRemoved{Pool: r.Pool, At: state.Trees.RemovalStamp(r.Pool, Now())}, nil
 	})
 }
 
 func (c *Commands) mirrorEnable(ctx context.Context, r api.Pool) (api.Pool, error) {
-	if _, err := c.switchOn(ctx, r.Pool); err != nil {
+	if _, err := c.EnableMirroring(ctx, r.Pool); err != nil {
 		return api.Pool{}, err
 	}
 	return c.describePool(r.Pool), nil
 }
 
 // EnableMirroring enables mirroring of a pool, and reports whether it was off.
-func (c *Commands) switchOn(ctx context.Context, pool string) (enabled bool, err error) {
-	err = c.ledger.changePool(ctx, "enable mirroring of", pool, func(_ *State, p *Pool) (events.Fact, error) {
+func (c *Commands) EnableMirroring(ctx context.Context, pool string) (enabled bool, err error) {
+	err = c.stateLog.ChangePool(ctx, "enable mirroring of", pool, func(_ *State, p *Pool) (events.Fact, error) {
 		enabled = !p.Mirroring
 		if p.Mirroring {
 			return nil, nil
 		}
-		return &events.MirrorEnabled{Pool: pool, At: now()}, nil
+		return &events.MirrorEnabled{Pool: pool, At: Now()}, nil
 	})
 	return enabled, err
 }
@@ -68,11 +68,11 @@ func (c *Commands) switchOn(ctx context.Context, pool string) (enabled bool, err
 // mirrorDisable stops mirroring in both directions: peers stop following the pool's directories, and its replicas
 // pause. Peers, map and copies stay, and resume when mirroring is enabled again.
 func (c *Commands) mirrorDisable(ctx context.Context, r api.Pool) (api.Pool, error) {
-	err := c.ledger.changePool(ctx, "disable mirroring of", r.Pool, func(_ *State, p *Pool) (events.Fact, error) {
+	err := c.stateLog.ChangePool(ctx, "disable mirroring of", r.Pool, func(_ *State, p *Pool) (events.Fact, error) {
 		if !p.Mirroring {
 			return nil, nil
 		}
-		return &events.MirrorDisabled{Pool: r.Pool, At: now()}, nil
+		return &events.MirrorDisabled{Pool: r.Pool, At: Now()}, nil
 	})
 	if err != nil {
 		return api.Pool{}, err
@@ -82,15 +82,15 @@ func (c *Commands) mirrorDisable(ctx context.Context, r api.Pool) (api.Pool, err
 
 // UnpairLocalPools removes a pool from the peers of the selected other pools of this site. Callers do this before they
 // change the pool itself, so that an interrupted removal can be repeated.
-func (c *Commands) partWithin(ctx context.Context, pool string, which func(*State, events.PeerAdded) bool) error {
-	for told := true; told; {
-		err := c.ledger.changePool(ctx, "remove a peer of", pool, func(state *State, p *Pool) (events.Fact, error) {
+func (c *Commands) UnpairLocalPools(ctx context.Context, pool string, selected func(*State, events.PeerAdded) bool) error {
+	for found := true; found; {
+		err := c.stateLog.ChangePool(ctx, "remove a peer of", pool, func(state *State, p *Pool) (events.Fact, error) {
 			for _, peer := range p.Peers {
-				if back, ok := state.counterpart(peer); ok && which(state, peer) {
-					return &events.PeerRemoved{Pool: back.Pool, Peer: back.Peer, At: now()}, nil
+				if back, ok := state.counterpart(peer); ok && selected(state, peer) {
+					return &events.PeerRemoved{Pool: back.Pool, Peer: back.Peer, At: Now()}, nil
 				}
 			}
-			told = false
+			found = false
 			return nil, nil
 		})
 		if err != nil {

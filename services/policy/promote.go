@@ -27,7 +27,7 @@ func (c *Commands) mirrorPromote(ctx context.Context, r api.Promote) (api.Direct
 		return api.Directory{}, err
 	}
 	defer c.withdraw(ctx, id, proposal) // does nothing once the promotion is requested
-	if err := c.consent(ctx, id, name); err != nil {
+	if err := c.checkConsent(ctx, id, name); err != nil {
 		return api.Directory{}, err
 	}
 	return c.changeRole(ctx, name, events.Master, func(state *State, d *Directory) (events.Fact, error) {
@@ -37,7 +37,7 @@ func (c *Commands) mirrorPromote(ctx context.Context, r api.Promote) (api.Direct
 		if d.Proposal.Sequence != proposal || time.Since(proposed) > c.timeouts.Consent {
 			return nil, fault.New(fault.Busy, "promote %s: the consent of the other sites is too old: try again", name)
 		}
-		return &events.PromotionRequested{Directory: d.ID, Pool: d.Name.Pool, At: now()}, nil
+		return &events.PromotionRequested{Directory: d.ID, Pool: d.Name.Pool, At: Now()}, nil
 	})
 }
 
@@ -50,7 +50,7 @@ func (c *Commands) promoteForced(ctx context.Context, name events.DirectoryName)
 				return nil, alreadyIs(d.Name, "primary", underWay)
 			}
 		}
-		return &events.PromotionRequested{Directory: d.ID, Pool: d.Name.Pool, Force: true, At: now()}, nil
+		return &events.PromotionRequested{Directory: d.ID, Pool: d.Name.Pool, Force: true, At: Now()}, nil
 	})
 }
 
@@ -66,7 +66,7 @@ func (c *Commands) mirrorDemote(ctx context.Context, r events.DirectoryName) (ap
 		if d.Intent.Role == events.Slave {
 			return nil, fault.New(fault.NotPrimary, "the directory %s is not primary here", d.Name)
 		}
-		return &events.DemotionRequested{Directory: d.ID, Pool: d.Name.Pool, At: now()}, nil
+		return &events.DemotionRequested{Directory: d.ID, Pool: d.Name.Pool, At: Now()}, nil
 	})
 }
 
@@ -79,8 +79,8 @@ func (c *Commands) changeRole(ctx context.Context, r events.DirectoryName, role 
 		return api.Directory{}, err
 	}
 	var id events.DirectoryID
-	seq, err := c.ledger.change(ctx, "make "+name.String()+" a "+overview.RoleName(role), events.StreamDirectories, func(state *State) (events.Fact, error) {
-		d, err := state.findStaying(name)
+	seq, err := c.stateLog.Change(ctx, "make "+name.String()+" a "+overview.RoleName(role), events.StreamDirectories, func(state *State) (events.Fact, error) {
+		d, err := state.FindActive(name)
 		if err != nil {
 			return nil, err
 		}
@@ -88,7 +88,7 @@ func (c *Commands) changeRole(ctx context.Context, r events.DirectoryName, role 
 		if err != nil {
 			return nil, err
 		}
-		if err := state.CheckRole(d.ID, role, now()); err != nil {
+		if err := state.CheckRole(d.ID, role, Now()); err != nil {
 			return nil, err
 		}
 		id = d.ID
@@ -105,7 +105,7 @@ func (c *Commands) awaitRole(ctx context.Context, id events.DirectoryID, name ev
 	defer cancel()
 	var out api.Directory
 	var outcome error
-	err := c.ledger.await(ctx, func(state *State) bool {
+	err := c.stateLog.Await(ctx, func(state *State) bool {
 		d := state.Directories[id]
 		switch {
 		case d == nil || d.Removing:
@@ -115,7 +115,7 @@ func (c *Commands) awaitRole(ctx context.Context, id events.DirectoryID, name ev
 		case d.Intent.Role != role || d.Intent.Sequence > seq:
 			outcome = fault.New(fault.Busy, "another change of role of %s took the place of this one", name)
 		default:
-			out = state.describe(id, now())
+			out = state.describe(id, Now())
 			return out.Role == role && (out.State == "mapped" || role == events.Slave && state.OwnerIsCorrupt(id))
 		}
 		return true

@@ -437,7 +437,7 @@ func (m *model) calmDown(t *rapid.T) {
 			m.start(k)
 		}
 	}
-	m.now += events.Instant(awayTime) // nobody waits for the others any more
+	m.now += events.Instant(replicaNodeGrace) // nobody waits for the others any more
 	m.goOn(t)
 	for _, id := range directories() {
 		d := m.state.Directories[id]
@@ -449,12 +449,12 @@ func (m *model) calmDown(t *rapid.T) {
 		if d.Removing || decision.Status != Associated || d.Mapping.Owner.Role != d.Intent.Role {
 			t.Fatalf("%s ends as %+v, wanted %+v", id, decision, d.Intent)
 		}
-		if h := newView(m.state, id, m.now, "").owner.holder(); d.Intent.Role == events.Slave && h.Resync < m.resync[id] {
+		if h := newView(m.state, id, m.now, "").owner.host(); d.Intent.Role == events.Slave && h.Resync < m.resync[id] {
 			t.Fatalf("%s ends acquired with resync %d, wanted %d", id, h.Resync, m.resync[id])
 		}
 	}
 	for seat := range m.intended {
-		if v := newView(m.state, seat.Directory, m.now, "").seat(seat); v.targetLives() && !v.settled() {
+		if v := newView(m.state, seat.Directory, m.now, "").seat(seat); v.targetAlive() && !v.settled() {
 			t.Fatalf("%s ends unheld", seat.Token())
 		}
 	}
@@ -471,7 +471,7 @@ func (m *model) calmDown(t *rapid.T) {
 // checkForgotten demands that nobody who lives holds a directory that is not there, unless
 // it said that it holds images.
 func (m *model) checkForgotten(t *rapid.T, id events.DirectoryID) {
-	if v := newView(m.state, id, m.now, ""); v != nil && v.keepsCopy() {
+	if v := newView(m.state, id, m.now, ""); v != nil && v.removalFailed() {
 		return
 	}
 	m.checkUnheld(t, id)

@@ -11,7 +11,7 @@ import (
 
 // siteInfo describes the site and its instances.
 func (c *Commands) siteInfo(ctx context.Context, _ api.Nothing) (api.Site, error) {
-	return glance(ctx, c.ledger, func(state *State, noQuorum bool) (api.Site, error) {
+	return QueryOrStale(ctx, c.stateLog, func(state *State, noQuorum bool) (api.Site, error) {
 		out := state.SiteInfo()
 		id := state.identity(c.node.Site)
 		out.Name, out.UUID, out.Number, out.NoQuorum = id.Name, id.UUID, id.Number, noQuorum
@@ -20,16 +20,16 @@ func (c *Commands) siteInfo(ctx context.Context, _ api.Nothing) (api.Site, error
 }
 
 func (c *Commands) poolList(ctx context.Context, _ api.Nothing) ([]api.Pool, error) {
-	return glance(ctx, c.ledger, func(state *State, _ bool) ([]api.Pool, error) {
+	return QueryOrStale(ctx, c.stateLog, func(state *State, _ bool) ([]api.Pool, error) {
 		return state.PoolList(), nil
 	})
 }
 
 func (c *Commands) directoryList(ctx context.Context, r api.PoolFilter) ([]api.Directory, error) {
-	return glance(ctx, c.ledger, func(state *State, noQuorum bool) ([]api.Directory, error) {
-		all, err := state.DirectoryList(r.Pool, now())
+	return QueryOrStale(ctx, c.stateLog, func(state *State, noQuorum bool) ([]api.Directory, error) {
+		all, err := state.DirectoryList(r.Pool, Now())
 		for i := range all {
-			all[i] = marked(all[i], noQuorum)
+			all[i] = withQuorumState(all[i], noQuorum)
 		}
 		return all, err
 	})
@@ -40,16 +40,16 @@ func (c *Commands) directoryResolve(ctx context.Context, r events.DirectoryName)
 	if err != nil {
 		return api.Directory{}, err
 	}
-	return glance(ctx, c.ledger, func(state *State, noQuorum bool) (api.Directory, error) {
+	return QueryOrStale(ctx, c.stateLog, func(state *State, noQuorum bool) (api.Directory, error) {
 		d, err := describeByName(state, name)
-		return marked(d, noQuorum), err
+		return withQuorumState(d, noQuorum), err
 	})
 }
 
 // withQuorumState marks a directory's description if the log has no quorum.
-func marked(d api.Directory, noQuorum bool) api.Directory {
+func withQuorumState(d api.Directory, noQuorum bool) api.Directory {
 	if d.NoQuorum = noQuorum; noQuorum && d.Cluster != nil {
-		withoutLog(d.Cluster)
+		MarkNoQuorum(d.Cluster)
 	}
 	return d
 }
@@ -59,18 +59,18 @@ func describeByName(state *State, name events.DirectoryName) (api.Directory, err
 	if err != nil {
 		return api.Directory{}, err
 	}
-	return state.describe(d.ID, now()), nil
+	return state.describe(d.ID, Now()), nil
 }
 
 func (c *Commands) peerList(ctx context.Context, r api.Pool) ([]api.Peer, error) {
-	return glance(ctx, c.ledger, func(state *State, _ bool) ([]api.Peer, error) {
+	return QueryOrStale(ctx, c.stateLog, func(state *State, _ bool) ([]api.Peer, error) {
 		return state.PeerList(r.Pool)
 	})
 }
 
 func (c *Commands) directorySummary(ctx context.Context, _ api.Nothing) (api.Summary, error) {
-	return glance(ctx, c.ledger, func(state *State, _ bool) (api.Summary, error) {
-		return state.Summary(now()), nil
+	return QueryOrStale(ctx, c.stateLog, func(state *State, _ bool) (api.Summary, error) {
+		return state.Summary(Now()), nil
 	})
 }
 
@@ -80,15 +80,15 @@ func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (a
 	if err != nil {
 		return api.Directory{}, err
 	}
-	d, err := query(ctx, c.ledger, func(state *State) (api.Directory, error) { return describeByName(state, name) })
+	d, err := Query(ctx, c.stateLog, func(state *State) (api.Directory, error) { return describeByName(state, name) })
 	d.ClonedFrom, d.Cluster = nil, nil
 	return d, err
 }
 
 // SharedList lists a pool's directories for a peer, with their histories, so that the peer needs no request for each.
 // It omits drills, which a peer of any version that follows a whole tree would otherwise copy.
-func (c *Commands) sharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
-	all, err := query(ctx, c.ledger, func(state *State) ([]api.Directory, error) { return state.DirectoryList(r.Pool, now()) })
+func (c *Commands) SharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
+	all, err := Query(ctx, c.stateLog, func(state *State) ([]api.Directory, error) { return state.DirectoryList(r.Pool, Now()) })
 	if err != nil {
 		return nil, err
 	}
@@ -96,11 +96,11 @@ func (c *Commands) sharedList(ctx context.Context, r api.SharedFilter) ([]api.Sh
 	var followers map[events.DirectoryID][]string
 	if r.Followers {
 		if followers, err = c.followers(ctx, r.Pool); err != nil {
-			return nil, fault.New(codeOf(err), "read who follows the directories of the pool %q: %w", r.Pool, err)
+			return nil, fault.New(CodeOf(err), "read who follows the directories of the pool %q: %w", r.Pool, err)
 		}
 	}
 	out := make([]api.SharedDirectory, len(all))
-	c.ledger.read(func(state *State) {
+	c.stateLog.View(func(state *State) {
 		for i, d := range all {
 			d.ClonedFrom, d.Cluster = nil, nil // see sharedResolve
 			out[i] = api.SharedDirectory{Directory: d, History: state.historyOf(d.ID), Followers: followers[d.ID]}
@@ -112,7 +112,7 @@ func (c *Commands) sharedList(ctx context.Context, r api.SharedFilter) ([]api.Sh
 // followers returns, for each directory, the names of the peers that are clients of its journal.
 func (c *Commands) followers(ctx context.Context, pool string) (map[events.DirectoryID][]string, error) {
 	names := map[string]string{}
-	for _, peer := range c.ledger.peersOf(pool) {
+	for _, peer := range c.stateLog.PeersOf(pool) {
 		names[peer.Peer] = peer.Site
 	}
 	followers := map[events.DirectoryID][]string{}

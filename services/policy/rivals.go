@@ -9,22 +9,22 @@ import (
 const (
 	// yieldPerNode is how long a policy stays idle after another policy's last step, for each live node whose name sorts
 	// before its own.
-	givingWay = 500 * time.Millisecond
+	yieldPerNode = 500 * time.Millisecond
 	// yieldPollInterval is how often an idle policy checks whether those nodes are still alive.
-	givingWayLook = 50 * time.Millisecond
+	yieldPollInterval = 50 * time.Millisecond
 )
 
 // contention keeps the policies of several nodes from doing the same work at once. They would all decide the same, and
 // all but one would lose the conditional append. It is only an optimisation, and there is no election: a policy works
 // unless it sees another one working.
-type rivals struct {
+type contention struct {
 	node string
 	own  events.Instant // the timestamp of this policy's latest decisions
 	seen time.Time      // when another policy's step was last folded
 }
 
 // observe records whether a fact is another policy's step.
-func (r *rivals) observe(fact events.Fact, at time.Time) {
+func (r *contention) observe(fact events.Fact, at time.Time) {
 	decided := r.own
 	switch f := fact.(type) {
 	case *events.DirectoryMapped:
@@ -48,7 +48,7 @@ func (r *rivals) observe(fact events.Fact, at time.Time) {
 }
 
 // delay returns how much longer to leave the work to another policy. Zero or less means not at all.
-func (r *rivals) pause(s *State, at time.Time) time.Duration {
+func (r *contention) delay(s *State, at time.Time) time.Duration {
 	before := 0
 	for _, h := range s.Spreads[events.ServiceReplayer] {
 		if h.Alive && h.Node < r.node {
@@ -58,7 +58,7 @@ func (r *rivals) pause(s *State, at time.Time) time.Duration {
 	if before == 0 || r.seen.IsZero() {
 		return 0
 	}
-	return time.Duration(before)*givingWay - at.Sub(r.seen)
+	return time.Duration(before)*yieldPerNode - at.Sub(r.seen)
 }
 
 // ownersFirst splits directories into those to decide now and later. A directory with copies whose owner is settled

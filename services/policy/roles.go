@@ -10,17 +10,17 @@ import (
 // CheckRole returns an error if a directory cannot take a role.
 func (s *State) CheckRole(id events.DirectoryID, role events.Role, now events.Instant) error {
 	v := newView(s, id, now, "")
-	if role == events.Slave && v.s.unbuilt(v.d) {
+	if role == events.Slave && v.s.isUnbuiltClone(v.d) {
 		return fault.New(fault.NotReady, "the clone %s is not built yet", v.d.Name)
 	}
 	if role == events.Master {
-		return cmp.Or(v.promotable(), v.placeable(role))
+		return cmp.Or(v.checkPromotable(), v.checkPlaceable(role))
 	}
-	return v.placeable(role)
+	return v.checkPlaceable(role)
 }
 
 // checkPlaceable returns an error if no node can host the directory in a role, or the node with its newest copy cannot.
-func (v *view) placeable(role events.Role) error {
+func (v *view) checkPlaceable(role events.Role) error {
 	if role == events.Master && v.copyLacksJournal() {
 		return fault.New(fault.NotReady, "the newest copy of %s is at node %s, where no journal service runs: start one there", v.d.Name, v.owner.Node)
 	}

@@ -110,7 +110,7 @@ func TestPromotionAtACopyWithoutJournal(t *testing.T) {
 	s.step("held")
 	s.fold(up("a", "3")...)
 	s.step("held")
-	placeable := func() error { return newView(s.state, "d", s.now, "").placeable(events.Master) }
+	placeable := func() error { return newView(s.state, "d", s.now, "").checkPlaceable(events.Master) }
 	if err := placeable(); fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), "at node b") {
 		t.Errorf("promotion: %v", err)
 	}

@@ -22,7 +22,7 @@ func (s *State) counterpart(peer events.PeerAdded) (events.PeerAdded, bool) {
 
 // CheckLocalCopy returns an error if a pool cannot follow another pool of this site. Such a pool does nothing else for
 // as long as it exists, so the pool alone marks each of its replicas as not promotable.
-func (s *State) mayCopy(pool, of string) error {
+func (s *State) CheckLocalCopy(pool, of string) error {
 	switch p := s.Pools[pool]; {
 	case p.CopyOf != "" && len(p.Peers) > 0:
 		return fault.New(fault.Exists, "the pool %q follows the pool %q of this site already", pool, p.CopyOf)
@@ -45,7 +45,7 @@ func (s *State) hasOnlyCopies(pool, of string) bool {
 }
 
 // CheckShareable refuses further peers for a pool that follows another pool of this site.
-func (p *Pool) shareable(name string) error {
+func (p *Pool) CheckShareable(name string) error {
 	if p.CopyOf == "" {
 		return nil
 	}
@@ -72,14 +72,14 @@ func (v *view) originalNode() string {
 }
 
 // sharesNodeWithOriginal reports whether a replica is on the same node as its original, where it protects least.
-func (v *view) besideOriginal() bool {
+func (v *view) sharesNodeWithOriginal() bool {
 	return v.d.Mapping.Owner.Node != "" && v.d.Mapping.Owner.Node == v.originalNode()
 }
 
 // checkPromotable refuses to promote a second copy of a directory at this site, even one that arrived through other
 // sites. A tag carries the site number but not the pool, so the two copies would give the same tag to different
 // histories.
-func (v *view) promotable() error {
+func (v *view) checkPromotable() error {
 	other, second := v.original()
 	history := v.s.historyOf(v.d.ID)
 	for pool := range v.s.Pools {

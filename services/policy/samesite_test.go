@@ -38,7 +38,7 @@ func TestSecondCopyIsNotPromoted(t *testing.T) {
 		"of another history":        {twoPools(&events.ResyncRequested{Directory: "second", Number: 1, History: "other"}), "second", true},
 		"without peer and original": {twoPools(followsVMs(), &events.PeerRemoved{Pool: "copy", Peer: "self"}, gone), "second", false},
 	} {
-		if err := newView(c.state, c.id, 0, "").promotable(); (err == nil) != c.may {
+		if err := newView(c.state, c.id, 0, "").checkPromotable(); (err == nil) != c.may {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

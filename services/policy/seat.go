@@ -26,11 +26,11 @@ func (v *seatView) alive(o Occupant) bool {
 }
 
 // hasPending reports whether a live instance has an unacknowledged request.
-func (v *seatView) asked() bool { return v.askedTo(true) || v.askedTo(false) }
+func (v *seatView) hasPending() bool { return v.hasPendingOf(true) || v.hasPendingOf(false) }
 
 // hasPendingOf is hasPending for only releases or only acquires. A discard does not count, because its recipient does
 // not have the directory open.
-func (v *seatView) askedTo(release bool) bool {
+func (v *seatView) hasPendingOf(release bool) bool {
 	for _, r := range v.occupancy.Pending {
 		if r.Release == release && !r.Discard && v.alive(occupantOf(r.Assignment)) {
 			return true
@@ -46,30 +46,30 @@ func (v *seatView) target() (Occupant, bool) {
 	return Occupant{k.Node, k.Service, i.Incarnation}, ok && v.wanted()
 }
 
-func (v *seatView) targetLives() bool { _, ok := v.target(); return ok }
+func (v *seatView) targetAlive() bool { _, ok := v.target(); return ok }
 
 // host returns the target's entry among the hosts, or nil.
-func (v *seatView) holder() *Holder {
-	target, lives := v.target()
-	if h, ok := v.occupancy.Holders[target]; ok && lives {
+func (v *seatView) host() *Host {
+	target, alive := v.target()
+	if h, ok := v.occupancy.Hosts[target]; ok && alive {
 		return &h
 	}
 	return nil
 }
 
-func (v *seatView) holderAcquired() bool { h := v.holder(); return h != nil && h.Acquired }
+func (v *seatView) hostAcquired() bool { h := v.host(); return h != nil && h.Acquired }
 
 // settled reports whether the target has acquired the seat in its current epoch, and no release has been requested
 // since.
 func (v *seatView) settled() bool {
-	h := v.holder()
-	return h != nil && h.Acquired && !h.Doubtful && h.Assignment.Epoch == v.Epoch
+	h := v.host()
+	return h != nil && h.Acquired && !h.ReleaseRequested && h.Assignment.Epoch == v.Epoch
 }
 
 // firstHost returns the first live host, in a fixed order, for which counts is true, or nil.
-func (v *seatView) firstHolder(counts func(Occupant) bool) *Holder {
-	var live []Holder
-	for o, h := range v.occupancy.Holders {
+func (v *seatView) firstHost(counts func(Occupant) bool) *Host {
+	var live []Host
+	for o, h := range v.occupancy.Hosts {
 		if v.alive(o) && counts(o) {
 			live = append(live, h)
 		}
@@ -77,27 +77,27 @@ func (v *seatView) firstHolder(counts func(Occupant) bool) *Holder {
 	if len(live) == 0 {
 		return nil
 	}
-	first := slices.MinFunc(live, func(a, b Holder) int {
+	first := slices.MinFunc(live, func(a, b Host) int {
 		return cmp.Or(strings.Compare(a.Assignment.Node, b.Assignment.Node), strings.Compare(string(a.Assignment.Role), string(b.Assignment.Role)))
 	})
 	return &first
 }
 
-func (v *seatView) anyHolder() *Holder { return v.firstHolder(func(Occupant) bool { return true }) }
+func (v *seatView) anyHost() *Host { return v.firstHost(func(Occupant) bool { return true }) }
 
 // strayHost returns a live host other than the target: one that was silent while the seat moved. It also returns the
 // target itself if another incarnation or node has received an acquire since, because the target may then be fenced
 // without having noticed.
-func (v *seatView) stray() *Holder {
-	target, lives := v.target()
-	return v.firstHolder(func(o Occupant) bool { return !lives || o != target || v.occupancy.Holders[o].Replaced })
+func (v *seatView) strayHost() *Host {
+	target, alive := v.target()
+	return v.firstHost(func(o Occupant) bool { return !alive || o != target || v.occupancy.Hosts[o].Replaced })
 }
 
 // retriesElsewhere reports whether a former target whose acquire failed may still be trying to open the directory.
 func (v *seatView) retriesElsewhere() bool {
 	target, _ := v.target()
-	who := occupantOf(v.occupancy.Retrying)
-	return v.alive(who) && who != target
+	occupant := occupantOf(v.occupancy.Retrying)
+	return v.alive(occupant) && occupant != target
 }
 
 func (v *seatView) releaseRetrying() events.Fact {
@@ -112,7 +112,7 @@ func (v *seatView) occupies(node string) bool {
 			return true
 		}
 	}
-	for o, h := range v.occupancy.Holders {
+	for o, h := range v.occupancy.Hosts {
 		if o.Node == node && (v.alive(o) || v.lacksFence(h)) {
 			return true
 		}
@@ -179,8 +179,8 @@ func (v *seatView) release(o Occupant, role events.Role) *events.ReleaseRequeste
 	return &events.ReleaseRequested{Assignment: v.assign(o, role), Pool: v.d.Name.Pool, Path: v.d.Name.Path, At: v.now, ClonedFrom: v.d.ClonedFrom}
 }
 
-func (v *seatView) releaseOf(h *Holder) *events.ReleaseRequested {
+func (v *seatView) releaseOf(h *Host) *events.ReleaseRequested {
 	return v.release(occupantOf(h.Assignment), h.Assignment.Role)
 }
 
-func (v *seatView) releaseStray() events.Fact { return v.releaseOf(v.stray()) }
+func (v *seatView) releaseStray() events.Fact { return v.releaseOf(v.strayHost()) }

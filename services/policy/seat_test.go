@@ -46,8 +46,8 @@ func TestCopyBesideTheOwner(t *testing.T) {
 		t.Fatal("the copy is not asked again")
 	}
 	s.acknowledge(s.step("acquire"), "")
-	if v := newView(s.state, "d", s.now, ""); len(v.oldCopies()) > 0 || fault.CodeOf(v.discardable("b")) != fault.Busy {
-		t.Errorf("old copies: %+v; discard: %v", v.oldCopies(), v.discardable("b"))
+	if v := newView(s.state, "d", s.now, ""); len(v.oldCopies()) > 0 || fault.CodeOf(v.checkDiscard("b")) != fault.Busy {
+		t.Errorf("old copies: %+v; discard: %v", v.oldCopies(), v.checkDiscard("b"))
 	}
 	s.fold(&events.CopyUnmapped{Directory: "d", Pool: "p", Node: "b"})
 	s.acknowledge(s.step("let go"), "")
@@ -134,13 +134,13 @@ func TestResyncWaitsForTheOwnerAlone(t *testing.T) {
 	s := withCopy(t, tracked())
 	s.fold(&events.CopyMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 3})
 	for range refuseAfter {
-		s.now = now() + events.Instant(retryMax)
+		s.now = Now() + events.Instant(retryMax)
 		acquire := s.step("acquire").(*events.AcquireRequested)
-		s.fold(&events.AcquireAcknowledged{Assignment: acquire.Assignment, Code: string(fault.NoSpace), At: now()})
+		s.fold(&events.AcquireAcknowledged{Assignment: acquire.Assignment, Code: string(fault.NoSpace), At: Now()})
 	}
 	s.fold(&events.ResyncRequested{Directory: "d", Pool: "p", Number: 1})
 	s.step("let go to resync")
-	if s.state.toldToResync("d", 1, s.now) {
+	if s.state.ResyncSettled("d", 1, s.now) {
 		t.Error("the owner counts as told before it has let go")
 	}
 }

@@ -25,12 +25,12 @@ func settingsOf(f *events.DirectoryConfigured) Settings {
 
 // With returns the settings with the requested changes.
 func (s Settings) with(r api.MirrorSettings) Settings {
-	take(&s.Delay, r.Delay)
-	take(&s.TargetRPO, r.TargetRPO)
-	take(&s.SyncRate, r.Limit)
-	take(&s.Paused, r.Paused)
-	take(&s.AutoResync, r.AutoResync)
-	take(&s.KeepRemoved, r.KeepRemoved)
+	override(&s.Delay, r.Delay)
+	override(&s.TargetRPO, r.TargetRPO)
+	override(&s.SyncRate, r.Limit)
+	override(&s.Paused, r.Paused)
+	override(&s.AutoResync, r.AutoResync)
+	override(&s.KeepRemoved, r.KeepRemoved)
 	return s
 }
 
@@ -39,14 +39,14 @@ type JournalSettings events.JournalConfigured
 
 // With returns the placement with the requested changes.
 func (p Placement) with(r api.PlacementSettings) Placement {
-	take(&p.Throttle, r.Throttle)
-	take(&p.By, r.By)
+	override(&p.Throttle, r.Throttle)
+	override(&p.By, r.By)
 	return p
 }
 
 // override changes a setting if the request has a value for it.
-func take[T any](setting, asked *T) {
-	if asked != nil {
-		*setting = *asked
+func override[T any](setting, requested *T) {
+	if requested != nil {
+		*setting = *requested
 	}
 }

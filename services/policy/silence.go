@@ -12,22 +12,22 @@ import (
 
 const (
 	// probeInterval is how often a replicated log is probed.
-	probeEvery = time.Second
+	probeInterval = time.Second
 	// staleQueryTimeout is how long a query waits for a log that has lost its quorum.
-	glanceTime = 200 * time.Millisecond
+	staleQueryTimeout = 200 * time.Millisecond
 )
 
 // quorumProbe tracks how long a replicated log has not replied, so that each request need not find that out itself.
-type silence struct {
+type quorumProbe struct {
 	bus      *bus.Bus
 	election time.Duration             // Timeouts.Election
 	since    atomic.Pointer[time.Time] // start of the probe in progress
 }
 
 // ProbeQuorum probes the log until ctx ends. A single server has no quorum to lose, and is not probed.
-func (l *ledger) ProbeQuorum(ctx context.Context) {
-	s := &l.silence
-	for s.bus.Replicas() > 1 && wait.Sleep(ctx, probeEvery) {
+func (l *Log) ProbeQuorum(ctx context.Context) {
+	s := &l.probe
+	for s.bus.Replicas() > 1 && wait.Sleep(ctx, probeInterval) {
 		began := time.Now()
 		s.since.Store(&began)
 		for _, stream := range streams() {
@@ -40,22 +40,22 @@ func (l *ledger) ProbeQuorum(ctx context.Context) {
 }
 
 // quorumLost reports whether the log has been silent for longer than an election takes.
-func (s *silence) lasts() bool {
+func (s *quorumProbe) quorumLost() bool {
 	since := s.since.Load()
 	return since != nil && time.Since(*since) >= s.election
 }
 
 // guard runs await, and cancels it with [bus.ErrNoQuorum] once timeout has passed and the quorum is lost. It keeps
 // waiting for a log that is only slow.
-func (s *silence) bear(ctx context.Context, patience time.Duration, await func(context.Context) error) error {
+func (s *quorumProbe) guard(ctx context.Context, timeout time.Duration, await func(context.Context) error) error {
 	if s.bus.Replicas() == 1 {
 		return await(ctx)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
-		for pause := patience; wait.Sleep(ctx, pause); pause = glanceTime {
-			if s.lasts() {
+		for pause := timeout; wait.Sleep(ctx, pause); pause = staleQueryTimeout {
+			if s.quorumLost() {
 				cancel(bus.ErrNoQuorum)
 			}
 		}

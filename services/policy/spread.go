@@ -69,10 +69,10 @@ type poolShare struct {
 // leastLoaded returns the share of the best live node for the directory, other than except. A same-site replica goes to
 // its original's node only if there is no other node and it was never mapped elsewhere: restarting the other node must
 // not fill the original's disk.
-func (v *view) least(service, except string) Share {
+func (v *view) leastLoaded(service, except string) Share {
 	ofPool := func(node string) int { return v.s.Pooled[poolShare{Key{node, service}, v.d.Name.Pool}] }
 	best := v.s.Spreads[service].least(ofPool, except, v.originalNode())
-	if best.Node == "" && (v.d.Mapping.Owner.Node == "" || v.besideOriginal()) {
+	if best.Node == "" && (v.d.Mapping.Owner.Node == "" || v.sharesNodeWithOriginal()) {
 		return v.s.Spreads[service].least(ofPool, except)
 	}
 	return best
@@ -109,12 +109,12 @@ func (p Spread) uneven() bool {
 // count, the source must have a surplus. When balancing by weight, the source must stay heavier than the destination by
 // more than weights can drift without a new measurement. Each move then lowers the sum of the squared loads, so nothing
 // moves back.
-func (p Spread) better(from, to Share, weight uint64, by events.Balance) bool {
+func (p Spread) shouldMove(from, to Share, weight uint64, by events.Balance) bool {
 	if by == events.BalanceCount {
 		return from.Directories >= to.Directories+2 && p.overfull(from.Directories)
 	}
 	nodes, total := p.live()
-	return from.Weight*uint64(nodes) > total && from.Weight > to.Weight+2*weight+2*(total/uint64(nodes)/marginPart)
+	return from.Weight*uint64(nodes) > total && from.Weight > to.Weight+2*weight+2*(total/uint64(nodes)/marginDivisor)
 }
 
 // overfull reports whether a node with this many directories has a surplus. With m directories on n nodes, m mod n
@@ -136,21 +136,21 @@ func (p Spread) overfull(directories int) bool {
 }
 
 // marginDivisor sets the minimum gain of a move, as a fraction of the mean weight of a node.
-const marginPart = 10
+const marginDivisor = 10
 
 // moveCandidates returns the directories of nodes with more than the mean load, and the replicas that share a node with
 // their original.
-func (s *State) candidates(p Spread) []*Directory {
+func (s *State) moveCandidates(p Spread) []*Directory {
 	nodes, weight := p.live()
 	var of []*Directory
-	uneven, copies := p.uneven(), nodes > 1 && slices.ContainsFunc(s.all(), func(p *Pool) bool { return p.CopyOf != "" })
+	uneven, copies := p.uneven(), nodes > 1 && slices.ContainsFunc(s.allPools(), func(p *Pool) bool { return p.CopyOf != "" })
 	for _, h := range p {
 		surplus := uneven && h.Weight*uint64(nodes) > weight
 		if !h.Alive || !surplus && !copies {
 			continue
 		}
 		for id := range s.Mapped[Key{h.Node, events.ServiceReplayer}] {
-			if surplus || newView(s, id, 0, "").besideOriginal() {
+			if surplus || newView(s, id, 0, "").sharesNodeWithOriginal() {
 				of = append(of, s.Directories[id])
 			}
 		}
@@ -163,17 +163,17 @@ func (s *State) candidates(p Spread) []*Directory {
 
 // moveLoad transfers a directory's weight from one seat to another.
 func (s *State) moveLoad(d *Directory, from, to Seat) {
-	s.load(d, from, -1)
-	s.load(d, to, 1)
+	s.addLoad(d, from, -1)
+	s.addLoad(d, to, 1)
 }
 
-func (s *State) loadAll(d *Directory, sign int) {
+func (s *State) addAllLoads(d *Directory, sign int) {
 	for seat := range d.Mapping.all() {
-		s.load(d, seat, sign)
+		s.addLoad(d, seat, sign)
 	}
 }
 
-func (s *State) load(d *Directory, seat Seat, sign int) {
+func (s *State) addLoad(d *Directory, seat Seat, sign int) {
 	if !seat.wanted() || seat.Node == "" {
 		return
 	}
@@ -220,30 +220,30 @@ func (s *State) weight(id events.DirectoryID) uint64 {
 const weightMax = 1 << 50
 
 // reweigh recomputes all loads around a change of the balancing criterion.
-func (s *State) weigh(change func()) {
+func (s *State) reweigh(change func()) {
 	for _, d := range s.Directories {
-		s.loadAll(d, -1)
+		s.addAllLoads(d, -1)
 	}
 	change()
 	for _, d := range s.Directories {
-		s.loadAll(d, 1)
+		s.addAllLoads(d, 1)
 	}
 }
 
 // applyMeasure records a copy's measurement, and updates the loads.
-func (s *State) measured(f *events.DirectoryMeasured) {
+func (s *State) applyMeasure(f *events.DirectoryMeasured) {
 	d := s.Directories[f.Directory]
 	if d != nil {
-		s.loadAll(d, -1)
+		s.addAllLoads(d, -1)
 	}
-	if s.Told[f.Directory] == nil {
-		s.Told[f.Directory] = map[string]Measure{}
+	if s.NodeMeasures[f.Directory] == nil {
+		s.NodeMeasures[f.Directory] = map[string]Measure{}
 	}
 	m := Measure{f.Node, f.Bytes, f.Rate, f.Complete, f.Unheard, f.Applied, f.Aside, f.History}
-	if s.Told[f.Directory][f.Node] = m; !f.Copy {
+	if s.NodeMeasures[f.Directory][f.Node] = m; !f.Copy {
 		s.Measures[f.Directory] = m
 	}
 	if d != nil {
-		s.loadAll(d, 1)
+		s.addAllLoads(d, 1)
 	}
 }

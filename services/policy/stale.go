@@ -7,7 +7,7 @@ import (
 )
 
 // markStale marks the directories whose decision a fact may have changed.
-func (s *steering) touch(state *State, fact events.Fact) {
+func (s *controller) markStale(state *State, fact events.Fact) {
 	id, about := directoryOf(fact)
 	switch fact.(type) {
 	case *events.InstanceAdded, *events.InstanceRemoved, *events.DirectoryMapped, *events.DirectoryForgotten,
@@ -31,7 +31,7 @@ func (s *steering) touch(state *State, fact events.Fact) {
 	s.wake()
 }
 
-func (s *steering) wake() {
+func (s *controller) wake() {
 	select {
 	case s.work <- struct{}{}:
 	default: // already signalled
@@ -40,21 +40,21 @@ func (s *steering) wake() {
 
 // due removes and returns the directories that need a decision, in a fixed order, and the time at which the next one
 // does. It checks the balance only when nothing else is due.
-func (s *steering) due(at events.Instant) (due []events.DirectoryID, next events.Instant) {
-	s.ledger.read(func(state *State) { due, next = s.takeDue(state, at) })
+func (s *controller) due(at events.Instant) (due []events.DirectoryID, next events.Instant) {
+	s.stateLog.View(func(state *State) { due, next = s.takeDue(state, at) })
 	return due, next
 }
 
-func (s *steering) takeDue(state *State, at events.Instant) (due []events.DirectoryID, next events.Instant) {
+func (s *controller) takeDue(state *State, at events.Instant) (due []events.DirectoryID, next events.Instant) {
 	for id := range s.stale {
 		due = append(due, id)
 	}
 	clear(s.stale)
-	again := s.wasSetBack(at)
-	s.uneven = s.uneven || again
+	setBack := s.wasSetBack(at)
+	s.uneven = s.uneven || setBack
 	for id, wake := range s.wakes {
 		switch {
-		case wake <= at || again:
+		case wake <= at || setBack:
 			due = append(due, id)
 			delete(s.wakes, id)
 		default:
@@ -67,7 +67,7 @@ func (s *steering) takeDue(state *State, at events.Instant) (due []events.Direct
 	}
 	if s.uneven {
 		s.uneven = false
-		s.rebalance = earlier(s.rebalance, max(at, min(at, s.balanced)+events.Instant(balanceEvery)))
+		s.rebalance = earlier(s.rebalance, max(at, min(at, s.balanced)+events.Instant(balanceInterval)))
 	}
 	if s.rebalance > 0 && s.rebalance <= at {
 		s.balanced = at
@@ -78,8 +78,8 @@ func (s *steering) takeDue(state *State, at events.Instant) (due []events.Direct
 
 // wasSetBack reports whether the clock has been set back since the last call. All timed decisions are then due at once,
 // or they would be late by the size of the step. The caller must hold the lock.
-func (s *steering) wasSetBack(at events.Instant) bool {
-	before := s.looked
-	s.looked = at
+func (s *controller) wasSetBack(at events.Instant) bool {
+	before := s.lastPoll
+	s.lastPoll = at
 	return at < before
 }

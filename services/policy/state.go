@@ -40,7 +40,7 @@ type State struct {
 	// POSITIONS: the latest measurement of each directory by its owner
 	Measures map[events.DirectoryID]Measure
 	// NodeMeasures are the latest measurements of each node's copy.
-	Told map[events.DirectoryID]map[string]Measure
+	NodeMeasures map[events.DirectoryID]map[string]Measure
 	// Reports are the conditions of copies, by node, and Commits the commit positions of the journals' clients.
 	Reports map[events.DirectoryID]map[string]Report
 	Commits map[events.DirectoryID]map[string]events.Position
@@ -112,7 +112,7 @@ type Directory struct {
 	Journal  JournalSettings
 	// Cluster is the configured set of copies, and Quorum the last published result for its masters.
 	Cluster Cluster
-	Quorum  Verdict
+	Quorum  QuorumResult
 	// Rescue is the site's last rescue, or zero.
 	Rescue Rescue
 	// SoftMasters are its current and former soft masters. Any of them may have writes to deliver.
@@ -130,7 +130,7 @@ type Directory struct {
 type Proposal struct {
 	Sequence uint64
 	At       events.Instant
-	Heard    bool // a timer ends the proposal, so At is ignored
+	HasTimer bool // a timer ends the proposal, so At is ignored
 }
 
 // Resync is an operator's request to discard a replica's own changes.
@@ -161,13 +161,13 @@ type Placement struct {
 
 // Measure is the size and progress of a copy; see [events.DirectoryMeasured].
 type Measure struct {
-	Node        string
-	Bytes, Rate uint64
-	Complete    bool
-	Unheard     bool
-	Applied     events.Position
-	Aside       int
-	History     string
+	Node               string
+	Bytes, Rate        uint64
+	Complete           bool
+	PrimaryUnreachable bool
+	Applied            events.Position
+	Quarantined        int
+	History            string
 }
 
 // Refusal identifies a refused role change or removal.
@@ -180,28 +180,28 @@ type Refusal struct {
 // NewState returns the state of empty streams.
 func NewState() *State {
 	return &State{
-		Pools:       map[string]*Pool{},
-		Removed:     map[string]*Pool{},
-		Directories: map[events.DirectoryID]*Directory{},
-		Names:       map[events.DirectoryName]events.DirectoryID{},
-		Mapped:      map[Key]map[events.DirectoryID]bool{},
-		Spreads:     map[string]Spread{},
-		Pooled:      map[poolShare]int{},
-		Placement:   Placement{DefaultThrottle, events.BalanceCount},
-		Measures:    map[events.DirectoryID]Measure{},
-		Told:        map[events.DirectoryID]map[string]Measure{},
-		Reports:     map[events.DirectoryID]map[string]Report{},
-		Commits:     map[events.DirectoryID]map[string]events.Position{},
-		Retired:     map[string]bool{},
-		Replaced:    map[string]int{},
-		Traits:      map[Key]events.Traits{},
-		Forgotten:   map[events.DirectoryID]*Directory{},
-		Epochs:      map[events.DirectoryName]uint64{},
-		Instances:   map[Key]Instance{},
-		Silent:      map[Key]Instance{},
-		Gone:        map[Key]events.Instant{},
-		Addresses:   map[string]string{},
-		Assignments: map[events.DirectoryID]*Assignments{},
+		Pools:        map[string]*Pool{},
+		Removed:      map[string]*Pool{},
+		Directories:  map[events.DirectoryID]*Directory{},
+		Names:        map[events.DirectoryName]events.DirectoryID{},
+		Mapped:       map[Key]map[events.DirectoryID]bool{},
+		Spreads:      map[string]Spread{},
+		Pooled:       map[poolShare]int{},
+		Placement:    Placement{DefaultThrottle, events.BalanceCount},
+		Measures:     map[events.DirectoryID]Measure{},
+		NodeMeasures: map[events.DirectoryID]map[string]Measure{},
+		Reports:      map[events.DirectoryID]map[string]Report{},
+		Commits:      map[events.DirectoryID]map[string]events.Position{},
+		Retired:      map[string]bool{},
+		Replaced:     map[string]int{},
+		Traits:       map[Key]events.Traits{},
+		Forgotten:    map[events.DirectoryID]*Directory{},
+		Epochs:       map[events.DirectoryName]uint64{},
+		Instances:    map[Key]Instance{},
+		Silent:       map[Key]Instance{},
+		Gone:         map[Key]events.Instant{},
+		Addresses:    map[string]string{},
+		Assignments:  map[events.DirectoryID]*Assignments{},
 	}
 }
 
@@ -214,7 +214,7 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 		s.Instances[k] = Instance{f.Incarnation, f.At, f.FailureTimeout}
 		delete(s.Silent, k)
 		delete(s.Gone, k)
-		s.noteAddress(f)
+		s.recordAddress(f)
 		s.Traits[k] = f.Traits
 		s.changeShare(k, func(h *Share) { h.Alive = !s.Retired[f.Node] })
 	case *events.InstanceRemoved:
@@ -234,7 +234,7 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 	case *events.ReleaseAcknowledged:
 		s.assignments(f.Directory).released(f)
 	case *events.DirectoryMeasured:
-		s.measured(f)
+		s.applyMeasure(f)
 	default:
 		s.evolvePool(fact)
 		s.evolveDirectory(seq, fact)
@@ -258,7 +258,7 @@ func (s *State) evolvePool(fact events.Fact) {
 	case *events.SiteNumbered:
 		s.Site = SiteIdentity{f.Site, f.Name, f.Number}
 	case *events.PlacementConfigured:
-		s.weigh(func() { s.Placement = placementOf(f) })
+		s.reweigh(func() { s.Placement = placementOf(f) })
 	case *events.PoolCreated:
 		if s.Pools[f.Pool] == nil && events.CheckName(f.Pool) == nil {
 			s.poolCreated(f.Pool)
@@ -272,9 +272,9 @@ func (s *State) evolvePool(fact events.Fact) {
 	case *events.TokenCreated:
 		s.changePool(f.Pool, func(p *Pool) { p.Tokens[f.Token] = Token{SecretHash: f.SecretHash, Expires: f.Expires} })
 	case *events.PeerAdded:
-		s.changePool(f.Pool, func(p *Pool) { p.added(f) })
+		s.changePool(f.Pool, func(p *Pool) { p.addPeer(f) })
 	case *events.PeerRemoved:
-		s.changePool(f.Pool, func(p *Pool) { p.removed(f) })
+		s.changePool(f.Pool, func(p *Pool) { p.removePeer(f) })
 	case *events.PeerRemovalTold:
 		if p := s.poolOrFormer(f.Pool); p != nil {
 			delete(p.Departed, f.Peer)
@@ -354,7 +354,7 @@ func (s *State) addDirectory(d *Directory) {
 		return
 	}
 	if former := s.Forgotten[id]; former != nil {
-		d.Mapping = former.Mapping.fences()
+		d.Mapping = former.Mapping.onlyFences()
 	}
 	delete(s.Forgotten, id)
 	s.Directories[id] = d
@@ -369,7 +369,7 @@ func (s *State) changeDirectory(id events.DirectoryID, change func(*Directory)) 
 
 func (s *State) forget(id events.DirectoryID) {
 	s.changeDirectory(id, func(d *Directory) {
-		s.loadAll(d, -1)
+		s.addAllLoads(d, -1)
 		s.unmap(d)
 		delete(s.Directories, id)
 		delete(s.Names, d.Name)

@@ -35,13 +35,13 @@ func (s *State) Summary(now events.Instant) api.Summary {
 type counts struct {
 	states map[string]int // directories in each state of the API
 	pools  []api.Pool
-	old    map[string]oldCopies // by node
+	old    map[string]OldCopies // by node
 	// For directories with a cluster: how many have each outcome, and how many seats are in each state.
 	outcomes, seats map[string]int
 }
 
 // OldCopies is the number and approximate size of the copies that a node retains without a seat.
-type oldCopies struct {
+type OldCopies struct {
 	copies int
 	bytes  uint64
 }
@@ -50,27 +50,27 @@ type oldCopies struct {
 func (s *State) count(at events.Instant) counts {
 	out := counts{
 		states:   map[string]int{"mapped": 0, "mapping": 0, "shuffling": 0, "unmapping": 0, "fencing": 0, "stalled": 0},
-		old:      map[string]oldCopies{},
+		old:      map[string]OldCopies{},
 		outcomes: map[string]int{"agreed": 0, "absent": 0, "wait": 0, "no_quorum": 0, "error": 0},
 		seats:    map[string]int{"sound": 0, "absent": 0, "faulty": 0, "pending": 0, "gone": 0},
 	}
 	for k := range s.Instances {
 		if k.Service == events.ServiceReplayer {
-			out.old[k.Node] = oldCopies{} // report zero too
+			out.old[k.Node] = OldCopies{} // report zero too
 		}
 	}
 	for id := range s.Directories {
 		v := newView(s, id, at, "")
 		out.states[apiState(v.decide())]++
 		if v.cluster != nil {
-			out.outcomes[string(v.cluster.verdict().Outcome)]++
+			out.outcomes[string(v.cluster.quorumResult().Outcome)]++
 			for _, m := range v.cluster.members {
 				out.seats[string(m.state)]++
 			}
 		}
 		for _, c := range v.oldCopies() {
 			of := out.old[c.Node]
-			out.old[c.Node] = oldCopies{of.copies + 1, of.bytes + c.Bytes}
+			out.old[c.Node] = OldCopies{of.copies + 1, of.bytes + c.Bytes}
 		}
 	}
 	out.pools = s.PoolList()

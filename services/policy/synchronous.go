@@ -18,7 +18,7 @@ func (p *Pool) synchronousWith(d *Directory, r api.JournalSetRequest) (events.Wh
 	case was != "":
 		return cmp.Or(r.WhenAway, was), nil
 	case r.Synchronous != nil:
-		return cmp.Or(r.WhenAway, events.AwayWait), p.mayConfirm(d)
+		return cmp.Or(r.WhenAway, events.AwayWait), p.checkCanConfirm(d)
 	case r.WhenAway != "":
 		return "", fault.New(fault.Usage, "the directory %s is not synchronous: give --synchronous with --when-away", d.Name)
 	}
@@ -26,7 +26,7 @@ func (p *Pool) synchronousWith(d *Directory, r api.JournalSetRequest) (events.Wh
 }
 
 // checkCanConfirm returns an error if no other site could confirm the flushes of a directory of the pool.
-func (p *Pool) mayConfirm(d *Directory) error {
+func (p *Pool) checkCanConfirm(d *Directory) error {
 	pool := d.Name.Pool
 	if d.isDrill() {
 		return fault.New(fault.Usage, "the directory %s is a drill, which is never mirrored: it cannot be synchronous", d.Name)

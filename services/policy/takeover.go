@@ -13,12 +13,12 @@ import (
 const (
 	// startupGrace is how long a newly started node waits for an owner that was already gone. When a whole site starts,
 	// that owner is about to return.
-	startTime = 5 * time.Second
+	startupGrace = 5 * time.Second
 	// faultBackoff is how long a faulty owner stays after two consecutive owners were replaced as faulty. It doubles with
 	// each further one, because a fault that follows the owner is not the node's. The limit is low because writes may be
 	// blocked meanwhile.
-	faultPause    = 15 * time.Second
-	faultPauseMax = 30 * time.Second
+	faultBackoff    = 15 * time.Second
+	faultBackoffMax = 30 * time.Second
 )
 
 // governs reports whether the cluster rules place the owner, instead of the rules for a single copy.
@@ -27,24 +27,24 @@ func (c *clusterView) governs() bool {
 }
 
 // candidates returns the voters that could become the owner in a role.
-func (c *clusterView) heirs(role events.Role) []*member {
-	return those(c.members, (*member).isVoter, func(m *member) bool { return !m.isOwner() && c.v.s.runs(m.node, events.ServiceOf(role)) })
+func (c *clusterView) candidates(role events.Role) []*member {
+	return filter(c.members, (*member).isVoter, func(m *member) bool { return !m.isOwner() && c.v.s.serviceAlive(m.node, events.ServiceOf(role)) })
 }
 
 // takeOverOrder sorts candidates by least to replay, then by least load. Leaving members sort last.
-func (c *clusterView) byClaim(role events.Role) func(a, b *member) int {
+func (c *clusterView) takeOverOrder(role events.Role) func(a, b *member) int {
 	spread := c.v.s.Spreads[events.ServiceOf(role)]
 	owns := func(m *member) int { return spread.share(m.node).Directories }
 	if role == events.Slave { // a copy that becomes the owner adds no load to its replayer, so break ties by hash
-		owns = func(m *member) int { return lot(c.v.d.ID, m.node) }
+		owns = func(m *member) int { return tieBreak(c.v.d.ID, m.node) }
 	}
 	return func(a, b *member) int {
-		return cmp.Or(first(a.stays(), b.stays()), cmp.Compare(b.position, a.position), cmp.Compare(owns(a), owns(b)))
+		return cmp.Or(trueFirst(a.stays(), b.stays()), cmp.Compare(b.position, a.position), cmp.Compare(owns(a), owns(b)))
 	}
 }
 
 // tieBreak returns a stable pseudo-random number for a directory and a node.
-func lot(id events.DirectoryID, node string) int {
+func tieBreak(id events.DirectoryID, node string) int {
 	sum := sha256.Sum256([]byte(string(id) + "@" + node))
 	return int(sum[0])<<8 | int(sum[1])
 }
@@ -55,29 +55,29 @@ func (c *clusterView) choose(role events.Role) (node string, decided bool) {
 	if !c.governs() {
 		return "", false
 	}
-	heirs := c.heirs(role)
+	candidates := c.candidates(role)
 	// A promotion moves away from an incomplete copy.
-	unfit := role == events.Master && c.v.promotes() && c.v.unfinished(c.owner.node) && len(heirs) > 0
-	if c.v.s.runs(c.owner.node, events.ServiceOf(role)) && !unfit {
+	unfit := role == events.Master && c.v.promotes() && c.v.isIncompleteAt(c.owner.node) && len(candidates) > 0
+	if c.v.s.serviceAlive(c.owner.node, events.ServiceOf(role)) && !unfit {
 		return c.owner.node, true
 	}
-	if heir := least(heirs, c.byClaim(role)); heir != nil {
-		if len(those(heirs, c.hasWaited)) == 0 {
+	if best := least(candidates, c.takeOverOrder(role)); best != nil {
+		if len(filter(candidates, c.hasWaited)) == 0 {
 			return "", true
 		}
-		return heir.node, true
+		return best.node, true
 	}
-	hopes := those(c.members, func(m *member) bool {
-		return (m.isSound() || m.state == api.MemberPending) && !m.role.Soft() && c.v.s.runs(m.node, events.ServiceOf(role))
+	usable := filter(c.members, func(m *member) bool {
+		return (m.isHealthy() || m.state == api.MemberPending) && !m.role.Soft() && c.v.s.serviceAlive(m.node, events.ServiceOf(role))
 	})
-	return "", c.owner.stays() || len(hopes) > 0
+	return "", c.owner.stays() || len(usable) > 0
 }
 
 // hasWaited reports whether a node was running when the owner went, or has run for startupGrace since.
 func (c *clusterView) hasWaited(m *member) bool {
 	started := c.v.s.Instances[m.seat.key()].Since
 	gone, known := c.v.s.Gone[c.owner.seat.key()]
-	return !known || started <= gone || started > c.v.now+events.Instant(startTime) || c.isPast(started+events.Instant(startTime))
+	return !known || started <= gone || started > c.v.now+events.Instant(startupGrace) || c.isDue(started+events.Instant(startupGrace))
 }
 
 // successor returns the node that should replace a live owner, or "". The quorum's focus plays no part in this.
@@ -86,16 +86,16 @@ func (c *clusterView) successor() string {
 		return ""
 	}
 	role := c.owner.seat.Role
-	heirs, order := c.heirs(role), c.byClaim(role)
+	candidates, order := c.candidates(role), c.takeOverOrder(role)
 	switch {
 	case c.ownerFails():
-		if len(heirs) == 0 || !c.pauseIsOver() {
+		if len(candidates) == 0 || !c.faultBackoffIsOver() {
 			return ""
 		}
-		return least(heirs, func(a, b *member) int { return cmp.Or(cmp.Compare(a.failedAt(), b.failedAt()), order(a, b)) }).node
+		return least(candidates, func(a, b *member) int { return cmp.Or(cmp.Compare(a.failedAt(), b.failedAt()), order(a, b)) }).node
 	case c.owner.leaving && c.owner.state != api.MemberPending:
-		if heir := least(heirs, order); heir != nil && heir.stays() {
-			return heir.node
+		if best := least(candidates, order); best != nil && best.stays() {
+			return best.node
 		}
 	}
 	return ""
@@ -107,13 +107,13 @@ func (c *clusterView) ownerFails() bool {
 	return c.owner.state == api.MemberFaulty || c.owner.state == api.MemberAbsent && c.v.d.Mapping.Faults == 0
 }
 
-func (c *clusterView) pauseIsOver() bool {
+func (c *clusterView) faultBackoffIsOver() bool {
 	faults, came := c.v.d.Mapping.Faults, c.owner.seat.At
 	if faults < 2 {
 		return true
 	}
-	pause := events.Instant(wait.Delay(faultPause, faultPauseMax, faults-2))
-	return came > c.v.now+pause || c.isPast(came+pause)
+	pause := events.Instant(wait.Delay(faultBackoff, faultBackoffMax, faults-2))
+	return came > c.v.now+pause || c.isDue(came+pause)
 }
 
 // failedAt returns when the node was replaced as a faulty owner, or zero.

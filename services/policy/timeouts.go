@@ -17,7 +17,7 @@ type Timeouts struct {
 	// FirstRound is how long a command that follows a tree waits for the directories that exist already.
 	FirstRound time.Duration
 
-	// Consent is the age at which a proposed promotion is no longer carried out. It must stay below proposalTime.
+	// Consent is the age at which a proposed promotion is no longer carried out. It must stay below ProposalTimeout.
 	Consent time.Duration `expires:"normally"`
 	// Settle is how long a command that is durable already waits for its effect, so that the next command finds it.
 	Settle time.Duration `expires:"normally"`

@@ -72,7 +72,7 @@ func hashSecret(text string) []byte {
 }
 
 // Matches reports whether a secret is the token's, in constant time.
-func (t Token) opens(text string) bool {
+func (t Token) Matches(text string) bool {
 	return len(t.SecretHash) == sha256.Size && subtle.ConstantTimeCompare(t.SecretHash, hashSecret(text)) == 1
 }
 
@@ -113,10 +113,10 @@ func decodeToken(text string) (bootstrap, error) {
 	switch {
 	case b.Version != tokenVersion:
 		return bad(fmt.Sprintf("its version is %d, where this program knows %d", b.Version, tokenVersion))
-	case events.CheckName(b.Pool) != nil, events.CheckName(b.Site) != nil, !isID(b.UUID), !isID(b.Token), b.Secret == "", b.Expires <= 0:
+	case events.CheckName(b.Pool) != nil, events.CheckName(b.Site) != nil, !IsID(b.UUID), !IsID(b.Token), b.Secret == "", b.Expires <= 0:
 		return bad("a field is missing or wrong")
 	}
-	if err := checkURL(b.URL); err != nil {
+	if err := CheckURL(b.URL); err != nil {
 		return bad(err.Error())
 	}
 	if _, err := b.key(); err != nil {
@@ -134,7 +134,7 @@ func (b bootstrap) key() (*keys.Key, error) {
 }
 
 // newTokenKey generates a token's key, if the site's NATS requires authentication.
-func (c *peerCommands) newEntry() (public string, seed secret, err error) {
+func (c *Pairing) newTokenKey() (public string, seed secret, err error) {
 	if !c.node.Auth {
 		return "", "", nil
 	}
@@ -154,7 +154,7 @@ func isKey(s string) bool { return s == "" || keys.IsPublic(s) }
 
 // CheckURL validates a site's NATS address, or list of addresses. It rejects credentials, because the address is stored
 // in the log and displayed.
-func checkURL(text string) error {
+func CheckURL(text string) error {
 	if text == "" || len(text) > urlBytesMax {
 		return errors.New("its address is missing or too long")
 	}

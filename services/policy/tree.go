@@ -16,9 +16,9 @@ type Trees struct {
 	Marks map[events.DirectoryName]Tree
 	// Excluded are the directories in a followed tree that were removed here. They stay out until an operator adds them,
 	// or the tree, again.
-	Left map[events.DirectoryName]bool
+	Excluded map[events.DirectoryName]bool
 	// Local are the directories of this site. They are needed because a removal fact does not carry the path.
-	Here map[events.DirectoryID]Origin
+	Local map[events.DirectoryID]Origin
 	// Ended is when a pool of each name was last removed. Earlier marks belong to the removed pool.
 	Ended map[string]events.Instant
 }
@@ -38,50 +38,50 @@ type Origin struct {
 
 func (t *Trees) evolve(fact events.Fact) {
 	if t.Marks == nil {
-		t.Marks, t.Left = map[events.DirectoryName]Tree{}, map[events.DirectoryName]bool{}
-		t.Here, t.Ended = map[events.DirectoryID]Origin{}, map[string]events.Instant{}
+		t.Marks, t.Excluded = map[events.DirectoryName]Tree{}, map[events.DirectoryName]bool{}
+		t.Local, t.Ended = map[events.DirectoryID]Origin{}, map[string]events.Instant{}
 	}
 	switch f := fact.(type) {
 	case *events.PoolRemoved:
 		t.Ended[f.Pool] = max(t.Ended[f.Pool], f.At)
 	case *events.TreeTracked:
-		t.tracked(events.DirectoryName{Pool: f.Pool, Path: f.Path}, Tree{true, f.Peer, f.At})
+		t.track(events.DirectoryName{Pool: f.Pool, Path: f.Path}, Tree{true, f.Peer, f.At})
 	case *events.TreeDropped:
-		t.dropped(events.DirectoryName{Pool: f.Pool, Path: f.Path}, f.At)
+		t.drop(events.DirectoryName{Pool: f.Pool, Path: f.Path}, f.At)
 	case *events.DirectoryCreated:
-		t.came(f.Directory, Origin{events.DirectoryName{Pool: f.Pool, Path: f.Path}, true})
+		t.addLocal(f.Directory, Origin{events.DirectoryName{Pool: f.Pool, Path: f.Path}, true})
 	case *events.DirectoryTracked:
-		t.came(f.Directory, Origin{events.DirectoryName{Pool: f.Pool, Path: f.Path}, false})
+		t.addLocal(f.Directory, Origin{events.DirectoryName{Pool: f.Pool, Path: f.Path}, false})
 	case *events.DirectoryRemoved:
-		if d, known := t.Here[f.Directory]; known {
+		if d, known := t.Local[f.Directory]; known {
 			if _, tree := t.nearest(d.Name, 0); tree.Followed {
-				t.Left[d.Name] = true
+				t.Excluded[d.Name] = true
 			}
 		}
 	case *events.RemovalRefused:
-		delete(t.Left, t.Here[f.Directory].Name)
+		delete(t.Excluded, t.Local[f.Directory].Name)
 	case *events.DirectoryForgotten:
-		delete(t.Here, f.Directory)
+		delete(t.Local, f.Directory)
 	}
 }
 
-func (t *Trees) came(id events.DirectoryID, o Origin) {
-	t.Here[id] = o
-	delete(t.Left, o.Name)
+func (t *Trees) addLocal(id events.DirectoryID, o Origin) {
+	t.Local[id] = o
+	delete(t.Excluded, o.Name)
 }
 
 // track follows a tree, including any parts that were excluded. A subtree that follows a specific site continues to do
 // so.
-func (t *Trees) tracked(at events.DirectoryName, tree Tree) {
+func (t *Trees) track(at events.DirectoryName, tree Tree) {
 	maps.DeleteFunc(t.Marks, func(n events.DirectoryName, below Tree) bool { return !below.Followed && within(n, at) })
-	maps.DeleteFunc(t.Left, func(n events.DirectoryName, _ bool) bool { return within(n, at) })
+	maps.DeleteFunc(t.Excluded, func(n events.DirectoryName, _ bool) bool { return within(n, at) })
 	t.Marks[at] = tree
 }
 
 // drop stops following a tree and its subtrees. If it lies within a followed tree, it is marked as excluded.
-func (t *Trees) dropped(at events.DirectoryName, when events.Instant) {
+func (t *Trees) drop(at events.DirectoryName, when events.Instant) {
 	maps.DeleteFunc(t.Marks, func(n events.DirectoryName, _ Tree) bool { return within(n, at) })
-	maps.DeleteFunc(t.Left, func(n events.DirectoryName, _ bool) bool { return within(n, at) })
+	maps.DeleteFunc(t.Excluded, func(n events.DirectoryName, _ bool) bool { return within(n, at) })
 	if _, around := t.nearest(at, 0); around.Followed {
 		t.Marks[at] = Tree{At: when}
 	}
@@ -89,14 +89,14 @@ func (t *Trees) dropped(at events.DirectoryName, when events.Instant) {
 
 // Containing returns the root and the mark of the tree that contains a directory. The mark is not Followed if there is
 // no such tree.
-func (t *Trees) of(name events.DirectoryName) (at events.DirectoryName, tree Tree) {
+func (t *Trees) Containing(name events.DirectoryName) (at events.DirectoryName, tree Tree) {
 	return t.nearest(name, t.Ended[name.Pool])
 }
 
 // nearest returns the nearest mark that was made after the given time.
 func (t *Trees) nearest(name events.DirectoryName, after events.Instant) (at events.DirectoryName, tree Tree) {
 	for at = name; ; at.Path = path.Dir(at.Path) {
-		if tree, marked := t.Marks[at]; marked && tree.since(after) {
+		if tree, marked := t.Marks[at]; marked && tree.markedAfter(after) {
 			return at, tree
 		}
 		if len(at.Path) <= 1 {
@@ -112,7 +112,7 @@ func (t *Trees) stamp(pool string, now events.Instant) events.Instant {
 }
 
 // RemovalStamp returns the timestamp for a pool's removal, which is not before any mark of its trees.
-func (t *Trees) end(pool string, now events.Instant) events.Instant {
+func (t *Trees) RemovalStamp(pool string, now events.Instant) events.Instant {
 	last := t.stamp(pool, now)
 	for at, tree := range t.Marks {
 		if at.Pool == pool {
@@ -123,13 +123,13 @@ func (t *Trees) end(pool string, now events.Instant) events.Instant {
 }
 
 // markedAfter reports whether the mark was made after a time. Zero is before every mark.
-func (t Tree) since(moment events.Instant) bool { return moment == 0 || t.At > moment }
+func (t Tree) markedAfter(moment events.Instant) bool { return moment == 0 || t.At > moment }
 
 // FollowedRoots returns the sorted roots of the followed trees of a pool, or of all pools if pool is empty.
-func (t *Trees) followed(pool string) []events.DirectoryName {
+func (t *Trees) FollowedRoots(pool string) []events.DirectoryName {
 	var all []events.DirectoryName
 	for at, tree := range t.Marks {
-		if tree.Followed && tree.since(t.Ended[at.Pool]) && (pool == "" || at.Pool == pool) {
+		if tree.Followed && tree.markedAfter(t.Ended[at.Pool]) && (pool == "" || at.Pool == pool) {
 			all = append(all, at)
 		}
 	}
@@ -145,8 +145,8 @@ func within(name, at events.DirectoryName) bool {
 // WantedTrees returns the followed trees whose pool can currently follow a peer.
 func (s *State) wantedTrees() map[events.DirectoryName]Tree {
 	wanted := map[events.DirectoryName]Tree{}
-	for _, at := range s.Trees.followed("") {
-		if p := s.Pools[at.Pool]; p != nil && p.follows(at.Pool) == nil {
+	for _, at := range s.Trees.FollowedRoots("") {
+		if p := s.Pools[at.Pool]; p != nil && p.CheckCanFollow(at.Pool) == nil {
 			wanted[at] = s.Trees.Marks[at]
 		}
 	}
@@ -154,8 +154,8 @@ func (s *State) wantedTrees() map[events.DirectoryName]Tree {
 }
 
 // DescribeTree describes the tree at a path.
-func (s *State) tree(at events.DirectoryName) api.Tree {
-	_, mark := s.Trees.of(at)
+func (s *State) DescribeTree(at events.DirectoryName) api.Tree {
+	_, mark := s.Trees.Containing(at)
 	out := api.Tree{Tree: api.TreeName(at), Followed: mark.Followed}
 	if p := s.Pools[at.Pool]; p != nil && mark.Peer != "" {
 		out.From = p.nameOf(mark.Peer)

@@ -27,15 +27,15 @@ func treeAt(path, peer string) events.Fact {
 func dropped(path string) events.Fact { return &events.TreeDropped{Pool: "p", Path: path} }
 
 // has is a directory of a peer.
-func has(site string, role events.Role, history string) offered {
-	return offered{api.SharedDirectory{Directory: api.Directory{ID: "1", Role: role}, History: history}, events.PeerAdded{Peer: site[:1], Site: site}, nil}
+func has(site string, role events.Role, history string) OfferedCopy {
+	return OfferedCopy{api.SharedDirectory{Directory: api.Directory{ID: "1", Role: role}, History: history}, events.PeerAdded{Peer: site[:1], Site: site}, nil}
 }
 
-func (s *script) judges(path string, have ...offered) verdict {
+func (s *script) judges(path string, have ...OfferedCopy) OfferDecision {
 	if have == nil {
-		have = []offered{has("east", events.Master, "h")}
+		have = []OfferedCopy{has("east", events.Master, "h")}
 	}
-	return s.state.judge(offer{events.DirectoryName{Pool: "p", Path: path}, have})
+	return s.state.ClassifyOffer(offer{events.DirectoryName{Pool: "p", Path: path}, have})
 }
 
 // adds asserts which paths are followed by themselves.
@@ -93,11 +93,11 @@ func TestTreesEndWithTheirPool(t *testing.T) {
 	} {
 		s := newScript(t)
 		s.fold(order...)
-		if all := s.state.Trees.followed("p"); len(all) != 0 {
+		if all := s.state.Trees.FollowedRoots("p"); len(all) != 0 {
 			t.Errorf("followed: %v", all)
 		}
 		s.fold(&events.TreeTracked{Pool: "p", Path: "/a", At: 7})
-		if all := s.state.Trees.followed("p"); len(all) != 1 || all[0].Path != "/a" {
+		if all := s.state.Trees.FollowedRoots("p"); len(all) != 1 || all[0].Path != "/a" {
 			t.Errorf("followed: %v", all)
 		}
 	}
@@ -106,14 +106,14 @@ func TestTreesEndWithTheirPool(t *testing.T) {
 // A clock that was ahead when a tree was followed does not carry it into the next pool of the name.
 func TestTreesEndThoughTheClockWasSetBack(t *testing.T) {
 	w := newScript(t)
-	w.fold(&events.TreeTracked{Pool: "p", Path: "/", At: now() + events.Instant(time.Hour)})
+	w.fold(&events.TreeTracked{Pool: "p", Path: "/", At: Now() + events.Instant(time.Hour)})
 	for range 2 {
-		w.fold(&events.PoolRemoved{Pool: "p", At: w.state.Trees.end("p", now())})
-		if all := w.state.Trees.followed("p"); len(all) != 0 {
+		w.fold(&events.PoolRemoved{Pool: "p", At: w.state.Trees.RemovalStamp("p", Now())})
+		if all := w.state.Trees.FollowedRoots("p"); len(all) != 0 {
 			t.Errorf("followed: %v", all)
 		}
-		w.fold(&events.TreeTracked{Pool: "p", Path: "/", At: w.state.Trees.stamp("p", now())})
-		if all := w.state.Trees.followed("p"); len(all) != 1 {
+		w.fold(&events.TreeTracked{Pool: "p", Path: "/", At: w.state.Trees.stamp("p", Now())})
+		if all := w.state.Trees.FollowedRoots("p"); len(all) != 1 {
 			t.Errorf("followed: %v", all)
 		}
 	}
@@ -121,34 +121,34 @@ func TestTreesEndThoughTheClockWasSetBack(t *testing.T) {
 
 // Which of several directories of a name is followed, as far as it is told.
 func TestWhichDirectoryOfATree(t *testing.T) {
-	failed := func(o offered) offered { o.err = errors.New("nobody answers"); return o }
+	failed := func(o OfferedCopy) OfferedCopy { o.err = errors.New("nobody answers"); return o }
 	east, north := has("east", events.Master, "e"), has("north", events.Master, "n")
 	for what, c := range map[string]struct {
 		peer string
-		have []offered
-		want verdict // why is a part of the reason
+		have []OfferedCopy
+		want OfferDecision // why is a part of the reason
 	}{
-		"one":                            {"", []offered{has("east", events.Master, "")}, verdict{add: true}},
-		"one, and its replica":           {"", []offered{east, has("north", events.Slave, "e")}, verdict{add: true, history: "e"}},
-		"two":                            {"", []offered{east, north}, verdict{troubled: true, why: "different directories p/d"}},
-		"two, one is asked for":          {"n", []offered{east, north}, verdict{add: true, history: "n"}},
-		"another site's is asked for":    {"n", []offered{east}, verdict{why: "site north has none"}},
-		"not told yet":                   {"", []offered{east, has("north", events.Master, "")}, verdict{ask: true, why: "next"}},
-		"not told yet, and asked for":    {"n", []offered{has("north", events.Master, "")}, verdict{ask: true, why: "next"}},
-		"a primary does not say":         {"", []offered{east, failed(has("north", events.Master, ""))}, verdict{troubled: true, why: "site north"}},
-		"a replica does not say":         {"", []offered{east, failed(has("north", events.Slave, ""))}, verdict{add: true, history: "e"}},
-		"replicas that do not say":       {"", []offered{failed(has("east", events.Slave, "")), failed(has("north", events.Slave, ""))}, verdict{add: true}},
-		"a replica of what is gone here": {"", []offered{has("north", events.Slave, "gone")}, verdict{why: "removed here"}},
-		"the same, and it is primary":    {"", []offered{has("north", events.Master, "gone")}, verdict{add: true, history: "gone"}},
+		"one":                            {"", []OfferedCopy{has("east", events.Master, "")}, OfferDecision{add: true}},
+		"one, and its replica":           {"", []OfferedCopy{east, has("north", events.Slave, "e")}, OfferDecision{add: true, history: "e"}},
+		"two":                            {"", []OfferedCopy{east, north}, OfferDecision{NeedsAction: true, Reason: "different directories p/d"}},
+		"two, one is asked for":          {"n", []OfferedCopy{east, north}, OfferDecision{add: true, history: "n"}},
+		"another site's is asked for":    {"n", []OfferedCopy{east}, OfferDecision{Reason: "site north has none"}},
+		"not told yet":                   {"", []OfferedCopy{east, has("north", events.Master, "")}, OfferDecision{NeedsHistory: true, Reason: "next"}},
+		"not told yet, and asked for":    {"n", []OfferedCopy{has("north", events.Master, "")}, OfferDecision{NeedsHistory: true, Reason: "next"}},
+		"a primary does not say":         {"", []OfferedCopy{east, failed(has("north", events.Master, ""))}, OfferDecision{NeedsAction: true, Reason: "site north"}},
+		"a replica does not say":         {"", []OfferedCopy{east, failed(has("north", events.Slave, ""))}, OfferDecision{add: true, history: "e"}},
+		"replicas that do not say":       {"", []OfferedCopy{failed(has("east", events.Slave, "")), failed(has("north", events.Slave, ""))}, OfferDecision{add: true}},
+		"a replica of what is gone here": {"", []OfferedCopy{has("north", events.Slave, "gone")}, OfferDecision{Reason: "removed here"}},
+		"the same, and it is primary":    {"", []OfferedCopy{has("north", events.Master, "gone")}, OfferDecision{add: true, history: "gone"}},
 	} {
 		s := treeScript(t)
 		s.fold(&events.DirectoryCreated{Directory: "gone", Pool: "p", Path: "/gone"}, &events.DirectoryForgotten{Directory: "gone", Pool: "p"})
 		s.fold(treeAt("/", c.peer))
 		got := s.judges("/d", c.have...)
-		if !strings.Contains(got.why, c.want.why) || c.want.why == "" && got.why != "" {
-			t.Errorf("%s: it says %q, want %q", what, got.why, c.want.why)
+		if !strings.Contains(got.Reason, c.want.Reason) || c.want.Reason == "" && got.Reason != "" {
+			t.Errorf("%s: it says %q, want %q", what, got.Reason, c.want.Reason)
 		}
-		got.why = c.want.why
+		got.Reason = c.want.Reason
 		if got != c.want {
 			t.Errorf("%s: %+v, want %+v", what, got, c.want)
 		}
@@ -159,17 +159,17 @@ func TestWhichDirectoryOfATree(t *testing.T) {
 func TestTakenNamesOfATree(t *testing.T) {
 	s := treeScript(t)
 	s.fold(treeAt("/", ""), &events.DirectoryCreated{Directory: "own", Pool: "p", Path: "/own"}, &events.DirectoryTracked{Directory: "copy", Pool: "p", Path: "/copy"})
-	if v := s.judges("/own", has("east", events.Slave, "own")); v != (verdict{own: true}) {
+	if v := s.judges("/own", has("east", events.Slave, "own")); v != (OfferDecision{own: true}) {
 		t.Errorf("their replica of ours: %+v", v)
 	}
-	if v := s.judges("/own", has("east", events.Master, "other")); v.add || !v.troubled {
+	if v := s.judges("/own", has("east", events.Master, "other")); v.add || !v.NeedsAction {
 		t.Errorf("theirs beside ours: %+v", v)
 	}
-	if v := s.judges("/copy"); v != (verdict{followed: true}) {
+	if v := s.judges("/copy"); v != (OfferDecision{followed: true}) {
 		t.Errorf("what is followed: %+v", v)
 	}
 	s.fold(&events.MirrorDisabled{Pool: "p"})
-	if v := s.judges("/new"); v.add || !strings.Contains(v.why, "mirroring") {
+	if v := s.judges("/new"); v.add || !strings.Contains(v.Reason, "mirroring") {
 		t.Errorf("while mirroring is off: %+v", v)
 	}
 }
@@ -178,9 +178,9 @@ func TestTakenNamesOfATree(t *testing.T) {
 func TestAvailableDirectories(t *testing.T) {
 	s := treeScript(t)
 	s.fold(&events.DirectoryTracked{Directory: "x", Pool: "p", Path: "/x", History: "n"}, &events.DirectoryCreated{Directory: "own", Pool: "p", Path: "/own"})
-	line := func(path string, have ...offered) string {
+	line := func(path string, have ...OfferedCopy) string {
 		var lines []string
-		for _, d := range s.state.available(offer{events.DirectoryName{Pool: "p", Path: path}, have}) {
+		for _, d := range s.state.describeOffer(offer{events.DirectoryName{Pool: "p", Path: path}, have}) {
 			followed := "-"
 			if d.Followed {
 				followed = "here"
@@ -205,7 +205,7 @@ func TestAvailableDirectories(t *testing.T) {
 
 // A peer can say anything. What cannot be a directory of the pool is left out.
 func TestOffersAreChecked(t *testing.T) {
-	a := &answer{peer: events.PeerAdded{Peer: "e", Site: "east"}}
+	a := &Listing{peer: events.PeerAdded{Peer: "e", Site: "east"}}
 	for _, d := range []api.Directory{
 		{ID: "1", Pool: "p", Path: "/b"},
 		{ID: "2", Pool: "p", Path: "/a"},
@@ -217,13 +217,13 @@ func TestOffersAreChecked(t *testing.T) {
 		{ID: "a.>", Pool: "p", Path: "/c"},
 		{Pool: "p", Path: "/d"},
 	} {
-		a.has = append(a.has, api.SharedDirectory{Directory: d, History: "not an id", Followers: []string{"north", "a\nb"}})
+		a.Directories = append(a.Directories, api.SharedDirectory{Directory: d, History: "not an id", Followers: []string{"north", "a\nb"}})
 	}
-	offers := offersOf("p", []*answer{a})
+	offers := offersOf("p", []*Listing{a})
 	if len(offers) != 2 || offers[0].name.Path != "/a" || offers[1].name.Path != "/b" {
 		t.Fatalf("offers: %+v", offers)
 	}
-	if d := offers[0].have[0]; d.History != "" || len(d.Followers) != 1 {
+	if d := offers[0].Copies[0]; d.History != "" || len(d.Followers) != 1 {
 		t.Errorf("offered: %+v", d)
 	}
 }

@@ -19,23 +19,23 @@ import (
 const identifyMax = 16
 
 // ListPool lists a pool at all its addressable peers concurrently.
-func (a *asker) survey(ctx context.Context, pool string, followers bool) []*answer {
-	var answers []*answer
-	var asking sync.WaitGroup
-	for _, peer := range a.askable(pool) {
-		got := &answer{peer: peer}
-		answers = append(answers, got)
-		asking.Go(func() {
+func (a *Client) ListPool(ctx context.Context, pool string, followers bool) []*Listing {
+	var listings []*Listing
+	var wg sync.WaitGroup
+	for _, peer := range a.addressablePeers(pool) {
+		got := &Listing{peer: peer}
+		listings = append(listings, got)
+		wg.Go(func() {
 			began := time.Now()
-			got.has, got.err = a.askShared(ctx, peer, pool, followers)
+			got.Directories, got.err = a.listPeer(ctx, peer, pool, followers)
 			got.took = time.Since(began)
 		})
 	}
-	asking.Wait()
-	return answers
+	wg.Wait()
+	return listings
 }
 
-func (a *asker) askShared(ctx context.Context, peer events.PeerAdded, pool string, followers bool) ([]api.SharedDirectory, error) {
+func (a *Client) listPeer(ctx context.Context, peer events.PeerAdded, pool string, followers bool) ([]api.SharedDirectory, error) {
 	// The connection's name restricts it to a single, nonexistent directory. It thus gets only the grant for listing, not
 	// the grants of thousands of directories each time.
 	nc, err := a.connect(peer, grants.ConnectionFor("tidemark trees", pool))
@@ -48,7 +48,7 @@ func (a *asker) askShared(ctx context.Context, peer events.PeerAdded, pool strin
 
 // listShared requests a peer's directories of a pool. Release 0.1.0 rejects a request for followers, which is then
 // repeated without them.
-func (a *asker) listShared(ctx context.Context, nc *nats.Conn, pool string, followers bool) ([]api.SharedDirectory, error) {
+func (a *Client) listShared(ctx context.Context, nc *nats.Conn, pool string, followers bool) ([]api.SharedDirectory, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.timeouts.List)
 	defer cancel()
 	filter := api.SharedFilter{Pool: pool, Followers: followers}
@@ -65,24 +65,24 @@ func (a *asker) listShared(ctx context.Context, nc *nats.Conn, pool string, foll
 }
 
 // IdentifyOffers requests the histories that the offers lack from their peers.
-func (a *asker) identifyAll(ctx context.Context, offers []offer) {
-	unknown := map[string][]*offered{} // by peer
+func (a *Client) IdentifyOffers(ctx context.Context, offers []offer) {
+	unknown := map[string][]*OfferedCopy{} // by peer
 	for _, o := range offers {
-		for i := range o.have {
-			if d := &o.have[i]; d.History == "" {
+		for i := range o.Copies {
+			if d := &o.Copies[i]; d.History == "" {
 				unknown[d.peer.Peer] = append(unknown[d.peer.Peer], d)
 			}
 		}
 	}
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, all := range unknown {
-		asking.Go(func() { a.identifyAt(ctx, all[0].peer, all) })
+		wg.Go(func() { a.identifyAt(ctx, all[0].peer, all) })
 	}
-	asking.Wait()
+	wg.Wait()
 }
 
 // identifyAt requests the histories of directories from one peer.
-func (a *asker) identifyAt(ctx context.Context, peer events.PeerAdded, all []*offered) {
+func (a *Client) identifyAt(ctx context.Context, peer events.PeerAdded, all []*OfferedCopy) {
 	nc, err := a.connect(peer, "tidemark question")
 	if err != nil {
 		for _, d := range all {

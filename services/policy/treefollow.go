@@ -20,49 +20,49 @@ import (
 const (
 	// treePollMin is the delay before peers are listed again after a change. While nothing changes, the delay doubles up
 	// to treePollIdle.
-	treeSoon = time.Second
-	treeIdle = 5 * time.Second
+	treePollMin  = time.Second
+	treePollIdle = 5 * time.Second
 	// The delay is at least treePollFactor times as long as the listing took, up to treePollMax.
-	treeShare = 20
-	treeRare  = 10 * time.Minute
+	treePollFactor = 20
+	treePollMax    = 10 * time.Minute
 	// treePoolsMax is how many pools are listed concurrently. An unreachable peer delays each of them.
-	treePools = 8
+	treePoolsMax = 8
 )
 
 // treeFollower follows whole trees. It records which trees are wanted, and adds the directories that peers have in
 // them.
 type treeFollower struct {
-	ledger   *ledger
-	asker    *asker
+	stateLog *Log
+	remote   *Client
 	log      *slog.Logger
 	timeouts Timeouts
 }
 
 // run adds the peers' directories in followed trees until ctx ends. It reacts at once when the set of trees changes.
-func (t *treeFollower) followTrees(ctx context.Context) {
-	said := complaints{}
-	delay := treeSoon
+func (t *treeFollower) run(ctx context.Context) {
+	logged := treeProblems{}
+	delay := treePollMin
 	for ctx.Err() == nil {
-		wanted := look(t.ledger, (*State).wantedTrees)
+		wanted := Get(t.stateLog, (*State).wantedTrees)
 		all := t.followPools(ctx, poolsOf(wanted))
 		if ctx.Err() == nil {
-			said.say(t.log, all.complaints)
+			logged.logNew(t.log, all.problems)
 		}
-		delay = all.next(delay)
-		if t.rest(ctx, delay, wanted) {
-			delay = treeSoon
+		delay = all.nextDelay(delay)
+		if t.awaitNextPoll(ctx, delay, wanted) {
+			delay = treePollMin
 		}
 	}
 }
 
 // awaitNextPoll waits for the delay or a change of the wanted trees, and reports whether they changed.
-func (t *treeFollower) rest(ctx context.Context, delay time.Duration, wanted map[events.DirectoryName]Tree) (changed bool) {
+func (t *treeFollower) awaitNextPoll(ctx context.Context, delay time.Duration, wanted map[events.DirectoryName]Tree) (changed bool) {
 	if len(wanted) > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, delay)
 		defer cancel()
 	}
-	return t.ledger.await(ctx, func(state *State) bool { return !maps.Equal(state.wantedTrees(), wanted) }) == nil
+	return t.stateLog.Await(ctx, func(state *State) bool { return !maps.Equal(state.wantedTrees(), wanted) }) == nil
 }
 
 func poolsOf(trees map[events.DirectoryName]Tree) []string {
@@ -75,16 +75,16 @@ func poolsOf(trees map[events.DirectoryName]Tree) []string {
 }
 
 // pollResult is the result of listing the peers of one or more pools.
-type round struct {
-	added      int
-	took       time.Duration // the time of the slowest peer that replied, summed over the pools
-	complaints complaints
+type pollResult struct {
+	added    int
+	took     time.Duration // the time of the slowest peer that replied, summed over the pools
+	problems treeProblems
 }
 
-func (t *treeFollower) followPools(ctx context.Context, pools []string) round {
-	rounds := make([]round, len(pools))
+func (t *treeFollower) followPools(ctx context.Context, pools []string) pollResult {
+	rounds := make([]pollResult, len(pools))
 	var g errgroup.Group
-	g.SetLimit(treePools)
+	g.SetLimit(treePoolsMax)
 	for i, pool := range pools {
 		g.Go(func() error {
 			rounds[i] = t.followPool(ctx, pool)
@@ -92,46 +92,46 @@ func (t *treeFollower) followPools(ctx context.Context, pools []string) round {
 		})
 	}
 	_ = g.Wait() // none fails
-	all := round{complaints: complaints{}}
+	all := pollResult{problems: treeProblems{}}
 	for _, r := range rounds {
 		all.added += r.added
 		all.took += r.took
-		maps.Copy(all.complaints, r.complaints)
+		maps.Copy(all.problems, r.problems)
 	}
 	return all
 }
 
 // nextDelay returns the delay before the next poll.
-func (r *round) next(before time.Duration) time.Duration {
-	delay := wait.Delay(before, treeIdle, 1)
+func (r *pollResult) nextDelay(before time.Duration) time.Duration {
+	delay := wait.Delay(before, treePollIdle, 1)
 	if r.added > 0 {
-		delay = treeSoon
+		delay = treePollMin
 	}
-	return max(delay, min(treeShare*r.took, treeRare))
+	return max(delay, min(treePollFactor*r.took, treePollMax))
 }
 
 // problemKey identifies the subject of a problem: a directory, a peer's listing of a pool, or (without a path) the
 // pool.
-type about struct {
+type problemKey struct {
 	events.DirectoryName
 	site string
 }
 
 // treeProblems are the reasons why wanted directories are not followed.
-type complaints map[about]string
+type treeProblems map[problemKey]string
 
 // problemsLoggedMax is how many new problems of one poll are logged individually.
-const saidMax = 20
+const problemsLoggedMax = 20
 
 // logNew logs the problems that are not in c yet, and then replaces c's contents with the current ones.
-func (c complaints) say(log *slog.Logger, now complaints) {
+func (c treeProblems) logNew(log *slog.Logger, now treeProblems) {
 	fresh := 0
 	for of, why := range now {
-		if _, said := c[of]; said {
+		if _, logged := c[of]; logged {
 			continue
 		}
 		switch fresh++; {
-		case fresh > saidMax:
+		case fresh > problemsLoggedMax:
 		case of.site != "":
 			log.Warn("what a site has is not known: new directories of it are not followed", "site", of.site, "pool", of.Pool, "error", why)
 		case of.Path == "":
@@ -140,45 +140,45 @@ func (c complaints) say(log *slog.Logger, now complaints) {
 			log.Warn("directory not followed, though it lies in a followed tree", "directory", of.String(), "reason", why)
 		}
 	}
-	if fresh > saidMax {
-		log.Warn("more directories are not followed, though they lie in followed trees: `tidemark mirror available` says why", "count", fresh-saidMax)
+	if fresh > problemsLoggedMax {
+		log.Warn("more directories are not followed, though they lie in followed trees: `tidemark mirror available` says why", "count", fresh-problemsLoggedMax)
 	}
 	clear(c)
 	maps.Copy(c, now)
 }
 
 // followPool adds the directories in followed trees that the pool's peers have and this site lacks.
-func (t *treeFollower) followPool(ctx context.Context, pool string) round {
-	r := round{complaints: complaints{}}
-	answers := t.asker.survey(ctx, pool, false)
-	for _, a := range answers {
+func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
+	r := pollResult{problems: treeProblems{}}
+	listings := t.remote.ListPool(ctx, pool, false)
+	for _, a := range listings {
 		if a.err != nil {
-			r.complaints[about{events.DirectoryName{Pool: pool}, a.peer.Site}] = a.err.Error()
+			r.problems[problemKey{events.DirectoryName{Pool: pool}, a.peer.Site}] = a.err.Error()
 			continue
 		}
 		r.took = max(r.took, a.took)
 	}
-	offers := offersOf(pool, answers)
+	offers := offersOf(pool, listings)
 	// Requesting histories one by one is slow and may time out. The shuffle lets other directories go first next time.
-	asking, cancel := context.WithTimeout(ctx, t.timeouts.Survey)
+	identifyCtx, cancel := context.WithTimeout(ctx, t.timeouts.Survey)
 	defer cancel()
-	wanted := t.those(offers, missing)
+	wanted := t.filter(offers, isMissing)
 	rand.Shuffle(len(wanted), func(i, j int) { wanted[i], wanted[j] = wanted[j], wanted[i] })
 	for batch := range slices.Chunk(wanted, batchMax) {
-		t.asker.identifyAll(asking, t.those(batch, unclear))
+		t.remote.IdentifyOffers(identifyCtx, t.filter(batch, needsHistory))
 		added, err := t.addOffers(ctx, batch)
 		r.added += added
 		if err != nil {
 			if ctx.Err() == nil {
-				r.complaints[about{events.DirectoryName{Pool: pool}, ""}] = err.Error()
+				r.problems[problemKey{events.DirectoryName{Pool: pool}, ""}] = err.Error()
 			}
 			break
 		}
 	}
-	t.ledger.read(func(state *State) {
+	t.stateLog.View(func(state *State) {
 		for _, o := range offers {
-			if v := state.judge(o); v.troubled {
-				r.complaints[about{o.name, ""}] = v.why
+			if v := state.ClassifyOffer(o); v.NeedsAction {
+				r.problems[problemKey{o.name, ""}] = v.Reason
 			}
 		}
 	})
@@ -187,13 +187,13 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) round {
 
 // isMissing reports whether an offer may have to be followed. needsHistory reports whether its peers must first report
 // their histories.
-func missing(_ offer, v verdict) bool { return v.add || v.ask }
-func unclear(_ offer, v verdict) bool { return v.ask }
+func isMissing(_ offer, v OfferDecision) bool    { return v.add || v.NeedsHistory }
+func needsHistory(_ offer, v OfferDecision) bool { return v.NeedsHistory }
 
 // filter returns the offers that match in the current state.
-func (t *treeFollower) those(offers []offer, hold func(offer, verdict) bool) []offer {
-	return look(t.ledger, func(state *State) []offer {
-		return slices.DeleteFunc(slices.Clone(offers), func(o offer) bool { return !hold(o, state.judge(o)) })
+func (t *treeFollower) filter(offers []offer, match func(offer, OfferDecision) bool) []offer {
+	return Get(t.stateLog, func(state *State) []offer {
+		return slices.DeleteFunc(slices.Clone(offers), func(o offer) bool { return !match(o, state.ClassifyOffer(o)) })
 	})
 }
 
@@ -203,8 +203,8 @@ func (t *treeFollower) addOffers(ctx context.Context, offers []offer) (added int
 		var facts []events.Fact
 		var refused error
 		done := func(stored int, err error) { added, refused = added+stored, err }
-		err := t.ledger.commitAll(ctx, func(state *State) (_ []bus.Batch, err error) {
-			facts, err = tracking(state, offers)
+		err := t.stateLog.CommitAll(ctx, func(state *State) (_ []bus.Batch, err error) {
+			facts, err = trackingFacts(state, offers)
 			return []bus.Batch{{Stream: events.StreamDirectories, Facts: facts, Done: done}}, err
 		})
 		if len(facts) == 0 || err != nil {
@@ -217,9 +217,9 @@ func (t *treeFollower) addOffers(ctx context.Context, offers []offer) (added int
 }
 
 // trackingFacts returns the facts that add the offers which should be followed.
-func tracking(state *State, offers []offer) (facts []events.Fact, err error) {
+func trackingFacts(state *State, offers []offer) (facts []events.Fact, err error) {
 	for _, o := range offers {
-		v := state.judge(o)
+		v := state.ClassifyOffer(o)
 		if !v.add {
 			continue
 		}
@@ -228,7 +228,7 @@ func tracking(state *State, offers []offer) (facts []events.Fact, err error) {
 			return nil, err
 		}
 		facts = append(facts, &events.DirectoryTracked{
-			Directory: events.DirectoryID(id), Pool: o.name.Pool, Path: o.name.Path, History: v.history, At: now(),
+			Directory: events.DirectoryID(id), Pool: o.name.Pool, Path: o.name.Path, History: v.history, At: Now(),
 		})
 	}
 	return facts, nil

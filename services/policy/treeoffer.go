@@ -13,73 +13,73 @@ import (
 )
 
 // Listing is one peer's reply to a request for the directories of a pool.
-type answer struct {
-	peer events.PeerAdded
-	has  []api.SharedDirectory
-	err  error
-	took time.Duration
+type Listing struct {
+	peer        events.PeerAdded
+	Directories []api.SharedDirectory
+	err         error
+	took        time.Duration
 }
 
 // Offer is a directory name, with the directories that peers have under it.
 type offer struct {
-	name events.DirectoryName
-	have []offered
+	name   events.DirectoryName
+	Copies []OfferedCopy
 }
 
 // OfferedCopy is one peer's directory in an offer.
-type offered struct {
+type OfferedCopy struct {
 	api.SharedDirectory
 	peer events.PeerAdded
 	err  error // why its history is unknown
 }
 
 // OfferDecision is what this site does about an offer.
-type verdict struct {
+type OfferDecision struct {
 	followed bool // already followed here
 	own      bool // the peers have replicas of a directory that is primary here
 	// Add is set if the directory should be followed now, with History; see [events.DirectoryTracked].
 	add     bool
 	history string
 	// NeedsHistory is set if the decision must wait for the peers to report their histories.
-	ask bool
+	NeedsHistory bool
 	// Reason explains why it is not followed. NeedsAction is set if it is wanted and an operator must intervene.
-	why      string
-	troubled bool
+	Reason      string
+	NeedsAction bool
 }
 
 // ClassifyOffer decides on an offer. It accepts only what `mirror add` would accept.
-func (s *State) judge(o offer) verdict {
+func (s *State) ClassifyOffer(o offer) OfferDecision {
 	if id, taken := s.Names[o.name]; taken {
-		return s.judgeTaken(s.Directories[id], o)
+		return s.classifyTaken(s.Directories[id], o)
 	}
-	_, tree := s.Trees.of(o.name)
+	_, tree := s.Trees.Containing(o.name)
 	pool := s.Pools[o.name.Pool]
 	switch {
 	case !tree.Followed:
-		return verdict{why: "nobody asked for it"}
-	case s.Trees.Left[o.name]:
-		return verdict{why: "it was removed here: `" + hints.Command("mirror", "add", o.name.String()) + "` follows it again"}
-	case s.gaveUp(o):
-		return verdict{why: "it was removed here, where it came from, and is primary nowhere"}
+		return OfferDecision{Reason: "nobody asked for it"}
+	case s.Trees.Excluded[o.name]:
+		return OfferDecision{Reason: "it was removed here: `" + hints.Command("mirror", "add", o.name.String()) + "` follows it again"}
+	case s.isOrphaned(o):
+		return OfferDecision{Reason: "it was removed here, where it came from, and is primary nowhere"}
 	case pool == nil:
-		return verdict{why: noPool(o.name.Pool).Error()}
-	case pool.follows(o.name.Pool) != nil:
-		return verdict{why: pool.follows(o.name.Pool).Error()}
+		return OfferDecision{Reason: NoPoolError(o.name.Pool).Error()}
+	case pool.CheckCanFollow(o.name.Pool) != nil:
+		return OfferDecision{Reason: pool.CheckCanFollow(o.name.Pool).Error()}
 	}
-	have := o.have
+	have := o.Copies
 	if tree.Peer != "" {
-		have = slices.DeleteFunc(slices.Clone(have), func(d offered) bool { return d.peer.Peer != tree.Peer })
+		have = slices.DeleteFunc(slices.Clone(have), func(d OfferedCopy) bool { return d.peer.Peer != tree.Peer })
 		if len(have) == 0 {
-			return verdict{why: "site " + pool.nameOf(tree.Peer) + " has none of this name, and the tree is followed from there"}
+			return OfferDecision{Reason: "site " + pool.nameOf(tree.Peer) + " has none of this name, and the tree is followed from there"}
 		}
 	}
-	return chosen(o.name, have, tree.Peer != "" && len(pool.Peers) > 1)
+	return chooseAmong(o.name, have, tree.Peer != "" && len(pool.Peers) > 1)
 }
 
 // isOrphaned reports whether the peers have only replicas of a directory that this site created and removed. Such
 // replicas stay until an operator removes them, and must not be followed.
-func (s *State) gaveUp(o offer) bool {
-	return !slices.ContainsFunc(o.have, func(d offered) bool {
+func (s *State) isOrphaned(o offer) bool {
+	return !slices.ContainsFunc(o.Copies, func(d OfferedCopy) bool {
 		return d.Role != events.Slave || s.Forgotten[events.DirectoryID(d.History)] == nil
 	})
 }
@@ -90,42 +90,42 @@ func (p *Pool) nameOf(peer string) string { return cmp.Or(p.Peers[peer].Site, pe
 // chooseAmong decides, without an operator, which of the directories with a name to follow. If several sites have one,
 // each primary must report its history; a replica whose history is not known yet is ignored. With exactly, even a
 // single site must report it.
-func chosen(name events.DirectoryName, have []offered, exactly bool) verdict {
+func chooseAmong(name events.DirectoryName, have []OfferedCopy, exactly bool) OfferDecision {
 	if len(have) == 1 && !exactly {
-		return verdict{add: true, history: have[0].History}
+		return OfferDecision{add: true, history: have[0].History}
 	}
-	var known []namesake
+	var known []Namesake
 	for _, d := range have {
 		switch {
 		case d.History != "":
-			known = append(known, namesake{site: d.peer.Site, history: d.History})
+			known = append(known, Namesake{site: d.peer.Site, history: d.History})
 		case d.err == nil:
-			return verdict{ask: true, why: "it is looked at next"}
+			return OfferDecision{NeedsHistory: true, Reason: "it is looked at next"}
 		case d.Role == events.Master || exactly:
-			return verdict{why: "which directory site " + d.peer.Site + " means is not known yet: " + d.err.Error(), troubled: true}
+			return OfferDecision{Reason: "which directory site " + d.peer.Site + " means is not known yet: " + d.err.Error(), NeedsAction: true}
 		}
 	}
-	history, err := which(name, "", known)
+	history, err := ChooseHistory(name, "", known)
 	if err != nil {
-		return verdict{why: err.Error(), troubled: true}
+		return OfferDecision{Reason: err.Error(), NeedsAction: true}
 	}
-	return verdict{add: true, history: history}
+	return OfferDecision{add: true, history: history}
 }
 
 // classifyTaken is ClassifyOffer for a name that a local directory has.
-func (s *State) judgeTaken(d *Directory, o offer) verdict {
+func (s *State) classifyTaken(d *Directory, o offer) OfferDecision {
 	switch {
 	case d.Removing:
-		return verdict{why: "the directory here is being removed"}
+		return OfferDecision{Reason: "the directory here is being removed"}
 	case d.Intent.Role == events.Slave:
-		return verdict{followed: true}
+		return OfferDecision{followed: true}
 	}
-	owned := slices.IndexFunc(o.have, func(d offered) bool { return d.Role == events.Master })
+	owned := slices.IndexFunc(o.Copies, func(d OfferedCopy) bool { return d.Role == events.Master })
 	if owned < 0 {
-		return verdict{own: true}
+		return OfferDecision{own: true}
 	}
-	_, tree := s.Trees.of(o.name)
-	return verdict{why: "a directory of this name is primary here", troubled: tree.Followed}
+	_, tree := s.Trees.Containing(o.name)
+	return OfferDecision{Reason: "a directory of this name is primary here", NeedsAction: tree.Followed}
 }
 
 // HistoryOf returns the history of a local directory, or "" if only its host has that information.
@@ -134,7 +134,7 @@ func (s *State) historyOf(id events.DirectoryID) string {
 	if v == nil || v.owner.forgotten {
 		return ""
 	}
-	if h := v.history(); h != "" || !s.Trees.Here[id].Created {
+	if h := v.history(); h != "" || !s.Trees.Local[id].Created {
 		return h
 	}
 	return string(id) // the journal service names a new directory's history after its ID
@@ -142,41 +142,41 @@ func (s *State) historyOf(id events.DirectoryID) string {
 
 // Available describes an offer, with one row for each site that is primary under the name, or a single row if none is.
 // It returns nothing for replicas of this site's own directories.
-func (s *State) available(o offer) []api.AvailableDirectory {
-	v := s.judge(o)
+func (s *State) describeOffer(o offer) []api.AvailableDirectory {
+	v := s.ClassifyOffer(o)
 	if v.own {
 		return nil
 	}
-	line := api.AvailableDirectory{Directory: o.name.String(), Followed: v.followed, Reason: v.why}
+	row := api.AvailableDirectory{Directory: o.name.String(), Followed: v.followed, Reason: v.Reason}
 	if v.add {
-		line.Reason = "it is followed in a moment"
+		row.Reason = "it is followed in a moment"
 	}
-	if at, tree := s.Trees.of(o.name); tree.Followed {
-		line.Tree = api.TreeName(at)
+	if at, tree := s.Trees.Containing(o.name); tree.Followed {
+		row.Tree = api.TreeName(at)
 	}
 	self := s.Site.Name
 	if p := s.Pools[o.name.Pool]; p != nil && p.CopyOf != "" {
 		_, self = events.CopyPeer(s.Site.UUID, self, o.name.Pool)
 	}
 	ours := s.historyOf(s.Names[o.name])
-	var lines []api.AvailableDirectory
-	for _, d := range o.have {
+	var rows []api.AvailableDirectory
+	for _, d := range o.Copies {
 		if d.Role != events.Master {
 			continue
 		}
-		of := line
+		of := row
 		of.Site = d.peer.Site
 		if v.followed && differ(ours, d.History) {
 			of.Followed, of.Reason = false, "another directory of this name is followed here"
 		}
 		of.Followers = o.followers(d.History, of.Followed, self)
-		lines = append(lines, of)
+		rows = append(rows, of)
 	}
-	if lines == nil {
-		line.Followers = o.followers("", line.Followed, self)
-		lines = append(lines, line)
+	if rows == nil {
+		row.Followers = o.followers("", row.Followed, self)
+		rows = append(rows, row)
 	}
-	return lines
+	return rows
 }
 
 // differ reports whether two histories are both known and different.
@@ -189,7 +189,7 @@ func (o offer) followers(history string, here bool, self string) []string {
 	if here {
 		sites = append(sites, self)
 	}
-	for _, d := range o.have {
+	for _, d := range o.Copies {
 		if differ(history, d.History) {
 			continue
 		}
@@ -205,7 +205,7 @@ func (o offer) followers(history string, here bool, self string) []string {
 // Disputed reports whether several sites are primary under the name.
 func (o offer) disputed() bool {
 	primaries := 0
-	for _, d := range o.have {
+	for _, d := range o.Copies {
 		if d.Role == events.Master {
 			primaries++
 		}
@@ -215,16 +215,16 @@ func (o offer) disputed() bool {
 
 // OffersOf groups the peers' listings by name. Peers are not trusted, so it drops entries that are invalid for the
 // pool.
-func offersOf(pool string, answers []*answer) []offer {
+func offersOf(pool string, listings []*Listing) []offer {
 	found := map[string]int{}
 	var offers []offer
-	for _, a := range answers {
-		for _, d := range a.has {
+	for _, a := range listings {
+		for _, d := range a.Directories {
 			name, err := checkName(events.DirectoryName{Pool: pool, Path: d.Path})
-			if err != nil || d.Pool != a.peer.There(name).Pool || name.Path != d.Path || !isID(string(d.ID)) {
+			if err != nil || d.Pool != a.peer.There(name).Pool || name.Path != d.Path || !IsID(string(d.ID)) {
 				continue
 			}
-			if !isID(d.History) {
+			if !IsID(d.History) {
 				d.History = ""
 			}
 			d.Followers = slices.DeleteFunc(d.Followers, func(site string) bool { return events.CheckName(site) != nil })
@@ -234,14 +234,14 @@ func offersOf(pool string, answers []*answer) []offer {
 				found[d.Path] = i
 				offers = append(offers, offer{name: name})
 			}
-			offers[i].have = append(offers[i].have, offered{SharedDirectory: d, peer: a.peer})
+			offers[i].Copies = append(offers[i].Copies, OfferedCopy{SharedDirectory: d, peer: a.peer})
 		}
 	}
 	slices.SortFunc(offers, func(a, b offer) int { return strings.Compare(a.name.Path, b.name.Path) })
 	return offers
 }
 
-// errTreeNotFollowed returns the error for a path at or below which no tree is followed.
-func unfollowable(at events.DirectoryName) error {
+// notFollowedError returns the error for a path at or below which no tree is followed.
+func notFollowedError(at events.DirectoryName) error {
 	return fault.New(fault.NotFound, "%s is not followed as a whole: `%s` lists what is", api.TreeName(at), hints.Command("mirror", "available", at.Pool))
 }

@@ -24,28 +24,28 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 	if err != nil {
 		return api.Tree{}, err
 	}
-	_, err = t.ledger.change(ctx, "follow "+api.TreeName(at), events.StreamDirectories, func(state *State) (events.Fact, error) {
+	_, err = t.stateLog.Change(ctx, "follow "+api.TreeName(at), events.StreamDirectories, func(state *State) (events.Fact, error) {
 		p := state.Pools[at.Pool]
 		if p == nil {
-			return nil, noPool(at.Pool)
+			return nil, NoPoolError(at.Pool)
 		}
-		if err := p.follows(at.Pool); err != nil {
+		if err := p.CheckCanFollow(at.Pool); err != nil {
 			return nil, err
 		}
-		peer, err := p.source(at.Pool, r.From)
+		peer, err := p.SourcePeer(at.Pool, r.From)
 		if err != nil {
 			return nil, err
 		}
-		return &events.TreeTracked{Pool: at.Pool, Path: at.Path, Peer: peer, At: state.Trees.stamp(at.Pool, now())}, nil
+		return &events.TreeTracked{Pool: at.Pool, Path: at.Path, Peer: peer, At: state.Trees.stamp(at.Pool, Now())}, nil
 	})
 	if err != nil {
 		return api.Tree{}, err
 	}
 	first, cancel := context.WithTimeout(ctx, t.timeouts.FirstRound)
 	defer cancel()
-	complaints := t.followPool(first, at.Pool).complaints
+	problems := t.followPool(first, at.Pool).problems
 	tree := t.describeTree(at)
-	for of := range complaints {
+	for of := range problems {
 		switch {
 		case of.site != "":
 			tree.Silent = append(tree.Silent, of.site)
@@ -58,7 +58,7 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 }
 
 // SourcePeer returns the UUID of the addressable peer with a site name. An empty name means any peer.
-func (p *Pool) source(pool, site string) (peer string, err error) {
+func (p *Pool) SourcePeer(pool, site string) (peer string, err error) {
 	if site == "" {
 		return "", nil
 	}
@@ -76,15 +76,15 @@ func (t *treeFollower) mirrorUnfollow(ctx context.Context, r events.DirectoryNam
 	if err != nil {
 		return api.Tree{}, err
 	}
-	_, err = t.ledger.change(ctx, "no longer follow "+api.TreeName(at), events.StreamDirectories, func(state *State) (events.Fact, error) {
+	_, err = t.stateLog.Change(ctx, "no longer follow "+api.TreeName(at), events.StreamDirectories, func(state *State) (events.Fact, error) {
 		if state.Pools[at.Pool] == nil {
-			return nil, noPool(at.Pool)
+			return nil, NoPoolError(at.Pool)
 		}
-		_, around := state.Trees.of(at)
-		if !around.Followed && !slices.ContainsFunc(state.Trees.followed(at.Pool), func(n events.DirectoryName) bool { return within(n, at) }) {
-			return nil, unfollowable(at)
+		_, around := state.Trees.Containing(at)
+		if !around.Followed && !slices.ContainsFunc(state.Trees.FollowedRoots(at.Pool), func(n events.DirectoryName) bool { return within(n, at) }) {
+			return nil, notFollowedError(at)
 		}
-		return &events.TreeDropped{Pool: at.Pool, Path: at.Path, At: state.Trees.stamp(at.Pool, now())}, nil
+		return &events.TreeDropped{Pool: at.Pool, Path: at.Path, At: state.Trees.stamp(at.Pool, Now())}, nil
 	})
 	if err != nil {
 		return api.Tree{}, err
@@ -93,7 +93,7 @@ func (t *treeFollower) mirrorUnfollow(ctx context.Context, r events.DirectoryNam
 }
 
 func (t *treeFollower) describeTree(at events.DirectoryName) api.Tree {
-	return look(t.ledger, func(state *State) api.Tree { return state.tree(at) })
+	return Get(t.stateLog, func(state *State) api.Tree { return state.DescribeTree(at) })
 }
 
 // mirrorAvailable lists the directories of a pool at its other sites.
@@ -101,33 +101,33 @@ func (t *treeFollower) mirrorAvailable(ctx context.Context, r api.PoolFilter) (a
 	if err := events.CheckName(r.Pool); err != nil {
 		return api.Available{}, fault.New(fault.Usage, "pool: %w", err)
 	}
-	if err := t.ledger.current(ctx); err != nil {
+	if err := t.stateLog.Sync(ctx); err != nil {
 		return api.Available{}, err
 	}
-	if look(t.ledger, func(state *State) bool { return state.Pools[r.Pool] == nil }) {
-		return api.Available{}, noPool(r.Pool)
+	if Get(t.stateLog, func(state *State) bool { return state.Pools[r.Pool] == nil }) {
+		return api.Available{}, NoPoolError(r.Pool)
 	}
-	asking, cancel := context.WithTimeout(ctx, t.timeouts.Survey)
+	surveyCtx, cancel := context.WithTimeout(ctx, t.timeouts.Survey)
 	defer cancel()
-	answers := t.asker.survey(asking, r.Pool, true)
-	offers := offersOf(r.Pool, answers)
-	t.asker.identifyAll(asking, t.those(offers, func(o offer, v verdict) bool { return v.ask || o.disputed() }))
-	return look(t.ledger, func(state *State) api.Available { return state.availableIn(r.Pool, offers, answers) }), nil
+	listings := t.remote.ListPool(surveyCtx, r.Pool, true)
+	offers := offersOf(r.Pool, listings)
+	t.remote.IdentifyOffers(surveyCtx, t.filter(offers, func(o offer, v OfferDecision) bool { return v.NeedsHistory || o.disputed() }))
+	return Get(t.stateLog, func(state *State) api.Available { return state.Available(r.Pool, offers, listings) }), nil
 }
 
-// availableIn describes the offers of a pool's peers, the peers that did not reply, and the followed trees.
-func (s *State) availableIn(pool string, offers []offer, answers []*answer) api.Available {
+// Available describes the offers of a pool's peers, the peers that did not reply, and the followed trees.
+func (s *State) Available(pool string, offers []offer, listings []*Listing) api.Available {
 	out := api.Available{Directories: []api.AvailableDirectory{}, Trees: []api.Tree{}}
 	for _, o := range offers {
-		out.Directories = append(out.Directories, s.available(o)...)
+		out.Directories = append(out.Directories, s.describeOffer(o)...)
 	}
-	for _, a := range answers {
+	for _, a := range listings {
 		if a.err != nil {
 			out.Directories = append(out.Directories, api.AvailableDirectory{Site: a.peer.Site, Followers: []string{}, Error: a.err.Error()})
 		}
 	}
-	for _, at := range s.Trees.followed(pool) {
-		out.Trees = append(out.Trees, s.tree(at))
+	for _, at := range s.Trees.FollowedRoots(pool) {
+		out.Trees = append(out.Trees, s.DescribeTree(at))
 	}
 	return out
 }

@@ -11,11 +11,11 @@ import (
 )
 
 // apiMembers returns the members in the form of the API.
-func (c *clusterView) listed() []api.Member {
+func (c *clusterView) apiMembers() []api.Member {
 	all := make([]api.Member, len(c.members))
 	for i, m := range c.members {
 		all[i] = api.Member{
-			Node: m.node, Client: c.v.s.client(m.node), Zone: c.v.s.zone(m.node), Role: m.role,
+			Node: m.node, Client: c.v.s.clientName(m.node), Zone: c.v.s.zone(m.node), Role: m.role,
 			Position: m.position, State: m.state, Error: m.err, Leaving: m.leaving,
 		}
 	}
@@ -24,12 +24,12 @@ func (c *clusterView) listed() []api.Member {
 
 // describe describes the copies as recorded in the log.
 func (c *clusterView) describe() *api.Cluster {
-	asked := c.v.d.Cluster.orSingle()
+	configured := c.v.d.Cluster.orSingle()
 	out := &api.Cluster{
-		Directory: c.v.d.Name.String(), Masters: asked.Masters, Slaves: asked.Slaves, SoftSlave: asked.SoftSlave, SoftMaster: asked.SoftMaster,
-		Owner: c.v.owner.Node, Nodes: c.listed(), Pending: c.pending(),
+		Directory: c.v.d.Name.String(), Masters: configured.Masters, Slaves: configured.Slaves, SoftSlave: configured.SoftSlave, SoftMaster: configured.SoftMaster,
+		Owner: c.v.owner.Node, Nodes: c.apiMembers(), Pending: c.pending(),
 	}
-	resolve(out)
+	ResolveQuorum(out)
 	return out
 }
 
@@ -37,7 +37,7 @@ func (c *clusterView) describe() *api.Cluster {
 //
 // Only existing seats count as masters, so adding masters never costs the quorum. The rule does not see a master that
 // cannot vote, so a surplus master or one that is being replaced does not raise the quorum.
-func resolve(c *api.Cluster) {
+func ResolveQuorum(c *api.Cluster) {
 	nodes, seats := make([]quorum.Node, len(c.Nodes)), 0
 	var silent, empty []string
 	for i, m := range c.Nodes {
@@ -45,7 +45,7 @@ func resolve(c *api.Cluster) {
 			Role: m.Role, Position: m.Position, Absent: m.State == api.MemberAbsent, Pending: m.State == api.MemberPending,
 			Faulty: m.State == api.MemberFaulty || m.State == api.MemberGone,
 		}
-		seats += number(m.Role == events.Master)
+		seats += boolToInt(m.Role == events.Master)
 		switch {
 		case m.Role == events.Master && n.Faulty:
 			n.Role, silent = quorum.None, append(silent, m.Node+" is "+string(m.State))
@@ -79,15 +79,15 @@ func resolve(c *api.Cluster) {
 }
 
 // MarkNoQuorum marks a cluster whose log has no quorum: only a soft master is writable, whatever the copies agree on.
-func withoutLog(c *api.Cluster) {
+func MarkNoQuorum(c *api.Cluster) {
 	c.Outcome, c.Position, c.Focus = events.OutcomeNoQuorum, nil, nil
 	c.Flags = slices.DeleteFunc(c.Flags, func(f quorum.Flag) bool { return f != quorum.ReadSoft && f != quorum.WriteSoft })
 }
 
-func (c *clusterView) verdict() Verdict {
-	now := api.Cluster{Masters: c.v.d.Cluster.orSingle().Masters, SoftSlave: c.want.SoftSlave, Nodes: c.listed()}
-	resolve(&now)
-	return Verdict{now.Outcome, now.Reason}
+func (c *clusterView) quorumResult() QuorumResult {
+	now := api.Cluster{Masters: c.v.d.Cluster.orSingle().Masters, SoftSlave: c.want.SoftSlave, Nodes: c.apiMembers()}
+	ResolveQuorum(&now)
+	return QuorumResult{now.Outcome, now.Reason}
 }
 
 // quorumChange returns the fact that informs the owner of a changed quorum, or nil. A single master needs none, because
@@ -96,9 +96,9 @@ func (c *clusterView) quorumChange() events.Fact {
 	if c == nil {
 		return nil
 	}
-	now, d := Verdict{Outcome: events.OutcomeAgreed}, c.v.d
-	if d.Cluster.Masters > 1 && len(those(c.members, (*member).isMaster)) > 1 {
-		now = c.verdict()
+	now, d := QuorumResult{Outcome: events.OutcomeAgreed}, c.v.d
+	if d.Cluster.Masters > 1 && len(filter(c.members, (*member).isMaster)) > 1 {
+		now = c.quorumResult()
 	}
 	if now == d.Quorum || now.Outcome == events.OutcomeWait || now.Outcome == events.OutcomeAgreed && d.Quorum.Outcome == "" {
 		return nil
@@ -108,20 +108,20 @@ func (c *clusterView) quorumChange() events.Fact {
 
 // pending describes how the seats differ from the configuration.
 func (c *clusterView) pending() string {
-	asked := c.v.d.Cluster.orSingle()
+	configured := c.v.d.Cluster.orSingle()
 	has := func(role events.Role) int {
-		return len(those(c.members, func(m *member) bool { return m.role == role }))
+		return len(filter(c.members, func(m *member) bool { return m.role == role }))
 	}
-	soft := those(c.members, c.isSoft)
-	lacking := slices.DeleteFunc(asked.softNodes(), func(node string) bool {
+	soft := filter(c.members, c.isSoft)
+	lacking := slices.DeleteFunc(configured.softNodes(), func(node string) bool {
 		return slices.ContainsFunc(soft, func(m *member) bool { return m.node == node })
 	})
-	switch leaving := those(c.members, func(m *member) bool { return m.leaving && !m.isBroken() }); {
-	case has(events.Master) != asked.Masters || has(events.Slave) != asked.Slaves:
+	switch leaving := filter(c.members, func(m *member) bool { return m.leaving && !m.isBroken() }); {
+	case has(events.Master) != configured.Masters || has(events.Slave) != configured.Slaves:
 		return fmt.Sprintf("it has %s and %s, and is to have %d and %d",
-			plural(has(events.Master), "master", "masters"), plural(has(events.Slave), "slave", "slaves"), asked.Masters, asked.Slaves)
+			plural(has(events.Master), "master", "masters"), plural(has(events.Slave), "slave", "slaves"), configured.Masters, configured.Slaves)
 	case len(lacking) > 0:
-		return "node " + lacking[0] + " is to have a " + spoken(asked.softRole(lacking[0]))
+		return "node " + lacking[0] + " is to have a " + roleText(configured.softRole(lacking[0]))
 	case has(events.SoftSlave)+has(events.SoftMaster) > len(soft):
 		return "it has a soft copy too many"
 	case len(leaving) > 0:

@@ -81,7 +81,7 @@ func (v *view) copiesOccupied() bool {
 
 // awaitsCopySeat reports whether the owner's node has yet to release its seat as a copy.
 func (v *view) awaitsCopySeat() bool {
-	return v.a.Others[v.owner.Node] != nil && v.owner.targetLives() && v.copySeat(v.owner.Node).occupies(v.owner.Node)
+	return v.a.Others[v.owner.Node] != nil && v.owner.targetAlive() && v.copySeat(v.owner.Node).occupies(v.owner.Node)
 }
 
 // mustMapAgain is [seatView.mustMapAgain] for the owner, unless a role change remaps the seat anyway.
@@ -101,7 +101,7 @@ func (v *view) mustDemote() bool {
 
 // mustResync reports whether the target hosts a replica that it acquired before the latest resync request.
 func (v *view) mustResync() bool {
-	h := v.owner.holder()
+	h := v.owner.host()
 	return h != nil && v.owner.Role == events.Slave && h.Resync < v.d.Resync.Wanted
 }
 
@@ -111,13 +111,13 @@ func (v *view) promotes() bool { return v.d.Intent.Promoted && !v.a.Owned }
 // proposes reports whether a proposed promotion is in force.
 func (v *view) proposes() bool {
 	p := v.d.Proposal
-	return p.Sequence > 0 && (p.Heard || v.now.Sub(p.At).Abs() < proposalTime)
+	return p.Sequence > 0 && (p.HasTimer || v.now.Sub(p.At).Abs() < ProposalTimeout)
 }
 
 // roleChangeFailed reports whether the role change in progress has failed permanently.
-func (v *view) refused() bool {
+func (v *view) roleChangeFailed() bool {
 	f := v.owner.failure()
-	if f == nil || passing(f.Code) && f.Count < refuseAfter && !v.nothingComplete(f) || v.d.Intent.Force && v.belongsToACopy() {
+	if f == nil || isTransient(f.Code) && f.Count < refuseAfter && !v.noCompleteCopy(f) || v.d.Intent.Force && v.hasBetterCopy() {
 		return false
 	}
 	if v.d.Intent.Role == events.Slave {
@@ -127,7 +127,7 @@ func (v *view) refused() bool {
 }
 
 // isTransient reports whether a failure may clear by itself.
-func passing(c fault.Code) bool {
+func isTransient(c fault.Code) bool {
 	switch c {
 	case fault.Timeout, fault.Internal, fault.NoSpace, fault.Fenced, fault.NotReady, fault.NoQuorum:
 		return true
@@ -139,32 +139,32 @@ func passing(c fault.Code) bool {
 func (v *view) failsHere() bool {
 	f := v.owner.failure()
 	return v.d.Intent.Role == events.Slave && f != nil && !f.Release && f.Count >= moveAfter && !v.cluster.governs() &&
-		v.pick(events.Slave, v.owner.Node) != ""
+		v.leastLoadedNode(events.Slave, v.owner.Node) != ""
 }
 
 // choose returns the node for the owner in a role, or "". It prefers the current node, which has the copy, unless that
 // node is down or its copy is incomplete.
 func (v *view) choose(role events.Role) string {
-	if role == events.Master && v.s.unbuilt(v.d) {
-		return v.s.builder(v.d.ClonedFrom)
+	if role == events.Master && v.s.isUnbuiltClone(v.d) {
+		return v.s.cloneBuilder(v.d.ClonedFrom)
 	}
 	if node, decided := v.cluster.choose(role); decided {
 		return node
 	}
-	if twin := v.wholeTwin(); role == events.Master && twin != "" {
+	if twin := v.intactTwin(); role == events.Master && twin != "" {
 		return twin
 	}
-	if node := v.owner.Node; node != "" && (role == events.Slave || !v.savedElsewhere()) {
-		if _, lives := v.s.Instances[Key{node, events.ServiceOf(role)}]; lives {
+	if node := v.owner.Node; node != "" && (role == events.Slave || !v.promotesElsewhere()) {
+		if _, alive := v.s.Instances[Key{node, events.ServiceOf(role)}]; alive {
 			return node
 		}
 	}
-	if role == events.Master || v.unheard() {
-		if node := v.copyFor(role); node != "" {
+	if role == events.Master || v.primaryUnreachable() {
+		if node := v.bestCopyNode(role); node != "" {
 			return node
 		}
 	}
-	return v.pick(role, "")
+	return v.leastLoadedNode(role, "")
 }
 
 func (v *view) canPlace(role events.Role) bool { return v.choose(role) != "" }
